@@ -1,6 +1,6 @@
 """Recovery runs in words, chips and meters."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 
@@ -150,46 +150,37 @@ def span(seconds: float) -> str:
 
 
 @register.filter
-def at_most(typed: str, most: int) -> str:
-    """Return a number that was typed, or the most that it can come to; what is no number stays as it is."""
-    return str(most) if typed.isascii() and typed.isdigit() and int(typed[:18]) > most else typed
-
-
-@register.filter
 def letters_n(number: int) -> str:
     """Say a number of letters."""
     return "1 letter" if number == 1 else f"{number:,} letters"
 
 
-@register.filter
-def recover_of(some: int, waiting: int) -> str:
-    """Say how many of a run's waiting letters are recovered: both numbers, where they differ."""
-    if some == waiting:
-        return _("Recover %(all)s") % {"all": letters_n(waiting)}
-    return _("Recover %(some)s of %(all)s") % {"some": f"{some:,}", "all": letters_n(waiting)}
-
-
 @dataclass(frozen=True, kw_only=True)
 class Sendable:
-    """How many of a run's waiting letters would be sent as they are now, without those that a person holds and with
-    them; `n` as the plan says. Not `is_known`: nobody has looked, or not at all of them, and the numbers are the most.
+    """How many of a run's waiting letters would be sent at most, as a number and as its button says it.
+
+    `when`: "with-held" or "without-held" where that depends on whether the plan takes what a person holds.
     """
 
-    without_held: int
-    with_held: int
     n: int
-    is_known: bool
+    words: str
+    when: str = ""
 
 
 @register.simple_tag
-def sendable(waiting: int, found: Preview | None, include_held: object) -> Sendable:
-    """Return how many of the waiting letters would be sent."""
-    looked = found if isinstance(found, Preview) else None
+def sendable(waiting: int, found: Preview | None) -> Sequence[Sendable]:
+    """Return what would be sent of the waiting letters; "up to" all where not all of them were looked at."""
     if not waiting:
-        return Sendable(without_held=0, with_held=0, n=0, is_known=True)
-    if looked is None or looked.unsendable is None or looked.looked_at is not None:
-        return Sendable(without_held=waiting, with_held=waiting, n=waiting, is_known=False)
-    with_held = max(waiting - looked.unsendable.changed, 0)
-    without_held = max(with_held - looked.unsendable.held, 0)
-    n = with_held if include_held else without_held
-    return Sendable(without_held=without_held, with_held=with_held, n=n, is_known=True)
+        return [_some_of(0, 0)]
+    if not found or found.unsendable is None or found.looked_at is not None:
+        return [Sendable(n=waiting, words=_("Recover up to %(all)s") % {"all": letters_n(waiting)})]
+    with_held = max(waiting - found.unsendable.changed, 0)
+    without_held = max(with_held - found.unsendable.held, 0)
+    if with_held == without_held:
+        return [_some_of(with_held, waiting)]
+    return [_some_of(without_held, waiting, "without-held"), _some_of(with_held, waiting, "with-held")]
+
+
+def _some_of(some: int, waiting: int, when: str = "") -> Sendable:
+    words = _("Recover %(all)s") if some == waiting else _("Recover %(some)s of %(all)s")
+    return Sendable(n=some, words=words % {"some": thousands(some), "all": letters_n(waiting)}, when=when)

@@ -17,9 +17,7 @@ from deadletters.queries.regions import Region, Trouble
 from deadletters.recovery.preview import Preview
 from deadletters.views import patternstates as states
 from deadletters.views.justdone import JustDone
-from deadletters.views.planforms import form_of
 from deadletters.words.filters import ITEM_STATES, LIVE_STATES, LetterFilter
-from deadletters.words.plans import Plan
 from deadletters.words.progress import Progress
 
 
@@ -77,7 +75,6 @@ def _of_runs(now: datetime) -> dict[str, Any]:
     return {
         "items": {state: 60 // (place + 1) for place, state in enumerate(ITEM_STATES)},
         "run_rows": states.run_rows(now),
-        "plan": form_of(Plan()),
         "progress": waiting,
         "nothing_waits": Progress(state="ready", counts={}),
         "previews": {

@@ -36,15 +36,44 @@ def test_rows_that_were_held_stay_on_the_list_of_open_ones_until_it_is_loaded_an
     expect(page.locator("tr[data-row]")).to_have_count(1)
 
 
-def test_the_button_of_a_plan_follows_whether_held_letters_go_too(open_page):
+@pytest.mark.parametrize(
+    ("script", "without_held", "with_held"),
+    [
+        (True, "Recover 1 of 2 letters, 1 first", "Recover 2 letters, 2 first"),
+        (False, "Recover 1 of 2 letters", "Recover 2 letters"),
+    ],
+)
+def test_the_button_of_a_plan_follows_whether_held_letters_go_too(open_page, script, without_held, with_held):
     run = a_run([a_letter(), a_letter(status=RecoveryStatus.HELD, operator_disposition=2)])
-    page = open_page()
-    sign_in(page, "root")
+    page = open_page(java_script_enabled=script)
+    sign_in(page, "root", reverse("deadletters:run", args=[run.pk]))
 
-    page.goto(reverse("deadletters:run", args=[run.pk]))
-    expect(page.get_by_role("button", name="Recover 1 of 2 letters, 1 first")).to_be_visible()
+    expect(page.locator("#start-line button")).to_have_accessible_name(without_held)
     page.get_by_label("Letters that a person holds, too").check()
-    expect(page.get_by_role("button", name="Recover 2 letters")).to_be_visible()
+    expect(page.locator("#start-line button")).to_have_accessible_name(with_held)
+
+
+def test_the_button_of_a_plan_names_a_canary_only_where_one_goes_and_no_more_than_there_are(open_page):
+    run = a_run([a_letter() for _ in range(3)])
+    page = open_page()
+    sign_in(page, "root", reverse("deadletters:run", args=[run.pk]))
+
+    for typed, said in {"0": "", "2": ", 2 first", "two": "", "9": ", 3 first", "": ""}.items():
+        page.get_by_label("First, as a canary").fill(typed)
+        expect(page.locator("#start-line button")).to_have_accessible_name(f"Recover 3 letters{said}")
+
+
+@pytest.mark.parametrize("script", [True, False], ids=["with script", "without script"])
+def test_after_an_action_that_loads_a_page_the_focus_is_on_what_came_of_it(open_page, script):
+    run = a_run([a_letter()])
+    page = open_page(java_script_enabled=script)
+    sign_in(page, "root", reverse("deadletters:run", args=[run.pk]))
+
+    page.locator("#start-line button").press("Enter")
+
+    expect(page.locator(":focus")).to_have_text("Started.")
+    page.keyboard.press("Tab")
+    expect(page.locator(":focus")).to_have_text("Recovery runs")
 
 
 def test_the_button_of_a_long_plan_is_renewed_and_keeps_what_was_typed(open_page, monkeypatch):

@@ -6,7 +6,7 @@ import pytest
 from playwright.sync_api import Page, Route, expect
 
 from deadletters import counting
-from deadletters.models import Note, OperatorAction
+from deadletters.models import FailureGroup, Note, OperatorAction
 from tests.browser.conftest import sign_in
 from tests.factories import a_letter
 
@@ -66,6 +66,21 @@ def test_a_note_typed_before_the_scripts_are_there_is_written(open_page):
     let_go()
     expect(page.locator(".notes")).to_contain_text("a rash hand")
     assert Note.objects.get().text == "a rash hand"
+
+
+def test_keys_are_kept_too_on_a_page_that_says_what_came_of_an_action(open_page):
+    a_letter()
+    counting.fold()
+    page = open_page()
+    sign_in(page, "olga", f"/groups/{FailureGroup.objects.get().pk}/")
+    let_go = held_back(page, "**/js/*keys*.js")
+    page.get_by_role("button", name="Assign to me").first.click()
+    expect(page.locator("[data-said]")).to_be_focused()
+
+    page.keyboard.type("nmine")
+    let_go()
+
+    expect(page.locator("#note-text")).to_have_value("mine")
 
 
 def test_who_points_at_something_before_the_scripts_are_there_means_that(open_page):

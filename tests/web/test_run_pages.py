@@ -133,15 +133,6 @@ def test_stop_names_no_letters_where_all_were_sent(page):
     assert "</svg>Stop</button>" in content
 
 
-def test_no_more_letters_go_first_than_there_are(page):
-    few, many = a_run([a_letter() for _ in range(3)]), a_run([a_letter() for _ in range(7)])
-
-    content = text_of(page.get(address("run", few)))
-    assert 'Recover 3 letters, <span data-mirror="canary" data-most="3">3</span> first' in content
-    assert "and they are this share of the answers (%)" in content
-    assert ">5</span> first" in text_of(page.get(address("run", many)))
-
-
 def test_why_is_asked_only_of_letters_that_ended(page):
     fresh = a_run([a_letter()])
     ended = a_run([a_letter()], states=[ItemState.RECOVERED], state=RunState.FINISHED)

@@ -5,9 +5,12 @@
   const MOST = 200;
   let kept = [];
 
+  // Where the focus is before anybody has moved it.
+  const isStart = (element) => element.matches("body, [data-said]");
+
   function keep(event) {
     const { key } = event;
-    if (event.ctrlKey || event.metaKey || event.altKey || event.isComposing || event.target !== document.body) return;
+    if (event.ctrlKey || event.metaKey || event.altKey || event.isComposing || !isStart(event.target)) return;
     if (key.length > 1 && !["Enter", "Escape", "Tab"].includes(key)) return;
     if (kept.length === 0 && !KEYS.includes(key)) return;
     event.preventDefault();
@@ -15,8 +18,8 @@
   }
 
   // Who goes elsewhere meanwhile does not mean them any more.
-  function drop() {
-    kept = [];
+  function drop({ type, target }) {
+    if (type === "pointerdown" || !isStart(target)) kept = [];
   }
 
   function handOver() {

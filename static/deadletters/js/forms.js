@@ -1,22 +1,17 @@
 // What a button says of a field follows the field; a form that begins something is sent once.
 
-function mirror(place) {
-  const field = document.querySelector(`[name="${CSS.escape(place.dataset.mirror)}"]`);
-  if (!field) return;
-  const typed = field.value.trim() || "0";
-  place.textContent = Number(typed) > Number(place.dataset.most ?? Infinity) ? place.dataset.most : typed;
-}
-
-function choose(place) {
-  const box = document.querySelector(`[name="${CSS.escape(place.dataset.when)}"]`);
-  if (box) place.hidden = box.checked !== (place.dataset.is === "on");
+function sayCanary(place) {
+  const typed = place.closest("form")?.elements.canary.value.trim() ?? "";
+  const first = /^\d+$/.test(typed) ? Math.min(Number(typed), Number(place.dataset.canaryOf)) : 0;
+  place.hidden = first === 0;
+  place.firstElementChild.textContent = first.toLocaleString("en");
 }
 
 function follow() {
-  document.querySelectorAll("[data-mirror]").forEach(mirror);
-  document.querySelectorAll("[data-when]").forEach(choose);
+  document.querySelectorAll("[data-canary-of]").forEach(sayCanary);
 }
 
+follow();
 document.addEventListener("input", follow);
 document.addEventListener("change", follow);
 document.addEventListener("htmx:oobAfterSwap", follow); // the button is renewed once it is known what can be sent
