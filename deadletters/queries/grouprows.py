@@ -17,6 +17,8 @@ HOURS = 24
 HOUR = timedelta(hours=1)
 LOOKED_AT = 100
 """How many of a fingerprint's oldest letters are asked whether they are open."""
+SAMPLED = 20
+"""How many of a group's newest letters are asked for their streams; each is read for itself."""
 AGAIN_CAP = 1_000
 """Up to which number the letters that died again are counted."""
 MAX_FINGERPRINTS = 50
@@ -45,7 +47,7 @@ class Row:
 
     `hours`: deaths by build in each of the last 24 hours, the present one last. `again`: open letters that died
     again after a recovery, at most AGAIN_CAP + 1; `again_hours`: those that did in each of these hours, empty = none.
-    `goes_to`: the perspective or destination of the sample.
+    `goes_to`: the perspective or destination of the sample. `streams`: those of the SAMPLED newest letters.
     """
 
     group: FailureGroup
@@ -57,6 +59,7 @@ class Row:
     again: int = 0
     again_hours: Sequence[int] = ()
     goes_to: str = ""
+    streams: int = 0
     running: Running | None = None
 
     @property
@@ -71,9 +74,21 @@ class Row:
     def is_again_capped(self) -> bool:
         return self.again > AGAIN_CAP
 
+    @property
+    def may_have_more_streams(self) -> bool:
+        return self.total > SAMPLED
+
 
 _FACTS = """
 SELECT g.group_id, coalesce(s.perspective_name, s.destination, ''), o.open_at, o.known_at, o.again, o.again_hours::text,
+       (SELECT count(DISTINCT e.stream_id)
+          FROM (SELECT n.stream_id FROM group_fingerprints f
+                 CROSS JOIN LATERAL (
+                       SELECT b.stream_id FROM wh_dead_letters b
+                        WHERE b.error_fingerprint = f.fingerprint AND b.error_fingerprint_version = f.version
+                          AND b.superseded_by IS NULL
+                        ORDER BY b.dead_lettered_at DESC, b.dead_letter_id DESC LIMIT %(sampled)s) n
+                 WHERE f.group_id = g.group_id ORDER BY f.version DESC, f.fingerprint LIMIT %(sampled)s) e),
        r.run_id, r.state, r.totals::text
   FROM failure_groups g
   LEFT JOIN wh_dead_letters s ON s.dead_letter_id = g.sample_letter_id
@@ -138,7 +153,7 @@ def rows(groups: Sequence[FailureGroup], *, now: datetime, seen: datetime | None
 
 
 def _facts(group_ids: Sequence[UUID], since: datetime) -> Mapping[UUID, Mapping[str, Any]]:
-    limits = {"fingerprints": MAX_FINGERPRINTS, "looked_at": LOOKED_AT, "again": AGAIN_CAP + 1}
+    limits = {"fingerprints": MAX_FINGERPRINTS, "looked_at": LOOKED_AT, "again": AGAIN_CAP + 1, "sampled": SAMPLED}
     with connection.cursor() as cursor:
         cursor.execute(_FACTS, {"groups": list(group_ids), "since": since, "n_hours": HOURS, **limits})
         return {group_id: _fact(*fields) for group_id, *fields in cursor.fetchall()}
@@ -150,12 +165,14 @@ def _fact(
     known_at: datetime | None,
     again: int,
     again_hours: str | None,
+    streams: int,
     run_id: UUID | None,
     state: str,
     totals: str | None,
 ) -> Mapping[str, Any]:
     return {
         "goes_to": goes_to,
+        "streams": streams,
         "oldest": None if known_at is None else Oldest(at=known_at, is_exact=known_at == open_at),
         "again": min(again, AGAIN_CAP + 1),
         "again_hours": _by_hour(json.loads(again_hours or "[]")),

@@ -104,6 +104,11 @@ def counts_of(fingerprints: Sequence[Fingerprint]) -> Counts:
     return Counts(sources=sources, all=SourceCount(source="", by_status=dict(together)))
 
 
+def by_status(group: FailureGroup) -> Mapping[int, int]:
+    """Return how many letters a group has in each recovery status; what is 0 is missing."""
+    return counts_of(fingerprints_of(group)).all.by_status
+
+
 def notes_of(group: FailureGroup) -> Sequence[Note]:
     return list(group.notes.order_by("-written_at", "-id")[:100])
 

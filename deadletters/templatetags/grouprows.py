@@ -10,6 +10,7 @@ from django.template.defaulttags import CsrfTokenNode
 from django.template.loader import render_to_string
 from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
+from django.utils.translation import ngettext
 
 from deadletters.models import FailureGroup
 from deadletters.queries.grouprows import Row
@@ -25,7 +26,16 @@ from deadletters.templatetags.deadletters import (
     thousands,
     web_link,
 )
-from deadletters.templatetags.groups import again_bars, bars_of, drawn, greyed, open_letters, row_labels, triage_state
+from deadletters.templatetags.groups import (
+    again_bars,
+    bars_of,
+    drawn,
+    greyed,
+    is_all_recovered,
+    open_letters,
+    row_labels,
+    triage_state,
+)
 from deadletters.templatetags.markup import fill, row_said
 
 register = template.Library()
@@ -69,7 +79,7 @@ def group_words(context: RequestContext) -> GroupWords:
 
 _ROW = """
 <tr data-row id="group-{id}">
-  <td class="state-cell">{unread}{state}{quiet}</td>
+  <td class="state-cell">{unread}{state}{recovered}{quiet}</td>
   <td class="what">
     <a href="{page}" title="{title}">{title}</a>
     {template}
@@ -95,6 +105,7 @@ def group_row(row: Row, words: GroupWords, now: datetime) -> SafeString:
         id=SafeString(group.group_id.hex),
         unread=fill(_UNREAD, unread=words.labels["unread"]) if row.is_unread else _EMPTY,
         state=triage_state(group),
+        recovered=_recovered() if is_all_recovered(row.by_status) else _EMPTY,
         quiet=quiet_chip(group, now),
         page=words.page.replace(_NONE, str(group.group_id)),
         title=title,
@@ -117,6 +128,10 @@ _UNREAD = '<span class="unread" title="{unread}"><span class="unseen">{unread}</
 _NOTE = '<span class="note-line">{}{}</span>'
 
 
+def _recovered() -> SafeString:
+    return fill('<span class="hush">{}{}</span>', icon("state-recovered"), _("all recovered"))
+
+
 def quiet_chip(group: FailureGroup, now: datetime) -> SafeString:
     """Say until when a group is quiet, if it is."""
     until = quiet(group, now)
@@ -134,7 +149,7 @@ def _type(row: Row) -> str:
     return f"{name(row.group.message_type)}{goes_to}{place}"
 
 
-_LETTERS = '<a class="count" href="{}?{}">{}</a> <span class="quiet">{} {}</span>{}'
+_LETTERS = '<a class="count" href="{}?{}">{}</a> <span class="quiet">{} {}</span>{}{}'
 _AGAIN = """
     <a class="again" href="{}?{}&amp;again=yes">{} {}</a>"""
 
@@ -145,7 +160,17 @@ def _letters(row: Row, opens: SafeString, labels: Mapping[str, str]) -> SafeStri
         n = "1,000+" if row.is_again_capped else thousands(row.again)
         again = fill(_AGAIN, labels["letters"], opens, n, labels["again"])
     n_open, total = thousands(row.open), thousands(row.total)
-    return fill(_LETTERS, labels["letters"], opens, n_open, labels["of"], total, again)
+    return fill(_LETTERS, labels["letters"], opens, n_open, labels["of"], total, again, _streams(row))
+
+
+def _streams(row: Row) -> SafeString:
+    if not row.streams:
+        return _EMPTY
+    if row.may_have_more_streams:
+        said = ngettext("%(n)s+ streams", "%(n)s+ streams", row.streams)
+    else:
+        said = ngettext("%(n)s stream", "%(n)s streams", row.streams)
+    return fill(' <span class="quiet streams">{}</span>', said % {"n": row.streams})
 
 
 def _trend(row: Row, labels: Mapping[str, str], now: datetime) -> SafeString:

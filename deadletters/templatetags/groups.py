@@ -11,7 +11,7 @@ from django.urls import reverse
 from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
 
-from deadletters.models import Disposition, FailureGroup, GroupState
+from deadletters.models import Disposition, FailureGroup, GroupState, RecoveryStatus
 from deadletters.queries.grouprows import Row
 from deadletters.templatetags.deadletters import group_state, hour_of, icon, name
 from deadletters.templatetags.markup import fill
@@ -76,6 +76,12 @@ def triage_state(group: FailureGroup) -> SafeString:
 def is_held(group: FailureGroup) -> bool:
     """Say whether a person holds the group's letters."""
     return group.operator_disposition == Disposition.HOLD_INDEFINITELY
+
+
+@register.filter
+def is_all_recovered(by_status: Mapping[int, int]) -> bool:
+    """Say whether a group has letters, and each was handled. Whether its fault is gone is for a person to say."""
+    return 0 < by_status.get(RecoveryStatus.RECOVERED, 0) == sum(by_status.values())
 
 
 def bars_of(row: Row, now: datetime) -> SparkBars:

@@ -1,6 +1,6 @@
 """What the page of one failure group shows, each region read in a time of its own."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -62,8 +62,7 @@ def context(request: HttpRequest, found: FailureGroup, read: regions.Reader) -> 
         **triage_context(request, found, timeline_of=kept.timeline if kept else None),
         **notes_context(request, found, notes=kept.notes if kept else ()),
         "numbers": numbers,
-        "opens": by_status.get(RecoveryStatus.PENDING, 0),
-        "helds": by_status.get(RecoveryStatus.HELD, 0),
+        **status_context(by_status),
         "recoverable": totals.of_statuses(by_status) if numbers.value else None,
         "sample": sample,
         "newest": newest,
@@ -90,6 +89,15 @@ def _worked(found: FailureGroup, newest: Recent | None) -> Worked:
     return Worked(
         runs=[replace(row, group=found if row.run.group_id else None) for row in rows[:RUNS]], results=results(tries)
     )
+
+
+def status_context(by_status: Mapping[int, int]) -> dict[str, Any]:
+    """Return the numbers by which the head and the menu of a group say what can be done."""
+    return {
+        "by_status": by_status,
+        "opens": by_status.get(RecoveryStatus.PENDING, 0),
+        "helds": by_status.get(RecoveryStatus.HELD, 0),
+    }
 
 
 def triage_context(

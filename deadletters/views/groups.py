@@ -21,7 +21,7 @@ from deadletters.views import grouppage, triageforms
 from deadletters.views.access import needs
 from deadletters.views.errors import no_such
 from deadletters.views.fragments import wants_fragment
-from deadletters.views.grouppage import FIELDS, notes_context, triage_context
+from deadletters.views.grouppage import FIELDS, notes_context, status_context, triage_context
 from deadletters.views.groupverbs import version_of
 from deadletters.views.parameters import among, filter_of, takes
 from deadletters.words import access
@@ -115,7 +115,8 @@ def triage_group(request: HttpRequest, group_id: UUID) -> HttpResponse:
         return _refused(request, answer)
     if wants_fragment(request):
         fresh = groups.get(found.group_id)
-        return _render(request, "_triaged.html", {**_triage_context(request, fresh), **answer.kept})
+        numbers = status_context(regions.load("group numbers", lambda: groups.by_status(fresh)).value or {})
+        return _render(request, "_triaged.html", {**_triage_context(request, fresh), **numbers, **answer.kept})
     answer.tell(request)
     return redirect("deadletters:group", found.group_id)
 

@@ -18,11 +18,12 @@ from django.utils.translation import gettext_lazy as _later
 from django.views.decorators.http import require_POST, require_safe
 
 from deadletters import triage
-from deadletters.models import Disposition, FailureGroup, GroupState, RecoveryStatus
+from deadletters.models import Disposition, FailureGroup, GroupState
 from deadletters.queries import grouprows, groups, regions, visits
 from deadletters.views.access import needs
 from deadletters.views.errors import no_such
 from deadletters.views.fragments import wants_fragment
+from deadletters.views.grouppage import status_context
 from deadletters.views.parameters import read, takes
 from deadletters.views.places import referring_page
 from deadletters.words import access
@@ -95,14 +96,12 @@ def menu(request: HttpRequest, group_id: UUID) -> HttpResponse:
         except NoSuchGroup:
             return no_such(request, "deadletters/groups/missing.html", _("There is no such group."))
         numbers = read("group numbers", lambda: _numbers(region.value), needs=[region])
-    by_status = numbers.value or {}
     context = {
         "region": region,
         "numbers": numbers,
         "group": region.value,
         "group_id": group_id,
-        "opens": by_status.get(RecoveryStatus.PENDING, 0),
-        "helds": by_status.get(RecoveryStatus.HELD, 0),
+        **status_context(numbers.value or {}),
         "now": timezone.now(),
         "in_row": in_row,
     }
@@ -110,7 +109,7 @@ def menu(request: HttpRequest, group_id: UUID) -> HttpResponse:
 
 
 def _numbers(found: FailureGroup | None) -> Mapping[int, int]:
-    return groups.counts_of(groups.fingerprints_of(found)).all.by_status if found else {}
+    return groups.by_status(found) if found else {}
 
 
 @needs(access.TRIAGE)

@@ -204,7 +204,7 @@ def group_rows(now: datetime) -> Sequence[grouprows.Row]:
     """Return rows of groups: unread, with a note, failing again, under recovery, without an open letter."""
     hours = [{"build-7": n, "build-8": n // 2} for n in HOURS]
     more: Sequence[Mapping[str, Any]] = (
-        {"is_unread": True},
+        {"is_unread": True, "streams": 17},
         {"note": "The acquirer is down, Marta looks."},
         {"again": 1_001, "again_hours": HOURS},
         {"running": grouprows.Running(run_id=uuid4(), state=RunState.RUNNING, totals=ENDS)},

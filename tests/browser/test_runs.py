@@ -68,6 +68,8 @@ def test_a_group_is_recovered_canary_first_and_every_letter_is_verified(open_pag
     assert set(DeadLetter.objects.values_list("recovery_status", flat=True)) == {RecoveryStatus.RECOVERED}
     page.goto(f"/groups/{FailureGroup.objects.get().pk}/")
     expect(page.locator("main")).to_contain_text("100 % of 5 letters handled")
+    page.get_by_role("button", name="Mark as resolved").click()
+    expect(page.locator("#group-head .group-resolved")).to_be_visible()
 
 
 def reread(page, script):

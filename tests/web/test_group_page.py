@@ -14,6 +14,8 @@ from deadletters import counting, triage
 from deadletters.models import DeadLetter, FailureGroup, GroupFingerprint, ItemState, Note, RunKind, RunState
 from deadletters.queries import recent, regions
 from tests.factories import a_letter, a_run
+from tests.web.conftest import HTMX
+from tests.web.grouping import form
 
 pytestmark = pytest.mark.django_db
 
@@ -168,3 +170,20 @@ def test_a_region_that_takes_too_long_says_so_and_the_others_stay(page, monkeypa
     assert "Took too long." in content
     assert still_there in content
     assert "Torn" in content
+
+
+@pytest.mark.parametrize("last", [0, 1, 2, 3, 4])
+def test_a_group_is_said_to_be_all_recovered_only_when_its_last_letter_was_handled(page, last):
+    a_letter(error="shop.Torn: x", status=last)
+    group = a_group(2, status=3)
+
+    assert ("all its letters are recovered" in page.get(address(group)).content.decode()) is (last == 3)
+    assert ("all recovered" in page.get("/groups/").content.decode()) is (last == 3)
+
+
+def test_the_menu_names_its_numbers_still_after_the_triage_was_saved(page):
+    group = a_group(3)
+
+    saved = page.post(reverse("deadletters:triage_group", args=[group.pk]), form(group, ticket="T-1"), headers=HTMX)
+
+    assert "Give up its 3 open letters" in saved.content.decode()

@@ -56,6 +56,19 @@ def test_the_deaths_of_an_hour_are_told_apart_by_build(page):
     assert "on build-1 2, build-2 3" in page.get("/groups/").content.decode()
 
 
+@pytest.mark.parametrize(("sampled", "said"), [(5, ">3 streams<"), (3, ">2+ streams<")])
+def test_streams_are_counted_in_the_newest_letters_and_it_is_said_where_there_may_be_more(
+    monkeypatch, page, sampled, said
+):
+    monkeypatch.setattr(grouprows, "SAMPLED", sampled)
+    twice, now = uuid4(), timezone.now()
+    for hours, stream in enumerate((twice, twice, uuid4(), None, uuid4())):
+        a_letter(error="shop.Torn: x", stream_id=stream, dead_lettered_at=now - timedelta(hours=hours))
+    counting.fold()
+
+    assert said in page.get("/groups/").content.decode()
+
+
 def test_the_oldest_open_letter_is_found_past_those_that_are_not_open():
     now = timezone.now()
     for hours, status in ((9, 3), (8, 2), (7, 0), (6, 0)):
