@@ -1,5 +1,6 @@
 """What all tests share: handlers of one test, and a quick way back to the database as it was migrated."""
 
+import gc
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
@@ -15,6 +16,12 @@ SELECT relname FROM pg_class
  WHERE relnamespace = current_schema()::regnamespace AND relkind = 'r' AND pg_relation_size(oid) > 0
 """
 _SUM = "SELECT '{0}', (SELECT coalesce(sum(hashtextextended(t::text, 0)), 0) FROM {0} t)"
+
+
+def pytest_collection_finish() -> None:
+    """Keep modules and tests out of the search for garbage, which was an eighth of the processor time."""
+    gc.collect()
+    gc.freeze()
 
 
 @pytest.fixture

@@ -7,13 +7,15 @@ from collections.abc import Callable, Iterator
 import pytest
 from django.conf import settings
 from django.contrib.auth.models import User
+from django.core.servers.basehttp import WSGIRequestHandler
 from django.test import Client, override_settings
 from playwright.sync_api import Browser, BrowserContext, Page, expect, sync_playwright
 
 from tests.factories import PASSWORD, a_user
 
-CHROMIUM = shutil.which("chromium") or "/usr/bin/chromium"
-FLAGS = ["--no-sandbox", "--disable-dev-shm-usage", "--disable-gpu", "--disable-background-networking"]
+# The same engine without a window around it, whose address bar is two more pages to load in each test.
+CHROMIUM = shutil.which("chromium-headless-shell") or shutil.which("chromium") or "/usr/bin/chromium"
+FLAGS = ["--disable-dev-shm-usage", "--disable-gpu", "--disable-background-networking"]
 WAIT_MS = 15_000
 PROVOKED = (
     "Failed to load resource: the server responded with",
@@ -25,6 +27,7 @@ PROVOKED = (
 )
 
 expect.set_options(timeout=WAIT_MS)
+WSGIRequestHandler.disable_nagle_algorithm = True  # head and body are written apart: each answer would wait 40 ms
 
 
 @pytest.fixture(scope="session", autouse=True)
