@@ -5,7 +5,10 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any
 
+from django.utils.translation import gettext as _
+
 from deadletters.exports import Form, ListExport, csv_cell, csv_rows, ending
+from deadletters.models import OperatorAction
 from deadletters.queries import audit as reads
 from deadletters.queries.actions import describe
 from deadletters.queries.audit import Row
@@ -15,6 +18,7 @@ from deadletters.words import access
 from deadletters.words.errors import BadFilter
 from deadletters.words.filters import ActionFilter
 from deadletters.words.jsontexts import masked_json, written
+from deadletters.words.language import english
 from queues.words.redaction import mask_text
 
 MAX_ACTIONS = 100_000
@@ -28,10 +32,12 @@ def export_actions(*, filters: ActionFilter, form: Form, user: Any, now: datetim
     """
     by = actor(user, access.VIEW)
     if filters.after is not None:
-        raise BadFilter("An export begins with the newest action; leave “after” out.")
+        raise BadFilter(_("An export begins with the newest action; leave “after” out."))
     until = filters.times(now)[1]
     frozen = filters if until is not None and until <= now else replace(filters, until=now.isoformat())
-    matching, words = reads.count(frozen, MAX_ACTIONS, now=now), mask_text(filters.words())
+    matching = reads.count(frozen, MAX_ACTIONS, now=now)
+    with english():
+        words = mask_text(filters.words())
     audit.record(actor=by, action="export", after={"form": str(form), "filter": words, "actions": matching})
     cut_to = reads.SEARCHED if reads.is_cut_short(frozen, now) else None
     export = ListExport(words=words, began_at=now, matching=matching, cut_to=cut_to, lines=iter(()))
@@ -77,7 +83,7 @@ def _columns(row: Row) -> dict[str, Any]:
         "actor": action.actor,
         "actor_id": action.actor_id,
         "action": action.action,
-        "said": mask_text(describe(action)),
+        "said": _said(action),
         "letter": _id(action.dead_letter_id),
         "group": _id(action.group_id),
         "run": _id(action.run_id),
@@ -94,3 +100,8 @@ def _id(value: object) -> str | None:
 
 def _values(text: str | None) -> Any:
     return None if text is None else masked_json(text, max_characters=reads.MAX_VALUES)
+
+
+@english()
+def _said(action: OperatorAction) -> str:
+    return mask_text(describe(action))

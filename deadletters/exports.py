@@ -14,6 +14,7 @@ from typing import Any
 from uuid import UUID
 
 from django.db import transaction
+from django.utils.translation import gettext as _
 
 from deadletters.models import DeadLetter, DeadLetterDeath, Disposition, RecoveryStatus
 from deadletters.queries import exports as reads
@@ -26,6 +27,7 @@ from deadletters.words import access
 from deadletters.words.errors import BadFilter
 from deadletters.words.filters import DISPOSITIONS, SOURCES, STATUSES, LetterFilter, reason_name
 from deadletters.words.jsontexts import masked_json, written
+from deadletters.words.language import english
 from queues.words.redaction import mask_text
 from queues.words.text import visible
 
@@ -76,12 +78,13 @@ def export_letters(*, filters: LetterFilter, form: Form, user: Any, now: datetim
     """
     by = actor(user, access.VIEW)
     if filters.after is not None:
-        raise BadFilter("An export begins with the newest letter; leave “after” out.")
+        raise BadFilter(_("An export begins with the newest letter; leave “after” out."))
     until = filters.times(now)[1]
     frozen = filters if until is not None and until <= now else replace(filters, until=now.isoformat())
     matching = letters.count(frozen, MAX_LETTERS, now=now)
     cut_to = letters.searched(frozen) if letters.is_cut_short(frozen, now) else None
-    words = mask_text(filters.words())
+    with english():
+        words = mask_text(filters.words())
     audit.record(actor=by, action="export", after={"form": str(form), "filter": words, "letters": matching})
     limit = MAX_LISTED_PAYLOAD if form is Form.JSON_LINES else None
     chunks = reads.chunks(frozen, MAX_LETTERS, now=now, subjects=MAX_SUBJECTS, payload_limit=limit)

@@ -11,6 +11,7 @@ from urllib.parse import parse_qsl
 from django.core.exceptions import PermissionDenied
 from django.db import IntegrityError, transaction
 from django.db.models import Q
+from django.utils.translation import gettext as _
 
 from deadletters.models import SavedView
 from deadletters.store import audit
@@ -18,6 +19,7 @@ from deadletters.triage.actors import actor
 from deadletters.words import access
 from deadletters.words.errors import BadFilter, BadView, NoSuchView
 from deadletters.words.filters import LetterFilter
+from deadletters.words.language import english
 from queues.words.redaction import mask_text
 from queues.words.text import storable
 
@@ -70,7 +72,7 @@ def save(*, user: Any, name: str, query: str, is_shared: bool) -> View:
     filters = _filters(query)
     own = SavedView.objects.filter(owner_id=str(user.pk), page=PAGE)
     if own.count() >= MAX_VIEWS:
-        raise BadView(f"You keep {MAX_VIEWS} views already; remove one first.")
+        raise BadView(_("You keep %(most)s views already; remove one first.") % {"most": MAX_VIEWS})
     row = SavedView(
         owner_id=str(user.pk),
         owner=user.get_username(),
@@ -111,6 +113,7 @@ def remove(*, view_id: int, user: Any) -> None:
     row.delete()
 
 
+@english()
 def _kept(row: SavedView) -> dict[str, Any]:
     """Return what the audit says of a view; its filter in words."""
     filters = _view_of(row.query)
@@ -137,7 +140,7 @@ def _write(row: SavedView, name: str) -> None:
         with transaction.atomic():
             row.save()
     except IntegrityError as exc:
-        raise BadView(f"You keep a view named “{name}” already.") from exc
+        raise BadView(_("You keep a view named “%(name)s” already.") % {"name": name}) from exc
 
 
 def _view(row: SavedView, user: Any) -> View:
@@ -161,22 +164,24 @@ def _view(row: SavedView, user: Any) -> View:
 def _filters(query: str) -> LetterFilter:
     given = parse_qsl(query)
     if len(dict(given)) != len(given):
-        raise BadFilter("A filter is given twice; once is enough.")
+        raise BadFilter(_("A filter is given twice; once is enough."))
     return LetterFilter.parse({name: value for name, value in given if name not in ("after", "size")})
 
 
 def _name(name: str) -> str:
     kept = " ".join(storable(name).split())
     if not kept:
-        raise BadView("A view needs a name.")
+        raise BadView(_("A view needs a name."))
     if len(kept) > MAX_NAME:
-        raise BadView(f"A name has at most {MAX_NAME} characters; this one has {len(kept)}.")
+        raise BadView(
+            _("A name has at most %(most)s characters; this one has %(n)s.") % {"most": MAX_NAME, "n": len(kept)}
+        )
     return kept
 
 
 def _bounded(query: str) -> str:
     if len(query) > MAX_QUERY:
-        raise BadFilter("This filter is too long to be kept.")
+        raise BadFilter(_("This filter is too long to be kept."))
     return query
 
 

@@ -3,6 +3,7 @@
 from django.db import models
 from django.db.models import Q
 from django.db.models.functions import Now
+from django.utils.translation import gettext_lazy
 
 from deadletters.models.letters import Disposition, RecoveryStatus
 from queues.models import Source
@@ -11,12 +12,12 @@ from queues.models import Source
 class GroupState(models.TextChoices):
     """Where the triage of a group stands. `regressed`: it died again after it was fixed or resolved."""
 
-    NEW = "new", "New"
-    ONGOING = "ongoing", "Ongoing"
-    REGRESSED = "regressed", "Regressed"
-    HELD = "held", "Held"
-    FIXED = "fixed", "Fixed in a build"
-    RESOLVED = "resolved", "Resolved"
+    NEW = "new", gettext_lazy("New")
+    ONGOING = "ongoing", gettext_lazy("Ongoing")
+    REGRESSED = "regressed", gettext_lazy("Regressed")
+    HELD = "held", gettext_lazy("Held")
+    FIXED = "fixed", gettext_lazy("Fixed in a build")
+    RESOLVED = "resolved", gettext_lazy("Resolved")
 
 
 class FailureGroup(models.Model):

@@ -4,6 +4,7 @@ from django.contrib.postgres.fields import ArrayField
 from django.db import models
 from django.db.models import F, Q
 from django.db.models.functions import Left, Now
+from django.utils.translation import gettext_lazy
 
 from queues.models import Source
 from queues.models.fields import JSONTextField, in_calendar
@@ -19,20 +20,20 @@ OWNER_PREFIX = 200
 class RecoveryStatus(models.IntegerChoices):
     """What the machine knows about a dead letter's recovery."""
 
-    PENDING = 0, "Open"
-    RECOVERING = 1, "Recovering"
-    HELD = 2, "Held"
-    RECOVERED = 3, "Recovered"
-    PERMANENTLY_FAILED = 4, "Given up"
+    PENDING = 0, gettext_lazy("Open")
+    RECOVERING = 1, gettext_lazy("Recovering")
+    HELD = 2, gettext_lazy("Held")
+    RECOVERED = 3, gettext_lazy("Recovered")
+    PERMANENTLY_FAILED = 4, gettext_lazy("Given up")
 
 
 class Disposition(models.IntegerChoices):
     """What a person decided; it wins over everything automatic."""
 
-    NONE = 0, "None"
-    RETRY_NOW = 1, "Retry now"
-    HOLD_INDEFINITELY = 2, "Hold"
-    MARK_PERMANENTLY_FAILED = 3, "Give up"
+    NONE = 0, gettext_lazy("None")
+    RETRY_NOW = 1, gettext_lazy("Retry now")
+    HOLD_INDEFINITELY = 2, gettext_lazy("Hold")
+    MARK_PERMANENTLY_FAILED = 3, gettext_lazy("Give up")
 
 
 class DeadLetter(models.Model):
@@ -267,10 +268,10 @@ class DeadLetterPayload(models.Model):
 class Verdict(models.TextChoices):
     """How a recovery ended."""
 
-    RECOVERED = "recovered", "Recovered"
-    FAILED_AGAIN = "failed_again", "Failed again"
-    FAILED_DIFFERENTLY = "failed_differently", "Failed differently"
-    NO_ANSWER = "no_answer", "No answer"
+    RECOVERED = "recovered", gettext_lazy("Recovered")
+    FAILED_AGAIN = "failed_again", gettext_lazy("Failed again")
+    FAILED_DIFFERENTLY = "failed_differently", gettext_lazy("Failed differently")
+    NO_ANSWER = "no_answer", gettext_lazy("No answer")
 
 
 class DeadLetterDeath(models.Model):

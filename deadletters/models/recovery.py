@@ -6,6 +6,7 @@ from django.db import models
 from django.db.models import Q
 from django.db.models.functions import Now
 from django.db.models.lookups import Exact
+from django.utils.translation import gettext_lazy
 
 from queues.models.fields import in_calendar
 from queues.words.outcomes import Cause, FailureReason
@@ -14,8 +15,8 @@ from queues.words.outcomes import Cause, FailureReason
 class AfterBudget(models.TextChoices):
     """What becomes of a letter whose automatic recoveries are used up."""
 
-    HOLD = "hold", "Hold it for a person"
-    GIVE_UP = "give_up", "Give it up"
+    HOLD = "hold", gettext_lazy("Hold it for a person")
+    GIVE_UP = "give_up", gettext_lazy("Give it up")
 
 
 class RecoveryPolicy(models.Model):
@@ -86,20 +87,20 @@ class RecoveryPass(models.Model):
 class RunKind(models.TextChoices):
     """Who began a run."""
 
-    PERSON = "person", "A person"
-    SCHEDULE = "schedule", "The schedule"
-    REPLAY = "replay", "A new build"
+    PERSON = "person", gettext_lazy("A person")
+    SCHEDULE = "schedule", gettext_lazy("The schedule")
+    REPLAY = "replay", gettext_lazy("A new build")
 
 
 class RunState(models.TextChoices):
     """Where a run is."""
 
-    FREEZING = "freezing", "Collecting its letters"
-    READY = "ready", "Waits for its start"
-    RUNNING = "running", "Running"
-    PAUSED = "paused", "Paused"
-    STOPPED = "stopped", "Stopped"
-    FINISHED = "finished", "Finished"
+    FREEZING = "freezing", gettext_lazy("Collecting its letters")
+    READY = "ready", gettext_lazy("Waits for its start")
+    RUNNING = "running", gettext_lazy("Running")
+    PAUSED = "paused", gettext_lazy("Paused")
+    STOPPED = "stopped", gettext_lazy("Stopped")
+    FINISHED = "finished", gettext_lazy("Finished")
 
 
 def _is_object(column: str) -> Q:
@@ -208,13 +209,13 @@ class RecoveryRun(models.Model):
 class ItemState(models.TextChoices):
     """How the recovery of one letter in a run stands; all but the first two are ends."""
 
-    WAITING = "waiting", "Waiting"
-    SENT = "sent", "Sent"
-    RECOVERED = "recovered", "Recovered"
-    FAILED_AGAIN = "failed_again", "Failed again"
-    FAILED_DIFFERENTLY = "failed_differently", "Failed differently"
-    SKIPPED = "skipped", "Skipped"
-    NO_ANSWER = "no_answer", "No answer"
+    WAITING = "waiting", gettext_lazy("Waiting")
+    SENT = "sent", gettext_lazy("Sent")
+    RECOVERED = "recovered", gettext_lazy("Recovered")
+    FAILED_AGAIN = "failed_again", gettext_lazy("Failed again")
+    FAILED_DIFFERENTLY = "failed_differently", gettext_lazy("Failed differently")
+    SKIPPED = "skipped", gettext_lazy("Skipped")
+    NO_ANSWER = "no_answer", gettext_lazy("No answer")
 
 
 class RecoveryItem(models.Model):

@@ -12,6 +12,8 @@ from typing import Any
 from uuid import UUID
 
 from django.db import connection
+from django.utils.translation import gettext as _
+from django.utils.translation import gettext_noop
 
 from deadletters.models import DeadLetter, DeadLetterSubject, OperatorAction
 from deadletters.queries.actions import describe
@@ -217,11 +219,19 @@ def _title(message_type: str, kind: str, what: str, before: str | None, after: s
         changed = OperatorAction(action=what, before=_json(before), after=_json(after))
         return f"{message_type}: {describe(changed)}"
     if kind == "death":
-        return message_type if what == "1" else f"{message_type} (death {what})"
-    return f"{message_type}: {_TITLES[kind]}"
+        return (
+            message_type
+            if what == "1"
+            else _("%(message_type)s (death %(number)s)") % {"message_type": message_type, "number": what}
+        )
+    return f"{message_type}: " + _(_TITLES[kind])
 
 
-_TITLES = {"sent": "recovery sent", "recovered": "recovered, the handler has handled it", "note": "note"}
+_TITLES = {
+    "sent": gettext_noop("recovery sent"),
+    "recovered": gettext_noop("recovered, the handler has handled it"),
+    "note": gettext_noop("note"),
+}
 
 
 def _json(text: str | None) -> Any:

@@ -1,19 +1,24 @@
 """What people did, in words."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from django.utils.translation import gettext as _
+from django.utils.translation import gettext_noop, ngettext
+
 from deadletters.models import Disposition, GroupState, OperatorAction, RecoveryStatus
 from deadletters.words.jsontexts import written
+from deadletters.words.stored import retold
+from deadletters.words.vocabulary import spaced, titled
 from queues.words.redaction import MASK, is_secret, mask
 from queues.words.text import cut
 
 _NAMES = {
-    "operator_disposition": "decision",
-    "fixed_in_generation": "fixed in build",
-    "quiet_until_generation": "quiet until build",
-    "quiet_until_count": "quiet until letters",
+    "operator_disposition": gettext_noop("decision"),
+    "fixed_in_generation": gettext_noop("fixed in build"),
+    "quiet_until_generation": gettext_noop("quiet until build"),
+    "quiet_until_count": gettext_noop("quiet until letters"),
 }
 
 MAX_VALUE = 300
@@ -51,15 +56,16 @@ def describe(action: OperatorAction) -> str:
     """Say an action in a line, such as "Changed owner: olga → vera, state: new → ongoing"."""
     before, after = _changes(action.before), _changes(action.after)
     if action.action == "recover" and after.get("outcome") == "sent":
-        return "Sent it back to its queue"
+        return _("Sent it back to its queue")
     if action.action == "recover":
-        return f"Tried to recover: {_shown('', after.get('outcome', ''))}"
+        return _("Tried to recover: %(outcome)s") % {"outcome": _shown("", after.get("outcome", ""))}
     if action.action == "triage" and after:
         changes = (f"{_name(key)}: {_shown(key, before.get(key))} → {_shown(key, after[key])}" for key in after)
-        return f"Changed {', '.join(changes)}"
+        return _("Changed %(changes)s") % {"changes": ", ".join(changes)}
     if action.action == "triage_many":
         asked = _shown("", after.get("verb", ""))
-        return f"Triaged at once ({asked}){_some(after.get('letters'), 'letters')}: {after.get('scope', '')}"
+        said = _("Triaged at once (%(verb)s)") % {"verb": asked} + _letters(after.get("letters"))
+        return f"{said}: {retold(str(after.get('scope', '')))}"
     if action.action in ("edit", "restore"):
         return _of_payload(action.action, before, after)
     found = (
@@ -68,29 +74,36 @@ def describe(action: OperatorAction) -> str:
         or _of_reading(action.action, after)
         or _of_views(action.action, before, after)
     )
-    return found or action.action.replace("_", " ").capitalize()
+    return found or titled(action.action)
 
 
 def _of_payload(action: str, before: Mapping[str, Any], after: Mapping[str, Any]) -> str:
-    did = f"Restored version {after.get('restored')} of" if action == "restore" else "Edited"
-    return f"{did} the payload: version {before.get('version')} → {after.get('version')}"
+    versions = {"old": before.get("version"), "new": after.get("version"), "restored": after.get("restored")}
+    if action == "restore":
+        return _("Restored version %(restored)s of the payload: version %(old)s → %(new)s") % versions
+    return _("Edited the payload: version %(old)s → %(new)s") % versions
 
 
 def _of_queues(action: str, before: Mapping[str, Any], after: Mapping[str, Any]) -> str:
     """Say what was done to a live message, a stream, a pause or a destination; empty for anything else."""
     outcome = after.get("outcome", "")
-    paused = " ".join(str(part) for name in ("source", "kind", "value") if (part := (after or before).get(name)))
+    paused = _paused(after or before)
     return {
-        "run_now": "Ran it now" if outcome == "due" else "Woke its drainers; it was due",
-        "stop": "Stopped it, and undid its run" if outcome == "revoked" else "Stopped it",
-        "dead_letter": "Dead-lettered it",
-        "let_stream_go": "Let its stream go on",
-        "pause": f"Paused {paused}",
-        "change_pause": f"Changed the pause of {paused}",
-        "resume": f"Resumed {paused}",
-        "purge": "Purged it",
-        "try_destination": f"Had {after.get('destination', '')} tried",
+        "run_now": _("Ran it now") if outcome == "due" else _("Woke its drainers; it was due"),
+        "stop": _("Stopped it, and undid its run") if outcome == "revoked" else _("Stopped it"),
+        "dead_letter": _("Dead-lettered it"),
+        "let_stream_go": _("Let its stream go on"),
+        "pause": _("Paused %(paused)s") % {"paused": paused},
+        "change_pause": _("Changed the pause of %(paused)s") % {"paused": paused},
+        "resume": _("Resumed %(paused)s") % {"paused": paused},
+        "purge": _("Purged it"),
+        "try_destination": _("Had %(destination)s tried") % {"destination": after.get("destination", "")},
     }.get(action, "")
+
+
+def _paused(values: Mapping[str, Any]) -> str:
+    parts = (values.get("source"), spaced(str(values.get("kind") or "")), values.get("value"))
+    return " ".join(str(part) for part in parts if part)
 
 
 def _of_runs(action: str, after: Mapping[str, Any]) -> str:
@@ -101,22 +114,26 @@ def _of_runs(action: str, after: Mapping[str, Any]) -> str:
     if isinstance(canary, int) and isinstance(letters, int):
         canary = min(canary, letters)
     return {
-        "run_prepare": "Prepared it",
-        "run_start": f"Started it{_some(letters, 'letters')}{_some(canary, 'first')}",
-        "run_pause": "Paused it",
-        "run_resume": "Resumed it",
-        "run_stop": f"Stopped it{_some(not_sent, 'not sent')}",
-        "run_discard": "Discarded it",
+        "run_prepare": _("Prepared it"),
+        "run_start": _("Started it")
+        + _letters(letters)
+        + _some(canary, lambda n: ngettext("%(n)s first", "%(n)s first", n)),
+        "run_pause": _("Paused it"),
+        "run_resume": _("Resumed it"),
+        "run_stop": _("Stopped it") + _some(not_sent, lambda n: ngettext("%(n)s not sent", "%(n)s not sent", n)),
+        "run_discard": _("Discarded it"),
     }.get(action, "")
 
 
 def _of_reading(action: str, after: Mapping[str, Any]) -> str:
     """Say what was read that not everybody sees, or taken away; empty for anything else."""
+    exported = _("Exported %(what)s as %(form)s") if after.get("filter") else _("Exported it as %(form)s")
+    size = _some(after.get("bytes"), lambda n: ngettext("%(n)s bytes", "%(n)s bytes", n))
     return {
-        "export": f"Exported {after.get('filter') or 'it'} as {after.get('form', '')}",
-        "download_payload": f"Downloaded the payload, unmasked{_some(after.get('bytes'), 'bytes')}",
-        "reveal": f"Revealed {after.get('field', '')}",
-        "note": "Wrote a note",
+        "export": exported % {"what": retold(str(after.get("filter"))), "form": after.get("form", "")},
+        "download_payload": _("Downloaded the payload, unmasked") + size,
+        "reveal": _("Revealed %(field)s") % {"field": retold(str(after.get("field", "")))},
+        "note": _("Wrote a note"),
     }.get(action, "")
 
 
@@ -124,16 +141,20 @@ def _of_views(action: str, before: Mapping[str, Any], after: Mapping[str, Any]) 
     """Say what was done to a saved view; empty for anything else."""
     name = str((after or before).get("view", ""))
     is_shared, was_shared = after.get("shared"), before.get("shared")
-    changed = f"Shared the view “{name}”" if is_shared and not was_shared else f"Changed the view “{name}”"
+    changed = _("Shared the view “%(name)s”") if is_shared and not was_shared else _("Changed the view “%(name)s”")
     return {
-        "save_view": f"Saved the view “{name}”{', for everybody' if is_shared else ''}",
-        "change_view": f"Unshared the view “{name}”" if was_shared and not is_shared else changed,
-        "remove_view": f"Removed the view “{name}”",
-    }.get(action, "")
+        "save_view": _("Saved the view “%(name)s”, for everybody") if is_shared else _("Saved the view “%(name)s”"),
+        "change_view": _("Unshared the view “%(name)s”") if was_shared and not is_shared else changed,
+        "remove_view": _("Removed the view “%(name)s”"),
+    }.get(action, "") % {"name": name}
 
 
-def _some(number: Any, what: str) -> str:
-    return f", {number:,} {what}" if isinstance(number, int) and number else ""
+def _letters(number: Any) -> str:
+    return _some(number, lambda n: ngettext("%(n)s letters", "%(n)s letters", n))
+
+
+def _some(number: Any, phrase: Callable[[int], str]) -> str:
+    return ", " + phrase(number) % {"n": f"{number:,}"} if isinstance(number, int) and number else ""
 
 
 def _changes(values: Any) -> Mapping[str, Any]:
@@ -141,7 +162,7 @@ def _changes(values: Any) -> Mapping[str, Any]:
 
 
 def _name(key: str) -> str:
-    return _NAMES.get(key, key.replace("_", " "))
+    return _(_NAMES[key]) if key in _NAMES else spaced(key)
 
 
 def _shown(key: str, value: Any) -> str:
@@ -155,4 +176,4 @@ def _shown(key: str, value: Any) -> str:
         return str(GroupState(value).label).lower()
     if key == "quiet_until":
         return f"{str(value)[:16].replace('T', ' ')} UTC"
-    return str(value)[:100].replace("_", " ") if not key else str(value)[:100]
+    return spaced(str(value)[:100]) if not key else str(value)[:100]

@@ -27,7 +27,7 @@ from deadletters.models import (
 from deadletters.models.letters import OWNER_PREFIX, TYPE_PREFIX
 from deadletters.queries import payloads
 from deadletters.queries.letterrows import LIST_FIELDS, Row, with_subjects
-from deadletters.words.errors import BadFilter, NoSuchLetter
+from deadletters.words.errors import NoSuchLetter
 from deadletters.words.filters import SOURCES, STATUSES, Cursor, LetterFilter
 
 COUNT_CAP = 10_000
@@ -122,7 +122,7 @@ def all_matching(filters: LetterFilter, *, now: datetime) -> Sequence[QuerySet[D
     payloads where not all of them can be looked through.
     """
     if filters.payload and is_cut_short(filters, now):
-        raise BadFilter(f"Only the newest {payloads.SEARCHED:,} payloads can be looked through: narrow it down.")
+        raise payloads.too_many()
     parts = [_filtered(part, filters) for part in _indexed(filters, now)]
     return parts if filters.status else [part.exclude(recovery_status=RecoveryStatus.RECOVERED) for part in parts]
 

@@ -6,8 +6,10 @@ from uuid import UUID
 
 from django.db.models import Func, IntegerField, QuerySet, TextField
 from django.db.models.functions import Cast
+from django.utils.translation import gettext as _
 
 from deadletters.models import DeadLetter
+from deadletters.words.errors import BadFilter
 from deadletters.words.jsontexts import masked_json
 
 SEARCHED = 1_000
@@ -40,3 +42,10 @@ def ids_with(letters: QuerySet[DeadLetter], text: str) -> Sequence[UUID]:
 
 def _visible(body: str) -> str:
     return masked_json(body, "event_data", max_characters=MAX_CHARACTERS).text.casefold()
+
+
+def too_many() -> BadFilter:
+    """Return the refusal of a search that has to look through all payloads and cannot."""
+    return BadFilter(
+        _("Only the newest %(most)s payloads can be looked through: narrow it down.") % {"most": f"{SEARCHED:,}"}
+    )

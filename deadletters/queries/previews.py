@@ -12,6 +12,8 @@ from typing import Any
 from uuid import UUID
 
 from django.db import connection
+from django.utils.translation import gettext as _
+from django.utils.translation import gettext_noop
 
 from deadletters.models import DeadLetter, ItemState, RecoveryItem
 from deadletters.queries import letters
@@ -111,7 +113,12 @@ def kinds(run_id: UUID) -> Sequence[Kind]:
     return [Kind(source=source, type=kind, target=target, n=n) for source, kind, target, n in found]
 
 
-_AGES = (("1 hour", 3_600), ("1 day", 86_400), ("7 days", 604_800), ("30 days", 2_592_000))
+_AGES = (
+    (gettext_noop("1 hour"), 3_600),
+    (gettext_noop("1 day"), 86_400),
+    (gettext_noop("7 days"), 604_800),
+    (gettext_noop("30 days"), 2_592_000),
+)
 """Ages with the seconds up to which they go; what is older is "longer"."""
 
 
@@ -128,8 +135,8 @@ def ages(run_id: UUID, now: datetime) -> Ages:
         run_id,
         now=now,
     )
-    told = [Age(name=name, n=n) for (name, _), n in zip(_AGES, numbers, strict=True)]
-    return Ages(ages=[*told, Age(name="longer", n=more)], oldest=oldest, newest=newest)
+    told = [Age(name=_(name), n=n) for (name, _limit), n in zip(_AGES, numbers, strict=True)]
+    return Ages(ages=[*told, Age(name=_("longer"), n=more)], oldest=oldest, newest=newest)
 
 
 def streams(run_id: UUID) -> Streams:

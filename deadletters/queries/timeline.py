@@ -5,9 +5,13 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from uuid import UUID
 
+from django.utils.translation import gettext as _
+from django.utils.translation import gettext_noop
+
 from deadletters.models import DeadLetterDeath, OperatorAction, Verdict
 from deadletters.queries.actions import describe
 from deadletters.queries.parts import EVENTS, History
+from deadletters.words.vocabulary import spaced
 from queues.models import DeliveryLogEntry
 
 LIMIT = 100
@@ -46,7 +50,7 @@ def of(history: History, before: datetime | None = None) -> Timeline:
         *map(_run, history.log),
         *(event for death in history.deaths for event in _death(death, in_runs)),
         *(
-            Event(at=note.written_at, kind="note", title="Note", text=note.text, by=note.author)
+            Event(at=note.written_at, kind="note", title=_("Note"), text=note.text, by=note.author)
             for note in history.notes
         ),
         *(event for action in history.actions for event in _action(action)),
@@ -94,20 +98,22 @@ def _moment(event: Event) -> tuple[datetime, bool]:
 
 
 _OUTCOMES = {
-    "success": "Handled",
-    "failure": "Failed",
-    "terminal": "Failed for good",
-    "delayed": "Delayed",
-    "worker_lost": "Worker lost",
-    "released": "Given back, not counted",
+    "success": gettext_noop("Handled"),
+    "failure": gettext_noop("Failed"),
+    "terminal": gettext_noop("Failed for good"),
+    "delayed": gettext_noop("Delayed"),
+    "worker_lost": gettext_noop("Worker lost"),
+    "released": gettext_noop("Given back, not counted"),
 }
 
 
 def _run(entry: DeliveryLogEntry) -> Event:
-    took = f" after {entry.duration_ms:,} ms" if entry.duration_ms is not None else ""
-    life = f" of life {entry.life}" if entry.life > 1 else ""
-    build = f" · build {entry.generation}" if entry.generation else ""
-    title = f"{_OUTCOMES.get(entry.outcome, entry.outcome)}{took} · attempt {entry.attempt}{life}{build}"
+    outcome = _(_OUTCOMES[entry.outcome]) if entry.outcome in _OUTCOMES else entry.outcome
+    if entry.duration_ms is not None:
+        outcome = _("%(outcome)s after %(n)s ms") % {"outcome": outcome, "n": f"{entry.duration_ms:,}"}
+    attempt = _("attempt %(attempt)s of life %(life)s") if entry.life > 1 else _("attempt %(attempt)s")
+    build = [_("build %(build)s") % {"build": entry.generation}] if entry.generation else []
+    title = " · ".join([outcome, attempt % {"attempt": entry.attempt, "life": entry.life}, *build])
     return Event(at=_ended_at(entry), kind=entry.outcome, title=title, text=entry.failure_message or "")
 
 
@@ -119,15 +125,19 @@ def _ended_at(entry: DeliveryLogEntry) -> datetime:
 
 
 def _death(death: DeadLetterDeath, in_runs: Mapping[UUID, UUID]) -> Iterable[Event]:
-    nth = "Dead-lettered" if death.number == 1 else f"Dead-lettered again (death {death.number})"
-    title = f"{nth} · build {death.generation or '–'}"
+    nth = (
+        _("Dead-lettered")
+        if death.number == 1
+        else _("Dead-lettered again (death %(number)s)") % {"number": death.number}
+    )
+    title = f"{nth} · " + _("build %(build)s") % {"build": death.generation or "–"}
     yield Event(at=death.dead_lettered_at, kind="death", title=title, text=_line(death))
     if death.verdict_at is not None and death.verdict == "recovered":
-        yield Event(at=death.verdict_at, kind="recovered", title="Recovered: the handler has handled it")
+        yield Event(at=death.verdict_at, kind="recovered", title=_("Recovered: the handler has handled it"))
     if death.recovery_sent_at is not None:
-        ended = f", {Verdict(death.verdict).label.lower()}" if death.verdict not in (None, Verdict.RECOVERED) else ""
+        ended = f", {spaced(str(death.verdict))}" if death.verdict not in (None, Verdict.RECOVERED) else ""
         run = in_runs.get(death.recovery_item_id) if death.recovery_item_id else None
-        title, by = f"Recovery sent{ended}", death.recovery_actor or ""
+        title, by = _("Recovery sent") + ended, death.recovery_actor or ""
         yield Event(at=death.recovery_sent_at, kind="sent", title=title, by=by, run=run)
 
 

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
 from django.utils import timezone
+from django.utils.translation import gettext_noop
 
 from deadletters.models import Generation
 from deadletters.queries import counts
@@ -34,9 +35,9 @@ class Span:
 SPANS: Mapping[str, Span] = {
     span.name: span
     for span in (
-        Span(name="24h", label="24 hours", step=HOUR, steps=24),
-        Span(name="7d", label="7 days", step=HOUR, steps=7 * 24),
-        Span(name="30d", label="30 days", step=DAY, steps=30),
+        Span(name="24h", label=gettext_noop("24 hours"), step=HOUR, steps=24),
+        Span(name="7d", label=gettext_noop("7 days"), step=HOUR, steps=7 * 24),
+        Span(name="30d", label=gettext_noop("30 days"), step=DAY, steps=30),
     )
 }
 

@@ -13,6 +13,7 @@ from deadletters.queries import deadlines, letters
 from deadletters.queries.replays import replayable
 from deadletters.store import runs as writing
 from deadletters.words.errors import BadFilter, BadScope
+from deadletters.words.language import english
 from deadletters.words.scopes import MAX_PICKED, Letters, Matching, Replay, Scope, scope_of
 
 MAX_ITEMS = 1_000_000
@@ -60,6 +61,7 @@ SELECT gen_random_uuid(), r.run_id, p.id, %s + row_number() OVER (ORDER BY p.id)
 """
 
 
+@english()
 def freeze(run: RecoveryRun) -> bool:
     """Write the items of a run that the caller has locked, in one statement: what matches at one moment.
 

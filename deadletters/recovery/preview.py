@@ -6,6 +6,9 @@ from dataclasses import dataclass
 from datetime import datetime
 from uuid import UUID
 
+from django.utils.translation import gettext as _
+from django.utils.translation import gettext_noop
+
 from deadletters.models import DeadLetter
 from deadletters.queries import previews, risks
 from deadletters.queries.previews import Ages, Kind, Streams, Unsendable
@@ -85,9 +88,9 @@ def preview(run_id: UUID) -> Preview:
         kinds = read("kinds of letters", lambda: previews.kinds(run_id)).value
         is_cut = read("size of the run", lambda: previews.is_cut(run_id)).value
         return Preview(
-            sources=_breakdown("Source", kinds, lambda kind: kind.source),
-            types=_breakdown("Type", kinds, lambda kind: kind.type),
-            targets=_breakdown("Goes to", kinds, lambda kind: kind.target),
+            sources=_breakdown(_("Source"), kinds, lambda kind: kind.source),
+            types=_breakdown(_("Type"), kinds, lambda kind: kind.type),
+            targets=_breakdown(_("Goes to"), kinds, lambda kind: kind.target),
             ages=read("ages of letters", lambda: previews.ages(run_id, now)).value,
             streams=read("streams of letters", lambda: previews.streams(run_id)).value,
             unsendable=read("letters that would not be sent", lambda: previews.unsendable(run_id)).value,
@@ -116,24 +119,35 @@ def _breakdown(title: str, kinds: Sequence[Kind] | None, name_of: Callable[[Kind
 
 _SAID = {
     "handled_before": (
-        "The effect seems to exist already",
-        "Their messages were handled or published before. Sending them again may do it twice.",
+        gettext_noop("The effect seems to exist already"),
+        gettext_noop("Their messages were handled or published before. Sending them again may do it twice."),
     ),
     "overtaken": (
-        "Later ones of their stream were applied already",
-        "They would be applied out of order, after what came later.",
+        gettext_noop("Later ones of their stream were applied already"),
+        gettext_noop("They would be applied out of order, after what came later."),
     ),
     "failing_now": (
-        "This fault is happening right now",
-        "The last letter that died of it did so within 5 minutes. They may fail again, unless it was mended since.",
+        gettext_noop("This fault is happening right now"),
+        gettext_noop(
+            "The last letter that died of it did so within 5 minutes. They may fail again, unless it was mended since."
+        ),
     ),
-    "no_worker": ("No worker is alive", "What is sent waits in its queue until one starts."),
-    "unhandled": ("No live worker handles them", "They would die again, as messages without a handler."),
-    "paused": ("Paused", "What is sent waits until somebody resumes it."),
-    "down": ("Their destination is down", "What is sent waits until the destination answers again."),
+    "no_worker": (
+        gettext_noop("No worker is alive"),
+        gettext_noop("What is sent waits in its queue until one starts."),
+    ),
+    "unhandled": (
+        gettext_noop("No live worker handles them"),
+        gettext_noop("They would die again, as messages without a handler."),
+    ),
+    "paused": (gettext_noop("Paused"), gettext_noop("What is sent waits until somebody resumes it.")),
+    "down": (
+        gettext_noop("Their destination is down"),
+        gettext_noop("What is sent waits until the destination answers again."),
+    ),
     "behind_another": (
-        "Their stream waits behind another letter",
-        "They are passed over until that letter is recovered, or its stream is let go.",
+        gettext_noop("Their stream waits behind another letter"),
+        gettext_noop("They are passed over until that letter is recovered, or its stream is let go."),
     ),
 }
 
@@ -165,5 +179,9 @@ def _risks(run_id: UUID, kinds: Sequence[Kind] | None, now: datetime, read: Read
 def _risk(key: str, found: Found | None) -> Risk:
     title, meaning = _SAID[key]
     return Risk(
-        key=key, title=title, meaning=meaning, n=None if found is None else found.n, names=found.names if found else ()
+        key=key,
+        title=_(title),
+        meaning=_(meaning),
+        n=None if found is None else found.n,
+        names=found.names if found else (),
     )

@@ -10,6 +10,7 @@ from uuid import UUID
 from django.db import IntegrityError, transaction
 from django.db.models.functions import Now
 from django.utils import timezone
+from django.utils.translation import gettext as _
 from uuid_utils.compat import uuid7
 
 from deadletters.models import ItemState, RecoveryRun, RunKind, RunState
@@ -21,8 +22,11 @@ from deadletters.store.audit import Actor
 from deadletters.triage.actors import actor
 from deadletters.words import access
 from deadletters.words.errors import BadChange, BadPlan, NoSuchRun, StaleChange
+from deadletters.words.language import english
 from deadletters.words.plans import Plan
 from deadletters.words.scopes import Letters, Matching, Scope
+from deadletters.words.stored import retold
+from deadletters.words.vocabulary import spaced
 from queues.words.text import storable
 
 CONFIRM_ABOVE = 100
@@ -95,11 +99,13 @@ def begin(
 
 
 def _make(*, kind: RunKind, scope: Scope, plan: Plan, by: Actor, reason: str, **columns: Any) -> RecoveryRun:
+    with english():
+        scope_words = scope.words()
     return RecoveryRun.objects.create(
         run_id=uuid7(),
         kind=kind,
         scope=scope.as_json(),
-        scope_words=scope.words(),
+        scope_words=scope_words,
         plan=plan.as_json(),
         actor=by.name,
         actor_id=by.id,
@@ -120,14 +126,14 @@ def start(
     by, run = _locked(user, run_id)
     _refuse(run, RunState.READY)
     if run.starts_at is not None:
-        raise BadChange("state", "has been started already")
+        raise BadChange("state", _("has been started already"))
     if row_version not in (None, run.row_version):
         raise StaleChange
     to_send = runs.to_send(run_id)
     if count is not None and count != to_send:
-        raise BadPlan("count", f"must be the number of letters to send, {to_send:,}")
+        raise BadPlan("count", _("must be the number of letters to send, %(to_send)s") % {"to_send": f"{to_send:,}"})
     if count is None and to_send > CONFIRM_ABOVE:
-        raise BadPlan("count", f"must be said above {CONFIRM_ABOVE} letters")
+        raise BadPlan("count", _("must be said above %(most)s letters") % {"most": CONFIRM_ABOVE})
     reason = storable(reason)[:MAX_REASON] or run.reason
     writing.change(run_id, plan=plan.as_json(), starts_at=plan.starts_at or Now(), reason=reason)
     _note(by, run, "run_start", {"plan": plan.as_json(), "letters": to_send}, reason)
@@ -163,12 +169,12 @@ def stop(*, user: Any, run_id: UUID, reason: str = "") -> None:
     """
     by, run = _locked(user, run_id)
     if run.state not in OPEN:
-        raise BadChange("state", f"is {run.state} already")
+        raise BadChange("state", _("is %(state)s already") % {"state": spaced(run.state)})
     _refuse_stopping(run)
     unsent = run.items.filter(state=ItemState.WAITING).count()
     writing.change(run_id, state=RunState.RUNNING, stop_reason=f"stopped by {by.name}")
     _note(by, run, "run_stop", {"not_sent": unsent}, reason)
-    for _ in range(2 if unsent <= writing.SKIPPED_AT_ONCE else 0):
+    for _step in range(2 if unsent <= writing.SKIPPED_AT_ONCE else 0):
         step_run(run_id)
 
 
@@ -182,12 +188,15 @@ def _locked(user: Any, run_id: UUID) -> tuple[Actor, RecoveryRun]:
 
 def _refuse(run: RecoveryRun, wanted: RunState) -> None:
     if run.state != wanted:
-        raise BadChange("state", f"is {run.state}; this needs it to be {wanted}")
+        raise BadChange(
+            "state",
+            _("is %(state)s; this needs it to be %(wanted)s") % {"state": spaced(run.state), "wanted": spaced(wanted)},
+        )
 
 
 def _refuse_stopping(run: RecoveryRun) -> None:
     if run.stop_reason:
-        raise BadChange("state", f"is being {run.stop_reason}")
+        raise BadChange("state", _("is being %(stopped)s") % {"stopped": retold(run.stop_reason)})
 
 
 def _note(by: Actor, run: RecoveryRun, action: str, after: dict[str, Any], reason: str) -> None:

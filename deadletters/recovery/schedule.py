@@ -11,6 +11,7 @@ from uuid import UUID
 
 import structlog
 from django.db import transaction
+from django.utils.translation import gettext as _
 
 from deadletters.models import RecoveryRun, RunKind
 from deadletters.queries.schedule import latest_scans
@@ -64,13 +65,13 @@ class State:
         return self.until is not None
 
     def words(self) -> str:
-        """Say it in English."""
+        """Say it in words."""
         if self.until is None:
-            return "The schedule recovers what is due."
-        return (
-            f"The schedule is suspended until {self.until:%Y-%m-%d %H:%M} UTC: at least half of the letters of its last"
-            f" {BREAKER_SCANS} scans had died since the scan before. People recover as usual."
-        )
+            return _("The schedule recovers what is due.")
+        return _(
+            "The schedule is suspended until %(until)s UTC: at least half of the letters of its last"
+            " %(scans)s scans had died since the scan before. People recover as usual."
+        ) % {"until": f"{self.until:%Y-%m-%d %H:%M}", "scans": BREAKER_SCANS}
 
 
 def state(now: datetime | None = None) -> State:

@@ -18,6 +18,7 @@ from deadletters.recovery.freezing import freeze
 from deadletters.recovery.standings import Counts, Standing
 from deadletters.store import runs as writing
 from deadletters.words.errors import BadPlan
+from deadletters.words.language import english
 from deadletters.words.plans import Plan
 from queues import wakeups
 from queues.store.live import clock
@@ -95,7 +96,8 @@ def _step(run: RecoveryRun, counts: Counts) -> bool:
     if run.state == RunState.FREEZING:
         return freeze(run)
     try:
-        plan = Plan.from_json(run.plan)
+        with english():  # what is wrong with it is stored
+            plan = Plan.from_json(run.plan)
     except BadPlan as exc:
         writing.change(run.run_id, stop_reason=f"stopped: its plan is not understood: {exc}")
         return True

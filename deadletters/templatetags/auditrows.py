@@ -14,11 +14,12 @@ from django.utils.translation import gettext as _
 from deadletters.queries.actions import Change, changes_of
 from deadletters.queries.audit import MAX_VALUES, Row
 from deadletters.templatetags.actions import said
-from deadletters.templatetags.deadletters import address, ago, clock, group_title, icon, masked, name, short, spaced
+from deadletters.templatetags.deadletters import address, ago, clock, group_title, icon, masked, name, short
 from deadletters.templatetags.markup import fill, fill_each
 from deadletters.templatetags.runs import run_title
 from deadletters.words.filters import ActionFilter
 from deadletters.words.jsontexts import masked_head
+from deadletters.words.vocabulary import spaced
 
 register = template.Library()
 

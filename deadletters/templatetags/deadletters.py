@@ -4,17 +4,21 @@ import re
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime, tzinfo
 from functools import lru_cache
+from html import escape
 from typing import Any
 from urllib.parse import urlencode
 from uuid import UUID
 
 from django import template
 from django.conf import settings
+from django.template.defaultfilters import stringfilter
 from django.templatetags.static import static
 from django.urls import get_script_prefix, get_urlconf, reverse
 from django.utils.safestring import SafeString
 from django.utils.text import Truncator
 from django.utils.timezone import get_current_timezone, localtime
+from django.utils.translation import gettext as _
+from django.utils.translation import gettext_noop, ngettext
 
 from deadletters.conf import conf
 from deadletters.models import DeadLetter, FailureGroup, GroupState, RecoveryStatus
@@ -27,6 +31,8 @@ from deadletters.words.charts import sparkline as draw_sparkline
 from deadletters.words.errortexts import Relation, Step, steps_of
 from deadletters.words.filters import SOURCES, STATUSES, reason_name
 from deadletters.words.filters.listfilter import ListFilter
+from deadletters.words.stored import retold
+from deadletters.words.vocabulary import amount, spaced
 from queues.models import Source
 from queues.words.redaction import mask_text
 from queues.words.text import cut, visible
@@ -46,22 +52,28 @@ MAX_COUNTED = 10_000
 
 NONE = UUID(int=0)
 """Stands for the id in an address that is looked up once for all."""
-_STATES = {
-    RecoveryStatus.PENDING: ("open", "Open"),
-    RecoveryStatus.RECOVERING: ("recovering", "Recovering"),
-    RecoveryStatus.HELD: ("held", "Held"),
-    RecoveryStatus.RECOVERED: ("recovered", "Recovered"),
-    RecoveryStatus.PERMANENTLY_FAILED: ("given-up", "Given up"),
+_STATES: Mapping[int, tuple[str, str]] = {
+    RecoveryStatus.PENDING: ("open", gettext_noop("Open")),
+    RecoveryStatus.RECOVERING: ("recovering", gettext_noop("Recovering")),
+    RecoveryStatus.HELD: ("held", gettext_noop("Held")),
+    RecoveryStatus.RECOVERED: ("recovered", gettext_noop("Recovered")),
+    RecoveryStatus.PERMANENTLY_FAILED: ("given-up", gettext_noop("Given up")),
+}
+_SOURCES: Mapping[str, str] = {
+    Source.INBOX: gettext_noop("Inbox"),
+    Source.OUTBOX: gettext_noop("Outbox"),
+    Source.PERSPECTIVE: gettext_noop("Perspectives"),
+    Source.BROKER: gettext_noop("Broker"),
 }
 _CAUSES = {
-    "budget_spent": "It failed as often as it may.",
-    "terminal": "Its handler said that it can never succeed.",
-    "delay_cap": "It asked to wait more often than it may.",
-    "worker_lost": "The process that ran it was lost, as often as it may be.",
-    "no_handler": "No live worker handles its type.",
-    "unreadable": "Its payload cannot be read.",
-    "imported": "A broker had given up on it.",
-    "operator": "A person moved it here.",
+    "budget_spent": gettext_noop("It failed as often as it may."),
+    "terminal": gettext_noop("Its handler said that it can never succeed."),
+    "delay_cap": gettext_noop("It asked to wait more often than it may."),
+    "worker_lost": gettext_noop("The process that ran it was lost, as often as it may be."),
+    "no_handler": gettext_noop("No live worker handles its type."),
+    "unreadable": gettext_noop("Its payload cannot be read."),
+    "imported": gettext_noop("A broker had given up on it."),
+    "operator": gettext_noop("A person moved it here."),
 }
 _STEPS = ((60, "s", 1), (3600, "min", 60), (86400, "h", 3600), (86400 * 60, "d", 86400))
 
@@ -71,15 +83,16 @@ def ago(moment: datetime, now: datetime) -> str:
     """Return how long ago, in the largest fitting unit; how far ahead for what is more than a minute off."""
     seconds = int((now - moment).total_seconds())
     if seconds < -60:
-        return f"in {_span(-seconds)}"
-    return f"{_span(seconds)} ago" if seconds > 0 else "now"
+        return _("in %(span)s") % {"span": age(-seconds)}
+    return _("%(span)s ago") % {"span": age(seconds)} if seconds > 0 else _("now")
 
 
-def _span(seconds: int) -> str:
+def age(seconds: int) -> str:
+    """Write a time in the largest unit that it fills."""
     for below, unit, size in _STEPS:
         if seconds < below:
-            return f"{seconds // size} {unit}"
-    return f"{seconds // 86400:,} d"
+            return amount(seconds // size, unit)
+    return amount(f"{seconds // 86400:,}", "d")
 
 
 @register.simple_tag
@@ -89,7 +102,7 @@ def moment(at: datetime | None, now: datetime) -> SafeString | str:
         return "–"
     utc = at.astimezone(UTC).isoformat()
     # No digit has to be escaped, and a page of groups has 150 times.
-    said = f'title="{utc[:10]} {utc[11:19]} UTC">{ago(at, now)}'
+    said = f'title="{utc[:10]} {utc[11:19]} UTC">{escape(ago(at, now))}'
     return SafeString(f'<time class="ago" datetime="{utc}" {said}</time>')
 
 
@@ -106,10 +119,14 @@ def clock(at: datetime) -> SafeString:
 
 
 @register.simple_tag
-@lru_cache(maxsize=128)
 def state(status: int) -> SafeString:
     """Render a recovery status as a chip with a shape, so that colour is never alone."""
-    key, name = _STATES.get(RecoveryStatus(status), ("open", str(status)))
+    key, name = _STATES[status]
+    return _state_chip(key, _(name))
+
+
+@lru_cache(maxsize=128)
+def _state_chip(key: str, name: str) -> SafeString:
     return fill('<span class="chip state-{}">{}{}</span>', key, icon(f"state-{key}"), name)
 
 
@@ -127,22 +144,21 @@ def reason(number: int) -> str:
     return reason_name(number)
 
 
-@register.filter
-def spaced(name: str) -> str:
-    """Return a name of the code as words."""
-    return str(name).replace("_", " ")
+register.filter("spaced", stringfilter(spaced))
+register.filter("retold", stringfilter(retold))
+register.filter("translated", stringfilter(_))
 
 
 @register.filter
 def cause_words(cause: str | None) -> str:
     """Say in a sentence why a letter is dead."""
-    return _CAUSES.get(cause or "", "Its source did not say why.")
+    return _(_CAUSES[cause]) if cause in _CAUSES else _("Its source did not say why.")
 
 
 @register.filter
 def source_name(source: str) -> str:
     """Return a source table's name for people."""
-    return dict(Source.choices).get(source, source)
+    return _(_SOURCES[source]) if source in _SOURCES else source
 
 
 _MODULE = re.compile(r"^(?:[A-Za-z_]\w*\.)+(?=[A-Z]\w*(?: \[[^\]\n]{1,40}\])?(?::|$))")
@@ -182,17 +198,17 @@ def error_steps(text: str | None) -> Sequence[Step]:
 
 
 _RELATIONS = {
-    Relation.CAUSE: "Its direct cause",
-    Relation.CONTEXT: "It was raised while handling",
-    Relation.BEHIND: "Behind it",
-    Relation.MEMBER: "One of its group",
+    Relation.CAUSE: gettext_noop("Its direct cause"),
+    Relation.CONTEXT: gettext_noop("It was raised while handling"),
+    Relation.BEHIND: gettext_noop("Behind it"),
+    Relation.MEMBER: gettext_noop("One of its group"),
 }
 
 
 @register.filter
 def relation_words(relation: Relation) -> str:
     """Say what an exception has to do with the one before it."""
-    return _RELATIONS[relation]
+    return _(_RELATIONS[relation])
 
 
 @register.simple_tag
@@ -241,26 +257,27 @@ def query(filters: ListFilter, **changes: Any) -> str:
 def group_state(group: FailureGroup) -> SafeString:
     """Render the state of a group's triage as a chip with a shape."""
     known = GroupState(group.state)
-    name = "Fixed" if known is GroupState.FIXED else known.label
+    name = _("Fixed") if known is GroupState.FIXED else known.label
     return fill('<span class="chip group-{}">{}{}</span>', known.value, icon(f"group-{known.value}"), name)
 
 
 @register.filter
 def group_title(group: FailureGroup) -> str:
     """Return what a group is called; one that is not named yet by its sample."""
-    return mask_text(group.title or group.sample_line or "") or "A fault without a text"
+    return mask_text(group.title or group.sample_line or "") or _("A fault without a text")
 
 
 @register.simple_tag
 def quiet(row: DeadLetter | FailureGroup, now: datetime) -> str:
     """Say until when a letter or a group is quiet; empty when it is not."""
     until = row.quiet_until
-    is_quiet = until is not None and until > now
-    said = [f"until {clocks.said(until, get_current_timezone())}"] if until is not None and is_quiet else []
+    said = []
+    if until is not None and until > now:
+        said.append(_("until %(time)s") % {"time": clocks.said(until, get_current_timezone())})
     if row.quiet_until_generation:
-        said.append(f"until build {row.quiet_until_generation}")
-    if isinstance(row, FailureGroup) and row.quiet_until_count:
-        said.append(f"until {row.quiet_until_count:,} letters")
+        said.append(_("until build %(build)s") % {"build": row.quiet_until_generation})
+    if isinstance(row, FailureGroup) and (n := row.quiet_until_count):
+        said.append(ngettext("until %(n)s letters", "until %(n)s letters", n) % {"n": f"{n:,}"})
     return ", ".join(said)
 
 
@@ -321,27 +338,32 @@ def thousands(number: int) -> str:
 
 
 _SORTS = {
-    "last_seen": "last seen",
-    "first_seen": "newest",
-    "open": "most open",
-    "total": "most letters",
-    "rate": "most deaths lately",
+    "last_seen": gettext_noop("last seen"),
+    "first_seen": gettext_noop("newest"),
+    "open": gettext_noop("most open"),
+    "total": gettext_noop("most letters"),
+    "rate": gettext_noop("most deaths lately"),
 }
 
 
 @register.filter
 def sort_name(name: str) -> str:
     """Return the name of an order for people."""
-    return _SORTS.get(name, name)
+    return _(_SORTS.get(name, name))
 
 
-_DECISIONS = {"hold": "Hold", "release": "Release", "give_up": "Give up", "reopen": "Open again"}
+_DECISIONS = {
+    "hold": gettext_noop("Hold"),
+    "release": gettext_noop("Release"),
+    "give_up": gettext_noop("Give up"),
+    "reopen": gettext_noop("Open again"),
+}
 
 
 @register.filter
 def decision_name(name: str) -> str:
     """Return the name of a decision about a letter for people."""
-    return _DECISIONS.get(name, name)
+    return _(_DECISIONS.get(name, name))
 
 
 @register.simple_tag

@@ -18,6 +18,7 @@ from deadletters.templatetags.markup import fill
 from deadletters.words.commands import command_for
 from deadletters.words.filters import GROUPED_BY, LetterFilter
 from deadletters.words.sparkbars import SparkBars, sparkbars
+from deadletters.words.vocabulary import capital, spaced
 
 register = template.Library()
 
@@ -69,7 +70,8 @@ def triage_state(group: FailureGroup) -> SafeString:
         return group_state(group)
     build = name(group.fixed_in_generation)
     short = build if len(build) <= MAX_BUILD else f"{build[: MAX_BUILD - 1]}…"
-    return fill('<span class="chip group-fixed" title="{}">{}Fixed in {}</span>', build, icon("group-fixed"), short)
+    said = _("Fixed in %(build)s") % {"build": short}
+    return fill('<span class="chip group-fixed" title="{}">{}{}</span>', build, icon("group-fixed"), said)
 
 
 @register.filter
@@ -133,10 +135,10 @@ def _opens(group_id: UUID) -> LetterFilter:
 @register.filter
 def grouping_name(by: str) -> str:
     """Return for people what letters are put together by."""
-    return GROUPED_BY[by].capitalize()
+    return capital(_(GROUPED_BY[by]))
 
 
 @register.filter
 def spaced_reason(value: str, by: str) -> str:
     """Return a value as people read it: a reason is a name of the code."""
-    return value.replace("_", " ") if by == "reason" else value
+    return spaced(value) if by == "reason" else value

@@ -12,6 +12,7 @@ from deadletters.templatetags.deadletters import address, masked, moment, name, 
 from deadletters.templatetags.live import when
 from deadletters.templatetags.markup import fill
 from deadletters.templatetags.runs import item_state
+from deadletters.words.stored import retold
 
 register = template.Library()
 
@@ -48,7 +49,7 @@ def item_row(
     item: RecoveryItem, letter: DeadLetter | None, trouble: object, labels: Mapping[str, str], now: datetime
 ) -> SafeString:
     """Draw the row of a letter in a run; `trouble`: why it is not known which letters are still there."""
-    why = masked(item.why) or ("" if letter or trouble else labels["purged"])
+    why = retold(masked(item.why)) or ("" if letter or trouble else labels["purged"])
     is_put_off = item.delayed_until and item.state == ItemState.SENT
     line = masked(letter.error_line) if letter else ""
     return fill(

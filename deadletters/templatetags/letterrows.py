@@ -16,6 +16,7 @@ from django.template.defaulttags import CsrfTokenNode
 from django.urls import reverse
 from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
+from django.utils.translation import gettext_noop
 
 from deadletters.models import DeadLetter, Disposition, RecoveryStatus
 from deadletters.queries.letterrows import Row
@@ -32,7 +33,6 @@ from deadletters.templatetags.deadletters import (
     reason,
     short,
     source_name,
-    spaced,
     state,
     subject_link,
     without_module,
@@ -43,6 +43,7 @@ from deadletters.views.justdone import NOTHING, JustDone
 from deadletters.words.filters import MAX_TEXT, SOURCES, LetterFilter
 from deadletters.words.filters.letters import OTHER_SOURCES
 from deadletters.words.policies import decisions_on
+from deadletters.words.vocabulary import spaced
 
 register = template.Library()
 
@@ -59,14 +60,14 @@ _APART = SafeString(' hx-swap-oob="true"')
 _NOTHING = SafeString('<span class="quiet nothing">–</span>')
 _SOURCE_NAMES = {table: name for name, table in SOURCES.items()}
 _DECIDED = {
-    Disposition.RETRY_NOW: "retry now",
-    Disposition.HOLD_INDEFINITELY: "held by a person",
-    Disposition.MARK_PERMANENTLY_FAILED: "by a person",
+    Disposition.RETRY_NOW: gettext_noop("retry now"),
+    Disposition.HOLD_INDEFINITELY: gettext_noop("held by a person"),
+    Disposition.MARK_PERMANENTLY_FAILED: gettext_noop("by a person"),
 }
 _DECIDED_IN_FLIGHT = {
-    Disposition.RETRY_NOW: "then retry",
-    Disposition.HOLD_INDEFINITELY: "then hold",
-    Disposition.MARK_PERMANENTLY_FAILED: "then give up",
+    Disposition.RETRY_NOW: gettext_noop("then retry"),
+    Disposition.HOLD_INDEFINITELY: gettext_noop("then hold"),
+    Disposition.MARK_PERMANENTLY_FAILED: gettext_noop("then give up"),
 }
 
 
@@ -214,10 +215,10 @@ def _decided(letter: DeadLetter) -> str:
     if disposition is Disposition.NONE or letter.recovery_status == RecoveryStatus.RECOVERED:
         return ""
     if letter.recovery_status == RecoveryStatus.RECOVERING:
-        return _DECIDED_IN_FLIGHT[disposition]
+        return _(_DECIDED_IN_FLIGHT[disposition])
     if letter.held_by_group is not None:
-        return "with its group"
-    return "by a person" if letter.recovery_status == RecoveryStatus.HELD else _DECIDED[disposition]
+        return _("with its group")
+    return _("by a person") if letter.recovery_status == RecoveryStatus.HELD else _(_DECIDED[disposition])
 
 
 def _error(letter: DeadLetter, words: RowWords) -> SafeString:
@@ -278,8 +279,8 @@ def _attempts(letter: DeadLetter) -> SafeString:
     if letter.deaths < 2:
         return SafeString(letter.attempts_when_dlq)
     kind, mark = "often" if letter.deaths >= DIED_OFTEN else "again", icon("group-regressed")
-    chip = '{} <span class="chip deaths-{}">{}died {}×</span>'
-    return fill(chip, letter.attempts_when_dlq, kind, mark, f"{letter.deaths:,}")
+    chip = '{} <span class="chip deaths-{}">{}{}</span>'
+    return fill(chip, letter.attempts_when_dlq, kind, mark, _("died %(n)s×") % {"n": f"{letter.deaths:,}"})
 
 
 _ACTS = """<td class="acts"><form method="post" action="{act}" hx-post="{act}" hx-target="closest tr"

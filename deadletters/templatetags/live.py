@@ -4,13 +4,16 @@ from datetime import UTC, datetime, timedelta
 
 from django import template
 from django.utils.safestring import SafeString
+from django.utils.translation import gettext as _
+from django.utils.translation import gettext_noop
 
 from deadletters.queries.depths import Depth
 from deadletters.queries.live import COUNT_CAP, Live
 from deadletters.templatetags import trees
-from deadletters.templatetags.deadletters import ago, icon
+from deadletters.templatetags.deadletters import age, ago, icon
 from deadletters.templatetags.markup import fill
 from deadletters.words.filters import SOURCES
+from deadletters.words.vocabulary import amount
 from queues.models import CircuitState, Destination, PauseKind, SourcePause
 from queues.words.sources import STOPPED_UNTIL
 
@@ -18,25 +21,25 @@ register = template.Library()
 
 _UNITS = ((86_400, "d", 3_600, "h"), (3_600, "h", 60, "min"), (60, "min", 1, "s"))
 _STATES = {
-    "in_flight": ("running", "In flight"),
-    "waiting": ("arrow", "Waiting"),
-    "delayed": ("clock", "Delayed"),
-    "stopped": ("stop", "Stopped"),
-    "held": ("state-held", "Held"),
-    "paused": ("pause", "Paused"),
-    "gone": ("state-recovered", "Gone"),
+    "in_flight": ("running", gettext_noop("In flight")),
+    "waiting": ("arrow", gettext_noop("Waiting")),
+    "delayed": ("clock", gettext_noop("Delayed")),
+    "stopped": ("stop", gettext_noop("Stopped")),
+    "held": ("state-held", gettext_noop("Held")),
+    "paused": ("pause", gettext_noop("Paused")),
+    "gone": ("state-recovered", gettext_noop("Gone")),
 }
 _WHY = {
-    "sent": "as its sender asked",
-    "delayed": "as its handler asked",
-    "failure": "after a failure",
-    "worker_lost": "after a lost worker",
-    "released": "given back, not counted",
+    "sent": gettext_noop("as its sender asked"),
+    "delayed": gettext_noop("as its handler asked"),
+    "failure": gettext_noop("after a failure"),
+    "worker_lost": gettext_noop("after a lost worker"),
+    "released": gettext_noop("given back, not counted"),
 }
 _CIRCUITS = {
-    CircuitState.CLOSED: ("state-recovered", "state-recovered", "Up"),
-    CircuitState.OPEN: ("live-stopped", "state-given-up", "Down"),
-    CircuitState.HALF_OPEN: ("state-recovering", "state-recovering", "Being tried"),
+    CircuitState.CLOSED: ("state-recovered", "state-recovered", gettext_noop("Up")),
+    CircuitState.OPEN: ("live-stopped", "state-given-up", gettext_noop("Down")),
+    CircuitState.HALF_OPEN: ("state-recovering", "state-recovering", gettext_noop("Being tried")),
 }
 
 
@@ -44,14 +47,14 @@ _CIRCUITS = {
 def live_state(state: str) -> SafeString:
     """Render the state of a live message as a chip with a shape."""
     shape, name = _STATES.get(state, _STATES["waiting"])
-    return fill('<span class="chip live-{}">{}{}</span>', state, icon(shape), name)
+    return fill('<span class="chip live-{}">{}{}</span>', state, icon(shape), _(name))
 
 
 @register.simple_tag
 def circuit(row: Destination) -> SafeString:
     """Render whether a destination is up as a chip with a shape."""
     key, shape, name = _CIRCUITS[CircuitState(row.state)]
-    return fill('<span class="chip {}">{}{}</span>', key, icon(shape), name)
+    return fill('<span class="chip {}">{}{}</span>', key, icon(shape), _(name))
 
 
 @register.simple_tag
@@ -60,7 +63,7 @@ def when(at: datetime | None, now: datetime) -> SafeString | str:
     if at is None:
         return "–"
     if at >= STOPPED_UNTIL:
-        return "not by itself"
+        return _("not by itself")
     utc = at.astimezone(UTC)
     said = ago(at, now) if at <= now else _ahead(at - now)
     return fill('<time datetime="{}" title="{} UTC">{}</time>', utc.isoformat(), f"{utc:%Y-%m-%d %H:%M:%S}", said)
@@ -70,20 +73,28 @@ def _ahead(span: timedelta) -> str:
     """Say when something comes, in two units: "in 1 h" alone could be in nearly two."""
     seconds = int(span.total_seconds())
     if seconds < 1:
-        return "now"
+        return _("now")
     for size, unit, part, smaller in _UNITS:
         if seconds >= size:
             rest = seconds % size // part
-            return f"in {seconds // size:,} {unit}" + (f" {rest} {smaller}" if rest else "")
-    return f"in {seconds} s"
+            said = amount(f"{seconds // size:,}", unit) + (f" {amount(rest, smaller)}" if rest else "")
+            return _("in %(span)s") % {"span": said}
+    return _("in %(span)s") % {"span": amount(seconds, "s")}
 
 
 @register.simple_tag
 def lasting(since: datetime, now: datetime) -> SafeString:
     """Render how long something has lasted, with when it began behind it."""
     utc = since.astimezone(UTC)
-    said = ago(since, now).removesuffix(" ago").replace("now", "a moment")
+    said = _lasted(since, now)
     return fill('<time datetime="{}" title="{} UTC">{}</time>', utc.isoformat(), f"{utc:%Y-%m-%d %H:%M:%S}", said)
+
+
+def _lasted(since: datetime, now: datetime) -> str:
+    seconds = int((now - since).total_seconds())
+    if seconds < -60:
+        return ago(since, now)
+    return age(seconds) if seconds > 0 else _("a moment")
 
 
 @register.filter
@@ -95,17 +106,17 @@ def short_source(source: str) -> str:
 @register.filter
 def why_words(live: Live) -> str:
     """Say why a message waits for its time; empty when it is not known."""
-    return _WHY.get(live.why, "")
+    return _(_WHY.get(live.why, ""))
 
 
 @register.filter
 def covers(pause: SourcePause) -> str:
     """Say what kind of thing a pause covers."""
     if pause.kind == PauseKind.SOURCE:
-        return "the whole source"
+        return _("the whole source")
     if pause.kind == PauseKind.DESTINATION:
-        return "destination"
-    return "perspective" if pause.source == SOURCES["perspectives"] else "type"
+        return _("destination")
+    return _("perspective") if pause.source == SOURCES["perspectives"] else _("type")
 
 
 @register.filter
@@ -118,7 +129,7 @@ def capped(number: int) -> str:
 def tiles(depth: Depth) -> list[dict[str, str]]:
     """Return the parts of a source as they are shown; "paused" only where something is."""
     return [
-        {"state": state, "name": _STATES[state][1], "number": _part(number, is_capped=state in depth.capped)}
+        {"state": state, "name": _(_STATES[state][1]), "number": _part(number, is_capped=state in depth.capped)}
         for state, number in depth.parts.items()
         if number or state != "paused"
     ]

@@ -7,6 +7,7 @@ from functools import lru_cache
 from django import template
 from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
+from django.utils.translation import gettext_noop
 
 from deadletters.queries import trends
 from deadletters.queries.letters import COUNT_CAP
@@ -17,16 +18,17 @@ from deadletters.templatetags.groups import open_letters
 from deadletters.templatetags.markup import fill
 from deadletters.words.charts import Sparkline
 from deadletters.words.filters import OTHER_SOURCES, STATUSES, LetterFilter, reason_name
+from deadletters.words.vocabulary import amount, spaced
 
 register = template.Library()
 
 _NAMES = {
-    "": "All",
-    "inbox": "Inbox",
-    "outbox": "Outbox",
-    "perspectives": "Perspectives",
-    "broker": "Broker",
-    OTHER_SOURCES: "Others",
+    "": gettext_noop("All"),
+    "inbox": gettext_noop("Inbox"),
+    "outbox": gettext_noop("Outbox"),
+    "perspectives": gettext_noop("Perspectives"),
+    "broker": gettext_noop("Broker"),
+    OTHER_SOURCES: gettext_noop("Others"),
 }
 _COLUMNS = ("open", "again", "held", "recovering", "given_up")
 _HEATS = (1_000, 100, 10, 1)
@@ -48,7 +50,7 @@ _FIGURE = '<td class="number{}"><a class="figure{}" href="{}?{}">{}</a></td>'
 def source_row(line: SourceLine, letters: str) -> SafeString:
     """Draw the numbers of a source, each with its list; `letters`: the address of lists."""
     cells = [_source_cell(line, column, letters) for column in _COLUMNS]
-    return fill(_ROW, _EMPTY if line.name else _TOTAL, _NAMES[line.name], SafeString("".join(cells)))
+    return fill(_ROW, _EMPTY if line.name else _TOTAL, _(_NAMES[line.name]), SafeString("".join(cells)))
 
 
 def _source_cell(line: SourceLine, column: str, letters: str) -> SafeString:
@@ -77,7 +79,7 @@ def age_row(line: ReasonLine, letters: str) -> SafeString:
         said = f"{number:,}" if is_all and not age else up_to_cap(number)
         query = _age_query(line.reason, age)
         cells.append(fill(_FIGURE, heat, "", letters, query, said) if number else fill(_NOTHING, heat))
-    named = _("All") if line.reason is None else reason_name(line.reason).replace("_", " ")
+    named = _("All") if line.reason is None else spaced(reason_name(line.reason))
     return fill(_ROW, _TOTAL if is_all else _EMPTY, named, SafeString("".join(cells)))
 
 
@@ -154,7 +156,7 @@ def drawn_line(line: Sparkline) -> SafeString:
 @register.simple_tag
 def ages() -> Sequence[str]:
     """Return the ages of the matrix for people."""
-    return [age.replace("h", " h").replace("d", " d") for age in AGES]
+    return [amount(age[:-1], age[-1]) for age in AGES]
 
 
 @register.simple_tag

@@ -12,6 +12,7 @@ from deadletters.queries.runs import Row
 from deadletters.templatetags.deadletters import address, icon, masked, moment, name, thousands
 from deadletters.templatetags.markup import fill
 from deadletters.templatetags.runs import meter, meter_drawn, run_kind, run_state, run_title, took
+from deadletters.words.stored import retold
 
 register = template.Library()
 
@@ -62,5 +63,5 @@ def run_row(row: Row, labels: Mapping[str, str], now: datetime) -> SafeString:
 def _why(run: RecoveryRun) -> SafeString | str:
     """Say why a run ended before its end, else why a person began it."""
     if run.stop_reason:
-        return fill('<span class="error-line">{}</span>', masked(run.stop_reason))
-    return fill('<span class="note-line">{}{}</span>', icon("note"), masked(run.reason)) if run.reason else ""
+        return fill('<span class="error-line">{}</span>', retold(masked(run.stop_reason)))
+    return fill('<span class="note-line">{}{}</span>', icon("note"), retold(masked(run.reason))) if run.reason else ""

@@ -9,6 +9,7 @@ from django.templatetags.static import static
 from django.urls import reverse
 from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
+from django.utils.translation import gettext_noop, ngettext
 
 from deadletters.models import FailureGroup, RecoveryRun, RunKind
 from deadletters.recovery.preview import Preview
@@ -18,6 +19,8 @@ from deadletters.templatetags.markup import fill, fill_each
 from deadletters.words.progress import NAMES, Meter, span_words
 from deadletters.words.progress import meter as draw_meter
 from deadletters.words.scopes import fingerprint_in
+from deadletters.words.stored import retold
+from deadletters.words.vocabulary import capital
 from queues.words.text import cut, visible
 
 register = template.Library()
@@ -38,21 +41,25 @@ ICONS = {
     "waiting": "arrow",
 }
 _RUN_STATES = {
-    "freezing": ("state-recovering", "state-recovering", "Collecting"),
-    "ready": ("clock", "state-open", "Waits"),
-    "running": ("state-recovering", "state-recovering", "Running"),
-    "paused": ("pause", "state-held", "Paused"),
-    "stopped": ("stop", "state-given-up", "Stopped"),
-    "finished": ("state-recovered", "state-recovered", "Finished"),
+    "freezing": ("state-recovering", "state-recovering", gettext_noop("Collecting")),
+    "ready": ("clock", "state-open", gettext_noop("Waits")),
+    "running": ("state-recovering", "state-recovering", gettext_noop("Running")),
+    "paused": ("pause", "state-held", gettext_noop("Paused")),
+    "stopped": ("stop", "state-given-up", gettext_noop("Stopped")),
+    "finished": ("state-recovered", "state-recovered", gettext_noop("Finished")),
 }
-_KINDS = {RunKind.PERSON: "by a person", RunKind.SCHEDULE: "by the schedule", RunKind.REPLAY: "for a new build"}
+_KINDS = {
+    RunKind.PERSON: gettext_noop("by a person"),
+    RunKind.SCHEDULE: gettext_noop("by the schedule"),
+    RunKind.REPLAY: gettext_noop("for a new build"),
+}
 
 
 @register.simple_tag
 def run_state(run: RecoveryRun) -> SafeString:
     """Render the state of a run as a chip with a shape."""
     shape, key, name = _RUN_STATES[run.state]
-    return fill('<span class="chip {}">{}{}</span>', key, icon(shape), name)
+    return fill('<span class="chip {}">{}{}</span>', key, icon(shape), _(name))
 
 
 @register.simple_tag
@@ -68,13 +75,13 @@ def item_name(state: str) -> str:
 
 
 def _name(state: str) -> str:
-    return NAMES[state].partition(",")[0].capitalize()
+    return _("Sent") if state == "sent" else capital(_(NAMES[state]))
 
 
 @register.filter
 def run_kind(run: RecoveryRun) -> str:
     """Say who began a run."""
-    return _KINDS.get(RunKind(run.kind), run.kind)
+    return _(_KINDS.get(RunKind(run.kind), run.kind))
 
 
 @register.simple_tag
@@ -121,7 +128,7 @@ def took(run: RecoveryRun, now: datetime) -> str:
 @register.filter
 def run_title(run: RecoveryRun, group: FailureGroup | None) -> str:
     """Say what a run is asked to bring back, with the title of its group where that is known, else its id."""
-    words = masked(run.scope_words)
+    words = retold(masked(run.scope_words))
     if not group:
         return visible(cut(words, MAX_NAME))
     title = f"“{short(group_title(group), MAX_TITLE)}”"
@@ -152,7 +159,7 @@ def span(seconds: float) -> str:
 @register.filter
 def letters_n(number: int) -> str:
     """Say a number of letters."""
-    return "1 letter" if number == 1 else f"{number:,} letters"
+    return ngettext("%(n)s letter", "%(n)s letters", number) % {"n": f"{number:,}"}
 
 
 @dataclass(frozen=True, kw_only=True)

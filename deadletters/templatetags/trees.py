@@ -137,7 +137,7 @@ class _Tree:
         while len(rows) < min(size, MAX_CHILDREN) and self.left > 0:
             rows.append((next(children),))
         if len(rows) < size:
-            rows.append((fill('<span class="quiet">… {} more</span>', f"{size - len(rows):,}"),))
+            rows.append((fill('<span class="quiet">{}</span>', _("… %(n)s more") % {"n": f"{size - len(rows):,}"}),))
         return fill(
             "<details{}><summary>{}{} <span>{}</span> {}</summary><ul>{}</ul></details>",
             SafeString(" open") if depth == 0 or (depth < OPEN_DEPTH and size <= OPEN_SIZE) else "",

@@ -6,6 +6,8 @@ from typing import Any
 from uuid import UUID
 
 from django.db import transaction
+from django.utils.translation import gettext as _
+from django.utils.translation import gettext_noop
 
 from deadletters.models import DeadLetter, RecoveryStatus
 from deadletters.queries import versions
@@ -31,12 +33,11 @@ MAX_DRAFT = 16 * 1024 * 1024
 """Bytes of a payload that is laid out for an edit."""
 
 _REFUSED = {
-    "recovering": "cannot be edited while the letter is recovering",
-    "recovered": "cannot be edited: the letter is recovered",
-    "given up": "cannot be edited: the letter is given up; reopen it first",
-    "superseded": "cannot be edited: a later dead letter has taken its place",
-    "an event": "cannot be edited: an event says what happened, and others have applied it already",
-    "full": f"has {MAX_VERSIONS} versions; there is no room for more",
+    "recovering": gettext_noop("cannot be edited while the letter is recovering"),
+    "recovered": gettext_noop("cannot be edited: the letter is recovered"),
+    "given up": gettext_noop("cannot be edited: the letter is given up; reopen it first"),
+    "superseded": gettext_noop("cannot be edited: a later dead letter has taken its place"),
+    "an event": gettext_noop("cannot be edited: an event says what happened, and others have applied it already"),
 }
 
 
@@ -116,13 +117,13 @@ def compare(*, dead_letter_id: UUID, version: int, with_version: int, user: Any,
 def why_not(letter: DeadLetter) -> str:
     """Say why a letter's payload cannot be edited; empty when it can."""
     if letter.source_table == Source.PERSPECTIVE:
-        return _REFUSED["an event"]
+        return _(_REFUSED["an event"])
     names = {
         RecoveryStatus.RECOVERING: "recovering",
         RecoveryStatus.RECOVERED: "recovered",
         RecoveryStatus.PERMANENTLY_FAILED: "given up",
     }
-    return _REFUSED.get(names.get(RecoveryStatus(letter.recovery_status), ""), "")
+    return _(_REFUSED.get(names.get(RecoveryStatus(letter.recovery_status), ""), ""))
 
 
 def _put(dead_letter_id: UUID, payload: Encoded | int, *, by: Actor, action: str, reason: str, row_version: int) -> int:
@@ -151,7 +152,9 @@ def _refusal(refused: str, dead_letter_id: UUID, payload: Encoded | int) -> Exce
         return StaleChange()
     if refused == "no such version" and isinstance(payload, int):
         return NoSuchVersion(payload)
-    return BadChange("payload", _REFUSED[refused])
+    if refused == "full":
+        return BadChange("payload", _("has %(most)s versions; there is no room for more") % {"most": MAX_VERSIONS})
+    return BadChange("payload", _(_REFUSED[refused]))
 
 
 def _present(dead_letter_id: UUID, row_version: int, max_bytes: int) -> Draft:
@@ -160,7 +163,7 @@ def _present(dead_letter_id: UUID, row_version: int, max_bytes: int) -> Draft:
     letter = DeadLetter.objects.only(*columns).filter(pk=dead_letter_id).first()
     if letter is None:
         raise NoSuchLetter(str(dead_letter_id))
-    if problem := _REFUSED["superseded"] if letter.superseded_by else why_not(letter):
+    if problem := _(_REFUSED["superseded"]) if letter.superseded_by else why_not(letter):
         raise BadChange("payload", problem)
     present = _draft(dead_letter_id, max_bytes)
     if present.row_version != row_version:
@@ -177,7 +180,11 @@ def _draft(dead_letter_id: UUID, max_bytes: int) -> Draft:
 
 def _refuse_large(size: int, max_bytes: int) -> None:
     if size > max_bytes:
-        raise BadChange("payload", f"has {size:,} bytes; at most {max_bytes:,} are edited and compared here")
+        raise BadChange(
+            "payload",
+            _("has %(size)s bytes; at most %(most)s are edited and compared here")
+            % {"size": f"{size:,}", "most": f"{max_bytes:,}"},
+        )
 
 
 def _laid_out(text: str) -> tuple[str, dict[int, Secret], bool]:
@@ -202,15 +209,15 @@ def _read(text: str, present: Draft) -> tuple[Any, Encoded]:
     typed = edits.parse(text, limits.max_depth)
     whole = edits.compact(edits.merged(typed, present.secrets))
     if present.is_json and edits.laid_out(typed) == present.text:
-        raise BadChange("payload", "is as it was; nothing was changed")
+        raise BadChange("payload", _("is as it was; nothing was changed"))
     try:
         return typed, encode_bytes(whole.encode("utf-8", "backslashreplace"), limits=limits)
     except InvalidMessage as exc:
-        raise BadChange("payload", f"cannot be sent: {exc}") from exc
+        raise BadChange("payload", _("cannot be sent: %(why)s") % {"why": exc}) from exc
 
 
 def _reason(reason: str) -> str:
     said = storable(reason.replace("\r\n", "\n").strip())[:MAX_REASON]
     if not said:
-        raise NoReason("for those who ask what became of the original")
+        raise NoReason(_("for those who ask what became of the original"))
     return said

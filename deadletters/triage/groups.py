@@ -7,6 +7,7 @@ from uuid import UUID
 from django.db import transaction
 from django.db.models import F
 from django.db.models.functions import Now
+from django.utils.translation import gettext as _
 
 from deadletters.models import Disposition, FailureGroup, GroupState
 from deadletters.recovery import passes
@@ -88,4 +89,4 @@ def _with_state(group: FailureGroup, changes: Mapping[str, object]) -> Mapping[s
 def _refuse_unnamed_fix(group: FailureGroup, changed: Changed) -> None:
     state = changed.after.get("state", group.state)
     if state == GroupState.FIXED and not changed.after.get("fixed_in_generation", group.fixed_in_generation):
-        raise BadChange("fixed_in_generation", "must name the build in which it is fixed")
+        raise BadChange("fixed_in_generation", _("must name the build in which it is fixed"))

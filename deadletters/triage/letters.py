@@ -8,6 +8,7 @@ from uuid import UUID
 
 from django.db import transaction
 from django.db.models import F
+from django.utils.translation import gettext as _
 
 from deadletters.models import DeadLetter, DeadLetterDeath, Disposition, OperatorAction, RecoveryStatus
 from deadletters.recovery import passes
@@ -19,6 +20,7 @@ from deadletters.triage.actors import actor
 from deadletters.triage.changes import Changed, Cleaner, compare
 from deadletters.words import access
 from deadletters.words.errors import BadChange, NoSuchLetter, StaleChange
+from deadletters.words.vocabulary import spaced
 from queues import wakeups
 from queues.models import Source
 
@@ -169,6 +171,8 @@ def _write(dead_letter_id: UUID, after: dict[str, Any]) -> None:
     opens = after.pop("recovery_status", None) is not None
     disposition = after.pop("operator_disposition", Disposition.NONE if opens else None)
     if disposition is not None and (refused := dispose(dead_letter_id, disposition)):
-        raise BadChange("operator_disposition", f"cannot be changed: the letter is {refused}")
+        raise BadChange(
+            "operator_disposition", _("cannot be changed: the letter is %(state)s") % {"state": spaced(refused)}
+        )
     if after:
         DeadLetter.objects.filter(pk=dead_letter_id).update(**after, row_version=F("row_version") + 1)

@@ -5,6 +5,7 @@ from typing import Any
 from uuid import UUID
 
 from django.db import transaction
+from django.utils.translation import gettext as _
 
 from deadletters.queries.live import WORK, handler_of
 from deadletters.store import audit
@@ -72,7 +73,7 @@ def dead_letter(*, source: str, message_id: UUID, user: Any, reason: str) -> Mov
     by = actor(user, access.TRIAGE)
     said = _reason(reason)
     if not said:
-        raise NoReason("for those who find the letter")
+        raise NoReason(_("for those who find the letter"))
     before = _found(source, message_id)
     Store().lock([before.dead_letter_id] if before.dead_letter_id else [])
     live.lock_stream_of(source, message_id)

@@ -9,6 +9,8 @@ from uuid import UUID
 
 from django.db import transaction
 from django.db.models import F
+from django.utils.translation import gettext as _
+from django.utils.translation import gettext_noop
 
 from deadletters.models import DeadLetter, Note, OperatorAction
 from deadletters.queries import letters
@@ -41,9 +43,9 @@ DECISIONS = {
 }
 VERBS = (*DECISIONS, "assign", "note")
 
-SO_ALREADY = "so already"
-DECIDED_MEANWHILE = "decided by somebody since it was asked"
-ASSIGNED_MEANWHILE = "assigned by somebody since it was asked"
+SO_ALREADY = gettext_noop("so already")
+DECIDED_MEANWHILE = gettext_noop("decided by somebody since it was asked")
+ASSIGNED_MEANWHILE = gettext_noop("assigned by somebody since it was asked")
 WHY_NOT = {
     Status.PENDING: "open",
     Status.RECOVERING: "recovering",
@@ -108,7 +110,7 @@ def find(scope: Letters | Matching, *, now: datetime) -> Sequence[UUID]:
     for part in letters.all_matching(scope.filters, now=now):
         found += part.order_by().values_list("dead_letter_id", flat=True)[: MAX_LETTERS + 1 - len(found)]
     if len(found) > MAX_LETTERS:
-        raise BadScope(f"More than {MAX_LETTERS:,} letters match; narrow it down.")
+        raise BadScope(_("More than %(most)s letters match; narrow it down.") % {"most": f"{MAX_LETTERS:,}"})
     return found
 
 
@@ -133,7 +135,10 @@ def triage_many(*, user: Any, ids: Iterable[UUID], order: Order, scope_words: st
     write = _writer(order, by)
     todo = sorted(set(ids))
     if len(todo) > MAX_LETTERS:
-        raise BadChange("letters", f"are {len(todo):,}; at most {MAX_LETTERS:,} are triaged at once")
+        raise BadChange(
+            "letters",
+            _("are %(n)s; at most %(most)s are triaged at once") % {"n": f"{len(todo):,}", "most": f"{MAX_LETTERS:,}"},
+        )
     done, left, began_at = list[UUID](), Counter[str](), None
     for start in range(0, len(todo), BATCH_ROWS):
         with transaction.atomic():
@@ -169,7 +174,7 @@ def _writer(order: Order, by: Actor) -> Writer:
     if order.verb == "note":
         text = kept_text(order.value)
         return lambda found: _note(found, text, by)
-    raise BadChange("verb", "is none of " + ", ".join(VERBS))
+    raise BadChange("verb", _("is none of %(known)s") % {"known": ", ".join(VERBS)})
 
 
 def _decide(found: Sequence[DeadLetter], order: Order, by: Actor) -> _Written:

@@ -7,6 +7,7 @@ from uuid import UUID
 from django.db import transaction
 from django.db.models import Exists, OuterRef, Q, QuerySet
 from django.db.models.functions import Now
+from django.utils.translation import gettext as _
 
 from deadletters.models import DeadLetter, FailureGroup, Note
 from deadletters.store import audit
@@ -43,9 +44,12 @@ def kept_text(text: str) -> str:
     """Return a note's text as it is kept; raises BadNote."""
     kept = storable(text.replace("\r\n", "\n").strip())
     if not kept:
-        raise BadNote("A note needs some text.")
+        raise BadNote(_("A note needs some text."))
     if len(kept) > MAX_NOTE:
-        raise BadNote(f"A note may have {MAX_NOTE:,} characters; this one has {len(kept):,}.")
+        raise BadNote(
+            _("A note may have %(most)s characters; this one has %(n)s.")
+            % {"most": f"{MAX_NOTE:,}", "n": f"{len(kept):,}"}
+        )
     return kept
 
 

@@ -6,6 +6,7 @@ from typing import Any
 
 from django.db import IntegrityError, transaction
 from django.db.models.functions import Now
+from django.utils.translation import gettext as _
 
 from deadletters.store import audit
 from deadletters.triage import changes as values
@@ -119,20 +120,20 @@ def describe(row: SourcePause) -> dict[str, Any]:
 def check_pause(*, source: str | None, kind: str | None, value: str | None, until: datetime | None) -> None:
     """Raise BadChange when such a pause cannot be."""
     if source not in SOURCES:
-        raise BadChange("source", "must be one of " + ", ".join(SOURCES))
+        raise BadChange("source", _("must be one of %(known)s") % {"known": ", ".join(SOURCES)})
     if kind not in KINDS[source]:
-        raise BadChange("kind", "must be one of " + ", ".join(KINDS[source]))
+        raise BadChange("kind", _("must be one of %(known)s") % {"known": ", ".join(KINDS[source])})
     named = (value or "").strip()
     if (kind == PauseKind.SOURCE) == bool(named):
-        raise BadChange("value", "must be empty for a whole source" if named else "must name what is paused")
+        raise BadChange("value", _("must be empty for a whole source") if named else _("must name what is paused"))
     if named != storable(named) or len(named) > MAX_VALUE:
-        raise BadChange("value", f"must be text of at most {MAX_VALUE:,} characters")
+        raise BadChange("value", _("must be text of at most %(most)s characters") % {"most": f"{MAX_VALUE:,}"})
     _check_until(until)
 
 
 def _check_until(until: datetime | None) -> None:
     if values.moment("until")(until) is not None and until is not None and until <= live.clock():
-        raise BadChange("until", "must be in the future")
+        raise BadChange("until", _("must be in the future"))
 
 
 def _reason(reason: str) -> str:

@@ -6,6 +6,8 @@ from typing import Any
 from uuid import UUID
 
 from django.db import transaction
+from django.utils.translation import gettext as _
+from django.utils.translation import gettext_noop
 
 from deadletters.models import DeadLetter, OperatorAction
 from deadletters.store import edits as store
@@ -23,10 +25,10 @@ MAX_PURGED = 1_000
 
 PURGED = "purged"
 WHY_NOT = {
-    "recovering": "its message is out; wait for what becomes of it",
-    "kept": "a legal hold keeps it",
-    "holds its stream": "a stream waits behind it; let the stream go on with it",
-    "gone": "there is no such letter",
+    "recovering": gettext_noop("its message is out; wait for what becomes of it"),
+    "kept": gettext_noop("a legal hold keeps it"),
+    "holds its stream": gettext_noop("a stream waits behind it; let the stream go on with it"),
+    "gone": gettext_noop("there is no such letter"),
 }
 """Why a letter was not purged, by what its SQL function says."""
 
@@ -72,14 +74,17 @@ def purge(
 def _reason(reason: str) -> str:
     said = storable(reason.replace("\r\n", "\n").strip())[:MAX_REASON]
     if not said:
-        raise NoReason("since nothing else will be left")
+        raise NoReason(_("since nothing else will be left"))
     return said
 
 
 def _bounded(dead_letter_ids: Sequence[UUID]) -> Sequence[UUID]:
     ids = list(dict.fromkeys(dead_letter_ids))
     if len(ids) > MAX_PURGED:
-        raise BadChange("letters", f"are {len(ids):,}; at most {MAX_PURGED:,} are purged at once")
+        raise BadChange(
+            "letters",
+            _("are %(n)s; at most %(most)s are purged at once") % {"n": f"{len(ids):,}", "most": f"{MAX_PURGED:,}"},
+        )
     return ids
 
 

@@ -5,6 +5,7 @@ from typing import Any
 from uuid import UUID
 
 from django.db import transaction
+from django.utils.translation import gettext as _
 
 from deadletters.queries import letters, versions
 from deadletters.store import audit
@@ -65,7 +66,7 @@ def why(reason: str) -> str:
     """Return the reason for which somebody sees what is masked; raises BadChange without one."""
     said = storable(reason.replace("\r\n", "\n").strip())[:MAX_REASON]
     if not said:
-        raise NoReason("for those who read the audit")
+        raise NoReason(_("for those who read the audit"))
     return said
 
 
@@ -82,12 +83,12 @@ def _read(letter: Any, field: str) -> Revealed:
     if field.startswith(HEADER):
         pointer = f"/headers{field.removeprefix(HEADER)}"
         return _shown(pointer, letter.metadata, "metadata ")
-    raise BadChange("field", "is none that can be revealed")
+    raise BadChange("field", _("is none that can be revealed"))
 
 
 def _payload(dead_letter_id: UUID) -> str:
     if versions.size_of(dead_letter_id) > MAX_READ:
-        raise BadChange("field", "is in a payload that is too large to be read here; download it")
+        raise BadChange("field", _("is in a payload that is too large to be read here; download it"))
     return versions.current(dead_letter_id).text
 
 

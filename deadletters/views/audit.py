@@ -5,6 +5,7 @@ from typing import Any
 from django.http import HttpRequest, HttpResponse, HttpResponseBase, StreamingHttpResponse
 from django.shortcuts import render
 from django.utils import timezone
+from django.utils.translation import gettext_lazy
 from django.views.decorators.http import require_safe
 from django_htmx.http import push_url
 
@@ -18,7 +19,15 @@ from deadletters.views.parameters import filter_of
 from deadletters.views.timing import streamed
 from deadletters.words import access
 from deadletters.words.errors import BadFilter
-from deadletters.words.filters import TARGETS, ActionFilter
+from deadletters.words.filters import ActionFilter
+
+TARGETS = {
+    "letter": gettext_lazy("a dead letter"),
+    "group": gettext_lazy("a group"),
+    "run": gettext_lazy("a recovery run"),
+    "message": gettext_lazy("a live message"),
+    "other": gettext_lazy("none of these"),
+}
 
 
 @needs(access.VIEW)

@@ -47,7 +47,7 @@ PAGE = require_http_methods(["GET", "HEAD", "POST"])
 
 
 def _wrong_number(given: str) -> str:
-    return "" if given.isascii() and given.isdigit() and len(given) < 10 else "must be the number of a version"
+    return "" if given.isascii() and given.isdigit() and len(given) < 10 else _("must be the number of a version")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -221,7 +221,7 @@ def _to_preview(request: HttpRequest, shown: EditContext) -> HttpResponse:
     try:
         name = asked.keep(request, kept, about=ABOUT, most=MAX_KEPT_CHARACTERS, dead_letter_id=letter_id)
     except FormTooLong as exc:
-        raise BadChange("payload", "is too large for a page; a command takes it") from exc
+        raise BadChange("payload", _("is too large for a page; a command takes it")) from exc
     return redirect(f"{reverse('deadletters:edit', args=[letter_id])}?{name}")
 
 
@@ -319,7 +319,7 @@ def _purge(request: HttpRequest, letter: DeadLetter) -> HttpResponse:
         row_version=_number(request, "row_version"),
     )
     if done.refused:
-        said = _("It was not purged: %(why)s.") % {"why": done.refused[letter.dead_letter_id]}
+        said = _("It was not purged: %(why)s.") % {"why": _(done.refused[letter.dead_letter_id])}
         return _ask_to_purge(request, letter, status=409, said=said)
     messages.success(request, _("The dead letter is gone. The audit keeps who purged it, and why."))
     return redirect("deadletters:letters")

@@ -4,6 +4,7 @@ from uuid import UUID
 
 from django.http import HttpRequest, HttpResponse, HttpResponseBase, StreamingHttpResponse
 from django.utils import timezone
+from django.utils.translation import gettext as _
 from django.views.decorators.http import require_POST, require_safe
 
 from deadletters import exports
@@ -71,4 +72,4 @@ def named(response: HttpResponseBase, name: str) -> HttpResponseBase:
 
 
 def _missing() -> HttpResponse:
-    return HttpResponse("There is no such dead letter.", status=404, content_type=PLAIN)
+    return HttpResponse(_("There is no such dead letter."), status=404, content_type=PLAIN)

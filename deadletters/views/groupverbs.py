@@ -14,7 +14,7 @@ from django.utils import timezone
 from django.utils.html import format_html
 from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
-from django.utils.translation import gettext_lazy as _later
+from django.utils.translation import gettext_lazy
 from django.views.decorators.http import require_POST, require_safe
 
 from deadletters import triage
@@ -43,44 +43,44 @@ class Verb:
 
 
 VERBS: Mapping[str, Verb] = {
-    "assign_me": Verb(changes=lambda who, _typed: {"owner": who}, said=_later("It is yours now.")),
-    "unassign": Verb(changes=lambda _who, _typed: {"owner": ""}, said=_later("Nobody owns it now.")),
+    "assign_me": Verb(changes=lambda who, _typed: {"owner": who}, said=gettext_lazy("It is yours now.")),
+    "unassign": Verb(changes=lambda _who, _typed: {"owner": ""}, said=gettext_lazy("Nobody owns it now.")),
     "hold": Verb(
         changes=lambda _who, _typed: {"operator_disposition": Disposition.HOLD_INDEFINITELY},
-        said=_later("Held: its letters follow within seconds, new ones too."),
+        said=gettext_lazy("Held: its letters follow within seconds, new ones too."),
     ),
     "release": Verb(
         changes=lambda _who, _typed: {"operator_disposition": Disposition.NONE},
-        said=_later("Released: its letters follow within seconds."),
+        said=gettext_lazy("Released: its letters follow within seconds."),
     ),
     "quiet_hour": Verb(
         changes=lambda _who, _typed: {"quiet_until": timezone.now().replace(microsecond=0) + QUIET},
-        said=_later("Quiet for an hour."),
+        said=gettext_lazy("Quiet for an hour."),
     ),
     "quiet_build": Verb(
         changes=lambda _who, typed: {"quiet_until_generation": _given("quiet_until_generation", typed)},
-        said=_later("Quiet until that build."),
+        said=gettext_lazy("Quiet until that build."),
     ),
     "quiet_count": Verb(
         changes=lambda _who, typed: {
             "quiet_until_count": read("quiet_until_count", _given("quiet_until_count", typed))
         },
-        said=_later("Quiet until it has so many letters."),
+        said=gettext_lazy("Quiet until it has so many letters."),
     ),
     "loud": Verb(
         changes=lambda _who, _typed: {"quiet_until": None, "quiet_until_generation": "", "quiet_until_count": None},
-        said=_later("Quiet no longer."),
+        said=gettext_lazy("Quiet no longer."),
     ),
     "resolve": Verb(
         changes=lambda _who, _typed: {"state": GroupState.RESOLVED.value},
-        said=_later("Resolved: the next death brings it back as regressed."),
+        said=gettext_lazy("Resolved: the next death brings it back as regressed."),
     ),
 }
 
 
 def _given(name: str, typed: str) -> str:
     if not typed.strip():
-        raise BadChange(name, "must be given")
+        raise BadChange(name, _("must be given"))
     return typed.strip()
 
 

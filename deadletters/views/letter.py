@@ -43,7 +43,7 @@ def _wrong_list(given: str) -> str:
     try:
         _read_list(given)
     except BadFilter as exc:
-        return f"names a list that is not understood: {str(exc).rstrip('.')}"
+        return _("names a list that is not understood: %(why)s") % {"why": str(exc).rstrip(".")}
     return ""
 
 
@@ -177,7 +177,7 @@ def _read_list(given: str) -> LetterFilter:
     try:
         pairs = parse_qsl(given, strict_parsing=True, max_num_fields=MAX_FILTERS) if given else []
     except ValueError as exc:
-        raise BadFilter("It is no list of filters.") from exc
+        raise BadFilter(_("It is no list of filters.")) from exc
     return LetterFilter.parse(dict(pairs))
 
 

@@ -9,6 +9,7 @@ from django.http import HttpRequest, HttpResponse
 from django.shortcuts import redirect, render
 from django.urls import reverse
 from django.utils import timezone
+from django.utils.translation import gettext as _
 from django.views.decorators.http import require_safe
 from django_htmx.http import push_url
 
@@ -129,7 +130,9 @@ def _asked(request: HttpRequest) -> Asked:
         filter_once(request)
         layout = LetterFilter.parse({name: value for name, value in given.items() if name == "size"})
         if others := sorted(set(given) - {"search", "size"}):
-            raise BadFilter(f"A search is the whole filter; “{others[0][:40]}” cannot stand beside it.")
+            raise BadFilter(
+                _("A search is the whole filter; “%(others)s” cannot stand beside it.") % {"others": others[0][:40]}
+            )
         filters = _of_known_source(replace(read_search(search), size=layout.size))
     except BadFilter as exc:
         return Asked(typed={}, search=search[:MAX_SEARCH], error=str(exc))
@@ -140,7 +143,10 @@ def _of_known_source(filters: LetterFilter) -> LetterFilter:
     """Return the filter; raises BadFilter where it names a source that no letter ever had: it is misspelt."""
     source = filters.source
     if source and source not in CHOICES["sources"] and not totals.has_source(source):
-        raise BadFilter(f"No letter comes from “{source}”; known are {', '.join(CHOICES['sources'])}.")
+        raise BadFilter(
+            _("No letter comes from “%(source)s”; known are %(known)s.")
+            % {"source": source, "known": ", ".join(CHOICES["sources"])}
+        )
     return filters
 
 

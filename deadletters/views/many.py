@@ -30,6 +30,7 @@ from deadletters.views.triageforms import doubt_of
 from deadletters.words import access
 from deadletters.words.errors import BadChange, BadFilter, BadNote, BadScope, FormTooLong, NoSuchForm, NotYourForm
 from deadletters.words.filters import ActionFilter, LetterFilter
+from deadletters.words.language import english
 from deadletters.words.scopes import Letters, Matching
 from queues.store.live import clock
 
@@ -146,9 +147,9 @@ def change(request: HttpRequest) -> HttpResponse:
             return _confirm(request, typed, chosen, status=409)
         if wrong := _not_confirmed(typed, len(chosen.ids)):
             return _confirm(request, typed, chosen, status=422, errors={"typed": wrong})
-        done = triage.triage_many(
-            user=request.user, ids=chosen.ids, order=_order(typed), scope_words=chosen.scope.words()
-        )
+        with english():
+            scope_words = chosen.scope.words()
+        done = triage.triage_many(user=request.user, ids=chosen.ids, order=_order(typed), scope_words=scope_words)
     except (BadScope, BadFilter) as exc:
         return _refused(request, str(exc))
     except (BadChange, BadNote) as exc:
@@ -202,8 +203,8 @@ def said(verb: str, done: triage.Done, asked: int) -> str:
     text = _("%(done)s %(n)s of %(asked)s letters.") % counts
     if not done.left:
         return text
-    whys = ", ".join(f"{n:,} {why}" for why, n in sorted(done.left.items(), key=lambda each: (-each[1], each[0])))
-    return f"{text} {_('Left alone: %(whys)s.') % {'whys': whys}}"
+    whys = ", ".join(f"{n:,} " + _(why) for why, n in sorted(done.left.items(), key=lambda each: (-each[1], each[0])))
+    return f"{text} " + _("Left alone: %(whys)s.") % {"whys": whys}
 
 
 def _chosen(typed: QueryDict) -> Chosen:

@@ -8,6 +8,8 @@ from typing import Concatenate, ParamSpec, TypeVar
 
 from django.http import HttpRequest, HttpResponseBase, QueryDict
 from django.utils import timezone
+from django.utils.translation import gettext as _
+from django.utils.translation import gettext_noop
 
 from deadletters import triage
 from deadletters.views.errors import not_understood
@@ -18,7 +20,7 @@ Filter = TypeVar("Filter", bound=ListFilter)
 
 MOMENTS = ("quiet_until",)
 COUNTS = ("quiet_until_count",)
-_NO_TIME = "must be a time with its zone, such as 2026-01-31T12:00:00+00:00"
+_NO_TIME = gettext_noop("must be a time with its zone, such as 2026-01-31T12:00:00+00:00")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -61,7 +63,11 @@ def takes(*names: str, **checked: Check) -> Callable[[Page[P]], Page[P]]:
 def among(values: Iterable[str]) -> Check:
     """Return the check of a parameter that is one of a few words."""
     known = tuple(values)
-    return lambda given: "" if given in known else f"is “{given[:40]}”; known are {', '.join(known)}"
+    return lambda given: (
+        ""
+        if given in known
+        else _("is “%(given)s”; known are %(known)s") % {"given": given[:40], "known": ", ".join(known)}
+    )
 
 
 def time_with_zone(given: str) -> str:
@@ -70,23 +76,30 @@ def time_with_zone(given: str) -> str:
         return ""
     try:
         moment = datetime.fromisoformat(given)
-        return "" if moment.tzinfo and moment.astimezone(UTC) else _NO_TIME
+        return "" if moment.tzinfo and moment.astimezone(UTC) else _(_NO_TIME)
     except (ValueError, OverflowError):
-        return _NO_TIME
+        return _(_NO_TIME)
 
 
 def _wrong(request: HttpRequest, names: Sequence[str]) -> str:
     """Say what of an address is not understood; empty where all is."""
     if unknown := sorted(set(request.GET) - set(names)):
-        known = f"known are {', '.join(sorted(names))}" if names else "this page has none"
-        return f"There is no parameter “{unknown[0][:40]}”; {known}."
+        known = _("known are %(known)s") % {"known": ", ".join(sorted(names))} if names else _("this page has none")
+        return _("There is no parameter “%(name)s”; %(known)s.") % {"name": unknown[0][:40], "known": known}
     twice = next((name for name, values in request.GET.lists() if len(values) > 1), None)
-    return f"The parameter “{twice}” is given more than once; once is enough." if twice else ""
+    return _("The parameter “%(name)s” is given more than once; once is enough.") % {"name": twice} if twice else ""
 
 
 def _wrong_value(request: HttpRequest, checked: Mapping[str, Check]) -> str:
     given = ((name, check(request.GET[name])) for name, check in checked.items() if name in request.GET)
-    return next((f"The parameter “{name}” {problem}." for name, problem in given if problem), "")
+    return next(
+        (
+            _("The parameter “%(name)s” %(problem)s.") % {"name": name, "problem": problem}
+            for name, problem in given
+            if problem
+        ),
+        "",
+    )
 
 
 def filter_of(request: HttpRequest, kind: type[Filter]) -> Filter:
@@ -99,7 +112,9 @@ def filter_once(request: HttpRequest) -> None:
     """Raise BadFilter where an address gives one twice."""
     for name, values in request.GET.lists():
         if len(values) > 1:
-            raise BadFilter(f"The filter “{name[:40]}” is given {len(values)} times; once is enough.")
+            raise BadFilter(
+                _("The filter “%(name)s” is given %(n)s times; once is enough.") % {"name": name[:40], "n": len(values)}
+            )
 
 
 def form_of(row: object, fields: Sequence[str]) -> Form:
@@ -164,12 +179,12 @@ def moment_of(name: str, text: str) -> datetime | None:
         moment = datetime.fromisoformat(text)
         return (moment if moment.tzinfo else timezone.make_aware(moment)).astimezone(UTC)
     except (ValueError, OverflowError) as exc:
-        raise BadChange(name, "must be a date and a time, such as 2026-01-31T12:00") from exc
+        raise BadChange(name, _("must be a date and a time, such as 2026-01-31T12:00")) from exc
 
 
 def _count(name: str, text: str) -> int | None:
     if not text:
         return None
     if not (text.isascii() and text.isdigit() and len(text) <= 10):
-        raise BadChange(name, "must be a whole number")
+        raise BadChange(name, _("must be a whole number"))
     return int(text)

@@ -7,6 +7,7 @@ from math import isfinite
 from typing import Any
 
 from django.http import QueryDict
+from django.utils.translation import gettext as _
 
 from deadletters.views.parameters import minutes, moment_of
 from deadletters.words.errors import BadChange, BadPlan
@@ -75,7 +76,7 @@ def count_of(typed: QueryDict) -> int | None:
 
 def _whole(name: str, text: str) -> int:
     if not (text.isascii() and text.isdigit() and len(text) <= 10):
-        raise BadPlan(name, "must be a whole number")
+        raise BadPlan(name, _("must be a whole number"))
     return int(text)
 
 
@@ -85,7 +86,7 @@ def _number(name: str, text: str) -> float:
     except ValueError:
         number = float("nan")
     if not isfinite(number):
-        raise BadPlan(name, "must be a number")
+        raise BadPlan(name, _("must be a number"))
     return number
 
 
@@ -96,14 +97,16 @@ def _optional(read: Callable[[str, str], Any], name: str, text: str) -> Any:
 def _percent(name: str, text: str) -> float:
     percent = _number(name, text)
     if not 0 < percent <= 100:
-        raise BadPlan(name, "must be more than 0 and at most 100")
+        raise BadPlan(name, _("must be more than 0 and at most 100"))
     return percent / 100
 
 
 def _seconds(name: str, text: str) -> int:
     minutes = _number(name, text)
     if not 1 / 60 <= minutes <= 7 * 24 * 60:
-        raise BadPlan(name, f"must be at most {7 * 24 * 60:,}, which are 7 days, and more than 0")
+        raise BadPlan(
+            name, _("must be at most %(most)s, which are 7 days, and more than 0") % {"most": f"{7 * 24 * 60:,}"}
+        )
     return round(minutes * 60)
 
 

@@ -164,7 +164,7 @@ def worker_list(request: HttpRequest) -> HttpResponse:
 
 def _pausable(what: str) -> tuple[str, str]:
     if what not in PAUSABLE:
-        raise BadChange("what", "must be one of those in the list")
+        raise BadChange("what", _("must be one of those in the list"))
     return PAUSABLE[what]
 
 

@@ -83,7 +83,7 @@ def row(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
 
 def _wrong_picks(given: str) -> str:
     is_right = given.count(".") < max(SIZES) and all(map(_PICK.fullmatch, given.split(".")))
-    return "" if is_right else f"names at most {max(SIZES)} letters, each with its state"
+    return "" if is_right else _("names at most %(most)s letters, each with its state") % {"most": max(SIZES)}
 
 
 @needs(access.VIEW)

@@ -10,6 +10,7 @@ from django.shortcuts import redirect, render
 from django.urls import reverse
 from django.utils import timezone
 from django.utils.translation import gettext as _
+from django.utils.translation import gettext_noop
 from django.views.decorators.http import require_POST, require_safe
 from django_htmx.http import HttpResponseClientRefresh, push_url
 
@@ -38,7 +39,11 @@ INLINE = 2_000
 MAX_RISK_NAMES = 5
 """Names that a finding shows."""
 
-DONE = {"pause": "Paused.", "resume": "Resumed.", "stop": "Stopped: nothing more is sent."}
+DONE = {
+    "pause": gettext_noop("Paused."),
+    "resume": gettext_noop("Resumed."),
+    "stop": gettext_noop("Stopped: nothing more is sent."),
+}
 
 CHANGES: Mapping[str, Callable[..., None]] = {
     "pause": service.pause,

@@ -4,6 +4,7 @@ from dataclasses import replace
 from urllib.parse import parse_qsl
 
 from django.http import QueryDict
+from django.utils.translation import gettext as _
 
 from deadletters.words.errors import BadFilter, BadScope
 from deadletters.words.filters import LetterFilter
@@ -23,13 +24,13 @@ def scope_of(typed: QueryDict) -> Letters | Matching:
         ids = [uuid_of(text) for text in typed.getlist("letter")]
         return Letters(ids=[letter_id for letter_id in ids if letter_id is not None])
     if scope not in (MATCHING, EVERYTHING):
-        raise BadScope("Say which letters: those that match a filter, or those that are picked.")
+        raise BadScope(_("Say which letters: those that match a filter, or those that are picked."))
     filters = filters_of(typed)
     wants_everything = scope == EVERYTHING or typed.get("everything") == "yes"
     if filters.is_empty and not wants_everything:
-        raise BadScope("No filter is given, which is every dead letter there is: say so, or filter first.")
+        raise BadScope(_("No filter is given, which is every dead letter there is: say so, or filter first."))
     if scope == EVERYTHING and not filters.is_empty:
-        raise BadScope("Everything is asked for, and a filter is given: say which.")
+        raise BadScope(_("Everything is asked for, and a filter is given: say which."))
     return Matching(filters=filters)
 
 
@@ -42,5 +43,5 @@ def page_of(typed: QueryDict) -> LetterFilter:
     """Read the filter with the page of the list on which the form stands; raises BadFilter."""
     given = parse_qsl(typed.get("filter", ""))
     if len(dict(given)) != len(given):
-        raise BadFilter("A filter is given twice; once is enough.")
+        raise BadFilter(_("A filter is given twice; once is enough."))
     return LetterFilter.parse(dict(given))

@@ -16,9 +16,9 @@ from deadletters.views.parameters import takes
 from deadletters.words import access
 from deadletters.words.errors import BadFilter
 from deadletters.words.filters import MAX_SEARCH, NOBODY
-from deadletters.words.filters.listfilter import spaced
 from deadletters.words.filters.suggesting import CHOICES, Suggestion, Typed, keys_for, last_word, token
 from deadletters.words.filters.tokens import SYNONYMS, tokens_of
+from deadletters.words.vocabulary import spaced
 
 
 @needs(access.VIEW)

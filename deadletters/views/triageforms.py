@@ -78,4 +78,4 @@ def doubt_of(owner: str | None) -> str:
         return ""
     said = _("No account that may triage is called “%(owner)s”.") % {"owner": owner}
     meant = people.like(owner)
-    return f"{said} {_('Did you mean “%(name)s”?') % {'name': meant}}" if meant else said
+    return f"{said} " + _("Did you mean “%(name)s”?") % {"name": meant} if meant else said

@@ -10,6 +10,8 @@ from datetime import datetime, timedelta
 from itertools import accumulate, count, pairwise
 
 from deadletters.words import clocks
+from deadletters.words.language import gettext as _
+from deadletters.words.vocabulary import amount
 
 HOUR, DAY = timedelta(hours=1), timedelta(days=1)
 
@@ -220,7 +222,7 @@ def bars(buckets: Iterable[Bucket], axis: Axis, *, width: int, height: int, mark
         right=_number(width),
         bottom=_number(plot.bottom),
         bars=[_bar(place, counts, series, plot) for place, counts in enumerate(folded)],
-        series=series,
+        series=[series_name(name) for name in series],
         y_ticks=[
             Tick(place=_number(plot.bottom - _share(n, y_ticks[-1]) * (plot.bottom - HEAD)), label=_short(n))
             for n in y_ticks
@@ -255,6 +257,11 @@ def _series(by_step: Sequence[Counter[str]]) -> Sequence[str]:
     return [*(name for name in names if name in largest), OTHERS]
 
 
+def series_name(name: str) -> str:
+    """Return what a series is called for people."""
+    return _("others") if name == OTHERS else name
+
+
 def _folded(counts: Counter[str], series: Sequence[str]) -> Counter[str]:
     folded: Counter[str] = Counter()
     for name, number in counts.items():
@@ -266,7 +273,7 @@ def _bar(place: int, counts: Counter[str], series: Sequence[str], plot: _Plot) -
     at, total = plot.axis.at(place), counts.total()
     left, right = plot.x(at), plot.x(plot.axis.at(place + 1))
     gap = min(1.0, (right - left) / 4)
-    shown = [(index, name, counts[name]) for index, name in enumerate(series) if counts[name]]
+    shown = [(index, series_name(name), counts[name]) for index, name in enumerate(series) if counts[name]]
     heights = [_share(sofar, total) * plot.rise(total) for sofar in accumulate((n for *_, n in shown), initial=0)]
     segments = [
         Segment(series=name, index=index, count=number, y=_number(plot.bottom - above), height=_number(above - below))
@@ -319,14 +326,20 @@ def summary_of(totals: Sequence[int], axis: Axis) -> str:
     span = _span(axis.span)
     peak = max(totals, default=0)
     if not peak:
-        return f"none in {span}"
-    return f"peak {peak:,} at {_time(axis.at(totals.index(peak)), axis)}, {sum(totals):,} in {span}"
+        return _("none in %(span)s") % {"span": span}
+    at = _time(axis.at(totals.index(peak)), axis)
+    return _("peak %(peak)s at %(at)s, %(total)s in %(span)s") % {
+        "peak": f"{peak:,}",
+        "at": at,
+        "total": f"{sum(totals):,}",
+        "span": span,
+    }
 
 
 def _span(span: timedelta) -> str:
     if span < HOUR:
-        return f"{span // timedelta(minutes=1)} min"
-    return f"{span // HOUR} h" if span < 2 * DAY else f"{span // DAY} d"
+        return amount(span // timedelta(minutes=1), "min")
+    return amount(span // HOUR, "h") if span < 2 * DAY else amount(span // DAY, "d")
 
 
 def _time(at: datetime, axis: Axis) -> str:

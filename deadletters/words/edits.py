@@ -12,6 +12,8 @@ from typing import Any
 
 from deadletters.words.errors import BadChange
 from deadletters.words.jsontexts import Verbatim
+from deadletters.words.language import gettext as _
+from deadletters.words.language import ngettext
 from queues.words.payloads import is_deeper
 from queues.words.redaction import MASK, is_secret, mask_text
 
@@ -51,19 +53,23 @@ class Line:
 def parse(text: str, max_depth: int = MAX_DEPTH) -> Any:
     """Read a JSON text; raises BadChange that says where it is none."""
     if is_deeper(text, max_depth):
-        raise BadChange("payload", f"nests deeper than {max_depth} levels")
+        raise BadChange("payload", _("nests deeper than %(most)s levels") % {"most": max_depth})
     if text.startswith("\ufeff"):
-        raise BadChange("payload", "begins with a byte order mark; leave it out")
+        raise BadChange("payload", _("begins with a byte order mark; leave it out"))
     try:
         return _decoder.decode(text)
     except json.JSONDecodeError as exc:
-        raise BadChange("payload", f"is no JSON at line {exc.lineno:,}, column {exc.colno:,}: {exc.msg}") from exc
+        raise BadChange(
+            "payload",
+            _("is no JSON at line %(line)s, column %(column)s: %(why)s")
+            % {"line": f"{exc.lineno:,}", "column": f"{exc.colno:,}", "why": exc.msg},
+        ) from exc
     except (ValueError, RecursionError) as exc:
-        raise BadChange("payload", f"is no JSON: {exc}") from exc
+        raise BadChange("payload", _("is no JSON: %(why)s") % {"why": exc}) from exc
 
 
 def _refuse_constant(name: str) -> Any:
-    raise ValueError(f"{name} is no JSON value")
+    raise ValueError(_("%(name)s is no JSON value") % {"name": name})
 
 
 _decoder = json.JSONDecoder(
@@ -169,11 +175,19 @@ def _behind(shown: str, secrets: dict[int, Secret], path: str, *, is_hidden: boo
     found = _NUMBERED.search(shown)
     secret = secrets.get(int(found[1])) if found else None
     if secret is None:
-        raise BadChange("payload", f"has a mask at {path} that hides nothing: keep the mask with its number")
+        raise BadChange(
+            "payload", _("has a mask at %(path)s that hides nothing: keep the mask with its number") % {"path": path}
+        )
     if secret.shown != shown:
-        raise BadChange("payload", f"has at {path} a text around a mask that was changed: write the text in full")
+        raise BadChange(
+            "payload",
+            _("has at %(path)s a text around a mask that was changed: write the text in full") % {"path": path},
+        )
     if secret.is_whole and not is_hidden:
-        raise BadChange("payload", f"has a mask at {path}, where its value would be shown: masks stay under their keys")
+        raise BadChange(
+            "payload",
+            _("has a mask at %(path)s, where its value would be shown: masks stay under their keys") % {"path": path},
+        )
     return secret.value
 
 
@@ -187,7 +201,7 @@ def masked_again(value: Any) -> Any:
 
 
 def _covered(value: Any) -> str:
-    return value if isinstance(value, str) and _NUMBERED.fullmatch(value) else f"{MASK} (new)"
+    return value if isinstance(value, str) and _NUMBERED.fullmatch(value) else _("%(mask)s (new)") % {"mask": MASK}
 
 
 def without_numbers(text: str) -> str:
@@ -202,10 +216,16 @@ def difference(before: str, after: str, *, context: int = 3) -> Sequence[Line]:
     """Return how two texts differ, line by line; empty when they do not."""
     old, new = before.splitlines(), after.splitlines()
     if max(len(old), len(new)) > MAX_COMPARED_LINES:
-        return [Line(kind="gap", text=f"More than {MAX_COMPARED_LINES:,} lines: they are not compared.")]
+        return [
+            Line(
+                kind="gap",
+                text=_("More than %(most)s lines: they are not compared.") % {"most": f"{MAX_COMPARED_LINES:,}"},
+            )
+        ]
     lines = [_line(text) for text in list(difflib.unified_diff(old, new, lineterm="", n=context))[2:]]
     if len(lines) > MAX_DIFF_LINES:
-        cut = Line(kind="gap", text=f"… {len(lines) - MAX_DIFF_LINES:,} more lines")
+        more = len(lines) - MAX_DIFF_LINES
+        cut = Line(kind="gap", text=ngettext("… %(n)s more lines", "… %(n)s more lines", more) % {"n": f"{more:,}"})
         return [*lines[:MAX_DIFF_LINES], cut]
     return lines
 

@@ -1,5 +1,8 @@
 """Errors of the dead letters: a class for each thing that a caller does differently."""
 
+from deadletters.words.language import gettext as _
+from deadletters.words.vocabulary import titled
+
 
 class DeadLettersError(Exception):
     """Something went wrong with the dead letters."""
@@ -29,7 +32,7 @@ class NoSuchVersion(DeadLettersError):
     """A letter's payload has no such version."""
 
     def __init__(self, version: int) -> None:
-        super().__init__(f"There is no version {version:,}.")
+        super().__init__(_("There is no version %(version)s.") % {"version": f"{version:,}"})
 
 
 class NoSuchGroup(DeadLettersError):
@@ -60,7 +63,8 @@ class BadChange(DeadLettersError):
     """A change cannot be made; `field` is the column, `problem` says why without naming it."""
 
     def __init__(self, field: str, problem: str) -> None:
-        super().__init__(f"{field.replace('_', ' ').capitalize()} {problem}.")
+        # Translators: a field of a form and what is wrong with it, such as "Rate" and "must be a number".
+        super().__init__(_("%(field)s %(problem)s.") % {"field": titled(field), "problem": problem})
         self.field, self.problem = field, problem
 
 
@@ -68,8 +72,8 @@ class NoReason(BadChange):
     """It is not done without a reason; `purpose` says what that is for."""
 
     def __init__(self, purpose: str) -> None:
-        super().__init__("reason", f"must say why, {purpose}")
-        self.args = (f"Say why, {purpose}.",)
+        super().__init__("reason", _("must say why, %(purpose)s") % {"purpose": purpose})
+        self.args = (_("Say why, %(purpose)s.") % {"purpose": purpose},)
 
 
 class NoSuchRun(DeadLettersError):

@@ -6,6 +6,8 @@ from datetime import datetime
 from typing import Any, Self
 
 from deadletters.words.errors import BadPlan
+from deadletters.words.language import gettext as _
+from deadletters.words.language import gettext_noop, ngettext
 from deadletters.words.progress import span_words
 
 MAX_CANARY = 1_000
@@ -38,15 +40,17 @@ class Plan:
 
     def __post_init__(self) -> None:
         _check_whole("canary", self.canary, 0, MAX_CANARY)
-        _check("ramp", self.ramp == 0 or 1 <= self.ramp <= MAX_RAMP, f"must be 0 or from 1 to {MAX_RAMP:g}")
-        _check("rate", self.rate is None or 0.001 <= self.rate <= MAX_RATE, f"must be from 0.001 to {MAX_RATE:g}")
+        if not (self.ramp == 0 or 1 <= self.ramp <= MAX_RAMP):
+            raise BadPlan("ramp", _("must be 0 or from 1 to %(most)s") % {"most": f"{MAX_RAMP:g}"})
+        if not (self.rate is None or 0.001 <= self.rate <= MAX_RATE):
+            raise BadPlan("rate", _("must be from 0.001 to %(most)s") % {"most": f"{MAX_RATE:g}"})
         _check_whole("in_flight", self.in_flight, 1, MAX_IN_FLIGHT)
         if self.stop_failures is not None:
             _check_whole("stop_failures", self.stop_failures, 1, 1_000_000)
-        _check("stop_share", 0 < self.stop_share <= 1, "must be more than 0 and at most 1")
+        _check("stop_share", 0 < self.stop_share <= 1, gettext_noop("must be more than 0 and at most 1"))
         _check_whole("deadline_seconds", self.deadline_seconds, 1, MAX_DEADLINE_SECONDS)
         if self.starts_at is not None and self.starts_at.tzinfo is None:
-            raise BadPlan("starts_at", "must be a time with a zone")
+            raise BadPlan("starts_at", _("must be a time with a zone"))
 
     @classmethod
     def from_json(cls, values: Mapping[str, Any]) -> Self:
@@ -54,7 +58,7 @@ class Plan:
         known = {field.name for field in fields(cls)}
         unknown = sorted(set(values) - known)
         if unknown:
-            raise BadPlan(unknown[0], "is not part of a plan")
+            raise BadPlan(unknown[0], _("is not part of a plan"))
         plain = {name: value for name, value in values.items() if name != "starts_at"}
         for name, value in plain.items():
             _check_kind(name, value)
@@ -75,7 +79,7 @@ class Plan:
         if wave > 0 and self.ramp == 0:
             return None
         size, total = float(self.canary), float(self.canary)
-        for _ in range(min(wave, 60)):
+        for _wave in range(min(wave, 60)):
             size *= self.ramp
             total += size
         return int(min(total, 1e15))
@@ -87,28 +91,39 @@ class Plan:
         return failed / answered >= self.stop_share and (is_canary or failed >= self.stop_failures)
 
     def words(self) -> str:
-        """Say the plan in English."""
+        """Say the plan in words."""
         said = [
-            f"{self.canary:,} first" if self.canary else "no canary",
-            f"then waves {self.ramp:g} times as large" if self.canary and self.ramp else "",
-            f"{self.rate:g} a second" if self.rate else "",
-            f"at most {self.in_flight:,} unanswered",
-            f"stops at {self.stop_failures:,} failures that are {self.stop_share:.0%} of the answers"
-            if self.stop_failures
-            else "never stops itself",
-            f"no answer after {span_words(self.deadline_seconds)}",
-            "with those that a person holds" if self.include_held else "",
+            _("%(canary)s first") % {"canary": f"{self.canary:,}"} if self.canary else _("no canary"),
+            _("then waves %(ramp)s times as large") % {"ramp": f"{self.ramp:g}"} if self.canary and self.ramp else "",
+            _("%(rate)s a second") % {"rate": f"{self.rate:g}"} if self.rate else "",
+            _("at most %(in_flight)s unanswered") % {"in_flight": f"{self.in_flight:,}"},
+            self._stop_words(),
+            _("no answer after %(span)s") % {"span": span_words(self.deadline_seconds)},
+            _("with those that a person holds") if self.include_held else "",
         ]
         return ", ".join(part for part in said if part)
+
+    def _stop_words(self) -> str:
+        if not self.stop_failures:
+            return _("never stops itself")
+        said = ngettext(
+            "stops at %(n)s failures that are %(share)s of the answers",
+            "stops at %(n)s failures that are %(share)s of the answers",
+            self.stop_failures,
+        )
+        return said % {"n": f"{self.stop_failures:,}", "share": f"{self.stop_share:.0%}"}
 
 
 def _check(field: str, is_good: bool, problem: str) -> None:
     if not is_good:
-        raise BadPlan(field, problem)
+        raise BadPlan(field, _(problem))
 
 
 def _check_whole(field: str, value: int, least: int, most: int) -> None:
-    _check(field, least <= value <= most, f"must be a whole number from {least:,} to {most:,}")
+    if not least <= value <= most:
+        raise BadPlan(
+            field, _("must be a whole number from %(least)s to %(most)s") % {"least": f"{least:,}", "most": f"{most:,}"}
+        )
 
 
 _WHOLE = ("canary", "in_flight", "stop_failures", "deadline_seconds")
@@ -119,11 +134,11 @@ def _check_kind(name: str, value: object) -> None:
     if value is None and name in _OPTIONAL:
         return
     if name == "include_held":
-        _check(name, isinstance(value, bool), "must be true or false")
+        _check(name, isinstance(value, bool), gettext_noop("must be true or false"))
         return
     kinds = int if name in _WHOLE else (int, float)
-    wanted = "a whole number" if name in _WHOLE else "a number"
-    _check(name, isinstance(value, kinds) and not isinstance(value, bool) and value == value, f"must be {wanted}")
+    problem = gettext_noop("must be a whole number") if name in _WHOLE else gettext_noop("must be a number")
+    _check(name, isinstance(value, kinds) and not isinstance(value, bool) and value == value, problem)
 
 
 def _moment(text: object) -> datetime | None:
@@ -132,4 +147,4 @@ def _moment(text: object) -> datetime | None:
     try:
         return datetime.fromisoformat(str(text))
     except ValueError:
-        raise BadPlan("starts_at", "must be a time such as 2026-01-31T12:00+00:00") from None
+        raise BadPlan("starts_at", _("must be a time such as 2026-01-31T12:00+00:00")) from None

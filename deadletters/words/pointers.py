@@ -5,6 +5,7 @@ from typing import Any
 
 from deadletters.words.errors import BadChange
 from deadletters.words.jsontexts import MAX_DEPTH, Verbatim, written
+from deadletters.words.language import gettext as _
 from queues.words.payloads import depth_of
 from queues.words.redaction import is_secret, mask_text
 
@@ -27,13 +28,13 @@ def masked_at(text: str, pointer: str) -> str:
         value, is_hidden = _step(value, name), is_hidden or is_secret(name)
     found = value if isinstance(value, str) else written(value)
     if not is_hidden and mask_text(found) == found:
-        raise BadChange("field", "is not masked")
+        raise BadChange("field", _("is not masked"))
     return found
 
 
 def _names(pointer: str) -> list[str]:
     if pointer and not pointer.startswith("/"):
-        raise BadChange("field", "is no place in the payload")
+        raise BadChange("field", _("is no place in the payload"))
     return [name.replace("~1", "/").replace("~0", "~") for name in pointer.split("/")[1:]]
 
 
@@ -43,13 +44,13 @@ def _step(value: Any, name: str) -> Any:
     is_place = name.isascii() and name.isdigit() and len(name) < 10
     if isinstance(value, list) and is_place and int(name) < len(value):
         return value[int(name)]
-    raise BadChange("field", "is not there (any more)")
+    raise BadChange("field", _("is not there (any more)"))
 
 
 def _parsed(text: str) -> Any:
     if depth_of(text) > MAX_DEPTH:
-        raise BadChange("field", "is in a payload that nests too deep to be read; download it")
+        raise BadChange("field", _("is in a payload that nests too deep to be read; download it"))
     try:
         return json.loads(text, parse_int=Verbatim, parse_float=Verbatim, parse_constant=Verbatim)
     except ValueError as exc:
-        raise BadChange("field", "is in a payload that is no JSON; download it") from exc
+        raise BadChange("field", _("is in a payload that is no JSON; download it")) from exc

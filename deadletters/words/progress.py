@@ -3,18 +3,23 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
+from deadletters.words.language import gettext as _
+from deadletters.words.language import gettext_noop, ngettext
+from deadletters.words.stored import retold
+from deadletters.words.vocabulary import amount, spaced
+
 ENDS = ("recovered", "failed_again", "failed_differently", "no_answer", "skipped")
 """States in which a letter of a run has ended, in the order in which a meter shows them."""
 SHOWN = (*ENDS, "sent", "waiting")
 
 NAMES = {
-    "recovered": "recovered",
-    "failed_again": "failed again",
-    "failed_differently": "failed differently",
-    "no_answer": "no answer",
-    "skipped": "skipped",
-    "sent": "sent, no answer yet",
-    "waiting": "not sent yet",
+    "recovered": gettext_noop("recovered"),
+    "failed_again": gettext_noop("failed again"),
+    "failed_differently": gettext_noop("failed differently"),
+    "no_answer": gettext_noop("no answer"),
+    "skipped": gettext_noop("skipped"),
+    "sent": gettext_noop("sent, no answer yet"),
+    "waiting": gettext_noop("not sent yet"),
 }
 ENDED = ("stopped", "finished")
 _LEAST = 3
@@ -92,43 +97,54 @@ class Progress:
     def words(self) -> str:
         """Say where the run is, in a sentence."""
         if self.state == "freezing":
-            return "Collecting its letters"
+            return _("Collecting its letters")
         if self.state == "ready":
-            return f"Waits for its start: {self.waiting:,} not sent yet"
+            return _("Waits for its start: %(waiting)s not sent yet") % {"waiting": f"{self.waiting:,}"}
         if self.state == "starting":
-            return f"Starts: {self.waiting:,} not sent yet"
+            return _("Starts: %(waiting)s not sent yet") % {"waiting": f"{self.waiting:,}"}
         if self.state in ENDED:
             return self._end()
         if self.stop_reason:
-            return f"Ends, {self.stop_reason}{self._kept()}"
+            return _("Ends, %(why)s") % {"why": retold(self.stop_reason)} + self._kept()
         said = self._wave()
-        return f"Paused. {said}" if self.state == "paused" else said
+        return _("Paused. %(said)s") % {"said": said} if self.state == "paused" else said
 
     def _kept(self) -> str:
         if not self.waiting:
             return ""
-        return f": {self.waiting:,} not sent {'stays' if self.waiting == 1 else 'stay'} dead"
+        return ": " + ngettext("%(n)s not sent stays dead", "%(n)s not sent stay dead", self.waiting) % {
+            "n": f"{self.waiting:,}"
+        }
 
     def _wave(self) -> str:
         if self.wave == 0 and self.canary:
             most = min(self.canary, self.total - self.counts.get("skipped", 0))
-            return f"Canary: {self.answered:,} of {most:,} answered"
-        handed = f"{self.total - self.waiting:,} of {self.total:,} done or under way"
-        return f"Wave {self.wave:,}: {handed}" if self.canary else handed
+            return _("Canary: %(answered)s of %(most)s answered") % {
+                "answered": f"{self.answered:,}",
+                "most": f"{most:,}",
+            }
+        handed = _("%(n)s of %(total)s done or under way") % {
+            "n": f"{self.total - self.waiting:,}",
+            "total": f"{self.total:,}",
+        }
+        return _("Wave %(wave)s: %(handed)s") % {"wave": f"{self.wave:,}", "handed": handed} if self.canary else handed
 
     def _end(self) -> str:
         said = self._ended()
-        waits = f". {self.unanswered:,} still without an answer" if self.unanswered else ""
+        waits = ". " + _("%(n)s still without an answer") % {"n": f"{self.unanswered:,}"} if self.unanswered else ""
         return f"{said[:1].upper()}{said[1:].rstrip('.')}{waits}"
 
     def _ended(self) -> str:
         if self.stop_reason.lower().startswith("stopped"):
-            return self.stop_reason
+            return retold(self.stop_reason)
         if self.stop_reason:
-            return f"{self.state}: {self.stop_reason}"
+            return f"{spaced(self.state)}: {retold(self.stop_reason)}"
         if self.state == "stopped":
-            return self.state
-        return f"finished: {self.counts.get('recovered', 0):,} of {self.total:,} recovered"
+            return spaced(self.state)
+        return _("finished: %(recovered)s of %(total)s recovered") % {
+            "recovered": f"{self.counts.get('recovered', 0):,}",
+            "total": f"{self.total:,}",
+        }
 
     def seconds_left(self, *, rate: float | None, elapsed: float) -> float | None:
         """Return about how long the rest takes at the plan's rate, or as fast as until now; None = nobody knows."""
@@ -144,14 +160,14 @@ class Progress:
 def meter(counts: Mapping[str, int], *, width: int, height: int) -> Meter:
     """Draw the states of a run's letters; those that are few are drawn wider than they are."""
     present = [(key, counts[key]) for key in SHOWN if counts.get(key)]
-    total = sum(count for _, count in present)
+    total = sum(count for _key, count in present)
     parts: list[Part] = []
     at = 0.0
-    for (key, count), size in zip(present, _widths([count for _, count in present], width), strict=True):
+    for (key, count), size in zip(present, _widths([count for _key, count in present], width), strict=True):
         parts.append(
             Part(
                 key=key,
-                name=NAMES[key],
+                name=_(NAMES[key]),
                 count=count,
                 x=f"{at:.1f}",
                 width=f"{max(size - 1, 1):.1f}",
@@ -160,7 +176,7 @@ def meter(counts: Mapping[str, int], *, width: int, height: int) -> Meter:
             )
         )
         at += size
-    summary = ", ".join(f"{part.count:,} {part.name}" for part in parts) or "no letters"
+    summary = ", ".join(f"{part.count:,} {part.name}" for part in parts) or _("no letters")
     return Meter(width=width, height=height, parts=parts, total=total, summary=summary)
 
 
@@ -182,5 +198,5 @@ def span_words(seconds: float) -> str:
     """Say a time in its largest fitting unit."""
     for size, unit in _STEPS:
         if seconds >= 2 * size or (unit == "min" and seconds >= size):
-            return f"{seconds / size:,.0f} {unit}"
-    return f"{seconds:,.0f} s"
+            return amount(f"{seconds / size:,.0f}", unit)
+    return amount(f"{seconds:,.0f}", "s")

@@ -4,16 +4,10 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 
+from deadletters.words.language import ngettext
+
 ANSWERS = ("recovered", "failed_again", "failed_differently", "no_answer")
 """How a letter that was sent can end."""
-
-NAMES = {
-    "person": ("run by a person", "runs by people"),
-    "schedule": ("run by the schedule", "runs by the schedule"),
-    "replay": ("run for a new build", "runs for a new build"),
-    "single": ("letter sent alone", "letters sent one by one"),
-}
-"""What recoveries are called by their verb: one of them, and more."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -47,8 +41,12 @@ class Result:
 
     @property
     def name(self) -> str:
-        one, more = NAMES[self.verb]
-        return one if self.times == 1 else more
+        return {
+            "person": ngettext("run by a person", "runs by people", self.times),
+            "schedule": ngettext("run by the schedule", "runs by the schedule", self.times),
+            "replay": ngettext("run for a new build", "runs for a new build", self.times),
+            "single": ngettext("letter sent alone", "letters sent one by one", self.times),
+        }[self.verb]
 
     @property
     def share(self) -> int:

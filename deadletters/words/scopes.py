@@ -7,6 +7,8 @@ from uuid import UUID
 
 from deadletters.words.errors import BadScope
 from deadletters.words.filters import LetterFilter
+from deadletters.words.language import gettext as _
+from deadletters.words.language import ngettext
 
 MAX_PICKED = 1_000
 """Letters that a scope may name one by one."""
@@ -20,16 +22,19 @@ class Letters:
 
     def __post_init__(self) -> None:
         if not self.ids:
-            raise BadScope("No letter is picked.")
+            raise BadScope(_("No letter is picked."))
         if len(self.ids) > MAX_PICKED:
-            raise BadScope(f"At most {MAX_PICKED:,} letters can be picked one by one; these are {len(self.ids):,}.")
+            raise BadScope(
+                _("At most %(most)s letters can be picked one by one; these are %(n)s.")
+                % {"most": f"{MAX_PICKED:,}", "n": f"{len(self.ids):,}"}
+            )
 
     def as_json(self) -> dict[str, Any]:
         return {"letters": [str(each) for each in dict.fromkeys(self.ids)]}
 
     def words(self) -> str:
         count = len(set(self.ids))
-        return f"{count:,} picked letters" if count != 1 else "1 picked letter"
+        return ngettext("%(n)s picked letter", "%(n)s picked letters", count) % {"n": f"{count:,}"}
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -56,7 +61,7 @@ class Replay:
         return {"replay": {"group": str(self.group_id), "build": self.build}}
 
     def words(self) -> str:
-        return f"Replay of group {self.group_id} on build {self.build}"
+        return _("Replay of group %(group_id)s on build %(build)s") % {"group_id": self.group_id, "build": self.build}
 
 
 Scope = Letters | Matching | Replay
@@ -71,7 +76,7 @@ def scope_of(values: Mapping[str, Any]) -> Scope:
             return Matching(filters=LetterFilter.parse({str(name): str(value) for name, value in parameters.items()}))
         case {"replay": {"group": group, "build": build}}:
             return Replay(group_id=_id(group), build=str(build))
-    raise BadScope("This is no scope of a run.")
+    raise BadScope(_("This is no scope of a run."))
 
 
 def fingerprint_in(values: Mapping[str, Any]) -> str:
@@ -86,4 +91,4 @@ def _id(value: object) -> UUID:
     try:
         return UUID(str(value))
     except ValueError:
-        raise BadScope("This is no scope of a run: an id is none.") from None
+        raise BadScope(_("This is no scope of a run: an id is none.")) from None

@@ -6,7 +6,8 @@ from dataclasses import dataclass
 from datetime import datetime
 from functools import lru_cache
 
-from deadletters.words.charts import HOUR, OTHERS, Axis, summary_of
+from deadletters.words.charts import HOUR, OTHERS, Axis, series_name, summary_of
+from deadletters.words.language import gettext as _
 
 MAX_BUILDS = 4
 """Builds of one chart that are told apart; the smaller ones are one more, OTHERS."""
@@ -48,8 +49,8 @@ def sparkbars(hours: Sequence[Mapping[str, int]], *, width: int, height: int, en
     bar = width / max(len(hours), 1)
     layers = _layers(counted, names, bar=bar, height=height, peak=max(totals, default=0))
     said = summary_of(totals, Axis(start=ends_at - (len(hours) - 1) * HOUR, step=HOUR, steps=len(hours)))
-    builds = ", ".join(f"{layer.build} {layer.count:,}" for layer in layers)
-    summary = f"{said}; on {builds}" if len(layers) > 1 else said
+    builds = ", ".join(f"{series_name(layer.build)} {layer.count:,}" for layer in layers)
+    summary = _("%(said)s; on %(builds)s") % {"said": said, "builds": builds} if len(layers) > 1 else said
     return SparkBars(width=width, height=height, layers=layers, total=sum(totals), summary=summary)
 
 

@@ -108,7 +108,7 @@ def add_filters(parser: ArgumentParser, kind: type[ListFilter] = LetterFilter) -
     """Add the filters of a page's list as options of the same names."""
     group = parser.add_argument_group("filters, as on the page")
     for name, phrase in kind.SAID.items():
-        told = phrase.format("…") if phrase != "{}" else name
+        told = phrase % {"value": "…"} if phrase != "%(value)s" else name
         group.add_argument(f"--{name.replace('_', '-')}", dest=f"filter_{name}", metavar=name.upper(), help=told)
 
 

@@ -7,15 +7,18 @@ from uuid import UUID
 
 from deadletters.words.errors import BadFilter
 from deadletters.words.filters.cursors import NumberedCursor
-from deadletters.words.filters.listfilter import ListFilter, check_one_of, spaced, uuid_of
+from deadletters.words.filters.listfilter import ListFilter, check_one_of, uuid_of
 from deadletters.words.filters.times import moment_of, time_words
+from deadletters.words.language import gettext as _
+from deadletters.words.language import gettext_noop
+from deadletters.words.vocabulary import spaced
 
 TARGETS = {
-    "letter": "to a dead letter",
-    "group": "to a group",
-    "run": "to a recovery run",
-    "message": "to a live message",
-    "other": "to none of these",
+    "letter": gettext_noop("to a dead letter"),
+    "group": gettext_noop("to a group"),
+    "run": gettext_noop("to a recovery run"),
+    "message": gettext_noop("to a live message"),
+    "other": gettext_noop("to none of these"),
 }
 """What was acted on; `other`: a pause, a destination, a policy, a list that was exported."""
 
@@ -38,22 +41,23 @@ class ActionFilter(ListFilter):
     since: str = ""
     until: str = ""
 
-    NOUN = "Actions"
+    NOUN = gettext_noop("Actions")
+    ALL = gettext_noop("All actions")
     SAID = {
-        "actor": "of {}",
-        "action": "named {}",
-        "target": "{}",
-        "letter": "on letter {}",
-        "group": "on group {}",
-        "run": "on run {}",
-        "message": "on message {}",
-        "q": "with “{}” in their reason",
-        "since": "since {}",
-        "until": "until {}",
+        "actor": gettext_noop("of %(value)s"),
+        "action": gettext_noop("named %(value)s"),
+        "target": "%(value)s",
+        "letter": gettext_noop("on letter %(value)s"),
+        "group": gettext_noop("on group %(value)s"),
+        "run": gettext_noop("on run %(value)s"),
+        "message": gettext_noop("on message %(value)s"),
+        "q": gettext_noop("with “%(value)s” in their reason"),
+        "since": gettext_noop("since %(value)s"),
+        "until": gettext_noop("until %(value)s"),
     }
     SHOWN = {
         "action": spaced,
-        "target": TARGETS.__getitem__,
+        "target": lambda value: _(TARGETS[value]),
         "since": time_words,
         "until": time_words,
     }
@@ -66,7 +70,10 @@ class ActionFilter(ListFilter):
         check_one_of("target", self.target, TARGETS)
         for name in IDS:
             if getattr(self, name) and self.id_of(name) is None:
-                raise BadFilter(f"A {name} is named by its id, 32 hexadecimal digits with or without hyphens.")
+                raise BadFilter(
+                    _("A %(thing)s is named by its id, 32 hexadecimal digits with or without hyphens.")
+                    % {"thing": spaced(name)}
+                )
         self.times(datetime(2000, 1, 1, tzinfo=UTC))
 
     def id_of(self, name: str) -> UUID | None:

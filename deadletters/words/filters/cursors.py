@@ -6,12 +6,12 @@ from datetime import UTC, datetime
 from uuid import UUID
 
 from deadletters.words.errors import BadFilter
+from deadletters.words.language import gettext as _
 
 _COUNT = re.compile(r"[0-9]{1,18}")
 _POSITION = re.compile(r"-?[0-9]{1,19}")
 _RANK = re.compile(r"[0-9]")
 _TIME = "%Y%m%dT%H%M%S.%f"
-UNREADABLE = "The page in the address cannot be read; start from the first page."
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -46,7 +46,7 @@ class CountCursor:
         """Read what `str` wrote; raises BadFilter."""
         count, _, identity = text.partition("_")
         if not _COUNT.fullmatch(count):
-            raise BadFilter(UNREADABLE)
+            raise _unreadable()
         return cls(count=int(count), id=_identity(identity))
 
 
@@ -65,7 +65,7 @@ class NumberedCursor:
         """Read what `str` wrote; raises BadFilter."""
         moment, _, position = text.partition("_")
         if not _POSITION.fullmatch(position) or abs(int(position)) >= 2**63:
-            raise BadFilter(UNREADABLE)
+            raise _unreadable()
         return cls(at=_moment(moment), position=int(position))
 
 
@@ -101,7 +101,7 @@ class PlaceCursor:
         """Read what `str` wrote; raises BadFilter."""
         rank, _, place = text.partition("_")
         if not _RANK.fullmatch(rank) or not _POSITION.fullmatch(place) or abs(int(place)) >= 2**63:
-            raise BadFilter(UNREADABLE)
+            raise _unreadable()
         return cls(place=int(place), rank=int(rank))
 
 
@@ -113,11 +113,15 @@ def _moment(text: str) -> datetime:
     try:
         return datetime.strptime(text, _TIME).replace(tzinfo=UTC)
     except ValueError as exc:
-        raise BadFilter(UNREADABLE) from exc
+        raise _unreadable() from exc
 
 
 def _identity(text: str) -> UUID:
     try:
         return UUID(hex=text)
     except ValueError as exc:
-        raise BadFilter(UNREADABLE) from exc
+        raise _unreadable() from exc
+
+
+def _unreadable() -> BadFilter:
+    return BadFilter(_("The page in the address cannot be read; start from the first page."))

@@ -6,31 +6,34 @@ from dataclasses import dataclass
 from deadletters.words.errors import BadFilter
 from deadletters.words.filters.cursors import CountCursor, Cursor
 from deadletters.words.filters.listfilter import NOBODY, NOTHING_NAMED, ListFilter, check_one_of, owner_words
+from deadletters.words.language import gettext as _
+from deadletters.words.language import gettext_noop
+from deadletters.words.vocabulary import spaced
 
 GROUP_STATES = {
-    "new": "that are new",
-    "ongoing": "that go on",
-    "regressed": "that came back",
-    "held": "that are held",
-    "fixed": "that are fixed in a build",
-    "resolved": "that are resolved",
-    "quiet": "that are quiet for now",
+    "new": gettext_noop("that are new"),
+    "ongoing": gettext_noop("that go on"),
+    "regressed": gettext_noop("that came back"),
+    "held": gettext_noop("that are held"),
+    "fixed": gettext_noop("that are fixed in a build"),
+    "resolved": gettext_noop("that are resolved"),
+    "quiet": gettext_noop("that are quiet for now"),
 }
 GROUP_SORTS = {
-    "last_seen": "the last seen first",
-    "first_seen": "the newest first",
-    "open": "the one with most open letters first",
-    "total": "the one with most letters first",
-    "rate": "the one with most deaths lately first",
+    "last_seen": gettext_noop("the last seen first"),
+    "first_seen": gettext_noop("the newest first"),
+    "open": gettext_noop("the one with most open letters first"),
+    "total": gettext_noop("the one with most letters first"),
+    "rate": gettext_noop("the one with most deaths lately first"),
 }
 GROUPED_BY = {
-    "fault": "fault",
-    "type": "message type",
-    "reason": "failure reason",
-    "destination": "destination",
-    "subject": "subject",
-    "stream": "stream",
-    "build": "build",
+    "fault": gettext_noop("fault"),
+    "type": gettext_noop("message type"),
+    "reason": gettext_noop("failure reason"),
+    "destination": gettext_noop("destination"),
+    "subject": gettext_noop("subject"),
+    "stream": gettext_noop("stream"),
+    "build": gettext_noop("build"),
 }
 TALLY_SORTS = ("last_seen", "open", "total")
 """Orders of letters that are put together by something else than their fault."""
@@ -52,9 +55,15 @@ class GroupFilter(ListFilter):
     by: str = "fault"
     sort: str = "last_seen"
 
-    NOUN = "Groups"
-    SAID = {"state": "{}", "owner": "owned by {}", "type": "of type {}", "q": "with “{}” in them"}
-    SHOWN = {"state": GROUP_STATES.__getitem__, "owner": owner_words}
+    NOUN = gettext_noop("Groups")
+    ALL = gettext_noop("All groups")
+    SAID = {
+        "state": "%(value)s",
+        "owner": gettext_noop("owned by %(value)s"),
+        "type": gettext_noop("of type %(value)s"),
+        "q": gettext_noop("with “%(value)s” in them"),
+    }
+    SHOWN = {"state": lambda value: _(GROUP_STATES[value]), "owner": owner_words}
 
     @classmethod
     def cursor(cls, text: str, values: Mapping[str, str]) -> Cursor | CountCursor:
@@ -69,7 +78,10 @@ class GroupFilter(ListFilter):
         check_one_of("order of these", self.sort, dict.fromkeys(TALLY_SORTS))
         for name in _OF_FAULTS:
             if getattr(self, name):
-                raise BadFilter(f"Only faults are filtered by {name}, not letters by {GROUPED_BY[self.by]}.")
+                raise BadFilter(
+                    _("Only faults are filtered by %(name)s, not letters by %(by)s.")
+                    % {"name": spaced(name), "by": _(GROUPED_BY[self.by])}
+                )
 
     @property
     def is_of_faults(self) -> bool:
@@ -82,11 +94,11 @@ class GroupFilter(ListFilter):
 
     def words(self, names: Mapping[str, str] = NOTHING_NAMED) -> str:
         said = super().words(names) if self.is_of_faults else self._put_together()
-        return said if self.sort == "last_seen" else f"{said}, {GROUP_SORTS[self.sort]}"
+        return said if self.sort == "last_seen" else ", ".join([said, _(GROUP_SORTS[self.sort])])
 
     def _put_together(self) -> str:
-        said = f"Dead letters by {GROUPED_BY[self.by]}"
-        return f"{said}, with “{self.q}” in it" if self.q else said
+        said = _("Dead letters by %(by)s") % {"by": _(GROUPED_BY[self.by])}
+        return _("%(said)s, with “%(text)s” in it") % {"said": said, "text": self.q} if self.q else said
 
     def layout(self) -> dict[str, str]:
         by = {} if self.is_of_faults else {"by": self.by}

@@ -14,10 +14,12 @@ from deadletters.words.filters.listfilter import (
     ListFilter,
     check_one_of,
     owner_words,
-    spaced,
     uuid_of,
 )
 from deadletters.words.filters.times import moment_of, time_words
+from deadletters.words.language import gettext as _
+from deadletters.words.language import gettext_noop
+from deadletters.words.vocabulary import spaced
 from queues.words.outcomes import Cause, FailureReason
 
 STATUSES = {"open": 0, "recovering": 1, "held": 2, "recovered": 3, "given_up": 4}
@@ -29,7 +31,7 @@ SOURCES = {
 }
 OTHER_SOURCES = "other"
 """The source of letters that come from none of `SOURCES`: another program may have written any."""
-AGAIN = {"yes": "that died again after a recovery"}
+AGAIN = {"yes": gettext_noop("that died again after a recovery")}
 DISPOSITIONS = {"none": 0, "retry_now": 1, "hold": 2, "give_up": 3}
 CAUSES = {cause.value: cause for cause in Cause}
 
@@ -37,13 +39,19 @@ MIN_PAYLOAD = 3
 """Characters of a text that is looked for in payloads."""
 
 _DECIDED = {
-    "none": "not decided about by a person",
-    "retry_now": "to be retried now",
-    "hold": "held by a person",
-    "give_up": "given up by a person",
+    "none": gettext_noop("not decided about by a person"),
+    "retry_now": gettext_noop("to be retried now"),
+    "hold": gettext_noop("held by a person"),
+    "give_up": gettext_noop("given up by a person"),
 }
 _NUMBER = re.compile(r"-?[0-9]{1,9}")
 _FINGERPRINT = re.compile(r"[0-9a-f]{16}")
+
+
+def _source_words(source: str) -> str:
+    if source == OTHER_SOURCES:
+        return _("other sources")
+    return spaced(source) if source in SOURCES else source
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -75,38 +83,39 @@ class LetterFilter(ListFilter):
     since: str = ""
     until: str = ""
 
-    NOUN = "Dead letters"
+    NOUN = gettext_noop("Dead letters")
+    ALL = gettext_noop("All dead letters")
     SYNONYMS = {"state": "status", "build": "generation", "decision": "disposition"}
     WORDS = ("status", "again", "disposition", "reason", "cause")
     SAID = {
-        "status": "in state {}",
-        "again": "{}",
-        "disposition": "{}",
-        "owner": "owned by {}",
-        "type": "type {}",
-        "reason": "reason {}",
-        "cause": "cause {}",
-        "source": "from the {}",
-        "destination": "to {}",
-        "perspective": "of perspective {}",
-        "stream": "of stream {}",
-        "subject": "about {}",
-        "group": "of group {}",
-        "fingerprint": "with fingerprint {}",
-        "generation": "that died on build {}",
-        "payload": "with “{}” in their payload",
-        "q": "with “{}” in them",
-        "since": "since {}",
-        "until": "until {}",
+        "status": gettext_noop("in state %(value)s"),
+        "again": "%(value)s",
+        "disposition": "%(value)s",
+        "owner": gettext_noop("owned by %(value)s"),
+        "type": gettext_noop("type %(value)s"),
+        "reason": gettext_noop("reason %(value)s"),
+        "cause": gettext_noop("cause %(value)s"),
+        "source": gettext_noop("from the %(value)s"),
+        "destination": gettext_noop("to %(value)s"),
+        "perspective": gettext_noop("of perspective %(value)s"),
+        "stream": gettext_noop("of stream %(value)s"),
+        "subject": gettext_noop("about %(value)s"),
+        "group": gettext_noop("of group %(value)s"),
+        "fingerprint": gettext_noop("with fingerprint %(value)s"),
+        "generation": gettext_noop("that died on build %(value)s"),
+        "payload": gettext_noop("with “%(value)s” in their payload"),
+        "q": gettext_noop("with “%(value)s” in them"),
+        "since": gettext_noop("since %(value)s"),
+        "until": gettext_noop("until %(value)s"),
     }
     SHOWN = {
         "status": spaced,
-        "again": AGAIN.__getitem__,
-        "disposition": _DECIDED.__getitem__,
+        "again": lambda value: _(AGAIN[value]),
+        "disposition": lambda value: _(_DECIDED[value]),
         "owner": owner_words,
         "reason": spaced,
         "cause": spaced,
-        "source": lambda source: "other sources" if source == OTHER_SOURCES else source,
+        "source": _source_words,
         "since": time_words,
         "until": time_words,
     }
@@ -119,21 +128,30 @@ class LetterFilter(ListFilter):
         check_one_of("status", self.status, STATUSES)
         check_one_of("again", self.again, AGAIN)
         if self.source not in SOURCES and self.source in SOURCES.values():
-            raise BadFilter(f"“{self.source}” is called {_named(self.source)} here.")
+            raise BadFilter(
+                _("“%(source)s” is called %(name)s here.") % {"source": self.source, "name": _named(self.source)}
+            )
         check_one_of("cause", self.cause, CAUSES)
         check_one_of("disposition", self.disposition, DISPOSITIONS)
         if self.reason and self.reason_number is None:
             close = get_close_matches(self.reason, _REASONS, n=1) or [_reason_name(FailureReason.VALIDATION_ERROR)]
-            raise BadFilter(f"“{self.reason}” is no failure reason; try {close[0]}.")
+            raise BadFilter(
+                _("“%(reason)s” is no failure reason; try %(meant)s.") % {"reason": self.reason, "meant": close[0]}
+            )
         if self.subject and ":" not in self.subject:
-            raise BadFilter("A subject is written type:id, for example order:42.")
+            raise BadFilter(_("A subject is written type:id, for example order:42."))
         for name, identity in (("group", self.group_id), ("stream", self.stream_id)):
             if getattr(self, name) and identity is None:
-                raise BadFilter(f"A {name} is named by its id, 32 hexadecimal digits with or without hyphens.")
+                raise BadFilter(
+                    _("A %(thing)s is named by its id, 32 hexadecimal digits with or without hyphens.")
+                    % {"thing": spaced(name)}
+                )
         if self.fingerprint and not _FINGERPRINT.fullmatch(self.fingerprint):
-            raise BadFilter("A fingerprint has 16 characters: digits and a to f.")
+            raise BadFilter(_("A fingerprint has 16 characters: digits and a to f."))
         if self.payload and len(self.payload) < MIN_PAYLOAD:
-            raise BadFilter(f"What is looked for in payloads has at least {MIN_PAYLOAD} characters.")
+            raise BadFilter(
+                _("What is looked for in payloads has at least %(least)s characters.") % {"least": MIN_PAYLOAD}
+            )
         for name in ("since", "until"):
             moment_of(name, getattr(self, name), datetime(2000, 1, 1, tzinfo=UTC))
 

@@ -8,6 +8,8 @@ from urllib.parse import urlencode
 from uuid import UUID
 
 from deadletters.words.errors import BadFilter
+from deadletters.words.language import gettext as _
+from deadletters.words.vocabulary import spaced
 
 SIZES = (25, 50, 100)
 MAX_TEXT = 200
@@ -30,8 +32,10 @@ class ListFilter(ABC):
     size: int = 50
 
     NOUN: ClassVar[str]
+    ALL: ClassVar[str]
+    """What the list is called when nothing is filtered."""
     SAID: ClassVar[Mapping[str, str]]
-    """Name to phrase with {} for the value, in the order in which the filters are said."""
+    """Name to phrase with %(value)s for the value, in the order in which the filters are said."""
     SHOWN: ClassVar[Mapping[str, Callable[[str], str]]] = {}
     """Name to what makes a value readable."""
     SYNONYMS: ClassVar[Mapping[str, str]] = {}
@@ -44,18 +48,24 @@ class ListFilter(ABC):
         """Read a query string; raises BadFilter for a name or a value that is not known, or that is given twice."""
         known = {field.name for field in fields(cls)}
         if twice := [name for name, same in cls.SYNONYMS.items() if {name, same} <= set(parameters)]:
-            raise BadFilter(f"“{twice[0]}” and “{cls.SYNONYMS[twice[0]]}” are the same filter; once is enough.")
+            raise BadFilter(
+                _("“%(name)s” and “%(same)s” are the same filter; once is enough.")
+                % {"name": twice[0], "same": cls.SYNONYMS[twice[0]]}
+            )
         parameters = {cls.SYNONYMS.get(name, name): value for name, value in parameters.items()}
         unknown = sorted(set(parameters) - known)
         if unknown:
-            raise BadFilter(f"There is no filter “{unknown[0][:40]}”; known are {', '.join(sorted(known))}.")
+            raise BadFilter(
+                _("There is no filter “%(name)s”; known are %(known)s.")
+                % {"name": unknown[0][:40], "known": ", ".join(sorted(known))}
+            )
         values = {name: value.strip() for name, value in parameters.items() if value.strip()}
         values |= {name: values[name].lower().replace(" ", "_") for name in cls.WORDS if name in values}
         for name, value in values.items():
             _check_text(name, value)
         after, size = values.pop("after", ""), values.pop("size", "50")
         if size not in map(str, SIZES):
-            raise BadFilter(f"A page has {', '.join(map(str, SIZES))} rows.")
+            raise BadFilter(_("A page has %(sizes)s rows.") % {"sizes": ", ".join(map(str, SIZES))})
         return cls(**values, after=cls.cursor(after, values) if after else None, size=int(size))
 
     @classmethod
@@ -74,14 +84,18 @@ class ListFilter(ABC):
         return not any(True for _ in self.parts())
 
     def phrases(self, names: Mapping[str, str] = NOTHING_NAMED) -> Iterator[tuple[str, str]]:
-        """Yield the filters in force as (name, what it says in English); `names`: what ids among them stand for."""
+        """Yield the filters in force as (name, what it says in words); `names`: what ids among them stand for."""
         for name, value in self.parts():
-            yield name, self.SAID[name].format(names.get(name) or self.SHOWN.get(name, str)(value))
+            yield name, _(self.SAID[name]) % {"value": names.get(name) or self.SHOWN.get(name, str)(value)}
 
     def words(self, names: Mapping[str, str] = NOTHING_NAMED) -> str:
-        """Say the filter in English."""
+        """Say the filter in words."""
         phrases = [phrase for _, phrase in self.phrases(names)]
-        return f"{self.NOUN} {', '.join(phrases)}" if phrases else f"All {self.NOUN[0].lower()}{self.NOUN[1:]}"
+        return (
+            _("%(things)s %(filters)s") % {"things": _(self.NOUN), "filters": ", ".join(phrases)}
+            if phrases
+            else _(self.ALL)
+        )
 
     def query(self, **changes: str) -> str:
         """Return the query string with changes, the same for the same filter.
@@ -98,11 +112,18 @@ class ListFilter(ABC):
 
 
 def _check_text(name: str, value: str) -> None:
-    called, most = "text" if name == "q" else f"filter “{name}”", LENGTHS.get(name, MAX_TEXT)
+    most = LENGTHS.get(name, MAX_TEXT)
     if len(value) > most:
-        raise BadFilter(f"The {called} has {len(value):,} characters; it may have {most:,}.")
+        raise BadFilter(
+            _("The %(field)s has %(n)s characters; it may have %(most)s.")
+            % {"field": _called(name), "n": f"{len(value):,}", "most": f"{most:,}"}
+        )
     if "\x00" in value or not _is_encodable(value):
-        raise BadFilter(f"The {called} holds a NUL or half a character.")
+        raise BadFilter(_("The %(field)s holds a NUL or half a character.") % {"field": _called(name)})
+
+
+def _called(name: str) -> str:
+    return _("text") if name == "q" else _("filter “%(name)s”") % {"name": name}
 
 
 def _is_encodable(value: str) -> bool:
@@ -116,7 +137,10 @@ def _is_encodable(value: str) -> bool:
 def check_one_of(name: str, value: str, known: Mapping[str, object]) -> None:
     """Raise BadFilter for a value that is given and not known."""
     if value and value not in known:
-        raise BadFilter(f"“{value}” is no {name}; known are {', '.join(known)}.")
+        raise BadFilter(
+            _("“%(value)s” is no %(name)s; known are %(known)s.")
+            % {"value": value, "name": spaced(name), "known": ", ".join(known)}
+        )
 
 
 def uuid_of(text: str) -> UUID | None:
@@ -127,9 +151,5 @@ def uuid_of(text: str) -> UUID | None:
         return None
 
 
-def spaced(name: str) -> str:
-    return name.replace("_", " ")
-
-
 def owner_words(owner: str) -> str:
-    return "nobody" if owner == NOBODY else owner
+    return _("nobody") if owner == NOBODY else owner

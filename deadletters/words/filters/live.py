@@ -7,14 +7,17 @@ from uuid import UUID
 from deadletters.words.errors import BadFilter
 from deadletters.words.filters.cursors import NumberedCursor, StreamCursor
 from deadletters.words.filters.listfilter import ListFilter, check_one_of, uuid_of
+from deadletters.words.language import gettext as _
+from deadletters.words.language import gettext_noop
+from deadletters.words.vocabulary import spaced
 
 LIVE_STATES = {
-    "in_flight": "in flight",
-    "waiting": "waiting",
-    "delayed": "delayed",
-    "stopped": "stopped by a person",
-    "held": "behind a dead letter",
-    "paused": "paused",
+    "in_flight": gettext_noop("in flight"),
+    "waiting": gettext_noop("waiting"),
+    "delayed": gettext_noop("delayed"),
+    "stopped": gettext_noop("stopped by a person"),
+    "held": gettext_noop("behind a dead letter"),
+    "paused": gettext_noop("paused"),
 }
 
 
@@ -27,9 +30,14 @@ class LiveFilter(ListFilter):
     stream: str = ""
     q: str = ""
 
-    NOUN = "Messages"
-    SAID = {"state": "that are {}", "stream": "of stream {}", "q": "with the id {}"}
-    SHOWN = {"state": LIVE_STATES.__getitem__}
+    NOUN = gettext_noop("Messages")
+    ALL = gettext_noop("All messages")
+    SAID = {
+        "state": gettext_noop("that are %(value)s"),
+        "stream": gettext_noop("of stream %(value)s"),
+        "q": gettext_noop("with the id %(value)s"),
+    }
+    SHOWN = {"state": lambda value: _(LIVE_STATES[value])}
 
     @classmethod
     def cursor(cls, text: str, _values: Mapping[str, str]) -> NumberedCursor:
@@ -39,7 +47,10 @@ class LiveFilter(ListFilter):
         check_one_of("state", self.state, LIVE_STATES)
         for name, text, identity in (("message", self.q, self.message_id), ("stream", self.stream, self.stream_id)):
             if text and identity is None:
-                raise BadFilter(f"A {name} is found by its id, 32 hexadecimal digits with or without hyphens.")
+                raise BadFilter(
+                    _("A %(thing)s is found by its id, 32 hexadecimal digits with or without hyphens.")
+                    % {"thing": spaced(name)}
+                )
 
     @property
     def message_id(self) -> UUID | None:
@@ -56,7 +67,7 @@ class InboxFilter(LiveFilter):
 
     type: str = ""
 
-    SAID = {"type": "of type {}", **LiveFilter.SAID}
+    SAID = {"type": gettext_noop("of type %(value)s"), **LiveFilter.SAID}
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -66,7 +77,7 @@ class OutboxFilter(LiveFilter):
     type: str = ""
     destination: str = ""
 
-    SAID = {"type": "of type {}", "destination": "to {}", **LiveFilter.SAID}
+    SAID = {"type": gettext_noop("of type %(value)s"), "destination": gettext_noop("to %(value)s"), **LiveFilter.SAID}
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -75,8 +86,9 @@ class PerspectiveFilter(LiveFilter):
 
     perspective: str = ""
 
-    NOUN = "Events"
-    SAID = {"perspective": "for the perspective {}", **LiveFilter.SAID}
+    NOUN = gettext_noop("Events")
+    ALL = gettext_noop("All events")
+    SAID = {"perspective": gettext_noop("for the perspective %(value)s"), **LiveFilter.SAID}
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -86,8 +98,9 @@ class StreamFilter(ListFilter):
     after: StreamCursor | None = None
     stream: str = ""
 
-    NOUN = "Held streams"
-    SAID = {"stream": "with the id {}"}
+    NOUN = gettext_noop("Held streams")
+    ALL = gettext_noop("All held streams")
+    SAID = {"stream": gettext_noop("with the id %(value)s")}
 
     @classmethod
     def cursor(cls, text: str, _values: Mapping[str, str]) -> StreamCursor:
@@ -95,7 +108,7 @@ class StreamFilter(ListFilter):
 
     def __post_init__(self) -> None:
         if self.stream and self.stream_id is None:
-            raise BadFilter("A stream is found by its id, 32 hexadecimal digits with or without hyphens.")
+            raise BadFilter(_("A stream is found by its id, 32 hexadecimal digits with or without hyphens."))
 
     @property
     def stream_id(self) -> UUID | None:

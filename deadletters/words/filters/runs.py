@@ -6,20 +6,23 @@ from uuid import UUID
 
 from deadletters.words.errors import BadFilter
 from deadletters.words.filters.cursors import Cursor, PlaceCursor
-from deadletters.words.filters.listfilter import ListFilter, check_one_of, spaced, uuid_of
+from deadletters.words.filters.listfilter import ListFilter, check_one_of, uuid_of
+from deadletters.words.language import gettext as _
+from deadletters.words.language import gettext_noop
+from deadletters.words.vocabulary import spaced
 
 RUN_STATES = {
-    "freezing": "that collect their letters",
-    "ready": "that wait for their start",
-    "running": "that run",
-    "paused": "that are paused",
-    "stopped": "that were stopped",
-    "finished": "that are finished",
+    "freezing": gettext_noop("that collect their letters"),
+    "ready": gettext_noop("that wait for their start"),
+    "running": gettext_noop("that run"),
+    "paused": gettext_noop("that are paused"),
+    "stopped": gettext_noop("that were stopped"),
+    "finished": gettext_noop("that are finished"),
 }
 RUN_KINDS = {
-    "person": "begun by a person",
-    "schedule": "begun by the schedule",
-    "replay": "begun for a new build",
+    "person": gettext_noop("begun by a person"),
+    "schedule": gettext_noop("begun by the schedule"),
+    "replay": gettext_noop("begun for a new build"),
 }
 ITEM_STATES = (
     *("waiting", "sent", "recovered", "failed_again"),
@@ -38,10 +41,17 @@ class RunFilter(ListFilter):
     group: str = ""
     generation: str = ""
 
-    NOUN = "Recovery runs"
-    SAID = {"state": "{}", "kind": "{}", "actor": "of {}", "group": "on group {}", "generation": "on build {}"}
+    NOUN = gettext_noop("Recovery runs")
+    ALL = gettext_noop("All recovery runs")
+    SAID = {
+        "state": "%(value)s",
+        "kind": "%(value)s",
+        "actor": gettext_noop("of %(value)s"),
+        "group": gettext_noop("on group %(value)s"),
+        "generation": gettext_noop("on build %(value)s"),
+    }
     SYNONYMS = {"build": "generation"}
-    SHOWN = {"state": RUN_STATES.__getitem__, "kind": RUN_KINDS.__getitem__}
+    SHOWN = {"state": lambda value: _(RUN_STATES[value]), "kind": lambda value: _(RUN_KINDS[value])}
 
     @classmethod
     def cursor(cls, text: str, _values: Mapping[str, str]) -> Cursor:
@@ -51,7 +61,7 @@ class RunFilter(ListFilter):
         check_one_of("state", self.state, RUN_STATES)
         check_one_of("kind", self.kind, RUN_KINDS)
         if self.group and self.group_id is None:
-            raise BadFilter("A group is named by its id, 32 hexadecimal digits with or without hyphens.")
+            raise BadFilter(_("A group is named by its id, 32 hexadecimal digits with or without hyphens."))
 
     @property
     def group_id(self) -> UUID | None:
@@ -65,8 +75,9 @@ class ItemFilter(ListFilter):
     after: PlaceCursor | None = None
     state: str = ""
 
-    NOUN = "Letters of the run"
-    SAID = {"state": "that are {}"}
+    NOUN = gettext_noop("Letters of the run")
+    ALL = gettext_noop("All letters of the run")
+    SAID = {"state": gettext_noop("that are %(value)s")}
     SHOWN = {"state": spaced}
 
     @classmethod

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 
 from deadletters.words.filters.cursors import CountCursor
 from deadletters.words.filters.listfilter import ListFilter
+from deadletters.words.language import gettext_noop
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -15,8 +16,9 @@ class SubjectFilter(ListFilter):
     type: str = ""
     q: str = ""
 
-    NOUN = "Subjects"
-    SAID = {"type": "of type {}", "q": "whose ids begin with “{}”"}
+    NOUN = gettext_noop("Subjects")
+    ALL = gettext_noop("All subjects")
+    SAID = {"type": gettext_noop("of type %(value)s"), "q": gettext_noop("whose ids begin with “%(value)s”")}
 
     @classmethod
     def cursor(cls, text: str, _values: Mapping[str, str]) -> CountCursor:

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from deadletters.words.filters.letters import AGAIN, CAUSES, DISPOSITIONS, OTHER_SOURCES, SOURCES, STATUSES
 from deadletters.words.filters.listfilter import NOBODY
 from deadletters.words.filters.tokens import KEYS, SYNONYMS, is_key, quoted
+from deadletters.words.language import gettext as _
 from queues.words.outcomes import FailureReason
 
 CHOICES: Mapping[str, Sequence[str]] = {
@@ -58,7 +59,7 @@ def keys_for(typed: Typed, used: Sequence[str]) -> Sequence[Suggestion]:
     """Return the keys that begin with what is typed, or mean it; without those that are used already."""
     names = {**{name: name for name in KEYS}, **SYNONYMS}
     fitting = dict.fromkeys(key for name, key in names.items() if name.startswith(typed.text) and key not in used)
-    return [Suggestion(text=f"{key}:", told=KEYS[key], is_whole=False) for key in fitting]
+    return [Suggestion(text=f"{key}:", told=_(KEYS[key]), is_whole=False) for key in fitting]
 
 
 def token(key: str, value: str, told: str = "") -> Suggestion:

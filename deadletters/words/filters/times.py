@@ -4,6 +4,8 @@ import re
 from datetime import UTC, datetime, timedelta
 
 from deadletters.words.errors import BadFilter
+from deadletters.words.language import gettext as _
+from deadletters.words.language import ngettext
 
 _AGO = re.compile(r"(\d{1,4})([mhd])")
 _UNITS = {"m": "minutes", "h": "hours", "d": "days"}
@@ -14,8 +16,13 @@ def time_words(text: str) -> str:
     ago = _AGO.fullmatch(text)
     if ago is None:
         return text if datetime.fromisoformat(text).tzinfo else f"{text} UTC"
-    count, unit = int(ago[1]), _UNITS[ago[2]]
-    return f"{count} {unit if count != 1 else unit[:-1]} ago"
+    n = int(ago[1])
+    said = {
+        "m": ngettext("%(n)s minute ago", "%(n)s minutes ago", n),
+        "h": ngettext("%(n)s hour ago", "%(n)s hours ago", n),
+        "d": ngettext("%(n)s day ago", "%(n)s days ago", n),
+    }
+    return said[ago[2]] % {"n": n}
 
 
 def moment_of(name: str, text: str, now: datetime) -> datetime | None:
@@ -29,4 +36,6 @@ def moment_of(name: str, text: str, now: datetime) -> datetime | None:
         moment = datetime.fromisoformat(text)
         return (moment if moment.tzinfo else moment.replace(tzinfo=UTC)).astimezone(UTC)
     except (ValueError, OverflowError) as exc:
-        raise BadFilter(f"“{text}” is no time for “{name}”; write 24h, 7d or 2026-01-31T12:00.") from exc
+        raise BadFilter(
+            _("“%(text)s” is no time for “%(name)s”; write 24h, 7d or 2026-01-31T12:00.") % {"text": text, "name": name}
+        ) from exc

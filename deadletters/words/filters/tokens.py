@@ -7,29 +7,31 @@ from difflib import get_close_matches
 
 from deadletters.words.errors import BadFilter
 from deadletters.words.filters.letters import LetterFilter
+from deadletters.words.language import gettext as _
+from deadletters.words.language import gettext_noop
 
 MAX_SEARCH = 8_000
 """Characters of a search: every filter at once, and the quotation marks."""
 
 KEYS: Mapping[str, str] = {
-    "status": "open, recovering, held, recovered or given up",
-    "type": "the message's type",
-    "reason": "the failure reason",
-    "cause": "why its queue gave up",
-    "source": "the queue that it is of",
-    "subject": "what it is about, as type:id",
-    "owner": "who looks after it; - is nobody",
-    "again": "yes: it died after a recovery",
-    "disposition": "what a person decided",
-    "since": "it died since, as 24h or 2026-01-31 in UTC",
-    "until": "it died before, as 24h or 2026-01-31 in UTC",
-    "destination": "where the outbox sends it",
-    "perspective": "the perspective that could not apply it",
-    "stream": "the id of its stream",
-    "group": "the id of its group",
-    "fingerprint": "16 characters that name its fault",
-    "generation": "the build on which it died",
-    "payload": "a text in one of the newest payloads",
+    "status": gettext_noop("open, recovering, held, recovered or given up"),
+    "type": gettext_noop("the message's type"),
+    "reason": gettext_noop("the failure reason"),
+    "cause": gettext_noop("why its queue gave up"),
+    "source": gettext_noop("the queue that it is of"),
+    "subject": gettext_noop("what it is about, as type:id"),
+    "owner": gettext_noop("who looks after it; - is nobody"),
+    "again": gettext_noop("yes: it died after a recovery"),
+    "disposition": gettext_noop("what a person decided"),
+    "since": gettext_noop("it died since, as 24h or 2026-01-31 in UTC"),
+    "until": gettext_noop("it died before, as 24h or 2026-01-31 in UTC"),
+    "destination": gettext_noop("where the outbox sends it"),
+    "perspective": gettext_noop("the perspective that could not apply it"),
+    "stream": gettext_noop("the id of its stream"),
+    "group": gettext_noop("the id of its group"),
+    "fingerprint": gettext_noop("16 characters that name its fault"),
+    "generation": gettext_noop("the build on which it died"),
+    "payload": gettext_noop("a text in one of the newest payloads"),
 }
 """What may stand before a colon, and what it says."""
 
@@ -58,7 +60,7 @@ class Token:
 def read_search(text: str) -> LetterFilter:
     """Read a search; raises BadFilter for a key that is unknown, given twice or without a value, naming it."""
     if len(text) > MAX_SEARCH:
-        raise BadFilter(f"A search has at most {MAX_SEARCH:,} characters.")
+        raise BadFilter(_("A search has at most %(most)s characters.") % {"most": f"{MAX_SEARCH:,}"})
     values: dict[str, str] = {}
     plain: list[str] = []
     for token in tokens_of(text):
@@ -66,7 +68,7 @@ def read_search(text: str) -> LetterFilter:
         if not key:
             plain.append(token.value)
         elif key in values:
-            raise BadFilter(f"The filter “{key}” is given more than once; once is enough.")
+            raise BadFilter(_("The filter “%(key)s” is given more than once; once is enough.") % {"key": key})
         else:
             values[key] = token.value
     return LetterFilter.parse({**values, "q": " ".join(plain)})
@@ -96,7 +98,7 @@ def _token(match: re.Match[str]) -> Token:
     key, quoted = match["key"] or "", match["quoted"]
     if quoted is not None:
         if not match["end"]:
-            raise BadFilter("A quotation mark is not closed.")
+            raise BadFilter(_("A quotation mark is not closed."))
         return Token(key=key, value=_ESCAPED.sub(r"\1", quoted))
     if key and not match["bare"] and not is_key(key):
         return Token(key="", value=f"{key}:")  # words such as "error: no such order"
@@ -112,13 +114,17 @@ def _key(token: Token) -> str:
     """Return the filter that a token names, "" for plain text; raises BadFilter."""
     name = SYNONYMS.get(token.key, token.key)
     if name.startswith("-") and is_key(name[1:]):
-        raise BadFilter(f"“{name}:” would mean all but these, which no list shows; say what is looked for instead.")
-    if name and name not in KEYS:
         raise BadFilter(
-            f"There is no filter “{name}”{_did_you_mean(name)} A text with a colon goes in quotation marks."
+            _("“%(name)s:” would mean all but these, which no list shows; say what is looked for instead.")
+            % {"name": name}
         )
+    if name and name not in KEYS:
+        raise BadFilter(_no_filter(name) + " " + _("A text with a colon goes in quotation marks."))
     if name and not token.value.strip():
-        raise BadFilter(f"The filter “{name}” has no value; write {name}:value, or a text in quotation marks.")
+        raise BadFilter(
+            _("The filter “%(name)s” has no value; write %(name)s:value, or a text in quotation marks.")
+            % {"name": name}
+        )
     return name
 
 
@@ -144,10 +150,12 @@ def _closest(name: str, *, cutoff: float) -> str:
     return SYNONYMS.get(close[0], close[0]) if close else ""
 
 
-def _did_you_mean(name: str) -> str:
+def _no_filter(name: str) -> str:
     """Return how the sentence ends: with a question after the known filter that is written most like the name."""
     close = _closest(name.lstrip("-"), cutoff=0.6)
-    return f"; did you mean “{close}”?" if close else "."
+    if close:
+        return _("There is no filter “%(name)s”; did you mean “%(meant)s”?") % {"name": name, "meant": close}
+    return _("There is no filter “%(name)s”.") % {"name": name}
 
 
 def quoted(value: str) -> str:

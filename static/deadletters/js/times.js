@@ -3,7 +3,7 @@
 import { words } from "./words.js";
 
 const AGAIN_MS = 15000;
-const UNITS = [[60, 1, "s"], [3600, 60, "min"], [86400, 3600, "h"], [Infinity, 86400, "d"]];
+const UNITS = [[60, 1, "seconds"], [3600, 60, "minutes"], [86400, 3600, "hours"], [Infinity, 86400, "days"]];
 const clock = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "medium", hourCycle: "h23" });
 const zone = Intl.DateTimeFormat().resolvedOptions().timeZone;
 // The server's clock decides; a laptop that is an hour off would turn every age into nonsense.
@@ -17,7 +17,7 @@ function ago(at) {
 
 function span(seconds) {
   const [, size, unit] = UNITS.find(([below]) => seconds < below);
-  return `${Math.floor(seconds / size).toLocaleString("en")} ${unit}`;
+  return words[unit].replace("%s", Math.floor(seconds / size).toLocaleString("en"));
 }
 
 function dress(time) {
