@@ -28,11 +28,12 @@ CELERY_QUEUES = {INBOX: "inbox", OUTBOX: "outbox", PERSPECTIVES: "perspective"}
 
 @dataclass(frozen=True, kw_only=True)
 class Wakeup:
-    """A task to be run now, by whoever serves the Celery queue."""
+    """A task to be run by whoever serves the Celery queue; `wake_up` keeps it in this process for `delay_seconds`."""
 
     task: str
     queue: str
     args: tuple[str, ...] = ()
+    delay_seconds: float = 0
 
 
 def _drain_of(source: str) -> Wakeup:
@@ -73,6 +74,7 @@ class _Fold:
     def send(self, wakeup: Wakeup) -> None:
         with self._lock:
             wait = self._sent_at.get(wakeup, -math.inf) + conf().wakeup_fold_ms / 1000 - time.monotonic()
+            wait = max(wait, wakeup.delay_seconds)
             if wait > 0:
                 if wakeup not in self._waiting:
                     self._waiting[wakeup] = timer = threading.Timer(wait, self._send_waiting, [wakeup])

@@ -17,6 +17,7 @@ from deadletters.models import RecoveryRun, RunState
 from deadletters.recovery.freezing import freeze
 from deadletters.recovery.standings import Counts, Standing
 from deadletters.store import runs as writing
+from deadletters.store import steps
 from deadletters.words.errors import BadPlan
 from deadletters.words.language import english
 from deadletters.words.plans import Plan
@@ -27,6 +28,8 @@ log = structlog.get_logger(__name__)
 
 STEP_ITEMS = 1_000
 """Letters that one transaction sends."""
+PACE_SECONDS = 0.5
+"""The shortest wait for what a rate allows next; less than the second for which that is saved up."""
 
 
 def step(seconds: float) -> bool:
@@ -179,6 +182,8 @@ def _send(run: RecoveryRun, plan: Plan, standing: Standing, counts: Counts) -> b
     counts.note(run, standing, sent=count, skipped=sent.get("", 0))
     if plan.rate:
         RecoveryRun.objects.filter(pk=run.pk).update(rate_tokens=tokens - count, rate_refilled_at=clock())
+        if sent:
+            steps.wake_in(max(1 / plan.rate, PACE_SECONDS))
     for source in filter(None, sent):
         wakeups.wake(source)
     return bool(sent)

@@ -1,5 +1,7 @@
 """Wake-ups of what steps the recovery runs, and of the schedule."""
 
+from dataclasses import replace
+
 from queues import wakeups
 from queues.wakeups import Wakeup
 
@@ -10,6 +12,11 @@ SCHEDULE = Wakeup(task="deadletters.recover_due", queue="recovery")
 def wake() -> None:
     """Have the open runs stepped when the present transaction commits: an answer came, or a person acted."""
     wakeups.wake_up(STEP)
+
+
+def wake_in(seconds: float) -> None:
+    """Have the open runs stepped so long after the present transaction commits: a rate allows more by then."""
+    wakeups.wake_up(replace(STEP, delay_seconds=seconds))
 
 
 def wake_schedule() -> None:

@@ -29,6 +29,25 @@ send_many([
     *(NewMessage(type="test.Good", payload=payload, stream={gate!r}) for payload in {streamed!r}),
 ])
 """
+RECOVER_SLOWLY = """
+from django.core.management import call_command
+from django.db import transaction
+from queues import send
+from tests.db.conftest import move_by_hand
+with transaction.atomic():
+    letters = []
+    for payload in {payloads!r}:
+        letters.append(str(move_by_hand(send("test.Good", payload).message_id, cause="terminal")))
+call_command("dead_letters", "recover", *letters, "--canary=0", "--rate=1", "--yes")
+"""
+
+
+def test_a_run_with_a_rate_goes_on_without_any_tick(island):
+    payloads = named(4)
+    with island.without_ticks():
+        island.python(RECOVER_SLOWLY.format(payloads=payloads))
+
+        island.eventually_all_have_their_effect(payloads)
 
 
 def test_a_sent_message_is_handled_by_its_wakeup_without_any_tick(island):
