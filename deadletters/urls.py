@@ -74,6 +74,7 @@ urlpatterns = [
     path("letters/<uuid:dead_letter_id>/purge", edits.purge, name="purge"),
     path("letters/<uuid:dead_letter_id>/decide", letteractions.decide, name="decide"),
     path("groups/", groups.group_list, name="groups"),
+    path("groups/rows", groups.rows, name="group_rows"),
     path("groups/<uuid:group_id>/", groups.group, name="group"),
     path("groups/<uuid:group_id>/triage", groups.triage_group, name="triage_group"),
     path("groups/<uuid:group_id>/menu", groupverbs.menu, name="group_menu"),

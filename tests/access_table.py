@@ -78,6 +78,7 @@ TABLE = {
     "purge": form(access.PURGE),
     "decide": action(access.TRIAGE),
     "groups": page(),
+    "group_rows": fragment(),
     "group": page(),
     "triage_group": action(access.TRIAGE),
     "add_group_note": action(access.TRIAGE),

@@ -53,9 +53,8 @@ def page(filters: GroupFilter, *, now: datetime, seen: datetime | None = None) -
     """Return the page of the list that the filter names, in its order; `seen`: when the person looked before."""
     found = _found(filters, now)
     shown = found.places[: filters.size]
-    known = {group.group_id: group for group in groups.with_notes([place.group_id for place in shown])}
     return Page(
-        rows=grouprows.rows([known[place.group_id] for place in shown if place.group_id in known], now=now, seen=seen),
+        rows=grouprows.rows(groups.with_notes([place.group_id for place in shown]), now=now, seen=seen),
         total=found.total,
         next=_after(shown[-1]) if len(found.places) > filters.size else None,
         cut_short=_needs_looking(filters) and found.are_more,

@@ -74,10 +74,6 @@ class Row:
     def is_again_capped(self) -> bool:
         return self.again > AGAIN_CAP
 
-    @property
-    def may_have_more_streams(self) -> bool:
-        return self.total > SAMPLED
-
 
 _FACTS = """
 SELECT g.group_id, coalesce(s.perspective_name, s.destination, ''), o.open_at, o.known_at, o.again, o.again_hours::text,

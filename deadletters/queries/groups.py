@@ -3,16 +3,18 @@
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from datetime import datetime
 from uuid import UUID
 
 from django.db.models import F, OuterRef, Q, Subquery
-from django.db.models.functions import Left
+from django.db.models.functions import Left, Now
 
 from deadletters.models import (
     DeadLetter,
     FailureGroup,
     GroupAlias,
     GroupFingerprint,
+    GroupState,
     Note,
 )
 from deadletters.queries import counts
@@ -113,8 +115,15 @@ def notes_of(group: FailureGroup) -> Sequence[Note]:
     return list(group.notes.order_by("-written_at", "-id")[:100])
 
 
-def with_notes(group_ids: Iterable[UUID]) -> Sequence[FailureGroup]:
-    """Return groups with the beginning of their newest notes, for rows of a list."""
+def with_notes(group_ids: Sequence[UUID]) -> Sequence[FailureGroup]:
+    """Return groups in this order, with the beginning of their newest notes, for rows of a list."""
     newest = Note.objects.filter(group=OuterRef("pk")).order_by("-written_at", "-id")
     said = Subquery(newest.values(said=Left(F("text"), NOTE_CHARACTERS))[:1])
-    return list(FailureGroup.objects.filter(pk__in=list(group_ids)).annotate(newest_note=said))
+    known = FailureGroup.objects.annotate(newest_note=said).in_bulk(group_ids)
+    return [known[group_id] for group_id in group_ids if group_id in known]
+
+
+def count_new(since: datetime, cap: int) -> int:
+    """Return how many groups appeared or came back after a time and wait for their triage, at most `cap` + 1."""
+    untouched = FailureGroup.objects.filter(state__in=[GroupState.NEW, GroupState.REGRESSED])
+    return untouched.filter(state_at__gt=since, state_at__lte=Now())[: cap + 1].count()

@@ -133,7 +133,7 @@ def start(
     if count is not None and count != to_send:
         raise BadPlan("count", _("must be the number of letters to send, %(to_send)s") % {"to_send": f"{to_send:,}"})
     if count is None and to_send > CONFIRM_ABOVE:
-        raise BadPlan("count", _("must be said above %(most)s letters") % {"most": CONFIRM_ABOVE})
+        raise BadPlan("count", _("must be given for more than %(most)s letters") % {"most": CONFIRM_ABOVE})
     reason = storable(reason)[:MAX_REASON] or run.reason
     writing.change(run_id, plan=plan.as_json(), starts_at=plan.starts_at or Now(), reason=reason)
     _note(by, run, "run_start", {"plan": plan.as_json(), "letters": to_send}, reason)

@@ -12,8 +12,8 @@ from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
-from deadletters.models import FailureGroup
-from deadletters.queries.grouprows import Row
+from deadletters.models import FailureGroup, RecoveryStatus
+from deadletters.queries.grouprows import SAMPLED, Row
 from deadletters.templatetags.deadletters import (
     NONE,
     address,
@@ -83,7 +83,7 @@ _ROW = """
   <td class="what">
     <a href="{page}" title="{title}">{title}</a>
     {template}
-    <span class="type">{type}</span>
+    <span class="type">{type}</span>{streams}
     {note}
     {said}
   </td>
@@ -111,6 +111,7 @@ def group_row(row: Row, words: GroupWords, now: datetime) -> SafeString:
         title=title,
         template=_template(group),
         type=_type(row),
+        streams=_streams(row) if row.streams else _EMPTY,
         note=fill(_NOTE, icon("note"), masked(row.note)) if row.note else _EMPTY,
         said=row_said(words.said, went_wrong=words.went_wrong) if words.said else _EMPTY,
         open_name=words.labels["open"],
@@ -149,7 +150,15 @@ def _type(row: Row) -> str:
     return f"{name(row.group.message_type)}{goes_to}{place}"
 
 
+def _streams(row: Row) -> SafeString:
+    said = ngettext("%(n)s stream", "%(n)s streams", row.streams) % {"n": row.streams}
+    if row.total > SAMPLED:
+        said = _("%(streams)s in its newest %(n)s letters") % {"streams": said, "n": SAMPLED}
+    return fill(' <span class="type">{}</span>', said)
+
+
 _LETTERS = '<a class="count" href="{}?{}">{}</a> <span class="quiet">{} {}</span>{}{}'
+_HELD = ' <a class="held" href="{}?status=held&amp;group={}">{} {}</a>'
 _AGAIN = """
     <a class="again" href="{}?{}&amp;again=yes">{} {}</a>"""
 
@@ -160,17 +169,12 @@ def _letters(row: Row, opens: SafeString, labels: Mapping[str, str]) -> SafeStri
         n = "1,000+" if row.is_again_capped else thousands(row.again)
         again = fill(_AGAIN, labels["letters"], opens, n, labels["again"])
     n_open, total = thousands(row.open), thousands(row.total)
-    return fill(_LETTERS, labels["letters"], opens, n_open, labels["of"], total, again, _streams(row))
+    return fill(_LETTERS, labels["letters"], opens, n_open, labels["of"], total, again, _held(row, labels))
 
 
-def _streams(row: Row) -> SafeString:
-    if not row.streams:
-        return _EMPTY
-    if row.may_have_more_streams:
-        said = ngettext("%(n)s+ streams", "%(n)s+ streams", row.streams)
-    else:
-        said = ngettext("%(n)s stream", "%(n)s streams", row.streams)
-    return fill(' <span class="quiet streams">{}</span>', said % {"n": row.streams})
+def _held(row: Row, labels: Mapping[str, str]) -> SafeString:
+    n = row.by_status.get(RecoveryStatus.HELD)
+    return fill(_HELD, labels["letters"], row.group.group_id, thousands(n), labels["held"]) if n else _EMPTY
 
 
 def _trend(row: Row, labels: Mapping[str, str], now: datetime) -> SafeString:

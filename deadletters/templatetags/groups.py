@@ -41,6 +41,7 @@ def row_labels() -> Mapping[str, str]:
         "open": _("Open"),
         "of": _("of"),
         "again": _("failed again"),
+        "held": _("held"),
         "none": _("none"),
         "first": _("first"),
         "oldest": _("oldest"),

@@ -1,6 +1,8 @@
 """The list of failure groups, one group, and its triage."""
 
+import re
 from collections.abc import Mapping
+from datetime import datetime
 from functools import partial
 from typing import Any
 from uuid import UUID
@@ -15,7 +17,7 @@ from django_htmx.http import push_url
 
 from deadletters import triage
 from deadletters.models import FailureGroup
-from deadletters.queries import grouplist, groups, regions, tallies, timeline, trends, visits
+from deadletters.queries import grouplist, grouprows, groups, regions, tallies, timeline, trends, visits
 from deadletters.store.visits import arrive
 from deadletters.views import grouppage, triageforms
 from deadletters.views.access import needs
@@ -23,7 +25,7 @@ from deadletters.views.errors import no_such
 from deadletters.views.fragments import wants_fragment
 from deadletters.views.grouppage import FIELDS, notes_context, status_context, triage_context
 from deadletters.views.groupverbs import version_of
-from deadletters.views.parameters import among, filter_of, takes
+from deadletters.views.parameters import among, filter_of, takes, time_with_zone
 from deadletters.words import access
 from deadletters.words.errors import BadFilter, BadNote, NoSuchGroup
 from deadletters.words.filters import (
@@ -34,6 +36,11 @@ from deadletters.words.filters import (
     TALLY_SORTS,
     GroupFilter,
 )
+
+NEW_CAP = 100
+"""Up to which number the groups are counted that are newer than a page."""
+
+_ID = re.compile("[0-9a-f]{32}")
 
 
 @needs(access.VIEW)
@@ -76,11 +83,31 @@ def _tallies(filters: GroupFilter) -> Mapping[str, Any]:
     return {"region": regions.load("letters by value", lambda: tallies.tallies(filters)), "sorts": TALLY_SORTS}
 
 
+def _wrong_ids(given: str) -> str:
+    rest, n = _ID.subn("", given)
+    return _("must be the ids of the groups of one page") if rest or n > max(SIZES) else ""
+
+
+@needs(access.VIEW)
+@require_safe
+@takes(shown=_wrong_ids, since=time_with_zone)
+def rows(request: HttpRequest) -> HttpResponse:
+    """Return the rows of a page as they are now, each in its old place, and how many groups are newer than the page."""
+    if not wants_fragment(request):
+        return redirect("deadletters:groups")
+    now, since = timezone.now(), request.GET.get("since")
+    shown = [UUID(each) for each in _ID.findall(request.GET.get("shown", ""))]
+    with regions.reading() as read:
+        fresh = read.needed(lambda: grouprows.rows(groups.with_notes(shown), now=now, seen=visits.since(request.user)))
+        count = read.needed(lambda: groups.count_new(datetime.fromisoformat(since), NEW_CAP)) if since else 0
+    return _render(request, "_renewed.html", {"rows": fresh, "count": count, "cap": NEW_CAP, "now": now})
+
+
 @needs(access.VIEW)
 @require_safe
 @takes(trend=among(trends.SPANS))
 def group(request: HttpRequest, group_id: UUID) -> HttpResponse:
-    """Show one group; the id of one that was merged leads to the one that took its place."""
+    """Show one group, by htmx how it stands; the id of one that was merged leads to the one that took its place."""
     with regions.reading() as read:
         try:
             found = read.needed(lambda: groups.get(group_id))
@@ -89,7 +116,7 @@ def group(request: HttpRequest, group_id: UUID) -> HttpResponse:
         if found.group_id != group_id:
             return redirect("deadletters:group", found.group_id)
         context = grouppage.context(request, found, read)
-    return _render(request, "group.html", context)
+    return _render(request, "_standing.html" if wants_fragment(request) else "group.html", context)
 
 
 @needs(access.VIEW)

@@ -18,7 +18,7 @@ from django.utils.translation import gettext_lazy
 from django.views.decorators.http import require_POST, require_safe
 
 from deadletters import triage
-from deadletters.models import Disposition, FailureGroup, GroupState
+from deadletters.models import Disposition, FailureGroup, GroupState, RecoveryStatus
 from deadletters.queries import grouprows, groups, regions, visits
 from deadletters.views.access import needs
 from deadletters.views.errors import no_such
@@ -124,7 +124,10 @@ def act(request: HttpRequest, group_id: UUID) -> HttpResponse:
         return HttpResponse(_("There is no such action."), status=400, content_type="text/plain")
     try:
         found = groups.get(group_id)
-        said, status = _do(request, found, name), 200
+        if name == "resolve" and _has_more_open(found, request.POST):
+            said, status = _("More of its letters are open by now. Nothing was changed: this is how it is now."), 409
+        else:
+            said, status = _do(request, found, name), 200
     except NoSuchGroup:
         return no_such(request, "deadletters/groups/missing.html", _("There is no such group."))
     except (BadChange, BadNote) as exc:
@@ -154,7 +157,15 @@ def _do(request: HttpRequest, found: FailureGroup, name: str) -> str:
 
 def version_of(typed: QueryDict) -> int:
     """Return the version that the person saw; one that nobody can have seen when it is not given."""
-    given = typed.get("row_version", "")
+    return _number(typed.get("row_version", ""))
+
+
+def _has_more_open(found: FailureGroup, typed: QueryDict) -> bool:
+    """Say whether more letters are open than the person saw: a death makes no new version of its group."""
+    return "opens" in typed and groups.by_status(found).get(RecoveryStatus.PENDING, 0) > _number(typed.get("opens", ""))
+
+
+def _number(given: str) -> int:
     return int(given) if given.isascii() and given.isdigit() and len(given) < 10 else -1
 
 

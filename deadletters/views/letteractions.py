@@ -8,6 +8,7 @@ from django.contrib import messages
 from django.http import HttpRequest, HttpResponse
 from django.utils.timezone import get_current_timezone
 from django.utils.translation import gettext as _
+from django.utils.translation import gettext_lazy
 from django.views.decorators.http import require_POST
 
 from deadletters import triage
@@ -27,6 +28,12 @@ DECISIONS = {
     "release": Disposition.NONE,
     "give_up": Disposition.MARK_PERMANENTLY_FAILED,
     "reopen": Disposition.NONE,
+}
+DONE = {
+    "hold": gettext_lazy("Held by you just now."),
+    "release": gettext_lazy("Released by you just now."),
+    "give_up": gettext_lazy("Given up by you just now."),
+    "reopen": gettext_lazy("Opened again by you just now."),
 }
 
 
@@ -141,7 +148,7 @@ def decide(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
         return _decided(request, dead_letter_id, 409, str(exc))
     except StaleChange:
         return _decided(request, dead_letter_id, 409, changed_words(request, dead_letter_id))
-    return _decided(request, letter.dead_letter_id, 200, _("Done."))
+    return _decided(request, letter.dead_letter_id, 200, str(DONE[request.POST["decision"]]))
 
 
 def _decided(request: HttpRequest, dead_letter_id: UUID, status: int, said: str) -> HttpResponse:

@@ -14,7 +14,7 @@ from django.urls import reverse
 from django.utils import timezone
 from django.utils.html import format_html, format_html_join
 from django.utils.translation import gettext as _
-from django.utils.translation import gettext_lazy
+from django.utils.translation import gettext_lazy, ngettext
 from django.views.decorators.http import require_http_methods, require_POST
 
 from deadletters import triage
@@ -200,7 +200,7 @@ def _audited(request: HttpRequest, done: triage.Done) -> str:
 def said(verb: str, done: triage.Done, asked: int) -> str:
     """Say what was done to how many letters, and why how many were left alone."""
     counts = {"done": DONE[verb], "n": f"{done.n:,}", "asked": f"{asked:,}"}
-    text = _("%(done)s %(n)s of %(asked)s letters.") % counts
+    text = ngettext("%(done)s %(n)s of %(asked)s letter.", "%(done)s %(n)s of %(asked)s letters.", asked) % counts
     if not done.left:
         return text
     whys = ", ".join(f"{n:,} " + _(why) for why, n in sorted(done.left.items(), key=lambda each: (-each[1], each[0])))

@@ -15,7 +15,6 @@ from django.utils import timezone
 from django.utils.html import format_html
 from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
-from django.utils.translation import gettext_lazy
 from django.views.decorators.http import require_POST, require_safe
 
 from deadletters import triage
@@ -25,7 +24,7 @@ from deadletters.views import justdone
 from deadletters.views.access import needs
 from deadletters.views.errors import no_such
 from deadletters.views.fragments import wants_fragment
-from deadletters.views.letteractions import DECISIONS, changed_words, has_changed, recovery_words, what_was_seen
+from deadletters.views.letteractions import DECISIONS, DONE, changed_words, has_changed, recovery_words, what_was_seen
 from deadletters.views.parameters import takes
 from deadletters.views.places import referring_page
 from deadletters.words import access
@@ -34,13 +33,6 @@ from deadletters.words.filters import SIZES, LetterFilter
 
 _PICK = re.compile(r"[0-9a-f]{32}[0-4]")
 """A picked letter in an address: its id, and the state in which it was seen."""
-
-DONE = {
-    "hold": gettext_lazy("Held by you just now."),
-    "release": gettext_lazy("Released by you just now."),
-    "give_up": gettext_lazy("Given up by you just now."),
-    "reopen": gettext_lazy("Opened again by you just now."),
-}
 
 
 @needs(access.RECOVER, access.TRIAGE)

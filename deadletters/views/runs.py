@@ -12,7 +12,7 @@ from django.utils import timezone
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_noop
 from django.views.decorators.http import require_POST, require_safe
-from django_htmx.http import HttpResponseClientRefresh, push_url
+from django_htmx.http import HttpResponseClientRefresh, push_url, trigger_client_event
 
 from deadletters.models import FailureGroup, RecoveryRun, RunKind, RunState
 from deadletters.queries import filternames, groups, letters, runs, timeline
@@ -215,9 +215,9 @@ def change(request: HttpRequest, run_id: UUID) -> HttpResponse:
 def _live(request: HttpRequest, context: dict[str, Any], *, status: int = 200) -> HttpResponse:
     """Return the changed regions; why letters ended only once the run has, since it is counted over all of them."""
     run = context["run"]
-    if run.state in (RunState.STOPPED, RunState.FINISHED):
-        context |= _whys(run)
-    return _render(request, "_live.html", context, status=status)
+    if run.state not in (RunState.STOPPED, RunState.FINISHED):
+        return _render(request, "_live.html", context, status=status)
+    return trigger_client_event(_render(request, "_live.html", context | _whys(run), status=status), "run-ended")
 
 
 def _version(request: HttpRequest) -> int | None:

@@ -32,14 +32,14 @@ LABELS: Mapping[str, Any] = {
     "quiet_until_count": _("Quiet until so many letters"),
     "until": _("Until"),
     "count": _("Number of letters"),
-    "canary": _("Canary"),
-    "ramp": _("Growth"),
-    "rate": _("Rate"),
-    "in_flight": _("At once"),
-    "stop_failures": _("Stop after failures"),
+    "canary": _("First, as a canary"),
+    "ramp": _("Each further wave, times the last"),
+    "rate": _("Letters a second"),
+    "in_flight": _("At most unanswered"),
+    "stop_failures": _("Stops itself at so many failures"),
     "stop_percent": _("Stop above percent"),
-    "deadline_minutes": _("Deadline in minutes"),
-    "starts_at": _("Start"),
+    "deadline_minutes": _("No answer after (minutes)"),
+    "starts_at": _("Not before"),
 }
 """What people type or choose in forms that act, by the names of its fields; all else in them is the page's."""
 

@@ -21,7 +21,7 @@ def test_back_from_what_was_done_to_many_shows_what_was_asked_and_then_the_list(
     page = open_page(java_script_enabled=script)
     ask_to_hold_the_first(page, "olga")
     page.get_by_role("button", name="Hold 1 letter").click()
-    expect(page.locator(".messages")).to_contain_text("Held 1 of 1 letters.")
+    expect(page.locator(".messages")).to_contain_text("Held 1 of 1 letter.")
     done = OperatorAction.objects.count()
 
     page.go_back()

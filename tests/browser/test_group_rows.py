@@ -120,3 +120,34 @@ def test_a_title_of_usual_length_is_not_cut_and_a_longer_one_is_whole_where_the_
     page.keyboard.press("j")  # from then on the focus is seen
     long_one.focus()
     assert long_one.evaluate(is_cut) is False
+
+
+def test_rows_are_renewed_in_their_places_and_a_new_group_moves_none(open_page):
+    page = open_page()
+    sign_in(page, "olga", "/groups/?sort=open")
+    top = "document.querySelector('[data-row]').getBoundingClientRect().top"
+    before = page.evaluate(top)
+
+    for _ in range(4):
+        a_letter(message_type="crm.SyncContact", error="ConnectTimeout: late")
+    a_letter(error="NeverSeen: before")
+    counting.fold()
+
+    expect(page.locator("[data-row] .count")).to_have_text(["3", "5"])
+    expect(page.locator(".newer")).to_contain_text("1 new or regressed group")
+    assert page.evaluate(top) == before
+    page.locator(".newer").click()
+    expect(row_of(page, "NeverSeen")).to_be_visible()
+
+
+def test_the_page_of_a_group_is_renewed_beside_what_is_typed_and_says_when_it_is_not(open_page):
+    page, here = open_page(), f"/groups/{FailureGroup.objects.get(title='ConnectTimeout').pk}/"
+    sign_in(page, "olga", here)
+    page.locator("#note-text").fill("half a")
+
+    a_letter(message_type="crm.SyncContact", error="ConnectTimeout: late")
+
+    expect(page.get_by_role("button", name="Recover the group: 2")).to_be_visible()
+    expect(page.locator(":focus")).to_have_value("half a")
+    page.route(f"**{here}", lambda route: route.abort())
+    expect(page.locator("#live-note.stale")).to_contain_text("Not up to date since")

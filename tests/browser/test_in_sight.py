@@ -48,9 +48,9 @@ def test_the_button_of_a_plan_follows_whether_held_letters_go_too(open_page, scr
     page = open_page(java_script_enabled=script)
     sign_in(page, "root", reverse("deadletters:run", args=[run.pk]))
 
-    expect(page.locator("#start-line button")).to_have_accessible_name(without_held)
+    expect(page.locator("#start-line button:visible")).to_have_accessible_name(without_held)
     page.get_by_label("Letters that a person holds, too").check()
-    expect(page.locator("#start-line button")).to_have_accessible_name(with_held)
+    expect(page.locator("#start-line button:visible")).to_have_accessible_name(with_held)
 
 
 def test_the_button_of_a_plan_names_a_canary_only_where_one_goes_and_no_more_than_there_are(open_page):
@@ -60,7 +60,7 @@ def test_the_button_of_a_plan_names_a_canary_only_where_one_goes_and_no_more_tha
 
     for typed, said in {"0": "", "2": ", 2 first", "two": "", "9": ", 3 first", "": ""}.items():
         page.get_by_label("First, as a canary").fill(typed)
-        expect(page.locator("#start-line button")).to_have_accessible_name(f"Recover 3 letters{said}")
+        expect(page.locator("#start-line button:visible")).to_have_accessible_name(f"Recover 3 letters{said}")
 
 
 @pytest.mark.parametrize("script", [True, False], ids=["with script", "without script"])
@@ -69,11 +69,47 @@ def test_after_an_action_that_loads_a_page_the_focus_is_on_what_came_of_it(open_
     page = open_page(java_script_enabled=script)
     sign_in(page, "root", reverse("deadletters:run", args=[run.pk]))
 
-    page.locator("#start-line button").press("Enter")
+    page.locator("#start-line button:visible").press("Enter")
 
     expect(page.locator(":focus")).to_have_text("Started.")
     page.keyboard.press("Tab")
     expect(page.locator(":focus")).to_have_text("Recovery runs")
+
+
+@pytest.mark.parametrize("script", [True, False], ids=["with script", "without script"])
+def test_what_is_wrong_with_a_plan_is_in_sight_on_a_phone(open_page, script):
+    run = a_run([a_letter()])
+    page = open_page(java_script_enabled=script, viewport={"width": 390, "height": 600})
+    sign_in(page, "root", reverse("deadletters:run", args=[run.pk]))
+
+    page.get_by_label("First, as a canary").fill("x")
+    page.locator("#start-line button:visible").click()
+
+    expect(page.locator("#error-canary")).to_be_in_viewport()
+    expect(page.get_by_label("First, as a canary")).to_be_focused()
+
+
+def test_a_button_whose_answer_is_an_error_keeps_the_focus(open_page):
+    page = open_page()
+    sign_in(page, "root", f"/letters/{a_letter().pk}/")
+    button = page.get_by_role("button", name="Write the note")
+    page.route("**/notes", lambda route: (expect(page.locator(":focus")).to_have_count(0), route.fulfill(status=500)))
+
+    page.locator("#note-text").fill("lost")
+    button.press("Enter")
+
+    expect(page.locator(".failure")).to_be_visible()
+    expect(button).to_be_focused()
+
+
+def test_a_run_of_held_letters_is_started_only_once_they_go_too(open_page):
+    run = a_run([a_letter(status=RecoveryStatus.HELD, operator_disposition=2)])
+    page = open_page(java_script_enabled=False)
+    sign_in(page, "root", reverse("deadletters:run", args=[run.pk]))
+
+    expect(page.locator("#start-line button:visible")).to_be_disabled()
+    page.get_by_label("Letters that a person holds, too").check()
+    expect(page.locator("#start-line button:visible")).to_be_enabled()
 
 
 def test_the_button_of_a_long_plan_is_renewed_and_keeps_what_was_typed(open_page, monkeypatch):

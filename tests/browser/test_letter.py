@@ -10,7 +10,7 @@ from playwright.sync_api import expect
 from deadletters.models import OperatorAction
 from queues.models import DeliveryLogEntry
 from tests.browser.conftest import sign_in
-from tests.factories import a_letter
+from tests.factories import a_letter, a_user
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("lead")]
 
@@ -130,3 +130,18 @@ def test_hostile_text_does_nothing_on_the_page_in_a_fragment_and_in_the_audit(op
     assert page.title() != "owned"
     assert page.locator("main img").count() == 0
     assert "/accounts/login/" not in page.url
+
+
+def test_p3_a_payload_is_copied_with_every_digit_and_without_its_secrets(open_page):
+    a_user("copier", "Viewers")
+    letter = a_letter(payload='{"id": 1970670598291982291, "password": "hunter2"}')
+    page = open_page(permissions=["clipboard-read", "clipboard-write"])
+    sign_in(page, "copier", f"/letters/{letter.pk}/")
+
+    page.get_by_text("As JSON text").click()
+    page.get_by_role("button", name="Copy the payload").click()
+
+    expect(page.locator(".toast")).to_contain_text("Copied")
+    copied = page.evaluate("navigator.clipboard.readText()")
+    assert copied.startswith('{"id":1970670598291982291,"password":')
+    assert "hunter2" not in copied

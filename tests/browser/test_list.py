@@ -97,7 +97,7 @@ def test_picks_outlive_newer_letters_and_what_is_not_shown_is_no_longer_picked(o
     expect(page.get_by_label("Search", exact=True)).to_have_value("half a thou")
     page.get_by_role("button", name="Hold 1…").click()
     page.get_by_role("button", name="Hold 1 letter").click()
-    expect(page.locator(".messages")).to_contain_text("Held 1 of 1 letters.")
+    expect(page.locator(".messages")).to_contain_text("Held 1 of 1 letter.")
     assert set(held().values_list("pk", flat=True)) == {letters[-1].pk, letters[-2].pk}
 
 
@@ -162,7 +162,7 @@ def test_many_are_held_without_script(open_page):
     page.locator("input.pick").nth(1).check()
     page.get_by_role("button", name="Hold the picked…").click()
     page.get_by_role("button", name="Hold 1 letter").click()
-    expect(page.locator(".messages")).to_contain_text("Held 1 of 1 letters.")
+    expect(page.locator(".messages")).to_contain_text("Held 1 of 1 letter.")
     page.get_by_label("that match").check()
     page.get_by_role("button", name="Hold the picked…").click()
     page.get_by_role("button", name="Hold 2 letters").click()

@@ -291,4 +291,4 @@ def test_what_was_picked_is_asked_again_where_the_session_ended_at_the_question(
     else:
         expect(page.locator(".unsent textarea")).to_have_value(TYPED)
     page.get_by_role("button", name="Hold 1 letter").click()
-    expect(page.locator(".messages")).to_contain_text("Held 1 of 1 letters.")
+    expect(page.locator(".messages")).to_contain_text("Held 1 of 1 letter.")

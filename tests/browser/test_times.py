@@ -91,15 +91,18 @@ def test_the_help_lists_what_works_on_the_page_and_nothing_else(open_page, opera
     shown = "[...document.querySelectorAll('#keys [data-of]')].filter(e => e.checkVisibility()).map(e => e.dataset.of)"
 
     page.keyboard.press("?")
+    expect(page.locator("#keys")).to_be_visible()
     assert page.evaluate(shown) == ["/", "j", "Enter", "x", "a", "r", "n", "h", "Escape", "?"]
     page.keyboard.press("Escape")
     page.goto(f"/letters/{letter.pk}/")
     page.keyboard.press("?")
+    expect(page.locator("#keys")).to_be_visible()
     assert page.evaluate(shown) == ["a", "r", "n", "h", "Escape", "?"]
     operator.groups.clear()
     operator.groups.add(apps.get_model("auth", "Group").objects.get(name="Viewers"))
     page.reload()
     page.keyboard.press("?")
+    expect(page.locator("#keys")).to_be_visible()
     assert page.evaluate(shown) == ["Escape", "?"]
 
 

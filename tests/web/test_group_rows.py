@@ -56,17 +56,33 @@ def test_the_deaths_of_an_hour_are_told_apart_by_build(page):
     assert "on build-1 2, build-2 3" in page.get("/groups/").content.decode()
 
 
-@pytest.mark.parametrize(("sampled", "said"), [(5, ">3 streams<"), (3, ">2+ streams<")])
-def test_streams_are_counted_in_the_newest_letters_and_it_is_said_where_there_may_be_more(
-    monkeypatch, page, sampled, said
-):
-    monkeypatch.setattr(grouprows, "SAMPLED", sampled)
-    twice, now = uuid4(), timezone.now()
-    for hours, stream in enumerate((twice, twice, uuid4(), None, uuid4())):
-        a_letter(error="shop.Torn: x", stream_id=stream, dead_lettered_at=now - timedelta(hours=hours))
+@pytest.mark.parametrize(("newest", "said"), [(18, ">2 streams<"), (19, ">1 stream in its newest 20 letters<")])
+def test_streams_are_counted_in_the_newest_letters_and_it_is_said_where_those_are_not_all(page, newest, said):
+    for hours, stream in enumerate([uuid4()] * newest + [None, uuid4()]):
+        a_letter(error="shop.Torn: x", stream_id=stream, dead_lettered_at=timezone.now() - timedelta(hours=hours))
     counting.fold()
 
     assert said in page.get("/groups/").content.decode()
+
+
+def test_letters_that_wait_for_a_person_are_counted_in_the_row(page):
+    group = a_group(2, status=2)
+
+    assert f'?status=held&amp;group={group.pk}">2 held<' in page.get("/groups/").content.decode()
+
+
+@pytest.mark.parametrize("shown", ["x", "0" * 33, "0" * 32 * 101], ids=["no id", "an id and more", "too many"])
+def test_only_the_rows_of_one_page_are_renewed(page, shown):
+    assert page.get("/groups/rows", {"shown": shown}, headers=HTMX).status_code == 400
+
+
+@pytest.mark.parametrize(("seen", "status", "state"), [(0, 409, "new"), (1, 200, "resolved")])
+def test_a_group_is_not_resolved_by_who_has_not_seen_what_is_open(page, seen, status, state):
+    group = a_group(status=3)
+    a_letter(error=f"shop.{group.title}: gone")
+
+    assert act(page, group, "resolve", headers=HTMX, opens=seen).status_code == status
+    assert FailureGroup.objects.get().state == state
 
 
 def test_the_oldest_open_letter_is_found_past_those_that_are_not_open():

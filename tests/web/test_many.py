@@ -232,7 +232,7 @@ def test_no_opposite_is_offered_where_nothing_was_decided_or_too_many_were(page,
     asked = ask(page, **picked)
     monkeypatch.setattr("deadletters.views.many.MAX_CHARACTERS", 10)
     confirm(page, asked)
-    assert "Held 1 of 1 letters." in (content := said(page))
+    assert "Held 1 of 1 letter." in (content := said(page))
     assert "/letters/many?" not in content
 
 

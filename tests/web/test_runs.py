@@ -116,8 +116,8 @@ def test_the_button_says_how_many_would_go_and_who_holds_the_others(page):
     run = a_run([a_letter(), a_letter(**held), a_letter(**held)])
 
     content = text_of(page.get(address("run", run)))
-    assert '<span class="without-held">Recover 1 of 3 letters<' in content
-    assert '<span class="with-held">Recover 3 letters<' in content
+    assert "<span>Recover 1 of 3 letters<" in content
+    assert "<span>Recover 3 letters<" in content
     assert "Letters that a person holds, too (2)" in content
 
 

@@ -6,7 +6,7 @@
   let kept = [];
 
   // Where the focus is before anybody has moved it.
-  const isStart = (element) => element.matches("body, [data-said]");
+  const isStart = (element) => element.matches("body, [autofocus][tabindex='-1']");
 
   function keep(event) {
     const { key } = event;

@@ -1,5 +1,4 @@
-// Focus after a swap: it stays where it was, or goes to what changed; it never falls back to the top of the page. On a
-// page that refuses a form it goes to what is wrong in it.
+// Focus after a swap: it stays where it was, or goes to what changed; it never falls back to the top of the page.
 
 let before = null;
 let pressed = null;
@@ -55,5 +54,7 @@ document.addEventListener("htmx:afterSwap", () => {
   next.focus({ preventScroll: true });
 });
 
-const [navigation] = performance.getEntriesByType("navigation");
-if (navigation?.responseStatus === 422) document.querySelector("main [aria-invalid=true]")?.focus();
+// An answer that replaces nothing gives it back to the button.
+document.addEventListener("htmx:afterRequest", ({ detail }) => {
+  if (document.activeElement === document.body && pressed?.form === detail.requestConfig?.elt) pressed?.focus();
+});

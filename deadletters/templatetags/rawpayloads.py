@@ -1,0 +1,18 @@
+"""A payload as a text to copy."""
+
+from django import template
+
+from deadletters.models import DeadLetter
+from deadletters.words.jsontexts import masked_json
+
+register = template.Library()
+
+MAX_CHARACTERS = 16_000
+
+
+@register.filter
+def raw_payload(letter: DeadLetter) -> str:
+    """Return the payload as exports have it: masked, with every digit. Empty for a long one, which is downloaded."""
+    if len(letter.envelope) > MAX_CHARACTERS:
+        return ""
+    return masked_json(letter.envelope, "event_data", max_characters=MAX_CHARACTERS).text
