@@ -203,7 +203,8 @@ RECOVER_ALL = (
     *("--canary", "2", "--ramp", "0", "--in-flight", "5"),
 )
 STATES = """
-SELECT i.state, count(*) FROM recovery_items i JOIN recovery_runs r USING (run_id) WHERE r.kind = 'person' GROUP BY 1
+SELECT state, count(*) FROM recovery_items
+ WHERE run_id = (SELECT run_id FROM recovery_runs WHERE kind = 'person' ORDER BY created_at DESC LIMIT 1) GROUP BY 1
 """
 BUILD = "SELECT metadata ->> 'generation' FROM wh_service_instances WHERE metadata ? 'generation' LIMIT 1"
 
