@@ -74,6 +74,7 @@ def admin_rival() -> Iterator[Bench]:
 def _reader() -> Client:
     """Return the browser of somebody who may do everything, before a full database."""
     machine.say(f"writing {LETTERS:,} letters")
+    call_command("flush", interactive=False, verbosity=0)  # what benches before this one have left
     call_command("seed_dead_letters", count=LETTERS, groups=GROUPS, verbosity=0)
     _write_work()
     with connection.cursor() as cursor:
