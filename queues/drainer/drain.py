@@ -203,4 +203,5 @@ def _rows(lanes: Lanes, token: UUID, due: Sequence[str]) -> list[Claimed] | None
         lease=conf().lease,
         generation=conf().generation,
         lanes=due,
+        marks=lanes.marks,
     )

@@ -16,24 +16,32 @@ FOR_SECONDS = 1.0
 
 @dataclass
 class Lanes:
-    """The due lanes of one queue as they were a moment ago."""
+    """The due lanes of one queue as they were a moment ago.
+
+    `marks`: where claims begin in them, once a drain has lasted. What comes to lie before a mark (it commits late, is
+    given back, or its lease lapses) is found with the next one, and before the drain says that nothing is due.
+    """
 
     queue: Queue
+    marks: str | None = None
     _due: list[str] = field(default_factory=list)
     _asked_at: float | None = None
     _after: str | None = None
 
     def due(self) -> list[str]:
         """Return the lanes, asking again when the answer is old."""
-        if self._asked_at is None or time.monotonic() - self._asked_at > FOR_SECONDS:
+        if self._asked_at is None:
             self._ask()
+        elif time.monotonic() - self._asked_at > FOR_SECONDS:
+            self._ask()
+            self.marks = claims.low_water(self.queue, self._due)
         return self._due
 
     def renewed(self) -> bool:
-        """Ask again, unless that was just done; say whether there is something new."""
-        before = self._due
+        """Ask again and forget the marks; say whether a claim may find something new."""
+        before, marks, self.marks = self._due, self.marks, None
         self._ask()
-        return self._due != before
+        return self._due != before or marks is not None
 
     def _ask(self) -> None:
         known = claims.due_among(self.queue, registry.types()) if self.queue.source == INBOX else []

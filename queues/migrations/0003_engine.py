@@ -60,8 +60,6 @@ class Migration(migrations.Migration):
                 DROP FUNCTION fence_{{work}}(text, uuid, uuid[], uuid[]);
                 DROP FUNCTION release_{{work}}(text, uuid, uuid[], uuid[]);
                 DROP FUNCTION release_streams_{{work}}(text, uuid, uuid[]);
-                DROP FUNCTION claim_{{work}}(
-                    text, uuid, uuid, integer, integer, interval, text, text[], timestamptz);
                 DROP FUNCTION due_lanes_{{work}}(text, integer, timestamptz);
                 DROP FUNCTION is_lane_due_{{work}}(text, timestamptz);
                 DROP FUNCTION blocked_{{work}}(timestamptz);

@@ -54,18 +54,19 @@ def claim(
     lease: timedelta,
     generation: str | None = None,
     lanes: Sequence[str] | None = None,
+    marks: str | None = None,
 ) -> list[Claimed] | None:
     """Claim up to `limit` due rows under `token`, in position order; empty = nothing is due.
 
     None = streams that are due were looked at and may not run now; there may be others behind them: claim again.
     generation: the claimer's build; None = only rows for any build. lanes: of the rows without a stream those to
-    claim from; None = all that are due.
+    claim from; None = all that are due. marks: of `low_water`; what lies before them is not seen.
     """
     known = None if lanes is None else list(lanes)
-    arguments: list[Any] = [queue.name, instance_id, token, limit, per_stream, lease, generation, known]
+    arguments: list[Any] = [queue.name, instance_id, token, limit, per_stream, lease, generation, known, marks]
     with connection.cursor() as cursor:
         cursor.execute(
-            f"SELECT * FROM claim_{queue.source}(%s, %s, %s, %s, %s, %s, %s, %s)",  # noqa: S608 - a known source
+            f"SELECT * FROM claim_{queue.source}(%s, %s, %s, %s, %s, %s, %s, %s, p_low_water => %s)",  # noqa: S608 - a known source
             arguments,
         )
         rows = cursor.fetchall()
@@ -89,6 +90,12 @@ def due_among(queue: Queue, lanes: Sequence[str]) -> list[str]:
         statement = f"SELECT l FROM unnest(%s::text[]) AS l WHERE is_lane_due_{queue.source}(l)"  # noqa: S608
         cursor.execute(statement, [list(lanes)])
         return [lane for (lane,) in cursor.fetchall()]
+
+
+def low_water(queue: Queue, lanes: Sequence[str]) -> str | None:
+    """Return where in each of the lanes a claim would begin now, as JSON for `claim`; None = nothing is due."""
+    marks = _value(f"SELECT low_water_{queue.source}(%s)::text", [list(lanes)]) if lanes else None
+    return None if marks is None else str(marks)
 
 
 def _present(source: str) -> str:
