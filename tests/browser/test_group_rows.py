@@ -151,3 +151,14 @@ def test_the_page_of_a_group_is_renewed_beside_what_is_typed_and_says_when_it_is
     expect(page.locator(":focus")).to_have_value("half a")
     page.route(f"**{here}", lambda route: route.abort())
     expect(page.locator("#live-note.stale")).to_contain_text("Not up to date since")
+
+
+def test_rows_are_renewed_again_once_a_menu_is_left_by_a_click_elsewhere(open_page):
+    page = open_page()
+    sign_in(page, "olga", "/groups/?sort=open")
+    row_of(page, "CardDeclined").locator("summary").click()
+    page.get_by_role("heading", level=1).click()
+
+    a_letter(message_type="crm.SyncContact", error="ConnectTimeout: late")
+
+    expect(page.locator("[data-row] .count")).to_have_text(["3", "2"])

@@ -35,7 +35,7 @@ function isUsed(region) {
   return (
     (holds(region, document.activeElement) && document.activeElement.matches(CONTROLS)) ||
     (!selection.isCollapsed && holds(region, selection.anchorNode)) ||
-    region.querySelector("input.pick:checked, details.menu[open], .current, [data-opened]") !== null ||
+    region.querySelector("input.pick:checked, details.menu[open], .current, [data-opened][open]") !== null ||
     [...region.querySelectorAll(CONTROLS)].some(isEdited) ||
     (region.dataset.poll === "rest" && holds(region, document.activeElement))
   );
