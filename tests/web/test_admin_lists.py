@@ -78,6 +78,8 @@ def many(request):
     needs = {DeadLetterDeath: [DeadLetter], Note: [DeadLetter], RecoveryItem: [RecoveryRun]}.get(model, [])
     for each in (*needs, model):
         table = each._meta.db_table
+        if each is not DeliveryLogEntry:  # a partitioned table is not reindexed within a transaction
+            sql(f"REINDEX TABLE {table}")  # an index stays as large as earlier tests made it, and then seems dear
         sql(f"INSERT INTO {table} {FILL[each]} FROM generate_series(1, {ROWS}) n")
         sql(f"ANALYZE {table}")
     return model
