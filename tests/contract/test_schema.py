@@ -176,3 +176,9 @@ def test_no_statement_of_ours_leaves_state_in_a_session(path):
     kept = r"pg_(try_)?advisory_lock|\bLISTEN\b|\bPREPARE\b|CREATE\s+TEMP|\bSET\s+SESSION\b|\bWITH\s+HOLD\b"
 
     assert not re.search(kept, text)
+
+
+@pytest.mark.django_db
+@pytest.mark.parametrize("table", ["group_deltas", "subject_deltas"])
+def test_no_vacuum_of_deltas_passes_over_the_dead_rows_that_keep_the_table_long(table):
+    assert ("vacuum_index_cleanup=on",) in rows(f"SELECT unnest(reloptions) FROM pg_class WHERE relname = '{table}'")
