@@ -129,6 +129,7 @@ def test_a_ready_run_shows_what_would_be_sent_and_a_plan_filled_as_usual(page):
     response = page.get(address("run", run))
     content = text_of(response)
     assert "Waits for its start: 3 not sent yet" in content
+    assert "and they are this share of the answers (%)" in content
     assert "already recovered" in content
     assert "No worker is alive" in content
     assert "CardDeclined: no" in content
