@@ -59,7 +59,7 @@ class RunFile:
     def claimed(self, held: Held) -> None:
         """Note a claim; nothing of it runs yet."""
         self._set_running(_NOBODY)
-        ids = b"".join(i.bytes for i in (*held.messages, *held.streams))
+        ids = b"".join([each.int.to_bytes(16) for each in (*held.messages, *held.streams)])
         self._map[_IDS_AT : _IDS_AT + len(ids)] = ids
         queue, counts = held.queue.name.encode(), (len(held.messages), len(held.streams))
         _HEAD.pack_into(self._map, 0, _MAGIC, self._instance_id.bytes, queue, held.token.bytes, *counts)

@@ -2,11 +2,14 @@
 
 import math
 import time
+from bisect import bisect
 from collections import Counter, deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
+from itertools import accumulate
+from operator import attrgetter
 from typing import Any
 from uuid import UUID
 
@@ -43,6 +46,7 @@ from queues.words.sources import Queue
 log = structlog.get_logger(__name__)
 
 _SUCCESS = OutcomeKind.SUCCESS
+_BYTES = attrgetter("body_bytes")
 AHEAD_AT_MOST = 1024 * 1024
 """Bytes of bodies that are read before their batch runs."""
 SAVEPOINTS_AT_MOST = 50
@@ -101,9 +105,9 @@ class Batch:
 
         Large ones wait until they are needed, lest there are two portions of them in memory.
         """
-        if sum(row.body_bytes for row in self.rows) <= AHEAD_AT_MOST:
+        if sum(map(_BYTES, self.rows)) <= AHEAD_AT_MOST:
             with suppress(DatabaseError):
-                self._bodies = self._read([row.message_id for row in self._portion(0)])
+                self._bodies = self._read(self._portion(0))
 
     def give_back(self) -> None:
         """Give everything back without running anything."""
@@ -254,11 +258,9 @@ class Batch:
 
     def _body(self, turn: Turn) -> Body | None:
         """Return the body, fetching it with those behind it under a byte budget; None = the row is gone."""
-        body = self._bodies.get(turn.row.position)
-        if body is None:
-            self._bodies = self._read([row.message_id for row in self._portion(turn.index)])
-            body = self._bodies.get(turn.row.position)
-        return body
+        if turn.row.position not in self._bodies:
+            self._bodies = self._read(self._portion(turn.index))
+        return self._bodies.get(turn.row.position)
 
     def _forget(self) -> None:
         """Forget what was read and done since: it was rolled back."""
@@ -274,13 +276,11 @@ class Batch:
                 raise
             return bodies(self.queue.source, message_ids[:1])
 
-    def _portion(self, start: int) -> Iterator[Claimed]:
-        size = 0
-        for row in self.rows[start : start + conf().group_messages]:
-            size += row.body_bytes
-            if size > conf().claim_bytes and row is not self.rows[start]:
-                return
-            yield row
+    def _portion(self, start: int) -> list[UUID]:
+        """Return the ids of as many rows from there on as fit the byte budget, one at least."""
+        rows = self.rows[start : start + conf().group_messages]
+        fitting = bisect(list(accumulate(map(_BYTES, rows))), conf().claim_bytes)
+        return [row.message_id for row in rows[: max(fitting, 1)]]
 
     # --- afterwards
 

@@ -5,9 +5,9 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-_SWITCH_SECONDS = 0.0005
-"""So long a thread with an answer of the database waits for the one that runs messages: Python's 5 ms, for each of some
-statements, are as long as a whole batch."""
+_SWITCH_SECONDS = 0.00005
+"""So long a thread with an answer of the database waits for the one that runs messages, and that many times in each
+statement: two of Python's 5 ms are as long as a whole batch."""
 _NEW_OBJECTS = 10_000
 """After so many the collector looks for cycles: after Python's 700 it would look at the same batch forty times."""
 

@@ -25,6 +25,8 @@ from queues.words.sources import Queue
 
 log = structlog.get_logger(__name__)
 
+_SUCCESS = OutcomeKind.SUCCESS
+
 
 def write(results: Sequence[Result], token: UUID) -> None:
     """Record the results under the claim's token, or raise ClaimLost and leave all to the caller's rollback."""
@@ -32,18 +34,25 @@ def write(results: Sequence[Result], token: UUID) -> None:
         return
     queue = results[0].turn.queue
     store = dead_letter_store()
-    lock_letters(result.turn.row for result in results)
-    held = _fenced(queue, token, results)
-    dead = [result for result in results if result.dead is not None and store is not None]
-    staying = [result for result in results if result.dead is None or store is None]
+    notable = [result for result in results if _is_notable(result)]
+    lock_letters(result.turn.row for result in notable)
+    held = _fenced(queue, token, notable)
+    dead = [result for result in notable if result.dead is not None and store is not None]
+    staying = [result for result in notable if result.dead is None or store is None]
     _move(dead, queue.source, token)
-    done = [result.turn.row.message_id for result in staying if result.kind is OutcomeKind.SUCCESS]
-    changes = [_change(result) for result in staying if result.kind is not OutcomeKind.SUCCESS]
+    done = [result.turn.row.message_id for result in results if result.kind is _SUCCESS]
+    changes = [_change(result) for result in staying if result.kind is not _SUCCESS]
     if not record(held, done=done, changes=changes) or not _advance(queue, staying):
         raise ClaimLost
-    _log(queue.source, results)
+    _log(queue.source, results if conf().log_mode(queue.source) == "all" else notable)
     if store is not None:
         store.settle(list(_settlements(staying)))
+
+
+def _is_notable(result: Result) -> bool:
+    """Say whether there is more to record than that its row is done: a failure, a stream, a dead letter."""
+    row = result.turn.row
+    return result.kind is not _SUCCESS or row.stream_id is not None or row.dead_letter_id is not None
 
 
 def _fenced(queue: Queue, token: UUID, results: Iterable[Result]) -> Held:

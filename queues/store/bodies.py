@@ -77,4 +77,4 @@ def bodies(source: str, message_ids: Sequence[UUID]) -> dict[int, Body]:
     """Return the bodies of the rows that still exist, by position, which is looked up sooner than an id."""
     with connection.cursor() as cursor:
         cursor.execute(_READS[source], [uuids(message_ids)])
-        return {position: Body(*columns) for position, *columns in cursor.fetchall()}
+        return {row[0]: Body(*row[1:]) for row in cursor.fetchall()}

@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
+from functools import partial
 from operator import attrgetter
 from typing import Any, NamedTuple
 from uuid import UUID
@@ -39,6 +40,9 @@ class Claimed(NamedTuple):
     was_started: bool
 
 
+_claimed = partial(tuple.__new__, Claimed)  # `_make` without a call in Python
+
+
 def admit(queue: Queue, limit: int) -> int:
     """Turn up to `limit` arrivals into stream rows; return how many were eaten."""
     return int(_value("SELECT admit_arrivals(%s, %s)", [queue.name, limit]) or 0)
@@ -72,7 +76,7 @@ def claim(
         rows = cursor.fetchall()
         if rows and rows[0][0] is None:
             return None
-        return sorted(map(Claimed._make, rows), key=attrgetter("position"))
+        return sorted(map(_claimed, rows), key=attrgetter("position"))
 
 
 def lanes(queue: Queue, *, after: str | None, limit: int) -> list[tuple[str, bool]]:
@@ -146,7 +150,7 @@ class Held:
         """Return the part of a claim that these rows are."""
         rows = tuple(rows)
         streams = {row.stream_id for row in rows if row.stream_id is not None}
-        messages = tuple(row.message_id for row in rows)
+        messages = tuple(map(attrgetter("message_id"), rows))
         return cls(queue=queue, token=token, messages=messages, streams=tuple(sorted(streams, key=attrgetter("int"))))
 
     def is_held(self) -> bool:

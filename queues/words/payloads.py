@@ -170,6 +170,8 @@ def _too_deep(limit: int) -> PayloadUnreadable:
 
 def is_deeper(text: str, limit: int) -> bool:
     """Say whether brackets nest deeper in a JSON text than the limit, without parsing it."""
+    if "[" not in text and text.find("{", 1) < 0 and limit > 0:  # to find is quicker than to count
+        return False
     return text.count("[") + text.count("{") > limit and depth_of(text, enough=limit) > limit
 
 

@@ -66,7 +66,7 @@ def test_no_index_of_a_work_table_names_what_a_claim_changes(table):
     for (definition,) in rows("SELECT indexdef FROM pg_indexes WHERE tablename = %s", table):
         assert not re.search(r"lease|instance_id|attempts|started|suspect|status|error|failure", definition)
     ((options,),) = rows("SELECT reloptions FROM pg_class WHERE relname = %s", table)
-    assert "fillfactor=50" in options
+    assert int(dict(option.split("=") for option in options)["fillfactor"]) <= 50
 
 
 @pytest.mark.django_db
@@ -100,6 +100,24 @@ def test_a_claim_updates_rows_in_their_own_page():
         cursor.execute("SELECT pg_stat_get_xact_tuples_hot_updated('wh_inbox'::regclass)")
         (in_place,) = cursor.fetchone()
     assert in_place > 0.75 * rows_before, "the lease makes a row larger, so a full page lets a few go elsewhere"
+
+
+@pytest.mark.django_db
+@pytest.mark.parametrize("table", ["wh_inbox", "wh_outbox"])
+@pytest.mark.parametrize("size", [0, 200, 1_000])
+def test_a_page_has_room_for_the_leases_of_all_its_rows(table, size):
+    with connection.cursor() as cursor:
+        cursor.execute(f"TRUNCATE {table}")
+        cursor.execute(
+            f"INSERT INTO {table} (message_id, message_type, event_data)"
+            " SELECT gen_random_uuid(), 't', to_jsonb(repeat('x', %s)) FROM generate_series(1, 200)",
+            [size],
+        )
+    pages = f"SELECT (ctid::text::point)[0] FROM {table} ORDER BY position"
+    before = rows(pages)
+
+    claimed = rows(f"SELECT life FROM claim_{table}(%s, gen_random_uuid(), gen_random_uuid(), 500, 50, '30 s')", table)
+    assert (len(claimed), rows(pages)) == (200, before)
 
 
 @pytest.mark.django_db

@@ -6,7 +6,8 @@ from importlib import import_module
 import pytest
 from django.db import connection
 
-from queues.drainer import drain, speed
+from queues.drainer import ahead, drain, speed
+from queues.drainer.batch import Batch
 from queues.models import DeliveryLogEntry
 from queues.store import claims
 from tests.db.conftest import at_once
@@ -115,3 +116,17 @@ def test_a_claim_ahead_that_fails_ends_the_drain_and_the_next_one_finds_all(work
     assert sorted(work.ran) == list(range(1, 9))
     assert work.rows() == []
     assert not DeliveryLogEntry.objects.exclude(outcome="released").exists()
+
+
+def test_a_connection_that_went_between_claims_ahead_is_made_anew(work, batches, monkeypatch):
+    sessions = []
+
+    def end_session(batch):
+        sessions.append(connection.connection.info.backend_pid)
+        at_once(lambda: connection.cursor().execute("SELECT pg_terminate_backend(%s, 30000)", sessions[-1:]))
+
+    monkeypatch.setattr(ahead, "CHECK_SECONDS", 0)
+    monkeypatch.setattr(Batch, "read_ahead", end_session)
+
+    assert work.drain().counts == {"success": 8}
+    assert len(set(sessions)) == 2
