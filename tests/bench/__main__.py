@@ -57,6 +57,7 @@ def _benches() -> dict[str, Callable[[], Iterator[Bench]]]:
         "outbox_redis": partial(benches.outbox_redis, scale),
         "perspective_apply": partial(benches.perspective_apply, scale),
         "two_workers": partial(benches.two_workers, scale),
+        "one_worker_cores": partial(benches.one_worker_cores, scale),
         "drain_backlog": partial(backlog.drain_backlog, scale),
         "move_many": moves.many,
         "move_one": moves.one,

@@ -6,7 +6,7 @@ own, by the drainer that the product uses, with Django's models and the registry
 
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 
 from django.conf import settings
@@ -83,6 +83,19 @@ def two_workers(scale: Scale) -> Iterator[Bench]:
     with workers() as one, workers(2) as two:
         others = {"one_worker": _rate(one, INBOX, scale.messages, waiting)}
         yield _bench("two_workers", scale, _rate(two, INBOX, scale.messages, waiting), others, cores=2.1)
+
+
+def one_worker_cores(scale: Scale) -> Iterator[Bench]:
+    """Yield the bench of the cores that one worker keeps busy with its server: a second one has only the rest."""
+    with workers() as one:
+        yield replace(_bench("one_worker_cores", scale, partial(_cores, one, scale.messages), {}), unit="cores")
+
+
+def _cores(some: Workers, messages: int) -> float:
+    fill(INBOX, messages)
+    before = machine.read()
+    some.run(INBOX, messages)
+    return machine.read().cores_since(before)
 
 
 def _bench(name: str, scale: Scale, ours: Measure, others: dict[str, Measure], *, cores: float = CORES) -> Bench:
