@@ -1,8 +1,8 @@
 """Failure groups: letters of one fingerprint, their triage, and their counts by append and fold."""
 
 from django.db import models
-from django.db.models import Q
-from django.db.models.functions import Now
+from django.db.models import Q, Value
+from django.db.models.functions import Concat, Now, Upper
 from django.utils.translation import gettext_lazy
 
 from deadletters.models.letters import Disposition, RecoveryStatus
@@ -20,12 +20,17 @@ class GroupState(models.TextChoices):
     RESOLVED = "resolved", gettext_lazy("Resolved")
 
 
+def _lines(first: str, *others: str) -> Concat:
+    return Concat(first, *(part for name in others for part in (Value("\n"), name)), output_field=models.TextField())
+
+
 class FailureGroup(models.Model):
     """One fault: a sample of it and the triage by people.
 
     Made by the folder when it meets a fingerprint for the first time, never by a mover: two movers of one new
     fault would wait for each other. `title` is empty until the folder has read the sample. `letters` and
     `open_letters` are what its counts add up to, without the deltas still waiting: lists are put in order by them.
+    `search_text` is what a text is looked for in, in capitals: to make it for each search was half of one.
     """
 
     group_id = models.UUIDField(primary_key=True)
@@ -52,6 +57,11 @@ class FailureGroup(models.Model):
     operator_disposition = models.IntegerField(choices=Disposition, db_default=Disposition.NONE)
     held_at = models.DateTimeField(null=True, editable=False)
     row_version = models.IntegerField(db_default=1)
+    search_text = models.GeneratedField(
+        expression=Upper(_lines("title", "template", "place", "message_type", "sample_line", "ticket")),
+        output_field=models.TextField(),
+        db_persist=True,
+    )
 
     class Meta:
         db_table = "failure_groups"

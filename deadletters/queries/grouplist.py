@@ -8,7 +8,8 @@ from typing import Any
 from uuid import UUID
 
 from django.db import connection
-from django.db.models import Case, DateTimeField, Exists, Func, Q, QuerySet, Subquery, TextField, Value, When
+from django.db.models import Case, DateTimeField, Exists, Q, QuerySet, Subquery, Value, When
+from django.db.models.functions import Upper
 
 from deadletters.models import FailureGroup, GroupFingerprint
 from deadletters.queries import grouprows, groups
@@ -149,7 +150,7 @@ def _named(matching: QuerySet[FailureGroup]) -> tuple[str, dict[str, Any]]:
     columns = matching.values("group_id", "last_seen_at", "first_seen_at", "letters", "open_letters")
     sql, parameters = columns.query.sql_with_params()
     named = {f"p{number}": value for number, value in enumerate(parameters)}
-    return sql % tuple(f"%({name})s" for name in named), named
+    return sql.replace("%%", "%%%%") % tuple(f"%({name})s" for name in named), named
 
 
 def _ranked(filters: GroupFilter) -> str:
@@ -202,10 +203,9 @@ def _matching(filters: GroupFilter, now: datetime) -> QuerySet[FailureGroup]:
         conditions &= Q(owner=None) | Q(owner="") if filters.is_unowned else Q(owner=filters.owner)
     if filters.type:
         conditions &= Q(message_type=filters.type)
-    matching = FailureGroup.objects.all()
     if filters.q:
-        matching, conditions = matching.alias(words=_WORDS), conditions & _says(filters.q)
-    return matching.filter(conditions)
+        conditions &= _says(filters.q)
+    return FailureGroup.objects.filter(conditions)
 
 
 _NEWEST_FIRST = FailureGroup.objects.order_by("-last_seen_at", "-group_id")
@@ -225,16 +225,7 @@ def _is_quiet(now: datetime) -> Q:
     return Q(quiet_until__gt=now) | until_a_build_or_count
 
 
-_WORDS = Func(
-    Value("\n"),
-    *("title", "template", "place", "message_type", "sample_line", "ticket"),
-    function="concat_ws",
-    output_field=TextField(),
-)
-"""What a text is looked for in, as one: half as dear as column by column."""
-
-
 def _says(text: str) -> Q:
-    said = Q(words__icontains=text)
+    said = Q(search_text__contains=Upper(Value(text)))
     with_it = GroupFingerprint.objects.filter(fingerprint=text.lower()[:16]).values("group_id")
     return said | Q(group_id__in=with_it) if len(text) == 16 else said

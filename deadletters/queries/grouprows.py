@@ -140,12 +140,16 @@ def rows(groups: Sequence[FailureGroup], *, now: datetime, seen: datetime | None
             group=group,
             note=getattr(group, "newest_note", None) or "",
             by_status=numbers.letters[group.group_id],
-            hours=[numbers.deaths[group.group_id].get(hour, {}) for hour in range(HOURS)],
+            hours=_each_hour(numbers.deaths[group.group_id]),
             is_unread=visits.is_new(group, seen),
             **facts.get(group.group_id, {}),
         )
         for group in groups
     ]
+
+
+def _each_hour(deaths: Mapping[int, Mapping[str, int]]) -> Sequence[Mapping[str, int]]:
+    return [deaths.get(hour, {}) for hour in range(HOURS)]
 
 
 def _facts(group_ids: Sequence[UUID], since: datetime) -> Mapping[UUID, Mapping[str, Any]]:

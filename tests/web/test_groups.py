@@ -256,3 +256,12 @@ def test_a_letter_shows_its_group_and_one_that_is_not_folded_says_nothing(page):
 @pytest.mark.parametrize("fingerprint", ["%00", "nonsense", "0" * 16])
 def test_a_fingerprint_that_no_group_has_is_not_found(page, fingerprint, headers):
     assert page.get(f"/groups/of/{fingerprint}", headers=headers).status_code == 404
+
+
+@pytest.mark.parametrize("field", ["title", "template", "place", "message_type", "sample_line", "ticket"])
+@pytest.mark.parametrize("text", ["9% Off", "a_B", "c:\\d", "%s %(p0)s"])
+def test_a_text_is_found_as_it_is_typed_in_any_case(page, field, text):
+    wanted, other = a_group(**{field: f"({text})"}), a_group(**{field: "99 off, axb, c:d"})
+
+    content = page.get("/groups/", {"q": text.swapcase()}).content.decode()
+    assert (wanted.pk.hex in content, other.pk.hex in content) == (True, False)
