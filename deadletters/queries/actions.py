@@ -7,7 +7,7 @@ from typing import Any
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_noop, ngettext
 
-from deadletters.models import Disposition, GroupState, OperatorAction, RecoveryStatus
+from deadletters.models import Disposition, GroupState, OperatorAction, RecoveryStatus, RunState
 from deadletters.words.jsontexts import written
 from deadletters.words.stored import retold
 from deadletters.words.vocabulary import spaced, titled
@@ -70,7 +70,7 @@ def describe(action: OperatorAction) -> str:
         return _of_payload(action.action, before, after)
     found = (
         _of_queues(action.action, before, after)
-        or _of_runs(action.action, after)
+        or _of_runs(action.action, before, after)
         or _of_reading(action.action, after)
         or _of_views(action.action, before, after)
     )
@@ -106,29 +106,31 @@ def _paused(values: Mapping[str, Any]) -> str:
     return " ".join(str(part) for part in parts if part)
 
 
-def _of_runs(action: str, after: Mapping[str, Any]) -> str:
+def _of_runs(action: str, before: Mapping[str, Any], after: Mapping[str, Any]) -> str:
     """Say what was done to a recovery run; empty for anything else."""
-    letters, not_sent = after.get("letters"), after.get("not_sent")
-    plan = after.get("plan")
-    canary = plan.get("canary") if isinstance(plan, Mapping) else None
-    if isinstance(canary, int) and isinstance(letters, int):
-        canary = min(canary, letters)
+    stopped = _("Discarded it") if before.get("state") in (RunState.FREEZING, RunState.READY) else _("Stopped it")
     return {
         "run_prepare": _("Prepared it"),
-        "run_start": _("Started it")
-        + _letters(letters)
-        + _some(canary, lambda n: ngettext("%(n)s first", "%(n)s first", n)),
+        "run_start": _started(after),
         "run_pause": _("Paused it"),
         "run_resume": _("Resumed it"),
-        "run_stop": _("Stopped it") + _some(not_sent, lambda n: ngettext("%(n)s not sent", "%(n)s not sent", n)),
-        "run_discard": _("Discarded it"),
+        "run_stop": stopped + _some(after.get("not_sent"), lambda n: ngettext("%(n)s not sent", "%(n)s not sent", n)),
     }.get(action, "")
+
+
+def _started(after: Mapping[str, Any]) -> str:
+    letters, to_skip, canary = after.get("letters"), after.get("to_skip", 0), _changes(after.get("plan")).get("canary")
+    if isinstance(canary, int) and isinstance(letters, int) and isinstance(to_skip, int):
+        canary = min(canary, letters - to_skip)
+    skipped = _some(to_skip, lambda n: ngettext("%(n)s to be skipped", "%(n)s to be skipped", n))
+    first = _some(canary, lambda n: ngettext("%(n)s first", "%(n)s first", n))
+    return _("Started it") + _letters(letters) + skipped + first
 
 
 def _of_reading(action: str, after: Mapping[str, Any]) -> str:
     """Say what was read that not everybody sees, or taken away; empty for anything else."""
     exported = _("Exported %(what)s as %(form)s") if after.get("filter") else _("Exported it as %(form)s")
-    size = _some(after.get("bytes"), lambda n: ngettext("%(n)s bytes", "%(n)s bytes", n))
+    size = _some(after.get("bytes"), lambda n: ngettext("%(n)s byte", "%(n)s bytes", n))
     return {
         "export": exported % {"what": retold(str(after.get("filter"))), "form": after.get("form", "")},
         "download_payload": _("Downloaded the payload, unmasked") + size,
@@ -150,7 +152,7 @@ def _of_views(action: str, before: Mapping[str, Any], after: Mapping[str, Any]) 
 
 
 def _letters(number: Any) -> str:
-    return _some(number, lambda n: ngettext("%(n)s letters", "%(n)s letters", n))
+    return _some(number, lambda n: ngettext("%(n)s letter", "%(n)s letters", n))
 
 
 def _some(number: Any, phrase: Callable[[int], str]) -> str:

@@ -1,16 +1,17 @@
 """All that happened to one letter's message, to a group, or around a subject, in one list."""
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from uuid import UUID
 
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_noop
 
-from deadletters.models import DeadLetterDeath, OperatorAction, Verdict
+from deadletters.models import DeadLetterDeath, OperatorAction, RecoveryRun, Verdict
 from deadletters.queries.actions import describe
 from deadletters.queries.parts import EVENTS, History
+from deadletters.words.stored import retold
 from deadletters.words.vocabulary import spaced
 from queues.models import DeliveryLogEntry
 
@@ -84,12 +85,13 @@ def of_actions(newest: Sequence[OperatorAction]) -> Timeline:
     )
 
 
-def of_run(run_id: UUID) -> Timeline:
-    """Return what people did to a recovery run, the newest first."""
-    newest = list(OperatorAction.objects.filter(run_id=run_id).order_by("-at", "-id")[: LIMIT + 1])
-    return Timeline(
-        events=[event for action in newest[:LIMIT] for event in _action(action)], is_cut=len(newest) > LIMIT
-    )
+def of_run(run: RecoveryRun) -> Timeline:
+    """Return how a recovery run ended, and what people did to it, the newest first."""
+    told = of_actions(list(OperatorAction.objects.filter(run_id=run.run_id).order_by("-at", "-id")[: LIMIT + 1]))
+    if run.finished_at is None:
+        return told
+    end = Event(at=run.finished_at, kind="action", title=_("Ended"), text=retold(run.stop_reason))
+    return replace(told, events=[end, *told.events])
 
 
 def _moment(event: Event) -> tuple[datetime, bool]:

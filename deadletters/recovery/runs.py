@@ -14,7 +14,7 @@ from django.utils.translation import gettext as _
 from uuid_utils.compat import uuid7
 
 from deadletters.models import ItemState, RecoveryRun, RunKind, RunState
-from deadletters.queries import letters, runs
+from deadletters.queries import letters, previews, runs
 from deadletters.recovery.stepping import step_run
 from deadletters.store import audit, steps
 from deadletters.store import runs as writing
@@ -136,7 +136,16 @@ def start(
         raise BadPlan("count", _("must be given for more than %(most)s letters") % {"most": CONFIRM_ABOVE})
     reason = storable(reason)[:MAX_REASON] or run.reason
     writing.change(run_id, plan=plan.as_json(), starts_at=plan.starts_at or Now(), reason=reason)
-    _note(by, run, "run_start", {"plan": plan.as_json(), "letters": to_send}, reason)
+    _note(by, run, "run_start", {"plan": plan.as_json(), "letters": to_send, **_to_skip(run_id, plan)}, reason)
+
+
+def _to_skip(run_id: UUID, plan: Plan) -> dict[str, int]:
+    """Return for the record how many letters would be skipped as they are now, unless they are too many to look at."""
+    if previews.is_cut(run_id):
+        return {}
+    found = previews.unsendable(run_id)
+    n = found.changed + (0 if plan.include_held else found.held)
+    return {"to_skip": n} if n else {}
 
 
 @transaction.atomic

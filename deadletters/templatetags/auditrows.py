@@ -29,7 +29,7 @@ MAX_SAID, MAX_REASON, MAX_TYPE, MAX_TITLE = 240, 500, 80, 100
 _EMPTY = SafeString("")
 _KINDS = {
     "recovers": ("recover", "run_start", "run_resume", "run_prepare", "restore", "edit", "run_now"),
-    "stops": ("stop", "pause", "run_stop", "run_pause", "run_discard", "dead_letter"),
+    "stops": ("stop", "pause", "run_stop", "run_pause", "dead_letter"),
     "removes": ("purge",),
     "reveals": ("reveal", "download_payload", "export"),
 }

@@ -277,7 +277,7 @@ def quiet(row: DeadLetter | FailureGroup, now: datetime) -> str:
     if row.quiet_until_generation:
         said.append(_("until build %(build)s") % {"build": row.quiet_until_generation})
     if isinstance(row, FailureGroup) and (n := row.quiet_until_count):
-        said.append(ngettext("until %(n)s letters", "until %(n)s letters", n) % {"n": f"{n:,}"})
+        said.append(ngettext("until %(n)s letter", "until %(n)s letters", n) % {"n": f"{n:,}"})
     return ", ".join(said)
 
 

@@ -10,6 +10,7 @@ from django import template
 from django.urls import reverse
 from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
+from django.utils.translation import ngettext
 
 from deadletters.models import Disposition, FailureGroup, GroupState, RecoveryStatus
 from deadletters.queries.grouprows import Row
@@ -143,3 +144,20 @@ def grouping_name(by: str) -> str:
 def spaced_reason(value: str, by: str) -> str:
     """Return a value as people read it: a reason is a name of the code."""
     return spaced(value) if by == "reason" else value
+
+
+@register.simple_tag
+def hold_words(n: int) -> str:
+    """Say what to hold a group with so many open letters does; without a number where there is none."""
+    if not n:
+        return _("Hold its letters, new ones too")
+    said = ngettext("Hold its %(n)s open letter, new ones too", "Hold its %(n)s open letters, new ones too", n)
+    return said % {"n": f"{n:,}"}
+
+
+@register.simple_tag
+def release_words(n: int) -> str:
+    """Say what to release a group with so many held letters does."""
+    if not n:
+        return _("Release it")
+    return ngettext("Release it: %(n)s is held", "Release it: %(n)s are held", n) % {"n": f"{n:,}"}

@@ -141,9 +141,7 @@ def triage_group(request: HttpRequest, group_id: UUID) -> HttpResponse:
     if answer.form:
         return _refused(request, answer)
     if wants_fragment(request):
-        fresh = groups.get(found.group_id)
-        numbers = status_context(regions.load("group numbers", lambda: groups.by_status(fresh)).value or {})
-        return _render(request, "_triaged.html", {**_triage_context(request, fresh), **numbers, **answer.kept})
+        return _render(request, "_triaged.html", _triage_context(request, groups.get(found.group_id)) | answer.kept)
     answer.tell(request)
     return redirect("deadletters:group", found.group_id)
 
@@ -172,7 +170,8 @@ def add_note(request: HttpRequest, group_id: UUID) -> HttpResponse:
 
 
 def _triage_context(request: HttpRequest, found: FailureGroup) -> dict[str, Any]:
-    return triage_context(request, found, timeline_of=timeline.of_group(found.group_id))
+    numbers = status_context(regions.load("group numbers", lambda: groups.by_status(found)).value or {})
+    return triage_context(request, found, timeline_of=timeline.of_group(found.group_id)) | numbers
 
 
 def _refused(request: HttpRequest, answer: triageforms.Answer[FailureGroup]) -> HttpResponse:

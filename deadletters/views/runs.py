@@ -196,7 +196,7 @@ def change(request: HttpRequest, run_id: UUID) -> HttpResponse:
     act = CHANGES.get(request.POST.get("action", ""))
     if act is None:
         return HttpResponse(_("There is no such action."), status=400, content_type="text/plain")
-    status, said = 200, _(DONE[request.POST["action"]])
+    status, said = 200, ""
     try:
         act(user=request.user, run_id=run_id, reason=reason_of(request))
     except NoSuchRun:
@@ -204,12 +204,17 @@ def change(request: HttpRequest, run_id: UUID) -> HttpResponse:
     except (BadChange, StaleChange):
         status, said = 409, _("It is in another state by now. Nothing was changed.")
     found = runs.get(run_id)
+    said = said or _done(request.POST["action"], found)
     if wants_fragment(request):
         return _live(request, {**_context(request, found), "said": said}, status=status)
     if status != 200:
         return _page(request, found, status=status, said=said)
     messages.success(request, said)
     return redirect("deadletters:run", run_id)
+
+
+def _done(action: str, found: RecoveryRun) -> str:
+    return _("Discarded: nothing was sent.") if action == "stop" and found.started_at is None else _(DONE[action])
 
 
 def _live(request: HttpRequest, context: dict[str, Any], *, status: int = 200) -> HttpResponse:
@@ -245,7 +250,7 @@ def _context(request: HttpRequest, found: RecoveryRun) -> dict[str, Any]:
     progress = _progress(found, counts, plan)
     elapsed = (now - found.started_at).total_seconds() if found.started_at else 0
     awaited = _awaited(found, progress)
-    told = load("timeline of the run", lambda: timeline.of_run(found.run_id))
+    told = load("timeline of the run", lambda: timeline.of_run(found))
     return {
         "run": found,
         "group": _group(found),

@@ -40,6 +40,7 @@ LABELS: Mapping[str, Any] = {
     "stop_percent": _("Stop above percent"),
     "deadline_minutes": _("No answer after (minutes)"),
     "starts_at": _("Not before"),
+    "include_held": _("Letters that a person holds, too"),
 }
 """What people type or choose in forms that act, by the names of its fields; all else in them is the page's."""
 

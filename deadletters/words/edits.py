@@ -225,7 +225,7 @@ def difference(before: str, after: str, *, context: int = 3) -> Sequence[Line]:
     lines = [_line(text) for text in list(difflib.unified_diff(old, new, lineterm="", n=context))[2:]]
     if len(lines) > MAX_DIFF_LINES:
         more = len(lines) - MAX_DIFF_LINES
-        cut = Line(kind="gap", text=ngettext("… %(n)s more lines", "… %(n)s more lines", more) % {"n": f"{more:,}"})
+        cut = Line(kind="gap", text=ngettext("… %(n)s more line", "… %(n)s more lines", more) % {"n": f"{more:,}"})
         return [*lines[:MAX_DIFF_LINES], cut]
     return lines
 

@@ -7,9 +7,9 @@ from playwright.sync_api import Page, expect
 
 from deadletters import counting
 from deadletters.defaults import make_groups
-from deadletters.models import FailureGroup, OperatorAction, RecoveryStatus
+from deadletters.models import FailureGroup, OperatorAction, RecoveryStatus, RunState
 from tests.browser.conftest import ask_to_hold_the_first, sign_in
-from tests.factories import PASSWORD, a_letter, a_user
+from tests.factories import PASSWORD, a_letter, a_run, a_user
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
@@ -292,3 +292,15 @@ def test_what_was_picked_is_asked_again_where_the_session_ended_at_the_question(
         expect(page.locator(".unsent textarea")).to_have_value(TYPED)
     page.get_by_role("button", name="Hold 1 letter").click()
     expect(page.locator(".messages")).to_contain_text("Held 1 of 1 letter.")
+
+
+def test_held_letters_are_ticked_in_the_plan_again(open_page):
+    run = a_run([a_letter()], state=RunState.READY)
+    page = open_page()
+    sign_in(page, "olga", f"/runs/{run.pk}/")
+    page.locator("#plan [name=include_held]").check()
+    Session.objects.all().delete()
+
+    page.locator("#plan [data-recover]").click()
+    sign_in_again(page)
+    expect(page.locator("#plan [name=include_held]")).to_be_checked()

@@ -120,7 +120,7 @@ def test_an_operator_takes_it_from_its_page_and_reads_so(page):
     assert answer.headers["Location"] == address(group)
     content = page.get(address(group)).content.decode()
     assert "It is yours now." in content
-    assert "Hold its 1 open letters, new ones too" in content
+    assert "Hold its 1 open letter, new ones too" in content
 
 
 def test_it_costs_at_most_twelve_queries_whatever_it_holds(page, operator):

@@ -138,3 +138,13 @@ def test_an_unknown_group_is_404_and_leaves_no_trace(page, name, headers):
 
     assert response.status_code == 404
     assert not OperatorAction.objects.exists()
+
+
+def test_the_decision_says_how_many_letters_it_holds_or_releases(page):
+    group = a_group()
+    holds, where = "Hold its 1 open letter, new ones too</option>", address("triage_group", group)
+
+    assert holds in page.get(address("group", group)).content.decode()
+    assert holds in page.post(where, form(group, state="fixed"), headers=HTMX).content.decode()
+    held = page.post(where, form(group, operator_disposition="2"), headers=HTMX)
+    assert "Release it: 1 is held</option>" in held.content.decode()

@@ -11,7 +11,7 @@ from django.urls import reverse
 from django.utils import timezone
 
 from deadletters import counting
-from deadletters.models import DeadLetter, FailureGroup, GroupAlias, ItemState, RunKind, RunState
+from deadletters.models import DeadLetter, Disposition, FailureGroup, GroupAlias, ItemState, RunKind, RunState
 from deadletters.queries import runs
 from queues.store import presence
 from tests.addresses import address
@@ -270,3 +270,28 @@ def test_a_plan_that_nobody_understands_hides_no_run(page, plan):
     assert listed.code == 0
     assert {told["run_id"] for told in objects(listed)} == {str(odd.pk), str(fine.pk)}
     assert "0 of 1 done or under way" in shell("runs", "list").out
+
+
+@pytest.mark.parametrize(
+    ("include_held", "said"), [("", "2 letters, 1 to be skipped, 1 first"), ("yes", "2 letters, 2 first")]
+)
+def test_the_record_of_a_start_counts_as_its_button_did(page, include_held, said):
+    run = a_run([a_letter(), a_letter(operator_disposition=Disposition.HOLD_INDEFINITELY)], state=RunState.READY)
+
+    started = page.post(address("start_run", run), {"include_held": include_held}, follow=True)
+    assert f"Started it, {said}" in text_of(started)
+
+
+def test_a_run_that_never_began_is_discarded(page):
+    run = a_run([a_letter()], state=RunState.READY)
+
+    content = text_of(page.post(address("change_run", run), {"action": "stop"}, follow=True))
+    assert "Discarded: nothing was sent." in content
+    assert "Discarded it, 1 not sent" in content
+
+
+def test_the_timeline_says_that_a_run_stopped_itself(page):
+    why = "stopped itself: 3 of 3 canaries were failures"
+    run = a_run([a_letter()], state=RunState.STOPPED, stop_reason=why, finished_at=NOON)
+
+    assert f'<p>Ended</p><p class="text">{why}</p>' in page.get(address("run", run)).content.decode()

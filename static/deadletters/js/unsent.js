@@ -12,7 +12,8 @@ function fill(form, copies) {
   const fields = copies.map((copy) => [form.elements.namedItem(copy.dataset.unsentField), copy.value]);
   if (fields.some(([field]) => !field?.matches?.("input:not([type=hidden]), textarea, select"))) return false;
   for (const [field, text] of fields) {
-    field.value = text;
+    if (field.type === "checkbox") field.checked = field.value === text;
+    else field.value = text;
     field.dispatchEvent(new Event("input", { bubbles: true }));
     show(field);
   }
