@@ -43,6 +43,7 @@ class Scale:
 
 def inbox_noop(scale: Scale) -> Iterator[Bench]:
     """Yield the bench of a handler that does nothing."""
+    scale = replace(scale, repeats=3 * scale.repeats)  # the floor takes a third of a second, and varies by a third
     with ExitStack() as stack:
         one = stack.enter_context(workers())
         others = {"bare": _rate(one, "claim", scale.messages, partial(fill, BARE))}
