@@ -18,9 +18,6 @@ from queues.drainer.watch import Watch
 
 log = structlog.get_logger(__name__)
 
-CHECK_SECONDS = 1.0
-"""So often the connection of claims ahead is asked whether it is still there, which is a round trip."""
-
 
 class Ahead:
     """Makes the claims of a drain; one ahead, by a thread and a connection of its own, when it was asked to.
@@ -35,7 +32,7 @@ class Ahead:
         self._taking = Lock()
         self._batch: Future[Batch | None] | None = None
         self._lanes: Lanes | None = None
-        self._since = self._check_at = 0.0
+        self._since = 0.0
         watch.meanwhile = self._give_back_if_late
 
     def __enter__(self) -> Self:
@@ -72,16 +69,13 @@ class Ahead:
         return None if batch is None else batch.result()
 
     def _claim_and_read(self, lanes: Lanes) -> Batch | None:
-        self._check_connection()
-        batch = self._claim(lanes)
-        if batch is not None:
-            batch.read_ahead()
-        return batch
-
-    def _check_connection(self) -> None:
-        if connection.errors_occurred or time.monotonic() >= self._check_at:
+        try:
+            batch = self._claim(lanes)
+            if batch is not None:
+                batch.read_ahead()
+            return batch
+        finally:
             connection.close_if_unusable_or_obsolete()
-            self._check_at = time.monotonic() + CHECK_SECONDS
 
     def _give_back_if_late(self) -> None:
         """Do so in the thread that watches, which waits for no claim: one that is being made is looked at again."""

@@ -6,7 +6,7 @@ from importlib import import_module
 import pytest
 from django.db import connection
 
-from queues.drainer import ahead, drain, speed
+from queues.drainer import drain, speed
 from queues.drainer.batch import Batch
 from queues.models import DeliveryLogEntry
 from queues.store import claims
@@ -125,7 +125,6 @@ def test_a_connection_that_went_between_claims_ahead_is_made_anew(work, batches,
         sessions.append(connection.connection.info.backend_pid)
         at_once(lambda: connection.cursor().execute("SELECT pg_terminate_backend(%s, 30000)", sessions[-1:]))
 
-    monkeypatch.setattr(ahead, "CHECK_SECONDS", 0)
     monkeypatch.setattr(Batch, "read_ahead", end_session)
 
     assert work.drain().counts == {"success": 8}
