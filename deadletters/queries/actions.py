@@ -7,7 +7,7 @@ from typing import Any
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_noop, ngettext
 
-from deadletters.models import Disposition, GroupState, OperatorAction, RecoveryStatus, RunState
+from deadletters.models import Disposition, GroupState, OperatorAction, RecoveryStatus
 from deadletters.words.jsontexts import written
 from deadletters.words.stored import retold
 from deadletters.words.vocabulary import spaced, titled
@@ -70,7 +70,7 @@ def describe(action: OperatorAction) -> str:
         return _of_payload(action.action, before, after)
     found = (
         _of_queues(action.action, before, after)
-        or _of_runs(action.action, before, after)
+        or _of_runs(action.action, after)
         or _of_reading(action.action, after)
         or _of_views(action.action, before, after)
     )
@@ -106,15 +106,15 @@ def _paused(values: Mapping[str, Any]) -> str:
     return " ".join(str(part) for part in parts if part)
 
 
-def _of_runs(action: str, before: Mapping[str, Any], after: Mapping[str, Any]) -> str:
+def _of_runs(action: str, after: Mapping[str, Any]) -> str:
     """Say what was done to a recovery run; empty for anything else."""
-    stopped = _("Discarded it") if before.get("state") in (RunState.FREEZING, RunState.READY) else _("Stopped it")
+    not_sent = _some(after.get("not_sent"), lambda n: ngettext("%(n)s not sent", "%(n)s not sent", n))
     return {
         "run_prepare": _("Prepared it"),
         "run_start": _started(after),
         "run_pause": _("Paused it"),
         "run_resume": _("Resumed it"),
-        "run_stop": stopped + _some(after.get("not_sent"), lambda n: ngettext("%(n)s not sent", "%(n)s not sent", n)),
+        "run_stop": _("Stopped it") + not_sent,
     }.get(action, "")
 
 

@@ -79,19 +79,23 @@ def of_group(group_id: UUID) -> Timeline:
 
 
 def of_actions(newest: Sequence[OperatorAction]) -> Timeline:
-    """Return what people did, of which one more than LIMIT says that there is more."""
-    return Timeline(
-        events=[event for action in newest[:LIMIT] for event in _action(action)], is_cut=len(newest) > LIMIT
-    )
+    """Return what people did to a group and its runs, of which one more than LIMIT says that there is more."""
+    events = [_in_group(event, action) for action in newest[:LIMIT] for event in _action(action)]
+    return Timeline(events=events, is_cut=len(newest) > LIMIT)
+
+
+def _in_group(event: Event, action: OperatorAction) -> Event:
+    is_of_run = action.action.startswith("run_")
+    return replace(event, title=_("Recovery run: %(done)s") % {"done": event.title}) if is_of_run else event
 
 
 def of_run(run: RecoveryRun) -> Timeline:
     """Return how a recovery run ended, and what people did to it, the newest first."""
-    told = of_actions(list(OperatorAction.objects.filter(run_id=run.run_id).order_by("-at", "-id")[: LIMIT + 1]))
-    if run.finished_at is None:
-        return told
-    end = Event(at=run.finished_at, kind="action", title=_("Ended"), text=retold(run.stop_reason))
-    return replace(told, events=[end, *told.events])
+    newest = list(OperatorAction.objects.filter(run_id=run.run_id).order_by("-at", "-id")[: LIMIT + 1])
+    events = [event for action in newest[:LIMIT] for event in _action(action)]
+    if run.finished_at is not None:
+        events.insert(0, Event(at=run.finished_at, kind="action", title=_("Ended"), text=retold(run.stop_reason)))
+    return Timeline(events=events, is_cut=len(newest) > LIMIT)
 
 
 def _moment(event: Event) -> tuple[datetime, bool]:

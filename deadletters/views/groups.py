@@ -13,7 +13,7 @@ from django.shortcuts import redirect, render
 from django.utils import timezone
 from django.utils.translation import gettext as _
 from django.views.decorators.http import require_POST, require_safe
-from django_htmx.http import push_url
+from django_htmx.http import push_url, trigger_client_event
 
 from deadletters import triage
 from deadletters.models import FailureGroup
@@ -141,7 +141,8 @@ def triage_group(request: HttpRequest, group_id: UUID) -> HttpResponse:
     if answer.form:
         return _refused(request, answer)
     if wants_fragment(request):
-        return _render(request, "_triaged.html", _triage_context(request, groups.get(found.group_id)) | answer.kept)
+        context = _triage_context(request, groups.get(found.group_id)) | answer.kept
+        return trigger_client_event(_render(request, "_triaged.html", context), "group-triaged")
     answer.tell(request)
     return redirect("deadletters:group", found.group_id)
 

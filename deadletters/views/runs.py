@@ -214,7 +214,8 @@ def change(request: HttpRequest, run_id: UUID) -> HttpResponse:
 
 
 def _done(action: str, found: RecoveryRun) -> str:
-    return _("Discarded: nothing was sent.") if action == "stop" and found.started_at is None else _(DONE[action])
+    never_began = action == "stop" and found.started_at is None
+    return _("Stopped before it began: nothing was sent.") if never_began else _(DONE[action])
 
 
 def _live(request: HttpRequest, context: dict[str, Any], *, status: int = 200) -> HttpResponse:

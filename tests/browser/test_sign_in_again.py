@@ -304,3 +304,4 @@ def test_held_letters_are_ticked_in_the_plan_again(open_page):
     page.locator("#plan [data-recover]").click()
     sign_in_again(page)
     expect(page.locator("#plan [name=include_held]")).to_be_checked()
+    expect(page.locator("[data-unsent-field=include_held]")).to_have_value("yes")  # what is shown without script

@@ -148,3 +148,10 @@ def test_the_decision_says_how_many_letters_it_holds_or_releases(page):
     assert holds in page.post(where, form(group, state="fixed"), headers=HTMX).content.decode()
     held = page.post(where, form(group, operator_disposition="2"), headers=HTMX)
     assert "Release it: 1 is held</option>" in held.content.decode()
+
+
+def test_what_was_done_to_a_run_is_not_told_as_done_to_its_group(page):
+    group = a_group()
+    OperatorAction.objects.create(actor="vera", action="run_pause", group_id=group.pk)
+
+    assert "Recovery run: Paused it" in page.get(address("group", group)).content.decode()

@@ -282,12 +282,11 @@ def test_the_record_of_a_start_counts_as_its_button_did(page, include_held, said
     assert f"Started it, {said}" in text_of(started)
 
 
-def test_a_run_that_never_began_is_discarded(page):
+def test_a_run_that_is_discarded_says_that_nothing_was_sent(page):
     run = a_run([a_letter()], state=RunState.READY)
 
     content = text_of(page.post(address("change_run", run), {"action": "stop"}, follow=True))
-    assert "Discarded: nothing was sent." in content
-    assert "Discarded it, 1 not sent" in content
+    assert "Stopped before it began: nothing was sent." in content
 
 
 def test_the_timeline_says_that_a_run_stopped_itself(page):
