@@ -6,11 +6,11 @@
 
 PYTHONS = python3 python3.13 python3.12 python3.11
 PY = .venv/bin/python
-SERVICES = $(PY) -m deadletters.project services --
+SERVICES = $(PY) -m deadletters.standalone services --
 INSTALLED = .venv/.installed
 
 run: $(INSTALLED)
-	@$(PY) -m deadletters.project run
+	@$(PY) -m deadletters.standalone run
 
 test: $(INSTALLED)
 	@$(SERVICES) $(PY) -m pytest -n 2 --dist worksteal $(ARGS)
@@ -25,7 +25,7 @@ lint: $(INSTALLED)
 	$(SERVICES) $(PY) manage.py makemigrations --check --dry-run
 
 bench: $(INSTALLED)
-	@$(PY) -m deadletters.project services --durable -- $(PY) -m tests.bench $(ONLY) $(ARGS)
+	@$(PY) -m deadletters.standalone services --durable -- $(PY) -m tests.bench $(ONLY) $(ARGS)
 
 soak: $(INSTALLED)
 	@$(SERVICES) $(PY) -m tests.bench.soak $(ARGS)

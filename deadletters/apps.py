@@ -10,7 +10,10 @@ class DeadLettersConfig(AppConfig):
     default_auto_field = "django.db.models.BigAutoField"
 
     def ready(self) -> None:
-        from deadletters import checks, defaults  # noqa: F401 - registers the checks
+        from deadletters import (
+            bootstrap,
+            checks,  # noqa: F401 - registers the checks
+        )
 
-        for make in (defaults.make_groups, defaults.make_policies, defaults.make_beat_rows):
+        for make in (bootstrap.make_groups, bootstrap.make_policies, bootstrap.make_beat_rows):
             post_migrate.connect(make, sender=self)

@@ -8,7 +8,7 @@ from typing import Any
 from django.conf import settings
 from django.core.signals import setting_changed
 
-from queues.words.errors import InvalidSetting
+from queues.core.exceptions import InvalidSetting
 
 MAX_REGION_SECONDS = 60
 MAX_PAGE_SECONDS = 600

@@ -2,10 +2,12 @@
 
 from celery import shared_task
 
-from deadletters import counting, generations, keptforms, refingerprinting
-from deadletters.recovery import passes, schedule, sweeping
-from deadletters.recovery.stepping import step
-from deadletters.store.steps import SCHEDULE, STEP
+from deadletters.core.wakeups import SCHEDULE, STEP
+from deadletters.groups import refingerprint, rollup
+from deadletters.policies import apply
+from deadletters.recovery import builds, scheduler, timeouts
+from deadletters.recovery.dispatcher import step
+from deadletters.web.common import keptforms
 from queues import wakeups
 from queues.conf import conf
 
@@ -13,14 +15,14 @@ from queues.conf import conf
 @shared_task(name="deadletters.fold_counts", ignore_result=True)
 def fold_counts() -> None:
     """Fold the waiting changes of the groups' and subjects' counts."""
-    counting.fold()
+    rollup.fold()
 
 
 @shared_task(name="deadletters.keep_house", ignore_result=True)
 def keep_house() -> None:
     """Fingerprint anew what movers in other languages wrote; forget old trends, and forms that were not sent."""
-    refingerprinting.refingerprint()
-    counting.keep_house()
+    refingerprint.refingerprint()
+    rollup.keep_house()
     keptforms.forget_old()
 
 
@@ -34,19 +36,19 @@ def step_runs() -> None:
 @shared_task(name="deadletters.sweep_recoveries", ignore_result=True)
 def sweep_recoveries() -> None:
     """Say of recoveries without an answer that there was none."""
-    sweeping.sweep()
+    timeouts.sweep()
 
 
 @shared_task(name="deadletters.check_builds", ignore_result=True)
 def check_builds() -> None:
     """Register the builds that workers report, and replay on a new one what it may have mended."""
-    generations.check()
+    builds.check()
 
 
 @shared_task(name=SCHEDULE.task, acks_late=True, ignore_result=True)
 def recover_due() -> None:
     """Bring letters in line with what people changed, then recover what is due; ask for more while there is more."""
-    aligned = passes.step(seconds=conf().drain_seconds)
-    recovered = schedule.recover_due(seconds=conf().drain_seconds)
+    aligned = apply.step(seconds=conf().drain_seconds)
+    recovered = scheduler.recover_due(seconds=conf().drain_seconds)
     if aligned.more or recovered.more:
         wakeups.send(SCHEDULE)

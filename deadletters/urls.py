@@ -3,34 +3,20 @@
 from django.urls import path, re_path, register_converter
 from django.urls.converters import StringConverter
 
-from deadletters import health
-from deadletters.views import (
-    audit,
-    edits,
-    exports,
-    groups,
-    groupverbs,
-    letter,
-    letteractions,
-    letters,
-    live,
-    many,
-    overview,
-    patterns,
-    queues,
-    reveals,
-    rows,
-    runs,
-    savedviews,
-    subjects,
-    suggestions,
-)
+from deadletters.standalone.demo import styleguide
+from deadletters.web import audit, exports, health, overview, subjects
+from deadletters.web.groups import actions, views
+from deadletters.web.letters import actions as letteractions
+from deadletters.web.letters import autocomplete, bulk, detail, listing, payload, reveals, rows, saved_views
+from deadletters.web.operations import messages
+from deadletters.web.operations import views as queues
+from deadletters.web.recovery import views as runs
 
 
 class LiveSource(StringConverter):
     """A source whose messages are alive, by its short name."""
 
-    regex = "|".join(live.FILTERS)
+    regex = "|".join(messages.FILTERS)
 
 
 class RegionName(StringConverter):
@@ -46,41 +32,41 @@ app_name = "deadletters"
 urlpatterns = [
     path("", overview.overview, name="overview"),
     path("overview/<region:name>", overview.region, name="region"),
-    path("letters/", letters.letter_list, name="letters"),
-    path("letters/newer", letters.newer, name="newer"),
-    path("letters/many", many.ask, name="ask_many"),
-    path("letters/many/do", many.change, name="change_many"),
-    path("letters/suggest", suggestions.suggest, name="suggest"),
-    path("people", suggestions.people, name="people"),
-    path("letters/views", savedviews.save, name="save_view"),
-    path("letters/views/<int:view_id>", savedviews.view, name="saved_view"),
-    path("letters/views/<int:view_id>/change", savedviews.change, name="change_view"),
+    path("letters/", listing.letter_list, name="letters"),
+    path("letters/newer", listing.newer, name="newer"),
+    path("letters/many", bulk.ask, name="ask_many"),
+    path("letters/many/do", bulk.change, name="change_many"),
+    path("letters/suggest", autocomplete.suggest, name="suggest"),
+    path("people", autocomplete.people, name="people"),
+    path("letters/views", saved_views.save, name="save_view"),
+    path("letters/views/<int:view_id>", saved_views.view, name="saved_view"),
+    path("letters/views/<int:view_id>/change", saved_views.change, name="change_view"),
     path("letters/picked", rows.picked, name="picked"),
-    path("letters/count", letters.count, name="count_letters"),
+    path("letters/count", listing.count, name="count_letters"),
     re_path(r"^letters/export\.(?P<form>jsonl|csv)$", exports.letter_list, name="export"),
     path("letters/<uuid:dead_letter_id>/export.json", exports.letter, name="export_letter"),
     path("letters/<uuid:dead_letter_id>/payload", exports.payload, name="payload"),
-    path("letters/<uuid:dead_letter_id>/", letter.detail, name="letter"),
+    path("letters/<uuid:dead_letter_id>/", detail.detail, name="letter"),
     path("letters/<uuid:dead_letter_id>/row", rows.row, name="row"),
     path("letters/<uuid:dead_letter_id>/act", rows.act, name="act"),
-    path("letters/<uuid:dead_letter_id>/live", letter.live, name="live"),
+    path("letters/<uuid:dead_letter_id>/live", detail.live, name="live"),
     path("letters/<uuid:dead_letter_id>/recover", letteractions.recover, name="recover"),
     path("letters/<uuid:dead_letter_id>/notes", letteractions.add_note, name="add_note"),
     path("letters/<uuid:dead_letter_id>/triage", letteractions.triage_letter, name="triage_letter"),
     path("letters/<uuid:dead_letter_id>/reveal", reveals.reveal, name="reveal"),
-    path("letters/<uuid:dead_letter_id>/edit", edits.edit, name="edit"),
-    path("letters/<uuid:dead_letter_id>/versions/<int:number>", edits.version, name="version"),
-    path("letters/<uuid:dead_letter_id>/versions/<int:number>/restore", edits.restore, name="restore"),
-    path("letters/<uuid:dead_letter_id>/purge", edits.purge, name="purge"),
+    path("letters/<uuid:dead_letter_id>/edit", payload.edit, name="edit"),
+    path("letters/<uuid:dead_letter_id>/versions/<int:number>", payload.version, name="version"),
+    path("letters/<uuid:dead_letter_id>/versions/<int:number>/restore", payload.restore, name="restore"),
+    path("letters/<uuid:dead_letter_id>/purge", payload.purge, name="purge"),
     path("letters/<uuid:dead_letter_id>/decide", letteractions.decide, name="decide"),
-    path("groups/", groups.group_list, name="groups"),
-    path("groups/rows", groups.rows, name="group_rows"),
-    path("groups/<uuid:group_id>/", groups.group, name="group"),
-    path("groups/<uuid:group_id>/triage", groups.triage_group, name="triage_group"),
-    path("groups/<uuid:group_id>/menu", groupverbs.menu, name="group_menu"),
-    path("groups/<uuid:group_id>/act", groupverbs.act, name="group_act"),
-    path("groups/<uuid:group_id>/notes", groups.add_note, name="add_group_note"),
-    path("groups/of/<str:fingerprint>", groups.by_fingerprint, name="group_of"),
+    path("groups/", views.group_list, name="groups"),
+    path("groups/rows", views.rows, name="group_rows"),
+    path("groups/<uuid:group_id>/", views.group, name="group"),
+    path("groups/<uuid:group_id>/triage", views.triage_group, name="triage_group"),
+    path("groups/<uuid:group_id>/menu", actions.menu, name="group_menu"),
+    path("groups/<uuid:group_id>/act", actions.act, name="group_act"),
+    path("groups/<uuid:group_id>/notes", views.add_note, name="add_group_note"),
+    path("groups/of/<str:fingerprint>", views.by_fingerprint, name="group_of"),
     path("subjects/", subjects.subject_list, name="subjects"),
     path("subject/", subjects.subject, name="subject"),
     path("runs/", runs.run_list, name="runs"),
@@ -98,15 +84,15 @@ urlpatterns = [
     path("queues/destinations/", queues.destinations, name="destinations"),
     path("queues/destinations/try", queues.try_destination, name="try_destination"),
     path("queues/workers/", queues.worker_list, name="workers"),
-    path("queues/<live_source:source>/", live.message_list, name="live_messages"),
-    path("queues/<live_source:source>/<uuid:message_id>/", live.message, name="live_message"),
-    path("queues/<live_source:source>/<uuid:message_id>/state", live.message_state, name="message_state"),
-    path("queues/<live_source:source>/<uuid:message_id>/run", live.run_now, name="run_now"),
-    path("queues/<live_source:source>/<uuid:message_id>/stop", live.stop, name="stop"),
-    path("queues/<live_source:source>/<uuid:message_id>/dead-letter", live.dead_letter, name="dead_letter"),
+    path("queues/<live_source:source>/", messages.message_list, name="live_messages"),
+    path("queues/<live_source:source>/<uuid:message_id>/", messages.message, name="live_message"),
+    path("queues/<live_source:source>/<uuid:message_id>/state", messages.message_state, name="message_state"),
+    path("queues/<live_source:source>/<uuid:message_id>/run", messages.run_now, name="run_now"),
+    path("queues/<live_source:source>/<uuid:message_id>/stop", messages.stop, name="stop"),
+    path("queues/<live_source:source>/<uuid:message_id>/dead-letter", messages.dead_letter, name="dead_letter"),
     path("audit/", audit.action_list, name="audit"),
     re_path(r"^audit/export\.(?P<form>jsonl|csv)$", audit.export, name="export_audit"),
-    path("patterns", patterns.patterns, name="patterns"),
+    path("patterns", styleguide.patterns, name="patterns"),
     path("healthz", health.healthz, name="healthz"),
     path("readyz", health.readyz, name="readyz"),
 ]

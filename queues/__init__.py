@@ -7,39 +7,39 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
+    from queues.core.exceptions import InvalidMessage, VersionConflict
+    from queues.core.failures.failure import Failure, Subject, attribute, attributed, attribution, detail
+    from queues.core.hooks import DeadLetter
+    from queues.core.messages import Message, NewMessage
+    from queues.core.outcomes import Delay, Terminal
+    from queues.core.registry import handles, on_dead_letter, projects
+    from queues.inbox import Receipt, send, send_many
     from queues.outbox import publish
     from queues.perspectives import Appended, append_event
-    from queues.sending import Receipt, send, send_many
-    from queues.words.errors import InvalidMessage, VersionConflict
-    from queues.words.failures import Failure, Subject, attribute, attributed, attribution, detail
-    from queues.words.handlers import handles, on_dead_letter, projects
-    from queues.words.messages import Message, NewMessage
-    from queues.words.outcomes import Delay, Terminal
-    from queues.words.reactions import DeadLetter
 
 _HOMES = {
     "Appended": "queues.perspectives",
-    "DeadLetter": "queues.words.reactions",
-    "Delay": "queues.words.outcomes",
-    "Failure": "queues.words.failures",
-    "InvalidMessage": "queues.words.errors",
-    "Message": "queues.words.messages",
-    "NewMessage": "queues.words.messages",
-    "Receipt": "queues.sending",
-    "Subject": "queues.words.failures",
-    "Terminal": "queues.words.outcomes",
-    "VersionConflict": "queues.words.errors",
+    "DeadLetter": "queues.core.hooks",
+    "Delay": "queues.core.outcomes",
+    "Failure": "queues.core.failures.failure",
+    "InvalidMessage": "queues.core.exceptions",
+    "Message": "queues.core.messages",
+    "NewMessage": "queues.core.messages",
+    "Receipt": "queues.inbox",
+    "Subject": "queues.core.failures.failure",
+    "Terminal": "queues.core.outcomes",
+    "VersionConflict": "queues.core.exceptions",
     "append_event": "queues.perspectives",
-    "attribute": "queues.words.failures",
-    "attributed": "queues.words.failures",
-    "attribution": "queues.words.failures",
-    "detail": "queues.words.failures",
-    "handles": "queues.words.handlers",
-    "on_dead_letter": "queues.words.handlers",
-    "projects": "queues.words.handlers",
+    "attribute": "queues.core.failures.failure",
+    "attributed": "queues.core.failures.failure",
+    "attribution": "queues.core.failures.failure",
+    "detail": "queues.core.failures.failure",
+    "handles": "queues.core.registry",
+    "on_dead_letter": "queues.core.registry",
+    "projects": "queues.core.registry",
     "publish": "queues.outbox",
-    "send": "queues.sending",
-    "send_many": "queues.sending",
+    "send": "queues.inbox",
+    "send_many": "queues.inbox",
 }
 
 __all__ = [

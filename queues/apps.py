@@ -11,13 +11,18 @@ class QueuesConfig(AppConfig):
     default_auto_field = "django.db.models.BigAutoField"
 
     def ready(self) -> None:
-        from queues import checks, perspectives, reactions, schedule  # noqa: F401 - registers the checks
+        from queues import (
+            bootstrap,
+            checks,  # noqa: F401 - registers the checks
+            hooks,
+            perspectives,
+        )
         from queues.conf import conf
         from queues.store import partitions
 
         conf()
         autodiscover_modules("handlers")
         post_migrate.connect(partitions.make_after_migrate, sender=self)
-        post_migrate.connect(schedule.make_rows, sender=self)
+        post_migrate.connect(bootstrap.make_rows, sender=self)
         post_migrate.connect(perspectives.subscribe_after_migrate, sender=self)
-        post_migrate.connect(reactions.subscribe_after_migrate, sender=self)
+        post_migrate.connect(hooks.subscribe_after_migrate, sender=self)

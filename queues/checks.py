@@ -7,15 +7,15 @@ from django.core import checks
 from django.core.checks import CheckMessage, register
 
 from queues.conf import conf, dead_letter_store
+from queues.core.sources import INBOX
 from queues.wakeups import CELERY_QUEUES, DRAIN_TASK
-from queues.words.sources import INBOX
 
 
 @register()
 def check_dead_letter_store(**_: Any) -> list[CheckMessage]:
     """Warn when nothing keeps dead letters, since rows then retry for ever."""
     if conf().dead_letter_store is None:
-        hint = 'Set QUEUES["DEAD_LETTER_STORE"] = "deadletters.store.letters.Store".'
+        hint = 'Set QUEUES["DEAD_LETTER_STORE"] = "deadletters.letters.store.Store".'
         return [
             checks.Warning("No dead letter store is set: nothing is ever dead-lettered.", hint=hint, id="queues.W001")
         ]

@@ -10,10 +10,10 @@ from datetime import timedelta
 import structlog
 
 from queues.conf import conf
+from queues.core.exceptions import NotReady
+from queues.core.redaction import mask_text
+from queues.core.text import bounded
 from queues.store import circuits
-from queues.words.errors import NotReady
-from queues.words.redaction import mask_text
-from queues.words.text import bounded
 
 log = structlog.get_logger(__name__)
 

@@ -15,13 +15,13 @@ from django.conf import settings
 from django.core.signals import setting_changed
 from django.utils.module_loading import import_string
 
-from queues.words.classifiers import DEFAULT_CLASSIFIERS
-from queues.words.dead_letters import DeadLetterStore
-from queues.words.errors import InvalidSetting
-from queues.words.outcomes import Budget, Classifier
-from queues.words.payloads import PayloadLimits
-from queues.words.redaction import mask
-from queues.words.sources import SHORT_NAMES
+from queues.core.dead_letters import DeadLetterStore
+from queues.core.exceptions import InvalidSetting
+from queues.core.failures.classifiers import DEFAULT_CLASSIFIERS
+from queues.core.outcomes import Budget, Classifier
+from queues.core.payloads import PayloadLimits
+from queues.core.redaction import mask
+from queues.core.sources import SHORT_NAMES
 
 Caps = int | None | Mapping[str, int | None]
 """One value for all sources, or a mapping of "inbox", "outbox" and "perspectives"; one left out has the default."""

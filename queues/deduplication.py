@@ -1,9 +1,9 @@
 """Ids that senders chose, remembered as long as their message is about, and for a while beyond."""
 
 from queues.conf import conf, dead_letter_store
-from queues.store import seen
-from queues.store.seen import Seen
-from queues.words.sources import BROKER, INBOX
+from queues.core.sources import BROKER, INBOX
+from queues.store import deduplication
+from queues.store.deduplication import Seen
 
 MAX_PAGES = 1_000
 """Pages of ids looked at in one go."""
@@ -16,7 +16,7 @@ def forget_old() -> int:
         return 0
     forgotten, after = 0, None
     for _ in range(MAX_PAGES):
-        page = seen.older(days, after=after)
+        page = deduplication.older(days, after=after)
         if not page:
             break
         forgotten += _forget(page)
@@ -28,4 +28,4 @@ def _forget(page: list[Seen]) -> int:
     ids = [one.message_id for one in page]
     store = dead_letter_store()
     dead = store.is_dead(INBOX, ids) | store.is_dead(BROKER, ids) if store else set()
-    return seen.forget([message_id for message_id in ids if message_id not in dead])
+    return deduplication.forget([message_id for message_id in ids if message_id not in dead])

@@ -7,13 +7,13 @@ from uuid import UUID
 
 from queues import circuits, wakeups
 from queues.conf import conf
-from queues.sending import Receipt, row_of
+from queues.core.exceptions import InvalidMessage, NeverReady, NotReady
+from queues.core.messages import MAX_DESTINATION, NewMessage, is_text
+from queues.core.sources import OUTBOX
+from queues.inbox import Receipt, row_of
 from queues.store import messages
 from queues.transports.base import Outgoing
 from queues.transports.routes import transport_to
-from queues.words.errors import InvalidMessage, NeverReady, NotReady
-from queues.words.messages import MAX_DESTINATION, NewMessage, is_text
-from queues.words.sources import OUTBOX
 
 
 def publish(

@@ -10,14 +10,14 @@ from django.apps.registry import Apps
 
 from queues import wakeups
 from queues.conf import conf, dead_letter_store
-from queues.sending import row_of
+from queues.core.exceptions import InvalidMessage, VersionConflict
+from queues.core.messages import Message, NewMessage
+from queues.core.outcomes import APPLIED_ALREADY, Terminal
+from queues.core.payloads import decode_payload, read_metadata
+from queues.core.registry import Projection, registry
+from queues.core.sources import PERSPECTIVES
+from queues.inbox import row_of
 from queues.store import events
-from queues.words.errors import InvalidMessage, VersionConflict
-from queues.words.handlers import Projection, registry
-from queues.words.messages import Message, NewMessage
-from queues.words.outcomes import APPLIED_ALREADY, Terminal
-from queues.words.payloads import decode_payload, read_metadata
-from queues.words.sources import PERSPECTIVES
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -12,23 +12,23 @@ import structlog
 from django.db import DataError, IntegrityError, InterfaceError, OperationalError, connection, transaction
 from kombu.exceptions import OperationalError as BrokerError
 
-from queues import instances, reactions, wakeups
+from queues import heartbeat, hooks, wakeups
 from queues.conf import conf, dead_letter_store
-from queues.sending import row_of
+from queues.core.backoff import backoff
+from queues.core.dead_letters import Unreceivable
+from queues.core.exceptions import InvalidMessage
+from queues.core.failures.classifiers import is_away
+from queues.core.failures.failure import Failure
+from queues.core.messages import MAX_TYPE, NewMessage, stream_uuid
+from queues.core.payloads import stub_of
+from queues.core.sources import INBOX
+from queues.core.text import bounded
+from queues.inbox import row_of
 from queues.store import messages
+from queues.transports import incoming
 from queues.transports.consumers import QUIET_SECONDS, Consumer, open_consumer
+from queues.transports.incoming import Arrival
 from queues.transports.kombu import default_url
-from queues.words import arrivals
-from queues.words.arrivals import Arrival
-from queues.words.backoff import backoff
-from queues.words.classifiers import is_away
-from queues.words.dead_letters import Unreceivable
-from queues.words.errors import InvalidMessage
-from queues.words.failures import Failure
-from queues.words.messages import MAX_TYPE, NewMessage, stream_uuid
-from queues.words.payloads import stub_of
-from queues.words.sources import INBOX
-from queues.words.text import bounded
 
 log = structlog.get_logger(__name__)
 
@@ -120,7 +120,7 @@ def _store(batch: Sequence[Arrival], queue: str) -> Stored:
     bad: list[Unreceivable] = []
     for arrival in batch:
         try:
-            good.append(row_of(arrivals.message_of(arrival, limits=conf().payload_limits())))
+            good.append(row_of(incoming.message_of(arrival, limits=conf().payload_limits())))
         except InvalidMessage as exc:
             bad.append(_unreceivable(arrival, queue, exc.reason))
         except (ValueError, TypeError, RecursionError) as exc:  # whatever it holds, it must not stop those behind it
@@ -140,7 +140,7 @@ def _keep(bad: Sequence[Unreceivable]) -> Stored:
     letters = dead_letter_store()
     if letters is not None and new:
         letters.keep(new)
-        reactions.wake()
+        hooks.wake()
     elif new:
         messages.insert([_undecoded(one) for one in new])
     for one in new:
@@ -149,18 +149,18 @@ def _keep(bad: Sequence[Unreceivable]) -> Stored:
 
 
 def _unreceivable(arrival: Arrival, queue: str, reason: str) -> Unreceivable:
-    partition = arrivals.stream_of(arrival)
-    metadata = {"headers": arrivals.storable_headers(arrival), **({"stream": partition} if partition else {})}
+    partition = incoming.stream_of(arrival)
+    metadata = {"headers": incoming.storable_headers(arrival), **({"stream": partition} if partition else {})}
     return Unreceivable(
-        message_id=arrivals.id_of(arrival) or arrivals.id_by_content(arrival, queue),
-        message_type=bounded(arrivals.type_of(arrival) or UNTYPED, MAX_TYPE - 100),
+        message_id=incoming.id_of(arrival) or incoming.id_by_content(arrival, queue),
+        message_type=bounded(incoming.type_of(arrival) or UNTYPED, MAX_TYPE - 100),
         queue=queue,
         stream_id=stream_uuid(partition),
         body=arrival.body,
         shown=stub_of(arrival.body),
         metadata=json.dumps(metadata),
         failure=Failure(message=f"The message cannot be received: {reason}"),
-        instance_id=instances.current().id,
+        instance_id=heartbeat.current().id,
         generation=conf().generation,
     )
 

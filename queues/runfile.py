@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import Self
 from uuid import UUID
 
+from queues.core.sources import Queue
 from queues.store.claims import Held
-from queues.words.sources import Queue
 
 _HEAD = struct.Struct("<8s16s512s16sII")
 _RUNNING = struct.Struct("<I")

@@ -5,8 +5,8 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from queues.store import counts
+from queues.store.counters import flows
 from queues.store.counts import SourceStats
-from queues.store.flows import flows
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -6,21 +6,21 @@ from celery import shared_task
 from celery.signals import worker_ready
 from django.db import connection
 
-from queues import deduplication, instances, shutdown, wakeups
+from queues import deduplication, heartbeat, shutdown, wakeups
 from queues.conf import conf
 from queues.drainer import drain
-from queues.store import flows, partitions
+from queues.store import counters, partitions
 
 
 @shared_task(name=wakeups.DRAIN_TASK, acks_late=True, ignore_result=True)
 def drain_source(source: str) -> None:
     """Drain a source for a while, fold what it counted, and ask for another drain while messages are due."""
-    instances.tick()
+    heartbeat.tick()
     report = drain(source, seconds=conf().drain_seconds, at_most=conf().drains_per_source, stopping=shutdown.is_asked)
     if report.more:
         wakeups.send_wakeup(source)
     if report.messages:  # a worker that is busy draining has no time for the task of the beat
-        flows.fold(at_most=flows.FOLD_ROWS)
+        counters.fold(at_most=counters.FOLD_ROWS)
 
 
 @worker_ready.connect
@@ -38,11 +38,11 @@ def keep_house() -> None:
     partitions.make_ahead(conf().delivery_log_months_ahead)
     if (days := conf().delivery_log_retention_days) is not None:
         partitions.drop_expired(days)
-    instances.forget_the_dead()
+    heartbeat.forget_the_dead()
     deduplication.forget_old()
 
 
 @shared_task(name="queues.fold_counters", ignore_result=True)
 def fold_counters() -> None:
     """Add the waiting changes of the sources' flows to their totals."""
-    flows.fold()
+    counters.fold()

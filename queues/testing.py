@@ -8,16 +8,16 @@ from uuid import UUID
 from uuid_utils.compat import uuid7
 
 from queues.conf import conf
+from queues.core.exceptions import QueuesError
+from queues.core.failures.failure import Failure
+from queues.core.hooks import Content, dead_letter_of, reaction_type
+from queues.core.messages import Message, MessageMeta, stream_uuid
+from queues.core.outcomes import Cause, FailureReason
+from queues.core.payloads import decode_payload, encode_payload
+from queues.core.registry import Handler, registry
+from queues.core.sources import INBOX, PERSPECTIVES
 from queues.drainer import Report
 from queues.drainer import drain as _drain
-from queues.words.errors import QueuesError
-from queues.words.failures import Failure
-from queues.words.handlers import Handler, registry
-from queues.words.messages import Message, MessageMeta, stream_uuid
-from queues.words.outcomes import Cause, FailureReason
-from queues.words.payloads import decode_payload, encode_payload
-from queues.words.reactions import Content, dead_letter_of, reaction_type
-from queues.words.sources import INBOX, PERSPECTIVES
 
 
 class NoHandler(QueuesError):

@@ -18,7 +18,7 @@ from django.db import connection, transaction
 from kombu.exceptions import OperationalError
 
 from queues.conf import conf
-from queues.words.sources import INBOX, OUTBOX, PERSPECTIVES
+from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES
 
 log = structlog.get_logger(__name__)
 

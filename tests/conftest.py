@@ -9,7 +9,7 @@ from django.db import OperationalError, connection
 from django.test import TransactionTestCase
 from psycopg import errors
 
-from queues.words.handlers import Registry, registry
+from queues.core.registry import Registry, registry
 
 _WRITTEN = """
 SELECT relname FROM pg_class

@@ -6,9 +6,9 @@ import shutil
 import tempfile
 from pathlib import Path
 
-from deadletters.project import settings as product
-from deadletters.project.settings import *  # noqa: F403
-from deadletters.project.settings import QUEUES as PRODUCT_QUEUES
+from deadletters.standalone import settings as product
+from deadletters.standalone.settings import *  # noqa: F403
+from deadletters.standalone.settings import QUEUES as PRODUCT_QUEUES
 
 PASSWORD_HASHERS = ["django.contrib.auth.hashers.MD5PasswordHasher"]
 STORAGES = {

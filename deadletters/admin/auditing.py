@@ -9,9 +9,9 @@ from django.db import transaction
 from django.db.models import Model, QuerySet
 from django.http import HttpRequest
 
-from deadletters.admin.reading import ReadingAdmin
-from deadletters.store import audit
-from deadletters.store.audit import Actor
+from deadletters.admin.base import ReadingAdmin
+from deadletters.audit import log
+from deadletters.audit.log import Actor
 
 
 class AuditedAdmin(ReadingAdmin):
@@ -84,7 +84,7 @@ class AuditedAdmin(ReadingAdmin):
     def _record(
         self, by: Actor, action: str, row: Any, before: dict[str, Any] | None, after: dict[str, Any] | None
     ) -> None:
-        audit.record(actor=by, action=action, before=before, after=after, **self.subject_of(row))
+        log.record(actor=by, action=action, before=before, after=after, **self.subject_of(row))
 
 
 def _actor(request: HttpRequest) -> Actor:

@@ -11,9 +11,19 @@ from django.contrib.admin.widgets import AdminIntegerFieldWidget, AdminSplitDate
 from django.db.models import Model, Q
 from django.utils import timezone
 
+from deadletters.admin.base import MAX_ROWS, ReadingAdmin, group_of, link
 from deadletters.admin.letters import notes, page_of
-from deadletters.admin.reading import MAX_ROWS, ReadingAdmin, group_of, link
 from deadletters.admin.triaging import TriageAdmin, TriageForm, line
+from deadletters.groups.queries import counts
+from deadletters.letters.services import Changed, change_group
+from deadletters.letters.services.changes import (
+    MAX_BUILD,
+    MAX_COUNT,
+    MAX_OWNER,
+    MAX_RUNBOOK,
+    MAX_TICKET,
+    SETTABLE_STATES,
+)
 from deadletters.models import (
     FailureGroup,
     GroupAlias,
@@ -23,10 +33,7 @@ from deadletters.models import (
     RecoveryStatus,
     SubjectDelta,
 )
-from deadletters.queries import counts
-from deadletters.triage import Changed, change_group
-from deadletters.triage.changes import MAX_BUILD, MAX_COUNT, MAX_OWNER, MAX_RUNBOOK, MAX_TICKET, SETTABLE_STATES
-from queues.admin.reading import MAX_LINE, masked, table
+from queues.admin.base import MAX_LINE, masked, table
 from queues.models import Source
 
 TREND = timedelta(days=2)

@@ -10,17 +10,17 @@ from django.db.models import Model, Q, QuerySet
 from django.http import HttpRequest
 from django.urls import NoReverseMatch, reverse
 
-from deadletters.admin.reading import MAX_ROWS, ReadingAdmin, cause_of, letter_of, link, reason_of, words
+from deadletters.admin.base import MAX_ROWS, ReadingAdmin, cause_of, letter_of, link, reason_of, words
 from deadletters.admin.triaging import TriageAdmin, TriageForm, line
+from deadletters.filters import reason_name
+from deadletters.groups.queries import counts
+from deadletters.letters.services import Changed, change_letter
+from deadletters.letters.services.changes import MAX_BUILD, MAX_OWNER
 from deadletters.models import DeadLetter, DeadLetterDeath, Disposition, RecoveryStatus
-from deadletters.queries import counts
-from deadletters.triage import Changed, change_letter
-from deadletters.triage.changes import MAX_BUILD, MAX_OWNER
-from deadletters.words.filters import reason_name
-from queues.admin.reading import MAX_LINE, masked, table
-from queues.words.outcomes import FailureReason
-from queues.words.redaction import mask_text
-from queues.words.text import cut
+from queues.admin.base import MAX_LINE, masked, table
+from queues.core.outcomes import FailureReason
+from queues.core.redaction import mask_text
+from queues.core.text import cut
 
 HEAVY = ("envelope", "envelope_raw", "metadata", "source_row", "failure_detail", "error_text")
 """What is never read here; bodies and errors are masked on the letter's page, which the admin links to."""

@@ -4,10 +4,10 @@ from django.contrib import admin
 from django.urls import NoReverseMatch, reverse
 from django.utils.html import format_html
 
-from deadletters.admin.reading import ReadingAdmin, group_of, letter_of, run_of
+from deadletters.admin.base import ReadingAdmin, group_of, letter_of, run_of
 from deadletters.models import Generation, RecoveryItem, RecoveryPass, RecoveryRun
-from deadletters.queries.replays import of_build
-from queues.admin.reading import EMPTY, MAX_LINE, masked, masked_json
+from deadletters.recovery.queries.replays import of_build
+from queues.admin.base import EMPTY, MAX_LINE, masked, masked_json
 
 
 @admin.display(description="page")

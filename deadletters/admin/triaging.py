@@ -9,10 +9,10 @@ from django.contrib.admin.widgets import AdminTextInputWidget
 from django.db.models import Model
 from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
 
-from deadletters.admin.reading import ReadingAdmin
-from deadletters.triage import Changed
-from deadletters.words import access
-from deadletters.words.errors import BadChange, NoSuchGroup, NoSuchLetter, StaleChange
+from deadletters.admin.base import ReadingAdmin
+from deadletters.core import permissions
+from deadletters.core.exceptions import BadChange, NoSuchGroup, NoSuchLetter, StaleChange
+from deadletters.letters.services import Changed
 
 MAX_REASON = 500
 
@@ -57,7 +57,7 @@ class TriageAdmin(ReadingAdmin):
     """The service of each: saves `changes` of `row` by `user` for `reason`, seen at `row_version`."""
 
     def has_change_permission(self, request: HttpRequest, obj: Model | None = None) -> bool:  # noqa: ARG002 - Django gives them
-        return self.has_view_permission(request) and request.user.has_perm(access.TRIAGE)
+        return self.has_view_permission(request) and request.user.has_perm(permissions.TRIAGE)
 
     def get_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
         own = ("reason", "row_version") if self.has_change_permission(request, obj) else ()

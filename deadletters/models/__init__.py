@@ -1,5 +1,6 @@
 """The tables of the dead letters."""
 
+from deadletters.models.activity import KeptForm, LastVisit, LegalHold, Note, OperatorAction, SavedView
 from deadletters.models.groups import (
     DeathHour,
     FailureGroup,
@@ -19,7 +20,6 @@ from deadletters.models.letters import (
     RecoveryStatus,
     Verdict,
 )
-from deadletters.models.records import KeptForm, LastVisit, LegalHold, Note, OperatorAction, SavedView
 from deadletters.models.recovery import (
     AfterBudget,
     Generation,

@@ -8,8 +8,8 @@ from django.db.models.functions import Now
 from django.db.models.lookups import Exact
 from django.utils.translation import gettext_lazy
 
+from queues.core.outcomes import Cause, FailureReason
 from queues.models.fields import in_calendar
-from queues.words.outcomes import Cause, FailureReason
 
 
 class AfterBudget(models.TextChoices):

@@ -9,12 +9,13 @@ from uuid import UUID
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_noop
 
+from deadletters.core.sections import Reader, reading
 from deadletters.models import DeadLetter
-from deadletters.queries import previews, risks
-from deadletters.queries.previews import Ages, Kind, Streams, Unsendable
-from deadletters.queries.regions import Reader, reading
-from deadletters.queries.risks import Found
-from queues.store.live import clock
+from deadletters.recovery.queries import preview as previews
+from deadletters.recovery.queries import risks
+from deadletters.recovery.queries.preview import Ages, Kind, Streams, Unsendable
+from deadletters.recovery.queries.risks import Found
+from queues.store.controls import clock
 
 TOP = 8
 """Names of a breakdown that are told one by one."""

@@ -6,7 +6,7 @@ from datetime import datetime
 from uuid import UUID
 
 from deadletters.models import ItemState, RecoveryItem, RecoveryRun
-from deadletters.queries import runs
+from deadletters.recovery.queries import runs
 
 FRESH_SECONDS = 1.0
 """How long a count is good to send by: a run of a million letters is not counted for each thousand."""

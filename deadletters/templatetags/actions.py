@@ -2,10 +2,10 @@
 
 from django import template
 
+from deadletters.audit import descriptions
 from deadletters.models import OperatorAction
-from deadletters.queries import actions
-from queues.words.redaction import mask_text
-from queues.words.text import visible
+from queues.core.redaction import mask_text
+from queues.core.text import visible
 
 register = template.Library()
 
@@ -13,4 +13,4 @@ register = template.Library()
 @register.filter
 def said(action: OperatorAction) -> str:
     """Say an action in a line."""
-    return visible(mask_text(actions.describe(action)))
+    return visible(mask_text(descriptions.describe(action)))

@@ -11,15 +11,15 @@ from django.urls import reverse
 from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
 
-from deadletters.queries.actions import Change, changes_of
-from deadletters.queries.audit import MAX_VALUES, Row
+from deadletters.audit.descriptions import Change, changes_of
+from deadletters.audit.queries import MAX_VALUES, Row
+from deadletters.core.labels import spaced
+from deadletters.filters import ActionFilter
+from deadletters.parsing.masked_json import masked_head
 from deadletters.templatetags.actions import said
 from deadletters.templatetags.deadletters import address, ago, clock, group_title, icon, masked, name, short
 from deadletters.templatetags.markup import fill, fill_each
 from deadletters.templatetags.runs import run_title
-from deadletters.words.filters import ActionFilter
-from deadletters.words.jsontexts import masked_head
-from deadletters.words.vocabulary import spaced
 
 register = template.Library()
 

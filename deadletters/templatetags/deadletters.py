@@ -21,21 +21,21 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_noop, ngettext
 
 from deadletters.conf import conf
+from deadletters.core import dates
+from deadletters.core.charts import Sparkline
+from deadletters.core.charts import sparkline as draw_sparkline
+from deadletters.core.labels import amount, spaced
+from deadletters.core.stored import retold
+from deadletters.filters import SOURCES, STATUSES, reason_name
+from deadletters.filters.base import ListFilter
 from deadletters.models import DeadLetter, FailureGroup, GroupState, RecoveryStatus
-from deadletters.queries.messages import Detail
+from deadletters.operations.queries.detail import Detail
+from deadletters.parsing.tracebacks import Relation, Step, steps_of
 from deadletters.templatetags import trees
 from deadletters.templatetags.markup import fill
-from deadletters.words import clocks
-from deadletters.words.charts import Sparkline
-from deadletters.words.charts import sparkline as draw_sparkline
-from deadletters.words.errortexts import Relation, Step, steps_of
-from deadletters.words.filters import SOURCES, STATUSES, reason_name
-from deadletters.words.filters.listfilter import ListFilter
-from deadletters.words.stored import retold
-from deadletters.words.vocabulary import amount, spaced
+from queues.core.redaction import mask_text
+from queues.core.text import cut, visible
 from queues.models import Source
-from queues.words.redaction import mask_text
-from queues.words.text import cut, visible
 
 register = template.Library()
 
@@ -273,7 +273,7 @@ def quiet(row: DeadLetter | FailureGroup, now: datetime) -> str:
     until = row.quiet_until
     said = []
     if until is not None and until > now:
-        said.append(_("until %(time)s") % {"time": clocks.said(until, get_current_timezone())})
+        said.append(_("until %(time)s") % {"time": dates.said(until, get_current_timezone())})
     if row.quiet_until_generation:
         said.append(_("until build %(build)s") % {"build": row.quiet_until_generation})
     if isinstance(row, FailureGroup) and (n := row.quiet_until_count):

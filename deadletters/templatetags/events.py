@@ -6,7 +6,7 @@ from django import template
 from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
 
-from deadletters.queries.timeline import Event
+from deadletters.letters.queries.timeline import Event
 from deadletters.templatetags.deadletters import address, ago, clock, masked, name, short
 from deadletters.templatetags.markup import fill
 

@@ -4,13 +4,13 @@ from collections.abc import Mapping, Sequence
 
 from django import template
 
+from deadletters.filters import search
+from deadletters.filters.base import ListFilter
+from deadletters.groups.queries.filternames import Named
 from deadletters.models import FailureGroup, RecoveryRun
-from deadletters.queries.filternames import Named
 from deadletters.templatetags.deadletters import group_title, name, short
 from deadletters.templatetags.runs import run_title
-from deadletters.words.filters import tokens
-from deadletters.words.filters.listfilter import ListFilter
-from queues.words.text import visible
+from queues.core.text import visible
 
 register = template.Library()
 
@@ -36,7 +36,7 @@ def filter_words(filters: ListFilter, named: Mapping[str, Named] | None = None) 
 @register.filter
 def meant(text: str) -> str:
     """Return the search that was perhaps meant by a text in which a filter is almost one; empty where none is."""
-    return tokens.meant(text)
+    return search.meant(text)
 
 
 def _names(filters: ListFilter, named: Mapping[str, Named] | None) -> Mapping[str, str]:

@@ -12,8 +12,8 @@ from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
+from deadletters.groups.queries.grouprows import SAMPLED, Row
 from deadletters.models import FailureGroup, RecoveryStatus
-from deadletters.queries.grouprows import SAMPLED, Row
 from deadletters.templatetags.deadletters import (
     NONE,
     address,

@@ -12,14 +12,14 @@ from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
+from deadletters.core.labels import capital, spaced
+from deadletters.core.sparklines import SparkBars, sparkbars
+from deadletters.filters import GROUPED_BY, LetterFilter
+from deadletters.groups.queries.grouprows import Row
 from deadletters.models import Disposition, FailureGroup, GroupState, RecoveryStatus
-from deadletters.queries.grouprows import Row
 from deadletters.templatetags.deadletters import group_state, hour_of, icon, name
 from deadletters.templatetags.markup import fill
-from deadletters.words.commands import command_for
-from deadletters.words.filters import GROUPED_BY, LetterFilter
-from deadletters.words.sparkbars import SparkBars, sparkbars
-from deadletters.words.vocabulary import capital, spaced
+from deadletters.web.common.commands import command_for
 
 register = template.Library()
 

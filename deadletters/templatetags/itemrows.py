@@ -7,12 +7,12 @@ from django import template
 from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
 
+from deadletters.core.stored import retold
 from deadletters.models import DeadLetter, ItemState, RecoveryItem
 from deadletters.templatetags.deadletters import address, masked, moment, name, without_module
 from deadletters.templatetags.live import when
 from deadletters.templatetags.markup import fill
 from deadletters.templatetags.runs import item_state
-from deadletters.words.stored import retold
 
 register = template.Library()
 

@@ -18,9 +18,14 @@ from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_noop
 
+from deadletters.core.labels import spaced
+from deadletters.filters import MAX_TEXT, SOURCES, LetterFilter
+from deadletters.filters.letters import OTHER_SOURCES
+from deadletters.letters.queries.counts import SENDABLE
+from deadletters.letters.queries.rows import Row
+from deadletters.letters.services import decision_of
 from deadletters.models import DeadLetter, Disposition, RecoveryStatus
-from deadletters.queries.letterrows import Row
-from deadletters.queries.totals import SENDABLE
+from deadletters.policies.rules import decisions_on
 from deadletters.templatetags.deadletters import (
     NONE,
     address,
@@ -38,12 +43,7 @@ from deadletters.templatetags.deadletters import (
     without_module,
 )
 from deadletters.templatetags.markup import fill, fill_each, row_said
-from deadletters.triage import decision_of
-from deadletters.views.justdone import NOTHING, JustDone
-from deadletters.words.filters import MAX_TEXT, SOURCES, LetterFilter
-from deadletters.words.filters.letters import OTHER_SOURCES
-from deadletters.words.policies import decisions_on
-from deadletters.words.vocabulary import spaced
+from deadletters.web.common.session import NOTHING, JustDone
 
 register = template.Library()
 

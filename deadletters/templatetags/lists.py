@@ -3,11 +3,11 @@
 from django import template
 from django.utils.translation import gettext as _
 
+from deadletters.filters.base import ListFilter
+from deadletters.letters.queries.counts import Total
+from deadletters.letters.queries.listing import COUNT_CAP
+from deadletters.letters.services import decision_of
 from deadletters.models import DeadLetter
-from deadletters.queries.letters import COUNT_CAP
-from deadletters.queries.totals import Total
-from deadletters.triage import decision_of
-from deadletters.words.filters.listfilter import ListFilter
 
 register = template.Library()
 

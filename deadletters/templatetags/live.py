@@ -7,15 +7,15 @@ from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_noop
 
-from deadletters.queries.depths import Depth
-from deadletters.queries.live import COUNT_CAP, Live
+from deadletters.core.labels import amount
+from deadletters.filters import SOURCES
+from deadletters.operations.queries.depth import Depth
+from deadletters.operations.queries.messages import COUNT_CAP, Live
 from deadletters.templatetags import trees
 from deadletters.templatetags.deadletters import age, ago, icon
 from deadletters.templatetags.markup import fill
-from deadletters.words.filters import SOURCES
-from deadletters.words.vocabulary import amount
+from queues.core.sources import STOPPED_UNTIL
 from queues.models import CircuitState, Destination, PauseKind, SourcePause
-from queues.words.sources import STOPPED_UNTIL
 
 register = template.Library()
 

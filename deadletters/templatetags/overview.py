@@ -9,16 +9,16 @@ from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_noop
 
-from deadletters.queries import trends
-from deadletters.queries.letters import COUNT_CAP
-from deadletters.queries.overview import AGES, GroupLine, ReasonLine, SourceLine
+from deadletters.core.charts import Sparkline
+from deadletters.core.labels import amount, spaced
+from deadletters.filters import OTHER_SOURCES, STATUSES, LetterFilter, reason_name
+from deadletters.groups.queries import trends
+from deadletters.letters.queries.listing import COUNT_CAP
+from deadletters.reports.overview import AGES, GroupLine, ReasonLine, SourceLine
 from deadletters.templatetags.deadletters import address, group_state, group_title, masked, moment, name, sparkline
 from deadletters.templatetags.grouprows import owner_of, quiet_chip
 from deadletters.templatetags.groups import open_letters
 from deadletters.templatetags.markup import fill
-from deadletters.words.charts import Sparkline
-from deadletters.words.filters import OTHER_SOURCES, STATUSES, LetterFilter, reason_name
-from deadletters.words.vocabulary import amount, spaced
 
 register = template.Library()
 

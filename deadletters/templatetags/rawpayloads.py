@@ -3,7 +3,7 @@
 from django import template
 
 from deadletters.models import DeadLetter
-from deadletters.words.jsontexts import masked_json
+from deadletters.parsing.masked_json import masked_json
 
 register = template.Library()
 

@@ -7,12 +7,12 @@ from django import template
 from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
 
+from deadletters.core.stored import retold
 from deadletters.models import RecoveryRun, RunKind
-from deadletters.queries.runs import Row
+from deadletters.recovery.queries.runs import Row
 from deadletters.templatetags.deadletters import address, icon, masked, moment, name, thousands
 from deadletters.templatetags.markup import fill
 from deadletters.templatetags.runs import meter, meter_drawn, run_kind, run_state, run_title, took
-from deadletters.words.stored import retold
 
 register = template.Library()
 

@@ -11,17 +11,17 @@ from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_noop, ngettext
 
+from deadletters.core.labels import capital
+from deadletters.core.stored import retold
+from deadletters.filters.selection import fingerprint_in
 from deadletters.models import FailureGroup, RecoveryRun, RunKind
 from deadletters.recovery.preview import Preview
+from deadletters.recovery.progress import NAMES, Meter, span_words
+from deadletters.recovery.progress import meter as draw_meter
 from deadletters.templatetags.deadletters import MAX_NAME, group_title, icon, masked, short, thousands
 from deadletters.templatetags.deadletters import name as name_for_people
 from deadletters.templatetags.markup import fill, fill_each
-from deadletters.words.progress import NAMES, Meter, span_words
-from deadletters.words.progress import meter as draw_meter
-from deadletters.words.scopes import fingerprint_in
-from deadletters.words.stored import retold
-from deadletters.words.vocabulary import capital
-from queues.words.text import cut, visible
+from queues.core.text import cut, visible
 
 register = template.Library()
 

@@ -8,12 +8,12 @@ from typing import Any
 from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
 
+from deadletters.parsing.masked_json import masked_head
+from deadletters.parsing.pointers import MAX_POINTER, pointer_to
 from deadletters.templatetags.markup import fill, fill_each
-from deadletters.words.jsontexts import masked_head
-from deadletters.words.pointers import MAX_POINTER, pointer_to
-from queues.words.payloads import depth_of
-from queues.words.redaction import MASK, is_secret, mask_text
-from queues.words.text import cut, text_of
+from queues.core.payloads import depth_of
+from queues.core.redaction import MASK, is_secret, mask_text
+from queues.core.text import cut, text_of
 
 MAX_CHARACTERS = 256 * 1024
 MAX_DEPTH = 60

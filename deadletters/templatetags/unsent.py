@@ -6,8 +6,8 @@ from typing import Any
 from django import template
 from django.urls import resolve
 
-from deadletters.views import many
-from deadletters.views import unsent as kept
+from deadletters.web.common import unsent as kept
+from deadletters.web.letters import bulk
 
 register = template.Library()
 
@@ -31,7 +31,7 @@ def go_on(context: Mapping[str, Any], lost: kept.Unsent) -> Mapping[str, Any]:
     return {
         "lost": lost,
         "fields": [(name, value) for name, values in lost.chosen.lists() for value in values],
-        "name": many.NAMES.get(verb, many.RECOVER),
+        "name": bulk.NAMES.get(verb, bulk.RECOVER),
         "n": len(lost.chosen.getlist("letter")) if lost.chosen.get("scope") == "picked" else None,
         "csrf_token": context.get("csrf_token"),
     }

@@ -1,5 +1,5 @@
 """The tables of the queues in Django's admin, to read."""
 
-from queues.admin import records, work
+from queues.admin import messages, records
 
-__all__ = ["records", "work"]
+__all__ = ["messages", "records"]

@@ -7,7 +7,9 @@ from django.db.models import QuerySet, TextField
 from django.db.models.functions import Cast
 from django.http import HttpRequest
 
-from queues.admin.reading import MAX_LINE, MAX_TEXT, ReadingAdmin, masked, table
+from queues.admin.base import MAX_LINE, MAX_TEXT, ReadingAdmin, masked, table
+from queues.core.redaction import mask_text
+from queues.core.text import cut
 from queues.models import (
     Arrival,
     DeadLetterSubscription,
@@ -21,8 +23,6 @@ from queues.models import (
     ServiceInstance,
     StoredEvent,
 )
-from queues.words.redaction import mask_text
-from queues.words.text import cut
 
 MAX_ROWS = 100
 """Rows of another table that are shown on a page."""

@@ -18,6 +18,9 @@ from django.db import DEFAULT_DB_ALIAS, DatabaseError, connection, connections, 
 
 from queues import circuits
 from queues.conf import conf
+from queues.core.exceptions import ClaimLost
+from queues.core.outcomes import OutcomeKind
+from queues.core.sources import Queue
 from queues.drainer import recording
 from queues.drainer.runners import turns_of
 from queues.drainer.runs import (
@@ -39,9 +42,6 @@ from queues.store import claims
 from queues.store.bodies import Body, bodies
 from queues.store.claims import Claimed, Held
 from queues.transports.kombu import in_one_trip
-from queues.words.errors import ClaimLost
-from queues.words.outcomes import OutcomeKind
-from queues.words.sources import Queue
 
 log = structlog.get_logger(__name__)
 

@@ -13,8 +13,10 @@ from uuid import UUID, uuid4
 
 import structlog
 
-from queues import instances, perspectives, reactions
+from queues import heartbeat, hooks, perspectives
 from queues.conf import conf
+from queues.core.outcomes import OutcomeKind
+from queues.core.sources import INBOX, PERSPECTIVES, SOURCES
 from queues.drainer.ahead import Ahead
 from queues.drainer.batch import Batch
 from queues.drainer.interpreter import tuned
@@ -26,8 +28,6 @@ from queues.drainer.watch import Watch
 from queues.runfile import RunFile
 from queues.store import claims
 from queues.store.claims import Claimed, Held
-from queues.words.outcomes import OutcomeKind
-from queues.words.sources import INBOX, PERSPECTIVES, SOURCES
 
 log = structlog.get_logger(__name__)
 
@@ -62,7 +62,7 @@ def drain(
     if source == PERSPECTIVES:
         perspectives.subscribe()
     if source == INBOX:
-        reactions.subscribe()
+        hooks.subscribe()
     counts: Counter[OutcomeKind] = Counter()
     with _ALONE:
         if not place.take():
@@ -91,11 +91,11 @@ class _Place:
 
     def take(self) -> bool:
         """Return whether this drain has a place, taking one unless it has."""
-        self.is_taken = self.is_taken or instances.take_place(self.source, self._at_most)
+        self.is_taken = self.is_taken or heartbeat.take_place(self.source, self._at_most)
         return self.is_taken
 
     def give_up(self) -> None:
-        instances.give_up_place()
+        heartbeat.give_up_place()
         self.is_taken = False
 
 
@@ -105,7 +105,7 @@ def _at_work(place: _Place) -> Iterator[tuple[deque[RunFile], Watch]]:
 
     There is a file for the claim that runs, and one for the claim that is made meanwhile.
     """
-    folder, instance_id, capacity = conf().run_dir, instances.current().id, conf().claim_batch
+    folder, instance_id, capacity = conf().run_dir, heartbeat.current().id, conf().claim_batch
     run_files = deque(RunFile(folder, instance_id, capacity, number=number) for number in (1, 2))
     watch = Watch()
     watch.start()
@@ -196,7 +196,7 @@ def _first_rows(lanes: Lanes, token: UUID, must_stop: Callable[[], bool]) -> lis
 def _rows(lanes: Lanes, token: UUID, due: Sequence[str]) -> list[Claimed] | None:
     return claims.claim(
         lanes.queue,
-        instance_id=instances.current().id,
+        instance_id=heartbeat.current().id,
         token=token,
         limit=conf().claim_batch,
         per_stream=conf().claim_per_stream,

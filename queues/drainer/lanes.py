@@ -3,9 +3,9 @@
 import time
 from dataclasses import dataclass, field
 
+from queues.core.registry import registry
+from queues.core.sources import INBOX, Queue
 from queues.store import claims
-from queues.words.handlers import registry
-from queues.words.sources import INBOX, Queue
 
 AT_MOST = 1000
 """Lanes looked at in one turn; with more of them each turn begins where the last one ended."""

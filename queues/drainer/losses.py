@@ -5,16 +5,16 @@ from pathlib import Path
 import structlog
 from django.db import transaction
 
+from queues.core.exceptions import ClaimLost
+from queues.core.outcomes import OutcomeKind
 from queues.drainer import recording
 from queues.drainer.runners import turn_of
 from queues.drainer.runs import log_without_run, lost
 from queues.drainer.turns import Turn
 from queues.runfile import Noted, orphan
-from queues.store import claims, presence
+from queues.store import claims, workers
 from queues.store.bodies import bodies
 from queues.store.claims import Claimed, Held
-from queues.words.errors import ClaimLost
-from queues.words.outcomes import OutcomeKind
 
 log = structlog.get_logger(__name__)
 
@@ -49,7 +49,7 @@ def _settle(noted: Noted) -> None:
         if noted.running is not None:
             log_without_run(source, claims.held_under(noted.queue, noted.token, rest), OutcomeKind.RELEASED)
         held.release()
-        presence.bury(noted.instance_id)
+        workers.bury(noted.instance_id)
     log.warning("drainer_lost", instance_id=str(noted.instance_id), running=str(noted.running), others=len(rest))
 
 

@@ -10,18 +10,18 @@ import structlog
 from django.db import Error as DatabaseError
 from django.db import transaction
 
-from queues import instances, reactions
+from queues import heartbeat, hooks
 from queues.conf import conf, dead_letter_store
+from queues.core.backoff import backoff
+from queues.core.dead_letters import Death, Settlement
+from queues.core.exceptions import ClaimLost
+from queues.core.failures.failure import Failure
+from queues.core.outcomes import OutcomeKind, used
+from queues.core.sources import Queue
 from queues.drainer.runs import Result
 from queues.store.claims import Claimed, Held
 from queues.store.events import Move, advance
 from queues.store.outcomes import Change, Event, append_log, record
-from queues.words.backoff import backoff
-from queues.words.dead_letters import Death, Settlement
-from queues.words.errors import ClaimLost
-from queues.words.failures import Failure
-from queues.words.outcomes import OutcomeKind, used
-from queues.words.sources import Queue
 
 log = structlog.get_logger(__name__)
 
@@ -101,7 +101,7 @@ def _move_once(dead: Sequence[Result], source: str, token: UUID) -> None:
     moved = store.move([_death(result, source, token) for result in dead])
     if any(moved.get(result.turn.row.message_id) is None for result in dead):
         raise ClaimLost
-    reactions.wake()
+    hooks.wake()
     for result in dead:
         row = result.turn.row
         log.info(
@@ -137,7 +137,7 @@ def _death(result: Result, source: str, token: UUID) -> Death:
         failure=result.failure,
         last_reported=result.last_reported,
         attempts=result.attempts,
-        instance_id=instances.current().id,
+        instance_id=heartbeat.current().id,
         generation=conf().generation,
         lease_token=token,
         holds=result.turn.holds,
@@ -176,7 +176,7 @@ def due_in(result: Result) -> timedelta:
 def _log(source: str, results: Iterable[Result]) -> None:
     mode = conf().log_mode(source)
     events = [_event(result) for result in results if _is_logged(result, mode)]
-    if not append_log(source, events, worker=instances.current().id, generation=conf().generation):
+    if not append_log(source, events, worker=heartbeat.current().id, generation=conf().generation):
         log.error("delivery_log_not_written", source=source, events=len(events))
 
 

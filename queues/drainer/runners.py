@@ -6,18 +6,18 @@ from fnmatch import fnmatchcase
 from functools import cache, partial
 from typing import Any
 
-from queues import outbox, perspectives, reactions
+from queues import hooks, outbox, perspectives
 from queues.conf import conf
+from queues.core.exceptions import EventMissing, Unhandled
+from queues.core.messages import Message, MessageMeta
+from queues.core.outcomes import Budget
+from queues.core.payloads import decode_payload, read_metadata
+from queues.core.registry import AfterDeath, Handler, Projection, registry
+from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES, Queue
 from queues.drainer.turns import Runner, Turn, Work
 from queues.store.bodies import Body, utc
 from queues.store.claims import Claimed
 from queues.transports.base import Outgoing
-from queues.words.errors import EventMissing, Unhandled
-from queues.words.handlers import AfterDeath, Handler, Projection, registry
-from queues.words.messages import Message, MessageMeta
-from queues.words.outcomes import Budget
-from queues.words.payloads import decode_payload, read_metadata
-from queues.words.sources import INBOX, OUTBOX, PERSPECTIVES, Queue
 
 
 def queues_of(source: str) -> list[Queue]:
@@ -79,7 +79,7 @@ def _runner(queue: Queue, handler: Handler, prepare: Any) -> Runner:
 
 def _handle(handler: Handler, turn: Turn, body: Body) -> Work:
     message = _message(turn, body)
-    return partial(handler.function, message if handler.reacts_to is None else reactions.dead_letter_of(message))
+    return partial(handler.function, message if handler.reacts_to is None else hooks.dead_letter_of(message))
 
 
 def _apply(projection: Projection, turn: Turn, body: Body) -> Work:

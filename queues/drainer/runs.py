@@ -10,17 +10,12 @@ from typing import Any
 from django.db import connection
 from psycopg.pq import TransactionStatus
 
-from queues import instances
+from queues import heartbeat
 from queues.conf import classifiers, conf
-from queues.drainer.savepoints import ConnectionBroken, SharedTransaction, TransactionLeftOpen, sets_something
-from queues.drainer.turns import Turn, Work
-from queues.store.claims import Claimed
-from queues.store.events import Move
-from queues.store.outcomes import Event, append_log
-from queues.words.errors import NotReady
-from queues.words.failures import Failure, attribution
-from queues.words.foreign import exact_text, read
-from queues.words.outcomes import (
+from queues.core.exceptions import NotReady
+from queues.core.failures.failure import Failure, attribution
+from queues.core.introspect import exact_text, read
+from queues.core.outcomes import (
     APPLIED_ALREADY,
     Cause,
     Decision,
@@ -29,7 +24,12 @@ from queues.words.outcomes import (
     decide,
     rule,
 )
-from queues.words.sources import OUTBOX
+from queues.core.sources import OUTBOX
+from queues.drainer.savepoints import ConnectionBroken, SharedTransaction, TransactionLeftOpen, sets_something
+from queues.drainer.turns import Turn, Work
+from queues.store.claims import Claimed
+from queues.store.events import Move
+from queues.store.outcomes import Event, append_log
 
 _SUCCESS = OutcomeKind.SUCCESS
 LOST_MESSAGE = "exceeded retry limit"
@@ -184,7 +184,7 @@ def log_without_run(source: str, rows: Sequence[Claimed], outcome: OutcomeKind) 
         for row in rows
         if logs_all or row.dead_letter_id is not None
     ]
-    append_log(source, events, worker=instances.current().id, generation=conf().generation)
+    append_log(source, events, worker=heartbeat.current().id, generation=conf().generation)
 
 
 def given_back(turn: Turn) -> Result:

@@ -11,8 +11,8 @@ from typing import Any, Self
 from django.db import Error as DatabaseError
 from psycopg.pq import ExecStatus, TransactionStatus
 
+from queues.core.exceptions import QueuesError
 from queues.drainer.turns import Work
-from queues.words.errors import QueuesError
 
 _NAME = "queues_run"
 _SET = f"SAVEPOINT {_NAME}".encode()

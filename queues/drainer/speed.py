@@ -3,7 +3,7 @@
 from collections import defaultdict, deque
 
 from queues.conf import conf
-from queues.words.sources import Queue
+from queues.core.sources import Queue
 
 Kind = tuple[Queue, str]
 """A message type in its queue: to publish one takes another time than to handle it."""

@@ -4,12 +4,12 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
+from queues.core.outcomes import Budget, FailureReason, is_spent, used
+from queues.core.registry import AfterDeath
+from queues.core.sources import PERSPECTIVES, Queue
 from queues.drainer.speed import Kind
 from queues.store.bodies import Body
 from queues.store.claims import Claimed
-from queues.words.handlers import AfterDeath
-from queues.words.outcomes import Budget, FailureReason, is_spent, used
-from queues.words.sources import PERSPECTIVES, Queue
 
 _LEASE_EXPIRED = int(FailureReason.LEASE_EXPIRED)  # five times as quick to compare as the enumeration's
 

@@ -5,14 +5,14 @@ from datetime import timedelta
 
 import structlog
 
-from queues import instances
+from queues import heartbeat
 from queues.conf import conf
+from queues.core.exceptions import EventMissing, PayloadUnreadable, Unhandled
+from queues.core.failures.failure import Failure
+from queues.core.outcomes import Cause, FailureReason, OutcomeKind
 from queues.drainer.runs import Result, log_loss, lost
 from queues.drainer.turns import Turn, Work
 from queues.store.bodies import Body
-from queues.words.errors import EventMissing, PayloadUnreadable, Unhandled
-from queues.words.failures import Failure
-from queues.words.outcomes import Cause, FailureReason, OutcomeKind
 
 log = structlog.get_logger(__name__)
 
@@ -78,7 +78,7 @@ def _structure(text: str | None) -> dict[str, object] | None:
 def _unhandled(turn: Turn, body: Body) -> Result:
     """Return a release while another live process runs such messages (a rolling deploy), else the death."""
     message_type, perspective = body.message_type or turn.row.message_type, turn.queue.perspective
-    if instances.is_handled_somewhere(message_type, perspective):
+    if heartbeat.is_handled_somewhere(message_type, perspective):
         wait = timedelta(seconds=conf().tick_seconds)
         return Result(turn=turn, kind=OutcomeKind.RELEASED, attempts=turn.row.attempts, delay=wait)
     text = f"No live worker handles messages of type {message_type}."

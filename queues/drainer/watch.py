@@ -12,11 +12,11 @@ import structlog
 from django.db import Error as DatabaseError
 from django.db import connection
 
-from queues import instances
+from queues import heartbeat
 from queues.conf import conf
+from queues.core.registry import registry
 from queues.store.claims import Claimed, Held
-from queues.store.presence import Running
-from queues.words.handlers import registry
+from queues.store.workers import Running
 
 log = structlog.get_logger(__name__)
 
@@ -110,7 +110,7 @@ class Watch:
         if running is self._shown and not even_if_known:
             return
         try:
-            instances.keep_alive(_as_shown(running) if running else None)
+            heartbeat.keep_alive(_as_shown(running) if running else None)
         except DatabaseError as exc:
             log.warning("heartbeat_lost", error=str(exc)[:200])
             connection.close()

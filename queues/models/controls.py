@@ -5,7 +5,7 @@ from django.db.models import Q
 from django.db.models.functions import Now
 
 from queues.models.fields import in_calendar
-from queues.models.work import Source
+from queues.models.messages import Source
 
 
 class PauseKind(models.TextChoices):

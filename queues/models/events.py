@@ -4,8 +4,8 @@ from django.db import models
 from django.db.models import Q
 from django.db.models.functions import Now
 
+from queues.core.hooks import MAX_REACTED_TYPE
 from queues.models.fields import JSONTextField, in_calendar
-from queues.words.reactions import MAX_REACTED_TYPE
 
 
 class StoredEvent(models.Model):

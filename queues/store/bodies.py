@@ -7,8 +7,8 @@ from uuid import UUID
 
 from django.db import connection
 
+from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES
 from queues.store.arrays import uuids
-from queues.words.sources import INBOX, OUTBOX, PERSPECTIVES
 
 
 class Body(NamedTuple):

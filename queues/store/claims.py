@@ -10,9 +10,9 @@ from uuid import UUID
 
 from django.db import connection
 
+from queues.core.sources import PERSPECTIVES, Queue
 from queues.sql import WORK_TABLES
 from queues.store.arrays import uuids
-from queues.words.sources import PERSPECTIVES, Queue
 
 
 class Claimed(NamedTuple):

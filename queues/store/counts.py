@@ -6,8 +6,8 @@ from typing import Any
 
 from django.db import connection
 
-from queues.store.flows import Flow
-from queues.words.sources import OUTBOX, SOURCES
+from queues.core.sources import OUTBOX, SOURCES
+from queues.store.counters import Flow
 
 
 @dataclass(frozen=True, kw_only=True)

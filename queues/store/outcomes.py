@@ -9,10 +9,10 @@ from uuid import UUID
 
 from django.db import connection
 
+from queues.core.failures.failure import Failure
+from queues.core.outcomes import FailureReason, OutcomeKind
 from queues.store.arrays import uuids
 from queues.store.claims import Held
-from queues.words.failures import Failure
-from queues.words.outcomes import FailureReason, OutcomeKind
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -11,8 +11,8 @@ from kombu.connection import Connection
 from kombu.messaging import Consumer as KombuConsumer
 
 from queues.conf import conf
+from queues.transports.incoming import Arrival
 from queues.transports.kombu import connect
-from queues.words.arrivals import Arrival
 
 HEARTBEAT_SECONDS = 30
 QUIET_SECONDS = 0.02

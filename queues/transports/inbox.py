@@ -7,10 +7,10 @@ from typing import Any
 
 from queues import wakeups
 from queues.conf import conf
+from queues.core.registry import registry
+from queues.core.sources import INBOX
 from queues.store import messages
 from queues.transports.base import Outgoing
-from queues.words.handlers import registry
-from queues.words.sources import INBOX
 
 
 class InboxTransport:

@@ -12,10 +12,10 @@ from kombu.connection import Connection
 from kombu.messaging import Producer
 
 from queues.conf import conf
-from queues.transports import wire
+from queues.core.exceptions import DestinationMissing, NotReady, Unpublishable
+from queues.core.failures.classifiers import is_away
+from queues.transports import cloudevents
 from queues.transports.base import Outgoing
-from queues.words.classifiers import is_away
-from queues.words.errors import DestinationMissing, NotReady, Unpublishable
 
 MAX_NAME_BYTES = 255
 MAX_HEADERS_BYTES = 100_000
@@ -150,17 +150,17 @@ class Publisher:
             raise DestinationMissing(queue)
 
     def _send(self, producer: Any, queue: str, message: Outgoing) -> None:
-        headers = wire.headers_of(message)
+        headers = cloudevents.headers_of(message)
         if self._is_amqp():
             _refuse_unfit(queue, headers)
         self._returned.clear()
         producer.publish(
-            wire.body_of(message),
+            cloudevents.body_of(message),
             exchange=queue,
             routing_key=queue,
             mandatory=True,
             delivery_mode=2,
-            content_type=wire.CONTENT_TYPE,
+            content_type=cloudevents.CONTENT_TYPE,
             content_encoding="utf-8",
             headers=headers,
             message_id=str(message.message_id),

@@ -6,8 +6,8 @@ from typing import Any
 from django.utils.module_loading import import_string
 
 from queues.conf import TRANSPORTS, conf, route_of
+from queues.core.exceptions import NoRoute
 from queues.transports.base import Transport
-from queues.words.errors import NoRoute
 
 
 def transport_to(destination: str | None) -> Transport:

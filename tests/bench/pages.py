@@ -18,6 +18,7 @@ from django.test import Client
 from django.urls import reverse
 from django.utils import timezone
 
+from deadletters.filters.pagination import Cursor
 from deadletters.models import (
     DeadLetter,
     DeadLetterSubject,
@@ -27,12 +28,11 @@ from deadletters.models import (
     RecoveryRun,
     RunState,
 )
-from deadletters.views.overview import LATER
-from deadletters.words.filters.cursors import Cursor
+from deadletters.web.overview import LATER
 from tests.bench import machine
 from tests.bench.harness import Bench
 from tests.bench.rivals import ADMIN_LIST, rival
-from tests.factories import a_run
+from tests.support.factories import a_run
 
 LETTERS, GROUPS = 1_000_000, 10_000
 REQUESTS = 40

@@ -8,13 +8,13 @@ from uuid import UUID
 from django.db import connection, transaction
 from uuid_utils.compat import uuid7
 
+from deadletters.audit.log import Actor
+from deadletters.filters import LetterFilter
+from deadletters.filters.selection import Matching
 from deadletters.models import RecoveryItem, RunKind
-from deadletters.recovery import runs
-from deadletters.recovery.stepping import step, step_run
-from deadletters.store.audit import Actor
-from deadletters.words.filters import LetterFilter
-from deadletters.words.plans import MAX_IN_FLIGHT, Plan
-from deadletters.words.scopes import Matching
+from deadletters.recovery import services
+from deadletters.recovery.dispatcher import step, step_run
+from deadletters.recovery.plan import MAX_IN_FLIGHT, Plan
 from tests.bench.harness import Bench, Measure
 
 FROZEN = 100_000
@@ -132,7 +132,7 @@ def _due(state: str) -> Measure:
 
 def _begun(count: int) -> UUID:
     _write_letters(count, "0")
-    run_id = runs.begin(kind=RunKind.SCHEDULE, scope=SCOPE, plan=AT_ONCE, by=Actor(name="bench"))
+    run_id = services.begin(kind=RunKind.SCHEDULE, scope=SCOPE, plan=AT_ONCE, by=Actor(name="bench"))
     if run_id is None:
         raise RuntimeError("the run did not begin")
     return run_id

@@ -12,7 +12,7 @@ from django.db import connections
 from django.test import Client, override_settings
 from playwright.sync_api import Browser, BrowserContext, Page, expect, sync_playwright
 
-from tests.factories import PASSWORD, a_user
+from tests.support.factories import PASSWORD, a_user
 
 # The same engine without a window around it, whose address bar is two more pages to load in each test.
 CHROMIUM = shutil.which("chromium-headless-shell") or shutil.which("chromium") or "/usr/bin/chromium"

@@ -5,9 +5,9 @@ from django.urls import reverse
 from playwright.sync_api import expect
 
 from deadletters.models import DeadLetter, FailureGroup, OperatorAction
-from tests.factories import PASSWORD, a_user
-from tests.web.admin_rows import one_of_each
-from tests.web.test_admin import TABLES, address
+from tests.support.admin_rows import one_of_each
+from tests.support.factories import PASSWORD, a_user
+from tests.web.admin.test_admin import TABLES, address
 
 pytestmark = pytest.mark.django_db(transaction=True)
 

@@ -8,11 +8,11 @@ from axe_playwright_python.sync_playwright import Axe
 from django.urls import reverse
 from playwright.sync_api import Page, expect
 
-from tests.access_table import TABLE
-from tests.addresses import address, parameters
 from tests.browser.conftest import sign_in
 from tests.browser.test_looks import PHONE, ugly  # noqa: F401
-from tests.factories import a_letter
+from tests.support.access_table import TABLE
+from tests.support.factories import a_letter
+from tests.support.urls import address, parameters
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("lead")]
 

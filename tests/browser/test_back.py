@@ -4,10 +4,10 @@ import pytest
 from django.apps import apps
 from playwright.sync_api import expect
 
-from deadletters.defaults import make_groups
+from deadletters.bootstrap import make_groups
 from deadletters.models import OperatorAction
 from tests.browser.conftest import ask_to_hold_the_first, sign_in
-from tests.factories import a_letter, a_user
+from tests.support.factories import a_letter, a_user
 
 pytestmark = pytest.mark.django_db(transaction=True)
 

@@ -9,8 +9,7 @@ from collections.abc import Callable
 import pytest
 from playwright.sync_api import Page, expect
 
-from deadletters import counting
-from deadletters.demo import weather
+from deadletters.groups import rollup
 from deadletters.models import (
     DeadLetter,
     FailureGroup,
@@ -21,10 +20,11 @@ from deadletters.models import (
     RecoveryStatus,
     RunState,
 )
+from deadletters.standalone.demo import outages
 from tests.browser.conftest import sign_in
 from tests.browser.test_axe import look
-from tests.factories import PASSWORD
-from tests.worker.conftest import Shop, forge, shop
+from tests.support.factories import PASSWORD
+from tests.system.worker.conftest import Shop, forge, shop
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("operator")]
 __all__ = ["forge", "shop"]
@@ -32,12 +32,12 @@ __all__ = ["forge", "shop"]
 WAREHOUSE = "warehouse north"
 ORDERS, SEED = "60", "3"
 FAULT = "WarehouseUnreachable"
-CYCLE_SECONDS = weather.OUTAGE_EVERY_MINUTES * 60
+CYCLE_SECONDS = outages.OUTAGE_EVERY_MINUTES * 60
 
 
 def clock(is_away: bool) -> str:
     """Return how many seconds a process's clock must be ahead, so that the warehouse is away there, or is not."""
-    minute = weather.OUTAGES[WAREHOUSE] if is_away else weather.OUTAGES[WAREHOUSE] + 3
+    minute = outages.OUTAGES[WAREHOUSE] if is_away else outages.OUTAGES[WAREHOUSE] + 3
     return str((minute * 60 + 1 - time.time()) % CYCLE_SECONDS)
 
 
@@ -56,7 +56,7 @@ def outage(shop: Shop) -> FailureGroup:
     ordered = shop.run("demo_shop", "--orders", ORDERS, "--seed", SEED, "--rate", "100000")
     assert ordered.wait() == 0, shop.log()
     drain(shop, is_away=True)
-    counting.fold()
+    rollup.fold()
     return FailureGroup.objects.get(title__contains=FAULT)
 
 

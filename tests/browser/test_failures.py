@@ -8,7 +8,7 @@ from playwright.sync_api import Page, Route, expect
 
 from deadletters.models import DeadLetter, Note, RecoveryStatus
 from tests.browser.conftest import sign_in
-from tests.factories import a_letter
+from tests.support.factories import a_letter
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("operator")]
 
@@ -124,7 +124,7 @@ def test_a_server_that_fails_of_itself_answers_htmx_with_a_line(page, monkeypatc
     def broken(**_):
         raise RuntimeError("not for the reader")
 
-    monkeypatch.setattr("deadletters.triage.add_note", broken)
+    monkeypatch.setattr("deadletters.letters.services.add_note", broken)
 
     write(page)
     assert_is_told_once(page, "The server failed, and has logged why")

@@ -11,7 +11,7 @@ from playwright.sync_api import expect
 from deadletters.models import DeadLetter, DeadLetterDeath, Note, RecoveryStatus
 from queues.models import InboxMessage
 from tests.browser.conftest import fill_in_and_sign_in, sign_in
-from tests.factories import a_letter
+from tests.support.factories import a_letter
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("operator")]
 

@@ -3,9 +3,9 @@
 import pytest
 from playwright.sync_api import expect
 
-from tests.addresses import address
 from tests.browser.conftest import sign_in
-from tests.web.grouping import a_group
+from tests.support.grouping import a_group
+from tests.support.urls import address
 
 pytestmark = pytest.mark.django_db(transaction=True)
 

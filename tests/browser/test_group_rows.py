@@ -3,10 +3,10 @@
 import pytest
 from playwright.sync_api import expect
 
-from deadletters import counting
+from deadletters.groups import rollup
 from deadletters.models import FailureGroup, Note, OperatorAction
 from tests.browser.conftest import sign_in
-from tests.factories import a_letter
+from tests.support.factories import a_letter
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("operator")]
 
@@ -18,7 +18,7 @@ def two_groups():
     for number in range(3):
         a_letter(message_type="billing.ChargeCard", error="CardDeclined: no funds", subjects=[("order", str(number))])
     a_letter(message_type="crm.SyncContact", error="ConnectTimeout: late", destination="crm")
-    counting.fold()
+    rollup.fold()
 
 
 def row_of(page, title):
@@ -106,7 +106,7 @@ def test_a_title_of_usual_length_is_not_cut_and_a_longer_one_is_whole_where_the_
     )
     a_letter(error=longer)
     a_letter(error=title)
-    counting.fold()
+    rollup.fold()
     FailureGroup.objects.filter(sample_line__startswith="SSL").update(title=title, template="")
     FailureGroup.objects.filter(sample_line__startswith="Ref").update(title=longer, template="")
     page = open_page(viewport={"width": width, "height": 900})
@@ -131,7 +131,7 @@ def test_rows_are_renewed_in_their_places_and_a_new_group_moves_none(open_page):
     for _ in range(4):
         a_letter(message_type="crm.SyncContact", error="ConnectTimeout: late")
     a_letter(error="NeverSeen: before")
-    counting.fold()
+    rollup.fold()
 
     expect(page.locator("[data-row] .count")).to_have_text(["3", "5"])
     expect(page.locator(".newer")).to_contain_text("1 new or regressed group")

@@ -3,10 +3,11 @@
 import pytest
 from playwright.sync_api import expect
 
-from deadletters import counting, triage
+from deadletters.groups import rollup
+from deadletters.letters import services
 from deadletters.models import DeadLetter, FailureGroup, Note
 from tests.browser.conftest import sign_in
-from tests.factories import a_letter
+from tests.support.factories import a_letter
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("operator")]
 
@@ -16,7 +17,7 @@ def test_find_assign_and_note_a_group(open_page, script):
     for number in range(3):
         a_letter(message_type="billing.ChargeCard", error="CardDeclined: no funds", subjects=[("order", str(number))])
     a_letter(message_type="crm.SyncContact", error="ConnectTimeout: late")
-    counting.fold()
+    rollup.fold()
     page = open_page(java_script_enabled=script)
 
     sign_in(page, "olga")
@@ -53,7 +54,7 @@ def test_find_assign_and_note_a_group(open_page, script):
 def test_keys_act_on_what_a_search_has_found(open_page):
     a_letter(error="Boom: a")
     a_letter(error="Hush: b")
-    counting.fold()
+    rollup.fold()
     page = open_page()
     sign_in(page, "olga", "/groups/")
 
@@ -69,7 +70,7 @@ def test_keys_act_on_what_a_search_has_found(open_page):
 
 def test_a_row_that_a_key_chose_right_after_a_search_stays_chosen(open_page):
     a_letter(error="Boom: a")
-    counting.fold()
+    rollup.fold()
     page = open_page()
     sign_in(page, "olga", "/groups/")
     page.evaluate("""
@@ -86,11 +87,11 @@ def test_a_row_that_a_key_chose_right_after_a_search_stays_chosen(open_page):
 
 def test_a_stale_form_keeps_what_was_typed_and_shows_what_is_there(open_page, operator):
     a_letter(error="CardDeclined: no funds")
-    counting.fold()
+    rollup.fold()
     group = FailureGroup.objects.get()
     page = open_page()
     sign_in(page, "olga", f"/groups/{group.pk}/")
-    triage.change_group(group_id=group.pk, user=operator, changes={"owner": "first"})
+    services.change_group(group_id=group.pk, user=operator, changes={"owner": "first"})
 
     page.get_by_label("Owner").fill("second")
     page.get_by_role("button", name="Save").click()
@@ -119,7 +120,7 @@ def test_a_letter_is_held_and_released_from_its_page(open_page):
 
 def test_what_was_saved_is_said_where_it_was_and_what_was_said_before_is_over(open_page):
     a_letter(error="Boom: a")
-    counting.fold()
+    rollup.fold()
     page = open_page(viewport={"width": 1360, "height": 900})
     sign_in(page, "olga", f"/groups/{FailureGroup.objects.get().pk}/")
     page.locator("#group-head").get_by_role("button", name="Assign to me").click()

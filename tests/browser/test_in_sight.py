@@ -7,7 +7,7 @@ from playwright.sync_api import expect
 from deadletters.models import RecoveryStatus
 from tests.browser.conftest import sign_in
 from tests.browser.test_looks import PHONE
-from tests.factories import a_letter, a_run, a_user
+from tests.support.factories import a_letter, a_run, a_user
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
@@ -113,7 +113,7 @@ def test_a_run_of_held_letters_is_started_only_once_they_go_too(open_page):
 
 
 def test_the_button_of_a_long_plan_is_renewed_and_keeps_what_was_typed(open_page, monkeypatch):
-    monkeypatch.setattr("deadletters.views.runs.INLINE", 1)
+    monkeypatch.setattr("deadletters.web.recovery.views.INLINE", 1)
     run = a_run([a_letter(), a_letter(), a_letter(status=RecoveryStatus.HELD, operator_disposition=2)])
     page = open_page()
     sign_in(page, "root")

@@ -5,10 +5,10 @@ from collections.abc import Callable
 import pytest
 from playwright.sync_api import Page, Route, expect
 
-from deadletters import counting
+from deadletters.groups import rollup
 from deadletters.models import FailureGroup, Note, OperatorAction
 from tests.browser.conftest import sign_in
-from tests.factories import a_letter
+from tests.support.factories import a_letter
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("operator")]
 
@@ -70,7 +70,7 @@ def test_a_note_typed_before_the_scripts_are_there_is_written(open_page):
 
 def test_keys_are_kept_too_on_a_page_that_says_what_came_of_an_action(open_page):
     a_letter()
-    counting.fold()
+    rollup.fold()
     page = open_page()
     sign_in(page, "olga", f"/groups/{FailureGroup.objects.get().pk}/")
     let_go = held_back(page, "**/js/*keys*.js")
@@ -101,7 +101,7 @@ def test_who_points_at_something_before_the_scripts_are_there_means_that(open_pa
 def test_keys_pressed_while_a_search_is_answered_are_done_to_what_it_finds(open_page):
     a_letter(error="Boom: a")
     a_letter(error="Hush: b")
-    counting.fold()
+    rollup.fold()
     page = open_page()
     sign_in(page, "olga", "/groups/")
     let_go = held_back(page, "**/groups/?q=Boom*")

@@ -10,7 +10,7 @@ from playwright.sync_api import expect
 from deadletters.models import OperatorAction
 from queues.models import DeliveryLogEntry
 from tests.browser.conftest import sign_in
-from tests.factories import a_letter, a_user
+from tests.support.factories import a_letter, a_user
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("lead")]
 

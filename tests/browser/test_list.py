@@ -7,7 +7,7 @@ from playwright.sync_api import expect
 
 from deadletters.models import DeadLetter, RecoveryRun, RecoveryStatus, SavedView
 from tests.browser.conftest import sign_in
-from tests.factories import NOON, a_letter
+from tests.support.factories import NOON, a_letter
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("operator")]
 

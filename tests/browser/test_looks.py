@@ -8,12 +8,12 @@ from django.urls import reverse
 from django.utils import timezone
 from playwright.sync_api import expect
 
-from deadletters import counting
+from deadletters.groups import rollup
 from deadletters.models import FailureGroup, Note, RecoveryRun
 from queues.models import Destination, InboxMessage, ServiceInstance, SourcePause, Stream
 from tests.browser.conftest import sign_in
-from tests.db.rows import write_row
-from tests.factories import NOON, a_letter, a_run, a_user
+from tests.support.factories import NOON, a_letter, a_run, a_user
+from tests.support.rows import write_row
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
@@ -42,7 +42,7 @@ def ugly():
         deaths=3,
     )
     Note.objects.create(dead_letter=letter, text=LONG, author=LONG[:150])
-    counting.fold()
+    rollup.fold()
     words = dict.fromkeys(("title", "template", "message_type", "owner", "ticket", "runbook"), LONG)
     FailureGroup.objects.update(**words, state="fixed", fixed_in_generation=LONG, quiet_until_generation=LONG)
     Note.objects.create(group=FailureGroup.objects.get(), text=LONG, author=LONG[:150])
@@ -111,7 +111,7 @@ def test_a_run_that_others_have_come_to_match_does_not_scroll_a_phone_sideways(o
 def test_no_menu_makes_a_page_scroll_sideways(open_page, width):
     a_user("root", is_staff=True, is_superuser=True)
     a_letter()
-    counting.fold()
+    rollup.fold()
     FailureGroup.objects.update(owner="root")
     page = open_page(viewport={"width": width, "height": 844})
     sign_in(page, "root", f"/groups/{FailureGroup.objects.get().pk}/")
@@ -245,7 +245,7 @@ GAP = """([above, below]) => document.querySelector(below).getBoundingClientRect
 
 def test_buttons_of_opposite_effect_stand_apart_on_a_phone(open_page, operator):
     letter = a_letter()
-    counting.fold()
+    rollup.fold()
     run = a_run([letter], group_id=FailureGroup.objects.get().pk)
     page = open_page(viewport=PHONE)
     page.goto("/accounts/login/")

@@ -8,11 +8,11 @@ from django.db import connection
 from django.utils import timezone
 from playwright.sync_api import expect
 
-from deadletters import counting
+from deadletters.groups import rollup
 from deadletters.models import Generation
-from deadletters.views import overview
+from deadletters.web import overview
 from tests.browser.conftest import sign_in
-from tests.factories import a_letter
+from tests.support.factories import a_letter
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("operator")]
 
@@ -28,7 +28,7 @@ def some_letters():
         )  # fmt: skip
     a_letter(source_table="wh_outbox", error="shop.Timeout: late", deaths=2, dead_lettered_at=now)
     Generation.objects.create(service="shop", build="build-7")
-    counting.fold()
+    rollup.fold()
 
 
 @SCRIPT

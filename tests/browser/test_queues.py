@@ -7,12 +7,12 @@ from playwright.sync_api import expect
 
 from deadletters.models import DeadLetter
 from queues import handles, send, wakeups
+from queues.core.registry import registry
+from queues.core.sources import STOPPED_UNTIL
 from queues.models import InboxMessage, SourcePause, Stream
 from queues.testing import drain
-from queues.words.handlers import registry
-from queues.words.sources import STOPPED_UNTIL
 from tests.browser.conftest import sign_in
-from tests.factories import a_letter, a_user
+from tests.support.factories import a_letter, a_user
 
 pytestmark = pytest.mark.django_db(transaction=True)
 

@@ -3,11 +3,11 @@
 import pytest
 from playwright.sync_api import expect
 
-from deadletters import counting
+from deadletters.groups import rollup
 from deadletters.models import DeadLetter, FailureGroup, RecoveryRun, RecoveryStatus
-from deadletters.recovery.stepping import step
+from deadletters.recovery.dispatcher import step
+from queues.core.registry import handles
 from queues.drainer import drain
-from queues.words.handlers import handles
 from tests.browser.conftest import sign_in
 from tests.db.conftest import send_numbers
 
@@ -31,7 +31,7 @@ def shop(handlers):
 def test_a_group_is_recovered_canary_first_and_every_letter_is_verified(open_page, shop, script):
     send_numbers(5)
     drain("wh_inbox", seconds=None)
-    counting.fold()
+    rollup.fold()
     shop["broken"] = False
     page = open_page(java_script_enabled=script)
     sign_in(page, "olga", f"/groups/{FailureGroup.objects.get().pk}/")

@@ -5,11 +5,11 @@ from django.apps import apps
 from django.contrib.sessions.models import Session
 from playwright.sync_api import Page, expect
 
-from deadletters import counting
-from deadletters.defaults import make_groups
+from deadletters.bootstrap import make_groups
+from deadletters.groups import rollup
 from deadletters.models import FailureGroup, OperatorAction, RecoveryStatus, RunState
 from tests.browser.conftest import ask_to_hold_the_first, sign_in
-from tests.factories import PASSWORD, a_letter, a_run, a_user
+from tests.support.factories import PASSWORD, a_letter, a_run, a_user
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
@@ -54,7 +54,7 @@ def test_owner_and_reason_of_the_triage_are_in_the_form_again(open_page):
 
 def test_what_was_chosen_in_the_triage_of_a_group_is_chosen_again(open_page):
     a_letter()
-    counting.fold()
+    rollup.fold()
     group = FailureGroup.objects.get()
     page = open_page()
     sign_in(page, "olga", f"/groups/{group.pk}/")

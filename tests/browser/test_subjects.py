@@ -3,10 +3,10 @@
 import pytest
 from playwright.sync_api import expect
 
-from deadletters import counting
+from deadletters.groups import rollup
 from deadletters.models import DeadLetter, RecoveryRun
 from tests.browser.conftest import sign_in
-from tests.factories import a_letter
+from tests.support.factories import a_letter
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("operator")]
 
@@ -18,7 +18,7 @@ def test_an_ugly_id_is_found_and_all_about_it_recovered(open_page, script):
     for number in range(3):
         a_letter(subjects=[("order", UGLY), ("line", str(number))])
     a_letter(subjects=[("order", f"{UGLY} 2")])
-    counting.fold()
+    rollup.fold()
     page = open_page(java_script_enabled=script)
     sign_in(page, "olga", "/subjects/")
 
@@ -40,7 +40,7 @@ def test_all_about_it_is_held_after_its_number_was_confirmed(open_page):
     for _ in range(2):
         a_letter(subjects=[("order", "42")])
     other = a_letter(subjects=[("order", "43")])
-    counting.fold()
+    rollup.fold()
     page = open_page()
     sign_in(page, "olga", "/subject/?type=order&id=42")
 

@@ -5,7 +5,7 @@ from django.apps import apps
 from playwright.sync_api import expect
 
 from tests.browser.conftest import sign_in
-from tests.factories import a_letter
+from tests.support.factories import a_letter
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("operator")]
 

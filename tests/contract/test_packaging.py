@@ -38,7 +38,7 @@ INSTALLED_APPS += ["queues", "deadletters", "django_htmx"]
 MIDDLEWARE += ["django_htmx.middleware.HtmxMiddleware"]
 DATABASES = {"default": json.loads(os.environ["HOST_DATABASE"])}
 ALLOWED_HOSTS = ["testserver"]
-QUEUES = {"DEAD_LETTER_STORE": "deadletters.store.letters.Store"}
+QUEUES = {"DEAD_LETTER_STORE": "deadletters.letters.store.Store"}
 """
 
 HOST_CHECK = """

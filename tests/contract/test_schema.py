@@ -8,8 +8,8 @@ from django.core.management import call_command
 from django.db import connection
 
 from deadletters.models import AfterBudget, Disposition, RecoveryStatus
+from deadletters.policies import rules
 from deadletters.sql import KEPT
-from deadletters.words import policies
 from queues.sql import WORK_TABLES as WORK
 
 ROOT = Path(__file__).parents[2]
@@ -159,7 +159,7 @@ def test_the_database_refuses_caps_that_mean_nothing(caps):
 def test_the_database_refuses_to_change_the_audit(change):
     from django.db import DatabaseError, transaction
 
-    from deadletters.store.audit import Actor, record
+    from deadletters.audit.log import Actor, record
 
     record(actor=Actor(name="ann"), action="recover")
     with pytest.raises(DatabaseError, match="append-only"), transaction.atomic(), connection.cursor() as cursor:
@@ -178,9 +178,9 @@ def test_every_index_and_check_of_ours_has_a_name_that_somebody_chose():
 @pytest.mark.parametrize(
     ("table", "ours"),
     [
-        (RecoveryStatus, policies.Status),
-        (Disposition, policies.Disposition),
-        (AfterBudget, policies.AfterBudget),
+        (RecoveryStatus, rules.Status),
+        (Disposition, rules.Disposition),
+        (AfterBudget, rules.AfterBudget),
     ],
 )
 def test_words_and_tables_know_the_same_values(table, ours):

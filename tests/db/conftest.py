@@ -12,10 +12,10 @@ from django.contrib.auth.models import User
 from django.db import connection
 
 from queues import NewMessage, projects, send, send_many
+from queues.core.registry import Registry
 from queues.perspectives import subscribe
-from queues.words.handlers import Registry
-from tests.db.sources import DESTINATION, QUEUES, Work, working
-from tests.factories import a_user
+from tests.support.factories import a_user
+from tests.support.sources import DESTINATION, QUEUES, Work, working
 
 
 def at_once(*actions: Callable[[], Any]) -> list[Any]:
@@ -160,7 +160,7 @@ def olga(db: None) -> User:
 @pytest.fixture
 def shop(handlers: Registry) -> Any:
     """A handler of test.N that is broken until the test mends it."""
-    from tests.db.runs import Shop
+    from tests.support.runs import Shop
 
     return Shop()
 

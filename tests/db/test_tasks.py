@@ -12,10 +12,10 @@ from django_celery_beat.schedulers import ModelEntry
 
 from deadletters import tasks
 from deadletters.models import FailureGroup, GroupDelta, GroupHour, RecoveryPolicy, RecoveryRun
-from deadletters.project.celery import app
-from deadletters.recovery import schedule
-from deadletters.words.policies import DEFAULT_POLICIES
-from tests.factories import a_letter
+from deadletters.policies.rules import DEFAULT_POLICIES
+from deadletters.recovery import scheduler
+from deadletters.standalone.celery import app
+from tests.support.factories import a_letter
 
 pytestmark = pytest.mark.django_db
 
@@ -99,7 +99,7 @@ def test_two_beats_that_both_ask_recover_each_letter_once():
 def test_a_recovery_that_has_more_to_do_asks_for_itself(monkeypatch, configure):
     asked_for = []
     monkeypatch.setattr(tasks.wakeups, "send", asked_for.append)
-    monkeypatch.setattr(schedule, "SCAN_ROWS", 1)
+    monkeypatch.setattr(scheduler, "SCAN_ROWS", 1)
     configure(DRAIN_SECONDS=0.000_001)
     letters = [a_letter(next_recovery_at=timezone.now()) for _ in range(2)]
 

@@ -8,7 +8,7 @@ from django.http import HttpResponse
 from django.test import Client
 
 from queues import wakeups
-from tests.factories import a_user
+from tests.support.factories import a_user
 
 HTMX = {"HX-Request": "true"}
 

@@ -9,11 +9,11 @@ from django.core.exceptions import PermissionDenied
 from django.core.management.base import BaseCommand, CommandError
 from django.db import OperationalError
 
-from deadletters.management.verbs import deciding, editing, reading, recovering, runs, ticking, triaging
-from deadletters.management.verbs.calls import FINE, NOT_ALL, WRONG_USE, Call
-from deadletters.words.errors import BadChange, BadFilter, BadNote, BadScope, DeadLettersError, StaleChange
+from deadletters.core.exceptions import BadChange, BadFilter, BadNote, BadScope, DeadLettersError, StaleChange
+from deadletters.management.subcommands import deciding, edit, recover, run_scheduled, runs, show, triage
+from deadletters.management.subcommands.base import FINE, NOT_ALL, WRONG_USE, Call
 
-FAMILIES = (reading, recovering, runs, deciding, triaging, editing, ticking)
+FAMILIES = (show, recover, runs, deciding, triage, edit, run_scheduled)
 
 WRONG = (BadFilter, BadChange, BadNote, BadScope)
 """What was asked for in a wrong way; any other of our errors says that something is not there or not possible now."""

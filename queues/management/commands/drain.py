@@ -12,11 +12,11 @@ from django.core.management.base import BaseCommand
 from django.db import InterfaceError, OperationalError, connection
 
 from queues.conf import conf
+from queues.core.outcomes import OutcomeKind
+from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES
 from queues.drainer import drain
-from queues.store import flows, partitions
+from queues.store import counters, partitions
 from queues.transports.kombu import close_all
-from queues.words.outcomes import OutcomeKind
-from queues.words.sources import INBOX, OUTBOX, PERSPECTIVES
 
 log = structlog.get_logger(__name__)
 
@@ -75,7 +75,7 @@ class Command(BaseCommand):
         report = drain(source, seconds=conf().drain_seconds, stopping=self.stop.is_set)
         self.counts[source].update(report.counts)
         if report.messages:
-            flows.fold(at_most=flows.FOLD_ROWS)
+            counters.fold(at_most=counters.FOLD_ROWS)
         return report.messages
 
     def _wait_for_database(self, exc: Exception, failures: int) -> None:

@@ -11,9 +11,9 @@ from django.core.management.base import BaseCommand, CommandError
 from django.db import transaction
 
 from queues.conf import conf
-from queues.sending import send_many
-from queues.words.errors import InvalidMessage
-from queues.words.messages import NewMessage, parse_line
+from queues.core.exceptions import InvalidMessage
+from queues.core.messages import NewMessage, parse_line
+from queues.inbox import send_many
 
 BATCH = 200
 

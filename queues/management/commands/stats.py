@@ -6,9 +6,9 @@ from typing import Any
 
 from django.core.management.base import BaseCommand
 
+from queues.core.sources import SHORT_NAMES
 from queues.stats import Stats, stats
 from queues.store.counts import SourceStats
-from queues.words.sources import SHORT_NAMES
 
 
 class Command(BaseCommand):

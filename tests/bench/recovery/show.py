@@ -13,7 +13,7 @@ from django.db import connection
 from django_celery_beat.models import IntervalSchedule, PeriodicTask, PeriodicTasks
 
 from deadletters.models import DeadLetter
-from deadletters.words.fingerprints import fingerprint
+from deadletters.parsing.fingerprints import fingerprint
 from queues import send
 from queues.drainer import drain
 from tests.bench.recovery import letters
@@ -21,9 +21,9 @@ from tests.bench.recovery.letters import LATER, ORDER, SILENT
 from tests.bench.soak.workers import ROOT, Workers
 
 QUEUES = "inbox,outbox,perspective,recovery"
-CELERY = ("-m", "celery", "-A", "deadletters.project", "worker", "-Q", QUEUES, "-c", "1", "-l", "WARNING")
+CELERY = ("-m", "celery", "-A", "deadletters.standalone", "worker", "-Q", QUEUES, "-c", "1", "-l", "WARNING")
 QUIET = ("--without-mingle", "--without-gossip")
-BEAT = ("-m", "celery", "-A", "deadletters.project", "beat", "-l", "WARNING", "--pidfile=")
+BEAT = ("-m", "celery", "-A", "deadletters.standalone", "beat", "-l", "WARNING", "--pidfile=")
 DEADLINE = 3_600
 LATER_ON = "2100-01-01T00:00+00:00"
 _PAUSE = "INSERT INTO source_pauses (source, kind, value, paused_by) VALUES ('wh_inbox', 'type', %s, 'show')"

@@ -11,7 +11,7 @@ from typing import Any
 from django.core.management import call_command
 from django.db import connection
 
-from queues.words.sources import INBOX, OUTBOX, PERSPECTIVES, SHORT_NAMES
+from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES, SHORT_NAMES
 from tests.bench.soak.messages import FAILING, KILLER, UNREADABLE, Sent
 
 MAX_KILLER_STARTS = 3

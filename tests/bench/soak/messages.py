@@ -7,9 +7,9 @@ from uuid import uuid4
 from django.db import connection, transaction
 
 from queues import NewMessage, append_event, publish, send_many
+from queues.core.messages import stream_uuid
+from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES
 from queues.store.events import subscribe
-from queues.words.messages import stream_uuid
-from queues.words.sources import INBOX, OUTBOX, PERSPECTIVES
 
 GOOD, FAILING, DELAYED, UNREADABLE, KILLER = "good", "failing", "delayed", "unreadable", "killer"
 TYPES = ("soak.Placed", "soak.Paid", "soak.Shipped", "soak.Returned")

@@ -8,11 +8,11 @@ from typing import Any
 
 from django.db import connection
 
+from queues.core.sources import SOURCES
 from queues.stats import depths
-from queues.store.flows import flows
+from queues.store.counters import flows
 from queues.transports.consumers import open_consumer
 from queues.wakeups import send_wakeup
-from queues.words.sources import SOURCES
 from tests.bench.soak.findings import faults, find
 from tests.bench.soak.messages import DESTINATION, Sent, messages, send
 from tests.bench.soak.workers import CELERY, Workers

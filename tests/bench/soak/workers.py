@@ -14,7 +14,7 @@ ROOT = Path(__file__).parents[3]
 COMMAND = ("manage.py", "drain", "all")
 RECEIVE = ("manage.py", "receive", "--queue", DESTINATION)
 CELERY = (
-    *("-m", "celery", "-A", "deadletters.project", "worker", "-Q", "inbox,outbox,perspective", "-c", "2"),
+    *("-m", "celery", "-A", "deadletters.standalone", "worker", "-Q", "inbox,outbox,perspective", "-c", "2"),
     *("-l", "WARNING", "--without-mingle", "--without-gossip"),
 )
 END_SECONDS = 60

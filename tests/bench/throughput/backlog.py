@@ -10,7 +10,7 @@ from statistics import median
 
 from django.db import connection
 
-from queues.words.sources import INBOX
+from queues.core.sources import INBOX
 from tests.bench.answering import ROOT
 from tests.bench.harness import Bench
 from tests.bench.throughput.benches import CORES, Scale

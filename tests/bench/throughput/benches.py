@@ -12,8 +12,8 @@ from functools import partial
 from django.conf import settings
 from kombu import Connection, Exchange, Queue
 
+from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES
 from queues.store.events import subscribe
-from queues.words.sources import INBOX, OUTBOX, PERSPECTIVES
 from tests.bench import machine
 from tests.bench.harness import Bench, Measure
 from tests.bench.rivals import CELERY, PGQUEUER, RELIABLE_OUTBOX, Absent, Kit, rival

@@ -2,7 +2,7 @@
 
 from django.db import connection
 
-from queues.words.sources import INBOX, OUTBOX, PERSPECTIVES
+from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES
 
 NOTHING, WRITE, EVENT = "bench.Nothing", "bench.Write", "bench.Happened"
 PERSPECTIVE, DESTINATION = "bench_applies", "bench.away"

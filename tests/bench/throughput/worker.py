@@ -12,7 +12,7 @@ import django
 def main() -> None:
     """Answer each line with JSON: `messages`, the monotonic times `started` and `ended`, and `peak_bytes` of memory."""
     django.setup()
-    from queues.words.sources import SOURCES
+    from queues.core.sources import SOURCES
 
     for line in sys.stdin:
         asked = line.strip()

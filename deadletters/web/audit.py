@@ -1,0 +1,75 @@
+"""The audit: everything that people did."""
+
+from typing import Any
+
+from django.http import HttpRequest, HttpResponse, HttpResponseBase, StreamingHttpResponse
+from django.shortcuts import render
+from django.utils import timezone
+from django.utils.translation import gettext_lazy
+from django.views.decorators.http import require_safe
+from django_htmx.http import push_url
+
+from deadletters.audit import queries
+from deadletters.core import permissions, sections
+from deadletters.core.exceptions import BadFilter
+from deadletters.filters import ActionFilter
+from deadletters.groups.queries import filternames
+from deadletters.reports import export_audit
+from deadletters.reports.export_letters import Form
+from deadletters.web.common.decorators import needs
+from deadletters.web.common.forms import filter_of
+from deadletters.web.common.http import wants_fragment
+from deadletters.web.common.timing import streamed
+from deadletters.web.exports import PLAIN, TYPES, named
+
+TARGETS = {
+    "letter": gettext_lazy("a dead letter"),
+    "group": gettext_lazy("a group"),
+    "run": gettext_lazy("a recovery run"),
+    "message": gettext_lazy("a live message"),
+    "other": gettext_lazy("none of these"),
+}
+
+
+@needs(permissions.VIEW)
+@require_safe
+def action_list(request: HttpRequest) -> HttpResponse:
+    """Show a page of the audit; 400 with the reason for a filter that is not understood."""
+    now = timezone.now()
+    is_fragment = wants_fragment(request)
+    template = "_results.html" if is_fragment else "list.html"
+    context: dict[str, Any] = {"now": now, "targets": TARGETS}
+    try:
+        filters = filter_of(request, ActionFilter)
+    except BadFilter as exc:
+        wrong = {"filters": ActionFilter(), "typed": request.GET.dict(), "error": str(exc)}
+        return _render(request, template, context | wrong, status=400)
+    with sections.reading() as read:
+        names = None if is_fragment else read("names in the audit", queries.names).value
+        region = read("the audit", lambda: queries.page(filters, now=now))
+        rows = region.value.rows if region.value else ()
+        done_to = read("what it was done to", lambda: queries.targets([row.action for row in rows]))
+        known = read("names", lambda: filternames.of(filters)).value
+    context |= {"filters": filters, "typed": vars(filters), "named": known, "names": names}
+    context |= {"page": region.value, "region": region, "done_to": done_to}
+    context["rows"] = queries.with_targets(rows, done_to.value or {})
+    here = filters.query(after=str(filters.after or ""))
+    return push_url(_render(request, template, context), f"{request.path}?{here}" if here else request.path)
+
+
+@needs(permissions.VIEW)
+@require_safe
+def export(request: HttpRequest, form: str) -> HttpResponseBase:
+    """Stream the actions that the filter names; 400 with the reason for a filter that is not understood."""
+    now, known = timezone.now(), Form(form)
+    try:
+        filters = filter_of(request, ActionFilter)
+        exported = export_audit.export_actions(filters=filters, form=known, user=request.user, now=now)
+    except BadFilter as exc:
+        return HttpResponse(str(exc), status=400, content_type=PLAIN)
+    response = StreamingHttpResponse(streamed(exported.lines), content_type=TYPES[known])
+    return named(response, f"audit-{now:%Y%m%d-%H%M%S}.{known}")
+
+
+def _render(request: HttpRequest, template: str, context: dict[str, Any], *, status: int = 200) -> HttpResponse:
+    return render(request, f"deadletters/audit/{template}", context, status=status)

@@ -1,0 +1,227 @@
+"""In a project with another language every word of the pages is translated, and nothing that is stored."""
+
+import re
+import shutil
+from itertools import cycle
+from uuid import UUID
+
+import pytest
+from django.db import connection, transaction
+from django.test import override_settings
+from django.utils import translation
+
+from deadletters.core.labels import spaced
+from deadletters.core.stored import retold
+from deadletters.filters import (
+    CAUSES,
+    GROUP_SORTS,
+    GROUP_STATES,
+    GROUPED_BY,
+    LIVE_STATES,
+    RUN_STATES,
+    SOURCES,
+    TARGETS,
+)
+from deadletters.groups import rollup
+from deadletters.models import FailureGroup, GroupState, ItemState, RecoveryStatus, RunKind, RunState
+from deadletters.recovery.dispatcher import step_run
+from queues import wakeups
+from queues.core.outcomes import FailureReason
+from queues.models import DeliveryLogEntry, Destination, SourcePause
+from tests.support import pseudolanguage
+from tests.support.asking import ask, confirm
+from tests.support.changes import TABLES
+from tests.support.factories import a_letter, a_run, a_user
+from tests.support.pseudolanguage import MARKUP, WIDE, Reader
+from tests.support.rows import write_row
+from tests.support.urls import SECRET, address, names
+from tests.support.waiting import a_held_stream, a_message, a_worker, at, lease
+from tests.web.audit.test_audited import DONE, FILES, READS, made
+from tests.web.conftest import HTMX
+
+pytestmark = [
+    pytest.mark.django_db,
+    pytest.mark.skipif(not shutil.which("xgettext"), reason="gettext is not installed"),
+]
+
+DATA = (
+    *(SECRET, "no such order", "called the bank", "the bank asks", "the city", "it loops", "it was right", "asked to"),
+    *("night shift", "night", "day", "deploying", "shop.PlaceOrder", "by.Hand", "ValueError", "order_id", "order"),
+    *("root", "olga", "lea", "vera", "bank", "shop", "totals", "tenant", "headers", "host-a", "city", "Bonn"),
+)
+"""What rows and forms of these tests hold."""
+
+SAME = ("Deadletters", "UTC", "CSV", "JSON Lines", "JSON", "https", r"build-\d", r"[0-9a-f-]{8,}", r"\d+\xa0bytes")
+"""Names, ids, and sizes, which Django's own catalogues translate."""
+
+OF_OTHERS = ("wh_inbox", "Expecting value")
+"""A table as the audit notes it, and what Python says of a text that is no JSON."""
+
+NO_WORDS = re.compile(rf"\b(?:{'|'.join([*DATA, *SAME, *OF_OTHERS])})\b")
+TOKENS = re.compile(r"“\w+”|\w+(?:, \w+)+", re.ASCII)
+"""How a refusal quotes and lists what an address may hold."""
+
+
+@pytest.fixture(scope="session")
+def locale(tmp_path_factory):
+    return pseudolanguage.make(tmp_path_factory.mktemp("words"))
+
+
+@pytest.fixture(autouse=True)
+def foreign(locale, monkeypatch):
+    monkeypatch.setattr(wakeups, "send", lambda wakeup: None)
+    monkeypatch.setattr(translation, "_trans", type(translation._trans)())  # which reads USE_I18N only once
+    with override_settings(USE_I18N=True, LANGUAGE_CODE=pseudolanguage.CODE, LOCALE_PATHS=[locale]):
+        yield
+
+
+@pytest.fixture
+def root(signed_in):
+    return signed_in(a_user("root", is_superuser=True))
+
+
+def untranslated(response) -> set[str]:
+    """Return the texts of an answer that hold an English word."""
+    page = response.content.decode()
+    assert MARKUP not in page or "html" not in response["Content-Type"]
+    texts = [TOKENS.sub("", text) if response.status_code == 400 else text for text in Reader(page).texts]
+    return {text.strip() for text in texts if re.search("[A-Za-z]{2}", NO_WORDS.sub("", text))}
+
+
+def stored() -> str:
+    tables = (*TABLES, "operator_actions", "dead_letter_deaths")
+    with connection.cursor() as cursor:
+        cursor.execute(" UNION ALL ".join(f"SELECT t::text FROM {table} t" for table in tables))
+        return "\n".join(row for (row,) in cursor.fetchall())
+
+
+def varied_letters():
+    kinds = zip(CAUSES, cycle(RecoveryStatus), cycle(SOURCES.values()), cycle([0, 2, 2, 0, 3, 1]))
+    letters = [
+        a_letter(
+            cause=cause,
+            status=status,
+            source_table=source,
+            operator_disposition=decided,
+            failure_reason=n,
+            deaths=n % 3 + 1,
+            generation=f"build-{n}",
+            message_type="δ" * (n + 1),
+            subjects=[("order", "42")],
+            dead_lettered_at=at(seconds=-(7**n)),
+            quiet_until=at(days=n - 4),
+        )
+        for n, (cause, status, source, decided) in enumerate(kinds)
+    ]
+    for life, outcome in enumerate(("success", "failure", "terminal", "delayed", "worker_lost", "released"), 1):
+        ran = {"life": life, "attempt": 1, "outcome": outcome, "duration_ms": 5, "generation": "build-1"}
+        DeliveryLogEntry.objects.create(source="wh_inbox", message_id=letters[0].source_id, **ran)
+    rollup.fold()
+    return letters
+
+
+def varied_pages():
+    """Make letters, groups, runs and messages in each of their states; yield their addresses."""
+    letters = varied_letters()
+    yield from (address("letter", letter) for letter in letters)
+    quiet = {"quiet_until_count": 9, "quiet_until_generation": "build-9"}
+    for group, state in zip(FailureGroup.objects.all(), GroupState, strict=False):
+        FailureGroup.objects.filter(pk=group.pk).update(state=state, fixed_in_generation="build-2", **quiet)
+        yield address("group", group)
+    for state, kind in zip(RunState, cycle([RunKind.PERSON, RunKind.SCHEDULE])):
+        states = list(ItemState) if state == RunState.RUNNING else []
+        why = "stopped by olga" if state == RunState.STOPPED else ""
+        yield address("run", a_run(letters, states=states, state=state, kind=kind, stop_reason=why, plan={"rate": 2}))
+    for columns in (lease(), {"scheduled_for": at(minutes=90)}, {"stream_id": a_held_stream().stream_id}):
+        yield address("live_message", "inbox", a_message(**columns))
+    a_worker(metadata={"generation": "build-1", "draining": "wh_inbox"})
+    write_row("wh_outbox")
+    Destination.objects.create(name="bank", state="open", failures=4, opened_at=at(hours=-1), retry_at=at(minutes=5))
+    SourcePause.objects.create(source="wh_outbox", kind="destination", value="bank", paused_by="lea")
+    yield from (address(name) for name in names() if name not in ("patterns", "healthz", "readyz", *READS))
+
+
+def test_every_word_of_every_page_is_translated(root):
+    pages = list(varied_pages())
+
+    assert {text: here for here in pages for text in untranslated(root.get(here, follow=True))} == {}
+
+
+FILTERS = {
+    "letters": [
+        "status=given_up&again=yes&disposition=hold&owner=-&type=δ&reason=throttled&cause=terminal&source=inbox",
+        f"destination=δ&perspective=δ&stream={UUID(int=1)}&subject=δ:1&generation=δ&payload=δδδ&q=δ&since=2d&until=1h",
+        *(f"{name}=1" for name in ("status", "cause", "source", "subject", "group", "fingerprint", "payload", "since")),
+        *("δ=1", "size=1", "after=1", "q=1&q=2", "q=%00", 'search="', "search=staus:1"),
+    ],
+    "groups": [
+        *(f"state={state}&sort={sort}" for state, sort in zip(GROUP_STATES, cycle(GROUP_SORTS))),
+        *(f"by={by}" for by in GROUPED_BY if by != "reason"),  # whose links have the filter's value for a title
+        *("by=type&owner=δ", "sort=1", "owner=δ&type=δ&q=δ"),
+    ],
+    "runs": [f"state={state}&kind=replay&actor=δ&build=δ" for state in RUN_STATES],
+    "audit": [*(f"target={target}&action=run_now&actor=δ&q=δ&since=5m" for target in TARGETS), "letter=1"],
+    "live_messages": [*(f"state={state}&type=δ" for state in LIVE_STATES), "q=1"],
+    "subjects": ["type=δ&q=δ"],
+    "letter": ["δ=1", "in=1"],
+}
+
+
+def test_filters_are_said_and_refused_in_the_language(root):
+    varied_letters()
+    pages = [f"{address(name)}?{query}" for name, queries in FILTERS.items() for query in queries]
+
+    assert {text: here for here in pages for text in untranslated(root.get(here, headers=HTMX))} == {}
+
+
+WRONG = {"reason": "", "text": "", "name": "", "owner": "δ" * 200, "canary": "δ", "scope": "", "what": "δ"}
+
+
+def test_forms_answer_in_the_language_and_store_english(root):
+    found = {}
+    for name in sorted(set(DONE) - FILES):
+        with transaction.atomic():
+            (here, typed), _ = made(root, name)
+            answers = [root.post(here, form, follow=True) for form in (typed | WRONG, typed)]
+            answers.append(root.get(address("audit")))
+            found |= {text: name for answer in answers for text in untranslated(answer)}
+            assert not WIDE.search(stored()), name
+            transaction.set_rollback(True)
+
+    assert found == {}
+
+
+def test_what_is_put_into_words_for_a_row_or_an_export_is_english(root):
+    letter, matching = a_letter(), {"scope": "matching", "filter": "status=open"}
+    step_run(a_run(state=RunState.FREEZING, scope={}).pk)
+    step_run(a_run([letter], state=RunState.RUNNING, plan={"canary": -1}).pk)
+    root.post(address("prepare_run"), matching)
+    confirm(root, ask(root, **matching))
+
+    exported = "".join(root.get(address(name)).getvalue().decode() for name in READS)
+
+    assert not WIDE.search(stored() + exported)
+    for said in ("Dead letters in state open", "This is no scope of a run.", "Canary must be a whole number"):
+        assert said in stored()
+
+
+def test_each_reason_for_which_the_database_skips_a_letter_is_translated():
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT prosrc FROM pg_proc WHERE proname = 'recovery_skip_words'")
+        reasons = re.findall("THEN '([^']+)'", cursor.fetchone()[0])
+
+    assert reasons
+    assert [why for why in reasons if re.search("[a-z]", retold(f"not sent: {why}"))] == []
+
+
+def test_a_name_that_others_wrote_is_not_taken_for_a_word():
+    assert all(WIDE.search(spaced(reason.name.lower())) for reason in FailureReason)
+    assert (spaced("Owner"), retold("Owner")) == ("Owner", "Owner")
+
+
+def test_a_page_holds_nothing_of_the_language_of_the_reader_before(root):
+    varied_letters()
+    for here in map(address, ("overview", "letters", "letter", "groups", "group", "run", "queues")):
+        assert WIDE.search(root.get(here).content.decode())
+        with translation.override("en"):
+            assert not WIDE.search(root.get(here).content.decode()), here

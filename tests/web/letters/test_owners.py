@@ -1,0 +1,65 @@
+"""Whose a letter or a group is: who is offered, and what is said of a name that is nobody's."""
+
+import pytest
+
+from deadletters.groups import rollup
+from deadletters.models import DeadLetter, FailureGroup
+from tests.support.factories import a_letter, a_user
+from tests.support.urls import address
+from tests.web.conftest import HTMX
+
+pytestmark = pytest.mark.django_db
+
+
+@pytest.fixture
+def group():
+    a_letter()
+    rollup.fold()
+    return FailureGroup.objects.get()
+
+
+def assign(page, group, owner, **headers):
+    form = {"owner": owner, "row_version": str(group.row_version)}
+    return page.post(address("triage_group", group), form, headers=headers)
+
+
+def test_those_who_may_triage_are_offered(page, viewer, stranger):
+    a_user("root", is_superuser=True)
+    a_user("gone", "Operators", is_active=False)
+
+    assert page.get(address("people"), headers=HTMX).content.decode().split("\n")[0] == (
+        '<option value="olga"></option><option value="root"></option>'
+    )
+
+
+@pytest.mark.parametrize(
+    ("owner", "doubt"),
+    [
+        ("ogla", "No account that may triage is called “ogla”. Did you mean “olga”?"),
+        ("OLGA", "No account that may triage is called “OLGA”. Did you mean “olga”?"),
+        ("payments", "No account that may triage is called “payments”."),
+    ],
+)
+def test_a_name_that_is_nobodys_is_kept_and_doubted(page, group, owner, doubt):
+    assert doubt in assign(page, group, owner, **HTMX).content.decode()
+    group.refresh_from_db()
+    assert group.owner == owner
+
+    assign(page, group, "")
+    group.refresh_from_db()
+    assign(page, group, owner)
+    assert doubt in page.get(address("group", group)).content.decode()
+
+
+def test_the_name_of_an_account_is_not_doubted(page, group):
+    assert "No account" not in assign(page, group, "olga", **HTMX).content.decode()
+
+
+def test_an_owner_of_many_letters_is_doubted_too(page, group):
+    letter = DeadLetter.objects.get()
+    asked = page.post(address("ask_many"), {"verb": "assign", "scope": "picked", "letter": str(letter.pk)}, follow=True)
+    form = {"verb": "assign", "scope": "picked", "letter": str(letter.pk), "count": "1", "value": "ogla"}
+
+    done = page.post(address("change_many"), {**form, "asked_at": asked.context["asked_at"]}, follow=True)
+
+    assert "Did you mean “olga”?" in done.content.decode()
