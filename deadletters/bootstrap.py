@@ -12,7 +12,7 @@ from django.apps.registry import Apps
 from deadletters.core.permissions import GROUPS
 from deadletters.core.wakeups import SCHEDULE, STEP
 from deadletters.policies.rules import DEFAULT_POLICIES
-from queues.bootstrap import make_row
+from queues.bootstrap import create_periodic_task
 from queues.conf import conf
 
 HOUSE_SECONDS = 300
@@ -64,9 +64,11 @@ def make_policies(using: str, apps: Apps = present, **_: Any) -> None:
 
 def make_beat_rows(**_: Any) -> None:
     """Make the beat rows that are missing."""
-    make_row("dead letters: fold counts", "deadletters.fold_counts", seconds=conf().tick_seconds, queue="recovery")
-    make_row("dead letters: step runs", STEP.task, seconds=conf().tick_seconds, queue=STEP.queue)
-    make_row("dead letters: recover what is due", SCHEDULE.task, seconds=60, queue=SCHEDULE.queue)
-    make_row("dead letters: check builds", "deadletters.check_builds", seconds=15, queue=STEP.queue)
-    make_row("dead letters: sweep recoveries", "deadletters.sweep_recoveries", seconds=60, queue=STEP.queue)
-    make_row("dead letters: keep house", "deadletters.keep_house", seconds=HOUSE_SECONDS, queue="recovery")
+    create_periodic_task(
+        "dead letters: fold counts", "deadletters.fold_counts", seconds=conf().tick_seconds, queue="recovery"
+    )
+    create_periodic_task("dead letters: step runs", STEP.task, seconds=conf().tick_seconds, queue=STEP.queue)
+    create_periodic_task("dead letters: recover what is due", SCHEDULE.task, seconds=60, queue=SCHEDULE.queue)
+    create_periodic_task("dead letters: check builds", "deadletters.check_builds", seconds=15, queue=STEP.queue)
+    create_periodic_task("dead letters: sweep recoveries", "deadletters.sweep_recoveries", seconds=60, queue=STEP.queue)
+    create_periodic_task("dead letters: keep house", "deadletters.keep_house", seconds=HOUSE_SECONDS, queue="recovery")

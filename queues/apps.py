@@ -22,7 +22,7 @@ class QueuesConfig(AppConfig):
 
         conf()
         autodiscover_modules("handlers")
-        post_migrate.connect(partitions.make_after_migrate, sender=self)
-        post_migrate.connect(bootstrap.make_rows, sender=self)
+        post_migrate.connect(partitions.create_after_migrate, sender=self)
+        post_migrate.connect(bootstrap.create_periodic_tasks, sender=self)
         post_migrate.connect(perspectives.subscribe_after_migrate, sender=self)
         post_migrate.connect(hooks.subscribe_after_migrate, sender=self)

@@ -13,15 +13,19 @@ from queues.core.sources import INBOX
 from queues.wakeups import CELERY_QUEUES, DRAIN_TASK
 
 
-def make_rows(**_: Any) -> None:
+def create_periodic_tasks(**_: Any) -> None:
     """Make the rows that are missing: one tick for each source, one for folding counters, one for keeping house."""
     for source, queue in CELERY_QUEUES.items():
-        make_row(f"queues: tick {queue}", DRAIN_TASK, seconds=conf().tick_seconds, args=[source], queue=queue)
-    make_row("queues: fold counters", "queues.fold_counters", seconds=conf().tick_seconds, queue=CELERY_QUEUES[INBOX])
-    make_row("queues: keep house", "queues.keep_house", seconds=3600, queue=CELERY_QUEUES[INBOX])
+        create_periodic_task(
+            f"queues: tick {queue}", DRAIN_TASK, seconds=conf().tick_seconds, args=[source], queue=queue
+        )
+    create_periodic_task(
+        "queues: fold counters", "queues.fold_counters", seconds=conf().tick_seconds, queue=CELERY_QUEUES[INBOX]
+    )
+    create_periodic_task("queues: keep house", "queues.keep_house", seconds=3600, queue=CELERY_QUEUES[INBOX])
 
 
-def make_row(name: str, task: str, *, seconds: float, queue: str, args: Sequence[str] = ()) -> None:
+def create_periodic_task(name: str, task: str, *, seconds: float, queue: str, args: Sequence[str] = ()) -> None:
     """Make a beat row unless there is one of this name, or no django_celery_beat; rounded to whole seconds."""
     if not apps.is_installed("django_celery_beat"):
         return

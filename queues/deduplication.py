@@ -9,7 +9,7 @@ MAX_PAGES = 1_000
 """Pages of ids looked at in one go."""
 
 
-def forget_old() -> int:
+def delete_expired() -> int:
     """Forget ids seen too long ago whose message neither waits nor is dead; return how many. Commits page by page."""
     days = conf().deduplication_days
     if days is None:

@@ -17,7 +17,7 @@ from queues.core.sources import INBOX
 from queues.store import hooks
 
 
-def dead_letter_of(message: Message) -> DeadLetter:
+def parse_dead_letter(message: Message) -> DeadLetter:
     """Return what the handler of a reaction gets; raises PayloadUnreadable when the message tells of no letter."""
     return words.dead_letter_of(message, read=_read, limits=conf().payload_limits())
 

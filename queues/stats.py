@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from queues.store import counts
-from queues.store.counters import flows
+from queues.store.counters import get_counters
 from queues.store.counts import SourceStats
 
 
@@ -21,12 +21,12 @@ class Stats:
         return all(source.adds_up for source in self.sources)
 
 
-def depths() -> Mapping[str, int]:
+def get_depths() -> Mapping[str, int]:
     """Return how many messages each source has, exactly, at a cost that does not depend on it."""
-    return {source: flow.depth for source, flow in flows().items()}
+    return {source: flow.depth for source, flow in get_counters().items()}
 
 
-def stats() -> Stats:
+def get_stats() -> Stats:
     """Return the sources with all their rows counted: reads the work tables whole."""
     sources = tuple(counts.read())
     return Stats(at=sources[0].at, sources=sources)

@@ -20,14 +20,14 @@ def drain_source(source: str) -> None:
     if report.more:
         wakeups.send_wakeup(source)
     if report.messages:  # a worker that is busy draining has no time for the task of the beat
-        counters.fold(at_most=counters.FOLD_ROWS)
+        counters.roll_up(limit=counters.ROLL_UP_BATCH_SIZE)
 
 
 @worker_ready.connect
 def make_months(**_: Any) -> None:
     """Make the delivery log's months before a worker needs them."""
     try:
-        partitions.make_ahead(conf().delivery_log_months_ahead)
+        partitions.create_upcoming(conf().delivery_log_months_ahead)
     finally:
         connection.close()  # the pool's processes are forked from this one
 
@@ -35,14 +35,14 @@ def make_months(**_: Any) -> None:
 @shared_task(name="queues.keep_house", ignore_result=True)
 def keep_house() -> None:
     """Make the delivery log's months ahead and drop old ones; forget old ids, and processes that are long gone."""
-    partitions.make_ahead(conf().delivery_log_months_ahead)
+    partitions.create_upcoming(conf().delivery_log_months_ahead)
     if (days := conf().delivery_log_retention_days) is not None:
         partitions.drop_expired(days)
     heartbeat.forget_the_dead()
-    deduplication.forget_old()
+    deduplication.delete_expired()
 
 
 @shared_task(name="queues.fold_counters", ignore_result=True)
 def fold_counters() -> None:
     """Add the waiting changes of the sources' flows to their totals."""
-    counters.fold()
+    counters.roll_up()

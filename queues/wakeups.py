@@ -42,10 +42,10 @@ def _drain_of(source: str) -> Wakeup:
 
 def wake(source: str) -> None:
     """Ask for a drain of the source when the present transaction commits; see `wake_up`."""
-    wake_up(_drain_of(source))
+    send_on_commit(_drain_of(source))
 
 
-def wake_up(wakeup: Wakeup) -> None:
+def send_on_commit(wakeup: Wakeup) -> None:
     """Send a wake-up when the present transaction commits, or now without one.
 
     Equal ones of this process that follow each other within WAKEUP_FOLD_MS become one: the first goes at once, one

@@ -2,13 +2,13 @@
 
 from django.contrib import admin
 
-from deadletters.admin.base import ReadingAdmin, group_of, letter_of, run_of
+from deadletters.admin.base import ReadOnlyAdmin, group_of, letter_of, run_of
 from deadletters.models import LastVisit, Note, OperatorAction, SavedView
 from queues.admin.base import MAX_LINE, masked, masked_json
 
 
 @admin.register(OperatorAction)
-class OperatorActionAdmin(ReadingAdmin):
+class OperatorActionAdmin(ReadOnlyAdmin):
     searched = ("dead_letter_id", "group_id", "run_id")
     ordering = ("-at", "-id")
     list_display = ("at", "actor", "action", "dead_letter_id", "group_id", masked("reason", limit=MAX_LINE))
@@ -19,7 +19,7 @@ class OperatorActionAdmin(ReadingAdmin):
 
 
 @admin.register(Note)
-class NoteAdmin(ReadingAdmin):
+class NoteAdmin(ReadOnlyAdmin):
     searched = ("dead_letter", "group")
     ordering = ("-id",)
     list_display = ("written_at", "author", "dead_letter_id", "group_id", masked("text", limit=MAX_LINE))
@@ -27,14 +27,14 @@ class NoteAdmin(ReadingAdmin):
 
 
 @admin.register(SavedView)
-class SavedViewAdmin(ReadingAdmin):
+class SavedViewAdmin(ReadOnlyAdmin):
     searched = ("owner_id",)
     ordering = ("-id",)
     list_display = ("name", "page", "owner", "is_shared", "created_at")
 
 
 @admin.register(LastVisit)
-class LastVisitAdmin(ReadingAdmin):
+class LastVisitAdmin(ReadOnlyAdmin):
     searched = ("visitor_id",)
     ordering = ("-id",)
     list_display = ("visitor_id", "page", "seen_at", "previous_at")

@@ -9,12 +9,12 @@ from django.db import transaction
 from django.db.models import Model, QuerySet
 from django.http import HttpRequest
 
-from deadletters.admin.base import ReadingAdmin
+from deadletters.admin.base import ReadOnlyAdmin
 from deadletters.audit import log
 from deadletters.audit.log import Actor
 
 
-class AuditedAdmin(ReadingAdmin):
+class AuditedAdmin(ReadOnlyAdmin):
     """A small table that those change who have its model permissions.
 
     thing: what the audit calls a row. stamped: columns that say who and when, set by the admin and not by hand.

@@ -12,13 +12,13 @@ from django.utils.html import format_html
 from deadletters.core import permissions
 from deadletters.filters import reason_name
 from queues.admin.base import EMPTY
-from queues.admin.base import ReadingAdmin as BoundedAdmin
+from queues.admin.base import ReadOnlyAdmin as BoundedAdmin
 
 MAX_ROWS = 100
 """Rows of another table that are shown on a page."""
 
 
-class ReadingAdmin(BoundedAdmin):
+class ReadOnlyAdmin(BoundedAdmin):
     """A table that those see who may see dead letters, whatever model permissions they have."""
 
     def has_view_permission(self, request: HttpRequest, obj: Model | None = None) -> bool:  # noqa: ARG002 - Django gives them

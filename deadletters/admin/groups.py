@@ -11,7 +11,7 @@ from django.contrib.admin.widgets import AdminIntegerFieldWidget, AdminSplitDate
 from django.db.models import Model, Q
 from django.utils import timezone
 
-from deadletters.admin.base import MAX_ROWS, ReadingAdmin, group_of, link
+from deadletters.admin.base import MAX_ROWS, ReadOnlyAdmin, group_of, link
 from deadletters.admin.letters import notes, page_of
 from deadletters.admin.triaging import TriageAdmin, TriageForm, line
 from deadletters.groups.queries import counts
@@ -153,7 +153,7 @@ class FailureGroupAdmin(TriageAdmin):
 
 
 @admin.register(GroupAlias)
-class GroupAliasAdmin(ReadingAdmin):
+class GroupAliasAdmin(ReadOnlyAdmin):
     searched = ("alias",)
     ordering = ("alias",)
     list_display = ("alias", "group_id", "merged_by", "merged_at")
@@ -161,7 +161,7 @@ class GroupAliasAdmin(ReadingAdmin):
 
 
 @admin.register(GroupDelta)
-class GroupDeltaAdmin(ReadingAdmin):
+class GroupDeltaAdmin(ReadOnlyAdmin):
     """Changes of groups' counts that wait to be folded."""
 
     searched = ("id",)
@@ -170,7 +170,7 @@ class GroupDeltaAdmin(ReadingAdmin):
 
 
 @admin.register(SubjectDelta)
-class SubjectDeltaAdmin(ReadingAdmin):
+class SubjectDeltaAdmin(ReadOnlyAdmin):
     """Changes of subjects' counts that wait to be folded."""
 
     searched = ("id",)

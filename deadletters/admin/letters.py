@@ -10,7 +10,7 @@ from django.db.models import Model, Q, QuerySet
 from django.http import HttpRequest
 from django.urls import NoReverseMatch, reverse
 
-from deadletters.admin.base import MAX_ROWS, ReadingAdmin, cause_of, letter_of, link, reason_of, words
+from deadletters.admin.base import MAX_ROWS, ReadOnlyAdmin, cause_of, letter_of, link, reason_of, words
 from deadletters.admin.triaging import TriageAdmin, TriageForm, line
 from deadletters.filters import reason_name
 from deadletters.groups.queries import counts
@@ -135,7 +135,7 @@ class DeadLetterAdmin(TriageAdmin):
 
 
 @admin.register(DeadLetterDeath)
-class DeadLetterDeathAdmin(ReadingAdmin):
+class DeadLetterDeathAdmin(ReadOnlyAdmin):
     heavy = ("failure_detail",)
     searched = ("dead_letter",)
     ordering = ("-id",)

@@ -4,7 +4,7 @@ from django.contrib import admin
 from django.urls import NoReverseMatch, reverse
 from django.utils.html import format_html
 
-from deadletters.admin.base import ReadingAdmin, group_of, letter_of, run_of
+from deadletters.admin.base import ReadOnlyAdmin, group_of, letter_of, run_of
 from deadletters.models import Generation, RecoveryItem, RecoveryPass, RecoveryRun
 from deadletters.recovery.queries.replays import of_build
 from queues.admin.base import EMPTY, MAX_LINE, masked, masked_json
@@ -21,7 +21,7 @@ def page_of(run: RecoveryRun) -> str:
 
 
 @admin.register(RecoveryRun)
-class RecoveryRunAdmin(ReadingAdmin):
+class RecoveryRunAdmin(ReadOnlyAdmin):
     """Runs; `scope` may list thousands of ids, so that a list never reads it."""
 
     heavy = ("scope", "plan")
@@ -40,7 +40,7 @@ class RecoveryRunAdmin(ReadingAdmin):
 
 
 @admin.register(RecoveryItem)
-class RecoveryItemAdmin(ReadingAdmin):
+class RecoveryItemAdmin(ReadOnlyAdmin):
     searched = ("item_id", "run", "dead_letter_id")
     ordering = ("-item_id",)
     list_display = ("item_id", "run_id", "dead_letter_id", "state", "is_canary", "sent_at", "ended_at")
@@ -52,7 +52,7 @@ class RecoveryItemAdmin(ReadingAdmin):
 
 
 @admin.register(Generation)
-class GenerationAdmin(ReadingAdmin):
+class GenerationAdmin(ReadOnlyAdmin):
     searched = ("service",)
     ordering = ("-first_seen_at", "-id")
     list_display = ("service", "build", "first_seen_at", "last_seen_at", "replay_begun_at", "replay_ended_at")
@@ -67,7 +67,7 @@ class GenerationAdmin(ReadingAdmin):
 
 
 @admin.register(RecoveryPass)
-class RecoveryPassAdmin(ReadingAdmin):
+class RecoveryPassAdmin(ReadOnlyAdmin):
     """Walks that bring letters in line with a policy or group that changed; none, most of the time."""
 
     searched = ("group_id",)

@@ -9,7 +9,7 @@ from django.contrib.admin.widgets import AdminTextInputWidget
 from django.db.models import Model
 from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
 
-from deadletters.admin.base import ReadingAdmin
+from deadletters.admin.base import ReadOnlyAdmin
 from deadletters.core import permissions
 from deadletters.core.exceptions import BadChange, NoSuchGroup, NoSuchLetter, StaleChange
 from deadletters.letters.services import Changed
@@ -47,7 +47,7 @@ class TriageForm(_ModelForm):
         """Leave the instance as it was read: it is not saved, and the service checks the values."""
 
 
-class TriageAdmin(ReadingAdmin):
+class TriageAdmin(ReadOnlyAdmin):
     """A table whose columns named in `triaged` are changed by those who may triage; all others are facts."""
 
     triaged: Sequence[str] = ()

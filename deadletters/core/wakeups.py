@@ -11,14 +11,14 @@ SCHEDULE = Wakeup(task="deadletters.recover_due", queue="recovery")
 
 def wake() -> None:
     """Have the open runs stepped when the present transaction commits: an answer came, or a person acted."""
-    wakeups.wake_up(STEP)
+    wakeups.send_on_commit(STEP)
 
 
 def wake_in(seconds: float) -> None:
     """Have the open runs stepped so long after the present transaction commits: a rate allows more by then."""
-    wakeups.wake_up(replace(STEP, delay_seconds=seconds))
+    wakeups.send_on_commit(replace(STEP, delay_seconds=seconds))
 
 
 def wake_schedule() -> None:
     """Have the schedule look at what is due, and go on with its passes, when the present transaction commits."""
-    wakeups.wake_up(SCHEDULE)
+    wakeups.send_on_commit(SCHEDULE)

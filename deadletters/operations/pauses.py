@@ -79,7 +79,7 @@ def resume(*, pause_id: int, user: Any, reason: str = "") -> SourcePause:
     if ended is None:
         raise NoSuchPause(str(pause_id))
     SourcePause.objects.filter(pk=pause_id).delete()
-    controls.look_again(_queues_of(ended))
+    controls.reschedule_streams(_queues_of(ended))
     log.record(actor=by, action="resume", before=describe(ended), reason=_reason(reason))
     wakeups.wake(ended.source)
     return ended
@@ -98,7 +98,7 @@ def try_destination(*, name: str, user: Any, reason: str = "") -> bool:
     if found.state == CircuitState.CLOSED:
         return False
     Destination.objects.filter(pk=found.pk).update(retry_at=Now(), changed_at=Now())
-    controls.look_again([Source.OUTBOX], found.retry_at)
+    controls.reschedule_streams([Source.OUTBOX], found.retry_at)
     before = {"destination": name, "retry_at": found.retry_at and found.retry_at.isoformat()}
     log.record(actor=by, action="try_destination", before=before, after={"destination": name}, reason=_reason(reason))
     wakeups.wake(Source.OUTBOX)
@@ -132,7 +132,7 @@ def check_pause(*, source: str | None, kind: str | None, value: str | None, unti
 
 
 def _check_until(until: datetime | None) -> None:
-    if values.moment("until")(until) is not None and until is not None and until <= controls.clock():
+    if values.moment("until")(until) is not None and until is not None and until <= controls.database_now():
         raise BadChange("until", _("must be in the future"))
 
 

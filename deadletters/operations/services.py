@@ -20,7 +20,7 @@ from queues.core.sources import Queue
 from queues.core.text import storable
 from queues.models import Source, Stream
 from queues.store import controls
-from queues.store.controls import Started, Stopped
+from queues.store.controls import RunNowResult, StopResult
 
 MAX_REASON = 2_000
 """Characters of a reason."""
@@ -34,21 +34,21 @@ class Moved:
 
 
 @transaction.atomic
-def run_now(*, source: str, message_id: UUID, user: Any, reason: str = "") -> Started:
+def run_now(*, source: str, message_id: UUID, user: Any, reason: str = "") -> RunNowResult:
     """Make a waiting message due now, a stopped one too. Raises PermissionDenied, NoSuchMessage."""
     by = actor(user, permissions.RECOVER)
     before = _found(source, message_id)
     started = controls.run_now(source, message_id)
     if started is None:
         raise NoSuchMessage(str(message_id))
-    if started is not Started.IN_FLIGHT:
+    if started is not RunNowResult.IN_FLIGHT:
         _record(by, "run_now", source, message_id, before, {"outcome": str(started)}, reason)
         wakeups.wake(source)
     return started
 
 
 @transaction.atomic
-def stop(*, source: str, message_id: UUID, user: Any, reason: str = "") -> Stopped:
+def stop(*, source: str, message_id: UUID, user: Any, reason: str = "") -> StopResult:
     """Park a message until somebody runs it; a claim of it is revoked. Raises PermissionDenied, NoSuchMessage.
 
     What runs of it ends without effect on the database and without being counted.
@@ -58,7 +58,7 @@ def stop(*, source: str, message_id: UUID, user: Any, reason: str = "") -> Stopp
     stopped = controls.stop(source, message_id)
     if stopped is None:
         raise NoSuchMessage(str(message_id))
-    if stopped is not Stopped.ALREADY:
+    if stopped is not StopResult.ALREADY:
         _record(by, "stop", source, message_id, before, {"outcome": str(stopped)}, reason)
         wakeups.wake(source)  # its stream was given up with it: what others of the stream ran runs again
     return stopped
@@ -76,7 +76,7 @@ def dead_letter(*, source: str, message_id: UUID, user: Any, reason: str) -> Mov
         raise NoReason(_("for those who find the letter"))
     before = _found(source, message_id)
     Store().lock([before.dead_letter_id] if before.dead_letter_id else [])
-    controls.lock_stream_of(source, message_id)
+    controls.lock_message_stream(source, message_id)
     holds = _holds(source, message_id)
     letter_id = move_by_hand(source, message_id, reason=before.failure_reason, error=said, holds=holds)
     if letter_id is None:

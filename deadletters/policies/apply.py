@@ -17,7 +17,7 @@ from deadletters.models import RecoveryPass
 from deadletters.policies import decisions, walks
 from deadletters.policies.decisions import Decided, Looked
 from deadletters.policies.rules import Decision, Disposition, Policy, decide, next_look, policy_for
-from queues.store.controls import clock
+from queues.store.controls import database_now
 
 BATCH_ROWS = 1_000
 """Letters that one transaction looks at."""
@@ -101,7 +101,7 @@ def align(ids: Sequence[UUID]) -> int:
     if not ids:
         return 0
     decisions.lock(ids)
-    policies, now = decisions.policies(), clock()
+    policies, now = decisions.policies(), database_now()
     decided = (aligned(letter, policies, now) for letter in decisions.look_at(ids))
     decisions.write([one for one in decided if one is not None])
     return len(ids)

@@ -13,7 +13,7 @@ from deadletters.policies import apply as passes
 from deadletters.policies import decisions, walks
 from deadletters.policies.decisions import Looked
 from deadletters.policies.rules import Decision, Policy, decide, next_look, policy_for
-from queues.store.controls import clock
+from queues.store.controls import database_now
 
 SIMULATE_SECONDS = 2.0
 PART_ROWS = 5_000
@@ -106,7 +106,7 @@ def simulate(change: Change, *, seconds: float = SIMULATE_SECONDS) -> Simulation
     looked_at, is_complete = 0, True
     if change.matters:
         before, after = change.sides(decisions.policies())
-        now = clock()
+        now = database_now()
         for letters in _parts(change, until=time.monotonic() + seconds):
             if letters is None:
                 is_complete = False

@@ -22,7 +22,7 @@ from deadletters.recovery.plan import Plan
 from deadletters.recovery.snapshot import freeze
 from deadletters.recovery.standings import Counts, Standing
 from queues import wakeups
-from queues.store.controls import clock
+from queues.store.controls import database_now
 
 log = structlog.get_logger(__name__)
 
@@ -70,7 +70,7 @@ def _step_next(idle: set[UUID], counts: Counts) -> _Stepped | None:
     if run is None:
         return None
     did_something = _step_alone(run, counts)
-    stepped_at = clock()
+    stepped_at = database_now()
     RecoveryRun.objects.filter(pk=run.pk).update(stepped_at=stepped_at)
     counts.stamp(run.run_id, stepped_at)
     return _Stepped(run_id=run.run_id, did_something=did_something)
@@ -181,7 +181,7 @@ def _send(run: RecoveryRun, plan: Plan, standing: Standing, counts: Counts) -> b
     count = sum(number for source, number in sent.items() if source)
     counts.note(run, standing, sent=count, skipped=sent.get("", 0))
     if plan.rate:
-        RecoveryRun.objects.filter(pk=run.pk).update(rate_tokens=tokens - count, rate_refilled_at=clock())
+        RecoveryRun.objects.filter(pk=run.pk).update(rate_tokens=tokens - count, rate_refilled_at=database_now())
         if sent:
             steps.wake_in(max(1 / plan.rate, PACE_SECONDS))
     for source in filter(None, sent):
@@ -195,5 +195,5 @@ def _tokens(run: RecoveryRun, plan: Plan) -> float:
         return 0.0
     if run.rate_refilled_at is None:
         return 1.0
-    elapsed = (clock() - run.rate_refilled_at).total_seconds()
+    elapsed = (database_now() - run.rate_refilled_at).total_seconds()
     return min(run.rate_tokens + max(elapsed, 0.0) * plan.rate, max(plan.rate, 1.0))

@@ -15,7 +15,7 @@ from deadletters.recovery.queries import preview as previews
 from deadletters.recovery.queries import risks
 from deadletters.recovery.queries.preview import Ages, Kind, Streams, Unsendable
 from deadletters.recovery.queries.risks import Found
-from queues.store.controls import clock
+from queues.store.controls import database_now
 
 TOP = 8
 """Names of a breakdown that are told one by one."""
@@ -84,7 +84,7 @@ def preview(run_id: UUID) -> Preview:
 
     At most `previews.MAX_ITEMS` letters are looked at, and no part takes longer than `previews.PART_SECONDS`.
     """
-    now = clock()
+    now = database_now()
     with reading(previews.PART_SECONDS) as read:
         kinds = read("kinds of letters", lambda: previews.kinds(run_id)).value
         is_cut = read("size of the run", lambda: previews.is_cut(run_id)).value

@@ -34,7 +34,7 @@ from deadletters.policies.rules import (
 from deadletters.recovery import services
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.schedule import latest_scans
-from queues.store.controls import clock
+from queues.store.controls import database_now
 
 log = structlog.get_logger(__name__)
 
@@ -76,14 +76,14 @@ class State:
 
 def state(now: datetime | None = None) -> State:
     """Return whether the schedule recovers anything by itself at a time, by default the database's."""
-    at = now or clock()
+    at = now or database_now()
     scans = latest_scans(before=at)
     return State(until=suspended_until(scans, now=at), scans=scans)
 
 
 def recover_due(*, seconds: float) -> Report:
     """Scan until nothing is due, for about so long at most."""
-    began_at, until = _began_at(clock()), time.monotonic() + seconds
+    began_at, until = _began_at(database_now()), time.monotonic() + seconds
     looked_at = 0
     while batch := _scan(began_at):
         looked_at += batch
@@ -108,7 +108,7 @@ def _scan(began_at: datetime) -> int:
     """
     if not decisions.take_turn():
         return 0
-    now = clock()
+    now = database_now()
     due = decisions.lock_due(SCAN_ROWS, now)
     if not due:
         return 0

@@ -23,7 +23,7 @@ from deadletters.letters.queries.timeline import Event, Timeline
 from deadletters.models import DeadLetter, DeadLetterSubject, OperatorAction
 from queues.core.sources import Queue
 from queues.models import Source, Stream
-from queues.store.controls import rows_behind
+from queues.store.controls import count_stream_messages
 
 LETTERS = 50
 """Letters of a page."""
@@ -127,7 +127,7 @@ def streams(rows: Sequence[Row]) -> Sequence[SubjectStream]:
     counted = Counter((_queue_of(row.letter), row.letter.stream_id) for row in rows if row.letter.stream_id)
     most = counted.most_common(MAX_STREAMS)
     pairs = [(queue.name, stream_id) for (queue, stream_id), _ in most]
-    behind = rows_behind(pairs, MAX_BEHIND + 1)
+    behind = count_stream_messages(pairs, MAX_BEHIND + 1)
     held = _held(pairs)
     return [
         SubjectStream(

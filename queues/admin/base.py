@@ -31,7 +31,7 @@ else:
     _Admin = admin.ModelAdmin  # generic for the type checker only
 
 
-class ReadingAdmin(_Admin):
+class ReadOnlyAdmin(_Admin):
     """Shows a table's rows without changing them; lists cost the same however many there are.
 
     heavy: columns that are never read. columns: what a page shows; empty = all but the heavy ones. searched: columns

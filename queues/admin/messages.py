@@ -6,14 +6,14 @@ from django.contrib import admin
 from django.db.models import Q
 from django.http import HttpRequest
 
-from queues.admin.base import MAX_LINE, ReadingAdmin, masked, table
+from queues.admin.base import MAX_LINE, ReadOnlyAdmin, masked, table
 from queues.admin.records import cursor_table
 from queues.models import InboxMessage, OutboxMessage, PerspectiveCursor, PerspectiveEvent, Stream
 
 BODIES = ("event_data", "metadata", "scope", "envelope_raw", "failure_detail")
 
 
-class WorkAdmin(ReadingAdmin):
+class WorkAdmin(ReadOnlyAdmin):
     """A work table in the order of its ids: an index by time, which each claim would have to keep, is too dear."""
 
     def get_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:

@@ -7,7 +7,7 @@ from django.db.models import QuerySet, TextField
 from django.db.models.functions import Cast
 from django.http import HttpRequest
 
-from queues.admin.base import MAX_LINE, MAX_TEXT, ReadingAdmin, masked, table
+from queues.admin.base import MAX_LINE, MAX_TEXT, ReadOnlyAdmin, masked, table
 from queues.core.redaction import mask_text
 from queues.core.text import cut
 from queues.models import (
@@ -39,7 +39,7 @@ def cursor_table(rows: QuerySet[PerspectiveCursor]) -> str:
 
 
 @admin.register(StoredEvent)
-class StoredEventAdmin(ReadingAdmin):
+class StoredEventAdmin(ReadOnlyAdmin):
     heavy = ("event_data", "metadata", "scope", "envelope_raw")
     searched = ("event_id", "stream_id", "aggregate_id")
     ordering = ("-event_id",)
@@ -55,7 +55,7 @@ class StoredEventAdmin(ReadingAdmin):
 
 
 @admin.register(DeliveryLogEntry)
-class DeliveryLogAdmin(ReadingAdmin):
+class DeliveryLogAdmin(ReadOnlyAdmin):
     heavy = ("failure_detail",)
     searched = ("message_id",)
     ordering = ("-id",)
@@ -70,14 +70,14 @@ class DeliveryLogAdmin(ReadingAdmin):
 
 
 @admin.register(SeenMessage)
-class SeenMessageAdmin(ReadingAdmin):
+class SeenMessageAdmin(ReadOnlyAdmin):
     searched = ("message_id",)
     ordering = ("-message_id",)
     list_display = ("message_id", "first_seen_at", "observation_count")
 
 
 @admin.register(ServiceInstance)
-class ServiceInstanceAdmin(ReadingAdmin):
+class ServiceInstanceAdmin(ReadOnlyAdmin):
     heavy = ("metadata",)
     searched = ("instance_id",)
     ordering = ("-last_heartbeat_at", "-instance_id")
@@ -94,28 +94,28 @@ class ServiceInstanceAdmin(ReadingAdmin):
 
 
 @admin.register(Arrival)
-class ArrivalAdmin(ReadingAdmin):
+class ArrivalAdmin(ReadOnlyAdmin):
     searched = ("id",)
     ordering = ("-id",)
     list_display = ("id", "queue", "stream_id")
 
 
 @admin.register(FlowTotal)
-class FlowTotalAdmin(ReadingAdmin):
+class FlowTotalAdmin(ReadOnlyAdmin):
     searched = ("source",)
     ordering = ("source",)
     list_display = ("source", "sent", "returned", "succeeded", "died", "removed")
 
 
 @admin.register(FlowDelta)
-class FlowDeltaAdmin(ReadingAdmin):
+class FlowDeltaAdmin(ReadOnlyAdmin):
     searched = ("id",)
     ordering = ("-id",)
     list_display = ("id", "source", "sent", "returned", "succeeded", "died", "removed")
 
 
 @admin.register(Destination)
-class DestinationAdmin(ReadingAdmin):
+class DestinationAdmin(ReadOnlyAdmin):
     searched = ("name",)
     ordering = ("name",)
     list_display = ("name", "state", "failures", "opened_at", "retry_at", "changed_at")
@@ -127,14 +127,14 @@ class DestinationAdmin(ReadingAdmin):
 
 
 @admin.register(PerspectiveSubscription)
-class PerspectiveSubscriptionAdmin(ReadingAdmin):
+class PerspectiveSubscriptionAdmin(ReadOnlyAdmin):
     searched = ("event_type",)
     ordering = ("perspective_name", "event_type")
     list_display = ("perspective_name", "event_type", "created_at")
 
 
 @admin.register(DeadLetterSubscription)
-class DeadLetterSubscriptionAdmin(ReadingAdmin):
+class DeadLetterSubscriptionAdmin(ReadOnlyAdmin):
     searched = ("message_type",)
     ordering = ("message_type",)
     list_display = ("message_type", "created_at")

@@ -79,7 +79,7 @@ def _runner(queue: Queue, handler: Handler, prepare: Any) -> Runner:
 
 def _handle(handler: Handler, turn: Turn, body: Body) -> Work:
     message = _message(turn, body)
-    return partial(handler.function, message if handler.reacts_to is None else hooks.dead_letter_of(message))
+    return partial(handler.function, message if handler.reacts_to is None else hooks.parse_dead_letter(message))
 
 
 def _apply(projection: Projection, turn: Turn, body: Body) -> Work:

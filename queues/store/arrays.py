@@ -4,6 +4,6 @@ from collections.abc import Iterable
 from uuid import UUID
 
 
-def uuids(ids: Iterable[UUID]) -> str:
+def uuid_array(ids: Iterable[UUID]) -> str:
     """Return the text of an array of UUIDs."""
     return "{" + ",".join(["%032x" % each.int for each in ids]) + "}"  # noqa: UP031 - half the time of the others

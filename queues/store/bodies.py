@@ -8,7 +8,7 @@ from uuid import UUID
 from django.db import connection
 
 from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES
-from queues.store.arrays import uuids
+from queues.store.arrays import uuid_array
 
 
 class Body(NamedTuple):
@@ -76,5 +76,5 @@ _READS = {
 def bodies(source: str, message_ids: Sequence[UUID]) -> dict[int, Body]:
     """Return the bodies of the rows that still exist, by position, which is looked up sooner than an id."""
     with connection.cursor() as cursor:
-        cursor.execute(_READS[source], [uuids(message_ids)])
+        cursor.execute(_READS[source], [uuid_array(message_ids)])
         return {row[0]: Body(*row[1:]) for row in cursor.fetchall()}

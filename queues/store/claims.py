@@ -12,7 +12,7 @@ from django.db import connection
 
 from queues.core.sources import PERSPECTIVES, Queue
 from queues.sql import WORK_TABLES
-from queues.store.arrays import uuids
+from queues.store.arrays import uuid_array
 
 
 class Claimed(NamedTuple):
@@ -168,7 +168,7 @@ class Held:
 
     @property
     def _arguments(self) -> list[Any]:
-        return [self.queue.name, self.token, uuids(self.messages), uuids(self.streams)]
+        return [self.queue.name, self.token, uuid_array(self.messages), uuid_array(self.streams)]
 
 
 def found_under(queue: Queue, token: UUID) -> Held:

@@ -14,7 +14,7 @@ MAX_STREAMS_WOKEN = 10_000
 """Streams that a resumed pause lets drainers look at at once; the others follow within half a minute."""
 
 
-class Stopped(StrEnum):
+class StopResult(StrEnum):
     """What `stop` did. REVOKED: it was claimed, and the claim's work is rolled back when it reports."""
 
     STOPPED = "stopped"
@@ -22,7 +22,7 @@ class Stopped(StrEnum):
     ALREADY = "already"
 
 
-class Started(StrEnum):
+class RunNowResult(StrEnum):
     """What `run_now` did; WAITING (it was due) and IN_FLIGHT changed nothing."""
 
     DUE = "due"
@@ -30,25 +30,25 @@ class Started(StrEnum):
     IN_FLIGHT = "in_flight"
 
 
-def stop(source: str, message_id: UUID) -> Stopped | None:
+def stop(source: str, message_id: UUID) -> StopResult | None:
     """Park a message until it is started by hand, and revoke a claim of it; None = there is no such message.
 
     Locks its stream and its row for the caller's transaction. Source: `sql/live_v1.sql`.
     """
     code = _value(f"SELECT stop_{source}(%s, %s)", [message_id, STOPPED_UNTIL])
-    return None if code is None else Stopped(code)
+    return None if code is None else StopResult(code)
 
 
-def run_now(source: str, message_id: UUID) -> Started | None:
+def run_now(source: str, message_id: UUID) -> RunNowResult | None:
     """Make a message due now; None = there is no such message.
 
     Locks its stream and its row for the caller's transaction. Source: `sql/live_v1.sql`.
     """
     code = _value(f"SELECT run_now_{source}(%s)", [message_id])
-    return None if code is None else Started(code)
+    return None if code is None else RunNowResult(code)
 
 
-def lock_stream_of(source: str, message_id: UUID) -> None:
+def lock_message_stream(source: str, message_id: UUID) -> None:
     """Lock the stream of a message, if it has one, for the caller's transaction."""
     with connection.cursor() as cursor:
         cursor.execute(f"SELECT FROM lock_stream_of_{source}(%s)", [message_id])
@@ -59,7 +59,7 @@ def let_stream_go(queue: str, stream_id: UUID) -> bool:
     return bool(_value("SELECT let_stream_go(%s, %s)", [queue, stream_id]))
 
 
-def look_again(queues: Sequence[str], until: datetime | None = None) -> int:
+def reschedule_streams(queues: Sequence[str], until: datetime | None = None) -> int:
     """Make streams due that claims put off because of a pause, or until a time at most; return how many.
 
     Source: `sql/pauses_v1.sql`.
@@ -68,7 +68,7 @@ def look_again(queues: Sequence[str], until: datetime | None = None) -> int:
     return int(_value("SELECT look_again_at_streams(%s, %s, %s)", arguments))
 
 
-def clock() -> datetime:
+def database_now() -> datetime:
     """Return the time of the database, which decides what is due and whose lease has run out."""
     now: datetime = _value("SELECT clock_timestamp()", [])
     return now
@@ -98,7 +98,7 @@ SELECT k.queue, k.stream_id, b.n
 """
 
 
-def rows_behind(streams: Sequence[tuple[str, UUID]], limit: int) -> dict[tuple[str, UUID], int]:
+def count_stream_messages(streams: Sequence[tuple[str, UUID]], limit: int) -> dict[tuple[str, UUID], int]:
     """Return how many messages wait in each stream, counted up to `limit`; streams are (queue, id)."""
     if not streams:
         return {}

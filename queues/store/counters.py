@@ -7,12 +7,12 @@ from django.db import connection
 
 from queues.core.sources import SOURCES
 
-FOLD_ROWS = 20_000
+ROLL_UP_BATCH_SIZE = 20_000
 """Deltas that one transaction folds."""
 
 
 @dataclass(frozen=True, kw_only=True)
-class Flow:
+class Counters:
     """Messages of one source since its table was made, as numbers.
 
     `returned`: sent back from the dead letters. `removed`: gone without a verdict, as by a DELETE by hand.
@@ -35,26 +35,26 @@ class Flow:
         return self.died - self.returned
 
 
-def flows() -> Mapping[str, Flow]:
+def get_counters() -> Mapping[str, Counters]:
     """Return the flow of each source, exactly, at one moment."""
     with connection.cursor() as cursor:
         cursor.execute("SELECT source, sent, returned, succeeded, died, removed FROM source_flows()")
         found = {
-            source: Flow(sent=sent, returned=returned, succeeded=succeeded, died=died, removed=removed)
+            source: Counters(sent=sent, returned=returned, succeeded=succeeded, died=died, removed=removed)
             for source, sent, returned, succeeded, died, removed in cursor.fetchall()
         }
-    return {source: found.get(source, Flow()) for source in SOURCES}
+    return {source: found.get(source, Counters()) for source in SOURCES}
 
 
-def fold(at_most: int = 1_000_000) -> int:
+def roll_up(limit: int = 1_000_000) -> int:
     """Fold deltas, in transactions of FOLD_ROWS; return how many there were. No reading depends on it."""
     folded = 0
-    while folded < at_most and (eaten := _fold_once()):
+    while folded < limit and (eaten := _fold_once()):
         folded += eaten
     return folded
 
 
 def _fold_once() -> int:
     with connection.cursor() as cursor:
-        cursor.execute("SELECT fold_flow_deltas(%s)", [FOLD_ROWS])
+        cursor.execute("SELECT fold_flow_deltas(%s)", [ROLL_UP_BATCH_SIZE])
         return int(cursor.fetchone()[0])

@@ -7,7 +7,7 @@ from typing import Any
 from django.db import connection
 
 from queues.core.sources import OUTBOX, SOURCES
-from queues.store.counters import Flow
+from queues.store.counters import Counters
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -36,7 +36,7 @@ class SourceStats:
 
     source: str
     at: datetime
-    flow: Flow
+    flow: Counters
     present: Present
     oldest_seconds: float | None
     circuits_open: int
@@ -48,7 +48,7 @@ class SourceStats:
         return self.flow.depth == self.present.rows
 
 
-_FLOWS = [field.name for field in fields(Flow)]
+_FLOWS = [field.name for field in fields(Counters)]
 _KINDS = [field.name for field in fields(Present)]
 
 _TABLES = " UNION ALL ".join(
@@ -78,7 +78,7 @@ def _of(source: str, at: datetime, *values: Any) -> SourceStats:
     return SourceStats(
         source=source,
         at=at,
-        flow=Flow(**dict(zip(_FLOWS, flow, strict=True))),
+        flow=Counters(**dict(zip(_FLOWS, flow, strict=True))),
         present=Present(**dict(zip(_KINDS, present, strict=True))),
         oldest_seconds=oldest,
         circuits_open=circuits,

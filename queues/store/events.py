@@ -8,7 +8,7 @@ from uuid import UUID
 
 from django.db import connection
 
-from queues.store.arrays import uuids
+from queues.store.arrays import uuid_array
 from queues.store.messages import Row
 
 
@@ -40,7 +40,7 @@ def advance(perspective: str, moves: Collection[Move]) -> bool:
     """
     if not moves:
         return True
-    streams, event_ids = uuids(move.stream_id for move in moves), uuids(move.event_id for move in moves)
+    streams, event_ids = uuid_array(move.stream_id for move in moves), uuid_array(move.event_id for move in moves)
     versions = [move.at for move in moves], [move.version for move in moves]
     with connection.cursor() as cursor:
         cursor.execute("SELECT move_cursors(%s, %s, %s, %s, %s)", [perspective, streams, event_ids, *versions])

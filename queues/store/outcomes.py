@@ -11,7 +11,7 @@ from django.db import connection
 
 from queues.core.failures.failure import Failure
 from queues.core.outcomes import FailureReason, OutcomeKind
-from queues.store.arrays import uuids
+from queues.store.arrays import uuid_array
 from queues.store.claims import Held
 
 
@@ -49,10 +49,10 @@ def record(held: Held, *, done: Sequence[UUID], changes: Sequence[Change]) -> bo
     if not done and not changes:
         return True
     arguments: list[Any] = [
-        uuids(done),
+        uuid_array(done),
         json.dumps([_change(change) for change in changes]),
         held.token,
-        uuids(held.streams),
+        uuid_array(held.streams),
     ]
     with connection.cursor() as cursor:
         cursor.execute(f"SELECT record_{held.queue.source}(%s, %s, %s, %s)", arguments)

@@ -24,7 +24,7 @@ MAX_DROPPED = 100
 """Months that one call drops."""
 
 
-def make_ahead(months: int) -> int:
+def create_upcoming(months: int) -> int:
     """Make the missing partitions from this month to `months` ahead; return how many were made."""
     with connection.cursor() as cursor:
         cursor.execute("SELECT made, missing FROM make_delivery_log_partitions(%s)", [months])
@@ -34,10 +34,10 @@ def make_ahead(months: int) -> int:
     return int(made)
 
 
-def make_after_migrate(*, apps: Apps = installed, **_: Any) -> None:
+def create_after_migrate(*, apps: Apps = installed, **_: Any) -> None:
     """Make partitions when the log is there: a migration may have taken it down."""
     if "deliverylogentry" in apps.all_models["queues"]:
-        make_ahead(conf().delivery_log_months_ahead)
+        create_upcoming(conf().delivery_log_months_ahead)
 
 
 @dataclass(frozen=True, kw_only=True)

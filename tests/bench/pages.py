@@ -32,7 +32,7 @@ from deadletters.web.overview import LATER
 from tests.bench import machine
 from tests.bench.harness import Bench
 from tests.bench.rivals import ADMIN_LIST, rival
-from tests.support.factories import a_run
+from tests.support.factories import create_run
 
 LETTERS, GROUPS = 1_000_000, 10_000
 REQUESTS = 40
@@ -92,7 +92,9 @@ def _write_work() -> None:
     letters = list(DeadLetter.objects.filter(superseded_by=None).order_by("-dead_lettered_at")[:OF_A_RUN])
     for n in range(RUNS):
         of_run = letters if n == 0 else letters[n % OF_A_RUN :][:3]
-        a_run(of_run, states=[ItemState.RECOVERED] * len(of_run), state=RunState.FINISHED, created_at=now - HOUR * n)
+        create_run(
+            of_run, states=[ItemState.RECOVERED] * len(of_run), state=RunState.FINISHED, created_at=now - HOUR * n
+        )
     OperatorAction.objects.bulk_create(
         OperatorAction(
             actor=f"person {n % 9}",

@@ -12,7 +12,7 @@ from django.db import connections
 from django.test import Client, override_settings
 from playwright.sync_api import Browser, BrowserContext, Page, expect, sync_playwright
 
-from tests.support.factories import PASSWORD, a_user
+from tests.support.factories import PASSWORD, create_user
 
 # The same engine without a window around it, whose address bar is two more pages to load in each test.
 CHROMIUM = shutil.which("chromium-headless-shell") or shutil.which("chromium") or "/usr/bin/chromium"
@@ -84,12 +84,12 @@ def _is_wrong(message) -> bool:
 
 @pytest.fixture
 def operator(db: None) -> User:
-    return a_user("olga", "Operators")
+    return create_user("olga", "Operators")
 
 
 @pytest.fixture
 def lead(db: None) -> User:
-    return a_user("lea", "Leads")
+    return create_user("lea", "Leads")
 
 
 def sign_in(page: Page, name: str, target: str = "/letters/") -> None:

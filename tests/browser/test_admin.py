@@ -6,7 +6,7 @@ from playwright.sync_api import expect
 
 from deadletters.models import DeadLetter, FailureGroup, OperatorAction
 from tests.support.admin_rows import one_of_each
-from tests.support.factories import PASSWORD, a_user
+from tests.support.factories import PASSWORD, create_user
 from tests.web.admin.test_admin import TABLES, address
 
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -26,7 +26,7 @@ def sign_in(page, name):
 
 
 def test_an_operator_walks_through_every_list_and_page_and_edits(open_page, rows):
-    a_user("olga", "Operators", is_staff=True)
+    create_user("olga", "Operators", is_staff=True)
     page = open_page()
     sign_in(page, "olga")
 
@@ -52,7 +52,7 @@ def _assign(page, model, rows):
 
 @pytest.mark.parametrize("width", [1280, 390])
 def test_a_superuser_sets_up_policies_and_the_schedule(open_page, rows, width):
-    a_user("root", is_staff=True, is_superuser=True)
+    create_user("root", is_staff=True, is_superuser=True)
     page = open_page(viewport={"width": width, "height": 900})
     sign_in(page, "root")
 

@@ -11,7 +11,7 @@ from playwright.sync_api import Page, expect
 from tests.browser.conftest import sign_in
 from tests.browser.test_looks import PHONE, ugly  # noqa: F401
 from tests.support.access_table import TABLE
-from tests.support.factories import a_letter
+from tests.support.factories import create_letter
 from tests.support.urls import address, parameters
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("lead")]
@@ -112,7 +112,7 @@ def test_no_page_of_an_error_or_of_an_account_breaks_a_rule(open_page, settings,
 
 
 def test_no_page_after_something_was_done_on_it_breaks_a_rule(open_page):
-    letter = a_letter(error="ValueError: no such order", subjects=[("order", "42")], stream_id=UUID(int=1))
+    letter = create_letter(error="ValueError: no such order", subjects=[("order", "42")], stream_id=UUID(int=1))
     page = open_page()
     sign_in(page, "lea", f"/letters/{letter.pk}/")
 
@@ -138,7 +138,7 @@ def test_no_page_after_something_was_done_on_it_breaks_a_rule(open_page):
 
 
 def test_the_difference_of_an_edit_breaks_no_rule(open_page):
-    letter = a_letter(payload='{"city": "Bonn"}')
+    letter = create_letter(payload='{"city": "Bonn"}')
     page = open_page()
     sign_in(page, "lea", reverse("deadletters:edit", args=[letter.pk]))
 

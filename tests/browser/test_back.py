@@ -7,7 +7,7 @@ from playwright.sync_api import expect
 from deadletters.bootstrap import make_groups
 from deadletters.models import OperatorAction
 from tests.browser.conftest import ask_to_hold_the_first, sign_in
-from tests.support.factories import a_letter, a_user
+from tests.support.factories import create_letter, create_user
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
@@ -15,9 +15,9 @@ pytestmark = pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize("script", [True, False], ids=["script", "no script"])
 def test_back_from_what_was_done_to_many_shows_what_was_asked_and_then_the_list(open_page, script):
     make_groups(apps.get_app_config("deadletters"), using="default")
-    a_user("olga", "Operators")
+    create_user("olga", "Operators")
     for _ in range(2):
-        a_letter()
+        create_letter()
     page = open_page(java_script_enabled=script)
     ask_to_hold_the_first(page, "olga")
     page.get_by_role("button", name="Hold 1 letter").click()
@@ -37,8 +37,8 @@ def test_back_from_what_was_done_to_many_shows_what_was_asked_and_then_the_list(
 @pytest.mark.parametrize("script", [True, False], ids=["script", "no script"])
 def test_back_from_an_edit_shows_what_was_typed_and_its_difference_and_sends_nothing(open_page, script):
     make_groups(apps.get_app_config("deadletters"), using="default")
-    a_user("lea", "Leads")
-    letter = a_letter(payload='{"city": "Bonn"}')
+    create_user("lea", "Leads")
+    letter = create_letter(payload='{"city": "Bonn"}')
     page = open_page(java_script_enabled=script)
     sign_in(page, "lea", f"/letters/{letter.pk}/edit")
     page.locator("textarea[name=text]").fill('{"city": "Ulm"}')
@@ -66,8 +66,8 @@ def test_back_from_an_edit_shows_what_was_typed_and_its_difference_and_sends_not
 
 def test_back_after_a_filter_is_the_page_as_it_was_with_all_that_works_on_it(open_page):
     make_groups(apps.get_app_config("deadletters"), using="default")
-    a_user("olga", "Operators")
-    a_letter()
+    create_user("olga", "Operators")
+    create_letter()
     page = open_page()
     sign_in(page, "olga", "/letters/?status=held")
     box, state = page.locator("#search"), page.locator("#choose-status")

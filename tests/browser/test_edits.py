@@ -8,7 +8,7 @@ from playwright.sync_api import expect
 from deadletters.letters import services
 from deadletters.models import DeadLetter, RecoveryStatus
 from tests.browser.conftest import sign_in
-from tests.support.factories import a_letter
+from tests.support.factories import create_letter
 from tests.support.urls import address
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("lead")]
@@ -19,7 +19,7 @@ PHONE = {"width": 390, "height": 844}
 
 @pytest.mark.parametrize("script", [True, False])
 def test_a_payload_is_edited_compared_and_recovered(open_page, script):
-    letter = a_letter(payload='{"password": "hunter2!", "city": "Bonn"}')
+    letter = create_letter(payload='{"password": "hunter2!", "city": "Bonn"}')
     page = open_page(java_script_enabled=script)
     sign_in(page, "lea", address("letter", letter))
 
@@ -39,7 +39,7 @@ def test_a_payload_is_edited_compared_and_recovered(open_page, script):
 
 
 def test_the_focus_is_on_what_is_wrong_in_a_form(open_page):
-    letter = a_letter(payload='{"city": "Bonn"}')
+    letter = create_letter(payload='{"city": "Bonn"}')
     page = open_page()
     sign_in(page, "lea", address("edit", letter))
 
@@ -50,7 +50,7 @@ def test_the_focus_is_on_what_is_wrong_in_a_form(open_page):
 
 
 def test_a_version_is_put_back_and_a_letter_purged(open_page, lead):
-    letter = a_letter(payload='{"city": "Bonn"}')
+    letter = create_letter(payload='{"city": "Bonn"}')
     services.edit(user=lead, dead_letter_id=letter.pk, text='{"city": "Ulm"}', reason="moved", row_version=1)
     page = open_page()
     sign_in(page, "lea", address("letter", letter))
@@ -69,7 +69,7 @@ def test_a_version_is_put_back_and_a_letter_purged(open_page, lead):
 @pytest.mark.parametrize("size", [PHONE, {"width": 1280, "height": 800}])
 def test_no_page_of_an_edit_is_wider_than_the_window(open_page, lead, size):
     payload = json.dumps({LONG: LONG, "text": f"{LONG} {LONG}"})
-    letter = a_letter(message_type=f"shop.{LONG}", payload=payload)
+    letter = create_letter(message_type=f"shop.{LONG}", payload=payload)
     services.edit(user=lead, dead_letter_id=letter.pk, text=json.dumps({LONG: 1}), reason=LONG, row_version=1)
     page = open_page(viewport=size)
     sign_in(page, "lea", address("letter", letter))

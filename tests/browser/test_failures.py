@@ -8,7 +8,7 @@ from playwright.sync_api import Page, Route, expect
 
 from deadletters.models import DeadLetter, Note, RecoveryStatus
 from tests.browser.conftest import sign_in
-from tests.support.factories import a_letter
+from tests.support.factories import create_letter
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("operator")]
 
@@ -32,7 +32,7 @@ ANSWERS = {
 @pytest.fixture
 def page(open_page) -> Page:
     """A letter's page with a note that is half typed."""
-    letter = a_letter()
+    letter = create_letter()
     page = open_page()
     sign_in(page, "olga", f"/letters/{letter.pk}/")
     page.locator("#note-text").fill(TYPED)
@@ -146,7 +146,7 @@ def test_more_than_the_server_takes_is_refused_with_413(page, settings):
 
 
 def test_a_list_that_cannot_be_read_stays_and_says_so(open_page):
-    a_letter()
+    create_letter()
     page = open_page()
     sign_in(page, "olga", "/groups/")
     page.route("**/groups/?*", lambda route: route.abort())
@@ -159,7 +159,7 @@ def test_a_list_that_cannot_be_read_stays_and_says_so(open_page):
 
 
 def test_a_poll_says_since_when_it_is_stale_and_is_right_again_after_a_restart(open_page):
-    letter = a_letter(status=RecoveryStatus.RECOVERING)
+    letter = create_letter(status=RecoveryStatus.RECOVERING)
     page = open_page()
     sign_in(page, "olga", f"/letters/{letter.pk}/")
     page.route("**/live*", lambda route: route.abort("connectionrefused"))
@@ -173,7 +173,7 @@ def test_a_poll_says_since_when_it_is_stale_and_is_right_again_after_a_restart(o
 
 
 def test_a_poll_without_an_answer_is_given_up_and_says_since_when_it_is_stale(open_page):
-    letter = a_letter(status=RecoveryStatus.RECOVERING)
+    letter = create_letter(status=RecoveryStatus.RECOVERING)
     page = open_page()
     sign_in(page, "olga", f"/letters/{letter.pk}/")
     assert page.evaluate("htmx.config.pollTimeout") == 10_000
@@ -188,7 +188,7 @@ def test_a_poll_without_an_answer_is_given_up_and_says_since_when_it_is_stale(op
 
 
 def test_what_is_shown_is_called_stale_before_a_late_answer_is_given_up(open_page):
-    letter = a_letter(status=RecoveryStatus.RECOVERING)
+    letter = create_letter(status=RecoveryStatus.RECOVERING)
     page = open_page()
     sign_in(page, "olga", f"/letters/{letter.pk}/")
     held: list[Route] = []
@@ -204,7 +204,7 @@ def test_what_is_shown_is_called_stale_before_a_late_answer_is_given_up(open_pag
 
 
 def test_a_region_rests_while_somebody_types_in_it_and_says_so(open_page):
-    a_letter()
+    create_letter()
     page = open_page()
     sign_in(page, "olga", "/queues/")
     asked: list[str] = []
@@ -222,7 +222,7 @@ def test_a_region_rests_while_somebody_types_in_it_and_says_so(open_page):
 
 
 def test_no_poll_asks_while_the_tab_is_hidden(open_page):
-    letter = a_letter(status=RecoveryStatus.RECOVERING)
+    letter = create_letter(status=RecoveryStatus.RECOVERING)
     page = open_page()
     sign_in(page, "olga", f"/letters/{letter.pk}/")
     hide = "hidden => { Object.defineProperty(document, 'hidden', {value: hidden, configurable: true});"
@@ -237,7 +237,7 @@ def test_no_poll_asks_while_the_tab_is_hidden(open_page):
 
 
 def test_the_focus_goes_to_what_changed(open_page):
-    letter = a_letter()
+    letter = create_letter()
     page = open_page()
     sign_in(page, "olga", f"/letters/{letter.pk}/")
 

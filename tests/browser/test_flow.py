@@ -11,7 +11,7 @@ from playwright.sync_api import expect
 from deadletters.models import DeadLetter, DeadLetterDeath, Note, RecoveryStatus
 from queues.models import InboxMessage
 from tests.browser.conftest import fill_in_and_sign_in, sign_in
-from tests.support.factories import a_letter
+from tests.support.factories import create_letter
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("operator")]
 
@@ -27,8 +27,10 @@ def handle(letter):
 
 @pytest.mark.parametrize("script", [True, False], ids=["with script", "without script"])
 def test_find_read_note_and_recover_one_letter(open_page, script):
-    letter = a_letter(message_type="billing.ChargeCard", error="CardDeclined: no funds", subjects=[("order", "42")])
-    a_letter(message_type="crm.SyncContact")
+    letter = create_letter(
+        message_type="billing.ChargeCard", error="CardDeclined: no funds", subjects=[("order", "42")]
+    )
+    create_letter(message_type="crm.SyncContact")
     page = open_page(java_script_enabled=script)
 
     fill_in_and_sign_in(page, "olga")
@@ -58,7 +60,7 @@ def test_find_read_note_and_recover_one_letter(open_page, script):
 
 
 def test_a_lost_race_says_who_was_first(open_page):
-    letter = a_letter()
+    letter = create_letter()
     page = open_page()
     sign_in(page, "olga", f"/letters/{letter.pk}/")
     DeadLetter.objects.update(recovery_status=RecoveryStatus.RECOVERING, last_recovery_at=timezone.now())
@@ -69,7 +71,7 @@ def test_a_lost_race_says_who_was_first(open_page):
 
 
 def test_a_session_that_ends_loses_no_typed_note_and_shows_no_page_in_a_fragment(open_page):
-    letter = a_letter()
+    letter = create_letter()
     page = open_page()
     address = f"/letters/{letter.pk}/"
     sign_in(page, "olga", address)
@@ -87,7 +89,7 @@ def test_a_session_that_ends_loses_no_typed_note_and_shows_no_page_in_a_fragment
 
 
 def test_a_poll_of_an_ended_session_leads_to_the_sign_in(open_page):
-    letter = a_letter(status=RecoveryStatus.RECOVERING)
+    letter = create_letter(status=RecoveryStatus.RECOVERING)
     page = open_page()
     sign_in(page, "olga", f"/letters/{letter.pk}/")
     expect(page.locator("#state")).to_contain_text("Recovering")
@@ -98,7 +100,7 @@ def test_a_poll_of_an_ended_session_leads_to_the_sign_in(open_page):
 
 
 def test_a_right_that_was_taken_away_is_said_and_the_note_stays(open_page, operator):
-    letter = a_letter()
+    letter = create_letter()
     page = open_page()
     sign_in(page, "olga", f"/letters/{letter.pk}/")
     operator.groups.clear()
@@ -110,7 +112,7 @@ def test_a_right_that_was_taken_away_is_said_and_the_note_stays(open_page, opera
 
 
 def test_a_server_that_does_not_answer_is_said_and_polls_say_since_when(open_page):
-    letter = a_letter(status=RecoveryStatus.RECOVERING)
+    letter = create_letter(status=RecoveryStatus.RECOVERING)
     page = open_page()
     sign_in(page, "olga", f"/letters/{letter.pk}/")
     page.locator("#note-text").fill("still here")
@@ -126,10 +128,10 @@ def test_a_server_that_does_not_answer_is_said_and_polls_say_since_when(open_pag
 
 
 def test_newer_letters_are_offered_and_rows_stay_until_asked(open_page):
-    first = a_letter(message_type="the.First")
+    first = create_letter(message_type="the.First")
     page = open_page()
     sign_in(page, "olga")
-    a_letter(message_type="the.Second", dead_lettered_at=first.dead_lettered_at + timedelta(days=1))
+    create_letter(message_type="the.Second", dead_lettered_at=first.dead_lettered_at + timedelta(days=1))
 
     expect(page.locator("#newer")).to_contain_text("1 newer dead letter")
     expect(page.locator("[data-row]")).to_have_count(1)
@@ -147,7 +149,7 @@ HOSTILE = (
 
 @pytest.mark.parametrize("text", HOSTILE)
 def test_hostile_text_does_nothing(open_page, text):
-    a_letter(
+    create_letter(
         message_type=text,
         error=text,
         payload=json.dumps({text: text}),
@@ -170,7 +172,7 @@ def test_hostile_text_does_nothing(open_page, text):
 
 def test_back_and_forth_shows_what_the_address_says(open_page):
     for number in range(30):
-        a_letter(message_type=f"type.Number{number}")
+        create_letter(message_type=f"type.Number{number}")
     page = open_page()
     sign_in(page, "olga", "/letters/?size=25")
     expect(page.locator("[data-row]")).to_have_count(25)
@@ -190,7 +192,7 @@ def test_back_and_forth_shows_what_the_address_says(open_page):
 
 
 def test_a_letter_that_dies_again_while_watched_says_so_and_can_be_recovered_again(open_page):
-    letter = a_letter(status=RecoveryStatus.RECOVERING)
+    letter = create_letter(status=RecoveryStatus.RECOVERING)
     page = open_page()
     sign_in(page, "olga", f"/letters/{letter.pk}/")
     expect(page.locator("#state")).to_contain_text("Recovering")

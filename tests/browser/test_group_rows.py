@@ -6,7 +6,7 @@ from playwright.sync_api import expect
 from deadletters.groups import rollup
 from deadletters.models import FailureGroup, Note, OperatorAction
 from tests.browser.conftest import sign_in
-from tests.support.factories import a_letter
+from tests.support.factories import create_letter
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("operator")]
 
@@ -16,8 +16,10 @@ PHONE = {"viewport": {"width": 390, "height": 844}}
 @pytest.fixture(autouse=True)
 def two_groups():
     for number in range(3):
-        a_letter(message_type="billing.ChargeCard", error="CardDeclined: no funds", subjects=[("order", str(number))])
-    a_letter(message_type="crm.SyncContact", error="ConnectTimeout: late", destination="crm")
+        create_letter(
+            message_type="billing.ChargeCard", error="CardDeclined: no funds", subjects=[("order", str(number))]
+        )
+    create_letter(message_type="crm.SyncContact", error="ConnectTimeout: late", destination="crm")
     rollup.fold()
 
 
@@ -104,8 +106,8 @@ def test_a_title_of_usual_length_is_not_cut_and_a_longer_one_is_whole_where_the_
         "SSLCertVerificationError [CERTIFICATE_VERIFY_FAILED]",
         "Refused" + " by the warehouse in the north" * 6,
     )
-    a_letter(error=longer)
-    a_letter(error=title)
+    create_letter(error=longer)
+    create_letter(error=title)
     rollup.fold()
     FailureGroup.objects.filter(sample_line__startswith="SSL").update(title=title, template="")
     FailureGroup.objects.filter(sample_line__startswith="Ref").update(title=longer, template="")
@@ -129,8 +131,8 @@ def test_rows_are_renewed_in_their_places_and_a_new_group_moves_none(open_page):
     before = page.evaluate(top)
 
     for _ in range(4):
-        a_letter(message_type="crm.SyncContact", error="ConnectTimeout: late")
-    a_letter(error="NeverSeen: before")
+        create_letter(message_type="crm.SyncContact", error="ConnectTimeout: late")
+    create_letter(error="NeverSeen: before")
     rollup.fold()
 
     expect(page.locator("[data-row] .count")).to_have_text(["3", "5"])
@@ -145,7 +147,7 @@ def test_the_page_of_a_group_is_renewed_beside_what_is_typed_and_says_when_it_is
     sign_in(page, "olga", here)
     page.locator("#note-text").fill("half a")
 
-    a_letter(message_type="crm.SyncContact", error="ConnectTimeout: late")
+    create_letter(message_type="crm.SyncContact", error="ConnectTimeout: late")
 
     expect(page.get_by_role("button", name="Recover the group: 2")).to_be_visible()
     expect(page.locator(":focus")).to_have_value("half a")
@@ -159,6 +161,6 @@ def test_rows_are_renewed_again_once_a_menu_is_left_by_a_click_elsewhere(open_pa
     row_of(page, "CardDeclined").locator("summary").click()
     page.get_by_role("heading", level=1).click()
 
-    a_letter(message_type="crm.SyncContact", error="ConnectTimeout: late")
+    create_letter(message_type="crm.SyncContact", error="ConnectTimeout: late")
 
     expect(page.locator("[data-row] .count")).to_have_text(["3", "2"])

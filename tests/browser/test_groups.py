@@ -7,7 +7,7 @@ from deadletters.groups import rollup
 from deadletters.letters import services
 from deadletters.models import DeadLetter, FailureGroup, Note
 from tests.browser.conftest import sign_in
-from tests.support.factories import a_letter
+from tests.support.factories import create_letter
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("operator")]
 
@@ -15,8 +15,10 @@ pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("
 @pytest.mark.parametrize("script", [True, False], ids=["with script", "without script"])
 def test_find_assign_and_note_a_group(open_page, script):
     for number in range(3):
-        a_letter(message_type="billing.ChargeCard", error="CardDeclined: no funds", subjects=[("order", str(number))])
-    a_letter(message_type="crm.SyncContact", error="ConnectTimeout: late")
+        create_letter(
+            message_type="billing.ChargeCard", error="CardDeclined: no funds", subjects=[("order", str(number))]
+        )
+    create_letter(message_type="crm.SyncContact", error="ConnectTimeout: late")
     rollup.fold()
     page = open_page(java_script_enabled=script)
 
@@ -52,8 +54,8 @@ def test_find_assign_and_note_a_group(open_page, script):
 
 
 def test_keys_act_on_what_a_search_has_found(open_page):
-    a_letter(error="Boom: a")
-    a_letter(error="Hush: b")
+    create_letter(error="Boom: a")
+    create_letter(error="Hush: b")
     rollup.fold()
     page = open_page()
     sign_in(page, "olga", "/groups/")
@@ -69,7 +71,7 @@ def test_keys_act_on_what_a_search_has_found(open_page):
 
 
 def test_a_row_that_a_key_chose_right_after_a_search_stays_chosen(open_page):
-    a_letter(error="Boom: a")
+    create_letter(error="Boom: a")
     rollup.fold()
     page = open_page()
     sign_in(page, "olga", "/groups/")
@@ -86,7 +88,7 @@ def test_a_row_that_a_key_chose_right_after_a_search_stays_chosen(open_page):
 
 
 def test_a_stale_form_keeps_what_was_typed_and_shows_what_is_there(open_page, operator):
-    a_letter(error="CardDeclined: no funds")
+    create_letter(error="CardDeclined: no funds")
     rollup.fold()
     group = FailureGroup.objects.get()
     page = open_page()
@@ -103,7 +105,7 @@ def test_a_stale_form_keeps_what_was_typed_and_shows_what_is_there(open_page, op
 
 
 def test_a_letter_is_held_and_released_from_its_page(open_page):
-    letter = a_letter()
+    letter = create_letter()
     page = open_page()
     sign_in(page, "olga", f"/letters/{letter.pk}/")
 
@@ -119,7 +121,7 @@ def test_a_letter_is_held_and_released_from_its_page(open_page):
 
 
 def test_what_was_saved_is_said_where_it_was_and_what_was_said_before_is_over(open_page):
-    a_letter(error="Boom: a")
+    create_letter(error="Boom: a")
     rollup.fold()
     page = open_page(viewport={"width": 1360, "height": 900})
     sign_in(page, "olga", f"/groups/{FailureGroup.objects.get().pk}/")

@@ -7,19 +7,19 @@ from playwright.sync_api import expect
 from deadletters.models import RecoveryStatus
 from tests.browser.conftest import sign_in
 from tests.browser.test_looks import PHONE
-from tests.support.factories import a_letter, a_run, a_user
+from tests.support.factories import create_letter, create_run, create_user
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
 
 @pytest.fixture(autouse=True)
 def administrator():
-    return a_user("root", is_superuser=True, is_staff=True)
+    return create_user("root", is_superuser=True, is_staff=True)
 
 
 @pytest.mark.parametrize("script", [True, False])
 def test_rows_that_were_held_stay_on_the_list_of_open_ones_until_it_is_loaded_anew(open_page, script):
-    letters = [a_letter(message_type=f"shop.M{n}") for n in range(3)]
+    letters = [create_letter(message_type=f"shop.M{n}") for n in range(3)]
     page = open_page(java_script_enabled=script)
     sign_in(page, "root")
 
@@ -44,7 +44,7 @@ def test_rows_that_were_held_stay_on_the_list_of_open_ones_until_it_is_loaded_an
     ],
 )
 def test_the_button_of_a_plan_follows_whether_held_letters_go_too(open_page, script, without_held, with_held):
-    run = a_run([a_letter(), a_letter(status=RecoveryStatus.HELD, operator_disposition=2)])
+    run = create_run([create_letter(), create_letter(status=RecoveryStatus.HELD, operator_disposition=2)])
     page = open_page(java_script_enabled=script)
     sign_in(page, "root", reverse("deadletters:run", args=[run.pk]))
 
@@ -54,7 +54,7 @@ def test_the_button_of_a_plan_follows_whether_held_letters_go_too(open_page, scr
 
 
 def test_the_button_of_a_plan_names_a_canary_only_where_one_goes_and_no_more_than_there_are(open_page):
-    run = a_run([a_letter() for _ in range(3)])
+    run = create_run([create_letter() for _ in range(3)])
     page = open_page()
     sign_in(page, "root", reverse("deadletters:run", args=[run.pk]))
 
@@ -65,7 +65,7 @@ def test_the_button_of_a_plan_names_a_canary_only_where_one_goes_and_no_more_tha
 
 @pytest.mark.parametrize("script", [True, False], ids=["with script", "without script"])
 def test_after_an_action_that_loads_a_page_the_focus_is_on_what_came_of_it(open_page, script):
-    run = a_run([a_letter()])
+    run = create_run([create_letter()])
     page = open_page(java_script_enabled=script)
     sign_in(page, "root", reverse("deadletters:run", args=[run.pk]))
 
@@ -78,7 +78,7 @@ def test_after_an_action_that_loads_a_page_the_focus_is_on_what_came_of_it(open_
 
 @pytest.mark.parametrize("script", [True, False], ids=["with script", "without script"])
 def test_what_is_wrong_with_a_plan_is_in_sight_on_a_phone(open_page, script):
-    run = a_run([a_letter()])
+    run = create_run([create_letter()])
     page = open_page(java_script_enabled=script, viewport={"width": 390, "height": 600})
     sign_in(page, "root", reverse("deadletters:run", args=[run.pk]))
 
@@ -91,7 +91,7 @@ def test_what_is_wrong_with_a_plan_is_in_sight_on_a_phone(open_page, script):
 
 def test_a_button_whose_answer_is_an_error_keeps_the_focus(open_page):
     page = open_page()
-    sign_in(page, "root", f"/letters/{a_letter().pk}/")
+    sign_in(page, "root", f"/letters/{create_letter().pk}/")
     button = page.get_by_role("button", name="Write the note")
     page.route("**/notes", lambda route: (expect(page.locator(":focus")).to_have_count(0), route.fulfill(status=500)))
 
@@ -103,7 +103,7 @@ def test_a_button_whose_answer_is_an_error_keeps_the_focus(open_page):
 
 
 def test_a_run_of_held_letters_is_started_only_once_they_go_too(open_page):
-    run = a_run([a_letter(status=RecoveryStatus.HELD, operator_disposition=2)])
+    run = create_run([create_letter(status=RecoveryStatus.HELD, operator_disposition=2)])
     page = open_page(java_script_enabled=False)
     sign_in(page, "root", reverse("deadletters:run", args=[run.pk]))
 
@@ -114,7 +114,9 @@ def test_a_run_of_held_letters_is_started_only_once_they_go_too(open_page):
 
 def test_the_button_of_a_long_plan_is_renewed_and_keeps_what_was_typed(open_page, monkeypatch):
     monkeypatch.setattr("deadletters.web.recovery.views.INLINE", 1)
-    run = a_run([a_letter(), a_letter(), a_letter(status=RecoveryStatus.HELD, operator_disposition=2)])
+    run = create_run(
+        [create_letter(), create_letter(), create_letter(status=RecoveryStatus.HELD, operator_disposition=2)]
+    )
     page = open_page()
     sign_in(page, "root")
 
@@ -124,7 +126,7 @@ def test_the_button_of_a_long_plan_is_renewed_and_keeps_what_was_typed(open_page
 
 
 def test_a_phone_leads_to_the_administration_and_shows_every_view_and_little_of_a_long_name(open_page):
-    letter = a_letter(message_type="shop." + "LongName" * 120)
+    letter = create_letter(message_type="shop." + "LongName" * 120)
     page = open_page(viewport=PHONE)
     sign_in(page, "root")
 

@@ -8,7 +8,7 @@ from playwright.sync_api import Page, Route, expect
 from deadletters.groups import rollup
 from deadletters.models import FailureGroup, Note, OperatorAction
 from tests.browser.conftest import sign_in
-from tests.support.factories import a_letter
+from tests.support.factories import create_letter
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("operator")]
 
@@ -43,8 +43,8 @@ def open_slowly(page: Page, here: str) -> Callable[[], None]:
 
 
 def test_keys_pressed_before_the_scripts_are_there_are_done_in_their_order(open_page):
-    a_letter(message_type="order.paid")
-    wanted = a_letter(message_type="order.placed")
+    create_letter(message_type="order.paid")
+    wanted = create_letter(message_type="order.placed")
     page = open_page()
     let_go = open_slowly(page, "/letters/")
 
@@ -55,7 +55,7 @@ def test_keys_pressed_before_the_scripts_are_there_are_done_in_their_order(open_
 
 
 def test_a_note_typed_before_the_scripts_are_there_is_written(open_page):
-    letter = a_letter()
+    letter = create_letter()
     page = open_page()
     let_go = open_slowly(page, f"/letters/{letter.pk}/")
 
@@ -69,7 +69,7 @@ def test_a_note_typed_before_the_scripts_are_there_is_written(open_page):
 
 
 def test_keys_are_kept_too_on_a_page_that_says_what_came_of_an_action(open_page):
-    a_letter()
+    create_letter()
     rollup.fold()
     page = open_page()
     sign_in(page, "olga", f"/groups/{FailureGroup.objects.get().pk}/")
@@ -84,7 +84,7 @@ def test_keys_are_kept_too_on_a_page_that_says_what_came_of_an_action(open_page)
 
 
 def test_who_points_at_something_before_the_scripts_are_there_means_that(open_page):
-    letter = a_letter()
+    letter = create_letter()
     page = open_page()
     let_go = open_slowly(page, f"/letters/{letter.pk}/")
 
@@ -99,8 +99,8 @@ def test_who_points_at_something_before_the_scripts_are_there_means_that(open_pa
 
 
 def test_keys_pressed_while_a_search_is_answered_are_done_to_what_it_finds(open_page):
-    a_letter(error="Boom: a")
-    a_letter(error="Hush: b")
+    create_letter(error="Boom: a")
+    create_letter(error="Hush: b")
     rollup.fold()
     page = open_page()
     sign_in(page, "olga", "/groups/")

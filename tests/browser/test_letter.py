@@ -10,7 +10,7 @@ from playwright.sync_api import expect
 from deadletters.models import OperatorAction
 from queues.models import DeliveryLogEntry
 from tests.browser.conftest import sign_in
-from tests.support.factories import a_letter, a_user
+from tests.support.factories import create_letter, create_user
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("lead")]
 
@@ -19,8 +19,8 @@ HOSTILE = '<img src=x onerror="document.title=\'owned\'"></pre><b hx-get="/accou
 
 def test_keys_walk_the_list_from_letter_to_letter(open_page):
     for name in ("A", "B", "C"):
-        a_letter(message_type=f"shop.{name}")
-    a_letter(message_type="crm.Other")
+        create_letter(message_type=f"shop.{name}")
+    create_letter(message_type="crm.Other")
     page = open_page()
 
     sign_in(page, "lea", "/letters/?q=shop.")
@@ -37,7 +37,7 @@ def test_keys_walk_the_list_from_letter_to_letter(open_page):
 
 @pytest.mark.parametrize("script", [True, False], ids=["with script", "without script"])
 def test_one_value_is_revealed_for_a_reason_and_gone_after_a_reload(open_page, script):
-    letter = a_letter(payload=json.dumps({"card_number": 9007199254740993, "password": "hunter2"}))
+    letter = create_letter(payload=json.dumps({"card_number": 9007199254740993, "password": "hunter2"}))
     page = open_page(java_script_enabled=script)
     sign_in(page, "lea", f"/letters/{letter.pk}/")
 
@@ -67,7 +67,7 @@ def test_one_value_is_revealed_for_a_reason_and_gone_after_a_reload(open_page, s
 
 
 def test_what_was_revealed_is_hidden_again_after_a_minute(open_page):
-    letter = a_letter(payload='{"password": "hunter2"}')
+    letter = create_letter(payload='{"password": "hunter2"}')
     page = open_page()
     page.clock.install()
     sign_in(page, "lea", f"/letters/{letter.pk}/")
@@ -82,7 +82,7 @@ def test_what_was_revealed_is_hidden_again_after_a_minute(open_page):
 
 @pytest.mark.parametrize("script", [True, False], ids=["with script", "without script"])
 def test_older_events_are_a_step_away(open_page, script):
-    letter, now = a_letter(), timezone.now()
+    letter, now = create_letter(), timezone.now()
     DeliveryLogEntry.objects.bulk_create(
         DeliveryLogEntry(
             source="wh_inbox",
@@ -105,7 +105,7 @@ def test_older_events_are_a_step_away(open_page, script):
 
 
 def test_hostile_text_does_nothing_on_the_page_in_a_fragment_and_in_the_audit(open_page):
-    letter = a_letter(
+    letter = create_letter(
         message_type=HOSTILE,
         error=f"{HOSTILE}\n{HOSTILE}",
         payload=json.dumps({HOSTILE: HOSTILE, "password": HOSTILE}),
@@ -133,8 +133,8 @@ def test_hostile_text_does_nothing_on_the_page_in_a_fragment_and_in_the_audit(op
 
 
 def test_p3_a_payload_is_copied_with_every_digit_and_without_its_secrets(open_page):
-    a_user("copier", "Viewers")
-    letter = a_letter(payload='{"id": 1970670598291982291, "password": "hunter2"}')
+    create_user("copier", "Viewers")
+    letter = create_letter(payload='{"id": 1970670598291982291, "password": "hunter2"}')
     page = open_page(permissions=["clipboard-read", "clipboard-write"])
     sign_in(page, "copier", f"/letters/{letter.pk}/")
 

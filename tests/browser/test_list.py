@@ -7,7 +7,7 @@ from playwright.sync_api import expect
 
 from deadletters.models import DeadLetter, RecoveryRun, RecoveryStatus, SavedView
 from tests.browser.conftest import sign_in
-from tests.support.factories import NOON, a_letter
+from tests.support.factories import NOON, create_letter
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("operator")]
 
@@ -26,9 +26,9 @@ def search(page, text):
 
 @SCRIPT
 def test_a_search_is_the_filter_and_its_chips_take_parts_of_it_away(open_page, script):
-    a_letter(message_type="order.placed", error="boom", failure_reason=4)
-    a_letter(message_type="order.placed", error="hush", failure_reason=4)
-    a_letter(message_type="order.paid", error="boom")
+    create_letter(message_type="order.placed", error="boom", failure_reason=4)
+    create_letter(message_type="order.placed", error="hush", failure_reason=4)
+    create_letter(message_type="order.paid", error="boom")
     page = open_page(java_script_enabled=script)
     sign_in(page, "olga", "/letters/")
 
@@ -45,9 +45,9 @@ def test_a_search_is_the_filter_and_its_chips_take_parts_of_it_away(open_page, s
 
 
 def test_a_search_is_finished_with_the_keyboard_alone(open_page):
-    a_letter(message_type="order.placed")
-    a_letter(message_type="order.placed", status=RecoveryStatus.HELD)
-    a_letter(message_type="customer.moved")
+    create_letter(message_type="order.placed")
+    create_letter(message_type="order.placed", status=RecoveryStatus.HELD)
+    create_letter(message_type="customer.moved")
     page = open_page()
     sign_in(page, "olga", "/letters/")
     box = page.get_by_role("combobox", name="Search")
@@ -79,7 +79,7 @@ def test_a_search_is_finished_with_the_keyboard_alone(open_page):
 
 
 def test_picks_outlive_newer_letters_and_what_is_not_shown_is_no_longer_picked(open_page):
-    letters = [a_letter(dead_lettered_at=NOON + timedelta(minutes=n)) for n in range(25)]
+    letters = [create_letter(dead_lettered_at=NOON + timedelta(minutes=n)) for n in range(25)]
     page = open_page()
     sign_in(page, "olga", "/letters/?status=open&size=25")
     boxes = page.locator("input.pick")
@@ -87,7 +87,7 @@ def test_picks_outlive_newer_letters_and_what_is_not_shown_is_no_longer_picked(o
         boxes.nth(n).check()
     DeadLetter.objects.filter(pk=letters[-1].pk).update(recovery_status=RecoveryStatus.HELD, row_version=2)
     for n in range(2):
-        a_letter(dead_lettered_at=NOON + timedelta(hours=n + 1))
+        create_letter(dead_lettered_at=NOON + timedelta(hours=n + 1))
     page.get_by_label("Search", exact=True).fill("half a thou")
 
     page.locator("#newer a").click()
@@ -102,7 +102,7 @@ def test_picks_outlive_newer_letters_and_what_is_not_shown_is_no_longer_picked(o
 
 
 def test_what_others_do_to_picked_letters_is_shown_and_they_are_no_longer_picked(open_page):
-    given_up, purged, kept = (a_letter(dead_lettered_at=NOON + timedelta(minutes=n)) for n in range(3))
+    given_up, purged, kept = (create_letter(dead_lettered_at=NOON + timedelta(minutes=n)) for n in range(3))
     page = open_page()
     sign_in(page, "olga", "/letters/")
     page.get_by_label("Pick all on this page").check()
@@ -118,8 +118,8 @@ def test_what_others_do_to_picked_letters_is_shown_and_they_are_no_longer_picked
 
 def test_all_that_match_are_taken_from_every_page_and_nothing_else(open_page):
     for n in range(30):
-        a_letter(message_type="a", dead_lettered_at=NOON + timedelta(minutes=n))
-    a_letter(message_type="b")
+        create_letter(message_type="a", dead_lettered_at=NOON + timedelta(minutes=n))
+    create_letter(message_type="b")
     page = open_page()
     sign_in(page, "olga", "/letters/?type=a&size=25")
 
@@ -141,7 +141,7 @@ def test_all_that_match_are_taken_from_every_page_and_nothing_else(open_page):
 
 def test_one_pick_taken_back_takes_all_that_match_back(open_page):
     for n in range(30):
-        a_letter(dead_lettered_at=NOON + timedelta(minutes=n))
+        create_letter(dead_lettered_at=NOON + timedelta(minutes=n))
     page = open_page()
     sign_in(page, "olga", "/letters/?status=open&size=25")
 
@@ -155,7 +155,7 @@ def test_one_pick_taken_back_takes_all_that_match_back(open_page):
 
 def test_many_are_held_without_script(open_page):
     for _ in range(3):
-        a_letter()
+        create_letter()
     page = open_page(java_script_enabled=False)
     sign_in(page, "olga", "/letters/?status=open")
 
@@ -172,7 +172,7 @@ def test_many_are_held_without_script(open_page):
 @SCRIPT
 def test_a_row_stays_where_it_is_and_shows_its_new_state(open_page, script):
     for n in range(3):
-        a_letter(message_type=f"the.Row{n}", dead_lettered_at=NOON + timedelta(minutes=n))
+        create_letter(message_type=f"the.Row{n}", dead_lettered_at=NOON + timedelta(minutes=n))
     page = open_page(java_script_enabled=script)
     sign_in(page, "olga", "/letters/?q=no+such")
     row = page.locator("[data-row]").nth(1)
@@ -198,7 +198,7 @@ def test_a_row_stays_where_it_is_and_shows_its_new_state(open_page, script):
 
 def test_a_row_is_picked_on_a_phone_and_by_keyboard(open_page):
     for n in range(2):
-        a_letter(message_type=f"the.Row{n}")
+        create_letter(message_type=f"the.Row{n}")
     page = open_page(viewport=PHONE)
     sign_in(page, "olga", "/letters/")
 
@@ -214,7 +214,7 @@ def test_a_row_is_picked_on_a_phone_and_by_keyboard(open_page):
 
 def test_the_keys_are_for_what_is_picked_not_for_all_that_match(open_page):
     for _ in range(3):
-        a_letter()
+        create_letter()
     page = open_page()
     sign_in(page, "olga", "/letters/?status=open")
 
@@ -228,7 +228,7 @@ def test_the_keys_are_for_what_is_picked_not_for_all_that_match(open_page):
 
 @SCRIPT
 def test_a_view_is_saved_opened_renamed_and_removed(open_page, script):
-    a_letter(error="boom")
+    create_letter(error="boom")
     page = open_page(java_script_enabled=script)
     sign_in(page, "olga", "/letters/?q=boom")
 

@@ -12,8 +12,8 @@ from deadletters.groups import rollup
 from deadletters.models import FailureGroup, Note, RecoveryRun
 from queues.models import Destination, InboxMessage, ServiceInstance, SourcePause, Stream
 from tests.browser.conftest import sign_in
-from tests.support.factories import NOON, a_letter, a_run, a_user
-from tests.support.rows import write_row
+from tests.support.factories import NOON, create_letter, create_run, create_user
+from tests.support.rows import insert_row
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
@@ -26,13 +26,13 @@ PHONE = {"width": 390, "height": 844}
 
 @pytest.fixture(autouse=True)
 def operator():
-    return a_user("olga" + "l" * 60, "Operators")
+    return create_user("olga" + "l" * 60, "Operators")
 
 
 @pytest.fixture
 def ugly():
     """A letter in which everything is long."""
-    letter = a_letter(
+    letter = create_letter(
         message_type=f"shop.{LONG}",
         error=f'ValueError: {LONG}\n  File "/srv/{LONG}.py", line 1, in f',
         payload=f'{{"{LONG}": "{LONG}", "n": {"9" * 400}, "deep": {"[" * 50}{"]" * 50}}}',
@@ -46,14 +46,14 @@ def ugly():
     words = dict.fromkeys(("title", "template", "message_type", "owner", "ticket", "runbook"), LONG)
     FailureGroup.objects.update(**words, state="fixed", fixed_in_generation=LONG, quiet_until_generation=LONG)
     Note.objects.create(group=FailureGroup.objects.get(), text=LONG, author=LONG[:150])
-    a_run([letter], scope_words=LONG, actor=LONG, reason=LONG, generation=LONG, group_id=UUID(int=1))
+    create_run([letter], scope_words=LONG, actor=LONG, reason=LONG, generation=LONG, group_id=UUID(int=1))
     queues_in_which_everything_is_long(letter)
     return letter
 
 
 def queues_in_which_everything_is_long(letter):
     now = timezone.now()
-    write_row("wh_inbox", message_type=LONG, error=LONG, event_data=f'{{"{LONG}": "{LONG}"}}')
+    insert_row("wh_inbox", message_type=LONG, error=LONG, event_data=f'{{"{LONG}": "{LONG}"}}')
     Stream.objects.create(queue=f"wh_perspective_events:{LONG}", stream_id=UUID(int=1), due_at=now, held_by=letter.pk)
     Destination.objects.create(name=LONG, state="open", opened_at=now, retry_at=now, failures=10**9, last_error=LONG)
     for kind, source, value in (("source", "wh_outbox", ""), ("type", "wh_inbox", LONG)):
@@ -97,9 +97,9 @@ def test_no_page_scrolls_sideways(open_page, operator, ugly, size, script):
 
 
 def test_a_run_that_others_have_come_to_match_does_not_scroll_a_phone_sideways(open_page, operator):
-    run = a_run([a_letter()], scope={"filter": {"status": "open"}}, frozen_at=NOON)
+    run = create_run([create_letter()], scope={"filter": {"status": "open"}}, frozen_at=NOON)
     for _ in range(3):
-        a_letter(dead_lettered_at=NOON + timedelta(days=1))
+        create_letter(dead_lettered_at=NOON + timedelta(days=1))
     page = open_page(viewport=PHONE)
     sign_in(page, operator.username, f"/runs/{run.pk}/")
 
@@ -109,8 +109,8 @@ def test_a_run_that_others_have_come_to_match_does_not_scroll_a_phone_sideways(o
 
 @pytest.mark.parametrize("width", [390, 900])
 def test_no_menu_makes_a_page_scroll_sideways(open_page, width):
-    a_user("root", is_staff=True, is_superuser=True)
-    a_letter()
+    create_user("root", is_staff=True, is_superuser=True)
+    create_letter()
     rollup.fold()
     FailureGroup.objects.update(owner="root")
     page = open_page(viewport={"width": width, "height": 844})
@@ -142,7 +142,7 @@ def test_colours_follow_the_system_and_a_choice_is_kept_without_a_flash(open_pag
 
 
 def test_the_keyboard_alone_reaches_everything(open_page, operator):
-    letters = [a_letter(message_type=f"type.Number{n}") for n in range(3)]
+    letters = [create_letter(message_type=f"type.Number{n}") for n in range(3)]
     page = open_page()
     sign_in(page, operator.username)
 
@@ -180,7 +180,7 @@ def test_the_skip_link_is_the_first_stop_and_focus_can_be_seen(open_page, operat
 def test_nothing_moves_for_those_who_asked_for_rest(open_page, operator):
     from deadletters.models import RecoveryStatus
 
-    a_letter(status=RecoveryStatus.RECOVERING)
+    create_letter(status=RecoveryStatus.RECOVERING)
     page = open_page(reduced_motion="reduce")
     sign_in(page, operator.username)
 
@@ -213,8 +213,8 @@ def test_fields_and_buttons_have_names_for_a_screen_reader(open_page, operator, 
 
 @pytest.mark.parametrize("name", ["deadletters_deadletter", "django_celery_beat_periodictask"])
 def test_the_admin_works_under_the_policy(open_page, name):
-    a_user("root", is_staff=True, is_superuser=True)
-    a_letter()
+    create_user("root", is_staff=True, is_superuser=True)
+    create_letter()
     page = open_page()
     sign_in(page, "root")
 
@@ -225,7 +225,7 @@ def test_the_admin_works_under_the_policy(open_page, name):
 def test_the_schedule_is_edited_in_the_admin_under_the_policy(open_page):
     from django_celery_beat.models import IntervalSchedule, PeriodicTask
 
-    a_user("root", is_staff=True, is_superuser=True)
+    create_user("root", is_staff=True, is_superuser=True)
     schedule = IntervalSchedule.objects.create(every=5, period="seconds")
     task = PeriodicTask.objects.create(name="a tick", task="queues.drain", interval=schedule)
     page = open_page()
@@ -244,9 +244,9 @@ GAP = """([above, below]) => document.querySelector(below).getBoundingClientRect
 
 
 def test_buttons_of_opposite_effect_stand_apart_on_a_phone(open_page, operator):
-    letter = a_letter()
+    letter = create_letter()
     rollup.fold()
-    run = a_run([letter], group_id=FailureGroup.objects.get().pk)
+    run = create_run([letter], group_id=FailureGroup.objects.get().pk)
     page = open_page(viewport=PHONE)
     page.goto("/accounts/login/")
     sign_in(page, operator.username, f"/runs/{run.pk}/")

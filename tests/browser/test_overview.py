@@ -12,7 +12,7 @@ from deadletters.groups import rollup
 from deadletters.models import Generation
 from deadletters.web import overview
 from tests.browser.conftest import sign_in
-from tests.support.factories import a_letter
+from tests.support.factories import create_letter
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("operator")]
 
@@ -22,11 +22,11 @@ SCRIPT = pytest.mark.parametrize("script", [True, False], ids=["with script", "w
 def some_letters():
     now = timezone.now()
     for number in range(5):
-        a_letter(
+        create_letter(
             message_type="billing.ChargeCard", error="shop.CardDeclined: no funds", failure_reason=4,
             dead_lettered_at=now - timedelta(hours=20 * number), subjects=[("order", str(number))],
         )  # fmt: skip
-    a_letter(source_table="wh_outbox", error="shop.Timeout: late", deaths=2, dead_lettered_at=now)
+    create_letter(source_table="wh_outbox", error="shop.Timeout: late", deaths=2, dead_lettered_at=now)
     Generation.objects.create(service="shop", build="build-7")
     rollup.fold()
 
@@ -107,7 +107,7 @@ def test_it_renews_itself_without_moving_the_focus(open_page):
     sign_in(page, "olga", "/")
     expect(page.locator("#subjects")).to_contain_text("order")
     page.locator("#groups a.count").first.focus()
-    a_letter(source_table="wh_outbox", dead_lettered_at=timezone.now())
+    create_letter(source_table="wh_outbox", dead_lettered_at=timezone.now())
 
     page.clock.fast_forward(15_000)
     expect(page.locator("#sources a.figure").first).to_have_text("7")

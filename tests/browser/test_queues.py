@@ -12,7 +12,7 @@ from queues.core.sources import STOPPED_UNTIL
 from queues.models import InboxMessage, SourcePause, Stream
 from queues.testing import drain
 from tests.browser.conftest import sign_in
-from tests.support.factories import a_letter, a_user
+from tests.support.factories import create_letter, create_user
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
@@ -22,7 +22,7 @@ SCRIPT = pytest.mark.parametrize("script", [True, False], ids=["with script", "w
 @pytest.fixture(autouse=True)
 def operator(monkeypatch):
     monkeypatch.setattr(wakeups, "send", lambda wakeup: None)  # no broker listens
-    return a_user("olga", "Operators")
+    return create_user("olga", "Operators")
 
 
 @pytest.fixture
@@ -141,7 +141,7 @@ def test_a_list_renews_itself_but_not_while_somebody_is_at_one_of_its_rows(open_
 
 @SCRIPT
 def test_let_a_held_stream_go(open_page, ran, script):
-    letter = a_letter(message_type="shop.Pack", stream_id=UUID(int=5))
+    letter = create_letter(message_type="shop.Pack", stream_id=UUID(int=5))
     Stream.objects.create(queue="wh_inbox", stream_id=UUID(int=5), due_at=STOPPED_UNTIL, held_by=letter.pk)
     send("shop.Pack", 2, stream=UUID(int=5))
     drain()

@@ -9,7 +9,7 @@ from deadletters.recovery.dispatcher import step
 from queues.core.registry import handles
 from queues.drainer import drain
 from tests.browser.conftest import sign_in
-from tests.db.conftest import send_numbers
+from tests.support.rows import send_numbers
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("operator")]
 

@@ -9,7 +9,7 @@ from deadletters.bootstrap import make_groups
 from deadletters.groups import rollup
 from deadletters.models import FailureGroup, OperatorAction, RecoveryStatus, RunState
 from tests.browser.conftest import ask_to_hold_the_first, sign_in
-from tests.support.factories import PASSWORD, a_letter, a_run, a_user
+from tests.support.factories import PASSWORD, create_letter, create_run, create_user
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
@@ -20,7 +20,7 @@ NOTHING_DONE = "Nothing was done: you were signed out when the form was sent."
 @pytest.fixture(autouse=True)
 def operator():
     make_groups(apps.get_app_config("deadletters"), using="default")
-    return a_user("olga", "Operators")
+    return create_user("olga", "Operators")
 
 
 def sign_in_again(page: Page, name: str = "olga") -> None:
@@ -32,7 +32,7 @@ def sign_in_again(page: Page, name: str = "olga") -> None:
 
 
 def test_owner_and_reason_of_the_triage_are_in_the_form_again(open_page):
-    letter = a_letter()
+    letter = create_letter()
     page = open_page()
     sign_in(page, "olga", f"/letters/{letter.pk}/")
     page.locator("#triage [name=owner]").fill("night shift")
@@ -53,7 +53,7 @@ def test_owner_and_reason_of_the_triage_are_in_the_form_again(open_page):
 
 
 def test_what_was_chosen_in_the_triage_of_a_group_is_chosen_again(open_page):
-    a_letter()
+    create_letter()
     rollup.fold()
     group = FailureGroup.objects.get()
     page = open_page()
@@ -72,8 +72,8 @@ def test_what_was_chosen_in_the_triage_of_a_group_is_chosen_again(open_page):
 
 @pytest.mark.parametrize("folded", ["Reveal a masked value", "Download the payload, unmasked"])
 def test_a_folded_form_is_opened_with_what_was_typed(open_page, folded):
-    a_user("lea", "Leads")
-    letter = a_letter()
+    create_user("lea", "Leads")
+    letter = create_letter()
     page = open_page()
     sign_in(page, "lea", f"/letters/{letter.pk}/")
     reveal = page.locator("details.reveal", has_text=folded)
@@ -90,7 +90,7 @@ def test_a_folded_form_is_opened_with_what_was_typed(open_page, folded):
 
 
 def test_without_script_what_was_typed_is_there_to_be_copied(open_page):
-    letter = a_letter()
+    letter = create_letter()
     page = open_page(java_script_enabled=False)
     sign_in(page, "olga", f"/letters/{letter.pk}/")
     page.locator("#note-text").fill(TYPED)
@@ -103,7 +103,7 @@ def test_without_script_what_was_typed_is_there_to_be_copied(open_page):
 
 
 def test_a_poll_does_not_lead_away_from_what_is_typed(open_page):
-    letter = a_letter(status=RecoveryStatus.RECOVERING)
+    letter = create_letter(status=RecoveryStatus.RECOVERING)
     page = open_page()
     sign_in(page, "olga", f"/letters/{letter.pk}/")
     page.locator("#triage [name=reason]").fill(TYPED)
@@ -118,7 +118,7 @@ def test_a_poll_does_not_lead_away_from_what_is_typed(open_page):
 
 
 def test_a_poll_leads_to_the_sign_in_where_nothing_is_typed(open_page):
-    letter = a_letter(status=RecoveryStatus.RECOVERING)
+    letter = create_letter(status=RecoveryStatus.RECOVERING)
     page = open_page()
     sign_in(page, "olga", f"/letters/{letter.pk}/")
     Session.objects.all().delete()
@@ -133,7 +133,7 @@ def end_of_session():
 def signed_out_while_typing(open_page, field, text):
     """Return a letter's page with a text in one of its fields, after its session has ended."""
     page = open_page()
-    sign_in(page, "olga", f"/letters/{a_letter().pk}/")
+    sign_in(page, "olga", f"/letters/{create_letter().pk}/")
     page.locator(field).fill(text)
     end_of_session()
     return page
@@ -152,8 +152,8 @@ def fill_a_second_form(page, letter):
 
 
 def test_what_was_typed_into_the_other_forms_of_the_page_is_there_too(open_page):
-    a_user("lea", "Leads")
-    letter = a_letter()
+    create_user("lea", "Leads")
+    letter = create_letter()
     page = open_page()
     sign_in(page, "lea", f"/letters/{letter.pk}/")
     fill_a_second_form(page, letter)
@@ -188,7 +188,7 @@ def test_a_suggestion_after_the_session_ended_leads_nobody_away_from_what_they_t
 
 
 def test_a_page_that_is_left_on_purpose_is_as_it_is_saved_the_next_time(open_page):
-    letter = a_letter()
+    letter = create_letter()
     page = open_page()
     sign_in(page, "olga", f"/letters/{letter.pk}/")
     page.locator("#triage [name=owner]").fill("night shift")
@@ -207,8 +207,8 @@ def stored(page):
 
 def test_another_person_who_signs_in_in_the_same_browser_finds_nothing_of_it(open_page):
     for name in ("lea", "vera"):
-        a_user(name, "Leads")
-    letter = a_letter()
+        create_user(name, "Leads")
+    letter = create_letter()
     page = open_page()
     sign_in(page, "lea", f"/letters/{letter.pk}/")
     fill_a_second_form(page, letter)
@@ -222,7 +222,7 @@ def test_another_person_who_signs_in_in_the_same_browser_finds_nothing_of_it(ope
 
 
 def test_nothing_that_was_typed_survives_the_signing_out_in_any_tab(open_page):
-    letter = a_letter()
+    letter = create_letter()
     page = open_page()
     sign_in(page, "olga", f"/letters/{letter.pk}/")
     other = page.context.new_page()
@@ -245,8 +245,8 @@ def test_nothing_that_was_typed_survives_the_signing_out_in_any_tab(open_page):
 
 
 def test_signing_out_in_the_administration_counts_too(open_page):
-    a_user("rita", is_staff=True, is_superuser=True)
-    letter = a_letter()
+    create_user("rita", is_staff=True, is_superuser=True)
+    letter = create_letter()
     page = open_page()
     sign_in(page, "rita", f"/letters/{letter.pk}/")
     page.locator("#note-text").fill(TYPED)
@@ -259,7 +259,7 @@ def test_signing_out_in_the_administration_counts_too(open_page):
 
 
 def test_the_picks_of_a_list_are_picked_again(open_page):
-    letters = [a_letter() for _ in range(3)]
+    letters = [create_letter() for _ in range(3)]
     page = open_page()
     sign_in(page, "olga", "/letters/?status=open")
     for letter in letters[:2]:
@@ -277,7 +277,7 @@ def test_the_picks_of_a_list_are_picked_again(open_page):
 @pytest.mark.parametrize("script", [True, False], ids=["script", "no script"])
 def test_what_was_picked_is_asked_again_where_the_session_ended_at_the_question(open_page, script):
     for _ in range(2):
-        a_letter()
+        create_letter()
     page = open_page(java_script_enabled=script)
     ask_to_hold_the_first(page, "olga")
     page.locator("[name=reason]").fill(TYPED)
@@ -295,7 +295,7 @@ def test_what_was_picked_is_asked_again_where_the_session_ended_at_the_question(
 
 
 def test_held_letters_are_ticked_in_the_plan_again(open_page):
-    run = a_run([a_letter()], state=RunState.READY)
+    run = create_run([create_letter()], state=RunState.READY)
     page = open_page()
     sign_in(page, "olga", f"/runs/{run.pk}/")
     page.locator("#plan [name=include_held]").check()

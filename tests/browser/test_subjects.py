@@ -6,7 +6,7 @@ from playwright.sync_api import expect
 from deadletters.groups import rollup
 from deadletters.models import DeadLetter, RecoveryRun
 from tests.browser.conftest import sign_in
-from tests.support.factories import a_letter
+from tests.support.factories import create_letter
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("operator")]
 
@@ -16,8 +16,8 @@ UGLY = "a/../b?c=d&e#f%2F אבג 🦆 <b>\"'"
 @pytest.mark.parametrize("script", [True, False], ids=["with script", "without script"])
 def test_an_ugly_id_is_found_and_all_about_it_recovered(open_page, script):
     for number in range(3):
-        a_letter(subjects=[("order", UGLY), ("line", str(number))])
-    a_letter(subjects=[("order", f"{UGLY} 2")])
+        create_letter(subjects=[("order", UGLY), ("line", str(number))])
+    create_letter(subjects=[("order", f"{UGLY} 2")])
     rollup.fold()
     page = open_page(java_script_enabled=script)
     sign_in(page, "olga", "/subjects/")
@@ -38,8 +38,8 @@ def test_an_ugly_id_is_found_and_all_about_it_recovered(open_page, script):
 
 def test_all_about_it_is_held_after_its_number_was_confirmed(open_page):
     for _ in range(2):
-        a_letter(subjects=[("order", "42")])
-    other = a_letter(subjects=[("order", "43")])
+        create_letter(subjects=[("order", "42")])
+    other = create_letter(subjects=[("order", "43")])
     rollup.fold()
     page = open_page()
     sign_in(page, "olga", "/subject/?type=order&id=42")

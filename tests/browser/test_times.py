@@ -5,13 +5,13 @@ from django.apps import apps
 from playwright.sync_api import expect
 
 from tests.browser.conftest import sign_in
-from tests.support.factories import a_letter
+from tests.support.factories import create_letter
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("operator")]
 
 
 def test_a_time_is_in_the_viewers_zone_with_utc_behind_it(open_page):
-    letter = a_letter()
+    letter = create_letter()
     page = open_page(timezone_id="Asia/Tokyo", locale="en-GB")
     sign_in(page, "olga", f"/letters/{letter.pk}/")
     died = page.locator("#facts time").first
@@ -27,7 +27,7 @@ def test_a_time_is_in_the_viewers_zone_with_utc_behind_it(open_page):
 
 
 def test_a_time_is_in_utc_without_script(open_page):
-    letter = a_letter()
+    letter = create_letter()
     page = open_page(java_script_enabled=False, timezone_id="Asia/Tokyo")
     sign_in(page, "olga", f"/letters/{letter.pk}/")
 
@@ -35,7 +35,7 @@ def test_a_time_is_in_utc_without_script(open_page):
 
 
 def test_how_long_ago_goes_on_by_the_servers_clock(open_page):
-    letter = a_letter()
+    letter = create_letter()
     page = open_page()
     page.clock.install()  # a laptop whose clock stands still until it is told to go on
     sign_in(page, "olga", f"/letters/{letter.pk}/")
@@ -48,7 +48,7 @@ def test_how_long_ago_goes_on_by_the_servers_clock(open_page):
 
 @pytest.mark.parametrize("is_secure", [True, False], ids=["with a clipboard", "without HTTPS"])
 def test_an_id_is_copied_whole(open_page, is_secure):
-    letter = a_letter()
+    letter = create_letter()
     page = open_page(permissions=["clipboard-read", "clipboard-write"])
     if not is_secure:
         page.add_init_script("Object.defineProperty(navigator, 'clipboard', {value: undefined})")
@@ -74,7 +74,7 @@ def test_the_colours_are_switched_on_every_page(open_page, address):
 
 
 def test_a_letter_is_printed_whole_and_without_buttons(open_page):
-    letter = a_letter(payload='{"order_id": "42"}')
+    letter = create_letter(payload='{"order_id": "42"}')
     page = open_page()
     sign_in(page, "olga", f"/letters/{letter.pk}/")
 
@@ -85,7 +85,7 @@ def test_a_letter_is_printed_whole_and_without_buttons(open_page):
 
 
 def test_the_help_lists_what_works_on_the_page_and_nothing_else(open_page, operator):
-    letter = a_letter()
+    letter = create_letter()
     page = open_page()
     sign_in(page, "olga", "/letters/")
     shown = "[...document.querySelectorAll('#keys [data-of]')].filter(e => e.checkVisibility()).map(e => e.dataset.of)"
@@ -108,7 +108,7 @@ def test_the_help_lists_what_works_on_the_page_and_nothing_else(open_page, opera
 
 @pytest.mark.parametrize("script", [True, False], ids=["script", "no script"])
 def test_a_time_is_typed_in_the_viewers_zone_or_said_to_be_in_utc(open_page, script):
-    letter = a_letter()
+    letter = create_letter()
     page = open_page(timezone_id="Asia/Tokyo", java_script_enabled=script)
     page.goto("/accounts/login/")  # from where on the server knows the zone
     sign_in(page, "olga", f"/letters/{letter.pk}/")

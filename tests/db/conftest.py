@@ -1,9 +1,6 @@
 """What the database tests share: handlers of one test, rows as they are, time that passes at once."""
 
-import threading
-import time
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 from uuid import UUID
 
@@ -11,58 +8,11 @@ import pytest
 from django.contrib.auth.models import User
 from django.db import connection
 
-from queues import NewMessage, projects, send, send_many
+from queues import projects, send
 from queues.core.registry import Registry
 from queues.perspectives import subscribe
-from tests.support.factories import a_user
-from tests.support.sources import DESTINATION, QUEUES, Work, working
-
-
-def at_once(*actions: Callable[[], Any]) -> list[Any]:
-    """Run actions in threads that start together, each on a connection of its own; return what they returned."""
-    barrier = threading.Barrier(len(actions), timeout=20)
-
-    def run(action: Callable[[], Any]) -> Any:
-        try:
-            connection.ensure_connection()
-            barrier.wait()
-            return action()
-        finally:
-            connection.close()
-
-    with ThreadPoolExecutor(len(actions)) as pool:
-        return list(pool.map(run, actions, timeout=60))
-
-
-def until_somebody_waits_for_a_lock() -> None:
-    """Return once a session of this database waits for another's lock; the deadline is for a lock that is not there."""
-    until = time.monotonic() + 10
-    waiting = "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND datname = current_database()"
-    count = 0
-    while not count:
-        assert time.monotonic() < until, "nobody waits for a lock"
-        with connection.cursor() as cursor:
-            cursor.execute(waiting)
-            (count,) = cursor.fetchone()
-
-
-INSTANCE = UUID(int=7)
-
-
-def move_by_hand(source_id: UUID, *, source: str = "wh_inbox", error: str | None = "boom", **named: Any) -> UUID | None:
-    """Move a row as a mover in plain SQL does, with the seven arguments of the source and any others by name."""
-    extra = "".join(f", p_{name} => %s" for name in named)
-    with connection.cursor() as cursor:
-        cursor.execute(
-            f"SELECT move_to_dead_letters(gen_random_uuid(), %s, %s, 2, %s, %s, 'build-1'{extra})",
-            [source, source_id, error, INSTANCE, *named.values()],
-        )
-        return cursor.fetchone()[0]
-
-
-def send_numbers(count: int, stream: str | None = None) -> None:
-    """Send messages of the type test.N whose payloads count from 0."""
-    send_many([NewMessage(type="test.N", payload=n, stream=stream) for n in range(count)])
+from tests.support.factories import create_user
+from tests.support.sources import DESTINATION, QUEUES, SourceDriver, create_driver
 
 
 @pytest.fixture
@@ -91,7 +41,7 @@ def inbox_row(sql: Callable[..., Any]) -> Callable[[UUID], dict[str, Any] | None
 
 
 @pytest.fixture
-def time_passes(sql: Callable[..., Any]) -> Callable[[], None]:
+def make_all_due(sql: Callable[..., Any]) -> Callable[[], None]:
     """Make every waiting message due, as if its back-off or delay were over."""
 
     def passes() -> None:
@@ -102,7 +52,7 @@ def time_passes(sql: Callable[..., Any]) -> Callable[[], None]:
 
 
 @pytest.fixture
-def leases_lapse(sql: Callable[..., Any]) -> Callable[[], None]:
+def expire_leases(sql: Callable[..., Any]) -> Callable[[], None]:
     """Let every lease run out."""
 
     def lapse() -> None:
@@ -125,10 +75,10 @@ def configure(settings: Any) -> Callable[..., None]:
 @pytest.fixture(params=QUEUES, ids=[queue.source for queue in QUEUES])
 def work(
     request: pytest.FixtureRequest, handlers: Registry, configure: Callable[..., None], monkeypatch: pytest.MonkeyPatch
-) -> Work:
+) -> SourceDriver:
     """Return each of the three sources in turn, with runs that the test decides."""
     configure(ROUTES={DESTINATION: "inbox"})
-    return working(request.param, monkeypatch)
+    return create_driver(request.param, monkeypatch)
 
 
 @pytest.fixture
@@ -142,19 +92,19 @@ def effects(sql: Callable[..., Any]) -> Iterator[Callable[[], list[str]]]:
 @pytest.fixture
 def ann(db: None) -> User:
     """A user who may recover and triage."""
-    return a_user("ann", "Operators")
+    return create_user("ann", "Operators")
 
 
 @pytest.fixture
 def lea(db: None) -> User:
     """A user who may edit and purge as well."""
-    return a_user("lea", "Leads")
+    return create_user("lea", "Leads")
 
 
 @pytest.fixture
 def olga(db: None) -> User:
     """Another one who may recover and triage."""
-    return a_user("olga", "Operators")
+    return create_user("olga", "Operators")
 
 
 @pytest.fixture
@@ -186,7 +136,7 @@ def project(handlers: Registry) -> Callable[..., dict[str, Any]]:
 
 
 @pytest.fixture
-def all_due(sql: Callable[..., Any]) -> Callable[[], None]:
+def make_events_due(sql: Callable[..., Any]) -> Callable[[], None]:
     """Make every event due, as if its back-off were over."""
 
     def due() -> None:

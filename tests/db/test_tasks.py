@@ -15,13 +15,13 @@ from deadletters.models import FailureGroup, GroupDelta, GroupHour, RecoveryPoli
 from deadletters.policies.rules import DEFAULT_POLICIES
 from deadletters.recovery import scheduler
 from deadletters.standalone.celery import app
-from tests.support.factories import a_letter
+from tests.support.factories import create_letter
 
 pytestmark = pytest.mark.django_db
 
 
 def test_the_fold_task_makes_the_groups_and_leaves_no_change_waiting():
-    a_letter()
+    create_letter()
 
     tasks.fold_counts()
     tasks.fold_counts()
@@ -31,8 +31,8 @@ def test_the_fold_task_makes_the_groups_and_leaves_no_change_waiting():
 
 
 def test_keeping_house_fingerprints_anew_and_forgets_old_trends():
-    letter = a_letter(error="ValueError: order 17")
-    a_letter(dead_lettered_at=timezone.now() - timedelta(days=91))
+    letter = create_letter(error="ValueError: order 17")
+    create_letter(dead_lettered_at=timezone.now() - timedelta(days=91))
     tasks.fold_counts()
     assert GroupHour.objects.count() == 2
 
@@ -44,8 +44,8 @@ def test_keeping_house_fingerprints_anew_and_forgets_old_trends():
 
 
 def test_a_group_that_nobody_touched_for_a_day_is_no_longer_new():
-    a_letter(dead_lettered_at=timezone.now() - timedelta(days=2))
-    a_letter(error="Other: x", dead_lettered_at=timezone.now())
+    create_letter(dead_lettered_at=timezone.now() - timedelta(days=2))
+    create_letter(error="Other: x", dead_lettered_at=timezone.now())
     tasks.fold_counts()
 
     tasks.keep_house()
@@ -87,7 +87,7 @@ def test_a_tick_that_was_missed_for_hours_is_caught_up_once():
 
 
 def test_two_beats_that_both_ask_recover_each_letter_once():
-    letter = a_letter(next_recovery_at=timezone.now())
+    letter = create_letter(next_recovery_at=timezone.now())
 
     tasks.recover_due()
     tasks.recover_due()
@@ -101,7 +101,7 @@ def test_a_recovery_that_has_more_to_do_asks_for_itself(monkeypatch, configure):
     monkeypatch.setattr(tasks.wakeups, "send", asked_for.append)
     monkeypatch.setattr(scheduler, "SCAN_ROWS", 1)
     configure(DRAIN_SECONDS=0.000_001)
-    letters = [a_letter(next_recovery_at=timezone.now()) for _ in range(2)]
+    letters = [create_letter(next_recovery_at=timezone.now()) for _ in range(2)]
 
     tasks.recover_due()
     assert [wakeup.task for wakeup in asked_for] == ["deadletters.recover_due"]

@@ -45,7 +45,7 @@ from queues.models import (
     StoredEvent,
     Stream,
 )
-from tests.support.factories import NOON, a_letter
+from tests.support.factories import NOON, create_letter
 
 SECRET = "hunter2hunter2"
 FAULT = f"ValueError: <script>alert(1)</script> password={SECRET}"
@@ -61,7 +61,7 @@ def sql(statement: str, *arguments: Any) -> None:
 
 def one_of_each() -> dict[type[Model], Any]:
     """Make a row of each table and return their keys; JSON that others write nests LEVELS deep."""
-    letter = a_letter(
+    letter = create_letter(
         error=FAULT, subjects=[("order", "<b>42</b>")], error_fingerprint=FINGERPRINT, error_fingerprint_version=2
     )
     sql(

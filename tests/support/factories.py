@@ -26,7 +26,7 @@ NOON = datetime(2026, 1, 15, 12, tzinfo=UTC)
 _minutes = itertools.count()
 
 
-def a_user(name: str, group: str | None = None, **fields: Any) -> User:
+def create_user(name: str, group: str | None = None, **fields: Any) -> User:
     """Make a user, in one of the product's groups."""
     user = User.objects.create_user(name, password=PASSWORD, **fields)
     if group:
@@ -34,7 +34,7 @@ def a_user(name: str, group: str | None = None, **fields: Any) -> User:
     return user
 
 
-def a_letter(
+def create_letter(
     *,
     payload: str = '{"order_id": "42"}',
     metadata: str = "{}",
@@ -124,7 +124,7 @@ def _add_subjects(letter: DeadLetter, subjects: Sequence[tuple[str, str]]) -> No
         DeadLetterSubject.objects.create(dead_letter=letter, position=position, type=kind, id=identity, subject_key=key)
 
 
-def a_run(letters: Sequence[DeadLetter] = (), *, states: Sequence[ItemState] = (), **fields: Any) -> RecoveryRun:
+def create_run(letters: Sequence[DeadLetter] = (), *, states: Sequence[ItemState] = (), **fields: Any) -> RecoveryRun:
     """Make a recovery run that is ready to start, with the letters as its items; `states`: of the first of them."""
     made_at = fields.pop("created_at", NOON + timedelta(minutes=next(_minutes)))
     values = {
@@ -144,11 +144,11 @@ def a_run(letters: Sequence[DeadLetter] = (), *, states: Sequence[ItemState] = (
         values |= {"frozen_at": None, "frozen_count": None}
     run = RecoveryRun.objects.create(run_id=uuid4(), created_at=made_at, **values)
     for place, letter in enumerate(letters):
-        an_item(run, letter, place, states[place] if place < len(states) else ItemState.WAITING)
+        create_run_item(run, letter, place, states[place] if place < len(states) else ItemState.WAITING)
     return RecoveryRun.objects.get(pk=run.pk)
 
 
-def an_item(
+def create_run_item(
     run: RecoveryRun, letter: DeadLetter, place: int, state: ItemState = ItemState.WAITING, **fields: Any
 ) -> RecoveryItem:
     """Add a letter to a run, with the times that its state has."""

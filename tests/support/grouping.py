@@ -6,13 +6,13 @@ from django.utils import timezone
 
 from deadletters.groups import rollup
 from deadletters.models import FailureGroup
-from tests.support.factories import a_letter
+from tests.support.factories import create_letter
 
 
 def a_group(**fields):
     """Make a group with one letter; `fields` are the group's."""
     name = f"Fault{uuid4().hex[:6].translate(str.maketrans('0123456789', 'ghijklmnop'))}"
-    letter = a_letter(error=f"shop.{name}: gone", dead_lettered_at=timezone.now())
+    letter = create_letter(error=f"shop.{name}: gone", dead_lettered_at=timezone.now())
     rollup.fold()
     group = of(letter)
     FailureGroup.objects.filter(pk=group.pk).update(**fields)

@@ -9,13 +9,13 @@ PERSPECTIVES = "wh_perspective_events"
 UNREPRESENTABLE = {"text": "\x00 \ud800", "number": 10**400}
 
 
-def versions(state):
+def applied_versions(state):
     return [message.meta.version for message in state["applied"]]
 
 
-def effects():
+def committed_versions():
     return [json.loads(message.event_data)["version"] for message in InboxMessage.objects.order_by("position")]
 
 
-def cursor_of(stream, perspective="totals"):
+def get_cursor(stream, perspective="totals"):
     return PerspectiveCursor.objects.get(stream_id=stream_uuid(stream), perspective_name=perspective)

@@ -24,7 +24,7 @@ from queues.perspectives import subscribe
 from queues.testing import drain
 from queues.transports.base import Outgoing
 from queues.transports.inbox import InboxTransport
-from tests.support.factories import a_user
+from tests.support.factories import create_user
 from tests.web.conftest import HTMX
 
 TYPE = "test.Mortal"
@@ -33,7 +33,7 @@ DESTINATION = "test.orders"
 
 
 @dataclass
-class Mortal:
+class FailingHandler:
     """A handler or projection that raises `error` until it works, and the payloads that it was given."""
 
     error: Callable[[], BaseException] = lambda: Terminal("it cannot be done")
@@ -50,7 +50,7 @@ class Mortal:
 
 
 @dataclass
-class MortalTransport(Mortal):
+class FailingTransport(FailingHandler):
     """A transport of that kind, and the exact bytes that it was given as well."""
 
     sent: list[bytes] = field(default_factory=list)
@@ -61,9 +61,9 @@ class MortalTransport(Mortal):
         self.take(decode_payload(message.event_data, raw, limits=conf().payload_limits()))
 
 
-def mortal(error: Callable[[], BaseException] | None = None, **options: Any) -> Mortal:
+def register_failing_handler(error: Callable[[], BaseException] | None = None, **options: Any) -> FailingHandler:
     """Register a handler that dies, in the test's own registry."""
-    handler = Mortal() if error is None else Mortal(error=error)
+    handler = FailingHandler() if error is None else FailingHandler(error=error)
     handles(TYPE, **options)(handler)
     return handler
 
@@ -71,33 +71,33 @@ def mortal(error: Callable[[], BaseException] | None = None, **options: Any) -> 
 # --- three ways into the inbox
 
 
-def by_send(text: str) -> None:
+def send_with_python(text: str) -> None:
     """Send the value of a JSON text with Python's `send`."""
     send(TYPE, json.loads(text))
 
 
-def by_command(text: str) -> None:
-    """Send a JSON text as a line of `manage.py send -`."""
+def send_with_command(text: str) -> None:
+    """Send a JSON text as a line of `manage.py queues send -`."""
     line = f'{{"type":"{TYPE}","payload":{text}}}\n'.encode()
     send_lines(line)
 
 
-def by_sql(text: str) -> None:
+def send_with_sql(text: str) -> None:
     """Insert a JSON text as a writer in another language does."""
     insert(text)
 
 
-WAYS = (by_send, by_command, by_sql)
+INBOX_SENDERS = (send_with_python, send_with_command, send_with_sql)
 
 
 def send_lines(data: bytes) -> str:
-    """Give lines to `manage.py send -` and return what it said."""
+    """Give lines to `manage.py queues send -` and return what it said."""
     import sys
 
     said, before = io.StringIO(), sys.stdin
     sys.stdin = io.TextIOWrapper(io.BytesIO(data))
     try:
-        call_command("send", "-", stderr=said)
+        call_command("queues", "send", "-", stderr=said)
     finally:
         sys.stdin = before
     return said.getvalue()
@@ -118,28 +118,32 @@ def insert(text: str, *, raw: bytes | None = None, message_type: str = TYPE) -> 
 
 
 @dataclass(frozen=True, kw_only=True)
-class Other:
+class SourceCase:
     """A source beside the inbox: what makes its messages fail, and how they get in by Python and by SQL.
 
     `insert` takes a JSON text, exact bytes beside it, and the name of a stream.
     """
 
     source: str
-    mortal: Callable[..., Mortal]
+    mortal: Callable[..., FailingHandler]
     write: Callable[[str], object]
     insert: Callable[..., UUID]
 
 
-def mortal_transport(patch: pytest.MonkeyPatch, error: Callable[[], BaseException] | None = None) -> MortalTransport:
+def register_failing_transport(
+    patch: pytest.MonkeyPatch, error: Callable[[], BaseException] | None = None
+) -> FailingTransport:
     """Let the transport of the destination die; the destination needs a route to the inbox."""
-    transport = MortalTransport() if error is None else MortalTransport(error=error)
+    transport = FailingTransport() if error is None else FailingTransport(error=error)
     patch.setattr(InboxTransport, "publish", lambda _, message: transport(message))
     return transport
 
 
-def mortal_projection(_: pytest.MonkeyPatch, error: Callable[[], BaseException] | None = None) -> Mortal:
+def register_failing_projection(
+    _: pytest.MonkeyPatch, error: Callable[[], BaseException] | None = None
+) -> FailingHandler:
     """Register and subscribe a projection that dies, in the test's own registry."""
-    projection = Mortal() if error is None else Mortal(error=error)
+    projection = FailingHandler() if error is None else FailingHandler(error=error)
     projects(PERSPECTIVE, TYPE, after_death="continue")(projection)
     subscribe()
     return projection
@@ -170,16 +174,16 @@ def insert_event(text: str, *, raw: bytes | None = None, stream: str | None = No
     return event_id
 
 
-OTHERS = (
-    Other(
+NON_INBOX_SOURCES = (
+    SourceCase(
         source=OUTBOX,
-        mortal=mortal_transport,
+        mortal=register_failing_transport,
         write=lambda text: publish(TYPE, json.loads(text), destination=DESTINATION),
         insert=insert_outgoing,
     ),
-    Other(
+    SourceCase(
         source=PERSPECTIVES,
-        mortal=mortal_projection,
+        mortal=register_failing_projection,
         write=lambda text: append_event("order-1", TYPE, json.loads(text)),
         insert=insert_event,
     ),
@@ -189,7 +193,7 @@ OTHERS = (
 # --- the ends
 
 
-def run_until_dead(runs: int = 1, source: str = "wh_inbox") -> DeadLetter:
+def drain_until_dead_lettered(runs: int = 1, source: str = "wh_inbox") -> DeadLetter:
     """Drain until the one message of the source has used its runs, and return its letter."""
     for _ in range(runs):
         make_due(source)
@@ -203,36 +207,36 @@ def make_due(source: str = "wh_inbox") -> None:
         cursor.execute("UPDATE wh_streams SET due_at = now() - interval '1 second'")
 
 
-def recovers(letter: DeadLetter, handler: Mortal) -> bool:
+def fix_and_recover(letter: DeadLetter, handler: FailingHandler) -> bool:
     """Press Recover on the letter's page, let the handler work, and say whether the letter is recovered."""
     handler.works = True
-    press_recover(letter)
+    post_recover(letter)
     drain(letter.source_table)
     letter.refresh_from_db(fields=["recovery_status"])
     death = DeadLetterDeath.objects.filter(dead_letter=letter).latest("number")
     return letter.recovery_status == RecoveryStatus.RECOVERED and death.verdict == "recovered"
 
 
-def press_recover(letter: DeadLetter) -> None:
-    pressed = browser().post(reverse("deadletters:recover", args=[letter.pk]))
+def post_recover(letter: DeadLetter) -> None:
+    pressed = logged_in_client().post(reverse("deadletters:recover", args=[letter.pk]))
     assert pressed.status_code == 302
 
 
 # --- the places
 
 
-def browser(group: str = "Leads", *, admin: bool = False) -> Client:
+def logged_in_client(group: str = "Leads", *, admin: bool = False) -> Client:
     """Return a browser of somebody of the group; a server error is an answer, as it is for a person."""
     name = f"{group}-admin" if admin else group
-    user = User.objects.filter(username=name).first() or a_user(name, group, is_staff=admin, is_superuser=admin)
+    user = User.objects.filter(username=name).first() or create_user(name, group, is_staff=admin, is_superuser=admin)
     client = Client(raise_request_exception=False)
     client.force_login(user)
     return client
 
 
-def looked_at(letter: DeadLetter) -> dict[str, str]:
+def render_all_views(letter: DeadLetter) -> dict[str, str]:
     """Return every place that shows the letter, by name: pages, fragments, exports and the admin; all answer 200."""
-    reader, administrator = browser("Viewers"), browser(admin=True)
+    reader, administrator = logged_in_client("Viewers"), logged_in_client(admin=True)
     page = reverse("deadletters:letter", args=[letter.pk])
     places = {
         "list": reader.get("/letters/"),
@@ -251,16 +255,16 @@ def looked_at(letter: DeadLetter) -> dict[str, str]:
     return {name: _text(answer) for name, answer in places.items()}
 
 
-def downloaded(letter: DeadLetter) -> bytes:
+def download_payload(letter: DeadLetter) -> bytes:
     """Return the payload's bytes as they are downloaded."""
-    answer = browser().post(reverse("deadletters:payload", args=[letter.pk]), {"reason": "a test"})
+    answer = logged_in_client().post(reverse("deadletters:payload", args=[letter.pk]), {"reason": "a test"})
     assert answer.status_code == 200
     return answer.getvalue()
 
 
-def found_by(letters: Sequence[DeadLetter], **filters: str) -> bool:
+def filter_matches(letters: Sequence[DeadLetter], **filters: str) -> bool:
     """Say whether the list finds exactly these letters."""
-    answer = browser("Viewers").get("/letters/", filters)
+    answer = logged_in_client("Viewers").get("/letters/", filters)
     assert answer.status_code == 200
     return {row.letter.pk for row in answer.context["page"].rows} == {letter.pk for letter in letters}
 

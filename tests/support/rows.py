@@ -2,31 +2,41 @@
 
 import json
 import uuid
+from typing import Any
+from uuid import UUID
 
 from django.db import connection
 
+from queues import NewMessage, send_many
+
 SOURCES = ("wh_inbox", "wh_outbox", "wh_perspective_events")
-KEY = {"wh_inbox": "message_id", "wh_outbox": "message_id", "wh_perspective_events": "event_work_id"}
+PRIMARY_KEYS = {"wh_inbox": "message_id", "wh_outbox": "message_id", "wh_perspective_events": "event_work_id"}
 BODY = {"event_data": {"a": 1}, "metadata": {"headers": {"tenant": "7"}}}
-OWN = {
+SOURCE_COLUMNS = {
     "wh_inbox": {"handler_name": "shop.handlers.place", "source_commit_sequence": 77},
     "wh_outbox": {"destination": "bank", "envelope_type": "Envelope", "is_event": True},
     "wh_perspective_events": {"perspective_name": "totals", "event_id": uuid.UUID(int=5)},
 }
 
 
-def write_row(source, **columns):
+def insert_row(source, **columns):
     """Write a row as another language's service would, and return its id."""
-    values = {KEY[source]: uuid.uuid4(), "stream_id": uuid.UUID(int=9), "attempts": 7, **OWN[source], **columns}
+    values = {
+        PRIMARY_KEYS[source]: uuid.uuid4(),
+        "stream_id": uuid.UUID(int=9),
+        "attempts": 7,
+        **SOURCE_COLUMNS[source],
+        **columns,
+    }
     if source != "wh_perspective_events":
         values = {"message_type": "by.Hand", **{name: json.dumps(body) for name, body in BODY.items()}, **values}
     names = ", ".join(f'"{name}"' for name in values)
     with connection.cursor() as cursor:
         cursor.execute(f"INSERT INTO {source} ({names}) VALUES ({', '.join(['%s'] * len(values))})", [*values.values()])
-    return values[KEY[source]]
+    return values[PRIMARY_KEYS[source]]
 
 
-def store_event(event_id=OWN["wh_perspective_events"]["event_id"]):
+def store_event(event_id=SOURCE_COLUMNS["wh_perspective_events"]["event_id"]):
     with connection.cursor() as cursor:
         cursor.execute(
             "INSERT INTO wh_event_store (event_id, stream_id, event_type, event_data, metadata, version, envelope_raw)"
@@ -35,9 +45,30 @@ def store_event(event_id=OWN["wh_perspective_events"]["event_id"]):
         )
 
 
-def row_of(source):
+def get_only_row(source):
     with connection.cursor() as cursor:
         cursor.execute(f"SELECT * FROM {source}")
         names = [column.name for column in cursor.description]
         (row,) = cursor.fetchall()
         return dict(zip(names, row, strict=True))
+
+
+INSTANCE_ID = UUID(int=7)
+
+
+def move_with_sql(
+    source_id: UUID, *, source: str = "wh_inbox", error: str | None = "boom", **named: Any
+) -> UUID | None:
+    """Move a row as a mover in plain SQL does, with the seven arguments of the source and any others by name."""
+    extra = "".join(f", p_{name} => %s" for name in named)
+    with connection.cursor() as cursor:
+        cursor.execute(
+            f"SELECT move_to_dead_letters(gen_random_uuid(), %s, %s, 2, %s, %s, 'build-1'{extra})",
+            [source, source_id, error, INSTANCE_ID, *named.values()],
+        )
+        return cursor.fetchone()[0]
+
+
+def send_numbers(count: int, stream: str | None = None) -> None:
+    """Send messages of the type test.N whose payloads count from 0."""
+    send_many([NewMessage(type="test.N", payload=n, stream=stream) for n in range(count)])

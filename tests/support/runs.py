@@ -13,7 +13,7 @@ from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import runs as reading
 from queues.core.registry import handles
 from queues.drainer import drain
-from tests.db.conftest import send_numbers
+from tests.support.rows import send_numbers
 
 EVERYTHING = Matching(filters=LetterFilter(type="test.N"))
 AT_ONCE = Plan(canary=0, ramp=0, stop_failures=None)

@@ -7,7 +7,7 @@ from django.utils import timezone
 
 from deadletters.models import DeadLetter, RecoveryRun, RunKind
 from deadletters.recovery import scheduler
-from tests.support.factories import a_letter
+from tests.support.factories import create_letter
 
 AGO = timedelta(hours=2)
 
@@ -15,7 +15,7 @@ AGO = timedelta(hours=2)
 def due(**fields: Any) -> DeadLetter:
     """Make a letter of a policy that recovers it once; its time came a minute ago."""
     now = timezone.now()
-    return a_letter(**{"dead_lettered_at": now - AGO, "next_recovery_at": now - timedelta(minutes=1), **fields})
+    return create_letter(**{"dead_lettered_at": now - AGO, "next_recovery_at": now - timedelta(minutes=1), **fields})
 
 
 def scan() -> int:

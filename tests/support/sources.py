@@ -22,7 +22,7 @@ from queues.store import claims
 from queues.testing import drain
 from queues.transports.base import Outgoing
 from queues.transports.inbox import InboxTransport
-from tests.support.rows import KEY
+from tests.support.rows import PRIMARY_KEYS
 
 TYPE = "test.Work"
 PERSPECTIVE = "test.totals"
@@ -32,7 +32,7 @@ QUEUES = (Queue(source=INBOX), Queue(source=OUTBOX), Queue(source=PERSPECTIVES, 
 
 
 @dataclass(frozen=True, kw_only=True)
-class Run:
+class Call:
     """One run: a message handled, published or applied. `number` counts the runs of its payload from 1.
 
     `message` is what a handler or projection was given; a transport is given none.
@@ -45,27 +45,27 @@ class Run:
 
 
 @dataclass
-class Work:
-    """A source whose runs the test decides: `does` is called for each, and raises or returns."""
+class SourceDriver:
+    """A source whose runs the test decides: `side_effect` is called for each, and raises or returns."""
 
     queue: Queue
-    does: Callable[[Run], object] = lambda run: None
-    runs: list[Run] = field(default_factory=list)
+    side_effect: Callable[[Call], object] = lambda run: None
+    calls: list[Call] = field(default_factory=list)
 
     @property
     def source(self) -> str:
         return self.queue.source
 
     @property
-    def ran(self) -> list[Any]:
+    def payloads(self) -> list[Any]:
         """The payloads that were run, in the order of their runs."""
-        return [run.payload for run in self.runs]
+        return [run.payload for run in self.calls]
 
     def run(self, payload: Any, stream_id: UUID | None, message: Message | None = None) -> None:
-        number = 1 + sum(run.payload == payload for run in self.runs)
-        run = Run(payload=payload, stream_id=stream_id, number=number, message=message)
-        self.runs.append(run)
-        self.does(run)
+        number = 1 + sum(run.payload == payload for run in self.calls)
+        run = Call(payload=payload, stream_id=stream_id, number=number, message=message)
+        self.calls.append(run)
+        self.side_effect(run)
 
     def put(self, payload: Any = 0, *, stream: str | None = None, **columns: Any) -> UUID:
         """Put one message into the source by its own door, set columns of its row, and return the row's id.
@@ -81,15 +81,15 @@ class Work:
 
     @property
     def key(self) -> str:
-        return KEY[self.source]
+        return PRIMARY_KEYS[self.source]
 
     def drain(self) -> Report:
         return drain(self.source)
 
-    def drain_for(self, turns: int) -> None:
+    def drain_repeatedly(self, turns: int) -> None:
         """Drain so often, and let every wait be over before each time."""
         for _ in range(turns):
-            self.time_passes()
+            self.make_all_due()
             self.drain()
 
     def row(self, work_id: UUID) -> dict[str, Any] | None:
@@ -122,21 +122,21 @@ class Work:
         rows = found or []
         return rows, claims.Held.of(self.queue, token, rows)
 
-    def start_and_vanish(self) -> claims.Claimed:
+    def start_and_crash(self) -> claims.Claimed:
         """Let another drainer start the first due message, alone, and never be heard of again."""
         rows, held = self.claim(limit=1)
         assert claims.start(self.queue, token=held.token, message_id=rows[0].message_id)
-        self.leases_lapse()
+        self.expire_leases()
         return rows[0]
 
-    def time_passes(self) -> None:
+    def make_all_due(self) -> None:
         """Make every waiting message due."""
         self._execute(
             f"UPDATE {self.source} SET scheduled_for = now() - interval '1 second' WHERE scheduled_for > now()"
         )
         self._execute("UPDATE wh_streams SET due_at = now() - interval '1 second' WHERE due_at > now()")
 
-    def leases_lapse(self) -> None:
+    def expire_leases(self) -> None:
         """Let every lease run out."""
         for table in (self.source, "wh_streams"):
             self._execute(
@@ -148,11 +148,11 @@ class Work:
             cursor.execute(statement, arguments)
 
 
-def fails(run: Run) -> None:
+def always_fail(run: Call) -> None:
     raise ValueError(f"run {run.number}")
 
 
-def counts(row: dict[str, Any]) -> tuple[int, int, bool]:
+def attempt_counters(row: dict[str, Any]) -> tuple[int, int, bool]:
     """Return what a work row was charged and given back, and whether it is a suspect."""
     return row["attempts"], row["releases"], row["suspect"]
 
@@ -182,12 +182,12 @@ _PUT: dict[str, Callable[[Any, str | None], UUID]] = {INBOX: _send, OUTBOX: _pub
 # --- what runs it
 
 
-def working(queue: Queue, patch: pytest.MonkeyPatch, **options: Any) -> Work:
+def create_driver(queue: Queue, patch: pytest.MonkeyPatch, **options: Any) -> SourceDriver:
     """Register, in the test's own registry, what runs the source's messages; the destination needs a route.
 
     options: those of the handler or projection; unless they say so, streams run on behind a death.
     """
-    work = Work(queue=queue)
+    work = SourceDriver(queue=queue)
     if queue.source == OUTBOX:
         patch.setattr(InboxTransport, "publish", lambda _, message: _publishes(work, message))
         return work
@@ -199,6 +199,6 @@ def working(queue: Queue, patch: pytest.MonkeyPatch, **options: Any) -> Work:
     return work
 
 
-def _publishes(work: Work, message: Outgoing) -> None:
+def _publishes(work: SourceDriver, message: Outgoing) -> None:
     payload = decode_payload(message.event_data, message.envelope_raw, limits=conf().payload_limits())
     work.run(payload, message.stream_id)

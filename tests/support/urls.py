@@ -12,8 +12,8 @@ from deadletters.letters.services import edit_store
 from deadletters.models import DeadLetter, FailureGroup, RecoveryRun, SavedView
 from queues.core.payloads import Encoded
 from queues.models import InboxMessage, SourcePause
-from tests.support.factories import a_letter, a_run
-from tests.support.rows import write_row
+from tests.support.factories import create_letter, create_run
+from tests.support.rows import insert_row
 
 SECRET = "the secret of the letter"
 """Stands in the error of every letter and message, and in the reason of every run and pause, that is made here."""
@@ -39,7 +39,7 @@ def address(name: str, *named: Any) -> str:
 
 
 def letter() -> DeadLetter:
-    return DeadLetter.objects.first() or a_letter(error=SECRET, subjects=[("order", "42")])
+    return DeadLetter.objects.first() or create_letter(error=SECRET, subjects=[("order", "42")])
 
 
 def group() -> FailureGroup:
@@ -55,7 +55,7 @@ def fingerprint() -> str | None:
 
 
 def run() -> RecoveryRun:
-    return RecoveryRun.objects.first() or a_run([letter()], reason=SECRET)
+    return RecoveryRun.objects.first() or create_run([letter()], reason=SECRET)
 
 
 def version() -> int:
@@ -74,7 +74,7 @@ def pause() -> SourcePause:
 
 def message_id() -> Any:
     known = InboxMessage.objects.values_list("message_id", flat=True).first()
-    return known or write_row("wh_inbox", error=SECRET)
+    return known or insert_row("wh_inbox", error=SECRET)
 
 
 def view() -> SavedView:

@@ -10,8 +10,8 @@ from django.utils import timezone
 from deadletters.models import DeadLetter
 from queues.core.sources import STOPPED_UNTIL
 from queues.models import ServiceInstance, Stream
-from tests.support.factories import a_letter
-from tests.support.rows import write_row
+from tests.support.factories import create_letter
+from tests.support.rows import insert_row
 
 WORKER = UUID(int=70)
 
@@ -28,7 +28,7 @@ def address(message_id: UUID, name: str = "live_message", source: str = "inbox")
 
 def a_message(**columns: Any) -> UUID:
     """Write a message of the inbox without a stream."""
-    return write_row("wh_inbox", **{"stream_id": None, **columns})
+    return insert_row("wh_inbox", **{"stream_id": None, **columns})
 
 
 def a_worker(**named: Any) -> ServiceInstance:
@@ -42,6 +42,6 @@ def lease() -> dict[str, Any]:
 
 
 def a_held_stream(number: int = 1, queue: str = "wh_inbox", **fields: Any) -> DeadLetter:
-    letter = a_letter(stream_id=UUID(int=number), **fields)
+    letter = create_letter(stream_id=UUID(int=number), **fields)
     Stream.objects.create(queue=queue, stream_id=UUID(int=number), due_at=STOPPED_UNTIL, held_by=letter.pk)
     return letter

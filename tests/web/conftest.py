@@ -8,7 +8,7 @@ from django.http import HttpResponse
 from django.test import Client
 
 from queues import wakeups
-from tests.support.factories import a_user
+from tests.support.factories import create_user
 
 HTMX = {"HX-Request": "true"}
 
@@ -20,17 +20,17 @@ def text_of(response: HttpResponse) -> str:
 
 @pytest.fixture
 def operator(db) -> User:
-    return a_user("olga", "Operators")
+    return create_user("olga", "Operators")
 
 
 @pytest.fixture
 def viewer(db) -> User:
-    return a_user("vic", "Viewers")
+    return create_user("vic", "Viewers")
 
 
 @pytest.fixture
 def stranger(db) -> User:
-    return a_user("sam")
+    return create_user("sam")
 
 
 @pytest.fixture

@@ -70,7 +70,7 @@ class Brief:
 
 def briefly(*, now: datetime) -> Sequence[Brief]:
     """Return how many messages each source has, and since when the one is due that waits longest."""
-    whole = stats.depths()
+    whole = stats.get_depths()
     paused = pauses.of_whole_sources(now)
     return [_brief(source, whole[source], now, paused.get(source)) for source in SOURCES]
 

@@ -13,7 +13,7 @@ from deadletters.models import DeadLetter
 from deadletters.operations.queries.messages import Live, annotated, around, lives_of
 from queues.core.sources import PERSPECTIVES
 from queues.models import StoredEvent
-from queues.store.controls import clock
+from queues.store.controls import database_now
 
 _BODY = ("event_data", "metadata", "envelope_bytes")
 
@@ -34,7 +34,7 @@ class Detail:
 
 def get(source: str, message_id: UUID) -> Detail:
     """Return one message; raises NoSuchMessage."""
-    now = clock()
+    now = database_now()
     whole = annotated(source, now).filter(pk=message_id)
     found = whole.annotate(whole_error=F("error"), failure_text=Cast("failure_detail", TextField())).first()
     if found is None:

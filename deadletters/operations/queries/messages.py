@@ -31,7 +31,7 @@ from queues.models import (
     SourcePause,
     Stream,
 )
-from queues.store.controls import clock
+from queues.store.controls import database_now
 
 WORK: Mapping[str, type[Model]] = {
     Source.INBOX: InboxMessage,
@@ -134,7 +134,7 @@ class _Part:
 
 def page(source: str, filters: LiveFilter) -> Page:
     """Return the page that the filter names, what is due first first; of one stream in its order."""
-    now = clock()
+    now = database_now()
     looks = bool(_unindexed(filters)) and not _is_exact(filters)
     part = _looked_through(source, filters, now) if looks else _read(source, filters, now)
     last = part.rows[filters.size - 1] if len(part.rows) > filters.size else None
@@ -321,7 +321,7 @@ def _read(source: str, filters: LiveFilter, now: datetime) -> _Part:
     order = STREAM_ORDER if filters.stream_id else ORDER
     rows = list(_after(matching, filters).order_by(*order)[: filters.size + 1])
     if filters.is_empty:
-        depth = stats.depths()[source]
+        depth = stats.get_depths()[source]
         return _Part(rows=rows, total=depth, counted_to=depth)
     total = matching.values("position")[: COUNT_CAP + 1].count()
     return _Part(rows=rows, total=total, counted_to=COUNT_CAP)

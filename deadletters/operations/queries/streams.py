@@ -11,7 +11,7 @@ from deadletters.filters import StreamCursor, StreamFilter
 from deadletters.models import DeadLetter
 from queues.core.sources import Queue
 from queues.models import CircuitState, Destination, Stream
-from queues.store.controls import rows_behind
+from queues.store.controls import count_stream_messages
 
 MAX_BEHIND = 100
 """How many messages behind a letter are counted."""
@@ -64,7 +64,7 @@ def holders(streams: Sequence[HeldStream]) -> Mapping[UUID, DeadLetter]:
 
 def behind(streams: Sequence[HeldStream]) -> Mapping[HeldStream, int]:
     """Return how many messages wait in each stream, MAX_BEHIND + 1 at most."""
-    counted = rows_behind([(stream.queue.name, stream.stream_id) for stream in streams], MAX_BEHIND + 1)
+    counted = count_stream_messages([(stream.queue.name, stream.stream_id) for stream in streams], MAX_BEHIND + 1)
     return {stream: counted[(stream.queue.name, stream.stream_id)] for stream in streams}
 
 

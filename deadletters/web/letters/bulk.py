@@ -33,7 +33,7 @@ from deadletters.web.common.decorators import needs
 from deadletters.web.common.forms import reason_in, takes
 from deadletters.web.common.scopes import EVERYTHING, MATCHING, PICKED, page_of, scope_of
 from deadletters.web.common.triageforms import doubt_of
-from queues.store.controls import clock
+from queues.store.controls import database_now
 
 ABOUT = "many"
 MAX_CHARACTERS = 100_000
@@ -133,7 +133,7 @@ def _keep(request: HttpRequest) -> HttpResponse:
 
 def _kept(request: HttpRequest, typed: QueryDict) -> str:
     """Return the address of the page that asks whether a form is meant; raises FormTooLong."""
-    typed.setdefault("asked_at", clock().isoformat())
+    typed.setdefault("asked_at", database_now().isoformat())
     return f"{reverse('deadletters:ask_many')}?{asked.keep(request, typed, about=ABOUT, most=MAX_CHARACTERS)}"
 
 

@@ -38,7 +38,7 @@ from deadletters.operations.queries.detail import Detail
 from deadletters.web.common.decorators import needs
 from deadletters.web.common.forms import filter_of, reason_of, takes
 from deadletters.web.common.http import wants_fragment
-from queues.store.controls import Started, Stopped
+from queues.store.controls import RunNowResult, StopResult
 
 FILTERS: Mapping[str, type[LiveFilter]] = {
     "inbox": InboxFilter,
@@ -47,16 +47,16 @@ FILTERS: Mapping[str, type[LiveFilter]] = {
 }
 STOP_POLLING = 286
 
-SAID: Mapping[Started | Stopped, tuple[int, Any]] = {
-    Started.DUE: (200, gettext_lazy("It is due now.")),
-    Started.WAITING: (200, gettext_lazy("It was due already; drainers are woken.")),
-    Started.IN_FLIGHT: (409, gettext_lazy("It runs at this moment. Nothing was changed.")),
-    Stopped.STOPPED: (200, gettext_lazy("Stopped. It waits until somebody runs it.")),
-    Stopped.REVOKED: (
+SAID: Mapping[RunNowResult | StopResult, tuple[int, Any]] = {
+    RunNowResult.DUE: (200, gettext_lazy("It is due now.")),
+    RunNowResult.WAITING: (200, gettext_lazy("It was due already; drainers are woken.")),
+    RunNowResult.IN_FLIGHT: (409, gettext_lazy("It runs at this moment. Nothing was changed.")),
+    StopResult.STOPPED: (200, gettext_lazy("Stopped. It waits until somebody runs it.")),
+    StopResult.REVOKED: (
         200,
         gettext_lazy("Stopped. It was claimed: what runs of it now is undone and not counted."),
     ),
-    Stopped.ALREADY: (409, gettext_lazy("It was stopped already. Nothing was changed.")),
+    StopResult.ALREADY: (409, gettext_lazy("It was stopped already. Nothing was changed.")),
 }
 """What is answered to what became of a message, and with which status."""
 
@@ -193,7 +193,9 @@ def _unreasoned(request: HttpRequest, source: str, message_id: UUID, error: str)
     return retarget(_render(request, "_act.html", context, status=422), "#act")
 
 
-def _acted(request: HttpRequest, source: str, message_id: UUID, act: Callable[..., Started | Stopped]) -> HttpResponse:
+def _acted(
+    request: HttpRequest, source: str, message_id: UUID, act: Callable[..., RunNowResult | StopResult]
+) -> HttpResponse:
     """Do it, and answer with the message as it is now; 409 when it is gone."""
     try:
         became = act(source=SOURCES[source], message_id=message_id, user=request.user, reason=reason_of(request))

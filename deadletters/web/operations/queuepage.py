@@ -22,7 +22,7 @@ from deadletters.recovery.queries import replays
 from queues import stats
 from queues.core.sources import SOURCES
 from queues.models import SourcePause
-from queues.store.controls import clock
+from queues.store.controls import database_now
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -37,9 +37,9 @@ class Card:
 
 def overview(request: HttpRequest) -> dict[str, Any]:
     """Return what the page of all sources shows."""
-    now = clock()
+    now = database_now()
     with sections.reading() as read:
-        counted = read("messages of the sources", stats.depths)
+        counted = read("messages of the sources", stats.get_depths)
         paused = read("pauses", lambda: pauses.shown(now))
         found = {
             source: read(f"depth of {source}", partial(depths.of_source, source, now=now), needs=[paused])
@@ -76,7 +76,7 @@ def _card(source: str, depth: Region[Depth], counted: Region[Mapping[str, int]],
 
 def streams(request: HttpRequest, filters: StreamFilter) -> dict[str, Any]:
     """Return what the page of the held streams shows."""
-    now = clock()
+    now = database_now()
     with sections.reading() as read:
         region = read("held streams", lambda: queues.held_streams(filters))
         rows = region.value.rows if region.value else ()
@@ -124,13 +124,13 @@ def destinations(request: HttpRequest) -> dict[str, Any]:
         "region": region,
         "destinations": region.value,
         "may_triage": request.user.has_perm(permissions.TRIAGE),
-        "now": clock(),
+        "now": database_now(),
     }
 
 
 def processes(*, is_page: bool) -> dict[str, Any]:
     """Return what the page of the workers shows; what the last builds replayed for the whole page only."""
-    now = clock()
+    now = database_now()
     with sections.reading() as read:
         region = read("workers", workers.all_workers)
         unhandled = read("unhandled types", lambda: workers.unhandled(region.value or (), now=now), needs=[region])

@@ -34,7 +34,7 @@ def _options() -> Namespace:
     parser.add_argument("--kill-seconds", type=float, default=10, help="one worker is killed so often")
     parser.add_argument("--deadline-seconds", type=float, default=3600)
     parser.add_argument("--broker", default="", help="URL of a broker through which the outbox's messages go")
-    parser.add_argument("--celery", action="store_true", help="Celery workers, not manage.py drain all")
+    parser.add_argument("--celery", action="store_true", help="Celery workers, not manage.py queues drain all")
     return parser.parse_args()
 
 

@@ -45,7 +45,7 @@ def find(folder: Path) -> Findings:
     starts = folder / "starts"
     lines = starts.read_text().split() if starts.exists() else []
     out = StringIO()
-    call_command("stats", "--json", stdout=out)
+    call_command("queues", "stats", "--json", stdout=out)
     return Findings(
         effects=effects, dead=dead, killer_starts=Counter(map(int, lines)), stats=json.loads(out.getvalue())
     )

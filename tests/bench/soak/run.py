@@ -9,8 +9,8 @@ from typing import Any
 from django.db import connection
 
 from queues.core.sources import SOURCES
-from queues.stats import depths
-from queues.store.counters import flows
+from queues.stats import get_depths
+from queues.store.counters import get_counters
 from queues.transports.consumers import open_consumer
 from queues.wakeups import send_wakeup
 from tests.bench.soak.findings import faults, find
@@ -87,7 +87,7 @@ class Soak:
 
         def is_time() -> bool:
             nonlocal last
-            done = sum(flow.succeeded + flow.died for flow in flows().values())
+            done = sum(flow.succeeded + flow.died for flow in get_counters().values())
             if done - last < number:
                 return False
             last = done
@@ -96,7 +96,7 @@ class Soak:
         return is_time
 
     def _prepare(self) -> None:
-        if any(flow.sent for flow in flows().values()):
+        if any(flow.sent for flow in get_counters().values()):
             raise NotEmpty
         if self.broker:
             open_consumer(self.broker, DESTINATION).close()  # declares the queue: to publish where none is would fail
@@ -111,7 +111,7 @@ class Soak:
         """Kill and keep alive until nothing is left, here or at a broker; False = too late."""
         is_time_to_tick = self.every_seconds(TICK_SECONDS)
         done = sum(message.has_effect for message in sent)
-        while any(depths().values()) or self._effects() < done:
+        while any(get_depths().values()) or self._effects() < done:
             if time.monotonic() > until:
                 return False
             self.workers.keep_alive()

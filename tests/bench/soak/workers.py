@@ -11,8 +11,8 @@ from pathlib import Path
 from tests.bench.soak.messages import DESTINATION
 
 ROOT = Path(__file__).parents[3]
-COMMAND = ("manage.py", "drain", "all")
-RECEIVE = ("manage.py", "receive", "--queue", DESTINATION)
+COMMAND = ("manage.py", "queues", "drain", "all")
+RECEIVE = ("manage.py", "queues", "receive", "--queue", DESTINATION)
 CELERY = (
     *("-m", "celery", "-A", "deadletters.standalone", "worker", "-Q", "inbox,outbox,perspective", "-c", "2"),
     *("-l", "WARNING", "--without-mingle", "--without-gossip"),

@@ -78,7 +78,7 @@ def _sizes() -> tuple[float, float]:
 def _idle(scale: Scale) -> float:
     """Return the seconds of processor time that a drainer takes in a minute in which nothing is due."""
     fill(INBOX, 0)
-    command = [sys.executable, "manage.py", "drain", "all"]
+    command = [sys.executable, "manage.py", "queues", "drain", "all"]
     process = subprocess.Popen(command, env=environment(), cwd=ROOT, stdout=subprocess.DEVNULL)
     try:
         time.sleep(scale.started_seconds)

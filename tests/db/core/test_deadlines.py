@@ -9,8 +9,8 @@ from deadletters.core import sections, timeouts
 from deadletters.core.sections import Trouble
 from deadletters.core.timeouts import TookTooLong, in_pieces, is_over, limited, of_request, patient
 from deadletters.models import Note
-from tests.support.factories import a_letter
-from tests.support.locking import locked
+from tests.support.factories import create_letter
+from tests.support.locking import lock_table
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
@@ -55,7 +55,7 @@ def told():
 @IN_AND_OUT
 def test_what_takes_too_long_ends_writes_nothing_and_leaves_the_session_as_it_was(told, in_transaction):
     def late():
-        a_letter()
+        create_letter()
         asleep()
 
     def view():
@@ -73,7 +73,7 @@ def test_what_takes_too_long_ends_writes_nothing_and_leaves_the_session_as_it_wa
 def test_what_was_in_time_stays_and_its_limit_does_not(told, in_transaction):
     def view():
         with limited(3):
-            a_letter()
+            create_letter()
             within = ask("SHOW statement_timeout")
         return within, settings_of_the_session()
 
@@ -105,7 +105,7 @@ def test_many_quick_statements_end_with_the_time(in_transaction):
 def test_a_time_that_is_over_before_a_statement_begins_is_said_as_such(told, monkeypatch, in_transaction):
     def view():
         with limited(20):
-            a_letter()
+            create_letter()
             monkeypatch.setattr(timeouts, "monotonic", lambda: monotonic() + 30)
             ask("SELECT 1")
 
@@ -158,7 +158,7 @@ def test_what_a_request_reads_in_regions_costs_one_statement_more(django_assert_
 def test_what_a_request_writes_before_a_slow_region_stays(told, in_transaction):
     def view():
         with of_request(20):
-            a_letter()
+            create_letter()
             return sections.load("slow", asleep, seconds=SHORT)
 
     assert run(in_transaction, view).trouble is Trouble.SLOW
@@ -169,7 +169,7 @@ def test_what_a_request_writes_before_a_slow_region_stays(told, in_transaction):
 @IN_AND_OUT
 def test_a_request_that_takes_too_long_writes_nothing(told, in_transaction):
     def late():
-        a_letter()
+        create_letter()
         asleep()
 
     def view():
@@ -187,7 +187,7 @@ def test_each_statement_of_what_acts_ends_in_each_of_its_transactions(told, in_t
     def view():
         with patient(SHORT):
             with transaction.atomic():
-                a_letter()
+                create_letter()
             with pytest.raises(DatabaseError) as in_a_transaction, transaction.atomic():
                 asleep()
             with pytest.raises(DatabaseError) as alone, transaction.atomic() if in_transaction else limited(30):
@@ -200,8 +200,8 @@ def test_each_statement_of_what_acts_ends_in_each_of_its_transactions(told, in_t
 
 
 def test_a_commit_ends_too_that_checks_what_somebody_else_holds():
-    letter = a_letter()
-    with locked("wh_dead_letters"), pytest.raises(DatabaseError) as raised, patient(SHORT), transaction.atomic():
+    letter = create_letter()
+    with lock_table("wh_dead_letters"), pytest.raises(DatabaseError) as raised, patient(SHORT), transaction.atomic():
         Note.objects.create(dead_letter_id=letter.pk, text="x", author="olga")
 
     assert is_over(raised.value)
@@ -220,7 +220,7 @@ def test_a_statement_outside_of_transactions_ends_too(told):
 
 def test_regions_of_what_acts_have_their_own_time():
     with patient(30), transaction.atomic():
-        a_letter()
+        create_letter()
         slow = sections.load("slow", asleep, seconds=SHORT)
         told = sections.load("told", lambda: ask("SHOW statement_timeout"), seconds=2)
 

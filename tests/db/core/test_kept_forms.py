@@ -10,7 +10,7 @@ from deadletters.core.exceptions import FormTooLong, NoSuchForm, NotYourForm
 from deadletters.letters import services
 from deadletters.models import KeptForm
 from deadletters.web.common import keptforms
-from tests.support.factories import a_letter, a_user
+from tests.support.factories import create_letter, create_user
 
 pytestmark = pytest.mark.django_db
 
@@ -33,7 +33,7 @@ def test_a_form_is_found_by_its_person_under_its_name_and_for_its_purpose_only()
     assert find(name) == "letter=1&letter=2"
     with pytest.raises(NotYourForm):
         find(name, person="2")
-    for other in ({"name": "elsewhere"}, {"about": "edit"}, {"dead_letter_id": a_letter().pk}):
+    for other in ({"name": "elsewhere"}, {"about": "edit"}, {"dead_letter_id": create_letter().pk}):
         with pytest.raises(NoSuchForm):
             find(**{"name": name, **other})
 
@@ -75,9 +75,9 @@ def test_nobody_forgets_the_form_of_another():
 
 
 def test_a_purge_takes_what_was_typed_about_the_letter_with_it():
-    letter, other = a_letter(), a_letter()
+    letter, other = create_letter(), create_letter()
     keep(about="edit", dead_letter_id=letter.pk)
     keep(about="edit", dead_letter_id=other.pk)
 
-    services.purge(user=a_user("lea", "Leads"), dead_letter_ids=[letter.pk], reason="asked to")
+    services.purge(user=create_user("lea", "Leads"), dead_letter_ids=[letter.pk], reason="asked to")
     assert [kept.dead_letter_id for kept in KeptForm.objects.all()] == [other.pk]

@@ -10,7 +10,7 @@ from deadletters.core import sections
 from deadletters.core.sections import Region, Trouble
 from deadletters.models import DeadLetter, Note
 from queues.core.exceptions import InvalidSetting
-from tests.support.factories import a_letter
+from tests.support.factories import create_letter
 
 IN_AND_OUT = pytest.mark.parametrize("in_transaction", [False, True], ids=["autocommit", "atomic requests"])
 
@@ -46,7 +46,7 @@ def request_of(request):
 
 @IN_AND_OUT
 def test_a_slow_region_is_missing_alone_and_the_log_names_it(limit, request_of, in_transaction):
-    a_letter()
+    create_letter()
 
     def view():
         with sections.reading() as read:
@@ -124,14 +124,14 @@ def test_the_limit_is_in_force_while_the_regions_are_read(limit):
 
 @IN_AND_OUT
 def test_nothing_that_a_region_writes_stays(limit, request_of, in_transaction):
-    request_of(in_transaction, lambda: sections.load("writes", a_letter))
+    request_of(in_transaction, lambda: sections.load("writes", create_letter))
 
     assert ask("SELECT count(*) FROM wh_dead_letters") == 0
 
 
 def test_what_the_request_wrote_before_its_regions_stays(limit):
     with transaction.atomic():
-        a_letter()
+        create_letter()
         sections.load("slow", asleep)
 
     assert ask("SELECT count(*) FROM wh_dead_letters") == 1

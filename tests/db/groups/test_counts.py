@@ -22,8 +22,9 @@ from deadletters.models import (
 )
 from queues import NewMessage, Subject, Terminal, attributed, handles, send, send_many
 from queues.testing import drain
-from tests.db.conftest import at_once, move_by_hand, until_somebody_waits_for_a_lock
-from tests.support.factories import a_letter
+from tests.support.factories import create_letter
+from tests.support.locking import run_concurrently, wait_for_lock_waiter
+from tests.support.rows import move_with_sql
 
 GROUPS_RECOUNTED = """
     SELECT error_fingerprint, error_fingerprint_version, source_table, recovery_status, operator_disposition, count(*)
@@ -88,8 +89,8 @@ ABOUT_42 = [("order", "42"), ("customer", "ada")]
 @pytest.mark.django_db
 def test_counts_are_exact_before_and_after_folding():
     for status in RecoveryStatus:
-        a_letter(status=status, subjects=ABOUT_42)
-    a_letter(error="KeyError: 'x'", source_table="wh_outbox", destination="bank")
+        create_letter(status=status, subjects=ABOUT_42)
+    create_letter(error="KeyError: 'x'", source_table="wh_outbox", destination="bank")
 
     assert_exact()
     assert rollup.fold() > 0
@@ -119,7 +120,7 @@ def test_counts_are_exact_before_and_after_folding():
 )
 def test_any_writer_of_the_tables_keeps_the_counts_exact(change, sql):
     for status in RecoveryStatus:
-        a_letter(status=status, subjects=[("customer", "ada"), ("tenant", str(status))])
+        create_letter(status=status, subjects=[("customer", "ada"), ("tenant", str(status))])
     rollup.fold()
 
     sql(change)
@@ -132,7 +133,7 @@ def test_any_writer_of_the_tables_keeps_the_counts_exact(change, sql):
 
 @pytest.mark.django_db
 def test_a_change_that_no_count_knows_appends_nothing(sql):
-    a_letter(subjects=ABOUT_42)
+    create_letter(subjects=ABOUT_42)
     rollup.fold()
 
     sql("UPDATE wh_dead_letters SET owner = 'ann', row_version = 2")
@@ -156,8 +157,8 @@ def test_a_batch_of_one_fault_appends_one_change():
 
 @pytest.mark.django_db
 def test_a_group_is_made_by_the_folder_with_the_sample_and_its_name():
-    first = a_letter(error="shop.errors.CardDeclined [E51]: card 4242 of order 17", message_type="shop.Charge")
-    newest = a_letter(error="shop.errors.CardDeclined [E51]: card 1111 of order 18", message_type="shop.Charge")
+    first = create_letter(error="shop.errors.CardDeclined [E51]: card 4242 of order 17", message_type="shop.Charge")
+    newest = create_letter(error="shop.errors.CardDeclined [E51]: card 1111 of order 18", message_type="shop.Charge")
     assert not FailureGroup.objects.exists()
 
     rollup.fold()
@@ -172,9 +173,9 @@ def test_a_group_is_made_by_the_folder_with_the_sample_and_its_name():
 
 @pytest.mark.django_db
 def test_folding_twice_makes_no_second_group_and_counts_nothing_twice():
-    a_letter()
+    create_letter()
     rollup.fold()
-    a_letter()
+    create_letter()
     rollup.fold()
     rollup.fold()
 
@@ -211,11 +212,11 @@ def test_the_trend_counts_deaths_by_hour_and_build(handlers):
     ],
 )
 def test_a_death_after_a_fix_makes_the_group_regressed(triage, state, sql):
-    a_letter()
+    create_letter()
     rollup.fold()
     sql(f"UPDATE failure_groups SET {triage}")
 
-    a_letter(generation="build-1")
+    create_letter(generation="build-1")
     rollup.fold()
 
     assert FailureGroup.objects.get().state == state
@@ -224,7 +225,7 @@ def test_a_death_after_a_fix_makes_the_group_regressed(triage, state, sql):
 @pytest.mark.django_db
 def test_a_group_knows_its_first_and_its_last_death_whatever_order_they_are_folded_in():
     for day in (5, 2, 9, 4):
-        a_letter(dead_lettered_at=datetime(2026, 3, day, tzinfo=UTC))
+        create_letter(dead_lettered_at=datetime(2026, 3, day, tzinfo=UTC))
         rollup.fold()
 
     group = FailureGroup.objects.get()
@@ -233,8 +234,8 @@ def test_a_group_knows_its_first_and_its_last_death_whatever_order_they_are_fold
 
 @pytest.mark.django_db
 def test_a_letter_that_is_fingerprinted_anew_takes_its_death_to_the_other_trend(sql):
-    letter = a_letter(dead_lettered_at=datetime(2026, 3, 5, 10, 30, tzinfo=UTC))
-    a_letter(dead_lettered_at=datetime(2026, 3, 5, 10, 40, tzinfo=UTC))
+    letter = create_letter(dead_lettered_at=datetime(2026, 3, 5, 10, 30, tzinfo=UTC))
+    create_letter(dead_lettered_at=datetime(2026, 3, 5, 10, 40, tzinfo=UTC))
     rollup.fold()
     sql("UPDATE wh_dead_letters SET error_fingerprint = 'new' WHERE dead_letter_id = %s", letter.pk)
     rollup.fold()
@@ -247,7 +248,7 @@ def test_a_letter_that_is_fingerprinted_anew_takes_its_death_to_the_other_trend(
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize("before", ["DELETE FROM dead_letter_subjects", "INSERT INTO dead_letter_subjects SELECT"])
 def test_subjects_that_change_while_their_letter_does_stay_exact(before, sql):
-    letter = a_letter(subjects=ABOUT_42)
+    letter = create_letter(subjects=ABOUT_42)
     change = {
         "DELETE FROM dead_letter_subjects": before,
         "INSERT INTO dead_letter_subjects SELECT": (
@@ -272,7 +273,7 @@ def test_subjects_that_change_while_their_letter_does_stay_exact(before, sql):
     assert changed.wait(20)
     threads[1].start()
     try:
-        until_somebody_waits_for_a_lock()
+        wait_for_lock_waiter()
     finally:
         leave.set()
     for thread in threads:
@@ -288,7 +289,7 @@ def test_two_movers_of_one_new_fault_do_not_wait_for_each_other(sql):
 
     def hold_open():
         with closing(connection), transaction.atomic():
-            move_by_hand(first, error="SameError: x")
+            move_with_sql(first, error="SameError: x")
             entered.set()
             assert leave.wait(20)
 
@@ -297,7 +298,7 @@ def test_two_movers_of_one_new_fault_do_not_wait_for_each_other(sql):
     assert entered.wait(20)
     try:
         sql("SET lock_timeout = '3s'")
-        assert move_by_hand(second, error="SameError: x") is not None
+        assert move_with_sql(second, error="SameError: x") is not None
     finally:
         leave.set()
         thread.join()
@@ -308,9 +309,9 @@ def test_two_movers_of_one_new_fault_do_not_wait_for_each_other(sql):
 @pytest.mark.django_db(transaction=True)
 def test_two_folders_at_once_count_everything_once():
     for n in range(5):
-        a_letter(error=f"Error{n}: x", subjects=ABOUT_42)
+        create_letter(error=f"Error{n}: x", subjects=ABOUT_42)
 
-    at_once(*[rollup.fold] * 4)
+    run_concurrently(*[rollup.fold] * 4)
 
     rollup.fold()
     assert_exact()
@@ -333,7 +334,7 @@ def test_counts_are_exact_after_a_storm_of_moves_recoveries_and_folds(handlers):
     letters = list(DeadLetter.objects.values_list("dead_letter_id", flat=True))
     assert len(letters) == 150
 
-    at_once(
+    run_concurrently(
         *(partial(storm_of_recoveries, letters, seed) for seed in range(2)),
         partial(storm_of_dispositions, letters),
         partial(storm_of_purges, letters[:20]),

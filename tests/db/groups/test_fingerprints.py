@@ -12,8 +12,8 @@ from deadletters.groups import refingerprint, rollup
 from deadletters.models import DeadLetter, DeadLetterDeath, FailureGroup, GroupFingerprint
 from deadletters.parsing.fingerprints import cause_fingerprint, fingerprint
 from queues import send
-from tests.db.conftest import move_by_hand
-from tests.support.factories import a_letter
+from tests.support.factories import create_letter
+from tests.support.rows import move_with_sql
 
 pytestmark = pytest.mark.django_db
 
@@ -75,7 +75,7 @@ def test_the_stored_fingerprint_of_a_foreign_mover_is_that_of_the_stored_text(sq
     message_id = send("test.Any", {}).message_id
     sql("UPDATE wh_inbox SET error = %s", f"{BOOM}\n   at A.B.C(Int32 x) in C:\\src\\A.cs")
 
-    move_by_hand(message_id, error="gave up")
+    move_with_sql(message_id, error="gave up")
 
     (row,) = sql(
         "SELECT error_fingerprint AS stored, dead_letter_error_fingerprint(error_text) AS recomputed,"
@@ -87,7 +87,7 @@ def test_the_stored_fingerprint_of_a_foreign_mover_is_that_of_the_stored_text(sq
 
 
 def test_a_letter_without_text_has_the_fingerprint_of_its_cause_and_reason():
-    move_by_hand(send("test.Any", {}).message_id, error=None)
+    move_with_sql(send("test.Any", {}).message_id, error=None)
 
     letter = DeadLetter.objects.get()
     expected = cause_fingerprint(letter.cause, letter.failure_reason)
@@ -95,7 +95,7 @@ def test_a_letter_without_text_has_the_fingerprint_of_its_cause_and_reason():
 
 
 def test_a_fingerprint_without_a_version_is_taken_for_version_1():
-    letter = a_letter(error_fingerprint="00000000000000aa", error_fingerprint_version=None)
+    letter = create_letter(error_fingerprint="00000000000000aa", error_fingerprint_version=None)
     rollup.fold()
 
     letter.refresh_from_db()
@@ -111,7 +111,7 @@ def test_the_database_and_python_agree_on_the_fingerprint_of_a_cause(cause, reas
 
 
 def a_letter_of_another_language(text):
-    return a_letter(error=text, source_id=uuid.uuid4(), error_fingerprint=None)
+    return create_letter(error=text, source_id=uuid.uuid4(), error_fingerprint=None)
 
 
 def test_letters_that_version_2_can_read_are_fingerprinted_anew_and_keep_their_group():

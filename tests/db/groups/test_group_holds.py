@@ -13,8 +13,8 @@ from deadletters.models import DeadLetter, FailureGroup, RecoveryPass, RecoveryP
 from deadletters.policies import apply, decisions, walks
 from deadletters.policies.decisions import Decided
 from deadletters.policies.rules import Decision
-from tests.db.conftest import at_once
-from tests.support.factories import a_letter
+from tests.support.factories import create_letter
+from tests.support.locking import run_concurrently
 
 pytestmark = pytest.mark.django_db
 
@@ -27,7 +27,7 @@ def a_group_of(*letters: DeadLetter) -> FailureGroup:
 
 
 def new_letter(**fields: Any) -> DeadLetter:
-    return a_letter(dead_lettered_at=timezone.now() - timedelta(seconds=5), **fields)
+    return create_letter(dead_lettered_at=timezone.now() - timedelta(seconds=5), **fields)
 
 
 def state_of(letter: DeadLetter) -> tuple[int, int]:
@@ -188,7 +188,7 @@ def test_a_big_group_is_held_in_batches_that_any_worker_goes_on_with(ann, monkey
 
 def test_letters_that_died_at_one_moment_are_all_met_by_a_walk_in_parts():
     moment = timezone.now()
-    letters = {a_letter(dead_lettered_at=moment).pk for _ in range(5)}
+    letters = {create_letter(dead_lettered_at=moment).pk for _ in range(5)}
     met, last = [], None
 
     while (part := walks.open_of("budget_spent", None, after=last, limit=2)).last is not None:
@@ -248,7 +248,7 @@ def test_a_group_is_held_while_its_letters_are_fingerprinted_anew(ann):
     letters = [new_letter(error_fingerprint_version=1, error_fingerprint="1" * 16) for _ in range(20)]
     group = a_group_of(*letters)
 
-    at_once(
+    run_concurrently(
         lambda: services.change_group(group_id=group.pk, user=ann, changes=HOLD),
         refingerprint.refingerprint,
     )

@@ -17,8 +17,16 @@ from queues.core.payloads import MARK
 from queues.models import DeliveryLogEntry, InboxMessage
 from queues.testing import drain
 from tests.support import roundtrip
-from tests.support.factories import a_letter
-from tests.support.roundtrip import browser, downloaded, insert, looked_at, mortal, recovers, run_until_dead
+from tests.support.factories import create_letter
+from tests.support.roundtrip import (
+    download_payload,
+    drain_until_dead_lettered,
+    fix_and_recover,
+    insert,
+    logged_in_client,
+    register_failing_handler,
+    render_all_views,
+)
 from tests.web.conftest import HTMX
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("handlers")]
@@ -32,17 +40,17 @@ DASHBOARD = ("list", "list fragment", "page", "live fragment")
 
 
 def test_a_payload_over_1_mib_is_kept_as_bytes_behind_a_marked_stub_and_handled_whole():
-    handler = mortal()
+    handler = register_failing_handler()
     big = {"text": "x" * MIB, "id": 1970670598291982291}
     send(roundtrip.TYPE, big)
 
     row = InboxMessage.objects.get()
     assert json.loads(row.event_data)[MARK] == f"only the bytes are kept: {row.envelope_bytes:,}"
     assert len(row.event_data) < 3_000
-    letter = run_until_dead()
-    assert json.loads(downloaded(letter)) == big
-    assert letter.envelope_bytes == len(downloaded(letter)) == row.envelope_bytes
-    assert recovers(letter, handler)
+    letter = drain_until_dead_lettered()
+    assert json.loads(download_payload(letter)) == big
+    assert letter.envelope_bytes == len(download_payload(letter)) == row.envelope_bytes
+    assert fix_and_recover(letter, handler)
     assert handler.got == [big, big]
 
 
@@ -63,15 +71,15 @@ def test_a_payload_over_64_mib_is_refused_by_every_sender_with_its_size():
     with pytest.raises(InvalidMessage, match=r"67,108,86\d bytes; the limit is 67,108,864"):
         send(roundtrip.TYPE, "x" * (64 * MIB - 1))
     with pytest.raises(SystemExit):
-        roundtrip.by_command(too_long.decode())
+        roundtrip.send_with_command(too_long.decode())
     assert not InboxMessage.objects.exists()
 
 
 def test_pages_of_a_letter_with_a_large_payload_are_small_and_do_not_read_its_bytes():
-    mortal()
+    register_failing_handler()
     send(roundtrip.TYPE, {"text": "x" * 10 * MIB})
-    letter = run_until_dead()
-    reader = browser("Viewers")
+    letter = drain_until_dead_lettered()
+    reader = logged_in_client("Viewers")
     addresses = [reverse(f"deadletters:{name}", args=[letter.pk]) for name in ("letter", "live", "export_letter")]
 
     with CaptureQueriesContext(
@@ -93,9 +101,9 @@ def test_pages_of_a_letter_with_a_large_payload_are_small_and_do_not_read_its_by
     ["error", "last_reported", "message_type", "destination", "generation", "owner", "cause", "perspective_name"],
 )
 def test_a_foreign_text_of_2_mb_keeps_every_page_small(column):
-    letter = a_letter(**{column: "ab cd " * 350_000})
+    letter = create_letter(**{column: "ab cd " * 350_000})
 
-    shown = looked_at(letter)
+    shown = render_all_views(letter)
     assert {name: len(shown[name]) for name in DASHBOARD if len(shown[name]) > MAX_PAGE} == {}
 
 
@@ -115,16 +123,16 @@ def test_a_foreign_text_of_2_mb_keeps_every_page_small(column):
     ids=lambda given: f"{next(iter(given))} {len(str(given)):,}",
 )  # fmt: skip
 def test_foreign_structures_of_any_size_keep_every_page_small(given):
-    letter = a_letter(**given)
+    letter = create_letter(**given)
 
-    shown = looked_at(letter)
+    shown = render_all_views(letter)
     assert {name: len(shown[name]) for name in DASHBOARD if len(shown[name]) > MAX_PAGE} == {}
 
 
 def test_what_a_page_cuts_says_so_and_how_long_it_was():
-    letter = a_letter(error="x" * 200_000, last_reported="y" * 200_000, payload=json.dumps({"a": "z" * 50_000}))
+    letter = create_letter(error="x" * 200_000, last_reported="y" * 200_000, payload=json.dumps({"a": "z" * 50_000}))
 
-    page = looked_at(letter)["page"]
+    page = render_all_views(letter)["page"]
     assert page.count("(cut, 200,000 characters)") == 2
     assert "(cut, 50,000 characters)" in page
 
@@ -164,11 +172,11 @@ def leaks(text):
 @pytest.fixture
 def telling():
     """A letter of a message and a failure that tell every secret, and the handler that it died of."""
-    handler = mortal(
+    handler = register_failing_handler(
         lambda: detail(attribute(Terminal(f"refused: {SAID}"), Subject("order", "42")), {**HELD, "said": SAID})
     )
     send(roundtrip.TYPE, {**HELD, "said": SAID}, headers=HEADERS)
-    letter = run_until_dead()
+    letter = drain_until_dead_lettered()
     Note.objects.create(dead_letter=letter, text=SAID, author="olga")
     return letter, handler
 
@@ -176,8 +184,8 @@ def telling():
 def test_secrets_are_masked_on_every_page_fragment_export_and_admin_page(telling):
     letter, _ = telling
 
-    shown = looked_at(letter)
-    shown["admin note"] = browser(admin=True).get("/admin/deadletters/note/").content.decode()
+    shown = render_all_views(letter)
+    shown["admin note"] = logged_in_client(admin=True).get("/admin/deadletters/note/").content.decode()
     shown["admin death"] = _admin("deadletters_deadletterdeath", letter.death_rows.get().pk)
     shown["admin log entry"] = _admin("queues_deliverylogentry", DeliveryLogEntry.objects.latest("id").pk)
     assert {name: leaks(content) for name, content in shown.items() if leaks(content)} == {}
@@ -187,17 +195,17 @@ def test_secrets_are_masked_on_every_page_fragment_export_and_admin_page(telling
 def test_secrets_reach_the_handler_and_the_download_unmasked(telling):
     letter, handler = telling
 
-    assert leaks(downloaded(letter).decode()) == list(SECRETS)
-    assert recovers(letter, handler)
+    assert leaks(download_payload(letter).decode()) == list(SECRETS)
+    assert fix_and_recover(letter, handler)
     assert handler.got[-1] == {**HELD, "said": SAID}
 
 
 def test_secrets_are_masked_in_the_live_fragment_after_a_second_death(telling):
     letter, _ = telling
-    browser().post(reverse("deadletters:recover", args=[letter.pk]))
+    logged_in_client().post(reverse("deadletters:recover", args=[letter.pk]))
     drain()
 
-    live = browser("Viewers").get(reverse("deadletters:live", args=[letter.pk]), headers=HTMX).content.decode()
+    live = logged_in_client("Viewers").get(reverse("deadletters:live", args=[letter.pk]), headers=HTMX).content.decode()
     assert "refused" in live
     assert leaks(live) == []
 
@@ -208,7 +216,7 @@ def test_secrets_are_not_in_logs_or_in_what_commands_say(telling, caplog, capfd,
     insert(json.dumps(HELD))
     insert("{}", raw=json.dumps(SAID).encode()[:-1])
     said = io.StringIO()
-    call_command("drain", "inbox", "--until-empty", stdout=said, stderr=said)
+    call_command("queues", "drain", "inbox", "--until-empty", stdout=said, stderr=said)
     line = json.dumps({"type": roundtrip.TYPE, "payload": HELD, "headers": HEADERS, "unknown": SAID})
     with pytest.raises(SystemExit):
         roundtrip.send_lines(line.encode())
@@ -221,9 +229,9 @@ def test_secrets_are_not_in_logs_or_in_what_commands_say(telling, caplog, capfd,
 
 def test_secrets_are_not_in_the_audit(telling):
     letter, _ = telling
-    browser().get("/letters/", {"q": SAID[:200]})
-    browser().get("/letters/export.csv", {"q": SAID[:200]})
-    browser().get(reverse("deadletters:export_letter", args=[letter.pk]))
+    logged_in_client().get("/letters/", {"q": SAID[:200]})
+    logged_in_client().get("/letters/export.csv", {"q": SAID[:200]})
+    logged_in_client().get(reverse("deadletters:export_letter", args=[letter.pk]))
 
     told = json.dumps(list(OperatorAction.objects.values_list("action", "after", "reason")))
     assert "export" in told
@@ -231,6 +239,6 @@ def test_secrets_are_not_in_the_audit(telling):
 
 
 def _admin(model, key):
-    answer = browser(admin=True).get(reverse(f"admin:{model}_change", args=[key]))
+    answer = logged_in_client(admin=True).get(reverse(f"admin:{model}_change", args=[key]))
     assert answer.status_code == 200
     return answer.content.decode()

@@ -13,16 +13,16 @@ from deadletters.models import DeadLetterPayload, RecoveryItem, RecoveryStatus
 from deadletters.recovery import services
 from deadletters.recovery.dispatcher import step_run
 from deadletters.recovery.plan import Plan
-from tests.db.conftest import at_once, until_somebody_waits_for_a_lock
 from tests.support.editing import edit
-from tests.support.factories import a_letter
+from tests.support.factories import create_letter
+from tests.support.locking import run_concurrently, wait_for_lock_waiter
 
 pytestmark = pytest.mark.django_db
 
 
 @pytest.mark.django_db(transaction=True)
 def test_of_two_edits_at_once_one_is_stale(lea):
-    letter = a_letter()
+    letter = create_letter()
 
     def attempt(text):
         try:
@@ -30,7 +30,7 @@ def test_of_two_edits_at_once_one_is_stale(lea):
         except StaleChange:
             return "stale"
 
-    answers = at_once(lambda: attempt('{"a": 1}'), lambda: attempt('{"a": 2}'))
+    answers = run_concurrently(lambda: attempt('{"a": 1}'), lambda: attempt('{"a": 2}'))
 
     assert sorted(map(str, answers)) == ["2", "stale"]
     assert DeadLetterPayload.objects.count() == 2
@@ -44,19 +44,19 @@ def first_and_second(first, second):
         with transaction.atomic():
             done = first()
             has_begun.set()
-            until_somebody_waits_for_a_lock()
+            wait_for_lock_waiter()
         return done
 
     def follow():
         assert has_begun.wait(20)
         return second()
 
-    return at_once(lead, follow)
+    return run_concurrently(lead, follow)
 
 
 @pytest.mark.django_db(transaction=True)
 def test_a_recovery_that_waits_for_an_edit_sends_what_was_edited(lea, sql):
-    letter = a_letter(payload='{"v": 1}')
+    letter = create_letter(payload='{"v": 1}')
 
     edited, sent = first_and_second(
         lambda: edit(letter, '{"v": 2}', lea), lambda: transaction.atomic(recover)(letter.pk, "ann")
@@ -70,7 +70,7 @@ def test_a_recovery_that_waits_for_an_edit_sends_what_was_edited(lea, sql):
 
 @pytest.mark.django_db(transaction=True)
 def test_an_edit_that_waits_for_a_recovery_is_refused_and_changes_nothing(lea, sql):
-    letter = a_letter(payload='{"v": 1}')
+    letter = create_letter(payload='{"v": 1}')
 
     def attempt():
         with pytest.raises(BadChange, match="recovering"):
@@ -85,7 +85,7 @@ def test_an_edit_that_waits_for_a_recovery_is_refused_and_changes_nothing(lea, s
 
 @pytest.mark.django_db(transaction=True)
 def test_a_run_that_waits_for_an_edit_skips_the_letter(lea):
-    letter = a_letter()
+    letter = create_letter()
     run_id = services.prepare(user=lea, scope=Letters(ids=[letter.pk]))
     services.start(user=lea, run_id=run_id, plan=Plan())
     transaction.atomic(step_run)(run_id)
@@ -96,7 +96,7 @@ def test_a_run_that_waits_for_an_edit_skips_the_letter(lea):
 
 
 def test_an_edit_after_a_recovery_is_refused(lea):
-    letter = a_letter()
+    letter = create_letter()
     recover(letter.pk, "ann")
 
     with pytest.raises(BadChange, match="recovering"):
@@ -104,7 +104,7 @@ def test_an_edit_after_a_recovery_is_refused(lea):
 
 
 def test_what_is_edited_after_it_was_frozen_is_skipped_by_the_run(lea):
-    letter = a_letter()
+    letter = create_letter()
     run_id = services.prepare(user=lea, scope=Letters(ids=[letter.pk]))
     edit(letter, '{"order": 43}', lea)
     services.start(user=lea, run_id=run_id, plan=Plan())

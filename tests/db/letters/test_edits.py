@@ -12,13 +12,13 @@ from deadletters.letters.services import edit as edits
 from deadletters.models import DeadLetterPayload, OperatorAction, RecoveryStatus
 from queues.core.redaction import MASK
 from tests.support.editing import edit, payload_of, restore, set_raw
-from tests.support.factories import a_letter, a_user
+from tests.support.factories import create_letter, create_user
 
 pytestmark = pytest.mark.django_db
 
 
 def test_the_original_is_kept_as_version_1_and_each_edit_as_one_more(lea):
-    letter = a_letter(payload='{"order_id": "42"}')
+    letter = create_letter(payload='{"order_id": "42"}')
 
     assert edit(letter, '{"order_id": "43"}', lea) == 2
     assert edit(letter, '{"order_id": "44"}', lea, reason="the other one") == 3
@@ -33,7 +33,7 @@ def test_the_original_is_kept_as_version_1_and_each_edit_as_one_more(lea):
 
 
 def test_an_edit_is_audited_without_its_content(lea):
-    letter = a_letter(payload='{"order_id": "42"}')
+    letter = create_letter(payload='{"order_id": "42"}')
     edit(letter, '{"order_id": "secret-43"}', lea)
 
     action = OperatorAction.objects.get()
@@ -44,7 +44,7 @@ def test_an_edit_is_audited_without_its_content(lea):
 
 
 def test_a_restored_version_has_its_exact_bytes_and_its_own_id(lea, sql):
-    letter = a_letter(payload="{}")
+    letter = create_letter(payload="{}")
     raw = b'{"a" : 1e3, "a":2}'
     set_raw(sql, letter, raw)
     edit(letter, '{"a": 5}', lea)
@@ -59,7 +59,7 @@ def test_a_restored_version_has_its_exact_bytes_and_its_own_id(lea, sql):
 
 
 def test_an_edit_that_is_undone_by_hand_has_the_id_of_the_original(lea):
-    letter = a_letter(payload='{"b": 1, "a": 2}')
+    letter = create_letter(payload='{"b": 1, "a": 2}')
     edit(letter, '{"b": 1, "a": 3}', lea)
     edit(letter, '{"b": 1, "a": 2}', lea)
 
@@ -68,7 +68,7 @@ def test_an_edit_that_is_undone_by_hand_has_the_id_of_the_original(lea):
 
 
 def test_a_number_that_is_written_in_another_way_is_another_payload(lea):
-    letter = a_letter(payload='{"a": 1}')
+    letter = create_letter(payload='{"a": 1}')
     edit(letter, '{"a": 1.0}', lea)
 
     assert DeadLetterPayload.objects.get(version=2).message_id != letter.source_id
@@ -76,7 +76,7 @@ def test_a_number_that_is_written_in_another_way_is_another_payload(lea):
 
 def test_an_editor_without_the_right_to_reveal_neither_sees_nor_destroys_a_secret(lea):
     lea.groups.clear()
-    letter = a_letter(payload='{"password": "hunter2!", "city": "Bonn"}')
+    letter = create_letter(payload='{"password": "hunter2!", "city": "Bonn"}')
     with pytest.raises(PermissionDenied):
         edits.draft(dead_letter_id=letter.pk, user=lea)
     give(lea, "edit_payload")
@@ -98,7 +98,7 @@ def give(user, codename):
 
 
 def test_a_preview_shows_what_differs_and_no_secret(lea):
-    letter = a_letter(payload='{"password": "hunter2!", "city": "Bonn"}')
+    letter = create_letter(payload='{"password": "hunter2!", "city": "Bonn"}')
     edit(letter, f'{{"password": "{MASK}#1", "city": "Köln"}}', lea)
     letter.refresh_from_db()
 
@@ -114,7 +114,7 @@ def test_a_preview_shows_what_differs_and_no_secret(lea):
 
 @pytest.mark.parametrize("status", [1, 3, 4])
 def test_what_is_out_or_closed_is_not_edited(lea, status):
-    letter = a_letter(status=RecoveryStatus(status))
+    letter = create_letter(status=RecoveryStatus(status))
 
     with pytest.raises(BadChange):
         edit(letter, "{}", lea)
@@ -123,7 +123,7 @@ def test_what_is_out_or_closed_is_not_edited(lea, status):
 
 @pytest.mark.parametrize("status", [0, 2])
 def test_what_is_open_or_held_is_edited_and_stays_so(lea, status):
-    letter = a_letter(status=RecoveryStatus(status))
+    letter = create_letter(status=RecoveryStatus(status))
     edit(letter, "{}", lea)
 
     letter.refresh_from_db()
@@ -131,7 +131,7 @@ def test_what_is_open_or_held_is_edited_and_stays_so(lea, status):
 
 
 def test_an_event_of_a_perspective_is_a_fact_and_not_edited(lea):
-    letter = a_letter(source_table="wh_perspective_events")
+    letter = create_letter(source_table="wh_perspective_events")
 
     with pytest.raises(BadChange, match="an event says what happened"):
         edit(letter, "{}", lea)
@@ -139,7 +139,7 @@ def test_an_event_of_a_perspective_is_a_fact_and_not_edited(lea):
 
 def test_a_superseded_letter_is_not_edited(lea):
     with pytest.raises(BadChange, match="a later dead letter has taken its place"):
-        edit(a_letter(superseded_by=uuid4()), "{}", lea)
+        edit(create_letter(superseded_by=uuid4()), "{}", lea)
 
 
 @pytest.mark.parametrize(
@@ -155,7 +155,7 @@ def test_a_superseded_letter_is_not_edited(lea):
 )
 def test_what_could_not_be_sent_is_refused_with_its_reason(lea, text, problem):
     with pytest.raises(BadChange, match=problem) as raised:
-        edit(a_letter(payload='{"order_id": "42"}'), text, lea)
+        edit(create_letter(payload='{"order_id": "42"}'), text, lea)
     assert raised.value.field == "payload"
 
 
@@ -163,11 +163,11 @@ def test_a_payload_beyond_the_limit_is_refused(lea, configure):
     configure(MAX_PAYLOAD_BYTES=100, OFFLOAD_PAYLOAD_BYTES=50)
 
     with pytest.raises(BadChange, match="cannot be sent"):
-        edit(a_letter(), json.dumps("x" * 200), lea)
+        edit(create_letter(), json.dumps("x" * 200), lea)
 
 
 def test_what_json_columns_cannot_hold_is_kept_as_bytes(lea):
-    letter = a_letter()
+    letter = create_letter()
     edit(letter, '{"a": "\\u0000", "n": 1e3}', lea)
 
     letter.refresh_from_db()
@@ -176,13 +176,13 @@ def test_what_json_columns_cannot_hold_is_kept_as_bytes(lea):
 
 def test_an_edit_needs_a_reason(lea):
     with pytest.raises(BadChange) as raised:
-        edit(a_letter(), "{}", lea, reason=" ")
+        edit(create_letter(), "{}", lea, reason=" ")
     assert raised.value.field == "reason"
 
 
 @pytest.mark.parametrize("group", ["Operators", "Viewers", None])
 def test_only_those_who_may_edit(group):
-    user, letter = a_user("ann", group), a_letter()
+    user, letter = create_user("ann", group), create_letter()
 
     with pytest.raises(PermissionDenied):
         edit(letter, "{}", user)
@@ -194,7 +194,7 @@ def test_only_those_who_may_edit(group):
 
 
 def test_what_is_not_there_says_so(lea):
-    letter = a_letter()
+    letter = create_letter()
     with pytest.raises(NoSuchVersion):
         restore(letter, 7, lea)
     letter.delete()
@@ -205,7 +205,7 @@ def test_what_is_not_there_says_so(lea):
 
 def test_a_letter_has_only_so_many_versions(lea, monkeypatch):
     monkeypatch.setattr(edits, "MAX_VERSIONS", 2)
-    letter = a_letter()
+    letter = create_letter()
     edit(letter, "1", lea)
 
     with pytest.raises(BadChange, match="no room"):
@@ -213,7 +213,7 @@ def test_a_letter_has_only_so_many_versions(lea, monkeypatch):
 
 
 def test_unreadable_bytes_become_a_payload(lea, sql):
-    letter = a_letter(source_table="broker", cause="unreadable")
+    letter = create_letter(source_table="broker", cause="unreadable")
     set_raw(sql, letter, b"\xff\xfe password=hunter2!")
 
     draft = edits.draft(dead_letter_id=letter.pk, user=lea)
@@ -226,7 +226,7 @@ def test_unreadable_bytes_become_a_payload(lea, sql):
 
 
 def test_versions_are_compared_without_their_secrets(lea):
-    letter = a_letter(payload='{"city": "Bonn", "password": "hunter2!"}')
+    letter = create_letter(payload='{"city": "Bonn", "password": "hunter2!"}')
     edit(letter, '{"city": "Ulm", "password": "another"}', lea)
 
     lines = edits.compare(dead_letter_id=letter.pk, version=2, with_version=1, user=lea, max_bytes=10_000)

@@ -13,7 +13,7 @@ from deadletters.models import DeadLetter, DeadLetterPayload, RecoveryStatus
 from queues import Terminal, deduplication, handles, send
 from queues.testing import drain
 from tests.support.editing import edit, restore, set_raw
-from tests.support.factories import a_letter
+from tests.support.factories import create_letter
 
 pytestmark = pytest.mark.django_db
 
@@ -105,7 +105,7 @@ def test_an_id_that_was_edited_away_is_still_told_when_it_comes_again(picky, lea
     drain()
     sql("UPDATE wh_message_deduplication SET first_seen_at = now() - interval '2 days'")
 
-    assert deduplication.forget_old() == 0
+    assert deduplication.delete_expired() == 0
     assert not send("test.Picky", {"order": 42}, message_id=chosen).is_new
 
 
@@ -116,7 +116,7 @@ def test_an_id_that_is_dead_under_another_letter_is_a_conflict_and_changes_nothi
     recover(letter.pk, "ann")
     drain()
     restore(letter, 1, lea)
-    a_letter(source_id=original)
+    create_letter(source_id=original)
 
     assert recover(letter.pk, "ann") is Sent.CONFLICT
     letter.refresh_from_db()
@@ -124,7 +124,7 @@ def test_an_id_that_is_dead_under_another_letter_is_a_conflict_and_changes_nothi
 
 
 def test_an_outbox_message_that_was_edited_goes_out_under_its_new_id(lea, sql):
-    letter = a_letter(source_table="wh_outbox", destination="shop.eu")
+    letter = create_letter(source_table="wh_outbox", destination="shop.eu")
     edit(letter, '{"order": 43}', lea)
     recover(letter.pk, "ann")
 
@@ -137,7 +137,7 @@ def test_an_outbox_message_that_was_edited_goes_out_under_its_new_id(lea, sql):
 def test_exact_bytes_of_an_edit_reach_the_handler(handlers, lea):
     seen = []
     handles("test.Taken")(lambda message: seen.append(message.payload))
-    letter = a_letter(message_type="test.Taken")
+    letter = create_letter(message_type="test.Taken")
     edit(letter, '{"a": "\\u0000", "n": 123456789012345678901234567890}', lea)
     recover(letter.pk, "ann")
     drain()
@@ -148,7 +148,7 @@ def test_exact_bytes_of_an_edit_reach_the_handler(handlers, lea):
 def test_bytes_that_no_inbox_takes_are_handled_once_they_are_edited(handlers, lea, sql):
     seen = []
     handles("test.Taken")(lambda message: seen.append(message.payload))
-    letter = a_letter(source_table="broker", cause="unreadable", message_type="test.Taken")
+    letter = create_letter(source_table="broker", cause="unreadable", message_type="test.Taken")
     set_raw(sql, letter, b"\xff\xfe")
     edit(letter, '{"order": 43}', lea)
     recover(letter.pk, "ann")

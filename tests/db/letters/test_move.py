@@ -9,7 +9,8 @@ from django.db import DatabaseError, OperationalError, connection, transaction
 from deadletters.models import DeadLetter, DeadLetterDeath
 from queues import NewMessage, send, send_many
 from queues.models import InboxMessage
-from tests.db.conftest import INSTANCE, at_once, move_by_hand
+from tests.support.locking import run_concurrently
+from tests.support.rows import INSTANCE_ID, move_with_sql
 from tests.system.worker.conftest import database_url
 
 
@@ -26,7 +27,7 @@ def test_the_seven_arguments_of_the_source_move_a_row_written_by_hand(sql):
         "SELECT move_to_dead_letters(%s, 'wh_inbox', %s, 2, 'boom', %s, 'build-1') AS id",
         letter_id,
         message_id,
-        INSTANCE,
+        INSTANCE_ID,
     )
 
     letter = DeadLetter.objects.get()
@@ -38,7 +39,7 @@ def test_the_seven_arguments_of_the_source_move_a_row_written_by_hand(sql):
 
 @pytest.mark.django_db
 def test_a_row_that_is_gone_moves_to_null_and_writes_nothing():
-    assert move_by_hand(uuid.uuid4()) is None
+    assert move_with_sql(uuid.uuid4()) is None
     assert not DeadLetter.objects.exists()
 
 
@@ -47,7 +48,7 @@ def test_an_unknown_source_table_raises_and_changes_nothing():
     message_id = send("test.Any", {}).message_id
 
     with pytest.raises(DatabaseError, match="unknown source table 'wh_nowhere'"), transaction.atomic():
-        move_by_hand(message_id, source="wh_nowhere")
+        move_with_sql(message_id, source="wh_nowhere")
 
     assert not DeadLetter.objects.exists()
 
@@ -55,8 +56,8 @@ def test_an_unknown_source_table_raises_and_changes_nothing():
 @pytest.mark.django_db
 def test_a_missing_error_text_stays_null_and_an_empty_one_stays_empty():
     missing, empty = (send("test.Any", {}).message_id for _ in range(2))
-    move_by_hand(missing, error=None)
-    move_by_hand(empty, error="")
+    move_with_sql(missing, error=None)
+    move_with_sql(empty, error="")
 
     texts = {letter.source_id: (letter.error_text, letter.error_line) for letter in DeadLetter.objects.all()}
     assert texts == {missing: (None, None), empty: ("", "")}
@@ -70,15 +71,15 @@ def test_a_row_under_a_live_lease_of_another_instance_is_moved_only_by_force(sql
         " instance_id = gen_random_uuid()"
     )
 
-    assert move_by_hand(message_id) is None
-    assert move_by_hand(message_id, force=True) is not None
+    assert move_with_sql(message_id) is None
+    assert move_with_sql(message_id, force=True) is not None
 
 
 @pytest.mark.django_db(transaction=True)
 def test_two_movers_of_one_row_make_one_letter_and_the_loser_gets_null():
     message_id = send("test.Any", {}).message_id
 
-    answers = at_once(*[lambda: transaction.atomic(move_by_hand)(message_id)] * 2)
+    answers = run_concurrently(*[lambda: transaction.atomic(move_with_sql)(message_id)] * 2)
 
     letter = DeadLetter.objects.get()
     assert sorted(answers, key=str) == sorted([letter.dead_letter_id, None], key=str)
@@ -99,13 +100,13 @@ def test_a_move_that_is_cancelled_while_its_row_is_locked_leaves_the_row_and_no_
     with psycopg.connect(database_url()) as other:
         other.execute("SELECT 1 FROM wh_inbox FOR UPDATE")
         with pytest.raises(OperationalError, match="statement timeout"):
-            within_50_ms(lambda: move_by_hand(message_id))
+            within_50_ms(lambda: move_with_sql(message_id))
         other.rollback()
 
     assert InboxMessage.objects.count() == 1
     assert not DeadLetter.objects.exists()
     assert not DeadLetterDeath.objects.exists()
-    assert move_by_hand(message_id) == DeadLetter.objects.get().pk
+    assert move_with_sql(message_id) == DeadLetter.objects.get().pk
 
 
 @pytest.mark.django_db
@@ -116,7 +117,7 @@ def test_a_batch_is_moved_whole_and_says_which_rows_were_gone(sql):
     ]
     import json
 
-    moved = sql("SELECT * FROM move_batch_to_dead_letters('wh_inbox', %s, %s, 'g')", json.dumps(moves), INSTANCE)
+    moved = sql("SELECT * FROM move_batch_to_dead_letters('wh_inbox', %s, %s, 'g')", json.dumps(moves), INSTANCE_ID)
 
     assert {row["source_id"] for row in moved} == set(ids)
     assert DeadLetter.objects.count() == 3
@@ -135,7 +136,7 @@ def test_the_letter_rebuilds_the_row_completely(sql):
         " envelope_raw = '\\x00ff', received_at = now() - interval '1 day'"
     )
     (before,) = sql("SELECT * FROM wh_inbox")
-    letter_id = move_by_hand(message_id)
+    letter_id = move_with_sql(message_id)
 
     assert sql("SELECT recover_dead_letter(%s, 'me') AS code", letter_id) == [{"code": "sent"}]
 
@@ -159,7 +160,7 @@ def test_the_letter_rebuilds_the_row_completely(sql):
 @pytest.mark.django_db
 def test_a_payload_of_json_null_survives_death_and_recovery(sql):
     message_id = send("test.Any", None).message_id
-    letter_id = move_by_hand(message_id)
+    letter_id = move_with_sql(message_id)
 
     sql("SELECT recover_dead_letter(%s, 'me')", letter_id)
 

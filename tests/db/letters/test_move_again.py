@@ -14,8 +14,8 @@ from deadletters.models import DeadLetter, DeadLetterDeath, DeadLetterSubject
 from queues.core.dead_letters import Death
 from queues.core.failures.failure import Failure
 from queues.core.outcomes import Cause, FailureReason
-from tests.db.conftest import INSTANCE, move_by_hand, until_somebody_waits_for_a_lock
-from tests.support.rows import row_of, write_row
+from tests.support.locking import wait_for_lock_waiter
+from tests.support.rows import INSTANCE_ID, get_only_row, insert_row, move_with_sql
 
 pytestmark = pytest.mark.django_db
 
@@ -35,7 +35,7 @@ def scheduled_recovery(letter_id):
 
 
 def test_the_budget_of_automatic_recoveries_counts_those_of_the_schedule_exactly():
-    letter_id = move_by_hand(write_row("wh_inbox"))
+    letter_id = move_with_sql(insert_row("wh_inbox"))
     for spent in (1, 2, 3):
         scheduled_recovery(letter_id)
         die_again(letter_id)
@@ -47,7 +47,7 @@ def test_the_budget_of_automatic_recoveries_counts_those_of_the_schedule_exactly
 
 
 def test_the_first_death_on_a_new_build_starts_the_budget_anew_and_only_once():
-    letter_id = move_by_hand(write_row("wh_inbox"))
+    letter_id = move_with_sql(insert_row("wh_inbox"))
     scheduled_recovery(letter_id)
     die_again(letter_id, generation="build-2")
     assert DeadLetter.objects.get().recovery_attempts == 0
@@ -66,25 +66,25 @@ def test_the_first_death_on_a_new_build_starts_the_budget_anew_and_only_once():
     ],
 )
 def test_a_second_death_is_the_same_fault_only_if_fingerprint_and_cause_agree(second, verdict):
-    letter_id = move_by_hand(write_row("wh_inbox"), error="Boom: order 17")
+    letter_id = move_with_sql(insert_row("wh_inbox"), error="Boom: order 17")
     recover(letter_id, "ann")
 
-    move_by_hand(DeadLetter.objects.get().source_id, **second)
+    move_with_sql(DeadLetter.objects.get().source_id, **second)
 
     assert DeadLetterDeath.objects.get(number=1).verdict == verdict
 
 
 def test_a_message_that_could_not_be_run_again_failed_differently():
-    letter_id = move_by_hand(write_row("wh_inbox"), error="no handler", cause="no_handler")
+    letter_id = move_with_sql(insert_row("wh_inbox"), error="no handler", cause="no_handler")
     recover(letter_id, "ann")
 
-    move_by_hand(DeadLetter.objects.get().source_id, error="no handler", cause="no_handler")
+    move_with_sql(DeadLetter.objects.get().source_id, error="no handler", cause="no_handler")
 
     assert DeadLetterDeath.objects.get(number=1).verdict == "failed_differently"
 
 
 def test_versions_of_fingerprints_are_compared_at_one_version():
-    letter_id = move_by_hand(write_row("wh_inbox"), error="Boom: order 17")
+    letter_id = move_with_sql(insert_row("wh_inbox"), error="Boom: order 17")
     recover(letter_id, "ann")
     source_id = DeadLetter.objects.get().source_id
 
@@ -100,7 +100,7 @@ def store_death(source_id, failure, **changes):
         cursor.execute(
             "UPDATE wh_inbox SET lease_token = %s, lease_expiry = now() + interval '1 min', instance_id = %s"
             " WHERE message_id = %s",
-            [token, INSTANCE, source_id],
+            [token, INSTANCE_ID, source_id],
         )
     death = {
         "source": "wh_inbox",
@@ -110,7 +110,7 @@ def store_death(source_id, failure, **changes):
         "failure": failure,
         "last_reported": None,
         "attempts": 1,
-        "instance_id": INSTANCE,
+        "instance_id": INSTANCE_ID,
         "generation": "build-1",
         "lease_token": token,
         **changes,
@@ -119,7 +119,7 @@ def store_death(source_id, failure, **changes):
 
 
 def test_the_store_moves_and_returns_the_letter_and_nothing_for_a_row_that_is_gone():
-    source_id = write_row("wh_inbox")
+    source_id = insert_row("wh_inbox")
 
     assert store_death(source_id, Failure(message="x")) == {source_id: DeadLetter.objects.get().pk}
     assert store_death(source_id, Failure(message="x")) == {}
@@ -128,13 +128,13 @@ def test_the_store_moves_and_returns_the_letter_and_nothing_for_a_row_that_is_go
 @pytest.mark.parametrize("missing", ["source", "generation"])
 def test_the_store_refuses_a_death_without_a_source_or_a_build(missing):
     with pytest.raises(ValueError, match="names its source and its generation"):
-        store_death(write_row("wh_inbox"), Failure(message="x"), **{missing: ""})
+        store_death(insert_row("wh_inbox"), Failure(message="x"), **{missing: ""})
     assert not DeadLetter.objects.exists()
 
 
 def test_a_letter_id_that_another_message_has_is_not_used_again():
-    first, second = write_row("wh_inbox"), write_row("wh_inbox")
-    letter_id = move_by_hand(first)
+    first, second = insert_row("wh_inbox"), insert_row("wh_inbox")
+    letter_id = move_with_sql(first)
 
     other_id = move_by_hand_to(letter_id, second)
 
@@ -153,7 +153,7 @@ def move_by_hand_to(letter_id, source_id):
 
 @pytest.mark.django_db(transaction=True)
 def test_two_movers_with_one_new_letter_id_lose_no_message(sql):
-    letter_id, messages = uuid.uuid4(), [write_row("wh_inbox"), write_row("wh_inbox")]
+    letter_id, messages = uuid.uuid4(), [insert_row("wh_inbox"), insert_row("wh_inbox")]
     locked, leave = threading.Event(), threading.Event()
 
     def first():
@@ -168,14 +168,14 @@ def test_two_movers_with_one_new_letter_id_lose_no_message(sql):
     second = threading.Thread(target=refused_move, args=(letter_id, messages[1]))
     second.start()
     try:
-        until_somebody_waits_for_a_lock()
+        wait_for_lock_waiter()
     finally:
         leave.set()
     thread.join(20)
     second.join(20)
 
     assert list(DeadLetter.objects.values_list("source_id", flat=True)) == [messages[0]]
-    assert row_of("wh_inbox")["message_id"] == messages[1]
+    assert get_only_row("wh_inbox")["message_id"] == messages[1]
 
 
 def refused_move(letter_id, source_id):
@@ -184,11 +184,11 @@ def refused_move(letter_id, source_id):
 
 
 def test_a_row_of_a_superseded_letter_overwrites_no_letter(sql):
-    old, survivor = (move_by_hand(write_row("wh_inbox")) for _ in range(2))
+    old, survivor = (move_with_sql(insert_row("wh_inbox")) for _ in range(2))
     sql("UPDATE wh_dead_letters SET superseded_by = %s WHERE dead_letter_id = %s", survivor, old)
-    source_id = write_row("wh_inbox", dead_letter_id=old)
+    source_id = insert_row("wh_inbox", dead_letter_id=old)
 
-    letter_id = move_by_hand(source_id)
+    letter_id = move_with_sql(source_id)
 
     assert letter_id not in (old, survivor)
     assert DeadLetter.objects.get(pk=letter_id).source_id == source_id
@@ -198,27 +198,27 @@ def test_a_row_of_a_superseded_letter_overwrites_no_letter(sql):
 def test_a_row_whose_letter_is_gone_makes_a_letter_under_that_id():
     gone = uuid.uuid4()
 
-    assert move_by_hand(write_row("wh_inbox", dead_letter_id=gone)) == gone
+    assert move_with_sql(insert_row("wh_inbox", dead_letter_id=gone)) == gone
 
 
 def test_a_death_that_recorded_no_subject_leaves_the_letter_with_those_it_had(sql):
     structure = json.dumps({"subjects": [{"type": "order", "id": "42"}]})
-    letter_id = move_by_hand(write_row("wh_inbox", failure_detail=structure))
+    letter_id = move_with_sql(insert_row("wh_inbox", failure_detail=structure))
     recover(letter_id, "ann")
-    move_by_hand(DeadLetter.objects.get().source_id, cause="no_handler")
+    move_with_sql(DeadLetter.objects.get().source_id, cause="no_handler")
     assert [subject.id for subject in DeadLetterSubject.objects.all()] == ["42"]
 
     recover(letter_id, "ann")
     sql("UPDATE wh_inbox SET failure_detail = %s", structure.replace("42", "43"))
-    move_by_hand(DeadLetter.objects.get().source_id)
+    move_with_sql(DeadLetter.objects.get().source_id)
     assert [subject.id for subject in DeadLetterSubject.objects.all()] == ["43"]
 
 
 def test_a_second_death_is_not_due_by_the_first_ones_date(sql):
-    letter_id = move_by_hand(write_row("wh_inbox"), cause="operator")
+    letter_id = move_with_sql(insert_row("wh_inbox"), cause="operator")
     recover(letter_id, "ann")
     sql("UPDATE wh_dead_letters SET next_recovery_at = now()")
 
-    move_by_hand(DeadLetter.objects.get().source_id, cause="operator")
+    move_with_sql(DeadLetter.objects.get().source_id, cause="operator")
 
     assert DeadLetter.objects.get().next_recovery_at is None

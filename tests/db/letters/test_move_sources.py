@@ -8,23 +8,31 @@ from django.db import IntegrityError, transaction
 
 from deadletters.letters.services.transitions import Sent, recover
 from deadletters.models import DeadLetter, DeadLetterSubject
-from tests.db.conftest import INSTANCE, move_by_hand
-from tests.support.rows import BODY, KEY, SOURCES, row_of, store_event, write_row
+from tests.support.rows import (
+    BODY,
+    INSTANCE_ID,
+    PRIMARY_KEYS,
+    SOURCES,
+    get_only_row,
+    insert_row,
+    move_with_sql,
+    store_event,
+)
 
 pytestmark = pytest.mark.django_db
 
 
 @pytest.mark.parametrize("source", SOURCES)
 def test_the_seven_arguments_move_a_row_of_each_source(source, sql):
-    source_id = write_row(source)
+    source_id = insert_row(source)
 
-    letter_id = move_by_hand(source_id, source=source, error="boom")
+    letter_id = move_with_sql(source_id, source=source, error="boom")
 
     letter = DeadLetter.objects.get()
     assert letter.dead_letter_id == letter_id
     assert (letter.source_table, letter.source_id, letter.stream_id) == (source, source_id, uuid.UUID(int=9))
     assert (letter.failure_reason, letter.error_text, letter.attempts_when_dlq) == (2, "boom", 7)
-    assert (letter.generation, letter.dead_lettered_by) == ("build-1", INSTANCE)
+    assert (letter.generation, letter.dead_lettered_by) == ("build-1", INSTANCE_ID)
     assert (letter.recovery_status, letter.recovery_attempts) == (0, 0)
     assert letter.next_recovery_at > letter.dead_lettered_at, "a spent budget is recovered by the schedule"
     assert sql(f"SELECT count(*) AS n FROM {source}") == [{"n": 0}]
@@ -33,7 +41,7 @@ def test_the_seven_arguments_move_a_row_of_each_source(source, sql):
 def test_each_source_keeps_what_is_its_own():
     store_event()
     for source in SOURCES:
-        move_by_hand(write_row(source), source=source)
+        move_with_sql(insert_row(source), source=source)
 
     inbox, outbox, perspective = (DeadLetter.objects.get(source_table=source) for source in SOURCES)
     assert (inbox.message_type, inbox.destination, inbox.perspective_name) == ("by.Hand", None, None)
@@ -46,7 +54,7 @@ def test_each_source_keeps_what_is_its_own():
 
 
 def test_a_perspective_whose_event_is_gone_dies_with_the_type_of_the_source():
-    move_by_hand(write_row("wh_perspective_events"), source="wh_perspective_events")
+    move_with_sql(insert_row("wh_perspective_events"), source="wh_perspective_events")
 
     letter = DeadLetter.objects.get()
     assert letter.message_type == "perspective_event"
@@ -70,7 +78,7 @@ def test_a_perspective_whose_event_is_gone_dies_with_the_type_of_the_source():
     ],
 )
 def test_a_stored_error_is_kept_behind_the_movers_text(source, stored, given, kept):
-    move_by_hand(write_row(source, error=stored), source=source, error=given)
+    move_with_sql(insert_row(source, error=stored), source=source, error=given)
 
     assert DeadLetter.objects.get().error_text == kept
 
@@ -78,15 +86,15 @@ def test_a_stored_error_is_kept_behind_the_movers_text(source, stored, given, ke
 @pytest.mark.parametrize("source", SOURCES)
 def test_subjects_that_a_row_has_stored_cross_with_the_seven_arguments(source):
     structure = {"subjects": [{"type": "order", "id": "42"}, {"type": "order", "id": "42"}], "detail": {"n": 1}}
-    move_by_hand(write_row(source, failure_detail=json.dumps(structure)), source=source)
+    move_with_sql(insert_row(source, failure_detail=json.dumps(structure)), source=source)
 
     assert [(s.type, s.id) for s in DeadLetterSubject.objects.all()] == [("order", "42")]
     assert DeadLetter.objects.get().failure_detail == structure
 
 
 def test_a_malformed_structure_is_kept_and_is_about_nothing():
-    move_by_hand(write_row("wh_inbox", failure_detail='{"subjects": [1, {"type": "a"}, "x"]}'))
-    move_by_hand(write_row("wh_inbox", failure_detail='{"subjects": 5}'))
+    move_with_sql(insert_row("wh_inbox", failure_detail='{"subjects": [1, {"type": "a"}, "x"]}'))
+    move_with_sql(insert_row("wh_inbox", failure_detail='{"subjects": 5}'))
 
     assert DeadLetter.objects.count() == 2
     assert not DeadLetterSubject.objects.exists()
@@ -95,7 +103,7 @@ def test_a_malformed_structure_is_kept_and_is_about_nothing():
 @pytest.mark.parametrize("source", SOURCES)
 def test_what_is_recovered_is_the_whole_row(source):
     """Every column comes back, but for what a new life resets."""
-    write_row(
+    insert_row(
         source,
         partition_number=9,
         priority=100,
@@ -110,12 +118,12 @@ def test_what_is_recovered_is_the_whole_row(source):
         failure_reason=8,
         only_generation="g2",
     )
-    before = row_of(source)
-    letter_id = move_by_hand(before[KEY[source]], source=source)
+    before = get_only_row(source)
+    letter_id = move_with_sql(before[PRIMARY_KEYS[source]], source=source)
 
     assert recover(letter_id, "ann") is Sent.SENT
 
-    after = row_of(source)
+    after = get_only_row(source)
     reset = {"attempts": 0, "delays": 0, "releases": 0, "error": None, "failure_detail": None, "failure_reason": 99}
     reset |= {"life": 2, "dead_letter_id": letter_id, "suspect": False, "only_generation": None}
     assert {name: after[name] for name in reset} == reset
@@ -125,15 +133,15 @@ def test_what_is_recovered_is_the_whole_row(source):
 
 @pytest.mark.parametrize("source", SOURCES[:2])
 def test_an_all_zero_stream_comes_back_as_none_and_a_real_one_stays(source):
-    zero = move_by_hand(write_row(source, stream_id=uuid.UUID(int=0)), source=source)
+    zero = move_with_sql(insert_row(source, stream_id=uuid.UUID(int=0)), source=source)
     recover(zero, "ann")
-    assert row_of(source)["stream_id"] is None
+    assert get_only_row(source)["stream_id"] is None
 
 
 def test_a_perspective_row_that_waits_already_is_a_conflict_on_either_key(sql):
     source = "wh_perspective_events"
-    letter_id = move_by_hand(write_row(source), source=source)
-    write_row(source)  # another id, the same stream, perspective and event
+    letter_id = move_with_sql(insert_row(source), source=source)
+    insert_row(source)  # another id, the same stream, perspective and event
 
     assert recover(letter_id, "ann") is Sent.CONFLICT
     assert DeadLetter.objects.get().recovery_status == 0
@@ -147,55 +155,55 @@ def test_a_letter_that_a_broker_gave_up_on_is_recovered_into_the_inbox(sql):
     )
 
     assert recover(DeadLetter.objects.get().pk, "ann") is Sent.SENT
-    assert (row_of("wh_inbox")["message_type"], row_of("wh_inbox")["life"]) == ("shop.Wire", 2)
+    assert (get_only_row("wh_inbox")["message_type"], get_only_row("wh_inbox")["life"]) == ("shop.Wire", 2)
 
 
 def test_a_move_that_fails_half_way_leaves_the_row_and_no_letter(sql):
     """The row goes and the letter comes in one transaction: a fault between them undoes both."""
-    source_id = write_row("wh_inbox")
+    source_id = insert_row("wh_inbox")
     sql("ALTER TABLE dead_letter_deaths ADD CONSTRAINT refuse CHECK (error_text <> 'boom')")
 
     with pytest.raises(IntegrityError), transaction.atomic():
-        move_by_hand(source_id, error="boom")
+        move_with_sql(source_id, error="boom")
 
-    assert row_of("wh_inbox")["message_id"] == source_id
+    assert get_only_row("wh_inbox")["message_id"] == source_id
     assert not DeadLetter.objects.exists()
 
 
 def test_at_most_a_thousand_subjects_are_kept_of_a_movers_own(sql):
     structure = {"subjects": [{"type": "order", "id": str(n)} for n in range(1_200)]}
-    move_by_hand(write_row("wh_inbox", failure_detail=json.dumps(structure)))
+    move_with_sql(insert_row("wh_inbox", failure_detail=json.dumps(structure)))
 
     assert DeadLetterSubject.objects.count() == 1_000
 
 
 def test_a_mover_moves_what_its_own_instance_holds(sql):
-    mine, others = write_row("wh_inbox", stream_id=None), write_row("wh_inbox", stream_id=None)
+    mine, others = insert_row("wh_inbox", stream_id=None), insert_row("wh_inbox", stream_id=None)
     lease = "lease_token = gen_random_uuid(), lease_expiry = now() + interval '1 min', instance_id = %s"
-    sql(f"UPDATE wh_inbox SET {lease} WHERE message_id = %s", INSTANCE, mine)
+    sql(f"UPDATE wh_inbox SET {lease} WHERE message_id = %s", INSTANCE_ID, mine)
     sql(f"UPDATE wh_inbox SET {lease} WHERE message_id = %s", uuid.uuid4(), others)
 
-    assert move_by_hand(mine) is not None
-    assert move_by_hand(others) is None
+    assert move_with_sql(mine) is not None
+    assert move_with_sql(others) is None
 
 
 def test_a_mover_moves_a_row_of_a_stream_that_its_own_instance_holds(sql):
-    source_id = write_row("wh_inbox")
+    source_id = insert_row("wh_inbox")
     sql("SELECT admit_arrivals('wh_inbox', 10)")
     lease = "lease_token = gen_random_uuid(), lease_expiry = now() + interval '1 min', instance_id = %s"
     sql(f"UPDATE wh_streams SET {lease}", uuid.uuid4())
-    assert move_by_hand(source_id) is None
+    assert move_with_sql(source_id) is None
 
-    sql(f"UPDATE wh_streams SET {lease}", INSTANCE)
-    assert move_by_hand(source_id) is not None
+    sql(f"UPDATE wh_streams SET {lease}", INSTANCE_ID)
+    assert move_with_sql(source_id) is not None
 
 
 @pytest.mark.parametrize("time", ["infinity", "-infinity", "0001-01-01 BC", "9999-12-31"])
 @pytest.mark.parametrize("column", ["dead_lettered_at", "next_recovery_at", "quiet_until"])
 def test_a_time_that_no_reader_knows_is_refused(time, column, sql):
-    move_by_hand(write_row("wh_inbox"))
+    move_with_sql(insert_row("wh_inbox"))
 
     with pytest.raises(IntegrityError, match="in_calendar"), transaction.atomic():
         sql(f"UPDATE wh_dead_letters SET {column} = %s", time)
     with pytest.raises(IntegrityError, match="in_calendar"), transaction.atomic():
-        write_row("wh_inbox", received_at=time)
+        insert_row("wh_inbox", received_at=time)

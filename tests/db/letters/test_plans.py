@@ -11,8 +11,8 @@ from deadletters.letters.queries.rows import LIST_FIELDS
 from deadletters.letters.services.transitions import Sent, recover
 from deadletters.models import DeadLetter, FailureGroup, GroupFingerprint
 from queues import NewMessage, send, send_many
-from tests.db.conftest import move_by_hand
 from tests.support.factories import NOON
+from tests.support.rows import move_with_sql
 
 pytestmark = pytest.mark.django_db
 
@@ -236,19 +236,19 @@ def test_a_move_reads_no_other_letters_though_its_plan_is_of_an_empty_table(agai
     sql("DELETE FROM wh_dead_letters")
     for _ in range(12):
         message_id = send("test.Any", {}).message_id
-        move_by_hand(message_id)
+        move_with_sql(message_id)
         if again:
             send_back(message_id)
-            move_by_hand(message_id)
+            move_with_sql(message_id)
         sql("DELETE FROM wh_dead_letters")
     sql(FILL_LETTERS)
     message_id = send("test.Any", {}).message_id
     if again:
-        move_by_hand(message_id)
+        move_with_sql(message_id)
         send_back(message_id)
     before = sql(READ_OF_LETTERS)[0]["read"]
 
-    assert move_by_hand(message_id) is not None
+    assert move_with_sql(message_id) is not None
 
     assert sql(READ_OF_LETTERS)[0]["read"] - before < 100
 

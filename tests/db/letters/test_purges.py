@@ -32,8 +32,8 @@ from deadletters.recovery.plan import Plan
 from queues import Terminal, handles, send
 from queues.models import Stream
 from queues.testing import drain
-from tests.db.conftest import at_once, until_somebody_waits_for_a_lock
-from tests.support.factories import a_letter, a_user
+from tests.support.factories import create_letter, create_user
+from tests.support.locking import run_concurrently, wait_for_lock_waiter
 
 pytestmark = pytest.mark.django_db
 
@@ -43,7 +43,7 @@ def purge(user, *letters, **named):
 
 
 def test_a_letter_goes_with_all_that_belongs_to_it_and_leaves_its_audit(lea):
-    letter, other = a_letter(subjects=[("order", "42")], deaths=2), a_letter(subjects=[("order", "43")])
+    letter, other = create_letter(subjects=[("order", "42")], deaths=2), create_letter(subjects=[("order", "43")])
     services.add_note(text="look", user=lea, dead_letter_id=letter.pk)
     services.edit(user=lea, dead_letter_id=letter.pk, text="{}", reason="why not", row_version=1)
 
@@ -62,7 +62,7 @@ def test_a_letter_goes_with_all_that_belongs_to_it_and_leaves_its_audit(lea):
 
 
 def test_counts_of_groups_and_subjects_are_exact_afterwards(lea, sql):
-    letters = [a_letter(subjects=[("order", "42")], status=RecoveryStatus(n % 2 * 2)) for n in range(6)]
+    letters = [create_letter(subjects=[("order", "42")], status=RecoveryStatus(n % 2 * 2)) for n in range(6)]
     rollup.fold()
     purge(lea, *letters[:3])
 
@@ -74,7 +74,7 @@ def test_counts_of_groups_and_subjects_are_exact_afterwards(lea, sql):
 
 
 def test_what_is_out_is_not_purged(lea):
-    letter = a_letter()
+    letter = create_letter()
     recover(letter.pk, "ann")
 
     assert purge(lea, letter).refused == {letter.pk: WHY_NOT["recovering"]}
@@ -84,7 +84,7 @@ def test_what_is_out_is_not_purged(lea):
 
 @pytest.mark.parametrize("status", [0, 2, 3, 4])
 def test_what_is_open_held_recovered_or_given_up_is_purged(lea, status):
-    assert purge(lea, a_letter(status=RecoveryStatus(status))).purged == 1
+    assert purge(lea, create_letter(status=RecoveryStatus(status))).purged == 1
 
 
 def held_by(letter, kind):
@@ -96,7 +96,7 @@ def held_by(letter, kind):
 
 @pytest.mark.parametrize("kind", ["letter", "group", "subject"])
 def test_a_legal_hold_keeps_letters_until_it_is_lifted(lea, kind):
-    letter = a_letter(subjects=[("order", "42")])
+    letter = create_letter(subjects=[("order", "42")])
     hold = LegalHold.objects.create(reason="court", placed_by="lea", **held_by(letter, kind))
 
     assert purge(lea, letter).refused == {letter.pk: WHY_NOT["kept"]}
@@ -107,7 +107,7 @@ def test_a_legal_hold_keeps_letters_until_it_is_lifted(lea, kind):
 
 
 def test_a_hold_on_another_letter_keeps_nothing_here(lea):
-    kept, letter = a_letter(subjects=[("order", "42")]), a_letter(subjects=[("order", "421"), ("item", "42")])
+    kept, letter = create_letter(subjects=[("order", "42")]), create_letter(subjects=[("order", "421"), ("item", "42")])
     LegalHold.objects.create(reason="court", placed_by="lea", subject_type="order", subject_id="42")
 
     done = purge(lea, kept, letter)
@@ -116,20 +116,20 @@ def test_a_hold_on_another_letter_keeps_nothing_here(lea):
 
 @pytest.mark.django_db(transaction=True)
 def test_a_hold_that_is_being_placed_is_waited_for(lea):
-    letter = a_letter()
+    letter = create_letter()
     is_placed = threading.Event()
 
     @transaction.atomic
     def place():
         LegalHold.objects.create(reason="court", placed_by="lea", dead_letter_id=letter.pk)
         is_placed.set()
-        until_somebody_waits_for_a_lock()
+        wait_for_lock_waiter()
 
     def purge_meanwhile():
         assert is_placed.wait(20)
         return purge(lea, letter)
 
-    (_, done) = at_once(place, purge_meanwhile)
+    (_, done) = run_concurrently(place, purge_meanwhile)
     assert done.refused == {letter.pk: WHY_NOT["kept"]}
     assert DeadLetter.objects.exists()
 
@@ -160,7 +160,7 @@ def test_a_letter_that_holds_its_stream_is_purged_only_with_its_stream_let_go(le
 
 
 def test_what_is_purged_after_it_was_frozen_is_skipped_by_the_run_and_its_report_stays(lea):
-    letters = [a_letter(), a_letter()]
+    letters = [create_letter(), create_letter()]
     run_id = runs.prepare(user=lea, scope=Letters(ids=[letter.pk for letter in letters]))
     purge(lea, letters[0])
     runs.start(user=lea, run_id=run_id, plan=Plan())
@@ -173,7 +173,7 @@ def test_what_is_purged_after_it_was_frozen_is_skipped_by_the_run_and_its_report
 
 
 def test_each_letter_of_a_batch_is_answered_for(lea):
-    out, gone, free = a_letter(), a_letter(), a_letter()
+    out, gone, free = create_letter(), create_letter(), create_letter()
     recover(out.pk, "ann")
     DeadLetter.objects.filter(pk=gone.pk).delete()
 
@@ -188,7 +188,7 @@ def test_a_purge_is_bounded_and_says_so(lea):
 
 
 def test_a_purge_needs_a_reason_and_the_version_that_was_seen(lea):
-    letter = a_letter()
+    letter = create_letter()
 
     with pytest.raises(BadChange) as raised:
         services.purge(user=lea, dead_letter_ids=[letter.pk], reason="")
@@ -200,10 +200,10 @@ def test_a_purge_needs_a_reason_and_the_version_that_was_seen(lea):
 
 @pytest.mark.parametrize("group", ["Operators", "Viewers", None])
 def test_only_those_who_may_purge(group):
-    letter = a_letter()
+    letter = create_letter()
 
     with pytest.raises(PermissionDenied):
-        purge(a_user("ann", group), letter)
+        purge(create_user("ann", group), letter)
     assert DeadLetter.objects.exists()
 
 
@@ -223,8 +223,10 @@ def test_an_id_of_a_purged_letter_is_still_told_when_it_comes_again(lea, handler
 @pytest.mark.django_db(transaction=True)
 def test_of_a_purge_and_a_recovery_at_once_one_wins_whole(lea):
     for _ in range(5):
-        letter = a_letter()
-        sent, done = at_once(lambda letter=letter: _recovered(letter.pk), lambda letter=letter: purge(lea, letter))
+        letter = create_letter()
+        sent, done = run_concurrently(
+            lambda letter=letter: _recovered(letter.pk), lambda letter=letter: purge(lea, letter)
+        )
 
         assert (sent is None) == (done.purged == 1)
         assert DeadLetter.objects.filter(pk=letter.pk).exists() == (done.purged == 0)
@@ -236,7 +238,7 @@ def _recovered(letter_id):
 
 
 def test_what_is_kept_of_a_purge_holds_nothing_of_its_content(lea):
-    purge(lea, a_letter(payload='{"note": "very private"}', error="very private"))
+    purge(lea, create_letter(payload='{"note": "very private"}', error="very private"))
 
     kept = OperatorAction.objects.get()
     assert "very private" not in json.dumps([kept.before, kept.after, kept.reason])

@@ -12,7 +12,7 @@ from deadletters.letters import services
 from deadletters.letters.services.transitions import dispose
 from deadletters.models import DeadLetter, FailureGroup, Note, OperatorAction, RecoveryStatus
 from deadletters.policies.rules import Event, next_status
-from tests.support.factories import a_letter, a_user
+from tests.support.factories import create_letter, create_user
 
 pytestmark = pytest.mark.django_db
 
@@ -37,14 +37,14 @@ GROUP_CHANGES = {
 
 @pytest.fixture
 def group(db):
-    a_letter()
+    create_letter()
     rollup.fold()
     return FailureGroup.objects.get()
 
 
 @pytest.mark.parametrize("column", LETTER_CHANGES)
 def test_each_triage_column_of_a_letter_is_changed_and_audited(ann, column):
-    letter = a_letter()
+    letter = create_letter()
 
     changed = services.change_letter(
         dead_letter_id=letter.pk, user=ann, changes={column: LETTER_CHANGES[column]}, reason="night shift"
@@ -85,7 +85,7 @@ def test_a_new_group_that_somebody_works_on_is_ongoing(ann, group):
 
 @pytest.mark.parametrize("name", ["vic", "sam", None])
 def test_nobody_without_the_permission_changes_anything(group, name):
-    user = AnonymousUser() if name is None else a_user(name, "Viewers" if name == "vic" else None)
+    user = AnonymousUser() if name is None else create_user(name, "Viewers" if name == "vic" else None)
     letter = DeadLetter.objects.get()
 
     with pytest.raises(PermissionDenied):
@@ -162,7 +162,7 @@ EVENTS = {0: (Event.RELEASE, Event.REOPEN), 1: (Event.RETRY_NOW,), 2: (Event.HOL
 @pytest.mark.parametrize("status", RecoveryStatus)
 @pytest.mark.parametrize("disposition", EVENTS)
 def test_the_database_changes_the_status_as_the_table_of_transitions_says(status, disposition):
-    letter = a_letter(status=status)
+    letter = create_letter(status=status)
     following = [next_status(status, event) for event in EVENTS[disposition]]
     expected = next((status for status in following if status is not None), status)
 
@@ -176,7 +176,7 @@ def test_the_database_changes_the_status_as_the_table_of_transitions_says(status
 
 
 def test_what_a_person_decides_of_a_letter_in_flight_waits_for_its_next_death(ann):
-    letter = a_letter(status=RecoveryStatus.RECOVERING)
+    letter = create_letter(status=RecoveryStatus.RECOVERING)
 
     services.change_letter(dead_letter_id=letter.pk, user=ann, changes={"operator_disposition": 3})
 
@@ -185,7 +185,7 @@ def test_what_a_person_decides_of_a_letter_in_flight_waits_for_its_next_death(an
 
 
 def test_a_recovered_letter_cannot_be_held_and_the_refusal_changes_nothing(ann):
-    letter = a_letter(status=RecoveryStatus.RECOVERED)
+    letter = create_letter(status=RecoveryStatus.RECOVERED)
 
     with pytest.raises(BadChange, match="the letter is recovered"):
         services.change_letter(dead_letter_id=letter.pk, user=ann, changes={"owner": "bob", "operator_disposition": 2})
@@ -196,13 +196,13 @@ def test_a_recovered_letter_cannot_be_held_and_the_refusal_changes_nothing(ann):
 
 
 def test_a_note_that_is_sent_again_is_the_one_that_was_written(ann):
-    letter, other = a_letter(), a_letter()
+    letter, other = create_letter(), create_letter()
     first = services.add_note(dead_letter_id=letter.pk, user=ann, text="look at the bank")
 
     assert services.add_note(dead_letter_id=letter.pk, user=ann, text=" look at the bank\r\n") == first
     assert services.add_note(dead_letter_id=other.pk, user=ann, text="look at the bank") != first
     order = services.Order(verb="note", value="look at the bank")
-    done = services.triage_many(user=ann, ids=[letter.pk, a_letter().pk], order=order, scope_words="two")
+    done = services.triage_many(user=ann, ids=[letter.pk, create_letter().pk], order=order, scope_words="two")
     assert (done.n, done.left) == (1, {"so already": 1})
     assert OperatorAction.objects.filter(action="note").count() == Note.objects.count() == 3
 
@@ -211,7 +211,7 @@ def test_a_note_that_is_sent_again_is_the_one_that_was_written(ann):
 
 
 def test_a_text_that_is_written_anew_is_a_note_of_its_own(ann, group):
-    for one in ({"dead_letter_id": a_letter().pk}, {"group_id": group.pk}):
+    for one in ({"dead_letter_id": create_letter().pk}, {"group_id": group.pk}):
         first, other, again = (services.add_note(**one, user=ann, text=text) for text in ("same", "other", "same"))
         assert len({first.pk, other.pk, again.pk}) == 3
 

@@ -15,7 +15,7 @@ from deadletters.groups import rollup
 from deadletters.management.subcommands.base import SystemUser
 from deadletters.models import DeadLetter, FailureGroup, Note, OperatorAction, RecoveryStatus
 from queues.core.redaction import MASK
-from tests.support.factories import a_letter, a_user
+from tests.support.factories import create_letter, create_user
 from tests.support.shell import objects, run
 
 pytestmark = pytest.mark.django_db
@@ -49,7 +49,7 @@ def _help(verb, told):
 
 
 def test_a_list_is_json_lines_the_newest_first():
-    old, new = a_letter(message_type="a.A"), a_letter(message_type="b.B", subjects=[("order", "42")])
+    old, new = create_letter(message_type="a.A"), create_letter(message_type="b.B", subjects=[("order", "42")])
 
     rows = objects(run("list", "--json"))
     assert [row["dead_letter_id"] for row in rows] == [str(new.pk), str(old.pk)]
@@ -58,7 +58,7 @@ def test_a_list_is_json_lines_the_newest_first():
 
 
 def test_a_list_goes_on_where_it_ended():
-    letters = [a_letter() for _ in range(3)]
+    letters = [create_letter() for _ in range(3)]
     first = run("list", "--limit=2", "--json")
     place = first.err.partition("--after=")[2].strip()
 
@@ -75,7 +75,7 @@ def test_a_reader_who_has_had_enough_ends_a_list_without_a_traceback(monkeypatch
 
     closed = []
     monkeypatch.setattr(os, "dup2", lambda *files: closed.append(files))
-    a_letter()
+    create_letter()
 
     with pytest.raises(SystemExit) as ended:
         call_command("dead_letters", "list", stdout=Pipe())
@@ -83,7 +83,7 @@ def test_a_reader_who_has_had_enough_ends_a_list_without_a_traceback(monkeypatch
 
 
 def test_a_letter_is_shown_whole_and_masked():
-    letter = a_letter(payload='{"password": "hunter2!", "n": 1.10}', error="ValueError: no\npassword=hunter2!")
+    letter = create_letter(payload='{"password": "hunter2!", "n": 1.10}', error="ValueError: no\npassword=hunter2!")
 
     for words in (["--json"], []):
         done = run("show", letter.pk, *words)
@@ -104,7 +104,7 @@ def test_a_letter_is_shown_whole_and_masked():
     ],
 )
 def test_a_decision_is_taken_and_audited_under_a_name(verb, before, after):
-    letter = a_letter(status=before)
+    letter = create_letter(status=before)
 
     assert objects(run(verb, letter.pk, "--why=night", "--json"))[0]["is_done"] is True
 
@@ -116,7 +116,7 @@ def test_a_decision_is_taken_and_audited_under_a_name(verb, before, after):
 
 
 def test_each_letter_is_answered_for_and_one_that_was_not_done_makes_it_1():
-    open_, recovered, gone = a_letter(), a_letter(status=RecoveryStatus.RECOVERED), uuid4()
+    open_, recovered, gone = create_letter(), create_letter(status=RecoveryStatus.RECOVERED), uuid4()
 
     done = run("hold", open_.pk, recovered.pk, gone, "--json")
     assert done.code == 1
@@ -125,7 +125,7 @@ def test_each_letter_is_answered_for_and_one_that_was_not_done_makes_it_1():
 
 
 def test_a_note_is_written_on_a_letter_or_on_a_group():
-    letter = a_letter()
+    letter = create_letter()
     rollup.fold()
 
     assert run("note", letter.pk, "--text=look").code == 0
@@ -138,7 +138,7 @@ def test_a_note_is_written_on_a_letter_or_on_a_group():
 
 
 def test_what_a_letter_and_a_group_are_triaged_to_is_written_and_taken_away():
-    letter = a_letter()
+    letter = create_letter()
     rollup.fold()
     group = FailureGroup.objects.get()
 
@@ -166,7 +166,7 @@ def test_what_a_letter_and_a_group_are_triaged_to_is_written_and_taken_away():
     ],
 )
 def test_a_triage_that_cannot_be_is_2(words, said):
-    letter = a_letter()
+    letter = create_letter()
     rollup.fold()
     ids = {"ID": str(letter.pk), "--group=ID": f"--group={FailureGroup.objects.get().pk}"}
 
@@ -176,9 +176,9 @@ def test_a_triage_that_cannot_be_is_2(words, said):
 
 
 def test_a_user_acts_with_their_rights_and_in_their_name():
-    letter = a_letter()
-    a_user("olga", "Operators")
-    a_user("vic", "Viewers")
+    letter = create_letter()
+    create_user("olga", "Operators")
+    create_user("vic", "Viewers")
 
     assert run("hold", letter.pk, "--as=olga").code == 0
     assert OperatorAction.objects.get().actor == "olga"
@@ -189,8 +189,8 @@ def test_a_user_acts_with_their_rights_and_in_their_name():
 
 @pytest.mark.parametrize("verb", ["list", "show", "hold", "note", "edit", "purge", "recover", "tick"])
 def test_a_stranger_does_nothing_and_sees_nothing(verb, typed):
-    letter = a_letter(error="the secret of the letter")
-    a_user("sam")
+    letter = create_letter(error="the secret of the letter")
+    create_user("sam")
     words = {
         "list": [],
         "tick": [],
@@ -236,7 +236,7 @@ def test_what_is_not_there_is_1():
 
 
 def test_a_payload_is_edited_from_a_file_with_its_masks_in_place(tmp_path):
-    letter = a_letter(payload='{"password": "hunter2!", "city": "Bonn"}')
+    letter = create_letter(payload='{"password": "hunter2!", "city": "Bonn"}')
     shown = objects(run("edit", letter.pk, "--show", "--json"))[0]
     assert "hunter2!" not in shown["payload"]
     file = tmp_path / "payload.json"
@@ -253,7 +253,7 @@ def test_a_payload_is_edited_from_a_file_with_its_masks_in_place(tmp_path):
 
 
 def test_a_payload_is_edited_from_standard_input(typed):
-    letter = a_letter()
+    letter = create_letter()
     typed('{"order_id": "43"}')
 
     assert run("edit", letter.pk, "--file=-", "--why=typo").code == 0
@@ -269,18 +269,18 @@ def test_a_payload_is_edited_from_standard_input(typed):
 )
 def test_an_edit_that_cannot_be_kept_is_2(typed, text, words, said):
     typed(text)
-    done = run("edit", a_letter().pk, "--file=-", *words)
+    done = run("edit", create_letter().pk, "--file=-", *words)
 
     assert (done.code, said in done.err) == (2, True)
 
 
 def test_a_file_that_is_not_there_is_2():
-    assert run("edit", a_letter().pk, "--file=/nowhere/at/all", "--why=x").code == 2
+    assert run("edit", create_letter().pk, "--file=/nowhere/at/all", "--why=x").code == 2
 
 
 def test_letters_are_purged_by_id_and_by_filter(typed):
-    one, *others = [a_letter(message_type="a.A") for _ in range(3)]
-    other = a_letter(message_type="b.B")
+    one, *others = [create_letter(message_type="a.A") for _ in range(3)]
+    other = create_letter(message_type="b.B")
 
     assert objects(run("purge", one.pk, "--why=asked", "--yes", "--json")) == [{"purged": 1, "refused": 0}]
     done = run("purge", "--all", "--type=a.A", "--why=asked", "--yes")
@@ -290,7 +290,7 @@ def test_letters_are_purged_by_id_and_by_filter(typed):
 
 
 def test_letters_that_stay_are_named_with_the_reason_and_make_it_1(typed):
-    free, out = a_letter(), a_letter(status=RecoveryStatus.RECOVERING)
+    free, out = create_letter(), create_letter(status=RecoveryStatus.RECOVERING)
 
     done = run("purge", free.pk, out.pk, "--why=asked", "--yes", "--json")
     assert done.code == 1
@@ -309,14 +309,14 @@ def test_letters_that_stay_are_named_with_the_reason_and_make_it_1(typed):
     ],
 )
 def test_a_purge_without_a_scope_or_without_a_yes_is_refused(typed, words):
-    a_letter()
+    create_letter()
 
     assert run("purge", *words).code == 2
     assert DeadLetter.objects.count() == 1
 
 
 def test_everything_is_purged_only_by_that_word(typed):
-    a_letter()
+    create_letter()
 
     assert run("purge", "--everything", "--why=x", "--yes").code == 0
     assert not DeadLetter.objects.exists()
@@ -326,7 +326,7 @@ def test_a_purge_asks_a_person_and_goes_by_the_answer(monkeypatch):
     for answer, left in (("n\n", 1), ("y\n", 0)):
         if not left:
             DeadLetter.objects.all().delete()
-        letter = a_letter()
+        letter = create_letter()
         monkeypatch.setattr(sys, "stdin", SimpleNamespace(isatty=lambda: True, readline=lambda answer=answer: answer))
         done = run("purge", letter.pk, "--why=x")
         assert "1 dead letter would be removed for good." in done.err

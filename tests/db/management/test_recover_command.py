@@ -14,7 +14,7 @@ from deadletters.models import DeadLetter, OperatorAction, RecoveryItem, Recover
 from deadletters.recovery.dispatcher import step
 from queues import Terminal, handles, send
 from queues.testing import drain
-from tests.support.factories import a_letter, a_user
+from tests.support.factories import create_letter, create_user
 from tests.support.shell import objects, run
 
 pytestmark = pytest.mark.django_db
@@ -95,7 +95,7 @@ def test_a_letter_is_edited_and_recovered_in_one_go(died, flaky, tmp_path):
 
 def test_all_that_match_are_recovered_as_a_run_and_followed(died, flaky):
     letters = died(7)
-    other = a_letter(message_type="other.Type")
+    other = create_letter(message_type="other.Type")
     flaky["broken"].clear()
 
     done = run("recover", "--all", "--type=test.Flaky", "--canary=2", "--why=fixed", "--yes", "--wait", "--json")
@@ -164,7 +164,7 @@ def test_nothing_that_matches_is_1(flaky):
     ],
 )
 def test_a_recovery_that_is_asked_for_wrongly_begins_no_run(nobody, words, said):
-    a_letter()
+    create_letter()
     done = run("recover", *words)
 
     assert said in done.err
@@ -232,7 +232,7 @@ def test_a_run_that_was_prepared_elsewhere_is_started_with_its_count(flaky, died
     from deadletters.filters.selection import Letters
     from deadletters.recovery import services
 
-    lea = a_user("lea", "Leads")
+    lea = create_user("lea", "Leads")
     letters = died(3)
     run_id = services.prepare(user=lea, scope=Letters(ids=[one.pk for one in letters]))
 
@@ -245,7 +245,7 @@ def test_runs_are_listed_and_shown(died, flaky):
     died(3)
     flaky["broken"].clear()
     first = prepared(canary=0)
-    a_letter(message_type="other.Type")
+    create_letter(message_type="other.Type")
 
     assert [row["run_id"] for row in objects(run("runs", "list", "--json"))] == [first]
     assert objects(run("runs", "list", "--state=paused", "--json")) == []
@@ -268,7 +268,7 @@ def test_a_run_that_is_not_there_is_1(verb):
 @pytest.mark.parametrize("group", ["Viewers", None])
 def test_nobody_recovers_without_the_right(died, group):
     letters = died(2)
-    a_user("sam", group)
+    create_user("sam", group)
 
     assert run("recover", letters[0].pk, "--as=sam").code == 1
     assert run("recover", "--everything", "--yes", "--as=sam").code == 1
@@ -281,7 +281,7 @@ def test_nobody_recovers_without_the_right(died, group):
 
 
 def test_no_secret_is_told_on_the_way(died):
-    a_letter(error="password=hunter2!", payload=json.dumps({"password": "hunter2!"}))
+    create_letter(error="password=hunter2!", payload=json.dumps({"password": "hunter2!"}))
     done = run("recover", "--everything", "--yes", "--json")
     told = [done, run("runs", "items", objects(done)[0]["run_id"]), run("list"), run("list", "--json")]
 

@@ -12,11 +12,11 @@ from deadletters.letters import services
 from deadletters.models import DeadLetter, OperatorAction
 from queues import Delay, handles, send, wakeups
 from queues.core.sources import STOPPED_UNTIL
-from queues.store.controls import Started, Stopped
+from queues.store.controls import RunNowResult, StopResult
 from queues.testing import drain
-from tests.db.conftest import at_once
-from tests.support.factories import a_user
-from tests.support.rows import KEY, SOURCES, write_row
+from tests.support.factories import create_user
+from tests.support.locking import run_concurrently
+from tests.support.rows import PRIMARY_KEYS, SOURCES, insert_row
 
 pytestmark = pytest.mark.django_db
 
@@ -42,7 +42,7 @@ def one(sql):
     """Return a row of a source by its id."""
 
     def row(source, message_id):
-        return next(iter(sql(f"SELECT * FROM {source} WHERE {KEY[source]} = %s", message_id)), None)
+        return next(iter(sql(f"SELECT * FROM {source} WHERE {PRIMARY_KEYS[source]} = %s", message_id)), None)
 
     return row
 
@@ -59,13 +59,13 @@ def last_action():
 def test_a_stopped_message_waits_until_it_is_run_by_hand(olga, ran, inbox_row):
     message_id = put("t.T", 1)
 
-    assert services.stop(source="wh_inbox", message_id=message_id, user=olga, reason="wait") is Stopped.STOPPED
+    assert services.stop(source="wh_inbox", message_id=message_id, user=olga, reason="wait") is StopResult.STOPPED
     drain()
     assert ran == []
     assert inbox_row(message_id)["scheduled_for"] == STOPPED_UNTIL
     assert (last_action().action, last_action().message_id, last_action().reason) == ("stop", message_id, "wait")
 
-    assert services.run_now(source="wh_inbox", message_id=message_id, user=olga) is Started.DUE
+    assert services.run_now(source="wh_inbox", message_id=message_id, user=olga) is RunNowResult.DUE
     drain()
     assert ran == [1]
     assert last_action().action == "run_now"
@@ -74,10 +74,10 @@ def test_a_stopped_message_waits_until_it_is_run_by_hand(olga, ran, inbox_row):
 def test_a_second_click_changes_and_audits_nothing(olga, ran):
     message_id = put("t.T", 1)
 
-    assert services.run_now(source="wh_inbox", message_id=message_id, user=olga) is Started.WAITING
+    assert services.run_now(source="wh_inbox", message_id=message_id, user=olga) is RunNowResult.WAITING
     services.stop(source="wh_inbox", message_id=message_id, user=olga)
     before = OperatorAction.objects.count()
-    assert services.stop(source="wh_inbox", message_id=message_id, user=olga) is Stopped.ALREADY
+    assert services.stop(source="wh_inbox", message_id=message_id, user=olga) is StopResult.ALREADY
     assert OperatorAction.objects.count() == before
 
 
@@ -117,7 +117,7 @@ def test_a_delayed_message_runs_now(olga, handlers):
     drain()
     assert ran == [0]
 
-    assert services.run_now(source="wh_inbox", message_id=message_id, user=olga) is Started.DUE
+    assert services.run_now(source="wh_inbox", message_id=message_id, user=olga) is RunNowResult.DUE
     drain()
     assert ran == [0, 1]
 
@@ -127,11 +127,11 @@ def test_a_delayed_message_runs_now(olga, handlers):
 def test_every_source_is_stopped_run_and_moved(olga, one, source, stream):
     if stream is None and source == "wh_perspective_events":
         stream = UUID(int=10)
-    message_id = write_row(source, stream_id=stream, error="ValueError: seen before", failure_reason=4)
+    message_id = insert_row(source, stream_id=stream, error="ValueError: seen before", failure_reason=4)
 
     services.stop(source=source, message_id=message_id, user=olga)
     assert one(source, message_id)["scheduled_for"] == STOPPED_UNTIL
-    assert services.run_now(source=source, message_id=message_id, user=olga) is Started.DUE
+    assert services.run_now(source=source, message_id=message_id, user=olga) is RunNowResult.DUE
     assert one(source, message_id)["attempts"] == 7
 
     moved = services.dead_letter(source=source, message_id=message_id, user=olga, reason="the wrong tenant")
@@ -163,7 +163,7 @@ def test_a_letter_made_by_hand_says_why(olga, inbox_row):
 
 
 def test_nobody_acts_without_the_right(db, inbox_row):
-    vic, message_id = a_user("vic", "Viewers"), put("t.T", 1)
+    vic, message_id = create_user("vic", "Viewers"), put("t.T", 1)
     actions = (services.stop, services.run_now, services.dead_letter)
 
     for act in actions:
@@ -209,7 +209,7 @@ def test_a_claim_that_lapsed_is_left_to_the_next_one_to_charge(olga, ran, sql, i
     lapsed = "lease_expiry = now() - interval '1 second', instance_id = gen_random_uuid()"
     sql(f"UPDATE {where} SET lease_token = gen_random_uuid(), {lapsed}")
 
-    assert services.stop(source="wh_inbox", message_id=message_id, user=olga) is Stopped.STOPPED
+    assert services.stop(source="wh_inbox", message_id=message_id, user=olga) is StopResult.STOPPED
     (left,) = sql(f"SELECT lease_token IS NOT NULL AS is_there FROM {where}")
     assert left["is_there"]
     services.run_now(source="wh_inbox", message_id=message_id, user=olga)
@@ -241,7 +241,7 @@ class Gate:
             finally:
                 self.go.set()
 
-        return at_once(drain, acted)[1]
+        return run_concurrently(drain, acted)[1]
 
 
 @pytest.fixture
@@ -260,7 +260,9 @@ def test_a_running_message_is_stopped_its_work_undone_and_nothing_charged(
     gate = Gate(handlers, max_attempts=cap)
     message_id = put("t.Slow", 1, stream=stream)
 
-    assert gate.meanwhile(lambda: services.stop(source="wh_inbox", message_id=message_id, user=olga)) is Stopped.REVOKED
+    assert (
+        gate.meanwhile(lambda: services.stop(source="wh_inbox", message_id=message_id, user=olga)) is StopResult.REVOKED
+    )
     row = inbox_row(message_id)
     assert (gate.ran, effects()) == ([1], [])
     assert row["attempts"] - row["delays"] - row["releases"] == 0
@@ -277,7 +279,9 @@ def test_stopping_a_follower_of_a_running_head_keeps_it_from_running(olga, handl
     gate = Gate(handlers, max_attempts=cap)
     head, follower = put("t.Slow", 1, stream="s"), put("t.Slow", 2, stream="s")
 
-    assert gate.meanwhile(lambda: services.stop(source="wh_inbox", message_id=follower, user=olga)) is Stopped.REVOKED
+    assert (
+        gate.meanwhile(lambda: services.stop(source="wh_inbox", message_id=follower, user=olga)) is StopResult.REVOKED
+    )
     row = inbox_row(head)
     assert row is None or row["attempts"] - row["releases"] == 0
     drain()
@@ -292,7 +296,7 @@ def test_a_running_message_is_not_run_now(olga, handlers, effects, stream):
     message_id = put("t.Slow", 1, stream=stream)
 
     started = gate.meanwhile(lambda: services.run_now(source="wh_inbox", message_id=message_id, user=olga))
-    assert started is Started.IN_FLIGHT
+    assert started is RunNowResult.IN_FLIGHT
     assert effects() == [1]
     assert not OperatorAction.objects.exists()
 
@@ -321,7 +325,7 @@ def test_two_people_who_move_one_message_make_one_letter(olga):
         except NoSuchMessage:
             return None
 
-    moved = at_once(move, move)
+    moved = run_concurrently(move, move)
     assert sorted(outcome is None for outcome in moved) == [False, True]
     assert DeadLetter.objects.get().deaths == 1
     assert OperatorAction.objects.count() == 1

@@ -16,7 +16,7 @@ from queues.core.sources import Queue
 from queues.models import InboxMessage, Stream
 from queues.store import claims, controls
 from queues.testing import drain
-from tests.db.conftest import at_once, until_somebody_waits_for_a_lock
+from tests.support.locking import run_concurrently, wait_for_lock_waiter
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
@@ -77,14 +77,14 @@ def test_a_start_that_races_with_a_stop_in_its_stream_is_not_charged(olga, sql, 
         with transaction.atomic():
             stopped = controls.stop("wh_inbox", follower)
             stopping.set()
-            until_somebody_waits_for_a_lock()
+            wait_for_lock_waiter()
         return stopped
 
     def start():
         assert stopping.wait(20)
         return claims.start(queue, token=token, message_id=head)
 
-    assert at_once(stop, start) == [controls.Stopped.REVOKED, False]
+    assert run_concurrently(stop, start) == [controls.StopResult.REVOKED, False]
     assert (inbox_row(head)["attempts"], inbox_row(head)["started_at"]) == (0, None)
 
 
@@ -97,7 +97,7 @@ def test_each_message_has_its_effect_once_or_is_a_letter_and_nobody_waits_for_no
 
     streams = [None, *(f"s{n}" for n in range(STREAMS))]
     ids = [send("t.Race", n, stream=streams[n % len(streams)]).message_id for n in range(MESSAGES)]
-    at_once(
+    run_concurrently(
         drain_for_a_while,
         drain_for_a_while,
         lambda: act(olga, ids, seed),

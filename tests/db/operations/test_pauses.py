@@ -14,8 +14,8 @@ from deadletters.models import OperatorAction
 from queues import handles, send, wakeups
 from queues.models import Destination, PerspectiveSubscription, SourcePause, Stream
 from queues.testing import drain
-from tests.db.conftest import at_once
-from tests.support.factories import a_user
+from tests.support.factories import create_user
+from tests.support.locking import run_concurrently
 
 pytestmark = pytest.mark.django_db
 
@@ -134,9 +134,9 @@ def test_two_who_pause_and_resume_at_once_do_each_once(olga):
         except NoSuchPause:
             return "gone"
 
-    made = next(pk for pk in at_once(pause, pause) if pk)
+    made = next(pk for pk in run_concurrently(pause, pause) if pk)
     assert SourcePause.objects.count() == 1
-    assert at_once(resume, resume).count("gone") == 1
+    assert run_concurrently(resume, resume).count("gone") == 1
     assert OperatorAction.objects.count() == 2
 
 
@@ -177,7 +177,7 @@ def test_a_held_stream_goes_on_only_past_the_letter_that_was_seen(olga, woken):
 
 
 def test_nobody_pauses_or_resumes_without_the_right(db):
-    vic = a_user("vic", "Viewers")
+    vic = create_user("vic", "Viewers")
     pause = SourcePause.objects.create(source="wh_inbox", kind="source", paused_by="lea")
     Destination.objects.create(name="bank")
     acts = [

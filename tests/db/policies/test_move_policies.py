@@ -17,8 +17,7 @@ from deadletters.policies.rules import (
     status_after_death,
 )
 from queues.core.outcomes import Cause, FailureReason
-from tests.db.conftest import move_by_hand
-from tests.support.rows import write_row
+from tests.support.rows import insert_row, move_with_sql
 
 pytestmark = pytest.mark.django_db
 
@@ -56,7 +55,7 @@ def assert_as_told(letter, policy, *, attempts, disposition=0):
 @pytest.mark.parametrize("cause", Cause)
 def test_a_first_death_of_every_cause_and_reason_waits_as_its_policy_says(cause, sql):
     for reason in FailureReason:
-        letter = move(write_row("wh_inbox"), cause, reason, sql)
+        letter = move(insert_row("wh_inbox"), cause, reason, sql)
 
         assert_as_told(letter, policy_for(cause, reason, DEFAULT_POLICIES), attempts=0)
 
@@ -67,7 +66,7 @@ def test_a_second_death_follows_the_person_then_the_budget_then_the_cooldown(the
     sql("UPDATE recovery_policies SET max_recoveries = 2, \"then\" = %s WHERE cause = 'budget_spent'", then)
     for attempts, is_automatic in itertools.product((0, 1, 2, 5), (True, False)):
         sql("UPDATE recovery_policies SET is_automatic = %s WHERE cause = 'budget_spent'", is_automatic)
-        letter = move(write_row("wh_inbox"), Cause.BUDGET_SPENT, FailureReason.UNKNOWN, sql)
+        letter = move(insert_row("wh_inbox"), Cause.BUDGET_SPENT, FailureReason.UNKNOWN, sql)
         sql(
             "UPDATE wh_dead_letters SET recovery_status = 0 WHERE dead_letter_id = %s",
             letter.pk,
@@ -99,19 +98,19 @@ def test_a_second_death_follows_the_person_then_the_budget_then_the_cooldown(the
 def test_a_letter_without_a_policy_is_left_to_people(sql):
     sql("DELETE FROM recovery_policies")
 
-    letter = move(write_row("wh_inbox"), Cause.BUDGET_SPENT, FailureReason.UNKNOWN, sql)
+    letter = move(insert_row("wh_inbox"), Cause.BUDGET_SPENT, FailureReason.UNKNOWN, sql)
 
     assert (letter.recovery_status, letter.next_recovery_at) == (Status.PENDING, None)
 
 
 def test_a_letter_that_its_policy_gives_up_lets_its_stream_go(sql):
-    letter_id = move_by_hand(write_row("wh_inbox"))
+    letter_id = move_with_sql(insert_row("wh_inbox"))
     sql("SELECT recover_dead_letter(%s, 'ann')", letter_id)
     sql("SELECT admit_arrivals('wh_inbox', 10)")
     sql("UPDATE wh_streams SET held_by = %s", letter_id)
     sql("UPDATE recovery_policies SET max_recoveries = 0, \"then\" = 'give_up'")
 
-    move_by_hand(DeadLetter.objects.get().source_id)
+    move_with_sql(DeadLetter.objects.get().source_id)
 
     assert DeadLetter.objects.get().recovery_status == Status.PERMANENTLY_FAILED
     assert sql("SELECT held_by FROM wh_streams") == [{"held_by": None}]
@@ -119,11 +118,11 @@ def test_a_letter_that_its_policy_gives_up_lets_its_stream_go(sql):
 
 def test_the_wait_is_never_past_a_day_however_often_it_was_recovered(sql):
     sql("UPDATE recovery_policies SET max_recoveries = 1000")
-    letter_id = move_by_hand(write_row("wh_inbox"))
+    letter_id = move_with_sql(insert_row("wh_inbox"))
     sql("SELECT recover_dead_letter(%s, 'ann')", letter_id)
     sql("UPDATE wh_dead_letters SET recovery_attempts = 900")
 
-    move_by_hand(DeadLetter.objects.get().source_id)
+    move_with_sql(DeadLetter.objects.get().source_id)
 
     letter = DeadLetter.objects.get()
     hours = (letter.next_recovery_at - letter.dead_lettered_at).total_seconds() / 3600

@@ -8,8 +8,8 @@ from django.utils import timezone
 
 from deadletters.models import DeadLetter
 from deadletters.policies.rules import TRANSITIONS, Disposition, Event, Status, next_disposition, next_status
-from tests.support.factories import a_letter
-from tests.support.rows import KEY, write_row
+from tests.support.factories import create_letter
+from tests.support.rows import PRIMARY_KEYS, insert_row
 
 pytestmark = pytest.mark.django_db
 
@@ -38,7 +38,7 @@ def happens(sql):
         return True
 
     def died(letter, event):
-        source_id = write_row("wh_inbox", **{KEY["wh_inbox"]: letter.source_id}, dead_letter_id=letter.pk)
+        source_id = insert_row("wh_inbox", **{PRIMARY_KEYS["wh_inbox"]: letter.source_id}, dead_letter_id=letter.pk)
         (row,) = sql(
             "SELECT move_to_dead_letters(gen_random_uuid(), 'wh_inbox', %s, 2, 'x', NULL, 'b', p_cause => 'operator')"
             " AS id",
@@ -63,7 +63,7 @@ def happens(sql):
 @pytest.mark.parametrize("event", Event)
 @pytest.mark.parametrize("status", Status)
 def test_an_event_leads_where_the_table_says_and_an_illegal_one_changes_nothing(status, event, happens):
-    letter = a_letter(status=status, dead_lettered_at=timezone.now() - timedelta(days=1))
+    letter = create_letter(status=status, dead_lettered_at=timezone.now() - timedelta(days=1))
     before = DeadLetter.objects.filter(pk=letter.pk).values().get()
 
     told = happens(letter, event)

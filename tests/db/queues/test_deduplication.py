@@ -47,7 +47,7 @@ def test_an_old_id_is_forgotten_once_its_message_is_gone(sent):
 def test_an_old_id_of_a_dead_letter_that_was_received_from_a_broker_stays(sent):
     DeadLetter.objects.update(source_table="broker")
 
-    deduplication.forget_old()
+    deduplication.delete_expired()
 
     assert sent["dead"] in remembered()
 
@@ -55,12 +55,12 @@ def test_an_old_id_of_a_dead_letter_that_was_received_from_a_broker_stays(sent):
 def test_ids_are_kept_for_ever_where_that_is_set(sent, settings):
     settings.QUEUES = {**settings.QUEUES, "DEDUPLICATION_DAYS": None}
 
-    assert deduplication.forget_old() == 0
+    assert deduplication.delete_expired() == 0
     assert remembered() == set(sent.values())
 
 
 def test_ids_that_stay_do_not_hide_old_ones_behind_them(sent, monkeypatch):
     monkeypatch.setattr(seen, "PAGE", 1)
 
-    assert deduplication.forget_old() == 1
+    assert deduplication.delete_expired() == 1
     assert sent["done"] not in remembered()

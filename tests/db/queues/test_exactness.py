@@ -18,7 +18,14 @@ from queues.core.messages import NewMessage
 from queues.core.payloads import decode_payload
 from queues.core.registry import registry
 from tests.support import roundtrip
-from tests.support.roundtrip import browser, downloaded, insert, mortal, recovers, run_until_dead
+from tests.support.roundtrip import (
+    download_payload,
+    drain_until_dead_lettered,
+    fix_and_recover,
+    insert,
+    logged_in_client,
+    register_failing_handler,
+)
 
 pytestmark = pytest.mark.django_db
 
@@ -102,18 +109,18 @@ def same(one: Any, other: Any) -> bool:
 @example(text="[" * 100 + "1e400" + "]" * 100)
 def test_any_json_text_reaches_the_handler_the_same_before_and_after_its_death(text):
     def walk():
-        handler = mortal()
+        handler = register_failing_handler()
         raw = text.encode()
         send_many([NewMessage(type=roundtrip.TYPE, raw=raw)])
         sent = decode_payload(None, raw, limits=conf().payload_limits())
 
-        letter = run_until_dead()
+        letter = drain_until_dead_lettered()
         assert same(handler.got[0], sent)
-        assert same(decode_payload(None, downloaded(letter), limits=conf().payload_limits()), sent)
+        assert same(decode_payload(None, download_payload(letter), limits=conf().payload_limits()), sent)
         if letter.envelope_raw is not None:
-            assert bytes(letter.envelope_raw) == downloaded(letter) == raw
-        assert browser().get(reverse("deadletters:letter", args=[letter.pk])).status_code == 200
-        assert recovers(letter, handler)
+            assert bytes(letter.envelope_raw) == download_payload(letter) == raw
+        assert logged_in_client().get(reverse("deadletters:letter", args=[letter.pk])).status_code == 200
+        assert fix_and_recover(letter, handler)
         assert same(handler.got[1], sent)
 
     alone(walk)
@@ -131,20 +138,20 @@ def test_any_bytes_reach_the_handler_or_die_as_unreadable_and_are_kept_shown_and
         sent = _UNREADABLE
 
     def walk():
-        handler = mortal()
+        handler = register_failing_handler()
         insert("{}", raw=raw)
-        letter = run_until_dead()
+        letter = drain_until_dead_lettered()
         assert (letter.cause == "unreadable") == (sent is _UNREADABLE)
         assert handler.got == [] or same(handler.got[0], sent)
-        assert downloaded(letter) == raw
-        page = browser().get(reverse("deadletters:letter", args=[letter.pk]))
+        assert download_payload(letter) == raw
+        page = logged_in_client().get(reverse("deadletters:letter", args=[letter.pk]))
         assert page.status_code == 200
         if sent is not _UNREADABLE:
-            assert recovers(letter, handler)
+            assert fix_and_recover(letter, handler)
             assert same(handler.got[1], sent)
         else:
-            browser().post(reverse("deadletters:recover", args=[letter.pk]))
-            again = run_until_dead()
+            logged_in_client().post(reverse("deadletters:recover", args=[letter.pk]))
+            again = drain_until_dead_lettered()
             assert (again.pk, again.deaths, bytes(again.envelope_raw)) == (letter.pk, 2, raw)
 
     alone(walk)
@@ -164,14 +171,14 @@ values = st.recursive(
 @given(value=values)
 def test_any_python_value_reaches_the_handler_the_same_before_and_after_its_death(value):
     def walk():
-        handler = mortal()
+        handler = register_failing_handler()
         try:
             roundtrip.send(roundtrip.TYPE, value)
         except InvalidMessage:
             assume(False)
 
-        letter = run_until_dead()
-        assert recovers(letter, handler)
+        letter = drain_until_dead_lettered()
+        assert fix_and_recover(letter, handler)
         assert len(handler.got) == 2
         assert all(got == value for got in handler.got)
 
@@ -260,15 +267,17 @@ anything = st.one_of(
 @given(make=makers, kind=anything, identity=anything, extra=st.dictionaries(st.text(max_size=20), anything, max_size=3))
 def test_any_exception_is_recorded_and_its_letter_is_shown_and_recovered(make, kind, identity, extra):
     def walk():
-        handler = mortal(lambda: detail(attribute(make(), Subject(kind, identity)), extra), max_attempts=1)
+        handler = register_failing_handler(
+            lambda: detail(attribute(make(), Subject(kind, identity)), extra), max_attempts=1
+        )
         roundtrip.send(roundtrip.TYPE, {"order_id": "42"})
 
-        letter = run_until_dead()
+        letter = drain_until_dead_lettered()
         assert letter.error_text
         assert letter.error_line
         assert len(letter.error_text) < 50_000
         for address in ("letter", "export_letter"):
-            assert browser().get(reverse(f"deadletters:{address}", args=[letter.pk])).status_code == 200
-        assert recovers(letter, handler)
+            assert logged_in_client().get(reverse(f"deadletters:{address}", args=[letter.pk])).status_code == 200
+        assert fix_and_recover(letter, handler)
 
     alone(walk)

@@ -13,10 +13,11 @@ from queues import NewMessage, Terminal, append_event, handles, projects, publis
 from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES, SOURCES
 from queues.models import FlowDelta, FlowTotal, InboxMessage
 from queues.perspectives import subscribe
-from queues.store.counters import Flow, flows, fold
+from queues.store.counters import Counters, get_counters, roll_up
 from queues.testing import drain
-from tests.db.conftest import at_once, move_by_hand
-from tests.support.factories import a_letter
+from tests.support.factories import create_letter
+from tests.support.locking import run_concurrently
+from tests.support.rows import move_with_sql
 
 
 def counted_and_found():
@@ -26,7 +27,7 @@ def counted_and_found():
         for source in SOURCES:
             cursor.execute(f"SELECT count(*) FROM {source}")
             rows[source] = cursor.fetchone()[0]
-    return {source: flow.depth for source, flow in flows().items()}, rows
+    return {source: flow.depth for source, flow in get_counters().items()}, rows
 
 
 def assert_exact():
@@ -55,14 +56,14 @@ def test_every_way_in_and_out_of_the_inbox_is_counted(handlers, sql):
     drain()
     insert_by_hand(sql, 4)
     sql("DELETE FROM wh_inbox WHERE message_id IN (SELECT message_id FROM wh_inbox LIMIT 3)")
-    move_by_hand(InboxMessage.objects.get().pk)
+    move_with_sql(InboxMessage.objects.get().pk)
     recover(DeadLetter.objects.filter(message_type="test.Bad").first().pk, actor="olga")
 
-    assert flows()[INBOX] == Flow(sent=12, returned=1, succeeded=5, died=4, removed=3)
-    assert flows()[INBOX].dead == 3
+    assert get_counters()[INBOX] == Counters(sent=12, returned=1, succeeded=5, died=4, removed=3)
+    assert get_counters()[INBOX].dead == 3
     assert_exact()
     drain()
-    assert flows()[INBOX] == Flow(sent=12, returned=1, succeeded=5, died=5, removed=3)
+    assert get_counters()[INBOX] == Counters(sent=12, returned=1, succeeded=5, died=5, removed=3)
     assert_exact()
 
 
@@ -81,21 +82,21 @@ def test_outbox_and_perspectives_are_counted_each_for_itself(handlers):
     drain(OUTBOX)
     publish("test.Good", 2, destination="here")
 
-    assert flows() == {
-        INBOX: Flow(),
-        OUTBOX: Flow(sent=2, died=1),
-        PERSPECTIVES: Flow(sent=2, succeeded=1, died=1),
+    assert get_counters() == {
+        INBOX: Counters(),
+        OUTBOX: Counters(sent=2, died=1),
+        PERSPECTIVES: Counters(sent=2, succeeded=1, died=1),
     }
     assert_exact()
 
 
 @pytest.mark.django_db
 def test_a_recovered_letter_of_a_broker_is_sent_since_it_has_never_been_in_the_inbox(handlers):
-    letter = a_letter(source_table="broker", message_type="test.Foreign", cause="unreadable")
+    letter = create_letter(source_table="broker", message_type="test.Foreign", cause="unreadable")
 
     assert recover(letter.pk, actor="olga") == "sent"
 
-    assert flows()[INBOX] == Flow(sent=1)
+    assert get_counters()[INBOX] == Counters(sent=1)
     assert_exact()
 
 
@@ -108,7 +109,7 @@ def test_sending_an_id_twice_counts_once_and_a_rollback_leaves_no_trace(handlers
         InboxMessage.objects.all().delete()
         transaction.set_rollback(True)
 
-    assert flows()[INBOX] == Flow(sent=1)
+    assert get_counters()[INBOX] == Counters(sent=1)
     assert_exact()
 
 
@@ -126,30 +127,30 @@ def test_folding_changes_no_flow_and_leaves_one_row_for_a_source(sql):
     insert_by_hand(sql, 7)
     insert_by_hand(sql, 2, OUTBOX)
     sql("DELETE FROM wh_inbox")
-    before = flows()
+    before = get_counters()
 
-    assert fold() == 3
-    assert flows() == before
+    assert roll_up() == 3
+    assert get_counters() == before
     insert_by_hand(sql, 1)
-    assert fold() == 1
+    assert roll_up() == 1
 
     assert not FlowDelta.objects.exists()
     assert list(FlowTotal.objects.order_by("source").values_list("source", "sent", "removed")) == [
         (INBOX, 8, 7),
         (OUTBOX, 2, 0),
     ]
-    assert fold() == 0
+    assert roll_up() == 0
 
 
 @pytest.mark.django_db
 def test_a_fold_is_bounded(sql, monkeypatch):
-    monkeypatch.setattr("queues.store.counters.FOLD_ROWS", 2)
+    monkeypatch.setattr("queues.store.counters.ROLL_UP_BATCH_SIZE", 2)
     for _ in range(5):
         insert_by_hand(sql, 1)
 
-    assert fold(at_most=2) == 2
+    assert roll_up(at_most=2) == 2
     assert FlowDelta.objects.count() == 3
-    assert flows()[INBOX].sent == 5
+    assert get_counters()[INBOX].sent == 5
 
 
 @pytest.mark.django_db(transaction=True)
@@ -158,7 +159,7 @@ def test_truncating_a_work_table_counts_its_rows_as_removed(sql):
     sql("DELETE FROM wh_inbox WHERE message_id IN (SELECT message_id FROM wh_inbox LIMIT 1)")
     sql("TRUNCATE wh_inbox")
 
-    assert flows()[INBOX] == Flow(sent=6, removed=6)
+    assert get_counters()[INBOX] == Counters(sent=6, removed=6)
     assert_exact()
 
 
@@ -170,7 +171,7 @@ def test_truncating_by_an_old_snapshot_is_refused_since_it_would_miscount(source
         with transaction.atomic():
             sql(f"SET TRANSACTION ISOLATION LEVEL {level}")
             sql("SELECT 1")
-            at_once(partial(insert_by_hand, sql, 3))
+            run_concurrently(partial(insert_by_hand, sql, 3))
             sql(f"TRUNCATE {source}")
 
     with pytest.raises(
@@ -179,7 +180,7 @@ def test_truncating_by_an_old_snapshot_is_refused_since_it_would_miscount(source
         truncate()
 
     assert "READ COMMITTED" in refused.value.__cause__.diag.message_hint
-    assert flows()[INBOX] == Flow(sent=3)
+    assert get_counters()[INBOX] == Counters(sent=3)
     assert_exact()
 
 
@@ -189,7 +190,7 @@ def test_emptying_the_whole_database_starts_anew(sql):
 
     call_command("flush", interactive=False, verbosity=0)
 
-    assert flows()[INBOX] == Flow()
+    assert get_counters()[INBOX] == Counters()
     assert_exact()
 
 
@@ -203,12 +204,12 @@ def test_two_folders_and_two_writers_at_once_lose_and_double_nothing(sql):
             insert_by_hand(sql, 1, OUTBOX if n % 2 else INBOX)
 
     def fold_often():
-        return sum(fold(at_most=1) for _ in range(40))
+        return sum(roll_up(at_most=1) for _ in range(40))
 
-    at_once(write, fold_often, fold_often, write)
-    fold()
+    run_concurrently(write, fold_often, fold_often, write)
+    roll_up()
 
-    assert flows() == {INBOX: Flow(sent=300), OUTBOX: Flow(sent=100), PERSPECTIVES: Flow()}
+    assert get_counters() == {INBOX: Counters(sent=300), OUTBOX: Counters(sent=100), PERSPECTIVES: Counters()}
     assert not FlowDelta.objects.exists()
 
 
@@ -228,13 +229,13 @@ def test_a_folder_skips_what_another_one_holds(sql):
     def fold_meanwhile():
         assert taken.wait(20)
         try:
-            return fold(at_most=1)
+            return roll_up(at_most=1)
         finally:
             done.set()
 
-    assert at_once(hold, fold_meanwhile)[1] == 1
+    assert run_concurrently(hold, fold_meanwhile)[1] == 1
     assert list(FlowDelta.objects.values_list("pk", flat=True)) == [held]
-    assert flows()[INBOX].sent == 2
+    assert get_counters()[INBOX].sent == 2
 
 
 READ_AT_ONE_MOMENT = """
@@ -270,7 +271,7 @@ def test_a_reader_finds_counters_and_rows_agree_at_every_moment(sql):
         )
 
     def fold_some(_):
-        fold(at_most=1)
+        roll_up(at_most=1)
 
     def work(action):
         try:
@@ -286,7 +287,7 @@ def test_a_reader_finds_counters_and_rows_agree_at_every_moment(sql):
             ended += done.acquire(blocking=False)
         return seen
 
-    seen = at_once(*(partial(work, action) for action in (send_some, take_some, fold_some)), read)[-1]
+    seen = run_concurrently(*(partial(work, action) for action in (send_some, take_some, fold_some)), read)[-1]
 
     assert len(seen) > 3
     assert [pair for pair in seen if pair[0] != pair[1]] == []

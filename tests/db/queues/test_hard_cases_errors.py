@@ -20,8 +20,16 @@ from queues.core.failures.failure import DEFAULT
 from queues.models import DeliveryLogEntry, InboxMessage
 from queues.testing import drain
 from tests.support import roundtrip
-from tests.support.factories import a_letter, a_user
-from tests.support.roundtrip import browser, found_by, insert, looked_at, mortal, recovers, run_until_dead
+from tests.support.factories import create_letter, create_user
+from tests.support.roundtrip import (
+    drain_until_dead_lettered,
+    filter_matches,
+    fix_and_recover,
+    insert,
+    logged_in_client,
+    register_failing_handler,
+    render_all_views,
+)
 from tests.web.conftest import HTMX
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("handlers")]
@@ -52,25 +60,25 @@ def stored_bytes(statement):
 
 def test_e1_a_message_with_a_nul_and_terminal_codes_dies_readable_with_one_fingerprint():
     text = "bad header \x00\x01\x1b[31mred\x1b[0m"
-    handler = mortal(lambda: ValueError(text), max_attempts=2)
+    handler = register_failing_handler(lambda: ValueError(text), max_attempts=2)
     send(roundtrip.TYPE, {"order_id": "42"})
 
-    letter = run_until_dead(2)
+    letter = drain_until_dead_lettered(2)
     assert letter.attempts_when_dlq == 2
     assert letter.error_line == r"ValueError: bad header \x00\x01\x1b[31mred\x1b[0m"
     log = list(DeliveryLogEntry.objects.order_by("id").values_list("attempt", "outcome", "failure_message"))
     assert [(attempt, outcome) for attempt, outcome, _ in log] == [(1, "failure"), (2, "failure")]
     assert all(message.startswith(r"ValueError: bad header \x00") for *_, message in log)
-    shown = looked_at(letter)
+    shown = render_all_views(letter)
     assert not [name for name, content in shown.items() if re.search(r"[\x00\x01\x1b]", content)]
     assert all(r"bad header \x00\x01\x1b[31mred" in shown[name] for name in ("list", "page", "admin log", "csv"))
     assert r"bad header \\x00\\x01\\x1b[31mred" in shown["export"]
-    browser().post(reverse("deadletters:recover", args=[letter.pk]))
-    run_until_dead(2)
+    logged_in_client().post(reverse("deadletters:recover", args=[letter.pk]))
+    drain_until_dead_lettered(2)
     first, second = DeadLetterDeath.objects.order_by("number")
     assert (first.error_fingerprint, first.verdict) == (second.error_fingerprint, "failed_again")
     assert len({fingerprint(message, cause="", reason=99).value for *_, message in log}) == 1
-    assert recovers(letter, handler)
+    assert fix_and_recover(letter, handler)
 
 
 def test_e1_a_nul_and_half_a_character_in_subjects_and_detail_are_made_visible():
@@ -78,18 +86,18 @@ def test_e1_a_nul_and_half_a_character_in_subjects_and_detail_are_made_visible()
         exc = attribute(KeyError("x\x00"), Subject("or\x00der", "4\x002"), Subject("half", "\ud800"))
         return detail(exc, {"k\x00": "v\x00", "half": "\udfff"})
 
-    handler = mortal(error, max_attempts=2)
+    handler = register_failing_handler(error, max_attempts=2)
     send(roundtrip.TYPE, {})
 
-    letter = run_until_dead(2)
+    letter = drain_until_dead_lettered(2)
     assert [(s.type, s.id) for s in letter.subjects.order_by("position")] == [
         (r"or\x00der", r"4\x002"), ("half", r"\ud800"),
     ]  # fmt: skip
     assert letter.failure_detail["detail"] == {r"k\x00": r"v\x00", "half": r"\udfff"}
     assert letter.error_line == r"KeyError: 'x\x00'"
-    looked_at(letter)
-    assert found_by([letter], subject=r"or\x00der:4\x002")
-    assert recovers(letter, handler)
+    render_all_views(letter)
+    assert filter_matches([letter], subject=r"or\x00der:4\x002")
+    assert fix_and_recover(letter, handler)
 
 
 # --- E2: too big to record
@@ -120,10 +128,10 @@ def a_huge_error():
 
 
 def test_e2_a_failure_too_big_to_record_is_cut_in_each_part_says_so_and_moves():
-    handler = mortal(a_huge_error, max_attempts=2)
+    handler = register_failing_handler(a_huge_error, max_attempts=2)
     send(roundtrip.TYPE, {"order_id": "42"})
 
-    letter = run_until_dead(2)
+    letter = drain_until_dead_lettered(2)
     assert (letter.attempts_when_dlq, letter.cause) == (2, "budget_spent")
     assert not InboxMessage.objects.exists()
     error = letter.error_text
@@ -135,16 +143,16 @@ def test_e2_a_failure_too_big_to_record_is_cut_in_each_part_says_so_and_moves():
     kept = letter.failure_detail["detail"]
     assert kept["… subjects"] == "cut, 50,000 in all"
     assert "(cut, 6,000,000 characters)" in kept["blob"]
-    assert recovers(letter, handler)
+    assert fix_and_recover(letter, handler)
 
 
 def test_e2_the_row_of_a_huge_failure_has_a_bounded_size_in_every_table():
-    mortal(a_huge_error, max_attempts=2)
+    register_failing_handler(a_huge_error, max_attempts=2)
     send(roundtrip.TYPE, {})
     drain()
     assert stored_bytes("SELECT octet_length(error) + pg_column_size(failure_detail) FROM wh_inbox") < MAX_FAILURE_BYTES
 
-    letter = run_until_dead()
+    letter = drain_until_dead_lettered()
     sizes = {
         "letter": "SELECT octet_length(error_text) + pg_column_size(failure_detail::text) FROM wh_dead_letters",
         "death": "SELECT octet_length(error_text) + octet_length(failure_detail::text) FROM dead_letter_deaths",
@@ -154,7 +162,7 @@ def test_e2_the_row_of_a_huge_failure_has_a_bounded_size_in_every_table():
     }
     for name, statement in sizes.items():
         assert stored_bytes(statement) < MAX_FAILURE_BYTES, name
-    for name, content in looked_at(letter).items():
+    for name, content in render_all_views(letter).items():
         assert len(content) < 1_000_000, name
 
 
@@ -164,7 +172,7 @@ def test_e2_the_move_of_a_huge_failure_is_one_transaction(monkeypatch):
     def fail(*_):
         raise RuntimeError("after the move, before the commit")
 
-    mortal(a_huge_error, max_attempts=1)
+    register_failing_handler(a_huge_error, max_attempts=1)
     send(roundtrip.TYPE, {})
     with monkeypatch.context() as broken:
         broken.setattr(recording, "_log", fail)
@@ -184,13 +192,13 @@ def test_e3_hostile_text_is_characters_on_its_whole_way(text):
         exc = Terminal(f"upstream said:\n{text}")
         return detail(attribute(exc, Subject(text, text)), {text: text, "list": [text]})
 
-    handler = mortal(error)
+    handler = register_failing_handler(error)
     send(roundtrip.TYPE, {text: text, "list": [text]}, headers={"X-From": text, text: text}, stream=text)
-    letter = run_until_dead()
-    services.add_note(dead_letter_id=letter.pk, text=text, user=a_user(text[:100], "Operators"))
+    letter = drain_until_dead_lettered()
+    services.add_note(dead_letter_id=letter.pk, text=text, user=create_user(text[:100], "Operators"))
     rollup.fold()
 
-    places = looked_at(letter)
+    places = render_all_views(letter)
     places |= {
         "groups": page_of("/groups/"),
         "group": page_of(f"/groups/{FailureGroup.objects.get().pk}/"),
@@ -201,7 +209,7 @@ def test_e3_hostile_text_is_characters_on_its_whole_way(text):
     for name, content in places.items():
         assert name in FILES or not LIVE.search(content), (name, LIVE.search(content))
         assert name not in FILES or not re.search(r"[\x07\x1b]", content), name
-    assert recovers(letter, handler)
+    assert fix_and_recover(letter, handler)
     assert handler.got == [{text: text, "list": [text]}] * 2
 
 
@@ -209,23 +217,25 @@ def test_e3_hostile_text_is_characters_on_its_whole_way(text):
 def test_e3_a_hostile_message_type_dies_without_a_handler_as_characters(text):
     send(text, {})
 
-    letter = run_until_dead()
+    letter = drain_until_dead_lettered()
     assert letter.cause == "no_handler"
-    for name, content in looked_at(letter).items():
+    for name, content in render_all_views(letter).items():
         assert name in FILES or not LIVE.search(content), name
-    assert found_by([letter], type=text)
+    assert filter_matches([letter], type=text)
 
 
 @pytest.mark.parametrize("name", ["export_letter", "payload", "jsonl", "csv"])
 def test_e3_what_is_downloaded_is_never_a_page(name):
-    mortal(lambda: Terminal(HOSTILE[1]))
+    register_failing_handler(lambda: Terminal(HOSTILE[1]))
     send(roundtrip.TYPE, {HOSTILE[1]: HOSTILE[1]})
-    letter = run_until_dead()
+    letter = drain_until_dead_lettered()
 
     address = (
         f"/letters/export.{name}" if name in ("jsonl", "csv") else reverse(f"deadletters:{name}", args=[letter.pk])
     )
-    ask, given = (browser().post, {"reason": HOSTILE[1]}) if name == "payload" else (browser().get, {})
+    ask, given = (
+        (logged_in_client().post, {"reason": HOSTILE[1]}) if name == "payload" else (logged_in_client().get, {})
+    )
     answer = ask(address, given, headers={"User-Agent": HOSTILE[1], **HTMX})
     assert not answer["Content-Type"].startswith(("text/html", "application/xhtml", "image/svg"))
     assert answer["Content-Disposition"].startswith("attachment")
@@ -233,7 +243,7 @@ def test_e3_what_is_downloaded_is_never_a_page(name):
 
 
 def page_of(address, expect=200, **filters):
-    answer = browser("Viewers").get(address, filters)
+    answer = logged_in_client("Viewers").get(address, filters)
     assert answer.status_code == expect
     return answer.content.decode()
 
@@ -256,10 +266,10 @@ def test_e4_a_long_random_error_detail_and_subject_are_kept_as_far_as_their_boun
     def error():
         return detail(attribute(ValueError(text), Subject("thing", text), Subject(text, "thing")), {text: text})
 
-    handler = mortal(error, max_attempts=2)
+    handler = register_failing_handler(error, max_attempts=2)
     send(roundtrip.TYPE, {text: text})
 
-    letter = run_until_dead(2)
+    letter = drain_until_dead_lettered(2)
     assert (text[: DEFAULT.message - 100] if len(text) > DEFAULT.message else text) in letter.error_text
     assert len(letter.error_line) <= 300
     said = f"… (cut, {len(text):,} characters)"
@@ -267,10 +277,10 @@ def test_e4_a_long_random_error_detail_and_subject_are_kept_as_far_as_their_boun
     assert (first.id, second.type) == (text[: DEFAULT.subject] + said,) * 2
     assert said not in letter.error_text.partition("\n")[0] or len(text) > DEFAULT.message - 20
     rollup.fold()
-    looked_at(letter)
+    render_all_views(letter)
     page_of(f"/groups/{FailureGroup.objects.get().pk}/")
     page_of("/subjects/")
-    assert recovers(letter, handler)
+    assert fix_and_recover(letter, handler)
     assert handler.got == [{text: text}] * 3
 
 
@@ -289,23 +299,23 @@ def test_e4_a_long_type_or_stream_is_refused_by_send_with_its_limit(text):
 def test_e4_the_longest_type_and_stream_go_the_whole_way(text):
     send(text, {}, stream=text)
 
-    letter = run_until_dead()
+    letter = drain_until_dead_lettered()
     assert (letter.message_type, letter.cause) == (text, "no_handler")
     assert json.loads(letter.metadata)["stream"] == text
-    looked_at(letter)
-    assert found_by([letter], type=text)
+    render_all_views(letter)
+    assert filter_matches([letter], type=text)
 
 
 @long_texts
 def test_e4_a_foreign_letter_with_long_texts_everywhere_is_stored_listed_shown_and_counted(text):
-    letter = a_letter(
+    letter = create_letter(
         message_type=text, error=text, destination=text, perspective_name=text, generation=text, owner=text,
         subjects=[(text, "1"), ("order", text), (text, text)], last_reported=text, cause=text,
         metadata=json.dumps({"headers": {text: text}, "stream": text}), payload=json.dumps({text: text}),
     )  # fmt: skip
     rollup.fold()
 
-    looked_at(letter)
+    render_all_views(letter)
     page_of("/groups/")
     page_of("/subjects/")
     assert DeadLetter.objects.get().error_text == text
@@ -313,27 +323,29 @@ def test_e4_a_foreign_letter_with_long_texts_everywhere_is_stored_listed_shown_a
 
 @long_texts
 def test_e4_a_long_note_is_kept_or_refused_with_its_limit(text):
-    letter = a_letter()
-    user = a_user("nora", "Operators")
+    letter = create_letter()
+    user = create_user("nora", "Operators")
 
     if len(text) > services.MAX_NOTE:
         with pytest.raises(BadNote, match=r"4,?000"):
             services.add_note(dead_letter_id=letter.pk, text=text, user=user)
-        answer = browser().post(reverse("deadletters:add_note", args=[letter.pk]), {"text": text})
+        answer = logged_in_client().post(reverse("deadletters:add_note", args=[letter.pk]), {"text": text})
         assert answer.status_code == 422
         assert text in answer.content.decode()
     else:
         services.add_note(dead_letter_id=letter.pk, text=text, user=user)
         assert letter.notes.get().text == text
-        assert text in looked_at(letter)["page"]
+        assert text in render_all_views(letter)["page"]
 
 
 @long_texts
 def test_e4_two_subjects_that_begin_alike_are_told_apart(text):
-    mortal(lambda: attribute(Terminal("x"), Subject("thing", text[:400] + "1"), Subject("thing", text[:400] + "2")))
+    register_failing_handler(
+        lambda: attribute(Terminal("x"), Subject("thing", text[:400] + "1"), Subject("thing", text[:400] + "2"))
+    )
     send(roundtrip.TYPE, {})
 
-    letter = run_until_dead()
+    letter = drain_until_dead_lettered()
     assert letter.subjects.count() == 2
-    assert found_by([letter], subject=f"thing:{text[:400]}1")
-    assert found_by([], subject=f"thing:{text[:400]}3")
+    assert filter_matches([letter], subject=f"thing:{text[:400]}1")
+    assert filter_matches([], subject=f"thing:{text[:400]}3")

@@ -25,17 +25,17 @@ from tests.db.queues.test_hard_cases_errors import (
 from tests.db.queues.test_hard_cases_payload import IDS
 from tests.support.roundtrip import (
     DESTINATION,
-    OTHERS,
+    NON_INBOX_SOURCES,
     PERSPECTIVE,
-    Mortal,
-    browser,
-    downloaded,
-    found_by,
-    looked_at,
-    mortal_transport,
-    press_recover,
-    recovers,
-    run_until_dead,
+    FailingHandler,
+    download_payload,
+    drain_until_dead_lettered,
+    filter_matches,
+    fix_and_recover,
+    logged_in_client,
+    post_recover,
+    register_failing_transport,
+    render_all_views,
 )
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("handlers")]
@@ -45,7 +45,7 @@ NUL = '{"a\\u0000b":"c\\u0000d","half":"\\ud800"}'
 DIGITS = ("1970670598291982291", "-9223372036854775808", "9007199254740993", "9007199254740995")
 
 
-@pytest.fixture(params=OTHERS, ids=[other.source for other in OTHERS])
+@pytest.fixture(params=NON_INBOX_SOURCES, ids=[other.source for other in NON_INBOX_SOURCES])
 def other(request, settings):
     """Each source beside the inbox, with a budget of two runs."""
     settings.QUEUES = {**settings.QUEUES, "MAX_ATTEMPTS": RUNS, "ROUTES": {DESTINATION: "inbox"}}
@@ -60,11 +60,11 @@ def mortal(other, monkeypatch):
 
 def dead(other, runs=RUNS):
     """Drain the source until its message is dead; check what the letter says of where it came from."""
-    letter = run_until_dead(runs, other.source)
+    letter = drain_until_dead_lettered(runs, other.source)
     assert letter.source_table == other.source
     place = (DESTINATION, None) if other.source == OUTBOX else (None, PERSPECTIVE)
     assert (letter.destination, letter.perspective_name) == place
-    assert (DESTINATION if other.source == OUTBOX else PERSPECTIVE) in looked_at(letter)["page"]
+    assert (DESTINATION if other.source == OUTBOX else PERSPECTIVE) in render_all_views(letter)["page"]
     assert not OutboxMessage.objects.exists()
     assert not PerspectiveEvent.objects.exists()
     return letter
@@ -72,7 +72,7 @@ def dead(other, runs=RUNS):
 
 def sent_bytes(handler, letter):
     """Return the different bytes that a transport was given; a projection is given none but the payload's."""
-    return set(handler.sent) if letter.source_table == OUTBOX else {downloaded(letter)}
+    return set(handler.sent) if letter.source_table == OUTBOX else {download_payload(letter)}
 
 
 # --- P1: NUL in a value and in a key
@@ -88,11 +88,11 @@ def test_p1_a_nul_is_delivered_to_the_byte_each_time_and_its_letter_recovered(ot
 
     letter = dead(other)
     assert (letter.cause, letter.attempts_when_dlq) == ("budget_spent", RUNS)
-    assert bytes(letter.envelope_raw) == downloaded(letter) == NUL.encode()
-    shown = looked_at(letter)
+    assert bytes(letter.envelope_raw) == download_payload(letter) == NUL.encode()
+    shown = render_all_views(letter)
     for place in () if by_sql else ("page", "export", "jsonl"):
         assert "not the exact bytes" in shown[place], place
-    assert recovers(letter, handler)
+    assert fix_and_recover(letter, handler)
     assert handler.got == [json.loads(NUL)] * (RUNS + 1)
     assert sent_bytes(handler, letter) == {NUL.encode()}
 
@@ -105,8 +105,8 @@ def test_p1_a_backslash_and_u0000_is_legal_text_and_untouched(other, mortal, way
 
     letter = dead(other)
     assert letter.envelope_raw is None
-    assert "not the exact bytes" not in looked_at(letter)["page"]
-    assert recovers(letter, handler)
+    assert "not the exact bytes" not in render_all_views(letter)["page"]
+    assert fix_and_recover(letter, handler)
     assert handler.got == [{"note": "a\\u0000b"}] * (RUNS + 1)
     assert sent_bytes(handler, letter) == {text.encode()}
 
@@ -127,8 +127,8 @@ def test_p2_numbers_that_json_has_not_are_text_in_the_detail_and_the_rest_of_it_
         "min": "-inf (no JSON number)",
         "fine": 1.5,
     }
-    assert "-inf (no JSON number)" in looked_at(letter)["export"]
-    assert recovers(letter, handler)
+    assert "-inf (no JSON number)" in render_all_views(letter)["export"]
+    assert fix_and_recover(letter, handler)
 
 
 @pytest.mark.parametrize("raw", [b'{"score": NaN}', b"\xff\xfe", b""])
@@ -142,13 +142,13 @@ def test_p2_bytes_that_are_no_json_are_never_delivered_die_at_once_and_those_beh
     drain(other.source)
     letter = DeadLetter.objects.get()
     assert (letter.cause, letter.attempts_when_dlq) == ("unreadable", 0)
-    assert "The payload cannot be read" in looked_at(letter)["page"]
-    assert downloaded(letter) == raw
-    press_recover(letter)
+    assert "The payload cannot be read" in render_all_views(letter)["page"]
+    assert download_payload(letter) == raw
+    post_recover(letter)
     drain(other.source)
     letter.refresh_from_db()
     assert (letter.cause, letter.deaths, letter.recovery_status) == ("unreadable", 2, 0)
-    assert downloaded(letter) == raw
+    assert download_payload(letter) == raw
     assert sorted(map(str, handler.got)) == ["{'behind': 1}", "{'beside': 1}"]
     assert other.source != OUTBOX or raw not in handler.sent
 
@@ -162,11 +162,11 @@ def test_p3_every_place_shows_every_digit_and_they_are_delivered_again(other, mo
     getattr(other, way)(IDS)
 
     letter = dead(other)
-    shown = looked_at(letter)
+    shown = render_all_views(letter)
     for digits in DIGITS:
         assert all(digits in shown[place] for place in ("page", "export", "jsonl")), digits
-        assert digits in downloaded(letter).decode()
-    assert recovers(letter, handler)
+        assert digits in download_payload(letter).decode()
+    assert fix_and_recover(letter, handler)
     assert handler.got == [json.loads(IDS)] * (RUNS + 1)
     (delivered,) = sent_bytes(handler, letter)
     assert all(digits in delivered.decode() for digits in DIGITS)
@@ -191,8 +191,8 @@ def test_p4_a_payload_that_is_too_deep_is_dead_at_once_and_its_neighbours_are_de
     assert "nests deeper than 100 levels" in letter.error_text
     assert handler.got == [{"before": 1}, {"after": 1}]
     assert other.source != OUTBOX or len(handler.sent) == 2
-    assert downloaded(letter).decode() == deep
-    assert len(looked_at(letter)["page"]) < 200_000
+    assert download_payload(letter).decode() == deep
+    assert len(render_all_views(letter)["page"]) < 200_000
 
 
 def admin_shows(other, row_id):
@@ -205,7 +205,7 @@ def admin_shows(other, row_id):
     )
     for page in pages:
         for address in (f"/admin/queues/{page.partition('/')[0]}/", f"/admin/queues/{page}/change/"):
-            assert browser(admin=True).get(address).status_code == 200, address
+            assert logged_in_client(admin=True).get(address).status_code == 200, address
 
 
 @pytest.mark.parametrize("levels", [100, 500, 10_000])
@@ -215,10 +215,10 @@ def test_p4_metadata_that_is_too_deep_is_dead_at_once_whatever_the_interpreter_c
     table = "wh_outbox" if other.source == OUTBOX else "wh_event_store"
     sql(f"UPDATE {table} SET metadata = %s::jsonb", '{"deep":' + "[" * levels + "]" * levels + "}")
 
-    letter = run_until_dead(source=other.source)
+    letter = drain_until_dead_lettered(source=other.source)
     assert (letter.cause, letter.attempts_when_dlq) == ("unreadable", 0)
     assert "the metadata nests deeper than 100 levels" in letter.error_text
-    looked_at(letter)
+    render_all_views(letter)
 
 
 def test_p4_a_detail_of_2000_levels_is_cut_and_says_so(other, mortal):
@@ -230,8 +230,8 @@ def test_p4_a_detail_of_2000_levels_is_cut_and_says_so(other, mortal):
 
     letter = dead(other)
     assert letter.failure_detail["detail"]["flat"] == 1
-    assert "… (cut)" in looked_at(letter)["page"]
-    assert recovers(letter, handler)
+    assert "… (cut)" in render_all_views(letter)["page"]
+    assert fix_and_recover(letter, handler)
 
 
 # --- E1: NUL in a message and in subjects
@@ -252,15 +252,15 @@ def test_e1_an_error_with_a_nul_is_readable_everywhere_and_has_one_fingerprint(o
     log = DeliveryLogEntry.objects.filter(source=other.source).order_by("id")
     assert list(log.values_list("attempt", "outcome")) == [(1, "failure"), (2, "failure")]
     assert all(entry.failure_message.startswith(r"ValueError: bad header \x00") for entry in log)
-    shown = looked_at(letter)
+    shown = render_all_views(letter)
     assert not [name for name, content in shown.items() if re.search(r"[\x00\x01\x1b]", content)]
     assert all(r"bad header \x00\x01\x1b[31mred" in shown[name] for name in ("list", "page", "admin log", "csv"))
-    assert found_by([letter], subject=r"or\x00der:4\x002")
-    press_recover(letter)
-    run_until_dead(RUNS, other.source)
+    assert filter_matches([letter], subject=r"or\x00der:4\x002")
+    post_recover(letter)
+    drain_until_dead_lettered(RUNS, other.source)
     first, second = DeadLetterDeath.objects.order_by("number")
     assert (first.error_fingerprint, first.verdict) == (second.error_fingerprint, "failed_again")
-    assert recovers(letter, handler)
+    assert fix_and_recover(letter, handler)
 
 
 # --- E2: too big to record
@@ -281,8 +281,8 @@ def test_e2_a_failure_too_big_to_record_is_cut_in_each_part_and_moves(other, mor
         "  FROM wh_dead_letters"
     )
     assert size < 2 * MAX_FAILURE_BYTES
-    assert max(map(len, looked_at(letter).values())) < 1_000_000
-    assert recovers(letter, handler)
+    assert max(map(len, render_all_views(letter).values())) < 1_000_000
+    assert fix_and_recover(letter, handler)
 
 
 # --- E4: long text in indexed columns
@@ -301,7 +301,7 @@ def test_e4_a_long_random_error_detail_and_subject_are_kept_as_far_as_their_boun
     said = f"… (cut, {len(text):,} characters)"
     first, second = letter.subjects.order_by("position")
     assert (first.id, second.type) == (text[: DEFAULT.subject] + said,) * 2
-    assert recovers(letter, handler)
+    assert fix_and_recover(letter, handler)
     assert handler.got == [{text: text}] * (RUNS + 1)
     assert stream_uuid("order-1") == letter.stream_id or other.source == OUTBOX
 
@@ -309,24 +309,24 @@ def test_e4_a_long_random_error_detail_and_subject_are_kept_as_far_as_their_boun
 @pytest.mark.parametrize("text", [random_text(500, 4), "🦊" * 500], ids=["characters", "emoji"])
 def test_e4_the_longest_destination_goes_the_whole_way(settings, monkeypatch, text):
     settings.QUEUES = {**settings.QUEUES, "MAX_ATTEMPTS": 1, "ROUTES": {text: "inbox"}}
-    handler = mortal_transport(monkeypatch)
+    handler = register_failing_transport(monkeypatch)
     publish(text, {}, destination=text, stream=text)
 
-    letter = run_until_dead(source=OUTBOX)
+    letter = drain_until_dead_lettered(source=OUTBOX)
     assert (letter.destination, letter.message_type) == (text, text)
-    assert text in looked_at(letter)["page"]
-    assert recovers(letter, handler)
+    assert text in render_all_views(letter)["page"]
+    assert fix_and_recover(letter, handler)
 
 
 @pytest.mark.parametrize("name", [random_text(100, 5), "🦊" * 100], ids=["characters", "emoji"])
 def test_e4_the_longest_perspective_and_event_type_go_the_whole_way(settings, name):
     settings.QUEUES = {**settings.QUEUES, "MAX_ATTEMPTS": 1}
-    handler = Mortal()
+    handler = FailingHandler()
     projects(name, name * 5)(handler)
     subscribe()
     append_event(name * 5, name * 5, {})
 
-    letter = run_until_dead(source=PERSPECTIVES)
+    letter = drain_until_dead_lettered(source=PERSPECTIVES)
     assert (letter.perspective_name, letter.message_type) == (name, name * 5)
-    assert html.escape(name) in looked_at(letter)["page"]
-    assert recovers(letter, handler)
+    assert html.escape(name) in render_all_views(letter)["page"]
+    assert fix_and_recover(letter, handler)

@@ -15,7 +15,7 @@ from queues.models import DeadLetterSubscription, InboxMessage
 from queues.perspectives import subscribe as subscribe_perspectives
 from queues.receiving import store
 from queues.transports.incoming import Arrival
-from tests.db.conftest import move_by_hand
+from tests.support.rows import move_with_sql
 
 TYPE = "test.Pay"
 
@@ -63,7 +63,7 @@ def test_a_death_is_told_with_its_failure_its_subjects_and_detail_and_the_messag
 @pytest.mark.django_db
 @pytest.mark.parametrize(("error", "failure"), [(None, None), ("", "")])
 def test_no_recorded_failure_is_none_and_an_empty_one_is_not(dead, error, failure):
-    move_by_hand(send(TYPE, {}).message_id, error=error)
+    move_with_sql(send(TYPE, {}).message_id, error=error)
     drain("wh_inbox", seconds=None)
 
     told = dead[0].failure
@@ -75,21 +75,21 @@ def test_whoever_moves_it_the_reaction_is_stored_in_the_move_s_transaction(dead)
     message_id = send(TYPE, {}).message_id
 
     with transaction.atomic():
-        move_by_hand(message_id)
+        move_with_sql(message_id)
         assert InboxMessage.objects.get().message_type == "dead_letter:" + TYPE
         transaction.set_rollback(True)
     assert InboxMessage.objects.get().message_type == TYPE
 
-    move_by_hand(message_id)
+    move_with_sql(message_id)
     assert InboxMessage.objects.get().message_type == "dead_letter:" + TYPE
 
 
 @pytest.mark.django_db
 def test_each_death_is_told_once_and_the_next_one_again(dead, sql):
-    letter_id = move_by_hand(send(TYPE, {}).message_id)
+    letter_id = move_with_sql(send(TYPE, {}).message_id)
     assert sql("SELECT announce_deaths(ARRAY[%s::uuid]) AS n", letter_id) == [{"n": 0}]
     sql("SELECT recover_dead_letter(%s, 'me')", letter_id)
-    move_by_hand(DeadLetter.objects.get().source_id)
+    move_with_sql(DeadLetter.objects.get().source_id)
     drain("wh_inbox", seconds=None)
 
     assert [(letter.id, letter.deaths) for letter in dead] == [(letter_id, 1), (letter_id, 2)]
@@ -129,7 +129,7 @@ def test_what_a_broker_brought_and_no_inbox_can_take_is_told(dead):
 
 @pytest.mark.django_db
 def test_a_type_that_nobody_reacts_to_is_not_told(dead):
-    move_by_hand(send("test.Other", {}).message_id)
+    move_with_sql(send("test.Other", {}).message_id)
 
     assert not InboxMessage.objects.exists()
 
@@ -141,7 +141,7 @@ def test_a_reaction_that_dies_is_a_dead_letter_and_makes_no_chain(handlers):
         raise ValueError("and again")
 
     subscribe()
-    move_by_hand(send(TYPE, {}).message_id)
+    move_with_sql(send(TYPE, {}).message_id)
     drain("wh_inbox", seconds=None)
 
     types = sorted(DeadLetter.objects.values_list("message_type", flat=True))
@@ -155,7 +155,7 @@ def test_who_registers_for_dead_reactions_is_told_of_them(handlers):
     on_dead_letter(TYPE, max_attempts=1)(lambda letter: 1 / 0)
     on_dead_letter("dead_letter:" + TYPE)(seen.append)
     subscribe()
-    move_by_hand(send(TYPE, {}).message_id)
+    move_with_sql(send(TYPE, {}).message_id)
     drain("wh_inbox", seconds=None)
 
     assert [letter.type for letter in seen] == ["dead_letter:" + TYPE]
@@ -163,7 +163,7 @@ def test_who_registers_for_dead_reactions_is_told_of_them(handlers):
 
 
 @pytest.mark.django_db
-def test_delays_terminals_and_attribution_work_as_in_any_handler(handlers, time_passes, sql):
+def test_delays_terminals_and_attribution_work_as_in_any_handler(handlers, make_all_due, sql):
     runs = []
 
     @on_dead_letter(TYPE, max_attempts=3)
@@ -175,9 +175,9 @@ def test_delays_terminals_and_attribution_work_as_in_any_handler(handlers, time_
             raise Terminal("there is no such order")
 
     subscribe()
-    move_by_hand(send(TYPE, {}).message_id)
+    move_with_sql(send(TYPE, {}).message_id)
     drain("wh_inbox", seconds=None)
-    time_passes()
+    make_all_due()
     drain("wh_inbox", seconds=None)
 
     assert runs == [(1, 0), (2, 1)]
@@ -201,7 +201,7 @@ FOREIGN = {
 @pytest.mark.django_db
 @pytest.mark.parametrize("detail", FOREIGN.values(), ids=FOREIGN.keys())
 def test_what_a_foreign_writer_recorded_never_keeps_the_reaction_from_running(dead, detail):
-    move_by_hand(send(TYPE, {}).message_id, error="boom\nat line 3", failure_detail=detail)
+    move_with_sql(send(TYPE, {}).message_id, error="boom\nat line 3", failure_detail=detail)
     drain("wh_inbox", seconds=None)
 
     assert dead[0].failure.message == "boom"
@@ -211,7 +211,7 @@ def test_what_a_foreign_writer_recorded_never_keeps_the_reaction_from_running(de
 @pytest.mark.django_db
 def test_what_is_well_formed_in_a_foreign_failure_is_told_exactly_and_what_is_left_out_is_said(dead):
     for name in ("half subjects", "too deep"):
-        move_by_hand(send(TYPE, {}).message_id, failure_detail=FOREIGN[name])
+        move_with_sql(send(TYPE, {}).message_id, failure_detail=FOREIGN[name])
         drain("wh_inbox", seconds=None)
 
     assert dead[0].failure.subjects == (Subject("order", "42"),)
@@ -234,7 +234,7 @@ def test_a_payload_that_could_not_be_read_runs_the_reaction_and_raises_only_when
 
 @pytest.mark.django_db
 def test_a_purged_letter_is_told_and_its_payload_is_gone(dead):
-    letter_id = move_by_hand(send(TYPE, {}).message_id)
+    letter_id = move_with_sql(send(TYPE, {}).message_id)
     DeadLetter.objects.get(pk=letter_id).delete()
     drain("wh_inbox", seconds=None)
 

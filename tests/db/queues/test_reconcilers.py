@@ -12,7 +12,7 @@ from queues import Subject, attributed, handles, on_dead_letter, send
 from queues.drainer import drain
 from queues.hooks import subscribe
 from queues.models import InboxMessage
-from tests.db.conftest import move_by_hand
+from tests.support.rows import move_with_sql
 
 pytestmark = pytest.mark.django_db
 
@@ -149,7 +149,7 @@ def test_without_a_batch_subject_the_message_s_own_batch_fails(queue, about, lab
 def test_no_recorded_failure_blames_the_message_s_batch_and_is_not_an_empty_one(queue, error):
     queue.add("b1", requests=["r1"])
 
-    move_by_hand(send(TYPE, {"batch_id": "b1"}).message_id, error=error)
+    move_with_sql(send(TYPE, {"batch_id": "b1"}).message_id, error=error)
     drain("wh_inbox", seconds=None)
 
     assert queue.states() == {"b1": "failed"}
@@ -233,7 +233,7 @@ def broken_once(monkeypatch, name):
 
 @pytest.mark.parametrize("step", ["fail", "write_log", "wake_the_next"])
 def test_an_error_at_any_step_undoes_the_others_and_the_next_run_does_all_of_them_once(
-    queue, step, monkeypatch, time_passes
+    queue, step, monkeypatch, make_all_due
 ):
     """A batch that is failed, and whose wake-up is not sent, would look failed already: the queue would be stranded."""
     broken_once(monkeypatch, step)
@@ -249,7 +249,7 @@ def test_an_error_at_any_step_undoes_the_others_and_the_next_run_does_all_of_the
     monkeypatch.setattr(
         "tests.db.queues.test_reconcilers.send", lambda kind, payload: woken.append(payload["batch_id"])
     )
-    time_passes()
+    make_all_due()
     drain("wh_inbox", seconds=None)
     assert queue.states() == {"b1": "failed", "b2": "running"}
     assert ([row["request"] for row in queue.log()], woken) == (["r1"], ["b2"])
@@ -257,13 +257,13 @@ def test_an_error_at_any_step_undoes_the_others_and_the_next_run_does_all_of_the
 
 @pytest.mark.parametrize("payload", [{"batch_id": ""}, {}, [], "b1", None])
 def test_a_malformed_payload_or_an_empty_id_is_an_error_and_ends_as_a_dead_letter_of_its_own(
-    queue, payload, time_passes
+    queue, payload, make_all_due
 ):
     queue.add("b1", requests=["r1"])
-    move_by_hand(send(TYPE, payload).message_id)
+    move_with_sql(send(TYPE, payload).message_id)
     for _ in range(3):
         drain("wh_inbox", seconds=None)
-        time_passes()
+        make_all_due()
 
     assert queue.states() == {"b1": "running"}
     letter = DeadLetter.objects.get(message_type=REACTION)

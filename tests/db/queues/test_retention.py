@@ -12,7 +12,7 @@ from queues import handles, send, tasks
 from queues.models import DeliveryLogEntry
 from queues.store import partitions
 from queues.testing import drain
-from tests.db.conftest import at_once, until_somebody_waits_for_a_lock
+from tests.support.locking import run_concurrently, wait_for_lock_waiter
 from tests.system.worker.conftest import database_url
 
 TABLES = """
@@ -32,7 +32,7 @@ def months(transactional_db: None, sql) -> Iterator[None]:
     yield
     for name in tables(sql).keys() - before.keys():
         sql(f"DROP TABLE {name}")
-    partitions.make_ahead(3)
+    partitions.create_upcoming(3)
     assert tables(sql) == before
 
 
@@ -122,12 +122,12 @@ def test_a_reader_delays_the_drop_and_no_writer_waits_meanwhile(months, sql, mon
     written = threading.Event()
 
     def write():
-        until_somebody_waits_for_a_lock()
+        wait_for_lock_waiter()
         sql(A_ROW)
         written.set()
 
     with somebody_reads_the_log():
-        assert at_once(lambda: partitions.drop_expired(90), write)[0] == 0
+        assert run_concurrently(lambda: partitions.drop_expired(90), write)[0] == 0
         assert written.is_set()
         assert tables(sql)[old] == "pending"
 
@@ -138,7 +138,7 @@ def test_a_reader_delays_the_drop_and_no_writer_waits_meanwhile(months, sql, mon
 def test_those_who_drop_at_once_drop_everything_and_none_fails(months, sql):
     old = {month_ago(sql, number) for number in (6, 12, 18, 24)}
 
-    dropped = at_once(*[lambda: partitions.drop_expired(90)] * 3)
+    dropped = run_concurrently(*[lambda: partitions.drop_expired(90)] * 3)
     partitions.drop_expired(90)
 
     assert sum(dropped) >= 1
@@ -146,8 +146,8 @@ def test_those_who_drop_at_once_drop_everything_and_none_fails(months, sql):
 
 
 def test_those_who_make_months_at_once_make_each_once(months, sql):
-    made = at_once(*[lambda: partitions.make_ahead(5)] * 3)
-    partitions.make_ahead(5)
+    made = run_concurrently(*[lambda: partitions.create_upcoming(5)] * 3)
+    partitions.create_upcoming(5)
 
     assert sum(made) in range(1, 3)
     assert sorted(tables(sql).values()) == ["attached"] * 6
@@ -159,11 +159,11 @@ def test_making_a_month_does_not_wait_long_and_is_done_by_the_next_call(months, 
     try:
         with psycopg.connect(database_url()) as other:
             other.execute("LOCK delivery_log IN SHARE UPDATE EXCLUSIVE MODE")
-            assert partitions.make_ahead(4) == 0
+            assert partitions.create_upcoming(4) == 0
     finally:
         sql(f"ALTER FUNCTION {function} SET lock_timeout = '3s'")
 
-    assert partitions.make_ahead(4) == 1
+    assert partitions.create_upcoming(4) == 1
 
 
 def test_an_outcome_is_recorded_without_its_month_and_logged_again_once_house_was_kept(months, handlers, sql):
@@ -186,7 +186,7 @@ def test_an_outcome_is_recorded_without_its_month_and_logged_again_once_house_wa
 
 @pytest.mark.parametrize("start", [
     lambda: call_command("migrate", verbosity=0),
-    lambda: call_command("drain", "inbox", "--until-empty"),
+    lambda: call_command("queues", "drain", "inbox", "--until-empty"),
     tasks.make_months,
 ], ids=["migrate", "drain", "worker"])  # fmt: skip
 def test_each_start_makes_the_months(months, sql, start, monkeypatch):

@@ -1,4 +1,4 @@
-"""`manage.py send`: every good line is stored, every bad one is named."""
+"""`manage.py queues send`: every good line is stored, every bad one is named."""
 
 import io
 import json
@@ -21,7 +21,7 @@ def send_lines(monkeypatch):
         monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(data)))
         said = io.StringIO()
         try:
-            call_command("send", "-", stderr=said)
+            call_command("queues", "send", "-", stderr=said)
         except SystemExit as exc:
             return exc.code, said.getvalue()
         return 0, said.getvalue()
@@ -93,7 +93,7 @@ def test_a_line_over_the_limit_is_refused_and_the_next_is_read(send_lines, setti
 
 def test_a_file_that_is_not_there_is_one_sentence(tmp_path):
     with pytest.raises(CommandError, match="No such file"):
-        call_command("send", str(tmp_path / "missing"))
+        call_command("queues", "send", str(tmp_path / "missing"))
 
 
 def test_more_lines_than_a_batch_are_all_stored_in_order(send_lines, tmp_path):

@@ -1,4 +1,4 @@
-"""`manage.py stats`: each row counted once, by what it waits for, and sums that are computed, not assumed."""
+"""`manage.py queues stats`: each row counted once, by what it waits for, and sums that are computed, not assumed."""
 
 import json
 from datetime import timedelta
@@ -24,7 +24,7 @@ pytestmark = pytest.mark.django_db
 
 
 def of(source):
-    return next(found for found in stats.stats().sources if found.source == source)
+    return next(found for found in stats.get_stats().sources if found.source == source)
 
 
 def present(**numbers):
@@ -32,7 +32,7 @@ def present(**numbers):
 
 
 def as_json(capsys):
-    call_command("stats", "--json")
+    call_command("queues", "stats", "--json")
     return json.loads(capsys.readouterr().out)
 
 
@@ -164,7 +164,7 @@ def test_a_lapsed_lease_is_no_flight(work):
     work.put(0, stream="s")
     work.put(1)
     work.claim()
-    work.leases_lapse()
+    work.expire_leases()
 
     assert of(work.source).present == present(waiting=2)
 
@@ -212,7 +212,7 @@ def test_sums_that_do_not_add_up_are_told(capsys):
 
     assert (found["adds_up"], found["sources"]["inbox"]["adds_up"]) == (False, False)
     assert found["sources"]["outbox"]["adds_up"] is True
-    call_command("stats")
+    call_command("queues", "stats")
     assert "NO" in capsys.readouterr().out.splitlines()[-1]
 
 
@@ -233,7 +233,7 @@ def test_pauses_and_open_circuits_are_told_of_their_source():
 
 def test_all_is_read_by_one_statement():
     with CaptureQueriesContext(connection) as queries:
-        stats.stats()
+        stats.get_stats()
 
     assert len(queries) == 1
 
@@ -247,7 +247,7 @@ def test_people_get_an_aligned_table(handlers, capsys):
     publish("test.Good", 1, destination="here")
     append_event("a", "test.Added", 1)
 
-    call_command("stats")
+    call_command("queues", "stats")
     lines = capsys.readouterr().out.splitlines()
 
     assert lines[0].split() == ["inbox", "outbox", "perspectives"]
@@ -262,4 +262,4 @@ def test_depths_are_those_of_the_rows(work):
     for n in range(3):
         work.put(n)
 
-    assert stats.depths() == {source: 3 * (source == work.source) for source in SOURCES}
+    assert stats.get_depths() == {source: 3 * (source == work.source) for source in SOURCES}

@@ -17,8 +17,8 @@ from queues.conf import conf
 from queues.core.registry import registry
 from queues.models import ServiceInstance
 from queues.store import workers
-from tests.db.conftest import at_once
-from tests.support.factories import a_letter, a_run
+from tests.support.factories import create_letter, create_run
+from tests.support.locking import run_concurrently
 
 pytestmark = pytest.mark.django_db
 
@@ -44,7 +44,7 @@ def a_group(number=1, **fields):
 
 
 def a_dead(number=1, **fields):
-    return a_letter(
+    return create_letter(
         **{"error_fingerprint": f"{number:016x}", "error_fingerprint_version": 2, "generation": "b-1", **fields}
     )
 
@@ -258,7 +258,7 @@ def test_many_workers_that_report_a_build_at_once_begin_one_replay_of_each_group
     for _ in range(4):
         reports("b-2")
 
-    counts = at_once(*[builds.check] * 4)
+    counts = run_concurrently(*[builds.check] * 4)
 
     assert sum(counts) == 3
     assert begun() == sorted((group.pk, "b-2") for group in groups)
@@ -274,7 +274,7 @@ def test_ten_thousand_groups_are_looked_at_in_transactions_of_a_page(monkeypatch
             " SELECT to_char(row_number() OVER (), 'FM0000000000000000'), 2, group_id FROM made"
         )
     for number in (1, 5_000, 10_000):
-        a_letter(error_fingerprint=f"{number:016}", error_fingerprint_version=2, generation="b-1")
+        create_letter(error_fingerprint=f"{number:016}", error_fingerprint_version=2, generation="b-1")
     looked_at = []
     whole = replays.groups_to_replay
     monkeypatch.setattr(
@@ -291,9 +291,9 @@ def test_what_a_build_replayed_is_counted_over_its_items():
     letters = [a_dead() for _ in range(3)]
     builds.register(service="shop", build="b-1", types=[TYPE])
     builds.register(service="shop", build="b-2", types=[TYPE])
-    a_run(letters[:2], kind="replay", generation="b-2", group_id=uuid4(), states=["recovered", "failed_again"])
-    a_run(letters[2:], kind="replay", generation="b-2", group_id=uuid4(), states=["recovered"])
-    a_run(letters[2:], kind="person", generation="b-2", states=["skipped"])
+    create_run(letters[:2], kind="replay", generation="b-2", group_id=uuid4(), states=["recovered", "failed_again"])
+    create_run(letters[2:], kind="replay", generation="b-2", group_id=uuid4(), states=["recovered"])
+    create_run(letters[2:], kind="person", generation="b-2", states=["skipped"])
 
     new, old = replays.last_builds()
 

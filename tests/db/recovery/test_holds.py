@@ -14,7 +14,7 @@ from queues.models import InboxMessage, OutboxMessage, Stream
 from queues.store import claims
 from queues.store.claims import Held
 from queues.testing import drain
-from tests.db.conftest import move_by_hand
+from tests.support.rows import move_with_sql
 
 pytestmark = pytest.mark.django_db
 LEASE = timedelta(seconds=30)
@@ -187,7 +187,7 @@ def test_a_stream_runs_on_when_somebody_lets_it_go(steps, sql):
 def test_a_message_moved_by_sql_does_not_hold_its_stream_unless_that_is_asked(steps, sql):
     ran, _ = steps
     send_steps(2, 3)
-    move_by_hand(InboxMessage.objects.earliest("position").message_id)
+    move_with_sql(InboxMessage.objects.earliest("position").message_id)
     drain()
 
     assert ran == [3]

@@ -8,8 +8,8 @@ from queues import Delay, Terminal
 from queues.core.sources import INBOX, PERSPECTIVES, Queue
 from queues.models import DeliveryLogEntry, Stream
 from queues.store import claims
-from tests.db.conftest import move_by_hand
-from tests.support.sources import PERSPECTIVE, working
+from tests.support.rows import move_with_sql
+from tests.support.sources import PERSPECTIVE, create_driver
 
 pytestmark = pytest.mark.django_db
 
@@ -19,14 +19,14 @@ pytestmark = pytest.mark.django_db
 )
 def work(request, handlers, monkeypatch):
     """A source whose streams wait behind their dead; the payload `dies` cannot be done until `cured`."""
-    work = working(request.param, monkeypatch, after_death="hold")
+    work = create_driver(request.param, monkeypatch, after_death="hold")
     work.cured = False
 
     def dies(run):
         if run.payload == "dies" and not work.cured:
             raise Terminal("broken")
 
-    work.does = dies
+    work.side_effect = dies
     return work
 
 
@@ -42,7 +42,7 @@ def letter(work):
 
 
 def test_those_behind_a_dead_message_wait_uncounted_and_unclaimed_and_other_streams_run(work, letter):
-    assert sorted(work.ran, key=str) == [0, 8, 9, "dies"]
+    assert sorted(work.payloads, key=str) == [0, 8, 9, "dies"]
     assert [(row["attempts"], row["releases"], row["lease_token"]) for row in work.rows()] == [(0, 0, None)] * 2
     assert Stream.objects.get().held_by == letter.pk
     work.put("newcomer", stream="s")
@@ -66,7 +66,7 @@ def test_its_success_lets_the_stream_go_on_in_order(work, letter):
     recover(letter.pk, "ann")
     work.drain()
 
-    assert [payload for payload in work.ran if payload not in (8, 9)] == [0, "dies", "dies", 1, 2]
+    assert [payload for payload in work.payloads if payload not in (8, 9)] == [0, "dies", "dies", 1, 2]
     letter.refresh_from_db()
     assert letter.recovery_status == RecoveryStatus.RECOVERED
     assert work.rows() == []
@@ -83,12 +83,12 @@ def test_its_second_death_keeps_the_hold_and_so_does_a_delay_or_a_failure_of_it(
     def not_yet(run):
         raise next(outcomes)
 
-    work.does = not_yet
+    work.side_effect = not_yet
     recover(letter.pk, "ann")
-    work.drain_for(2)
+    work.drain_repeatedly(2)
 
     assert Stream.objects.get().held_by == letter.pk
-    assert work.ran[-3:] == ["dies"] * 3
+    assert work.payloads[-3:] == ["dies"] * 3
     assert len(work.rows()) == 3
 
 
@@ -96,14 +96,14 @@ def test_a_stream_goes_on_when_its_dead_message_is_given_up(work, letter):
     dispose(letter.pk, Disposition.MARK_PERMANENTLY_FAILED)
     work.drain()
 
-    assert work.ran[-2:] == [1, 2]
+    assert work.payloads[-2:] == [1, 2]
 
 
 def test_a_stream_goes_on_when_it_is_let_go_and_the_letter_stays(work, letter, sql):
     sql("SELECT let_stream_go(queue, stream_id) FROM wh_streams")
     work.drain()
 
-    assert work.ran[-2:] == [1, 2]
+    assert work.payloads[-2:] == [1, 2]
     letter.refresh_from_db()
     assert letter.recovery_status == RecoveryStatus.PENDING
 
@@ -111,10 +111,10 @@ def test_a_stream_goes_on_when_it_is_let_go_and_the_letter_stays(work, letter, s
 def test_a_mover_in_sql_that_says_nothing_of_it_holds_streams_of_perspectives_and_no_others(work):
     first = work.put("first", stream="s")
     work.put("behind", stream="s")
-    move_by_hand(first, source=work.source)
+    move_with_sql(first, source=work.source)
     work.drain()
 
-    assert work.ran == ([] if work.source == PERSPECTIVES else ["behind"])
+    assert work.payloads == ([] if work.source == PERSPECTIVES else ["behind"])
 
 
 def test_the_second_dead_message_of_a_stream_that_was_let_go_holds_it_anew(work, letter, sql):
@@ -124,9 +124,9 @@ def test_the_second_dead_message_of_a_stream_that_was_let_go_holds_it_anew(work,
         if run.payload == 1:
             raise Terminal("broken")
 
-    work.does = next_one_dies
+    work.side_effect = next_one_dies
     work.drain()
 
     second = DeadLetter.objects.exclude(pk=letter.pk).get()
     assert Stream.objects.get().held_by == second.pk
-    assert work.ran[-1] == 1
+    assert work.payloads[-1] == 1

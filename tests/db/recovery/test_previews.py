@@ -19,7 +19,7 @@ from queues.models import (
     SourcePause,
     Stream,
 )
-from tests.support.factories import a_letter, a_run
+from tests.support.factories import create_letter, create_run
 from tests.support.rows import store_event
 
 pytestmark = pytest.mark.django_db
@@ -51,7 +51,7 @@ def log(letter, outcome="success", source=None):
 
 
 def an_event(perspective="totals", **fields):
-    return a_letter(
+    return create_letter(
         source_table="wh_perspective_events",
         message_type="shop.OrderPlaced",
         perspective_name=perspective,
@@ -64,12 +64,14 @@ def an_event(perspective="totals", **fields):
 def test_letters_are_counted_by_source_type_target_age_and_stream():
     now = timezone.now()
     letters = [
-        a_letter(message_type="a.A", stream_id=STREAM, dead_lettered_at=now - timedelta(minutes=5)),
-        a_letter(message_type="a.A", stream_id=STREAM, dead_lettered_at=now - timedelta(hours=5)),
-        a_letter(source_table="wh_outbox", destination="bank", dead_lettered_at=now - timedelta(days=90)),
+        create_letter(message_type="a.A", stream_id=STREAM, dead_lettered_at=now - timedelta(minutes=5)),
+        create_letter(message_type="a.A", stream_id=STREAM, dead_lettered_at=now - timedelta(hours=5)),
+        create_letter(source_table="wh_outbox", destination="bank", dead_lettered_at=now - timedelta(days=90)),
         an_event(dead_lettered_at=now - timedelta(days=3)),
     ]
-    run = a_run([*letters, a_letter(message_type="not.Sent")], states=[ItemState.WAITING] * 4 + [ItemState.SKIPPED])
+    run = create_run(
+        [*letters, create_letter(message_type="not.Sent")], states=[ItemState.WAITING] * 4 + [ItemState.SKIPPED]
+    )
 
     found = preview(run.pk)
 
@@ -94,7 +96,7 @@ def test_letters_are_counted_by_source_type_target_age_and_stream():
 
 
 def test_a_breakdown_tells_the_first_names_and_how_many_others_there_are():
-    run = a_run([a_letter(message_type=f"type.Number{n}") for n in range(10)])
+    run = create_run([create_letter(message_type=f"type.Number{n}") for n in range(10)])
 
     types = preview(run.pk).types
 
@@ -102,8 +104,10 @@ def test_a_breakdown_tells_the_first_names_and_how_many_others_there_are():
 
 
 def test_the_samples_are_of_as_many_types_and_targets_as_there_are():
-    many = [a_letter(message_type="a.A") for _ in range(6)]
-    run = a_run([*many, a_letter(message_type="b.B"), a_letter(source_table="wh_outbox", destination="bank")])
+    many = [create_letter(message_type="a.A") for _ in range(6)]
+    run = create_run(
+        [*many, create_letter(message_type="b.B"), create_letter(source_table="wh_outbox", destination="bank")]
+    )
 
     sampled = preview(run.pk).samples
 
@@ -113,9 +117,9 @@ def test_the_samples_are_of_as_many_types_and_targets_as_there_are():
 
 
 def test_what_changed_since_the_freeze_and_what_a_person_holds_is_told_apart():
-    held = a_letter(status=RecoveryStatus.HELD, operator_disposition=Disposition.HOLD_INDEFINITELY)
-    changed, gone, fine = a_letter(), a_letter(), a_letter()
-    run = a_run([held, changed, gone, fine])
+    held = create_letter(status=RecoveryStatus.HELD, operator_disposition=Disposition.HOLD_INDEFINITELY)
+    changed, gone, fine = create_letter(), create_letter(), create_letter()
+    run = create_run([held, changed, gone, fine])
     type(changed).objects.filter(pk=changed.pk).update(row_version=7)
     gone.delete()
 
@@ -126,28 +130,28 @@ def test_what_changed_since_the_freeze_and_what_a_person_holds_is_told_apart():
 
 @pytest.mark.parametrize("source", ["wh_inbox", "wh_outbox"])
 def test_a_message_that_was_handled_before_is_told(source):
-    done, failed, other = (a_letter(source_table=source) for _ in range(3))
+    done, failed, other = (create_letter(source_table=source) for _ in range(3))
     log(done)
     log(failed, "failure")
     log(other, source="wh_perspective_events")
 
-    assert risk_of(a_run([done, failed, other]), "handled_before").n == 1
+    assert risk_of(create_run([done, failed, other]), "handled_before").n == 1
 
 
 def test_a_message_that_was_published_or_received_before_is_told():
-    published = a_letter(source_table="wh_outbox", source_row={"published_at": "2026-01-01T00:00:00+00:00"})
-    pending = a_letter(source_table="wh_outbox", source_row={"published_at": None})
-    received, unknown = a_letter(source_table="broker"), a_letter(source_table="broker")
+    published = create_letter(source_table="wh_outbox", source_row={"published_at": "2026-01-01T00:00:00+00:00"})
+    pending = create_letter(source_table="wh_outbox", source_row={"published_at": None})
+    received, unknown = create_letter(source_table="broker"), create_letter(source_table="broker")
     SeenMessage.objects.create(message_id=received.source_id)
 
-    assert risk_of(a_run([published, pending, received, unknown]), "handled_before").n == 2
+    assert risk_of(create_run([published, pending, received, unknown]), "handled_before").n == 2
 
 
 @pytest.mark.parametrize(("version", "n"), [(3, None), (4, 1)])
 def test_an_event_that_its_perspective_has_gone_past_is_told(version, n):
     store_event(EVENT)
     PerspectiveCursor.objects.create(stream_id=STREAM, perspective_name="totals", version=version)
-    run = a_run([an_event(), an_event("others")])
+    run = create_run([an_event(), an_event("others")])
 
     risk = risk_of(run, "overtaken")
 
@@ -155,25 +159,27 @@ def test_an_event_that_its_perspective_has_gone_past_is_told(version, n):
 
 
 def test_a_message_whose_later_ones_were_recovered_is_told():
-    letters = [a_letter(stream_id=STREAM, source_row={"position": place}) for place in (1, 2, 4)]
-    a_letter(stream_id=STREAM, source_row={"position": 3}, status=RecoveryStatus.RECOVERED)
+    letters = [create_letter(stream_id=STREAM, source_row={"position": place}) for place in (1, 2, 4)]
+    create_letter(stream_id=STREAM, source_row={"position": 3}, status=RecoveryStatus.RECOVERED)
 
-    assert risk_of(a_run(letters), "overtaken").n == 2
+    assert risk_of(create_run(letters), "overtaken").n == 2
 
 
 def test_a_fault_that_is_happening_now_is_told_with_its_fingerprint():
     known = {"error_fingerprint": "a" * 16, "error_fingerprint_version": 2}
-    run = a_run([a_letter(**known), a_letter(**known), a_letter(error_fingerprint="b" * 16)])
+    run = create_run([create_letter(**known), create_letter(**known), create_letter(error_fingerprint="b" * 16)])
     assert risk_of(run, "failing_now") is None
 
-    a_letter(**known, dead_lettered_at=timezone.now() - timedelta(minutes=1))
+    create_letter(**known, dead_lettered_at=timezone.now() - timedelta(minutes=1))
 
     risk = risk_of(run, "failing_now")
     assert (risk.n, list(risk.names)) == (2, ["a" * 16])
 
 
 def test_no_worker_alive_is_told_and_then_what_the_living_do_not_handle():
-    run = a_run([a_letter(message_type="a.A"), a_letter(message_type="b.B"), an_event(), an_event("other")])
+    run = create_run(
+        [create_letter(message_type="a.A"), create_letter(message_type="b.B"), an_event(), an_event("other")]
+    )
     assert risk_of(run, "no_worker").n == 4
 
     a_worker("a.A", perspectives=["totals"])
@@ -184,13 +190,13 @@ def test_no_worker_alive_is_told_and_then_what_the_living_do_not_handle():
 
 
 def test_what_is_paused_or_down_is_told():
-    run = a_run(
+    run = create_run(
         [
-            a_letter(message_type="a.A"),
-            a_letter(source_table="broker", message_type="a.A"),
-            a_letter(message_type="b.B"),
-            a_letter(source_table="wh_outbox", destination="bank"),
-            a_letter(source_table="wh_outbox", destination="post"),
+            create_letter(message_type="a.A"),
+            create_letter(source_table="broker", message_type="a.A"),
+            create_letter(message_type="b.B"),
+            create_letter(source_table="wh_outbox", destination="bank"),
+            create_letter(source_table="wh_outbox", destination="post"),
             an_event(),
         ]
     )
@@ -208,17 +214,17 @@ def test_what_is_paused_or_down_is_told():
 
 
 def test_a_stream_that_waits_behind_a_letter_outside_the_run_is_told():
-    holder, behind, alone = a_letter(stream_id=STREAM), a_letter(stream_id=STREAM), an_event()
+    holder, behind, alone = create_letter(stream_id=STREAM), create_letter(stream_id=STREAM), an_event()
     for queue, letter in (("wh_inbox", holder), ("wh_perspective_events:totals", alone)):
         Stream.objects.create(queue=queue, stream_id=STREAM, due_at=timezone.now(), held_by=letter.pk)
 
-    assert risk_of(a_run([behind, alone]), "behind_another").n == 1
-    assert risk_of(a_run([holder, behind, alone]), "behind_another") is None
+    assert risk_of(create_run([behind, alone]), "behind_another").n == 1
+    assert risk_of(create_run([holder, behind, alone]), "behind_another") is None
 
 
 def test_more_letters_than_are_looked_at_are_said_so(monkeypatch):
     monkeypatch.setattr(previews, "MAX_ITEMS", 2)
-    run = a_run([a_letter() for _ in range(3)])
+    run = create_run([create_letter() for _ in range(3)])
 
     found = preview(run.pk)
 
@@ -227,7 +233,7 @@ def test_more_letters_than_are_looked_at_are_said_so(monkeypatch):
 
 
 def test_a_part_that_takes_too_long_is_missing_and_the_rest_is_there(monkeypatch):
-    run = a_run([a_letter()])
+    run = create_run([create_letter()])
     monkeypatch.setattr(previews, "PART_SECONDS", 0.05)
     monkeypatch.setattr(previews, "streams", lambda run_id: previews.rows("SELECT pg_sleep(60)", run_id))
 
@@ -242,7 +248,7 @@ def test_a_part_that_takes_too_long_is_missing_and_the_rest_is_there(monkeypatch
 
 
 def test_a_part_that_the_database_refuses_is_missing_too_and_the_log_says_why(monkeypatch):
-    run = a_run([a_letter()])
+    run = create_run([create_letter()])
     monkeypatch.setattr(previews, "ages", lambda run_id, now: previews.rows("SELECT 'x'::uuid", run_id))
 
     with capture_logs() as logged:
@@ -254,14 +260,14 @@ def test_a_part_that_the_database_refuses_is_missing_too_and_the_log_says_why(mo
 
 
 def test_a_run_without_letters_has_an_empty_preview():
-    found = preview(a_run(state=RunState.READY).pk)
+    found = preview(create_run(state=RunState.READY).pk)
 
     assert (found.types.shares, found.streams.streams, found.ages.oldest, found.samples) == ([], 0, None, [])
     assert [risk.key for risk in found.risks] == ["no_worker"]
 
 
 def test_the_letters_are_read_by_their_indexes():
-    run = a_run([a_letter() for _ in range(3)])
+    run = create_run([create_letter() for _ in range(3)])
     with connection.cursor() as cursor:
         cursor.execute("SET LOCAL enable_seqscan = off")
         cursor.execute(

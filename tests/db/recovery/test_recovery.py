@@ -11,8 +11,8 @@ from queues import Terminal, handles, send
 from queues.core.outcomes import FailureReason
 from queues.models import DeliveryLogEntry
 from queues.testing import drain
-from tests.db.conftest import at_once
-from tests.support.factories import a_letter
+from tests.support.factories import create_letter
+from tests.support.locking import run_concurrently
 
 
 @pytest.fixture
@@ -150,7 +150,7 @@ def test_two_people_recovering_at_once_make_one_run_of_the_handler(flaky):
     flaky["works"] = True
     flaky["runs"].clear()
 
-    answers = at_once(
+    answers = run_concurrently(
         *(lambda name=name: transaction.atomic(recover)(letter.dead_letter_id, name) for name in ("ann", "bob"))
     )
     drain()
@@ -208,7 +208,7 @@ def test_a_handled_message_is_recovered_whatever_a_person_decided_meanwhile(flak
 
 @pytest.mark.django_db
 def test_a_superseded_letter_is_not_settled(sql):
-    letter = a_letter(status=RecoveryStatus.RECOVERING, superseded_by=uuid4())
+    letter = create_letter(status=RecoveryStatus.RECOVERING, superseded_by=uuid4())
 
     assert sql("SELECT settle_recovered(%s) AS n", [letter.pk]) == [{"n": 0}]
 
@@ -249,7 +249,7 @@ def test_the_classified_reason_crosses_and_not_always_the_spent_budget(handlers,
     ],
 )
 def test_what_the_schedule_looks_at(change, is_due, sql):
-    a_letter()
+    create_letter()
     sql("UPDATE wh_dead_letters SET next_recovery_at = now() - interval '1 second'")
     if change:
         sql(f"UPDATE wh_dead_letters SET {change}")

@@ -11,7 +11,7 @@ from deadletters.recovery.dispatcher import step
 from queues import Terminal, handles, heartbeat
 from queues.drainer import drain
 from queues.models import InboxMessage
-from tests.db.conftest import send_numbers
+from tests.support.rows import send_numbers
 
 pytestmark = pytest.mark.django_db(transaction=True)
 

@@ -8,7 +8,7 @@ from django.utils import timezone
 
 from deadletters.models import DeadLetter, FailureGroup, Generation, GroupFingerprint, RecoveryPolicy
 from deadletters.recovery.queries import replays
-from tests.support.factories import a_letter
+from tests.support.factories import create_letter
 
 pytestmark = pytest.mark.django_db
 
@@ -28,7 +28,7 @@ def group() -> FailureGroup:
 
 
 def a_dead(**fields) -> DeadLetter:
-    return a_letter(**{"error_fingerprint": PRINT, "error_fingerprint_version": 2, "generation": OLD, **fields})
+    return create_letter(**{"error_fingerprint": PRINT, "error_fingerprint_version": 2, "generation": OLD, **fields})
 
 
 def is_replayed(group: FailureGroup, build: str = NEW) -> bool:

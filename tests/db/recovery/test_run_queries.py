@@ -12,7 +12,7 @@ from deadletters.filters import Cursor, ItemFilter, RunFilter
 from deadletters.letters.queries import detail
 from deadletters.models import FailureGroup, GroupFingerprint, ItemState, RecoveryItem, RunKind, RunState
 from deadletters.recovery.queries import runs
-from tests.support.factories import NOON, a_letter, a_run
+from tests.support.factories import NOON, create_letter, create_run
 
 pytestmark = pytest.mark.django_db
 
@@ -20,7 +20,7 @@ STATES = [ItemState.RECOVERED, ItemState.FAILED_AGAIN, ItemState.SENT, ItemState
 
 
 def test_runs_are_listed_newest_first_with_their_letters_by_state():
-    old, new = a_run([a_letter()]), a_run([a_letter() for _ in range(5)], states=STATES)
+    old, new = create_run([create_letter()]), create_run([create_letter() for _ in range(5)], states=STATES)
 
     page = runs.page(RunFilter())
 
@@ -38,7 +38,7 @@ def test_runs_are_listed_newest_first_with_their_letters_by_state():
 
 
 def test_the_pages_of_the_list_show_every_run_once_at_equal_times_too():
-    made = {a_run(created_at=NOON).pk for _ in range(30)}
+    made = {create_run(created_at=NOON).pk for _ in range(30)}
     seen, filters = [], RunFilter(size=25)
 
     while filters is not None:
@@ -63,8 +63,8 @@ def test_the_pages_of_the_list_show_every_run_once_at_equal_times_too():
 def test_a_filter_leaves_the_others_out(filters):
     wanted = {"state": RunState.PAUSED, "kind": RunKind.REPLAY, "actor": "vera", "group": filters.group_id}
     named = {("group_id" if name == "group" else name): wanted[name] for name, _ in filters.parts()}
-    found = a_run(**named)
-    a_run(group_id=uuid4())
+    found = create_run(**named)
+    create_run(group_id=uuid4())
 
     assert [row.run.pk for row in runs.page(filters).rows] == [found.pk]
 
@@ -75,18 +75,18 @@ def test_a_list_costs_the_same_however_many_runs_it_shows():
             runs.page(RunFilter())
         return len(queries)
 
-    a_run([a_letter()])
+    create_run([create_letter()])
     before = cost()
     for _ in range(5):
-        a_run([a_letter()])
+        create_run([create_letter()])
 
     assert cost() == before == 3
 
 
 def test_the_letters_of_a_run_are_shown_in_its_order_whatever_their_state():
-    letters = [a_letter() for _ in range(30)]
-    run = a_run(letters, states=STATES)
-    a_run(letters)
+    letters = [create_letter() for _ in range(30)]
+    run = create_run(letters, states=STATES)
+    create_run(letters)
 
     first = runs.items(run.pk, ItemFilter(size=25))
     second = runs.items(run.pk, ItemFilter(size=25, after=first.next))
@@ -97,7 +97,7 @@ def test_the_letters_of_a_run_are_shown_in_its_order_whatever_their_state():
 
 
 def test_what_failed_comes_first_for_a_person_and_no_letter_is_lost_between_pages():
-    run = a_run([a_letter() for _ in range(60)], states=[ItemState.WAITING] * 55 + STATES)
+    run = create_run([create_letter() for _ in range(60)], states=[ItemState.WAITING] * 55 + STATES)
     shown, after = [], None
     while not shown or after:
         page = runs.items(run.pk, ItemFilter(size=25, after=after), telling_first=True)
@@ -110,13 +110,13 @@ def test_what_failed_comes_first_for_a_person_and_no_letter_is_lost_between_page
 
 
 def test_the_letters_of_one_state_are_shown_alone():
-    run = a_run([a_letter() for _ in range(6)], states=STATES)
+    run = create_run([create_letter() for _ in range(6)], states=STATES)
 
     assert [item.place for item in runs.items(run.pk, ItemFilter(state="failed_again")).rows] == [1]
 
 
 def test_why_letters_ended_is_counted():
-    run = a_run([a_letter() for _ in range(4)], states=[ItemState.SKIPPED] * 3)
+    run = create_run([create_letter() for _ in range(4)], states=[ItemState.SKIPPED] * 3)
     RecoveryItem.objects.filter(place__in=[0, 1]).update(why="changed since frozen")
     RecoveryItem.objects.filter(place=2).update(why="is held by a person")
 
@@ -124,7 +124,7 @@ def test_why_letters_ended_is_counted():
 
 
 def test_when_somebody_else_recovered_each_makes_no_reasons_of_one():
-    run = a_run([a_letter() for _ in range(3)], states=[ItemState.SKIPPED] * 3)
+    run = create_run([create_letter() for _ in range(3)], states=[ItemState.SKIPPED] * 3)
     for item in RecoveryItem.objects.all():
         item.why = f"was recovered already by vera at 2026-01-01 00:00:0{item.place} UTC"
         item.save(update_fields=["why"])
@@ -133,18 +133,18 @@ def test_when_somebody_else_recovered_each_makes_no_reasons_of_one():
 
 
 def test_letters_of_the_run_that_died_again_are_no_newcomers():
-    letters = [a_letter(message_type="a.A") for _ in range(3)]
-    run = a_run(letters[:2], scope={"filter": {"type": "a.A"}}, frozen_at=NOON - timedelta(days=1))
+    letters = [create_letter(message_type="a.A") for _ in range(3)]
+    run = create_run(letters[:2], scope={"filter": {"type": "a.A"}}, frozen_at=NOON - timedelta(days=1))
 
     assert runs.newcomers(run) == 1
 
 
 def test_the_runs_of_a_letter_are_known_newest_first():
-    letter = a_letter()
-    first, second = a_run([letter, a_letter()]), a_run([letter])
+    letter = create_letter()
+    first, second = create_run([letter, create_letter()]), create_run([letter])
 
     assert [item.run_id for item in detail.of(letter).items] == [second.pk, first.pk]
-    assert detail.of(a_letter()).items == []
+    assert detail.of(create_letter()).items == []
 
 
 def test_there_is_no_such_run():
@@ -166,7 +166,7 @@ def test_there_is_no_such_run():
     ids=["list", "a later page", "of a group", "letters", "what failed first", "of a state", "totals"],
 )
 def test_reads_use_their_indexes(read, index):
-    run = a_run([a_letter() for _ in range(3)])
+    run = create_run([create_letter() for _ in range(3)])
     with connection.cursor() as cursor:
         for way in ("seqscan", "bitmapscan", "sort"):
             cursor.execute(f"SET LOCAL enable_{way} = off")

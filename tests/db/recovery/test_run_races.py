@@ -13,8 +13,9 @@ from deadletters.recovery import store as writing
 from deadletters.recovery.plan import Plan
 from queues import NewMessage, send_many
 from queues.models import InboxMessage
-from tests.db.conftest import at_once, move_by_hand, until_somebody_waits_for_a_lock
-from tests.support.factories import a_user
+from tests.support.factories import create_user
+from tests.support.locking import run_concurrently, wait_for_lock_waiter
+from tests.support.rows import move_with_sql
 from tests.support.runs import AT_ONCE, EVERYTHING, begun, dead, sent, to_the_end, totals, work
 
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -29,10 +30,10 @@ def in_the_inbox():
 def test_fifty_people_who_recover_one_group_send_each_letter_once(shop):
     dead(12)
     shop.mend()
-    people = [a_user(f"person-{n}", "Operators") for n in range(PEOPLE)]
+    people = [create_user(f"person-{n}", "Operators") for n in range(PEOPLE)]
     begun_by = [begun(person) for person in people]
 
-    at_once(*[lambda: dispatcher.step(20)] * 10)
+    run_concurrently(*[lambda: dispatcher.step(20)] * 10)
     assert in_the_inbox() == sorted(DeadLetter.objects.values_list("pk", flat=True))
     for run_id in begun_by:
         to_the_end(run_id)
@@ -53,7 +54,7 @@ def test_two_steppers_at_once_send_each_letter_of_a_run_once(shop, olga):
     run_id = begun(olga, plan=Plan(canary=0, in_flight=7))
 
     for _ in range(20):
-        at_once(*[lambda: dispatcher.step(20)] * 4)
+        run_concurrently(*[lambda: dispatcher.step(20)] * 4)
         assert len(in_the_inbox()) <= 7
         work()
 
@@ -82,10 +83,10 @@ def test_a_run_that_is_stopped_while_it_sends_leaves_what_was_sent_and_nothing_m
 
     def let_go():
         assert is_sending.wait(20)
-        until_somebody_waits_for_a_lock()
+        wait_for_lock_waiter()
         may_go_on.set()
 
-    at_once(lambda: dispatcher.step(20), stop, let_go)
+    run_concurrently(lambda: dispatcher.step(20), stop, let_go)
     monkeypatch.undo()
     dispatcher.step(5)
 
@@ -102,7 +103,7 @@ def test_a_single_recovery_and_a_run_at_once_send_each_message_once(shop, olga):
     def one_by_one():
         return [recover(dead_letter_id=letter, user=olga).is_sent for letter in letters]
 
-    _, alone = at_once(lambda: dispatcher.step(20), one_by_one)
+    _, alone = run_concurrently(lambda: dispatcher.step(20), one_by_one)
 
     assert in_the_inbox() == sorted(letters)
     assert RecoveryItem.objects.filter(state="sent").count() == 10 - sum(alone)
@@ -118,7 +119,7 @@ def test_a_mover_in_sql_beside_a_run_and_its_drainer_leaves_one_verdict_for_each
     def move():
         while not done.is_set():
             for message_id in InboxMessage.objects.order_by("?").values_list("pk", flat=True)[:2]:
-                move_by_hand(message_id, error="moved by a script")
+                move_with_sql(message_id, error="moved by a script")
 
     def go_on():
         try:
@@ -126,7 +127,7 @@ def test_a_mover_in_sql_beside_a_run_and_its_drainer_leaves_one_verdict_for_each
         finally:
             done.set()
 
-    at_once(go_on, move)
+    run_concurrently(go_on, move)
 
     found = totals(run_id)
     assert sum(found.values()) == 40
@@ -144,7 +145,7 @@ def test_verdicts_and_the_sweep_do_not_wait_for_each_other_for_ever(shop, olga, 
     sql("UPDATE recovery_items SET deadline_at = now() - interval '1 second'")
     from deadletters.recovery import timeouts
 
-    at_once(work, timeouts.sweep, timeouts.sweep)
+    run_concurrently(work, timeouts.sweep, timeouts.sweep)
     work()
 
     assert totals(run_id) == {"recovered": 15, "failed_again": 15}
@@ -174,6 +175,6 @@ def test_a_freeze_waits_for_no_mover_and_no_mover_for_it(shop, olga):
                 cursor.execute("UPDATE wh_dead_letters SET row_version = row_version + 1")
                 return cursor.rowcount
 
-        assert at_once(move) == [4]
+        assert run_concurrently(move) == [4]
     services.start(user=olga, run_id=run_id, plan=AT_ONCE)
     assert sum(totals(run_id).values()) == 3

@@ -15,8 +15,8 @@ from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import runs as reading
 from queues import Delay, handles
 from queues.models import InboxMessage
-from tests.db.conftest import move_by_hand
 from tests.support import runs as driving
+from tests.support.rows import move_with_sql
 from tests.support.runs import AT_ONCE, EVERYTHING, Shop, dead, sent, to_the_end, totals
 
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -65,7 +65,7 @@ def test_another_letter_takes_the_place_of_a_canary_put_off_before_the_rest_goes
 
 def test_a_row_that_waits_for_a_build_may_run_on_any_once_its_answer_is_overdue(work, sql):
     work_id = work.put(1)
-    letter_id = move_by_hand(work_id, source=work.source)
+    letter_id = move_with_sql(work_id, source=work.source)
     run_id = services.begin(
         kind=RunKind.REPLAY,
         scope=Letters(ids=[letter_id]),
@@ -76,16 +76,16 @@ def test_a_row_that_waits_for_a_build_may_run_on_any_once_its_answer_is_overdue(
     )
     step(5)
     work.drain()
-    assert (work.row(work_id)["only_generation"], work.ran, totals(run_id)) == ("b-9", [], {"sent": 1})
+    assert (work.row(work_id)["only_generation"], work.payloads, totals(run_id)) == ("b-9", [], {"sent": 1})
     sql("UPDATE recovery_items SET deadline_at = now() - interval '1 second'")
 
     assert timeouts.sweep() == 1
 
     assert work.row(work_id)["only_generation"] is None
     assert totals(run_id) == {"no_answer": 1}
-    work.time_passes()  # a stream whose head waits for a build is looked at again in a moment
+    work.make_all_due()  # a stream whose head waits for a build is looked at again in a moment
     work.drain()
-    assert (work.ran, totals(run_id)) == ([1], {"recovered": 1})
+    assert (work.payloads, totals(run_id)) == ([1], {"recovered": 1})
 
 
 @pytest.mark.parametrize(("by", "frozen"), [("filter", {"waiting": 2}), ("ids", {"waiting": 2, "skipped": 1})])

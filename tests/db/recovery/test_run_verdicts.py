@@ -17,7 +17,7 @@ from queues import Delay, Terminal, append_event, handles, projects
 from queues.drainer import drain
 from queues.models import InboxMessage, PerspectiveCursor
 from queues.perspectives import subscribe
-from tests.db.conftest import move_by_hand
+from tests.support.rows import move_with_sql
 from tests.support.runs import begun, dead, sent, to_the_end, totals, work
 
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -98,7 +98,7 @@ def test_success_is_a_fact_whatever_a_person_decided(shop, olga):
 def test_a_message_that_an_operator_moves_out_again_failed_differently(shop, olga):
     dead(1)
     run_id = sent(olga)
-    move_by_hand(item().dead_letter_id and InboxMessage.objects.get().pk)
+    move_with_sql(item().dead_letter_id and InboxMessage.objects.get().pk)
     assert totals(run_id) == {"failed_differently": 1}
     assert DeadLetter.objects.get().deaths == 2
 

@@ -18,8 +18,8 @@ from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import runs as reading
 from queues import Delay, handles
 from queues.models import InboxMessage, Stream
-from tests.db.conftest import move_by_hand, send_numbers
-from tests.support.factories import a_user
+from tests.support.factories import create_user
+from tests.support.rows import move_with_sql, send_numbers
 from tests.support.runs import AT_ONCE, EVERYTHING, Shop, begun, dead, sent, to_the_end, totals, work
 
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -143,7 +143,7 @@ def test_what_changed_since_it_was_frozen_is_skipped_and_says_so(shop, olga):
     DeadLetter.objects.filter(pk=first.pk).update(row_version=9)
     second.delete()
     services.start(user=olga, run_id=run_id, plan=AT_ONCE)
-    recover(dead_letter_id=third.pk, user=a_user("vera", "Operators"))
+    recover(dead_letter_id=third.pk, user=create_user("vera", "Operators"))
     work()
 
     to_the_end(run_id)
@@ -254,7 +254,7 @@ def test_an_action_in_a_wrong_state_changes_nothing_and_says_so(shop, olga):
 def test_above_a_hundred_the_number_is_said(shop, olga):
     send_numbers(101)
     for message_id in InboxMessage.objects.values_list("pk", flat=True):
-        move_by_hand(message_id)
+        move_with_sql(message_id)
     run_id = services.prepare(user=olga, scope=EVERYTHING)
     for count in (None, 100):
         with pytest.raises(BadPlan):

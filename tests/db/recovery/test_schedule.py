@@ -14,7 +14,7 @@ from deadletters.recovery import services as runs
 from deadletters.recovery.dispatcher import step
 from queues.core.registry import handles
 from queues.drainer import drain
-from tests.support.rows import write_row
+from tests.support.rows import insert_row
 from tests.support.scheduling import due, fresh, ids, scan, scheduled
 
 pytestmark = pytest.mark.django_db
@@ -192,7 +192,7 @@ def test_a_run_that_waits_for_its_start_holds_the_schedule_up_from_nothing(ann):
 
 def test_what_a_run_of_the_schedule_could_not_send_is_looked_at_again_later():
     letter = due()
-    write_row("wh_inbox", message_id=letter.source_id)
+    insert_row("wh_inbox", message_id=letter.source_id)
 
     scan()
     step(30)

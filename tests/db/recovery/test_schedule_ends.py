@@ -12,7 +12,7 @@ from deadletters.recovery.dispatcher import step
 from queues import Terminal
 from queues.core.registry import handles
 from queues.drainer import drain
-from tests.db.conftest import send_numbers
+from tests.support.rows import send_numbers
 from tests.support.scheduling import scan
 
 pytestmark = pytest.mark.django_db

@@ -13,7 +13,7 @@ from deadletters.models import DeadLetter, FailureGroup
 from deadletters.policies import apply, decisions
 from deadletters.policies.rules import LAST_LOOK
 from deadletters.recovery import scheduler
-from tests.db.conftest import at_once
+from tests.support.locking import run_concurrently
 from tests.support.scheduling import due, fresh, ids, scan, scheduled
 
 pytestmark = pytest.mark.django_db
@@ -72,7 +72,7 @@ def test_a_letter_that_changed_since_it_was_looked_at_is_left_alone():
 def test_two_scans_at_once_put_each_letter_into_one_run():
     letters = [due() for _ in range(40)]
 
-    at_once(scan, scan)
+    run_concurrently(scan, scan)
     scan()
 
     found = scheduled()
@@ -85,7 +85,7 @@ def test_a_letter_that_somebody_has_locked_does_not_hold_the_scan_up():
     locked, free = due(), due()
 
     def scan_while_it_is_locked() -> int:
-        return at_once(scan)[0]
+        return run_concurrently(scan)[0]
 
     with transaction.atomic():
         decisions.lock([locked.pk])

@@ -15,7 +15,7 @@ from deadletters.standalone.demo.seeding.edge_cases import odd_bodies
 from deadletters.standalone.demo.seeding.faults import seeded_faults
 from queues.core.outcomes import Cause, FailureReason
 from queues.models import Source
-from queues.stats import stats
+from queues.stats import get_stats
 
 pytestmark = pytest.mark.django_db
 
@@ -121,7 +121,7 @@ def test_flows_of_the_sources_add_up_to_the_letters_that_are_dead() -> None:
         )
     )
 
-    found = stats().sources
+    found = get_stats().sources
     assert {source.source: source.flow.dead for source in found} == dead
     assert [source.adds_up for source in found] == [True] * 3
     assert sum(source.flow.depth for source in found) > 0

@@ -144,7 +144,7 @@ class Shop:
         return process
 
     def drainer(self, source: str = "inbox", **environment: str) -> Fork:
-        return self.run("drain", source, "--until-empty", **environment)
+        return self.run("queues", "drain", source, "--until-empty", **environment)
 
     def drain_to_the_end(self, source: str = "inbox", restarts: int = 10, **environment: str) -> list[int]:
         """Run drainers one after another, as a supervisor would, until one ends well; return the exit codes."""

@@ -64,7 +64,7 @@ class Island(Shop):
         file = self.folder / f"{uuid4()}.jsonl"
         lines = [{"type": message_type, "payload": payload, **options} for payload in payloads]
         file.write_text("".join(json.dumps(line) + "\n" for line in lines))
-        process = self.run("send", str(file))
+        process = self.run("queues", "send", str(file))
         assert process.wait() == 0, self.log()
         return process
 

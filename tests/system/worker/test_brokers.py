@@ -104,11 +104,13 @@ class Way:
     def publisher(self, *options: str):
         route = {self.queue: {"transport": "kombu", "url": self.broker.url}}
         quick = {"ROUTES": route, "TRANSPORT_TIMEOUT_SECONDS": 2, "TICK_SECONDS": 0.05}
-        return self.shop.run("drain", "outbox", *options, TEST_QUEUES=json.dumps(quick))
+        return self.shop.run("queues", "drain", "outbox", *options, TEST_QUEUES=json.dumps(quick))
 
     def receiver(self, *options: str):
         settings = json.dumps({"RECEIVE_BATCH": 20, "TRANSPORT_TIMEOUT_SECONDS": 2})
-        return self.shop.run("receive", "--queue", self.queue, "--url", self.broker.url, *options, TEST_QUEUES=settings)
+        return self.shop.run(
+            "queues", "receive", "--queue", self.queue, "--url", self.broker.url, *options, TEST_QUEUES=settings
+        )
 
     def publish(self, count: int) -> set:
         return {publish("test.Good", n, destination=self.queue).message_id for n in range(count)}

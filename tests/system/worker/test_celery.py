@@ -33,7 +33,7 @@ RECOVER_SLOWLY = """
 from django.core.management import call_command
 from django.db import transaction
 from queues import send
-from tests.db.conftest import move_by_hand
+from tests.support.rows import move_by_hand
 with transaction.atomic():
     letters = []
     for payload in {payloads!r}:

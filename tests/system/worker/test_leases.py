@@ -16,7 +16,7 @@ SHORT_LEASE = json.dumps({"LEASE_SECONDS": 1})
 AHEAD = "600"
 
 
-def leases_lapse():
+def expire_leases():
     with connection.cursor() as cursor:
         for table in ("wh_inbox", "wh_outbox", "wh_perspective_events", "wh_streams"):
             cursor.execute(f"UPDATE {table} SET lease_expiry = now() - interval '1 s' WHERE lease_token IS NOT NULL")
@@ -85,7 +85,7 @@ def test_a_sleeper_of_a_stream_finds_its_claim_gone_and_changes_nothing(shop):
     first = shop.drainer()
     eventually(lambda: shop.starts("test.Gate"), "the first start")
     first.send_signal(signal.SIGSTOP)
-    leases_lapse()
+    expire_leases()
     shop.gate.touch()
 
     assert shop.drainer().wait() == 0
@@ -105,7 +105,7 @@ def test_a_sleeper_of_the_outbox_finds_its_claim_gone_and_publishes_nothing(shop
         first = shop.drainer("outbox")
         eventually(is_publishing, "the message is being published")
         first.send_signal(signal.SIGSTOP)
-        leases_lapse()
+        expire_leases()
     second = shop.drainer("outbox")
     eventually(lambda: second.poll() is not None or is_blocked(), "the second is done, or waits for the first")
 
@@ -125,7 +125,7 @@ def test_a_sleeper_of_a_perspective_finds_its_claim_gone_and_applies_nothing(sho
     first = shop.drainer("perspectives")
     eventually(lambda: shop.starts("test.GateAdded"), "the first start")
     first.send_signal(signal.SIGSTOP)
-    leases_lapse()
+    expire_leases()
     shop.gate.touch()
     second = shop.drainer("perspectives")
     eventually(lambda: second.poll() is not None or is_blocked(), "the second is done, or waits for the first")

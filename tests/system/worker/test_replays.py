@@ -10,8 +10,8 @@ from deadletters.recovery import builds
 from deadletters.recovery.dispatcher import step
 from queues import send
 from queues.models import InboxMessage
-from tests.db.conftest import move_by_hand
-from tests.support.factories import a_letter
+from tests.support.factories import create_letter
+from tests.support.rows import move_with_sql
 from tests.system.worker.conftest import Shop
 
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -28,7 +28,7 @@ def test_a_replayed_message_waits_for_a_worker_of_the_new_build(shop: Shop) -> N
     """An old worker that took it would spoil the verdict: the fault is mended only in the new one."""
     drains(shop, OLD)
     builds.check()
-    replayed, held = (move_by_hand(send("test.Good", payload).message_id) for payload in ("replayed", "held"))
+    replayed, held = (move_with_sql(send("test.Good", payload).message_id) for payload in ("replayed", "held"))
     DeadLetter.objects.filter(pk=held).update(operator_disposition=2, recovery_status=2)
     drains(shop, NEW)
     assert builds.check() == 1
@@ -52,7 +52,7 @@ def test_a_replayed_message_waits_for_a_worker_of_the_new_build(shop: Shop) -> N
 def test_a_replay_that_dies_again_on_the_new_build_is_not_replayed_on_it_once_more(shop: Shop) -> None:
     drains(shop, OLD)
     builds.check()
-    move_by_hand(send("test.Cut", "x").message_id)
+    move_with_sql(send("test.Cut", "x").message_id)
     drains(shop, NEW)
     builds.check()
     step(seconds=5)
@@ -75,7 +75,7 @@ def test_a_worker_that_is_killed_while_it_checks_builds_leaves_the_rest_to_the_n
     drains(shop, OLD)
     builds.check()
     for number in range(5):
-        a_letter(
+        create_letter(
             message_type="test.Good",
             error_fingerprint=f"{number:016}",
             error_fingerprint_version=2,

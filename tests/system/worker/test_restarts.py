@@ -114,7 +114,7 @@ def test_a_broker_that_is_full_costs_senders_and_beat_wakeups_only(island):
 
 
 def test_a_drain_command_waits_for_its_database_and_goes_on(island):
-    process = island.run("drain", "all")
+    process = island.run("queues", "drain", "all")
     log = len(island.processes) - 1
     eventually(lambda: heartbeat(island, process.pid), "it drains")
 

@@ -15,8 +15,8 @@ from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import runs as reading
 from queues import NewMessage, send_many
 from queues.models import InboxMessage
-from tests.db.conftest import move_by_hand
-from tests.support.factories import a_user
+from tests.support.factories import create_user
+from tests.support.rows import move_with_sql
 from tests.support.runs import totals
 from tests.system.worker.conftest import Shop
 
@@ -33,12 +33,12 @@ def letters_of(shop: Shop, message_type: str, count: int) -> None:
     streams = [f"s{n % 2}" if n < count // 2 else None for n in range(count)]
     new = [NewMessage(type=message_type, payload=str(n), stream=stream) for n, stream in enumerate(streams)]
     for receipt in send_many(new):
-        assert move_by_hand(receipt.message_id) is not None
+        assert move_with_sql(receipt.message_id) is not None
 
 
 def begin(plan: Plan) -> UUID:
     """Start a run over all letters, and leave its freezing to a stepper."""
-    olga = a_user("olga", "Operators")
+    olga = create_user("olga", "Operators")
     run_id = services.prepare(user=olga, scope=Matching(filters=LetterFilter()))
     services.start(user=olga, run_id=run_id, plan=plan, count=reading.to_send(run_id))
     return run_id
@@ -83,7 +83,7 @@ def test_a_run_that_stops_itself_is_stopped_whoever_is_killed(shop: Shop, point:
 def test_letters_are_collected_once_though_the_collector_is_killed(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
     letters_of(shop, "test.Good", 4)
     monkeypatch.setattr(services, "_is_small", lambda scope: False)
-    run_id = services.prepare(user=a_user("olga", "Operators"), scope=Matching(filters=LetterFilter()))
+    run_id = services.prepare(user=create_user("olga", "Operators"), scope=Matching(filters=LetterFilter()))
 
     codes = [
         shop.run("dead_letters", "tick", TEST_QUEUES=SAME_BUILD, TEST_KILL_AT="after_freeze").wait() for _ in range(2)

@@ -9,7 +9,7 @@ from django.urls import reverse
 from deadletters.models import DeadLetter, FailureGroup, KeptForm, LegalHold, RecoveryPolicy
 from queues.models import SourcePause
 from tests.support.admin_rows import FINGERPRINT, SECRET, one_of_each
-from tests.support.factories import a_letter, a_user
+from tests.support.factories import create_letter, create_user
 
 pytestmark = pytest.mark.django_db
 
@@ -35,7 +35,7 @@ def rows():
 @pytest.fixture
 def browsers(signed_in):
     """A browser of somebody on the staff in each group, and of somebody in none."""
-    return {group: signed_in(a_user(f"a {group}", group, is_staff=True)) for group in (*ROLES, None)}
+    return {group: signed_in(create_user(f"a {group}", group, is_staff=True)) for group in (*ROLES, None)}
 
 
 def test_each_table_is_in_the_admin_but_those_with_a_key_of_several_columns_and_what_is_a_persons_own():
@@ -111,8 +111,8 @@ def test_an_event_and_a_message_show_cursor_and_stream(browsers, rows):
 
 
 def test_a_letter_that_another_took_the_place_of_is_found_by_its_id_alone(browsers):
-    survivor = a_letter()
-    gone = a_letter(superseded_by=survivor.pk)
+    survivor = create_letter()
+    gone = create_letter(superseded_by=survivor.pk)
     letters = address(DeadLetter, "changelist")
 
     assert str(gone.pk) not in browsers["Viewers"].get(letters).content.decode().replace(str(survivor.pk), "")

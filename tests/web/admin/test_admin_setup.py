@@ -7,7 +7,7 @@ from django.urls import reverse
 from deadletters.models import LegalHold, OperatorAction, RecoveryPass, RecoveryPolicy
 from deadletters.policies import apply
 from queues.models import SourcePause
-from tests.support.factories import NOON, a_letter, a_user
+from tests.support.factories import NOON, create_letter, create_user
 from tests.web.admin.test_admin import address
 
 pytestmark = pytest.mark.django_db
@@ -15,7 +15,7 @@ pytestmark = pytest.mark.django_db
 
 @pytest.fixture
 def browser(signed_in):
-    return signed_in(a_user("lea", "Leads", is_staff=True))
+    return signed_in(create_user("lea", "Leads", is_staff=True))
 
 
 def last_action():
@@ -118,7 +118,7 @@ def test_pauses_deleted_together_are_audited_one_by_one(browser):
 
 
 def test_a_hold_is_placed_and_lifted_by_people_with_a_name(browser):
-    letter = a_letter()
+    letter = create_letter()
     data = {"dead_letter_id": letter.pk, "reason": "the auditors", "placed_by": "somebody else"}
     assert browser.post(address(LegalHold, "add"), data).status_code == 302
 
@@ -231,7 +231,7 @@ def spent_policy():
 
 
 def test_a_simulation_says_what_would_happen_and_saves_nothing(browser):
-    letters = [a_letter(recovery_attempts=n) for n in (0, 0, 1)]
+    letters = [create_letter(recovery_attempts=n) for n in (0, 0, 1)]
     policy = spent_policy()
 
     answer = browser.post(
@@ -263,7 +263,7 @@ def test_a_simulation_of_what_may_not_be_saved_says_what_is_wrong(browser):
 
 
 def test_saving_a_policy_applies_it_to_present_letters_and_the_audit_keeps_the_counts(browser):
-    spent, early = a_letter(recovery_attempts=1), a_letter()
+    spent, early = create_letter(recovery_attempts=1), create_letter()
     policy = spent_policy()
 
     browser.post(address(RecoveryPolicy, "change", policy.pk), posted(browser, policy, then="give_up"))
@@ -279,7 +279,7 @@ def test_saving_a_policy_applies_it_to_present_letters_and_the_audit_keeps_the_c
 
 
 def test_another_name_alone_touches_no_letter(browser):
-    a_letter()
+    create_letter()
     policy = spent_policy()
 
     browser.post(address(RecoveryPolicy, "change", policy.pk), posted(browser, policy, name="other"))
@@ -289,7 +289,7 @@ def test_another_name_alone_touches_no_letter(browser):
 
 
 def test_deleting_a_policy_says_before_what_it_does_and_does_it(browser):
-    letter = a_letter(next_recovery_at=NOON)
+    letter = create_letter(next_recovery_at=NOON)
     policy = spent_policy()
 
     asked = browser.get(address(RecoveryPolicy, "delete", policy.pk)).content.decode()
@@ -303,8 +303,8 @@ def test_deleting_a_policy_says_before_what_it_does_and_does_it(browser):
 
 
 def test_adding_a_policy_is_simulated_too(browser):
-    a_letter(failure_reason=8)
-    a_letter(failure_reason=99)
+    create_letter(failure_reason=8)
+    create_letter(failure_reason=99)
     RecoveryPolicy.objects.filter(failure_reason=8).delete()
     data = {"name": "ours", "cause": "budget_spent", "failure_reason": 8, "max_recoveries": 0, "cooldown_seconds": 0}
 

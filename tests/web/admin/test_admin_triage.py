@@ -8,7 +8,7 @@ from django.test.utils import CaptureQueriesContext
 
 from deadletters.models import DeadLetter, Disposition, FailureGroup, OperatorAction, RecoveryStatus
 from tests.support.admin_rows import FINGERPRINT, a_group
-from tests.support.factories import a_letter, a_user
+from tests.support.factories import create_letter, create_user
 from tests.web.admin.test_admin import address
 
 pytestmark = pytest.mark.django_db
@@ -36,12 +36,12 @@ GROUP_EDITS = [
 @pytest.fixture
 def browser(signed_in):
     """Somebody on the staff who is in no group but Operators."""
-    return signed_in(a_user("olga", "Operators", is_staff=True))
+    return signed_in(create_user("olga", "Operators", is_staff=True))
 
 
 @pytest.fixture
 def letter():
-    return a_letter(error_fingerprint=FINGERPRINT, error_fingerprint_version=2)
+    return create_letter(error_fingerprint=FINGERPRINT, error_fingerprint_version=2)
 
 
 @pytest.fixture
@@ -135,7 +135,7 @@ def test_a_stale_form_is_refused_and_shows_how_it_is_now(browser, group, model):
 
 
 def test_what_the_service_refuses_is_said_at_its_field_and_keeps_what_was_typed(browser, signed_in):
-    recovered = a_letter(status=RecoveryStatus.RECOVERED)
+    recovered = create_letter(status=RecoveryStatus.RECOVERED)
 
     response = save(browser, recovered, a_form(browser, recovered, operator_disposition="2", owner="ann"))
 
@@ -196,7 +196,7 @@ def test_saving_writes_a_letter_by_the_service_alone(browser, letter):
 
 
 def test_a_viewer_sees_no_form(signed_in, letter, group):
-    browser = signed_in(a_user("vic", "Viewers", is_staff=True))
+    browser = signed_in(create_user("vic", "Viewers", is_staff=True))
 
     for row in (letter, group):
         content = browser.get(address(type(row), "change", row.pk)).content.decode()
@@ -207,6 +207,6 @@ def test_a_viewer_sees_no_form(signed_in, letter, group):
 
 
 def test_a_change_needs_the_token_of_the_page(signed_in, letter):
-    browser = signed_in(a_user("olga", "Operators", is_staff=True), csrf=True)
+    browser = signed_in(create_user("olga", "Operators", is_staff=True), csrf=True)
 
     assert browser.post(address(DeadLetter, "change", letter.pk), {"owner": "ann"}).status_code == 403

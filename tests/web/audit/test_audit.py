@@ -15,7 +15,7 @@ from deadletters.audit import queries
 from deadletters.filters import ActionFilter
 from deadletters.groups import rollup
 from deadletters.models import FailureGroup, OperatorAction
-from tests.support.factories import NOON, a_letter, a_run, a_user
+from tests.support.factories import NOON, create_letter, create_run, create_user
 from tests.web.conftest import HTMX
 
 pytestmark = pytest.mark.django_db
@@ -34,7 +34,7 @@ def shown(page, **parameters):
 
 
 def test_actions_are_shown_the_newest_first_with_their_target_and_reason(page):
-    letter = a_letter(message_type="shop.ChargeCard")
+    letter = create_letter(message_type="shop.ChargeCard")
     an_action(dead_letter_id=letter.pk, action="triage", after={"owner": "vera"}, before={"owner": None})
     an_action(action="pause", reason="the bank is down", after={"source": "wh_inbox"}, at=NOON + timedelta(hours=1))
 
@@ -124,9 +124,9 @@ def test_what_is_gone_is_named_by_its_id(page):
 
 
 def test_each_page_leads_to_its_audit_and_the_audit_back(page):
-    letter = a_letter()
+    letter = create_letter()
     rollup.fold()
-    group, run = FailureGroup.objects.get(), a_run([letter])
+    group, run = FailureGroup.objects.get(), create_run([letter])
     an_action(dead_letter_id=letter.pk)
     an_action(group_id=group.pk)
     an_action(run_id=run.pk)
@@ -149,11 +149,11 @@ def test_the_filters_suggest_everybody_and_everything_once(page):
 
 
 def test_the_page_takes_few_queries_whatever_it_shows(page, django_assert_max_num_queries):
-    letters = [a_letter(error=f"E{n}: x") for n in range(5)]
+    letters = [create_letter(error=f"E{n}: x") for n in range(5)]
     rollup.fold()
     groups = list(FailureGroup.objects.all())
     for n, letter in enumerate(letters):
-        an_action(dead_letter_id=letter.pk, group_id=groups[n].pk, run_id=a_run([letter]).pk, message_id=uuid4())
+        an_action(dead_letter_id=letter.pk, group_id=groups[n].pk, run_id=create_run([letter]).pk, message_id=uuid4())
         an_action(group_id=uuid4(), run_id=uuid4())
 
     with django_assert_max_num_queries(12):
@@ -206,7 +206,7 @@ def test_an_export_begins_at_the_newest_and_needs_the_right_to_view(page, signed
     assert page.get("/audit/export.csv", {"after": place}).status_code == 400
     assert page.get("/audit/export.csv", {"what": "x"}).status_code == 400
     assert signed_in(stranger).get("/audit/export.csv").status_code == 403
-    assert signed_in(a_user("root", is_superuser=True)).get("/audit/export.csv").status_code == 200
+    assert signed_in(create_user("root", is_superuser=True)).get("/audit/export.csv").status_code == 200
 
 
 def test_an_audit_that_takes_too_long_says_so_and_the_form_stays(page, settings):

@@ -16,7 +16,7 @@ from deadletters.models import DeadLetter, FailureGroup, OperatorAction, Recover
 from queues import wakeups
 from queues.models import Destination, Stream
 from tests.support.changes import everything
-from tests.support.factories import NOON, a_letter, a_run, a_user
+from tests.support.factories import NOON, create_letter, create_run, create_user
 from tests.support.urls import address
 from tests.web.letters.test_edits import form_of
 
@@ -36,7 +36,7 @@ def woken(monkeypatch):
 
 @pytest.fixture
 def root(signed_in):
-    return signed_in(a_user("root", is_superuser=True))
+    return signed_in(create_user("root", is_superuser=True))
 
 
 def of_letter(name, /, **typed):
@@ -79,7 +79,7 @@ def of_many(page, letter):
 
 def of_run(name, /, **typed):
     def make(_page, letter):
-        run = RecoveryRun.objects.first() or a_run([letter])
+        run = RecoveryRun.objects.first() or create_run([letter])
         return address(name), {"row_version": run.row_version, "count": "1", **typed}
 
     return make
@@ -156,7 +156,7 @@ def test_every_address_that_takes_a_post_is_in_the_table(root):
 
 
 def made(page, name):
-    letter = a_letter()
+    letter = create_letter()
     rollup.fold()
     here = DONE[name](page, letter)
     return here, OperatorAction.objects.count()
@@ -192,7 +192,7 @@ def test_what_cannot_be_written_down_is_not_done(root, name):
 
 @pytest.mark.parametrize("name", READS)
 def test_what_is_handed_out_is_written_down(root, name):
-    letter = a_letter()
+    letter = create_letter()
     given = {"export": ["csv"], "export_audit": ["csv"]}.get(name, [letter.pk])
 
     response = root.get(reverse(f"deadletters:{name}", args=given))

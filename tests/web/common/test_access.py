@@ -8,7 +8,7 @@ from deadletters.models import (
     DeadLetter,
     RecoveryStatus,
 )
-from tests.support.factories import PASSWORD, a_letter, a_user
+from tests.support.factories import PASSWORD, create_letter, create_user
 from tests.support.urls import address
 from tests.web.conftest import HTMX
 
@@ -33,7 +33,7 @@ def test_a_viewer_sees_why_recover_is_off_and_no_form(signed_in, viewer):
 
 
 def test_a_refusal_is_logged_in_a_line_not_as_a_failure(signed_in, viewer, caplog):
-    letter = a_letter()
+    letter = create_letter()
 
     assert signed_in(viewer).post(address("recover", letter)).status_code == 403
     logged = [record for record in caplog.records if record.name == "django.request"]
@@ -41,7 +41,7 @@ def test_a_refusal_is_logged_in_a_line_not_as_a_failure(signed_in, viewer, caplo
 
 
 def test_a_fragment_sends_a_signed_out_browser_to_the_sign_in_and_back_to_its_page(client):
-    letter = a_letter()
+    letter = create_letter()
     here = f"http://testserver{address('letter', letter)}?x=1"
 
     response = client.get(address("live", letter), headers={**HTMX, "HX-Current-URL": here})
@@ -53,12 +53,12 @@ def test_a_fragment_sends_a_signed_out_browser_to_the_sign_in_and_back_to_its_pa
 def test_a_signed_out_browser_is_never_sent_to_another_site(client):
     headers = {**HTMX, "HX-Current-URL": "https://evil.example/elsewhere"}
 
-    response = client.post(address("recover", a_letter()), headers=headers)
+    response = client.post(address("recover", create_letter()), headers=headers)
     assert response.headers["HX-Redirect"] == f"{reverse('login')}?next=/"
 
 
 def test_an_action_after_the_session_ended_comes_back_to_a_page_not_to_the_action(client):
-    letter = a_letter()
+    letter = create_letter()
 
     response = client.post(
         address("recover", letter), headers={"Referer": f"http://testserver{address('letter', letter)}"}
@@ -80,12 +80,12 @@ def test_a_user_made_inactive_is_signed_out_at_once(signed_in, operator):
     operator.is_active = False
     operator.save()
 
-    assert browser.post(address("recover", a_letter())).status_code == 302
+    assert browser.post(address("recover", create_letter())).status_code == 302
     assert DeadLetter.objects.get().recovery_status == RecoveryStatus.PENDING
 
 
 def test_sign_in_leads_to_where_one_was_going_and_sign_out_is_a_post(client):
-    a_user("olga", "Operators")
+    create_user("olga", "Operators")
     target = "/letters/?status=open"
 
     signed_in = client.post(reverse("login"), {"username": "olga", "password": PASSWORD, "next": target})
@@ -96,7 +96,7 @@ def test_sign_in_leads_to_where_one_was_going_and_sign_out_is_a_post(client):
 
 
 def test_a_wrong_password_is_said_and_the_name_is_kept(client):
-    a_user("olga")
+    create_user("olga")
 
     content = client.post(reverse("login"), {"username": "olga", "password": "wrong"}).content.decode()
     assert "Please enter a correct username and password" in content

@@ -9,7 +9,7 @@ from deadletters.core import permissions
 from deadletters.models import OperatorAction
 from tests.support.access_table import OPEN, TABLE, Entry
 from tests.support.changes import everything
-from tests.support.factories import a_letter, a_user
+from tests.support.factories import create_letter, create_user
 from tests.support.urls import SECRET, address, names
 from tests.web.conftest import HTMX
 
@@ -38,7 +38,7 @@ def may(role: str, name: str) -> bool:
 def browser_of(role: str) -> Client:
     client = Client()
     if role != "anonymous":
-        client.force_login(a_user(role, ROLES[role], is_superuser=role == "administrator"))
+        client.force_login(create_user(role, ROLES[role], is_superuser=role == "administrator"))
     return client
 
 
@@ -123,7 +123,7 @@ def test_an_empty_post_by_an_administrator_is_answered_and_never_a_page_for_htmx
 def test_nobody_acts_with_a_form_of_another_site(name):
     here = address(name)
     browser = Client(enforce_csrf_checks=True)
-    browser.force_login(a_user("root", is_superuser=True))
+    browser.force_login(create_user("root", is_superuser=True))
     before = everything()
 
     for headers in ({}, HTMX, {"Origin": "https://evil.example"}):
@@ -136,7 +136,7 @@ def test_nobody_acts_with_a_form_of_another_site(name):
 
 @pytest.mark.parametrize("name", [name for name, entry in TABLE.items() if entry.kind == "fragment"])
 def test_who_asks_for_a_fragment_with_a_browser_gets_a_page(name):
-    a_letter()
+    create_letter()
     browser = browser_of("viewer")
     here = address(name)
 

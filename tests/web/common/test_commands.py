@@ -11,7 +11,7 @@ from deadletters.filters import LetterFilter
 from deadletters.groups import rollup
 from deadletters.models import DeadLetter, FailureGroup, Note, RecoveryRun, RecoveryStatus
 from deadletters.web.common.commands import command_for
-from tests.support.factories import a_letter, a_user
+from tests.support.factories import create_letter, create_user
 from tests.support.shell import objects, run
 
 pytestmark = pytest.mark.django_db
@@ -19,7 +19,7 @@ pytestmark = pytest.mark.django_db
 
 @pytest.fixture
 def lead(signed_in):
-    return signed_in(a_user("lea", "Leads"))
+    return signed_in(create_user("lea", "Leads"))
 
 
 def told(browser, address):
@@ -47,7 +47,7 @@ EFFECTS = {
 
 @pytest.mark.parametrize("verb", EFFECTS)
 def test_a_command_of_an_open_letter_does_what_its_button_does(page, verb):
-    by_page, by_command = a_letter(), a_letter()
+    by_page, by_command = create_letter(), create_letter()
     commands = told(page, letter_page(by_command))
     if verb == "recover":
         page.post(reverse("deadletters:recover", args=[by_page.pk]))
@@ -65,7 +65,7 @@ def test_a_command_of_an_open_letter_does_what_its_button_does(page, verb):
     ("status", "verb"), [(RecoveryStatus.HELD, "release"), (RecoveryStatus.PERMANENTLY_FAILED, "reopen")]
 )
 def test_a_command_of_a_closed_letter_opens_it(page, status, verb):
-    letter = a_letter(status=status)
+    letter = create_letter(status=status)
 
     assert run(*the(told(page, letter_page(letter)), verb)).code == 0
     letter.refresh_from_db()
@@ -73,7 +73,7 @@ def test_a_command_of_a_closed_letter_opens_it(page, status, verb):
 
 
 def test_a_letter_is_shown_noted_edited_and_purged_by_its_commands(lead, tmp_path, monkeypatch):
-    letter = a_letter()
+    letter = create_letter()
     commands = told(lead, letter_page(letter))
     monkeypatch.chdir(tmp_path)
 
@@ -95,8 +95,10 @@ AWKWARD = {"type": 'it\'s.A "type"', "owner": "-", "q": "$(touch x); `id` --all"
 
 
 def test_a_list_is_read_and_recovered_by_its_commands_whatever_its_filter_says(page):
-    wanted = [a_letter(message_type=AWKWARD["type"], error=f"x {AWKWARD['q']}", dead_lettered_at=_now()) for _ in "ab"]
-    a_letter()
+    wanted = [
+        create_letter(message_type=AWKWARD["type"], error=f"x {AWKWARD['q']}", dead_lettered_at=_now()) for _ in "ab"
+    ]
+    create_letter()
     address = f"{reverse('deadletters:letters')}?{LetterFilter(**AWKWARD).query()}"
     commands = told(page, address)
 
@@ -113,7 +115,7 @@ def _now():
 
 
 def test_the_whole_list_is_recovered_only_by_the_word_everything(page):
-    a_letter()
+    create_letter()
     words = the(told(page, reverse("deadletters:letters")), "recover")
 
     assert words == ["recover", "--everything"]
@@ -123,8 +125,8 @@ def test_the_whole_list_is_recovered_only_by_the_word_everything(page):
 
 @pytest.mark.parametrize("is_menu", [True, False], ids=["in its menu", "among its commands"])
 def test_a_group_is_read_noted_and_recovered_by_its_commands(page, is_menu):
-    a_letter(error="KeyError: 'a'", error_fingerprint="a" * 16)
-    a_letter(error="ValueError: b", error_fingerprint="b" * 16)
+    create_letter(error="KeyError: 'a'", error_fingerprint="a" * 16)
+    create_letter(error="ValueError: b", error_fingerprint="b" * 16)
     rollup.fold()
     group = FailureGroup.objects.first()
     commands = told(page, reverse("deadletters:group", args=[group.pk]))
@@ -141,7 +143,7 @@ def test_a_group_is_read_noted_and_recovered_by_its_commands(page, is_menu):
 
 def test_a_purge_of_a_list_is_shown_to_leads_only(page, lead):
     here = reverse("deadletters:letters")
-    a_letter()
+    create_letter()
 
     assert not any(words[0] == "purge" for words in told(page, here))
     assert run(*the(told(lead, here), "purge"), "--yes").code == 0
@@ -155,8 +157,8 @@ def test_options_that_are_off_are_left_out_and_words_are_quoted():
 
 
 def test_the_letters_about_a_subject_are_read_and_recovered_by_its_commands(page):
-    wanted = a_letter(subjects=[("order", "it's 42")])
-    a_letter(subjects=[("order", "43")])
+    wanted = create_letter(subjects=[("order", "it's 42")])
+    create_letter(subjects=[("order", "43")])
     commands = told(page, f"{reverse('deadletters:subject')}?type=order&id=it%27s+42")
 
     assert [row["dead_letter_id"] for row in objects(run(*the(commands, "list"), "--json"))] == [str(wanted.pk)]

@@ -11,7 +11,7 @@ from django.urls import reverse
 
 from deadletters.models import DeadLetter, DeadLetterSubject, FailureGroup, GroupFingerprint
 from tests.support.access_table import TABLE
-from tests.support.factories import a_user
+from tests.support.factories import create_user
 from tests.support.urls import address
 
 pytestmark = pytest.mark.django_db
@@ -26,7 +26,7 @@ PAGES = [name for name, entry in TABLE.items() if entry.kind == "page" and "get"
 def reader(signed_in):
     """The browser of somebody who may do everything, before ugly data: more than a page of each kind."""
     call_command("seed_dead_letters", count=2_000, groups=120, verbosity=0)
-    return signed_in(a_user("rita", is_superuser=True))
+    return signed_in(create_user("rita", is_superuser=True))
 
 
 def cost(reader, here: str) -> tuple[int, int]:

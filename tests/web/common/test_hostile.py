@@ -9,7 +9,7 @@ from django.urls import reverse
 from deadletters.groups import rollup
 from deadletters.models import DeadLetter, FailureGroup, Note, OperatorAction, RecoveryStatus
 from queues.models import DeliveryLogEntry
-from tests.support.factories import a_letter, a_user
+from tests.support.factories import create_letter, create_user
 from tests.web.conftest import HTMX
 
 pytestmark = pytest.mark.django_db
@@ -27,7 +27,7 @@ LIVE = re.compile(r"<(img|svg onload|b hx|script>)|href=.?javascript:|</pre></ti
 
 
 def a_hostile_letter(text):
-    letter = a_letter(
+    letter = create_letter(
         message_type=text,
         error=f"{text}\n{text}",
         last_reported=text,
@@ -151,7 +151,7 @@ ADMIN_PAGE = "/admin/deadletters/deadletter/{letter}/change/"
 @pytest.mark.django_db
 def test_a_secret_in_a_name_is_masked_wherever_the_name_is_shown(path, signed_in):
     secret = "amqp://user:hunter2@host/q"
-    letter = a_letter(
+    letter = create_letter(
         source_table="wh_outbox",
         destination=secret,
         message_type=secret,
@@ -160,7 +160,7 @@ def test_a_secret_in_a_name_is_masked_wherever_the_name_is_shown(path, signed_in
         subjects=[("order", "https://u:hunter2@h/")],
     )
     rollup.fold()
-    browser = signed_in(a_user("root", is_superuser=True, is_staff=True))
+    browser = signed_in(create_user("root", is_superuser=True, is_staff=True))
 
     content = browser.get(path.format(letter=letter.pk)).content.decode()
     shown = re.sub(r'(href|hx-get)="[^"]*"', "", content)  # an address names its subject as it is
@@ -168,6 +168,6 @@ def test_a_secret_in_a_name_is_masked_wherever_the_name_is_shown(path, signed_in
 
 
 def test_a_name_of_blanks_alone_can_be_seen_and_clicked(page):
-    a_letter(message_type="  ", subjects=[("order", " ")])
+    create_letter(message_type="  ", subjects=[("order", " ")])
 
     assert ">&quot;  &quot;</a>" in page.get("/letters/").content.decode()

@@ -15,8 +15,8 @@ from deadletters.core import timeouts
 from deadletters.core.timeouts import of_request
 from deadletters.models import LastVisit, Note, OperatorAction, SavedView
 from tests.support.access_table import TABLE
-from tests.support.factories import a_user
-from tests.support.locking import locked
+from tests.support.factories import create_user
+from tests.support.locking import lock_table
 from tests.support.urls import address, group, letter
 from tests.web.conftest import HTMX
 
@@ -47,7 +47,7 @@ def _quick(settings):
 @pytest.fixture
 def reader(signed_in) -> Client:
     """The browser of somebody who may do everything, and is known."""
-    browser = signed_in(a_user("rita", is_superuser=True))
+    browser = signed_in(create_user("rita", is_superuser=True))
     browser.get(address("overview"))
     OperatorAction.objects.create(actor="rita", action="assign", dead_letter_id=letter().pk, group_id=group().pk)
     return browser
@@ -100,7 +100,7 @@ def test_every_page_answers_while_a_table_that_it_reads_is_locked_and_says_what_
     reading = [name for name, tables in reads_of(reader, addresses).items() if table in tables]
     answers, slow = {}, set()
 
-    with locked(table):
+    with lock_table(table):
         for name in reading:
             with capture_logs() as logged:
                 response = asked(reader, name, addresses[name])
@@ -123,7 +123,7 @@ def test_what_a_page_can_do_without_does_not_take_it_away(reader, settings, tabl
     settings.DEADLETTERS = {"REGION_SECONDS": 0.5}
     here = {name: address(name) for name in ("overview", "groups", "letters")}
 
-    with locked(table):
+    with lock_table(table):
         answers = {}
         for name, one in here.items():
             connection.close()  # nor where nobody has asked for it in this session before
@@ -132,7 +132,7 @@ def test_what_a_page_can_do_without_does_not_take_it_away(reader, settings, tabl
 
 
 def test_a_group_whose_records_are_locked_comes_without_them(reader):
-    with locked("operator_actions"):
+    with lock_table("operator_actions"):
         response = reader.get(address("group"))
 
     assert response.status_code == 200
@@ -143,7 +143,7 @@ def test_a_group_whose_records_are_locked_comes_without_them(reader):
 def test_a_page_that_takes_too_long_leads_to_itself_and_a_part_of_one_is_a_line(reader):
     here = address("letter")
 
-    with locked("wh_dead_letters"):
+    with lock_table("wh_dead_letters"):
         whole, part = reader.get(f"{here}?in=status%3Dopen"), reader.get(here, headers=HTMX)
     assert (whole.status_code, part.status_code) == (503, 503)
     assert f'href="{here}?in=status%3Dopen"' in whole.content.decode()
@@ -152,7 +152,7 @@ def test_a_page_that_takes_too_long_leads_to_itself_and_a_part_of_one_is_a_line(
 
 
 def test_a_page_that_was_late_leaves_nothing_behind(reader):
-    with locked("wh_dead_letters"):
+    with lock_table("wh_dead_letters"):
         assert reader.get(address_of_groups := address("groups")).status_code == 200
         reader.get(address("region"))
 
@@ -172,7 +172,7 @@ def test_every_action_ends_while_what_it_changes_is_locked(reader, name):
 
     answers = []
     for table in ("wh_dead_letters", "operator_actions", "wh_inbox"):
-        with locked(table):
+        with lock_table(table):
             answers.append(reader.post(here, typed, headers=HTMX).status_code)
     assert set(answers) <= {200, 302, 400, 404, 409, 422, 503}
 
@@ -180,7 +180,7 @@ def test_every_action_ends_while_what_it_changes_is_locked(reader, name):
 def test_an_action_that_is_late_writes_nothing_and_says_that_one_should_look(reader):
     here = address("add_note")
 
-    with locked("operator_actions"):
+    with lock_table("operator_actions"):
         response = reader.post(here, {"text": "half a thought"}, headers=HTMX)
     assert response.status_code == 503
     assert "Look whether it was done" in response.content.decode()

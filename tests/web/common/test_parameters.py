@@ -9,7 +9,7 @@ from deadletters.core.exceptions import BadFilter
 from deadletters.filters import LetterFilter, RunFilter
 from deadletters.models import DeadLetter
 from tests.support.access_table import TABLE
-from tests.support.factories import a_letter, a_user
+from tests.support.factories import create_letter, create_user
 from tests.support.urls import address
 from tests.web.conftest import HTMX, text_of
 
@@ -24,7 +24,7 @@ READ = [name for name, entry in TABLE.items() if "get" in entry.methods]
 
 @pytest.fixture
 def root(signed_in):
-    return signed_in(a_user("rita", is_superuser=True))
+    return signed_in(create_user("rita", is_superuser=True))
 
 
 def with_more(here, more):
@@ -122,7 +122,7 @@ def test_runs_of_a_build_go_by_that_word_too():
 
 
 def test_letters_are_grouped_by_build_under_one_word(page):
-    a_letter(generation="build-7")
+    create_letter(generation="build-7")
 
     tabs = page.get("/groups/", {"by": "build"}).content.decode()
     assert '<a href="/groups/?by=build" aria-current="page">Build</a>' in tabs
@@ -130,8 +130,8 @@ def test_letters_are_grouped_by_build_under_one_word(page):
 
 
 def test_letters_of_a_source_of_another_program_are_found_by_its_name(page):
-    a_letter(source_table="legacy.queue")
-    a_letter(source_table="older")
+    create_letter(source_table="legacy.queue")
+    create_letter(source_table="older")
 
     response = page.get("/letters/", {"source": "legacy.queue"})
     content = response.content.decode()
@@ -145,8 +145,8 @@ def test_letters_of_a_source_of_another_program_are_found_by_its_name(page):
 
 
 def test_a_run_of_a_source_of_another_program_takes_its_letters_only(page):
-    wanted = a_letter(source_table="legacy.queue")
-    a_letter(source_table="older")
+    wanted = create_letter(source_table="legacy.queue")
+    create_letter(source_table="older")
 
     run = page.post(reverse("deadletters:prepare_run"), {"scope": "matching", "filter": "source=legacy.queue"})
     shown = page.get(run.headers["Location"])
@@ -156,7 +156,7 @@ def test_a_run_of_a_source_of_another_program_takes_its_letters_only(page):
 
 
 def test_the_source_in_a_row_that_no_filter_can_name_leads_to_all_the_others(page):
-    a_letter(source_table=" odd ")
+    create_letter(source_table=" odd ")
 
     assert 'href="/letters/?source=other"' in page.get("/letters/").content.decode()
     assert DeadLetter.objects.count() == 1

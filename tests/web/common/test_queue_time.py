@@ -5,9 +5,9 @@ from uuid import UUID, uuid4
 import pytest
 
 from queues.models import Destination, SourcePause, Stream
-from tests.support.factories import a_letter, a_user
-from tests.support.locking import locked
-from tests.support.rows import write_row
+from tests.support.factories import create_letter, create_user
+from tests.support.locking import lock_table
+from tests.support.rows import insert_row
 from tests.support.waiting import a_worker, at, lease
 from tests.web.conftest import HTMX, text_of
 
@@ -40,16 +40,16 @@ def _quick(settings):
 @pytest.fixture
 def page(signed_in):
     """The browser of an operator, before a message in each source, one held, and a destination that is down."""
-    letter = a_letter(error="CardDeclined: no funds", stream_id=UUID(int=1))
+    letter = create_letter(error="CardDeclined: no funds", stream_id=UUID(int=1))
     Stream.objects.create(queue="wh_inbox", stream_id=UUID(int=1), due_at=at(), held_by=letter.pk)
     Destination.objects.create(name="bank", state="open", opened_at=at(), retry_at=at(minutes=5))
     SourcePause.objects.create(source="wh_inbox", kind="type", value="paused.Type", paused_by="lea")
     a_worker()
-    write_row("wh_inbox", stream_id=UUID(int=1), scheduled_for=at(minutes=-1))
-    write_row("wh_inbox", stream_id=None, **lease())
-    write_row("wh_outbox", stream_id=None, destination="bank")
-    write_row("wh_perspective_events", event_id=uuid4())
-    return signed_in(a_user("olga", "Operators"))
+    insert_row("wh_inbox", stream_id=UUID(int=1), scheduled_for=at(minutes=-1))
+    insert_row("wh_inbox", stream_id=None, **lease())
+    insert_row("wh_outbox", stream_id=None, destination="bank")
+    insert_row("wh_perspective_events", event_id=uuid4())
+    return signed_in(create_user("olga", "Operators"))
 
 
 def missing_of(response) -> set[str]:
@@ -62,7 +62,7 @@ def missing_of(response) -> set[str]:
 
 @pytest.mark.parametrize("table", TAKEN)
 def test_the_sources_are_shown_without_what_a_locked_table_takes(page, table):
-    with locked(table):
+    with lock_table(table):
         response = page.get("/queues/")
 
     assert response.status_code == 200
@@ -76,7 +76,7 @@ def test_the_sources_are_shown_without_what_a_locked_table_takes(page, table):
 def test_without_its_counters_a_source_says_how_many_only_where_all_were_looked_at(page, monkeypatch):
     monkeypatch.setattr("deadletters.operations.queries.depth.LOOKED_AT", 1)
 
-    with locked("flow_totals"):
+    with lock_table("flow_totals"):
         response = page.get("/queues/")
     assert [card.total for card in response.context["cards"]] == [None, 1, 1]
     assert "not known at present" in text_of(response)
@@ -84,7 +84,7 @@ def test_without_its_counters_a_source_says_how_many_only_where_all_were_looked_
 
 @pytest.mark.parametrize("headers", [{}, HTMX])
 def test_pause_and_resume_answer_while_a_source_is_locked(page, woken, headers):
-    with locked("wh_outbox"):
+    with lock_table("wh_outbox"):
         paused = page.post("/queues/pause", {"what": "inbox"}, headers=headers)
         pause = SourcePause.objects.get(kind="source")
         again = page.post("/queues/pause", {"what": "inbox"}, headers=headers)
@@ -106,7 +106,7 @@ def test_pause_and_resume_answer_while_a_source_is_locked(page, woken, headers):
     ],
 )
 def test_held_streams_are_shown_without_what_a_locked_table_takes(page, table, missing, said):
-    with locked(table):
+    with lock_table(table):
         response = page.get("/queues/streams/")
 
     assert response.status_code == 200
@@ -133,7 +133,7 @@ def test_held_streams_are_shown_without_what_a_locked_table_takes(page, table, m
     ],
 )
 def test_a_list_is_shown_without_what_a_locked_table_takes(page, address, table, missing):
-    with locked(table):
+    with lock_table(table):
         response = page.get(address)
 
     assert response.status_code == 200
@@ -146,10 +146,10 @@ def test_a_list_is_shown_without_what_a_locked_table_takes(page, address, table,
 @pytest.mark.parametrize("table", ["delivery_log", "operator_actions"])
 @pytest.mark.parametrize("is_gone", [False, True])
 def test_a_message_is_shown_without_its_timeline(page, table, is_gone):
-    message = write_row("wh_inbox")
+    message = insert_row("wh_inbox")
     here = f"/queues/inbox/{uuid4() if is_gone else message}/"
 
-    with locked(table):
+    with lock_table(table):
         response = page.get(here)
     assert response.status_code == (404 if is_gone else 200)
     assert "took too long." in text_of(response).lower()

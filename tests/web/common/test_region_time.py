@@ -3,8 +3,8 @@
 import pytest
 
 from deadletters.models import FailureGroup, OperatorAction
-from tests.support.factories import a_user
-from tests.support.locking import locked
+from tests.support.factories import create_user
+from tests.support.locking import lock_table
 from tests.support.urls import address
 from tests.support.urls import group as a_group
 from tests.support.urls import letter as the_letter
@@ -32,12 +32,12 @@ def reader(signed_in, group):
     OperatorAction.objects.create(
         actor="olga", action="assign", dead_letter_id=the_letter().pk, group_id=group.pk, after={"owner": "olga"}
     )
-    return signed_in(a_user("olga", "Operators"))
+    return signed_in(create_user("olga", "Operators"))
 
 
 @pytest.mark.parametrize("table", ["wh_dead_letters", "failure_groups", "recovery_runs"])
 def test_the_audit_is_shown_without_the_names_of_what_was_done_to(reader, table):
-    with locked(table):
+    with lock_table(table):
         response = reader.get(address("audit"))
 
     assert (response.status_code, response.context["region"].trouble) == (200, None)
@@ -50,7 +50,7 @@ def test_the_audit_is_shown_without_the_names_of_what_was_done_to(reader, table)
 
 @pytest.mark.parametrize("table", ["operator_actions", "notes", "dead_letter_deaths"])
 def test_a_subject_is_shown_without_what_happened_to_its_letters(reader, table):
-    with locked(table):
+    with lock_table(table):
         response = reader.get(address("subject"))
 
     assert response.status_code == 200
@@ -63,7 +63,7 @@ def test_a_subject_is_shown_without_what_happened_to_its_letters(reader, table):
 def test_a_page_without_which_there_is_nothing_ends_in_the_time_of_a_region(reader, name, table):
     here = address(name)
 
-    with locked(table):
+    with lock_table(table):
         response = reader.get(here)
 
     assert response.status_code == 503
@@ -75,7 +75,7 @@ def test_a_page_without_which_there_is_nothing_ends_in_the_time_of_a_region(read
 def test_the_menu_of_a_group_says_in_its_place_that_it_took_too_long(reader, group, table, headers):
     here = address("group_menu")
 
-    with locked(table):
+    with lock_table(table):
         response = reader.get(here, headers=headers)
 
     assert response.status_code == 200
@@ -96,7 +96,7 @@ def test_a_run_is_shown_without_what_a_locked_table_takes(reader, table, headers
     here = address("run")
     letter = address("letter")
 
-    with locked(table):
+    with lock_table(table):
         response = reader.get(here, headers=headers)
     assert response.status_code == 200
     content = text_of(response)

@@ -5,8 +5,8 @@ from django.urls import reverse
 
 from deadletters.models import DeadLetter, Note
 from queues.models import InboxMessage
-from tests.support.factories import PASSWORD, a_letter, a_user
-from tests.support.locking import locked
+from tests.support.factories import PASSWORD, create_letter, create_user
+from tests.support.locking import lock_table
 from tests.support.urls import address
 from tests.web.conftest import HTMX, text_of
 
@@ -23,7 +23,7 @@ def _quick(settings):
 @pytest.fixture
 def browser(signed_in):
     """The browser of somebody who administers, and may see dead letters as a member of a group only."""
-    return signed_in(a_user("lea", "Leads", is_staff=True))
+    return signed_in(create_user("lea", "Leads", is_staff=True))
 
 
 @pytest.mark.parametrize("table", OF_PEOPLE)
@@ -31,7 +31,7 @@ def browser(signed_in):
 def test_a_page_that_cannot_say_who_asks_is_503_in_its_time(browser, table, name):
     here = address(name)
 
-    with locked(table):
+    with lock_table(table):
         response = browser.get(here)
     assert response.status_code == 503
     assert response.headers["Retry-After"]
@@ -43,7 +43,7 @@ def test_a_page_that_cannot_say_who_asks_is_503_in_its_time(browser, table, name
 def test_an_action_and_a_part_of_a_page_say_so_in_a_line(browser, table):
     here, note = address("letter"), address("add_note")
 
-    with locked(table):
+    with lock_table(table):
         part, action = browser.get(here, headers=HTMX), browser.post(note, {"text": "x"}, headers=HTMX)
     assert (part.status_code, action.status_code) == (503, 503)
     assert part.headers["Content-Type"].startswith("text/plain")
@@ -55,13 +55,13 @@ def test_an_action_and_a_part_of_a_page_say_so_in_a_line(browser, table):
     ("model", "table"), [(DeadLetter, "wh_dead_letters"), (InboxMessage, "wh_inbox"), (DeadLetter, "django_session")]
 )
 def test_the_admin_is_503_in_its_time(browser, model, table):
-    letter = a_letter()
+    letter = create_letter()
     pages = [
         reverse(f"admin:{model._meta.app_label}_{model._meta.model_name}_changelist"),
         reverse("admin:deadletters_deadletter_change", args=[letter.pk]),
     ]
 
-    with locked(table):
+    with lock_table(table):
         answers = [browser.get(page) for page in pages[: 1 if model is InboxMessage else 2]]
     assert {answer.status_code for answer in answers} == {503}
     assert all("This took too long." in text_of(answer) for answer in answers)
@@ -69,9 +69,9 @@ def test_the_admin_is_503_in_its_time(browser, model, table):
 
 @pytest.mark.parametrize("table", ["auth_user", "django_session"])
 def test_a_sign_in_is_503_in_its_time(client, table):
-    a_user("olga", "Operators")
+    create_user("olga", "Operators")
 
-    with locked(table):
+    with lock_table(table):
         answer = client.post(reverse("login"), {"username": "olga", "password": PASSWORD})
     assert answer.status_code == 503
     assert "Look whether it was done" in text_of(answer)

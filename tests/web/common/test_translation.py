@@ -31,9 +31,9 @@ from queues.models import DeliveryLogEntry, Destination, SourcePause
 from tests.support import pseudolanguage
 from tests.support.asking import ask, confirm
 from tests.support.changes import TABLES
-from tests.support.factories import a_letter, a_run, a_user
+from tests.support.factories import create_letter, create_run, create_user
 from tests.support.pseudolanguage import MARKUP, WIDE, Reader
-from tests.support.rows import write_row
+from tests.support.rows import insert_row
 from tests.support.urls import SECRET, address, names
 from tests.support.waiting import a_held_stream, a_message, a_worker, at, lease
 from tests.web.audit.test_audited import DONE, FILES, READS, made
@@ -77,7 +77,7 @@ def foreign(locale, monkeypatch):
 
 @pytest.fixture
 def root(signed_in):
-    return signed_in(a_user("root", is_superuser=True))
+    return signed_in(create_user("root", is_superuser=True))
 
 
 def untranslated(response) -> set[str]:
@@ -98,7 +98,7 @@ def stored() -> str:
 def varied_letters():
     kinds = zip(CAUSES, cycle(RecoveryStatus), cycle(SOURCES.values()), cycle([0, 2, 2, 0, 3, 1]))
     letters = [
-        a_letter(
+        create_letter(
             cause=cause,
             status=status,
             source_table=source,
@@ -131,11 +131,13 @@ def varied_pages():
     for state, kind in zip(RunState, cycle([RunKind.PERSON, RunKind.SCHEDULE])):
         states = list(ItemState) if state == RunState.RUNNING else []
         why = "stopped by olga" if state == RunState.STOPPED else ""
-        yield address("run", a_run(letters, states=states, state=state, kind=kind, stop_reason=why, plan={"rate": 2}))
+        yield address(
+            "run", create_run(letters, states=states, state=state, kind=kind, stop_reason=why, plan={"rate": 2})
+        )
     for columns in (lease(), {"scheduled_for": at(minutes=90)}, {"stream_id": a_held_stream().stream_id}):
         yield address("live_message", "inbox", a_message(**columns))
     a_worker(metadata={"generation": "build-1", "draining": "wh_inbox"})
-    write_row("wh_outbox")
+    insert_row("wh_outbox")
     Destination.objects.create(name="bank", state="open", failures=4, opened_at=at(hours=-1), retry_at=at(minutes=5))
     SourcePause.objects.create(source="wh_outbox", kind="destination", value="bank", paused_by="lea")
     yield from (address(name) for name in names() if name not in ("patterns", "healthz", "readyz", *READS))
@@ -192,9 +194,9 @@ def test_forms_answer_in_the_language_and_store_english(root):
 
 
 def test_what_is_put_into_words_for_a_row_or_an_export_is_english(root):
-    letter, matching = a_letter(), {"scope": "matching", "filter": "status=open"}
-    step_run(a_run(state=RunState.FREEZING, scope={}).pk)
-    step_run(a_run([letter], state=RunState.RUNNING, plan={"canary": -1}).pk)
+    letter, matching = create_letter(), {"scope": "matching", "filter": "status=open"}
+    step_run(create_run(state=RunState.FREEZING, scope={}).pk)
+    step_run(create_run([letter], state=RunState.RUNNING, plan={"canary": -1}).pk)
     root.post(address("prepare_run"), matching)
     confirm(root, ask(root, **matching))
 

@@ -11,7 +11,7 @@ from django.urls import reverse
 from deadletters.models import Note, OperatorAction
 from deadletters.web.common import unsent
 from tests.support.access_table import TABLE
-from tests.support.factories import PASSWORD, a_letter, a_user
+from tests.support.factories import PASSWORD, create_letter, create_user
 from tests.support.urls import address
 from tests.web.conftest import HTMX
 
@@ -34,7 +34,7 @@ def sign_in(browser, response, name="olga"):
 
 @pytest.mark.parametrize("headers", [{}, HTMX], ids=["plain", "htmx"])
 def test_what_was_typed_is_on_the_page_after_the_sign_in_once_and_nothing_was_done(page, headers):
-    letter = a_letter()
+    letter = create_letter()
     here = reverse("deadletters:letter", args=[letter.pk])
     where = {"HX-Current-URL": f"http://testserver{here}"} if headers else {"Referer": f"http://testserver{here}"}
     page.get(here)
@@ -53,7 +53,7 @@ def test_what_was_typed_is_on_the_page_after_the_sign_in_once_and_nothing_was_do
 
 
 def test_a_button_without_text_says_so_too(page):
-    letter = a_letter()
+    letter = create_letter()
     Session.objects.all().delete()
 
     response = page.post(reverse("deadletters:recover", args=[letter.pk]))
@@ -76,7 +76,7 @@ def test_who_signs_in_on_the_same_browser_sees_nothing_of_what_another_typed(pag
     page.get(here)
     Session.objects.all().delete()
     response = page.post(address("add_note"), {"text": TYPED}, headers={"Referer": f"http://testserver{here}"})
-    a_user("lea", "Leads")
+    create_user("lea", "Leads")
 
     content = sign_in(page, response, "lea")
     assert "half a" not in content
@@ -84,7 +84,7 @@ def test_who_signs_in_on_the_same_browser_sees_nothing_of_what_another_typed(pag
 
 
 def test_what_a_browser_sends_that_nobody_signed_in_on_is_not_kept(client):
-    a_user("olga", "Operators")
+    create_user("olga", "Operators")
 
     content = sign_in(client, client.post(address("add_note"), {"text": TYPED}))
     assert NOTHING_DONE in content
@@ -96,7 +96,7 @@ def test_what_a_browser_sends_that_nobody_signed_in_on_is_not_kept(client):
     [("/letters/many", {"verb": "hold"}, "Hold 2 letters…"), ("/runs/prepare", {}, "Recover 2 letters…")],
 )
 def test_what_was_picked_is_sent_again_by_a_button_that_says_how_many(page, here, verb, said):
-    picked = [str(a_letter().pk), str(a_letter().pk)]
+    picked = [str(create_letter().pk), str(create_letter().pk)]
     page.get("/letters/")
     Session.objects.all().delete()
 
@@ -114,7 +114,7 @@ def test_what_was_picked_is_sent_again_by_a_button_that_says_how_many(page, here
 
 
 def test_nobody_sees_it_without_signing_in(client):
-    a_user("olga", "Operators")
+    create_user("olga", "Operators")
     client.post(address("add_note"), {"text": TYPED})
 
     assert TYPED not in unescape(client.get(reverse("login")).content.decode())
@@ -142,7 +142,7 @@ class Fields(HTMLParser):
 
 
 def test_every_field_into_which_people_type_is_kept(signed_in):
-    browser = signed_in(a_user("rita", is_superuser=True))
+    browser = signed_in(create_user("rita", is_superuser=True))
     pages = [name for name, entry in TABLE.items() if entry.kind == "page" and "get" in entry.methods]
 
     found = {name: Fields(browser.get(address(name), follow=True).content.decode()).names for name in pages}

@@ -5,7 +5,7 @@ from django.urls import reverse
 
 from deadletters.groups import rollup
 from deadletters.models import FailureGroup, OperatorAction, RecoveryRun, RunState
-from tests.support.factories import NOON, a_letter, a_run
+from tests.support.factories import NOON, create_letter, create_run
 
 pytestmark = pytest.mark.django_db
 
@@ -27,7 +27,7 @@ def told(reason):
 
 
 def test_a_run_is_prepared_for_a_reason_with_a_nul_in_it(page):
-    letter = a_letter()
+    letter = create_letter()
 
     response = page.post("/runs/prepare", {"scope": "picked", "letter": [str(letter.pk)], "reason": TYPED})
     assert response.status_code == 302
@@ -37,7 +37,7 @@ def test_a_run_is_prepared_for_a_reason_with_a_nul_in_it(page):
 
 
 def test_a_run_is_started_for_a_reason_with_a_nul_in_it(page):
-    run = a_run([a_letter()])
+    run = create_run([create_letter()])
 
     response = page.post(reverse("deadletters:start_run", args=[run.pk]), {"reason": TYPED})
     assert response.status_code == 302
@@ -48,7 +48,7 @@ def test_a_run_is_started_for_a_reason_with_a_nul_in_it(page):
     ("action", "state"), [("pause", RunState.RUNNING), ("resume", RunState.PAUSED), ("stop", RunState.RUNNING)]
 )
 def test_a_run_is_changed_for_a_reason_with_a_nul_in_it(page, action, state):
-    run = a_run([a_letter()], state=state, started_at=NOON)
+    run = create_run([create_letter()], state=state, started_at=NOON)
 
     response = page.post(reverse("deadletters:change_run", args=[run.pk]), {"action": action, "reason": TYPED})
     assert response.status_code == 302
@@ -56,7 +56,7 @@ def test_a_run_is_changed_for_a_reason_with_a_nul_in_it(page, action, state):
 
 
 def test_a_group_is_triaged_with_a_nul_in_reason_and_ticket(page):
-    a_letter()
+    create_letter()
     rollup.fold()
     group = FailureGroup.objects.get()
 

@@ -10,7 +10,7 @@ from deadletters.bootstrap import make_groups
 from deadletters.checks import check_middleware
 from deadletters.core.permissions import GROUPS
 from deadletters.web import health
-from tests.support.factories import a_letter
+from tests.support.factories import create_letter
 
 pytestmark = pytest.mark.django_db
 
@@ -18,7 +18,7 @@ SET_UP_VERBS = ("add", "change", "delete")
 
 
 def test_health_is_open_and_says_nothing_but_health(client):
-    a_letter()
+    create_letter()
 
     assert client.get("/healthz").json() == {"status": "ok"}
     assert client.get("/readyz").json() == {"status": "ok"}
@@ -90,7 +90,7 @@ HOST = {
 
 @override_settings(**HOST)
 def test_pages_render_in_a_host_without_our_sign_in_admin_and_optional_middleware(operator):
-    letter = a_letter()
+    letter = create_letter()
     client = Client()
     assert client.get("/triage/letters/").headers["Location"] == "/elsewhere/?next=/triage/letters/"
 
@@ -102,7 +102,7 @@ def test_pages_render_in_a_host_without_our_sign_in_admin_and_optional_middlewar
 
 
 def test_a_list_leads_to_where_the_pages_are_though_they_were_elsewhere_before(operator):
-    letter, client = a_letter(), Client()
+    letter, client = create_letter(), Client()
     client.force_login(operator)
     assert f'href="/letters/{letter.pk}/' in client.get("/letters/").content.decode()
 

@@ -4,7 +4,7 @@ import pytest
 from django.urls import reverse
 
 from tests.support.access_table import TABLE
-from tests.support.factories import a_user
+from tests.support.factories import create_user
 from tests.support.urls import address, letter
 from tests.web.conftest import HTMX
 
@@ -15,7 +15,7 @@ ONLY_FORMS = [name for name, entry in TABLE.items() if entry.methods == ("post",
 
 @pytest.fixture
 def reader(signed_in):
-    return signed_in(a_user("rita", is_superuser=True))
+    return signed_in(create_user("rita", is_superuser=True))
 
 
 @pytest.mark.parametrize("name", ONLY_FORMS)

@@ -7,7 +7,7 @@ from django.utils import timezone
 
 from deadletters.groups import rollup
 from deadletters.models import FailureGroup
-from tests.support.factories import a_letter
+from tests.support.factories import create_letter
 from tests.support.urls import address
 from tests.web.conftest import HTMX
 
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.django_db
 
 @pytest.fixture
 def group():
-    a_letter(dead_lettered_at=timezone.now())
+    create_letter(dead_lettered_at=timezone.now())
     rollup.fold()
     return FailureGroup.objects.get()
 

@@ -15,7 +15,7 @@ from deadletters.groups import rollup
 from deadletters.groups.queries import recent
 from deadletters.letters import services
 from deadletters.models import DeadLetter, FailureGroup, GroupFingerprint, ItemState, Note, RunKind, RunState
-from tests.support.factories import a_letter, a_run
+from tests.support.factories import create_letter, create_run
 from tests.support.grouping import form
 from tests.web.conftest import HTMX
 
@@ -28,7 +28,7 @@ def a_group(letters=1, error="shop.Torn: x", **fields):
     """Make a group of some letters that died lately; `fields` are the letters'."""
     now = timezone.now()
     for number in range(letters):
-        a_letter(error=error, dead_lettered_at=now - timedelta(minutes=number), **fields)
+        create_letter(error=error, dead_lettered_at=now - timedelta(minutes=number), **fields)
     rollup.fold()
     letter = DeadLetter.objects.filter(error_text=error).first()
     return FailureGroup.objects.get(fingerprints__fingerprint=letter.error_fingerprint)
@@ -42,11 +42,13 @@ def test_it_says_by_verb_what_worked_how_often_and_who_was_last(page):
     group, now = a_group(10), timezone.now()
     letters = list(DeadLetter.objects.all())
     done = {"state": RunState.FINISHED, "group_id": group.pk}
-    a_run(letters[:4], states=["recovered"] * 4, actor="olga", created_at=now - timedelta(days=3), **done)
-    a_run(letters[4:6], states=["recovered", "failed_again"], actor="vera", created_at=now - timedelta(days=1), **done)
-    a_run(letters[6:9], states=["failed_again", "failed_differently", "no_answer"], actor="schedule",
+    create_run(letters[:4], states=["recovered"] * 4, actor="olga", created_at=now - timedelta(days=3), **done)
+    create_run(
+        letters[4:6], states=["recovered", "failed_again"], actor="vera", created_at=now - timedelta(days=1), **done
+    )
+    create_run(letters[6:9], states=["failed_again", "failed_differently", "no_answer"], actor="schedule",
           kind=RunKind.SCHEDULE, **done)  # fmt: skip
-    a_run(letters[9:], states=[ItemState.SKIPPED], kind=RunKind.REPLAY, generation="build-9", **done)
+    create_run(letters[9:], states=[ItemState.SKIPPED], kind=RunKind.REPLAY, generation="build-9", **done)
 
     response = page.get(address(group))
     found = [(r.verb, r.times, r.share, r.answered, r.by) for r in response.context["worked"].value.results]
@@ -57,8 +59,8 @@ def test_it_says_by_verb_what_worked_how_often_and_who_was_last(page):
 
 
 def test_letters_that_were_sent_one_by_one_count_by_their_verdicts(page):
-    a_letter(error="shop.Torn: x", status=3, actor="olga", dead_lettered_at=timezone.now())
-    a_letter(error="shop.Torn: x", status=1, actor="vera", dead_lettered_at=timezone.now())
+    create_letter(error="shop.Torn: x", status=3, actor="olga", dead_lettered_at=timezone.now())
+    create_letter(error="shop.Torn: x", status=1, actor="vera", dead_lettered_at=timezone.now())
     group = a_group(1)
 
     (result,) = page.get(address(group)).context["worked"].value.results
@@ -66,9 +68,9 @@ def test_letters_that_were_sent_one_by_one_count_by_their_verdicts(page):
 
 
 def test_the_letters_of_a_run_are_not_told_twice(page):
-    letter = a_letter(error="shop.Torn: x", status=3, dead_lettered_at=timezone.now())
+    letter = create_letter(error="shop.Torn: x", status=3, dead_lettered_at=timezone.now())
     group = a_group(1)
-    run = a_run([letter], states=[ItemState.RECOVERED], state=RunState.FINISHED, group_id=group.pk)
+    run = create_run([letter], states=[ItemState.RECOVERED], state=RunState.FINISHED, group_id=group.pk)
     letter.death_rows.update(recovery_item_id=run.items.get().pk)
 
     assert [r.verb for r in page.get(address(group)).context["worked"].value.results] == ["person"]
@@ -89,7 +91,7 @@ def test_the_runbook_and_the_last_notes_stand_beside_what_worked(page, operator)
 
 def test_what_it_touches_is_counted_in_its_newest_letters(page):
     for number in range(3):
-        a_letter(error="shop.Torn: x", stream_id=STREAM.format(number % 2), destination="billing",
+        create_letter(error="shop.Torn: x", stream_id=STREAM.format(number % 2), destination="billing",
                  generation=f"build-{number}", subjects=[("order", "1"), ("order", "1"), ("line", str(number))],
                  dead_lettered_at=timezone.now())  # fmt: skip
     group = a_group(1, stream_id=None)
@@ -130,13 +132,13 @@ def test_it_costs_at_most_twelve_queries_whatever_it_holds(page, operator):
     group = a_group(60, stream_id=STREAM.format(1), destination=ugly,
                     subjects=[(f"kind{n}", ugly) for n in range(25)])  # fmt: skip
     for number in range(30):
-        letter = a_letter(error=f"shop.Other{chr(97 + number)}: x", dead_lettered_at=timezone.now())
+        letter = create_letter(error=f"shop.Other{chr(97 + number)}: x", dead_lettered_at=timezone.now())
         rollup.fold()
         GroupFingerprint.objects.filter(fingerprint=DeadLetter.objects.get(pk=letter.pk).error_fingerprint).update(
             group=group
         )
     for _ in range(25):
-        a_run([letter], states=[ItemState.RECOVERED], state=RunState.FINISHED, group_id=group.pk, reason=ugly)
+        create_run([letter], states=[ItemState.RECOVERED], state=RunState.FINISHED, group_id=group.pk, reason=ugly)
     for number in range(120):
         services.change_group(group_id=group.pk, user=operator, changes={"ticket": f"{number}{ugly}"[:400]})
         Note.objects.create(group=group, text=f"{uuid4()} " * 20, author=ugly)
@@ -176,7 +178,7 @@ def test_a_region_that_takes_too_long_says_so_and_the_others_stay(page, monkeypa
 
 @pytest.mark.parametrize("last", [0, 1, 2, 3, 4])
 def test_a_group_is_said_to_be_all_recovered_only_when_its_last_letter_was_handled(page, last):
-    a_letter(error="shop.Torn: x", status=last)
+    create_letter(error="shop.Torn: x", status=last)
     group = a_group(2, status=3)
 
     assert ("all its letters are recovered" in page.get(address(group)).content.decode()) is (last == 3)

@@ -14,7 +14,7 @@ from deadletters.groups import rollup
 from deadletters.groups.queries import grouprows, lookup
 from deadletters.letters import services
 from deadletters.models import DeadLetter, FailureGroup, ItemState, LastVisit, Note, OperatorAction, RunState
-from tests.support.factories import a_letter, a_run
+from tests.support.factories import create_letter, create_run
 from tests.web.conftest import HTMX
 
 pytestmark = pytest.mark.django_db
@@ -25,7 +25,7 @@ def a_group(letters=1, **fields):
     name = f"Fault{uuid4().hex[:6].translate(str.maketrans('0123456789', 'ghijklmnop'))}"
     now = timezone.now()
     for number in range(letters):
-        a_letter(error=f"shop.{name}: gone", dead_lettered_at=now - timedelta(minutes=number), **fields)
+        create_letter(error=f"shop.{name}: gone", dead_lettered_at=now - timedelta(minutes=number), **fields)
     rollup.fold()
     return FailureGroup.objects.get(title=name)
 
@@ -49,7 +49,7 @@ def test_the_deaths_of_an_hour_are_told_apart_by_build(page):
     now = timezone.now()
     for build, n in (("build-1", 2), ("build-2", 3)):
         for _ in range(n):
-            a_letter(error="shop.Torn: x", generation=build, dead_lettered_at=now)
+            create_letter(error="shop.Torn: x", generation=build, dead_lettered_at=now)
     rollup.fold()
 
     group = FailureGroup.objects.get()
@@ -60,7 +60,7 @@ def test_the_deaths_of_an_hour_are_told_apart_by_build(page):
 @pytest.mark.parametrize(("newest", "said"), [(18, ">2 streams<"), (19, ">1 stream in its newest 20 letters<")])
 def test_streams_are_counted_in_the_newest_letters_and_it_is_said_where_those_are_not_all(page, newest, said):
     for hours, stream in enumerate([uuid4()] * newest + [None, uuid4()]):
-        a_letter(error="shop.Torn: x", stream_id=stream, dead_lettered_at=timezone.now() - timedelta(hours=hours))
+        create_letter(error="shop.Torn: x", stream_id=stream, dead_lettered_at=timezone.now() - timedelta(hours=hours))
     rollup.fold()
 
     assert said in page.get("/groups/").content.decode()
@@ -80,7 +80,7 @@ def test_only_the_rows_of_one_page_are_renewed(page, shown):
 @pytest.mark.parametrize(("seen", "status", "state"), [(0, 409, "new"), (1, 200, "resolved")])
 def test_a_group_is_not_resolved_by_who_has_not_seen_what_is_open(page, seen, status, state):
     group = a_group(status=3)
-    a_letter(error=f"shop.{group.title}: gone")
+    create_letter(error=f"shop.{group.title}: gone")
 
     assert act(page, group, "resolve", headers=HTMX, opens=seen).status_code == status
     assert FailureGroup.objects.get().state == state
@@ -89,7 +89,7 @@ def test_a_group_is_not_resolved_by_who_has_not_seen_what_is_open(page, seen, st
 def test_the_oldest_open_letter_is_found_past_those_that_are_not_open():
     now = timezone.now()
     for hours, status in ((9, 3), (8, 2), (7, 0), (6, 0)):
-        a_letter(error="shop.Torn: x", status=status, dead_lettered_at=now - timedelta(hours=hours))
+        create_letter(error="shop.Torn: x", status=status, dead_lettered_at=now - timedelta(hours=hours))
     rollup.fold()
 
     oldest = row_of(FailureGroup.objects.get()).oldest
@@ -100,7 +100,7 @@ def test_behind_many_that_are_not_open_it_is_said_that_it_is_younger(monkeypatch
     monkeypatch.setattr(grouprows, "LOOKED_AT", 3)
     now = timezone.now()
     for hours, status in ((9, 3), (8, 3), (7, 3), (6, 0)):
-        a_letter(error="shop.Torn: x", status=status, dead_lettered_at=now - timedelta(hours=hours))
+        create_letter(error="shop.Torn: x", status=status, dead_lettered_at=now - timedelta(hours=hours))
     rollup.fold()
 
     oldest = row_of(FailureGroup.objects.get()).oldest
@@ -114,8 +114,8 @@ def test_the_hours_in_which_open_letters_died_again_are_drawn_beside_the_deaths(
     error = f"shop.{group.title}: gone"
     for hours, n in ((0, 2), (5, 1), (30, 1)):
         for _ in range(n):
-            a_letter(error=error, deaths=2, dead_lettered_at=now - timedelta(hours=hours))
-    a_letter(error=error, deaths=2, status=2, dead_lettered_at=now)
+            create_letter(error=error, deaths=2, dead_lettered_at=now - timedelta(hours=hours))
+    create_letter(error=error, deaths=2, status=2, dead_lettered_at=now)
     rollup.fold()
 
     (row,) = grouprows.rows(lookup.with_notes([group.pk]), now=now, seen=None)
@@ -128,8 +128,8 @@ def test_the_hours_in_which_open_letters_died_again_are_drawn_beside_the_deaths(
 
 def test_open_letters_that_died_again_are_counted_and_the_cap_is_said(monkeypatch, page):
     group = a_group(2, deaths=3)
-    a_letter(error=f"shop.{group.title}: gone", deaths=2, status=3)
-    a_letter(error=f"shop.{group.title}: gone")
+    create_letter(error=f"shop.{group.title}: gone", deaths=2, status=3)
+    create_letter(error=f"shop.{group.title}: gone")
     assert row_of(group).again == 2
 
     monkeypatch.setattr(grouprows, "AGAIN_CAP", 1)
@@ -178,7 +178,7 @@ def test_a_fix_names_its_build_in_the_chip(page):
 
 def test_recover_names_how_many_and_asks_for_exactly_the_open_ones(page):
     group = a_group(3)
-    a_letter(error=f"shop.{group.title}: gone", status=2)
+    create_letter(error=f"shop.{group.title}: gone", status=2)
 
     content = page.get("/groups/").content.decode()
     assert "Recover 3…" in content
@@ -190,7 +190,7 @@ def test_recover_names_how_many_and_asks_for_exactly_the_open_ones(page):
 def test_a_run_under_way_takes_the_place_of_the_action(page):
     group = a_group(3)
     letters = list(DeadLetter.objects.all())
-    run = a_run(letters, states=[ItemState.RECOVERED], state=RunState.RUNNING, group_id=group.pk,
+    run = create_run(letters, states=[ItemState.RECOVERED], state=RunState.RUNNING, group_id=group.pk,
                 starts_at=timezone.now(), started_at=timezone.now())  # fmt: skip
 
     row = row_of(group)
@@ -202,7 +202,7 @@ def test_a_run_under_way_takes_the_place_of_the_action(page):
 
 def test_giving_up_asks_about_exactly_the_open_ones_first(page):
     group = a_group(3)
-    a_letter(error=f"shop.{group.title}: gone", status=2)
+    create_letter(error=f"shop.{group.title}: gone", status=2)
     content = page.get(menu_of(group)).content.decode()
     given = unescape(content.partition('name="filter" value="')[2].partition('"')[0])
 
@@ -216,7 +216,7 @@ def test_giving_up_asks_about_exactly_the_open_ones_first(page):
 @pytest.mark.parametrize("state", [RunState.READY, RunState.FINISHED, RunState.STOPPED])
 def test_a_run_that_nobody_started_or_that_ended_hides_no_action(page, state):
     group = a_group(1)
-    a_run(list(DeadLetter.objects.all()), state=state, group_id=group.pk)
+    create_run(list(DeadLetter.objects.all()), state=state, group_id=group.pk)
 
     assert "Recover 1…" in page.get("/groups/").content.decode()
 
@@ -355,10 +355,10 @@ def test_the_order_by_rate_is_by_deaths_of_the_last_hours(page):
     now = timezone.now()
     for error, n, hours in (("shop.Many: x", 5, 12), ("shop.Busy: x", 2, 0), ("shop.Quiet: x", 1, 0)):
         for _ in range(n):
-            a_letter(error=error, dead_lettered_at=now - timedelta(hours=hours))
+            create_letter(error=error, dead_lettered_at=now - timedelta(hours=hours))
     rollup.fold()
-    a_letter(error="shop.Quiet: x", dead_lettered_at=now)
-    a_letter(error="shop.Quiet: x", dead_lettered_at=now)  # neither is folded yet
+    create_letter(error="shop.Quiet: x", dead_lettered_at=now)
+    create_letter(error="shop.Quiet: x", dead_lettered_at=now)  # neither is folded yet
 
     rows = page.get("/groups/", {"sort": "rate"}).context["page"].rows
     assert [row.group.title for row in rows] == ["Quiet", "Busy", "Many"]
@@ -371,7 +371,7 @@ def test_a_full_list_stays_within_twelve_queries_and_60_kilobytes(page, operator
         group = a_group(2, destination=f"queue-{number}")
         services.change_group(group_id=group.pk, user=operator, changes={"owner": "vera" * 30, "ticket": "T" * 400})
         services.add_note(text=f"{uuid4()} " * 50, user=operator, group_id=group.pk)
-        a_run([DeadLetter.objects.first()], state=RunState.RUNNING, group_id=group.pk, starts_at=timezone.now())
+        create_run([DeadLetter.objects.first()], state=RunState.RUNNING, group_id=group.pk, starts_at=timezone.now())
 
     with CaptureQueriesContext(connection) as queries:
         answer = page.get("/groups/", {"sort": "rate", "q": "Fault"})

@@ -16,7 +16,7 @@ from deadletters.filters import reason_name
 from deadletters.groups import rollup
 from deadletters.groups.queries import facets
 from deadletters.models import RecoveryStatus
-from tests.support.factories import NOON, a_letter
+from tests.support.factories import NOON, create_letter
 from tests.web.conftest import HTMX
 
 pytestmark = pytest.mark.django_db
@@ -36,8 +36,8 @@ def some_letters():
     """Make two letters that have all in common, one open, and one that has nothing in common with them."""
     alike = {"message_type": "shop.Pay", "destination": "billing", "stream_id": STREAM, "generation": "build-7"}
     for status in (0, 3):
-        a_letter(failure_reason=2, status=status, subjects=[("order", "a/b c")], **alike)
-    a_letter(message_type="shop.Ship", failure_reason=3, generation="build-8", subjects=[("order", "2")])
+        create_letter(failure_reason=2, status=status, subjects=[("order", "a/b c")], **alike)
+    create_letter(message_type="shop.Ship", failure_reason=3, generation="build-8", subjects=[("order", "2")])
     rollup.fold()
 
 
@@ -71,8 +71,8 @@ def test_each_number_leads_to_exactly_its_letters_and_so_does_the_run(page):
 
 
 def test_a_reason_is_named_as_filters_name_it(page):
-    a_letter(failure_reason=2)
-    a_letter(failure_reason=777)
+    create_letter(failure_reason=2)
+    create_letter(failure_reason=777)
 
     shown = page.get("/groups/", {"by": "reason"}).context["region"].value.rows
     assert {row.value for row in shown} == {reason_name(2), "777"}
@@ -89,7 +89,7 @@ def test_a_reason_is_named_as_filters_name_it(page):
     ],
 )
 def test_what_no_filter_can_name_is_shown_without_a_link(page, field, by, value):
-    a_letter(**{field: value})
+    create_letter(**{field: value})
 
     response = page.get("/groups/", {"by": by})
     (row,) = response.context["region"].value.rows
@@ -101,7 +101,7 @@ def test_what_no_filter_can_name_is_shown_without_a_link(page, field, by, value)
 def test_the_order_is_what_was_chosen(page):
     for minutes, kind, n in ((0, "a", 1), (5, "b", 3), (10, "c", 2)):
         for status in (0,) * n + (3,) * (4 - n if kind == "c" else 0):
-            a_letter(message_type=kind, status=status, dead_lettered_at=NOON + timedelta(minutes=minutes))
+            create_letter(message_type=kind, status=status, dead_lettered_at=NOON + timedelta(minutes=minutes))
 
     assert list(rows(page, by="type")) == ["c", "b", "a"]
     assert list(rows(page, by="type", sort="open")) == ["b", "c", "a"]
@@ -112,8 +112,8 @@ def test_the_order_is_what_was_chosen(page):
 def test_a_count_that_was_cut_says_so_and_names_no_number_to_recover(page, monkeypatch):
     monkeypatch.setattr(facets, "OF_EACH", 2)
     for _ in range(3):
-        a_letter(message_type="many")
-    a_letter(message_type="few")
+        create_letter(message_type="many")
+    create_letter(message_type="few")
 
     response = page.get("/groups/", {"by": "type"})
     content = response.content.decode()
@@ -127,7 +127,7 @@ def test_only_the_newest_letters_are_counted_where_no_index_helps_and_that_is_sa
     monkeypatch.setattr(facets, "NEWEST", 2)
     now = timezone.now()
     for hours, build in ((3, "old"), (2, "new"), (1, "new")):
-        a_letter(generation=build, dead_lettered_at=now - timedelta(hours=hours))
+        create_letter(generation=build, dead_lettered_at=now - timedelta(hours=hours))
 
     assert rows(page, by="build") == {"new": (2, 2)}
     assert "Counted in the newest 2 letters;" in page.get("/groups/", {"by": "build"}).content.decode()
@@ -137,7 +137,7 @@ def many_values(n=60):
     """Make n values of each grouping, each a minute younger and, in twos, with one letter more."""
     for place in range(n):
         for extra in range(1 + place % 3):
-            a_letter(
+            create_letter(
                 message_type=f"type-{place:03}",
                 destination=f"place-{place:03}",
                 stream_id=f"00000000-0000-4000-8000-{place:012}",
@@ -235,7 +235,7 @@ def test_the_queries_are_the_same_however_many_values(page, by):
     numbers = []
     for count in (1, 12):
         for n in range(count):
-            a_letter(message_type=f"t{n}", destination=f"d{n}", generation=f"g{n}", subjects=[("order", str(n))])
+            create_letter(message_type=f"t{n}", destination=f"d{n}", generation=f"g{n}", subjects=[("order", str(n))])
         rollup.fold()
         with CaptureQueriesContext(connection) as queries:
             page.get("/groups/", {"by": by})

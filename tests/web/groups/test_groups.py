@@ -12,7 +12,7 @@ from django.utils import timezone
 from deadletters.groups import rollup
 from deadletters.letters import services
 from deadletters.models import FailureGroup, Generation, GroupAlias, GroupFingerprint, Note, OperatorAction
-from tests.support.factories import a_letter
+from tests.support.factories import create_letter
 from tests.support.grouping import a_group, form, of
 from tests.support.urls import address
 from tests.web.conftest import HTMX
@@ -30,11 +30,11 @@ def found(page, **parameters):
 def test_a_row_shows_exact_counts_trend_note_and_owner(page, operator):
     now = timezone.now()
     for hours in (0, 1, 1, 30):
-        letter = a_letter(error="shop.Declined: no funds", dead_lettered_at=now - timedelta(hours=hours))
-    a_letter(error="shop.Declined: no funds", status=3, dead_lettered_at=now)
+        letter = create_letter(error="shop.Declined: no funds", dead_lettered_at=now - timedelta(hours=hours))
+    create_letter(error="shop.Declined: no funds", status=3, dead_lettered_at=now)
     rollup.fold()
     group = of(letter)
-    a_letter(error="shop.Declined: no funds", dead_lettered_at=now)  # not folded yet
+    create_letter(error="shop.Declined: no funds", dead_lettered_at=now)  # not folded yet
     services.change_group(group_id=group.pk, user=operator, changes={"owner": "olga", "ticket": "PAY-1"})
     services.add_note(text="older", user=operator, group_id=group.pk)
     services.add_note(text="the newest", user=operator, group_id=group.pk)
@@ -69,11 +69,11 @@ def test_pages_lose_and_repeat_nothing_in_any_order(page, sort):
 
 def test_the_order_is_by_what_was_chosen(page):
     now = timezone.now()
-    old = a_letter(error="shop.Old: x", dead_lettered_at=now - timedelta(days=2))
+    old = create_letter(error="shop.Old: x", dead_lettered_at=now - timedelta(days=2))
     for _ in range(3):
-        a_letter(error="shop.Old: x", status=3, dead_lettered_at=now - timedelta(days=1))
-    new = a_letter(error="shop.New: x", dead_lettered_at=now - timedelta(days=1, hours=2))
-    a_letter(error="shop.New: x", dead_lettered_at=now - timedelta(days=1, hours=1))
+        create_letter(error="shop.Old: x", status=3, dead_lettered_at=now - timedelta(days=1))
+    new = create_letter(error="shop.New: x", dead_lettered_at=now - timedelta(days=1, hours=2))
+    create_letter(error="shop.New: x", dead_lettered_at=now - timedelta(days=1, hours=1))
     rollup.fold()
     old, new = of(old).pk, of(new).pk
 
@@ -125,8 +125,8 @@ def test_the_list_costs_the_same_queries_however_many_groups(page):
 def test_one_group_shows_sample_counts_letters_subjects_builds_and_audit(page, operator):
     now = timezone.now()
     trace = 'shop.Declined: no\nTraceback (most recent call last):\n  File "/srv/shop/pay.py", line 3, in pay\n    x()'
-    letter = a_letter(error=trace, subjects=[("order", "1"), ("customer", "7")], dead_lettered_at=now)
-    a_letter(error=trace, subjects=[("customer", "7")], source_table="wh_outbox", status=2, dead_lettered_at=now)
+    letter = create_letter(error=trace, subjects=[("order", "1"), ("customer", "7")], dead_lettered_at=now)
+    create_letter(error=trace, subjects=[("customer", "7")], source_table="wh_outbox", status=2, dead_lettered_at=now)
     Generation.objects.create(service="shop", build="build-77", first_seen_at=now - timedelta(hours=2))
     rollup.fold()
     group = of(letter)
@@ -149,8 +149,8 @@ def test_one_group_shows_sample_counts_letters_subjects_builds_and_audit(page, o
     ("asked", "bars"), [({}, 24), ({"trend": "24h"}, 24), ({"trend": "7d"}, 168), ({"trend": "30d"}, 30)]
 )
 def test_a_trend_counts_every_death_once(page, asked, bars):
-    letter = a_letter(dead_lettered_at=timezone.now())
-    a_letter(dead_lettered_at=timezone.now())
+    letter = create_letter(dead_lettered_at=timezone.now())
+    create_letter(dead_lettered_at=timezone.now())
     rollup.fold()
 
     chart = page.get(address("group", of(letter)), asked).context["numbers"].value.trend
@@ -158,7 +158,7 @@ def test_a_trend_counts_every_death_once(page, asked, bars):
 
 
 def test_a_group_that_was_quiet_for_days_shows_the_span_of_its_last_death(page):
-    letter = a_letter(dead_lettered_at=timezone.now() - timedelta(days=3))
+    letter = create_letter(dead_lettered_at=timezone.now() - timedelta(days=3))
     rollup.fold()
 
     assert page.get(address("group", of(letter))).context["span"].name == "7d"
@@ -183,10 +183,10 @@ def found_letters(page, **parameters):
 def test_a_group_of_several_fingerprints_lists_their_letters_in_one_order(page):
     now = timezone.now()
     letters = [
-        a_letter(error=f"shop.{('Alpha', 'Beta')[n % 2]}: x", dead_lettered_at=now - timedelta(minutes=n))
+        create_letter(error=f"shop.{('Alpha', 'Beta')[n % 2]}: x", dead_lettered_at=now - timedelta(minutes=n))
         for n in range(60)
     ]
-    a_letter(error="shop.Other: of another group", dead_lettered_at=now)
+    create_letter(error="shop.Other: of another group", dead_lettered_at=now)
     rollup.fold()
     one, two = of(letters[0]), of(letters[1])
     assert one != two
@@ -241,11 +241,11 @@ def test_secrets_in_what_a_group_says_are_masked(page):
 
 
 def test_a_letter_shows_its_group_and_one_that_is_not_folded_says_nothing(page):
-    first = a_letter(error="shop.Declined: no")
+    first = create_letter(error="shop.Declined: no")
     unfolded = page.get(reverse("deadletters:letter", args=[first.pk]))
     assert unfolded.status_code == 200
     assert "died of the same" not in unfolded.content.decode()
-    a_letter(error="shop.Declined: no")
+    create_letter(error="shop.Declined: no")
     rollup.fold()
 
     content = page.get(reverse("deadletters:letter", args=[first.pk])).content.decode()

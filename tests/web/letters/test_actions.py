@@ -12,7 +12,7 @@ from deadletters.models import DeadLetter, Note, OperatorAction, RecoveryStatus
 from queues import handles, wakeups
 from queues.models import InboxMessage
 from queues.testing import drain
-from tests.support.factories import a_letter
+from tests.support.factories import create_letter
 from tests.support.urls import address
 from tests.web.conftest import HTMX
 
@@ -30,7 +30,7 @@ def woken(monkeypatch):
 def test_recover_puts_the_message_back_and_says_it_is_not_recovered_yet(
     page, woken, django_capture_on_commit_callbacks
 ):
-    letter = a_letter(payload='{"order_id": "42"}')
+    letter = create_letter(payload='{"order_id": "42"}')
 
     with django_capture_on_commit_callbacks(execute=True):
         response = page.post(address("recover", letter))
@@ -45,7 +45,7 @@ def test_recover_puts_the_message_back_and_says_it_is_not_recovered_yet(
 
 
 def test_recover_by_htmx_answers_with_the_changed_regions_only(page):
-    content = page.post(address("recover", a_letter()), headers=HTMX).content.decode()
+    content = page.post(address("recover", create_letter()), headers=HTMX).content.decode()
 
     assert "<html" not in content
     assert "Recovering" in content
@@ -55,7 +55,7 @@ def test_recover_by_htmx_answers_with_the_changed_regions_only(page):
 
 @pytest.mark.parametrize("headers", [{}, HTMX])
 def test_the_second_of_two_people_reads_who_was_first_and_when(page, headers, woken):
-    letter = a_letter(status=RecoveryStatus.RECOVERING, actor="vera")
+    letter = create_letter(status=RecoveryStatus.RECOVERING, actor="vera")
 
     response = page.post(address("recover", letter), headers=headers)
     assert response.status_code == 409
@@ -69,7 +69,7 @@ def test_the_second_of_two_people_reads_who_was_first_and_when(page, headers, wo
 
 
 def test_a_resubmitted_recover_of_a_recovered_letter_says_so_and_runs_nothing(page):
-    letter = a_letter(status=RecoveryStatus.RECOVERED, actor="<b>vera</b>")
+    letter = create_letter(status=RecoveryStatus.RECOVERED, actor="<b>vera</b>")
 
     response = page.post(address("recover", letter))
     assert response.status_code == 409
@@ -83,7 +83,7 @@ def test_the_same_request_that_arrives_again_after_the_success_says_who_was_firs
 ):
     ran = []
     handles("test.Order")(lambda message: ran.append(message.payload))
-    letter = a_letter(message_type="test.Order", payload="42")
+    letter = create_letter(message_type="test.Order", payload="42")
     assert page.post(address("recover", letter), {"death": "1"}).status_code == 302
     drain()
     letter.refresh_from_db()
@@ -113,7 +113,7 @@ def test_the_same_request_that_arrives_again_after_the_success_says_who_was_firs
     ],
 )
 def test_what_cannot_be_recovered_says_why(page, fields, said):
-    response = page.post(address("recover", a_letter(**fields)))
+    response = page.post(address("recover", create_letter(**fields)))
 
     assert response.status_code in (404, 409)
     assert said in response.content.decode()
@@ -121,7 +121,7 @@ def test_what_cannot_be_recovered_says_why(page, fields, said):
 
 
 def test_an_id_that_waits_already_is_a_conflict_and_changes_nothing(page):
-    letter = a_letter()
+    letter = create_letter()
     page.post(address("recover", letter))
     DeadLetter.objects.update(recovery_status=RecoveryStatus.PENDING)
 
@@ -142,7 +142,7 @@ def test_an_unknown_letter_is_404_and_leaves_no_trace(page, name, headers):
 
 
 def test_a_note_is_kept_with_author_and_shown_at_once(page):
-    letter = a_letter()
+    letter = create_letter()
 
     fragment = page.post(address("add_note", letter), {"text": " first\r\nsecond "}, headers=HTMX).content.decode()
     assert "first\nsecond" in fragment
@@ -160,7 +160,7 @@ def test_a_note_is_kept_with_author_and_shown_at_once(page):
     [("  \n ", "A note needs some text."), ("é" * 4_001, "A note may have 4,000 characters; this one has 4,001.")],
 )
 def test_a_note_that_cannot_be_kept_is_422_and_nothing_typed_is_lost(page, headers, text, said):
-    response = page.post(address("add_note", a_letter()), {"text": text}, headers=headers)
+    response = page.post(address("add_note", create_letter()), {"text": text}, headers=headers)
 
     assert response.status_code == 422
     assert said in response.content.decode()
@@ -170,13 +170,13 @@ def test_a_note_that_cannot_be_kept_is_422_and_nothing_typed_is_lost(page, heade
 
 
 def test_a_nul_in_a_note_is_made_visible(page):
-    page.post(address("add_note", a_letter()), {"text": "a\x00b"})
+    page.post(address("add_note", create_letter()), {"text": "a\x00b"})
 
     assert Note.objects.get().text == "a\\x00b"
 
 
 def test_the_services_refuse_by_themselves(viewer, stranger):
-    letter = a_letter()
+    letter = create_letter()
 
     for user in (viewer, stranger):
         with pytest.raises(PermissionDenied):
@@ -192,14 +192,14 @@ def test_the_services_say_what_is_wrong(operator):
     with pytest.raises(NoSuchLetter):
         services.add_note(dead_letter_id=uuid4(), text="x", user=operator)
     with pytest.raises(BadNote):
-        services.add_note(dead_letter_id=a_letter().pk, text="", user=operator)
+        services.add_note(dead_letter_id=create_letter().pk, text="", user=operator)
 
 
 def test_a_recovery_that_fails_leaves_no_action(operator, monkeypatch):
     def fail(source):
         raise RuntimeError(source)
 
-    letter = a_letter()
+    letter = create_letter()
     monkeypatch.setattr(wakeups, "wake", fail)
     with pytest.raises(RuntimeError):
         services.recover(dead_letter_id=letter.pk, user=operator)
@@ -210,7 +210,7 @@ def test_a_recovery_that_fails_leaves_no_action(operator, monkeypatch):
 
 @pytest.mark.parametrize("headers", [{}, HTMX])
 def test_the_same_request_that_arrives_again_after_another_death_recovers_nothing(page, headers):
-    letter = a_letter(deaths=2)
+    letter = create_letter(deaths=2)
 
     answer = page.post(address("recover", letter), {"death": "1"}, headers=headers)
 
@@ -222,7 +222,7 @@ def test_the_same_request_that_arrives_again_after_another_death_recovers_nothin
 
 
 def test_the_recover_form_says_which_death_it_is_about(page):
-    letter = a_letter(deaths=2)
+    letter = create_letter(deaths=2)
 
     assert '<input type="hidden" name="death" value="2">' in page.get(address("letter", letter)).content.decode()
     assert page.post(address("recover", letter), {"death": "2"}).status_code == 302

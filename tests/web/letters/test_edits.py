@@ -12,7 +12,7 @@ from deadletters.models import DeadLetter, LegalHold, OperatorAction, RecoverySt
 from deadletters.web.letters import payload as views
 from queues.core.redaction import MASK
 from queues.models import InboxMessage
-from tests.support.factories import a_letter, a_user
+from tests.support.factories import create_letter, create_user
 from tests.support.urls import address
 
 pytestmark = pytest.mark.django_db
@@ -22,7 +22,7 @@ PAYLOAD = '{"password": "hunter2!", "city": "Bonn"}'
 
 @pytest.fixture
 def lea(db):
-    return a_user("lea", "Leads")
+    return create_user("lea", "Leads")
 
 
 @pytest.fixture
@@ -51,7 +51,7 @@ def payload_of(letter):
 
 
 def test_the_form_holds_the_payload_masked(lead):
-    letter = a_letter(payload=PAYLOAD)
+    letter = create_letter(payload=PAYLOAD)
 
     content = lead.get(address("edit", letter)).content.decode()
     assert "hunter2!" not in content
@@ -60,7 +60,7 @@ def test_the_form_holds_the_payload_masked(lead):
 
 
 def test_the_difference_is_shown_before_anything_is_saved(lead):
-    letter = a_letter(payload=PAYLOAD)
+    letter = create_letter(payload=PAYLOAD)
     form = form_of(lead.get(address("edit", letter)))
 
     shown = send(lead, letter, typed("Köln"), "preview", form)
@@ -78,7 +78,7 @@ def test_the_difference_is_shown_before_anything_is_saved(lead):
 
 
 def test_save_and_recover_does_both(lead):
-    letter = a_letter(payload=PAYLOAD)
+    letter = create_letter(payload=PAYLOAD)
     shown = send(lead, letter, typed("Köln"), "preview", form_of(lead.get(address("edit", letter))))
 
     said = send(lead, letter, typed("Köln"), "recover", form_of(shown)).content.decode()
@@ -88,7 +88,7 @@ def test_save_and_recover_does_both(lead):
 
 
 def test_a_text_whose_difference_was_not_shown_is_not_saved(lead):
-    letter = a_letter(payload=PAYLOAD)
+    letter = create_letter(payload=PAYLOAD)
     form = form_of(lead.get(address("edit", letter)))
 
     for step in ("save", "recover", "explode"):
@@ -102,7 +102,7 @@ def test_a_text_whose_difference_was_not_shown_is_not_saved(lead):
 
 
 def test_a_reason_that_is_missing_is_asked_for_beside_the_difference(lead):
-    letter = a_letter(payload=PAYLOAD)
+    letter = create_letter(payload=PAYLOAD)
     shown = send(lead, letter, typed("Köln"), "preview", form_of(lead.get(address("edit", letter))), "")
 
     asked = send(lead, letter, typed("Köln"), "save", form_of(shown), "")
@@ -120,7 +120,7 @@ def test_a_reason_that_is_missing_is_asked_for_beside_the_difference(lead):
     ],
 )
 def test_what_cannot_be_kept_is_422_with_what_was_typed(lead, text, reason, said):
-    letter = a_letter(payload=PAYLOAD)
+    letter = create_letter(payload=PAYLOAD)
     form = form_of(lead.get(address("edit", letter)))
     shown = send(lead, letter, text, "preview", form, reason)
     response = shown if shown.status_code == 422 else send(lead, letter, text, "save", form_of(shown), reason)
@@ -133,7 +133,7 @@ def test_what_cannot_be_kept_is_422_with_what_was_typed(lead, text, reason, said
 
 
 def test_a_form_on_a_payload_that_somebody_changed_is_409_and_keeps_what_was_typed(lead, lea):
-    letter = a_letter(payload=PAYLOAD)
+    letter = create_letter(payload=PAYLOAD)
     shown = send(lead, letter, typed("Köln"), "preview", form_of(lead.get(address("edit", letter))))
     services.edit(user=lea, dead_letter_id=letter.pk, text='{"city": "Ulm"}', reason="first", row_version=1)
 
@@ -146,7 +146,7 @@ def test_a_form_on_a_payload_that_somebody_changed_is_409_and_keeps_what_was_typ
 
 
 def test_a_note_in_between_does_not_make_a_form_stale(lead, lea):
-    letter = a_letter(payload=PAYLOAD)
+    letter = create_letter(payload=PAYLOAD)
     shown = send(lead, letter, typed("Köln"), "preview", form_of(lead.get(address("edit", letter))))
     services.change_letter(dead_letter_id=letter.pk, user=lea, changes={"owner": "lea"})
 
@@ -155,7 +155,7 @@ def test_a_note_in_between_does_not_make_a_form_stale(lead, lea):
 
 
 def test_a_letter_that_is_out_by_now_is_not_edited(lead):
-    letter = a_letter(payload=PAYLOAD)
+    letter = create_letter(payload=PAYLOAD)
     shown = send(lead, letter, typed("Köln"), "preview", form_of(lead.get(address("edit", letter))))
     recover(letter.pk, "ann")
 
@@ -169,7 +169,7 @@ def test_a_letter_that_is_out_by_now_is_not_edited(lead):
     [{"source_table": "wh_perspective_events"}, {"status": RecoveryStatus.RECOVERED}, {"envelope_bytes": 10**6}],
 )
 def test_what_is_not_edited_here_says_why_and_offers_no_form(lead, fields):
-    response = lead.get(address("edit", a_letter(**fields)))
+    response = lead.get(address("edit", create_letter(**fields)))
 
     assert response.status_code == 200
     assert "<textarea" not in response.content.decode()
@@ -178,7 +178,7 @@ def test_what_is_not_edited_here_says_why_and_offers_no_form(lead, fields):
 
 def test_a_page_lays_out_only_so_many_bytes(lead, monkeypatch):
     monkeypatch.setattr(views, "MAX_EDITED_BYTES", 10)
-    letter = a_letter(envelope_bytes=40)
+    letter = create_letter(envelope_bytes=40)
 
     content = lead.get(address("edit", letter)).content.decode()
     assert "at most 10 are edited" in content
@@ -186,7 +186,7 @@ def test_a_page_lays_out_only_so_many_bytes(lead, monkeypatch):
 
 
 def test_bytes_that_are_no_json_are_shown_as_text_to_write_anew(lead):
-    letter = a_letter(source_table="broker")
+    letter = create_letter(source_table="broker")
     DeadLetter.objects.filter(pk=letter.pk).update(envelope_raw=b"\xff<script>password=hunter2!", envelope_bytes=26)
 
     content = lead.get(address("edit", letter)).content.decode()
@@ -197,7 +197,7 @@ def test_bytes_that_are_no_json_are_shown_as_text_to_write_anew(lead):
 
 @pytest.mark.parametrize("headers", [{}, {"HX-Request": "true"}])
 def test_a_payload_that_was_edited_since_the_page_was_read_is_not_sent_unseen(page, lea, headers):
-    letter = a_letter(payload=PAYLOAD)
+    letter = create_letter(payload=PAYLOAD)
     shown = page.get(address("letter", letter)).content.decode()
     services.edit(user=lea, dead_letter_id=letter.pk, text="{}", reason="someone else", row_version=1)
     assert 'name="version" value="1"' in shown
@@ -211,7 +211,7 @@ def test_a_payload_that_was_edited_since_the_page_was_read_is_not_sent_unseen(pa
 
 
 def test_a_letter_whose_message_has_another_id_by_now_shows_both(page, lea):
-    letter = a_letter(payload=PAYLOAD)
+    letter = create_letter(payload=PAYLOAD)
     services.edit(user=lea, dead_letter_id=letter.pk, text='{"city": "Ulm"}', reason="moved", row_version=1)
     recover(letter.pk, "ann")
     sent = DeadLetter.objects.get()
@@ -226,7 +226,7 @@ def test_a_letter_whose_message_has_another_id_by_now_shows_both(page, lea):
 
 @pytest.fixture
 def edited(lea):
-    letter = a_letter(payload=PAYLOAD)
+    letter = create_letter(payload=PAYLOAD)
     for number, city in enumerate(("Köln", "Ulm"), 1):
         services.edit(user=lea, dead_letter_id=letter.pk, text=typed(city), reason=f"to {city}", row_version=number)
     return DeadLetter.objects.get()
@@ -241,7 +241,7 @@ def test_versions_are_listed_with_who_and_why(page, edited):
 
 
 def test_a_letter_that_was_never_edited_lists_no_versions(page):
-    assert "Version 1" not in page.get(address("letter", a_letter())).content.decode()
+    assert "Version 1" not in page.get(address("letter", create_letter())).content.decode()
 
 
 def test_a_version_is_compared_with_its_neighbour_or_another(page, edited):
@@ -275,7 +275,7 @@ def test_a_version_is_put_back_from_its_page(lead, edited):
 
 
 def test_a_purge_asks_first_and_needs_a_reason(lead):
-    letter = a_letter()
+    letter = create_letter()
     content = lead.get(address("purge", letter)).content.decode()
     assert "removed for good" in content
     form = form_of(lead.get(address("purge", letter)))
@@ -291,7 +291,7 @@ def test_a_purge_asks_first_and_needs_a_reason(lead):
 
 
 def test_a_purge_that_is_refused_says_why(lead):
-    letter = a_letter()
+    letter = create_letter()
     form = form_of(lead.get(address("purge", letter)))
     LegalHold.objects.create(dead_letter_id=letter.pk, reason="court", placed_by="lea")
 
@@ -304,7 +304,7 @@ def test_a_purge_that_is_refused_says_why(lead):
 
 @pytest.mark.parametrize("name", ["edit", "purge"])
 def test_a_letter_that_is_not_there_is_404(lead, name):
-    letter = a_letter()
+    letter = create_letter()
     DeadLetter.objects.all().delete()
 
     assert lead.get(address(name, letter)).status_code == 404
@@ -312,7 +312,7 @@ def test_a_letter_that_is_not_there_is_404(lead, name):
 
 
 def test_a_letter_tells_its_commands_to_those_who_may(page, lead):
-    letter = a_letter()
+    letter = create_letter()
 
     content = page.get(address("letter", letter)).content.decode()
     assert f"python manage.py dead_letters recover {letter.pk}" in content

@@ -7,7 +7,7 @@ from html import unescape
 import pytest
 
 from deadletters.models import DeadLetter, RecoveryStatus
-from tests.support.factories import NOON, a_letter
+from tests.support.factories import NOON, create_letter
 from tests.web.groups.test_group_rows import a_group
 from tests.web.letters.test_many import ask, confirm
 
@@ -23,7 +23,7 @@ def shown(response):
 
 
 def test_rows_that_no_longer_match_stay_in_their_places_with_their_new_state_for_one_look(page):
-    letters = [a_letter(dead_lettered_at=NOON - timedelta(minutes=n)) for n in range(4)]
+    letters = [create_letter(dead_lettered_at=NOON - timedelta(minutes=n)) for n in range(4)]
     picked = [letters[1].pk, letters[3].pk]
 
     done = confirm(page, ask(page, scope="picked", letter=[str(pk) for pk in picked], filter="status=open"))
@@ -38,7 +38,7 @@ def test_rows_that_no_longer_match_stay_in_their_places_with_their_new_state_for
 
 
 def test_all_that_match_are_gone_from_the_filter_and_still_on_the_page(page):
-    letters = [a_letter(dead_lettered_at=NOON - timedelta(minutes=n)) for n in range(3)]
+    letters = [create_letter(dead_lettered_at=NOON - timedelta(minutes=n)) for n in range(3)]
 
     done = confirm(page, ask(page, "give_up", scope="matching", filter="status=open"))
     after = page.get(done.headers["Location"])
@@ -48,7 +48,7 @@ def test_all_that_match_are_gone_from_the_filter_and_still_on_the_page(page):
 
 
 def test_a_later_page_of_the_list_is_the_same_page_after_it(page):
-    letters = [a_letter(dead_lettered_at=NOON - timedelta(minutes=n)) for n in range(60)]
+    letters = [create_letter(dead_lettered_at=NOON - timedelta(minutes=n)) for n in range(60)]
     first = page.get(f"{OPEN}&size=25")
     place = str(first.context["page"].next)
     second = page.get(f"{OPEN}&size=25&after={place}")
@@ -63,7 +63,7 @@ def test_a_later_page_of_the_list_is_the_same_page_after_it(page):
 
 
 def test_what_is_kept_is_of_one_page_of_the_list_only(page):
-    letter = a_letter()
+    letter = create_letter()
 
     confirm(page, ask(page, scope="picked", letter=[str(letter.pk)], filter="status=open"))
     assert shown(page.get(f"{OPEN}&type=shop.PlaceOrder")) == []
@@ -71,7 +71,7 @@ def test_what_is_kept_is_of_one_page_of_the_list_only(page):
 
 
 def test_without_script_a_row_stays_and_says_what_was_done_in_it(page):
-    letter = a_letter()
+    letter = create_letter()
     seen = {"death": "1", "version": "1", "status": "0"}
 
     here = {"Referer": f"http://testserver{OPEN}"}
@@ -84,7 +84,7 @@ def test_without_script_a_row_stays_and_says_what_was_done_in_it(page):
 
 
 def test_without_script_what_is_refused_names_the_letter_and_is_a_warning_in_its_row(page):
-    letter = a_letter(message_type="the.Row")
+    letter = create_letter(message_type="the.Row")
 
     seen = {"verb": "hold", "status": "4"}
     page.post(f"/letters/{letter.pk}/act", seen, headers={"Referer": f"http://testserver{OPEN}"})
@@ -105,7 +105,7 @@ def test_without_script_a_group_that_leaves_the_list_is_linked_in_what_is_said(p
 
 def test_of_more_letters_than_a_page_shows_each_is_found_in_the_audit(page):
     for n in range(30):
-        a_letter(dead_lettered_at=NOON - timedelta(minutes=n))
+        create_letter(dead_lettered_at=NOON - timedelta(minutes=n))
 
     done = confirm(page, ask(page, scope="matching", filter="status=open&size=25"))
     content = page.get(done.headers["Location"]).content.decode()
@@ -121,7 +121,7 @@ def test_of_more_letters_than_a_page_shows_each_is_found_in_the_audit(page):
 
 def test_notes_on_more_letters_than_a_page_shows_are_found_in_the_audit(page):
     for _ in range(26):
-        a_letter()
+        create_letter()
 
     done = confirm(page, ask(page, "note", scope="matching", filter="status=open&size=25"), value="called the bank")
     content = page.get(done.headers["Location"]).content.decode()

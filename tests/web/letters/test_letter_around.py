@@ -12,8 +12,8 @@ from deadletters.groups import rollup
 from deadletters.letters.queries import detail
 from deadletters.models import DeadLetter, DeadLetterDeath, FailureGroup, GroupFingerprint, RecoveryStatus
 from queues.models import DeliveryLogEntry, InboxMessage, PerspectiveCursor, StoredEvent, Stream
-from tests.support.factories import NOON, a_letter, a_run
-from tests.support.rows import write_row
+from tests.support.factories import NOON, create_letter, create_run
+from tests.support.rows import insert_row
 from tests.web.conftest import HTMX
 
 pytestmark = pytest.mark.django_db
@@ -35,7 +35,7 @@ def content(page, letter, **parameters):
 
 def at(position, stream, **fields):
     """Make a letter at a place of a stream."""
-    letter = a_letter(stream_id=stream, **fields)
+    letter = create_letter(stream_id=stream, **fields)
     DeadLetter.objects.filter(pk=letter.pk).update(source_row={"position": position})
     return letter
 
@@ -50,7 +50,7 @@ def test_the_stream_shows_what_stands_before_and_behind_by_position(page):
     letter = at(45, stream)
     at(60, stream, message_type="shop.M60", status=RecoveryStatus.HELD)
     for position in (50, 55, 70):
-        write_row("wh_inbox", stream_id=stream, position=position)
+        insert_row("wh_inbox", stream_id=stream, position=position)
     at(47, uuid4())
 
     found = context(page, letter)["stream"].value
@@ -89,10 +89,10 @@ def test_an_event_of_a_perspective_stands_among_the_events_that_were_applied(pag
         )
         for version in range(1, 6)
     ]
-    letter = a_letter(source_table="wh_perspective_events", perspective_name="totals", stream_id=stream)
+    letter = create_letter(source_table="wh_perspective_events", perspective_name="totals", stream_id=stream)
     DeadLetter.objects.update(source_row={"event_id": str(events[2].pk), "position": 3})
     PerspectiveCursor.objects.create(stream_id=stream, perspective_name="totals", version=4)
-    write_row("wh_perspective_events", stream_id=stream, perspective_name="totals", event_id=events[4].pk, position=5)
+    insert_row("wh_perspective_events", stream_id=stream, perspective_name="totals", event_id=events[4].pk, position=5)
 
     found = context(page, letter)["stream"].value
     assert found.place == 3
@@ -107,11 +107,11 @@ def test_a_place_that_is_none_is_said_and_breaks_nothing(page, position):
 
 
 def test_a_letter_without_a_stream_has_no_such_section(page):
-    assert 'id="stream"' not in content(page, a_letter())
+    assert 'id="stream"' not in content(page, create_letter())
 
 
 def test_the_stream_of_a_foreign_event_id_breaks_nothing(page):
-    letter = a_letter(source_table="wh_perspective_events", perspective_name="totals", stream_id=uuid4())
+    letter = create_letter(source_table="wh_perspective_events", perspective_name="totals", stream_id=uuid4())
     DeadLetter.objects.update(source_row={"event_id": "no id", "position": 3})
 
     assert context(page, letter)["stream"].value.place is None
@@ -121,10 +121,10 @@ def test_the_stream_of_a_foreign_event_id_breaks_nothing(page):
 
 
 def test_the_newest_of_the_same_fault_and_of_the_same_subject_are_shown(page):
-    same = [a_letter(error_fingerprint="a" * 16, error_fingerprint_version=2) for _ in range(8)]
-    about = [a_letter(subjects=[("order", "42")]) for _ in range(7)]
-    letter = a_letter(error_fingerprint="a" * 16, error_fingerprint_version=2, subjects=[("order", "42")])
-    a_letter(error_fingerprint="a" * 16, error_fingerprint_version=1)
+    same = [create_letter(error_fingerprint="a" * 16, error_fingerprint_version=2) for _ in range(8)]
+    about = [create_letter(subjects=[("order", "42")]) for _ in range(7)]
+    letter = create_letter(error_fingerprint="a" * 16, error_fingerprint_version=2, subjects=[("order", "42")])
+    create_letter(error_fingerprint="a" * 16, error_fingerprint_version=1)
     rollup.fold()
 
     found = context(page, letter)["similar"].value
@@ -134,8 +134,8 @@ def test_the_newest_of_the_same_fault_and_of_the_same_subject_are_shown(page):
 
 
 def test_a_letter_of_a_fault_of_its_own_and_without_a_subject_is_like_none(page):
-    a_letter(error="OSError: disk")
-    letter = a_letter(error="KeyError: map")
+    create_letter(error="OSError: disk")
+    letter = create_letter(error="KeyError: map")
 
     found = context(page, letter)["similar"].value
     assert (found.of_fault, found.about_subject) == ([], [])
@@ -145,7 +145,7 @@ def test_a_letter_of_a_fault_of_its_own_and_without_a_subject_is_like_none(page)
 
 
 def test_previous_and_next_walk_the_list_from_which_it_was_opened(page):
-    letters = [a_letter(message_type=f"shop.{'A' if n % 2 else 'B'}") for n in range(6)]
+    letters = [create_letter(message_type=f"shop.{'A' if n % 2 else 'B'}") for n in range(6)]
     wanted = [letter for letter in reversed(letters) if letter.message_type == "shop.A"]
 
     listed = page.get("/letters/", {"type": "shop.A"}).content.decode()
@@ -166,7 +166,7 @@ def test_in_a_group_of_several_fingerprints_the_nearest_of_all_of_them_are_next(
         value = f"{place % 3:016x}"
         GroupFingerprint.objects.get_or_create(fingerprint=value, version=2, defaults={"group": group})
         fingerprint = {"error_fingerprint": value, "error_fingerprint_version": 2}
-        made[place] = a_letter(dead_lettered_at=NOON + timedelta(minutes=place), **fingerprint)
+        made[place] = create_letter(dead_lettered_at=NOON + timedelta(minutes=place), **fingerprint)
 
     for place in range(1, 6):
         steps = context(page, made[place], **{"in": f"group={group.pk}"})["steps"]
@@ -174,7 +174,7 @@ def test_in_a_group_of_several_fingerprints_the_nearest_of_all_of_them_are_next(
 
 
 def test_letters_of_one_moment_are_each_met_once(page):
-    letters = {a_letter(dead_lettered_at=NOON).pk for _ in range(5)}
+    letters = {create_letter(dead_lettered_at=NOON).pk for _ in range(5)}
 
     first = page.get("/letters/").context["page"].rows[0].letter
     walked, steps = [first.pk], context(page, first, **{"in": ""})["steps"]
@@ -191,10 +191,10 @@ def test_what_no_index_finds_is_looked_for_near_the_letter_only(page, monkeypatc
     monkeypatch.setattr("deadletters.letters.queries.listing.NEAR", 2)
     monkeypatch.setattr("deadletters.letters.queries.payload_search.SEARCHED", 2)
     wanted = {"error": "KeyError: map", "cause": "terminal", "payload": '{"a": "wanted"}'}
-    first, letter = a_letter(**wanted), a_letter()
+    first, letter = create_letter(**wanted), create_letter()
     for _ in range(2):
-        a_letter()
-    far = a_letter(**wanted)
+        create_letter()
+    far = create_letter(**wanted)
 
     steps = context(page, letter, **{"in": given})["steps"]
     assert (steps.older, steps.newer) == (first.pk, None)
@@ -203,8 +203,8 @@ def test_what_no_index_finds_is_looked_for_near_the_letter_only(page, monkeypatc
 
 @pytest.mark.parametrize("given", [{}, {"in": "nonsense=1"}, {"in": "since=soon"}, {"in": "\x00"}, {"in": "a" * 9_000}])
 def test_without_a_list_there_is_no_previous_and_no_next(page, given):
-    a_letter()
-    letter = a_letter()
+    create_letter()
+    letter = create_letter()
 
     shown = page.get(address(letter), given).content.decode()
     assert 'rel="next"' not in shown
@@ -213,7 +213,7 @@ def test_without_a_list_there_is_no_previous_and_no_next(page, given):
 
 @pytest.mark.parametrize("name", ["recover", "decide", "add_note", "triage_letter"])
 def test_what_is_done_without_script_leads_back_into_the_list(page, name):
-    letter = a_letter()
+    letter = create_letter()
     form = page.get(address(letter), {"in": "status=open"}).content.decode()
     action = form.partition(f'action="{reverse(f"deadletters:{name}", args=[letter.pk])}')[2].partition('"')[0]
 
@@ -224,7 +224,7 @@ def test_what_is_done_without_script_leads_back_into_the_list(page, name):
 
 
 def test_a_group_of_many_fingerprints_is_walked_in_one_statement(page, django_assert_max_num_queries):
-    letters = [a_letter(error=f"E: {n}") for n in range(3)]
+    letters = [create_letter(error=f"E: {n}") for n in range(3)]
     rollup.fold()
     group = page.get(address(letters[0])).context["group"]
 
@@ -236,7 +236,7 @@ def test_a_group_of_many_fingerprints_is_walked_in_one_statement(page, django_as
 
 
 def test_every_run_is_found_by_going_to_older_ones_and_none_twice(page):
-    letter, now = a_letter(dead_lettered_at=timezone.now()), timezone.now()
+    letter, now = create_letter(dead_lettered_at=timezone.now()), timezone.now()
     DeliveryLogEntry.objects.bulk_create(
         DeliveryLogEntry(
             source="wh_inbox",
@@ -264,7 +264,7 @@ def test_every_run_is_found_by_going_to_older_ones_and_none_twice(page):
 
 
 def test_events_of_one_moment_are_not_parted(page):
-    letter, now = a_letter(dead_lettered_at=NOON), timezone.now()
+    letter, now = create_letter(dead_lettered_at=NOON), timezone.now()
     DeliveryLogEntry.objects.bulk_create(
         DeliveryLogEntry(source="wh_inbox", message_id=letter.source_id, attempt=n, outcome="failure", logged_at=now)
         for n in range(1, 32)
@@ -277,7 +277,7 @@ def test_events_of_one_moment_are_not_parted(page):
 
 
 def test_older_events_come_as_a_fragment_and_as_a_page(page):
-    letter = a_letter()
+    letter = create_letter()
     given = {"before": (letter.dead_lettered_at + timedelta(days=1)).isoformat()}
 
     fragment = page.get(address(letter), given, headers=HTMX).content.decode()
@@ -290,8 +290,8 @@ def test_older_events_come_as_a_fragment_and_as_a_page(page):
 
 
 def test_a_recovery_tells_its_verdict_and_leads_to_its_run(page):
-    letter = a_letter(deaths=2)
-    item = a_run([letter]).items.get()
+    letter = create_letter(deaths=2)
+    item = create_run([letter]).items.get()
     DeadLetterDeath.objects.filter(dead_letter=letter, number=1).update(
         recovery_sent_at=NOON, recovery_actor="olga", verdict="failed_again", verdict_at=NOON, recovery_item_id=item.pk
     )

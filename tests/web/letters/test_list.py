@@ -9,7 +9,7 @@ from django.test.utils import CaptureQueriesContext
 
 from deadletters.models import RecoveryStatus
 from deadletters.templatetags.deadletters import without_module
-from tests.support.factories import NOON, a_letter
+from tests.support.factories import NOON, create_letter
 from tests.support.listing import found
 from tests.web.conftest import HTMX
 
@@ -29,7 +29,7 @@ def walk(page, **parameters):
 
 
 def test_the_newest_come_first(page):
-    old, new = a_letter(dead_lettered_at=NOON), a_letter(dead_lettered_at=NOON + timedelta(seconds=1))
+    old, new = create_letter(dead_lettered_at=NOON), create_letter(dead_lettered_at=NOON + timedelta(seconds=1))
 
     assert found(page) == [new.pk, old.pk]
 
@@ -37,7 +37,7 @@ def test_the_newest_come_first(page):
 def test_pages_lose_and_repeat_nothing_with_equal_times_and_microseconds(page):
     at = NOON.replace(microsecond=123_456)
     times = [at] * 30 + [at + timedelta(microseconds=1)] * 15 + [at - timedelta(microseconds=1)] * 15
-    made = {a_letter(dead_lettered_at=moment).pk for moment in times}
+    made = {create_letter(dead_lettered_at=moment).pk for moment in times}
 
     walked = walk(page, size="25")
     assert len(walked) == 60
@@ -45,9 +45,9 @@ def test_pages_lose_and_repeat_nothing_with_equal_times_and_microseconds(page):
 
 
 def test_pages_stay_whole_while_new_letters_arrive(page):
-    first = [a_letter(dead_lettered_at=NOON + timedelta(seconds=n)).pk for n in range(30)]
+    first = [create_letter(dead_lettered_at=NOON + timedelta(seconds=n)).pk for n in range(30)]
     shown = page.get("/letters/", {"size": "25"}).context["page"]
-    a_letter(dead_lettered_at=NOON + timedelta(hours=1))
+    create_letter(dead_lettered_at=NOON + timedelta(hours=1))
 
     rest = found(page, size="25", after=str(shown.next))
     assert [row.letter.pk for row in shown.rows] + rest == first[::-1]
@@ -56,23 +56,25 @@ def test_pages_stay_whole_while_new_letters_arrive(page):
 def test_the_empty_list_says_which_kind_of_empty_it_is(page):
     assert "Nothing has died." in page.get("/letters/").content.decode()
 
-    a_letter()
+    create_letter()
     content = page.get("/letters/", {"q": "unheard of"}).content.decode()
     assert "No dead letter matches." in content
     assert "Clear the filter" in content
 
 
 def test_superseded_letters_are_not_listed(page):
-    survivor = a_letter()
-    a_letter(source_id=survivor.source_id, superseded_by=survivor.pk)
+    survivor = create_letter()
+    create_letter(source_id=survivor.source_id, superseded_by=survivor.pk)
 
     assert found(page) == [survivor.pk]
 
 
 def test_a_row_says_what_it_is_in_words(page):
-    a_letter(status=RecoveryStatus.RECOVERING, deaths=2, subjects=[("order", "42"), ("customer", "7"), ("sku", "x")])
-    a_letter(error=None, status=RecoveryStatus.PERMANENTLY_FAILED)
-    a_letter(error="")
+    create_letter(
+        status=RecoveryStatus.RECOVERING, deaths=2, subjects=[("order", "42"), ("customer", "7"), ("sku", "x")]
+    )
+    create_letter(error=None, status=RecoveryStatus.PERMANENTLY_FAILED)
+    create_letter(error="")
 
     content = page.get("/letters/").content.decode()
     for said in ("Recovering", "died 2×", "+2", "Given up", "no reason recorded", "empty reason", "Inbox"):
@@ -80,7 +82,7 @@ def test_a_row_says_what_it_is_in_words(page):
 
 
 def test_secrets_in_an_error_line_are_masked(page):
-    a_letter(error="HTTPError: https://user:hunter2@pay.example/ said no, token=abcdef123")
+    create_letter(error="HTTPError: https://user:hunter2@pay.example/ said no, token=abcdef123")
 
     content = page.get("/letters/").content.decode()
     assert "hunter2" not in content
@@ -91,7 +93,7 @@ def test_the_number_of_queries_does_not_depend_on_the_rows(page):
     counts = []
     for _ in range(2):
         for _ in range(12):
-            a_letter(subjects=[("order", "1"), ("order", "2")])
+            create_letter(subjects=[("order", "1"), ("order", "2")])
         page.get("/letters/")
         with CaptureQueriesContext(
             connection,
@@ -103,7 +105,7 @@ def test_the_number_of_queries_does_not_depend_on_the_rows(page):
 
 
 def test_the_list_reads_no_heavy_column(page):
-    a_letter()
+    create_letter()
 
     with CaptureQueriesContext(connection) as queries:
         page.get("/letters/", {"q": "no such", "subject": "order:42"})
@@ -114,7 +116,7 @@ def test_the_list_reads_no_heavy_column(page):
 
 
 def test_what_a_row_says_are_links_that_narrow_the_list(page):
-    a_letter(failure_reason=4, source_table="wh_outbox", destination="topic/eu", owner="vera")
+    create_letter(failure_reason=4, source_table="wh_outbox", destination="topic/eu", owner="vera")
 
     content = page.get("/letters/", {"q": "no such", "size": "25"}).content.decode()
     for link in ("reason=validation_error&amp;q=no+such", "source=outbox&amp;q=no+such", "owner=vera&amp;q=no+such"):
@@ -123,7 +125,7 @@ def test_what_a_row_says_are_links_that_narrow_the_list(page):
 
 
 def test_htmx_gets_the_results_only_and_a_history_restore_the_page(page):
-    a_letter()
+    create_letter()
 
     fragment = page.get("/letters/", headers=HTMX).content.decode()
     assert "<html" not in fragment
@@ -133,7 +135,7 @@ def test_htmx_gets_the_results_only_and_a_history_restore_the_page(page):
 
 
 def test_a_row_shows_the_errors_type_without_its_module_and_the_whole_line_on_hover(page):
-    a_letter(error="shop.errors.CardDeclined: 51")
+    create_letter(error="shop.errors.CardDeclined: 51")
 
     shown = page.get("/letters/").content.decode()
 

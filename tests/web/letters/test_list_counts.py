@@ -10,7 +10,7 @@ from django.utils import timezone
 
 from deadletters.letters.queries import counts, listing
 from deadletters.models import RecoveryStatus
-from tests.support.factories import NOON, a_letter
+from tests.support.factories import NOON, create_letter
 from tests.web.conftest import HTMX
 
 pytestmark = pytest.mark.django_db
@@ -19,7 +19,7 @@ pytestmark = pytest.mark.django_db
 def test_counts_are_capped(page, monkeypatch):
     monkeypatch.setattr(listing, "COUNT_CAP", 2)
     for _ in range(26):
-        a_letter()
+        create_letter()
     content = page.get("/letters/", {"reason": "unknown", "size": "25"}).content.decode()
     assert "10,000+" in content
     assert "count exactly" in content
@@ -28,8 +28,8 @@ def test_counts_are_capped(page, monkeypatch):
 def test_what_is_counted_anyway_is_exact_whatever_the_cap(page, monkeypatch):
     monkeypatch.setattr(listing, "COUNT_CAP", 2)
     for status in [RecoveryStatus.HELD] * 3 + [RecoveryStatus.PENDING]:
-        a_letter(status=status)
-    a_letter(source_table="wh_outbox")
+        create_letter(status=status)
+    create_letter(source_table="wh_outbox")
 
     def counted(**parameters):
         total = page.get("/letters/", parameters).context["counted"].value
@@ -43,7 +43,7 @@ def test_what_is_counted_anyway_is_exact_whatever_the_cap(page, monkeypatch):
 def test_a_capped_count_is_counted_to_the_end_when_asked_for(page, monkeypatch):
     monkeypatch.setattr(listing, "COUNT_CAP", 2)
     for _ in range(4):
-        a_letter()
+        create_letter()
 
     fragment = page.get("/letters/count", {"reason": "unknown"}, headers=HTMX).content.decode()
     assert "4" in fragment
@@ -57,7 +57,7 @@ def test_a_capped_count_is_counted_to_the_end_when_asked_for(page, monkeypatch):
 
 def test_a_count_that_takes_too_long_takes_no_row_with_it(page, monkeypatch):
     for _ in range(26):
-        a_letter(message_type="the.Row")
+        create_letter(message_type="the.Row")
 
     def slow(*_, **__):
         with connection.cursor() as cursor:
@@ -72,7 +72,7 @@ def test_a_count_that_takes_too_long_takes_no_row_with_it(page, monkeypatch):
 
 
 def test_rows_that_take_too_long_leave_the_search_and_say_so(page, monkeypatch):
-    a_letter(message_type="the.Row")
+    create_letter(message_type="the.Row")
 
     def slow(*_, **__):
         with connection.cursor() as cursor:
@@ -88,10 +88,10 @@ def test_rows_that_take_too_long_leave_the_search_and_say_so(page, monkeypatch):
 
 
 def test_newer_letters_are_counted_and_offered_while_the_rows_stay(page):
-    a_letter(dead_lettered_at=NOON)
+    create_letter(dead_lettered_at=NOON)
     shown = page.get("/letters/").context["page"]
     for second in (0, 1):
-        a_letter(dead_lettered_at=NOON + timedelta(seconds=second), dead_letter_id=UUID(int=2**128 - 1 - second))
+        create_letter(dead_lettered_at=NOON + timedelta(seconds=second), dead_letter_id=UUID(int=2**128 - 1 - second))
 
     content = page.get("/letters/newer", {"after": str(shown.newest)}, headers=HTMX).content.decode()
     assert "2" in content
@@ -104,19 +104,19 @@ def test_newer_letters_are_counted_and_offered_while_the_rows_stay(page):
 def test_a_letter_of_the_future_is_no_news_and_hides_none(page, others):
     now = timezone.now()
     for apart in [timedelta(days=3000), *others]:
-        a_letter(dead_lettered_at=now + apart)
+        create_letter(dead_lettered_at=now + apart)
     after = {"after": str(page.get("/letters/").context["page"].newest)}
     assert page.get("/letters/newer", after, headers=HTMX).content.strip() == b""
 
-    a_letter(dead_lettered_at=timezone.now())
+    create_letter(dead_lettered_at=timezone.now())
     response = page.get("/letters/newer", after, headers=HTMX)
     assert response.context["count"] == 1
 
 
 def test_newer_ones_are_counted_under_the_same_filter(page):
-    a_letter(dead_lettered_at=NOON, error="one")
+    create_letter(dead_lettered_at=NOON, error="one")
     shown = page.get("/letters/", {"q": "one"}).context["page"]
-    a_letter(dead_lettered_at=NOON + timedelta(seconds=1), error="two")
+    create_letter(dead_lettered_at=NOON + timedelta(seconds=1), error="two")
 
     response = page.get("/letters/newer", {"after": str(shown.newest), "q": "one"}, headers=HTMX)
     assert response.content.strip() == b""

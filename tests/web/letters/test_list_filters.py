@@ -10,7 +10,7 @@ from django.utils import timezone
 from deadletters.filters import LetterFilter
 from deadletters.letters.queries import listing
 from deadletters.models import RecoveryStatus
-from tests.support.factories import NOON, a_letter
+from tests.support.factories import NOON, create_letter
 from tests.support.listing import found
 from tests.web.conftest import HTMX
 
@@ -18,7 +18,7 @@ pytestmark = pytest.mark.django_db
 
 
 def test_a_filter_finds_its_letters_only(page):
-    wanted = a_letter(
+    wanted = create_letter(
         message_type="billing.ChargeCard",
         failure_reason=4,
         status=RecoveryStatus.HELD,
@@ -27,7 +27,7 @@ def test_a_filter_finds_its_letters_only(page):
         subjects=[("order", "42")],
         dead_lettered_at=NOON,
     )
-    a_letter(dead_lettered_at=NOON + timedelta(hours=2), subjects=[("order", "43")])
+    create_letter(dead_lettered_at=NOON + timedelta(hours=2), subjects=[("order", "43")])
 
     for parameters in (
         {"type": "billing.ChargeCard"},
@@ -45,16 +45,16 @@ def test_a_filter_finds_its_letters_only(page):
 
 def test_since_counts_back_from_now(page):
 
-    recent = a_letter(dead_lettered_at=timezone.now() - timedelta(minutes=59))
-    a_letter(dead_lettered_at=timezone.now() - timedelta(minutes=61))
+    recent = create_letter(dead_lettered_at=timezone.now() - timedelta(minutes=59))
+    create_letter(dead_lettered_at=timezone.now() - timedelta(minutes=61))
 
     assert found(page, since="1h") == [recent.pk]
 
 
 def test_letters_that_died_again_and_those_of_other_sources_and_reasons_are_found(page):
-    again = a_letter(deaths=2)
-    foreign = a_letter(source_table="their_outbox", failure_reason=4711)
-    a_letter()
+    again = create_letter(deaths=2)
+    foreign = create_letter(source_table="their_outbox", failure_reason=4711)
+    create_letter()
 
     assert found(page, again="yes") == [again.pk]
     assert found(page, source="other") == [foreign.pk]
@@ -64,16 +64,16 @@ def test_letters_that_died_again_and_those_of_other_sources_and_reasons_are_foun
 
 def test_a_text_that_is_an_id_finds_letter_message_and_stream_exactly(page):
     stream = uuid4()
-    letter = a_letter(stream_id=stream)
-    a_letter(error=f"ValueError: {letter.pk} {letter.source_id} {stream}")
+    letter = create_letter(stream_id=stream)
+    create_letter(error=f"ValueError: {letter.pk} {letter.source_id} {stream}")
 
     for identity in (letter.pk, letter.source_id, stream, stream.hex, str(stream).upper()):
         assert found(page, q=str(identity)) == [letter.pk]
 
 
 def test_like_wildcards_in_a_text_are_only_characters(page):
-    percent = a_letter(error="ValueError: 100% wrong_")
-    a_letter(error="ValueError: 1000 wrongs")
+    percent = create_letter(error="ValueError: 100% wrong_")
+    create_letter(error="ValueError: 1000 wrongs")
 
     assert found(page, q="100%") == [percent.pk]
     assert found(page, q="wrong_") == [percent.pk]
@@ -81,15 +81,15 @@ def test_like_wildcards_in_a_text_are_only_characters(page):
 
 
 def test_a_subject_may_hold_colons_and_anything_else(page):
-    letter = a_letter(subjects=[("urn:x", "1"), ("order", "a:b&c=d #<é>")])
+    letter = create_letter(subjects=[("urn:x", "1"), ("order", "a:b&c=d #<é>")])
 
     content = page.get("/letters/", {"subject": "order:a:b&c=d #<é>"})
     assert [row.letter.pk for row in content.context["page"].rows] == [letter.pk]
 
 
 def test_a_type_longer_than_its_index_is_compared_whole(page):
-    long = a_letter(message_type="t" * 300)
-    a_letter(message_type="t" * 299)
+    long = create_letter(message_type="t" * 300)
+    create_letter(message_type="t" * 299)
 
     assert found(page, type="t" * 300) == [long.pk]
 
@@ -119,7 +119,7 @@ def test_a_type_longer_than_its_index_is_compared_whole(page):
     ],
 )
 def test_what_is_not_understood_is_400_with_a_sentence_and_never_no_filter(page, query):
-    a_letter(error="must not be shown")
+    create_letter(error="must not be shown")
 
     for headers in ({}, HTMX):
         response = page.get(f"/letters/?{query}", headers=headers)
@@ -144,7 +144,7 @@ def test_the_filter_says_itself(page):
 
 
 def test_empty_fields_of_the_form_are_no_filter_and_leave_the_address(page):
-    letter = a_letter()
+    letter = create_letter()
 
     response = page.get("/letters/?q=&status=&type=&since=2400h&until=", headers=HTMX)
     assert response.headers["HX-Push-Url"] == "/letters/?since=2400h"
@@ -153,9 +153,9 @@ def test_empty_fields_of_the_form_are_no_filter_and_leave_the_address(page):
 
 def test_a_text_is_looked_for_in_the_newest_only_and_the_page_says_so(page, monkeypatch):
     monkeypatch.setattr(listing, "SEARCHED", 2)
-    a_letter(error="needle", dead_lettered_at=NOON)
+    create_letter(error="needle", dead_lettered_at=NOON)
     for _ in range(2):
-        a_letter(error="hay", dead_lettered_at=NOON + timedelta(hours=1))
+        create_letter(error="hay", dead_lettered_at=NOON + timedelta(hours=1))
 
     response = page.get("/letters/", {"q": "needle"})
     assert response.context["page"].rows == []
@@ -166,13 +166,13 @@ def test_a_text_is_looked_for_in_the_newest_only_and_the_page_says_so(page, monk
 def test_of_letters_that_died_at_once_no_more_are_looked_through(page, monkeypatch):
     monkeypatch.setattr(listing, "SEARCHED", 2)
     for _ in range(4):
-        a_letter(error="needle", dead_lettered_at=NOON)
+        create_letter(error="needle", dead_lettered_at=NOON)
     assert len(page.get("/letters/", {"q": "needle"}).context["page"].rows) == 2
 
 
 def test_a_search_is_the_whole_filter_and_leads_to_its_one_address(page):
-    wanted = a_letter(message_type="order.placed", failure_reason=4, error="boom bang")
-    a_letter(message_type="order.placed", failure_reason=4, error="hush")
+    wanted = create_letter(message_type="order.placed", failure_reason=4, error="boom bang")
+    create_letter(message_type="order.placed", failure_reason=4, error="hush")
     search = "type:order.placed boom reason:validation_error since:99d bang"
     address = "/letters/?type=order.placed&reason=validation_error&q=boom+bang&since=99d"
 
@@ -195,7 +195,7 @@ def test_a_search_is_the_whole_filter_and_leads_to_its_one_address(page):
     ],
 )
 def test_a_search_that_is_not_understood_is_400_and_stays_in_the_box(page, parameters, said):
-    a_letter(error="must not be shown")
+    create_letter(error="must not be shown")
 
     for headers in ({}, HTMX):
         response = page.get("/letters/", parameters, headers=headers)
@@ -207,7 +207,7 @@ def test_a_search_that_is_not_understood_is_400_and_stays_in_the_box(page, param
 
 
 def test_the_form_follows_a_changed_filter_and_is_left_alone_under_the_same(page):
-    a_letter()
+    create_letter()
     here = {**HTMX, "HX-Current-URL": "http://testserver/letters/?status=open&size=25"}
 
     same = page.get("/letters/", {"status": "open", "after": "20260115T120000.000000_" + "0" * 32}, headers=here)
@@ -226,9 +226,9 @@ def test_each_part_of_the_filter_is_a_chip_with_a_link_without_it(page):
 
 
 def test_letters_that_died_again_and_what_one_owns_are_lists(page):
-    again = a_letter(deaths=2)
-    mine = a_letter(owner="olga")
-    a_letter(owner="olga the other")
+    again = create_letter(deaths=2)
+    mine = create_letter(owner="olga")
+    create_letter(owner="olga the other")
 
     assert found(page, again="yes") == [again.pk]
     assert found(page, owner="olga") == [mine.pk]

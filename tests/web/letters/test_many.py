@@ -11,7 +11,7 @@ from deadletters.letters import services
 from deadletters.letters.services import bulk
 from deadletters.models import DeadLetter, Disposition, Note, OperatorAction, RecoveryRun, RecoveryStatus
 from tests.support.asking import ask, confirm, statuses
-from tests.support.factories import NOON, a_letter, a_user
+from tests.support.factories import NOON, create_letter, create_user
 
 pytestmark = pytest.mark.django_db
 
@@ -23,11 +23,11 @@ def said(page):
 
 
 def test_all_that_match_are_exactly_those_and_the_filter_survives_to_the_end(page):
-    wanted = [a_letter(message_type="a", error="needle", dead_lettered_at=NOON).pk for _ in range(5)]
-    a_letter(message_type="a", error="hay", dead_lettered_at=NOON)
-    a_letter(message_type="a", error="needle", dead_lettered_at=NOON - timedelta(days=9))
+    wanted = [create_letter(message_type="a", error="needle", dead_lettered_at=NOON).pk for _ in range(5)]
+    create_letter(message_type="a", error="hay", dead_lettered_at=NOON)
+    create_letter(message_type="a", error="needle", dead_lettered_at=NOON - timedelta(days=9))
     for _ in range(20):
-        a_letter(message_type="b", error="needle", dead_lettered_at=NOON)
+        create_letter(message_type="b", error="needle", dead_lettered_at=NOON)
     query = "type=a&q=needle&since=2026-01-14"
 
     asked = ask(page, scope="matching", filter=query)
@@ -44,7 +44,7 @@ def test_all_that_match_are_exactly_those_and_the_filter_survives_to_the_end(pag
 
 
 def test_each_letter_and_the_whole_are_audited_with_the_reason(page):
-    one, two = a_letter(), a_letter(status=HELD)
+    one, two = create_letter(), create_letter(status=HELD)
     confirm(page, ask(page, "give_up", scope="matching", filter="q=no+such"), reason="a lost cause")
 
     whole = OperatorAction.objects.get(action="triage_many")
@@ -57,7 +57,7 @@ def test_each_letter_and_the_whole_are_audited_with_the_reason(page):
 
 
 def test_no_filter_is_never_everything_unless_everything_is_said(page):
-    a_letter()
+    create_letter()
 
     for form in (
         {},
@@ -74,7 +74,7 @@ def test_no_filter_is_never_everything_unless_everything_is_said(page):
 
 @pytest.mark.parametrize("query", ["stauts=open", "status=zombie", "status=open&status=held"])
 def test_a_filter_that_is_not_understood_is_refused_and_nothing_is_done(page, query):
-    a_letter()
+    create_letter()
 
     response = ask(page, scope="matching", filter=query)
     assert response.status_code == 422
@@ -82,7 +82,7 @@ def test_a_filter_that_is_not_understood_is_refused_and_nothing_is_done(page, qu
 
 
 def test_a_run_of_everything_and_of_the_picked_takes_the_same_forms(page):
-    letter = a_letter()
+    letter = create_letter()
 
     page.post("/runs/prepare", {"scope": "everything", "filter": ""})
     page.post("/runs/prepare", {"scope": "picked", "letter": [str(letter.pk)], "filter": "status=open"})
@@ -95,8 +95,8 @@ def test_a_run_of_everything_and_of_the_picked_takes_the_same_forms(page):
 
 
 def test_who_is_picked_is_changed_and_nobody_else(page):
-    picked = [a_letter(), a_letter()]
-    a_letter()
+    picked = [create_letter(), create_letter()]
+    create_letter()
 
     asked = ask(page, scope="picked", letter=[str(each.pk) for each in picked], filter="status=open")
     response = confirm(page, asked)
@@ -105,8 +105,8 @@ def test_who_is_picked_is_changed_and_nobody_else(page):
 
 
 def test_other_letters_by_now_are_409_with_the_new_number_and_nothing_done(page):
-    a_letter()
-    gone = a_letter()
+    create_letter()
+    gone = create_letter()
     asked = ask(page, scope="matching", filter="status=open")
     DeadLetter.objects.filter(pk=gone.pk).update(recovery_status=HELD)
 
@@ -119,9 +119,9 @@ def test_other_letters_by_now_are_409_with_the_new_number_and_nothing_done(page)
 
 
 def test_letters_that_die_after_it_was_asked_are_left_out(page):
-    a_letter()
+    create_letter()
     asked = ask(page, scope="matching", filter="status=open")
-    late = a_letter(dead_lettered_at=timezone.now() + timedelta(hours=1))
+    late = create_letter(dead_lettered_at=timezone.now() + timedelta(hours=1))
 
     assert confirm(page, asked).status_code == 302
     assert DeadLetter.objects.get(pk=late.pk).recovery_status == OPEN
@@ -139,7 +139,7 @@ def test_a_frozen_filter_ends_now_or_sooner(until, ends):
 @pytest.mark.parametrize(("n", "is_typed"), [(100, False), (101, True)])
 def test_a_hundred_letters_are_confirmed_without_their_number_and_more_with_it(page, n, is_typed):
     for _ in range(n):
-        a_letter()
+        create_letter()
     asked = ask(page, scope="matching", filter="status=open")
 
     assert (f"Type how many letters they are: {n}" in asked.content.decode()) is is_typed
@@ -150,7 +150,7 @@ def test_a_hundred_letters_are_confirmed_without_their_number_and_more_with_it(p
 def test_above_the_threshold_the_number_is_typed(page, monkeypatch):
     monkeypatch.setattr(bulk, "CONFIRM_ABOVE", 1)
     for _ in range(2):
-        a_letter()
+        create_letter()
     asked = ask(page, scope="matching", filter="status=open")
     assert "Type how many letters they are: 2" in asked.content.decode()
 
@@ -166,7 +166,7 @@ def test_above_the_threshold_the_number_is_typed(page, monkeypatch):
 def test_more_than_one_call_may_triage_is_refused(page, monkeypatch):
     monkeypatch.setattr(bulk, "MAX_LETTERS", 1)
     for _ in range(2):
-        a_letter()
+        create_letter()
 
     response = ask(page, scope="matching", filter="status=open")
     assert response.status_code == 422
@@ -175,9 +175,10 @@ def test_more_than_one_call_may_triage_is_refused(page, monkeypatch):
 
 def test_letters_that_cannot_be_changed_so_are_left_alone_and_said_by_why(page):
     letters = [
-        a_letter(status=status) for status in (OPEN, HELD, RecoveryStatus.RECOVERED, RecoveryStatus.RECOVERED, GIVEN_UP)
+        create_letter(status=status)
+        for status in (OPEN, HELD, RecoveryStatus.RECOVERED, RecoveryStatus.RECOVERED, GIVEN_UP)
     ]
-    letters.append(a_letter(status=HELD, operator_disposition=Disposition.HOLD_INDEFINITELY))
+    letters.append(create_letter(status=HELD, operator_disposition=Disposition.HOLD_INDEFINITELY))
 
     confirm(page, ask(page, scope="picked", letter=[str(each.pk) for each in letters]))
     assert "Held 2 of 6 letters. Left alone: 2 recovered, 1 given up, 1 so already." in said(page)
@@ -189,7 +190,7 @@ def test_letters_that_cannot_be_changed_so_are_left_alone_and_said_by_why(page):
     [("hold", OPEN, HELD), ("release", HELD, OPEN), ("give_up", OPEN, GIVEN_UP), ("reopen", GIVEN_UP, OPEN)],
 )
 def test_each_decision_does_what_it_does_to_one_letter(page, operator, verb, before, after):
-    one, other = a_letter(status=before), a_letter(status=before)
+    one, other = create_letter(status=before), create_letter(status=before)
     changes = {"operator_disposition": bulk.next_disposition(0, bulk.DECISIONS[verb])}
     services.change_letter(dead_letter_id=other.pk, user=operator, changes=changes)
 
@@ -211,8 +212,8 @@ def test_each_decision_does_what_it_does_to_one_letter(page, operator, verb, bef
     ],
 )
 def test_after_a_decision_the_opposite_is_offered_for_exactly_what_it_changed(page, verb, before, offered, after):
-    changed = [a_letter(status=before) for _ in range(2)]
-    left = a_letter(status=RecoveryStatus.RECOVERED)
+    changed = [create_letter(status=before) for _ in range(2)]
+    left = create_letter(status=RecoveryStatus.RECOVERED)
     confirm(page, ask(page, verb, scope="picked", letter=[str(each.pk) for each in [*changed, left]]))
 
     address, words = re.search(r'href="(/letters/many[^"]*)">([^<]*)<', said(page)).groups()
@@ -224,7 +225,7 @@ def test_after_a_decision_the_opposite_is_offered_for_exactly_what_it_changed(pa
 
 
 def test_no_opposite_is_offered_where_nothing_was_decided_or_too_many_were(page, monkeypatch):
-    letter = a_letter()
+    letter = create_letter()
     picked = {"scope": "picked", "letter": [str(letter.pk)]}
     confirm(page, ask(page, "release", **picked))
     assert "/letters/many?" not in said(page)
@@ -237,10 +238,10 @@ def test_no_opposite_is_offered_where_nothing_was_decided_or_too_many_were(page,
 
 
 def test_what_somebody_decided_after_it_was_asked_is_not_decided_again(page):
-    held, free = a_letter(), a_letter()
+    held, free = create_letter(), create_letter()
     asked = ask(page, "give_up", scope="picked", letter=[str(held.pk), str(free.pk)])
     services.triage_many(
-        user=a_user("mei", "Operators"), ids=[held.pk], order=services.Order(verb="hold"), scope_words="one"
+        user=create_user("mei", "Operators"), ids=[held.pk], order=services.Order(verb="hold"), scope_words="one"
     )
 
     confirm(page, asked)
@@ -254,9 +255,9 @@ def test_what_somebody_decided_after_it_was_asked_is_not_decided_again(page):
 
 
 def test_whom_somebody_assigned_after_it_was_asked_stays_the_owner(page):
-    taken, free = a_letter(), a_letter()
+    taken, free = create_letter(), create_letter()
     asked = ask(page, "assign", scope="picked", letter=[str(taken.pk), str(free.pk)])
-    services.change_letter(dead_letter_id=taken.pk, user=a_user("mei", "Operators"), changes={"owner": "mei"})
+    services.change_letter(dead_letter_id=taken.pk, user=create_user("mei", "Operators"), changes={"owner": "mei"})
 
     confirm(page, asked, value="vera")
 
@@ -268,7 +269,7 @@ def test_whom_somebody_assigned_after_it_was_asked_stays_the_owner(page):
 
 
 def test_an_owner_is_assigned_and_a_note_written_on_each(page):
-    one, two = a_letter(owner="olga"), a_letter()
+    one, two = create_letter(owner="olga"), create_letter()
     picked = {"scope": "picked", "letter": [str(one.pk), str(two.pk)]}
 
     confirm(page, ask(page, "assign", **picked), value=" olga ")
@@ -282,7 +283,7 @@ def test_an_owner_is_assigned_and_a_note_written_on_each(page):
 
 
 def test_a_bad_owner_or_note_is_422_with_what_was_typed_and_nothing_done(page):
-    letter = a_letter()
+    letter = create_letter()
     picked = {"scope": "picked", "letter": [str(letter.pk)]}
 
     long = confirm(page, ask(page, "assign", **picked), value="x" * 151)
@@ -296,9 +297,9 @@ def test_a_bad_owner_or_note_is_422_with_what_was_typed_and_nothing_done(page):
 
 def test_letters_are_triaged_in_batches_and_the_gone_are_counted(operator, monkeypatch):
     monkeypatch.setattr(bulk, "BATCH_ROWS", 2)
-    made = [a_letter().pk for _ in range(5)]
-    survivor = a_letter()
-    superseded = a_letter(source_id=survivor.source_id, superseded_by=survivor.pk)
+    made = [create_letter().pk for _ in range(5)]
+    survivor = create_letter()
+    superseded = create_letter(source_id=survivor.source_id, superseded_by=survivor.pk)
 
     done = services.triage_many(
         user=operator, ids=[*made, superseded.pk], order=services.Order(verb="hold"), scope_words="six"
@@ -308,14 +309,14 @@ def test_letters_are_triaged_in_batches_and_the_gone_are_counted(operator, monke
 
 
 def test_it_takes_few_statements_for_many_letters(operator, django_assert_max_num_queries):
-    made = [a_letter().pk for _ in range(40)]
+    made = [create_letter().pk for _ in range(40)]
 
     with django_assert_max_num_queries(14):
         services.triage_many(user=operator, ids=made, order=services.Order(verb="hold"), scope_words="forty")
 
 
 def test_the_list_offers_it_by_right_and_without_script(page, signed_in, viewer):
-    a_letter()
+    create_letter()
 
     content = page.get("/letters/", {"status": "open"}).content.decode()
     for part in ('name="scope" value="picked" checked', 'value="matching"', 'name="filter" value="status=open"'):

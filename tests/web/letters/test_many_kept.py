@@ -9,7 +9,7 @@ from django.utils import timezone
 from deadletters.models import KeptForm, OperatorAction, RecoveryStatus
 from deadletters.web.common import keptforms
 from tests.support.asking import ask, confirm, statuses
-from tests.support.factories import a_letter, a_user
+from tests.support.factories import create_letter, create_user
 
 pytestmark = pytest.mark.django_db
 
@@ -17,7 +17,7 @@ OPEN = RecoveryStatus.PENDING
 
 
 def test_what_is_asked_for_has_an_address_to_come_back_to(page):
-    letter = a_letter()
+    letter = create_letter()
 
     answer = page.post(
         "/letters/many", {"verb": "hold", "scope": "picked", "letter": [str(letter.pk)], "reason": "why"}
@@ -32,7 +32,7 @@ def test_what_is_asked_for_has_an_address_to_come_back_to(page):
 
 
 def test_only_the_newest_of_what_was_asked_for_are_kept_and_that_is_said(page):
-    letter = a_letter()
+    letter = create_letter()
     form = {"verb": "hold", "scope": "picked", "letter": [str(letter.pk)]}
     first, *others = [page.post("/letters/many", form).headers["Location"] for _ in range(keptforms.MAX_KEPT + 1)]
 
@@ -50,7 +50,7 @@ def test_more_than_is_kept_is_refused(page):
 
 
 def test_what_was_picked_is_still_asked_after_the_session_ended(page, signed_in, operator):
-    letter = a_letter()
+    letter = create_letter()
     here = ask(page, scope="picked", letter=[str(letter.pk)], reason="a <lost> cause").redirect_chain[-1][0]
     Session.objects.all().delete()
     assert page.get(here).status_code == 302
@@ -65,16 +65,16 @@ def test_what_was_picked_is_still_asked_after_the_session_ended(page, signed_in,
 
 
 def test_what_another_person_picked_is_refused(page, signed_in):
-    here = ask(page, scope="picked", letter=[str(a_letter().pk)]).redirect_chain[-1][0]
+    here = ask(page, scope="picked", letter=[str(create_letter().pk)]).redirect_chain[-1][0]
 
-    refused = signed_in(a_user("vera", "Operators")).get(here)
+    refused = signed_in(create_user("vera", "Operators")).get(here)
     assert refused.status_code == 403
     assert "Somebody else was asked this" in refused.content.decode()
     assert "Hold 1 letter" not in refused.content.decode()
 
 
 def test_what_was_picked_long_ago_is_said_to_be_kept_no_more(page):
-    here = ask(page, scope="picked", letter=[str(a_letter().pk)]).redirect_chain[-1][0]
+    here = ask(page, scope="picked", letter=[str(create_letter().pk)]).redirect_chain[-1][0]
     KeptForm.objects.update(kept_at=timezone.now() - timedelta(hours=25))
 
     for old in (here, "/letters/many?asked=%00", "/letters/many?asked="):

@@ -5,7 +5,7 @@ from django.urls import reverse
 
 from deadletters.models import FailureGroup, GroupAlias, GroupFingerprint, OperatorAction
 from deadletters.reports import saved_views
-from tests.support.factories import a_letter, a_run
+from tests.support.factories import create_letter, create_run
 from tests.web.groups.test_group_rows import a_group
 from tests.web.letters.test_many import ask
 
@@ -57,14 +57,14 @@ def test_a_fingerprint_is_named_with_its_fault_and_one_of_no_group_alone(page, g
 
 
 def test_a_merged_group_is_named_by_the_one_that_took_its_place(page, group):
-    old = a_letter().pk
+    old = create_letter().pk
     GroupAlias.objects.create(alias=old, group=group)
 
     assert "of group “CardDeclined" in words_of(page.get(f"/letters/?group={old}"))
 
 
 def test_an_unknown_group_keeps_its_id(page):
-    unknown = a_letter().pk
+    unknown = create_letter().pk
 
     assert f"of group {unknown}" in words_of(page.get(f"/letters/?group={unknown}"))
 
@@ -89,7 +89,7 @@ def test_a_run_of_a_fingerprint_is_named_after_its_fault(page, group):
 
 
 def test_a_letter_in_the_list_of_a_group_and_a_saved_view_name_it(page, operator, group):
-    letter = a_letter(error=f"shop.{group.title}: gone")
+    letter = create_letter(error=f"shop.{group.title}: gone")
     view = saved_views.save(user=operator, name="mine", query=f"group={group.pk}", is_shared=False)
 
     crumbs = page.get(reverse("deadletters:letter", args=[letter.pk]), {"in": f"group={group.pk}"})
@@ -98,8 +98,8 @@ def test_a_letter_in_the_list_of_a_group_and_a_saved_view_name_it(page, operator
 
 
 def test_the_audit_of_a_run_and_of_a_letter_names_them(page):
-    letter = a_letter(message_type="shop.Pay")
-    run = a_run([letter])
+    letter = create_letter(message_type="shop.Pay")
+    run = create_run([letter])
     OperatorAction.objects.create(actor="olga", action="note", dead_letter_id=letter.pk)
 
     assert "on letter shop.Pay" in words_of(page.get(f"/audit/?letter={letter.pk}"))

@@ -8,7 +8,7 @@ from deadletters.letters.queries import counts, listing
 from deadletters.models import RecoveryRun, RecoveryStatus
 from deadletters.recovery.queries import preview
 from deadletters.web.recovery import views
-from tests.support.factories import a_letter, a_run
+from tests.support.factories import create_letter, create_run
 from tests.web.conftest import HTMX
 from tests.web.groups.test_group_rows import a_group
 from tests.web.letters.test_many import ask, confirm
@@ -44,7 +44,7 @@ def button(response, words):
 @pytest.mark.parametrize("size", ["25", ""])
 def test_the_list_recovers_what_is_open_or_held(page, query, words, size, monkeypatch):
     for status in EACH:
-        a_letter(status=status)
+        create_letter(status=status)
     if not size:  # counted, not taken from the rows of the only page
         monkeypatch.setattr("deadletters.web.letters.listing._whole", lambda *_: None)
 
@@ -52,7 +52,7 @@ def test_the_list_recovers_what_is_open_or_held(page, query, words, size, monkey
 
 
 def test_what_cannot_go_is_offered_to_nobody(page):
-    a_letter(status=RecoveryStatus.PERMANENTLY_FAILED)
+    create_letter(status=RecoveryStatus.PERMANENTLY_FAILED)
 
     offered = button(page.get("/letters/?status=given_up"), "Recover all that match: none is open or held")
     assert "disabled" in offered
@@ -64,7 +64,7 @@ def test_where_not_all_were_counted_it_is_at_least_so_many(page, monkeypatch):
     monkeypatch.setattr("deadletters.templatetags.lists.COUNT_CAP", 2)
     monkeypatch.setattr("deadletters.web.letters.listing._whole", lambda *_: None)
     for _ in range(4):
-        a_letter()
+        create_letter()
 
     content = text_of(page.get("/letters/?type=shop.PlaceOrder"))
     assert "Recover all that match: 2+…" in content
@@ -76,7 +76,7 @@ def test_of_more_than_are_looked_at_it_is_the_most_that_can_go(page, monkeypatch
     monkeypatch.setattr(counts, "AMONG", 1)
     monkeypatch.setattr("deadletters.web.letters.listing._whole", lambda *_: None)
     for status in (RecoveryStatus.PENDING, RecoveryStatus.RECOVERED):
-        a_letter(status=status)
+        create_letter(status=status)
 
     assert "Recover all that match: up to 2…" in text_of(page.get("/letters/?type=shop.PlaceOrder"))
     assert "Recover all that match: 1…" in text_of(page.get("/letters/?type=shop.PlaceOrder&status=open"))
@@ -87,7 +87,7 @@ def test_where_counting_took_too_long_the_button_says_that_it_is_not_known(page,
 
     slow = Region(name="letters_count", value=None, trouble=Trouble.SLOW)
     monkeypatch.setattr("deadletters.web.letters.listing._whole", lambda *_: slow)
-    a_letter()
+    create_letter()
 
     assert "Recover all that match, not counted…" in text_of(page.get("/letters/?status=open"))
 
@@ -95,7 +95,7 @@ def test_where_counting_took_too_long_the_button_says_that_it_is_not_known(page,
 def test_a_group_and_a_subject_recover_what_is_open_or_held(page):
     group = a_group(subjects=[("order", "42")])
     for status in EACH[1:]:
-        a_letter(error=f"shop.{group.title}: gone", status=status, subjects=[("order", "42")])
+        create_letter(error=f"shop.{group.title}: gone", status=status, subjects=[("order", "42")])
     rollup.fold()
 
     assert "Recover the group: 3…" in text_of(page.get(reverse("deadletters:group", args=[group.pk])))
@@ -108,8 +108,8 @@ def test_a_group_and_a_subject_recover_what_is_open_or_held(page):
 )
 def test_the_last_button_names_both_numbers_where_some_are_left_alone(page, verb, said):
     for status in EACH:
-        a_letter(status=status)
-    a_letter(status=RecoveryStatus.HELD, operator_disposition=2)
+        create_letter(status=status)
+    create_letter(status=RecoveryStatus.HELD, operator_disposition=2)
 
     ids = [str(pk) for pk in listing.DeadLetter.objects.values_list("pk", flat=True)]
     asked = ask(page, verb, scope="picked", letter=ids)
@@ -119,7 +119,7 @@ def test_the_last_button_names_both_numbers_where_some_are_left_alone(page, verb
 
 
 def test_a_verb_that_changes_nothing_cannot_be_confirmed(page):
-    letter = a_letter(status=RecoveryStatus.RECOVERED)
+    letter = create_letter(status=RecoveryStatus.RECOVERED)
 
     asked = ask(page, "give_up", scope="picked", letter=[str(letter.pk)])
     assert "disabled" in button(asked, "0 of 1 letter")
@@ -127,7 +127,7 @@ def test_a_verb_that_changes_nothing_cannot_be_confirmed(page):
 
 def test_a_long_run_names_the_most_until_it_is_known_how_many_would_go(page, monkeypatch):
     monkeypatch.setattr(views, "INLINE", 1)
-    run = a_run([a_letter(), a_letter(status=RecoveryStatus.HELD, operator_disposition=2)])
+    run = create_run([create_letter(), create_letter(status=RecoveryStatus.HELD, operator_disposition=2)])
     here = reverse("deadletters:run", args=[run.pk])
 
     assert "Recover up to 2 letters" in text_of(page.get(here))
@@ -140,7 +140,7 @@ def test_a_long_run_names_the_most_until_it_is_known_how_many_would_go(page, mon
 
 def test_who_may_not_recover_gets_no_button_with_the_preview(signed_in, viewer, monkeypatch):
     monkeypatch.setattr(views, "INLINE", 1)
-    run = a_run([a_letter(), a_letter()])
+    run = create_run([create_letter(), create_letter()])
 
     seen = text_of(signed_in(viewer).get(reverse("deadletters:run_preview", args=[run.pk]), headers=HTMX))
     assert "What would be sent" in seen

@@ -4,7 +4,7 @@ import pytest
 
 from deadletters.groups import rollup
 from deadletters.models import DeadLetter, FailureGroup
-from tests.support.factories import a_letter, a_user
+from tests.support.factories import create_letter, create_user
 from tests.support.urls import address
 from tests.web.conftest import HTMX
 
@@ -13,7 +13,7 @@ pytestmark = pytest.mark.django_db
 
 @pytest.fixture
 def group():
-    a_letter()
+    create_letter()
     rollup.fold()
     return FailureGroup.objects.get()
 
@@ -24,8 +24,8 @@ def assign(page, group, owner, **headers):
 
 
 def test_those_who_may_triage_are_offered(page, viewer, stranger):
-    a_user("root", is_superuser=True)
-    a_user("gone", "Operators", is_active=False)
+    create_user("root", is_superuser=True)
+    create_user("gone", "Operators", is_active=False)
 
     assert page.get(address("people"), headers=HTMX).content.decode().split("\n")[0] == (
         '<option value="olga"></option><option value="root"></option>'

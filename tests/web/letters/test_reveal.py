@@ -9,7 +9,7 @@ from django.urls import reverse
 from deadletters.core.exceptions import BadChange
 from deadletters.letters import services
 from deadletters.models import DeadLetter, KeptForm, OperatorAction
-from tests.support.factories import a_letter, a_user
+from tests.support.factories import create_letter, create_user
 from tests.web.conftest import HTMX
 
 pytestmark = pytest.mark.django_db
@@ -26,12 +26,12 @@ METADATA = {"headers": {"Authorization": "Basic c2VjcmV0", "x-trace": "1"}}
 @pytest.fixture
 def letter():
     text = json.dumps(PAYLOAD).replace("0.1,", "0.10000000000000001,")
-    return a_letter(payload=text, metadata=json.dumps(METADATA))
+    return create_letter(payload=text, metadata=json.dumps(METADATA))
 
 
 @pytest.fixture
 def lead(signed_in):
-    return signed_in(a_user("lea", "Leads"))
+    return signed_in(create_user("lea", "Leads"))
 
 
 def address(letter):
@@ -68,7 +68,7 @@ def test_the_address_of_a_value_shows_it_once_and_to_its_person_only(lead, signe
     here = lead.post(address(letter), sent).headers["Location"]
     assert "password" not in here
 
-    for browser in (signed_in(a_user("vera", "Leads")), lead):
+    for browser in (signed_in(create_user("vera", "Leads")), lead):
         seen = browser.get(here)
         assert ("hunter2" in seen.content.decode()) == (browser is lead)
     again = lead.get(here)
@@ -134,7 +134,10 @@ def test_a_value_that_cannot_be_written_down_is_not_revealed(letter, monkeypatch
 
     with pytest.raises(RuntimeError), transaction.atomic():
         services.reveal(
-            dead_letter_id=letter.pk, user=a_user("lea", "Leads"), field="payload:/card/pin", reason="the bank asks"
+            dead_letter_id=letter.pk,
+            user=create_user("lea", "Leads"),
+            field="payload:/card/pin",
+            reason="the bank asks",
         )
 
 
@@ -148,7 +151,7 @@ def test_who_may_not_reveal_is_offered_nothing(page, letter):
 
 def test_a_hostile_value_is_characters(lead):
     hostile = "<script>alert(1)</script>\x1b[31m"
-    letter = a_letter(payload=json.dumps({"password": hostile, "secret": {"<u>": [hostile]}}))
+    letter = create_letter(payload=json.dumps({"password": hostile, "secret": {"<u>": [hostile]}}))
 
     for field in ("payload:/password", "payload:/secret", "bytes"):
         for headers in ({}, HTMX):
@@ -160,7 +163,7 @@ def test_a_hostile_value_is_characters(lead):
 
 
 def test_the_exact_bytes_are_dumped_where_they_are_kept(lead):
-    letter = a_letter()
+    letter = create_letter()
     DeadLetter.objects.update(envelope_raw=b'\x00\xff{"n":1}' + b"x" * 5_000)
 
     shown = lead.post(address(letter), {"field": "bytes", "reason": "x"}, follow=True).content.decode()
@@ -171,7 +174,7 @@ def test_the_exact_bytes_are_dumped_where_they_are_kept(lead):
 
 @pytest.mark.parametrize("raw", [b"\xff\xfe", b"{", b"[" * 500 + b"]" * 500])
 def test_a_payload_that_cannot_be_read_says_so(lead, raw):
-    letter = a_letter()
+    letter = create_letter()
     DeadLetter.objects.update(envelope_raw=raw)
 
     response = lead.post(address(letter), {"field": "payload:/card", "reason": "x"})
@@ -184,5 +187,8 @@ def test_a_large_payload_is_not_read_for_one_value(letter, monkeypatch):
 
     with pytest.raises(BadChange, match="too large"):
         services.reveal(
-            dead_letter_id=letter.pk, user=a_user("lea", "Leads"), field="payload:/card/pin", reason="the bank asks"
+            dead_letter_id=letter.pk,
+            user=create_user("lea", "Leads"),
+            field="payload:/card/pin",
+            reason="the bank asks",
         )

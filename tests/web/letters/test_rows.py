@@ -8,7 +8,7 @@ from django.contrib.auth.models import Permission
 
 from deadletters.letters import services
 from deadletters.models import DeadLetter, Disposition, OperatorAction, RecoveryStatus
-from tests.support.factories import a_letter, a_user
+from tests.support.factories import create_letter, create_user
 from tests.web.conftest import HTMX
 
 pytestmark = pytest.mark.django_db
@@ -33,7 +33,7 @@ def press(page, shown, letter, verb):
 
 
 def test_a_recovered_row_stays_recovering_and_watches_for_its_verdict(page):
-    letter = a_letter(message_type="the.Row")
+    letter = create_letter(message_type="the.Row")
 
     response = act(page, letter, "recover")
     content = response.content.decode()
@@ -54,7 +54,7 @@ def test_a_recovered_row_stays_recovering_and_watches_for_its_verdict(page):
     ],
 )
 def test_a_decision_in_a_row_shows_its_new_state_and_is_audited(page, status, verb, after, said):
-    letter = a_letter(status=status)
+    letter = create_letter(status=status)
 
     response = act(page, letter, verb)
     assert said in response.content.decode()
@@ -63,7 +63,7 @@ def test_a_decision_in_a_row_shows_its_new_state_and_is_audited(page, status, ve
 
 
 def test_who_comes_second_gets_409_and_the_row_as_it_is(page):
-    letter = a_letter(status=RecoveryStatus.RECOVERED)
+    letter = create_letter(status=RecoveryStatus.RECOVERED)
 
     second = act(page, letter, "recover")
     stale = act(page, letter, "hold", status="0")
@@ -78,8 +78,8 @@ def test_who_comes_second_gets_409_and_the_row_as_it_is(page):
 
 
 def test_a_decision_after_somebody_recovered_it_says_who_and_when(page):
-    letter = a_letter()
-    services.recover(dead_letter_id=letter.pk, user=a_user("mei", "Operators"))
+    letter = create_letter()
+    services.recover(dead_letter_id=letter.pk, user=create_user("mei", "Operators"))
 
     assert "Already recovering, by mei at " in act(page, letter, "hold").content.decode()
 
@@ -89,9 +89,9 @@ def test_a_decision_after_somebody_recovered_it_says_who_and_when(page):
     ("theirs", "verb"), [(["hold"], "recover"), (["hold", "release"], "recover"), (["hold", "release"], "give_up")]
 )
 def test_what_somebody_decided_after_the_page_was_read_wins(page, where, theirs, verb):
-    letter = a_letter(message_type="the.Row")
+    letter = create_letter(message_type="the.Row")
     shown = page.get(where.format(letter.pk)).content.decode()
-    mei = a_user("mei", "Operators")
+    mei = create_user("mei", "Operators")
     for decision in theirs:
         services.triage_many(user=mei, ids=[letter.pk], order=services.Order(verb=decision), scope_words="one")
     before = DeadLetter.objects.get()
@@ -105,7 +105,7 @@ def test_what_somebody_decided_after_the_page_was_read_wins(page, where, theirs,
 
 
 def test_a_hold_of_the_group_after_the_page_was_read_wins_too(page):
-    letter = a_letter()
+    letter = create_letter()
     shown = page.get("/letters/").content.decode()
     DeadLetter.objects.update(recovery_status=2, operator_disposition=2, held_by_group=uuid4())
 
@@ -114,7 +114,7 @@ def test_a_hold_of_the_group_after_the_page_was_read_wins_too(page):
 
 
 def test_without_script_an_action_leads_back_to_the_list_and_says_what_was_done(page):
-    letter = a_letter()
+    letter = create_letter()
 
     response = act(page, letter, "hold", headers=HERE)
     assert (response.status_code, response.headers["Location"]) == (302, "/letters/?status=open&q=no+such")
@@ -122,14 +122,14 @@ def test_without_script_an_action_leads_back_to_the_list_and_says_what_was_done(
 
 
 def test_links_of_a_row_that_was_renewed_go_on_with_the_filter_of_its_list(page):
-    letter = a_letter(source_table="wh_inbox")
+    letter = create_letter(source_table="wh_inbox")
 
     content = act(page, letter, "hold", headers=HTMX | {"HX-Current-URL": HERE["Referer"]}).content.decode()
     assert "/letters/?status=open&amp;source=inbox&amp;q=no+such" in content
 
 
 def test_a_row_that_did_not_change_is_not_sent_again(page):
-    letter = a_letter(status=RecoveryStatus.RECOVERING)
+    letter = create_letter(status=RecoveryStatus.RECOVERING)
     address = f"/letters/{letter.pk}/row"
 
     assert page.get(address, {"seen": "1"}, headers=HTMX).status_code == 204
@@ -139,7 +139,7 @@ def test_a_row_that_did_not_change_is_not_sent_again(page):
 
 
 def test_of_picked_letters_the_rows_come_whose_state_is_another(page):
-    same, held, gone = a_letter(), a_letter(status=RecoveryStatus.HELD), uuid4()
+    same, held, gone = create_letter(), create_letter(status=RecoveryStatus.HELD), uuid4()
 
     def look(**seen):
         picks = ".".join(f"{letter_id.hex}{status}" for letter_id, status in seen.values())
@@ -153,7 +153,7 @@ def test_of_picked_letters_the_rows_come_whose_state_is_another(page):
 
 
 def test_an_unknown_verb_is_400_and_a_letter_that_is_gone_404(page):
-    letter = a_letter()
+    letter = create_letter()
     assert act(page, letter, "burn").status_code == 400
     letter.superseded_by = letter.pk
     letter.save(update_fields=["superseded_by"])
@@ -169,7 +169,7 @@ def test_an_unknown_verb_is_400_and_a_letter_that_is_gone_404(page):
     ],
 )
 def test_each_verb_needs_its_own_right(signed_in, right, verb, other, after):
-    user, letter = a_user("rita", "Viewers"), a_letter()
+    user, letter = create_user("rita", "Viewers"), create_letter()
     user.user_permissions.add(Permission.objects.get(codename=right))
     browser = signed_in(user)
 
@@ -181,7 +181,7 @@ def test_each_verb_needs_its_own_right(signed_in, right, verb, other, after):
 
 
 def test_who_lacks_the_right_learns_nothing_of_the_letter_not_even_that_it_changed_or_is_gone(signed_in):
-    user, letter = a_user("rita", "Viewers"), a_letter(status=RecoveryStatus.HELD)
+    user, letter = create_user("rita", "Viewers"), create_letter(status=RecoveryStatus.HELD)
     user.user_permissions.add(Permission.objects.get(codename="recover"))
     browser = signed_in(user)
 
@@ -192,8 +192,8 @@ def test_who_lacks_the_right_learns_nothing_of_the_letter_not_even_that_it_chang
 
 
 def test_a_row_offers_what_may_be_done_by_whom(page, signed_in, viewer):
-    a_letter()
-    a_letter(status=RecoveryStatus.RECOVERED)
+    create_letter()
+    create_letter(status=RecoveryStatus.RECOVERED)
 
     shown = page.get("/letters/").content.decode()
     in_menu = [shown.count(f'class="link" name="verb" value="{verb}"') for verb in ("hold", "give_up", "release")]
@@ -218,14 +218,14 @@ def test_a_row_offers_what_may_be_done_by_whom(page, signed_in, viewer):
     ],
 )
 def test_a_row_says_in_words_what_was_decided_and_by_whom_it_is_looked_after(page, fields, said):
-    a_letter(**fields)
+    create_letter(**fields)
 
     assert said in page.get("/letters/").content.decode()
 
 
 def test_letters_of_any_source_are_one_list(page):
     for source in ("wh_inbox", "wh_outbox", "wh_perspective_events", "broker", "a_foreign_table"):
-        a_letter(source_table=source)
+        create_letter(source_table=source)
 
     content = page.get("/letters/").content.decode()
     for name in ("Inbox", "Outbox", "Perspectives", "Broker", "a_foreign_table"):

@@ -5,7 +5,7 @@ import pytest
 from deadletters.audit.descriptions import describe
 from deadletters.models import OperatorAction, SavedView
 from deadletters.reports import saved_views
-from tests.support.factories import a_letter, a_user
+from tests.support.factories import create_letter, create_user
 
 pytestmark = pytest.mark.django_db
 
@@ -26,8 +26,8 @@ USUAL = ["All", "Open", "Held", "Recovering", "Failed again", "Mine"]
 
 
 def test_everybody_has_the_usual_views_and_mine_is_what_one_owns(page):
-    mine = a_letter(owner="olga")
-    a_letter(deaths=2)
+    mine = create_letter(owner="olga")
+    create_letter(deaths=2)
 
     assert names(page) == USUAL
     shown = page.get(f"/letters/?{tabs(page).tabs[-1].query}").context["page"]
@@ -66,7 +66,7 @@ def test_what_has_a_tab_is_not_offered_to_be_saved(page):
 def test_others_see_what_is_shared_and_change_nothing_of_it(page, signed_in):
     save(page, name="for all", shared="yes")
     save(page, name="for me", query="q=me")
-    vera = signed_in(a_user("vera", "Operators"))
+    vera = signed_in(create_user("vera", "Operators"))
     shared, own = SavedView.objects.get(is_shared=True), SavedView.objects.get(is_shared=False)
 
     assert names(vera) == [*USUAL, "for all"]
@@ -112,7 +112,7 @@ def test_what_cannot_be_kept_is_422_with_what_was_typed(page, form, said):
 def test_two_people_may_use_one_name(page, signed_in):
     save(page)
 
-    assert save(signed_in(a_user("vera", "Operators"))).status_code == 302
+    assert save(signed_in(create_user("vera", "Operators"))).status_code == 302
 
 
 def test_one_keeps_a_bounded_number_of_views(page, monkeypatch):

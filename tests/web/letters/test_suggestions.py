@@ -7,7 +7,7 @@ import pytest
 from deadletters.groups import rollup
 from deadletters.models import Generation
 from deadletters.reports import autocomplete
-from tests.support.factories import a_letter
+from tests.support.factories import create_letter
 from tests.web.conftest import HTMX
 
 pytestmark = pytest.mark.django_db
@@ -41,8 +41,8 @@ def test_values_that_are_known_without_looking(page):
 
 def test_values_in_use_hold_what_is_typed_those_that_begin_with_it_first(page):
     for name in ("shop.Charge", "billing.ChargeCard", "Charge.Back"):
-        a_letter(message_type=name, error=f"ValueError: {name}", destination="topic/eu", source_table="wh_outbox")
-    a_letter(owner="vera", subjects=[("order", "1")])
+        create_letter(message_type=name, error=f"ValueError: {name}", destination="topic/eu", source_table="wh_outbox")
+    create_letter(owner="vera", subjects=[("order", "1")])
     Generation.objects.create(service="shop", build="2026.1")
     rollup.fold()
 
@@ -56,7 +56,7 @@ def test_values_in_use_hold_what_is_typed_those_that_begin_with_it_first(page):
 
 
 def test_a_value_with_spaces_is_suggested_in_quotation_marks_and_goes_on_within_them(page):
-    a_letter(message_type="order placed")
+    create_letter(message_type="order placed")
     rollup.fold()
 
     assert suggested(page, "type:ord") == ["type:&quot;order placed&quot;"]
@@ -64,9 +64,9 @@ def test_a_value_with_spaces_is_suggested_in_quotation_marks_and_goes_on_within_
 
 
 def test_nothing_that_holds_a_secret_or_cannot_be_typed_is_suggested(page):
-    a_letter(message_type="https://user:hunter2@x.example/")
-    a_letter(message_type="x\x01y", error="ValueError: other")
-    a_letter(message_type="z" * 300, error="ValueError: third")
+    create_letter(message_type="https://user:hunter2@x.example/")
+    create_letter(message_type="x\x01y", error="ValueError: other")
+    create_letter(message_type="z" * 300, error="ValueError: third")
     rollup.fold()
 
     assert suggested(page, "type:") == []

@@ -4,7 +4,7 @@ import pytest
 
 from deadletters.letters import services
 from deadletters.models import OperatorAction, RecoveryStatus
-from tests.support.factories import a_letter
+from tests.support.factories import create_letter
 from tests.support.urls import address
 from tests.web.conftest import HTMX
 
@@ -36,7 +36,7 @@ def seen(page, letter):
 @pytest.mark.parametrize("by", ["a person", "its policy"])
 def test_a_decision_is_taken_and_kept(page, before, decision, after, decided, by):
     dispositions = {RecoveryStatus.HELD: 2, RecoveryStatus.PERMANENTLY_FAILED: 3} if by == "a person" else {}
-    letter = a_letter(status=before, operator_disposition=dispositions.get(before, 0))
+    letter = create_letter(status=before, operator_disposition=dispositions.get(before, 0))
 
     assert f'value="{decision}"' in page.get(address("letter", letter)).content.decode()
     assert decide(page, letter, decision).headers["Location"] == address("letter", letter)
@@ -48,7 +48,7 @@ def test_a_decision_is_taken_and_kept(page, before, decision, after, decided, by
 
 @pytest.mark.parametrize("headers", [{}, HTMX])
 def test_a_decision_on_a_letter_in_another_state_is_409_and_does_nothing(page, headers):
-    letter = a_letter(status=RecoveryStatus.RECOVERED)
+    letter = create_letter(status=RecoveryStatus.RECOVERED)
 
     response = page.post(address("decide", letter), {"decision": "hold", "status": "0"}, headers=headers)
     assert response.status_code == 409
@@ -57,7 +57,7 @@ def test_a_decision_on_a_letter_in_another_state_is_409_and_does_nothing(page, h
 
 
 def test_a_recovered_letter_offers_no_decision_and_takes_none(page):
-    letter = a_letter(status=RecoveryStatus.RECOVERED)
+    letter = create_letter(status=RecoveryStatus.RECOVERED)
 
     assert 'name="decision"' not in page.get(address("letter", letter)).content.decode()
     assert decide(page, letter, "give_up").status_code == 409
@@ -65,11 +65,11 @@ def test_a_recovered_letter_offers_no_decision_and_takes_none(page):
 
 
 def test_an_unknown_decision_is_400(page):
-    assert decide(page, a_letter(), "explode").status_code == 400
+    assert decide(page, create_letter(), "explode").status_code == 400
 
 
 def test_a_decision_by_htmx_answers_with_state_and_timeline(page):
-    content = decide(page, a_letter(), "hold", **HTMX).content.decode()
+    content = decide(page, create_letter(), "hold", **HTMX).content.decode()
 
     assert "<html" not in content
     assert "Held" in content
@@ -77,7 +77,7 @@ def test_a_decision_by_htmx_answers_with_state_and_timeline(page):
 
 
 def test_the_form_is_saved_and_shown(page):
-    letter = a_letter(destination="https://u:hunter2@crm.example/", perspective_name="orders")
+    letter = create_letter(destination="https://u:hunter2@crm.example/", perspective_name="orders")
     sent = {"seen": seen(page, letter), "owner": "vera", "quiet_until": "2030-01-31T12:00", "reason": "asked her"}
 
     assert page.post(address("triage_letter", letter), sent).headers["Location"] == address("letter", letter)
@@ -92,7 +92,7 @@ def test_the_form_is_saved_and_shown(page):
 
 @pytest.mark.parametrize("headers", [{}, HTMX])
 def test_a_form_that_cannot_be_kept_is_422_with_what_was_typed(page, headers):
-    letter = a_letter()
+    letter = create_letter()
     sent = {"seen": seen(page, letter), "owner": "vera", "quiet_until": "soon"}
 
     response = page.post(address("triage_letter", letter), sent, headers=headers)
@@ -104,7 +104,7 @@ def test_a_form_that_cannot_be_kept_is_422_with_what_was_typed(page, headers):
 
 @pytest.mark.parametrize("headers", [{}, HTMX])
 def test_a_form_is_out_of_date_by_another_person_but_not_by_a_recovery(page, operator, headers):
-    letter = a_letter()
+    letter = create_letter()
     filled = seen(page, letter)
     page.post(address("recover", letter))
     sent = {"seen": filled, "owner": "vera"}
@@ -120,7 +120,7 @@ def test_a_form_is_out_of_date_by_another_person_but_not_by_a_recovery(page, ope
 
 @pytest.mark.parametrize("owner", ["<img src=x onerror=alert(1)>", '"><script>alert(1)</script>'])
 def test_hostile_owners_are_characters(page, owner):
-    letter = a_letter(owner=owner, quiet_until_generation=owner, destination=owner)
+    letter = create_letter(owner=owner, quiet_until_generation=owner, destination=owner)
 
     content = page.get(address("letter", letter)).content.decode()
     assert "<img src=x" not in content
@@ -128,10 +128,10 @@ def test_hostile_owners_are_characters(page, owner):
 
 
 def test_letters_are_found_by_what_triage_wrote(page):
-    mine = a_letter(
+    mine = create_letter(
         owner="vera", operator_disposition=2, status=RecoveryStatus.HELD, destination="crm", cause="terminal"
     )
-    other = a_letter(perspective_name="orders", generation="build-9")
+    other = create_letter(perspective_name="orders", generation="build-9")
 
     def found(**parameters):
         return [row.letter.pk for row in page.get("/letters/", parameters).context["page"].rows]

@@ -10,7 +10,7 @@ from deadletters.filters import StreamFilter
 from deadletters.models import OperatorAction
 from deadletters.operations.queries import streams
 from queues.models import Stream
-from tests.support.rows import write_row
+from tests.support.rows import insert_row
 from tests.support.waiting import a_held_stream, at
 from tests.web.conftest import HTMX
 
@@ -20,8 +20,8 @@ pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("woken")]
 def test_a_held_stream_is_listed_with_its_letter_and_what_waits_behind_it(page):
     letter = a_held_stream(error="CardDeclined: no funds")
     for _ in range(3):
-        write_row("wh_inbox", stream_id=UUID(int=1))
-    write_row("wh_outbox", stream_id=UUID(int=1))
+        insert_row("wh_inbox", stream_id=UUID(int=1))
+    insert_row("wh_outbox", stream_id=UUID(int=1))
 
     answer = page.get("/queues/streams/")
     (row,) = answer.context["rows"]
@@ -34,7 +34,7 @@ def test_what_waits_behind_a_letter_is_counted_up_to_a_cap(page, monkeypatch):
     monkeypatch.setattr(streams, "MAX_BEHIND", 2)
     a_held_stream()
     for _ in range(4):
-        write_row("wh_inbox", stream_id=UUID(int=1))
+        insert_row("wh_inbox", stream_id=UUID(int=1))
 
     (row,) = page.get("/queues/streams/").context["rows"]
     assert (row.behind, row.is_capped) == (3, True)

@@ -13,8 +13,8 @@ from deadletters.filters import InboxFilter
 from deadletters.operations.queries import depth, messages, workers
 from queues.core.sources import STOPPED_UNTIL
 from queues.models import Destination, InboxMessage, ServiceInstance, SourcePause, Stream
-from tests.support.factories import a_letter
-from tests.support.rows import write_row
+from tests.support.factories import create_letter
+from tests.support.rows import insert_row
 from tests.support.waiting import WORKER, a_message, address, at, lease
 from tests.web.conftest import HTMX
 
@@ -24,7 +24,7 @@ pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("woken")]
 def of_each_state():
     """Write a message in each state; return id by state."""
     ServiceInstance.objects.create(instance_id=WORKER, service_name="shop", host_name="host-a", process_id=4711)
-    letter = a_letter(stream_id=UUID(int=2))
+    letter = create_letter(stream_id=UUID(int=2))
     Stream.objects.create(queue="wh_inbox", stream_id=UUID(int=1), due_at=at(minutes=-1), **lease())
     Stream.objects.create(queue="wh_inbox", stream_id=UUID(int=2), due_at=STOPPED_UNTIL, held_by=letter.pk)
     SourcePause.objects.create(source="wh_inbox", kind="type", value="paused.Type", paused_by="lea")
@@ -109,8 +109,8 @@ def test_the_messages_of_a_stream_stand_in_its_order_whatever_is_due_when(page):
 )
 def test_each_source_is_filtered_by_what_it_has(page, source, query, column, value):
     table = {"inbox": "wh_inbox", "outbox": "wh_outbox", "perspectives": "wh_perspective_events"}[source]
-    write_row(table)
-    wanted = write_row(table, **{column: value, "stream_id": uuid4()})
+    insert_row(table)
+    wanted = insert_row(table, **{column: value, "stream_id": uuid4()})
 
     answer = page.get(f"/queues/{source}/?{query}", headers=HTMX)
     assert [row.id for row in answer.context["rows"]] == [wanted]
@@ -248,7 +248,7 @@ def test_an_outbox_message_says_that_its_destination_is_down(page):
     later = at(hours=1)
     Destination.objects.create(name="bank", state="open", failures=3, opened_at=later, retry_at=later)
     Destination.objects.create(name="mail")
-    down, up = (write_row("wh_outbox", stream_id=None, destination=name) for name in ("bank", "mail"))
+    down, up = (insert_row("wh_outbox", stream_id=None, destination=name) for name in ("bank", "mail"))
 
     rows = {row.id: row.is_down for row in page.get("/queues/outbox/").context["rows"]}
     assert rows == {down: True, up: False}

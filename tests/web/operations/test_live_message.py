@@ -12,8 +12,8 @@ from queues import Delay, handles, send
 from queues.core.sources import STOPPED_UNTIL
 from queues.models import InboxMessage, ServiceInstance
 from queues.testing import drain
-from tests.support.factories import a_letter
-from tests.support.rows import OWN, store_event, write_row
+from tests.support.factories import create_letter
+from tests.support.rows import SOURCE_COLUMNS, insert_row, store_event
 from tests.support.waiting import WORKER, a_message, address, at, lease
 from tests.web.conftest import HTMX
 
@@ -64,11 +64,11 @@ def test_a_page_says_why_a_message_waits(page, handlers, outcome, said):
 
 
 def test_a_perspectives_event_shows_the_body_in_the_event_store(page):
-    event_work_id = write_row("wh_perspective_events")
+    event_work_id = insert_row("wh_perspective_events")
     url = address(event_work_id, source="perspectives")
     assert "The event is not in the event store." in page.get(url).content.decode()
 
-    store_event(OWN["wh_perspective_events"]["event_id"])
+    store_event(SOURCE_COLUMNS["wh_perspective_events"]["event_id"])
     content = page.get(url).content.decode()
     assert "shop.OrderPlaced" in content
     assert "tenant" in content
@@ -87,7 +87,7 @@ def test_a_message_that_is_gone_says_what_became_of_it(page, handlers):
     assert unknown.status_code == 404
     assert "It is not in the queue any more" in unknown.content.decode()
 
-    letter = a_letter()
+    letter = create_letter()
     died = page.get(address(letter.source_id))
     assert died.status_code == 404
     assert reverse("deadletters:letter", args=[letter.pk]) in died.content.decode()

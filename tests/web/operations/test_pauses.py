@@ -5,7 +5,7 @@ from django.urls import reverse
 
 from deadletters.models import OperatorAction
 from queues.models import SourcePause
-from tests.support.rows import write_row
+from tests.support.rows import insert_row
 from tests.support.waiting import at
 from tests.web.conftest import HTMX
 
@@ -23,7 +23,7 @@ def many_pauses(number):
 
 
 def test_a_message_is_paused_however_many_pauses_there_are(page):
-    message_id = write_row("wh_inbox", stream_id=None)
+    message_id = insert_row("wh_inbox", stream_id=None)
     SourcePause.objects.create(source="wh_inbox", kind="type", value="by.Hand", paused_by="lea", paused_at=at(days=-1))
     many_pauses(1_100)
 

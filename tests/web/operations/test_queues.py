@@ -7,9 +7,9 @@ import pytest
 from deadletters.operations.queries import depth
 from queues.core.sources import STOPPED_UNTIL
 from queues.models import Destination, InboxMessage, SourcePause, Stream
-from queues.stats import stats
-from tests.support.factories import a_letter, a_user
-from tests.support.rows import write_row
+from queues.stats import get_stats
+from tests.support.factories import create_letter, create_user
+from tests.support.rows import insert_row
 from tests.support.waiting import a_worker, at, lease
 from tests.web.conftest import HTMX
 
@@ -19,7 +19,7 @@ pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("woken")]
 @pytest.fixture
 def of_each_state(db):
     """Write messages of the inbox in each state; return id by what they are."""
-    letter = a_letter(stream_id=UUID(int=2))
+    letter = create_letter(stream_id=UUID(int=2))
     Stream.objects.create(queue="wh_inbox", stream_id=UUID(int=1), due_at=at(minutes=-1), **lease())
     Stream.objects.create(queue="wh_inbox", stream_id=UUID(int=2), due_at=at(), held_by=letter.pk)
     SourcePause.objects.create(source="wh_inbox", kind="type", value="paused.Type", paused_by="lea")
@@ -37,7 +37,7 @@ def of_each_state(db):
         "delayed": {**free, "scheduled_for": at(hours=1)},
         "held_and_stopped": {**held, "scheduled_for": STOPPED_UNTIL},
     }
-    return {name: write_row("wh_inbox", **columns) for name, columns in rows.items()}
+    return {name: insert_row("wh_inbox", **columns) for name, columns in rows.items()}
 
 
 def test_the_overview_counts_each_message_once_by_what_it_waits_for(page, of_each_state):
@@ -51,7 +51,7 @@ def test_the_overview_counts_each_message_once_by_what_it_waits_for(page, of_eac
 def test_all_sources_take_few_statements_whatever_they_hold(
     signed_in, of_each_state, monkeypatch, django_assert_max_num_queries
 ):
-    page = signed_in(a_user("rita", is_superuser=True))
+    page = signed_in(create_user("rita", is_superuser=True))
     monkeypatch.setattr(depth, "LOOKED_AT", 2)
 
     with django_assert_max_num_queries(12):
@@ -69,7 +69,7 @@ def test_the_tiles_add_up_and_each_leads_to_as_many_messages(page, of_each_state
 
 
 def test_a_message_is_counted_as_the_statistics_count_it(page, of_each_state):
-    inbox, counted = dict(page.get("/queues/").context["cards"][0].depth.value.parts), stats().sources[0].present
+    inbox, counted = dict(page.get("/queues/").context["cards"][0].depth.value.parts), get_stats().sources[0].present
 
     inbox["waiting"] += inbox.pop("paused")
     assert inbox == {state: getattr(counted, state) for state in inbox}
@@ -84,7 +84,7 @@ def test_the_oldest_is_the_first_that_really_waits_for_a_worker(page, of_each_st
 
 
 def test_what_waits_for_a_destination_that_is_down_waits_for_no_worker(page):
-    write_row("wh_outbox", stream_id=None, destination="bank", scheduled_for=at(hours=-2))
+    insert_row("wh_outbox", stream_id=None, destination="bank", scheduled_for=at(hours=-2))
     Destination.objects.create(name="bank", state="open", opened_at=at(), retry_at=at(minutes=5))
 
     outbox = page.get("/queues/").context["cards"][1]
@@ -94,8 +94,8 @@ def test_what_waits_for_a_destination_that_is_down_waits_for_no_worker(page):
 def test_counts_end_where_looking_does_and_say_so(page, monkeypatch):
     monkeypatch.setattr(depth, "LOOKED_AT", 2)
     for number in range(4):
-        write_row("wh_inbox", stream_id=None, scheduled_for=at(hours=-number), **(lease() if number > 1 else {}))
-    write_row("wh_inbox", stream_id=None, scheduled_for=STOPPED_UNTIL)
+        insert_row("wh_inbox", stream_id=None, scheduled_for=at(hours=-number), **(lease() if number > 1 else {}))
+    insert_row("wh_inbox", stream_id=None, scheduled_for=STOPPED_UNTIL)
 
     answer = page.get("/queues/")
     inbox = answer.context["cards"][0]
@@ -108,7 +108,7 @@ def test_counts_end_where_looking_does_and_say_so(page, monkeypatch):
 
 def test_a_leased_stream_is_in_flight_with_its_first_message_in_each_perspective(page):
     for name in ("totals", "totals", "other"):
-        write_row("wh_perspective_events", stream_id=UUID(int=1), perspective_name=name, event_id=uuid4())
+        insert_row("wh_perspective_events", stream_id=UUID(int=1), perspective_name=name, event_id=uuid4())
     Stream.objects.create(queue="wh_perspective_events:totals", stream_id=UUID(int=1), due_at=at(), **lease())
 
     perspectives = page.get("/queues/").context["cards"][2]
@@ -127,8 +127,8 @@ def test_no_live_worker_is_the_first_thing_that_is_said(page):
 @pytest.mark.parametrize("paused", [{"kind": "type", "value": "by.Hand"}, {"kind": "source"}])
 def test_a_paused_type_needs_no_worker(page, paused):
     a_worker()
-    write_row("wh_inbox", scheduled_for=at(minutes=-1))
-    write_row("wh_perspective_events", scheduled_for=at(minutes=-1))
+    insert_row("wh_inbox", scheduled_for=at(minutes=-1))
+    insert_row("wh_perspective_events", scheduled_for=at(minutes=-1))
     assert page.get("/queues/workers/").context["unhandled"].value == ["by.Hand", "totals"]
 
     made = SourcePause.objects.create(source="wh_inbox", paused_by="lea", **paused)

@@ -6,8 +6,8 @@ import pytest
 from django.db import connection
 
 from deadletters.models import Generation
-from tests.support.factories import a_letter, a_run
-from tests.support.rows import write_row
+from tests.support.factories import create_letter, create_run
+from tests.support.rows import insert_row
 from tests.support.waiting import a_worker, at
 from tests.web.conftest import HTMX
 
@@ -27,8 +27,8 @@ def test_workers_are_alive_by_the_clock_of_the_database_and_say_what_they_run(pa
         }
     )
     silent = a_worker(host_name="host-b", last_heartbeat_at=at(seconds=-61), metadata={"types": ["by.Hand"]})
-    write_row("wh_inbox", scheduled_for=at(minutes=-1))
-    write_row("wh_perspective_events", scheduled_for=at(minutes=-1))
+    insert_row("wh_inbox", scheduled_for=at(minutes=-1))
+    insert_row("wh_perspective_events", scheduled_for=at(minutes=-1))
 
     answer = page.get("/queues/workers/")
     first, second = answer.context["workers"]
@@ -71,10 +71,10 @@ def test_metadata_that_nests_too_deep_is_not_parsed(page):
 def test_the_last_builds_are_shown_with_what_each_replayed_and_lead_to_its_runs(page):
     for build in ("build-1", "build-2 & more"):
         Generation.objects.create(service="shop", build=build)
-    letters = [a_letter() for _ in range(3)]
+    letters = [create_letter() for _ in range(3)]
     replay = {"kind": "replay", "generation": "build-2 & more", "state": "finished"}
-    a_run(letters, group_id=uuid4(), states=["recovered", "recovered", "failed_again"], **replay)
-    a_run(letters[:1], kind="person", generation="build-1")
+    create_run(letters, group_id=uuid4(), states=["recovered", "recovered", "failed_again"], **replay)
+    create_run(letters[:1], kind="person", generation="build-1")
 
     answer = page.get("/queues/workers/")
     new, old = answer.context["builds"].value

@@ -21,7 +21,7 @@ from deadletters.recovery import services as service
 from deadletters.recovery.dispatcher import step
 from queues import wakeups
 from queues.models import InboxMessage
-from tests.support.factories import a_letter, a_run
+from tests.support.factories import create_letter, create_run
 from tests.support.urls import address
 from tests.web.conftest import HTMX, text_of
 
@@ -55,9 +55,9 @@ def prepared(page, data):
 
 
 def test_a_filter_becomes_a_run_of_the_letters_that_match(page):
-    wanted = a_letter(message_type="billing.ChargeCard")
-    a_letter(message_type="crm.SyncContact")
-    a_letter(message_type="billing.ChargeCard", status=RecoveryStatus.RECOVERED)
+    wanted = create_letter(message_type="billing.ChargeCard")
+    create_letter(message_type="crm.SyncContact")
+    create_letter(message_type="billing.ChargeCard", status=RecoveryStatus.RECOVERED)
 
     run = prepared(page, matching("type=billing.ChargeCard&size=25"))
 
@@ -68,8 +68,8 @@ def test_a_filter_becomes_a_run_of_the_letters_that_match(page):
 
 
 def test_picked_letters_become_a_run_of_them(page):
-    picked = [a_letter(), a_letter()]
-    a_letter()
+    picked = [create_letter(), create_letter()]
+    create_letter()
 
     run = prepared(page, {"scope": "picked", "letter": [str(letter.pk) for letter in picked]})
 
@@ -78,7 +78,7 @@ def test_picked_letters_become_a_run_of_them(page):
 
 
 def test_a_run_of_a_group_is_known_on_its_page(page):
-    a_letter(error="CardDeclined: no funds")
+    create_letter(error="CardDeclined: no funds")
     rollup.fold()
     group = FailureGroup.objects.get()
 
@@ -102,7 +102,7 @@ def test_a_run_of_a_group_is_known_on_its_page(page):
     ],
 )
 def test_what_is_not_understood_makes_no_run(page, data, said):
-    a_letter()
+    create_letter()
 
     response = page.post(PREPARE, data)
 
@@ -112,7 +112,7 @@ def test_what_is_not_understood_makes_no_run(page, data, said):
 
 
 def test_everything_is_recovered_only_where_that_is_said(page):
-    a_letter()
+    create_letter()
 
     assert prepared(page, matching("", everything="yes")).frozen_count == 1
 
@@ -121,7 +121,7 @@ def test_letters_that_are_many_are_not_frozen_in_the_request(page, monkeypatch, 
     """R4: the request that asks for 100,000 letters writes one row, and a worker collects them."""
     monkeypatch.setattr(service, "FROZEN_AT_ONCE", 2)
     for _ in range(3):
-        a_letter()
+        create_letter()
 
     with django_capture_on_commit_callbacks(execute=True):
         run = prepared(page, matching("type=shop.PlaceOrder"))
@@ -139,7 +139,7 @@ def test_letters_that_are_many_are_not_frozen_in_the_request(page, monkeypatch, 
 
 def test_letters_are_sent_in_the_waves_of_the_plan_and_never_all_at_once(page):
     """R4: what is started sends its canary, and nothing else before that is answered."""
-    letters = [a_letter() for _ in range(8)]
+    letters = [create_letter() for _ in range(8)]
     run = prepared(page, matching("type=shop.PlaceOrder"))
 
     page.post(address("start_run", run), {"canary": "2"})
@@ -155,12 +155,12 @@ def test_letters_are_sent_in_the_waves_of_the_plan_and_never_all_at_once(page):
 
 def test_a_recovered_letter_does_not_come_back_into_the_next_run(page):
     """R1: asking for everything again and again ends, since each run has its own frozen letters."""
-    a_letter()
-    done = a_letter()
+    create_letter()
+    done = create_letter()
     DeadLetter.objects.filter(pk=done.pk).update(recovery_status=RecoveryStatus.RECOVERED, recovered_at=timezone.now())
 
     run = prepared(page, matching("", everything="yes"))
-    a_letter(dead_lettered_at=timezone.now() + timedelta(seconds=1))
+    create_letter(dead_lettered_at=timezone.now() + timedelta(seconds=1))
 
     assert run.frozen_count == 1
     assert "1 letter that matches has died since it was frozen." in text_of(page.get(address("run", run)))
@@ -178,7 +178,7 @@ def test_a_filter_that_nothing_matches_any_more_ends_at_once_and_says_so(page):
 
 def a_ready_run(page, count=3):
     for _ in range(count):
-        a_letter()
+        create_letter()
     return prepared(page, matching("type=shop.PlaceOrder"))
 
 
@@ -260,7 +260,7 @@ def test_a_plan_that_cannot_be_is_said_at_its_field_and_what_was_typed_stays(pag
 
 
 def test_above_a_hundred_letters_a_start_without_their_number_is_refused(page):
-    run = a_run([a_letter() for _ in range(101)])
+    run = create_run([create_letter() for _ in range(101)])
 
     for wrong in ({}, {"count": "100"}):
         response = page.post(address("start_run", run), wrong)
@@ -285,8 +285,8 @@ def test_two_clicks_are_one_start(page):
 
 def test_two_runs_of_the_same_letters_send_each_once(page):
     """R2: the second of two people's runs skips what the first has sent, and says why."""
-    letters = [a_letter(), a_letter()]
-    runs = [a_run(letters), a_run(letters)]
+    letters = [create_letter(), create_letter()]
+    runs = [create_run(letters), create_run(letters)]
 
     for run in runs:
         page.post(address("start_run", run), {"canary": "0"})
@@ -343,7 +343,7 @@ def test_a_run_is_paused_resumed_and_stopped_with_what_is_sent_and_unsent_told(p
 
 @pytest.mark.parametrize("headers", [{}, HTMX])
 def test_an_action_in_another_state_is_a_sentence_with_the_fresh_state(page, headers):
-    run = a_run([a_letter()], states=[ItemState.RECOVERED], state=RunState.FINISHED)
+    run = create_run([create_letter()], states=[ItemState.RECOVERED], state=RunState.FINISHED)
 
     for action in ("pause", "resume", "stop"):
         response = change(page, run, action, headers=headers)
@@ -365,8 +365,8 @@ def test_a_run_that_was_not_started_is_discarded_and_its_letters_stay(page):
 
 
 def test_a_run_that_is_still_collecting_is_discarded(page):
-    run = a_run(state=RunState.FREEZING, scope={"filter": {"type": "shop.PlaceOrder"}})
-    a_letter()
+    run = create_run(state=RunState.FREEZING, scope={"filter": {"type": "shop.PlaceOrder"}})
+    create_letter()
 
     change(page, run, "stop")
     step(5)
@@ -377,7 +377,7 @@ def test_a_run_that_is_still_collecting_is_discarded(page):
 
 
 def test_an_action_that_is_none_is_refused(page):
-    run = a_run([a_letter()])
+    run = create_run([create_letter()])
 
     assert change(page, run, "explode").status_code == 400
     assert page.post(address("change_run", run)).status_code == 400

@@ -14,7 +14,7 @@ from deadletters.groups import rollup
 from deadletters.models import DeadLetter, Disposition, FailureGroup, GroupAlias, ItemState, RunKind, RunState
 from deadletters.recovery.queries import runs
 from queues.store import workers
-from tests.support.factories import NOON, a_letter, a_run
+from tests.support.factories import NOON, create_letter, create_run
 from tests.support.shell import objects
 from tests.support.shell import run as shell
 from tests.support.urls import address
@@ -27,7 +27,7 @@ AGAIN, DIFFERENTLY = ItemState.FAILED_AGAIN, ItemState.FAILED_DIFFERENTLY
 
 
 def a_group():
-    letter = a_letter(error="CardDeclined: no funds")
+    letter = create_letter(error="CardDeclined: no funds")
     rollup.fold()
     return letter, FailureGroup.objects.get()
 
@@ -45,7 +45,7 @@ def a_replay(letters=(), *, group_id=None, build="winter", **fields):
         "actor": f"build {build}",
         **fields,
     }
-    return a_run(letters, **values)
+    return create_run(letters, **values)
 
 
 def reports(build):
@@ -68,7 +68,7 @@ RENEWS = re.compile(r'<section id="items"[^>]* hx-get="([^"]+)"[^>]* data-poll')
     ],
 )
 def test_letters_of_a_run_renew_themselves_until_nothing_can_change(page, state, fields, item):
-    run = a_replay([a_letter() for _ in range(26)], states=[item] * 26, state=state, **fields)
+    run = a_replay([create_letter() for _ in range(26)], states=[item] * 26, state=state, **fields)
 
     for headers in ({}, HTMX):
         shown = page.get(address("run", run.pk), {"size": "25"}, headers=headers).content.decode()
@@ -88,7 +88,7 @@ def test_letters_of_a_run_renew_themselves_until_nothing_can_change(page, state,
 
 
 def test_a_replay_says_that_no_live_worker_runs_its_build_and_forecasts_nothing(page):
-    run = a_replay([a_letter(), a_letter()], states=[ItemState.RECOVERED], wave=1)
+    run = a_replay([create_letter(), create_letter()], states=[ItemState.RECOVERED], wave=1)
     reports("autumn")
 
     waits = page.get(address("run", run))
@@ -103,7 +103,7 @@ def test_a_replay_says_that_no_live_worker_runs_its_build_and_forecasts_nothing(
 
 @pytest.mark.parametrize("fields", [{"states": [ItemState.RECOVERED]}, {"kind": RunKind.PERSON}])
 def test_no_build_is_missed_by_letters_that_wait_for_none(page, fields):
-    run = a_replay([a_letter()], **fields)
+    run = a_replay([create_letter()], **fields)
 
     assert "No live worker runs" not in text_of(page.get(address("run", run)))
 
@@ -113,7 +113,7 @@ def test_no_build_is_missed_by_letters_that_wait_for_none(page, fields):
 
 @pytest.mark.parametrize(("state", "said"), [(RunState.STOPPED, "took 11 s"), (RunState.FINISHED, "took 11 s")])
 def test_an_ended_run_took_its_time(page, state, said):
-    run = a_run([a_letter()], state=state, started_at=NOON, finished_at=NOON + timedelta(seconds=11))
+    run = create_run([create_letter()], state=state, started_at=NOON, finished_at=NOON + timedelta(seconds=11))
 
     content = text_of(page.get(address("run", run)))
     assert said in content
@@ -121,21 +121,21 @@ def test_an_ended_run_took_its_time(page, state, said):
 
 
 def test_a_run_under_way_has_lasted_so_far(page):
-    run = a_run([a_letter()], state=RunState.RUNNING, started_at=timezone.now() - timedelta(seconds=11))
+    run = create_run([create_letter()], state=RunState.RUNNING, started_at=timezone.now() - timedelta(seconds=11))
 
     assert " s so far" in text_of(page.get(address("run", run)))
 
 
 def test_stop_names_no_letters_where_all_were_sent(page):
-    run = a_run([a_letter()], states=[ItemState.SENT], state=RunState.RUNNING, started_at=NOON)
+    run = create_run([create_letter()], states=[ItemState.SENT], state=RunState.RUNNING, started_at=NOON)
 
     content = text_of(page.get(address("run", run)))
     assert "</svg>Stop</button>" in content
 
 
 def test_why_is_asked_only_of_letters_that_ended(page):
-    fresh = a_run([a_letter()])
-    ended = a_run([a_letter()], states=[ItemState.RECOVERED], state=RunState.FINISHED)
+    fresh = create_run([create_letter()])
+    ended = create_run([create_letter()], states=[ItemState.RECOVERED], state=RunState.FINISHED)
 
     assert "No letter has ended yet." in text_of(page.get(address("run", fresh)))
     assert "No letter has said why" not in text_of(page.get(address("run", fresh)))
@@ -143,8 +143,8 @@ def test_why_is_asked_only_of_letters_that_ended(page):
 
 
 def test_a_letter_that_was_never_sent_has_no_answer(page):
-    run = a_run([a_letter()], states=[ItemState.SKIPPED], state=RunState.FINISHED)
-    sent = a_run([a_letter()], states=[ItemState.RECOVERED], state=RunState.FINISHED)
+    run = create_run([create_letter()], states=[ItemState.SKIPPED], state=RunState.FINISHED)
+    sent = create_run([create_letter()], states=[ItemState.RECOVERED], state=RunState.FINISHED)
 
     assert 'data-caption="Answered">–</td>' in text_of(page.get(address("run", run)))
     assert 'data-caption="Answered"><time' in text_of(page.get(address("run", sent)))
@@ -194,8 +194,8 @@ def test_the_titles_of_a_list_are_read_at_once(page):
 
 
 def test_a_fault_that_happens_now_is_linked_by_its_title(page):
-    letter = a_letter(error="CardDeclined: no", error_fingerprint="a" * 16, dead_lettered_at=timezone.now())
-    run = a_run([letter])
+    letter = create_letter(error="CardDeclined: no", error_fingerprint="a" * 16, dead_lettered_at=timezone.now())
+    run = create_run([letter])
     assert f'<bdi class="chip">{"a" * 16}</bdi>' in text_of(page.get(address("run", run)))
     rollup.fold()
 
@@ -209,8 +209,8 @@ def test_a_fault_that_happens_now_is_linked_by_its_title(page):
 
 def test_failures_are_told_by_their_most_frequent_error_lines_with_secrets_masked(page):
     errors = ["KeyError: 'a'", "KeyError: 'a'", "Error: password=hunter2hunter2", "Error: password=swordfish99"]
-    run = a_run(
-        [a_letter(error=error) for error in [*errors, "Other: <b>x</b>", "Fine: y", None]],
+    run = create_run(
+        [create_letter(error=error) for error in [*errors, "Other: <b>x</b>", "Fine: y", None]],
         states=[AGAIN, AGAIN, AGAIN, AGAIN, DIFFERENTLY, ItemState.RECOVERED, AGAIN],
         state=RunState.FINISHED,
     )
@@ -227,7 +227,7 @@ def test_failures_are_told_by_their_most_frequent_error_lines_with_secrets_maske
 
 
 def test_failures_are_those_of_the_letters_sent_last_and_of_few_kinds(monkeypatch):
-    run = a_run([a_letter(error=f"E{n}: x") for n in range(6)], states=[AGAIN, DIFFERENTLY] * 3)
+    run = create_run([create_letter(error=f"E{n}: x") for n in range(6)], states=[AGAIN, DIFFERENTLY] * 3)
     monkeypatch.setattr(runs, "FAILED_SAMPLE", 4)
     monkeypatch.setattr(runs, "MAX_FAULTS", 3)
 
@@ -252,7 +252,7 @@ def test_failures_are_those_of_the_letters_sent_last_and_of_few_kinds(monkeypatc
     ids=str,
 )
 def test_a_run_whose_scope_nobody_understands_is_shown(page, scope):
-    run = a_run([a_letter()], scope=scope)
+    run = create_run([create_letter()], scope=scope)
 
     assert page.get(address("run", run)).status_code == 200
     assert shell("runs", "show", run.pk).code == 0
@@ -260,8 +260,8 @@ def test_a_run_whose_scope_nobody_understands_is_shown(page, scope):
 
 @pytest.mark.parametrize("plan", [{"colour": "red"}, {"canary": "5"}, {"starts_at": []}], ids=str)
 def test_a_plan_that_nobody_understands_hides_no_run(page, plan):
-    odd = a_run([a_letter()], plan=plan, state=RunState.RUNNING, started_at=NOON)
-    fine = a_run([a_letter()], plan={"canary": 2}, state=RunState.RUNNING, started_at=NOON)
+    odd = create_run([create_letter()], plan=plan, state=RunState.RUNNING, started_at=NOON)
+    fine = create_run([create_letter()], plan={"canary": 2}, state=RunState.RUNNING, started_at=NOON)
 
     assert "It is not understood: another version wrote it." in text_of(page.get(address("run", odd)))
     assert "2 first" in text_of(page.get(address("run", fine)))
@@ -276,14 +276,16 @@ def test_a_plan_that_nobody_understands_hides_no_run(page, plan):
     ("include_held", "said"), [("", "2 letters, 1 to be skipped, 1 first"), ("yes", "2 letters, 2 first")]
 )
 def test_the_record_of_a_start_counts_as_its_button_did(page, include_held, said):
-    run = a_run([a_letter(), a_letter(operator_disposition=Disposition.HOLD_INDEFINITELY)], state=RunState.READY)
+    run = create_run(
+        [create_letter(), create_letter(operator_disposition=Disposition.HOLD_INDEFINITELY)], state=RunState.READY
+    )
 
     started = page.post(address("start_run", run), {"include_held": include_held}, follow=True)
     assert f"Started it, {said}" in text_of(started)
 
 
 def test_a_run_that_is_discarded_says_that_nothing_was_sent(page):
-    run = a_run([a_letter()], state=RunState.READY)
+    run = create_run([create_letter()], state=RunState.READY)
 
     content = text_of(page.post(address("change_run", run), {"action": "stop"}, follow=True))
     assert "Stopped before it began: nothing was sent." in content
@@ -291,6 +293,6 @@ def test_a_run_that_is_discarded_says_that_nothing_was_sent(page):
 
 def test_the_timeline_says_that_a_run_stopped_itself(page):
     why = "stopped itself: 3 of 3 canaries were failures"
-    run = a_run([a_letter()], state=RunState.STOPPED, stop_reason=why, finished_at=NOON)
+    run = create_run([create_letter()], state=RunState.STOPPED, stop_reason=why, finished_at=NOON)
 
     assert f'<p>Ended</p><p class="text">{why}</p>' in page.get(address("run", run)).content.decode()

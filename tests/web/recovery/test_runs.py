@@ -10,7 +10,7 @@ from django.urls import reverse
 from django.utils import timezone
 
 from deadletters.models import ItemState, OperatorAction, RecoveryItem, RecoveryStatus, RunKind, RunState
-from tests.support.factories import NOON, a_letter, a_run
+from tests.support.factories import NOON, create_letter, create_run
 from tests.support.urls import address
 from tests.web.conftest import HTMX, text_of
 
@@ -27,8 +27,8 @@ EVERY_STATE = [
 
 
 def a_run_in_every_state(**fields):
-    letters = [a_letter(message_type=f"type.Number{n}") for n in range(len(EVERY_STATE))]
-    return a_run(letters, states=EVERY_STATE, **fields)
+    letters = [create_letter(message_type=f"type.Number{n}") for n in range(len(EVERY_STATE))]
+    return create_run(letters, states=EVERY_STATE, **fields)
 
 
 def test_the_list_says_when_the_schedule_is_suspended(page):
@@ -36,7 +36,7 @@ def test_the_list_says_when_the_schedule_is_suspended(page):
     now = timezone.now()
     for minutes in (1, 2, 3):
         at = now - timedelta(minutes=minutes)
-        a_run([a_letter()], kind=RunKind.SCHEDULE, created_at=at, starts_at=at, fresh_count=1)
+        create_run([create_letter()], kind=RunKind.SCHEDULE, created_at=at, starts_at=at, fresh_count=1)
 
     assert "The schedule is suspended until" in text_of(page.get("/runs/"))
 
@@ -52,8 +52,8 @@ def test_the_list_shows_who_recovers_what_and_what_became_of_it(page):
 
 
 def test_the_list_is_filtered_in_the_address_and_refuses_what_is_not_a_filter(page):
-    a_run(scope_words="first", state=RunState.FINISHED)
-    a_run(scope_words="second", kind=RunKind.REPLAY, state=RunState.PAUSED)
+    create_run(scope_words="first", state=RunState.FINISHED)
+    create_run(scope_words="second", kind=RunKind.REPLAY, state=RunState.PAUSED)
 
     assert "first" not in text_of(page.get("/runs/?state=paused&kind=replay"))
     assert "Recovery runs that are paused, begun for a new build" in text_of(
@@ -69,7 +69,7 @@ def test_an_empty_list_says_how_a_run_is_begun(page):
 
 
 def test_the_list_renews_itself_without_a_step_in_the_browsers_history(page):
-    a_run()
+    create_run()
 
     polled = page.get("/runs/", headers={**HTMX, "HX-Trigger": "results"})
     filtered = page.get("/runs/?state=ready", headers=HTMX)
@@ -85,16 +85,16 @@ def test_the_list_costs_the_same_however_many_runs_it_shows(page):
             page.get("/runs/")
         return len(queries)
 
-    a_run([a_letter()])
+    create_run([create_letter()])
     before = cost()
     for _ in range(5):
-        a_run([a_letter()])
+        create_run([create_letter()])
 
     assert cost() == before
 
 
 def test_a_run_that_collects_its_letters_says_so_and_asks_again(page):
-    run = a_run(state=RunState.FREEZING)
+    run = create_run(state=RunState.FREEZING)
 
     content = text_of(page.get(address("run", run)))
     assert "Collecting its letters" in content
@@ -105,7 +105,7 @@ def test_a_run_that_collects_its_letters_says_so_and_asks_again(page):
 
 
 def test_a_run_that_has_collected_its_letters_is_loaded_anew(page):
-    run = a_run([a_letter()])
+    run = create_run([create_letter()])
 
     response = page.get(f"{address('run_live', run)}?seen=freezing.0.1.0", headers=HTMX)
     assert response.headers["HX-Refresh"] == "true"
@@ -113,7 +113,7 @@ def test_a_run_that_has_collected_its_letters_is_loaded_anew(page):
 
 def test_the_button_says_how_many_would_go_and_who_holds_the_others(page):
     held = {"status": RecoveryStatus.HELD, "operator_disposition": 2}
-    run = a_run([a_letter(), a_letter(**held), a_letter(**held)])
+    run = create_run([create_letter(), create_letter(**held), create_letter(**held)])
 
     content = text_of(page.get(address("run", run)))
     assert "<span>Recover 1 of 3 letters<" in content
@@ -122,8 +122,8 @@ def test_the_button_says_how_many_would_go_and_who_holds_the_others(page):
 
 
 def test_a_ready_run_shows_what_would_be_sent_and_a_plan_filled_as_usual(page):
-    letters = [a_letter(message_type="billing.ChargeCard", error="CardDeclined: no") for _ in range(3)]
-    run = a_run([*letters, a_letter()], states=[ItemState.SKIPPED])
+    letters = [create_letter(message_type="billing.ChargeCard", error="CardDeclined: no") for _ in range(3)]
+    run = create_run([*letters, create_letter()], states=[ItemState.SKIPPED])
     RecoveryItem.objects.filter(place=0).update(why="already recovered")
 
     response = page.get(address("run", run))
@@ -142,7 +142,7 @@ def test_a_ready_run_shows_what_would_be_sent_and_a_plan_filled_as_usual(page):
 
 def test_above_a_hundred_letters_the_number_that_the_button_names_is_typed(page, monkeypatch):
     monkeypatch.setattr("deadletters.recovery.services.CONFIRM_ABOVE", 1)
-    run = a_run([a_letter() for _ in range(3)], states=[ItemState.SKIPPED])
+    run = create_run([create_letter() for _ in range(3)], states=[ItemState.SKIPPED])
 
     content = text_of(page.get(address("run", run)))
     assert "Type how many letters the run is about: 2" in content
@@ -153,7 +153,7 @@ def test_the_preview_of_a_large_run_comes_after_the_page_or_by_a_link(page, monk
     from deadletters.web.recovery import views
 
     monkeypatch.setattr(views, "INLINE", 0)
-    run = a_run([a_letter(message_type="billing.ChargeCard")])
+    run = create_run([create_letter(message_type="billing.ChargeCard")])
 
     content = text_of(page.get(address("run", run)))
     assert f'hx-get="{address("run_preview", run)}" hx-trigger="load"' in content
@@ -168,10 +168,10 @@ def test_the_preview_of_a_large_run_comes_after_the_page_or_by_a_link(page, monk
 
 
 def test_letters_that_came_since_are_offered_and_not_swallowed(page):
-    old = a_letter(message_type="billing.ChargeCard")
-    run = a_run([old], scope={"filter": {"type": "billing.ChargeCard"}}, frozen_at=old.dead_lettered_at)
+    old = create_letter(message_type="billing.ChargeCard")
+    run = create_run([old], scope={"filter": {"type": "billing.ChargeCard"}}, frozen_at=old.dead_lettered_at)
     for _ in range(2):
-        a_letter(message_type="billing.ChargeCard")
+        create_letter(message_type="billing.ChargeCard")
 
     content = text_of(page.get(address("run", run)))
     assert "2 letters that match have died since it was frozen. They are not in it." in content
@@ -201,7 +201,7 @@ def test_a_running_run_shows_every_state_in_numbers_and_names_what_stays_when_st
     ],
 )
 def test_a_run_offers_what_its_state_allows(page, state, buttons):
-    run = a_run([a_letter()], state=state, started_at=NOON)
+    run = create_run([create_letter()], state=state, started_at=NOON)
 
     content = text_of(page.get(address("run", run)))
     assert {name for name in ("pause", "resume", "stop") if f'value="{name}"' in content} == buttons
@@ -209,7 +209,7 @@ def test_a_run_offers_what_its_state_allows(page, state, buttons):
 
 
 def test_a_run_that_is_being_stopped_is_not_stopped_again(page):
-    run = a_run([a_letter()], state=RunState.RUNNING, started_at=NOON, stop_reason="stopped by vera")
+    run = create_run([create_letter()], state=RunState.RUNNING, started_at=NOON, stop_reason="stopped by vera")
 
     content = text_of(page.get(address("run", run)))
     assert "Ends, stopped by vera: 1 not sent stays dead" in content
@@ -217,8 +217,10 @@ def test_a_run_that_is_being_stopped_is_not_stopped_again(page):
 
 
 def test_an_ended_run_is_polled_only_while_something_is_unanswered(page):
-    done = a_run([a_letter()], states=[ItemState.RECOVERED], state=RunState.FINISHED)
-    waits = a_run([a_letter()], states=[ItemState.SENT], state=RunState.STOPPED, stop_reason="4 of 5 answered failed")
+    done = create_run([create_letter()], states=[ItemState.RECOVERED], state=RunState.FINISHED)
+    waits = create_run(
+        [create_letter()], states=[ItemState.SENT], state=RunState.STOPPED, stop_reason="4 of 5 answered failed"
+    )
 
     assert "every" not in text_of(page.get(address("run", done)))
     content = text_of(page.get(address("run", waits)))
@@ -227,7 +229,7 @@ def test_an_ended_run_is_polled_only_while_something_is_unanswered(page):
 
 
 def test_a_poll_answers_with_nothing_until_something_changed(page):
-    run = a_run([a_letter()], state=RunState.RUNNING, started_at=timezone.now())
+    run = create_run([create_letter()], state=RunState.RUNNING, started_at=timezone.now())
     response = page.get(address("run", run))
     seen = response.context["seen"]
 
@@ -254,8 +256,8 @@ def test_the_letters_of_a_run_are_filtered_and_paged_and_lead_to_their_pages(pag
 
 
 def test_what_the_canary_tried_is_on_the_first_page_of_letters(page):
-    letters = [a_letter() for _ in range(26)]
-    run = a_run(letters, states=[ItemState.SKIPPED] * 25 + [ItemState.FAILED_AGAIN], state=RunState.STOPPED)
+    letters = [create_letter() for _ in range(26)]
+    run = create_run(letters, states=[ItemState.SKIPPED] * 25 + [ItemState.FAILED_AGAIN], state=RunState.STOPPED)
 
     content = text_of(page.get(f"{address('run', run)}?size=25"))
     assert reverse("deadletters:letter", args=[letters[-1].pk]) in content
@@ -263,8 +265,8 @@ def test_what_the_canary_tried_is_on_the_first_page_of_letters(page):
 
 
 def test_why_a_letter_waits_or_ended_is_shown_with_what_is_left_of_a_purged_one(page):
-    letters = [a_letter(), a_letter(), a_letter()]
-    run = a_run(letters, states=[ItemState.SKIPPED, ItemState.SENT, ItemState.SENT], state=RunState.RUNNING)
+    letters = [create_letter(), create_letter(), create_letter()]
+    run = create_run(letters, states=[ItemState.SKIPPED, ItemState.SENT, ItemState.SENT], state=RunState.RUNNING)
     RecoveryItem.objects.filter(place=0).update(why="changed since frozen")
     RecoveryItem.objects.filter(place=1).update(delayed_until=timezone.now() + timedelta(hours=2, minutes=1))
     gone = letters[2].pk
@@ -279,7 +281,7 @@ def test_why_a_letter_waits_or_ended_is_shown_with_what_is_left_of_a_purged_one(
 
 
 def test_what_people_did_to_a_run_is_told(page):
-    run = a_run([a_letter()], state=RunState.STOPPED)
+    run = create_run([create_letter()], state=RunState.STOPPED)
     for action, after in (
         ("run_prepare", {}),
         ("run_start", {"letters": 1204, "plan": {"canary": 5}}),
@@ -295,8 +297,8 @@ def test_what_people_did_to_a_run_is_told(page):
 
 
 def test_hostile_names_are_text_and_secrets_are_masked(page):
-    letter = a_letter(message_type="<b>x</b>", error="Error: password=hunter2hunter2")
-    run = a_run(
+    letter = create_letter(message_type="<b>x</b>", error="Error: password=hunter2hunter2")
+    run = create_run(
         [letter],
         state=RunState.PAUSED,
         scope_words="with “<i>x</i>” in them, Bearer abcdefghijklmnopqrstuvwxyz",
@@ -310,7 +312,7 @@ def test_hostile_names_are_text_and_secrets_are_masked(page):
 
 
 def test_a_run_of_which_another_version_wrote_the_plan_is_shown(page):
-    run = a_run([a_letter()], plan={"colour": "red"}, scope={"x": 1})
+    run = create_run([create_letter()], plan={"colour": "red"}, scope={"x": 1})
 
     assert page.get(address("run", run)).status_code == 200
 
@@ -325,8 +327,8 @@ def test_there_is_no_such_run(page, name):
 
 def test_a_page_of_many_letters_costs_as_much_as_one_of_few(page):
     few, many = (
-        a_run([a_letter()], state=RunState.RUNNING),
-        a_run([a_letter() for _ in range(9)], state=RunState.RUNNING),
+        create_run([create_letter()], state=RunState.RUNNING),
+        create_run([create_letter() for _ in range(9)], state=RunState.RUNNING),
     )
 
     def cost(run):

@@ -5,7 +5,7 @@ from django.urls import reverse
 
 from deadletters.groups import rollup
 from deadletters.models import FailureGroup, ItemState, RecoveryItem, RecoveryRun, RunState
-from tests.support.factories import a_letter, a_run
+from tests.support.factories import create_letter, create_run
 from tests.support.urls import address
 from tests.web.conftest import text_of
 
@@ -13,22 +13,26 @@ pytestmark = pytest.mark.django_db
 
 
 def test_a_letter_says_in_which_runs_it_was_and_with_what_verdict(page):
-    letter = a_letter()
-    run = a_run([letter], states=[ItemState.FAILED_AGAIN], scope_words="the night's letters", state=RunState.FINISHED)
+    letter = create_letter()
+    run = create_run(
+        [letter], states=[ItemState.FAILED_AGAIN], scope_words="the night's letters", state=RunState.FINISHED
+    )
 
     content = text_of(page.get(reverse("deadletters:letter", args=[letter.pk])))
     assert address("run", run) in content
     assert "the night&#x27;s letters" in content
     assert "Failed again" in content
-    assert "It was in none." in text_of(page.get(reverse("deadletters:letter", args=[a_letter().pk])))
+    assert "It was in none." in text_of(page.get(reverse("deadletters:letter", args=[create_letter().pk])))
 
 
 def test_a_group_shows_its_runs_and_what_worked_last_time(page):
-    letter = a_letter(error="CardDeclined: no funds")
+    letter = create_letter(error="CardDeclined: no funds")
     rollup.fold()
     group = FailureGroup.objects.get()
-    worked = a_run([letter], states=[ItemState.RECOVERED], group_id=group.pk, state=RunState.FINISHED, reason="bank up")
-    a_run([letter], states=[ItemState.FAILED_AGAIN], group_id=group.pk, state=RunState.STOPPED)
+    worked = create_run(
+        [letter], states=[ItemState.RECOVERED], group_id=group.pk, state=RunState.FINISHED, reason="bank up"
+    )
+    create_run([letter], states=[ItemState.FAILED_AGAIN], group_id=group.pk, state=RunState.STOPPED)
 
     content = text_of(page.get(reverse("deadletters:group", args=[group.pk])))
     told = content.partition("What worked last time")[2]
@@ -43,7 +47,7 @@ def test_a_group_shows_its_runs_and_what_worked_last_time(page):
 
 
 def test_lists_offer_a_run_of_what_matches_and_of_what_is_picked(page, signed_in, viewer):
-    letter = a_letter(subjects=[("order", "42")])
+    letter = create_letter(subjects=[("order", "42")])
 
     for where, wanted in (
         ("/letters/?type=shop.PlaceOrder", "type=shop.PlaceOrder"),
@@ -62,15 +66,15 @@ def test_lists_offer_a_run_of_what_matches_and_of_what_is_picked(page, signed_in
 def test_the_admin_leads_to_the_page_of_a_run(signed_in, viewer):
     viewer.is_staff = True
     viewer.save()
-    run = a_run([a_letter()])
+    run = create_run([create_letter()])
 
     content = text_of(signed_in(viewer).get(reverse("admin:deadletters_recoveryrun_change", args=[run.pk])))
     assert f'href="{address("run", run)}"' in content
 
 
 def test_what_worked_counts_the_letters_of_the_group_in_runs_that_were_not_of_it(page):
-    mine = [a_letter(error="CardDeclined: no funds") for _ in range(3)]
-    other = a_letter(error="shop.Torn: gone")
+    mine = [create_letter(error="CardDeclined: no funds") for _ in range(3)]
+    other = create_letter(error="shop.Torn: gone")
     rollup.fold()
     group = FailureGroup.objects.get(title="CardDeclined")
     ids = [str(letter.pk) for letter in (*mine, other)]
@@ -89,7 +93,11 @@ def test_what_worked_counts_the_letters_of_the_group_in_runs_that_were_not_of_it
 
 
 def test_a_run_of_one_group_is_known_by_it_and_any_other_by_the_faults_of_its_letters(page):
-    letters = [a_letter(error="CardDeclined: no funds"), a_letter(error="CardDeclined: no funds"), a_letter()]
+    letters = [
+        create_letter(error="CardDeclined: no funds"),
+        create_letter(error="CardDeclined: no funds"),
+        create_letter(),
+    ]
     rollup.fold()
     group = FailureGroup.objects.get(title="CardDeclined")
     fingerprints = [letters[0].error_fingerprint, letters[2].error_fingerprint]
@@ -101,7 +109,7 @@ def test_a_run_of_one_group_is_known_by_it_and_any_other_by_the_faults_of_its_le
 
 
 def test_runs_over_picked_letters_cost_a_group_no_statement_each(page, django_assert_max_num_queries):
-    letters = [a_letter(error="CardDeclined: no funds") for _ in range(5)]
+    letters = [create_letter(error="CardDeclined: no funds") for _ in range(5)]
     rollup.fold()
     for letter in letters:
         page.post(reverse("deadletters:prepare_run"), {"scope": "picked", "letter": [str(letter.pk)]})

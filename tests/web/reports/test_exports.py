@@ -17,7 +17,7 @@ from deadletters.core.exceptions import StaleChange
 from deadletters.models import DeadLetter, Note, OperatorAction
 from deadletters.reports import export_letters
 from deadletters.reports import export_queries as reads
-from tests.support.factories import NOON, a_letter, a_user
+from tests.support.factories import NOON, create_letter, create_user
 
 pytestmark = pytest.mark.django_db
 
@@ -55,12 +55,12 @@ def download(browser, letter, reason="the bank asks"):
 @pytest.fixture
 def lead(signed_in):
     """The browser of somebody who may reveal."""
-    return signed_in(a_user("lea", "Leads"))
+    return signed_in(create_user("lea", "Leads"))
 
 
 def test_a_list_holds_what_the_filter_names_newest_first_and_says_so(page):
-    kept = [a_letter(message_type="shop.Pay") for _ in range(3)]
-    a_letter(message_type="shop.Ship")
+    kept = [create_letter(message_type="shop.Pay") for _ in range(3)]
+    create_letter(message_type="shop.Ship")
 
     head, letters, end = json_lines(page, type="shop.Pay")
     assert [letter["dead_letter_id"] for letter in letters] == [str(letter.pk) for letter in reversed(kept)]
@@ -73,7 +73,7 @@ def test_a_list_holds_what_the_filter_names_newest_first_and_says_so(page):
 
 
 def test_both_forms_have_the_same_columns(page):
-    a_letter(subjects=[("order", "42"), ("customer", "7")], destination="bank", owner="vera")
+    create_letter(subjects=[("order", "42"), ("customer", "7")], destination="bank", owner="vera")
 
     (as_json,), (as_row,) = json_lines(page)[1], table(page)[0]
     assert [name for name in as_json if name != "payload"] == list(as_row)
@@ -96,7 +96,7 @@ def test_an_empty_list_is_an_export_of_nothing(page):
      ("after=20260101T000000.000000_" + "0" * 32, "leave “after” out")],
 )  # fmt: skip
 def test_a_filter_that_is_not_understood_is_an_error_and_never_everything(page, address, query, said):
-    a_letter(error="the letter")
+    create_letter(error="the letter")
 
     response = page.get(f"{address}?{query}")
     assert response.status_code == 400
@@ -111,8 +111,8 @@ def test_an_unknown_form_is_not_found(page):
 
 
 def test_every_export_is_in_the_audit_with_its_filter_and_count(lead):
-    letter = a_letter(message_type="shop.Pay")
-    a_letter()
+    letter = create_letter(message_type="shop.Pay")
+    create_letter()
     for address in LISTS:
         lead.get(address, {"type": "shop.Pay"})
     one(lead, letter)
@@ -130,17 +130,17 @@ def test_every_export_is_in_the_audit_with_its_filter_and_count(lead):
 
 @pytest.mark.parametrize("name", ["export.jsonl", "export.csv", "{}/export.json"])
 def test_exports_are_for_those_who_may_view(client, signed_in, stranger, name):
-    address = f"/letters/{name.format(a_letter(error='the letter').pk)}"
+    address = f"/letters/{name.format(create_letter(error='the letter').pk)}"
 
     assert client.get(address).status_code == 302
     refused = signed_in(stranger).get(address)
     assert (refused.status_code, b"the letter" in refused.content) == (403, False)
-    assert signed_in(a_user("lea", "Leads")).post(address).status_code == 405
+    assert signed_in(create_user("lea", "Leads")).post(address).status_code == 405
     assert not OperatorAction.objects.exists()
 
 
 def test_exact_bytes_are_for_those_who_may_reveal(page, lead):
-    letter = a_letter(payload='{"password": "hunter2"}')
+    letter = create_letter(payload='{"password": "hunter2"}')
 
     refused = download(page, letter)
     assert (refused.status_code, b"hunter2" in refused.content) == (403, False)
@@ -148,7 +148,7 @@ def test_exact_bytes_are_for_those_who_may_reveal(page, lead):
 
 
 def test_exact_bytes_are_for_a_reason_which_the_audit_keeps(lead):
-    letter = a_letter(payload='{"password": "hunter2"}')
+    letter = create_letter(payload='{"password": "hunter2"}')
 
     for reason in ("", "  "):
         refused = download(lead, letter, reason)
@@ -162,7 +162,7 @@ def test_exact_bytes_are_for_a_reason_which_the_audit_keeps(lead):
 
 
 def test_downloads_are_saved_and_never_shown(lead):
-    letter = a_letter()
+    letter = create_letter()
     addresses = [*LISTS, reverse("deadletters:export_letter", args=[letter.pk])]
 
     for response in (download(lead, letter), *(lead.get(address) for address in addresses)):
@@ -173,7 +173,7 @@ def test_downloads_are_saved_and_never_shown(lead):
 
 def test_exact_bytes_come_in_pieces_and_whole(lead, monkeypatch):
     raw = bytes(range(256)) * 40
-    letter = a_letter()
+    letter = create_letter()
     DeadLetter.objects.filter(pk=letter.pk).update(envelope_raw=raw)
     monkeypatch.setattr(reads, "PIECE_BYTES", 1_000)
 
@@ -184,7 +184,7 @@ def test_exact_bytes_come_in_pieces_and_whole(lead, monkeypatch):
 
 
 def test_a_download_breaks_off_when_the_letter_is_changed_meanwhile(lead, monkeypatch):
-    letter = a_letter()
+    letter = create_letter()
     DeadLetter.objects.filter(pk=letter.pk).update(envelope_raw=b"x" * 10)
     monkeypatch.setattr(reads, "PIECE_BYTES", 4)
 
@@ -203,7 +203,7 @@ def test_numbers_keep_all_their_digits(page):
         "0.1000000000000000055",
         "1.10",
     ]
-    letter = a_letter(payload=f'{{"n": [{", ".join(numbers)}]}}')
+    letter = create_letter(payload=f'{{"n": [{", ".join(numbers)}]}}')
 
     texts = [body(page.get(LISTS[0])), body(page.get(reverse("deadletters:export_letter", args=[letter.pk])))]
     for text in texts:
@@ -211,7 +211,7 @@ def test_numbers_keep_all_their_digits(page):
 
 
 def test_secrets_are_masked_in_every_form(page):
-    letter = a_letter(
+    letter = create_letter(
         payload='{"user": {"password": "hunter2", "list": ["Bearer abcdefghij"]}, "card_number": 4111111111111111}',
         metadata='{"headers": {"Authorization": "Basic hunter2", "Cookie": "sid=hunter2"}}',
         error="OperationalError: postgresql://app:hunter2@db/x\nAuthorization: Bearer abcdefghij",
@@ -231,7 +231,7 @@ def test_secrets_are_masked_in_every_form(page):
 
 @pytest.mark.parametrize("text", ["=HYPERLINK(1)", "+1", "-1+2", "@SUM(A1)", "\t=1", '=cmd|" /C calc"!A0'])
 def test_no_cell_is_a_formula(page, text):
-    a_letter(message_type=text, error=text, destination=text, owner=text, generation=text, subjects=[(text, text)])
+    create_letter(message_type=text, error=text, destination=text, owner=text, generation=text, subjects=[(text, text)])
 
     (row,), last = table(page)
     assert not [cell for cell in [*row.values(), *last] if cell.startswith(("=", "+", "-", "@", "\t", "\r"))]
@@ -240,7 +240,7 @@ def test_no_cell_is_a_formula(page, text):
 
 def test_a_list_is_capped_and_its_last_line_says_so(page, monkeypatch):
     monkeypatch.setattr(export_letters, "MAX_LETTERS", 3)
-    newest = [a_letter() for _ in range(5)][2:]
+    newest = [create_letter() for _ in range(5)][2:]
 
     _, letters, end = json_lines(page)
     assert [letter["dead_letter_id"] for letter in letters] == [str(letter.pk) for letter in reversed(newest)]
@@ -253,7 +253,7 @@ def test_a_list_is_capped_and_its_last_line_says_so(page, monkeypatch):
 def test_chunks_hold_each_letter_once_whatever_their_times(page, monkeypatch):
     monkeypatch.setattr(reads, "PAGE", 3)
     monkeypatch.setattr(reads, "CHUNK", 2)
-    letters = [a_letter(dead_lettered_at=NOON + timedelta(microseconds=n // 4)) for n in range(10)]
+    letters = [create_letter(dead_lettered_at=NOON + timedelta(microseconds=n // 4)) for n in range(10)]
 
     _, exported, end = json_lines(page)
     assert sorted(letter["dead_letter_id"] for letter in exported) == sorted(str(letter.pk) for letter in letters)
@@ -262,14 +262,14 @@ def test_chunks_hold_each_letter_once_whatever_their_times(page, monkeypatch):
 
 def test_a_letter_that_dies_while_the_export_runs_is_not_in_it(operator, monkeypatch):
     monkeypatch.setattr(reads, "PAGE", 1)
-    old = [a_letter() for _ in range(3)]
+    old = [create_letter() for _ in range(3)]
     export = export_letters.export_letters(
         filters=export_letters.LetterFilter(), form=export_letters.Form.JSON_LINES, user=operator, now=timezone.now()
     )
 
-    a_letter(dead_lettered_at=timezone.now() + timedelta(seconds=1))
+    create_letter(dead_lettered_at=timezone.now() + timedelta(seconds=1))
     lines = [next(export.lines), next(export.lines)]
-    a_letter(dead_lettered_at=timezone.now() + timedelta(seconds=1))
+    create_letter(dead_lettered_at=timezone.now() + timedelta(seconds=1))
     lines += export.lines
     assert [json.loads(line)["dead_letter_id"] for line in lines[1:-1]] == [str(letter.pk) for letter in reversed(old)]
     assert json.loads(lines[-1])["end"]["letters"] == 3
@@ -286,10 +286,10 @@ def test_reading_a_list_costs_the_same_statements_for_many_letters_and_no_heavy_
             list(export.lines)
         return [query["sql"] for query in queries]
 
-    a_letter()
+    create_letter()
     few = statements()
     for _ in range(20):
-        a_letter(subjects=[("order", "1")])
+        create_letter(subjects=[("order", "1")])
     many = statements()
     assert len(many) == len(few)
     for heavy in ('"envelope"', '"error_text"', '"metadata"', '"source_row"', '"failure_detail"'):
@@ -297,7 +297,7 @@ def test_reading_a_list_costs_the_same_statements_for_many_letters_and_no_heavy_
 
 
 def test_a_large_payload_is_left_out_of_a_list_and_cut_in_a_letter_and_both_say_so(page):
-    letter = a_letter(payload=json.dumps({"text": "x" * export_letters.MAX_PAYLOAD}))
+    letter = create_letter(payload=json.dumps({"text": "x" * export_letters.MAX_PAYLOAD}))
     DeadLetter.objects.filter(pk=letter.pk).update(envelope_bytes=export_letters.MAX_PAYLOAD + 11)
 
     (listed,), whole = json_lines(page)[1], one(page, letter)
@@ -307,7 +307,7 @@ def test_a_large_payload_is_left_out_of_a_list_and_cut_in_a_letter_and_both_say_
 
 
 def test_a_payload_of_a_foreign_writer_that_is_only_large_unpacked_is_cut(page):
-    a_letter(payload=json.dumps({"text": "x" * 500_000}))
+    create_letter(payload=json.dumps({"text": "x" * 500_000}))
 
     ((letter,)) = json_lines(page)[1]
     assert letter["payload"]["$deadletters"].startswith("cut: 65,537")
@@ -315,14 +315,14 @@ def test_a_payload_of_a_foreign_writer_that_is_only_large_unpacked_is_cut(page):
 
 
 def test_a_secret_in_a_payload_that_is_cut_is_masked(page):
-    letter = a_letter(payload=json.dumps({"password": "hunter2", "token": {"deep": "hunter2"}, "x": "x" * 70_000}))
+    letter = create_letter(payload=json.dumps({"password": "hunter2", "token": {"deep": "hunter2"}, "x": "x" * 70_000}))
 
     for text in (body(page.get(LISTS[0])), body(page.get(reverse("deadletters:export_letter", args=[letter.pk])))):
         assert b"hunter2" not in text
 
 
 def test_a_deep_payload_is_shown_cut_and_its_neighbours_whole(page):
-    deep, flat = a_letter(payload="[" * 10_000 + "]" * 10_000), a_letter()
+    deep, flat = create_letter(payload="[" * 10_000 + "]" * 10_000), create_letter()
 
     newest, oldest = json_lines(page)[1]
     assert newest["payload"] == {"order_id": "42"}
@@ -337,7 +337,7 @@ def test_a_missing_letter_is_not_found(lead):
 
 
 def test_one_letter_holds_all_that_belongs_to_it(page):
-    letter = a_letter(
+    letter = create_letter(
         metadata='{"headers": {"trace": "t1"}}', subjects=[("order", "42")], deaths=2, error="Declined: no\nTraceback"
     )
     Note.objects.create(dead_letter=letter, text="look at this", author="olga")
@@ -352,7 +352,7 @@ def test_one_letter_holds_all_that_belongs_to_it(page):
 
 
 def test_pages_lead_to_the_exports(page, lead):
-    letter = a_letter(message_type="shop.Pay")
+    letter = create_letter(message_type="shop.Pay")
 
     results = page.get("/letters/", {"type": "shop.Pay"}).content.decode()
     for address in LISTS:

@@ -26,7 +26,7 @@ from deadletters.models import (
 from deadletters.reports import overview as queries
 from deadletters.web import overview
 from queues.models import ServiceInstance, SourcePause
-from tests.support.factories import NOON, a_letter, a_run, a_user
+from tests.support.factories import NOON, create_letter, create_run, create_user
 from tests.support.regions import OVERVIEW, region_of, total_of, value_of, visited
 from tests.web.conftest import HTMX
 
@@ -49,17 +49,17 @@ def a_bit_of_everything(now):
     """Make letters on both sides of each age, of several sources, reasons and states."""
     for span in queries.AGES.values():
         for beside in (-1, 0, 1):
-            a_letter(dead_lettered_at=now - span + timedelta(microseconds=beside), failure_reason=4)
+            create_letter(dead_lettered_at=now - span + timedelta(microseconds=beside), failure_reason=4)
     for number, status in enumerate(RecoveryStatus.values):
-        a_letter(status=status, source_table="wh_outbox", failure_reason=99, dead_lettered_at=now)
-        a_letter(status=status, source_table="their_queue", failure_reason=4711, deaths=number + 1)
-    a_letter(deaths=2, source_table="broker")
+        create_letter(status=status, source_table="wh_outbox", failure_reason=99, dead_lettered_at=now)
+        create_letter(status=status, source_table="their_queue", failure_reason=4711, deaths=number + 1)
+    create_letter(deaths=2, source_table="broker")
 
 
 def test_every_number_leads_to_a_list_of_as_many_letters(page, at_noon):
     a_bit_of_everything(at_noon)
     rollup.fold()
-    a_letter(dead_lettered_at=at_noon, failure_reason=8)  # not folded yet
+    create_letter(dead_lettered_at=at_noon, failure_reason=8)  # not folded yet
 
     found = figures(page.get(OVERVIEW))
     assert len(found) > 30
@@ -82,7 +82,7 @@ def test_a_number_ends_where_counting_does(page, at_noon, monkeypatch):
     monkeypatch.setattr(queries, "COUNT_CAP", 2)
     monkeypatch.setattr("deadletters.templatetags.overview.COUNT_CAP", 2)
     for _ in range(4):
-        a_letter(dead_lettered_at=at_noon, deaths=2)
+        create_letter(dead_lettered_at=at_noon, deaths=2)
 
     said = dict(figures(page.get(OVERVIEW)))
     assert said["/letters/?status=open&since=1h"] == "2+"
@@ -92,7 +92,7 @@ def test_a_number_ends_where_counting_does(page, at_noon, monkeypatch):
 
 @pytest.mark.parametrize("number", [-7, 4711, -32768])
 def test_a_reason_that_nobody_named_is_a_line_that_leads_to_its_letters(page, number):
-    a_letter(failure_reason=number)
+    create_letter(failure_reason=number)
 
     assert page.get(OVERVIEW).status_code == 200
     assert [line.reason for line in value_of(page, "matrix").lines] == [number]
@@ -102,7 +102,7 @@ def test_a_reason_that_nobody_named_is_a_line_that_leads_to_its_letters(page, nu
 def test_more_reasons_than_are_shown_are_in_the_sum_and_said(page, monkeypatch):
     monkeypatch.setattr(queries, "MAX_REASONS", 3)
     for reason in range(200, 205):
-        a_letter(failure_reason=reason)
+        create_letter(failure_reason=reason)
 
     response = region_of(page, "matrix")
     assert len(response.context["part"]["value"].lines) == 3
@@ -112,13 +112,13 @@ def test_more_reasons_than_are_shown_are_in_the_sum_and_said(page, monkeypatch):
 
 def test_nothing_open_is_green_and_says_since_when(page):
     assert "Nothing has died yet." in page.get(OVERVIEW).content.decode()
-    letter = a_letter()
+    letter = create_letter()
     rollup.fold()
     assert "Nothing is open." not in page.get(OVERVIEW).content.decode()
 
     closed = timezone.now()
     DeadLetter.objects.filter(pk=letter.pk).update(recovery_status=2)
-    a_letter(status=RecoveryStatus.HELD)
+    create_letter(status=RecoveryStatus.HELD)
     rollup.fold()
     rollup.fold()
     response = page.get(OVERVIEW)
@@ -129,7 +129,7 @@ def test_nothing_open_is_green_and_says_since_when(page):
 
 
 def test_what_opens_and_closes_between_two_folds_moves_since_when_nothing_is_open(page):
-    letter = a_letter()
+    letter = create_letter()
     DeadLetter.objects.update(recovery_status=2)
     rollup.fold()
     queries_since = queries.sources().quiet_since
@@ -146,9 +146,9 @@ def test_the_top_groups_are_those_with_most_open_letters_with_their_trend(page):
     for name, count in (("Rare", 1), ("Often", 3), ("Held", 4)):
         for n in range(count):
             status = RecoveryStatus.HELD if name == "Held" else RecoveryStatus.PENDING
-            a_letter(error=f"shop.{name}: gone", status=status, dead_lettered_at=now - timedelta(hours=n))
+            create_letter(error=f"shop.{name}: gone", status=status, dead_lettered_at=now - timedelta(hours=n))
     rollup.fold()
-    a_letter(error="shop.Often: gone", dead_lettered_at=now)  # not folded yet
+    create_letter(error="shop.Often: gone", dead_lettered_at=now)  # not folded yet
 
     lines = value_of(page, "groups")
     assert [(line.group.title, line.open) for line in lines] == [("Often", 4), ("Rare", 1)]
@@ -157,14 +157,14 @@ def test_the_top_groups_are_those_with_most_open_letters_with_their_trend(page):
 
 
 def test_runs_that_go_on_are_shown_with_their_meter_and_drafts_are_not(page):
-    letter = a_letter()
-    running = a_run(
-        [letter, a_letter()], state=RunState.RUNNING, states=[ItemState.RECOVERED, ItemState.FAILED_AGAIN],
+    letter = create_letter()
+    running = create_run(
+        [letter, create_letter()], state=RunState.RUNNING, states=[ItemState.RECOVERED, ItemState.FAILED_AGAIN],
         scope_words="the running one",
     )  # fmt: skip
-    a_run([letter], state=RunState.PAUSED, scope_words="the paused one")
-    a_run([letter], state=RunState.READY, scope_words="a draft")
-    a_run([letter], state=RunState.FINISHED, scope_words="the finished one")
+    create_run([letter], state=RunState.PAUSED, scope_words="the paused one")
+    create_run([letter], state=RunState.READY, scope_words="a draft")
+    create_run([letter], state=RunState.FINISHED, scope_words="the finished one")
 
     content = region_of(page, "runs").content.decode()
     assert reverse("deadletters:run", args=[running.pk]) in content
@@ -178,8 +178,8 @@ def test_runs_that_go_on_are_shown_with_their_meter_and_drafts_are_not(page):
 def test_the_last_builds_say_which_is_live_and_what_each_replayed(page):
     Generation.objects.create(service="shop", build="build-1", first_seen_at=NOON - timedelta(days=1))
     Generation.objects.create(service="shop", build="build-2", first_seen_at=NOON)
-    a_run(
-        [a_letter()], kind="replay", generation="build-2", state=RunState.FINISHED, states=[ItemState.RECOVERED],
+    create_run(
+        [create_letter()], kind="replay", generation="build-2", state=RunState.FINISHED, states=[ItemState.RECOVERED],
         group_id=uuid4(),
     )  # fmt: skip
     ServiceInstance.objects.create(
@@ -198,9 +198,9 @@ def test_the_last_builds_say_which_is_live_and_what_each_replayed(page):
 
 
 def test_queues_show_depth_oldest_and_pauses(page):
-    from tests.support.rows import write_row
+    from tests.support.rows import insert_row
 
-    write_row("wh_inbox")
+    insert_row("wh_inbox")
     SourcePause.objects.create(source="wh_outbox", kind="source", paused_by="lea")
 
     inbox, outbox, _ = value_of(page, "queues")
@@ -213,9 +213,9 @@ def test_the_chart_shows_all_deaths_with_the_builds_and_the_numbers(page):
     now = timezone.now()
     Generation.objects.create(service="shop", build="build-77", first_seen_at=now - timedelta(hours=2))
     for hours in (0, 3, 30):
-        a_letter(error=f"shop.E{hours}: x", dead_lettered_at=now - timedelta(hours=hours))
+        create_letter(error=f"shop.E{hours}: x", dead_lettered_at=now - timedelta(hours=hours))
     rollup.fold()
-    a_letter(dead_lettered_at=now, generation="build-2")  # not folded yet
+    create_letter(dead_lettered_at=now, generation="build-2")  # not folded yet
 
     content = region_of(page, "deaths").content.decode()
     assert "3 in 24 h" in content
@@ -230,7 +230,7 @@ def test_the_chart_shows_all_deaths_with_the_builds_and_the_numbers(page):
 def test_subjects_are_those_of_most_open_letters(page):
     for subject, count in (("order", 3), ("customer", 1)):
         for _ in range(count):
-            a_letter(subjects=[(subject, "7")])
+            create_letter(subjects=[(subject, "7")])
     rollup.fold()
 
     assert [(row.type, row.open) for row in value_of(page, "subjects")] == [("order", 3), ("customer", 1)]
@@ -238,7 +238,7 @@ def test_subjects_are_those_of_most_open_letters(page):
 
 @pytest.mark.parametrize("name", overview.PARTS)
 def test_each_region_has_a_page_of_its_own_without_script_and_stands_alone_with_it(page, name):
-    a_letter()
+    create_letter()
     address = reverse("deadletters:region", args=[name])
 
     whole, part = page.get(address), page.get(address, headers=HTMX)
@@ -256,7 +256,7 @@ def test_a_slow_region_says_so_and_the_others_are_whole(page, operator, settings
     settings.DEADLETTERS = {"REGION_SECONDS": 0.2}
     monkeypatch.setitem(connection.settings_dict, "ATOMIC_REQUESTS", atomic)
     visited(operator)
-    a_letter(error="shop.Gone: x", dead_lettered_at=timezone.now())
+    create_letter(error="shop.Gone: x", dead_lettered_at=timezone.now())
     rollup.fold()
     monkeypatch.setitem(overview.FIRST, name, overview.Part(name=name, title="Slow", read=asleep))
 
@@ -278,7 +278,7 @@ def asleep(_asked):
 def many_of_everything(operator):
     visited(operator)
     for n in range(12):
-        letter = a_letter(
+        letter = create_letter(
             error=f"shop.E{chr(97 + n)}: x", subjects=[("order", str(n))], failure_reason=200 + n,
             dead_lettered_at=timezone.now(), source_table=("wh_inbox", "wh_outbox", "their_queue")[n % 3], deaths=2,
         )  # fmt: skip
@@ -286,7 +286,7 @@ def many_of_everything(operator):
         group = FailureGroup.objects.get(
             fingerprints__fingerprint=DeadLetter.objects.get(pk=letter.pk).error_fingerprint
         )
-        run = a_run([letter], state=RunState.RUNNING, group_id=group.pk)
+        run = create_run([letter], state=RunState.RUNNING, group_id=group.pk)
         Generation.objects.create(service="shop", build=f"build-{n}")
         OperatorAction.objects.create(
             actor="x", actor_id="9", action="triage", dead_letter_id=letter.pk, group_id=group.pk, run_id=run.pk
@@ -308,12 +308,12 @@ def test_the_page_and_each_region_take_at_most_twelve_queries_whatever_there_is(
 
 def test_what_is_hostile_is_text_and_masked(page):
     nasty = "<script>alert(1)</script> password=hunter2secret"
-    a_letter(
+    create_letter(
         error=f"shop.X: {nasty}", message_type=nasty, subjects=[(nasty, nasty)], generation=nasty,
         dead_lettered_at=timezone.now(),
     )  # fmt: skip
-    a_user("mallory")
-    a_run([a_letter()], state=RunState.RUNNING, scope_words=nasty, actor=nasty)
+    create_user("mallory")
+    create_run([create_letter()], state=RunState.RUNNING, scope_words=nasty, actor=nasty)
     Generation.objects.create(service=nasty, build=nasty)
     rollup.fold()
 

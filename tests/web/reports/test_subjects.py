@@ -16,8 +16,8 @@ from deadletters.groups import rollup
 from deadletters.letters import services
 from deadletters.reports import about as queries
 from queues.models import Stream
-from tests.support.factories import NOON, a_letter
-from tests.support.rows import write_row
+from tests.support.factories import NOON, create_letter
+from tests.support.rows import insert_row
 from tests.web.conftest import HTMX
 
 pytestmark = pytest.mark.django_db
@@ -47,8 +47,8 @@ def link_to(page, letter):
 
 @pytest.mark.parametrize("name", NAMES, ids=range(len(NAMES)))
 def test_any_name_leads_to_its_page_with_its_letters(page, name):
-    letter = a_letter(subjects=[name])
-    a_letter(subjects=[(name[0], name[1] + "2")])
+    letter = create_letter(subjects=[name])
+    create_letter(subjects=[(name[0], name[1] + "2")])
 
     response = page.get(link_to(page, letter))
     assert response.status_code == 200
@@ -61,9 +61,9 @@ def test_any_name_leads_to_its_page_with_its_letters(page, name):
 
 def test_its_counts_are_exact_before_and_after_the_fold(page):
     for status in (0, 0, 2, 3):
-        a_letter(subjects=[("order", "1")], status=status)
+        create_letter(subjects=[("order", "1")], status=status)
     rollup.fold()
-    a_letter(subjects=[("order", "1")], status=4)
+    create_letter(subjects=[("order", "1")], status=4)
 
     response = page.get("/subject/", {"type": "order", "id": "1"})
     assert response.context["counted"].value == {0: 2, 2: 1, 3: 1, 4: 1}
@@ -71,7 +71,9 @@ def test_its_counts_are_exact_before_and_after_the_fold(page):
 
 
 def test_its_letters_are_paged_whole(page):
-    made = [a_letter(subjects=[("order", "1")], dead_lettered_at=NOON + timedelta(minutes=n // 2)) for n in range(60)]
+    made = [
+        create_letter(subjects=[("order", "1")], dead_lettered_at=NOON + timedelta(minutes=n // 2)) for n in range(60)
+    ]
 
     first = page.get("/subject/", {"type": "order", "id": "1"}).context["found"].value
     rest = page.get("/subject/", {"type": "order", "id": "1", "after": str(first.next)}).context["found"].value
@@ -88,8 +90,10 @@ def about(page, **parameters):
 
 @pytest.mark.parametrize("walked", [1, 1_000])
 def test_of_a_subject_of_many_letters_the_pages_are_the_same_whatever_way_they_are_read(page, monkeypatch, walked):
-    made = [a_letter(subjects=[("order", "1")], dead_lettered_at=NOON + timedelta(minutes=n // 2)) for n in range(60)]
-    a_letter(subjects=[("order", "2")], dead_lettered_at=NOON + timedelta(hours=9))
+    made = [
+        create_letter(subjects=[("order", "1")], dead_lettered_at=NOON + timedelta(minutes=n // 2)) for n in range(60)
+    ]
+    create_letter(subjects=[("order", "2")], dead_lettered_at=NOON + timedelta(hours=9))
 
     def shown():
         first = about(page).context["found"].value
@@ -104,12 +108,12 @@ def test_of_a_subject_of_many_letters_the_pages_are_the_same_whatever_way_they_a
 
 
 def test_it_shows_what_waits_in_the_streams_of_its_letters_and_what_holds_them(page):
-    letter = a_letter(subjects=[("order", "1")], stream_id=STREAM)
-    a_letter(subjects=[("order", "1")], stream_id=STREAM)
-    a_letter(subjects=[("order", "1")], stream_id=STREAM, source_table="wh_outbox")
-    a_letter(subjects=[("order", "2")], stream_id=uuid4())
+    letter = create_letter(subjects=[("order", "1")], stream_id=STREAM)
+    create_letter(subjects=[("order", "1")], stream_id=STREAM)
+    create_letter(subjects=[("order", "1")], stream_id=STREAM, source_table="wh_outbox")
+    create_letter(subjects=[("order", "2")], stream_id=uuid4())
     for _ in range(3):
-        write_row("wh_inbox", stream_id=STREAM)
+        insert_row("wh_inbox", stream_id=STREAM)
     Stream.objects.create(queue="wh_inbox", stream_id=STREAM, due_at=NOON, held_by=letter.pk)
 
     response = about(page)
@@ -122,9 +126,9 @@ def test_it_shows_what_waits_in_the_streams_of_its_letters_and_what_holds_them(p
 
 
 def test_its_timeline_holds_deaths_recoveries_notes_and_decisions_newest_first(page, operator):
-    letter = a_letter(subjects=[("order", "1")], deaths=2, error="password=hunter2", message_type="shop.Pay")
-    a_letter(subjects=[("order", "1")], status=3, message_type="shop.Ship")
-    a_letter(subjects=[("order", "2")], deaths=9)
+    letter = create_letter(subjects=[("order", "1")], deaths=2, error="password=hunter2", message_type="shop.Pay")
+    create_letter(subjects=[("order", "1")], status=3, message_type="shop.Ship")
+    create_letter(subjects=[("order", "2")], deaths=9)
     services.add_note(text="ask <Marta>", user=operator, dead_letter_id=letter.pk)
     services.change_letter(dead_letter_id=letter.pk, user=operator, changes={"owner": "vera"}, reason="she knows")
 
@@ -139,7 +143,7 @@ def test_its_timeline_holds_deaths_recoveries_notes_and_decisions_newest_first(p
 
 
 def test_older_letters_bring_their_own_timeline(page):
-    made = [a_letter(subjects=[("order", "1")], dead_lettered_at=NOON + timedelta(minutes=n)) for n in range(60)]
+    made = [create_letter(subjects=[("order", "1")], dead_lettered_at=NOON + timedelta(minutes=n)) for n in range(60)]
 
     first = about(page).context
     rest = about(page, after=str(first["found"].value.next)).context
@@ -149,8 +153,8 @@ def test_older_letters_bring_their_own_timeline(page):
 
 def test_recovering_all_of_it_is_a_run_over_exactly_it(page):
     for status in (0, 0, 2, 3):
-        a_letter(subjects=[("order", "a:b/ ?&é%")], status=status)
-    a_letter(subjects=[("order", "a:b/ ?&é%2")])
+        create_letter(subjects=[("order", "a:b/ ?&é%")], status=status)
+    create_letter(subjects=[("order", "a:b/ ?&é%2")])
     rollup.fold()
 
     response = page.get("/subject/", {"type": "order", "id": "a:b/ ?&é%"})
@@ -162,8 +166,8 @@ def test_recovering_all_of_it_is_a_run_over_exactly_it(page):
 
 def test_holding_all_of_it_asks_about_exactly_its_open_letters_first(page):
     for status in (0, 0, 3):
-        a_letter(subjects=[("order", "1")], status=status)
-    a_letter(subjects=[("order", "2")])
+        create_letter(subjects=[("order", "1")], status=status)
+    create_letter(subjects=[("order", "2")])
     rollup.fold()
 
     response = about(page)
@@ -177,7 +181,7 @@ def test_holding_all_of_it_asks_about_exactly_its_open_letters_first(page):
 
 def test_one_subject_costs_at_most_twelve_queries_and_60_kilobytes(page, operator):
     for _ in range(60):
-        letter = a_letter(subjects=[("order", "1"), *((f"k{n}", "x" * 300) for n in range(12))], deaths=4,
+        letter = create_letter(subjects=[("order", "1"), *((f"k{n}", "x" * 300) for n in range(12))], deaths=4,
                           stream_id=uuid4(), message_type=f"shop.{uuid4()}" * 4, error=f"{uuid4()} " * 40)  # fmt: skip
         services.add_note(text=f"{uuid4()} " * 40, user=operator, dead_letter_id=letter.pk)
 
@@ -195,7 +199,7 @@ def test_a_region_of_it_that_takes_too_long_says_so_and_the_others_stay(page, mo
         with connection.cursor() as cursor:
             cursor.execute("SELECT pg_sleep(30)")
 
-    a_letter(subjects=[("order", "1")])
+    create_letter(subjects=[("order", "1")])
     monkeypatch.setattr(sections, "conf", lambda: type("Quick", (), {"region_seconds": 0.2}))
     monkeypatch.setattr(f"deadletters.reports.about.{read}", slow)
 
@@ -208,10 +212,10 @@ def test_a_region_of_it_that_takes_too_long_says_so_and_the_others_stay(page, mo
 def test_the_first_page_shows_each_type_with_what_most_open_letters_are_about(page):
     for number in range(7):
         for _ in range(number + 1):
-            a_letter(subjects=[("order", str(number)), ("customer", "7")])
-    a_letter(subjects=[("gone", "1")], status=3)
+            create_letter(subjects=[("order", str(number)), ("customer", "7")])
+    create_letter(subjects=[("gone", "1")], status=3)
     rollup.fold()
-    a_letter(subjects=[("order", "6")])  # not folded yet
+    create_letter(subjects=[("order", "6")])  # not folded yet
 
     types = page.get("/subjects/").context["types"]
     assert [(found.type, len(found.rows)) for found in types] == [("customer", 1), ("order", 5)]
@@ -220,9 +224,9 @@ def test_the_first_page_shows_each_type_with_what_most_open_letters_are_about(pa
 
 def test_a_search_finds_beginnings_of_ids_and_a_whole_id_without_open_letters(page):
     for identity in ("A-1", "A-10", "B-1", "A%"):
-        a_letter(subjects=[("order", identity)])
-    a_letter(subjects=[("order", "A-2")], status=3)
-    a_letter(subjects=[("line", "A-1")])
+        create_letter(subjects=[("order", identity)])
+    create_letter(subjects=[("order", "A-2")], status=3)
+    create_letter(subjects=[("line", "A-1")])
     rollup.fold()
 
     def found(**parameters):
@@ -239,9 +243,9 @@ def test_a_search_finds_beginnings_of_ids_and_a_whole_id_without_open_letters(pa
 def test_a_whole_id_comes_first_and_once_on_whatever_page(page):
     for number in range(26):
         for _ in range(2):
-            a_letter(subjects=[("order", f"7{number}")])
-    a_letter(subjects=[("order", "7")])
-    a_letter(subjects=[("line", "7")])
+            create_letter(subjects=[("order", f"7{number}")])
+    create_letter(subjects=[("order", "7")])
+    create_letter(subjects=[("line", "7")])
     rollup.fold()
 
     first = page.get("/subjects/", {"q": "7", "size": "25"}).context["page"]
@@ -253,7 +257,7 @@ def test_a_whole_id_comes_first_and_once_on_whatever_page(page):
 
 def test_a_page_of_subjects_loses_and_repeats_nothing(page):
     for number in range(60):
-        a_letter(subjects=[("order", str(number))])
+        create_letter(subjects=[("order", str(number))])
     rollup.fold()
 
     first = page.get("/subjects/", {"type": "order"}).context["page"]
@@ -289,7 +293,7 @@ def test_pages_cost_the_same_queries_however_many_rows(page):
     counts = []
     for number in (1, 30):
         for n in range(number):
-            a_letter(subjects=[("order", "1"), (f"kind{n}", "x")], dead_lettered_at=timezone.now())
+            create_letter(subjects=[("order", "1"), (f"kind{n}", "x")], dead_lettered_at=timezone.now())
         rollup.fold()
         with CaptureQueriesContext(connection) as queries:
             page.get("/subject/", {"type": "order", "id": "1"})

@@ -16,7 +16,7 @@ from deadletters.models import (
     LastVisit,
     OperatorAction,
 )
-from tests.support.factories import a_letter
+from tests.support.factories import create_letter
 from tests.support.regions import OVERVIEW, region_of, total_of, visited
 
 pytestmark = pytest.mark.django_db
@@ -25,7 +25,7 @@ pytestmark = pytest.mark.django_db
 def test_marks_are_on_what_appeared_or_came_back_since_the_last_visit(page, operator):
     since = visited(operator)
     for name in ("Old", "Fresh", "Back"):
-        a_letter(error=f"shop.{name}: gone", dead_lettered_at=timezone.now())
+        create_letter(error=f"shop.{name}: gone", dead_lettered_at=timezone.now())
     rollup.fold()
     FailureGroup.objects.exclude(title="Fresh").update(first_seen_at=since - timedelta(days=1))
     FailureGroup.objects.filter(title="Back").update(state="regressed", state_at=timezone.now())
@@ -60,7 +60,7 @@ def test_a_poll_is_no_visit(page, operator):
 
 
 def test_at_the_first_visit_nothing_is_new(page, operator):
-    a_letter()
+    create_letter()
     rollup.fold()
 
     response = page.get(OVERVIEW)

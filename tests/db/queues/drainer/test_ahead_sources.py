@@ -10,7 +10,7 @@ from queues.drainer import drain, speed
 from queues.drainer.batch import Batch
 from queues.models import DeliveryLogEntry
 from queues.store import claims
-from tests.db.conftest import at_once
+from tests.support.locking import run_concurrently
 from tests.support.sources import TYPE
 
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -40,7 +40,7 @@ def claims_held(work):
             )
             return cursor.fetchone()[0]
 
-    return at_once(count)[0]
+    return run_concurrently(count)[0]
 
 
 def until(is_so):
@@ -54,46 +54,46 @@ def test_the_next_batch_is_claimed_while_one_runs_and_all_run_once(work, batches
     seen = []
 
     def look(run):
-        if len(work.runs) == SECOND:
+        if len(work.calls) == SECOND:
             until(lambda: claims_held(work) == 2)
-            seen.append(len(work.runs))
+            seen.append(len(work.calls))
 
-    work.does = look
+    work.side_effect = look
     report = work.drain()
 
     assert seen == [SECOND]
-    assert sorted(work.ran) == list(range(1, 9))
+    assert sorted(work.payloads) == list(range(1, 9))
     assert report.counts == {"success": 8}
     assert work.rows() == []
 
 
 def test_what_was_claimed_ahead_is_given_back_uncharged_when_a_run_turns_out_to_be_slow(work, batches, configure):
     def be_slow(run):
-        if len(work.runs) == SECOND:
+        if len(work.calls) == SECOND:
             until(lambda: claims_held(work) == 2)
             configure(CLAIM_BATCH=BATCH, GROUP_MS=60_000, GIVE_BACK_SECONDS=0.01, RENEWAL_SECONDS=0.2)
             until(lambda: claims_held(work) == 1)
 
-    work.does = be_slow
+    work.side_effect = be_slow
     work.drain()
 
-    assert sorted(work.ran) == list(range(1, 9))
+    assert sorted(work.payloads) == list(range(1, 9))
     assert work.rows() == []
     assert not DeliveryLogEntry.objects.exists()
 
 
 def test_a_drain_that_is_to_end_gives_back_what_it_has_claimed_ahead(work, batches):
     def look(run):
-        if len(work.runs) == SECOND:
+        if len(work.calls) == SECOND:
             until(lambda: claims_held(work) == 2)
 
-    work.does = look
-    report = drain(work.source, seconds=None, stopping=lambda: len(work.runs) >= SECOND)
+    work.side_effect = look
+    report = drain(work.source, seconds=None, stopping=lambda: len(work.calls) >= SECOND)
 
     assert report.more
     rows = work.rows()
     assert [(row["attempts"], row["lease_token"]) for row in rows] == [(0, None)] * len(rows)
-    assert len(rows) == 8 - len(work.ran)
+    assert len(rows) == 8 - len(work.payloads)
     assert claims_held(work) == 0
 
 
@@ -102,7 +102,7 @@ def test_a_claim_ahead_that_fails_ends_the_drain_and_the_next_one_finds_all(work
 
     def fail_once(*args, **named):
         rows = whole(*args, **named)
-        if rows and len(work.runs) >= SECOND and not broken:
+        if rows and len(work.calls) >= SECOND and not broken:
             broken.append(rows)
             raise ConnectionError("gone after the claim")
         return rows
@@ -113,7 +113,7 @@ def test_a_claim_ahead_that_fails_ends_the_drain_and_the_next_one_finds_all(work
     work.drain()
 
     assert len(broken) == 1
-    assert sorted(work.ran) == list(range(1, 9))
+    assert sorted(work.payloads) == list(range(1, 9))
     assert work.rows() == []
     assert not DeliveryLogEntry.objects.exclude(outcome="released").exists()
 
@@ -123,7 +123,7 @@ def test_a_connection_that_went_between_claims_ahead_is_made_anew(work, batches,
 
     def end_session(batch):
         sessions.append(connection.connection.info.backend_pid)
-        at_once(lambda: connection.cursor().execute("SELECT pg_terminate_backend(%s, 30000)", sessions[-1:]))
+        run_concurrently(lambda: connection.cursor().execute("SELECT pg_terminate_backend(%s, 30000)", sessions[-1:]))
 
     monkeypatch.setattr(Batch, "read_ahead", end_session)
 

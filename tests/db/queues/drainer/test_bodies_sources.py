@@ -39,7 +39,7 @@ def test_bodies_are_read_under_a_byte_budget_and_one_that_is_larger_alone(work, 
         [9_000],
         [1_000, 10],
     ]
-    assert len(work.runs) == len(sizes)
+    assert len(work.calls) == len(sizes)
 
 
 @pytest.mark.django_db(transaction=True)
@@ -51,11 +51,11 @@ def test_a_body_that_the_database_cannot_read_is_its_messages_failure_and_those_
     reads[1][ids[1]] = lambda: sql("SELECT 1/0")
     work.drain()
 
-    assert sorted(work.ran) == [0, 2, 3, 4, 5]
+    assert sorted(work.payloads) == [0, 2, 3, 4, 5]
     (row,) = work.rows()
     assert (row[work.key], row["attempts"], row["lease_token"]) == (ids[1], 1, None)
     assert "division by zero" in row["error"]
-    work.drain_for(2)
+    work.drain_repeatedly(2)
     assert (DeadLetter.objects.get().source_id, DeadLetter.objects.get().cause) == (ids[1], "budget_spent")
 
 
@@ -74,6 +74,6 @@ def test_a_connection_that_goes_while_bodies_are_read_is_no_messages_failure(wor
             work.drain()
 
     assert len(gone) == 2
-    assert sorted(set(work.ran)) == [0, 1, 2]
+    assert sorted(set(work.payloads)) == [0, 1, 2]
     assert work.rows() == []
     assert not DeliveryLogEntry.objects.filter(outcome="failure").exists()

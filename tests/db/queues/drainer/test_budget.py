@@ -13,7 +13,7 @@ from queues.testing import drain
 pytestmark = pytest.mark.django_db
 
 
-def test_the_default_cap_is_ten_runs(handlers, time_passes):
+def test_the_default_cap_is_ten_runs(handlers, make_all_due):
     runs = []
 
     @handles("test.Fail")
@@ -24,7 +24,7 @@ def test_the_default_cap_is_ten_runs(handlers, time_passes):
     send("test.Fail", {})
     for _ in range(12):
         drain()
-        time_passes()
+        make_all_due()
 
     assert len(runs) == 10
 
@@ -40,7 +40,7 @@ def test_a_cap_of_zero_is_refused_where_it_is_written(handlers, settings):
         conf()
 
 
-def test_a_handler_sees_how_often_it_ran_with_this_run_and_how_often_it_delayed(handlers, time_passes):
+def test_a_handler_sees_how_often_it_ran_with_this_run_and_how_often_it_delayed(handlers, make_all_due):
     seen = []
 
     @handles("test.NotYet", max_attempts=3)
@@ -50,7 +50,7 @@ def test_a_handler_sees_how_often_it_ran_with_this_run_and_how_often_it_delayed(
 
     send("test.NotYet", {})
     for _ in range(6):
-        time_passes()
+        make_all_due()
         drain()
 
     assert seen == [(1, 0), (2, 1), (3, 2), (4, 3), (5, 3), (6, 3)]

@@ -14,7 +14,8 @@ from queues.core.sources import Queue
 from queues.models import InboxMessage
 from queues.store import claims
 from queues.testing import drain
-from tests.db.conftest import at_once, send_numbers
+from tests.support.locking import run_concurrently
+from tests.support.rows import send_numbers
 
 INBOX = Queue(source="wh_inbox")
 LEASE = timedelta(seconds=30)
@@ -85,13 +86,13 @@ def test_an_empty_stream_row_is_deleted_and_comes_back_with_its_next_message(sql
 
 
 @pytest.mark.django_db
-def test_a_lost_token_fails_the_fence_and_an_unbroken_one_holds(leases_lapse):
+def test_a_lost_token_fails_the_fence_and_an_unbroken_one_holds(expire_leases):
     send_numbers(2, stream="s")
     send_numbers(2)
     _, old = claim()
     assert old.is_held()
 
-    leases_lapse()
+    expire_leases()
     assert old.is_held()
     _, new = claim()
 
@@ -101,12 +102,12 @@ def test_a_lost_token_fails_the_fence_and_an_unbroken_one_holds(leases_lapse):
 
 
 @pytest.mark.django_db
-def test_a_lapsed_lease_without_a_recorded_start_is_one_provisional_charge(leases_lapse):
+def test_a_lapsed_lease_without_a_recorded_start_is_one_provisional_charge(expire_leases):
     send_numbers(1)
     claim()
-    leases_lapse()
+    expire_leases()
     (once,), _ = claim()
-    leases_lapse()
+    expire_leases()
     (twice,), _ = claim()
 
     assert (once.attempts, once.suspect, once.was_started) == (1, True, False)
@@ -114,14 +115,14 @@ def test_a_lapsed_lease_without_a_recorded_start_is_one_provisional_charge(lease
 
 
 @pytest.mark.django_db
-def test_a_provisional_charge_is_given_back_with_the_next_report(handlers, leases_lapse, inbox_row):
+def test_a_provisional_charge_is_given_back_with_the_next_report(handlers, expire_leases, inbox_row):
     @handles("test.N", max_attempts=2)
     def fail(message):
         raise ValueError
 
     message_id = send("test.N", 1).message_id
     claim()
-    leases_lapse()
+    expire_leases()
     drain()
 
     row = inbox_row(message_id)
@@ -130,13 +131,13 @@ def test_a_provisional_charge_is_given_back_with_the_next_report(handlers, lease
 
 
 @pytest.mark.django_db
-def test_provisional_charges_alone_never_kill_a_message(handlers, leases_lapse):
+def test_provisional_charges_alone_never_kill_a_message(handlers, expire_leases):
     ran = []
     handles("test.N", max_attempts=1)(lambda message: ran.append(1))
     send("test.N", 1)
     for _ in range(4):
         claim()
-        leases_lapse()
+        expire_leases()
     drain()
 
     assert ran == [1]
@@ -145,7 +146,7 @@ def test_provisional_charges_alone_never_kill_a_message(handlers, leases_lapse):
 
 @pytest.mark.django_db
 def test_a_start_that_never_reported_is_charged_and_the_last_one_kills_as_worker_lost(
-    handlers, leases_lapse, time_passes
+    handlers, expire_leases, make_all_due
 ):
     @handles("test.N", max_attempts=2)
     def fail(message):
@@ -153,10 +154,10 @@ def test_a_start_that_never_reported_is_charged_and_the_last_one_kills_as_worker
 
     message_id = send("test.N", 1).message_id
     drain()
-    time_passes()
+    make_all_due()
     (row,), held = claim()
     assert claims.start(INBOX, token=held.token, message_id=row.message_id)
-    leases_lapse()
+    expire_leases()
     drain()
 
     letter = DeadLetter.objects.get(source_id=message_id)
@@ -167,11 +168,11 @@ def test_a_start_that_never_reported_is_charged_and_the_last_one_kills_as_worker
 
 
 @pytest.mark.django_db
-def test_a_recorded_start_in_a_stream_explains_the_loss_of_its_followers(leases_lapse):
+def test_a_recorded_start_in_a_stream_explains_the_loss_of_its_followers(expire_leases):
     send_numbers(2, stream="s")
     (head, _), held = claim()
     claims.start(INBOX, token=held.token, message_id=head.message_id)
-    leases_lapse()
+    expire_leases()
 
     (head, follower), _ = claim()
 
@@ -180,17 +181,17 @@ def test_a_recorded_start_in_a_stream_explains_the_loss_of_its_followers(leases_
 
 
 @pytest.mark.django_db
-def test_a_start_under_a_lost_token_is_refused(leases_lapse):
+def test_a_start_under_a_lost_token_is_refused(expire_leases):
     send_numbers(1)
     (row,), old = claim()
-    leases_lapse()
+    expire_leases()
     claim()
 
     assert not claims.start(INBOX, token=old.token, message_id=row.message_id)
 
 
 @pytest.mark.django_db
-def test_a_failing_head_keeps_its_stream_waiting_and_not_the_others(handlers, time_passes):
+def test_a_failing_head_keeps_its_stream_waiting_and_not_the_others(handlers, make_all_due):
     order = []
 
     @handles("test.Step")
@@ -203,7 +204,7 @@ def test_a_failing_head_keeps_its_stream_waiting_and_not_the_others(handlers, ti
         for n in range(2):
             send("test.Step", n, stream=stream)
     drain()
-    time_passes()
+    make_all_due()
     drain()
 
     assert [n for stream, n in order if stream == "a"] == [0, 0, 1]
@@ -276,7 +277,7 @@ def test_two_drainers_on_one_inbox_run_each_message_once(sql):
                 InboxMessage.objects.filter(message_id__in=held.messages).delete()
             held.release()
 
-    at_once(drainer, drainer)
+    run_concurrently(drainer, drainer)
 
     assert sorted(map(str, got)) == sorted(set(map(str, got)))
     assert len(got) + InboxMessage.objects.count() == 500

@@ -9,18 +9,18 @@ from django.db import OperationalError
 from deadletters.models import DeadLetter
 from queues.models import DeliveryLogEntry
 from queues.testing import drain
-from tests.db.conftest import at_once
-from tests.support.sources import LEASE, counts, fails
+from tests.support.locking import run_concurrently
+from tests.support.sources import LEASE, always_fail, attempt_counters
 
 pytestmark = pytest.mark.django_db
 
 
 def test_a_claim_counts_nothing_and_a_run_counts_one(work):
-    work.does = fails
+    work.side_effect = always_fail
     work_id = work.put()
     work.claim()
     claimed = work.row(work_id)["attempts"]
-    work.leases_lapse()
+    work.expire_leases()
     work.drain()
 
     assert claimed == 0
@@ -33,7 +33,7 @@ def test_what_is_claimed_is_not_claimed_again_before_its_lease_ends(work):
 
     first, _ = work.claim()
     second, _ = work.claim()
-    work.leases_lapse()
+    work.expire_leases()
     third, _ = work.claim()
 
     assert {row.message_id for row in first} == {row.message_id for row in third} == ids
@@ -58,14 +58,14 @@ def test_a_claim_given_back_counts_nothing_and_is_due_at_once(work):
 def test_giving_back_a_claim_that_another_took_over_leaves_the_other_its_lease(work):
     work_id = work.put()
     _, old = work.claim()
-    work.leases_lapse()
+    work.expire_leases()
     _, new = work.claim()
 
     old.release()
 
     assert new.is_held()
     assert not old.is_held()
-    assert counts(work.row(work_id)) == (1, 0, True), "a consumer that vanished still pays"
+    assert attempt_counters(work.row(work_id)) == (1, 0, True), "a consumer that vanished still pays"
 
 
 def test_a_renewal_extends_what_is_held_from_the_database_clock_and_nothing_that_was_lost(work, sql):
@@ -80,7 +80,7 @@ def test_a_renewal_extends_what_is_held_from_the_database_clock_and_nothing_that
     (left,) = sql(f"SELECT extract(epoch FROM max(lease_expiry) - clock_timestamp()) AS s FROM ({held}) AS leases")
     assert 20 < left["s"] <= 30
 
-    work.leases_lapse()
+    work.expire_leases()
     work.claim()
     assert old.renew(LEASE) == 0
 
@@ -107,8 +107,8 @@ def test_a_stream_longer_than_its_share_of_a_claim_is_drained_to_its_end_in_orde
         work.put(100 + n)
     work.drain()
 
-    assert [payload for payload in work.ran if payload < 100] == list(range(11))
-    assert sorted(work.ran) == [*range(11), *range(100, 111)]
+    assert [payload for payload in work.payloads if payload < 100] == list(range(11))
+    assert sorted(work.payloads) == [*range(11), *range(100, 111)]
 
 
 def test_a_source_that_does_not_exist_is_refused_by_name_and_leaves_no_note_behind(configure, tmp_path):
@@ -126,15 +126,15 @@ def test_one_lost_claim_in_a_group_leaves_no_effect_of_it_and_the_others_run_aga
     taken = []
 
     def take_one_over():
-        work.leases_lapse()
+        work.expire_leases()
         taken.extend(row.message_id for row in work.claim(limit=1)[0])
 
     def write(run):
         sql("INSERT INTO test_effects (payload) VALUES (%s)", str(run.payload))
         if run.payload == 3 and not taken:
-            at_once(take_one_over)
+            run_concurrently(take_one_over)
 
-    work.does = write
+    work.side_effect = write
     work.drain()
 
     (lost,) = taken
@@ -153,11 +153,11 @@ def test_a_run_that_takes_the_connection_with_it_is_charged_and_its_neighbours_a
         if run.payload == 3 and run.number == 1:
             sql("SELECT pg_terminate_backend(pg_backend_pid())")
 
-    work.does = cut_at_three
+    work.side_effect = cut_at_three
     work.drain()
     work.drain()
     row = work.row(ids[3])
-    work.drain_for(1)
+    work.drain_repeatedly(1)
 
     assert (row["attempts"], row["releases"], row["suspect"], row["lease_token"]) == (1, 0, False, None)
     assert sorted(effects()) == ["0", "1", "2", "3", "4"]
@@ -175,7 +175,7 @@ def test_b1_a_connection_that_goes_between_claim_and_commit_is_nobodys_attempt_a
 
     for n in range(3):
         work.put(n)
-    work.does = lambda run: sql("INSERT INTO test_effects (payload) VALUES (%s)", str(run.payload))
+    work.side_effect = lambda run: sql("INSERT INTO test_effects (payload) VALUES (%s)", str(run.payload))
     place, name = (recording, "write") if at == "recorded" else (batch, "bodies")
     whole, cut = getattr(place, name), threading.Event()
 

@@ -7,7 +7,7 @@ import pytest
 from deadletters.models import DeadLetter
 from queues import Delay, Subject, Terminal, attribute
 from queues.core.outcomes import Cause
-from tests.support.sources import fails
+from tests.support.sources import always_fail
 
 pytestmark = pytest.mark.django_db
 
@@ -19,9 +19,9 @@ def test_a2_thirty_delays_and_a_failure_are_one_attempt_with_the_first_step_of_b
         raise ValueError("for real")
 
     configure(MAX_ATTEMPTS=3)
-    work.does = waits_thirty_times
+    work.side_effect = waits_thirty_times
     work_id = work.put()
-    work.drain_for(31)
+    work.drain_repeatedly(31)
 
     row = work.row(work_id)
     assert row["attempts"] - row["delays"] - row["releases"] == 1
@@ -34,9 +34,9 @@ def test_a2_an_endless_delay_dies_at_its_own_cap_with_its_own_text(work):
     def not_yet(run):
         raise Delay(60, "the bank is closed")
 
-    work.does = not_yet
+    work.side_effect = not_yet
     work.put(max_delays=3)
-    work.drain_for(6)
+    work.drain_repeatedly(6)
 
     letter = DeadLetter.objects.get()
     assert (letter.cause, letter.attempts_when_dlq, letter.delays_when_dlq) == (Cause.DELAY_CAP, 4, 3)
@@ -50,9 +50,9 @@ def test_a_delay_cap_of_a_message_unset_none_and_zero_are_three_values(work, con
         raise Delay(60)
 
     configure(MAX_DELAYS=2, MAX_ATTEMPTS_OVERRIDE=3)
-    work.does = not_yet
+    work.side_effect = not_yet
     work.put(max_delays=own)
-    work.drain_for(5)
+    work.drain_repeatedly(5)
 
     assert [outcome for _, outcome in work.logged()].count("delayed") == delays
     assert DeadLetter.objects.exists() == (own != -1)
@@ -62,7 +62,7 @@ def test_a_delay_is_due_by_the_database_clock_after_what_it_asked(work):
     def later(run):
         raise Delay(timedelta(hours=3))
 
-    work.does = later
+    work.side_effect = later
     work_id = work.put()
     work.drain()
 
@@ -78,11 +78,11 @@ def test_a_delay_of_nothing_or_less_is_due_at_the_next_poll(work, by):
         if run.number == 1:
             raise Delay(by)
 
-    work.does = once
+    work.side_effect = once
     work.put()
     work.drain()
 
-    assert len(work.runs) == 2
+    assert len(work.calls) == 2
     assert work.rows() == []
 
 
@@ -90,18 +90,18 @@ def test_a_delay_between_failures_changes_neither_the_budget_nor_the_back_off(wo
     def fail_wait_fail(run):
         if run.number == 2:
             raise Delay(60)
-        fails(run)
+        always_fail(run)
 
     configure(MAX_ATTEMPTS=3)
-    work.does = fail_wait_fail
+    work.side_effect = fail_wait_fail
     work_id = work.put()
     work.drain()
     assert 2.4 < work.row(work_id)["waits"] <= 5
-    work.drain_for(2)
+    work.drain_repeatedly(2)
     assert 4.9 < work.row(work_id)["waits"] <= 10, "the second failure waits the second step"
-    work.drain_for(2)
+    work.drain_repeatedly(2)
 
-    assert len(work.runs) == 4
+    assert len(work.calls) == 4
     assert (DeadLetter.objects.get().attempts_when_dlq, DeadLetter.objects.get().delays_when_dlq) == (4, 1)
 
 
@@ -109,14 +109,14 @@ def test_a_message_that_waited_once_has_its_whole_budget_of_failures(work, confi
     def waits_first(run):
         if run.number == 1:
             raise Delay(60)
-        fails(run)
+        always_fail(run)
 
     configure(MAX_ATTEMPTS=3)
-    work.does = waits_first
+    work.side_effect = waits_first
     work.put()
-    work.drain_for(6)
+    work.drain_repeatedly(6)
 
-    assert len(work.runs) == 4
+    assert len(work.calls) == 4
     assert DeadLetter.objects.get().error_line == "ValueError: run 4"
 
 
@@ -126,9 +126,9 @@ def test_a_delay_keeps_the_last_real_failure(work):
             raise attribute(ValueError("the real one"), Subject("order", "42"))
         raise Delay(60)
 
-    work.does = fail_then_wait
+    work.side_effect = fail_then_wait
     work_id = work.put()
-    work.drain_for(2)
+    work.drain_repeatedly(2)
 
     row = work.row(work_id)
     assert row["error"].startswith("ValueError: the real one")
@@ -142,7 +142,7 @@ def test_a_delay_wins_over_terminal_in_one_chain(work):
         except Terminal as exc:
             raise Delay(60) from exc
 
-    work.does = both
+    work.side_effect = both
     work_id = work.put()
     work.drain()
 

@@ -40,12 +40,12 @@ def mode_of(mode, source):
 @pytest.mark.parametrize("mode", EVENTS)
 def test_each_mode_keeps_its_events(work, configure, mode, each_its_own):
     configure(DELIVERY_LOG=mode_of(mode, work.source) if each_its_own else mode)
-    work.does = by_payload
+    work.side_effect = by_payload
     for payload in ("delayed", "failure", "terminal", "success"):
         work.put(payload)
-    work.drain_for(1)
+    work.drain_repeatedly(1)
     first_runs = logged(work.source)
-    work.drain_for(1)
+    work.drain_repeatedly(1)
 
     assert first_runs == EVENTS[mode]
     successes = ["success"] * 2 if mode == "all" else []
@@ -60,11 +60,11 @@ def test_a_message_under_recovery_is_logged_in_every_mode(work, configure, mode)
         if run.number == 1:
             raise ValueError
 
-    work.does = fail_in_the_first_life
+    work.side_effect = fail_in_the_first_life
     work.put()
-    work.drain_for(1)
+    work.drain_repeatedly(1)
     recover(DeadLetter.objects.get().pk, actor="olga")
-    work.drain_for(1)
+    work.drain_repeatedly(1)
 
     entries = DeliveryLogEntry.objects.filter(source=work.source).order_by("id")
     assert list(entries.values_list("life", "outcome"))[-1] == (2, "success")
@@ -77,8 +77,8 @@ def test_a_message_under_recovery_is_logged_in_every_mode(work, configure, mode)
 def test_a_lost_run_is_logged_unless_the_log_is_off(work, configure, mode, events):
     configure(DELIVERY_LOG=mode)
     work.put()
-    work.start_and_vanish()
-    work.drain_for(1)
+    work.start_and_crash()
+    work.drain_repeatedly(1)
 
     assert work.rows() == []
     assert logged(work.source) == events
@@ -91,11 +91,11 @@ def test_a_lost_run_under_recovery_is_logged_also_when_the_log_is_off(work, conf
         if run.number == 1:
             raise Terminal("no")
 
-    work.does = terminal_at_first
+    work.side_effect = terminal_at_first
     work.put()
-    work.drain_for(1)
+    work.drain_repeatedly(1)
     recover(DeadLetter.objects.get().pk, actor="olga")
-    work.start_and_vanish()
-    work.drain_for(1)
+    work.start_and_crash()
+    work.drain_repeatedly(1)
 
     assert logged(work.source) == ["success", "worker_lost"]

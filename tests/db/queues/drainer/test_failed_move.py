@@ -26,7 +26,7 @@ def dying(handlers):
 
 @pytest.mark.parametrize("error", [DatabaseError("disk full"), RuntimeError("a bug in the store")])
 def test_a_message_whose_move_fails_stays_with_its_failure_and_is_moved_later(
-    dying, monkeypatch, inbox_row, time_passes, error
+    dying, monkeypatch, inbox_row, make_all_due, error
 ):
     def fail(self, deaths):
         raise error
@@ -36,7 +36,7 @@ def test_a_message_whose_move_fails_stays_with_its_failure_and_is_moved_later(
         broken.setattr(Store, "move", fail)
         drain()
     row = inbox_row(message_id)
-    time_passes()
+    make_all_due()
     drain()
 
     assert (row["attempts"], row["lease_token"]) == (1, None)

@@ -11,7 +11,7 @@ from queues import Delay, NewMessage, handles, send, send_many
 from queues.core.outcomes import Cause
 from queues.models import DeliveryLogEntry, InboxMessage
 from queues.testing import drain
-from tests.db.conftest import send_numbers
+from tests.support.rows import send_numbers
 
 
 @pytest.mark.django_db
@@ -325,7 +325,7 @@ def test_a_row_without_a_recorded_reason_dies_without_one(handlers, sql):
 
 @pytest.mark.django_db
 @pytest.mark.parametrize("code", ["40P01", "40001"])
-def test_a_run_that_the_database_ended_for_another_one_runs_again_and_is_not_charged(handlers, sql, time_passes, code):
+def test_a_run_that_the_database_ended_for_another_one_runs_again_and_is_not_charged(handlers, sql, make_all_due, code):
     runs = []
 
     @handles("test.Chosen", max_attempts=2)
@@ -337,7 +337,7 @@ def test_a_run_that_the_database_ended_for_another_one_runs_again_and_is_not_cha
     message_id = send("test.Chosen", 1).message_id
     for _ in range(4):
         drain()
-        time_passes()
+        make_all_due()
 
     assert runs == [1, 2, 3, 4]
     assert not DeadLetter.objects.exists()

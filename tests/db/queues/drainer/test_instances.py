@@ -15,7 +15,7 @@ from queues.drainer import drain
 from queues.drainer.drain import _ALONE
 from queues.models import InboxMessage, ServiceInstance
 from queues.store import workers
-from tests.db.conftest import at_once
+from tests.support.locking import run_concurrently
 
 MINE = {"service": "s", "host": "h", "process_id": 1}
 
@@ -121,7 +121,7 @@ def test_of_drains_that_start_at_once_exactly_as_many_get_a_place_as_there_are(m
 
     monkeypatch.setattr(heartbeat, "current", each_thread_is_a_process)
 
-    taken = at_once(*[lambda: heartbeat.take_place(INBOX, places)] * 6)
+    taken = run_concurrently(*[lambda: heartbeat.take_place(INBOX, places)] * 6)
 
     assert sorted(taken) == [False] * (6 - places) + [True] * places
     assert ServiceInstance.objects.filter(metadata__draining=INBOX).count() == places
@@ -187,7 +187,7 @@ def test_drains_in_threads_of_one_process_take_turns(handlers):
     handles("test.A")(handler)
     send_many([NewMessage(type="test.A", payload=n) for n in range(40)])
 
-    reports = at_once(*[lambda: drain(INBOX, seconds=None)] * 3)
+    reports = run_concurrently(*[lambda: drain(INBOX, seconds=None)] * 3)
 
     assert sum(report.messages for report in reports) == 40
     assert alone == [True] * 40

@@ -10,7 +10,7 @@ from django.db import DataError, IntegrityError, connection, transaction
 from deadletters.models import DeadLetter
 from queues.drainer import speed
 from queues.models import DeliveryLogEntry, PerspectiveSubscription
-from tests.db.conftest import at_once
+from tests.support.locking import run_concurrently
 from tests.support.sources import TYPE
 
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -31,7 +31,7 @@ def neighbours(work, sql, effects):
             if run.payload == BAD:
                 misbehave()
 
-        work.does = write
+        work.side_effect = write
         for _ in range(drains):
             work.drain()
         assert [row[work.key] for row in work.rows()] in ([], [ids[BAD]]), "the others are done"
@@ -140,7 +140,7 @@ def test_a_callback_that_raises_fails_nobody_and_keeps_no_other_from_running(wor
 
         transaction.on_commit(callback)
 
-    work.does = call_back
+    work.side_effect = call_back
     for n in range(4):
         work.put(n)
     report = work.drain()
@@ -169,7 +169,7 @@ def test_what_a_run_sets_is_not_seen_by_any_other(work, sql, statement):
         if run.payload == BAD:
             sql(statement)
 
-    work.does = look_and_set
+    work.side_effect = look_and_set
     for n in range(6):
         work.put(n)
     work.drain()
@@ -193,11 +193,11 @@ def test_a_deferred_constraint_is_found_out_in_its_own_run(work, sql):
         "CREATE TABLE test_child (id int REFERENCES test_parent DEFERRABLE INITIALLY DEFERRED)"
     )
     try:
-        work.does = lambda run: sql("INSERT INTO test_child VALUES (%s)", run.payload)
+        work.side_effect = lambda run: sql("INSERT INTO test_child VALUES (%s)", run.payload)
         ids = [work.put(n) for n in (0, 1, 0)]
         work.drain()
 
-        assert work.ran == [0, 1, 0], "its neighbours do not run again"
+        assert work.payloads == [0, 1, 0], "its neighbours do not run again"
         assert [row[work.key] for row in work.rows()] == [ids[1]]
         assert sql("SELECT id FROM test_child") == [{"id": 0}, {"id": 0}]
     finally:
@@ -236,8 +236,8 @@ def test_a_group_that_fails_at_commit_runs_again_one_by_one_and_only_the_guilty_
         charges.extend(row["attempts"] - row["releases"] for row in work.rows(ids[BAD]))
         sql("INSERT INTO test_effects (payload) VALUES (%s)", str(run.payload))
 
-    work.does = write
-    work.drain_for(2)
+    work.side_effect = write
+    work.drain_repeatedly(2)
 
     assert sorted(effects()) == [str(n) for n in range(6)]
     assert work.rows() == []
@@ -252,15 +252,15 @@ def test_a_run_that_the_database_ended_for_another_one_is_released_and_not_charg
             sql(f"DO $$ BEGIN RAISE EXCEPTION 'deadlock' USING ERRCODE = '{code}'; END $$")
 
     configure(MAX_ATTEMPTS=1)
-    work.does = chosen
+    work.side_effect = chosen
     work_id = work.put()
     work.drain()
     row = work.row(work_id)
-    work.drain_for(2)
+    work.drain_repeatedly(2)
 
     assert row["attempts"] - row["releases"] == 0
     assert row["waits"] > 0, "one that is always chosen must not spin"
-    assert len(work.runs) == 3
+    assert len(work.calls) == 3
     assert work.rows() == []
     assert not DeadLetter.objects.exists()
     assert list(DeliveryLogEntry.objects.values_list("outcome", flat=True)) == ["released"] * 2
@@ -276,10 +276,10 @@ def test_what_ran_is_committed_before_a_run_that_may_be_slow_and_not_before_a_qu
     seen = []
 
     def write(run):
-        seen.append(at_once(effects)[0])
+        seen.append(run_concurrently(effects)[0])
         sql("INSERT INTO test_effects (payload) VALUES (%s)", str(run.payload))
 
-    work.does = write
+    work.side_effect = write
     for n in range(3):
         work.put(n)
     work.drain()

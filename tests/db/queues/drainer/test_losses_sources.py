@@ -12,7 +12,7 @@ from queues.drainer.losses import sweep
 from queues.models import DeliveryLogEntry
 from queues.runfile import RunFile
 from queues.store.claims import Held
-from tests.support.sources import counts, fails
+from tests.support.sources import always_fail, attempt_counters
 
 pytestmark = pytest.mark.django_db
 
@@ -21,10 +21,10 @@ def test_a_lapsed_claim_without_a_recorded_start_is_one_provisional_charge_howev
     work_id = work.put()
     for _ in range(4):
         work.claim()
-        work.leases_lapse()
+        work.expire_leases()
     work.claim()
 
-    assert counts(work.row(work_id)) == (1, 0, True)
+    assert attempt_counters(work.row(work_id)) == (1, 0, True)
 
 
 def test_claims_alone_never_kill_and_one_claim_of_a_spent_message_moves_it(work, configure):
@@ -33,26 +33,26 @@ def test_claims_alone_never_kill_and_one_claim_of_a_spent_message_moves_it(work,
     work.put("leased")
     for _ in range(9):
         work.claim()
-        work.leases_lapse()
+        work.expire_leases()
     work.put("spent", attempts=2, error="it failed twice")
     work.drain()
 
-    assert work.ran == ["leased"]
+    assert work.payloads == ["leased"]
     assert DeadLetter.objects.get().error_text == "it failed twice"
 
 
 def test_a_provisional_charge_ends_with_the_next_report_and_costs_no_run(work, configure):
     configure(MAX_ATTEMPTS=2)
-    work.does = fails
+    work.side_effect = always_fail
     work_id = work.put()
     work.claim()
-    work.leases_lapse()
+    work.expire_leases()
     work.drain()
     row = work.row(work_id)
-    work.drain_for(2)
+    work.drain_repeatedly(2)
 
-    assert counts(row) == (2, 1, False)
-    assert len(work.runs) == 2
+    assert attempt_counters(row) == (2, 1, False)
+    assert len(work.calls) == 2
     assert DeadLetter.objects.get().attempts_when_dlq == 3
 
 
@@ -62,26 +62,26 @@ def test_a1_a_killer_starts_so_often_as_its_cap_and_dies_as_worker_lost(work, co
     work_id = work.put("killer")
     for _ in range(cap):
         assert not DeadLetter.objects.exists()
-        assert work.start_and_vanish().message_id == work_id
+        assert work.start_and_crash().message_id == work_id
     for n in range(5):
         work.put(n)
     work.drain()
 
     letter = DeadLetter.objects.get()
-    assert work.ran == list(range(5)), "it is not started once more"
+    assert work.payloads == list(range(5)), "it is not started once more"
     assert (letter.source_id, letter.cause, letter.attempts_when_dlq) == (work_id, Cause.WORKER_LOST, cap)
     assert (letter.error_text, letter.failure_reason) == ("exceeded retry limit", FailureReason.LEASE_EXPIRED)
 
 
 def test_a_run_that_never_reported_overwrites_no_failure_and_invents_none(work):
     fresh = work.put("fresh")
-    work.start_and_vanish()
+    work.start_and_crash()
     assert (work.row(fresh)["attempts"], work.row(fresh)["error"]) == (1, None)
-    work.does = fails
+    work.side_effect = always_fail
     work.drain()
     (before,) = work.rows()
-    work.time_passes()
-    work.start_and_vanish()
+    work.make_all_due()
+    work.start_and_crash()
     work.claim()
 
     (after,) = work.rows()
@@ -93,26 +93,26 @@ def test_a_lost_run_stays_lost_when_its_next_claim_is_given_back(work, configure
     """Else a killer would die of a spent budget, for which the schedule brings messages back."""
     configure(MAX_ATTEMPTS=1)
     work.put()
-    work.start_and_vanish()
+    work.start_and_crash()
     _, held = work.claim()
     held.release()
     work.drain()
 
-    assert work.runs == []
+    assert work.calls == []
     assert DeadLetter.objects.get().cause == Cause.WORKER_LOST
 
 
 def test_a_neighbours_crash_after_a_lost_run_does_not_kill(work, configure):
     configure(MAX_ATTEMPTS=2)
     work.put()
-    work.start_and_vanish()
+    work.start_and_crash()
     work.claim()
-    work.leases_lapse()
+    work.expire_leases()
     work.claim()
-    work.leases_lapse()
+    work.expire_leases()
     work.drain()
 
-    assert len(work.runs) == 1
+    assert len(work.calls) == 1
     assert not DeadLetter.objects.exists()
 
 
@@ -121,35 +121,35 @@ def test_a_loss_is_forgotten_with_the_next_report(work, configure):
         raise Delay(60)
 
     configure(MAX_ATTEMPTS=5)
-    work.does = waits
+    work.side_effect = waits
     work.put()
-    work.start_and_vanish()
+    work.start_and_crash()
     work.drain()
     configure(MAX_ATTEMPTS=1)
-    work.drain_for(1)
+    work.drain_repeatedly(1)
 
     assert DeadLetter.objects.get().cause == Cause.BUDGET_SPENT
 
 
 def test_a_message_lost_for_good_has_the_last_reported_failure_beside_it(work, configure):
     configure(MAX_ATTEMPTS=2)
-    work.does = fails
+    work.side_effect = always_fail
     work.put()
     work.drain()
-    work.time_passes()
-    work.start_and_vanish()
+    work.make_all_due()
+    work.start_and_crash()
     work.drain()
 
     letter = DeadLetter.objects.get()
     assert (letter.cause, letter.error_text) == (Cause.WORKER_LOST, "exceeded retry limit")
     assert letter.death_rows.get().last_reported_error.startswith("ValueError: run 1")
-    assert len(work.runs) == 1
+    assert len(work.calls) == 1
 
 
 def test_a_message_lost_for_good_without_a_reported_failure_says_none_beside_it(work, configure):
     configure(MAX_ATTEMPTS=1)
     work.put()
-    work.start_and_vanish()
+    work.start_and_crash()
     work.drain()
 
     assert DeadLetter.objects.get().death_rows.get().last_reported_error is None
@@ -160,11 +160,11 @@ def test_a_lost_run_at_the_delay_cap_is_a_failing_run_and_only_another_delay_kil
         raise Delay(60)
 
     configure(MAX_ATTEMPTS=3)
-    work.does = waits
+    work.side_effect = waits
     work_id = work.put(max_delays=1)
     work.drain()
-    work.time_passes()
-    work.start_and_vanish()
+    work.make_all_due()
+    work.start_and_crash()
     assert work.row(work_id)["attempts"] == 2
     work.drain()
 
@@ -177,15 +177,15 @@ def test_of_one_success_one_rejection_and_one_crash_the_crashed_one_goes_to_anot
         if run.payload == 2:
             raise Terminal("declined")
 
-    work.does = second_is_declined
+    work.side_effect = second_is_declined
     for n in (1, 2):
         work.put(n)
     work.drain()
     third = work.put(3)
-    work.start_and_vanish()
+    work.start_and_crash()
     work.drain()
 
-    assert work.ran == [1, 2, 3]
+    assert work.payloads == [1, 2, 3]
     assert work.rows() == []
     assert DeadLetter.objects.get().source_id != third
     outcomes = DeliveryLogEntry.objects.filter(message_id=third).values_list("attempt", "outcome")
@@ -215,7 +215,7 @@ def test_a_crash_charges_the_message_that_was_running_and_gives_the_others_back(
 
     assert sweep(run_file(held, running)) == 1
 
-    assert [counts(work.row(work_id))[0] for work_id in ids] == [0, 1, 0, 0]
+    assert [attempt_counters(work.row(work_id))[0] for work_id in ids] == [0, 1, 0, 0]
     assert not any(row["suspect"] or row["lease_token"] for row in work.rows())
     outcomes = DeliveryLogEntry.objects.values_list("message_id", "outcome")
     assert dict(outcomes) == {**dict.fromkeys(ids, "released"), ids[1]: "worker_lost"}
@@ -227,7 +227,7 @@ def test_a_note_that_cannot_be_settled_keeps_no_drain_from_its_work(work, run_fi
     work.put("behind")
     work.drain()
 
-    assert work.ran == ["behind"]
+    assert work.payloads == ["behind"]
 
 
 def test_a_crash_between_two_messages_charges_nobody(work, run_file):
@@ -236,20 +236,20 @@ def test_a_crash_between_two_messages_charges_nobody(work, run_file):
 
     sweep(run_file(held))
 
-    assert [counts(work.row(work_id)) for work_id in ids] == [(0, 0, False)] * 3
+    assert [attempt_counters(work.row(work_id)) for work_id in ids] == [(0, 0, False)] * 3
     assert len(work.claim()[0]) == 3
 
 
 def test_a_crash_on_the_last_attempt_dies_without_another_run(work, configure, run_file):
     configure(MAX_ATTEMPTS=2)
-    work.does = fails
+    work.side_effect = always_fail
     work_id = work.put()
     work.drain()
-    work.time_passes()
+    work.make_all_due()
     _, held = work.claim()
     sweep(run_file(held, 0))
     work.drain()
 
     letter = DeadLetter.objects.get()
     assert (letter.source_id, letter.cause, letter.attempts_when_dlq) == (work_id, Cause.WORKER_LOST, 2)
-    assert len(work.runs) == 1
+    assert len(work.calls) == 1

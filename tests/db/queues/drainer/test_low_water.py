@@ -9,7 +9,7 @@ from queues.core.sources import INBOX, OUTBOX, Queue
 from queues.drainer import lanes
 from queues.store import claims
 from tests.support.factories import NOON
-from tests.support.rows import write_row
+from tests.support.rows import insert_row
 
 pytestmark = pytest.mark.django_db
 
@@ -50,9 +50,9 @@ def test_a_claim_reads_nothing_of_what_was_drained_before_its_mark(sql):
 @pytest.mark.parametrize("source", [INBOX, OUTBOX])
 @pytest.mark.parametrize("look_again", [a_moment_later, lanes.Lanes.renewed])
 def test_a_row_before_the_mark_is_found_with_the_next_one_or_when_nothing_else_is_due(source, look_again):
-    first = write_row(source, stream_id=None)
+    first = insert_row(source, stream_id=None)
     known = a_moment_later(lanes.Lanes(Queue.named(source)))
-    late = write_row(source, stream_id=None, scheduled_for=NOON.replace(year=2000))
+    late = insert_row(source, stream_id=None, scheduled_for=NOON.replace(year=2000))
     assert claim(known) == [first]
 
     assert look_again(known)

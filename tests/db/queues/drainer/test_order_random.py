@@ -19,8 +19,8 @@ from deadletters.models import DeadLetter, RecoveryStatus
 from queues import Delay, Terminal, heartbeat
 from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES, Queue
 from queues.heartbeat import Instance
-from tests.db.conftest import at_once
-from tests.support.sources import DESTINATION, PERSPECTIVE, working
+from tests.support.locking import run_concurrently
+from tests.support.sources import DESTINATION, PERSPECTIVE, create_driver
 
 pytestmark = pytest.mark.django_db(transaction=True)
 DRAINERS, STREAMS, LENGTH, FREE = 4, 8, 8, 30
@@ -146,13 +146,13 @@ class Storm:
 @pytest.mark.usefixtures("drainers_in_threads", "handlers")
 def test_effects_come_once_and_in_the_order_of_their_streams(way, leases, monkeypatch, sql, effects):
     queue, options = WAYS[way]
-    work, plan = working(queue, monkeypatch, **options), plan_of(random.Random(7))
-    work.does = chance = Chance(way, sql)
+    work, plan = create_driver(queue, monkeypatch, **options), plan_of(random.Random(7))
+    work.side_effect = chance = Chance(way, sql)
     storm = Storm(work, plan, sql)
     acts = [work.drain] * DRAINERS + [storm.recover_and_wake] + [storm.lose_leases] * (leases == "lost")
     before = deadlocks(sql)
 
-    at_once(storm.send, *map(storm.until_over, acts))
+    run_concurrently(storm.send, *map(storm.until_over, acts))
 
     done = effects()
     assert sorted(done) == sorted(plan), "each once"

@@ -13,7 +13,7 @@ from deadletters.models import DeadLetter
 from queues import Delay, Terminal
 from queues.core.sources import PERSPECTIVES
 from queues.models import PauseKind, SourcePause
-from tests.db.conftest import at_once, until_somebody_waits_for_a_lock
+from tests.support.locking import run_concurrently, wait_for_lock_waiter
 
 pytestmark = pytest.mark.django_db
 BARRIER = 4242
@@ -74,15 +74,15 @@ def test_a_failing_head_keeps_its_own_stream_waiting_and_no_other(work):
         if run.payload == "a0" and run.number == 1:
             raise ValueError
 
-    work.does = head_fails_once
+    work.side_effect = head_fails_once
     for n in range(3):
         for stream in "ab":
             work.put(f"{stream}{n}", stream=stream)
     work.drain()
-    assert sorted(work.ran) == ["a0", "b0", "b1", "b2"]
-    work.drain_for(1)
+    assert sorted(work.payloads) == ["a0", "b0", "b1", "b2"]
+    work.drain_repeatedly(1)
 
-    assert [payload for payload in work.ran if payload[0] == "a"] == ["a0", "a0", "a1", "a2"]
+    assert [payload for payload in work.payloads if payload[0] == "a"] == ["a0", "a0", "a1", "a2"]
 
 
 def test_a_delayed_head_holds_its_stream_and_comes_first_when_it_is_due(work):
@@ -90,14 +90,14 @@ def test_a_delayed_head_holds_its_stream_and_comes_first_when_it_is_due(work):
         if run.payload == 0 and run.number == 1:
             raise Delay(3600)
 
-    work.does = head_waits_once
+    work.side_effect = head_waits_once
     for n in range(3):
         work.put(n, stream="s")
     work.drain()
-    assert work.ran == [0]
-    work.drain_for(1)
+    assert work.payloads == [0]
+    work.drain_repeatedly(1)
 
-    assert work.ran == [0, 0, 1, 2]
+    assert work.payloads == [0, 0, 1, 2]
 
 
 def test_behind_a_dead_head_its_stream_goes_on(work):
@@ -105,12 +105,12 @@ def test_behind_a_dead_head_its_stream_goes_on(work):
         if run.payload == 0:
             raise Terminal("declined")
 
-    work.does = head_is_declined
+    work.side_effect = head_is_declined
     for n in range(3):
         work.put(n, stream="s")
     work.drain()
 
-    assert work.ran == [0, 1, 2]
+    assert work.payloads == [0, 1, 2]
     assert DeadLetter.objects.count() == 1
 
 
@@ -148,13 +148,13 @@ def test_a_row_for_one_build_is_run_by_that_build_only_and_holds_its_stream_unti
     work.put("behind", stream=stream)
     work.put("beside")
     work.drain()
-    by_the_old_one = sorted(work.ran)
+    by_the_old_one = sorted(work.payloads)
     configure(GENERATION="new")
-    work.drain_for(1)
+    work.drain_repeatedly(1)
 
     assert by_the_old_one == (["beside"] if stream else ["behind", "beside"])
-    assert sorted(work.ran) == ["behind", "beside", "for the new build"]
-    assert not stream or work.ran.index("for the new build") < work.ran.index("behind")
+    assert sorted(work.payloads) == ["behind", "beside", "for the new build"]
+    assert not stream or work.payloads.index("for the new build") < work.payloads.index("behind")
     assert work.rows() == []
 
 
@@ -163,14 +163,14 @@ def test_nothing_of_a_paused_source_is_run_or_counted_until_it_is_resumed_or_the
     pause = SourcePause.objects.create(source=work.source, kind=PauseKind.SOURCE, paused_by="ann")
     for n in range(3):
         work.put(n, stream=stream)
-    work.drain_for(2)
+    work.drain_repeatedly(2)
     waiting = work.rows()
     pause.until = LONG_AGO
     pause.save()
-    work.drain_for(1)
+    work.drain_repeatedly(1)
 
     assert [(row["attempts"], row["lease_token"]) for row in waiting] == [(0, None)] * 3
-    assert sorted(work.ran) == [0, 1, 2]
+    assert sorted(work.payloads) == [0, 1, 2]
 
 
 # --- two claimers, and what commits between them
@@ -181,7 +181,7 @@ def test_of_two_claimers_at_one_stream_one_gets_it_and_the_other_goes_past(work,
     ids = [work.put(n, stream="s") for n in range(3)]
     with barrier():
         first = in_thread(work.claim)
-        until_somebody_waits_for_a_lock()
+        wait_for_lock_waiter()
         other = work.put("other", stream="other")
         second = in_thread(work.claim)
 
@@ -197,7 +197,7 @@ def test_an_earlier_row_that_commits_while_its_stream_is_being_claimed_comes_fir
     late = work.put("late", stream="s")
     with barrier():
         claimed = in_thread(work.claim)
-        until_somebody_waits_for_a_lock()
+        wait_for_lock_waiter()
 
         early = in_thread(lambda: work.put("early", stream="s", position=-1, scheduled_for=LONG_AGO))()
     rows, _ = claimed()
@@ -211,14 +211,14 @@ def test_a_recovered_head_that_returns_while_its_stream_is_being_claimed_is_not_
         if run.payload == "head" and run.number == 1:
             raise Terminal("declined")
 
-    work.does = head_is_declined_once
+    work.side_effect = head_is_declined_once
     head = work.put("head", stream="s")
     work.drain()
     follower = work.put("follower", stream="s")
     letter = DeadLetter.objects.get()
     with barrier():
         claimed = in_thread(work.claim)
-        until_somebody_waits_for_a_lock()
+        wait_for_lock_waiter()
         assert in_thread(lambda: recover(letter.pk, "ann"))() is Sent.SENT
     rows, _ = claimed()
 
@@ -240,7 +240,7 @@ def test_an_earlier_row_that_commits_after_the_claim_waits_for_it_and_runs_next(
     held.release()
     work.drain()
 
-    assert work.ran == ["early", "in flight", "later"]
+    assert work.payloads == ["early", "in flight", "later"]
     assert running.position > -1
 
 
@@ -260,7 +260,7 @@ def test_an_arrival_while_its_stream_is_being_emptied_is_not_forgotten(work):
     held.release()
     work.drain()
 
-    assert work.ran == ["second"]
+    assert work.payloads == ["second"]
 
 
 # --- late commits
@@ -286,13 +286,13 @@ def test_m3_an_earlier_row_that_commits_late_is_run_and_one_rolled_back_keeps_no
     assert inserted.wait(20)
     work.put("early", stream=stream)
     work.drain()
-    assert work.ran == ["early"]
+    assert work.payloads == ["early"]
     may_end.set()
     assert ended()
     work.put("last", stream=stream)
     work.drain()
 
-    assert work.ran == (["early", "late", "last"] if ends == "commit" else ["early", "last"])
+    assert work.payloads == (["early", "late", "last"] if ends == "commit" else ["early", "last"])
     assert work.rows() == []
 
 
@@ -325,10 +325,10 @@ def test_m3_of_two_hundred_writers_that_commit_in_any_order_each_message_runs_on
             drained.set()
             drained.clear()
 
-    at_once(*[writes] * 8, drains)
+    run_concurrently(*[writes] * 8, drains)
     work.drain()
 
-    assert sorted(work.ran) == sorted(committed)
+    assert sorted(work.payloads) == sorted(committed)
     assert len(committed) == sum(not rolls_back for *_, rolls_back in plans)
     assert work.rows() == []
 
@@ -346,7 +346,7 @@ def test_m2_sixty_bad_rows_at_the_head_do_not_keep_the_good_ones_waiting(work, c
             raise ValueError("never")
 
     configure(CLAIM_BATCH=50, MAX_ATTEMPTS=2)
-    work.does = bad_ones_fail
+    work.side_effect = bad_ones_fail
     for n in range(60):
         work_id = work.put(f"bad {n}", stream=stream and f"bad {n}")
         if bad == "unreadable":
@@ -355,8 +355,8 @@ def test_m2_sixty_bad_rows_at_the_head_do_not_keep_the_good_ones_waiting(work, c
         work.put(n, stream=stream and f"good {n % 20}")
     work.drain()
 
-    assert sorted(payload for payload in work.ran if isinstance(payload, int)) == list(range(250))
-    work.drain_for(2)
+    assert sorted(payload for payload in work.payloads if isinstance(payload, int)) == list(range(250))
+    work.drain_repeatedly(2)
     assert DeadLetter.objects.count() == 60
     assert set(DeadLetter.objects.values_list("cause", "attempts_when_dlq")) == {
         ("budget_spent", 2) if bad == "failing" else ("unreadable", 0)

@@ -7,7 +7,7 @@ import pytest
 from deadletters.models import DeadLetter
 from queues.core.outcomes import Cause
 from queues.models import ServiceInstance
-from tests.support.sources import counts
+from tests.support.sources import attempt_counters
 
 pytestmark = pytest.mark.django_db
 
@@ -23,7 +23,7 @@ def test_r5_what_nobody_alive_runs_is_dead_at_once_without_a_run_and_those_behin
     letter = DeadLetter.objects.get()
     assert (letter.source_id, letter.cause, letter.attempts_when_dlq) == (gone, Cause.NO_HANDLER, 0)
     assert "legacy.Removed" in letter.error_text
-    assert work.ran == ["kept"]
+    assert work.payloads == ["kept"]
 
 
 def test_r5_what_another_live_process_runs_waits_for_it_uncounted(work, sql):
@@ -41,7 +41,7 @@ def test_r5_what_another_live_process_runs_waits_for_it_uncounted(work, sql):
     work.drain()
 
     row = work.row(gone)
-    assert counts(row) == (0, 0, False)
+    assert attempt_counters(row) == (0, 0, False)
     assert row["waits"] > 0
     assert not DeadLetter.objects.exists()
 
@@ -58,7 +58,7 @@ def test_r5_a_letter_recovered_for_a_handler_that_is_still_gone_is_dead_again_un
 
     letter = DeadLetter.objects.get()
     assert (letter.deaths, letter.cause, letter.recovery_status, letter.attempts_when_dlq) == (2, "no_handler", 0, 0)
-    assert work.runs == []
+    assert work.calls == []
 
 
 def rename(work, work_id, sql):

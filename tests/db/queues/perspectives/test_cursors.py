@@ -10,8 +10,8 @@ from queues.drainer import batch
 from queues.models import PerspectiveCursor, PerspectiveEvent
 from queues.perspectives import subscribe
 from queues.testing import drain
-from tests.db.conftest import at_once
-from tests.support.projecting import PERSPECTIVES, cursor_of, effects, versions
+from tests.support.locking import run_concurrently
+from tests.support.projecting import PERSPECTIVES, applied_versions, committed_versions, get_cursor
 
 
 @pytest.fixture(autouse=True)
@@ -34,7 +34,7 @@ def test_a_group_moves_all_its_cursors_by_one_statement_and_needs_no_savepoint(h
     statements = [query["sql"] for query in sent]
     assert len([sql for sql in statements if "move_cursors" in sql]) == 1
     assert not [sql for sql in statements if "SAVEPOINT queues_run" in sql]
-    assert [cursor_of(stream).version for stream in ("s0", "s1")] == [10, 10]
+    assert [get_cursor(stream).version for stream in ("s0", "s1")] == [10, 10]
 
 
 @pytest.mark.django_db
@@ -47,23 +47,23 @@ def test_an_event_that_comes_after_a_later_one_in_its_group_is_not_applied(proje
     report = drain(PERSPECTIVES)
 
     assert report.messages == 2
-    assert versions(state) == [2]
-    assert cursor_of("a").version == 2
+    assert applied_versions(state) == [2]
+    assert get_cursor("a").version == 2
 
 
 @pytest.mark.django_db
-def test_a_run_that_fails_leaves_the_cursor_at_the_last_one_that_succeeded(project, all_due):
+def test_a_run_that_fails_leaves_the_cursor_at_the_last_one_that_succeeded(project, make_events_due):
     state = project(after_death="continue")
     state["raises"][2] = ValueError("not yet")
     for number in range(3):
         append_event("a", "test.Happened", number)
     drain(PERSPECTIVES)
 
-    assert (versions(state), cursor_of("a").version) == ([1], 1)
+    assert (applied_versions(state), get_cursor("a").version) == ([1], 1)
     state["raises"].clear()
-    all_due()
+    make_events_due()
     drain(PERSPECTIVES)
-    assert (versions(state), cursor_of("a").version) == ([1, 2, 3], 3)
+    assert (applied_versions(state), get_cursor("a").version) == ([1, 2, 3], 3)
 
 
 @pytest.mark.django_db(transaction=True)
@@ -81,7 +81,7 @@ def test_what_somebody_else_applies_meanwhile_is_undone_here_and_the_rest_is_app
     def apply(message):
         send("test.Effect", {"version": message.meta.version})
         if message.meta.version > applied_before and not moved:
-            at_once(move)
+            run_concurrently(move)
 
     subscribe()
     for number in range(applied_before):
@@ -93,6 +93,6 @@ def test_what_somebody_else_applies_meanwhile_is_undone_here_and_the_rest_is_app
 
     own = [version for version in range(1, applied_before + 4) if version not in moved]
     assert len(moved) == 1
-    assert effects() == own
-    assert cursor_of("a").version == applied_before + 3
+    assert committed_versions() == own
+    assert get_cursor("a").version == applied_before + 3
     assert not PerspectiveEvent.objects.exists()

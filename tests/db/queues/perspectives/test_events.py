@@ -9,7 +9,7 @@ from django.db import transaction
 from queues import Appended, InvalidMessage, VersionConflict, append_event
 from queues.core.messages import stream_uuid
 from queues.models import PerspectiveEvent, PerspectiveSubscription, StoredEvent
-from tests.db.conftest import at_once
+from tests.support.locking import run_concurrently
 
 UNREPRESENTABLE = {"text": "\x00 \ud800", "number": 10**400}
 
@@ -102,7 +102,7 @@ def test_two_who_expect_the_same_version_are_one_winner_and_one_conflict():
 
     for _ in range(5):
         StoredEvent.objects.all().delete()
-        answers = at_once(lambda: append("one"), lambda: append("two"))
+        answers = run_concurrently(lambda: append("one"), lambda: append("two"))
 
         assert sorted(map(str, answers)) == ["1", "the stream a was expected at version 0 and is at version 1"]
         assert versions("a") == [1]
@@ -113,7 +113,7 @@ def test_concurrent_appends_without_an_expectation_get_consecutive_versions():
     def append_some():
         return [append_event("a", "test.Happened", n).version for n in range(20)]
 
-    got = at_once(append_some, append_some, append_some)
+    got = run_concurrently(append_some, append_some, append_some)
 
     assert sorted(version for some in got for version in some) == list(range(1, 61))
     assert versions("a") == list(range(1, 61))

@@ -10,7 +10,7 @@ from queues import Terminal, append_event, send
 from queues.core.outcomes import Cause
 from queues.models import InboxMessage, PerspectiveCursor
 from queues.testing import drain
-from tests.support.projecting import PERSPECTIVES, UNREPRESENTABLE, cursor_of, versions
+from tests.support.projecting import PERSPECTIVES, UNREPRESENTABLE, applied_versions, get_cursor
 
 pytestmark = pytest.mark.django_db
 
@@ -37,7 +37,7 @@ def test_a_dead_event_is_recovered_when_it_is_applied(project):
     letter.refresh_from_db()
     assert letter.recovery_status == RecoveryStatus.RECOVERED
     assert [(m.payload, m.meta.life, m.meta.attempts) for m in state["applied"]] == [(UNREPRESENTABLE, 2, 1)]
-    assert cursor_of("a").version == 1
+    assert get_cursor("a").version == 1
 
 
 def test_a_dead_event_that_later_ones_have_passed_is_not_called_recovered(project):
@@ -54,7 +54,7 @@ def test_a_dead_event_that_later_ones_have_passed_is_not_called_recovered(projec
     letter.refresh_from_db()
     assert (letter.recovery_status, letter.deaths) == (RecoveryStatus.PENDING, 2)
     assert "totals is at version 3 of the stream; version 1 cannot be applied any more" in letter.error_text
-    assert versions(state) == [2, 3]
+    assert applied_versions(state) == [2, 3]
 
 
 def append_and_pass(state, *, dead, count=4):
@@ -82,7 +82,7 @@ def test_a_commutative_projection_applies_an_event_late_and_its_cursor_stays(pro
 
     assert recover_version(2) == RecoveryStatus.RECOVERED
 
-    assert versions(state) == [1, 3, 4, 2]
+    assert applied_versions(state) == [1, 3, 4, 2]
     assert PerspectiveCursor.objects.get().version == 4
 
 
@@ -93,10 +93,10 @@ def test_a_rewind_empties_the_projection_and_applies_all_but_the_dead_in_order(p
     stream = PerspectiveCursor.objects.get().stream_id
 
     assert recover_version(3) == RecoveryStatus.RECOVERED
-    assert (rewound, versions(state)) == ([stream], [2, 4, 2, 3, 4])
+    assert (rewound, applied_versions(state)) == ([stream], [2, 4, 2, 3, 4])
 
     assert recover_version(1) == RecoveryStatus.RECOVERED
-    assert (rewound, versions(state)[-4:]) == ([stream, stream], [1, 2, 3, 4])
+    assert (rewound, applied_versions(state)[-4:]) == ([stream, stream], [1, 2, 3, 4])
     assert PerspectiveCursor.objects.get().version == 4
 
 
@@ -111,15 +111,15 @@ def test_a_rewind_that_fails_leaves_the_projection_as_it_was(project):
 
     assert recover_version(1) == RecoveryStatus.PENDING
 
-    assert versions(state) == [2, 3, 4]
+    assert applied_versions(state) == [2, 3, 4]
     assert InboxMessage.objects.count() == effects
 
 
 def test_a_perspective_waits_behind_its_dead_event_unless_told_otherwise(project):
     state = project()
     append_and_pass(state, dead=[2])
-    assert versions(state) == [1]
+    assert applied_versions(state) == [1]
 
     assert recover_version(2) == RecoveryStatus.RECOVERED
 
-    assert versions(state) == [1, 2, 3, 4]
+    assert applied_versions(state) == [1, 2, 3, 4]

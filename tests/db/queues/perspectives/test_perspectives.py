@@ -12,7 +12,7 @@ from queues.core.outcomes import OutcomeKind
 from queues.models import PerspectiveCursor, PerspectiveEvent
 from queues.perspectives import subscribe
 from queues.testing import drain
-from tests.support.projecting import PERSPECTIVES, UNREPRESENTABLE, cursor_of, effects, versions
+from tests.support.projecting import PERSPECTIVES, UNREPRESENTABLE, applied_versions, committed_versions, get_cursor
 
 pytestmark = pytest.mark.django_db
 
@@ -38,25 +38,25 @@ def test_the_cursor_says_what_was_applied_last(project):
     last = append_event("a", "test.Happened", 2)
     drain(PERSPECTIVES)
 
-    cursor = cursor_of("a")
+    cursor = get_cursor("a")
     assert (cursor.last_event_id, cursor.version) == (last.event_id, 2)
 
 
-def test_a_failed_apply_leaves_neither_its_writes_nor_its_cursor(project, all_due):
+def test_a_failed_apply_leaves_neither_its_writes_nor_its_cursor(project, make_events_due):
     state = project()
     state["raises"][1] = ValueError("not yet")
     append_event("a", "test.Happened", 1)
     drain(PERSPECTIVES)
 
-    assert effects() == []
+    assert committed_versions() == []
     assert not PerspectiveCursor.objects.exists()
     assert PerspectiveEvent.objects.get().attempts == 1
 
     state["raises"].clear()
-    all_due()
+    make_events_due()
     drain(PERSPECTIVES)
-    assert effects() == [1]
-    assert cursor_of("a").version == 1
+    assert committed_versions() == [1]
+    assert get_cursor("a").version == 1
 
 
 def test_an_event_that_the_cursor_has_reached_is_done_and_not_applied_again(project, sql):
@@ -74,8 +74,8 @@ def test_an_event_that_the_cursor_has_reached_is_done_and_not_applied_again(proj
     report = drain(PERSPECTIVES)
 
     assert report.counts == {OutcomeKind.SUCCESS: 2}
-    assert versions(state) == [1, 2]
-    assert effects() == [1, 2]
+    assert applied_versions(state) == [1, 2]
+    assert committed_versions() == [1, 2]
     assert not PerspectiveEvent.objects.exists()
 
 
@@ -92,19 +92,19 @@ def test_each_perspective_applies_each_stream_in_the_order_of_its_versions(proje
             assert [m.meta.version for m in state["applied"] if m.meta.stream == stream] == [1, 2, 3]
 
 
-def test_a_failing_event_keeps_its_stream_waiting_in_its_perspective_and_nothing_else(project, all_due):
+def test_a_failing_event_keeps_its_stream_waiting_in_its_perspective_and_nothing_else(project, make_events_due):
     totals, search = project("totals"), project("search")
     totals["raises"][1] = ValueError("broken")
     for n in range(3):
         append_event("a", "test.Happened", n)
 
     drain(PERSPECTIVES)
-    assert (versions(totals), versions(search)) == ([], [1, 2, 3])
+    assert (applied_versions(totals), applied_versions(search)) == ([], [1, 2, 3])
 
     totals["raises"].clear()
-    all_due()
+    make_events_due()
     drain(PERSPECTIVES)
-    assert versions(totals) == [1, 2, 3]
+    assert applied_versions(totals) == [1, 2, 3]
 
 
 def test_no_perspective_starves_behind_the_backlog_of_another(project, settings):
@@ -123,7 +123,7 @@ def test_no_perspective_starves_behind_the_backlog_of_another(project, settings)
     assert order.index("test.small") <= 2
 
 
-def test_the_default_cap_of_a_perspective_is_ten_runs(project, all_due):
+def test_the_default_cap_of_a_perspective_is_ten_runs(project, make_events_due):
     runs = []
 
     @projects("totals", "test.Happened")
@@ -135,7 +135,7 @@ def test_the_default_cap_of_a_perspective_is_ten_runs(project, all_due):
     append_event("a", "test.Happened", 1)
     for _ in range(12):
         drain(PERSPECTIVES)
-        all_due()
+        make_events_due()
 
     assert runs == list(range(1, 11))
     assert DeadLetter.objects.get().attempts_when_dlq == 10
@@ -147,7 +147,7 @@ def test_the_longest_name_of_a_perspective_is_drained(project):
     append_event("a", "test.Happened", 1)
     drain(PERSPECTIVES)
 
-    assert versions(state) == [1]
+    assert applied_versions(state) == [1]
 
 
 def test_a_slow_perspective_leaves_the_others_streams_their_leases(project, sql):
@@ -164,4 +164,4 @@ def test_a_slow_perspective_leaves_the_others_streams_their_leases(project, sql)
         assert len(cursor.fetchall()) == 1
     drain(PERSPECTIVES)
 
-    assert (versions(totals), versions(search)) == ([], [1])
+    assert (applied_versions(totals), applied_versions(search)) == ([], [1])

@@ -10,7 +10,7 @@ from queues import append_event, handles, projects
 from queues.core.outcomes import Cause, OutcomeKind
 from queues.models import PerspectiveEvent, PerspectiveSubscription, ServiceInstance
 from queues.testing import drain
-from tests.support.projecting import PERSPECTIVES, effects, versions
+from tests.support.projecting import PERSPECTIVES, applied_versions, committed_versions
 
 pytestmark = pytest.mark.django_db
 
@@ -29,7 +29,7 @@ def test_a_row_whose_event_is_missing_is_dead_as_unreadable_and_says_so(project,
     letter = DeadLetter.objects.get()
     assert letter.cause == Cause.UNREADABLE
     assert letter.error_text == f"The event {event_id} is not in the event store."
-    assert effects() == [1]
+    assert committed_versions() == [1]
 
 
 def test_an_event_that_cannot_be_read_is_dead_and_those_behind_it_are_applied_where_they_may(project, sql):
@@ -40,7 +40,7 @@ def test_an_event_that_cannot_be_read_is_dead_and_those_behind_it_are_applied_wh
     drain(PERSPECTIVES)
 
     assert DeadLetter.objects.get().cause == Cause.UNREADABLE
-    assert versions(state) == [2]
+    assert applied_versions(state) == [2]
 
 
 def test_events_that_a_sql_writer_inserts_are_applied(project, sql):
@@ -53,7 +53,7 @@ def test_events_that_a_sql_writer_inserts_are_applied(project, sql):
     drain(PERSPECTIVES)
 
     assert [message.payload for message in state["applied"]] == [1, 2, 3]
-    assert versions(state) == [1, 2, 3]
+    assert applied_versions(state) == [1, 2, 3]
 
 
 def test_a_perspective_that_this_process_does_not_know_waits(project):
@@ -86,7 +86,7 @@ def test_a_type_that_only_a_newer_process_applies_waits_for_it(project, sql):
     letter = DeadLetter.objects.get()
     assert letter.cause == Cause.NO_HANDLER
     assert letter.error_text == "No live worker applies events of type test.New to the perspective totals."
-    assert versions(state) == []
+    assert applied_versions(state) == []
 
 
 def subscriptions():
@@ -118,4 +118,4 @@ def test_the_inbox_handler_of_a_type_is_not_its_projection(project):
     drain()
     drain(PERSPECTIVES)
 
-    assert (handled, versions(state)) == ([], [1])
+    assert (handled, applied_versions(state)) == ([], [1])

@@ -12,7 +12,7 @@ from queues.models import DeliveryLogEntry, Destination, InboxMessage, OutboxMes
 from queues.store.circuits import Note, note
 from queues.testing import drain
 from queues.transports.inbox import InboxTransport
-from tests.db.conftest import at_once
+from tests.support.locking import run_concurrently
 
 OUTBOX = "wh_outbox"
 
@@ -285,7 +285,7 @@ def test_two_drainers_that_note_many_circuits_at_once_neither_wait_for_ever_nor_
         for _ in range(10):
             note(notes, failures_to_open=1000, base=timedelta(seconds=5), factor=2, cap=timedelta(seconds=300))
 
-    at_once(lambda: note_all(names), lambda: note_all(names[::-1]))
+    run_concurrently(lambda: note_all(names), lambda: note_all(names[::-1]))
 
     assert set(Destination.objects.values_list("name", "failures")) == {(name, 20) for name in names}
 

@@ -97,11 +97,11 @@ def test_the_drain_command_leaves_no_connection_to_a_broker_open(queue, monkeypa
 
     monkeypatch.setattr("queues.transports.kombu.connect", noted)
     if ends == "error":
-        monkeypatch.setattr("queues.store.counters.fold", breaks)
+        monkeypatch.setattr("queues.store.counters.roll_up", breaks)
     publish("test.Paid", 1, destination=queue)
 
     with nullcontext() if ends == "empty" else pytest.raises(RuntimeError):
-        call_command("drain", "outbox", "--until-empty", stdout=StringIO())
+        call_command("queues", "drain", "outbox", "--until-empty", stdout=StringIO())
 
     assert not OutboxMessage.objects.exists()
     (connection,) = opened

@@ -1,4 +1,4 @@
-"""`manage.py send FILE|-`: messages from JSON Lines or CloudEvents JSON."""
+"""`manage.py queues send FILE|-`: messages from JSON Lines or CloudEvents JSON."""
 
 import sys
 from argparse import ArgumentParser

@@ -1,4 +1,4 @@
-"""`manage.py drain inbox|outbox|perspectives|all`: a drainer in the foreground."""
+"""`manage.py queues drain inbox|outbox|perspectives|all`: a drainer in the foreground."""
 
 import signal
 import threading
@@ -43,7 +43,7 @@ class Command(BaseCommand):
 
         Without --until-empty a database that is away is waited for, with a growing pause of at most a minute.
         """
-        partitions.make_ahead(conf().delivery_log_months_ahead)
+        partitions.create_upcoming(conf().delivery_log_months_ahead)
         self.stop = _stop_on_signal()
         self.counts: defaultdict[str, Counter[OutcomeKind]] = defaultdict(Counter)
         try:
@@ -75,7 +75,7 @@ class Command(BaseCommand):
         report = drain(source, seconds=conf().drain_seconds, stopping=self.stop.is_set)
         self.counts[source].update(report.counts)
         if report.messages:
-            counters.fold(at_most=counters.FOLD_ROWS)
+            counters.roll_up(limit=counters.ROLL_UP_BATCH_SIZE)
         return report.messages
 
     def _wait_for_database(self, exc: Exception, failures: int) -> None:

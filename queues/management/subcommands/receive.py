@@ -1,4 +1,4 @@
-"""`manage.py receive --queue NAME`: messages of a broker's queue, into the inbox."""
+"""`manage.py queues receive --queue NAME`: messages of a broker's queue, into the inbox."""
 
 import signal
 import threading

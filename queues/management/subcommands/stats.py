@@ -1,4 +1,4 @@
-"""`manage.py stats [--json]`: what is in the sources and what has flowed through them."""
+"""`manage.py queues stats [--json]`: what is in the sources and what has flowed through them."""
 
 import json
 from argparse import ArgumentParser
@@ -7,7 +7,7 @@ from typing import Any
 from django.core.management.base import BaseCommand
 
 from queues.core.sources import SHORT_NAMES
-from queues.stats import Stats, stats
+from queues.stats import Stats, get_stats
 from queues.store.counts import SourceStats
 
 
@@ -18,7 +18,7 @@ class Command(BaseCommand):
         parser.add_argument("--json", action="store_true", help="as one JSON object; ages in seconds")
 
     def handle(self, *args: Any, **options: Any) -> None:
-        found = stats()
+        found = get_stats()
         self.stdout.write(json.dumps(_object(found), indent=2) if options["json"] else "\n".join(_table(found)))
 
 

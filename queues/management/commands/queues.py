@@ -1,0 +1,29 @@
+"""`manage.py queues SUBCOMMAND`: one command name, so that ours cannot collide with a host project's."""
+
+from argparse import ArgumentParser
+from typing import Any
+
+from django.core.management.base import BaseCommand
+
+from queues.management.subcommands import drain, receive, send, stats
+
+SUBCOMMANDS: dict[str, type[BaseCommand]] = {
+    "drain": drain.Command,
+    "send": send.Command,
+    "receive": receive.Command,
+    "stats": stats.Command,
+}
+
+
+class Command(BaseCommand):
+    help = "Process, send, receive and inspect queued messages."
+
+    def add_arguments(self, parser: ArgumentParser) -> None:
+        subparsers = parser.add_subparsers(dest="subcommand", required=True)
+        for name, command in SUBCOMMANDS.items():
+            command().add_arguments(subparsers.add_parser(name, help=command.help, description=command.help))
+
+    def handle(self, *args: Any, **options: Any) -> None:
+        command = SUBCOMMANDS[options["subcommand"]]()
+        command.stdout, command.stderr, command.style = self.stdout, self.stderr, self.style
+        command.handle(*args, **options)

@@ -1,0 +1,1 @@
+"""The subcommands of `manage.py queues`. Each module defines an ordinary `Command` class."""
