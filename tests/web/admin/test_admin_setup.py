@@ -160,7 +160,7 @@ def test_a_change_is_not_kept_without_its_audit(browser, monkeypatch):
     def broken(**_):
         raise RuntimeError("no audit")
 
-    monkeypatch.setattr(auditing.audit, "record", broken)
+    monkeypatch.setattr(auditing.log, "record", broken)
     with pytest.raises(RuntimeError, match="no audit"):
         browser.post(address(SourcePause, "add"), {"source": "wh_inbox", "kind": "source", "value": ""})
 
