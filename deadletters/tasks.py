@@ -5,21 +5,20 @@ from celery import shared_task
 from deadletters.core.wakeups import SCHEDULE, STEP
 from deadletters.groups import refingerprint, rollup
 from deadletters.policies import apply
-from deadletters.recovery import builds, scheduler, timeouts
-from deadletters.recovery.dispatcher import step
+from deadletters.recovery import builds, dispatcher, scheduler, timeouts
 from deadletters.web.common import keptforms
 from queues import wakeups
 from queues.conf import conf
 
 
-@shared_task(name="deadletters.fold_counts", ignore_result=True)
-def fold_counts() -> None:
+@shared_task(name="deadletters.roll_up_counts", ignore_result=True)
+def roll_up_counts() -> None:
     """Fold the waiting changes of the groups' and subjects' counts."""
     rollup.fold()
 
 
-@shared_task(name="deadletters.keep_house", ignore_result=True)
-def keep_house() -> None:
+@shared_task(name="deadletters.cleanup", ignore_result=True)
+def cleanup() -> None:
     """Fingerprint anew what movers in other languages wrote; forget old trends, and forms that were not sent."""
     refingerprint.refingerprint()
     rollup.keep_house()
@@ -27,9 +26,9 @@ def keep_house() -> None:
 
 
 @shared_task(name=STEP.task, acks_late=True, ignore_result=True)
-def step_runs() -> None:
+def dispatch_runs() -> None:
     """Take the open recovery runs on for a while, and ask for more while there is more to do."""
-    if step(seconds=conf().drain_seconds):
+    if dispatcher.dispatch_runs(seconds=conf().drain_seconds):
         wakeups.send(STEP)
 
 
@@ -48,7 +47,7 @@ def check_builds() -> None:
 @shared_task(name=SCHEDULE.task, acks_late=True, ignore_result=True)
 def recover_due() -> None:
     """Bring letters in line with what people changed, then recover what is due; ask for more while there is more."""
-    aligned = apply.step(seconds=conf().drain_seconds)
+    aligned = apply.process_updates(seconds=conf().drain_seconds)
     recovered = scheduler.recover_due(seconds=conf().drain_seconds)
     if aligned.more or recovered.more:
         wakeups.send(SCHEDULE)

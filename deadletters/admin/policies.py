@@ -20,8 +20,8 @@ from deadletters.core import permissions
 from deadletters.core.exceptions import BadChange, NoSuchPause
 from deadletters.letters import services
 from deadletters.models import LegalHold, RecoveryPolicy
-from deadletters.policies.decisions import policy_of
-from deadletters.policies.simulate import Change, Simulation, apply, simulate
+from deadletters.policies.decisions import to_policy
+from deadletters.policies.simulate import PolicyChange, Simulation, apply_change, simulate
 from queues.models import SourcePause
 
 if TYPE_CHECKING:
@@ -89,8 +89,8 @@ def _digest(row: Any) -> str:
     return sha256(json.dumps(values_of(row), sort_keys=True).encode()).hexdigest()[:16]
 
 
-def _policy_change(before: RecoveryPolicy | None, after: RecoveryPolicy | None) -> Change:
-    return Change(before=policy_of(before) if before else None, after=policy_of(after) if after else None)
+def _policy_change(before: RecoveryPolicy | None, after: RecoveryPolicy | None) -> PolicyChange:
+    return PolicyChange(before=to_policy(before) if before else None, after=to_policy(after) if after else None)
 
 
 @admin.register(RecoveryPolicy)
@@ -105,7 +105,7 @@ class RecoveryPolicyAdmin(AuditedAdmin):
     def carry_out(self, before: RecoveryPolicy | None, after: RecoveryPolicy | None) -> Mapping[str, Any]:
         change = _policy_change(before, after)
         expected = simulate(change)
-        apply(change)
+        apply_change(change)
         return {"letters": expected.as_json()}
 
     def delete_view(

@@ -6,7 +6,7 @@ from django.utils.html import format_html
 
 from deadletters.admin.base import ReadOnlyAdmin, group_of, letter_of, run_of
 from deadletters.models import Generation, RecoveryItem, RecoveryPass, RecoveryRun
-from deadletters.recovery.queries.replays import of_build
+from deadletters.recovery.queries.replays import summarize_build
 from queues.admin.base import EMPTY, MAX_LINE, masked, masked_json
 
 
@@ -61,7 +61,7 @@ class GenerationAdmin(ReadOnlyAdmin):
     @admin.display(description="replayed")
     def replayed(self, generation: Generation) -> str:
         """Say how many groups and letters the build replayed, and how those ended."""
-        result = of_build(generation)
+        result = summarize_build(generation)
         by_state = ", ".join(f"{n:,} {state.replace('_', ' ')}" for state, n in result.totals.items() if n)
         return f"{result.groups:,} groups, {result.letters:,} letters" + (f": {by_state}" if by_state else "")
 

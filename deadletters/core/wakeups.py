@@ -5,7 +5,7 @@ from dataclasses import replace
 from queues import wakeups
 from queues.wakeups import Wakeup
 
-STEP = Wakeup(task="deadletters.step_runs", queue="recovery")
+STEP = Wakeup(task="deadletters.dispatch_runs", queue="recovery")
 SCHEDULE = Wakeup(task="deadletters.recover_due", queue="recovery")
 
 

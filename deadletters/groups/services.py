@@ -65,7 +65,7 @@ def _write(group_id: UUID, changed: Changed) -> None:
         stamp["held_at"] = Now() if changed.after["operator_disposition"] else None
     FailureGroup.objects.filter(pk=group_id).update(**changed.after, **stamp, row_version=F("row_version") + 1)
     if PASSED_ON & set(changed.after):
-        apply.of_group(group_id)
+        apply.enqueue_group_update(group_id)
 
 
 def _with_hold(group: FailureGroup, changes: Mapping[str, object], changed: Changed) -> Changed:

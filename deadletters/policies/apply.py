@@ -14,9 +14,9 @@ from django.db.models import F
 
 from deadletters.core import wakeups
 from deadletters.models import RecoveryPass
-from deadletters.policies import decisions, walks
-from deadletters.policies.decisions import Decided, Looked
-from deadletters.policies.rules import Decision, Disposition, Policy, decide, next_look, policy_for
+from deadletters.policies import decisions, queries
+from deadletters.policies.decisions import Candidate, LetterDecision
+from deadletters.policies.rules import Decision, Disposition, Policy, decide, next_check_time, policy_for
 from queues.store.controls import database_now
 
 BATCH_ROWS = 1_000
@@ -26,13 +26,13 @@ LATELY = timedelta(minutes=15)
 HELD_GROUPS = 1_000
 
 
-def of_policy(cause: str, reason: int | None) -> None:
+def enqueue_policy_update(cause: str, reason: int | None) -> None:
     """Ask for a pass over the open letters of a policy; to be called in the transaction that changes it."""
     RecoveryPass.objects.create(cause=cause, failure_reason=reason)
     wakeups.wake_schedule()
 
 
-def of_group(group_id: UUID) -> None:
+def enqueue_group_update(group_id: UUID) -> None:
     """Ask for a pass over the open letters of a group, and begin with it; call it in the transaction of the change."""
     asked = RecoveryPass.objects.create(group_id=group_id)
     _go_on(RecoveryPass.objects.get(pk=asked.pk))
@@ -40,14 +40,14 @@ def of_group(group_id: UUID) -> None:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Report:
+class ScanResult:
     """How many letters were looked at, and whether the time was up before all were."""
 
     looked_at: int
     more: bool
 
 
-def step(*, seconds: float) -> Report:
+def process_updates(*, seconds: float) -> ScanResult:
     """Hold what died lately in held groups, then go on with passes, for about so long."""
     until = time.monotonic() + seconds
     looked_at = 0
@@ -55,15 +55,15 @@ def step(*, seconds: float) -> Report:
         while (batch := one()) is not None:
             looked_at += batch
             if time.monotonic() >= until:
-                return Report(looked_at=looked_at, more=True)
-    return Report(looked_at=looked_at, more=False)
+                return ScanResult(looked_at=looked_at, more=True)
+    return ScanResult(looked_at=looked_at, more=False)
 
 
 @transaction.atomic
 def _hold_new_letters() -> int | None:
     """Hold what died lately in groups that are held; None: nothing did."""
-    found = walks.new_in_held_groups(within=LATELY, groups=HELD_GROUPS, limit=BATCH_ROWS)
-    return align(found) if found else None
+    found = queries.new_in_held_groups(within=LATELY, groups=HELD_GROUPS, limit=BATCH_ROWS)
+    return apply_policies(found) if found else None
 
 
 @transaction.atomic
@@ -75,25 +75,25 @@ def _step_once() -> int | None:
 
 
 def _go_on(found: RecoveryPass) -> int:
-    if found.group_id is not None and (left := walks.held_after_their_group(found.group_id, BATCH_ROWS)):
-        return align(left)
+    if found.group_id is not None and (left := queries.held_after_their_group(found.group_id, BATCH_ROWS)):
+        return apply_policies(left)
     part = _part_of(found)
     if part.last is None:
         RecoveryPass.objects.filter(pk=found.pk).delete()
         return 0
     reached_at, reached_id = part.last
     RecoveryPass.objects.filter(pk=found.pk).update(reached_at=reached_at, reached_id=reached_id)
-    return align(part.ids)
+    return apply_policies(part.ids)
 
 
-def _part_of(found: RecoveryPass) -> walks.Part:
+def _part_of(found: RecoveryPass) -> queries.Part:
     after = (found.reached_at, found.reached_id) if found.reached_at and found.reached_id else None
     if found.group_id is not None:
-        return walks.not_ended_of(found.group_id, after=after, limit=BATCH_ROWS)
-    return walks.open_of(found.cause or "", found.failure_reason, after=after, limit=BATCH_ROWS)
+        return queries.not_ended_of(found.group_id, after=after, limit=BATCH_ROWS)
+    return queries.open_of(found.cause or "", found.failure_reason, after=after, limit=BATCH_ROWS)
 
 
-def align(ids: Sequence[UUID]) -> int:
+def apply_policies(ids: Sequence[UUID]) -> int:
     """Bring letters in line with their groups and policies as they are now; return how many were looked at.
 
     What a person decided about a letter itself stays. Locks the letters for the caller's transaction.
@@ -102,24 +102,26 @@ def align(ids: Sequence[UUID]) -> int:
         return 0
     decisions.lock(ids)
     policies, now = decisions.policies(), database_now()
-    decided = (aligned(letter, policies, now) for letter in decisions.look_at(ids))
-    decisions.write([one for one in decided if one is not None])
+    decided = (aligned(letter, policies, now) for letter in decisions.load_candidates(ids))
+    decisions.save_decisions([one for one in decided if one is not None])
     return len(ids)
 
 
-def aligned(letter: Looked, policies: Iterable[Policy], now: datetime) -> Decided | None:
+def aligned(letter: Candidate, policies: Iterable[Policy], now: datetime) -> LetterDecision | None:
     """Return what is to be written of a letter so that it is as its group and policy have it; None: nothing."""
     policy = policy_for(letter.cause, letter.reason, policies)
-    next_at = next_look(letter.facts, policy, died_at=letter.died_at, spread=letter.spread, now=now)
+    next_at = next_check_time(letter.facts, policy, died_at=letter.died_at, spread=letter.spread, now=now)
     decision = decide(replace(letter.facts, next_recovery_at=next_at), policy, now=now)
     match decision:
         case Decision.DUE | Decision.WAIT:
             is_so = letter.facts.next_recovery_at == next_at or letter.facts.disposition != Disposition.NONE
-            return None if is_so else Decided(letter=letter, decision=decision, next_recovery_at=next_at)
+            return None if is_so else LetterDecision(letter=letter, decision=decision, next_recovery_at=next_at)
         case Decision.NEVER:
             is_so = letter.facts.next_recovery_at is None
-            return None if is_so else Decided(letter=letter, decision=decision)
+            return None if is_so else LetterDecision(letter=letter, decision=decision)
         case Decision.GROUP_RELEASE:
-            return Decided(letter=letter, decision=decision, next_recovery_at=next_at if policy.automatic else None)
+            return LetterDecision(
+                letter=letter, decision=decision, next_recovery_at=next_at if policy.automatic else None
+            )
         case _:
-            return Decided(letter=letter, decision=decision)
+            return LetterDecision(letter=letter, decision=decision)

@@ -17,7 +17,7 @@ SPREADS = 2**32
 
 
 @dataclass(frozen=True, kw_only=True)
-class Looked:
+class Candidate:
     """A letter that is locked, and what is known of it. `group_id`: the group that it belongs to, if there is one."""
 
     dead_letter_id: UUID
@@ -35,20 +35,20 @@ class Looked:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Decided:
+class LetterDecision:
     """A decision about a letter, and when it is looked at next."""
 
-    letter: Looked
+    letter: Candidate
     decision: Decision
     next_recovery_at: datetime | None = None
 
 
 def policies() -> Sequence[Policy]:
     """Return the policies in force."""
-    return [policy_of(row) for row in RecoveryPolicy.objects.all()]
+    return [to_policy(row) for row in RecoveryPolicy.objects.all()]
 
 
-def policy_of(row: RecoveryPolicy) -> Policy:
+def to_policy(row: RecoveryPolicy) -> Policy:
     """Return a row as the rule that it is."""
     return Policy(
         name=row.name,
@@ -110,10 +110,10 @@ _FACTS = """
      ORDER BY l.dead_letter_id"""
 
 
-def look_at(ids: Sequence[UUID]) -> Sequence[Looked]:
+def load_candidates(ids: Sequence[UUID]) -> Sequence[Candidate]:
     """Return what is known of these letters, in order of id."""
     return [
-        Looked(
+        Candidate(
             dead_letter_id=letter_id,
             row_version=version,
             cause=cause,
@@ -159,7 +159,7 @@ def put_off(ids: Sequence[UUID], until: datetime) -> None:
     )
 
 
-def write(decided: Sequence[Decided]) -> Mapping[UUID, str]:
+def save_decisions(decided: Sequence[LetterDecision]) -> Mapping[UUID, str]:
     """Write decisions; return those of the letters that were changed. Source: `sql/schedule_v1.sql`."""
     if not decided:
         return {}

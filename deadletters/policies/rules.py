@@ -12,9 +12,9 @@ from queues.core.backoff import backoff
 from queues.core.outcomes import Cause, FailureReason
 
 MAX_COOLDOWN = timedelta(hours=24)
-BUILD_LOOK = timedelta(hours=1)
+BUILD_CHECK_INTERVAL = timedelta(hours=1)
 """How often the schedule looks whether the build is there that a letter waits for."""
-LAST_LOOK = datetime(9998, 12, 31, tzinfo=UTC)
+MAX_CHECK_TIME = datetime(9998, 12, 31, tzinfo=UTC)
 """The database refuses later times: one letter of a mover whose clock is wrong would stop the scans of all."""
 BREAKER_SCANS = 3
 BREAKER_SHARE = 0.5
@@ -95,7 +95,7 @@ def next_status(status: int, event: Event) -> Status | None:
     return TRANSITIONS.get((Status(status), event))
 
 
-def decisions_on(status: int, disposition: int) -> Sequence[Event]:
+def available_actions(status: int, disposition: int) -> Sequence[Event]:
     """Return what a person may decide about a letter as it is; in flight it holds from its next death on."""
     in_flight = [Event.HOLD, Event.GIVE_UP] if disposition == Disposition.NONE else [Event.RELEASE]
     return {
@@ -113,7 +113,7 @@ def next_disposition(disposition: int, event: Event) -> Disposition:
     return _DECIDES.get(event, Disposition(disposition))
 
 
-def status_after_death(status: int, disposition: int) -> Status:
+def status_after_dead_lettering(status: int, disposition: int) -> Status:
     """Return the status of a letter whose message died again; what a person decided about it comes first."""
     decided = {
         Disposition.HOLD_INDEFINITELY: Status.HELD,
@@ -294,7 +294,9 @@ def decide(letter: LetterFacts, policy: Policy, *, now: datetime) -> Decision:
     return Decision.WAIT if is_waiting else Decision.DUE
 
 
-def next_look(letter: LetterFacts, policy: Policy, *, died_at: datetime, spread: float, now: datetime) -> datetime:
+def next_check_time(
+    letter: LetterFacts, policy: Policy, *, died_at: datetime, spread: float, now: datetime
+) -> datetime:
     """Return when the schedule looks at an open letter next: after its cooldown and its quiet time.
 
     One that waits for a build is looked at every BUILD_LOOK: nobody says when it comes.
@@ -303,8 +305,8 @@ def next_look(letter: LetterFacts, policy: Policy, *, died_at: datetime, spread:
     if letter.quiet_until is not None:
         moments.append(letter.quiet_until)
     if letter.awaits_generation:
-        moments.append(now + BUILD_LOOK)
-    return min(max(moments), LAST_LOOK)
+        moments.append(now + BUILD_CHECK_INTERVAL)
+    return min(max(moments), MAX_CHECK_TIME)
 
 
 def _of_group(letter: LetterFacts) -> Decision | None:

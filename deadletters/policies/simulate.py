@@ -10,9 +10,9 @@ from uuid import UUID
 
 from deadletters.core.sections import load
 from deadletters.policies import apply as passes
-from deadletters.policies import decisions, walks
-from deadletters.policies.decisions import Looked
-from deadletters.policies.rules import Decision, Policy, decide, next_look, policy_for
+from deadletters.policies import decisions, queries
+from deadletters.policies.decisions import Candidate
+from deadletters.policies.rules import Decision, Policy, decide, next_check_time, policy_for
 from queues.store.controls import database_now
 
 SIMULATE_SECONDS = 2.0
@@ -33,7 +33,7 @@ class Effect(StrEnum):
 
 
 @dataclass(frozen=True, kw_only=True)
-class Change:
+class PolicyChange:
     """A change of the policies: one that is added, changed or taken away."""
 
     before: Policy | None
@@ -100,7 +100,7 @@ class Simulation:
         return {"counts": {effect.name.lower(): n for effect, n in self.counts.items()}, "complete": self.is_complete}
 
 
-def simulate(change: Change, *, seconds: float = SIMULATE_SECONDS) -> Simulation:
+def simulate(change: PolicyChange, *, seconds: float = SIMULATE_SECONDS) -> Simulation:
     """Say what a change would do to present letters; of the newest of them when there are too many to look at."""
     found: dict[Effect, list[UUID]] = {effect: [] for effect in Effect}
     looked_at, is_complete = 0, True
@@ -126,17 +126,17 @@ def simulate(change: Change, *, seconds: float = SIMULATE_SECONDS) -> Simulation
     )
 
 
-def apply(change: Change) -> None:
+def apply_change(change: PolicyChange) -> None:
     """Have the open letters brought in line with a change; to be called in the transaction that makes it."""
     if change.matters:
         for cause, reason in change.scopes():
-            passes.of_policy(cause, reason)
+            passes.enqueue_policy_update(cause, reason)
 
 
-def _parts(change: Change, *, until: float) -> Iterator[Sequence[Looked] | None]:
+def _parts(change: PolicyChange, *, until: float) -> Iterator[Sequence[Candidate] | None]:
     """Yield the letters that a change may reach, by the part; None at last when the time is up."""
     for cause, reason in change.scopes():
-        last: walks.Place | None = None
+        last: queries.Place | None = None
         while True:
             left = until - time.monotonic()
             read = partial(_part, cause, reason, last)
@@ -150,17 +150,19 @@ def _parts(change: Change, *, until: float) -> Iterator[Sequence[Looked] | None]
             yield letters
 
 
-def _part(cause: str, reason: int | None, after: walks.Place | None) -> tuple[Sequence[Looked], walks.Place | None]:
-    part = walks.open_of(cause, reason, after=after, limit=PART_ROWS)
-    return (decisions.look_at(part.ids) if part.ids else ()), part.last
+def _part(
+    cause: str, reason: int | None, after: queries.Place | None
+) -> tuple[Sequence[Candidate], queries.Place | None]:
+    part = queries.open_of(cause, reason, after=after, limit=PART_ROWS)
+    return (decisions.load_candidates(part.ids) if part.ids else ()), part.last
 
 
-def _effect(letter: Looked, before: Sequence[Policy], after: Sequence[Policy], now: datetime) -> Effect | None:
+def _effect(letter: Candidate, before: Sequence[Policy], after: Sequence[Policy], now: datetime) -> Effect | None:
     was_policy, policy = (policy_for(letter.cause, letter.reason, each) for each in (before, after))
     if policy == was_policy:
         return None
     was = decide(letter.facts, was_policy, now=now)
-    next_at = next_look(letter.facts, policy, died_at=letter.died_at, spread=letter.spread, now=now)
+    next_at = next_check_time(letter.facts, policy, died_at=letter.died_at, spread=letter.spread, now=now)
     becomes = decide(replace(letter.facts, next_recovery_at=next_at), policy, now=now)
     if becomes is was:
         return None

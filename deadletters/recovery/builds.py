@@ -136,7 +136,7 @@ def _begin_all(group_ids: Sequence[UUID], build: str) -> int:
 def _begin(group_id: UUID, build: str, number: int) -> bool:
     """Begin one run, so much later the more groups of the build began before it."""
     wait = timedelta(seconds=min(number * STAGGER_SECONDS, MAX_STAGGER_SECONDS))
-    run_id = services.begin(
+    run_id = services.start_automatic(
         kind=RunKind.REPLAY,
         scope=Replay(group_id=group_id, build=build),
         plan=Plan(),

@@ -26,13 +26,13 @@ from queues.store.controls import database_now
 
 log = structlog.get_logger(__name__)
 
-STEP_ITEMS = 1_000
+MAX_ITEMS_PER_STEP = 1_000
 """Letters that one transaction sends."""
 PACE_SECONDS = 0.5
 """The shortest wait for what a rate allows next; less than the second for which that is saved up."""
 
 
-def step(seconds: float) -> bool:
+def dispatch_runs(seconds: float) -> bool:
     """Step the open runs in turn until nothing can be done now, or the time is up; return whether there was more.
 
     Runs that another process steps are passed over.
@@ -49,7 +49,7 @@ def step(seconds: float) -> bool:
     return True
 
 
-def step_run(run_id: UUID) -> None:
+def dispatch_run(run_id: UUID) -> None:
     """Step one run once, in the caller's transaction, unless another process does."""
     run = _open_runs().filter(pk=run_id).first()
     if run is not None:
@@ -168,7 +168,7 @@ def _next_wave(run: RecoveryRun) -> bool:
 def _send(run: RecoveryRun, plan: Plan, standing: Standing, counts: Counts) -> bool:
     """Send as many letters as there is room, and as the rate allows; wake their drainers."""
     tokens = _tokens(run, plan)
-    at_most = min(_room(run, plan, standing), STEP_ITEMS, int(tokens) if plan.rate else STEP_ITEMS)
+    at_most = min(_room(run, plan, standing), MAX_ITEMS_PER_STEP, int(tokens) if plan.rate else MAX_ITEMS_PER_STEP)
     if at_most < 1:
         return False
     sent = writing.send(

@@ -8,7 +8,7 @@ from typing import Any, Self
 from deadletters.core.exceptions import BadPlan
 from deadletters.core.language import gettext as _
 from deadletters.core.language import gettext_noop, ngettext
-from deadletters.recovery.progress import span_words
+from deadletters.recovery.progress import format_duration
 
 MAX_CANARY = 1_000
 MAX_RAMP = 1_000.0
@@ -98,7 +98,7 @@ class Plan:
             _("%(rate)s a second") % {"rate": f"{self.rate:g}"} if self.rate else "",
             _("at most %(in_flight)s unanswered") % {"in_flight": f"{self.in_flight:,}"},
             self._stop_words(),
-            _("no answer after %(span)s") % {"span": span_words(self.deadline_seconds)},
+            _("no answer after %(span)s") % {"span": format_duration(self.deadline_seconds)},
             _("with those that a person holds") if self.include_held else "",
         ]
         return ", ".join(part for part in said if part)

@@ -79,7 +79,7 @@ class Preview:
         return any(part is None for part in parts)
 
 
-def preview(run_id: UUID) -> Preview:
+def build_preview(run_id: UUID) -> Preview:
     """Return what the run's waiting letters are and what speaks against sending them; changes nothing.
 
     At most `previews.MAX_ITEMS` letters are looked at, and no part takes longer than `previews.PART_SECONDS`.

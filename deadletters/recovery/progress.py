@@ -10,9 +10,9 @@ from deadletters.core.stored import retold
 
 ENDS = ("recovered", "failed_again", "failed_differently", "no_answer", "skipped")
 """States in which a letter of a run has ended, in the order in which a meter shows them."""
-SHOWN = (*ENDS, "sent", "waiting")
+DISPLAY_ORDER = (*ENDS, "sent", "waiting")
 
-NAMES = {
+STATE_LABELS = {
     "recovered": gettext_noop("recovered"),
     "failed_again": gettext_noop("failed again"),
     "failed_differently": gettext_noop("failed differently"),
@@ -27,7 +27,7 @@ _LEAST = 3
 
 
 @dataclass(frozen=True, kw_only=True)
-class Part:
+class MeterSegment:
     """A part of a meter; `x` and `width` are in SVG's notation. `has_room`: for a mark inside it."""
 
     key: str
@@ -45,7 +45,7 @@ class Meter:
 
     width: int
     height: int
-    parts: Sequence[Part]
+    parts: Sequence[MeterSegment]
     total: int
     summary: str
 
@@ -159,15 +159,15 @@ class Progress:
 
 def meter(counts: Mapping[str, int], *, width: int, height: int) -> Meter:
     """Draw the states of a run's letters; those that are few are drawn wider than they are."""
-    present = [(key, counts[key]) for key in SHOWN if counts.get(key)]
+    present = [(key, counts[key]) for key in DISPLAY_ORDER if counts.get(key)]
     total = sum(count for _key, count in present)
-    parts: list[Part] = []
+    parts: list[MeterSegment] = []
     at = 0.0
     for (key, count), size in zip(present, _widths([count for _key, count in present], width), strict=True):
         parts.append(
-            Part(
+            MeterSegment(
                 key=key,
-                name=_(NAMES[key]),
+                name=_(STATE_LABELS[key]),
                 count=count,
                 x=f"{at:.1f}",
                 width=f"{max(size - 1, 1):.1f}",
@@ -194,7 +194,7 @@ def _widths(counts: Sequence[int], width: int) -> Sequence[float]:
 _STEPS = ((86_400, "d"), (3_600, "h"), (60, "min"))
 
 
-def span_words(seconds: float) -> str:
+def format_duration(seconds: float) -> str:
     """Say a time in its largest fitting unit."""
     for size, unit in _STEPS:
         if seconds >= 2 * size or (unit == "min" and seconds >= size):

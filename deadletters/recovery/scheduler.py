@@ -17,8 +17,8 @@ from deadletters.audit.log import Actor
 from deadletters.filters.selection import Letters
 from deadletters.models import RecoveryRun, RunKind
 from deadletters.policies import decisions
-from deadletters.policies.apply import Report
-from deadletters.policies.decisions import Decided, Looked
+from deadletters.policies.apply import ScanResult
+from deadletters.policies.decisions import Candidate, LetterDecision
 from deadletters.policies.rules import (
     BREAKER_SCANS,
     FRESH_TIME,
@@ -27,7 +27,7 @@ from deadletters.policies.rules import (
     Policy,
     Scan,
     decide,
-    next_look,
+    next_check_time,
     policy_for,
     suspended_until,
 )
@@ -51,7 +51,7 @@ SCHEDULE = Actor(name="schedule")
 
 
 @dataclass(frozen=True, kw_only=True)
-class State:
+class SchedulerStatus:
     """Whether the schedule recovers letters by itself; suspended until a time when they go round in a circle.
 
     `scans`: the latest that recovered something, the latest first. A person's recoveries are never suspended.
@@ -74,14 +74,14 @@ class State:
         ) % {"until": f"{self.until:%Y-%m-%d %H:%M}", "scans": BREAKER_SCANS}
 
 
-def state(now: datetime | None = None) -> State:
+def get_status(now: datetime | None = None) -> SchedulerStatus:
     """Return whether the schedule recovers anything by itself at a time, by default the database's."""
     at = now or database_now()
     scans = latest_scans(before=at)
-    return State(until=suspended_until(scans, now=at), scans=scans)
+    return SchedulerStatus(until=suspended_until(scans, now=at), scans=scans)
 
 
-def recover_due(*, seconds: float) -> Report:
+def recover_due(*, seconds: float) -> ScanResult:
     """Scan until nothing is due, for about so long at most."""
     began_at, until = _began_at(database_now()), time.monotonic() + seconds
     looked_at = 0
@@ -90,8 +90,8 @@ def recover_due(*, seconds: float) -> Report:
         if batch < SCAN_ROWS:
             break
         if time.monotonic() >= until:
-            return Report(looked_at=looked_at, more=True)
-    return Report(looked_at=looked_at, more=False)
+            return ScanResult(looked_at=looked_at, more=True)
+    return ScanResult(looked_at=looked_at, more=False)
 
 
 def _began_at(now: datetime) -> datetime:
@@ -115,32 +115,34 @@ def _scan(began_at: datetime) -> int:
     waiting = decisions.in_runs(due)
     decisions.put_off(sorted(waiting), now + GIVEN_TIME)
     policies = decisions.policies()
-    decided = [_decided(letter, policies, now) for letter in decisions.look_at([i for i in due if i not in waiting])]
+    decided = [
+        _decided(letter, policies, now) for letter in decisions.load_candidates([i for i in due if i not in waiting])
+    ]
     asked_for = [one.letter for one in decided if _is_asked_for(one)]
     by_policy = [one.letter for one in decided if one.decision is Decision.DUE and not _is_asked_for(one)]
-    decisions.write([one for one in decided if one.decision is not Decision.DUE])
+    decisions.save_decisions([one for one in decided if one.decision is not Decision.DUE])
     if asked_for:
         _begin(asked_for, began_at, now, reason="A person asked for it: retry now")
     _recover_by_policy(by_policy, began_at, now)
     return len(due)
 
 
-def _decided(letter: Looked, policies: Sequence[Policy], now: datetime) -> Decided:
+def _decided(letter: Candidate, policies: Sequence[Policy], now: datetime) -> LetterDecision:
     policy = policy_for(letter.cause, letter.reason, policies)
     decision = decide(letter.facts, policy, now=now)
     looked_at_again = decision is Decision.WAIT or (decision is Decision.GROUP_RELEASE and policy.automatic)
-    next_at = next_look(letter.facts, policy, died_at=letter.died_at, spread=letter.spread, now=now)
-    return Decided(letter=letter, decision=decision, next_recovery_at=next_at if looked_at_again else None)
+    next_at = next_check_time(letter.facts, policy, died_at=letter.died_at, spread=letter.spread, now=now)
+    return LetterDecision(letter=letter, decision=decision, next_recovery_at=next_at if looked_at_again else None)
 
 
-def _is_asked_for(one: Decided) -> bool:
+def _is_asked_for(one: LetterDecision) -> bool:
     return one.decision is Decision.DUE and one.letter.facts.disposition == Disposition.RETRY_NOW
 
 
-def _recover_by_policy(letters: Sequence[Looked], began_at: datetime, now: datetime) -> None:
+def _recover_by_policy(letters: Sequence[Candidate], began_at: datetime, now: datetime) -> None:
     if not letters:
         return
-    present = state(began_at)
+    present = get_status(began_at)
     if present.until is not None:
         log.warning("schedule_suspended", until=present.until.isoformat(), letters=len(letters))
         _put_off_until_after(present.until, letters)
@@ -149,16 +151,16 @@ def _recover_by_policy(letters: Sequence[Looked], began_at: datetime, now: datet
     RecoveryRun.objects.filter(pk=run_id).update(fresh_count=_fresh(letters, present.scans, began_at))
 
 
-def _put_off_until_after(until: datetime, letters: Sequence[Looked]) -> None:
-    decisions.write(
+def _put_off_until_after(until: datetime, letters: Sequence[Candidate]) -> None:
+    decisions.save_decisions(
         [
-            Decided(letter=each, decision=Decision.WAIT, next_recovery_at=until + AFTER_SUSPENSION * each.spread)
+            LetterDecision(letter=each, decision=Decision.WAIT, next_recovery_at=until + AFTER_SUSPENSION * each.spread)
             for each in letters
         ]
     )
 
 
-def _fresh(letters: Sequence[Looked], scans: Sequence[Scan], began_at: datetime) -> int:
+def _fresh(letters: Sequence[Candidate], scans: Sequence[Scan], began_at: datetime) -> int:
     """Return how many letters died since the scan before; none of the first scan's."""
     if not scans:
         return 0
@@ -166,10 +168,10 @@ def _fresh(letters: Sequence[Looked], scans: Sequence[Scan], began_at: datetime)
     return sum(each.died_at > since for each in letters)
 
 
-def _begin(letters: Sequence[Looked], began_at: datetime, now: datetime, reason: str = "") -> UUID:
+def _begin(letters: Sequence[Candidate], began_at: datetime, now: datetime, reason: str = "") -> UUID:
     ids = [each.dead_letter_id for each in letters]
     decisions.put_off(ids, now + GIVEN_TIME)
-    run_id = services.begin(
+    run_id = services.start_automatic(
         kind=RunKind.SCHEDULE, scope=Letters(ids=ids), plan=PLAN, by=SCHEDULE, starts_at=began_at, reason=reason
     )
     assert run_id is not None  # only of a replay there can be one already

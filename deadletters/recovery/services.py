@@ -25,7 +25,7 @@ from deadletters.filters.selection import Letters, Matching, Scope
 from deadletters.letters.queries import listing
 from deadletters.models import ItemState, RecoveryRun, RunKind, RunState
 from deadletters.recovery import store as writing
-from deadletters.recovery.dispatcher import step_run
+from deadletters.recovery.dispatcher import dispatch_run
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import preview, runs
 from queues.core.text import storable
@@ -33,7 +33,7 @@ from queues.core.text import storable
 CONFIRM_ABOVE = 100
 """Letters above which their number must be said to start a run."""
 
-FROZEN_AT_ONCE = 1_000
+MAX_INLINE_SNAPSHOT = 1_000
 """Letters that are collected in the request; more of them by a worker."""
 
 MAX_REASON = 1_000
@@ -53,7 +53,7 @@ def prepare(*, user: Any, scope: Scope, reason: str = "", group_id: UUID | None 
         actor=by, action="run_prepare", run_id=run.run_id, group_id=run.group_id, after=scope.as_json(), reason=reason
     )
     if _is_small(scope):
-        step_run(run.run_id)
+        dispatch_run(run.run_id)
     else:
         wakeups.wake()
     return run.run_id
@@ -65,11 +65,11 @@ def _group(scope: Scope) -> UUID | None:
 
 def _is_small(scope: Scope) -> bool:
     if isinstance(scope, Matching):
-        return listing.count(scope.filters, FROZEN_AT_ONCE, now=timezone.now()) <= FROZEN_AT_ONCE
+        return listing.count(scope.filters, MAX_INLINE_SNAPSHOT, now=timezone.now()) <= MAX_INLINE_SNAPSHOT
     return isinstance(scope, Letters)
 
 
-def begin(
+def start_automatic(
     *,
     kind: RunKind,
     scope: Scope,
@@ -130,7 +130,7 @@ def start(
         raise BadChange("state", _("has been started already"))
     if row_version not in (None, run.row_version):
         raise StaleChange
-    to_send = runs.to_send(run_id)
+    to_send = runs.count_waiting(run_id)
     if count is not None and count != to_send:
         raise BadPlan("count", _("must be the number of letters to send, %(to_send)s") % {"to_send": f"{to_send:,}"})
     if count is None and to_send > CONFIRM_ABOVE:
@@ -185,7 +185,7 @@ def stop(*, user: Any, run_id: UUID, reason: str = "") -> None:
     writing.change(run_id, state=RunState.RUNNING, stop_reason=f"stopped by {by.name}")
     _note(by, run, "run_stop", {"not_sent": unsent}, reason)
     for _step in range(2 if unsent <= writing.SKIPPED_AT_ONCE else 0):
-        step_run(run_id)
+        dispatch_run(run_id)
 
 
 def _locked(user: Any, run_id: UUID) -> tuple[Actor, RecoveryRun]:

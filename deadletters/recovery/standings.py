@@ -59,7 +59,7 @@ class Counts:
 
     def count(self, run: RecoveryRun) -> Standing:
         """Count a run's letters."""
-        totals = runs.totals(run.run_id)
+        totals = runs.count_items(run.run_id)
         sent = RecoveryItem.objects.filter(run=run, state=ItemState.SENT)
         failed = sum(totals[state] for state in _FAILURES)
         standing = Standing(

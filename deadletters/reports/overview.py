@@ -201,7 +201,7 @@ class Shift:
 class UnfinishedRuns:
     """The newest runs that are not at their end, with how many there are, at most COUNT_CAP + 1."""
 
-    rows: Sequence[runs.Row]
+    rows: Sequence[runs.RunRow]
     total: int
 
 
@@ -209,7 +209,7 @@ class UnfinishedRuns:
 class Build:
     """One of the last builds; `is_live`: a process runs it."""
 
-    replayed: replays.Replayed
+    replayed: replays.ReplaySummary
     is_live: bool
 
 
@@ -290,10 +290,10 @@ def unfinished_runs() -> UnfinishedRuns:
     states = [RunState.FREEZING, RunState.READY, RunState.RUNNING, RunState.PAUSED]
     unfinished = RecoveryRun.objects.filter(state__in=states).exclude(state=RunState.READY, starts_at=None)
     shown = list(unfinished.defer("scope").order_by("-created_at", "-run_id")[:UNFINISHED_RUNS])
-    totals = runs.totals_of([run.run_id for run in shown])
+    totals = runs.count_items_by_run([run.run_id for run in shown])
     known = lookup.named(run.group_id for run in shown if run.group_id)
     rows = [
-        runs.Row(run=run, totals=totals[run.run_id], group=known.get(run.group_id) if run.group_id else None)
+        runs.RunRow(run=run, totals=totals[run.run_id], group=known.get(run.group_id) if run.group_id else None)
         for run in shown
     ]
     return UnfinishedRuns(rows=rows, total=unfinished.values("pk")[: COUNT_CAP + 1].count())
@@ -304,7 +304,7 @@ def last_builds() -> Sequence[Build]:
     live = {(build.service, build.name) for build in heartbeat.live_builds()}
     return [
         Build(replayed=row, is_live=(row.generation.service, row.generation.build) in live)
-        for row in replays.last_builds(LAST_BUILDS)
+        for row in replays.summarize_recent_builds(LAST_BUILDS)
     ]
 
 

@@ -25,7 +25,7 @@ from deadletters.letters.queries.counts import SENDABLE
 from deadletters.letters.queries.rows import Row
 from deadletters.letters.services import decision_of
 from deadletters.models import DeadLetter, Disposition, RecoveryStatus
-from deadletters.policies.rules import decisions_on
+from deadletters.policies.rules import available_actions
 from deadletters.templatetags.deadletters import (
     NONE,
     address,
@@ -318,7 +318,7 @@ def _verbs(status: int, disposition: int, *, may_recover: bool, may_triage: bool
     recover = menu = _EMPTY
     if may_recover and status in SENDABLE:
         recover = fill(_RECOVER, _("Recover"), _KIND, _("Recover this letter"), icon("recover"))
-    if may_triage and (verbs := decisions_on(status, disposition)):
+    if may_triage and (verbs := available_actions(status, disposition)):
         buttons = fill_each(_VERB, ((verb, decision_name(verb)) for verb in verbs))
         menu = fill(_MENU, _("More for"), _KIND, icon("more"), buttons)
     return fill("{}\n    {}", recover, menu)

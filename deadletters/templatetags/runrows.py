@@ -9,7 +9,7 @@ from django.utils.translation import gettext as _
 
 from deadletters.core.stored import retold
 from deadletters.models import RecoveryRun, RunKind
-from deadletters.recovery.queries.runs import Row
+from deadletters.recovery.queries.runs import RunRow
 from deadletters.templatetags.deadletters import address, icon, masked, moment, name, thousands
 from deadletters.templatetags.markup import fill
 from deadletters.templatetags.runs import meter, meter_drawn, run_kind, run_state, run_title, took
@@ -39,7 +39,7 @@ _ROW = """
 
 
 @register.simple_tag
-def run_row(row: Row, labels: Mapping[str, str], now: datetime) -> SafeString:
+def run_row(row: RunRow, labels: Mapping[str, str], now: datetime) -> SafeString:
     """Draw the row of a run."""
     run = row.run
     return fill(

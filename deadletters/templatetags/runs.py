@@ -16,7 +16,7 @@ from deadletters.core.stored import retold
 from deadletters.filters.selection import fingerprint_in
 from deadletters.models import FailureGroup, RecoveryRun, RunKind
 from deadletters.recovery.preview import Preview
-from deadletters.recovery.progress import NAMES, Meter, span_words
+from deadletters.recovery.progress import STATE_LABELS, Meter, format_duration
 from deadletters.recovery.progress import meter as draw_meter
 from deadletters.templatetags.deadletters import MAX_NAME, group_title, icon, masked, short, thousands
 from deadletters.templatetags.deadletters import name as name_for_people
@@ -75,7 +75,7 @@ def item_name(state: str) -> str:
 
 
 def _name(state: str) -> str:
-    return _("Sent") if state == "sent" else capital(_(NAMES[state]))
+    return _("Sent") if state == "sent" else capital(_(STATE_LABELS[state]))
 
 
 @register.filter
@@ -122,7 +122,7 @@ def took(run: RecoveryRun, now: datetime) -> str:
     """Say how long a run has lasted; empty for one that has not begun."""
     if run.started_at is None:
         return ""
-    return span_words(((run.finished_at or now) - run.started_at).total_seconds())
+    return format_duration(((run.finished_at or now) - run.started_at).total_seconds())
 
 
 @register.filter
@@ -153,7 +153,7 @@ def fault(name: str, known: Mapping[str, FailureGroup]) -> SafeString:
 @register.filter
 def span(seconds: float) -> str:
     """Say a time in one unit."""
-    return span_words(seconds)
+    return format_duration(seconds)
 
 
 @register.filter

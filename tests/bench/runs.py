@@ -13,7 +13,7 @@ from deadletters.filters import LetterFilter
 from deadletters.filters.selection import Matching
 from deadletters.models import RecoveryItem, RunKind
 from deadletters.recovery import services
-from deadletters.recovery.dispatcher import step, step_run
+from deadletters.recovery.dispatcher import dispatch_run, dispatch_runs
 from deadletters.recovery.plan import MAX_IN_FLIGHT, Plan
 from tests.bench.harness import Bench, Measure
 
@@ -103,7 +103,7 @@ def _dispatched() -> float:
     _step(run_id)
     _step(run_id)  # it is frozen, and started
     started = time.perf_counter()
-    step(600)
+    dispatch_runs(600)
     seconds = time.perf_counter() - started
     if RecoveryItem.objects.filter(run_id=run_id, state="sent").count() != SENT:
         raise RuntimeError("not every item was sent")
@@ -112,7 +112,7 @@ def _dispatched() -> float:
 
 def _step(run_id: UUID) -> None:
     with transaction.atomic():
-        step_run(run_id)
+        dispatch_run(run_id)
 
 
 def _due(state: str) -> Measure:
@@ -132,7 +132,7 @@ def _due(state: str) -> Measure:
 
 def _begun(count: int) -> UUID:
     _write_letters(count, "0")
-    run_id = services.begin(kind=RunKind.SCHEDULE, scope=SCOPE, plan=AT_ONCE, by=Actor(name="bench"))
+    run_id = services.start_automatic(kind=RunKind.SCHEDULE, scope=SCOPE, plan=AT_ONCE, by=Actor(name="bench"))
     if run_id is None:
         raise RuntimeError("the run did not begin")
     return run_id

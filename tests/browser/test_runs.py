@@ -5,7 +5,7 @@ from playwright.sync_api import expect
 
 from deadletters.groups import rollup
 from deadletters.models import DeadLetter, FailureGroup, RecoveryRun, RecoveryStatus
-from deadletters.recovery.dispatcher import step
+from deadletters.recovery.dispatcher import dispatch_runs
 from queues.core.registry import handles
 from queues.drainer import drain
 from tests.browser.conftest import sign_in
@@ -53,13 +53,13 @@ def test_a_group_is_recovered_canary_first_and_every_letter_is_verified(open_pag
     page.get_by_role("button", name="Recover 5 letters").click()
     expect(page.locator("#timeline")).to_contain_text("Started it, 5 letters, 2 first")
 
-    step(5)
+    dispatch_runs(5)
     reread(page, script)
     expect(page.locator("#run")).to_contain_text("Canary: 0 of 2 answered")
     expect(page.get_by_role("button", name="Stop: 3 letters not sent stay dead")).to_be_visible()
     for _ in range(4):
         drain("wh_inbox", seconds=None)
-        step(5)
+        dispatch_runs(5)
     reread(page, script)
     expect(page.locator("#run")).to_contain_text("Finished: 5 of 5 recovered")
     expect(page.locator("#run[hx-trigger]")).to_have_count(0)

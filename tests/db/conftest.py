@@ -110,9 +110,9 @@ def olga(db: None) -> User:
 @pytest.fixture
 def shop(handlers: Registry) -> Any:
     """A handler of test.N that is broken until the test mends it."""
-    from tests.support.runs import Shop
+    from tests.support.runs import OrderHandler
 
-    return Shop()
+    return OrderHandler()
 
 
 @pytest.fixture

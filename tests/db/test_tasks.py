@@ -23,8 +23,8 @@ pytestmark = pytest.mark.django_db
 def test_the_fold_task_makes_the_groups_and_leaves_no_change_waiting():
     create_letter()
 
-    tasks.fold_counts()
-    tasks.fold_counts()
+    tasks.roll_up_counts()
+    tasks.roll_up_counts()
 
     assert FailureGroup.objects.count() == 1
     assert not GroupDelta.objects.exists()
@@ -33,10 +33,10 @@ def test_the_fold_task_makes_the_groups_and_leaves_no_change_waiting():
 def test_keeping_house_fingerprints_anew_and_forgets_old_trends():
     letter = create_letter(error="ValueError: order 17")
     create_letter(dead_lettered_at=timezone.now() - timedelta(days=91))
-    tasks.fold_counts()
+    tasks.roll_up_counts()
     assert GroupHour.objects.count() == 2
 
-    tasks.keep_house()
+    tasks.cleanup()
 
     letter.refresh_from_db()
     assert letter.error_fingerprint_version == 2
@@ -46,9 +46,9 @@ def test_keeping_house_fingerprints_anew_and_forgets_old_trends():
 def test_a_group_that_nobody_touched_for_a_day_is_no_longer_new():
     create_letter(dead_lettered_at=timezone.now() - timedelta(days=2))
     create_letter(error="Other: x", dead_lettered_at=timezone.now())
-    tasks.fold_counts()
+    tasks.roll_up_counts()
 
-    tasks.keep_house()
+    tasks.cleanup()
 
     assert sorted(FailureGroup.objects.values_list("state", flat=True)) == ["new", "ongoing"]
 
@@ -68,13 +68,13 @@ def test_policies_are_made_once_and_what_an_administrator_edits_stays():
     assert RecoveryPolicy.objects.count() == len(DEFAULT_POLICIES)
     RecoveryPolicy.objects.filter(cause="terminal").update(max_recoveries=7)
     RecoveryPolicy.objects.filter(cause="no_handler").delete()
-    PeriodicTask.objects.filter(task="deadletters.fold_counts").update(enabled=False)
+    PeriodicTask.objects.filter(task="deadletters.roll_up_counts").update(enabled=False)
 
     call_command("migrate", verbosity=0)
 
     assert RecoveryPolicy.objects.get(cause="terminal").max_recoveries == 7
     assert RecoveryPolicy.objects.count() == len(DEFAULT_POLICIES) - 1
-    assert not PeriodicTask.objects.get(task="deadletters.fold_counts").enabled
+    assert not PeriodicTask.objects.get(task="deadletters.roll_up_counts").enabled
 
 
 def test_a_tick_that_was_missed_for_hours_is_caught_up_once():

@@ -8,18 +8,18 @@ from deadletters.filters import LetterFilter
 from deadletters.filters.selection import Matching, Scope
 from deadletters.models import DeadLetter, RecoveryRun, RunState
 from deadletters.recovery import services
-from deadletters.recovery.dispatcher import step
+from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import runs as reading
 from queues.core.registry import handles
 from queues.drainer import drain
 from tests.support.rows import send_numbers
 
-EVERYTHING = Matching(filters=LetterFilter(type="test.N"))
-AT_ONCE = Plan(canary=0, ramp=0, stop_failures=None)
+ALL_LETTERS = Matching(filters=LetterFilter(type="test.N"))
+SINGLE_BATCH = Plan(canary=0, ramp=0, stop_failures=None)
 
 
-class Shop:
+class OrderHandler:
     """A handler of test.N that fails for some payloads, at first for all; it notes what it ran."""
 
     def __init__(self, **options: Any) -> None:
@@ -33,50 +33,50 @@ class Shop:
         if self.fails(message.payload):
             raise self.error("no such order")
 
-    def mend(self, *but: Any) -> None:
+    def fix(self, *but: Any) -> None:
         """Let the handler succeed from now on, but for some payloads; forget what it ran."""
         self.fails = lambda payload: payload in but
         self.ran.clear()
 
 
-def work() -> None:
+def drain_inbox() -> None:
     drain("wh_inbox", seconds=None)
 
 
-def dead(count: int, stream: str | None = None) -> None:
+def dead_letter_messages(count: int, stream: str | None = None) -> None:
     """Let so many messages die."""
     before = DeadLetter.objects.count()
     send_numbers(count, stream)
-    work()
+    drain_inbox()
     assert DeadLetter.objects.count() == before + count
 
 
-def begun(user: Any, scope: Scope = EVERYTHING, plan: Plan = AT_ONCE) -> UUID:
+def start_run(user: Any, scope: Scope = ALL_LETTERS, plan: Plan = SINGLE_BATCH) -> UUID:
     """Prepare and start a run."""
     run_id = services.prepare(user=user, scope=scope)
-    step(5)
-    services.start(user=user, run_id=run_id, plan=plan, count=reading.to_send(run_id))
+    dispatch_runs(5)
+    services.start(user=user, run_id=run_id, plan=plan, count=reading.count_waiting(run_id))
     return run_id
 
 
-def sent(user: Any, plan: Plan = AT_ONCE) -> UUID:
+def start_and_dispatch(user: Any, plan: Plan = SINGLE_BATCH) -> UUID:
     """Begin a run and let it send what it may."""
-    run_id = begun(user, plan=plan)
-    step(5)
+    run_id = start_run(user, plan=plan)
+    dispatch_runs(5)
     return run_id
 
 
-def to_the_end(run_id: UUID) -> RecoveryRun:
+def run_to_completion(run_id: UUID) -> RecoveryRun:
     """Step and drain in turn until the run has ended and everything is answered."""
     for _ in range(100):
-        step(5)
-        work()
-        run = reading.get(run_id)
-        if run.state in (RunState.FINISHED, RunState.STOPPED) and not reading.totals(run_id)["sent"]:
+        dispatch_runs(5)
+        drain_inbox()
+        run = reading.get_run(run_id)
+        if run.state in (RunState.FINISHED, RunState.STOPPED) and not reading.count_items(run_id)["sent"]:
             return run
     raise AssertionError("the run does not end")
 
 
-def totals(run_id: UUID) -> dict[str, int]:
+def item_counts(run_id: UUID) -> dict[str, int]:
     """Return the run's letters by state, without the states of none."""
-    return {state: count for state, count in reading.totals(run_id).items() if count}
+    return {state: count for state, count in reading.count_items(run_id).items() if count}

@@ -188,7 +188,7 @@ def _decide(found: Sequence[DeadLetter], order: Order, by: Actor) -> _Written:
     outcomes = dispose_many(_ids(sorted(chosen, key=_stream)), next_disposition(0, event))
     changed = [letter for letter in chosen if not outcomes[letter.dead_letter_id]]
     left.update(why for why in outcomes.values() if why)
-    apply.align(_ids(changed))
+    apply.apply_policies(_ids(changed))
     return _Written(actions=[_decided(letter, event, by, order.reason) for letter in changed], left=left)
 
 

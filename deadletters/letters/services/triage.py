@@ -148,7 +148,7 @@ def change_letter(
     changed = _with_opening(letter, changes, compare(letter, changes, CHANGEABLE))
     if changed:
         _write(dead_letter_id, dict(changed.after))
-        apply.align([dead_letter_id])
+        apply.apply_policies([dead_letter_id])
         if changed.after.get("operator_disposition") == Disposition.RETRY_NOW:
             steps.wake_schedule()
         before, after = changed.as_json()

@@ -29,9 +29,9 @@ from deadletters.management.subcommands.edit import put
 from deadletters.management.subcommands.options import add_plan, plan_of
 from deadletters.models import RecoveryRun, RunState
 from deadletters.recovery import services as runs
-from deadletters.recovery.dispatcher import step_run
+from deadletters.recovery.dispatcher import dispatch_run
 from deadletters.recovery.plan import Plan
-from deadletters.recovery.preview import Breakdown, Preview, preview
+from deadletters.recovery.preview import Breakdown, Preview, build_preview
 from deadletters.recovery.queries import runs as reading
 
 LOOK_SECONDS = 0.5
@@ -94,14 +94,16 @@ def _recover_many(call: Call, scope: Scope, plan: Plan) -> int:
     if run.state != RunState.READY:
         wait.tell(call, run.run_id)
         return NOT_ALL
-    for line in _lines(run, preview(run.run_id), plan):
+    for line in _lines(run, build_preview(run.run_id), plan):
         call.say(line)
     try:
         call.confirm("Recover them?")
     except CommandError:
         runs.stop(user=call.user, run_id=run.run_id, reason="not confirmed")
         raise
-    runs.start(user=call.user, run_id=run.run_id, plan=plan, reason=call.options.why, count=reading.to_send(run.run_id))
+    runs.start(
+        user=call.user, run_id=run.run_id, plan=plan, reason=call.options.why, count=reading.count_waiting(run.run_id)
+    )
     if call.options.wait:
         return wait.run(call, run.run_id)
     wait.tell(call, run.run_id)
@@ -111,12 +113,12 @@ def _recover_many(call: Call, scope: Scope, plan: Plan) -> int:
 def _frozen(run_id: UUID) -> RecoveryRun:
     """Return the run once its letters are collected: by a worker, or by this command when none is quicker."""
     while True:
-        run = reading.get(run_id)
+        run = reading.get_run(run_id)
         if run.state != RunState.FREEZING:
             return run
         with transaction.atomic():
-            step_run(run_id)
-        if reading.get(run_id).state == RunState.FREEZING:
+            dispatch_run(run_id)
+        if reading.get_run(run_id).state == RunState.FREEZING:
             time.sleep(LOOK_SECONDS)
 
 

@@ -24,10 +24,10 @@ def run_tick(call: Call) -> int:
     actor(call.user, permissions.RECOVER)
     seconds = call.options.seconds
     values = {
-        "aligned": apply.step(seconds=seconds),
+        "aligned": apply.process_updates(seconds=seconds),
         "looked_at": scheduler.recover_due(seconds=seconds),
         "replays": builds.check(),
-        "has_more": dispatcher.step(seconds),
+        "has_more": dispatcher.dispatch_runs(seconds),
         "without_answer": timeouts.sweep(),
     }
     rollup.fold()

@@ -60,7 +60,7 @@ def run_list(call: Call) -> int:
     actor(call.user, permissions.VIEW)
     left, place = _limit(call), None
     while left > 0:
-        page = reading.page(filters_of(call.options, RunFilter, size=str(PAGE), after=place))
+        page = reading.list_runs(filters_of(call.options, RunFilter, size=str(PAGE), after=place))
         for row in page.rows[:left]:
             call.answer(wait.described(row.run, row.totals), _line(row))
         left, place = left - len(page.rows), str(page.next) if page.next else None
@@ -76,7 +76,7 @@ def _limit(call: Call) -> int:
     return limit
 
 
-def _line(row: reading.Row) -> str:
+def _line(row: reading.RunRow) -> str:
     words = wait.progress(row.run, row.totals).words()
     return (
         f"{row.run.run_id}  {row.run.created_at:%Y-%m-%d %H:%M:%S}  {row.run.state:<8}  {row.run.scope_words}: {words}"
@@ -85,9 +85,9 @@ def _line(row: reading.Row) -> str:
 
 def run_show(call: Call) -> int:
     actor(call.user, permissions.VIEW)
-    found, totals = reading.get(call.options.run), reading.totals(call.options.run)
-    whys = [{"state": state, "why": why, "n": n} for state, why, n in reading.whys(found.run_id)]
-    newcomers = reading.newcomers(found)
+    found, totals = reading.get_run(call.options.run), reading.count_items(call.options.run)
+    whys = [{"state": state, "why": why, "n": n} for state, why, n in reading.count_reasons(found.run_id)]
+    newcomers = reading.count_new_matches(found)
     if call.options.json:
         call.answer({**wait.described(found, totals), "whys": whys, "newcomers": newcomers}, "")
         return FINE
@@ -101,10 +101,10 @@ def run_show(call: Call) -> int:
 
 def run_items(call: Call) -> int:
     actor(call.user, permissions.VIEW)
-    reading.get(call.options.run)
+    reading.get_run(call.options.run)
     left, place = _limit(call), None
     while left > 0:
-        page = reading.items(call.options.run, filters_of(call.options, ItemFilter, size=str(PAGE), after=place))
+        page = reading.list_items(call.options.run, filters_of(call.options, ItemFilter, size=str(PAGE), after=place))
         for item in page.rows[:left]:
             call.answer(_item(item), f"{item.dead_letter_id}  {item.state:<18}  {item.why}".rstrip())
         left, place = left - len(page.rows), str(page.next) if page.next else None

@@ -8,7 +8,7 @@ from uuid import UUID
 from deadletters.letters.queries import listing
 from deadletters.management.subcommands.base import FINE, NOT_ALL, Call
 from deadletters.models import RecoveryRun, RecoveryStatus, RunState
-from deadletters.recovery.progress import NAMES, SHOWN, Progress
+from deadletters.recovery.progress import DISPLAY_ORDER, STATE_LABELS, Progress
 from deadletters.recovery.queries import runs as reading
 
 POLL_SECONDS = 1.0
@@ -20,7 +20,7 @@ def run(call: Call, run_id: UUID) -> int:
     """Follow a run until it has ended and all its letters have; 0 = each of them was recovered."""
     said = ""
     for _ in _looks(call):
-        found, totals = reading.get(run_id), reading.totals(run_id)
+        found, totals = reading.get_run(run_id), reading.count_items(run_id)
         words = progress(found, totals).words()
         if words != said:
             call.say(words)
@@ -28,7 +28,7 @@ def run(call: Call, run_id: UUID) -> int:
         if found.state in ENDED and not totals["sent"]:
             break
     tell(call, run_id)
-    totals = reading.totals(run_id)
+    totals = reading.count_items(run_id)
     return FINE if totals["recovered"] == sum(totals.values()) > 0 else NOT_ALL
 
 
@@ -62,14 +62,14 @@ def _looks(call: Call) -> Iterator[None]:
 
 def tell(call: Call, run_id: UUID) -> None:
     """Write the state of a run."""
-    found, totals = reading.get(run_id), reading.totals(run_id)
+    found, totals = reading.get_run(run_id), reading.count_items(run_id)
     call.answer(described(found, totals), "\n".join(_lines(found, totals)))
 
 
 def progress(found: RecoveryRun, totals: Mapping[str, int]) -> Progress:
     """Return how far a run is."""
     state = "starting" if found.state == RunState.READY and found.starts_at else found.state
-    plan = reading.plan_of(found)
+    plan = reading.get_plan(found)
     canary = plan.canary if plan else 0
     return Progress(state=state, counts=totals, wave=found.wave, canary=canary, stop_reason=found.stop_reason)
 
@@ -97,5 +97,5 @@ def described(found: RecoveryRun, totals: Mapping[str, int]) -> dict[str, Any]:
 def _lines(found: RecoveryRun, totals: Mapping[str, int]) -> Iterator[str]:
     yield f"Run {found.run_id}: {progress(found, totals).words()}"
     yield f"  {found.scope_words}, by {found.actor}"
-    counts = ", ".join(f"{totals[key]:,} {NAMES[key]}" for key in SHOWN if totals.get(key))
+    counts = ", ".join(f"{totals[key]:,} {STATE_LABELS[key]}" for key in DISPLAY_ORDER if totals.get(key))
     yield f"  {counts or 'no letters'}"

@@ -58,7 +58,7 @@ def register(builds: Sequence[Mapping[str, Any]]) -> Sequence[int]:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Replayed:
+class ReplaySummary:
     """A build and what it replayed: groups, which are runs, and letters by their items' states."""
 
     generation: Generation
@@ -70,24 +70,24 @@ class Replayed:
         return sum(self.totals.values())
 
 
-def last_builds(limit: int = LAST_BUILDS) -> Sequence[Replayed]:
+def summarize_recent_builds(limit: int = LAST_BUILDS) -> Sequence[ReplaySummary]:
     """Return the last builds, the newest first, with what each replayed; two services may have one build."""
     return _replayed(list(Generation.objects.order_by("-first_seen_at", "-id")[:limit]))
 
 
-def of_build(generation: Generation) -> Replayed:
+def summarize_build(generation: Generation) -> ReplaySummary:
     """Return what a build replayed."""
     return _replayed([generation])[0]
 
 
-def _replayed(generations: Sequence[Generation]) -> Sequence[Replayed]:
+def _replayed(generations: Sequence[Generation]) -> Sequence[ReplaySummary]:
     """Add to each build the sums over its runs and their items."""
     runs = RecoveryRun.objects.filter(kind=RunKind.REPLAY, generation__in={row.build for row in generations}).order_by()
     groups = dict(runs.values_list("generation").annotate(n=Count("*")))
     items = RecoveryItem.objects.filter(run__in=runs).order_by().values_list("run__generation", "state")
     counted = {(build, state): n for build, state, n in items.annotate(n=Count("*"))}
     return [
-        Replayed(
+        ReplaySummary(
             generation=row,
             groups=groups.get(row.build, 0),
             totals={state: counted.get((row.build, state), 0) for state in ItemState},

@@ -25,16 +25,16 @@ MAX_FAULTS = 10
 FAILED_SAMPLE = 1_000
 """How many of a run's letters that failed, those sent last, are asked of what."""
 
-TELLING = (
+FAILURES_FIRST = (
     *(ItemState.FAILED_AGAIN, ItemState.FAILED_DIFFERENTLY, ItemState.NO_ANSWER, ItemState.SENT),
     *(ItemState.RECOVERED, ItemState.SKIPPED, ItemState.WAITING),
 )
 """The states of a run's letters, those first that a person looks for: what failed, then what was sent at all."""
 
-RUNS_OF_GROUP = 20
+MAX_GROUP_RUNS = 20
 """How many of a group's runs, the newest, tell what worked."""
 
-OTHER_ITEMS = 2_000
+MAX_SCANNED_ITEMS = 2_000
 """How many letters of a run that is not of the group, the first ones by their ids, are asked whether they are."""
 
 _OF_GROUP = """
@@ -70,7 +70,7 @@ _WHEN = " at [0-9-]{10} [0-9:]{8} UTC$"
 
 
 @dataclass(frozen=True, kw_only=True)
-class Row:
+class RunRow:
     """One run of the list with its letters by state, and the group that it is of, if that is known."""
 
     run: RecoveryRun
@@ -82,7 +82,7 @@ class Row:
 class Page:
     """A page of the list of runs; `total` is at most COUNT_CAP + 1."""
 
-    rows: Sequence[Row]
+    rows: Sequence[RunRow]
     total: int
     next: Cursor | None
 
@@ -95,17 +95,17 @@ class Items:
     next: PlaceCursor | None
 
 
-def page(filters: RunFilter) -> Page:
+def list_runs(filters: RunFilter) -> Page:
     """Return the page of the list that the filter names, newest first."""
     matching = _matching(filters)
     newest = _after(matching, filters.after).defer("scope", "fingerprints").order_by("-created_at", "-run_id")
     found = list(newest[: filters.size + 1])
     shown = found[: filters.size]
-    totals = totals_of([run.run_id for run in shown])
+    totals = count_items_by_run([run.run_id for run in shown])
     known = lookup.named(run.group_id for run in shown if run.group_id)
     return Page(
         rows=[
-            Row(run=run, totals=totals[run.run_id], group=known.get(run.group_id) if run.group_id else None)
+            RunRow(run=run, totals=totals[run.run_id], group=known.get(run.group_id) if run.group_id else None)
             for run in shown
         ],
         total=matching.values("pk")[: COUNT_CAP + 1].count(),
@@ -113,7 +113,7 @@ def page(filters: RunFilter) -> Page:
     )
 
 
-def get(run_id: UUID) -> RecoveryRun:
+def get_run(run_id: UUID) -> RecoveryRun:
     """Return one run; raises NoSuchRun."""
     run = RecoveryRun.objects.filter(pk=run_id).first()
     if run is None:
@@ -121,7 +121,7 @@ def get(run_id: UUID) -> RecoveryRun:
     return run
 
 
-def plan_of(run: RecoveryRun) -> Plan | None:
+def get_plan(run: RecoveryRun) -> Plan | None:
     """Return the plan of a run; None for one that another version of this program wrote and this one cannot read."""
     try:
         return Plan.from_json(run.plan)
@@ -129,17 +129,17 @@ def plan_of(run: RecoveryRun) -> Plan | None:
         return None
 
 
-def to_send(run_id: UUID) -> int:
+def count_waiting(run_id: UUID) -> int:
     """Return how many letters of a run are not sent yet."""
     return RecoveryItem.objects.filter(run=run_id, state=ItemState.WAITING).count()
 
 
-def totals(run_id: UUID) -> Mapping[str, int]:
+def count_items(run_id: UUID) -> Mapping[str, int]:
     """Return how many letters of a run are in each state, by name of the state; they are counted."""
-    return totals_of([run_id])[run_id]
+    return count_items_by_run([run_id])[run_id]
 
 
-def totals_of(run_ids: Sequence[UUID]) -> Mapping[UUID, Mapping[str, int]]:
+def count_items_by_run(run_ids: Sequence[UUID]) -> Mapping[UUID, Mapping[str, int]]:
     """Return the same of several runs in one query."""
     counted = {run_id: dict.fromkeys(map(str, ItemState.values), 0) for run_id in run_ids}
     rows = RecoveryItem.objects.filter(run__in=run_ids).order_by().values_list("run_id", "state")
@@ -148,7 +148,7 @@ def totals_of(run_ids: Sequence[UUID]) -> Mapping[UUID, Mapping[str, int]]:
     return counted
 
 
-def whys(run_id: UUID) -> Sequence[tuple[str, str, int]]:
+def count_reasons(run_id: UUID) -> Sequence[tuple[str, str, int]]:
     """Return why letters ended as they did: (state, why, how many), the most frequent first.
 
     When somebody else recovered them is left out where they are several: each has a time of its own.
@@ -160,7 +160,7 @@ def whys(run_id: UUID) -> Sequence[tuple[str, str, int]]:
     return [(state, whole if n == 1 else reason, n) for state, reason, n, whole in found]
 
 
-def faults(run_id: UUID) -> Sequence[tuple[str, str, int]]:
+def count_errors(run_id: UUID) -> Sequence[tuple[str, str, int]]:
     """Return what letters that failed died of, as far as they are kept: (state, error line, how many), masked.
 
     At most MAX_FAULTS, the most frequent first, of the FAILED_SAMPLE letters that were sent last.
@@ -192,10 +192,10 @@ SELECT i.*
 """  # noqa: S608 - columns and a number of this module
 
 
-def items(run_id: UUID, filters: ItemFilter, *, telling_first: bool = False) -> Items:
+def list_items(run_id: UUID, filters: ItemFilter, *, failures_first: bool = False) -> Items:
     """Return a page of a run's letters, in its order; or those first that tell most, see TELLING."""
-    rank: dict[str, int] = {state: n if telling_first else 0 for n, state in enumerate(TELLING)}
-    states = [filters.state] if filters.state else TELLING  # each of which the index yields in order
+    rank: dict[str, int] = {state: n if failures_first else 0 for n, state in enumerate(FAILURES_FIRST)}
+    states = [filters.state] if filters.state else FAILURES_FIRST  # each of which the index yields in order
     limit, after = filters.size + 1, filters.after or PlaceCursor(place=-(2**63))
     wanted = {"run": run_id, "states": list(states), "ranks": [rank[state] for state in states], "limit": limit}
     found: Sequence[Any] = list(RecoveryItem.objects.raw(_ITEMS, wanted | {"rank": after.rank, "place": after.place}))
@@ -204,7 +204,7 @@ def items(run_id: UUID, filters: ItemFilter, *, telling_first: bool = False) -> 
     return Items(rows=shown, next=last)
 
 
-def newcomers(run: RecoveryRun) -> int:
+def count_new_matches(run: RecoveryRun) -> int:
     """Return how many letters match the scope but died after it was frozen, at most COUNT_CAP + 1."""
     try:
         scope = scope_of(run.scope)
@@ -220,12 +220,12 @@ def newcomers(run: RecoveryRun) -> int:
     return counted
 
 
-def of_group(group_id: UUID) -> Sequence[Row]:
+def list_group_runs(group_id: UUID) -> Sequence[RunRow]:
     """Return the newest runs on letters of a group, with those of its letters by state, in one query."""
-    limits = {"runs": RUNS_OF_GROUP, "items": OTHER_ITEMS, "fingerprints": lookup.MAX_FINGERPRINTS}
+    limits = {"runs": MAX_GROUP_RUNS, "items": MAX_SCANNED_ITEMS, "fingerprints": lookup.MAX_FINGERPRINTS}
     found: Sequence[Any] = list(RecoveryRun.objects.raw(_OF_GROUP, {"group": group_id, **limits}))
     none = dict.fromkeys(map(str, ItemState.values), 0)
-    return [Row(run=run, totals=none | json.loads(run.by_state or "{}")) for run in found]
+    return [RunRow(run=run, totals=none | json.loads(run.by_state or "{}")) for run in found]
 
 
 def _matching(filters: RunFilter) -> QuerySet[RecoveryRun]:

@@ -33,7 +33,7 @@ from deadletters.models import (
 )
 from deadletters.operations.queries import depth
 from deadletters.recovery.queries import runs
-from deadletters.recovery.queries.replays import Replayed
+from deadletters.recovery.queries.replays import ReplaySummary
 from deadletters.reports import overview, subjects
 from deadletters.web.common.unsent import Field, Unsent
 from deadletters.web.overview import PARTS
@@ -156,8 +156,8 @@ def _subjects(n: int) -> Sequence[subjects.Row]:
 def _builds(now: datetime) -> Sequence[overview.Build]:
     made = [Generation(service="shop", build=f"build-{n}", first_seen_at=now - timedelta(days=9 - n)) for n in (8, 7)]
     return [
-        overview.Build(replayed=Replayed(generation=made[0], groups=2, totals=ENDS), is_live=True),
-        overview.Build(replayed=Replayed(generation=made[1], groups=0, totals={}), is_live=False),
+        overview.Build(replayed=ReplaySummary(generation=made[0], groups=2, totals=ENDS), is_live=True),
+        overview.Build(replayed=ReplaySummary(generation=made[1], groups=0, totals={}), is_live=False),
     ]
 
 
@@ -232,7 +232,7 @@ def held_group(now: datetime, owner: str) -> FailureGroup:
     return group
 
 
-def run_rows(now: datetime) -> Sequence[runs.Row]:
+def run_rows(now: datetime) -> Sequence[runs.RunRow]:
     """Return a run of each state."""
     made = [
         RecoveryRun(
@@ -249,7 +249,7 @@ def run_rows(now: datetime) -> Sequence[runs.Row]:
         )
         for state in RunState
     ]
-    return [runs.Row(run=run, totals={} if run.state == RunState.FREEZING else ENDS) for run in made]
+    return [runs.RunRow(run=run, totals={} if run.state == RunState.FREEZING else ENDS) for run in made]
 
 
 def letter_rows(now: datetime) -> Sequence[Row]:

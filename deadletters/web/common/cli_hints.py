@@ -58,6 +58,6 @@ def of_run(request: HttpRequest, run: RecoveryRun) -> Sequence[str]:
     if not request.user.has_perm(permissions.RECOVER) or run.stop_reason:
         return lines
     if run.state == RunState.READY and run.starts_at is None:
-        lines.append(command_for("runs start", run.run_id, count=runs.to_send(run.run_id)))
+        lines.append(command_for("runs start", run.run_id, count=runs.count_waiting(run.run_id)))
     by_state = {RunState.RUNNING: ["pause", "stop"], RunState.PAUSED: ["resume", "stop"], RunState.READY: ["stop"]}
     return [*lines, *(command_for(f"runs {verb}", run.run_id) for verb in by_state.get(RunState(run.state), []))]

@@ -45,7 +45,7 @@ LAST_NOTES = 2
 class Worked:
     """The newest runs on a group, and what all its recoveries that are known came to."""
 
-    runs: Sequence[runs.Row]
+    runs: Sequence[runs.RunRow]
     results: Sequence[Result]
 
 
@@ -81,7 +81,7 @@ def context(request: HttpRequest, found: FailureGroup, read: sections.Reader) ->
 
 
 def _worked(found: FailureGroup, newest: Recent | None) -> Worked:
-    rows = runs.of_group(found.group_id)
+    rows = runs.list_group_runs(found.group_id)
     tries = [Try(verb=row.run.kind, by=row.run.actor, at=row.run.created_at, ends=row.totals) for row in rows]
     singles = [] if newest is None else newest.singles
     tries += [

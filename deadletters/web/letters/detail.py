@@ -24,7 +24,7 @@ from deadletters.letters.queries.detail import NOTHING, Parts
 from deadletters.letters.queries.detail import of as parts_of
 from deadletters.letters.services import edit
 from deadletters.models import DeadLetter
-from deadletters.policies.rules import decisions_on
+from deadletters.policies.rules import available_actions
 from deadletters.web.common import cli_hints
 from deadletters.web.common.decorators import needs
 from deadletters.web.common.errors import no_such
@@ -203,7 +203,7 @@ def back_to(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
 
 
 def _decisions(letter: DeadLetter) -> Sequence[str]:
-    return decisions_on(letter.recovery_status, letter.operator_disposition)
+    return available_actions(letter.recovery_status, letter.operator_disposition)
 
 
 def no_such_letter(request: HttpRequest) -> HttpResponse:

@@ -134,7 +134,7 @@ def processes(*, is_page: bool) -> dict[str, Any]:
     with sections.reading() as read:
         region = read("workers", workers.all_workers)
         unhandled = read("unhandled types", lambda: workers.unhandled(region.value or (), now=now), needs=[region])
-        builds = read("last builds", replays.last_builds) if is_page else None
+        builds = read("last builds", replays.summarize_recent_builds) if is_page else None
     return {
         "region": region,
         "workers": region.value,

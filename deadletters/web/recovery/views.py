@@ -25,7 +25,7 @@ from deadletters.models import FailureGroup, RecoveryRun, RunKind, RunState
 from deadletters.recovery import scheduler
 from deadletters.recovery import services as service
 from deadletters.recovery.plan import Plan
-from deadletters.recovery.preview import Preview, preview
+from deadletters.recovery.preview import Preview, build_preview
 from deadletters.recovery.progress import Progress
 from deadletters.recovery.queries import runs
 from deadletters.web.common import cli_hints, scopes
@@ -67,8 +67,8 @@ def run_list(request: HttpRequest) -> HttpResponse:
         wrong = {"filters": RunFilter(), "typed": request.GET.dict(), "error": str(exc)}
         return _render(request, template, context | wrong, status=400)
     with reading() as read:
-        region = read("runs", lambda: runs.page(filters))
-        suspended = read("schedule", scheduler.state)
+        region = read("runs", lambda: runs.list_runs(filters))
+        suspended = read("schedule", scheduler.get_status)
         known = read("names", lambda: filternames.of(filters))
     context |= {"filters": filters, "typed": vars(filters), "region": region, "page": region.value}
     context |= {"named": known.value, "suspended": suspended, "schedule": suspended.value}
@@ -94,7 +94,7 @@ def prepare(request: HttpRequest) -> HttpResponse:
 def run(request: HttpRequest, run_id: UUID) -> HttpResponse:
     """Show one run: what it would do before its start, how it goes after it; by htmx a page of its letters."""
     try:
-        found = runs.get(run_id)
+        found = runs.get_run(run_id)
         filters = filter_of(request, ItemFilter)
     except NoSuchRun:
         return _no_such_run(request)
@@ -102,7 +102,7 @@ def run(request: HttpRequest, run_id: UUID) -> HttpResponse:
         return _items_refused(request, found, str(exc))
     if not wants_fragment(request):
         return _page(request, found, filters=filters)
-    is_moving = _progress(found, runs.totals(run_id)).is_moving
+    is_moving = _progress(found, runs.count_items(run_id)).is_moving
     shown = {"run": found, "now": timezone.now(), "renews": is_moving, **_items(found, filters)}
     response = _render(request, "_items.html", shown)
     if _is_poll(request, "items"):
@@ -131,7 +131,7 @@ def live(request: HttpRequest, run_id: UUID) -> HttpResponse:
     if not wants_fragment(request):
         return redirect("deadletters:run", run_id)
     try:
-        context = _context(request, runs.get(run_id))
+        context = _context(request, runs.get_run(run_id))
     except NoSuchRun:
         return _no_such_run(request)
     seen = request.GET.get("seen", "")
@@ -148,10 +148,10 @@ def live(request: HttpRequest, run_id: UUID) -> HttpResponse:
 def run_preview(request: HttpRequest, run_id: UUID) -> HttpResponse:
     """Return what a run that waits for its start would do; without htmx the whole page with it."""
     try:
-        found = runs.get(run_id)
+        found = runs.get_run(run_id)
     except NoSuchRun:
         return _no_such_run(request)
-    shown = preview(run_id)
+    shown = build_preview(run_id)
     if wants_fragment(request):
         context = {
             **_context(request, found),
@@ -168,7 +168,7 @@ def run_preview(request: HttpRequest, run_id: UUID) -> HttpResponse:
 def start(request: HttpRequest, run_id: UUID) -> HttpResponse:
     """Start a run on the plan that was typed; 422 with it when it cannot be, 409 when somebody was first."""
     try:
-        found = runs.get(run_id)
+        found = runs.get_run(run_id)
         service.start(
             user=request.user,
             run_id=run_id,
@@ -183,11 +183,11 @@ def start(request: HttpRequest, run_id: UUID) -> HttpResponse:
         return _page(request, found, status=422, form=forms.refused(request.POST, exc))
     except BadChange:
         return _page(
-            request, runs.get(run_id), status=409, said=_("It was started or discarded before. Nothing changed.")
+            request, runs.get_run(run_id), status=409, said=_("It was started or discarded before. Nothing changed.")
         )
     except StaleChange:
         said = _("Somebody changed it meanwhile. Nothing was started.")
-        return _page(request, runs.get(run_id), status=409, form=forms.refused(request.POST), said=said)
+        return _page(request, runs.get_run(run_id), status=409, form=forms.refused(request.POST), said=said)
     messages.success(request, _("Started."))
     return redirect("deadletters:run", run_id)
 
@@ -206,7 +206,7 @@ def change(request: HttpRequest, run_id: UUID) -> HttpResponse:
         return _no_such_run(request)
     except (BadChange, StaleChange):
         status, said = 409, _("It is in another state by now. Nothing was changed.")
-    found = runs.get(run_id)
+    found = runs.get_run(run_id)
     said = said or _done(request.POST["action"], found)
     if wants_fragment(request):
         return _live(request, {**_context(request, found), "said": said}, status=status)
@@ -239,18 +239,20 @@ def _page(request: HttpRequest, found: RecoveryRun, *, status: int = 200, **more
     filters = more.get("filters") or ItemFilter()
     context = _context(request, found)
     context |= {"renews": context["progress"].is_moving, **_items(found, filters), **more}
-    context["newcomers"] = load("newcomers of a run", lambda: runs.newcomers(found)).value if found.frozen_at else 0
+    context["newcomers"] = (
+        load("newcomers of a run", lambda: runs.count_new_matches(found)).value if found.frozen_at else 0
+    )
     context |= _whys(found)
     if context["stage"] == "wizard" and "preview" not in more and (found.frozen_count or 0) <= INLINE:
-        context["preview"] = preview(found.run_id)
+        context["preview"] = build_preview(found.run_id)
     if "preview" in context:
         context["faulty"] = _faulty(context["preview"])
     return _render(request, "run.html", context, status=status)
 
 
 def _context(request: HttpRequest, found: RecoveryRun) -> dict[str, Any]:
-    now, plan = timezone.now(), runs.plan_of(found)
-    counts = runs.totals(found.run_id)
+    now, plan = timezone.now(), runs.get_plan(found)
+    counts = runs.count_items(found.run_id)
     progress = _progress(found, counts, plan)
     elapsed = (now - found.started_at).total_seconds() if found.started_at else 0
     awaited = _awaited(found, progress)
@@ -304,7 +306,7 @@ def _stage(found: RecoveryRun) -> str:
 
 
 def _whys(found: RecoveryRun) -> dict[str, Any]:
-    return {"whys": runs.whys(found.run_id), "faults": runs.faults(found.run_id)}
+    return {"whys": runs.count_reasons(found.run_id), "faults": runs.count_errors(found.run_id)}
 
 
 def _faulty(shown: Preview) -> Mapping[str, FailureGroup]:
@@ -333,7 +335,7 @@ def _again(found: RecoveryRun) -> str:
 
 def _items(found: RecoveryRun, filters: ItemFilter) -> dict[str, Any]:
     """Return a page of a run's letters; whether they may change is found out first, so that the last are right."""
-    page = runs.items(found.run_id, filters, telling_first=True)
+    page = runs.list_items(found.run_id, filters, failures_first=True)
     region = load("letters of the run", lambda: listing.briefly(item.dead_letter_id for item in page.rows))
     known = region.value or {}
     return {

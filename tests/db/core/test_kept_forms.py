@@ -45,7 +45,7 @@ def test_an_old_form_is_not_found_and_is_forgotten_by_the_house_keeping():
 
     with pytest.raises(NoSuchForm):
         find(name)
-    tasks.keep_house()
+    tasks.cleanup()
     assert [kept.name for kept in KeptForm.objects.all()] == [new]
 
 

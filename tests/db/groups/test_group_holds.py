@@ -10,8 +10,8 @@ from deadletters.core.exceptions import BadChange
 from deadletters.groups import refingerprint, rollup
 from deadletters.letters import services
 from deadletters.models import DeadLetter, FailureGroup, RecoveryPass, RecoveryPolicy
-from deadletters.policies import apply, decisions, walks
-from deadletters.policies.decisions import Decided
+from deadletters.policies import apply, decisions, queries
+from deadletters.policies.decisions import LetterDecision
 from deadletters.policies.rules import Decision
 from tests.support.factories import create_letter
 from tests.support.locking import run_concurrently
@@ -37,7 +37,7 @@ def state_of(letter: DeadLetter) -> tuple[int, int]:
 
 def change(group: FailureGroup, user: Any, changes: dict[str, Any]) -> None:
     services.change_group(group_id=group.pk, user=user, changes=changes)
-    apply.step(seconds=60)
+    apply.process_updates(seconds=60)
 
 
 def test_a_group_that_is_held_holds_its_open_letters_at_once(ann):
@@ -72,7 +72,7 @@ def test_a_letter_that_dies_in_a_held_group_is_held_within_a_tick(ann):
     late = new_letter(next_recovery_at=timezone.now())
     rollup.fold()
 
-    apply.step(seconds=60)
+    apply.process_updates(seconds=60)
 
     assert state_of(late) == (2, 2)
 
@@ -96,10 +96,10 @@ def test_a_hold_that_was_decided_before_a_person_decided_is_not_written(ann, sta
     """Nor where the decision was made in plain SQL, that counts no versions."""
     letter, other = new_letter(status=status), new_letter()
     group = a_group_of(other)
-    looked = decisions.look_at([letter.pk, other.pk])
+    looked = decisions.load_candidates([letter.pk, other.pk])
     DeadLetter.objects.filter(pk=letter.pk).update(operator_disposition=disposition)
 
-    written = decisions.write([Decided(letter=each, decision=Decision.GROUP_HOLD) for each in looked])
+    written = decisions.save_decisions([LetterDecision(letter=each, decision=Decision.GROUP_HOLD) for each in looked])
 
     assert written == {other.pk: Decision.GROUP_HOLD}
     assert (state_of(letter), letter.held_by_group) == ((status, disposition), None)
@@ -181,7 +181,7 @@ def test_a_big_group_is_held_in_batches_that_any_worker_goes_on_with(ann, monkey
     assert DeadLetter.objects.filter(recovery_status=2).count() == 2
     assert RecoveryPass.objects.get().group_id == group.pk
 
-    apply.step(seconds=60)
+    apply.process_updates(seconds=60)
     assert DeadLetter.objects.filter(recovery_status=2).count() == 7
     assert not RecoveryPass.objects.exists()
 
@@ -191,7 +191,7 @@ def test_letters_that_died_at_one_moment_are_all_met_by_a_walk_in_parts():
     letters = {create_letter(dead_lettered_at=moment).pk for _ in range(5)}
     met, last = [], None
 
-    while (part := walks.open_of("budget_spent", None, after=last, limit=2)).last is not None:
+    while (part := queries.open_of("budget_spent", None, after=last, limit=2)).last is not None:
         met += part.ids
         last = part.last
 
@@ -214,8 +214,8 @@ def test_a_pass_brings_the_open_letters_of_a_policy_in_line_and_changes_nothing_
     RecoveryPolicy.objects.filter(cause="budget_spent", failure_reason=None).update(cooldown_seconds=60, then="give_up")
 
     for _ in range(2):
-        apply.of_policy("budget_spent", None)
-        apply.step(seconds=60)
+        apply.enqueue_policy_update("budget_spent", None)
+        apply.process_updates(seconds=60)
         versions = list(DeadLetter.objects.order_by("pk").values_list("row_version", "next_recovery_at"))
 
     assert [state_of(letter) for letter in (spent, early, closed)] == [(4, 0), (0, 0), (4, 0)]
@@ -235,8 +235,8 @@ def test_a_letter_that_a_person_opens_is_scheduled_again_if_anything_is_left_and
     letter = new_letter(status=2, operator_disposition=2, **fields)
 
     services.change_letter(dead_letter_id=letter.pk, user=ann, changes=RELEASE)
-    apply.of_policy(letter.cause, None)
-    apply.step(seconds=60)
+    apply.enqueue_policy_update(letter.cause, None)
+    apply.process_updates(seconds=60)
 
     assert state_of(letter) == (0, 0)
     assert (letter.next_recovery_at is not None) is is_scheduled
@@ -252,7 +252,7 @@ def test_a_group_is_held_while_its_letters_are_fingerprinted_anew(ann):
         lambda: services.change_group(group_id=group.pk, user=ann, changes=HOLD),
         refingerprint.refingerprint,
     )
-    apply.step(seconds=60)
+    apply.process_updates(seconds=60)
 
     assert {state_of(letter) for letter in letters} == {(2, 2)}
 

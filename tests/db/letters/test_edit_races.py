@@ -11,7 +11,7 @@ from deadletters.filters.selection import Letters
 from deadletters.letters.services.transitions import Sent, recover
 from deadletters.models import DeadLetterPayload, RecoveryItem, RecoveryStatus
 from deadletters.recovery import services
-from deadletters.recovery.dispatcher import step_run
+from deadletters.recovery.dispatcher import dispatch_run
 from deadletters.recovery.plan import Plan
 from tests.support.editing import edit
 from tests.support.factories import create_letter
@@ -88,9 +88,9 @@ def test_a_run_that_waits_for_an_edit_skips_the_letter(lea):
     letter = create_letter()
     run_id = services.prepare(user=lea, scope=Letters(ids=[letter.pk]))
     services.start(user=lea, run_id=run_id, plan=Plan())
-    transaction.atomic(step_run)(run_id)
+    transaction.atomic(dispatch_run)(run_id)
 
-    first_and_second(lambda: edit(letter, '{"v": 2}', lea), lambda: transaction.atomic(step_run)(run_id))
+    first_and_second(lambda: edit(letter, '{"v": 2}', lea), lambda: transaction.atomic(dispatch_run)(run_id))
 
     assert RecoveryItem.objects.values_list("state", "why").get() == ("skipped", "changed since frozen")
 
@@ -109,7 +109,7 @@ def test_what_is_edited_after_it_was_frozen_is_skipped_by_the_run(lea):
     edit(letter, '{"order": 43}', lea)
     services.start(user=lea, run_id=run_id, plan=Plan())
     for _ in range(5):
-        step_run(run_id)
+        dispatch_run(run_id)
 
     assert RecoveryItem.objects.values_list("state", "why").get() == ("skipped", "changed since frozen")
     letter.refresh_from_db()

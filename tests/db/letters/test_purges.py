@@ -27,7 +27,7 @@ from deadletters.models import (
     RecoveryStatus,
 )
 from deadletters.recovery import services as runs
-from deadletters.recovery.dispatcher import step_run
+from deadletters.recovery.dispatcher import dispatch_run
 from deadletters.recovery.plan import Plan
 from queues import Terminal, handles, send
 from queues.models import Stream
@@ -165,7 +165,7 @@ def test_what_is_purged_after_it_was_frozen_is_skipped_by_the_run_and_its_report
     purge(lea, letters[0])
     runs.start(user=lea, run_id=run_id, plan=Plan())
     for _ in range(3):
-        step_run(run_id)
+        dispatch_run(run_id)
 
     items = RecoveryItem.objects.filter(run=run_id).values_list("dead_letter_id", "state")
     assert dict(items) == {letters[0].pk: "skipped", letters[1].pk: "sent"}

@@ -11,7 +11,7 @@ from django.db import transaction
 
 from deadletters.management.subcommands.base import SystemUser
 from deadletters.models import DeadLetter, OperatorAction, RecoveryItem, RecoveryRun, RecoveryStatus
-from deadletters.recovery.dispatcher import step
+from deadletters.recovery.dispatcher import dispatch_runs
 from queues import Terminal, handles, send
 from queues.testing import drain
 from tests.support.factories import create_letter, create_user
@@ -52,7 +52,7 @@ def workers(monkeypatch):
 
     def work(_seconds):
         with transaction.atomic():
-            step(1)
+            dispatch_runs(1)
         drain()
 
     monkeypatch.setattr(time, "sleep", work)
@@ -216,7 +216,7 @@ def test_a_run_is_paused_resumed_and_stopped(died):
     died(4)
     run_id = prepared(canary=0, rate=0.001)
     with transaction.atomic():
-        step(1)
+        dispatch_runs(1)
 
     assert objects(run("runs", "pause", run_id, "--why=lunch", "--json"))[0]["state"] == "paused"
     assert run("runs", "pause", run_id).code == 2

@@ -14,7 +14,7 @@ from deadletters.policies.rules import (
     cooldown_after,
     decide,
     policy_for,
-    status_after_death,
+    status_after_dead_lettering,
 )
 from queues.core.outcomes import Cause, FailureReason
 from tests.support.rows import insert_row, move_with_sql
@@ -33,7 +33,7 @@ def move(source_id, cause, reason, sql):
 
 
 def expected_status(policy, *, attempts, disposition=0):
-    after = status_after_death(Status.RECOVERING, disposition)
+    after = status_after_dead_lettering(Status.RECOVERING, disposition)
     facts = LetterFacts(status=after, disposition=disposition, recovery_attempts=attempts, next_recovery_at=None)
     decided = decide(facts, policy, now=None) if after is Status.PENDING else None
     return {Decision.HOLD: Status.HELD, Decision.GIVE_UP: Status.PERMANENTLY_FAILED}.get(decided, after)

@@ -231,7 +231,7 @@ def test_a_check_that_dies_anywhere_is_continued_by_the_next_one(survived, monke
     reports("b-1")
     builds.check()
     reports("b-2")
-    whole, calls = services.begin, []
+    whole, calls = services.start_automatic, []
 
     def dies(**named):
         calls.append(named)
@@ -295,7 +295,7 @@ def test_what_a_build_replayed_is_counted_over_its_items():
     create_run(letters[2:], kind="replay", generation="b-2", group_id=uuid4(), states=["recovered"])
     create_run(letters[2:], kind="person", generation="b-2", states=["skipped"])
 
-    new, old = replays.last_builds()
+    new, old = replays.summarize_recent_builds()
 
     assert (new.generation.build, new.groups, new.letters) == ("b-2", 2, 3)
     assert (new.totals["recovered"], new.totals["failed_again"], new.totals["skipped"]) == (2, 1, 0)

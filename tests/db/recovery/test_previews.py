@@ -9,7 +9,7 @@ from django.utils import timezone
 from structlog.testing import capture_logs
 
 from deadletters.models import Disposition, ItemState, RecoveryStatus, RunState
-from deadletters.recovery.preview import preview
+from deadletters.recovery.preview import build_preview
 from deadletters.recovery.queries import preview as previews
 from queues.models import (
     Destination,
@@ -29,7 +29,7 @@ EVENT = UUID(int=5)
 
 
 def risk_of(run, key):
-    return next((risk for risk in preview(run.pk).risks if risk.key == key), None)
+    return next((risk for risk in build_preview(run.pk).risks if risk.key == key), None)
 
 
 def a_worker(*types, perspectives=()):
@@ -73,7 +73,7 @@ def test_letters_are_counted_by_source_type_target_age_and_stream():
         [*letters, create_letter(message_type="not.Sent")], states=[ItemState.WAITING] * 4 + [ItemState.SKIPPED]
     )
 
-    found = preview(run.pk)
+    found = build_preview(run.pk)
 
     assert {share.name: share.n for share in found.sources.shares} == {
         "wh_inbox": 2,
@@ -98,7 +98,7 @@ def test_letters_are_counted_by_source_type_target_age_and_stream():
 def test_a_breakdown_tells_the_first_names_and_how_many_others_there_are():
     run = create_run([create_letter(message_type=f"type.Number{n}") for n in range(10)])
 
-    types = preview(run.pk).types
+    types = build_preview(run.pk).types
 
     assert (len(types.shares), types.others, types.other_names) == (8, 2, 2)
 
@@ -109,7 +109,7 @@ def test_the_samples_are_of_as_many_types_and_targets_as_there_are():
         [*many, create_letter(message_type="b.B"), create_letter(source_table="wh_outbox", destination="bank")]
     )
 
-    sampled = preview(run.pk).samples
+    sampled = build_preview(run.pk).samples
 
     assert len(sampled) == 5
     assert [letter.message_type for letter in sampled[:3]] == ["a.A", "b.B", "shop.PlaceOrder"]
@@ -123,7 +123,7 @@ def test_what_changed_since_the_freeze_and_what_a_person_holds_is_told_apart():
     type(changed).objects.filter(pk=changed.pk).update(row_version=7)
     gone.delete()
 
-    found = preview(run.pk).unsendable
+    found = build_preview(run.pk).unsendable
 
     assert (found.changed, found.held) == (2, 1)
 
@@ -226,7 +226,7 @@ def test_more_letters_than_are_looked_at_are_said_so(monkeypatch):
     monkeypatch.setattr(previews, "MAX_ITEMS", 2)
     run = create_run([create_letter() for _ in range(3)])
 
-    found = preview(run.pk)
+    found = build_preview(run.pk)
 
     assert found.looked_at == 2
     assert sum(share.n for share in found.types.shares) == 2
@@ -237,7 +237,7 @@ def test_a_part_that_takes_too_long_is_missing_and_the_rest_is_there(monkeypatch
     monkeypatch.setattr(previews, "PART_SECONDS", 0.05)
     monkeypatch.setattr(previews, "streams", lambda run_id: previews.rows("SELECT pg_sleep(60)", run_id))
 
-    found = preview(run.pk)
+    found = build_preview(run.pk)
 
     assert found.streams is None
     assert found.is_incomplete
@@ -252,7 +252,7 @@ def test_a_part_that_the_database_refuses_is_missing_too_and_the_log_says_why(mo
     monkeypatch.setattr(previews, "ages", lambda run_id, now: previews.rows("SELECT 'x'::uuid", run_id))
 
     with capture_logs() as logged:
-        found = preview(run.pk)
+        found = build_preview(run.pk)
 
     assert found.ages is None
     assert found.types.shares[0].n == 1
@@ -260,7 +260,7 @@ def test_a_part_that_the_database_refuses_is_missing_too_and_the_log_says_why(mo
 
 
 def test_a_run_without_letters_has_an_empty_preview():
-    found = preview(create_run(state=RunState.READY).pk)
+    found = build_preview(create_run(state=RunState.READY).pk)
 
     assert (found.types.shares, found.streams.streams, found.ages.oldest, found.samples) == ([], 0, None, [])
     assert [risk.key for risk in found.risks] == ["no_worker"]

@@ -7,7 +7,7 @@ import pytest
 from deadletters.groups import rollup
 from deadletters.models import DeadLetter, FailureGroup, ItemState, RecoveryItem, RecoveryRun, RunState
 from deadletters.recovery import builds
-from deadletters.recovery.dispatcher import step
+from deadletters.recovery.dispatcher import dispatch_runs
 from queues import Terminal, handles, heartbeat
 from queues.drainer import drain
 from queues.models import InboxMessage
@@ -59,7 +59,7 @@ def dead(count):
 def to_the_end():
     """Step and drain in turn until no run is open."""
     for _ in range(50):
-        step(5)
+        dispatch_runs(5)
         work()
         if not RecoveryRun.objects.exclude(state__in=[RunState.FINISHED, RunState.STOPPED]).exists():
             return
@@ -74,7 +74,7 @@ def test_a_new_build_schedules_what_died_and_asking_again_schedules_nothing(brok
     dead(3)
 
     assert deploy(NEW) == 1
-    step(5)
+    dispatch_runs(5)
     assert RecoveryItem.objects.count() == 3
 
     assert [builds.check() for _ in range(3)] == [0, 0, 0]
@@ -185,7 +185,7 @@ def test_a_canary_that_is_only_sent_lets_no_other_letter_go(broken, deploy):
     deploy(NEW)
 
     for _ in range(3):
-        step(5)
+        dispatch_runs(5)
 
     assert InboxMessage.objects.count() == RecoveryItem.objects.filter(state=ItemState.SENT).count() == 5
 

@@ -11,53 +11,64 @@ from deadletters.letters.services import recover
 from deadletters.letters.services.transitions import Sent
 from deadletters.models import DeadLetter, OperatorAction, RecoveryItem, RecoveryRun
 from deadletters.recovery import services
-from deadletters.recovery.dispatcher import step
+from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.queries import runs as reading
 from queues import Delay, handles
-from tests.support.runs import AT_ONCE, EVERYTHING, begun, dead, to_the_end, totals, work
+from tests.support.runs import (
+    ALL_LETTERS,
+    SINGLE_BATCH,
+    dead_letter_messages,
+    drain_inbox,
+    item_counts,
+    run_to_completion,
+    start_run,
+)
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
 
 @pytest.mark.parametrize("stored", ['"text"', '{"status": "high"}', '{"life": 7, "max_attempts": 0}', "[]", "7"])
 def test_a_letter_whose_row_cannot_be_restored_does_not_keep_the_others(shop, olga, sql, stored):
-    dead(4)
-    shop.mend()
+    dead_letter_messages(4)
+    shop.fix()
     letter = DeadLetter.objects.first()
     sql("UPDATE wh_dead_letters SET source_row = %s WHERE dead_letter_id = %s", stored, letter.pk)
-    run_id = begun(olga)
-    to_the_end(run_id)
+    run_id = start_run(olga)
+    run_to_completion(run_id)
 
-    assert totals(run_id) == {"recovered": 3, "skipped": 1}
-    assert reading.whys(run_id) == [("skipped", "its row cannot be restored as it is stored", 1)]
+    assert item_counts(run_id) == {"recovered": 3, "skipped": 1}
+    assert reading.count_reasons(run_id) == [("skipped", "its row cannot be restored as it is stored", 1)]
     assert recover(dead_letter_id=letter.pk, user=olga).sent is Sent.BROKEN
     assert DeadLetter.objects.get(pk=letter.pk).recovery_status == 0
 
 
 @pytest.mark.parametrize("position", ["abc", 1.5, None, [1], "9" * 40])
 def test_a_place_that_nobody_understands_is_no_place(shop, olga, sql, position):
-    dead(3)
+    dead_letter_messages(3)
     letter = DeadLetter.objects.first()
     row = json.loads(letter.source_row) | {"position": position}
     sql("UPDATE wh_dead_letters SET source_row = %s WHERE dead_letter_id = %s", json.dumps(row), letter.pk)
 
-    run_id = services.prepare(user=olga, scope=EVERYTHING)
+    run_id = services.prepare(user=olga, scope=ALL_LETTERS)
 
-    assert reading.get(run_id).frozen_count == 3
+    assert reading.get_run(run_id).frozen_count == 3
     assert RecoveryItem.objects.get(run=run_id, dead_letter_id=letter.pk).place == 3
 
 
 def test_picked_letters_that_are_not_there_any_more_are_accounted_for(shop, olga, sql):
-    dead(4)
+    dead_letter_messages(4)
     ids = list(DeadLetter.objects.order_by("dead_lettered_at").values_list("pk", flat=True))
     sql("DELETE FROM wh_dead_letters WHERE dead_letter_id = %s", ids[0])
     sql("UPDATE wh_dead_letters SET superseded_by = %s WHERE dead_letter_id = %s", ids[2], ids[1])
 
     run_id = services.prepare(user=olga, scope=Letters(ids=ids))
 
-    assert reading.get(run_id).frozen_count == 4
-    assert totals(run_id) == {"waiting": 2, "skipped": 2}
-    assert {why for _, why, _ in reading.whys(run_id)} == {"the letter is gone", "another letter took its place"}
+    assert reading.get_run(run_id).frozen_count == 4
+    assert item_counts(run_id) == {"waiting": 2, "skipped": 2}
+    assert {why for _, why, _ in reading.count_reasons(run_id)} == {
+        "the letter is gone",
+        "another letter took its place",
+    }
 
 
 @pytest.mark.parametrize(
@@ -72,8 +83,8 @@ def test_picked_letters_that_are_not_there_any_more_are_accounted_for(shop, olga
     ],
 )
 def test_a_run_cannot_be_written_that_no_reader_understands(shop, olga, sql, change):
-    dead(1)
-    services.prepare(user=olga, scope=EVERYTHING)
+    dead_letter_messages(1)
+    services.prepare(user=olga, scope=ALL_LETTERS)
 
     with pytest.raises(IntegrityError), transaction.atomic():
         sql(f"UPDATE recovery_runs SET {change}")
@@ -88,12 +99,12 @@ def test_a_plan_that_nobody_understands_keeps_no_message_from_being_put_off(hand
             raise ValueError("no")
         raise Delay(timedelta(hours=3))
 
-    dead(1)
+    dead_letter_messages(1)
     mended.append(True)
-    run_id = begun(olga)
-    step(5)
+    run_id = start_run(olga)
+    dispatch_runs(5)
     RecoveryRun.objects.update(plan={"deadline_seconds": "soon"})
-    work()
+    drain_inbox()
 
     item = RecoveryItem.objects.get(run=run_id)
     assert item.state == "sent"
@@ -101,9 +112,9 @@ def test_a_plan_that_nobody_understands_keeps_no_message_from_being_put_off(hand
 
 
 def test_a_reason_that_the_database_cannot_hold_is_made_visible(shop, olga):
-    dead(1)
-    run_id = services.prepare(user=olga, scope=EVERYTHING, reason="a\x00b \ud800")
-    services.start(user=olga, run_id=run_id, plan=AT_ONCE, reason="c\x00d")
+    dead_letter_messages(1)
+    run_id = services.prepare(user=olga, scope=ALL_LETTERS, reason="a\x00b \ud800")
+    services.start(user=olga, run_id=run_id, plan=SINGLE_BATCH, reason="c\x00d")
     services.stop(user=olga, run_id=run_id, reason="e\x00f")
 
     assert RecoveryRun.objects.get().reason == "c\\x00d"

@@ -22,7 +22,7 @@ STATES = [ItemState.RECOVERED, ItemState.FAILED_AGAIN, ItemState.SENT, ItemState
 def test_runs_are_listed_newest_first_with_their_letters_by_state():
     old, new = create_run([create_letter()]), create_run([create_letter() for _ in range(5)], states=STATES)
 
-    page = runs.page(RunFilter())
+    page = runs.list_runs(RunFilter())
 
     assert [row.run.pk for row in page.rows] == [new.pk, old.pk]
     assert page.rows[0].totals == {
@@ -42,7 +42,7 @@ def test_the_pages_of_the_list_show_every_run_once_at_equal_times_too():
     seen, filters = [], RunFilter(size=25)
 
     while filters is not None:
-        page = runs.page(filters)
+        page = runs.list_runs(filters)
         seen += [row.run.pk for row in page.rows]
         filters = RunFilter(size=25, after=page.next) if page.next else None
 
@@ -66,13 +66,13 @@ def test_a_filter_leaves_the_others_out(filters):
     found = create_run(**named)
     create_run(group_id=uuid4())
 
-    assert [row.run.pk for row in runs.page(filters).rows] == [found.pk]
+    assert [row.run.pk for row in runs.list_runs(filters).rows] == [found.pk]
 
 
 def test_a_list_costs_the_same_however_many_runs_it_shows():
     def cost():
         with CaptureQueriesContext(connection) as queries:
-            runs.page(RunFilter())
+            runs.list_runs(RunFilter())
         return len(queries)
 
     create_run([create_letter()])
@@ -88,8 +88,8 @@ def test_the_letters_of_a_run_are_shown_in_its_order_whatever_their_state():
     run = create_run(letters, states=STATES)
     create_run(letters)
 
-    first = runs.items(run.pk, ItemFilter(size=25))
-    second = runs.items(run.pk, ItemFilter(size=25, after=first.next))
+    first = runs.list_items(run.pk, ItemFilter(size=25))
+    second = runs.list_items(run.pk, ItemFilter(size=25, after=first.next))
 
     shown = [item.dead_letter_id for item in (*first.rows, *second.rows)]
     assert shown == [letter.pk for letter in letters]
@@ -100,19 +100,20 @@ def test_what_failed_comes_first_for_a_person_and_no_letter_is_lost_between_page
     run = create_run([create_letter() for _ in range(60)], states=[ItemState.WAITING] * 55 + STATES)
     shown, after = [], None
     while not shown or after:
-        page = runs.items(run.pk, ItemFilter(size=25, after=after), telling_first=True)
+        page = runs.list_items(run.pk, ItemFilter(size=25, after=after), failures_first=True)
         shown, after = [*shown, *page.rows], page.next
 
     assert [item.state for item in shown[:2]] == ["failed_again", "sent"]
     assert [(item.state, item.place) for item in shown] == sorted(
-        ((item.state, item.place) for item in run.items.all()), key=lambda key: (runs.TELLING.index(key[0]), key[1])
+        ((item.state, item.place) for item in run.items.all()),
+        key=lambda key: (runs.FAILURES_FIRST.index(key[0]), key[1]),
     )
 
 
 def test_the_letters_of_one_state_are_shown_alone():
     run = create_run([create_letter() for _ in range(6)], states=STATES)
 
-    assert [item.place for item in runs.items(run.pk, ItemFilter(state="failed_again")).rows] == [1]
+    assert [item.place for item in runs.list_items(run.pk, ItemFilter(state="failed_again")).rows] == [1]
 
 
 def test_why_letters_ended_is_counted():
@@ -120,7 +121,7 @@ def test_why_letters_ended_is_counted():
     RecoveryItem.objects.filter(place__in=[0, 1]).update(why="changed since frozen")
     RecoveryItem.objects.filter(place=2).update(why="is held by a person")
 
-    assert runs.whys(run.pk) == [("skipped", "changed since frozen", 2), ("skipped", "is held by a person", 1)]
+    assert runs.count_reasons(run.pk) == [("skipped", "changed since frozen", 2), ("skipped", "is held by a person", 1)]
 
 
 def test_when_somebody_else_recovered_each_makes_no_reasons_of_one():
@@ -129,14 +130,14 @@ def test_when_somebody_else_recovered_each_makes_no_reasons_of_one():
         item.why = f"was recovered already by vera at 2026-01-01 00:00:0{item.place} UTC"
         item.save(update_fields=["why"])
 
-    assert runs.whys(run.pk) == [("skipped", "was recovered already by vera", 3)]
+    assert runs.count_reasons(run.pk) == [("skipped", "was recovered already by vera", 3)]
 
 
 def test_letters_of_the_run_that_died_again_are_no_newcomers():
     letters = [create_letter(message_type="a.A") for _ in range(3)]
     run = create_run(letters[:2], scope={"filter": {"type": "a.A"}}, frozen_at=NOON - timedelta(days=1))
 
-    assert runs.newcomers(run) == 1
+    assert runs.count_new_matches(run) == 1
 
 
 def test_the_runs_of_a_letter_are_known_newest_first():
@@ -149,19 +150,19 @@ def test_the_runs_of_a_letter_are_known_newest_first():
 
 def test_there_is_no_such_run():
     with pytest.raises(NoSuchRun):
-        runs.get(uuid4())
+        runs.get_run(uuid4())
 
 
 @pytest.mark.parametrize(
     ("read", "index"),
     [
-        (lambda run: runs.page(RunFilter()), "recovery_runs_newest"),
-        (lambda run: runs.page(RunFilter(after=Cursor(at=NOON, id=run.pk))), "recovery_runs_newest"),
-        (lambda run: runs.page(RunFilter(group=str(uuid4()))), "recovery_runs_of_group"),
-        (lambda run: runs.items(run.pk, ItemFilter()), "recovery_items_by_state"),
-        (lambda run: runs.items(run.pk, ItemFilter(), telling_first=True), "recovery_items_by_state"),
-        (lambda run: runs.items(run.pk, ItemFilter(state="sent")), "recovery_items_by_state"),
-        (lambda run: runs.totals(run.pk), "recovery_items_by_state"),
+        (lambda run: runs.list_runs(RunFilter()), "recovery_runs_newest"),
+        (lambda run: runs.list_runs(RunFilter(after=Cursor(at=NOON, id=run.pk))), "recovery_runs_newest"),
+        (lambda run: runs.list_runs(RunFilter(group=str(uuid4()))), "recovery_runs_of_group"),
+        (lambda run: runs.list_items(run.pk, ItemFilter()), "recovery_items_by_state"),
+        (lambda run: runs.list_items(run.pk, ItemFilter(), failures_first=True), "recovery_items_by_state"),
+        (lambda run: runs.list_items(run.pk, ItemFilter(state="sent")), "recovery_items_by_state"),
+        (lambda run: runs.count_items(run.pk), "recovery_items_by_state"),
     ],
     ids=["list", "a later page", "of a group", "letters", "what failed first", "of a state", "totals"],
 )
@@ -194,7 +195,7 @@ def test_runs_on_letters_of_a_group_that_are_of_no_group_are_found_by_their_faul
         )
         cursor.execute("SELECT gin_clean_pending_list('recovery_runs_of_fault')")  # as vacuum does
         cursor.execute("ANALYZE recovery_runs")
-        limits = {"runs": runs.RUNS_OF_GROUP, "items": runs.OTHER_ITEMS, "fingerprints": 50, "group": group.pk}
+        limits = {"runs": runs.MAX_GROUP_RUNS, "items": runs.MAX_SCANNED_ITEMS, "fingerprints": 50, "group": group.pk}
         cursor.execute("EXPLAIN " + runs._OF_GROUP, limits)
         plan = "\n".join(line for (line,) in cursor.fetchall())
 

@@ -10,35 +10,43 @@ from deadletters.audit.log import Actor
 from deadletters.filters.selection import Letters
 from deadletters.models import DeadLetter, RecoveryItem, RunKind, RunState
 from deadletters.recovery import services, timeouts
-from deadletters.recovery.dispatcher import step
+from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import runs as reading
 from queues import Delay, handles
 from queues.models import InboxMessage
 from tests.support import runs as driving
 from tests.support.rows import move_with_sql
-from tests.support.runs import AT_ONCE, EVERYTHING, Shop, dead, sent, to_the_end, totals
+from tests.support.runs import (
+    ALL_LETTERS,
+    SINGLE_BATCH,
+    OrderHandler,
+    dead_letter_messages,
+    item_counts,
+    run_to_completion,
+    start_and_dispatch,
+)
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
 
 def test_a_canary_is_judged_when_all_of_it_has_answered_and_not_by_its_first_failure(handlers, olga):
-    shop = Shop()
-    dead(10)
-    run_id = sent(olga, Plan(canary=4, ramp=0, stop_share=0.5))
+    shop = OrderHandler()
+    dead_letter_messages(10)
+    run_id = start_and_dispatch(olga, Plan(canary=4, ramp=0, stop_share=0.5))
     first = InboxMessage.objects.first()
     others = InboxMessage.objects.exclude(pk=first.pk)
     others.update(scheduled_for=timezone.now() + timedelta(hours=1))
-    driving.work()
-    step(5)
+    driving.drain_inbox()
+    dispatch_runs(5)
 
-    assert totals(run_id) == {"failed_again": 1, "sent": 3, "waiting": 6}
-    assert (reading.get(run_id).state, reading.get(run_id).stop_reason) == (RunState.RUNNING, "")
+    assert item_counts(run_id) == {"failed_again": 1, "sent": 3, "waiting": 6}
+    assert (reading.get_run(run_id).state, reading.get_run(run_id).stop_reason) == (RunState.RUNNING, "")
 
-    shop.mend()
+    shop.fix()
     others.update(scheduled_for=timezone.now())
-    to_the_end(run_id)
-    assert totals(run_id) == {"failed_again": 1, "recovered": 9}
+    run_to_completion(run_id)
+    assert item_counts(run_id) == {"failed_again": 1, "recovered": 9}
 
 
 def test_another_letter_takes_the_place_of_a_canary_put_off_before_the_rest_goes(handlers, olga):
@@ -49,55 +57,55 @@ def test_another_letter_takes_the_place_of_a_canary_put_off_before_the_rest_goes
         if outcomes:
             raise outcomes.pop(0)
 
-    dead(10)
-    run_id = sent(olga, Plan(canary=2, ramp=0))
-    driving.work()
-    assert totals(run_id) == {"recovered": 1, "sent": 1, "waiting": 8}
+    dead_letter_messages(10)
+    run_id = start_and_dispatch(olga, Plan(canary=2, ramp=0))
+    driving.drain_inbox()
+    assert item_counts(run_id) == {"recovered": 1, "sent": 1, "waiting": 8}
 
-    step(5)
+    dispatch_runs(5)
 
-    assert totals(run_id) == {"recovered": 1, "sent": 2, "waiting": 7}
+    assert item_counts(run_id) == {"recovered": 1, "sent": 2, "waiting": 7}
     assert RecoveryItem.objects.filter(run=run_id, is_canary=True).count() == 3
-    driving.work()
-    step(5)
-    assert totals(run_id) == {"recovered": 2, "sent": 8}
+    driving.drain_inbox()
+    dispatch_runs(5)
+    assert item_counts(run_id) == {"recovered": 2, "sent": 8}
 
 
 def test_a_row_that_waits_for_a_build_may_run_on_any_once_its_answer_is_overdue(work, sql):
     work_id = work.put(1)
     letter_id = move_with_sql(work_id, source=work.source)
-    run_id = services.begin(
+    run_id = services.start_automatic(
         kind=RunKind.REPLAY,
         scope=Letters(ids=[letter_id]),
-        plan=AT_ONCE,
+        plan=SINGLE_BATCH,
         by=Actor(name="build b-9"),
         group_id=uuid4(),
         generation="b-9",
     )
-    step(5)
+    dispatch_runs(5)
     work.drain()
-    assert (work.row(work_id)["only_generation"], work.payloads, totals(run_id)) == ("b-9", [], {"sent": 1})
+    assert (work.row(work_id)["only_generation"], work.payloads, item_counts(run_id)) == ("b-9", [], {"sent": 1})
     sql("UPDATE recovery_items SET deadline_at = now() - interval '1 second'")
 
     assert timeouts.sweep() == 1
 
     assert work.row(work_id)["only_generation"] is None
-    assert totals(run_id) == {"no_answer": 1}
+    assert item_counts(run_id) == {"no_answer": 1}
     work.make_all_due()  # a stream whose head waits for a build is looked at again in a moment
     work.drain()
-    assert (work.payloads, totals(run_id)) == ([1], {"recovered": 1})
+    assert (work.payloads, item_counts(run_id)) == ([1], {"recovered": 1})
 
 
 @pytest.mark.parametrize(("by", "frozen"), [("filter", {"waiting": 2}), ("ids", {"waiting": 2, "skipped": 1})])
 def test_a_letter_whose_place_another_took_is_none_that_a_run_will_send(handlers, olga, by, frozen):
-    Shop()
-    dead(3)
+    OrderHandler()
+    dead_letter_messages(3)
     ids = list(DeadLetter.objects.order_by("dead_letter_id").values_list("pk", flat=True))
     DeadLetter.objects.filter(pk=ids[0]).update(superseded_by=ids[2])
-    scopes = {"filter": EVERYTHING, "ids": Letters(ids=ids)}
+    scopes = {"filter": ALL_LETTERS, "ids": Letters(ids=ids)}
 
     run_id = services.prepare(user=olga, scope=scopes[by])
 
-    assert totals(run_id) == frozen
+    assert item_counts(run_id) == frozen
     assert set(RecoveryItem.objects.filter(state="waiting").values_list("dead_letter_id", flat=True)) == set(ids[1:])
-    assert reading.to_send(run_id) == 2
+    assert reading.count_waiting(run_id) == 2

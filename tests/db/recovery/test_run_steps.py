@@ -19,55 +19,65 @@ from deadletters.models import (
     RunState,
 )
 from deadletters.recovery import dispatcher, services, snapshot, standings
-from deadletters.recovery.dispatcher import step
+from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import runs as reading
 from deadletters.recovery.standings import Counts
-from tests.support.runs import AT_ONCE, EVERYTHING, begun, dead, sent, to_the_end, totals
+from tests.support.runs import (
+    ALL_LETTERS,
+    SINGLE_BATCH,
+    dead_letter_messages,
+    item_counts,
+    run_to_completion,
+    start_and_dispatch,
+    start_run,
+)
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
 
 def test_the_machine_needs_nobody_to_start_its_runs(shop):
-    dead(2)
-    shop.mend()
+    dead_letter_messages(2)
+    shop.fix()
     letters = list(DeadLetter.objects.values_list("pk", flat=True))
-    run_id = services.begin(kind=RunKind.SCHEDULE, scope=Letters(ids=letters), plan=AT_ONCE, by=Actor(name="schedule"))
+    run_id = services.start_automatic(
+        kind=RunKind.SCHEDULE, scope=Letters(ids=letters), plan=SINGLE_BATCH, by=Actor(name="schedule")
+    )
 
-    to_the_end(run_id)
+    run_to_completion(run_id)
 
-    assert totals(run_id) == {"recovered": 2}
+    assert item_counts(run_id) == {"recovered": 2}
     assert set(DeadLetter.objects.values_list("recovery_attempts", flat=True)) == {1}
 
 
 def test_the_rate_bounds_what_is_sent(shop, olga):
-    dead(5)
-    run_id = begun(olga, plan=Plan(canary=0, rate=0.001))
+    dead_letter_messages(5)
+    run_id = start_run(olga, plan=Plan(canary=0, rate=0.001))
     for _ in range(5):
-        step(5)
+        dispatch_runs(5)
 
-    assert reading.totals(run_id)["sent"] == 1
+    assert reading.count_items(run_id)["sent"] == 1
     RecoveryRun.objects.filter(pk=run_id).update(rate_refilled_at="2000-01-01T00:00Z", rate_tokens=0)
-    step(5)
-    assert reading.totals(run_id)["sent"] == 2
+    dispatch_runs(5)
+    assert reading.count_items(run_id)["sent"] == 2
 
 
 def test_letters_of_a_filter_beyond_the_newest_are_not_left_out(shop, olga, monkeypatch):
-    dead(8)
+    dead_letter_messages(8)
     monkeypatch.setattr("deadletters.letters.queries.listing.SEARCHED", 3)
     run_id = services.prepare(user=olga, scope=Matching(filters=LetterFilter(cause="budget_spent")))
-    assert reading.get(run_id).frozen_count == 8
+    assert reading.get_run(run_id).frozen_count == 8
 
 
 def test_a_single_recovery_and_a_run_send_a_message_once(shop, olga):
-    dead(1)
-    shop.mend()
-    run_id = sent(olga)
+    dead_letter_messages(1)
+    shop.fix()
+    run_id = start_and_dispatch(olga)
     again = recover(dead_letter_id=DeadLetter.objects.get().pk, user=olga)
 
     assert again.sent is Sent.RECOVERING
     assert again.by == "olga"
-    to_the_end(run_id)
+    run_to_completion(run_id)
     assert shop.ran == [0]
 
 
@@ -81,23 +91,23 @@ def test_a_single_recovery_and_a_run_send_a_message_once(shop, olga):
     ],
 )
 def test_a_run_that_nobody_understands_ends_and_says_why(shop, olga, column, value, said):
-    dead(1)
-    run_id = begun(olga)
+    dead_letter_messages(1)
+    run_id = start_run(olga)
     state = RunState.FREEZING if column == "scope" else RunState.RUNNING
     RecoveryRun.objects.filter(pk=run_id).update(**{column: value, "state": state})
 
-    step(5)
+    dispatch_runs(5)
 
-    run = reading.get(run_id)
+    run = reading.get_run(run_id)
     assert run.state == RunState.STOPPED
     assert run.stop_reason.startswith(said)
 
 
 def test_a_run_that_cannot_be_stepped_does_not_keep_the_others(shop, olga, monkeypatch):
-    dead(1)
-    broken, other = [services.prepare(user=olga, scope=EVERYTHING) for _ in range(2)]
+    dead_letter_messages(1)
+    broken, other = [services.prepare(user=olga, scope=ALL_LETTERS) for _ in range(2)]
     for run_id in (broken, other):
-        services.start(user=olga, run_id=run_id, plan=AT_ONCE)
+        services.start(user=olga, run_id=run_id, plan=SINGLE_BATCH)
     go_on = dispatcher._go_on
 
     def fail(run, plan, counts):
@@ -106,39 +116,39 @@ def test_a_run_that_cannot_be_stepped_does_not_keep_the_others(shop, olga, monke
         return go_on(run, plan, counts)
 
     monkeypatch.setattr(dispatcher, "_go_on", fail)
-    step(5)
-    assert totals(other) == {"sent": 1}
-    assert reading.get(broken).state == RunState.RUNNING
+    dispatch_runs(5)
+    assert item_counts(other) == {"sent": 1}
+    assert reading.get_run(broken).state == RunState.RUNNING
     monkeypatch.undo()
-    shop.mend()
+    shop.fix()
 
-    to_the_end(other)
-    to_the_end(broken)
-    assert totals(broken) == {"skipped": 1}
+    run_to_completion(other)
+    run_to_completion(broken)
+    assert item_counts(broken) == {"skipped": 1}
 
 
 def test_a_scope_that_takes_too_long_to_collect_ends_the_run(shop, olga, monkeypatch):
-    dead(1)
+    dead_letter_messages(1)
     monkeypatch.setattr(snapshot, "FREEZE_SECONDS", 0.05)
     slow = snapshot._FREEZE.replace("WITH letters", "WITH slow AS (SELECT pg_sleep(20)), letters", 1)
     monkeypatch.setattr(snapshot, "_FREEZE", slow.replace("FROM placed l", "FROM slow, placed l"))
-    run_id = services.prepare(user=olga, scope=EVERYTHING)
+    run_id = services.prepare(user=olga, scope=ALL_LETTERS)
 
-    assert reading.get(run_id).stop_reason == "its letters were not found within 0.05 s"
+    assert reading.get_run(run_id).stop_reason == "its letters were not found within 0.05 s"
     assert not RecoveryItem.objects.exists()
 
 
 def test_more_letters_than_a_run_may_have_are_refused_whole(shop, olga, monkeypatch):
-    dead(3)
+    dead_letter_messages(3)
     monkeypatch.setattr(snapshot, "MAX_ITEMS", 2)
-    run_id = services.prepare(user=olga, scope=EVERYTHING)
+    run_id = services.prepare(user=olga, scope=ALL_LETTERS)
 
-    assert reading.get(run_id).stop_reason == "more than 2 letters match: narrow it down"
+    assert reading.get_run(run_id).stop_reason == "more than 2 letters match: narrow it down"
     assert not RecoveryItem.objects.exists()
 
 
 def test_a_group_of_several_fingerprints_is_one_run_in_the_order_of_its_streams(shop, olga):
-    dead(4, stream="order-7")
+    dead_letter_messages(4, stream="order-7")
     group = FailureGroup.objects.create(group_id=uuid4())
     for n, letter in enumerate(DeadLetter.objects.all()):
         DeadLetter.objects.filter(pk=letter.pk).update(error_fingerprint=f"{n % 2:016}")
@@ -152,23 +162,23 @@ def test_a_group_of_several_fingerprints_is_one_run_in_the_order_of_its_streams(
 
 
 def test_a_run_is_not_counted_for_each_batch_that_it_sends(shop, olga, monkeypatch):
-    dead(12)
-    begun(olga)
+    dead_letter_messages(12)
+    start_run(olga)
     monkeypatch.setattr(dispatcher, "STEP_ITEMS", 2)
     monkeypatch.setattr(standings, "FRESH_SECONDS", 1000)
     counted = []
     count = Counts.count
     monkeypatch.setattr(Counts, "count", lambda counts, run: counted.append(1) or count(counts, run))
 
-    step(60)
+    dispatch_runs(60)
 
     assert RecoveryItem.objects.filter(state="sent").count() == 12
     assert len(counted) == 2
 
 
 def test_what_another_stepper_sent_is_counted_before_more_is_sent(shop, olga, monkeypatch):
-    dead(6)
-    run_id = begun(olga, plan=Plan(canary=0, in_flight=4))
+    dead_letter_messages(6)
+    run_id = start_run(olga, plan=Plan(canary=0, in_flight=4))
     monkeypatch.setattr(dispatcher, "STEP_ITEMS", 2)
     monkeypatch.setattr(standings, "FRESH_SECONDS", 1000)
     mine, others = Counts(), Counts()
@@ -176,4 +186,4 @@ def test_what_another_stepper_sent_is_counted_before_more_is_sent(shop, olga, mo
     for counts in (mine, mine, others, mine, others):
         dispatcher._step_next(set(), counts)
 
-    assert totals(run_id) == {"sent": 4, "waiting": 2}
+    assert item_counts(run_id) == {"sent": 4, "waiting": 2}

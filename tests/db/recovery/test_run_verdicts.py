@@ -12,13 +12,20 @@ from deadletters.filters.selection import Matching
 from deadletters.letters.services import change_letter
 from deadletters.models import DeadLetter, DeadLetterDeath, RecoveryItem
 from deadletters.recovery import timeouts
-from deadletters.recovery.dispatcher import step
+from deadletters.recovery.dispatcher import dispatch_runs
 from queues import Delay, Terminal, append_event, handles, projects
 from queues.drainer import drain
 from queues.models import InboxMessage, PerspectiveCursor
 from queues.perspectives import subscribe
 from tests.support.rows import move_with_sql
-from tests.support.runs import begun, dead, sent, to_the_end, totals, work
+from tests.support.runs import (
+    dead_letter_messages,
+    drain_inbox,
+    item_counts,
+    run_to_completion,
+    start_and_dispatch,
+    start_run,
+)
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
@@ -29,16 +36,16 @@ def item():
 
 @pytest.mark.parametrize("outcome", ["recovered", "failed_again"])
 def test_the_answer_of_a_letter_that_was_deleted_meanwhile_is_still_written(shop, olga, sql, outcome):
-    dead(1)
-    shop.mend(*([0] if outcome == "failed_again" else []))
-    run_id = sent(olga)
+    dead_letter_messages(1)
+    shop.fix(*([0] if outcome == "failed_again" else []))
+    run_id = start_and_dispatch(olga)
     letter_id = item().dead_letter_id
     sql("DELETE FROM dead_letter_deaths")
     sql("DELETE FROM wh_dead_letters")
 
-    work()
+    drain_inbox()
 
-    assert totals(run_id) == {outcome: 1}
+    assert item_counts(run_id) == {outcome: 1}
     assert list(DeadLetter.objects.values_list("pk", flat=True)) == ([] if outcome == "recovered" else [letter_id])
 
 
@@ -55,51 +62,51 @@ def test_a_released_run_is_no_verdict(handlers, olga):
         if (raised := outcomes.pop(0)) is not None:
             raise raised
 
-    dead(1)
-    run_id = sent(olga)
-    work()
-    assert totals(run_id) == {"sent": 1}
+    dead_letter_messages(1)
+    run_id = start_and_dispatch(olga)
+    drain_inbox()
+    assert item_counts(run_id) == {"sent": 1}
     assert DeadLetterDeath.objects.get().verdict is None
 
     InboxMessage.objects.update(scheduled_for="2000-01-01T00:00Z")
-    work()
-    assert totals(run_id) == {"recovered": 1}
+    drain_inbox()
+    assert item_counts(run_id) == {"recovered": 1}
 
 
 @pytest.mark.parametrize(("disposition", "status"), [(0, 0), (2, 2), (3, 4)])
 def test_a_persons_decision_in_flight_takes_effect_with_the_next_death_and_keeps_the_verdict(
     shop, olga, disposition, status
 ):
-    dead(1)
-    run_id = sent(olga)
+    dead_letter_messages(1)
+    run_id = start_and_dispatch(olga)
     letter = DeadLetter.objects.get()
     change_letter(dead_letter_id=letter.pk, user=olga, changes={"operator_disposition": disposition})
     assert DeadLetter.objects.get().recovery_status == 1
 
-    work()
+    drain_inbox()
 
-    assert totals(run_id) == {"failed_again": 1}
+    assert item_counts(run_id) == {"failed_again": 1}
     assert DeadLetter.objects.get().recovery_status == status
 
 
 def test_success_is_a_fact_whatever_a_person_decided(shop, olga):
-    dead(1)
-    shop.mend()
-    run_id = sent(olga)
+    dead_letter_messages(1)
+    shop.fix()
+    run_id = start_and_dispatch(olga)
     change_letter(dead_letter_id=DeadLetter.objects.get().pk, user=olga, changes={"operator_disposition": 3})
 
-    work()
+    drain_inbox()
 
     letter = DeadLetter.objects.get()
     assert (letter.recovery_status, letter.operator_disposition) == (3, 3)
-    assert totals(run_id) == {"recovered": 1}
+    assert item_counts(run_id) == {"recovered": 1}
 
 
 def test_a_message_that_an_operator_moves_out_again_failed_differently(shop, olga):
-    dead(1)
-    run_id = sent(olga)
+    dead_letter_messages(1)
+    run_id = start_and_dispatch(olga)
     move_with_sql(item().dead_letter_id and InboxMessage.objects.get().pk)
-    assert totals(run_id) == {"failed_differently": 1}
+    assert item_counts(run_id) == {"failed_differently": 1}
     assert DeadLetter.objects.get().deaths == 2
 
 
@@ -110,19 +117,19 @@ def test_another_cause_is_failed_differently_even_with_the_same_words(handlers, 
     def handle(message):
         raise kinds.pop(0)
 
-    dead(1)
-    run_id = begun(olga)
-    to_the_end(run_id)
-    assert totals(run_id) == {"failed_differently": 1}
+    dead_letter_messages(1)
+    run_id = start_run(olga)
+    run_to_completion(run_id)
+    assert item_counts(run_id) == {"failed_differently": 1}
 
 
 def test_a_message_that_nobody_handles_any_more_failed_differently(shop, handlers, olga, sql):
-    dead(1)
-    run_id = sent(olga)
+    dead_letter_messages(1)
+    run_id = start_and_dispatch(olga)
     handlers._handlers.clear()
     sql("DELETE FROM wh_service_instances")
-    work()
-    assert totals(run_id) == {"failed_differently": 1}
+    drain_inbox()
+    assert item_counts(run_id) == {"failed_differently": 1}
     assert DeadLetter.objects.get().cause == "no_handler"
 
 
@@ -133,12 +140,12 @@ def test_a_delay_past_its_cap_is_a_verdict(handlers, olga):
     def handle(message):
         raise kinds.pop(0)
 
-    dead(1)
-    run_id = sent(olga)
+    dead_letter_messages(1)
+    run_id = start_and_dispatch(olga)
     for _ in range(3):
-        work()
+        drain_inbox()
         InboxMessage.objects.update(scheduled_for="2000-01-01T00:00Z")
-    assert totals(run_id) == {"failed_differently": 1}
+    assert item_counts(run_id) == {"failed_differently": 1}
     assert DeadLetter.objects.get().cause == "delay_cap"
 
 
@@ -150,32 +157,32 @@ def test_a_letter_that_is_put_off_for_a_day_is_not_overdue_before(handlers, olga
         if (raised := kinds.pop(0)) is not None:
             raise raised
 
-    dead(1)
-    run_id = sent(olga)
-    work()
+    dead_letter_messages(1)
+    run_id = start_and_dispatch(olga)
+    drain_inbox()
     assert timeouts.sweep() == 0
     sql("UPDATE recovery_items SET sent_at = sent_at - interval '2 hours'")
     sql("UPDATE wh_dead_letters SET last_recovery_at = last_recovery_at - interval '2 hours'")
     assert timeouts.sweep() == 0
-    assert totals(run_id) == {"sent": 1}
+    assert item_counts(run_id) == {"sent": 1}
 
     sql("UPDATE wh_inbox SET scheduled_for = now()")
-    work()
-    assert totals(run_id) == {"recovered": 1}
+    drain_inbox()
+    assert item_counts(run_id) == {"recovered": 1}
     assert item().delayed_until is None
 
 
 def test_an_answer_is_given_once_and_a_later_death_of_the_message_is_another_matter(shop, olga):
-    dead(1)
-    run_id = begun(olga)
-    to_the_end(run_id)
+    dead_letter_messages(1)
+    run_id = start_run(olga)
+    run_to_completion(run_id)
     ended_at = item().ended_at
     shop.error = KeyError
-    second = begun(olga)
-    to_the_end(second)
+    second = start_run(olga)
+    run_to_completion(second)
 
-    assert totals(run_id) == {"failed_again": 1}
-    assert totals(second) == {"failed_differently": 1}
+    assert item_counts(run_id) == {"failed_again": 1}
+    assert item_counts(second) == {"failed_differently": 1}
     assert RecoveryItem.objects.get(run=run_id).ended_at == ended_at
 
 
@@ -197,10 +204,10 @@ def test_an_event_that_was_applied_already_is_skipped_and_its_letter_done(handle
     )
     fails.clear()
 
-    run_id = begun(olga, scope=Matching(filters=LetterFilter(perspective="totals")))
-    step(5)
+    run_id = start_run(olga, scope=Matching(filters=LetterFilter(perspective="totals")))
+    dispatch_runs(5)
     drain("wh_perspective_events", seconds=None)
 
-    assert totals(run_id) == {"skipped": 1}
+    assert item_counts(run_id) == {"skipped": 1}
     assert item().why == "its effect was there already, nothing was done"
     assert DeadLetter.objects.get().recovery_status == 3

@@ -8,7 +8,7 @@ from django.utils import timezone
 
 from deadletters.letters import services
 from deadletters.models import DeadLetter, RecoveryItem, RecoveryPolicy, RecoveryRun
-from deadletters.recovery.dispatcher import step
+from deadletters.recovery.dispatcher import dispatch_runs
 from queues import Terminal
 from queues.core.registry import handles
 from queues.drainer import drain
@@ -34,7 +34,7 @@ def broken(handlers: Any) -> dict[str, Any]:
 def work() -> DeadLetter:
     """Scan, step and drain once, and return the letter."""
     scan()
-    step(30)
+    dispatch_runs(30)
     drain("wh_inbox", seconds=None)
     return DeadLetter.objects.get()
 

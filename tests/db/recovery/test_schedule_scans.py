@@ -11,26 +11,28 @@ from deadletters import tasks
 from deadletters.groups import rollup
 from deadletters.models import DeadLetter, FailureGroup
 from deadletters.policies import apply, decisions
-from deadletters.policies.rules import LAST_LOOK
+from deadletters.policies.rules import MAX_CHECK_TIME
 from deadletters.recovery import scheduler
 from tests.support.locking import run_concurrently
-from tests.support.scheduling import due, fresh, ids, scan, scheduled
+from tests.support.scheduling import create_due_letter, id_set, refreshed, scan, scheduled_letter_ids
 
 pytestmark = pytest.mark.django_db
 
 
 def test_600_letters_that_are_not_to_be_recovered_do_not_keep_one_behind_them_waiting():
-    blocked = [due(cause="terminal", next_recovery_at=timezone.now() - timedelta(days=1)) for _ in range(200)]
+    blocked = [
+        create_due_letter(cause="terminal", next_recovery_at=timezone.now() - timedelta(days=1)) for _ in range(200)
+    ]
     DeadLetter.objects.filter(pk__in=[each.pk for each in blocked[:100]]).update(
         cause="budget_spent", quiet_until=timezone.now() + timedelta(days=9)
     )
     copy_often(blocked, times=3)
-    letter = due()
+    letter = create_due_letter()
 
     assert DeadLetter.objects.filter(next_recovery_at__lt=timezone.now()).count() == 601
     assert scan() == 601
 
-    assert scheduled() == [ids(letter)]
+    assert scheduled_letter_ids() == [id_set(letter)]
     assert not DeadLetter.objects.filter(next_recovery_at__lt=timezone.now()).exists()
 
 
@@ -48,41 +50,41 @@ def copy_often(letters: list[DeadLetter], *, times: int) -> None:
 
 def test_a_scan_of_more_than_its_rows_goes_on_and_is_bounded_by_its_time(monkeypatch):
     monkeypatch.setattr(scheduler, "SCAN_ROWS", 2)
-    letters = [due() for _ in range(5)]
+    letters = [create_due_letter() for _ in range(5)]
 
-    assert scheduler.recover_due(seconds=0) == apply.Report(looked_at=2, more=True)
+    assert scheduler.recover_due(seconds=0) == apply.ScanResult(looked_at=2, more=True)
     assert scan() == 3
 
-    assert [len(each) for each in scheduled()] == [2, 2, 1]
-    assert set.union(*scheduled()) == ids(*letters)
+    assert [len(each) for each in scheduled_letter_ids()] == [2, 2, 1]
+    assert set.union(*scheduled_letter_ids()) == id_set(*letters)
 
 
 def test_a_letter_that_changed_since_it_was_looked_at_is_left_alone():
-    letter = due(cause="terminal")
-    (looked,) = decisions.look_at([letter.pk])
+    letter = create_due_letter(cause="terminal")
+    (looked,) = decisions.load_candidates([letter.pk])
     DeadLetter.objects.update(row_version=7)
 
-    written = decisions.write([decisions.Decided(letter=looked, decision=decisions.Decision.NEVER)])
+    written = decisions.save_decisions([decisions.LetterDecision(letter=looked, decision=decisions.Decision.NEVER)])
 
     assert written == {}
-    assert fresh(letter).next_recovery_at is not None
+    assert refreshed(letter).next_recovery_at is not None
 
 
 @pytest.mark.django_db(transaction=True)
 def test_two_scans_at_once_put_each_letter_into_one_run():
-    letters = [due() for _ in range(40)]
+    letters = [create_due_letter() for _ in range(40)]
 
     run_concurrently(scan, scan)
     scan()
 
-    found = scheduled()
+    found = scheduled_letter_ids()
     assert sum(map(len, found)) == 40
-    assert set.union(*found) == ids(*letters)
+    assert set.union(*found) == id_set(*letters)
 
 
 @pytest.mark.django_db(transaction=True)
 def test_a_letter_that_somebody_has_locked_does_not_hold_the_scan_up():
-    locked, free = due(), due()
+    locked, free = create_due_letter(), create_due_letter()
 
     def scan_while_it_is_locked() -> int:
         return run_concurrently(scan)[0]
@@ -91,12 +93,12 @@ def test_a_letter_that_somebody_has_locked_does_not_hold_the_scan_up():
         decisions.lock([locked.pk])
         assert scan_while_it_is_locked() == 1
 
-    assert scheduled() == [ids(free)]
+    assert scheduled_letter_ids() == [id_set(free)]
     assert scan() == 1
 
 
 def test_the_task_brings_letters_in_line_and_recovers_what_is_due(ann):
-    held, free = due(), due(error="KeyError: other")
+    held, free = create_due_letter(), create_due_letter(error="KeyError: other")
     rollup.fold()
     group = FailureGroup.objects.get(sample_letter_id=held.pk)
     FailureGroup.objects.filter(pk=group.pk).update(operator_disposition=2, held_at=timezone.now())
@@ -105,15 +107,17 @@ def test_the_task_brings_letters_in_line_and_recovers_what_is_due(ann):
     tasks.recover_due()
     tasks.recover_due()
 
-    assert fresh(held).recovery_status == 2
-    assert scheduled() == [ids(free)]
+    assert refreshed(held).recovery_status == 2
+    assert scheduled_letter_ids() == [id_set(free)]
 
 
 def test_a_letter_of_a_mover_whose_clock_is_wrong_stops_no_scan():
-    odd = due(dead_lettered_at=datetime(9998, 12, 31, 23, tzinfo=UTC), quiet_until=timezone.now() + timedelta(days=1))
-    letter = due()
+    odd = create_due_letter(
+        dead_lettered_at=datetime(9998, 12, 31, 23, tzinfo=UTC), quiet_until=timezone.now() + timedelta(days=1)
+    )
+    letter = create_due_letter()
 
     assert scan() == 2
 
-    assert scheduled() == [ids(letter)]
-    assert fresh(odd).next_recovery_at == LAST_LOOK
+    assert scheduled_letter_ids() == [id_set(letter)]
+    assert refreshed(odd).next_recovery_at == MAX_CHECK_TIME

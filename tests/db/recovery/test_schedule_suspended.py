@@ -10,11 +10,11 @@ from django.utils import timezone
 from deadletters.letters import services
 from deadletters.models import DeadLetter, RecoveryPolicy, RecoveryRun
 from deadletters.recovery import scheduler
-from deadletters.recovery.dispatcher import step
+from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
 from queues.core.registry import handles
 from queues.drainer import drain
-from tests.support.scheduling import due, fresh, ids, scan, scheduled
+from tests.support.scheduling import create_due_letter, id_set, refreshed, scan, scheduled_letter_ids
 
 pytestmark = pytest.mark.django_db
 
@@ -46,7 +46,7 @@ def test_three_scans_of_letters_that_died_since_the_one_before_suspend_the_sched
     for scan_of in scans:
         ran(*scan_of)
 
-    state = scheduler.state()
+    state = scheduler.get_status()
 
     assert state.is_suspended is is_suspended
     assert ("is suspended until" in state.words()) is is_suspended
@@ -55,14 +55,14 @@ def test_three_scans_of_letters_that_died_since_the_one_before_suspend_the_sched
 def test_a_suspended_schedule_puts_off_what_is_due_until_it_is_over_but_for_what_a_person_asked_for(ann):
     for minutes in (1, 2, 3):
         ran(minutes, 1, 1)
-    automatic, asked_for = due(), due(operator_disposition=1)
-    until = scheduler.state().until
+    automatic, asked_for = create_due_letter(), create_due_letter(operator_disposition=1)
+    until = scheduler.get_status().until
 
     assert scan() == 2
     assert scan() == 0
 
-    assert scheduled()[3:] == [ids(asked_for)]
-    assert until <= fresh(automatic).next_recovery_at <= until + timedelta(minutes=10)
+    assert scheduled_letter_ids()[3:] == [id_set(asked_for)]
+    assert until <= refreshed(automatic).next_recovery_at <= until + timedelta(minutes=10)
     assert (automatic.recovery_status, automatic.recovery_attempts) == (0, 0)
     assert services.recover(dead_letter_id=automatic.pk, user=ann).is_sent
 
@@ -71,14 +71,14 @@ def test_runs_of_one_scan_count_once_by_however_many_tasks(monkeypatch):
     ran(9, 1, 0)
     monkeypatch.setattr(scheduler, "SCAN_ROWS", 1)
     for _ in range(4):
-        due(dead_lettered_at=timezone.now() - timedelta(minutes=1), failure_reason=5)
+        create_due_letter(dead_lettered_at=timezone.now() - timedelta(minutes=1), failure_reason=5)
 
     for _ in range(4):
         scheduler.recover_due(seconds=0)
 
-    assert len(scheduled()) == 5
+    assert len(scheduled_letter_ids()) == 5
     assert list(RecoveryRun.objects.order_by("created_at").values_list("fresh_count", flat=True)) == [0, 1, 1, 1, 1]
-    assert not scheduler.state().is_suspended
+    assert not scheduler.get_status().is_suspended
 
 
 def a_minute_passes() -> None:
@@ -94,15 +94,15 @@ def test_letters_that_die_again_as_soon_as_they_are_recovered_suspend_the_schedu
         raise ValueError("no such order")
 
     RecoveryPolicy.objects.filter(cause="budget_spent").update(max_recoveries=99, cooldown_seconds=0)
-    due(message_type="test.N")
-    old = due(next_recovery_at=timezone.now() + timedelta(days=1))
+    create_due_letter(message_type="test.N")
+    old = create_due_letter(next_recovery_at=timezone.now() + timedelta(days=1))
 
     for _ in range(8):
         a_minute_passes()
         DeadLetter.objects.exclude(pk=old.pk).update(next_recovery_at=timezone.now())
         scan()
-        step(30)
+        dispatch_runs(30)
         drain("wh_inbox", seconds=None)
 
     assert [run.fresh_count for run in RecoveryRun.objects.order_by("created_at")] == [0, 1, 1, 1]
-    assert scheduler.state().is_suspended
+    assert scheduler.get_status().is_suspended

@@ -7,7 +7,7 @@ import pytest
 from deadletters.groups import rollup
 from deadletters.models import DeadLetter, RecoveryItem, RecoveryRun
 from deadletters.recovery import builds
-from deadletters.recovery.dispatcher import step
+from deadletters.recovery.dispatcher import dispatch_runs
 from queues import send
 from queues.models import InboxMessage
 from tests.support.factories import create_letter
@@ -32,14 +32,14 @@ def test_a_replayed_message_waits_for_a_worker_of_the_new_build(shop: Shop) -> N
     DeadLetter.objects.filter(pk=held).update(operator_disposition=2, recovery_status=2)
     drains(shop, NEW)
     assert builds.check() == 1
-    step(seconds=5)
+    dispatch_runs(seconds=5)
     assert InboxMessage.objects.get().only_generation == NEW
 
     drains(shop, OLD)
     assert shop.starts("test.Good") == []
 
     drains(shop, NEW)
-    step(seconds=5)
+    dispatch_runs(seconds=5)
     assert shop.effects() == ["replayed"]
     states = dict(DeadLetter.objects.values_list("dead_letter_id", "recovery_status"))
     assert states == {replayed: 3, held: 2}
@@ -55,10 +55,10 @@ def test_a_replay_that_dies_again_on_the_new_build_is_not_replayed_on_it_once_mo
     move_with_sql(send("test.Cut", "x").message_id)
     drains(shop, NEW)
     builds.check()
-    step(seconds=5)
+    dispatch_runs(seconds=5)
 
     drains(shop, NEW)
-    step(seconds=5)
+    dispatch_runs(seconds=5)
     letter = DeadLetter.objects.get()
     assert (letter.recovery_status, letter.generation, letter.deaths) == (0, NEW, 2)
     assert [item.state for item in RecoveryItem.objects.all()] == ["failed_differently"]

@@ -17,7 +17,7 @@ from queues import NewMessage, send_many
 from queues.models import InboxMessage
 from tests.support.factories import create_user
 from tests.support.rows import move_with_sql
-from tests.support.runs import totals
+from tests.support.runs import item_counts
 from tests.system.worker.conftest import Shop
 
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -40,7 +40,7 @@ def begin(plan: Plan) -> UUID:
     """Start a run over all letters, and leave its freezing to a stepper."""
     olga = create_user("olga", "Operators")
     run_id = services.prepare(user=olga, scope=Matching(filters=LetterFilter()))
-    services.start(user=olga, run_id=run_id, plan=plan, count=reading.to_send(run_id))
+    services.start(user=olga, run_id=run_id, plan=plan, count=reading.count_waiting(run_id))
     return run_id
 
 
@@ -50,10 +50,10 @@ def to_the_end(shop: Shop, run_id: UUID, **faults: str) -> Sequence[int]:
     faults["TEST_QUEUES"] = SAME_BUILD
     for _ in range(40):
         codes += [shop.run("dead_letters", "tick", **faults).wait(), shop.drainer(**faults).wait()]
-        is_over = reading.get(run_id).state in (RunState.FINISHED, RunState.STOPPED)
-        if is_over and not reading.totals(run_id)["sent"] and not InboxMessage.objects.exists():
+        is_over = reading.get_run(run_id).state in (RunState.FINISHED, RunState.STOPPED)
+        if is_over and not reading.count_items(run_id)["sent"] and not InboxMessage.objects.exists():
             return [code for code in codes if code]
-    raise AssertionError(f"the run does not end: {totals(run_id)}, {shop.log()}")
+    raise AssertionError(f"the run does not end: {item_counts(run_id)}, {shop.log()}")
 
 
 @pytest.mark.parametrize("point", ["before_send", "after_send", "after_step", "before_settle", "after_settle"])
@@ -63,7 +63,7 @@ def test_a_run_goes_on_where_its_stepper_or_drainer_was_killed(shop: Shop, point
 
     assert to_the_end(shop, run_id, TEST_KILL_AT=point) == [-signal.SIGKILL]
 
-    assert totals(run_id) == {"recovered": GOOD}
+    assert item_counts(run_id) == {"recovered": GOOD}
     assert sorted(shop.effects(), key=int) == [str(n) for n in range(GOOD)]
     assert DeadLetter.objects.filter(recovery_status=3, recoveries_total=1).count() == GOOD
 
@@ -75,9 +75,9 @@ def test_a_run_that_stops_itself_is_stopped_whoever_is_killed(shop: Shop, point:
 
     assert to_the_end(shop, run_id, TEST_KILL_AT=point) == [-signal.SIGKILL]
 
-    found = totals(run_id)
+    found = item_counts(run_id)
     assert found == {"failed_differently": 2, "skipped": GOOD - 2}
-    assert reading.get(run_id).stop_reason == "stopped itself: 2 of 2 canaries were failures"
+    assert reading.get_run(run_id).stop_reason == "stopped itself: 2 of 2 canaries were failures"
 
 
 def test_letters_are_collected_once_though_the_collector_is_killed(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -90,5 +90,5 @@ def test_letters_are_collected_once_though_the_collector_is_killed(shop: Shop, m
     ]
 
     assert codes == [-signal.SIGKILL, 0]
-    assert reading.get(run_id).state == RunState.READY
+    assert reading.get_run(run_id).state == RunState.READY
     assert RecoveryItem.objects.filter(run=run_id).count() == 4

@@ -9,9 +9,9 @@ from hypothesis import strategies as st
 
 from deadletters.models import letters
 from deadletters.policies.rules import (
-    BUILD_LOOK,
+    BUILD_CHECK_INTERVAL,
     DEFAULT_POLICIES,
-    LAST_LOOK,
+    MAX_CHECK_TIME,
     MAX_COOLDOWN,
     NO_POLICY,
     TRANSITIONS,
@@ -25,11 +25,11 @@ from deadletters.policies.rules import (
     Status,
     cooldown_after,
     decide,
+    next_check_time,
     next_disposition,
-    next_look,
     next_status,
     policy_for,
-    status_after_death,
+    status_after_dead_lettering,
     suspended_until,
 )
 from queues.core.outcomes import Cause, FailureReason
@@ -137,14 +137,14 @@ def test_an_action_of_a_person_is_kept_as_its_decision(event: Event, disposition
 
 @given(STATUSES)
 def test_what_a_person_decided_in_flight_holds_after_the_next_death(status: Status) -> None:
-    assert status_after_death(status, Disposition.HOLD_INDEFINITELY) is Status.HELD
-    assert status_after_death(status, Disposition.MARK_PERMANENTLY_FAILED) is Status.PERMANENTLY_FAILED
+    assert status_after_dead_lettering(status, Disposition.HOLD_INDEFINITELY) is Status.HELD
+    assert status_after_dead_lettering(status, Disposition.MARK_PERMANENTLY_FAILED) is Status.PERMANENTLY_FAILED
 
 
 @pytest.mark.parametrize("disposition", [Disposition.NONE, Disposition.RETRY_NOW])
 @pytest.mark.parametrize("status", Status)
 def test_a_new_death_opens_the_letter_unless_a_person_closed_it(disposition: int, status: int) -> None:
-    assert status_after_death(status, disposition) == Status.PENDING
+    assert status_after_dead_lettering(status, disposition) == Status.PENDING
 
 
 # Reason to recoveries, cooldown in minutes and end, of letters whose budget is spent.
@@ -271,13 +271,13 @@ def test_a_decision_follows_the_person_then_the_policy(known: dict[str, Any], de
         ({"recovery_attempts": 1}, EARLIER + timedelta(hours=1)),
         ({"quiet_until": EARLIER}, EARLIER + timedelta(minutes=30)),
         ({"quiet_until": LATER}, LATER),
-        ({"awaits_generation": True}, NOW + BUILD_LOOK),
-        ({"quiet_until": LAST_LOOK + timedelta(hours=23)}, LAST_LOOK),
+        ({"awaits_generation": True}, NOW + BUILD_CHECK_INTERVAL),
+        ({"quiet_until": MAX_CHECK_TIME + timedelta(hours=23)}, MAX_CHECK_TIME),
         ({"awaits_generation": True, "quiet_until": NOW + timedelta(days=1)}, NOW + timedelta(days=1)),
     ],
 )
 def test_a_letter_is_looked_at_after_its_cooldown_and_its_quiet_time(known: dict[str, Any], look: datetime) -> None:
-    assert next_look(facts(**known), POLICY, died_at=EARLIER, spread=0, now=NOW) == look
+    assert next_check_time(facts(**known), POLICY, died_at=EARLIER, spread=0, now=NOW) == look
 
 
 def scans(*minutes_ago: float, letters: int = 2, fresh: int = 2) -> list[Scan]:

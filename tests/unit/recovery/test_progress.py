@@ -6,13 +6,13 @@ from hypothesis import strategies as st
 
 from deadletters.core.exceptions import BadFilter
 from deadletters.filters import ITEM_STATES, ItemFilter, PlaceCursor, RunFilter
-from deadletters.recovery.progress import NAMES, Progress, meter, span_words
+from deadletters.recovery.progress import STATE_LABELS, Progress, format_duration, meter
 
 COUNTS = st.dictionaries(st.sampled_from(ITEM_STATES), st.integers(0, 10**6))
 
 
 def test_every_state_of_an_item_has_a_name_and_a_place_in_the_meter() -> None:
-    assert set(NAMES) == set(ITEM_STATES)
+    assert set(STATE_LABELS) == set(ITEM_STATES)
     assert len(meter(dict.fromkeys(ITEM_STATES, 1), width=100, height=10).parts) == len(ITEM_STATES)
 
 
@@ -96,7 +96,7 @@ def test_the_rest_takes_what_the_rate_says_and_longer_where_answers_are_slower()
     [(0.2, "0 s"), (59, "59 s"), (90, "2 min"), (7199, "120 min"), (86_400, "24 h"), (1e6, "12 d")],
 )
 def test_a_span_is_said_in_one_unit(seconds: float, words: str) -> None:
-    assert span_words(seconds) == words
+    assert format_duration(seconds) == words
 
 
 def test_runs_are_filtered_by_state_kind_person_and_group() -> None:

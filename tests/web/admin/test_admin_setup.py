@@ -271,7 +271,7 @@ def test_saving_a_policy_applies_it_to_present_letters_and_the_audit_keeps_the_c
     action = last_action()
     assert (action.before["then"], action.after["then"]) == ("hold", "give_up")
     assert action.after["letters"] == {"counts": {"due": 1, "given_up": 1}, "complete": True}
-    apply.step(seconds=60)
+    apply.process_updates(seconds=60)
     spent.refresh_from_db()
     early.refresh_from_db()
     assert (spent.recovery_status, early.recovery_status) == (4, 0)
@@ -297,7 +297,7 @@ def test_deleting_a_policy_says_before_what_it_does_and_does_it(browser):
 
     assert "With this change 1 would no longer be automatic." in asked
     assert last_action().after["letters"]["counts"] == {"left": 1}
-    apply.step(seconds=60)
+    apply.process_updates(seconds=60)
     letter.refresh_from_db()
     assert letter.next_recovery_at is None
 

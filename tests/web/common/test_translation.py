@@ -24,7 +24,7 @@ from deadletters.filters import (
 )
 from deadletters.groups import rollup
 from deadletters.models import FailureGroup, GroupState, ItemState, RecoveryStatus, RunKind, RunState
-from deadletters.recovery.dispatcher import step_run
+from deadletters.recovery.dispatcher import dispatch_run
 from queues import wakeups
 from queues.core.outcomes import FailureReason
 from queues.models import DeliveryLogEntry, Destination, SourcePause
@@ -195,8 +195,8 @@ def test_forms_answer_in_the_language_and_store_english(root):
 
 def test_what_is_put_into_words_for_a_row_or_an_export_is_english(root):
     letter, matching = create_letter(), {"scope": "matching", "filter": "status=open"}
-    step_run(create_run(state=RunState.FREEZING, scope={}).pk)
-    step_run(create_run([letter], state=RunState.RUNNING, plan={"canary": -1}).pk)
+    dispatch_run(create_run(state=RunState.FREEZING, scope={}).pk)
+    dispatch_run(create_run([letter], state=RunState.RUNNING, plan={"canary": -1}).pk)
     root.post(address("prepare_run"), matching)
     confirm(root, ask(root, **matching))
 

@@ -18,7 +18,7 @@ from deadletters.models import (
     RunState,
 )
 from deadletters.recovery import services as service
-from deadletters.recovery.dispatcher import step
+from deadletters.recovery.dispatcher import dispatch_runs
 from queues import wakeups
 from queues.models import InboxMessage
 from tests.support.factories import create_letter, create_run
@@ -131,7 +131,7 @@ def test_letters_that_are_many_are_not_frozen_in_the_request(page, monkeypatch, 
     content = text_of(page.get(address("run", run)))
     assert "Collecting its letters" in content
     assert "every 2s" in content
-    step(5)
+    dispatch_runs(5)
     run.refresh_from_db()
     assert (run.state, run.frozen_count) == (RunState.READY, 3)
     assert "Recover 3 letters" in text_of(page.get(address("run", run)))
@@ -143,7 +143,7 @@ def test_letters_are_sent_in_the_waves_of_the_plan_and_never_all_at_once(page):
     run = prepared(page, matching("type=shop.PlaceOrder"))
 
     page.post(address("start_run", run), {"canary": "2"})
-    step(5)
+    dispatch_runs(5)
 
     assert InboxMessage.objects.count() == 2
     assert DeadLetter.objects.filter(recovery_status=RecoveryStatus.RECOVERING).count() == 2
@@ -214,7 +214,7 @@ def test_a_start_keeps_the_plan_that_was_typed_and_says_who_started(page, django
         "include_held": True,
         "starts_at": "2030-01-31T12:00:00+00:00",
     }
-    assert woken == ["deadletters.step_runs"]
+    assert woken == ["deadletters.dispatch_runs"]
     content = text_of(page.get(address("run", run)))
     assert "Starts: 3 not sent yet" in content
     assert "Started it, 3 letters, 1 first" in content
@@ -275,7 +275,7 @@ def test_two_clicks_are_one_start(page):
     run = a_ready_run(page, 2)
 
     first, second = (page.post(address("start_run", run), {"canary": "0"}) for _ in range(2))
-    step(5)
+    dispatch_runs(5)
 
     assert (first.status_code, second.status_code) == (302, 409)
     assert "It was started or discarded before." in text_of(second)
@@ -290,7 +290,7 @@ def test_two_runs_of_the_same_letters_send_each_once(page):
 
     for run in runs:
         page.post(address("start_run", run), {"canary": "0"})
-    step(5)
+    dispatch_runs(5)
 
     assert InboxMessage.objects.count() == 2
     states = {run.pk: set(run.items.values_list("state", flat=True)) for run in runs}
@@ -321,7 +321,7 @@ def change(page, run, action, **more):
 def test_a_run_is_paused_resumed_and_stopped_with_what_is_sent_and_unsent_told(page):
     run = a_ready_run(page, 3)
     page.post(address("start_run", run), {"canary": "1"})
-    step(5)
+    dispatch_runs(5)
 
     assert change(page, run, "pause").status_code == 302
     assert "Paused. Canary: 0 of 1 answered" in text_of(page.get(address("run", run)))
@@ -369,7 +369,7 @@ def test_a_run_that_is_still_collecting_is_discarded(page):
     create_letter()
 
     change(page, run, "stop")
-    step(5)
+    dispatch_runs(5)
 
     run.refresh_from_db()
     assert run.state == RunState.STOPPED

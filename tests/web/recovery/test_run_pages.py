@@ -215,7 +215,7 @@ def test_failures_are_told_by_their_most_frequent_error_lines_with_secrets_maske
         state=RunState.FINISHED,
     )
 
-    assert [(state, n) for state, _, n in runs.faults(run.pk)] == [(AGAIN, 2), (AGAIN, 2), (DIFFERENTLY, 1)]
+    assert [(state, n) for state, _, n in runs.count_errors(run.pk)] == [(AGAIN, 2), (AGAIN, 2), (DIFFERENTLY, 1)]
     whys = text_of(page.get(address("run", run))).partition('id="whys"')[2].partition("</section>")[0]
     assert "<b>2</b>" in whys
     assert "KeyError: &#x27;a&#x27;" in whys
@@ -231,9 +231,9 @@ def test_failures_are_those_of_the_letters_sent_last_and_of_few_kinds(monkeypatc
     monkeypatch.setattr(runs, "FAILED_SAMPLE", 4)
     monkeypatch.setattr(runs, "MAX_FAULTS", 3)
 
-    assert [line for _, line, _ in runs.faults(run.pk)] == ["E2: x", "E4: x", "E3: x"]
+    assert [line for _, line, _ in runs.count_errors(run.pk)] == ["E2: x", "E4: x", "E3: x"]
     DeadLetter.objects.all().delete()
-    assert runs.faults(run.pk) == []
+    assert runs.count_errors(run.pk) == []
 
 
 # --- what another version wrote

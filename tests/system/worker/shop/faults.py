@@ -134,7 +134,7 @@ POINTS: Mapping[str, Point] = {
     "before_charge": _before("queues.drainer.losses._charge"),
     "after_charge": _after("queues.drainer.losses._charge"),
     "after_register": _after("deadletters.recovery.queries.replays.register"),
-    "after_begin": _after("deadletters.recovery.services.begin"),
+    "after_begin": _after("deadletters.recovery.services.start_automatic"),
     "after_freeze": _after("deadletters.recovery.snapshot._insert"),
     "before_send": _before("deadletters.recovery.store.send"),
     "after_send": _after("deadletters.recovery.store.send"),
