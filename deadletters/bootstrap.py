@@ -65,9 +65,12 @@ def make_policies(using: str, apps: Apps = present, **_: Any) -> None:
 def make_beat_rows(**_: Any) -> None:
     """Make the beat rows that are missing."""
     create_periodic_task(
-        "dead letters: fold counts", "deadletters.roll_up_counts", seconds=conf().tick_seconds, queue="recovery"
+        "dead letters: fold counts",
+        "deadletters.roll_up_counts",
+        seconds=conf().poll_interval_seconds,
+        queue="recovery",
     )
-    create_periodic_task("dead letters: step runs", STEP.task, seconds=conf().tick_seconds, queue=STEP.queue)
+    create_periodic_task("dead letters: step runs", STEP.task, seconds=conf().poll_interval_seconds, queue=STEP.queue)
     create_periodic_task("dead letters: recover what is due", SCHEDULE.task, seconds=60, queue=SCHEDULE.queue)
     create_periodic_task("dead letters: check builds", "deadletters.check_builds", seconds=15, queue=STEP.queue)
     create_periodic_task("dead letters: sweep recoveries", "deadletters.sweep_recoveries", seconds=60, queue=STEP.queue)

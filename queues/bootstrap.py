@@ -17,10 +17,13 @@ def create_periodic_tasks(**_: Any) -> None:
     """Make the rows that are missing: one tick for each source, one for folding counters, one for keeping house."""
     for source, queue in CELERY_QUEUES.items():
         create_periodic_task(
-            f"queues: tick {queue}", DRAIN_TASK, seconds=conf().tick_seconds, args=[source], queue=queue
+            f"queues: tick {queue}", DRAIN_TASK, seconds=conf().poll_interval_seconds, args=[source], queue=queue
         )
     create_periodic_task(
-        "queues: fold counters", "queues.fold_counters", seconds=conf().tick_seconds, queue=CELERY_QUEUES[INBOX]
+        "queues: fold counters",
+        "queues.fold_counters",
+        seconds=conf().poll_interval_seconds,
+        queue=CELERY_QUEUES[INBOX],
     )
     create_periodic_task("queues: keep house", "queues.keep_house", seconds=3600, queue=CELERY_QUEUES[INBOX])
 

@@ -38,7 +38,7 @@ def check_schedule(**_: Any) -> list[CheckMessage]:
     ticks = ", ".join(f"{source} to the queue {queue}" for source, queue in CELERY_QUEUES.items())
     hint = (
         'Add "django_celery_beat" to INSTALLED_APPS, migrate, and run Celery beat with its DatabaseScheduler. If'
-        f" another scheduler ticks, let it send every {conf().tick_seconds:g} seconds (TICK_SECONDS) the task"
+        f" another scheduler ticks, let it send every {conf().poll_interval_seconds:g} seconds (POLL_INTERVAL_SECONDS) the task"
         f" {DRAIN_TASK} with each source ({ticks}) and queues.fold_counters, every hour queues.keep_house, both to the"
         f' queue {CELERY_QUEUES[INBOX]}, and set SILENCED_SYSTEM_CHECKS = ["queues.W002"].'
     )

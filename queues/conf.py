@@ -18,7 +18,7 @@ from django.utils.module_loading import import_string
 from queues.core.dead_letters import DeadLetterStore
 from queues.core.exceptions import InvalidSetting
 from queues.core.failures.classifiers import DEFAULT_CLASSIFIERS
-from queues.core.outcomes import Budget, Classifier
+from queues.core.outcomes import Classifier, RetryLimits
 from queues.core.payloads import PayloadLimits
 from queues.core.redaction import mask
 from queues.core.sources import SHORT_NAMES
@@ -54,7 +54,7 @@ class SourceConf:
     delivery_log: str
 
     def __post_init__(self) -> None:
-        Budget(max_attempts=self.max_attempts, max_delays=self.max_delays)
+        RetryLimits(max_attempts=self.max_attempts, max_delays=self.max_delays)
         for name in ("min_attempts_override", "max_attempts_override"):
             _check_override(name.upper(), getattr(self, name))
         floor, ceiling = self.min_attempts_override, self.max_attempts_override
@@ -81,12 +81,12 @@ class Conf:
     routes: Mapping[str, str | Mapping[str, str]] = field(default_factory=dict)
     """Destination of the outbox, or a pattern with * and ?, to its transport: the name, or {"transport": the name}
     with options of it: of kombu `url` (default: Celery's broker) and `queue` (default: the destination)."""
-    run_dir: Path = field(default_factory=_default_run_dir)
+    journal_dir: Path = field(default_factory=_default_run_dir)
     """Folder on this host where drainers note what they run; must survive their crash."""
     lease_seconds: float = 30
     renewal_seconds: float = 10
     time_limit_seconds: float = 300
-    give_back_seconds: float = 1
+    release_unstarted_seconds: float = 1
     """Claims not started within this time are given back."""
     backoff_base_seconds: float = 5
     backoff_factor: float = 2
@@ -95,12 +95,12 @@ class Conf:
     """Times in a row that a destination is not ready before its circuit opens."""
     transport_timeout_seconds: float = 5
     """How long a broker is waited for, to connect and to confirm."""
-    transport_patience_seconds: float = 3 * 24 * 3600
+    transport_max_wait_seconds: float = 3 * 24 * 3600
     """Longest wait for a destination that is not ready; then a message fails by its budget, like any other."""
     hold_outbox_types: tuple[str, ...] = ()
     """Types of outbox messages, or patterns with * and ?, behind whose dead their stream waits."""
-    tick_seconds: float = 5
-    wakeup_fold_ms: float = 100
+    poll_interval_seconds: float = 5
+    wakeup_debounce_ms: float = 100
     """A process wakes a source at most once in this time; 0 = at every commit."""
     instance_timeout_seconds: float = 60
     """An instance whose last heartbeat is older counts as gone."""
@@ -108,9 +108,9 @@ class Conf:
     claim_per_stream: int = 50
     claim_bytes: int = 16 * 1024 * 1024
     """Bodies fetched at once; a single larger one is fetched alone."""
-    group_messages: int = 500
+    commit_batch_size: int = 500
     """Fast handlers that share a commit; of those that use the database 50 at most."""
-    group_ms: float = 50
+    commit_batch_ms: float = 50
     drain_seconds: float = 10
     drains_per_source: int = field(default_factory=lambda: os.cpu_count() or 1)
     receive_batch: int = 100
@@ -138,8 +138,8 @@ class Conf:
         if not self.generation or not isinstance(self.generation, str):
             raise InvalidSetting("GENERATION", self.generation, "the name of a build, not empty")
         _check_routes(self.routes)
-        if not self.wakeup_fold_ms >= 0:
-            raise InvalidSetting("WAKEUP_FOLD_MS", self.wakeup_fold_ms, "0 or more")
+        if not self.wakeup_debounce_ms >= 0:
+            raise InvalidSetting("WAKEUP_DEBOUNCE_MS", self.wakeup_debounce_ms, "0 or more")
         if isinstance(self.hold_outbox_types, str) or not all(isinstance(t, str) for t in self.hold_outbox_types):
             raise InvalidSetting("HOLD_OUTBOX_TYPES", self.hold_outbox_types, "a list of types or patterns")
         for name in _POSITIVE:
@@ -165,12 +165,12 @@ class Conf:
             for name, value in given.items()
         }
 
-    def budget(self, source: str) -> Budget:
+    def budget(self, source: str) -> RetryLimits:
         """Return the caps that a message of the source has without any of its own or its handler's."""
         own = self._of_source[source]
-        return Budget(max_attempts=own.max_attempts, max_delays=own.max_delays)
+        return RetryLimits(max_attempts=own.max_attempts, max_delays=own.max_delays)
 
-    def clamped(self, source: str, base: Budget, max_attempts: int | None, max_delays: int | None) -> Budget:
+    def clamped(self, source: str, base: RetryLimits, max_attempts: int | None, max_delays: int | None) -> RetryLimits:
         """Return the caps of one message: its own as stored where set, else those of `base`, in the source's bounds."""
         own = self._of_source[source]
         return base.clamped(max_attempts, max_delays, own.min_attempts_override, own.max_attempts_override)
@@ -200,13 +200,13 @@ def _check_routes(routes: object) -> None:
     if not isinstance(routes, Mapping):
         raise InvalidSetting("ROUTES", routes, f"a mapping of destinations to transports: {known}")
     for destination, route in routes.items():
-        name, options = route_of(route)
+        name, options = parse_route(route)
         if not isinstance(destination, str) or not destination or name not in list(TRANSPORTS):
             raise InvalidSetting("ROUTES", mask({destination: route}), f"destinations with a known transport: {known}")
         _check_options(destination, str(name), options)
 
 
-def route_of(route: object) -> tuple[object, Mapping[str, Any]]:
+def parse_route(route: object) -> tuple[object, Mapping[str, Any]]:
     """Return a route's transport and its options."""
     if not isinstance(route, Mapping):
         return route, {}
@@ -249,19 +249,19 @@ _POSITIVE = (
     "lease_seconds",
     "renewal_seconds",
     "time_limit_seconds",
-    "give_back_seconds",
+    "release_unstarted_seconds",
     "backoff_base_seconds",
     "backoff_max_seconds",
     "circuit_failures",
     "transport_timeout_seconds",
-    "transport_patience_seconds",
-    "tick_seconds",
+    "transport_max_wait_seconds",
+    "poll_interval_seconds",
     "receive_batch",
     "claim_batch",
     "claim_per_stream",
     "claim_bytes",
-    "group_messages",
-    "group_ms",
+    "commit_batch_size",
+    "commit_batch_ms",
     "drain_seconds",
     "drains_per_source",
 )
@@ -275,8 +275,8 @@ def conf() -> Conf:
     for name, value in given.items():
         if name not in known:
             raise InvalidSetting(name.upper(), value, "a known setting: " + ", ".join(sorted(n.upper() for n in known)))
-    if "run_dir" in given:
-        given["run_dir"] = _folder("RUN_DIR", given["run_dir"])
+    if "journal_dir" in given:
+        given["journal_dir"] = _folder("JOURNAL_DIR", given["journal_dir"])
     return Conf(**given)
 
 

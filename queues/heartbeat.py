@@ -43,7 +43,7 @@ class Instance:
 _current: Instance | None = None
 
 
-def current() -> Instance:
+def get_instance() -> Instance:
     """Return this process's instance; a new one after a fork."""
     global _current
     if _current is None or _current.process_id != os.getpid():
@@ -84,7 +84,7 @@ def keep_alive(running: Running | None) -> None:
 
 
 def _process() -> Process:
-    instance = current()
+    instance = get_instance()
     host = socket.gethostname()[:200]
     return Process(instance_id=instance.id, service=conf().service, host=host, process_id=instance.process_id)
 
@@ -99,22 +99,22 @@ def _build() -> dict[str, Any]:
 
 def draining_elsewhere(source: str) -> int:
     """Return how many other live processes drain the source."""
-    return _live().filter(metadata__draining=source).exclude(instance_id=current().id).count()
+    return _live().filter(metadata__draining=source).exclude(instance_id=get_instance().id).count()
 
 
-def is_handled_somewhere(message_type: str, perspective: str | None = None) -> bool:
+def has_live_handler(message_type: str, perspective: str | None = None) -> bool:
     """Say whether any live process handles the type, or applies events of the type to the perspective."""
     if perspective is None:
         return _live().filter(metadata__types__contains=[message_type]).exists()
     return _live().filter(metadata__perspectives__contains={perspective: [message_type]}).exists()
 
 
-def live_builds() -> Sequence[Build]:
+def get_live_builds() -> Sequence[Build]:
     """Return the builds that live processes run, by service and name."""
     return workers.builds(conf().instance_timeout_seconds)
 
 
-def forget_the_dead() -> None:
+def delete_stale() -> None:
     """Delete rows of processes that have been silent for a day."""
     ServiceInstance.objects.filter(last_heartbeat_at__lt=Now() - timedelta(days=1)).delete()
 

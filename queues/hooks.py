@@ -32,13 +32,13 @@ def _read(dead_letter_id: UUID) -> Content:
 
 def wake() -> None:
     """Wake the inbox after a move when this process knows of anybody who reacts; else the next tick does."""
-    if registry.reacted_types():
+    if registry.hooked_types():
         wakeups.wake(INBOX)
 
 
 def subscribe() -> None:
     """Write the subscriptions of the registered reactions that are missing; none is removed."""
-    hooks.subscribe(registry.reacted_types())
+    hooks.subscribe(registry.hooked_types())
 
 
 def subscribe_after_migrate(*, apps: Apps = installed, **_: Any) -> None:

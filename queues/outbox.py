@@ -69,8 +69,8 @@ def deliver(message: Outgoing) -> None:
             circuits.note_failure(destination, exc)
             raise
     except NotReady as exc:
-        if message.waited > timedelta(seconds=conf().transport_patience_seconds):
-            raise NeverReady(f"not published within {conf().transport_patience_seconds:,.0f} seconds: {exc}") from exc
+        if message.waited > timedelta(seconds=conf().transport_max_wait_seconds):
+            raise NeverReady(f"not published within {conf().transport_max_wait_seconds:,.0f} seconds: {exc}") from exc
         raise
     except Exception:
         circuits.note_success(destination)

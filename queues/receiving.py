@@ -160,7 +160,7 @@ def _unreceivable(arrival: Arrival, queue: str, reason: str) -> Unreceivable:
         shown=stub_of(arrival.body),
         metadata=json.dumps(metadata),
         failure=Failure(message=f"The message cannot be received: {reason}"),
-        instance_id=heartbeat.current().id,
+        instance_id=heartbeat.get_instance().id,
         generation=conf().generation,
     )
 

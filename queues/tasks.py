@@ -24,7 +24,7 @@ def drain_source(source: str) -> None:
 
 
 @worker_ready.connect
-def make_months(**_: Any) -> None:
+def create_partitions(**_: Any) -> None:
     """Make the delivery log's months before a worker needs them."""
     try:
         partitions.create_upcoming(conf().delivery_log_months_ahead)
@@ -33,16 +33,16 @@ def make_months(**_: Any) -> None:
 
 
 @shared_task(name="queues.keep_house", ignore_result=True)
-def keep_house() -> None:
+def cleanup() -> None:
     """Make the delivery log's months ahead and drop old ones; forget old ids, and processes that are long gone."""
     partitions.create_upcoming(conf().delivery_log_months_ahead)
     if (days := conf().delivery_log_retention_days) is not None:
         partitions.drop_expired(days)
-    heartbeat.forget_the_dead()
+    heartbeat.delete_stale()
     deduplication.delete_expired()
 
 
 @shared_task(name="queues.fold_counters", ignore_result=True)
-def fold_counters() -> None:
+def roll_up_counters() -> None:
     """Add the waiting changes of the sources' flows to their totals."""
     counters.roll_up()

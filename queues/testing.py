@@ -39,7 +39,7 @@ def run(
     unless the handler does. Raises NoHandler.
     """
     handler = registry.get(message_type)
-    if handler is None or handler.reacts_to is not None:
+    if handler is None or handler.hook_for is not None:
         raise NoHandler(f"no handler is registered for {message_type}")
     message = _message(handler, INBOX, message_type, payload, attempts=attempts, delays=delays)
     return handler.function(message._replace(id=message_id or message.id, headers=headers or {}))
@@ -66,12 +66,12 @@ def apply(
     return projection.handler.function(message._replace(headers=headers or {}, meta=meta))
 
 
-def react(
+def run_hook(
     message_type: str,
     payload: Any,
     *,
     failure: Failure | None = None,
-    cause: Cause = Cause.BUDGET_SPENT,
+    cause: Cause = Cause.ATTEMPTS_EXHAUSTED,
     reason: FailureReason = FailureReason.UNKNOWN,
     headers: Mapping[str, str] | None = None,
     deaths: int = 1,
@@ -83,7 +83,7 @@ def react(
     failure None: nothing was recorded. attempts, delays: of the reaction itself. Raises what it raises, and NoHandler.
     """
     handler = registry.get(reaction_type(message_type))
-    if handler is None or handler.reacts_to is None:
+    if handler is None or handler.hook_for is None:
         raise NoHandler(f"nothing reacts to deaths of {message_type}")
     told = {
         **_a_death(message_type),

@@ -48,7 +48,7 @@ def wake(source: str) -> None:
 def send_on_commit(wakeup: Wakeup) -> None:
     """Send a wake-up when the present transaction commits, or now without one.
 
-    Equal ones of this process that follow each other within WAKEUP_FOLD_MS become one: the first goes at once, one
+    Equal ones of this process that follow each other within WAKEUP_DEBOUNCE_MS become one: the first goes at once, one
     more at the end of the time for all the others.
     """
     if not _is_due(wakeup):
@@ -73,7 +73,7 @@ class _Fold:
 
     def send(self, wakeup: Wakeup) -> None:
         with self._lock:
-            wait = self._sent_at.get(wakeup, -math.inf) + conf().wakeup_fold_ms / 1000 - time.monotonic()
+            wait = self._sent_at.get(wakeup, -math.inf) + conf().wakeup_debounce_ms / 1000 - time.monotonic()
             wait = max(wait, wakeup.delay_seconds)
             if wait > 0:
                 if wakeup not in self._waiting:
@@ -131,10 +131,10 @@ def send(wakeup: Wakeup) -> None:
             wakeup.task,
             args=wakeup.args,
             queue=wakeup.queue,
-            expires=conf().tick_seconds,
+            expires=conf().poll_interval_seconds,
             ignore_result=True,
             retry=False,
         )
     except OperationalError as exc:
-        _silent_until = time.monotonic() + conf().tick_seconds
+        _silent_until = time.monotonic() + conf().poll_interval_seconds
         log.warning("wakeup_lost", task=wakeup.task, queue=wakeup.queue, error=str(exc))

@@ -27,7 +27,7 @@ def pytest_collection_finish() -> None:
 @pytest.fixture
 def handlers() -> Iterator[Registry]:
     """Let a test register handlers that are gone after it."""
-    with registry.scratch() as scratch:
+    with registry.temporary() as scratch:
         yield scratch
 
 

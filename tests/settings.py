@@ -17,16 +17,16 @@ STORAGES = {
 }
 
 # Each test process notes its runs apart: a sweep must not find those of another database.
-RUN_DIR = Path(tempfile.mkdtemp(prefix="deadletters-test-"))
-atexit.register(shutil.rmtree, RUN_DIR, ignore_errors=True)
+JOURNAL_DIR = Path(tempfile.mkdtemp(prefix="deadletters-test-"))
+atexit.register(shutil.rmtree, JOURNAL_DIR, ignore_errors=True)
 QUEUES = {
     **PRODUCT_QUEUES,
-    "RUN_DIR": RUN_DIR,
-    "WAKEUP_FOLD_MS": 0,  # a test sees its own wake-ups only, each at once
+    "JOURNAL_DIR": JOURNAL_DIR,
+    "WAKEUP_DEBOUNCE_MS": 0,  # a test sees its own wake-ups only, each at once
 }
 
 # WhiteNoise warns of a folder that nobody has collected static files into.
-STATIC_ROOT = RUN_DIR
+STATIC_ROOT = JOURNAL_DIR
 
 # Test processes share a broker, and each has a database of its own: their wake-ups must not cross.
 if product.CELERY_BROKER_URL.startswith("redis"):

@@ -161,7 +161,7 @@ def _never(name: str, cause: Cause) -> Policy:
 def _spent(name: str, reason: FailureReason | None, times: int, minutes: int, then: AfterBudget) -> Policy:
     return Policy(
         name=name,
-        cause=Cause.BUDGET_SPENT,
+        cause=Cause.ATTEMPTS_EXHAUSTED,
         reason=reason,
         max_recoveries=times,
         cooldown=timedelta(minutes=minutes),
@@ -220,7 +220,7 @@ def policy_for(cause: str | None, reason: int, policies: Iterable[Policy]) -> Po
     A letter of an adopted database has no cause: its reason tells a lost worker, anything else spent its budget.
     """
     known = {(policy.cause, policy.reason): policy for policy in policies}
-    lost = Cause.WORKER_LOST if reason == FailureReason.LEASE_EXPIRED else Cause.BUDGET_SPENT
+    lost = Cause.WORKER_LOST if reason == FailureReason.LEASE_EXPIRED else Cause.ATTEMPTS_EXHAUSTED
     by = cause or lost
     return known.get((by, reason)) or known.get((by, None)) or NO_POLICY
 

@@ -301,7 +301,7 @@ def unfinished_runs() -> UnfinishedRuns:
 
 def last_builds() -> Sequence[Build]:
     """Return the last builds, the newest first, with what each replayed and whether it is live."""
-    live = {(build.service, build.name) for build in heartbeat.live_builds()}
+    live = {(build.service, build.name) for build in heartbeat.get_live_builds()}
     return [
         Build(replayed=row, is_live=(row.generation.service, row.generation.build) in live)
         for row in replays.summarize_recent_builds(LAST_BUILDS)

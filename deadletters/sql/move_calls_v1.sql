@@ -127,7 +127,7 @@ END $$;
 CREATE FUNCTION move_to_dead_letters(
     p_dead_letter_id uuid, p_source_table text, p_source_id uuid, p_failure_reason integer, p_error_text text,
     p_instance_id uuid, p_generation text, p_failure_detail jsonb DEFAULT NULL,
-    p_cause text DEFAULT 'budget_spent', p_lease_token uuid DEFAULT NULL, p_force boolean DEFAULT false
+    p_cause text DEFAULT 'attempts_exhausted', p_lease_token uuid DEFAULT NULL, p_force boolean DEFAULT false
 ) RETURNS uuid LANGUAGE sql AS $$
     SELECT dead_letter_id FROM move_batch_to_dead_letters(
         p_source_table,

@@ -6,7 +6,7 @@
 CREATE FUNCTION recovery_policy_of(p_cause text, p_reason integer) RETURNS recovery_policies LANGUAGE sql STABLE AS $$
     SELECT p.*
       FROM recovery_policies p
-     WHERE p.cause = coalesce(nullif(p_cause, ''), CASE p_reason WHEN 6 THEN 'worker_lost' ELSE 'budget_spent' END)
+     WHERE p.cause = coalesce(nullif(p_cause, ''), CASE p_reason WHEN 6 THEN 'worker_lost' ELSE 'attempts_exhausted' END)
        AND (p.failure_reason = p_reason OR p.failure_reason IS NULL)
      ORDER BY p.failure_reason NULLS LAST
      LIMIT 1

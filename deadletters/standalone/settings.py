@@ -161,7 +161,7 @@ CONTENT_SECURITY_POLICY = {
 QUEUES = {
     "DEAD_LETTER_STORE": "deadletters.letters.store.Store",
     "GENERATION": GENERATION,
-    "RUN_DIR": DATA_DIR / "run",
+    "JOURNAL_DIR": DATA_DIR / "run",
     "DRAIN_SECONDS": DRAIN_SECONDS,
     "TIME_LIMIT_SECONDS": HANDLER_SECONDS,
     "SERVICE": env.text("DEADLETTERS_SERVICE", "deadletters"),

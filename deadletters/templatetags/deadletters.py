@@ -66,7 +66,7 @@ _SOURCES: Mapping[str, str] = {
     Source.BROKER: gettext_noop("Broker"),
 }
 _CAUSES = {
-    "budget_spent": gettext_noop("It failed as often as it may."),
+    "attempts_exhausted": gettext_noop("It failed as often as it may."),
     "terminal": gettext_noop("Its handler said that it can never succeed."),
     "delay_cap": gettext_noop("It asked to wait more often than it may."),
     "worker_lost": gettext_noop("The process that ran it was lost, as often as it may be."),

@@ -44,7 +44,7 @@ class FailureReason(IntEnum):
 class Cause(StrEnum):
     """Why a message was dead-lettered."""
 
-    BUDGET_SPENT = "budget_spent"
+    ATTEMPTS_EXHAUSTED = "attempts_exhausted"
     TERMINAL = "terminal"
     DELAY_CAP = "delay_cap"
     WORKER_LOST = "worker_lost"
@@ -111,22 +111,22 @@ Classifier = Callable[[BaseException], Classification | None]
 """Looks at one exception, not at its chain; None = it does not know this one."""
 
 
-class Verdict(StrEnum):
+class ErrorAction(StrEnum):
     RETRY = "retry"
     TERMINAL = "terminal"
     DELAY = "delay"
 
 
 @dataclass(frozen=True, kw_only=True)
-class Ruling:
+class ErrorHandling:
     """How a raised exception is to be taken, before any budget."""
 
-    verdict: Verdict
+    verdict: ErrorAction
     reason: FailureReason = FailureReason.UNKNOWN
     delay: timedelta | None = None
 
 
-def rule(exc: BaseException, classifiers: Sequence[Classifier]) -> Ruling:
+def classify_error(exc: BaseException, classifiers: Sequence[Classifier]) -> ErrorHandling:
     """Walk the whole chain: a Delay anywhere wins, then a Terminal, then the first classification, then retry.
 
     Classifiers are asked about the outermost exception first; one that raises does not know.
@@ -134,11 +134,11 @@ def rule(exc: BaseException, classifiers: Sequence[Classifier]) -> Ruling:
     chain = list(walk(exc))
     for node in chain:
         if is_a(node, Delay):
-            return Ruling(verdict=Verdict.DELAY, delay=node.by)
+            return ErrorHandling(verdict=ErrorAction.DELAY, delay=node.by)
     known = _classify(chain, classifiers)
     terminal = any(is_a(node, Terminal) for node in chain) or (known is not None and known.permanent)
     reason = known.reason if known else FailureReason.UNKNOWN
-    return Ruling(verdict=Verdict.TERMINAL if terminal else Verdict.RETRY, reason=reason)
+    return ErrorHandling(verdict=ErrorAction.TERMINAL if terminal else ErrorAction.RETRY, reason=reason)
 
 
 def _classify(chain: Sequence[BaseException], classifiers: Sequence[Classifier]) -> Classification | None:
@@ -155,7 +155,7 @@ def _ask(classify: Classifier, node: BaseException) -> Classification | None:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Budget:
+class RetryLimits:
     """How many failing runs and how many delays a message may have; None = no limit."""
 
     max_attempts: int | None
@@ -167,11 +167,11 @@ class Budget:
 
     def clamped(
         self, row_max_attempts: int | None, row_max_delays: int | None, floor: int | None, ceiling: int | None
-    ) -> "Budget":
+    ) -> "RetryLimits":
         """Return the budget of one message: its own caps where set (-1 = no limit), attempts within the bounds."""
         if row_max_attempts is row_max_delays is floor is ceiling is None:
             return self  # as for most messages
-        return Budget(
+        return RetryLimits(
             max_attempts=_within(_own(row_max_attempts, self.max_attempts), floor, ceiling),
             max_delays=_own(row_max_delays, self.max_delays),
         )
@@ -197,16 +197,16 @@ def _within(attempts: int | None, floor: int | None, ceiling: int | None) -> int
     return raised if ceiling is None else min(raised, ceiling)
 
 
-def used(attempts: int, delays: int, releases: int) -> int:
+def attempts_used(attempts: int, delays: int, releases: int) -> int:
     """Return how much of the budget is used: runs that were neither delays nor given back."""
     return attempts - delays - releases
 
 
-def is_spent(used_runs: int, budget: Budget) -> bool:
+def is_exhausted(used_runs: int, budget: RetryLimits) -> bool:
     return budget.max_attempts is not None and used_runs >= budget.max_attempts
 
 
-def delays_spent(delays: int, budget: Budget) -> bool:
+def are_delays_exhausted(delays: int, budget: RetryLimits) -> bool:
     return budget.max_delays is not None and delays >= budget.max_delays
 
 
@@ -220,20 +220,20 @@ class Decision:
     delay: timedelta | None = None
 
 
-def decide(ruling: Ruling, *, attempts: int, delays: int, releases: int, budget: Budget) -> Decision:
+def decide(ruling: ErrorHandling, *, attempts: int, delays: int, releases: int, budget: RetryLimits) -> Decision:
     """Apply the budget to a ruling; `attempts` counts this run, `delays` those before it."""
-    if ruling.verdict is Verdict.DELAY:
+    if ruling.verdict is ErrorAction.DELAY:
         return _delayed(ruling, delays, budget)
-    if ruling.verdict is Verdict.TERMINAL:
+    if ruling.verdict is ErrorAction.TERMINAL:
         return Decision(kind=OutcomeKind.TERMINAL, dead=Cause.TERMINAL, reason=ruling.reason)
-    if not is_spent(used(attempts, delays, releases), budget):
+    if not is_exhausted(attempts_used(attempts, delays, releases), budget):
         return Decision(kind=OutcomeKind.FAILURE, dead=None, reason=ruling.reason)
     unclassified = ruling.reason is FailureReason.UNKNOWN
     reason = FailureReason.MAX_ATTEMPTS_EXCEEDED if unclassified else ruling.reason
-    return Decision(kind=OutcomeKind.FAILURE, dead=Cause.BUDGET_SPENT, reason=reason)
+    return Decision(kind=OutcomeKind.FAILURE, dead=Cause.ATTEMPTS_EXHAUSTED, reason=reason)
 
 
-def _delayed(ruling: Ruling, delays: int, budget: Budget) -> Decision:
-    if delays_spent(delays, budget):
+def _delayed(ruling: ErrorHandling, delays: int, budget: RetryLimits) -> Decision:
+    if are_delays_exhausted(delays, budget):
         return Decision(kind=OutcomeKind.FAILURE, dead=Cause.DELAY_CAP, reason=ruling.reason)
     return Decision(kind=OutcomeKind.DELAYED, dead=None, reason=ruling.reason, delay=ruling.delay)

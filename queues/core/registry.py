@@ -12,7 +12,7 @@ from uuid import UUID
 from queues.core.exceptions import HandlerConflict, InvalidSetting
 from queues.core.hooks import MAX_REACTED_TYPE, DeadLetter, reaction_type
 from queues.core.messages import MAX_TYPE, Message
-from queues.core.outcomes import Budget
+from queues.core.outcomes import RetryLimits
 
 
 class Unset(Enum):
@@ -40,7 +40,7 @@ R = TypeVar("R", bound=Callable[[DeadLetter], object])
 
 @dataclass(frozen=True, kw_only=True)
 class Handler:
-    """What runs for a message type, and within which bounds. `reacts_to`: it gets dead letters of this type instead."""
+    """What runs for a message type, and within which bounds. `hook_for`: it gets dead letters of this type instead."""
 
     type: str
     function: Callable[[Any], object]
@@ -49,12 +49,12 @@ class Handler:
     time_limit: timedelta | None = None
     atomic: bool = True
     after_death: AfterDeath = AfterDeath.CONTINUE
-    reacts_to: str | None = None
+    hook_for: str | None = None
 
     def __post_init__(self) -> None:
         if not isinstance(self.type, str) or not 1 <= len(self.type) <= MAX_TYPE:
             raise InvalidSetting("type", self.type, f"text of 1 to {MAX_TYPE} characters")
-        self.budget(Budget(max_attempts=None, max_delays=None))
+        self.budget(RetryLimits(max_attempts=None, max_delays=None))
         if self.time_limit is not None and self.time_limit <= timedelta(0):
             raise InvalidSetting("time_limit", self.time_limit, "more than 0 seconds")
 
@@ -69,9 +69,9 @@ class Handler:
         code = getattr(inspect.unwrap(self.function), "__code__", None)
         return self.name, getattr(code, "co_firstlineno", None)
 
-    def budget(self, default: Budget) -> Budget:
+    def budget(self, default: RetryLimits) -> RetryLimits:
         """Return the handler's caps over the source's."""
-        return Budget(
+        return RetryLimits(
             max_attempts=default.max_attempts if isinstance(self.max_attempts, Unset) else self.max_attempts,
             max_delays=default.max_delays if isinstance(self.max_delays, Unset) else self.max_delays,
         )
@@ -125,9 +125,9 @@ class Registry:
     def types(self) -> tuple[str, ...]:
         return tuple(sorted(self._handlers))
 
-    def reacted_types(self) -> tuple[str, ...]:
+    def hooked_types(self) -> tuple[str, ...]:
         """Return the types whose deaths somebody reacts to."""
-        return tuple(sorted(known.reacts_to for known in self._handlers.values() if known.reacts_to is not None))
+        return tuple(sorted(known.hook_for for known in self._handlers.values() if known.hook_for is not None))
 
     def add_projection(self, projection: Projection) -> None:
         """Register a projection; raises HandlerConflict when another function has the perspective."""
@@ -144,7 +144,7 @@ class Registry:
         return tuple(self._projections[name] for name in sorted(self._projections))
 
     @contextmanager
-    def scratch(self) -> Iterator["Registry"]:
+    def temporary(self) -> Iterator["Registry"]:
         """Let a block register what it likes, and restore the registry after it."""
         kept = dict(self._handlers), dict(self._projections)
         try:
@@ -226,7 +226,7 @@ def on_dead_letter(
             max_delays=max_delays,
             time_limit=_limit(time_limit),
             atomic=atomic,
-            reacts_to=message_type,
+            hook_for=message_type,
         )
         registry.add(handler)
         return function

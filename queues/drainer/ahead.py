@@ -81,7 +81,7 @@ class Ahead:
         """Do so in the thread that watches, which waits for no claim: one that is being made is looked at again."""
         with self._taking:
             batch = self._batch
-            is_late = time.monotonic() - self._since > conf().give_back_seconds
+            is_late = time.monotonic() - self._since > conf().release_unstarted_seconds
             if batch is None or not is_late or not batch.done() or batch.exception() is not None:
                 return
             try:

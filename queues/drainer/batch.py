@@ -123,7 +123,9 @@ class Batch:
 
     def _must_stop(self, turn: Turn) -> bool:
         """Stop when asked, and when what is left has waited so long that others should have it."""
-        return self.stopping() or (turn.index > 0 and time.monotonic() - self._claimed_at > conf().give_back_seconds)
+        return self.stopping() or (
+            turn.index > 0 and time.monotonic() - self._claimed_at > conf().release_unstarted_seconds
+        )
 
     # --- groups
 
@@ -164,7 +166,7 @@ class Batch:
 
     def _members(self, waiting: deque[Turn], results: list[Result]) -> Iterator[Turn]:
         """Take messages off the queue until the group is full, is long, or the next one should not be in it."""
-        at_most, size = conf().group_messages, _Size()
+        at_most, size = conf().commit_batch_size, _Size()
         while waiting and len(results) < at_most and not waiting[0].runs_alone:
             if results and (self.stopping() or size.is_full(results[-1]) or size.is_kept_waiting_by(waiting[0])):
                 return
@@ -278,7 +280,7 @@ class Batch:
 
     def _portion(self, start: int) -> list[UUID]:
         """Return the ids of as many rows from there on as fit the byte budget, one at least."""
-        rows = self.rows[start : start + conf().group_messages]
+        rows = self.rows[start : start + conf().commit_batch_size]
         fitting = bisect(list(accumulate(map(_BYTES, rows))), conf().claim_bytes)
         return [row.message_id for row in rows[: max(fitting, 1)]]
 
@@ -370,7 +372,7 @@ class _Size:
         """Count the last run; say whether the group should be committed before another one."""
         if last is not self._last:
             if self._last is None:
-                self._until = time.monotonic() + (conf().group_ms - (last.duration_ms or 0)) / 1000
+                self._until = time.monotonic() + (conf().commit_batch_ms - (last.duration_ms or 0)) / 1000
             self._last = last
             self._savepoints += last.used_savepoint
         return last.changed_session or self._savepoints >= SAVEPOINTS_AT_MOST or time.monotonic() > self._until

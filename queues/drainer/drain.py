@@ -58,7 +58,7 @@ def drain(
     if source not in SOURCES:
         raise ValueError(f"{source} is no source; one of {', '.join(SOURCES)} is drained")
     place = _Place(source, at_most)
-    sweep(conf().run_dir)
+    sweep(conf().journal_dir)
     if source == PERSPECTIVES:
         perspectives.subscribe()
     if source == INBOX:
@@ -105,7 +105,7 @@ def _at_work(place: _Place) -> Iterator[tuple[deque[RunFile], Watch]]:
 
     There is a file for the claim that runs, and one for the claim that is made meanwhile.
     """
-    folder, instance_id, capacity = conf().run_dir, heartbeat.current().id, conf().claim_batch
+    folder, instance_id, capacity = conf().journal_dir, heartbeat.get_instance().id, conf().claim_batch
     run_files = deque(RunFile(folder, instance_id, capacity, number=number) for number in (1, 2))
     watch = Watch()
     watch.start()
@@ -196,7 +196,7 @@ def _first_rows(lanes: Lanes, token: UUID, must_stop: Callable[[], bool]) -> lis
 def _rows(lanes: Lanes, token: UUID, due: Sequence[str]) -> list[Claimed] | None:
     return claims.claim(
         lanes.queue,
-        instance_id=heartbeat.current().id,
+        instance_id=heartbeat.get_instance().id,
         token=token,
         limit=conf().claim_batch,
         per_stream=conf().claim_per_stream,

@@ -16,7 +16,7 @@ from queues.core.backoff import backoff
 from queues.core.dead_letters import Death, Settlement
 from queues.core.exceptions import ClaimLost
 from queues.core.failures.failure import Failure
-from queues.core.outcomes import OutcomeKind, used
+from queues.core.outcomes import OutcomeKind, attempts_used
 from queues.core.sources import Queue
 from queues.drainer.runs import Result
 from queues.store.claims import Claimed, Held
@@ -137,7 +137,7 @@ def _death(result: Result, source: str, token: UUID) -> Death:
         failure=result.failure,
         last_reported=result.last_reported,
         attempts=result.attempts,
-        instance_id=heartbeat.current().id,
+        instance_id=heartbeat.get_instance().id,
         generation=conf().generation,
         lease_token=token,
         holds=result.turn.holds,
@@ -165,7 +165,7 @@ def due_in(result: Result) -> timedelta:
         return result.delay
     turn = result.turn
     return backoff(
-        used(result.attempts, turn.row.delays, turn.releases),
+        attempts_used(result.attempts, turn.row.delays, turn.releases),
         base=timedelta(seconds=conf().backoff_base_seconds),
         factor=conf().backoff_factor,
         cap=timedelta(seconds=conf().backoff_max_seconds),
@@ -176,7 +176,7 @@ def due_in(result: Result) -> timedelta:
 def _log(source: str, results: Iterable[Result]) -> None:
     mode = conf().log_mode(source)
     events = [_event(result) for result in results if _is_logged(result, mode)]
-    if not append_log(source, events, worker=heartbeat.current().id, generation=conf().generation):
+    if not append_log(source, events, worker=heartbeat.get_instance().id, generation=conf().generation):
         log.error("delivery_log_not_written", source=source, events=len(events))
 
 

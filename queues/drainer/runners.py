@@ -10,7 +10,7 @@ from queues import hooks, outbox, perspectives
 from queues.conf import conf
 from queues.core.exceptions import EventMissing, Unhandled
 from queues.core.messages import Message, MessageMeta
-from queues.core.outcomes import Budget
+from queues.core.outcomes import RetryLimits
 from queues.core.payloads import decode_payload, read_metadata
 from queues.core.registry import AfterDeath, Handler, Projection, registry
 from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES, Queue
@@ -41,7 +41,7 @@ def turns_of(queue: Queue, rows: Iterable[Claimed]) -> Iterator[Turn]:
 
 def _runner_and_budget(
     queue: Queue, message_type: str, max_attempts: int | None, max_delays: int | None
-) -> tuple[Runner | None, Budget]:
+) -> tuple[Runner | None, RetryLimits]:
     """Return what runs messages of a type, and the budget of those with these caps of their own."""
     runner = _RUNNERS[queue.source](queue, message_type)
     base = runner.budget if runner else conf().budget(queue.source)
@@ -79,7 +79,7 @@ def _runner(queue: Queue, handler: Handler, prepare: Any) -> Runner:
 
 def _handle(handler: Handler, turn: Turn, body: Body) -> Work:
     message = _message(turn, body)
-    return partial(handler.function, message if handler.reacts_to is None else hooks.parse_dead_letter(message))
+    return partial(handler.function, message if handler.hook_for is None else hooks.parse_dead_letter(message))
 
 
 def _apply(projection: Projection, turn: Turn, body: Body) -> Work:

@@ -15,15 +15,7 @@ from queues.conf import classifiers, conf
 from queues.core.exceptions import NotReady
 from queues.core.failures.failure import Failure, attribution
 from queues.core.introspect import exact_text, read
-from queues.core.outcomes import (
-    APPLIED_ALREADY,
-    Cause,
-    Decision,
-    FailureReason,
-    OutcomeKind,
-    decide,
-    rule,
-)
+from queues.core.outcomes import APPLIED_ALREADY, Cause, Decision, FailureReason, OutcomeKind, classify_error, decide
 from queues.core.sources import OUTBOX
 from queues.drainer.savepoints import ConnectionBroken, SharedTransaction, TransactionLeftOpen, sets_something
 from queues.drainer.turns import Turn, Work
@@ -143,7 +135,7 @@ def drop_session() -> None:
 
 def failed(turn: Turn, exc: BaseException) -> dict[str, Any]:
     """Return what a run that raised comes to, as fields of a Result."""
-    ruling = rule(exc, classifiers())
+    ruling = classify_error(exc, classifiers())
     row = turn.row
     decision = decide(ruling, attempts=row.attempts + 1, delays=row.delays, releases=turn.releases, budget=turn.budget)
     return _decided(decision, attribution(exc))
@@ -184,7 +176,7 @@ def log_without_run(source: str, rows: Sequence[Claimed], outcome: OutcomeKind) 
         for row in rows
         if logs_all or row.dead_letter_id is not None
     ]
-    append_log(source, events, worker=heartbeat.current().id, generation=conf().generation)
+    append_log(source, events, worker=heartbeat.get_instance().id, generation=conf().generation)
 
 
 def given_back(turn: Turn) -> Result:

@@ -22,5 +22,5 @@ def is_slow(kind: Kind) -> bool:
     known = _durations.get(kind)
     if not known:
         return True
-    longest = conf().group_ms
+    longest = conf().commit_batch_ms
     return max(known) > longest and sorted(known)[int(len(known) * 0.95)] > longest

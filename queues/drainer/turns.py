@@ -4,7 +4,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
-from queues.core.outcomes import Budget, FailureReason, is_spent, used
+from queues.core.outcomes import FailureReason, RetryLimits, attempts_used, is_exhausted
 from queues.core.registry import AfterDeath
 from queues.core.sources import PERSPECTIVES, Queue
 from queues.drainer.speed import Kind
@@ -24,7 +24,7 @@ class Runner:
     `prepare` raises PayloadUnreadable, EventMissing, or Unhandled when this process cannot run the message.
     """
 
-    budget: Budget
+    budget: RetryLimits
     time_limit: timedelta
     atomic: bool
     after_death: AfterDeath
@@ -42,7 +42,7 @@ class Turn:
     row: Claimed
     queue: Queue
     runner: Runner | None
-    budget: Budget
+    budget: RetryLimits
     index: int = 0
 
     @property
@@ -56,7 +56,9 @@ class Turn:
     @property
     def charged(self) -> int:
         """Runs charged so far. A suspect's provisional charge counts once it was lost while it ran alone."""
-        return used(self.row.attempts, self.row.delays, self.row.releases if self.row.was_started else self.releases)
+        return attempts_used(
+            self.row.attempts, self.row.delays, self.row.releases if self.row.was_started else self.releases
+        )
 
     @property
     def releases(self) -> int:
@@ -82,7 +84,7 @@ class Turn:
 
     @property
     def is_spent(self) -> bool:
-        return is_spent(self.charged, self.budget)
+        return is_exhausted(self.charged, self.budget)
 
     @property
     def runs_alone(self) -> bool:
@@ -90,4 +92,4 @@ class Turn:
         row = self.row
         if row.suspect or self.was_lost or (self.runner is not None and not self.runner.atomic):
             return True
-        return is_spent(used(row.attempts + 1, row.delays, row.releases), self.budget)
+        return is_exhausted(attempts_used(row.attempts + 1, row.delays, row.releases), self.budget)

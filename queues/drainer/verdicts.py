@@ -46,7 +46,7 @@ def _spent(turn: Turn, body: Body) -> Result:
         turn=turn,
         kind=OutcomeKind.FAILURE,
         attempts=turn.row.attempts,
-        dead=Cause.BUDGET_SPENT,
+        dead=Cause.ATTEMPTS_EXHAUSTED,
         reason=_reason(turn),
         failure=_stored(body),
     )
@@ -78,8 +78,8 @@ def _structure(text: str | None) -> dict[str, object] | None:
 def _unhandled(turn: Turn, body: Body) -> Result:
     """Return a release while another live process runs such messages (a rolling deploy), else the death."""
     message_type, perspective = body.message_type or turn.row.message_type, turn.queue.perspective
-    if heartbeat.is_handled_somewhere(message_type, perspective):
-        wait = timedelta(seconds=conf().tick_seconds)
+    if heartbeat.has_live_handler(message_type, perspective):
+        wait = timedelta(seconds=conf().poll_interval_seconds)
         return Result(turn=turn, kind=OutcomeKind.RELEASED, attempts=turn.row.attempts, delay=wait)
     text = f"No live worker handles messages of type {message_type}."
     if perspective is not None:

@@ -5,7 +5,7 @@ from typing import Any
 
 from django.utils.module_loading import import_string
 
-from queues.conf import TRANSPORTS, conf, route_of
+from queues.conf import TRANSPORTS, conf, parse_route
 from queues.core.exceptions import NoRoute
 from queues.transports.base import Transport
 
@@ -24,6 +24,6 @@ def transport_to(destination: str | None) -> Transport:
 
 
 def _transport(route: Any) -> Transport:
-    name, options = route_of(route)
+    name, options = parse_route(route)
     made: Transport = import_string(TRANSPORTS[str(name)])(**options)
     return made

@@ -131,7 +131,7 @@ def _move(source_id: UUID) -> dict[str, Any]:
         "error_text": f"shop.errors.CardDeclined: card of order {number} was declined\n"
         + "  at shop.bank.charge\n" * 8,
         "failure_detail": {"type": "shop.errors.CardDeclined", "subjects": subjects, "detail": {"code": 51}},
-        "cause": "budget_spent",
+        "cause": "attempts_exhausted",
         "attempts": 10,
         "fingerprint": f"{number % 7:016x}",
         "fingerprint_version": 2,

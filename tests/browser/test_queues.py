@@ -29,7 +29,7 @@ def operator(monkeypatch):
 def ran():
     """Note the payloads that the handler of the type shop.Pack got."""
     payloads = []
-    with registry.scratch():
+    with registry.temporary():
         handles("shop.Pack")(lambda message: payloads.append(message.payload))
         yield payloads
 

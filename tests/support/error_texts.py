@@ -14,7 +14,7 @@ STANDARD = "/usr/lib/python3.11/json/decoder.py:decode"
 
 
 def known_by(error_text: str | None, **known: Any) -> Fingerprint:
-    return fingerprint(error_text, **{"cause": "budget_spent", "reason": 5} | known)
+    return fingerprint(error_text, **{"cause": "attempts_exhausted", "reason": 5} | known)
 
 
 def value(error_text: str) -> str:

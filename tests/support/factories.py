@@ -40,7 +40,7 @@ def create_letter(
     metadata: str = "{}",
     subjects: Sequence[tuple[str, str]] = (),
     error: str | None = "ValueError: no such order",
-    cause: str = "budget_spent",
+    cause: str = "attempts_exhausted",
     status: RecoveryStatus = RecoveryStatus.PENDING,
     actor: str = "olga",
     last_reported: str | None = None,

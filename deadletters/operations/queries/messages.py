@@ -17,7 +17,7 @@ from deadletters.operations.queries import pauses, workers
 from deadletters.operations.queries.workers import Worker
 from queues import stats
 from queues.conf import conf
-from queues.core.outcomes import Budget, used
+from queues.core.outcomes import RetryLimits, attempts_used
 from queues.core.registry import Handler, registry
 from queues.core.sources import PERSPECTIVES, STOPPED_UNTIL, Queue
 from queues.models import (
@@ -259,7 +259,7 @@ def _live(source: str, row: Any, around: Around) -> Live:
 def _counted(source: str, name: str, row: Any) -> dict[str, Any]:
     """Return how often a message was tried and put off, and how often it may be."""
     budget = _budget(source, name, row)
-    charged = used(row.attempts, row.delays, row.releases + row.suspect)
+    charged = attempts_used(row.attempts, row.delays, row.releases + row.suspect)
     is_charged = row.state == "in_flight" and row.started_at
     return {
         "attempt": max(charged + (not is_charged), 1),
@@ -295,7 +295,7 @@ def handler_of(source: str, name: str) -> Handler | None:
     return registry.get(name) if source == Source.INBOX else None
 
 
-def _budget(source: str, name: str, row: Any) -> Budget:
+def _budget(source: str, name: str, row: Any) -> RetryLimits:
     """Return the caps of a message as a drainer of this code would apply them."""
     base, handler = conf().budget(source), handler_of(source, name)
     return conf().clamped(source, handler.budget(base) if handler else base, row.max_attempts, row.max_delays)

@@ -320,7 +320,7 @@ def _awaited(found: RecoveryRun, progress: Progress) -> str:
     """Return the build that a replay's letters wait for, since no live worker runs it; empty when nothing waits so."""
     if found.kind != RunKind.REPLAY or not found.generation or not progress.waiting + progress.unanswered:
         return ""
-    is_live = any(build.name == found.generation for build in heartbeat.live_builds())
+    is_live = any(build.name == found.generation for build in heartbeat.get_live_builds())
     return "" if is_live else found.generation
 
 

@@ -68,7 +68,7 @@ class Command(BaseCommand):
             if not handled and not is_patient:
                 break
             if not handled:
-                self.stop.wait(conf().tick_seconds)
+                self.stop.wait(conf().poll_interval_seconds)
 
     def _drain(self, source: str) -> int:
         """Drain a source until nothing is due or it is the others' turn; return the number of messages."""

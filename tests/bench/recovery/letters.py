@@ -17,7 +17,7 @@ _MOVE = """
 SELECT count(*) FROM move_batch_to_dead_letters('wh_inbox', (
        SELECT jsonb_agg(jsonb_build_object(
               'dead_letter_id', gen_random_uuid(), 'source_id', w.message_id, 'failure_reason', 99,
-              'error_text', %s, 'cause', 'budget_spent', 'attempts', 1, 'fingerprint', %s, 'fingerprint_version', %s,
+              'error_text', %s, 'cause', 'attempts_exhausted', 'attempts', 1, 'fingerprint', %s, 'fingerprint_version', %s,
               'failure_detail', jsonb_build_object('subjects', jsonb_build_array(
                   jsonb_build_object('type', 'order', 'id', w.event_data #>> '{}')))))
          FROM (SELECT message_id, event_data FROM wh_inbox

@@ -11,7 +11,7 @@ INSTALLED_APPS = ["tests.bench.recovery.apps.ShowConfig", *PRODUCT_APPS]
 LOG_LEVEL = "WARNING"
 QUEUES = {
     **TEST_QUEUES,
-    "RUN_DIR": Path(os.environ["SHOW_FOLDER"]) / "run",
+    "JOURNAL_DIR": Path(os.environ["SHOW_FOLDER"]) / "run",
     "GENERATION": os.environ.get("SHOW_BUILD", "build-1"),
-    "TICK_SECONDS": 1,
+    "POLL_INTERVAL_SECONDS": 1,
 }

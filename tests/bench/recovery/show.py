@@ -116,7 +116,7 @@ class Show:
     def _is_replayed(self) -> None:
         """Let two groups die on the present build, a person hold one, and a new build come."""
         for name in ("mended in the new build", "held by a person"):
-            known = fingerprint(name, cause="budget_spent", reason=99)
+            known = fingerprint(name, cause="attempts_exhausted", reason=99)
             letters.make(LATER, 1_000, build="build-1", error=name, fingerprint=(known.value, known.version))
         self._command("tick")
         ((group,),) = _execute("SELECT group_id FROM failure_groups WHERE sample_line = 'held by a person'")

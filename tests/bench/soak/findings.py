@@ -78,12 +78,12 @@ def _of_deaths(sent: Sequence[Sent], found: Findings) -> Iterator[str]:
     causes: Counter[str] = Counter()
     for (_, cause), n in found.dead.items():
         causes[cause] += n
-    if causes.keys() - {"unreadable", "budget_spent", "worker_lost"}:
+    if causes.keys() - {"unreadable", "attempts_exhausted", "worker_lost"}:
         yield f"deaths of other causes: {dict(causes)}"
     if causes["unreadable"] != must[UNREADABLE]:
         yield f"{causes['unreadable']} unreadable ones are dead, not {must[UNREADABLE]}"
-    if causes["budget_spent"] + causes["worker_lost"] != must[FAILING] + must[KILLER]:
-        yield f"{causes['budget_spent'] + causes['worker_lost']} spent their budget, not {must[FAILING] + must[KILLER]}"
+    if causes["attempts_exhausted"] + causes["worker_lost"] != must[FAILING] + must[KILLER]:
+        yield f"{causes['attempts_exhausted'] + causes['worker_lost']} spent their budget, not {must[FAILING] + must[KILLER]}"
     if causes["worker_lost"] < must[KILLER]:
         yield f"{causes['worker_lost']} died as worker lost, of {must[KILLER]} killers"
     if any(starts > MAX_KILLER_STARTS for starts in found.killer_starts.values()):

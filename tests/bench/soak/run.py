@@ -18,7 +18,7 @@ from tests.bench.soak.messages import DESTINATION, Sent, messages, send
 from tests.bench.soak.workers import CELERY, Workers
 
 POLL_SECONDS = 0.1
-TICK_SECONDS = 1
+POLL_INTERVAL_SECONDS = 1
 
 
 class NotEmpty(Exception):
@@ -109,7 +109,7 @@ class Soak:
 
     def _drain(self, sent: Sequence[Sent], is_time_to_kill: Callable[[], bool], until: float) -> bool:
         """Kill and keep alive until nothing is left, here or at a broker; False = too late."""
-        is_time_to_tick = self.every_seconds(TICK_SECONDS)
+        is_time_to_tick = self.every_seconds(POLL_INTERVAL_SECONDS)
         done = sum(message.has_effect for message in sent)
         while any(get_depths().values()) or self._effects() < done:
             if time.monotonic() > until:

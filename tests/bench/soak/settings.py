@@ -12,11 +12,11 @@ LOG_LEVEL = "WARNING"
 BROKER = os.environ.get("SOAK_BROKER", "")
 QUEUES = {
     **TEST_QUEUES,
-    "RUN_DIR": Path(os.environ["SOAK_FOLDER"]) / "run",
+    "JOURNAL_DIR": Path(os.environ["SOAK_FOLDER"]) / "run",
     "ROUTES": {"soak.*": {"transport": "kombu", "url": BROKER} if BROKER else "inbox"},
     "MAX_ATTEMPTS": 3,
     "BACKOFF_BASE_SECONDS": 0.1,
     "BACKOFF_MAX_SECONDS": 1,
     "DRAIN_SECONDS": 2,
-    "TICK_SECONDS": 0.5,
+    "POLL_INTERVAL_SECONDS": 0.5,
 }

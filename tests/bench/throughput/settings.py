@@ -10,4 +10,4 @@ from tests.settings import QUEUES as TEST_QUEUES
 INSTALLED_APPS = ["tests.bench.throughput.apps.ThroughputConfig", *PRODUCT_APPS]
 QUEUES = {**TEST_QUEUES, "ROUTES": {DESTINATION: {"transport": "kombu", "url": os.environ["BENCH_BROKER"]}}}
 if "BENCH_GROUP" in os.environ:
-    QUEUES["GROUP_MESSAGES"] = int(os.environ["BENCH_GROUP"])
+    QUEUES["COMMIT_BATCH_SIZE"] = int(os.environ["BENCH_GROUP"])

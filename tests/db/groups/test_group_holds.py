@@ -191,7 +191,7 @@ def test_letters_that_died_at_one_moment_are_all_met_by_a_walk_in_parts():
     letters = {create_letter(dead_lettered_at=moment).pk for _ in range(5)}
     met, last = [], None
 
-    while (part := queries.open_of("budget_spent", None, after=last, limit=2)).last is not None:
+    while (part := queries.open_of("attempts_exhausted", None, after=last, limit=2)).last is not None:
         met += part.ids
         last = part.last
 
@@ -211,10 +211,12 @@ def test_a_pass_brings_the_open_letters_of_a_policy_in_line_and_changes_nothing_
     spent = new_letter(recovery_attempts=1)
     early = new_letter()
     closed = new_letter(status=4)
-    RecoveryPolicy.objects.filter(cause="budget_spent", failure_reason=None).update(cooldown_seconds=60, then="give_up")
+    RecoveryPolicy.objects.filter(cause="attempts_exhausted", failure_reason=None).update(
+        cooldown_seconds=60, then="give_up"
+    )
 
     for _ in range(2):
-        apply.enqueue_policy_update("budget_spent", None)
+        apply.enqueue_policy_update("attempts_exhausted", None)
         apply.process_updates(seconds=60)
         versions = list(DeadLetter.objects.order_by("pk").values_list("row_version", "next_recovery_at"))
 

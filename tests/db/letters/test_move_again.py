@@ -105,7 +105,7 @@ def store_death(source_id, failure, **changes):
     death = {
         "source": "wh_inbox",
         "source_id": source_id,
-        "cause": Cause.BUDGET_SPENT,
+        "cause": Cause.ATTEMPTS_EXHAUSTED,
         "reason": FailureReason.UNKNOWN,
         "failure": failure,
         "last_reported": None,

@@ -63,10 +63,10 @@ def test_a_first_death_of_every_cause_and_reason_waits_as_its_policy_says(cause,
 @pytest.mark.parametrize("disposition", range(4))
 @pytest.mark.parametrize("then", AfterBudget)
 def test_a_second_death_follows_the_person_then_the_budget_then_the_cooldown(then, disposition, sql):
-    sql("UPDATE recovery_policies SET max_recoveries = 2, \"then\" = %s WHERE cause = 'budget_spent'", then)
+    sql("UPDATE recovery_policies SET max_recoveries = 2, \"then\" = %s WHERE cause = 'attempts_exhausted'", then)
     for attempts, is_automatic in itertools.product((0, 1, 2, 5), (True, False)):
-        sql("UPDATE recovery_policies SET is_automatic = %s WHERE cause = 'budget_spent'", is_automatic)
-        letter = move(insert_row("wh_inbox"), Cause.BUDGET_SPENT, FailureReason.UNKNOWN, sql)
+        sql("UPDATE recovery_policies SET is_automatic = %s WHERE cause = 'attempts_exhausted'", is_automatic)
+        letter = move(insert_row("wh_inbox"), Cause.ATTEMPTS_EXHAUSTED, FailureReason.UNKNOWN, sql)
         sql(
             "UPDATE wh_dead_letters SET recovery_status = 0 WHERE dead_letter_id = %s",
             letter.pk,
@@ -79,9 +79,9 @@ def test_a_second_death_follows_the_person_then_the_budget_then_the_cooldown(the
             letter.pk,
         )
 
-        again = move(letter.source_id, Cause.BUDGET_SPENT, FailureReason.UNKNOWN, sql)
+        again = move(letter.source_id, Cause.ATTEMPTS_EXHAUSTED, FailureReason.UNKNOWN, sql)
 
-        told = policy_for(Cause.BUDGET_SPENT, FailureReason.UNKNOWN, DEFAULT_POLICIES)
+        told = policy_for(Cause.ATTEMPTS_EXHAUSTED, FailureReason.UNKNOWN, DEFAULT_POLICIES)
         policy = type(told)(
             name="edited",
             cause=told.cause,
@@ -98,7 +98,7 @@ def test_a_second_death_follows_the_person_then_the_budget_then_the_cooldown(the
 def test_a_letter_without_a_policy_is_left_to_people(sql):
     sql("DELETE FROM recovery_policies")
 
-    letter = move(insert_row("wh_inbox"), Cause.BUDGET_SPENT, FailureReason.UNKNOWN, sql)
+    letter = move(insert_row("wh_inbox"), Cause.ATTEMPTS_EXHAUSTED, FailureReason.UNKNOWN, sql)
 
     assert (letter.recovery_status, letter.next_recovery_at) == (Status.PENDING, None)
 

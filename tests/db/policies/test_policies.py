@@ -21,10 +21,10 @@ def test_a_cause_and_any_reason_have_one_policy_in_the_database_and_in_words(cau
 
 
 def test_what_an_administrator_edits_is_the_policy_from_then_on(sql: Any) -> None:
-    RecoveryPolicy.objects.filter(cause="budget_spent", failure_reason=8).update(name="edited")
+    RecoveryPolicy.objects.filter(cause="attempts_exhausted", failure_reason=8).update(name="edited")
     RecoveryPolicy.objects.filter(cause="no_handler").delete()
 
-    assert sql("SELECT (recovery_policy_of('budget_spent', 8)).name") == [{"name": "edited"}]
+    assert sql("SELECT (recovery_policy_of('attempts_exhausted', 8)).name") == [{"name": "edited"}]
     assert sql("SELECT (recovery_policy_of('no_handler', 99)).id") == [{"id": None}]
 
 

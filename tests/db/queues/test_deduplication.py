@@ -8,7 +8,7 @@ from deadletters.models import DeadLetter
 from queues import Terminal, deduplication, handles, send
 from queues.models import SeenMessage
 from queues.store import deduplication as seen
-from queues.tasks import keep_house
+from queues.tasks import cleanup
 from queues.testing import drain
 
 pytestmark = pytest.mark.django_db
@@ -38,7 +38,7 @@ def remembered():
 
 
 def test_an_old_id_is_forgotten_once_its_message_is_gone(sent):
-    keep_house()
+    cleanup()
 
     assert remembered() == {sent["dead"], sent["waiting"], sent["fresh"]}
     assert send("test.Done", 1, message_id=sent["done"]).is_new

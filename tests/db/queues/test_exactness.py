@@ -47,7 +47,7 @@ def alone(test):
     """
     said = ""
     try:
-        with registry.scratch(), transaction.atomic():
+        with registry.temporary(), transaction.atomic():
             try:
                 test()
             except BaseException as exc:

@@ -132,7 +132,7 @@ def test_e2_a_failure_too_big_to_record_is_cut_in_each_part_says_so_and_moves():
     send(roundtrip.TYPE, {"order_id": "42"})
 
     letter = drain_until_dead_lettered(2)
-    assert (letter.attempts_when_dlq, letter.cause) == (2, "budget_spent")
+    assert (letter.attempts_when_dlq, letter.cause) == (2, "attempts_exhausted")
     assert not InboxMessage.objects.exists()
     error = letter.error_text
     assert "(cut, 6,000,0" in error

@@ -87,7 +87,7 @@ def test_p1_a_nul_is_delivered_to_the_byte_each_time_and_its_letter_recovered(ot
         other.write(NUL)
 
     letter = dead(other)
-    assert (letter.cause, letter.attempts_when_dlq) == ("budget_spent", RUNS)
+    assert (letter.cause, letter.attempts_when_dlq) == ("attempts_exhausted", RUNS)
     assert bytes(letter.envelope_raw) == download_payload(letter) == NUL.encode()
     shown = render_all_views(letter)
     for place in () if by_sql else ("page", "export", "jsonl"):
@@ -271,7 +271,7 @@ def test_e2_a_failure_too_big_to_record_is_cut_in_each_part_and_moves(other, mor
     other.write('{"order_id":"42"}')
 
     letter = dead(other)
-    assert (letter.cause, letter.attempts_when_dlq) == ("budget_spent", RUNS)
+    assert (letter.cause, letter.attempts_when_dlq) == ("attempts_exhausted", RUNS)
     assert "(cut, 6,000,0" in letter.error_text
     assert "frames)" in letter.error_text
     assert letter.subjects.count() == DEFAULT.subjects

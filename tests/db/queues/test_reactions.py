@@ -51,7 +51,11 @@ def test_a_death_is_told_with_its_failure_its_subjects_and_detail_and_the_messag
     assert isinstance(letter, Dead)
     assert (letter.id, letter.message_id) == (DeadLetter.objects.get().pk, sent.message_id)
     assert (letter.source, letter.type, letter.attempts, letter.deaths) == ("wh_inbox", TYPE, 1, 1)
-    assert (letter.cause, letter.reason, letter.generation) == ("budget_spent", 5, DeadLetter.objects.get().generation)
+    assert (letter.cause, letter.reason, letter.generation) == (
+        "attempts_exhausted",
+        5,
+        DeadLetter.objects.get().generation,
+    )
     assert letter.failure.message == "ValueError: no such branch"
     assert letter.failure.trace.startswith("Traceback")
     assert letter.failure.subjects == (Subject("batch", "b1"),)

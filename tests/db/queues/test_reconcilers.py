@@ -267,7 +267,7 @@ def test_a_malformed_payload_or_an_empty_id_is_an_error_and_ends_as_a_dead_lette
 
     assert queue.states() == {"b1": "running"}
     letter = DeadLetter.objects.get(message_type=REACTION)
-    assert (letter.attempts_when_dlq, letter.cause) == (3, "budget_spent")
+    assert (letter.attempts_when_dlq, letter.cause) == (3, "attempts_exhausted")
 
 
 def test_a_second_death_of_the_same_message_is_reconciled_as_one_of_its_own(queue, sql):

@@ -94,7 +94,7 @@ def test_keeping_house_drops_by_the_setting(months, sql, settings, days, left):
     settings.QUEUES = {**settings.QUEUES, "DELIVERY_LOG_RETENTION_DAYS": days}
     old = month_ago(sql, 12)
 
-    tasks.keep_house()
+    tasks.cleanup()
 
     assert (old in tables(sql)) is left
 
@@ -176,7 +176,7 @@ def test_an_outcome_is_recorded_without_its_month_and_logged_again_once_house_wa
 
     first = send("test.Fail", 1).message_id
     drain()
-    tasks.keep_house()
+    tasks.cleanup()
     second = send("test.Fail", 2).message_id
     drain()
 
@@ -187,7 +187,7 @@ def test_an_outcome_is_recorded_without_its_month_and_logged_again_once_house_wa
 @pytest.mark.parametrize("start", [
     lambda: call_command("migrate", verbosity=0),
     lambda: call_command("queues", "drain", "inbox", "--until-empty"),
-    tasks.make_months,
+    tasks.create_partitions,
 ], ids=["migrate", "drain", "worker"])  # fmt: skip
 def test_each_start_makes_the_months(months, sql, start, monkeypatch):
     monkeypatch.setattr("signal.signal", lambda *_: None)

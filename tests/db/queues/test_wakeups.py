@@ -16,7 +16,7 @@ def fold(settings, monkeypatch):
     """Set the time within which wake-ups are folded, with none sent before."""
 
     def begin(milliseconds):
-        settings.QUEUES = {**settings.QUEUES, "WAKEUP_FOLD_MS": milliseconds}
+        settings.QUEUES = {**settings.QUEUES, "WAKEUP_DEBOUNCE_MS": milliseconds}
         monkeypatch.setattr(wakeups, "_fold", wakeups._Fold())
         return wakeups._fold
 
@@ -113,5 +113,5 @@ def test_a_time_below_nothing_is_refused():
     from queues.conf import Conf
     from queues.core.exceptions import InvalidSetting
 
-    with pytest.raises(InvalidSetting, match="WAKEUP_FOLD_MS"):
-        Conf(wakeup_fold_ms=-1)
+    with pytest.raises(InvalidSetting, match="WAKEUP_DEBOUNCE_MS"):
+        Conf(wakeup_debounce_ms=-1)

@@ -118,18 +118,18 @@ def test_what_a_person_said_of_the_group_decides_and_a_fix_takes_causes_that_no_
     group, fields, transient, terminal
 ):
     FailureGroup.objects.filter(pk=group.pk).update(**fields)
-    by_cause = {a_dead(cause=cause).pk: cause for cause in ("budget_spent", "terminal")}
+    by_cause = {a_dead(cause=cause).pk: cause for cause in ("attempts_exhausted", "terminal")}
 
     chosen = {by_cause[pk] for pk in replays.replayable(group.group_id, NEW).values_list("pk", flat=True)}
 
-    assert chosen == {name for name, is_in in (("budget_spent", transient), ("terminal", terminal)) if is_in}
+    assert chosen == {name for name, is_in in (("attempts_exhausted", transient), ("terminal", terminal)) if is_in}
 
 
 def test_a_policy_that_an_administrator_made_not_automatic_keeps_its_letters(group):
     a_dead()
     assert is_replayed(group)
 
-    RecoveryPolicy.objects.filter(cause="budget_spent").update(is_automatic=False)
+    RecoveryPolicy.objects.filter(cause="attempts_exhausted").update(is_automatic=False)
     assert not is_replayed(group)
 
 

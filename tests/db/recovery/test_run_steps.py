@@ -65,7 +65,7 @@ def test_the_rate_bounds_what_is_sent(shop, olga):
 def test_letters_of_a_filter_beyond_the_newest_are_not_left_out(shop, olga, monkeypatch):
     dead_letter_messages(8)
     monkeypatch.setattr("deadletters.letters.queries.listing.SEARCHED", 3)
-    run_id = services.prepare(user=olga, scope=Matching(filters=LetterFilter(cause="budget_spent")))
+    run_id = services.prepare(user=olga, scope=Matching(filters=LetterFilter(cause="attempts_exhausted")))
     assert reading.get_run(run_id).frozen_count == 8
 
 

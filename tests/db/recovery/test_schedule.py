@@ -105,7 +105,7 @@ def test_a_letter_of_an_adopted_database_without_a_cause_has_its_reason_s_policy
 
 def test_a_policy_edited_since_the_death_decides():
     letter = create_due_letter(recovery_attempts=1)
-    RecoveryPolicy.objects.filter(cause="budget_spent", failure_reason=None).update(max_recoveries=2)
+    RecoveryPolicy.objects.filter(cause="attempts_exhausted", failure_reason=None).update(max_recoveries=2)
 
     scan()
 

@@ -51,7 +51,7 @@ def waits(letter: DeadLetter) -> float:
 
 @pytest.mark.parametrize(("then", "status"), [("hold", 2), ("give_up", 4)])
 def test_a_message_that_dies_again_waits_twice_as_long_each_time_until_its_policy_ends_it(broken, then, status):
-    mine = RecoveryPolicy.objects.filter(cause="budget_spent", failure_reason=5)
+    mine = RecoveryPolicy.objects.filter(cause="attempts_exhausted", failure_reason=5)
     mine.update(max_recoveries=2, cooldown_seconds=3600, then=then)
     send_numbers(1)
     drain("wh_inbox", seconds=None)

@@ -24,7 +24,7 @@ def test_600_letters_that_are_not_to_be_recovered_do_not_keep_one_behind_them_wa
         create_due_letter(cause="terminal", next_recovery_at=timezone.now() - timedelta(days=1)) for _ in range(200)
     ]
     DeadLetter.objects.filter(pk__in=[each.pk for each in blocked[:100]]).update(
-        cause="budget_spent", quiet_until=timezone.now() + timedelta(days=9)
+        cause="attempts_exhausted", quiet_until=timezone.now() + timedelta(days=9)
     )
     copy_often(blocked, times=3)
     letter = create_due_letter()

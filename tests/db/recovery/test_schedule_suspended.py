@@ -93,7 +93,7 @@ def test_letters_that_die_again_as_soon_as_they_are_recovered_suspend_the_schedu
     def handle(message):
         raise ValueError("no such order")
 
-    RecoveryPolicy.objects.filter(cause="budget_spent").update(max_recoveries=99, cooldown_seconds=0)
+    RecoveryPolicy.objects.filter(cause="attempts_exhausted").update(max_recoveries=99, cooldown_seconds=0)
     create_due_letter(message_type="test.N")
     old = create_due_letter(next_recovery_at=timezone.now() + timedelta(days=1))
 

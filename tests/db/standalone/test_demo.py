@@ -108,7 +108,7 @@ def test_all_fates_make_thirty_faults_of_all_sources_and_most_causes(fair: Calla
     found = letters()
     assert len({letter.error_fingerprint for letter in found}) >= 30
     assert {letter.source_table for letter in found} == set(SOURCES)
-    causes = {"budget_spent", "terminal", "delay_cap", "no_handler", "unreadable"}
+    causes = {"attempts_exhausted", "terminal", "delay_cap", "no_handler", "unreadable"}
     assert {letter.cause for letter in found} == causes
     assert Counter(letter.cause for letter in found)["unreadable"] == 3
 

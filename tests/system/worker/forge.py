@@ -69,7 +69,7 @@ def _read_settings_again() -> None:
     from queues.conf import conf
     from tests.system.worker.shop import faults
 
-    own = {"RUN_DIR": Path(os.environ["TEST_RUN_DIR"]), **json.loads(os.environ.get("TEST_QUEUES", "{}"))}
+    own = {"JOURNAL_DIR": Path(os.environ["TEST_RUN_DIR"]), **json.loads(os.environ.get("TEST_QUEUES", "{}"))}
     settings.QUEUES = {**settings.QUEUES, **own}
     conf.cache_clear()
     if ahead := os.environ.get("TEST_CLOCK_AHEAD_SECONDS"):

@@ -23,8 +23,8 @@ from deadletters.standalone.embedded.services import Services, held, services
 from deadletters.standalone.embedded.valkey import Valkey
 from tests.system.worker.conftest import DEADLINE, Fork, Shop, eventually, started_forge
 
-TICKS = json.dumps({"TICK_SECONDS": 2})
-PATIENCE = json.dumps({"TICK_SECONDS": 60})
+TICKS = json.dumps({"POLL_INTERVAL_SECONDS": 2})
+PATIENCE = json.dumps({"POLL_INTERVAL_SECONDS": 60})
 """A wake-up expires after a tick: on a busy machine it may take longer than the beat's ticks to be received."""
 
 CELERY = ("-m", "celery", "-A", "deadletters.standalone")

@@ -11,9 +11,9 @@ from tests.settings import QUEUES as TEST_QUEUES
 INSTALLED_APPS = ["tests.system.worker.shop.apps.ShopConfig", *PRODUCT_APPS]
 QUEUES = {
     **TEST_QUEUES,
-    "RUN_DIR": Path(os.environ["TEST_RUN_DIR"]),
+    "JOURNAL_DIR": Path(os.environ["TEST_RUN_DIR"]),
     "BACKOFF_BASE_SECONDS": 0.001,
-    "GIVE_BACK_SECONDS": 60,
+    "RELEASE_UNSTARTED_SECONDS": 60,
     "RENEWAL_SECONDS": 0.2,
     "ROUTES": {"here": "inbox"},
     **json.loads(os.environ.get("TEST_QUEUES", "{}")),

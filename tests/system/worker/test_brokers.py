@@ -103,7 +103,7 @@ class Way:
 
     def publisher(self, *options: str):
         route = {self.queue: {"transport": "kombu", "url": self.broker.url}}
-        quick = {"ROUTES": route, "TRANSPORT_TIMEOUT_SECONDS": 2, "TICK_SECONDS": 0.05}
+        quick = {"ROUTES": route, "TRANSPORT_TIMEOUT_SECONDS": 2, "POLL_INTERVAL_SECONDS": 0.05}
         return self.shop.run("queues", "drain", "outbox", *options, TEST_QUEUES=json.dumps(quick))
 
     def receiver(self, *options: str):

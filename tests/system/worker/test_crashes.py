@@ -116,7 +116,7 @@ def test_a_handler_that_asks_for_too_much_memory_fails_and_takes_nobody_with_it(
     assert shop.drain_to_the_end() == [0]
 
     letter = DeadLetter.objects.get()
-    assert (letter.cause, letter.attempts_when_dlq) == (Cause.BUDGET_SPENT, 3)
+    assert (letter.cause, letter.attempts_when_dlq) == (Cause.ATTEMPTS_EXHAUSTED, 3)
     assert len(shop.starts("test.Hungry")) == 3
     assert shop.effects() == GOOD
 
@@ -175,7 +175,7 @@ def test_a_handler_that_kills_its_connection_is_charged_and_its_neighbours_are_n
 
     assert len(shop.starts("test.Cut")) == 2
     letter = DeadLetter.objects.get()
-    assert (letter.source_id, letter.cause, letter.attempts_when_dlq) == (cutter, Cause.BUDGET_SPENT, 2)
+    assert (letter.source_id, letter.cause, letter.attempts_when_dlq) == (cutter, Cause.ATTEMPTS_EXHAUSTED, 2)
     assert "terminating connection" in letter.error_text
     assert shop.effects() == GOOD
 

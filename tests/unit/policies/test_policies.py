@@ -39,7 +39,12 @@ LATER, EARLIER = NOW + timedelta(hours=1), NOW - timedelta(hours=1)
 STATUSES, DISPOSITIONS, EVENTS = st.sampled_from(Status), st.sampled_from(Disposition), st.sampled_from(Event)
 BY_PERSON = frozenset({Event.RETRY_NOW, Event.HOLD, Event.RELEASE, Event.GIVE_UP, Event.REOPEN})
 POLICY = Policy(
-    name="p", cause="budget_spent", reason=None, max_recoveries=2, cooldown=timedelta(hours=1), then=AfterBudget.HOLD
+    name="p",
+    cause="attempts_exhausted",
+    reason=None,
+    max_recoveries=2,
+    cooldown=timedelta(hours=1),
+    then=AfterBudget.HOLD,
 )
 
 
@@ -164,7 +169,7 @@ MATRIX = {
 
 @pytest.mark.parametrize("reason", FailureReason)
 def test_a_spent_budget_has_the_policy_of_its_reason(reason: FailureReason) -> None:
-    policy = policy_for("budget_spent", reason, DEFAULT_POLICIES)
+    policy = policy_for("attempts_exhausted", reason, DEFAULT_POLICIES)
 
     found = (policy.max_recoveries, policy.cooldown.total_seconds() / 60, str(policy.then))
     assert found == MATRIX.get(reason, (1, 60, "hold"))
@@ -181,11 +186,11 @@ def test_the_schedule_never_recovers_these_causes_whatever_the_reason(cause: str
 
 def test_every_cause_has_a_policy() -> None:
     assert NO_POLICY not in {policy_for(cause, 99, DEFAULT_POLICIES) for cause in Cause}
-    assert policy_for("budget_spent", 77, DEFAULT_POLICIES).name == "any other reason"
+    assert policy_for("attempts_exhausted", 77, DEFAULT_POLICIES).name == "any other reason"
 
 
 def test_an_imported_letter_has_the_policy_of_a_broker_s_dead_letter() -> None:
-    imported, spent = (policy_for(cause, 17, DEFAULT_POLICIES) for cause in ("imported", "budget_spent"))
+    imported, spent = (policy_for(cause, 17, DEFAULT_POLICIES) for cause in ("imported", "attempts_exhausted"))
 
     assert (imported.max_recoveries, imported.cooldown, imported.then) == (3, timedelta(hours=1), AfterBudget.HOLD)
     assert (spent.max_recoveries, spent.cooldown, spent.then) == (3, timedelta(hours=1), AfterBudget.HOLD)
@@ -314,8 +319,8 @@ def test_a_person_s_retry_now_wins_over_a_policy_that_never_recovers() -> None:
 
 
 def test_a_policy_without_recoveries_ends_at_once_as_it_says() -> None:
-    throttled = policy_for("budget_spent", 8, DEFAULT_POLICIES)
-    invalid = policy_for("budget_spent", 4, DEFAULT_POLICIES)
+    throttled = policy_for("attempts_exhausted", 8, DEFAULT_POLICIES)
+    invalid = policy_for("attempts_exhausted", 4, DEFAULT_POLICIES)
 
     assert decide(facts(recovery_attempts=3), throttled, now=NOW) is Decision.GIVE_UP
     assert decide(facts(next_recovery_at=None), invalid, now=NOW) is Decision.HOLD

@@ -33,7 +33,7 @@ def test_without_a_scheduler_it_is_said_what_is_lost_and_what_another_one_must_t
         "queues.drain",
         *CELERY_QUEUES,
         *CELERY_QUEUES.values(),
-        f"{conf().tick_seconds:g} seconds",
+        f"{conf().poll_interval_seconds:g} seconds",
         "queues.keep_house",
         "queues.fold_counters",
     ]

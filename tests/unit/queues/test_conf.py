@@ -7,7 +7,7 @@ import pytest
 
 from queues.conf import Conf, conf
 from queues.core.exceptions import InvalidSetting
-from queues.core.outcomes import Budget
+from queues.core.outcomes import RetryLimits
 from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES, SOURCES
 
 
@@ -25,7 +25,7 @@ def test_an_empty_generation_is_refused(generation: str) -> None:
 def test_one_value_holds_for_all_sources(source: str) -> None:
     conf = Conf(max_attempts=3, max_delays=None, delivery_log="all", max_attempts_override=5)
 
-    assert conf.budget(source) == Budget(max_attempts=3, max_delays=None)
+    assert conf.budget(source) == RetryLimits(max_attempts=3, max_delays=None)
     assert conf.log_mode(source) == "all"
     assert conf.clamped(source, conf.budget(source), -1, None).max_attempts == 5
 
@@ -39,9 +39,9 @@ def test_each_source_may_have_values_of_its_own_and_one_left_out_has_the_default
         max_attempts_override={"inbox": 4},
     )
 
-    assert conf.budget(INBOX) == Budget(max_attempts=3, max_delays=100)
-    assert conf.budget(OUTBOX) == Budget(max_attempts=None, max_delays=100)
-    assert conf.budget(PERSPECTIVES) == Budget(max_attempts=10, max_delays=0)
+    assert conf.budget(INBOX) == RetryLimits(max_attempts=3, max_delays=100)
+    assert conf.budget(OUTBOX) == RetryLimits(max_attempts=None, max_delays=100)
+    assert conf.budget(PERSPECTIVES) == RetryLimits(max_attempts=10, max_delays=0)
     assert [conf.log_mode(source) for source in SOURCES] == ["failures", "off", "failures"]
     assert [conf.clamped(s, conf.budget(s), 1, None).max_attempts for s in SOURCES] == [2, 1, 1]
     assert [conf.clamped(s, conf.budget(s), -1, None).max_attempts for s in SOURCES] == [4, None, None]
@@ -86,14 +86,14 @@ def test_months_ahead_that_mean_nothing_are_refused(months: Any) -> None:
 
 
 def test_the_folder_of_run_files_may_be_a_text(settings: Any) -> None:
-    settings.QUEUES = {"RUN_DIR": "/srv/run"}
+    settings.QUEUES = {"JOURNAL_DIR": "/srv/run"}
 
-    assert conf().run_dir == Path("/srv/run")
+    assert conf().journal_dir == Path("/srv/run")
 
 
 @pytest.mark.parametrize("folder", ["", None, 7])
 def test_a_folder_that_is_none_is_refused_by_name(settings: Any, folder: Any) -> None:
-    settings.QUEUES = {"RUN_DIR": folder}
+    settings.QUEUES = {"JOURNAL_DIR": folder}
 
-    with pytest.raises(InvalidSetting, match="RUN_DIR"):
+    with pytest.raises(InvalidSetting, match="JOURNAL_DIR"):
         conf()

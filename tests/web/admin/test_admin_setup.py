@@ -227,7 +227,7 @@ def posted(browser, policy, **values):
 
 
 def spent_policy():
-    return RecoveryPolicy.objects.get(cause="budget_spent", failure_reason=None)
+    return RecoveryPolicy.objects.get(cause="attempts_exhausted", failure_reason=None)
 
 
 def test_a_simulation_says_what_would_happen_and_saves_nothing(browser):
@@ -306,7 +306,13 @@ def test_adding_a_policy_is_simulated_too(browser):
     create_letter(failure_reason=8)
     create_letter(failure_reason=99)
     RecoveryPolicy.objects.filter(failure_reason=8).delete()
-    data = {"name": "ours", "cause": "budget_spent", "failure_reason": 8, "max_recoveries": 0, "cooldown_seconds": 0}
+    data = {
+        "name": "ours",
+        "cause": "attempts_exhausted",
+        "failure_reason": 8,
+        "max_recoveries": 0,
+        "cooldown_seconds": 0,
+    }
 
     answer = browser.post(
         address(RecoveryPolicy, "add"), {**data, "is_automatic": "on", "then": "hold", "_simulate": "Simulate"}

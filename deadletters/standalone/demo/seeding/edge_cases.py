@@ -22,7 +22,7 @@ ODD_SUBJECTS = (
 def _odd(
     error: str | None,
     *,
-    cause: Cause = Cause.BUDGET_SPENT,
+    cause: Cause = Cause.ATTEMPTS_EXHAUSTED,
     reason: int = 99,
     source: str = "wh_inbox",
     message_type: str = "shop.PlaceOrder",
@@ -76,9 +76,9 @@ def _names_and_texts() -> Iterator[Fault]:
 
 
 def _without_text() -> Iterator[Fault]:
-    yield _odd(None, cause=Cause.BUDGET_SPENT, reason=5)
+    yield _odd(None, cause=Cause.ATTEMPTS_EXHAUSTED, reason=5)
     yield _odd("", cause=Cause.TERMINAL, reason=99, attempts=1)
-    yield _odd(" \n ", cause=Cause.BUDGET_SPENT, reason=2, source="wh_outbox", destination="shop.warehouse")
+    yield _odd(" \n ", cause=Cause.ATTEMPTS_EXHAUSTED, reason=2, source="wh_outbox", destination="shop.warehouse")
     yield _odd(None, cause=Cause.IMPORTED, reason=17, source="broker", message_type="partner.PriceList")
 
 

@@ -34,7 +34,7 @@ class _Raised:
 
     says: str
     reason: FailureReason
-    cause: Cause = Cause.BUDGET_SPENT
+    cause: Cause = Cause.ATTEMPTS_EXHAUSTED
     chained: str = ""
 
 

@@ -91,11 +91,11 @@ WITH chosen AS MATERIALIZED (
            CASE WHEN w.disposition = 2 AND mod(w.n, 3) = 0 THEN 'waiting for the supplier' END,
            CASE WHEN mod(w.n, 7) = 0 THEN w.person END,
            CASE WHEN w.status = 0 AND mod(w.n, 211) = 0 THEN %(until)s::timestamptz + interval '2 days' END,
-           CASE WHEN w.cause IN ('budget_spent', 'imported') THEN least(w.deaths - 1, 3) ELSE 0 END,
+           CASE WHEN w.cause IN ('attempts_exhausted', 'imported') THEN least(w.deaths - 1, 3) ELSE 0 END,
            w.deaths - 1 + CASE WHEN w.status IN (1, 3) THEN 1 ELSE 0 END,
            CASE WHEN w.status IN (1, 3) THEN w.sent_at
                 WHEN w.deaths > 1 THEN w.died_at - 0.4 * w.between_deaths END,
-           CASE WHEN w.status = 0 AND w.cause IN ('budget_spent', 'imported') AND mod(w.n, 23) = 0
+           CASE WHEN w.status = 0 AND w.cause IN ('attempts_exhausted', 'imported') AND mod(w.n, 23) = 0
                 THEN %(until)s::timestamptz + (1 + 20 * w.u_time) * interval '1 hour' END,
            CASE WHEN w.status = 3 THEN w.settled_at END,
            jsonb_build_object('attempts', w.attempts, 'life', w.deaths, 'status', 1, 'position', w.n, 'created_at',

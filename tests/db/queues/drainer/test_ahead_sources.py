@@ -23,7 +23,7 @@ SECOND = 3
 def batches(work, configure, monkeypatch):
     """Let messages wait in batches of two, events in streams of two; the demo's perspectives take no turns."""
     monkeypatch.setattr(import_module("queues.drainer.drain"), "queues_of", lambda source: [work.queue])
-    configure(CLAIM_BATCH=BATCH, GROUP_MS=60_000, GIVE_BACK_SECONDS=60, RENEWAL_SECONDS=0.2)
+    configure(CLAIM_BATCH=BATCH, COMMIT_BATCH_MS=60_000, RELEASE_UNSTARTED_SECONDS=60, RENEWAL_SECONDS=0.2)
     for number in range(1, 9):
         work.put(number, stream=f"s{(number - 1) // BATCH}" if work.queue.perspective else None)
     speed.note_duration((work.queue, work.queue.perspective or TYPE), 0)
@@ -71,7 +71,7 @@ def test_what_was_claimed_ahead_is_given_back_uncharged_when_a_run_turns_out_to_
     def be_slow(run):
         if len(work.calls) == SECOND:
             until(lambda: claims_held(work) == 2)
-            configure(CLAIM_BATCH=BATCH, GROUP_MS=60_000, GIVE_BACK_SECONDS=0.01, RENEWAL_SECONDS=0.2)
+            configure(CLAIM_BATCH=BATCH, COMMIT_BATCH_MS=60_000, RELEASE_UNSTARTED_SECONDS=0.01, RENEWAL_SECONDS=0.2)
             until(lambda: claims_held(work) == 1)
 
     work.side_effect = be_slow

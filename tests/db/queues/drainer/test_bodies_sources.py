@@ -56,7 +56,7 @@ def test_a_body_that_the_database_cannot_read_is_its_messages_failure_and_those_
     assert (row[work.key], row["attempts"], row["lease_token"]) == (ids[1], 1, None)
     assert "division by zero" in row["error"]
     work.drain_repeatedly(2)
-    assert (DeadLetter.objects.get().source_id, DeadLetter.objects.get().cause) == (ids[1], "budget_spent")
+    assert (DeadLetter.objects.get().source_id, DeadLetter.objects.get().cause) == (ids[1], "attempts_exhausted")
 
 
 @pytest.mark.django_db(transaction=True)

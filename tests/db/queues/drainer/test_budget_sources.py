@@ -24,7 +24,7 @@ def test_a4_runs_attempts_and_log_entries_are_the_cap_exactly(work, configure, c
     assert work.logged() == [(attempt, "failure") for attempt in range(1, cap + 1)]
     assert (letter.source_table, letter.source_id, letter.attempts_when_dlq) == (work.source, work_id, cap)
     assert letter.error_line == f"ValueError: run {cap}"
-    assert (letter.cause, letter.failure_reason) == (Cause.BUDGET_SPENT, FailureReason.MAX_ATTEMPTS_EXCEEDED)
+    assert (letter.cause, letter.failure_reason) == (Cause.ATTEMPTS_EXHAUSTED, FailureReason.MAX_ATTEMPTS_EXCEEDED)
     assert (letter.generation, letter.recovery_status) == (conf().generation, 0)
     assert work.rows() == []
 
@@ -80,7 +80,11 @@ def test_a4_a_cap_lowered_below_what_is_used_moves_the_row_untried_with_its_last
 
     letter = DeadLetter.objects.get()
     assert len(work.calls) == 3
-    assert (letter.cause, letter.attempts_when_dlq, letter.error_line) == (Cause.BUDGET_SPENT, 3, "ValueError: run 3")
+    assert (letter.cause, letter.attempts_when_dlq, letter.error_line) == (
+        Cause.ATTEMPTS_EXHAUSTED,
+        3,
+        "ValueError: run 3",
+    )
     assert len(work.logged()) == 3
 
 
@@ -151,7 +155,7 @@ def test_no_recorded_reason_and_an_empty_one_stay_two_things(work, error):
 
 
 def test_the_defaults_are_ten_runs_a_hundred_delays_and_a_tick_of_five_seconds(configure):
-    assert (conf().max_attempts, conf().max_delays, conf().tick_seconds) == (10, 100, 5)
+    assert (conf().max_attempts, conf().max_delays, conf().poll_interval_seconds) == (10, 100, 5)
 
     configure(MAX_ATTEMPTS=None, MAX_DELAYS=None)
     assert (conf().max_attempts, conf().max_delays) == (None, None)

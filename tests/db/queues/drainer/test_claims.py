@@ -75,7 +75,7 @@ def test_an_empty_stream_row_is_deleted_and_comes_back_with_its_next_message(sql
     handled = []
     from queues.core.registry import registry
 
-    with registry.scratch():
+    with registry.temporary():
         handles("test.N")(lambda message: handled.append(message.payload))
         drain()
         assert sql("SELECT * FROM wh_streams") == []

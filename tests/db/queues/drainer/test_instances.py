@@ -27,7 +27,7 @@ def another_process_drains(source=INBOX):
 
 
 def mine():
-    return ServiceInstance.objects.get(instance_id=heartbeat.current().id)
+    return ServiceInstance.objects.get(instance_id=heartbeat.get_instance().id)
 
 
 @pytest.mark.django_db
@@ -51,7 +51,7 @@ def test_a_process_that_serves_a_tick_says_when_by_the_clock_of_the_database(sql
     (row,) = sql(
         "SELECT (metadata->>'ticked_at')::timestamptz BETWEEN now() AND clock_timestamp() AS is_now"
         " FROM wh_service_instances WHERE instance_id = %s",
-        heartbeat.current().id,
+        heartbeat.get_instance().id,
     )
     assert row["is_now"]
 
@@ -197,11 +197,11 @@ def test_drains_in_threads_of_one_process_take_turns(handlers):
 def test_a_process_silent_for_long_holds_no_place_and_handles_nothing():
     other = another_process_drains()
     workers.say(other, {"types": ["test.Gone"]})
-    assert heartbeat.is_handled_somewhere("test.Gone")
+    assert heartbeat.has_live_handler("test.Gone")
     ServiceInstance.objects.update(last_heartbeat_at=timezone.now() - timedelta(minutes=2))
 
     assert heartbeat.take_place(INBOX, 1)
-    assert not heartbeat.is_handled_somewhere("test.Gone")
+    assert not heartbeat.has_live_handler("test.Gone")
 
 
 @pytest.mark.django_db
@@ -213,7 +213,7 @@ def test_a_buried_process_holds_no_place_and_its_types_count_until_its_silence_i
     workers.bury(other.instance_id)
 
     assert heartbeat.take_place(INBOX, 1)
-    assert heartbeat.is_handled_somewhere("test.Gone")
+    assert heartbeat.has_live_handler("test.Gone")
 
 
 @pytest.mark.django_db
@@ -255,5 +255,5 @@ def test_the_builds_of_live_processes_are_told_with_all_that_they_handle(sql):
     reports(generation={"odd": 1}, types="odd", perspectives=[1])
     sql("UPDATE wh_service_instances SET metadata = '[]' WHERE metadata @> '{\"types\": \"odd\"}'")
 
-    told = {build.name: (build.types, build.perspectives) for build in heartbeat.live_builds()}
+    told = {build.name: (build.types, build.perspectives) for build in heartbeat.get_live_builds()}
     assert told == {"b-2": (["t.A", "t.B", "t.C"], ["totals"]), "b-1": ([], []), None: ([], [])}

@@ -270,7 +270,7 @@ def test_a_run_that_the_database_ended_for_another_one_is_released_and_not_charg
 def test_what_ran_is_committed_before_a_run_that_may_be_slow_and_not_before_a_quick_one(
     work, sql, effects, configure, monkeypatch, milliseconds
 ):
-    configure(GROUP_MS=5_000)  # what really runs here is quick, however busy the machine is
+    configure(COMMIT_BATCH_MS=5_000)  # what really runs here is quick, however busy the machine is
     message_type = work.queue.perspective or TYPE
     monkeypatch.setattr(speed, "_durations", {(work.queue, message_type): deque([milliseconds] * 20)})
     seen = []

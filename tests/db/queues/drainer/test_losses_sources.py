@@ -128,7 +128,7 @@ def test_a_loss_is_forgotten_with_the_next_report(work, configure):
     configure(MAX_ATTEMPTS=1)
     work.drain_repeatedly(1)
 
-    assert DeadLetter.objects.get().cause == Cause.BUDGET_SPENT
+    assert DeadLetter.objects.get().cause == Cause.ATTEMPTS_EXHAUSTED
 
 
 def test_a_message_lost_for_good_has_the_last_reported_failure_beside_it(work, configure):
@@ -223,7 +223,7 @@ def test_a_crash_charges_the_message_that_was_running_and_gives_the_others_back(
 
 def test_a_note_that_cannot_be_settled_keeps_no_drain_from_its_work(work, run_file, configure):
     folder = run_file(Held(queue=Queue(source="wh_gone"), token=uuid4(), messages=(uuid4(),), streams=()), 0)
-    configure(RUN_DIR=folder)
+    configure(JOURNAL_DIR=folder)
     work.put("behind")
     work.drain()
 

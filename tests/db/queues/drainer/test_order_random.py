@@ -53,7 +53,7 @@ def drainers_in_threads(monkeypatch, configure):
         MAX_ATTEMPTS=3,
         CLAIM_BATCH=7,
         CLAIM_PER_STREAM=3,
-        GROUP_MESSAGES=4,
+        COMMIT_BATCH_SIZE=4,
     )
 
 

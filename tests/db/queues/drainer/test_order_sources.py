@@ -359,7 +359,7 @@ def test_m2_sixty_bad_rows_at_the_head_do_not_keep_the_good_ones_waiting(work, c
     work.drain_repeatedly(2)
     assert DeadLetter.objects.count() == 60
     assert set(DeadLetter.objects.values_list("cause", "attempts_when_dlq")) == {
-        ("budget_spent", 2) if bad == "failing" else ("unreadable", 0)
+        ("attempts_exhausted", 2) if bad == "failing" else ("unreadable", 0)
     }
     assert work.rows() == []
 

@@ -127,7 +127,7 @@ def test_a_failed_run_that_sent_nothing_leaves_no_callback_and_no_mark(numbers, 
 
 
 def test_a_group_has_no_more_savepoints_than_the_server_keeps_at_hand(numbers, effects, monkeypatch, configure):
-    configure(GROUP_MESSAGES=100)
+    configure(COMMIT_BATCH_SIZE=100)
     monkeypatch.setattr(batch, "SAVEPOINTS_AT_MOST", 3)
     groups = []
     monkeypatch.setattr(batch.recording, "write", recorded(batch.recording.write, groups))

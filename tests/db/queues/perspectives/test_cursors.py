@@ -17,7 +17,7 @@ from tests.support.projecting import PERSPECTIVES, applied_versions, committed_v
 @pytest.fixture(autouse=True)
 def one_group(configure, monkeypatch):
     """All that is due shares a commit, however long a run takes."""
-    configure(GROUP_MS=5_000)
+    configure(COMMIT_BATCH_MS=5_000)
     monkeypatch.setattr(batch, "is_slow", lambda kind: False)
 
 

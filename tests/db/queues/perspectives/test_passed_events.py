@@ -25,7 +25,7 @@ def test_a_dead_event_is_recovered_when_it_is_applied(project):
     assert (letter.source_table, letter.perspective_name, letter.message_type) == (
         PERSPECTIVES, "totals", "test.Happened",
     )  # fmt: skip
-    assert letter.cause == Cause.BUDGET_SPENT
+    assert letter.cause == Cause.ATTEMPTS_EXHAUSTED
     assert json.loads(letter.envelope)["event_id"] == str(event.event_id)
 
     state["raises"].clear()

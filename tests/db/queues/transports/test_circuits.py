@@ -179,7 +179,7 @@ def test_an_answer_that_is_a_failure_charges_the_message_and_closes_the_circuit(
 
 @pytest.mark.django_db
 def test_a_message_older_than_the_patience_fails_by_its_budget(away, settings, sql):
-    settings.QUEUES = {**settings.QUEUES, "TRANSPORT_PATIENCE_SECONDS": 3600}
+    settings.QUEUES = {**settings.QUEUES, "TRANSPORT_MAX_WAIT_SECONDS": 3600}
     away["bank"] = NotReady("connection refused")
     publish("test.Old", 1, destination="bank", max_attempts=1)
     sql("UPDATE wh_outbox SET created_at = now() - interval '61 minutes'")
@@ -188,14 +188,14 @@ def test_a_message_older_than_the_patience_fails_by_its_budget(away, settings, s
 
     letter = DeadLetter.objects.get()
     assert (letter.message_type, letter.failure_reason) == ("test.Old", FailureReason.TRANSPORT_NOT_READY)
-    assert letter.cause == "budget_spent"
+    assert letter.cause == "attempts_exhausted"
     assert "not published within 3,600 seconds" in letter.error_text
     assert OutboxMessage.objects.get().message_type == "test.Young"
 
 
 @pytest.mark.django_db
 def test_an_old_message_has_the_same_patience_with_a_destination_that_went_away_just_now(away, settings, sql):
-    settings.QUEUES = {**settings.QUEUES, "TRANSPORT_PATIENCE_SECONDS": 3600}
+    settings.QUEUES = {**settings.QUEUES, "TRANSPORT_MAX_WAIT_SECONDS": 3600}
     away["bank"] = NotReady("connection refused")
     publish("test.Old", 1, destination="bank", max_attempts=1)
     sql("UPDATE wh_outbox SET created_at = now() - interval '9 days'")
@@ -292,7 +292,7 @@ def test_two_drainers_that_note_many_circuits_at_once_neither_wait_for_ever_nor_
 
 @pytest.mark.django_db(transaction=True)
 def test_the_note_survives_the_rollback_of_the_group_that_published(away, monkeypatch, configure):
-    configure(GROUP_MS=5_000)  # all in one group, however busy the machine is
+    configure(COMMIT_BATCH_MS=5_000)  # all in one group, however busy the machine is
     away["bank"] = NotReady("connection refused")
     for n in range(3):
         publish("test.Paid", n, destination="bank")

@@ -25,7 +25,7 @@ pytestmark = [
 def orders(configure, monkeypatch):
     """Declare a queue of this test's own, to which messages are routed; yield its name and what takes its messages."""
     name = f"test.{uuid4()}"
-    configure(ROUTES={name: "kombu"}, GROUP_MS=60_000)
+    configure(ROUTES={name: "kombu"}, COMMIT_BATCH_MS=60_000)
     monkeypatch.setattr(batch, "is_slow", lambda kind: False)
     close_all()  # a connection of an earlier test is no part of this one
     with Connection(settings.CELERY_BROKER_URL) as broker:

@@ -174,7 +174,7 @@ def test_a_destination_without_a_route_fails_waits_and_dies_by_its_budget(sql):
     drain(OUTBOX)
     letter = DeadLetter.objects.get()
     assert (letter.source_table, letter.source_id, letter.destination) == (OUTBOX, message_id, "nowhere")
-    assert (letter.cause, letter.attempts_when_dlq) == (Cause.BUDGET_SPENT, 2)
+    assert (letter.cause, letter.attempts_when_dlq) == (Cause.ATTEMPTS_EXHAUSTED, 2)
     assert not InboxMessage.objects.exists()
 
 

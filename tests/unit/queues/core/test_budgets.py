@@ -12,33 +12,33 @@ from queues.core.backoff import backoff
 from queues.core.failures.classifiers import DEFAULT_CLASSIFIERS
 from queues.core.failures.failure import Subject, attribute, attribution
 from queues.core.outcomes import (
-    Budget,
     Cause,
     Decision,
     Delay,
+    ErrorAction,
+    ErrorHandling,
     FailureReason,
     OutcomeKind,
-    Ruling,
+    RetryLimits,
     Terminal,
-    Verdict,
+    attempts_used,
+    classify_error,
     decide,
-    is_spent,
-    rule,
-    used,
+    is_exhausted,
 )
 
 HOUR = timedelta(hours=1)
-FAIL, TERMINAL = Ruling(verdict=Verdict.RETRY), Ruling(verdict=Verdict.TERMINAL)
-DELAY = Ruling(verdict=Verdict.DELAY, delay=HOUR)
+FAIL, TERMINAL = ErrorHandling(verdict=ErrorAction.RETRY), ErrorHandling(verdict=ErrorAction.TERMINAL)
+DELAY = ErrorHandling(verdict=ErrorAction.DELAY, delay=HOUR)
 CRASH, GIVE_BACK = "the process is lost", "the charge is given back"
-Run = Ruling | str
+Run = ErrorHandling | str
 
 
 @dataclass(kw_only=True)
 class Life:
     """A row as the engine keeps it: a start is charged, and gives a crash away where nothing is reported."""
 
-    budget: Budget
+    budget: RetryLimits
     attempts: int = 0
     delays: int = 0
     releases: int = 0
@@ -48,11 +48,11 @@ class Life:
 
     @property
     def used(self) -> int:
-        return used(self.attempts, self.delays, self.releases)
+        return attempts_used(self.attempts, self.delays, self.releases)
 
     def claim(self) -> None:
         """Only a run that never reported leaves a spent budget behind."""
-        if is_spent(self.used, self.budget):
+        if is_exhausted(self.used, self.budget):
             self.dead = Cause.WORKER_LOST
 
     def run(self, run: Run) -> None:
@@ -61,10 +61,10 @@ class Life:
             self.releases += 1
         elif run == CRASH:
             self.failing_runs += 1
-        elif isinstance(run, Ruling):
+        elif isinstance(run, ErrorHandling):
             self._report(run)
 
-    def _report(self, ruling: Ruling) -> None:
+    def _report(self, ruling: ErrorHandling) -> None:
         decision = decide(
             ruling, attempts=self.attempts, delays=self.delays, releases=self.releases, budget=self.budget
         )
@@ -78,7 +78,7 @@ class Life:
         return backoff(self.used, base=timedelta(seconds=5), factor=2, cap=timedelta(seconds=300), spread=1)
 
 
-def lived(budget: Budget, runs: Iterable[Run]) -> Life:
+def lived(budget: RetryLimits, runs: Iterable[Run]) -> Life:
     life = Life(budget=budget)
     for run in runs:
         life.claim()
@@ -90,8 +90,8 @@ def lived(budget: Budget, runs: Iterable[Run]) -> Life:
     return life
 
 
-def caps(attempts: int | None, delays: int | None = 100) -> Budget:
-    return Budget(max_attempts=attempts, max_delays=delays)
+def caps(attempts: int | None, delays: int | None = 100) -> RetryLimits:
+    return RetryLimits(max_attempts=attempts, max_delays=delays)
 
 
 # --- whatever happens
@@ -124,7 +124,7 @@ def test_a_message_dies_for_a_cause_that_its_counters_show(
 
     spent = attempts is not None and life.failing_runs == attempts
     match life.dead:
-        case Cause.BUDGET_SPENT | Cause.WORKER_LOST:
+        case Cause.ATTEMPTS_EXHAUSTED | Cause.WORKER_LOST:
             assert spent
         case Cause.DELAY_CAP:
             assert life.delays == delays
@@ -170,7 +170,7 @@ def test_a_crash_on_the_last_attempt_dies_at_the_next_claim_without_running() ->
 def test_a_crash_on_an_earlier_attempt_is_followed_by_a_run_that_dies_with_its_own_failure() -> None:
     life = lived(caps(3), [FAIL, CRASH, FAIL])
 
-    assert (life.dead, life.attempts) == (Cause.BUDGET_SPENT, 3)
+    assert (life.dead, life.attempts) == (Cause.ATTEMPTS_EXHAUSTED, 3)
 
 
 def test_a_crash_at_the_delay_cap_is_a_failing_run_and_only_another_delay_kills() -> None:
@@ -235,12 +235,12 @@ def test_a_delay_between_failures_leaves_budget_and_back_off_as_they_were() -> N
         waits += [life.wait().total_seconds()] if run is FAIL else []
 
     assert waits == [5, 10, 20]
-    assert lived(caps(3), [FAIL, DELAY, DELAY, FAIL, DELAY, FAIL]).dead is Cause.BUDGET_SPENT
+    assert lived(caps(3), [FAIL, DELAY, DELAY, FAIL, DELAY, FAIL]).dead is Cause.ATTEMPTS_EXHAUSTED
 
 
 @pytest.mark.parametrize("by", [timedelta(0), 0, 0.0, -1, timedelta(days=-3)])
 def test_a_delay_of_nothing_or_less_is_due_at_once_and_still_counts_as_one(by: timedelta | float) -> None:
-    decision = decide(rule(Delay(by), ()), attempts=1, delays=0, releases=0, budget=caps(1, 1))
+    decision = decide(classify_error(Delay(by), ()), attempts=1, delays=0, releases=0, budget=caps(1, 1))
 
     assert (decision.kind, decision.delay, decision.dead) == (OutcomeKind.DELAYED, timedelta(0), None)
 
@@ -249,9 +249,9 @@ def test_a_delay_is_never_a_classified_failure_whatever_stands_behind_it() -> No
     try:
         raise Delay(HOUR) from TimeoutError()
     except Delay as exc:
-        ruling = rule(exc, DEFAULT_CLASSIFIERS)
+        ruling = classify_error(exc, DEFAULT_CLASSIFIERS)
 
-    assert ruling == Ruling(verdict=Verdict.DELAY, reason=FailureReason.UNKNOWN, delay=HOUR)
+    assert ruling == ErrorHandling(verdict=ErrorAction.DELAY, reason=FailureReason.UNKNOWN, delay=HOUR)
 
 
 @given(st.one_of(st.timedeltas(), st.floats(allow_nan=False), st.integers()))
@@ -310,7 +310,7 @@ def charged(card: str) -> BaseException:
 
 def test_a_declined_card_dies_on_its_first_attempt_with_the_cause_and_its_subject() -> None:
     exc = charged("declined")
-    life = lived(caps(3), [rule(exc, DEFAULT_CLASSIFIERS)] * 5)
+    life = lived(caps(3), [classify_error(exc, DEFAULT_CLASSIFIERS)] * 5)
 
     assert (life.dead, life.attempts) == (Cause.TERMINAL, 1)
     assert attribution(exc).message.endswith("CardDeclined: do not honour")
@@ -318,14 +318,14 @@ def test_a_declined_card_dies_on_its_first_attempt_with_the_cause_and_its_subjec
 
 
 def test_a_gateway_that_is_down_uses_up_the_budget_and_keeps_its_class() -> None:
-    life = lived(caps(3), [rule(charged("gateway-down"), DEFAULT_CLASSIFIERS)] * 5)
+    life = lived(caps(3), [classify_error(charged("gateway-down"), DEFAULT_CLASSIFIERS)] * 5)
 
-    assert (life.dead, life.attempts) == (Cause.BUDGET_SPENT, 3)
+    assert (life.dead, life.attempts) == (Cause.ATTEMPTS_EXHAUSTED, 3)
     assert {decision.reason for decision in life.decisions} == {FailureReason.TRANSPORT_EXCEPTION}
 
 
 def test_a_card_that_settles_later_waits_without_a_failure() -> None:
-    life = lived(caps(1), [rule(charged("settles-later"), DEFAULT_CLASSIFIERS)] * 3)
+    life = lived(caps(1), [classify_error(charged("settles-later"), DEFAULT_CLASSIFIERS)] * 3)
 
     assert (life.dead, life.used, life.delays) == (None, 0, 3)
     assert {decision.delay for decision in life.decisions} == {HOUR}

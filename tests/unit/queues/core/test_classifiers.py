@@ -20,7 +20,7 @@ import redis.exceptions
 from django.core.exceptions import ValidationError
 
 from queues.core.failures.classifiers import DEFAULT_CLASSIFIERS
-from queues.core.outcomes import FailureReason, Ruling, Verdict, rule
+from queues.core.outcomes import ErrorAction, ErrorHandling, FailureReason, classify_error
 
 NONE = FailureReason.UNKNOWN
 TRANSPORT = FailureReason.TRANSPORT_EXCEPTION
@@ -30,13 +30,13 @@ VALIDATION = FailureReason.VALIDATION_ERROR
 SERIALISATION = FailureReason.SERIALIZATION_ERROR
 
 
-def ruled(exc: BaseException) -> Ruling:
-    return rule(exc, DEFAULT_CLASSIFIERS)
+def ruled(exc: BaseException) -> ErrorHandling:
+    return classify_error(exc, DEFAULT_CLASSIFIERS)
 
 
 def reason_of(exc: BaseException) -> FailureReason:
     ruling = ruled(exc)
-    assert ruling.verdict is Verdict.RETRY, "only the domain knows what is permanent"
+    assert ruling.verdict is ErrorAction.RETRY, "only the domain knows what is permanent"
     return ruling.reason
 
 
@@ -302,7 +302,7 @@ class Sly(Exception):
 @pytest.mark.parametrize("classify", DEFAULT_CLASSIFIERS, ids=lambda classify: classify.__name__)
 def test_a_classifier_does_not_know_what_it_cannot_read(classify: Any) -> None:
     assert classify(Sly()) is None
-    assert ruled(Sly()) == Ruling(verdict=Verdict.RETRY)
+    assert ruled(Sly()) == ErrorHandling(verdict=ErrorAction.RETRY)
 
 
 @pytest.mark.parametrize("classify", DEFAULT_CLASSIFIERS, ids=lambda classify: classify.__name__)

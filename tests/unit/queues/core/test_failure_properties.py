@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from queues.core.failures.classifiers import DEFAULT_CLASSIFIERS
 from queues.core.failures.failure import Bounds, Failure, Subject, attribute, attributed, attribution, detail
-from queues.core.outcomes import Delay, Terminal, Verdict, rule
+from queues.core.outcomes import Delay, ErrorAction, Terminal, classify_error
 from tests.support.raising import Bottomless, Hidden, Mute
 from tests.support.storable import is_storable, texts_in
 
@@ -217,7 +217,7 @@ def test_any_exceptions_are_recorded_bounded_and_storable(plan: Plan, bounds: Bo
 def test_any_exceptions_get_a_ruling_and_none_is_permanent_without_being_asked_for(plan: Plan) -> None:
     exc = plan.build()
 
-    ruling = rule(exc, DEFAULT_CLASSIFIERS)
+    ruling = classify_error(exc, DEFAULT_CLASSIFIERS)
 
-    assert ruling == rule(exc, DEFAULT_CLASSIFIERS)
-    assert (ruling.delay is not None) == (ruling.verdict is Verdict.DELAY)
+    assert ruling == classify_error(exc, DEFAULT_CLASSIFIERS)
+    assert (ruling.delay is not None) == (ruling.verdict is ErrorAction.DELAY)

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from queues.core.failures.classifiers import DEFAULT_CLASSIFIERS
 from queues.core.failures.failure import Failure, Subject, attribute, attributed, attribution, detail
-from queues.core.outcomes import Delay, FailureReason, Ruling, Terminal, Verdict, rule
+from queues.core.outcomes import Delay, ErrorAction, ErrorHandling, FailureReason, Terminal, classify_error
 from tests.support.raising import ORDER, QUEUE, TENANT, Broken, CardDeclined, Hidden, raised
 
 
@@ -210,7 +210,9 @@ def test_an_attributed_deadlock_is_still_one_to_those_that_look_for_it() -> None
     outer = raised(django.db.OperationalError("deadlock"), cause=detail(exc, {"stage": "charge"}))
 
     assert isinstance(outer.__cause__, psycopg.errors.DeadlockDetected)
-    assert rule(outer, DEFAULT_CLASSIFIERS) == Ruling(verdict=Verdict.RETRY, reason=FailureReason.THROTTLED)
+    assert classify_error(outer, DEFAULT_CLASSIFIERS) == ErrorHandling(
+        verdict=ErrorAction.RETRY, reason=FailureReason.THROTTLED
+    )
     assert attribution(outer).structure() == {
         "subjects": [{"type": "order", "id": "42"}],
         "detail": {"stage": "charge"},
@@ -220,18 +222,18 @@ def test_an_attributed_deadlock_is_still_one_to_those_that_look_for_it() -> None
 @pytest.mark.parametrize(
     ("wrapper", "verdict"),
     [
-        (Terminal("no"), Verdict.TERMINAL),
-        (Delay(7), Verdict.DELAY),
-        (RuntimeError("no"), Verdict.RETRY),
-        (ExceptionGroup("g", [ValueError(), Terminal("no")]), Verdict.TERMINAL),
+        (Terminal("no"), ErrorAction.TERMINAL),
+        (Delay(7), ErrorAction.DELAY),
+        (RuntimeError("no"), ErrorAction.RETRY),
+        (ExceptionGroup("g", [ValueError(), Terminal("no")]), ErrorAction.TERMINAL),
     ],
 )
 def test_what_stands_around_an_attributed_exception_decides_and_loses_no_subject(
-    wrapper: Exception, verdict: Verdict
+    wrapper: Exception, verdict: ErrorAction
 ) -> None:
     exc = raised(wrapper, cause=attribute(CardDeclined(), ORDER))
 
-    assert rule(exc, ()).verdict is verdict
+    assert classify_error(exc, ()).verdict is verdict
     assert attribution(exc).subjects == (ORDER,)
 
 

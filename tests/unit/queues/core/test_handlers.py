@@ -8,7 +8,7 @@ import pytest
 from queues.core.exceptions import HandlerConflict, InvalidSetting
 from queues.core.hooks import DeadLetter
 from queues.core.messages import Message
-from queues.core.outcomes import Budget
+from queues.core.outcomes import RetryLimits
 from queues.core.registry import AfterDeath, Handler, Projection, Registry, handles, on_dead_letter, projects, registry
 
 
@@ -20,7 +20,7 @@ def second(message: Message) -> None: ...
 
 @pytest.fixture(autouse=True)
 def scratch() -> Iterator[Registry]:
-    with registry.scratch() as open_registry:
+    with registry.temporary() as open_registry:
         yield open_registry
 
 
@@ -122,11 +122,13 @@ def test_a_type_that_no_message_can_have_is_refused_at_registration(message_type
 
 
 def test_a_handler_keeps_the_source_caps_that_it_does_not_set() -> None:
-    default = Budget(max_attempts=10, max_delays=100)
+    default = RetryLimits(max_attempts=10, max_delays=100)
 
     assert Handler(type="a", function=first).budget(default) == default
-    assert Handler(type="a", function=first, max_attempts=2).budget(default) == Budget(max_attempts=2, max_delays=100)
-    assert Handler(type="a", function=first, max_attempts=None, max_delays=0).budget(default) == Budget(
+    assert Handler(type="a", function=first, max_attempts=2).budget(default) == RetryLimits(
+        max_attempts=2, max_delays=100
+    )
+    assert Handler(type="a", function=first, max_attempts=None, max_delays=0).budget(default) == RetryLimits(
         max_attempts=None, max_delays=0
     )
 
@@ -215,7 +217,7 @@ def test_a_second_reaction_to_a_type_is_refused_and_the_first_stays(scratch: Reg
     handler = scratch.get("dead_letter:test.Pay")
     assert handler is not None
     assert handler.function is reconcile
-    assert "test.Pay" in scratch.reacted_types()
+    assert "test.Pay" in scratch.hooked_types()
 
 
 @pytest.mark.parametrize("message_type", ["", "x" * 489, None])

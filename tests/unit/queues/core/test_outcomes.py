@@ -11,26 +11,26 @@ from queues.core.exceptions import InvalidSetting
 from queues.core.failures.failure import Subject, attribute, attribution, detail
 from queues.core.outcomes import (
     MAX_WAIT,
-    Budget,
     Cause,
     Classification,
     Decision,
     Delay,
+    ErrorAction,
+    ErrorHandling,
     FailureReason,
     OutcomeKind,
-    Ruling,
+    RetryLimits,
     Terminal,
-    Verdict,
+    are_delays_exhausted,
+    attempts_used,
+    classify_error,
     decide,
-    delays_spent,
-    is_spent,
-    rule,
-    used,
+    is_exhausted,
 )
 
 HOUR = timedelta(hours=1)
-RETRY = Ruling(verdict=Verdict.RETRY)
-DELAY = Ruling(verdict=Verdict.DELAY, delay=HOUR)
+RETRY = ErrorHandling(verdict=ErrorAction.RETRY)
+DELAY = ErrorHandling(verdict=ErrorAction.DELAY, delay=HOUR)
 
 
 class CardDeclined(Exception): ...
@@ -63,7 +63,9 @@ CLASSIFIERS = (classify_declined, classify_timeout)
 
 
 def test_an_unclassified_exception_is_retried_for_an_unknown_reason() -> None:
-    assert rule(ValueError(), CLASSIFIERS) == Ruling(verdict=Verdict.RETRY, reason=FailureReason.UNKNOWN)
+    assert classify_error(ValueError(), CLASSIFIERS) == ErrorHandling(
+        verdict=ErrorAction.RETRY, reason=FailureReason.UNKNOWN
+    )
 
 
 def test_terminal_keeps_its_cause_and_says_its_text() -> None:
@@ -75,9 +77,9 @@ def test_terminal_keeps_its_cause_and_says_its_text() -> None:
 
 
 def test_terminal_takes_the_reason_of_its_classified_cause() -> None:
-    ruling = rule(caught(Terminal(TimeoutError())), CLASSIFIERS)
+    ruling = classify_error(caught(Terminal(TimeoutError())), CLASSIFIERS)
 
-    assert ruling == Ruling(verdict=Verdict.TERMINAL, reason=FailureReason.TRANSPORT_EXCEPTION)
+    assert ruling == ErrorHandling(verdict=ErrorAction.TERMINAL, reason=FailureReason.TRANSPORT_EXCEPTION)
 
 
 @pytest.mark.parametrize("cause", [None, KeyError("from elsewhere")])
@@ -85,7 +87,7 @@ def test_terminal_keeps_what_it_was_given_when_raised_from_something_else(cause:
     given = attribute(CardDeclined(), Subject("order", "42"))
     raised = caught(Terminal(given), cause=cause)
 
-    assert rule(raised, CLASSIFIERS).reason is FailureReason.VALIDATION_ERROR
+    assert classify_error(raised, CLASSIFIERS).reason is FailureReason.VALIDATION_ERROR
     assert attribution(raised).subjects == (Subject("order", "42"),)
 
 
@@ -126,7 +128,7 @@ def test_a_delay_wrapped_twice_is_a_delay() -> None:
     inner = caught(RuntimeError("once"), cause=Delay(HOUR))
     outer = caught(ValueError("twice"), cause=inner)
 
-    assert rule(outer, CLASSIFIERS) == Ruling(verdict=Verdict.DELAY, delay=HOUR)
+    assert classify_error(outer, CLASSIFIERS) == ErrorHandling(verdict=ErrorAction.DELAY, delay=HOUR)
 
 
 def test_a_delay_as_implicit_context_is_a_delay_unless_suppressed() -> None:
@@ -137,8 +139,8 @@ def test_a_delay_as_implicit_context_is_a_delay_unless_suppressed() -> None:
     suppressed = while_handling(ValueError())
     suppressed.__suppress_context__ = True
 
-    assert rule(while_handling(ValueError()), ()).verdict is Verdict.DELAY
-    assert rule(suppressed, ()).verdict is Verdict.RETRY
+    assert classify_error(while_handling(ValueError()), ()).verdict is ErrorAction.DELAY
+    assert classify_error(suppressed, ()).verdict is ErrorAction.RETRY
 
 
 def both_ways() -> Iterator[BaseException]:
@@ -150,11 +152,11 @@ def both_ways() -> Iterator[BaseException]:
 
 @pytest.mark.parametrize("exc", list(both_ways()))
 def test_delay_wins_over_terminal_in_one_chain(exc: BaseException) -> None:
-    assert rule(exc, CLASSIFIERS) == Ruling(verdict=Verdict.DELAY, delay=HOUR)
+    assert classify_error(exc, CLASSIFIERS) == ErrorHandling(verdict=ErrorAction.DELAY, delay=HOUR)
 
 
 def test_terminal_wins_over_a_classifier_that_would_retry() -> None:
-    assert rule(caught(TimeoutError(), cause=Terminal("no")), CLASSIFIERS).verdict is Verdict.TERMINAL
+    assert classify_error(caught(TimeoutError(), cause=Terminal("no")), CLASSIFIERS).verdict is ErrorAction.TERMINAL
 
 
 @pytest.mark.parametrize(
@@ -167,23 +169,25 @@ def test_terminal_wins_over_a_classifier_that_would_retry() -> None:
     ],
 )
 def test_a_permanent_class_is_terminal_wherever_it_stands_in_the_chain(exc: BaseException) -> None:
-    expected = Ruling(verdict=Verdict.TERMINAL, reason=FailureReason.VALIDATION_ERROR)
+    expected = ErrorHandling(verdict=ErrorAction.TERMINAL, reason=FailureReason.VALIDATION_ERROR)
 
-    assert rule(exc, CLASSIFIERS) == expected
+    assert classify_error(exc, CLASSIFIERS) == expected
 
 
 def test_the_outermost_classification_wins() -> None:
     outer = caught(TimeoutError(), cause=CardDeclined())
 
-    assert rule(outer, CLASSIFIERS) == Ruling(verdict=Verdict.RETRY, reason=FailureReason.TRANSPORT_EXCEPTION)
+    assert classify_error(outer, CLASSIFIERS) == ErrorHandling(
+        verdict=ErrorAction.RETRY, reason=FailureReason.TRANSPORT_EXCEPTION
+    )
 
 
 def test_of_two_classifiers_that_know_an_exception_the_first_wins() -> None:
     def throttled(exc: BaseException) -> Classification:
         return Classification(permanent=False, reason=FailureReason.THROTTLED)
 
-    assert rule(TimeoutError(), (throttled, classify_timeout)).reason is FailureReason.THROTTLED
-    assert rule(TimeoutError(), (classify_timeout, throttled)).reason is FailureReason.TRANSPORT_EXCEPTION
+    assert classify_error(TimeoutError(), (throttled, classify_timeout)).reason is FailureReason.THROTTLED
+    assert classify_error(TimeoutError(), (classify_timeout, throttled)).reason is FailureReason.TRANSPORT_EXCEPTION
 
 
 def broken(exc: BaseException) -> Classification | None:
@@ -195,13 +199,15 @@ def careless(exc: BaseException) -> Any:
 
 
 def test_a_classifier_that_fails_or_answers_nonsense_does_not_know() -> None:
-    assert rule(TimeoutError(), (broken, careless, classify_timeout)).reason is FailureReason.TRANSPORT_EXCEPTION
+    assert (
+        classify_error(TimeoutError(), (broken, careless, classify_timeout)).reason is FailureReason.TRANSPORT_EXCEPTION
+    )
 
 
 def test_attribution_alone_changes_no_verdict() -> None:
     exc = detail(attribute(TimeoutError(), Subject("order", "42")), {"code": 7})
 
-    assert rule(exc, CLASSIFIERS) == rule(TimeoutError(), CLASSIFIERS)
+    assert classify_error(exc, CLASSIFIERS) == classify_error(TimeoutError(), CLASSIFIERS)
 
 
 # --- budgets
@@ -220,10 +226,10 @@ def test_attribution_alone_changes_no_verdict() -> None:
 )
 def test_a_budget_that_cannot_be_is_refused_by_name(caps: dict[str, Any]) -> None:
     with pytest.raises(InvalidSetting, match=r"^MAX_(ATTEMPTS|DELAYS) is "):
-        Budget(**caps)
+        RetryLimits(**caps)
 
 
-def run_until_dead(budget: Budget, raised: Iterator[Ruling], *, runs: int) -> list[Decision]:
+def run_until_dead(budget: RetryLimits, raised: Iterator[ErrorHandling], *, runs: int) -> list[Decision]:
     """Return the decisions of a message's runs, the last of which is its death if it dies."""
     delays = 0
     decisions = []
@@ -236,21 +242,21 @@ def run_until_dead(budget: Budget, raised: Iterator[Ruling], *, runs: int) -> li
     return decisions
 
 
-def always(ruling: Ruling) -> Iterator[Ruling]:
+def always(ruling: ErrorHandling) -> Iterator[ErrorHandling]:
     while True:
         yield ruling
 
 
 @pytest.mark.parametrize("cap", [1, 2, 3, 10])
 def test_a_message_dies_at_exactly_its_capth_failing_run(cap: int) -> None:
-    decisions = run_until_dead(Budget(max_attempts=cap, max_delays=None), always(RETRY), runs=50)
+    decisions = run_until_dead(RetryLimits(max_attempts=cap, max_delays=None), always(RETRY), runs=50)
 
-    assert [decision.dead for decision in decisions] == [None] * (cap - 1) + [Cause.BUDGET_SPENT]
+    assert [decision.dead for decision in decisions] == [None] * (cap - 1) + [Cause.ATTEMPTS_EXHAUSTED]
     assert {decision.kind for decision in decisions} == {OutcomeKind.FAILURE}
 
 
 def test_without_a_limit_a_message_never_dies_of_failures_or_delays() -> None:
-    budget = Budget(max_attempts=None, max_delays=None)
+    budget = RetryLimits(max_attempts=None, max_delays=None)
 
     assert not any(decision.dead for decision in run_until_dead(budget, always(RETRY), runs=500))
     assert not any(decision.dead for decision in run_until_dead(budget, always(DELAY), runs=500))
@@ -260,7 +266,7 @@ def test_without_a_limit_a_message_never_dies_of_failures_or_delays() -> None:
 def test_delays_burn_nothing(cap: int, fails: list[bool]) -> None:
     """Whatever delays come between, exactly `cap` failing runs are allowed."""
     rulings = [RETRY if failing else DELAY for failing in fails]
-    decisions = run_until_dead(Budget(max_attempts=cap, max_delays=None), iter(rulings), runs=100)
+    decisions = run_until_dead(RetryLimits(max_attempts=cap, max_delays=None), iter(rulings), runs=100)
 
     failures = sum(decision.kind is OutcomeKind.FAILURE for decision in decisions)
     assert failures == min(cap, sum(fails))
@@ -269,34 +275,34 @@ def test_delays_burn_nothing(cap: int, fails: list[bool]) -> None:
 
 @pytest.mark.parametrize("cap", [0, 1, 3])
 def test_the_delay_after_the_last_one_allowed_is_the_death(cap: int) -> None:
-    decisions = run_until_dead(Budget(max_attempts=1, max_delays=cap), always(DELAY), runs=50)
+    decisions = run_until_dead(RetryLimits(max_attempts=1, max_delays=cap), always(DELAY), runs=50)
 
     assert [decision.kind for decision in decisions[:-1]] == [OutcomeKind.DELAYED] * cap
     assert (decisions[-1].dead, decisions[-1].kind) == (Cause.DELAY_CAP, OutcomeKind.FAILURE)
 
 
 def test_a_message_at_its_delay_cap_may_still_fail_and_be_retried() -> None:
-    decision = decide(RETRY, attempts=3, delays=2, releases=0, budget=Budget(max_attempts=2, max_delays=2))
+    decision = decide(RETRY, attempts=3, delays=2, releases=0, budget=RetryLimits(max_attempts=2, max_delays=2))
 
     assert decision.dead is None
 
 
 def test_a_delay_is_kept_as_asked() -> None:
-    decision = decide(DELAY, attempts=1, delays=0, releases=0, budget=Budget(max_attempts=1, max_delays=1))
+    decision = decide(DELAY, attempts=1, delays=0, releases=0, budget=RetryLimits(max_attempts=1, max_delays=1))
 
     assert decision == Decision(kind=OutcomeKind.DELAYED, dead=None, reason=FailureReason.UNKNOWN, delay=HOUR)
 
 
 def test_a_charge_given_back_leaves_the_budget_as_it_was() -> None:
-    budget = Budget(max_attempts=2, max_delays=None)
+    budget = RetryLimits(max_attempts=2, max_delays=None)
 
     assert decide(RETRY, attempts=2, delays=0, releases=1, budget=budget).dead is None
-    assert decide(RETRY, attempts=3, delays=0, releases=1, budget=budget).dead is Cause.BUDGET_SPENT
+    assert decide(RETRY, attempts=3, delays=0, releases=1, budget=budget).dead is Cause.ATTEMPTS_EXHAUSTED
 
 
 def test_terminal_dies_on_the_first_attempt_whatever_the_budget() -> None:
-    ruling = Ruling(verdict=Verdict.TERMINAL, reason=FailureReason.VALIDATION_ERROR)
-    decision = decide(ruling, attempts=1, delays=0, releases=0, budget=Budget(max_attempts=None, max_delays=None))
+    ruling = ErrorHandling(verdict=ErrorAction.TERMINAL, reason=FailureReason.VALIDATION_ERROR)
+    decision = decide(ruling, attempts=1, delays=0, releases=0, budget=RetryLimits(max_attempts=None, max_delays=None))
 
     assert decision == Decision(
         kind=OutcomeKind.TERMINAL, dead=Cause.TERMINAL, reason=FailureReason.VALIDATION_ERROR, delay=None
@@ -313,18 +319,18 @@ def test_terminal_dies_on_the_first_attempt_whatever_the_budget() -> None:
 def test_the_reason_of_a_spent_budget_is_the_class_if_there_is_one(
     classified: FailureReason, at_death: FailureReason
 ) -> None:
-    ruling = Ruling(verdict=Verdict.RETRY, reason=classified)
-    first, last = run_until_dead(Budget(max_attempts=2, max_delays=None), always(ruling), runs=2)
+    ruling = ErrorHandling(verdict=ErrorAction.RETRY, reason=classified)
+    first, last = run_until_dead(RetryLimits(max_attempts=2, max_delays=None), always(ruling), runs=2)
 
     assert (first.reason, last.reason) == (classified, at_death)
 
 
 def test_a_budget_is_spent_at_its_cap_and_not_before() -> None:
-    budget = Budget(max_attempts=3, max_delays=2)
+    budget = RetryLimits(max_attempts=3, max_delays=2)
 
-    assert [is_spent(count, budget) for count in (2, 3, 4)] == [False, True, True]
-    assert [delays_spent(count, budget) for count in (1, 2, 3)] == [False, True, True]
-    assert used(7, 2, 1) == 4
+    assert [is_exhausted(count, budget) for count in (2, 3, 4)] == [False, True, True]
+    assert [are_delays_exhausted(count, budget) for count in (1, 2, 3)] == [False, True, True]
+    assert attempts_used(7, 2, 1) == 4
 
 
 # --- a message's own caps
@@ -347,14 +353,14 @@ def test_a_budget_is_spent_at_its_cap_and_not_before() -> None:
 def test_a_message_cap_is_clamped_also_when_it_asks_for_no_limit(
     stored: int | None, floor: int | None, ceiling: int | None, cap: int | None
 ) -> None:
-    budget = Budget(max_attempts=10, max_delays=100).clamped(stored, None, floor, ceiling)
+    budget = RetryLimits(max_attempts=10, max_delays=100).clamped(stored, None, floor, ceiling)
 
-    assert budget == Budget(max_attempts=cap, max_delays=100)
+    assert budget == RetryLimits(max_attempts=cap, max_delays=100)
 
 
 @pytest.mark.parametrize(("stored", "cap"), [(None, 100), (-1, None), (0, 0), (7, 7)])
 def test_a_message_may_bring_its_own_delay_cap(stored: int | None, cap: int | None) -> None:
-    assert Budget(max_attempts=10, max_delays=100).clamped(None, stored, None, None).max_delays == cap
+    assert RetryLimits(max_attempts=10, max_delays=100).clamped(None, stored, None, None).max_delays == cap
 
 
 @given(
@@ -362,7 +368,7 @@ def test_a_message_may_bring_its_own_delay_cap(stored: int | None, cap: int | No
 )
 def test_no_message_gets_past_the_ceiling(stored: int | None, floor: int, above: int, default: int) -> None:
     ceiling = floor + above
-    budget = Budget(max_attempts=default, max_delays=None).clamped(stored, None, floor, ceiling)
+    budget = RetryLimits(max_attempts=default, max_delays=None).clamped(stored, None, floor, ceiling)
 
     assert budget.max_attempts is not None
     assert floor <= budget.max_attempts <= ceiling

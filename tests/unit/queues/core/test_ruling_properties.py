@@ -6,7 +6,15 @@ from itertools import pairwise
 from hypothesis import given
 from hypothesis import strategies as st
 
-from queues.core.outcomes import Classification, Delay, FailureReason, Ruling, Terminal, Verdict, rule
+from queues.core.outcomes import (
+    Classification,
+    Delay,
+    ErrorAction,
+    ErrorHandling,
+    FailureReason,
+    Terminal,
+    classify_error,
+)
 
 
 class Known(Exception):
@@ -35,14 +43,14 @@ def test_the_first_word_on_the_outermost_known_exception_is_the_ruling(chain: li
     links = [Known(str(number)) for number in range(len(chain))]
     said = {id(link): words for link, words in zip(links, chain, strict=True)}
 
-    ruling = rule(linked(links), [saying(place, said) for place in range(3)])
+    ruling = classify_error(linked(links), [saying(place, said) for place in range(3)])
 
     first = next((word for words in chain for word in words if word is not None), None)
     if first is None:
-        assert ruling == Ruling(verdict=Verdict.RETRY, reason=FailureReason.UNKNOWN)
+        assert ruling == ErrorHandling(verdict=ErrorAction.RETRY, reason=FailureReason.UNKNOWN)
     else:
-        verdict = Verdict.TERMINAL if first.permanent else Verdict.RETRY
-        assert ruling == Ruling(verdict=verdict, reason=first.reason)
+        verdict = ErrorAction.TERMINAL if first.permanent else ErrorAction.RETRY
+        assert ruling == ErrorHandling(verdict=verdict, reason=first.reason)
 
 
 def throttled(exc: BaseException) -> Classification:
@@ -53,12 +61,12 @@ def throttled(exc: BaseException) -> Classification:
 def test_a_delay_wins_over_terminal_and_terminal_over_every_class_wherever_they_stand(kinds: list[str]) -> None:
     made = {"known": Known, "terminal": lambda: Terminal("no"), "delay": lambda: Delay(7)}
 
-    ruling = rule(linked([made[kind]() for kind in kinds]), [throttled])
+    ruling = classify_error(linked([made[kind]() for kind in kinds]), [throttled])
 
     if "delay" in kinds:
-        assert ruling.verdict is Verdict.DELAY
+        assert ruling.verdict is ErrorAction.DELAY
     else:
-        assert ruling.verdict is (Verdict.TERMINAL if "terminal" in kinds else Verdict.RETRY)
+        assert ruling.verdict is (ErrorAction.TERMINAL if "terminal" in kinds else ErrorAction.RETRY)
         assert ruling.reason is FailureReason.THROTTLED
 
 
@@ -66,4 +74,4 @@ def test_a_delay_wins_over_terminal_and_terminal_over_every_class_wherever_they_
 def test_of_several_delays_the_outermost_counts(hours: list[int]) -> None:
     delays = [Delay(hour) for hour in hours]
 
-    assert rule(linked(delays), ()).delay == delays[0].by
+    assert classify_error(linked(delays), ()).delay == delays[0].by
