@@ -12,7 +12,7 @@ import structlog
 from queues.conf import conf
 from queues.core.exceptions import NotReady
 from queues.core.redaction import mask_text
-from queues.core.text import bounded
+from queues.core.text import excerpt
 from queues.store import circuits
 
 log = structlog.get_logger(__name__)
@@ -49,7 +49,7 @@ def note_failure(destination: str, failure: NotReady) -> None:
     note = _notes.setdefault(destination, _Note())
     note.failures += 1
     note.wait = failure.wait
-    note.error = bounded(mask_text(str(failure)), MAX_ERROR)
+    note.error = excerpt(mask_text(str(failure)), MAX_ERROR)
     if note.failures >= conf().circuit_failures:
         # Half of the circuit's shortest wait: the rest of a batch is over by then, and no trial has begun.
         _away_until[destination] = time.monotonic() + pause().total_seconds() / 2

@@ -9,8 +9,8 @@ from django.apps.registry import Apps
 from queues import wakeups
 from queues.conf import conf, dead_letter_store
 from queues.core import hooks as words
-from queues.core.exceptions import LetterGone
-from queues.core.hooks import Content, DeadLetter
+from queues.core.exceptions import DeadLetterPurged
+from queues.core.hooks import DeadLetter, StoredBody
 from queues.core.messages import Message
 from queues.core.registry import registry
 from queues.core.sources import INBOX
@@ -19,14 +19,14 @@ from queues.store import hooks
 
 def parse_dead_letter(message: Message) -> DeadLetter:
     """Return what the handler of a reaction gets; raises PayloadUnreadable when the message tells of no letter."""
-    return words.dead_letter_of(message, read=_read, limits=conf().payload_limits())
+    return words.parse_hook_message(message, read=_read, limits=conf().payload_limits())
 
 
-def _read(dead_letter_id: UUID) -> Content:
+def _read(dead_letter_id: UUID) -> StoredBody:
     store = dead_letter_store()
     content = store.read(dead_letter_id) if store else None
     if content is None:
-        raise LetterGone
+        raise DeadLetterPurged
     return content
 
 

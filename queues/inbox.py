@@ -61,7 +61,7 @@ def send(
 
 def send_many(new: Sequence[NewMessage]) -> list[Receipt]:
     """Send messages in one statement, all or none; receipts come in their order. Raises InvalidMessage."""
-    rows = [row_of(message) for message in new]
+    rows = [build_row(message) for message in new]
     stored = messages.insert(rows)
     if stored:
         wakeups.wake(INBOX)
@@ -75,12 +75,12 @@ def _is_new(message_id: UUID, stored: set[UUID]) -> bool:
     return is_new
 
 
-def row_of(message: NewMessage) -> messages.Row:
+def build_row(message: NewMessage) -> messages.MessageRow:
     """Return a checked message as it is stored; raises InvalidMessage."""
     validate(message)
     encoded = message.encoded(conf().payload_limits())
     handler = registry.get(message.type)
-    return messages.Row(
+    return messages.MessageRow(
         message_id=message.id or uuid7(),
         chosen_id=message.id is not None,
         message_type=message.type,

@@ -7,13 +7,13 @@ from uuid import UUID
 
 from queues import circuits, wakeups
 from queues.conf import conf
-from queues.core.exceptions import InvalidMessage, NeverReady, NotReady
-from queues.core.messages import MAX_DESTINATION, NewMessage, is_text
+from queues.core.exceptions import DestinationTimeout, InvalidMessage, NotReady
+from queues.core.messages import MAX_DESTINATION, NewMessage, is_storable_text
 from queues.core.sources import OUTBOX
-from queues.inbox import Receipt, row_of
+from queues.inbox import Receipt, build_row
 from queues.store import messages
-from queues.transports.base import Outgoing
-from queues.transports.routes import transport_to
+from queues.transports.base import OutgoingMessage
+from queues.transports.routes import get_transport
 
 
 def publish(
@@ -34,7 +34,7 @@ def publish(
     stream in order. The other arguments are those of `send`. A chosen message_id stores nothing while one of that
     id waits; once published, its receiver tells a repetition by the id. Raises InvalidMessage.
     """
-    if not is_text(destination) or not 1 <= len(destination) <= MAX_DESTINATION:
+    if not is_storable_text(destination) or not 1 <= len(destination) <= MAX_DESTINATION:
         raise InvalidMessage(f"the destination must be text of 1 to {MAX_DESTINATION} characters")
     message = NewMessage(
         type=message_type,
@@ -46,20 +46,20 @@ def publish(
         max_attempts=max_attempts,
         max_delays=max_delays,
     )
-    row = row_of(message)
+    row = build_row(message)
     is_new = messages.insert_outgoing(row, destination)
     if is_new:
         wakeups.wake(OUTBOX)
     return Receipt(message_id=row.message_id, is_new=is_new)
 
 
-def deliver(message: Outgoing) -> None:
+def deliver(message: OutgoingMessage) -> None:
     """Publish a claimed message; raises NoRoute, or what its transport raises.
 
     NotReady is noted for the destination's circuit, anything else says that it answers. A message that has waited
-    for its destination too long raises NeverReady instead.
+    for its destination too long raises DestinationTimeout instead.
     """
-    transport = transport_to(message.destination)
+    transport = get_transport(message.destination)
     destination = message.destination or ""
     try:
         circuits.refuse_if_away(destination)
@@ -70,7 +70,9 @@ def deliver(message: Outgoing) -> None:
             raise
     except NotReady as exc:
         if message.waited > timedelta(seconds=conf().transport_max_wait_seconds):
-            raise NeverReady(f"not published within {conf().transport_max_wait_seconds:,.0f} seconds: {exc}") from exc
+            raise DestinationTimeout(
+                f"not published within {conf().transport_max_wait_seconds:,.0f} seconds: {exc}"
+            ) from exc
         raise
     except Exception:
         circuits.note_success(destination)

@@ -16,7 +16,7 @@ from queues.core.outcomes import APPLIED_ALREADY, Terminal
 from queues.core.payloads import decode_payload, read_metadata
 from queues.core.registry import Projection, registry
 from queues.core.sources import PERSPECTIVES
-from queues.inbox import row_of
+from queues.inbox import build_row
 from queues.store import events
 
 
@@ -44,7 +44,7 @@ def append_event(
     version. A concurrent append to the stream is waited for. Raises VersionConflict and InvalidMessage.
     """
     _check(stream, expected_version)
-    row = row_of(NewMessage(type=event_type, payload=data, headers=headers or {}, stream=stream, id=event_id))
+    row = build_row(NewMessage(type=event_type, payload=data, headers=headers or {}, stream=stream, id=event_id))
     result, version = events.append(row, expected_version)
     if result == "conflict" and expected_version is not None:
         raise VersionConflict(stream, expected_version, version)

@@ -15,19 +15,19 @@ from kombu.exceptions import OperationalError as BrokerError
 from queues import heartbeat, hooks, wakeups
 from queues.conf import conf, dead_letter_store
 from queues.core.backoff import backoff
-from queues.core.dead_letters import Unreceivable
+from queues.core.dead_letters import RejectedMessage
 from queues.core.exceptions import InvalidMessage
-from queues.core.failures.classifiers import is_away
+from queues.core.failures.classifiers import is_unavailable
 from queues.core.failures.failure import Failure
-from queues.core.messages import MAX_TYPE, NewMessage, stream_uuid
-from queues.core.payloads import stub_of
+from queues.core.messages import MAX_NAME_LENGTH, NewMessage, stream_uuid
+from queues.core.payloads import build_placeholder
 from queues.core.sources import INBOX
-from queues.core.text import bounded
-from queues.inbox import row_of
+from queues.core.text import excerpt
+from queues.inbox import build_row
 from queues.store import messages
 from queues.transports import incoming
 from queues.transports.consumers import QUIET_SECONDS, Consumer, open_consumer
-from queues.transports.incoming import Arrival
+from queues.transports.incoming import IncomingMessage
 from queues.transports.kombu import default_url
 
 log = structlog.get_logger(__name__)
@@ -78,8 +78,8 @@ def _receive(url: str, queue: str, stop: threading.Event, until_empty: bool, sto
         consumer.close()
 
 
-def _take(consumer: Consumer, batch: Sequence[Arrival], queue: str, stored: Stored) -> None:
-    done = store(batch, queue)
+def _take(consumer: Consumer, batch: Sequence[IncomingMessage], queue: str, stored: Stored) -> None:
+    done = store_batch(batch, queue)
     consumer.acknowledge(batch)
     stored.update(done)
     log.info("received", queue=queue, **done)
@@ -87,7 +87,7 @@ def _take(consumer: Consumer, batch: Sequence[Arrival], queue: str, stored: Stor
 
 def _is_away(exc: Exception) -> bool:
     """Say whether the broker or the database is out of reach, which passes."""
-    return isinstance(exc, OSError | BrokerError | OperationalError | InterfaceError) or is_away(exc)
+    return isinstance(exc, OSError | BrokerError | OperationalError | InterfaceError) or is_unavailable(exc)
 
 
 def _wait(failures: int) -> float:
@@ -101,7 +101,7 @@ def _wait(failures: int) -> float:
     return wait.total_seconds()
 
 
-def store(batch: Sequence[Arrival], queue: str) -> Stored:
+def store_batch(batch: Sequence[IncomingMessage], queue: str) -> Stored:
     """Store arrivals in one transaction; those that no inbox can take go to the dead letters.
 
     What the database refuses is found by storing each for itself.
@@ -111,16 +111,16 @@ def store(batch: Sequence[Arrival], queue: str) -> Stored:
     except (DataError, IntegrityError) as exc:
         if len(batch) == 1:
             return _keep([_unreceivable(batch[0], queue, f"the database refused it: {exc}")])
-        return sum((store([arrival], queue) for arrival in batch), Stored())
+        return sum((store_batch([arrival], queue) for arrival in batch), Stored())
 
 
 @transaction.atomic
-def _store(batch: Sequence[Arrival], queue: str) -> Stored:
-    good: list[messages.Row] = []
-    bad: list[Unreceivable] = []
+def _store(batch: Sequence[IncomingMessage], queue: str) -> Stored:
+    good: list[messages.MessageRow] = []
+    bad: list[RejectedMessage] = []
     for arrival in batch:
         try:
-            good.append(row_of(incoming.message_of(arrival, limits=conf().payload_limits())))
+            good.append(build_row(incoming.message_of(arrival, limits=conf().payload_limits())))
         except InvalidMessage as exc:
             bad.append(_unreceivable(arrival, queue, exc.reason))
         except (ValueError, TypeError, RecursionError) as exc:  # whatever it holds, it must not stop those behind it
@@ -133,7 +133,7 @@ def _store(batch: Sequence[Arrival], queue: str) -> Stored:
 
 
 @transaction.atomic
-def _keep(bad: Sequence[Unreceivable]) -> Stored:
+def _keep(bad: Sequence[RejectedMessage]) -> Stored:
     """Keep what cannot be received, each once; without a store of dead letters the inbox keeps it, undecoded."""
     fresh = messages.remember([one.message_id for one in bad])
     new = list({one.message_id: one for one in bad if one.message_id in fresh}.values())
@@ -148,16 +148,16 @@ def _keep(bad: Sequence[Unreceivable]) -> Stored:
     return +Stored({"unreadable": len(new), "seen_before": len(bad) - len(new)})
 
 
-def _unreceivable(arrival: Arrival, queue: str, reason: str) -> Unreceivable:
+def _unreceivable(arrival: IncomingMessage, queue: str, reason: str) -> RejectedMessage:
     partition = incoming.stream_of(arrival)
     metadata = {"headers": incoming.storable_headers(arrival), **({"stream": partition} if partition else {})}
-    return Unreceivable(
+    return RejectedMessage(
         message_id=incoming.id_of(arrival) or incoming.id_by_content(arrival, queue),
-        message_type=bounded(incoming.type_of(arrival) or UNTYPED, MAX_TYPE - 100),
+        message_type=excerpt(incoming.type_of(arrival) or UNTYPED, MAX_NAME_LENGTH - 100),
         queue=queue,
         stream_id=stream_uuid(partition),
         body=arrival.body,
-        shown=stub_of(arrival.body),
+        shown=build_placeholder(arrival.body),
         metadata=json.dumps(metadata),
         failure=Failure(message=f"The message cannot be received: {reason}"),
         instance_id=heartbeat.get_instance().id,
@@ -165,8 +165,8 @@ def _unreceivable(arrival: Arrival, queue: str, reason: str) -> Unreceivable:
     )
 
 
-def _undecoded(one: Unreceivable) -> messages.Row:
-    row = row_of(NewMessage(type=one.message_type, payload=None))
+def _undecoded(one: RejectedMessage) -> messages.MessageRow:
+    row = build_row(NewMessage(type=one.message_type, payload=None))
     return replace(
         row,
         message_id=one.message_id,

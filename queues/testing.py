@@ -10,7 +10,7 @@ from uuid_utils.compat import uuid7
 from queues.conf import conf
 from queues.core.exceptions import QueuesError
 from queues.core.failures.failure import Failure
-from queues.core.hooks import Content, dead_letter_of, reaction_type
+from queues.core.hooks import StoredBody, get_hook_type, parse_hook_message
 from queues.core.messages import Message, MessageMeta, stream_uuid
 from queues.core.outcomes import Cause, FailureReason
 from queues.core.payloads import decode_payload, encode_payload
@@ -82,7 +82,7 @@ def run_hook(
 
     failure None: nothing was recorded. attempts, delays: of the reaction itself. Raises what it raises, and NoHandler.
     """
-    handler = registry.get(reaction_type(message_type))
+    handler = registry.get(get_hook_type(message_type))
     if handler is None or handler.hook_for is None:
         raise NoHandler(f"nothing reacts to deaths of {message_type}")
     told = {
@@ -94,7 +94,7 @@ def run_hook(
     }
     message = _message(handler, INBOX, handler.type, told, attempts=attempts, delays=delays)
     body = _content(payload, headers or {})
-    return handler.function(dead_letter_of(message, read=lambda _: body, limits=conf().payload_limits()))
+    return handler.function(parse_hook_message(message, read=lambda _: body, limits=conf().payload_limits()))
 
 
 def _a_death(message_type: str) -> dict[str, Any]:
@@ -109,10 +109,12 @@ def _a_death(message_type: str) -> dict[str, Any]:
     }
 
 
-def _content(payload: Any, headers: Mapping[str, str]) -> Content:
+def _content(payload: Any, headers: Mapping[str, str]) -> StoredBody:
     """Return a message's content as it is stored."""
     encoded = encode_payload(payload, limits=conf().payload_limits())
-    return Content(event_data=encoded.json, metadata=json.dumps({"headers": dict(headers)}), envelope_raw=encoded.raw)
+    return StoredBody(
+        event_data=encoded.json, metadata=json.dumps({"headers": dict(headers)}), envelope_raw=encoded.raw
+    )
 
 
 def _message(

@@ -20,7 +20,7 @@ from deadletters.models import DeadLetter, DeadLetterDeath, Disposition, Recover
 from queues.admin.base import MAX_LINE, masked, table
 from queues.core.outcomes import FailureReason
 from queues.core.redaction import mask_text
-from queues.core.text import cut
+from queues.core.text import truncate
 
 HEAVY = ("envelope", "envelope_raw", "metadata", "source_row", "failure_detail", "error_text")
 """What is never read here; bodies and errors are masked on the letter's page, which the admin links to."""
@@ -160,4 +160,4 @@ def page_of(name: str, obj: Model | None) -> str | None:
 def notes(of: Any) -> str:
     """Return the newest of a letter's or a group's notes as a table."""
     rows = of.order_by("-written_at", "-id").values_list("written_at", "author", "text")[:MAX_ROWS]
-    return table(("at", "by", "text"), [(at, by, mask_text(cut(text, MAX_LINE * 4))) for at, by, text in rows])
+    return table(("at", "by", "text"), [(at, by, mask_text(truncate(text, MAX_LINE * 4))) for at, by, text in rows])

@@ -12,7 +12,7 @@ from deadletters.core.stored import retold
 from deadletters.models import Disposition, GroupState, OperatorAction, RecoveryStatus
 from deadletters.parsing.masked_json import written
 from queues.core.redaction import MASK, is_secret, mask
-from queues.core.text import cut
+from queues.core.text import truncate
 
 _NAMES = {
     "operator_disposition": gettext_noop("decision"),
@@ -49,7 +49,7 @@ def _value(key: str, values: Mapping[str, Any]) -> str | None:
     if key not in values:
         return None
     value = MASK if is_secret(key) else mask(values[key])
-    return cut(written(value), MAX_VALUE) if isinstance(value, dict | list) else _shown(key, value)
+    return truncate(written(value), MAX_VALUE) if isinstance(value, dict | list) else _shown(key, value)
 
 
 def describe(action: OperatorAction) -> str:

@@ -6,7 +6,7 @@ from typing import Any
 from uuid import UUID
 
 from deadletters.models import OperatorAction
-from queues.core.text import storable
+from queues.core.text import make_storable
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -40,5 +40,5 @@ def record(
         message_id=message_id,
         before=before,
         after=after,
-        reason=storable(reason),
+        reason=make_storable(reason),
     )

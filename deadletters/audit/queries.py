@@ -16,7 +16,7 @@ from deadletters.filters import SOURCES, ActionFilter, NumberedCursor
 from deadletters.models import DeadLetter, FailureGroup, OperatorAction, RecoveryRun
 from deadletters.models.activity import NAME_PREFIX
 from deadletters.parsing.masked_json import MAX_DEPTH
-from queues.core.payloads import depth_of
+from queues.core.payloads import measure_depth
 
 COUNT_CAP = 10_000
 SEARCHED = 50_000
@@ -203,7 +203,7 @@ def _row(action: OperatorAction) -> Row:
 
 
 def _parsed(text: str | None) -> Any:
-    if text is None or len(text) > MAX_VALUES or depth_of(text) > MAX_DEPTH:
+    if text is None or len(text) > MAX_VALUES or measure_depth(text) > MAX_DEPTH:
         return None
     return json.loads(text)
 

@@ -14,8 +14,8 @@ from deadletters.core import wakeups
 from deadletters.models import DeadLetter, RecoveryStatus
 from deadletters.parsing.fingerprints import fingerprint
 from queues.conf import conf
-from queues.core.dead_letters import Death, Settlement, Unreceivable
-from queues.core.hooks import Content
+from queues.core.dead_letters import FailedMessage, RecoveryAttempt, RejectedMessage
+from queues.core.hooks import StoredBody
 from queues.core.outcomes import Cause, FailureReason, OutcomeKind
 from queues.core.sources import PERSPECTIVES
 
@@ -35,7 +35,7 @@ class Store:
             letters = DeadLetter.objects.filter(dead_letter_id__in=dead_letter_ids).order_by("dead_letter_id")
             list(letters.select_for_update().values_list("dead_letter_id", flat=True))
 
-    def move(self, deaths: Sequence[Death]) -> Mapping[UUID, UUID]:
+    def move(self, deaths: Sequence[FailedMessage]) -> Mapping[UUID, UUID]:
         """Move messages of one source and claim; return source id to letter id of those that were moved.
 
         Raises ValueError without the name of a source or of the build.
@@ -55,7 +55,7 @@ class Store:
             wakeups.wake()  # a recovery came to nothing
         return moved
 
-    def settle(self, settlements: Sequence[Settlement]) -> None:
+    def settle(self, settlements: Sequence[RecoveryAttempt]) -> None:
         """Mark the letters of handled messages recovered; a delayed one stays recovering, and its run waits for it."""
         handled = [item for item in settlements if item.outcome is OutcomeKind.SUCCESS]
         put_off = [item for item in settlements if item.outcome is OutcomeKind.DELAYED]
@@ -74,7 +74,7 @@ class Store:
         letters = letters.filter(source_table=PERSPECTIVES).exclude(recovery_status=RecoveryStatus.RECOVERED)
         return {UUID(event) for event in letters.values_list(KT("source_row__event_id"), flat=True) if event}
 
-    def read(self, dead_letter_id: UUID) -> Content | None:
+    def read(self, dead_letter_id: UUID) -> StoredBody | None:
         """Return the body of the letter's message as it is kept now, the current letter's if it was superseded."""
         with connection.cursor() as cursor:
             cursor.execute(_READ, [dead_letter_id])
@@ -82,9 +82,9 @@ class Store:
         if row is None:
             return None
         event_data, metadata, raw = row
-        return Content(event_data=event_data, metadata=metadata, envelope_raw=None if raw is None else bytes(raw))
+        return StoredBody(event_data=event_data, metadata=metadata, envelope_raw=None if raw is None else bytes(raw))
 
-    def keep(self, unreceivable: Sequence[Unreceivable]) -> None:
+    def keep(self, unreceivable: Sequence[RejectedMessage]) -> None:
         """Write a letter with the source `broker` for each, unless there is one of its id."""
         if not unreceivable:
             return
@@ -112,7 +112,7 @@ def _call(function: str, *arguments: Any) -> int:
         return int(cursor.fetchone()[0])
 
 
-def _delay(item: Settlement) -> dict[str, Any]:
+def _delay(item: RecoveryAttempt) -> dict[str, Any]:
     due_in = item.due_in or timedelta(0)
     return {"dead_letter_id": str(item.dead_letter_id), "due_in_ms": round(due_in / timedelta(milliseconds=1))}
 
@@ -141,7 +141,7 @@ def move_by_hand(source: str, source_id: UUID, *, reason: int | None, error: str
         return None if row is None else row[0]
 
 
-def _move(death: Death) -> dict[str, Any]:
+def _move(death: FailedMessage) -> dict[str, Any]:
     text = death.failure.text if death.failure else None
     known = fingerprint(text, cause=death.cause, reason=death.reason)
     return {
@@ -159,7 +159,7 @@ def _move(death: Death) -> dict[str, Any]:
     }
 
 
-def _letter(one: Unreceivable) -> dict[str, Any]:
+def _letter(one: RejectedMessage) -> dict[str, Any]:
     reason = FailureReason.SERIALIZATION_ERROR
     known = fingerprint(one.failure.text, cause=Cause.UNREADABLE, reason=reason)
     return {

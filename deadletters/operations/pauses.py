@@ -15,7 +15,7 @@ from deadletters.core.exceptions import AlreadyPaused, BadChange, NoSuchDestinat
 from deadletters.letters.services import changes as values
 from queues import wakeups
 from queues.core.sources import PERSPECTIVES, SOURCES, Queue
-from queues.core.text import storable
+from queues.core.text import make_storable
 from queues.models import CircuitState, Destination, PauseKind, PerspectiveSubscription, Source, SourcePause
 from queues.store import controls
 
@@ -126,7 +126,7 @@ def check_pause(*, source: str | None, kind: str | None, value: str | None, unti
     named = (value or "").strip()
     if (kind == PauseKind.SOURCE) == bool(named):
         raise BadChange("value", _("must be empty for a whole source") if named else _("must name what is paused"))
-    if named != storable(named) or len(named) > MAX_VALUE:
+    if named != make_storable(named) or len(named) > MAX_VALUE:
         raise BadChange("value", _("must be text of at most %(most)s characters") % {"most": f"{MAX_VALUE:,}"})
     _check_until(until)
 
@@ -137,7 +137,7 @@ def _check_until(until: datetime | None) -> None:
 
 
 def _reason(reason: str) -> str:
-    return " ".join(storable(reason).split())[:MAX_REASON]
+    return " ".join(make_storable(reason).split())[:MAX_REASON]
 
 
 def _queues_of(ended: SourcePause) -> list[str]:

@@ -17,7 +17,7 @@ from deadletters.operations.queries.messages import WORK, handler_of
 from queues import hooks, wakeups
 from queues.core.registry import AfterDeath
 from queues.core.sources import Queue
-from queues.core.text import storable
+from queues.core.text import make_storable
 from queues.models import Source, Stream
 from queues.store import controls
 from queues.store.controls import RunNowResult, StopResult
@@ -151,4 +151,4 @@ def _record(
 
 
 def _reason(reason: str) -> str:
-    return storable(reason.replace("\r\n", "\n").strip())[:MAX_REASON]
+    return make_storable(reason.replace("\r\n", "\n").strip())[:MAX_REASON]

@@ -14,7 +14,7 @@ from deadletters.core.exceptions import BadChange
 from deadletters.core.language import gettext as _
 from deadletters.core.language import ngettext
 from deadletters.parsing.masked_json import Verbatim
-from queues.core.payloads import is_deeper
+from queues.core.payloads import exceeds_depth
 from queues.core.redaction import MASK, is_secret, mask_text
 
 MAX_DEPTH = 150
@@ -52,7 +52,7 @@ class Line:
 
 def parse(text: str, max_depth: int = MAX_DEPTH) -> Any:
     """Read a JSON text; raises BadChange that says where it is none."""
-    if is_deeper(text, max_depth):
+    if exceeds_depth(text, max_depth):
         raise BadChange("payload", _("nests deeper than %(most)s levels") % {"most": max_depth})
     if text.startswith("\ufeff"):
         raise BadChange("payload", _("begins with a byte order mark; leave it out"))

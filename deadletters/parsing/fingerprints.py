@@ -12,7 +12,7 @@ from itertools import islice
 
 from deadletters.parsing.normalize import template_of
 from queues.core.outcomes import FailureReason
-from queues.core.text import visible
+from queues.core.text import escape_controls
 
 VERSION = 2
 
@@ -141,7 +141,7 @@ def _readable(text: str) -> str:
     half = MAX_TEXT // 2
     if len(text) > MAX_TEXT:
         text = f"{text[:half]}\n… (cut, {len(text):,} characters) …\n{text[-half:]}"
-    return visible(text).replace("\r\n", "\n").strip("\n")
+    return escape_controls(text).replace("\r\n", "\n").strip("\n")
 
 
 def _cause_title(cause: str, reason: int) -> str:
@@ -149,7 +149,7 @@ def _cause_title(cause: str, reason: int) -> str:
         name = FailureReason(reason).name.replace("_", " ").lower()
     except ValueError:
         name = f"reason {reason}"
-    said = " ".join(visible(cause).replace("_", " ").split()) or "no cause"
+    said = " ".join(escape_controls(cause).replace("_", " ").split()) or "no cause"
     return f"{said[:1].upper()}{said[1:]}, {name}"[:MAX_TITLE]
 
 

@@ -6,9 +6,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from queues.core.payloads import MARK, depth_of
+from queues.core.payloads import PLACEHOLDER_KEY, measure_depth
 from queues.core.redaction import MASK, is_secret, mask, mask_text
-from queues.core.text import cut
+from queues.core.text import truncate
 
 MAX_DEPTH = 150
 """Levels of a JSON text that is parsed; payloads that handlers get nest less deep."""
@@ -32,11 +32,11 @@ def masked_json(text: str, key: str | None = None, *, max_characters: int) -> Ve
 
     Of one that is too long or too deep only the beginning, as {MARK: what was cut, "begins": text}.
     """
-    depth = depth_of(text) if len(text) <= max_characters else 0
+    depth = measure_depth(text) if len(text) <= max_characters else 0
     if len(text) > max_characters or depth > MAX_DEPTH:
         levels = f", {depth:,} levels" if depth else ""
         said = f"cut: {len(text):,} characters{levels}"
-        return Verbatim(written({MARK: said, "begins": masked_head(text, MAX_HEAD)}))
+        return Verbatim(written({PLACEHOLDER_KEY: said, "begins": masked_head(text, MAX_HEAD)}))
     value = json.loads(text, parse_int=Verbatim, parse_float=Verbatim)
     if key is not None and isinstance(value, dict):
         value = value.get(key, value)
@@ -57,7 +57,7 @@ def written(value: Any) -> str:
 
 def masked_head(text: str, limit: int) -> str:
     """Mask the beginning of a JSON text without parsing it; it ends before the first branch below a secret key."""
-    head = cut(text, limit)
+    head = truncate(text, limit)
     for branch in _SECRET_BRANCH.finditer(head):
         if is_secret(branch[1]):
             return mask_text(head[: branch.end(1) + 1]) + f": {MASK} …"

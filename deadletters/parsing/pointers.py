@@ -6,7 +6,7 @@ from typing import Any
 from deadletters.core.exceptions import BadChange
 from deadletters.core.language import gettext as _
 from deadletters.parsing.masked_json import MAX_DEPTH, Verbatim, written
-from queues.core.payloads import depth_of
+from queues.core.payloads import measure_depth
 from queues.core.redaction import is_secret, mask_text
 
 MAX_POINTER = 500
@@ -48,7 +48,7 @@ def _step(value: Any, name: str) -> Any:
 
 
 def _parsed(text: str) -> Any:
-    if depth_of(text) > MAX_DEPTH:
+    if measure_depth(text) > MAX_DEPTH:
         raise BadChange("field", _("is in a payload that nests too deep to be read; download it"))
     try:
         return json.loads(text, parse_int=Verbatim, parse_float=Verbatim, parse_constant=Verbatim)

@@ -28,7 +28,7 @@ from deadletters.recovery import store as writing
 from deadletters.recovery.dispatcher import dispatch_run
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import preview, runs
-from queues.core.text import storable
+from queues.core.text import make_storable
 
 CONFIRM_ABOVE = 100
 """Letters above which their number must be said to start a run."""
@@ -110,7 +110,7 @@ def _make(*, kind: RunKind, scope: Scope, plan: Plan, by: Actor, reason: str, **
         plan=plan.as_json(),
         actor=by.name,
         actor_id=by.id,
-        reason=storable(reason)[:MAX_REASON],
+        reason=make_storable(reason)[:MAX_REASON],
         **columns,
     )
 
@@ -135,7 +135,7 @@ def start(
         raise BadPlan("count", _("must be the number of letters to send, %(to_send)s") % {"to_send": f"{to_send:,}"})
     if count is None and to_send > CONFIRM_ABOVE:
         raise BadPlan("count", _("must be given for more than %(most)s letters") % {"most": CONFIRM_ABOVE})
-    reason = storable(reason)[:MAX_REASON] or run.reason
+    reason = make_storable(reason)[:MAX_REASON] or run.reason
     writing.change(run_id, plan=plan.as_json(), starts_at=plan.starts_at or Now(), reason=reason)
     _note(by, run, "run_start", {"plan": plan.as_json(), "letters": to_send, **_to_skip(run_id, plan)}, reason)
 

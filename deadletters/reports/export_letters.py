@@ -29,7 +29,7 @@ from deadletters.parsing.masked_json import masked_json, written
 from deadletters.reports import export_queries as reads
 from deadletters.reports.export_queries import Exported, StoredPayload
 from queues.core.redaction import mask_text
-from queues.core.text import visible
+from queues.core.text import escape_controls
 
 MAX_LETTERS = 100_000
 """Letters of one export of the list."""
@@ -221,7 +221,7 @@ def csv_cell(value: Any) -> Any:
         value = "\n".join(value)
     if not isinstance(value, str):
         return "" if value is None else value
-    text = visible(value)
+    text = escape_controls(value)
     return f"'{text}" if text.startswith(_FORMULA) else text
 
 

@@ -21,7 +21,7 @@ from deadletters.core.language import english
 from deadletters.filters import LetterFilter
 from deadletters.models import SavedView
 from queues.core.redaction import mask_text
-from queues.core.text import storable
+from queues.core.text import make_storable
 
 PAGE = "letters"
 MAX_VIEWS = 50
@@ -169,7 +169,7 @@ def _filters(query: str) -> LetterFilter:
 
 
 def _name(name: str) -> str:
-    kept = " ".join(storable(name).split())
+    kept = " ".join(make_storable(name).split())
     if not kept:
         raise BadView(_("A view needs a name."))
     if len(kept) > MAX_NAME:

@@ -5,7 +5,7 @@ from django import template
 from deadletters.audit import descriptions
 from deadletters.models import OperatorAction
 from queues.core.redaction import mask_text
-from queues.core.text import visible
+from queues.core.text import escape_controls
 
 register = template.Library()
 
@@ -13,4 +13,4 @@ register = template.Library()
 @register.filter
 def said(action: OperatorAction) -> str:
     """Say an action in a line."""
-    return visible(mask_text(descriptions.describe(action)))
+    return escape_controls(mask_text(descriptions.describe(action)))

@@ -34,7 +34,7 @@ from deadletters.parsing.tracebacks import Relation, Step, steps_of
 from deadletters.templatetags import trees
 from deadletters.templatetags.markup import fill
 from queues.core.redaction import mask_text
-from queues.core.text import cut, visible
+from queues.core.text import escape_controls, truncate
 from queues.models import Source
 
 register = template.Library()
@@ -173,7 +173,7 @@ def without_module(line: str) -> str:
 @register.filter
 def masked(text: str | None) -> str:
     """Return a text with secrets masked, cut where it is longer than any that a page shows."""
-    return mask_text(cut(text or "", MAX_ERROR))
+    return mask_text(truncate(text or "", MAX_ERROR))
 
 
 @register.filter
@@ -182,7 +182,7 @@ def name(text: str) -> str:
 
     One of blanks alone is in quotes: nothing of it could be seen, or clicked.
     """
-    shown = mask_text(visible(cut(text, MAX_NAME)))
+    shown = mask_text(escape_controls(truncate(text, MAX_NAME)))
     return f'"{shown}"' if text.isspace() else shown
 
 
@@ -194,7 +194,7 @@ def short(text: str, limit: int) -> str:
 @register.filter
 def error_steps(text: str | None) -> Sequence[Step]:
     """Return an error text as the exceptions of its chain: messages, own frames, folded library frames."""
-    return steps_of(visible(masked(text)), conf().own_code)
+    return steps_of(escape_controls(masked(text)), conf().own_code)
 
 
 _RELATIONS = {

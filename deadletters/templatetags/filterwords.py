@@ -10,7 +10,7 @@ from deadletters.groups.queries.filternames import Named
 from deadletters.models import FailureGroup, RecoveryRun
 from deadletters.templatetags.deadletters import group_title, name, short
 from deadletters.templatetags.runs import run_title
-from queues.core.text import visible
+from queues.core.text import escape_controls
 
 register = template.Library()
 
@@ -45,7 +45,7 @@ def _names(filters: ListFilter, named: Mapping[str, Named] | None) -> Mapping[st
 
 def _name(key: str, value: str, one: Named) -> str:
     if isinstance(one, FailureGroup):
-        title = f"“{short(visible(group_title(one)), MAX_TITLE)}”"
+        title = f"“{short(escape_controls(group_title(one)), MAX_TITLE)}”"
         return f"{value}, {title}" if key == "fingerprint" else title
     if isinstance(one, RecoveryRun):
         return f"“{short(run_title(one, None), MAX_TITLE)}”"

@@ -21,7 +21,7 @@ from deadletters.recovery.progress import meter as draw_meter
 from deadletters.templatetags.deadletters import MAX_NAME, group_title, icon, masked, short, thousands
 from deadletters.templatetags.deadletters import name as name_for_people
 from deadletters.templatetags.markup import fill, fill_each
-from queues.core.text import cut, visible
+from queues.core.text import escape_controls, truncate
 
 register = template.Library()
 
@@ -130,14 +130,16 @@ def run_title(run: RecoveryRun, group: FailureGroup | None) -> str:
     """Say what a run is asked to bring back, with the title of its group where that is known, else its id."""
     words = retold(masked(run.scope_words))
     if not group:
-        return visible(cut(words, MAX_NAME))
+        return escape_controls(truncate(words, MAX_NAME))
     title = f"“{short(group_title(group), MAX_TITLE)}”"
     if run.group_id is None:
         fingerprint = fingerprint_in(run.scope)
-        return visible(cut(words.replace(fingerprint, f"{fingerprint}, {title}") if fingerprint else words, MAX_NAME))
+        return escape_controls(
+            truncate(words.replace(fingerprint, f"{fingerprint}, {title}") if fingerprint else words, MAX_NAME)
+        )
     for written in (str(run.group_id), run.group_id.hex):
         words = words.replace(written, title)
-    return visible(cut(words, MAX_NAME))
+    return escape_controls(truncate(words, MAX_NAME))
 
 
 @register.simple_tag

@@ -11,9 +11,9 @@ from django.utils.translation import gettext as _
 from deadletters.parsing.masked_json import masked_head
 from deadletters.parsing.pointers import MAX_POINTER, pointer_to
 from deadletters.templatetags.markup import fill, fill_each
-from queues.core.payloads import depth_of
+from queues.core.payloads import measure_depth
 from queues.core.redaction import MASK, is_secret, mask_text
-from queues.core.text import cut, text_of
+from queues.core.text import safe_str, truncate
 
 MAX_CHARACTERS = 256 * 1024
 MAX_DEPTH = 60
@@ -50,7 +50,7 @@ def render(text: str, key: str | None = None) -> SafeString:
 
 def draw(text: str, key: str | None = None) -> Drawn:
     """Render the same, and say what of it is masked."""
-    depth = depth_of(text)
+    depth = measure_depth(text)
     if len(text) > MAX_CHARACTERS or depth > MAX_DEPTH:
         return Drawn(html=_as_text(text, depth))
     value = _parse(text)
@@ -63,7 +63,7 @@ def draw(text: str, key: str | None = None) -> Drawn:
 def headers(metadata: str) -> Sequence[tuple[str, str]]:
     """Return the headers in a message's metadata, secrets masked."""
     pairs = list(_headers(metadata).items())[:MAX_CHILDREN]
-    return [(name, MASK if is_secret(name) else mask_text(text_of(given))) for name, given in pairs]
+    return [(name, MASK if is_secret(name) else mask_text(safe_str(given))) for name, given in pairs]
 
 
 def masked_headers(metadata: str) -> Sequence[str]:
@@ -74,7 +74,7 @@ def masked_headers(metadata: str) -> Sequence[str]:
 
 
 def _headers(metadata: str) -> dict[str, Any]:
-    if len(metadata) > MAX_CHARACTERS or depth_of(metadata) > MAX_DEPTH:
+    if len(metadata) > MAX_CHARACTERS or measure_depth(metadata) > MAX_DEPTH:
         return {}
     value = _parse(metadata)
     found = value.get("headers") if isinstance(value, dict) else None
@@ -114,7 +114,7 @@ class _Tree:
 
     def _members(self, value: dict[str, Any], depth: int, place: str) -> Iterator[SafeString]:
         for name, child in value.items():
-            label = fill('<span class="key">{}</span>: ', cut(name, 200))
+            label = fill('<span class="key">{}</span>: ', truncate(name, 200))
             here = pointer_to(place, name)
             if is_secret(name):
                 self._note(here)
@@ -155,8 +155,8 @@ def _mask() -> SafeString:
 
 def _leaf(value: Any) -> SafeString:
     if isinstance(value, Digits):
-        return fill('<span class="number">{}</span>', cut(value, MAX_TEXT))
+        return fill('<span class="number">{}</span>', truncate(value, MAX_TEXT))
     if isinstance(value, str):
-        shown = json.dumps(mask_text(cut(value, MAX_TEXT)), ensure_ascii=False)
+        shown = json.dumps(mask_text(truncate(value, MAX_TEXT)), ensure_ascii=False)
         return fill('<span class="string">{}</span>', shown)
     return fill('<span class="word">{}</span>', json.dumps(value))

@@ -15,7 +15,7 @@ from django.utils.safestring import SafeString
 
 from queues.admin.bounds import BoundedChangeList, CappedPaginator
 from queues.core.redaction import mask, mask_text
-from queues.core.text import cut
+from queues.core.text import truncate
 
 MAX_TEXT = 4_000
 """Characters of a text that are shown."""
@@ -123,7 +123,7 @@ def masked(name: str, label: str = "", *, limit: int = MAX_TEXT) -> Any:
     @admin.display(description=label or name.replace("_", " "))
     def shown(row: Any) -> str:
         text = getattr(row, name)
-        return EMPTY if text is None else mask_text(cut(text, limit))
+        return EMPTY if text is None else mask_text(truncate(text, limit))
 
     return shown
 
@@ -134,7 +134,7 @@ def masked_json(name: str, label: str = "") -> Any:
     @admin.display(description=label or name.replace("_", " "))
     def shown(row: Any) -> str:
         value = getattr(row, name)
-        return EMPTY if value is None else cut(json.dumps(mask(value), ensure_ascii=False), MAX_TEXT)
+        return EMPTY if value is None else truncate(json.dumps(mask(value), ensure_ascii=False), MAX_TEXT)
 
     return shown
 

@@ -9,7 +9,7 @@ from django.http import HttpRequest
 
 from queues.admin.base import MAX_LINE, MAX_TEXT, ReadOnlyAdmin, masked, table
 from queues.core.redaction import mask_text
-from queues.core.text import cut
+from queues.core.text import truncate
 from queues.models import (
     Arrival,
     DeadLetterSubscription,
@@ -34,7 +34,7 @@ def cursor_table(rows: QuerySet[PerspectiveCursor]) -> str:
     found = rows.order_by("stream_id", "perspective_name").values_list(*columns)[:MAX_ROWS]
     return table(
         ("perspective", "version", "last event", "at", "error"),
-        [(*rest, mask_text(cut(error or "", MAX_LINE))) for *rest, error in found],
+        [(*rest, mask_text(truncate(error or "", MAX_LINE))) for *rest, error in found],
     )
 
 
@@ -90,7 +90,7 @@ class ServiceInstanceAdmin(ReadOnlyAdmin):
     def tells(self, instance: ServiceInstance) -> str:
         """Return the instance's metadata as text, which a foreign writer may nest deeper than Python parses."""
         told = ServiceInstance.objects.filter(pk=instance.pk).values_list(Cast("metadata", TextField()), flat=True)
-        return mask_text(cut(told.first() or "", MAX_TEXT))
+        return mask_text(truncate(told.first() or "", MAX_TEXT))
 
 
 @admin.register(Arrival)

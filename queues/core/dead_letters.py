@@ -7,12 +7,12 @@ from typing import Protocol
 from uuid import UUID
 
 from queues.core.failures.failure import Failure
-from queues.core.hooks import Content
+from queues.core.hooks import StoredBody
 from queues.core.outcomes import Cause, FailureReason, OutcomeKind
 
 
 @dataclass(frozen=True, kw_only=True)
-class Death:
+class FailedMessage:
     """One message to move. `failure` None: no reason was ever recorded, which is not an empty one.
 
     `last_reported`: the last failure reported by an earlier run, beside a lost worker's. `holds`: its stream waits
@@ -33,7 +33,7 @@ class Death:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Settlement:
+class RecoveryAttempt:
     """What a recovered message's run came to; `due_in` is set for a delay.
 
     `skipped`: it succeeded because its effect was there already, and nothing was done.
@@ -46,7 +46,7 @@ class Settlement:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Unreceivable:
+class RejectedMessage:
     """One message of a broker's queue that no inbox can take: its exact bytes, what is shown of them, and why.
 
     `shown` and `metadata` are JSON.
@@ -70,11 +70,11 @@ class DeadLetterStore(Protocol):
     def lock(self, dead_letter_ids: Sequence[UUID]) -> None:
         """Lock these letters, in order of id: letters come first in the lock order."""
 
-    def move(self, deaths: Sequence[Death]) -> Mapping[UUID, UUID]:
+    def move(self, deaths: Sequence[FailedMessage]) -> Mapping[UUID, UUID]:
         """Move messages of one source and claim; return source id to letter id of those that were moved."""
         ...
 
-    def settle(self, settlements: Sequence[Settlement]) -> None:
+    def settle(self, settlements: Sequence[RecoveryAttempt]) -> None:
         """Write the verdicts of recovered messages."""
 
     def dead_events(self, perspective: str, stream_id: UUID) -> set[UUID]:
@@ -85,9 +85,9 @@ class DeadLetterStore(Protocol):
         """Return which of these messages have a letter that is not recovered."""
         ...
 
-    def read(self, dead_letter_id: UUID) -> Content | None:
+    def read(self, dead_letter_id: UUID) -> StoredBody | None:
         """Return the body of the letter's message as it is kept now; None = there is no such letter (any more)."""
         ...
 
-    def keep(self, unreceivable: Sequence[Unreceivable]) -> None:
+    def keep(self, unreceivable: Sequence[RejectedMessage]) -> None:
         """Keep messages of a broker that never got into a queue of ours; one whose letter there is changes nothing."""

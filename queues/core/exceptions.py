@@ -38,7 +38,7 @@ class Unhandled(QueuesError):
     """No code of this process runs the message."""
 
 
-class LetterGone(QueuesError):
+class DeadLetterPurged(QueuesError):
     """The dead letter is not there any more: it was purged."""
 
 
@@ -85,7 +85,7 @@ class NotReady(QueuesError):
         self.wait = wait
 
 
-class NeverReady(QueuesError):
+class DestinationTimeout(QueuesError):
     """The destination could not take the message for as long as a message waits for that."""
 
 

@@ -8,16 +8,16 @@ from uuid import UUID
 
 from queues.core.exceptions import PayloadUnreadable
 from queues.core.failures.failure import Failure
-from queues.core.messages import MAX_TYPE, Message, MessageMeta, as_uuid
+from queues.core.messages import MAX_NAME_LENGTH, Message, MessageMeta, as_uuid
 from queues.core.payloads import PayloadLimits, decode_payload, read_metadata
-from queues.core.text import text_of
+from queues.core.text import safe_str
 
 PREFIX = "dead_letter:"
-MAX_REACTED_TYPE = MAX_TYPE - len(PREFIX)
+MAX_HOOKED_TYPE_LENGTH = MAX_NAME_LENGTH - len(PREFIX)
 
 
 @dataclass(frozen=True, kw_only=True)
-class Content:
+class StoredBody:
     """The body that a dead letter keeps of its message, as text and exact bytes; nothing is parsed yet."""
 
     event_data: str
@@ -47,11 +47,11 @@ class DeadLetter:
     generation: str
     failure: Failure | None
     meta: MessageMeta
-    read: Callable[[], Content] = field(repr=False, compare=False)
+    read: Callable[[], StoredBody] = field(repr=False, compare=False)
     limits: PayloadLimits = field(repr=False, compare=False)
 
     @cached_property
-    def _content(self) -> Content:
+    def _content(self) -> StoredBody:
         return self.read()
 
     @cached_property
@@ -69,12 +69,12 @@ class DeadLetter:
         return read_metadata(self._content.metadata, self.limits.max_depth).get("headers") or {}
 
 
-def reaction_type(message_type: str) -> str:
+def get_hook_type(message_type: str) -> str:
     """Return the type of the messages that tell of deaths of this type."""
     return PREFIX + message_type
 
 
-def dead_letter_of(message: Message, *, read: Callable[[UUID], Content], limits: PayloadLimits) -> DeadLetter:
+def parse_hook_message(message: Message, *, read: Callable[[UUID], StoredBody], limits: PayloadLimits) -> DeadLetter:
     """Read the letter off the message that tells of its death; raises PayloadUnreadable when it tells of none."""
     told = message.payload
     if not isinstance(told, dict):
@@ -109,7 +109,7 @@ def _id(told: Mapping[str, Any], name: str) -> UUID:
 def _text(told: Mapping[str, Any], name: str) -> str:
     if not isinstance(told.get(name), str):
         raise PayloadUnreadable(f'"{name}" is not text')
-    return text_of(told[name])
+    return safe_str(told[name])
 
 
 def _whole(told: Mapping[str, Any], name: str) -> int:

@@ -9,7 +9,7 @@ T = TypeVar("T")
 _NAME = type.__dict__["__name__"]
 
 
-def read(holder: object, name: str) -> Any:
+def safe_getattr(holder: object, name: str) -> Any:
     """Return an attribute, or None where there is none or reading it raises."""
     try:
         return getattr(holder, name, None)
@@ -17,13 +17,13 @@ def read(holder: object, name: str) -> Any:
         return None
 
 
-def is_a(value: object, kind: type[T]) -> TypeGuard[T]:
+def safe_isinstance(value: object, kind: type[T]) -> TypeGuard[T]:
     return issubclass(type(value), kind)
 
 
-def exact_text(value: object) -> str | None:
+def as_plain_str(value: object) -> str | None:
     """Return the text that a str, an enum's member or another subclass holds, whatever it says; None for the rest."""
-    return str.__str__(value) if is_a(value, str) else None
+    return str.__str__(value) if safe_isinstance(value, str) else None
 
 
 def class_name(value: object) -> str:
@@ -32,7 +32,10 @@ def class_name(value: object) -> str:
     return name
 
 
-def qualified(kind: type) -> str:
+def qualified_name(kind: type) -> str:
     """Return "module.Name" of a class, without the module when the class does not name one."""
-    module, name = exact_text(read(kind, "__module__")), exact_text(read(kind, "__qualname__")) or "?"
+    module, name = (
+        as_plain_str(safe_getattr(kind, "__module__")),
+        as_plain_str(safe_getattr(kind, "__qualname__")) or "?",
+    )
     return f"{module}.{name}" if module else name

@@ -11,18 +11,18 @@ from uuid import UUID, uuid5
 
 from queues.core.exceptions import InvalidMessage, PayloadUnreadable
 from queues.core.outcomes import MAX_WAIT, NO_LIMIT
-from queues.core.payloads import Encoded, PayloadLimits, encode_bytes, encode_payload, members_of
-from queues.core.text import bounded, text_of
+from queues.core.payloads import EncodedPayload, PayloadLimits, encode_bytes, encode_payload, parse_members
+from queues.core.text import excerpt, safe_str
 
 STREAM_NAMESPACE = UUID("0f0ee6ee-7d5c-5c8a-9d2a-6a1b8e3a52d4")
 """Namespace of stream ids made from names, and of message ids made from CloudEvents (source, id)."""
 
 _UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE | re.ASCII)
 
-MAX_TYPE = 500
+MAX_NAME_LENGTH = 500
 MAX_DESTINATION = 500
 MAX_HEADERS = 100
-MAX_HEADER = 8_000
+MAX_HEADER_LENGTH = 8_000
 OWN_KEYS = {"type", "payload", "id", "headers", "stream", "delay_seconds", "max_attempts", "max_delays"}
 EVENT_KEYS = {"specversion", "type", "id", "source", "data", "data_base64", "partitionkey"}
 
@@ -74,7 +74,7 @@ class NewMessage:
     max_attempts: int | None = None
     max_delays: int | None = None
 
-    def encoded(self, limits: PayloadLimits) -> Encoded:
+    def encoded(self, limits: PayloadLimits) -> EncodedPayload:
         """Return the payload as it is stored; raises InvalidMessage."""
         if self.raw is not None:
             return encode_bytes(self.raw, limits=limits)
@@ -83,8 +83,8 @@ class NewMessage:
 
 def validate(message: NewMessage) -> None:
     """Raise InvalidMessage with the reason when a part other than the payload cannot be stored."""
-    if not is_text(message.type) or not 1 <= len(message.type) <= MAX_TYPE:
-        raise InvalidMessage(f"the type must be text of 1 to {MAX_TYPE} characters")
+    if not is_storable_text(message.type) or not 1 <= len(message.type) <= MAX_NAME_LENGTH:
+        raise InvalidMessage(f"the type must be text of 1 to {MAX_NAME_LENGTH} characters")
     if not isinstance(message.id, UUID | None):
         raise InvalidMessage("the id must be a UUID")
     _check_headers(message.headers)
@@ -101,15 +101,15 @@ def _check_headers(headers: object) -> None:
     if len(headers) > MAX_HEADERS:
         raise InvalidMessage(f"there are {len(headers):,} headers; the limit is {MAX_HEADERS}")
     for name, value in headers.items():
-        if not (is_text(name) and is_text(value) and len(name) + len(value) <= MAX_HEADER):
-            shown = bounded(text_of(name), 50)
-            raise InvalidMessage(f'the header "{shown}" must be text of at most {MAX_HEADER:,} characters')
+        if not (is_storable_text(name) and is_storable_text(value) and len(name) + len(value) <= MAX_HEADER_LENGTH):
+            shown = excerpt(safe_str(name), 50)
+            raise InvalidMessage(f'the header "{shown}" must be text of at most {MAX_HEADER_LENGTH:,} characters')
 
 
 def _check_stream(stream: object) -> None:
-    named = is_text(stream) and 1 <= len(str(stream)) <= MAX_TYPE
+    named = is_storable_text(stream) and 1 <= len(str(stream)) <= MAX_NAME_LENGTH
     if stream is not None and not isinstance(stream, UUID) and not named:
-        raise InvalidMessage(f"the stream must be text of 1 to {MAX_TYPE} characters, or a UUID")
+        raise InvalidMessage(f"the stream must be text of 1 to {MAX_NAME_LENGTH} characters, or a UUID")
 
 
 def _check_cap(name: str, value: object, *, least: int) -> None:
@@ -119,7 +119,7 @@ def _check_cap(name: str, value: object, *, least: int) -> None:
         raise InvalidMessage(f"{name} must be a whole number from {least}, or {NO_LIMIT} for no limit")
 
 
-def is_text(value: object) -> TypeGuard[str]:
+def is_storable_text(value: object) -> TypeGuard[str]:
     """Say whether a value is text that the database can store."""
     if not isinstance(value, str) or "\x00" in value:
         return False
@@ -149,7 +149,7 @@ def parse_line(line: bytes, *, limits: PayloadLimits) -> NewMessage:
     A null option is one that is not given. The payload keeps its exact bytes.
     """
     try:
-        members = members_of(line, limits=limits)
+        members = parse_members(line, limits=limits)
     except PayloadUnreadable as exc:
         raise InvalidMessage(f"not JSON of a message: {exc.reason}") from exc
     document = {key: value for key, (value, _) in members.items() if value is not None}
@@ -162,7 +162,7 @@ def parse_line(line: bytes, *, limits: PayloadLimits) -> NewMessage:
 def _own(document: Mapping[str, Any], exact: Mapping[str, bytes]) -> NewMessage:
     unknown = sorted(set(exact) - OWN_KEYS)
     if unknown:
-        raise InvalidMessage(f"unknown keys: {bounded(', '.join(unknown), 200)}")
+        raise InvalidMessage(f"unknown keys: {excerpt(', '.join(unknown), 200)}")
     if "type" not in document or "payload" not in exact:
         raise InvalidMessage('"type" and "payload" are required')
     given = document.get("id")
@@ -191,7 +191,7 @@ def _event(document: Mapping[str, Any], exact: Mapping[str, bytes]) -> NewMessag
     for name in ("type", "id", "source"):
         if not isinstance(document.get(name), str) or not document[name]:
             raise InvalidMessage(f'a CloudEvent needs "{name}"')
-    if not text_of(document["specversion"]).startswith("1."):
+    if not safe_str(document["specversion"]).startswith("1."):
         raise InvalidMessage("only CloudEvents of version 1 are known")
     others = {f"ce-{key}": _header(value, exact[key]) for key, value in document.items() if key not in EVENT_KEYS}
     raw = _event_payload(document, exact)

@@ -6,9 +6,9 @@ from datetime import timedelta
 from enum import IntEnum, StrEnum
 
 from queues.core.exceptions import InvalidSetting
-from queues.core.failures.chain import Carrier, walk
-from queues.core.introspect import is_a
-from queues.core.text import text_of
+from queues.core.failures.chain import WrapperError, walk
+from queues.core.introspect import safe_isinstance
+from queues.core.text import safe_str
 
 MAX_WAIT = timedelta(days=36_525)
 """A hundred years: the longest wait asked for that is kept, since a database's times end."""
@@ -72,7 +72,7 @@ class _AppliedAlready:
 APPLIED_ALREADY = _AppliedAlready()
 
 
-class Terminal(Carrier):
+class Terminal(WrapperError):
     """Raised by a handler: the message can never succeed. Takes the cause, or a sentence.
 
     A cause that is an exception counts with its subjects, detail and class, also under `raise Terminal(x) from y`.
@@ -80,11 +80,11 @@ class Terminal(Carrier):
 
     def __init__(self, cause: BaseException | str) -> None:
         super().__init__(cause)
-        if is_a(cause, BaseException):
+        if safe_isinstance(cause, BaseException):
             self.__cause__ = self.carried = cause
 
     def __str__(self) -> str:
-        return text_of(self.args[0])
+        return safe_str(self.args[0])
 
 
 class Delay(Exception):
@@ -133,10 +133,10 @@ def classify_error(exc: BaseException, classifiers: Sequence[Classifier]) -> Err
     """
     chain = list(walk(exc))
     for node in chain:
-        if is_a(node, Delay):
+        if safe_isinstance(node, Delay):
             return ErrorHandling(verdict=ErrorAction.DELAY, delay=node.by)
     known = _classify(chain, classifiers)
-    terminal = any(is_a(node, Terminal) for node in chain) or (known is not None and known.permanent)
+    terminal = any(safe_isinstance(node, Terminal) for node in chain) or (known is not None and known.permanent)
     reason = known.reason if known else FailureReason.UNKNOWN
     return ErrorHandling(verdict=ErrorAction.TERMINAL if terminal else ErrorAction.RETRY, reason=reason)
 
@@ -151,7 +151,7 @@ def _ask(classify: Classifier, node: BaseException) -> Classification | None:
         word = classify(node)
     except Exception:  # a classifier's fault must not keep the failure itself from being recorded
         return None
-    return word if is_a(word, Classification) else None
+    return word if safe_isinstance(word, Classification) else None
 
 
 @dataclass(frozen=True, kw_only=True)

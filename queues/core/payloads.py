@@ -13,9 +13,9 @@ from decimal import Decimal
 from typing import Any
 
 from queues.core.exceptions import InvalidMessage, PayloadUnreadable
-from queues.core.text import bounded, storable, text_of
+from queues.core.text import excerpt, make_storable, safe_str
 
-MARK = "$deadletters"
+PLACEHOLDER_KEY = "$deadletters"
 """Key that marks a rendering in the jsonb column."""
 
 # Possessive, and content with an open end: linear in the text whatever it holds.
@@ -38,7 +38,7 @@ class PayloadLimits:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Encoded:
+class EncodedPayload:
     """A payload as it is stored: `json` always fits a jsonb column; `raw` only where that is not exact."""
 
     json: str
@@ -46,7 +46,7 @@ class Encoded:
     size: int
 
 
-def encode_payload(payload: Any, *, limits: PayloadLimits) -> Encoded:
+def encode_payload(payload: Any, *, limits: PayloadLimits) -> EncodedPayload:
     """Encode a Python value; raises InvalidMessage for what is not JSON (NaN, other types), too deep or too big."""
     _refuse_odd_keys(payload, limits)
     try:
@@ -66,7 +66,7 @@ def _refuse_odd_keys(payload: Any, limits: PayloadLimits) -> None:
     for _ in range(limits.max_depth + 1):
         maps = [value for value in level if isinstance(value, dict)]
         for key in (key for mapping in maps for key in mapping if not isinstance(key, str)):
-            raise InvalidMessage(f"the payload has the key {bounded(text_of(key), 100)}; keys must be text")
+            raise InvalidMessage(f"the payload has the key {excerpt(safe_str(key), 100)}; keys must be text")
         lists = [value for value in level if isinstance(value, list | tuple)]
         if sum(map(len, lists)) + sum(map(len, maps)) > limits.max_bytes:
             raise InvalidMessage(f"the payload has more than {limits.max_bytes:,} bytes")
@@ -76,7 +76,7 @@ def _refuse_odd_keys(payload: Any, limits: PayloadLimits) -> None:
     raise InvalidMessage(f"the payload nests deeper than {limits.max_depth} levels")
 
 
-def encode_bytes(raw: bytes, *, limits: PayloadLimits) -> Encoded:
+def encode_bytes(raw: bytes, *, limits: PayloadLimits) -> EncodedPayload:
     """Encode exact JSON bytes; raises InvalidMessage when they are no JSON, too deep or too big."""
     if len(raw) > limits.max_bytes:
         raise InvalidMessage(f"the payload has {len(raw):,} bytes; the limit is {limits.max_bytes:,}")
@@ -87,10 +87,10 @@ def encode_bytes(raw: bytes, *, limits: PayloadLimits) -> Encoded:
     except PayloadUnreadable as exc:
         raise InvalidMessage(f"the payload is not readable: {exc.reason}") from exc
     if len(raw) > limits.offload_bytes:
-        return Encoded(json=stub_of(raw), raw=raw, size=len(raw))
+        return EncodedPayload(json=build_placeholder(raw), raw=raw, size=len(raw))
     if parser.loses or not _is_storable(text, value):
-        return Encoded(json=_rendering(value), raw=raw, size=len(raw))
-    return Encoded(json=text, raw=raw if parser.restyles else None, size=len(raw))
+        return EncodedPayload(json=_rendering(value), raw=raw, size=len(raw))
+    return EncodedPayload(json=text, raw=raw if parser.restyles else None, size=len(raw))
 
 
 def decode_payload(json_text: str | None, raw: bytes | None, *, limits: PayloadLimits) -> Any:
@@ -99,7 +99,7 @@ def decode_payload(json_text: str | None, raw: bytes | None, *, limits: PayloadL
     Integers are exact. Depth is checked before anything is parsed.
     """
     text = _decoded(raw) if raw is not None else json_text or ""
-    if is_deeper(text, limits.max_depth):
+    if exceeds_depth(text, limits.max_depth):
         raise _too_deep(limits.max_depth)
     try:
         value, end = _scan(text, 0)
@@ -108,7 +108,7 @@ def decode_payload(json_text: str | None, raw: bytes | None, *, limits: PayloadL
     return value if end == len(text) else _READER.parse(text, limits)
 
 
-def members_of(line: bytes, *, limits: PayloadLimits) -> Mapping[str, tuple[Any, bytes]]:
+def parse_members(line: bytes, *, limits: PayloadLimits) -> Mapping[str, tuple[Any, bytes]]:
     """Return the members of a JSON object, each as its value and its exact bytes; each may nest to the limit.
 
     Raises PayloadUnreadable for what is no object, and for a key that comes twice.
@@ -119,7 +119,7 @@ def members_of(line: bytes, *, limits: PayloadLimits) -> Mapping[str, tuple[Any,
     members: dict[str, tuple[Any, bytes]] = {}
     for key, value, part in _members(text):
         if key in members:
-            raise PayloadUnreadable(f'the key "{bounded(key, 100)}" comes twice')
+            raise PayloadUnreadable(f'the key "{excerpt(key, 100)}" comes twice')
         members[key] = (value, part.encode())
     return members
 
@@ -148,7 +148,7 @@ def _decoded(raw: bytes) -> str:
         raise PayloadUnreadable(f"not UTF-8 at byte {exc.start}") from exc
 
 
-def depth_of(text: str, *, enough: int = sys.maxsize) -> int:
+def measure_depth(text: str, *, enough: int = sys.maxsize) -> int:
     """Return how deep brackets nest in a JSON text, without parsing it; it stops at the first beyond `enough`."""
     depth = deepest = 0
     for found in _STRING_OR_BRACKET.finditer(text):
@@ -168,11 +168,11 @@ def _too_deep(limit: int) -> PayloadUnreadable:
     return PayloadUnreadable(f"it nests deeper than {limit} levels")
 
 
-def is_deeper(text: str, limit: int) -> bool:
+def exceeds_depth(text: str, limit: int) -> bool:
     """Say whether brackets nest deeper in a JSON text than the limit, without parsing it."""
     if "[" not in text and text.find("{", 1) < 0 and limit > 0:  # to find is quicker than to count
         return False
-    return text.count("[") + text.count("{") > limit and depth_of(text, enough=limit) > limit
+    return text.count("[") + text.count("{") > limit and measure_depth(text, enough=limit) > limit
 
 
 class _Reader:
@@ -183,7 +183,7 @@ class _Reader:
 
     def parse(self, text: str, limits: PayloadLimits, *, around: int = 0) -> Any:
         """Parse a text; `around`: levels that do not count, being around what is limited."""
-        if is_deeper(text, limits.max_depth + around):
+        if exceeds_depth(text, limits.max_depth + around):
             raise _too_deep(limits.max_depth)
         if text.startswith("\ufeff"):
             raise PayloadUnreadable("it begins with a byte order mark")
@@ -239,7 +239,7 @@ _scan = json.JSONDecoder(parse_constant=_refuse_constant).scan_once  # type: ign
 def _is_storable(text: str, value: Any) -> bool:
     if "\\u" not in text:
         return True
-    return all(part == storable(part) for part in _strings(value))
+    return all(part == make_storable(part) for part in _strings(value))
 
 
 def _strings(value: Any) -> Iterable[str]:
@@ -257,14 +257,14 @@ def _strings(value: Any) -> Iterable[str]:
 
 def _rendering(value: Any) -> str:
     mark = "not the exact bytes: the database cannot hold a part of them as JSON"
-    return json.dumps({MARK: mark, "value": _readable(value)}, allow_nan=False)
+    return json.dumps({PLACEHOLDER_KEY: mark, "value": _readable(value)}, allow_nan=False)
 
 
 def _readable(value: Any) -> Any:
     if isinstance(value, str):
-        return storable(value)
+        return make_storable(value)
     if isinstance(value, dict):
-        return {storable(key): _readable(inner) for key, inner in value.items()}
+        return {make_storable(key): _readable(inner) for key, inner in value.items()}
     if isinstance(value, list):
         return [_readable(inner) for inner in value]
     if isinstance(value, float) and abs(value) == float("inf"):
@@ -274,17 +274,17 @@ def _readable(value: Any) -> Any:
     return value
 
 
-def stub_of(raw: bytes) -> str:
+def build_placeholder(raw: bytes) -> str:
     """Return what stands in the JSON column where only the bytes are kept: how many, and how they begin."""
-    preview = bounded(raw[: _PREVIEW * 4].decode("utf-8", "replace"), _PREVIEW)
-    return json.dumps({MARK: f"only the bytes are kept: {len(raw):,}", "preview": preview})
+    preview = excerpt(raw[: _PREVIEW * 4].decode("utf-8", "replace"), _PREVIEW)
+    return json.dumps({PLACEHOLDER_KEY: f"only the bytes are kept: {len(raw):,}", "preview": preview})
 
 
 def read_metadata(text: str, max_depth: int) -> Mapping[str, Any]:
     """Read what a foreign writer may nest as deep as a payload; {} unless it is an object. Raises PayloadUnreadable."""
     if text == "{}":
         return {}
-    if is_deeper(text, max_depth):
+    if exceeds_depth(text, max_depth):
         raise PayloadUnreadable(f"the metadata nests deeper than {max_depth} levels")
     try:
         metadata = json.loads(text)

@@ -10,8 +10,8 @@ from typing import Any, TypeVar
 from uuid import UUID
 
 from queues.core.exceptions import HandlerConflict, InvalidSetting
-from queues.core.hooks import MAX_REACTED_TYPE, DeadLetter, reaction_type
-from queues.core.messages import MAX_TYPE, Message
+from queues.core.hooks import MAX_HOOKED_TYPE_LENGTH, DeadLetter, get_hook_type
+from queues.core.messages import MAX_NAME_LENGTH, Message
 from queues.core.outcomes import RetryLimits
 
 
@@ -52,8 +52,8 @@ class Handler:
     hook_for: str | None = None
 
     def __post_init__(self) -> None:
-        if not isinstance(self.type, str) or not 1 <= len(self.type) <= MAX_TYPE:
-            raise InvalidSetting("type", self.type, f"text of 1 to {MAX_TYPE} characters")
+        if not isinstance(self.type, str) or not 1 <= len(self.type) <= MAX_NAME_LENGTH:
+            raise InvalidSetting("type", self.type, f"text of 1 to {MAX_NAME_LENGTH} characters")
         self.budget(RetryLimits(max_attempts=None, max_delays=None))
         if self.time_limit is not None and self.time_limit <= timedelta(0):
             raise InvalidSetting("time_limit", self.time_limit, "more than 0 seconds")
@@ -97,8 +97,8 @@ class Projection:
         if not self.event_types:
             raise InvalidSetting("event types", self.event_types, "at least one type")
         for event_type in self.event_types:
-            if not isinstance(event_type, str) or not 1 <= len(event_type) <= MAX_TYPE:
-                raise InvalidSetting("event type", event_type, f"text of 1 to {MAX_TYPE} characters")
+            if not isinstance(event_type, str) or not 1 <= len(event_type) <= MAX_NAME_LENGTH:
+                raise InvalidSetting("event type", event_type, f"text of 1 to {MAX_NAME_LENGTH} characters")
 
     @property
     def perspective(self) -> str:
@@ -215,12 +215,12 @@ def on_dead_letter(
     other arguments are those of `handles`. A reaction that dies is a dead letter, to which nothing reacts unless
     somebody registers for its type.
     """
-    if not isinstance(message_type, str) or not 1 <= len(message_type) <= MAX_REACTED_TYPE:
-        raise InvalidSetting("type", message_type, f"text of 1 to {MAX_REACTED_TYPE} characters")
+    if not isinstance(message_type, str) or not 1 <= len(message_type) <= MAX_HOOKED_TYPE_LENGTH:
+        raise InvalidSetting("type", message_type, f"text of 1 to {MAX_HOOKED_TYPE_LENGTH} characters")
 
     def register(function: R) -> R:
         handler = Handler(
-            type=reaction_type(message_type),
+            type=get_hook_type(message_type),
             function=function,
             max_attempts=max_attempts,
             max_delays=max_delays,

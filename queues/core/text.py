@@ -8,7 +8,7 @@ from queues.core.introspect import class_name
 _CONTROL = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]|\r(?!\n)")
 
 
-def storable(text: str) -> str:
+def make_storable(text: str) -> str:
     """Make visible what PostgreSQL's text cannot hold: NUL and lone surrogates."""
     if "\x00" not in text and text.isascii():
         return text
@@ -16,9 +16,9 @@ def storable(text: str) -> str:
     return without_nul.encode("utf-8", "backslashreplace").decode("utf-8")
 
 
-def visible(text: str) -> str:
+def escape_controls(text: str) -> str:
     """Make visible what cannot be stored, and control characters except tabs and line ends."""
-    return storable(_CONTROL.sub(_written, text))
+    return make_storable(_CONTROL.sub(_written, text))
 
 
 def _written(control: re.Match[str]) -> str:
@@ -26,31 +26,31 @@ def _written(control: re.Match[str]) -> str:
     return f"\\x{number:02x}" if number < 256 else f"\\u{number:04x}"
 
 
-def cut(text: str, limit: int) -> str:
+def truncate(text: str, limit: int) -> str:
     """Return at most about `limit` characters; what is cut says so and how long the text was."""
     return text if len(text) <= limit else f"{text[:limit]}… (cut, {len(text):,} characters)"
 
 
-def bounded(text: str, limit: int) -> str:
+def excerpt(text: str, limit: int) -> str:
     """Return the visible text, cut like `cut` after making it visible, which may lengthen it."""
-    head = visible(text[:limit])
+    head = escape_controls(text[:limit])
     if len(text) <= limit and len(head) <= limit:
         return head
     return f"{head[:limit]}… (cut, {len(text):,} characters)"
 
 
-def bounded_middle(text: str, limit: int) -> str:
+def excerpt_ends(text: str, limit: int) -> str:
     """Return the visible text, or its head and tail and in between how many characters there were."""
     if len(text) <= limit:
-        whole = visible(text)
+        whole = escape_controls(text)
         if len(whole) <= limit:
             return whole
     half = limit // 2
-    head, tail = visible(text[:half])[:half], visible(text[-half:])[-half:]
+    head, tail = escape_controls(text[:half])[:half], escape_controls(text[-half:])[-half:]
     return f"{head}\n… (cut, {len(text):,} characters) …\n{tail}"
 
 
-def text_of(value: object) -> str:
+def safe_str(value: object) -> str:
     """Return str(value), exactly a str, or a description when the value cannot say itself."""
     try:
         return str.__str__(str(value))

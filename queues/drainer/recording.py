@@ -13,7 +13,7 @@ from django.db import transaction
 from queues import heartbeat, hooks
 from queues.conf import conf, dead_letter_store
 from queues.core.backoff import backoff
-from queues.core.dead_letters import Death, Settlement
+from queues.core.dead_letters import FailedMessage, RecoveryAttempt
 from queues.core.exceptions import ClaimLost
 from queues.core.failures.failure import Failure
 from queues.core.outcomes import OutcomeKind, attempts_used
@@ -127,9 +127,9 @@ def _unrecordable(result: Result) -> Result:
     return replace(result, failure=Failure(message="The failure could not be recorded."), last_reported=None)
 
 
-def _death(result: Result, source: str, token: UUID) -> Death:
+def _death(result: Result, source: str, token: UUID) -> FailedMessage:
     assert result.dead is not None
-    return Death(
+    return FailedMessage(
         source=source,
         source_id=result.turn.row.message_id,
         cause=result.dead,
@@ -201,10 +201,10 @@ def _event(result: Result) -> Event:
     )
 
 
-def _settlements(results: Iterable[Result]) -> Iterable[Settlement]:
+def _settlements(results: Iterable[Result]) -> Iterable[RecoveryAttempt]:
     for result in results:
         letter = result.turn.row.dead_letter_id
         if letter is not None and result.kind in (OutcomeKind.SUCCESS, OutcomeKind.DELAYED):
-            yield Settlement(
+            yield RecoveryAttempt(
                 dead_letter_id=letter, outcome=result.kind, due_in=result.delay, skipped=result.was_applied
             )

@@ -17,7 +17,7 @@ from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES, Queue
 from queues.drainer.turns import Runner, Turn, Work
 from queues.store.bodies import Body, utc
 from queues.store.claims import Claimed
-from queues.transports.base import Outgoing
+from queues.transports.base import OutgoingMessage
 
 
 def queues_of(source: str) -> list[Queue]:
@@ -95,7 +95,7 @@ def _publish(turn: Turn, body: Body) -> Work:
     decode_payload(body.event_data, body.envelope_raw, limits=conf().payload_limits())
     return partial(
         outbox.deliver,
-        Outgoing(
+        OutgoingMessage(
             message_id=turn.row.message_id,
             message_type=turn.row.message_type,
             destination=body.destination,

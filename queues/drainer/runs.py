@@ -14,7 +14,7 @@ from queues import heartbeat
 from queues.conf import classifiers, conf
 from queues.core.exceptions import NotReady
 from queues.core.failures.failure import Failure, attribution
-from queues.core.introspect import exact_text, read
+from queues.core.introspect import as_plain_str, safe_getattr
 from queues.core.outcomes import APPLIED_ALREADY, Cause, Decision, FailureReason, OutcomeKind, classify_error, decide
 from queues.core.sources import OUTBOX
 from queues.drainer.savepoints import ConnectionBroken, SharedTransaction, TransactionLeftOpen, sets_something
@@ -197,7 +197,7 @@ def _uncharged(turn: Turn, exc: BaseException) -> Mapping[str, Any] | None:
 
 def is_nobodys_fault(exc: BaseException) -> bool:
     """Say whether the database ended a transaction for the sake of another one, which may happen to any run."""
-    states = {exact_text(read(error, "sqlstate")) for error in (exc, read(exc, "__cause__"))}
+    states = {as_plain_str(safe_getattr(error, "sqlstate")) for error in (exc, safe_getattr(exc, "__cause__"))}
     return not states.isdisjoint((DEADLOCK, SERIALIZATION_FAILURE))
 
 

@@ -4,7 +4,7 @@ from django.db import models
 from django.db.models import Q
 from django.db.models.functions import Now
 
-from queues.core.hooks import MAX_REACTED_TYPE
+from queues.core.hooks import MAX_HOOKED_TYPE_LENGTH
 from queues.models.fields import JSONTextField, in_calendar
 
 
@@ -89,7 +89,7 @@ class DeadLetterSubscription(models.Model):
     """
 
     id = models.BigAutoField(primary_key=True)
-    message_type = models.CharField(max_length=MAX_REACTED_TYPE)
+    message_type = models.CharField(max_length=MAX_HOOKED_TYPE_LENGTH)
     created_at = models.DateTimeField(db_default=Now())
 
     class Meta:

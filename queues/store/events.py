@@ -9,10 +9,10 @@ from uuid import UUID
 from django.db import connection
 
 from queues.store.arrays import uuid_array
-from queues.store.messages import Row
+from queues.store.messages import MessageRow
 
 
-def append(row: Row, expected_version: int | None) -> tuple[str, int]:
+def append(row: MessageRow, expected_version: int | None) -> tuple[str, int]:
     """Append an event; return the result and the version, as `append_event` of `sql/events_v1.sql` says."""
     arguments = [
         *(row.message_id, row.stream_id, row.message_type, row.event_data, row.metadata),

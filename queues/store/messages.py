@@ -12,7 +12,7 @@ from django.db import connection, transaction
 
 
 @dataclass(frozen=True, kw_only=True)
-class Row:
+class MessageRow:
     """One message as it is stored; `chosen_id`: the sender chose the id, so it is remembered."""
 
     message_id: UUID
@@ -58,7 +58,7 @@ _TO_OUTBOX = f"INSERT INTO wh_outbox ({_COLUMNS}, destination) {_VALUES.format(o
 
 
 @transaction.atomic
-def insert(rows: Sequence[Row]) -> set[UUID]:
+def insert(rows: Sequence[MessageRow]) -> set[UUID]:
     """Store messages in the inbox and return the ids that are new; an id seen before stores nothing."""
     fresh = remember([row.message_id for row in rows if row.chosen_id])
     new = [row for row in rows if not row.chosen_id or row.message_id in fresh]
@@ -67,7 +67,7 @@ def insert(rows: Sequence[Row]) -> set[UUID]:
     return _insert(_TO_INBOX, [{**_json(row), "handler_name": row.handler_name} for row in new])
 
 
-def insert_outgoing(row: Row, destination: str) -> bool:
+def insert_outgoing(row: MessageRow, destination: str) -> bool:
     """Store a message in the outbox; False = one with its id waits there."""
     return bool(_insert(_TO_OUTBOX, [{**_json(row), "destination": destination}]))
 
@@ -87,7 +87,7 @@ def remember(message_ids: Sequence[UUID]) -> set[UUID]:
         return {row[0] for row in cursor.fetchall() if row[1]}
 
 
-def _json(row: Row) -> dict[str, Any]:
+def _json(row: MessageRow) -> dict[str, Any]:
     return {
         "message_id": str(row.message_id),
         "message_type": row.message_type,

@@ -8,7 +8,7 @@ from uuid import UUID
 
 
 @dataclass(frozen=True, kw_only=True)
-class Outgoing:
+class OutgoingMessage:
     """One outbox message as it is stored: the exact bytes where they are kept, else the JSON text."""
 
     message_id: UUID
@@ -29,7 +29,7 @@ class Outgoing:
 class Transport(Protocol):
     """Publishes messages; named by the setting ROUTES."""
 
-    def publish(self, message: Outgoing) -> None:
+    def publish(self, message: OutgoingMessage) -> None:
         """Publish one message, or raise: a return means that the other side has it.
 
         NotReady says that the other side takes none now, whatever the message.

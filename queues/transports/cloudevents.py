@@ -5,17 +5,17 @@ from collections.abc import Mapping
 from typing import Any
 
 from queues.conf import conf
-from queues.transports.base import Outgoing
+from queues.transports.base import OutgoingMessage
 
 CONTENT_TYPE = "application/json"
 
 
-def body_of(message: Outgoing) -> bytes:
+def get_body(message: OutgoingMessage) -> bytes:
     """Return the payload's exact bytes: those that are kept, else the stored JSON text."""
     return message.event_data.encode() if message.envelope_raw is None else message.envelope_raw
 
 
-def headers_of(message: Outgoing) -> dict[str, str]:
+def build_headers(message: OutgoingMessage) -> dict[str, str]:
     """Return the headers of a CloudEvent in binary mode.
 
     The message's own headers are among them and win, except where they would make it another message.

@@ -11,7 +11,7 @@ from kombu.connection import Connection
 from kombu.messaging import Consumer as KombuConsumer
 
 from queues.conf import conf
-from queues.transports.incoming import Arrival
+from queues.transports.incoming import IncomingMessage
 from queues.transports.kombu import connect
 
 HEARTBEAT_SECONDS = 30
@@ -22,11 +22,11 @@ QUIET_SECONDS = 0.02
 class Consumer(Protocol):
     """Takes messages from one queue."""
 
-    def fetch(self, *, wait: float) -> list[Arrival]:
+    def fetch(self, *, wait: float) -> list[IncomingMessage]:
         """Return a bounded batch, the oldest first; empty = none came within `wait` seconds."""
         ...
 
-    def acknowledge(self, arrivals: Sequence[Arrival]) -> None:
+    def acknowledge(self, arrivals: Sequence[IncomingMessage]) -> None:
         """Let the broker forget these messages."""
 
     def is_empty(self) -> bool:
@@ -63,20 +63,20 @@ class AckingConsumer:
 
     def __init__(self, connection: Connection, channel: Any, queue: str) -> None:
         self._connection, self._channel, self._queue = connection, channel, queue
-        self._arrived: list[Arrival] = []
+        self._arrived: list[IncomingMessage] = []
         channel.auto_decode = False  # AMQP: the bytes as they came, whatever encoding the sender names
         channel.basic_qos(0, conf().receive_batch, False)
         self._consumer = KombuConsumer(channel, [_queue(queue)], on_message=self._take, auto_declare=False)
         self._consumer.consume()
 
-    def fetch(self, *, wait: float) -> list[Arrival]:
+    def fetch(self, *, wait: float) -> list[IncomingMessage]:
         self._connection.heartbeat_check()
         while not self._is_full() and self._drain(QUIET_SECONDS if self._arrived else wait):
             pass
         arrived, self._arrived = self._arrived, []
         return arrived
 
-    def acknowledge(self, arrivals: Sequence[Arrival]) -> None:
+    def acknowledge(self, arrivals: Sequence[IncomingMessage]) -> None:
         # AMQP: everything up to the last one at once, since whole batches are acknowledged, in their order.
         together = self._connection.transport.driver_type == "amqp"
         for arrival in arrivals[-1:] if together else arrivals:
@@ -107,7 +107,7 @@ class AckingConsumer:
         if isinstance(body, str):
             body = body.encode()
         self._arrived.append(
-            Arrival(
+            IncomingMessage(
                 body=bytes(body),
                 headers=message.headers or {},
                 content_type=str(message.content_type or ""),
@@ -145,7 +145,7 @@ class RedisConsumer:
         self._lists = [channel._q_for_pri(queue, priority) for priority in channel.priority_steps]
         self._look = self._client.register_script(_LOOK)
 
-    def fetch(self, *, wait: float) -> list[Arrival]:
+    def fetch(self, *, wait: float) -> list[IncomingMessage]:
         found = self._found()
         if not found and wait > 0:
             # The last member moved to the last place: waits for one, and changes nothing.
@@ -154,7 +154,7 @@ class RedisConsumer:
             found = self._found()
         return found
 
-    def acknowledge(self, arrivals: Sequence[Arrival]) -> None:
+    def acknowledge(self, arrivals: Sequence[IncomingMessage]) -> None:
         with self._client.pipeline(transaction=False) as pipe:
             for arrival in arrivals:
                 key, member = arrival.tag
@@ -167,7 +167,7 @@ class RedisConsumer:
     def close(self) -> None:
         self._connection.collect()
 
-    def _found(self) -> list[Arrival]:
+    def _found(self) -> list[IncomingMessage]:
         for key in self._lists:
             members = self._look(keys=[key], args=[conf().receive_batch, conf().claim_bytes])
             if members:
@@ -175,12 +175,12 @@ class RedisConsumer:
         return []
 
 
-def _arrival(key: str, member: bytes) -> Arrival:
+def _arrival(key: str, member: bytes) -> IncomingMessage:
     """Read a member as kombu writes it; one that somebody else wrote is a body without headers."""
     with suppress(ValueError, RecursionError, LookupError, TypeError, AttributeError):
         envelope = json.loads(member)
         properties = envelope["properties"]
-        return Arrival(
+        return IncomingMessage(
             body=_body(envelope["body"], properties),
             headers=dict(envelope.get("headers") or {}),
             content_type=str(envelope.get("content-type") or ""),
@@ -189,7 +189,7 @@ def _arrival(key: str, member: bytes) -> Arrival:
             delivery_id=properties.get("delivery_tag"),
             tag=(key, member),
         )
-    return Arrival(
+    return IncomingMessage(
         body=member,
         headers={},
         content_type="",

@@ -10,7 +10,7 @@ from queues.conf import conf
 from queues.core.registry import registry
 from queues.core.sources import INBOX
 from queues.store import messages
-from queues.transports.base import Outgoing
+from queues.transports.base import OutgoingMessage
 
 
 class InboxTransport:
@@ -19,15 +19,15 @@ class InboxTransport:
     The message keeps its id, which is remembered: the same id again is received once.
     """
 
-    def publish(self, message: Outgoing) -> None:
+    def publish(self, message: OutgoingMessage) -> None:
         """Store the message in the inbox; a drainer is woken when the transaction commits."""
         if messages.insert([_row(message)]):
             wakeups.wake(INBOX)
 
 
-def _row(message: Outgoing) -> messages.Row:
+def _row(message: OutgoingMessage) -> messages.MessageRow:
     handler = registry.get(message.message_type)
-    return messages.Row(
+    return messages.MessageRow(
         message_id=message.message_id,
         chosen_id=True,
         message_type=message.message_type,
@@ -46,7 +46,7 @@ def _row(message: Outgoing) -> messages.Row:
     )
 
 
-def _headers(message: Outgoing) -> Mapping[str, Any]:
+def _headers(message: OutgoingMessage) -> Mapping[str, Any]:
     """Return the message's headers, with the attributes of a CloudEvent that it does not bring itself."""
     given = message.metadata.get("headers")
     own = {"ce-id": str(message.message_id), "ce-type": message.message_type, "ce-source": conf().service}

@@ -9,20 +9,20 @@ from typing import Any
 from uuid import UUID, uuid5
 
 from queues.core.exceptions import InvalidMessage
-from queues.core.failures.json_safe import Room, plain
+from queues.core.failures.json_safe import SizeLimit, to_json_safe
 from queues.core.messages import (
-    MAX_HEADER,
+    MAX_HEADER_LENGTH,
     MAX_HEADERS,
-    MAX_TYPE,
+    MAX_NAME_LENGTH,
     STREAM_NAMESPACE,
     NewMessage,
     as_uuid,
-    is_text,
+    is_storable_text,
     parse_line,
     validate,
 )
 from queues.core.payloads import PayloadLimits
-from queues.core.text import bounded, text_of
+from queues.core.text import excerpt, safe_str
 
 ATTRIBUTE_PREFIXES = ("ce-", "cloudEvents:", "cloudEvents_", "ce_")
 """How senders mark an attribute of a CloudEvent among the headers; the first is ours."""
@@ -30,7 +30,7 @@ STRUCTURED = "application/cloudevents+json"
 
 
 @dataclass(frozen=True, kw_only=True)
-class Arrival:
+class IncomingMessage:
     """One message as a broker hands it over; `tag` is what acknowledges it, `delivery_id` the broker's own id of it."""
 
     body: bytes
@@ -42,7 +42,7 @@ class Arrival:
     tag: Any
 
 
-def message_of(arrival: Arrival, *, limits: PayloadLimits) -> NewMessage:
+def message_of(arrival: IncomingMessage, *, limits: PayloadLimits) -> NewMessage:
     """Return the message that arrived; raises InvalidMessage with the reason when no inbox can take it."""
     if arrival.content_type.partition(";")[0].strip().lower() == STRUCTURED:
         return parse_line(arrival.body, limits=limits)
@@ -61,19 +61,19 @@ def message_of(arrival: Arrival, *, limits: PayloadLimits) -> NewMessage:
     return message
 
 
-def type_of(arrival: Arrival) -> str | None:
+def type_of(arrival: IncomingMessage) -> str | None:
     """Return the message's type: the CloudEvent's, else the property's."""
     found = _attribute(arrival, "type") or arrival.headers.get("type") or arrival.message_type
     return found if isinstance(found, str) and found else None
 
 
-def stream_of(arrival: Arrival) -> str | None:
+def stream_of(arrival: IncomingMessage) -> str | None:
     """Return the stream's name if it is one that can be kept."""
     found = _attribute(arrival, "partitionkey")
-    return found if is_text(found) and len(found) <= MAX_TYPE else None
+    return found if is_storable_text(found) and len(found) <= MAX_NAME_LENGTH else None
 
 
-def id_of(arrival: Arrival) -> UUID | None:
+def id_of(arrival: IncomingMessage) -> UUID | None:
     """Return the id by which a repetition is told; an id that is no UUID becomes one by a fixed rule.
 
     None = the sender gave none, and the broker neither.
@@ -82,27 +82,27 @@ def id_of(arrival: Arrival) -> UUID | None:
     if not given:
         return as_uuid(arrival.delivery_id)
     source = _attribute(arrival, "source") or ""
-    return as_uuid(given) or uuid5(STREAM_NAMESPACE, json.dumps([text_of(source), text_of(given)]))
+    return as_uuid(given) or uuid5(STREAM_NAMESPACE, json.dumps([safe_str(source), safe_str(given)]))
 
 
-def id_by_content(arrival: Arrival, queue: str) -> UUID:
+def id_by_content(arrival: IncomingMessage, queue: str) -> UUID:
     """Return an id that the same bytes with the same headers always get in a queue."""
     digest = sha256(arrival.body).hexdigest()
     return uuid5(STREAM_NAMESPACE, json.dumps([queue, sorted(headers_of(arrival).items()), digest]))
 
 
-def headers_of(arrival: Arrival) -> dict[str, str]:
+def headers_of(arrival: IncomingMessage) -> dict[str, str]:
     """Return the headers as text; a broker's own may be numbers and tables."""
-    return {text_of(name): _text(value) for name, value in arrival.headers.items() if value is not None}
+    return {safe_str(name): _text(value) for name, value in arrival.headers.items() if value is not None}
 
 
-def storable_headers(arrival: Arrival) -> dict[str, str]:
+def storable_headers(arrival: IncomingMessage) -> dict[str, str]:
     """Return the headers so that the database can keep them; those beyond the limits are cut."""
     kept = islice(headers_of(arrival).items(), MAX_HEADERS)
-    return {bounded(name, MAX_HEADER): bounded(value, MAX_HEADER) for name, value in kept}
+    return {excerpt(name, MAX_HEADER_LENGTH): excerpt(value, MAX_HEADER_LENGTH) for name, value in kept}
 
 
-def _attribute(arrival: Arrival, name: str) -> Any:
+def _attribute(arrival: IncomingMessage, name: str) -> Any:
     found = (arrival.headers.get(prefix + name) for prefix in ATTRIBUTE_PREFIXES)
     return next((value for value in found if value), None)
 
@@ -110,4 +110,4 @@ def _attribute(arrival: Arrival, name: str) -> Any:
 def _text(value: Any) -> str:
     if isinstance(value, str):
         return value
-    return json.dumps(plain(value, Room(characters=4_000, items=50, depth=5)))
+    return json.dumps(to_json_safe(value, SizeLimit(characters=4_000, items=50, depth=5)))

@@ -13,9 +13,9 @@ from kombu.messaging import Producer
 
 from queues.conf import conf
 from queues.core.exceptions import DestinationMissing, NotReady, Unpublishable
-from queues.core.failures.classifiers import is_away
+from queues.core.failures.classifiers import is_unavailable
 from queues.transports import cloudevents
-from queues.transports.base import Outgoing
+from queues.transports.base import OutgoingMessage
 
 MAX_NAME_BYTES = 255
 MAX_HEADERS_BYTES = 100_000
@@ -32,7 +32,7 @@ class KombuTransport:
     def __init__(self, *, url: str = "", queue: str = "") -> None:
         self.url, self.queue = url, queue
 
-    def publish(self, message: Outgoing) -> None:
+    def publish(self, message: OutgoingMessage) -> None:
         """Publish one message; raises NotReady, DestinationMissing, Unpublishable, or what the broker says of it."""
         queue = self.queue or message.destination or ""
         publisher_to(self.url or default_url()).publish(queue, message)
@@ -71,7 +71,7 @@ class Publisher:
         self._returned: list[Any] = []
         self._trip: ExitStack | None = None
 
-    def publish(self, queue: str, message: Outgoing) -> None:
+    def publish(self, queue: str, message: OutgoingMessage) -> None:
         """Publish one message; one connection that was lost since the last message is replaced at once."""
         with self._lock:
             if self._producer is not None:
@@ -88,7 +88,7 @@ class Publisher:
         if connection is not None:
             connection.collect()
 
-    def _publish(self, queue: str, message: Outgoing) -> None:
+    def _publish(self, queue: str, message: OutgoingMessage) -> None:
         producer = self._open()
         try:
             if self._trip is not _trip and _trip is not None:
@@ -149,13 +149,13 @@ class Publisher:
         if not is_bound:
             raise DestinationMissing(queue)
 
-    def _send(self, producer: Any, queue: str, message: Outgoing) -> None:
-        headers = cloudevents.headers_of(message)
+    def _send(self, producer: Any, queue: str, message: OutgoingMessage) -> None:
+        headers = cloudevents.build_headers(message)
         if self._is_amqp():
             _refuse_unfit(queue, headers)
         self._returned.clear()
         producer.publish(
-            cloudevents.body_of(message),
+            cloudevents.get_body(message),
             exchange=queue,
             routing_key=queue,
             mandatory=True,
@@ -227,7 +227,7 @@ def _is_away(exc: Exception, connection: Connection | None) -> bool:
     if isinstance(exc, ChannelError | NotReady):
         return isinstance(exc, NotReady)
     known = connection is not None and isinstance(exc, connection.connection_errors)
-    return known or isinstance(exc, MessageNacked) or is_away(exc)
+    return known or isinstance(exc, MessageNacked) or is_unavailable(exc)
 
 
 _trip: ExitStack | None = None

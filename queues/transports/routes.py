@@ -10,7 +10,7 @@ from queues.core.exceptions import NoRoute
 from queues.transports.base import Transport
 
 
-def transport_to(destination: str | None) -> Transport:
+def get_transport(destination: str | None) -> Transport:
     """Return the transport of the destination itself, else of the longest pattern that matches; raises NoRoute."""
     routes = conf().routes
     if destination is None:

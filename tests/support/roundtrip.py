@@ -22,7 +22,7 @@ from queues.core.payloads import decode_payload
 from queues.core.sources import OUTBOX, PERSPECTIVES
 from queues.perspectives import subscribe
 from queues.testing import drain
-from queues.transports.base import Outgoing
+from queues.transports.base import OutgoingMessage
 from queues.transports.inbox import InboxTransport
 from tests.support.factories import create_user
 from tests.web.conftest import HTMX
@@ -55,7 +55,7 @@ class FailingTransport(FailingHandler):
 
     sent: list[bytes] = field(default_factory=list)
 
-    def __call__(self, message: Outgoing) -> None:
+    def __call__(self, message: OutgoingMessage) -> None:
         raw = message.envelope_raw
         self.sent.append(message.event_data.encode() if raw is None else raw)
         self.take(decode_payload(message.event_data, raw, limits=conf().payload_limits()))

@@ -20,7 +20,7 @@ from queues.models import DeliveryLogEntry
 from queues.perspectives import subscribe
 from queues.store import claims
 from queues.testing import drain
-from queues.transports.base import Outgoing
+from queues.transports.base import OutgoingMessage
 from queues.transports.inbox import InboxTransport
 from tests.support.rows import PRIMARY_KEYS
 
@@ -199,6 +199,6 @@ def create_driver(queue: Queue, patch: pytest.MonkeyPatch, **options: Any) -> So
     return work
 
 
-def _publishes(work: SourceDriver, message: Outgoing) -> None:
+def _publishes(work: SourceDriver, message: OutgoingMessage) -> None:
     payload = decode_payload(message.event_data, message.envelope_raw, limits=conf().payload_limits())
     work.run(payload, message.stream_id)

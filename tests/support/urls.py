@@ -10,7 +10,7 @@ from deadletters.audit.log import Actor
 from deadletters.groups import rollup
 from deadletters.letters.services import edit_store
 from deadletters.models import DeadLetter, FailureGroup, RecoveryRun, SavedView
-from queues.core.payloads import Encoded
+from queues.core.payloads import EncodedPayload
 from queues.models import InboxMessage, SourcePause
 from tests.support.factories import create_letter, create_run
 from tests.support.rows import insert_row
@@ -62,7 +62,7 @@ def version() -> int:
     """Return the number of a version of the letter's payload; it is edited for that, once."""
     about = letter()
     if not about.payloads.exists():
-        encoded = Encoded(json="{}", raw=None, size=2)
+        encoded = EncodedPayload(json="{}", raw=None, size=2)
         edit_store.edit(about.pk, encoded, by=Actor(name="lea"), reason="", row_version=about.row_version, limit=9)
     return 1
 

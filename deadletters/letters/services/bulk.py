@@ -26,7 +26,7 @@ from deadletters.letters.services.transitions import dispose_many
 from deadletters.models import DeadLetter, Note, OperatorAction
 from deadletters.policies import apply
 from deadletters.policies.rules import Event, Status, next_disposition, next_status
-from queues.core.text import storable
+from queues.core.text import make_storable
 
 MAX_LETTERS = 10_000
 """Letters that one call triages."""
@@ -143,7 +143,7 @@ def triage_many(*, user: Any, ids: Iterable[UUID], order: Order, scope_words: st
     for start in range(0, len(todo), BATCH_ROWS):
         with transaction.atomic():
             if start == 0:
-                asked = {"verb": order.verb, "letters": len(todo), "scope": storable(scope_words)}
+                asked = {"verb": order.verb, "letters": len(todo), "scope": make_storable(scope_words)}
                 began_at = log.record(actor=by, action="triage_many", after=asked, reason=order.reason).at
             written = _batch(todo[start : start + BATCH_ROWS], write)
         done += [action.dead_letter_id for action in written.actions if action.dead_letter_id]
@@ -165,7 +165,7 @@ def _batch(ids: Sequence[UUID], write: Writer) -> _Written:
 
 def _writer(order: Order, by: Actor) -> Writer:
     """Return what does the verb to locked letters; raises BadChange, BadNote before any is."""
-    order = replace(order, reason=storable(order.reason))
+    order = replace(order, reason=make_storable(order.reason))
     if order.verb in DECISIONS:
         return lambda found: _decide(found, order, by)
     if order.verb == "assign":

@@ -11,7 +11,7 @@ from django.utils.translation import gettext as _
 
 from deadletters.core.exceptions import BadChange
 from deadletters.models import Disposition, GroupState
-from queues.core.text import storable
+from queues.core.text import make_storable
 
 MAX_OWNER = 150
 MAX_BUILD = 200
@@ -69,7 +69,7 @@ def text(name: str, limit: int) -> Cleaner:
     """Return what takes one line of text; blank is none."""
 
     def clean(value: object) -> str | None:
-        kept = " ".join(storable(str(value or "")).split())
+        kept = " ".join(make_storable(str(value or "")).split())
         if len(kept) > limit:
             raise BadChange(
                 name, _("may have %(most)s characters; this has %(n)s") % {"most": f"{limit:,}", "n": f"{len(kept):,}"}

@@ -21,9 +21,9 @@ from deadletters.parsing import editable_json
 from deadletters.parsing.editable_json import Line, Secret
 from queues.conf import conf
 from queues.core.exceptions import InvalidMessage
-from queues.core.payloads import Encoded, encode_bytes
+from queues.core.payloads import EncodedPayload, encode_bytes
 from queues.core.redaction import mask_text
-from queues.core.text import storable
+from queues.core.text import make_storable
 from queues.models import Source
 
 MAX_REASON = 500
@@ -129,7 +129,9 @@ def why_not(letter: DeadLetter) -> str:
     return _(_REFUSED.get(names.get(RecoveryStatus(letter.recovery_status), ""), ""))
 
 
-def _put(dead_letter_id: UUID, payload: Encoded | int, *, by: Actor, action: str, reason: str, row_version: int) -> int:
+def _put(
+    dead_letter_id: UUID, payload: EncodedPayload | int, *, by: Actor, action: str, reason: str, row_version: int
+) -> int:
     before = DeadLetter.objects.filter(pk=dead_letter_id).values("edited_version", "envelope_bytes").first()
     limits = {"row_version": row_version, "limit": MAX_VERSIONS}
     done = store.edit(dead_letter_id, payload, by=by, reason=reason, **limits)
@@ -148,7 +150,7 @@ def _put(dead_letter_id: UUID, payload: Encoded | int, *, by: Actor, action: str
     return done.version
 
 
-def _refusal(refused: str, dead_letter_id: UUID, payload: Encoded | int) -> Exception:
+def _refusal(refused: str, dead_letter_id: UUID, payload: EncodedPayload | int) -> Exception:
     if refused == "gone":
         return NoSuchLetter(str(dead_letter_id))
     if refused == "changed":
@@ -195,7 +197,7 @@ def _laid_out(text: str) -> tuple[str, dict[int, Secret], bool]:
     try:
         shown, secrets = editable_json.masked(editable_json.parse(text))
     except BadChange:
-        return mask_text(storable(text)), {}, False
+        return mask_text(make_storable(text)), {}, False
     return editable_json.laid_out(shown), secrets, True
 
 
@@ -206,7 +208,7 @@ def _original(dead_letter_id: UUID, present: Draft) -> str:
         return editable_json.without_numbers(present.text)
 
 
-def _read(text: str, present: Draft) -> tuple[Any, Encoded]:
+def _read(text: str, present: Draft) -> tuple[Any, EncodedPayload]:
     """Return what was typed, as typed and as it is stored; raises BadChange."""
     limits = conf().payload_limits()
     typed = editable_json.parse(text, limits.max_depth)
@@ -220,7 +222,7 @@ def _read(text: str, present: Draft) -> tuple[Any, Encoded]:
 
 
 def _reason(reason: str) -> str:
-    said = storable(reason.replace("\r\n", "\n").strip())[:MAX_REASON]
+    said = make_storable(reason.replace("\r\n", "\n").strip())[:MAX_REASON]
     if not said:
         raise NoReason(_("for those who ask what became of the original"))
     return said

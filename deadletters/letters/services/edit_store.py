@@ -7,7 +7,7 @@ from uuid import UUID
 from django.db import connection
 
 from deadletters.audit.log import Actor
-from queues.core.payloads import Encoded
+from queues.core.payloads import EncodedPayload
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -19,7 +19,7 @@ class Edited:
 
 
 def edit(
-    dead_letter_id: UUID, payload: Encoded | int, *, by: Actor, reason: str, row_version: int, limit: int
+    dead_letter_id: UUID, payload: EncodedPayload | int, *, by: Actor, reason: str, row_version: int, limit: int
 ) -> Edited:
     """Put a payload, or an earlier version by its number, into a letter that has that row version.
 

@@ -15,7 +15,7 @@ from deadletters.audit.log import Actor
 from deadletters.core import permissions
 from deadletters.core.exceptions import BadNote, NoSuchGroup, NoSuchLetter
 from deadletters.models import DeadLetter, FailureGroup, Note
-from queues.core.text import storable
+from queues.core.text import make_storable
 
 MAX_NOTE = 4_000
 """Characters of a note."""
@@ -42,7 +42,7 @@ def add_note(*, text: str, user: Any, dead_letter_id: UUID | None = None, group_
 
 def kept_text(text: str) -> str:
     """Return a note's text as it is kept; raises BadNote."""
-    kept = storable(text.replace("\r\n", "\n").strip())
+    kept = make_storable(text.replace("\r\n", "\n").strip())
     if not kept:
         raise BadNote(_("A note needs some text."))
     if len(kept) > MAX_NOTE:

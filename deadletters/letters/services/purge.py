@@ -17,7 +17,7 @@ from deadletters.letters.services import edit_store as store
 from deadletters.models import DeadLetter, OperatorAction
 from queues import wakeups
 from queues.core.sources import SOURCES
-from queues.core.text import storable
+from queues.core.text import make_storable
 
 MAX_REASON = 500
 MAX_PURGED = 1_000
@@ -72,7 +72,7 @@ def purge(
 
 
 def _reason(reason: str) -> str:
-    said = storable(reason.replace("\r\n", "\n").strip())[:MAX_REASON]
+    said = make_storable(reason.replace("\r\n", "\n").strip())[:MAX_REASON]
     if not said:
         raise NoReason(_("since nothing else will be left"))
     return said

@@ -15,7 +15,7 @@ from deadletters.letters.queries import listing, versions
 from deadletters.parsing.hexdumps import hexdump
 from deadletters.parsing.pointers import MAX_POINTER, masked_at
 from queues.core.redaction import mask_text
-from queues.core.text import cut, storable, visible
+from queues.core.text import escape_controls, make_storable, truncate
 
 MAX_REASON = 500
 MAX_REVEALED = 16_000
@@ -64,14 +64,14 @@ def revealed(*, dead_letter_id: UUID, user: Any, field: str) -> Revealed:
 
 def why(reason: str) -> str:
     """Return the reason for which somebody sees what is masked; raises BadChange without one."""
-    said = storable(reason.replace("\r\n", "\n").strip())[:MAX_REASON]
+    said = make_storable(reason.replace("\r\n", "\n").strip())[:MAX_REASON]
     if not said:
         raise NoReason(_("for those who read the audit"))
     return said
 
 
 def _named(field: str) -> str:
-    return storable(field)[: MAX_POINTER + len(PAYLOAD)]
+    return make_storable(field)[: MAX_POINTER + len(PAYLOAD)]
 
 
 def _read(letter: Any, field: str) -> Revealed:
@@ -94,5 +94,6 @@ def _payload(dead_letter_id: UUID) -> str:
 
 def _shown(pointer: str, text: str, where: str) -> Revealed:
     return Revealed(
-        field=mask_text(where + (pointer or "/")), text=visible(cut(masked_at(text, pointer), MAX_REVEALED))
+        field=mask_text(where + (pointer or "/")),
+        text=escape_controls(truncate(masked_at(text, pointer), MAX_REVEALED)),
     )

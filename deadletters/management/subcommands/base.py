@@ -17,7 +17,7 @@ from django.core.management.base import CommandError, OutputWrapper
 from deadletters.filters import LetterFilter
 from deadletters.filters.base import ListFilter
 from deadletters.parsing.masked_json import written
-from queues.core.text import visible
+from queues.core.text import escape_controls
 
 FINE, NOT_ALL, WRONG_USE = 0, 1, 2
 """Exit codes: all of it was done; something was not; it was asked for in a wrong way."""
@@ -61,10 +61,10 @@ class Call:
 
     def answer(self, values: Mapping[str, Any], text: str) -> None:
         """Write the answer, or one line of it: an object, or its text."""
-        self.stdout.write(written(values) if self.options.json else visible(text))
+        self.stdout.write(written(values) if self.options.json else escape_controls(text))
 
     def say(self, text: str) -> None:
-        self.stderr.write(visible(text))
+        self.stderr.write(escape_controls(text))
 
     def confirm(self, question: str) -> None:
         """Go on with --yes, or when a person says so; raises CommandError else."""

@@ -13,9 +13,9 @@ from django.db.models.fields.json import KeyTextTransform, KeyTransform
 from django.db.models.functions import Now
 
 from queues.conf import conf
-from queues.core.payloads import depth_of
+from queues.core.payloads import measure_depth
 from queues.core.sources import INBOX, PERSPECTIVES
-from queues.core.text import cut
+from queues.core.text import truncate
 from queues.models import ServiceInstance
 
 MAX_WORKERS = 200
@@ -156,7 +156,7 @@ def _running(row: Mapping[str, Any]) -> Running | None:
     return Running(
         message_id=_uuid(row["running_id"]),
         type=row["running_type"],
-        attempt=cut(row["running_attempt"] or "", 20),
+        attempt=truncate(row["running_attempt"] or "", 20),
         started_at=_moment(row["running_since"]),
     )
 
@@ -178,7 +178,7 @@ def _moment(text: str | None) -> datetime | None:
 
 def _names(text: str | None) -> Sequence[str]:
     """Read a list of names, or the names of an object; of anything else none."""
-    if not text or len(text) > _MAX_LIST or depth_of(text) > 3:
+    if not text or len(text) > _MAX_LIST or measure_depth(text) > 3:
         return ()
     try:
         value = json.loads(text)

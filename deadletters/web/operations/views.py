@@ -21,7 +21,7 @@ from deadletters.web.common.forms import filter_of, moment_of, takes
 from deadletters.web.common.http import wants_fragment
 from deadletters.web.operations import queuepage
 from queues.core.sources import Queue
-from queues.core.text import storable
+from queues.core.text import make_storable
 from queues.models import PauseKind
 
 PAUSABLE: Mapping[str, tuple[str, str]] = {
@@ -101,7 +101,7 @@ def held_streams(request: HttpRequest) -> HttpResponse:
 def let_stream_go(request: HttpRequest) -> HttpResponse:
     """Let a stream go on past its dead letter; 409 when that letter does not hold it (any more)."""
     queue, stream, letter = (request.POST.get(name, "") for name in ("queue", "stream", "letter"))
-    queue = storable(queue)[:MAX_QUEUE]
+    queue = make_storable(queue)[:MAX_QUEUE]
     try:
         stream_id, held_by = UUID(stream), UUID(letter)
     except ValueError:
@@ -140,7 +140,7 @@ def destinations(request: HttpRequest) -> HttpResponse:
 def try_destination(request: HttpRequest) -> HttpResponse:
     """Let a destination be tried at once; 409 when it is up, or is not known."""
     try:
-        tried = services.try_destination(name=storable(request.POST.get("name", "")), user=request.user)
+        tried = services.try_destination(name=make_storable(request.POST.get("name", "")), user=request.user)
     except NoSuchDestination:
         status, said = 409, _("There is no such destination.")
     else:

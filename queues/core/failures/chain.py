@@ -3,12 +3,12 @@
 from collections.abc import Iterator
 from typing import Any
 
-from queues.core.introspect import is_a, read
+from queues.core.introspect import safe_getattr, safe_isinstance
 
 MAX_NODES = 10_000
 
 
-class Carrier(Exception):
+class WrapperError(Exception):
     """An exception that was given another one, whatever a later `from` says about its cause."""
 
     carried: BaseException | None = None
@@ -31,9 +31,13 @@ def walk(exc: BaseException) -> Iterator[BaseException]:
 
 
 def _behind(node: BaseException) -> list[BaseException]:
-    leaves = read(node, "exceptions") if is_a(node, BaseExceptionGroup) else ()
-    carried = node.carried if is_a(node, Carrier) else None
-    cause = read(node, "__cause__")
-    context = None if cause is not None or read(node, "__suppress_context__") is True else read(node, "__context__")
-    behind: list[Any] = [*(leaves if is_a(leaves, tuple) else ()), carried, cause, context]
-    return [exc for exc in behind if is_a(exc, BaseException)]  # a class may say anything of itself
+    leaves = safe_getattr(node, "exceptions") if safe_isinstance(node, BaseExceptionGroup) else ()
+    carried = node.carried if safe_isinstance(node, WrapperError) else None
+    cause = safe_getattr(node, "__cause__")
+    context = (
+        None
+        if cause is not None or safe_getattr(node, "__suppress_context__") is True
+        else safe_getattr(node, "__context__")
+    )
+    behind: list[Any] = [*(leaves if safe_isinstance(leaves, tuple) else ()), carried, cause, context]
+    return [exc for exc in behind if safe_isinstance(exc, BaseException)]  # a class may say anything of itself

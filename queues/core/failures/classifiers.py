@@ -6,8 +6,8 @@ Libraries are known by the names of their classes, so that none has to be instal
 import errno
 from collections.abc import Mapping
 
-from queues.core.failures.codes import http_status_of, sqlstate_of
-from queues.core.introspect import is_a, qualified, read
+from queues.core.failures.codes import get_http_status, get_sqlstate
+from queues.core.introspect import qualified_name, safe_getattr, safe_isinstance
 from queues.core.outcomes import Classification, Classifier, FailureReason
 
 _BY_SQLSTATE = {
@@ -35,7 +35,7 @@ _BY_STATUS = {
 _NETWORK_DOWN = {errno.ENETDOWN, errno.ENETUNREACH, errno.EHOSTDOWN, errno.EHOSTUNREACH}
 
 _CLASSES: Mapping[FailureReason | None, str] = {
-    FailureReason.TRANSPORT_NOT_READY: "queues.NotReady queues.NeverReady",
+    FailureReason.TRANSPORT_NOT_READY: "queues.NotReady queues.DestinationTimeout",
     FailureReason.TRANSPORT_EXCEPTION: """
         builtins.ConnectionError builtins.TimeoutError asyncio.IncompleteReadError
         socket.gaierror socket.herror ssl.SSLError urllib.URLError
@@ -73,7 +73,7 @@ _DJANGO_CONNECTION = {"django.db.utils.OperationalError", "django.db.utils.Inter
 
 def by_sqlstate(exc: BaseException) -> Classification | None:
     """Classify a database error by its SQLSTATE."""
-    sqlstate = sqlstate_of(exc)
+    sqlstate = get_sqlstate(exc)
     if sqlstate is None:
         return None
     return _retried(_BY_SQLSTATE.get(sqlstate) or _BY_SQLSTATE.get(sqlstate[:2]))
@@ -88,7 +88,7 @@ def by_class(exc: BaseException) -> Classification | None:
     return None
 
 
-def is_away(exc: BaseException) -> bool:
+def is_unavailable(exc: BaseException) -> bool:
     """Say whether the exception's class means that another side is out of reach, or takes nothing now."""
     known = by_class(exc)
     return known is not None and known.reason in _AWAY
@@ -99,14 +99,14 @@ def by_connection(exc: BaseException) -> Classification | None:
 
     A Django error that wraps a driver's says nothing here: the driver's is looked at itself.
     """
-    down = is_a(exc, OSError) and read(exc, "errno") in _NETWORK_DOWN
-    alone = qualified(type(exc)) in _DJANGO_CONNECTION and read(exc, "__cause__") is None
+    down = safe_isinstance(exc, OSError) and safe_getattr(exc, "errno") in _NETWORK_DOWN
+    alone = qualified_name(type(exc)) in _DJANGO_CONNECTION and safe_getattr(exc, "__cause__") is None
     return _retried(FailureReason.TRANSPORT_EXCEPTION) if down or alone else None
 
 
 def by_status(exc: BaseException) -> Classification | None:
     """Classify by the status of an HTTP response; what is left of 4xx is for the domain to judge."""
-    status = http_status_of(exc)
+    status = get_http_status(exc)
     if status is None:
         return None
     default = FailureReason.TRANSPORT_EXCEPTION if status >= 500 else None
@@ -118,7 +118,7 @@ def _retried(reason: FailureReason | None) -> Classification | None:
 
 
 def _short(kind: type) -> str:
-    module, _, name = qualified(kind).rpartition(".")
+    module, _, name = qualified_name(kind).rpartition(".")
     return f"{module.partition('.')[0].lstrip('_')}.{name}"
 
 

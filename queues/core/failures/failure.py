@@ -8,10 +8,10 @@ from types import TracebackType
 from typing import Any, TypeVar
 
 from queues.core.failures.chain import walk
-from queues.core.failures.json_safe import Room, plain_pairs
-from queues.core.failures.tracebacks import HEADER, TraceBounds, name_and_text, trace_of
-from queues.core.introspect import is_a
-from queues.core.text import bounded, bounded_middle, text_of
+from queues.core.failures.json_safe import SizeLimit, plain_pairs
+from queues.core.failures.tracebacks import HEADER, TraceBounds, format_chain, format_summary
+from queues.core.introspect import safe_isinstance
+from queues.core.text import excerpt, excerpt_ends, safe_str
 
 _OWN_DICT = BaseException.__dict__["__dict__"]
 E = TypeVar("E", bound=BaseException | None)
@@ -28,11 +28,11 @@ class Subject:
     def __post_init__(self) -> None:
         for name, part in (("type", self.type), ("id", self.id)):
             if type(part) is not str:
-                object.__setattr__(self, name, text_of(part))
+                object.__setattr__(self, name, safe_str(part))
 
 
 @dataclass(frozen=True, kw_only=True)
-class Bounds:
+class FailureLimits:
     """How much of a failure is kept: characters of each text, numbers of each list."""
 
     message: int = 8_000
@@ -47,7 +47,7 @@ class Bounds:
     detail_depth: int = 10
 
 
-DEFAULT = Bounds()
+DEFAULT_LIMITS = FailureLimits()
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -133,7 +133,7 @@ class _Attributed(AbstractContextManager[None, None]):
 
 def _as_subjects(given: tuple[Any, ...]) -> tuple[Subject, ...]:
     """Take anything: a diagnostic must not turn one failure into another. A subject without a type is unknown."""
-    return tuple(one if is_a(one, Subject) else Subject("", one) for one in given)
+    return tuple(one if safe_isinstance(one, Subject) else Subject("", one) for one in given)
 
 
 def _as_detail(given: Any) -> Mapping[Any, Any]:
@@ -155,7 +155,7 @@ def _own_dict(exc: BaseException) -> dict[str, Any]:
     return own
 
 
-def attribution(exc: BaseException, bounds: Bounds = DEFAULT) -> Failure:
+def attribution(exc: BaseException, bounds: FailureLimits = DEFAULT_LIMITS) -> Failure:
     """Read the failure off an exception: its text and trace, and what all layers of its chain attached.
 
     Subjects come outermost first without exact duplicates; of a detail key the outermost layer wins. All parts
@@ -163,21 +163,21 @@ def attribution(exc: BaseException, bounds: Bounds = DEFAULT) -> Failure:
     """
     layers = [layer for node in walk(exc) for layer in reversed(_own_dict(node).get(_LAYERS, ()))]
     unique = dict.fromkeys(subject for layer in layers for subject in layer.subjects)
-    trace = trace_of(exc, TraceBounds(causes=bounds.causes, frames=bounds.frames, text=bounds.cause))
+    trace = format_chain(exc, TraceBounds(causes=bounds.causes, frames=bounds.frames, text=bounds.cause))
     return Failure(
-        message=bounded(name_and_text(exc), bounds.message),
-        trace=bounded_middle(trace, bounds.trace),
+        message=excerpt(format_summary(exc), bounds.message),
+        trace=excerpt_ends(trace, bounds.trace),
         subjects=tuple(_bounded_subject(subject, bounds) for subject in islice(unique, bounds.subjects)),
         detail=_detail(layers, len(unique), bounds),
     )
 
 
-def _bounded_subject(subject: Subject, bounds: Bounds) -> Subject:
-    return Subject(*(bounded(part, bounds.subject) for part in (subject.type, subject.id)))
+def _bounded_subject(subject: Subject, bounds: FailureLimits) -> Subject:
+    return Subject(*(excerpt(part, bounds.subject) for part in (subject.type, subject.id)))
 
 
-def _detail(layers: list[_Layer], subjects: int, bounds: Bounds) -> dict[str, Any]:
-    room = Room(characters=bounds.detail, items=bounds.detail_items, depth=bounds.detail_depth)
+def _detail(layers: list[_Layer], subjects: int, bounds: FailureLimits) -> dict[str, Any]:
+    room = SizeLimit(characters=bounds.detail, items=bounds.detail_items, depth=bounds.detail_depth)
     pairs = chain.from_iterable(layer.detail.items() for layer in layers)
     kept = plain_pairs(pairs, room)
     return kept if subjects <= bounds.subjects else {**kept, "… subjects": f"cut, {subjects:,} in all"}

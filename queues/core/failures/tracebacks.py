@@ -6,10 +6,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from types import FrameType, TracebackType
 
-from queues.core.failures.chain import Carrier, walk
-from queues.core.failures.codes import error_code
-from queues.core.introspect import class_name, exact_text, is_a, qualified, read
-from queues.core.text import bounded, text_of
+from queues.core.failures.chain import WrapperError, walk
+from queues.core.failures.codes import get_error_code
+from queues.core.introspect import as_plain_str, class_name, qualified_name, safe_getattr, safe_isinstance
+from queues.core.text import excerpt, safe_str
 
 HEADER = "Traceback (most recent call last):"
 MAX_NOTES = 20
@@ -29,27 +29,27 @@ class TraceBounds:
     text: int
 
 
-def name_and_text(exc: BaseException) -> str:
+def format_summary(exc: BaseException) -> str:
     """Return "Type: text" as a traceback writes it, with the module of a type that is neither built in nor ours.
 
     "Type [CODE]: text" when the exception carries a code; without a text the colon is missing too. One that
     carries another, as `Terminal` does, says what that one says.
     """
     exc = _spokesman(exc)
-    code, text = error_code(exc), text_of(exc)
-    head = _OWN.sub("", qualified(type(exc))) + (f" [{code}]" if code else "")
+    code, text = get_error_code(exc), safe_str(exc)
+    head = _OWN.sub("", qualified_name(type(exc))) + (f" [{code}]" if code else "")
     return f"{head}: {text}" if text else head
 
 
 def _spokesman(exc: BaseException) -> BaseException:
     for _ in range(MAX_CARRIED):
-        if not is_a(exc, Carrier) or exc.carried is None:
+        if not safe_isinstance(exc, WrapperError) or exc.carried is None:
             break
         exc = exc.carried
     return exc
 
 
-def trace_of(exc: BaseException, bounds: TraceBounds) -> str:
+def format_chain(exc: BaseException, bounds: TraceBounds) -> str:
     """Return where the exception and those behind it were raised, and their notes; "" where there is none of that."""
     nodes = list(walk(exc))
     if len(nodes) == 1 and not _frames(exc) and not _notes(exc):
@@ -61,23 +61,23 @@ def trace_of(exc: BaseException, bounds: TraceBounds) -> str:
 
 
 def _part(node: BaseException, bounds: TraceBounds) -> str:
-    says = bounded("\n".join([name_and_text(node), *_notes(node)]), bounds.text)
+    says = excerpt("\n".join([format_summary(node), *_notes(node)]), bounds.text)
     stack = _stack(_frames(node), bounds.frames)
     return f"{HEADER}\n{stack}{says}" if stack else says
 
 
 def _notes(exc: BaseException) -> list[str]:
     """Return what `add_note` put on an exception, the first MAX_NOTES; what else stands there is left out."""
-    notes = read(_spokesman(exc), "__notes__")
+    notes = safe_getattr(_spokesman(exc), "__notes__")
     if type(notes) is not list:
         return []
-    texts = [text for note in notes[:MAX_NOTES] if (text := exact_text(note)) is not None]
+    texts = [text for note in notes[:MAX_NOTES] if (text := as_plain_str(note)) is not None]
     return texts if len(notes) <= MAX_NOTES else [*texts, f"… (cut, {len(notes):,} notes)"]
 
 
 def _frames(node: BaseException) -> list[tuple[FrameType, int]]:
-    trace = read(node, "__traceback__")
-    return list(traceback.walk_tb(trace)) if is_a(trace, TracebackType) else []
+    trace = safe_getattr(node, "__traceback__")
+    return list(traceback.walk_tb(trace)) if safe_isinstance(trace, TracebackType) else []
 
 
 def _stack(frames: Sequence[tuple[FrameType, int]], limit: int) -> str:

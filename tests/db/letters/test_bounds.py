@@ -13,7 +13,7 @@ from django.urls import reverse
 from deadletters.models import DeadLetter, Note, OperatorAction
 from queues import InvalidMessage, NewMessage, Subject, Terminal, attribute, detail, send, send_many
 from queues.conf import conf
-from queues.core.payloads import MARK
+from queues.core.payloads import PLACEHOLDER_KEY
 from queues.models import DeliveryLogEntry, InboxMessage
 from queues.testing import drain
 from tests.support import roundtrip
@@ -45,7 +45,7 @@ def test_a_payload_over_1_mib_is_kept_as_bytes_behind_a_marked_stub_and_handled_
     send(roundtrip.TYPE, big)
 
     row = InboxMessage.objects.get()
-    assert json.loads(row.event_data)[MARK] == f"only the bytes are kept: {row.envelope_bytes:,}"
+    assert json.loads(row.event_data)[PLACEHOLDER_KEY] == f"only the bytes are kept: {row.envelope_bytes:,}"
     assert len(row.event_data) < 3_000
     letter = drain_until_dead_lettered()
     assert json.loads(download_payload(letter)) == big

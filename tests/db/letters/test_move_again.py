@@ -11,7 +11,7 @@ from django.db import IntegrityError, connection, transaction
 from deadletters.letters.services.transitions import recover
 from deadletters.letters.store import Store
 from deadletters.models import DeadLetter, DeadLetterDeath, DeadLetterSubject
-from queues.core.dead_letters import Death
+from queues.core.dead_letters import FailedMessage
 from queues.core.failures.failure import Failure
 from queues.core.outcomes import Cause, FailureReason
 from tests.support.locking import wait_for_lock_waiter
@@ -115,7 +115,7 @@ def store_death(source_id, failure, **changes):
         "lease_token": token,
         **changes,
     }
-    return Store().move([Death(**death)])
+    return Store().move([FailedMessage(**death)])
 
 
 def test_the_store_moves_and_returns_the_letter_and_nothing_for_a_row_that_is_gone():

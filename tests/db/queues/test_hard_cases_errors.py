@@ -16,7 +16,7 @@ from deadletters.letters import services
 from deadletters.models import DeadLetter, DeadLetterDeath, FailureGroup
 from deadletters.parsing.fingerprints import fingerprint
 from queues import InvalidMessage, Subject, Terminal, attribute, detail, send
-from queues.core.failures.failure import DEFAULT
+from queues.core.failures.failure import DEFAULT_LIMITS
 from queues.models import DeliveryLogEntry, InboxMessage
 from queues.testing import drain
 from tests.support import roundtrip
@@ -34,7 +34,12 @@ from tests.web.conftest import HTMX
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("handlers")]
 
-MAX_FAILURE_BYTES = 4 * (DEFAULT.message + DEFAULT.trace + DEFAULT.detail + 2 * DEFAULT.subjects * DEFAULT.subject)
+MAX_FAILURE_BYTES = 4 * (
+    DEFAULT_LIMITS.message
+    + DEFAULT_LIMITS.trace
+    + DEFAULT_LIMITS.detail
+    + 2 * DEFAULT_LIMITS.subjects * DEFAULT_LIMITS.subject
+)
 """What a failure may fill at most: four bytes for each character that is kept."""
 
 HOSTILE = (
@@ -138,8 +143,8 @@ def test_e2_a_failure_too_big_to_record_is_cut_in_each_part_says_so_and_moves():
     assert "(cut, 6,000,0" in error
     assert "frames)" in error
     assert "… (cut, 301 exceptions" in error
-    assert len(error) <= DEFAULT.message + DEFAULT.trace + 200
-    assert letter.subjects.count() == DEFAULT.subjects
+    assert len(error) <= DEFAULT_LIMITS.message + DEFAULT_LIMITS.trace + 200
+    assert letter.subjects.count() == DEFAULT_LIMITS.subjects
     kept = letter.failure_detail["detail"]
     assert kept["… subjects"] == "cut, 50,000 in all"
     assert "(cut, 6,000,000 characters)" in kept["blob"]
@@ -270,12 +275,12 @@ def test_e4_a_long_random_error_detail_and_subject_are_kept_as_far_as_their_boun
     send(roundtrip.TYPE, {text: text})
 
     letter = drain_until_dead_lettered(2)
-    assert (text[: DEFAULT.message - 100] if len(text) > DEFAULT.message else text) in letter.error_text
+    assert (text[: DEFAULT_LIMITS.message - 100] if len(text) > DEFAULT_LIMITS.message else text) in letter.error_text
     assert len(letter.error_line) <= 300
     said = f"… (cut, {len(text):,} characters)"
     first, second = letter.subjects.order_by("position")
-    assert (first.id, second.type) == (text[: DEFAULT.subject] + said,) * 2
-    assert said not in letter.error_text.partition("\n")[0] or len(text) > DEFAULT.message - 20
+    assert (first.id, second.type) == (text[: DEFAULT_LIMITS.subject] + said,) * 2
+    assert said not in letter.error_text.partition("\n")[0] or len(text) > DEFAULT_LIMITS.message - 20
     rollup.fold()
     render_all_views(letter)
     page_of(f"/groups/{FailureGroup.objects.get().pk}/")

@@ -8,7 +8,7 @@ from django.db import DataError, connection, transaction
 
 from deadletters.models import DeadLetter, RecoveryStatus
 from queues import InvalidMessage, Subject, attributed, detail, publish, send
-from queues.core.payloads import MARK
+from queues.core.payloads import PLACEHOLDER_KEY
 from queues.models import DeliveryLogEntry, InboxMessage, OutboxMessage
 from queues.testing import drain
 from tests.support import roundtrip
@@ -46,7 +46,7 @@ def test_p1_a_payload_with_a_nul_is_kept_to_the_byte_marked_as_altered_and_recov
     letter = drain_until_dead_lettered(3)
     assert handler.got == [json.loads(text)] * 3
     assert json.loads(bytes(letter.envelope_raw)) == json.loads(text)
-    assert MARK in json.loads(letter.envelope)["event_data"]
+    assert PLACEHOLDER_KEY in json.loads(letter.envelope)["event_data"]
     assert download_payload(letter) == text.encode()
     shown = render_all_views(letter)
     for place in ("page", "export", "jsonl"):

@@ -9,7 +9,7 @@ import pytest
 
 from deadletters.models import DeadLetter, DeadLetterDeath
 from queues import Subject, append_event, attribute, detail, projects, publish
-from queues.core.failures.failure import DEFAULT
+from queues.core.failures.failure import DEFAULT_LIMITS
 from queues.core.messages import stream_uuid
 from queues.core.sources import OUTBOX, PERSPECTIVES
 from queues.models import DeliveryLogEntry, OutboxMessage, PerspectiveEvent
@@ -274,7 +274,7 @@ def test_e2_a_failure_too_big_to_record_is_cut_in_each_part_and_moves(other, mor
     assert (letter.cause, letter.attempts_when_dlq) == ("attempts_exhausted", RUNS)
     assert "(cut, 6,000,0" in letter.error_text
     assert "frames)" in letter.error_text
-    assert letter.subjects.count() == DEFAULT.subjects
+    assert letter.subjects.count() == DEFAULT_LIMITS.subjects
     assert "(cut, 6,000,000 characters)" in letter.failure_detail["detail"]["blob"]
     size = stored_bytes(
         "SELECT octet_length(error_text) + octet_length(failure_detail::text) + octet_length(source_row::text)"
@@ -297,10 +297,10 @@ def test_e4_a_long_random_error_detail_and_subject_are_kept_as_far_as_their_boun
     other.write(json.dumps({text: text}))
 
     letter = dead(other)
-    assert (text[: DEFAULT.message - 100] if len(text) > DEFAULT.message else text) in letter.error_text
+    assert (text[: DEFAULT_LIMITS.message - 100] if len(text) > DEFAULT_LIMITS.message else text) in letter.error_text
     said = f"… (cut, {len(text):,} characters)"
     first, second = letter.subjects.order_by("position")
-    assert (first.id, second.type) == (text[: DEFAULT.subject] + said,) * 2
+    assert (first.id, second.type) == (text[: DEFAULT_LIMITS.subject] + said,) * 2
     assert fix_and_recover(letter, handler)
     assert handler.got == [{text: text}] * (RUNS + 1)
     assert stream_uuid("order-1") == letter.stream_id or other.source == OUTBOX

@@ -13,8 +13,8 @@ from queues.drainer import drain
 from queues.hooks import subscribe
 from queues.models import DeadLetterSubscription, InboxMessage
 from queues.perspectives import subscribe as subscribe_perspectives
-from queues.receiving import store
-from queues.transports.incoming import Arrival
+from queues.receiving import store_batch
+from queues.transports.incoming import IncomingMessage
 from tests.support.rows import move_with_sql
 
 TYPE = "test.Pay"
@@ -116,7 +116,7 @@ def test_an_event_that_died_in_a_perspective_and_an_outbox_message_are_told_too(
 
 @pytest.mark.django_db
 def test_what_a_broker_brought_and_no_inbox_can_take_is_told(dead):
-    at_broker = Arrival(
+    at_broker = IncomingMessage(
         body=b"not json",
         headers={},
         message_type=TYPE,
@@ -125,7 +125,7 @@ def test_what_a_broker_brought_and_no_inbox_can_take_is_told(dead):
         content_type="text/plain",
         tag=1,
     )
-    store([at_broker], "shop.orders")
+    store_batch([at_broker], "shop.orders")
     drain("wh_inbox", seconds=None)
 
     assert [(letter.source, letter.cause) for letter in dead] == [("broker", "unreadable")]

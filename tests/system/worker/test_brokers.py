@@ -20,10 +20,10 @@ from deadletters.standalone.embedded.services import held, services
 from deadletters.standalone.embedded.valkey import SETTINGS
 from queues import NewMessage, circuits, publish
 from queues.core.exceptions import DestinationMissing, NotReady
-from queues.inbox import row_of
+from queues.inbox import build_row
 from queues.models import DeliveryLogEntry, InboxMessage, OutboxMessage
 from queues.store.messages import insert_outgoing
-from queues.transports.base import Outgoing
+from queues.transports.base import OutgoingMessage
 from queues.transports.consumers import open_consumer
 from queues.transports.kombu import KombuTransport, close_all
 from tests.system.worker import rabbitmq
@@ -137,8 +137,8 @@ def received() -> set:
     return set(ids)
 
 
-def outgoing(queue: str) -> Outgoing:
-    return Outgoing(
+def outgoing(queue: str) -> OutgoingMessage:
+    return OutgoingMessage(
         message_id=uuid4(),
         message_type="test.Good",
         destination=queue,
@@ -265,7 +265,7 @@ def test_two_receivers_share_a_queue_and_store_each_message_once(way):
 
 
 def test_an_id_that_was_received_and_handled_is_published_again_without_effect(way):
-    row = row_of(NewMessage(type="test.Good", payload=1, id=uuid4()))
+    row = build_row(NewMessage(type="test.Good", payload=1, id=uuid4()))
     for _ in range(2):
         assert insert_outgoing(row, way.queue)
         assert way.publisher("--until-empty").wait() == 0

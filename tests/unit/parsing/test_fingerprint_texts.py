@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from deadletters.parsing.fingerprints import MAX_TITLE, fingerprint, is_readable
 from deadletters.parsing.normalize import MAX_TEMPLATE
 from queues.core.failures.failure import attribution
-from queues.core.text import visible
+from queues.core.text import escape_controls
 from tests.support.error_texts import BASE, HANDLER, HEADER, known_by, part, recorded, value
 
 
@@ -117,8 +117,8 @@ def test_any_text_has_a_fingerprint(text: str | None, cause: str, reason: int) -
 
 @given(TEXTS)
 def test_a_text_has_the_fingerprint_of_what_is_stored_of_it(text: str) -> None:
-    assert known_by(visible(text)) == known_by(text)
-    assert is_readable(visible(text)) == is_readable(text)
+    assert known_by(escape_controls(text)) == known_by(text)
+    assert is_readable(escape_controls(text)) == is_readable(text)
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,7 @@ from redis.exceptions import OutOfMemoryError, ReadOnlyError, ResponseError
 
 from queues.core.exceptions import DestinationMissing, NotReady, Unpublishable
 from queues.transports import cloudevents, kombu
-from queues.transports.base import Outgoing
+from queues.transports.base import OutgoingMessage
 
 ID = UUID("0f0ee6ee-7d5c-4c8a-9d2a-6a1b8e3a52d4")
 
@@ -39,11 +39,11 @@ def outgoing(**fields):
         "sent_at": datetime(2030, 1, 2, 3, 4, 5, tzinfo=UTC),
         "waited": timedelta(0),
     }
-    return Outgoing(**{**known, **fields})
+    return OutgoingMessage(**{**known, **fields})
 
 
 def test_headers_are_those_of_a_cloud_event():
-    assert cloudevents.headers_of(outgoing(metadata={"stream": "order-1"})) == {
+    assert cloudevents.build_headers(outgoing(metadata={"stream": "order-1"})) == {
         "ce-specversion": "1.0",
         "ce-id": str(ID),
         "ce-type": "a.B",
@@ -55,19 +55,19 @@ def test_headers_are_those_of_a_cloud_event():
 
 def test_a_message_s_own_headers_win_but_cannot_make_it_another_message():
     given = {"ce-id": "x", "ce-type": "x", "ce-source": "mine", "trace": "t", "n": 7}
-    headers = cloudevents.headers_of(outgoing(metadata={"headers": given}))
+    headers = cloudevents.build_headers(outgoing(metadata={"headers": given}))
 
     assert (headers["ce-id"], headers["ce-type"]) == (str(ID), "a.B")
     assert (headers["ce-source"], headers["trace"], headers["n"]) == ("mine", "t", "7")
 
 
 def test_a_stream_without_a_name_goes_by_its_id():
-    assert cloudevents.headers_of(outgoing(stream_id=ID))["ce-partitionkey"] == str(ID)
+    assert cloudevents.build_headers(outgoing(stream_id=ID))["ce-partitionkey"] == str(ID)
 
 
 def test_the_exact_bytes_go_out_where_they_are_kept():
-    assert cloudevents.body_of(outgoing()) == b'{"a": 1}'
-    assert cloudevents.body_of(outgoing(envelope_raw=b"1.0e2")) == b"1.0e2"
+    assert cloudevents.get_body(outgoing()) == b'{"a": 1}'
+    assert cloudevents.get_body(outgoing(envelope_raw=b"1.0e2")) == b"1.0e2"
 
 
 def test_a_queue_that_nobody_declared_is_missing():

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from deadletters.standalone.demo.seeding.texts import Fault, traceback_of
 from queues.core.exceptions import InvalidMessage
 from queues.core.outcomes import Cause, FailureReason
-from queues.core.payloads import MARK, PayloadLimits, encode_bytes
+from queues.core.payloads import PLACEHOLDER_KEY, PayloadLimits, encode_bytes
 
 HOSTILE = "<img src=x onerror=alert(1)>\"'><script>alert('order')</script>{{ 7*7 }}"
 ARABIC = "رفضت البطاقة"
@@ -166,5 +166,5 @@ def _unreadable(raw: bytes, limits: PayloadLimits) -> Body:
     try:
         encode_bytes(raw, limits=limits)
     except InvalidMessage:
-        return Body(json=f'{{"{MARK}": "unreadable"}}', raw=raw, size=len(raw))
+        return Body(json=f'{{"{PLACEHOLDER_KEY}": "unreadable"}}', raw=raw, size=len(raw))
     raise ValueError("this payload can be read")

@@ -16,7 +16,7 @@ from queues.core.outcomes import Cause, OutcomeKind
 from queues.models import DeliveryLogEntry, InboxMessage, OutboxMessage
 from queues.testing import drain
 from queues.transports.inbox import InboxTransport
-from queues.transports.routes import transport_to
+from queues.transports.routes import get_transport
 
 OUTBOX = "wh_outbox"
 UNREPRESENTABLE = {"text": "\x00 \ud800", "number": 10**400}
@@ -261,7 +261,7 @@ def test_a_row_that_a_sql_writer_inserts_is_published(sql):
 def test_a_destination_itself_wins_over_patterns_and_the_longest_pattern_over_others(routes):
     routes({name: {"transport": "kombu", "queue": name} for name in ("*", "billing.*", "billing.eu")})
 
-    found = [transport_to(name).queue for name in ("orders", "billing.us", "billing.eu")]
+    found = [get_transport(name).queue for name in ("orders", "billing.us", "billing.eu")]
     assert found == ["*", "billing.*", "billing.eu"]
 
 

@@ -278,7 +278,7 @@ def test_a_structured_cloud_event_is_received(queue):
 @pytest.mark.django_db
 def test_a_batch_is_bounded_by_number_and_by_bytes(queue, settings, monkeypatch):
     settings.QUEUES = {**settings.QUEUES, "RECEIVE_BATCH": 4, "CLAIM_BYTES": 80}
-    sizes, works = [], receiving.store
+    sizes, works = [], receiving.store_batch
 
     def note_size(batch, name):
         sizes.append(len(batch))

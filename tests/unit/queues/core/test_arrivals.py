@@ -9,7 +9,15 @@ from hypothesis import strategies as st
 
 from queues.core.exceptions import InvalidMessage
 from queues.core.payloads import PayloadLimits
-from queues.transports.incoming import Arrival, headers_of, id_by_content, id_of, message_of, storable_headers, type_of
+from queues.transports.incoming import (
+    IncomingMessage,
+    headers_of,
+    id_by_content,
+    id_of,
+    message_of,
+    storable_headers,
+    type_of,
+)
 
 LIMITS = PayloadLimits()
 ID = uuid.UUID("0f0ee6ee-7d5c-4c8a-9d2a-6a1b8e3a52d4")
@@ -17,7 +25,7 @@ ID = uuid.UUID("0f0ee6ee-7d5c-4c8a-9d2a-6a1b8e3a52d4")
 
 def arrival(body=b"1", *, headers=None, **fields):
     known = {"content_type": "", "message_id": None, "message_type": None, "delivery_id": None, "tag": None}
-    return Arrival(body=body, headers={"ce-type": "a.B"} if headers is None else headers, **{**known, **fields})
+    return IncomingMessage(body=body, headers={"ce-type": "a.B"} if headers is None else headers, **{**known, **fields})
 
 
 @pytest.mark.parametrize("prefix", ["ce-", "cloudEvents:", "cloudEvents_", "ce_"])

@@ -10,9 +10,9 @@ import psycopg
 import pytest
 from django.core.exceptions import ValidationError
 
-from queues.core.failures.codes import error_code
+from queues.core.failures.codes import get_error_code
 from queues.core.failures.failure import attribution
-from queues.core.failures.tracebacks import name_and_text
+from queues.core.failures.tracebacks import format_summary
 from queues.core.outcomes import Terminal
 
 
@@ -69,7 +69,7 @@ def answered(status: object) -> SimpleNamespace:
     ],
 )
 def test_the_code_is_the_sqlstate_the_status_or_a_short_name(attributes: dict[str, object], code: str | None) -> None:
-    assert error_code(Declined(**attributes)) == code
+    assert get_error_code(Declined(**attributes)) == code
 
 
 @pytest.mark.parametrize(
@@ -90,7 +90,7 @@ def test_the_code_is_the_sqlstate_the_status_or_a_short_name(attributes: dict[st
     ],
 )
 def test_the_code_stands_between_the_type_and_the_text(exc: Exception, text: str) -> None:
-    said = name_and_text(exc)
+    said = format_summary(exc)
 
     assert said.removeprefix(f"{__name__}.") == text
     assert attribution(exc).message == said
@@ -100,19 +100,19 @@ def test_an_error_that_django_wrapped_has_the_code_of_what_it_wraps() -> None:
     exc = django.db.IntegrityError("duplicate")
     exc.__cause__ = psycopg.errors.UniqueViolation("duplicate")
 
-    assert name_and_text(exc) == "django.db.utils.IntegrityError [23505]: duplicate"
+    assert format_summary(exc) == "django.db.utils.IntegrityError [23505]: duplicate"
 
 
 def test_an_error_of_the_domain_does_not_borrow_the_code_of_its_cause() -> None:
     exc = Declined("no")
     exc.__cause__ = psycopg.errors.UniqueViolation("duplicate")
 
-    assert error_code(exc) is None
+    assert get_error_code(exc) is None
 
 
 def test_an_answer_to_urllib_has_its_status() -> None:
     with urllib.error.HTTPError("http://shop/", 503, "busy", Message(), None) as exc:
-        assert name_and_text(exc) == "urllib.error.HTTPError [HTTP 503]: HTTP Error 503: busy"
+        assert format_summary(exc) == "urllib.error.HTTPError [HTTP 503]: HTTP Error 503: busy"
 
 
 @pytest.mark.parametrize("size", [9_000, 6_000_000])
@@ -156,15 +156,15 @@ class Anything:
     ],
 )
 def test_reading_a_code_never_raises(exc: Exception, code: str | None) -> None:
-    assert error_code(exc) == code
+    assert get_error_code(exc) == code
 
 
 def test_an_exception_whose_attributes_all_raise_still_says_its_type_and_text() -> None:
-    assert name_and_text(Sly("no")) == f"{__name__}.Sly: no"
+    assert format_summary(Sly("no")) == f"{__name__}.Sly: no"
 
 
 def test_what_only_carries_itself_still_has_a_text() -> None:
     loop = Terminal("no")
     loop.carried = loop
 
-    assert name_and_text(loop) == "Terminal: no"
+    assert format_summary(loop) == "Terminal: no"

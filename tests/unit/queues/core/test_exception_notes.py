@@ -2,7 +2,7 @@
 
 import pytest
 
-from queues.core.failures.failure import DEFAULT, attribution
+from queues.core.failures.failure import DEFAULT_LIMITS, attribution
 from queues.core.outcomes import Terminal
 
 
@@ -45,7 +45,7 @@ def test_notes_are_bounded_in_number_and_length_and_say_so() -> None:
     assert "note 19" in many
     assert "note 20" not in many
     assert "… (cut, 30 notes)" in many
-    assert len(long) < DEFAULT.trace
+    assert len(long) < DEFAULT_LIMITS.trace
 
 
 @pytest.mark.parametrize("notes", [7, None, "text", ("a",), [1, None, object()]])

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from queues.core.failures.failure import DEFAULT, Bounds, Subject, attribute, attribution, detail
+from queues.core.failures.failure import DEFAULT_LIMITS, FailureLimits, Subject, attribute, attribution, detail
 from tests.support.raising import ORDER, QUEUE, Bottomless, Broken, CardDeclined, Mute, raised
 from tests.support.storable import is_failure_storable
 
@@ -36,8 +36,8 @@ def test_a_message_of_six_million_characters_is_cut_and_says_so() -> None:
     failure = attribution(raised(ValueError("x" * 6_000_000)))
 
     assert failure.message.endswith("… (cut, 6,000,012 characters)")
-    assert len(failure.message) < DEFAULT.message + 100
-    assert len(failure.trace) < DEFAULT.trace
+    assert len(failure.message) < DEFAULT_LIMITS.message + 100
+    assert len(failure.trace) < DEFAULT_LIMITS.trace
 
 
 def chain_of(links: int) -> BaseException:
@@ -53,7 +53,7 @@ def test_a_chain_of_three_hundred_links_is_cut_and_says_so() -> None:
     assert "RuntimeError: link 299" in failure.trace
     assert failure.trace.count("\nRuntimeError: link ") == 20
     assert failure.trace.endswith("… (cut, 301 exceptions in all)")
-    assert len(failure.trace) < DEFAULT.trace + 100
+    assert len(failure.trace) < DEFAULT_LIMITS.trace + 100
 
 
 def test_subjects_at_the_root_of_a_long_chain_are_kept() -> None:
@@ -80,21 +80,23 @@ def test_a_traceback_of_twenty_thousand_frames_keeps_where_it_was_raised() -> No
 
     assert "… (cut, 20,001 frames)" in trace
     assert "raise exc from cause" in trace
-    assert len(trace) < DEFAULT.trace
+    assert len(trace) < DEFAULT_LIMITS.trace
 
 
 def test_fifty_thousand_subjects_are_cut_and_say_so() -> None:
     exc = attribute(CardDeclined(), *(Subject("order", str(number)) for number in range(50_000)))
     failure = attribution(exc)
 
-    assert failure.subjects == tuple(Subject("order", str(number)) for number in range(DEFAULT.subjects))
+    assert failure.subjects == tuple(Subject("order", str(number)) for number in range(DEFAULT_LIMITS.subjects))
     assert failure.detail == {"… subjects": "cut, 50,000 in all"}
 
 
 def test_exactly_as_many_subjects_as_are_kept_are_not_cut() -> None:
-    failure = attribution(attribute(CardDeclined(), *(Subject("order", str(n)) for n in range(DEFAULT.subjects))))
+    failure = attribution(
+        attribute(CardDeclined(), *(Subject("order", str(n)) for n in range(DEFAULT_LIMITS.subjects)))
+    )
 
-    assert (len(failure.subjects), failure.detail) == (DEFAULT.subjects, {})
+    assert (len(failure.subjects), failure.detail) == (DEFAULT_LIMITS.subjects, {})
 
 
 def test_a_long_subject_is_cut_and_says_so() -> None:
@@ -140,7 +142,7 @@ def test_detail_of_any_size_is_bounded_storable_and_says_what_is_cut(given_detai
     failure = attribution(detail(CardDeclined(), given_detail))
 
     stored = json.dumps(failure.structure(), ensure_ascii=False)
-    assert len(stored) < 2 * DEFAULT.detail
+    assert len(stored) < 2 * DEFAULT_LIMITS.detail
     assert any(mark in stored for mark in ("cut", "-bit number"))
     assert is_failure_storable(failure)
 
@@ -191,7 +193,7 @@ JUNK = st.recursive(
 
 @given(st.dictionaries(POISON, JUNK, max_size=5), POISON)
 def test_whatever_is_attached_the_failure_is_storable_and_bounded(given_detail: dict[str, Any], text: str) -> None:
-    tight = Bounds(message=50, trace=300, subjects=2, subject=10, detail=200, detail_items=3, detail_depth=3)
+    tight = FailureLimits(message=50, trace=300, subjects=2, subject=10, detail=200, detail_items=3, detail_depth=3)
     exc = detail(attribute(raised(ValueError(text)), Subject(text, text), ORDER, QUEUE), given_detail)
 
     failure = attribution(exc, tight)

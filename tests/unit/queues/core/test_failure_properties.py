@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from queues.core.failures.classifiers import DEFAULT_CLASSIFIERS
-from queues.core.failures.failure import Bounds, Failure, Subject, attribute, attributed, attribution, detail
+from queues.core.failures.failure import Failure, FailureLimits, Subject, attribute, attributed, attribution, detail
 from queues.core.outcomes import Delay, ErrorAction, Terminal, classify_error
 from tests.support.raising import Bottomless, Hidden, Mute
 from tests.support.storable import is_storable, texts_in
@@ -189,14 +189,14 @@ def raised(exc: BaseException) -> BaseException:
         return caught
 
 
-TIGHT = Bounds(
+TIGHT = FailureLimits(
     message=200, trace=1_000, frames=3, causes=3, cause=100, subjects=3, subject=20, detail=300, detail_items=4
 )
 
 
-@given(PLANS, st.sampled_from([TIGHT, Bounds()]))
+@given(PLANS, st.sampled_from([TIGHT, FailureLimits()]))
 @settings(max_examples=60)
-def test_any_exceptions_are_recorded_bounded_and_storable(plan: Plan, bounds: Bounds) -> None:
+def test_any_exceptions_are_recorded_bounded_and_storable(plan: Plan, bounds: FailureLimits) -> None:
     failure = attribution(plan.build(), bounds)
 
     structure = failure.structure()

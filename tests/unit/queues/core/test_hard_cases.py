@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from queues.core.exceptions import InvalidMessage, PayloadUnreadable
-from queues.core.failures.failure import DEFAULT, Subject, attribute, attribution, detail
-from queues.core.payloads import MARK, PayloadLimits, decode_payload, encode_bytes, encode_payload
+from queues.core.failures.failure import DEFAULT_LIMITS, Subject, attribute, attribution, detail
+from queues.core.payloads import PLACEHOLDER_KEY, PayloadLimits, decode_payload, encode_bytes, encode_payload
 from queues.core.redaction import mask
 
 LIMITS = PayloadLimits()
@@ -37,7 +37,7 @@ def test_p1_a_nul_is_shown_in_a_marked_rendering_and_the_handler_gets_what_was_s
     encoded = encode_bytes(raw, limits=LIMITS)
 
     rendering = json.loads(encoded.json)
-    assert "not the exact bytes" in rendering[MARK]
+    assert "not the exact bytes" in rendering[PLACEHOLDER_KEY]
     assert rendering["value"] == shown
     assert "\\u0000" not in encoded.json
     assert encoded.raw == raw
@@ -173,12 +173,12 @@ def test_e2_every_part_of_a_huge_failure_is_bounded_and_says_how_long_it_was() -
     assert failure.message.endswith("… (cut, 6,000,012 characters)")
     assert "… (cut, 20,001 frames)" in failure.trace
     assert failure.trace.endswith("… (cut, 302 exceptions in all)")
-    assert len(failure.subjects) == DEFAULT.subjects
+    assert len(failure.subjects) == DEFAULT_LIMITS.subjects
     assert failure.detail["… subjects"] == "cut, 50,000 in all"
     assert failure.detail["order"] == 42
     assert failure.detail["body"].endswith("… (cut, 12,000,000 characters)")
-    assert len(failure.text) < DEFAULT.message + DEFAULT.trace + 200
-    assert len(json.dumps(failure.structure())) < 2 * DEFAULT.detail
+    assert len(failure.text) < DEFAULT_LIMITS.message + DEFAULT_LIMITS.trace + 200
+    assert len(json.dumps(failure.structure())) < 2 * DEFAULT_LIMITS.detail
 
 
 def test_e2_the_longest_possible_subjects_leave_the_structure_bounded() -> None:
@@ -186,5 +186,5 @@ def test_e2_the_longest_possible_subjects_leave_the_structure_bounded() -> None:
     failure = attribution(attribute(ValueError(), *subjects))
 
     structure = json.dumps(failure.structure(), ensure_ascii=False)
-    assert len(structure) < DEFAULT.subjects * (2 * (DEFAULT.subject + 50) + 50)
+    assert len(structure) < DEFAULT_LIMITS.subjects * (2 * (DEFAULT_LIMITS.subject + 50) + 50)
     assert all(subject.id.endswith("… (cut, 9,000 characters)") for subject in failure.subjects)

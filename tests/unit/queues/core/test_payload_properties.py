@@ -11,7 +11,14 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from queues.core.exceptions import InvalidMessage, PayloadUnreadable
-from queues.core.payloads import MARK, Encoded, PayloadLimits, decode_payload, encode_bytes, encode_payload
+from queues.core.payloads import (
+    PLACEHOLDER_KEY,
+    EncodedPayload,
+    PayloadLimits,
+    decode_payload,
+    encode_bytes,
+    encode_payload,
+)
 from tests.support.storable import is_storable, texts_in
 
 LIMITS = PayloadLimits(offload_bytes=2_000, max_bytes=100_000, max_depth=20)
@@ -89,7 +96,7 @@ def test_any_bytes_are_stored_so_that_they_come_back_or_refused_with_one_reason(
     assert same(decode_payload(encoded.json, encoded.raw, limits=LIMITS), decode_payload(None, raw, limits=LIMITS))
 
 
-def taken(encode: Callable[[], Encoded]) -> Encoded | InvalidMessage:
+def taken(encode: Callable[[], EncodedPayload]) -> EncodedPayload | InvalidMessage:
     try:
         return encode()
     except InvalidMessage as refused:
@@ -105,12 +112,12 @@ def is_plain_json(value: Any) -> bool:
     return same(json.loads(text), value) and len(text) < 20_000
 
 
-def assert_fits_jsonb(encoded: Encoded) -> None:
+def assert_fits_jsonb(encoded: EncodedPayload) -> None:
     """What is in the jsonb column can be stored and shown, and is marked where it is not the payload."""
     shown = json.loads(encoded.json, parse_constant=pytest.fail)
     assert all(is_storable(text) for text in texts_in(shown))
     if encoded.raw is not None and encoded.json.encode() != encoded.raw:
-        assert MARK in shown
+        assert PLACEHOLDER_KEY in shown
 
 
 HALVES = st.text("a\ud83d\udca5", max_size=4)

@@ -9,14 +9,14 @@ from hypothesis import strategies as st
 
 from queues.core.exceptions import InvalidMessage, PayloadUnreadable
 from queues.core.payloads import (
-    MARK,
-    Encoded,
+    PLACEHOLDER_KEY,
+    EncodedPayload,
     PayloadLimits,
     decode_payload,
-    depth_of,
     encode_bytes,
     encode_payload,
-    members_of,
+    measure_depth,
+    parse_members,
 )
 
 LIMITS = PayloadLimits()
@@ -42,7 +42,7 @@ def as_jsonb(text: str) -> str:
     return written
 
 
-def stored(encoded: Encoded) -> Any:
+def stored(encoded: EncodedPayload) -> Any:
     """Return what a handler gets after the payload was in the database."""
     return decode_payload(as_jsonb(encoded.json), encoded.raw, limits=LIMITS)
 
@@ -143,14 +143,14 @@ def test_what_jsonb_cannot_hold_is_kept_as_bytes_beside_a_marked_rendering(raw: 
     encoded = encode_bytes(raw, limits=LIMITS)
 
     assert encoded.raw == raw
-    assert MARK in json.loads(as_jsonb(encoded.json))
+    assert PLACEHOLDER_KEY in json.loads(as_jsonb(encoded.json))
     assert same(stored(encoded), value)
 
 
 def test_a_number_of_five_thousand_digits_reaches_the_handler_with_every_digit() -> None:
     encoded = encode_bytes(b"[" + b"7" * 5_000 + b"]", limits=LIMITS)
 
-    assert MARK in json.loads(encoded.json)
+    assert PLACEHOLDER_KEY in json.loads(encoded.json)
     assert stored(encoded) == [(10**5_000 - 1) // 9 * 7]
 
 
@@ -190,7 +190,7 @@ def test_a_payload_over_the_offload_limit_is_bytes_and_a_marked_stub() -> None:
     stub = json.loads(as_jsonb(encoded.json))
     assert encoded.raw is not None
     assert (encoded.size, len(encoded.raw)) == (1_200_011, 1_200_011)
-    assert stub[MARK] == "only the bytes are kept: 1,200,011"
+    assert stub[PLACEHOLDER_KEY] == "only the bytes are kept: 1,200,011"
     assert len(encoded.json) < 20_000
     assert stored(encoded) == payload
 
@@ -348,7 +348,7 @@ def test_depth_is_that_of_the_parsed_value(payload: Any) -> None:
             return 0
         return 1 + max(map(depth, value.values() if isinstance(value, dict) else value), default=0)
 
-    assert depth_of(json.dumps(payload)) == depth(payload)
+    assert measure_depth(json.dumps(payload)) == depth(payload)
 
 
 @pytest.mark.parametrize(
@@ -356,13 +356,13 @@ def test_depth_is_that_of_the_parsed_value(payload: Any) -> None:
     [('"[[["', 0), ('["[[\\"[[["]', 1), ('["\\\\",[]]', 2), ('["never closed [[[', 1), ('["ends in \\', 1)],
 )
 def test_brackets_inside_text_do_not_count(text: str, depth: int) -> None:
-    assert depth_of(text) == depth
+    assert measure_depth(text) == depth
 
 
 @pytest.mark.parametrize("part", ['\\"', '"', "\\", "[", '[""]', "x"])
 def test_depth_of_long_text_made_to_be_slow_is_found(part: str) -> None:
     """A quadratic pattern takes minutes here."""
-    assert depth_of('["' + part * 200_000) >= 1
+    assert measure_depth('["' + part * 200_000) >= 1
 
 
 # --- members
@@ -371,7 +371,7 @@ def test_depth_of_long_text_made_to_be_slow_is_found(part: str) -> None:
 @given(st.dictionaries(TEXT, JSON, max_size=5), st.sampled_from([None, 1]))
 def test_members_are_the_values_and_the_exact_bytes_of_each(document: dict[str, Any], indent: int | None) -> None:
     line = json.dumps(document, indent=indent).encode()
-    members = members_of(b" \t" + line + b"\r\n ", limits=LIMITS)
+    members = parse_members(b" \t" + line + b"\r\n ", limits=LIMITS)
 
     assert same({key: value for key, (value, _) in members.items()}, document)
     assert all(same(json.loads(raw), document[key]) and raw in line for key, (_, raw) in members.items())
@@ -383,4 +383,4 @@ def test_members_are_the_values_and_the_exact_bytes_of_each(document: dict[str, 
 )
 def test_members_of_what_has_none_or_names_one_twice_are_refused(line: bytes, reason: str) -> None:
     with pytest.raises(PayloadUnreadable, match=reason):
-        members_of(line, limits=LIMITS)
+        parse_members(line, limits=LIMITS)
