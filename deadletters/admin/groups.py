@@ -143,7 +143,7 @@ class FailureGroupAdmin(TriageAdmin):
         rows = [(death.hour, death.generation, death.n) for death in reversed(deaths)]
         return table(("hour", "build", "deaths"), rows[:MAX_ROWS])
 
-    def _fingerprints(self, group: FailureGroup) -> list[counts.Fingerprint]:
+    def _fingerprints(self, group: FailureGroup) -> list[counts.FingerprintKey]:
         return list(group.fingerprints.values_list("fingerprint", "version")[:MAX_ROWS])
 
     @admin.display(description="notes")

@@ -106,7 +106,7 @@ class DeadLetterAdmin(TriageAdmin):
     def subjects_of(self, letter: DeadLetter) -> str:
         """Return what the latest death was about, with how many open letters are about the same."""
         subjects = list(letter.subjects.order_by("position")[:MAX_ROWS])
-        about = counts.of_subjects(subject.subject_key for subject in subjects)
+        about = counts.count_by_subject(subject.subject_key for subject in subjects)
         rows = [(s.type, s.id, about.get(s.subject_key, {}).get(RecoveryStatus.PENDING, 0)) for s in subjects]
         return table(("type", "id", "open letters"), rows)
 

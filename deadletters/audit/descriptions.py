@@ -10,7 +10,7 @@ from django.utils.translation import gettext_noop, ngettext
 from deadletters.core.labels import spaced, titled
 from deadletters.core.stored import retold
 from deadletters.models import Disposition, GroupState, OperatorAction, RecoveryStatus
-from deadletters.parsing.masked_json import written
+from deadletters.parsing.masked_json import dump_json
 from queues.core.redaction import MASK, is_secret, mask
 from queues.core.text import truncate
 
@@ -49,7 +49,7 @@ def _value(key: str, values: Mapping[str, Any]) -> str | None:
     if key not in values:
         return None
     value = MASK if is_secret(key) else mask(values[key])
-    return truncate(written(value), MAX_VALUE) if isinstance(value, dict | list) else _shown(key, value)
+    return truncate(dump_json(value), MAX_VALUE) if isinstance(value, dict | list) else _shown(key, value)
 
 
 def describe(action: OperatorAction) -> str:

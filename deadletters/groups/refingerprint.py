@@ -7,7 +7,7 @@ from django.db import transaction
 from django.db.models.functions import Now
 
 from deadletters.models import DeadLetter, GroupFingerprint
-from deadletters.parsing.fingerprints import VERSION, Fingerprint, fingerprint, is_readable
+from deadletters.parsing.fingerprints import VERSION, Fingerprint, compute_fingerprint, is_readable
 
 BATCH_ROWS = 200
 
@@ -45,7 +45,7 @@ def _look_at(letter_ids: Sequence[UUID]) -> int:
         if text.strip() and letter.error_fingerprint != NOTHING_NAMED and not is_readable(text):
             DeadLetter.objects.filter(pk=letter.pk).update(fingerprint_checked_at=Now())
             continue
-        _refingerprint(letter, fingerprint(text, cause=letter.cause or "", reason=letter.failure_reason))
+        _refingerprint(letter, compute_fingerprint(text, cause=letter.cause or "", reason=letter.failure_reason))
         changed += 1
     return changed
 

@@ -6,7 +6,7 @@ from django.db import connection, transaction
 from django.db.models.functions import Now
 
 from deadletters.models import DeadLetter, DeathHour, FailureGroup, GroupHour, GroupState
-from deadletters.parsing.fingerprints import fingerprint
+from deadletters.parsing.fingerprints import compute_fingerprint
 
 FOLD_ROWS = 20_000
 """Changes that one transaction folds."""
@@ -17,7 +17,7 @@ NEW_HOURS = 24
 """How long a group that nobody touched counts as new."""
 
 
-def fold(at_most: int = 1_000_000) -> int:
+def roll_up(at_most: int = 1_000_000) -> int:
     """Fold what waits, in transactions of FOLD_ROWS, and name the new groups; return how many changes there were.
 
     Exactness does not depend on it: readers add what is still waiting.
@@ -52,11 +52,11 @@ def _name(group: FailureGroup) -> None:
     letter = sample.only("error_text", "cause", "failure_reason").first()
     text = letter.error_text if letter else group.sample_line
     cause, reason = (letter.cause or "", letter.failure_reason) if letter else ("", 99)
-    known = fingerprint(text, cause=cause, reason=reason)
+    known = compute_fingerprint(text, cause=cause, reason=reason)
     FailureGroup.objects.filter(pk=group.pk).update(title=known.title, template=known.template, place=known.place)
 
 
-def keep_house() -> None:
+def cleanup() -> None:
     """Forget trends that are older than TREND_DAYS; groups that nobody touched for NEW_HOURS are no longer new."""
     for trend in (GroupHour, DeathHour):
         trend.objects.filter(hour__lt=Now() - timedelta(days=TREND_DAYS)).delete()

@@ -12,7 +12,7 @@ from uuid_utils.compat import uuid7
 
 from deadletters.core import wakeups
 from deadletters.models import DeadLetter, RecoveryStatus
-from deadletters.parsing.fingerprints import fingerprint
+from deadletters.parsing.fingerprints import compute_fingerprint
 from queues.conf import conf
 from queues.core.dead_letters import FailedMessage, RecoveryAttempt, RejectedMessage
 from queues.core.hooks import StoredBody
@@ -143,7 +143,7 @@ def move_by_hand(source: str, source_id: UUID, *, reason: int | None, error: str
 
 def _move(death: FailedMessage) -> dict[str, Any]:
     text = death.failure.text if death.failure else None
-    known = fingerprint(text, cause=death.cause, reason=death.reason)
+    known = compute_fingerprint(text, cause=death.cause, reason=death.reason)
     return {
         "dead_letter_id": str(uuid7()),
         "source_id": str(death.source_id),
@@ -161,7 +161,7 @@ def _move(death: FailedMessage) -> dict[str, Any]:
 
 def _letter(one: RejectedMessage) -> dict[str, Any]:
     reason = FailureReason.SERIALIZATION_ERROR
-    known = fingerprint(one.failure.text, cause=Cause.UNREADABLE, reason=reason)
+    known = compute_fingerprint(one.failure.text, cause=Cause.UNREADABLE, reason=reason)
     return {
         "dead_letter_id": str(uuid7()),
         "source_id": str(one.message_id),

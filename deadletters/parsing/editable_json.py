@@ -13,7 +13,7 @@ from typing import Any
 from deadletters.core.exceptions import BadChange
 from deadletters.core.language import gettext as _
 from deadletters.core.language import ngettext
-from deadletters.parsing.masked_json import Verbatim
+from deadletters.parsing.masked_json import RawJSON
 from queues.core.payloads import exceeds_depth
 from queues.core.redaction import MASK, is_secret, mask_text
 
@@ -29,7 +29,7 @@ _NUMBERED = re.compile(re.escape(MASK) + r"#(\d{1,9})")
 _plain = json.JSONEncoder(ensure_ascii=False).encode
 
 
-class Members(list[tuple[str, Any]]):
+class JSONObject(list[tuple[str, Any]]):
     """The members of a JSON object in their order; a key may come twice."""
 
 
@@ -43,7 +43,7 @@ class Secret:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Line:
+class DiffLine:
     """A line of a difference: `kind` is same, added, removed or gap (lines that are left out)."""
 
     kind: str
@@ -73,28 +73,28 @@ def _refuse_constant(name: str) -> Any:
 
 
 _decoder = json.JSONDecoder(
-    object_pairs_hook=Members, parse_int=Verbatim, parse_float=Verbatim, parse_constant=_refuse_constant
+    object_pairs_hook=JSONObject, parse_int=RawJSON, parse_float=RawJSON, parse_constant=_refuse_constant
 )
 
 
-def compact(value: Any) -> str:
+def dump_compact(value: Any) -> str:
     """Write a value as JSON without spaces."""
     return "".join(_pieces(value, None, 0))
 
 
-def laid_out(value: Any) -> str:
+def dump_indented(value: Any) -> str:
     """Write a value as JSON, one member a line."""
     return "".join(_pieces(value, _INDENT, 0))
 
 
 def _pieces(value: Any, indent: str | None, depth: int) -> Iterator[str]:
     if isinstance(value, list) and value:
-        opening, closing = "{}" if isinstance(value, Members) else "[]"
+        opening, closing = "{}" if isinstance(value, JSONObject) else "[]"
         yield opening
         for number, child in enumerate(value):
             yield "," if number else ""
             yield "" if indent is None else "\n" + indent * (depth + 1)
-            if isinstance(value, Members):
+            if isinstance(value, JSONObject):
                 yield _text(child[0]) + (":" if indent is None else ": ")
                 child = child[1]
             yield from _pieces(child, indent, depth + 1)
@@ -104,10 +104,10 @@ def _pieces(value: Any, indent: str | None, depth: int) -> Iterator[str]:
 
 
 def _leaf(value: Any) -> str:
-    if isinstance(value, Verbatim):
+    if isinstance(value, RawJSON):
         return value.text
     if isinstance(value, list):
-        return "{}" if isinstance(value, Members) else "[]"
+        return "{}" if isinstance(value, JSONObject) else "[]"
     return _text(value) if isinstance(value, str) else _plain(value)
 
 
@@ -119,15 +119,15 @@ def _text(text: str) -> str:
 # --- masks
 
 
-def masked(value: Any) -> tuple[Any, dict[int, Secret]]:
+def mask_secrets(value: Any) -> tuple[Any, dict[int, Secret]]:
     """Return a value with each secret as a numbered mask, and what stands behind the numbers."""
     secrets: dict[int, Secret] = {}
     return _masked(value, secrets), secrets
 
 
 def _masked(value: Any, secrets: dict[int, Secret]) -> Any:
-    if isinstance(value, Members):
-        return Members(
+    if isinstance(value, JSONObject):
+        return JSONObject(
             (key, _hidden(child, secrets, is_whole=True) if is_secret(key) else _masked(child, secrets))
             for key, child in value
         )
@@ -150,7 +150,7 @@ def _shown(text: str, mask: str) -> str:
     return mask_text(text).replace(MASK, mask)
 
 
-def merged(value: Any, secrets: dict[int, Secret]) -> Any:
+def restore_secrets(value: Any, secrets: dict[int, Secret]) -> Any:
     """Return what was typed with each numbered mask replaced by what stands behind it.
 
     Raises BadChange for a mask that hides nothing, was changed, or stands where its secret would be shown.
@@ -159,8 +159,8 @@ def merged(value: Any, secrets: dict[int, Secret]) -> Any:
 
 
 def _merged(value: Any, secrets: dict[int, Secret], path: str, *, is_hidden: bool) -> Any:
-    if isinstance(value, Members):
-        return Members(
+    if isinstance(value, JSONObject):
+        return JSONObject(
             (key, _merged(child, secrets, f"{path}.{key}", is_hidden=is_hidden or is_secret(key)))
             for key, child in value
         )
@@ -191,12 +191,12 @@ def _behind(shown: str, secrets: dict[int, Secret], path: str, *, is_hidden: boo
     return secret.value
 
 
-def masked_again(value: Any) -> Any:
+def mask_new_secrets(value: Any) -> Any:
     """Return what was typed with masks left as they are and every other secret masked without a number."""
-    if isinstance(value, Members):
-        return Members((key, _covered(child) if is_secret(key) else masked_again(child)) for key, child in value)
+    if isinstance(value, JSONObject):
+        return JSONObject((key, _covered(child) if is_secret(key) else mask_new_secrets(child)) for key, child in value)
     if isinstance(value, list):
-        return [masked_again(child) for child in value]
+        return [mask_new_secrets(child) for child in value]
     return mask_text(value) if isinstance(value, str) and MASK not in value else value
 
 
@@ -204,7 +204,7 @@ def _covered(value: Any) -> str:
     return value if isinstance(value, str) and _NUMBERED.fullmatch(value) else _("%(mask)s (new)") % {"mask": MASK}
 
 
-def without_numbers(text: str) -> str:
+def strip_mask_numbers(text: str) -> str:
     """Return a text with its masks as everywhere else."""
     return _NUMBERED.sub(MASK, text)
 
@@ -212,12 +212,12 @@ def without_numbers(text: str) -> str:
 # --- differences
 
 
-def difference(before: str, after: str, *, context: int = 3) -> Sequence[Line]:
+def diff_lines(before: str, after: str, *, context: int = 3) -> Sequence[DiffLine]:
     """Return how two texts differ, line by line; empty when they do not."""
     old, new = before.splitlines(), after.splitlines()
     if max(len(old), len(new)) > MAX_COMPARED_LINES:
         return [
-            Line(
+            DiffLine(
                 kind="gap",
                 text=_("More than %(most)s lines: they are not compared.") % {"most": f"{MAX_COMPARED_LINES:,}"},
             )
@@ -225,7 +225,7 @@ def difference(before: str, after: str, *, context: int = 3) -> Sequence[Line]:
     lines = [_line(text) for text in list(difflib.unified_diff(old, new, lineterm="", n=context))[2:]]
     if len(lines) > MAX_DIFF_LINES:
         more = len(lines) - MAX_DIFF_LINES
-        cut = Line(kind="gap", text=ngettext("… %(n)s more line", "… %(n)s more lines", more) % {"n": f"{more:,}"})
+        cut = DiffLine(kind="gap", text=ngettext("… %(n)s more line", "… %(n)s more lines", more) % {"n": f"{more:,}"})
         return [*lines[:MAX_DIFF_LINES], cut]
     return lines
 
@@ -233,5 +233,5 @@ def difference(before: str, after: str, *, context: int = 3) -> Sequence[Line]:
 _KINDS = {"+": "added", "-": "removed", " ": "same"}
 
 
-def _line(text: str) -> Line:
-    return Line(kind=_KINDS[text[0]], text=text[1:]) if text[0] in _KINDS else Line(kind="gap", text=text)
+def _line(text: str) -> DiffLine:
+    return DiffLine(kind=_KINDS[text[0]], text=text[1:]) if text[0] in _KINDS else DiffLine(kind="gap", text=text)

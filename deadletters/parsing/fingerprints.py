@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, replace
 from hashlib import sha256
 from itertools import islice
 
-from deadletters.parsing.normalize import template_of
+from deadletters.parsing.normalize import normalize_message
 from queues.core.outcomes import FailureReason
 from queues.core.text import escape_controls
 
@@ -81,7 +81,7 @@ class _Raised:
     frames: Sequence[_Frame] = ()
 
 
-def fingerprint(error_text: str | None, *, cause: str, reason: int) -> Fingerprint:
+def compute_fingerprint(error_text: str | None, *, cause: str, reason: int) -> Fingerprint:
     """Return the fingerprint of what was recorded of a death; of its cause and reason where nothing was.
 
     The same for texts that differ only in data, line numbers, library frames or install path; another for
@@ -98,7 +98,7 @@ def fingerprint(error_text: str | None, *, cause: str, reason: int) -> Fingerpri
             template="no reason recorded" if error_text is None else "an empty reason",
         )
     chain = _chain_of(text)
-    template = template_of(chain[0].message)
+    template = normalize_message(chain[0].message)
     own_packages = _own_packages(chain)
     places = [_places(raised.frames, own_packages) for raised in chain]
     identity = [_named(chain[0]), *places[0]]

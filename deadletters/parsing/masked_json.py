@@ -21,13 +21,13 @@ _SECRET_BRANCH = re.compile(r'"((?:[^"\\]|\\.)*)"\s*:\s*[\[{]')
 
 
 @dataclass(frozen=True, slots=True)
-class Verbatim:
+class RawJSON:
     """JSON that is written as it is: a number with its digits, or a whole text."""
 
     text: str
 
 
-def masked_json(text: str, key: str | None = None, *, max_characters: int) -> Verbatim:
+def mask_json(text: str, key: str | None = None, *, max_characters: int) -> RawJSON:
     """Return a JSON text, or the value of one of its keys, with secrets masked.
 
     Of one that is too long or too deep only the beginning, as {MARK: what was cut, "begins": text}.
@@ -36,26 +36,26 @@ def masked_json(text: str, key: str | None = None, *, max_characters: int) -> Ve
     if len(text) > max_characters or depth > MAX_DEPTH:
         levels = f", {depth:,} levels" if depth else ""
         said = f"cut: {len(text):,} characters{levels}"
-        return Verbatim(written({PLACEHOLDER_KEY: said, "begins": masked_head(text, MAX_HEAD)}))
-    value = json.loads(text, parse_int=Verbatim, parse_float=Verbatim)
+        return RawJSON(dump_json({PLACEHOLDER_KEY: said, "begins": mask_json_prefix(text, MAX_HEAD)}))
+    value = json.loads(text, parse_int=RawJSON, parse_float=RawJSON)
     if key is not None and isinstance(value, dict):
         value = value.get(key, value)
-    return Verbatim(written(mask(value)))
+    return RawJSON(dump_json(mask(value)))
 
 
-def written(value: Any) -> str:
+def dump_json(value: Any) -> str:
     """Write a value as JSON without spaces."""
-    if isinstance(value, Verbatim):
+    if isinstance(value, RawJSON):
         return value.text
     if isinstance(value, Mapping):
-        members = (f"{_plain(name)}:{written(inner)}" for name, inner in value.items())
+        members = (f"{_plain(name)}:{dump_json(inner)}" for name, inner in value.items())
         return f"{{{','.join(members)}}}"
     if isinstance(value, list | tuple):
-        return f"[{','.join(map(written, value))}]"
+        return f"[{','.join(map(dump_json, value))}]"
     return _plain(value)
 
 
-def masked_head(text: str, limit: int) -> str:
+def mask_json_prefix(text: str, limit: int) -> str:
     """Mask the beginning of a JSON text without parsing it; it ends before the first branch below a secret key."""
     head = truncate(text, limit)
     for branch in _SECRET_BRANCH.finditer(head):

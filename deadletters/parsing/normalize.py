@@ -8,9 +8,9 @@ from dataclasses import dataclass
 
 from queues.core.redaction import mask_text
 
-MAX_TEXT = 8_200
+MAX_MESSAGE_LENGTH = 8_200
 """Characters of a message that are read: a recorded one is no longer, with what says that it was cut."""
-MAX_TEMPLATE = 300
+MAX_PATTERN_LENGTH = 300
 
 _CUT = re.compile(r"… \(cut, ")
 _OPENING = re.compile(r"(?<!\w)[bBfFrRuU]{0,2}([\"'`“‘«„])")
@@ -62,7 +62,7 @@ _TUPLE = re.compile(r"\(\*,?\)")
 
 
 @dataclass(frozen=True, kw_only=True)
-class Template:
+class MessagePattern:
     """A message without its data: `shown` says what kind of data stood where, `identity` only that some did.
 
     Two kinds may look alike (an id of digits only is a number), so they must not tell two faults apart.
@@ -72,22 +72,24 @@ class Template:
     identity: str
 
 
-def template_of(message: str) -> Template:
+def normalize_message(message: str) -> MessagePattern:
     """Return the template of one message in time linear to its length; never raises."""
-    found = _CUT.search(message[:MAX_TEXT])
-    is_cut = found is not None or len(message) > MAX_TEXT
-    text = " ".join(message[: found.start() if found else MAX_TEXT].split())
+    found = _CUT.search(message[:MAX_MESSAGE_LENGTH])
+    is_cut = found is not None or len(message) > MAX_MESSAGE_LENGTH
+    text = " ".join(message[: found.start() if found else MAX_MESSAGE_LENGTH].split())
     for pattern, placeholder in _REPRESENTATIONS:
         text = pattern.sub(placeholder, text)
     text = _fold_brackets(_fold_quotes(text, is_cut=is_cut), is_cut=is_cut)
     for pattern, placeholder in _DATA:
         text = pattern.sub(placeholder, text)
-    return Template(shown=mask_text(text[: 2 * MAX_TEMPLATE])[:MAX_TEMPLATE], identity=_identity(text))
+    return MessagePattern(
+        shown=mask_text(text[: 2 * MAX_PATTERN_LENGTH])[:MAX_PATTERN_LENGTH], identity=_identity(text)
+    )
 
 
 def _identity(text: str) -> str:
     folded = _NEIGHBOURS.sub("*", _PLACEHOLDER.sub("*", text))
-    return _TUPLE.sub("(*)", folded)[:MAX_TEMPLATE]
+    return _TUPLE.sub("(*)", folded)[:MAX_PATTERN_LENGTH]
 
 
 def _fold_quotes(text: str, *, is_cut: bool) -> str:

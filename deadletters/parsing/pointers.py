@@ -5,7 +5,7 @@ from typing import Any
 
 from deadletters.core.exceptions import BadChange
 from deadletters.core.language import gettext as _
-from deadletters.parsing.masked_json import MAX_DEPTH, Verbatim, written
+from deadletters.parsing.masked_json import MAX_DEPTH, RawJSON, dump_json
 from queues.core.payloads import measure_depth
 from queues.core.redaction import is_secret, mask_text
 
@@ -13,12 +13,12 @@ MAX_POINTER = 500
 """Characters of a place that can be asked for."""
 
 
-def pointer_to(place: str, name: str) -> str:
+def join_pointer(place: str, name: str) -> str:
     """Return the place of a member of an object."""
     return f"{place}/{name.replace('~', '~0').replace('/', '~1')}"
 
 
-def masked_at(text: str, pointer: str) -> str:
+def get_masked_value(text: str, pointer: str) -> str:
     """Return what is masked at a place of a JSON text: a text as it is, a number with its digits, else JSON.
 
     Raises BadChange where nothing is, where it is not masked, and for a text that cannot be read.
@@ -26,7 +26,7 @@ def masked_at(text: str, pointer: str) -> str:
     value, is_hidden = _parsed(text), False
     for name in _names(pointer):
         value, is_hidden = _step(value, name), is_hidden or is_secret(name)
-    found = value if isinstance(value, str) else written(value)
+    found = value if isinstance(value, str) else dump_json(value)
     if not is_hidden and mask_text(found) == found:
         raise BadChange("field", _("is not masked"))
     return found
@@ -51,6 +51,6 @@ def _parsed(text: str) -> Any:
     if measure_depth(text) > MAX_DEPTH:
         raise BadChange("field", _("is in a payload that nests too deep to be read; download it"))
     try:
-        return json.loads(text, parse_int=Verbatim, parse_float=Verbatim, parse_constant=Verbatim)
+        return json.loads(text, parse_int=RawJSON, parse_float=RawJSON, parse_constant=RawJSON)
     except ValueError as exc:
         raise BadChange("field", _("is in a payload that is no JSON; download it")) from exc

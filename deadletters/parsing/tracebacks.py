@@ -28,7 +28,7 @@ class Relation(StrEnum):
     MEMBER = "member"
 
 
-class Kind(StrEnum):
+class PartKind(StrEnum):
     """What the lines of a part are. `repeated`: the message once more; `link`: what its step's relation says."""
 
     MESSAGE = "message"
@@ -47,28 +47,28 @@ _OUTWARD = {
 
 
 @dataclass(frozen=True, kw_only=True)
-class Part:
+class TracebackPart:
     """Lines that belong together; `frames`: how many there are in them."""
 
-    kind: Kind
+    kind: PartKind
     text: str
     frames: int = 0
 
 
 @dataclass(frozen=True, kw_only=True)
-class Step:
+class ChainedException:
     """One exception of a chain: its message, and where it was raised."""
 
     relation: Relation
-    parts: Sequence[Part]
+    parts: Sequence[TracebackPart]
 
     @property
     def is_repeated(self) -> bool:
         """Whether it says only what the text began with: an error that hands on the message of the one behind it."""
-        return all(part.kind in (Kind.LINK, Kind.HEADER, Kind.REPEATED) for part in self.parts)
+        return all(part.kind in (PartKind.LINK, PartKind.HEADER, PartKind.REPEATED) for part in self.parts)
 
 
-def steps_of(text: str, own: Sequence[str] = ()) -> Sequence[Step]:
+def split_traceback(text: str, own: Sequence[str] = ()) -> Sequence[ChainedException]:
     """Split an error text into the exceptions of its chain, the one that was raised last first.
 
     own: how paths of files begin whose frames are shown although they look like a library's.
@@ -78,10 +78,10 @@ def steps_of(text: str, own: Sequence[str] = ()) -> Sequence[Step]:
     head = _message(lines[:start])
     said = "\n".join(part.text for part in head).strip()
     chain = _newest_first(lines[start:])
-    steps = [Step(relation=relation, parts=_parts(each, said, own)) for relation, each in chain]
+    steps = [ChainedException(relation=relation, parts=_parts(each, said, own)) for relation, each in chain]
     if not head:
         return steps
-    first = steps[0] if steps else Step(relation=Relation.NONE, parts=())
+    first = steps[0] if steps else ChainedException(relation=Relation.NONE, parts=())
     return [replace(first, parts=[*head, *first.parts]), *steps[1:]]
 
 
@@ -120,49 +120,49 @@ def _cut(lines: Sequence[str], relation_at: Callable[[str], Relation | None]) ->
     return found
 
 
-def _parts(lines: Sequence[str], said: str, own: Sequence[str]) -> Sequence[Part]:
+def _parts(lines: Sequence[str], said: str, own: Sequence[str]) -> Sequence[TracebackPart]:
     blocks = list(_blocks(lines))
     kinds = [_kind(block, own) for block in blocks]
-    last_frame = max((at for at, kind in enumerate(kinds) if kind in (Kind.OWN, Kind.LIBRARY)), default=-1)
-    if Kind.OWN not in kinds and last_frame >= 0:
-        kinds[last_frame] = Kind.OWN  # nothing is known to be ours: where it was raised says most
+    last_frame = max((at for at, kind in enumerate(kinds) if kind in (PartKind.OWN, PartKind.LIBRARY)), default=-1)
+    if PartKind.OWN not in kinds and last_frame >= 0:
+        kinds[last_frame] = PartKind.OWN  # nothing is known to be ours: where it was raised says most
     split = last_frame + 1 if last_frame >= 0 else _after_links(kinds)
     parts = [*_grouped(kinds[:split], blocks[:split]), *_ending(kinds[split:], blocks[split:], said)]
-    return [part for part in parts if part.text or part.kind is not Kind.TEXT or len(parts) == 1]
+    return [part for part in parts if part.text or part.kind is not PartKind.TEXT or len(parts) == 1]
 
 
-def _after_links(kinds: Sequence[Kind]) -> int:
-    return next((at for at, kind in enumerate(kinds) if kind not in (Kind.LINK, Kind.HEADER)), len(kinds))
+def _after_links(kinds: Sequence[PartKind]) -> int:
+    return next((at for at, kind in enumerate(kinds) if kind not in (PartKind.LINK, PartKind.HEADER)), len(kinds))
 
 
-def _grouped(kinds: Sequence[Kind], blocks: Sequence[Sequence[str]]) -> Iterator[Part]:
+def _grouped(kinds: Sequence[PartKind], blocks: Sequence[Sequence[str]]) -> Iterator[TracebackPart]:
     for kind, group in groupby(zip(kinds, blocks, strict=True), key=lambda pair: pair[0]):
         members = [block for _, block in group]
-        frames = len(members) if kind in (Kind.OWN, Kind.LIBRARY) else 0
-        yield Part(kind=kind, text="\n".join(line for block in members for line in block), frames=frames)
+        frames = len(members) if kind in (PartKind.OWN, PartKind.LIBRARY) else 0
+        yield TracebackPart(kind=kind, text="\n".join(line for block in members for line in block), frames=frames)
 
 
-def _ending(kinds: Sequence[Kind], blocks: Sequence[Sequence[str]], said: str) -> Sequence[Part]:
+def _ending(kinds: Sequence[PartKind], blocks: Sequence[Sequence[str]], said: str) -> Sequence[TracebackPart]:
     """Return what stands behind the frames: the message, unless it is only said once more."""
     lines = [line for block in blocks for line in block]
-    if any(kind in (Kind.LINK, Kind.HEADER) for kind in kinds):
+    if any(kind in (PartKind.LINK, PartKind.HEADER) for kind in kinds):
         return list(_grouped(kinds, blocks))
     text = "\n".join(lines)
     if said and text.strip() == said:
-        return [Part(kind=Kind.REPEATED, text=text)]
+        return [TracebackPart(kind=PartKind.REPEATED, text=text)]
     if said and text.startswith(f"{said}\n"):
         notes = text.removeprefix(f"{said}\n")
-        return [Part(kind=Kind.REPEATED, text=said), Part(kind=Kind.TEXT, text=notes)]
+        return [TracebackPart(kind=PartKind.REPEATED, text=said), TracebackPart(kind=PartKind.TEXT, text=notes)]
     return _message(lines)
 
 
-def _message(lines: Sequence[str]) -> Sequence[Part]:
+def _message(lines: Sequence[str]) -> Sequence[TracebackPart]:
     """Return a message whose first line says most, and what follows it: more of it, or its notes."""
     if not lines:
         return []
     first, *rest = lines
-    message = Part(kind=Kind.MESSAGE, text=first)
-    return [message, Part(kind=Kind.TEXT, text="\n".join(rest))] if rest else [message]
+    message = TracebackPart(kind=PartKind.MESSAGE, text=first)
+    return [message, TracebackPart(kind=PartKind.TEXT, text="\n".join(rest))] if rest else [message]
 
 
 def _blocks(lines: Sequence[str]) -> Iterator[list[str]]:
@@ -180,12 +180,12 @@ def _blocks(lines: Sequence[str]) -> Iterator[list[str]]:
         yield block
 
 
-def _kind(block: Sequence[str], own: Sequence[str]) -> Kind:
+def _kind(block: Sequence[str], own: Sequence[str]) -> PartKind:
     line = _bare(block[0])
     if frame := _FRAME.match(line):
         is_own = frame["file"].startswith(tuple(own)) or _LIBRARY.search(frame["file"]) is None
-        return Kind.OWN if is_own else Kind.LIBRARY
+        return PartKind.OWN if is_own else PartKind.LIBRARY
     if _HEADER.match(line):
-        return Kind.HEADER
+        return PartKind.HEADER
     is_link = block[0].strip() in _OUTWARD or _inward(block[0]) is not None
-    return Kind.LINK if is_link else Kind.TEXT
+    return PartKind.LINK if is_link else PartKind.TEXT

@@ -51,7 +51,7 @@ def check() -> int:
     Any number of processes may check at once, and each may die at any point: the next check goes on.
     """
     live = register_all(heartbeat.get_live_builds())
-    rollup.fold()  # a group is not there before its first death is folded
+    rollup.roll_up()  # a group is not there before its first death is folded
     begun = sum(_replay(generation_id, live) for generation_id in replays.due(live))
     builds = Generation.objects.filter(pk__in=live).order_by("build").values_list("build", flat=True).distinct()
     return begun + sum(_replay_fixed(build) for build in builds)

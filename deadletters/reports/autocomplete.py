@@ -33,13 +33,13 @@ SELECT value FROM found WHERE value IS NOT NULL
 NEWEST = ("-dead_lettered_at", "-dead_letter_id")
 
 
-def values_of(key: str, typed: str) -> Sequence[str]:
+def suggest_values(key: str, typed: str) -> Sequence[str]:
     """Return values of a filter that hold what is typed, those that begin with it first; none that holds a secret."""
     read = _READS.get(key)
-    return matching(read(), typed) if read else []
+    return rank_matches(read(), typed) if read else []
 
 
-def matching(values: Iterable[str | None], typed: str) -> Sequence[str]:
+def rank_matches(values: Iterable[str | None], typed: str) -> Sequence[str]:
     """Return which values hold what is typed, each once: those that begin with it first, else as they come."""
     wanted = typed.casefold()
     found = [value for value in dict.fromkeys(values) if value and wanted in value.casefold() and _is_fit(value)]

@@ -17,15 +17,15 @@ from deadletters.core.exceptions import BadFilter
 from deadletters.core.language import english
 from deadletters.filters import ActionFilter
 from deadletters.models import OperatorAction
-from deadletters.parsing.masked_json import masked_json, written
-from deadletters.reports.export_letters import Form, ListExport, csv_cell, csv_rows, ending
+from deadletters.parsing.masked_json import dump_json, mask_json
+from deadletters.reports.export_letters import ExportFormat, ListExport, csv_cell, csv_rows, ending
 from queues.core.redaction import mask_text
 
 MAX_ACTIONS = 100_000
 """Actions of one export."""
 
 
-def export_actions(*, filters: ActionFilter, form: Form, user: Any, now: datetime) -> ListExport:
+def export_actions(*, filters: ActionFilter, form: ExportFormat, user: Any, now: datetime) -> ListExport:
     """Export the actions that the filter names up to `now`, the newest first, at most MAX_ACTIONS.
 
     Raises PermissionDenied, BadFilter.
@@ -46,12 +46,12 @@ def export_actions(*, filters: ActionFilter, form: Form, user: Any, now: datetim
 
 def _json_lines(export: ListExport, chunks: Iterator[Sequence[Row]]) -> Iterator[str]:
     head = {"filter": export.words, "began_at": export.began_at.isoformat(), "actions": export.matching}
-    yield written({"export": head}) + "\n"
+    yield dump_json({"export": head}) + "\n"
     count = 0
     for chunk in chunks:
-        yield "".join(written(_columns(row)) + "\n" for row in chunk)
+        yield "".join(dump_json(_columns(row)) + "\n" for row in chunk)
         count += len(chunk)
-    yield written({"end": {"actions": count, "said": _ending(export, count)}}) + "\n"
+    yield dump_json({"end": {"actions": count, "said": _ending(export, count)}}) + "\n"
 
 
 def _csv(export: ListExport, chunks: Iterator[Sequence[Row]]) -> Iterator[str]:
@@ -65,9 +65,9 @@ def _csv(export: ListExport, chunks: Iterator[Sequence[Row]]) -> Iterator[str]:
     yield csv_rows([[csv_cell(f"# {_ending(export, count)}")]])
 
 
-_WRITERS: Mapping[Form, Callable[[ListExport, Iterator[Sequence[Row]]], Iterator[str]]] = {
-    Form.JSON_LINES: _json_lines,
-    Form.CSV: _csv,
+_WRITERS: Mapping[ExportFormat, Callable[[ListExport, Iterator[Sequence[Row]]], Iterator[str]]] = {
+    ExportFormat.JSON_LINES: _json_lines,
+    ExportFormat.CSV: _csv,
 }
 
 
@@ -99,7 +99,7 @@ def _id(value: object) -> str | None:
 
 
 def _values(text: str | None) -> Any:
-    return None if text is None else masked_json(text, max_characters=reads.MAX_VALUES)
+    return None if text is None else mask_json(text, max_characters=reads.MAX_VALUES)
 
 
 @english()

@@ -25,7 +25,7 @@ from deadletters.filters import DISPOSITIONS, SOURCES, STATUSES, LetterFilter, r
 from deadletters.letters.queries import listing
 from deadletters.letters.services.reveal import why
 from deadletters.models import DeadLetter, DeadLetterDeath, Disposition, RecoveryStatus
-from deadletters.parsing.masked_json import masked_json, written
+from deadletters.parsing.masked_json import dump_json, mask_json
 from deadletters.reports import export_queries as reads
 from deadletters.reports.export_queries import Exported, StoredPayload
 from queues.core.redaction import mask_text
@@ -49,7 +49,7 @@ _DISPOSITION_NAMES = {number: name for name, number in DISPOSITIONS.items()}
 _SOURCE_NAMES = {table: name for name, table in SOURCES.items()}
 
 
-class Form(StrEnum):
+class ExportFormat(StrEnum):
     """How a list is written."""
 
     JSON_LINES = "jsonl"
@@ -70,7 +70,7 @@ class ListExport:
     lines: Iterator[str]
 
 
-def export_letters(*, filters: LetterFilter, form: Form, user: Any, now: datetime) -> ListExport:
+def export_letters(*, filters: LetterFilter, form: ExportFormat, user: Any, now: datetime) -> ListExport:
     """Export the letters that the filter names and that died before `now`, the newest first, at most MAX_LETTERS.
 
     A letter that dies again while the export runs is newer than it, and may be missing. Raises PermissionDenied,
@@ -86,7 +86,7 @@ def export_letters(*, filters: LetterFilter, form: Form, user: Any, now: datetim
     with english():
         words = mask_text(filters.words())
     log.record(actor=by, action="export", after={"form": str(form), "filter": words, "letters": matching})
-    limit = MAX_LISTED_PAYLOAD if form is Form.JSON_LINES else None
+    limit = MAX_LISTED_PAYLOAD if form is ExportFormat.JSON_LINES else None
     chunks = reads.chunks(frozen, MAX_LETTERS, now=now, subjects=MAX_SUBJECTS, payload_limit=limit)
     export = ListExport(words=words, began_at=now, matching=matching, cut_to=cut_to, lines=iter(()))
     return replace(export, lines=_WRITERS[form](export, chunks))
@@ -116,7 +116,7 @@ def export_letter(*, dead_letter_id: UUID, user: Any) -> str:
     by = actor(user, permissions.VIEW)
     letter = listing.get(dead_letter_id)
     log.record(actor=by, action="export", dead_letter_id=letter.dead_letter_id, after={"form": "json"})
-    return written(_whole(letter)) + "\n"
+    return dump_json(_whole(letter)) + "\n"
 
 
 @transaction.atomic
@@ -135,12 +135,12 @@ def export_payload(*, dead_letter_id: UUID, user: Any, reason: str) -> StoredPay
 
 def _json_lines(export: ListExport, chunks: Iterator[Sequence[Exported]]) -> Iterator[str]:
     head = {"filter": export.words, "began_at": _time(export.began_at), "letters": export.matching}
-    yield written({"export": head}) + "\n"
+    yield dump_json({"export": head}) + "\n"
     count = 0
     for chunk in chunks:
-        yield "".join(written(_columns(one) | _payload(one)) + "\n" for one in chunk)
+        yield "".join(dump_json(_columns(one) | _payload(one)) + "\n" for one in chunk)
         count += len(chunk)
-    yield written({"end": {"letters": count, "said": _ending(export, count)}}) + "\n"
+    yield dump_json({"end": {"letters": count, "said": _ending(export, count)}}) + "\n"
 
 
 def _csv(export: ListExport, chunks: Iterator[Sequence[Exported]]) -> Iterator[str]:
@@ -155,9 +155,9 @@ def _csv(export: ListExport, chunks: Iterator[Sequence[Exported]]) -> Iterator[s
     yield csv_rows([[csv_cell(f"# {_ending(export, count)}")]])
 
 
-_WRITERS: Mapping[Form, Callable[[ListExport, Iterator[Sequence[Exported]]], Iterator[str]]] = {
-    Form.JSON_LINES: _json_lines,
-    Form.CSV: _csv,
+_WRITERS: Mapping[ExportFormat, Callable[[ListExport, Iterator[Sequence[Exported]]], Iterator[str]]] = {
+    ExportFormat.JSON_LINES: _json_lines,
+    ExportFormat.CSV: _csv,
 }
 
 
@@ -212,7 +212,7 @@ def _columns(one: Exported) -> dict[str, Any]:
 def _payload(one: Exported) -> dict[str, Any]:
     if one.payload is None:
         return {"payload": None, "payload_left_out": "it is large; the letter's own export shows it"}
-    return {"payload": masked_json(one.payload, max_characters=MAX_LISTED_PAYLOAD)}
+    return {"payload": mask_json(one.payload, max_characters=MAX_LISTED_PAYLOAD)}
 
 
 def csv_cell(value: Any) -> Any:
@@ -261,7 +261,7 @@ def _failure(letter: DeadLetter) -> dict[str, Any]:
         "reason": reason_name(letter.failure_reason),
         "cause": letter.cause,
         "error": _masked(letter.error_text),
-        "detail": None if detail is None else masked_json(detail, max_characters=MAX_PAYLOAD),
+        "detail": None if detail is None else mask_json(detail, max_characters=MAX_PAYLOAD),
         "subjects": [{"type": subject.type, "id": mask_text(subject.id)} for subject in listing.subjects_of(letter)],
         "build": letter.generation,
         "fingerprint": letter.error_fingerprint,
@@ -287,10 +287,10 @@ def _history(letter: DeadLetter) -> dict[str, Any]:
 
 def _content(letter: DeadLetter) -> dict[str, Any]:
     return {
-        "metadata": masked_json(letter.metadata, max_characters=MAX_PAYLOAD),
+        "metadata": mask_json(letter.metadata, max_characters=MAX_PAYLOAD),
         "payload_version": letter.edited_version or 1,
         "payload_bytes": letter.envelope_bytes,
-        "payload": masked_json(letter.envelope, "event_data", max_characters=MAX_PAYLOAD),
+        "payload": mask_json(letter.envelope, "event_data", max_characters=MAX_PAYLOAD),
     }
 
 

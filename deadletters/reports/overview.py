@@ -128,7 +128,7 @@ SELECT (SELECT count(*) FROM (SELECT FROM wh_dead_letters l
 
 
 @dataclass(frozen=True, kw_only=True)
-class SourceLine:
+class SourceRow:
     """Letters of one source by recovery status, exactly; `again`: of the open ones those that died again.
 
     `name` as filters write it, empty for all sources; `again` is at most COUNT_CAP + 1.
@@ -144,11 +144,11 @@ class SourceLine:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Sources:
+class SourceSummary:
     """The sources and their sum. `quiet_since`: since when nothing is open, None = something is or never was."""
 
-    lines: Sequence[SourceLine]
-    all: SourceLine
+    lines: Sequence[SourceRow]
+    all: SourceRow
     quiet_since: datetime | None
 
     @property
@@ -157,7 +157,7 @@ class Sources:
 
 
 @dataclass(frozen=True, kw_only=True)
-class ReasonLine:
+class ReasonRow:
     """Open letters of one reason, None = of all, by AGES and at the end all.
 
     Each number is at most COUNT_CAP + 1, but for the last one of all reasons, which is counted elsewhere.
@@ -168,16 +168,16 @@ class ReasonLine:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Matrix:
+class AgeMatrix:
     """Open letters by reason and age, the most frequent reason first; `is_cut`: there may be more reasons."""
 
-    lines: Sequence[ReasonLine]
-    all: ReasonLine
+    lines: Sequence[ReasonRow]
+    all: ReasonRow
     is_cut: bool
 
 
 @dataclass(frozen=True, kw_only=True)
-class GroupLine:
+class TopGroup:
     """One of the groups with most open letters. `hours`: deaths in each of the last 24 hours, the present one last."""
 
     group: FailureGroup
@@ -187,7 +187,7 @@ class GroupLine:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Shift:
+class ChangesSinceVisit:
     """What happened since a visit; each number is at most COUNT_CAP + 1."""
 
     since: datetime
@@ -213,7 +213,7 @@ class Build:
     is_live: bool
 
 
-def sources() -> Sources:
+def get_source_summary() -> SourceSummary:
     """Return how many letters come from each source, those that are always shown first."""
     by_name: dict[str, Counter[int]] = {name: Counter() for name in ALWAYS_SHOWN}
     again: Counter[str] = Counter()
@@ -223,25 +223,25 @@ def sources() -> Sources:
         by_name.setdefault(name, Counter())[status] += n
         again[name] += died_again
         changes += [changed_at] if status == RecoveryStatus.PENDING else []
-    lines = [SourceLine(name=name, by_status=numbers, again=again[name]) for name, numbers in by_name.items()]
-    together = SourceLine(name="", by_status=sum(by_name.values(), Counter()), again=again.total())
-    return Sources(
+    lines = [SourceRow(name=name, by_status=numbers, again=again[name]) for name, numbers in by_name.items()]
+    together = SourceRow(name="", by_status=sum(by_name.values(), Counter()), again=again.total())
+    return SourceSummary(
         lines=[line for line in lines if line.name in ALWAYS_SHOWN or any(line.by_status.values())],
         all=together,
         quiet_since=None if together.open else max(changes, default=None),
     )
 
 
-def matrix(*, now: datetime) -> Matrix:
+def get_age_matrix(*, now: datetime) -> AgeMatrix:
     """Return the open letters by reason and age; an age counts as the list's "since" does."""
     ages = ["infinity", *(now - span for span in AGES.values()), "-infinity"]
     found = _rows(_MATRIX, {"ages": [str(age) for age in ages], "cap": COUNT_CAP + 1, "reasons": MAX_REASONS})
-    *lines, all_reasons = [ReasonLine(reason=reason, numbers=numbers) for reason, numbers in found]
+    *lines, all_reasons = [ReasonRow(reason=reason, numbers=numbers) for reason, numbers in found]
     lines.sort(key=lambda line: (-line.numbers[-1], line.reason))
-    return Matrix(lines=lines, all=all_reasons, is_cut=len(lines) == MAX_REASONS)
+    return AgeMatrix(lines=lines, all=all_reasons, is_cut=len(lines) == MAX_REASONS)
 
 
-def top_groups(since: datetime | None, *, now: datetime) -> Sequence[GroupLine]:
+def get_top_groups(since: datetime | None, *, now: datetime) -> Sequence[TopGroup]:
     """Return the groups with most open letters; new ones are those that appeared or came back after `since`."""
     found: Any = FailureGroup.objects.raw(_GROUPS, {"shown": TOP_GROUPS})
     top = list(found)
@@ -249,7 +249,7 @@ def top_groups(since: datetime | None, *, now: datetime) -> Sequence[GroupLine]:
     hours = [this_hour - back * HOUR for back in range(23, -1, -1)]
     trends = _trends([group.group_id for group in top], hours[0])
     return [
-        GroupLine(
+        TopGroup(
             group=group,
             open=group.open,
             hours=[trends.get((group.group_id, hour), 0) for hour in hours],
@@ -264,15 +264,15 @@ def _trends(group_ids: Sequence[UUID], since: datetime) -> Mapping[tuple[UUID, d
     return {(group_id, hour): n for group_id, hour, n in found}
 
 
-def shift(since: datetime | None) -> Shift | None:
+def get_changes_since(since: datetime | None) -> ChangesSinceVisit | None:
     """Return what happened since a visit; None when there was none."""
     if since is None:
         return None
     ((letters, seen, new, regressed),) = _rows(_SHIFT, {"since": since, "cap": COUNT_CAP + 1})
-    return Shift(since=since, letters=letters, groups=seen, new=new, regressed=regressed)
+    return ChangesSinceVisit(since=since, letters=letters, groups=seen, new=new, regressed=regressed)
 
 
-def actions_of_others(since: datetime | None, user: Any) -> Sequence[queries.Row]:
+def get_actions_by_others(since: datetime | None, user: Any) -> Sequence[queries.Row]:
     """Return the last things that others did since a visit, the newest first."""
     if since is None:
         return []
@@ -280,18 +280,18 @@ def actions_of_others(since: datetime | None, user: Any) -> Sequence[queries.Row
     return queries.newest(done, LAST_ACTIONS)
 
 
-def top_subjects() -> Sequence[subjects.Row]:
+def get_top_subjects() -> Sequence[subjects.SubjectRow]:
     """Return the subjects that most open letters are about."""
-    return subjects.page(SubjectFilter(size=25)).rows[:TOP_SUBJECTS]
+    return subjects.get_page(SubjectFilter(size=25)).rows[:TOP_SUBJECTS]
 
 
-def unfinished_runs() -> UnfinishedRuns:
+def get_unfinished_runs() -> UnfinishedRuns:
     """Return the runs that go on or will, without drafts, which nobody has started."""
     states = [RunState.FREEZING, RunState.READY, RunState.RUNNING, RunState.PAUSED]
     unfinished = RecoveryRun.objects.filter(state__in=states).exclude(state=RunState.READY, starts_at=None)
     shown = list(unfinished.defer("scope").order_by("-created_at", "-run_id")[:UNFINISHED_RUNS])
     totals = runs.count_items_by_run([run.run_id for run in shown])
-    known = lookup.named(run.group_id for run in shown if run.group_id)
+    known = lookup.get_groups_by_id(run.group_id for run in shown if run.group_id)
     rows = [
         runs.RunRow(run=run, totals=totals[run.run_id], group=known.get(run.group_id) if run.group_id else None)
         for run in shown
@@ -299,7 +299,7 @@ def unfinished_runs() -> UnfinishedRuns:
     return UnfinishedRuns(rows=rows, total=unfinished.values("pk")[: COUNT_CAP + 1].count())
 
 
-def last_builds() -> Sequence[Build]:
+def get_latest_builds() -> Sequence[Build]:
     """Return the last builds, the newest first, with what each replayed and whether it is live."""
     live = {(build.service, build.name) for build in heartbeat.get_live_builds()}
     return [

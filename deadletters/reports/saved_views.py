@@ -35,7 +35,7 @@ MAX_LISTED = 100
 
 
 @dataclass(frozen=True, kw_only=True)
-class View:
+class SavedViewRow:
     """A view as a person sees it. `filters`: None where its query is not understood any more, which `error` tells."""
 
     id: int
@@ -48,14 +48,14 @@ class View:
     error: str = ""
 
 
-def of(user: Any) -> Sequence[View]:
+def list_views(user: Any) -> Sequence[SavedViewRow]:
     """Return a person's own views and those that others share, by name, their own first."""
     _require(user, permissions.VIEW)
     found = SavedView.objects.filter(_seen_by(user), page=PAGE).order_by("name", "id")[:MAX_LISTED]
     return sorted((_view(row, user) for row in found), key=lambda view: not view.is_own)
 
 
-def get(view_id: int, user: Any) -> View:
+def get_view(view_id: int, user: Any) -> SavedViewRow:
     """Return one view that the person sees; raises NoSuchView."""
     _require(user, permissions.VIEW)
     row = SavedView.objects.filter(_seen_by(user), page=PAGE, pk=view_id).first()
@@ -65,7 +65,7 @@ def get(view_id: int, user: Any) -> View:
 
 
 @transaction.atomic
-def save(*, user: Any, name: str, query: str, is_shared: bool) -> View:
+def create_view(*, user: Any, name: str, query: str, is_shared: bool) -> SavedViewRow:
     """Keep a filter under a name. Raises PermissionDenied, BadView, BadFilter."""
     by = actor(user, permissions.TRIAGE if is_shared else permissions.VIEW)
     kept = _name(name)
@@ -87,7 +87,7 @@ def save(*, user: Any, name: str, query: str, is_shared: bool) -> View:
 
 
 @transaction.atomic
-def change(*, view_id: int, user: Any, name: str, is_shared: bool, query: str | None = None) -> View:
+def update_view(*, view_id: int, user: Any, name: str, is_shared: bool, query: str | None = None) -> SavedViewRow:
     """Rename one's own view, share it or not, or give it another query; the query stays where none is given.
 
     Raises PermissionDenied, NoSuchView, BadView, BadFilter.
@@ -106,7 +106,7 @@ def change(*, view_id: int, user: Any, name: str, is_shared: bool, query: str | 
 
 
 @transaction.atomic
-def remove(*, view_id: int, user: Any) -> None:
+def delete_view(*, view_id: int, user: Any) -> None:
     """Remove one's own view. Raises PermissionDenied, NoSuchView."""
     row = _own(view_id, user)
     log.record(actor=actor(user, permissions.VIEW), action="remove_view", before=_kept(row))
@@ -143,13 +143,13 @@ def _write(row: SavedView, name: str) -> None:
         raise BadView(_("You keep a view named “%(name)s” already.") % {"name": name}) from exc
 
 
-def _view(row: SavedView, user: Any) -> View:
+def _view(row: SavedView, user: Any) -> SavedViewRow:
     error, filters = "", None
     try:
         filters = _filters(row.query)
     except BadFilter as exc:
         error = str(exc)
-    return View(
+    return SavedViewRow(
         id=row.pk,
         name=row.name,
         query=row.query,

@@ -62,7 +62,7 @@ SELECT dead_letter_subject_key(t.type, %(id)s), t.type
 
 
 @dataclass(frozen=True, kw_only=True)
-class Row:
+class SubjectRow:
     """One subject with the number of letters about it, by recovery status; what is 0 is missing."""
 
     key: UUID
@@ -84,31 +84,31 @@ class TopOfType:
     """A type of subjects with those that most open letters are about."""
 
     type: str
-    rows: Sequence[Row]
+    rows: Sequence[SubjectRow]
 
 
 @dataclass(frozen=True, kw_only=True)
 class Page:
     """A page of the list. `cut_short`: only LOOKED_AT subjects were looked through."""
 
-    rows: Sequence[Row]
+    rows: Sequence[SubjectRow]
     next: CountCursor | None
     cut_short: bool
 
 
-def top_of_types() -> Sequence[TopOfType]:
+def get_top_subjects_by_type() -> Sequence[TopOfType]:
     """Return up to MAX_TYPES types in use with their TOP subjects, the type with most open letters about one first."""
     with connection.cursor() as cursor:
         cursor.execute(TYPES, {"prefix": TYPE_PREFIX, "types": MAX_TYPES, "top": TOP})
         found = [(UUID(str(key)), kind, identity) for key, kind, identity in cursor.fetchall()]
-    rows: dict[str, list[Row]] = {}
+    rows: dict[str, list[SubjectRow]] = {}
     for row in _rows(found):
         rows.setdefault(row.type, []).append(row)
     types = [TopOfType(type=kind, rows=found_rows) for kind, found_rows in rows.items()]
     return sorted(types, key=lambda of_type: (-max(row.open for row in of_type.rows), of_type.type))
 
 
-def page(filters: SubjectFilter) -> Page:
+def get_page(filters: SubjectFilter) -> Page:
     """Return the subjects of a type or with ids that begin with a text, most open letters first.
 
     A whole id comes first, and is found however few letters are about it.
@@ -190,7 +190,9 @@ def _exact(filters: SubjectFilter) -> Sequence[tuple[UUID, str, str]]:
         return [(UUID(str(key)), kind, filters.q) for key, kind in cursor.fetchall()]
 
 
-def _rows(found: Iterable[tuple[UUID, str, str]]) -> Sequence[Row]:
+def _rows(found: Iterable[tuple[UUID, str, str]]) -> Sequence[SubjectRow]:
     known = list(found)
-    numbers = counts.of_subjects(key for key, _, _ in known)
-    return [Row(key=key, type=kind, id=identity, by_status=numbers.get(key, {})) for key, kind, identity in known]
+    numbers = counts.count_by_subject(key for key, _, _ in known)
+    return [
+        SubjectRow(key=key, type=kind, id=identity, by_status=numbers.get(key, {})) for key, kind, identity in known
+    ]

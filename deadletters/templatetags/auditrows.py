@@ -15,7 +15,7 @@ from deadletters.audit.descriptions import Change, changes_of
 from deadletters.audit.queries import MAX_VALUES, Row
 from deadletters.core.labels import spaced
 from deadletters.filters import ActionFilter
-from deadletters.parsing.masked_json import masked_head
+from deadletters.parsing.masked_json import mask_json_prefix
 from deadletters.templatetags.actions import said
 from deadletters.templatetags.deadletters import address, ago, clock, group_title, icon, masked, name, short
 from deadletters.templatetags.markup import fill, fill_each
@@ -109,7 +109,7 @@ def _values(row: Row, labels: Mapping[str, str]) -> SafeString:
     """Draw what an action changed, value by value; how it begins where that is too long."""
     texts = [text for text in (row.before, row.after) if text]
     if any(len(text) > MAX_VALUES for text in texts):
-        heads = fill_each(_BEGINNING, ((masked_head(text, MAX_VALUES),) for text in texts))
+        heads = fill_each(_BEGINNING, ((mask_json_prefix(text, MAX_VALUES),) for text in texts))
         return fill(_VALUES, labels["values"], fill('<p class="quiet">{}</p>{}', labels["too_long"], heads))
     changes = changes_of(row.action)
     return fill(_VALUES, labels["values"], fill(_PAIRS, fill_each(_PAIR, map(_pair, changes)))) if changes else _EMPTY

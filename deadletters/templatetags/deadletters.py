@@ -30,7 +30,7 @@ from deadletters.filters import SOURCES, STATUSES, reason_name
 from deadletters.filters.base import ListFilter
 from deadletters.models import DeadLetter, FailureGroup, GroupState, RecoveryStatus
 from deadletters.operations.queries.detail import Detail
-from deadletters.parsing.tracebacks import Relation, Step, steps_of
+from deadletters.parsing.tracebacks import ChainedException, Relation, split_traceback
 from deadletters.templatetags import trees
 from deadletters.templatetags.markup import fill
 from queues.core.redaction import mask_text
@@ -192,9 +192,9 @@ def short(text: str, limit: int) -> str:
 
 
 @register.filter
-def error_steps(text: str | None) -> Sequence[Step]:
+def error_steps(text: str | None) -> Sequence[ChainedException]:
     """Return an error text as the exceptions of its chain: messages, own frames, folded library frames."""
-    return steps_of(escape_controls(masked(text)), conf().own_code)
+    return split_traceback(escape_controls(masked(text)), conf().own_code)
 
 
 _RELATIONS = {

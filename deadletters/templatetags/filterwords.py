@@ -6,7 +6,7 @@ from django import template
 
 from deadletters.filters import search
 from deadletters.filters.base import ListFilter
-from deadletters.groups.queries.filternames import Named
+from deadletters.groups.queries.filter_objects import FilterObject
 from deadletters.models import FailureGroup, RecoveryRun
 from deadletters.templatetags.deadletters import group_title, name, short
 from deadletters.templatetags.runs import run_title
@@ -22,13 +22,13 @@ ID_SHOWN = 8
 
 
 @register.simple_tag
-def phrases(filters: ListFilter, named: Mapping[str, Named] | None = None) -> Sequence[tuple[str, str]]:
+def phrases(filters: ListFilter, named: Mapping[str, FilterObject] | None = None) -> Sequence[tuple[str, str]]:
     """Return the filters in force as (name, words)."""
     return list(filters.phrases(_names(filters, named)))
 
 
 @register.simple_tag
-def filter_words(filters: ListFilter, named: Mapping[str, Named] | None = None) -> str:
+def filter_words(filters: ListFilter, named: Mapping[str, FilterObject] | None = None) -> str:
     """Say a whole filter."""
     return filters.words(_names(filters, named))
 
@@ -39,11 +39,11 @@ def meant(text: str) -> str:
     return search.meant(text)
 
 
-def _names(filters: ListFilter, named: Mapping[str, Named] | None) -> Mapping[str, str]:
+def _names(filters: ListFilter, named: Mapping[str, FilterObject] | None) -> Mapping[str, str]:
     return {key: _name(key, getattr(filters, key), one) for key, one in (named or {}).items()}
 
 
-def _name(key: str, value: str, one: Named) -> str:
+def _name(key: str, value: str, one: FilterObject) -> str:
     if isinstance(one, FailureGroup):
         title = f"“{short(escape_controls(group_title(one)), MAX_TITLE)}”"
         return f"{value}, {title}" if key == "fingerprint" else title

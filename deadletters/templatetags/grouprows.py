@@ -12,7 +12,7 @@ from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
-from deadletters.groups.queries.grouprows import SAMPLED, Row
+from deadletters.groups.queries.group_rows import STREAM_SAMPLE_SIZE, GroupRow
 from deadletters.models import FailureGroup, RecoveryStatus
 from deadletters.templatetags.deadletters import (
     NONE,
@@ -96,7 +96,7 @@ _ROW = """
 
 
 @register.simple_tag
-def group_row(row: Row, words: GroupWords, now: datetime) -> SafeString:
+def group_row(row: GroupRow, words: GroupWords, now: datetime) -> SafeString:
     """Draw the row of a group."""
     group, title = row.group, fill("{}", group_title(row.group))
     opens = fill("{}", words.opens.replace(_NONE, str(group.group_id)))
@@ -144,16 +144,16 @@ def _template(group: FailureGroup) -> SafeString:
     return fill('<span class="error-line" title="{}">{}</span>', text, greyed(text)) if text else _EMPTY
 
 
-def _type(row: Row) -> str:
+def _type(row: GroupRow) -> str:
     goes_to = f" → {name(row.goes_to)}" if row.goes_to else ""
     place = f" · {name(row.group.place)}" if row.group.place else ""
     return f"{name(row.group.message_type)}{goes_to}{place}"
 
 
-def _streams(row: Row) -> SafeString:
+def _streams(row: GroupRow) -> SafeString:
     said = ngettext("%(n)s stream", "%(n)s streams", row.streams) % {"n": row.streams}
-    if row.total > SAMPLED:
-        said = _("%(streams)s in its newest %(n)s letters") % {"streams": said, "n": SAMPLED}
+    if row.total > STREAM_SAMPLE_SIZE:
+        said = _("%(streams)s in its newest %(n)s letters") % {"streams": said, "n": STREAM_SAMPLE_SIZE}
     return fill(' <span class="type">{}</span>', said)
 
 
@@ -163,7 +163,7 @@ _AGAIN = """
     <a class="again" href="{}?{}&amp;again=yes">{} {}</a>"""
 
 
-def _letters(row: Row, opens: SafeString, labels: Mapping[str, str]) -> SafeString:
+def _letters(row: GroupRow, opens: SafeString, labels: Mapping[str, str]) -> SafeString:
     again = _EMPTY
     if row.again:
         n = "1,000+" if row.is_again_capped else thousands(row.again)
@@ -172,12 +172,12 @@ def _letters(row: Row, opens: SafeString, labels: Mapping[str, str]) -> SafeStri
     return fill(_LETTERS, labels["letters"], opens, n_open, labels["of"], total, again, _held(row, labels))
 
 
-def _held(row: Row, labels: Mapping[str, str]) -> SafeString:
+def _held(row: GroupRow, labels: Mapping[str, str]) -> SafeString:
     n = row.by_status.get(RecoveryStatus.HELD)
     return fill(_HELD, labels["letters"], row.group.group_id, thousands(n), labels["held"]) if n else _EMPTY
 
 
-def _trend(row: Row, labels: Mapping[str, str], now: datetime) -> SafeString:
+def _trend(row: GroupRow, labels: Mapping[str, str], now: datetime) -> SafeString:
     bars, again = bars_of(row, now), _EMPTY
     if row.again_hours:
         chart, mark = again_bars(row, now), icon("group-regressed")
@@ -187,7 +187,7 @@ def _trend(row: Row, labels: Mapping[str, str], now: datetime) -> SafeString:
     return fill('{} <span class="quiet">{}</span>{}', drawn(bars), total, again)
 
 
-def _seen(row: Row, labels: Mapping[str, str], now: datetime) -> SafeString:
+def _seen(row: GroupRow, labels: Mapping[str, str], now: datetime) -> SafeString:
     oldest = _EMPTY
     if row.open and row.oldest:
         label = labels["oldest"] if row.oldest.is_exact else labels["oldest_after"]
@@ -215,7 +215,7 @@ _RECOVER = """<form method="post" action="{}">{}<input type="hidden" name="scope
  name="filter" value="{}"><button class="compact" title="{}">{}{} {}…</button></form>"""
 
 
-def _acts(row: Row, opens: SafeString, words: GroupWords) -> SafeString:
+def _acts(row: GroupRow, opens: SafeString, words: GroupWords) -> SafeString:
     """Draw the way to the run of the group that is under way, else to one of its open letters."""
     labels = words.labels
     if row.running:

@@ -15,7 +15,7 @@ from django.utils.translation import ngettext
 from deadletters.core.labels import capital, spaced
 from deadletters.core.sparklines import SparkBars, sparkbars
 from deadletters.filters import GROUPED_BY, LetterFilter
-from deadletters.groups.queries.grouprows import Row
+from deadletters.groups.queries.group_rows import GroupRow
 from deadletters.models import Disposition, FailureGroup, GroupState, RecoveryStatus
 from deadletters.templatetags.deadletters import group_state, hour_of, icon, name
 from deadletters.templatetags.markup import fill
@@ -88,14 +88,14 @@ def is_all_recovered(by_status: Mapping[int, int]) -> bool:
     return 0 < by_status.get(RecoveryStatus.RECOVERED, 0) == sum(by_status.values())
 
 
-def bars_of(row: Row, now: datetime) -> SparkBars:
+def bars_of(row: GroupRow, now: datetime) -> SparkBars:
     """Draw a group's deaths of the last hours by build, the present hour last."""
     names = {build: name(build) or "–" for build in set().union(*row.hours)}
     named = [{names[build]: n for build, n in counts.items()} if counts else counts for counts in row.hours]
     return sparkbars(named, width=96, height=26, ends_at=hour_of(now))
 
 
-def again_bars(row: Row, now: datetime) -> SparkBars:
+def again_bars(row: GroupRow, now: datetime) -> SparkBars:
     """Draw when a group's open letters died again after a recovery, in the last hours."""
     return sparkbars([{"": n} if n else {} for n in row.again_hours], width=96, height=10, ends_at=hour_of(now))
 

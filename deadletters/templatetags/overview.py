@@ -14,7 +14,7 @@ from deadletters.core.labels import amount, spaced
 from deadletters.filters import OTHER_SOURCES, STATUSES, LetterFilter, reason_name
 from deadletters.groups.queries import trends
 from deadletters.letters.queries.listing import COUNT_CAP
-from deadletters.reports.overview import AGES, GroupLine, ReasonLine, SourceLine
+from deadletters.reports.overview import AGES, ReasonRow, SourceRow, TopGroup
 from deadletters.templatetags.deadletters import address, group_state, group_title, masked, moment, name, sparkline
 from deadletters.templatetags.grouprows import owner_of, quiet_chip
 from deadletters.templatetags.groups import open_letters
@@ -47,13 +47,13 @@ _FIGURE = '<td class="number{}"><a class="figure{}" href="{}?{}">{}</a></td>'
 
 
 @register.simple_tag
-def source_row(line: SourceLine, letters: str) -> SafeString:
+def source_row(line: SourceRow, letters: str) -> SafeString:
     """Draw the numbers of a source, each with its list; `letters`: the address of lists."""
     cells = [_source_cell(line, column, letters) for column in _COLUMNS]
     return fill(_ROW, _EMPTY if line.name else _TOTAL, _(_NAMES[line.name]), SafeString("".join(cells)))
 
 
-def _source_cell(line: SourceLine, column: str, letters: str) -> SafeString:
+def _source_cell(line: SourceRow, column: str, letters: str) -> SafeString:
     is_again = column == "again"
     number = line.again if is_again else line.by_status.get(STATUSES[column], 0)
     if not number:
@@ -70,7 +70,7 @@ def _source_query(source: str, column: str) -> str:
 
 
 @register.simple_tag
-def age_row(line: ReasonLine, letters: str) -> SafeString:
+def age_row(line: ReasonRow, letters: str) -> SafeString:
     """Draw a reason's numbers by age, each with its list, the larger the darker; `letters`: the address of lists."""
     is_all = line.reason is None
     cells = []
@@ -106,7 +106,7 @@ _TEMPLATE = '<span class="error-line" title="{text}">{text}</span>'
 
 
 @register.simple_tag
-def top_group(row: GroupLine, labels: Mapping[str, str], now: datetime) -> SafeString:
+def top_group(row: TopGroup, labels: Mapping[str, str], now: datetime) -> SafeString:
     """Draw one of the groups with most open letters; `labels`: those of the rows of groups."""
     group, line = row.group, sparkline(row.hours, now)
     return fill(

@@ -3,7 +3,7 @@
 from django import template
 
 from deadletters.models import DeadLetter
-from deadletters.parsing.masked_json import masked_json
+from deadletters.parsing.masked_json import mask_json
 
 register = template.Library()
 
@@ -15,4 +15,4 @@ def raw_payload(letter: DeadLetter) -> str:
     """Return the payload as exports have it: masked, with every digit. Empty for a long one, which is downloaded."""
     if len(letter.envelope) > MAX_CHARACTERS:
         return ""
-    return masked_json(letter.envelope, "event_data", max_characters=MAX_CHARACTERS).text
+    return mask_json(letter.envelope, "event_data", max_characters=MAX_CHARACTERS).text

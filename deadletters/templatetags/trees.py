@@ -8,8 +8,8 @@ from typing import Any
 from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
 
-from deadletters.parsing.masked_json import masked_head
-from deadletters.parsing.pointers import MAX_POINTER, pointer_to
+from deadletters.parsing.masked_json import mask_json_prefix
+from deadletters.parsing.pointers import MAX_POINTER, join_pointer
 from deadletters.templatetags.markup import fill, fill_each
 from queues.core.payloads import measure_depth
 from queues.core.redaction import MASK, is_secret, mask_text
@@ -84,7 +84,7 @@ def _headers(metadata: str) -> dict[str, Any]:
 def _as_text(text: str, depth: int) -> SafeString:
     note = _("Too large to show as a tree (%(size)s characters, %(depth)s levels); this is how it begins.")
     said = note % {"size": f"{len(text):,}", "depth": f"{depth:,}"}
-    return fill('<p class="quiet">{}</p><pre class="raw">{}</pre>', said, masked_head(text, MAX_CUT_TEXT))
+    return fill('<p class="quiet">{}</p><pre class="raw">{}</pre>', said, mask_json_prefix(text, MAX_CUT_TEXT))
 
 
 def _parse(text: str) -> Any:
@@ -115,7 +115,7 @@ class _Tree:
     def _members(self, value: dict[str, Any], depth: int, place: str) -> Iterator[SafeString]:
         for name, child in value.items():
             label = fill('<span class="key">{}</span>: ', truncate(name, 200))
-            here = pointer_to(place, name)
+            here = join_pointer(place, name)
             if is_secret(name):
                 self._note(here)
                 yield fill("{}{}", label, _mask())

@@ -13,9 +13,9 @@ from deadletters.audit import queries
 from deadletters.core import permissions, sections
 from deadletters.core.exceptions import BadFilter
 from deadletters.filters import ActionFilter
-from deadletters.groups.queries import filternames
+from deadletters.groups.queries import filter_objects
 from deadletters.reports import export_audit
-from deadletters.reports.export_letters import Form
+from deadletters.reports.export_letters import ExportFormat
 from deadletters.web.common.decorators import needs
 from deadletters.web.common.forms import filter_of
 from deadletters.web.common.http import wants_fragment
@@ -49,7 +49,7 @@ def action_list(request: HttpRequest) -> HttpResponse:
         region = read("the audit", lambda: queries.page(filters, now=now))
         rows = region.value.rows if region.value else ()
         done_to = read("what it was done to", lambda: queries.targets([row.action for row in rows]))
-        known = read("names", lambda: filternames.of(filters)).value
+        known = read("names", lambda: filter_objects.get_filter_objects(filters)).value
     context |= {"filters": filters, "typed": vars(filters), "named": known, "names": names}
     context |= {"page": region.value, "region": region, "done_to": done_to}
     context["rows"] = queries.with_targets(rows, done_to.value or {})
@@ -61,7 +61,7 @@ def action_list(request: HttpRequest) -> HttpResponse:
 @require_safe
 def export(request: HttpRequest, form: str) -> HttpResponseBase:
     """Stream the actions that the filter names; 400 with the reason for a filter that is not understood."""
-    now, known = timezone.now(), Form(form)
+    now, known = timezone.now(), ExportFormat(form)
     try:
         filters = filter_of(request, ActionFilter)
         exported = export_audit.export_actions(filters=filters, form=known, user=request.user, now=now)

@@ -10,7 +10,7 @@ from django.views.decorators.http import require_POST, require_safe
 from deadletters.core import permissions
 from deadletters.core.exceptions import BadChange, BadFilter, NoSuchLetter
 from deadletters.reports import export_letters
-from deadletters.reports.export_letters import Form
+from deadletters.reports.export_letters import ExportFormat
 from deadletters.web.common.decorators import needs
 from deadletters.web.common.forms import takes
 from deadletters.web.common.timing import streamed
@@ -18,7 +18,7 @@ from deadletters.web.letters.detail import no_such_letter, whole
 from deadletters.web.letters.listing import filters_of
 
 PLAIN = "text/plain; charset=utf-8"
-TYPES = {Form.JSON_LINES: "application/x-ndjson; charset=utf-8", Form.CSV: "text/csv; charset=utf-8"}
+TYPES = {ExportFormat.JSON_LINES: "application/x-ndjson; charset=utf-8", ExportFormat.CSV: "text/csv; charset=utf-8"}
 
 
 @needs(permissions.VIEW)
@@ -26,7 +26,7 @@ TYPES = {Form.JSON_LINES: "application/x-ndjson; charset=utf-8", Form.CSV: "text
 def letter_list(request: HttpRequest, form: str) -> HttpResponseBase:
     """Stream the list that the filter names; 400 with the reason for a filter that is not understood."""
     now = timezone.now()
-    known = Form(form)
+    known = ExportFormat(form)
     try:
         export = export_letters.export_letters(filters=filters_of(request), form=known, user=request.user, now=now)
     except BadFilter as exc:

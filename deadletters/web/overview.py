@@ -61,10 +61,14 @@ class Part:
 FIRST: Mapping[str, Part] = {
     part.name: part
     for part in (
-        Part(name="shift", title=_("Since your last visit"), read=lambda asked: queries.shift(asked.since)),
-        Part(name="sources", title=_("Sources"), read=lambda _: queries.sources()),
-        Part(name="matrix", title=_("Open by reason and age"), read=lambda asked: queries.matrix(now=asked.now)),
-        Part(name="groups", title=_("Top groups"), read=lambda asked: queries.top_groups(asked.since, now=asked.now)),
+        Part(name="shift", title=_("Since your last visit"), read=lambda asked: queries.get_changes_since(asked.since)),
+        Part(name="sources", title=_("Sources"), read=lambda _: queries.get_source_summary()),
+        Part(
+            name="matrix", title=_("Open by reason and age"), read=lambda asked: queries.get_age_matrix(now=asked.now)
+        ),
+        Part(
+            name="groups", title=_("Top groups"), read=lambda asked: queries.get_top_groups(asked.since, now=asked.now)
+        ),
     )
 }
 """What comes with the page."""
@@ -72,15 +76,15 @@ FIRST: Mapping[str, Part] = {
 LATER: Mapping[str, Part] = {
     part.name: part
     for part in (
-        Part(name="deaths", title=_("Deaths"), read=lambda asked: trends.of_all(asked.span, now=asked.now)),
+        Part(name="deaths", title=_("Deaths"), read=lambda asked: trends.get_overall_trend(asked.span, now=asked.now)),
         Part(name="queues", title=_("Queues"), read=lambda asked: depth.briefly(now=asked.now)),
-        Part(name="runs", title=_("Running recoveries"), read=lambda _: queries.unfinished_runs()),
-        Part(name="subjects", title=_("Top subjects"), read=lambda _: queries.top_subjects()),
-        Part(name="builds", title=_("Last builds"), read=lambda _: queries.last_builds()),
+        Part(name="runs", title=_("Running recoveries"), read=lambda _: queries.get_unfinished_runs()),
+        Part(name="subjects", title=_("Top subjects"), read=lambda _: queries.get_top_subjects()),
+        Part(name="builds", title=_("Last builds"), read=lambda _: queries.get_latest_builds()),
         Part(
             name="others",
             title=_("What others did since"),
-            read=lambda asked: queries.actions_of_others(asked.since, asked.user),
+            read=lambda asked: queries.get_actions_by_others(asked.since, asked.user),
         ),
     )
 }

@@ -14,7 +14,7 @@ from deadletters.core.exceptions import BadFilter
 from deadletters.filters import SIZES, Cursor, LetterFilter, SubjectFilter
 from deadletters.letters.queries import counts
 from deadletters.models import RecoveryStatus
-from deadletters.reports import about, subjects
+from deadletters.reports import subject_detail, subjects
 from deadletters.web.common import cli_hints
 from deadletters.web.common.decorators import needs
 from deadletters.web.common.errors import no_such
@@ -38,10 +38,10 @@ def subject_list(request: HttpRequest) -> HttpResponse:
         return _render(request, template, wrong, status=400)
     context: dict[str, Any] = {"filters": filters, "typed": vars(filters), "sizes": SIZES}
     if filters.is_empty and not filters.after:
-        region: sections.Region[Any] = sections.load("subjects by type", subjects.top_of_types)
+        region: sections.Region[Any] = sections.load("subjects by type", subjects.get_top_subjects_by_type)
         context |= {"region": region, "types": region.value}
     else:
-        region = sections.load("subjects", lambda: subjects.page(filters))
+        region = sections.load("subjects", lambda: subjects.get_page(filters))
         context |= {"region": region, "page": region.value}
     here = filters.query(after=str(filters.after or ""))
     return push_url(_render(request, template, context), f"{request.path}?{here}" if here else request.path)
@@ -61,12 +61,12 @@ def subject(request: HttpRequest) -> HttpResponse:
         return no_such(request, MISSING, str(exc), status=400, error=str(exc))
     filters = _list_of(kind, identity)
     with sections.reading() as read:
-        counted = read("subject counts", lambda: about.count(kind, identity))
+        counted = read("subject counts", lambda: subject_detail.count_by_status(kind, identity))
         known = sum((counted.value or {}).values())
-        found = read("subject letters", lambda: about.page(kind, identity, after, known=known))
+        found = read("subject letters", lambda: subject_detail.get_letter_page(kind, identity, after, known=known))
         shown = found.value.rows if found.value else ()
-        told = read("subject timeline", lambda: about.timeline(shown))
-        streams = read("subject streams", lambda: about.streams(shown))
+        told = read("subject timeline", lambda: subject_detail.get_timeline(shown))
+        streams = read("subject streams", lambda: subject_detail.get_streams(shown))
     numbers = counted.value or {}
     context = {
         "subject": {"type": kind, "id": identity},

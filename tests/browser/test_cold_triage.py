@@ -56,7 +56,7 @@ def outage(shop: Shop) -> FailureGroup:
     ordered = shop.run("demo_shop", "--orders", ORDERS, "--seed", SEED, "--rate", "100000")
     assert ordered.wait() == 0, shop.log()
     drain(shop, is_away=True)
-    rollup.fold()
+    rollup.roll_up()
     return FailureGroup.objects.get(title__contains=FAULT)
 
 

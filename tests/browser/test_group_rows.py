@@ -20,7 +20,7 @@ def two_groups():
             message_type="billing.ChargeCard", error="CardDeclined: no funds", subjects=[("order", str(number))]
         )
     create_letter(message_type="crm.SyncContact", error="ConnectTimeout: late", destination="crm")
-    rollup.fold()
+    rollup.roll_up()
 
 
 def row_of(page, title):
@@ -108,7 +108,7 @@ def test_a_title_of_usual_length_is_not_cut_and_a_longer_one_is_whole_where_the_
     )
     create_letter(error=longer)
     create_letter(error=title)
-    rollup.fold()
+    rollup.roll_up()
     FailureGroup.objects.filter(sample_line__startswith="SSL").update(title=title, template="")
     FailureGroup.objects.filter(sample_line__startswith="Ref").update(title=longer, template="")
     page = open_page(viewport={"width": width, "height": 900})
@@ -133,7 +133,7 @@ def test_rows_are_renewed_in_their_places_and_a_new_group_moves_none(open_page):
     for _ in range(4):
         create_letter(message_type="crm.SyncContact", error="ConnectTimeout: late")
     create_letter(error="NeverSeen: before")
-    rollup.fold()
+    rollup.roll_up()
 
     expect(page.locator("[data-row] .count")).to_have_text(["3", "5"])
     expect(page.locator(".newer")).to_contain_text("1 new or regressed group")

@@ -19,7 +19,7 @@ def test_find_assign_and_note_a_group(open_page, script):
             message_type="billing.ChargeCard", error="CardDeclined: no funds", subjects=[("order", str(number))]
         )
     create_letter(message_type="crm.SyncContact", error="ConnectTimeout: late")
-    rollup.fold()
+    rollup.roll_up()
     page = open_page(java_script_enabled=script)
 
     sign_in(page, "olga")
@@ -56,7 +56,7 @@ def test_find_assign_and_note_a_group(open_page, script):
 def test_keys_act_on_what_a_search_has_found(open_page):
     create_letter(error="Boom: a")
     create_letter(error="Hush: b")
-    rollup.fold()
+    rollup.roll_up()
     page = open_page()
     sign_in(page, "olga", "/groups/")
 
@@ -72,7 +72,7 @@ def test_keys_act_on_what_a_search_has_found(open_page):
 
 def test_a_row_that_a_key_chose_right_after_a_search_stays_chosen(open_page):
     create_letter(error="Boom: a")
-    rollup.fold()
+    rollup.roll_up()
     page = open_page()
     sign_in(page, "olga", "/groups/")
     page.evaluate("""
@@ -89,7 +89,7 @@ def test_a_row_that_a_key_chose_right_after_a_search_stays_chosen(open_page):
 
 def test_a_stale_form_keeps_what_was_typed_and_shows_what_is_there(open_page, operator):
     create_letter(error="CardDeclined: no funds")
-    rollup.fold()
+    rollup.roll_up()
     group = FailureGroup.objects.get()
     page = open_page()
     sign_in(page, "olga", f"/groups/{group.pk}/")
@@ -122,7 +122,7 @@ def test_a_letter_is_held_and_released_from_its_page(open_page):
 
 def test_what_was_saved_is_said_where_it_was_and_what_was_said_before_is_over(open_page):
     create_letter(error="Boom: a")
-    rollup.fold()
+    rollup.roll_up()
     page = open_page(viewport={"width": 1360, "height": 900})
     sign_in(page, "olga", f"/groups/{FailureGroup.objects.get().pk}/")
     page.locator("#group-head").get_by_role("button", name="Assign to me").click()

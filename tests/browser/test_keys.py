@@ -70,7 +70,7 @@ def test_a_note_typed_before_the_scripts_are_there_is_written(open_page):
 
 def test_keys_are_kept_too_on_a_page_that_says_what_came_of_an_action(open_page):
     create_letter()
-    rollup.fold()
+    rollup.roll_up()
     page = open_page()
     sign_in(page, "olga", f"/groups/{FailureGroup.objects.get().pk}/")
     let_go = held_back(page, "**/js/*keys*.js")
@@ -101,7 +101,7 @@ def test_who_points_at_something_before_the_scripts_are_there_means_that(open_pa
 def test_keys_pressed_while_a_search_is_answered_are_done_to_what_it_finds(open_page):
     create_letter(error="Boom: a")
     create_letter(error="Hush: b")
-    rollup.fold()
+    rollup.roll_up()
     page = open_page()
     sign_in(page, "olga", "/groups/")
     let_go = held_back(page, "**/groups/?q=Boom*")

@@ -42,7 +42,7 @@ def ugly():
         deaths=3,
     )
     Note.objects.create(dead_letter=letter, text=LONG, author=LONG[:150])
-    rollup.fold()
+    rollup.roll_up()
     words = dict.fromkeys(("title", "template", "message_type", "owner", "ticket", "runbook"), LONG)
     FailureGroup.objects.update(**words, state="fixed", fixed_in_generation=LONG, quiet_until_generation=LONG)
     Note.objects.create(group=FailureGroup.objects.get(), text=LONG, author=LONG[:150])
@@ -111,7 +111,7 @@ def test_a_run_that_others_have_come_to_match_does_not_scroll_a_phone_sideways(o
 def test_no_menu_makes_a_page_scroll_sideways(open_page, width):
     create_user("root", is_staff=True, is_superuser=True)
     create_letter()
-    rollup.fold()
+    rollup.roll_up()
     FailureGroup.objects.update(owner="root")
     page = open_page(viewport={"width": width, "height": 844})
     sign_in(page, "root", f"/groups/{FailureGroup.objects.get().pk}/")
@@ -245,7 +245,7 @@ GAP = """([above, below]) => document.querySelector(below).getBoundingClientRect
 
 def test_buttons_of_opposite_effect_stand_apart_on_a_phone(open_page, operator):
     letter = create_letter()
-    rollup.fold()
+    rollup.roll_up()
     run = create_run([letter], group_id=FailureGroup.objects.get().pk)
     page = open_page(viewport=PHONE)
     page.goto("/accounts/login/")

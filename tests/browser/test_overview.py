@@ -28,7 +28,7 @@ def some_letters():
         )  # fmt: skip
     create_letter(source_table="wh_outbox", error="shop.Timeout: late", deaths=2, dead_lettered_at=now)
     Generation.objects.create(service="shop", build="build-7")
-    rollup.fold()
+    rollup.roll_up()
 
 
 @SCRIPT

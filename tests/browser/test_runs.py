@@ -31,7 +31,7 @@ def shop(handlers):
 def test_a_group_is_recovered_canary_first_and_every_letter_is_verified(open_page, shop, script):
     send_numbers(5)
     drain("wh_inbox", seconds=None)
-    rollup.fold()
+    rollup.roll_up()
     shop["broken"] = False
     page = open_page(java_script_enabled=script)
     sign_in(page, "olga", f"/groups/{FailureGroup.objects.get().pk}/")

@@ -54,7 +54,7 @@ def test_owner_and_reason_of_the_triage_are_in_the_form_again(open_page):
 
 def test_what_was_chosen_in_the_triage_of_a_group_is_chosen_again(open_page):
     create_letter()
-    rollup.fold()
+    rollup.roll_up()
     group = FailureGroup.objects.get()
     page = open_page()
     sign_in(page, "olga", f"/groups/{group.pk}/")

@@ -18,7 +18,7 @@ def test_an_ugly_id_is_found_and_all_about_it_recovered(open_page, script):
     for number in range(3):
         create_letter(subjects=[("order", UGLY), ("line", str(number))])
     create_letter(subjects=[("order", f"{UGLY} 2")])
-    rollup.fold()
+    rollup.roll_up()
     page = open_page(java_script_enabled=script)
     sign_in(page, "olga", "/subjects/")
 
@@ -40,7 +40,7 @@ def test_all_about_it_is_held_after_its_number_was_confirmed(open_page):
     for _ in range(2):
         create_letter(subjects=[("order", "42")])
     other = create_letter(subjects=[("order", "43")])
-    rollup.fold()
+    rollup.roll_up()
     page = open_page()
     sign_in(page, "olga", "/subject/?type=order&id=42")
 

@@ -3,7 +3,7 @@
 from types import CodeType
 from typing import Any
 
-from deadletters.parsing.fingerprints import Fingerprint, fingerprint
+from deadletters.parsing.fingerprints import Fingerprint, compute_fingerprint
 from queues.core.failures.failure import attribution
 
 HEADER = "Traceback (most recent call last):"
@@ -14,7 +14,7 @@ STANDARD = "/usr/lib/python3.11/json/decoder.py:decode"
 
 
 def known_by(error_text: str | None, **known: Any) -> Fingerprint:
-    return fingerprint(error_text, **{"cause": "attempts_exhausted", "reason": 5} | known)
+    return compute_fingerprint(error_text, **{"cause": "attempts_exhausted", "reason": 5} | known)
 
 
 def value(error_text: str) -> str:

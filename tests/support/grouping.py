@@ -13,7 +13,7 @@ def a_group(**fields):
     """Make a group with one letter; `fields` are the group's."""
     name = f"Fault{uuid4().hex[:6].translate(str.maketrans('0123456789', 'ghijklmnop'))}"
     letter = create_letter(error=f"shop.{name}: gone", dead_lettered_at=timezone.now())
-    rollup.fold()
+    rollup.roll_up()
     group = of(letter)
     FailureGroup.objects.filter(pk=group.pk).update(**fields)
     group.refresh_from_db()

@@ -44,7 +44,7 @@ def letter() -> DeadLetter:
 
 def group() -> FailureGroup:
     letter()
-    rollup.fold()
+    rollup.roll_up()
     return FailureGroup.objects.all()[0]
 
 

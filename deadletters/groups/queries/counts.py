@@ -8,7 +8,7 @@ from uuid import UUID
 
 from django.db import connection
 
-Fingerprint = tuple[str, int]
+FingerprintKey = tuple[str, int]
 """A fingerprint with its version."""
 
 
@@ -16,7 +16,7 @@ Fingerprint = tuple[str, int]
 class Count:
     """How many current letters of one fingerprint come from a source and are in a recovery status."""
 
-    fingerprint: Fingerprint
+    fingerprint: FingerprintKey
     source: str
     status: int
     n: int
@@ -26,7 +26,7 @@ class Count:
 class Deaths:
     """Deaths of one fingerprint in one hour on one build."""
 
-    fingerprint: Fingerprint
+    fingerprint: FingerprintKey
     hour: datetime
     generation: str
     n: int
@@ -71,7 +71,7 @@ SELECT k.place, NULL, floor(extract(epoch FROM d.hour - %(since)s) / 3600)::int,
 """Groups and hours by their number: to make ids and times of a thousand rows takes longer than to read them."""
 
 
-def of_fingerprints(fingerprints: Iterable[Fingerprint]) -> Sequence[Count]:
+def of_fingerprints(fingerprints: Iterable[FingerprintKey]) -> Sequence[Count]:
     """Return the counts of the fingerprints that are not 0."""
     wanted = set(fingerprints)
     rows = _rows(
@@ -85,7 +85,7 @@ def of_fingerprints(fingerprints: Iterable[Fingerprint]) -> Sequence[Count]:
     return [count for count in counts if count.fingerprint in wanted]
 
 
-def deaths_since(fingerprints: Iterable[Fingerprint], since: datetime) -> Sequence[Deaths]:
+def deaths_since(fingerprints: Iterable[FingerprintKey], since: datetime) -> Sequence[Deaths]:
     """Return the deaths of the fingerprints by hour and build, in order."""
     wanted = set(fingerprints)
     rows = _rows(
@@ -125,7 +125,7 @@ def all_deaths_since(since: datetime) -> Sequence[tuple[datetime, str, int]]:
     )
 
 
-def of_subjects(keys: Iterable[UUID]) -> Mapping[UUID, Mapping[int, int]]:
+def count_by_subject(keys: Iterable[UUID]) -> Mapping[UUID, Mapping[int, int]]:
     """Return the counts of each subject by recovery status; without what is 0."""
     rows = _rows(
         "SELECT subject_key, recovery_status, sum(n)::bigint"
@@ -140,7 +140,7 @@ def of_subjects(keys: Iterable[UUID]) -> Mapping[UUID, Mapping[int, int]]:
     return counts
 
 
-def _values(fingerprints: set[Fingerprint]) -> list[str]:
+def _values(fingerprints: set[FingerprintKey]) -> list[str]:
     return sorted({value for value, _ in fingerprints})
 
 

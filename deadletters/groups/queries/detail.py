@@ -10,7 +10,7 @@ from typing import Any
 from django.db import connection
 
 from deadletters.core.charts import Bars, Bucket, Mark
-from deadletters.groups.queries.counts import Fingerprint
+from deadletters.groups.queries.counts import FingerprintKey
 from deadletters.groups.queries.lookup import MAX_FINGERPRINTS, Counts, SourceCount
 from deadletters.groups.queries.trends import MAX_MARKS, Span, chart
 from deadletters.letters.queries.timeline import LIMIT, Timeline, of_actions
@@ -33,7 +33,7 @@ class Numbers:
 class Sample:
     """The fingerprints of a group, and the letter that it was named after as long as it is kept."""
 
-    fingerprints: Sequence[Fingerprint]
+    fingerprints: Sequence[FingerprintKey]
     letter: DeadLetter | None
 
 

@@ -38,7 +38,7 @@ _Place = tuple[datetime | int, UUID]
 
 
 @dataclass(frozen=True, kw_only=True)
-class Tally:
+class FacetCount:
     """Letters that have one thing in common.
 
     `value`: what, as filters write it, "" = they have none. `filters`: exactly these letters, None where the list's
@@ -63,7 +63,7 @@ class Tallies:
     `among`: only so many values were put in order, those that died last or that most open letters are about.
     """
 
-    rows: Sequence[Tally]
+    rows: Sequence[FacetCount]
     next: Cursor | CountCursor | None = None
     looked_at: int | None = None
     of_each: int | None = None
@@ -93,7 +93,7 @@ class _Read:
     among: int | None = None
 
 
-def tallies(filters: GroupFilter) -> Tallies:
+def get_facet_page(filters: GroupFilter) -> Tallies:
     """Return a page of letters by what the filter names, those whose value contains its text, in its order."""
     read = _READ[filters.by](filters)
     shown = read.found[: filters.size]
@@ -253,7 +253,7 @@ def _of_subjects(filters: GroupFilter) -> _Read:
 
 def _exactly(found: Sequence[_Found]) -> Sequence[_Found]:
     """Return subjects with their numbers, those that are not folded among them."""
-    numbers = counts.of_subjects(each.key for each in found)
+    numbers = counts.count_by_subject(each.key for each in found)
     known = [(each, numbers.get(each.key, {})) for each in found]
     return [replace(each, open=n.get(OPEN, 0), total=sum(n.values())) for each, n in known]
 
@@ -281,8 +281,8 @@ _NAMED = {"build": "generation"}
 """What the list's filter calls a grouping, where that is another word."""
 
 
-def _tally(by: str, found: _Found, *, cap: int | None) -> Tally:
-    return Tally(
+def _tally(by: str, found: _Found, *, cap: int | None) -> FacetCount:
+    return FacetCount(
         value=found.value,
         filters=_filter(by, found),
         open=found.open,

@@ -12,8 +12,8 @@ from django.db.models import Case, DateTimeField, Exists, Q, QuerySet, Subquery,
 from django.db.models.functions import Upper
 
 from deadletters.filters import CountCursor, Cursor, GroupFilter
-from deadletters.groups.queries import grouprows, lookup
-from deadletters.groups.queries.grouprows import Row
+from deadletters.groups.queries import group_rows, lookup
+from deadletters.groups.queries.group_rows import GroupRow
 from deadletters.models import FailureGroup, GroupFingerprint
 from queues.core.redaction import mask_text
 
@@ -39,7 +39,7 @@ class Suggestions:
 class Page:
     """A page of the list. `total` is at most COUNT_CAP + 1; `cut_short`: only LOOKED_AT groups were looked through."""
 
-    rows: Sequence[Row]
+    rows: Sequence[GroupRow]
     total: int
     next: Cursor | CountCursor | None
     cut_short: bool
@@ -50,12 +50,14 @@ class Page:
         return self.total > COUNT_CAP
 
 
-def page(filters: GroupFilter, *, now: datetime, seen: datetime | None = None) -> Page:
+def get_page(filters: GroupFilter, *, now: datetime, seen: datetime | None = None) -> Page:
     """Return the page of the list that the filter names, in its order; `seen`: when the person looked before."""
     found = _found(filters, now)
     shown = found.places[: filters.size]
     return Page(
-        rows=grouprows.rows(lookup.with_notes([place.group_id for place in shown]), now=now, seen=seen),
+        rows=group_rows.build_rows(
+            lookup.get_groups_with_notes([place.group_id for place in shown]), now=now, seen=seen
+        ),
         total=found.total,
         next=_after(shown[-1]) if len(found.places) > filters.size else None,
         cut_short=_needs_looking(filters) and found.are_more,

@@ -11,7 +11,7 @@ from django.db.models.functions import Left, Now
 
 from deadletters.core.exceptions import NoSuchGroup
 from deadletters.groups.queries import counts
-from deadletters.groups.queries.counts import Fingerprint
+from deadletters.groups.queries.counts import FingerprintKey
 from deadletters.models import (
     DeadLetter,
     FailureGroup,
@@ -45,7 +45,7 @@ class Counts:
     all: SourceCount
 
 
-def get(group_id: UUID) -> FailureGroup:
+def get_group(group_id: UUID) -> FailureGroup:
     """Return a group, or the one that it was merged into; raises NoSuchGroup."""
     found = FailureGroup.objects.filter(Q(pk=group_id) | Q(aliases__alias=group_id)).first()
     if found is None:
@@ -53,7 +53,7 @@ def get(group_id: UUID) -> FailureGroup:
     return found
 
 
-def with_fingerprint(fingerprint: str, version: int | None = None) -> FailureGroup | None:
+def get_by_fingerprint(fingerprint: str, version: int | None = None) -> FailureGroup | None:
     """Return the group of a fingerprint, in its newest version unless one is given; None while it is not folded."""
     known = GroupFingerprint.objects.filter(fingerprint=fingerprint).select_related("group")
     if version is not None:
@@ -62,13 +62,13 @@ def with_fingerprint(fingerprint: str, version: int | None = None) -> FailureGro
     return found.group if found else None
 
 
-def with_fingerprints(fingerprints: Iterable[str]) -> Mapping[str, FailureGroup]:
+def get_groups_by_fingerprint(fingerprints: Iterable[str]) -> Mapping[str, FailureGroup]:
     """Return the groups of fingerprints, each in its newest version; one that is not folded is missing."""
     known = GroupFingerprint.objects.filter(fingerprint__in=list(fingerprints)).select_related("group")
     return {each.fingerprint: each.group for each in known.order_by("version")}
 
 
-def named(group_ids: Iterable[UUID]) -> Mapping[UUID, FailureGroup]:
+def get_groups_by_id(group_ids: Iterable[UUID]) -> Mapping[UUID, FailureGroup]:
     """Return groups by the ids that they are asked for by, those of merged ones too; an unknown one is missing."""
     wanted = set(group_ids)
     found = FailureGroup.objects.in_bulk(wanted)
@@ -80,7 +80,7 @@ def of_letter(letter: DeadLetter) -> FailureGroup | None:
     """Return the group of a letter; None while it is not folded."""
     if letter.error_fingerprint is None:
         return None
-    return with_fingerprint(letter.error_fingerprint, letter.error_fingerprint_version or 1)
+    return get_by_fingerprint(letter.error_fingerprint, letter.error_fingerprint_version or 1)
 
 
 def others_of(letter: DeadLetter) -> int:
@@ -91,12 +91,12 @@ def others_of(letter: DeadLetter) -> int:
     return max(sum(count.n for count in same) - 1, 0)
 
 
-def fingerprints_of(group: FailureGroup) -> Sequence[Fingerprint]:
+def fingerprints_of(group: FailureGroup) -> Sequence[FingerprintKey]:
     known = group.fingerprints.order_by("-version", "fingerprint").values_list("fingerprint", "version")
     return list(known[:MAX_FINGERPRINTS])
 
 
-def counts_of(fingerprints: Sequence[Fingerprint]) -> Counts:
+def counts_of(fingerprints: Sequence[FingerprintKey]) -> Counts:
     """Return how many letters have one of the fingerprints, exactly."""
     by_source: dict[str, Counter[int]] = {}
     for count in counts.of_fingerprints(fingerprints):
@@ -106,7 +106,7 @@ def counts_of(fingerprints: Sequence[Fingerprint]) -> Counts:
     return Counts(sources=sources, all=SourceCount(source="", by_status=dict(together)))
 
 
-def by_status(group: FailureGroup) -> Mapping[int, int]:
+def count_by_status(group: FailureGroup) -> Mapping[int, int]:
     """Return how many letters a group has in each recovery status; what is 0 is missing."""
     return counts_of(fingerprints_of(group)).all.by_status
 
@@ -115,7 +115,7 @@ def notes_of(group: FailureGroup) -> Sequence[Note]:
     return list(group.notes.order_by("-written_at", "-id")[:100])
 
 
-def with_notes(group_ids: Sequence[UUID]) -> Sequence[FailureGroup]:
+def get_groups_with_notes(group_ids: Sequence[UUID]) -> Sequence[FailureGroup]:
     """Return groups in this order, with the beginning of their newest notes, for rows of a list."""
     newest = Note.objects.filter(group=OuterRef("pk")).order_by("-written_at", "-id")
     said = Subquery(newest.values(said=Left(F("text"), NOTE_CHARACTERS))[:1])

@@ -15,7 +15,7 @@ from django.db import connection
 from deadletters.letters.queries.rows import LIST_FIELDS, Row
 from deadletters.models import DeadLetter, DeadLetterSubject
 
-SAMPLE = 200
+SAMPLE_SIZE = 200
 """How many of a group's newest letters are looked at."""
 MAX_FINGERPRINTS = 50
 MAX_SUBJECTS = 20
@@ -51,7 +51,7 @@ class Single:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Recent:
+class RecentLetters:
     """The newest letters, newest first, and what they have in common, the most frequent first."""
 
     rows: Sequence[Row]
@@ -68,7 +68,7 @@ class Recent:
 
     @property
     def is_cut(self) -> bool:
-        return self.sampled >= SAMPLE
+        return self.sampled >= SAMPLE_SIZE
 
     @property
     def n_streams(self) -> int:
@@ -139,16 +139,16 @@ SELECT {listed}, n.stream_id::text, n.generation, coalesce(nullif(n.perspective_
 )
 
 
-def of_group(group_id: UUID) -> Recent:
+def get_recent_letters(group_id: UUID) -> RecentLetters:
     """Return the newest letters of a group."""
-    limits = {"subjects": MAX_SUBJECTS, "fingerprints": MAX_FINGERPRINTS, "sample": SAMPLE}
+    limits = {"subjects": MAX_SUBJECTS, "fingerprints": MAX_FINGERPRINTS, "sample": SAMPLE_SIZE}
     with connection.cursor() as cursor:
         cursor.execute(_RECENT, {"group": group_id, **limits})
         read = cursor.fetchall()
     found = [_Beside(*row[len(_COLUMNS) :]) for row in read]
     about = [json.loads(each.about) if each.about else [] for each in found]
     streams = Counter(each.stream for each in found if each.stream)
-    return Recent(
+    return RecentLetters(
         rows=_Rows(list(zip(read, found, about, strict=True))),
         streams=_most(streams),
         more_streams=max(len(streams) - SHOWN, 0),

@@ -9,7 +9,7 @@ from django.utils.translation import gettext_noop
 
 from deadletters.core.charts import DAY, HOUR, Axis, Bars, Bucket, Mark, bars
 from deadletters.groups.queries import counts
-from deadletters.groups.queries.counts import Fingerprint
+from deadletters.groups.queries.counts import FingerprintKey
 from deadletters.models import Generation
 
 WIDTH, HEIGHT = 720, 180
@@ -42,14 +42,14 @@ SPANS: Mapping[str, Span] = {
 }
 
 
-def chosen(name: str, last_seen_at: datetime, *, now: datetime) -> Span:
+def choose_span(name: str, last_seen_at: datetime, *, now: datetime) -> Span:
     """Return the span of a name; for one that is not known the shortest that shows the last death."""
     spans = list(SPANS.values())
     reaching = (span for span in spans if span.axis(now).start <= last_seen_at)
     return SPANS.get(name) or next(reaching, spans[-1])
 
 
-def of_fingerprints(fingerprints: Sequence[Fingerprint], span: Span, *, now: datetime) -> Bars:
+def of_fingerprints(fingerprints: Sequence[FingerprintKey], span: Span, *, now: datetime) -> Bars:
     """Return the chart of deaths by build."""
     axis = span.axis(now)
     deaths = counts.deaths_since(fingerprints, axis.start)
@@ -62,7 +62,7 @@ def chart(deaths: Iterable[Bucket], axis: Axis, marks: Iterable[Mark]) -> Bars:
     return bars(deaths, axis, width=WIDTH, height=HEIGHT, marks=marks)
 
 
-def of_all(span: Span, *, now: datetime) -> Bars:
+def get_overall_trend(span: Span, *, now: datetime) -> Bars:
     """Return the chart of all deaths by build."""
     axis = span.axis(now)
     deaths = counts.all_deaths_since(axis.start)

@@ -10,7 +10,7 @@ from django.utils.translation import gettext as _
 
 from deadletters.core.exceptions import BadFilter
 from deadletters.models import DeadLetter
-from deadletters.parsing.masked_json import masked_json
+from deadletters.parsing.masked_json import mask_json
 
 SEARCHED = 1_000
 """How many of the newest letters are looked at."""
@@ -41,7 +41,7 @@ def ids_with(letters: QuerySet[DeadLetter], text: str) -> Sequence[UUID]:
 
 
 def _visible(body: str) -> str:
-    return masked_json(body, "event_data", max_characters=MAX_CHARACTERS).text.casefold()
+    return mask_json(body, "event_data", max_characters=MAX_CHARACTERS).text.casefold()
 
 
 def too_many() -> BadFilter:

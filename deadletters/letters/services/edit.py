@@ -18,7 +18,7 @@ from deadletters.letters.queries import versions
 from deadletters.letters.services import edit_store as store
 from deadletters.models import DeadLetter, RecoveryStatus
 from deadletters.parsing import editable_json
-from deadletters.parsing.editable_json import Line, Secret
+from deadletters.parsing.editable_json import DiffLine, Secret
 from queues.conf import conf
 from queues.core.exceptions import InvalidMessage
 from queues.core.payloads import EncodedPayload, encode_bytes
@@ -56,8 +56,8 @@ class Draft:
 class Preview:
     """How what was typed differs from what the letter holds and from the original, secrets masked."""
 
-    from_present: Sequence[Line]
-    from_original: Sequence[Line]
+    from_present: Sequence[DiffLine]
+    from_original: Sequence[DiffLine]
 
 
 def draft(*, dead_letter_id: UUID, user: Any, max_bytes: int = MAX_DRAFT) -> Draft:
@@ -71,11 +71,11 @@ def preview(*, dead_letter_id: UUID, text: str, user: Any, row_version: int, max
     actor(user, permissions.EDIT_PAYLOAD)
     present = _present(dead_letter_id, row_version, max_bytes)
     typed, _ = _read(text, present)
-    shown = editable_json.laid_out(editable_json.masked_again(typed))
+    shown = editable_json.dump_indented(editable_json.mask_new_secrets(typed))
     return Preview(
-        from_present=editable_json.difference(present.text, shown),
-        from_original=editable_json.difference(
-            _original(dead_letter_id, present), editable_json.without_numbers(shown)
+        from_present=editable_json.diff_lines(present.text, shown),
+        from_original=editable_json.diff_lines(
+            _original(dead_letter_id, present), editable_json.strip_mask_numbers(shown)
         ),
     )
 
@@ -104,7 +104,7 @@ def restore(*, user: Any, dead_letter_id: UUID, version: int, reason: str, row_v
     return _put(dead_letter_id, version, by=by, action="restore", reason=_reason(reason), row_version=row_version)
 
 
-def compare(*, dead_letter_id: UUID, version: int, with_version: int, user: Any, max_bytes: int) -> Sequence[Line]:
+def compare(*, dead_letter_id: UUID, version: int, with_version: int, user: Any, max_bytes: int) -> Sequence[DiffLine]:
     """Say how two versions differ; masked values are not compared.
 
     Raises PermissionDenied, NoSuchVersion, BadChange.
@@ -113,8 +113,8 @@ def compare(*, dead_letter_id: UUID, version: int, with_version: int, user: Any,
     texts = []
     for number in (with_version, version):
         _refuse_large(versions.size_of(dead_letter_id, number), max_bytes)
-        texts.append(editable_json.without_numbers(_laid_out(versions.text_of(dead_letter_id, number))[0]))
-    return editable_json.difference(*texts)
+        texts.append(editable_json.strip_mask_numbers(_laid_out(versions.text_of(dead_letter_id, number))[0]))
+    return editable_json.diff_lines(*texts)
 
 
 def why_not(letter: DeadLetter) -> str:
@@ -195,25 +195,25 @@ def _refuse_large(size: int, max_bytes: int) -> None:
 def _laid_out(text: str) -> tuple[str, dict[int, Secret], bool]:
     """Return a payload with its secrets masked, what stands behind the masks, and whether it is JSON at all."""
     try:
-        shown, secrets = editable_json.masked(editable_json.parse(text))
+        shown, secrets = editable_json.mask_secrets(editable_json.parse(text))
     except BadChange:
         return mask_text(make_storable(text)), {}, False
-    return editable_json.laid_out(shown), secrets, True
+    return editable_json.dump_indented(shown), secrets, True
 
 
 def _original(dead_letter_id: UUID, present: Draft) -> str:
     try:
-        return editable_json.without_numbers(_laid_out(versions.text_of(dead_letter_id, 1))[0])
+        return editable_json.strip_mask_numbers(_laid_out(versions.text_of(dead_letter_id, 1))[0])
     except NoSuchVersion:
-        return editable_json.without_numbers(present.text)
+        return editable_json.strip_mask_numbers(present.text)
 
 
 def _read(text: str, present: Draft) -> tuple[Any, EncodedPayload]:
     """Return what was typed, as typed and as it is stored; raises BadChange."""
     limits = conf().payload_limits()
     typed = editable_json.parse(text, limits.max_depth)
-    whole = editable_json.compact(editable_json.merged(typed, present.secrets))
-    if present.is_json and editable_json.laid_out(typed) == present.text:
+    whole = editable_json.dump_compact(editable_json.restore_secrets(typed, present.secrets))
+    if present.is_json and editable_json.dump_indented(typed) == present.text:
         raise BadChange("payload", _("is as it was; nothing was changed"))
     try:
         return typed, encode_bytes(whole.encode("utf-8", "backslashreplace"), limits=limits)

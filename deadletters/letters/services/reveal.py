@@ -12,8 +12,8 @@ from deadletters.audit.actors import actor
 from deadletters.core import permissions
 from deadletters.core.exceptions import BadChange, NoReason
 from deadletters.letters.queries import listing, versions
-from deadletters.parsing.hexdumps import hexdump
-from deadletters.parsing.pointers import MAX_POINTER, masked_at
+from deadletters.parsing.hexdump import hexdump
+from deadletters.parsing.pointers import MAX_POINTER, get_masked_value
 from queues.core.redaction import mask_text
 from queues.core.text import escape_controls, make_storable, truncate
 
@@ -95,5 +95,5 @@ def _payload(dead_letter_id: UUID) -> str:
 def _shown(pointer: str, text: str, where: str) -> Revealed:
     return Revealed(
         field=mask_text(where + (pointer or "/")),
-        text=escape_controls(truncate(masked_at(text, pointer), MAX_REVEALED)),
+        text=escape_controls(truncate(get_masked_value(text, pointer), MAX_REVEALED)),
     )

@@ -16,7 +16,7 @@ from django.core.management.base import CommandError, OutputWrapper
 
 from deadletters.filters import LetterFilter
 from deadletters.filters.base import ListFilter
-from deadletters.parsing.masked_json import written
+from deadletters.parsing.masked_json import dump_json
 from queues.core.text import escape_controls
 
 FINE, NOT_ALL, WRONG_USE = 0, 1, 2
@@ -61,7 +61,7 @@ class Call:
 
     def answer(self, values: Mapping[str, Any], text: str) -> None:
         """Write the answer, or one line of it: an object, or its text."""
-        self.stdout.write(written(values) if self.options.json else escape_controls(text))
+        self.stdout.write(dump_json(values) if self.options.json else escape_controls(text))
 
     def say(self, text: str) -> None:
         self.stderr.write(escape_controls(text))

@@ -30,7 +30,7 @@ def run_tick(call: Call) -> int:
         "has_more": dispatcher.dispatch_runs(seconds),
         "without_answer": timeouts.sweep(),
     }
-    rollup.fold()
+    rollup.roll_up()
     said = ", ".join(f"{name.replace('_', ' ')} {value}" for name, value in values.items())
     call.answer(values, said)
     return FINE

@@ -11,7 +11,7 @@ from django.utils import timezone
 from deadletters.filters import Cursor
 from deadletters.letters.queries import listing as letters
 from deadletters.management.subcommands.base import FINE, WRONG_USE, Call, add_filters, add_id, filters_of, verb
-from deadletters.parsing.masked_json import Verbatim
+from deadletters.parsing.masked_json import RawJSON
 from deadletters.reports import export_letters
 
 MAX_LISTED = 100_000
@@ -69,7 +69,7 @@ def _lines(values: Any, indent: str = "") -> Iterator[str]:
             yield f"{indent}{name}:"
             yield from _lines(value, f"{indent}  ")
         else:
-            shown = value.text if isinstance(value, Verbatim) else "-" if value in (None, [], {}) else str(value)
+            shown = value.text if isinstance(value, RawJSON) else "-" if value in (None, [], {}) else str(value)
             first, *rest = shown.split("\n")
             yield f"{indent}{name}: {first}"
             yield from (f"{indent}  {line}" for line in rest)

@@ -102,7 +102,7 @@ def list_runs(filters: RunFilter) -> Page:
     found = list(newest[: filters.size + 1])
     shown = found[: filters.size]
     totals = count_items_by_run([run.run_id for run in shown])
-    known = lookup.named(run.group_id for run in shown if run.group_id)
+    known = lookup.get_groups_by_id(run.group_id for run in shown if run.group_id)
     return Page(
         rows=[
             RunRow(run=run, totals=totals[run.run_id], group=known.get(run.group_id) if run.group_id else None)

@@ -13,7 +13,8 @@ from deadletters.audit import queries
 from deadletters.core.charts import Bucket, Mark
 from deadletters.core.sections import Region, Trouble
 from deadletters.filters.suggesting import Suggestion
-from deadletters.groups.queries import grouprows, trends
+from deadletters.groups.queries import group_rows as grouprows
+from deadletters.groups.queries import trends
 from deadletters.letters.queries.counts import Total
 from deadletters.letters.queries.rows import Row
 from deadletters.letters.queries.timeline import Event, Timeline
@@ -84,9 +85,9 @@ def _values(now: datetime) -> Mapping[str, Mapping[str, Any]]:
     lines = [group_line(group, now) for group in groups(now)]
     return {
         "shift": {
-            "empty": overview.Shift(since=since, letters=0, groups=0, new=0, regressed=0),
-            "one": overview.Shift(since=since, letters=1, groups=1, new=1, regressed=0),
-            "many": overview.Shift(since=since, letters=10_001, groups=312, new=12, regressed=3),
+            "empty": overview.ChangesSinceVisit(since=since, letters=0, groups=0, new=0, regressed=0),
+            "one": overview.ChangesSinceVisit(since=since, letters=1, groups=1, new=1, regressed=0),
+            "many": overview.ChangesSinceVisit(since=since, letters=10_001, groups=312, new=12, regressed=3),
             "first visit": None,
         },
         "sources": {"empty": _sources(now, 0), "one": _sources(now, 1), "many": _sources(now, 4_321)},
@@ -105,20 +106,20 @@ def _values(now: datetime) -> Mapping[str, Mapping[str, Any]]:
     }
 
 
-def _sources(now: datetime, n: int) -> overview.Sources:
+def _sources(now: datetime, n: int) -> overview.SourceSummary:
     statuses = {status: n // (status + 1) for status in RecoveryStatus.values}
     none: Mapping[int, int] = {}
     named = [("inbox", statuses, n // 7), ("outbox", none, 0), ("perspectives", none, 0)]
-    lines = [overview.SourceLine(name=name, by_status=found, again=again) for name, found, again in named]
-    together = overview.SourceLine(name="", by_status=statuses, again=n // 7)
-    return overview.Sources(lines=lines, all=together, quiet_since=None if n else now - timedelta(days=3))
+    lines = [overview.SourceRow(name=name, by_status=found, again=again) for name, found, again in named]
+    together = overview.SourceRow(name="", by_status=statuses, again=n // 7)
+    return overview.SourceSummary(lines=lines, all=together, quiet_since=None if n else now - timedelta(days=3))
 
 
-def _matrix(reasons: int) -> overview.Matrix:
+def _matrix(reasons: int) -> overview.AgeMatrix:
     ages = [3, 8, 40, 120, 700, 10_001]
-    lines = [overview.ReasonLine(reason=reason, numbers=[n // (reason + 1) for n in ages]) for reason in range(reasons)]
-    return overview.Matrix(
-        lines=lines, all=overview.ReasonLine(reason=None, numbers=[*ages[:-1], 23_456]), is_cut=reasons > 10
+    lines = [overview.ReasonRow(reason=reason, numbers=[n // (reason + 1) for n in ages]) for reason in range(reasons)]
+    return overview.AgeMatrix(
+        lines=lines, all=overview.ReasonRow(reason=None, numbers=[*ages[:-1], 23_456]), is_cut=reasons > 10
     )
 
 
@@ -146,9 +147,9 @@ def _queues(now: datetime, n: int) -> Sequence[depth.Brief]:
     ]
 
 
-def _subjects(n: int) -> Sequence[subjects.Row]:
+def _subjects(n: int) -> Sequence[subjects.SubjectRow]:
     return [
-        subjects.Row(key=uuid4(), type="order", id=str(40 + place), by_status={0: 9 - place, 3: place})
+        subjects.SubjectRow(key=uuid4(), type="order", id=str(40 + place), by_status={0: 9 - place, 3: place})
         for place in range(n)
     ]
 
@@ -198,30 +199,30 @@ def groups(now: datetime) -> Sequence[FailureGroup]:
     return made
 
 
-def group_line(group: FailureGroup, now: datetime) -> overview.GroupLine:
+def group_line(group: FailureGroup, now: datetime) -> overview.TopGroup:
     """Return a group as the overview shows it."""
     is_new = group.first_seen_at > now - timedelta(days=4)
-    return overview.GroupLine(group=group, open=1_234, hours=HOURS, is_new=is_new)
+    return overview.TopGroup(group=group, open=1_234, hours=HOURS, is_new=is_new)
 
 
-def group_rows(now: datetime) -> Sequence[grouprows.Row]:
+def group_rows(now: datetime) -> Sequence[grouprows.GroupRow]:
     """Return rows of groups: unread, with a note, failing again, under recovery, without an open letter."""
     hours = [{"build-7": n, "build-8": n // 2} for n in HOURS]
     more: Sequence[Mapping[str, Any]] = (
         {"is_unread": True, "streams": 17},
         {"note": "The acquirer is down, Marta looks."},
         {"again": 1_001, "again_hours": HOURS},
-        {"running": grouprows.Running(run_id=uuid4(), state=RunState.RUNNING, totals=ENDS)},
+        {"running": grouprows.ActiveRun(run_id=uuid4(), state=RunState.RUNNING, totals=ENDS)},
         {"by_status": {3: 12}, "hours": [{}] * 24},
     )
     pairs = zip(groups(now), more, strict=False)
     return [_group_row(group, now, {"hours": hours, **fields}) for group, fields in pairs]
 
 
-def _group_row(group: FailureGroup, now: datetime, fields: Mapping[str, Any]) -> grouprows.Row:
-    oldest = grouprows.Oldest(at=now - timedelta(days=2), is_exact=False)
+def _group_row(group: FailureGroup, now: datetime, fields: Mapping[str, Any]) -> grouprows.GroupRow:
+    oldest = grouprows.OldestOpen(at=now - timedelta(days=2), is_exact=False)
     usual = {"note": "", "by_status": {0: 312, 2: 4, 3: 20}, "is_unread": False, "oldest": oldest}
-    return grouprows.Row(group=group, goes_to="warehouse", **{**usual, **fields})
+    return grouprows.GroupRow(group=group, goes_to="warehouse", **{**usual, **fields})
 
 
 def held_group(now: datetime, owner: str) -> FailureGroup:

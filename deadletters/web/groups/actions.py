@@ -19,7 +19,7 @@ from django.views.decorators.http import require_POST, require_safe
 
 from deadletters.core import permissions, sections, visit_queries
 from deadletters.core.exceptions import BadChange, BadNote, NoSuchGroup, StaleChange
-from deadletters.groups.queries import grouprows, lookup
+from deadletters.groups.queries import group_rows, lookup
 from deadletters.letters import services
 from deadletters.models import Disposition, FailureGroup, GroupState, RecoveryStatus
 from deadletters.web.common.decorators import needs
@@ -92,7 +92,7 @@ def menu(request: HttpRequest, group_id: UUID) -> HttpResponse:
     in_row = wants_fragment(request)
     with sections.reading() as read:
         try:
-            region = read("group", lambda: lookup.get(group_id))
+            region = read("group", lambda: lookup.get_group(group_id))
         except NoSuchGroup:
             return no_such(request, "deadletters/groups/missing.html", _("There is no such group."))
         numbers = read("group numbers", lambda: _numbers(region.value), needs=[region])
@@ -109,7 +109,7 @@ def menu(request: HttpRequest, group_id: UUID) -> HttpResponse:
 
 
 def _numbers(found: FailureGroup | None) -> Mapping[int, int]:
-    return lookup.by_status(found) if found else {}
+    return lookup.count_by_status(found) if found else {}
 
 
 @needs(permissions.TRIAGE)
@@ -123,7 +123,7 @@ def act(request: HttpRequest, group_id: UUID) -> HttpResponse:
     if name not in VERBS and name != "note":
         return HttpResponse(_("There is no such action."), status=400, content_type="text/plain")
     try:
-        found = lookup.get(group_id)
+        found = lookup.get_group(group_id)
         if name == "resolve" and _has_more_open(found, request.POST):
             said, status = _("More of its letters are open by now. Nothing was changed: this is how it is now."), 409
         else:
@@ -162,7 +162,9 @@ def version_of(typed: QueryDict) -> int:
 
 def _has_more_open(found: FailureGroup, typed: QueryDict) -> bool:
     """Say whether more letters are open than the person saw: a death makes no new version of its group."""
-    return "opens" in typed and lookup.by_status(found).get(RecoveryStatus.PENDING, 0) > _number(typed.get("opens", ""))
+    return "opens" in typed and lookup.count_by_status(found).get(RecoveryStatus.PENDING, 0) > _number(
+        typed.get("opens", "")
+    )
 
 
 def _number(given: str) -> int:
@@ -182,6 +184,8 @@ def _linked(found: FailureGroup, said: str) -> SafeString:
 
 def _row(request: HttpRequest, group_id: UUID, said: str, status: int) -> HttpResponse:
     now = timezone.now()
-    (row,) = grouprows.rows(lookup.with_notes([group_id]), now=now, seen=visit_queries.since(request.user))
+    (row,) = group_rows.build_rows(
+        lookup.get_groups_with_notes([group_id]), now=now, seen=visit_queries.since(request.user)
+    )
     context = {"row": row, "now": now, "said": said, "went_wrong": status != 200}
     return render(request, "deadletters/groups/_one_row.html", context, status=status)

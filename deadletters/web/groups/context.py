@@ -12,8 +12,8 @@ from django.utils.translation import gettext as _
 from deadletters.core import permissions, sections
 from deadletters.filters import LetterFilter
 from deadletters.groups.queries import detail, recent, trends
-from deadletters.groups.queries.recent import Recent
-from deadletters.groups.queries.results import Result, Try, results
+from deadletters.groups.queries.recent import RecentLetters
+from deadletters.groups.queries.recovery_history import PastRecovery, RecoverySummary, summarize_recoveries
 from deadletters.letters import services
 from deadletters.letters.queries import counts, timeline
 from deadletters.letters.services.changes import SETTABLE_STATES
@@ -46,16 +46,16 @@ class Worked:
     """The newest runs on a group, and what all its recoveries that are known came to."""
 
     runs: Sequence[runs.RunRow]
-    results: Sequence[Result]
+    results: Sequence[RecoverySummary]
 
 
 def context(request: HttpRequest, found: FailureGroup, read: sections.Reader) -> dict[str, Any]:
     """Return all that the page shows."""
     now = timezone.now()
-    span = trends.chosen(request.GET.get("trend", ""), found.last_seen_at, now=now)
+    span = trends.choose_span(request.GET.get("trend", ""), found.last_seen_at, now=now)
     numbers = read("group numbers", lambda: detail.numbers(found, span, now=now))
     sample = read("group sample", lambda: detail.sample(found))
-    newest = read("group letters", lambda: recent.of_group(found.group_id))
+    newest = read("group letters", lambda: recent.get_recent_letters(found.group_id))
     worked = read("group recoveries", lambda: _worked(found, newest.value))
     records = read("group records", lambda: detail.records(found))
     kept = records.value
@@ -80,16 +80,17 @@ def context(request: HttpRequest, found: FailureGroup, read: sections.Reader) ->
     }
 
 
-def _worked(found: FailureGroup, newest: Recent | None) -> Worked:
+def _worked(found: FailureGroup, newest: RecentLetters | None) -> Worked:
     rows = runs.list_group_runs(found.group_id)
-    tries = [Try(verb=row.run.kind, by=row.run.actor, at=row.run.created_at, ends=row.totals) for row in rows]
+    tries = [PastRecovery(verb=row.run.kind, by=row.run.actor, at=row.run.created_at, ends=row.totals) for row in rows]
     singles = [] if newest is None else newest.singles
     tries += [
-        Try(verb="single", by=one.actor, at=one.sent_at, ends={one.verdict: 1} if one.verdict else {})
+        PastRecovery(verb="single", by=one.actor, at=one.sent_at, ends={one.verdict: 1} if one.verdict else {})
         for one in singles
     ]
     return Worked(
-        runs=[replace(row, group=found if row.run.group_id else None) for row in rows[:RUNS]], results=results(tries)
+        runs=[replace(row, group=found if row.run.group_id else None) for row in rows[:RUNS]],
+        results=summarize_recoveries(tries),
     )
 
 

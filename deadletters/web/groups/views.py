@@ -26,7 +26,7 @@ from deadletters.filters import (
     TALLY_SORTS,
     GroupFilter,
 )
-from deadletters.groups.queries import facets, grouprows, listing, lookup, trends
+from deadletters.groups.queries import facets, group_rows, listing, lookup, trends
 from deadletters.letters import services
 from deadletters.letters.queries import timeline
 from deadletters.models import FailureGroup
@@ -68,7 +68,9 @@ def _groups(request: HttpRequest, filters: GroupFilter) -> Mapping[str, Any]:
     visit = arrive(str(request.user.pk)) if is_page else None
     region = sections.load(
         "groups",
-        lambda: listing.page(filters, now=now, seen=visit.previous_at if visit else visit_queries.since(request.user)),
+        lambda: listing.get_page(
+            filters, now=now, seen=visit.previous_at if visit else visit_queries.since(request.user)
+        ),
     )
     page = region.value
     return {
@@ -82,7 +84,7 @@ def _groups(request: HttpRequest, filters: GroupFilter) -> Mapping[str, Any]:
 
 
 def _tallies(filters: GroupFilter) -> Mapping[str, Any]:
-    return {"region": sections.load("letters by value", lambda: facets.tallies(filters)), "sorts": TALLY_SORTS}
+    return {"region": sections.load("letters by value", lambda: facets.get_facet_page(filters)), "sorts": TALLY_SORTS}
 
 
 def _wrong_ids(given: str) -> str:
@@ -101,7 +103,9 @@ def rows(request: HttpRequest) -> HttpResponse:
     shown = [UUID(each) for each in _ID.findall(request.GET.get("shown", ""))]
     with sections.reading() as read:
         fresh = read.needed(
-            lambda: grouprows.rows(lookup.with_notes(shown), now=now, seen=visit_queries.since(request.user))
+            lambda: group_rows.build_rows(
+                lookup.get_groups_with_notes(shown), now=now, seen=visit_queries.since(request.user)
+            )
         )
         count = read.needed(lambda: lookup.count_new(datetime.fromisoformat(since), NEW_CAP)) if since else 0
     return _render(request, "_renewed.html", {"rows": fresh, "count": count, "cap": NEW_CAP, "now": now})
@@ -114,7 +118,7 @@ def group(request: HttpRequest, group_id: UUID) -> HttpResponse:
     """Show one group, by htmx how it stands; the id of one that was merged leads to the one that took its place."""
     with sections.reading() as read:
         try:
-            found = read.needed(lambda: lookup.get(group_id))
+            found = read.needed(lambda: lookup.get_group(group_id))
         except NoSuchGroup:
             return _no_such_group(request)
         if found.group_id != group_id:
@@ -128,7 +132,7 @@ def group(request: HttpRequest, group_id: UUID) -> HttpResponse:
 @takes()
 def by_fingerprint(request: HttpRequest, fingerprint: str) -> HttpResponse:
     """Lead from a fingerprint to its group."""
-    found = lookup.with_fingerprint(fingerprint.lower()) if "\x00" not in fingerprint else None
+    found = lookup.get_by_fingerprint(fingerprint.lower()) if "\x00" not in fingerprint else None
     return redirect("deadletters:group", found.group_id) if found else _no_such_group(request)
 
 
@@ -137,15 +141,15 @@ def by_fingerprint(request: HttpRequest, fingerprint: str) -> HttpResponse:
 def triage_group(request: HttpRequest, group_id: UUID) -> HttpResponse:
     """Save the triage form: 422 with what was typed when it cannot be kept, 409 when somebody was first."""
     try:
-        found = lookup.get(group_id)
+        found = lookup.get_group(group_id)
         change = partial(services.change_group, group_id=found.group_id, row_version=version_of(request.POST))
-        answer = triageforms.answer(request, found, FIELDS, change=change, fresh=partial(lookup.get, group_id))
+        answer = triageforms.answer(request, found, FIELDS, change=change, fresh=partial(lookup.get_group, group_id))
     except NoSuchGroup:
         return _no_such_group(request)
     if answer.form:
         return _refused(request, answer)
     if wants_fragment(request):
-        context = _triage_context(request, lookup.get(found.group_id)) | answer.kept
+        context = _triage_context(request, lookup.get_group(found.group_id)) | answer.kept
         return trigger_client_event(_render(request, "_triaged.html", context), "group-triaged")
     answer.tell(request)
     return redirect("deadletters:group", found.group_id)
@@ -158,7 +162,7 @@ def add_note(request: HttpRequest, group_id: UUID) -> HttpResponse:
     text = request.POST.get("text", "")
     wrong: dict[str, str] = {}
     try:
-        found = lookup.get(group_id)
+        found = lookup.get_group(group_id)
         services.add_note(group_id=found.group_id, text=text, user=request.user)
     except NoSuchGroup:
         return _no_such_group(request)
@@ -175,7 +179,7 @@ def add_note(request: HttpRequest, group_id: UUID) -> HttpResponse:
 
 
 def _triage_context(request: HttpRequest, found: FailureGroup) -> dict[str, Any]:
-    numbers = status_context(sections.load("group numbers", lambda: lookup.by_status(found)).value or {})
+    numbers = status_context(sections.load("group numbers", lambda: lookup.count_by_status(found)).value or {})
     return triage_context(request, found, timeline_of=timeline.of_group(found.group_id)) | numbers
 
 

@@ -53,8 +53,8 @@ def _used(text: str) -> Sequence[str]:
 
 
 def _values(request: HttpRequest, typed: Typed) -> Sequence[Suggestion]:
-    known = autocomplete.matching(_known(request, typed.key), typed.text)
-    region = load("suggestions", lambda: autocomplete.values_of(typed.key, typed.text))
+    known = autocomplete.rank_matches(_known(request, typed.key), typed.text)
+    region = load("suggestions", lambda: autocomplete.suggest_values(typed.key, typed.text))
     values = list(dict.fromkeys([*known, *(region.value or ())]))[: autocomplete.MAX_VALUES * 2]
     return [token(typed.key, value, _told(request, typed.key, value)) for value in values]
 

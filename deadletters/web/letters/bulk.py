@@ -23,7 +23,7 @@ from deadletters.core.language import english
 from deadletters.core.sections import load
 from deadletters.filters import ActionFilter, LetterFilter
 from deadletters.filters.selection import Letters, Matching
-from deadletters.groups.queries import filternames
+from deadletters.groups.queries import filter_objects
 from deadletters.letters import services
 from deadletters.letters.queries import listing
 from deadletters.letters.services import bulk
@@ -261,7 +261,9 @@ def _confirm(
         "n": n,
         "name": NAMES[order.verb],
         "consequence": CONSEQUENCES[order.verb],
-        "named": filternames.of(chosen.scope.filters) if isinstance(chosen.scope, Matching) else None,
+        "named": filter_objects.get_filter_objects(chosen.scope.filters)
+        if isinstance(chosen.scope, Matching)
+        else None,
         "able": able,
         "left": n - able,
         "statuses": _by_status(states),

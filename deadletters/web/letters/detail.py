@@ -17,7 +17,7 @@ from django.views.decorators.http import require_safe
 from deadletters.core import permissions, sections
 from deadletters.core.exceptions import BadFilter, NoSuchLetter
 from deadletters.filters import LetterFilter
-from deadletters.groups.queries import filternames, lookup
+from deadletters.groups.queries import filter_objects, lookup
 from deadletters.letters import services
 from deadletters.letters.queries import listing, related, streams, timeline
 from deadletters.letters.queries.detail import NOTHING, Parts
@@ -146,7 +146,7 @@ def _around(
     if filters is None:
         return found
     steps = read("its neighbours in the list", lambda: related.in_list(letter, filters, now=now))
-    names = read("names", lambda: filternames.of(filters))
+    names = read("names", lambda: filter_objects.get_filter_objects(filters))
     return {**found, "steps": steps.value, "list": filters, "named": names.value}
 
 

@@ -30,7 +30,7 @@ from deadletters.filters import (
 )
 from deadletters.filters.letters import OTHER_SOURCES
 from deadletters.filters.search import write_values
-from deadletters.groups.queries import filternames
+from deadletters.groups.queries import filter_objects
 from deadletters.letters.queries import counts, listing
 from deadletters.letters.queries.counts import Total
 from deadletters.web.common import cli_hints
@@ -159,7 +159,7 @@ def _page(request: HttpRequest, asked: Asked, stay: JustDone = NOTHING) -> dict[
     now, filters = timezone.now(), asked.filters
     with reading() as read:
         rows: Region[listing.Page] = read("letters", lambda: listing.page(filters, now=now, kept=stay.ids))
-        names = read("names", lambda: filternames.of(filters))
+        names = read("names", lambda: filter_objects.get_filter_objects(filters))
         page = rows.value
         parts = page.parts if page else ()
         counted = _whole(rows, filters) or read("letters_count", lambda: counts.total(filters, now=now, parts=parts))

@@ -30,7 +30,7 @@ from deadletters.letters.services import edit as edits
 from deadletters.letters.services.edit import Draft, Preview
 from deadletters.letters.services.purge import MAX_REASON
 from deadletters.models import DeadLetter, DeadLetterPayload
-from deadletters.parsing.editable_json import Line
+from deadletters.parsing.editable_json import DiffLine
 from deadletters.web.common import asked
 from deadletters.web.common.commands import command_for
 from deadletters.web.common.decorators import needs
@@ -290,7 +290,7 @@ def _beside(request: HttpRequest, known: Sequence[DeadLetterPayload], number: in
     return wanted if wanted in numbers else number - 1 if number - 1 in numbers else number + 1
 
 
-def _difference(request: HttpRequest, letter: DeadLetter, number: int, beside: int) -> list[Line]:
+def _difference(request: HttpRequest, letter: DeadLetter, number: int, beside: int) -> list[DiffLine]:
     old, new = sorted((number, beside))
     return list(
         edits.compare(

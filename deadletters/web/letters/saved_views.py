@@ -15,9 +15,9 @@ from deadletters.core import permissions
 from deadletters.core.exceptions import BadFilter, BadView, NoSuchView
 from deadletters.core.sections import Reader, Region
 from deadletters.filters import MAX_TEXT, LetterFilter
-from deadletters.groups.queries import filternames
+from deadletters.groups.queries import filter_objects
 from deadletters.reports import saved_views
-from deadletters.reports.saved_views import View
+from deadletters.reports.saved_views import SavedViewRow
 from deadletters.web.common.decorators import needs
 from deadletters.web.common.errors import no_such
 from deadletters.web.common.forms import takes
@@ -30,7 +30,7 @@ class Tab:
     name: str
     query: str
     is_current: bool
-    view: View | None = None
+    view: SavedViewRow | None = None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -41,17 +41,17 @@ class Tabs:
     """
 
     tabs: Sequence[Tab]
-    own: View | None
+    own: SavedViewRow | None
     may_save: bool
-    saved: Region[Sequence[View]]
+    saved: Region[Sequence[SavedViewRow]]
 
 
-def read_views(request: HttpRequest, read: Reader) -> Region[Sequence[View]]:
+def read_views(request: HttpRequest, read: Reader) -> Region[Sequence[SavedViewRow]]:
     """Read the views that the person sees."""
-    return read("saved views", lambda: saved_views.of(request.user))
+    return read("saved views", lambda: saved_views.list_views(request.user))
 
 
-def tabs_of(request: HttpRequest, filters: LetterFilter, region: Region[Sequence[View]]) -> Tabs:
+def tabs_of(request: HttpRequest, filters: LetterFilter, region: Region[Sequence[SavedViewRow]]) -> Tabs:
     """Return the links above a list that is filtered so."""
     here = filters.query(size="")
     saved = region.value or ()
@@ -79,7 +79,7 @@ def _usual(request: HttpRequest) -> Sequence[tuple[str, LetterFilter]]:
     ]
 
 
-def _is_shown(view: View, here: str) -> bool:
+def _is_shown(view: SavedViewRow, here: str) -> bool:
     return view.filters is not None and view.filters.query(size="") == here
 
 
@@ -89,7 +89,7 @@ def _is_shown(view: View, here: str) -> bool:
 def view(request: HttpRequest, view_id: int) -> HttpResponse:
     """Show one view: what it filters by, or why that is not understood any more."""
     try:
-        return _page(request, {"view": saved_views.get(view_id, request.user)})
+        return _page(request, {"view": saved_views.get_view(view_id, request.user)})
     except NoSuchView:
         return _missing(request)
 
@@ -99,7 +99,7 @@ def view(request: HttpRequest, view_id: int) -> HttpResponse:
 def save(request: HttpRequest) -> HttpResponse:
     """Save the list's filter under a name; 422 with what was typed when it cannot be kept."""
     try:
-        saved = saved_views.save(user=request.user, query=request.POST.get("query", ""), **_typed(request))
+        saved = saved_views.create_view(user=request.user, query=request.POST.get("query", ""), **_typed(request))
     except (BadView, BadFilter) as exc:
         return _page(request, {"view": None, "errors": _errors(exc)}, status=422)
     messages.success(request, _("Saved as “%(name)s”.") % {"name": saved.name})
@@ -111,12 +111,12 @@ def save(request: HttpRequest) -> HttpResponse:
 def change(request: HttpRequest, view_id: int) -> HttpResponse:
     """Rename, share or remove one's own view; 422 with what was typed when it cannot be kept."""
     try:
-        seen = saved_views.get(view_id, request.user)
+        seen = saved_views.get_view(view_id, request.user)
         if request.POST.get("verb") == "remove":
-            saved_views.remove(view_id=view_id, user=request.user)
+            saved_views.delete_view(view_id=view_id, user=request.user)
             messages.success(request, _("Removed the view “%(name)s”.") % {"name": seen.name})
             return redirect(_list_of(seen))
-        saved = saved_views.change(
+        saved = saved_views.update_view(
             view_id=view_id, user=request.user, query=request.POST.get("query"), **_typed(request)
         )
     except NoSuchView:
@@ -127,7 +127,7 @@ def change(request: HttpRequest, view_id: int) -> HttpResponse:
     return redirect(_list_of(saved))
 
 
-def _list_of(view: View) -> str:
+def _list_of(view: SavedViewRow) -> str:
     here = reverse("deadletters:letters")
     return f"{here}?{view.query}" if view.filters is not None and view.query else here
 
@@ -151,7 +151,7 @@ def _page(request: HttpRequest, context: dict[str, Any], *, status: int = 200) -
     typed = {name: request.POST.get(name, "") for name in stored} if status == 422 else {}
     given = stored | {name: text for name, text in typed.items() if name in request.POST or name == "shared"}
     limits = {"max_name": saved_views.MAX_NAME, "max_query": saved_views.MAX_QUERY}
-    names = filternames.of(shown.filters) if shown and shown.filters else None
+    names = filter_objects.get_filter_objects(shown.filters) if shown and shown.filters else None
     context = {**context, **limits, "given": given, "named": names}
     return render(request, "deadletters/letters/view.html", context, status=status)
 

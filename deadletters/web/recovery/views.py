@@ -19,7 +19,7 @@ from deadletters.core.exceptions import BadChange, BadFilter, BadPlan, BadScope,
 from deadletters.core.sections import load, reading
 from deadletters.filters import ITEM_STATES, RUN_KINDS, RUN_STATES, ItemFilter, RunFilter
 from deadletters.filters.selection import Matching, fingerprint_in, scope_of
-from deadletters.groups.queries import filternames, lookup
+from deadletters.groups.queries import filter_objects, lookup
 from deadletters.letters.queries import listing, timeline
 from deadletters.models import FailureGroup, RecoveryRun, RunKind, RunState
 from deadletters.recovery import scheduler
@@ -69,7 +69,7 @@ def run_list(request: HttpRequest) -> HttpResponse:
     with reading() as read:
         region = read("runs", lambda: runs.list_runs(filters))
         suspended = read("schedule", scheduler.get_status)
-        known = read("names", lambda: filternames.of(filters))
+        known = read("names", lambda: filter_objects.get_filter_objects(filters))
     context |= {"filters": filters, "typed": vars(filters), "region": region, "page": region.value}
     context |= {"named": known.value, "suspended": suspended, "schedule": suspended.value}
     if _is_poll(request, "results"):
@@ -294,9 +294,9 @@ def _progress(found: RecoveryRun, counts: Mapping[str, int], plan: Plan | None =
 def _group(found: RecoveryRun) -> FailureGroup | None:
     """Return the group that a run is of: by its id, or by the fingerprint that it was asked for."""
     if found.group_id:
-        return lookup.named([found.group_id]).get(found.group_id)
+        return lookup.get_groups_by_id([found.group_id]).get(found.group_id)
     fingerprint = fingerprint_in(found.scope)
-    return lookup.with_fingerprint(fingerprint) if fingerprint else None
+    return lookup.get_by_fingerprint(fingerprint) if fingerprint else None
 
 
 def _stage(found: RecoveryRun) -> str:
@@ -311,7 +311,7 @@ def _whys(found: RecoveryRun) -> dict[str, Any]:
 
 def _faulty(shown: Preview) -> Mapping[str, FailureGroup]:
     """Return the groups of the fingerprints that a preview names."""
-    return lookup.with_fingerprints(
+    return lookup.get_groups_by_fingerprint(
         name for risk in shown.risks if risk.key == "failing_now" for name in risk.names[:MAX_RISK_NAMES]
     )
 

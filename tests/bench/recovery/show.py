@@ -13,7 +13,7 @@ from django.db import connection
 from django_celery_beat.models import IntervalSchedule, PeriodicTask, PeriodicTasks
 
 from deadletters.models import DeadLetter
-from deadletters.parsing.fingerprints import fingerprint
+from deadletters.parsing.fingerprints import compute_fingerprint
 from queues import send
 from queues.drainer import drain
 from tests.bench.recovery import letters
@@ -116,7 +116,7 @@ class Show:
     def _is_replayed(self) -> None:
         """Let two groups die on the present build, a person hold one, and a new build come."""
         for name in ("mended in the new build", "held by a person"):
-            known = fingerprint(name, cause="attempts_exhausted", reason=99)
+            known = compute_fingerprint(name, cause="attempts_exhausted", reason=99)
             letters.make(LATER, 1_000, build="build-1", error=name, fingerprint=(known.value, known.version))
         self._command("tick")
         ((group,),) = _execute("SELECT group_id FROM failure_groups WHERE sample_line = 'held by a person'")

@@ -93,7 +93,7 @@ def test_counts_are_exact_before_and_after_folding():
     create_letter(error="KeyError: 'x'", source_table="wh_outbox", destination="bank")
 
     assert_exact()
-    assert rollup.fold() > 0
+    assert rollup.roll_up() > 0
     assert_exact()
     assert_groups_have_their_numbers()
     assert not GroupDelta.objects.exists()
@@ -121,12 +121,12 @@ def test_counts_are_exact_before_and_after_folding():
 def test_any_writer_of_the_tables_keeps_the_counts_exact(change, sql):
     for status in RecoveryStatus:
         create_letter(status=status, subjects=[("customer", "ada"), ("tenant", str(status))])
-    rollup.fold()
+    rollup.roll_up()
 
     sql(change)
 
     assert_exact()
-    rollup.fold()
+    rollup.roll_up()
     assert_exact()
     assert_groups_have_their_numbers()
 
@@ -134,7 +134,7 @@ def test_any_writer_of_the_tables_keeps_the_counts_exact(change, sql):
 @pytest.mark.django_db
 def test_a_change_that_no_count_knows_appends_nothing(sql):
     create_letter(subjects=ABOUT_42)
-    rollup.fold()
+    rollup.roll_up()
 
     sql("UPDATE wh_dead_letters SET owner = 'ann', row_version = 2")
 
@@ -161,7 +161,7 @@ def test_a_group_is_made_by_the_folder_with_the_sample_and_its_name():
     newest = create_letter(error="shop.errors.CardDeclined [E51]: card 1111 of order 18", message_type="shop.Charge")
     assert not FailureGroup.objects.exists()
 
-    rollup.fold()
+    rollup.roll_up()
 
     group = FailureGroup.objects.get()
     assert group.sample_letter_id == newest.dead_letter_id
@@ -174,10 +174,10 @@ def test_a_group_is_made_by_the_folder_with_the_sample_and_its_name():
 @pytest.mark.django_db
 def test_folding_twice_makes_no_second_group_and_counts_nothing_twice():
     create_letter()
-    rollup.fold()
+    rollup.roll_up()
     create_letter()
-    rollup.fold()
-    rollup.fold()
+    rollup.roll_up()
+    rollup.roll_up()
 
     assert FailureGroup.objects.count() == GroupFingerprint.objects.count() == 1
     assert_exact()
@@ -194,7 +194,7 @@ def test_the_trend_counts_deaths_by_hour_and_build(handlers):
     drain()
     recover(DeadLetter.objects.first().dead_letter_id, "ann")
     drain()
-    rollup.fold()
+    rollup.roll_up()
 
     assert sum(GroupHour.objects.values_list("deaths", flat=True)) == 3
 
@@ -213,11 +213,11 @@ def test_the_trend_counts_deaths_by_hour_and_build(handlers):
 )
 def test_a_death_after_a_fix_makes_the_group_regressed(triage, state, sql):
     create_letter()
-    rollup.fold()
+    rollup.roll_up()
     sql(f"UPDATE failure_groups SET {triage}")
 
     create_letter(generation="build-1")
-    rollup.fold()
+    rollup.roll_up()
 
     assert FailureGroup.objects.get().state == state
 
@@ -226,7 +226,7 @@ def test_a_death_after_a_fix_makes_the_group_regressed(triage, state, sql):
 def test_a_group_knows_its_first_and_its_last_death_whatever_order_they_are_folded_in():
     for day in (5, 2, 9, 4):
         create_letter(dead_lettered_at=datetime(2026, 3, day, tzinfo=UTC))
-        rollup.fold()
+        rollup.roll_up()
 
     group = FailureGroup.objects.get()
     assert (group.first_seen_at.day, group.last_seen_at.day) == (2, 9)
@@ -236,9 +236,9 @@ def test_a_group_knows_its_first_and_its_last_death_whatever_order_they_are_fold
 def test_a_letter_that_is_fingerprinted_anew_takes_its_death_to_the_other_trend(sql):
     letter = create_letter(dead_lettered_at=datetime(2026, 3, 5, 10, 30, tzinfo=UTC))
     create_letter(dead_lettered_at=datetime(2026, 3, 5, 10, 40, tzinfo=UTC))
-    rollup.fold()
+    rollup.roll_up()
     sql("UPDATE wh_dead_letters SET error_fingerprint = 'new' WHERE dead_letter_id = %s", letter.pk)
-    rollup.fold()
+    rollup.roll_up()
 
     trends = dict(GroupHour.objects.values_list("fingerprint", "deaths"))
     assert trends == {letter.error_fingerprint: 1, "new": 1}
@@ -311,9 +311,9 @@ def test_two_folders_at_once_count_everything_once():
     for n in range(5):
         create_letter(error=f"Error{n}: x", subjects=ABOUT_42)
 
-    run_concurrently(*[rollup.fold] * 4)
+    run_concurrently(*[rollup.roll_up] * 4)
 
-    rollup.fold()
+    rollup.roll_up()
     assert_exact()
     assert FailureGroup.objects.count() == 5
     assert set(FailureGroup.objects.values_list("title", flat=True)) == {f"Error{n}" for n in range(5)}
@@ -344,7 +344,7 @@ def test_counts_are_exact_after_a_storm_of_moves_recoveries_and_folds(handlers):
 
     drain()
     assert_exact()
-    rollup.fold()
+    rollup.roll_up()
     assert_exact()
     assert sum(table("SELECT 'all', sum(n) FROM group_totals").values()) == DeadLetter.objects.count()
 
@@ -377,4 +377,4 @@ def drain_some():
 
 def fold_some():
     for _ in range(20):
-        rollup.fold()
+        rollup.roll_up()

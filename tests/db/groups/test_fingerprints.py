@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from deadletters.groups import refingerprint, rollup
 from deadletters.models import DeadLetter, DeadLetterDeath, FailureGroup, GroupFingerprint
-from deadletters.parsing.fingerprints import cause_fingerprint, fingerprint
+from deadletters.parsing.fingerprints import cause_fingerprint, compute_fingerprint
 from queues import send
 from tests.support.factories import create_letter
 from tests.support.rows import move_with_sql
@@ -96,7 +96,7 @@ def test_a_letter_without_text_has_the_fingerprint_of_its_cause_and_reason():
 
 def test_a_fingerprint_without_a_version_is_taken_for_version_1():
     letter = create_letter(error_fingerprint="00000000000000aa", error_fingerprint_version=None)
-    rollup.fold()
+    rollup.roll_up()
 
     letter.refresh_from_db()
     assert (letter.error_fingerprint, letter.error_fingerprint_version) == ("00000000000000aa", 1)
@@ -116,14 +116,14 @@ def a_letter_of_another_language(text):
 
 def test_letters_that_version_2_can_read_are_fingerprinted_anew_and_keep_their_group():
     letter = a_letter_of_another_language(PYTHON)
-    rollup.fold()
+    rollup.roll_up()
     group = FailureGroup.objects.get()
 
     assert refingerprint.refingerprint() == 1
-    rollup.fold()
+    rollup.roll_up()
 
     letter.refresh_from_db()
-    known = fingerprint(PYTHON, cause=letter.cause, reason=letter.failure_reason)
+    known = compute_fingerprint(PYTHON, cause=letter.cause, reason=letter.failure_reason)
     assert (letter.error_fingerprint, letter.error_fingerprint_version) == (known.value, 2)
     assert GroupFingerprint.objects.get(fingerprint=known.value, version=2).group_id == group.pk
     assert FailureGroup.objects.count() == 1
@@ -144,11 +144,11 @@ def test_one_version_1_group_of_two_faults_becomes_two_groups():
     traceback = 'Traceback (most recent call last):\n  File "/srv/shop/{0}.py", line 3, in f\n{0}Error: boom'
     for name in ("Stock", "Bank"):
         a_letter_of_another_language(traceback.format(name))
-    rollup.fold()
+    rollup.roll_up()
     assert FailureGroup.objects.count() == 1
 
     assert refingerprint.refingerprint() == 2
-    rollup.fold()
+    rollup.roll_up()
 
     assert FailureGroup.objects.count() == 2
 
@@ -156,10 +156,10 @@ def test_one_version_1_group_of_two_faults_becomes_two_groups():
 def test_prose_that_version_1_cannot_tell_apart_is_fingerprinted_anew():
     for text in ("the bank is away", "attempts=12 > max=10"):
         a_letter_of_another_language(text)
-    rollup.fold()
+    rollup.roll_up()
     assert FailureGroup.objects.count() == 1
 
     assert refingerprint.refingerprint() == 2
-    rollup.fold()
+    rollup.roll_up()
 
     assert FailureGroup.objects.count() == 2

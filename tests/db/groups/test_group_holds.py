@@ -22,7 +22,7 @@ HOLD, RELEASE = {"operator_disposition": 2}, {"operator_disposition": 0}
 
 
 def a_group_of(*letters: DeadLetter) -> FailureGroup:
-    rollup.fold()
+    rollup.roll_up()
     return FailureGroup.objects.get(fingerprints__fingerprint=letters[0].error_fingerprint)
 
 
@@ -70,7 +70,7 @@ def test_a_letter_that_dies_in_a_held_group_is_held_within_a_tick(ann):
     first = new_letter()
     change(a_group_of(first), ann, HOLD)
     late = new_letter(next_recovery_at=timezone.now())
-    rollup.fold()
+    rollup.roll_up()
 
     apply.process_updates(seconds=60)
 

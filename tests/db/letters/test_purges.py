@@ -63,14 +63,14 @@ def test_a_letter_goes_with_all_that_belongs_to_it_and_leaves_its_audit(lea):
 
 def test_counts_of_groups_and_subjects_are_exact_afterwards(lea, sql):
     letters = [create_letter(subjects=[("order", "42")], status=RecoveryStatus(n % 2 * 2)) for n in range(6)]
-    rollup.fold()
+    rollup.roll_up()
     purge(lea, *letters[:3])
 
     for _ in range(2):
         assert sql("SELECT sum(n) AS n FROM group_totals")[0]["n"] == 3
         counted = "SELECT sum(n) AS n FROM (SELECT n FROM subject_counts UNION ALL SELECT n FROM subject_deltas) c"
         assert sql(counted)[0]["n"] == 3
-        rollup.fold()
+        rollup.roll_up()
 
 
 def test_what_is_out_is_not_purged(lea):
@@ -89,7 +89,7 @@ def test_what_is_open_held_recovered_or_given_up_is_purged(lea, status):
 
 def held_by(letter, kind):
     if kind == "group":
-        rollup.fold()
+        rollup.roll_up()
         return {"group_id": FailureGroup.objects.get().pk}
     return {"dead_letter_id": letter.pk} if kind == "letter" else {"subject_type": "order", "subject_id": "42"}
 

@@ -38,7 +38,7 @@ GROUP_CHANGES = {
 @pytest.fixture
 def group(db):
     create_letter()
-    rollup.fold()
+    rollup.roll_up()
     return FailureGroup.objects.get()
 
 

@@ -126,7 +126,7 @@ def test_each_letter_is_answered_for_and_one_that_was_not_done_makes_it_1():
 
 def test_a_note_is_written_on_a_letter_or_on_a_group():
     letter = create_letter()
-    rollup.fold()
+    rollup.roll_up()
 
     assert run("note", letter.pk, "--text=look").code == 0
     assert run("note", "--group", FailureGroup.objects.get().pk, "--text", "all of them").code == 0
@@ -139,7 +139,7 @@ def test_a_note_is_written_on_a_letter_or_on_a_group():
 
 def test_what_a_letter_and_a_group_are_triaged_to_is_written_and_taken_away():
     letter = create_letter()
-    rollup.fold()
+    rollup.roll_up()
     group = FailureGroup.objects.get()
 
     done = run("triage", letter.pk, "--owner=ann", "--quiet-until=2030-01-31T12:00", "--why=night", "--json")
@@ -167,7 +167,7 @@ def test_what_a_letter_and_a_group_are_triaged_to_is_written_and_taken_away():
 )
 def test_a_triage_that_cannot_be_is_2(words, said):
     letter = create_letter()
-    rollup.fold()
+    rollup.roll_up()
     ids = {"ID": str(letter.pk), "--group=ID": f"--group={FailureGroup.objects.get().pk}"}
 
     done = run("triage", *(ids.get(word, word) for word in words))

@@ -14,7 +14,7 @@ from deadletters.core.exceptions import BadNote
 from deadletters.groups import rollup
 from deadletters.letters import services
 from deadletters.models import DeadLetter, DeadLetterDeath, FailureGroup
-from deadletters.parsing.fingerprints import fingerprint
+from deadletters.parsing.fingerprints import compute_fingerprint
 from queues import InvalidMessage, Subject, Terminal, attribute, detail, send
 from queues.core.failures.failure import DEFAULT_LIMITS
 from queues.models import DeliveryLogEntry, InboxMessage
@@ -82,7 +82,7 @@ def test_e1_a_message_with_a_nul_and_terminal_codes_dies_readable_with_one_finge
     drain_until_dead_lettered(2)
     first, second = DeadLetterDeath.objects.order_by("number")
     assert (first.error_fingerprint, first.verdict) == (second.error_fingerprint, "failed_again")
-    assert len({fingerprint(message, cause="", reason=99).value for *_, message in log}) == 1
+    assert len({compute_fingerprint(message, cause="", reason=99).value for *_, message in log}) == 1
     assert fix_and_recover(letter, handler)
 
 
@@ -201,7 +201,7 @@ def test_e3_hostile_text_is_characters_on_its_whole_way(text):
     send(roundtrip.TYPE, {text: text, "list": [text]}, headers={"X-From": text, text: text}, stream=text)
     letter = drain_until_dead_lettered()
     services.add_note(dead_letter_id=letter.pk, text=text, user=create_user(text[:100], "Operators"))
-    rollup.fold()
+    rollup.roll_up()
 
     places = render_all_views(letter)
     places |= {
@@ -281,7 +281,7 @@ def test_e4_a_long_random_error_detail_and_subject_are_kept_as_far_as_their_boun
     first, second = letter.subjects.order_by("position")
     assert (first.id, second.type) == (text[: DEFAULT_LIMITS.subject] + said,) * 2
     assert said not in letter.error_text.partition("\n")[0] or len(text) > DEFAULT_LIMITS.message - 20
-    rollup.fold()
+    rollup.roll_up()
     render_all_views(letter)
     page_of(f"/groups/{FailureGroup.objects.get().pk}/")
     page_of("/subjects/")
@@ -318,7 +318,7 @@ def test_e4_a_foreign_letter_with_long_texts_everywhere_is_stored_listed_shown_a
         subjects=[(text, "1"), ("order", text), (text, text)], last_reported=text, cause=text,
         metadata=json.dumps({"headers": {text: text}, "stream": text}), payload=json.dumps({text: text}),
     )  # fmt: skip
-    rollup.fold()
+    rollup.roll_up()
 
     render_all_views(letter)
     page_of("/groups/")

@@ -192,12 +192,12 @@ def test_a_canary_that_is_only_sent_lets_no_other_letter_go(broken, deploy):
 
 def test_a_build_in_which_it_is_still_broken_stops_at_its_canary_and_the_group_has_regressed(broken, deploy):
     dead(20)
-    rollup.fold()
+    rollup.roll_up()
     FailureGroup.objects.update(state="fixed", fixed_in_generation=NEW)
 
     deploy(NEW)
     to_the_end()
-    rollup.fold()
+    rollup.roll_up()
 
     assert RecoveryRun.objects.get().state == RunState.STOPPED
     deaths = sorted(DeadLetter.objects.values_list("deaths", flat=True))
@@ -212,7 +212,7 @@ def test_a_build_that_mends_one_fault_replays_its_group_and_leaves_the_one_that_
     broken.update({0: ValueError("no such order"), 1: ValueError("no such order"), 2: KeyError("tax"), "all": None})
     send_numbers(3)
     work()
-    rollup.fold()
+    rollup.roll_up()
     letters = {letter.error_line: letter for letter in DeadLetter.objects.all()}
     assert FailureGroup.objects.count() == 2
     held = next(letter for line, letter in letters.items() if "tax" in line)

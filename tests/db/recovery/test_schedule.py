@@ -129,7 +129,7 @@ def test_retry_now_goes_at_once_whatever_the_policy_says_and_costs_no_automatic_
 def test_what_is_quiet_until_a_time_is_looked_at_again_then(of):
     until = timezone.now() + timedelta(days=3)
     letter = create_due_letter(quiet_until=until if of == "letter" else None)
-    rollup.fold()
+    rollup.roll_up()
     if of == "group":
         FailureGroup.objects.update(quiet_until=until)
 
@@ -142,7 +142,7 @@ def test_what_is_quiet_until_a_time_is_looked_at_again_then(of):
 @pytest.mark.parametrize("of", ["letter", "group", "fix"])
 def test_what_waits_for_a_build_waits_until_a_worker_reports_it(of):
     letter = create_due_letter(quiet_until_generation="build-9" if of == "letter" else None)
-    rollup.fold()
+    rollup.roll_up()
     if of == "group":
         FailureGroup.objects.update(quiet_until_generation="build-9")
     if of == "fix":
@@ -161,7 +161,7 @@ def test_what_waits_for_a_build_waits_until_a_worker_reports_it(of):
 
 def test_a_letter_whose_group_was_held_meanwhile_is_held_and_not_sent():
     letter = create_due_letter()
-    rollup.fold()
+    rollup.roll_up()
     FailureGroup.objects.update(operator_disposition=2, held_at=timezone.now())
 
     scan()

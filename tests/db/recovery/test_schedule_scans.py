@@ -99,7 +99,7 @@ def test_a_letter_that_somebody_has_locked_does_not_hold_the_scan_up():
 
 def test_the_task_brings_letters_in_line_and_recovers_what_is_due(ann):
     held, free = create_due_letter(), create_due_letter(error="KeyError: other")
-    rollup.fold()
+    rollup.roll_up()
     group = FailureGroup.objects.get(sample_letter_id=held.pk)
     FailureGroup.objects.filter(pk=group.pk).update(operator_disposition=2, held_at=timezone.now())
     apply.RecoveryPass.objects.create(group_id=group.pk)

@@ -9,7 +9,7 @@ from django.core.management import CommandError, call_command
 from django.db import connection
 
 from deadletters.models import DeadLetter, Disposition, FailureGroup, RecoveryStatus
-from deadletters.parsing.fingerprints import fingerprint
+from deadletters.parsing.fingerprints import compute_fingerprint
 from deadletters.standalone.demo.seeding import loading
 from deadletters.standalone.demo.seeding.edge_cases import odd_bodies
 from deadletters.standalone.demo.seeding.faults import seeded_faults
@@ -139,7 +139,7 @@ def test_letters_have_the_fingerprint_of_their_own_error() -> None:
     seed()
 
     for letter in DeadLetter.objects.filter(error_fingerprint_version=2).defer("envelope"):
-        own = fingerprint(letter.error_text, cause=letter.cause or "", reason=letter.failure_reason)
+        own = compute_fingerprint(letter.error_text, cause=letter.cause or "", reason=letter.failure_reason)
         assert own.value == letter.error_fingerprint, letter.error_text
 
 

@@ -81,7 +81,7 @@ def test_a_worker_that_is_killed_while_it_checks_builds_leaves_the_rest_to_the_n
             error_fingerprint_version=2,
             generation=OLD,
         )
-    rollup.fold()
+    rollup.roll_up()
     drains(shop, NEW)
 
     killed = shop.run("shell", "-c", CHECK, TEST_KILL_AT=point).wait()

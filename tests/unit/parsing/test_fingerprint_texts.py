@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from deadletters.parsing.fingerprints import MAX_TITLE, fingerprint, is_readable
-from deadletters.parsing.normalize import MAX_TEMPLATE
+from deadletters.parsing.fingerprints import MAX_TITLE, compute_fingerprint, is_readable
+from deadletters.parsing.normalize import MAX_PATTERN_LENGTH
 from queues.core.failures.failure import attribution
 from queues.core.text import escape_controls
 from tests.support.error_texts import BASE, HANDLER, HEADER, known_by, part, recorded, value
@@ -106,11 +106,11 @@ TEXTS = st.lists(st.sampled_from(_PIECES), max_size=30).map("\n".join) | st.text
 
 @given(st.none() | TEXTS, st.text(max_size=20) | st.just("\ud800"), st.integers())
 def test_any_text_has_a_fingerprint(text: str | None, cause: str, reason: int) -> None:
-    found = fingerprint(text, cause=cause, reason=reason)
+    found = compute_fingerprint(text, cause=cause, reason=reason)
 
     assert len(found.value) == 16
     assert 0 < len(found.title) <= MAX_TITLE
-    assert len(found.template) <= MAX_TEMPLATE
+    assert len(found.template) <= MAX_PATTERN_LENGTH
     assert f"{found.title}{found.template}".encode()
     assert "\n" not in f"{found.title}{found.template}"
 

@@ -10,7 +10,7 @@ from deadletters.parsing.fingerprints import (
     VERSION,
     Fingerprint,
     cause_fingerprint,
-    fingerprint,
+    compute_fingerprint,
 )
 from queues.core.outcomes import Terminal
 from tests.support.error_texts import (
@@ -256,7 +256,7 @@ def test_fingerprints_are_pinned() -> None:
 
 
 def test_a_fault_says_where_in_our_own_code_it_was_raised() -> None:
-    known = fingerprint(
+    known = compute_fingerprint(
         "shop.Declined: no\nTraceback (most recent call last):\n"
         '  File "/srv/app/shop/orders.py", line 3, in place\n    pay()\n'
         '  File "/srv/app/shop/bank.py", line 9, in pay\n    call()\n'
@@ -266,4 +266,4 @@ def test_a_fault_says_where_in_our_own_code_it_was_raised() -> None:
     )
 
     assert known.place == "shop/bank.py:pay"
-    assert fingerprint("Boom: x", cause="terminal", reason=99).place == ""
+    assert compute_fingerprint("Boom: x", cause="terminal", reason=99).place == ""

@@ -7,8 +7,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from deadletters.core.exceptions import BadChange
-from deadletters.parsing.hexdumps import hexdump
-from deadletters.parsing.pointers import masked_at, pointer_to
+from deadletters.parsing.hexdump import hexdump
+from deadletters.parsing.pointers import get_masked_value, join_pointer
 
 NAMES = st.text(st.characters(exclude_categories=["Cs"]), max_size=8)
 
@@ -19,25 +19,25 @@ def test_what_stands_under_any_keys_is_found_by_its_pointer(names, secret):
     for name in reversed(names):
         value = {name: value}
     for name in [*names, "password"]:
-        place = pointer_to(place, name)
+        place = join_pointer(place, name)
 
-    assert masked_at(json.dumps(value), place) == secret
+    assert get_masked_value(json.dumps(value), place) == secret
 
 
 @given(st.integers() | st.decimals(allow_nan=False, allow_infinity=False))
 def test_a_number_keeps_its_digits(number):
-    assert masked_at(f'{{"pin": {number}}}', "/pin") == str(number)
+    assert get_masked_value(f'{{"pin": {number}}}', "/pin") == str(number)
 
 
 def test_what_is_below_a_secret_key_is_masked_too():
-    assert masked_at('{"credentials": {"user": ["lea"]}}', "/credentials/user/0") == "lea"
-    assert masked_at('{"credentials": {"user": ["lea", 1.50]}}', "/credentials") == '{"user":["lea",1.50]}'
+    assert get_masked_value('{"credentials": {"user": ["lea"]}}', "/credentials/user/0") == "lea"
+    assert get_masked_value('{"credentials": {"user": ["lea", 1.50]}}', "/credentials") == '{"user":["lea",1.50]}'
 
 
 @pytest.mark.parametrize("pointer", ["/a", "a", "/password/x", "/list/2", "/list/01x", "/list/²", "/"])
 def test_other_places_are_refused(pointer):
     with pytest.raises(BadChange):
-        masked_at('{"password": "x", "list": [1, 2], "a": "open"}', pointer)
+        get_masked_value('{"password": "x", "list": [1, 2], "a": "open"}', pointer)
 
 
 @given(st.binary(max_size=100))

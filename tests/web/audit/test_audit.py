@@ -125,7 +125,7 @@ def test_what_is_gone_is_named_by_its_id(page):
 
 def test_each_page_leads_to_its_audit_and_the_audit_back(page):
     letter = create_letter()
-    rollup.fold()
+    rollup.roll_up()
     group, run = FailureGroup.objects.get(), create_run([letter])
     an_action(dead_letter_id=letter.pk)
     an_action(group_id=group.pk)
@@ -150,7 +150,7 @@ def test_the_filters_suggest_everybody_and_everything_once(page):
 
 def test_the_page_takes_few_queries_whatever_it_shows(page, django_assert_max_num_queries):
     letters = [create_letter(error=f"E{n}: x") for n in range(5)]
-    rollup.fold()
+    rollup.roll_up()
     groups = list(FailureGroup.objects.all())
     for n, letter in enumerate(letters):
         an_action(dead_letter_id=letter.pk, group_id=groups[n].pk, run_id=create_run([letter]).pk, message_id=uuid4())

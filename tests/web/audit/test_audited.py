@@ -157,7 +157,7 @@ def test_every_address_that_takes_a_post_is_in_the_table(root):
 
 def made(page, name):
     letter = create_letter()
-    rollup.fold()
+    rollup.roll_up()
     here = DONE[name](page, letter)
     return here, OperatorAction.objects.count()
 

@@ -127,7 +127,7 @@ def test_the_whole_list_is_recovered_only_by_the_word_everything(page):
 def test_a_group_is_read_noted_and_recovered_by_its_commands(page, is_menu):
     create_letter(error="KeyError: 'a'", error_fingerprint="a" * 16)
     create_letter(error="ValueError: b", error_fingerprint="b" * 16)
-    rollup.fold()
+    rollup.roll_up()
     group = FailureGroup.objects.first()
     commands = told(page, reverse("deadletters:group", args=[group.pk]))
 

@@ -84,7 +84,7 @@ def test_hostile_text_is_characters_on_pages_and_in_fragments(page, text):
 @pytest.mark.parametrize("text", HOSTILE)
 def test_hostile_text_is_characters_on_pages_of_groups_and_subjects_and_in_their_forms(page, text):
     letter = a_hostile_letter(text)
-    rollup.fold()
+    rollup.roll_up()
     group = FailureGroup.objects.get().pk
     version = DeadLetter.objects.get().row_version
     typed = {"owner": text[:100], "ticket": text, "runbook": text, "reason": text, "row_version": version}
@@ -159,7 +159,7 @@ def test_a_secret_in_a_name_is_masked_wherever_the_name_is_shown(path, signed_in
         perspective_name=secret,
         subjects=[("order", "https://u:hunter2@h/")],
     )
-    rollup.fold()
+    rollup.roll_up()
     browser = signed_in(create_user("root", is_superuser=True, is_staff=True))
 
     content = browser.get(path.format(letter=letter.pk)).content.decode()

@@ -116,7 +116,7 @@ def varied_letters():
     for life, outcome in enumerate(("success", "failure", "terminal", "delayed", "worker_lost", "released"), 1):
         ran = {"life": life, "attempt": 1, "outcome": outcome, "duration_ms": 5, "generation": "build-1"}
         DeliveryLogEntry.objects.create(source="wh_inbox", message_id=letters[0].source_id, **ran)
-    rollup.fold()
+    rollup.roll_up()
     return letters
 
 

@@ -57,7 +57,7 @@ def test_a_run_is_changed_for_a_reason_with_a_nul_in_it(page, action, state):
 
 def test_a_group_is_triaged_with_a_nul_in_reason_and_ticket(page):
     create_letter()
-    rollup.fold()
+    rollup.roll_up()
     group = FailureGroup.objects.get()
 
     response = page.post(

@@ -17,7 +17,7 @@ pytestmark = pytest.mark.django_db
 @pytest.fixture
 def group():
     create_letter(dead_lettered_at=timezone.now())
-    rollup.fold()
+    rollup.roll_up()
     return FailureGroup.objects.get()
 
 

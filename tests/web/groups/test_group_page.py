@@ -29,7 +29,7 @@ def a_group(letters=1, error="shop.Torn: x", **fields):
     now = timezone.now()
     for number in range(letters):
         create_letter(error=error, dead_lettered_at=now - timedelta(minutes=number), **fields)
-    rollup.fold()
+    rollup.roll_up()
     letter = DeadLetter.objects.filter(error_text=error).first()
     return FailureGroup.objects.get(fingerprints__fingerprint=letter.error_fingerprint)
 
@@ -133,7 +133,7 @@ def test_it_costs_at_most_twelve_queries_whatever_it_holds(page, operator):
                     subjects=[(f"kind{n}", ugly) for n in range(25)])  # fmt: skip
     for number in range(30):
         letter = create_letter(error=f"shop.Other{chr(97 + number)}: x", dead_lettered_at=timezone.now())
-        rollup.fold()
+        rollup.roll_up()
         GroupFingerprint.objects.filter(fingerprint=DeadLetter.objects.get(pk=letter.pk).error_fingerprint).update(
             group=group
         )

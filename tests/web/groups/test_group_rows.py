@@ -11,7 +11,7 @@ from django.urls import reverse
 from django.utils import timezone
 
 from deadletters.groups import rollup
-from deadletters.groups.queries import grouprows, lookup
+from deadletters.groups.queries import group_rows, lookup
 from deadletters.letters import services
 from deadletters.models import DeadLetter, FailureGroup, ItemState, LastVisit, Note, OperatorAction, RunState
 from tests.support.factories import create_letter, create_run
@@ -26,12 +26,12 @@ def a_group(letters=1, **fields):
     now = timezone.now()
     for number in range(letters):
         create_letter(error=f"shop.{name}: gone", dead_lettered_at=now - timedelta(minutes=number), **fields)
-    rollup.fold()
+    rollup.roll_up()
     return FailureGroup.objects.get(title=name)
 
 
 def row_of(group, *, seen=None):
-    (row,) = grouprows.rows(lookup.with_notes([group.pk]), now=timezone.now(), seen=seen)
+    (row,) = group_rows.build_rows(lookup.get_groups_with_notes([group.pk]), now=timezone.now(), seen=seen)
     return row
 
 
@@ -50,7 +50,7 @@ def test_the_deaths_of_an_hour_are_told_apart_by_build(page):
     for build, n in (("build-1", 2), ("build-2", 3)):
         for _ in range(n):
             create_letter(error="shop.Torn: x", generation=build, dead_lettered_at=now)
-    rollup.fold()
+    rollup.roll_up()
 
     group = FailureGroup.objects.get()
     assert row_of(group).hours[-1] == {"build-1": 2, "build-2": 3}
@@ -61,7 +61,7 @@ def test_the_deaths_of_an_hour_are_told_apart_by_build(page):
 def test_streams_are_counted_in_the_newest_letters_and_it_is_said_where_those_are_not_all(page, newest, said):
     for hours, stream in enumerate([uuid4()] * newest + [None, uuid4()]):
         create_letter(error="shop.Torn: x", stream_id=stream, dead_lettered_at=timezone.now() - timedelta(hours=hours))
-    rollup.fold()
+    rollup.roll_up()
 
     assert said in page.get("/groups/").content.decode()
 
@@ -90,18 +90,18 @@ def test_the_oldest_open_letter_is_found_past_those_that_are_not_open():
     now = timezone.now()
     for hours, status in ((9, 3), (8, 2), (7, 0), (6, 0)):
         create_letter(error="shop.Torn: x", status=status, dead_lettered_at=now - timedelta(hours=hours))
-    rollup.fold()
+    rollup.roll_up()
 
     oldest = row_of(FailureGroup.objects.get()).oldest
     assert (oldest.at, oldest.is_exact) == (now - timedelta(hours=7), True)
 
 
 def test_behind_many_that_are_not_open_it_is_said_that_it_is_younger(monkeypatch, page):
-    monkeypatch.setattr(grouprows, "LOOKED_AT", 3)
+    monkeypatch.setattr(group_rows, "LOOKED_AT", 3)
     now = timezone.now()
     for hours, status in ((9, 3), (8, 3), (7, 3), (6, 0)):
         create_letter(error="shop.Torn: x", status=status, dead_lettered_at=now - timedelta(hours=hours))
-    rollup.fold()
+    rollup.roll_up()
 
     oldest = row_of(FailureGroup.objects.get()).oldest
     assert (oldest.at, oldest.is_exact) == (now - timedelta(hours=7), False)
@@ -116,9 +116,9 @@ def test_the_hours_in_which_open_letters_died_again_are_drawn_beside_the_deaths(
         for _ in range(n):
             create_letter(error=error, deaths=2, dead_lettered_at=now - timedelta(hours=hours))
     create_letter(error=error, deaths=2, status=2, dead_lettered_at=now)
-    rollup.fold()
+    rollup.roll_up()
 
-    (row,) = grouprows.rows(lookup.with_notes([group.pk]), now=now, seen=None)
+    (row,) = group_rows.build_rows(lookup.get_groups_with_notes([group.pk]), now=now, seen=None)
     assert row.again_hours == [0] * 18 + [1] + [0] * 4 + [2]
     assert row.again == 4
     content = page.get("/groups/").content.decode()
@@ -132,7 +132,7 @@ def test_open_letters_that_died_again_are_counted_and_the_cap_is_said(monkeypatc
     create_letter(error=f"shop.{group.title}: gone")
     assert row_of(group).again == 2
 
-    monkeypatch.setattr(grouprows, "AGAIN_CAP", 1)
+    monkeypatch.setattr(group_rows, "AGAIN_CAP", 1)
     assert row_of(group).is_again_capped
     content = page.get("/groups/").content.decode()
     assert f"status=open&amp;group={group.pk}&amp;again=yes" in content
@@ -356,7 +356,7 @@ def test_the_order_by_rate_is_by_deaths_of_the_last_hours(page):
     for error, n, hours in (("shop.Many: x", 5, 12), ("shop.Busy: x", 2, 0), ("shop.Quiet: x", 1, 0)):
         for _ in range(n):
             create_letter(error=error, dead_lettered_at=now - timedelta(hours=hours))
-    rollup.fold()
+    rollup.roll_up()
     create_letter(error="shop.Quiet: x", dead_lettered_at=now)
     create_letter(error="shop.Quiet: x", dead_lettered_at=now)  # neither is folded yet
 

@@ -38,7 +38,7 @@ def some_letters():
     for status in (0, 3):
         create_letter(failure_reason=2, status=status, subjects=[("order", "a/b c")], **alike)
     create_letter(message_type="shop.Ship", failure_reason=3, generation="build-8", subjects=[("order", "2")])
-    rollup.fold()
+    rollup.roll_up()
 
 
 @pytest.mark.parametrize(
@@ -146,7 +146,7 @@ def many_values(n=60):
                 status=RecoveryStatus.PENDING if extra < 2 else RecoveryStatus.RECOVERED,
                 dead_lettered_at=NOON + timedelta(minutes=place, seconds=extra),
             )
-    rollup.fold()
+    rollup.roll_up()
 
 
 def pages(page, **parameters):
@@ -236,7 +236,7 @@ def test_the_queries_are_the_same_however_many_values(page, by):
     for count in (1, 12):
         for n in range(count):
             create_letter(message_type=f"t{n}", destination=f"d{n}", generation=f"g{n}", subjects=[("order", str(n))])
-        rollup.fold()
+        rollup.roll_up()
         with CaptureQueriesContext(connection) as queries:
             page.get("/groups/", {"by": by})
         numbers.append(len(queries))
@@ -251,8 +251,8 @@ def test_a_list_that_takes_too_long_says_so_and_the_rest_of_the_page_stays(page,
             cursor.execute("SELECT pg_sleep(30)")
 
     monkeypatch.setattr(sections, "conf", lambda: type("Quick", (), {"region_seconds": 0.05}))
-    monkeypatch.setattr("deadletters.groups.queries.listing.page", slow)
-    monkeypatch.setattr("deadletters.groups.queries.facets.tallies", slow)
+    monkeypatch.setattr("deadletters.groups.queries.listing.get_page", slow)
+    monkeypatch.setattr("deadletters.groups.queries.facets.get_facet_page", slow)
 
     response = page.get("/groups/", {"q": "x & y", **parameters}, headers=headers)
     content = response.content.decode()

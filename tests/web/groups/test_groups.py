@@ -32,7 +32,7 @@ def test_a_row_shows_exact_counts_trend_note_and_owner(page, operator):
     for hours in (0, 1, 1, 30):
         letter = create_letter(error="shop.Declined: no funds", dead_lettered_at=now - timedelta(hours=hours))
     create_letter(error="shop.Declined: no funds", status=3, dead_lettered_at=now)
-    rollup.fold()
+    rollup.roll_up()
     group = of(letter)
     create_letter(error="shop.Declined: no funds", dead_lettered_at=now)  # not folded yet
     services.change_group(group_id=group.pk, user=operator, changes={"owner": "olga", "ticket": "PAY-1"})
@@ -74,7 +74,7 @@ def test_the_order_is_by_what_was_chosen(page):
         create_letter(error="shop.Old: x", status=3, dead_lettered_at=now - timedelta(days=1))
     new = create_letter(error="shop.New: x", dead_lettered_at=now - timedelta(days=1, hours=2))
     create_letter(error="shop.New: x", dead_lettered_at=now - timedelta(days=1, hours=1))
-    rollup.fold()
+    rollup.roll_up()
     old, new = of(old).pk, of(new).pk
 
     assert found(page) == [old, new]
@@ -128,7 +128,7 @@ def test_one_group_shows_sample_counts_letters_subjects_builds_and_audit(page, o
     letter = create_letter(error=trace, subjects=[("order", "1"), ("customer", "7")], dead_lettered_at=now)
     create_letter(error=trace, subjects=[("customer", "7")], source_table="wh_outbox", status=2, dead_lettered_at=now)
     Generation.objects.create(service="shop", build="build-77", first_seen_at=now - timedelta(hours=2))
-    rollup.fold()
+    rollup.roll_up()
     group = of(letter)
     services.change_group(group_id=group.pk, user=operator, changes={"owner": "vera"}, reason="she knows")
 
@@ -151,7 +151,7 @@ def test_one_group_shows_sample_counts_letters_subjects_builds_and_audit(page, o
 def test_a_trend_counts_every_death_once(page, asked, bars):
     letter = create_letter(dead_lettered_at=timezone.now())
     create_letter(dead_lettered_at=timezone.now())
-    rollup.fold()
+    rollup.roll_up()
 
     chart = page.get(address("group", of(letter)), asked).context["numbers"].value.trend
     assert (len(chart.bars), chart.total) == (bars, 2)
@@ -159,7 +159,7 @@ def test_a_trend_counts_every_death_once(page, asked, bars):
 
 def test_a_group_that_was_quiet_for_days_shows_the_span_of_its_last_death(page):
     letter = create_letter(dead_lettered_at=timezone.now() - timedelta(days=3))
-    rollup.fold()
+    rollup.roll_up()
 
     assert page.get(address("group", of(letter))).context["span"].name == "7d"
 
@@ -187,7 +187,7 @@ def test_a_group_of_several_fingerprints_lists_their_letters_in_one_order(page):
         for n in range(60)
     ]
     create_letter(error="shop.Other: of another group", dead_lettered_at=now)
-    rollup.fold()
+    rollup.roll_up()
     one, two = of(letters[0]), of(letters[1])
     assert one != two
     GroupFingerprint.objects.filter(group=two).update(group=one)
@@ -246,7 +246,7 @@ def test_a_letter_shows_its_group_and_one_that_is_not_folded_says_nothing(page):
     assert unfolded.status_code == 200
     assert "died of the same" not in unfolded.content.decode()
     create_letter(error="shop.Declined: no")
-    rollup.fold()
+    rollup.roll_up()
 
     content = page.get(reverse("deadletters:letter", args=[first.pk])).content.decode()
     assert "1 other died of the same" in content

@@ -39,7 +39,7 @@ def letter(request):
             [request.param, cursor.fetchone()[0]],
         )
         moved = cursor.fetchone()[0]
-    rollup.fold()
+    rollup.roll_up()
     return DeadLetter.objects.get(pk=moved)
 
 

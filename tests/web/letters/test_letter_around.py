@@ -125,7 +125,7 @@ def test_the_newest_of_the_same_fault_and_of_the_same_subject_are_shown(page):
     about = [create_letter(subjects=[("order", "42")]) for _ in range(7)]
     letter = create_letter(error_fingerprint="a" * 16, error_fingerprint_version=2, subjects=[("order", "42")])
     create_letter(error_fingerprint="a" * 16, error_fingerprint_version=1)
-    rollup.fold()
+    rollup.roll_up()
 
     found = context(page, letter)["similar"].value
     assert [one.pk for one in found.of_fault] == [one.pk for one in reversed(same[3:])]
@@ -225,7 +225,7 @@ def test_what_is_done_without_script_leads_back_into_the_list(page, name):
 
 def test_a_group_of_many_fingerprints_is_walked_in_one_statement(page, django_assert_max_num_queries):
     letters = [create_letter(error=f"E: {n}") for n in range(3)]
-    rollup.fold()
+    rollup.roll_up()
     group = page.get(address(letters[0])).context["group"]
 
     with django_assert_max_num_queries(13):

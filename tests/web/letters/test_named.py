@@ -90,7 +90,7 @@ def test_a_run_of_a_fingerprint_is_named_after_its_fault(page, group):
 
 def test_a_letter_in_the_list_of_a_group_and_a_saved_view_name_it(page, operator, group):
     letter = create_letter(error=f"shop.{group.title}: gone")
-    view = saved_views.save(user=operator, name="mine", query=f"group={group.pk}", is_shared=False)
+    view = saved_views.create_view(user=operator, name="mine", query=f"group={group.pk}", is_shared=False)
 
     crumbs = page.get(reverse("deadletters:letter", args=[letter.pk]), {"in": f"group={group.pk}"})
     assert "of group “CardDeclined" in words_of(crumbs)

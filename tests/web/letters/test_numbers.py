@@ -96,7 +96,7 @@ def test_a_group_and_a_subject_recover_what_is_open_or_held(page):
     group = a_group(subjects=[("order", "42")])
     for status in EACH[1:]:
         create_letter(error=f"shop.{group.title}: gone", status=status, subjects=[("order", "42")])
-    rollup.fold()
+    rollup.roll_up()
 
     assert "Recover the group: 3…" in text_of(page.get(reverse("deadletters:group", args=[group.pk])))
     assert "Recover all about it: 3…" in text_of(page.get("/subject/?type=order&id=42"))

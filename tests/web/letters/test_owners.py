@@ -14,7 +14,7 @@ pytestmark = pytest.mark.django_db
 @pytest.fixture
 def group():
     create_letter()
-    rollup.fold()
+    rollup.roll_up()
     return FailureGroup.objects.get()
 
 

@@ -13,7 +13,7 @@ from deadletters.groups.queries import counts, recent
 from deadletters.letters.queries import listing
 from deadletters.letters.queries.rows import LIST_FIELDS
 from deadletters.models import FailureGroup
-from deadletters.reports import about, subjects
+from deadletters.reports import subject_detail, subjects
 from tests.support.factories import NOON
 
 pytestmark = pytest.mark.django_db
@@ -85,7 +85,7 @@ def grouped(many):
             " SELECT dead_letter_id, 1, 'customer', '7', dead_letter_subject_key('customer', '7')"
             "   FROM wh_dead_letters WHERE failure_reason < 5"
         )
-        rollup.fold()
+        rollup.roll_up()
         cursor.execute("ANALYZE wh_dead_letters, dead_letter_subjects, subject_counts, group_counts, group_hours")
         # These tables are small, and the plan is a near thing: what is asked is whether an index can.
         for way in ("seqscan", "bitmapscan", "sort"):
@@ -103,12 +103,15 @@ def test_the_letters_of_a_group_are_read_by_its_index(grouped):
 @pytest.mark.parametrize(
     ("read", "index"),
     [
-        (lambda: recent.of_group(FailureGroup.objects.values_list("pk", flat=True)[0]), "wh_dead_letters_by_group"),
-        (lambda: about.page("order", "x", None), "dead_letter_subjects_key"),
-        (lambda: subjects.page(SubjectFilter()), "subject_counts_top"),
-        (lambda: subjects.page(SubjectFilter(type="customer")), "subject_counts_top_of_type"),
-        (subjects.top_of_types, "subject_counts_top_of_type"),
-        (lambda: counts.of_subjects([listing.subject_key("customer", "7")]), "subject_counts_pkey"),
+        (
+            lambda: recent.get_recent_letters(FailureGroup.objects.values_list("pk", flat=True)[0]),
+            "wh_dead_letters_by_group",
+        ),
+        (lambda: subject_detail.get_letter_page("order", "x", None), "dead_letter_subjects_key"),
+        (lambda: subjects.get_page(SubjectFilter()), "subject_counts_top"),
+        (lambda: subjects.get_page(SubjectFilter(type="customer")), "subject_counts_top_of_type"),
+        (subjects.get_top_subjects_by_type, "subject_counts_top_of_type"),
+        (lambda: counts.count_by_subject([listing.subject_key("customer", "7")]), "subject_counts_pkey"),
     ],
     ids=["letters of a group", "letters about a subject", "subjects", "subjects of a type", "types", "counts"],
 )

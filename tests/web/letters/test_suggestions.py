@@ -44,7 +44,7 @@ def test_values_in_use_hold_what_is_typed_those_that_begin_with_it_first(page):
         create_letter(message_type=name, error=f"ValueError: {name}", destination="topic/eu", source_table="wh_outbox")
     create_letter(owner="vera", subjects=[("order", "1")])
     Generation.objects.create(service="shop", build="2026.1")
-    rollup.fold()
+    rollup.roll_up()
 
     types = suggested(page, "type:charge")
     assert types[0] == "type:Charge.Back"
@@ -57,7 +57,7 @@ def test_values_in_use_hold_what_is_typed_those_that_begin_with_it_first(page):
 
 def test_a_value_with_spaces_is_suggested_in_quotation_marks_and_goes_on_within_them(page):
     create_letter(message_type="order placed")
-    rollup.fold()
+    rollup.roll_up()
 
     assert suggested(page, "type:ord") == ["type:&quot;order placed&quot;"]
     assert suggested(page, 'type:"order p') == ["type:&quot;order placed&quot;"]
@@ -67,7 +67,7 @@ def test_nothing_that_holds_a_secret_or_cannot_be_typed_is_suggested(page):
     create_letter(message_type="https://user:hunter2@x.example/")
     create_letter(message_type="x\x01y", error="ValueError: other")
     create_letter(message_type="z" * 300, error="ValueError: third")
-    rollup.fold()
+    rollup.roll_up()
 
     assert suggested(page, "type:") == []
 

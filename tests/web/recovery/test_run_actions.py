@@ -79,7 +79,7 @@ def test_picked_letters_become_a_run_of_them(page):
 
 def test_a_run_of_a_group_is_known_on_its_page(page):
     create_letter(error="CardDeclined: no funds")
-    rollup.fold()
+    rollup.roll_up()
     group = FailureGroup.objects.get()
 
     run = prepared(page, matching(f"group={group.pk}"))

@@ -28,7 +28,7 @@ AGAIN, DIFFERENTLY = ItemState.FAILED_AGAIN, ItemState.FAILED_DIFFERENTLY
 
 def a_group():
     letter = create_letter(error="CardDeclined: no funds")
-    rollup.fold()
+    rollup.roll_up()
     return letter, FailureGroup.objects.get()
 
 
@@ -197,7 +197,7 @@ def test_a_fault_that_happens_now_is_linked_by_its_title(page):
     letter = create_letter(error="CardDeclined: no", error_fingerprint="a" * 16, dead_lettered_at=timezone.now())
     run = create_run([letter])
     assert f'<bdi class="chip">{"a" * 16}</bdi>' in text_of(page.get(address("run", run)))
-    rollup.fold()
+    rollup.roll_up()
 
     link = f'<a class="chip" href="{reverse("deadletters:group", args=[FailureGroup.objects.get().pk])}">CardDeclined'
     assert link in text_of(page.get(address("run", run)))

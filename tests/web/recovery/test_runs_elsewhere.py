@@ -27,7 +27,7 @@ def test_a_letter_says_in_which_runs_it_was_and_with_what_verdict(page):
 
 def test_a_group_shows_its_runs_and_what_worked_last_time(page):
     letter = create_letter(error="CardDeclined: no funds")
-    rollup.fold()
+    rollup.roll_up()
     group = FailureGroup.objects.get()
     worked = create_run(
         [letter], states=[ItemState.RECOVERED], group_id=group.pk, state=RunState.FINISHED, reason="bank up"
@@ -75,7 +75,7 @@ def test_the_admin_leads_to_the_page_of_a_run(signed_in, viewer):
 def test_what_worked_counts_the_letters_of_the_group_in_runs_that_were_not_of_it(page):
     mine = [create_letter(error="CardDeclined: no funds") for _ in range(3)]
     other = create_letter(error="shop.Torn: gone")
-    rollup.fold()
+    rollup.roll_up()
     group = FailureGroup.objects.get(title="CardDeclined")
     ids = [str(letter.pk) for letter in (*mine, other)]
 
@@ -98,7 +98,7 @@ def test_a_run_of_one_group_is_known_by_it_and_any_other_by_the_faults_of_its_le
         create_letter(error="CardDeclined: no funds"),
         create_letter(),
     ]
-    rollup.fold()
+    rollup.roll_up()
     group = FailureGroup.objects.get(title="CardDeclined")
     fingerprints = [letters[0].error_fingerprint, letters[2].error_fingerprint]
 
@@ -110,7 +110,7 @@ def test_a_run_of_one_group_is_known_by_it_and_any_other_by_the_faults_of_its_le
 
 def test_runs_over_picked_letters_cost_a_group_no_statement_each(page, django_assert_max_num_queries):
     letters = [create_letter(error="CardDeclined: no funds") for _ in range(5)]
-    rollup.fold()
+    rollup.roll_up()
     for letter in letters:
         page.post(reverse("deadletters:prepare_run"), {"scope": "picked", "letter": [str(letter.pk)]})
 

@@ -264,7 +264,10 @@ def test_a_letter_that_dies_while_the_export_runs_is_not_in_it(operator, monkeyp
     monkeypatch.setattr(reads, "PAGE", 1)
     old = [create_letter() for _ in range(3)]
     export = export_letters.export_letters(
-        filters=export_letters.LetterFilter(), form=export_letters.Form.JSON_LINES, user=operator, now=timezone.now()
+        filters=export_letters.LetterFilter(),
+        form=export_letters.ExportFormat.JSON_LINES,
+        user=operator,
+        now=timezone.now(),
     )
 
     create_letter(dead_lettered_at=timezone.now() + timedelta(seconds=1))
@@ -278,7 +281,10 @@ def test_a_letter_that_dies_while_the_export_runs_is_not_in_it(operator, monkeyp
 def test_reading_a_list_costs_the_same_statements_for_many_letters_and_no_heavy_column(operator):
     def statements():
         export = export_letters.export_letters(
-            filters=export_letters.LetterFilter(), form=export_letters.Form.CSV, user=operator, now=timezone.now()
+            filters=export_letters.LetterFilter(),
+            form=export_letters.ExportFormat.CSV,
+            user=operator,
+            now=timezone.now(),
         )
         with CaptureQueriesContext(
             connection,

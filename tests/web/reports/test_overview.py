@@ -58,7 +58,7 @@ def a_bit_of_everything(now):
 
 def test_every_number_leads_to_a_list_of_as_many_letters(page, at_noon):
     a_bit_of_everything(at_noon)
-    rollup.fold()
+    rollup.roll_up()
     create_letter(dead_lettered_at=at_noon, failure_reason=8)  # not folded yet
 
     found = figures(page.get(OVERVIEW))
@@ -113,14 +113,14 @@ def test_more_reasons_than_are_shown_are_in_the_sum_and_said(page, monkeypatch):
 def test_nothing_open_is_green_and_says_since_when(page):
     assert "Nothing has died yet." in page.get(OVERVIEW).content.decode()
     letter = create_letter()
-    rollup.fold()
+    rollup.roll_up()
     assert "Nothing is open." not in page.get(OVERVIEW).content.decode()
 
     closed = timezone.now()
     DeadLetter.objects.filter(pk=letter.pk).update(recovery_status=2)
     create_letter(status=RecoveryStatus.HELD)
-    rollup.fold()
-    rollup.fold()
+    rollup.roll_up()
+    rollup.roll_up()
     response = page.get(OVERVIEW)
     sources = response.context["parts"]["sources"]["value"]
     assert sources.is_quiet
@@ -131,14 +131,14 @@ def test_nothing_open_is_green_and_says_since_when(page):
 def test_what_opens_and_closes_between_two_folds_moves_since_when_nothing_is_open(page):
     letter = create_letter()
     DeadLetter.objects.update(recovery_status=2)
-    rollup.fold()
-    queries_since = queries.sources().quiet_since
+    rollup.roll_up()
+    queries_since = queries.get_source_summary().quiet_since
 
     DeadLetter.objects.filter(pk=letter.pk).update(recovery_status=0)
     DeadLetter.objects.filter(pk=letter.pk).update(recovery_status=2)
-    assert queries.sources().quiet_since > queries_since, "not folded yet"
-    rollup.fold()
-    assert queries.sources().quiet_since > queries_since
+    assert queries.get_source_summary().quiet_since > queries_since, "not folded yet"
+    rollup.roll_up()
+    assert queries.get_source_summary().quiet_since > queries_since
 
 
 def test_the_top_groups_are_those_with_most_open_letters_with_their_trend(page):
@@ -147,7 +147,7 @@ def test_the_top_groups_are_those_with_most_open_letters_with_their_trend(page):
         for n in range(count):
             status = RecoveryStatus.HELD if name == "Held" else RecoveryStatus.PENDING
             create_letter(error=f"shop.{name}: gone", status=status, dead_lettered_at=now - timedelta(hours=n))
-    rollup.fold()
+    rollup.roll_up()
     create_letter(error="shop.Often: gone", dead_lettered_at=now)  # not folded yet
 
     lines = value_of(page, "groups")
@@ -214,7 +214,7 @@ def test_the_chart_shows_all_deaths_with_the_builds_and_the_numbers(page):
     Generation.objects.create(service="shop", build="build-77", first_seen_at=now - timedelta(hours=2))
     for hours in (0, 3, 30):
         create_letter(error=f"shop.E{hours}: x", dead_lettered_at=now - timedelta(hours=hours))
-    rollup.fold()
+    rollup.roll_up()
     create_letter(dead_lettered_at=now, generation="build-2")  # not folded yet
 
     content = region_of(page, "deaths").content.decode()
@@ -231,7 +231,7 @@ def test_subjects_are_those_of_most_open_letters(page):
     for subject, count in (("order", 3), ("customer", 1)):
         for _ in range(count):
             create_letter(subjects=[(subject, "7")])
-    rollup.fold()
+    rollup.roll_up()
 
     assert [(row.type, row.open) for row in value_of(page, "subjects")] == [("order", 3), ("customer", 1)]
 
@@ -257,7 +257,7 @@ def test_a_slow_region_says_so_and_the_others_are_whole(page, operator, settings
     monkeypatch.setitem(connection.settings_dict, "ATOMIC_REQUESTS", atomic)
     visited(operator)
     create_letter(error="shop.Gone: x", dead_lettered_at=timezone.now())
-    rollup.fold()
+    rollup.roll_up()
     monkeypatch.setitem(overview.FIRST, name, overview.Part(name=name, title="Slow", read=asleep))
 
     response = page.get(OVERVIEW)
@@ -282,7 +282,7 @@ def many_of_everything(operator):
             error=f"shop.E{chr(97 + n)}: x", subjects=[("order", str(n))], failure_reason=200 + n,
             dead_lettered_at=timezone.now(), source_table=("wh_inbox", "wh_outbox", "their_queue")[n % 3], deaths=2,
         )  # fmt: skip
-        rollup.fold()
+        rollup.roll_up()
         group = FailureGroup.objects.get(
             fingerprints__fingerprint=DeadLetter.objects.get(pk=letter.pk).error_fingerprint
         )
@@ -315,7 +315,7 @@ def test_what_is_hostile_is_text_and_masked(page):
     create_user("mallory")
     create_run([create_letter()], state=RunState.RUNNING, scope_words=nasty, actor=nasty)
     Generation.objects.create(service=nasty, build=nasty)
-    rollup.fold()
+    rollup.roll_up()
 
     content = page.get(OVERVIEW).content.decode() + "".join(
         region_of(page, name).content.decode() for name in overview.LATER

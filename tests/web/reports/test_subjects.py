@@ -14,7 +14,7 @@ from django.utils import timezone
 from deadletters.core import sections
 from deadletters.groups import rollup
 from deadletters.letters import services
-from deadletters.reports import about as queries
+from deadletters.reports import subject_detail as queries
 from queues.models import Stream
 from tests.support.factories import NOON, create_letter
 from tests.support.rows import insert_row
@@ -62,7 +62,7 @@ def test_any_name_leads_to_its_page_with_its_letters(page, name):
 def test_its_counts_are_exact_before_and_after_the_fold(page):
     for status in (0, 0, 2, 3):
         create_letter(subjects=[("order", "1")], status=status)
-    rollup.fold()
+    rollup.roll_up()
     create_letter(subjects=[("order", "1")], status=4)
 
     response = page.get("/subject/", {"type": "order", "id": "1"})
@@ -155,7 +155,7 @@ def test_recovering_all_of_it_is_a_run_over_exactly_it(page):
     for status in (0, 0, 2, 3):
         create_letter(subjects=[("order", "a:b/ ?&é%")], status=status)
     create_letter(subjects=[("order", "a:b/ ?&é%2")])
-    rollup.fold()
+    rollup.roll_up()
 
     response = page.get("/subject/", {"type": "order", "id": "a:b/ ?&é%"})
     assert "Recover all about it: 3…" in response.content.decode()
@@ -168,7 +168,7 @@ def test_holding_all_of_it_asks_about_exactly_its_open_letters_first(page):
     for status in (0, 0, 3):
         create_letter(subjects=[("order", "1")], status=status)
     create_letter(subjects=[("order", "2")])
-    rollup.fold()
+    rollup.roll_up()
 
     response = about(page)
     assert "Hold all about it: 2 open…" in response.content.decode()
@@ -201,7 +201,7 @@ def test_a_region_of_it_that_takes_too_long_says_so_and_the_others_stay(page, mo
 
     create_letter(subjects=[("order", "1")])
     monkeypatch.setattr(sections, "conf", lambda: type("Quick", (), {"region_seconds": 0.2}))
-    monkeypatch.setattr(f"deadletters.reports.about.{read}", slow)
+    monkeypatch.setattr(f"deadletters.reports.subject_detail.{read}", slow)
 
     content = about(page).content.decode()
     assert "Took too long." in content
@@ -214,7 +214,7 @@ def test_the_first_page_shows_each_type_with_what_most_open_letters_are_about(pa
         for _ in range(number + 1):
             create_letter(subjects=[("order", str(number)), ("customer", "7")])
     create_letter(subjects=[("gone", "1")], status=3)
-    rollup.fold()
+    rollup.roll_up()
     create_letter(subjects=[("order", "6")])  # not folded yet
 
     types = page.get("/subjects/").context["types"]
@@ -227,7 +227,7 @@ def test_a_search_finds_beginnings_of_ids_and_a_whole_id_without_open_letters(pa
         create_letter(subjects=[("order", identity)])
     create_letter(subjects=[("order", "A-2")], status=3)
     create_letter(subjects=[("line", "A-1")])
-    rollup.fold()
+    rollup.roll_up()
 
     def found(**parameters):
         return {(row.type, row.id) for row in page.get("/subjects/", parameters).context["page"].rows}
@@ -246,7 +246,7 @@ def test_a_whole_id_comes_first_and_once_on_whatever_page(page):
             create_letter(subjects=[("order", f"7{number}")])
     create_letter(subjects=[("order", "7")])
     create_letter(subjects=[("line", "7")])
-    rollup.fold()
+    rollup.roll_up()
 
     first = page.get("/subjects/", {"q": "7", "size": "25"}).context["page"]
     rest = page.get("/subjects/", {"q": "7", "size": "25", "after": str(first.next)}).context["page"]
@@ -258,7 +258,7 @@ def test_a_whole_id_comes_first_and_once_on_whatever_page(page):
 def test_a_page_of_subjects_loses_and_repeats_nothing(page):
     for number in range(60):
         create_letter(subjects=[("order", str(number))])
-    rollup.fold()
+    rollup.roll_up()
 
     first = page.get("/subjects/", {"type": "order"}).context["page"]
     rest = page.get("/subjects/", {"type": "order", "after": str(first.next)}).context["page"]
@@ -294,7 +294,7 @@ def test_pages_cost_the_same_queries_however_many_rows(page):
     for number in (1, 30):
         for n in range(number):
             create_letter(subjects=[("order", "1"), (f"kind{n}", "x")], dead_lettered_at=timezone.now())
-        rollup.fold()
+        rollup.roll_up()
         with CaptureQueriesContext(connection) as queries:
             page.get("/subject/", {"type": "order", "id": "1"})
             page.get("/subjects/")

@@ -26,7 +26,7 @@ def test_marks_are_on_what_appeared_or_came_back_since_the_last_visit(page, oper
     since = visited(operator)
     for name in ("Old", "Fresh", "Back"):
         create_letter(error=f"shop.{name}: gone", dead_lettered_at=timezone.now())
-    rollup.fold()
+    rollup.roll_up()
     FailureGroup.objects.exclude(title="Fresh").update(first_seen_at=since - timedelta(days=1))
     FailureGroup.objects.filter(title="Back").update(state="regressed", state_at=timezone.now())
 
@@ -61,7 +61,7 @@ def test_a_poll_is_no_visit(page, operator):
 
 def test_at_the_first_visit_nothing_is_new(page, operator):
     create_letter()
-    rollup.fold()
+    rollup.roll_up()
 
     response = page.get(OVERVIEW)
     assert response.context["asked"].since is None

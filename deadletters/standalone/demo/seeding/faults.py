@@ -5,7 +5,7 @@ from dataclasses import dataclass, replace
 from itertools import count, islice
 from random import Random
 
-from deadletters.parsing.fingerprints import fingerprint
+from deadletters.parsing.fingerprints import compute_fingerprint
 from deadletters.standalone.demo.seeding.edge_cases import ODD_FAULTS
 from deadletters.standalone.demo.seeding.texts import NUMBER, Fault, traceback_of
 from queues.core.outcomes import Cause, FailureReason
@@ -174,7 +174,7 @@ def _seeded(number: int, fault: Fault, is_passing: bool, random: Random) -> Seed
         begins = random.choice((random.uniform(0.002, 0.04), random.uniform(0.04, 0.98)))
         ends = 0.0 if random.random() < 0.3 else begins * random.uniform(0.3, 0.97)
     text = None if fault.error is None else fault.error.replace(NUMBER, "100001")
-    known = fingerprint(text, cause=fault.cause, reason=int(fault.reason))
+    known = compute_fingerprint(text, cause=fault.cause, reason=int(fault.reason))
     return SeededFault(
         number=number,
         fault=fault,

@@ -114,7 +114,7 @@ def _execute(name: str, values: Mapping[str, Any]) -> None:
 def fold() -> int:
     """Fold all that waits and name every new group; return how many changes there were."""
     folded = 0
-    while eaten := rollup.fold():
+    while eaten := rollup.roll_up():
         folded += eaten
     while rollup.name_new_groups():
         pass

@@ -18,7 +18,7 @@ HOURS = 24
 HOUR = timedelta(hours=1)
 LOOKED_AT = 100
 """How many of a fingerprint's oldest letters are asked whether they are open."""
-SAMPLED = 20
+STREAM_SAMPLE_SIZE = 20
 """How many of a group's newest letters are asked for their streams; each is read for itself."""
 AGAIN_CAP = 1_000
 """Up to which number the letters that died again are counted."""
@@ -26,7 +26,7 @@ MAX_FINGERPRINTS = 50
 
 
 @dataclass(frozen=True, kw_only=True)
-class Oldest:
+class OldestOpen:
     """When a group's oldest open letter died; not `is_exact`: no earlier than that, the letters before are not open."""
 
     at: datetime
@@ -34,7 +34,7 @@ class Oldest:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Running:
+class ActiveRun:
     """A recovery run of the group that is under way, with its letters by state."""
 
     run_id: UUID
@@ -43,7 +43,7 @@ class Running:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Row:
+class GroupRow:
     """One row of the list.
 
     `hours`: deaths by build in each of the last 24 hours, the present one last. `again`: open letters that died
@@ -56,12 +56,12 @@ class Row:
     by_status: Mapping[int, int]
     hours: Sequence[Mapping[str, int]]
     is_unread: bool
-    oldest: Oldest | None = None
+    oldest: OldestOpen | None = None
     again: int = 0
     again_hours: Sequence[int] = ()
     goes_to: str = ""
     streams: int = 0
-    running: Running | None = None
+    running: ActiveRun | None = None
 
     @property
     def open(self) -> int:
@@ -130,14 +130,14 @@ SELECT g.group_id, coalesce(s.perspective_name, s.destination, ''), o.open_at, o
 """What is looked up row by row: bounded for each, by an index for each."""
 
 
-def rows(groups: Sequence[FailureGroup], *, now: datetime, seen: datetime | None) -> Sequence[Row]:
+def build_rows(groups: Sequence[FailureGroup], *, now: datetime, seen: datetime | None) -> Sequence[GroupRow]:
     """Return the rows of these groups; `seen`: when the person looked before, None = nothing is new to them."""
     this_hour = now.replace(minute=0, second=0, microsecond=0)
     since = this_hour - (HOURS - 1) * HOUR
     ids = [group.group_id for group in groups]
     numbers, facts = counts.of_groups(ids, since), _facts(ids, since)
     return [
-        Row(
+        GroupRow(
             group=group,
             note=getattr(group, "newest_note", None) or "",
             by_status=numbers.letters[group.group_id],
@@ -154,7 +154,12 @@ def _each_hour(deaths: Mapping[int, Mapping[str, int]]) -> Sequence[Mapping[str,
 
 
 def _facts(group_ids: Sequence[UUID], since: datetime) -> Mapping[UUID, Mapping[str, Any]]:
-    limits = {"fingerprints": MAX_FINGERPRINTS, "looked_at": LOOKED_AT, "again": AGAIN_CAP + 1, "sampled": SAMPLED}
+    limits = {
+        "fingerprints": MAX_FINGERPRINTS,
+        "looked_at": LOOKED_AT,
+        "again": AGAIN_CAP + 1,
+        "sampled": STREAM_SAMPLE_SIZE,
+    }
     with connection.cursor() as cursor:
         cursor.execute(_FACTS, {"groups": list(group_ids), "since": since, "n_hours": HOURS, **limits})
         return {group_id: _fact(*fields) for group_id, *fields in cursor.fetchall()}
@@ -174,10 +179,10 @@ def _fact(
     return {
         "goes_to": goes_to,
         "streams": streams,
-        "oldest": None if known_at is None else Oldest(at=known_at, is_exact=known_at == open_at),
+        "oldest": None if known_at is None else OldestOpen(at=known_at, is_exact=known_at == open_at),
         "again": min(again, AGAIN_CAP + 1),
         "again_hours": _by_hour(json.loads(again_hours or "[]")),
-        "running": None if run_id is None else Running(run_id=run_id, state=state, totals=json.loads(totals or "{}")),
+        "running": None if run_id is None else ActiveRun(run_id=run_id, state=state, totals=json.loads(totals or "{}")),
     }
 
 

@@ -64,7 +64,7 @@ class SubjectStream:
         return self.behind > MAX_BEHIND
 
 
-def count(kind: str, identity: str) -> Mapping[int, int]:
+def count_by_status(kind: str, identity: str) -> Mapping[int, int]:
     """Return how many letters are about a subject, exactly, by recovery status; what is 0 is missing."""
     found = _rows(
         "SELECT recovery_status, sum(n)::bigint"
@@ -104,7 +104,7 @@ _WALKED = f"""SELECT {_COLUMNS}
 """The newest letters of all, one after the other, as far as they are about a subject: for one that many are about."""
 
 
-def page(kind: str, identity: str, after: Cursor | None, *, known: int = 0) -> OfSubject:
+def get_letter_page(kind: str, identity: str, after: Cursor | None, *, known: int = 0) -> OfSubject:
     """Return the letters about a subject that died before a place in their list.
 
     known: how many letters are about it, as far as that is known; where they are many they are not all put in order.
@@ -122,7 +122,7 @@ def _read(letters: str, wanted: Mapping[str, Any]) -> Sequence[Any]:
     return list(DeadLetter.objects.raw(_SHAPE.format(letters=letters), wanted))
 
 
-def streams(rows: Sequence[Row]) -> Sequence[SubjectStream]:
+def get_streams(rows: Sequence[Row]) -> Sequence[SubjectStream]:
     """Return the streams of letters, those of most letters first, with what waits in them."""
     counted = Counter((_queue_of(row.letter), row.letter.stream_id) for row in rows if row.letter.stream_id)
     most = counted.most_common(MAX_STREAMS)
@@ -189,7 +189,7 @@ UNION ALL
 """
 
 
-def timeline(rows: Sequence[Row]) -> Timeline:
+def get_timeline(rows: Sequence[Row]) -> Timeline:
     """Return deaths, recoveries, notes and decisions of letters, the newest first, each with its letter."""
     types = {row.letter.pk: row.letter.message_type for row in rows}
     found = _rows(_TIMELINE, {"letters": list(types), "limit": EVENTS + 1})

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from deadletters.parsing.normalize import MAX_TEMPLATE, MAX_TEXT, template_of
+from deadletters.parsing.normalize import MAX_MESSAGE_LENGTH, MAX_PATTERN_LENGTH, normalize_message
 
 Dice = random.Random
 
@@ -88,7 +88,7 @@ DATA: dict[str, Callable[[Dice], str]] = {
 def test_two_hundred_messages_that_differ_in_data_have_one_template(kind: str) -> None:
     dice = Dice(kind)
 
-    found = {template_of(f"cannot charge {DATA[kind](dice)} for the order").identity for _ in range(200)}
+    found = {normalize_message(f"cannot charge {DATA[kind](dice)} for the order").identity for _ in range(200)}
 
     assert len(found) == 1
     (template,) = found
@@ -100,7 +100,7 @@ def test_two_hundred_messages_that_differ_in_data_have_one_template(kind: str) -
 def test_data_at_the_end_of_a_message_is_data(kind: str) -> None:
     dice = Dice(kind)
 
-    found = {template_of(f"no such order: {DATA[kind](dice)}").identity for _ in range(200)}
+    found = {normalize_message(f"no such order: {DATA[kind](dice)}").identity for _ in range(200)}
 
     assert len(found) == 1
 
@@ -120,7 +120,7 @@ def test_data_at_the_end_of_a_message_is_data(kind: str) -> None:
     ],
 )
 def test_other_words_are_another_template(one: str, other: str) -> None:
-    assert template_of(one).identity != template_of(other).identity
+    assert normalize_message(one).identity != normalize_message(other).identity
 
 
 @pytest.mark.parametrize(
@@ -139,11 +139,11 @@ def test_other_words_are_another_template(one: str, other: str) -> None:
     ],
 )
 def test_a_template_shows_what_kind_of_data_stood_where(message: str, shown: str) -> None:
-    assert template_of(message).shown == shown
+    assert normalize_message(message).shown == shown
 
 
 def test_a_secret_is_not_shown() -> None:
-    assert "hunter" not in template_of("login with password=hunter failed").shown
+    assert "hunter" not in normalize_message("login with password=hunter failed").shown
 
 
 @pytest.mark.parametrize(
@@ -155,23 +155,23 @@ def test_a_secret_is_not_shown() -> None:
     ],
 )
 def test_what_says_that_a_message_was_cut_is_no_part_of_it(cut: str, whole: str) -> None:
-    assert template_of(cut) == template_of(whole)
+    assert normalize_message(cut) == normalize_message(whole)
 
 
-@given(st.integers(MAX_TEXT, 10**7), st.integers(MAX_TEXT, 10**7))
+@given(st.integers(MAX_MESSAGE_LENGTH, 10**7), st.integers(MAX_MESSAGE_LENGTH, 10**7))
 def test_how_much_of_a_value_was_cut_away_is_data(one: int, other: int) -> None:
     def recorded(length: int) -> str:
         return f"bad order {{'note': '{'x' * 50}… (cut, {length:,} characters)"
 
-    assert template_of(recorded(one)) == template_of(recorded(other))
+    assert normalize_message(recorded(one)) == normalize_message(recorded(other))
 
 
 def test_a_huge_quoted_value_is_data_although_its_end_is_not_read() -> None:
-    whole = template_of("bad number 'x'")
+    whole = normalize_message("bad number 'x'")
 
-    assert template_of(f"bad number '{'x' * 2 * MAX_TEXT}'") == whole
-    assert template_of(f"bad number '{'x' * 2 * MAX_TEXT}") == whole
-    assert template_of(f'bad number \'{{"a": "{"x" * 2 * MAX_TEXT}').identity == whole.identity
+    assert normalize_message(f"bad number '{'x' * 2 * MAX_MESSAGE_LENGTH}'") == whole
+    assert normalize_message(f"bad number '{'x' * 2 * MAX_MESSAGE_LENGTH}") == whole
+    assert normalize_message(f'bad number \'{{"a": "{"x" * 2 * MAX_MESSAGE_LENGTH}').identity == whole.identity
 
 
 def _pieces() -> Iterator[str]:
@@ -197,8 +197,8 @@ def _pieces() -> Iterator[str]:
 @given(st.lists(st.sampled_from(list(_pieces())), max_size=60).map("".join) | st.text(max_size=200))
 @example("<" * 5 + "0x1" * 5)
 def test_any_message_has_a_bounded_template(message: str) -> None:
-    template = template_of(message)
+    template = normalize_message(message)
 
-    assert len(template.shown) <= MAX_TEMPLATE
-    assert len(template.identity) <= MAX_TEMPLATE
+    assert len(template.shown) <= MAX_PATTERN_LENGTH
+    assert len(template.identity) <= MAX_PATTERN_LENGTH
     assert "\n" not in template.shown + template.identity

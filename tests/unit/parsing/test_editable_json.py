@@ -9,13 +9,13 @@ from hypothesis import strategies as st
 from deadletters.core.exceptions import BadChange
 from deadletters.parsing.editable_json import (
     MAX_COMPARED_LINES,
-    compact,
-    difference,
-    laid_out,
-    masked,
-    masked_again,
-    merged,
+    diff_lines,
+    dump_compact,
+    dump_indented,
+    mask_new_secrets,
+    mask_secrets,
     parse,
+    restore_secrets,
 )
 from queues.core.redaction import MASK
 
@@ -30,12 +30,12 @@ JSON = st.recursive(
 
 
 def draft(text):
-    shown, secrets = masked(parse(text))
-    return laid_out(shown), secrets
+    shown, secrets = mask_secrets(parse(text))
+    return dump_indented(shown), secrets
 
 
 def saved(text, secrets):
-    return compact(merged(parse(text), secrets))
+    return dump_compact(restore_secrets(parse(text), secrets))
 
 
 @given(JSON)
@@ -132,7 +132,7 @@ def test_what_is_no_json_is_refused_with_its_place(text, problem):
 def test_what_is_typed_is_masked_in_a_preview():
     typed = parse(f'{{"password":"brand new","token":"{MASK}#1","note":"Bearer abcdefgh12345"}}')
 
-    shown = laid_out(masked_again(typed))
+    shown = dump_indented(mask_new_secrets(typed))
     assert "brand new" not in shown
     assert "abcdefgh12345" not in shown
     assert f'"{MASK}#1"' in shown
@@ -140,16 +140,16 @@ def test_what_is_typed_is_masked_in_a_preview():
 
 
 def test_a_difference_is_told_line_by_line():
-    lines = difference(laid_out(parse('{"a":1,"b":2}')), laid_out(parse('{"a":1,"b":3}')))
+    lines = diff_lines(dump_indented(parse('{"a":1,"b":2}')), dump_indented(parse('{"a":1,"b":3}')))
 
     assert [(line.kind, line.text.strip()) for line in lines if line.kind in ("added", "removed")] == [
         ("removed", '"b": 2'),
         ("added", '"b": 3'),
     ]
-    assert difference("same", "same") == []
+    assert diff_lines("same", "same") == []
 
 
 def test_what_is_too_long_is_not_compared_and_says_so():
-    (line,) = difference("x\n" * (MAX_COMPARED_LINES + 1), "y")
+    (line,) = diff_lines("x\n" * (MAX_COMPARED_LINES + 1), "y")
 
     assert "not compared" in line.text

@@ -11,7 +11,7 @@ ANSWERS = ("recovered", "failed_again", "failed_differently", "no_answer")
 
 
 @dataclass(frozen=True, kw_only=True)
-class Try:
+class PastRecovery:
     """One recovery: its verb (a key of NAMES), its letters by how they ended, who began it and when."""
 
     verb: str
@@ -29,7 +29,7 @@ class Try:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Result:
+class RecoverySummary:
     """What one verb came to: how often it was tried, how many answered letters were handled, by whom last."""
 
     verb: str
@@ -54,9 +54,9 @@ class Result:
         return self.recovered * 100 // self.answered
 
 
-def results(tries: Iterable[Try]) -> Sequence[Result]:
+def summarize_recoveries(tries: Iterable[PastRecovery]) -> Sequence[RecoverySummary]:
     """Put tries together by verb, the one that handled the largest share first; a try without an answer is left out."""
-    by_verb: dict[str, list[Try]] = {}
+    by_verb: dict[str, list[PastRecovery]] = {}
     for each in tries:
         if each.answered:
             by_verb.setdefault(each.verb, []).append(each)
@@ -64,9 +64,9 @@ def results(tries: Iterable[Try]) -> Sequence[Result]:
     return sorted(found, key=lambda each: (-each.recovered / each.answered, -each.recovered, each.verb))
 
 
-def _result(verb: str, done: Sequence[Try]) -> Result:
+def _result(verb: str, done: Sequence[PastRecovery]) -> RecoverySummary:
     last = max(done, key=lambda each: each.at)
-    return Result(
+    return RecoverySummary(
         verb=verb,
         times=len(done),
         answered=sum(each.answered for each in done),

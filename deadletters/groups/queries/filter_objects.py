@@ -8,10 +8,10 @@ from deadletters.filters.base import ListFilter, uuid_of
 from deadletters.groups.queries import lookup
 from deadletters.models import DeadLetter, FailureGroup, RecoveryRun
 
-Named = FailureGroup | RecoveryRun | DeadLetter
+FilterObject = FailureGroup | RecoveryRun | DeadLetter
 
 
-def of(filters: ListFilter) -> Mapping[str, Named]:
+def get_filter_objects(filters: ListFilter) -> Mapping[str, FilterObject]:
     """Return what the filter names by an id, by name of the filter, one statement for each; unknown ids are missing."""
     wanted = {name: value for name, value in filters.parts() if name in _FIND}
     found = {name: _FIND[name](value) for name, value in wanted.items()}
@@ -26,9 +26,9 @@ def _by_id(get: Callable[[UUID], Any]) -> Callable[[str], Any]:
     return find
 
 
-_FIND: Mapping[str, Callable[[str], Named | None]] = {
-    "group": _by_id(lambda group_id: lookup.named([group_id]).get(group_id)),
-    "fingerprint": lookup.with_fingerprint,
+_FIND: Mapping[str, Callable[[str], FilterObject | None]] = {
+    "group": _by_id(lambda group_id: lookup.get_groups_by_id([group_id]).get(group_id)),
+    "fingerprint": lookup.get_by_fingerprint,
     "run": _by_id(lambda run_id: RecoveryRun.objects.defer("scope").filter(pk=run_id).first()),
     "letter": _by_id(lambda letter_id: DeadLetter.objects.only("message_type").filter(pk=letter_id).first()),
 }
