@@ -1,4 +1,4 @@
-"""The queues app."""
+"""App configuration."""
 
 from django.apps import AppConfig
 from django.db.models.signals import post_migrate
@@ -11,18 +11,9 @@ class QueuesConfig(AppConfig):
     default_auto_field = "django.db.models.BigAutoField"
 
     def ready(self) -> None:
-        from queues import (
-            bootstrap,
-            checks,  # noqa: F401 - registers the checks
-            hooks,
-            perspectives,
-        )
+        from queues import bootstrap, checks  # noqa: F401 - importing checks registers them
         from queues.conf import conf
-        from queues.store import partitions
 
-        conf()
+        conf()  # Invalid settings fail at start-up rather than at the first message.
         autodiscover_modules("handlers")
-        post_migrate.connect(partitions.create_after_migrate, sender=self)
-        post_migrate.connect(bootstrap.create_periodic_tasks, sender=self)
-        post_migrate.connect(perspectives.subscribe_after_migrate, sender=self)
-        post_migrate.connect(hooks.subscribe_after_migrate, sender=self)
+        post_migrate.connect(bootstrap.after_migrate, sender=self)

@@ -5,15 +5,30 @@ from collections.abc import Sequence
 from datetime import timedelta
 from typing import Any
 
-from django.apps import apps
+from django.apps import apps as global_apps
+from django.apps.registry import Apps
 from django.utils import timezone
 
+from queues import hooks, perspectives
 from queues.conf import conf
 from queues.core.sources import INBOX
+from queues.store import partitions
 from queues.wakeups import CELERY_QUEUES, DRAIN_TASK
 
 
-def create_periodic_tasks(**_: Any) -> None:
+def after_migrate(*, apps: Apps = global_apps, **_: Any) -> None:
+    """Handle `post_migrate`, which is also sent after migrating backwards, when the tables may not exist."""
+    try:
+        apps.get_model("queues", "DeliveryLogEntry")
+    except LookupError:
+        return
+    partitions.create_upcoming(conf().delivery_log_months_ahead)
+    create_periodic_tasks()
+    perspectives.subscribe()
+    hooks.subscribe()
+
+
+def create_periodic_tasks() -> None:
     """Make the rows that are missing: one tick for each source, one for folding counters, one for keeping house."""
     for source, queue in CELERY_QUEUES.items():
         create_periodic_task(
@@ -30,7 +45,7 @@ def create_periodic_tasks(**_: Any) -> None:
 
 def create_periodic_task(name: str, task: str, *, seconds: float, queue: str, args: Sequence[str] = ()) -> None:
     """Make a beat row unless there is one of this name, or no django_celery_beat; rounded to whole seconds."""
-    if not apps.is_installed("django_celery_beat"):
+    if not global_apps.is_installed("django_celery_beat"):
         return
     from django_celery_beat.models import IntervalSchedule, PeriodicTask
 

@@ -1,10 +1,6 @@
 """Reactions to deaths: who is told of them, and what they are told."""
 
-from typing import Any
 from uuid import UUID
-
-from django.apps import apps as installed
-from django.apps.registry import Apps
 
 from queues import wakeups
 from queues.conf import conf, dead_letter_store
@@ -39,9 +35,3 @@ def wake() -> None:
 def subscribe() -> None:
     """Write the subscriptions of the registered reactions that are missing; none is removed."""
     hooks.subscribe(registry.hooked_types())
-
-
-def subscribe_after_migrate(*, apps: Apps = installed, **_: Any) -> None:
-    """Subscribe when the table is there: a migration may have taken it down."""
-    if "deadlettersubscription" in apps.all_models["queues"]:
-        subscribe()

@@ -14,7 +14,7 @@ from deadletters.core import wakeups
 from deadletters.models import DeadLetter, RecoveryStatus
 from deadletters.parsing.fingerprints import compute_fingerprint
 from queues.conf import conf
-from queues.core.dead_letters import FailedMessage, RecoveryAttempt, RejectedMessage
+from queues.core.dead_letters import ALREADY_APPLIED, FailedMessage, RecoveryAttempt, RejectedMessage
 from queues.core.hooks import StoredBody
 from queues.core.outcomes import Cause, FailureReason, OutcomeKind
 from queues.core.sources import PERSPECTIVES
@@ -61,7 +61,7 @@ class Store:
         put_off = [item for item in settlements if item.outcome is OutcomeKind.DELAYED]
         answered = 0
         if handled:
-            skipped = [item.dead_letter_id for item in handled if item.skipped]
+            skipped = json.dumps({str(item.dead_letter_id): item.skip_reason for item in handled if item.skip_reason})
             answered += _call("settle_recovered(%s, %s)", [item.dead_letter_id for item in handled], skipped)
         if put_off:
             answered += _call("settle_delayed(%s)", json.dumps([_delay(item) for item in put_off]))
@@ -72,6 +72,7 @@ class Store:
         """Return the stream's events that died in the perspective and have not been applied since."""
         letters = DeadLetter.objects.filter(stream_id=stream_id, perspective_name=perspective, superseded_by=None)
         letters = letters.filter(source_table=PERSPECTIVES).exclude(recovery_status=RecoveryStatus.RECOVERED)
+        letters = letters.exclude(death_rows__skip_reason=ALREADY_APPLIED)
         return {UUID(event) for event in letters.values_list(KT("source_row__event_id"), flat=True) if event}
 
     def read(self, dead_letter_id: UUID) -> StoredBody | None:

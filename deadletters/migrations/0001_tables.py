@@ -1214,11 +1214,12 @@ class Migration(migrations.Migration):
                             ("recovered", "Recovered"),
                             ("failed_again", "Failed again"),
                             ("failed_differently", "Failed differently"),
-                            ("no_answer", "No answer"),
+                            ("no_answer", "No answer"), ("skipped", "Skipped"),
                         ],
                         null=True,
                     ),
                 ),
+                ("skip_reason", models.TextField(null=True)),
                 ("verdict_at", models.DateTimeField(null=True)),
                 (
                     "dead_letter",

@@ -272,6 +272,7 @@ class Verdict(models.TextChoices):
     FAILED_AGAIN = "failed_again", gettext_lazy("Failed again")
     FAILED_DIFFERENTLY = "failed_differently", gettext_lazy("Failed differently")
     NO_ANSWER = "no_answer", gettext_lazy("No answer")
+    SKIPPED = "skipped", gettext_lazy("Skipped")
 
 
 class DeadLetterDeath(models.Model):
@@ -302,6 +303,7 @@ class DeadLetterDeath(models.Model):
     recovery_sent_at = models.DateTimeField(null=True)
     recovery_actor = models.TextField(null=True)
     verdict = models.TextField(choices=Verdict, null=True)
+    skip_reason = models.TextField(null=True)
     verdict_at = models.DateTimeField(null=True)
 
     class Meta:

@@ -158,11 +158,12 @@ $$;
 
 -- Writes the verdict of messages that were handled: their letters and the items of their runs are recovered.
 --
--- p_skipped: those of them whose effect was there already, so that nothing was done: their items end as skipped.
+-- p_skip_reasons: {letter id: reason} for messages whose handler was not called. These are never recovered: the
+-- occurrence and the run item record the reason, and the letter is held for review (or given up, if an operator asked).
 -- Returns how many items got their answer. A letter that is gone or superseded is passed over, its item is not.
 -- Locks: the letters in order of id, then deaths and items.
 CREATE FUNCTION settle_recovered(
-    p_dead_letters uuid[], p_skipped uuid[] DEFAULT '{}', p_now timestamptz DEFAULT clock_timestamp()
+    p_dead_letters uuid[], p_skip_reasons jsonb DEFAULT '{}', p_now timestamptz DEFAULT clock_timestamp()
 ) RETURNS integer LANGUAGE plpgsql AS $$
 DECLARE
     v_items uuid[];
@@ -176,9 +177,14 @@ BEGIN
                             SELECT i.item_id FROM recovery_items i
                              WHERE i.dead_letter_id = l.id AND i.state = 'sent' LIMIT 1) i);
     UPDATE wh_dead_letters
-       SET recovery_status = 3, recovered_at = p_now, next_recovery_at = NULL, row_version = row_version + 1
+       SET recovery_status = CASE WHEN NOT p_skip_reasons ? dead_letter_id::text THEN 3
+                                  WHEN operator_disposition = 3 THEN 4 ELSE 2 END,
+           recovered_at = CASE WHEN NOT p_skip_reasons ? dead_letter_id::text THEN p_now END,
+           next_recovery_at = NULL, row_version = row_version + 1
      WHERE dead_letter_id = ANY (p_dead_letters) AND superseded_by IS NULL;
-    UPDATE dead_letter_deaths e SET verdict = 'recovered', verdict_at = p_now
+    UPDATE dead_letter_deaths e
+       SET verdict = CASE WHEN p_skip_reasons ? e.dead_letter_id::text THEN 'skipped' ELSE 'recovered' END,
+           skip_reason = p_skip_reasons ->> e.dead_letter_id::text, verdict_at = p_now
       FROM wh_dead_letters l
      WHERE l.dead_letter_id = ANY (p_dead_letters) AND e.dead_letter_id = l.dead_letter_id AND e.number = l.deaths
        AND e.recovery_sent_at IS NOT NULL AND (e.verdict IS NULL OR e.verdict = 'no_answer');
@@ -186,9 +192,9 @@ BEGIN
         RETURN 0;
     END IF;
     RETURN end_recovery_items(
-        jsonb_agg(CASE WHEN i.dead_letter_id = ANY (p_skipped)
+        jsonb_agg(CASE WHEN p_skip_reasons ? i.dead_letter_id::text
                        THEN jsonb_build_object('item_id', i.item_id, 'state', 'skipped',
-                                               'why', 'its effect was there already, nothing was done')
+                                               'why', p_skip_reasons ->> i.dead_letter_id::text)
                        ELSE jsonb_build_object('item_id', i.item_id, 'state', 'recovered') END), p_now)
       FROM unnest(v_items) AS v(item_id)
      CROSS JOIN LATERAL (SELECT i.* FROM recovery_items i WHERE i.item_id = v.item_id LIMIT 1) i;

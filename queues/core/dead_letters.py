@@ -10,6 +10,9 @@ from queues.core.failures.failure import Failure
 from queues.core.hooks import StoredBody
 from queues.core.outcomes import Cause, FailureReason, OutcomeKind
 
+ALREADY_APPLIED = "The perspective has already applied this event."
+"""The skip reason that tells the store an event is part of its perspective, although its letter is not recovered."""
+
 
 @dataclass(frozen=True, kw_only=True)
 class FailedMessage:
@@ -36,13 +39,13 @@ class FailedMessage:
 class RecoveryAttempt:
     """What a recovered message's run came to; `due_in` is set for a delay.
 
-    `skipped`: it succeeded because its effect was there already, and nothing was done.
+    `skip_reason` is set when the message was removed from its queue without calling its handler.
     """
 
     dead_letter_id: UUID
     outcome: OutcomeKind
     due_in: timedelta | None
-    skipped: bool = False
+    skip_reason: str | None = None
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -65,11 +65,11 @@ class OutcomeKind(StrEnum):
     RELEASED = "released"
 
 
-class _AppliedAlready:
-    """What work returns that found its effect there already, and did nothing."""
+@dataclass(frozen=True)
+class Skipped:
+    """The message was removed from its queue without calling its handler. Operators see the `reason`."""
 
-
-APPLIED_ALREADY = _AppliedAlready()
+    reason: str
 
 
 class Terminal(WrapperError):

@@ -20,7 +20,6 @@ from queues.core.outcomes import OutcomeKind, attempts_used
 from queues.core.sources import Queue
 from queues.drainer.runs import Result
 from queues.store.claims import Claimed, Held
-from queues.store.events import Move, advance
 from queues.store.outcomes import Change, Event, append_log, record
 
 log = structlog.get_logger(__name__)
@@ -42,7 +41,7 @@ def write(results: Sequence[Result], token: UUID) -> None:
     _move(dead, queue.source, token)
     done = [result.turn.row.message_id for result in results if result.kind is _SUCCESS]
     changes = [_change(result) for result in staying if result.kind is not _SUCCESS]
-    if not record(held, done=done, changes=changes) or not _advance(queue, staying):
+    if not record(held, done=done, changes=changes):
         raise ClaimLost
     _log(queue.source, results if conf().log_mode(queue.source) == "all" else notable)
     if store is not None:
@@ -61,15 +60,6 @@ def _fenced(queue: Queue, token: UUID, results: Iterable[Result]) -> Held:
     if held.streams and not held.is_held():
         raise ClaimLost
     return held
-
-
-def _advance(queue: Queue, results: Iterable[Result]) -> bool:
-    """Move each cursor over all events that were applied; False = one is not where it was before them."""
-    moves: dict[UUID, Move] = {}
-    for move in (r.move for r in results if r.move is not None and r.kind is OutcomeKind.SUCCESS):
-        first = moves.get(move.stream_id, move)
-        moves[move.stream_id] = move._replace(at=first.at)
-    return queue.perspective is None or advance(queue.perspective, moves.values())
 
 
 def lock_letters(rows: Iterable[Claimed]) -> None:
@@ -206,5 +196,5 @@ def _settlements(results: Iterable[Result]) -> Iterable[RecoveryAttempt]:
         letter = result.turn.row.dead_letter_id
         if letter is not None and result.kind in (OutcomeKind.SUCCESS, OutcomeKind.DELAYED):
             yield RecoveryAttempt(
-                dead_letter_id=letter, outcome=result.kind, due_in=result.delay, skipped=result.was_applied
+                dead_letter_id=letter, outcome=result.kind, due_in=result.delay, skip_reason=result.skip_reason
             )

@@ -87,7 +87,7 @@ def _apply(projection: Projection, turn: Turn, body: Body) -> Work:
         raise EventMissing(body.event_id)
     if body.message_type not in projection.event_types:
         raise Unhandled
-    return partial(perspectives.apply, projection, _message(turn, body), body.cursor)
+    return partial(perspectives.apply, projection, _message(turn, body))
 
 
 def _publish(turn: Turn, body: Body) -> Work:

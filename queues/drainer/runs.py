@@ -15,12 +15,11 @@ from queues.conf import classifiers, conf
 from queues.core.exceptions import NotReady
 from queues.core.failures.failure import Failure, attribution
 from queues.core.introspect import as_plain_str, safe_getattr
-from queues.core.outcomes import APPLIED_ALREADY, Cause, Decision, FailureReason, OutcomeKind, classify_error, decide
+from queues.core.outcomes import Cause, Decision, FailureReason, OutcomeKind, Skipped, classify_error, decide
 from queues.core.sources import OUTBOX
 from queues.drainer.savepoints import ConnectionBroken, SharedTransaction, TransactionLeftOpen, sets_something
 from queues.drainer.turns import Turn, Work
 from queues.store.claims import Claimed
-from queues.store.events import Move
 from queues.store.outcomes import Event, append_log
 
 _SUCCESS = OutcomeKind.SUCCESS
@@ -48,8 +47,7 @@ class Result:
     last_reported: str | None = None
     delay: timedelta | None = None
     changed_session: bool = False
-    was_applied: bool = False
-    move: Move | None = None
+    skip_reason: str | None = None
     used_savepoint: bool = False
 
     @property
@@ -58,8 +56,7 @@ class Result:
 
     def note(self, came_of_it: object) -> None:
         """Note what the work returned, if it says anything."""
-        self.was_applied = came_of_it is APPLIED_ALREADY
-        self.move = came_of_it if isinstance(came_of_it, Move) else None
+        self.skip_reason = came_of_it.reason if isinstance(came_of_it, Skipped) else None
 
 
 def run_atomic(shared: SharedTransaction, turn: Turn, work: Work) -> Result:

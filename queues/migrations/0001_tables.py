@@ -16,6 +16,15 @@ class Migration(migrations.Migration):
 
     operations = [
         migrations.CreateModel(
+            name='PendingRebuild',
+            fields=[
+                ('pk', models.CompositePrimaryKey('perspective_name', 'stream_id', blank=True, editable=False, primary_key=True, serialize=False)),
+                ('perspective_name', models.TextField()),
+                ('stream_id', models.UUIDField()),
+            ],
+            options={'db_table': 'queues_pending_rebuilds'},
+        ),
+        migrations.CreateModel(
             name='Arrival',
             fields=[
                 ('id', models.BigAutoField(auto_created=True, primary_key=True, serialize=False, verbose_name='ID')),

@@ -2,7 +2,13 @@
 
 from queues.models.controls import CircuitState, Destination, PauseKind, SourcePause
 from queues.models.counters import FlowDelta, FlowTotal
-from queues.models.events import DeadLetterSubscription, PerspectiveCursor, PerspectiveSubscription, StoredEvent
+from queues.models.events import (
+    DeadLetterSubscription,
+    PendingRebuild,
+    PerspectiveCursor,
+    PerspectiveSubscription,
+    StoredEvent,
+)
 from queues.models.messages import InboxMessage, MessageRow, OutboxMessage, PerspectiveEvent, Source, WorkRow
 from queues.models.records import DeliveryLogEntry, SeenMessage, ServiceInstance
 from queues.models.streams import Arrival, Stream
@@ -19,6 +25,7 @@ __all__ = [
     "MessageRow",
     "OutboxMessage",
     "PauseKind",
+    "PendingRebuild",
     "PerspectiveCursor",
     "PerspectiveEvent",
     "PerspectiveSubscription",

@@ -99,3 +99,14 @@ class DeadLetterSubscription(models.Model):
             # A move's "does anybody react to this type?"
             models.UniqueConstraint(name="dead_letter_subscriptions_once", fields=["message_type"]),
         ]
+
+
+class PendingRebuild(models.Model):
+    """A stream that `manage.py queues rebuild` has yet to rebuild. Deleted in the transaction that rebuilds it."""
+
+    pk = models.CompositePrimaryKey("perspective_name", "stream_id")
+    perspective_name = models.TextField()
+    stream_id = models.UUIDField()
+
+    class Meta:
+        db_table = "queues_pending_rebuilds"

@@ -2,8 +2,20 @@
 
 -- Whoever appends events, by this library or by SQL, feeds each perspective that is subscribed to their types, in
 -- the same transaction. Rows get their positions in the order of the streams' versions.
-CREATE FUNCTION wh_event_store_feed() RETURNS trigger LANGUAGE plpgsql AS $$
+CREATE FUNCTION wh_event_store_feed() RETURNS trigger LANGUAGE plpgsql SET enable_seqscan = off AS $$
+DECLARE
+    v_gap record;
 BEGIN
+    SELECT e.stream_id, e.version INTO v_gap FROM appended e
+     WHERE e.version > 1
+       AND (SELECT true FROM wh_event_store p WHERE p.stream_id = e.stream_id AND p.version = e.version - 1) IS NULL
+     LIMIT 1;
+    IF FOUND THEN
+        RAISE check_violation USING
+            MESSAGE = format('cannot append version %s to stream %s: version %s is missing or not committed',
+                             v_gap.version, v_gap.stream_id, v_gap.version - 1),
+            HINT = 'Append the events of a stream in order, starting at version 1.';
+    END IF;
     INSERT INTO wh_perspective_events (event_work_id, stream_id, perspective_name, event_id, envelope_bytes)
     SELECT gen_random_uuid(), e.stream_id, s.perspective_name, e.event_id,
            coalesce(e.envelope_bytes, pg_column_size(e.event_data))
@@ -37,7 +49,7 @@ BEGIN
             RETURN QUERY SELECT 'present', v_event.version;
             RETURN;
         ELSIF FOUND THEN
-            RETURN QUERY SELECT 'elsewhere', 0;
+            RETURN QUERY SELECT 'other_stream', 0;
             RETURN;
         END IF;
         SELECT coalesce(max(e.version), 0) INTO v_version FROM wh_event_store e WHERE e.stream_id = p_stream_id;
@@ -55,33 +67,4 @@ BEGIN
             RETURN;
         END IF;
     END LOOP;
-END $$;
-
--- Moves a perspective's cursors on, each from the version where its events were applied to that of the last of them.
---
--- p_streams, p_events, p_at, p_versions: of each stream its last event, and the two versions; 0 = it may have no cursor
--- yet. Returns how many were moved: fewer than were given = one is elsewhere, and the caller rolls all of it back.
--- Locks the cursors. How it is planned: as the functions on the way of every message are.
-CREATE FUNCTION move_cursors(
-    p_perspective text, p_streams uuid[], p_events uuid[], p_at integer[], p_versions integer[]
-) RETURNS integer LANGUAGE plpgsql{{planned}} AS $$
-DECLARE
-    v_moved integer;
-BEGIN
-    WITH moves AS (
-        SELECT * FROM unnest(p_streams, p_events, p_at, p_versions) AS m(stream_id, event_id, at, version)
-    ), moved AS (
-        UPDATE wh_perspective_cursors c
-           SET last_event_id = m.event_id, version = m.version, processed_at = clock_timestamp()
-          FROM moves m
-         WHERE c.stream_id = m.stream_id AND c.perspective_name = p_perspective AND c.version = m.at
-        RETURNING 1
-    ), made AS (
-        INSERT INTO wh_perspective_cursors (stream_id, perspective_name, last_event_id, version, processed_at)
-        SELECT m.stream_id, p_perspective, m.event_id, m.version, clock_timestamp() FROM moves m WHERE m.at = 0
-        ON CONFLICT (stream_id, perspective_name) DO NOTHING
-        RETURNING 1
-    )
-    SELECT (SELECT count(*) FROM moved) + (SELECT count(*) FROM made) INTO v_moved;
-    RETURN v_moved;
 END $$;

@@ -1,103 +1,115 @@
-"""Events appended, subscriptions, and cursors of perspectives."""
+"""Database access for the event store and the perspectives' cursors."""
 
-from collections.abc import Collection, Iterator, Sequence
-from dataclasses import dataclass
-from datetime import datetime
-from typing import NamedTuple
+from collections.abc import Iterator, Sequence
 from uuid import UUID
 
 from django.db import connection
 
-from queues.store.arrays import uuid_array
+from queues.models import PerspectiveSubscription, StoredEvent
 from queues.store.messages import MessageRow
+
+PAGE_SIZE = 100
+"""Events held in memory at a time while a stream is read."""
 
 
 def append(row: MessageRow, expected_version: int | None) -> tuple[str, int]:
-    """Append an event; return the result and the version, as `append_event` of `sql/events_v1.sql` says."""
-    arguments = [
-        *(row.message_id, row.stream_id, row.message_type, row.event_data, row.metadata),
-        *(row.envelope_raw, row.envelope_bytes, expected_version),
+    """Append an event. Return the result code and version documented in `sql/events.sql`."""
+    params = [
+        row.message_id,
+        row.stream_id,
+        row.message_type,
+        row.event_data,
+        row.metadata,
+        row.envelope_raw,
+        row.envelope_bytes,
+        expected_version,
     ]
     with connection.cursor() as cursor:
-        cursor.execute("SELECT * FROM append_event(%s, %s, %s, %s, %s, %s, %s, %s)", arguments)
+        cursor.execute("SELECT * FROM append_event(%s, %s, %s, %s, %s, %s, %s, %s)", params)
         result, version = cursor.fetchone()
-        return result, version
+    return result, version
 
 
-class Move(NamedTuple):
-    """A perspective's cursor, from a version to that of an event; a tuple, since each event makes one."""
+def iter_events(stream_id: UUID, event_types: Sequence[str], *, up_to: int) -> Iterator[StoredEvent]:
+    """Yield a stream's events of the given types in order, up to and including a version."""
+    events = StoredEvent.objects.filter(stream_id=stream_id, event_type__in=event_types, version__lte=up_to)
+    last_version = 0
+    while page := list(events.filter(version__gt=last_version).order_by("version")[:PAGE_SIZE]):
+        yield from page
+        last_version = page[-1].version
 
-    stream_id: UUID
-    event_id: UUID
-    at: int
-    version: int
 
+def try_lock_for_apply(perspective: str, stream_id: UUID) -> bool:
+    """Prevent a rebuild of the stream until the transaction ends. Return False if one is in progress.
 
-def advance(perspective: str, moves: Collection[Move]) -> bool:
-    """Move the cursors of different streams; False = one of them is not where it was when its events were applied.
-
-    Locks the cursors.
+    The lock is shared, so a frozen drainer whose lease has expired does not block the drainer that takes over.
     """
-    if not moves:
-        return True
-    streams, event_ids = uuid_array(move.stream_id for move in moves), uuid_array(move.event_id for move in moves)
-    versions = [move.at for move in moves], [move.version for move in moves]
     with connection.cursor() as cursor:
-        cursor.execute("SELECT move_cursors(%s, %s, %s, %s, %s)", [perspective, streams, event_ids, *versions])
-        return int(cursor.fetchone()[0]) == len(moves)
+        cursor.execute(
+            "SELECT pg_try_advisory_xact_lock_shared(hashtextextended(%s, 0))", [_lock_name(perspective, stream_id)]
+        )
+        return bool(cursor.fetchone()[0])
 
 
-@dataclass(frozen=True, kw_only=True)
-class Event:
-    """One stored event; its bodies as text."""
-
-    event_id: UUID
-    event_type: str
-    event_data: str
-    metadata: str
-    envelope_raw: bytes | None
-    version: int
-    created_at: datetime
-
-
-_READ = """
-SELECT event_id, event_type, event_data::text, metadata::text, envelope_raw, version, created_at
-  FROM wh_event_store WHERE stream_id = %s AND version > %s AND version <= %s AND event_type = ANY (%s)
- ORDER BY version LIMIT 100
-"""
-
-
-def read(stream_id: UUID, *, up_to: int, types: Sequence[str]) -> Iterator[Event]:
-    """Yield the stream's events of these types in order, up to a version; a hundred bodies are held at once."""
-    after = 0
-    while rows := _page(stream_id, after, up_to, types):
-        yield from rows
-        after = rows[-1].version
-
-
-def _page(stream_id: UUID, after: int, up_to: int, types: Sequence[str]) -> list[Event]:
+def lock_for_rebuild(perspective: str, stream_id: UUID) -> None:
+    """Wait for drainers that are applying the stream's events, then exclude them until the transaction ends."""
     with connection.cursor() as cursor:
-        cursor.execute(_READ, [stream_id, after, up_to, list(types)])
-        names = [column.name for column in cursor.description]
-        return [Event(**dict(zip(names, row, strict=True))) for row in cursor.fetchall()]
+        cursor.execute("SELECT pg_advisory_xact_lock(hashtextextended(%s, 0))", [_lock_name(perspective, stream_id)])
 
 
-_SUBSCRIBE = """
-INSERT INTO perspective_subscriptions (perspective_name, event_type)
-SELECT k.perspective, k.event
-  FROM unnest(%s::text[], %s::text[]) AS k(perspective, event)
- WHERE NOT EXISTS (SELECT FROM perspective_subscriptions s
-                    WHERE s.event_type = k.event AND s.perspective_name = k.perspective)
- ORDER BY k.event, k.perspective
-ON CONFLICT (event_type, perspective_name) DO NOTHING
-"""
+def _lock_name(perspective: str, stream_id: UUID) -> str:
+    return f"queues.perspective:{perspective}:{stream_id}"
 
 
-def subscribe(known: Sequence[tuple[str, str]]) -> int:
-    """Add the (perspective, event type) pairs that are missing; return how many there were."""
-    if not known:
-        return 0
-    perspectives, event_types = zip(*known, strict=True)
+def get_cursor_version(perspective: str, stream_id: UUID) -> int:
+    """Return the highest version of the stream that the perspective has applied, or 0 if there is none."""
     with connection.cursor() as cursor:
-        cursor.execute(_SUBSCRIBE, [list(perspectives), list(event_types)])
-        return int(cursor.rowcount)
+        cursor.execute(
+            "SELECT version FROM wh_perspective_cursors WHERE perspective_name = %s AND stream_id = %s",
+            [perspective, stream_id],
+        )
+        row = cursor.fetchone()
+    return int(row[0]) if row else 0
+
+
+def advance_cursor(perspective: str, stream_id: UUID, event_id: UUID, version: int) -> bool:
+    """Advance a cursor to an event and lock it. Return False if it is already at or past that version."""
+    with connection.cursor() as cursor:
+        cursor.execute(
+            """
+            INSERT INTO wh_perspective_cursors AS c (perspective_name, stream_id, last_event_id, version, processed_at)
+            VALUES (%s, %s, %s, %s, clock_timestamp())
+            ON CONFLICT (stream_id, perspective_name) DO UPDATE
+               SET last_event_id = excluded.last_event_id, version = excluded.version,
+                   processed_at = excluded.processed_at
+             WHERE c.version < excluded.version
+            """,
+            [perspective, stream_id, event_id, version],
+        )
+        return bool(cursor.rowcount)
+
+
+def has_queued_between(perspective: str, stream_id: UUID, after: int, before: int) -> bool:
+    """Return True if an event strictly between two versions is queued. Recovered dead letters do not count."""
+    with connection.cursor() as cursor:
+        cursor.execute(
+            """
+            SELECT EXISTS (
+                SELECT FROM wh_event_store e JOIN wh_perspective_events w USING (stream_id, event_id)
+                 WHERE w.perspective_name = %s AND e.stream_id = %s AND e.version > %s AND e.version < %s
+                   AND w.processed_at IS NULL AND w.dead_letter_id IS NULL)
+            """,
+            [perspective, stream_id, after, before],
+        )
+        return bool(cursor.fetchone()[0])
+
+
+def subscribe(subscriptions: Sequence[tuple[str, str]]) -> None:
+    """Create the missing subscriptions, given as (perspective, event type) pairs."""
+    if not subscriptions:
+        return
+    missing = set(subscriptions) - set(PerspectiveSubscription.objects.values_list("perspective_name", "event_type"))
+    PerspectiveSubscription.objects.bulk_create(
+        [PerspectiveSubscription(perspective_name=name, event_type=event_type) for name, event_type in sorted(missing)],
+        ignore_conflicts=True,
+    )

@@ -10,12 +10,8 @@ from threading import Timer
 from typing import Any
 
 import structlog
-from django.apps import apps as installed
-from django.apps.registry import Apps
 from django.db import Error as DatabaseError
 from django.db import connection, transaction
-
-from queues.conf import conf
 
 log = structlog.get_logger(__name__)
 
@@ -32,12 +28,6 @@ def create_upcoming(months: int) -> int:
     if missing:
         log.warning("delivery_log_months_missing", missing=missing)
     return int(made)
-
-
-def create_after_migrate(*, apps: Apps = installed, **_: Any) -> None:
-    """Make partitions when the log is there: a migration may have taken it down."""
-    if "deliverylogentry" in apps.all_models["queues"]:
-        create_upcoming(conf().delivery_log_months_ahead)
 
 
 @dataclass(frozen=True, kw_only=True)

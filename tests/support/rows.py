@@ -40,7 +40,7 @@ def store_event(event_id=SOURCE_COLUMNS["wh_perspective_events"]["event_id"]):
     with connection.cursor() as cursor:
         cursor.execute(
             "INSERT INTO wh_event_store (event_id, stream_id, event_type, event_data, metadata, version, envelope_raw)"
-            " VALUES (%s, %s, 'shop.OrderPlaced', %s, %s, 3, %s)",
+            " VALUES (%s, %s, 'shop.OrderPlaced', %s, %s, 1, %s)",
             [event_id, uuid.UUID(int=9), *map(json.dumps, BODY.values()), b'{"a": 1}'],
         )
 

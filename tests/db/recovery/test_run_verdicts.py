@@ -14,6 +14,7 @@ from deadletters.models import DeadLetter, DeadLetterDeath, RecoveryItem
 from deadletters.recovery import timeouts
 from deadletters.recovery.dispatcher import dispatch_runs
 from queues import Delay, Terminal, append_event, handles, projects
+from queues.core.dead_letters import ALREADY_APPLIED
 from queues.drainer import drain
 from queues.models import InboxMessage, PerspectiveCursor
 from queues.perspectives import subscribe
@@ -186,7 +187,7 @@ def test_an_answer_is_given_once_and_a_later_death_of_the_message_is_another_mat
     assert RecoveryItem.objects.get(run=run_id).ended_at == ended_at
 
 
-def test_an_event_that_was_applied_already_is_skipped_and_its_letter_done(handlers, olga, sql):
+def test_an_event_that_was_applied_already_is_skipped(handlers, olga, sql):
     fails = [True]
 
     @projects("totals", "test.Happened", max_attempts=1)
@@ -209,5 +210,5 @@ def test_an_event_that_was_applied_already_is_skipped_and_its_letter_done(handle
     drain("wh_perspective_events", seconds=None)
 
     assert item_counts(run_id) == {"skipped": 1}
-    assert item().why == "its effect was there already, nothing was done"
-    assert DeadLetter.objects.get().recovery_status == 3
+    assert item().why == ALREADY_APPLIED
+    assert DeadLetter.objects.get().recovery_status == 2
