@@ -254,8 +254,6 @@ class Batch:
         finally:
             self.watch.ends()
         note_duration(turn.kind, result.duration_ms or 0)
-        if result.move is not None:
-            self._cursors[result.move.stream_id] = result.move.version
         return result
 
     def _body(self, turn: Turn) -> Body | None:
