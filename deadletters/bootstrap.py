@@ -10,7 +10,7 @@ from django.apps import apps as present
 from django.apps.registry import Apps
 
 from deadletters.core.permissions import GROUPS
-from deadletters.core.wakeups import SCHEDULE, STEP
+from deadletters.core.wakeups import DISPATCHER, SCHEDULER
 from deadletters.policies.rules import DEFAULT_POLICIES
 from queues.bootstrap import create_periodic_task
 from queues.conf import conf
@@ -70,8 +70,12 @@ def make_beat_rows(**_: Any) -> None:
         seconds=conf().poll_interval_seconds,
         queue="recovery",
     )
-    create_periodic_task("dead letters: step runs", STEP.task, seconds=conf().poll_interval_seconds, queue=STEP.queue)
-    create_periodic_task("dead letters: recover what is due", SCHEDULE.task, seconds=60, queue=SCHEDULE.queue)
-    create_periodic_task("dead letters: check builds", "deadletters.check_builds", seconds=15, queue=STEP.queue)
-    create_periodic_task("dead letters: sweep recoveries", "deadletters.sweep_recoveries", seconds=60, queue=STEP.queue)
+    create_periodic_task(
+        "dead letters: step runs", DISPATCHER.task, seconds=conf().poll_interval_seconds, queue=DISPATCHER.queue
+    )
+    create_periodic_task("dead letters: recover what is due", SCHEDULER.task, seconds=60, queue=SCHEDULER.queue)
+    create_periodic_task("dead letters: check builds", "deadletters.check_builds", seconds=15, queue=DISPATCHER.queue)
+    create_periodic_task(
+        "dead letters: sweep recoveries", "deadletters.sweep_recoveries", seconds=60, queue=DISPATCHER.queue
+    )
     create_periodic_task("dead letters: keep house", "deadletters.cleanup", seconds=HOUSE_SECONDS, queue="recovery")

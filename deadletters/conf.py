@@ -10,30 +10,32 @@ from django.core.signals import setting_changed
 
 from queues.core.exceptions import InvalidSetting
 
-MAX_REGION_SECONDS = 60
-MAX_PAGE_SECONDS = 600
+MAX_SECTION_TIMEOUT_SECONDS = 60
+MAX_PAGE_TIMEOUT_SECONDS = 600
 MAX_PATHS = 100
 
 
 @dataclass(frozen=True, kw_only=True)
 class Conf:
-    """The settings; `region_seconds` is REGION_SECONDS."""
+    """The settings; `section_timeout_seconds` is SECTION_TIMEOUT_SECONDS."""
 
-    own_code: Sequence[str] = ()
+    in_app_paths: Sequence[str] = ()
     """How paths of files begin whose frames a traceback shows although they look like a library's."""
 
-    region_seconds: float = 2
+    section_timeout_seconds: float = 2
     """How long a region of a page may be read before the page is shown without it."""
 
-    page_seconds: float = 10
+    page_timeout_seconds: float = 10
     """How long all that a page reads may take together, or one statement of an action, before that is given up."""
 
     def __post_init__(self) -> None:
-        _check_seconds("REGION_SECONDS", self.region_seconds, MAX_REGION_SECONDS)
-        _check_seconds("PAGE_SECONDS", self.page_seconds, MAX_PAGE_SECONDS)
-        paths = self.own_code
+        _check_seconds("SECTION_TIMEOUT_SECONDS", self.section_timeout_seconds, MAX_SECTION_TIMEOUT_SECONDS)
+        _check_seconds("PAGE_TIMEOUT_SECONDS", self.page_timeout_seconds, MAX_PAGE_TIMEOUT_SECONDS)
+        paths = self.in_app_paths
         if not (isinstance(paths, list | tuple) and len(paths) <= MAX_PATHS and all(map(_is_path, paths))):
-            raise InvalidSetting("OWN_CODE", paths, f"a list of at most {MAX_PATHS} beginnings of paths, none empty")
+            raise InvalidSetting(
+                "IN_APP_PATHS", paths, f"a list of at most {MAX_PATHS} beginnings of paths, none empty"
+            )
 
 
 def _check_seconds(name: str, value: object, most: int) -> None:

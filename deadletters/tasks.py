@@ -2,7 +2,7 @@
 
 from celery import shared_task
 
-from deadletters.core.wakeups import SCHEDULE, STEP
+from deadletters.core.wakeups import DISPATCHER, SCHEDULER
 from deadletters.groups import refingerprint, rollup
 from deadletters.policies import apply
 from deadletters.recovery import builds, dispatcher, scheduler, timeouts
@@ -25,11 +25,11 @@ def cleanup() -> None:
     keptforms.forget_old()
 
 
-@shared_task(name=STEP.task, acks_late=True, ignore_result=True)
+@shared_task(name=DISPATCHER.task, acks_late=True, ignore_result=True)
 def dispatch_runs() -> None:
     """Take the open recovery runs on for a while, and ask for more while there is more to do."""
     if dispatcher.dispatch_runs(seconds=conf().drain_seconds):
-        wakeups.send(STEP)
+        wakeups.send(DISPATCHER)
 
 
 @shared_task(name="deadletters.sweep_recoveries", ignore_result=True)
@@ -44,10 +44,10 @@ def check_builds() -> None:
     builds.check()
 
 
-@shared_task(name=SCHEDULE.task, acks_late=True, ignore_result=True)
+@shared_task(name=SCHEDULER.task, acks_late=True, ignore_result=True)
 def recover_due() -> None:
     """Bring letters in line with what people changed, then recover what is due; ask for more while there is more."""
     aligned = apply.process_updates(seconds=conf().drain_seconds)
     recovered = scheduler.recover_due(seconds=conf().drain_seconds)
     if aligned.more or recovered.more:
-        wakeups.send(SCHEDULE)
+        wakeups.send(SCHEDULER)

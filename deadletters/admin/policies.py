@@ -17,7 +17,7 @@ from django.utils import timezone
 from deadletters.admin.auditing import AuditedAdmin, values_of
 from deadletters.audit.log import Actor
 from deadletters.core import permissions
-from deadletters.core.exceptions import BadChange, NoSuchPause
+from deadletters.core.exceptions import error_field, error_message
 from deadletters.letters import services
 from deadletters.models import LegalHold, RecoveryPolicy
 from deadletters.policies.decisions import to_policy
@@ -130,8 +130,8 @@ class PauseForm(SetUpForm):
         said = {name: cleaned.get(name, getattr(self.instance, name)) for name in ("source", "kind", "value")}
         try:
             services.check_pause(**said, until=cleaned.get("until") if "until" in self.changed_data else None)
-        except BadChange as exc:
-            self.add_error(exc.field if exc.field in self.fields else None, str(exc))
+        except ValidationError as exc:
+            self.add_error(error_field(exc) if error_field(exc) in self.fields else None, error_message(exc))
         return cleaned
 
 
@@ -167,7 +167,7 @@ class SourcePauseAdmin(AuditedAdmin):
         obj.refresh_from_db()
 
     def delete_model(self, request: HttpRequest, obj: Any) -> None:
-        with suppress(NoSuchPause):  # somebody was first, and it is over
+        with suppress(SourcePause.DoesNotExist):  # somebody was first, and it is over
             services.resume(pause_id=obj.pk, user=request.user)
 
 

@@ -6,13 +6,15 @@ from typing import TYPE_CHECKING, Any
 from django import forms
 from django.contrib import messages
 from django.contrib.admin.widgets import AdminTextInputWidget
+from django.core.exceptions import ValidationError
 from django.db.models import Model
 from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
 
 from deadletters.admin.base import ReadOnlyAdmin
 from deadletters.core import permissions
-from deadletters.core.exceptions import BadChange, NoSuchGroup, NoSuchLetter, StaleChange
+from deadletters.core.exceptions import StaleChange, error_field
 from deadletters.letters.services import Changed
+from deadletters.models import DeadLetter, FailureGroup
 
 MAX_REASON = 500
 
@@ -32,14 +34,14 @@ def line(*, limit: int, label: str = "", help_text: str = "") -> forms.CharField
 class TriageForm(_ModelForm):
     """Triage columns, a reason for the audit, and the version of the row that was seen."""
 
-    refused: BadChange | None = None
+    refused: ValidationError | None = None
     reason = line(limit=MAX_REASON, help_text="Kept with the change in the audit.")
     row_version = forms.IntegerField(widget=forms.HiddenInput)
 
     def clean(self) -> dict[str, Any]:
         cleaned = super().clean() or self.cleaned_data
         if self.refused is not None:
-            field = self.refused.field if self.refused.field in self.fields else None
+            field = error_field(self.refused) if error_field(self.refused) in self.fields else None
             self.add_error(field, str(self.refused))
         return cleaned
 
@@ -99,10 +101,10 @@ class TriageAdmin(ReadOnlyAdmin):
         """Show the page or save; what the service refuses is an error of the form, or a fresh page and a message."""
         try:
             return super().changeform_view(request, object_id, form_url, extra_context)
-        except BadChange as refused:
+        except ValidationError as refused:
             request.refused_change = refused  # type: ignore[attr-defined]
             return super().changeform_view(request, object_id, form_url, extra_context)
-        except (StaleChange, NoSuchGroup, NoSuchLetter):
+        except (StaleChange, FailureGroup.DoesNotExist, DeadLetter.DoesNotExist):
             said = "Nothing was saved: somebody changed this meanwhile. Here is how it is now."
             self.message_user(request, said, messages.ERROR)
             return HttpResponseRedirect(request.get_full_path())

@@ -7,7 +7,7 @@ from typing import Any
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_noop, ngettext
 
-from deadletters.core.labels import spaced, titled
+from deadletters.core.labels import get_label, get_title
 from deadletters.core.stored import retold
 from deadletters.models import Disposition, GroupState, OperatorAction, RecoveryStatus
 from deadletters.parsing.masked_json import dump_json
@@ -74,7 +74,7 @@ def describe(action: OperatorAction) -> str:
         or _of_reading(action.action, after)
         or _of_views(action.action, before, after)
     )
-    return found or titled(action.action)
+    return found or get_title(action.action)
 
 
 def _of_payload(action: str, before: Mapping[str, Any], after: Mapping[str, Any]) -> str:
@@ -102,7 +102,7 @@ def _of_queues(action: str, before: Mapping[str, Any], after: Mapping[str, Any])
 
 
 def _paused(values: Mapping[str, Any]) -> str:
-    parts = (values.get("source"), spaced(str(values.get("kind") or "")), values.get("value"))
+    parts = (values.get("source"), get_label(str(values.get("kind") or "")), values.get("value"))
     return " ".join(str(part) for part in parts if part)
 
 
@@ -164,7 +164,7 @@ def _changes(values: Any) -> Mapping[str, Any]:
 
 
 def _name(key: str) -> str:
-    return _(_NAMES[key]) if key in _NAMES else spaced(key)
+    return _(_NAMES[key]) if key in _NAMES else get_label(key)
 
 
 def _shown(key: str, value: Any) -> str:
@@ -178,4 +178,4 @@ def _shown(key: str, value: Any) -> str:
         return str(GroupState(value).label).lower()
     if key == "quiet_until":
         return f"{str(value)[:16].replace('T', ' ')} UTC"
-    return spaced(str(value)[:100]) if not key else str(value)[:100]
+    return get_label(str(value)[:100]) if not key else str(value)[:100]

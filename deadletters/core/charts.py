@@ -9,9 +9,10 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from itertools import accumulate, count, pairwise
 
+from django.utils.translation import gettext as _
+
 from deadletters.core import dates
-from deadletters.core.labels import amount
-from deadletters.core.language import gettext as _
+from deadletters.core.labels import format_time_unit
 
 HOUR, DAY = timedelta(hours=1), timedelta(days=1)
 
@@ -288,7 +289,9 @@ def _lines(marks: Iterable[Mark], plot: _Plot) -> Sequence[Line]:
     end = plot.axis.start + plot.axis.span
     shown = sorted((mark for mark in marks if plot.axis.start <= mark.at < end), key=lambda mark: mark.at)
     return [
-        Line(x=_number(plot.x(mark.at)), label=f"{mark.label}, {dates.said(mark.at, plot.axis.start.tzinfo)}")
+        Line(
+            x=_number(plot.x(mark.at)), label=f"{mark.label}, {dates.format_with_utc(mark.at, plot.axis.start.tzinfo)}"
+        )
         for mark in shown
     ]
 
@@ -338,14 +341,14 @@ def summary_of(totals: Sequence[int], axis: Axis) -> str:
 
 def _span(span: timedelta) -> str:
     if span < HOUR:
-        return amount(span // timedelta(minutes=1), "min")
-    return amount(span // HOUR, "h") if span < 2 * DAY else amount(span // DAY, "d")
+        return format_time_unit(span // timedelta(minutes=1), "min")
+    return format_time_unit(span // HOUR, "h") if span < 2 * DAY else format_time_unit(span // DAY, "d")
 
 
 def _time(at: datetime, axis: Axis) -> str:
     if axis.step >= DAY:
         return f"{at:%Y-%m-%d}"
-    return dates.said(at, axis.start.tzinfo, "%H:%M" if axis.span <= DAY else "%Y-%m-%d %H:%M")
+    return dates.format_with_utc(at, axis.start.tzinfo, "%H:%M" if axis.span <= DAY else "%Y-%m-%d %H:%M")
 
 
 def _share(number: int, whole: int) -> float:

@@ -1,91 +1,64 @@
-"""Errors of the dead letters: a class for each thing that a caller does differently."""
+"""Exceptions raised by the services, and helpers for Django's `ValidationError`.
 
-from deadletters.core.labels import titled
-from deadletters.core.language import gettext as _
+Services raise `ValidationError` for invalid input and `Model.DoesNotExist` for missing rows. The classes here cover
+conflicts, for which Django has no exception.
+"""
+
+from django.core.exceptions import ValidationError
+from django.utils.translation import gettext as _
+
+from deadletters.core.labels import get_title
 
 
 class DeadLettersError(Exception):
-    """Something went wrong with the dead letters."""
+    """Base class for this app's exceptions."""
 
 
 class BadFilter(DeadLettersError):
     """A filter cannot be understood; the message says which part and what it may be."""
 
 
-class BadNote(DeadLettersError):
-    """A note cannot be kept; the message says why."""
-
-
-class BadView(DeadLettersError):
-    """A view of the list cannot be kept; the message says why."""
-
-
-class NoSuchView(DeadLettersError):
-    """There is no such saved view, or it is not this person's."""
-
-
-class NoSuchLetter(DeadLettersError):
-    """There is no such dead letter."""
-
-
-class NoSuchVersion(DeadLettersError):
-    """A letter's payload has no such version."""
-
-    def __init__(self, version: int) -> None:
-        super().__init__(_("There is no version %(version)s.") % {"version": f"{version:,}"})
-
-
-class NoSuchGroup(DeadLettersError):
-    """There is no such failure group."""
-
-
-class NoSuchMessage(DeadLettersError):
-    """There is no such message in the queue: it was handled, moved or removed."""
-
-
-class NoSuchPause(DeadLettersError):
-    """There is no such pause: somebody has ended it."""
-
-
-class NoSuchDestination(DeadLettersError):
-    """Nothing was ever wrong with a destination of this name."""
+class StaleChange(DeadLettersError):
+    """The row changed after the user loaded it."""
 
 
 class AlreadyPaused(DeadLettersError):
-    """It is paused already; `pause` is the pause in force."""
+    """An equivalent pause is already active. It is available as `pause`."""
 
     def __init__(self, pause: object) -> None:
         super().__init__()
         self.pause = pause
 
 
-class BadChange(DeadLettersError):
-    """A change cannot be made; `field` is the column, `problem` says why without naming it."""
+def field_error(field: str, problem: str, *, code: str = "invalid") -> ValidationError:
+    """Build a `ValidationError` for one field.
 
-    def __init__(self, field: str, problem: str) -> None:
-        # Translators: a field of a form and what is wrong with it, such as "Rate" and "must be a number".
-        super().__init__(_("%(field)s %(problem)s.") % {"field": titled(field), "problem": problem})
-        self.field, self.problem = field, problem
+    The message starts with the field's label, so it also makes sense outside a form, for example in the CLI.
 
-
-class NoReason(BadChange):
-    """It is not done without a reason; `purpose` says what that is for."""
-
-    def __init__(self, purpose: str) -> None:
-        super().__init__("reason", _("must say why, %(purpose)s") % {"purpose": purpose})
-        self.args = (_("Say why, %(purpose)s.") % {"purpose": purpose},)
+    Args:
+        field: The field name, such as "rate".
+        problem: The rest of the sentence, such as "must be a number".
+        code: The error code.
+    """
+    # Translators: a field label and its error, such as "Rate" and "must be a number".
+    message = _("%(field)s %(problem)s.") % {"field": get_title(field), "problem": problem}
+    return ValidationError({field: ValidationError(message, code=code)})
 
 
-class NoSuchRun(DeadLettersError):
-    """There is no such recovery run."""
+def reason_required(purpose: str) -> ValidationError:
+    """Build the error for a missing reason. `purpose` completes the sentence, for example "to purge letters"."""
+    message = _("Enter a reason %(purpose)s.") % {"purpose": purpose}
+    return ValidationError({"reason": ValidationError(message, code="required")})
 
 
-class BadScope(DeadLettersError):
-    """A run cannot be asked for this; the message says why."""
+def error_message(error: Exception) -> str:
+    """Return an exception's text for display. `str()` of a `ValidationError` is the repr of a list or dict."""
+    return " ".join(error.messages) if isinstance(error, ValidationError) else str(error)
 
 
-class BadPlan(BadChange):
-    """A run cannot go on this plan; `field` is its part, `problem` says why."""
+def error_field(error: ValidationError) -> str:
+    """Return the name of the first invalid field, or "" if the error is not tied to a field."""
+    return next(iter(getattr(error, "error_dict", ())), "")
 
 
 class FormTooLong(DeadLettersError):
@@ -98,15 +71,3 @@ class NoSuchForm(DeadLettersError):
 
 class NotYourForm(DeadLettersError):
     """Somebody else filled this in."""
-
-
-class BadBuild(DeadLettersError):
-    """A build without a name that can be kept was reported."""
-
-    def __init__(self, service: str, problem: str) -> None:
-        super().__init__(f"The build that {service} reports {problem}.")
-        self.service, self.problem = service, problem
-
-
-class StaleChange(DeadLettersError):
-    """Somebody changed it meanwhile."""

@@ -1,7 +1,7 @@
 """Names of the code as people read them. Addresses, filters and rows hold the name, never what is made of it here."""
 
-from deadletters.core.language import gettext as _
-from deadletters.core.language import gettext_noop
+from django.utils.translation import gettext as _
+from django.utils.translation import gettext_noop
 
 _KNOWN = {
     # States of letters, groups, runs and their items
@@ -192,15 +192,15 @@ _UNITS = {
 }
 
 
-def spaced(name: str) -> str:
+def get_label(name: str) -> str:
     """Return a name of the code as words; one that others wrote is not translated."""
     said = name.replace("_", " ")
     return _(said) if said in _KNOWN else said
 
 
-def titled(name: str) -> str:
+def get_title(name: str) -> str:
     """Return a name of the code as the words that begin a sentence."""
-    return capital(spaced(name.lower()))
+    return capital(get_label(name.lower()))
 
 
 def capital(text: str) -> str:
@@ -208,6 +208,6 @@ def capital(text: str) -> str:
     return text[:1].upper() + text[1:]
 
 
-def amount(n: int | str, unit: str) -> str:
+def format_time_unit(n: int | str, unit: str) -> str:
     """Write a time in one of the units s, min, h and d."""
     return _(_UNITS[unit]) % {"n": n}

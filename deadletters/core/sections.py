@@ -28,7 +28,7 @@ _END = "ROLLBACK TO SAVEPOINT page; RELEASE SAVEPOINT page"
 T = TypeVar("T")
 
 
-class Trouble(StrEnum):
+class SectionError(StrEnum):
     """Why a region is missing."""
 
     SLOW = "slow"
@@ -36,12 +36,12 @@ class Trouble(StrEnum):
 
 
 @dataclass(frozen=True, kw_only=True)
-class Region(Generic[T]):
+class Section(Generic[T]):
     """What was read for a part of a page; `value` is None where there is `trouble`."""
 
     name: str
     value: T | None
-    trouble: Trouble | None = None
+    trouble: SectionError | None = None
 
 
 class Reader:
@@ -50,7 +50,7 @@ class Reader:
     def __init__(self, seconds: float, *, told: float) -> None:
         self.seconds, self.told = seconds, told
 
-    def __call__(self, name: str, read: Callable[[], T], *, needs: Sequence[Region[Any]] = ()) -> Region[T]:
+    def __call__(self, name: str, read: Callable[[], T], *, needs: Sequence[Section[Any]] = ()) -> Section[T]:
         """Return what `read` returns, which must not be lazy, or what kept it from doing so; that is logged.
 
         It is not tried where a region that it needs is missing: whatever kept that from being read would keep it too.
@@ -59,12 +59,12 @@ class Reader:
         around it. Only what the database refuses is caught; a fault of ours is one of the whole page.
         """
         if missing := next((each.trouble for each in needs if each.trouble), None):
-            return Region(name=name, value=None, trouble=missing)
+            return Section(name=name, value=None, trouble=missing)
         try:
-            return Region(name=name, value=self.needed(read))
+            return Section(name=name, value=self.needed(read))
         except DatabaseError as exc:
             _roll_back(_AGAIN)
-            return Region(name=name, value=None, trouble=self._logged(name, exc))
+            return Section(name=name, value=None, trouble=self._logged(name, exc))
 
     def needed(self, read: Callable[[], T]) -> T:
         """Return what `read` returns in the time of a region: that without which there is nothing to show.
@@ -78,22 +78,22 @@ class Reader:
             _roll_back(_AGAIN)  # the next region has its own time
         return found
 
-    def _logged(self, name: str, exc: DatabaseError) -> Trouble:
-        if timeouts.is_over(exc):
+    def _logged(self, name: str, exc: DatabaseError) -> SectionError:
+        if timeouts.is_timeout(exc):
             log.warning("region_took_too_long", region=name, limit_seconds=self.seconds)
-            return Trouble.SLOW
+            return SectionError.SLOW
         sqlstate = getattr(exc.__cause__, "sqlstate", None)
         log.error("region_not_read", region=name, error=type(exc).__name__, sqlstate=sqlstate)
-        return Trouble.BROKEN
+        return SectionError.BROKEN
 
 
 @contextmanager
 def reading(seconds: float | None = None) -> Iterator[Reader]:
     """Read regions at the cost of two more statements for all of them, or of one within a deadline.
 
-    Each is read in REGION_SECONDS, unless another time is given.
+    Each is read in SECTION_TIMEOUT_SECONDS, unless another time is given.
     """
-    each = conf().region_seconds if seconds is None else seconds
+    each = conf().section_timeout_seconds if seconds is None else seconds
     told, page = timeouts.left_of(each), timeouts.around()
     with transaction.atomic(savepoint=False):
         if page is not None:
@@ -108,7 +108,7 @@ def reading(seconds: float | None = None) -> Iterator[Reader]:
             _roll_back(_END)
 
 
-def load(name: str, read: Callable[[], T], *, seconds: float | None = None) -> Region[T]:
+def load_section(name: str, read: Callable[[], T], *, seconds: float | None = None) -> Section[T]:
     """Read one region."""
     with reading(seconds) as reader:
         return reader(name, read)

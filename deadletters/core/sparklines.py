@@ -6,8 +6,9 @@ from dataclasses import dataclass
 from datetime import datetime
 from functools import lru_cache
 
+from django.utils.translation import gettext as _
+
 from deadletters.core.charts import HOUR, OTHERS, Axis, series_name, summary_of
-from deadletters.core.language import gettext as _
 
 MAX_BUILDS = 4
 """Builds of one chart that are told apart; the smaller ones are one more, OTHERS."""

@@ -4,8 +4,8 @@ import re
 from collections.abc import Mapping
 from functools import lru_cache
 
-from deadletters.core.language import gettext as _
-from deadletters.core.language import gettext_noop
+from django.utils.translation import gettext as _
+from django.utils.translation import gettext_noop
 
 MAX_PHRASE = 500
 """Characters of a text that is looked at."""

@@ -34,7 +34,7 @@ class TookTooLong(DatabaseError):
     """The time is over, and more would have been asked for."""
 
 
-def is_over(exc: BaseException) -> bool:
+def is_timeout(exc: BaseException) -> bool:
     """Say whether a fault of the database is that the time is over."""
     sqlstate = getattr(exc.__cause__, "sqlstate", None)
     return isinstance(exc, TookTooLong) or sqlstate in (QUERY_CANCELED, LOCK_NOT_AVAILABLE)
@@ -116,7 +116,7 @@ def left_of(seconds: float) -> float:
 
 
 @contextmanager
-def limited(seconds: float) -> Iterator[None]:
+def statement_timeout(seconds: float) -> Iterator[None]:
     """Let what is within take so long, as one transaction or as a part of the one that there is.
 
     Raises TookTooLong, or the database's own error of which `is_over` is true; nothing is written then.
@@ -168,7 +168,7 @@ def in_pieces(pieces: Iterable[T], seconds: float) -> Iterator[T]:
     """Yield the pieces, each of which may take so long to be read."""
     each = iter(pieces)
     while True:
-        with limited(seconds):
+        with statement_timeout(seconds):
             piece = next(each, None)
         if piece is None:
             return

@@ -5,10 +5,11 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from uuid import UUID
 
+from django.utils.translation import gettext as _
+from django.utils.translation import gettext_noop
+
 from deadletters.core.exceptions import BadFilter
-from deadletters.core.labels import spaced
-from deadletters.core.language import gettext as _
-from deadletters.core.language import gettext_noop
+from deadletters.core.labels import get_label
 from deadletters.filters.base import ListFilter, check_one_of, uuid_of
 from deadletters.filters.fields import moment_of, time_words
 from deadletters.filters.pagination import NumberedCursor
@@ -56,7 +57,7 @@ class ActionFilter(ListFilter):
         "until": gettext_noop("until %(value)s"),
     }
     SHOWN = {
-        "action": spaced,
+        "action": get_label,
         "target": lambda value: _(TARGETS[value]),
         "since": time_words,
         "until": time_words,
@@ -72,7 +73,7 @@ class ActionFilter(ListFilter):
             if getattr(self, name) and self.id_of(name) is None:
                 raise BadFilter(
                     _("A %(thing)s is named by its id, 32 hexadecimal digits with or without hyphens.")
-                    % {"thing": spaced(name)}
+                    % {"thing": get_label(name)}
                 )
         self.times(datetime(2000, 1, 1, tzinfo=UTC))
 

@@ -7,9 +7,10 @@ from typing import ClassVar, Self
 from urllib.parse import urlencode
 from uuid import UUID
 
+from django.utils.translation import gettext as _
+
 from deadletters.core.exceptions import BadFilter
-from deadletters.core.labels import spaced
-from deadletters.core.language import gettext as _
+from deadletters.core.labels import get_label
 
 SIZES = (25, 50, 100)
 MAX_TEXT = 200
@@ -139,7 +140,7 @@ def check_one_of(name: str, value: str, known: Mapping[str, object]) -> None:
     if value and value not in known:
         raise BadFilter(
             _("“%(value)s” is no %(name)s; known are %(known)s.")
-            % {"value": value, "name": spaced(name), "known": ", ".join(known)}
+            % {"value": value, "name": get_label(name), "known": ", ".join(known)}
         )
 
 

@@ -3,9 +3,10 @@
 import re
 from datetime import UTC, datetime, timedelta
 
+from django.utils.translation import gettext as _
+from django.utils.translation import ngettext
+
 from deadletters.core.exceptions import BadFilter
-from deadletters.core.language import gettext as _
-from deadletters.core.language import ngettext
 
 _AGO = re.compile(r"(\d{1,4})([mhd])")
 _UNITS = {"m": "minutes", "h": "hours", "d": "days"}

@@ -3,10 +3,11 @@
 from collections.abc import Mapping
 from dataclasses import dataclass
 
+from django.utils.translation import gettext as _
+from django.utils.translation import gettext_noop
+
 from deadletters.core.exceptions import BadFilter
-from deadletters.core.labels import spaced
-from deadletters.core.language import gettext as _
-from deadletters.core.language import gettext_noop
+from deadletters.core.labels import get_label
 from deadletters.filters.base import NOBODY, NOTHING_NAMED, ListFilter, check_one_of, owner_words
 from deadletters.filters.pagination import CountCursor, Cursor
 
@@ -80,7 +81,7 @@ class GroupFilter(ListFilter):
             if getattr(self, name):
                 raise BadFilter(
                     _("Only faults are filtered by %(name)s, not letters by %(by)s.")
-                    % {"name": spaced(name), "by": _(GROUPED_BY[self.by])}
+                    % {"name": get_label(name), "by": _(GROUPED_BY[self.by])}
                 )
 
     @property

@@ -7,10 +7,11 @@ from datetime import UTC, datetime
 from difflib import get_close_matches
 from uuid import UUID
 
+from django.utils.translation import gettext as _
+from django.utils.translation import gettext_noop
+
 from deadletters.core.exceptions import BadFilter
-from deadletters.core.labels import spaced
-from deadletters.core.language import gettext as _
-from deadletters.core.language import gettext_noop
+from deadletters.core.labels import get_label
 from deadletters.filters.base import (
     NOBODY,
     ListFilter,
@@ -51,7 +52,7 @@ _FINGERPRINT = re.compile(r"[0-9a-f]{16}")
 def _source_words(source: str) -> str:
     if source == OTHER_SOURCES:
         return _("other sources")
-    return spaced(source) if source in SOURCES else source
+    return get_label(source) if source in SOURCES else source
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -109,12 +110,12 @@ class LetterFilter(ListFilter):
         "until": gettext_noop("until %(value)s"),
     }
     SHOWN = {
-        "status": spaced,
+        "status": get_label,
         "again": lambda value: _(AGAIN[value]),
         "disposition": lambda value: _(_DECIDED[value]),
         "owner": owner_words,
-        "reason": spaced,
-        "cause": spaced,
+        "reason": get_label,
+        "cause": get_label,
         "source": _source_words,
         "since": time_words,
         "until": time_words,
@@ -144,7 +145,7 @@ class LetterFilter(ListFilter):
             if getattr(self, name) and identity is None:
                 raise BadFilter(
                     _("A %(thing)s is named by its id, 32 hexadecimal digits with or without hyphens.")
-                    % {"thing": spaced(name)}
+                    % {"thing": get_label(name)}
                 )
         if self.fingerprint and not _FINGERPRINT.fullmatch(self.fingerprint):
             raise BadFilter(_("A fingerprint has 16 characters: digits and a to f."))

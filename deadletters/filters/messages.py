@@ -4,10 +4,11 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from uuid import UUID
 
+from django.utils.translation import gettext as _
+from django.utils.translation import gettext_noop
+
 from deadletters.core.exceptions import BadFilter
-from deadletters.core.labels import spaced
-from deadletters.core.language import gettext as _
-from deadletters.core.language import gettext_noop
+from deadletters.core.labels import get_label
 from deadletters.filters.base import ListFilter, check_one_of, uuid_of
 from deadletters.filters.pagination import NumberedCursor, StreamCursor
 
@@ -49,7 +50,7 @@ class LiveFilter(ListFilter):
             if text and identity is None:
                 raise BadFilter(
                     _("A %(thing)s is found by its id, 32 hexadecimal digits with or without hyphens.")
-                    % {"thing": spaced(name)}
+                    % {"thing": get_label(name)}
                 )
 
     @property

@@ -5,8 +5,9 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from uuid import UUID
 
+from django.utils.translation import gettext as _
+
 from deadletters.core.exceptions import BadFilter
-from deadletters.core.language import gettext as _
 
 _COUNT = re.compile(r"[0-9]{1,18}")
 _POSITION = re.compile(r"-?[0-9]{1,19}")

@@ -4,10 +4,11 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from uuid import UUID
 
+from django.utils.translation import gettext as _
+from django.utils.translation import gettext_noop
+
 from deadletters.core.exceptions import BadFilter
-from deadletters.core.labels import spaced
-from deadletters.core.language import gettext as _
-from deadletters.core.language import gettext_noop
+from deadletters.core.labels import get_label
 from deadletters.filters.base import ListFilter, check_one_of, uuid_of
 from deadletters.filters.pagination import Cursor, PlaceCursor
 
@@ -78,7 +79,7 @@ class ItemFilter(ListFilter):
     NOUN = gettext_noop("Letters of the run")
     ALL = gettext_noop("All letters of the run")
     SAID = {"state": gettext_noop("that are %(value)s")}
-    SHOWN = {"state": spaced}
+    SHOWN = {"state": get_label}
 
     @classmethod
     def cursor(cls, text: str, _values: Mapping[str, str]) -> PlaceCursor:

@@ -5,9 +5,10 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from difflib import get_close_matches
 
+from django.utils.translation import gettext as _
+from django.utils.translation import gettext_noop
+
 from deadletters.core.exceptions import BadFilter
-from deadletters.core.language import gettext as _
-from deadletters.core.language import gettext_noop
 from deadletters.filters.letters import LetterFilter
 
 MAX_SEARCH = 8_000

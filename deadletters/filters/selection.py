@@ -5,9 +5,10 @@ from dataclasses import dataclass
 from typing import Any
 from uuid import UUID
 
-from deadletters.core.exceptions import BadScope
-from deadletters.core.language import gettext as _
-from deadletters.core.language import ngettext
+from django.core.exceptions import ValidationError
+from django.utils.translation import gettext as _
+from django.utils.translation import ngettext
+
 from deadletters.filters import LetterFilter
 
 MAX_PICKED = 1_000
@@ -16,17 +17,18 @@ MAX_PICKED = 1_000
 
 @dataclass(frozen=True, kw_only=True)
 class Letters:
-    """These letters, each once; raises BadScope for none and for more than MAX_PICKED."""
+    """These letters, each once; raises ValidationError for none and for more than MAX_PICKED."""
 
     ids: Sequence[UUID]
 
     def __post_init__(self) -> None:
         if not self.ids:
-            raise BadScope(_("No letter is picked."))
+            raise ValidationError(_("No letter is picked."), code="invalid_selection")
         if len(self.ids) > MAX_PICKED:
-            raise BadScope(
+            raise ValidationError(
                 _("At most %(most)s letters can be picked one by one; these are %(n)s.")
-                % {"most": f"{MAX_PICKED:,}", "n": f"{len(self.ids):,}"}
+                % {"most": f"{MAX_PICKED:,}", "n": f"{len(self.ids):,}"},
+                code="invalid_selection",
             )
 
     def as_json(self) -> dict[str, Any]:
@@ -68,7 +70,7 @@ Scope = Letters | Matching | Replay
 
 
 def scope_of(values: Mapping[str, Any]) -> Scope:
-    """Read what `as_json` wrote; raises BadScope, and BadFilter for a filter that is not understood any more."""
+    """Read what `as_json` wrote; raises ValidationError, and BadFilter for a filter that is not understood any more."""
     match values:
         case {"letters": [*ids]}:
             return Letters(ids=[_id(each) for each in ids])
@@ -76,7 +78,7 @@ def scope_of(values: Mapping[str, Any]) -> Scope:
             return Matching(filters=LetterFilter.parse({str(name): str(value) for name, value in parameters.items()}))
         case {"replay": {"group": group, "build": build}}:
             return Replay(group_id=_id(group), build=str(build))
-    raise BadScope(_("This is no scope of a run."))
+    raise ValidationError(_("This is no scope of a run."), code="invalid_selection")
 
 
 def fingerprint_in(values: Mapping[str, Any]) -> str:
@@ -91,4 +93,4 @@ def _id(value: object) -> UUID:
     try:
         return UUID(str(value))
     except ValueError:
-        raise BadScope(_("This is no scope of a run: an id is none.")) from None
+        raise ValidationError(_("This is no scope of a run: an id is none."), code="invalid_selection") from None

@@ -3,7 +3,8 @@
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from deadletters.core.language import gettext_noop
+from django.utils.translation import gettext_noop
+
 from deadletters.filters.base import ListFilter
 from deadletters.filters.pagination import CountCursor
 

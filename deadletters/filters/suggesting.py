@@ -4,7 +4,8 @@ import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from deadletters.core.language import gettext as _
+from django.utils.translation import gettext as _
+
 from deadletters.filters.base import NOBODY
 from deadletters.filters.letters import AGAIN, CAUSES, DISPOSITIONS, OTHER_SOURCES, SOURCES, STATUSES
 from deadletters.filters.search import KEYS, SYNONYMS, is_key, quoted

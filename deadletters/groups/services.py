@@ -12,7 +12,7 @@ from django.utils.translation import gettext as _
 from deadletters.audit import log
 from deadletters.audit.actors import actor
 from deadletters.core import permissions
-from deadletters.core.exceptions import BadChange, NoSuchGroup, StaleChange
+from deadletters.core.exceptions import StaleChange, field_error
 from deadletters.letters.services import changes as values
 from deadletters.letters.services.changes import Changed, Cleaner, compare
 from deadletters.models import Disposition, FailureGroup, GroupState
@@ -42,12 +42,12 @@ def change_group(
 
     row_version: the version that the person saw. A new group that is worked on is ongoing from then on, a held one is
     held. A hold and a quiet time are passed on to the group's letters: some at once, all of many within ticks.
-    Raises PermissionDenied, NoSuchGroup, BadChange, StaleChange.
+    Raises PermissionDenied, FailureGroup.DoesNotExist, ValidationError, StaleChange.
     """
     by = actor(user, permissions.TRIAGE)
     group = FailureGroup.objects.select_for_update(no_key=True).filter(pk=group_id).first()
     if group is None:
-        raise NoSuchGroup(str(group_id))
+        raise FailureGroup.DoesNotExist(str(group_id))
     if row_version not in (None, group.row_version):
         raise StaleChange
     changed = _with_hold(group, changes, compare(group, _with_state(group, changes), CHANGEABLE))
@@ -89,4 +89,4 @@ def _with_state(group: FailureGroup, changes: Mapping[str, object]) -> Mapping[s
 def _refuse_unnamed_fix(group: FailureGroup, changed: Changed) -> None:
     state = changed.after.get("state", group.state)
     if state == GroupState.FIXED and not changed.after.get("fixed_in_generation", group.fixed_in_generation):
-        raise BadChange("fixed_in_generation", _("must name the build in which it is fixed"))
+        raise field_error("fixed_in_generation", _("must name the build in which it is fixed"))

@@ -52,7 +52,7 @@ class Store:
             cursor.execute("SELECT * FROM move_batch_to_dead_letters(%s, %s, %s, %s, %s)", arguments)
             moved = dict(cursor.fetchall())
         if any(str(letter) not in new for letter in moved.values()):
-            wakeups.wake()  # a recovery came to nothing
+            wakeups.wake_dispatcher()  # a recovery came to nothing
         return moved
 
     def settle(self, settlements: Sequence[RecoveryAttempt]) -> None:
@@ -66,7 +66,7 @@ class Store:
         if put_off:
             answered += _call("settle_delayed(%s)", json.dumps([_delay(item) for item in put_off]))
         if answered:
-            wakeups.wake()
+            wakeups.wake_dispatcher()
 
     def dead_events(self, perspective: str, stream_id: UUID) -> set[UUID]:
         """Return the stream's events that died in the perspective and have not been applied since."""

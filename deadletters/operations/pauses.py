@@ -11,7 +11,7 @@ from django.utils.translation import gettext as _
 from deadletters.audit import log
 from deadletters.audit.actors import actor
 from deadletters.core import permissions
-from deadletters.core.exceptions import AlreadyPaused, BadChange, NoSuchDestination, NoSuchPause
+from deadletters.core.exceptions import AlreadyPaused, field_error
 from deadletters.letters.services import changes as values
 from queues import wakeups
 from queues.core.sources import PERSPECTIVES, SOURCES, Queue
@@ -38,7 +38,7 @@ def pause(
 ) -> SourcePause:
     """Pause a source, or one type, perspective or destination of it, from the next claim on.
 
-    Raises PermissionDenied, BadChange, and AlreadyPaused with the pause that is in force. One that is over is replaced.
+    Raises PermissionDenied, ValidationError, and AlreadyPaused with the pause that is in force. One that is over is replaced.
     """
     by = actor(user, permissions.TRIAGE)
     kept = {"source": source, "kind": kind, "value": value.strip()}
@@ -56,11 +56,11 @@ def pause(
 
 @transaction.atomic
 def change_pause(*, pause_id: int, user: Any, reason: str, until: datetime | None) -> SourcePause:
-    """Change why and until when something is paused. Raises PermissionDenied, BadChange, NoSuchPause."""
+    """Change why and until when something is paused. Raises PermissionDenied, ValidationError, SourcePause.DoesNotExist."""
     by = actor(user, permissions.TRIAGE)
     found = SourcePause.objects.select_for_update().filter(pk=pause_id).first()
     if found is None:
-        raise NoSuchPause(str(pause_id))
+        raise SourcePause.DoesNotExist(str(pause_id))
     before = describe(found)
     if until != found.until:
         _check_until(until)
@@ -73,11 +73,11 @@ def change_pause(*, pause_id: int, user: Any, reason: str, until: datetime | Non
 
 @transaction.atomic
 def resume(*, pause_id: int, user: Any, reason: str = "") -> SourcePause:
-    """End a pause: what waited is claimed from now on. Returns what it was; raises PermissionDenied, NoSuchPause."""
+    """End a pause: what waited is claimed from now on. Returns what it was; raises PermissionDenied, SourcePause.DoesNotExist."""
     by = actor(user, permissions.TRIAGE)
     ended = SourcePause.objects.select_for_update().filter(pk=pause_id).first()
     if ended is None:
-        raise NoSuchPause(str(pause_id))
+        raise SourcePause.DoesNotExist(str(pause_id))
     SourcePause.objects.filter(pk=pause_id).delete()
     controls.reschedule_streams(_queues_of(ended))
     log.record(actor=by, action="resume", before=describe(ended), reason=_reason(reason))
@@ -89,12 +89,12 @@ def resume(*, pause_id: int, user: Any, reason: str = "") -> SourcePause:
 def try_destination(*, name: str, user: Any, reason: str = "") -> bool:
     """Let a destination whose circuit is not closed be tried at once; False = it is closed, messages flow.
 
-    Raises PermissionDenied, NoSuchDestination.
+    Raises PermissionDenied, Destination.DoesNotExist.
     """
     by = actor(user, permissions.TRIAGE)
     found = Destination.objects.select_for_update().filter(name=name).first()
     if found is None:
-        raise NoSuchDestination(name)
+        raise Destination.DoesNotExist(name)
     if found.state == CircuitState.CLOSED:
         return False
     Destination.objects.filter(pk=found.pk).update(retry_at=Now(), changed_at=Now())
@@ -118,22 +118,22 @@ def describe(row: SourcePause) -> dict[str, Any]:
 
 
 def check_pause(*, source: str | None, kind: str | None, value: str | None, until: datetime | None) -> None:
-    """Raise BadChange when such a pause cannot be."""
+    """Raise ValidationError when such a pause cannot be."""
     if source not in SOURCES:
-        raise BadChange("source", _("must be one of %(known)s") % {"known": ", ".join(SOURCES)})
+        raise field_error("source", _("must be one of %(known)s") % {"known": ", ".join(SOURCES)})
     if kind not in KINDS[source]:
-        raise BadChange("kind", _("must be one of %(known)s") % {"known": ", ".join(KINDS[source])})
+        raise field_error("kind", _("must be one of %(known)s") % {"known": ", ".join(KINDS[source])})
     named = (value or "").strip()
     if (kind == PauseKind.SOURCE) == bool(named):
-        raise BadChange("value", _("must be empty for a whole source") if named else _("must name what is paused"))
+        raise field_error("value", _("must be empty for a whole source") if named else _("must name what is paused"))
     if named != make_storable(named) or len(named) > MAX_VALUE:
-        raise BadChange("value", _("must be text of at most %(most)s characters") % {"most": f"{MAX_VALUE:,}"})
+        raise field_error("value", _("must be text of at most %(most)s characters") % {"most": f"{MAX_VALUE:,}"})
     _check_until(until)
 
 
 def _check_until(until: datetime | None) -> None:
     if values.moment("until")(until) is not None and until is not None and until <= controls.database_now():
-        raise BadChange("until", _("must be in the future"))
+        raise field_error("until", _("must be in the future"))
 
 
 def _reason(reason: str) -> str:

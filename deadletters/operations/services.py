@@ -4,6 +4,7 @@ from dataclasses import dataclass
 from typing import Any
 from uuid import UUID
 
+from django.core.exceptions import ObjectDoesNotExist
 from django.db import transaction
 from django.utils.translation import gettext as _
 
@@ -11,7 +12,7 @@ from deadletters.audit import log
 from deadletters.audit.actors import actor
 from deadletters.audit.log import Actor
 from deadletters.core import permissions
-from deadletters.core.exceptions import NoReason, NoSuchMessage
+from deadletters.core.exceptions import reason_required
 from deadletters.letters.store import Store, move_by_hand
 from deadletters.operations.queries.messages import WORK, handler_of
 from queues import hooks, wakeups
@@ -35,12 +36,12 @@ class Moved:
 
 @transaction.atomic
 def run_now(*, source: str, message_id: UUID, user: Any, reason: str = "") -> RunNowResult:
-    """Make a waiting message due now, a stopped one too. Raises PermissionDenied, NoSuchMessage."""
+    """Make a waiting message due now, a stopped one too. Raises PermissionDenied, ObjectDoesNotExist."""
     by = actor(user, permissions.RECOVER)
     before = _found(source, message_id)
     started = controls.run_now(source, message_id)
     if started is None:
-        raise NoSuchMessage(str(message_id))
+        raise ObjectDoesNotExist(str(message_id))
     if started is not RunNowResult.IN_FLIGHT:
         _record(by, "run_now", source, message_id, before, {"outcome": str(started)}, reason)
         wakeups.wake(source)
@@ -49,7 +50,7 @@ def run_now(*, source: str, message_id: UUID, user: Any, reason: str = "") -> Ru
 
 @transaction.atomic
 def stop(*, source: str, message_id: UUID, user: Any, reason: str = "") -> StopResult:
-    """Park a message until somebody runs it; a claim of it is revoked. Raises PermissionDenied, NoSuchMessage.
+    """Park a message until somebody runs it; a claim of it is revoked. Raises PermissionDenied, ObjectDoesNotExist.
 
     What runs of it ends without effect on the database and without being counted.
     """
@@ -57,7 +58,7 @@ def stop(*, source: str, message_id: UUID, user: Any, reason: str = "") -> StopR
     before = _found(source, message_id)
     stopped = controls.stop(source, message_id)
     if stopped is None:
-        raise NoSuchMessage(str(message_id))
+        raise ObjectDoesNotExist(str(message_id))
     if stopped is not StopResult.ALREADY:
         _record(by, "stop", source, message_id, before, {"outcome": str(stopped)}, reason)
         wakeups.wake(source)  # its stream was given up with it: what others of the stream ran runs again
@@ -68,19 +69,19 @@ def stop(*, source: str, message_id: UUID, user: Any, reason: str = "") -> StopR
 def dead_letter(*, source: str, message_id: UUID, user: Any, reason: str) -> Moved:
     """Dead-letter a message, waiting or in flight; the reason stands before the failure that it had.
 
-    Raises PermissionDenied, BadChange without a reason, NoSuchMessage when it is not in the queue (any more).
+    Raises PermissionDenied, ValidationError without a reason, ObjectDoesNotExist when it is not in the queue (any more).
     """
     by = actor(user, permissions.TRIAGE)
     said = _reason(reason)
     if not said:
-        raise NoReason(_("for those who find the letter"))
+        raise reason_required(_("for those who find the letter"))
     before = _found(source, message_id)
     Store().lock([before.dead_letter_id] if before.dead_letter_id else [])
     controls.lock_message_stream(source, message_id)
     holds = _holds(source, message_id)
     letter_id = move_by_hand(source, message_id, reason=before.failure_reason, error=said, holds=holds)
     if letter_id is None:
-        raise NoSuchMessage(str(message_id))
+        raise ObjectDoesNotExist(str(message_id))
     wakeups.wake(source)
     hooks.wake()
     _record(by, "dead_letter", source, message_id, before, {}, said, dead_letter_id=letter_id)
@@ -113,7 +114,7 @@ def _found(source: str, message_id: UUID) -> Any:
     columns = ("attempts", "delays", "releases", "scheduled_for", "dead_letter_id", "failure_reason")
     found = WORK[source]._default_manager.filter(pk=message_id, processed_at=None).only(*columns).first()
     if found is None:
-        raise NoSuchMessage(str(message_id))
+        raise ObjectDoesNotExist(str(message_id))
     return found
 
 

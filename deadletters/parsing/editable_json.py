@@ -10,9 +10,10 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from deadletters.core.exceptions import BadChange
-from deadletters.core.language import gettext as _
-from deadletters.core.language import ngettext
+from django.utils.translation import gettext as _
+from django.utils.translation import ngettext
+
+from deadletters.core.exceptions import field_error
 from deadletters.parsing.masked_json import RawJSON
 from queues.core.payloads import exceeds_depth
 from queues.core.redaction import MASK, is_secret, mask_text
@@ -51,21 +52,21 @@ class DiffLine:
 
 
 def parse(text: str, max_depth: int = MAX_DEPTH) -> Any:
-    """Read a JSON text; raises BadChange that says where it is none."""
+    """Read a JSON text; raises ValidationError that says where it is none."""
     if exceeds_depth(text, max_depth):
-        raise BadChange("payload", _("nests deeper than %(most)s levels") % {"most": max_depth})
+        raise field_error("payload", _("nests deeper than %(most)s levels") % {"most": max_depth})
     if text.startswith("\ufeff"):
-        raise BadChange("payload", _("begins with a byte order mark; leave it out"))
+        raise field_error("payload", _("begins with a byte order mark; leave it out"))
     try:
         return _decoder.decode(text)
     except json.JSONDecodeError as exc:
-        raise BadChange(
+        raise field_error(
             "payload",
             _("is no JSON at line %(line)s, column %(column)s: %(why)s")
             % {"line": f"{exc.lineno:,}", "column": f"{exc.colno:,}", "why": exc.msg},
         ) from exc
     except (ValueError, RecursionError) as exc:
-        raise BadChange("payload", _("is no JSON: %(why)s") % {"why": exc}) from exc
+        raise field_error("payload", _("is no JSON: %(why)s") % {"why": exc}) from exc
 
 
 def _refuse_constant(name: str) -> Any:
@@ -153,7 +154,7 @@ def _shown(text: str, mask: str) -> str:
 def restore_secrets(value: Any, secrets: dict[int, Secret]) -> Any:
     """Return what was typed with each numbered mask replaced by what stands behind it.
 
-    Raises BadChange for a mask that hides nothing, was changed, or stands where its secret would be shown.
+    Raises ValidationError for a mask that hides nothing, was changed, or stands where its secret would be shown.
     """
     return _merged(value, secrets, "$", is_hidden=False)
 
@@ -175,16 +176,16 @@ def _behind(shown: str, secrets: dict[int, Secret], path: str, *, is_hidden: boo
     found = _NUMBERED.search(shown)
     secret = secrets.get(int(found[1])) if found else None
     if secret is None:
-        raise BadChange(
+        raise field_error(
             "payload", _("has a mask at %(path)s that hides nothing: keep the mask with its number") % {"path": path}
         )
     if secret.shown != shown:
-        raise BadChange(
+        raise field_error(
             "payload",
             _("has at %(path)s a text around a mask that was changed: write the text in full") % {"path": path},
         )
     if secret.is_whole and not is_hidden:
-        raise BadChange(
+        raise field_error(
             "payload",
             _("has a mask at %(path)s, where its value would be shown: masks stay under their keys") % {"path": path},
         )

@@ -29,14 +29,14 @@ HELD_GROUPS = 1_000
 def enqueue_policy_update(cause: str, reason: int | None) -> None:
     """Ask for a pass over the open letters of a policy; to be called in the transaction that changes it."""
     RecoveryPass.objects.create(cause=cause, failure_reason=reason)
-    wakeups.wake_schedule()
+    wakeups.wake_scheduler()
 
 
 def enqueue_group_update(group_id: UUID) -> None:
     """Ask for a pass over the open letters of a group, and begin with it; call it in the transaction of the change."""
     asked = RecoveryPass.objects.create(group_id=group_id)
     _go_on(RecoveryPass.objects.get(pk=asked.pk))
-    wakeups.wake_schedule()
+    wakeups.wake_scheduler()
 
 
 @dataclass(frozen=True, kw_only=True)

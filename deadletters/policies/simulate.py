@@ -8,7 +8,7 @@ from enum import StrEnum
 from functools import partial
 from uuid import UUID
 
-from deadletters.core.sections import load
+from deadletters.core.sections import load_section
 from deadletters.policies import apply as passes
 from deadletters.policies import decisions, queries
 from deadletters.policies.decisions import Candidate
@@ -140,7 +140,7 @@ def _parts(change: PolicyChange, *, until: float) -> Iterator[Sequence[Candidate
         while True:
             left = until - time.monotonic()
             read = partial(_part, cause, reason, last)
-            part = load("what a policy would change", read, seconds=left).value if left > 0 else None
+            part = load_section("what a policy would change", read, seconds=left).value if left > 0 else None
             if part is None:
                 yield None
                 return

@@ -13,13 +13,14 @@ from typing import Any
 from uuid import UUID
 
 import structlog
+from django.core.exceptions import ValidationError
 from django.db import transaction
 from django.db.models import F
 from django.db.models.functions import Coalesce, Now
 from django.utils import timezone
 
 from deadletters.audit.log import Actor
-from deadletters.core.exceptions import BadBuild
+from deadletters.core.exceptions import error_message
 from deadletters.filters.selection import Replay
 from deadletters.groups import rollup
 from deadletters.models import Generation, RecoveryRun, RunKind
@@ -63,13 +64,13 @@ def register_all(builds: Iterable[Build]) -> Sequence[int]:
     for build in builds:
         try:
             known.append(_checked(build))
-        except BadBuild as exc:
-            log.error("build_not_registered", service=build.service, error=str(exc))
+        except ValidationError as exc:
+            log.error("build_not_registered", service=build.service, error=error_message(exc))
     return replays.register(known) if known else []
 
 
 def register(*, service: str, build: str, types: Sequence[str], perspectives: Sequence[str] = ()) -> int:
-    """Register one build, or note that it is still there, and return its id; raises BadBuild."""
+    """Register one build, or note that it is still there, and return its id; raises ValidationError."""
     reported = Build(service=service, name=build, types=types, perspectives=perspectives)
     (generation_id,) = replays.register([_checked(reported)])
     return generation_id
@@ -77,10 +78,16 @@ def register(*, service: str, build: str, types: Sequence[str], perspectives: Se
 
 def _checked(build: Build) -> Mapping[str, Any]:
     if not build.name or not build.name.strip():
-        raise BadBuild(build.service or "a service without a name", "has no name: it sets no GENERATION")
+        raise ValidationError(
+            f"The build of service {build.service[:MAX_BUILD]!r} has no name: it sets no GENERATION.",
+            code="invalid_build",
+        )
     for name, text in (("its own name", build.service), ("the name", build.name)):
         if not 1 <= len(text) <= MAX_BUILD:
-            raise BadBuild(build.service[:MAX_BUILD], f"cannot be kept: {name} must have 1 to {MAX_BUILD} characters")
+            raise ValidationError(
+                f"The build of service {build.service[:MAX_BUILD]!r} cannot be kept: {name} must have 1 to {MAX_BUILD} characters.",
+                code="invalid_build",
+            )
     return {
         "service": build.service,
         "build": build.name,

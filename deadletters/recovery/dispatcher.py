@@ -9,13 +9,14 @@ from datetime import timedelta
 from uuid import UUID
 
 import structlog
+from django.core.exceptions import ValidationError
 from django.db import transaction
 from django.db.models import F, Q, QuerySet
 from django.db.models.functions import Now
+from django.utils import translation
 
 from deadletters.core import wakeups as steps
-from deadletters.core.exceptions import BadPlan
-from deadletters.core.language import english
+from deadletters.core.exceptions import error_message
 from deadletters.models import RecoveryRun, RunState
 from deadletters.recovery import store as writing
 from deadletters.recovery.plan import Plan
@@ -99,10 +100,10 @@ def _step(run: RecoveryRun, counts: Counts) -> bool:
     if run.state == RunState.FREEZING:
         return freeze(run)
     try:
-        with english():  # what is wrong with it is stored
+        with translation.override(None):  # what is wrong with it is stored
             plan = Plan.from_json(run.plan)
-    except BadPlan as exc:
-        writing.change(run.run_id, stop_reason=f"stopped: its plan is not understood: {exc}")
+    except ValidationError as exc:
+        writing.change(run.run_id, stop_reason=f"stopped: its plan is not understood: {error_message(exc)}")
         return True
     if run.state == RunState.READY:
         writing.mark_canaries(run.run_id, plan.canary)
@@ -183,7 +184,7 @@ def _send(run: RecoveryRun, plan: Plan, standing: Standing, counts: Counts) -> b
     if plan.rate:
         RecoveryRun.objects.filter(pk=run.pk).update(rate_tokens=tokens - count, rate_refilled_at=database_now())
         if sent:
-            steps.wake_in(max(1 / plan.rate, PACE_SECONDS))
+            steps.wake_dispatcher_after(max(1 / plan.rate, PACE_SECONDS))
     for source in filter(None, sent):
         wakeups.wake(source)
     return bool(sent)

@@ -5,9 +5,10 @@ from dataclasses import dataclass, fields, replace
 from datetime import datetime
 from typing import Any, Self
 
-from deadletters.core.exceptions import BadPlan
-from deadletters.core.language import gettext as _
-from deadletters.core.language import gettext_noop, ngettext
+from django.utils.translation import gettext as _
+from django.utils.translation import gettext_noop, ngettext
+
+from deadletters.core.exceptions import field_error
 from deadletters.recovery.progress import format_duration
 
 MAX_CANARY = 1_000
@@ -19,7 +20,7 @@ MAX_DEADLINE_SECONDS = 7 * 24 * 3600
 
 @dataclass(frozen=True, kw_only=True)
 class Plan:
-    """The plan of a run; raises BadPlan for a value that it cannot have.
+    """The plan of a run; raises ValidationError for a value that it cannot have.
 
     canary: letters that are sent first and answered before any other, 0 = none. ramp: each further wave is so many
     times the one before, 0 = all the others in one. rate: letters per second, None = no limit. in_flight: most that
@@ -41,24 +42,24 @@ class Plan:
     def __post_init__(self) -> None:
         _check_whole("canary", self.canary, 0, MAX_CANARY)
         if not (self.ramp == 0 or 1 <= self.ramp <= MAX_RAMP):
-            raise BadPlan("ramp", _("must be 0 or from 1 to %(most)s") % {"most": f"{MAX_RAMP:g}"})
+            raise field_error("ramp", _("must be 0 or from 1 to %(most)s") % {"most": f"{MAX_RAMP:g}"})
         if not (self.rate is None or 0.001 <= self.rate <= MAX_RATE):
-            raise BadPlan("rate", _("must be from 0.001 to %(most)s") % {"most": f"{MAX_RATE:g}"})
+            raise field_error("rate", _("must be from 0.001 to %(most)s") % {"most": f"{MAX_RATE:g}"})
         _check_whole("in_flight", self.in_flight, 1, MAX_IN_FLIGHT)
         if self.stop_failures is not None:
             _check_whole("stop_failures", self.stop_failures, 1, 1_000_000)
         _check("stop_share", 0 < self.stop_share <= 1, gettext_noop("must be more than 0 and at most 1"))
         _check_whole("deadline_seconds", self.deadline_seconds, 1, MAX_DEADLINE_SECONDS)
         if self.starts_at is not None and self.starts_at.tzinfo is None:
-            raise BadPlan("starts_at", _("must be a time with a zone"))
+            raise field_error("starts_at", _("must be a time with a zone"))
 
     @classmethod
     def from_json(cls, values: Mapping[str, Any]) -> Self:
-        """Read what `as_json` wrote, or a part of it; raises BadPlan for a name or a value that is not known."""
+        """Read what `as_json` wrote, or a part of it; raises ValidationError for a name or a value that is not known."""
         known = {field.name for field in fields(cls)}
         unknown = sorted(set(values) - known)
         if unknown:
-            raise BadPlan(unknown[0], _("is not part of a plan"))
+            raise field_error(unknown[0], _("is not part of a plan"))
         plain = {name: value for name, value in values.items() if name != "starts_at"}
         for name, value in plain.items():
             _check_kind(name, value)
@@ -116,12 +117,12 @@ class Plan:
 
 def _check(field: str, is_good: bool, problem: str) -> None:
     if not is_good:
-        raise BadPlan(field, _(problem))
+        raise field_error(field, _(problem))
 
 
 def _check_whole(field: str, value: int, least: int, most: int) -> None:
     if not least <= value <= most:
-        raise BadPlan(
+        raise field_error(
             field, _("must be a whole number from %(least)s to %(most)s") % {"least": f"{least:,}", "most": f"{most:,}"}
         )
 
@@ -147,4 +148,4 @@ def _moment(text: object) -> datetime | None:
     try:
         return datetime.fromisoformat(str(text))
     except ValueError:
-        raise BadPlan("starts_at", _("must be a time such as 2026-01-31T12:00+00:00")) from None
+        raise field_error("starts_at", _("must be a time such as 2026-01-31T12:00+00:00")) from None

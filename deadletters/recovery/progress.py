@@ -3,9 +3,10 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from deadletters.core.labels import amount, spaced
-from deadletters.core.language import gettext as _
-from deadletters.core.language import gettext_noop, ngettext
+from django.utils.translation import gettext as _
+from django.utils.translation import gettext_noop, ngettext
+
+from deadletters.core.labels import format_time_unit, get_label
 from deadletters.core.stored import retold
 
 ENDS = ("recovered", "failed_again", "failed_differently", "no_answer", "skipped")
@@ -138,9 +139,9 @@ class Progress:
         if self.stop_reason.lower().startswith("stopped"):
             return retold(self.stop_reason)
         if self.stop_reason:
-            return f"{spaced(self.state)}: {retold(self.stop_reason)}"
+            return f"{get_label(self.state)}: {retold(self.stop_reason)}"
         if self.state == "stopped":
-            return spaced(self.state)
+            return get_label(self.state)
         return _("finished: %(recovered)s of %(total)s recovered") % {
             "recovered": f"{self.counts.get('recovered', 0):,}",
             "total": f"{self.total:,}",
@@ -198,5 +199,5 @@ def format_duration(seconds: float) -> str:
     """Say a time in its largest fitting unit."""
     for size, unit in _STEPS:
         if seconds >= 2 * size or (unit == "min" and seconds >= size):
-            return amount(f"{seconds / size:,.0f}", unit)
-    return amount(f"{seconds:,.0f}", "s")
+            return format_time_unit(f"{seconds / size:,.0f}", unit)
+    return format_time_unit(f"{seconds:,.0f}", "s")

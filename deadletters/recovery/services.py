@@ -9,7 +9,7 @@ from uuid import UUID
 
 from django.db import IntegrityError, transaction
 from django.db.models.functions import Now
-from django.utils import timezone
+from django.utils import timezone, translation
 from django.utils.translation import gettext as _
 from uuid_utils.compat import uuid7
 
@@ -17,9 +17,8 @@ from deadletters.audit import log
 from deadletters.audit.actors import actor
 from deadletters.audit.log import Actor
 from deadletters.core import permissions, wakeups
-from deadletters.core.exceptions import BadChange, BadPlan, NoSuchRun, StaleChange
-from deadletters.core.labels import spaced
-from deadletters.core.language import english
+from deadletters.core.exceptions import StaleChange, field_error
+from deadletters.core.labels import get_label
 from deadletters.core.stored import retold
 from deadletters.filters.selection import Letters, Matching, Scope
 from deadletters.letters.queries import listing
@@ -55,7 +54,7 @@ def prepare(*, user: Any, scope: Scope, reason: str = "", group_id: UUID | None 
     if _is_small(scope):
         dispatch_run(run.run_id)
     else:
-        wakeups.wake()
+        wakeups.wake_dispatcher()
     return run.run_id
 
 
@@ -95,12 +94,12 @@ def start_automatic(
             )
     except IntegrityError:
         return None
-    wakeups.wake()
+    wakeups.wake_dispatcher()
     return run.run_id
 
 
 def _make(*, kind: RunKind, scope: Scope, plan: Plan, by: Actor, reason: str, **columns: Any) -> RecoveryRun:
-    with english():
+    with translation.override(None):
         scope_words = scope.words()
     return RecoveryRun.objects.create(
         run_id=uuid7(),
@@ -122,19 +121,21 @@ def start(
     """Start a run that waits for it, now or at the plan's time.
 
     count: how many letters the person thinks will be sent; asked for above CONFIRM_ABOVE. row_version: of the run as it
-    was seen. Raises PermissionDenied, NoSuchRun, BadPlan, BadChange in another state, StaleChange.
+    was seen. Raises PermissionDenied, RecoveryRun.DoesNotExist, ValidationError in another state, StaleChange.
     """
     by, run = _locked(user, run_id)
     _refuse(run, RunState.READY)
     if run.starts_at is not None:
-        raise BadChange("state", _("has been started already"))
+        raise field_error("state", _("has been started already"))
     if row_version not in (None, run.row_version):
         raise StaleChange
     to_send = runs.count_waiting(run_id)
     if count is not None and count != to_send:
-        raise BadPlan("count", _("must be the number of letters to send, %(to_send)s") % {"to_send": f"{to_send:,}"})
+        raise field_error(
+            "count", _("must be the number of letters to send, %(to_send)s") % {"to_send": f"{to_send:,}"}
+        )
     if count is None and to_send > CONFIRM_ABOVE:
-        raise BadPlan("count", _("must be given for more than %(most)s letters") % {"most": CONFIRM_ABOVE})
+        raise field_error("count", _("must be given for more than %(most)s letters") % {"most": CONFIRM_ABOVE})
     reason = make_storable(reason)[:MAX_REASON] or run.reason
     writing.change(run_id, plan=plan.as_json(), starts_at=plan.starts_at or Now(), reason=reason)
     _note(by, run, "run_start", {"plan": plan.as_json(), "letters": to_send, **_to_skip(run_id, plan)}, reason)
@@ -179,7 +180,7 @@ def stop(*, user: Any, run_id: UUID, reason: str = "") -> None:
     """
     by, run = _locked(user, run_id)
     if run.state not in OPEN:
-        raise BadChange("state", _("is %(state)s already") % {"state": spaced(run.state)})
+        raise field_error("state", _("is %(state)s already") % {"state": get_label(run.state)})
     _refuse_stopping(run)
     unsent = run.items.filter(state=ItemState.WAITING).count()
     writing.change(run_id, state=RunState.RUNNING, stop_reason=f"stopped by {by.name}")
@@ -192,21 +193,22 @@ def _locked(user: Any, run_id: UUID) -> tuple[Actor, RecoveryRun]:
     by = actor(user, permissions.RECOVER)
     run = RecoveryRun.objects.select_for_update().filter(pk=run_id).first()
     if run is None:
-        raise NoSuchRun(str(run_id))
+        raise RecoveryRun.DoesNotExist(str(run_id))
     return by, run
 
 
 def _refuse(run: RecoveryRun, wanted: RunState) -> None:
     if run.state != wanted:
-        raise BadChange(
+        raise field_error(
             "state",
-            _("is %(state)s; this needs it to be %(wanted)s") % {"state": spaced(run.state), "wanted": spaced(wanted)},
+            _("is %(state)s; this needs it to be %(wanted)s")
+            % {"state": get_label(run.state), "wanted": get_label(wanted)},
         )
 
 
 def _refuse_stopping(run: RecoveryRun) -> None:
     if run.stop_reason:
-        raise BadChange("state", _("is being %(stopped)s") % {"stopped": retold(run.stop_reason)})
+        raise field_error("state", _("is being %(stopped)s") % {"stopped": retold(run.stop_reason)})
 
 
 def _note(by: Actor, run: RecoveryRun, action: str, after: dict[str, Any], reason: str) -> None:
@@ -214,4 +216,4 @@ def _note(by: Actor, run: RecoveryRun, action: str, after: dict[str, Any], reaso
     log.record(
         actor=by, action=action, run_id=run.run_id, group_id=run.group_id, before=before, after=after, reason=reason
     )
-    wakeups.wake()
+    wakeups.wake_dispatcher()

@@ -3,14 +3,14 @@
 from collections.abc import Sequence
 from uuid import UUID
 
+from django.core.exceptions import ValidationError
 from django.db import DatabaseError, connection, transaction
 from django.db.models import QuerySet
 from django.db.models.functions import Now
-from django.utils import timezone
+from django.utils import timezone, translation
 
 from deadletters.core import timeouts
-from deadletters.core.exceptions import BadFilter, BadScope
-from deadletters.core.language import english
+from deadletters.core.exceptions import BadFilter, error_message
 from deadletters.filters.selection import MAX_PICKED, Letters, Matching, Replay, Scope, scope_of
 from deadletters.letters.queries import listing
 from deadletters.models import DeadLetter, RecoveryRun, RunState
@@ -62,7 +62,7 @@ SELECT gen_random_uuid(), r.run_id, p.id, %s + row_number() OVER (ORDER BY p.id)
 """
 
 
-@english()
+@translation.override(None)
 def freeze(run: RecoveryRun) -> bool:
     """Write the items of a run that the caller has locked, in one statement: what matches at one moment.
 
@@ -70,14 +70,14 @@ def freeze(run: RecoveryRun) -> bool:
     once. A run that comes to nothing or to more than MAX_ITEMS ends, and says so. Takes no lock on letters.
     """
     try:
-        with transaction.atomic(), timeouts.limited(FREEZE_SECONDS):
+        with transaction.atomic(), timeouts.statement_timeout(FREEZE_SECONDS):
             scope = scope_of(run.scope)
             count = _insert(run.run_id, _chosen(scope))
             count += _insert_missing(run.run_id, scope.ids) if isinstance(scope, Letters) else 0
-    except (BadScope, BadFilter, ValueError) as exc:
-        writing.end(run.run_id, RunState.STOPPED, f"its scope is not understood: {exc}")
+    except (ValidationError, BadFilter, ValueError) as exc:
+        writing.end(run.run_id, RunState.STOPPED, f"its scope is not understood: {error_message(exc)}")
     except DatabaseError as exc:
-        if not timeouts.is_over(exc):
+        if not timeouts.is_timeout(exc):
             raise
         writing.end(run.run_id, RunState.STOPPED, f"its letters were not found within {FREEZE_SECONDS} s")
     else:

@@ -37,5 +37,5 @@ def _hold_lost() -> int:
 def _once(work: Callable[[], int]) -> int:
     count = work()
     if count:
-        wakeups.wake()
+        wakeups.wake_dispatcher()
     return count

@@ -5,6 +5,7 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any
 
+from django.utils import translation
 from django.utils.translation import gettext as _
 
 from deadletters.audit import log
@@ -14,7 +15,6 @@ from deadletters.audit.descriptions import describe
 from deadletters.audit.queries import Row
 from deadletters.core import permissions
 from deadletters.core.exceptions import BadFilter
-from deadletters.core.language import english
 from deadletters.filters import ActionFilter
 from deadletters.models import OperatorAction
 from deadletters.parsing.masked_json import dump_json, mask_json
@@ -36,7 +36,7 @@ def export_actions(*, filters: ActionFilter, form: ExportFormat, user: Any, now:
     until = filters.times(now)[1]
     frozen = filters if until is not None and until <= now else replace(filters, until=now.isoformat())
     matching = reads.count(frozen, MAX_ACTIONS, now=now)
-    with english():
+    with translation.override(None):
         words = mask_text(filters.words())
     log.record(actor=by, action="export", after={"form": str(form), "filter": words, "actions": matching})
     cut_to = reads.SEARCHED if reads.is_cut_short(frozen, now) else None
@@ -102,6 +102,6 @@ def _values(text: str | None) -> Any:
     return None if text is None else mask_json(text, max_characters=reads.MAX_VALUES)
 
 
-@english()
+@translation.override(None)
 def _said(action: OperatorAction) -> str:
     return mask_text(describe(action))

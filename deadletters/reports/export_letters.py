@@ -14,13 +14,13 @@ from typing import Any
 from uuid import UUID
 
 from django.db import transaction
+from django.utils import translation
 from django.utils.translation import gettext as _
 
 from deadletters.audit import log
 from deadletters.audit.actors import actor
 from deadletters.core import permissions
 from deadletters.core.exceptions import BadFilter
-from deadletters.core.language import english
 from deadletters.filters import DISPOSITIONS, SOURCES, STATUSES, LetterFilter, reason_name
 from deadletters.letters.queries import listing
 from deadletters.letters.services.reveal import why
@@ -83,7 +83,7 @@ def export_letters(*, filters: LetterFilter, form: ExportFormat, user: Any, now:
     frozen = filters if until is not None and until <= now else replace(filters, until=now.isoformat())
     matching = listing.count(frozen, MAX_LETTERS, now=now)
     cut_to = listing.searched(frozen) if listing.is_cut_short(frozen, now) else None
-    with english():
+    with translation.override(None):
         words = mask_text(filters.words())
     log.record(actor=by, action="export", after={"form": str(form), "filter": words, "letters": matching})
     limit = MAX_LISTED_PAYLOAD if form is ExportFormat.JSON_LINES else None
@@ -105,14 +105,14 @@ def list_letters(*, filters: LetterFilter, user: Any, limit: int, now: datetime)
 def show_letter(*, dead_letter_id: UUID, user: Any) -> Mapping[str, Any]:
     """Return what the export of one letter holds; as its page, it is not audited.
 
-    Raises PermissionDenied, NoSuchLetter.
+    Raises PermissionDenied, DeadLetter.DoesNotExist.
     """
     actor(user, permissions.VIEW)
     return _whole(listing.get(dead_letter_id))
 
 
 def export_letter(*, dead_letter_id: UUID, user: Any) -> str:
-    """Return one letter with all that belongs to it as JSON, masked. Raises PermissionDenied, NoSuchLetter."""
+    """Return one letter with all that belongs to it as JSON, masked. Raises PermissionDenied, DeadLetter.DoesNotExist."""
     by = actor(user, permissions.VIEW)
     letter = listing.get(dead_letter_id)
     log.record(actor=by, action="export", dead_letter_id=letter.dead_letter_id, after={"form": "json"})
@@ -121,7 +121,7 @@ def export_letter(*, dead_letter_id: UUID, user: Any) -> str:
 
 @transaction.atomic
 def export_payload(*, dead_letter_id: UUID, user: Any, reason: str) -> StoredPayload:
-    """Return a payload's bytes, unmasked. Raises PermissionDenied, NoSuchLetter, BadChange without a reason."""
+    """Return a payload's bytes, unmasked. Raises PermissionDenied, DeadLetter.DoesNotExist, ValidationError without a reason."""
     by = actor(user, permissions.REVEAL)
     said = why(reason)
     stored = reads.payload_of(dead_letter_id)

@@ -22,7 +22,7 @@ from django.db.models import (
 from django.db.models.fields.json import KeyTransform
 from django.db.models.functions import Cast, Coalesce, Left
 
-from deadletters.core.exceptions import NoSuchLetter, StaleChange
+from deadletters.core.exceptions import StaleChange
 from deadletters.filters import LetterFilter
 from deadletters.letters.queries import listing
 from deadletters.letters.queries.rows import Row
@@ -173,11 +173,11 @@ class StoredPayload:
 
 
 def payload_of(dead_letter_id: UUID) -> StoredPayload:
-    """Return what there is to read of one letter's payload; raises NoSuchLetter."""
+    """Return what there is to read of one letter's payload; raises DeadLetter.DoesNotExist."""
     with connection.cursor() as cursor:
         cursor.execute(_SIZE, [dead_letter_id])
         row = cursor.fetchone()
     if row is None:
-        raise NoSuchLetter(str(dead_letter_id))
+        raise DeadLetter.DoesNotExist(str(dead_letter_id))
     version, is_exact, size = row
     return StoredPayload(dead_letter_id=dead_letter_id, row_version=version, is_exact=is_exact, size=size)

@@ -8,16 +8,16 @@ from dataclasses import dataclass
 from typing import Any
 from urllib.parse import parse_qsl
 
-from django.core.exceptions import PermissionDenied
+from django.core.exceptions import PermissionDenied, ValidationError
 from django.db import IntegrityError, transaction
 from django.db.models import Q
+from django.utils import translation
 from django.utils.translation import gettext as _
 
 from deadletters.audit import log
 from deadletters.audit.actors import actor
 from deadletters.core import permissions
-from deadletters.core.exceptions import BadFilter, BadView, NoSuchView
-from deadletters.core.language import english
+from deadletters.core.exceptions import BadFilter
 from deadletters.filters import LetterFilter
 from deadletters.models import SavedView
 from queues.core.redaction import mask_text
@@ -56,23 +56,25 @@ def list_views(user: Any) -> Sequence[SavedViewRow]:
 
 
 def get_view(view_id: int, user: Any) -> SavedViewRow:
-    """Return one view that the person sees; raises NoSuchView."""
+    """Return one view that the person sees; raises SavedView.DoesNotExist."""
     _require(user, permissions.VIEW)
     row = SavedView.objects.filter(_seen_by(user), page=PAGE, pk=view_id).first()
     if row is None:
-        raise NoSuchView(str(view_id))
+        raise SavedView.DoesNotExist(str(view_id))
     return _view(row, user)
 
 
 @transaction.atomic
 def create_view(*, user: Any, name: str, query: str, is_shared: bool) -> SavedViewRow:
-    """Keep a filter under a name. Raises PermissionDenied, BadView, BadFilter."""
+    """Keep a filter under a name. Raises PermissionDenied, ValidationError, BadFilter."""
     by = actor(user, permissions.TRIAGE if is_shared else permissions.VIEW)
     kept = _name(name)
     filters = _filters(query)
     own = SavedView.objects.filter(owner_id=str(user.pk), page=PAGE)
     if own.count() >= MAX_VIEWS:
-        raise BadView(_("You keep %(most)s views already; remove one first.") % {"most": MAX_VIEWS})
+        raise ValidationError(
+            _("You keep %(most)s views already; remove one first.") % {"most": MAX_VIEWS}, code="invalid_view"
+        )
     row = SavedView(
         owner_id=str(user.pk),
         owner=user.get_username(),
@@ -90,7 +92,7 @@ def create_view(*, user: Any, name: str, query: str, is_shared: bool) -> SavedVi
 def update_view(*, view_id: int, user: Any, name: str, is_shared: bool, query: str | None = None) -> SavedViewRow:
     """Rename one's own view, share it or not, or give it another query; the query stays where none is given.
 
-    Raises PermissionDenied, NoSuchView, BadView, BadFilter.
+    Raises PermissionDenied, SavedView.DoesNotExist, ValidationError, BadFilter.
     """
     row = _own(view_id, user)
     if is_shared and not row.is_shared:
@@ -107,13 +109,13 @@ def update_view(*, view_id: int, user: Any, name: str, is_shared: bool, query: s
 
 @transaction.atomic
 def delete_view(*, view_id: int, user: Any) -> None:
-    """Remove one's own view. Raises PermissionDenied, NoSuchView."""
+    """Remove one's own view. Raises PermissionDenied, SavedView.DoesNotExist."""
     row = _own(view_id, user)
     log.record(actor=actor(user, permissions.VIEW), action="remove_view", before=_kept(row))
     row.delete()
 
 
-@english()
+@translation.override(None)
 def _kept(row: SavedView) -> dict[str, Any]:
     """Return what the audit says of a view; its filter in words."""
     filters = _view_of(row.query)
@@ -131,7 +133,7 @@ def _own(view_id: int, user: Any) -> SavedView:
     _require(user, permissions.VIEW)
     row = SavedView.objects.select_for_update().filter(pk=view_id, page=PAGE, owner_id=str(user.pk)).first()
     if row is None:
-        raise NoSuchView(str(view_id))
+        raise SavedView.DoesNotExist(str(view_id))
     return row
 
 
@@ -140,7 +142,9 @@ def _write(row: SavedView, name: str) -> None:
         with transaction.atomic():
             row.save()
     except IntegrityError as exc:
-        raise BadView(_("You keep a view named “%(name)s” already.") % {"name": name}) from exc
+        raise ValidationError(
+            _("You keep a view named “%(name)s” already.") % {"name": name}, code="invalid_view"
+        ) from exc
 
 
 def _view(row: SavedView, user: Any) -> SavedViewRow:
@@ -171,10 +175,11 @@ def _filters(query: str) -> LetterFilter:
 def _name(name: str) -> str:
     kept = " ".join(make_storable(name).split())
     if not kept:
-        raise BadView(_("A view needs a name."))
+        raise ValidationError(_("A view needs a name."), code="invalid_view")
     if len(kept) > MAX_NAME:
-        raise BadView(
-            _("A name has at most %(most)s characters; this one has %(n)s.") % {"most": MAX_NAME, "n": len(kept)}
+        raise ValidationError(
+            _("A name has at most %(most)s characters; this one has %(n)s.") % {"most": MAX_NAME, "n": len(kept)},
+            code="invalid_view",
         )
     return kept
 

@@ -13,7 +13,7 @@ from django.utils.translation import gettext as _
 
 from deadletters.audit.descriptions import Change, changes_of
 from deadletters.audit.queries import MAX_VALUES, Row
-from deadletters.core.labels import spaced
+from deadletters.core.labels import get_label
 from deadletters.filters import ActionFilter
 from deadletters.parsing.masked_json import mask_json_prefix
 from deadletters.templatetags.actions import said
@@ -91,7 +91,7 @@ def action_row(row: Row, words: ActionWords, now: datetime) -> SafeString:
         kind=_KIND_OF.get(action.action, "triages"),
         of_kind=words.narrowed("action", action.action),
         kind_title=words.labels["of_kind"],
-        verb=name(spaced(action.action)),
+        verb=name(get_label(action.action)),
         said=short(said(action), MAX_SAID),
         reason=fill(_REASON, icon("note"), short(masked(action.reason), MAX_REASON)) if action.reason else _EMPTY,
         values=_values(row, words.labels),

@@ -24,7 +24,7 @@ from deadletters.conf import conf
 from deadletters.core import dates
 from deadletters.core.charts import Sparkline
 from deadletters.core.charts import sparkline as draw_sparkline
-from deadletters.core.labels import amount, spaced
+from deadletters.core.labels import format_time_unit, get_label
 from deadletters.core.stored import retold
 from deadletters.filters import SOURCES, STATUSES, reason_name
 from deadletters.filters.base import ListFilter
@@ -91,8 +91,8 @@ def age(seconds: int) -> str:
     """Write a time in the largest unit that it fills."""
     for below, unit, size in _STEPS:
         if seconds < below:
-            return amount(seconds // size, unit)
-    return amount(f"{seconds // 86400:,}", "d")
+            return format_time_unit(seconds // size, unit)
+    return format_time_unit(f"{seconds // 86400:,}", "d")
 
 
 @register.simple_tag
@@ -144,7 +144,7 @@ def reason(number: int) -> str:
     return reason_name(number)
 
 
-register.filter("spaced", stringfilter(spaced))
+register.filter("spaced", stringfilter(get_label))
 register.filter("retold", stringfilter(retold))
 register.filter("translated", stringfilter(_))
 
@@ -194,7 +194,7 @@ def short(text: str, limit: int) -> str:
 @register.filter
 def error_steps(text: str | None) -> Sequence[ChainedException]:
     """Return an error text as the exceptions of its chain: messages, own frames, folded library frames."""
-    return split_traceback(escape_controls(masked(text)), conf().own_code)
+    return split_traceback(escape_controls(masked(text)), conf().in_app_paths)
 
 
 _RELATIONS = {
@@ -273,7 +273,7 @@ def quiet(row: DeadLetter | FailureGroup, now: datetime) -> str:
     until = row.quiet_until
     said = []
     if until is not None and until > now:
-        said.append(_("until %(time)s") % {"time": dates.said(until, get_current_timezone())})
+        said.append(_("until %(time)s") % {"time": dates.format_with_utc(until, get_current_timezone())})
     if row.quiet_until_generation:
         said.append(_("until build %(build)s") % {"build": row.quiet_until_generation})
     if isinstance(row, FailureGroup) and (n := row.quiet_until_count):

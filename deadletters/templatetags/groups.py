@@ -12,7 +12,7 @@ from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
-from deadletters.core.labels import capital, spaced
+from deadletters.core.labels import capital, get_label
 from deadletters.core.sparklines import SparkBars, sparkbars
 from deadletters.filters import GROUPED_BY, LetterFilter
 from deadletters.groups.queries.group_rows import GroupRow
@@ -143,7 +143,7 @@ def grouping_name(by: str) -> str:
 @register.filter
 def spaced_reason(value: str, by: str) -> str:
     """Return a value as people read it: a reason is a name of the code."""
-    return spaced(value) if by == "reason" else value
+    return get_label(value) if by == "reason" else value
 
 
 @register.simple_tag

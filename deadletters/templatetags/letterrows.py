@@ -18,7 +18,7 @@ from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_noop
 
-from deadletters.core.labels import spaced
+from deadletters.core.labels import get_label
 from deadletters.filters import MAX_TEXT, SOURCES, LetterFilter
 from deadletters.filters.letters import OTHER_SOURCES
 from deadletters.letters.queries.counts import SENDABLE
@@ -247,7 +247,7 @@ def _about(row: Row) -> SafeString:
 def _why(narrowed: Callable[[str, str], str], number: int) -> SafeString:
     """Draw the reason of letters."""
     why = reason(number)
-    return fill('<a class="chip reason" href="{}">{}</a>', narrowed("reason", why), spaced(why))
+    return fill('<a class="chip reason" href="{}">{}</a>', narrowed("reason", why), get_label(why))
 
 
 def _comes_from(narrowed: Callable[[str, str], str], source: str) -> SafeString:

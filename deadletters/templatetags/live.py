@@ -7,7 +7,7 @@ from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_noop
 
-from deadletters.core.labels import amount
+from deadletters.core.labels import format_time_unit
 from deadletters.filters import SOURCES
 from deadletters.operations.queries.depth import Depth
 from deadletters.operations.queries.messages import COUNT_CAP, Live
@@ -77,9 +77,11 @@ def _ahead(span: timedelta) -> str:
     for size, unit, part, smaller in _UNITS:
         if seconds >= size:
             rest = seconds % size // part
-            said = amount(f"{seconds // size:,}", unit) + (f" {amount(rest, smaller)}" if rest else "")
+            said = format_time_unit(f"{seconds // size:,}", unit) + (
+                f" {format_time_unit(rest, smaller)}" if rest else ""
+            )
             return _("in %(span)s") % {"span": said}
-    return _("in %(span)s") % {"span": amount(seconds, "s")}
+    return _("in %(span)s") % {"span": format_time_unit(seconds, "s")}
 
 
 @register.simple_tag

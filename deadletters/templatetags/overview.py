@@ -10,7 +10,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_noop
 
 from deadletters.core.charts import Sparkline
-from deadletters.core.labels import amount, spaced
+from deadletters.core.labels import format_time_unit, get_label
 from deadletters.filters import OTHER_SOURCES, STATUSES, LetterFilter, reason_name
 from deadletters.groups.queries import trends
 from deadletters.letters.queries.listing import COUNT_CAP
@@ -79,7 +79,7 @@ def age_row(line: ReasonRow, letters: str) -> SafeString:
         said = f"{number:,}" if is_all and not age else up_to_cap(number)
         query = _age_query(line.reason, age)
         cells.append(fill(_FIGURE, heat, "", letters, query, said) if number else fill(_NOTHING, heat))
-    named = _("All") if line.reason is None else spaced(reason_name(line.reason))
+    named = _("All") if line.reason is None else get_label(reason_name(line.reason))
     return fill(_ROW, _TOTAL if is_all else _EMPTY, named, SafeString("".join(cells)))
 
 
@@ -156,7 +156,7 @@ def drawn_line(line: Sparkline) -> SafeString:
 @register.simple_tag
 def ages() -> Sequence[str]:
     """Return the ages of the matrix for people."""
-    return [amount(age[:-1], age[-1]) for age in AGES]
+    return [format_time_unit(age[:-1], age[-1]) for age in AGES]
 
 
 @register.simple_tag

@@ -16,7 +16,7 @@ from deadletters.filters import ActionFilter
 from deadletters.groups.queries import filter_objects
 from deadletters.reports import export_audit
 from deadletters.reports.export_letters import ExportFormat
-from deadletters.web.common.decorators import needs
+from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.forms import filter_of
 from deadletters.web.common.http import wants_fragment
 from deadletters.web.common.timing import streamed
@@ -31,7 +31,7 @@ TARGETS = {
 }
 
 
-@needs(permissions.VIEW)
+@require_permission(permissions.VIEW)
 @require_safe
 def action_list(request: HttpRequest) -> HttpResponse:
     """Show a page of the audit; 400 with the reason for a filter that is not understood."""
@@ -57,7 +57,7 @@ def action_list(request: HttpRequest) -> HttpResponse:
     return push_url(_render(request, template, context), f"{request.path}?{here}" if here else request.path)
 
 
-@needs(permissions.VIEW)
+@require_permission(permissions.VIEW)
 @require_safe
 def export(request: HttpRequest, form: str) -> HttpResponseBase:
     """Stream the actions that the filter names; 400 with the reason for a filter that is not understood."""

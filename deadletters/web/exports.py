@@ -2,16 +2,18 @@
 
 from uuid import UUID
 
+from django.core.exceptions import ValidationError
 from django.http import HttpRequest, HttpResponse, HttpResponseBase, StreamingHttpResponse
 from django.utils import timezone
 from django.utils.translation import gettext as _
 from django.views.decorators.http import require_POST, require_safe
 
 from deadletters.core import permissions
-from deadletters.core.exceptions import BadChange, BadFilter, NoSuchLetter
+from deadletters.core.exceptions import BadFilter, error_message
+from deadletters.models import DeadLetter
 from deadletters.reports import export_letters
 from deadletters.reports.export_letters import ExportFormat
-from deadletters.web.common.decorators import needs
+from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.forms import takes
 from deadletters.web.common.timing import streamed
 from deadletters.web.letters.detail import no_such_letter, whole
@@ -21,7 +23,7 @@ PLAIN = "text/plain; charset=utf-8"
 TYPES = {ExportFormat.JSON_LINES: "application/x-ndjson; charset=utf-8", ExportFormat.CSV: "text/csv; charset=utf-8"}
 
 
-@needs(permissions.VIEW)
+@require_permission(permissions.VIEW)
 @require_safe
 def letter_list(request: HttpRequest, form: str) -> HttpResponseBase:
     """Stream the list that the filter names; 400 with the reason for a filter that is not understood."""
@@ -35,29 +37,29 @@ def letter_list(request: HttpRequest, form: str) -> HttpResponseBase:
     return named(response, f"dead-letters-{now:%Y%m%d-%H%M%S}.{known}")
 
 
-@needs(permissions.VIEW)
+@require_permission(permissions.VIEW)
 @require_safe
 @takes()
 def letter(request: HttpRequest, dead_letter_id: UUID) -> HttpResponseBase:
     """Send one letter as JSON, masked."""
     try:
         text = export_letters.export_letter(dead_letter_id=dead_letter_id, user=request.user)
-    except NoSuchLetter:
+    except DeadLetter.DoesNotExist:
         return _missing()
     return named(HttpResponse(text, content_type="application/json"), f"dead-letter-{dead_letter_id}.json")
 
 
-@needs(permissions.REVEAL)
+@require_permission(permissions.REVEAL)
 @require_POST
 def payload(request: HttpRequest, dead_letter_id: UUID) -> HttpResponseBase:
     """Stream a payload's bytes, as JSON only where they are the database's own rendering; 422 without a reason."""
     reason = request.POST.get("reason", "")
     try:
         stored = export_letters.export_payload(dead_letter_id=dead_letter_id, user=request.user, reason=reason)
-    except NoSuchLetter:
+    except DeadLetter.DoesNotExist:
         return no_such_letter(request)
-    except BadChange as exc:
-        return whole(request, dead_letter_id, status=422, download_error=str(exc))
+    except ValidationError as exc:
+        return whole(request, dead_letter_id, status=422, download_error=error_message(exc))
     kind, ending = ("application/octet-stream", "bin") if stored.is_exact else ("application/json", "json")
     response = StreamingHttpResponse(streamed(stored.pieces()), content_type=kind)
     response["Content-Length"] = str(stored.size)

@@ -15,12 +15,12 @@ from django.utils.translation import gettext_lazy as _
 from django.views.decorators.http import require_safe
 
 from deadletters.core import permissions, sections, visit_queries
-from deadletters.core.sections import Region, Trouble
+from deadletters.core.sections import Section, SectionError
 from deadletters.core.visits import arrive
 from deadletters.groups.queries import trends
 from deadletters.operations.queries import depth
 from deadletters.reports import overview as queries
-from deadletters.web.common.decorators import needs
+from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.forms import among, takes
 from deadletters.web.common.http import wants_fragment
 
@@ -93,7 +93,7 @@ LATER: Mapping[str, Part] = {
 PARTS = {**FIRST, **LATER}
 
 
-@needs(permissions.VIEW)
+@require_permission(permissions.VIEW)
 @require_safe
 @takes(trend=among(trends.SPANS))
 def overview(request: HttpRequest) -> HttpResponse:
@@ -103,24 +103,24 @@ def overview(request: HttpRequest) -> HttpResponse:
     with sections.reading() as read:
         found = {name: read(name, partial(part.read, asked)) for name, part in FIRST.items()}
     if not visit.is_known:
-        found["shift"] = Region(name="shift", value=None, trouble=Trouble.SLOW)
+        found["shift"] = Section(name="shift", value=None, trouble=SectionError.SLOW)
     shown = {name: _shown(part, found.get(name), asked) for name, part in PARTS.items()}
     return render(request, "deadletters/overview/overview.html", {"parts": shown, "asked": asked, "now": asked.now})
 
 
-@needs(permissions.VIEW)
+@require_permission(permissions.VIEW)
 @require_safe
 @takes(trend=among(trends.SPANS))
 def region(request: HttpRequest, name: str) -> HttpResponse:
     """Show one region: alone for htmx, else as a page."""
     part, asked = PARTS[name], Asked(request, timezone.now())
-    shown = _shown(part, sections.load(name, partial(part.read, asked)), asked)
+    shown = _shown(part, sections.load_section(name, partial(part.read, asked)), asked)
     template = "_region.html" if wants_fragment(request) else "region.html"
     context = {"part": shown, "asked": asked, "now": asked.now}
     return render(request, f"deadletters/overview/{template}", context)
 
 
-def _shown(part: Part, found: Region[Any] | None, asked: Asked) -> Mapping[str, Any]:
+def _shown(part: Part, found: Section[Any] | None, asked: Asked) -> Mapping[str, Any]:
     """Return what the template of a region needs; `found` is None for one that is not read yet."""
     is_trend = part.name == "deaths" and asked.span.name != SHORTEST
     return {

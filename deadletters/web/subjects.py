@@ -16,7 +16,7 @@ from deadletters.letters.queries import counts
 from deadletters.models import RecoveryStatus
 from deadletters.reports import subject_detail, subjects
 from deadletters.web.common import cli_hints
-from deadletters.web.common.decorators import needs
+from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import no_such
 from deadletters.web.common.forms import filter_of, takes
 from deadletters.web.common.http import wants_fragment
@@ -26,7 +26,7 @@ MAX_NAME = 1_000
 """Characters of a subject's type and of its id."""
 
 
-@needs(permissions.VIEW)
+@require_permission(permissions.VIEW)
 @require_safe
 def subject_list(request: HttpRequest) -> HttpResponse:
     """Show each type's first subjects, or a page of those that the filter names; 400 when it is not understood."""
@@ -38,16 +38,16 @@ def subject_list(request: HttpRequest) -> HttpResponse:
         return _render(request, template, wrong, status=400)
     context: dict[str, Any] = {"filters": filters, "typed": vars(filters), "sizes": SIZES}
     if filters.is_empty and not filters.after:
-        region: sections.Region[Any] = sections.load("subjects by type", subjects.get_top_subjects_by_type)
+        region: sections.Section[Any] = sections.load_section("subjects by type", subjects.get_top_subjects_by_type)
         context |= {"region": region, "types": region.value}
     else:
-        region = sections.load("subjects", lambda: subjects.get_page(filters))
+        region = sections.load_section("subjects", lambda: subjects.get_page(filters))
         context |= {"region": region, "page": region.value}
     here = filters.query(after=str(filters.after or ""))
     return push_url(_render(request, template, context), f"{request.path}?{here}" if here else request.path)
 
 
-@needs(permissions.VIEW)
+@require_permission(permissions.VIEW)
 @require_safe
 @takes("type", "id", "after")
 def subject(request: HttpRequest) -> HttpResponse:

@@ -81,7 +81,7 @@ def asleep(_asked):
 
 @SCRIPT
 def test_a_slow_region_keeps_the_rest_and_can_be_tried_again(open_page, settings, monkeypatch, script):
-    settings.DEADLETTERS = {"REGION_SECONDS": 1}
+    settings.DEADLETTERS = {"SECTION_TIMEOUT_SECONDS": 1}
     some_letters()
     whole = overview.PARTS["matrix"]
     slow = overview.Part(name="matrix", title=whole.title, read=asleep)

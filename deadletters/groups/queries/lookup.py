@@ -9,7 +9,6 @@ from uuid import UUID
 from django.db.models import F, OuterRef, Q, Subquery
 from django.db.models.functions import Left, Now
 
-from deadletters.core.exceptions import NoSuchGroup
 from deadletters.groups.queries import counts
 from deadletters.groups.queries.counts import FingerprintKey
 from deadletters.models import (
@@ -46,10 +45,10 @@ class Counts:
 
 
 def get_group(group_id: UUID) -> FailureGroup:
-    """Return a group, or the one that it was merged into; raises NoSuchGroup."""
+    """Return a group, or the one that it was merged into; raises FailureGroup.DoesNotExist."""
     found = FailureGroup.objects.filter(Q(pk=group_id) | Q(aliases__alias=group_id)).first()
     if found is None:
-        raise NoSuchGroup(str(group_id))
+        raise FailureGroup.DoesNotExist(str(group_id))
     return found
 
 

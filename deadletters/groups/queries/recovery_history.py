@@ -4,7 +4,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 
-from deadletters.core.language import ngettext
+from django.utils.translation import ngettext
 
 ANSWERS = ("recovered", "failed_again", "failed_differently", "no_answer")
 """How a letter that was sent can end."""

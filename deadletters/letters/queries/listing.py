@@ -14,7 +14,6 @@ from django.db.models import Count, OuterRef, Q, QuerySet, TextField, UUIDField,
 from django.db.models.expressions import RawSQL
 from django.db.models.functions import Cast, Coalesce, Left
 
-from deadletters.core.exceptions import NoSuchLetter
 from deadletters.filters import SOURCES, STATUSES, Cursor, LetterFilter
 from deadletters.letters.queries import payload_search
 from deadletters.letters.queries.rows import LIST_FIELDS, Row, with_subjects
@@ -167,7 +166,7 @@ def _near(letters: QuerySet[DeadLetter], filters: LetterFilter, order: Sequence[
 
 
 def get(dead_letter_id: UUID) -> DeadLetter:
-    """Return one letter, the survivor of a superseded one; raises NoSuchLetter.
+    """Return one letter, the survivor of a superseded one; raises DeadLetter.DoesNotExist.
 
     With `detail_text`, its failure's structure as JSON text, since a foreign writer's may nest deeper than Python
     parses, and `message_ids`, the ids that its message had in versions of its payload.
@@ -178,7 +177,7 @@ def get(dead_letter_id: UUID) -> DeadLetter:
     found = _whole().filter(dead_letter_id=survivor, superseded_by=None)
     letter = found.annotate(detail_text=detail, message_ids=ids).first()
     if letter is None:
-        raise NoSuchLetter(str(dead_letter_id))
+        raise DeadLetter.DoesNotExist(str(dead_letter_id))
     return letter
 
 

@@ -6,7 +6,6 @@ from uuid import UUID
 
 from django.db import connection
 
-from deadletters.core.exceptions import NoSuchLetter
 from deadletters.models import DeadLetter, DeadLetterSubject
 
 LIST_FIELDS = (
@@ -59,10 +58,10 @@ def _row(letter: DeadLetter, subject: DeadLetterSubject | None, more_subjects: i
 
 
 def row_of(dead_letter_id: UUID) -> Row:
-    """Return one letter as the list shows it; raises NoSuchLetter."""
+    """Return one letter as the list shows it; raises DeadLetter.DoesNotExist."""
     found = rows_of([dead_letter_id])
     if not found:
-        raise NoSuchLetter(str(dead_letter_id))
+        raise DeadLetter.DoesNotExist(str(dead_letter_id))
     return found[0]
 
 

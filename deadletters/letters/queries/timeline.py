@@ -9,7 +9,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_noop
 
 from deadletters.audit.descriptions import describe
-from deadletters.core.labels import spaced
+from deadletters.core.labels import get_label
 from deadletters.core.stored import retold
 from deadletters.letters.queries.detail import EVENTS, History
 from deadletters.models import DeadLetterDeath, OperatorAction, RecoveryRun, Verdict
@@ -141,7 +141,7 @@ def _death(death: DeadLetterDeath, in_runs: Mapping[UUID, UUID]) -> Iterable[Eve
     if death.verdict_at is not None and death.verdict == "recovered":
         yield Event(at=death.verdict_at, kind="recovered", title=_("Recovered: the handler has handled it"))
     if death.recovery_sent_at is not None:
-        ended = f", {spaced(str(death.verdict))}" if death.verdict not in (None, Verdict.RECOVERED) else ""
+        ended = f", {get_label(str(death.verdict))}" if death.verdict not in (None, Verdict.RECOVERED) else ""
         run = in_runs.get(death.recovery_item_id) if death.recovery_item_id else None
         title, by = _("Recovery sent") + ended, death.recovery_actor or ""
         yield Event(at=death.recovery_sent_at, kind="sent", title=title, by=by, run=run)

@@ -9,7 +9,6 @@ from django.db.models import TextField
 from django.db.models.fields.json import KeyTransform
 from django.db.models.functions import Cast, Coalesce
 
-from deadletters.core.exceptions import NoSuchLetter, NoSuchVersion
 from deadletters.models import DeadLetter, DeadLetterPayload
 
 SHOWN = 50
@@ -44,23 +43,23 @@ class Current:
 
 
 def current(dead_letter_id: UUID) -> Current:
-    """Return what a letter holds; raises NoSuchLetter."""
+    """Return what a letter holds; raises DeadLetter.DoesNotExist."""
     with connection.cursor() as cursor:
         cursor.execute(_CURRENT, [dead_letter_id])
         row = cursor.fetchone()
     if row is None:
-        raise NoSuchLetter(str(dead_letter_id))
+        raise DeadLetter.DoesNotExist(str(dead_letter_id))
     row_version, raw, text = row
     return Current(row_version=row_version, text=_readable(raw, text))
 
 
 def beginning_of(dead_letter_id: UUID, length: int) -> bytes:
-    """Return the first bytes of what a letter holds; raises NoSuchLetter."""
+    """Return the first bytes of what a letter holds; raises DeadLetter.DoesNotExist."""
     with connection.cursor() as cursor:
         cursor.execute(_BEGINNING, [length, dead_letter_id])
         row = cursor.fetchone()
     if row is None:
-        raise NoSuchLetter(str(dead_letter_id))
+        raise DeadLetter.DoesNotExist(str(dead_letter_id))
     return bytes(row[0])
 
 
@@ -73,12 +72,12 @@ def of_letter(letter: DeadLetter) -> Sequence[DeadLetterPayload]:
 
 
 def text_of(dead_letter_id: UUID, version: int) -> str:
-    """Return the text of a version; raises NoSuchVersion."""
+    """Return the text of a version; raises DeadLetterPayload.DoesNotExist."""
     body = Cast(Coalesce(KeyTransform("event_data", "envelope"), "envelope"), TextField())
     found = DeadLetterPayload.objects.filter(dead_letter=dead_letter_id, version=version)
     row = found.annotate(body=body).values_list("envelope_raw", "body").first()
     if row is None:
-        raise NoSuchVersion(version)
+        raise DeadLetterPayload.DoesNotExist(f"There is no version {version:,}.")
     return _readable(*row)
 
 

@@ -7,6 +7,7 @@ from datetime import datetime
 from typing import Any
 from uuid import UUID
 
+from django.core.exceptions import ValidationError
 from django.db import transaction
 from django.db.models import F
 from django.utils.translation import gettext as _
@@ -16,7 +17,7 @@ from deadletters.audit import log
 from deadletters.audit.actors import actor
 from deadletters.audit.log import Actor
 from deadletters.core import permissions
-from deadletters.core.exceptions import BadChange, BadScope
+from deadletters.core.exceptions import field_error
 from deadletters.filters import LetterFilter
 from deadletters.filters.selection import Letters, Matching
 from deadletters.letters.queries import listing
@@ -103,14 +104,17 @@ def frozen(filters: LetterFilter, *, now: datetime) -> LetterFilter:
 
 
 def find(scope: Letters | Matching, *, now: datetime) -> Sequence[UUID]:
-    """Return the letters of a scope, those of a filter in no order; raises BadScope for more than MAX_LETTERS."""
+    """Return the letters of a scope, those of a filter in no order; raises ValidationError for more than MAX_LETTERS."""
     if isinstance(scope, Letters):
         return list(dict.fromkeys(scope.ids))
     found: list[UUID] = []
     for part in listing.all_matching(scope.filters, now=now):
         found += part.order_by().values_list("dead_letter_id", flat=True)[: MAX_LETTERS + 1 - len(found)]
     if len(found) > MAX_LETTERS:
-        raise BadScope(_("More than %(most)s letters match; narrow it down.") % {"most": f"{MAX_LETTERS:,}"})
+        raise ValidationError(
+            _("More than %(most)s letters match; narrow it down.") % {"most": f"{MAX_LETTERS:,}"},
+            code="invalid_selection",
+        )
     return found
 
 
@@ -129,13 +133,13 @@ def triage_many(*, user: Any, ids: Iterable[UUID], order: Order, scope_words: st
     """Triage letters, BATCH_ROWS in each transaction in order of id, with one operator action for each that changes.
 
     One more action, in the first transaction, says what was asked for. A letter that may not be changed so, or is so
-    already, is left alone. Raises PermissionDenied, BadChange, BadNote.
+    already, is left alone. Raises PermissionDenied, ValidationError.
     """
     by = actor(user, permissions.TRIAGE)
     write = _writer(order, by)
     todo = sorted(set(ids))
     if len(todo) > MAX_LETTERS:
-        raise BadChange(
+        raise field_error(
             "letters",
             _("are %(n)s; at most %(most)s are triaged at once") % {"n": f"{len(todo):,}", "most": f"{MAX_LETTERS:,}"},
         )
@@ -164,7 +168,7 @@ def _batch(ids: Sequence[UUID], write: Writer) -> _Written:
 
 
 def _writer(order: Order, by: Actor) -> Writer:
-    """Return what does the verb to locked letters; raises BadChange, BadNote before any is."""
+    """Return what does the verb to locked letters; raises ValidationError before any is."""
     order = replace(order, reason=make_storable(order.reason))
     if order.verb in DECISIONS:
         return lambda found: _decide(found, order, by)
@@ -174,7 +178,7 @@ def _writer(order: Order, by: Actor) -> Writer:
     if order.verb == "note":
         text = kept_text(order.value)
         return lambda found: _note(found, text, by)
-    raise BadChange("verb", _("is none of %(known)s") % {"known": ", ".join(VERBS)})
+    raise field_error("verb", _("is none of %(known)s") % {"known": ", ".join(VERBS)})
 
 
 def _decide(found: Sequence[DeadLetter], order: Order, by: Actor) -> _Written:

@@ -9,7 +9,7 @@ from typing import Any
 from django.utils import timezone
 from django.utils.translation import gettext as _
 
-from deadletters.core.exceptions import BadChange
+from deadletters.core.exceptions import field_error
 from deadletters.models import Disposition, GroupState
 from queues.core.text import make_storable
 
@@ -50,10 +50,10 @@ def with_found_out(changed: Changed, row: object, name: str, value: object) -> C
 
 
 def compare(row: object, changes: Mapping[str, object], cleaners: Mapping[str, Cleaner]) -> Changed:
-    """Return which of the changes change the row; raises BadChange for a column or a value that may not be."""
+    """Return which of the changes change the row; raises ValidationError for a column or a value that may not be."""
     unknown = sorted(set(changes) - set(cleaners))
     if unknown:
-        raise BadChange(unknown[0], _("%(name)s is not changed by hand") % {"name": unknown[0]})
+        raise field_error(unknown[0], _("%(name)s is not changed by hand") % {"name": unknown[0]})
     cleaned = {name: cleaners[name](value) for name, value in changes.items()}
     after = {name: value for name, value in cleaned.items() if value != getattr(row, name)}
     _refuse_past(after.get("quiet_until"))
@@ -62,7 +62,7 @@ def compare(row: object, changes: Mapping[str, object], cleaners: Mapping[str, C
 
 def _refuse_past(until: object) -> None:
     if isinstance(until, datetime) and until <= timezone.now():
-        raise BadChange("quiet_until", _("must be in the future"))
+        raise field_error("quiet_until", _("must be in the future"))
 
 
 def text(name: str, limit: int) -> Cleaner:
@@ -71,7 +71,7 @@ def text(name: str, limit: int) -> Cleaner:
     def clean(value: object) -> str | None:
         kept = " ".join(make_storable(str(value or "")).split())
         if len(kept) > limit:
-            raise BadChange(
+            raise field_error(
                 name, _("may have %(most)s characters; this has %(n)s") % {"most": f"{limit:,}", "n": f"{len(kept):,}"}
             )
         return kept or None
@@ -86,7 +86,7 @@ def reference(name: str, limit: int) -> Cleaner:
     def clean(value: object) -> object:
         kept = clean_text(value)
         if _PROGRAM.match(str(kept)):
-            raise BadChange(name, _("must be a web address, such as https://wiki.example/payments, or words"))
+            raise field_error(name, _("must be a web address, such as https://wiki.example/payments, or words"))
         return kept
 
     return clean
@@ -99,7 +99,7 @@ def moment(name: str) -> Cleaner:
         if value is None or value == "":
             return None
         if not isinstance(value, datetime) or value.tzinfo is None:
-            raise BadChange(name, _("must be a time with a zone"))
+            raise field_error(name, _("must be a time with a zone"))
         return value
 
     return clean
@@ -112,7 +112,7 @@ def count(name: str) -> Cleaner:
         if value is None or value == "":
             return None
         if isinstance(value, bool) or not isinstance(value, int) or not 1 <= value <= MAX_COUNT:
-            raise BadChange(name, _("must be a whole number from 1 to %(most)s") % {"most": f"{MAX_COUNT:,}"})
+            raise field_error(name, _("must be a whole number from 1 to %(most)s") % {"most": f"{MAX_COUNT:,}"})
         return value
 
     return clean
@@ -121,14 +121,14 @@ def count(name: str) -> Cleaner:
 def state(value: object) -> str:
     """Take a state that a person may set."""
     if value not in SETTABLE_STATES:
-        raise BadChange("state", _("must be one of %(known)s") % {"known": ", ".join(SETTABLE_STATES)})
+        raise field_error("state", _("must be one of %(known)s") % {"known": ", ".join(SETTABLE_STATES)})
     return str(value)
 
 
 def disposition(value: object) -> int:
     """Take an operator disposition."""
     if isinstance(value, bool) or value not in Disposition.values:
-        raise BadChange(
+        raise field_error(
             "operator_disposition", _("must be one of %(known)s") % {"known": ", ".join(map(str, Disposition.values))}
         )
     return int(str(value))
@@ -138,7 +138,7 @@ def group_hold(value: object) -> int:
     """Take a group's disposition: none, or hold."""
     known = {str(int(each)): int(each) for each in (Disposition.NONE, Disposition.HOLD_INDEFINITELY)}
     if isinstance(value, bool) or str(value) not in known:
-        raise BadChange("operator_disposition", _("must be 0 (none) or 2 (hold)"))
+        raise field_error("operator_disposition", _("must be 0 (none) or 2 (hold)"))
     return known[str(value)]
 
 

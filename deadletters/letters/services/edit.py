@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from typing import Any
 from uuid import UUID
 
+from django.core.exceptions import ValidationError
 from django.db import transaction
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_noop
@@ -13,10 +14,10 @@ from deadletters.audit import log
 from deadletters.audit.actors import actor
 from deadletters.audit.log import Actor
 from deadletters.core import permissions
-from deadletters.core.exceptions import BadChange, NoReason, NoSuchLetter, NoSuchVersion, StaleChange
+from deadletters.core.exceptions import StaleChange, field_error, reason_required
 from deadletters.letters.queries import versions
 from deadletters.letters.services import edit_store as store
-from deadletters.models import DeadLetter, RecoveryStatus
+from deadletters.models import DeadLetter, DeadLetterPayload, RecoveryStatus
 from deadletters.parsing import editable_json
 from deadletters.parsing.editable_json import DiffLine, Secret
 from queues.conf import conf
@@ -61,7 +62,7 @@ class Preview:
 
 
 def draft(*, dead_letter_id: UUID, user: Any, max_bytes: int = MAX_DRAFT) -> Draft:
-    """Return the payload as it is edited. Raises PermissionDenied, NoSuchLetter, and BadChange for a larger one."""
+    """Return the payload as it is edited. Raises PermissionDenied, DeadLetter.DoesNotExist, and ValidationError for a larger one."""
     actor(user, permissions.EDIT_PAYLOAD)
     return _draft(dead_letter_id, max_bytes)
 
@@ -85,7 +86,7 @@ def edit(*, user: Any, dead_letter_id: UUID, text: str, reason: str, row_version
     """Put an edited payload, a JSON text, into a letter and return its version; the original stays as version 1.
 
     A mask of the draft that is left in place keeps the value behind it. row_version: the one of the draft. The message
-    is sent under a new id from then on. Raises PermissionDenied, NoSuchLetter, BadChange, StaleChange.
+    is sent under a new id from then on. Raises PermissionDenied, DeadLetter.DoesNotExist, ValidationError, StaleChange.
     """
     by = actor(user, permissions.EDIT_PAYLOAD)
     said = _reason(reason)
@@ -98,7 +99,7 @@ def edit(*, user: Any, dead_letter_id: UUID, text: str, reason: str, row_version
 def restore(*, user: Any, dead_letter_id: UUID, version: int, reason: str, row_version: int) -> int:
     """Put an earlier version back, byte for byte, as the newest one; return its number.
 
-    Raises PermissionDenied, NoSuchLetter, NoSuchVersion, BadChange, StaleChange.
+    Raises PermissionDenied, DeadLetter.DoesNotExist, DeadLetterPayload.DoesNotExist, ValidationError, StaleChange.
     """
     by = actor(user, permissions.EDIT_PAYLOAD)
     return _put(dead_letter_id, version, by=by, action="restore", reason=_reason(reason), row_version=row_version)
@@ -107,7 +108,7 @@ def restore(*, user: Any, dead_letter_id: UUID, version: int, reason: str, row_v
 def compare(*, dead_letter_id: UUID, version: int, with_version: int, user: Any, max_bytes: int) -> Sequence[DiffLine]:
     """Say how two versions differ; masked values are not compared.
 
-    Raises PermissionDenied, NoSuchVersion, BadChange.
+    Raises PermissionDenied, DeadLetterPayload.DoesNotExist, ValidationError.
     """
     actor(user, permissions.VIEW)
     texts = []
@@ -152,24 +153,24 @@ def _put(
 
 def _refusal(refused: str, dead_letter_id: UUID, payload: EncodedPayload | int) -> Exception:
     if refused == "gone":
-        return NoSuchLetter(str(dead_letter_id))
+        return DeadLetter.DoesNotExist(str(dead_letter_id))
     if refused == "changed":
         return StaleChange()
     if refused == "no such version" and isinstance(payload, int):
-        return NoSuchVersion(payload)
+        return DeadLetterPayload.DoesNotExist(f"There is no version {payload:,}.")
     if refused == "full":
-        return BadChange("payload", _("has %(most)s versions; there is no room for more") % {"most": MAX_VERSIONS})
-    return BadChange("payload", _(_REFUSED[refused]))
+        return field_error("payload", _("has %(most)s versions; there is no room for more") % {"most": MAX_VERSIONS})
+    return field_error("payload", _(_REFUSED[refused]))
 
 
 def _present(dead_letter_id: UUID, row_version: int, max_bytes: int) -> Draft:
-    """Return the draft as the editor saw it; raises BadChange where there is nothing to edit."""
+    """Return the draft as the editor saw it; raises ValidationError where there is nothing to edit."""
     columns = ("source_table", "recovery_status", "superseded_by")
     letter = DeadLetter.objects.only(*columns).filter(pk=dead_letter_id).first()
     if letter is None:
-        raise NoSuchLetter(str(dead_letter_id))
+        raise DeadLetter.DoesNotExist(str(dead_letter_id))
     if problem := _(_REFUSED["superseded"]) if letter.superseded_by else why_not(letter):
-        raise BadChange("payload", problem)
+        raise field_error("payload", problem)
     present = _draft(dead_letter_id, max_bytes)
     if present.row_version != row_version:
         raise StaleChange
@@ -185,7 +186,7 @@ def _draft(dead_letter_id: UUID, max_bytes: int) -> Draft:
 
 def _refuse_large(size: int, max_bytes: int) -> None:
     if size > max_bytes:
-        raise BadChange(
+        raise field_error(
             "payload",
             _("has %(size)s bytes; at most %(most)s are edited and compared here")
             % {"size": f"{size:,}", "most": f"{max_bytes:,}"},
@@ -196,7 +197,7 @@ def _laid_out(text: str) -> tuple[str, dict[int, Secret], bool]:
     """Return a payload with its secrets masked, what stands behind the masks, and whether it is JSON at all."""
     try:
         shown, secrets = editable_json.mask_secrets(editable_json.parse(text))
-    except BadChange:
+    except ValidationError:
         return mask_text(make_storable(text)), {}, False
     return editable_json.dump_indented(shown), secrets, True
 
@@ -204,25 +205,25 @@ def _laid_out(text: str) -> tuple[str, dict[int, Secret], bool]:
 def _original(dead_letter_id: UUID, present: Draft) -> str:
     try:
         return editable_json.strip_mask_numbers(_laid_out(versions.text_of(dead_letter_id, 1))[0])
-    except NoSuchVersion:
+    except DeadLetterPayload.DoesNotExist:
         return editable_json.strip_mask_numbers(present.text)
 
 
 def _read(text: str, present: Draft) -> tuple[Any, EncodedPayload]:
-    """Return what was typed, as typed and as it is stored; raises BadChange."""
+    """Return what was typed, as typed and as it is stored; raises ValidationError."""
     limits = conf().payload_limits()
     typed = editable_json.parse(text, limits.max_depth)
     whole = editable_json.dump_compact(editable_json.restore_secrets(typed, present.secrets))
     if present.is_json and editable_json.dump_indented(typed) == present.text:
-        raise BadChange("payload", _("is as it was; nothing was changed"))
+        raise field_error("payload", _("is as it was; nothing was changed"))
     try:
         return typed, encode_bytes(whole.encode("utf-8", "backslashreplace"), limits=limits)
     except InvalidMessage as exc:
-        raise BadChange("payload", _("cannot be sent: %(why)s") % {"why": exc}) from exc
+        raise field_error("payload", _("cannot be sent: %(why)s") % {"why": exc}) from exc
 
 
 def _reason(reason: str) -> str:
     said = make_storable(reason.replace("\r\n", "\n").strip())[:MAX_REASON]
     if not said:
-        raise NoReason(_("for those who ask what became of the original"))
+        raise reason_required(_("for those who ask what became of the original"))
     return said

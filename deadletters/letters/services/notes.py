@@ -4,6 +4,7 @@ from datetime import timedelta
 from typing import Any
 from uuid import UUID
 
+from django.core.exceptions import ValidationError
 from django.db import transaction
 from django.db.models import Exists, OuterRef, Q, QuerySet
 from django.db.models.functions import Now
@@ -13,7 +14,6 @@ from deadletters.audit import log
 from deadletters.audit.actors import actor
 from deadletters.audit.log import Actor
 from deadletters.core import permissions
-from deadletters.core.exceptions import BadNote, NoSuchGroup, NoSuchLetter
 from deadletters.models import DeadLetter, FailureGroup, Note
 from queues.core.text import make_storable
 
@@ -27,7 +27,7 @@ SENT_AGAIN = timedelta(minutes=2)
 def add_note(*, text: str, user: Any, dead_letter_id: UUID | None = None, group_id: UUID | None = None) -> Note:
     """Write a note on a letter or on a group; one that is sent again is the one that was written, see SENT_AGAIN.
 
-    Raises PermissionDenied, NoSuchLetter, NoSuchGroup, BadNote.
+    Raises PermissionDenied, DeadLetter.DoesNotExist, FailureGroup.DoesNotExist, ValidationError.
     """
     by = actor(user, permissions.TRIAGE)
     kept = kept_text(text)
@@ -41,14 +41,15 @@ def add_note(*, text: str, user: Any, dead_letter_id: UUID | None = None, group_
 
 
 def kept_text(text: str) -> str:
-    """Return a note's text as it is kept; raises BadNote."""
+    """Return a note's text as it is kept; raises ValidationError."""
     kept = make_storable(text.replace("\r\n", "\n").strip())
     if not kept:
-        raise BadNote(_("A note needs some text."))
+        raise ValidationError(_("A note needs some text."), code="invalid_note")
     if len(kept) > MAX_NOTE:
-        raise BadNote(
+        raise ValidationError(
             _("A note may have %(most)s characters; this one has %(n)s.")
-            % {"most": f"{MAX_NOTE:,}", "n": f"{len(kept):,}"}
+            % {"most": f"{MAX_NOTE:,}", "n": f"{len(kept):,}"},
+            code="invalid_note",
         )
     return kept
 
@@ -65,9 +66,9 @@ def _lock(dead_letter_id: UUID | None, group_id: UUID | None) -> None:
     if (dead_letter_id is None) == (group_id is None):
         raise TypeError("a note is on a letter or on a group")
     if dead_letter_id is not None and not _locked(DeadLetter, dead_letter_id):
-        raise NoSuchLetter(str(dead_letter_id))
+        raise DeadLetter.DoesNotExist(str(dead_letter_id))
     if group_id is not None and not _locked(FailureGroup, group_id):
-        raise NoSuchGroup(str(group_id))
+        raise FailureGroup.DoesNotExist(str(group_id))
 
 
 def _locked(kind: type[DeadLetter | FailureGroup], key: UUID) -> bool:

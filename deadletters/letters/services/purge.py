@@ -12,7 +12,7 @@ from django.utils.translation import gettext_noop
 from deadletters.audit.actors import actor
 from deadletters.audit.log import Actor
 from deadletters.core import permissions
-from deadletters.core.exceptions import BadChange, NoReason, StaleChange
+from deadletters.core.exceptions import StaleChange, field_error, reason_required
 from deadletters.letters.services import edit_store as store
 from deadletters.models import DeadLetter, OperatorAction
 from queues import wakeups
@@ -53,7 +53,7 @@ def purge(
     """Remove letters for good, each with its deaths, subjects, payloads and notes; the audit stays.
 
     let_streams_go: streams that wait behind them run on. row_version: the one of a single letter that the person saw.
-    Raises PermissionDenied, BadChange without a reason or for more than MAX_PURGED, StaleChange.
+    Raises PermissionDenied, ValidationError without a reason or for more than MAX_PURGED, StaleChange.
     """
     by = actor(user, permissions.PURGE)
     said = _reason(reason)
@@ -74,14 +74,14 @@ def purge(
 def _reason(reason: str) -> str:
     said = make_storable(reason.replace("\r\n", "\n").strip())[:MAX_REASON]
     if not said:
-        raise NoReason(_("since nothing else will be left"))
+        raise reason_required(_("since nothing else will be left"))
     return said
 
 
 def _bounded(dead_letter_ids: Sequence[UUID]) -> Sequence[UUID]:
     ids = list(dict.fromkeys(dead_letter_ids))
     if len(ids) > MAX_PURGED:
-        raise BadChange(
+        raise field_error(
             "letters",
             _("are %(n)s; at most %(most)s are purged at once") % {"n": f"{len(ids):,}", "most": f"{MAX_PURGED:,}"},
         )

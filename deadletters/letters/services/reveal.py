@@ -10,7 +10,7 @@ from django.utils.translation import gettext as _
 from deadletters.audit import log
 from deadletters.audit.actors import actor
 from deadletters.core import permissions
-from deadletters.core.exceptions import BadChange, NoReason
+from deadletters.core.exceptions import field_error, reason_required
 from deadletters.letters.queries import listing, versions
 from deadletters.parsing.hexdump import hexdump
 from deadletters.parsing.pointers import MAX_POINTER, get_masked_value
@@ -44,7 +44,7 @@ def reveal(*, dead_letter_id: UUID, user: Any, field: str, reason: str) -> Revea
     """Return one masked value: of a place in the payload, of a header, or the first bytes as they were sent.
 
     field: "payload:" and a JSON pointer, "header:" and a name, or "bytes". It is written to the audit first, without
-    the value. Raises PermissionDenied, NoSuchLetter, BadChange without a reason or for a field that is not masked.
+    the value. Raises PermissionDenied, DeadLetter.DoesNotExist, ValidationError without a reason or for a field that is not masked.
     """
     by = actor(user, permissions.REVEAL)
     said = why(reason)
@@ -57,16 +57,16 @@ def reveal(*, dead_letter_id: UUID, user: Any, field: str, reason: str) -> Revea
 
 
 def revealed(*, dead_letter_id: UUID, user: Any, field: str) -> Revealed:
-    """Return what `reveal` has written down just now. Raises PermissionDenied, NoSuchLetter, BadChange."""
+    """Return what `reveal` has written down just now. Raises PermissionDenied, DeadLetter.DoesNotExist, ValidationError."""
     actor(user, permissions.REVEAL)
     return _read(listing.get(dead_letter_id), _named(field))
 
 
 def why(reason: str) -> str:
-    """Return the reason for which somebody sees what is masked; raises BadChange without one."""
+    """Return the reason for which somebody sees what is masked; raises ValidationError without one."""
     said = make_storable(reason.replace("\r\n", "\n").strip())[:MAX_REASON]
     if not said:
-        raise NoReason(_("for those who read the audit"))
+        raise reason_required(_("for those who read the audit"))
     return said
 
 
@@ -83,12 +83,12 @@ def _read(letter: Any, field: str) -> Revealed:
     if field.startswith(HEADER):
         pointer = f"/headers{field.removeprefix(HEADER)}"
         return _shown(pointer, letter.metadata, "metadata ")
-    raise BadChange("field", _("is none that can be revealed"))
+    raise field_error("field", _("is none that can be revealed"))
 
 
 def _payload(dead_letter_id: UUID) -> str:
     if versions.size_of(dead_letter_id) > MAX_READ:
-        raise BadChange("field", _("is in a payload that is too large to be read here; download it"))
+        raise field_error("field", _("is in a payload that is too large to be read here; download it"))
     return versions.current(dead_letter_id).text
 
 

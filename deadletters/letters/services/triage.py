@@ -14,8 +14,8 @@ from deadletters.audit import log
 from deadletters.audit.actors import actor
 from deadletters.core import permissions
 from deadletters.core import wakeups as steps
-from deadletters.core.exceptions import BadChange, NoSuchLetter, StaleChange
-from deadletters.core.labels import spaced
+from deadletters.core.exceptions import StaleChange, field_error
+from deadletters.core.labels import get_label
 from deadletters.letters.services import changes as values
 from deadletters.letters.services.changes import Changed, Cleaner, compare
 from deadletters.letters.services.transitions import Sent, dispose
@@ -61,7 +61,7 @@ def recover(
     version: int | None = None,
     decided: str | None = None,
 ) -> Recovery:
-    """Send one letter's message back to its source. Raises PermissionDenied, NoSuchLetter.
+    """Send one letter's message back to its source. Raises PermissionDenied, DeadLetter.DoesNotExist.
 
     death, version: the numbers of the death and of the payload that the person saw; one request that arrives twice
     recovers once. decided: the decision that they saw, see `decision_of`; a newer one wins.
@@ -70,7 +70,7 @@ def recover(
     unseen = _unseen(dead_letter_id, death, version, decided)
     sent = unseen or send_again(dead_letter_id, by.name)
     if sent is None:
-        raise NoSuchLetter(str(dead_letter_id))
+        raise DeadLetter.DoesNotExist(str(dead_letter_id))
     log.record(actor=by, action="recover", dead_letter_id=dead_letter_id, after={"outcome": str(sent)})
     if sent is not Sent.SENT:
         return _who_decided(dead_letter_id) if sent is Sent.DECIDED else _who_recovered(dead_letter_id, sent)
@@ -90,7 +90,7 @@ def _unseen(dead_letter_id: UUID, death: int | None, version: int | None, decide
         return None
     letter = DeadLetter.objects.select_for_update().only(*_SEEN).filter(pk=dead_letter_id).first()
     if letter is None:
-        raise NoSuchLetter(str(dead_letter_id))
+        raise DeadLetter.DoesNotExist(str(dead_letter_id))
     if death not in (None, letter.deaths):
         return Sent.DIED_AGAIN
     if version not in (None, letter.edited_version or 1):
@@ -136,13 +136,13 @@ def change_letter(
 
     A disposition takes the recovery status with it, unless the letter is in flight; a recovered letter has none.
     One that is open again is recovered by the schedule as its policy says, if anything is left of that.
-    row_version: the version that the person saw. Raises PermissionDenied, NoSuchLetter, BadChange, StaleChange.
+    row_version: the version that the person saw. Raises PermissionDenied, DeadLetter.DoesNotExist, ValidationError, StaleChange.
     """
     by = actor(user, permissions.TRIAGE)
     columns = ("row_version", "recovery_status", *CHANGEABLE)
     letter = DeadLetter.objects.select_for_update().only(*columns).filter(pk=dead_letter_id).first()
     if letter is None:
-        raise NoSuchLetter(str(dead_letter_id))
+        raise DeadLetter.DoesNotExist(str(dead_letter_id))
     if row_version not in (None, letter.row_version):
         raise StaleChange
     changed = _with_opening(letter, changes, compare(letter, changes, CHANGEABLE))
@@ -150,7 +150,7 @@ def change_letter(
         _write(dead_letter_id, dict(changed.after))
         apply.apply_policies([dead_letter_id])
         if changed.after.get("operator_disposition") == Disposition.RETRY_NOW:
-            steps.wake_schedule()
+            steps.wake_scheduler()
         before, after = changed.as_json()
         log.record(actor=by, action="triage", dead_letter_id=dead_letter_id, before=before, after=after, reason=reason)
     return changed
@@ -170,8 +170,8 @@ def _write(dead_letter_id: UUID, after: dict[str, Any]) -> None:
     opens = after.pop("recovery_status", None) is not None
     disposition = after.pop("operator_disposition", Disposition.NONE if opens else None)
     if disposition is not None and (refused := dispose(dead_letter_id, disposition)):
-        raise BadChange(
-            "operator_disposition", _("cannot be changed: the letter is %(state)s") % {"state": spaced(refused)}
+        raise field_error(
+            "operator_disposition", _("cannot be changed: the letter is %(state)s") % {"state": get_label(refused)}
         )
     if after:
         DeadLetter.objects.filter(pk=dead_letter_id).update(**after, row_version=F("row_version") + 1)

@@ -5,17 +5,22 @@ import sys
 from argparse import ArgumentParser, Namespace
 from typing import Any
 
-from django.core.exceptions import PermissionDenied
+from django.core.exceptions import ObjectDoesNotExist, PermissionDenied, ValidationError
 from django.core.management.base import BaseCommand, CommandError
 from django.db import OperationalError
 
-from deadletters.core.exceptions import BadChange, BadFilter, BadNote, BadScope, DeadLettersError, StaleChange
+from deadletters.core.exceptions import (
+    BadFilter,
+    DeadLettersError,
+    StaleChange,
+    error_message,
+)
 from deadletters.management.subcommands import deciding, edit, recover, run_scheduled, runs, show, triage
 from deadletters.management.subcommands.base import FINE, NOT_ALL, WRONG_USE, Call
 
 FAMILIES = (show, recover, runs, deciding, triage, edit, run_scheduled)
 
-WRONG = (BadFilter, BadChange, BadNote, BadScope)
+WRONG = (BadFilter, ValidationError)
 """What was asked for in a wrong way; any other of our errors says that something is not there or not possible now."""
 
 
@@ -36,20 +41,20 @@ class Command(BaseCommand):
             os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # else Python complains when it flushes
             code = NOT_ALL
         except WRONG as exc:
-            raise CommandError(str(exc), returncode=WRONG_USE) from exc
+            raise CommandError(error_message(exc), returncode=WRONG_USE) from exc
         except StaleChange as exc:
             raise CommandError("Somebody changed it meanwhile. Nothing was done.", returncode=NOT_ALL) from exc
         except PermissionDenied as exc:
             raise CommandError(f"{call.user.get_username()} lacks the right “{exc}”.", returncode=NOT_ALL) from exc
         except OperationalError as exc:
             raise CommandError(f"The database did not do it: {exc}", returncode=NOT_ALL) from exc
-        except DeadLettersError as exc:
+        except (DeadLettersError, ObjectDoesNotExist) as exc:
             raise CommandError(_said(exc), returncode=NOT_ALL) from exc
         if code != FINE:
             raise SystemExit(code)
 
 
-def _said(exc: DeadLettersError) -> str:
-    """Say what is not there, from the error's own description."""
-    told = (type(exc).__doc__ or "").partition(";")[0].partition(":")[0].partition("\n")[0].rstrip(".")
-    return f"{told}: {exc}" if str(exc) and not str(exc).startswith("There is no") else str(exc) or f"{told}."
+def _said(exc: Exception) -> str:
+    if isinstance(exc, ObjectDoesNotExist) and not str(exc).startswith("There is no"):
+        return f"There is no such record: {exc}"
+    return str(exc)

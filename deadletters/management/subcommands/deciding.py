@@ -4,12 +4,13 @@ from collections.abc import Callable
 from typing import Any
 from uuid import UUID
 
+from django.core.exceptions import ValidationError
 from django.core.management.base import CommandError
 
-from deadletters.core.exceptions import BadChange, NoSuchLetter
+from deadletters.core.exceptions import error_message
 from deadletters.letters import services
 from deadletters.management.subcommands.base import FINE, NOT_ALL, WRONG_USE, Call, add_ids, add_reason, verb
-from deadletters.models import Disposition
+from deadletters.models import DeadLetter, Disposition
 
 DECISIONS = {
     "hold": (Disposition.HOLD_INDEFINITELY, "hold dead letters: nothing automatic recovers them"),
@@ -58,9 +59,9 @@ def _decide(call: Call, dead_letter_id: UUID, disposition: Disposition) -> bool:
             reason=call.options.why,
         )
         said = "done" if changed else "nothing to change"
-    except BadChange as exc:
-        said, is_done = str(exc), False
-    except NoSuchLetter:
+    except ValidationError as exc:
+        said, is_done = error_message(exc), False
+    except DeadLetter.DoesNotExist:
         said, is_done = "There is no such dead letter.", False
     values = {"dead_letter_id": str(dead_letter_id), "is_done": is_done, "said": said}
     call.answer(values, f"{dead_letter_id}  {said}")

@@ -34,7 +34,7 @@ PARTS = ("canary", "ramp", "rate", "in_flight", "stop_failures", "stop_share", "
 
 
 def plan_of(options: Namespace) -> Plan:
-    """Return the plan that the options are; raises BadPlan."""
+    """Return the plan that the options are; raises ValidationError."""
     given = {name: value for name in PARTS if (value := getattr(options, name)) is not None}
     if given.get("stop_failures") == NEVER:
         given["stop_failures"] = None

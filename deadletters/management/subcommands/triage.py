@@ -6,7 +6,7 @@ from uuid import UUID
 
 from django.core.management.base import CommandError
 
-from deadletters.core.exceptions import BadChange
+from deadletters.core.exceptions import field_error
 from deadletters.filters import DISPOSITIONS
 from deadletters.letters import services
 from deadletters.management.subcommands.base import FINE, WRONG_USE, Call, add_reason, verb
@@ -64,5 +64,5 @@ def _read(column: str, text: str) -> object:
     if column != "operator_disposition":
         return read(column, text)
     if text not in DISPOSITIONS:
-        raise BadChange("decision", "must be one of " + ", ".join(DISPOSITIONS))
+        raise field_error("decision", "must be one of " + ", ".join(DISPOSITIONS))
     return DISPOSITIONS[text]

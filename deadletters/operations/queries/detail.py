@@ -5,10 +5,10 @@ from datetime import datetime
 from typing import Any
 from uuid import UUID
 
+from django.core.exceptions import ObjectDoesNotExist
 from django.db.models import F, TextField
 from django.db.models.functions import Cast
 
-from deadletters.core.exceptions import NoSuchMessage
 from deadletters.models import DeadLetter
 from deadletters.operations.queries.messages import Live, annotated, around, lives_of
 from queues.core.sources import PERSPECTIVES
@@ -33,12 +33,12 @@ class Detail:
 
 
 def get(source: str, message_id: UUID) -> Detail:
-    """Return one message; raises NoSuchMessage."""
+    """Return one message; raises ObjectDoesNotExist."""
     now = database_now()
     whole = annotated(source, now).filter(pk=message_id)
     found = whole.annotate(whole_error=F("error"), failure_text=Cast("failure_detail", TextField())).first()
     if found is None:
-        raise NoSuchMessage(str(message_id))
+        raise ObjectDoesNotExist(str(message_id))
     (live,) = lives_of(source, [found], around(source, [found], now))
     body = _body(source, found)
     return Detail(live=live, error=found.whole_error, failure_detail=found.failure_text, now=now, **body)

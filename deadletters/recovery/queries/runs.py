@@ -7,10 +7,11 @@ from dataclasses import dataclass
 from typing import Any
 from uuid import UUID
 
+from django.core.exceptions import ValidationError
 from django.db.models import Count, Exists, F, Func, Min, OuterRef, Q, QuerySet, TextField, Value
 from django.utils import timezone
 
-from deadletters.core.exceptions import BadFilter, BadPlan, BadScope, NoSuchRun
+from deadletters.core.exceptions import BadFilter
 from deadletters.filters import Cursor, ItemFilter, PlaceCursor, RunFilter
 from deadletters.filters.selection import Matching, scope_of
 from deadletters.groups.queries import lookup
@@ -114,10 +115,10 @@ def list_runs(filters: RunFilter) -> Page:
 
 
 def get_run(run_id: UUID) -> RecoveryRun:
-    """Return one run; raises NoSuchRun."""
+    """Return one run; raises RecoveryRun.DoesNotExist."""
     run = RecoveryRun.objects.filter(pk=run_id).first()
     if run is None:
-        raise NoSuchRun(str(run_id))
+        raise RecoveryRun.DoesNotExist(str(run_id))
     return run
 
 
@@ -125,7 +126,7 @@ def get_plan(run: RecoveryRun) -> Plan | None:
     """Return the plan of a run; None for one that another version of this program wrote and this one cannot read."""
     try:
         return Plan.from_json(run.plan)
-    except BadPlan:
+    except ValidationError:
         return None
 
 
@@ -208,7 +209,7 @@ def count_new_matches(run: RecoveryRun) -> int:
     """Return how many letters match the scope but died after it was frozen, at most COUNT_CAP + 1."""
     try:
         scope = scope_of(run.scope)
-    except (BadScope, BadFilter):
+    except (ValidationError, BadFilter):
         return 0
     if not isinstance(scope, Matching) or run.frozen_at is None:
         return 0

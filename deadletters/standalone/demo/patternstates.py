@@ -11,7 +11,7 @@ from django.urls import reverse
 
 from deadletters.audit import queries
 from deadletters.core.charts import Bucket, Mark
-from deadletters.core.sections import Region, Trouble
+from deadletters.core.sections import Section, SectionError
 from deadletters.filters.suggesting import Suggestion
 from deadletters.groups.queries import group_rows as grouprows
 from deadletters.groups.queries import trends
@@ -53,7 +53,7 @@ class State:
     """One state of a region of a page."""
 
     name: str
-    region: Region[Any]
+    region: Section[Any]
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -75,8 +75,8 @@ def parts(now: datetime) -> Sequence[Part]:
 
 
 def _states(name: str, values: Mapping[str, Any]) -> Sequence[State]:
-    read = [State(name=said, region=Region(name=name, value=value)) for said, value in values.items()]
-    failed = [State(name=trouble, region=Region(name=name, value=None, trouble=trouble)) for trouble in Trouble]
+    read = [State(name=said, region=Section(name=name, value=value)) for said, value in values.items()]
+    failed = [State(name=trouble, region=Section(name=name, value=None, trouble=trouble)) for trouble in SectionError]
     return [*read, *failed]
 
 

@@ -10,7 +10,7 @@ from django.shortcuts import render
 from django.utils import timezone
 from django.views.decorators.http import require_safe
 
-from deadletters.core.sections import Region, Trouble
+from deadletters.core.sections import Section, SectionError
 from deadletters.filters import ITEM_STATES, LIVE_STATES, LetterFilter
 from deadletters.groups.queries import trends
 from deadletters.models import RecoveryStatus
@@ -43,10 +43,10 @@ def _of_lists(now: datetime) -> dict[str, Any]:
         "everything": LetterFilter(),
         "rows": rows,
         "stay": JustDone(ids=frozenset({rows[2].letter.pk}), said="Held by you just now."),
-        "totals": {name: Region(name="letters_count", value=total) for name, total in states.TOTALS.items()},
-        "uncounted": Region(name="letters_count", value=None, trouble=Trouble.SLOW),
+        "totals": {name: Section(name="letters_count", value=total) for name, total in states.TOTALS.items()},
+        "uncounted": Section(name="letters_count", value=None, trouble=SectionError.SLOW),
         "suggested": states.SUGGESTED,
-        "regions": [Region(name="sources", value=None, trouble=trouble) for trouble in Trouble],
+        "regions": [Section(name="sources", value=None, trouble=trouble) for trouble in SectionError],
         "notes": states.notes(now),
         "lost": states.unsent(),
         "timelines": states.timelines(now),

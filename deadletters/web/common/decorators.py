@@ -25,7 +25,7 @@ View = Callable[Concatenate[HttpRequest, P], HttpResponseBase]
 Gated = Callable[Concatenate[HttpRequest, P], HttpResponseBase]
 
 
-def needs(*permissions: str) -> Callable[[View[P]], Gated[P]]:
+def require_permission(*permissions: str) -> Callable[[View[P]], Gated[P]]:
     """Let only signed-in users with the permission, or one of them, reach the view, before any data is read.
 
     Who it is and what the view reads have one time; see `timing`. A refusal is answered here: Django would log it as a

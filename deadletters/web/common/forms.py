@@ -6,12 +6,13 @@ from datetime import UTC, datetime
 from functools import wraps
 from typing import Concatenate, ParamSpec, TypeVar
 
+from django.core.exceptions import ValidationError
 from django.http import HttpRequest, HttpResponseBase, QueryDict
 from django.utils import timezone
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_noop
 
-from deadletters.core.exceptions import BadChange, BadFilter
+from deadletters.core.exceptions import BadFilter, error_field, error_message, field_error
 from deadletters.filters.base import ListFilter
 from deadletters.letters import services
 from deadletters.web.common.errors import not_understood
@@ -122,17 +123,19 @@ def form_of(row: object, fields: Sequence[str]) -> Form:
     return Form(values=_texts(row, fields))
 
 
-def refused_form(request: HttpRequest, row: object, fields: Sequence[str], *, wrong: BadChange | None = None) -> Form:
+def refused_form(
+    request: HttpRequest, row: object, fields: Sequence[str], *, wrong: ValidationError | None = None
+) -> Form:
     """Return the form as it was sent: with what is wrong, or where nothing is, with what others wrote meanwhile."""
     present = _texts(row, fields)
     typed = {name: request.POST.get(name, present[name]) for name in fields}
     theirs = {} if wrong else {name: text or "–" for name, text in present.items() if text != typed[name]}
-    errors = {wrong.field: str(wrong)} if wrong else {}
+    errors = {error_field(wrong): error_message(wrong)} if wrong else {}
     return Form(values=typed, errors=errors, theirs=theirs, reason=request.POST.get("reason", ""))
 
 
 def changes_of(request: HttpRequest, row: object, fields: Sequence[str]) -> Mapping[str, object]:
-    """Return the fields whose text was changed, as their types; raises BadChange for a text that is not one."""
+    """Return the fields whose text was changed, as their types; raises ValidationError for a text that is not one."""
     present = _texts(row, fields)
     typed = {name: request.POST.get(name, text).strip() for name, text in present.items()}
     return {name: read(name, text) for name, text in typed.items() if text != present[name]}
@@ -163,7 +166,7 @@ def minutes(at: datetime) -> str:
 
 
 def read(name: str, text: str) -> object:
-    """Read the text of a triage column as its type; raises BadChange for one that is not one."""
+    """Read the text of a triage column as its type; raises ValidationError for one that is not one."""
     if name in MOMENTS:
         return moment_of(name, text)
     if name in COUNTS:
@@ -172,19 +175,19 @@ def read(name: str, text: str) -> object:
 
 
 def moment_of(name: str, text: str) -> datetime | None:
-    """Read a time, in the viewer's zone where it names none; raises BadChange."""
+    """Read a time, in the viewer's zone where it names none; raises ValidationError."""
     if not text:
         return None
     try:
         moment = datetime.fromisoformat(text)
         return (moment if moment.tzinfo else timezone.make_aware(moment)).astimezone(UTC)
     except (ValueError, OverflowError) as exc:
-        raise BadChange(name, _("must be a date and a time, such as 2026-01-31T12:00")) from exc
+        raise field_error(name, _("must be a date and a time, such as 2026-01-31T12:00")) from exc
 
 
 def _count(name: str, text: str) -> int | None:
     if not text:
         return None
     if not (text.isascii() and text.isdigit() and len(text) <= 10):
-        raise BadChange(name, _("must be a whole number"))
+        raise field_error(name, _("must be a whole number"))
     return int(text)

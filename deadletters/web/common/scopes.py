@@ -3,10 +3,11 @@
 from dataclasses import replace
 from urllib.parse import parse_qsl
 
+from django.core.exceptions import ValidationError
 from django.http import QueryDict
 from django.utils.translation import gettext as _
 
-from deadletters.core.exceptions import BadFilter, BadScope
+from deadletters.core.exceptions import BadFilter
 from deadletters.filters import LetterFilter
 from deadletters.filters.base import uuid_of
 from deadletters.filters.selection import Letters, Matching
@@ -15,7 +16,7 @@ PICKED, MATCHING, EVERYTHING = "picked", "matching", "everything"
 
 
 def scope_of(typed: QueryDict) -> Letters | Matching:
-    """Read which letters are meant; raises BadScope, BadFilter.
+    """Read which letters are meant; raises ValidationError, BadFilter.
 
     A form without a filter means no letter, unless it asks for everything.
     """
@@ -24,13 +25,18 @@ def scope_of(typed: QueryDict) -> Letters | Matching:
         ids = [uuid_of(text) for text in typed.getlist("letter")]
         return Letters(ids=[letter_id for letter_id in ids if letter_id is not None])
     if scope not in (MATCHING, EVERYTHING):
-        raise BadScope(_("Say which letters: those that match a filter, or those that are picked."))
+        raise ValidationError(
+            _("Say which letters: those that match a filter, or those that are picked."), code="invalid_selection"
+        )
     filters = filters_of(typed)
     wants_everything = scope == EVERYTHING or typed.get("everything") == "yes"
     if filters.is_empty and not wants_everything:
-        raise BadScope(_("No filter is given, which is every dead letter there is: say so, or filter first."))
+        raise ValidationError(
+            _("No filter is given, which is every dead letter there is: say so, or filter first."),
+            code="invalid_selection",
+        )
     if scope == EVERYTHING and not filters.is_empty:
-        raise BadScope(_("Everything is asked for, and a filter is given: say which."))
+        raise ValidationError(_("Everything is asked for, and a filter is given: say which."), code="invalid_selection")
     return Matching(filters=filters)
 
 

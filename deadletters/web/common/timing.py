@@ -21,18 +21,18 @@ View = Callable[..., HttpResponseBase]
 
 
 def in_time(request: HttpRequest, answer: Callable[[], HttpResponseBase]) -> HttpResponseBase:
-    """Return the answer, or 503 where the database takes longer than PAGE_SECONDS.
+    """Return the answer, or 503 where the database takes longer than PAGE_TIMEOUT_SECONDS.
 
     All that a safe request reads has that time together, in one transaction; of any other each statement has it, since
     what it does may take several transactions.
     """
     limit = timeouts.of_request if request.method in SAFE else timeouts.patient
-    seconds = conf().page_seconds
+    seconds = conf().page_timeout_seconds
     try:
         with limit(seconds):
             return answer()
     except DatabaseError as exc:
-        if not timeouts.is_over(exc):
+        if not timeouts.is_timeout(exc):
             raise
         page = request.resolver_match.url_name if request.resolver_match else request.path
         log.warning("page_took_too_long", page=page, method=request.method, limit_seconds=seconds)
@@ -63,4 +63,4 @@ def _rendered(response: HttpResponseBase) -> HttpResponseBase:
 
 def streamed(pieces: Iterable[T]) -> Iterator[T]:
     """Yield what is read after the view has returned, each piece in a time of its own; one that is late ends it."""
-    return timeouts.in_pieces(pieces, conf().page_seconds)
+    return timeouts.in_pieces(pieces, conf().page_timeout_seconds)

@@ -5,11 +5,12 @@ from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
 
 from django.contrib import messages
+from django.core.exceptions import ValidationError
 from django.http import HttpRequest
 from django.utils.translation import gettext as _
 
 from deadletters.core import users
-from deadletters.core.exceptions import BadChange, StaleChange
+from deadletters.core.exceptions import StaleChange
 from deadletters.letters import services
 from deadletters.web.common.forms import Form, changes_of, reason_of, refused_form
 
@@ -57,13 +58,13 @@ def answer(
 ) -> Answer[Row]:
     """Change a row as its form says: 422 with what was typed when it cannot be kept, 409 when somebody was first.
 
-    change: takes user, changes and reason; raises BadChange and StaleChange. is_stale: it is known already.
+    change: takes user, changes and reason; raises ValidationError and StaleChange. is_stale: it is known already.
     """
     try:
         if is_stale:
             raise StaleChange
         changed = change(user=request.user, changes=changes_of(request, row, fields), reason=reason_of(request))
-    except BadChange as exc:
+    except ValidationError as exc:
         return Answer(row=row, status=422, form=refused_form(request, row, fields, wrong=exc))
     except StaleChange:
         row = fresh()
@@ -74,8 +75,8 @@ def answer(
 
 def doubt_of(owner: str | None) -> str:
     """Say that a new owner is nobody who works here: a team may be one, a misspelt name is not found by its person."""
-    if not owner or users.may_own(owner):
+    if not owner or users.is_assignable(owner):
         return ""
     said = _("No account that may triage is called “%(owner)s”.") % {"owner": owner}
-    meant = users.like(owner)
+    meant = users.suggest_assignee(owner)
     return f"{said} " + _("Did you mean “%(name)s”?") % {"name": meant} if meant else said

@@ -7,6 +7,7 @@ from typing import Any
 from uuid import UUID
 
 from django.contrib import messages
+from django.core.exceptions import ValidationError
 from django.http import HttpRequest, HttpResponse, QueryDict
 from django.shortcuts import redirect, render
 from django.urls import reverse
@@ -18,11 +19,11 @@ from django.utils.translation import gettext_lazy
 from django.views.decorators.http import require_POST, require_safe
 
 from deadletters.core import permissions, sections, visit_queries
-from deadletters.core.exceptions import BadChange, BadNote, NoSuchGroup, StaleChange
+from deadletters.core.exceptions import StaleChange, error_message, field_error
 from deadletters.groups.queries import group_rows, lookup
 from deadletters.letters import services
 from deadletters.models import Disposition, FailureGroup, GroupState, RecoveryStatus
-from deadletters.web.common.decorators import needs
+from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import no_such
 from deadletters.web.common.forms import read, takes
 from deadletters.web.common.http import wants_fragment
@@ -80,11 +81,11 @@ VERBS: Mapping[str, Verb] = {
 
 def _given(name: str, typed: str) -> str:
     if not typed.strip():
-        raise BadChange(name, _("must be given"))
+        raise field_error(name, _("must be given"))
     return typed.strip()
 
 
-@needs(permissions.VIEW)
+@require_permission(permissions.VIEW)
 @require_safe
 @takes()
 def menu(request: HttpRequest, group_id: UUID) -> HttpResponse:
@@ -93,7 +94,7 @@ def menu(request: HttpRequest, group_id: UUID) -> HttpResponse:
     with sections.reading() as read:
         try:
             region = read("group", lambda: lookup.get_group(group_id))
-        except NoSuchGroup:
+        except FailureGroup.DoesNotExist:
             return no_such(request, "deadletters/groups/missing.html", _("There is no such group."))
         numbers = read("group numbers", lambda: _numbers(region.value), needs=[region])
     context = {
@@ -112,7 +113,7 @@ def _numbers(found: FailureGroup | None) -> Mapping[int, int]:
     return lookup.count_by_status(found) if found else {}
 
 
-@needs(permissions.TRIAGE)
+@require_permission(permissions.TRIAGE)
 @require_POST
 def act(request: HttpRequest, group_id: UUID) -> HttpResponse:
     """Do one thing to a group; 400 unknown verb, 404 no group, 409 somebody was first, 422 what cannot be kept.
@@ -128,10 +129,10 @@ def act(request: HttpRequest, group_id: UUID) -> HttpResponse:
             said, status = _("More of its letters are open by now. Nothing was changed: this is how it is now."), 409
         else:
             said, status = _do(request, found, name), 200
-    except NoSuchGroup:
+    except FailureGroup.DoesNotExist:
         return no_such(request, "deadletters/groups/missing.html", _("There is no such group."))
-    except (BadChange, BadNote) as exc:
-        said, status = str(exc), 422
+    except ValidationError as exc:
+        said, status = error_message(exc), 422
     except StaleChange:
         said, status = _("Somebody changed it meanwhile. Nothing was changed: this is how it is now."), 409
     if wants_fragment(request):

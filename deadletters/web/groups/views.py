@@ -8,6 +8,7 @@ from typing import Any
 from uuid import UUID
 
 from django.contrib import messages
+from django.core.exceptions import ValidationError
 from django.http import HttpRequest, HttpResponse
 from django.shortcuts import redirect, render
 from django.utils import timezone
@@ -16,7 +17,7 @@ from django.views.decorators.http import require_POST, require_safe
 from django_htmx.http import push_url, trigger_client_event
 
 from deadletters.core import permissions, sections, visit_queries
-from deadletters.core.exceptions import BadFilter, BadNote, NoSuchGroup
+from deadletters.core.exceptions import BadFilter, error_message
 from deadletters.core.visits import arrive
 from deadletters.filters import (
     GROUP_SORTS,
@@ -31,7 +32,7 @@ from deadletters.letters import services
 from deadletters.letters.queries import timeline
 from deadletters.models import FailureGroup
 from deadletters.web.common import triageforms
-from deadletters.web.common.decorators import needs
+from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import no_such
 from deadletters.web.common.forms import among, filter_of, takes, time_with_zone
 from deadletters.web.common.http import wants_fragment
@@ -45,7 +46,7 @@ NEW_CAP = 100
 _ID = re.compile("[0-9a-f]{32}")
 
 
-@needs(permissions.VIEW)
+@require_permission(permissions.VIEW)
 @require_safe
 def group_list(request: HttpRequest) -> HttpResponse:
     """Show a page of the groups, or of letters by something else; 400 with the reason for a filter not understood."""
@@ -66,7 +67,7 @@ def _groups(request: HttpRequest, filters: GroupFilter) -> Mapping[str, Any]:
     """Return the page of the groups and what their filter may be filled with, read in their own time."""
     now, is_page = timezone.now(), not wants_fragment(request)
     visit = arrive(str(request.user.pk)) if is_page else None
-    region = sections.load(
+    region = sections.load_section(
         "groups",
         lambda: listing.get_page(
             filters, now=now, seen=visit.previous_at if visit else visit_queries.since(request.user)
@@ -84,7 +85,10 @@ def _groups(request: HttpRequest, filters: GroupFilter) -> Mapping[str, Any]:
 
 
 def _tallies(filters: GroupFilter) -> Mapping[str, Any]:
-    return {"region": sections.load("letters by value", lambda: facets.get_facet_page(filters)), "sorts": TALLY_SORTS}
+    return {
+        "region": sections.load_section("letters by value", lambda: facets.get_facet_page(filters)),
+        "sorts": TALLY_SORTS,
+    }
 
 
 def _wrong_ids(given: str) -> str:
@@ -92,7 +96,7 @@ def _wrong_ids(given: str) -> str:
     return _("must be the ids of the groups of one page") if rest or n > max(SIZES) else ""
 
 
-@needs(permissions.VIEW)
+@require_permission(permissions.VIEW)
 @require_safe
 @takes(shown=_wrong_ids, since=time_with_zone)
 def rows(request: HttpRequest) -> HttpResponse:
@@ -111,7 +115,7 @@ def rows(request: HttpRequest) -> HttpResponse:
     return _render(request, "_renewed.html", {"rows": fresh, "count": count, "cap": NEW_CAP, "now": now})
 
 
-@needs(permissions.VIEW)
+@require_permission(permissions.VIEW)
 @require_safe
 @takes(trend=among(trends.SPANS))
 def group(request: HttpRequest, group_id: UUID) -> HttpResponse:
@@ -119,7 +123,7 @@ def group(request: HttpRequest, group_id: UUID) -> HttpResponse:
     with sections.reading() as read:
         try:
             found = read.needed(lambda: lookup.get_group(group_id))
-        except NoSuchGroup:
+        except FailureGroup.DoesNotExist:
             return _no_such_group(request)
         if found.group_id != group_id:
             return redirect("deadletters:group", found.group_id)
@@ -127,7 +131,7 @@ def group(request: HttpRequest, group_id: UUID) -> HttpResponse:
     return _render(request, "_standing.html" if wants_fragment(request) else "group.html", context)
 
 
-@needs(permissions.VIEW)
+@require_permission(permissions.VIEW)
 @require_safe
 @takes()
 def by_fingerprint(request: HttpRequest, fingerprint: str) -> HttpResponse:
@@ -136,7 +140,7 @@ def by_fingerprint(request: HttpRequest, fingerprint: str) -> HttpResponse:
     return redirect("deadletters:group", found.group_id) if found else _no_such_group(request)
 
 
-@needs(permissions.TRIAGE)
+@require_permission(permissions.TRIAGE)
 @require_POST
 def triage_group(request: HttpRequest, group_id: UUID) -> HttpResponse:
     """Save the triage form: 422 with what was typed when it cannot be kept, 409 when somebody was first."""
@@ -144,7 +148,7 @@ def triage_group(request: HttpRequest, group_id: UUID) -> HttpResponse:
         found = lookup.get_group(group_id)
         change = partial(services.change_group, group_id=found.group_id, row_version=version_of(request.POST))
         answer = triageforms.answer(request, found, FIELDS, change=change, fresh=partial(lookup.get_group, group_id))
-    except NoSuchGroup:
+    except FailureGroup.DoesNotExist:
         return _no_such_group(request)
     if answer.form:
         return _refused(request, answer)
@@ -155,7 +159,7 @@ def triage_group(request: HttpRequest, group_id: UUID) -> HttpResponse:
     return redirect("deadletters:group", found.group_id)
 
 
-@needs(permissions.TRIAGE)
+@require_permission(permissions.TRIAGE)
 @require_POST
 def add_note(request: HttpRequest, group_id: UUID) -> HttpResponse:
     """Write a note on a group; 422 with what was typed when it cannot be kept."""
@@ -164,10 +168,10 @@ def add_note(request: HttpRequest, group_id: UUID) -> HttpResponse:
     try:
         found = lookup.get_group(group_id)
         services.add_note(group_id=found.group_id, text=text, user=request.user)
-    except NoSuchGroup:
+    except FailureGroup.DoesNotExist:
         return _no_such_group(request)
-    except BadNote as exc:
-        wrong = {"note_error": str(exc), "note_text": text}
+    except ValidationError as exc:
+        wrong = {"note_error": error_message(exc), "note_text": text}
     status = 422 if wrong else 200
     if wants_fragment(request):
         context = {**notes_context(request, found, notes=lookup.notes_of(found)), **wrong}
@@ -179,7 +183,7 @@ def add_note(request: HttpRequest, group_id: UUID) -> HttpResponse:
 
 
 def _triage_context(request: HttpRequest, found: FailureGroup) -> dict[str, Any]:
-    numbers = status_context(sections.load("group numbers", lambda: lookup.count_by_status(found)).value or {})
+    numbers = status_context(sections.load_section("group numbers", lambda: lookup.count_by_status(found)).value or {})
     return triage_context(request, found, timeline_of=timeline.of_group(found.group_id)) | numbers
 
 

@@ -5,6 +5,7 @@ from typing import Any
 from uuid import UUID
 
 from django.contrib import messages
+from django.core.exceptions import ValidationError
 from django.http import HttpRequest, HttpResponse
 from django.utils.timezone import get_current_timezone
 from django.utils.translation import gettext as _
@@ -12,13 +13,13 @@ from django.utils.translation import gettext_lazy
 from django.views.decorators.http import require_POST
 
 from deadletters.core import dates, permissions
-from deadletters.core.exceptions import BadChange, BadNote, NoSuchLetter, StaleChange
+from deadletters.core.exceptions import StaleChange, error_message
 from deadletters.letters import services
 from deadletters.letters.queries import listing
 from deadletters.letters.services.transitions import Sent
 from deadletters.models import DeadLetter, Disposition
 from deadletters.web.common import triageforms
-from deadletters.web.common.decorators import needs
+from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.forms import reason_of
 from deadletters.web.common.http import wants_fragment
 from deadletters.web.letters.detail import FIELDS, NOTES, WHOLE, back_to, form_seen, fragment, no_such_letter, whole
@@ -37,13 +38,13 @@ DONE = {
 }
 
 
-@needs(permissions.RECOVER)
+@require_permission(permissions.RECOVER)
 @require_POST
 def recover(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     """Recover one letter; 409 with its fresh state when somebody was first."""
     try:
         recovery = services.recover(dead_letter_id=dead_letter_id, user=request.user, **what_was_seen(request))
-    except NoSuchLetter:
+    except DeadLetter.DoesNotExist:
         return no_such_letter(request)
     said = recovery_words(recovery)
     status = 200 if recovery.is_sent else 409
@@ -78,17 +79,17 @@ def changed_words(request: HttpRequest, dead_letter_id: UUID) -> str:
     return recovery_words(first) if first.sent is Sent.DECIDED else f"{said} {recovery_words(first)}"
 
 
-@needs(permissions.TRIAGE)
+@require_permission(permissions.TRIAGE)
 @require_POST
 def add_note(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     """Write a note; 422 with what was typed when it cannot be kept."""
     text = request.POST.get("text", "")
     try:
         services.add_note(dead_letter_id=dead_letter_id, text=text, user=request.user)
-    except NoSuchLetter:
+    except DeadLetter.DoesNotExist:
         return no_such_letter(request)
-    except BadNote as exc:
-        wrong = {"note_error": str(exc), "note_text": text}
+    except ValidationError as exc:
+        wrong = {"note_error": error_message(exc), "note_text": text}
         if wants_fragment(request):
             return fragment(request, dead_letter_id, NOTES, status=422, **wrong)
         return whole(request, dead_letter_id, status=422, **wrong)
@@ -98,7 +99,7 @@ def add_note(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     return back_to(request, dead_letter_id)
 
 
-@needs(permissions.TRIAGE)
+@require_permission(permissions.TRIAGE)
 @require_POST
 def triage_letter(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     """Save the triage form: 422 with what was typed when it cannot be kept, 409 when somebody was first."""
@@ -112,7 +113,7 @@ def triage_letter(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
             fresh=partial(listing.get, dead_letter_id),
             is_stale=request.POST.get("seen") != form_seen(letter),
         )
-    except NoSuchLetter:
+    except DeadLetter.DoesNotExist:
         return no_such_letter(request)
     if answer.form:
         template = "_triage.html" if wants_fragment(request) else WHOLE
@@ -123,7 +124,7 @@ def triage_letter(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     return back_to(request, letter.dead_letter_id)
 
 
-@needs(permissions.TRIAGE)
+@require_permission(permissions.TRIAGE)
 @require_POST
 def decide(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     """Hold, release, give up or reopen one letter; 409 with its fresh state when it is in another one by now."""
@@ -142,10 +143,10 @@ def decide(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
             reason=reason_of(request),
             row_version=letter.row_version,
         )
-    except NoSuchLetter:
+    except DeadLetter.DoesNotExist:
         return no_such_letter(request)
-    except BadChange as exc:
-        return _decided(request, dead_letter_id, 409, str(exc))
+    except ValidationError as exc:
+        return _decided(request, dead_letter_id, 409, error_message(exc))
     except StaleChange:
         return _decided(request, dead_letter_id, 409, changed_words(request, dead_letter_id))
     return _decided(request, letter.dead_letter_id, 200, str(DONE[request.POST["decision"]]))
@@ -163,7 +164,11 @@ def _decided(request: HttpRequest, dead_letter_id: UUID, status: int, said: str)
 def recovery_words(recovery: services.Recovery) -> str:
     """Say what became of a request to recover."""
     by = recovery.by or _("somebody")
-    at = dates.said(recovery.at, get_current_timezone(), "%Y-%m-%d %H:%M:%S") if recovery.at else _("an unknown time")
+    at = (
+        dates.format_with_utc(recovery.at, get_current_timezone(), "%Y-%m-%d %H:%M:%S")
+        if recovery.at
+        else _("an unknown time")
+    )
     return {
         Sent.SENT: _("Sent back to its queue. It counts as recovered once its handler has handled it."),
         Sent.RECOVERING: _("Already recovering, by %(by)s at %(at)s.") % {"by": by, "at": at},

@@ -9,19 +9,19 @@ from django.views.decorators.http import require_safe
 
 from deadletters.core import permissions
 from deadletters.core.exceptions import BadFilter
-from deadletters.core.labels import spaced
-from deadletters.core.sections import load
-from deadletters.core.users import owners
+from deadletters.core.labels import get_label
+from deadletters.core.sections import load_section
+from deadletters.core.users import list_assignees
 from deadletters.filters import MAX_SEARCH, NOBODY
 from deadletters.filters.search import SYNONYMS, tokens_of
 from deadletters.filters.suggesting import CHOICES, Suggestion, Typed, keys_for, last_word, token
 from deadletters.reports import autocomplete
-from deadletters.web.common.decorators import needs
+from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.forms import takes
 from deadletters.web.common.http import wants_fragment
 
 
-@needs(permissions.VIEW)
+@require_permission(permissions.VIEW)
 @require_safe
 @takes("search")
 def suggest(request: HttpRequest) -> HttpResponse:
@@ -34,14 +34,14 @@ def suggest(request: HttpRequest) -> HttpResponse:
     return render(request, "deadletters/letters/_suggestions.html", {"typed": typed, "found": found})
 
 
-@needs(permissions.TRIAGE)
+@require_permission(permissions.TRIAGE)
 @require_safe
 @takes()
 def people(request: HttpRequest) -> HttpResponse:
     """Return who may be an owner, for a field that is being filled in."""
     if not wants_fragment(request):
         return redirect("deadletters:letters")
-    found = load("people", owners)
+    found = load_section("people", list_assignees)
     return render(request, "deadletters/_people.html", {"people": found.value or ()})
 
 
@@ -54,7 +54,7 @@ def _used(text: str) -> Sequence[str]:
 
 def _values(request: HttpRequest, typed: Typed) -> Sequence[Suggestion]:
     known = autocomplete.rank_matches(_known(request, typed.key), typed.text)
-    region = load("suggestions", lambda: autocomplete.suggest_values(typed.key, typed.text))
+    region = load_section("suggestions", lambda: autocomplete.suggest_values(typed.key, typed.text))
     values = list(dict.fromkeys([*known, *(region.value or ())]))[: autocomplete.MAX_VALUES * 2]
     return [token(typed.key, value, _told(request, typed.key, value)) for value in values]
 
@@ -69,4 +69,4 @@ def _told(request: HttpRequest, key: str, value: str) -> str:
         return {NOBODY: _("nobody"), request.user.get_username(): _("you")}.get(value, "")
     if key in ("since", "until"):
         return _("ago")
-    return spaced(value) if "_" in value and key in CHOICES else ""
+    return get_label(value) if "_" in value and key in CHOICES else ""

@@ -8,19 +8,25 @@ from typing import Any
 from uuid import UUID
 
 from django.contrib import messages
+from django.core.exceptions import ValidationError
 from django.http import HttpRequest, HttpResponse, QueryDict
 from django.shortcuts import redirect, render
 from django.urls import reverse
-from django.utils import timezone
+from django.utils import timezone, translation
 from django.utils.html import format_html, format_html_join
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 from django.views.decorators.http import require_http_methods, require_POST
 
 from deadletters.core import permissions
-from deadletters.core.exceptions import BadChange, BadFilter, BadNote, BadScope, FormTooLong, NoSuchForm, NotYourForm
-from deadletters.core.language import english
-from deadletters.core.sections import load
+from deadletters.core.exceptions import (
+    BadFilter,
+    FormTooLong,
+    NoSuchForm,
+    NotYourForm,
+    error_message,
+)
+from deadletters.core.sections import load_section
 from deadletters.filters import ActionFilter, LetterFilter
 from deadletters.filters.selection import Letters, Matching
 from deadletters.groups.queries import filter_objects
@@ -29,7 +35,7 @@ from deadletters.letters.queries import listing
 from deadletters.letters.services import bulk
 from deadletters.templatetags.runs import letters_n
 from deadletters.web.common import asked, session
-from deadletters.web.common.decorators import needs
+from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.forms import reason_in, takes
 from deadletters.web.common.scopes import EVERYTHING, MATCHING, PICKED, page_of, scope_of
 from deadletters.web.common.triageforms import doubt_of
@@ -95,7 +101,7 @@ class Chosen:
         return EVERYTHING if self.scope.filters.is_empty else MATCHING
 
 
-@needs(permissions.TRIAGE)
+@require_permission(permissions.TRIAGE)
 @takes(asked.PARAMETER)
 @require_http_methods(["GET", "HEAD", "POST"])
 def ask(request: HttpRequest) -> HttpResponse:
@@ -114,8 +120,8 @@ def ask(request: HttpRequest) -> HttpResponse:
         return _refused(request, asked.not_found(exc) + " " + _("Pick the letters again."), status=404)
     except NotYourForm as exc:
         return _refused(request, asked.not_found(exc), status=403)
-    except (BadScope, BadFilter) as exc:
-        return _refused(request, str(exc))
+    except (ValidationError, BadFilter) as exc:
+        return _refused(request, error_message(exc))
 
 
 def _keep(request: HttpRequest) -> HttpResponse:
@@ -127,8 +133,8 @@ def _keep(request: HttpRequest) -> HttpResponse:
         return redirect(_kept(request, typed))
     except FormTooLong:
         return _refused(request, _("Those are too many to be picked one by one; take all that match a filter."))
-    except (BadScope, BadFilter) as exc:
-        return _refused(request, str(exc))
+    except (ValidationError, BadFilter) as exc:
+        return _refused(request, error_message(exc))
 
 
 def _kept(request: HttpRequest, typed: QueryDict) -> str:
@@ -137,24 +143,26 @@ def _kept(request: HttpRequest, typed: QueryDict) -> str:
     return f"{reverse('deadletters:ask_many')}?{asked.keep(request, typed, about=ABOUT, most=MAX_CHARACTERS)}"
 
 
-@needs(permissions.TRIAGE)
+@require_permission(permissions.TRIAGE)
 @require_POST
 def change(request: HttpRequest) -> HttpResponse:
     """Do it, and lead back to the list; 422 with what is wrong in the form, 409 when other letters match by now."""
     typed = request.POST
     try:
         chosen = _chosen(typed)
+        _order(typed)
+    except (ValidationError, BadFilter) as exc:
+        return _refused(request, error_message(exc))
+    try:
         if typed.get("count") != str(len(chosen.ids)):
             return _confirm(request, typed, chosen, status=409)
         if wrong := _not_confirmed(typed, len(chosen.ids)):
             return _confirm(request, typed, chosen, status=422, errors={"typed": wrong})
-        with english():
+        with translation.override(None):
             scope_words = chosen.scope.words()
         done = services.triage_many(user=request.user, ids=chosen.ids, order=_order(typed), scope_words=scope_words)
-    except (BadScope, BadFilter) as exc:
-        return _refused(request, str(exc))
-    except (BadChange, BadNote) as exc:
-        return _confirm(request, typed, chosen, status=422, errors={"value": str(exc)})
+    except ValidationError as exc:
+        return _confirm(request, typed, chosen, status=422, errors={"value": error_message(exc)})
     return _back(request, chosen, done)
 
 
@@ -213,11 +221,11 @@ def _chosen(typed: QueryDict) -> Chosen:
     scope, now = scope_of(typed), timezone.now()
     at = _moment(typed) or now
     found = bulk.frozen(scope.filters, now=at) if isinstance(scope, Matching) else None
-    region = load("letters_chosen", lambda: bulk.find(Matching(filters=found) if found else scope, now=now))
+    region = load_section("letters_chosen", lambda: bulk.find(Matching(filters=found) if found else scope, now=now))
     if region.value is None:
-        raise BadScope(_("Finding them took too long; narrow it down."))
+        raise ValidationError(_("Finding them took too long; narrow it down."), code="invalid_selection")
     if not region.value:
-        raise BadScope(_("No letter matches that is not recovered."))
+        raise ValidationError(_("No letter matches that is not recovered."), code="invalid_selection")
     return Chosen(scope=scope, ids=region.value, page=page_of(typed))
 
 
@@ -240,7 +248,7 @@ def _not_confirmed(given: QueryDict, n: int) -> str:
 def _order(typed: QueryDict) -> services.Order:
     verb = typed.get("verb", "")
     if verb not in bulk.VERBS:
-        raise BadScope(_("There is no such action."))
+        raise ValidationError(_("There is no such action."), code="invalid_selection")
     return services.Order(verb=verb, value=typed.get("value", ""), reason=reason_in(typed), asked_at=_moment(typed))
 
 

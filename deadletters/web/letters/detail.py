@@ -15,7 +15,7 @@ from django.utils.translation import gettext as _
 from django.views.decorators.http import require_safe
 
 from deadletters.core import permissions, sections
-from deadletters.core.exceptions import BadFilter, NoSuchLetter
+from deadletters.core.exceptions import BadFilter
 from deadletters.filters import LetterFilter
 from deadletters.groups.queries import filter_objects, lookup
 from deadletters.letters import services
@@ -26,7 +26,7 @@ from deadletters.letters.services import edit
 from deadletters.models import DeadLetter
 from deadletters.policies.rules import available_actions
 from deadletters.web.common import cli_hints
-from deadletters.web.common.decorators import needs
+from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import no_such
 from deadletters.web.common.forms import form_of, takes, time_with_zone
 from deadletters.web.common.http import wants_fragment
@@ -48,7 +48,7 @@ def _wrong_list(given: str) -> str:
     return ""
 
 
-@needs(permissions.VIEW)
+@require_permission(permissions.VIEW)
 @require_safe
 @takes(**{IN: _wrong_list, BEFORE: time_with_zone})
 def detail(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
@@ -58,7 +58,7 @@ def detail(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     return whole(request, dead_letter_id)
 
 
-@needs(permissions.VIEW)
+@require_permission(permissions.VIEW)
 @require_safe
 @takes("seen", **{IN: _wrong_list})
 def live(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
@@ -91,7 +91,7 @@ def _context_of(request: HttpRequest, dead_letter_id: UUID, *, is_whole: bool = 
     with sections.reading() as read:
         try:
             letter = read.needed(lambda: listing.get(dead_letter_id))
-        except NoSuchLetter:
+        except DeadLetter.DoesNotExist:
             return None
         return _context(request, letter, read, is_whole=is_whole)
 

@@ -15,7 +15,7 @@ from django_htmx.http import push_url
 
 from deadletters.core import permissions
 from deadletters.core.exceptions import BadFilter
-from deadletters.core.sections import Region, load, reading
+from deadletters.core.sections import Section, load_section, reading
 from deadletters.filters import (
     AGAIN,
     CAUSES,
@@ -34,7 +34,7 @@ from deadletters.groups.queries import filter_objects
 from deadletters.letters.queries import counts, listing
 from deadletters.letters.queries.counts import Total
 from deadletters.web.common import cli_hints
-from deadletters.web.common.decorators import needs
+from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.forms import filter_of, filter_once
 from deadletters.web.common.http import wants_fragment
 from deadletters.web.common.session import NOTHING, JustDone, take
@@ -72,7 +72,7 @@ class Asked:
     error: str = ""
 
 
-@needs(permissions.VIEW)
+@require_permission(permissions.VIEW)
 @require_safe
 def letter_list(request: HttpRequest) -> HttpResponse:
     """Show a page of the list; 400 with the reason for a filter that is not understood.
@@ -89,7 +89,7 @@ def letter_list(request: HttpRequest) -> HttpResponse:
     return push_url(response, _address(request, asked.filters))
 
 
-@needs(permissions.VIEW)
+@require_permission(permissions.VIEW)
 @require_safe
 def newer(request: HttpRequest) -> HttpResponse:
     """Say how many letters died since the page was made; its rows stay where they are."""
@@ -104,7 +104,7 @@ def newer(request: HttpRequest) -> HttpResponse:
     return _render(request, "_newer.html", context)
 
 
-@needs(permissions.VIEW)
+@require_permission(permissions.VIEW)
 @require_safe
 def count(request: HttpRequest) -> HttpResponse:
     """Count to the end what the list counts up to a cap; without htmx the whole list with that count."""
@@ -112,7 +112,7 @@ def count(request: HttpRequest) -> HttpResponse:
     if asked.error:
         return _listed(request, {"page": None, "filters": asked.filters}, asked, status=400)
     filters = asked.filters
-    region = load("letters_count", lambda: counts.total(filters, now=timezone.now(), exactly=True))
+    region = load_section("letters_count", lambda: counts.total(filters, now=timezone.now(), exactly=True))
     if wants_fragment(request):
         return _render(request, "_count.html", {"filters": filters, "counted": region})
     return _listed(request, {**_page(request, asked), "counted": region}, asked)
@@ -158,7 +158,7 @@ def _page(request: HttpRequest, asked: Asked, stay: JustDone = NOTHING) -> dict[
     """
     now, filters = timezone.now(), asked.filters
     with reading() as read:
-        rows: Region[listing.Page] = read("letters", lambda: listing.page(filters, now=now, kept=stay.ids))
+        rows: Section[listing.Page] = read("letters", lambda: listing.page(filters, now=now, kept=stay.ids))
         names = read("names", lambda: filter_objects.get_filter_objects(filters))
         page = rows.value
         parts = page.parts if page else ()
@@ -179,11 +179,11 @@ def _page(request: HttpRequest, asked: Asked, stay: JustDone = NOTHING) -> dict[
     }
 
 
-def _whole(rows: Region[listing.Page], filters: LetterFilter) -> Region[Total] | None:
+def _whole(rows: Section[listing.Page], filters: LetterFilter) -> Section[Total] | None:
     """Count the rows of a first page that has no second one; None where there may be more."""
     if rows.value is None or rows.value.next is not None or filters.after is not None:
         return None
-    return Region(name="letters_count", value=counts.of_rows(rows.value.matching))
+    return Section(name="letters_count", value=counts.of_rows(rows.value.matching))
 
 
 def _listed(request: HttpRequest, shown: dict[str, Any], asked: Asked, *, status: int = 200) -> HttpResponse:

@@ -7,6 +7,7 @@ from typing import Any
 from uuid import UUID
 
 from django.contrib import messages
+from django.core.exceptions import ValidationError
 from django.http import HttpRequest, HttpResponse, QueryDict
 from django.shortcuts import redirect, render
 from django.urls import reverse
@@ -16,13 +17,13 @@ from django.views.decorators.http import require_http_methods, require_POST, req
 
 from deadletters.core import permissions
 from deadletters.core.exceptions import (
-    BadChange,
     FormTooLong,
     NoSuchForm,
-    NoSuchLetter,
-    NoSuchVersion,
     NotYourForm,
     StaleChange,
+    error_field,
+    error_message,
+    field_error,
 )
 from deadletters.letters import services
 from deadletters.letters.queries import listing, versions
@@ -33,7 +34,7 @@ from deadletters.models import DeadLetter, DeadLetterPayload
 from deadletters.parsing.editable_json import DiffLine
 from deadletters.web.common import asked
 from deadletters.web.common.commands import command_for
-from deadletters.web.common.decorators import needs
+from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.forms import takes
 from deadletters.web.letters.detail import no_such_letter
 
@@ -72,7 +73,7 @@ class EditContext:
     command: str = ""
 
 
-@needs(permissions.EDIT_PAYLOAD)
+@require_permission(permissions.EDIT_PAYLOAD)
 @takes(asked.PARAMETER)
 @PAGE
 def edit(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
@@ -84,14 +85,14 @@ def edit(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
         letter = listing.get(dead_letter_id)
         draft = _draft(request, letter)
         return _post(request, letter, draft) if request.method == "POST" else _show(request, letter, draft)
-    except NoSuchLetter:
+    except DeadLetter.DoesNotExist:
         return no_such_letter(request)
-    except BadChange as exc:
-        context = EditContext(letter=letter, said=str(exc), command=command_for("edit", letter.pk, show=True))
+    except ValidationError as exc:
+        context = EditContext(letter=letter, said=error_message(exc), command=command_for("edit", letter.pk, show=True))
         return _render(request, "edit.html", vars(context), status=422 if request.method == "POST" else 200)
 
 
-@needs(permissions.VIEW)
+@require_permission(permissions.VIEW)
 @require_safe
 @takes(**{"with": _wrong_number})
 def version(request: HttpRequest, dead_letter_id: UUID, number: int) -> HttpResponse:
@@ -99,25 +100,25 @@ def version(request: HttpRequest, dead_letter_id: UUID, number: int) -> HttpResp
     try:
         letter = listing.get(dead_letter_id)
         return _version(request, letter, number)
-    except NoSuchLetter:
+    except DeadLetter.DoesNotExist:
         return no_such_letter(request)
-    except NoSuchVersion as exc:
+    except DeadLetterPayload.DoesNotExist as exc:
         return HttpResponse(str(exc), status=404, content_type="text/plain")
 
 
-@needs(permissions.EDIT_PAYLOAD)
+@require_permission(permissions.EDIT_PAYLOAD)
 @require_POST
 def restore(request: HttpRequest, dead_letter_id: UUID, number: int) -> HttpResponse:
     """Put an earlier version back; 422 without a reason, 409 when the letter has changed meanwhile."""
     try:
         return _restore(request, listing.get(dead_letter_id), number)
-    except NoSuchLetter:
+    except DeadLetter.DoesNotExist:
         return no_such_letter(request)
-    except NoSuchVersion as exc:
+    except DeadLetterPayload.DoesNotExist as exc:
         return HttpResponse(str(exc), status=404, content_type="text/plain")
 
 
-@needs(permissions.PURGE)
+@require_permission(permissions.PURGE)
 @takes()
 @PAGE
 def purge(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
@@ -125,10 +126,10 @@ def purge(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     try:
         letter = listing.get(dead_letter_id)
         return _purge(request, letter) if request.method == "POST" else _ask_to_purge(request, letter)
-    except NoSuchLetter:
+    except DeadLetter.DoesNotExist:
         return no_such_letter(request)
-    except BadChange as exc:
-        return _ask_to_purge(request, letter, status=422, errors={exc.field: str(exc)})
+    except ValidationError as exc:
+        return _ask_to_purge(request, letter, status=422, errors={error_field(exc): error_message(exc)})
     except StaleChange:
         said = _("It has changed meanwhile. Nothing was done; look at it again.")
         return _ask_to_purge(request, listing.get(dead_letter_id), status=409, said=said)
@@ -139,7 +140,7 @@ def purge(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
 
 def _draft(request: HttpRequest, letter: DeadLetter) -> Draft:
     if problem := edits.why_not(letter):
-        raise BadChange("payload", problem)
+        raise field_error("payload", problem)
     return edits.draft(dead_letter_id=letter.dead_letter_id, user=request.user, max_bytes=MAX_EDITED_BYTES)
 
 
@@ -173,8 +174,8 @@ def _typed(
     shown = replace(shown, typed=typed)
     try:
         return go_on(request, shown, draft)
-    except BadChange as exc:
-        return _form(request, replace(shown, errors={exc.field: str(exc)}), status=422)
+    except ValidationError as exc:
+        return _form(request, replace(shown, errors={error_field(exc): error_message(exc)}), status=422)
     except StaleChange:
         return _form(request, replace(shown, said=_("It has changed meanwhile. Try again.")), status=409)
 
@@ -200,8 +201,8 @@ def _save(request: HttpRequest, shown: EditContext, draft: Draft) -> HttpRespons
         return _to_preview(request, shown)
     try:
         number = services.edit(**_edit_of(request, shown, draft), reason=shown.reason)
-    except BadChange as exc:
-        return _form(request, replace(shown, errors={exc.field: str(exc)}), status=422)
+    except ValidationError as exc:
+        return _form(request, replace(shown, errors={error_field(exc): error_message(exc)}), status=422)
     asked.forget(request)
     if request.POST.get("step") == "recover":
         recovery = services.recover(
@@ -221,7 +222,7 @@ def _to_preview(request: HttpRequest, shown: EditContext) -> HttpResponse:
     try:
         name = asked.keep(request, kept, about=ABOUT, most=MAX_KEPT_CHARACTERS, dead_letter_id=letter_id)
     except FormTooLong as exc:
-        raise BadChange("payload", _("is too large for a page; a command takes it")) from exc
+        raise field_error("payload", _("is too large for a page; a command takes it")) from exc
     return redirect(f"{reverse('deadletters:edit', args=[letter_id])}?{name}")
 
 
@@ -246,8 +247,8 @@ def _restore(request: HttpRequest, letter: DeadLetter, number: int) -> HttpRespo
             reason=request.POST.get("reason", ""),
             row_version=_number(request, "row_version"),
         )
-    except BadChange as exc:
-        return _version(request, letter, number, status=422, errors={exc.field: str(exc)})
+    except ValidationError as exc:
+        return _version(request, letter, number, status=422, errors={error_field(exc): error_message(exc)})
     except StaleChange:
         return _version(request, letter, number, status=409, said=_("It has changed meanwhile. Nothing was done."))
     messages.success(request, _("Version %(old)s is back, as version %(new)s.") % {"old": number, "new": new})
@@ -260,13 +261,13 @@ def _version(
     known = versions.of_letter(letter)
     shown = next((one for one in known if one.version == number), None)
     if shown is None:
-        raise NoSuchVersion(number)
+        raise DeadLetterPayload.DoesNotExist(f"There is no version {number:,}.")
     beside = _beside(request, known, number)
     problem, lines = "", []
     try:
         lines = _difference(request, letter, number, beside)
-    except BadChange as exc:
-        problem = str(exc)
+    except ValidationError as exc:
+        problem = error_message(exc)
     context = {
         "letter": letter,
         "version": shown,

@@ -3,6 +3,7 @@
 from typing import Any
 from uuid import UUID
 
+from django.core.exceptions import ValidationError
 from django.http import HttpRequest, HttpResponse, QueryDict
 from django.shortcuts import redirect, render
 from django.urls import reverse
@@ -10,10 +11,15 @@ from django.utils.translation import gettext as _
 from django.views.decorators.http import require_http_methods
 
 from deadletters.core import permissions
-from deadletters.core.exceptions import BadChange, NoSuchForm, NoSuchLetter, NotYourForm
+from deadletters.core.exceptions import (
+    NoSuchForm,
+    NotYourForm,
+    error_message,
+)
 from deadletters.letters import services
+from deadletters.models import DeadLetter
 from deadletters.web.common import asked
-from deadletters.web.common.decorators import needs
+from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.forms import takes
 from deadletters.web.common.http import wants_fragment
 from deadletters.web.letters.detail import IN, back_to, inside, no_such_letter
@@ -23,7 +29,7 @@ MAX_CHARACTERS = 10_000
 """Characters of the name of a value, urlencoded."""
 
 
-@needs(permissions.REVEAL)
+@require_permission(permissions.REVEAL)
 @require_http_methods(["GET", "POST"])
 @takes(asked.PARAMETER, IN)
 def reveal(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
@@ -33,10 +39,10 @@ def reveal(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     """
     try:
         return _asked(request, dead_letter_id) if request.method == "POST" else _once(request, dead_letter_id)
-    except NoSuchLetter:
+    except DeadLetter.DoesNotExist:
         return no_such_letter(request)
-    except BadChange as exc:
-        return _render(request, dead_letter_id, status=422, reveal_error=str(exc))
+    except ValidationError as exc:
+        return _render(request, dead_letter_id, status=422, reveal_error=error_message(exc))
 
 
 def _asked(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:

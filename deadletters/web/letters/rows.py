@@ -7,7 +7,7 @@ from urllib.parse import parse_qsl, urlsplit
 from uuid import UUID
 
 from django.contrib import messages
-from django.core.exceptions import PermissionDenied
+from django.core.exceptions import PermissionDenied, ValidationError
 from django.http import HttpRequest, HttpResponse
 from django.shortcuts import redirect, render
 from django.urls import reverse
@@ -18,14 +18,15 @@ from django.utils.translation import gettext as _
 from django.views.decorators.http import require_POST, require_safe
 
 from deadletters.core import permissions
-from deadletters.core.exceptions import BadChange, BadFilter, NoSuchLetter, StaleChange
+from deadletters.core.exceptions import BadFilter, StaleChange, error_message
 from deadletters.filters import SIZES, LetterFilter
 from deadletters.letters import services
 from deadletters.letters.queries import listing
 from deadletters.letters.queries import rows as letterrows
+from deadletters.models import DeadLetter
 from deadletters.templatetags.deadletters import name
 from deadletters.web.common import session
-from deadletters.web.common.decorators import needs
+from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import no_such
 from deadletters.web.common.forms import takes
 from deadletters.web.common.http import wants_fragment
@@ -36,7 +37,7 @@ _PICK = re.compile(r"[0-9a-f]{32}[0-4]")
 """A picked letter in an address: its id, and the state in which it was seen."""
 
 
-@needs(permissions.RECOVER, permissions.TRIAGE)
+@require_permission(permissions.RECOVER, permissions.TRIAGE)
 @require_POST
 def act(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     """Recover or decide about a letter from its row; 409 with the row as it is when somebody was first."""
@@ -47,7 +48,7 @@ def act(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
         return HttpResponse(_("There is no such action."), status=400, content_type="text/plain")
     try:
         is_done, said = (_recover if verb == "recover" else _decide)(request, dead_letter_id)
-    except NoSuchLetter:
+    except DeadLetter.DoesNotExist:
         return _gone(request)
     if wants_fragment(request):
         return _row(request, dead_letter_id, said=said, went_wrong=not is_done, status=200 if is_done else 409)
@@ -64,7 +65,7 @@ def _linked(dead_letter_id: UUID, said: str) -> SafeString:
     return format_html('<a href="{}">{}</a>: {}', reverse("deadletters:letter", args=[dead_letter_id]), kind, said)
 
 
-@needs(permissions.VIEW)
+@require_permission(permissions.VIEW)
 @require_safe
 @takes("seen")
 def row(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
@@ -79,7 +80,7 @@ def _wrong_picks(given: str) -> str:
     return "" if is_right else _("names at most %(most)s letters, each with its state") % {"most": max(SIZES)}
 
 
-@needs(permissions.VIEW)
+@require_permission(permissions.VIEW)
 @require_safe
 @takes(seen=_wrong_picks)
 def picked(request: HttpRequest) -> HttpResponse:
@@ -114,8 +115,8 @@ def _decide(request: HttpRequest, dead_letter_id: UUID) -> tuple[bool, str]:
             changes={"operator_disposition": DECISIONS[verb].value},
             row_version=letter.row_version,
         )
-    except BadChange as exc:
-        return False, str(exc)
+    except ValidationError as exc:
+        return False, error_message(exc)
     except StaleChange:
         return False, changed_words(request, dead_letter_id)
     return True, str(DONE[verb])
@@ -125,7 +126,7 @@ def _row(request: HttpRequest, dead_letter_id: UUID, *, status: int = 200, **mor
     """Render a row as the list does: with its pick and its actions, and with what was said."""
     try:
         found = letterrows.row_of(dead_letter_id)
-    except NoSuchLetter:
+    except DeadLetter.DoesNotExist:
         return _gone(request)
     if more.get("seen") == str(found.letter.row_version):
         return HttpResponse(status=204)

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from django.contrib import messages
+from django.core.exceptions import ValidationError
 from django.http import HttpRequest, HttpResponse
 from django.shortcuts import redirect, render
 from django.urls import reverse
@@ -12,13 +13,14 @@ from django.utils.translation import gettext as _
 from django.views.decorators.http import require_POST, require_safe
 
 from deadletters.core import permissions
-from deadletters.core.exceptions import BadFilter, BadView, NoSuchView
-from deadletters.core.sections import Reader, Region
+from deadletters.core.exceptions import BadFilter, error_message
+from deadletters.core.sections import Reader, Section
 from deadletters.filters import MAX_TEXT, LetterFilter
 from deadletters.groups.queries import filter_objects
+from deadletters.models import SavedView
 from deadletters.reports import saved_views
 from deadletters.reports.saved_views import SavedViewRow
-from deadletters.web.common.decorators import needs
+from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import no_such
 from deadletters.web.common.forms import takes
 
@@ -43,15 +45,15 @@ class Tabs:
     tabs: Sequence[Tab]
     own: SavedViewRow | None
     may_save: bool
-    saved: Region[Sequence[SavedViewRow]]
+    saved: Section[Sequence[SavedViewRow]]
 
 
-def read_views(request: HttpRequest, read: Reader) -> Region[Sequence[SavedViewRow]]:
+def read_views(request: HttpRequest, read: Reader) -> Section[Sequence[SavedViewRow]]:
     """Read the views that the person sees."""
     return read("saved views", lambda: saved_views.list_views(request.user))
 
 
-def tabs_of(request: HttpRequest, filters: LetterFilter, region: Region[Sequence[SavedViewRow]]) -> Tabs:
+def tabs_of(request: HttpRequest, filters: LetterFilter, region: Section[Sequence[SavedViewRow]]) -> Tabs:
     """Return the links above a list that is filtered so."""
     here = filters.query(size="")
     saved = region.value or ()
@@ -83,30 +85,30 @@ def _is_shown(view: SavedViewRow, here: str) -> bool:
     return view.filters is not None and view.filters.query(size="") == here
 
 
-@needs(permissions.VIEW)
+@require_permission(permissions.VIEW)
 @require_safe
 @takes()
 def view(request: HttpRequest, view_id: int) -> HttpResponse:
     """Show one view: what it filters by, or why that is not understood any more."""
     try:
         return _page(request, {"view": saved_views.get_view(view_id, request.user)})
-    except NoSuchView:
+    except SavedView.DoesNotExist:
         return _missing(request)
 
 
-@needs(permissions.VIEW)
+@require_permission(permissions.VIEW)
 @require_POST
 def save(request: HttpRequest) -> HttpResponse:
     """Save the list's filter under a name; 422 with what was typed when it cannot be kept."""
     try:
         saved = saved_views.create_view(user=request.user, query=request.POST.get("query", ""), **_typed(request))
-    except (BadView, BadFilter) as exc:
+    except (ValidationError, BadFilter) as exc:
         return _page(request, {"view": None, "errors": _errors(exc)}, status=422)
     messages.success(request, _("Saved as “%(name)s”.") % {"name": saved.name})
     return redirect(f"{reverse('deadletters:letters')}?{saved.query}")
 
 
-@needs(permissions.VIEW)
+@require_permission(permissions.VIEW)
 @require_POST
 def change(request: HttpRequest, view_id: int) -> HttpResponse:
     """Rename, share or remove one's own view; 422 with what was typed when it cannot be kept."""
@@ -119,9 +121,9 @@ def change(request: HttpRequest, view_id: int) -> HttpResponse:
         saved = saved_views.update_view(
             view_id=view_id, user=request.user, query=request.POST.get("query"), **_typed(request)
         )
-    except NoSuchView:
+    except SavedView.DoesNotExist:
         return _missing(request)
-    except (BadView, BadFilter) as exc:
+    except (ValidationError, BadFilter) as exc:
         return _page(request, {"view": seen, "errors": _errors(exc)}, status=422)
     messages.success(request, _("Saved."))
     return redirect(_list_of(saved))
@@ -132,9 +134,9 @@ def _list_of(view: SavedViewRow) -> str:
     return f"{here}?{view.query}" if view.filters is not None and view.query else here
 
 
-def _errors(wrong: BadView | BadFilter) -> dict[str, str]:
+def _errors(wrong: ValidationError | BadFilter) -> dict[str, str]:
     """Return what is wrong by the field that it stands at."""
-    return {"query" if isinstance(wrong, BadFilter) else "name": str(wrong)}
+    return {"query" if isinstance(wrong, BadFilter) else "name": error_message(wrong)}
 
 
 def _typed(request: HttpRequest) -> dict[str, Any]:

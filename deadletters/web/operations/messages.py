@@ -8,6 +8,7 @@ from typing import Any
 from uuid import UUID
 
 from django.contrib.messages import success
+from django.core.exceptions import ObjectDoesNotExist, ValidationError
 from django.http import HttpRequest, HttpResponse
 from django.shortcuts import redirect, render
 from django.urls import reverse
@@ -18,8 +19,8 @@ from django.views.decorators.http import require_POST, require_safe
 from django_htmx.http import HttpResponseClientRedirect, push_url, retarget
 
 from deadletters.core import permissions, sections
-from deadletters.core.exceptions import BadChange, BadFilter, NoSuchMessage
-from deadletters.core.sections import Region
+from deadletters.core.exceptions import BadFilter, error_message
+from deadletters.core.sections import Section
 from deadletters.filters import (
     LIVE_STATES,
     SIZES,
@@ -35,7 +36,7 @@ from deadletters.letters.queries.timeline import Timeline
 from deadletters.operations.queries import detail
 from deadletters.operations.queries import messages as live
 from deadletters.operations.queries.detail import Detail
-from deadletters.web.common.decorators import needs
+from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.forms import filter_of, reason_of, takes
 from deadletters.web.common.http import wants_fragment
 from queues.store.controls import RunNowResult, StopResult
@@ -73,8 +74,8 @@ class ListContext:
     filters: LiveFilter
     page: live.Page | None
     rows: Sequence[live.Live] = ()
-    region: Region[live.Page] | None = None
-    around: Region[live.Around] | None = None
+    region: Section[live.Page] | None = None
+    around: Section[live.Around] | None = None
     typed: Mapping[str, Any]
     now: datetime
     error: str = ""
@@ -82,7 +83,7 @@ class ListContext:
     sizes: Any = SIZES
 
 
-@needs(permissions.VIEW)
+@require_permission(permissions.VIEW)
 @require_safe
 def message_list(request: HttpRequest, source: str) -> HttpResponse:
     """Show a page of the source's messages; 400 with the reason for a filter that is not understood."""
@@ -125,7 +126,7 @@ def _is_poll(request: HttpRequest) -> bool:
     return wants_fragment(request) and request.htmx.trigger == "results"  # type: ignore[attr-defined]
 
 
-@needs(permissions.VIEW)
+@require_permission(permissions.VIEW)
 @require_safe
 @takes()
 def message(request: HttpRequest, source: str, message_id: UUID) -> HttpResponse:
@@ -133,7 +134,7 @@ def message(request: HttpRequest, source: str, message_id: UUID) -> HttpResponse
     return _page(request, source, message_id)
 
 
-@needs(permissions.VIEW)
+@require_permission(permissions.VIEW)
 @require_safe
 @takes("seen")
 def message_state(request: HttpRequest, source: str, message_id: UUID) -> HttpResponse:
@@ -142,28 +143,28 @@ def message_state(request: HttpRequest, source: str, message_id: UUID) -> HttpRe
         return redirect("deadletters:live_message", source, message_id)
     try:
         context = _context(request, source, detail.get(SOURCES[source], message_id))
-    except NoSuchMessage:
+    except ObjectDoesNotExist:
         return _gone(request, source, message_id, status=STOP_POLLING)
     if request.GET.get("seen") == context["seen"]:
         return HttpResponse(status=204)
     return _render(request, "_live.html", context)
 
 
-@needs(permissions.RECOVER)
+@require_permission(permissions.RECOVER)
 @require_POST
 def run_now(request: HttpRequest, source: str, message_id: UUID) -> HttpResponse:
     """Make a message due now; 409 with its fresh state when it runs already."""
     return _acted(request, source, message_id, services.run_now)
 
 
-@needs(permissions.TRIAGE)
+@require_permission(permissions.TRIAGE)
 @require_POST
 def stop(request: HttpRequest, source: str, message_id: UUID) -> HttpResponse:
     """Park a message until somebody runs it; a run of it is undone when it reports."""
     return _acted(request, source, message_id, services.stop)
 
 
-@needs(permissions.TRIAGE)
+@require_permission(permissions.TRIAGE)
 @require_POST
 def dead_letter(request: HttpRequest, source: str, message_id: UUID) -> HttpResponse:
     """Dead-letter a message and show the letter; 422 without a reason, 409 when it is gone."""
@@ -171,10 +172,10 @@ def dead_letter(request: HttpRequest, source: str, message_id: UUID) -> HttpResp
         moved = services.dead_letter(
             source=SOURCES[source], message_id=message_id, user=request.user, reason=request.POST.get("reason", "")
         )
-    except NoSuchMessage:
+    except ObjectDoesNotExist:
         return _gone(request, source, message_id, status=409)
-    except BadChange as exc:
-        return _unreasoned(request, source, message_id, str(exc))
+    except ValidationError as exc:
+        return _unreasoned(request, source, message_id, error_message(exc))
     success(request, _("It is a dead letter now."))
     address = reverse("deadletters:letter", args=[moved.dead_letter_id])
     return HttpResponseClientRedirect(address) if wants_fragment(request) else redirect(address)
@@ -187,7 +188,7 @@ def _unreasoned(request: HttpRequest, source: str, message_id: UUID, error: str)
         return _page(request, source, message_id, status=422, **wrong)
     try:
         found = detail.get(SOURCES[source], message_id)
-    except NoSuchMessage:
+    except ObjectDoesNotExist:
         return _gone(request, source, message_id, status=409)
     context = {**_about(request, source, message_id), "live": found.live, **wrong}
     return retarget(_render(request, "_act.html", context, status=422), "#act")
@@ -200,12 +201,12 @@ def _acted(
     try:
         became = act(source=SOURCES[source], message_id=message_id, user=request.user, reason=reason_of(request))
         status, said = SAID[became]
-    except NoSuchMessage:
+    except ObjectDoesNotExist:
         return _gone(request, source, message_id, status=409)
     if wants_fragment(request):
         try:
             context = _context(request, source, detail.get(SOURCES[source], message_id))
-        except NoSuchMessage:  # it ran meanwhile
+        except ObjectDoesNotExist:  # it ran meanwhile
             return _gone(request, source, message_id, status=status)
         return _render(request, "_live.html", {**context, "said": said, "is_done": status == 200}, status=status)
     if status != 200:
@@ -217,7 +218,7 @@ def _acted(
 def _page(request: HttpRequest, source: str, message_id: UUID, *, status: int = 200, **more: Any) -> HttpResponse:
     try:
         context = _context(request, source, detail.get(SOURCES[source], message_id))
-    except NoSuchMessage:
+    except ObjectDoesNotExist:
         return _gone(request, source, message_id, status=404 if status == 200 else status)
     return _render(request, "message.html", {**context, **more}, status=status)
 
@@ -251,7 +252,7 @@ def _about(request: HttpRequest, source: str, message_id: UUID) -> dict[str, Any
 
 
 def _context(request: HttpRequest, source: str, found: Detail) -> dict[str, Any]:
-    told = sections.load("timeline of the message", lambda: timeline.of_message(found.live.id))
+    told = sections.load_section("timeline of the message", lambda: timeline.of_message(found.live.id))
     return {
         **_about(request, source, found.live.id),
         **_told(source, found.live.id, told),
@@ -262,7 +263,7 @@ def _context(request: HttpRequest, source: str, found: Detail) -> dict[str, Any]
     }
 
 
-def _told(source: str, message_id: UUID, told: Region[Timeline]) -> dict[str, Any]:
+def _told(source: str, message_id: UUID, told: Section[Timeline]) -> dict[str, Any]:
     return {
         "region": told,
         "timeline": told.value,

@@ -10,7 +10,7 @@ from django.http import HttpRequest
 from django.utils.translation import gettext as _
 
 from deadletters.core import permissions, sections
-from deadletters.core.sections import Region
+from deadletters.core.sections import Section
 from deadletters.filters import StreamFilter
 from deadletters.models import DeadLetter
 from deadletters.operations.queries import depth as depths
@@ -32,7 +32,7 @@ class Card:
     source: str
     total: int | None
     pause: SourcePause | None
-    depth: Region[Depth]
+    depth: Section[Depth]
 
 
 def overview(request: HttpRequest) -> dict[str, Any]:
@@ -64,7 +64,9 @@ def overview(request: HttpRequest) -> dict[str, Any]:
     }
 
 
-def _card(source: str, depth: Region[Depth], counted: Region[Mapping[str, int]], paused: Region[pauses.Shown]) -> Card:
+def _card(
+    source: str, depth: Section[Depth], counted: Section[Mapping[str, int]], paused: Section[pauses.Shown]
+) -> Card:
     by_counter = counted.value[source] if counted.value else None
     return Card(
         source=source,
@@ -108,7 +110,7 @@ class Held:
 
 
 def _held(
-    stream: HeldStream, letters: Region[Mapping[UUID, DeadLetter]], behind: Region[Mapping[HeldStream, int]]
+    stream: HeldStream, letters: Section[Mapping[UUID, DeadLetter]], behind: Section[Mapping[HeldStream, int]]
 ) -> Held:
     return Held(
         stream=stream,
@@ -119,7 +121,7 @@ def _held(
 
 def destinations(request: HttpRequest) -> dict[str, Any]:
     """Return what the page of the destinations shows."""
-    region = sections.load("destinations", queues.destinations)
+    region = sections.load_section("destinations", queues.destinations)
     return {
         "region": region,
         "destinations": region.value,

@@ -5,6 +5,7 @@ from typing import Any
 from uuid import UUID
 
 from django.contrib import messages
+from django.core.exceptions import ValidationError
 from django.http import HttpRequest, HttpResponse
 from django.shortcuts import redirect, render
 from django.utils import timezone
@@ -13,16 +14,22 @@ from django.views.decorators.http import require_POST, require_safe
 from django_htmx.http import push_url
 
 from deadletters.core import permissions
-from deadletters.core.exceptions import AlreadyPaused, BadChange, BadFilter, NoSuchDestination, NoSuchPause
+from deadletters.core.exceptions import (
+    AlreadyPaused,
+    BadFilter,
+    error_field,
+    error_message,
+    field_error,
+)
 from deadletters.filters import SOURCES, StreamFilter
 from deadletters.letters import services
-from deadletters.web.common.decorators import needs
+from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.forms import filter_of, moment_of, takes
 from deadletters.web.common.http import wants_fragment
 from deadletters.web.operations import queuepage
 from queues.core.sources import Queue
 from queues.core.text import make_storable
-from queues.models import PauseKind
+from queues.models import Destination, PauseKind, SourcePause
 
 PAUSABLE: Mapping[str, tuple[str, str]] = {
     "inbox": (SOURCES["inbox"], PauseKind.SOURCE),
@@ -38,7 +45,7 @@ MAX_QUEUE = 1_000
 FORM = ("what", "value", "until", "reason")
 
 
-@needs(permissions.VIEW)
+@require_permission(permissions.VIEW)
 @require_safe
 @takes()
 def overview(request: HttpRequest) -> HttpResponse:
@@ -47,7 +54,7 @@ def overview(request: HttpRequest) -> HttpResponse:
     return _render(request, template, queuepage.overview(request))
 
 
-@needs(permissions.TRIAGE)
+@require_permission(permissions.TRIAGE)
 @require_POST
 def pause(request: HttpRequest) -> HttpResponse:
     """Pause what the form names: 422 when it cannot be, 409 with the pause in force when it is paused already."""
@@ -62,26 +69,26 @@ def pause(request: HttpRequest) -> HttpResponse:
             reason=typed["reason"],
             until=moment_of("until", typed["until"]),
         )
-    except BadChange as exc:
-        return _paused(request, 422, form=typed, errors={exc.field: str(exc)})
+    except ValidationError as exc:
+        return _paused(request, 422, form=typed, errors={error_field(exc): error_message(exc)})
     except AlreadyPaused:
         return _paused(request, 409, said=_("It is paused already. Nothing was changed."))
     said = _("Paused. What runs now ends; nothing more is claimed.")
     return _paused(request, 200, said=said, made=made)
 
 
-@needs(permissions.TRIAGE)
+@require_permission(permissions.TRIAGE)
 @require_POST
 def resume(request: HttpRequest, pause_id: int) -> HttpResponse:
     """End a pause; 409 when somebody has ended it."""
     try:
         services.resume(pause_id=pause_id, user=request.user, reason=request.POST.get("reason", ""))
-    except NoSuchPause:
+    except SourcePause.DoesNotExist:
         return _overview_again(request, 409, _("Somebody has resumed it already."))
     return _overview_again(request, 200, _("Resumed."))
 
 
-@needs(permissions.VIEW)
+@require_permission(permissions.VIEW)
 @require_safe
 def held_streams(request: HttpRequest) -> HttpResponse:
     """Show the streams that dead letters hold; 400 with the reason for a filter that is not understood."""
@@ -96,7 +103,7 @@ def held_streams(request: HttpRequest) -> HttpResponse:
     return push_url(_render(request, template, context), f"{request.path}?{here}" if here else request.path)
 
 
-@needs(permissions.TRIAGE)
+@require_permission(permissions.TRIAGE)
 @require_POST
 def let_stream_go(request: HttpRequest) -> HttpResponse:
     """Let a stream go on past its dead letter; 409 when that letter does not hold it (any more)."""
@@ -126,7 +133,7 @@ def let_stream_go(request: HttpRequest) -> HttpResponse:
     return redirect("deadletters:held_streams")
 
 
-@needs(permissions.VIEW)
+@require_permission(permissions.VIEW)
 @require_safe
 @takes()
 def destinations(request: HttpRequest) -> HttpResponse:
@@ -135,13 +142,13 @@ def destinations(request: HttpRequest) -> HttpResponse:
     return _render(request, template, queuepage.destinations(request))
 
 
-@needs(permissions.TRIAGE)
+@require_permission(permissions.TRIAGE)
 @require_POST
 def try_destination(request: HttpRequest) -> HttpResponse:
     """Let a destination be tried at once; 409 when it is up, or is not known."""
     try:
         tried = services.try_destination(name=make_storable(request.POST.get("name", "")), user=request.user)
-    except NoSuchDestination:
+    except Destination.DoesNotExist:
         status, said = 409, _("There is no such destination.")
     else:
         status, said = (200, _("It is tried now.")) if tried else (409, _("It is up. Nothing was changed."))
@@ -152,7 +159,7 @@ def try_destination(request: HttpRequest) -> HttpResponse:
     return redirect("deadletters:destinations")
 
 
-@needs(permissions.VIEW)
+@require_permission(permissions.VIEW)
 @require_safe
 @takes()
 def worker_list(request: HttpRequest) -> HttpResponse:
@@ -164,7 +171,7 @@ def worker_list(request: HttpRequest) -> HttpResponse:
 
 def _pausable(what: str) -> tuple[str, str]:
     if what not in PAUSABLE:
-        raise BadChange("what", _("must be one of those in the list"))
+        raise field_error("what", _("must be one of those in the list"))
     return PAUSABLE[what]
 
 

@@ -6,10 +6,11 @@ from datetime import datetime
 from math import isfinite
 from typing import Any
 
+from django.core.exceptions import ValidationError
 from django.http import QueryDict
 from django.utils.translation import gettext as _
 
-from deadletters.core.exceptions import BadChange, BadPlan
+from deadletters.core.exceptions import error_field, error_message, field_error
 from deadletters.recovery.plan import Plan
 from deadletters.web.common.forms import minutes, moment_of
 
@@ -44,15 +45,15 @@ def form_of(plan: Plan) -> PlanForm:
     )
 
 
-def refused(typed: QueryDict, wrong: BadChange | None = None) -> PlanForm:
+def refused(typed: QueryDict, wrong: ValidationError | None = None) -> PlanForm:
     """Return the form as it was sent, with what is wrong."""
     values = {name: typed.get(name, "")[:1_000] for name in form_of(Plan()).values}
-    errors = {_FIELD_OF.get(wrong.field, wrong.field): str(wrong)} if wrong else {}
+    errors = {_FIELD_OF.get(error_field(wrong), error_field(wrong)): error_message(wrong)} if wrong else {}
     return PlanForm(values=values, errors=errors)
 
 
 def plan_of(typed: QueryDict) -> Plan:
-    """Read a plan; a field that is not there is as usual. Raises BadPlan with the field."""
+    """Read a plan; a field that is not there is as usual. Raises ValidationError with the field."""
     usual = form_of(Plan()).values
     text = {name: typed.get(name, value).strip() for name, value in usual.items()}
     return Plan(
@@ -76,7 +77,7 @@ def count_of(typed: QueryDict) -> int | None:
 
 def _whole(name: str, text: str) -> int:
     if not (text.isascii() and text.isdigit() and len(text) <= 10):
-        raise BadPlan(name, _("must be a whole number"))
+        raise field_error(name, _("must be a whole number"))
     return int(text)
 
 
@@ -86,7 +87,7 @@ def _number(name: str, text: str) -> float:
     except ValueError:
         number = float("nan")
     if not isfinite(number):
-        raise BadPlan(name, _("must be a number"))
+        raise field_error(name, _("must be a number"))
     return number
 
 
@@ -97,14 +98,14 @@ def _optional(read: Callable[[str, str], Any], name: str, text: str) -> Any:
 def _percent(name: str, text: str) -> float:
     percent = _number(name, text)
     if not 0 < percent <= 100:
-        raise BadPlan(name, _("must be more than 0 and at most 100"))
+        raise field_error(name, _("must be more than 0 and at most 100"))
     return percent / 100
 
 
 def _seconds(name: str, text: str) -> int:
     minutes = _number(name, text)
     if not 1 / 60 <= minutes <= 7 * 24 * 60:
-        raise BadPlan(
+        raise field_error(
             name, _("must be at most %(most)s, which are 7 days, and more than 0") % {"most": f"{7 * 24 * 60:,}"}
         )
     return round(minutes * 60)
@@ -113,5 +114,5 @@ def _seconds(name: str, text: str) -> int:
 def _moment(name: str, text: str) -> datetime | None:
     try:
         return moment_of(name, text)
-    except BadChange as exc:
-        raise BadPlan(name, exc.problem) from exc
+    except ValidationError as exc:
+        raise ValidationError({name: exc.messages}) from exc

@@ -5,6 +5,7 @@ from typing import Any
 from uuid import UUID
 
 from django.contrib import messages
+from django.core.exceptions import ValidationError
 from django.http import HttpRequest, HttpResponse
 from django.shortcuts import redirect, render
 from django.urls import reverse
@@ -15,8 +16,8 @@ from django.views.decorators.http import require_POST, require_safe
 from django_htmx.http import HttpResponseClientRefresh, push_url, trigger_client_event
 
 from deadletters.core import permissions
-from deadletters.core.exceptions import BadChange, BadFilter, BadPlan, BadScope, NoSuchRun, StaleChange
-from deadletters.core.sections import load, reading
+from deadletters.core.exceptions import BadFilter, StaleChange, error_field, error_message
+from deadletters.core.sections import load_section, reading
 from deadletters.filters import ITEM_STATES, RUN_KINDS, RUN_STATES, ItemFilter, RunFilter
 from deadletters.filters.selection import Matching, fingerprint_in, scope_of
 from deadletters.groups.queries import filter_objects, lookup
@@ -29,7 +30,7 @@ from deadletters.recovery.preview import Preview, build_preview
 from deadletters.recovery.progress import Progress
 from deadletters.recovery.queries import runs
 from deadletters.web.common import cli_hints, scopes
-from deadletters.web.common.decorators import needs
+from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import no_such
 from deadletters.web.common.forms import filter_of, reason_of, takes
 from deadletters.web.common.http import wants_fragment
@@ -55,7 +56,7 @@ CHANGES: Mapping[str, Callable[..., None]] = {
 }
 
 
-@needs(permissions.VIEW)
+@require_permission(permissions.VIEW)
 @require_safe
 def run_list(request: HttpRequest) -> HttpResponse:
     """Show a page of the runs; 400 with the reason for a filter that is not understood."""
@@ -78,25 +79,25 @@ def run_list(request: HttpRequest) -> HttpResponse:
     return push_url(_render(request, template, context), f"{request.path}?{here}" if here else request.path)
 
 
-@needs(permissions.RECOVER)
+@require_permission(permissions.RECOVER)
 @require_POST
 def prepare(request: HttpRequest) -> HttpResponse:
     """Freeze what is asked for as a new run and lead to it; 422 with the reason when nothing can be."""
     try:
         run_id = service.prepare(user=request.user, scope=scopes.scope_of(request.POST), reason=reason_of(request))
-    except (BadScope, BadFilter) as exc:
-        return _render(request, "refused.html", {"error": str(exc)}, status=422)
+    except (ValidationError, BadFilter) as exc:
+        return _render(request, "refused.html", {"error": error_message(exc)}, status=422)
     return redirect("deadletters:run", run_id)
 
 
-@needs(permissions.VIEW)
+@require_permission(permissions.VIEW)
 @require_safe
 def run(request: HttpRequest, run_id: UUID) -> HttpResponse:
     """Show one run: what it would do before its start, how it goes after it; by htmx a page of its letters."""
     try:
         found = runs.get_run(run_id)
         filters = filter_of(request, ItemFilter)
-    except NoSuchRun:
+    except RecoveryRun.DoesNotExist:
         return _no_such_run(request)
     except BadFilter as exc:
         return _items_refused(request, found, str(exc))
@@ -123,7 +124,7 @@ def _is_poll(request: HttpRequest, element: str) -> bool:
     return wants_fragment(request) and request.htmx.trigger == element  # type: ignore[attr-defined]
 
 
-@needs(permissions.VIEW)
+@require_permission(permissions.VIEW)
 @require_safe
 @takes("seen")
 def live(request: HttpRequest, run_id: UUID) -> HttpResponse:
@@ -132,7 +133,7 @@ def live(request: HttpRequest, run_id: UUID) -> HttpResponse:
         return redirect("deadletters:run", run_id)
     try:
         context = _context(request, runs.get_run(run_id))
-    except NoSuchRun:
+    except RecoveryRun.DoesNotExist:
         return _no_such_run(request)
     seen = request.GET.get("seen", "")
     if seen == context["seen"]:
@@ -142,14 +143,14 @@ def live(request: HttpRequest, run_id: UUID) -> HttpResponse:
     return _live(request, context)
 
 
-@needs(permissions.VIEW)
+@require_permission(permissions.VIEW)
 @require_safe
 @takes()
 def run_preview(request: HttpRequest, run_id: UUID) -> HttpResponse:
     """Return what a run that waits for its start would do; without htmx the whole page with it."""
     try:
         found = runs.get_run(run_id)
-    except NoSuchRun:
+    except RecoveryRun.DoesNotExist:
         return _no_such_run(request)
     shown = build_preview(run_id)
     if wants_fragment(request):
@@ -163,7 +164,7 @@ def run_preview(request: HttpRequest, run_id: UUID) -> HttpResponse:
     return _page(request, found, preview=shown)
 
 
-@needs(permissions.RECOVER)
+@require_permission(permissions.RECOVER)
 @require_POST
 def start(request: HttpRequest, run_id: UUID) -> HttpResponse:
     """Start a run on the plan that was typed; 422 with it when it cannot be, 409 when somebody was first."""
@@ -177,11 +178,11 @@ def start(request: HttpRequest, run_id: UUID) -> HttpResponse:
             count=forms.count_of(request.POST),
             row_version=_version(request),
         )
-    except NoSuchRun:
+    except RecoveryRun.DoesNotExist:
         return _no_such_run(request)
-    except BadPlan as exc:
-        return _page(request, found, status=422, form=forms.refused(request.POST, exc))
-    except BadChange:
+    except ValidationError as exc:
+        if error_field(exc) != "state":
+            return _page(request, found, status=422, form=forms.refused(request.POST, exc))
         return _page(
             request, runs.get_run(run_id), status=409, said=_("It was started or discarded before. Nothing changed.")
         )
@@ -192,7 +193,7 @@ def start(request: HttpRequest, run_id: UUID) -> HttpResponse:
     return redirect("deadletters:run", run_id)
 
 
-@needs(permissions.RECOVER)
+@require_permission(permissions.RECOVER)
 @require_POST
 def change(request: HttpRequest, run_id: UUID) -> HttpResponse:
     """Pause, resume or stop a run; 409 with its fresh state when it is in another one by now."""
@@ -202,9 +203,9 @@ def change(request: HttpRequest, run_id: UUID) -> HttpResponse:
     status, said = 200, ""
     try:
         act(user=request.user, run_id=run_id, reason=reason_of(request))
-    except NoSuchRun:
+    except RecoveryRun.DoesNotExist:
         return _no_such_run(request)
-    except (BadChange, StaleChange):
+    except (ValidationError, StaleChange):
         status, said = 409, _("It is in another state by now. Nothing was changed.")
     found = runs.get_run(run_id)
     said = said or _done(request.POST["action"], found)
@@ -240,7 +241,7 @@ def _page(request: HttpRequest, found: RecoveryRun, *, status: int = 200, **more
     context = _context(request, found)
     context |= {"renews": context["progress"].is_moving, **_items(found, filters), **more}
     context["newcomers"] = (
-        load("newcomers of a run", lambda: runs.count_new_matches(found)).value if found.frozen_at else 0
+        load_section("newcomers of a run", lambda: runs.count_new_matches(found)).value if found.frozen_at else 0
     )
     context |= _whys(found)
     if context["stage"] == "wizard" and "preview" not in more and (found.frozen_count or 0) <= INLINE:
@@ -256,7 +257,7 @@ def _context(request: HttpRequest, found: RecoveryRun) -> dict[str, Any]:
     progress = _progress(found, counts, plan)
     elapsed = (now - found.started_at).total_seconds() if found.started_at else 0
     awaited = _awaited(found, progress)
-    told = load("timeline of the run", lambda: timeline.of_run(found))
+    told = load_section("timeline of the run", lambda: timeline.of_run(found))
     return {
         "run": found,
         "group": _group(found),
@@ -328,7 +329,7 @@ def _again(found: RecoveryRun) -> str:
     """Return the filter that a run was asked for, to ask for it again with what came since; empty for another scope."""
     try:
         scope = scope_of(found.scope)
-    except (BadScope, BadFilter):
+    except (ValidationError, BadFilter):
         return ""
     return scope.filters.query() if isinstance(scope, Matching) else ""
 
@@ -336,7 +337,7 @@ def _again(found: RecoveryRun) -> str:
 def _items(found: RecoveryRun, filters: ItemFilter) -> dict[str, Any]:
     """Return a page of a run's letters; whether they may change is found out first, so that the last are right."""
     page = runs.list_items(found.run_id, filters, failures_first=True)
-    region = load("letters of the run", lambda: listing.briefly(item.dead_letter_id for item in page.rows))
+    region = load_section("letters of the run", lambda: listing.briefly(item.dead_letter_id for item in page.rows))
     known = region.value or {}
     return {
         "known": region,

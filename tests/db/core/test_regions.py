@@ -7,7 +7,7 @@ from structlog.testing import capture_logs
 
 from deadletters.conf import Conf, conf
 from deadletters.core import sections
-from deadletters.core.sections import Region, Trouble
+from deadletters.core.sections import Section, SectionError
 from deadletters.models import DeadLetter, Note
 from queues.core.exceptions import InvalidSetting
 from tests.support.factories import create_letter
@@ -18,7 +18,7 @@ IN_AND_OUT = pytest.mark.parametrize("in_transaction", [False, True], ids=["auto
 @pytest.fixture
 def limit(settings, transactional_db):
     """Let regions take a tenth of a second."""
-    settings.DEADLETTERS = {"REGION_SECONDS": 0.1}
+    settings.DEADLETTERS = {"SECTION_TIMEOUT_SECONDS": 0.1}
 
 
 def ask(statement):
@@ -59,7 +59,7 @@ def test_a_slow_region_is_missing_alone_and_the_log_names_it(limit, request_of, 
     with capture_logs() as logged:
         before, slow, after = request_of(in_transaction, view)
     assert (before.value, after.value) == (1, 1)
-    assert slow == Region(name="slow", value=None, trouble=Trouble.SLOW)
+    assert slow == Section(name="slow", value=None, trouble=SectionError.SLOW)
     assert [(line["event"], line["region"]) for line in logged] == [("region_took_too_long", "slow")]
 
 
@@ -74,7 +74,7 @@ def test_a_region_that_waits_for_a_lock_is_missing_alone(limit, request_of, in_t
                 return read("notes", Note.objects.count), read("letters", DeadLetter.objects.count)
 
         notes, letters = request_of(in_transaction, view)
-    assert notes.trouble is Trouble.SLOW
+    assert notes.trouble is SectionError.SLOW
     assert letters.trouble is None
 
 
@@ -86,8 +86,8 @@ def test_a_statement_that_fails_breaks_its_region_only_and_the_log_has_no_data(l
 
     with capture_logs() as logged:
         broken, whole = request_of(in_transaction, view)
-    assert broken.trouble is Trouble.BROKEN
-    assert whole == Region(name="whole", value=1)
+    assert broken.trouble is SectionError.BROKEN
+    assert whole == Section(name="whole", value=1)
     assert [(line["event"], line["region"], line["sqlstate"]) for line in logged] == [
         ("region_not_read", "broken", "22P02")
     ]
@@ -103,7 +103,7 @@ def test_the_limit_does_not_outlive_the_region(limit, request_of, in_transaction
     try:
 
         def view():
-            sections.load("one", read)
+            sections.load_section("one", read)
             return ask("SHOW statement_timeout"), ask("SHOW jit")
 
         within = request_of(in_transaction, view)
@@ -124,7 +124,7 @@ def test_the_limit_is_in_force_while_the_regions_are_read(limit):
 
 @IN_AND_OUT
 def test_nothing_that_a_region_writes_stays(limit, request_of, in_transaction):
-    request_of(in_transaction, lambda: sections.load("writes", create_letter))
+    request_of(in_transaction, lambda: sections.load_section("writes", create_letter))
 
     assert ask("SELECT count(*) FROM wh_dead_letters") == 0
 
@@ -132,7 +132,7 @@ def test_nothing_that_a_region_writes_stays(limit, request_of, in_transaction):
 def test_what_the_request_wrote_before_its_regions_stays(limit):
     with transaction.atomic():
         create_letter()
-        sections.load("slow", asleep)
+        sections.load_section("slow", asleep)
 
     assert ask("SELECT count(*) FROM wh_dead_letters") == 1
 
@@ -146,18 +146,18 @@ def test_an_atomic_block_that_fails_within_a_region_does_not_break_the_next_one(
         with sections.reading() as read:
             slow, whole = read("slow", blocks), read("whole", lambda: ask("SELECT 1"))
         assert ask("SELECT 2") == 2
-    assert (slow.trouble, whole.value) == (Trouble.SLOW, 1)
+    assert (slow.trouble, whole.value) == (SectionError.SLOW, 1)
 
 
 def test_many_quick_statements_end_with_the_time_of_the_region(limit, settings):
-    settings.DEADLETTERS = {"REGION_SECONDS": 1}
+    settings.DEADLETTERS = {"SECTION_TIMEOUT_SECONDS": 1}
     begun = []
 
     def read():
         while len(begun) < 400:
             begun.append(ask("SELECT pg_sleep(0.02)"))
 
-    assert sections.load("many", read).trouble is Trouble.SLOW
+    assert sections.load_section("many", read).trouble is SectionError.SLOW
     assert 1 < len(begun) < 400
 
 
@@ -167,7 +167,7 @@ def test_a_fault_of_ours_is_one_of_the_page_and_leaves_the_session_as_it_was(lim
             return 1 // 0
 
     with pytest.raises(ZeroDivisionError):
-        sections.load("ours", ours)
+        sections.load_section("ours", ours)
 
     assert ask("SHOW statement_timeout") == "0"
     with pytest.raises(DatabaseError):
@@ -182,18 +182,18 @@ def test_all_regions_of_a_page_cost_two_statements_more_than_what_they_read(limi
 
 @pytest.mark.parametrize("seconds", [0, -1, 61, "2", None, True])
 def test_a_limit_that_means_nothing_is_refused_by_name(seconds):
-    with pytest.raises(InvalidSetting, match=r"^REGION_SECONDS .* at most 60"):
-        Conf(region_seconds=seconds)
+    with pytest.raises(InvalidSetting, match=r"^SECTION_TIMEOUT_SECONDS .* at most 60"):
+        Conf(section_timeout_seconds=seconds)
 
 
 @pytest.mark.parametrize("paths", ["/srv/", [""], [1], ["x"] * 101, None])
 def test_paths_that_mean_nothing_are_refused_by_name(paths):
-    with pytest.raises(InvalidSetting, match=r"^OWN_CODE .* none empty"):
+    with pytest.raises(InvalidSetting, match=r"^IN_APP_PATHS .* none empty"):
         Conf(own_code=paths)
 
 
 def test_a_setting_that_is_not_known_is_refused_by_name(settings):
     settings.DEADLETTERS = {"REGION_SECOND": 2}
 
-    with pytest.raises(InvalidSetting, match=r"^REGION_SECOND .*REGION_SECONDS"):
+    with pytest.raises(InvalidSetting, match=r"^REGION_SECOND .*SECTION_TIMEOUT_SECONDS"):
         conf()

@@ -4,9 +4,9 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
+from django.core.exceptions import ValidationError
 from django.utils import timezone
 
-from deadletters.core.exceptions import BadChange
 from deadletters.groups import refingerprint, rollup
 from deadletters.letters import services
 from deadletters.models import DeadLetter, FailureGroup, RecoveryPass, RecoveryPolicy
@@ -203,7 +203,7 @@ def test_letters_that_died_at_one_moment_are_all_met_by_a_walk_in_parts():
 def test_a_group_is_only_held_or_not(ann, wrong):
     group = a_group_of(new_letter())
 
-    with pytest.raises(BadChange):
+    with pytest.raises(ValidationError):
         services.change_group(group_id=group.pk, user=ann, changes={"operator_disposition": wrong})
 
 

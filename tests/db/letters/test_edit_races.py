@@ -4,9 +4,10 @@ import json
 import threading
 
 import pytest
+from django.core.exceptions import ValidationError
 from django.db import transaction
 
-from deadletters.core.exceptions import BadChange, StaleChange
+from deadletters.core.exceptions import StaleChange
 from deadletters.filters.selection import Letters
 from deadletters.letters.services.transitions import Sent, recover
 from deadletters.models import DeadLetterPayload, RecoveryItem, RecoveryStatus
@@ -73,7 +74,7 @@ def test_an_edit_that_waits_for_a_recovery_is_refused_and_changes_nothing(lea, s
     letter = create_letter(payload='{"v": 1}')
 
     def attempt():
-        with pytest.raises(BadChange, match="recovering"):
+        with pytest.raises(ValidationError, match="recovering"):
             edit(letter, '{"v": 2}', lea)
 
     sent, _ = first_and_second(lambda: recover(letter.pk, "ann"), attempt)
@@ -99,7 +100,7 @@ def test_an_edit_after_a_recovery_is_refused(lea):
     letter = create_letter()
     recover(letter.pk, "ann")
 
-    with pytest.raises(BadChange, match="recovering"):
+    with pytest.raises(ValidationError, match="recovering"):
         edit(letter, "{}", lea)
 
 

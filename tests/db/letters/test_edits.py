@@ -4,12 +4,12 @@ import json
 from uuid import uuid4
 
 import pytest
-from django.core.exceptions import PermissionDenied
+from django.core.exceptions import PermissionDenied, ValidationError
 
-from deadletters.core.exceptions import BadChange, NoSuchLetter, NoSuchVersion
+from deadletters.core.exceptions import error_field
 from deadletters.letters import services
 from deadletters.letters.services import edit as edits
-from deadletters.models import DeadLetterPayload, OperatorAction, RecoveryStatus
+from deadletters.models import DeadLetter, DeadLetterPayload, OperatorAction, RecoveryStatus
 from queues.core.redaction import MASK
 from tests.support.editing import edit, payload_of, restore, set_raw
 from tests.support.factories import create_letter, create_user
@@ -116,7 +116,7 @@ def test_a_preview_shows_what_differs_and_no_secret(lea):
 def test_what_is_out_or_closed_is_not_edited(lea, status):
     letter = create_letter(status=RecoveryStatus(status))
 
-    with pytest.raises(BadChange):
+    with pytest.raises(ValidationError):
         edit(letter, "{}", lea)
     assert not DeadLetterPayload.objects.exists()
 
@@ -133,12 +133,12 @@ def test_what_is_open_or_held_is_edited_and_stays_so(lea, status):
 def test_an_event_of_a_perspective_is_a_fact_and_not_edited(lea):
     letter = create_letter(source_table="wh_perspective_events")
 
-    with pytest.raises(BadChange, match="an event says what happened"):
+    with pytest.raises(ValidationError, match="an event says what happened"):
         edit(letter, "{}", lea)
 
 
 def test_a_superseded_letter_is_not_edited(lea):
-    with pytest.raises(BadChange, match="a later dead letter has taken its place"):
+    with pytest.raises(ValidationError, match="a later dead letter has taken its place"):
         edit(create_letter(superseded_by=uuid4()), "{}", lea)
 
 
@@ -154,15 +154,15 @@ def test_a_superseded_letter_is_not_edited(lea):
     ],
 )
 def test_what_could_not_be_sent_is_refused_with_its_reason(lea, text, problem):
-    with pytest.raises(BadChange, match=problem) as raised:
+    with pytest.raises(ValidationError, match=problem) as raised:
         edit(create_letter(payload='{"order_id": "42"}'), text, lea)
-    assert raised.value.field == "payload"
+    assert error_field(raised.value) == "payload"
 
 
 def test_a_payload_beyond_the_limit_is_refused(lea, configure):
     configure(MAX_PAYLOAD_BYTES=100, OFFLOAD_PAYLOAD_BYTES=50)
 
-    with pytest.raises(BadChange, match="cannot be sent"):
+    with pytest.raises(ValidationError, match="cannot be sent"):
         edit(create_letter(), json.dumps("x" * 200), lea)
 
 
@@ -175,9 +175,9 @@ def test_what_json_columns_cannot_hold_is_kept_as_bytes(lea):
 
 
 def test_an_edit_needs_a_reason(lea):
-    with pytest.raises(BadChange) as raised:
+    with pytest.raises(ValidationError) as raised:
         edit(create_letter(), "{}", lea, reason=" ")
-    assert raised.value.field == "reason"
+    assert error_field(raised.value) == "reason"
 
 
 @pytest.mark.parametrize("group", ["Operators", "Viewers", None])
@@ -195,10 +195,10 @@ def test_only_those_who_may_edit(group):
 
 def test_what_is_not_there_says_so(lea):
     letter = create_letter()
-    with pytest.raises(NoSuchVersion):
+    with pytest.raises(DeadLetterPayload.DoesNotExist):
         restore(letter, 7, lea)
     letter.delete()
-    with pytest.raises(NoSuchLetter):
+    with pytest.raises(DeadLetter.DoesNotExist):
         services.edit(user=lea, dead_letter_id=letter.pk, text="{}", reason="x", row_version=1)
     assert not DeadLetterPayload.objects.exists()
 
@@ -208,7 +208,7 @@ def test_a_letter_has_only_so_many_versions(lea, monkeypatch):
     letter = create_letter()
     edit(letter, "1", lea)
 
-    with pytest.raises(BadChange, match="no room"):
+    with pytest.raises(ValidationError, match="no room"):
         edit(letter, "2", lea)
 
 

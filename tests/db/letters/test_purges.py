@@ -5,10 +5,10 @@ import threading
 from uuid import UUID, uuid4
 
 import pytest
-from django.core.exceptions import PermissionDenied
+from django.core.exceptions import PermissionDenied, ValidationError
 from django.db import connection, transaction
 
-from deadletters.core.exceptions import BadChange, StaleChange
+from deadletters.core.exceptions import StaleChange, error_field
 from deadletters.filters.selection import Letters
 from deadletters.groups import rollup
 from deadletters.letters import services
@@ -183,16 +183,16 @@ def test_each_letter_of_a_batch_is_answered_for(lea):
 
 
 def test_a_purge_is_bounded_and_says_so(lea):
-    with pytest.raises(BadChange, match="at most 1,000"):
+    with pytest.raises(ValidationError, match="at most 1,000"):
         services.purge(user=lea, dead_letter_ids=[uuid4() for _ in range(MAX_PURGED + 1)], reason="x")
 
 
 def test_a_purge_needs_a_reason_and_the_version_that_was_seen(lea):
     letter = create_letter()
 
-    with pytest.raises(BadChange) as raised:
+    with pytest.raises(ValidationError) as raised:
         services.purge(user=lea, dead_letter_ids=[letter.pk], reason="")
-    assert raised.value.field == "reason"
+    assert error_field(raised.value) == "reason"
     with pytest.raises(StaleChange):
         purge(lea, letter, row_version=7)
     assert DeadLetter.objects.exists()

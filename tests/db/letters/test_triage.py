@@ -4,9 +4,9 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 from django.contrib.auth.models import AnonymousUser
-from django.core.exceptions import PermissionDenied
+from django.core.exceptions import PermissionDenied, ValidationError
 
-from deadletters.core.exceptions import BadChange, NoSuchGroup, NoSuchLetter, StaleChange
+from deadletters.core.exceptions import StaleChange, error_field
 from deadletters.groups import rollup
 from deadletters.letters import services
 from deadletters.letters.services.transitions import dispose
@@ -125,10 +125,10 @@ def test_a_change_of_what_somebody_changed_meanwhile_is_refused(ann, group):
     ],
 )
 def test_a_bad_change_says_which_column_and_changes_nothing(ann, group, changes):
-    with pytest.raises(BadChange) as caught:
+    with pytest.raises(ValidationError) as caught:
         services.change_group(group_id=group.pk, user=ann, changes=changes)
 
-    assert caught.value.field in {*changes, "fixed_in_generation"}
+    assert error_field(caught.value) in {*changes, "fixed_in_generation"}
     assert FailureGroup.objects.get().row_version == 1
     assert not OperatorAction.objects.exists()
 
@@ -141,11 +141,11 @@ def test_a_fix_that_names_its_build_is_taken(ann, group):
 def test_letters_and_groups_that_are_not_there_say_so(ann):
     import uuid
 
-    with pytest.raises(NoSuchLetter):
+    with pytest.raises(DeadLetter.DoesNotExist):
         services.change_letter(dead_letter_id=uuid.uuid4(), user=ann, changes={"owner": "x"})
-    with pytest.raises(NoSuchGroup):
+    with pytest.raises(FailureGroup.DoesNotExist):
         services.change_group(group_id=uuid.uuid4(), user=ann, changes={"owner": "x"})
-    with pytest.raises(NoSuchGroup):
+    with pytest.raises(FailureGroup.DoesNotExist):
         services.add_note(group_id=uuid.uuid4(), user=ann, text="x")
 
 
@@ -187,7 +187,7 @@ def test_what_a_person_decides_of_a_letter_in_flight_waits_for_its_next_death(an
 def test_a_recovered_letter_cannot_be_held_and_the_refusal_changes_nothing(ann):
     letter = create_letter(status=RecoveryStatus.RECOVERED)
 
-    with pytest.raises(BadChange, match="the letter is recovered"):
+    with pytest.raises(ValidationError, match="the letter is recovered"):
         services.change_letter(dead_letter_id=letter.pk, user=ann, changes={"owner": "bob", "operator_disposition": 2})
 
     letter.refresh_from_db()

@@ -4,10 +4,9 @@ import threading
 from uuid import UUID, uuid4
 
 import pytest
-from django.core.exceptions import PermissionDenied
+from django.core.exceptions import ObjectDoesNotExist, PermissionDenied, ValidationError
 from django.db import connection
 
-from deadletters.core.exceptions import BadChange, NoSuchMessage
 from deadletters.letters import services
 from deadletters.models import DeadLetter, OperatorAction
 from queues import Delay, handles, send, wakeups
@@ -148,7 +147,7 @@ def test_every_source_is_stopped_run_and_moved(olga, one, source, stream):
 
 def test_what_is_gone_is_said_so_and_not_audited(olga):
     for act in (services.stop, services.run_now, services.dead_letter):
-        with pytest.raises(NoSuchMessage):
+        with pytest.raises(ObjectDoesNotExist):
             act(source="wh_inbox", message_id=uuid4(), user=olga, reason="x")
 
     assert not OperatorAction.objects.exists()
@@ -157,7 +156,7 @@ def test_what_is_gone_is_said_so_and_not_audited(olga):
 def test_a_letter_made_by_hand_says_why(olga, inbox_row):
     message_id = put("t.T", 1)
 
-    with pytest.raises(BadChange):
+    with pytest.raises(ValidationError):
         services.dead_letter(source="wh_inbox", message_id=message_id, user=olga, reason=" \n ")
     assert inbox_row(message_id)
 
@@ -322,7 +321,7 @@ def test_two_people_who_move_one_message_make_one_letter(olga):
     def move():
         try:
             return services.dead_letter(source="wh_inbox", message_id=message_id, user=olga, reason="wrong")
-        except NoSuchMessage:
+        except ObjectDoesNotExist:
             return None
 
     moved = run_concurrently(move, move)

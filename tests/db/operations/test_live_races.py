@@ -6,9 +6,9 @@ from datetime import timedelta
 from uuid import uuid4
 
 import pytest
+from django.core.exceptions import ObjectDoesNotExist
 from django.db import connection, transaction
 
-from deadletters.core.exceptions import NoSuchMessage
 from deadletters.letters import services
 from deadletters.models import DeadLetter
 from queues import handles, send, wakeups
@@ -48,7 +48,7 @@ def act(user, ids, seed):
                     services.stop(**named)
                 case _:
                     services.run_now(**named)
-        except NoSuchMessage:
+        except ObjectDoesNotExist:
             pass
 
 

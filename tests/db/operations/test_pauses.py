@@ -4,11 +4,11 @@ from datetime import timedelta
 from uuid import UUID
 
 import pytest
-from django.core.exceptions import PermissionDenied
+from django.core.exceptions import PermissionDenied, ValidationError
 from django.db import IntegrityError, transaction
 from django.utils import timezone
 
-from deadletters.core.exceptions import AlreadyPaused, BadChange, NoSuchDestination, NoSuchPause
+from deadletters.core.exceptions import AlreadyPaused, error_field
 from deadletters.letters import services
 from deadletters.models import OperatorAction
 from queues import handles, send, wakeups
@@ -97,10 +97,10 @@ def test_a_resume_wakes_the_streams_that_were_put_off_and_no_others(olga):
     ],
 )
 def test_what_cannot_be_paused_is_refused_by_its_field(olga, field, wrong):
-    with pytest.raises(BadChange) as refused:
+    with pytest.raises(ValidationError) as refused:
         services.pause(user=olga, **wrong)
 
-    assert refused.value.field == field
+    assert error_field(refused.value) == field
     assert not SourcePause.objects.exists()
     assert not OperatorAction.objects.exists()
 
@@ -131,7 +131,7 @@ def test_two_who_pause_and_resume_at_once_do_each_once(olga):
     def resume():
         try:
             return services.resume(pause_id=made, user=olga).pk
-        except NoSuchPause:
+        except SourcePause.DoesNotExist:
             return "gone"
 
     made = next(pk for pk in run_concurrently(pause, pause) if pk)
@@ -154,7 +154,7 @@ def test_a_destination_that_is_down_is_tried_now(olga, woken):
 
     Destination.objects.update(state="closed")
     assert not services.try_destination(name="bank", user=olga)
-    with pytest.raises(NoSuchDestination):
+    with pytest.raises(Destination.DoesNotExist):
         services.try_destination(name="elsewhere", user=olga)
     assert OperatorAction.objects.count() == 1
 

@@ -7,10 +7,10 @@ import string
 import sys
 
 import pytest
+from django.core.exceptions import ValidationError
 from django.db import DataError, connection, transaction
 from django.urls import reverse
 
-from deadletters.core.exceptions import BadNote
 from deadletters.groups import rollup
 from deadletters.letters import services
 from deadletters.models import DeadLetter, DeadLetterDeath, FailureGroup
@@ -332,7 +332,7 @@ def test_e4_a_long_note_is_kept_or_refused_with_its_limit(text):
     user = create_user("nora", "Operators")
 
     if len(text) > services.MAX_NOTE:
-        with pytest.raises(BadNote, match=r"4,?000"):
+        with pytest.raises(ValidationError, match=r"4,?000"):
             services.add_note(dead_letter_id=letter.pk, text=text, user=user)
         answer = logged_in_client().post(reverse("deadletters:add_note", args=[letter.pk]), {"text": text})
         assert answer.status_code == 422

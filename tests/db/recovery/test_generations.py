@@ -4,11 +4,11 @@ from datetime import timedelta
 from uuid import uuid4
 
 import pytest
+from django.core.exceptions import ValidationError
 from django.db import connection
 from django.db.models import F
 from structlog.testing import capture_logs
 
-from deadletters.core.exceptions import BadBuild
 from deadletters.models import FailureGroup, Generation, GroupFingerprint, RecoveryRun
 from deadletters.recovery import builds, services
 from deadletters.recovery.queries import replays
@@ -79,7 +79,7 @@ def test_builds_are_registered_with_what_they_handle_and_seen_again():
 
 @pytest.mark.parametrize("name", ["", "  ", None])
 def test_a_missing_build_is_an_error_that_names_the_service_and_is_never_registered(name):
-    with pytest.raises(BadBuild, match="shop reports has no name"):
+    with pytest.raises(ValidationError, match="shop reports has no name"):
         builds.register(service="shop", build=name, types=[TYPE])
     reports(name)
     reports("b-1")
@@ -91,7 +91,7 @@ def test_a_missing_build_is_an_error_that_names_the_service_and_is_never_registe
 
 
 def test_a_name_that_cannot_be_kept_is_refused():
-    with pytest.raises(BadBuild, match="1 to 200 characters"):
+    with pytest.raises(ValidationError, match="1 to 200 characters"):
         builds.register(service="shop", build="x" * 201, types=[])
 
 

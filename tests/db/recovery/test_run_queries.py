@@ -7,10 +7,9 @@ import pytest
 from django.db import connection
 from django.test.utils import CaptureQueriesContext
 
-from deadletters.core.exceptions import NoSuchRun
 from deadletters.filters import Cursor, ItemFilter, RunFilter
 from deadletters.letters.queries import detail
-from deadletters.models import FailureGroup, GroupFingerprint, ItemState, RecoveryItem, RunKind, RunState
+from deadletters.models import FailureGroup, GroupFingerprint, ItemState, RecoveryItem, RecoveryRun, RunKind, RunState
 from deadletters.recovery.queries import runs
 from tests.support.factories import NOON, create_letter, create_run
 
@@ -149,7 +148,7 @@ def test_the_runs_of_a_letter_are_known_newest_first():
 
 
 def test_there_is_no_such_run():
-    with pytest.raises(NoSuchRun):
+    with pytest.raises(RecoveryRun.DoesNotExist):
         runs.get_run(uuid4())
 
 

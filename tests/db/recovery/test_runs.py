@@ -3,8 +3,8 @@
 from datetime import timedelta
 
 import pytest
+from django.core.exceptions import ValidationError
 
-from deadletters.core.exceptions import BadChange, BadPlan
 from deadletters.letters.services import recover
 from deadletters.models import (
     DeadLetter,
@@ -251,13 +251,13 @@ def test_a_run_that_has_not_begun_is_undone_whole(shop, olga):
 def test_an_action_in_a_wrong_state_changes_nothing_and_says_so(shop, olga):
     dead_letter_messages(1)
     run_id = services.prepare(user=olga, scope=ALL_LETTERS)
-    with pytest.raises(BadChange, match="State is ready"):
+    with pytest.raises(ValidationError, match="State is ready"):
         services.pause(user=olga, run_id=run_id)
     services.start(user=olga, run_id=run_id, plan=SINGLE_BATCH)
-    with pytest.raises(BadChange, match="started already"):
+    with pytest.raises(ValidationError, match="started already"):
         services.start(user=olga, run_id=run_id, plan=SINGLE_BATCH)
     services.stop(user=olga, run_id=run_id)
-    with pytest.raises(BadChange, match="is stopped already"):
+    with pytest.raises(ValidationError, match="is stopped already"):
         services.stop(user=olga, run_id=run_id)
 
 
@@ -267,7 +267,7 @@ def test_above_a_hundred_the_number_is_said(shop, olga):
         move_with_sql(message_id)
     run_id = services.prepare(user=olga, scope=ALL_LETTERS)
     for count in (None, 100):
-        with pytest.raises(BadPlan):
+        with pytest.raises(ValidationError):
             services.start(user=olga, run_id=run_id, plan=SINGLE_BATCH, count=count)
     assert reading.get_run(run_id).starts_at is None
     services.start(user=olga, run_id=run_id, plan=SINGLE_BATCH, count=101)

@@ -6,7 +6,7 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from deadletters.core.charts import DAY, HOUR, Axis, Bucket, bars
-from deadletters.core.dates import said
+from deadletters.core.dates import format_with_utc
 
 KOLKATA, BERLIN = ZoneInfo("Asia/Kolkata"), ZoneInfo("Europe/Berlin")
 
@@ -20,7 +20,7 @@ KOLKATA, BERLIN = ZoneInfo("Asia/Kolkata"), ZoneInfo("Europe/Berlin")
     ],
 )
 def test_utc_is_told_with_every_time(zone, words) -> None:
-    assert said(datetime(2026, 1, 31, 20, tzinfo=UTC), zone) == words
+    assert format_with_utc(datetime(2026, 1, 31, 20, tzinfo=UTC), zone) == words
 
 
 def test_a_chart_is_in_the_zone_of_its_axis() -> None:

@@ -3,8 +3,8 @@
 from uuid import UUID
 
 import pytest
+from django.core.exceptions import ValidationError
 
-from deadletters.core.exceptions import BadScope
 from deadletters.filters import LetterFilter
 from deadletters.filters.selection import MAX_PICKED, Letters, Matching, Replay, Scope, scope_of
 
@@ -37,11 +37,11 @@ def test_a_page_of_the_list_and_its_size_are_no_part_of_a_scope() -> None:
 
 @pytest.mark.parametrize("ids", [[], [UUID(int=n) for n in range(MAX_PICKED + 1)]], ids=["none", "too many"])
 def test_none_and_too_many_picked_letters_are_refused(ids: list[UUID]) -> None:
-    with pytest.raises(BadScope):
+    with pytest.raises(ValidationError):
         Letters(ids=ids)
 
 
 @pytest.mark.parametrize("stored", [{}, {"letters": "all"}, {"replay": {"group": "x"}}, {"filter": []}])
 def test_what_is_no_scope_is_refused(stored: dict[str, object]) -> None:
-    with pytest.raises(BadScope):
+    with pytest.raises(ValidationError):
         scope_of(stored)

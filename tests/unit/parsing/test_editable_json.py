@@ -3,10 +3,10 @@
 import json
 
 import pytest
+from django.core.exceptions import ValidationError
 from hypothesis import given
 from hypothesis import strategies as st
 
-from deadletters.core.exceptions import BadChange
 from deadletters.parsing.editable_json import (
     MAX_COMPARED_LINES,
     diff_lines,
@@ -108,7 +108,7 @@ def test_a_secret_that_is_typed_anew_replaces_the_old_one():
 def test_a_mask_cannot_be_used_to_show_or_to_bend_what_it_hides(text, problem):
     _, secrets = draft('{"password":"hunter2!","url":"https://me:s3cretly@bank/x"}')
 
-    with pytest.raises(BadChange, match=problem) as raised:
+    with pytest.raises(ValidationError, match=problem) as raised:
         saved(text, secrets)
     assert "hunter2!" not in str(raised.value)
 
@@ -125,7 +125,7 @@ def test_a_mask_cannot_be_used_to_show_or_to_bend_what_it_hides(text, problem):
     ],
 )
 def test_what_is_no_json_is_refused_with_its_place(text, problem):
-    with pytest.raises(BadChange, match=problem):
+    with pytest.raises(ValidationError, match=problem):
         parse(text)
 
 

@@ -3,10 +3,10 @@
 import json
 
 import pytest
+from django.core.exceptions import ValidationError
 from hypothesis import given
 from hypothesis import strategies as st
 
-from deadletters.core.exceptions import BadChange
 from deadletters.parsing.hexdump import hexdump
 from deadletters.parsing.pointers import get_masked_value, join_pointer
 
@@ -36,7 +36,7 @@ def test_what_is_below_a_secret_key_is_masked_too():
 
 @pytest.mark.parametrize("pointer", ["/a", "a", "/password/x", "/list/2", "/list/01x", "/list/²", "/"])
 def test_other_places_are_refused(pointer):
-    with pytest.raises(BadChange):
+    with pytest.raises(ValidationError):
         get_masked_value('{"password": "x", "list": [1, 2], "a": "open"}', pointer)
 
 

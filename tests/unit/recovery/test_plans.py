@@ -3,10 +3,11 @@
 from datetime import UTC, datetime
 
 import pytest
+from django.core.exceptions import ValidationError
 from hypothesis import given
 from hypothesis import strategies as st
 
-from deadletters.core.exceptions import BadPlan
+from deadletters.core.exceptions import error_field
 from deadletters.recovery.plan import Plan
 
 
@@ -74,9 +75,9 @@ def test_a_plan_without_a_stop_rule_never_stops() -> None:
     ],
 )
 def test_what_a_plan_cannot_be_is_refused_by_name(field: str, value: object) -> None:
-    with pytest.raises(BadPlan) as refused:
+    with pytest.raises(ValidationError) as refused:
         Plan.from_json({field: value})
-    assert refused.value.field == field
+    assert error_field(refused.value) == field
 
 
 plans = st.builds(

@@ -211,7 +211,7 @@ def test_an_export_begins_at_the_newest_and_needs_the_right_to_view(page, signed
 
 def test_an_audit_that_takes_too_long_says_so_and_the_form_stays(page, settings):
     an_action()
-    settings.DEADLETTERS = {"REGION_SECONDS": 0.2}
+    settings.DEADLETTERS = {"SECTION_TIMEOUT_SECONDS": 0.2}
     with connection.cursor() as cursor:
         cursor.execute("ALTER TABLE operator_actions RENAME TO slow_actions")
         cursor.execute("CREATE VIEW operator_actions AS SELECT a.* FROM slow_actions a, pg_sleep(1)")

@@ -41,7 +41,7 @@ SELECT relation::regclass::text FROM pg_locks
 
 @pytest.fixture(autouse=True)
 def _quick(settings):
-    settings.DEADLETTERS = {"REGION_SECONDS": 0.03, "PAGE_SECONDS": 0.3}
+    settings.DEADLETTERS = {"SECTION_TIMEOUT_SECONDS": 0.03, "PAGE_TIMEOUT_SECONDS": 0.3}
 
 
 @pytest.fixture
@@ -95,7 +95,7 @@ def noting(noted: set[str], seconds: float) -> Iterator[None]:
 @pytest.mark.parametrize("table", TABLES)
 def test_every_page_answers_while_a_table_that_it_reads_is_locked_and_says_what_took_too_long(reader, settings, table):
     if table == "last_visits":  # of which a page waits for half a second, before it does without
-        settings.DEADLETTERS = {"REGION_SECONDS": 0.05}
+        settings.DEADLETTERS = {"SECTION_TIMEOUT_SECONDS": 0.05}
     addresses = {name: address(name) for name in READ}
     reading = [name for name, tables in reads_of(reader, addresses).items() if table in tables]
     answers, slow = {}, set()
@@ -120,7 +120,7 @@ def test_every_page_answers_while_a_table_that_it_reads_is_locked_and_says_what_
 
 @pytest.mark.parametrize("table", ["last_visits", "saved_views"])
 def test_what_a_page_can_do_without_does_not_take_it_away(reader, settings, table):
-    settings.DEADLETTERS = {"REGION_SECONDS": 0.5}
+    settings.DEADLETTERS = {"SECTION_TIMEOUT_SECONDS": 0.5}
     here = {name: address(name) for name in ("overview", "groups", "letters")}
 
     with lock_table(table):

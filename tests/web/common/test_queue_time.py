@@ -34,7 +34,7 @@ SAID = {
 
 @pytest.fixture(autouse=True)
 def _quick(settings):
-    settings.DEADLETTERS = {"REGION_SECONDS": 0.4, "PAGE_SECONDS": 20}
+    settings.DEADLETTERS = {"SECTION_TIMEOUT_SECONDS": 0.4, "PAGE_TIMEOUT_SECONDS": 20}
 
 
 @pytest.fixture

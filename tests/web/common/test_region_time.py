@@ -18,7 +18,7 @@ LATE = "Took too long."
 @pytest.fixture(autouse=True)
 def _quick(settings):
     """Let a page that waits for more than a region wait until the test fails."""
-    settings.DEADLETTERS = {"REGION_SECONDS": 0.4, "PAGE_SECONDS": 600}
+    settings.DEADLETTERS = {"SECTION_TIMEOUT_SECONDS": 0.4, "PAGE_TIMEOUT_SECONDS": 600}
 
 
 @pytest.fixture

@@ -17,7 +17,7 @@ OF_PEOPLE = ("django_session", "auth_user", "auth_user_groups")
 
 @pytest.fixture(autouse=True)
 def _quick(settings):
-    settings.DEADLETTERS = {"REGION_SECONDS": 0.2, "PAGE_SECONDS": 0.4}
+    settings.DEADLETTERS = {"SECTION_TIMEOUT_SECONDS": 0.2, "PAGE_TIMEOUT_SECONDS": 0.4}
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ from django.db import connection, transaction
 from django.test import override_settings
 from django.utils import translation
 
-from deadletters.core.labels import spaced
+from deadletters.core.labels import get_label
 from deadletters.core.stored import retold
 from deadletters.filters import (
     CAUSES,
@@ -217,8 +217,8 @@ def test_each_reason_for_which_the_database_skips_a_letter_is_translated():
 
 
 def test_a_name_that_others_wrote_is_not_taken_for_a_word():
-    assert all(WIDE.search(spaced(reason.name.lower())) for reason in FailureReason)
-    assert (spaced("Owner"), retold("Owner")) == ("Owner", "Owner")
+    assert all(WIDE.search(get_label(reason.name.lower())) for reason in FailureReason)
+    assert (get_label("Owner"), retold("Owner")) == ("Owner", "Owner")
 
 
 def test_a_page_holds_nothing_of_the_language_of_the_reader_before(root):

@@ -167,7 +167,7 @@ def test_a_region_that_takes_too_long_says_so_and_the_others_stay(page, monkeypa
             cursor.execute("SELECT pg_sleep(30)")
 
     group = a_group()
-    monkeypatch.setattr(sections, "conf", lambda: type("Quick", (), {"region_seconds": 0.2}))
+    monkeypatch.setattr(sections, "conf", lambda: type("Quick", (), {"section_timeout_seconds": 0.2}))
     monkeypatch.setattr(f"deadletters.{read}", slow)
 
     content = page.get(address(group)).content.decode()

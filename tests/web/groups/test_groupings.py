@@ -250,7 +250,7 @@ def test_a_list_that_takes_too_long_says_so_and_the_rest_of_the_page_stays(page,
         with connection.cursor() as cursor:
             cursor.execute("SELECT pg_sleep(30)")
 
-    monkeypatch.setattr(sections, "conf", lambda: type("Quick", (), {"region_seconds": 0.05}))
+    monkeypatch.setattr(sections, "conf", lambda: type("Quick", (), {"section_timeout_seconds": 0.05}))
     monkeypatch.setattr("deadletters.groups.queries.listing.get_page", slow)
     monkeypatch.setattr("deadletters.groups.queries.facets.get_facet_page", slow)
 

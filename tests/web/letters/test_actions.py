@@ -3,10 +3,9 @@
 from uuid import uuid4
 
 import pytest
-from django.core.exceptions import PermissionDenied
+from django.core.exceptions import PermissionDenied, ValidationError
 from django.urls import reverse
 
-from deadletters.core.exceptions import BadNote, NoSuchLetter
 from deadletters.letters import services
 from deadletters.models import DeadLetter, Note, OperatorAction, RecoveryStatus
 from queues import handles, wakeups
@@ -187,11 +186,11 @@ def test_the_services_refuse_by_themselves(viewer, stranger):
 
 
 def test_the_services_say_what_is_wrong(operator):
-    with pytest.raises(NoSuchLetter):
+    with pytest.raises(DeadLetter.DoesNotExist):
         services.recover(dead_letter_id=uuid4(), user=operator)
-    with pytest.raises(NoSuchLetter):
+    with pytest.raises(DeadLetter.DoesNotExist):
         services.add_note(dead_letter_id=uuid4(), text="x", user=operator)
-    with pytest.raises(BadNote):
+    with pytest.raises(ValidationError):
         services.add_note(dead_letter_id=create_letter().pk, text="", user=operator)
 
 

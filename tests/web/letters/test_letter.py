@@ -44,7 +44,7 @@ def test_it_says_why_with_library_frames_folded(page):
 
 
 def test_frames_of_our_own_code_are_open_where_a_setting_says_so(page, settings):
-    settings.DEADLETTERS = {"OWN_CODE": ["/srv/venv/lib/python3.11/site-packages/queues/"]}
+    settings.DEADLETTERS = {"IN_APP_PATHS": ["/srv/venv/lib/python3.11/site-packages/queues/"]}
 
     assert "library frame" not in shown(page, create_letter(error=TRACE))
 

@@ -312,7 +312,7 @@ def test_a_recovery_tells_its_verdict_and_leads_to_its_run(page):
 def test_a_part_that_takes_too_long_leaves_the_rest_of_the_page(page, settings, table, said):
     letter = at(1, uuid4(), error="ValueError: the reason", subjects=[("order", "42")])
     Stream.objects.create(queue="wh_inbox", stream_id=letter.stream_id, due_at=NOON)
-    settings.DEADLETTERS = {"REGION_SECONDS": 0.2}
+    settings.DEADLETTERS = {"SECTION_TIMEOUT_SECONDS": 0.2}
     with connection.cursor() as cursor:  # reading a row of the table sleeps from now on
         cursor.execute(f"ALTER TABLE {table} RENAME TO slow_{table}")
         cursor.execute(f"CREATE VIEW {table} AS SELECT s.* FROM slow_{table} s, pg_sleep(1)")

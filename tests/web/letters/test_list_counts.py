@@ -64,7 +64,7 @@ def test_a_count_that_takes_too_long_takes_no_row_with_it(page, monkeypatch):
             cursor.execute("SELECT pg_sleep(20)")
 
     monkeypatch.setattr(counts, "total", slow)
-    with override_settings(DEADLETTERS={"REGION_SECONDS": 0.05}):
+    with override_settings(DEADLETTERS={"SECTION_TIMEOUT_SECONDS": 0.05}):
         content = page.get("/letters/", {"size": "25"}).content.decode()
 
     assert "Counting took too long." in content
@@ -79,7 +79,7 @@ def test_rows_that_take_too_long_leave_the_search_and_say_so(page, monkeypatch):
             cursor.execute("SELECT pg_sleep(20)")
 
     monkeypatch.setattr(listing, "page", slow)
-    with override_settings(DEADLETTERS={"REGION_SECONDS": 0.05}):
+    with override_settings(DEADLETTERS={"SECTION_TIMEOUT_SECONDS": 0.05}):
         content = page.get("/letters/", {"q": "x y"}).content.decode()
 
     assert "Took too long." in content

@@ -3,10 +3,10 @@
 import json
 
 import pytest
+from django.core.exceptions import ValidationError
 from django.db import transaction
 from django.urls import reverse
 
-from deadletters.core.exceptions import BadChange
 from deadletters.letters import services
 from deadletters.models import DeadLetter, KeptForm, OperatorAction
 from tests.support.factories import create_letter, create_user
@@ -185,7 +185,7 @@ def test_a_payload_that_cannot_be_read_says_so(lead, raw):
 def test_a_large_payload_is_not_read_for_one_value(letter, monkeypatch):
     monkeypatch.setattr("deadletters.letters.services.reveal.MAX_READ", 10)
 
-    with pytest.raises(BadChange, match="too large"):
+    with pytest.raises(ValidationError, match="too large"):
         services.reveal(
             dead_letter_id=letter.pk,
             user=create_user("lea", "Leads"),

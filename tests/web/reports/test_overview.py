@@ -253,7 +253,7 @@ def test_each_region_has_a_page_of_its_own_without_script_and_stands_alone_with_
 @pytest.mark.parametrize("name", overview.FIRST)
 @pytest.mark.django_db(transaction=True)
 def test_a_slow_region_says_so_and_the_others_are_whole(page, operator, settings, monkeypatch, name, atomic):
-    settings.DEADLETTERS = {"REGION_SECONDS": 0.2}
+    settings.DEADLETTERS = {"SECTION_TIMEOUT_SECONDS": 0.2}
     monkeypatch.setitem(connection.settings_dict, "ATOMIC_REQUESTS", atomic)
     visited(operator)
     create_letter(error="shop.Gone: x", dead_lettered_at=timezone.now())
@@ -262,7 +262,7 @@ def test_a_slow_region_says_so_and_the_others_are_whole(page, operator, settings
 
     response = page.get(OVERVIEW)
     parts = response.context["parts"]
-    assert parts[name]["region"].trouble is sections.Trouble.SLOW
+    assert parts[name]["region"].trouble is sections.SectionError.SLOW
     assert all(parts[other]["value"] for other in overview.FIRST if other != name)
     content = response.content.decode()
     assert "Took too long." in content

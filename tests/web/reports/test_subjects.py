@@ -200,7 +200,7 @@ def test_a_region_of_it_that_takes_too_long_says_so_and_the_others_stay(page, mo
             cursor.execute("SELECT pg_sleep(30)")
 
     create_letter(subjects=[("order", "1")])
-    monkeypatch.setattr(sections, "conf", lambda: type("Quick", (), {"region_seconds": 0.2}))
+    monkeypatch.setattr(sections, "conf", lambda: type("Quick", (), {"section_timeout_seconds": 0.2}))
     monkeypatch.setattr(f"deadletters.reports.subject_detail.{read}", slow)
 
     content = about(page).content.decode()

@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from deadletters.core.sections import Trouble
+from deadletters.core.sections import SectionError
 from deadletters.web import overview
 
 pytestmark = pytest.mark.django_db
@@ -29,7 +29,7 @@ def test_every_region_of_the_overview_is_there_in_every_state(shown):
     assert [part.title for part in parts] == [part.title for part in overview.PARTS.values()]
     for part in parts:
         names = [state.name for state in part.states]
-        assert {"empty", "one", "many", *Trouble} <= set(names), part.title
+        assert {"empty", "one", "many", *SectionError} <= set(names), part.title
     assert shown.content.decode().count("Took too long.") > len(parts)
     assert shown.content.decode().count("Could not be read.") > len(parts)
 
