@@ -1,4 +1,4 @@
-"""Who may do what: permissions, and the groups that carry them."""
+"""Permission names and the default auth groups."""
 
 VIEW = "deadletters.view_deadletter"
 TRIAGE = "deadletters.triage"
@@ -22,17 +22,17 @@ VIEW_QUEUES = (
     "queues.view_serviceinstance",
     "queues.view_storedevent",
 )
-"""The queues' tables in the admin; the queues know nothing of the permissions above."""
+"""Read access to the queue tables in the admin."""
 
-_SET_UP = tuple(
-    f"{app}.{verb}_{model}"
+_CONFIGURE = tuple(
+    f"{app}.{action}_{model}"
     for app, model in (("deadletters", "recoverypolicy"), ("deadletters", "legalhold"), ("queues", "sourcepause"))
-    for verb in ("add", "change", "delete")
+    for action in ("add", "change", "delete")
 )
 
 GROUPS = {
-    "Viewers": (VIEW, *VIEW_QUEUES),
-    "Operators": (VIEW, *VIEW_QUEUES, TRIAGE, RECOVER),
-    "Leads": (VIEW, *VIEW_QUEUES, TRIAGE, RECOVER, EDIT_PAYLOAD, REVEAL, PURGE, *_SET_UP),
+    "Deadletters Viewers": (VIEW, *VIEW_QUEUES),
+    "Deadletters Operators": (VIEW, *VIEW_QUEUES, TRIAGE, RECOVER),
+    "Deadletters Leads": (VIEW, *VIEW_QUEUES, TRIAGE, RECOVER, EDIT_PAYLOAD, REVEAL, PURGE, *_CONFIGURE),
 }
-"""Made after each migration when missing; what an administrator changes in them stays."""
+"""Auth groups created after `migrate` if they are missing. Existing groups are never modified."""

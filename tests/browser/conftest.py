@@ -5,14 +5,13 @@ import shutil
 from collections.abc import Callable, Iterator
 
 import pytest
-from django.conf import settings
 from django.contrib.auth.models import User
 from django.core.servers.basehttp import WSGIRequestHandler
 from django.db import connections
-from django.test import Client, override_settings
+from django.test import override_settings
 from playwright.sync_api import Browser, BrowserContext, Page, expect, sync_playwright
 
-from tests.support.factories import PASSWORD, create_user
+from tests.support.factories import create_user
 
 # The same engine without a window around it, whose address bar is two more pages to load in each test.
 CHROMIUM = shutil.which("chromium-headless-shell") or shutil.which("chromium") or "/usr/bin/chromium"
@@ -90,29 +89,3 @@ def operator(db: None) -> User:
 @pytest.fixture
 def lead(db: None) -> User:
     return create_user("lea", "Leads")
-
-
-def sign_in(page: Page, name: str, target: str = "/letters/") -> None:
-    """Open a page as somebody who has signed in; how one does is a test of its own."""
-    client = Client()
-    client.force_login(User.objects.get(username=name))
-    cookie = client.cookies[settings.SESSION_COOKIE_NAME]
-    page.context.add_cookies([{"name": cookie.key, "value": cookie.value, "domain": "localhost", "path": "/"}])
-    page.goto(target)
-
-
-def ask_to_hold_the_first(page: Page, name: str) -> None:
-    """Sign in, pick the first open letter, and come to the question whether to hold it."""
-    sign_in(page, name, "/letters/?status=open")
-    page.locator("input.pick").first.check()
-    page.locator("form.bulk").get_by_role("button", name="Hold").click()
-    expect(page.get_by_role("heading", level=1)).to_contain_text("Hold 1 letter")
-
-
-def fill_in_and_sign_in(page: Page, name: str, target: str = "/letters/") -> None:
-    """Go to a page and sign in on the way."""
-    page.goto(target)
-    page.get_by_label("User name").fill(name)
-    page.get_by_label("Password").fill(PASSWORD)
-    page.get_by_role("button", name="Sign in").click()
-    page.wait_for_url(lambda url: "/accounts/login/" not in url)

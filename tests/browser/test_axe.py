@@ -8,9 +8,9 @@ from axe_playwright_python.sync_playwright import Axe
 from django.urls import reverse
 from playwright.sync_api import Page, expect
 
-from tests.browser.conftest import sign_in
 from tests.browser.test_looks import PHONE, ugly  # noqa: F401
 from tests.support.access_table import TABLE
+from tests.support.browser import sign_in
 from tests.support.factories import create_letter
 from tests.support.urls import address, parameters
 

@@ -6,7 +6,7 @@ from playwright.sync_api import expect
 
 from deadletters.bootstrap import make_groups
 from deadletters.models import OperatorAction
-from tests.browser.conftest import ask_to_hold_the_first, sign_in
+from tests.support.browser import open_hold_confirmation, sign_in
 from tests.support.factories import create_letter, create_user
 
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -19,7 +19,7 @@ def test_back_from_what_was_done_to_many_shows_what_was_asked_and_then_the_list(
     for _ in range(2):
         create_letter()
     page = open_page(java_script_enabled=script)
-    ask_to_hold_the_first(page, "olga")
+    open_hold_confirmation(page, "olga")
     page.get_by_role("button", name="Hold 1 letter").click()
     expect(page.locator(".messages")).to_contain_text("Held 1 of 1 letter.")
     done = OperatorAction.objects.count()

@@ -21,8 +21,8 @@ from deadletters.models import (
     RunState,
 )
 from deadletters.standalone.demo import outages
-from tests.browser.conftest import sign_in
 from tests.browser.test_axe import look
+from tests.support.browser import sign_in
 from tests.support.factories import PASSWORD
 from tests.system.worker.conftest import Shop, forge, shop
 

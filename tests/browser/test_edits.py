@@ -7,7 +7,7 @@ from playwright.sync_api import expect
 
 from deadletters.letters import services
 from deadletters.models import DeadLetter, RecoveryStatus
-from tests.browser.conftest import sign_in
+from tests.support.browser import sign_in
 from tests.support.factories import create_letter
 from tests.support.urls import address
 

@@ -7,7 +7,7 @@ from django.contrib.sessions.models import Session
 from playwright.sync_api import Page, Route, expect
 
 from deadletters.models import DeadLetter, Note, RecoveryStatus
-from tests.browser.conftest import sign_in
+from tests.support.browser import sign_in
 from tests.support.factories import create_letter
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("operator")]

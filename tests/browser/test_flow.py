@@ -10,7 +10,7 @@ from playwright.sync_api import expect
 
 from deadletters.models import DeadLetter, DeadLetterDeath, Note, RecoveryStatus
 from queues.models import InboxMessage
-from tests.browser.conftest import fill_in_and_sign_in, sign_in
+from tests.support.browser import sign_in, sign_in_with_form
 from tests.support.factories import create_letter
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("operator")]
@@ -33,7 +33,7 @@ def test_find_read_note_and_recover_one_letter(open_page, script):
     create_letter(message_type="crm.SyncContact")
     page = open_page(java_script_enabled=script)
 
-    fill_in_and_sign_in(page, "olga")
+    sign_in_with_form(page, "olga")
     page.get_by_label("Search", exact=True).fill("carddeclined")
     page.get_by_role("button", name="Search").click()
     expect(page.locator("[data-row]")).to_have_count(1)

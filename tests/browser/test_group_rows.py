@@ -5,7 +5,7 @@ from playwright.sync_api import expect
 
 from deadletters.groups import rollup
 from deadletters.models import FailureGroup, Note, OperatorAction
-from tests.browser.conftest import sign_in
+from tests.support.browser import sign_in
 from tests.support.factories import create_letter
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("operator")]

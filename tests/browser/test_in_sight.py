@@ -5,8 +5,8 @@ from django.urls import reverse
 from playwright.sync_api import expect
 
 from deadletters.models import RecoveryStatus
-from tests.browser.conftest import sign_in
 from tests.browser.test_looks import PHONE
+from tests.support.browser import sign_in
 from tests.support.factories import create_letter, create_run, create_user
 
 pytestmark = pytest.mark.django_db(transaction=True)

@@ -9,7 +9,7 @@ from playwright.sync_api import expect
 
 from deadletters.models import OperatorAction
 from queues.models import DeliveryLogEntry
-from tests.browser.conftest import sign_in
+from tests.support.browser import sign_in
 from tests.support.factories import create_letter, create_user
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("lead")]

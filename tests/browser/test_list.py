@@ -6,7 +6,7 @@ import pytest
 from playwright.sync_api import expect
 
 from deadletters.models import DeadLetter, RecoveryRun, RecoveryStatus, SavedView
-from tests.browser.conftest import sign_in
+from tests.support.browser import sign_in
 from tests.support.factories import NOON, create_letter
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("operator")]

@@ -11,7 +11,7 @@ from playwright.sync_api import expect
 from deadletters.groups import rollup
 from deadletters.models import FailureGroup, Note, RecoveryRun
 from queues.models import Destination, InboxMessage, ServiceInstance, SourcePause, Stream
-from tests.browser.conftest import sign_in
+from tests.support.browser import sign_in
 from tests.support.factories import NOON, create_letter, create_run, create_user
 from tests.support.rows import insert_row
 

@@ -11,7 +11,7 @@ from playwright.sync_api import expect
 from deadletters.groups import rollup
 from deadletters.models import Generation
 from deadletters.web import overview
-from tests.browser.conftest import sign_in
+from tests.support.browser import sign_in
 from tests.support.factories import create_letter
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("operator")]

@@ -11,7 +11,7 @@ from queues.core.registry import registry
 from queues.core.sources import STOPPED_UNTIL
 from queues.models import InboxMessage, SourcePause, Stream
 from queues.testing import drain
-from tests.browser.conftest import sign_in
+from tests.support.browser import sign_in
 from tests.support.factories import create_letter, create_user
 
 pytestmark = pytest.mark.django_db(transaction=True)

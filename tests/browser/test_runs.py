@@ -8,7 +8,7 @@ from deadletters.models import DeadLetter, FailureGroup, RecoveryRun, RecoverySt
 from deadletters.recovery.dispatcher import dispatch_runs
 from queues.core.registry import handles
 from queues.drainer import drain
-from tests.browser.conftest import sign_in
+from tests.support.browser import sign_in
 from tests.support.rows import send_numbers
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("operator")]

@@ -8,7 +8,7 @@ from playwright.sync_api import Page, expect
 from deadletters.bootstrap import make_groups
 from deadletters.groups import rollup
 from deadletters.models import FailureGroup, OperatorAction, RecoveryStatus, RunState
-from tests.browser.conftest import ask_to_hold_the_first, sign_in
+from tests.support.browser import open_hold_confirmation, sign_in
 from tests.support.factories import PASSWORD, create_letter, create_run, create_user
 
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -279,7 +279,7 @@ def test_what_was_picked_is_asked_again_where_the_session_ended_at_the_question(
     for _ in range(2):
         create_letter()
     page = open_page(java_script_enabled=script)
-    ask_to_hold_the_first(page, "olga")
+    open_hold_confirmation(page, "olga")
     page.locator("[name=reason]").fill(TYPED)
     end_of_session()
 

@@ -4,7 +4,7 @@ import pytest
 from django.apps import apps
 from playwright.sync_api import expect
 
-from tests.browser.conftest import sign_in
+from tests.support.browser import sign_in
 from tests.support.factories import create_letter
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("operator")]
@@ -99,7 +99,7 @@ def test_the_help_lists_what_works_on_the_page_and_nothing_else(open_page, opera
     expect(page.locator("#keys")).to_be_visible()
     assert page.evaluate(shown) == ["a", "r", "n", "h", "Escape", "?"]
     operator.groups.clear()
-    operator.groups.add(apps.get_model("auth", "Group").objects.get(name="Viewers"))
+    operator.groups.add(apps.get_model("auth", "Group").objects.get(name="Deadletters Viewers"))
     page.reload()
     page.keyboard.press("?")
     expect(page.locator("#keys")).to_be_visible()

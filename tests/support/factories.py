@@ -30,7 +30,7 @@ def create_user(name: str, group: str | None = None, **fields: Any) -> User:
     """Make a user, in one of the product's groups."""
     user = User.objects.create_user(name, password=PASSWORD, **fields)
     if group:
-        user.groups.add(Group.objects.get(name=group))
+        user.groups.add(Group.objects.get(name=f"Deadletters {group}"))
     return user
 
 

@@ -8,7 +8,7 @@ from django.utils import timezone
 from deadletters.models import (
     LastVisit,
 )
-from tests.web.conftest import HTMX
+from tests.support.html import HTMX
 
 OVERVIEW = "/"
 

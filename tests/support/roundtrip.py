@@ -25,7 +25,7 @@ from queues.testing import drain
 from queues.transports.base import OutgoingMessage
 from queues.transports.inbox import InboxTransport
 from tests.support.factories import create_user
-from tests.web.conftest import HTMX
+from tests.support.html import HTMX
 
 TYPE = "test.Mortal"
 PERSPECTIVE = "test.totals"

@@ -1,21 +1,13 @@
-"""What the tests of the pages share: people with and without rights, and their browsers."""
+"""Users and signed-in clients for the web tests."""
 
 from collections.abc import Callable
 
 import pytest
 from django.contrib.auth.models import User
-from django.http import HttpResponse
 from django.test import Client
 
 from queues import wakeups
 from tests.support.factories import create_user
-
-HTMX = {"HX-Request": "true"}
-
-
-def text_of(response: HttpResponse) -> str:
-    """Return the page on one line, with single spaces."""
-    return " ".join(response.content.decode().split())
 
 
 @pytest.fixture
@@ -35,7 +27,7 @@ def stranger(db) -> User:
 
 @pytest.fixture
 def signed_in() -> Callable[[User], Client]:
-    """Return a browser in which a user is signed in; CSRF is enforced as in a real one only where asked for."""
+    """Return a function that creates a signed-in client. Pass `csrf=True` to enforce CSRF checks."""
 
     def sign_in(user: User, *, csrf: bool = False) -> Client:
         client = Client(enforce_csrf_checks=csrf)
@@ -47,13 +39,13 @@ def signed_in() -> Callable[[User], Client]:
 
 @pytest.fixture
 def page(signed_in, operator) -> Client:
-    """An operator's browser."""
+    """A client signed in as an operator."""
     return signed_in(operator)
 
 
 @pytest.fixture
 def woken(monkeypatch) -> list[str]:
-    """Note the sources whose drainers would be woken."""
+    """Record the sources whose drainers would be woken."""
     sources: list[str] = []
     monkeypatch.setattr(wakeups, "wake", sources.append)
     return sources

@@ -18,6 +18,7 @@ from queues.models import DeliveryLogEntry, InboxMessage
 from queues.testing import drain
 from tests.support import roundtrip
 from tests.support.factories import create_letter
+from tests.support.html import HTMX
 from tests.support.roundtrip import (
     download_payload,
     drain_until_dead_lettered,
@@ -27,7 +28,6 @@ from tests.support.roundtrip import (
     register_failing_handler,
     render_all_views,
 )
-from tests.web.conftest import HTMX
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("handlers")]
 

@@ -21,6 +21,7 @@ from queues.models import DeliveryLogEntry, InboxMessage
 from queues.testing import drain
 from tests.support import roundtrip
 from tests.support.factories import create_letter, create_user
+from tests.support.html import HTMX
 from tests.support.roundtrip import (
     drain_until_dead_lettered,
     filter_matches,
@@ -30,7 +31,6 @@ from tests.support.roundtrip import (
     register_failing_handler,
     render_all_views,
 )
-from tests.web.conftest import HTMX
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("handlers")]
 

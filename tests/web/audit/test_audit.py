@@ -16,7 +16,7 @@ from deadletters.filters import ActionFilter
 from deadletters.groups import rollup
 from deadletters.models import FailureGroup, OperatorAction
 from tests.support.factories import NOON, create_letter, create_run, create_user
-from tests.web.conftest import HTMX
+from tests.support.html import HTMX
 
 pytestmark = pytest.mark.django_db
 

@@ -9,8 +9,8 @@ from deadletters.models import (
     RecoveryStatus,
 )
 from tests.support.factories import PASSWORD, create_letter, create_user
+from tests.support.html import HTMX
 from tests.support.urls import address
-from tests.web.conftest import HTMX
 
 pytestmark = pytest.mark.django_db
 

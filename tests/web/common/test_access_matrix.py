@@ -10,8 +10,8 @@ from deadletters.models import OperatorAction
 from tests.support.access_table import OPEN, TABLE, Entry
 from tests.support.changes import everything
 from tests.support.factories import create_letter, create_user
+from tests.support.html import HTMX
 from tests.support.urls import SECRET, address, names
-from tests.web.conftest import HTMX
 
 pytestmark = pytest.mark.django_db
 
@@ -31,7 +31,7 @@ def may(role: str, name: str) -> bool:
     """Say whether a role has one of the permissions that a URL needs."""
     if role == "administrator":
         return True
-    has = permissions.GROUPS.get(ROLES[role] or "", ())
+    has = permissions.GROUPS.get(f"Deadletters {ROLES[role]}", ())
     return any(permission in has for permission in TABLE[name].permissions)
 
 

@@ -10,7 +10,7 @@ from deadletters.groups import rollup
 from deadletters.models import DeadLetter, FailureGroup, Note, OperatorAction, RecoveryStatus
 from queues.models import DeliveryLogEntry
 from tests.support.factories import create_letter, create_user
-from tests.web.conftest import HTMX
+from tests.support.html import HTMX
 
 pytestmark = pytest.mark.django_db
 
@@ -125,7 +125,7 @@ def test_a_hostile_user_name_is_characters(signed_in, django_user_model):
     from django.contrib.auth.models import Group
 
     user = django_user_model.objects.create_user("<script>alert(1)</script>")
-    user.groups.add(Group.objects.get(name="Operators"))
+    user.groups.add(Group.objects.get(name="Deadletters Operators"))
 
     content = signed_in(user).get("/letters/").content.decode()
     assert "<script>alert" not in content

@@ -16,9 +16,9 @@ from deadletters.core.timeouts import of_request
 from deadletters.models import LastVisit, Note, OperatorAction, SavedView
 from tests.support.access_table import TABLE
 from tests.support.factories import create_user
+from tests.support.html import HTMX
 from tests.support.locking import lock_table
 from tests.support.urls import address, group, letter
-from tests.web.conftest import HTMX
 
 pytestmark = pytest.mark.django_db(transaction=True)
 

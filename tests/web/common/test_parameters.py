@@ -10,8 +10,8 @@ from deadletters.filters import LetterFilter, RunFilter
 from deadletters.models import DeadLetter
 from tests.support.access_table import TABLE
 from tests.support.factories import create_letter, create_user
+from tests.support.html import HTMX, normalized_html
 from tests.support.urls import address
-from tests.web.conftest import HTMX, text_of
 
 pytestmark = pytest.mark.django_db
 
@@ -68,7 +68,7 @@ def test_a_value_that_is_not_understood_is_400_with_what_is(root, name, given, s
     response = root.get(with_more(address(name), given))
 
     assert response.status_code == 400
-    assert said in text_of(response)
+    assert said in normalized_html(response)
 
 
 @pytest.mark.parametrize(

@@ -6,10 +6,10 @@ import pytest
 
 from queues.models import Destination, SourcePause, Stream
 from tests.support.factories import create_letter, create_user
+from tests.support.html import HTMX, normalized_html
 from tests.support.locking import lock_table
 from tests.support.rows import insert_row
 from tests.support.waiting import a_worker, at, lease
-from tests.web.conftest import HTMX, text_of
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
@@ -68,7 +68,7 @@ def test_the_sources_are_shown_without_what_a_locked_table_takes(page, table):
     assert response.status_code == 200
     assert missing_of(response) == TAKEN[table]
     assert {card.source: card.total for card in response.context["cards"]} == dict(zip(SOURCES, (2, 1, 1), strict=True))
-    said = text_of(response)
+    said = normalized_html(response)
     assert SAID.get(table, "") in said
     assert said.count("By state: took too long.") == len(TAKEN[table] & set(SOURCES))
 
@@ -79,7 +79,7 @@ def test_without_its_counters_a_source_says_how_many_only_where_all_were_looked_
     with lock_table("flow_totals"):
         response = page.get("/queues/")
     assert [card.total for card in response.context["cards"]] == [None, 1, 1]
-    assert "not known at present" in text_of(response)
+    assert "not known at present" in normalized_html(response)
 
 
 @pytest.mark.parametrize("headers", [{}, HTMX])
@@ -111,12 +111,12 @@ def test_held_streams_are_shown_without_what_a_locked_table_takes(page, table, m
 
     assert response.status_code == 200
     assert {name for name in ("region", "letters", "behind") if response.context[name].trouble} == {missing}
-    assert said in text_of(response)
+    assert said in normalized_html(response)
     rows = response.context["rows"]
     assert [(row.letter is None, row.behind) for row in rows] == {
         "letters": [(True, 1)], "behind": [(False, None)], "region": [],
     }[missing]  # fmt: skip
-    assert "a letter that is gone" not in text_of(response)
+    assert "a letter that is gone" not in normalized_html(response)
 
 
 @pytest.mark.parametrize(
@@ -139,7 +139,7 @@ def test_a_list_is_shown_without_what_a_locked_table_takes(page, address, table,
     assert response.status_code == 200
     known = {name: response.context.get(name) for name in ("region", "unhandled", "builds", "around")}
     assert {name for name, region in known.items() if getattr(region, "trouble", None)} == missing
-    assert "took too long." in text_of(response).lower()
+    assert "took too long." in normalized_html(response).lower()
     assert bool(response.context.get("rows")) == ("around" in missing)
 
 
@@ -152,6 +152,6 @@ def test_a_message_is_shown_without_its_timeline(page, table, is_gone):
     with lock_table(table):
         response = page.get(here)
     assert response.status_code == (404 if is_gone else 200)
-    assert "took too long." in text_of(response).lower()
-    assert "Nothing yet." not in text_of(response)
-    assert ("what became of it could not be read" in text_of(response)) == is_gone
+    assert "took too long." in normalized_html(response).lower()
+    assert "Nothing yet." not in normalized_html(response)
+    assert ("what became of it could not be read" in normalized_html(response)) == is_gone

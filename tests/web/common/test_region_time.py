@@ -4,11 +4,11 @@ import pytest
 
 from deadletters.models import FailureGroup, OperatorAction
 from tests.support.factories import create_user
+from tests.support.html import HTMX, normalized_html
 from tests.support.locking import lock_table
 from tests.support.urls import address
 from tests.support.urls import group as a_group
 from tests.support.urls import letter as the_letter
-from tests.web.conftest import HTMX, text_of
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
@@ -41,7 +41,7 @@ def test_the_audit_is_shown_without_the_names_of_what_was_done_to(reader, table)
         response = reader.get(address("audit"))
 
     assert (response.status_code, response.context["region"].trouble) == (200, None)
-    content = text_of(response)
+    content = normalized_html(response)
     assert "What it was done to: took too long." in content
     assert f'href="{address("letter")}"' in content
     assert f'href="{address("group")}"' in content
@@ -56,7 +56,7 @@ def test_a_subject_is_shown_without_what_happened_to_its_letters(reader, table):
     assert response.status_code == 200
     assert len(response.context["found"].value.rows) == 1
     assert response.context["told"].trouble == "slow"
-    assert text_of(response).count(LATE) == 1
+    assert normalized_html(response).count(LATE) == 1
 
 
 @pytest.mark.parametrize(("name", "table"), [("group", "failure_groups"), ("letter", "wh_dead_letters")])
@@ -67,7 +67,7 @@ def test_a_page_without_which_there_is_nothing_ends_in_the_time_of_a_region(read
         response = reader.get(here)
 
     assert response.status_code == 503
-    assert "This took too long." in text_of(response)
+    assert "This took too long." in normalized_html(response)
 
 
 @pytest.mark.parametrize("headers", [{}, HTMX])
@@ -80,8 +80,8 @@ def test_the_menu_of_a_group_says_in_its_place_that_it_took_too_long(reader, gro
 
     assert response.status_code == 200
     is_known = table != "failure_groups"
-    assert (LATE in text_of(response)) == (not is_known)
-    assert ("Assign to me" in text_of(response)) == is_known
+    assert (LATE in normalized_html(response)) == (not is_known)
+    assert ("Assign to me" in normalized_html(response)) == is_known
 
 
 @pytest.mark.parametrize(
@@ -99,7 +99,7 @@ def test_a_run_is_shown_without_what_a_locked_table_takes(reader, table, headers
     with lock_table(table):
         response = reader.get(here, headers=headers)
     assert response.status_code == 200
-    content = text_of(response)
+    content = normalized_html(response)
     assert said in content
     assert f'href="{letter}"' in content
     assert "the letter was purged" not in content

@@ -6,9 +6,9 @@ from django.urls import reverse
 from deadletters.models import DeadLetter, Note
 from queues.models import InboxMessage
 from tests.support.factories import PASSWORD, create_letter, create_user
+from tests.support.html import HTMX, normalized_html
 from tests.support.locking import lock_table
 from tests.support.urls import address
-from tests.web.conftest import HTMX, text_of
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
@@ -36,7 +36,7 @@ def test_a_page_that_cannot_say_who_asks_is_503_in_its_time(browser, table, name
     assert response.status_code == 503
     assert response.headers["Retry-After"]
     assert f'href="{here}"' in response.content.decode()
-    assert "This took too long." in text_of(response)
+    assert "This took too long." in normalized_html(response)
 
 
 @pytest.mark.parametrize("table", OF_PEOPLE)
@@ -64,7 +64,7 @@ def test_the_admin_is_503_in_its_time(browser, model, table):
     with lock_table(table):
         answers = [browser.get(page) for page in pages[: 1 if model is InboxMessage else 2]]
     assert {answer.status_code for answer in answers} == {503}
-    assert all("This took too long." in text_of(answer) for answer in answers)
+    assert all("This took too long." in normalized_html(answer) for answer in answers)
 
 
 @pytest.mark.parametrize("table", ["auth_user", "django_session"])
@@ -74,7 +74,7 @@ def test_a_sign_in_is_503_in_its_time(client, table):
     with lock_table(table):
         answer = client.post(reverse("login"), {"username": "olga", "password": PASSWORD})
     assert answer.status_code == 503
-    assert "Look whether it was done" in text_of(answer)
+    assert "Look whether it was done" in normalized_html(answer)
 
 
 def test_the_admin_does_what_it_did_where_nothing_is_locked(browser):

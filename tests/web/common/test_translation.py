@@ -32,12 +32,12 @@ from tests.support import pseudolanguage
 from tests.support.asking import ask, confirm
 from tests.support.changes import TABLES
 from tests.support.factories import create_letter, create_run, create_user
+from tests.support.html import HTMX
 from tests.support.pseudolanguage import MARKUP, WIDE, Reader
 from tests.support.rows import insert_row
 from tests.support.urls import SECRET, address, names
 from tests.support.waiting import a_held_stream, a_message, a_worker, at, lease
 from tests.web.audit.test_audited import DONE, FILES, READS, made
-from tests.web.conftest import HTMX
 
 pytestmark = [
     pytest.mark.django_db,

@@ -12,8 +12,8 @@ from deadletters.models import Note, OperatorAction
 from deadletters.web.common import unsent
 from tests.support.access_table import TABLE
 from tests.support.factories import PASSWORD, create_letter, create_user
+from tests.support.html import HTMX
 from tests.support.urls import address
-from tests.web.conftest import HTMX
 
 pytestmark = pytest.mark.django_db
 

@@ -44,9 +44,17 @@ def test_groups_carry_their_permissions():
         return {codename for app, codename in carried if (app, codename[:5]) != ("queues", "view_")}
 
     set_up = {f"{verb}_{model}" for verb in SET_UP_VERBS for model in ("recoverypolicy", "legalhold", "sourcepause")}
-    assert codes("Viewers") == {"view_deadletter"}
-    assert codes("Operators") == {"view_deadletter", "triage", "recover"}
-    assert codes("Leads") == {"view_deadletter", "triage", "recover", "edit_payload", "reveal", "purge", *set_up}
+    assert codes("Deadletters Viewers") == {"view_deadletter"}
+    assert codes("Deadletters Operators") == {"view_deadletter", "triage", "recover"}
+    assert codes("Deadletters Leads") == {
+        "view_deadletter",
+        "triage",
+        "recover",
+        "edit_payload",
+        "reveal",
+        "purge",
+        *set_up,
+    }
 
 
 def test_every_permission_of_a_group_is_one_that_django_made():
@@ -56,12 +64,12 @@ def test_every_permission_of_a_group_is_one_that_django_made():
 
 
 def test_a_second_migrate_leaves_edited_groups_as_they_are_and_makes_missing_ones():
-    Group.objects.get(name="Viewers").permissions.clear()
-    Group.objects.get(name="Leads").delete()
+    Group.objects.get(name="Deadletters Viewers").permissions.clear()
+    Group.objects.get(name="Deadletters Leads").delete()
 
     make_groups(apps.get_app_config("deadletters"), using="default")
-    assert not Group.objects.get(name="Viewers").permissions.exists()
-    assert Group.objects.get(name="Leads").permissions.count() == len(GROUPS["Leads"])
+    assert not Group.objects.get(name="Deadletters Viewers").permissions.exists()
+    assert Group.objects.get(name="Deadletters Leads").permissions.count() == len(GROUPS["Deadletters Leads"])
 
 
 def test_checks_name_missing_middleware(settings):

@@ -5,8 +5,8 @@ from django.urls import reverse
 
 from tests.support.access_table import TABLE
 from tests.support.factories import create_user
+from tests.support.html import HTMX
 from tests.support.urls import address, letter
-from tests.web.conftest import HTMX
 
 pytestmark = pytest.mark.django_db
 

@@ -8,8 +8,8 @@ from django.utils import timezone
 from deadletters.groups import rollup
 from deadletters.models import FailureGroup
 from tests.support.factories import create_letter
+from tests.support.html import HTMX
 from tests.support.urls import address
-from tests.web.conftest import HTMX
 
 pytestmark = pytest.mark.django_db
 

@@ -17,7 +17,7 @@ from deadletters.letters import services
 from deadletters.models import DeadLetter, FailureGroup, GroupFingerprint, ItemState, Note, RunKind, RunState
 from tests.support.factories import create_letter, create_run
 from tests.support.grouping import form
-from tests.web.conftest import HTMX
+from tests.support.html import HTMX
 
 pytestmark = pytest.mark.django_db
 

@@ -15,7 +15,7 @@ from deadletters.groups.queries import group_rows, lookup
 from deadletters.letters import services
 from deadletters.models import DeadLetter, FailureGroup, ItemState, LastVisit, Note, OperatorAction, RunState
 from tests.support.factories import create_letter, create_run
-from tests.web.conftest import HTMX
+from tests.support.html import HTMX
 
 pytestmark = pytest.mark.django_db
 

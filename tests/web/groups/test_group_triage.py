@@ -8,8 +8,8 @@ from django.urls import reverse
 from deadletters.letters import services
 from deadletters.models import Note, OperatorAction
 from tests.support.grouping import a_group, form
+from tests.support.html import HTMX
 from tests.support.urls import address
-from tests.web.conftest import HTMX
 
 pytestmark = pytest.mark.django_db
 

@@ -17,7 +17,7 @@ from deadletters.groups import rollup
 from deadletters.groups.queries import facets
 from deadletters.models import RecoveryStatus
 from tests.support.factories import NOON, create_letter
-from tests.web.conftest import HTMX
+from tests.support.html import HTMX
 
 pytestmark = pytest.mark.django_db
 

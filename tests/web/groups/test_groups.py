@@ -14,8 +14,8 @@ from deadletters.letters import services
 from deadletters.models import FailureGroup, Generation, GroupAlias, GroupFingerprint, Note, OperatorAction
 from tests.support.factories import create_letter
 from tests.support.grouping import a_group, form, of
+from tests.support.html import HTMX
 from tests.support.urls import address
-from tests.web.conftest import HTMX
 
 pytestmark = pytest.mark.django_db
 

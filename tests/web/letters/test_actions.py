@@ -12,8 +12,8 @@ from queues import handles, wakeups
 from queues.models import InboxMessage
 from queues.testing import drain
 from tests.support.factories import create_letter
+from tests.support.html import HTMX
 from tests.support.urls import address
-from tests.web.conftest import HTMX
 
 pytestmark = pytest.mark.django_db
 

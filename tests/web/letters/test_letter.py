@@ -13,7 +13,7 @@ from django.utils import timezone
 from deadletters.models import DeadLetter, DeadLetterPayload, Note, OperatorAction, RecoveryStatus
 from queues.models import DeliveryLogEntry
 from tests.support.factories import NOON, create_letter, create_run
-from tests.web.conftest import HTMX
+from tests.support.html import HTMX
 
 pytestmark = pytest.mark.django_db
 

@@ -13,8 +13,8 @@ from deadletters.letters.queries import detail
 from deadletters.models import DeadLetter, DeadLetterDeath, FailureGroup, GroupFingerprint, RecoveryStatus
 from queues.models import DeliveryLogEntry, InboxMessage, PerspectiveCursor, StoredEvent, Stream
 from tests.support.factories import NOON, create_letter, create_run
+from tests.support.html import HTMX
 from tests.support.rows import insert_row
-from tests.web.conftest import HTMX
 
 pytestmark = pytest.mark.django_db
 

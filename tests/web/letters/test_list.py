@@ -10,8 +10,8 @@ from django.test.utils import CaptureQueriesContext
 from deadletters.models import RecoveryStatus
 from deadletters.templatetags.deadletters import without_module
 from tests.support.factories import NOON, create_letter
+from tests.support.html import HTMX
 from tests.support.listing import found
-from tests.web.conftest import HTMX
 
 pytestmark = pytest.mark.django_db
 

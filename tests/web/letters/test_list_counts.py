@@ -11,7 +11,7 @@ from django.utils import timezone
 from deadletters.letters.queries import counts, listing
 from deadletters.models import RecoveryStatus
 from tests.support.factories import NOON, create_letter
-from tests.web.conftest import HTMX
+from tests.support.html import HTMX
 
 pytestmark = pytest.mark.django_db
 

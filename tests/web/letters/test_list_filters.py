@@ -11,8 +11,8 @@ from deadletters.filters import LetterFilter
 from deadletters.letters.queries import listing
 from deadletters.models import RecoveryStatus
 from tests.support.factories import NOON, create_letter
+from tests.support.html import HTMX
 from tests.support.listing import found
-from tests.web.conftest import HTMX
 
 pytestmark = pytest.mark.django_db
 

@@ -9,7 +9,7 @@ from deadletters.models import RecoveryRun, RecoveryStatus
 from deadletters.recovery.queries import preview
 from deadletters.web.recovery import views
 from tests.support.factories import create_letter, create_run
-from tests.web.conftest import HTMX
+from tests.support.html import HTMX
 from tests.web.groups.test_group_rows import a_group
 from tests.web.letters.test_many import ask, confirm
 

@@ -5,8 +5,8 @@ import pytest
 from deadletters.groups import rollup
 from deadletters.models import DeadLetter, FailureGroup
 from tests.support.factories import create_letter, create_user
+from tests.support.html import HTMX
 from tests.support.urls import address
-from tests.web.conftest import HTMX
 
 pytestmark = pytest.mark.django_db
 

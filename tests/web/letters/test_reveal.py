@@ -10,7 +10,7 @@ from django.urls import reverse
 from deadletters.letters import services
 from deadletters.models import DeadLetter, KeptForm, OperatorAction
 from tests.support.factories import create_letter, create_user
-from tests.web.conftest import HTMX
+from tests.support.html import HTMX
 
 pytestmark = pytest.mark.django_db
 

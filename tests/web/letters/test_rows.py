@@ -9,7 +9,7 @@ from django.contrib.auth.models import Permission
 from deadletters.letters import services
 from deadletters.models import DeadLetter, Disposition, OperatorAction, RecoveryStatus
 from tests.support.factories import create_letter, create_user
-from tests.web.conftest import HTMX
+from tests.support.html import HTMX
 
 pytestmark = pytest.mark.django_db
 

@@ -8,7 +8,7 @@ from deadletters.groups import rollup
 from deadletters.models import Generation
 from deadletters.reports import autocomplete
 from tests.support.factories import create_letter
-from tests.web.conftest import HTMX
+from tests.support.html import HTMX
 
 pytestmark = pytest.mark.django_db
 

@@ -5,8 +5,8 @@ import pytest
 from deadletters.letters import services
 from deadletters.models import OperatorAction, RecoveryStatus
 from tests.support.factories import create_letter
+from tests.support.html import HTMX
 from tests.support.urls import address
-from tests.web.conftest import HTMX
 
 pytestmark = pytest.mark.django_db
 

@@ -10,9 +10,9 @@ from deadletters.filters import StreamFilter
 from deadletters.models import OperatorAction
 from deadletters.operations.queries import streams
 from queues.models import Stream
+from tests.support.html import HTMX
 from tests.support.rows import insert_row
 from tests.support.waiting import a_held_stream, at
-from tests.web.conftest import HTMX
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("woken")]
 

@@ -14,9 +14,9 @@ from deadletters.operations.queries import depth, messages, workers
 from queues.core.sources import STOPPED_UNTIL
 from queues.models import Destination, InboxMessage, ServiceInstance, SourcePause, Stream
 from tests.support.factories import create_letter
+from tests.support.html import HTMX
 from tests.support.rows import insert_row
 from tests.support.waiting import WORKER, a_message, address, at, lease
-from tests.web.conftest import HTMX
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("woken")]
 

@@ -13,9 +13,9 @@ from queues.core.sources import STOPPED_UNTIL
 from queues.models import InboxMessage, ServiceInstance
 from queues.testing import drain
 from tests.support.factories import create_letter
+from tests.support.html import HTMX
 from tests.support.rows import SOURCE_COLUMNS, insert_row, store_event
 from tests.support.waiting import WORKER, a_message, address, at, lease
-from tests.web.conftest import HTMX
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("woken")]
 

@@ -5,9 +5,9 @@ from django.urls import reverse
 
 from deadletters.models import OperatorAction
 from queues.models import SourcePause
+from tests.support.html import HTMX
 from tests.support.rows import insert_row
 from tests.support.waiting import at
-from tests.web.conftest import HTMX
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("woken")]
 IN_FORM = {**HTMX, "HX-Target": "pause"}

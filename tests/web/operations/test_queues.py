@@ -9,9 +9,9 @@ from queues.core.sources import STOPPED_UNTIL
 from queues.models import Destination, InboxMessage, SourcePause, Stream
 from queues.stats import get_stats
 from tests.support.factories import create_letter, create_user
+from tests.support.html import HTMX
 from tests.support.rows import insert_row
 from tests.support.waiting import a_worker, at, lease
-from tests.web.conftest import HTMX
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("woken")]
 

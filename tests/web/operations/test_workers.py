@@ -7,9 +7,9 @@ from django.db import connection
 
 from deadletters.models import Generation
 from tests.support.factories import create_letter, create_run
+from tests.support.html import HTMX
 from tests.support.rows import insert_row
 from tests.support.waiting import a_worker, at
-from tests.web.conftest import HTMX
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("woken")]
 

@@ -22,8 +22,8 @@ from deadletters.recovery.dispatcher import dispatch_runs
 from queues import wakeups
 from queues.models import InboxMessage
 from tests.support.factories import create_letter, create_run
+from tests.support.html import HTMX, normalized_html
 from tests.support.urls import address
-from tests.web.conftest import HTMX, text_of
 
 pytestmark = pytest.mark.django_db
 
@@ -64,7 +64,7 @@ def test_a_filter_becomes_a_run_of_the_letters_that_match(page):
     assert (run.state, run.frozen_count) == (RunState.READY, 1)
     assert RecoveryItem.objects.get().dead_letter_id == wanted.pk
     assert DeadLetter.objects.get(pk=wanted.pk).recovery_status == RecoveryStatus.PENDING
-    assert "Dead letters type billing.ChargeCard" in text_of(page.get(address("run", run)))
+    assert "Dead letters type billing.ChargeCard" in normalized_html(page.get(address("run", run)))
 
 
 def test_picked_letters_become_a_run_of_them(page):
@@ -85,7 +85,7 @@ def test_a_run_of_a_group_is_known_on_its_page(page):
     run = prepared(page, matching(f"group={group.pk}"))
 
     assert run.group_id == group.pk
-    assert address("run", run) in text_of(page.get(reverse("deadletters:group", args=[group.pk])))
+    assert address("run", run) in normalized_html(page.get(reverse("deadletters:group", args=[group.pk])))
 
 
 @pytest.mark.parametrize(
@@ -128,13 +128,13 @@ def test_letters_that_are_many_are_not_frozen_in_the_request(page, monkeypatch, 
 
     assert run.state == RunState.FREEZING
     assert not RecoveryItem.objects.exists()
-    content = text_of(page.get(address("run", run)))
+    content = normalized_html(page.get(address("run", run)))
     assert "Collecting its letters" in content
     assert "every 2s" in content
     dispatch_runs(5)
     run.refresh_from_db()
     assert (run.state, run.frozen_count) == (RunState.READY, 3)
-    assert "Recover 3 letters" in text_of(page.get(address("run", run)))
+    assert "Recover 3 letters" in normalized_html(page.get(address("run", run)))
 
 
 def test_letters_are_sent_in_the_waves_of_the_plan_and_never_all_at_once(page):
@@ -148,7 +148,7 @@ def test_letters_are_sent_in_the_waves_of_the_plan_and_never_all_at_once(page):
     assert InboxMessage.objects.count() == 2
     assert DeadLetter.objects.filter(recovery_status=RecoveryStatus.RECOVERING).count() == 2
     assert len(letters) == 8
-    content = text_of(page.get(address("run", run)))
+    content = normalized_html(page.get(address("run", run)))
     assert "Canary: 0 of 2 answered" in content
     assert "Stop: 6 letters not sent stay dead" in content
 
@@ -163,14 +163,14 @@ def test_a_recovered_letter_does_not_come_back_into_the_next_run(page):
     create_letter(dead_lettered_at=timezone.now() + timedelta(seconds=1))
 
     assert run.frozen_count == 1
-    assert "1 letter that matches has died since it was frozen." in text_of(page.get(address("run", run)))
+    assert "1 letter that matches has died since it was frozen." in normalized_html(page.get(address("run", run)))
 
 
 def test_a_filter_that_nothing_matches_any_more_ends_at_once_and_says_so(page):
     run = prepared(page, matching("type=shop.PlaceOrder"))
 
     assert run.state == RunState.FINISHED
-    assert "Finished: no letter matches" in text_of(page.get(address("run", run)))
+    assert "Finished: no letter matches" in normalized_html(page.get(address("run", run)))
 
 
 # --- the start
@@ -215,7 +215,7 @@ def test_a_start_keeps_the_plan_that_was_typed_and_says_who_started(page, django
         "starts_at": "2030-01-31T12:00:00+00:00",
     }
     assert woken == ["deadletters.dispatch_runs"]
-    content = text_of(page.get(address("run", run)))
+    content = normalized_html(page.get(address("run", run)))
     assert "Starts: 3 not sent yet" in content
     assert "Started it, 3 letters, 1 first" in content
     assert "the bank is back" in content
@@ -278,7 +278,7 @@ def test_two_clicks_are_one_start(page):
     dispatch_runs(5)
 
     assert (first.status_code, second.status_code) == (302, 409)
-    assert "It was started or discarded before." in text_of(second)
+    assert "It was started or discarded before." in normalized_html(second)
     assert InboxMessage.objects.count() == 2
     assert OperatorAction.objects.filter(action="run_start").count() == 1
 
@@ -296,7 +296,7 @@ def test_two_runs_of_the_same_letters_send_each_once(page):
     states = {run.pk: set(run.items.values_list("state", flat=True)) for run in runs}
     assert sorted(states.values(), key=sorted) == [{ItemState.SENT}, {ItemState.SKIPPED}]
     skipped = next(run for run in runs if states[run.pk] == {ItemState.SKIPPED})
-    assert "is being recovered already by olga at" in text_of(page.get(address("run", skipped)))
+    assert "is being recovered already by olga at" in normalized_html(page.get(address("run", skipped)))
 
 
 def test_a_form_that_is_out_of_date_starts_nothing_and_keeps_what_was_typed(page):
@@ -305,7 +305,7 @@ def test_a_form_that_is_out_of_date_starts_nothing_and_keeps_what_was_typed(page
     response = page.post(address("start_run", run), {"row_version": "77", "reason": "because"})
 
     assert response.status_code == 409
-    assert "Somebody changed it meanwhile. Nothing was started." in text_of(response)
+    assert "Somebody changed it meanwhile. Nothing was started." in normalized_html(response)
     assert response.context["form"].values["reason"] == "because"
     run.refresh_from_db()
     assert run.starts_at is None
@@ -324,9 +324,9 @@ def test_a_run_is_paused_resumed_and_stopped_with_what_is_sent_and_unsent_told(p
     dispatch_runs(5)
 
     assert change(page, run, "pause").status_code == 302
-    assert "Paused. Canary: 0 of 1 answered" in text_of(page.get(address("run", run)))
-    assert "Canary: 0 of 1 answered" in text_of(change(page, run, "resume", headers=HTMX))
-    stopped = text_of(change(page, run, "stop", headers=HTMX))
+    assert "Paused. Canary: 0 of 1 answered" in normalized_html(page.get(address("run", run)))
+    assert "Canary: 0 of 1 answered" in normalized_html(change(page, run, "resume", headers=HTMX))
+    stopped = normalized_html(change(page, run, "stop", headers=HTMX))
     assert "<html" not in stopped
     assert "Stopped by olga. 1 still without an answer" in stopped
     assert "2</b> not sent: stopped by olga" in stopped
@@ -336,7 +336,7 @@ def test_a_run_is_paused_resumed_and_stopped_with_what_is_sent_and_unsent_told(p
     assert set(RecoveryItem.objects.filter(state=ItemState.SKIPPED).values_list("why", flat=True)) == {
         "not sent: stopped by olga"
     }
-    content = text_of(page.get(address("run", run)))
+    content = normalized_html(page.get(address("run", run)))
     for said in ("Paused it", "Resumed it", "Stopped it, 2 not sent", "not sent: stopped by olga"):
         assert said in content
 
@@ -348,8 +348,8 @@ def test_an_action_in_another_state_is_a_sentence_with_the_fresh_state(page, hea
     for action in ("pause", "resume", "stop"):
         response = change(page, run, action, headers=headers)
         assert response.status_code == 409
-        assert "It is in another state by now. Nothing was changed." in text_of(response)
-        assert "Finished: 1 of 1 recovered" in text_of(response)
+        assert "It is in another state by now. Nothing was changed." in normalized_html(response)
+        assert "Finished: 1 of 1 recovered" in normalized_html(response)
     assert not OperatorAction.objects.exists()
 
 
@@ -361,7 +361,7 @@ def test_a_run_that_was_not_started_is_discarded_and_its_letters_stay(page):
     run.refresh_from_db()
     assert run.state == RunState.STOPPED
     assert set(DeadLetter.objects.values_list("recovery_status", flat=True)) == {RecoveryStatus.PENDING}
-    assert "Stopped by olga" in text_of(page.get(address("run", run)))
+    assert "Stopped by olga" in normalized_html(page.get(address("run", run)))
 
 
 def test_a_run_that_is_still_collecting_is_discarded(page):

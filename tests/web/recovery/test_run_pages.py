@@ -15,10 +15,10 @@ from deadletters.models import DeadLetter, Disposition, FailureGroup, GroupAlias
 from deadletters.recovery.queries import runs
 from queues.store import workers
 from tests.support.factories import NOON, create_letter, create_run
+from tests.support.html import HTMX, normalized_html
 from tests.support.shell import objects
 from tests.support.shell import run as shell
 from tests.support.urls import address
-from tests.web.conftest import HTMX, text_of
 
 pytestmark = pytest.mark.django_db
 
@@ -92,20 +92,20 @@ def test_a_replay_says_that_no_live_worker_runs_its_build_and_forecasts_nothing(
     reports("autumn")
 
     waits = page.get(address("run", run))
-    assert "No live worker runs build winter: its letters wait." in text_of(waits)
-    assert FORECAST.search(text_of(waits)) is None
+    assert "No live worker runs build winter: its letters wait." in normalized_html(waits)
+    assert FORECAST.search(normalized_html(waits)) is None
     reports("winter")
     live = page.get(f"{address('run_live', run)}?seen={waits.context['seen']}", headers=HTMX)
     assert live.status_code == 200
-    assert "No live worker" not in text_of(live)
-    assert FORECAST.search(text_of(live))
+    assert "No live worker" not in normalized_html(live)
+    assert FORECAST.search(normalized_html(live))
 
 
 @pytest.mark.parametrize("fields", [{"states": [ItemState.RECOVERED]}, {"kind": RunKind.PERSON}])
 def test_no_build_is_missed_by_letters_that_wait_for_none(page, fields):
     run = a_replay([create_letter()], **fields)
 
-    assert "No live worker runs" not in text_of(page.get(address("run", run)))
+    assert "No live worker runs" not in normalized_html(page.get(address("run", run)))
 
 
 # --- in words
@@ -115,7 +115,7 @@ def test_no_build_is_missed_by_letters_that_wait_for_none(page, fields):
 def test_an_ended_run_took_its_time(page, state, said):
     run = create_run([create_letter()], state=state, started_at=NOON, finished_at=NOON + timedelta(seconds=11))
 
-    content = text_of(page.get(address("run", run)))
+    content = normalized_html(page.get(address("run", run)))
     assert said in content
     assert "so far" not in content
 
@@ -123,13 +123,13 @@ def test_an_ended_run_took_its_time(page, state, said):
 def test_a_run_under_way_has_lasted_so_far(page):
     run = create_run([create_letter()], state=RunState.RUNNING, started_at=timezone.now() - timedelta(seconds=11))
 
-    assert " s so far" in text_of(page.get(address("run", run)))
+    assert " s so far" in normalized_html(page.get(address("run", run)))
 
 
 def test_stop_names_no_letters_where_all_were_sent(page):
     run = create_run([create_letter()], states=[ItemState.SENT], state=RunState.RUNNING, started_at=NOON)
 
-    content = text_of(page.get(address("run", run)))
+    content = normalized_html(page.get(address("run", run)))
     assert "</svg>Stop</button>" in content
 
 
@@ -137,17 +137,17 @@ def test_why_is_asked_only_of_letters_that_ended(page):
     fresh = create_run([create_letter()])
     ended = create_run([create_letter()], states=[ItemState.RECOVERED], state=RunState.FINISHED)
 
-    assert "No letter has ended yet." in text_of(page.get(address("run", fresh)))
-    assert "No letter has said why" not in text_of(page.get(address("run", fresh)))
-    assert "No letter has said why it ended." in text_of(page.get(address("run", ended)))
+    assert "No letter has ended yet." in normalized_html(page.get(address("run", fresh)))
+    assert "No letter has said why" not in normalized_html(page.get(address("run", fresh)))
+    assert "No letter has said why it ended." in normalized_html(page.get(address("run", ended)))
 
 
 def test_a_letter_that_was_never_sent_has_no_answer(page):
     run = create_run([create_letter()], states=[ItemState.SKIPPED], state=RunState.FINISHED)
     sent = create_run([create_letter()], states=[ItemState.RECOVERED], state=RunState.FINISHED)
 
-    assert 'data-caption="Answered">–</td>' in text_of(page.get(address("run", run)))
-    assert 'data-caption="Answered"><time' in text_of(page.get(address("run", sent)))
+    assert 'data-caption="Answered">–</td>' in normalized_html(page.get(address("run", run)))
+    assert 'data-caption="Answered"><time' in normalized_html(page.get(address("run", sent)))
 
 
 # --- groups by their titles
@@ -158,11 +158,11 @@ def test_a_replay_is_named_by_the_title_of_its_group_and_its_build_once(page):
     FailureGroup.objects.update(title="CardDeclined <b>no</b> funds")
     run = a_replay([letter], states=[ItemState.RECOVERED], group_id=group.pk)
 
-    for content in (text_of(page.get("/runs/")), text_of(page.get(address("run", run)))):
+    for content in (normalized_html(page.get("/runs/")), normalized_html(page.get(address("run", run)))):
         assert "Replay of group “CardDeclined &lt;b&gt;no&lt;/b&gt; funds” on build winter" in content
         assert f"group {group.pk}" not in content
         assert "winter" not in content.replace("on build winter", "").replace("build winter", "", 1)
-    crumbs = text_of(page.get(address("run", run))).partition('class="crumbs"')[2].partition("</p>")[0]
+    crumbs = normalized_html(page.get(address("run", run))).partition('class="crumbs"')[2].partition("</p>")[0]
     assert reverse("deadletters:group", args=[group.pk]) in crumbs
     assert "CardDeclined" in crumbs
 
@@ -172,9 +172,9 @@ def test_a_group_that_was_merged_gives_its_runs_the_title_of_the_other_and_a_los
     merged = a_replay([letter], group_id=GroupAlias.objects.create(alias=uuid4(), group=group, merged_by="vera").alias)
     lost = a_replay([letter])
 
-    assert "Replay of group “CardDeclined" in text_of(page.get(address("run", merged)))
-    assert f"Replay of group {lost.group_id} on build winter" in text_of(page.get(address("run", lost)))
-    assert f"Replay of group {lost.group_id} on build winter" in text_of(page.get("/runs/"))
+    assert "Replay of group “CardDeclined" in normalized_html(page.get(address("run", merged)))
+    assert f"Replay of group {lost.group_id} on build winter" in normalized_html(page.get(address("run", lost)))
+    assert f"Replay of group {lost.group_id} on build winter" in normalized_html(page.get("/runs/"))
 
 
 def test_the_titles_of_a_list_are_read_at_once(page):
@@ -196,12 +196,12 @@ def test_the_titles_of_a_list_are_read_at_once(page):
 def test_a_fault_that_happens_now_is_linked_by_its_title(page):
     letter = create_letter(error="CardDeclined: no", error_fingerprint="a" * 16, dead_lettered_at=timezone.now())
     run = create_run([letter])
-    assert f'<bdi class="chip">{"a" * 16}</bdi>' in text_of(page.get(address("run", run)))
+    assert f'<bdi class="chip">{"a" * 16}</bdi>' in normalized_html(page.get(address("run", run)))
     rollup.roll_up()
 
     link = f'<a class="chip" href="{reverse("deadletters:group", args=[FailureGroup.objects.get().pk])}">CardDeclined'
-    assert link in text_of(page.get(address("run", run)))
-    assert link in text_of(page.get(address("run_preview", run), headers=HTMX))
+    assert link in normalized_html(page.get(address("run", run)))
+    assert link in normalized_html(page.get(address("run_preview", run), headers=HTMX))
 
 
 # --- why letters failed
@@ -216,14 +216,14 @@ def test_failures_are_told_by_their_most_frequent_error_lines_with_secrets_maske
     )
 
     assert [(state, n) for state, _, n in runs.count_errors(run.pk)] == [(AGAIN, 2), (AGAIN, 2), (DIFFERENTLY, 1)]
-    whys = text_of(page.get(address("run", run))).partition('id="whys"')[2].partition("</section>")[0]
+    whys = normalized_html(page.get(address("run", run))).partition('id="whys"')[2].partition("</section>")[0]
     assert "<b>2</b>" in whys
     assert "KeyError: &#x27;a&#x27;" in whys
     assert "&lt;b&gt;x" in whys
     assert "Fine: y" not in whys
     assert "hunter2" not in whys
     assert "No letter has said why" not in whys
-    assert 'id="whys"' in text_of(page.get(address("run_live", run), headers=HTMX))
+    assert 'id="whys"' in normalized_html(page.get(address("run_live", run), headers=HTMX))
 
 
 def test_failures_are_those_of_the_letters_sent_last_and_of_few_kinds(monkeypatch):
@@ -263,8 +263,8 @@ def test_a_plan_that_nobody_understands_hides_no_run(page, plan):
     odd = create_run([create_letter()], plan=plan, state=RunState.RUNNING, started_at=NOON)
     fine = create_run([create_letter()], plan={"canary": 2}, state=RunState.RUNNING, started_at=NOON)
 
-    assert "It is not understood: another version wrote it." in text_of(page.get(address("run", odd)))
-    assert "2 first" in text_of(page.get(address("run", fine)))
+    assert "It is not understood: another version wrote it." in normalized_html(page.get(address("run", odd)))
+    assert "2 first" in normalized_html(page.get(address("run", fine)))
     assert page.get("/runs/").status_code == 200
     listed = shell("runs", "list", "--json")
     assert listed.code == 0
@@ -281,13 +281,13 @@ def test_the_record_of_a_start_counts_as_its_button_did(page, include_held, said
     )
 
     started = page.post(address("start_run", run), {"include_held": include_held}, follow=True)
-    assert f"Started it, {said}" in text_of(started)
+    assert f"Started it, {said}" in normalized_html(started)
 
 
 def test_a_run_that_is_discarded_says_that_nothing_was_sent(page):
     run = create_run([create_letter()], state=RunState.READY)
 
-    content = text_of(page.post(address("change_run", run), {"action": "stop"}, follow=True))
+    content = normalized_html(page.post(address("change_run", run), {"action": "stop"}, follow=True))
     assert "Stopped before it began: nothing was sent." in content
 
 

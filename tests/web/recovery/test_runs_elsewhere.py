@@ -6,8 +6,8 @@ from django.urls import reverse
 from deadletters.groups import rollup
 from deadletters.models import FailureGroup, ItemState, RecoveryItem, RecoveryRun, RunState
 from tests.support.factories import create_letter, create_run
+from tests.support.html import normalized_html
 from tests.support.urls import address
-from tests.web.conftest import text_of
 
 pytestmark = pytest.mark.django_db
 
@@ -18,11 +18,11 @@ def test_a_letter_says_in_which_runs_it_was_and_with_what_verdict(page):
         [letter], states=[ItemState.FAILED_AGAIN], scope_words="the night's letters", state=RunState.FINISHED
     )
 
-    content = text_of(page.get(reverse("deadletters:letter", args=[letter.pk])))
+    content = normalized_html(page.get(reverse("deadletters:letter", args=[letter.pk])))
     assert address("run", run) in content
     assert "the night&#x27;s letters" in content
     assert "Failed again" in content
-    assert "It was in none." in text_of(page.get(reverse("deadletters:letter", args=[create_letter().pk])))
+    assert "It was in none." in normalized_html(page.get(reverse("deadletters:letter", args=[create_letter().pk])))
 
 
 def test_a_group_shows_its_runs_and_what_worked_last_time(page):
@@ -34,7 +34,7 @@ def test_a_group_shows_its_runs_and_what_worked_last_time(page):
     )
     create_run([letter], states=[ItemState.FAILED_AGAIN], group_id=group.pk, state=RunState.STOPPED)
 
-    content = text_of(page.get(reverse("deadletters:group", args=[group.pk])))
+    content = normalized_html(page.get(reverse("deadletters:group", args=[group.pk])))
     told = content.partition("What worked last time")[2]
     assert "<b>50 %</b> of 2 letters handled" in told.partition("</ul>")[0]
     assert f'href="{address("run", worked)}"' in told
@@ -42,7 +42,7 @@ def test_a_group_shows_its_runs_and_what_worked_last_time(page):
     assert "Recover the group: 1…" in content
     assert f'name="filter" value="group={group.pk}"' in content
     FailureGroup.objects.update(state="fixed", fixed_in_generation="build-9")
-    content = text_of(page.get(reverse("deadletters:group", args=[group.pk])))
+    content = normalized_html(page.get(reverse("deadletters:group", args=[group.pk])))
     assert "Recover what build build-9 should fix: 1…" in content
 
 
@@ -53,14 +53,14 @@ def test_lists_offer_a_run_of_what_matches_and_of_what_is_picked(page, signed_in
         ("/letters/?type=shop.PlaceOrder", "type=shop.PlaceOrder"),
         ("/subject/?type=order&id=42", "subject=order%3A42"),
     ):
-        content = text_of(page.get(where))
+        content = normalized_html(page.get(where))
         assert f'name="filter" value="{wanted}"' in content
         assert f'name="letter" value="{letter.pk}" form="pick"' in content
         assert 'name="everything"' not in content
-        offered = text_of(signed_in(viewer).get(where))
+        offered = normalized_html(signed_in(viewer).get(where))
         assert "prepare" not in offered
         assert 'name="letter"' not in offered
-    assert "Recover everything: 1…" in text_of(page.get("/letters/"))
+    assert "Recover everything: 1…" in normalized_html(page.get("/letters/"))
 
 
 def test_the_admin_leads_to_the_page_of_a_run(signed_in, viewer):
@@ -68,7 +68,7 @@ def test_the_admin_leads_to_the_page_of_a_run(signed_in, viewer):
     viewer.save()
     run = create_run([create_letter()])
 
-    content = text_of(signed_in(viewer).get(reverse("admin:deadletters_recoveryrun_change", args=[run.pk])))
+    content = normalized_html(signed_in(viewer).get(reverse("admin:deadletters_recoveryrun_change", args=[run.pk])))
     assert f'href="{address("run", run)}"' in content
 
 
@@ -85,7 +85,7 @@ def test_what_worked_counts_the_letters_of_the_group_in_runs_that_were_not_of_it
     items.filter(dead_letter_id=mine[0].pk).update(state=ItemState.FAILED_AGAIN)
     items.filter(dead_letter_id=other.pk).update(state=ItemState.FAILED_DIFFERENTLY)
 
-    content = text_of(page.get(reverse("deadletters:group", args=[group.pk])))
+    content = normalized_html(page.get(reverse("deadletters:group", args=[group.pk])))
     told = content.partition("What worked last time")[2]
     assert "<b>66 %</b> of 3 letters handled" in told.partition("</ul>")[0]
     assert f'href="{picked}"' in told
@@ -116,5 +116,5 @@ def test_runs_over_picked_letters_cost_a_group_no_statement_each(page, django_as
 
     here = reverse("deadletters:group", args=[FailureGroup.objects.get().pk])
     with django_assert_max_num_queries(12):
-        content = text_of(page.get(here))
+        content = normalized_html(page.get(here))
     assert content.count("1 picked letter</a>") == 5

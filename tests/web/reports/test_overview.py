@@ -27,8 +27,8 @@ from deadletters.reports import overview as queries
 from deadletters.web import overview
 from queues.models import ServiceInstance, SourcePause
 from tests.support.factories import NOON, create_letter, create_run, create_user
+from tests.support.html import HTMX
 from tests.support.regions import OVERVIEW, region_of, total_of, value_of, visited
-from tests.web.conftest import HTMX
 
 pytestmark = pytest.mark.django_db
 FIGURE = re.compile(r'<a class="figure[^"]*" href="(/letters/\?[^"]+)">([\d,]+\+?)</a>')

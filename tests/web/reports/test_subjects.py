@@ -17,8 +17,8 @@ from deadletters.letters import services
 from deadletters.reports import subject_detail as queries
 from queues.models import Stream
 from tests.support.factories import NOON, create_letter
+from tests.support.html import HTMX
 from tests.support.rows import insert_row
-from tests.web.conftest import HTMX
 
 pytestmark = pytest.mark.django_db
 
