@@ -14,10 +14,6 @@ class DeadLettersError(Exception):
     """Base class for this app's exceptions."""
 
 
-class BadFilter(DeadLettersError):
-    """A filter cannot be understood; the message says which part and what it may be."""
-
-
 class StaleChange(DeadLettersError):
     """The row changed after the user loaded it."""
 

@@ -1,8 +1,24 @@
-"""The filters of the lists: read from a query string, said back in words and as a query string."""
+"""List filters, shared by the dashboard, the command line and recovery runs.
 
-from deadletters.filters.audit import TARGETS, ActionFilter
-from deadletters.filters.base import MAX_TEXT, NOBODY, SIZES
-from deadletters.filters.groups import GROUP_SORTS, GROUP_STATES, GROUPED_BY, TALLY_SORTS, GroupFilter
+A filter is an immutable value that `ListFilter.parse()` builds from query parameters, using a Django form.
+
+To add a filter parameter, for example to the list of dead letters:
+
+1. Declare it on the filter class, here `LetterFilter` in `letters.py`:
+
+       region: str = term(TextField(label=_("Region"), help_text=_("Region that sent the message")))
+
+   That provides the URL parameter, validation, the filter chip and, for dead letters, the `region:` search key and
+   the `--region` command-line option. The field classes are in `fields.py`.
+2. Apply `filters.region` to the queryset, here in `deadletters/letters/queries/`.
+
+To add a list, subclass `ListFilter`, choose a cursor from `pagination.py` and return a `CursorPage` from the query.
+"""
+
+from deadletters.filters.audit import AuditFilter
+from deadletters.filters.base import SIZES, Chip, ListFilter
+from deadletters.filters.fields import MAX_TEXT, NOBODY, parse_uuid
+from deadletters.filters.groups import FACET_SORTS, GROUP_SORTS, GROUP_STATES, GROUPED_BY, GroupFilter
 from deadletters.filters.letters import (
     AGAIN,
     CAUSES,
@@ -21,15 +37,16 @@ from deadletters.filters.messages import (
     PerspectiveFilter,
     StreamFilter,
 )
-from deadletters.filters.pagination import CountCursor, Cursor, NumberedCursor, PlaceCursor, StreamCursor
+from deadletters.filters.pagination import CountCursor, Cursor, CursorPage, ItemCursor, NumberedCursor, StreamCursor
 from deadletters.filters.runs import ITEM_STATES, RUN_KINDS, RUN_STATES, ItemFilter, RunFilter
-from deadletters.filters.search import MAX_SEARCH, read_search, write_search
+from deadletters.filters.search import MAX_SEARCH, format_search, parse_search
 from deadletters.filters.subjects import SubjectFilter
 
 __all__ = [
     "AGAIN",
     "CAUSES",
     "DISPOSITIONS",
+    "FACET_SORTS",
     "GROUPED_BY",
     "GROUP_SORTS",
     "GROUP_STATES",
@@ -44,25 +61,27 @@ __all__ = [
     "SIZES",
     "SOURCES",
     "STATUSES",
-    "TALLY_SORTS",
-    "TARGETS",
-    "ActionFilter",
+    "AuditFilter",
+    "Chip",
     "CountCursor",
     "Cursor",
+    "CursorPage",
     "GroupFilter",
     "InboxFilter",
+    "ItemCursor",
     "ItemFilter",
     "LetterFilter",
+    "ListFilter",
     "LiveFilter",
     "NumberedCursor",
     "OutboxFilter",
     "PerspectiveFilter",
-    "PlaceCursor",
     "RunFilter",
     "StreamCursor",
     "StreamFilter",
     "SubjectFilter",
-    "read_search",
+    "format_search",
+    "parse_search",
+    "parse_uuid",
     "reason_name",
-    "write_search",
 ]

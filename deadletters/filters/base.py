@@ -1,156 +1,231 @@
-"""What the filters of all lists have in common."""
+"""Base classes for list filters, and the form that validates their parameters."""
 
-from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, fields
-from typing import ClassVar, Self
+import dataclasses
+from collections.abc import Mapping
+from copy import deepcopy
+from dataclasses import dataclass, replace
+from datetime import datetime
+from typing import Any, ClassVar, Self
 from urllib.parse import urlencode
-from uuid import UUID
 
-from django.utils.translation import gettext as _
+from django import forms
+from django.core.exceptions import ValidationError
+from django.utils.datastructures import MultiValueDict
+from django.utils.translation import gettext_lazy as _
 
-from deadletters.core.exceptions import BadFilter
-from deadletters.core.labels import get_label
+from deadletters.filters.fields import MAX_NAME, MAX_TEXT, ChoiceField, TextField, TimeField, parse_time
+from deadletters.filters.pagination import AnyCursor, Cursor
 
 SIZES = (25, 50, 100)
-MAX_TEXT = 200
-"""Characters of a value whose name is not in `LENGTHS`."""
+DEFAULT_SIZE = 50
 
-NOBODY = "-"
-"""The owner of what nobody owns."""
 
-NOTHING_NAMED: Mapping[str, str] = {}
+def term(form_field: TextField) -> Any:
+    """Declare a filter attribute that narrows the list. The default, an empty string, matches every row."""
+    return dataclasses.field(default="", metadata={"form_field": form_field, "is_term": True})
 
-LENGTHS = {"type": 500, "destination": 500, "perspective": 500, "subject": 1001}
+
+def option(form_field: TextField, *, default: str) -> Any:
+    """Declare a filter attribute that only changes how the list is displayed, such as its sort order."""
+    return dataclasses.field(default=default, metadata={"form_field": form_field})
+
+
+class FilterForm(forms.Form):
+    """Validates query parameters against the fields that a `ListFilter` subclass declares.
+
+    Unlike an ordinary form, it rejects unknown and repeated parameters. Filters select the letters to recover or
+    purge, so ignoring a typo such as `?tpye=x` would select every letter.
+    """
+
+    size = ChoiceField({str(size): size for size in SIZES}, label=_("Page size"))
+    after = TextField(label=_("Page"), max_length=MAX_NAME + MAX_TEXT)
+
+    def __init__(self, filter_class: type["ListFilter"], params: Mapping[str, Any]) -> None:
+        self.filter_class = filter_class
+        self.params: MultiValueDict[str, str] = MultiValueDict()
+        for name in params:
+            for value in params.getlist(name) if isinstance(params, MultiValueDict) else [params[name]]:
+                self.params.appendlist(filter_class.aliases.get(name, name), value)
+        super().__init__(self.params, label_suffix="")
+        self.fields.update(deepcopy(filter_class.get_form_fields()))
+
+    def clean(self) -> None:
+        if unknown := sorted(set(self.params) - set(self.fields)):
+            message = _("Unknown filter “%(names)s”. Available filters: %(available)s.")
+            params = {"names": ", ".join(unknown)[:MAX_TEXT], "available": ", ".join(sorted(self.fields))}
+            self.add_error(None, ValidationError(message, code="unknown", params=params))
+
+        for name in self.fields:
+            if len(self.params.getlist(name)) > 1:
+                self.add_error(name, ValidationError(_("This filter is given more than once."), code="repeated"))
+
+        if after := self.cleaned_data.get("after"):
+            try:
+                self.cleaned_data["after"] = self.filter_class.get_cursor_class(self.cleaned_data).parse(after)
+            except ValidationError as error:
+                self.add_error("after", error)
+
+    def clean_size(self) -> int:
+        return int(self.cleaned_data["size"] or DEFAULT_SIZE)
+
+    def get_filter(self) -> Any:
+        """Return an instance of the filter class.
+
+        Raises:
+            ValidationError: All errors, by parameter name. Each message starts with the label of its field, so
+                `error.messages` can be shown without the form.
+        """
+        if self.is_valid():
+            return self.filter_class(**{name: value for name, value in self.cleaned_data.items() if value})
+        labelled = {}
+        for name, errors in self.errors.as_data().items():
+            prefix = f"{self.fields[name].label}: " if name in self.fields else ""
+            labelled[name] = [ValidationError(prefix + error.messages[0], code=error.code) for error in errors]
+        raise ValidationError(labelled)
 
 
 @dataclass(frozen=True, kw_only=True)
-class ListFilter(ABC):
-    """What a list shows. A text that is empty = not filtered by it; values are kept as they were written."""
+class Chip:
+    """An active filter term, for display.
 
-    after: object = None
-    """The place after which the page begins, as the kind of filter reads and writes it."""
-    size: int = 50
+    Attributes:
+        name: The query parameter, such as "status".
+        label: The translated field label, such as "Status".
+        value: The human-readable value, such as "Given up". It is not masked.
+        remove_url: Relative URL ("?type=...") of the first page of the list without this term.
+    """
 
-    NOUN: ClassVar[str]
-    ALL: ClassVar[str]
-    """What the list is called when nothing is filtered."""
-    SAID: ClassVar[Mapping[str, str]]
-    """Name to phrase with %(value)s for the value, in the order in which the filters are said."""
-    SHOWN: ClassVar[Mapping[str, Callable[[str], str]]] = {}
-    """Name to what makes a value readable."""
-    SYNONYMS: ClassVar[Mapping[str, str]] = {}
-    """What pages call a filter, for its name."""
-    WORDS: ClassVar[Sequence[str]] = ()
-    """Filters whose values are words of ours, read in the letters in which pages show them, too: "Given up"."""
+    name: str
+    label: str
+    value: str
+    remove_url: str
+
+    def __str__(self) -> str:
+        return f"{self.label}: {self.value}"
+
+
+@dataclass(frozen=True, kw_only=True)
+class ListFilter:
+    """The rows and the page that a list shows. Subclasses declare parameters with `term()` and `option()`.
+
+    Use `parse()` for user input. The constructor checks the format of values, but neither normalizes them nor limits
+    their length.
+
+    Attributes:
+        after: Cursor of the last row of the previous page, or None for the first page.
+        size: Rows per page.
+    """
+
+    after: AnyCursor | None = None
+    size: int = DEFAULT_SIZE
+
+    title: ClassVar[Any]
+    unfiltered_title: ClassVar[Any]
+    cursor_class: ClassVar[type[AnyCursor]] = Cursor
+    aliases: ClassVar[Mapping[str, str]] = {}
+    """Alternative parameter names, as `{alias: name}`."""
+
+    def __post_init__(self) -> None:
+        # A query would treat a malformed ID as absent and match every row.
+        for name, form_field in self.get_form_fields().items():
+            form_field.validate(getattr(self, name))
 
     @classmethod
-    def parse(cls, parameters: Mapping[str, str]) -> Self:
-        """Read a query string; raises BadFilter for a name or a value that is not known, or that is given twice."""
-        known = {field.name for field in fields(cls)}
-        if twice := [name for name, same in cls.SYNONYMS.items() if {name, same} <= set(parameters)]:
-            raise BadFilter(
-                _("“%(name)s” and “%(same)s” are the same filter; once is enough.")
-                % {"name": twice[0], "same": cls.SYNONYMS[twice[0]]}
-            )
-        parameters = {cls.SYNONYMS.get(name, name): value for name, value in parameters.items()}
-        unknown = sorted(set(parameters) - known)
-        if unknown:
-            raise BadFilter(
-                _("There is no filter “%(name)s”; known are %(known)s.")
-                % {"name": unknown[0][:40], "known": ", ".join(sorted(known))}
-            )
-        values = {name: value.strip() for name, value in parameters.items() if value.strip()}
-        values |= {name: values[name].lower().replace(" ", "_") for name in cls.WORDS if name in values}
-        for name, value in values.items():
-            _check_text(name, value)
-        after, size = values.pop("after", ""), values.pop("size", "50")
-        if size not in map(str, SIZES):
-            raise BadFilter(_("A page has %(sizes)s rows.") % {"sizes": ", ".join(map(str, SIZES))})
-        return cls(**values, after=cls.cursor(after, values) if after else None, size=int(size))
+    def parse(cls, params: Mapping[str, Any]) -> Self:
+        """Build a filter from a QueryDict or a dict of strings. Blank values are ignored.
+
+        Raises:
+            ValidationError: Parameters are unknown, repeated or invalid. See `FilterForm.get_filter()`.
+        """
+        filters: Self = FilterForm(cls, params).get_filter()
+        return filters
 
     @classmethod
-    @abstractmethod
-    def cursor(cls, text: str, values: Mapping[str, str]) -> object:
-        """Read the place after which the page begins, in a list that `values` filter; raises BadFilter."""
+    def get_form_fields(cls) -> dict[str, TextField]:
+        """Return the form fields of all terms and options, by parameter name."""
+        return {field.name: field.metadata["form_field"] for field in dataclasses.fields(cls) if field.metadata}
 
-    def parts(self) -> Iterator[tuple[str, str]]:
-        """Yield the filters in force as (name, value), in the order in which they are said."""
-        for name in self.SAID:
-            if getattr(self, name):
-                yield name, getattr(self, name)
+    @classmethod
+    def get_term_fields(cls) -> dict[str, TextField]:
+        """Return the form fields of the terms, by parameter name, in display order."""
+        fields = dataclasses.fields(cls)
+        return {field.name: field.metadata["form_field"] for field in fields if field.metadata.get("is_term")}
+
+    @classmethod
+    def get_cursor_class(cls, _cleaned_data: Mapping[str, Any]) -> type[AnyCursor]:
+        """Return the class that parses `after`. Override this if it depends on the sort order."""
+        return cls.cursor_class
+
+    @property
+    def terms(self) -> dict[str, str]:
+        """The active terms, as `{parameter: value}`."""
+        return {name: value for name in self.get_term_fields() if (value := getattr(self, name))}
 
     @property
     def is_empty(self) -> bool:
-        return not any(True for _ in self.parts())
-
-    def phrases(self, names: Mapping[str, str] = NOTHING_NAMED) -> Iterator[tuple[str, str]]:
-        """Yield the filters in force as (name, what it says in words); `names`: what ids among them stand for."""
-        for name, value in self.parts():
-            yield name, _(self.SAID[name]) % {"value": names.get(name) or self.SHOWN.get(name, str)(value)}
-
-    def words(self, names: Mapping[str, str] = NOTHING_NAMED) -> str:
-        """Say the filter in words."""
-        phrases = [phrase for _, phrase in self.phrases(names)]
-        return (
-            _("%(things)s %(filters)s") % {"things": _(self.NOUN), "filters": ", ".join(phrases)}
-            if phrases
-            else _(self.ALL)
-        )
+        """True if the filter matches every row."""
+        return not self.terms
 
     def query(self, **changes: str) -> str:
-        """Return the query string with changes, the same for the same filter.
+        """Return the canonical query string, without "?".
 
-        A page is never carried over, an empty value removes a filter.
+        `changes` override parameters, and an empty value removes one. The result selects the first page unless
+        `changes` includes `after`.
         """
-        values = dict(self.parts()) | self.layout() | changes
-        names = [*(name for name in self.SAID if name in values), *(name for name in values if name not in self.SAID)]
-        return urlencode({name: values[name] for name in names if values[name]})
+        params = {}
+        for name in (*self.get_term_fields(), *self.get_form_fields(), "size"):
+            value, default = getattr(self, name), getattr(type(self), name)
+            params[name] = "" if value == default else value
+        return urlencode({name: value for name, value in (params | changes).items() if value})
 
-    def layout(self) -> dict[str, str]:
-        """Return what else the query string holds: how the list is shown, where that is not as usual."""
-        return {} if self.size == 50 else {"size": str(self.size)}
+    def chips(self, display_values: Mapping[str, str] | None = None) -> list[Chip]:
+        """Return a chip for each active term.
+
+        Args:
+            display_values: Text to show instead of a value, by parameter name, such as a group's title for its ID.
+        """
+        fields = self.get_term_fields()
+        return [
+            Chip(
+                name=name,
+                label=str(fields[name].label),
+                value=(display_values or {}).get(name) or fields[name].display(value),
+                remove_url="?" + self.query(**{name: ""}),
+            )
+            for name, value in self.terms.items()
+        ]
+
+    def describe(self, display_values: Mapping[str, str] | None = None) -> str:
+        """Return an unmasked summary such as "Dead letters (Status: Open, Owner: ann)". See `chips()`."""
+        if self.is_empty:
+            return str(self.unfiltered_title)
+        return f"{self.title} ({', '.join(map(str, self.chips(display_values)))})"
 
 
-def _check_text(name: str, value: str) -> None:
-    most = LENGTHS.get(name, MAX_TEXT)
-    if len(value) > most:
-        raise BadFilter(
-            _("The %(field)s has %(n)s characters; it may have %(most)s.")
-            % {"field": _called(name), "n": f"{len(value):,}", "most": f"{most:,}"}
+@dataclass(frozen=True, kw_only=True)
+class TimeRangeFilter(ListFilter):
+    """A filter with a time range, which includes `since` and excludes `until`."""
+
+    since: str = term(TimeField(label=_("Since"), help_text=_("Start of the time range, such as 24h or 2026-01-31")))
+    until: str = term(TimeField(label=_("Until"), help_text=_("End of the time range, such as 24h or 2026-01-31")))
+
+    @classmethod
+    def get_term_fields(cls) -> dict[str, TextField]:
+        """List the time range after the terms of the subclass."""
+        fields = super().get_term_fields()
+        time_range = {name: fields.pop(name) for name in ("since", "until")}
+        return fields | time_range
+
+    def times(self, now: datetime) -> tuple[datetime | None, datetime | None]:
+        """Return `(since, until)` as datetimes, with None for an open end. Ages count back from `now`."""
+        return (
+            parse_time(self.since, now) if self.since else None,
+            parse_time(self.until, now) if self.until else None,
         )
-    if "\x00" in value or not _is_encodable(value):
-        raise BadFilter(_("The %(field)s holds a NUL or half a character.") % {"field": _called(name)})
 
-
-def _called(name: str) -> str:
-    return _("text") if name == "q" else _("filter “%(name)s”") % {"name": name}
-
-
-def _is_encodable(value: str) -> bool:
-    try:
-        value.encode()
-    except UnicodeEncodeError:
-        return False
-    return True
-
-
-def check_one_of(name: str, value: str, known: Mapping[str, object]) -> None:
-    """Raise BadFilter for a value that is given and not known."""
-    if value and value not in known:
-        raise BadFilter(
-            _("“%(value)s” is no %(name)s; known are %(known)s.")
-            % {"value": value, "name": get_label(name), "known": ", ".join(known)}
+    def frozen_at(self, now: datetime) -> Self:
+        """Return a first-page copy with an absolute time range that ends by `now`, so later rows never match."""
+        since, until = self.times(now)
+        return replace(
+            self, after=None, since=since.isoformat() if since else "", until=min(until or now, now).isoformat()
         )
-
-
-def uuid_of(text: str) -> UUID | None:
-    """Return the id that a whole text is, if it is one."""
-    try:
-        return UUID(text) if len(text) in (32, 36) else None
-    except ValueError:
-        return None
-
-
-def owner_words(owner: str) -> str:
-    return _("nobody") if owner == NOBODY else owner

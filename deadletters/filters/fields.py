@@ -1,42 +1,165 @@
-"""Times in filters: absolute, or so long ago."""
+"""Form fields for filter parameters.
+
+Every field cleans to a string, so that a filter can be written back to a URL, a search or a command line.
+"""
 
 import re
+from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime, timedelta
+from typing import Any
+from uuid import UUID
 
-from django.utils.translation import gettext as _
+from django import forms
+from django.core.exceptions import ValidationError
+from django.core.validators import RegexValidator
+from django.utils import timezone
+from django.utils.translation import gettext_lazy as _
 from django.utils.translation import ngettext
 
-from deadletters.core.exceptions import BadFilter
+MAX_TEXT = 200
+"""Default maximum length of a value."""
 
-_AGO = re.compile(r"(\d{1,4})([mhd])")
-_UNITS = {"m": "minutes", "h": "hours", "d": "days"}
+MAX_NAME = 500
+"""Maximum length of a message type, destination or perspective name."""
 
+NOBODY = "-"
+"""The `owner` value that selects unassigned rows."""
 
-def time_words(text: str) -> str:
-    """Say a time of a filter in words; one without a zone is in UTC."""
-    ago = _AGO.fullmatch(text)
-    if ago is None:
-        return text if datetime.fromisoformat(text).tzinfo else f"{text} UTC"
-    n = int(ago[1])
-    said = {
-        "m": ngettext("%(n)s minute ago", "%(n)s minutes ago", n),
-        "h": ngettext("%(n)s hour ago", "%(n)s hours ago", n),
-        "d": ngettext("%(n)s day ago", "%(n)s days ago", n),
-    }
-    return said[ago[2]] % {"n": n}
+_RELATIVE_TIME = re.compile(r"(?P<count>\d{1,4})(?P<unit>[mhd])")
+_TIME_UNITS = {"m": timedelta(minutes=1), "h": timedelta(hours=1), "d": timedelta(days=1)}
 
 
-def moment_of(name: str, text: str, now: datetime) -> datetime | None:
-    """Read the time of a filter; "24h" counts back from `now`, one without a zone is in UTC. Raises BadFilter."""
-    if not text:
-        return None
-    ago = _AGO.fullmatch(text)
-    if ago:
-        return now - timedelta(**{_UNITS[ago[2]]: int(ago[1])})
+def parse_uuid(text: str) -> UUID | None:
+    """Return the UUID that `text` spells, with or without hyphens, or None if it is not a UUID."""
     try:
-        moment = datetime.fromisoformat(text)
-        return (moment if moment.tzinfo else moment.replace(tzinfo=UTC)).astimezone(UTC)
+        return UUID(text) if len(text) in (32, 36) else None
+    except ValueError:
+        return None
+
+
+def parse_time(text: str, now: datetime) -> datetime:
+    """Convert an ISO 8601 date or time, or an age such as "30m", "24h" or "7d", to an aware datetime.
+
+    An age counts back from `now`. A value without a UTC offset is read in the active time zone.
+
+    Raises:
+        ValidationError: The text has neither format, or is out of range.
+    """
+    if age := _RELATIVE_TIME.fullmatch(text):
+        return now - int(age["count"]) * _TIME_UNITS[age["unit"]]
+    try:
+        timestamp = datetime.fromisoformat(text)
+        if timezone.is_naive(timestamp):
+            timestamp = timezone.make_aware(timestamp)
+        return timestamp.astimezone(UTC)
     except (ValueError, OverflowError) as exc:
-        raise BadFilter(
-            _("“%(text)s” is no time for “%(name)s”; write 24h, 7d or 2026-01-31T12:00.") % {"text": text, "name": name}
-        ) from exc
+        raise ValidationError(_("Enter a time such as 24h, 7d or 2026-01-31T12:00."), code="invalid") from exc
+
+
+class TextField(forms.CharField):
+    """Optional free text, and the base class of all filter fields.
+
+    Subclasses normalize input in `to_python()` and check its format in `validate()`.
+    """
+
+    # PostgreSQL cannot store a lone surrogate. CharField already rejects NUL.
+    default_validators = [RegexValidator("[\ud800-\udfff]", _("Enter valid Unicode text."), inverse_match=True)]
+
+    suggestions: Sequence[str] = ()
+    """Values that autocomplete can offer without a database query."""
+
+    def __init__(self, *, max_length: int = MAX_TEXT, **kwargs: Any) -> None:
+        super().__init__(required=False, max_length=max_length, **kwargs)
+
+    def display(self, value: str) -> str:
+        """Return the human-readable form of a valid value."""
+        return value
+
+
+class PatternField(TextField):
+    """Text that must match a regular expression in full."""
+
+    def __init__(self, pattern: str, **kwargs: Any) -> None:
+        super().__init__(**kwargs)
+        self.pattern = re.compile(pattern, re.DOTALL)
+
+    def validate(self, value: str) -> None:
+        if value and not self.pattern.fullmatch(value):
+            raise ValidationError(self.error_messages["invalid"], code="invalid")
+
+
+class ChoiceField(TextField):
+    """One key of a `{value: label}` mapping. Case and spaces are normalized, so "Given up" means `given_up`."""
+
+    def __init__(self, choices: Mapping[str, Any], **kwargs: Any) -> None:
+        super().__init__(widget=forms.Select(choices=[("", _("Any")), *choices.items()]), **kwargs)
+        self.choices = choices
+        self.suggestions = tuple(choices)
+
+    def to_python(self, value: Any) -> str:
+        return (super().to_python(value) or "").lower().replace(" ", "_")
+
+    def validate(self, value: str) -> None:
+        if value and value not in self.choices:
+            raise ValidationError(
+                _("“%(value)s” is not valid. Choose from: %(choices)s."),
+                code="invalid_choice",
+                params={"value": value[:MAX_TEXT], "choices": ", ".join(self.choices)},
+            )
+
+    def display(self, value: str) -> str:
+        return str(self.choices.get(value, value))
+
+
+class IdField(TextField):
+    """A UUID, with or without hyphens."""
+
+    def validate(self, value: str) -> None:
+        if value and parse_uuid(value) is None:
+            raise ValidationError(_("Enter an ID of 32 hexadecimal digits, with or without hyphens."), code="invalid")
+
+
+class OwnerField(TextField):
+    """A username, or `NOBODY`."""
+
+    suggestions = (NOBODY,)
+
+    def display(self, value: str) -> str:
+        return str(_("Unassigned")) if value == NOBODY else value
+
+
+class TimeField(TextField):
+    """A time in a format that `parse_time()` accepts.
+
+    A value without a UTC offset gets the offset of the active time zone. Links, saved views and recovery runs made
+    from the filter therefore mean the same instant to every user and worker.
+    """
+
+    suggestions = ("1h", "24h", "7d", "30d")
+
+    def to_python(self, value: Any) -> str:
+        text = super().to_python(value) or ""
+        try:
+            timestamp = datetime.fromisoformat(text)
+        except ValueError:  # Empty, an age, or a value that validate() rejects.
+            return text
+        return timezone.make_aware(timestamp).isoformat() if timezone.is_naive(timestamp) else text
+
+    def validate(self, value: str) -> None:
+        if value:
+            parse_time(value, timezone.now())
+
+    def display(self, value: str) -> str:
+        if age := _RELATIVE_TIME.fullmatch(value):
+            count = int(age["count"])
+            formats = {
+                "m": ngettext("%(count)s minute ago", "%(count)s minutes ago", count),
+                "h": ngettext("%(count)s hour ago", "%(count)s hours ago", count),
+                "d": ngettext("%(count)s day ago", "%(count)s days ago", count),
+            }
+            return formats[age["unit"]] % {"count": count}
+        try:
+            local = timezone.localtime(parse_time(value, timezone.now()))
+        except OverflowError:  # Year 1 or 9999 can be out of range in the active time zone.
+            return value
+        return local.strftime("%Y-%m-%d %H:%M:%S %Z" if local.second else "%Y-%m-%d %H:%M %Z")

@@ -1,116 +1,88 @@
-"""The filters of the lists of live messages, one for each source, and of the streams that are held."""
+"""Filters for the lists of queued messages and blocked streams."""
 
-from collections.abc import Mapping
 from dataclasses import dataclass
 from uuid import UUID
 
-from django.utils.translation import gettext as _
-from django.utils.translation import gettext_noop
+from django.utils.translation import gettext_lazy as _
 
-from deadletters.core.exceptions import BadFilter
-from deadletters.core.labels import get_label
-from deadletters.filters.base import ListFilter, check_one_of, uuid_of
+from deadletters.filters.base import ListFilter, term
+from deadletters.filters.fields import (
+    MAX_NAME,
+    ChoiceField,
+    IdField,
+    TextField,
+    parse_uuid,
+)
 from deadletters.filters.pagination import NumberedCursor, StreamCursor
 
 LIVE_STATES = {
-    "in_flight": gettext_noop("in flight"),
-    "waiting": gettext_noop("waiting"),
-    "delayed": gettext_noop("delayed"),
-    "stopped": gettext_noop("stopped by a person"),
-    "held": gettext_noop("behind a dead letter"),
-    "paused": gettext_noop("paused"),
+    "in_flight": _("In flight"),
+    "waiting": _("Waiting"),
+    "delayed": _("Delayed"),
+    "stopped": _("Stopped manually"),
+    "held": _("Blocked by a dead letter"),
+    "paused": _("Paused"),
 }
 
 
 @dataclass(frozen=True, kw_only=True)
 class LiveFilter(ListFilter):
-    """Which messages of a source the list shows, those that are due first first; `q` is a message's id."""
+    """Selects live messages: those that are still in a queue. Each source has its own subclass."""
 
     after: NumberedCursor | None = None
-    state: str = ""
-    stream: str = ""
-    q: str = ""
+    state: str = term(ChoiceField(LIVE_STATES, label=_("State")))
+    stream: str = term(IdField(label=_("Stream")))
+    q: str = term(IdField(label=_("Message ID")))
 
-    NOUN = gettext_noop("Messages")
-    ALL = gettext_noop("All messages")
-    SAID = {
-        "state": gettext_noop("that are %(value)s"),
-        "stream": gettext_noop("of stream %(value)s"),
-        "q": gettext_noop("with the id %(value)s"),
-    }
-    SHOWN = {"state": lambda value: _(LIVE_STATES[value])}
-
-    @classmethod
-    def cursor(cls, text: str, _values: Mapping[str, str]) -> NumberedCursor:
-        return NumberedCursor.parse(text)
-
-    def __post_init__(self) -> None:
-        check_one_of("state", self.state, LIVE_STATES)
-        for name, text, identity in (("message", self.q, self.message_id), ("stream", self.stream, self.stream_id)):
-            if text and identity is None:
-                raise BadFilter(
-                    _("A %(thing)s is found by its id, 32 hexadecimal digits with or without hyphens.")
-                    % {"thing": get_label(name)}
-                )
+    title = _("Messages")
+    unfiltered_title = _("All messages")
+    cursor_class = NumberedCursor
 
     @property
     def message_id(self) -> UUID | None:
-        return uuid_of(self.q)
+        return parse_uuid(self.q)
 
     @property
     def stream_id(self) -> UUID | None:
-        return uuid_of(self.stream)
+        return parse_uuid(self.stream)
 
 
 @dataclass(frozen=True, kw_only=True)
 class InboxFilter(LiveFilter):
-    """Messages of the inbox."""
+    """Selects inbox messages."""
 
-    type: str = ""
-
-    SAID = {"type": gettext_noop("of type %(value)s"), **LiveFilter.SAID}
+    type: str = term(TextField(label=_("Type"), max_length=MAX_NAME))
 
 
 @dataclass(frozen=True, kw_only=True)
 class OutboxFilter(LiveFilter):
-    """Messages of the outbox."""
+    """Selects outbox messages."""
 
-    type: str = ""
-    destination: str = ""
-
-    SAID = {"type": gettext_noop("of type %(value)s"), "destination": gettext_noop("to %(value)s"), **LiveFilter.SAID}
+    type: str = term(TextField(label=_("Type"), max_length=MAX_NAME))
+    destination: str = term(TextField(label=_("Destination"), max_length=MAX_NAME))
 
 
 @dataclass(frozen=True, kw_only=True)
 class PerspectiveFilter(LiveFilter):
-    """Events that perspectives have still to apply."""
+    """Selects events that a perspective has not applied yet."""
 
-    perspective: str = ""
+    perspective: str = term(TextField(label=_("Perspective"), max_length=MAX_NAME))
 
-    NOUN = gettext_noop("Events")
-    ALL = gettext_noop("All events")
-    SAID = {"perspective": gettext_noop("for the perspective %(value)s"), **LiveFilter.SAID}
+    title = _("Events")
+    unfiltered_title = _("All events")
 
 
 @dataclass(frozen=True, kw_only=True)
 class StreamFilter(ListFilter):
-    """Which streams the list of held ones shows."""
+    """Selects streams that are blocked by a dead letter."""
 
     after: StreamCursor | None = None
-    stream: str = ""
+    stream: str = term(IdField(label=_("Stream")))
 
-    NOUN = gettext_noop("Held streams")
-    ALL = gettext_noop("All held streams")
-    SAID = {"stream": gettext_noop("with the id %(value)s")}
-
-    @classmethod
-    def cursor(cls, text: str, _values: Mapping[str, str]) -> StreamCursor:
-        return StreamCursor.parse(text)
-
-    def __post_init__(self) -> None:
-        if self.stream and self.stream_id is None:
-            raise BadFilter(_("A stream is found by its id, 32 hexadecimal digits with or without hyphens."))
+    title = _("Blocked streams")
+    unfiltered_title = _("All blocked streams")
+    cursor_class = StreamCursor
 
     @property
     def stream_id(self) -> UUID | None:
-        return uuid_of(self.stream)
+        return parse_uuid(self.stream)

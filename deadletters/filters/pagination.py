@@ -1,40 +1,44 @@
-"""The places after which a page of a list begins."""
+"""Keyset pagination.
+
+A cursor holds the sort key of the last row of a page. `str(cursor)` is the value of the `after` URL parameter, and
+`parse()` reads it back or raises ValidationError.
+"""
 
 import re
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from typing import Generic, Self, TypeVar
 from uuid import UUID
 
+from django.core.exceptions import ValidationError
 from django.utils.translation import gettext as _
 
-from deadletters.core.exceptions import BadFilter
+_TIME_FORMAT = "%Y%m%dT%H%M%S.%f"
 
-_COUNT = re.compile(r"[0-9]{1,18}")
-_POSITION = re.compile(r"-?[0-9]{1,19}")
-_RANK = re.compile(r"[0-9]")
-_TIME = "%Y%m%dT%H%M%S.%f"
+Row_co = TypeVar("Row_co", covariant=True)
 
 
 @dataclass(frozen=True, kw_only=True)
 class Cursor:
-    """The last row of a page that is ordered by time: its time and id."""
+    """Position in a list that is ordered by time, then UUID."""
 
     at: datetime
     id: UUID
 
     def __str__(self) -> str:
-        return f"{_written(self.at)}_{self.id.hex}"
+        return f"{self.at.astimezone(UTC):{_TIME_FORMAT}}_{self.id.hex}"
 
     @classmethod
-    def parse(cls, text: str) -> "Cursor":
-        """Read what `str` wrote; raises BadFilter."""
-        moment, _, identity = text.partition("_")
-        return cls(at=_moment(moment), id=_identity(identity))
+    def parse(cls, text: str) -> Self:
+        with _split_cursor(text) as (timestamp, row_id):
+            return cls(at=_parse_timestamp(timestamp), id=UUID(row_id))
 
 
 @dataclass(frozen=True, kw_only=True)
 class CountCursor:
-    """The last row of a page that is ordered by a count: its count and id."""
+    """Position in a list that is ordered by a count, then UUID."""
 
     count: int
     id: UUID
@@ -43,36 +47,30 @@ class CountCursor:
         return f"{self.count}_{self.id.hex}"
 
     @classmethod
-    def parse(cls, text: str) -> "CountCursor":
-        """Read what `str` wrote; raises BadFilter."""
-        count, _, identity = text.partition("_")
-        if not _COUNT.fullmatch(count):
-            raise _unreadable()
-        return cls(count=int(count), id=_identity(identity))
+    def parse(cls, text: str) -> Self:
+        with _split_cursor(text) as (count, row_id):
+            return cls(count=_parse_integer(count, minimum=0), id=UUID(row_id))
 
 
 @dataclass(frozen=True, kw_only=True)
 class NumberedCursor:
-    """The last row of a page that is ordered by a time, then by a number: both of them."""
+    """Position in a list that is ordered by time, then sequence number."""
 
     at: datetime
     position: int
 
     def __str__(self) -> str:
-        return f"{_written(self.at)}_{self.position}"
+        return f"{self.at.astimezone(UTC):{_TIME_FORMAT}}_{self.position}"
 
     @classmethod
-    def parse(cls, text: str) -> "NumberedCursor":
-        """Read what `str` wrote; raises BadFilter."""
-        moment, _, position = text.partition("_")
-        if not _POSITION.fullmatch(position) or abs(int(position)) >= 2**63:
-            raise _unreadable()
-        return cls(at=_moment(moment), position=int(position))
+    def parse(cls, text: str) -> Self:
+        with _split_cursor(text) as (timestamp, position):
+            return cls(at=_parse_timestamp(timestamp), position=_parse_integer(position))
 
 
 @dataclass(frozen=True, kw_only=True)
 class StreamCursor:
-    """The last row of a page of streams: its queue and id."""
+    """Position in a list of streams, ordered by queue name, then stream ID."""
 
     queue: str
     id: UUID
@@ -81,48 +79,67 @@ class StreamCursor:
         return f"{self.id.hex}_{self.queue}"
 
     @classmethod
-    def parse(cls, text: str) -> "StreamCursor":
-        """Read what `str` wrote; raises BadFilter."""
-        identity, _, queue = text.partition("_")
-        return cls(queue=queue, id=_identity(identity))
+    def parse(cls, text: str) -> Self:
+        with _split_cursor(text) as (stream_id, queue):
+            return cls(queue=queue, id=UUID(stream_id))
 
 
 @dataclass(frozen=True, kw_only=True)
-class PlaceCursor:
-    """The last row of a page of a run's letters: its place, and the rank of its state where these come in order."""
+class ItemCursor:
+    """Position among the items of a recovery run, ordered by the rank of their state, then position in the run."""
 
-    place: int
+    position: int
     rank: int = 0
 
     def __str__(self) -> str:
-        return f"{self.rank}_{self.place}"
+        return f"{self.rank}_{self.position}"
 
     @classmethod
-    def parse(cls, text: str) -> "PlaceCursor":
-        """Read what `str` wrote; raises BadFilter."""
-        rank, _, place = text.partition("_")
-        if not _RANK.fullmatch(rank) or not _POSITION.fullmatch(place) or abs(int(place)) >= 2**63:
-            raise _unreadable()
-        return cls(place=int(place), rank=int(rank))
+    def parse(cls, text: str) -> Self:
+        with _split_cursor(text) as (rank, position):
+            return cls(rank=_parse_integer(rank, minimum=0, maximum=9), position=_parse_integer(position))
 
 
-def _written(moment: datetime) -> str:
-    return f"{moment.astimezone(UTC):{_TIME}}"
+AnyCursor = Cursor | CountCursor | NumberedCursor | StreamCursor | ItemCursor
 
 
-def _moment(text: str) -> datetime:
+@dataclass(frozen=True, kw_only=True)
+class CursorPage(Generic[Row_co]):
+    """One page of a list.
+
+    Attributes:
+        rows: The rows, in display order.
+        next: Cursor for the next page, or None on the last page.
+        total: Number of matching rows on all pages, or None if they were not counted.
+        is_capped: Counting stopped at a limit, so `total` is a lower bound.
+        truncated: The query scanned only part of the table, so it may have missed matching rows.
+        scan_limit: Maximum number of rows that such a scan examines.
+    """
+
+    rows: Sequence[Row_co]
+    next: AnyCursor | None = None
+    total: int | None = None
+    is_capped: bool = False
+    truncated: bool = False
+    scan_limit: int | None = None
+
+
+@contextmanager
+def _split_cursor(text: str) -> Iterator[tuple[str, str]]:
+    """Yield the two parts of a cursor, and convert a ValueError in the block to a ValidationError."""
     try:
-        return datetime.strptime(text, _TIME).replace(tzinfo=UTC)
+        first, second = text.split("_", 1)
+        yield first, second
     except ValueError as exc:
-        raise _unreadable() from exc
+        raise ValidationError(_("The cursor is invalid. Start from the first page."), code="invalid_cursor") from exc
 
 
-def _identity(text: str) -> UUID:
-    try:
-        return UUID(hex=text)
-    except ValueError as exc:
-        raise _unreadable() from exc
+def _parse_timestamp(text: str) -> datetime:
+    return datetime.strptime(text, _TIME_FORMAT).replace(tzinfo=UTC)
 
 
-def _unreadable() -> BadFilter:
-    return BadFilter(_("The page in the address cannot be read; start from the first page."))
+def _parse_integer(text: str, *, minimum: int = 1 - 2**63, maximum: int = 2**63 - 1) -> int:
+    """Parse ASCII digits. The default range fits PostgreSQL's bigint."""
+    if not re.fullmatch(r"-?[0-9]{1,19}", text) or not minimum <= int(text) <= maximum:
+        raise ValueError(text)
+    return int(text)

@@ -1,175 +1,128 @@
-"""A filter as one line of text: `key:value` tokens and plain text, read and written."""
+"""The search syntax for dead letters, such as `status:open type:"shop.Pay" card declined`.
+
+Each term of `LetterFilter` is a key, and words without a key are the search text (`q`). A value with spaces goes in
+double quotes, where a backslash escapes the next character.
+"""
 
 import re
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from contextlib import suppress
 from difflib import get_close_matches
 
+from django.core.exceptions import ValidationError
+from django.utils.datastructures import MultiValueDict
 from django.utils.translation import gettext as _
-from django.utils.translation import gettext_noop
 
-from deadletters.core.exceptions import BadFilter
 from deadletters.filters.letters import LetterFilter
 
 MAX_SEARCH = 8_000
-"""Characters of a search: every filter at once, and the quotation marks."""
+"""Maximum length of a search; enough to use every key at once."""
 
-KEYS: Mapping[str, str] = {
-    "status": gettext_noop("open, recovering, held, recovered or given up"),
-    "type": gettext_noop("the message's type"),
-    "reason": gettext_noop("the failure reason"),
-    "cause": gettext_noop("why its queue gave up"),
-    "source": gettext_noop("the queue that it is of"),
-    "subject": gettext_noop("what it is about, as type:id"),
-    "owner": gettext_noop("who looks after it; - is nobody"),
-    "again": gettext_noop("yes: it died after a recovery"),
-    "disposition": gettext_noop("what a person decided"),
-    "since": gettext_noop("it died since, as 24h or 2026-01-31 in UTC"),
-    "until": gettext_noop("it died before, as 24h or 2026-01-31 in UTC"),
-    "destination": gettext_noop("where the outbox sends it"),
-    "perspective": gettext_noop("the perspective that could not apply it"),
-    "stream": gettext_noop("the id of its stream"),
-    "group": gettext_noop("the id of its group"),
-    "fingerprint": gettext_noop("16 characters that name its fault"),
-    "generation": gettext_noop("the build on which it died"),
-    "payload": gettext_noop("a text in one of the newest payloads"),
-}
-"""What may stand before a colon, and what it says."""
+SEARCH_FIELDS = {name: field for name, field in LetterFilter.get_term_fields().items() if name != "q"}
 
-SYNONYMS = LetterFilter.SYNONYMS
+KEYS = {**{name: name for name in SEARCH_FIELDS}, **LetterFilter.aliases}
+"""Maps each accepted key, including aliases, to its filter parameter."""
 
-_WORD = re.compile(
+_TOKEN = re.compile(
     r"""\s*
-    (?:(?P<key>-?[a-z_]{1,40}):(?!//))?  # an address such as https://… is no filter
-    (?:"(?P<quoted>(?:[^"\\]|\\.)*)(?P<end>"?)|(?P<bare>\S*))""",
+    (?:(?P<key>-?[a-z_]{1,40}):(?!//))?  # The scheme of a URL is not a key.
+    (?:"(?P<quoted>(?:[^"\\]|\\.)*)(?P<closing_quote>"?)|(?P<bare>\S*))""",
     re.DOTALL | re.VERBOSE,
 )
-_ALMOST = re.compile(r"""(?<![\w.:/-])(?P<key>[^\W\d][\w-]{1,39})\s?[:=]\s?(?P<value>"[^"]*"|[^\s":=/]\S*)""")
-"""What looks like a filter in a text: a word before a colon, or an equals sign, and its value."""
-_ESCAPED = re.compile(r"\\(.)", re.DOTALL)
+_MISTYPED_TERM = re.compile(r"""(?<![\w.:/-])(?P<key>[^\W\d][\w-]{1,39})\s?[:=]\s?(?P<value>"[^"]*"|[^\s":=/]\S*)""")
+_ESCAPE = re.compile(r"\\(.)", re.DOTALL)
 _NEEDS_QUOTES = re.compile(r"[\s\"\\]|^//")
 
 
-@dataclass(frozen=True, kw_only=True)
-class Token:
-    """A part of a search: a value under a key, or plain text without one."""
+def parse_search(search: str) -> LetterFilter:
+    """Convert a search to a filter.
 
-    key: str
-    value: str
+    Raises:
+        ValidationError: The search is too long or malformed, or a term is unknown, repeated, empty or invalid.
+    """
+    if len(search) > MAX_SEARCH:
+        message = _("A search can have at most %(limit)s characters.")
+        raise ValidationError(message, code="max_length", params={"limit": f"{MAX_SEARCH:,}"})
 
-
-def read_search(text: str) -> LetterFilter:
-    """Read a search; raises BadFilter for a key that is unknown, given twice or without a value, naming it."""
-    if len(text) > MAX_SEARCH:
-        raise BadFilter(_("A search has at most %(most)s characters.") % {"most": f"{MAX_SEARCH:,}"})
-    values: dict[str, str] = {}
-    plain: list[str] = []
-    for token in tokens_of(text):
-        key = _key(token)
+    params: MultiValueDict[str, str] = MultiValueDict()
+    words = []
+    for key, value in tokenize(search):
         if not key:
-            plain.append(token.value)
-        elif key in values:
-            raise BadFilter(_("The filter “%(key)s” is given more than once; once is enough.") % {"key": key})
+            words.append(value)
+        elif key not in KEYS:
+            raise _unknown_key_error(key)
+        elif not value.strip():
+            message = _("The filter “%(key)s” needs a value, as in %(key)s:value.")
+            raise ValidationError(message, code="required", params={"key": key})
         else:
-            values[key] = token.value
-    return LetterFilter.parse({**values, "q": " ".join(plain)})
+            params.appendlist(key, value)
+    params["q"] = " ".join(words)
+    return LetterFilter.parse(params)
 
 
-def write_search(filters: LetterFilter) -> str:
-    """Write a filter as the search that reads back as it."""
-    return write_values(dict(filters.parts()))
+def format_search(params: Mapping[str, str]) -> str:
+    """Convert filter parameters, such as `LetterFilter.terms`, to a search.
+
+    Invalid values are kept so that the user can correct them. Parameters that are not terms are omitted.
+    """
+    tokens = [format_term(name, value) for name in SEARCH_FIELDS if (value := params.get(name, "").strip())]
+    if text := params.get("q", "").strip():
+        try:
+            needs_quotes = parse_search(text).terms != {"q": text}
+        except ValidationError:
+            needs_quotes = True
+        tokens.append(_quote(text) if needs_quotes else text)
+    return " ".join(tokens)
 
 
-def write_values(values: Mapping[str, str]) -> str:
-    """Write values by filter as a search, those too that no filter understands; others than filters are left out."""
-    written = [f"{name}:{quoted(value)}" for name in KEYS if (value := values.get(name, "").strip())]
-    text = values.get("q", "").strip()
-    return " ".join([*written, _plain(text)] if text else written)
+def format_term(key: str, value: str) -> str:
+    """Return `key:value`, quoting the value if necessary."""
+    return f"{key}:{_quote(value) if _NEEDS_QUOTES.search(value) else value}"
 
 
-def tokens_of(text: str) -> Iterator[Token]:
-    """Yield the parts of a search; raises BadFilter for a quotation mark that is not closed."""
-    at, text = 0, text.rstrip()
-    while at < len(text) and (match := _WORD.match(text, at)):
-        at = match.end()
-        yield _token(match)
+def tokenize(search: str) -> Iterator[tuple[str, str]]:
+    """Yield `(key, value)` pairs, with an empty key for plain text.
+
+    Raises:
+        ValidationError: A quotation mark is not closed.
+    """
+    search = search.rstrip()
+    position = 0
+    while position < len(search) and (match := _TOKEN.match(search, position)):
+        position = match.end()
+        key = match["key"] or ""
+        if match["quoted"] is not None:
+            if not match["closing_quote"]:
+                raise ValidationError(_("A quotation mark is not closed."), code="unclosed_quote")
+            yield key, _ESCAPE.sub(r"\1", match["quoted"])
+        elif key and key not in KEYS and not match["bare"]:
+            yield "", f"{key}:"  # Ordinary text, as in "error: no such order".
+        else:
+            yield key, match["bare"]
 
 
-def _token(match: re.Match[str]) -> Token:
-    key, quoted = match["key"] or "", match["quoted"]
-    if quoted is not None:
-        if not match["end"]:
-            raise BadFilter(_("A quotation mark is not closed."))
-        return Token(key=key, value=_ESCAPED.sub(r"\1", quoted))
-    if key and not match["bare"] and not is_key(key):
-        return Token(key="", value=f"{key}:")  # words such as "error: no such order"
-    return Token(key=key, value=match["bare"])
-
-
-def is_key(name: str) -> bool:
-    """Say whether a filter is called so."""
-    return name in KEYS or name in SYNONYMS
-
-
-def _key(token: Token) -> str:
-    """Return the filter that a token names, "" for plain text; raises BadFilter."""
-    name = SYNONYMS.get(token.key, token.key)
-    if name.startswith("-") and is_key(name[1:]):
-        raise BadFilter(
-            _("“%(name)s:” would mean all but these, which no list shows; say what is looked for instead.")
-            % {"name": name}
-        )
-    if name and name not in KEYS:
-        raise BadFilter(_no_filter(name) + " " + _("A text with a colon goes in quotation marks."))
-    if name and not token.value.strip():
-        raise BadFilter(
-            _("The filter “%(name)s” has no value; write %(name)s:value, or a text in quotation marks.")
-            % {"name": name}
-        )
-    return name
-
-
-def meant(text: str) -> str:
-    """Return the search that was perhaps meant by a plain text in which a filter is almost one; empty where none is."""
-    for found in _ALMOST.finditer(text):
-        if key := _closest(found["key"].lower(), cutoff=0.75):
-            search = f"{text[: found.start()]}{key}:{found['value']}{text[found.end() :]}"
-            return search if _is_understood(search) else ""
+def suggest_correction(text: str) -> str:
+    """Correct a mistyped term in search text, such as `Typ=billing`. Return "" unless that gives a valid search."""
+    for match in _MISTYPED_TERM.finditer(text):
+        if keys := get_close_matches(match["key"].lower(), KEYS, n=1, cutoff=0.75):
+            corrected = f"{text[: match.start()]}{KEYS[keys[0]]}:{match['value']}{text[match.end() :]}"
+            with suppress(ValidationError):
+                parse_search(corrected)
+                return corrected
+            break
     return ""
 
 
-def _is_understood(search: str) -> bool:
-    try:
-        return not read_search(search).is_empty
-    except BadFilter:
-        return False
+def _unknown_key_error(key: str) -> ValidationError:
+    if key.removeprefix("-") in KEYS:
+        message = _("Negated filters such as “%(key)s:” are not supported.")
+        return ValidationError(message, code="negated", params={"key": key})
+    if matches := get_close_matches(key.removeprefix("-"), KEYS, n=1):
+        message = _("Unknown filter “%(key)s”. Did you mean “%(suggestion)s”? Put text with a colon in quotes.")
+        return ValidationError(message, code="unknown", params={"key": key, "suggestion": KEYS[matches[0]]})
+    message = _("Unknown filter “%(key)s”. Put text with a colon in quotes.")
+    return ValidationError(message, code="unknown", params={"key": key})
 
 
-def _closest(name: str, *, cutoff: float) -> str:
-    """Return the known filter that is written most like a name; empty where none is."""
-    close = get_close_matches(name, [*KEYS, *SYNONYMS], n=1, cutoff=cutoff)
-    return SYNONYMS.get(close[0], close[0]) if close else ""
-
-
-def _no_filter(name: str) -> str:
-    """Return how the sentence ends: with a question after the known filter that is written most like the name."""
-    close = _closest(name.lstrip("-"), cutoff=0.6)
-    if close:
-        return _("There is no filter “%(name)s”; did you mean “%(meant)s”?") % {"name": name, "meant": close}
-    return _("There is no filter “%(name)s”.") % {"name": name}
-
-
-def quoted(value: str) -> str:
-    """Return a value as it stands behind its key."""
-    if not _NEEDS_QUOTES.search(value):
-        return value
+def _quote(value: str) -> str:
     return '"' + value.replace("\\", "\\\\").replace('"', '\\"') + '"'
-
-
-def _plain(text: str) -> str:
-    """Write plain text: as it is where it reads back so, else in quotation marks."""
-    try:
-        is_plain = read_search(text) == LetterFilter(q=text)
-    except BadFilter:
-        is_plain = False
-    return text if is_plain else '"' + text.replace("\\", "\\\\").replace('"', '\\"') + '"'

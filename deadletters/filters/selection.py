@@ -1,6 +1,10 @@
-"""What a recovery run is asked to bring back."""
+"""Scopes: the ways to select dead letters for a recovery run or a bulk action.
+
+`as_json()` returns the value stored in `RecoveryRun.scope`, and `parse_scope()` reads it back.
+"""
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 from uuid import UUID
@@ -9,52 +13,55 @@ from django.core.exceptions import ValidationError
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
-from deadletters.filters import LetterFilter
+from deadletters.filters.letters import LetterFilter
 
-MAX_PICKED = 1_000
-"""Letters that a scope may name one by one."""
+MAX_SELECTED = 1_000
 
 
 @dataclass(frozen=True, kw_only=True)
 class Letters:
-    """These letters, each once; raises ValidationError for none and for more than MAX_PICKED."""
+    """Letters selected by ID. Duplicates count once.
+
+    Raises:
+        ValidationError: There are no IDs, or more than `MAX_SELECTED`.
+    """
 
     ids: Sequence[UUID]
 
     def __post_init__(self) -> None:
         if not self.ids:
-            raise ValidationError(_("No letter is picked."), code="invalid_selection")
-        if len(self.ids) > MAX_PICKED:
+            raise ValidationError(_("Select at least one letter."), code="empty_selection")
+        if len(self.ids) > MAX_SELECTED:
             raise ValidationError(
-                _("At most %(most)s letters can be picked one by one; these are %(n)s.")
-                % {"most": f"{MAX_PICKED:,}", "n": f"{len(self.ids):,}"},
-                code="invalid_selection",
+                _("Select at most %(limit)s letters, or use a filter. You selected %(count)s."),
+                code="too_many",
+                params={"limit": f"{MAX_SELECTED:,}", "count": f"{len(self.ids):,}"},
             )
 
     def as_json(self) -> dict[str, Any]:
-        return {"letters": [str(each) for each in dict.fromkeys(self.ids)]}
+        return {"letters": [str(letter_id) for letter_id in dict.fromkeys(self.ids)]}
 
-    def words(self) -> str:
+    def describe(self) -> str:
         count = len(set(self.ids))
-        return ngettext("%(n)s picked letter", "%(n)s picked letters", count) % {"n": f"{count:,}"}
+        return ngettext("%(count)s selected letter", "%(count)s selected letters", count) % {"count": f"{count:,}"}
 
 
 @dataclass(frozen=True, kw_only=True)
 class Matching:
-    """All letters that match a filter and are not recovered, unless it asks for those."""
+    """All letters that match a filter. Recovered letters are excluded unless the filter selects that status."""
 
     filters: LetterFilter
 
     def as_json(self) -> dict[str, Any]:
-        return {"filter": dict(self.filters.parts())}
+        return {"filter": self.filters.terms}
 
-    def words(self) -> str:
-        return self.filters.words()
+    def describe(self) -> str:
+        return self.filters.describe()
 
 
 @dataclass(frozen=True, kw_only=True)
 class Replay:
-    """The letters of a group that may run once on a build which is new."""
+    """The letters of a group that are eligible for one automatic retry on a newly deployed build."""
 
     group_id: UUID
     build: str
@@ -62,35 +69,33 @@ class Replay:
     def as_json(self) -> dict[str, Any]:
         return {"replay": {"group": str(self.group_id), "build": self.build}}
 
-    def words(self) -> str:
+    def describe(self) -> str:
         return _("Replay of group %(group_id)s on build %(build)s") % {"group_id": self.group_id, "build": self.build}
 
 
 Scope = Letters | Matching | Replay
 
 
-def scope_of(values: Mapping[str, Any]) -> Scope:
-    """Read what `as_json` wrote; raises ValidationError, and BadFilter for a filter that is not understood any more."""
-    match values:
-        case {"letters": [*ids]}:
-            return Letters(ids=[_id(each) for each in ids])
-        case {"filter": {**parameters}}:
-            return Matching(filters=LetterFilter.parse({str(name): str(value) for name, value in parameters.items()}))
-        case {"replay": {"group": group, "build": build}}:
-            return Replay(group_id=_id(group), build=str(build))
-    raise ValidationError(_("This is no scope of a run."), code="invalid_selection")
+def parse_scope(data: Mapping[str, Any]) -> Scope:
+    """Rebuild a scope from the result of its `as_json()`.
+
+    Raises:
+        ValidationError: The data is malformed, or contains a filter that is no longer valid.
+    """
+    with suppress(ValueError):  # A malformed UUID.
+        match data:
+            case {"letters": [*ids]}:
+                return Letters(ids=[UUID(str(letter_id)) for letter_id in ids])
+            case {"filter": {**params}}:
+                return Matching(filters=LetterFilter.parse({str(name): str(value) for name, value in params.items()}))
+            case {"replay": {"group": group_id, "build": build}}:
+                return Replay(group_id=UUID(str(group_id)), build=str(build))
+    raise ValidationError(_("The stored selection is invalid."), code="invalid_scope")
 
 
-def fingerprint_in(values: Mapping[str, Any]) -> str:
-    """Return the fingerprint that a scope's filter names; empty for any other scope."""
-    match values:
+def fingerprint_in(data: Mapping[str, Any]) -> str:
+    """Return the fingerprint that a stored scope filters by, or "" if it has none."""
+    match data:
         case {"filter": {"fingerprint": str(fingerprint)}}:
             return fingerprint
     return ""
-
-
-def _id(value: object) -> UUID:
-    try:
-        return UUID(str(value))
-    except ValueError:
-        raise ValidationError(_("This is no scope of a run: an id is none."), code="invalid_selection") from None

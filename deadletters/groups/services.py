@@ -10,7 +10,7 @@ from django.db.models.functions import Now
 from django.utils.translation import gettext as _
 
 from deadletters.audit import log
-from deadletters.audit.actors import actor
+from deadletters.audit.log import authorize
 from deadletters.core import permissions
 from deadletters.core.exceptions import StaleChange, field_error
 from deadletters.letters.services import changes as values
@@ -44,7 +44,7 @@ def change_group(
     held. A hold and a quiet time are passed on to the group's letters: some at once, all of many within ticks.
     Raises PermissionDenied, FailureGroup.DoesNotExist, ValidationError, StaleChange.
     """
-    by = actor(user, permissions.TRIAGE)
+    by = authorize(user, permissions.TRIAGE)
     group = FailureGroup.objects.select_for_update(no_key=True).filter(pk=group_id).first()
     if group is None:
         raise FailureGroup.DoesNotExist(str(group_id))

@@ -9,7 +9,7 @@ from django.db.models.functions import Now
 from django.utils.translation import gettext as _
 
 from deadletters.audit import log
-from deadletters.audit.actors import actor
+from deadletters.audit.log import authorize
 from deadletters.core import permissions
 from deadletters.core.exceptions import AlreadyPaused, field_error
 from deadletters.letters.services import changes as values
@@ -40,7 +40,7 @@ def pause(
 
     Raises PermissionDenied, ValidationError, and AlreadyPaused with the pause that is in force. One that is over is replaced.
     """
-    by = actor(user, permissions.TRIAGE)
+    by = authorize(user, permissions.TRIAGE)
     kept = {"source": source, "kind": kind, "value": value.strip()}
     check_pause(**kept, until=until)
     SourcePause.objects.filter(**kept, until__lte=Now()).delete()
@@ -57,7 +57,7 @@ def pause(
 @transaction.atomic
 def change_pause(*, pause_id: int, user: Any, reason: str, until: datetime | None) -> SourcePause:
     """Change why and until when something is paused. Raises PermissionDenied, ValidationError, SourcePause.DoesNotExist."""
-    by = actor(user, permissions.TRIAGE)
+    by = authorize(user, permissions.TRIAGE)
     found = SourcePause.objects.select_for_update().filter(pk=pause_id).first()
     if found is None:
         raise SourcePause.DoesNotExist(str(pause_id))
@@ -74,7 +74,7 @@ def change_pause(*, pause_id: int, user: Any, reason: str, until: datetime | Non
 @transaction.atomic
 def resume(*, pause_id: int, user: Any, reason: str = "") -> SourcePause:
     """End a pause: what waited is claimed from now on. Returns what it was; raises PermissionDenied, SourcePause.DoesNotExist."""
-    by = actor(user, permissions.TRIAGE)
+    by = authorize(user, permissions.TRIAGE)
     ended = SourcePause.objects.select_for_update().filter(pk=pause_id).first()
     if ended is None:
         raise SourcePause.DoesNotExist(str(pause_id))
@@ -91,7 +91,7 @@ def try_destination(*, name: str, user: Any, reason: str = "") -> bool:
 
     Raises PermissionDenied, Destination.DoesNotExist.
     """
-    by = actor(user, permissions.TRIAGE)
+    by = authorize(user, permissions.TRIAGE)
     found = Destination.objects.select_for_update().filter(name=name).first()
     if found is None:
         raise Destination.DoesNotExist(name)

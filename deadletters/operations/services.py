@@ -9,8 +9,7 @@ from django.db import transaction
 from django.utils.translation import gettext as _
 
 from deadletters.audit import log
-from deadletters.audit.actors import actor
-from deadletters.audit.log import Actor
+from deadletters.audit.log import Actor, authorize
 from deadletters.core import permissions
 from deadletters.core.exceptions import reason_required
 from deadletters.letters.store import Store, move_by_hand
@@ -37,7 +36,7 @@ class Moved:
 @transaction.atomic
 def run_now(*, source: str, message_id: UUID, user: Any, reason: str = "") -> RunNowResult:
     """Make a waiting message due now, a stopped one too. Raises PermissionDenied, ObjectDoesNotExist."""
-    by = actor(user, permissions.RECOVER)
+    by = authorize(user, permissions.RECOVER)
     before = _found(source, message_id)
     started = controls.run_now(source, message_id)
     if started is None:
@@ -54,7 +53,7 @@ def stop(*, source: str, message_id: UUID, user: Any, reason: str = "") -> StopR
 
     What runs of it ends without effect on the database and without being counted.
     """
-    by = actor(user, permissions.TRIAGE)
+    by = authorize(user, permissions.TRIAGE)
     before = _found(source, message_id)
     stopped = controls.stop(source, message_id)
     if stopped is None:
@@ -71,7 +70,7 @@ def dead_letter(*, source: str, message_id: UUID, user: Any, reason: str) -> Mov
 
     Raises PermissionDenied, ValidationError without a reason, ObjectDoesNotExist when it is not in the queue (any more).
     """
-    by = actor(user, permissions.TRIAGE)
+    by = authorize(user, permissions.TRIAGE)
     said = _reason(reason)
     if not said:
         raise reason_required(_("for those who find the letter"))
@@ -94,7 +93,7 @@ def let_stream_go(*, queue: str, stream_id: UUID, held_by: UUID, user: Any, reas
 
     Raises PermissionDenied.
     """
-    by = actor(user, permissions.TRIAGE)
+    by = authorize(user, permissions.TRIAGE)
     held = Stream.objects.filter(queue=queue, stream_id=stream_id, held_by=held_by)
     if not held.select_for_update().values_list("held_by", flat=True).exists():
         return False

@@ -14,8 +14,7 @@ from django.utils.translation import gettext as _
 from uuid_utils.compat import uuid7
 
 from deadletters.audit import log
-from deadletters.audit.actors import actor
-from deadletters.audit.log import Actor
+from deadletters.audit.log import Actor, authorize
 from deadletters.core import permissions, wakeups
 from deadletters.core.exceptions import StaleChange, field_error
 from deadletters.core.labels import get_label
@@ -44,9 +43,9 @@ OPEN = (RunState.FREEZING, RunState.READY, RunState.RUNNING, RunState.PAUSED)
 def prepare(*, user: Any, scope: Scope, reason: str = "", group_id: UUID | None = None) -> UUID:
     """Begin a run that collects its letters and then waits for its start; return its id. A small one is ready at once.
 
-    Raises PermissionDenied, BadFilter.
+    Raises PermissionDenied, ValidationError.
     """
-    by = actor(user, permissions.RECOVER)
+    by = authorize(user, permissions.RECOVER)
     run = _make(kind=RunKind.PERSON, scope=scope, plan=Plan(), by=by, reason=reason, group_id=group_id or _group(scope))
     log.record(
         actor=by, action="run_prepare", run_id=run.run_id, group_id=run.group_id, after=scope.as_json(), reason=reason
@@ -100,7 +99,7 @@ def start_automatic(
 
 def _make(*, kind: RunKind, scope: Scope, plan: Plan, by: Actor, reason: str, **columns: Any) -> RecoveryRun:
     with translation.override(None):
-        scope_words = scope.words()
+        scope_words = scope.describe()
     return RecoveryRun.objects.create(
         run_id=uuid7(),
         kind=kind,
@@ -190,7 +189,7 @@ def stop(*, user: Any, run_id: UUID, reason: str = "") -> None:
 
 
 def _locked(user: Any, run_id: UUID) -> tuple[Actor, RecoveryRun]:
-    by = actor(user, permissions.RECOVER)
+    by = authorize(user, permissions.RECOVER)
     run = RecoveryRun.objects.select_for_update().filter(pk=run_id).first()
     if run is None:
         raise RecoveryRun.DoesNotExist(str(run_id))

@@ -10,8 +10,8 @@ from django.db.models.functions import Now
 from django.utils import timezone, translation
 
 from deadletters.core import timeouts
-from deadletters.core.exceptions import BadFilter, error_message
-from deadletters.filters.selection import MAX_PICKED, Letters, Matching, Replay, Scope, scope_of
+from deadletters.core.exceptions import error_message
+from deadletters.filters.selection import MAX_SELECTED, Letters, Matching, Replay, Scope, parse_scope
 from deadletters.letters.queries import listing
 from deadletters.models import DeadLetter, RecoveryRun, RunState
 from deadletters.recovery import store as writing
@@ -71,10 +71,10 @@ def freeze(run: RecoveryRun) -> bool:
     """
     try:
         with transaction.atomic(), timeouts.statement_timeout(FREEZE_SECONDS):
-            scope = scope_of(run.scope)
+            scope = parse_scope(run.scope)
             count = _insert(run.run_id, _chosen(scope))
             count += _insert_missing(run.run_id, scope.ids) if isinstance(scope, Letters) else 0
-    except (ValidationError, BadFilter, ValueError) as exc:
+    except (ValidationError, ValueError) as exc:
         writing.end(run.run_id, RunState.STOPPED, f"its scope is not understood: {error_message(exc)}")
     except DatabaseError as exc:
         if not timeouts.is_timeout(exc):
@@ -110,7 +110,7 @@ def _insert(run_id: UUID, parts: Sequence[QuerySet[DeadLetter]]) -> int:
 def _insert_missing(run_id: UUID, ids: Sequence[UUID]) -> int:
     """Account for picked letters that are not there any more, or whose place another took: they end as skipped."""
     with connection.cursor() as cursor:
-        cursor.execute(_MISSING, [MAX_PICKED, list(ids), run_id])
+        cursor.execute(_MISSING, [MAX_SELECTED, list(ids), run_id])
         count: int = cursor.rowcount
         return count
 

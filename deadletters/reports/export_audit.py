@@ -5,17 +5,17 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any
 
+from django.core.exceptions import ValidationError
 from django.utils import translation
 from django.utils.translation import gettext as _
 
 from deadletters.audit import log
 from deadletters.audit import queries as reads
-from deadletters.audit.actors import actor
 from deadletters.audit.descriptions import describe
-from deadletters.audit.queries import Row
+from deadletters.audit.log import authorize
+from deadletters.audit.queries import AuditEntry
 from deadletters.core import permissions
-from deadletters.core.exceptions import BadFilter
-from deadletters.filters import ActionFilter
+from deadletters.filters import AuditFilter
 from deadletters.models import OperatorAction
 from deadletters.parsing.masked_json import dump_json, mask_json
 from deadletters.reports.export_letters import ExportFormat, ListExport, csv_cell, csv_rows, ending
@@ -25,26 +25,26 @@ MAX_ACTIONS = 100_000
 """Actions of one export."""
 
 
-def export_actions(*, filters: ActionFilter, form: ExportFormat, user: Any, now: datetime) -> ListExport:
+def export_actions(*, filters: AuditFilter, form: ExportFormat, user: Any, now: datetime) -> ListExport:
     """Export the actions that the filter names up to `now`, the newest first, at most MAX_ACTIONS.
 
-    Raises PermissionDenied, BadFilter.
+    Raises PermissionDenied, ValidationError.
     """
-    by = actor(user, permissions.VIEW)
+    by = authorize(user, permissions.VIEW)
     if filters.after is not None:
-        raise BadFilter(_("An export begins with the newest action; leave “after” out."))
+        raise ValidationError(_("An export begins with the newest action; leave “after” out."))
     until = filters.times(now)[1]
     frozen = filters if until is not None and until <= now else replace(filters, until=now.isoformat())
-    matching = reads.count(frozen, MAX_ACTIONS, now=now)
+    matching = reads.count_entries(frozen, MAX_ACTIONS, now=now)
     with translation.override(None):
-        words = mask_text(filters.words())
+        words = mask_text(filters.describe())
     log.record(actor=by, action="export", after={"form": str(form), "filter": words, "actions": matching})
-    cut_to = reads.SEARCHED if reads.is_cut_short(frozen, now) else None
+    cut_to = reads.SCAN_LIMIT if reads.is_truncated(frozen, now) else None
     export = ListExport(words=words, began_at=now, matching=matching, cut_to=cut_to, lines=iter(()))
-    return replace(export, lines=_WRITERS[form](export, reads.chunks(frozen, MAX_ACTIONS, now=now)))
+    return replace(export, lines=_WRITERS[form](export, reads.iter_chunks(frozen, MAX_ACTIONS, now=now)))
 
 
-def _json_lines(export: ListExport, chunks: Iterator[Sequence[Row]]) -> Iterator[str]:
+def _json_lines(export: ListExport, chunks: Iterator[Sequence[AuditEntry]]) -> Iterator[str]:
     head = {"filter": export.words, "began_at": export.began_at.isoformat(), "actions": export.matching}
     yield dump_json({"export": head}) + "\n"
     count = 0
@@ -54,7 +54,7 @@ def _json_lines(export: ListExport, chunks: Iterator[Sequence[Row]]) -> Iterator
     yield dump_json({"end": {"actions": count, "said": _ending(export, count)}}) + "\n"
 
 
-def _csv(export: ListExport, chunks: Iterator[Sequence[Row]]) -> Iterator[str]:
+def _csv(export: ListExport, chunks: Iterator[Sequence[AuditEntry]]) -> Iterator[str]:
     count = 0
     for chunk in chunks:
         rows = [_columns(row) for row in chunk]
@@ -65,7 +65,7 @@ def _csv(export: ListExport, chunks: Iterator[Sequence[Row]]) -> Iterator[str]:
     yield csv_rows([[csv_cell(f"# {_ending(export, count)}")]])
 
 
-_WRITERS: Mapping[ExportFormat, Callable[[ListExport, Iterator[Sequence[Row]]], Iterator[str]]] = {
+_WRITERS: Mapping[ExportFormat, Callable[[ListExport, Iterator[Sequence[AuditEntry]]], Iterator[str]]] = {
     ExportFormat.JSON_LINES: _json_lines,
     ExportFormat.CSV: _csv,
 }
@@ -75,7 +75,7 @@ def _ending(export: ListExport, count: int) -> str:
     return ending(export, count, noun="actions", most=MAX_ACTIONS)
 
 
-def _columns(row: Row) -> dict[str, Any]:
+def _columns(row: AuditEntry) -> dict[str, Any]:
     action = row.action
     return {
         "id": action.pk,
@@ -99,7 +99,7 @@ def _id(value: object) -> str | None:
 
 
 def _values(text: str | None) -> Any:
-    return None if text is None else mask_json(text, max_characters=reads.MAX_VALUES)
+    return None if text is None else mask_json(text, max_characters=reads.MAX_JSON_LENGTH)
 
 
 @translation.override(None)

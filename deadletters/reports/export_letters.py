@@ -13,14 +13,14 @@ from enum import StrEnum
 from typing import Any
 from uuid import UUID
 
+from django.core.exceptions import ValidationError
 from django.db import transaction
 from django.utils import translation
 from django.utils.translation import gettext as _
 
 from deadletters.audit import log
-from deadletters.audit.actors import actor
+from deadletters.audit.log import authorize
 from deadletters.core import permissions
-from deadletters.core.exceptions import BadFilter
 from deadletters.filters import DISPOSITIONS, SOURCES, STATUSES, LetterFilter, reason_name
 from deadletters.letters.queries import listing
 from deadletters.letters.services.reveal import why
@@ -74,17 +74,17 @@ def export_letters(*, filters: LetterFilter, form: ExportFormat, user: Any, now:
     """Export the letters that the filter names and that died before `now`, the newest first, at most MAX_LETTERS.
 
     A letter that dies again while the export runs is newer than it, and may be missing. Raises PermissionDenied,
-    BadFilter.
+    ValidationError.
     """
-    by = actor(user, permissions.VIEW)
+    by = authorize(user, permissions.VIEW)
     if filters.after is not None:
-        raise BadFilter(_("An export begins with the newest letter; leave “after” out."))
+        raise ValidationError(_("An export begins with the newest letter; leave “after” out."))
     until = filters.times(now)[1]
     frozen = filters if until is not None and until <= now else replace(filters, until=now.isoformat())
     matching = listing.count(frozen, MAX_LETTERS, now=now)
     cut_to = listing.searched(frozen) if listing.is_cut_short(frozen, now) else None
     with translation.override(None):
-        words = mask_text(filters.words())
+        words = mask_text(filters.describe())
     log.record(actor=by, action="export", after={"form": str(form), "filter": words, "letters": matching})
     limit = MAX_LISTED_PAYLOAD if form is ExportFormat.JSON_LINES else None
     chunks = reads.chunks(frozen, MAX_LETTERS, now=now, subjects=MAX_SUBJECTS, payload_limit=limit)
@@ -97,7 +97,7 @@ def list_letters(*, filters: LetterFilter, user: Any, limit: int, now: datetime)
 
     Raises PermissionDenied.
     """
-    actor(user, permissions.VIEW)
+    authorize(user, permissions.VIEW)
     chunks = reads.chunks(filters, limit, now=now, subjects=MAX_SUBJECTS, payload_limit=None)
     return (_columns(one) for chunk in chunks for one in chunk)
 
@@ -107,13 +107,13 @@ def show_letter(*, dead_letter_id: UUID, user: Any) -> Mapping[str, Any]:
 
     Raises PermissionDenied, DeadLetter.DoesNotExist.
     """
-    actor(user, permissions.VIEW)
+    authorize(user, permissions.VIEW)
     return _whole(listing.get(dead_letter_id))
 
 
 def export_letter(*, dead_letter_id: UUID, user: Any) -> str:
     """Return one letter with all that belongs to it as JSON, masked. Raises PermissionDenied, DeadLetter.DoesNotExist."""
-    by = actor(user, permissions.VIEW)
+    by = authorize(user, permissions.VIEW)
     letter = listing.get(dead_letter_id)
     log.record(actor=by, action="export", dead_letter_id=letter.dead_letter_id, after={"form": "json"})
     return dump_json(_whole(letter)) + "\n"
@@ -122,7 +122,7 @@ def export_letter(*, dead_letter_id: UUID, user: Any) -> str:
 @transaction.atomic
 def export_payload(*, dead_letter_id: UUID, user: Any, reason: str) -> StoredPayload:
     """Return a payload's bytes, unmasked. Raises PermissionDenied, DeadLetter.DoesNotExist, ValidationError without a reason."""
-    by = actor(user, permissions.REVEAL)
+    by = authorize(user, permissions.REVEAL)
     said = why(reason)
     stored = reads.payload_of(dead_letter_id)
     size = {"bytes": stored.size}

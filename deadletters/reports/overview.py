@@ -272,12 +272,12 @@ def get_changes_since(since: datetime | None) -> ChangesSinceVisit | None:
     return ChangesSinceVisit(since=since, letters=letters, groups=seen, new=new, regressed=regressed)
 
 
-def get_actions_by_others(since: datetime | None, user: Any) -> Sequence[queries.Row]:
+def get_actions_by_others(since: datetime | None, user: Any) -> Sequence[queries.AuditEntry]:
     """Return the last things that others did since a visit, the newest first."""
     if since is None:
         return []
     done = OperatorAction.objects.filter(at__gte=since).exclude(actor_id=str(user.pk))
-    return queries.newest(done, LAST_ACTIONS)
+    return queries.get_latest(done, LAST_ACTIONS)
 
 
 def get_top_subjects() -> Sequence[subjects.SubjectRow]:

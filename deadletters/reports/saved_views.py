@@ -15,9 +15,9 @@ from django.utils import translation
 from django.utils.translation import gettext as _
 
 from deadletters.audit import log
-from deadletters.audit.actors import actor
+from deadletters.audit.log import authorize
 from deadletters.core import permissions
-from deadletters.core.exceptions import BadFilter
+from deadletters.core.exceptions import error_message
 from deadletters.filters import LetterFilter
 from deadletters.models import SavedView
 from queues.core.redaction import mask_text
@@ -66,8 +66,8 @@ def get_view(view_id: int, user: Any) -> SavedViewRow:
 
 @transaction.atomic
 def create_view(*, user: Any, name: str, query: str, is_shared: bool) -> SavedViewRow:
-    """Keep a filter under a name. Raises PermissionDenied, ValidationError, BadFilter."""
-    by = actor(user, permissions.TRIAGE if is_shared else permissions.VIEW)
+    """Keep a filter under a name. Raises PermissionDenied, ValidationError."""
+    by = authorize(user, permissions.TRIAGE if is_shared else permissions.VIEW)
     kept = _name(name)
     filters = _filters(query)
     own = SavedView.objects.filter(owner_id=str(user.pk), page=PAGE)
@@ -92,7 +92,7 @@ def create_view(*, user: Any, name: str, query: str, is_shared: bool) -> SavedVi
 def update_view(*, view_id: int, user: Any, name: str, is_shared: bool, query: str | None = None) -> SavedViewRow:
     """Rename one's own view, share it or not, or give it another query; the query stays where none is given.
 
-    Raises PermissionDenied, SavedView.DoesNotExist, ValidationError, BadFilter.
+    Raises PermissionDenied, SavedView.DoesNotExist, ValidationError.
     """
     row = _own(view_id, user)
     if is_shared and not row.is_shared:
@@ -103,7 +103,7 @@ def update_view(*, view_id: int, user: Any, name: str, is_shared: bool, query: s
         row.query = _bounded(_filters(query).query(size=""))
     _write(row, row.name)
     if _kept(row) != before:
-        log.record(actor=actor(user, permissions.VIEW), action="change_view", before=before, after=_kept(row))
+        log.record(actor=authorize(user, permissions.VIEW), action="change_view", before=before, after=_kept(row))
     return _view(row, user)
 
 
@@ -111,7 +111,7 @@ def update_view(*, view_id: int, user: Any, name: str, is_shared: bool, query: s
 def delete_view(*, view_id: int, user: Any) -> None:
     """Remove one's own view. Raises PermissionDenied, SavedView.DoesNotExist."""
     row = _own(view_id, user)
-    log.record(actor=actor(user, permissions.VIEW), action="remove_view", before=_kept(row))
+    log.record(actor=authorize(user, permissions.VIEW), action="remove_view", before=_kept(row))
     row.delete()
 
 
@@ -119,13 +119,17 @@ def delete_view(*, view_id: int, user: Any) -> None:
 def _kept(row: SavedView) -> dict[str, Any]:
     """Return what the audit says of a view; its filter in words."""
     filters = _view_of(row.query)
-    return {"view": row.name, "filter": mask_text(filters.words() if filters else row.query), "shared": row.is_shared}
+    return {
+        "view": row.name,
+        "filter": mask_text(filters.describe() if filters else row.query),
+        "shared": row.is_shared,
+    }
 
 
 def _view_of(query: str) -> LetterFilter | None:
     try:
         return _filters(query)
-    except BadFilter:
+    except ValidationError:
         return None
 
 
@@ -151,8 +155,8 @@ def _view(row: SavedView, user: Any) -> SavedViewRow:
     error, filters = "", None
     try:
         filters = _filters(row.query)
-    except BadFilter as exc:
-        error = str(exc)
+    except ValidationError as exc:
+        error = error_message(exc)
     return SavedViewRow(
         id=row.pk,
         name=row.name,
@@ -168,7 +172,7 @@ def _view(row: SavedView, user: Any) -> SavedViewRow:
 def _filters(query: str) -> LetterFilter:
     given = parse_qsl(query)
     if len(dict(given)) != len(given):
-        raise BadFilter(_("A filter is given twice; once is enough."))
+        raise ValidationError(_("A filter is given twice; once is enough."))
     return LetterFilter.parse({name: value for name, value in given if name not in ("after", "size")})
 
 
@@ -186,7 +190,7 @@ def _name(name: str) -> str:
 
 def _bounded(query: str) -> str:
     if len(query) > MAX_QUERY:
-        raise BadFilter(_("This filter is too long to be kept."))
+        raise ValidationError(_("This filter is too long to be kept."))
     return query
 
 

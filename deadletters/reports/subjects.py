@@ -12,7 +12,7 @@ from django.db import connection
 from django.db.models import Q, QuerySet
 from django.db.models.functions import Left
 
-from deadletters.filters import CountCursor, SubjectFilter
+from deadletters.filters import CountCursor, CursorPage, SubjectFilter
 from deadletters.groups.queries import counts
 from deadletters.models import RecoveryStatus, SubjectCount
 
@@ -87,15 +87,6 @@ class TopOfType:
     rows: Sequence[SubjectRow]
 
 
-@dataclass(frozen=True, kw_only=True)
-class Page:
-    """A page of the list. `cut_short`: only LOOKED_AT subjects were looked through."""
-
-    rows: Sequence[SubjectRow]
-    next: CountCursor | None
-    cut_short: bool
-
-
 def get_top_subjects_by_type() -> Sequence[TopOfType]:
     """Return up to MAX_TYPES types in use with their TOP subjects, the type with most open letters about one first."""
     with connection.cursor() as cursor:
@@ -108,7 +99,7 @@ def get_top_subjects_by_type() -> Sequence[TopOfType]:
     return sorted(types, key=lambda of_type: (-max(row.open for row in of_type.rows), of_type.type))
 
 
-def get_page(filters: SubjectFilter) -> Page:
+def get_page(filters: SubjectFilter) -> CursorPage[SubjectRow]:
     """Return the subjects of a type or with ids that begin with a text, most open letters first.
 
     A whole id comes first, and is found however few letters are about it.
@@ -118,10 +109,10 @@ def get_page(filters: SubjectFilter) -> Page:
     last = shown[-1] if len(found) > filters.size else None
     exact = [] if filters.after else _exact(filters)
     rows = _rows([*exact, *((key, kind, identity) for key, kind, identity, _ in shown)])
-    return Page(
+    return CursorPage(
         rows=[row for row in rows if row.total],
         next=CountCursor(count=last[3], id=last[0]) if last else None,
-        cut_short=bool(filters.q) and _of_type(filters.type)[LOOKED_AT : LOOKED_AT + 1].exists(),
+        truncated=bool(filters.q) and _of_type(filters.type)[LOOKED_AT : LOOKED_AT + 1].exists(),
     )
 
 

@@ -12,9 +12,9 @@ from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
 
 from deadletters.audit.descriptions import Change, changes_of
-from deadletters.audit.queries import MAX_VALUES, Row
+from deadletters.audit.queries import MAX_JSON_LENGTH, AuditEntry
 from deadletters.core.labels import get_label
-from deadletters.filters import ActionFilter
+from deadletters.filters import AuditFilter
 from deadletters.parsing.masked_json import mask_json_prefix
 from deadletters.templatetags.actions import said
 from deadletters.templatetags.deadletters import address, ago, clock, group_title, icon, masked, name, short
@@ -50,7 +50,7 @@ class ActionWords:
 
 
 @register.simple_tag
-def action_words(filters: ActionFilter, trouble: object) -> ActionWords:
+def action_words(filters: AuditFilter, trouble: object) -> ActionWords:
     """Return what the rows of the audit have in common; `trouble`: why it is not known what they were done to."""
     here = reverse("deadletters:audit")
     labels = {
@@ -78,7 +78,7 @@ _REASON = '<p class="reason-line">{}{}</p>'
 
 
 @register.simple_tag
-def action_row(row: Row, words: ActionWords, now: datetime) -> SafeString:
+def action_row(row: AuditEntry, words: ActionWords, now: datetime) -> SafeString:
     """Draw the row of an action."""
     action = row.action
     return fill(
@@ -105,11 +105,11 @@ _PAIR = "<dt>{}</dt><dd>{}{}{}</dd>"
 _BEGINNING = '<pre class="raw">{}</pre>'
 
 
-def _values(row: Row, labels: Mapping[str, str]) -> SafeString:
+def _values(row: AuditEntry, labels: Mapping[str, str]) -> SafeString:
     """Draw what an action changed, value by value; how it begins where that is too long."""
     texts = [text for text in (row.before, row.after) if text]
-    if any(len(text) > MAX_VALUES for text in texts):
-        heads = fill_each(_BEGINNING, ((mask_json_prefix(text, MAX_VALUES),) for text in texts))
+    if any(len(text) > MAX_JSON_LENGTH for text in texts):
+        heads = fill_each(_BEGINNING, ((mask_json_prefix(text, MAX_JSON_LENGTH),) for text in texts))
         return fill(_VALUES, labels["values"], fill('<p class="quiet">{}</p>{}', labels["too_long"], heads))
     changes = changes_of(row.action)
     return fill(_VALUES, labels["values"], fill(_PAIRS, fill_each(_PAIR, map(_pair, changes)))) if changes else _EMPTY
@@ -127,12 +127,12 @@ _ID = "<code>{}</code>"
 
 
 @register.simple_tag
-def action_targets(row: Row, trouble: object) -> SafeString:
+def action_targets(row: AuditEntry, trouble: object) -> SafeString:
     """Draw what an action was done to; `trouble`: why that is not known."""
     return _targets(row, is_known=not trouble)
 
 
-def _targets(row: Row, *, is_known: bool) -> SafeString:
+def _targets(row: AuditEntry, *, is_known: bool) -> SafeString:
     """Draw what an action was done to, each by its name where it is known, else by its id."""
     action, drawn = row.action, []
     if action.dead_letter_id:
@@ -148,7 +148,7 @@ def _targets(row: Row, *, is_known: bool) -> SafeString:
     return fill_each(_TARGET, drawn)
 
 
-def _letter(row: Row, dead_letter_id: UUID, *, is_known: bool) -> SafeString:
+def _letter(row: AuditEntry, dead_letter_id: UUID, *, is_known: bool) -> SafeString:
     shown = fill(_ID, dead_letter_id)
     if row.letter is None and is_known:
         return fill('{} <span class="none">{}</span>', shown, _("gone"))
@@ -156,7 +156,7 @@ def _letter(row: Row, dead_letter_id: UUID, *, is_known: bool) -> SafeString:
     return fill(_LINK, address("letter", dead_letter_id), title)
 
 
-def _message(row: Row, message_id: UUID) -> SafeString:
+def _message(row: AuditEntry, message_id: UUID) -> SafeString:
     shown = fill(_ID, message_id)
     if not row.queue:
         return shown

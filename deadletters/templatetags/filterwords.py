@@ -24,19 +24,19 @@ ID_SHOWN = 8
 @register.simple_tag
 def phrases(filters: ListFilter, named: Mapping[str, FilterObject] | None = None) -> Sequence[tuple[str, str]]:
     """Return the filters in force as (name, words)."""
-    return list(filters.phrases(_names(filters, named)))
+    return [(chip.name, str(chip)) for chip in filters.chips(_names(filters, named))]
 
 
 @register.simple_tag
 def filter_words(filters: ListFilter, named: Mapping[str, FilterObject] | None = None) -> str:
     """Say a whole filter."""
-    return filters.words(_names(filters, named))
+    return filters.describe(_names(filters, named))
 
 
 @register.filter
 def meant(text: str) -> str:
     """Return the search that was perhaps meant by a text in which a filter is almost one; empty where none is."""
-    return search.meant(text)
+    return search.suggest_correction(text)
 
 
 def _names(filters: ListFilter, named: Mapping[str, FilterObject] | None) -> Mapping[str, str]:

@@ -137,7 +137,7 @@ def _opens(group_id: UUID) -> LetterFilter:
 @register.filter
 def grouping_name(by: str) -> str:
     """Return for people what letters are put together by."""
-    return capital(_(GROUPED_BY[by]))
+    return capital(str(GROUPED_BY[by]))
 
 
 @register.filter

@@ -2,6 +2,7 @@
 
 from typing import Any
 
+from django.core.exceptions import ValidationError
 from django.http import HttpRequest, HttpResponse, HttpResponseBase, StreamingHttpResponse
 from django.shortcuts import render
 from django.utils import timezone
@@ -11,8 +12,8 @@ from django_htmx.http import push_url
 
 from deadletters.audit import queries
 from deadletters.core import permissions, sections
-from deadletters.core.exceptions import BadFilter
-from deadletters.filters import ActionFilter
+from deadletters.core.exceptions import error_message
+from deadletters.filters import AuditFilter
 from deadletters.groups.queries import filter_objects
 from deadletters.reports import export_audit
 from deadletters.reports.export_letters import ExportFormat
@@ -40,19 +41,29 @@ def action_list(request: HttpRequest) -> HttpResponse:
     template = "_results.html" if is_fragment else "list.html"
     context: dict[str, Any] = {"now": now, "targets": TARGETS}
     try:
-        filters = filter_of(request, ActionFilter)
-    except BadFilter as exc:
-        wrong = {"filters": ActionFilter(), "typed": request.GET.dict(), "error": str(exc)}
+        filters = filter_of(request, AuditFilter)
+    except ValidationError as exc:
+        wrong = {"filters": AuditFilter(), "typed": request.GET.dict(), "error": error_message(exc)}
         return _render(request, template, context | wrong, status=400)
     with sections.reading() as read:
-        names = None if is_fragment else read("names in the audit", queries.names).value
-        region = read("the audit", lambda: queries.page(filters, now=now))
+        names = (
+            None
+            if is_fragment
+            else read(
+                "names in the audit",
+                lambda: {
+                    "actors": queries.get_distinct_values("actor"),
+                    "verbs": queries.get_distinct_values("action"),
+                },
+            ).value
+        )
+        region = read("the audit", lambda: queries.get_page(filters, now=now))
         rows = region.value.rows if region.value else ()
-        done_to = read("what it was done to", lambda: queries.targets([row.action for row in rows]))
+        done_to = read("what it was done to", lambda: queries.with_targets(rows))
         known = read("names", lambda: filter_objects.get_filter_objects(filters)).value
     context |= {"filters": filters, "typed": vars(filters), "named": known, "names": names}
     context |= {"page": region.value, "region": region, "done_to": done_to}
-    context["rows"] = queries.with_targets(rows, done_to.value or {})
+    context["rows"] = done_to.value or rows
     here = filters.query(after=str(filters.after or ""))
     return push_url(_render(request, template, context), f"{request.path}?{here}" if here else request.path)
 
@@ -63,10 +74,10 @@ def export(request: HttpRequest, form: str) -> HttpResponseBase:
     """Stream the actions that the filter names; 400 with the reason for a filter that is not understood."""
     now, known = timezone.now(), ExportFormat(form)
     try:
-        filters = filter_of(request, ActionFilter)
+        filters = filter_of(request, AuditFilter)
         exported = export_audit.export_actions(filters=filters, form=known, user=request.user, now=now)
-    except BadFilter as exc:
-        return HttpResponse(str(exc), status=400, content_type=PLAIN)
+    except ValidationError as exc:
+        return HttpResponse(error_message(exc), status=400, content_type=PLAIN)
     response = StreamingHttpResponse(streamed(exported.lines), content_type=TYPES[known])
     return named(response, f"audit-{now:%Y%m%d-%H%M%S}.{known}")
 

@@ -9,7 +9,7 @@ from django.utils.translation import gettext as _
 from django.views.decorators.http import require_POST, require_safe
 
 from deadletters.core import permissions
-from deadletters.core.exceptions import BadFilter, error_message
+from deadletters.core.exceptions import error_message
 from deadletters.models import DeadLetter
 from deadletters.reports import export_letters
 from deadletters.reports.export_letters import ExportFormat
@@ -31,8 +31,8 @@ def letter_list(request: HttpRequest, form: str) -> HttpResponseBase:
     known = ExportFormat(form)
     try:
         export = export_letters.export_letters(filters=filters_of(request), form=known, user=request.user, now=now)
-    except BadFilter as exc:
-        return HttpResponse(str(exc), status=400, content_type=PLAIN)
+    except ValidationError as exc:
+        return HttpResponse(error_message(exc), status=400, content_type=PLAIN)
     response = StreamingHttpResponse(streamed(export.lines), content_type=TYPES[known])
     return named(response, f"dead-letters-{now:%Y%m%d-%H%M%S}.{known}")
 

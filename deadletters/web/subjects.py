@@ -2,6 +2,7 @@
 
 from typing import Any
 
+from django.core.exceptions import ValidationError
 from django.http import HttpRequest, HttpResponse
 from django.shortcuts import render
 from django.utils import timezone
@@ -10,7 +11,7 @@ from django.views.decorators.http import require_safe
 from django_htmx.http import push_url
 
 from deadletters.core import permissions, sections
-from deadletters.core.exceptions import BadFilter
+from deadletters.core.exceptions import error_message
 from deadletters.filters import SIZES, Cursor, LetterFilter, SubjectFilter
 from deadletters.letters.queries import counts
 from deadletters.models import RecoveryStatus
@@ -33,8 +34,8 @@ def subject_list(request: HttpRequest) -> HttpResponse:
     template = "_results.html" if wants_fragment(request) else "list.html"
     try:
         filters = filter_of(request, SubjectFilter)
-    except BadFilter as exc:
-        wrong = {"filters": SubjectFilter(), "typed": request.GET.dict(), "error": str(exc), "sizes": SIZES}
+    except ValidationError as exc:
+        wrong = {"filters": SubjectFilter(), "typed": request.GET.dict(), "error": error_message(exc), "sizes": SIZES}
         return _render(request, template, wrong, status=400)
     context: dict[str, Any] = {"filters": filters, "typed": vars(filters), "sizes": SIZES}
     if filters.is_empty and not filters.after:
@@ -57,8 +58,8 @@ def subject(request: HttpRequest) -> HttpResponse:
         return no_such(request, MISSING, _("A subject has a type and an id."))
     try:
         after = Cursor.parse(request.GET["after"]) if request.GET.get("after") else None
-    except BadFilter as exc:
-        return no_such(request, MISSING, str(exc), status=400, error=str(exc))
+    except ValidationError as exc:
+        return no_such(request, MISSING, error_message(exc), status=400, error=error_message(exc))
     filters = _list_of(kind, identity)
     with sections.reading() as read:
         counted = read("subject counts", lambda: subject_detail.count_by_status(kind, identity))
@@ -98,7 +99,7 @@ def _list_of(kind: str, identity: str) -> LetterFilter | None:
     """Return the filter of the letters about a subject; None for one that the list's filter cannot name."""
     try:
         filters = LetterFilter.parse({"subject": f"{kind}:{identity}"})
-    except BadFilter:
+    except ValidationError:
         return None
     return filters if filters.subject_pair == (kind, identity) else None
 

@@ -12,9 +12,9 @@ from hashlib import md5
 from typing import Any
 from uuid import UUID
 
+from django.core.exceptions import ValidationError
 from django.db import connection
 
-from deadletters.core.exceptions import BadFilter
 from deadletters.filters import CountCursor, Cursor, GroupFilter, LetterFilter, reason_name
 from deadletters.groups.queries import counts
 from deadletters.models.letters import TYPE_PREFIX
@@ -302,7 +302,7 @@ def _filter(by: str, found: _Found) -> LetterFilter | None:
         return None
     try:
         return LetterFilter.parse({_NAMED.get(by, by): value})
-    except BadFilter:
+    except ValidationError:
         return None
 
 

@@ -4,7 +4,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 from uuid import UUID
 
-from deadletters.filters.base import ListFilter, uuid_of
+from deadletters.filters import ListFilter, parse_uuid
 from deadletters.groups.queries import lookup
 from deadletters.models import DeadLetter, FailureGroup, RecoveryRun
 
@@ -13,14 +13,14 @@ FilterObject = FailureGroup | RecoveryRun | DeadLetter
 
 def get_filter_objects(filters: ListFilter) -> Mapping[str, FilterObject]:
     """Return what the filter names by an id, by name of the filter, one statement for each; unknown ids are missing."""
-    wanted = {name: value for name, value in filters.parts() if name in _FIND}
+    wanted = {name: value for name, value in filters.terms.items() if name in _FIND}
     found = {name: _FIND[name](value) for name, value in wanted.items()}
     return {name: one for name, one in found.items() if one is not None}
 
 
 def _by_id(get: Callable[[UUID], Any]) -> Callable[[str], Any]:
     def find(value: str) -> Any:
-        identity = uuid_of(value)
+        identity = parse_uuid(value)
         return None if identity is None else get(identity)
 
     return find

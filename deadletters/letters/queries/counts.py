@@ -118,7 +118,7 @@ def counted(filters: LetterFilter) -> Total | None:
 
     None: of such letters no count is kept.
     """
-    if filters.is_of_other_sources or not {name for name, _ in filters.parts()} <= _COUNTED:
+    if filters.is_other_source or not {name for name, _ in filters.terms.items()} <= _COUNTED:
         return None
     wanted = {
         "status": STATUSES.get(filters.status),

@@ -117,7 +117,7 @@ def count(filters: LetterFilter, cap: int, *, now: datetime) -> int:
 def all_matching(filters: LetterFilter, *, now: datetime) -> Sequence[QuerySet[DeadLetter]]:
     """Return all letters that match, in parts that do not overlap: none is left out for the cost of looking.
 
-    Recovered ones are only among them when the filter asks for them. Raises BadFilter for a text that is looked for in
+    Recovered ones are only among them when the filter asks for them. Raises ValidationError for a text that is looked for in
     payloads where not all of them can be looked through.
     """
     if filters.payload and is_cut_short(filters, now):
@@ -327,7 +327,7 @@ def _indexed(filters: LetterFilter, now: datetime) -> Sequence[QuerySet[DeadLett
         "dead_lettered_at__lt": until,
     }
     letters = letters.filter(**{name: value for name, value in conditions.items() if value is not None})
-    if filters.is_of_other_sources:
+    if filters.is_other_source:
         letters = letters.exclude(source_table__in=list(SOURCES.values()))
     if filters.again:
         letters = letters.filter(deaths__gt=1)

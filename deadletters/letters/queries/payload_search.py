@@ -4,11 +4,11 @@ import json
 from collections.abc import Sequence
 from uuid import UUID
 
+from django.core.exceptions import ValidationError
 from django.db.models import Func, IntegerField, QuerySet, TextField
 from django.db.models.functions import Cast
 from django.utils.translation import gettext as _
 
-from deadletters.core.exceptions import BadFilter
 from deadletters.models import DeadLetter
 from deadletters.parsing.masked_json import mask_json
 
@@ -44,8 +44,8 @@ def _visible(body: str) -> str:
     return mask_json(body, "event_data", max_characters=MAX_CHARACTERS).text.casefold()
 
 
-def too_many() -> BadFilter:
+def too_many() -> ValidationError:
     """Return the refusal of a search that has to look through all payloads and cannot."""
-    return BadFilter(
+    return ValidationError(
         _("Only the newest %(most)s payloads can be looked through: narrow it down.") % {"most": f"{SEARCHED:,}"}
     )

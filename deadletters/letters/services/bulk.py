@@ -14,8 +14,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_noop
 
 from deadletters.audit import log
-from deadletters.audit.actors import actor
-from deadletters.audit.log import Actor
+from deadletters.audit.log import Actor, authorize
 from deadletters.core import permissions
 from deadletters.core.exceptions import field_error
 from deadletters.filters import LetterFilter
@@ -135,7 +134,7 @@ def triage_many(*, user: Any, ids: Iterable[UUID], order: Order, scope_words: st
     One more action, in the first transaction, says what was asked for. A letter that may not be changed so, or is so
     already, is left alone. Raises PermissionDenied, ValidationError.
     """
-    by = actor(user, permissions.TRIAGE)
+    by = authorize(user, permissions.TRIAGE)
     write = _writer(order, by)
     todo = sorted(set(ids))
     if len(todo) > MAX_LETTERS:

@@ -11,8 +11,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_noop
 
 from deadletters.audit import log
-from deadletters.audit.actors import actor
-from deadletters.audit.log import Actor
+from deadletters.audit.log import Actor, authorize
 from deadletters.core import permissions
 from deadletters.core.exceptions import StaleChange, field_error, reason_required
 from deadletters.letters.queries import versions
@@ -63,13 +62,13 @@ class Preview:
 
 def draft(*, dead_letter_id: UUID, user: Any, max_bytes: int = MAX_DRAFT) -> Draft:
     """Return the payload as it is edited. Raises PermissionDenied, DeadLetter.DoesNotExist, and ValidationError for a larger one."""
-    actor(user, permissions.EDIT_PAYLOAD)
+    authorize(user, permissions.EDIT_PAYLOAD)
     return _draft(dead_letter_id, max_bytes)
 
 
 def preview(*, dead_letter_id: UUID, text: str, user: Any, row_version: int, max_bytes: int = MAX_DRAFT) -> Preview:
     """Say what an edit would change, without making it; raises what `edit` raises."""
-    actor(user, permissions.EDIT_PAYLOAD)
+    authorize(user, permissions.EDIT_PAYLOAD)
     present = _present(dead_letter_id, row_version, max_bytes)
     typed, _ = _read(text, present)
     shown = editable_json.dump_indented(editable_json.mask_new_secrets(typed))
@@ -88,7 +87,7 @@ def edit(*, user: Any, dead_letter_id: UUID, text: str, reason: str, row_version
     A mask of the draft that is left in place keeps the value behind it. row_version: the one of the draft. The message
     is sent under a new id from then on. Raises PermissionDenied, DeadLetter.DoesNotExist, ValidationError, StaleChange.
     """
-    by = actor(user, permissions.EDIT_PAYLOAD)
+    by = authorize(user, permissions.EDIT_PAYLOAD)
     said = _reason(reason)
     present = _present(dead_letter_id, row_version, MAX_DRAFT)
     _, payload = _read(text, present)
@@ -101,7 +100,7 @@ def restore(*, user: Any, dead_letter_id: UUID, version: int, reason: str, row_v
 
     Raises PermissionDenied, DeadLetter.DoesNotExist, DeadLetterPayload.DoesNotExist, ValidationError, StaleChange.
     """
-    by = actor(user, permissions.EDIT_PAYLOAD)
+    by = authorize(user, permissions.EDIT_PAYLOAD)
     return _put(dead_letter_id, version, by=by, action="restore", reason=_reason(reason), row_version=row_version)
 
 
@@ -110,7 +109,7 @@ def compare(*, dead_letter_id: UUID, version: int, with_version: int, user: Any,
 
     Raises PermissionDenied, DeadLetterPayload.DoesNotExist, ValidationError.
     """
-    actor(user, permissions.VIEW)
+    authorize(user, permissions.VIEW)
     texts = []
     for number in (with_version, version):
         _refuse_large(versions.size_of(dead_letter_id, number), max_bytes)

@@ -11,8 +11,7 @@ from django.db.models.functions import Now
 from django.utils.translation import gettext as _
 
 from deadletters.audit import log
-from deadletters.audit.actors import actor
-from deadletters.audit.log import Actor
+from deadletters.audit.log import Actor, authorize
 from deadletters.core import permissions
 from deadletters.models import DeadLetter, FailureGroup, Note
 from queues.core.text import make_storable
@@ -29,7 +28,7 @@ def add_note(*, text: str, user: Any, dead_letter_id: UUID | None = None, group_
 
     Raises PermissionDenied, DeadLetter.DoesNotExist, FailureGroup.DoesNotExist, ValidationError.
     """
-    by = actor(user, permissions.TRIAGE)
+    by = authorize(user, permissions.TRIAGE)
     kept = kept_text(text)
     _lock(dead_letter_id, group_id)
     if written := already_written(kept, by).filter(dead_letter_id=dead_letter_id, group_id=group_id).first():

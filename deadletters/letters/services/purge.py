@@ -9,8 +9,7 @@ from django.db import transaction
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_noop
 
-from deadletters.audit.actors import actor
-from deadletters.audit.log import Actor
+from deadletters.audit.log import Actor, authorize
 from deadletters.core import permissions
 from deadletters.core.exceptions import StaleChange, field_error, reason_required
 from deadletters.letters.services import edit_store as store
@@ -55,7 +54,7 @@ def purge(
     let_streams_go: streams that wait behind them run on. row_version: the one of a single letter that the person saw.
     Raises PermissionDenied, ValidationError without a reason or for more than MAX_PURGED, StaleChange.
     """
-    by = actor(user, permissions.PURGE)
+    by = authorize(user, permissions.PURGE)
     said = _reason(reason)
     ids = _bounded(dead_letter_ids)
     seen = _lock(ids)

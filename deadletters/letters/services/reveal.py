@@ -8,7 +8,7 @@ from django.db import transaction
 from django.utils.translation import gettext as _
 
 from deadletters.audit import log
-from deadletters.audit.actors import actor
+from deadletters.audit.log import authorize
 from deadletters.core import permissions
 from deadletters.core.exceptions import field_error, reason_required
 from deadletters.letters.queries import listing, versions
@@ -46,7 +46,7 @@ def reveal(*, dead_letter_id: UUID, user: Any, field: str, reason: str) -> Revea
     field: "payload:" and a JSON pointer, "header:" and a name, or "bytes". It is written to the audit first, without
     the value. Raises PermissionDenied, DeadLetter.DoesNotExist, ValidationError without a reason or for a field that is not masked.
     """
-    by = actor(user, permissions.REVEAL)
+    by = authorize(user, permissions.REVEAL)
     said = why(reason)
     letter = listing.get(dead_letter_id)
     shown = _read(letter, _named(field))
@@ -58,7 +58,7 @@ def reveal(*, dead_letter_id: UUID, user: Any, field: str, reason: str) -> Revea
 
 def revealed(*, dead_letter_id: UUID, user: Any, field: str) -> Revealed:
     """Return what `reveal` has written down just now. Raises PermissionDenied, DeadLetter.DoesNotExist, ValidationError."""
-    actor(user, permissions.REVEAL)
+    authorize(user, permissions.REVEAL)
     return _read(listing.get(dead_letter_id), _named(field))
 
 

@@ -11,7 +11,7 @@ from django.db.models import F
 from django.utils.translation import gettext as _
 
 from deadletters.audit import log
-from deadletters.audit.actors import actor
+from deadletters.audit.log import authorize
 from deadletters.core import permissions
 from deadletters.core import wakeups as steps
 from deadletters.core.exceptions import StaleChange, field_error
@@ -66,7 +66,7 @@ def recover(
     death, version: the numbers of the death and of the payload that the person saw; one request that arrives twice
     recovers once. decided: the decision that they saw, see `decision_of`; a newer one wins.
     """
-    by = actor(user, permissions.RECOVER)
+    by = authorize(user, permissions.RECOVER)
     unseen = _unseen(dead_letter_id, death, version, decided)
     sent = unseen or send_again(dead_letter_id, by.name)
     if sent is None:
@@ -138,7 +138,7 @@ def change_letter(
     One that is open again is recovered by the schedule as its policy says, if anything is left of that.
     row_version: the version that the person saw. Raises PermissionDenied, DeadLetter.DoesNotExist, ValidationError, StaleChange.
     """
-    by = actor(user, permissions.TRIAGE)
+    by = authorize(user, permissions.TRIAGE)
     columns = ("row_version", "recovery_status", *CHANGEABLE)
     letter = DeadLetter.objects.select_for_update().only(*columns).filter(pk=dead_letter_id).first()
     if letter is None:

@@ -10,7 +10,6 @@ from django.core.management.base import BaseCommand, CommandError
 from django.db import OperationalError
 
 from deadletters.core.exceptions import (
-    BadFilter,
     DeadLettersError,
     StaleChange,
     error_message,
@@ -20,7 +19,7 @@ from deadletters.management.subcommands.base import FINE, NOT_ALL, WRONG_USE, Ca
 
 FAMILIES = (show, recover, runs, deciding, triage, edit, run_scheduled)
 
-WRONG = (BadFilter, ValidationError)
+WRONG = ValidationError
 """What was asked for in a wrong way; any other of our errors says that something is not there or not possible now."""
 
 

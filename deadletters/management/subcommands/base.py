@@ -107,14 +107,14 @@ def add_yes(parser: ArgumentParser) -> None:
 def add_filters(parser: ArgumentParser, kind: type[ListFilter] = LetterFilter) -> None:
     """Add the filters of a page's list as options of the same names."""
     group = parser.add_argument_group("filters, as on the page")
-    for name, phrase in kind.SAID.items():
-        told = phrase % {"value": "…"} if phrase != "%(value)s" else name
+    for name, field in kind.get_term_fields().items():
+        told = str(field.help_text or field.label)
         group.add_argument(f"--{name.replace('_', '-')}", dest=f"filter_{name}", metavar=name.upper(), help=told)
 
 
 def filters_of(options: Namespace, kind: type[Any] = LetterFilter, **more: str | None) -> Any:
-    """Return the filter that the options are; raises BadFilter."""
-    given = {name: getattr(options, f"filter_{name}") for name in kind.SAID} | more
+    """Return the filter that the options are; raises ValidationError."""
+    given = {name: getattr(options, f"filter_{name}") for name in kind.get_term_fields()} | more
     return kind.parse({name: value for name, value in given.items() if value is not None})
 
 

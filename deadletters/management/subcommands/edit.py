@@ -73,7 +73,7 @@ def run_purge(call: Call) -> int:
     filters = scope_of(call)
     count = len(call.options.ids) if filters is None else listing.count(filters, COUNTED, now=timezone.now())
     said = f"{count:,} dead letter{'' if count == 1 else 's'}"
-    call.confirm(f"{said} would be removed for good{'' if filters is None else f': {filters.words()}'}.")
+    call.confirm(f"{said} would be removed for good{'' if filters is None else f': {filters.describe()}'}.")
     purged, refused = 0, 0
     for batch in _batches(call.options.ids, filters):
         done = services.purge(

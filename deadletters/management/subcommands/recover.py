@@ -89,7 +89,7 @@ def _answer(call: Call, dead_letter_id: UUID, recovery: Recovery) -> None:
 
 def _recover_many(call: Call, scope: Scope, plan: Plan) -> int:
     if not (call.options.yes or sys.stdin.isatty()):
-        raise CommandError(f"{scope.words()}: say with --yes that they are to be recovered.", returncode=WRONG_USE)
+        raise CommandError(f"{scope.describe()}: say with --yes that they are to be recovered.", returncode=WRONG_USE)
     run = _frozen(runs.prepare(user=call.user, scope=scope, reason=call.options.why))
     if run.state != RunState.READY:
         wait.tell(call, run.run_id)

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from deadletters.audit.actors import actor
+from deadletters.audit.log import authorize
 from deadletters.core import permissions
 from deadletters.groups import rollup
 from deadletters.management.subcommands.base import FINE, Call, verb
@@ -21,7 +21,7 @@ def add(verbs: Any) -> None:
 
 
 def run_tick(call: Call) -> int:
-    actor(call.user, permissions.RECOVER)
+    authorize(call.user, permissions.RECOVER)
     seconds = call.options.seconds
     values = {
         "aligned": apply.process_updates(seconds=seconds),

@@ -7,7 +7,7 @@ from uuid import UUID
 
 from django.core.management.base import CommandError
 
-from deadletters.audit.actors import actor
+from deadletters.audit.log import authorize
 from deadletters.core import permissions
 from deadletters.filters import ItemFilter, RunFilter
 from deadletters.management.subcommands import wait
@@ -57,7 +57,7 @@ def _add_limit(parser: Any, usual: int) -> None:
 
 
 def run_list(call: Call) -> int:
-    actor(call.user, permissions.VIEW)
+    authorize(call.user, permissions.VIEW)
     left, place = _limit(call), None
     while left > 0:
         page = reading.list_runs(filters_of(call.options, RunFilter, size=str(PAGE), after=place))
@@ -84,7 +84,7 @@ def _line(row: reading.RunRow) -> str:
 
 
 def run_show(call: Call) -> int:
-    actor(call.user, permissions.VIEW)
+    authorize(call.user, permissions.VIEW)
     found, totals = reading.get_run(call.options.run), reading.count_items(call.options.run)
     whys = [{"state": state, "why": why, "n": n} for state, why, n in reading.count_reasons(found.run_id)]
     newcomers = reading.count_new_matches(found)
@@ -100,7 +100,7 @@ def run_show(call: Call) -> int:
 
 
 def run_items(call: Call) -> int:
-    actor(call.user, permissions.VIEW)
+    authorize(call.user, permissions.VIEW)
     reading.get_run(call.options.run)
     left, place = _limit(call), None
     while left > 0:

@@ -7,7 +7,7 @@ from uuid import UUID
 
 from django.db.models import Exists, OuterRef, Q, QuerySet
 
-from deadletters.filters import StreamCursor, StreamFilter
+from deadletters.filters import CursorPage, StreamCursor, StreamFilter
 from deadletters.models import DeadLetter
 from queues.core.sources import Queue
 from queues.models import CircuitState, Destination, Stream
@@ -28,15 +28,7 @@ class HeldStream:
     held_by: UUID
 
 
-@dataclass(frozen=True, kw_only=True)
-class StreamPage:
-    """A page of held streams."""
-
-    rows: Sequence[HeldStream]
-    next: StreamCursor | None
-
-
-def held_streams(filters: StreamFilter) -> StreamPage:
+def held_streams(filters: StreamFilter) -> CursorPage[HeldStream]:
     """Return a page of the streams that dead letters hold, by queue and id."""
     streams: QuerySet[Any] = Stream.objects.filter(held_by__isnull=False)
     if filters.stream_id is not None:
@@ -52,7 +44,7 @@ def held_streams(filters: StreamFilter) -> StreamPage:
         for queue, stream_id, held_by in shown
     ]
     last = StreamCursor(queue=shown[-1][0], id=shown[-1][1]) if len(found) > filters.size else None
-    return StreamPage(rows=rows, next=last)
+    return CursorPage(rows=rows, next=last)
 
 
 def holders(streams: Sequence[HeldStream]) -> Mapping[UUID, DeadLetter]:

@@ -11,9 +11,8 @@ from django.core.exceptions import ValidationError
 from django.db.models import Count, Exists, F, Func, Min, OuterRef, Q, QuerySet, TextField, Value
 from django.utils import timezone
 
-from deadletters.core.exceptions import BadFilter
-from deadletters.filters import Cursor, ItemFilter, PlaceCursor, RunFilter
-from deadletters.filters.selection import Matching, scope_of
+from deadletters.filters import Cursor, CursorPage, ItemCursor, ItemFilter, RunFilter
+from deadletters.filters.selection import Matching, parse_scope
 from deadletters.groups.queries import lookup
 from deadletters.letters.queries import listing
 from deadletters.models import DeadLetter, FailureGroup, ItemState, RecoveryItem, RecoveryRun
@@ -79,24 +78,7 @@ class RunRow:
     group: FailureGroup | None = None
 
 
-@dataclass(frozen=True, kw_only=True)
-class Page:
-    """A page of the list of runs; `total` is at most COUNT_CAP + 1."""
-
-    rows: Sequence[RunRow]
-    total: int
-    next: Cursor | None
-
-
-@dataclass(frozen=True, kw_only=True)
-class Items:
-    """A page of a run's letters."""
-
-    rows: Sequence[RecoveryItem]
-    next: PlaceCursor | None
-
-
-def list_runs(filters: RunFilter) -> Page:
+def list_runs(filters: RunFilter) -> CursorPage[RunRow]:
     """Return the page of the list that the filter names, newest first."""
     matching = _matching(filters)
     newest = _after(matching, filters.after).defer("scope", "fingerprints").order_by("-created_at", "-run_id")
@@ -104,7 +86,7 @@ def list_runs(filters: RunFilter) -> Page:
     shown = found[: filters.size]
     totals = count_items_by_run([run.run_id for run in shown])
     known = lookup.get_groups_by_id(run.group_id for run in shown if run.group_id)
-    return Page(
+    return CursorPage(
         rows=[
             RunRow(run=run, totals=totals[run.run_id], group=known.get(run.group_id) if run.group_id else None)
             for run in shown
@@ -193,23 +175,25 @@ SELECT i.*
 """  # noqa: S608 - columns and a number of this module
 
 
-def list_items(run_id: UUID, filters: ItemFilter, *, failures_first: bool = False) -> Items:
+def list_items(run_id: UUID, filters: ItemFilter, *, failures_first: bool = False) -> CursorPage[RecoveryItem]:
     """Return a page of a run's letters, in its order; or those first that tell most, see TELLING."""
     rank: dict[str, int] = {state: n if failures_first else 0 for n, state in enumerate(FAILURES_FIRST)}
     states = [filters.state] if filters.state else FAILURES_FIRST  # each of which the index yields in order
-    limit, after = filters.size + 1, filters.after or PlaceCursor(place=-(2**63))
+    limit, after = filters.size + 1, filters.after or ItemCursor(position=-(2**63))
     wanted = {"run": run_id, "states": list(states), "ranks": [rank[state] for state in states], "limit": limit}
-    found: Sequence[Any] = list(RecoveryItem.objects.raw(_ITEMS, wanted | {"rank": after.rank, "place": after.place}))
+    found: Sequence[Any] = list(
+        RecoveryItem.objects.raw(_ITEMS, wanted | {"rank": after.rank, "place": after.position})
+    )
     shown = found[: filters.size]
-    last = PlaceCursor(place=shown[-1].place, rank=rank[shown[-1].state]) if len(found) > filters.size else None
-    return Items(rows=shown, next=last)
+    last = ItemCursor(position=shown[-1].place, rank=rank[shown[-1].state]) if len(found) > filters.size else None
+    return CursorPage(rows=shown, next=last)
 
 
 def count_new_matches(run: RecoveryRun) -> int:
     """Return how many letters match the scope but died after it was frozen, at most COUNT_CAP + 1."""
     try:
-        scope = scope_of(run.scope)
-    except (ValidationError, BadFilter):
+        scope = parse_scope(run.scope)
+    except ValidationError:
         return 0
     if not isinstance(scope, Matching) or run.frozen_at is None:
         return 0

@@ -12,7 +12,7 @@ from django.urls import reverse
 from deadletters.audit import queries
 from deadletters.core.charts import Bucket, Mark
 from deadletters.core.sections import Section, SectionError
-from deadletters.filters.suggesting import Suggestion
+from deadletters.filters.completion import Suggestion
 from deadletters.groups.queries import group_rows as grouprows
 from deadletters.groups.queries import trends
 from deadletters.letters.queries.counts import Total
@@ -162,10 +162,10 @@ def _builds(now: datetime) -> Sequence[overview.Build]:
     ]
 
 
-def _actions(now: datetime) -> Sequence[queries.Row]:
+def _actions(now: datetime) -> Sequence[queries.AuditEntry]:
     done = [("assign", {"owner": "vera"}), ("run_start", {"letters": 336}), ("note", {"note_id": 7})]
     return [
-        queries.Row(
+        queries.AuditEntry(
             action=OperatorAction(
                 actor="vera", action=action, after=after, at=now - timedelta(hours=n), dead_letter_id=uuid4()
             ),
@@ -288,11 +288,11 @@ TOTALS: Mapping[str, Total | None] = {
 
 SUGGESTED: Mapping[str, Sequence[Suggestion]] = {
     "empty": (),
-    "one": (Suggestion(text="status:open", told="", is_whole=True),),
+    "one": (Suggestion(text="status:open", description="", is_complete=True),),
     "many": (
-        Suggestion(text="status:", told="open, recovering, held, recovered or given up", is_whole=False),
-        Suggestion(text="owner:-", told="nobody", is_whole=True),
-        Suggestion(text=f"type:{LONG}", told="", is_whole=True),
+        Suggestion(text="status:", description="open, recovering, held, recovered or given up", is_complete=False),
+        Suggestion(text="owner:-", description="nobody", is_complete=True),
+        Suggestion(text=f"type:{LONG}", description="", is_complete=True),
     ),
 }
 

@@ -16,7 +16,7 @@ def command_for(verb: str, *words: object, filters: ListFilter | None = None, **
     if filters is not None:
         if verb in ("recover", "purge"):
             parts.append("--everything" if filters.is_empty else "--all")
-        parts += [f"--{name}={value}" for name, value in filters.parts()]
+        parts += [f"--{name}={value}" for name, value in filters.terms.items()]
     for name, value in options.items():
         if value is not None and value is not False:
             flag = f"--{name.replace('_', '-')}"

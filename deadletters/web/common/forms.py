@@ -12,7 +12,7 @@ from django.utils import timezone
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_noop
 
-from deadletters.core.exceptions import BadFilter, error_field, error_message, field_error
+from deadletters.core.exceptions import error_field, error_message, field_error
 from deadletters.filters.base import ListFilter
 from deadletters.letters import services
 from deadletters.web.common.errors import not_understood
@@ -104,16 +104,16 @@ def _wrong_value(request: HttpRequest, checked: Mapping[str, Check]) -> str:
 
 
 def filter_of(request: HttpRequest, kind: type[Filter]) -> Filter:
-    """Read a filter from the address; raises BadFilter, also for one that is given twice."""
+    """Read a filter from the address; raises ValidationError, also for one that is given twice."""
     filter_once(request)
     return kind.parse(request.GET.dict())
 
 
 def filter_once(request: HttpRequest) -> None:
-    """Raise BadFilter where an address gives one twice."""
+    """Raise ValidationError where an address gives one twice."""
     for name, values in request.GET.lists():
         if len(values) > 1:
-            raise BadFilter(
+            raise ValidationError(
                 _("The filter “%(name)s” is given %(n)s times; once is enough.") % {"name": name[:40], "n": len(values)}
             )
 

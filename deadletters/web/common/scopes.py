@@ -7,22 +7,20 @@ from django.core.exceptions import ValidationError
 from django.http import QueryDict
 from django.utils.translation import gettext as _
 
-from deadletters.core.exceptions import BadFilter
-from deadletters.filters import LetterFilter
-from deadletters.filters.base import uuid_of
+from deadletters.filters import LetterFilter, parse_uuid
 from deadletters.filters.selection import Letters, Matching
 
 PICKED, MATCHING, EVERYTHING = "picked", "matching", "everything"
 
 
 def scope_of(typed: QueryDict) -> Letters | Matching:
-    """Read which letters are meant; raises ValidationError, BadFilter.
+    """Read which letters are meant; raises ValidationError.
 
     A form without a filter means no letter, unless it asks for everything.
     """
     scope = typed.get("scope")
     if scope == PICKED:
-        ids = [uuid_of(text) for text in typed.getlist("letter")]
+        ids = [parse_uuid(text) for text in typed.getlist("letter")]
         return Letters(ids=[letter_id for letter_id in ids if letter_id is not None])
     if scope not in (MATCHING, EVERYTHING):
         raise ValidationError(
@@ -41,13 +39,13 @@ def scope_of(typed: QueryDict) -> Letters | Matching:
 
 
 def filters_of(typed: QueryDict) -> LetterFilter:
-    """Read the filter that the form carries as a query string; raises BadFilter."""
+    """Read the filter that the form carries as a query string; raises ValidationError."""
     return replace(page_of(typed), after=None, size=LetterFilter.size)
 
 
 def page_of(typed: QueryDict) -> LetterFilter:
-    """Read the filter with the page of the list on which the form stands; raises BadFilter."""
+    """Read the filter with the page of the list on which the form stands; raises ValidationError."""
     given = parse_qsl(typed.get("filter", ""))
     if len(dict(given)) != len(given):
-        raise BadFilter(_("A filter is given twice; once is enough."))
+        raise ValidationError(_("A filter is given twice; once is enough."))
     return LetterFilter.parse(dict(given))

@@ -17,14 +17,14 @@ from django.views.decorators.http import require_POST, require_safe
 from django_htmx.http import push_url, trigger_client_event
 
 from deadletters.core import permissions, sections, visit_queries
-from deadletters.core.exceptions import BadFilter, error_message
+from deadletters.core.exceptions import error_message
 from deadletters.core.visits import arrive
 from deadletters.filters import (
+    FACET_SORTS,
     GROUP_SORTS,
     GROUP_STATES,
     GROUPED_BY,
     SIZES,
-    TALLY_SORTS,
     GroupFilter,
 )
 from deadletters.groups.queries import facets, group_rows, listing, lookup, trends
@@ -54,11 +54,16 @@ def group_list(request: HttpRequest) -> HttpResponse:
     context: dict[str, Any] = {"now": timezone.now(), "states": tuple(GROUP_STATES), "sizes": SIZES}
     try:
         filters = filter_of(request, GroupFilter)
-    except BadFilter as exc:
-        context |= {"filters": GroupFilter(), "typed": request.GET.dict(), "error": str(exc), "tabs": GROUPED_BY}
+    except ValidationError as exc:
+        context |= {
+            "filters": GroupFilter(),
+            "typed": request.GET.dict(),
+            "error": error_message(exc),
+            "tabs": GROUPED_BY,
+        }
         return _render(request, template, context, status=400)
     context |= {"filters": filters, "typed": vars(filters), "tabs": GROUPED_BY}
-    context |= _groups(request, filters) if filters.is_of_faults else _tallies(filters)
+    context |= _groups(request, filters) if filters.is_by_error else _tallies(filters)
     here = filters.query(after=str(filters.after or ""))
     return push_url(_render(request, template, context), f"{request.path}?{here}" if here else request.path)
 
@@ -87,7 +92,7 @@ def _groups(request: HttpRequest, filters: GroupFilter) -> Mapping[str, Any]:
 def _tallies(filters: GroupFilter) -> Mapping[str, Any]:
     return {
         "region": sections.load_section("letters by value", lambda: facets.get_facet_page(filters)),
-        "sorts": TALLY_SORTS,
+        "sorts": FACET_SORTS,
     }
 
 

@@ -8,13 +8,12 @@ from django.utils.translation import gettext as _
 from django.views.decorators.http import require_safe
 
 from deadletters.core import permissions
-from deadletters.core.exceptions import BadFilter
 from deadletters.core.labels import get_label
 from deadletters.core.sections import load_section
 from deadletters.core.users import list_assignees
 from deadletters.filters import MAX_SEARCH, NOBODY
-from deadletters.filters.search import SYNONYMS, tokens_of
-from deadletters.filters.suggesting import CHOICES, Suggestion, Typed, keys_for, last_word, token
+from deadletters.filters.completion import PartialToken, Suggestion, get_last_token, suggest_keys, suggest_value
+from deadletters.filters.search import SEARCH_FIELDS
 from deadletters.reports import autocomplete
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.forms import takes
@@ -29,8 +28,8 @@ def suggest(request: HttpRequest) -> HttpResponse:
     if not wants_fragment(request):
         return redirect("deadletters:letters")
     text = request.GET.get("search", "")[:MAX_SEARCH].replace("\x00", "")
-    typed = last_word(text)
-    found = _values(request, typed) if typed.key else keys_for(typed, _used(text[: typed.start]))
+    typed = get_last_token(text)
+    found = _values(request, typed) if typed.key else suggest_keys(text, typed)
     return render(request, "deadletters/letters/_suggestions.html", {"typed": typed, "found": found})
 
 
@@ -45,23 +44,16 @@ def people(request: HttpRequest) -> HttpResponse:
     return render(request, "deadletters/_people.html", {"people": found.value or ()})
 
 
-def _used(text: str) -> Sequence[str]:
-    try:
-        return [SYNONYMS.get(each.key, each.key) for each in tokens_of(text)]
-    except BadFilter:
-        return []
-
-
-def _values(request: HttpRequest, typed: Typed) -> Sequence[Suggestion]:
+def _values(request: HttpRequest, typed: PartialToken) -> Sequence[Suggestion]:
     known = autocomplete.rank_matches(_known(request, typed.key), typed.text)
     region = load_section("suggestions", lambda: autocomplete.suggest_values(typed.key, typed.text))
     values = list(dict.fromkeys([*known, *(region.value or ())]))[: autocomplete.MAX_VALUES * 2]
-    return [token(typed.key, value, _told(request, typed.key, value)) for value in values]
+    return [suggest_value(typed.key, value, _told(request, typed.key, value)) for value in values]
 
 
 def _known(request: HttpRequest, key: str) -> Sequence[str]:
     own = [request.user.get_username()] if key == "owner" else []
-    return [*own, *CHOICES.get(key, ())]
+    return [*own, *SEARCH_FIELDS[key].suggestions]
 
 
 def _told(request: HttpRequest, key: str, value: str) -> str:
@@ -69,4 +61,4 @@ def _told(request: HttpRequest, key: str, value: str) -> str:
         return {NOBODY: _("nobody"), request.user.get_username(): _("you")}.get(value, "")
     if key in ("since", "until"):
         return _("ago")
-    return get_label(value) if "_" in value and key in CHOICES else ""
+    return get_label(value) if "_" in value and value in SEARCH_FIELDS[key].suggestions else ""

@@ -20,14 +20,13 @@ from django.views.decorators.http import require_http_methods, require_POST
 
 from deadletters.core import permissions
 from deadletters.core.exceptions import (
-    BadFilter,
     FormTooLong,
     NoSuchForm,
     NotYourForm,
     error_message,
 )
 from deadletters.core.sections import load_section
-from deadletters.filters import ActionFilter, LetterFilter
+from deadletters.filters import AuditFilter, LetterFilter
 from deadletters.filters.selection import Letters, Matching
 from deadletters.groups.queries import filter_objects
 from deadletters.letters import services
@@ -120,7 +119,7 @@ def ask(request: HttpRequest) -> HttpResponse:
         return _refused(request, asked.not_found(exc) + " " + _("Pick the letters again."), status=404)
     except NotYourForm as exc:
         return _refused(request, asked.not_found(exc), status=403)
-    except (ValidationError, BadFilter) as exc:
+    except ValidationError as exc:
         return _refused(request, error_message(exc))
 
 
@@ -133,7 +132,7 @@ def _keep(request: HttpRequest) -> HttpResponse:
         return redirect(_kept(request, typed))
     except FormTooLong:
         return _refused(request, _("Those are too many to be picked one by one; take all that match a filter."))
-    except (ValidationError, BadFilter) as exc:
+    except ValidationError as exc:
         return _refused(request, error_message(exc))
 
 
@@ -151,7 +150,7 @@ def change(request: HttpRequest) -> HttpResponse:
     try:
         chosen = _chosen(typed)
         _order(typed)
-    except (ValidationError, BadFilter) as exc:
+    except ValidationError as exc:
         return _refused(request, error_message(exc))
     try:
         if typed.get("count") != str(len(chosen.ids)):
@@ -159,7 +158,7 @@ def change(request: HttpRequest) -> HttpResponse:
         if wrong := _not_confirmed(typed, len(chosen.ids)):
             return _confirm(request, typed, chosen, status=422, errors={"typed": wrong})
         with translation.override(None):
-            scope_words = chosen.scope.words()
+            scope_words = chosen.scope.describe()
         done = services.triage_many(user=request.user, ids=chosen.ids, order=_order(typed), scope_words=scope_words)
     except ValidationError as exc:
         return _confirm(request, typed, chosen, status=422, errors={"value": error_message(exc)})
@@ -202,7 +201,7 @@ def _audited(request: HttpRequest, done: services.Done) -> str:
     """Return the address of what the person has done since it began: an action for each of the letters."""
     since = done.began_at.isoformat() if done.began_at else ""
     action = "note" if _order(request.POST).verb == "note" else "triage"
-    mine = ActionFilter(actor=request.user.get_username(), action=action, since=since)
+    mine = AuditFilter(actor=request.user.get_username(), action=action, since=since)
     return f"{reverse('deadletters:audit')}?{mine.query()}"
 
 

@@ -7,6 +7,7 @@ from typing import Any
 from urllib.parse import parse_qsl, urlencode
 from uuid import UUID
 
+from django.core.exceptions import ValidationError
 from django.http import HttpRequest, HttpResponse
 from django.shortcuts import redirect, render
 from django.urls import reverse
@@ -15,7 +16,7 @@ from django.utils.translation import gettext as _
 from django.views.decorators.http import require_safe
 
 from deadletters.core import permissions, sections
-from deadletters.core.exceptions import BadFilter
+from deadletters.core.exceptions import error_message
 from deadletters.filters import LetterFilter
 from deadletters.groups.queries import filter_objects, lookup
 from deadletters.letters import services
@@ -43,8 +44,8 @@ FIELDS = ("owner", "quiet_until", "quiet_until_generation")
 def _wrong_list(given: str) -> str:
     try:
         _read_list(given)
-    except BadFilter as exc:
-        return _("names a list that is not understood: %(why)s") % {"why": str(exc).rstrip(".")}
+    except ValidationError as exc:
+        return _("names a list that is not understood: %(why)s") % {"why": error_message(exc).rstrip(".")}
     return ""
 
 
@@ -170,7 +171,7 @@ def _list_of(request: HttpRequest) -> LetterFilter | None:
     given = request.GET.get(IN)
     try:
         return None if given is None else _read_list(given)
-    except BadFilter:
+    except ValidationError:
         return None
 
 
@@ -178,7 +179,7 @@ def _read_list(given: str) -> LetterFilter:
     try:
         pairs = parse_qsl(given, strict_parsing=True, max_num_fields=MAX_FILTERS) if given else []
     except ValueError as exc:
-        raise BadFilter(_("It is no list of filters.")) from exc
+        raise ValidationError(_("It is no list of filters.")) from exc
     return LetterFilter.parse(dict(pairs))
 
 

@@ -5,6 +5,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 from urllib.parse import parse_qsl, urlsplit
 
+from django.core.exceptions import ValidationError
 from django.http import HttpRequest, HttpResponse
 from django.shortcuts import redirect, render
 from django.urls import reverse
@@ -14,7 +15,7 @@ from django.views.decorators.http import require_safe
 from django_htmx.http import push_url
 
 from deadletters.core import permissions
-from deadletters.core.exceptions import BadFilter
+from deadletters.core.exceptions import error_message
 from deadletters.core.sections import Section, load_section, reading
 from deadletters.filters import (
     AGAIN,
@@ -25,11 +26,10 @@ from deadletters.filters import (
     SOURCES,
     STATUSES,
     LetterFilter,
-    read_search,
-    write_search,
+    format_search,
+    parse_search,
 )
 from deadletters.filters.letters import OTHER_SOURCES
-from deadletters.filters.search import write_values
 from deadletters.groups.queries import filter_objects
 from deadletters.letters.queries import counts, listing
 from deadletters.letters.queries.counts import Total
@@ -95,8 +95,8 @@ def newer(request: HttpRequest) -> HttpResponse:
     """Say how many letters died since the page was made; its rows stay where they are."""
     try:
         filters = filters_of(request)
-    except BadFilter as exc:
-        return HttpResponse(str(exc), status=400, content_type="text/plain")
+    except ValidationError as exc:
+        return HttpResponse(error_message(exc), status=400, content_type="text/plain")
     if not wants_fragment(request):
         return redirect(f"{reverse('deadletters:letters')}?{filters.query()}")
     now = timezone.now()
@@ -123,28 +123,28 @@ def _asked(request: HttpRequest) -> Asked:
     if "search" not in given:
         try:
             filters = filters_of(request)
-        except BadFilter as exc:
-            return Asked(typed=given, search=write_values(given), error=str(exc))
-        return Asked(filters=filters, typed=vars(filters), search=write_search(filters))
+        except ValidationError as exc:
+            return Asked(typed=given, search=format_search(given), error=error_message(exc))
+        return Asked(filters=filters, typed=vars(filters), search=format_search(filters.terms))
     search = given["search"]
     try:
         filter_once(request)
         layout = LetterFilter.parse({name: value for name, value in given.items() if name == "size"})
         if others := sorted(set(given) - {"search", "size"}):
-            raise BadFilter(
+            raise ValidationError(
                 _("A search is the whole filter; “%(others)s” cannot stand beside it.") % {"others": others[0][:40]}
             )
-        filters = _of_known_source(replace(read_search(search), size=layout.size))
-    except BadFilter as exc:
-        return Asked(typed={}, search=search[:MAX_SEARCH], error=str(exc))
-    return Asked(filters=filters, typed=vars(filters), search=write_search(filters))
+        filters = _of_known_source(replace(parse_search(search), size=layout.size))
+    except ValidationError as exc:
+        return Asked(typed={}, search=search[:MAX_SEARCH], error=error_message(exc))
+    return Asked(filters=filters, typed=vars(filters), search=format_search(filters.terms))
 
 
 def _of_known_source(filters: LetterFilter) -> LetterFilter:
-    """Return the filter; raises BadFilter where it names a source that no letter ever had: it is misspelt."""
+    """Return the filter; raises ValidationError where it names a source that no letter ever had: it is misspelt."""
     source = filters.source
     if source and source not in CHOICES["sources"] and not counts.has_source(source):
-        raise BadFilter(
+        raise ValidationError(
             _("No letter comes from “%(source)s”; known are %(known)s.")
             % {"source": source, "known": ", ".join(CHOICES["sources"])}
         )
@@ -220,7 +220,7 @@ def _is_same_filter(request: HttpRequest, asked: Asked) -> bool:
     if "search" in request.GET or asked.error:
         return False
     here = dict(parse_qsl(urlsplit(request.headers.get("HX-Current-URL", "")).query))
-    return {name: value for name, value in here.items() if name not in ("after", "size")} == dict(asked.filters.parts())
+    return {name: value for name, value in here.items() if name not in ("after", "size")} == asked.filters.terms
 
 
 def _address(request: HttpRequest, filters: LetterFilter) -> str:
@@ -229,7 +229,7 @@ def _address(request: HttpRequest, filters: LetterFilter) -> str:
 
 
 def filters_of(request: HttpRequest) -> LetterFilter:
-    """Return the filter in the address; raises BadFilter, also for one that is given twice."""
+    """Return the filter in the address; raises ValidationError, also for one that is given twice."""
     return _of_known_source(filter_of(request, LetterFilter))
 
 

@@ -18,7 +18,7 @@ from django.utils.translation import gettext as _
 from django.views.decorators.http import require_POST, require_safe
 
 from deadletters.core import permissions
-from deadletters.core.exceptions import BadFilter, StaleChange, error_message
+from deadletters.core.exceptions import StaleChange, error_message
 from deadletters.filters import SIZES, LetterFilter
 from deadletters.letters import services
 from deadletters.letters.queries import listing
@@ -142,7 +142,7 @@ def _in_list(request: HttpRequest) -> dict[str, Any]:
 
 def _filters_here(request: HttpRequest) -> LetterFilter:
     """Return the filter of the list that the row is on, so that its links go on with it."""
-    with suppress(BadFilter):
+    with suppress(ValidationError):
         return LetterFilter.parse(dict(parse_qsl(urlsplit(referring_page(request)).query)))
     return LetterFilter()
 

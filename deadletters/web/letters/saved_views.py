@@ -13,7 +13,7 @@ from django.utils.translation import gettext as _
 from django.views.decorators.http import require_POST, require_safe
 
 from deadletters.core import permissions
-from deadletters.core.exceptions import BadFilter, error_message
+from deadletters.core.exceptions import error_message
 from deadletters.core.sections import Reader, Section
 from deadletters.filters import MAX_TEXT, LetterFilter
 from deadletters.groups.queries import filter_objects
@@ -102,7 +102,7 @@ def save(request: HttpRequest) -> HttpResponse:
     """Save the list's filter under a name; 422 with what was typed when it cannot be kept."""
     try:
         saved = saved_views.create_view(user=request.user, query=request.POST.get("query", ""), **_typed(request))
-    except (ValidationError, BadFilter) as exc:
+    except ValidationError as exc:
         return _page(request, {"view": None, "errors": _errors(exc)}, status=422)
     messages.success(request, _("Saved as “%(name)s”.") % {"name": saved.name})
     return redirect(f"{reverse('deadletters:letters')}?{saved.query}")
@@ -123,7 +123,7 @@ def change(request: HttpRequest, view_id: int) -> HttpResponse:
         )
     except SavedView.DoesNotExist:
         return _missing(request)
-    except (ValidationError, BadFilter) as exc:
+    except ValidationError as exc:
         return _page(request, {"view": seen, "errors": _errors(exc)}, status=422)
     messages.success(request, _("Saved."))
     return redirect(_list_of(saved))
@@ -134,9 +134,9 @@ def _list_of(view: SavedViewRow) -> str:
     return f"{here}?{view.query}" if view.filters is not None and view.query else here
 
 
-def _errors(wrong: ValidationError | BadFilter) -> dict[str, str]:
+def _errors(wrong: ValidationError) -> dict[str, str]:
     """Return what is wrong by the field that it stands at."""
-    return {"query" if isinstance(wrong, BadFilter) else "name": error_message(wrong)}
+    return {"name" if getattr(wrong, "code", "") == "invalid_view" else "query": error_message(wrong)}
 
 
 def _typed(request: HttpRequest) -> dict[str, Any]:

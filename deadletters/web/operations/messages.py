@@ -19,7 +19,7 @@ from django.views.decorators.http import require_POST, require_safe
 from django_htmx.http import HttpResponseClientRedirect, push_url, retarget
 
 from deadletters.core import permissions, sections
-from deadletters.core.exceptions import BadFilter, error_message
+from deadletters.core.exceptions import error_message
 from deadletters.core.sections import Section
 from deadletters.filters import (
     LIVE_STATES,
@@ -91,7 +91,7 @@ def message_list(request: HttpRequest, source: str) -> HttpResponse:
     table = SOURCES[source]
     try:
         filters = filter_of(request, FILTERS[source])
-    except BadFilter as exc:
+    except ValidationError as exc:
         wrong = ListContext(
             short=source,
             source=table,
@@ -99,7 +99,7 @@ def message_list(request: HttpRequest, source: str) -> HttpResponse:
             page=None,
             typed=request.GET.dict(),
             now=timezone.now(),
-            error=str(exc),
+            error=error_message(exc),
         )
         return _render(request, template, vars(wrong), status=400)
     context = ListContext(short=source, source=table, filters=filters, typed=vars(filters), **_page_of(table, filters))

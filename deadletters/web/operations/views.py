@@ -14,13 +14,7 @@ from django.views.decorators.http import require_POST, require_safe
 from django_htmx.http import push_url
 
 from deadletters.core import permissions
-from deadletters.core.exceptions import (
-    AlreadyPaused,
-    BadFilter,
-    error_field,
-    error_message,
-    field_error,
-)
+from deadletters.core.exceptions import AlreadyPaused, error_field, error_message, field_error
 from deadletters.filters import SOURCES, StreamFilter
 from deadletters.letters import services
 from deadletters.web.common.decorators import require_permission
@@ -95,8 +89,13 @@ def held_streams(request: HttpRequest) -> HttpResponse:
     template = "_streams.html" if wants_fragment(request) else "streams.html"
     try:
         filters = filter_of(request, StreamFilter)
-    except BadFilter as exc:
-        context = {"filters": StreamFilter(), "typed": request.GET.dict(), "error": str(exc), "now": timezone.now()}
+    except ValidationError as exc:
+        context = {
+            "filters": StreamFilter(),
+            "typed": request.GET.dict(),
+            "error": error_message(exc),
+            "now": timezone.now(),
+        }
         return _render(request, template, context, status=400)
     context = {**queuepage.streams(request, filters), "typed": vars(filters)}
     here = filters.query(after=str(filters.after or ""))

@@ -16,10 +16,10 @@ from django.views.decorators.http import require_POST, require_safe
 from django_htmx.http import HttpResponseClientRefresh, push_url, trigger_client_event
 
 from deadletters.core import permissions
-from deadletters.core.exceptions import BadFilter, StaleChange, error_field, error_message
+from deadletters.core.exceptions import StaleChange, error_field, error_message
 from deadletters.core.sections import load_section, reading
 from deadletters.filters import ITEM_STATES, RUN_KINDS, RUN_STATES, ItemFilter, RunFilter
-from deadletters.filters.selection import Matching, fingerprint_in, scope_of
+from deadletters.filters.selection import Matching, fingerprint_in, parse_scope
 from deadletters.groups.queries import filter_objects, lookup
 from deadletters.letters.queries import listing, timeline
 from deadletters.models import FailureGroup, RecoveryRun, RunKind, RunState
@@ -64,8 +64,8 @@ def run_list(request: HttpRequest) -> HttpResponse:
     context: dict[str, Any] = {"now": timezone.now(), "states": tuple(RUN_STATES), "kinds": tuple(RUN_KINDS)}
     try:
         filters = filter_of(request, RunFilter)
-    except BadFilter as exc:
-        wrong = {"filters": RunFilter(), "typed": request.GET.dict(), "error": str(exc)}
+    except ValidationError as exc:
+        wrong = {"filters": RunFilter(), "typed": request.GET.dict(), "error": error_message(exc)}
         return _render(request, template, context | wrong, status=400)
     with reading() as read:
         region = read("runs", lambda: runs.list_runs(filters))
@@ -85,7 +85,7 @@ def prepare(request: HttpRequest) -> HttpResponse:
     """Freeze what is asked for as a new run and lead to it; 422 with the reason when nothing can be."""
     try:
         run_id = service.prepare(user=request.user, scope=scopes.scope_of(request.POST), reason=reason_of(request))
-    except (ValidationError, BadFilter) as exc:
+    except ValidationError as exc:
         return _render(request, "refused.html", {"error": error_message(exc)}, status=422)
     return redirect("deadletters:run", run_id)
 
@@ -99,8 +99,8 @@ def run(request: HttpRequest, run_id: UUID) -> HttpResponse:
         filters = filter_of(request, ItemFilter)
     except RecoveryRun.DoesNotExist:
         return _no_such_run(request)
-    except BadFilter as exc:
-        return _items_refused(request, found, str(exc))
+    except ValidationError as exc:
+        return _items_refused(request, found, error_message(exc))
     if not wants_fragment(request):
         return _page(request, found, filters=filters)
     is_moving = _progress(found, runs.count_items(run_id)).is_moving
@@ -328,8 +328,8 @@ def _awaited(found: RecoveryRun, progress: Progress) -> str:
 def _again(found: RecoveryRun) -> str:
     """Return the filter that a run was asked for, to ask for it again with what came since; empty for another scope."""
     try:
-        scope = scope_of(found.scope)
-    except (ValidationError, BadFilter):
+        scope = parse_scope(found.scope)
+    except ValidationError:
         return ""
     return scope.filters.query() if isinstance(scope, Matching) else ""
 

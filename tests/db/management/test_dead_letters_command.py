@@ -37,7 +37,7 @@ def test_every_filter_of_the_page_is_an_option():
     with pytest.raises(SystemExit):
         _help("list", told)
 
-    for name in LetterFilter.SAID:
+    for name in LetterFilter.get_term_fields():
         assert f"--{name}" in told.getvalue()
 
 

@@ -61,7 +61,7 @@ def test_the_pages_of_the_list_show_every_run_once_at_equal_times_too():
 )
 def test_a_filter_leaves_the_others_out(filters):
     wanted = {"state": RunState.PAUSED, "kind": RunKind.REPLAY, "actor": "vera", "group": filters.group_id}
-    named = {("group_id" if name == "group" else name): wanted[name] for name, _ in filters.parts()}
+    named = {("group_id" if name == "group" else name): wanted[name] for name, _ in filters.terms.items()}
     found = create_run(**named)
     create_run(group_id=uuid4())
 

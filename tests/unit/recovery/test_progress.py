@@ -1,14 +1,14 @@
 """How far a run is, without a database."""
 
 import pytest
+from django.core.exceptions import ValidationError
 from hypothesis import given
 from hypothesis import strategies as st
 
-from deadletters.core.exceptions import BadFilter
-from deadletters.filters import ITEM_STATES, ItemFilter, PlaceCursor, RunFilter
+from deadletters.filters import ITEM_STATES, ItemCursor, ItemFilter, RunFilter
 from deadletters.recovery.progress import STATE_LABELS, Progress, format_duration, meter
 
-COUNTS = st.dictionaries(st.sampled_from(ITEM_STATES), st.integers(0, 10**6))
+COUNTS = st.dictionaries(st.sampled_from(list(ITEM_STATES)), st.integers(0, 10**6))
 
 
 def test_every_state_of_an_item_has_a_name_and_a_place_in_the_meter() -> None:
@@ -103,22 +103,22 @@ def test_runs_are_filtered_by_state_kind_person_and_group() -> None:
     group = "0192f0c0-2222-7000-8000-00000000bbbb"
     filters = RunFilter.parse({"state": "running", "kind": "person", "actor": "olga", "group": group})
 
-    assert filters.words() == f"Recovery runs that run, begun by a person, of olga, on group {group}"
+    assert [chip.name for chip in filters.chips()] == list(filters.terms)
     assert str(filters.group_id) == group
     for wrong in ({"state": "gone"}, {"kind": "cat"}, {"group": "x"}, {"after": "x"}, {"owner": "olga"}):
-        with pytest.raises(BadFilter):
+        with pytest.raises(ValidationError):
             RunFilter.parse(wrong)
 
 
 @given(st.integers(-(2**62), 2**62))
 def test_a_page_of_a_run_begins_after_a_place(place: int) -> None:
-    filters = ItemFilter.parse({"state": "failed_again", "after": str(PlaceCursor(place=place))})
+    filters = ItemFilter.parse({"state": "failed_again", "after": str(ItemCursor(position=place))})
 
-    assert filters.after == PlaceCursor(place=place)
-    assert filters.words() == "Letters of the run that are failed again"
+    assert filters.after == ItemCursor(position=place)
+    assert [chip.name for chip in filters.chips()] == list(filters.terms)
 
 
 @pytest.mark.parametrize("parameters", [{"state": "gone"}, {"after": "x"}, {"after": "9" * 19}, {"after": "٣"}])
 def test_a_page_of_a_run_that_cannot_be_is_refused(parameters: dict[str, str]) -> None:
-    with pytest.raises(BadFilter):
+    with pytest.raises(ValidationError):
         ItemFilter.parse(parameters)

@@ -12,7 +12,7 @@ from django.urls import reverse
 from django.utils import timezone
 
 from deadletters.audit import queries
-from deadletters.filters import ActionFilter
+from deadletters.filters import AuditFilter
 from deadletters.groups import rollup
 from deadletters.models import FailureGroup, OperatorAction
 from tests.support.factories import NOON, create_letter, create_run, create_user
@@ -163,11 +163,11 @@ def test_the_page_takes_few_queries_whatever_it_shows(page, django_assert_max_nu
 @pytest.mark.parametrize(
     ("filters", "index"),
     [
-        (ActionFilter(), "operator_actions_newest"),
-        (ActionFilter(actor="rare"), "operator_actions_by_actor"),
-        (ActionFilter(action="rare"), "operator_actions_by_action"),
-        (ActionFilter(group="00000000-0000-4000-8000-000000000001"), "operator_actions_of_group"),
-        (ActionFilter(q="00000000-0000-4000-8000-000000000001"), "operator_actions_of_letter"),
+        (AuditFilter(), "operator_actions_newest"),
+        (AuditFilter(actor="rare"), "operator_actions_by_actor"),
+        (AuditFilter(action="rare"), "operator_actions_by_action"),
+        (AuditFilter(group="00000000-0000-4000-8000-000000000001"), "operator_actions_of_group"),
+        (AuditFilter(q="00000000-0000-4000-8000-000000000001"), "operator_actions_of_letter"),
     ],
 )
 def test_each_filter_is_served_by_an_index(filters, index):
@@ -178,7 +178,7 @@ def test_each_filter_is_served_by_an_index(filters, index):
     with connection.cursor() as cursor:
         cursor.execute("ANALYZE operator_actions")
 
-    plan = queries._matching(filters, timezone.now()).order_by(*queries.ORDER)[:51].explain()
+    plan = queries._filter_actions(filters, timezone.now()).order_by(*queries._NEWEST_FIRST)[:51].explain()
     assert index in plan
     assert "Seq Scan" not in plan
 

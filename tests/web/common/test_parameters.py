@@ -3,9 +3,9 @@
 from uuid import UUID, uuid4
 
 import pytest
+from django.core.exceptions import ValidationError
 from django.urls import reverse
 
-from deadletters.core.exceptions import BadFilter
 from deadletters.filters import LetterFilter, RunFilter
 from deadletters.models import DeadLetter
 from tests.support.access_table import TABLE
@@ -113,7 +113,7 @@ def test_a_verb_on_a_group_that_is_gone_is_a_page_without_script(page):
 )
 def test_a_filter_goes_by_the_word_of_the_page_too(given, meant, value):
     assert LetterFilter.parse({given: value}) == LetterFilter.parse({meant: value})
-    with pytest.raises(BadFilter, match="the same filter"):
+    with pytest.raises(ValidationError, match="more than once"):
         LetterFilter.parse({given: value, meant: value})
 
 

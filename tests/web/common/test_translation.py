@@ -20,8 +20,8 @@ from deadletters.filters import (
     LIVE_STATES,
     RUN_STATES,
     SOURCES,
-    TARGETS,
 )
+from deadletters.filters.audit import TARGETS
 from deadletters.groups import rollup
 from deadletters.models import FailureGroup, GroupState, ItemState, RecoveryStatus, RunKind, RunState
 from deadletters.recovery.dispatcher import dispatch_run
