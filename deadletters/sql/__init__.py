@@ -5,7 +5,7 @@ from pathlib import Path
 
 from queues.sql import WORK_TABLES
 
-HERE = Path(__file__).parent
+SQL_DIR = Path(__file__).parent
 
 _ROW = [
     *("stream_id", "partition_number", "attempts", "instance_id", "lease_expiry", "scheduled_for", "processed_at"),

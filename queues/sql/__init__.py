@@ -1,31 +1,31 @@
-"""SQL files, as operations of migrations.
+"""Load SQL files as migration operations.
 
-A file is never edited once released: a change is a new file with the next version in its name.
+The three work tables (inbox, outbox and perspective events) need nearly identical functions. A file that contains
+`{{work}}` is therefore a template, and is run once per table with its `{{placeholders}}` filled in.
 """
 
+import re
 from collections.abc import Mapping
 from pathlib import Path
 
 from django.db.migrations import RunSQL
 
-HERE = Path(__file__).parent
+SQL_DIR = Path(__file__).parent
 
-_PLANNED_EACH_TIME = (
+# Planner settings for functions that run for every message. A queue can grow from empty to millions of rows before
+# its statistics are updated, so cached plans and sequential scans are unsafe. Bitmap scans are disabled because they
+# read every matching index entry even when only the first row is needed.
+PLANNER_SETTINGS = (
     " SET plan_cache_mode = force_custom_plan SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off"
 )
-"""Of functions on the way of every message. A session keeps its plans: one made while a table was empty would read all
-of it once two million rows wait. Statistics may say the same for minutes, so that in these functions no index but the
-right one fits: rows are named by arrays of keys, lanes by whole ranges, and other indexes have conditions that are
-never said here. No scan of a table is right either, though an index that was once large seems dearer than one; nor is
-a bitmap, which reads all that an index has where its first row is asked for."""
 
-_MESSAGES = {
+_MESSAGE_PLACEHOLDERS = {
     "id": "message_id",
     "type": "w.message_type",
     "bytes": "coalesce(w.envelope_bytes, pg_column_size(w.event_data))",
     "in_queue": "",
     "has_free": "true",
-    "planned": _PLANNED_EACH_TIME,
+    "fillfactor": "42",
 }
 WORK_TABLES: Mapping[str, Mapping[str, str]] = {
     "wh_inbox": {
@@ -33,14 +33,14 @@ WORK_TABLES: Mapping[str, Mapping[str, str]] = {
         "queue": "'wh_inbox'",
         "lane": "w.message_type",
         "lanes": "the message type",
-        **_MESSAGES,
+        **_MESSAGE_PLACEHOLDERS,
     },
     "wh_outbox": {
         "work": "wh_outbox",
         "queue": "'wh_outbox'",
         "lane": "coalesce(w.destination, '')",
         "lanes": "the destination",
-        **_MESSAGES,
+        **_MESSAGE_PLACEHOLDERS,
     },
     "wh_perspective_events": {
         "work": "wh_perspective_events",
@@ -49,28 +49,59 @@ WORK_TABLES: Mapping[str, Mapping[str, str]] = {
         "lane": "w.perspective_name",
         "lanes": "the perspective",
         "has_free": "false",
-        "planned": _PLANNED_EACH_TIME,
+        "fillfactor": "50",
         "id": "event_work_id",
         "type": "w.perspective_name",
         "bytes": "coalesce(w.envelope_bytes, 0)",
     },
 }
-"""How the work tables differ, as the files' `{{key}}` placeholders.
+"""Placeholder values for each work table. Expressions refer to the work row as `w`.
 
-`id` is the column of the work's id; `type` picks the handler, `bytes` is the size of the body and `queue` the
-name in `wh_streams`, all of a row `w`; `in_queue` tells the rows of the queue `p_queue` from others. `lane` is what
-can be stopped and has its fair share; `has_free` says whether there are rows without a stream.
+- `work`, `id`: the table name and its primary key column.
+- `type`: the value that selects the handler.
+- `bytes`: the payload size.
+- `queue`: the row's queue name in `wh_streams`.
+- `in_queue`: an extra condition that restricts rows to the queue `p_queue`.
+- `lane`: the unit of pausing and fair scheduling. `lanes` describes it in SQL comments.
+- `has_free`: whether the table can contain rows without a stream.
+- `fillfactor`: leaves room to claim every row of a page in place. A lease adds 40 bytes to a row.
 """
 
 
-def run(name: str, reverse: str, *, folder: Path = HERE, names: Mapping[str, str] | None = None) -> RunSQL:
-    """Return the operation that runs `<folder>/<name>.sql`; `{{key}}` in it and in `reverse` becomes `names[key]`."""
-    text = (folder / f"{name}.sql").read_text(encoding="utf-8")
-    return RunSQL(filled(text, names or {}), reverse_sql=filled(reverse, names or {}))
+def load_sql(path: Path, tables: Mapping[str, Mapping[str, str]] = WORK_TABLES) -> RunSQL:
+    """Return a reversible migration operation that runs a SQL file.
+
+    Args:
+        path: The file to run.
+        tables: Placeholder values by table name, used if the file contains `{{work}}`.
+    """
+    template = path.read_text(encoding="utf-8")
+    contexts = list(tables.values()) if "{{work}}" in template else [{}]
+    sql = "\n".join(render_sql(template, context) for context in contexts)
+    return RunSQL(sql, reverse_sql=build_reverse_sql(sql))
 
 
-def filled(text: str, names: Mapping[str, str]) -> str:
-    """Return the text with its `{{key}}` placeholders filled."""
-    for key, value in names.items():
-        text = text.replace("{{" + key + "}}", value)
-    return text
+def render_sql(template: str, context: Mapping[str, str]) -> str:
+    """Fill in `{{placeholders}}`. `{{planned}}` is always available and expands to `PLANNER_SETTINGS`.
+
+    Raises:
+        KeyError: The template uses a placeholder that has no value.
+    """
+    values = {"planned": PLANNER_SETTINGS, **context}
+    return re.sub(r"\{\{(\w+)\}\}", lambda match: values[match[1]], template)
+
+
+def build_reverse_sql(sql: str) -> list[str]:
+    """Return statements that drop the triggers, functions, views, statistics and identities that `sql` creates.
+
+    Only statements that start in the first column are recognised, and functions must not be overloaded. Tables and
+    their storage parameters are left for the initial migration to drop.
+    """
+    triggers = re.findall(r"^CREATE TRIGGER (\w+)[^;]*?\sON (\w+)", sql, re.MULTILINE)
+    objects = re.findall(r"^CREATE (FUNCTION|VIEW|STATISTICS) (\w+)", sql, re.MULTILINE)
+    identities = re.findall(r"^(ALTER TABLE \w+ ALTER COLUMN \w+) ADD GENERATED", sql, re.MULTILINE)
+    return [
+        *(f"DROP TRIGGER {name} ON {table}" for name, table in triggers),
+        *(f"DROP {kind} {name}" for kind, name in reversed(objects)),
+        *(f"{alter_column} DROP IDENTITY" for alter_column in identities),
+    ]

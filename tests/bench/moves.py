@@ -20,7 +20,7 @@ from django.db import connection, transaction
 from uuid_utils.compat import uuid7
 
 from deadletters.sql import SNAPSHOTS
-from queues.sql import filled
+from queues.sql import render_sql
 from tests.bench.harness import Bench, Measure
 
 HERE = Path(__file__).parent
@@ -87,7 +87,7 @@ def _ours(batch: str) -> None:
 
 def _raw(name: str) -> Statement:
     snapshot = SNAPSHOTS["wh_inbox"]["snapshot"].replace("g.", "w.")
-    text = filled((HERE / f"{name}.sql").read_text(), {"snapshot": snapshot})
+    text = render_sql((HERE / f"{name}.sql").read_text(), {"snapshot": snapshot})
 
     def run(batch: str) -> None:
         with connection.cursor() as cursor:

@@ -26,10 +26,9 @@ def rows(statement, *arguments):
 
 @pytest.mark.parametrize("path", SQL_FILES, ids=lambda path: path.name)
 def test_each_sql_file_is_run_by_exactly_one_migration(path):
-    users = [m.name for m in MIGRATIONS if m.parts[-3] == path.parts[-3] and f"'{path.stem}'" in m.read_text()]
+    users = [m.name for m in MIGRATIONS if m.parts[-3] == path.parts[-3] and f'"{path.name}"' in m.read_text()]
 
     assert len(users) == 1
-    assert re.fullmatch(r"\w+_v\d+", path.stem)
 
 
 def functions():

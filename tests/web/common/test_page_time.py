@@ -118,7 +118,7 @@ def test_every_page_answers_while_a_table_that_it_reads_is_locked_and_says_what_
     assert all(response.headers["Retry-After"] and "HX-Request" in response.headers["Vary"] for response in late)
 
 
-@pytest.mark.parametrize("table", ["last_visits", "saved_views"])
+@pytest.mark.parametrize("table", ["last_visits", "deadletters_saved_views"])
 def test_what_a_page_can_do_without_does_not_take_it_away(reader, settings, table):
     settings.DEADLETTERS = {"SECTION_TIMEOUT_SECONDS": 0.5}
     here = {name: address(name) for name in ("overview", "groups", "letters")}

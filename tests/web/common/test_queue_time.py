@@ -126,7 +126,7 @@ def test_held_streams_are_shown_without_what_a_locked_table_takes(page, table, m
         ("/queues/workers/", "wh_service_instances", {"region", "unhandled"}),
         ("/queues/workers/", "wh_inbox", {"unhandled"}),
         ("/queues/workers/", "source_pauses", {"unhandled"}),
-        ("/queues/workers/", "generations", {"builds"}),
+        ("/queues/workers/", "deadletters_generations", {"builds"}),
         ("/queues/inbox/", "wh_inbox", {"region"}),
         ("/queues/inbox/", "wh_service_instances", {"around"}),
         ("/queues/outbox/", "destination_circuits", {"around"}),

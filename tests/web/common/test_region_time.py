@@ -48,7 +48,7 @@ def test_the_audit_is_shown_without_the_names_of_what_was_done_to(reader, table)
     assert ">gone<" not in content
 
 
-@pytest.mark.parametrize("table", ["operator_actions", "notes", "dead_letter_deaths"])
+@pytest.mark.parametrize("table", ["operator_actions", "deadletters_notes", "dead_letter_deaths"])
 def test_a_subject_is_shown_without_what_happened_to_its_letters(reader, table):
     with lock_table(table):
         response = reader.get(address("subject"))

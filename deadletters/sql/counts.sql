@@ -7,6 +7,10 @@
 -- Rows come and go for ever: vacuum by number, not by share.
 ALTER TABLE group_deltas SET (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 20000);
 ALTER TABLE subject_deltas SET (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 20000);
+-- Every count scans the delta tables, so they must shrink after a burst. By default VACUUM may skip a few dead rows,
+-- and dead rows in the last page prevent truncation.
+ALTER TABLE group_deltas SET (vacuum_index_cleanup = on);
+ALTER TABLE subject_deltas SET (vacuum_index_cleanup = on);
 ALTER TABLE group_counts SET (fillfactor = 50);
 ALTER TABLE group_hours SET (fillfactor = 50);
 ALTER TABLE source_counts SET (fillfactor = 50);
