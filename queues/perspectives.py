@@ -144,7 +144,7 @@ def replay_event(projection: Projection, event: StoredEvent) -> None:
         meta=MessageMeta(
             attempts=1,
             delays=0,
-            life=1,
+            cycle=1,
             source=PERSPECTIVES,
             position=0,
             stream=metadata.get("stream"),

@@ -125,7 +125,7 @@ def _message(
     meta = MessageMeta(
         attempts=attempts,
         delays=delays,
-        life=1,
+        cycle=1,
         source=source,
         position=0,
         stream=None,

@@ -65,7 +65,7 @@ def _empty(tables: Iterable[str]) -> None:
 
     A request that a closed browser left behind may lock them in another order; it ends by itself.
     """
-    names = ", ".join(f'"{name}"' for name in sorted({*tables, "flow_deltas"}))
+    names = ", ".join(f'"{name}"' for name in sorted({*tables, "queues_counter_deltas"}))
     for may_try_again in (True, True, False):
         try:
             with connection.cursor() as cursor:

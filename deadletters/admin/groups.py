@@ -51,9 +51,9 @@ class GroupForm(TriageForm):
         label="Decision",
         help_text="Hold: its letters are held, new ones too, but for those that somebody decided about themselves.",
     )
-    quiet_until = forms.SplitDateTimeField(required=False, widget=AdminSplitDateTime)
-    quiet_until_generation = line(limit=MAX_BUILD, label="Quiet until build")
-    quiet_until_count = forms.IntegerField(
+    muted_until = forms.SplitDateTimeField(required=False, widget=AdminSplitDateTime)
+    muted_until_generation = line(limit=MAX_BUILD, label="Quiet until build")
+    muted_until_count = forms.IntegerField(
         required=False,
         min_value=1,
         max_value=MAX_COUNT,
@@ -82,8 +82,8 @@ class FailureGroupAdmin(TriageAdmin):
         "last_seen_at",
     )  # fmt: skip
     triaged = (
-        "owner", "state", "fixed_in_generation", "operator_disposition", "quiet_until", "quiet_until_generation",
-        "quiet_until_count", "ticket", "runbook",
+        "owner", "state", "fixed_in_generation", "operator_disposition", "muted_until", "muted_until_generation",
+        "muted_until_count", "ticket", "runbook",
     )  # fmt: skip
     facts = (
         ("Fault", (

@@ -16,7 +16,7 @@ from deadletters.filters import reason_name
 from deadletters.groups.queries import counts
 from deadletters.letters.services import Changed, change_letter
 from deadletters.letters.services.changes import MAX_BUILD, MAX_OWNER
-from deadletters.models import DeadLetter, DeadLetterDeath, Disposition, RecoveryStatus
+from deadletters.models import DeadLetter, Disposition, Occurrence, RecoveryStatus
 from queues.admin.base import MAX_LINE, masked, table
 from queues.core.outcomes import FailureReason
 from queues.core.redaction import mask_text
@@ -48,8 +48,8 @@ class LetterForm(TriageForm):
         coerce=int,
         help_text="What a person decides wins over everything automatic; the recovery status follows it.",
     )
-    quiet_until = forms.SplitDateTimeField(required=False, widget=AdminSplitDateTime)
-    quiet_until_generation = line(limit=MAX_BUILD, help_text="Quiet until workers of this build report in.")
+    muted_until = forms.SplitDateTimeField(required=False, widget=AdminSplitDateTime)
+    muted_until_generation = line(limit=MAX_BUILD, help_text="Quiet until workers of this build report in.")
 
 
 @admin.register(DeadLetter)
@@ -63,7 +63,7 @@ class DeadLetterAdmin(TriageAdmin):
         "dead_letter_id", masked("message_type"), "recovery_status", "dead_lettered_at",
         masked("error_line", "error", limit=MAX_LINE), reason_of, "operator_disposition", "owner", "deaths",
     )  # fmt: skip
-    triaged = ("owner", "operator_disposition", "quiet_until", "quiet_until_generation")
+    triaged = ("owner", "operator_disposition", "muted_until", "muted_until_generation")
     facts = (
         ("Failure", (
             cause_of, reason_of, masked("error_line", "error"), "error_fingerprint", "error_fingerprint_version",
@@ -73,7 +73,7 @@ class DeadLetterAdmin(TriageAdmin):
         ("Message", (
             "dead_letter_id", "source_table", "source_id", masked("message_type"), masked("destination"),
             masked("perspective_name"),
-            "stream_id", "life", "envelope_bytes",
+            "stream_id", "cycle", "envelope_bytes",
         )),
         ("Recovery", (
             "recovery_status", "recovery_attempts", "recoveries_total", "last_recovery_at", "next_recovery_at",
@@ -113,10 +113,19 @@ class DeadLetterAdmin(TriageAdmin):
     @admin.display(description="deaths")
     def deaths_of(self, letter: DeadLetter) -> str:
         """Return the letter's deaths, the latest first."""
-        columns = ("id", "number", "dead_lettered_at", "cause", "attempts", "generation", "verdict", "verdict_at")
-        deaths = letter.death_rows.order_by("-number").values_list(*columns)[:MAX_ROWS]
+        columns = (
+            "id",
+            "number",
+            "dead_lettered_at",
+            "cause",
+            "attempts",
+            "generation",
+            "verdict",
+            "recovery_ended_at",
+        )
+        deaths = letter.occurrences.order_by("-number").values_list(*columns)[:MAX_ROWS]
         rows = [
-            (link("deadletterdeath", key), number, at, words(cause), attempts, build, words(verdict or ""), answered_at)
+            (link("occurrence", key), number, at, words(cause), attempts, build, words(verdict or ""), answered_at)
             for key, number, at, cause, attempts, build, verdict, answered_at in deaths
         ]
         return table(("id", "number", "at", "cause", "attempts", "build", "verdict", "verdict at"), rows)
@@ -134,7 +143,7 @@ class DeadLetterAdmin(TriageAdmin):
         return notes(letter.notes)
 
 
-@admin.register(DeadLetterDeath)
+@admin.register(Occurrence)
 class DeadLetterDeathAdmin(ReadOnlyAdmin):
     heavy = ("failure_detail",)
     searched = ("dead_letter",)
@@ -143,9 +152,9 @@ class DeadLetterDeathAdmin(ReadOnlyAdmin):
         "id", "dead_letter_id", "number", cause_of, reason_of, "attempts", "verdict", "dead_lettered_at",
     )  # fmt: skip
     columns = (
-        letter_of, "number", "dead_lettered_at", "dead_lettered_by", "generation", "life", cause_of, reason_of,
+        letter_of, "number", "dead_lettered_at", "dead_lettered_by", "generation", "cycle", cause_of, reason_of,
         masked("error_text"), masked("last_reported_error"), "error_fingerprint", "error_fingerprint_version",
-        "attempts", "delays", "recovery_item_id", "recovery_sent_at", "recovery_actor", "verdict", "verdict_at",
+        "attempts", "delays", "recovery_item_id", "recovery_sent_at", "recovery_actor", "verdict", "recovery_ended_at",
     )  # fmt: skip
 
 

@@ -5,7 +5,7 @@ from django.urls import NoReverseMatch, reverse
 from django.utils.html import format_html
 
 from deadletters.admin.base import ReadOnlyAdmin, group_of, letter_of, run_of
-from deadletters.models import Generation, RecoveryItem, RecoveryPass, RecoveryRun
+from deadletters.models import Generation, PolicyUpdateJob, RecoveryItem, RecoveryRun
 from deadletters.recovery.queries.replays import summarize_build
 from queues.admin.base import EMPTY, MAX_LINE, masked, masked_json
 
@@ -28,14 +28,14 @@ class RecoveryRunAdmin(ReadOnlyAdmin):
     searched = ("run_id", "group_id")
     ordering = ("-created_at", "-run_id")
     list_display = (
-        "run_id", "kind", "state", masked("scope_words", "scope", limit=MAX_LINE), "actor", "frozen_count",
+        "run_id", "kind", "state", masked("scope_label", "scope", limit=MAX_LINE), "actor", "snapshot_size",
         "created_at", "finished_at",
     )  # fmt: skip
     columns = (
-        "run_id", "kind", "state", masked("scope_words", "scope"), masked_json("scope", "scope as asked for"),
+        "run_id", "kind", "state", masked("scope_label", "scope"), masked_json("scope", "scope as asked for"),
         masked_json("plan"), group_of, "generation", "actor", "reason", "approved_by", "created_at", "starts_at",
-        "frozen_at", "frozen_count", "fresh_count", "started_at", "finished_at", "wave", "stop_reason",
-        "stepped_at", page_of,
+        "snapshot_at", "snapshot_size", "fresh_count", "started_at", "finished_at", "wave", "stop_reason",
+        "dispatched_at", page_of,
     )  # fmt: skip
 
 
@@ -45,7 +45,7 @@ class RecoveryItemAdmin(ReadOnlyAdmin):
     ordering = ("-item_id",)
     list_display = ("item_id", "run_id", "dead_letter_id", "state", "is_canary", "sent_at", "ended_at")
     columns = (
-        "item_id", run_of, letter_of, "place", "stream_id", "state", "is_canary", "is_next", "life",
+        "item_id", run_of, letter_of, "place", "stream_id", "state", "is_canary", "is_next", "cycle",
         "row_version", "fingerprint", "fingerprint_version", "sent_at", "deadline_at", "delayed_until", "ended_at",
         masked("why"),
     )  # fmt: skip
@@ -66,10 +66,10 @@ class GenerationAdmin(ReadOnlyAdmin):
         return f"{result.groups:,} groups, {result.letters:,} letters" + (f": {by_state}" if by_state else "")
 
 
-@admin.register(RecoveryPass)
+@admin.register(PolicyUpdateJob)
 class RecoveryPassAdmin(ReadOnlyAdmin):
     """Walks that bring letters in line with a policy or group that changed; none, most of the time."""
 
     searched = ("group_id",)
     ordering = ("-id",)
-    list_display = ("id", "cause", "failure_reason", "group_id", "asked_at", "reached_at")
+    list_display = ("id", "cause", "failure_reason", "group_id", "requested_at", "cursor_at")

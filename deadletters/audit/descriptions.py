@@ -17,8 +17,8 @@ from queues.core.text import truncate
 _NAMES = {
     "operator_disposition": gettext_noop("decision"),
     "fixed_in_generation": gettext_noop("fixed in build"),
-    "quiet_until_generation": gettext_noop("quiet until build"),
-    "quiet_until_count": gettext_noop("quiet until letters"),
+    "muted_until_generation": gettext_noop("quiet until build"),
+    "muted_until_count": gettext_noop("quiet until letters"),
 }
 
 MAX_VALUE = 300
@@ -176,6 +176,6 @@ def _shown(key: str, value: Any) -> str:
         return str(RecoveryStatus(value).label).lower()
     if key == "state" and value in GroupState.values:
         return str(GroupState(value).label).lower()
-    if key == "quiet_until":
+    if key == "muted_until":
         return f"{str(value)[:16].replace('T', ' ')} UTC"
     return get_label(str(value)[:100]) if not key else str(value)[:100]

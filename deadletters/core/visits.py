@@ -13,7 +13,7 @@ log = structlog.get_logger(__name__)
 GAP_MINUTES = 30
 """A person who did not look for so long begins another visit when they do."""
 
-_ARRIVE = "SELECT previous_at, is_known FROM note_visit(%s, %s, make_interval(mins => %s))"
+_ARRIVE = "SELECT previous_at, is_known FROM deadletters_record_visit(%s, %s, make_interval(mins => %s))"
 
 
 @dataclass(frozen=True, kw_only=True)

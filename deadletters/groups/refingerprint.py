@@ -55,7 +55,7 @@ def _refingerprint(letter: DeadLetter, known: Fingerprint) -> None:
     DeadLetter.objects.filter(pk=letter.pk).update(
         error_fingerprint=known.value, error_fingerprint_version=known.version, fingerprint_checked_at=Now()
     )
-    letter.death_rows.filter(number=letter.deaths).update(
+    letter.occurrences.filter(number=letter.deaths).update(
         error_fingerprint=known.value, error_fingerprint_version=known.version
     )
 

@@ -5,7 +5,7 @@ from datetime import timedelta
 from django.db import connection, transaction
 from django.db.models.functions import Now
 
-from deadletters.models import DeadLetter, DeathHour, FailureGroup, GroupHour, GroupState
+from deadletters.models import DeadLetter, FailureGroup, GroupHour, GroupState, HourlyTotal
 from deadletters.parsing.fingerprints import compute_fingerprint
 
 FOLD_ROWS = 20_000
@@ -23,7 +23,7 @@ def roll_up(at_most: int = 1_000_000) -> int:
     Exactness does not depend on it: readers add what is still waiting.
     """
     folded = 0
-    for function in ("fold_group_deltas", "fold_subject_deltas"):
+    for function in ("deadletters_roll_up_groups", "deadletters_roll_up_subjects"):
         while folded < at_most and (eaten := _fold_once(function)):
             folded += eaten
     name_new_groups()
@@ -58,7 +58,7 @@ def _name(group: FailureGroup) -> None:
 
 def cleanup() -> None:
     """Forget trends that are older than TREND_DAYS; groups that nobody touched for NEW_HOURS are no longer new."""
-    for trend in (GroupHour, DeathHour):
+    for trend in (GroupHour, HourlyTotal):
         trend.objects.filter(hour__lt=Now() - timedelta(days=TREND_DAYS)).delete()
     new = FailureGroup.objects.filter(state=GroupState.NEW, first_seen_at__lt=Now() - timedelta(hours=NEW_HOURS))
     new.update(state=GroupState.ONGOING, state_at=Now())

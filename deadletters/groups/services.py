@@ -23,14 +23,14 @@ CHANGEABLE: Mapping[str, Cleaner] = {
     "state": values.state,
     "fixed_in_generation": values.text("fixed_in_generation", values.MAX_BUILD),
     "operator_disposition": values.group_hold,
-    "quiet_until": values.moment("quiet_until"),
-    "quiet_until_generation": values.text("quiet_until_generation", values.MAX_BUILD),
-    "quiet_until_count": values.count("quiet_until_count"),
+    "muted_until": values.moment("muted_until"),
+    "muted_until_generation": values.text("muted_until_generation", values.MAX_BUILD),
+    "muted_until_count": values.count("muted_until_count"),
     "ticket": values.reference("ticket", values.MAX_TICKET),
     "runbook": values.reference("runbook", values.MAX_RUNBOOK),
 }
 
-PASSED_ON = {"operator_disposition", "quiet_until", "quiet_until_generation"}
+PASSED_ON = {"operator_disposition", "muted_until", "muted_until_generation"}
 """What a group's letters take over."""
 
 

@@ -49,7 +49,7 @@ class Store:
         arguments: list[Any] = [first.source, json.dumps(moves), first.instance_id, first.generation, first.lease_token]
         new = {move["dead_letter_id"] for move in moves}
         with connection.cursor() as cursor:
-            cursor.execute("SELECT * FROM move_batch_to_dead_letters(%s, %s, %s, %s, %s)", arguments)
+            cursor.execute("SELECT * FROM deadletters_move_batch(%s, %s, %s, %s, %s)", arguments)
             moved = dict(cursor.fetchall())
         if any(str(letter) not in new for letter in moved.values()):
             wakeups.wake_dispatcher()  # a recovery came to nothing
@@ -62,9 +62,11 @@ class Store:
         answered = 0
         if handled:
             skipped = json.dumps({str(item.dead_letter_id): item.skip_reason for item in handled if item.skip_reason})
-            answered += _call("settle_recovered(%s, %s)", [item.dead_letter_id for item in handled], skipped)
+            answered += _call(
+                "deadletters_settle_recovered(%s, %s)", [item.dead_letter_id for item in handled], skipped
+            )
         if put_off:
-            answered += _call("settle_delayed(%s)", json.dumps([_delay(item) for item in put_off]))
+            answered += _call("deadletters_settle_delayed(%s)", json.dumps([_delay(item) for item in put_off]))
         if answered:
             wakeups.wake_dispatcher()
 
@@ -72,7 +74,7 @@ class Store:
         """Return the stream's events that died in the perspective and have not been applied since."""
         letters = DeadLetter.objects.filter(stream_id=stream_id, perspective_name=perspective, superseded_by=None)
         letters = letters.filter(source_table=PERSPECTIVES).exclude(recovery_status=RecoveryStatus.RECOVERED)
-        letters = letters.exclude(death_rows__skip_reason=ALREADY_APPLIED)
+        letters = letters.exclude(occurrences__skip_reason=ALREADY_APPLIED)
         return {UUID(event) for event in letters.values_list(KT("source_row__event_id"), flat=True) if event}
 
     def read(self, dead_letter_id: UUID) -> StoredBody | None:
@@ -94,7 +96,7 @@ class Store:
         bodies = [one.body for one in unreceivable]
         with connection.cursor() as cursor:
             cursor.execute(
-                "SELECT keep_broker_letters(%s, %s::bytea[], %s, %s)",
+                "SELECT deadletters_store_broker_letters(%s, %s::bytea[], %s, %s)",
                 [letters, bodies, first.instance_id, first.generation],
             )
 
@@ -135,7 +137,7 @@ def move_by_hand(source: str, source_id: UUID, *, reason: int | None, error: str
     }
     with connection.cursor() as cursor:
         cursor.execute(
-            "SELECT dead_letter_id FROM move_batch_to_dead_letters(%s, %s, NULL, %s, p_force => true)",
+            "SELECT dead_letter_id FROM deadletters_move_batch(%s, %s, NULL, %s, p_force => true)",
             [source, json.dumps([move]), conf().generation],
         )
         row = cursor.fetchone()

@@ -2,7 +2,6 @@
 
 from deadletters.models.activity import KeptForm, LastVisit, LegalHold, Note, OperatorAction, SavedView
 from deadletters.models.groups import (
-    DeathHour,
     FailureGroup,
     GroupAlias,
     GroupCount,
@@ -10,22 +9,23 @@ from deadletters.models.groups import (
     GroupFingerprint,
     GroupHour,
     GroupState,
+    HourlyTotal,
     SourceCount,
 )
 from deadletters.models.letters import (
     DeadLetter,
-    DeadLetterDeath,
     DeadLetterPayload,
     Disposition,
+    Occurrence,
+    RecoveryOutcome,
     RecoveryStatus,
-    Verdict,
 )
 from deadletters.models.recovery import (
-    AfterBudget,
+    ExhaustedAction,
     Generation,
     ItemState,
+    PolicyUpdateJob,
     RecoveryItem,
-    RecoveryPass,
     RecoveryPolicy,
     RecoveryRun,
     RunKind,
@@ -34,13 +34,11 @@ from deadletters.models.recovery import (
 from deadletters.models.subjects import DeadLetterSubject, SubjectCount, SubjectDelta
 
 __all__ = [
-    "AfterBudget",
     "DeadLetter",
-    "DeadLetterDeath",
     "DeadLetterPayload",
     "DeadLetterSubject",
-    "DeathHour",
     "Disposition",
+    "ExhaustedAction",
     "FailureGroup",
     "Generation",
     "GroupAlias",
@@ -49,14 +47,17 @@ __all__ = [
     "GroupFingerprint",
     "GroupHour",
     "GroupState",
+    "HourlyTotal",
     "ItemState",
     "KeptForm",
     "LastVisit",
     "LegalHold",
     "Note",
+    "Occurrence",
     "OperatorAction",
+    "PolicyUpdateJob",
     "RecoveryItem",
-    "RecoveryPass",
+    "RecoveryOutcome",
     "RecoveryPolicy",
     "RecoveryRun",
     "RecoveryStatus",
@@ -66,5 +67,4 @@ __all__ = [
     "SourceCount",
     "SubjectCount",
     "SubjectDelta",
-    "Verdict",
 ]

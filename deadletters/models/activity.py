@@ -22,18 +22,20 @@ class Note(models.Model):
     written_at = models.DateTimeField(db_default=Now())
 
     class Meta:
-        db_table = "notes"
+        db_table = "deadletters_notes"
         constraints = [
-            models.CheckConstraint(name="notes_text_not_empty", condition=~Q(text="")),
+            models.CheckConstraint(name="deadletters_notes_text_not_empty", condition=~Q(text="")),
             models.CheckConstraint(
-                name="notes_on_a_letter_or_a_group",
+                name="deadletters_notes_on_a_letter_or_a_group",
                 condition=Q(dead_letter__isnull=False, group=None) | Q(dead_letter=None, group__isnull=False),
             ),
         ]
         indexes = [
             # The notes of one letter, and of one group, newest last.
-            models.Index(name="notes_of_letter", fields=["dead_letter", "written_at"]),
-            models.Index(name="notes_of_group", fields=["group", "written_at"], condition=Q(group__isnull=False)),
+            models.Index(name="deadletters_notes_letter", fields=["dead_letter", "written_at"]),
+            models.Index(
+                name="deadletters_notes_group", fields=["group", "written_at"], condition=Q(group__isnull=False)
+            ),
         ]
 
 
@@ -58,26 +60,24 @@ class OperatorAction(models.Model):
     reason = models.TextField(db_default="")
 
     class Meta:
-        db_table = "operator_actions"
+        db_table = "deadletters_operator_actions"
         verbose_name = "operator action"
         indexes = [
             # What was done to one letter, to one group, to one run, to one message that was alive.
-            models.Index(name="operator_actions_of_letter", fields=["dead_letter_id", "at"]),
+            models.Index(name="deadletters_audit_letter", fields=["dead_letter_id", "at"]),
             models.Index(
-                name="operator_actions_of_group", fields=["group_id", "at"], condition=Q(group_id__isnull=False)
+                name="deadletters_audit_group", fields=["group_id", "at"], condition=Q(group_id__isnull=False)
             ),
-            models.Index(name="operator_actions_of_run", fields=["run_id", "at"], condition=Q(run_id__isnull=False)),
+            models.Index(name="deadletters_audit_run", fields=["run_id", "at"], condition=Q(run_id__isnull=False)),
             models.Index(
-                name="operator_actions_of_message", fields=["message_id", "at"], condition=Q(message_id__isnull=False)
+                name="deadletters_audit_message", fields=["message_id", "at"], condition=Q(message_id__isnull=False)
             ),
             # The audit page, newest first.
-            models.Index(name="operator_actions_newest", fields=["-at", "-id"]),
+            models.Index(name="deadletters_audit_newest", fields=["-at", "-id"]),
             # What one person did; a prefix, since a name may be longer than an index entry.
-            models.Index(Left("actor", NAME_PREFIX), F("at").desc(), F("id").desc(), name="operator_actions_by_actor"),
+            models.Index(Left("actor", NAME_PREFIX), F("at").desc(), F("id").desc(), name="deadletters_audit_actor"),
             # Who did one kind of thing.
-            models.Index(
-                Left("action", NAME_PREFIX), F("at").desc(), F("id").desc(), name="operator_actions_by_action"
-            ),
+            models.Index(Left("action", NAME_PREFIX), F("at").desc(), F("id").desc(), name="deadletters_audit_action"),
         ]
 
 
@@ -96,23 +96,23 @@ class LegalHold(models.Model):
     lifted_at = models.DateTimeField(null=True, blank=True)
 
     class Meta:
-        db_table = "legal_holds"
+        db_table = "deadletters_legal_holds"
         verbose_name = "legal hold"
         constraints = [
             models.CheckConstraint(
-                name="legal_holds_keep_one_thing",
+                name="deadletters_legal_holds_keep_one_thing",
                 condition=Q(dead_letter_id__isnull=False, group_id=None, subject_type=None, subject_id=None)
                 | Q(dead_letter_id=None, group_id__isnull=False, subject_type=None, subject_id=None)
                 | Q(dead_letter_id=None, group_id=None, subject_type__isnull=False, subject_id__isnull=False),
             ),
             models.CheckConstraint(
-                name="legal_holds_lifted_by_somebody",
+                name="deadletters_legal_holds_lifted_by_somebody",
                 condition=Q(lifted_at=None, lifted_by=None) | Q(lifted_at__isnull=False, lifted_by__isnull=False),
             ),
         ]
         indexes = [
             # The purge's "what must stay?"
-            models.Index(name="legal_holds_in_force", fields=["placed_at"], condition=Q(lifted_at=None)),
+            models.Index(name="deadletters_legal_holds_active", fields=["placed_at"], condition=Q(lifted_at=None)),
         ]
 
     def __str__(self) -> str:
@@ -132,15 +132,15 @@ class SavedView(models.Model):
     created_at = models.DateTimeField(db_default=Now())
 
     class Meta:
-        db_table = "saved_views"
+        db_table = "deadletters_saved_views"
         verbose_name = "saved view"
         constraints = [
             # The views of one person for a page, by name.
-            models.UniqueConstraint(name="saved_views_once", fields=["owner_id", "page", "name"]),
+            models.UniqueConstraint(name="deadletters_saved_views_once", fields=["owner_id", "page", "name"]),
         ]
         indexes = [
             # The shared views of a page.
-            models.Index(name="saved_views_shared", fields=["page", "name"], condition=Q(is_shared=True)),
+            models.Index(name="deadletters_saved_views_shared", fields=["page", "name"], condition=Q(is_shared=True)),
         ]
 
 
@@ -158,11 +158,11 @@ class LastVisit(models.Model):
     previous_at = models.DateTimeField(null=True)
 
     class Meta:
-        db_table = "last_visits"
+        db_table = "deadletters_last_visits"
         verbose_name = "last visit"
         constraints = [
             # A person's last look at a page.
-            models.UniqueConstraint(name="last_visits_once", fields=["visitor_id", "page"]),
+            models.UniqueConstraint(name="deadletters_last_visits_once", fields=["visitor_id", "page"]),
         ]
 
 
@@ -181,17 +181,17 @@ class KeptForm(models.Model):
     kept_at = models.DateTimeField(db_default=Now())
 
     class Meta:
-        db_table = "kept_forms"
+        db_table = "deadletters_kept_forms"
         verbose_name = "kept form"
         constraints = [
             # The form that an address names.
-            models.UniqueConstraint(name="kept_forms_once", fields=["name"]),
+            models.UniqueConstraint(name="deadletters_kept_forms_once", fields=["name"]),
         ]
         indexes = [
             # The forms of one person, newest first: the oldest make room.
-            models.Index(name="kept_forms_of_person", fields=["person_id", "-kept_at"]),
+            models.Index(name="deadletters_forms_user", fields=["person_id", "-kept_at"]),
             # The purge takes what was typed about its letters with it.
             models.Index(
-                name="kept_forms_of_letter", fields=["dead_letter_id"], condition=Q(dead_letter_id__isnull=False)
+                name="deadletters_forms_letter", fields=["dead_letter_id"], condition=Q(dead_letter_id__isnull=False)
             ),
         ]

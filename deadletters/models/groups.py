@@ -48,9 +48,9 @@ class FailureGroup(models.Model):
     state = models.TextField(choices=GroupState, db_default=GroupState.NEW)
     state_at = models.DateTimeField(db_default=Now())
     owner = models.TextField(null=True, blank=True)
-    quiet_until = models.DateTimeField(null=True, blank=True)
-    quiet_until_generation = models.TextField(null=True, blank=True)
-    quiet_until_count = models.IntegerField(null=True, blank=True)
+    muted_until = models.DateTimeField(null=True, blank=True)
+    muted_until_generation = models.TextField(null=True, blank=True)
+    muted_until_count = models.IntegerField(null=True, blank=True)
     ticket = models.TextField(null=True, blank=True)
     runbook = models.TextField(null=True, blank=True)
     fixed_in_generation = models.TextField(null=True, blank=True)
@@ -64,32 +64,32 @@ class FailureGroup(models.Model):
     )
 
     class Meta:
-        db_table = "failure_groups"
+        db_table = "deadletters_failure_groups"
         verbose_name = "failure group"
         constraints = [
             models.CheckConstraint(
-                name="failure_groups_fixed_names_the_build",
+                name="deadletters_failure_groups_fixed_names_the_build",
                 condition=~Q(state=GroupState.FIXED) | Q(fixed_in_generation__isnull=False),
             ),
             models.CheckConstraint(
-                name="failure_groups_held_has_time",
+                name="deadletters_failure_groups_held_has_time",
                 condition=Q(operator_disposition=Disposition.HOLD_INDEFINITELY, held_at__isnull=False)
                 | Q(operator_disposition=Disposition.NONE, held_at=None),
             ),
         ]
         indexes = [
             # The list of groups, the one that died last first.
-            models.Index(name="failure_groups_last_seen", fields=["-last_seen_at", "-group_id"]),
+            models.Index(name="deadletters_groups_last_seen", fields=["-last_seen_at", "-group_id"]),
             # The groups with most open letters; those with changes that are not folded yet are put among them.
-            models.Index(name="failure_groups_most_open", fields=["-open_letters", "-group_id"]),
+            models.Index(name="deadletters_groups_most_open", fields=["-open_letters", "-group_id"]),
             # Held groups: new letters of theirs are held, too.
             models.Index(
-                name="failure_groups_held",
+                name="deadletters_groups_held",
                 fields=["-last_seen_at"],
                 condition=Q(operator_disposition=Disposition.HOLD_INDEFINITELY),
             ),
             # Groups that the folder has still to name.
-            models.Index(name="failure_groups_to_name", fields=["group_id"], condition=Q(title="")),
+            models.Index(name="deadletters_groups_untitled", fields=["group_id"], condition=Q(title="")),
         ]
 
     def __str__(self) -> str:
@@ -105,10 +105,10 @@ class GroupFingerprint(models.Model):
     group = models.ForeignKey(FailureGroup, models.CASCADE, db_index=False, related_name="fingerprints")
 
     class Meta:
-        db_table = "group_fingerprints"
+        db_table = "deadletters_group_fingerprints"
         indexes = [
             # The fingerprints of one group, to find its letters and counts.
-            models.Index(name="group_fingerprints_of_group", fields=["group"]),
+            models.Index(name="deadletters_fingerprints_group", fields=["group"]),
         ]
 
 
@@ -121,12 +121,12 @@ class GroupAlias(models.Model):
     merged_at = models.DateTimeField(db_default=Now())
 
     class Meta:
-        db_table = "group_aliases"
+        db_table = "deadletters_group_aliases"
         verbose_name = "group alias"
         verbose_name_plural = "group aliases"
         indexes = [
             # What was merged into one group.
-            models.Index(name="group_aliases_of_group", fields=["group"]),
+            models.Index(name="deadletters_aliases_group", fields=["group"]),
         ]
 
 
@@ -145,7 +145,7 @@ class GroupCount(models.Model):
     n = models.BigIntegerField(db_default=0)
 
     class Meta:
-        db_table = "group_counts"
+        db_table = "deadletters_group_counts"
 
 
 class SourceCount(models.Model):
@@ -163,7 +163,7 @@ class SourceCount(models.Model):
     changed_at = models.DateTimeField(db_default=Now())
 
     class Meta:
-        db_table = "source_counts"
+        db_table = "deadletters_source_counts"
 
 
 class GroupDelta(models.Model):
@@ -185,7 +185,7 @@ class GroupDelta(models.Model):
     seen_at = models.DateTimeField(null=True)
 
     class Meta:
-        db_table = "group_deltas"
+        db_table = "deadletters_group_deltas"
 
 
 class GroupHour(models.Model):
@@ -199,14 +199,14 @@ class GroupHour(models.Model):
     deaths = models.IntegerField(db_default=0)
 
     class Meta:
-        db_table = "group_hours"
+        db_table = "deadletters_group_hours"
         indexes = [
             # Hours that are older than the trend goes back.
-            models.Index(name="group_hours_by_hour", fields=["hour"]),
+            models.Index(name="deadletters_group_hours_hour", fields=["hour"]),
         ]
 
 
-class DeathHour(models.Model):
+class HourlyTotal(models.Model):
     """Deaths of all groups in one hour on one build."""
 
     pk = models.CompositePrimaryKey("hour", "generation")
@@ -215,4 +215,4 @@ class DeathHour(models.Model):
     deaths = models.IntegerField(db_default=0)
 
     class Meta:
-        db_table = "death_hours"
+        db_table = "deadletters_hourly_totals"

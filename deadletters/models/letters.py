@@ -78,12 +78,12 @@ class DeadLetter(models.Model):
     cause = models.TextField(null=True)
     error_line = models.TextField(null=True)
     delays_when_dlq = models.IntegerField(null=True)
-    life = models.IntegerField(db_default=1)
+    cycle = models.IntegerField(db_default=1)
     deaths = models.IntegerField(db_default=1)
     first_dead_lettered_at = models.DateTimeField(db_default=Now())
     owner = models.TextField(null=True)
-    quiet_until = models.DateTimeField(null=True)
-    quiet_until_generation = models.TextField(null=True)
+    muted_until = models.DateTimeField(null=True)
+    muted_until_generation = models.TextField(null=True)
     fingerprint_checked_at = models.DateTimeField(null=True)
     envelope_raw = models.BinaryField(null=True)
     envelope_bytes = models.IntegerField(null=True)
@@ -131,7 +131,7 @@ class DeadLetter(models.Model):
                     "last_recovery_at",
                     "next_recovery_at",
                     "recovered_at",
-                    "quiet_until",
+                    "muted_until",
                     "decided_at",
                 ),
             ),
@@ -257,15 +257,16 @@ class DeadLetterPayload(models.Model):
     at = models.DateTimeField(db_default=Now())
 
     class Meta:
-        db_table = "dead_letter_payloads"
+        db_table = "deadletters_payload_versions"
         constraints = [
             models.CheckConstraint(
-                name="dead_letter_payloads_edits_have_an_editor", condition=Q(version=1) | Q(edited_by__isnull=False)
+                name="deadletters_payload_versions_edits_have_an_editor",
+                condition=Q(version=1) | Q(edited_by__isnull=False),
             ),
         ]
 
 
-class Verdict(models.TextChoices):
+class RecoveryOutcome(models.TextChoices):
     """How a recovery ended."""
 
     RECOVERED = "recovered", gettext_lazy("Recovered")
@@ -275,7 +276,7 @@ class Verdict(models.TextChoices):
     SKIPPED = "skipped", gettext_lazy("Skipped")
 
 
-class DeadLetterDeath(models.Model):
+class Occurrence(models.Model):
     """One death of a letter, with the recovery that followed it and that recovery's verdict.
 
     Written by the move; the first failure stays readable for ever.
@@ -283,13 +284,13 @@ class DeadLetterDeath(models.Model):
 
     id = models.BigAutoField(primary_key=True)
     dead_letter = models.ForeignKey(
-        DeadLetter, models.CASCADE, db_index=False, db_constraint=False, related_name="death_rows"
+        DeadLetter, models.CASCADE, db_index=False, db_constraint=False, related_name="occurrences"
     )
     number = models.IntegerField()
     dead_lettered_at = models.DateTimeField(db_default=Now())
     dead_lettered_by = models.UUIDField(null=True)
     generation = models.TextField()
-    life = models.IntegerField(db_default=1)
+    cycle = models.IntegerField(db_default=1)
     cause = models.TextField()
     failure_reason = models.IntegerField()
     error_text = models.TextField(null=True)
@@ -302,22 +303,22 @@ class DeadLetterDeath(models.Model):
     recovery_item_id = models.UUIDField(null=True)
     recovery_sent_at = models.DateTimeField(null=True)
     recovery_actor = models.TextField(null=True)
-    verdict = models.TextField(choices=Verdict, null=True)
+    verdict = models.TextField(choices=RecoveryOutcome, null=True)
     skip_reason = models.TextField(null=True)
-    verdict_at = models.DateTimeField(null=True)
+    recovery_ended_at = models.DateTimeField(null=True)
 
     class Meta:
-        db_table = "dead_letter_deaths"
+        db_table = "deadletters_occurrences"
         constraints = [
             # The deaths of one letter, in order.
-            models.UniqueConstraint(name="dead_letter_deaths_numbered", fields=["dead_letter", "number"]),
+            models.UniqueConstraint(name="deadletters_occurrences_numbered", fields=["dead_letter", "number"]),
             models.CheckConstraint(
-                name="dead_letter_deaths_verdict_follows_recovery",
-                condition=Q(verdict=None, verdict_at=None)
-                | Q(verdict__isnull=False, verdict_at__isnull=False, recovery_sent_at__isnull=False),
+                name="deadletters_occurrences_verdict_follows_recovery",
+                condition=Q(verdict=None, recovery_ended_at=None)
+                | Q(verdict__isnull=False, recovery_ended_at__isnull=False, recovery_sent_at__isnull=False),
             ),
             models.CheckConstraint(
-                name="dead_letter_deaths_times_in_calendar",
-                condition=in_calendar("dead_lettered_at", "recovery_sent_at", "verdict_at"),
+                name="deadletters_occurrences_times_in_calendar",
+                condition=in_calendar("dead_lettered_at", "recovery_sent_at", "recovery_ended_at"),
             ),
         ]

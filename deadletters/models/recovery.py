@@ -12,7 +12,7 @@ from queues.core.outcomes import Cause, FailureReason
 from queues.models.fields import in_calendar
 
 
-class AfterBudget(models.TextChoices):
+class ExhaustedAction(models.TextChoices):
     """What becomes of a letter whose automatic recoveries are used up."""
 
     HOLD = "hold", gettext_lazy("Hold it for a person")
@@ -34,52 +34,54 @@ class RecoveryPolicy(models.Model):
     is_automatic = models.BooleanField(db_default=True)
     max_recoveries = models.PositiveIntegerField(db_default=0)
     cooldown_seconds = models.PositiveIntegerField(db_default=3600)
-    then = models.TextField(choices=AfterBudget, db_default=AfterBudget.HOLD)
+    then = models.TextField(choices=ExhaustedAction, db_default=ExhaustedAction.HOLD)
 
     class Meta:
-        db_table = "recovery_policies"
+        db_table = "deadletters_recovery_policies"
         verbose_name = "recovery policy"
         verbose_name_plural = "recovery policies"
         constraints = [
             # The move's "which policy is this death's?", and one answer to it.
             models.UniqueConstraint(
-                name="recovery_policies_once", fields=["cause", "failure_reason"], nulls_distinct=False
+                name="deadletters_recovery_policies_once", fields=["cause", "failure_reason"], nulls_distinct=False
             ),
-            models.CheckConstraint(name="recovery_policies_then_known", condition=Q(then__in=AfterBudget.values)),
+            models.CheckConstraint(
+                name="deadletters_recovery_policies_then_known", condition=Q(then__in=ExhaustedAction.values)
+            ),
         ]
 
     def __str__(self) -> str:
         return self.name
 
 
-class RecoveryPass(models.Model):
+class PolicyUpdateJob(models.Model):
     """A walk over open letters, the newest first, that brings them in line with a policy or a group that changed.
 
     Written in the transaction of the change, gone when it is through. Of letters of a cause, with one reason or any;
-    or of a group. `reached_at`, `reached_id`: the last letter that was looked at, NULL before the first.
+    or of a group. `cursor_at`, `cursor_id`: the last letter that was looked at, NULL before the first.
     """
 
     id = models.BigAutoField(primary_key=True)
     cause = models.TextField(null=True)
     failure_reason = models.IntegerField(null=True)
     group_id = models.UUIDField(null=True)
-    asked_at = models.DateTimeField(db_default=Now())
-    reached_at = models.DateTimeField(null=True)
-    reached_id = models.UUIDField(null=True)
+    requested_at = models.DateTimeField(db_default=Now())
+    cursor_at = models.DateTimeField(null=True)
+    cursor_id = models.UUIDField(null=True)
 
     class Meta:
-        db_table = "recovery_passes"
+        db_table = "deadletters_policy_update_jobs"
         verbose_name = "recovery pass"
         verbose_name_plural = "recovery passes"
         constraints = [
             models.CheckConstraint(
-                name="recovery_passes_of_one_thing",
+                name="deadletters_policy_update_jobs_of_one_thing",
                 condition=Q(cause__isnull=False, group_id=None)
                 | Q(cause=None, failure_reason=None, group_id__isnull=False),
             ),
             models.CheckConstraint(
-                name="recovery_passes_reached_one_letter",
-                condition=Q(reached_at=None, reached_id=None) | Q(reached_at__isnull=False, reached_id__isnull=False),
+                name="deadletters_policy_update_jobs_reached_one_letter",
+                condition=Q(cursor_at=None, cursor_id=None) | Q(cursor_at__isnull=False, cursor_id__isnull=False),
             ),
         ]
 
@@ -111,7 +113,7 @@ def _is_object(column: str) -> Q:
 class RecoveryRun(models.Model):
     """One recovery of more than one letter: its frozen scope, its plan and its progress.
 
-    `scope` is the filter or the list of ids that was asked for, `scope_words` says it in English; what it came
+    `scope` is the filter or the list of ids that was asked for, `scope_label` says it in English; what it came
     to is in the items. `plan`: canary size, ramp, rate, stop rule, stream order, start, deadline. `fresh_count`: of a
     scheduled run, how many of its letters had died since the scan before. `fingerprints`: the most frequent ones of a
     run that is of no one group.
@@ -121,7 +123,7 @@ class RecoveryRun(models.Model):
     kind = models.TextField(choices=RunKind)
     state = models.TextField(choices=RunState, db_default=RunState.FREEZING)
     scope = models.JSONField()
-    scope_words = models.TextField(db_default="")
+    scope_label = models.TextField(db_default="")
     plan = models.JSONField()
     group_id = models.UUIDField(null=True)
     generation = models.TextField(null=True)
@@ -131,8 +133,8 @@ class RecoveryRun(models.Model):
     approved_by = models.TextField(null=True)
     created_at = models.DateTimeField(db_default=Now())
     starts_at = models.DateTimeField(null=True)
-    frozen_at = models.DateTimeField(null=True)
-    frozen_count = models.IntegerField(null=True)
+    snapshot_at = models.DateTimeField(null=True)
+    snapshot_size = models.IntegerField(null=True)
     fingerprints = ArrayField(models.TextField(), db_default=models.Value([], ArrayField(models.TextField())))
     started_at = models.DateTimeField(null=True)
     finished_at = models.DateTimeField(null=True)
@@ -140,66 +142,70 @@ class RecoveryRun(models.Model):
     rate_tokens = models.FloatField(db_default=0)
     rate_refilled_at = models.DateTimeField(null=True)
     stop_reason = models.TextField(db_default="")
-    stepped_at = models.DateTimeField(null=True)
+    dispatched_at = models.DateTimeField(null=True)
     fresh_count = models.IntegerField(null=True)
     row_version = models.IntegerField(db_default=1)
 
     class Meta:
-        db_table = "recovery_runs"
+        db_table = "deadletters_recovery_runs"
         verbose_name = "recovery run"
         constraints = [
             models.CheckConstraint(
-                name="recovery_runs_frozen_has_count",
-                condition=Q(frozen_at=None, frozen_count=None) | Q(frozen_at__isnull=False, frozen_count__gte=0),
+                name="deadletters_recovery_runs_frozen_has_count",
+                condition=Q(snapshot_at=None, snapshot_size=None) | Q(snapshot_at__isnull=False, snapshot_size__gte=0),
             ),
             models.CheckConstraint(
-                name="recovery_runs_ended_has_time",
+                name="deadletters_recovery_runs_ended_has_time",
                 condition=~Q(state__in=[RunState.STOPPED, RunState.FINISHED]) | Q(finished_at__isnull=False),
             ),
             models.CheckConstraint(
-                name="recovery_runs_words_known", condition=Q(state__in=RunState.values, kind__in=RunKind.values)
+                name="deadletters_recovery_runs_words_known",
+                condition=Q(state__in=RunState.values, kind__in=RunKind.values),
             ),
             models.CheckConstraint(
-                name="recovery_runs_times_in_calendar",
+                name="deadletters_recovery_runs_times_in_calendar",
                 condition=in_calendar(
                     "created_at",
                     "starts_at",
-                    "frozen_at",
+                    "snapshot_at",
                     "started_at",
                     "finished_at",
-                    "stepped_at",
+                    "dispatched_at",
                     "rate_refilled_at",
                 ),
             ),
             models.CheckConstraint(
-                name="recovery_runs_asked_for_as_objects", condition=_is_object("scope") & _is_object("plan")
+                name="deadletters_recovery_runs_asked_for_as_objects",
+                condition=_is_object("scope") & _is_object("plan"),
             ),
             # One replay of a group on a build, however many workers report it.
             models.UniqueConstraint(
-                name="recovery_runs_one_replay", fields=["group_id", "generation"], condition=Q(kind=RunKind.REPLAY)
+                name="deadletters_recovery_runs_one_replay",
+                fields=["group_id", "generation"],
+                condition=Q(kind=RunKind.REPLAY),
             ),
         ]
         indexes = [
             # The list of runs, newest first.
-            models.Index(name="recovery_runs_newest", fields=["-created_at", "-run_id"]),
+            models.Index(name="deadletters_runs_newest", fields=["-created_at", "-run_id"]),
             # The stepper's "which runs have something to do?"
             models.Index(
-                name="recovery_runs_open",
+                name="deadletters_runs_active",
                 fields=["starts_at", "run_id"],
                 condition=Q(state__in=[RunState.FREEZING, RunState.READY, RunState.RUNNING]),
             ),
             # The overview's runs that are not at their end.
             models.Index(
-                name="recovery_runs_unfinished",
+                name="deadletters_runs_unfinished",
                 fields=["-created_at", "-run_id"],
                 condition=Q(state__in=[RunState.FREEZING, RunState.READY, RunState.RUNNING, RunState.PAUSED]),
             ),
             # What was tried on a group before.
-            models.Index(name="recovery_runs_of_group", fields=["group_id", "-created_at"]),
+            models.Index(name="deadletters_runs_group", fields=["group_id", "-created_at"]),
             # What was tried on letters of a group in runs that were not of it.
-            GinIndex(name="recovery_runs_of_fault", fields=["fingerprints"]),
+            GinIndex(name="deadletters_runs_fingerprints", fields=["fingerprints"]),
             # What a build replayed.
-            models.Index(name="recovery_runs_of_build", fields=["generation"], condition=Q(kind=RunKind.REPLAY)),
+            models.Index(name="deadletters_runs_generation", fields=["generation"], condition=Q(kind=RunKind.REPLAY)),
         ]
 
     def __str__(self) -> str:
@@ -221,7 +227,7 @@ class ItemState(models.TextChoices):
 class RecoveryItem(models.Model):
     """One letter of a run as it was when the scope was frozen.
 
-    Sent only if `life` and `row_version` still hold. `is_next`: nothing of its stream goes before it in this run.
+    Sent only if `cycle` and `row_version` still hold. `is_next`: nothing of its stream goes before it in this run.
     `delayed_until`: its handler asked for that. Without a foreign key to the letter: a purge keeps the report.
     """
 
@@ -233,7 +239,7 @@ class RecoveryItem(models.Model):
     state = models.TextField(choices=ItemState, db_default=ItemState.WAITING)
     is_canary = models.BooleanField(db_default=False)
     is_next = models.BooleanField(db_default=True)
-    life = models.IntegerField()
+    cycle = models.IntegerField()
     row_version = models.IntegerField()
     fingerprint = models.CharField(max_length=16, null=True)
     fingerprint_version = models.SmallIntegerField(null=True)
@@ -244,42 +250,46 @@ class RecoveryItem(models.Model):
     why = models.TextField(db_default="")
 
     class Meta:
-        db_table = "recovery_items"
+        db_table = "deadletters_recovery_items"
         verbose_name = "recovery item"
         constraints = [
             # A letter is in a run once; the runs in which it was, on its page.
-            models.UniqueConstraint(name="recovery_items_once", fields=["dead_letter_id", "run"]),
+            models.UniqueConstraint(name="deadletters_recovery_items_once", fields=["dead_letter_id", "run"]),
             # A letter is in flight for one run at most.
             models.UniqueConstraint(
-                name="recovery_items_one_in_flight", fields=["dead_letter_id"], condition=Q(state=ItemState.SENT)
+                name="deadletters_recovery_items_one_in_flight",
+                fields=["dead_letter_id"],
+                condition=Q(state=ItemState.SENT),
             ),
-            models.CheckConstraint(name="recovery_items_state_known", condition=Q(state__in=ItemState.values)),
             models.CheckConstraint(
-                name="recovery_items_times_in_calendar",
+                name="deadletters_recovery_items_state_known", condition=Q(state__in=ItemState.values)
+            ),
+            models.CheckConstraint(
+                name="deadletters_recovery_items_times_in_calendar",
                 condition=in_calendar("sent_at", "deadline_at", "delayed_until", "ended_at"),
             ),
             models.CheckConstraint(
-                name="recovery_items_sent_has_times",
+                name="deadletters_recovery_items_sent_has_times",
                 condition=~Q(state=ItemState.SENT) | Q(sent_at__isnull=False, deadline_at__isnull=False),
             ),
         ]
         indexes = [
             # The totals of a run and its table of items.
-            models.Index(name="recovery_items_by_state", fields=["run", "state", "place"]),
+            models.Index(name="deadletters_items_state", fields=["run", "state", "place"]),
             # The stepper's next items: canaries, then in order. One behind another of its stream is not there.
             models.Index(
-                name="recovery_items_next",
+                name="deadletters_items_next",
                 fields=["run", "-is_canary", "place"],
                 condition=Q(state=ItemState.WAITING, is_next=True),
             ),
             # What follows in a stream when an item has ended.
             models.Index(
-                name="recovery_items_of_stream",
+                name="deadletters_items_stream",
                 fields=["run", "stream_id", "place"],
                 condition=Q(state=ItemState.WAITING, stream_id__isnull=False),
             ),
             # Items whose answer is overdue.
-            models.Index(name="recovery_items_overdue", fields=["deadline_at"], condition=Q(state=ItemState.SENT)),
+            models.Index(name="deadletters_items_overdue", fields=["deadline_at"], condition=Q(state=ItemState.SENT)),
         ]
 
 
@@ -300,12 +310,12 @@ class Generation(models.Model):
     replay_ended_at = models.DateTimeField(null=True)
 
     class Meta:
-        db_table = "generations"
+        db_table = "deadletters_generations"
         constraints = [
             # "Is this build new to this service?"
-            models.UniqueConstraint(name="generations_once", fields=["service", "build"]),
+            models.UniqueConstraint(name="deadletters_generations_once", fields=["service", "build"]),
         ]
         indexes = [
             # The last builds, newest first: deploy marks, and what each replayed.
-            models.Index(name="generations_newest", fields=["-first_seen_at"]),
+            models.Index(name="deadletters_generations_newest", fields=["-first_seen_at"]),
         ]

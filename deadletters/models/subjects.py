@@ -20,10 +20,10 @@ class DeadLetterSubject(models.Model):
     subject_key = models.UUIDField()
 
     class Meta:
-        db_table = "dead_letter_subjects"
+        db_table = "deadletters_subjects"
         indexes = [
             # "Every dead letter about order 42", by a key of fixed size.
-            models.Index(name="dead_letter_subjects_key", fields=["subject_key", "dead_letter"]),
+            models.Index(name="deadletters_subjects_key", fields=["subject_key", "dead_letter"]),
         ]
 
 
@@ -39,15 +39,15 @@ class SubjectCount(models.Model):
     last_seen_at = models.DateTimeField(db_default=Now())
 
     class Meta:
-        db_table = "subject_counts"
+        db_table = "deadletters_subject_counts"
         indexes = [
             # The subjects with most letters of a status, of all types or of one; a type's prefix, since it may be long.
-            models.Index(name="subject_counts_top", fields=["recovery_status", "-n"], condition=Q(n__gt=0)),
+            models.Index(name="deadletters_subjects_top", fields=["recovery_status", "-n"], condition=Q(n__gt=0)),
             models.Index(
                 models.functions.Left("type", 100),
                 models.F("recovery_status"),
                 models.F("n").desc(),
-                name="subject_counts_top_of_type",
+                name="deadletters_subjects_top_type",
                 condition=Q(n__gt=0),
             ),
         ]
@@ -65,4 +65,4 @@ class SubjectDelta(models.Model):
     seen_at = models.DateTimeField(null=True)
 
     class Meta:
-        db_table = "subject_deltas"
+        db_table = "deadletters_subject_deltas"

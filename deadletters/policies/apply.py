@@ -13,7 +13,7 @@ from django.db import transaction
 from django.db.models import F
 
 from deadletters.core import wakeups
-from deadletters.models import RecoveryPass
+from deadletters.models import PolicyUpdateJob
 from deadletters.policies import decisions, queries
 from deadletters.policies.decisions import Candidate, LetterDecision
 from deadletters.policies.rules import Decision, Disposition, Policy, decide, next_check_time, policy_for
@@ -28,14 +28,14 @@ HELD_GROUPS = 1_000
 
 def enqueue_policy_update(cause: str, reason: int | None) -> None:
     """Ask for a pass over the open letters of a policy; to be called in the transaction that changes it."""
-    RecoveryPass.objects.create(cause=cause, failure_reason=reason)
+    PolicyUpdateJob.objects.create(cause=cause, failure_reason=reason)
     wakeups.wake_scheduler()
 
 
 def enqueue_group_update(group_id: UUID) -> None:
     """Ask for a pass over the open letters of a group, and begin with it; call it in the transaction of the change."""
-    asked = RecoveryPass.objects.create(group_id=group_id)
-    _go_on(RecoveryPass.objects.get(pk=asked.pk))
+    asked = PolicyUpdateJob.objects.create(group_id=group_id)
+    _go_on(PolicyUpdateJob.objects.get(pk=asked.pk))
     wakeups.wake_scheduler()
 
 
@@ -69,25 +69,25 @@ def _hold_new_letters() -> int | None:
 @transaction.atomic
 def _step_once() -> int | None:
     """Look at one batch of a pass, those of groups first; None: there is no pass, or others are at all of them."""
-    waiting = RecoveryPass.objects.select_for_update(skip_locked=True)
+    waiting = PolicyUpdateJob.objects.select_for_update(skip_locked=True)
     found = waiting.order_by(F("group_id").asc(nulls_last=True), "id").first()
     return None if found is None else _go_on(found)
 
 
-def _go_on(found: RecoveryPass) -> int:
+def _go_on(found: PolicyUpdateJob) -> int:
     if found.group_id is not None and (left := queries.held_after_their_group(found.group_id, BATCH_ROWS)):
         return apply_policies(left)
     part = _part_of(found)
     if part.last is None:
-        RecoveryPass.objects.filter(pk=found.pk).delete()
+        PolicyUpdateJob.objects.filter(pk=found.pk).delete()
         return 0
-    reached_at, reached_id = part.last
-    RecoveryPass.objects.filter(pk=found.pk).update(reached_at=reached_at, reached_id=reached_id)
+    cursor_at, cursor_id = part.last
+    PolicyUpdateJob.objects.filter(pk=found.pk).update(cursor_at=cursor_at, cursor_id=cursor_id)
     return apply_policies(part.ids)
 
 
-def _part_of(found: RecoveryPass) -> queries.Part:
-    after = (found.reached_at, found.reached_id) if found.reached_at and found.reached_id else None
+def _part_of(found: PolicyUpdateJob) -> queries.Part:
+    after = (found.cursor_at, found.cursor_id) if found.cursor_at and found.cursor_id else None
     if found.group_id is not None:
         return queries.not_ended_of(found.group_id, after=after, limit=BATCH_ROWS)
     return queries.open_of(found.cause or "", found.failure_reason, after=after, limit=BATCH_ROWS)

@@ -10,7 +10,7 @@ from uuid import UUID
 from django.db import connection
 
 from deadletters.models import RecoveryPolicy
-from deadletters.policies.rules import AfterBudget, Decision, LetterFacts, Policy
+from deadletters.policies.rules import Decision, ExhaustedAction, LetterFacts, Policy
 from queues.models import Source
 
 SPREADS = 2**32
@@ -57,7 +57,7 @@ def to_policy(row: RecoveryPolicy) -> Policy:
         automatic=row.is_automatic,
         max_recoveries=row.max_recoveries,
         cooldown=timedelta(seconds=row.cooldown_seconds),
-        then=AfterBudget(row.then),
+        then=ExhaustedAction(row.then),
     )
 
 
@@ -73,7 +73,7 @@ def lock_due(limit: int, now: datetime) -> Sequence[UUID]:
     """
     rows = _rows(
         "SELECT l.dead_letter_id FROM wh_dead_letters l"
-        " WHERE l.dead_letter_id = ANY (ARRAY(SELECT due_dead_letters(%s, %s)))"
+        " WHERE l.dead_letter_id = ANY (ARRAY(SELECT deadletters_due_letters(%s, %s)))"
         "   AND l.recovery_status = 0 AND l.superseded_by IS NULL AND l.next_recovery_at <= %s"
         " ORDER BY l.next_recovery_at, l.dead_letter_id FOR UPDATE SKIP LOCKED",
         [limit, now, now],
@@ -92,20 +92,20 @@ def lock(ids: Sequence[UUID]) -> None:
 _FACTS = """
     SELECT l.dead_letter_id, l.row_version, l.cause, l.failure_reason, l.dead_lettered_at, f.group_id,
            l.recovery_status, l.operator_disposition, l.recovery_attempts, l.next_recovery_at,
-           greatest(l.quiet_until, g.quiet_until),
-           EXISTS (SELECT FROM (VALUES (l.quiet_until_generation), (g.quiet_until_generation),
+           greatest(l.muted_until, g.muted_until),
+           EXISTS (SELECT FROM (VALUES (l.muted_until_generation), (g.muted_until_generation),
                                        (CASE g.state WHEN 'fixed' THEN g.fixed_in_generation END)) AS w(build)
-                    WHERE w.build <> '' AND NOT EXISTS (SELECT FROM generations n WHERE n.build = w.build)),
+                    WHERE w.build <> '' AND NOT EXISTS (SELECT FROM deadletters_generations n WHERE n.build = w.build)),
            CASE WHEN l.held_by_group IS NOT NULL THEN coalesce(h.operator_disposition = 2, false)
                 ELSE coalesce(g.operator_disposition = 2, false)
                      AND coalesce(l.decided_at < greatest(g.held_at, l.dead_lettered_at), true) END,
            l.held_by_group IS NOT NULL, coalesce(l.decided_at > l.dead_lettered_at, false),
            l.source_table = ANY (%s)
       FROM wh_dead_letters l
-      LEFT JOIN group_fingerprints f ON f.fingerprint = l.error_fingerprint
+      LEFT JOIN deadletters_group_fingerprints f ON f.fingerprint = l.error_fingerprint
                                     AND f.version = l.error_fingerprint_version
-      LEFT JOIN failure_groups g ON g.group_id = f.group_id
-      LEFT JOIN failure_groups h ON h.group_id = l.held_by_group
+      LEFT JOIN deadletters_failure_groups g ON g.group_id = f.group_id
+      LEFT JOIN deadletters_failure_groups h ON h.group_id = l.held_by_group
      WHERE l.superseded_by IS NULL AND l.dead_letter_id = ANY (%s)
      ORDER BY l.dead_letter_id"""
 
@@ -125,7 +125,7 @@ def load_candidates(ids: Sequence[UUID]) -> Sequence[Candidate]:
                 disposition=disposition,
                 recovery_attempts=attempts,
                 next_recovery_at=next_at,
-                quiet_until=quiet_until,
+                muted_until=muted_until,
                 awaits_generation=awaits,
                 is_group_held=is_group_held,
                 is_held_by_group=is_held_by_group,
@@ -134,7 +134,7 @@ def load_candidates(ids: Sequence[UUID]) -> Sequence[Candidate]:
             ),
         )
         for (
-            letter_id, version, cause, reason, died_at, group_id, status, disposition, attempts, next_at, quiet_until,
+            letter_id, version, cause, reason, died_at, group_id, status, disposition, attempts, next_at, muted_until,
             awaits, is_group_held, is_held_by_group, is_opened, is_known,
         ) in _rows(_FACTS, [Source.values, list(ids)])
     ]  # fmt: skip
@@ -143,7 +143,7 @@ def load_candidates(ids: Sequence[UUID]) -> Sequence[Candidate]:
 def in_runs(ids: Sequence[UUID]) -> set[UUID]:
     """Return which of these letters wait in a run that is going on, or in one that the schedule began."""
     rows = _rows(
-        "SELECT i.dead_letter_id FROM recovery_items i JOIN recovery_runs r ON r.run_id = i.run_id"
+        "SELECT i.dead_letter_id FROM deadletters_recovery_items i JOIN deadletters_recovery_runs r ON r.run_id = i.run_id"
         " WHERE i.dead_letter_id = ANY (%s) AND i.state = 'waiting'"
         "   AND (r.state IN ('running', 'paused') OR r.kind <> 'person' AND r.state IN ('freezing', 'ready'))",
         [list(ids)],
@@ -160,7 +160,7 @@ def put_off(ids: Sequence[UUID], until: datetime) -> None:
 
 
 def save_decisions(decided: Sequence[LetterDecision]) -> Mapping[UUID, str]:
-    """Write decisions; return those of the letters that were changed. Source: `sql/schedule_v1.sql`."""
+    """Write decisions; return those of the letters that were changed. Source: `sql/schedule.sql`."""
     if not decided:
         return {}
     decisions = [
@@ -173,7 +173,7 @@ def save_decisions(decided: Sequence[LetterDecision]) -> Mapping[UUID, str]:
         }
         for one in decided
     ]
-    return dict(_rows("SELECT * FROM write_recovery_decisions(%s)", [json.dumps(decisions)]))
+    return dict(_rows("SELECT * FROM deadletters_write_recovery_decisions(%s)", [json.dumps(decisions)]))
 
 
 def _one(sql: str) -> Any:

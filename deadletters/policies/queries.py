@@ -42,7 +42,7 @@ _OF_CAUSE = """
      {newest}"""
 _OF_REASON = _OF_CAUSE.replace("WHERE", "WHERE l.failure_reason = %s AND")
 _OF_GROUP = """
-    SELECT l.* FROM group_fingerprints f
+    SELECT l.* FROM deadletters_group_fingerprints f
      CROSS JOIN LATERAL (
            SELECT l.dead_letter_id, l.dead_lettered_at, l.recovery_status IN (0, 1, 2) AS is_one
              FROM wh_dead_letters l
@@ -76,7 +76,7 @@ def held_after_their_group(group_id: UUID, limit: int) -> Sequence[UUID]:
     return _ids(
         "SELECT l.dead_letter_id FROM wh_dead_letters l"
         " WHERE l.held_by_group = %s AND l.superseded_by IS NULL"
-        "   AND NOT EXISTS (SELECT FROM failure_groups g WHERE g.group_id = %s AND g.operator_disposition = 2)"
+        "   AND NOT EXISTS (SELECT FROM deadletters_failure_groups g WHERE g.group_id = %s AND g.operator_disposition = 2)"
         " ORDER BY l.dead_letter_id LIMIT %s",
         [group_id, group_id, limit],
     )
@@ -86,10 +86,10 @@ def new_in_held_groups(*, within: timedelta, groups: int, limit: int) -> Sequenc
     """Return letters that died lately in groups that are held, and are not held themselves."""
     return _ids(
         "SELECT l.dead_letter_id"
-        "  FROM (SELECT g.group_id, g.held_at FROM failure_groups g"
+        "  FROM (SELECT g.group_id, g.held_at FROM deadletters_failure_groups g"
         "         WHERE g.operator_disposition = 2 AND g.last_seen_at > clock_timestamp() - %s"
         "         ORDER BY g.last_seen_at DESC LIMIT %s) g"
-        "  JOIN group_fingerprints f ON f.group_id = g.group_id"
+        "  JOIN deadletters_group_fingerprints f ON f.group_id = g.group_id"
         " CROSS JOIN LATERAL ("
         "       SELECT l.dead_letter_id FROM wh_dead_letters l"
         "        WHERE l.error_fingerprint = f.fingerprint AND l.error_fingerprint_version = f.version"

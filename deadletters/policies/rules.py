@@ -122,7 +122,7 @@ def status_after_dead_lettering(status: int, disposition: int) -> Status:
     return decided.get(Disposition(disposition)) or TRANSITIONS[Status(status), Event.DIED]
 
 
-class AfterBudget(StrEnum):
+class ExhaustedAction(StrEnum):
     """What becomes of a letter whose automatic recoveries are used up."""
 
     HOLD = "hold"
@@ -142,7 +142,7 @@ class Policy:
     reason: int | None
     max_recoveries: int
     cooldown: timedelta
-    then: AfterBudget
+    then: ExhaustedAction
     automatic: bool = True
 
 
@@ -153,12 +153,12 @@ def _never(name: str, cause: Cause) -> Policy:
         reason=None,
         max_recoveries=0,
         cooldown=timedelta(0),
-        then=AfterBudget.HOLD,
+        then=ExhaustedAction.HOLD,
         automatic=False,
     )
 
 
-def _spent(name: str, reason: FailureReason | None, times: int, minutes: int, then: AfterBudget) -> Policy:
+def _spent(name: str, reason: FailureReason | None, times: int, minutes: int, then: ExhaustedAction) -> Policy:
     return Policy(
         name=name,
         cause=Cause.ATTEMPTS_EXHAUSTED,
@@ -170,17 +170,17 @@ def _spent(name: str, reason: FailureReason | None, times: int, minutes: int, th
 
 
 _SPENT = (
-    _spent("throttled", FailureReason.THROTTLED, 3, 30, AfterBudget.GIVE_UP),
-    _spent("transport failed", FailureReason.TRANSPORT_EXCEPTION, 3, 60, AfterBudget.GIVE_UP),
-    _spent("transport not ready", FailureReason.TRANSPORT_NOT_READY, 3, 30, AfterBudget.GIVE_UP),
-    _spent("lease expired", FailureReason.LEASE_EXPIRED, 5, 0, AfterBudget.GIVE_UP),
-    _spent("attempts used up", FailureReason.MAX_ATTEMPTS_EXCEEDED, 1, 6 * 60, AfterBudget.HOLD),
-    _spent("event not stored", FailureReason.EVENT_STORAGE_FAILURE, 0, 0, AfterBudget.HOLD),
-    _spent("not valid", FailureReason.VALIDATION_ERROR, 0, 0, AfterBudget.HOLD),
-    _spent("not serialisable", FailureReason.SERIALIZATION_ERROR, 0, 0, AfterBudget.HOLD),
-    _spent("dead at its broker", FailureReason.BROKER_DEAD_LETTER, 3, 60, AfterBudget.HOLD),
-    _spent("redelivered without end", FailureReason.POISON_REDELIVERY_LOOP, 0, 0, AfterBudget.HOLD),
-    _spent("any other reason", None, 1, 60, AfterBudget.HOLD),
+    _spent("throttled", FailureReason.THROTTLED, 3, 30, ExhaustedAction.GIVE_UP),
+    _spent("transport failed", FailureReason.TRANSPORT_EXCEPTION, 3, 60, ExhaustedAction.GIVE_UP),
+    _spent("transport not ready", FailureReason.TRANSPORT_NOT_READY, 3, 30, ExhaustedAction.GIVE_UP),
+    _spent("lease expired", FailureReason.LEASE_EXPIRED, 5, 0, ExhaustedAction.GIVE_UP),
+    _spent("attempts used up", FailureReason.MAX_ATTEMPTS_EXCEEDED, 1, 6 * 60, ExhaustedAction.HOLD),
+    _spent("event not stored", FailureReason.EVENT_STORAGE_FAILURE, 0, 0, ExhaustedAction.HOLD),
+    _spent("not valid", FailureReason.VALIDATION_ERROR, 0, 0, ExhaustedAction.HOLD),
+    _spent("not serialisable", FailureReason.SERIALIZATION_ERROR, 0, 0, ExhaustedAction.HOLD),
+    _spent("dead at its broker", FailureReason.BROKER_DEAD_LETTER, 3, 60, ExhaustedAction.HOLD),
+    _spent("redelivered without end", FailureReason.POISON_REDELIVERY_LOOP, 0, 0, ExhaustedAction.HOLD),
+    _spent("any other reason", None, 1, 60, ExhaustedAction.HOLD),
 )
 
 DEFAULT_POLICIES: tuple[Policy, ...] = (
@@ -196,7 +196,7 @@ DEFAULT_POLICIES: tuple[Policy, ...] = (
         reason=None,
         max_recoveries=3,
         cooldown=timedelta(hours=1),
-        then=AfterBudget.HOLD,
+        then=ExhaustedAction.HOLD,
     ),
     *_SPENT,
 )
@@ -208,7 +208,7 @@ NO_POLICY = Policy(
     reason=None,
     max_recoveries=0,
     cooldown=timedelta(0),
-    then=AfterBudget.HOLD,
+    then=ExhaustedAction.HOLD,
     automatic=False,
 )
 """Of a letter for which no policy was made: the schedule leaves it alone."""
@@ -239,7 +239,7 @@ class LetterFacts:
     """What a decision about a letter is taken on.
 
     `recovery_attempts`: recoveries by the schedule since the last reset; `next_recovery_at`: None while none is
-    set; `quiet_until`: its own or its group's, whichever is later; `awaits_generation`: it or its group is quiet until
+    set; `muted_until`: its own or its group's, whichever is later; `awaits_generation`: it or its group is quiet until
     a build that no worker has reported. `is_group_held`: its group is held, and no person has decided otherwise about
     this letter since; `is_held_by_group`: its disposition is the one of a group. `is_opened`: a person opened it since
     its death, so that no policy closes it. `is_known`: its source is one of ours; others cannot be sent back.
@@ -249,7 +249,7 @@ class LetterFacts:
     disposition: int
     recovery_attempts: int
     next_recovery_at: datetime | None
-    quiet_until: datetime | None = None
+    muted_until: datetime | None = None
     awaits_generation: bool = False
     is_group_held: bool = False
     is_held_by_group: bool = False
@@ -284,12 +284,12 @@ def decide(letter: LetterFacts, policy: Policy, *, now: datetime) -> Decision:
         return _as_decided(letter)
     if letter.status == Status.HELD or not policy.automatic:
         return Decision.NEVER
-    if letter.awaits_generation or _is_ahead(letter.quiet_until, now):
+    if letter.awaits_generation or _is_ahead(letter.muted_until, now):
         return Decision.WAIT
     if letter.recovery_attempts >= policy.max_recoveries:
         if letter.is_opened:
             return Decision.NEVER
-        return Decision.HOLD if policy.then is AfterBudget.HOLD else Decision.GIVE_UP
+        return Decision.HOLD if policy.then is ExhaustedAction.HOLD else Decision.GIVE_UP
     is_waiting = letter.next_recovery_at is None or _is_ahead(letter.next_recovery_at, now)
     return Decision.WAIT if is_waiting else Decision.DUE
 
@@ -302,8 +302,8 @@ def next_check_time(
     One that waits for a build is looked at every BUILD_LOOK: nobody says when it comes.
     """
     moments = [died_at + cooldown_after(policy, letter.recovery_attempts, spread=spread)]
-    if letter.quiet_until is not None:
-        moments.append(letter.quiet_until)
+    if letter.muted_until is not None:
+        moments.append(letter.muted_until)
     if letter.awaits_generation:
         moments.append(now + BUILD_CHECK_INTERVAL)
     return min(max(moments), MAX_CHECK_TIME)

@@ -66,14 +66,14 @@ class _Stepped:
 @transaction.atomic
 def _step_next(idle: set[UUID], counts: Counts) -> _Stepped | None:
     """Step the run whose last step is the longest ago; None = there is none to step."""
-    waiting = _open_runs().exclude(pk__in=idle).order_by(F("stepped_at").asc(nulls_first=True), "run_id")
+    waiting = _open_runs().exclude(pk__in=idle).order_by(F("dispatched_at").asc(nulls_first=True), "run_id")
     run = waiting.first()
     if run is None:
         return None
     did_something = _step_alone(run, counts)
-    stepped_at = database_now()
-    RecoveryRun.objects.filter(pk=run.pk).update(stepped_at=stepped_at)
-    counts.stamp(run.run_id, stepped_at)
+    dispatched_at = database_now()
+    RecoveryRun.objects.filter(pk=run.pk).update(dispatched_at=dispatched_at)
+    counts.stamp(run.run_id, dispatched_at)
     return _Stepped(run_id=run.run_id, did_something=did_something)
 
 

@@ -15,7 +15,7 @@ def latest_scans(*, before: datetime) -> Sequence[Scan]:
     """
     with connection.cursor() as cursor:
         cursor.execute(
-            "SELECT r.starts_at, sum(jsonb_array_length(r.scope -> 'letters')), sum(r.fresh_count) FROM recovery_runs r"
+            "SELECT r.starts_at, sum(jsonb_array_length(r.scope -> 'letters')), sum(r.fresh_count) FROM deadletters_recovery_runs r"
             " WHERE r.kind = 'schedule' AND r.fresh_count IS NOT NULL AND r.created_at > %s AND r.starts_at < %s"
             " GROUP BY r.starts_at ORDER BY r.starts_at DESC LIMIT %s",
             [before - 2 * BREAKER_TIME, before, BREAKER_SCANS],

@@ -99,12 +99,12 @@ def start_automatic(
 
 def _make(*, kind: RunKind, scope: Scope, plan: Plan, by: Actor, reason: str, **columns: Any) -> RecoveryRun:
     with translation.override(None):
-        scope_words = scope.describe()
+        scope_label = scope.describe()
     return RecoveryRun.objects.create(
         run_id=uuid7(),
         kind=kind,
         scope=scope.as_json(),
-        scope_words=scope_words,
+        scope_label=scope_label,
         plan=plan.as_json(),
         actor=by.name,
         actor_id=by.id,

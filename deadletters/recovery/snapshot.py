@@ -25,8 +25,8 @@ FREEZE_SECONDS = 120
 # An item's id is that of its run with its place, so that neighbours lie side by side in each index.
 _FREEZE = """
 WITH letters AS MATERIALIZED (
-    SELECT l.dead_letter_id, l.stream_id, l.life, l.row_version, l.recovery_status AS status, l.error_fingerprint,
-           l.error_fingerprint_version, l.dead_lettered_at, dead_letter_position(l) AS position
+    SELECT l.dead_letter_id, l.stream_id, l.cycle, l.row_version, l.recovery_status AS status, l.error_fingerprint,
+           l.error_fingerprint_version, l.dead_lettered_at, deadletters_stream_position(l) AS position
       FROM wh_dead_letters l
      WHERE l.superseded_by IS NULL AND l.dead_letter_id IN ({chosen})
      LIMIT %s
@@ -35,15 +35,15 @@ WITH letters AS MATERIALIZED (
            row_number() OVER (ORDER BY l.position, l.dead_lettered_at, l.dead_letter_id) AS place
       FROM letters l
 )
-INSERT INTO recovery_items (item_id, run_id, dead_letter_id, place, stream_id, state, is_next, life, row_version,
+INSERT INTO deadletters_recovery_items (item_id, run_id, dead_letter_id, place, stream_id, state, is_next, cycle, row_version,
                             fingerprint, fingerprint_version, ended_at, why)
 SELECT (left(md5(r.id::text), 20) || lpad(to_hex(l.place), 12, '0'))::uuid, r.id, l.dead_letter_id, l.place,
        l.stream_id,
        CASE WHEN l.is_dead THEN 'waiting' ELSE 'skipped' END,
        l.stream_id IS NULL OR row_number() OVER (PARTITION BY l.stream_id, l.is_dead ORDER BY l.place) = 1,
-       l.life, l.row_version, l.error_fingerprint, l.error_fingerprint_version,
+       l.cycle, l.row_version, l.error_fingerprint, l.error_fingerprint_version,
        CASE WHEN NOT l.is_dead THEN now() END,
-       CASE WHEN NOT l.is_dead THEN recovery_skip_words(
+       CASE WHEN NOT l.is_dead THEN deadletters_skip_reason(
             (ARRAY['recovering', NULL, 'recovered', 'given_up'])[l.status],
             (SELECT d FROM wh_dead_letters d WHERE d.dead_letter_id = l.dead_letter_id)) ELSE '' END
   FROM placed l CROSS JOIN (SELECT %s::uuid AS id) r
@@ -51,14 +51,14 @@ SELECT (left(md5(r.id::text), 20) || lpad(to_hex(l.place), 12, '0'))::uuid, r.id
 """
 
 _MISSING = """
-INSERT INTO recovery_items (item_id, run_id, dead_letter_id, place, state, life, row_version, ended_at, why)
+INSERT INTO deadletters_recovery_items (item_id, run_id, dead_letter_id, place, state, cycle, row_version, ended_at, why)
 SELECT gen_random_uuid(), r.run_id, p.id, %s + row_number() OVER (ORDER BY p.id), 'skipped', 0, 0, now(),
-       recovery_skip_words(CASE WHEN l.dead_letter_id IS NULL THEN 'gone' ELSE 'superseded' END, l)
-  FROM recovery_runs r
+       deadletters_skip_reason(CASE WHEN l.dead_letter_id IS NULL THEN 'gone' ELSE 'superseded' END, l)
+  FROM deadletters_recovery_runs r
  CROSS JOIN (SELECT DISTINCT unnest(%s::uuid[]) AS id) p
   LEFT JOIN wh_dead_letters l ON l.dead_letter_id = p.id
  WHERE r.run_id = %s
-   AND NOT EXISTS (SELECT FROM recovery_items i WHERE i.run_id = r.run_id AND i.dead_letter_id = p.id)
+   AND NOT EXISTS (SELECT FROM deadletters_recovery_items i WHERE i.run_id = r.run_id AND i.dead_letter_id = p.id)
 """
 
 
@@ -93,7 +93,7 @@ def _note(run: RecoveryRun, count: int) -> None:
         writing.end(run.run_id, RunState.FINISHED, "no letter matches")
     else:
         faults = [] if run.group_id else writing.faults(run.run_id)
-        writing.change(run.run_id, state=RunState.READY, frozen_at=Now(), frozen_count=count, fingerprints=faults)
+        writing.change(run.run_id, state=RunState.READY, snapshot_at=Now(), snapshot_size=count, fingerprints=faults)
 
 
 def _insert(run_id: UUID, parts: Sequence[QuerySet[DeadLetter]]) -> int:

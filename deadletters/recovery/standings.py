@@ -38,7 +38,7 @@ class Standing:
 class _Known:
     standing: Standing
     counted_at: float
-    stepped_at: datetime | None = None
+    dispatched_at: datetime | None = None
 
 
 class Counts:
@@ -53,7 +53,7 @@ class Counts:
     def known(self, run: RecoveryRun) -> Standing | None:
         """Return what is known of a run that the caller has locked; None = it is to be counted."""
         known = self._known.get(run.run_id)
-        if known is None or known.stepped_at != run.stepped_at:
+        if known is None or known.dispatched_at != run.dispatched_at:
             return None
         return known.standing if time.monotonic() - known.counted_at < FRESH_SECONDS else None
 
@@ -81,7 +81,7 @@ class Counts:
         """Know nothing of a run any more."""
         self._known.pop(run_id, None)
 
-    def stamp(self, run_id: UUID, stepped_at: datetime) -> None:
+    def stamp(self, run_id: UUID, dispatched_at: datetime) -> None:
         """Note when the run was stepped: what is known is of that moment."""
         if run_id in self._known:
-            self._known[run_id] = replace(self._known[run_id], stepped_at=stepped_at)
+            self._known[run_id] = replace(self._known[run_id], dispatched_at=dispatched_at)

@@ -15,12 +15,12 @@ SKIPPED_AT_ONCE = 5_000
 """Letters that one transaction ends without sending them."""
 
 _CANARIES = """
-UPDATE recovery_items SET is_canary = true
+UPDATE deadletters_recovery_items SET is_canary = true
  WHERE item_id = ANY (ARRAY(
        SELECT s.item_id FROM (
            SELECT i.item_id, row_number() OVER (PARTITION BY l.message_type, l.destination, l.perspective_name
                                                 ORDER BY i.place DESC) AS turn
-             FROM recovery_items i
+             FROM deadletters_recovery_items i
             CROSS JOIN LATERAL (
                   SELECT d.message_type, d.destination, d.perspective_name FROM wh_dead_letters d
                    WHERE d.dead_letter_id = i.dead_letter_id LIMIT 1) l
@@ -33,7 +33,7 @@ FAULTS = 100
 """Fingerprints that a run is known by."""
 
 _FAULTS = """
-SELECT fingerprint FROM recovery_items WHERE run_id = %s AND fingerprint IS NOT NULL
+SELECT fingerprint FROM deadletters_recovery_items WHERE run_id = %s AND fingerprint IS NOT NULL
  GROUP BY fingerprint ORDER BY count(*) DESC, fingerprint LIMIT %s
 """
 
@@ -75,7 +75,7 @@ def send(
     build = run.generation if run.kind == RunKind.REPLAY else None
     arguments: list[Any] = [items, run.actor, run.kind, build, deadline, include_held]
     with connection.cursor() as cursor:
-        cursor.execute("SELECT * FROM send_recovery_items(%s, %s, %s, %s, %s, %s)", arguments)
+        cursor.execute("SELECT * FROM deadletters_send_recovery_items(%s, %s, %s, %s, %s, %s)", arguments)
         return dict(cursor.fetchall())
 
 
@@ -88,12 +88,12 @@ def skip_waiting(run_id: UUID, why: str) -> int:
 
 def end_overdue(limit: int) -> int:
     """Say of letters whose time for an answer is over that there was none; return how many."""
-    return _call("end_overdue_items(%s)", limit)
+    return _call("deadletters_end_overdue_items(%s)", limit)
 
 
 def hold_lost(limit: int, grace: timedelta) -> int:
     """Hold recovering letters whose message is nowhere since `grace`; return how many."""
-    return _call("hold_lost_letters(%s, %s)", limit, grace)
+    return _call("deadletters_hold_lost_letters(%s, %s)", limit, grace)
 
 
 def _call(function: str, *arguments: Any) -> int:

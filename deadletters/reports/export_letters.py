@@ -24,7 +24,7 @@ from deadletters.core import permissions
 from deadletters.filters import DISPOSITIONS, SOURCES, STATUSES, LetterFilter, reason_name
 from deadletters.letters.queries import listing
 from deadletters.letters.services.reveal import why
-from deadletters.models import DeadLetter, DeadLetterDeath, Disposition, RecoveryStatus
+from deadletters.models import DeadLetter, Disposition, Occurrence, RecoveryStatus
 from deadletters.parsing.masked_json import dump_json, mask_json
 from deadletters.reports import export_queries as reads
 from deadletters.reports.export_queries import Exported, StoredPayload
@@ -294,7 +294,7 @@ def _content(letter: DeadLetter) -> dict[str, Any]:
     }
 
 
-def _death(death: DeadLetterDeath) -> dict[str, Any]:
+def _death(death: Occurrence) -> dict[str, Any]:
     return {
         "number": death.number,
         "at": _time(death.dead_lettered_at),
@@ -308,7 +308,7 @@ def _death(death: DeadLetterDeath) -> dict[str, Any]:
         "recovery_sent_at": _time(death.recovery_sent_at),
         "recovery_by": death.recovery_actor,
         "verdict": death.verdict,
-        "verdict_at": _time(death.verdict_at),
+        "recovery_ended_at": _time(death.recovery_ended_at),
     }
 
 

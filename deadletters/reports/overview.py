@@ -40,9 +40,9 @@ MAX_REASONS = 30
 _SOURCES = """
 WITH totals AS (
     SELECT source_table, recovery_status, sum(n)::bigint AS n, max(changed_at) AS changed_at
-      FROM (SELECT source_table, recovery_status, n, changed_at FROM source_counts
+      FROM (SELECT source_table, recovery_status, n, changed_at FROM deadletters_source_counts
             UNION ALL
-            SELECT source_table, recovery_status, n, statement_timestamp() FROM group_deltas WHERE n <> 0) c
+            SELECT source_table, recovery_status, n, statement_timestamp() FROM deadletters_group_deltas WHERE n <> 0) c
      GROUP BY 1, 2)
 SELECT t.source_table, t.recovery_status, t.n, t.changed_at,
        CASE WHEN t.recovery_status = 0 AND t.n > 0 THEN
@@ -77,8 +77,8 @@ WITH RECURSIVE reasons AS (
       FROM counted c WHERE c.age < cardinality(%(ages)s::timestamptz[]))
 SELECT c.reason, array_agg(CASE WHEN c.reason IS NULL AND c.age = cardinality(%(ages)s::timestamptz[]) THEN (
               SELECT coalesce(sum(t.n), 0)::bigint
-                FROM (SELECT n FROM source_counts WHERE recovery_status = 0
-                      UNION ALL SELECT n FROM group_deltas WHERE recovery_status = 0) t) ELSE c.n END ORDER BY c.age)
+                FROM (SELECT n FROM deadletters_source_counts WHERE recovery_status = 0
+                      UNION ALL SELECT n FROM deadletters_group_deltas WHERE recovery_status = 0) t) ELSE c.n END ORDER BY c.age)
   FROM counted c WHERE c.age > 1 GROUP BY 1 ORDER BY 1 NULLS LAST
 """  # noqa: S608 - nothing of anybody's is in it
 """Age by age, the youngest first, up to the cap: each letter is counted once, by an index alone."""
@@ -86,32 +86,32 @@ SELECT c.reason, array_agg(CASE WHEN c.reason IS NULL AND c.age = cardinality(%(
 _GROUPS = """
 WITH waiting AS MATERIALIZED (
     SELECT f.group_id, sum(d.n)::bigint AS n
-      FROM group_deltas d JOIN group_fingerprints f ON f.fingerprint = d.fingerprint AND f.version = d.version
+      FROM deadletters_group_deltas d JOIN deadletters_group_fingerprints f ON f.fingerprint = d.fingerprint AND f.version = d.version
      WHERE d.recovery_status = 0
      GROUP BY 1
 ), known AS (
-    (SELECT g.group_id, g.open_letters AS open FROM failure_groups g
+    (SELECT g.group_id, g.open_letters AS open FROM deadletters_failure_groups g
       WHERE g.open_letters > 0 AND NOT EXISTS (SELECT FROM waiting w WHERE w.group_id = g.group_id)
       ORDER BY g.open_letters DESC, g.group_id DESC LIMIT %(shown)s)
     UNION ALL
-    SELECT g.group_id, g.open_letters + w.n FROM waiting w JOIN failure_groups g ON g.group_id = w.group_id
+    SELECT g.group_id, g.open_letters + w.n FROM waiting w JOIN deadletters_failure_groups g ON g.group_id = w.group_id
 ), top AS (
     SELECT k.group_id, k.open FROM known k WHERE k.open > 0 ORDER BY k.open DESC, k.group_id DESC LIMIT %(shown)s)
 SELECT g.group_id, g.title, g.template, g.place, g.message_type, g.sample_line, g.first_seen_at, g.last_seen_at,
-       g.state, g.state_at, g.owner, g.quiet_until, g.quiet_until_generation, g.quiet_until_count, g.ticket, t.open
-  FROM top t JOIN failure_groups g ON g.group_id = t.group_id
+       g.state, g.state_at, g.owner, g.muted_until, g.muted_until_generation, g.muted_until_count, g.ticket, t.open
+  FROM top t JOIN deadletters_failure_groups g ON g.group_id = t.group_id
  ORDER BY t.open DESC, t.group_id DESC
 """
 """The first ones by an index, and all whose number changes when it is folded."""
 
 _TRENDS = """
 SELECT f.group_id, h.hour, sum(h.deaths)::bigint
-  FROM group_fingerprints f
+  FROM deadletters_group_fingerprints f
  CROSS JOIN LATERAL (
-       SELECT g.hour, g.deaths FROM group_hours g
+       SELECT g.hour, g.deaths FROM deadletters_group_hours g
         WHERE g.fingerprint = f.fingerprint AND g.version = f.version AND g.hour >= %(since)s
        UNION ALL
-       SELECT d.hour, d.deaths FROM group_deltas d
+       SELECT d.hour, d.deaths FROM deadletters_group_deltas d
         WHERE d.fingerprint = f.fingerprint AND d.version = f.version AND d.hour >= %(since)s) h
  WHERE f.group_id = ANY (%(groups)s)
  GROUP BY 1, 2
@@ -122,7 +122,7 @@ SELECT (SELECT count(*) FROM (SELECT FROM wh_dead_letters l
          WHERE l.superseded_by IS NULL AND l.dead_lettered_at >= %(since)s LIMIT %(cap)s) c),
        count(*), count(*) FILTER (WHERE g.first_seen_at > %(since)s),
        count(*) FILTER (WHERE g.state = 'regressed' AND g.state_at > %(since)s)
-  FROM (SELECT first_seen_at, state, state_at FROM failure_groups
+  FROM (SELECT first_seen_at, state, state_at FROM deadletters_failure_groups
          WHERE last_seen_at >= %(since)s LIMIT %(cap)s) g
 """
 

@@ -68,9 +68,9 @@ def count_by_status(kind: str, identity: str) -> Mapping[int, int]:
     """Return how many letters are about a subject, exactly, by recovery status; what is 0 is missing."""
     found = _rows(
         "SELECT recovery_status, sum(n)::bigint"
-        "  FROM (SELECT subject_key, recovery_status, n FROM subject_counts"
-        "        UNION ALL SELECT subject_key, recovery_status, n FROM subject_deltas) c"
-        " WHERE subject_key = dead_letter_subject_key(%(type)s, %(id)s) GROUP BY 1 HAVING sum(n) <> 0",
+        "  FROM (SELECT subject_key, recovery_status, n FROM deadletters_subject_counts"
+        "        UNION ALL SELECT subject_key, recovery_status, n FROM deadletters_subject_deltas) c"
+        " WHERE subject_key = deadletters_subject_key(%(type)s, %(id)s) GROUP BY 1 HAVING sum(n) <> 0",
         {"type": kind, "id": identity},
     )
     return dict(found)
@@ -78,13 +78,13 @@ def count_by_status(kind: str, identity: str) -> Mapping[int, int]:
 
 _SHAPE = """
 SELECT n.*,
-       (SELECT jsonb_build_array(s.type, s.id)::text FROM dead_letter_subjects s
+       (SELECT jsonb_build_array(s.type, s.id)::text FROM deadletters_subjects s
          WHERE s.dead_letter_id = n.dead_letter_id ORDER BY s.position LIMIT 1) AS about,
-       (SELECT count(*) FROM dead_letter_subjects s WHERE s.dead_letter_id = n.dead_letter_id) AS about_n
+       (SELECT count(*) FROM deadletters_subjects s WHERE s.dead_letter_id = n.dead_letter_id) AS about_n
   FROM ({letters} LIMIT %(limit)s) n
  ORDER BY n.dead_lettered_at DESC, n.dead_letter_id DESC
 """
-_IS_ABOUT = "s.subject_key = dead_letter_subject_key(%(type)s, %(id)s) AND s.type = %(type)s AND s.id = %(id)s"
+_IS_ABOUT = "s.subject_key = deadletters_subject_key(%(type)s, %(id)s) AND s.type = %(type)s AND s.id = %(id)s"
 _IS_CURRENT = """b.superseded_by IS NULL
            AND (%(at)s::timestamptz IS NULL OR (b.dead_lettered_at, b.dead_letter_id) < (%(at)s, %(letter)s))"""
 _NEWEST_FIRST = "ORDER BY b.dead_lettered_at DESC, b.dead_letter_id DESC"
@@ -92,14 +92,14 @@ _COLUMNS = ", ".join(f"b.{column}" for column in (*LIST_FIELDS, "stream_id"))
 
 _FOUND = f"""SELECT {_COLUMNS} FROM wh_dead_letters b
          WHERE {_IS_CURRENT}
-           AND b.dead_letter_id = ANY (ARRAY(SELECT s.dead_letter_id FROM dead_letter_subjects s WHERE {_IS_ABOUT}))
+           AND b.dead_letter_id = ANY (ARRAY(SELECT s.dead_letter_id FROM deadletters_subjects s WHERE {_IS_ABOUT}))
          {_NEWEST_FIRST}"""  # noqa: S608 - our own words
 """The letters about a subject by its key; all of them are put in order."""
 
 _WALKED = f"""SELECT {_COLUMNS}
           FROM (SELECT {_COLUMNS} FROM wh_dead_letters b WHERE {_IS_CURRENT} {_NEWEST_FIRST} LIMIT %(walked)s) b
          CROSS JOIN LATERAL (
-               SELECT FROM dead_letter_subjects s WHERE s.dead_letter_id = b.dead_letter_id AND {_IS_ABOUT} LIMIT 1) s
+               SELECT FROM deadletters_subjects s WHERE s.dead_letter_id = b.dead_letter_id AND {_IS_ABOUT} LIMIT 1) s
          {_NEWEST_FIRST}"""  # noqa: S608 - our own words
 """The newest letters of all, one after the other, as far as they are about a subject: for one that many are about."""
 
@@ -167,23 +167,23 @@ def _row(letter: Any) -> Row:
 
 _TIMELINE = """
 (SELECT 'death', d.dead_letter_id, d.dead_lettered_at, '', left(d.error_text, 400), d.number::text, NULL, NULL
-   FROM dead_letter_deaths d WHERE d.dead_letter_id = ANY (%(letters)s)
+   FROM deadletters_occurrences d WHERE d.dead_letter_id = ANY (%(letters)s)
   ORDER BY d.dead_lettered_at DESC, d.id DESC LIMIT %(limit)s)
 UNION ALL
 (SELECT 'sent', d.dead_letter_id, d.recovery_sent_at, coalesce(d.recovery_actor, ''), '', '', NULL, NULL
-   FROM dead_letter_deaths d WHERE d.dead_letter_id = ANY (%(letters)s) AND d.recovery_sent_at IS NOT NULL
+   FROM deadletters_occurrences d WHERE d.dead_letter_id = ANY (%(letters)s) AND d.recovery_sent_at IS NOT NULL
   ORDER BY d.recovery_sent_at DESC, d.id DESC LIMIT %(limit)s)
 UNION ALL
-(SELECT 'recovered', d.dead_letter_id, d.verdict_at, '', '', '', NULL, NULL
-   FROM dead_letter_deaths d WHERE d.dead_letter_id = ANY (%(letters)s) AND d.verdict = 'recovered'
-  ORDER BY d.verdict_at DESC, d.id DESC LIMIT %(limit)s)
+(SELECT 'recovered', d.dead_letter_id, d.recovery_ended_at, '', '', '', NULL, NULL
+   FROM deadletters_occurrences d WHERE d.dead_letter_id = ANY (%(letters)s) AND d.verdict = 'recovered'
+  ORDER BY d.recovery_ended_at DESC, d.id DESC LIMIT %(limit)s)
 UNION ALL
 (SELECT 'note', n.dead_letter_id, n.written_at, n.author, n.text, '', NULL, NULL
-   FROM notes n WHERE n.dead_letter_id = ANY (%(letters)s)
+   FROM deadletters_notes n WHERE n.dead_letter_id = ANY (%(letters)s)
   ORDER BY n.written_at DESC, n.id DESC LIMIT %(limit)s)
 UNION ALL
 (SELECT 'action', a.dead_letter_id, a.at, a.actor, a.reason, a.action, a.before::text, a.after::text
-   FROM operator_actions a
+   FROM deadletters_operator_actions a
   WHERE a.dead_letter_id = ANY (%(letters)s) AND a.action NOT IN ('note', 'recover')
   ORDER BY a.at DESC, a.id DESC LIMIT %(limit)s)
 """

@@ -27,9 +27,9 @@ TOP = 5
 
 _STEPS = """
 WITH RECURSIVE types AS (
-    (SELECT left(type, %(prefix)s) AS type FROM subject_counts WHERE n > 0 ORDER BY left(type, %(prefix)s) LIMIT 1)
+    (SELECT left(type, %(prefix)s) AS type FROM deadletters_subject_counts WHERE n > 0 ORDER BY left(type, %(prefix)s) LIMIT 1)
     UNION ALL
-    SELECT (SELECT left(c.type, %(prefix)s) FROM subject_counts c
+    SELECT (SELECT left(c.type, %(prefix)s) FROM deadletters_subject_counts c
              WHERE c.n > 0 AND left(c.type, %(prefix)s) > t.type ORDER BY left(c.type, %(prefix)s) LIMIT 1)
       FROM types t WHERE t.type IS NOT NULL
 )
@@ -42,7 +42,7 @@ TYPES = (
 SELECT top.subject_key, top.type, top.id
   FROM (SELECT type FROM types WHERE type IS NOT NULL LIMIT %(types)s) t
  CROSS JOIN LATERAL (
-       SELECT c.subject_key, c.type, c.id, c.n FROM subject_counts c
+       SELECT c.subject_key, c.type, c.id, c.n FROM deadletters_subject_counts c
         WHERE left(c.type, %(prefix)s) = t.type AND c.recovery_status = 0 AND c.n > 0
         ORDER BY c.n DESC LIMIT %(top)s) top
 """
@@ -52,7 +52,7 @@ SELECT top.subject_key, top.type, top.id
 _EXACT = (
     _STEPS  # noqa: S608 - both are our own
     + """
-SELECT dead_letter_subject_key(t.type, %(id)s), t.type
+SELECT deadletters_subject_key(t.type, %(id)s), t.type
   FROM (SELECT type FROM types WHERE type IS NOT NULL AND length(type) < %(prefix)s
          UNION SELECT %(type)s WHERE %(type)s <> '' LIMIT %(types)s) t
  WHERE %(type)s IN ('', t.type)
@@ -127,7 +127,7 @@ def _most(filters: SubjectFilter) -> _Found:
 
 _BEGINNING = """
 SELECT t.subject_key, t.type, t.id, t.n
-  FROM (SELECT c.subject_key, c.type, c.id, c.n FROM subject_counts c
+  FROM (SELECT c.subject_key, c.type, c.id, c.n FROM deadletters_subject_counts c
          WHERE c.recovery_status = 0 AND c.n > 0
            AND (%(type)s = '' OR left(c.type, %(prefix)s) = left(%(type)s, %(prefix)s) AND c.type = %(type)s)
          ORDER BY c.n DESC LIMIT %(looked_at)s) t

@@ -9,7 +9,7 @@ SQL_DIR = Path(__file__).parent
 
 _ROW = [
     *("stream_id", "partition_number", "attempts", "instance_id", "lease_expiry", "scheduled_for", "processed_at"),
-    *("priority", "position", "delays", "releases", "suspect", "life", "lease_token", "started_at", "max_attempts"),
+    *("priority", "position", "delays", "releases", "suspect", "cycle", "lease_token", "started_at", "max_attempts"),
     *("max_delays", "dead_letter_id", "recovery_item_id", "only_generation", "status", "failure_reason"),
 ]
 _MESSAGE = [*_ROW, "scope", "is_event", "flags"]
@@ -83,7 +83,7 @@ _OWN: Mapping[str, Mapping[str, str]] = {
 
 _ANEW = {
     *("stream_id", "attempts", "instance_id", "lease_expiry", "scheduled_for", "processed_at", "position", "delays"),
-    *("releases", "suspect", "life", "lease_token", "started_at", "dead_letter_id", "recovery_item_id"),
+    *("releases", "suspect", "cycle", "lease_token", "started_at", "dead_letter_id", "recovery_item_id"),
     *("only_generation", "failure_reason", "event_id"),
 }
 """What a recovered row gets anew, of the columns that its snapshot kept."""

@@ -7,7 +7,7 @@
 -- outcome: '' when it was done, with the version that the letter holds now; else why nothing was changed: 'gone',
 -- 'changed' (not that row version), 'recovering', 'recovered', 'given up', 'superseded', 'an event' (of a perspective:
 -- what happened is not edited), 'no such version', 'full' (it has p_limit versions). Locks the letter.
-CREATE FUNCTION edit_dead_letter(
+CREATE FUNCTION deadletters_edit_payload(
     p_dead_letter_id uuid, p_row_version integer, p_event_data jsonb, p_raw bytea, p_bytes integer, p_version integer,
     p_editor text, p_reason text, p_limit integer, p_now timestamptz DEFAULT clock_timestamp(),
     OUT outcome text, OUT version integer
@@ -15,7 +15,7 @@ CREATE FUNCTION edit_dead_letter(
 #variable_conflict use_column
 DECLARE
     v_letter wh_dead_letters;
-    v_new dead_letter_payloads;
+    v_new deadletters_payload_versions;
 BEGIN
     SELECT * INTO v_letter FROM wh_dead_letters l WHERE l.dead_letter_id = p_dead_letter_id FOR UPDATE;
     outcome := CASE
@@ -33,7 +33,7 @@ BEGIN
     END IF;
 
     IF v_letter.edited_version IS NULL THEN
-        INSERT INTO dead_letter_payloads (
+        INSERT INTO deadletters_payload_versions (
                dead_letter_id, version, envelope, envelope_raw, envelope_bytes, message_id, at)
         VALUES (p_dead_letter_id, 1, v_letter.envelope, v_letter.envelope_raw, v_letter.envelope_bytes,
                 v_letter.source_id, v_letter.dead_lettered_at);
@@ -45,7 +45,7 @@ BEGIN
         v_new.envelope_raw := p_raw;
         v_new.envelope_bytes := p_bytes;
     ELSE
-        SELECT * INTO v_new FROM dead_letter_payloads p
+        SELECT * INTO v_new FROM deadletters_payload_versions p
          WHERE p.dead_letter_id = p_dead_letter_id AND p.version = p_version;
         IF NOT FOUND THEN
             outcome := 'no such version';
@@ -54,13 +54,13 @@ BEGIN
     END IF;
     -- Text, since as jsonb 1.0 and 1 are the same.
     v_new.message_id := coalesce(
-        (SELECT p.message_id FROM dead_letter_payloads p
+        (SELECT p.message_id FROM deadletters_payload_versions p
           WHERE p.dead_letter_id = p_dead_letter_id AND p.envelope::text = v_new.envelope::text
             AND p.envelope_raw IS NOT DISTINCT FROM v_new.envelope_raw
           ORDER BY p.version LIMIT 1),
         gen_random_uuid());
     version := coalesce(v_letter.edited_version, 1) + 1;
-    INSERT INTO dead_letter_payloads (
+    INSERT INTO deadletters_payload_versions (
            dead_letter_id, version, envelope, envelope_raw, envelope_bytes, message_id, edited_by, reason, at)
     VALUES (p_dead_letter_id, version, v_new.envelope, v_new.envelope_raw, v_new.envelope_bytes, v_new.message_id,
             p_editor, p_reason, p_now);

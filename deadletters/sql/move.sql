@@ -1,13 +1,13 @@
--- The move itself, as one statement, on what move_{{work}} has found out and locked.
+-- The move itself, as one statement, on what deadletters_move_{{work}} has found out and locked.
 --
 -- p_sources: the ids of p_moves. p_marked: those whose stream is held under p_lease_token, or without one under a live
 -- lease of another instance. p_again: of rows that re-open a letter {source_id, dead_letter_id, spent}; p_letters: these
 -- letters; p_taken: ids that letters have already.
--- moved, now_in, types: the ids of moved rows and of their letters, and the types that there are; held: what hold_streams takes; given_up: what
--- let_streams_go takes; again: what judge_deaths takes. Each is NULL for none.
+-- moved, now_in, types: the ids of moved rows and of their letters, and the types that there are; held: what queues_block_streams takes; given_up: what
+-- let_streams_go takes; again: what deadletters_record_failed_recoveries takes. Each is NULL for none.
 -- A session keeps the plan, be it made while the tables were empty: nothing is looked up here but rows by arrays of
 -- their ids. `deadletters.counted` tells the tables' triggers that what is inserted is counted here.
-CREATE FUNCTION take_{{work}}(
+CREATE FUNCTION deadletters_take_{{work}}(
     p_moves jsonb, p_instance_id uuid, p_generation text, p_lease_token uuid, p_force boolean, p_now timestamptz,
     p_sources uuid[], p_marked uuid[], p_again jsonb, p_letters uuid[], p_taken uuid[],
     OUT moved uuid[], OUT now_in uuid[], OUT types text[], OUT held jsonb, OUT given_up jsonb, OUT again jsonb
@@ -28,9 +28,9 @@ BEGIN
                dead_letter_id uuid, source_id uuid, failure_reason integer, error_text text, failure_detail jsonb,
                cause text, last_reported_error text, attempts integer, fingerprint text, fingerprint_version smallint,
                with_stored boolean, holds boolean)
-          -- As `recovery_policy_of` says, which would be planned anew for each row.
-          LEFT JOIN recovery_policies p ON p.cause = coalesce(m.cause, 'operator') AND p.failure_reason = m.failure_reason
-          LEFT JOIN recovery_policies c ON c.cause = coalesce(m.cause, 'operator') AND c.failure_reason IS NULL
+          -- As `deadletters_get_policy` says, which would be planned anew for each row.
+          LEFT JOIN deadletters_recovery_policies p ON p.cause = coalesce(m.cause, 'operator') AND p.failure_reason = m.failure_reason
+          LEFT JOIN deadletters_recovery_policies c ON c.cause = coalesce(m.cause, 'operator') AND c.failure_reason IS NULL
           LEFT JOIN jsonb_to_recordset(p_again) AS o(source_id uuid, dead_letter_id uuid, spent integer)
             ON o.source_id = m.source_id
     ), gone AS (
@@ -43,7 +43,7 @@ BEGIN
                         OR w.{{id}} = ANY (p_marked))
                     END
         RETURNING w.*, m.dead_letter_id AS given_id, m.failure_reason AS given_reason,
-                  CASE WHEN m.with_stored THEN dead_letter_joined_error(m.error_text, w.error) ELSE m.error_text END
+                  CASE WHEN m.with_stored THEN deadletters_join_errors(m.error_text, w.error) ELSE m.error_text END
                       AS given_error,
                   coalesce(nullif(m.failure_detail, 'null'::jsonb), CASE WHEN m.with_stored THEN w.failure_detail END)
                       AS given_detail,
@@ -52,13 +52,13 @@ BEGIN
                   coalesce(m.is_automatic, false) AS is_automatic, m.max_recoveries, m.cooldown_seconds,
                   CASE m.then WHEN 'give_up' THEN 4 ELSE 2 END AS spent_status, m.again_id, m.spent
     ), counted AS (
-        INSERT INTO flow_deltas (source, died, removed)
+        INSERT INTO queues_counter_deltas (source, died, removed)
         SELECT '{{work}}', count(*), -count(*) FROM gone HAVING count(*) > 0
     ), first AS (
         INSERT INTO wh_dead_letters AS l (
                dead_letter_id, source_table, source_id, stream_id, message_type, destination, perspective_name,
                envelope, metadata, envelope_raw, envelope_bytes, failure_reason, error_text, error_line,
-               failure_detail, cause, attempts_when_dlq, delays_when_dlq, life, dead_lettered_at,
+               failure_detail, cause, attempts_when_dlq, delays_when_dlq, cycle, dead_lettered_at,
                first_dead_lettered_at, dead_lettered_by, generation, error_fingerprint, error_fingerprint_version,
                source_row, recovery_status, next_recovery_at)
         SELECT CASE WHEN g.dead_letter_id IS NOT NULL AND g.dead_letter_id <> ALL (p_taken) THEN g.dead_letter_id
@@ -66,12 +66,12 @@ BEGIN
                     ELSE gen_random_uuid() END,
                '{{work}}', g.{{id}}, g.stream_id, {{message_type}}, {{destination}}, {{perspective_name}}, {{envelope}},
                {{metadata}}, {{envelope_raw}}, g.envelope_bytes, g.given_reason, g.given_error,
-               dead_letter_line(g.given_error), g.given_detail, g.cause, g.given_attempts, g.delays, g.life, p_now,
+               deadletters_error_line(g.given_error), g.given_detail, g.cause, g.given_attempts, g.delays, g.cycle, p_now,
                p_now, p_instance_id, p_generation, g.fingerprint, g.fingerprint_version,
                {{snapshot}},
                CASE WHEN g.is_automatic AND g.max_recoveries = 0 THEN g.spent_status ELSE 0 END,
                CASE WHEN g.is_automatic AND g.max_recoveries > 0
-                    THEN p_now + cooldown_after(g.cooldown_seconds, 0) END
+                    THEN p_now + deadletters_cooldown_after(g.cooldown_seconds, 0) END
           FROM gone g{{from_event}}
          WHERE g.again_id IS NULL
         RETURNING l.dead_letter_id, l.source_id, l.error_fingerprint, l.error_fingerprint_version, l.recovery_status,
@@ -82,9 +82,9 @@ BEGIN
                message_type = {{message_type}}, destination = {{destination}},
                perspective_name = {{perspective_name}}, envelope = {{envelope}}, metadata = {{metadata}},
                envelope_raw = {{envelope_raw}}, envelope_bytes = g.envelope_bytes, failure_reason = g.given_reason,
-               error_text = g.given_error, error_line = dead_letter_line(g.given_error),
+               error_text = g.given_error, error_line = deadletters_error_line(g.given_error),
                failure_detail = g.given_detail, cause = g.cause, attempts_when_dlq = g.given_attempts,
-               delays_when_dlq = g.delays, life = g.life, dead_lettered_at = p_now, dead_lettered_by = p_instance_id,
+               delays_when_dlq = g.delays, cycle = g.cycle, dead_lettered_at = p_now, dead_lettered_by = p_instance_id,
                generation = p_generation, error_fingerprint = g.fingerprint,
                error_fingerprint_version = g.fingerprint_version, fingerprint_checked_at = NULL,
                source_row = {{snapshot}}, deaths = l.deaths + 1, row_version = l.row_version + 1, recovered_at = NULL,
@@ -94,7 +94,7 @@ BEGIN
                next_recovery_at = CASE
                    WHEN l.operator_disposition = 1 THEN p_now
                    WHEN l.operator_disposition = 0 AND g.is_automatic AND g.spent < g.max_recoveries
-                   THEN p_now + cooldown_after(g.cooldown_seconds, g.spent) END
+                   THEN p_now + deadletters_cooldown_after(g.cooldown_seconds, g.spent) END
           FROM gone g{{from_event}}
          WHERE l.dead_letter_id = ANY (p_letters) AND l.dead_letter_id = g.again_id
         RETURNING l.dead_letter_id, l.source_id, l.deaths, l.error_fingerprint, l.error_fingerprint_version,
@@ -106,18 +106,18 @@ BEGIN
         UNION ALL
         SELECT * FROM again
     ), died AS (
-        INSERT INTO dead_letter_deaths (dead_letter_id, number, dead_lettered_at, dead_lettered_by, generation, life,
+        INSERT INTO deadletters_occurrences (dead_letter_id, number, dead_lettered_at, dead_lettered_by, generation, cycle,
                cause, failure_reason, error_text, last_reported_error, failure_detail, error_fingerprint,
                error_fingerprint_version, attempts, delays)
-        SELECT l.dead_letter_id, l.deaths, p_now, p_instance_id, p_generation, g.life, g.cause, g.given_reason,
+        SELECT l.dead_letter_id, l.deaths, p_now, p_instance_id, p_generation, g.cycle, g.cause, g.given_reason,
                g.given_error, g.last_reported_error, g.given_detail, l.error_fingerprint,
                l.error_fingerprint_version, g.given_attempts, g.delays
           FROM letters l JOIN gone g ON g.{{id}} = l.source_id
     ), about AS (
-        INSERT INTO dead_letter_subjects AS s (dead_letter_id, position, type, id, subject_key)
+        INSERT INTO deadletters_subjects AS s (dead_letter_id, position, type, id, subject_key)
         SELECT k.dead_letter_id, min(k.number), min(k.type), min(k.id), k.key
           FROM (SELECT f.dead_letter_id, s.number, s.subject ->> 'type' AS type, s.subject ->> 'id' AS id,
-                       dead_letter_subject_key(s.subject ->> 'type', s.subject ->> 'id') AS key
+                       deadletters_subject_key(s.subject ->> 'type', s.subject ->> 'id') AS key
                   FROM first f
                   JOIN gone g ON g.{{id}} = f.source_id
                  CROSS JOIN LATERAL jsonb_array_elements(
@@ -129,14 +129,14 @@ BEGIN
          GROUP BY k.dead_letter_id, k.key
         RETURNING s.dead_letter_id, s.type, s.id, s.subject_key
     ), of_groups AS (
-        INSERT INTO group_deltas (fingerprint, version, source_table, recovery_status, operator_disposition, n,
+        INSERT INTO deadletters_group_deltas (fingerprint, version, source_table, recovery_status, operator_disposition, n,
                                   deaths, hour, generation, seen_at)
         SELECT f.error_fingerprint, f.error_fingerprint_version, '{{work}}', f.recovery_status, 0, count(*), count(*),
                date_trunc('hour', p_now, 'UTC'), left(p_generation, 200), p_now
           FROM first f
          GROUP BY 1, 2, 4
     ), of_subjects AS (
-        INSERT INTO subject_deltas (subject_key, subject_type, subject_id, recovery_status, n, seen_at)
+        INSERT INTO deadletters_subject_deltas (subject_key, subject_type, subject_id, recovery_status, n, seen_at)
         SELECT a.subject_key, min(a.type), min(a.id), f.recovery_status, count(*), p_now
           FROM about a JOIN first f ON f.dead_letter_id = a.dead_letter_id
          GROUP BY a.subject_key, f.recovery_status
@@ -165,7 +165,7 @@ END $$;
 --
 -- Each is looked up as a range that is asked for in its index's order, and nothing may be sorted: no other index fits,
 -- whatever statistics say of the letters, and however large that one was once.
-CREATE FUNCTION letters_of_{{work}}(p_sources uuid[]) RETURNS TABLE (source_id uuid, dead_letter_id uuid)
+CREATE FUNCTION deadletters_find_letters_{{work}}(p_sources uuid[]) RETURNS TABLE (source_id uuid, dead_letter_id uuid)
 LANGUAGE plpgsql{{planned}} SET enable_sort = off AS $$
 #variable_conflict use_column
 BEGIN
@@ -180,7 +180,7 @@ END $$;
 
 -- Moves rows of {{work}} to the dead letters, all in the caller's transaction: the row goes, its snapshot, its
 -- death, its subjects and the changes of the counts come, all in one statement. A row that was re-emitted from a letter,
--- or whose id is dead already, re-opens that letter, and whoever sent it gets a verdict: `judge_deaths`.
+-- or whose id is dead already, re-opens that letter, and whoever sent it gets a verdict: `deadletters_record_failed_recoveries`.
 --
 -- p_moves: array of objects {dead_letter_id, source_id, failure_reason, error_text, failure_detail, cause,
 -- last_reported_error, attempts, fingerprint, fingerprint_version, with_stored, holds}; `attempts` is absolute and
@@ -195,7 +195,7 @@ END $$;
 -- another transaction takes a letter's id meanwhile: nothing was moved then.
 -- Locks: letters in id order, then the streams that are to wait, then work rows, then the rest.
 -- Of a letter by its own id nothing is asked that another index has as its condition.
-CREATE FUNCTION move_{{work}}(
+CREATE FUNCTION deadletters_move_{{work}}(
     p_moves jsonb, p_instance_id uuid, p_generation text, p_lease_token uuid, p_force boolean, p_now timestamptz
 ) RETURNS TABLE (source_id uuid, dead_letter_id uuid) LANGUAGE plpgsql{{planned}} AS $$
 #variable_conflict use_column
@@ -220,7 +220,7 @@ BEGIN
     v_letters := ARRAY(
         SELECT w.dead_letter_id FROM {{work}} w WHERE w.{{id}} = ANY (v_sources) AND w.dead_letter_id IS NOT NULL
         UNION
-        SELECT l.dead_letter_id FROM letters_of_{{work}}(v_sources) l
+        SELECT l.dead_letter_id FROM deadletters_find_letters_{{work}}(v_sources) l
         UNION
         SELECT l.dead_letter_id FROM unnest(v_given) AS g(id)
          CROSS JOIN LATERAL (SELECT l.dead_letter_id FROM wh_dead_letters l WHERE l.dead_letter_id = g.id LIMIT 1) l);
@@ -233,7 +233,7 @@ BEGIN
         SELECT coalesce(jsonb_agg(jsonb_build_object(
                    'source_id', w.{{id}}, 'dead_letter_id', l.dead_letter_id,
                    'spent', CASE WHEN l.retried_on_generations @> ARRAY[p_generation] OR EXISTS (
-                                     SELECT FROM dead_letter_deaths e
+                                     SELECT FROM deadletters_occurrences e
                                       WHERE e.dead_letter_id = l.dead_letter_id AND e.generation = p_generation)
                                  THEN l.recovery_attempts ELSE 0 END)), '[]')
           INTO v_again_from
@@ -241,7 +241,7 @@ BEGIN
           LEFT JOIN LATERAL (
                SELECT d.dead_letter_id, d.superseded_by FROM wh_dead_letters d
                 WHERE d.dead_letter_id = w.dead_letter_id LIMIT 1) a ON a.superseded_by IS NULL
-          LEFT JOIN letters_of_{{work}}(v_sources) b ON b.source_id = w.{{id}}
+          LEFT JOIN deadletters_find_letters_{{work}}(v_sources) b ON b.source_id = w.{{id}}
          CROSS JOIN LATERAL (
                SELECT d.* FROM wh_dead_letters d
                 WHERE d.dead_letter_id = coalesce(a.dead_letter_id, b.dead_letter_id) LIMIT 1) l
@@ -267,20 +267,20 @@ BEGIN
 
     SELECT t.moved, t.now_in, t.types, t.held, t.given_up, t.again
       INTO v_moved, v_now_in, v_types, v_held, v_given_up, v_again
-      FROM take_{{work}}(p_moves, p_instance_id, p_generation, p_lease_token, p_force, p_now, v_sources, v_marked,
+      FROM deadletters_take_{{work}}(p_moves, p_instance_id, p_generation, p_lease_token, p_force, p_now, v_sources, v_marked,
                          v_again_from, v_letters, v_taken) t;
     IF v_held IS NOT NULL THEN
-        PERFORM hold_streams(v_held, p_lease_token);
+        PERFORM queues_block_streams(v_held, p_lease_token);
     END IF;
     IF v_given_up IS NOT NULL THEN
-        PERFORM let_streams_go(v_given_up, p_now);
+        PERFORM queues_unblock_streams(v_given_up, p_now);
     END IF;
     IF v_again IS NOT NULL THEN
-        PERFORM write_dead_letter_subjects(v_again);
-        PERFORM judge_deaths(v_again, p_now);
+        PERFORM deadletters_write_subjects(v_again);
+        PERFORM deadletters_record_failed_recoveries(v_again, p_now);
     END IF;
-    IF EXISTS (SELECT FROM dead_letter_subscriptions s WHERE s.message_type = ANY (v_types)) THEN
-        PERFORM announce_deaths(v_now_in);
+    IF EXISTS (SELECT FROM queues_dead_letter_subscriptions s WHERE s.message_type = ANY (v_types)) THEN
+        PERFORM deadletters_enqueue_hooks(v_now_in);
     END IF;
     RETURN QUERY SELECT m.source_id, m.dead_letter_id FROM unnest(v_moved, v_now_in) AS m(source_id, dead_letter_id);
 END $$;

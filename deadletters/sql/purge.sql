@@ -6,7 +6,7 @@
 -- Returns for each id what became of it: 'purged'; 'recovering' (its message is out); 'kept' (a legal hold on it, its
 -- group or a subject of it); 'holds its stream'; 'gone'.
 -- Locks: the legal holds against new ones, letters in id order, then streams, then the rest.
-CREATE FUNCTION purge_dead_letters(
+CREATE FUNCTION deadletters_purge(
     p_dead_letters uuid[], p_let_go boolean DEFAULT false, p_now timestamptz DEFAULT clock_timestamp()
 ) RETURNS TABLE (dead_letter_id uuid, outcome text) LANGUAGE plpgsql AS $$
 #variable_conflict use_column
@@ -15,7 +15,7 @@ DECLARE
     v_outcomes jsonb;
     v_held jsonb;
 BEGIN
-    LOCK TABLE legal_holds IN SHARE MODE;
+    LOCK TABLE deadletters_legal_holds IN SHARE MODE;
     PERFORM 1 FROM wh_dead_letters l WHERE l.dead_letter_id = ANY (p_dead_letters) ORDER BY l.dead_letter_id FOR UPDATE;
 
     SELECT coalesce(jsonb_agg(jsonb_build_object(
@@ -27,17 +27,17 @@ BEGIN
      WHERE l.dead_letter_id = ANY (p_dead_letters) AND l.recovery_status <> 1;
 
     WITH kept AS (
-        SELECT l.dead_letter_id FROM wh_dead_letters l JOIN legal_holds h ON h.dead_letter_id = l.dead_letter_id
+        SELECT l.dead_letter_id FROM wh_dead_letters l JOIN deadletters_legal_holds h ON h.dead_letter_id = l.dead_letter_id
          WHERE l.dead_letter_id = ANY (p_dead_letters) AND h.lifted_at IS NULL
         UNION
         SELECT l.dead_letter_id FROM wh_dead_letters l
-          JOIN group_fingerprints f ON f.fingerprint = l.error_fingerprint AND f.version = l.error_fingerprint_version
-          LEFT JOIN group_aliases a ON a.group_id = f.group_id
-          JOIN legal_holds h ON h.group_id IN (f.group_id, a.alias)
+          JOIN deadletters_group_fingerprints f ON f.fingerprint = l.error_fingerprint AND f.version = l.error_fingerprint_version
+          LEFT JOIN deadletters_group_aliases a ON a.group_id = f.group_id
+          JOIN deadletters_legal_holds h ON h.group_id IN (f.group_id, a.alias)
          WHERE l.dead_letter_id = ANY (p_dead_letters) AND h.lifted_at IS NULL
         UNION
-        SELECT s.dead_letter_id FROM dead_letter_subjects s
-          JOIN legal_holds h ON h.subject_type = s.type AND h.subject_id = s.id
+        SELECT s.dead_letter_id FROM deadletters_subjects s
+          JOIN deadletters_legal_holds h ON h.subject_type = s.type AND h.subject_id = s.id
          WHERE s.dead_letter_id = ANY (p_dead_letters) AND h.lifted_at IS NULL
     )
     SELECT jsonb_object_agg(d.id, CASE
@@ -54,14 +54,14 @@ BEGIN
     v_purged := ARRAY(SELECT o.key::uuid FROM jsonb_each_text(coalesce(v_outcomes, '{}')) AS o
                        WHERE o.value = 'purged' ORDER BY o.key::uuid);
 
-    PERFORM let_streams_go(
+    PERFORM queues_unblock_streams(
         (SELECT jsonb_agg(h) FROM jsonb_array_elements(v_held) AS h WHERE (h ->> 'held_by')::uuid = ANY (v_purged)),
         p_now);
-    DELETE FROM dead_letter_subjects s WHERE s.dead_letter_id = ANY (v_purged);
-    DELETE FROM kept_forms k WHERE k.dead_letter_id = ANY (v_purged);
-    DELETE FROM notes n WHERE n.dead_letter_id = ANY (v_purged);
-    DELETE FROM dead_letter_payloads p WHERE p.dead_letter_id = ANY (v_purged);
-    DELETE FROM dead_letter_deaths e WHERE e.dead_letter_id = ANY (v_purged);
+    DELETE FROM deadletters_subjects s WHERE s.dead_letter_id = ANY (v_purged);
+    DELETE FROM deadletters_kept_forms k WHERE k.dead_letter_id = ANY (v_purged);
+    DELETE FROM deadletters_notes n WHERE n.dead_letter_id = ANY (v_purged);
+    DELETE FROM deadletters_payload_versions p WHERE p.dead_letter_id = ANY (v_purged);
+    DELETE FROM deadletters_occurrences e WHERE e.dead_letter_id = ANY (v_purged);
     DELETE FROM wh_dead_letters l WHERE l.dead_letter_id = ANY (v_purged);
     RETURN QUERY SELECT o.key::uuid, o.value FROM jsonb_each_text(coalesce(v_outcomes, '{}')) AS o;
 END $$;

@@ -5,7 +5,7 @@
 -- automatic recovery; 'group_hold' and 'group_release' pass on the hold of the group. A letter that was changed since
 -- that version is left alone. A stream that waits behind a letter which is given up runs on.
 -- Returns the letters that were changed. Locks: letters in id order, then streams.
-CREATE FUNCTION write_recovery_decisions(p_decisions jsonb, p_now timestamptz DEFAULT clock_timestamp())
+CREATE FUNCTION deadletters_write_recovery_decisions(p_decisions jsonb, p_now timestamptz DEFAULT clock_timestamp())
 RETURNS TABLE (dead_letter_id uuid, decision text) LANGUAGE plpgsql AS $$
 #variable_conflict use_column
 DECLARE
@@ -50,7 +50,7 @@ BEGIN
                FILTER (WHERE w.decision = 'give_up' AND w.stream_id IS NOT NULL)
       INTO v_done, v_streams FROM written w;
     IF v_streams IS NOT NULL THEN
-        PERFORM let_streams_go(v_streams, p_now);
+        PERFORM queues_unblock_streams(v_streams, p_now);
     END IF;
     RETURN QUERY SELECT d.dead_letter_id, d.decision
       FROM jsonb_to_recordset(coalesce(v_done, '[]')) AS d(dead_letter_id uuid, decision text);

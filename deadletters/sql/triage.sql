@@ -1,6 +1,6 @@
 -- Lets the stream run again that waits behind a letter; false = none does. Locks the stream.
-CREATE FUNCTION let_stream_of_letter_go(p_letter wh_dead_letters) RETURNS boolean LANGUAGE sql AS $$
-    SELECT let_streams_go(jsonb_build_array(jsonb_build_object(
+CREATE FUNCTION deadletters_unblock_stream(p_letter wh_dead_letters) RETURNS boolean LANGUAGE sql AS $$
+    SELECT queues_unblock_streams(jsonb_build_array(jsonb_build_object(
         'queue', concat_ws(':', p_letter.source_table, p_letter.perspective_name),
         'stream_id', p_letter.stream_id, 'held_by', p_letter.dead_letter_id))) > 0
 $$;
@@ -12,7 +12,7 @@ $$;
 -- Returns '' when it was done; 'recovered', 'superseded' or 'given up' when such a letter is left alone: one that was
 -- given up is only opened again. NULL without a letter. The same rules as a table: `words/policies`.
 -- A stream that waits behind a letter which is given up runs on. Locks the letter, then the stream.
-CREATE FUNCTION dispose_dead_letter(
+CREATE FUNCTION deadletters_set_disposition(
     p_dead_letter_id uuid, p_disposition integer, p_now timestamptz DEFAULT clock_timestamp()
 ) RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
@@ -37,7 +37,7 @@ BEGIN
                                    WHEN p_disposition = 0 AND recovery_status = 0 THEN next_recovery_at END
      WHERE dead_letter_id = p_dead_letter_id;
     IF p_disposition = 3 AND v_letter.recovery_status <> 1 THEN
-        PERFORM let_stream_of_letter_go(v_letter);
+        PERFORM deadletters_unblock_stream(v_letter);
     END IF;
     RETURN '';
 END $$;

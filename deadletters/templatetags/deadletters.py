@@ -270,13 +270,13 @@ def group_title(group: FailureGroup) -> str:
 @register.simple_tag
 def quiet(row: DeadLetter | FailureGroup, now: datetime) -> str:
     """Say until when a letter or a group is quiet; empty when it is not."""
-    until = row.quiet_until
+    until = row.muted_until
     said = []
     if until is not None and until > now:
         said.append(_("until %(time)s") % {"time": dates.format_with_utc(until, get_current_timezone())})
-    if row.quiet_until_generation:
-        said.append(_("until build %(build)s") % {"build": row.quiet_until_generation})
-    if isinstance(row, FailureGroup) and (n := row.quiet_until_count):
+    if row.muted_until_generation:
+        said.append(_("until build %(build)s") % {"build": row.muted_until_generation})
+    if isinstance(row, FailureGroup) and (n := row.muted_until_count):
         said.append(ngettext("until %(n)s letter", "until %(n)s letters", n) % {"n": f"{n:,}"})
     return ", ".join(said)
 

@@ -53,7 +53,7 @@ def run_row(row: RunRow, labels: Mapping[str, str], now: datetime) -> SafeString
         why=_why(run),
         meter=meter_drawn(meter(row.totals, 300, 12), small=True),
         letters_name=labels["letters"],
-        letters="–" if run.frozen_count is None else thousands(run.frozen_count),
+        letters="–" if run.snapshot_size is None else thousands(run.snapshot_size),
         took_name=labels["took"],
         took=took(run, now) or "–",
         made=moment(run.created_at, now),

@@ -128,7 +128,7 @@ def took(run: RecoveryRun, now: datetime) -> str:
 @register.filter
 def run_title(run: RecoveryRun, group: FailureGroup | None) -> str:
     """Say what a run is asked to bring back, with the title of its group where that is known, else its id."""
-    words = retold(masked(run.scope_words))
+    words = retold(masked(run.scope_label))
     if not group:
         return escape_controls(truncate(words, MAX_NAME))
     title = f"“{short(group_title(group), MAX_TITLE)}”"

@@ -12,11 +12,11 @@ from queues.core.redaction import mask_text
 from queues.core.text import truncate
 from queues.models import (
     Arrival,
+    CounterDelta,
+    CounterTotal,
     DeadLetterSubscription,
     DeliveryLogEntry,
     Destination,
-    FlowDelta,
-    FlowTotal,
     PerspectiveCursor,
     PerspectiveSubscription,
     SeenMessage,
@@ -100,14 +100,14 @@ class ArrivalAdmin(ReadOnlyAdmin):
     list_display = ("id", "queue", "stream_id")
 
 
-@admin.register(FlowTotal)
+@admin.register(CounterTotal)
 class FlowTotalAdmin(ReadOnlyAdmin):
     searched = ("source",)
     ordering = ("source",)
     list_display = ("source", "sent", "returned", "succeeded", "died", "removed")
 
 
-@admin.register(FlowDelta)
+@admin.register(CounterDelta)
 class FlowDeltaAdmin(ReadOnlyAdmin):
     searched = ("id",)
     ordering = ("-id",)

@@ -35,7 +35,7 @@ class MessageMeta(NamedTuple):
 
     attempts: int
     delays: int
-    life: int
+    cycle: int
     source: str
     position: int
     stream: str | None

@@ -182,7 +182,7 @@ def _event(result: Result) -> Event:
     row = result.turn.row
     return Event(
         message_id=row.message_id,
-        life=row.life,
+        cycle=row.cycle,
         attempt=result.attempts,
         outcome=result.kind,
         failure=result.failure,

@@ -125,7 +125,7 @@ def _message(turn: Turn, body: Body) -> Message:
         MessageMeta(
             row.attempts + 1,
             row.delays,
-            row.life,
+            row.cycle,
             turn.queue.source,
             row.position,
             metadata.get("stream"),

@@ -163,7 +163,7 @@ def log_without_run(source: str, rows: Sequence[Claimed], outcome: OutcomeKind) 
     events = [
         Event(
             message_id=row.message_id,
-            life=row.life,
+            cycle=row.cycle,
             attempt=row.attempts,
             outcome=outcome,
             failure=None,

@@ -1,7 +1,7 @@
 """The tables of the queues."""
 
 from queues.models.controls import CircuitState, Destination, PauseKind, SourcePause
-from queues.models.counters import FlowDelta, FlowTotal
+from queues.models.counters import CounterDelta, CounterTotal
 from queues.models.events import (
     DeadLetterSubscription,
     PendingRebuild,
@@ -16,11 +16,11 @@ from queues.models.streams import Arrival, Stream
 __all__ = [
     "Arrival",
     "CircuitState",
+    "CounterDelta",
+    "CounterTotal",
     "DeadLetterSubscription",
     "DeliveryLogEntry",
     "Destination",
-    "FlowDelta",
-    "FlowTotal",
     "InboxMessage",
     "MessageRow",
     "OutboxMessage",

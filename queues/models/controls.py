@@ -33,18 +33,18 @@ class SourcePause(models.Model):
     until = models.DateTimeField(null=True, blank=True)
 
     class Meta:
-        db_table = "source_pauses"
+        db_table = "queues_pauses"
         verbose_name = "pause"
         constraints = [
             # The claim's "what of this source is paused?", and one pause for each thing.
-            models.UniqueConstraint(name="source_pauses_once", fields=["source", "kind", "value"]),
-            models.CheckConstraint(name="source_pauses_times_in_calendar", condition=in_calendar("paused_at", "until")),
+            models.UniqueConstraint(name="queues_pauses_once", fields=["source", "kind", "value"]),
+            models.CheckConstraint(name="queues_pauses_times_in_calendar", condition=in_calendar("paused_at", "until")),
             models.CheckConstraint(
-                name="source_pauses_value_fits_kind",
+                name="queues_pauses_value_fits_kind",
                 condition=Q(kind=PauseKind.SOURCE, value="") | (~Q(kind=PauseKind.SOURCE) & ~Q(value="")),
             ),
             models.CheckConstraint(
-                name="source_pauses_source_has_kind",
+                name="queues_pauses_source_has_kind",
                 condition=Q(kind=PauseKind.SOURCE, source__in=(Source.INBOX, Source.OUTBOX, Source.PERSPECTIVE))
                 | Q(kind=PauseKind.TYPE, source__in=(Source.INBOX, Source.PERSPECTIVE))
                 | Q(kind=PauseKind.DESTINATION, source=Source.OUTBOX),
@@ -76,17 +76,17 @@ class Destination(models.Model):
     changed_at = models.DateTimeField(db_default=Now())
 
     class Meta:
-        db_table = "destination_circuits"
+        db_table = "queues_circuits"
         constraints = [
             # A destination's circuit, before each publish.
-            models.UniqueConstraint(name="destination_circuits_once", fields=["name"]),
-            models.CheckConstraint(name="destination_circuits_state_known", condition=Q(state__in=CircuitState.values)),
+            models.UniqueConstraint(name="queues_circuits_once", fields=["name"]),
+            models.CheckConstraint(name="queues_circuits_state_known", condition=Q(state__in=CircuitState.values)),
             models.CheckConstraint(
-                name="destination_circuits_times_in_calendar",
+                name="queues_circuits_times_in_calendar",
                 condition=in_calendar("opened_at", "retry_at", "changed_at"),
             ),
             models.CheckConstraint(
-                name="destination_circuits_open_has_times",
+                name="queues_circuits_open_has_times",
                 condition=Q(state=CircuitState.CLOSED) | Q(opened_at__isnull=False, retry_at__isnull=False),
             ),
         ]

@@ -16,25 +16,25 @@ class Flow(models.Model):
         abstract = True
 
 
-class FlowDelta(Flow):
+class CounterDelta(Flow):
     """A change of a source's flow: appended in the transaction of whoever writes work rows, eaten by the folder."""
 
     id = models.BigAutoField(primary_key=True)
     source = models.TextField()
 
     class Meta:
-        db_table = "flow_deltas"
+        db_table = "queues_counter_deltas"
 
 
-class FlowTotal(Flow):
+class CounterTotal(Flow):
     """The flow of a source without the deltas that still wait. Written by the folder alone; never deleted."""
 
     id = models.BigAutoField(primary_key=True)
     source = models.TextField()
 
     class Meta:
-        db_table = "flow_totals"
+        db_table = "queues_counter_totals"
         constraints = [
             # The folder adds to a source's one row.
-            models.UniqueConstraint(name="flow_totals_once", fields=["source"]),
+            models.UniqueConstraint(name="queues_counter_totals_once", fields=["source"]),
         ]

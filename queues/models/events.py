@@ -74,11 +74,13 @@ class PerspectiveSubscription(models.Model):
     created_at = models.DateTimeField(db_default=Now())
 
     class Meta:
-        db_table = "perspective_subscriptions"
+        db_table = "queues_perspective_subscriptions"
         verbose_name = "perspective subscription"
         constraints = [
             # An append's "which perspectives apply this type?"
-            models.UniqueConstraint(name="perspective_subscriptions_once", fields=["event_type", "perspective_name"]),
+            models.UniqueConstraint(
+                name="queues_perspective_subscriptions_once", fields=["event_type", "perspective_name"]
+            ),
         ]
 
 
@@ -93,11 +95,11 @@ class DeadLetterSubscription(models.Model):
     created_at = models.DateTimeField(db_default=Now())
 
     class Meta:
-        db_table = "dead_letter_subscriptions"
+        db_table = "queues_dead_letter_subscriptions"
         verbose_name = "dead letter subscription"
         constraints = [
             # A move's "does anybody react to this type?"
-            models.UniqueConstraint(name="dead_letter_subscriptions_once", fields=["message_type"]),
+            models.UniqueConstraint(name="queues_dead_letter_subscriptions_once", fields=["message_type"]),
         ]
 
 

@@ -17,7 +17,7 @@ class DeliveryLogEntry(models.Model):
     logged_at = models.DateTimeField(db_default=Now())
     source = models.TextField()
     message_id = models.UUIDField()
-    life = models.IntegerField(db_default=1)
+    cycle = models.IntegerField(db_default=1)
     attempt = models.IntegerField()
     outcome = models.TextField()
     failure_message = models.TextField(null=True)

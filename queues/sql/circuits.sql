@@ -7,7 +7,7 @@
 -- Returns the circuits whose state changed. A destination that works and whose circuit is closed is only read.
 -- Streams that were put off until a trial would be over are looked at again once it has succeeded.
 -- Locks: circuits in order of name, then those streams.
-CREATE FUNCTION note_destinations(
+CREATE FUNCTION queues_update_circuits(
     p_notes jsonb, p_failures integer, p_base interval, p_factor double precision, p_cap interval,
     p_now timestamptz DEFAULT clock_timestamp()
 ) RETURNS TABLE (name varchar, state text, retry_at timestamptz) LANGUAGE plpgsql AS $$
@@ -19,26 +19,26 @@ DECLARE
         SELECT n.name FROM jsonb_to_recordset(p_notes) AS n(name varchar, failures integer) WHERE n.failures > 0);
     v_put_off_until timestamptz;
 BEGIN
-    INSERT INTO destination_circuits (name)
+    INSERT INTO queues_circuits (name)
     SELECT f FROM unnest(v_fails) AS f ORDER BY f
     ON CONFLICT (name) DO NOTHING;
-    PERFORM 1 FROM destination_circuits d
+    PERFORM 1 FROM queues_circuits d
      WHERE d.name = ANY (v_fails) OR d.name = ANY (v_works) AND (d.state <> 'closed' OR d.failures > 0)
      ORDER BY d.name FOR UPDATE;
     SELECT greatest(max(d.retry_at), p_now + interval '1 second') INTO v_put_off_until
-      FROM destination_circuits d WHERE d.name = ANY (v_works) AND d.state <> 'closed' HAVING count(*) > 0;
+      FROM queues_circuits d WHERE d.name = ANY (v_works) AND d.state <> 'closed' HAVING count(*) > 0;
 
     RETURN QUERY
     WITH worked AS (
-        UPDATE destination_circuits d
+        UPDATE queues_circuits d
            SET state = 'closed', failures = 0, opened_at = NULL, retry_at = NULL, changed_at = p_now
-          FROM destination_circuits o
+          FROM queues_circuits o
          WHERE d.name = ANY (v_works) AND (d.state <> 'closed' OR d.failures > 0) AND o.id = d.id
         RETURNING d.name, d.state, d.retry_at, o.state AS was
     )
     SELECT w.name, w.state, w.retry_at FROM worked w WHERE w.was <> 'closed';
     IF v_put_off_until IS NOT NULL THEN
-        PERFORM look_again_at_streams('{wh_outbox}', v_put_off_until, 10000, p_now);
+        PERFORM queues_recheck_streams('{wh_outbox}', v_put_off_until, 10000, p_now);
     END IF;
 
     RETURN QUERY
@@ -46,12 +46,12 @@ BEGIN
         SELECT d.id, n.error, n.wait_ms, d.state AS was,
                CASE d.state WHEN 'closed' THEN least(d.failures + n.failures, p_failures)
                             ELSE least(d.failures + 1, p_failures + 60) END AS failures
-          FROM destination_circuits d
+          FROM queues_circuits d
           JOIN jsonb_to_recordset(p_notes) AS n(name varchar, failures integer, wait_ms bigint, error text)
             ON n.name = d.name
          WHERE n.failures > 0 AND NOT (d.state = 'open' AND d.retry_at > p_now)
     ), failed AS (
-        UPDATE destination_circuits d
+        UPDATE queues_circuits d
            SET failures = c.failures, last_error = c.error, changed_at = p_now,
                state = CASE WHEN c.failures >= p_failures THEN 'open' ELSE d.state END,
                opened_at = CASE WHEN c.failures >= p_failures THEN coalesce(d.opened_at, p_now) ELSE d.opened_at END,

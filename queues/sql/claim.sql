@@ -1,12 +1,12 @@
 -- Lanes of {{work}} that cannot be claimed from, and until when that need not be asked again.
-CREATE FUNCTION blocked_{{work}}(p_now timestamptz) RETURNS TABLE (lane text, until timestamptz)
+CREATE FUNCTION queues_unavailable_lanes_{{work}}(p_now timestamptz) RETURNS TABLE (lane text, until timestamptz)
 LANGUAGE sql STABLE AS $$
     SELECT p.value, least(p.until, p_now + interval '30 seconds')
-      FROM source_pauses p
+      FROM queues_pauses p
      WHERE p.source = '{{work}}' AND p.kind <> 'source' AND (p.until IS NULL OR p.until > p_now)
     UNION ALL
     SELECT d.name, greatest(d.retry_at, p_now + interval '1 second')
-      FROM destination_circuits d
+      FROM queues_circuits d
      WHERE '{{work}}' = 'wh_outbox' AND d.state <> 'closed'
 $$;
 
@@ -14,7 +14,7 @@ $$;
 --
 -- A lane is a range of one index, compared and ordered by all its columns, so that no other index fits: one by due
 -- time alone would be read through the rows of every other lane.
-CREATE FUNCTION is_lane_due_{{work}}(p_lane text, p_now timestamptz DEFAULT clock_timestamp()) RETURNS boolean
+CREATE FUNCTION queues_is_lane_due_{{work}}(p_lane text, p_now timestamptz DEFAULT clock_timestamp()) RETURNS boolean
 LANGUAGE sql STABLE AS $$
     SELECT coalesce((
         SELECT true FROM {{work}} w
@@ -25,7 +25,7 @@ $$;
 
 -- Lanes in which rows without a stream wait, in order from p_after on (NULL = the first), p_limit at most; `is_due`:
 -- one of the rows is. One step in the index for each lane, however many rows wait in it.
-CREATE FUNCTION due_lanes_{{work}}(p_after text, p_limit integer, p_now timestamptz DEFAULT clock_timestamp())
+CREATE FUNCTION queues_due_lanes_{{work}}(p_after text, p_limit integer, p_now timestamptz DEFAULT clock_timestamp())
 RETURNS TABLE (lane text, is_due boolean) LANGUAGE sql STABLE AS $$
     WITH RECURSIVE lanes AS (
         (SELECT {{lane}}::text AS lane, 1 AS number FROM {{work}} w
@@ -38,7 +38,7 @@ RETURNS TABLE (lane text, is_due boolean) LANGUAGE sql STABLE AS $$
                 ORDER BY {{lane}} LIMIT 1) n
          WHERE l.number < p_limit
     )
-    SELECT l.lane, is_lane_due_{{work}}(l.lane, p_now)
+    SELECT l.lane, queues_is_lane_due_{{work}}(l.lane, p_now)
       FROM lanes l
      ORDER BY l.lane
 $$;
@@ -47,7 +47,7 @@ $$;
 -- one when the row of the letter that holds it is. One whose first row may not run now (paused, a circuit, for
 -- another build) is looked at again after a while, lest it crowd the others out of each claim.
 -- Locks: stream rows in stream_id order. The rows are read after the lock, by a second snapshot.
-CREATE FUNCTION release_streams_{{work}}(p_queue text, p_token uuid, p_streams uuid[]) RETURNS void
+CREATE FUNCTION queues_release_streams_{{work}}(p_queue text, p_token uuid, p_streams uuid[]) RETURNS void
 LANGUAGE plpgsql{{planned}} AS $$
 DECLARE
     v_held uuid[];
@@ -64,7 +64,7 @@ BEGIN
         RETURN;
     END IF;
     WITH blocked AS MATERIALIZED (
-        SELECT b.lane, max(b.until) AS until FROM blocked_{{work}}(clock_timestamp()) b GROUP BY b.lane
+        SELECT b.lane, max(b.until) AS until FROM queues_unavailable_lanes_{{work}}(clock_timestamp()) b GROUP BY b.lane
     ), heads AS (
         SELECT s.stream_id, s.version, s.held_by, greatest(
                h.scheduled_for, b.until,
@@ -86,23 +86,23 @@ BEGIN
            AND s.version = h.version
     )
     UPDATE wh_streams s
-       SET lease_token = NULL, lease_expiry = NULL, instance_id = NULL, due_at = coalesce(h.due_at, never())
+       SET lease_token = NULL, lease_expiry = NULL, instance_id = NULL, due_at = coalesce(h.due_at, queues_never())
       FROM heads h
      WHERE s.queue = p_queue AND s.stream_id = ANY (v_held) AND s.stream_id = h.stream_id AND (h.due_at IS NOT NULL OR h.held_by IS NOT NULL);
 END $$;
 
 -- Gives back what of a batch was not run: nothing is counted. Rows that are gone or taken over are left alone.
-CREATE FUNCTION release_{{work}}(p_queue text, p_token uuid, p_messages uuid[], p_streams uuid[]) RETURNS void
+CREATE FUNCTION queues_release_{{work}}(p_queue text, p_token uuid, p_messages uuid[], p_streams uuid[]) RETURNS void
 LANGUAGE plpgsql{{planned}} AS $$
 BEGIN
-    PERFORM release_streams_{{work}}(p_queue, p_token, p_streams);
+    PERFORM queues_release_streams_{{work}}(p_queue, p_token, p_streams);
     UPDATE {{work}} w SET lease_token = NULL, lease_expiry = NULL, instance_id = NULL, started_at = NULL
      WHERE w.{{id}} = ANY (p_messages) AND w.lease_token = p_token;
 END $$;
 
 -- Says whether every message and stream is still held under p_token, and locks them: streams by id, then rows
 -- by position. False = the claim is lost; the caller rolls its whole group back.
-CREATE FUNCTION fence_{{work}}(p_queue text, p_token uuid, p_messages uuid[], p_streams uuid[]) RETURNS boolean
+CREATE FUNCTION queues_fence_{{work}}(p_queue text, p_token uuid, p_messages uuid[], p_streams uuid[]) RETURNS boolean
 LANGUAGE plpgsql{{planned}} AS $$
 DECLARE
     v_streams integer;
@@ -121,7 +121,7 @@ END $$;
 
 -- Extends the leases held under p_token to p_lease from now. Rows that a recording holds are skipped: they
 -- need no lease any more. Returns how many leases were extended.
-CREATE FUNCTION renew_{{work}}(p_queue text, p_token uuid, p_messages uuid[], p_streams uuid[], p_lease interval)
+CREATE FUNCTION queues_renew_{{work}}(p_queue text, p_token uuid, p_messages uuid[], p_streams uuid[], p_lease interval)
 RETURNS integer LANGUAGE plpgsql{{planned}} AS $$
 DECLARE
     v_streams integer;
@@ -146,7 +146,7 @@ END $$;
 --
 -- An index keeps the entries of deleted rows until a vacuum, and in a backlog they all lie before that row: a claim that
 -- begins at the mark does not walk through them. A lane in which nothing is due has none. Locks nothing.
-CREATE FUNCTION low_water_{{work}}(p_lanes text[], p_now timestamptz DEFAULT clock_timestamp()) RETURNS jsonb
+CREATE FUNCTION queues_low_water_{{work}}(p_lanes text[], p_now timestamptz DEFAULT clock_timestamp()) RETURNS jsonb
 LANGUAGE sql STABLE{{planned}} AS $$
     SELECT jsonb_object_agg(l.lane, jsonb_build_array(f.scheduled_for, f.position))
       FROM unnest(p_lanes) AS l(lane) CROSS JOIN LATERAL (
@@ -164,7 +164,7 @@ $$;
 -- p_queue: name in wh_streams. p_token: fresh, one for the whole batch. p_limit: rows at most. p_per_stream:
 -- rows of one stream at most. p_generation: the claimer's build; rows for another one stay, with NULL those for any. p_lanes: lanes of rows
 -- without a stream to claim from, NULL = the due ones. p_now: defaults to the database clock; no other decides.
--- p_low_water: marks of low_water_{{work}}; rows without a stream that lie before them are not seen.
+-- p_low_water: marks of queues_low_water_{{work}}; rows without a stream that lie before them are not seen.
 -- Returns ids and small columns, never bodies. `lapsed`: the row was under a lease that ran out;
 -- `was_started`: it ran alone then, with its start recorded, so its charge is already in `attempts`.
 -- A row of a lapsed lease without a recorded start gets one provisional charge and becomes a suspect, unless a
@@ -174,13 +174,13 @@ $$;
 -- claimed; a destination whose circuit is not closed is tried with one row when its time has come.
 -- No row = nothing is due. One row of NULLs = due streams were looked at, none of which may run now, and there may be
 -- more of them: the caller claims again. Locks: circuits, stream rows, then rows; all skip what others hold.
-CREATE FUNCTION claim_{{work}}(
+CREATE FUNCTION queues_claim_{{work}}(
     p_queue text, p_instance uuid, p_token uuid, p_limit integer, p_per_stream integer, p_lease interval,
     p_generation text DEFAULT NULL, p_lanes text[] DEFAULT NULL, p_now timestamptz DEFAULT clock_timestamp(),
     p_low_water jsonb DEFAULT NULL
 ) RETURNS TABLE (
     message_id uuid, "position" bigint, stream_id uuid, message_type varchar, attempts integer, delays integer,
-    releases integer, life integer, suspect boolean, failure_reason integer, max_attempts integer, max_delays integer,
+    releases integer, cycle integer, suspect boolean, failure_reason integer, max_attempts integer, max_delays integer,
     dead_letter_id uuid, body_bytes integer, lapsed boolean, was_started boolean
 ) LANGUAGE plpgsql{{planned}} AS $$
 #variable_conflict use_column
@@ -204,16 +204,16 @@ DECLARE
     v_claimed integer;
 BEGIN
     IF EXISTS (
-        SELECT FROM source_pauses p
+        SELECT FROM queues_pauses p
          WHERE p.source = '{{work}}' AND (p.until IS NULL OR p.until > p_now)
            AND (p.kind = 'source' OR p_queue = '{{work}}:' || p.value)
     ) THEN
         RETURN;
     END IF;
-    v_trying := try_circuits('{{work}}', p_lease, p_now);
-    v_blocked := ARRAY(SELECT b.lane FROM blocked_{{work}}(p_now) b WHERE b.lane <> ALL (v_trying));
+    v_trying := queues_probe_circuits('{{work}}', p_lease, p_now);
+    v_blocked := ARRAY(SELECT b.lane FROM queues_unavailable_lanes_{{work}}(p_now) b WHERE b.lane <> ALL (v_trying));
     IF {{has_free}} THEN
-        v_lanes := coalesce(p_lanes, ARRAY(SELECT l.lane FROM due_lanes_{{work}}(NULL, 1000, p_now) l WHERE l.is_due));
+        v_lanes := coalesce(p_lanes, ARRAY(SELECT l.lane FROM queues_due_lanes_{{work}}(NULL, 1000, p_now) l WHERE l.is_due));
         v_lanes := ARRAY(SELECT l FROM unnest(v_lanes) AS l
                           WHERE l <> ALL (v_blocked) AND l <> ALL (v_trying) ORDER BY random());
     END IF;
@@ -266,7 +266,7 @@ BEGIN
 
         -- Streams of which nothing may run, and empty ones, are let go at once.
         v_kept := ARRAY(SELECT w.stream_id FROM {{work}} w WHERE w.{{id}} = ANY ((SELECT v_rows)::uuid[]));
-        PERFORM release_streams_{{work}}(p_queue, p_token, ARRAY(SELECT s FROM unnest(v_streams) AS s WHERE s <> ALL (v_kept)));
+        PERFORM queues_release_streams_{{work}}(p_queue, p_token, ARRAY(SELECT s FROM unnest(v_streams) AS s WHERE s <> ALL (v_kept)));
 
         IF v_lapsed IS NOT NULL THEN
             SELECT array_agg(w.{{id}}), array_agg(w.stream_id) INTO v_started, v_explained
@@ -283,7 +283,7 @@ BEGIN
              WHERE w.{{id}} = ANY (v_charged);
         END IF;
         RETURN QUERY
-        SELECT w.{{id}}, w.position, w.stream_id, {{type}}, w.attempts, w.delays, w.releases, w.life, w.suspect,
+        SELECT w.{{id}}, w.position, w.stream_id, {{type}}, w.attempts, w.delays, w.releases, w.cycle, w.suspect,
                coalesce(w.failure_reason, 99), w.max_attempts, w.max_delays, w.dead_letter_id, {{bytes}},
                coalesce(w.{{id}} = ANY (v_charged), false), coalesce(w.{{id}} = ANY (v_started), false)
           FROM {{work}} w
@@ -326,7 +326,7 @@ BEGIN
                                      ELSE w.failure_reason END,
                started_at = NULL
          WHERE w.ctid = ANY (v_free)  -- being locked, they stay in their places until here
-        RETURNING w.{{id}}, w.position, w.stream_id, {{type}}, w.attempts, w.delays, w.releases, w.life, w.suspect,
+        RETURNING w.{{id}}, w.position, w.stream_id, {{type}}, w.attempts, w.delays, w.releases, w.cycle, w.suspect,
                   coalesce(w.failure_reason, 99), w.max_attempts, w.max_delays, w.dead_letter_id, {{bytes}},
                   coalesce(w.{{id}} = ANY (v_lapsed), false), coalesce(w.{{id}} = ANY (v_started), false);
         GET DIAGNOSTICS v_claimed = ROW_COUNT;

@@ -7,7 +7,7 @@ CREATE TABLE delivery_log (
     logged_at timestamptz NOT NULL DEFAULT clock_timestamp(),
     source text NOT NULL,
     message_id uuid NOT NULL,
-    life integer NOT NULL DEFAULT 1,
+    cycle integer NOT NULL DEFAULT 1,
     attempt integer NOT NULL,
     outcome text NOT NULL,
     failure_message text,
@@ -32,13 +32,13 @@ CREATE INDEX delivery_log_message ON delivery_log (message_id, logged_at);
 -- are missing still: a lock was waited for too long, or another caller makes them now. Each is made apart and then
 -- attached, which writers of the log do not wait for. Locks: a transaction-level advisory lock, then the log against
 -- other changes of its partitions.
-CREATE FUNCTION make_delivery_log_partitions(
+CREATE FUNCTION queues_create_log_partitions(
     p_months integer, p_now timestamptz DEFAULT clock_timestamp(), OUT made integer, OUT missing integer
 ) LANGUAGE plpgsql SET lock_timeout = '3s' AS $$
 DECLARE
     v_month timestamp;
     v_name text;
-    v_is_mine boolean := pg_try_advisory_xact_lock(hashtext('make_delivery_log_partitions'));
+    v_is_mine boolean := pg_try_advisory_xact_lock(hashtext('queues_create_log_partitions'));
 BEGIN
     made := 0;
     missing := 0;
@@ -63,11 +63,11 @@ BEGIN
     END LOOP;
 END $$;
 
-SELECT make_delivery_log_partitions(3);
+SELECT queues_create_log_partitions(3);
 
 -- Months that ended more than p_days days ago: partitions (`pending`: detached half-way), and detached tables that
 -- carry the mark below. Other detached ones are somebody's archive. The present month is never among them.
-CREATE FUNCTION expired_delivery_log_partitions(p_days integer, p_now timestamptz DEFAULT clock_timestamp())
+CREATE FUNCTION queues_expired_log_partitions(p_days integer, p_now timestamptz DEFAULT clock_timestamp())
 RETURNS TABLE (relname name, attached boolean, pending boolean) LANGUAGE sql STABLE AS $$
     SELECT c.relname, i.inhrelid IS NOT NULL, coalesce(i.inhdetachpending, false)
       FROM pg_class c
@@ -83,26 +83,26 @@ RETURNS TABLE (relname name, attached boolean, pending boolean) LANGUAGE sql STA
 $$;
 
 -- Marks a partition as one to be dropped, whoever goes on after it was detached.
-CREATE FUNCTION mark_delivery_log_partition(p_name text) RETURNS void LANGUAGE plpgsql AS $$
+CREATE FUNCTION queues_mark_log_partition(p_name text) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
     EXECUTE format('COMMENT ON TABLE %I IS %L', p_name, 'expired: to be dropped');
 END $$;
 
 -- Appends events; the outcome that they describe never fails with them.
 --
--- p_events: array of objects with the table's columns (source, message_id, life, attempt, outcome,
+-- p_events: array of objects with the table's columns (source, message_id, cycle, attempt, outcome,
 -- failure_message, failure_detail, started_at, duration_ms, worker, generation). Returns the number of rows
 -- written, or -1 when they could not be written (a missing month, a full disk), with a warning.
-CREATE FUNCTION append_delivery_log(p_events jsonb) RETURNS integer LANGUAGE plpgsql AS $$
+CREATE FUNCTION queues_append_delivery_log(p_events jsonb) RETURNS integer LANGUAGE plpgsql AS $$
 DECLARE
     v_rows integer;
 BEGIN
-    INSERT INTO delivery_log (source, message_id, life, attempt, outcome, failure_message, failure_detail,
+    INSERT INTO delivery_log (source, message_id, cycle, attempt, outcome, failure_message, failure_detail,
                               started_at, duration_ms, worker, generation)
-    SELECT e.source, e.message_id, coalesce(e.life, 1), e.attempt, e.outcome, e.failure_message,
+    SELECT e.source, e.message_id, coalesce(e.cycle, 1), e.attempt, e.outcome, e.failure_message,
            nullif(e.failure_detail, 'null'::jsonb), e.started_at, greatest(e.duration_ms, 0), e.worker,
            coalesce(e.generation, '')
-      FROM jsonb_to_recordset(p_events) AS e(source text, message_id uuid, life integer, attempt integer,
+      FROM jsonb_to_recordset(p_events) AS e(source text, message_id uuid, cycle integer, attempt integer,
            outcome text, failure_message text, failure_detail jsonb, started_at timestamptz,
            duration_ms integer, worker uuid, generation text);
     GET DIAGNOSTICS v_rows = ROW_COUNT;

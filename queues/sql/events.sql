@@ -2,7 +2,7 @@
 
 -- Whoever appends events, by this library or by SQL, feeds each perspective that is subscribed to their types, in
 -- the same transaction. Rows get their positions in the order of the streams' versions.
-CREATE FUNCTION wh_event_store_feed() RETURNS trigger LANGUAGE plpgsql SET enable_seqscan = off AS $$
+CREATE FUNCTION queues_enqueue_perspective_events() RETURNS trigger LANGUAGE plpgsql SET enable_seqscan = off AS $$
 DECLARE
     v_gap record;
 BEGIN
@@ -19,13 +19,13 @@ BEGIN
     INSERT INTO wh_perspective_events (event_work_id, stream_id, perspective_name, event_id, envelope_bytes)
     SELECT gen_random_uuid(), e.stream_id, s.perspective_name, e.event_id,
            coalesce(e.envelope_bytes, pg_column_size(e.event_data))
-      FROM appended e JOIN perspective_subscriptions s ON s.event_type = e.event_type
+      FROM appended e JOIN queues_perspective_subscriptions s ON s.event_type = e.event_type
      ORDER BY e.stream_id, e.version
     ON CONFLICT (stream_id, perspective_name, event_id) DO NOTHING;
     RETURN NULL;
 END $$;
-CREATE TRIGGER wh_event_store_feed AFTER INSERT ON wh_event_store
-    REFERENCING NEW TABLE AS appended FOR EACH STATEMENT EXECUTE FUNCTION wh_event_store_feed();
+CREATE TRIGGER queues_enqueue_perspective_events AFTER INSERT ON wh_event_store
+    REFERENCING NEW TABLE AS appended FOR EACH STATEMENT EXECUTE FUNCTION queues_enqueue_perspective_events();
 
 -- Appends one event to a stream.
 --
@@ -34,7 +34,7 @@ CREATE TRIGGER wh_event_store_feed AFTER INSERT ON wh_event_store
 -- an event of this id already; `conflict` and the stream's, when that is not the expected one; `elsewhere` and 0,
 -- when the id is in another stream. Locks: an appender waits for another one of the stream until that commits, and
 -- then takes the version after it; versions have no gap.
-CREATE FUNCTION append_event(
+CREATE FUNCTION queues_append_event(
     p_event_id uuid, p_stream_id uuid, p_event_type text, p_event_data jsonb, p_metadata jsonb DEFAULT '{}',
     p_envelope_raw bytea DEFAULT NULL, p_envelope_bytes integer DEFAULT NULL, p_expected integer DEFAULT NULL
 ) RETURNS TABLE (result text, version integer) LANGUAGE plpgsql AS $$

@@ -2,7 +2,7 @@
 
 -- Locks the stream of a message, if it has one, so that no claim of it begins or ends meanwhile. A stream that no
 -- drainer has admitted yet is admitted. Returns the stream as it is; no row = no stream, or no such message.
-CREATE FUNCTION lock_stream_of_{{work}}(p_message uuid) RETURNS SETOF wh_streams LANGUAGE sql AS $$
+CREATE FUNCTION queues_lock_stream_{{work}}(p_message uuid) RETURNS SETOF wh_streams LANGUAGE sql AS $$
     INSERT INTO wh_streams AS s (queue, stream_id, due_at)
     SELECT {{queue}}, w.stream_id, clock_timestamp() FROM {{work}} w
      WHERE w.{{id}} = p_message AND w.stream_id IS NOT NULL AND w.processed_at IS NULL
@@ -17,7 +17,7 @@ $$;
 --
 -- Returns 'stopped', 'revoked' (stopped, and a claim was revoked), 'already', or NULL without such a message.
 -- Locks: the stream, then its rows by position.
-CREATE FUNCTION stop_{{work}}(p_message uuid, p_until timestamptz) RETURNS text LANGUAGE plpgsql AS $$
+CREATE FUNCTION queues_stop_{{work}}(p_message uuid, p_until timestamptz) RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
     v_now timestamptz := clock_timestamp();
     v_stream wh_streams;
@@ -26,7 +26,7 @@ DECLARE
     v_charged uuid[];
     p_queue text;
 BEGIN
-    SELECT * INTO v_stream FROM lock_stream_of_{{work}}(p_message);
+    SELECT * INTO v_stream FROM queues_lock_stream_{{work}}(p_message);
     p_queue := v_stream.queue;
     SELECT w.scheduled_for, coalesce(v_stream.lease_expiry, w.lease_expiry) INTO v_due, v_lease FROM {{work}} w
      WHERE w.{{id}} = p_message AND w.processed_at IS NULL FOR UPDATE;
@@ -59,14 +59,14 @@ END $$;
 --
 -- Returns 'due'; 'waiting' (it was due already) or 'in_flight' (it runs), and then nothing was changed; NULL without
 -- such a message. Locks: the stream, then the row.
-CREATE FUNCTION run_now_{{work}}(p_message uuid) RETURNS text LANGUAGE plpgsql AS $$
+CREATE FUNCTION queues_run_now_{{work}}(p_message uuid) RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
     v_now timestamptz := clock_timestamp();
     v_stream wh_streams;
     v_row record;
     p_queue text;
 BEGIN
-    SELECT * INTO v_stream FROM lock_stream_of_{{work}}(p_message);
+    SELECT * INTO v_stream FROM queues_lock_stream_{{work}}(p_message);
     p_queue := v_stream.queue;
     SELECT w.scheduled_for, w.lease_expiry, w.position INTO v_row FROM {{work}} w
      WHERE w.{{id}} = p_message AND w.processed_at IS NULL FOR UPDATE;

@@ -7,7 +7,7 @@
 -- p_token: the claim under which a row without a stream is held. p_streams: those that the caller has fenced in this
 -- transaction; their rows are held with them. Only rows that are held are written; without a token all are.
 -- Returns the number of rows written: fewer than were given = the claim is lost, and the caller rolls all of it back.
-CREATE FUNCTION record_{{work}}(
+CREATE FUNCTION queues_record_{{work}}(
     p_done uuid[], p_changes jsonb, p_token uuid DEFAULT NULL, p_streams uuid[] DEFAULT NULL
 ) RETURNS integer LANGUAGE plpgsql{{planned}} AS $$
 DECLARE
@@ -28,10 +28,10 @@ BEGIN
         SELECT count(*), jsonb_agg(d.held) FILTER (WHERE d.held IS NOT NULL) INTO v_done, v_held FROM done d;
     END IF;
     IF v_held IS NOT NULL THEN
-        PERFORM let_streams_go(v_held);
+        PERFORM queues_unblock_streams(v_held);
     END IF;
     IF v_done > 0 THEN
-        INSERT INTO flow_deltas (source, succeeded, removed) VALUES ('{{work}}', v_done, -v_done);
+        INSERT INTO queues_counter_deltas (source, succeeded, removed) VALUES ('{{work}}', v_done, -v_done);
     END IF;
     IF p_changes = '[]' THEN
         RETURN v_done;
@@ -56,7 +56,7 @@ END $$;
 -- Records, under the claim, that one message starts alone: the run is charged before its handler runs.
 -- Returns whether the claim was still held. Locks: the stream, so that nobody who revokes its claim meanwhile misses
 -- the charge that he gives back; then the row.
-CREATE FUNCTION start_{{work}}(p_queue text, p_token uuid, p_message uuid) RETURNS boolean LANGUAGE plpgsql{{planned}} AS $$
+CREATE FUNCTION queues_start_{{work}}(p_queue text, p_token uuid, p_message uuid) RETURNS boolean LANGUAGE plpgsql{{planned}} AS $$
 DECLARE
     v_stream_held boolean;
 BEGIN

@@ -3,7 +3,7 @@
 -- p_queues: names in wh_streams. p_until: streams that are put off until then at most; NULL = for half a minute, as a
 -- claim does that finds the first message of a stream paused. p_limit: streams at most; the others come by themselves.
 -- Returns how many there were. Locks: stream rows in order; those that others hold are skipped.
-CREATE FUNCTION look_again_at_streams(
+CREATE FUNCTION queues_recheck_streams(
     p_queues text[], p_until timestamptz, p_limit integer, p_now timestamptz DEFAULT clock_timestamp()
 ) RETURNS integer LANGUAGE plpgsql AS $$
 DECLARE

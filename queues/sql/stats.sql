@@ -2,7 +2,7 @@
 -- time of the longest waiting one, NULL when none waits. Of a leased stream only the head is in flight, or of a held one
 -- the row of the letter that holds it: what is due behind it waits. `processed`: left there by a foreign drainer that
 -- was done with them.
-CREATE FUNCTION count_{{work}}(p_now timestamptz DEFAULT statement_timestamp()) RETURNS TABLE (
+CREATE FUNCTION queues_count_{{work}}(p_now timestamptz DEFAULT statement_timestamp()) RETURNS TABLE (
     waiting bigint, delayed bigint, held bigint, stopped bigint, in_flight bigint, processed bigint, oldest timestamptz
 ) LANGUAGE sql STABLE AS $$
     WITH leased AS (
@@ -22,7 +22,7 @@ CREATE FUNCTION count_{{work}}(p_now timestamptz DEFAULT statement_timestamp()) 
       FROM (SELECT w.scheduled_for, CASE
                        WHEN w.processed_at IS NOT NULL THEN 'processed'
                        WHEN w.lease_expiry > p_now OR h.id IS NOT NULL AND w.scheduled_for <= p_now THEN 'in_flight'
-                       WHEN w.scheduled_for >= never() THEN 'stopped'
+                       WHEN w.scheduled_for >= queues_never() THEN 'stopped'
                        WHEN s.held_by IS NOT NULL AND w.dead_letter_id IS DISTINCT FROM s.held_by THEN 'held'
                        WHEN w.scheduled_for > p_now THEN 'delayed'
                        ELSE 'waiting' END AS kind

@@ -3,7 +3,7 @@
 ALTER TABLE wh_streams SET (fillfactor = 50);
 
 -- When what is stopped or held is due: not before somebody says so. A time that every reader knows.
-CREATE FUNCTION never() RETURNS timestamptz LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
+CREATE FUNCTION queues_never() RETURNS timestamptz LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
     SELECT timestamptz '9000-01-01 00:00:00+00'
 $$;
 
@@ -12,7 +12,7 @@ $$;
 --
 -- Returns the number of arrivals eaten. Locks: arrivals (others are skipped), then stream rows in stream_id
 -- order. An admission that finds its stream leased waits for that lease's transaction, not for the lease.
-CREATE FUNCTION admit_arrivals(p_queue text, p_limit integer, p_now timestamptz DEFAULT clock_timestamp())
+CREATE FUNCTION queues_admit_arrivals(p_queue text, p_limit integer, p_now timestamptz DEFAULT clock_timestamp())
 RETURNS integer LANGUAGE plpgsql AS $$
 DECLARE
     v_streams uuid[];
@@ -39,7 +39,7 @@ END $$;
 -- Lets streams run again that dead letters hold: each while that letter holds it.
 --
 -- p_streams: array of objects {queue, stream_id, held_by}. Returns how many were held so. Locks stream rows in order.
-CREATE FUNCTION let_streams_go(p_streams jsonb, p_now timestamptz DEFAULT clock_timestamp()) RETURNS integer
+CREATE FUNCTION queues_unblock_streams(p_streams jsonb, p_now timestamptz DEFAULT clock_timestamp()) RETURNS integer
 LANGUAGE plpgsql AS $$
 DECLARE
     v_gone integer;
@@ -58,7 +58,7 @@ BEGIN
 END $$;
 
 -- Lets one stream run again, whichever letter holds it; false = it is not held.
-CREATE FUNCTION let_stream_go(p_queue text, p_stream_id uuid, p_now timestamptz DEFAULT clock_timestamp())
+CREATE FUNCTION queues_unblock_stream(p_queue text, p_stream_id uuid, p_now timestamptz DEFAULT clock_timestamp())
 RETURNS boolean LANGUAGE plpgsql AS $$
 BEGIN
     UPDATE wh_streams s SET held_by = NULL, due_at = p_now, version = s.version + 1
@@ -71,14 +71,14 @@ END $$;
 --
 -- p_streams: array of objects {queue, stream_id, held_by}. p_token: the caller's claim; any other claim of such a
 -- stream is lost, since it may have messages behind the dead one. Locks stream rows in order.
-CREATE FUNCTION hold_streams(p_streams jsonb, p_token uuid) RETURNS void LANGUAGE sql AS $$
+CREATE FUNCTION queues_block_streams(p_streams jsonb, p_token uuid) RETURNS void LANGUAGE sql AS $$
     INSERT INTO wh_streams AS s (queue, stream_id, due_at, held_by)
-    SELECT DISTINCT ON (h.queue, h.stream_id) h.queue, h.stream_id, never(), h.held_by
+    SELECT DISTINCT ON (h.queue, h.stream_id) h.queue, h.stream_id, queues_never(), h.held_by
       FROM jsonb_to_recordset(p_streams) AS h(queue text, stream_id uuid, held_by uuid, "position" bigint)
      ORDER BY h.queue, h.stream_id, h.position
     ON CONFLICT (queue, stream_id) DO UPDATE
        SET held_by = coalesce(s.held_by, excluded.held_by),
-           due_at = CASE WHEN s.held_by <> excluded.held_by THEN s.due_at ELSE never() END,
+           due_at = CASE WHEN s.held_by <> excluded.held_by THEN s.due_at ELSE queues_never() END,
            lease_token = CASE WHEN s.lease_token = p_token THEN s.lease_token END,
            lease_expiry = CASE WHEN s.lease_token = p_token THEN s.lease_expiry END,
            instance_id = CASE WHEN s.lease_token = p_token THEN s.instance_id END
@@ -86,7 +86,7 @@ $$;
 
 -- Gives the caller the trial of each destination whose circuit is not closed and whose time has come: nobody else
 -- tries it during p_lease. Only the outbox has destinations. Locks circuits, and skips those that others hold.
-CREATE FUNCTION try_circuits(p_source text, p_lease interval, p_now timestamptz) RETURNS text[]
+CREATE FUNCTION queues_probe_circuits(p_source text, p_lease interval, p_now timestamptz) RETURNS text[]
 LANGUAGE plpgsql AS $$
 DECLARE
     v_names text[];
@@ -95,15 +95,15 @@ BEGIN
         RETURN '{}';
     END IF;
     WITH due AS (
-        SELECT d.id FROM destination_circuits d
+        SELECT d.id FROM queues_circuits d
          WHERE d.state <> 'closed' AND d.retry_at <= p_now AND NOT EXISTS (
-               SELECT FROM source_pauses p
+               SELECT FROM queues_pauses p
                 WHERE p.source = 'wh_outbox' AND p.kind = 'destination' AND p.value = d.name
                   AND (p.until IS NULL OR p.until > p_now))
          ORDER BY d.id
            FOR UPDATE SKIP LOCKED
     ), tried AS (
-        UPDATE destination_circuits d
+        UPDATE queues_circuits d
            SET state = 'half_open', retry_at = p_now + p_lease, changed_at = p_now
           FROM due WHERE d.id = due.id
         RETURNING d.name

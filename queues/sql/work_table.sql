@@ -11,45 +11,45 @@ ALTER TABLE {{work}} SET (
 );
 
 -- A writer that leaves the due time out means now; the claim then needs no OR.
-CREATE FUNCTION {{work}}_due_now() RETURNS trigger LANGUAGE plpgsql AS $$
+CREATE FUNCTION queues_default_due_time_{{work}}() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     NEW.scheduled_for := coalesce(NEW.scheduled_for, clock_timestamp());
     RETURN NEW;
 END $$;
-CREATE TRIGGER {{work}}_due_now BEFORE INSERT OR UPDATE OF scheduled_for ON {{work}}
-    FOR EACH ROW WHEN (NEW.scheduled_for IS NULL) EXECUTE FUNCTION {{work}}_due_now();
+CREATE TRIGGER queues_default_due_time_{{work}} BEFORE INSERT OR UPDATE OF scheduled_for ON {{work}}
+    FOR EACH ROW WHEN (NEW.scheduled_for IS NULL) EXECUTE FUNCTION queues_default_due_time_{{work}}();
 
 -- Whoever writes rows appends an arrival for each stream, which drainers admit, and counts what came, in the same
 -- transaction. Rows of a dead letter return. One trigger, since a second one costs a single-row writer more.
-CREATE FUNCTION {{work}}_arrivals() RETURNS trigger LANGUAGE plpgsql AS $$
+CREATE FUNCTION queues_after_insert_{{work}}() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     INSERT INTO wh_arrivals (queue, stream_id, dead_letter_id)
     SELECT DISTINCT {{queue}}, w.stream_id, w.dead_letter_id FROM written w WHERE w.stream_id IS NOT NULL;
-    INSERT INTO flow_deltas (source, sent, returned)
+    INSERT INTO queues_counter_deltas (source, sent, returned)
     SELECT '{{work}}', count(*) - count(w.dead_letter_id), count(w.dead_letter_id) FROM written w HAVING count(*) > 0;
     RETURN NULL;
 END $$;
-CREATE TRIGGER {{work}}_arrivals AFTER INSERT ON {{work}}
-    REFERENCING NEW TABLE AS written FOR EACH STATEMENT EXECUTE FUNCTION {{work}}_arrivals();
+CREATE TRIGGER queues_after_insert_{{work}} AFTER INSERT ON {{work}}
+    REFERENCING NEW TABLE AS written FOR EACH STATEMENT EXECUTE FUNCTION queues_after_insert_{{work}}();
 
 -- Whoever deletes rows counts them. Where a first message goes before its time, or is due sooner, its stream has been
 -- waiting for that time: an arrival lets the drainers look at it again.
-CREATE FUNCTION {{work}}_removed() RETURNS trigger LANGUAGE plpgsql AS $$
+CREATE FUNCTION queues_after_delete_{{work}}() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
-    INSERT INTO flow_deltas (source, removed) SELECT '{{work}}', count(*) FROM gone HAVING count(*) > 0;
+    INSERT INTO queues_counter_deltas (source, removed) SELECT '{{work}}', count(*) FROM gone HAVING count(*) > 0;
     INSERT INTO wh_arrivals (queue, stream_id)
     SELECT DISTINCT {{queue}}, w.stream_id FROM gone w
      WHERE w.stream_id IS NOT NULL AND w.scheduled_for > clock_timestamp();
     RETURN NULL;
 END $$;
-CREATE TRIGGER {{work}}_removed AFTER DELETE ON {{work}}
-    REFERENCING OLD TABLE AS gone FOR EACH STATEMENT EXECUTE FUNCTION {{work}}_removed();
-CREATE FUNCTION {{work}}_sooner() RETURNS trigger LANGUAGE plpgsql AS $$
+CREATE TRIGGER queues_after_delete_{{work}} AFTER DELETE ON {{work}}
+    REFERENCING OLD TABLE AS gone FOR EACH STATEMENT EXECUTE FUNCTION queues_after_delete_{{work}}();
+CREATE FUNCTION queues_after_reschedule_{{work}}() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     INSERT INTO wh_arrivals (queue, stream_id) SELECT {{queue}}, w.stream_id FROM (SELECT NEW.*) w;
     RETURN NULL;
 END $$;
-CREATE TRIGGER {{work}}_sooner AFTER UPDATE OF scheduled_for ON {{work}} FOR EACH ROW
-    WHEN (NEW.scheduled_for < OLD.scheduled_for AND NEW.stream_id IS NOT NULL) EXECUTE FUNCTION {{work}}_sooner();
-CREATE TRIGGER {{work}}_truncated BEFORE TRUNCATE ON {{work}}
-    FOR EACH STATEMENT EXECUTE FUNCTION count_truncated_work();
+CREATE TRIGGER queues_after_reschedule_{{work}} AFTER UPDATE OF scheduled_for ON {{work}} FOR EACH ROW
+    WHEN (NEW.scheduled_for < OLD.scheduled_for AND NEW.stream_id IS NOT NULL) EXECUTE FUNCTION queues_after_reschedule_{{work}}();
+CREATE TRIGGER queues_before_truncate_{{work}} BEFORE TRUNCATE ON {{work}}
+    FOR EACH STATEMENT EXECUTE FUNCTION queues_count_truncated_work();

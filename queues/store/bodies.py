@@ -58,7 +58,7 @@ _READS = {
                NULL::uuid AS event_id, NULL::integer AS version, 0 AS cursor,
                o.destination, o.scope::text, o.is_event, o.flags,
                clock_timestamp() - greatest(o.created_at, d.opened_at) AS waited
-          FROM wh_outbox o LEFT JOIN destination_circuits d ON d.name = o.destination
+          FROM wh_outbox o LEFT JOIN queues_circuits d ON d.name = o.destination
          WHERE o.message_id = ANY ((SELECT %s)::uuid[])
     """,
     PERSPECTIVES: """

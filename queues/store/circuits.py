@@ -1,4 +1,4 @@
-"""Circuits of destinations as they are stored. Source: `sql/circuits_v1.sql`."""
+"""Circuits of destinations as they are stored. Source: `sql/circuits.sql`."""
 
 import json
 from collections.abc import Sequence
@@ -37,7 +37,7 @@ def note(
     """Open circuits that failed often enough, for a doubling time; close those that work. Return what changed."""
     arguments: list[Any] = [json.dumps([_row(one) for one in notes]), failures_to_open, base, factor, cap]
     with connection.cursor() as cursor:
-        cursor.execute("SELECT * FROM note_destinations(%s, %s, %s, %s, %s)", arguments)
+        cursor.execute("SELECT * FROM queues_update_circuits(%s, %s, %s, %s, %s)", arguments)
         return [Change(destination=name, state=state, retry_at=retry_at) for name, state, retry_at in cursor.fetchall()]
 
 

@@ -1,4 +1,4 @@
-"""Claims of work rows: lease, fence, renew, release. Every function is one statement of `sql/claim_v1.sql`."""
+"""Claims of work rows: lease, fence, renew, release. Every function is one statement of `sql/claim.sql`."""
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
@@ -29,7 +29,7 @@ class Claimed(NamedTuple):
     attempts: int
     delays: int
     releases: int
-    life: int
+    cycle: int
     suspect: bool
     failure_reason: int
     max_attempts: int | None
@@ -45,7 +45,7 @@ _claimed = partial(tuple.__new__, Claimed)  # `_make` without a call in Python
 
 def admit(queue: Queue, limit: int) -> int:
     """Turn up to `limit` arrivals into stream rows; return how many were eaten."""
-    return int(_value("SELECT admit_arrivals(%s, %s)", [queue.name, limit]) or 0)
+    return int(_value("SELECT queues_admit_arrivals(%s, %s)", [queue.name, limit]) or 0)
 
 
 def claim(
@@ -70,7 +70,7 @@ def claim(
     arguments: list[Any] = [queue.name, instance_id, token, limit, per_stream, lease, generation, known, marks]
     with connection.cursor() as cursor:
         cursor.execute(
-            f"SELECT * FROM claim_{queue.source}(%s, %s, %s, %s, %s, %s, %s, %s, p_low_water => %s)",  # noqa: S608 - a known source
+            f"SELECT * FROM queues_claim_{queue.source}(%s, %s, %s, %s, %s, %s, %s, %s, p_low_water => %s)",  # noqa: S608 - a known source
             arguments,
         )
         rows = cursor.fetchall()
@@ -84,21 +84,21 @@ def lanes(queue: Queue, *, after: str | None, limit: int) -> list[tuple[str, boo
     if queue.source == PERSPECTIVES:
         return []
     with connection.cursor() as cursor:
-        cursor.execute(f"SELECT lane, is_due FROM due_lanes_{queue.source}(%s, %s)", [after, limit])  # noqa: S608
+        cursor.execute(f"SELECT lane, is_due FROM queues_due_lanes_{queue.source}(%s, %s)", [after, limit])  # noqa: S608
         return list(cursor.fetchall())
 
 
 def due_among(queue: Queue, lanes: Sequence[str]) -> list[str]:
     """Return those of the lanes in which a row without a stream is due."""
     with connection.cursor() as cursor:
-        statement = f"SELECT l FROM unnest(%s::text[]) AS l WHERE is_lane_due_{queue.source}(l)"  # noqa: S608
+        statement = f"SELECT l FROM unnest(%s::text[]) AS l WHERE queues_is_lane_due_{queue.source}(l)"  # noqa: S608
         cursor.execute(statement, [list(lanes)])
         return [lane for (lane,) in cursor.fetchall()]
 
 
 def low_water(queue: Queue, lanes: Sequence[str]) -> str | None:
     """Return where in each of the lanes a claim would begin now, as JSON for `claim`; None = nothing is due."""
-    marks = _value(f"SELECT low_water_{queue.source}(%s)::text", [list(lanes)]) if lanes else None
+    marks = _value(f"SELECT queues_low_water_{queue.source}(%s)::text", [list(lanes)]) if lanes else None
     return None if marks is None else str(marks)
 
 
@@ -107,7 +107,7 @@ def _present(source: str) -> str:
     names = WORK_TABLES[source]
     return (
         f"w.{names['id']} AS message_id, w.position, w.stream_id, {names['type']} AS message_type, w.attempts, "
-        "w.delays, w.releases, w.life, w.suspect, coalesce(w.failure_reason, 99) AS failure_reason, w.max_attempts, "
+        "w.delays, w.releases, w.cycle, w.suspect, coalesce(w.failure_reason, 99) AS failure_reason, w.max_attempts, "
         "w.max_delays, w.dead_letter_id, 0 AS body_bytes, false AS lapsed, w.started_at IS NOT NULL AS was_started"
     )
 
@@ -155,16 +155,16 @@ class Held:
 
     def is_held(self) -> bool:
         """Lock what is held; False = at least one part of the claim is lost."""
-        return bool(_value(f"SELECT fence_{self.queue.source}(%s, %s, %s, %s)", self._arguments))
+        return bool(_value(f"SELECT queues_fence_{self.queue.source}(%s, %s, %s, %s)", self._arguments))
 
     def renew(self, lease: timedelta) -> int:
         """Extend the leases; return how many."""
-        return int(_value(f"SELECT renew_{self.queue.source}(%s, %s, %s, %s, %s)", [*self._arguments, lease]))
+        return int(_value(f"SELECT queues_renew_{self.queue.source}(%s, %s, %s, %s, %s)", [*self._arguments, lease]))
 
     def release(self) -> None:
         """Give everything back that is still held; nothing is counted."""
         if self.messages or self.streams:
-            _value(f"SELECT release_{self.queue.source}(%s, %s, %s, %s)", self._arguments)
+            _value(f"SELECT queues_release_{self.queue.source}(%s, %s, %s, %s)", self._arguments)
 
     @property
     def _arguments(self) -> list[Any]:
@@ -184,7 +184,7 @@ def found_under(queue: Queue, token: UUID) -> Held:
 
 def start(queue: Queue, *, token: UUID, message_id: UUID) -> bool:
     """Charge a run that starts alone, before its handler; False = the claim is lost."""
-    return bool(_value(f"SELECT start_{queue.source}(%s, %s, %s)", [queue.name, token, message_id]))
+    return bool(_value(f"SELECT queues_start_{queue.source}(%s, %s, %s)", [queue.name, token, message_id]))
 
 
 def _value(statement: str, arguments: Sequence[Any]) -> Any:

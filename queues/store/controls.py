@@ -33,39 +33,39 @@ class RunNowResult(StrEnum):
 def stop(source: str, message_id: UUID) -> StopResult | None:
     """Park a message until it is started by hand, and revoke a claim of it; None = there is no such message.
 
-    Locks its stream and its row for the caller's transaction. Source: `sql/live_v1.sql`.
+    Locks its stream and its row for the caller's transaction. Source: `sql/live.sql`.
     """
-    code = _value(f"SELECT stop_{source}(%s, %s)", [message_id, STOPPED_UNTIL])
+    code = _value(f"SELECT queues_stop_{source}(%s, %s)", [message_id, STOPPED_UNTIL])
     return None if code is None else StopResult(code)
 
 
 def run_now(source: str, message_id: UUID) -> RunNowResult | None:
     """Make a message due now; None = there is no such message.
 
-    Locks its stream and its row for the caller's transaction. Source: `sql/live_v1.sql`.
+    Locks its stream and its row for the caller's transaction. Source: `sql/live.sql`.
     """
-    code = _value(f"SELECT run_now_{source}(%s)", [message_id])
+    code = _value(f"SELECT queues_run_now_{source}(%s)", [message_id])
     return None if code is None else RunNowResult(code)
 
 
 def lock_message_stream(source: str, message_id: UUID) -> None:
     """Lock the stream of a message, if it has one, for the caller's transaction."""
     with connection.cursor() as cursor:
-        cursor.execute(f"SELECT FROM lock_stream_of_{source}(%s)", [message_id])
+        cursor.execute(f"SELECT FROM queues_lock_stream_{source}(%s)", [message_id])
 
 
 def let_stream_go(queue: str, stream_id: UUID) -> bool:
-    """Let a stream go on that a dead letter holds; False = none does. Source: `sql/streams_v1.sql`."""
-    return bool(_value("SELECT let_stream_go(%s, %s)", [queue, stream_id]))
+    """Let a stream go on that a dead letter holds; False = none does. Source: `sql/streams.sql`."""
+    return bool(_value("SELECT queues_unblock_stream(%s, %s)", [queue, stream_id]))
 
 
 def reschedule_streams(queues: Sequence[str], until: datetime | None = None) -> int:
     """Make streams due that claims put off because of a pause, or until a time at most; return how many.
 
-    Source: `sql/pauses_v1.sql`.
+    Source: `sql/pauses.sql`.
     """
     arguments = [list(queues), until, MAX_STREAMS_WOKEN]
-    return int(_value("SELECT look_again_at_streams(%s, %s, %s)", arguments))
+    return int(_value("SELECT queues_recheck_streams(%s, %s, %s)", arguments))
 
 
 def database_now() -> datetime:

@@ -38,7 +38,7 @@ class Counters:
 def get_counters() -> Mapping[str, Counters]:
     """Return the flow of each source, exactly, at one moment."""
     with connection.cursor() as cursor:
-        cursor.execute("SELECT source, sent, returned, succeeded, died, removed FROM source_flows()")
+        cursor.execute("SELECT source, sent, returned, succeeded, died, removed FROM queues_source_counters()")
         found = {
             source: Counters(sent=sent, returned=returned, succeeded=succeeded, died=died, removed=removed)
             for source, sent, returned, succeeded, died, removed in cursor.fetchall()
@@ -56,5 +56,5 @@ def roll_up(limit: int = 1_000_000) -> int:
 
 def _fold_once() -> int:
     with connection.cursor() as cursor:
-        cursor.execute("SELECT fold_flow_deltas(%s)", [ROLL_UP_BATCH_SIZE])
+        cursor.execute("SELECT queues_roll_up_counters(%s)", [ROLL_UP_BATCH_SIZE])
         return int(cursor.fetchone()[0])

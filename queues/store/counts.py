@@ -52,16 +52,16 @@ _FLOWS = [field.name for field in fields(Counters)]
 _KINDS = [field.name for field in fields(Present)]
 
 _TABLES = " UNION ALL ".join(
-    f"SELECT '{source}', {', '.join(_KINDS)}, oldest FROM count_{source}()"  # noqa: S608 - names of ours
+    f"SELECT '{source}', {', '.join(_KINDS)}, oldest FROM queues_count_{source}()"  # noqa: S608 - names of ours
     for source in SOURCES
 )
 _READ = f"""
 SELECT c.source, statement_timestamp(), {", ".join(f"coalesce(f.{name}, 0)" for name in _FLOWS)},
        {", ".join(f"c.{name}" for name in _KINDS)}, extract(epoch FROM statement_timestamp() - c.oldest)::float8,
-       (SELECT count(*) FROM destination_circuits d WHERE c.source = '{OUTBOX}' AND d.state <> 'closed'),
-       (SELECT count(*) FROM source_pauses p
+       (SELECT count(*) FROM queues_circuits d WHERE c.source = '{OUTBOX}' AND d.state <> 'closed'),
+       (SELECT count(*) FROM queues_pauses p
          WHERE p.source = c.source AND (p.until IS NULL OR p.until > statement_timestamp()))
-  FROM ({_TABLES}) c(source, {", ".join(_KINDS)}, oldest) LEFT JOIN source_flows() f ON f.source = c.source
+  FROM ({_TABLES}) c(source, {", ".join(_KINDS)}, oldest) LEFT JOIN queues_source_counters() f ON f.source = c.source
 """  # noqa: S608 - names of ours
 
 

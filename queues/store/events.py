@@ -25,7 +25,7 @@ def append(row: MessageRow, expected_version: int | None) -> tuple[str, int]:
         expected_version,
     ]
     with connection.cursor() as cursor:
-        cursor.execute("SELECT * FROM append_event(%s, %s, %s, %s, %s, %s, %s, %s)", params)
+        cursor.execute("SELECT * FROM queues_append_event(%s, %s, %s, %s, %s, %s, %s, %s)", params)
         result, version = cursor.fetchone()
     return result, version
 

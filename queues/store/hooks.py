@@ -1,13 +1,13 @@
-"""Rows of `dead_letter_subscriptions`: types whose deaths somebody reacts to."""
+"""Rows of `queues_dead_letter_subscriptions`: types whose deaths somebody reacts to."""
 
 from collections.abc import Sequence
 
 from django.db import connection
 
 _SUBSCRIBE = """
-INSERT INTO dead_letter_subscriptions (message_type)
+INSERT INTO queues_dead_letter_subscriptions (message_type)
 SELECT k.message_type FROM unnest(%s::text[]) AS k(message_type)
- WHERE NOT EXISTS (SELECT FROM dead_letter_subscriptions s WHERE s.message_type = k.message_type)
+ WHERE NOT EXISTS (SELECT FROM queues_dead_letter_subscriptions s WHERE s.message_type = k.message_type)
  ORDER BY k.message_type
 ON CONFLICT (message_type) DO NOTHING
 """

@@ -33,7 +33,7 @@ class Event:
     """One row of the delivery log."""
 
     message_id: UUID
-    life: int
+    cycle: int
     attempt: int
     outcome: OutcomeKind
     failure: Failure | None
@@ -55,7 +55,7 @@ def record(held: Held, *, done: Sequence[UUID], changes: Sequence[Change]) -> bo
         uuid_array(held.streams),
     ]
     with connection.cursor() as cursor:
-        cursor.execute(f"SELECT record_{held.queue.source}(%s, %s, %s, %s)", arguments)
+        cursor.execute(f"SELECT queues_record_{held.queue.source}(%s, %s, %s, %s)", arguments)
         return int(cursor.fetchone()[0]) == len(done) + len(changes)
 
 
@@ -80,7 +80,7 @@ def append_log(source: str, events: Sequence[Event], *, worker: UUID, generation
         return True
     rows = [{**_event(event), "source": source, "worker": str(worker), "generation": generation} for event in events]
     with connection.cursor() as cursor:
-        cursor.execute("SELECT append_delivery_log(%s)", [json.dumps(rows)])
+        cursor.execute("SELECT queues_append_delivery_log(%s)", [json.dumps(rows)])
         return int(cursor.fetchone()[0]) >= 0
 
 
@@ -88,7 +88,7 @@ def _event(event: Event) -> dict[str, Any]:
     failure = event.failure
     return {
         "message_id": str(event.message_id),
-        "life": event.life,
+        "cycle": event.cycle,
         "attempt": event.attempt,
         "outcome": str(event.outcome),
         "failure_message": failure.message if failure else None,

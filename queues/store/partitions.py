@@ -23,7 +23,7 @@ MAX_DROPPED = 100
 def create_upcoming(months: int) -> int:
     """Make the missing partitions from this month to `months` ahead; return how many were made."""
     with connection.cursor() as cursor:
-        cursor.execute("SELECT made, missing FROM make_delivery_log_partitions(%s)", [months])
+        cursor.execute("SELECT made, missing FROM queues_create_log_partitions(%s)", [months])
         made, missing = cursor.fetchone()
     if missing:
         log.warning("delivery_log_months_missing", missing=missing)
@@ -41,7 +41,7 @@ class _Month:
 
 
 _EXPIRED = """
-SELECT relname, attached, pending FROM expired_delivery_log_partitions(%s) ORDER BY relname LIMIT %s
+SELECT relname, attached, pending FROM queues_expired_log_partitions(%s) ORDER BY relname LIMIT %s
 """
 
 
@@ -60,7 +60,7 @@ def drop_expired(days: int) -> int:
 def _drop(month: _Month) -> bool:
     try:
         if month.is_attached and not month.is_pending:
-            _in_transaction("SELECT mark_delivery_log_partition(%s)", [month.name])
+            _in_transaction("SELECT queues_mark_log_partition(%s)", [month.name])
             _detach(month.name)
         elif month.is_pending:
             _in_transaction(f'ALTER TABLE delivery_log DETACH PARTITION "{month.name}" FINALIZE')

@@ -26,10 +26,10 @@ from tests.bench.harness import Bench, Measure
 HERE = Path(__file__).parent
 ROWS = 5_000
 ONE_BY_ONE = 500
-TABLES = "wh_inbox", "wh_dead_letters", "dead_letter_deaths", "dead_letter_subjects"
-DELTAS = "group_deltas", "subject_deltas", "flow_deltas", "wh_arrivals"
+TABLES = "wh_inbox", "wh_dead_letters", "deadletters_occurrences", "deadletters_subjects"
+DELTAS = "deadletters_group_deltas", "deadletters_subject_deltas", "queues_counter_deltas", "wh_arrivals"
 INSTANCE, TOKEN = UUID(int=7), UUID(int=8)
-OURS = "SELECT * FROM move_batch_to_dead_letters('wh_inbox', %s, %s, 'build-1', %s)"
+OURS = "SELECT * FROM deadletters_move_batch('wh_inbox', %s, %s, 'build-1', %s)"
 
 Statement = Callable[[str], None]
 
@@ -66,7 +66,7 @@ def _milliseconds(statement: Statement) -> float:
 def _seconds(statement: Statement, *, rows: int, n: int) -> float:
     ids = _write_rows(rows + n)
     first, *batches = [json.dumps([_move(one) for one in ids[start : start + n]]) for start in range(0, len(ids), n)]
-    statement(first)  # plans are made once in a session's life
+    statement(first)  # plans are made once in a session's cycle
     started = time.perf_counter()
     for batch in batches:
         with transaction.atomic():

@@ -21,9 +21,7 @@ FROZEN = 100_000
 SENT = 20_000
 LETTERS = 1_000_000
 TYPE = "bench.Recovered"
-TABLES = (
-    "wh_dead_letters, dead_letter_deaths, dead_letter_subjects, recovery_items, recovery_runs, wh_inbox, wh_arrivals"
-)
+TABLES = "wh_dead_letters, deadletters_occurrences, deadletters_subjects, deadletters_recovery_items, deadletters_recovery_runs, wh_inbox, wh_arrivals"
 SCOPE = Matching(filters=LetterFilter(type=TYPE))
 AT_ONCE = Plan(canary=0, ramp=0, in_flight=MAX_IN_FLIGHT, stop_failures=None)
 STATES = {"held": "2", "recovered": "3", "due": "0", "mixed": "n % 5"}
@@ -42,7 +40,7 @@ SELECT (lpad(to_hex(n), 12, '0') || left(md5(n::text), 20))::uuid, 'wh_inbox',
   FROM generate_series(1, %s) AS n
 """
 _DEATHS = """
-INSERT INTO dead_letter_deaths (dead_letter_id, number, generation, cause, failure_reason, error_text, attempts,
+INSERT INTO deadletters_occurrences (dead_letter_id, number, generation, cause, failure_reason, error_text, attempts,
                                 error_fingerprint, error_fingerprint_version)
 SELECT dead_letter_id, 1, generation, cause, failure_reason, error_text, 10, error_fingerprint, 2 FROM wh_dead_letters
 """
@@ -124,7 +122,7 @@ def _due(state: str) -> Measure:
             made.append(state)
         with connection.cursor() as cursor:
             started = time.perf_counter()
-            cursor.execute("SELECT count(*) FROM due_dead_letters(100)")
+            cursor.execute("SELECT count(*) FROM deadletters_due_letters(100)")
             return (time.perf_counter() - started) * 1000
 
     return measure
@@ -143,4 +141,4 @@ def _write_letters(count: int, state: str) -> None:
         cursor.execute(f"TRUNCATE {TABLES} CASCADE")
         cursor.execute(_LETTERS.replace("{state}", state.replace("%", "%%")), [TYPE, count])
         cursor.execute(_DEATHS)
-        cursor.execute("VACUUM ANALYZE wh_dead_letters, dead_letter_deaths")
+        cursor.execute("VACUUM ANALYZE wh_dead_letters, deadletters_occurrences")

@@ -8,7 +8,7 @@ from django.contrib.sessions.models import Session
 from django.utils import timezone
 from playwright.sync_api import expect
 
-from deadletters.models import DeadLetter, DeadLetterDeath, Note, RecoveryStatus
+from deadletters.models import DeadLetter, Note, Occurrence, RecoveryStatus
 from queues.models import InboxMessage
 from tests.support.browser import sign_in, sign_in_with_form
 from tests.support.factories import create_letter
@@ -19,7 +19,7 @@ pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("
 def handle(letter):
     """Write what a drainer writes when the handler has handled the message."""
     InboxMessage.objects.filter(message_id=letter.source_id).delete()
-    DeadLetterDeath.objects.filter(dead_letter=letter).update(verdict="recovered", verdict_at=timezone.now())
+    Occurrence.objects.filter(dead_letter=letter).update(verdict="recovered", recovery_ended_at=timezone.now())
     DeadLetter.objects.filter(pk=letter.pk).update(
         recovery_status=RecoveryStatus.RECOVERED, recovered_at=timezone.now(), row_version=9
     )
@@ -64,7 +64,7 @@ def test_a_lost_race_says_who_was_first(open_page):
     page = open_page()
     sign_in(page, "olga", f"/letters/{letter.pk}/")
     DeadLetter.objects.update(recovery_status=RecoveryStatus.RECOVERING, last_recovery_at=timezone.now())
-    DeadLetterDeath.objects.update(recovery_sent_at=timezone.now(), recovery_actor="vera")
+    Occurrence.objects.update(recovery_sent_at=timezone.now(), recovery_actor="vera")
 
     page.get_by_role("button", name="Recover").click()
     expect(page.locator("#state")).to_contain_text("Already recovering, by vera at")

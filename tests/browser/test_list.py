@@ -150,7 +150,7 @@ def test_one_pick_taken_back_takes_all_that_match_back(open_page):
     page.locator("input.pick").first.uncheck()
     page.get_by_role("button", name="Recover 24…").click()
     expect(page.get_by_role("heading", level=1)).to_have_text("24 picked letters")
-    assert RecoveryRun.objects.get().frozen_count == 24
+    assert RecoveryRun.objects.get().snapshot_size == 24
 
 
 def test_many_are_held_without_script(open_page):

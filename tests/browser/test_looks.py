@@ -44,9 +44,9 @@ def ugly():
     Note.objects.create(dead_letter=letter, text=LONG, author=LONG[:150])
     rollup.roll_up()
     words = dict.fromkeys(("title", "template", "message_type", "owner", "ticket", "runbook"), LONG)
-    FailureGroup.objects.update(**words, state="fixed", fixed_in_generation=LONG, quiet_until_generation=LONG)
+    FailureGroup.objects.update(**words, state="fixed", fixed_in_generation=LONG, muted_until_generation=LONG)
     Note.objects.create(group=FailureGroup.objects.get(), text=LONG, author=LONG[:150])
-    create_run([letter], scope_words=LONG, actor=LONG, reason=LONG, generation=LONG, group_id=UUID(int=1))
+    create_run([letter], scope_label=LONG, actor=LONG, reason=LONG, generation=LONG, group_id=UUID(int=1))
     queues_in_which_everything_is_long(letter)
     return letter
 
@@ -97,7 +97,7 @@ def test_no_page_scrolls_sideways(open_page, operator, ugly, size, script):
 
 
 def test_a_run_that_others_have_come_to_match_does_not_scroll_a_phone_sideways(open_page, operator):
-    run = create_run([create_letter()], scope={"filter": {"status": "open"}}, frozen_at=NOON)
+    run = create_run([create_letter()], scope={"filter": {"status": "open"}}, snapshot_at=NOON)
     for _ in range(3):
         create_letter(dead_lettered_at=NOON + timedelta(days=1))
     page = open_page(viewport=PHONE)

@@ -95,4 +95,4 @@ def test_letters_are_picked_with_the_shift_key_and_counted(open_page, shop):
         page.keyboard.press(key)
     page.get_by_role("button", name="Recover 3…").click()
     expect(page.get_by_role("heading", level=1)).to_have_text("3 picked letters")
-    assert RecoveryRun.objects.get().frozen_count == 3
+    assert RecoveryRun.objects.get().snapshot_size == 3

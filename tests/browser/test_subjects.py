@@ -33,7 +33,7 @@ def test_an_ugly_id_is_found_and_all_about_it_recovered(open_page, script):
 
     page.get_by_role("button", name="Recover all about it: 3…").click()
     page.wait_for_url("**/runs/*/")
-    assert RecoveryRun.objects.get().frozen_count == 3
+    assert RecoveryRun.objects.get().snapshot_size == 3
 
 
 def test_all_about_it_is_held_after_its_number_was_confirmed(open_page):

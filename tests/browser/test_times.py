@@ -119,4 +119,4 @@ def test_a_time_is_typed_in_the_viewers_zone_or_said_to_be_in_utc(open_page, scr
     words = "until 2030-01-31 12:00 (03:00 UTC)" if script else "until 2030-01-31 12:00 UTC"
     expect(page.locator("#facts")).to_contain_text(words)
     letter.refresh_from_db()
-    assert letter.quiet_until.hour == (3 if script else 12)
+    assert letter.muted_until.hour == (3 if script else 12)

@@ -7,7 +7,7 @@ import pytest
 from django.core.management import call_command
 from django.db import connection
 
-from deadletters.models import AfterBudget, Disposition, RecoveryStatus
+from deadletters.models import Disposition, ExhaustedAction, RecoveryStatus
 from deadletters.policies import rules
 from deadletters.sql import KEPT
 from queues.sql import WORK_TABLES as WORK
@@ -93,7 +93,7 @@ def test_a_claim_updates_rows_in_their_own_page():
             [rows_before],
         )
         cursor.execute(
-            "SELECT count(*) FROM claim_wh_inbox('wh_inbox', gen_random_uuid(), gen_random_uuid(), 500, 50, '30 s')"
+            "SELECT count(*) FROM queues_claim_wh_inbox('wh_inbox', gen_random_uuid(), gen_random_uuid(), 500, 50, '30 s')"
         )
         assert cursor.fetchone() == (rows_before,)
         cursor.execute("SELECT pg_stat_get_xact_tuples_hot_updated('wh_inbox'::regclass)")
@@ -115,7 +115,9 @@ def test_a_page_has_room_for_the_leases_of_all_its_rows(table, size):
     pages = f"SELECT (ctid::text::point)[0] FROM {table} ORDER BY position"
     before = rows(pages)
 
-    claimed = rows(f"SELECT life FROM claim_{table}(%s, gen_random_uuid(), gen_random_uuid(), 500, 50, '30 s')", table)
+    claimed = rows(
+        f"SELECT cycle FROM queues_claim_{table}(%s, gen_random_uuid(), gen_random_uuid(), 500, 50, '30 s')", table
+    )
     assert (len(claimed), rows(pages)) == (200, before)
 
 
@@ -128,7 +130,7 @@ def test_the_log_has_partitions_three_months_ahead_and_no_default():
 
     assert len(found) >= 4
     assert not any("DEFAULT" in bound for (bound,) in found)
-    assert rows("SELECT made, missing FROM make_delivery_log_partitions(3)") == [(0, 0)]
+    assert rows("SELECT made, missing FROM queues_create_log_partitions(3)") == [(0, 0)]
 
 
 @pytest.mark.django_db
@@ -154,7 +156,9 @@ def test_the_database_refuses_caps_that_mean_nothing(caps):
 
 
 @pytest.mark.django_db
-@pytest.mark.parametrize("change", ["UPDATE operator_actions SET reason = 'x'", "DELETE FROM operator_actions"])
+@pytest.mark.parametrize(
+    "change", ["UPDATE deadletters_operator_actions SET reason = 'x'", "DELETE FROM deadletters_operator_actions"]
+)
 def test_the_database_refuses_to_change_the_audit(change):
     from django.db import DatabaseError, transaction
 
@@ -179,7 +183,7 @@ def test_every_index_and_check_of_ours_has_a_name_that_somebody_chose():
     [
         (RecoveryStatus, rules.Status),
         (Disposition, rules.Disposition),
-        (AfterBudget, rules.AfterBudget),
+        (ExhaustedAction, rules.ExhaustedAction),
     ],
 )
 def test_words_and_tables_know_the_same_values(table, ours):
@@ -196,6 +200,6 @@ def test_no_statement_of_ours_leaves_state_in_a_session(path):
 
 
 @pytest.mark.django_db
-@pytest.mark.parametrize("table", ["group_deltas", "subject_deltas"])
+@pytest.mark.parametrize("table", ["deadletters_group_deltas", "deadletters_subject_deltas"])
 def test_no_vacuum_of_deltas_passes_over_the_dead_rows_that_keep_the_table_long(table):
     assert ("vacuum_index_cleanup=on",) in rows(f"SELECT unnest(reloptions) FROM pg_class WHERE relname = '{table}'")

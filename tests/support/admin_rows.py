@@ -9,7 +9,6 @@ from django.db.models import Model
 from deadletters.audit.log import Actor, record
 from deadletters.models import (
     DeadLetter,
-    DeadLetterDeath,
     DeadLetterPayload,
     FailureGroup,
     Generation,
@@ -19,9 +18,10 @@ from deadletters.models import (
     LastVisit,
     LegalHold,
     Note,
+    Occurrence,
     OperatorAction,
+    PolicyUpdateJob,
     RecoveryItem,
-    RecoveryPass,
     RecoveryPolicy,
     RecoveryRun,
     SavedView,
@@ -29,11 +29,11 @@ from deadletters.models import (
 )
 from queues.models import (
     Arrival,
+    CounterDelta,
+    CounterTotal,
     DeadLetterSubscription,
     DeliveryLogEntry,
     Destination,
-    FlowDelta,
-    FlowTotal,
     InboxMessage,
     OutboxMessage,
     PerspectiveCursor,
@@ -69,18 +69,18 @@ def one_of_each() -> dict[type[Model], Any]:
         " WHERE dead_letter_id = %s",
         DEEP, DEEP, DEEP, letter.pk,
     )  # fmt: skip
-    death = letter.death_rows.get().pk
-    sql("UPDATE dead_letter_deaths SET failure_detail = %s::jsonb", DEEP)
+    death = letter.occurrences.get().pk
+    sql("UPDATE deadletters_occurrences SET failure_detail = %s::jsonb", DEEP)
     DeadLetterPayload.objects.create(dead_letter=letter, version=1, envelope={}, message_id=letter.source_id)
     group = a_group(letter)
     run = RecoveryRun.objects.create(run_id=uuid4(), kind="person", scope={"token": SECRET}, plan={}, actor="olga")
     item = RecoveryItem.objects.create(
-        item_id=uuid4(), run=run, dead_letter_id=letter.pk, place=1, life=1, row_version=1
+        item_id=uuid4(), run=run, dead_letter_id=letter.pk, place=1, cycle=1, row_version=1
     )
     action = record(actor=Actor(name="olga"), action="triage", dead_letter_id=letter.pk, after={"password": SECRET})
     return {
         DeadLetter: letter.pk,
-        DeadLetterDeath: death,
+        Occurrence: death,
         FailureGroup: group.pk,
         GroupAlias: GroupAlias.objects.create(alias=uuid4(), group=group, merged_by="olga").pk,
         GroupDelta: GroupDelta.objects.first().pk,
@@ -91,7 +91,7 @@ def one_of_each() -> dict[type[Model], Any]:
         SavedView: SavedView.objects.create(owner_id="1", owner="olga", page="letters", name="mine", query="q=1").pk,
         LastVisit: LastVisit.objects.create(visitor_id="1", page="letters", seen_at=NOON).pk,
         RecoveryPolicy: RecoveryPolicy.objects.first().pk,
-        RecoveryPass: RecoveryPass.objects.create(cause="terminal").pk,
+        PolicyUpdateJob: PolicyUpdateJob.objects.create(cause="terminal").pk,
         RecoveryRun: run.pk,
         RecoveryItem: item.pk,
         Generation: Generation.objects.create(service="shop", build="build-1").pk,
@@ -128,8 +128,8 @@ def _of_the_queues() -> dict[type[Model], Any]:
         SeenMessage: SeenMessage.objects.create(message_id=uuid4()).pk,
         ServiceInstance: instance.pk,
         Arrival: Arrival.objects.first().pk,
-        FlowDelta: FlowDelta.objects.first().pk,
-        FlowTotal: FlowTotal.objects.create(source="wh_inbox").pk,
+        CounterDelta: CounterDelta.objects.first().pk,
+        CounterTotal: CounterTotal.objects.create(source="wh_inbox").pk,
         Destination: Destination.objects.create(name="broker", last_error=FAULT).pk,
         PerspectiveSubscription: subscription.pk,
         DeadLetterSubscription: DeadLetterSubscription.objects.create(message_type="shop.Placed").pk,

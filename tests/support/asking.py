@@ -16,7 +16,7 @@ def confirm(page, asked, **form):
         "filter": chosen.filter,
         "letter": [str(each) for each in chosen.ids] if chosen.kind == "picked" else [],
         "count": str(asked.context["n"]),
-        "asked_at": asked.context["asked_at"],
+        "requested_at": asked.context["requested_at"],
     }
     return page.post("/letters/many/do", {**held, **form})
 

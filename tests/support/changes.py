@@ -5,9 +5,16 @@ from typing import Any
 from django.db import connection
 
 TABLES = (
-    *("wh_dead_letters", "dead_letter_payloads", "deadletters_notes", "failure_groups", "recovery_runs", "recovery_items"),
-    *("source_pauses", "wh_streams", "destination_circuits", "wh_inbox", "wh_arrivals", "deadletters_saved_views"),
-    "kept_forms",
+    *(
+        "wh_dead_letters",
+        "deadletters_payload_versions",
+        "deadletters_notes",
+        "deadletters_failure_groups",
+        "deadletters_recovery_runs",
+        "deadletters_recovery_items",
+    ),
+    *("queues_pauses", "wh_streams", "queues_circuits", "wh_inbox", "wh_arrivals", "deadletters_saved_views"),
+    "deadletters_kept_forms",
 )
 SUM = "(SELECT md5(coalesce(string_agg(t::text, '' ORDER BY t::text), '')) FROM {0} t)"
 

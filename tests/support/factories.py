@@ -11,9 +11,9 @@ from django.db import connection
 
 from deadletters.models import (
     DeadLetter,
-    DeadLetterDeath,
     DeadLetterSubject,
     ItemState,
+    Occurrence,
     RecoveryItem,
     RecoveryRun,
     RecoveryStatus,
@@ -99,7 +99,7 @@ def _add_deaths(letter: DeadLetter, last_reported: str | None, actor: str) -> No
     was_sent = letter.last_recovery_at is not None
     for number in range(1, letter.deaths + 1):
         is_latest = number == letter.deaths
-        DeadLetterDeath.objects.create(
+        Occurrence.objects.create(
             dead_letter=letter,
             number=number,
             dead_lettered_at=letter.dead_lettered_at - timedelta(hours=letter.deaths - number),
@@ -112,14 +112,14 @@ def _add_deaths(letter: DeadLetter, last_reported: str | None, actor: str) -> No
             recovery_sent_at=letter.last_recovery_at if is_latest and was_sent else None,
             recovery_actor=actor if is_latest and was_sent else None,
             verdict="recovered" if is_latest and letter.recovered_at else None,
-            verdict_at=letter.recovered_at if is_latest else None,
+            recovery_ended_at=letter.recovered_at if is_latest else None,
         )
 
 
 def _add_subjects(letter: DeadLetter, subjects: Sequence[tuple[str, str]]) -> None:
     for position, (kind, identity) in enumerate(subjects):
         with connection.cursor() as cursor:
-            cursor.execute("SELECT dead_letter_subject_key(%s, %s)", [kind, identity])
+            cursor.execute("SELECT deadletters_subject_key(%s, %s)", [kind, identity])
             key = cursor.fetchone()[0]
         DeadLetterSubject.objects.create(dead_letter=letter, position=position, type=kind, id=identity, subject_key=key)
 
@@ -131,17 +131,17 @@ def create_run(letters: Sequence[DeadLetter] = (), *, states: Sequence[ItemState
         "kind": RunKind.PERSON,
         "state": RunState.READY,
         "scope": {"letters": [str(letter.pk) for letter in letters]},
-        "scope_words": f"{len(letters)} picked letters",
+        "scope_label": f"{len(letters)} picked letters",
         "plan": {},
         "actor": "olga",
-        "frozen_at": made_at,
-        "frozen_count": len(letters),
+        "snapshot_at": made_at,
+        "snapshot_size": len(letters),
         **fields,
     }
     if values["state"] in (RunState.FINISHED, RunState.STOPPED):
         values.setdefault("finished_at", made_at + timedelta(minutes=5))
     if values["state"] == RunState.FREEZING:
-        values |= {"frozen_at": None, "frozen_count": None}
+        values |= {"snapshot_at": None, "snapshot_size": None}
     run = RecoveryRun.objects.create(run_id=uuid4(), created_at=made_at, **values)
     for place, letter in enumerate(letters):
         create_run_item(run, letter, place, states[place] if place < len(states) else ItemState.WAITING)
@@ -154,7 +154,7 @@ def create_run_item(
     """Add a letter to a run, with the times that its state has."""
     was_sent = state not in (ItemState.WAITING, ItemState.SKIPPED)
     values = {
-        "life": letter.life,
+        "cycle": letter.cycle,
         "row_version": letter.row_version,
         "stream_id": letter.stream_id,
         "sent_at": run.created_at if was_sent else None,

@@ -28,6 +28,6 @@ def of(letter):
 
 def form(group, **changes):
     """Return what a browser sends for the group's form."""
-    names = ("owner", "state", "fixed_in_generation", "quiet_until_generation", "ticket", "runbook")
+    names = ("owner", "state", "fixed_in_generation", "muted_until_generation", "ticket", "runbook")
     values = {name: getattr(group, name) or "" for name in names}
-    return {**values, "quiet_until": "", "quiet_until_count": "", "row_version": group.row_version, **changes}
+    return {**values, "muted_until": "", "muted_until_count": "", "row_version": group.row_version, **changes}

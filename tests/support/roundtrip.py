@@ -14,7 +14,7 @@ from django.db import connection
 from django.test import Client
 from django.urls import reverse
 
-from deadletters.models import DeadLetter, DeadLetterDeath, RecoveryStatus
+from deadletters.models import DeadLetter, Occurrence, RecoveryStatus
 from queues import Terminal, append_event, handles, projects, publish, send
 from queues.conf import conf
 from queues.core.messages import stream_uuid
@@ -213,7 +213,7 @@ def fix_and_recover(letter: DeadLetter, handler: FailingHandler) -> bool:
     post_recover(letter)
     drain(letter.source_table)
     letter.refresh_from_db(fields=["recovery_status"])
-    death = DeadLetterDeath.objects.filter(dead_letter=letter).latest("number")
+    death = Occurrence.objects.filter(dead_letter=letter).latest("number")
     return letter.recovery_status == RecoveryStatus.RECOVERED and death.verdict == "recovered"
 
 
@@ -248,7 +248,7 @@ def render_all_views(letter: DeadLetter) -> dict[str, str]:
         "csv": reader.get("/letters/export.csv"),
         "admin list": administrator.get("/admin/deadletters/deadletter/"),
         "admin page": administrator.get(f"/admin/deadletters/deadletter/{letter.pk}/change/"),
-        "admin deaths": administrator.get("/admin/deadletters/deadletterdeath/"),
+        "admin deaths": administrator.get("/admin/deadletters/occurrence/"),
         "admin log": administrator.get("/admin/queues/deliverylogentry/"),
     }
     assert {name: answer.status_code for name, answer in places.items()} == dict.fromkeys(places, 200)

@@ -46,18 +46,18 @@ class OfGroups:
 _OF_GROUPS = """
 WITH known AS MATERIALIZED (
     SELECT array_position(%(groups)s, f.group_id) AS place, f.fingerprint, f.version
-      FROM group_fingerprints f WHERE f.group_id = ANY (%(groups)s)
+      FROM deadletters_group_fingerprints f WHERE f.group_id = ANY (%(groups)s)
 ), letters AS (
-    SELECT c.fingerprint, c.version, c.recovery_status, c.n FROM group_counts c
+    SELECT c.fingerprint, c.version, c.recovery_status, c.n FROM deadletters_group_counts c
      WHERE c.fingerprint = ANY (ARRAY(SELECT k.fingerprint FROM known k))
     UNION ALL
-    SELECT d.fingerprint, d.version, d.recovery_status, d.n FROM group_deltas d
+    SELECT d.fingerprint, d.version, d.recovery_status, d.n FROM deadletters_group_deltas d
      WHERE d.fingerprint = ANY (ARRAY(SELECT k.fingerprint FROM known k))
 ), deaths AS (
-    SELECT h.fingerprint, h.version, h.hour, h.generation, h.deaths FROM group_hours h
+    SELECT h.fingerprint, h.version, h.hour, h.generation, h.deaths FROM deadletters_group_hours h
      WHERE h.fingerprint = ANY (ARRAY(SELECT k.fingerprint FROM known k)) AND h.hour >= %(since)s
     UNION ALL
-    SELECT d.fingerprint, d.version, d.hour, d.generation, d.deaths FROM group_deltas d
+    SELECT d.fingerprint, d.version, d.hour, d.generation, d.deaths FROM deadletters_group_deltas d
      WHERE d.deaths > 0 AND d.fingerprint = ANY (ARRAY(SELECT k.fingerprint FROM known k)) AND d.hour >= %(since)s
 )
 SELECT k.place, l.recovery_status, NULL::int, '', sum(l.n)::bigint
@@ -75,7 +75,7 @@ def of_fingerprints(fingerprints: Iterable[FingerprintKey]) -> Sequence[Count]:
     """Return the counts of the fingerprints that are not 0."""
     wanted = set(fingerprints)
     rows = _rows(
-        "SELECT fingerprint, version, source_table, recovery_status, sum(n)::bigint FROM group_totals"
+        "SELECT fingerprint, version, source_table, recovery_status, sum(n)::bigint FROM deadletters_group_totals"
         " WHERE fingerprint = ANY(%s) GROUP BY 1, 2, 3, 4 HAVING sum(n) <> 0",
         [_values(wanted)],
     )
@@ -90,9 +90,9 @@ def deaths_since(fingerprints: Iterable[FingerprintKey], since: datetime) -> Seq
     wanted = set(fingerprints)
     rows = _rows(
         "SELECT fingerprint, version, hour, generation, sum(deaths)::bigint"
-        "  FROM (SELECT fingerprint, version, hour, generation, deaths FROM group_hours"
+        "  FROM (SELECT fingerprint, version, hour, generation, deaths FROM deadletters_group_hours"
         "        UNION ALL"
-        "        SELECT fingerprint, version, hour, generation, deaths FROM group_deltas WHERE deaths > 0) h"
+        "        SELECT fingerprint, version, hour, generation, deaths FROM deadletters_group_deltas WHERE deaths > 0) h"
         " WHERE fingerprint = ANY(%s) AND hour >= %s GROUP BY 1, 2, 3, 4 ORDER BY hour, generation",
         [_values(wanted), since],
     )
@@ -118,8 +118,8 @@ def all_deaths_since(since: datetime) -> Sequence[tuple[datetime, str, int]]:
     """Return (hour, build, deaths) of all fingerprints together, in order."""
     return _rows(
         "SELECT hour, generation, sum(deaths)::bigint"
-        "  FROM (SELECT hour, generation, deaths FROM death_hours WHERE hour >= %s"
-        "        UNION ALL SELECT hour, generation, deaths FROM group_deltas WHERE deaths <> 0 AND hour >= %s) h"
+        "  FROM (SELECT hour, generation, deaths FROM deadletters_hourly_totals WHERE hour >= %s"
+        "        UNION ALL SELECT hour, generation, deaths FROM deadletters_group_deltas WHERE deaths <> 0 AND hour >= %s) h"
         " GROUP BY 1, 2 HAVING sum(deaths) > 0 ORDER BY 1, 2",
         [since, since],
     )
@@ -129,8 +129,8 @@ def count_by_subject(keys: Iterable[UUID]) -> Mapping[UUID, Mapping[int, int]]:
     """Return the counts of each subject by recovery status; without what is 0."""
     rows = _rows(
         "SELECT subject_key, recovery_status, sum(n)::bigint"
-        "  FROM (SELECT subject_key, recovery_status, n FROM subject_counts"
-        "        UNION ALL SELECT subject_key, recovery_status, n FROM subject_deltas) c"
+        "  FROM (SELECT subject_key, recovery_status, n FROM deadletters_subject_counts"
+        "        UNION ALL SELECT subject_key, recovery_status, n FROM deadletters_subject_deltas) c"
         " WHERE subject_key = ANY(%s) GROUP BY 1, 2 HAVING sum(n) <> 0",
         [list(keys)],
     )

@@ -47,28 +47,28 @@ class Records:
 
 _NUMBERS = """
 WITH known AS MATERIALIZED (
-    SELECT f.fingerprint, f.version FROM group_fingerprints f WHERE f.group_id = %(group)s
+    SELECT f.fingerprint, f.version FROM deadletters_group_fingerprints f WHERE f.group_id = %(group)s
      ORDER BY f.version DESC, f.fingerprint LIMIT %(fingerprints)s
 )
 SELECT 'letters', t.source_table, t.recovery_status, NULL::timestamptz, sum(t.n)::bigint
-  FROM (SELECT fingerprint, version, source_table, recovery_status, n FROM group_counts
+  FROM (SELECT fingerprint, version, source_table, recovery_status, n FROM deadletters_group_counts
          WHERE fingerprint = ANY (ARRAY(SELECT k.fingerprint FROM known k))
         UNION ALL
-        SELECT fingerprint, version, source_table, recovery_status, n FROM group_deltas
+        SELECT fingerprint, version, source_table, recovery_status, n FROM deadletters_group_deltas
          WHERE fingerprint = ANY (ARRAY(SELECT k.fingerprint FROM known k))) t
   JOIN known k ON k.fingerprint = t.fingerprint AND k.version = t.version
  GROUP BY 2, 3 HAVING sum(t.n) <> 0
 UNION ALL
 SELECT 'deaths', h.generation, NULL, h.hour, sum(h.deaths)::bigint
-  FROM (SELECT fingerprint, version, hour, generation, deaths FROM group_hours
+  FROM (SELECT fingerprint, version, hour, generation, deaths FROM deadletters_group_hours
          WHERE fingerprint = ANY (ARRAY(SELECT k.fingerprint FROM known k)) AND hour >= %(since)s
         UNION ALL
-        SELECT fingerprint, version, hour, generation, deaths FROM group_deltas
+        SELECT fingerprint, version, hour, generation, deaths FROM deadletters_group_deltas
          WHERE deaths > 0 AND fingerprint = ANY (ARRAY(SELECT k.fingerprint FROM known k)) AND hour >= %(since)s) h
   JOIN known k ON k.fingerprint = h.fingerprint AND k.version = h.version
  GROUP BY 2, 4 HAVING sum(h.deaths) <> 0
 UNION ALL
-(SELECT 'build', g.build, NULL, g.first_seen_at, 1 FROM generations g
+(SELECT 'build', g.build, NULL, g.first_seen_at, 1 FROM deadletters_generations g
   WHERE g.first_seen_at >= %(since)s ORDER BY g.first_seen_at DESC LIMIT %(marks)s)
 ORDER BY 4, 2
 """
@@ -97,10 +97,10 @@ def numbers(group: FailureGroup, span: Span, *, now: datetime) -> Numbers:
 
 _SAMPLE = """
 SELECT (SELECT jsonb_agg(jsonb_build_array(f.fingerprint, f.version))::text
-          FROM (SELECT b.fingerprint, b.version FROM group_fingerprints b WHERE b.group_id = g.group_id
+          FROM (SELECT b.fingerprint, b.version FROM deadletters_group_fingerprints b WHERE b.group_id = g.group_id
                  ORDER BY b.version DESC, b.fingerprint LIMIT %(fingerprints)s) f),
        l.dead_letter_id, l.message_type, l.cause, left(l.error_text, %(error)s), l.dead_lettered_at
-  FROM failure_groups g LEFT JOIN wh_dead_letters l ON l.dead_letter_id = g.sample_letter_id
+  FROM deadletters_failure_groups g LEFT JOIN wh_dead_letters l ON l.dead_letter_id = g.sample_letter_id
  WHERE g.group_id = %(group)s
 """
 
@@ -124,10 +124,10 @@ def sample(group: FailureGroup) -> Sample:
 
 
 _RECORDS = """
-(SELECT 'note', n.id, n.written_at, n.author, n.text, '', NULL, NULL FROM notes n
+(SELECT 'note', n.id, n.written_at, n.author, n.text, '', NULL, NULL FROM deadletters_notes n
   WHERE n.group_id = %(group)s ORDER BY n.written_at DESC, n.id DESC LIMIT %(notes)s)
 UNION ALL
-(SELECT 'action', a.id, a.at, a.actor, a.reason, a.action, a.before::text, a.after::text FROM operator_actions a
+(SELECT 'action', a.id, a.at, a.actor, a.reason, a.action, a.before::text, a.after::text FROM deadletters_operator_actions a
   WHERE a.group_id = %(group)s AND a.action <> 'note' ORDER BY a.at DESC, a.id DESC LIMIT %(actions)s)
 """
 

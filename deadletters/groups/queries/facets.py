@@ -226,7 +226,7 @@ def _in_newest(filters: GroupFilter) -> _Read:
 
 _SUBJECTS = """
 WITH most AS MATERIALIZED (
-    SELECT c.subject_key AS key, c.type, c.id, c.n AS open, c.last_seen_at AS last_seen FROM subject_counts c
+    SELECT c.subject_key AS key, c.type, c.id, c.n AS open, c.last_seen_at AS last_seen FROM deadletters_subject_counts c
      WHERE c.recovery_status = 0 AND c.n > 0 ORDER BY c.n DESC LIMIT %(most)s
 ), known AS (
     SELECT m.*, {total} AS total FROM most m
@@ -236,7 +236,7 @@ SELECT k.key, k.type, k.id, k.open, k.total, k.last_seen, (SELECT count(*) FROM 
  WHERE %(at)s::{kind} IS NULL OR (k.{sort}, k.key) < (%(at)s::{kind}, %(key)s::uuid)
  ORDER BY k.{sort} DESC, k.key DESC LIMIT %(limit)s
 """
-_OF_ALL_STATES = "(SELECT sum(s.n)::bigint FROM subject_counts s WHERE s.subject_key = m.key)"
+_OF_ALL_STATES = "(SELECT sum(s.n)::bigint FROM deadletters_subject_counts s WHERE s.subject_key = m.key)"
 
 
 def _of_subjects(filters: GroupFilter) -> _Read:

@@ -79,7 +79,7 @@ class GroupRow:
 _FACTS = """
 SELECT g.group_id, coalesce(s.perspective_name, s.destination, ''), o.open_at, o.known_at, o.again, o.again_hours::text,
        (SELECT count(DISTINCT e.stream_id)
-          FROM (SELECT n.stream_id FROM group_fingerprints f
+          FROM (SELECT n.stream_id FROM deadletters_group_fingerprints f
                  CROSS JOIN LATERAL (
                        SELECT b.stream_id FROM wh_dead_letters b
                         WHERE b.error_fingerprint = f.fingerprint AND b.error_fingerprint_version = f.version
@@ -87,12 +87,12 @@ SELECT g.group_id, coalesce(s.perspective_name, s.destination, ''), o.open_at, o
                         ORDER BY b.dead_lettered_at DESC, b.dead_letter_id DESC LIMIT %(sampled)s) n
                  WHERE f.group_id = g.group_id ORDER BY f.version DESC, f.fingerprint LIMIT %(sampled)s) e),
        r.run_id, r.state, r.totals::text
-  FROM failure_groups g
+  FROM deadletters_failure_groups g
   LEFT JOIN wh_dead_letters s ON s.dead_letter_id = g.sample_letter_id
  CROSS JOIN LATERAL (
        SELECT min(l.open_at) AS open_at, min(coalesce(l.open_at, l.looked_to)) AS known_at,
               coalesce(sum(a.n), 0)::int AS again, jsonb_agg(h.hours) FILTER (WHERE h.hours IS NOT NULL) AS again_hours
-         FROM (SELECT f.fingerprint, f.version FROM group_fingerprints f WHERE f.group_id = g.group_id
+         FROM (SELECT f.fingerprint, f.version FROM deadletters_group_fingerprints f WHERE f.group_id = g.group_id
                 ORDER BY f.version DESC, f.fingerprint LIMIT %(fingerprints)s) f
         CROSS JOIN LATERAL (
               SELECT min(e.dead_lettered_at) FILTER (WHERE e.recovery_status = 0) AS open_at,
@@ -120,8 +120,8 @@ SELECT g.group_id, coalesce(s.perspective_name, s.destination, ''), o.open_at, o
   LEFT JOIN (
        SELECT DISTINCT ON (n.group_id) n.group_id, n.run_id, n.state,
               (SELECT jsonb_object_agg(i.state, i.n)
-                 FROM (SELECT state, count(*) AS n FROM recovery_items WHERE run_id = n.run_id GROUP BY 1) i) AS totals
-         FROM recovery_runs n
+                 FROM (SELECT state, count(*) AS n FROM deadletters_recovery_items WHERE run_id = n.run_id GROUP BY 1) i) AS totals
+         FROM deadletters_recovery_runs n
         WHERE n.group_id = ANY (%(groups)s)
           AND (n.state IN ('running', 'paused') OR n.state IN ('freezing', 'ready') AND n.starts_at IS NOT NULL)
         ORDER BY n.group_id, n.created_at DESC) r ON r.group_id = g.group_id

@@ -84,13 +84,16 @@ class _Found:
     suggestions: Suggestions
 
 
-_DEATHS = """SELECT fingerprint, version, deaths AS n FROM group_hours WHERE hour >= %(this_hour)s
+_DEATHS = """SELECT fingerprint, version, deaths AS n FROM deadletters_group_hours WHERE hour >= %(this_hour)s
               UNION ALL
-              SELECT fingerprint, version, deaths FROM group_deltas WHERE deaths > 0 AND hour >= %(this_hour)s"""
+              SELECT fingerprint, version, deaths FROM deadletters_group_deltas WHERE deaths > 0 AND hour >= %(this_hour)s"""
 _BY_TIME = {"last_seen": "m.last_seen_at", "first_seen": "m.first_seen_at"}
 _BY_NUMBER = {
-    "open": ("m.open_letters", "SELECT fingerprint, version, n FROM group_deltas WHERE recovery_status = 0"),
-    "total": ("m.letters", "SELECT fingerprint, version, n FROM group_deltas"),
+    "open": (
+        "m.open_letters",
+        "SELECT fingerprint, version, n FROM deadletters_group_deltas WHERE recovery_status = 0",
+    ),
+    "total": ("m.letters", "SELECT fingerprint, version, n FROM deadletters_group_deltas"),
     "rate": ("0::bigint", _DEATHS),
 }
 """What the groups of an order are ranked by: their own number, and what is to be added to it."""
@@ -100,7 +103,7 @@ _RANKED_BY_TIME = "ranked AS (SELECT m.group_id, {own} AS at, NULL::bigint AS n 
 _RANKED_BY_NUMBER = """
 added AS MATERIALIZED (
     SELECT f.group_id, sum(w.n)::bigint AS n
-      FROM ({added}) w JOIN group_fingerprints f ON f.fingerprint = w.fingerprint AND f.version = w.version
+      FROM ({added}) w JOIN deadletters_group_fingerprints f ON f.fingerprint = w.fingerprint AND f.version = w.version
      GROUP BY 1),
 ranked AS (
     (SELECT m.group_id, NULL::timestamptz AS at, {own} AS n FROM matching m
@@ -112,7 +115,7 @@ ranked AS (
 """Those whose own number is the whole one are apart, since an index may have them in order."""
 _PAGE = """
 WITH matching AS {kept} ({matching}), {ranked}, recent AS MATERIALIZED (
-    SELECT message_type, owner FROM failure_groups ORDER BY last_seen_at DESC, group_id DESC LIMIT %(recent)s)
+    SELECT message_type, owner FROM deadletters_failure_groups ORDER BY last_seen_at DESC, group_id DESC LIMIT %(recent)s)
 SELECT (SELECT jsonb_agg(jsonb_build_array(p.group_id, p.at, p.n))::text
           FROM (SELECT r.group_id, r.at, r.n FROM ranked r
                  WHERE {after} ORDER BY r.{order} DESC, r.group_id DESC LIMIT %(size)s) p),
@@ -120,7 +123,7 @@ SELECT (SELECT jsonb_agg(jsonb_build_array(p.group_id, p.at, p.n))::text
        {are_more},
        ARRAY(SELECT DISTINCT r.message_type FROM recent r), ARRAY(SELECT DISTINCT r.owner FROM recent r)
 """
-_ARE_MORE = "EXISTS (SELECT FROM failure_groups OFFSET %(looked_at)s)"
+_ARE_MORE = "EXISTS (SELECT FROM deadletters_failure_groups OFFSET %(looked_at)s)"
 
 
 def _found(filters: GroupFilter, now: datetime) -> _Found:
@@ -223,8 +226,8 @@ _LOOKED_BACK_TO = Case(
 
 
 def _is_quiet(now: datetime) -> Q:
-    until_a_build_or_count = Q(quiet_until_generation__isnull=False) | Q(quiet_until_count__isnull=False)
-    return Q(quiet_until__gt=now) | until_a_build_or_count
+    until_a_build_or_count = Q(muted_until_generation__isnull=False) | Q(muted_until_count__isnull=False)
+    return Q(muted_until__gt=now) | until_a_build_or_count
 
 
 def _says(text: str) -> Q:

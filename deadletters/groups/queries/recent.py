@@ -116,15 +116,15 @@ def _row(read: Sequence[Any], beside: _Beside, about: Sequence[Sequence[str]]) -
 _RECENT = """
 SELECT {listed}, n.stream_id::text, n.generation, coalesce(nullif(n.perspective_name, ''), n.destination, ''),
        (SELECT jsonb_agg(jsonb_build_array(s.type, s.id) ORDER BY s.position)::text
-          FROM (SELECT b.type, b.id, b.position FROM dead_letter_subjects b
+          FROM (SELECT b.type, b.id, b.position FROM deadletters_subjects b
                  WHERE b.dead_letter_id = n.dead_letter_id ORDER BY b.position LIMIT %(subjects)s) s) AS about,
-       (SELECT count(*) FROM dead_letter_subjects b WHERE b.dead_letter_id = n.dead_letter_id) AS about_n,
+       (SELECT count(*) FROM deadletters_subjects b WHERE b.dead_letter_id = n.dead_letter_id) AS about_n,
        (SELECT jsonb_agg(jsonb_build_array(d.recovery_actor, d.recovery_sent_at, d.verdict))::text
-          FROM (SELECT e.recovery_actor, e.recovery_sent_at, e.verdict FROM dead_letter_deaths e
+          FROM (SELECT e.recovery_actor, e.recovery_sent_at, e.verdict FROM deadletters_occurrences e
                  WHERE e.dead_letter_id = n.dead_letter_id AND e.recovery_sent_at IS NOT NULL
                    AND e.recovery_item_id IS NULL ORDER BY e.number DESC LIMIT 5) d) AS singles
   FROM (SELECT l.*
-          FROM (SELECT f.fingerprint, f.version FROM group_fingerprints f WHERE f.group_id = %(group)s
+          FROM (SELECT f.fingerprint, f.version FROM deadletters_group_fingerprints f WHERE f.group_id = %(group)s
                  ORDER BY f.version DESC, f.fingerprint LIMIT %(fingerprints)s) f
          CROSS JOIN LATERAL (
                SELECT {columns}, b.stream_id, b.generation FROM wh_dead_letters b

@@ -22,9 +22,9 @@ AMONG = 1_000
 _COUNTED = {"status", "source", "disposition"}
 _TOTAL = """
 SELECT coalesce(sum(n), 0)::bigint, coalesce(sum(n) FILTER (WHERE recovery_status IN (0, 2)), 0)::bigint
-  FROM (SELECT source_table, recovery_status, operator_disposition, n FROM source_counts
+  FROM (SELECT source_table, recovery_status, operator_disposition, n FROM deadletters_source_counts
         UNION ALL
-        SELECT source_table, recovery_status, operator_disposition, n FROM group_deltas) c
+        SELECT source_table, recovery_status, operator_disposition, n FROM deadletters_group_deltas) c
  WHERE (%(status)s::int IS NULL OR recovery_status = %(status)s)
    AND (%(source)s::text IS NULL OR source_table = %(source)s)
    AND (%(disposition)s::int IS NULL OR operator_disposition = %(disposition)s)
@@ -91,8 +91,8 @@ def _sendable(parts: Sequence[QuerySet[DeadLetter]], filters: LetterFilter, n: i
 
 
 _HAS_SOURCE = """
-SELECT EXISTS (SELECT FROM source_counts WHERE source_table = %(source)s)
-    OR EXISTS (SELECT FROM group_deltas WHERE source_table = %(source)s)
+SELECT EXISTS (SELECT FROM deadletters_source_counts WHERE source_table = %(source)s)
+    OR EXISTS (SELECT FROM deadletters_group_deltas WHERE source_table = %(source)s)
 """
 
 

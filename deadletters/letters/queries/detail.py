@@ -12,11 +12,11 @@ from django.db.models import DateTimeField, ExpressionWrapper, F, Q, QuerySet
 from deadletters.core.gathering import Part, Written, write
 from deadletters.models import (
     DeadLetter,
-    DeadLetterDeath,
     DeadLetterPayload,
     DeadLetterSubject,
     FailureGroup,
     Note,
+    Occurrence,
     OperatorAction,
     RecoveryItem,
     RecoveryRun,
@@ -39,7 +39,7 @@ class Parts:
     deaths, notes, items: as many as a page shows; history: what its timeline tells, before the time asked for.
     """
 
-    deaths: Sequence[DeadLetterDeath]
+    deaths: Sequence[Occurrence]
     notes: Sequence[Note]
     subjects: Sequence[DeadLetterSubject]
     versions: Sequence[DeadLetterPayload]
@@ -53,7 +53,7 @@ class History:
     """What happened to a letter, each kind the latest first."""
 
     log: Sequence[DeliveryLogEntry]
-    deaths: Sequence[DeadLetterDeath]
+    deaths: Sequence[Occurrence]
     notes: Sequence[Note]
     actions: Sequence[OperatorAction]
     items: Sequence[RecoveryItem]
@@ -102,7 +102,7 @@ def _newest(messages: int) -> Written:
 
 
 def _written(letter: DeadLetter, messages: Sequence[UUID], before: datetime | None) -> Written:
-    died = letter.death_rows.order_by("-number")
+    died = letter.occurrences.order_by("-number")
     noted = letter.notes.order_by("-written_at", "-id")
     return write(
         deaths=Part(rows=died[:DEATHS], without=["failure_detail"]),

@@ -19,12 +19,12 @@ from deadletters.letters.queries import payload_search
 from deadletters.letters.queries.rows import LIST_FIELDS, Row, with_subjects
 from deadletters.models import (
     DeadLetter,
-    DeadLetterDeath,
     DeadLetterPayload,
     DeadLetterSubject,
     GroupAlias,
     GroupFingerprint,
     Note,
+    Occurrence,
     RecoveryStatus,
 )
 from deadletters.models.letters import OWNER_PREFIX, TYPE_PREFIX
@@ -220,9 +220,9 @@ def subjects_of(letter: DeadLetter) -> Sequence[DeadLetterSubject]:
     return list(letter.subjects.order_by("position")[:200])
 
 
-def deaths_of(letter: DeadLetter) -> Sequence[DeadLetterDeath]:
+def deaths_of(letter: DeadLetter) -> Sequence[Occurrence]:
     """Return the letter's deaths, the latest first."""
-    return list(letter.death_rows.defer("failure_detail").order_by("-number")[:50])
+    return list(letter.occurrences.defer("failure_detail").order_by("-number")[:50])
 
 
 def notes_of(letter: DeadLetter) -> Sequence[Note]:
@@ -361,7 +361,7 @@ def _about(kind: str, identity: str) -> QuerySet[DeadLetterSubject, UUID]:
 def subject_key(kind: str, identity: str) -> UUID:
     """Return the key under which a subject is indexed and counted."""
     with connection.cursor() as cursor:
-        cursor.execute("SELECT dead_letter_subject_key(%s, %s)", [kind, identity])
+        cursor.execute("SELECT deadletters_subject_key(%s, %s)", [kind, identity])
         (key,) = cursor.fetchone()
         return UUID(str(key))
 

@@ -79,6 +79,6 @@ def _same(others: QuerySet[DeadLetter], letter: DeadLetter) -> QuerySet[DeadLett
 def _about(others: QuerySet[DeadLetter], subject: DeadLetterSubject | None) -> QuerySet[DeadLetter]:
     if subject is None:
         return others.filter(pk=NO_LETTER)
-    key = Func(Value(subject.type), Value(subject.id), function="dead_letter_subject_key", output_field=UUIDField())
+    key = Func(Value(subject.type), Value(subject.id), function="deadletters_subject_key", output_field=UUIDField())
     about = DeadLetterSubject.objects.filter(subject_key=key, type=subject.type, id=subject.id)
     return others.filter(pk__in=about.order_by("-dead_letter").values("dead_letter")[:SEARCHED])

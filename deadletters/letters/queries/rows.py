@@ -41,7 +41,7 @@ class Row:
 
 _FIRST = """
 SELECT DISTINCT ON (dead_letter_id) dead_letter_id, type, id, count(*) OVER (PARTITION BY dead_letter_id) - 1
-  FROM dead_letter_subjects WHERE dead_letter_id = ANY(%s) ORDER BY dead_letter_id, position
+  FROM deadletters_subjects WHERE dead_letter_id = ANY(%s) ORDER BY dead_letter_id, position
 """
 
 

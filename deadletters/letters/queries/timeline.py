@@ -12,7 +12,7 @@ from deadletters.audit.descriptions import describe
 from deadletters.core.labels import get_label
 from deadletters.core.stored import retold
 from deadletters.letters.queries.detail import EVENTS, History
-from deadletters.models import DeadLetterDeath, OperatorAction, RecoveryRun, Verdict
+from deadletters.models import Occurrence, OperatorAction, RecoveryOutcome, RecoveryRun
 from queues.models import DeliveryLogEntry
 
 LIMIT = 100
@@ -117,9 +117,9 @@ def _run(entry: DeliveryLogEntry) -> Event:
     outcome = _(_OUTCOMES[entry.outcome]) if entry.outcome in _OUTCOMES else entry.outcome
     if entry.duration_ms is not None:
         outcome = _("%(outcome)s after %(n)s ms") % {"outcome": outcome, "n": f"{entry.duration_ms:,}"}
-    attempt = _("attempt %(attempt)s of life %(life)s") if entry.life > 1 else _("attempt %(attempt)s")
+    attempt = _("attempt %(attempt)s of cycle %(cycle)s") if entry.cycle > 1 else _("attempt %(attempt)s")
     build = [_("build %(build)s") % {"build": entry.generation}] if entry.generation else []
-    title = " · ".join([outcome, attempt % {"attempt": entry.attempt, "life": entry.life}, *build])
+    title = " · ".join([outcome, attempt % {"attempt": entry.attempt, "cycle": entry.cycle}, *build])
     return Event(at=_ended_at(entry), kind=entry.outcome, title=title, text=entry.failure_message or "")
 
 
@@ -130,7 +130,7 @@ def _ended_at(entry: DeliveryLogEntry) -> datetime:
     return min(entry.logged_at, entry.started_at + timedelta(milliseconds=entry.duration_ms))
 
 
-def _death(death: DeadLetterDeath, in_runs: Mapping[UUID, UUID]) -> Iterable[Event]:
+def _death(death: Occurrence, in_runs: Mapping[UUID, UUID]) -> Iterable[Event]:
     nth = (
         _("Dead-lettered")
         if death.number == 1
@@ -138,16 +138,16 @@ def _death(death: DeadLetterDeath, in_runs: Mapping[UUID, UUID]) -> Iterable[Eve
     )
     title = f"{nth} · " + _("build %(build)s") % {"build": death.generation or "–"}
     yield Event(at=death.dead_lettered_at, kind="death", title=title, text=_line(death))
-    if death.verdict_at is not None and death.verdict == "recovered":
-        yield Event(at=death.verdict_at, kind="recovered", title=_("Recovered: the handler has handled it"))
+    if death.recovery_ended_at is not None and death.verdict == "recovered":
+        yield Event(at=death.recovery_ended_at, kind="recovered", title=_("Recovered: the handler has handled it"))
     if death.recovery_sent_at is not None:
-        ended = f", {get_label(str(death.verdict))}" if death.verdict not in (None, Verdict.RECOVERED) else ""
+        ended = f", {get_label(str(death.verdict))}" if death.verdict not in (None, RecoveryOutcome.RECOVERED) else ""
         run = in_runs.get(death.recovery_item_id) if death.recovery_item_id else None
         title, by = _("Recovery sent") + ended, death.recovery_actor or ""
         yield Event(at=death.recovery_sent_at, kind="sent", title=title, by=by, run=run)
 
 
-def _line(death: DeadLetterDeath) -> str:
+def _line(death: Occurrence) -> str:
     return (death.error_text or "").partition("\n")[0]
 
 

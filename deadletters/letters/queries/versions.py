@@ -30,7 +30,7 @@ SELECT coalesce(octet_length(envelope_raw), envelope_bytes, pg_column_size(envel
 """
 _VERSION_SIZE = """
 SELECT coalesce(octet_length(envelope_raw), envelope_bytes, pg_column_size(envelope))
-  FROM dead_letter_payloads WHERE dead_letter_id = %s AND version = %s
+  FROM deadletters_payload_versions WHERE dead_letter_id = %s AND version = %s
 """
 
 

@@ -78,13 +78,13 @@ class Done:
 class Order:
     """What is done to the letters: a verb, with the owner of "assign" and the text of "note"; and why.
 
-    asked_at: when a person was shown what they are; what somebody decided or whom they assigned since then stays.
+    requested_at: when a person was shown what they are; what somebody decided or whom they assigned since then stays.
     """
 
     verb: str
     value: str = ""
     reason: str = ""
-    asked_at: datetime | None = None
+    requested_at: datetime | None = None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -128,7 +128,7 @@ def able(states: Mapping[tuple[int, int], int], verb: str) -> int:
     return sum(n for (status, decided), n in states.items() if not _why_not(status, decided, event))
 
 
-def triage_many(*, user: Any, ids: Iterable[UUID], order: Order, scope_words: str) -> Done:
+def triage_many(*, user: Any, ids: Iterable[UUID], order: Order, scope_label: str) -> Done:
     """Triage letters, BATCH_ROWS in each transaction in order of id, with one operator action for each that changes.
 
     One more action, in the first transaction, says what was asked for. A letter that may not be changed so, or is so
@@ -146,7 +146,7 @@ def triage_many(*, user: Any, ids: Iterable[UUID], order: Order, scope_words: st
     for start in range(0, len(todo), BATCH_ROWS):
         with transaction.atomic():
             if start == 0:
-                asked = {"verb": order.verb, "letters": len(todo), "scope": make_storable(scope_words)}
+                asked = {"verb": order.verb, "letters": len(todo), "scope": make_storable(scope_label)}
                 began_at = log.record(actor=by, action="triage_many", after=asked, reason=order.reason).at
             written = _batch(todo[start : start + BATCH_ROWS], write)
         done += [action.dead_letter_id for action in written.actions if action.dead_letter_id]
@@ -184,7 +184,7 @@ def _decide(found: Sequence[DeadLetter], order: Order, by: Actor) -> _Written:
     event, left, chosen = DECISIONS[order.verb], Counter[str](), []
     for letter in found:
         why = _why_not(letter.recovery_status, letter.operator_disposition, event)
-        if why := why or _meanwhile(letter, order.asked_at):
+        if why := why or _meanwhile(letter, order.requested_at):
             left[why] += 1
         else:
             chosen.append(letter)
@@ -204,9 +204,9 @@ def _why_not(status: int, disposition: int, event: Event) -> str:
     return SO_ALREADY if is_so else ""
 
 
-def _meanwhile(letter: DeadLetter, asked_at: datetime | None) -> str:
+def _meanwhile(letter: DeadLetter, requested_at: datetime | None) -> str:
     """Say that somebody decided about a letter after a person was asked; empty: nobody did."""
-    is_later = asked_at is not None and letter.decided_at is not None and letter.decided_at > asked_at
+    is_later = requested_at is not None and letter.decided_at is not None and letter.decided_at > requested_at
     return DECIDED_MEANWHILE if is_later else ""
 
 
@@ -234,7 +234,7 @@ def _decided(letter: DeadLetter, event: Event, by: Actor, reason: str) -> Operat
 
 def _assign(found: Sequence[DeadLetter], owner: object, by: Actor, order: Order) -> _Written:
     others = [letter for letter in found if (letter.owner or None) != owner]
-    meanwhile = _assigned_since(_ids(others), order.asked_at)
+    meanwhile = _assigned_since(_ids(others), order.requested_at)
     chosen = [letter for letter in others if letter.dead_letter_id not in meanwhile]
     DeadLetter.objects.filter(pk__in=_ids(chosen)).update(owner=owner, row_version=F("row_version") + 1)
     actions = [
@@ -247,11 +247,11 @@ def _assign(found: Sequence[DeadLetter], owner: object, by: Actor, order: Order)
     return _Written(actions=actions, left={why: n for why, n in left.items() if n})
 
 
-def _assigned_since(ids: Sequence[UUID], asked_at: datetime | None) -> set[UUID | None]:
+def _assigned_since(ids: Sequence[UUID], requested_at: datetime | None) -> set[UUID | None]:
     """Return the letters whose owner somebody changed after a person was asked; the audit knows when."""
-    if asked_at is None:
+    if requested_at is None:
         return set()
-    told = OperatorAction.objects.filter(dead_letter_id__in=ids, at__gt=asked_at, after__has_key="owner")
+    told = OperatorAction.objects.filter(dead_letter_id__in=ids, at__gt=requested_at, after__has_key="owner")
     return set(told.values_list("dead_letter_id", flat=True))
 
 

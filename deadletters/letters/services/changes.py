@@ -56,13 +56,13 @@ def compare(row: object, changes: Mapping[str, object], cleaners: Mapping[str, C
         raise field_error(unknown[0], _("%(name)s is not changed by hand") % {"name": unknown[0]})
     cleaned = {name: cleaners[name](value) for name, value in changes.items()}
     after = {name: value for name, value in cleaned.items() if value != getattr(row, name)}
-    _refuse_past(after.get("quiet_until"))
+    _refuse_past(after.get("muted_until"))
     return Changed(before={name: getattr(row, name) for name in after}, after=after)
 
 
 def _refuse_past(until: object) -> None:
     if isinstance(until, datetime) and until <= timezone.now():
-        raise field_error("quiet_until", _("must be in the future"))
+        raise field_error("muted_until", _("must be in the future"))
 
 
 def text(name: str, limit: int) -> Cleaner:

@@ -23,14 +23,14 @@ def edit(
 ) -> Edited:
     """Put a payload, or an earlier version by its number, into a letter that has that row version.
 
-    limit: most versions of a letter. Locks the letter for the caller's transaction. Source: `sql/edits_v1.sql`.
+    limit: most versions of a letter. Locks the letter for the caller's transaction. Source: `sql/edits.sql`.
     """
     stored = (
         (None, None, None, payload) if isinstance(payload, int) else (payload.json, payload.raw, payload.size, None)
     )
     with connection.cursor() as cursor:
         cursor.execute(
-            "SELECT outcome, version FROM edit_dead_letter(%s, %s, %s::jsonb, %s, %s, %s, %s, %s, %s)",
+            "SELECT outcome, version FROM deadletters_edit_payload(%s, %s, %s::jsonb, %s, %s, %s, %s, %s, %s)",
             [dead_letter_id, row_version, *stored, by.name, reason, limit],
         )
         outcome, version = cursor.fetchone()
@@ -40,10 +40,8 @@ def edit(
 def purge(dead_letter_ids: Sequence[UUID], *, let_go: bool) -> Mapping[UUID, str]:
     """Remove letters for good and return what became of each id; `let_go`: the streams behind them run on.
 
-    Locks the letters for the caller's transaction. Source: `sql/purge_v1.sql`.
+    Locks the letters for the caller's transaction. Source: `sql/purge.sql`.
     """
     with connection.cursor() as cursor:
-        cursor.execute(
-            "SELECT dead_letter_id, outcome FROM purge_dead_letters(%s, %s)", [list(dead_letter_ids), let_go]
-        )
+        cursor.execute("SELECT dead_letter_id, outcome FROM deadletters_purge(%s, %s)", [list(dead_letter_ids), let_go])
         return dict(cursor.fetchall())

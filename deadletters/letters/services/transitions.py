@@ -30,7 +30,7 @@ class Sent(StrEnum):
 def recover(dead_letter_id: UUID, actor: str) -> Sent | None:
     """Re-emit the letter's message to its source and return what happened; None = there is no such letter.
 
-    Locks the letter for the caller's transaction. Source: `sql/recover_v1.sql`.
+    Locks the letter for the caller's transaction. Source: `sql/recover.sql`.
     """
     with connection.cursor() as cursor:
         cursor.execute("SELECT recover_dead_letter(%s, %s)", [dead_letter_id, actor])
@@ -41,10 +41,10 @@ def recover(dead_letter_id: UUID, actor: str) -> Sent | None:
 def dispose(dead_letter_id: UUID, disposition: int) -> str:
     """Set a person's disposition with the status that follows; "" = done, else what the letter is instead.
 
-    Locks the letter for the caller's transaction. Source: `sql/triage_v1.sql`.
+    Locks the letter for the caller's transaction. Source: `sql/triage.sql`.
     """
     with connection.cursor() as cursor:
-        cursor.execute("SELECT dispose_dead_letter(%s, %s)", [dead_letter_id, disposition])
+        cursor.execute("SELECT deadletters_set_disposition(%s, %s)", [dead_letter_id, disposition])
         (code,) = cursor.fetchone()
     return "gone" if code is None else str(code)
 
@@ -53,7 +53,7 @@ def dispose_many(dead_letter_ids: Sequence[UUID], disposition: int) -> Mapping[U
     """Set a person's disposition of letters that the caller has locked, in this order; what `dispose` says, by id."""
     with connection.cursor() as cursor:
         cursor.execute(
-            "SELECT o.id, coalesce(dispose_dead_letter(o.id, %s), 'gone')"
+            "SELECT o.id, coalesce(deadletters_set_disposition(o.id, %s), 'gone')"
             "  FROM unnest(%s::uuid[]) WITH ORDINALITY AS o(id, place) ORDER BY o.place",
             [disposition, list(dead_letter_ids)],
         )

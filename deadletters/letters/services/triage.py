@@ -20,7 +20,7 @@ from deadletters.letters.services import changes as values
 from deadletters.letters.services.changes import Changed, Cleaner, compare
 from deadletters.letters.services.transitions import Sent, dispose
 from deadletters.letters.services.transitions import recover as send_again
-from deadletters.models import DeadLetter, DeadLetterDeath, Disposition, OperatorAction, RecoveryStatus
+from deadletters.models import DeadLetter, Disposition, Occurrence, OperatorAction, RecoveryStatus
 from deadletters.policies import apply
 from queues import wakeups
 from queues.models import Source
@@ -28,8 +28,8 @@ from queues.models import Source
 CHANGEABLE: Mapping[str, Cleaner] = {
     "owner": values.text("owner", values.MAX_OWNER),
     "operator_disposition": values.disposition,
-    "quiet_until": values.moment("quiet_until"),
-    "quiet_until_generation": values.text("quiet_until_generation", values.MAX_BUILD),
+    "muted_until": values.moment("muted_until"),
+    "muted_until_generation": values.text("muted_until_generation", values.MAX_BUILD),
 }
 
 _UNDER_WAY: Mapping[int, Sent] = {RecoveryStatus.RECOVERING: Sent.RECOVERING, RecoveryStatus.RECOVERED: Sent.RECOVERED}
@@ -121,7 +121,7 @@ def _who_decided(dead_letter_id: UUID) -> Recovery:
 
 
 def _who_recovered(dead_letter_id: UUID, sent: Sent) -> Recovery:
-    death = DeadLetterDeath.objects.filter(dead_letter=dead_letter_id, recovery_sent_at__isnull=False)
+    death = Occurrence.objects.filter(dead_letter=dead_letter_id, recovery_sent_at__isnull=False)
     latest = death.order_by("-number").first()
     if latest is None:
         return Recovery(sent=sent)

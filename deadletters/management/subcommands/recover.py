@@ -123,8 +123,8 @@ def _frozen(run_id: UUID) -> RecoveryRun:
 
 
 def _lines(run: RecoveryRun, seen: Preview, plan: Plan) -> Iterator[str]:
-    count = run.frozen_count or 0
-    yield f"{run.scope_words}: {count:,} letter{'' if count == 1 else 's'}, frozen as run {run.run_id}"
+    count = run.snapshot_size or 0
+    yield f"{run.scope_label}: {count:,} letter{'' if count == 1 else 's'}, frozen as run {run.run_id}"
     for part in (seen.sources, seen.types, seen.targets):
         if part is not None and part.shares:
             yield _shares(part)

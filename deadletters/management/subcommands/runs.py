@@ -79,7 +79,7 @@ def _limit(call: Call) -> int:
 def _line(row: reading.RunRow) -> str:
     words = wait.progress(row.run, row.totals).words()
     return (
-        f"{row.run.run_id}  {row.run.created_at:%Y-%m-%d %H:%M:%S}  {row.run.state:<8}  {row.run.scope_words}: {words}"
+        f"{row.run.run_id}  {row.run.created_at:%Y-%m-%d %H:%M:%S}  {row.run.state:<8}  {row.run.scope_label}: {words}"
     )
 
 

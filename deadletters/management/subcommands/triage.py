@@ -14,9 +14,9 @@ from deadletters.web.common.forms import read
 
 COLUMNS = {
     "owner": ("owner", "whose it is"),
-    "quiet_until": ("quiet_until", "a time, in UTC without a zone"),
-    "quiet_until_build": ("quiet_until_generation", "a build"),
-    "quiet_until_count": ("quiet_until_count", "a number of letters; of a group"),
+    "muted_until": ("muted_until", "a time, in UTC without a zone"),
+    "quiet_until_build": ("muted_until_generation", "a build"),
+    "muted_until_count": ("muted_until_count", "a number of letters; of a group"),
     "decision": ("operator_disposition", "hold or none; of a group, whose letters are held with it"),
     "state": ("state", "new, ongoing, fixed or resolved; of a group"),
     "fixed_in_build": ("fixed_in_generation", "the build with the fix; of a group"),

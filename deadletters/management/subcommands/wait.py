@@ -76,15 +76,15 @@ def progress(found: RecoveryRun, totals: Mapping[str, int]) -> Progress:
 
 def described(found: RecoveryRun, totals: Mapping[str, int]) -> dict[str, Any]:
     """Return a run as an object."""
-    moments = ("created_at", "frozen_at", "starts_at", "started_at", "finished_at")
+    moments = ("created_at", "snapshot_at", "starts_at", "started_at", "finished_at")
     return {
         "run_id": str(found.run_id),
         "kind": found.kind,
         "state": found.state,
-        "scope": found.scope_words,
+        "scope": found.scope_label,
         "by": found.actor,
         "reason": found.reason,
-        "letters": found.frozen_count,
+        "letters": found.snapshot_size,
         "totals": dict(totals),
         "stop_reason": found.stop_reason,
         "plan": found.plan,
@@ -96,6 +96,6 @@ def described(found: RecoveryRun, totals: Mapping[str, int]) -> dict[str, Any]:
 
 def _lines(found: RecoveryRun, totals: Mapping[str, int]) -> Iterator[str]:
     yield f"Run {found.run_id}: {progress(found, totals).words()}"
-    yield f"  {found.scope_words}, by {found.actor}"
+    yield f"  {found.scope_label}, by {found.actor}"
     counts = ", ".join(f"{totals[key]:,} {STATE_LABELS[key]}" for key in DISPLAY_ORDER if totals.get(key))
     yield f"  {counts or 'no letters'}"

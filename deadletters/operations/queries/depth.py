@@ -117,7 +117,7 @@ SELECT (SELECT jsonb_object_agg(s.state, s.n)::text FROM (SELECT state, count(*)
 """
 _WAITS = "state = 'waiting' AND (NOT is_behind OR dead_letter_id = held_by)"
 """Which messages wait for no other one."""
-_IS_UP = "destination NOT IN (SELECT name FROM destination_circuits WHERE state <> 'closed')"
+_IS_UP = "destination NOT IN (SELECT name FROM queues_circuits WHERE state <> 'closed')"
 
 
 def _look(source: str, names: tuple[str, ...], now: datetime) -> _Looked:

@@ -58,7 +58,7 @@ _OWN = {
     Source.PERSPECTIVE: ("perspective_name", "event_id", "created_at"),
 }
 _FIELDS = (
-    *("stream_id", "scheduled_for", "position", "attempts", "delays", "releases", "life", "suspect"),
+    *("stream_id", "scheduled_for", "position", "attempts", "delays", "releases", "cycle", "suspect"),
     *("started_at", "lease_expiry", "instance_id", "max_attempts", "max_delays", "dead_letter_id"),
 )
 
@@ -307,9 +307,9 @@ def _why(delayed: Sequence[Any]) -> Mapping[UUID, str]:
         return {}
     log = DeliveryLogEntry.objects.filter(message_id__in=[row.pk for row in delayed])
     last = log.order_by("message_id", "-logged_at", "-id").distinct("message_id")
-    lives = {row.pk: row.life for row in delayed}
-    found = last.values_list("message_id", "life", "outcome")
-    return {message_id: outcome for message_id, life, outcome in found if life == lives[message_id]}
+    lives = {row.pk: row.cycle for row in delayed}
+    found = last.values_list("message_id", "cycle", "outcome")
+    return {message_id: outcome for message_id, cycle, outcome in found if cycle == lives[message_id]}
 
 
 # --- filters
@@ -341,7 +341,7 @@ def _looked_through(source: str, filters: LiveFilter, now: datetime) -> _Part:
 
 def bare(source: str) -> QuerySet[Any]:
     """Return the messages that are alive, as they are."""
-    rows: QuerySet[Any] = WORK[source]._default_manager.filter(processed_at=None, life__gt=0)
+    rows: QuerySet[Any] = WORK[source]._default_manager.filter(processed_at=None, cycle__gt=0)
     return rows
 
 

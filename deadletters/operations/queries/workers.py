@@ -41,7 +41,7 @@ class Running:
 
 @dataclass(frozen=True, kw_only=True)
 class Worker:
-    """One process. `is_alive`: it gave a sign of life lately, by the clock of the database."""
+    """One process. `is_alive`: it gave a sign of cycle lately, by the clock of the database."""
 
     instance_id: UUID
     service: str
@@ -59,7 +59,7 @@ class Worker:
 
 
 def all_workers() -> Sequence[Worker]:
-    """Return the processes, the living first, then by their last sign of life."""
+    """Return the processes, the living first, then by their last sign of cycle."""
     return [_worker(row) for row in _rows().order_by("-is_alive", "-last_heartbeat_at", "instance_id")[:MAX_WORKERS]]
 
 
@@ -81,16 +81,16 @@ def unhandled(workers: Sequence[Worker], *, now: datetime) -> Sequence[str]:
 _DUE = """
 SELECT ARRAY(SELECT DISTINCT i.message_type
                FROM (SELECT message_type FROM wh_inbox
-                      WHERE processed_at IS NULL AND life > 0 AND scheduled_for <= %(now)s
+                      WHERE processed_at IS NULL AND cycle > 0 AND scheduled_for <= %(now)s
                       ORDER BY scheduled_for, position LIMIT %(looked_at)s) i
-              WHERE NOT EXISTS (SELECT FROM source_pauses p
+              WHERE NOT EXISTS (SELECT FROM queues_pauses p
                                  WHERE p.source = 'wh_inbox' AND (p.until IS NULL OR p.until > %(now)s)
                                    AND (p.kind = 'source' OR p.value = i.message_type))),
        ARRAY(SELECT DISTINCT e.perspective_name
                FROM (SELECT perspective_name FROM wh_perspective_events
-                      WHERE processed_at IS NULL AND life > 0 AND scheduled_for <= %(now)s
+                      WHERE processed_at IS NULL AND cycle > 0 AND scheduled_for <= %(now)s
                       ORDER BY scheduled_for, position LIMIT %(looked_at)s) e
-              WHERE NOT EXISTS (SELECT FROM source_pauses p
+              WHERE NOT EXISTS (SELECT FROM queues_pauses p
                                  WHERE p.source = 'wh_perspective_events' AND (p.until IS NULL OR p.until > %(now)s)
                                    AND (p.kind = 'source' OR p.value = e.perspective_name)))
 """

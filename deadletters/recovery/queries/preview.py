@@ -30,8 +30,8 @@ SAMPLED_FROM = 500
 
 ITEMS = """
 WITH items AS MATERIALIZED (
-    SELECT i.dead_letter_id, i.place, i.stream_id, i.life, i.row_version
-      FROM recovery_items i WHERE i.run_id = %(run)s AND i.state = 'waiting' ORDER BY i.place LIMIT %(cap)s)
+    SELECT i.dead_letter_id, i.place, i.stream_id, i.cycle, i.row_version
+      FROM deadletters_recovery_items i WHERE i.run_id = %(run)s AND i.state = 'waiting' ORDER BY i.place LIMIT %(cap)s)
 """
 """The letters that a run would send; `parameters` fills it."""
 
@@ -159,7 +159,7 @@ def unsendable(run_id: UUID) -> Unsendable:
     ((changed, held),) = rows(
         """
         SELECT count(*) FILTER (WHERE is_changed), count(*) FILTER (WHERE NOT is_changed AND is_held)
-          FROM (SELECT (l.life, l.row_version) IS DISTINCT FROM (i.life, i.row_version) AS is_changed,
+          FROM (SELECT (l.cycle, l.row_version) IS DISTINCT FROM (i.cycle, i.row_version) AS is_changed,
                        l.operator_disposition = 2 AS is_held
                   FROM items i LEFT JOIN wh_dead_letters l ON l.dead_letter_id = i.dead_letter_id) c
         """,

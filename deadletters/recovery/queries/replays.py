@@ -20,8 +20,8 @@ FIRST = UUID(int=0)
 
 
 def replayable(group_id: UUID, build: str) -> QuerySet[DeadLetter]:
-    """Return the letters of a group that get one free attempt on a build. Source: `sql/replays_v1.sql`."""
-    eligible = RawSQL("SELECT * FROM replayable_dead_letters(%s, %s, now())", [group_id, build])
+    """Return the letters of a group that get one free attempt on a build. Source: `sql/replays.sql`."""
+    eligible = RawSQL("SELECT * FROM deadletters_replayable_letters(%s, %s, now())", [group_id, build])
     return DeadLetter.objects.filter(dead_letter_id__in=eligible)
 
 
@@ -35,7 +35,7 @@ class GroupsPage:
 
 def groups_to_replay(build: str, after: UUID, limit: int) -> GroupsPage:
     """Look at `limit` groups after one, in the order of their ids."""
-    looked_at = _rows("SELECT group_id, is_due FROM groups_to_replay(%s, %s, %s)", [build, after, limit])
+    looked_at = _rows("SELECT group_id, is_due FROM deadletters_groups_to_replay(%s, %s, %s)", [build, after, limit])
     return GroupsPage(
         group_ids=[group_id for group_id, is_due in looked_at if is_due],
         last=looked_at[-1][0] if len(looked_at) == limit else None,
@@ -44,17 +44,17 @@ def groups_to_replay(build: str, after: UUID, limit: int) -> GroupsPage:
 
 def fixed_groups_to_replay(build: str, limit: int) -> Sequence[UUID]:
     """Return groups that were marked fixed in a build after it began to run."""
-    return [row[0] for row in _rows("SELECT * FROM fixed_groups_to_replay(%s, %s)", [build, limit])]
+    return [row[0] for row in _rows("SELECT * FROM deadletters_fixed_groups_to_replay(%s, %s)", [build, limit])]
 
 
 def due(live: Sequence[int]) -> Sequence[int]:
     """Return which of the live builds have something to replay, the first seen first."""
-    return [row[0] for row in _rows("SELECT id FROM generations_to_replay(%s)", [list(live)])]
+    return [row[0] for row in _rows("SELECT id FROM deadletters_generations_to_replay(%s)", [list(live)])]
 
 
 def register(builds: Sequence[Mapping[str, Any]]) -> Sequence[int]:
     """Register builds {service, build, types, perspectives}, or note that they are still there; return their ids."""
-    return [row[0] for row in _rows("SELECT id FROM register_generations(%s)", [json.dumps(builds)])]
+    return [row[0] for row in _rows("SELECT id FROM deadletters_register_generations(%s)", [json.dumps(builds)])]
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -75,7 +75,7 @@ def behind_another(run_id: UUID) -> Found:
         EXISTS (SELECT FROM wh_streams s
                  WHERE s.stream_id = l.stream_id AND s.held_by <> l.dead_letter_id
                    AND s.queue = l.source_table || coalesce(':' || l.perspective_name, '')
-                   AND NOT EXISTS (SELECT FROM recovery_items h
+                   AND NOT EXISTS (SELECT FROM deadletters_recovery_items h
                                     WHERE h.run_id = %(run)s AND h.dead_letter_id = s.held_by))
         """,
     )

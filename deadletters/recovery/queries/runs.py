@@ -39,30 +39,30 @@ MAX_SCANNED_ITEMS = 2_000
 
 _OF_GROUP = """
 WITH own (fingerprint) AS MATERIALIZED (
-    SELECT DISTINCT fingerprint::text FROM group_fingerprints WHERE group_id = %(group)s LIMIT %(fingerprints)s
+    SELECT DISTINCT fingerprint::text FROM deadletters_group_fingerprints WHERE group_id = %(group)s LIMIT %(fingerprints)s
 ), others AS MATERIALIZED (
-    SELECT run_id, created_at FROM recovery_runs
+    SELECT run_id, created_at FROM deadletters_recovery_runs
      WHERE fingerprints && ARRAY(SELECT fingerprint FROM own) AND group_id IS DISTINCT FROM %(group)s
 ), found AS (
-    (SELECT run_id FROM recovery_runs WHERE group_id = %(group)s ORDER BY created_at DESC LIMIT %(runs)s)
+    (SELECT run_id FROM deadletters_recovery_runs WHERE group_id = %(group)s ORDER BY created_at DESC LIMIT %(runs)s)
     UNION
     (SELECT run_id FROM others ORDER BY created_at DESC LIMIT %(runs)s))
-SELECT r.run_id, r.kind, r.state, r.scope_words, r.plan, r.group_id, r.generation, r.actor, r.reason, r.created_at,
-       r.starts_at, r.started_at, r.finished_at, r.frozen_count, r.stop_reason,
+SELECT r.run_id, r.kind, r.state, r.scope_label, r.plan, r.group_id, r.generation, r.actor, r.reason, r.created_at,
+       r.starts_at, r.started_at, r.finished_at, r.snapshot_size, r.stop_reason,
        CASE WHEN r.group_id = %(group)s THEN
            (SELECT jsonb_object_agg(i.state, i.n)::text
-              FROM (SELECT t.state, count(*) AS n FROM recovery_items t WHERE t.run_id = r.run_id GROUP BY 1) i)
+              FROM (SELECT t.state, count(*) AS n FROM deadletters_recovery_items t WHERE t.run_id = r.run_id GROUP BY 1) i)
        ELSE
            (SELECT jsonb_object_agg(i.state, i.n)::text
               FROM (SELECT t.state, count(*) AS n
-                      FROM (SELECT b.state, b.fingerprint FROM recovery_items b
+                      FROM (SELECT b.state, b.fingerprint FROM deadletters_recovery_items b
                              WHERE b.run_id = r.run_id
                                AND b.item_id BETWEEN (left(md5(r.run_id::text), 20) || repeat('0', 12))::uuid
                                                  AND (left(md5(r.run_id::text), 20) || repeat('f', 12))::uuid
                              ORDER BY b.item_id LIMIT %(items)s) t
                      WHERE t.fingerprint IN (SELECT o.fingerprint FROM own o) GROUP BY 1) i)
        END AS by_state
-  FROM found f JOIN recovery_runs r ON r.run_id = f.run_id
+  FROM found f JOIN deadletters_recovery_runs r ON r.run_id = f.run_id
  ORDER BY r.created_at DESC LIMIT %(runs)s
 """
 
@@ -166,7 +166,7 @@ _ITEMS = f"""
 SELECT i.*
   FROM unnest(%(states)s::text[], %(ranks)s::int[]) AS s(state, rank)
  CROSS JOIN LATERAL (
-       SELECT {", ".join(str(field.column) for field in RecoveryItem._meta.concrete_fields)} FROM recovery_items
+       SELECT {", ".join(str(field.column) for field in RecoveryItem._meta.concrete_fields)} FROM deadletters_recovery_items
         WHERE run_id = %(run)s AND state = s.state
           AND place > CASE WHEN s.rank = %(rank)s THEN CAST(%(place)s AS bigint) ELSE '{-(2**63)}' END
         ORDER BY place LIMIT %(limit)s) i
@@ -195,12 +195,12 @@ def count_new_matches(run: RecoveryRun) -> int:
         scope = parse_scope(run.scope)
     except ValidationError:
         return 0
-    if not isinstance(scope, Matching) or run.frozen_at is None:
+    if not isinstance(scope, Matching) or run.snapshot_at is None:
         return 0
     counted = 0
     for part in listing.all_matching(scope.filters, now=timezone.now()):
         died_again = Exists(run.items.filter(dead_letter_id=OuterRef("pk")))
-        newer = part.filter(~died_again, dead_lettered_at__gt=run.frozen_at).values("pk")
+        newer = part.filter(~died_again, dead_lettered_at__gt=run.snapshot_at).values("pk")
         counted += newer[: COUNT_CAP + 1 - counted].count()
     return counted
 

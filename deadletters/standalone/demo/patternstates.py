@@ -194,7 +194,7 @@ def groups(now: datetime) -> Sequence[FailureGroup]:
         )
         for place, state in enumerate(GroupState)
     ]
-    made[0].quiet_until = now + timedelta(hours=1)
+    made[0].muted_until = now + timedelta(hours=1)
     made[-1].title, made[-1].ticket = LONG, "https://tickets.example/OPS-42"
     return made
 
@@ -229,7 +229,7 @@ def held_group(now: datetime, owner: str) -> FailureGroup:
     """Return a group of which all is set that its menu can take away: it is held, quiet and somebody's."""
     group = groups(now)[1]
     group.operator_disposition, group.owner = Disposition.HOLD_INDEFINITELY, owner
-    group.quiet_until, group.state = now + timedelta(hours=1), GroupState.RESOLVED
+    group.muted_until, group.state = now + timedelta(hours=1), GroupState.RESOLVED
     return group
 
 
@@ -241,10 +241,10 @@ def run_rows(now: datetime) -> Sequence[runs.RunRow]:
             kind=RunKind.PERSON,
             state=state,
             actor="olga",
-            scope_words="Dead letters type shop.PlaceOrder",
+            scope_label="Dead letters type shop.PlaceOrder",
             reason="the bank is up again" if state == RunState.RUNNING else "",
             stop_reason="stopped by olga" if state == RunState.STOPPED else "",
-            frozen_count=None if state == RunState.FREEZING else 60,
+            snapshot_size=None if state == RunState.FREEZING else 60,
             created_at=now - timedelta(minutes=9),
             started_at=now - timedelta(minutes=8) if state not in (RunState.FREEZING, RunState.READY) else None,
         )

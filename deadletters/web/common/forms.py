@@ -19,8 +19,8 @@ from deadletters.web.common.errors import not_understood
 
 Filter = TypeVar("Filter", bound=ListFilter)
 
-MOMENTS = ("quiet_until",)
-COUNTS = ("quiet_until_count",)
+MOMENTS = ("muted_until",)
+COUNTS = ("muted_until_count",)
 _NO_TIME = gettext_noop("must be a time with its zone, such as 2026-01-31T12:00:00+00:00")
 
 

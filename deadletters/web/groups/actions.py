@@ -55,21 +55,21 @@ VERBS: Mapping[str, Verb] = {
         said=gettext_lazy("Released: its letters follow within seconds."),
     ),
     "quiet_hour": Verb(
-        changes=lambda _who, _typed: {"quiet_until": timezone.now().replace(microsecond=0) + QUIET},
+        changes=lambda _who, _typed: {"muted_until": timezone.now().replace(microsecond=0) + QUIET},
         said=gettext_lazy("Quiet for an hour."),
     ),
     "quiet_build": Verb(
-        changes=lambda _who, typed: {"quiet_until_generation": _given("quiet_until_generation", typed)},
+        changes=lambda _who, typed: {"muted_until_generation": _given("muted_until_generation", typed)},
         said=gettext_lazy("Quiet until that build."),
     ),
     "quiet_count": Verb(
         changes=lambda _who, typed: {
-            "quiet_until_count": read("quiet_until_count", _given("quiet_until_count", typed))
+            "muted_until_count": read("muted_until_count", _given("muted_until_count", typed))
         },
         said=gettext_lazy("Quiet until it has so many letters."),
     ),
     "loud": Verb(
-        changes=lambda _who, _typed: {"quiet_until": None, "quiet_until_generation": "", "quiet_until_count": None},
+        changes=lambda _who, _typed: {"muted_until": None, "muted_until_generation": "", "muted_until_count": None},
         said=gettext_lazy("Quiet no longer."),
     ),
     "resolve": Verb(

@@ -27,9 +27,9 @@ FIELDS = (
     "state",
     "fixed_in_generation",
     "operator_disposition",
-    "quiet_until",
-    "quiet_until_generation",
-    "quiet_until_count",
+    "muted_until",
+    "muted_until_generation",
+    "muted_until_count",
     "ticket",
     "runbook",
 )

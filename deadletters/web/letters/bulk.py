@@ -138,7 +138,7 @@ def _keep(request: HttpRequest) -> HttpResponse:
 
 def _kept(request: HttpRequest, typed: QueryDict) -> str:
     """Return the address of the page that asks whether a form is meant; raises FormTooLong."""
-    typed.setdefault("asked_at", database_now().isoformat())
+    typed.setdefault("requested_at", database_now().isoformat())
     return f"{reverse('deadletters:ask_many')}?{asked.keep(request, typed, about=ABOUT, most=MAX_CHARACTERS)}"
 
 
@@ -158,8 +158,8 @@ def change(request: HttpRequest) -> HttpResponse:
         if wrong := _not_confirmed(typed, len(chosen.ids)):
             return _confirm(request, typed, chosen, status=422, errors={"typed": wrong})
         with translation.override(None):
-            scope_words = chosen.scope.describe()
-        done = services.triage_many(user=request.user, ids=chosen.ids, order=_order(typed), scope_words=scope_words)
+            scope_label = chosen.scope.describe()
+        done = services.triage_many(user=request.user, ids=chosen.ids, order=_order(typed), scope_label=scope_label)
     except ValidationError as exc:
         return _confirm(request, typed, chosen, status=422, errors={"value": error_message(exc)})
     return _back(request, chosen, done)
@@ -231,7 +231,7 @@ def _chosen(typed: QueryDict) -> Chosen:
 def _moment(typed: QueryDict) -> datetime | None:
     """Return when it was asked first, never later than now; None when the form does not say."""
     try:
-        return min(datetime.fromisoformat(typed.get("asked_at", "")), timezone.now())
+        return min(datetime.fromisoformat(typed.get("requested_at", "")), timezone.now())
     except (ValueError, TypeError):
         return None
 
@@ -248,7 +248,7 @@ def _order(typed: QueryDict) -> services.Order:
     verb = typed.get("verb", "")
     if verb not in bulk.VERBS:
         raise ValidationError(_("There is no such action."), code="invalid_selection")
-    return services.Order(verb=verb, value=typed.get("value", ""), reason=reason_in(typed), asked_at=_moment(typed))
+    return services.Order(verb=verb, value=typed.get("value", ""), reason=reason_in(typed), requested_at=_moment(typed))
 
 
 def _confirm(
@@ -274,7 +274,7 @@ def _confirm(
         "able": able,
         "left": n - able,
         "statuses": _by_status(states),
-        "asked_at": (_moment(typed) or timezone.now()).isoformat(),
+        "requested_at": (_moment(typed) or timezone.now()).isoformat(),
         "must_type": n > bulk.CONFIRM_ABOVE,
         "is_other_number": status == 409,
         "errors": errors or {},

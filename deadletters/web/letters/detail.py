@@ -38,7 +38,7 @@ MAX_FILTERS = 50
 IN, BEFORE = "in", "before"
 """Names in the address: the list from which the letter was opened, and before when its timeline is shown."""
 
-FIELDS = ("owner", "quiet_until", "quiet_until_generation")
+FIELDS = ("owner", "muted_until", "muted_until_generation")
 
 
 def _wrong_list(given: str) -> str:

@@ -241,10 +241,10 @@ def _page(request: HttpRequest, found: RecoveryRun, *, status: int = 200, **more
     context = _context(request, found)
     context |= {"renews": context["progress"].is_moving, **_items(found, filters), **more}
     context["newcomers"] = (
-        load_section("newcomers of a run", lambda: runs.count_new_matches(found)).value if found.frozen_at else 0
+        load_section("newcomers of a run", lambda: runs.count_new_matches(found)).value if found.snapshot_at else 0
     )
     context |= _whys(found)
-    if context["stage"] == "wizard" and "preview" not in more and (found.frozen_count or 0) <= INLINE:
+    if context["stage"] == "wizard" and "preview" not in more and (found.snapshot_size or 0) <= INLINE:
         context["preview"] = build_preview(found.run_id)
     if "preview" in context:
         context["faulty"] = _faulty(context["preview"])

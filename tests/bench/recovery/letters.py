@@ -14,7 +14,7 @@ SELECT gen_random_uuid(), CASE WHEN n %% %s = 501 AND %s = %s THEN %s ELSE %s EN
   FROM generate_series(0, %s - 1) n
 """
 _MOVE = """
-SELECT count(*) FROM move_batch_to_dead_letters('wh_inbox', (
+SELECT count(*) FROM deadletters_move_batch('wh_inbox', (
        SELECT jsonb_agg(jsonb_build_object(
               'dead_letter_id', gen_random_uuid(), 'source_id', w.message_id, 'failure_reason', 99,
               'error_text', %s, 'cause', 'attempts_exhausted', 'attempts', 1, 'fingerprint', %s, 'fingerprint_version', %s,
@@ -41,4 +41,4 @@ def make(message_type: str, count: int, *, build: str, error: str, fingerprint: 
         while moved:
             cursor.execute(_MOVE, [error, *fingerprint, build])
             (moved,) = cursor.fetchone()
-        cursor.execute("ANALYZE wh_dead_letters, dead_letter_deaths, dead_letter_subjects")
+        cursor.execute("ANALYZE wh_dead_letters, deadletters_occurrences, deadletters_subjects")

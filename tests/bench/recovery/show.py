@@ -26,7 +26,7 @@ QUIET = ("--without-mingle", "--without-gossip")
 BEAT = ("-m", "celery", "-A", "deadletters.standalone", "beat", "-l", "WARNING", "--pidfile=")
 DEADLINE = 3_600
 LATER_ON = "2100-01-01T00:00+00:00"
-_PAUSE = "INSERT INTO source_pauses (source, kind, value, paused_by) VALUES ('wh_inbox', 'type', %s, 'show')"
+_PAUSE = "INSERT INTO queues_pauses (source, kind, value, paused_by) VALUES ('wh_inbox', 'type', %s, 'show')"
 ANSWER_SECONDS = 60
 IN_FLIGHT = 300
 """Few enough that all are answered within that time on a machine that does something else, too."""
@@ -90,11 +90,11 @@ class Show:
         _, run = self._command("recover", "--everything", "--yes", *plan)
         _execute(
             "UPDATE wh_dead_letters SET owner = 'olga', row_version = row_version + 1 WHERE dead_letter_id IN"
-            " (SELECT dead_letter_id FROM recovery_items WHERE run_id = %s ORDER BY place DESC LIMIT %s)",
+            " (SELECT dead_letter_id FROM deadletters_recovery_items WHERE run_id = %s ORDER BY place DESC LIMIT %s)",
             run["run_id"],
             SKIPPED,
         )
-        _execute("UPDATE recovery_runs SET starts_at = now() WHERE run_id = %s", run["run_id"])
+        _execute("UPDATE deadletters_recovery_runs SET starts_at = now() WHERE run_id = %s", run["run_id"])
         return str(run["run_id"])
 
     def _check_sums(self, run_id: str) -> None:
@@ -119,7 +119,7 @@ class Show:
             known = compute_fingerprint(name, cause="attempts_exhausted", reason=99)
             letters.make(LATER, 1_000, build="build-1", error=name, fingerprint=(known.value, known.version))
         self._command("tick")
-        ((group,),) = _execute("SELECT group_id FROM failure_groups WHERE sample_line = 'held by a person'")
+        ((group,),) = _execute("SELECT group_id FROM deadletters_failure_groups WHERE sample_line = 'held by a person'")
         held, _ = self._command("triage", "--group", str(group), "--decision", "hold")
         self._command("tick")
         self._expect("holding a group exits with", held, 0)
@@ -135,7 +135,7 @@ class Show:
     def _states(self, least: int) -> Mapping[str, int]:
         return dict(
             _execute(
-                "SELECT i.state, count(*) FROM recovery_items i JOIN recovery_runs r USING (run_id)"
+                "SELECT i.state, count(*) FROM deadletters_recovery_items i JOIN deadletters_recovery_runs r USING (run_id)"
                 " JOIN wh_dead_letters l USING (dead_letter_id)"
                 " WHERE r.kind = 'replay' AND l.message_type = %s GROUP BY 1 HAVING count(*) >= %s",
                 LATER,

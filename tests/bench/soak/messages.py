@@ -86,7 +86,7 @@ _UNREADABLE = {
     " VALUES (%s, %s, %s, '{}', %s, 2)",
     OUTBOX: "INSERT INTO wh_outbox (message_id, message_type, stream_id, event_data, envelope_raw, envelope_bytes,"
     f" destination) VALUES (%s, %s, %s, '{{}}', %s, 2, '{DESTINATION}')",
-    PERSPECTIVES: "SELECT append_event(p_event_id => %s, p_event_type => %s, p_stream_id => %s, p_event_data => '{}',"
+    PERSPECTIVES: "SELECT queues_append_event(p_event_id => %s, p_event_type => %s, p_stream_id => %s, p_event_data => '{}',"
     " p_envelope_raw => %s, p_envelope_bytes => 2)",
 }
 

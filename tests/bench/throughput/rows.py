@@ -23,7 +23,7 @@ _EMPTY = (
     "wh_arrivals",
     "bench_bare",
     "bench_effects",
-    "flow_deltas",
+    "queues_counter_deltas",
 )
 _MESSAGES = {
     INBOX: f"""

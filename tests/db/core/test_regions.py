@@ -67,7 +67,7 @@ def test_a_slow_region_is_missing_alone_and_the_log_names_it(limit, request_of, 
 def test_a_region_that_waits_for_a_lock_is_missing_alone(limit, request_of, in_transaction):
     connection.ensure_connection()
     with psycopg.connect(connection.connection.info.dsn, password=connection.settings_dict["PASSWORD"]) as other:
-        other.execute("LOCK TABLE notes IN ACCESS EXCLUSIVE MODE")
+        other.execute("LOCK TABLE deadletters_notes IN ACCESS EXCLUSIVE MODE")
 
         def view():
             with sections.reading() as read:

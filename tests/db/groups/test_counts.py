@@ -32,13 +32,13 @@ GROUPS_RECOUNTED = """
 """
 SUBJECTS_RECOUNTED = """
     SELECT s.subject_key::text, l.recovery_status, count(*)
-      FROM wh_dead_letters l JOIN dead_letter_subjects s USING (dead_letter_id)
+      FROM wh_dead_letters l JOIN deadletters_subjects s USING (dead_letter_id)
      WHERE l.superseded_by IS NULL GROUP BY 1, 2
 """
 SUBJECTS_COUNTED = """
     SELECT subject_key::text, recovery_status, sum(n) FROM (
-        SELECT subject_key, recovery_status, n FROM subject_counts
-        UNION ALL SELECT subject_key, recovery_status, n FROM subject_deltas) c
+        SELECT subject_key, recovery_status, n FROM deadletters_subject_counts
+        UNION ALL SELECT subject_key, recovery_status, n FROM deadletters_subject_deltas) c
      GROUP BY 1, 2
 """
 
@@ -51,8 +51,8 @@ def table(statement):
 
 SOURCES_COUNTED = """
     SELECT source_table, recovery_status, operator_disposition, sum(n)
-      FROM (SELECT source_table, recovery_status, operator_disposition, n FROM source_counts
-            UNION ALL SELECT source_table, recovery_status, operator_disposition, n FROM group_deltas) c
+      FROM (SELECT source_table, recovery_status, operator_disposition, n FROM deadletters_source_counts
+            UNION ALL SELECT source_table, recovery_status, operator_disposition, n FROM deadletters_group_deltas) c
      GROUP BY 1, 2, 3
 """
 SOURCES_RECOUNTED = """
@@ -63,21 +63,21 @@ DEATHS = "SELECT hour, generation, sum(deaths) FROM {} GROUP BY 1, 2"
 
 
 def assert_exact():
-    assert table("SELECT * FROM group_totals") == table(GROUPS_RECOUNTED)
+    assert table("SELECT * FROM deadletters_group_totals") == table(GROUPS_RECOUNTED)
     assert table(SOURCES_COUNTED) == table(SOURCES_RECOUNTED)
-    assert table(DEATHS.format("death_hours")) == table(DEATHS.format("group_hours"))
+    assert table(DEATHS.format("deadletters_hourly_totals")) == table(DEATHS.format("deadletters_group_hours"))
     assert table(SUBJECTS_COUNTED) == table(SUBJECTS_RECOUNTED)
 
 
 def assert_groups_have_their_numbers():
     """Of letters whose faults have groups; other letters have none to be counted in."""
     folded = table(
-        "SELECT group_id::text, 'all', letters FROM failure_groups"
-        " UNION ALL SELECT group_id::text, 'open', open_letters FROM failure_groups"
+        "SELECT group_id::text, 'all', letters FROM deadletters_failure_groups"
+        " UNION ALL SELECT group_id::text, 'open', open_letters FROM deadletters_failure_groups"
     )
     assert folded == table(
         "SELECT f.group_id::text, k.kind, sum(t.n)"
-        "  FROM group_totals t JOIN group_fingerprints f USING (fingerprint, version)"
+        "  FROM deadletters_group_totals t JOIN deadletters_group_fingerprints f USING (fingerprint, version)"
         " CROSS JOIN LATERAL (VALUES ('all', true), ('open', t.recovery_status = 0)) AS k (kind, counts)"
         " WHERE k.counts GROUP BY 1, 2"
     )
@@ -110,11 +110,11 @@ def test_counts_are_exact_before_and_after_folding():
         "UPDATE wh_dead_letters SET error_fingerprint = 'abcd', error_fingerprint_version = 2",
         "UPDATE wh_dead_letters SET source_table = 'broker', recovery_status = 4",
         "UPDATE wh_dead_letters SET owner = 'ann'",
-        "DELETE FROM dead_letter_subjects",
-        """UPDATE wh_dead_letters SET superseded_by = gen_random_uuid(); DELETE FROM dead_letter_deaths;
-           DELETE FROM dead_letter_subjects; DELETE FROM wh_dead_letters""",
-        "DELETE FROM dead_letter_deaths; DELETE FROM dead_letter_subjects; DELETE FROM wh_dead_letters",
-        """INSERT INTO dead_letter_subjects (dead_letter_id, position, type, id, subject_key)
+        "DELETE FROM deadletters_subjects",
+        """UPDATE wh_dead_letters SET superseded_by = gen_random_uuid(); DELETE FROM deadletters_occurrences;
+           DELETE FROM deadletters_subjects; DELETE FROM wh_dead_letters""",
+        "DELETE FROM deadletters_occurrences; DELETE FROM deadletters_subjects; DELETE FROM wh_dead_letters",
+        """INSERT INTO deadletters_subjects (dead_letter_id, position, type, id, subject_key)
            SELECT dead_letter_id, 9, 'order', '42', gen_random_uuid() FROM wh_dead_letters""",
     ],
 )
@@ -150,7 +150,7 @@ def test_a_batch_of_one_fault_appends_one_change():
         for message_id in ids
     )
     with connection.cursor() as cursor:
-        cursor.execute(f"SELECT move_batch_to_dead_letters('wh_inbox', jsonb_build_array({moves}), NULL, 'g')")
+        cursor.execute(f"SELECT deadletters_move_batch('wh_inbox', jsonb_build_array({moves}), NULL, 'g')")
 
     assert [(delta.n, delta.deaths) for delta in GroupDelta.objects.all()] == [(20, 20)]
 
@@ -214,7 +214,7 @@ def test_the_trend_counts_deaths_by_hour_and_build(handlers):
 def test_a_death_after_a_fix_makes_the_group_regressed(triage, state, sql):
     create_letter()
     rollup.roll_up()
-    sql(f"UPDATE failure_groups SET {triage}")
+    sql(f"UPDATE deadletters_failure_groups SET {triage}")
 
     create_letter(generation="build-1")
     rollup.roll_up()
@@ -246,14 +246,14 @@ def test_a_letter_that_is_fingerprinted_anew_takes_its_death_to_the_other_trend(
 
 
 @pytest.mark.django_db(transaction=True)
-@pytest.mark.parametrize("before", ["DELETE FROM dead_letter_subjects", "INSERT INTO dead_letter_subjects SELECT"])
+@pytest.mark.parametrize("before", ["DELETE FROM deadletters_subjects", "INSERT INTO deadletters_subjects SELECT"])
 def test_subjects_that_change_while_their_letter_does_stay_exact(before, sql):
     letter = create_letter(subjects=ABOUT_42)
     change = {
-        "DELETE FROM dead_letter_subjects": before,
-        "INSERT INTO dead_letter_subjects SELECT": (
-            "INSERT INTO dead_letter_subjects (dead_letter_id, position, type, id, subject_key)"
-            " SELECT dead_letter_id, 9, 'tenant', 'a', dead_letter_subject_key('tenant', 'a') FROM wh_dead_letters"
+        "DELETE FROM deadletters_subjects": before,
+        "INSERT INTO deadletters_subjects SELECT": (
+            "INSERT INTO deadletters_subjects (dead_letter_id, position, type, id, subject_key)"
+            " SELECT dead_letter_id, 9, 'tenant', 'a', deadletters_subject_key('tenant', 'a') FROM wh_dead_letters"
         ),
     }[before]
     changed, leave = threading.Event(), threading.Event()
@@ -326,7 +326,7 @@ def test_counts_are_exact_after_a_storm_of_moves_recoveries_and_folds(handlers):
     @handles("test.Storm", max_attempts=1)
     def storm(message):
         with attributed(Subject("order", str(message.payload % 7)), Subject("tenant", "acme")):
-            if message.meta.life == 1 or message.payload % 2:
+            if message.meta.cycle == 1 or message.payload % 2:
                 raise [ValueError, KeyError, LookupError][message.payload % 3](f"storm {message.payload}")
 
     send_many([NewMessage(type="test.Storm", payload=n) for n in range(150)])
@@ -346,7 +346,7 @@ def test_counts_are_exact_after_a_storm_of_moves_recoveries_and_folds(handlers):
     assert_exact()
     rollup.roll_up()
     assert_exact()
-    assert sum(table("SELECT 'all', sum(n) FROM group_totals").values()) == DeadLetter.objects.count()
+    assert sum(table("SELECT 'all', sum(n) FROM deadletters_group_totals").values()) == DeadLetter.objects.count()
 
 
 def storm_of_recoveries(letters, seed):

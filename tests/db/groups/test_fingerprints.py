@@ -9,7 +9,7 @@ from hypothesis import settings as hypothesis_settings
 from hypothesis import strategies as st
 
 from deadletters.groups import refingerprint, rollup
-from deadletters.models import DeadLetter, DeadLetterDeath, FailureGroup, GroupFingerprint
+from deadletters.models import DeadLetter, FailureGroup, GroupFingerprint, Occurrence
 from deadletters.parsing.fingerprints import cause_fingerprint, compute_fingerprint
 from queues import send
 from tests.support.factories import create_letter
@@ -25,7 +25,7 @@ PYTHON = (
 
 def version_1(text):
     with connection.cursor() as cursor:
-        cursor.execute("SELECT dead_letter_error_fingerprint(%s)", [text])
+        cursor.execute("SELECT deadletters_error_fingerprint(%s)", [text])
         return cursor.fetchone()[0]
 
 
@@ -58,7 +58,7 @@ def test_version_1_has_the_golden_values_of_the_source(text, golden):
 
 def test_version_1_of_no_text_is_null_and_the_version_function_says_1(sql):
     assert version_1(None) is None
-    assert sql("SELECT dead_letter_error_fingerprint_version() AS v") == [{"v": 1}]
+    assert sql("SELECT deadletters_error_fingerprint_version() AS v") == [{"v": 1}]
 
 
 def test_a_backslash_in_a_frame_does_not_raise():
@@ -78,12 +78,12 @@ def test_the_stored_fingerprint_of_a_foreign_mover_is_that_of_the_stored_text(sq
     move_with_sql(message_id, error="gave up")
 
     (row,) = sql(
-        "SELECT error_fingerprint AS stored, dead_letter_error_fingerprint(error_text) AS recomputed,"
+        "SELECT error_fingerprint AS stored, deadletters_error_fingerprint(error_text) AS recomputed,"
         " error_fingerprint_version AS v FROM wh_dead_letters"
     )
     assert row["stored"] == row["recomputed"]
     assert row["v"] == 1
-    assert DeadLetterDeath.objects.get().error_fingerprint == row["stored"]
+    assert Occurrence.objects.get().error_fingerprint == row["stored"]
 
 
 def test_a_letter_without_text_has_the_fingerprint_of_its_cause_and_reason():
@@ -105,7 +105,7 @@ def test_a_fingerprint_without_a_version_is_taken_for_version_1():
 
 @pytest.mark.parametrize(("cause", "reason"), [("worker_lost", 6), ("", 99), ("ünïcode", -1)])
 def test_the_database_and_python_agree_on_the_fingerprint_of_a_cause(cause, reason, sql):
-    (row,) = sql("SELECT dead_letter_cause_fingerprint(%s, %s) AS f", cause, reason)
+    (row,) = sql("SELECT deadletters_cause_fingerprint(%s, %s) AS f", cause, reason)
 
     assert row["f"] == cause_fingerprint(cause, reason)
 

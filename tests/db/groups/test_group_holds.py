@@ -9,7 +9,7 @@ from django.utils import timezone
 
 from deadletters.groups import refingerprint, rollup
 from deadletters.letters import services
-from deadletters.models import DeadLetter, FailureGroup, RecoveryPass, RecoveryPolicy
+from deadletters.models import DeadLetter, FailureGroup, PolicyUpdateJob, RecoveryPolicy
 from deadletters.policies import apply, decisions, queries
 from deadletters.policies.decisions import LetterDecision
 from deadletters.policies.rules import Decision
@@ -115,7 +115,7 @@ def test_a_letter_that_a_person_took_out_of_the_hold_stays_out(ann):
     change(group, ann, HOLD)
     services.change_letter(dead_letter_id=letter.pk, user=ann, changes=RELEASE)
 
-    change(group, ann, {"quiet_until": timezone.now() + timedelta(hours=1)})
+    change(group, ann, {"muted_until": timezone.now() + timedelta(hours=1)})
 
     assert (state_of(letter), state_of(other)) == ((0, 0), (2, 2))
 
@@ -163,11 +163,11 @@ def test_a_quiet_group_puts_its_letters_off_and_back_when_it_is_not_quiet_any_mo
     group = a_group_of(letter)
     late = timezone.now() + timedelta(days=3)
 
-    change(group, ann, {"quiet_until": late})
+    change(group, ann, {"muted_until": late})
     letter.refresh_from_db()
     assert letter.next_recovery_at == late
 
-    change(group, ann, {"quiet_until": None})
+    change(group, ann, {"muted_until": None})
     letter.refresh_from_db()
     assert letter.next_recovery_at < timezone.now() + timedelta(hours=1)
 
@@ -179,11 +179,11 @@ def test_a_big_group_is_held_in_batches_that_any_worker_goes_on_with(ann, monkey
 
     services.change_group(group_id=group.pk, user=ann, changes=HOLD)
     assert DeadLetter.objects.filter(recovery_status=2).count() == 2
-    assert RecoveryPass.objects.get().group_id == group.pk
+    assert PolicyUpdateJob.objects.get().group_id == group.pk
 
     apply.process_updates(seconds=60)
     assert DeadLetter.objects.filter(recovery_status=2).count() == 7
-    assert not RecoveryPass.objects.exists()
+    assert not PolicyUpdateJob.objects.exists()
 
 
 def test_letters_that_died_at_one_moment_are_all_met_by_a_walk_in_parts():

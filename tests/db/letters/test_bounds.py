@@ -186,7 +186,7 @@ def test_secrets_are_masked_on_every_page_fragment_export_and_admin_page(telling
 
     shown = render_all_views(letter)
     shown["admin note"] = logged_in_client(admin=True).get("/admin/deadletters/note/").content.decode()
-    shown["admin death"] = _admin("deadletters_deadletterdeath", letter.death_rows.get().pk)
+    shown["admin death"] = _admin("deadletters_occurrence", letter.occurrences.get().pk)
     shown["admin log entry"] = _admin("queues_deliverylogentry", DeliveryLogEntry.objects.latest("id").pk)
     assert {name: leaks(content) for name, content in shown.items() if leaks(content)} == {}
     assert "••••" in shown["page"]

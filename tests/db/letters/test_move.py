@@ -6,7 +6,7 @@ import psycopg
 import pytest
 from django.db import DatabaseError, OperationalError, connection, transaction
 
-from deadletters.models import DeadLetter, DeadLetterDeath
+from deadletters.models import DeadLetter, Occurrence
 from queues import NewMessage, send, send_many
 from queues.models import InboxMessage
 from tests.support.locking import run_concurrently
@@ -83,7 +83,7 @@ def test_two_movers_of_one_row_make_one_letter_and_the_loser_gets_null():
 
     letter = DeadLetter.objects.get()
     assert sorted(answers, key=str) == sorted([letter.dead_letter_id, None], key=str)
-    assert DeadLetterDeath.objects.count() == 1
+    assert Occurrence.objects.count() == 1
 
 
 @transaction.atomic
@@ -105,7 +105,7 @@ def test_a_move_that_is_cancelled_while_its_row_is_locked_leaves_the_row_and_no_
 
     assert InboxMessage.objects.count() == 1
     assert not DeadLetter.objects.exists()
-    assert not DeadLetterDeath.objects.exists()
+    assert not Occurrence.objects.exists()
     assert move_with_sql(message_id) == DeadLetter.objects.get().pk
 
 
@@ -117,7 +117,7 @@ def test_a_batch_is_moved_whole_and_says_which_rows_were_gone(sql):
     ]
     import json
 
-    moved = sql("SELECT * FROM move_batch_to_dead_letters('wh_inbox', %s, %s, 'g')", json.dumps(moves), INSTANCE_ID)
+    moved = sql("SELECT * FROM deadletters_move_batch('wh_inbox', %s, %s, 'g')", json.dumps(moves), INSTANCE_ID)
 
     assert {row["source_id"] for row in moved} == set(ids)
     assert DeadLetter.objects.count() == 3
@@ -125,7 +125,7 @@ def test_a_batch_is_moved_whole_and_says_which_rows_were_gone(sql):
 
 @pytest.mark.django_db
 def test_the_letter_rebuilds_the_row_completely(sql):
-    """Every column of the row comes back, but for what a new life resets."""
+    """Every column of the row comes back, but for what a new cycle resets."""
     message_id = send("test.Any", {"n": 12345678901234567890.5, "text": "é\u2028"}, stream="order-7").message_id
     sql(
         "UPDATE wh_inbox SET scope = '{\"tenant\": 3}', is_event = true, flags = 5, priority = 100,"
@@ -148,7 +148,7 @@ def test_the_letter_rebuilds_the_row_completely(sql):
         "error": None,
         "failure_detail": None,
         "failure_reason": 99,
-        "life": 2,
+        "cycle": 2,
         "dead_letter_id": letter_id,
         "suspect": False,
     }

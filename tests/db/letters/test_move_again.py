@@ -10,7 +10,7 @@ from django.db import IntegrityError, connection, transaction
 
 from deadletters.letters.services.transitions import recover
 from deadletters.letters.store import Store
-from deadletters.models import DeadLetter, DeadLetterDeath, DeadLetterSubject
+from deadletters.models import DeadLetter, DeadLetterSubject, Occurrence
 from queues.core.dead_letters import FailedMessage
 from queues.core.failures.failure import Failure
 from queues.core.outcomes import Cause, FailureReason
@@ -71,7 +71,7 @@ def test_a_second_death_is_the_same_fault_only_if_fingerprint_and_cause_agree(se
 
     move_with_sql(DeadLetter.objects.get().source_id, **second)
 
-    assert DeadLetterDeath.objects.get(number=1).verdict == verdict
+    assert Occurrence.objects.get(number=1).verdict == verdict
 
 
 def test_a_message_that_could_not_be_run_again_failed_differently():
@@ -80,7 +80,7 @@ def test_a_message_that_could_not_be_run_again_failed_differently():
 
     move_with_sql(DeadLetter.objects.get().source_id, error="no handler", cause="no_handler")
 
-    assert DeadLetterDeath.objects.get(number=1).verdict == "failed_differently"
+    assert Occurrence.objects.get(number=1).verdict == "failed_differently"
 
 
 def test_versions_of_fingerprints_are_compared_at_one_version():
@@ -91,7 +91,7 @@ def test_versions_of_fingerprints_are_compared_at_one_version():
     store_death(source_id, Failure(message="Boom: order 18"))
 
     assert DeadLetter.objects.get().error_fingerprint_version == 2
-    assert DeadLetterDeath.objects.get(number=1).verdict == "failed_again"
+    assert Occurrence.objects.get(number=1).verdict == "failed_again"
 
 
 def store_death(source_id, failure, **changes):

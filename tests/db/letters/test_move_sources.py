@@ -102,7 +102,7 @@ def test_a_malformed_structure_is_kept_and_is_about_nothing():
 
 @pytest.mark.parametrize("source", SOURCES)
 def test_what_is_recovered_is_the_whole_row(source):
-    """Every column comes back, but for what a new life resets."""
+    """Every column comes back, but for what a new cycle resets."""
     insert_row(
         source,
         partition_number=9,
@@ -125,7 +125,7 @@ def test_what_is_recovered_is_the_whole_row(source):
 
     after = get_only_row(source)
     reset = {"attempts": 0, "delays": 0, "releases": 0, "error": None, "failure_detail": None, "failure_reason": 99}
-    reset |= {"life": 2, "dead_letter_id": letter_id, "suspect": False, "only_generation": None}
+    reset |= {"cycle": 2, "dead_letter_id": letter_id, "suspect": False, "only_generation": None}
     assert {name: after[name] for name in reset} == reset
     kept = set(before) - {*reset, "scheduled_for"}
     assert {name: after[name] for name in kept} == {name: before[name] for name in kept}
@@ -155,13 +155,13 @@ def test_a_letter_that_a_broker_gave_up_on_is_recovered_into_the_inbox(sql):
     )
 
     assert recover(DeadLetter.objects.get().pk, "ann") is Sent.SENT
-    assert (get_only_row("wh_inbox")["message_type"], get_only_row("wh_inbox")["life"]) == ("shop.Wire", 2)
+    assert (get_only_row("wh_inbox")["message_type"], get_only_row("wh_inbox")["cycle"]) == ("shop.Wire", 2)
 
 
 def test_a_move_that_fails_half_way_leaves_the_row_and_no_letter(sql):
     """The row goes and the letter comes in one transaction: a fault between them undoes both."""
     source_id = insert_row("wh_inbox")
-    sql("ALTER TABLE dead_letter_deaths ADD CONSTRAINT refuse CHECK (error_text <> 'boom')")
+    sql("ALTER TABLE deadletters_occurrences ADD CONSTRAINT refuse CHECK (error_text <> 'boom')")
 
     with pytest.raises(IntegrityError), transaction.atomic():
         move_with_sql(source_id, error="boom")
@@ -189,7 +189,7 @@ def test_a_mover_moves_what_its_own_instance_holds(sql):
 
 def test_a_mover_moves_a_row_of_a_stream_that_its_own_instance_holds(sql):
     source_id = insert_row("wh_inbox")
-    sql("SELECT admit_arrivals('wh_inbox', 10)")
+    sql("SELECT queues_admit_arrivals('wh_inbox', 10)")
     lease = "lease_token = gen_random_uuid(), lease_expiry = now() + interval '1 min', instance_id = %s"
     sql(f"UPDATE wh_streams SET {lease}", uuid.uuid4())
     assert move_with_sql(source_id) is None
@@ -199,7 +199,7 @@ def test_a_mover_moves_a_row_of_a_stream_that_its_own_instance_holds(sql):
 
 
 @pytest.mark.parametrize("time", ["infinity", "-infinity", "0001-01-01 BC", "9999-12-31"])
-@pytest.mark.parametrize("column", ["dead_lettered_at", "next_recovery_at", "quiet_until"])
+@pytest.mark.parametrize("column", ["dead_lettered_at", "next_recovery_at", "muted_until"])
 def test_a_time_that_no_reader_knows_is_refused(time, column, sql):
     move_with_sql(insert_row("wh_inbox"))
 

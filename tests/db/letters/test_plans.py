@@ -45,12 +45,12 @@ BATCH, PER_STREAM = 500, 50
 @pytest.mark.parametrize(("table", "queue", "stream"), CASES)
 def test_a_claim_among_100_000_rows_reads_by_index_and_only_what_it_takes(table, queue, stream, sql):
     sql(WAITING[table].replace("{stream}", stream).replace("%", "%%"))
-    sql("SELECT admit_arrivals(%s, 200000)", queue)
+    sql("SELECT queues_admit_arrivals(%s, 200000)", queue)
     sql(f"ANALYZE {table}, wh_streams")
     before = reads_of(table, sql)
 
     claimed = sql(
-        f"SELECT * FROM claim_{table}(%s, %s, %s, %s, %s, '30 s')",
+        f"SELECT * FROM queues_claim_{table}(%s, %s, %s, %s, %s, '30 s')",
         queue,
         uuid.uuid4(),
         uuid.uuid4(),
@@ -89,7 +89,7 @@ def test_a_claim_reads_by_index_where_statistics_say_that_the_table_stays_empty(
 def reads_of_a_claim(table, queue, stream, sql):
     """Return how many rows a claim of 20 reads where 5,000 wait."""
     sql(some_waiting(table, stream))
-    sql("SELECT admit_arrivals(%s, 200000)", queue)
+    sql("SELECT queues_admit_arrivals(%s, 200000)", queue)
     before = reads_of(table, sql)
     assert claim(table, queue, sql)
     return sum(reads_of(table, sql)) - sum(before)
@@ -100,11 +100,11 @@ def some_waiting(table, stream):
 
 
 def claim(table, queue, sql):
-    statement = f"SELECT message_id FROM claim_{table}(%s, gen_random_uuid(), %s, 20, 5, '30 s')"
+    statement = f"SELECT message_id FROM queues_claim_{table}(%s, gen_random_uuid(), %s, 20, 5, '30 s')"
     token = uuid.uuid4()
     ids = [row["message_id"] for row in sql(statement, queue, token)]
-    sql(f"SELECT record_{table}(%s, '[]')", ids)
-    sql(f"SELECT release_{table}(%s, %s, %s, '{{}}')", queue, token, ids)
+    sql(f"SELECT queues_record_{table}(%s, '[]')", ids)
+    sql(f"SELECT queues_release_{table}(%s, %s, %s, '{{}}')", queue, token, ids)
     return ids
 
 
@@ -148,14 +148,14 @@ def test_the_due_scan_among_100_000_letters_of_all_states_is_an_index_scan(lette
     assert "Sort" not in chosen
 
     before = reads_of("wh_dead_letters", sql)
-    due = sql("SELECT due_dead_letters(200, %s) AS id", NOON)
+    due = sql("SELECT deadletters_due_letters(200, %s) AS id", NOON)
     sequential, by_index = (a - b for a, b in zip(reads_of("wh_dead_letters", sql), before, strict=True))
     assert (len(due), sequential) == (200, 0)
     assert by_index <= 210
 
 
 MOVE_ALL = """
-    SELECT m.* FROM move_batch_to_dead_letters('wh_inbox', (
+    SELECT m.* FROM deadletters_move_batch('wh_inbox', (
         SELECT jsonb_agg(jsonb_build_object(
                    'source_id', message_id, 'failure_reason', 2,
                    'failure_detail', '{"subjects": [{"type": "order", "id": "42"}]}'::jsonb)) FROM wh_inbox),
@@ -164,23 +164,23 @@ MOVE_ALL = """
 
 
 def test_a_move_and_a_recovery_among_100_000_letters_read_no_whole_table(letters_100_000, sql):
-    tables = ("wh_dead_letters", "dead_letter_subjects", "dead_letter_deaths")
+    tables = ("wh_dead_letters", "deadletters_subjects", "deadletters_occurrences")
     sql(
-        "INSERT INTO dead_letter_subjects (dead_letter_id, position, type, id, subject_key)"
-        " SELECT dead_letter_id, 1, 'order', '42', dead_letter_subject_key('order', '42') FROM wh_dead_letters"
+        "INSERT INTO deadletters_subjects (dead_letter_id, position, type, id, subject_key)"
+        " SELECT dead_letter_id, 1, 'order', '42', deadletters_subject_key('order', '42') FROM wh_dead_letters"
     )
     sql(
-        "INSERT INTO dead_letter_deaths (dead_letter_id, number, generation, cause, failure_reason, attempts)"
+        "INSERT INTO deadletters_occurrences (dead_letter_id, number, generation, cause, failure_reason, attempts)"
         " SELECT dead_letter_id, 1, 'g', 'terminal', 2, 1 FROM wh_dead_letters"
     )
-    sql("ANALYZE dead_letter_subjects, dead_letter_deaths")
+    sql("ANALYZE deadletters_subjects, deadletters_occurrences")
     send_many([NewMessage(type="test.Any", payload=n) for n in range(50)])
     before = [reads_of(table, sql) for table in tables]
 
     moved = sql(MOVE_ALL)
     for row in moved:
         sql("SELECT recover_dead_letter(%s, 'ann')", row["dead_letter_id"])
-    sql("SELECT settle_recovered(%s)", [row["dead_letter_id"] for row in moved])
+    sql("SELECT deadletters_settle_recovered(%s)", [row["dead_letter_id"] for row in moved])
 
     assert len(moved) == 50
     for table, was in zip(tables, before, strict=True):

@@ -16,12 +16,12 @@ from deadletters.letters.services.purge import MAX_PURGED, WHY_NOT
 from deadletters.letters.services.transitions import recover
 from deadletters.models import (
     DeadLetter,
-    DeadLetterDeath,
     DeadLetterPayload,
     DeadLetterSubject,
     FailureGroup,
     LegalHold,
     Note,
+    Occurrence,
     OperatorAction,
     RecoveryItem,
     RecoveryStatus,
@@ -51,7 +51,7 @@ def test_a_letter_goes_with_all_that_belongs_to_it_and_leaves_its_audit(lea):
 
     assert (done.purged, done.refused) == (1, {})
     assert list(DeadLetter.objects.all()) == [other]
-    for model in (DeadLetterDeath, DeadLetterSubject):
+    for model in (Occurrence, DeadLetterSubject):
         assert set(model.objects.values_list("dead_letter_id", flat=True)) == {other.pk}
     assert not Note.objects.exists()
     assert not DeadLetterPayload.objects.exists()
@@ -67,8 +67,8 @@ def test_counts_of_groups_and_subjects_are_exact_afterwards(lea, sql):
     purge(lea, *letters[:3])
 
     for _ in range(2):
-        assert sql("SELECT sum(n) AS n FROM group_totals")[0]["n"] == 3
-        counted = "SELECT sum(n) AS n FROM (SELECT n FROM subject_counts UNION ALL SELECT n FROM subject_deltas) c"
+        assert sql("SELECT sum(n) AS n FROM deadletters_group_totals")[0]["n"] == 3
+        counted = "SELECT sum(n) AS n FROM (SELECT n FROM deadletters_subject_counts UNION ALL SELECT n FROM deadletters_subject_deltas) c"
         assert sql(counted)[0]["n"] == 3
         rollup.roll_up()
 
@@ -243,5 +243,5 @@ def test_what_is_kept_of_a_purge_holds_nothing_of_its_content(lea):
     kept = OperatorAction.objects.get()
     assert "very private" not in json.dumps([kept.before, kept.after, kept.reason])
     with connection.cursor() as cursor:
-        cursor.execute("SELECT count(*) FROM dead_letter_deaths")
+        cursor.execute("SELECT count(*) FROM deadletters_occurrences")
         assert cursor.fetchone() == (0,)

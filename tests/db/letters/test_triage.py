@@ -20,16 +20,16 @@ SOON = datetime(2027, 1, 1, tzinfo=UTC)
 LETTER_CHANGES = {
     "owner": "ann",
     "operator_disposition": 2,
-    "quiet_until": SOON,
-    "quiet_until_generation": "build-9",
+    "muted_until": SOON,
+    "muted_until_generation": "build-9",
 }
 GROUP_CHANGES = {
     "owner": "ann",
     "state": "resolved",
     "fixed_in_generation": "build-9",
-    "quiet_until": SOON,
-    "quiet_until_generation": "build-9",
-    "quiet_until_count": 100,
+    "muted_until": SOON,
+    "muted_until_generation": "build-9",
+    "muted_until_count": 100,
     "ticket": "OPS-1",
     "runbook": "https://wiki.example/42",
 }
@@ -116,10 +116,10 @@ def test_a_change_of_what_somebody_changed_meanwhile_is_refused(ann, group):
         {"state": "regressed"},
         {"state": "nonsense"},
         {"state": "fixed"},
-        {"quiet_until": datetime(2027, 1, 1)},  # noqa: DTZ001 - a time without a zone is what is refused
-        {"quiet_until": "tomorrow"},
-        {"quiet_until_count": 0},
-        {"quiet_until_count": True},
+        {"muted_until": datetime(2027, 1, 1)},  # noqa: DTZ001 - a time without a zone is what is refused
+        {"muted_until": "tomorrow"},
+        {"muted_until_count": 0},
+        {"muted_until_count": True},
         {"title": "mine"},
         {"row_version": 7},
     ],
@@ -202,7 +202,7 @@ def test_a_note_that_is_sent_again_is_the_one_that_was_written(ann):
     assert services.add_note(dead_letter_id=letter.pk, user=ann, text=" look at the bank\r\n") == first
     assert services.add_note(dead_letter_id=other.pk, user=ann, text="look at the bank") != first
     order = services.Order(verb="note", value="look at the bank")
-    done = services.triage_many(user=ann, ids=[letter.pk, create_letter().pk], order=order, scope_words="two")
+    done = services.triage_many(user=ann, ids=[letter.pk, create_letter().pk], order=order, scope_label="two")
     assert (done.n, done.left) == (1, {"so already": 1})
     assert OperatorAction.objects.filter(action="note").count() == Note.objects.count() == 3
 

@@ -143,13 +143,13 @@ def test_what_a_letter_and_a_group_are_triaged_to_is_written_and_taken_away():
     group = FailureGroup.objects.get()
 
     done = run("triage", letter.pk, "--owner=ann", "--quiet-until=2030-01-31T12:00", "--why=night", "--json")
-    assert objects(done)[0]["after"] == {"owner": "ann", "quiet_until": "2030-01-31T12:00:00+00:00"}
+    assert objects(done)[0]["after"] == {"owner": "ann", "muted_until": "2030-01-31T12:00:00+00:00"}
     assert run("triage", letter.pk, "--owner=").out.strip() == "owner: ann → -"
     assert "Nothing was different" in run("triage", letter.pk, "--owner=").out
     words = ["--state=fixed", "--fixed-in-build=b9", "--ticket=OPS-1", "--quiet-until-count=5", "--decision=hold"]
     assert run("triage", "--group", group.pk, *words).code == 0
     group.refresh_from_db()
-    assert (group.fixed_in_generation, group.ticket, group.quiet_until_count) == ("b9", "OPS-1", 5)
+    assert (group.fixed_in_generation, group.ticket, group.muted_until_count) == ("b9", "OPS-1", 5)
     assert group.operator_disposition == 2
     assert OperatorAction.objects.first().reason == "night"
 

@@ -7,8 +7,8 @@ import pytest
 from deadletters.models import DeadLetter
 from deadletters.policies.rules import (
     DEFAULT_POLICIES,
-    AfterBudget,
     Decision,
+    ExhaustedAction,
     LetterFacts,
     Status,
     cooldown_after,
@@ -61,11 +61,17 @@ def test_a_first_death_of_every_cause_and_reason_waits_as_its_policy_says(cause,
 
 
 @pytest.mark.parametrize("disposition", range(4))
-@pytest.mark.parametrize("then", AfterBudget)
+@pytest.mark.parametrize("then", ExhaustedAction)
 def test_a_second_death_follows_the_person_then_the_budget_then_the_cooldown(then, disposition, sql):
-    sql("UPDATE recovery_policies SET max_recoveries = 2, \"then\" = %s WHERE cause = 'attempts_exhausted'", then)
+    sql(
+        "UPDATE deadletters_recovery_policies SET max_recoveries = 2, \"then\" = %s WHERE cause = 'attempts_exhausted'",
+        then,
+    )
     for attempts, is_automatic in itertools.product((0, 1, 2, 5), (True, False)):
-        sql("UPDATE recovery_policies SET is_automatic = %s WHERE cause = 'attempts_exhausted'", is_automatic)
+        sql(
+            "UPDATE deadletters_recovery_policies SET is_automatic = %s WHERE cause = 'attempts_exhausted'",
+            is_automatic,
+        )
         letter = move(insert_row("wh_inbox"), Cause.ATTEMPTS_EXHAUSTED, FailureReason.UNKNOWN, sql)
         sql(
             "UPDATE wh_dead_letters SET recovery_status = 0 WHERE dead_letter_id = %s",
@@ -96,7 +102,7 @@ def test_a_second_death_follows_the_person_then_the_budget_then_the_cooldown(the
 
 
 def test_a_letter_without_a_policy_is_left_to_people(sql):
-    sql("DELETE FROM recovery_policies")
+    sql("DELETE FROM deadletters_recovery_policies")
 
     letter = move(insert_row("wh_inbox"), Cause.ATTEMPTS_EXHAUSTED, FailureReason.UNKNOWN, sql)
 
@@ -106,9 +112,9 @@ def test_a_letter_without_a_policy_is_left_to_people(sql):
 def test_a_letter_that_its_policy_gives_up_lets_its_stream_go(sql):
     letter_id = move_with_sql(insert_row("wh_inbox"))
     sql("SELECT recover_dead_letter(%s, 'ann')", letter_id)
-    sql("SELECT admit_arrivals('wh_inbox', 10)")
+    sql("SELECT queues_admit_arrivals('wh_inbox', 10)")
     sql("UPDATE wh_streams SET held_by = %s", letter_id)
-    sql("UPDATE recovery_policies SET max_recoveries = 0, \"then\" = 'give_up'")
+    sql("UPDATE deadletters_recovery_policies SET max_recoveries = 0, \"then\" = 'give_up'")
 
     move_with_sql(DeadLetter.objects.get().source_id)
 
@@ -117,7 +123,7 @@ def test_a_letter_that_its_policy_gives_up_lets_its_stream_go(sql):
 
 
 def test_the_wait_is_never_past_a_day_however_often_it_was_recovered(sql):
-    sql("UPDATE recovery_policies SET max_recoveries = 1000")
+    sql("UPDATE deadletters_recovery_policies SET max_recoveries = 1000")
     letter_id = move_with_sql(insert_row("wh_inbox"))
     sql("SELECT recover_dead_letter(%s, 'ann')", letter_id)
     sql("UPDATE wh_dead_letters SET recovery_attempts = 900")

@@ -26,7 +26,7 @@ def happens(sql):
     """Let an event happen to a letter by its SQL function; return whether the function says that it did."""
 
     def disposed(letter, event):
-        (row,) = sql("SELECT dispose_dead_letter(%s, %s) AS told", letter.pk, DISPOSED[event])
+        (row,) = sql("SELECT deadletters_set_disposition(%s, %s) AS told", letter.pk, DISPOSED[event])
         return row["told"] == ""
 
     def sent(letter, event):
@@ -34,7 +34,7 @@ def happens(sql):
         return row["told"] == "sent"
 
     def handled(letter, event):
-        sql("SELECT settle_recovered(ARRAY[%s::uuid])", letter.pk)
+        sql("SELECT deadletters_settle_recovered(ARRAY[%s::uuid])", letter.pk)
         return True
 
     def died(letter, event):
@@ -47,13 +47,13 @@ def happens(sql):
         return row["id"] == letter.pk
 
     def unanswered(letter, event):
-        (row,) = sql("SELECT hold_lost_letters(10, '5 minutes') AS n")
+        (row,) = sql("SELECT deadletters_hold_lost_letters(10, '5 minutes') AS n")
         return row["n"] == 1
 
     def by_policy(letter, event):
         decision = {"dead_letter_id": str(letter.pk), "row_version": letter.row_version}
         decision["decision"] = "hold" if event is Event.POLICY_HOLD else "give_up"
-        return bool(sql("SELECT * FROM write_recovery_decisions(%s)", json.dumps([decision])))
+        return bool(sql("SELECT * FROM deadletters_write_recovery_decisions(%s)", json.dumps([decision])))
 
     does = dict.fromkeys(DISPOSED, disposed) | dict.fromkeys((Event.POLICY_HOLD, Event.POLICY_GIVE_UP), by_policy)
     does |= {Event.SENT: sent, Event.HANDLED: handled, Event.DIED: died, Event.NO_ANSWER: unanswered}

@@ -11,7 +11,7 @@ from deadletters.letters.services.transitions import recover
 from deadletters.models import DeadLetter
 from queues import NewMessage, Terminal, append_event, handles, projects, publish, send, send_many
 from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES, SOURCES
-from queues.models import FlowDelta, FlowTotal, InboxMessage
+from queues.models import CounterDelta, CounterTotal, InboxMessage
 from queues.perspectives import subscribe
 from queues.store.counters import Counters, get_counters, roll_up
 from queues.testing import drain
@@ -117,9 +117,9 @@ def test_sending_an_id_twice_counts_once_and_a_rollback_leaves_no_trace(handlers
 def test_statements_that_touch_no_row_leave_no_delta(sql):
     sql("DELETE FROM wh_inbox")
     sql("INSERT INTO wh_inbox SELECT * FROM wh_inbox")
-    sql("SELECT record_wh_inbox('{}', '[]')")
+    sql("SELECT queues_record_wh_inbox('{}', '[]')")
 
-    assert not FlowDelta.objects.exists()
+    assert not CounterDelta.objects.exists()
 
 
 @pytest.mark.django_db
@@ -134,8 +134,8 @@ def test_folding_changes_no_flow_and_leaves_one_row_for_a_source(sql):
     insert_by_hand(sql, 1)
     assert roll_up() == 1
 
-    assert not FlowDelta.objects.exists()
-    assert list(FlowTotal.objects.order_by("source").values_list("source", "sent", "removed")) == [
+    assert not CounterDelta.objects.exists()
+    assert list(CounterTotal.objects.order_by("source").values_list("source", "sent", "removed")) == [
         (INBOX, 8, 7),
         (OUTBOX, 2, 0),
     ]
@@ -149,7 +149,7 @@ def test_a_fold_is_bounded(sql, monkeypatch):
         insert_by_hand(sql, 1)
 
     assert roll_up(at_most=2) == 2
-    assert FlowDelta.objects.count() == 3
+    assert CounterDelta.objects.count() == 3
     assert get_counters()[INBOX].sent == 5
 
 
@@ -210,19 +210,19 @@ def test_two_folders_and_two_writers_at_once_lose_and_double_nothing(sql):
     roll_up()
 
     assert get_counters() == {INBOX: Counters(sent=300), OUTBOX: Counters(sent=100), PERSPECTIVES: Counters()}
-    assert not FlowDelta.objects.exists()
+    assert not CounterDelta.objects.exists()
 
 
 @pytest.mark.django_db(transaction=True)
 def test_a_folder_skips_what_another_one_holds(sql):
     insert_by_hand(sql, 1)
     insert_by_hand(sql, 1)
-    held = FlowDelta.objects.earliest("id").pk
+    held = CounterDelta.objects.earliest("id").pk
     taken, done = threading.Event(), threading.Event()
 
     def hold():
         with transaction.atomic():
-            sql("SELECT 1 FROM flow_deltas WHERE id = %s FOR UPDATE", held)
+            sql("SELECT 1 FROM queues_counter_deltas WHERE id = %s FOR UPDATE", held)
             taken.set()
             assert done.wait(20)
 
@@ -234,14 +234,14 @@ def test_a_folder_skips_what_another_one_holds(sql):
             done.set()
 
     assert run_concurrently(hold, fold_meanwhile)[1] == 1
-    assert list(FlowDelta.objects.values_list("pk", flat=True)) == [held]
+    assert list(CounterDelta.objects.values_list("pk", flat=True)) == [held]
     assert get_counters()[INBOX].sent == 2
 
 
 READ_AT_ONE_MOMENT = """
 SELECT (SELECT coalesce(sum(n), 0)::integer
-          FROM (SELECT source, sent + returned - succeeded - died - removed AS n FROM flow_totals
-                UNION ALL SELECT source, sent + returned - succeeded - died - removed FROM flow_deltas) f
+          FROM (SELECT source, sent + returned - succeeded - died - removed AS n FROM queues_counter_totals
+                UNION ALL SELECT source, sent + returned - succeeded - died - removed FROM queues_counter_deltas) f
          WHERE source = 'wh_inbox'),
        (SELECT count(*) FROM wh_inbox)
 """
@@ -267,7 +267,7 @@ def test_a_reader_finds_counters_and_rows_agree_at_every_moment(sql):
         sql(
             f"DELETE FROM wh_inbox WHERE message_id IN {SOME}"
             if n % 2
-            else f"SELECT record_wh_inbox(ARRAY{SOME}, '[]')"
+            else f"SELECT queues_record_wh_inbox(ARRAY{SOME}, '[]')"
         )
 
     def fold_some(_):

@@ -13,7 +13,7 @@ from django.urls import reverse
 
 from deadletters.groups import rollup
 from deadletters.letters import services
-from deadletters.models import DeadLetter, DeadLetterDeath, FailureGroup
+from deadletters.models import DeadLetter, FailureGroup, Occurrence
 from deadletters.parsing.fingerprints import compute_fingerprint
 from queues import InvalidMessage, Subject, Terminal, attribute, detail, send
 from queues.core.failures.failure import DEFAULT_LIMITS
@@ -80,7 +80,7 @@ def test_e1_a_message_with_a_nul_and_terminal_codes_dies_readable_with_one_finge
     assert r"bad header \\x00\\x01\\x1b[31mred" in shown["export"]
     logged_in_client().post(reverse("deadletters:recover", args=[letter.pk]))
     drain_until_dead_lettered(2)
-    first, second = DeadLetterDeath.objects.order_by("number")
+    first, second = Occurrence.objects.order_by("number")
     assert (first.error_fingerprint, first.verdict) == (second.error_fingerprint, "failed_again")
     assert len({compute_fingerprint(message, cause="", reason=99).value for *_, message in log}) == 1
     assert fix_and_recover(letter, handler)
@@ -160,9 +160,9 @@ def test_e2_the_row_of_a_huge_failure_has_a_bounded_size_in_every_table():
     letter = drain_until_dead_lettered()
     sizes = {
         "letter": "SELECT octet_length(error_text) + pg_column_size(failure_detail::text) FROM wh_dead_letters",
-        "death": "SELECT octet_length(error_text) + octet_length(failure_detail::text) FROM dead_letter_deaths",
+        "death": "SELECT octet_length(error_text) + octet_length(failure_detail::text) FROM deadletters_occurrences",
         "log": "SELECT max(octet_length(failure_message) + octet_length(failure_detail::text)) FROM delivery_log",
-        "subjects": "SELECT sum(octet_length(type) + octet_length(id)) FROM dead_letter_subjects",
+        "subjects": "SELECT sum(octet_length(type) + octet_length(id)) FROM deadletters_subjects",
         "source row": "SELECT octet_length(source_row::text) FROM wh_dead_letters",
     }
     for name, statement in sizes.items():
@@ -184,7 +184,7 @@ def test_e2_the_move_of_a_huge_failure_is_one_transaction(monkeypatch):
         with pytest.raises(RuntimeError, match="after the move"), transaction.atomic():
             drain()
     assert not DeadLetter.objects.exists()
-    assert not DeadLetterDeath.objects.exists()
+    assert not Occurrence.objects.exists()
     assert InboxMessage.objects.count() == 1
 
 

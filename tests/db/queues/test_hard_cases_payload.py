@@ -273,7 +273,7 @@ def test_p4_a_foreign_column_of_any_depth_is_shown_and_never_a_server_error(colu
     with connection.cursor() as cursor:
         cursor.execute(f"UPDATE wh_dead_letters SET {column} = %s::jsonb", [deep])
         if column == "failure_detail":
-            cursor.execute("UPDATE dead_letter_deaths SET failure_detail = %s::jsonb", [deep])
+            cursor.execute("UPDATE deadletters_occurrences SET failure_detail = %s::jsonb", [deep])
 
     render_all_views(letter)
     assert logged_in_client().post(f"/letters/{letter.pk}/recover").status_code == 302

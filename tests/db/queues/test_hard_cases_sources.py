@@ -7,7 +7,7 @@ import re
 
 import pytest
 
-from deadletters.models import DeadLetter, DeadLetterDeath
+from deadletters.models import DeadLetter, Occurrence
 from queues import Subject, append_event, attribute, detail, projects, publish
 from queues.core.failures.failure import DEFAULT_LIMITS
 from queues.core.messages import stream_uuid
@@ -258,7 +258,7 @@ def test_e1_an_error_with_a_nul_is_readable_everywhere_and_has_one_fingerprint(o
     assert filter_matches([letter], subject=r"or\x00der:4\x002")
     post_recover(letter)
     drain_until_dead_lettered(RUNS, other.source)
-    first, second = DeadLetterDeath.objects.order_by("number")
+    first, second = Occurrence.objects.order_by("number")
     assert (first.error_fingerprint, first.verdict) == (second.error_fingerprint, "failed_again")
     assert fix_and_recover(letter, handler)
 

@@ -91,7 +91,7 @@ def test_whoever_moves_it_the_reaction_is_stored_in_the_move_s_transaction(dead)
 @pytest.mark.django_db
 def test_each_death_is_told_once_and_the_next_one_again(dead, sql):
     letter_id = move_with_sql(send(TYPE, {}).message_id)
-    assert sql("SELECT announce_deaths(ARRAY[%s::uuid]) AS n", letter_id) == [{"n": 0}]
+    assert sql("SELECT deadletters_enqueue_hooks(ARRAY[%s::uuid]) AS n", letter_id) == [{"n": 0}]
     sql("SELECT recover_dead_letter(%s, 'me')", letter_id)
     move_with_sql(DeadLetter.objects.get().source_id)
     drain("wh_inbox", seconds=None)

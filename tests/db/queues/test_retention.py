@@ -45,7 +45,7 @@ def tables(sql):
 
 def month_ago(sql, number):
     """Make the partition of a past month, with one row, and return its name."""
-    sql("SELECT make_delivery_log_partitions(0, now() - make_interval(months => %s))", number)
+    sql("SELECT queues_create_log_partitions(0, now() - make_interval(months => %s))", number)
     sql(
         "INSERT INTO delivery_log (source, message_id, attempt, outcome, logged_at)"
         " VALUES ('test', gen_random_uuid(), 1, 'failure', now() - make_interval(months => %s))",
@@ -75,8 +75,8 @@ def test_whole_months_are_dropped_once_they_ended_so_long_ago(months, sql):
 
 
 def test_the_age_counts_from_the_end_of_the_month(months, sql):
-    sql("SELECT make_delivery_log_partitions(0, '2024-02-10Z')")
-    expired = "SELECT relname FROM expired_delivery_log_partitions(10, %s)"
+    sql("SELECT queues_create_log_partitions(0, '2024-02-10Z')")
+    expired = "SELECT relname FROM queues_expired_log_partitions(10, %s)"
 
     assert sql(expired, "2024-03-10 23:59:59Z") == []
     assert sql(expired, "2024-03-11 00:00:00Z") == [{"relname": "delivery_log_2024_02"}]
@@ -84,9 +84,9 @@ def test_the_age_counts_from_the_end_of_the_month(months, sql):
 
 @pytest.mark.parametrize("now", ["2024-02-01Z", "2024-02-29 23:59:59Z"])
 def test_the_present_month_is_never_dropped(months, sql, now):
-    sql("SELECT make_delivery_log_partitions(0, %s)", now)
+    sql("SELECT queues_create_log_partitions(0, %s)", now)
 
-    assert sql("SELECT relname FROM expired_delivery_log_partitions(0, %s)", now) == []
+    assert sql("SELECT relname FROM queues_expired_log_partitions(0, %s)", now) == []
 
 
 @pytest.mark.parametrize(("days", "left"), [(None, True), (90, False), (36_000, True)])
@@ -101,7 +101,7 @@ def test_keeping_house_drops_by_the_setting(months, sql, settings, days, left):
 
 def test_what_an_end_between_detach_and_drop_left_is_dropped_by_the_next_call(months, sql):
     old = month_ago(sql, 12)
-    sql("SELECT mark_delivery_log_partition(%s)", old)
+    sql("SELECT queues_mark_log_partition(%s)", old)
     sql(f"ALTER TABLE delivery_log DETACH PARTITION {old} CONCURRENTLY")
 
     assert partitions.drop_expired(90) == 1
@@ -154,7 +154,7 @@ def test_those_who_make_months_at_once_make_each_once(months, sql):
 
 
 def test_making_a_month_does_not_wait_long_and_is_done_by_the_next_call(months, sql):
-    function = "make_delivery_log_partitions(integer, timestamptz)"
+    function = "queues_create_log_partitions(integer, timestamptz)"
     sql(f"ALTER FUNCTION {function} SET lock_timeout = '50ms'")
     try:
         with psycopg.connect(database_url()) as other:

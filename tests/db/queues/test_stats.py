@@ -14,7 +14,7 @@ from deadletters.letters.services.transitions import recover
 from deadletters.models import DeadLetter
 from queues import NewMessage, Terminal, append_event, handles, projects, publish, send, send_many, stats
 from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES, SOURCES, STOPPED_UNTIL, Queue
-from queues.models import Destination, FlowDelta, SourcePause, Stream
+from queues.models import CounterDelta, Destination, SourcePause, Stream
 from queues.perspectives import subscribe
 from queues.store import claims
 from queues.store.counts import Present
@@ -206,7 +206,7 @@ def test_dead_letters_and_recoveries_add_up(handlers, capsys):
 
 def test_sums_that_do_not_add_up_are_told(capsys):
     send("test.N", 1)
-    FlowDelta.objects.create(source=INBOX, sent=1)
+    CounterDelta.objects.create(source=INBOX, sent=1)
 
     found = as_json(capsys)
 

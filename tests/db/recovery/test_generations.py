@@ -268,9 +268,9 @@ def test_many_workers_that_report_a_build_at_once_begin_one_replay_of_each_group
 def test_ten_thousand_groups_are_looked_at_in_transactions_of_a_page(monkeypatch):
     with connection.cursor() as cursor:
         cursor.execute(
-            "WITH made AS (INSERT INTO failure_groups (group_id, title)"
+            "WITH made AS (INSERT INTO deadletters_failure_groups (group_id, title)"
             " SELECT gen_random_uuid(), 'fault' FROM generate_series(1, 10000) RETURNING group_id)"
-            " INSERT INTO group_fingerprints (fingerprint, version, group_id)"
+            " INSERT INTO deadletters_group_fingerprints (fingerprint, version, group_id)"
             " SELECT to_char(row_number() OVER (), 'FM0000000000000000'), 2, group_id FROM made"
         )
     for number in (1, 5_000, 10_000):

@@ -70,7 +70,7 @@ def test_what_arrives_in_a_held_stream_does_not_make_it_due(steps, sql):
     send_steps(2)
     claims.admit(Queue.named(INBOX), 10)
 
-    assert sql("SELECT due_at = never() AS waits FROM wh_streams") == [{"waits": True}]
+    assert sql("SELECT due_at = queues_never() AS waits FROM wh_streams") == [{"waits": True}]
 
 
 def test_a_stream_that_is_held_stays_with_the_first_letter_that_holds_it(steps, sql):
@@ -79,7 +79,7 @@ def test_a_stream_that_is_held_stays_with_the_first_letter_that_holds_it(steps, 
     first = DeadLetter.objects.get().dead_letter_id
     follower = InboxMessage.objects.get().message_id
     move = {"source_id": str(follower), "failure_reason": 99, "cause": "operator", "holds": True}
-    sql("SELECT * FROM move_batch_to_dead_letters('wh_inbox', %s, NULL, 'b')", json.dumps([move]))
+    sql("SELECT * FROM deadletters_move_batch('wh_inbox', %s, NULL, 'b')", json.dumps([move]))
 
     assert Stream.objects.get().held_by == first
 
@@ -93,7 +93,7 @@ def test_a_message_that_is_back_in_its_held_stream_stays_due_when_one_behind_it_
     claims.admit(Queue.named(INBOX), 10)
     follower = InboxMessage.objects.filter(dead_letter_id=None).earliest("position").message_id
     move = {"source_id": str(follower), "failure_reason": 99, "cause": "operator", "holds": True}
-    sql("SELECT * FROM move_batch_to_dead_letters('wh_inbox', %s, NULL, 'b')", json.dumps([move]))
+    sql("SELECT * FROM deadletters_move_batch('wh_inbox', %s, NULL, 'b')", json.dumps([move]))
     drain()
 
     assert ran == [1, 3]
@@ -107,7 +107,7 @@ def test_a_claim_of_a_stream_is_lost_when_somebody_else_holds_that_stream(steps,
         Queue.named(INBOX), instance_id=uuid4(), token=(token := uuid4()), limit=9, per_stream=9, lease=LEASE
     )
     move = {"source_id": str(rows[0].message_id), "failure_reason": 99, "cause": "operator", "holds": True}
-    sql("SELECT * FROM move_batch_to_dead_letters('wh_inbox', %s, NULL, 'b', NULL, true)", json.dumps([move]))
+    sql("SELECT * FROM deadletters_move_batch('wh_inbox', %s, NULL, 'b', NULL, true)", json.dumps([move]))
 
     assert not Held.of(Queue.named(INBOX), token, rows[1:]).is_held()
     assert drain().messages == 0
@@ -161,7 +161,7 @@ def test_a_message_that_dies_again_does_not_hold_a_stream_that_was_let_go(steps,
     ran, _ = steps
     send_steps(1, 2)
     drain()
-    sql("SELECT let_stream_go(queue, stream_id) FROM wh_streams")
+    sql("SELECT queues_unblock_stream(queue, stream_id) FROM wh_streams")
     drain()
     recover(DeadLetter.objects.get().dead_letter_id, "ann")
     drain()
@@ -177,11 +177,11 @@ def test_a_stream_runs_on_when_somebody_lets_it_go(steps, sql):
     send_steps(1, 2)
     drain()
 
-    assert sql("SELECT let_stream_go(queue, stream_id) FROM wh_streams") == [{"let_stream_go": True}]
+    assert sql("SELECT queues_unblock_stream(queue, stream_id) FROM wh_streams") == [{"let_stream_go": True}]
     drain()
 
     assert ran == [2]
-    assert sql("SELECT let_stream_go('wh_inbox', gen_random_uuid())") == [{"let_stream_go": False}]
+    assert sql("SELECT queues_unblock_stream('wh_inbox', gen_random_uuid())") == [{"let_stream_go": False}]
 
 
 def test_a_message_moved_by_sql_does_not_hold_its_stream_unless_that_is_asked(steps, sql):

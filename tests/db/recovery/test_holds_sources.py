@@ -100,7 +100,7 @@ def test_a_stream_goes_on_when_its_dead_message_is_given_up(work, letter):
 
 
 def test_a_stream_goes_on_when_it_is_let_go_and_the_letter_stays(work, letter, sql):
-    sql("SELECT let_stream_go(queue, stream_id) FROM wh_streams")
+    sql("SELECT queues_unblock_stream(queue, stream_id) FROM wh_streams")
     work.drain()
 
     assert work.payloads[-2:] == [1, 2]
@@ -118,7 +118,7 @@ def test_a_mover_in_sql_that_says_nothing_of_it_holds_streams_of_perspectives_an
 
 
 def test_the_second_dead_message_of_a_stream_that_was_let_go_holds_it_anew(work, letter, sql):
-    sql("SELECT let_stream_go(queue, stream_id) FROM wh_streams")
+    sql("SELECT queues_unblock_stream(queue, stream_id) FROM wh_streams")
 
     def next_one_dies(run):
         if run.payload == 1:

@@ -276,5 +276,5 @@ def test_the_letters_are_read_by_their_indexes():
         )
         plan = "\n".join(line for (line,) in cursor.fetchall())
 
-    assert "recovery_items_by_state" in plan
+    assert "deadletters_items_state" in plan
     assert "wh_dead_letters_pkey" in plan

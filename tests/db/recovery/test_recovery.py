@@ -6,7 +6,7 @@ import pytest
 from django.db import transaction
 
 from deadletters.letters.services.transitions import Sent, dispose, recover
-from deadletters.models import DeadLetter, DeadLetterDeath, RecoveryStatus
+from deadletters.models import DeadLetter, Occurrence, RecoveryStatus
 from queues import Terminal, handles, send
 from queues.core.outcomes import FailureReason
 from queues.models import DeliveryLogEntry
@@ -49,7 +49,7 @@ def test_recovered_means_handled_not_sent(flaky):
     letter.refresh_from_db()
     assert letter.recovery_status == RecoveryStatus.RECOVERED
     assert letter.recovered_at is not None
-    death = DeadLetterDeath.objects.get()
+    death = Occurrence.objects.get()
     assert (death.recovery_actor, death.verdict) == ("ann", "recovered")
 
 
@@ -60,7 +60,7 @@ def test_a_recovered_message_starts_a_new_life_with_attempts_zero(flaky):
     drain()
 
     meta = flaky["runs"][-1]
-    assert (meta.attempts, meta.life, meta.dead_letter_id) == (1, 2, letter.dead_letter_id)
+    assert (meta.attempts, meta.cycle, meta.dead_letter_id) == (1, 2, letter.dead_letter_id)
 
 
 @pytest.mark.django_db
@@ -71,9 +71,9 @@ def test_a_second_death_reopens_the_same_letter_and_keeps_the_first(flaky):
 
     again = DeadLetter.objects.get()
     assert again.dead_letter_id == letter.dead_letter_id
-    assert (again.deaths, again.recovery_status, again.life) == (2, RecoveryStatus.PENDING, 2)
+    assert (again.deaths, again.recovery_status, again.cycle) == (2, RecoveryStatus.PENDING, 2)
     assert again.first_dead_lettered_at == letter.first_dead_lettered_at
-    first, second = DeadLetterDeath.objects.order_by("number")
+    first, second = Occurrence.objects.order_by("number")
     assert "death 1" in first.error_text
     assert first.verdict == "failed_again"
     assert "death 2" in second.error_text
@@ -88,7 +88,7 @@ def test_runs_under_recovery_are_logged_even_when_they_succeed(flaky, settings):
     recover(letter.dead_letter_id, "ann")
     drain()
 
-    assert list(DeliveryLogEntry.objects.values_list("outcome", "life")) == [("success", 2)]
+    assert list(DeliveryLogEntry.objects.values_list("outcome", "cycle")) == [("success", 2)]
 
 
 @pytest.mark.django_db
@@ -101,7 +101,7 @@ def test_a_letter_that_is_recovering_recovered_or_unknown_is_not_sent_again(flak
     drain()
     assert recover(letter.dead_letter_id, "bob") is Sent.RECOVERED
     assert recover(letter.source_id, "bob") is None
-    assert DeadLetterDeath.objects.get().recovery_actor == "ann"
+    assert Occurrence.objects.get().recovery_actor == "ann"
 
 
 @pytest.mark.django_db
@@ -210,7 +210,7 @@ def test_a_handled_message_is_recovered_whatever_a_person_decided_meanwhile(flak
 def test_a_superseded_letter_is_not_settled(sql):
     letter = create_letter(status=RecoveryStatus.RECOVERING, superseded_by=uuid4())
 
-    assert sql("SELECT settle_recovered(%s) AS n", [letter.pk]) == [{"n": 0}]
+    assert sql("SELECT deadletters_settle_recovered(%s) AS n", [letter.pk]) == [{"n": 0}]
 
 
 @pytest.mark.django_db
@@ -254,4 +254,4 @@ def test_what_the_schedule_looks_at(change, is_due, sql):
     if change:
         sql(f"UPDATE wh_dead_letters SET {change}")
 
-    assert bool(sql("SELECT due_dead_letters(10)")) == is_due
+    assert bool(sql("SELECT deadletters_due_letters(10)")) == is_due

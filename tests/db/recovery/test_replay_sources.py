@@ -134,9 +134,9 @@ def test_spent_recoveries_count_one_by_one_and_not_as_sums_of_sums(broken, deplo
         spent.append(DeadLetter.objects.get().recovery_attempts)
         DeadLetter.objects.update(recovery_status=0)
         request = json.dumps([{"dead_letter_id": str(DeadLetter.objects.get().pk)}])
-        assert [row["outcome"] for row in sql("SELECT * FROM recover_dead_letters(%s, 's', 'schedule')", request)] == [
-            "sent"
-        ]
+        assert [
+            row["outcome"] for row in sql("SELECT * FROM deadletters_recover_batch(%s, 's', 'schedule')", request)
+        ] == ["sent"]
         work()
 
     assert spent == [0, 1, 2, 3]
@@ -224,4 +224,4 @@ def test_a_build_that_mends_one_fault_replays_its_group_and_leaves_the_one_that_
 
     assert states() == [2, 3, 3]
     assert DeadLetter.objects.get(recovery_status=2).pk == held.pk
-    assert RecoveryRun.objects.get().frozen_count == 2
+    assert RecoveryRun.objects.get().snapshot_size == 2

@@ -59,11 +59,11 @@ LETTERS = {
     "tried on another build": ({"retried_on_generations": [OLD, "build-0"]}, True),
     "dead on this build": ({"generation": NEW}, False),
     "without any automatic recovery left": ({"recovery_attempts": 99}, True),
-    "quiet": ({"quiet_until": LATER}, False),
-    "quiet no more": ({"quiet_until": BEFORE}, True),
-    "quiet until another build": ({"quiet_until_generation": "build-3"}, False),
-    "quiet until this build": ({"quiet_until_generation": NEW}, True),
-    "quiet until no build": ({"quiet_until_generation": ""}, True),
+    "quiet": ({"muted_until": LATER}, False),
+    "quiet no more": ({"muted_until": BEFORE}, True),
+    "quiet until another build": ({"muted_until_generation": "build-3"}, False),
+    "quiet until this build": ({"muted_until_generation": NEW}, True),
+    "quiet until no build": ({"muted_until_generation": ""}, True),
     "of a type that the build does not handle": ({"message_type": "shop.Other"}, False),
     "of an event of a perspective": ({"source_table": "wh_perspective_events", "perspective_name": "totals"}, True),
     "of an unknown perspective": ({"source_table": "wh_perspective_events", "perspective_name": "search"}, False),
@@ -85,7 +85,7 @@ def test_a_letter_is_replayed_or_not(group, fields, expected):
 
 def test_a_letter_that_died_earlier_on_this_build_and_then_on_another_is_not_replayed(group):
     letter = a_dead(deaths=2)
-    letter.death_rows.filter(number=1).update(generation=NEW)
+    letter.occurrences.filter(number=1).update(generation=NEW)
 
     assert not is_replayed(group)
 
@@ -105,11 +105,11 @@ GROUPS = {
     "regressed after a fix": ({"state": "regressed", "fixed_in_generation": NEW}, True, False),
     "held": ({"state": "held"}, False, False),
     "held by disposition": ({"operator_disposition": 2, "held_at": BEFORE}, False, False),
-    "quiet": ({"quiet_until": LATER}, False, False),
-    "quiet until another build": ({"quiet_until_generation": "build-3"}, False, False),
-    "quiet until this build": ({"quiet_until_generation": NEW}, True, False),
-    "quiet until more letters": ({"quiet_until_count": 3}, False, False),
-    "quiet until as many letters": ({"quiet_until_count": 2}, True, False),
+    "quiet": ({"muted_until": LATER}, False, False),
+    "quiet until another build": ({"muted_until_generation": "build-3"}, False, False),
+    "quiet until this build": ({"muted_until_generation": NEW}, True, False),
+    "quiet until more letters": ({"muted_until_count": 3}, False, False),
+    "quiet until as many letters": ({"muted_until_count": 2}, True, False),
 }
 
 

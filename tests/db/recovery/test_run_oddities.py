@@ -27,7 +27,7 @@ from tests.support.runs import (
 pytestmark = pytest.mark.django_db(transaction=True)
 
 
-@pytest.mark.parametrize("stored", ['"text"', '{"status": "high"}', '{"life": 7, "max_attempts": 0}', "[]", "7"])
+@pytest.mark.parametrize("stored", ['"text"', '{"status": "high"}', '{"cycle": 7, "max_attempts": 0}', "[]", "7"])
 def test_a_letter_whose_row_cannot_be_restored_does_not_keep_the_others(shop, olga, sql, stored):
     dead_letter_messages(4)
     shop.fix()
@@ -51,7 +51,7 @@ def test_a_place_that_nobody_understands_is_no_place(shop, olga, sql, position):
 
     run_id = services.prepare(user=olga, scope=ALL_LETTERS)
 
-    assert reading.get_run(run_id).frozen_count == 3
+    assert reading.get_run(run_id).snapshot_size == 3
     assert RecoveryItem.objects.get(run=run_id, dead_letter_id=letter.pk).place == 3
 
 
@@ -63,7 +63,7 @@ def test_picked_letters_that_are_not_there_any_more_are_accounted_for(shop, olga
 
     run_id = services.prepare(user=olga, scope=Letters(ids=ids))
 
-    assert reading.get_run(run_id).frozen_count == 4
+    assert reading.get_run(run_id).snapshot_size == 4
     assert item_counts(run_id) == {"waiting": 2, "skipped": 2}
     assert {why for _, why, _ in reading.count_reasons(run_id)} == {
         "the letter is gone",
@@ -75,7 +75,7 @@ def test_picked_letters_that_are_not_there_any_more_are_accounted_for(shop, olga
     "change",
     [
         "starts_at = 'infinity'",
-        "stepped_at = '-infinity'",
+        "dispatched_at = '-infinity'",
         "state = 'weird'",
         "kind = 'weird'",
         "plan = '[]'",
@@ -87,7 +87,7 @@ def test_a_run_cannot_be_written_that_no_reader_understands(shop, olga, sql, cha
     services.prepare(user=olga, scope=ALL_LETTERS)
 
     with pytest.raises(IntegrityError), transaction.atomic():
-        sql(f"UPDATE recovery_runs SET {change}")
+        sql(f"UPDATE deadletters_recovery_runs SET {change}")
 
 
 def test_a_plan_that_nobody_understands_keeps_no_message_from_being_put_off(handlers, olga):

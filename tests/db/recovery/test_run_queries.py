@@ -134,7 +134,7 @@ def test_when_somebody_else_recovered_each_makes_no_reasons_of_one():
 
 def test_letters_of_the_run_that_died_again_are_no_newcomers():
     letters = [create_letter(message_type="a.A") for _ in range(3)]
-    run = create_run(letters[:2], scope={"filter": {"type": "a.A"}}, frozen_at=NOON - timedelta(days=1))
+    run = create_run(letters[:2], scope={"filter": {"type": "a.A"}}, snapshot_at=NOON - timedelta(days=1))
 
     assert runs.count_new_matches(run) == 1
 
@@ -155,13 +155,13 @@ def test_there_is_no_such_run():
 @pytest.mark.parametrize(
     ("read", "index"),
     [
-        (lambda run: runs.list_runs(RunFilter()), "recovery_runs_newest"),
-        (lambda run: runs.list_runs(RunFilter(after=Cursor(at=NOON, id=run.pk))), "recovery_runs_newest"),
-        (lambda run: runs.list_runs(RunFilter(group=str(uuid4()))), "recovery_runs_of_group"),
-        (lambda run: runs.list_items(run.pk, ItemFilter()), "recovery_items_by_state"),
-        (lambda run: runs.list_items(run.pk, ItemFilter(), failures_first=True), "recovery_items_by_state"),
-        (lambda run: runs.list_items(run.pk, ItemFilter(state="sent")), "recovery_items_by_state"),
-        (lambda run: runs.count_items(run.pk), "recovery_items_by_state"),
+        (lambda run: runs.list_runs(RunFilter()), "deadletters_runs_newest"),
+        (lambda run: runs.list_runs(RunFilter(after=Cursor(at=NOON, id=run.pk))), "deadletters_runs_newest"),
+        (lambda run: runs.list_runs(RunFilter(group=str(uuid4()))), "deadletters_runs_group"),
+        (lambda run: runs.list_items(run.pk, ItemFilter()), "deadletters_items_state"),
+        (lambda run: runs.list_items(run.pk, ItemFilter(), failures_first=True), "deadletters_items_state"),
+        (lambda run: runs.list_items(run.pk, ItemFilter(state="sent")), "deadletters_items_state"),
+        (lambda run: runs.count_items(run.pk), "deadletters_items_state"),
     ],
     ids=["list", "a later page", "of a group", "letters", "what failed first", "of a state", "totals"],
 )
@@ -188,14 +188,14 @@ def test_runs_on_letters_of_a_group_that_are_of_no_group_are_found_by_their_faul
     GroupFingerprint.objects.create(fingerprint="0" * 16, version=2, group=group)
     with connection.cursor() as cursor:
         cursor.execute(
-            "INSERT INTO recovery_runs (run_id, kind, state, scope, plan, actor, created_at, finished_at, fingerprints)"
+            "INSERT INTO deadletters_recovery_runs (run_id, kind, state, scope, plan, actor, created_at, finished_at, fingerprints)"
             " SELECT gen_random_uuid(), 'schedule', 'finished', '{}', '{}', 'schedule', now() - n * interval '1 min',"
             "        now(), ARRAY[lpad(to_hex(n), 16, '0')] FROM generate_series(1, 20000) n"
         )
-        cursor.execute("SELECT gin_clean_pending_list('recovery_runs_of_fault')")  # as vacuum does
-        cursor.execute("ANALYZE recovery_runs")
+        cursor.execute("SELECT gin_clean_pending_list('deadletters_runs_fingerprints')")  # as vacuum does
+        cursor.execute("ANALYZE deadletters_recovery_runs")
         limits = {"runs": runs.MAX_GROUP_RUNS, "items": runs.MAX_SCANNED_ITEMS, "fingerprints": 50, "group": group.pk}
         cursor.execute("EXPLAIN " + runs._OF_GROUP, limits)
         plan = "\n".join(line for (line,) in cursor.fetchall())
 
-    assert "recovery_runs_of_fault" in plan
+    assert "deadletters_runs_fingerprints" in plan

@@ -7,7 +7,7 @@ import pytest
 from django.db import connection, transaction
 
 from deadletters.letters.services import recover
-from deadletters.models import DeadLetter, DeadLetterDeath, RecoveryItem, RecoveryRun, RunState
+from deadletters.models import DeadLetter, Occurrence, RecoveryItem, RecoveryRun, RunState
 from deadletters.recovery import dispatcher, services
 from deadletters.recovery import store as writing
 from deadletters.recovery.plan import Plan
@@ -142,7 +142,7 @@ def test_a_mover_in_sql_beside_a_run_and_its_drainer_leaves_one_verdict_for_each
     assert sum(found.values()) == 40
     assert set(found) <= {"recovered", "failed_again", "failed_differently"}
     assert not InboxMessage.objects.exists()
-    answered = DeadLetterDeath.objects.exclude(verdict=None).values_list("verdict", flat=True)
+    answered = Occurrence.objects.exclude(verdict=None).values_list("verdict", flat=True)
     assert Counter(answered) == Counter(found)
     assert DeadLetter.objects.filter(recovery_status=3).count() == found["recovered"]
 
@@ -151,7 +151,7 @@ def test_verdicts_and_the_sweep_do_not_wait_for_each_other_for_ever(shop, olga, 
     dead_letter_messages(30)
     shop.fix(*range(0, 30, 2))
     run_id = start_and_dispatch(olga)
-    sql("UPDATE recovery_items SET deadline_at = now() - interval '1 second'")
+    sql("UPDATE deadletters_recovery_items SET deadline_at = now() - interval '1 second'")
     from deadletters.recovery import timeouts
 
     run_concurrently(drain_inbox, timeouts.sweep, timeouts.sweep)

@@ -85,7 +85,7 @@ def test_a_row_that_waits_for_a_build_may_run_on_any_once_its_answer_is_overdue(
     dispatch_runs(5)
     work.drain()
     assert (work.row(work_id)["only_generation"], work.payloads, item_counts(run_id)) == ("b-9", [], {"sent": 1})
-    sql("UPDATE recovery_items SET deadline_at = now() - interval '1 second'")
+    sql("UPDATE deadletters_recovery_items SET deadline_at = now() - interval '1 second'")
 
     assert timeouts.sweep() == 1
 

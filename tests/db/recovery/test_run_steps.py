@@ -66,7 +66,7 @@ def test_letters_of_a_filter_beyond_the_newest_are_not_left_out(shop, olga, monk
     dead_letter_messages(8)
     monkeypatch.setattr("deadletters.letters.queries.listing.SEARCHED", 3)
     run_id = services.prepare(user=olga, scope=Matching(filters=LetterFilter(cause="attempts_exhausted")))
-    assert reading.get_run(run_id).frozen_count == 8
+    assert reading.get_run(run_id).snapshot_size == 8
 
 
 def test_a_single_recovery_and_a_run_send_a_message_once(shop, olga):

@@ -10,7 +10,7 @@ from django.db import OperationalError
 from deadletters.filters import LetterFilter
 from deadletters.filters.selection import Matching
 from deadletters.letters.services import change_letter
-from deadletters.models import DeadLetter, DeadLetterDeath, RecoveryItem
+from deadletters.models import DeadLetter, Occurrence, RecoveryItem
 from deadletters.recovery import timeouts
 from deadletters.recovery.dispatcher import dispatch_runs
 from queues import Delay, Terminal, append_event, handles, projects
@@ -41,7 +41,7 @@ def test_the_answer_of_a_letter_that_was_deleted_meanwhile_is_still_written(shop
     shop.fix(*([0] if outcome == "failed_again" else []))
     run_id = start_and_dispatch(olga)
     letter_id = item().dead_letter_id
-    sql("DELETE FROM dead_letter_deaths")
+    sql("DELETE FROM deadletters_occurrences")
     sql("DELETE FROM wh_dead_letters")
 
     drain_inbox()
@@ -67,7 +67,7 @@ def test_a_released_run_is_no_verdict(handlers, olga):
     run_id = start_and_dispatch(olga)
     drain_inbox()
     assert item_counts(run_id) == {"sent": 1}
-    assert DeadLetterDeath.objects.get().verdict is None
+    assert Occurrence.objects.get().verdict is None
 
     InboxMessage.objects.update(scheduled_for="2000-01-01T00:00Z")
     drain_inbox()
@@ -162,7 +162,7 @@ def test_a_letter_that_is_put_off_for_a_day_is_not_overdue_before(handlers, olga
     run_id = start_and_dispatch(olga)
     drain_inbox()
     assert timeouts.sweep() == 0
-    sql("UPDATE recovery_items SET sent_at = sent_at - interval '2 hours'")
+    sql("UPDATE deadletters_recovery_items SET sent_at = sent_at - interval '2 hours'")
     sql("UPDATE wh_dead_letters SET last_recovery_at = last_recovery_at - interval '2 hours'")
     assert timeouts.sweep() == 0
     assert item_counts(run_id) == {"sent": 1}

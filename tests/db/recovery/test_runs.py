@@ -8,7 +8,7 @@ from django.core.exceptions import ValidationError
 from deadletters.letters.services import recover
 from deadletters.models import (
     DeadLetter,
-    DeadLetterDeath,
+    Occurrence,
     RecoveryItem,
     RunState,
 )
@@ -45,7 +45,7 @@ def test_every_letter_of_a_run_has_a_verdict_and_they_sum_up(shop, olga):
     assert run.state == RunState.FINISHED
     assert item_counts(run_id) == {"recovered": 18, "failed_again": 2}
     assert DeadLetter.objects.filter(recovery_status=3).count() == 18
-    assert run.frozen_count == 20
+    assert run.snapshot_size == 20
 
 
 def test_a_death_of_another_kind_is_failed_differently(shop, olga):
@@ -277,23 +277,23 @@ def test_no_answer_in_time_is_said_and_corrected_when_it_comes(shop, olga, sql):
     dead_letter_messages(2)
     shop.fix(1)
     run_id = start_and_dispatch(olga, Plan(canary=0, deadline_seconds=1))
-    sql("UPDATE recovery_items SET deadline_at = now() - interval '1 second'")
+    sql("UPDATE deadletters_recovery_items SET deadline_at = now() - interval '1 second'")
 
     assert timeouts.sweep() == 2
     assert item_counts(run_id) == {"no_answer": 2}
     assert DeadLetter.objects.filter(recovery_status=1).count() == 2
-    assert set(DeadLetterDeath.objects.values_list("verdict", flat=True)) == {"no_answer"}
+    assert set(Occurrence.objects.values_list("verdict", flat=True)) == {"no_answer"}
 
     drain_inbox()
     assert item_counts(run_id) == {"recovered": 1, "failed_again": 1}
-    assert set(DeadLetterDeath.objects.values_list("verdict", flat=True)) == {"recovered", "failed_again", None}
+    assert set(Occurrence.objects.values_list("verdict", flat=True)) == {"recovered", "failed_again", None}
 
 
 def test_what_follows_an_overdue_message_in_its_stream_is_not_sent_to_wait_behind_it(shop, olga, sql):
     dead_letter_messages(3, stream="order-7")
     shop.fix()
     run_id = start_and_dispatch(olga)
-    sql("UPDATE recovery_items SET deadline_at = now() - interval '1 second' WHERE state = 'sent'")
+    sql("UPDATE deadletters_recovery_items SET deadline_at = now() - interval '1 second' WHERE state = 'sent'")
 
     assert timeouts.sweep() == 1
 
@@ -316,4 +316,4 @@ def test_a_letter_whose_message_is_nowhere_got_no_answer_and_is_held(shop, olga,
     assert item_counts(run_id) == {"no_answer": 1}
     letter = DeadLetter.objects.get()
     assert letter.recovery_status == 2
-    assert letter.death_rows.get().verdict == "no_answer"
+    assert letter.occurrences.get().verdict == "no_answer"

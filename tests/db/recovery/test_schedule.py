@@ -32,7 +32,7 @@ def test_what_is_due_goes_into_one_run_that_is_sent(handlers):
 
     assert scheduled_letter_ids() == [id_set(*letters)]
     run = RecoveryRun.objects.get()
-    assert (run.actor, run.frozen_count, run.fresh_count) == ("schedule", 3, 0)
+    assert (run.actor, run.snapshot_size, run.fresh_count) == ("schedule", 3, 0)
     assert {refreshed(letter).recovery_status for letter in letters} == {3}
     assert {letter.recovery_attempts for letter in letters} == {1}
 
@@ -128,10 +128,10 @@ def test_retry_now_goes_at_once_whatever_the_policy_says_and_costs_no_automatic_
 @pytest.mark.parametrize("of", ["letter", "group"])
 def test_what_is_quiet_until_a_time_is_looked_at_again_then(of):
     until = timezone.now() + timedelta(days=3)
-    letter = create_due_letter(quiet_until=until if of == "letter" else None)
+    letter = create_due_letter(muted_until=until if of == "letter" else None)
     rollup.roll_up()
     if of == "group":
-        FailureGroup.objects.update(quiet_until=until)
+        FailureGroup.objects.update(muted_until=until)
 
     scan()
 
@@ -141,10 +141,10 @@ def test_what_is_quiet_until_a_time_is_looked_at_again_then(of):
 
 @pytest.mark.parametrize("of", ["letter", "group", "fix"])
 def test_what_waits_for_a_build_waits_until_a_worker_reports_it(of):
-    letter = create_due_letter(quiet_until_generation="build-9" if of == "letter" else None)
+    letter = create_due_letter(muted_until_generation="build-9" if of == "letter" else None)
     rollup.roll_up()
     if of == "group":
-        FailureGroup.objects.update(quiet_until_generation="build-9")
+        FailureGroup.objects.update(muted_until_generation="build-9")
     if of == "fix":
         FailureGroup.objects.update(state="fixed", fixed_in_generation="build-9")
 

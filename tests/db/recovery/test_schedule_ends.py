@@ -68,7 +68,7 @@ def test_a_message_that_dies_again_waits_twice_as_long_each_time_until_its_polic
     assert (letter.deaths, letter.recovery_attempts, letter.recovery_status) == (3, 2, status)
     assert letter.next_recovery_at is None
     assert RecoveryRun.objects.count() == 2
-    verdicts = letter.death_rows.order_by("number").values_list("verdict", flat=True)
+    verdicts = letter.occurrences.order_by("number").values_list("verdict", flat=True)
     assert list(verdicts) == ["failed_again", "failed_again", None]
 
 

@@ -24,7 +24,7 @@ def test_600_letters_that_are_not_to_be_recovered_do_not_keep_one_behind_them_wa
         create_due_letter(cause="terminal", next_recovery_at=timezone.now() - timedelta(days=1)) for _ in range(200)
     ]
     DeadLetter.objects.filter(pk__in=[each.pk for each in blocked[:100]]).update(
-        cause="attempts_exhausted", quiet_until=timezone.now() + timedelta(days=9)
+        cause="attempts_exhausted", muted_until=timezone.now() + timedelta(days=9)
     )
     copy_often(blocked, times=3)
     letter = create_due_letter()
@@ -102,7 +102,7 @@ def test_the_task_brings_letters_in_line_and_recovers_what_is_due(ann):
     rollup.roll_up()
     group = FailureGroup.objects.get(sample_letter_id=held.pk)
     FailureGroup.objects.filter(pk=group.pk).update(operator_disposition=2, held_at=timezone.now())
-    apply.RecoveryPass.objects.create(group_id=group.pk)
+    apply.PolicyUpdateJob.objects.create(group_id=group.pk)
 
     tasks.recover_due()
     tasks.recover_due()
@@ -113,7 +113,7 @@ def test_the_task_brings_letters_in_line_and_recovers_what_is_due(ann):
 
 def test_a_letter_of_a_mover_whose_clock_is_wrong_stops_no_scan():
     odd = create_due_letter(
-        dead_lettered_at=datetime(9998, 12, 31, 23, tzinfo=UTC), quiet_until=timezone.now() + timedelta(days=1)
+        dead_lettered_at=datetime(9998, 12, 31, 23, tzinfo=UTC), muted_until=timezone.now() + timedelta(days=1)
     )
     letter = create_due_letter()
 

@@ -42,8 +42,8 @@ def digest() -> list[tuple[Any, ...]]:
         rows(f"SELECT count(*), md5(string_agg({what}, ' ' ORDER BY {key})) FROM {table} t")[0]
         for table, what, key in (
             ("wh_dead_letters", "t::text", "dead_letter_id"),
-            ("dead_letter_deaths", "(to_jsonb(t) - 'id')::text", "dead_letter_id, number"),
-            ("dead_letter_subjects", "t::text", "dead_letter_id, position"),
+            ("deadletters_occurrences", "(to_jsonb(t) - 'id')::text", "dead_letter_id, number"),
+            ("deadletters_subjects", "t::text", "dead_letter_id, position"),
         )
     ]
 
@@ -52,8 +52,8 @@ def wipe() -> None:
     with connection.cursor() as cursor:
         cursor.execute("SET CONSTRAINTS ALL IMMEDIATE")
         cursor.execute(
-            "TRUNCATE wh_inbox, wh_outbox, wh_perspective_events, wh_dead_letters, dead_letter_deaths,"
-            " dead_letter_subjects CASCADE"
+            "TRUNCATE wh_inbox, wh_outbox, wh_perspective_events, wh_dead_letters, deadletters_occurrences,"
+            " deadletters_subjects CASCADE"
         )
 
 
@@ -95,7 +95,7 @@ def test_counts_of_groups_and_subjects_are_those_of_a_recount() -> None:
 
     counted = rows(
         "SELECT fingerprint, version::integer, source_table, recovery_status::integer, operator_disposition::integer,"
-        " n FROM group_counts WHERE n <> 0"
+        " n FROM deadletters_group_counts WHERE n <> 0"
     )
     recounted = rows(
         "SELECT error_fingerprint, error_fingerprint_version::integer, source_table, recovery_status,"
@@ -103,13 +103,15 @@ def test_counts_of_groups_and_subjects_are_those_of_a_recount() -> None:
     )
     assert sorted(counted) == sorted(recounted)
     assert sum(row[-1] for row in counted) == COUNT
-    subjects = rows("SELECT subject_key, recovery_status::integer, n FROM subject_counts WHERE n <> 0")
+    subjects = rows("SELECT subject_key, recovery_status::integer, n FROM deadletters_subject_counts WHERE n <> 0")
     recounted_subjects = rows(
-        "SELECT s.subject_key, l.recovery_status, count(*) FROM dead_letter_subjects s"
+        "SELECT s.subject_key, l.recovery_status, count(*) FROM deadletters_subjects s"
         " JOIN wh_dead_letters l USING (dead_letter_id) GROUP BY 1, 2"
     )
     assert sorted(subjects) == sorted(recounted_subjects)
-    assert rows("SELECT count(*) FROM group_deltas UNION ALL SELECT count(*) FROM subject_deltas") == [(0,), (0,)]
+    assert rows(
+        "SELECT count(*) FROM deadletters_group_deltas UNION ALL SELECT count(*) FROM deadletters_subject_deltas"
+    ) == [(0,), (0,)]
 
 
 def test_flows_of_the_sources_add_up_to_the_letters_that_are_dead() -> None:
@@ -178,8 +180,8 @@ def test_deaths_are_numbered_and_end_with_the_letters_own() -> None:
     seed()
 
     assert rows(
-        "SELECT count(*) FROM wh_dead_letters l WHERE l.deaths <> (SELECT count(*) FROM dead_letter_deaths d"
-        " WHERE d.dead_letter_id = l.dead_letter_id) OR NOT EXISTS (SELECT FROM dead_letter_deaths d"
+        "SELECT count(*) FROM wh_dead_letters l WHERE l.deaths <> (SELECT count(*) FROM deadletters_occurrences d"
+        " WHERE d.dead_letter_id = l.dead_letter_id) OR NOT EXISTS (SELECT FROM deadletters_occurrences d"
         " WHERE d.dead_letter_id = l.dead_letter_id AND d.number = l.deaths"
         " AND d.dead_lettered_at = l.dead_lettered_at AND d.error_text IS NOT DISTINCT FROM l.error_text)"
     ) == [(0,)]

@@ -203,8 +203,8 @@ RECOVER_ALL = (
     *("--canary", "2", "--ramp", "0", "--in-flight", "5"),
 )
 STATES = """
-SELECT state, count(*) FROM recovery_items
- WHERE run_id = (SELECT run_id FROM recovery_runs WHERE kind = 'person' ORDER BY created_at DESC LIMIT 1) GROUP BY 1
+SELECT state, count(*) FROM deadletters_recovery_items
+ WHERE run_id = (SELECT run_id FROM deadletters_recovery_runs WHERE kind = 'person' ORDER BY created_at DESC LIMIT 1) GROUP BY 1
 """
 BUILD = "SELECT metadata ->> 'generation' FROM wh_service_instances WHERE metadata ? 'generation' LIMIT 1"
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from django.db import connection
 
-from deadletters.models import DeadLetter, DeadLetterDeath
+from deadletters.models import DeadLetter, Occurrence
 from queues import NewMessage, send, send_many
 from queues.core.outcomes import Cause
 from queues.models import DeliveryLogEntry, InboxMessage
@@ -130,7 +130,7 @@ def test_a_lost_last_run_keeps_the_failure_that_was_reported_before_it(shop):
     letter = DeadLetter.objects.get()
     assert (letter.cause, letter.attempts_when_dlq) == (Cause.WORKER_LOST, 2)
     assert letter.error_text.startswith("exceeded retry limit")
-    assert "the reported failure" in DeadLetterDeath.objects.get().last_reported_error
+    assert "the reported failure" in Occurrence.objects.get().last_reported_error
     logged = DeliveryLogEntry.objects.order_by("id").values_list("outcome", "attempt")
     assert list(logged) == [("failure", 1), ("worker_lost", 2)]
 

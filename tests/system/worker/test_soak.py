@@ -3,7 +3,7 @@
 import pytest
 from django.db import connection
 
-from queues.models import FlowDelta
+from queues.models import CounterDelta
 from tests.bench.soak.findings import faults, find
 from tests.bench.soak.messages import messages
 from tests.bench.soak.run import Soak
@@ -48,7 +48,7 @@ def assert_it_would_have_found_faults(soak):
         " WHERE stream IS NOT NULL ORDER BY id LIMIT 1"
     )
     execute("UPDATE wh_dead_letters SET cause = 'worker_lost' WHERE cause = 'unreadable'")
-    FlowDelta.objects.create(source="wh_inbox", succeeded=1)
+    CounterDelta.objects.create(source="wh_inbox", succeeded=1)
 
     found = " ".join(faults(list(messages(soak.count)), find(soak.folder)))
 

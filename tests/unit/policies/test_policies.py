@@ -15,10 +15,10 @@ from deadletters.policies.rules import (
     MAX_COOLDOWN,
     NO_POLICY,
     TRANSITIONS,
-    AfterBudget,
     Decision,
     Disposition,
     Event,
+    ExhaustedAction,
     LetterFacts,
     Policy,
     Scan,
@@ -44,7 +44,7 @@ POLICY = Policy(
     reason=None,
     max_recoveries=2,
     cooldown=timedelta(hours=1),
-    then=AfterBudget.HOLD,
+    then=ExhaustedAction.HOLD,
 )
 
 
@@ -192,8 +192,8 @@ def test_every_cause_has_a_policy() -> None:
 def test_an_imported_letter_has_the_policy_of_a_broker_s_dead_letter() -> None:
     imported, spent = (policy_for(cause, 17, DEFAULT_POLICIES) for cause in ("imported", "attempts_exhausted"))
 
-    assert (imported.max_recoveries, imported.cooldown, imported.then) == (3, timedelta(hours=1), AfterBudget.HOLD)
-    assert (spent.max_recoveries, spent.cooldown, spent.then) == (3, timedelta(hours=1), AfterBudget.HOLD)
+    assert (imported.max_recoveries, imported.cooldown, imported.then) == (3, timedelta(hours=1), ExhaustedAction.HOLD)
+    assert (spent.max_recoveries, spent.cooldown, spent.then) == (3, timedelta(hours=1), ExhaustedAction.HOLD)
 
 
 def test_a_letter_without_a_cause_spent_its_budget_unless_its_lease_expired() -> None:
@@ -232,18 +232,18 @@ def test_the_cooldown_lies_between_half_and_all_of_its_step(recovered: int, spre
         ({"next_recovery_at": NOW}, "due"),
         ({"next_recovery_at": LATER}, "wait"),
         ({"next_recovery_at": None}, "wait"),
-        ({"quiet_until": LATER}, "wait"),
-        ({"quiet_until": EARLIER}, "due"),
+        ({"muted_until": LATER}, "wait"),
+        ({"muted_until": EARLIER}, "due"),
         ({"awaits_generation": True}, "wait"),
         ({"recovery_attempts": 1}, "due"),
         ({"recovery_attempts": 2}, "hold"),
         ({"recovery_attempts": 2, "next_recovery_at": LATER}, "hold"),
-        ({"recovery_attempts": 2, "quiet_until": LATER}, "wait"),
+        ({"recovery_attempts": 2, "muted_until": LATER}, "wait"),
         ({"status": 1}, "never"),
         ({"status": 2}, "never"),
         ({"status": 3}, "never"),
         ({"status": 4}, "never"),
-        ({"disposition": 1, "next_recovery_at": LATER, "quiet_until": LATER, "recovery_attempts": 9}, "due"),
+        ({"disposition": 1, "next_recovery_at": LATER, "muted_until": LATER, "recovery_attempts": 9}, "due"),
         ({"disposition": 1, "status": 2}, "due"),
         ({"disposition": 2}, "hold"),
         ({"disposition": 2, "status": 2}, "never"),
@@ -274,11 +274,11 @@ def test_a_decision_follows_the_person_then_the_policy(known: dict[str, Any], de
     [
         ({}, EARLIER + timedelta(minutes=30)),
         ({"recovery_attempts": 1}, EARLIER + timedelta(hours=1)),
-        ({"quiet_until": EARLIER}, EARLIER + timedelta(minutes=30)),
-        ({"quiet_until": LATER}, LATER),
+        ({"muted_until": EARLIER}, EARLIER + timedelta(minutes=30)),
+        ({"muted_until": LATER}, LATER),
         ({"awaits_generation": True}, NOW + BUILD_CHECK_INTERVAL),
-        ({"quiet_until": MAX_CHECK_TIME + timedelta(hours=23)}, MAX_CHECK_TIME),
-        ({"awaits_generation": True, "quiet_until": NOW + timedelta(days=1)}, NOW + timedelta(days=1)),
+        ({"muted_until": MAX_CHECK_TIME + timedelta(hours=23)}, MAX_CHECK_TIME),
+        ({"awaits_generation": True, "muted_until": NOW + timedelta(days=1)}, NOW + timedelta(days=1)),
     ],
 )
 def test_a_letter_is_looked_at_after_its_cooldown_and_its_quiet_time(known: dict[str, Any], look: datetime) -> None:
@@ -341,7 +341,7 @@ def test_every_decision_is_an_allowed_transition(
     status: Status, disposition: Disposition, attempts: int, at: datetime | None, quiet: datetime | None, policy: Policy
 ) -> None:
     letter = LetterFacts(
-        status=status, disposition=disposition, recovery_attempts=attempts, next_recovery_at=at, quiet_until=quiet
+        status=status, disposition=disposition, recovery_attempts=attempts, next_recovery_at=at, muted_until=quiet
     )
     decision = decide(letter, policy, now=NOW)
 

@@ -9,10 +9,10 @@ from django.urls import reverse
 
 from deadletters.models import (
     DeadLetter,
-    DeadLetterDeath,
     FailureGroup,
     GroupDelta,
     Note,
+    Occurrence,
     OperatorAction,
     RecoveryItem,
     RecoveryRun,
@@ -21,8 +21,8 @@ from deadletters.models import (
 from queues.admin import bounds
 from queues.models import (
     Arrival,
+    CounterDelta,
     DeliveryLogEntry,
-    FlowDelta,
     InboxMessage,
     OutboxMessage,
     PerspectiveEvent,
@@ -41,7 +41,7 @@ FILL = {
     " generation, dead_lettered_at, recovery_status, stream_id, error_fingerprint, error_fingerprint_version)"
     " SELECT gen_random_uuid(), 'wh_inbox', gen_random_uuid(), 't', '{}', mod(n, 4), 1, '', now() - n * interval '1 s',"
     " (ARRAY[0, 2])[1 + mod(n, 2)], gen_random_uuid(), md5(n::text)::char(16), 2",
-    DeadLetterDeath: "(dead_letter_id, number, generation, cause, failure_reason, attempts)"
+    Occurrence: "(dead_letter_id, number, generation, cause, failure_reason, attempts)"
     " SELECT (ARRAY(SELECT dead_letter_id FROM wh_dead_letters))[n], n, '', 'operator', 99, 1",
     FailureGroup: "(group_id, title, last_seen_at) SELECT gen_random_uuid(), 't', now() - n * interval '1 s'",
     GroupDelta: "(fingerprint, version, source_table, recovery_status, operator_disposition, n)"
@@ -53,8 +53,8 @@ FILL = {
     " SELECT now() - n * interval '1 s', 'a', 'b', gen_random_uuid()",
     RecoveryRun: "(run_id, kind, scope, plan, actor, created_at)"
     " SELECT gen_random_uuid(), 'person', '{}', '{}', 'olga', now() - n * interval '1 s'",
-    RecoveryItem: "(item_id, run_id, dead_letter_id, place, life, row_version)"
-    " SELECT gen_random_uuid(), (ARRAY(SELECT run_id FROM recovery_runs))[n], gen_random_uuid(), n, 1, 1",
+    RecoveryItem: "(item_id, run_id, dead_letter_id, place, cycle, row_version)"
+    " SELECT gen_random_uuid(), (ARRAY(SELECT run_id FROM deadletters_recovery_runs))[n], gen_random_uuid(), n, 1, 1",
     InboxMessage: "(message_id, message_type, event_data, stream_id)"
     " SELECT gen_random_uuid(), 't', '{}', gen_random_uuid()",
     OutboxMessage: "(message_id, message_type, event_data, stream_id)"
@@ -65,7 +65,7 @@ FILL = {
     " SELECT gen_random_uuid(), gen_random_uuid(), 't', 1, '{}'",
     DeliveryLogEntry: "(source, message_id, attempt, outcome) SELECT 'wh_inbox', gen_random_uuid(), 1, 'failure'",
     SeenMessage: "(message_id) SELECT gen_random_uuid()",
-    FlowDelta: "(source, sent) SELECT 'wh_inbox', n",
+    CounterDelta: "(source, sent) SELECT 'wh_inbox', n",
     Arrival: "(queue, stream_id) SELECT 'wh_inbox', gen_random_uuid()",
 }
 BIG = list(FILL)
@@ -75,7 +75,7 @@ BIG = list(FILL)
 def many(request):
     """ROWS rows of a table, and of those that it refers to."""
     model = request.param
-    needs = {DeadLetterDeath: [DeadLetter], Note: [DeadLetter], RecoveryItem: [RecoveryRun]}.get(model, [])
+    needs = {Occurrence: [DeadLetter], Note: [DeadLetter], RecoveryItem: [RecoveryRun]}.get(model, [])
     for each in (*needs, model):
         table = each._meta.db_table
         if each is not DeliveryLogEntry:  # a partitioned table is not reindexed within a transaction

@@ -4,7 +4,7 @@ import pytest
 from django.core.management import call_command
 from django.urls import reverse
 
-from deadletters.models import LegalHold, OperatorAction, RecoveryPass, RecoveryPolicy
+from deadletters.models import LegalHold, OperatorAction, PolicyUpdateJob, RecoveryPolicy
 from deadletters.policies import apply
 from queues.models import SourcePause
 from tests.support.factories import NOON, create_letter, create_user
@@ -248,7 +248,7 @@ def test_a_simulation_says_what_would_happen_and_saves_nothing(browser):
     policy.refresh_from_db()
     assert (policy.cooldown_seconds, policy.then) == (3600, "hold")
     assert not OperatorAction.objects.exists()
-    assert not RecoveryPass.objects.exists()
+    assert not PolicyUpdateJob.objects.exists()
 
 
 def test_a_simulation_of_what_may_not_be_saved_says_what_is_wrong(browser):
@@ -285,7 +285,7 @@ def test_another_name_alone_touches_no_letter(browser):
     browser.post(address(RecoveryPolicy, "change", policy.pk), posted(browser, policy, name="other"))
 
     assert last_action().after["letters"] == {"counts": {}, "complete": True}
-    assert not RecoveryPass.objects.exists()
+    assert not PolicyUpdateJob.objects.exists()
 
 
 def test_deleting_a_policy_says_before_what_it_does_and_does_it(browser):

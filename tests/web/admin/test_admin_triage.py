@@ -14,20 +14,20 @@ from tests.web.admin.test_admin import address
 pytestmark = pytest.mark.django_db
 
 LATER = datetime(2031, 5, 6, 7, 8, 9, tzinfo=UTC)
-TIME = {"quiet_until_0": "2031-05-06", "quiet_until_1": "07:08:09"}
+TIME = {"muted_until_0": "2031-05-06", "muted_until_1": "07:08:09"}
 LETTER_EDITS = [
     ("owner", {"owner": "ann"}, "ann"),
     ("operator_disposition", {"operator_disposition": "2"}, Disposition.HOLD_INDEFINITELY),
-    ("quiet_until", TIME, LATER),
-    ("quiet_until_generation", {"quiet_until_generation": "build-9"}, "build-9"),
+    ("muted_until", TIME, LATER),
+    ("muted_until_generation", {"muted_until_generation": "build-9"}, "build-9"),
 ]
 GROUP_EDITS = [
     ("owner", {"owner": "ann"}, "ann"),
     ("state", {"state": "resolved"}, "resolved"),
     ("fixed_in_generation", {"fixed_in_generation": "build-9"}, "build-9"),
-    ("quiet_until", TIME, LATER),
-    ("quiet_until_generation", {"quiet_until_generation": "build-9"}, "build-9"),
-    ("quiet_until_count", {"quiet_until_count": "100"}, 100),
+    ("muted_until", TIME, LATER),
+    ("muted_until_generation", {"muted_until_generation": "build-9"}, "build-9"),
+    ("muted_until_count", {"muted_until_count": "100"}, 100),
     ("ticket", {"ticket": "OPS-7"}, "OPS-7"),
     ("runbook", {"runbook": "https://wiki/run"}, "https://wiki/run"),
 ]
@@ -56,7 +56,7 @@ def a_form(browser, row, **typed):
     values = {}
     for name in form.fields:
         value = form[name].value()
-        if name == "quiet_until":
+        if name == "muted_until":
             values |= {f"{name}_0": value.strftime("%Y-%m-%d"), f"{name}_1": f"{value:%H:%M:%S}"} if value else {}
         else:
             values[name] = "" if value is None else value
@@ -106,10 +106,10 @@ def test_a_disposition_takes_the_recovery_status_with_it(browser, letter):
 
 def test_what_is_cleared_is_null_again(browser, letter):
     save(browser, letter, a_form(browser, letter, owner="ann", **TIME))
-    save(browser, letter, a_form(browser, letter, owner="", quiet_until_0="", quiet_until_1=""))
+    save(browser, letter, a_form(browser, letter, owner="", muted_until_0="", muted_until_1=""))
 
     after = DeadLetter.objects.get()
-    assert (after.owner, after.quiet_until) == (None, None)
+    assert (after.owner, after.muted_until) == (None, None)
 
 
 def test_a_form_that_changes_nothing_writes_nothing(browser, letter, group):

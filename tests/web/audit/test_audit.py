@@ -163,11 +163,11 @@ def test_the_page_takes_few_queries_whatever_it_shows(page, django_assert_max_nu
 @pytest.mark.parametrize(
     ("filters", "index"),
     [
-        (AuditFilter(), "operator_actions_newest"),
-        (AuditFilter(actor="rare"), "operator_actions_by_actor"),
-        (AuditFilter(action="rare"), "operator_actions_by_action"),
-        (AuditFilter(group="00000000-0000-4000-8000-000000000001"), "operator_actions_of_group"),
-        (AuditFilter(q="00000000-0000-4000-8000-000000000001"), "operator_actions_of_letter"),
+        (AuditFilter(), "deadletters_audit_newest"),
+        (AuditFilter(actor="rare"), "deadletters_audit_actor"),
+        (AuditFilter(action="rare"), "deadletters_audit_action"),
+        (AuditFilter(group="00000000-0000-4000-8000-000000000001"), "deadletters_audit_group"),
+        (AuditFilter(q="00000000-0000-4000-8000-000000000001"), "deadletters_audit_letter"),
     ],
 )
 def test_each_filter_is_served_by_an_index(filters, index):
@@ -176,7 +176,7 @@ def test_each_filter_is_served_by_an_index(filters, index):
         for n in range(4_000)
     )
     with connection.cursor() as cursor:
-        cursor.execute("ANALYZE operator_actions")
+        cursor.execute("ANALYZE deadletters_operator_actions")
 
     plan = queries._filter_actions(filters, timezone.now()).order_by(*queries._NEWEST_FIRST)[:51].explain()
     assert index in plan
@@ -213,8 +213,8 @@ def test_an_audit_that_takes_too_long_says_so_and_the_form_stays(page, settings)
     an_action()
     settings.DEADLETTERS = {"SECTION_TIMEOUT_SECONDS": 0.2}
     with connection.cursor() as cursor:
-        cursor.execute("ALTER TABLE operator_actions RENAME TO slow_actions")
-        cursor.execute("CREATE VIEW operator_actions AS SELECT a.* FROM slow_actions a, pg_sleep(1)")
+        cursor.execute("ALTER TABLE deadletters_operator_actions RENAME TO slow_actions")
+        cursor.execute("CREATE VIEW deadletters_operator_actions AS SELECT a.* FROM slow_actions a, pg_sleep(1)")
 
     content = page.get(AUDIT, {"actor": "olga"}).content.decode()
     assert "Took too long." in content

@@ -74,7 +74,7 @@ def of_many(page, letter):
         "/letters/many", {"verb": "hold", "scope": "picked", "letter": [str(letter.pk)]}, follow=True
     ).context
     typed = {"verb": "hold", "scope": "picked", "letter": [str(letter.pk)], "count": "1"}
-    return "/letters/many/do", {**typed, "asked_at": asked["asked_at"]}
+    return "/letters/many/do", {**typed, "requested_at": asked["requested_at"]}
 
 
 def of_run(name, /, **typed):
@@ -181,7 +181,7 @@ def test_what_cannot_be_written_down_is_not_done(root, name):
     with connection.cursor() as cursor:
         cursor.execute(
             "CREATE FUNCTION no_audit() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE 'no audit'; END $$;"
-            "CREATE TRIGGER no_audit BEFORE INSERT ON operator_actions FOR EACH ROW EXECUTE FUNCTION no_audit()"
+            "CREATE TRIGGER no_audit BEFORE INSERT ON deadletters_operator_actions FOR EACH ROW EXECUTE FUNCTION no_audit()"
         )
     root.raise_request_exception = False
     was = everything()
@@ -205,7 +205,10 @@ def test_the_database_refuses_to_change_or_remove_an_action(root):
     root.post(here, typed)
     assert detail.of(DeadLetter.objects.get()).notes
 
-    for statement in ("UPDATE operator_actions SET reason = 'x'", "DELETE FROM operator_actions"):
+    for statement in (
+        "UPDATE deadletters_operator_actions SET reason = 'x'",
+        "DELETE FROM deadletters_operator_actions",
+    ):
         with pytest.raises(Exception, match="append-only"), connection.cursor() as cursor:
             cursor.execute(f"SAVEPOINT before; {statement}")
         with connection.cursor() as cursor:

@@ -120,7 +120,7 @@ def test_the_whole_list_is_recovered_only_by_the_word_everything(page):
 
     assert words == ["recover", "--everything"]
     assert run(*words, "--yes").code == 0
-    assert RecoveryRun.objects.get().frozen_count == 1
+    assert RecoveryRun.objects.get().snapshot_size == 1
 
 
 @pytest.mark.parametrize("is_menu", [True, False], ids=["in its menu", "among its commands"])
@@ -138,7 +138,7 @@ def test_a_group_is_read_noted_and_recovered_by_its_commands(page, is_menu):
     assert FailureGroup.objects.get(pk=group.pk).owner == "…"
     rest = [words for words in commands if (words[0] == "recover" and "--status=open" in words) == is_menu]
     assert run(*the(rest, "recover"), "--yes").code == 0
-    assert RecoveryRun.objects.get().frozen_count == 1
+    assert RecoveryRun.objects.get().snapshot_size == 1
 
 
 def test_a_purge_of_a_list_is_shown_to_leads_only(page, lead):
@@ -163,4 +163,4 @@ def test_the_letters_about_a_subject_are_read_and_recovered_by_its_commands(page
 
     assert [row["dead_letter_id"] for row in objects(run(*the(commands, "list"), "--json"))] == [str(wanted.pk)]
     assert run(*the(commands, "recover"), "--yes").code == 0
-    assert RecoveryRun.objects.get().frozen_count == 1
+    assert RecoveryRun.objects.get().snapshot_size == 1

@@ -135,7 +135,7 @@ def test_a_hostile_user_name_is_characters(signed_in, django_user_model):
 def test_hostile_letters_are_characters_in_the_admin(admin_client):
     letter = a_hostile_letter(HOSTILE[1])
 
-    for model, key in (("deadletter", letter.pk), ("operatoraction", None), ("deadletterdeath", None)):
+    for model, key in (("deadletter", letter.pk), ("operatoraction", None), ("occurrence", None)):
         addresses = [reverse(f"admin:deadletters_{model}_changelist")]
         addresses += [reverse(f"admin:deadletters_{model}_change", args=[key])] if key else []
         for address in addresses:

@@ -94,7 +94,7 @@ def noting(noted: set[str], seconds: float) -> Iterator[None]:
 
 @pytest.mark.parametrize("table", TABLES)
 def test_every_page_answers_while_a_table_that_it_reads_is_locked_and_says_what_took_too_long(reader, settings, table):
-    if table == "last_visits":  # of which a page waits for half a second, before it does without
+    if table == "deadletters_last_visits":  # of which a page waits for half a second, before it does without
         settings.DEADLETTERS = {"SECTION_TIMEOUT_SECONDS": 0.05}
     addresses = {name: address(name) for name in READ}
     reading = [name for name, tables in reads_of(reader, addresses).items() if table in tables]
@@ -118,7 +118,7 @@ def test_every_page_answers_while_a_table_that_it_reads_is_locked_and_says_what_
     assert all(response.headers["Retry-After"] and "HX-Request" in response.headers["Vary"] for response in late)
 
 
-@pytest.mark.parametrize("table", ["last_visits", "deadletters_saved_views"])
+@pytest.mark.parametrize("table", ["deadletters_last_visits", "deadletters_saved_views"])
 def test_what_a_page_can_do_without_does_not_take_it_away(reader, settings, table):
     settings.DEADLETTERS = {"SECTION_TIMEOUT_SECONDS": 0.5}
     here = {name: address(name) for name in ("overview", "groups", "letters")}
@@ -132,7 +132,7 @@ def test_what_a_page_can_do_without_does_not_take_it_away(reader, settings, tabl
 
 
 def test_a_group_whose_records_are_locked_comes_without_them(reader):
-    with lock_table("operator_actions"):
+    with lock_table("deadletters_operator_actions"):
         response = reader.get(address("group"))
 
     assert response.status_code == 200
@@ -171,7 +171,7 @@ def test_every_action_ends_while_what_it_changes_is_locked(reader, name):
     }  # fmt: skip
 
     answers = []
-    for table in ("wh_dead_letters", "operator_actions", "wh_inbox"):
+    for table in ("wh_dead_letters", "deadletters_operator_actions", "wh_inbox"):
         with lock_table(table):
             answers.append(reader.post(here, typed, headers=HTMX).status_code)
     assert set(answers) <= {200, 302, 400, 404, 409, 422, 503}
@@ -180,7 +180,7 @@ def test_every_action_ends_while_what_it_changes_is_locked(reader, name):
 def test_an_action_that_is_late_writes_nothing_and_says_that_one_should_look(reader):
     here = address("add_note")
 
-    with lock_table("operator_actions"):
+    with lock_table("deadletters_operator_actions"):
         response = reader.post(here, {"text": "half a thought"}, headers=HTMX)
     assert response.status_code == 503
     assert "Look whether it was done" in response.content.decode()

@@ -19,15 +19,15 @@ TAKEN = {
     "wh_outbox": {"wh_outbox"},
     "wh_perspective_events": {"wh_perspective_events", "unhandled"},
     "wh_streams": set(SOURCES),
-    "source_pauses": {*SOURCES, "paused", "unhandled"},
-    "destination_circuits": {"wh_outbox", "down"},
+    "queues_pauses": {*SOURCES, "paused", "unhandled"},
+    "queues_circuits": {"wh_outbox", "down"},
     "wh_service_instances": {"workers", "unhandled"},
-    "flow_totals": set(),
+    "queues_counter_totals": set(),
 }
 """What of the page of all sources each table takes with it."""
 SAID = {
-    "source_pauses": "Whether it is paused is not known at present.",
-    "destination_circuits": "Destinations: took too long.",
+    "queues_pauses": "Whether it is paused is not known at present.",
+    "queues_circuits": "Destinations: took too long.",
     "wh_service_instances": "Workers: took too long.",
 }
 
@@ -76,7 +76,7 @@ def test_the_sources_are_shown_without_what_a_locked_table_takes(page, table):
 def test_without_its_counters_a_source_says_how_many_only_where_all_were_looked_at(page, monkeypatch):
     monkeypatch.setattr("deadletters.operations.queries.depth.LOOKED_AT", 1)
 
-    with lock_table("flow_totals"):
+    with lock_table("queues_counter_totals"):
         response = page.get("/queues/")
     assert [card.total for card in response.context["cards"]] == [None, 1, 1]
     assert "not known at present" in normalized_html(response)
@@ -122,14 +122,14 @@ def test_held_streams_are_shown_without_what_a_locked_table_takes(page, table, m
 @pytest.mark.parametrize(
     ("address", "table", "missing"),
     [
-        ("/queues/destinations/", "destination_circuits", {"region"}),
+        ("/queues/destinations/", "queues_circuits", {"region"}),
         ("/queues/workers/", "wh_service_instances", {"region", "unhandled"}),
         ("/queues/workers/", "wh_inbox", {"unhandled"}),
-        ("/queues/workers/", "source_pauses", {"unhandled"}),
+        ("/queues/workers/", "queues_pauses", {"unhandled"}),
         ("/queues/workers/", "deadletters_generations", {"builds"}),
         ("/queues/inbox/", "wh_inbox", {"region"}),
         ("/queues/inbox/", "wh_service_instances", {"around"}),
-        ("/queues/outbox/", "destination_circuits", {"around"}),
+        ("/queues/outbox/", "queues_circuits", {"around"}),
     ],
 )
 def test_a_list_is_shown_without_what_a_locked_table_takes(page, address, table, missing):
@@ -143,7 +143,7 @@ def test_a_list_is_shown_without_what_a_locked_table_takes(page, address, table,
     assert bool(response.context.get("rows")) == ("around" in missing)
 
 
-@pytest.mark.parametrize("table", ["delivery_log", "operator_actions"])
+@pytest.mark.parametrize("table", ["delivery_log", "deadletters_operator_actions"])
 @pytest.mark.parametrize("is_gone", [False, True])
 def test_a_message_is_shown_without_its_timeline(page, table, is_gone):
     message = insert_row("wh_inbox")

@@ -35,7 +35,7 @@ def reader(signed_in, group):
     return signed_in(create_user("olga", "Operators"))
 
 
-@pytest.mark.parametrize("table", ["wh_dead_letters", "failure_groups", "recovery_runs"])
+@pytest.mark.parametrize("table", ["wh_dead_letters", "deadletters_failure_groups", "deadletters_recovery_runs"])
 def test_the_audit_is_shown_without_the_names_of_what_was_done_to(reader, table):
     with lock_table(table):
         response = reader.get(address("audit"))
@@ -48,7 +48,7 @@ def test_the_audit_is_shown_without_the_names_of_what_was_done_to(reader, table)
     assert ">gone<" not in content
 
 
-@pytest.mark.parametrize("table", ["operator_actions", "deadletters_notes", "dead_letter_deaths"])
+@pytest.mark.parametrize("table", ["deadletters_operator_actions", "deadletters_notes", "deadletters_occurrences"])
 def test_a_subject_is_shown_without_what_happened_to_its_letters(reader, table):
     with lock_table(table):
         response = reader.get(address("subject"))
@@ -59,7 +59,7 @@ def test_a_subject_is_shown_without_what_happened_to_its_letters(reader, table):
     assert normalized_html(response).count(LATE) == 1
 
 
-@pytest.mark.parametrize(("name", "table"), [("group", "failure_groups"), ("letter", "wh_dead_letters")])
+@pytest.mark.parametrize(("name", "table"), [("group", "deadletters_failure_groups"), ("letter", "wh_dead_letters")])
 def test_a_page_without_which_there_is_nothing_ends_in_the_time_of_a_region(reader, name, table):
     here = address(name)
 
@@ -71,7 +71,7 @@ def test_a_page_without_which_there_is_nothing_ends_in_the_time_of_a_region(read
 
 
 @pytest.mark.parametrize("headers", [{}, HTMX])
-@pytest.mark.parametrize("table", ["failure_groups", "group_fingerprints"])
+@pytest.mark.parametrize("table", ["deadletters_failure_groups", "deadletters_group_fingerprints"])
 def test_the_menu_of_a_group_says_in_its_place_that_it_took_too_long(reader, group, table, headers):
     here = address("group_menu")
 
@@ -79,7 +79,7 @@ def test_the_menu_of_a_group_says_in_its_place_that_it_took_too_long(reader, gro
         response = reader.get(here, headers=headers)
 
     assert response.status_code == 200
-    is_known = table != "failure_groups"
+    is_known = table != "deadletters_failure_groups"
     assert (LATE in normalized_html(response)) == (not is_known)
     assert ("Assign to me" in normalized_html(response)) == is_known
 
@@ -89,7 +89,7 @@ def test_the_menu_of_a_group_says_in_its_place_that_it_took_too_long(reader, gro
     [
         ("wh_dead_letters", {}, "The letters: took too long."),
         ("wh_dead_letters", HTMX, "The letters: took too long."),
-        ("operator_actions", {}, LATE),
+        ("deadletters_operator_actions", {}, LATE),
     ],
 )
 def test_a_run_is_shown_without_what_a_locked_table_takes(reader, table, headers, said):

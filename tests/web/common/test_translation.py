@@ -89,7 +89,7 @@ def untranslated(response) -> set[str]:
 
 
 def stored() -> str:
-    tables = (*TABLES, "operator_actions", "dead_letter_deaths")
+    tables = (*TABLES, "deadletters_operator_actions", "deadletters_occurrences")
     with connection.cursor() as cursor:
         cursor.execute(" UNION ALL ".join(f"SELECT t::text FROM {table} t" for table in tables))
         return "\n".join(row for (row,) in cursor.fetchall())
@@ -109,12 +109,12 @@ def varied_letters():
             message_type="δ" * (n + 1),
             subjects=[("order", "42")],
             dead_lettered_at=at(seconds=-(7**n)),
-            quiet_until=at(days=n - 4),
+            muted_until=at(days=n - 4),
         )
         for n, (cause, status, source, decided) in enumerate(kinds)
     ]
-    for life, outcome in enumerate(("success", "failure", "terminal", "delayed", "worker_lost", "released"), 1):
-        ran = {"life": life, "attempt": 1, "outcome": outcome, "duration_ms": 5, "generation": "build-1"}
+    for number, outcome in enumerate(("success", "failure", "terminal", "delayed", "worker_lost", "released"), 1):
+        ran = {"number": number, "attempt": 1, "outcome": outcome, "duration_ms": 5, "generation": "build-1"}
         DeliveryLogEntry.objects.create(source="wh_inbox", message_id=letters[0].source_id, **ran)
     rollup.roll_up()
     return letters
@@ -124,7 +124,7 @@ def varied_pages():
     """Make letters, groups, runs and messages in each of their states; yield their addresses."""
     letters = varied_letters()
     yield from (address("letter", letter) for letter in letters)
-    quiet = {"quiet_until_count": 9, "quiet_until_generation": "build-9"}
+    quiet = {"muted_until_count": 9, "muted_until_generation": "build-9"}
     for group, state in zip(FailureGroup.objects.all(), GroupState, strict=False):
         FailureGroup.objects.filter(pk=group.pk).update(state=state, fixed_in_generation="build-2", **quiet)
         yield address("group", group)
@@ -209,7 +209,7 @@ def test_what_is_put_into_words_for_a_row_or_an_export_is_english(root):
 
 def test_each_reason_for_which_the_database_skips_a_letter_is_translated():
     with connection.cursor() as cursor:
-        cursor.execute("SELECT prosrc FROM pg_proc WHERE proname = 'recovery_skip_words'")
+        cursor.execute("SELECT prosrc FROM pg_proc WHERE proname = 'deadletters_skip_reason'")
         reasons = re.findall("THEN '([^']+)'", cursor.fetchone()[0])
 
     assert reasons

@@ -43,8 +43,8 @@ def test_a_time_is_typed_and_shown_in_the_zone_that_its_field_names(page, group,
     content = page.get(address("group", group)).content.decode()
     assert f"<span>Quiet until ({named})</span>" in content
     assert f'name="zone" value="{named}"' in content
-    content = save(page, group, quiet_until="2030-01-31T12:00")
-    assert group.quiet_until.hour == hour
+    content = save(page, group, muted_until="2030-01-31T12:00")
+    assert group.muted_until.hour == hour
     assert words in content
     assert 'value="2030-01-31T12:00"' in content
 
@@ -52,9 +52,9 @@ def test_a_time_is_typed_and_shown_in_the_zone_that_its_field_names(page, group,
 def test_a_form_is_read_in_the_zone_that_it_was_shown_in(page, group):
     page.cookies["deadletters_zone"] = "America/New_York"
 
-    save(page, group, quiet_until="2030-01-31T12:00", zone="Asia/Kolkata")
+    save(page, group, muted_until="2030-01-31T12:00", zone="Asia/Kolkata")
 
-    assert group.quiet_until == datetime(2030, 1, 31, 6, 30, tzinfo=UTC)
+    assert group.muted_until == datetime(2030, 1, 31, 6, 30, tzinfo=UTC)
 
 
 def test_the_chart_says_whose_times_it_shows(page, group):

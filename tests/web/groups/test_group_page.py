@@ -71,7 +71,7 @@ def test_the_letters_of_a_run_are_not_told_twice(page):
     letter = create_letter(error="shop.Torn: x", status=3, dead_lettered_at=timezone.now())
     group = a_group(1)
     run = create_run([letter], states=[ItemState.RECOVERED], state=RunState.FINISHED, group_id=group.pk)
-    letter.death_rows.update(recovery_item_id=run.items.get().pk)
+    letter.occurrences.update(recovery_item_id=run.items.get().pk)
 
     assert [r.verb for r in page.get(address(group)).context["worked"].value.results] == ["person"]
 

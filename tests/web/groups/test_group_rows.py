@@ -184,7 +184,7 @@ def test_recover_names_how_many_and_asks_for_exactly_the_open_ones(page):
     assert "Recover 3…" in content
     sent = {"scope": "matching", "filter": f"status=open&group={group.pk}"}
     run = page.get(page.post(reverse("deadletters:prepare_run"), sent).headers["Location"]).context["run"]
-    assert (run.frozen_count, run.group_id) == (3, group.pk)
+    assert (run.snapshot_size, run.group_id) == (3, group.pk)
 
 
 def test_a_run_under_way_takes_the_place_of_the_action(page):
@@ -226,8 +226,8 @@ def test_a_run_that_nobody_started_or_that_ended_hides_no_action(page, state):
     [
         ("assign_me", {}, "owner", "olga", "It is yours now."),
         ("hold", {}, "operator_disposition", 2, "Held: its letters follow within seconds, new ones too."),
-        ("quiet_build", {"typed": " build-9 "}, "quiet_until_generation", "build-9", "Quiet until that build."),
-        ("quiet_count", {"typed": "500"}, "quiet_until_count", 500, "Quiet until it has so many letters."),
+        ("quiet_build", {"typed": " build-9 "}, "muted_until_generation", "build-9", "Quiet until that build."),
+        ("quiet_count", {"typed": "500"}, "muted_until_count", 500, "Quiet until it has so many letters."),
         ("resolve", {}, "state", "resolved", "Resolved: the next death brings it back as regressed."),
     ],
 )
@@ -250,10 +250,10 @@ def test_quiet_for_an_hour_and_no_longer(page):
 
     assert "quiet until" in act(page, group, "quiet_hour", headers=HTMX).content.decode()
     group.refresh_from_db()
-    assert timedelta(minutes=58) < group.quiet_until - timezone.now() <= timedelta(hours=1)
+    assert timedelta(minutes=58) < group.muted_until - timezone.now() <= timedelta(hours=1)
     act(page, group, "loud")
     group.refresh_from_db()
-    assert group.quiet_until is None
+    assert group.muted_until is None
 
 
 def test_a_note_from_a_row_is_shown_in_it(page):

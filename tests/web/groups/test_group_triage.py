@@ -21,8 +21,8 @@ def test_triage_is_saved_and_said_without_script(page):
         owner=" vera ",
         state="fixed",
         fixed_in_generation="build-9",
-        quiet_until="2030-01-31T12:00",
-        quiet_until_count="500",
+        muted_until="2030-01-31T12:00",
+        muted_until_count="500",
         ticket="PAY-1",
         runbook="https://wiki.example/x",
         reason="shipped",
@@ -32,7 +32,7 @@ def test_triage_is_saved_and_said_without_script(page):
     assert response.headers["Location"] == address("group", group)
     group.refresh_from_db()
     assert (group.owner, group.state, group.fixed_in_generation) == ("vera", "fixed", "build-9")
-    assert (group.quiet_until.isoformat(), group.quiet_until_count) == ("2030-01-31T12:00:00+00:00", 500)
+    assert (group.muted_until.isoformat(), group.muted_until_count) == ("2030-01-31T12:00:00+00:00", 500)
     action = OperatorAction.objects.get()
     assert (action.actor, action.action, action.reason, action.group_id) == ("olga", "triage", "shipped", group.pk)
     content = page.get(address("group", group)).content.decode()
@@ -57,11 +57,11 @@ def test_triage_by_htmx_answers_with_the_changed_regions_only(page):
     [
         ({"state": "fixed"}, "Fixed in generation must name the build in which it is fixed."),
         ({"state": "held"}, "State must be one of"),
-        ({"quiet_until": "tomorrow"}, "Quiet until must be a date and a time"),
-        ({"quiet_until": "2020-01-31T12:00"}, "Quiet until must be in the future."),
+        ({"muted_until": "tomorrow"}, "Quiet until must be a date and a time"),
+        ({"muted_until": "2020-01-31T12:00"}, "Quiet until must be in the future."),
         ({"runbook": "javascript:alert(1)"}, "Runbook must be a web address"),
         ({"runbook": " Data:text/html,x"}, "Runbook must be a web address"),
-        ({"quiet_until_count": "many"}, "Quiet until count must be a whole number"),
+        ({"muted_until_count": "many"}, "Quiet until count must be a whole number"),
         ({"owner": "é" * 151}, "Owner may have 150 characters; this has 151."),
     ],
 )

@@ -67,7 +67,7 @@ def test_each_number_leads_to_exactly_its_letters_and_so_does_the_run(page):
             assert [len(each.context["page"].rows) for each in listed] == [row.open, row.total], (by, row.value)
             sent = {"scope": "matching", "filter": row.filters.query(status="open")}
             run = page.get(page.post(reverse("deadletters:prepare_run"), sent).headers["Location"]).context["run"]
-            assert run.frozen_count == row.open
+            assert run.snapshot_size == row.open
 
 
 def test_a_reason_is_named_as_filters_name_it(page):

@@ -85,8 +85,8 @@ def test_the_order_is_by_what_was_chosen(page):
 
 def test_a_filter_finds_its_groups_only(page):
     wanted = a_group(owner="vera", state="fixed", fixed_in_generation="build-9", ticket="PAY-77", message_type="a.B")
-    quiet = a_group(quiet_until=timezone.now() + timedelta(hours=1))
-    loud = a_group(quiet_until=timezone.now() - timedelta(hours=1))
+    quiet = a_group(muted_until=timezone.now() + timedelta(hours=1))
+    loud = a_group(muted_until=timezone.now() - timedelta(hours=1))
 
     fingerprint = GroupFingerprint.objects.get(group=wanted).fingerprint
     for parameters in (
@@ -209,7 +209,7 @@ HOSTILE = ("<img src=x onerror=alert(1)>", "</textarea></title><script>alert(1)<
 def test_hostile_text_is_characters(page, text, headers):
     group = a_group(
         title=text, template=text, place=text, message_type=text, sample_line=text, owner=text, ticket=text,
-        runbook=text, quiet_until_generation=text, fixed_in_generation=text,
+        runbook=text, muted_until_generation=text, fixed_in_generation=text,
     )  # fmt: skip
     Note.objects.create(group=group, text=text, author=text)
     OperatorAction.objects.create(actor=text, action="triage", group_id=group.pk, reason=text, after={text: text})

@@ -146,7 +146,7 @@ def test_a_failure_detail_deeper_than_python_parses_does_not_break_the_page(page
     with connection.cursor() as cursor:
         deep = '{"detail": ' + "[" * 3_000 + "]" * 3_000 + "}"
         cursor.execute("UPDATE wh_dead_letters SET failure_detail = %s::jsonb", [deep])
-        cursor.execute("UPDATE dead_letter_deaths SET failure_detail = %s::jsonb", [deep])
+        cursor.execute("UPDATE deadletters_occurrences SET failure_detail = %s::jsonb", [deep])
 
     assert "Too large to show as a tree" in shown(page, letter)
     assert page.get("/letters/").status_code == 200

@@ -10,7 +10,7 @@ from django.utils import timezone
 
 from deadletters.groups import rollup
 from deadletters.letters.queries import detail
-from deadletters.models import DeadLetter, DeadLetterDeath, FailureGroup, GroupFingerprint, RecoveryStatus
+from deadletters.models import DeadLetter, FailureGroup, GroupFingerprint, Occurrence, RecoveryStatus
 from queues.models import DeliveryLogEntry, InboxMessage, PerspectiveCursor, StoredEvent, Stream
 from tests.support.factories import NOON, create_letter, create_run
 from tests.support.html import HTMX
@@ -292,8 +292,12 @@ def test_older_events_come_as_a_fragment_and_as_a_page(page):
 def test_a_recovery_tells_its_verdict_and_leads_to_its_run(page):
     letter = create_letter(deaths=2)
     item = create_run([letter]).items.get()
-    DeadLetterDeath.objects.filter(dead_letter=letter, number=1).update(
-        recovery_sent_at=NOON, recovery_actor="olga", verdict="failed_again", verdict_at=NOON, recovery_item_id=item.pk
+    Occurrence.objects.filter(dead_letter=letter, number=1).update(
+        recovery_sent_at=NOON,
+        recovery_actor="olga",
+        verdict="failed_again",
+        recovery_ended_at=NOON,
+        recovery_item_id=item.pk,
     )
 
     response = page.get(address(letter))
@@ -307,7 +311,7 @@ def test_a_recovery_tells_its_verdict_and_leads_to_its_run(page):
 
 @pytest.mark.parametrize(
     ("table", "said"),
-    [("delivery_log", "Took too long."), ("wh_streams", "Took too long."), ("dead_letter_subjects", "Took too long.")],
+    [("delivery_log", "Took too long."), ("wh_streams", "Took too long."), ("deadletters_subjects", "Took too long.")],
 )
 def test_a_part_that_takes_too_long_leaves_the_rest_of_the_page(page, settings, table, said):
     letter = at(1, uuid4(), error="ValueError: the reason", subjects=[("order", "42")])

@@ -241,7 +241,7 @@ def test_what_somebody_decided_after_it_was_asked_is_not_decided_again(page):
     held, free = create_letter(), create_letter()
     asked = ask(page, "give_up", scope="picked", letter=[str(held.pk), str(free.pk)])
     services.triage_many(
-        user=create_user("mei", "Operators"), ids=[held.pk], order=services.Order(verb="hold"), scope_words="one"
+        user=create_user("mei", "Operators"), ids=[held.pk], order=services.Order(verb="hold"), scope_label="one"
     )
 
     confirm(page, asked)
@@ -302,7 +302,7 @@ def test_letters_are_triaged_in_batches_and_the_gone_are_counted(operator, monke
     superseded = create_letter(source_id=survivor.source_id, superseded_by=survivor.pk)
 
     done = services.triage_many(
-        user=operator, ids=[*made, superseded.pk], order=services.Order(verb="hold"), scope_words="six"
+        user=operator, ids=[*made, superseded.pk], order=services.Order(verb="hold"), scope_label="six"
     )
     assert (done.n, dict(done.left)) == (5, {"gone": 1})
     assert OperatorAction.objects.filter(action="triage_many").count() == 1
@@ -312,7 +312,7 @@ def test_it_takes_few_statements_for_many_letters(operator, django_assert_max_nu
     made = [create_letter().pk for _ in range(40)]
 
     with django_assert_max_num_queries(14):
-        services.triage_many(user=operator, ids=made, order=services.Order(verb="hold"), scope_words="forty")
+        services.triage_many(user=operator, ids=made, order=services.Order(verb="hold"), scope_label="forty")
 
 
 def test_the_list_offers_it_by_right_and_without_script(page, signed_in, viewer):

@@ -103,4 +103,4 @@ def test_the_audit_of_a_run_and_of_a_letter_names_them(page):
     OperatorAction.objects.create(actor="olga", action="note", dead_letter_id=letter.pk)
 
     assert "on letter shop.Pay" in words_of(page.get(f"/audit/?letter={letter.pk}"))
-    assert f"on run “{run.scope_words}”" in words_of(page.get(f"/audit/?run={run.pk}"))
+    assert f"on run “{run.scope_label}”" in words_of(page.get(f"/audit/?run={run.pk}"))

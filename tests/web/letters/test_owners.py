@@ -60,6 +60,6 @@ def test_an_owner_of_many_letters_is_doubted_too(page, group):
     asked = page.post(address("ask_many"), {"verb": "assign", "scope": "picked", "letter": str(letter.pk)}, follow=True)
     form = {"verb": "assign", "scope": "picked", "letter": str(letter.pk), "count": "1", "value": "ogla"}
 
-    done = page.post(address("change_many"), {**form, "asked_at": asked.context["asked_at"]}, follow=True)
+    done = page.post(address("change_many"), {**form, "requested_at": asked.context["requested_at"]}, follow=True)
 
     assert "Did you mean “olga”?" in done.content.decode()

@@ -27,8 +27,8 @@ SELECT gen_random_uuid(), 'wh_inbox', gen_random_uuid(), 'type.' || n %% 50, '{}
   FROM generate_series(1, 6000) n
 """
 SUBJECTS = """
-INSERT INTO dead_letter_subjects (dead_letter_id, position, type, id, subject_key)
-SELECT dead_letter_id, 0, 'order', dead_letter_id::text, dead_letter_subject_key('order', dead_letter_id::text)
+INSERT INTO deadletters_subjects (dead_letter_id, position, type, id, subject_key)
+SELECT dead_letter_id, 0, 'order', dead_letter_id::text, deadletters_subject_key('order', dead_letter_id::text)
   FROM wh_dead_letters
 """
 
@@ -39,7 +39,7 @@ def many():
     with connection.cursor() as cursor:
         cursor.execute(FILL, [NOON, NOON])
         cursor.execute(SUBJECTS)
-        cursor.execute("ANALYZE wh_dead_letters, dead_letter_subjects")
+        cursor.execute("ANALYZE wh_dead_letters, deadletters_subjects")
 
 
 def plan(filters):
@@ -56,7 +56,7 @@ def plan(filters):
         (LetterFilter(status="open"), "wh_dead_letters_by_status"),
         (LetterFilter(reason="validation_error"), "wh_dead_letters_by_reason"),
         (LetterFilter(type="type.7"), "wh_dead_letters_by_type"),
-        (LetterFilter(subject="order:42"), "dead_letter_subjects_key"),
+        (LetterFilter(subject="order:42"), "deadletters_subjects_key"),
         (LetterFilter(q="0192f0c0-1111-7000-8000-00000000aaaa"), "wh_dead_letters_one_current"),
     ],
     ids=["newest", "a later page", "state", "reason", "type", "subject", "id"],
@@ -81,12 +81,14 @@ def grouped(many):
     with connection.cursor() as cursor:
         cursor.execute("UPDATE wh_dead_letters SET error_fingerprint = lpad(failure_reason || '', 16, '0')", [])
         cursor.execute(
-            "INSERT INTO dead_letter_subjects (dead_letter_id, position, type, id, subject_key)"
-            " SELECT dead_letter_id, 1, 'customer', '7', dead_letter_subject_key('customer', '7')"
+            "INSERT INTO deadletters_subjects (dead_letter_id, position, type, id, subject_key)"
+            " SELECT dead_letter_id, 1, 'customer', '7', deadletters_subject_key('customer', '7')"
             "   FROM wh_dead_letters WHERE failure_reason < 5"
         )
         rollup.roll_up()
-        cursor.execute("ANALYZE wh_dead_letters, dead_letter_subjects, subject_counts, group_counts, group_hours")
+        cursor.execute(
+            "ANALYZE wh_dead_letters, deadletters_subjects, deadletters_subject_counts, deadletters_group_counts, deadletters_group_hours"
+        )
         # These tables are small, and the plan is a near thing: what is asked is whether an index can.
         for way in ("seqscan", "bitmapscan", "sort"):
             cursor.execute(f"SET LOCAL enable_{way} = off")
@@ -107,10 +109,10 @@ def test_the_letters_of_a_group_are_read_by_its_index(grouped):
             lambda: recent.get_recent_letters(FailureGroup.objects.values_list("pk", flat=True)[0]),
             "wh_dead_letters_by_group",
         ),
-        (lambda: subject_detail.get_letter_page("order", "x", None), "dead_letter_subjects_key"),
-        (lambda: subjects.get_page(SubjectFilter()), "subject_counts_top"),
-        (lambda: subjects.get_page(SubjectFilter(type="customer")), "subject_counts_top_of_type"),
-        (subjects.get_top_subjects_by_type, "subject_counts_top_of_type"),
+        (lambda: subject_detail.get_letter_page("order", "x", None), "deadletters_subjects_key"),
+        (lambda: subjects.get_page(SubjectFilter()), "deadletters_subjects_top"),
+        (lambda: subjects.get_page(SubjectFilter(type="customer")), "deadletters_subjects_top_type"),
+        (subjects.get_top_subjects_by_type, "deadletters_subjects_top_type"),
         (lambda: counts.count_by_subject([listing.subject_key("customer", "7")]), "subject_counts_pkey"),
     ],
     ids=["letters of a group", "letters about a subject", "subjects", "subjects of a type", "types", "counts"],
@@ -120,8 +122,8 @@ def test_groups_and_subjects_are_read_by_their_indexes(grouped, read, index):
         read()
 
     plans = [
-        plan_of(query["sql"]) for query in queries if not query["sql"].startswith("SELECT dead_letter_subject_key")
+        plan_of(query["sql"]) for query in queries if not query["sql"].startswith("SELECT deadletters_subject_key")
     ]
     assert any(index in chosen for chosen in plans)
     assert not any("Seq Scan on wh_dead_letters" in chosen for chosen in plans)
-    assert not any("Seq Scan on subject_counts" in chosen for chosen in plans)
+    assert not any("Seq Scan on deadletters_subject_counts" in chosen for chosen in plans)

@@ -78,7 +78,7 @@ def test_a_decision_by_htmx_answers_with_state_and_timeline(page):
 
 def test_the_form_is_saved_and_shown(page):
     letter = create_letter(destination="https://u:hunter2@crm.example/", perspective_name="orders")
-    sent = {"seen": seen(page, letter), "owner": "vera", "quiet_until": "2030-01-31T12:00", "reason": "asked her"}
+    sent = {"seen": seen(page, letter), "owner": "vera", "muted_until": "2030-01-31T12:00", "reason": "asked her"}
 
     assert page.post(address("triage_letter", letter), sent).headers["Location"] == address("letter", letter)
     content = page.get(address("letter", letter)).content.decode()
@@ -93,7 +93,7 @@ def test_the_form_is_saved_and_shown(page):
 @pytest.mark.parametrize("headers", [{}, HTMX])
 def test_a_form_that_cannot_be_kept_is_422_with_what_was_typed(page, headers):
     letter = create_letter()
-    sent = {"seen": seen(page, letter), "owner": "vera", "quiet_until": "soon"}
+    sent = {"seen": seen(page, letter), "owner": "vera", "muted_until": "soon"}
 
     response = page.post(address("triage_letter", letter), sent, headers=headers)
     assert response.status_code == 422
@@ -120,7 +120,7 @@ def test_a_form_is_out_of_date_by_another_person_but_not_by_a_recovery(page, ope
 
 @pytest.mark.parametrize("owner", ["<img src=x onerror=alert(1)>", '"><script>alert(1)</script>'])
 def test_hostile_owners_are_characters(page, owner):
-    letter = create_letter(owner=owner, quiet_until_generation=owner, destination=owner)
+    letter = create_letter(owner=owner, muted_until_generation=owner, destination=owner)
 
     content = page.get(address("letter", letter)).content.decode()
     assert "<img src=x" not in content

@@ -61,7 +61,7 @@ def test_a_filter_becomes_a_run_of_the_letters_that_match(page):
 
     run = prepared(page, matching("type=billing.ChargeCard&size=25"))
 
-    assert (run.state, run.frozen_count) == (RunState.READY, 1)
+    assert (run.state, run.snapshot_size) == (RunState.READY, 1)
     assert RecoveryItem.objects.get().dead_letter_id == wanted.pk
     assert DeadLetter.objects.get(pk=wanted.pk).recovery_status == RecoveryStatus.PENDING
     assert "Dead letters type billing.ChargeCard" in normalized_html(page.get(address("run", run)))
@@ -74,7 +74,7 @@ def test_picked_letters_become_a_run_of_them(page):
     run = prepared(page, {"scope": "picked", "letter": [str(letter.pk) for letter in picked]})
 
     assert set(RecoveryItem.objects.values_list("dead_letter_id", flat=True)) == {letter.pk for letter in picked}
-    assert run.scope_words == "2 picked letters"
+    assert run.scope_label == "2 picked letters"
 
 
 def test_a_run_of_a_group_is_known_on_its_page(page):
@@ -114,7 +114,7 @@ def test_what_is_not_understood_makes_no_run(page, data, said):
 def test_everything_is_recovered_only_where_that_is_said(page):
     create_letter()
 
-    assert prepared(page, matching("", everything="yes")).frozen_count == 1
+    assert prepared(page, matching("", everything="yes")).snapshot_size == 1
 
 
 def test_letters_that_are_many_are_not_frozen_in_the_request(page, monkeypatch, django_capture_on_commit_callbacks):
@@ -133,7 +133,7 @@ def test_letters_that_are_many_are_not_frozen_in_the_request(page, monkeypatch, 
     assert "every 2s" in content
     dispatch_runs(5)
     run.refresh_from_db()
-    assert (run.state, run.frozen_count) == (RunState.READY, 3)
+    assert (run.state, run.snapshot_size) == (RunState.READY, 3)
     assert "Recover 3 letters" in normalized_html(page.get(address("run", run)))
 
 
@@ -162,7 +162,7 @@ def test_a_recovered_letter_does_not_come_back_into_the_next_run(page):
     run = prepared(page, matching("", everything="yes"))
     create_letter(dead_lettered_at=timezone.now() + timedelta(seconds=1))
 
-    assert run.frozen_count == 1
+    assert run.snapshot_size == 1
     assert "1 letter that matches has died since it was frozen." in normalized_html(page.get(address("run", run)))
 
 

@@ -39,7 +39,7 @@ def a_replay(letters=(), *, group_id=None, build="winter", **fields):
         "state": RunState.RUNNING,
         "started_at": timezone.now() - timedelta(minutes=1),
         "scope": {"replay": {"group": str(group_id), "build": build}},
-        "scope_words": f"Replay of group {group_id} on build {build}",
+        "scope_label": f"Replay of group {group_id} on build {build}",
         "group_id": group_id,
         "generation": build,
         "actor": f"build {build}",

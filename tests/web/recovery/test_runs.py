@@ -52,8 +52,8 @@ def test_the_list_shows_who_recovers_what_and_what_became_of_it(page):
 
 
 def test_the_list_is_filtered_in_the_address_and_refuses_what_is_not_a_filter(page):
-    create_run(scope_words="first", state=RunState.FINISHED)
-    create_run(scope_words="second", kind=RunKind.REPLAY, state=RunState.PAUSED)
+    create_run(scope_label="first", state=RunState.FINISHED)
+    create_run(scope_label="second", kind=RunKind.REPLAY, state=RunState.PAUSED)
 
     assert "first" not in normalized_html(page.get("/runs/?state=paused&kind=replay"))
     assert "Recovery runs that are paused, begun for a new build" in normalized_html(
@@ -169,7 +169,7 @@ def test_the_preview_of_a_large_run_comes_after_the_page_or_by_a_link(page, monk
 
 def test_letters_that_came_since_are_offered_and_not_swallowed(page):
     old = create_letter(message_type="billing.ChargeCard")
-    run = create_run([old], scope={"filter": {"type": "billing.ChargeCard"}}, frozen_at=old.dead_lettered_at)
+    run = create_run([old], scope={"filter": {"type": "billing.ChargeCard"}}, snapshot_at=old.dead_lettered_at)
     for _ in range(2):
         create_letter(message_type="billing.ChargeCard")
 
@@ -301,7 +301,7 @@ def test_hostile_names_are_text_and_secrets_are_masked(page):
     run = create_run(
         [letter],
         state=RunState.PAUSED,
-        scope_words="with “<i>x</i>” in them, Bearer abcdefghijklmnopqrstuvwxyz",
+        scope_label="with “<i>x</i>” in them, Bearer abcdefghijklmnopqrstuvwxyz",
         actor="<u>olga</u>",
         reason="<s>why</s>",
     )

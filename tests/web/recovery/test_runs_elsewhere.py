@@ -15,7 +15,7 @@ pytestmark = pytest.mark.django_db
 def test_a_letter_says_in_which_runs_it_was_and_with_what_verdict(page):
     letter = create_letter()
     run = create_run(
-        [letter], states=[ItemState.FAILED_AGAIN], scope_words="the night's letters", state=RunState.FINISHED
+        [letter], states=[ItemState.FAILED_AGAIN], scope_label="the night's letters", state=RunState.FINISHED
     )
 
     content = normalized_html(page.get(reverse("deadletters:letter", args=[letter.pk])))

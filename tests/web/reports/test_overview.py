@@ -160,11 +160,11 @@ def test_runs_that_go_on_are_shown_with_their_meter_and_drafts_are_not(page):
     letter = create_letter()
     running = create_run(
         [letter, create_letter()], state=RunState.RUNNING, states=[ItemState.RECOVERED, ItemState.FAILED_AGAIN],
-        scope_words="the running one",
+        scope_label="the running one",
     )  # fmt: skip
-    create_run([letter], state=RunState.PAUSED, scope_words="the paused one")
-    create_run([letter], state=RunState.READY, scope_words="a draft")
-    create_run([letter], state=RunState.FINISHED, scope_words="the finished one")
+    create_run([letter], state=RunState.PAUSED, scope_label="the paused one")
+    create_run([letter], state=RunState.READY, scope_label="a draft")
+    create_run([letter], state=RunState.FINISHED, scope_label="the finished one")
 
     content = region_of(page, "runs").content.decode()
     assert reverse("deadletters:run", args=[running.pk]) in content
@@ -313,7 +313,7 @@ def test_what_is_hostile_is_text_and_masked(page):
         dead_lettered_at=timezone.now(),
     )  # fmt: skip
     create_user("mallory")
-    create_run([create_letter()], state=RunState.RUNNING, scope_words=nasty, actor=nasty)
+    create_run([create_letter()], state=RunState.RUNNING, scope_label=nasty, actor=nasty)
     Generation.objects.create(service=nasty, build=nasty)
     rollup.roll_up()
 

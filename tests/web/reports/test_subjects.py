@@ -161,7 +161,7 @@ def test_recovering_all_of_it_is_a_run_over_exactly_it(page):
     assert "Recover all about it: 3…" in response.content.decode()
     sent = {"scope": "matching", "filter": response.context["filters"].query()}
     run = page.get(page.post(reverse("deadletters:prepare_run"), sent).headers["Location"]).context["run"]
-    assert run.frozen_count == 3
+    assert run.snapshot_size == 3
 
 
 def test_holding_all_of_it_asks_about_exactly_its_open_letters_first(page):

@@ -1,6 +1,6 @@
 """Handlers of the demo shop: they succeed, fail, wait and die as real ones do.
 
-What an order meets is its fate, dealt by its sender; some faults pass with the clock or the next life, some never.
+What an order meets is its fate, dealt by its sender; some faults pass with the clock or the next cycle, some never.
 """
 
 from deadletters.standalone.demo.handlers import (

@@ -1,4 +1,4 @@
-"""Charging cards: declined is for good, pending means later, a gateway's fault passes with the next life."""
+"""Charging cards: declined is for good, pending means later, a gateway's fault passes with the next cycle."""
 
 from datetime import timedelta
 from typing import Any
@@ -66,7 +66,7 @@ def _await_bank(payment: dict[str, Any], delays: int) -> None:
 
 
 def _ask_gateway(payment: dict[str, Any], message: Message) -> None:
-    if payment["fate"] == "gateway timeout" and message.meta.life == 1:
+    if payment["fate"] == "gateway timeout" and message.meta.cycle == 1:
         raise TimeoutError("POST https://shop:s3cret@pay.example/charges timed out after 10 s")
     if payment["fate"] == "flaky gateway" and message.meta.attempts == 1:
         raise ConnectionResetError(104, "Connection reset by peer")

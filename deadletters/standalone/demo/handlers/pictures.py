@@ -31,5 +31,5 @@ def write_report(message: Message) -> None:
     """Write a report, slowly: what was claimed together with it is given back meanwhile."""
     with attributed(*about(message.payload)):
         time.sleep(SLOW_SECONDS)
-        if message.meta.life == 1:
+        if message.meta.cycle == 1:
             raise OSError(28, "No space left on device", f"/srv/reports/{message.payload['order_id']}.pdf")

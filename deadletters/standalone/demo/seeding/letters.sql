@@ -75,16 +75,16 @@ WITH chosen AS MATERIALIZED (
     INSERT INTO wh_dead_letters (
            dead_letter_id, source_table, source_id, stream_id, message_type, destination, perspective_name, envelope,
            metadata, envelope_raw, envelope_bytes, failure_reason, error_text, error_line, failure_detail, cause,
-           attempts_when_dlq, delays_when_dlq, life, deaths, dead_lettered_at, first_dead_lettered_at,
+           attempts_when_dlq, delays_when_dlq, cycle, deaths, dead_lettered_at, first_dead_lettered_at,
            dead_lettered_by, generation, error_fingerprint, error_fingerprint_version, recovery_status,
-           operator_disposition, operator_actor, operator_notes, owner, quiet_until, recovery_attempts,
+           operator_disposition, operator_actor, operator_notes, owner, muted_until, recovery_attempts,
            recoveries_total, last_recovery_at, next_recovery_at, recovered_at, source_row)
     SELECT w.dead_letter_id, w.source_table, w.source_id, w.stream_id, w.message_type, w.destination,
            w.perspective_name,
            CASE WHEN w.source_table = 'wh_perspective_events'
                 THEN jsonb_build_object('event_id', w.event_id, 'perspective_name', w.perspective_name)
                 ELSE '{}'::jsonb END || jsonb_build_object('event_data', w.body, 'metadata', w.metadata),
-           w.metadata, w.raw, w.bytes, w.failure_reason, w.error_text, dead_letter_line(w.error_text), w.detail,
+           w.metadata, w.raw, w.bytes, w.failure_reason, w.error_text, deadletters_error_line(w.error_text), w.detail,
            w.cause, w.attempts, CASE WHEN w.cause = 'delay_cap' THEN 101 ELSE mod(w.n, 9) / 8 END, w.deaths, w.deaths,
            w.died_at, w.died_at - (w.deaths - 1) * w.between_deaths, w.worker, w.generation, w.fingerprint, w.version,
            w.status, w.disposition, CASE WHEN w.disposition > 0 THEN w.person END,
@@ -98,17 +98,17 @@ WITH chosen AS MATERIALIZED (
            CASE WHEN w.status = 0 AND w.cause IN ('attempts_exhausted', 'imported') AND mod(w.n, 23) = 0
                 THEN %(until)s::timestamptz + (1 + 20 * w.u_time) * interval '1 hour' END,
            CASE WHEN w.status = 3 THEN w.settled_at END,
-           jsonb_build_object('attempts', w.attempts, 'life', w.deaths, 'status', 1, 'position', w.n, 'created_at',
+           jsonb_build_object('attempts', w.attempts, 'cycle', w.deaths, 'status', 1, 'position', w.n, 'created_at',
                               w.died_at - interval '10 minutes')
            || CASE w.source_table WHEN 'wh_perspective_events' THEN jsonb_build_object('event_id', w.event_id)
                                   ELSE '{}' END
       FROM written w
 ), died AS (
     -- Every eighth letter that died before did so of another fault.
-    INSERT INTO dead_letter_deaths (
-           dead_letter_id, number, dead_lettered_at, dead_lettered_by, generation, life, cause, failure_reason,
+    INSERT INTO deadletters_occurrences (
+           dead_letter_id, number, dead_lettered_at, dead_lettered_by, generation, cycle, cause, failure_reason,
            error_text, failure_detail, error_fingerprint, error_fingerprint_version, attempts, delays,
-           recovery_sent_at, recovery_actor, verdict, verdict_at)
+           recovery_sent_at, recovery_actor, verdict, recovery_ended_at)
     SELECT w.dead_letter_id, k.number, w.died_at - (w.deaths - k.number) * w.between_deaths, w.worker, w.generation,
            k.number, coalesce(o.cause, w.cause), coalesce(o.failure_reason, w.failure_reason),
            CASE WHEN o.number IS NULL THEN w.error_text ELSE replace(o.error_text, '{n}', w.order_number) END,
@@ -128,16 +128,16 @@ WITH chosen AS MATERIALIZED (
       LEFT JOIN seed_faults o ON NOT k.is_latest AND mod(w.n, 8) = 0 AND mod(w.n, 11) <> 0
                               AND o.number = 1 + mod(w.number, %(groups)s)
 ), concerned AS (
-    INSERT INTO dead_letter_subjects (dead_letter_id, position, type, id, subject_key)
+    INSERT INTO deadletters_subjects (dead_letter_id, position, type, id, subject_key)
     SELECT DISTINCT ON (w.dead_letter_id, k.key) w.dead_letter_id, a.position, a.subject ->> 'type', a.subject ->> 'id',
            k.key
       FROM written w
      CROSS JOIN LATERAL jsonb_array_elements(w.about) WITH ORDINALITY AS a(subject, position)
-     CROSS JOIN LATERAL dead_letter_subject_key(a.subject ->> 'type', a.subject ->> 'id') AS k(key)
+     CROSS JOIN LATERAL deadletters_subject_key(a.subject ->> 'type', a.subject ->> 'id') AS k(key)
      ORDER BY w.dead_letter_id, k.key, a.position
 ), flowed AS (
     -- What the letters went through. One of a broker came to the inbox when it was recovered.
-    INSERT INTO flow_deltas (source, sent, returned, succeeded, died)
+    INSERT INTO queues_counter_deltas (source, sent, returned, succeeded, died)
     SELECT w.source_table, count(*), sum(w.deaths - 1) + count(*) FILTER (WHERE w.status = 3),
            count(*) FILTER (WHERE w.status = 3), sum(w.deaths)
       FROM written w WHERE w.source_table <> 'broker' GROUP BY w.source_table
@@ -145,14 +145,14 @@ WITH chosen AS MATERIALIZED (
     SELECT 'wh_inbox', count(*), -count(*) FILTER (WHERE w.status = 1), count(*) FILTER (WHERE w.status = 3), 0
       FROM written w WHERE w.source_table = 'broker' AND w.status IN (1, 3) HAVING count(*) > 0
 ), noted AS (
-    INSERT INTO notes (dead_letter_id, text, author, written_at)
+    INSERT INTO deadletters_notes (dead_letter_id, text, author, written_at)
     SELECT w.dead_letter_id, (ARRAY['Asked the bank, they look into it.', 'Same customer as yesterday.',
                'Do not recover before the price list is fixed.', E'<b>bold?</b> no.\nSecond line with ' || w.order_number,
                'تم إبلاغ العميل'])[1 + mod(w.n / 47, 5)], w.person, w.died_at + interval '20 minutes'
       FROM written w
      WHERE mod(w.n, 47) = 5
 )
-INSERT INTO dead_letter_payloads (dead_letter_id, version, message_id, envelope, envelope_raw, edited_by, reason, at)
+INSERT INTO deadletters_payload_versions (dead_letter_id, version, message_id, envelope, envelope_raw, edited_by, reason, at)
 SELECT w.dead_letter_id, v.version, w.source_id,
        jsonb_build_object('event_data', CASE v.version WHEN 1 THEN w.body - 'address' ELSE w.body END,
                           'metadata', w.metadata),

@@ -29,7 +29,7 @@ CHOICES = 64
 WORK_MEM = "128MB"
 FIRST_ID = "SELECT pg_temp.letter_id(1, %(count)s, %(salt)s, %(until)s, %(span)s)"
 INSERT_FAULT = "INSERT INTO seed_faults VALUES (%s, %s, %s, %s, %s, %s, %s, %s, %s, %s, %s, %s, %s)"
-TABLES = "wh_dead_letters, dead_letter_deaths, dead_letter_subjects, group_counts, group_hours, subject_counts, notes"
+TABLES = "wh_dead_letters, deadletters_occurrences, deadletters_subjects, deadletters_group_counts, deadletters_group_hours, deadletters_subject_counts, notes"
 
 
 @dataclass(frozen=True, kw_only=True)

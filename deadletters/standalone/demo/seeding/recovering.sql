@@ -9,12 +9,12 @@ SELECT count(*)
        SELECT ARRAY[l.dead_letter_id], ARRAY[NULL::uuid], ARRAY[l.source_id], ARRAY[l.original_id])
        AS a(letters, items, ids, originals)
  CROSS JOIN LATERAL (
-       SELECT emit_wh_outbox(a.letters, a.items, a.ids, a.originals, NULL, d.due_at)
+       SELECT deadletters_emit_wh_outbox(a.letters, a.items, a.ids, a.originals, NULL, d.due_at)
         WHERE l.source_table = 'wh_outbox'
        UNION ALL
-       SELECT emit_wh_perspective_events(a.letters, a.items, a.ids, a.originals, NULL, d.due_at)
+       SELECT deadletters_emit_wh_perspective_events(a.letters, a.items, a.ids, a.originals, NULL, d.due_at)
         WHERE l.source_table = 'wh_perspective_events'
        UNION ALL
-       SELECT emit_wh_inbox(a.letters, a.items, a.ids, a.originals, NULL, d.due_at)
+       SELECT deadletters_emit_wh_inbox(a.letters, a.items, a.ids, a.originals, NULL, d.due_at)
         WHERE l.source_table NOT IN ('wh_outbox', 'wh_perspective_events')) e
  WHERE l.recovery_status = 1 AND pg_temp.share(n, %(salt)s + 2) BETWEEN 0.62 AND 0.625

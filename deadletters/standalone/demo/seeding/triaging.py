@@ -42,7 +42,7 @@ def _triaged(drawn: int) -> dict[str, object]:
         "ticket": f"SHOP-{100 + number}" if drawn % 2 else None,
         "runbook": f"https://wiki.example/runbooks/{number}" if drawn % 4 == 0 else None,
         "fixed_in_generation": BUILDS[-1] if state is GroupState.FIXED else None,
-        "quiet_until": Now() + timedelta(days=1 + number % 5) if drawn % 11 == 0 else None,
+        "muted_until": Now() + timedelta(days=1 + number % 5) if drawn % 11 == 0 else None,
     }
 
 

@@ -164,7 +164,7 @@ def test_a_start_that_never_reported_is_charged_and_the_last_one_kills_as_worker
     assert (letter.cause, letter.failure_reason) == (Cause.WORKER_LOST, FailureReason.LEASE_EXPIRED)
     assert letter.error_text == "exceeded retry limit"
     assert letter.attempts_when_dlq == 2
-    assert "the one that reported" in letter.death_rows.get().last_reported_error
+    assert "the one that reported" in letter.occurrences.get().last_reported_error
 
 
 @pytest.mark.django_db

@@ -67,7 +67,7 @@ def test_a_message_under_recovery_is_logged_in_every_mode(work, configure, mode)
     work.drain_repeatedly(1)
 
     entries = DeliveryLogEntry.objects.filter(source=work.source).order_by("id")
-    assert list(entries.values_list("life", "outcome"))[-1] == (2, "success")
+    assert list(entries.values_list("cycle", "outcome"))[-1] == (2, "success")
     assert len(entries) == (1 if mode == "off" else 2)
 
 

@@ -372,9 +372,9 @@ def test_a_crowd_of_types_that_nobody_handles_leaves_the_others_their_share(ran,
 @pytest.mark.parametrize(
     "statement",
     [
-        "INSERT INTO source_pauses (source, kind, paused_by, until) VALUES ('wh_inbox', 'source', 'ann', %s)",
-        "INSERT INTO source_pauses (source, kind, paused_by, paused_at) VALUES ('wh_inbox', 'source', 'ann', %s)",
-        "INSERT INTO destination_circuits (name, state, opened_at, retry_at) VALUES ('there', 'open', now(), %s)",
+        "INSERT INTO queues_pauses (source, kind, paused_by, until) VALUES ('wh_inbox', 'source', 'ann', %s)",
+        "INSERT INTO queues_pauses (source, kind, paused_by, paused_at) VALUES ('wh_inbox', 'source', 'ann', %s)",
+        "INSERT INTO queues_circuits (name, state, opened_at, retry_at) VALUES ('there', 'open', now(), %s)",
         "INSERT INTO wh_streams (queue, stream_id, due_at) VALUES ('wh_inbox', gen_random_uuid(), %s)",
         LEASED,
     ],
@@ -386,4 +386,4 @@ def test_the_database_refuses_times_that_no_reader_knows(sql, statement, at):
 
 def test_the_database_refuses_a_circuit_in_a_state_that_nobody_knows(sql):
     with pytest.raises(IntegrityError, match="state_known"):
-        sql("INSERT INTO destination_circuits (name, state, opened_at, retry_at) VALUES ('there', 'x', now(), now())")
+        sql("INSERT INTO queues_circuits (name, state, opened_at, retry_at) VALUES ('there', 'x', now(), now())")

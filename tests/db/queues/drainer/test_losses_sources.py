@@ -142,7 +142,7 @@ def test_a_message_lost_for_good_has_the_last_reported_failure_beside_it(work, c
 
     letter = DeadLetter.objects.get()
     assert (letter.cause, letter.error_text) == (Cause.WORKER_LOST, "exceeded retry limit")
-    assert letter.death_rows.get().last_reported_error.startswith("ValueError: run 1")
+    assert letter.occurrences.get().last_reported_error.startswith("ValueError: run 1")
     assert len(work.calls) == 1
 
 
@@ -152,7 +152,7 @@ def test_a_message_lost_for_good_without_a_reported_failure_says_none_beside_it(
     work.start_and_crash()
     work.drain()
 
-    assert DeadLetter.objects.get().death_rows.get().last_reported_error is None
+    assert DeadLetter.objects.get().occurrences.get().last_reported_error is None
 
 
 def test_a_lost_run_at_the_delay_cap_is_a_failing_run_and_only_another_delay_kills(work, configure):

@@ -36,7 +36,7 @@ def test_a_dead_event_is_recovered_when_it_is_applied(project):
 
     letter.refresh_from_db()
     assert letter.recovery_status == RecoveryStatus.RECOVERED
-    assert [(m.payload, m.meta.life, m.meta.attempts) for m in state["applied"]] == [(UNREPRESENTABLE, 2, 1)]
+    assert [(m.payload, m.meta.cycle, m.meta.attempts) for m in state["applied"]] == [(UNREPRESENTABLE, 2, 1)]
     assert get_cursor("a").version == 1
 
 

@@ -155,9 +155,9 @@ def test_a_slow_perspective_leaves_the_others_streams_their_leases(project, sql)
     totals, search = project("totals"), project("search")
     append_event("a", "test.Happened", 1)
     with connection.cursor() as cursor:
-        cursor.execute("SELECT admit_arrivals('wh_perspective_events:totals', 10)")
+        cursor.execute("SELECT queues_admit_arrivals('wh_perspective_events:totals', 10)")
         cursor.execute(
-            "SELECT message_id FROM claim_wh_perspective_events("
+            "SELECT message_id FROM queues_claim_wh_perspective_events("
             "'wh_perspective_events:totals', gen_random_uuid(), gen_random_uuid(), 10, 10, %s)",
             [timedelta(hours=1)],
         )

@@ -50,7 +50,7 @@ def outbox_due(sql):
 
 def circuit_is_due(sql):
     """Let the time of the open circuits be over, in the database and in this process."""
-    sql("UPDATE destination_circuits SET retry_at = now() - interval '1 second' WHERE state <> 'closed'")
+    sql("UPDATE queues_circuits SET retry_at = now() - interval '1 second' WHERE state <> 'closed'")
     circuits._away_until.clear()
 
 
@@ -65,7 +65,7 @@ def noted(failures, *, name="bank", wait=timedelta(0), error="away"):
 
 
 def retry_in(sql):
-    ((row,),) = [sql("SELECT extract(epoch FROM retry_at - changed_at)::float8 AS wait FROM destination_circuits")]
+    ((row,),) = [sql("SELECT extract(epoch FROM retry_at - changed_at)::float8 AS wait FROM queues_circuits")]
     return row["wait"]
 
 
@@ -204,7 +204,7 @@ def test_an_old_message_has_the_same_patience_with_a_destination_that_went_away_
     drain(OUTBOX)
     assert OutboxMessage.objects.get().releases == 1
 
-    sql("UPDATE destination_circuits SET opened_at = now() - interval '61 minutes'")
+    sql("UPDATE queues_circuits SET opened_at = now() - interval '61 minutes'")
     circuit_is_due(sql)
     outbox_due(sql)
     drain(OUTBOX)
@@ -251,7 +251,7 @@ def test_failures_noted_while_a_circuit_is_open_say_nothing_new(sql):
 @pytest.mark.django_db
 def test_a_trial_that_fails_opens_the_circuit_for_longer(sql):
     noted(3)
-    sql("UPDATE destination_circuits SET state = 'half_open'")
+    sql("UPDATE queues_circuits SET state = 'half_open'")
 
     assert [change.state for change in noted(1)] == ["open"]
     assert retry_in(sql) == 10

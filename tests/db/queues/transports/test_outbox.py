@@ -209,7 +209,7 @@ def test_a_dead_letter_of_the_outbox_is_recovered_when_it_is_published(broken_tr
     assert letter.recovery_status == RecoveryStatus.RECOVERED
     assert got == [UNREPRESENTABLE]
     logged = DeliveryLogEntry.objects.filter(source=OUTBOX).order_by("id")
-    assert list(logged.values_list("life", "outcome")) == [(1, "failure"), (2, "success")]
+    assert list(logged.values_list("cycle", "outcome")) == [(1, "failure"), (2, "success")]
 
 
 @pytest.mark.django_db

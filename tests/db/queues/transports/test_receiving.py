@@ -12,7 +12,7 @@ from django.db import DataError, OperationalError
 from kombu import Connection, Exchange, Producer
 
 from deadletters.letters.services.transitions import Sent, recover
-from deadletters.models import DeadLetter, DeadLetterDeath
+from deadletters.models import DeadLetter, Occurrence
 from queues import circuits, handles, publish, receiving
 from queues.core.messages import stream_uuid
 from queues.core.outcomes import Cause, FailureReason
@@ -195,7 +195,7 @@ def test_what_no_inbox_can_take_is_a_dead_letter_with_its_exact_bytes(queue, cas
     assert bytes(letter.envelope_raw) == body
     assert letter.message_type.startswith(message_type)
     assert reason in letter.error_text
-    assert DeadLetterDeath.objects.filter(dead_letter=letter, number=1).count() == 1
+    assert Occurrence.objects.filter(dead_letter=letter, number=1).count() == 1
     assert InboxMessage.objects.get().message_type == "test.Good"
 
 

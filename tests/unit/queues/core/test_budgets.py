@@ -1,4 +1,4 @@
-"""The life of a message under its budget: what its runs come to one after the other."""
+"""The cycle of a message under its budget: what its runs come to one after the other."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field
@@ -79,15 +79,15 @@ class Life:
 
 
 def lived(budget: RetryLimits, runs: Iterable[Run]) -> Life:
-    life = Life(budget=budget)
+    cycle = Life(budget=budget)
     for run in runs:
-        life.claim()
-        if life.dead is None:
-            life.run(run)
-        if life.dead is not None:
-            return life
-    life.claim()
-    return life
+        cycle.claim()
+        if cycle.dead is None:
+            cycle.run(run)
+        if cycle.dead is not None:
+            return cycle
+    cycle.claim()
+    return cycle
 
 
 def caps(attempts: int | None, delays: int | None = 100) -> RetryLimits:
@@ -104,15 +104,15 @@ CAPS = st.one_of(st.none(), st.integers(1, 8))
 @given(CAPS, CAPS, RUNS)
 @settings(max_examples=100)
 def test_no_order_of_outcomes_gets_past_the_budget(attempts: int | None, delays: int | None, runs: list[Run]) -> None:
-    life = lived(caps(attempts, delays), runs)
+    cycle = lived(caps(attempts, delays), runs)
 
-    assert life.attempts <= len(runs)
-    assert life.used >= 0
+    assert cycle.attempts <= len(runs)
+    assert cycle.used >= 0
     if attempts is not None:
-        assert life.failing_runs <= attempts
-        assert life.attempts <= attempts + life.delays + life.releases
+        assert cycle.failing_runs <= attempts
+        assert cycle.attempts <= attempts + cycle.delays + cycle.releases
     if delays is not None:
-        assert life.delays <= delays
+        assert cycle.delays <= delays
 
 
 @given(CAPS, CAPS, RUNS)
@@ -120,18 +120,18 @@ def test_no_order_of_outcomes_gets_past_the_budget(attempts: int | None, delays:
 def test_a_message_dies_for_a_cause_that_its_counters_show(
     attempts: int | None, delays: int | None, runs: list[Run]
 ) -> None:
-    life = lived(caps(attempts, delays), runs)
+    cycle = lived(caps(attempts, delays), runs)
 
-    spent = attempts is not None and life.failing_runs == attempts
-    match life.dead:
+    spent = attempts is not None and cycle.failing_runs == attempts
+    match cycle.dead:
         case Cause.ATTEMPTS_EXHAUSTED | Cause.WORKER_LOST:
             assert spent
         case Cause.DELAY_CAP:
-            assert life.delays == delays
+            assert cycle.delays == delays
         case Cause.TERMINAL:
-            assert life.decisions[-1].kind is OutcomeKind.TERMINAL
+            assert cycle.decisions[-1].kind is OutcomeKind.TERMINAL
         case _:
-            assert life.dead is None
+            assert cycle.dead is None
             assert not spent
 
 
@@ -139,9 +139,9 @@ def test_a_message_dies_for_a_cause_that_its_counters_show(
 def test_a_charge_given_back_or_a_delay_changes_no_verdict_on_the_others(attempts: int | None, runs: list[Run]) -> None:
     burning = [run for run in runs if run not in (DELAY, GIVE_BACK)]
 
-    life, without = lived(caps(attempts, None), runs), lived(caps(attempts, None), burning)
+    cycle, without = lived(caps(attempts, None), runs), lived(caps(attempts, None), burning)
 
-    assert (life.dead, life.used, life.failing_runs) == (without.dead, without.used, without.failing_runs)
+    assert (cycle.dead, cycle.used, cycle.failing_runs) == (without.dead, without.used, without.failing_runs)
 
 
 # --- caps
@@ -150,9 +150,9 @@ def test_a_charge_given_back_or_a_delay_changes_no_verdict_on_the_others(attempt
 @pytest.mark.parametrize("cap", [1, 2, 3])
 @pytest.mark.parametrize("run", [FAIL, CRASH])
 def test_a4_runs_failing_runs_attempts_and_cap_are_one_number(cap: int, run: Run) -> None:
-    life = lived(caps(cap), [run] * 20)
+    cycle = lived(caps(cap), [run] * 20)
 
-    assert (life.attempts, life.failing_runs, life.used) == (cap, cap, cap)
+    assert (cycle.attempts, cycle.failing_runs, cycle.used) == (cap, cap, cap)
 
 
 def test_ten_failing_runs_are_allowed_by_a_cap_of_ten_however_they_fail() -> None:
@@ -162,15 +162,15 @@ def test_ten_failing_runs_are_allowed_by_a_cap_of_ten_however_they_fail() -> Non
 
 
 def test_a_crash_on_the_last_attempt_dies_at_the_next_claim_without_running() -> None:
-    life = lived(caps(3), [FAIL, FAIL, CRASH, FAIL])
+    cycle = lived(caps(3), [FAIL, FAIL, CRASH, FAIL])
 
-    assert (life.dead, life.attempts, len(life.decisions)) == (Cause.WORKER_LOST, 3, 2)
+    assert (cycle.dead, cycle.attempts, len(cycle.decisions)) == (Cause.WORKER_LOST, 3, 2)
 
 
 def test_a_crash_on_an_earlier_attempt_is_followed_by_a_run_that_dies_with_its_own_failure() -> None:
-    life = lived(caps(3), [FAIL, CRASH, FAIL])
+    cycle = lived(caps(3), [FAIL, CRASH, FAIL])
 
-    assert (life.dead, life.attempts) == (Cause.ATTEMPTS_EXHAUSTED, 3)
+    assert (cycle.dead, cycle.attempts) == (Cause.ATTEMPTS_EXHAUSTED, 3)
 
 
 def test_a_crash_at_the_delay_cap_is_a_failing_run_and_only_another_delay_kills() -> None:
@@ -183,11 +183,11 @@ def test_a_crash_at_the_delay_cap_is_a_failing_run_and_only_another_delay_kills(
 
 
 def test_a_cap_lowered_below_what_is_used_leaves_no_run() -> None:
-    life = lived(caps(5), [FAIL] * 3)
-    life.budget = caps(2)
-    life.claim()
+    cycle = lived(caps(5), [FAIL] * 3)
+    cycle.budget = caps(2)
+    cycle.claim()
 
-    assert (life.dead, life.attempts) == (Cause.WORKER_LOST, 3)
+    assert (cycle.dead, cycle.attempts) == (Cause.WORKER_LOST, 3)
 
 
 @pytest.mark.parametrize(("own", "runs"), [(1, 2), (2, 2), (3, 3), (6, 6), (9, 6), (-1, 6), (None, 4)])
@@ -206,33 +206,33 @@ def test_unset_no_limit_and_zero_are_three_values_of_a_delay_cap() -> None:
 
 
 def test_a_delay_cap_of_zero_is_not_lifted_by_a_ceiling_on_attempts() -> None:
-    life = lived(caps(3, 5).clamped(None, 0, 2, 9), [DELAY])
+    cycle = lived(caps(3, 5).clamped(None, 0, 2, 9), [DELAY])
 
-    assert (life.dead, life.delays, life.used) == (Cause.DELAY_CAP, 0, 1)
+    assert (cycle.dead, cycle.delays, cycle.used) == (Cause.DELAY_CAP, 0, 1)
 
 
 # --- delays and back-off
 
 
 def test_one_delay_more_than_the_cap_is_the_death_and_no_further_delay() -> None:
-    life = lived(caps(3, 4), [DELAY] * 5)
+    cycle = lived(caps(3, 4), [DELAY] * 5)
 
-    assert (life.dead, life.delays, life.attempts) == (Cause.DELAY_CAP, 4, 5)
-    assert life.decisions[-1].delay is None
+    assert (cycle.dead, cycle.delays, cycle.attempts) == (Cause.DELAY_CAP, 4, 5)
+    assert cycle.decisions[-1].delay is None
 
 
 def test_a2_the_first_failure_after_thirty_delays_is_one_attempt_and_waits_the_first_step() -> None:
-    life = lived(caps(3), [*[DELAY] * 30, FAIL])
+    cycle = lived(caps(3), [*[DELAY] * 30, FAIL])
 
-    assert (life.used, life.dead, life.wait()) == (1, None, timedelta(seconds=5))
+    assert (cycle.used, cycle.dead, cycle.wait()) == (1, None, timedelta(seconds=5))
 
 
 def test_a_delay_between_failures_leaves_budget_and_back_off_as_they_were() -> None:
     waits = []
-    life = Life(budget=caps(4))
+    cycle = Life(budget=caps(4))
     for run in (FAIL, DELAY, DELAY, FAIL, DELAY, FAIL):
-        life.run(run)
-        waits += [life.wait().total_seconds()] if run is FAIL else []
+        cycle.run(run)
+        waits += [cycle.wait().total_seconds()] if run is FAIL else []
 
     assert waits == [5, 10, 20]
     assert lived(caps(3), [FAIL, DELAY, DELAY, FAIL, DELAY, FAIL]).dead is Cause.ATTEMPTS_EXHAUSTED
@@ -310,22 +310,22 @@ def charged(card: str) -> BaseException:
 
 def test_a_declined_card_dies_on_its_first_attempt_with_the_cause_and_its_subject() -> None:
     exc = charged("declined")
-    life = lived(caps(3), [classify_error(exc, DEFAULT_CLASSIFIERS)] * 5)
+    cycle = lived(caps(3), [classify_error(exc, DEFAULT_CLASSIFIERS)] * 5)
 
-    assert (life.dead, life.attempts) == (Cause.TERMINAL, 1)
+    assert (cycle.dead, cycle.attempts) == (Cause.TERMINAL, 1)
     assert attribution(exc).message.endswith("CardDeclined: do not honour")
     assert attribution(exc).subjects == (ORDER,)
 
 
 def test_a_gateway_that_is_down_uses_up_the_budget_and_keeps_its_class() -> None:
-    life = lived(caps(3), [classify_error(charged("gateway-down"), DEFAULT_CLASSIFIERS)] * 5)
+    cycle = lived(caps(3), [classify_error(charged("gateway-down"), DEFAULT_CLASSIFIERS)] * 5)
 
-    assert (life.dead, life.attempts) == (Cause.ATTEMPTS_EXHAUSTED, 3)
-    assert {decision.reason for decision in life.decisions} == {FailureReason.TRANSPORT_EXCEPTION}
+    assert (cycle.dead, cycle.attempts) == (Cause.ATTEMPTS_EXHAUSTED, 3)
+    assert {decision.reason for decision in cycle.decisions} == {FailureReason.TRANSPORT_EXCEPTION}
 
 
 def test_a_card_that_settles_later_waits_without_a_failure() -> None:
-    life = lived(caps(1), [classify_error(charged("settles-later"), DEFAULT_CLASSIFIERS)] * 3)
+    cycle = lived(caps(1), [classify_error(charged("settles-later"), DEFAULT_CLASSIFIERS)] * 3)
 
-    assert (life.dead, life.used, life.delays) == (None, 0, 3)
-    assert {decision.delay for decision in life.decisions} == {HOUR}
+    assert (cycle.dead, cycle.used, cycle.delays) == (None, 0, 3)
+    assert {decision.delay for decision in cycle.decisions} == {HOUR}
