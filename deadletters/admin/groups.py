@@ -15,7 +15,8 @@ from deadletters.admin.base import MAX_ROWS, ReadOnlyAdmin, group_of, link
 from deadletters.admin.letters import notes, page_of
 from deadletters.admin.triaging import TriageAdmin, TriageForm, line
 from deadletters.groups.queries import counts
-from deadletters.letters.services import Changed, change_group
+from deadletters.groups.services import change_group
+from deadletters.letters.services import ChangeSet
 from deadletters.letters.services.changes import (
     MAX_BUILD,
     MAX_COUNT,
@@ -99,7 +100,7 @@ class FailureGroupAdmin(TriageAdmin):
 
     def change(
         self, row: FailureGroup, *, user: Any, changes: Mapping[str, object], reason: str, row_version: int
-    ) -> Changed:
+    ) -> ChangeSet:
         return change_group(group_id=row.group_id, user=user, changes=changes, reason=reason, row_version=row_version)
 
     def get_view_on_site_url(self, obj: Model | None = None) -> str | None:

@@ -14,7 +14,7 @@ from deadletters.admin.base import MAX_ROWS, ReadOnlyAdmin, cause_of, letter_of,
 from deadletters.admin.triaging import TriageAdmin, TriageForm, line
 from deadletters.filters import reason_name
 from deadletters.groups.queries import counts
-from deadletters.letters.services import Changed, change_letter
+from deadletters.letters.services import ChangeSet, change_letter
 from deadletters.letters.services.changes import MAX_BUILD, MAX_OWNER
 from deadletters.models import DeadLetter, Disposition, Occurrence, RecoveryStatus
 from queues.admin.base import MAX_LINE, masked, table
@@ -94,7 +94,7 @@ class DeadLetterAdmin(TriageAdmin):
 
     def change(
         self, row: DeadLetter, *, user: Any, changes: Mapping[str, object], reason: str, row_version: int
-    ) -> Changed:
+    ) -> ChangeSet:
         return change_letter(
             dead_letter_id=row.dead_letter_id, user=user, changes=changes, reason=reason, row_version=row_version
         )

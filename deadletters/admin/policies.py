@@ -18,8 +18,8 @@ from deadletters.admin.auditing import AuditedAdmin, values_of
 from deadletters.audit.log import Actor
 from deadletters.core import permissions
 from deadletters.core.exceptions import error_field, error_message
-from deadletters.letters import services
 from deadletters.models import LegalHold, RecoveryPolicy
+from deadletters.operations import pauses as pause_services
 from deadletters.policies.decisions import to_policy
 from deadletters.policies.simulate import PolicyChange, Simulation, apply_change, simulate
 from queues.models import SourcePause
@@ -129,7 +129,7 @@ class PauseForm(SetUpForm):
         cleaned = super().clean() or self.cleaned_data
         said = {name: cleaned.get(name, getattr(self.instance, name)) for name in ("source", "kind", "value")}
         try:
-            services.check_pause(**said, until=cleaned.get("until") if "until" in self.changed_data else None)
+            pause_services.check_pause(**said, until=cleaned.get("until") if "until" in self.changed_data else None)
         except ValidationError as exc:
             self.add_error(error_field(exc) if error_field(exc) in self.fields else None, error_message(exc))
         return cleaned
@@ -160,15 +160,15 @@ class SourcePauseAdmin(AuditedAdmin):
 
     def save_model(self, request: HttpRequest, obj: Any, form: Any, change: Any) -> None:  # noqa: ARG002 - Django gives them
         if change:
-            services.change_pause(pause_id=obj.pk, user=request.user, reason=obj.reason, until=obj.until)
+            pause_services.change_pause(pause_id=obj.pk, user=request.user, reason=obj.reason, until=obj.until)
             return
         named = {name: getattr(obj, name) for name in (*self.kept, "reason", "until")}
-        obj.pk = services.pause(**named, user=request.user).pk
+        obj.pk = pause_services.pause(**named, user=request.user).pk
         obj.refresh_from_db()
 
     def delete_model(self, request: HttpRequest, obj: Any) -> None:
         with suppress(SourcePause.DoesNotExist):  # somebody was first, and it is over
-            services.resume(pause_id=obj.pk, user=request.user)
+            pause_services.resume(pause_id=obj.pk, user=request.user)
 
 
 class HoldForm(SetUpForm):

@@ -13,7 +13,7 @@ from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
 from deadletters.admin.base import ReadOnlyAdmin
 from deadletters.core import permissions
 from deadletters.core.exceptions import StaleChange, error_field
-from deadletters.letters.services import Changed
+from deadletters.letters.services import ChangeSet
 from deadletters.models import DeadLetter, FailureGroup
 
 MAX_REASON = 500
@@ -55,7 +55,7 @@ class TriageAdmin(ReadOnlyAdmin):
     triaged: Sequence[str] = ()
     facts: Sequence[tuple[str, Sequence[Any]]] = ()
 
-    change: Callable[..., Changed]
+    change: Callable[..., ChangeSet]
     """The service of each: saves `changes` of `row` by `user` for `reason`, seen at `row_version`."""
 
     def has_change_permission(self, request: HttpRequest, obj: Model | None = None) -> bool:  # noqa: ARG002 - Django gives them

@@ -14,20 +14,20 @@ from deadletters.audit.log import authorize
 from deadletters.core import permissions
 from deadletters.core.exceptions import StaleChange, field_error
 from deadletters.letters.services import changes as values
-from deadletters.letters.services.changes import Changed, Cleaner, compare
+from deadletters.letters.services.changes import ChangeSet, Cleaner, compare
 from deadletters.models import Disposition, FailureGroup, GroupState
 from deadletters.policies import apply
 
 CHANGEABLE: Mapping[str, Cleaner] = {
-    "owner": values.text("owner", values.MAX_OWNER),
-    "state": values.state,
-    "fixed_in_generation": values.text("fixed_in_generation", values.MAX_BUILD),
-    "operator_disposition": values.group_hold,
-    "muted_until": values.moment("muted_until"),
-    "muted_until_generation": values.text("muted_until_generation", values.MAX_BUILD),
-    "muted_until_count": values.count("muted_until_count"),
-    "ticket": values.reference("ticket", values.MAX_TICKET),
-    "runbook": values.reference("runbook", values.MAX_RUNBOOK),
+    "owner": values.text_cleaner("owner", values.MAX_OWNER),
+    "state": values.clean_group_state,
+    "fixed_in_generation": values.text_cleaner("fixed_in_generation", values.MAX_BUILD),
+    "operator_disposition": values.clean_group_disposition,
+    "muted_until": values.datetime_cleaner("muted_until"),
+    "muted_until_generation": values.text_cleaner("muted_until_generation", values.MAX_BUILD),
+    "muted_until_count": values.count_cleaner("muted_until_count"),
+    "ticket": values.link_cleaner("ticket", values.MAX_TICKET),
+    "runbook": values.link_cleaner("runbook", values.MAX_RUNBOOK),
 }
 
 PASSED_ON = {"operator_disposition", "muted_until", "muted_until_generation"}
@@ -37,7 +37,7 @@ PASSED_ON = {"operator_disposition", "muted_until", "muted_until_generation"}
 @transaction.atomic
 def change_group(
     *, group_id: UUID, user: Any, changes: Mapping[str, object], reason: str = "", row_version: int | None = None
-) -> Changed:
+) -> ChangeSet:
     """Change triage columns of a group (see CHANGEABLE); nothing is written when nothing differs.
 
     row_version: the version that the person saw. A new group that is worked on is ongoing from then on, a held one is
@@ -59,7 +59,7 @@ def change_group(
     return changed
 
 
-def _write(group_id: UUID, changed: Changed) -> None:
+def _write(group_id: UUID, changed: ChangeSet) -> None:
     stamp: dict[str, Any] = {"state_at": Now()} if "state" in changed.after else {}
     if "operator_disposition" in changed.after:
         stamp["held_at"] = Now() if changed.after["operator_disposition"] else None
@@ -68,14 +68,14 @@ def _write(group_id: UUID, changed: Changed) -> None:
         apply.enqueue_group_update(group_id)
 
 
-def _with_hold(group: FailureGroup, changes: Mapping[str, object], changed: Changed) -> Changed:
+def _with_hold(group: FailureGroup, changes: Mapping[str, object], changed: ChangeSet) -> ChangeSet:
     """A group that is held is in that state, and ongoing after it, unless the person chose another."""
     if "operator_disposition" not in changed.after or "state" in changes:
         return changed
     if changed.after["operator_disposition"] == Disposition.HOLD_INDEFINITELY:
-        return values.with_found_out(changed, group, "state", GroupState.HELD.value)
+        return values.add_derived_change(changed, group, "state", GroupState.HELD.value)
     if group.state == GroupState.HELD:
-        return values.with_found_out(changed, group, "state", GroupState.ONGOING.value)
+        return values.add_derived_change(changed, group, "state", GroupState.ONGOING.value)
     return changed
 
 
@@ -86,7 +86,7 @@ def _with_state(group: FailureGroup, changes: Mapping[str, object]) -> Mapping[s
     return {**changes, "state": GroupState.ONGOING}
 
 
-def _refuse_unnamed_fix(group: FailureGroup, changed: Changed) -> None:
+def _refuse_unnamed_fix(group: FailureGroup, changed: ChangeSet) -> None:
     state = changed.after.get("state", group.state)
     if state == GroupState.FIXED and not changed.after.get("fixed_in_generation", group.fixed_in_generation):
         raise field_error("fixed_in_generation", _("must name the build in which it is fixed"))

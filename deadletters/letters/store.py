@@ -120,7 +120,7 @@ def _delay(item: RecoveryAttempt) -> dict[str, Any]:
     return {"dead_letter_id": str(item.dead_letter_id), "due_in_ms": round(due_in / timedelta(milliseconds=1))}
 
 
-def move_by_hand(source: str, source_id: UUID, *, reason: int | None, error: str, holds: bool | None) -> UUID | None:
+def move_manually(source: str, source_id: UUID, *, reason: int | None, error: str, holds: bool | None) -> UUID | None:
     """Move one message for a person, whoever has it claimed; return its letter's id, None = somebody moved it first.
 
     error: what the person says; what the row has stored is added to it. holds: its stream waits behind it, None = as

@@ -6,7 +6,25 @@ from deadletters.sql import SNAPSHOTS, SQL_DIR
 from queues.sql import load_sql
 
 # In dependency order: PostgreSQL checks the body of a `LANGUAGE sql` function when it is created.
-FILES = ["letters.sql","fingerprints.sql","counts.sql","policies.sql","move.sql","move_calls.sql","reactions.sql","broker.sql","emit.sql","recover.sql","triage.sql","edits.sql","purge.sql","replays.sql","schedule.sql","runs.sql","visits.sql",]
+FILES = [
+    "letters.sql",
+    "fingerprints.sql",
+    "counts.sql",
+    "policies.sql",
+    "move.sql",
+    "move_calls.sql",
+    "reactions.sql",
+    "broker.sql",
+    "emit.sql",
+    "recover.sql",
+    "triage.sql",
+    "edits.sql",
+    "purge.sql",
+    "replays.sql",
+    "schedule.sql",
+    "runs.sql",
+    "visits.sql",
+]
 
 
 class Migration(migrations.Migration):

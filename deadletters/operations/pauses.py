@@ -132,7 +132,7 @@ def check_pause(*, source: str | None, kind: str | None, value: str | None, unti
 
 
 def _check_until(until: datetime | None) -> None:
-    if values.moment("until")(until) is not None and until is not None and until <= controls.database_now():
+    if values.datetime_cleaner("until")(until) is not None and until is not None and until <= controls.database_now():
         raise field_error("until", _("must be in the future"))
 
 

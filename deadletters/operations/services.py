@@ -12,7 +12,7 @@ from deadletters.audit import log
 from deadletters.audit.log import Actor, authorize
 from deadletters.core import permissions
 from deadletters.core.exceptions import reason_required
-from deadletters.letters.store import Store, move_by_hand
+from deadletters.letters.store import Store, move_manually
 from deadletters.operations.queries.messages import WORK, handler_of
 from queues import hooks, wakeups
 from queues.core.registry import AfterDeath
@@ -78,7 +78,7 @@ def dead_letter(*, source: str, message_id: UUID, user: Any, reason: str) -> Mov
     Store().lock([before.dead_letter_id] if before.dead_letter_id else [])
     controls.lock_message_stream(source, message_id)
     holds = _holds(source, message_id)
-    letter_id = move_by_hand(source, message_id, reason=before.failure_reason, error=said, holds=holds)
+    letter_id = move_manually(source, message_id, reason=before.failure_reason, error=said, holds=holds)
     if letter_id is None:
         raise ObjectDoesNotExist(str(message_id))
     wakeups.wake(source)

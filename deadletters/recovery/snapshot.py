@@ -120,6 +120,6 @@ def _chosen(scope: Scope) -> Sequence[QuerySet[DeadLetter]]:
         case Letters(ids=ids):
             return [DeadLetter.objects.filter(dead_letter_id__in=ids)]
         case Matching(filters=filters):
-            return listing.all_matching(filters, now=timezone.now())
+            return listing.select_for_action(filters, now=timezone.now())
         case Replay(group_id=group_id, build=build):
             return [replayable(group_id, build)]

@@ -23,7 +23,7 @@ from deadletters.audit.log import authorize
 from deadletters.core import permissions
 from deadletters.filters import DISPOSITIONS, SOURCES, STATUSES, LetterFilter, reason_name
 from deadletters.letters.queries import listing
-from deadletters.letters.services.reveal import why
+from deadletters.letters.services.reveal import clean_reason
 from deadletters.models import DeadLetter, Disposition, Occurrence, RecoveryStatus
 from deadletters.parsing.masked_json import dump_json, mask_json
 from deadletters.reports import export_queries as reads
@@ -82,7 +82,7 @@ def export_letters(*, filters: LetterFilter, form: ExportFormat, user: Any, now:
     until = filters.times(now)[1]
     frozen = filters if until is not None and until <= now else replace(filters, until=now.isoformat())
     matching = listing.count(frozen, MAX_LETTERS, now=now)
-    cut_to = listing.searched(frozen) if listing.is_cut_short(frozen, now) else None
+    cut_to = listing.get_scan_limit(frozen) if listing.is_scan_truncated(frozen, now) else None
     with translation.override(None):
         words = mask_text(filters.describe())
     log.record(actor=by, action="export", after={"form": str(form), "filter": words, "letters": matching})
@@ -123,7 +123,7 @@ def export_letter(*, dead_letter_id: UUID, user: Any) -> str:
 def export_payload(*, dead_letter_id: UUID, user: Any, reason: str) -> StoredPayload:
     """Return a payload's bytes, unmasked. Raises PermissionDenied, DeadLetter.DoesNotExist, ValidationError without a reason."""
     by = authorize(user, permissions.REVEAL)
-    said = why(reason)
+    said = clean_reason(reason)
     stored = reads.payload_of(dead_letter_id)
     size = {"bytes": stored.size}
     log.record(actor=by, action="download_payload", dead_letter_id=dead_letter_id, after=size, reason=said)

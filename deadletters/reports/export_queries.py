@@ -25,7 +25,7 @@ from django.db.models.functions import Cast, Coalesce, Left
 from deadletters.core.exceptions import StaleChange
 from deadletters.filters import LetterFilter
 from deadletters.letters.queries import listing
-from deadletters.letters.queries.rows import Row
+from deadletters.letters.queries.rows import LetterRow
 from deadletters.models import DeadLetter, DeadLetterSubject
 
 PAGE = 2_000
@@ -87,15 +87,15 @@ def chunks(
     """
     place, left = filters, limit
     while left > 0:
-        rows = listing.newest(place, min(PAGE, left), now=now)
+        rows = listing.get_rows(place, min(PAGE, left), now=now)
         if not rows:
             return
         for start in range(0, len(rows), CHUNK):
             yield _exported(rows[start : start + CHUNK], subjects, payload_limit)
-        place, left = replace(place, after=listing.place_of(rows[-1])), left - len(rows)
+        place, left = replace(place, after=listing.get_cursor(rows[-1])), left - len(rows)
 
 
-def _exported(rows: Sequence[Row], subjects: int, payload_limit: int | None) -> Sequence[Exported]:
+def _exported(rows: Sequence[LetterRow], subjects: int, payload_limit: int | None) -> Sequence[Exported]:
     ids = [row.letter.dead_letter_id for row in rows]
     has_raw = ExpressionWrapper(Q(envelope_raw__isnull=False), BooleanField())
     read: QuerySet[Any] = DeadLetter.objects.filter(pk__in=ids).annotate(has_exact_bytes=has_raw)
@@ -107,7 +107,7 @@ def _exported(rows: Sequence[Row], subjects: int, payload_limit: int | None) -> 
     return [_one(row, found[row.letter.pk], about) for row in rows if row.letter.pk in found]
 
 
-def _one(row: Row, values: dict[str, Any], about: Mapping[UUID, list[tuple[str, str]]]) -> Exported:
+def _one(row: LetterRow, values: dict[str, Any], about: Mapping[UUID, list[tuple[str, str]]]) -> Exported:
     shown = about.get(row.letter.dead_letter_id, [])
     return Exported(
         payload=values.pop("payload", None),

@@ -17,8 +17,8 @@ from django.utils.translation import gettext_noop
 
 from deadletters.audit.descriptions import describe
 from deadletters.filters import Cursor
-from deadletters.letters.queries.listing import place_of
-from deadletters.letters.queries.rows import LIST_FIELDS, Row
+from deadletters.letters.queries.listing import get_cursor
+from deadletters.letters.queries.rows import LIST_FIELDS, LetterRow
 from deadletters.letters.queries.timeline import Event, Timeline
 from deadletters.models import DeadLetter, DeadLetterSubject, OperatorAction
 from queues.core.sources import Queue
@@ -42,7 +42,7 @@ MAX_BEHIND = 100
 class OfSubject:
     """A page of the letters about a subject, the newest first."""
 
-    rows: Sequence[Row]
+    rows: Sequence[LetterRow]
     next: Cursor | None
 
 
@@ -115,14 +115,14 @@ def get_letter_page(kind: str, identity: str, after: Cursor | None, *, known: in
     if len(found) <= LETTERS:
         found = _read(_FOUND, wanted)
     rows = [_row(letter) for letter in found[:LETTERS]]
-    return OfSubject(rows=rows, next=place_of(rows[-1]) if len(found) > LETTERS else None)
+    return OfSubject(rows=rows, next=get_cursor(rows[-1]) if len(found) > LETTERS else None)
 
 
 def _read(letters: str, wanted: Mapping[str, Any]) -> Sequence[Any]:
     return list(DeadLetter.objects.raw(_SHAPE.format(letters=letters), wanted))
 
 
-def get_streams(rows: Sequence[Row]) -> Sequence[SubjectStream]:
+def get_streams(rows: Sequence[LetterRow]) -> Sequence[SubjectStream]:
     """Return the streams of letters, those of most letters first, with what waits in them."""
     counted = Counter((_queue_of(row.letter), row.letter.stream_id) for row in rows if row.letter.stream_id)
     most = counted.most_common(MAX_STREAMS)
@@ -156,9 +156,9 @@ def _held(pairs: Sequence[tuple[str, UUID]]) -> Mapping[tuple[str, UUID], UUID]:
     return {(queue, stream_id): letter_id for queue, stream_id, letter_id in known}
 
 
-def _row(letter: Any) -> Row:
+def _row(letter: Any) -> LetterRow:
     kind, identity = json.loads(letter.about)
-    return Row(
+    return LetterRow(
         letter=letter,
         subject=DeadLetterSubject(type=kind, id=identity),
         more_subjects=max(letter.about_n - 1, 0),
@@ -189,7 +189,7 @@ UNION ALL
 """
 
 
-def get_timeline(rows: Sequence[Row]) -> Timeline:
+def get_timeline(rows: Sequence[LetterRow]) -> Timeline:
     """Return deaths, recoveries, notes and decisions of letters, the newest first, each with its letter."""
     types = {row.letter.pk: row.letter.message_type for row in rows}
     found = _rows(_TIMELINE, {"letters": list(types), "limit": EVENTS + 1})

@@ -21,9 +21,9 @@ from django.utils.translation import gettext_noop
 from deadletters.core.labels import get_label
 from deadletters.filters import MAX_TEXT, SOURCES, LetterFilter
 from deadletters.filters.letters import OTHER_SOURCES
-from deadletters.letters.queries.counts import SENDABLE
-from deadletters.letters.queries.rows import Row
-from deadletters.letters.services import decision_of
+from deadletters.letters.queries.counts import RECOVERABLE_STATUSES
+from deadletters.letters.queries.rows import LetterRow
+from deadletters.letters.services import get_decision_token
 from deadletters.models import DeadLetter, Disposition, RecoveryStatus
 from deadletters.policies.rules import available_actions
 from deadletters.templatetags.deadletters import (
@@ -156,7 +156,7 @@ _ROW = """
 
 
 @register.simple_tag
-def letter_row(row: Row, words: RowWords, now: datetime) -> SafeString:
+def letter_row(row: LetterRow, words: RowWords, now: datetime) -> SafeString:
     """Draw the row of a letter."""
     letter = row.letter
     identity, kind = SafeString(letter.dead_letter_id), fill("{}", name(letter.message_type))
@@ -237,7 +237,7 @@ def _said(letter: DeadLetter, words: RowWords) -> SafeString:
     return _EMPTY
 
 
-def _about(row: Row) -> SafeString:
+def _about(row: LetterRow) -> SafeString:
     if row.subject is None:
         return _NOTHING
     link = subject_link(row.subject.type, row.subject.id)
@@ -302,7 +302,7 @@ def _acts(letter: DeadLetter, kind: str, words: RowWords) -> SafeString:
         death=letter.deaths,
         version=letter.edited_version or 1,
         status=letter.recovery_status,
-        decided=decision_of(letter),
+        decided=get_decision_token(letter),
         verbs=SafeString(words.verbs(letter.recovery_status, letter.operator_disposition).replace(_KIND, kind)),
     )
 
@@ -316,7 +316,7 @@ _VERB = '<button class="link" name="verb" value="{}">{}</button>'
 def _verbs(status: int, disposition: int, *, may_recover: bool, may_triage: bool) -> SafeString:
     """Draw what may be done to letters of a state."""
     recover = menu = _EMPTY
-    if may_recover and status in SENDABLE:
+    if may_recover and status in RECOVERABLE_STATUSES:
         recover = fill(_RECOVER, _("Recover"), _KIND, _("Recover this letter"), icon("recover"))
     if may_triage and (verbs := available_actions(status, disposition)):
         buttons = fill_each(_VERB, ((verb, decision_name(verb)) for verb in verbs))

@@ -4,9 +4,9 @@ from django import template
 from django.utils.translation import gettext as _
 
 from deadletters.filters.base import ListFilter
-from deadletters.letters.queries.counts import Total
+from deadletters.letters.queries.counts import LetterCount
 from deadletters.letters.queries.listing import COUNT_CAP
-from deadletters.letters.services import decision_of
+from deadletters.letters.services import get_decision_token
 from deadletters.models import DeadLetter
 
 register = template.Library()
@@ -19,7 +19,7 @@ def without(filters: ListFilter, name: str) -> str:
 
 
 @register.filter
-def total_n(total: Total | None) -> str:
+def total_n(total: LetterCount | None) -> str:
     """Say how many letters match; empty where that was not counted."""
     if total is None:
         return ""
@@ -27,7 +27,7 @@ def total_n(total: Total | None) -> str:
 
 
 @register.filter
-def sendable_n(total: Total) -> str:
+def sendable_n(total: LetterCount) -> str:
     """Say how many letters a recovery can send, as far as that is known."""
     if total.is_capped:
         return f"{COUNT_CAP:,}+"
@@ -37,4 +37,4 @@ def sendable_n(total: Total) -> str:
 @register.filter
 def decision_seen(letter: DeadLetter) -> str:
     """Return what was decided about a letter as a form carries it, so that no newer decision is overridden."""
-    return decision_of(letter)
+    return get_decision_token(letter)

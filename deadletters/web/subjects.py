@@ -79,7 +79,7 @@ def subject(request: HttpRequest) -> HttpResponse:
         "filters": filters,
         "now": timezone.now(),
         "opens": numbers.get(RecoveryStatus.PENDING, 0),
-        "recoverable": counts.of_statuses(numbers) if counted.value is not None else None,
+        "recoverable": counts.sum_statuses(numbers) if counted.value is not None else None,
         "total": sum(numbers.values()),
         "commands": cli_hints.of_list(request, filters) if filters else (),
         "retry": request.get_full_path(),

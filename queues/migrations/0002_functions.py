@@ -5,7 +5,19 @@ from django.db import migrations
 from queues.sql import SQL_DIR, load_sql
 
 # In dependency order: PostgreSQL checks the body of a `LANGUAGE sql` function when it is created.
-FILES = ["delivery_log.sql","flows.sql","work_table.sql","streams.sql","claim.sql","outcomes.sql","events.sql","live.sql","stats.sql","pauses.sql","circuits.sql",]
+FILES = [
+    "delivery_log.sql",
+    "flows.sql",
+    "work_table.sql",
+    "streams.sql",
+    "claim.sql",
+    "outcomes.sql",
+    "events.sql",
+    "live.sql",
+    "stats.sql",
+    "pauses.sql",
+    "circuits.sql",
+]
 
 
 class Migration(migrations.Migration):

@@ -51,7 +51,7 @@ def test_the_focus_is_on_what_is_wrong_in_a_form(open_page):
 
 def test_a_version_is_put_back_and_a_letter_purged(open_page, lead):
     letter = create_letter(payload='{"city": "Bonn"}')
-    services.edit(user=lead, dead_letter_id=letter.pk, text='{"city": "Ulm"}', reason="moved", row_version=1)
+    services.edit_payload(user=lead, dead_letter_id=letter.pk, text='{"city": "Ulm"}', reason="moved", row_version=1)
     page = open_page()
     sign_in(page, "lea", address("letter", letter))
 
@@ -70,7 +70,7 @@ def test_a_version_is_put_back_and_a_letter_purged(open_page, lead):
 def test_no_page_of_an_edit_is_wider_than_the_window(open_page, lead, size):
     payload = json.dumps({LONG: LONG, "text": f"{LONG} {LONG}"})
     letter = create_letter(message_type=f"shop.{LONG}", payload=payload)
-    services.edit(user=lead, dead_letter_id=letter.pk, text=json.dumps({LONG: 1}), reason=LONG, row_version=1)
+    services.edit_payload(user=lead, dead_letter_id=letter.pk, text=json.dumps({LONG: 1}), reason=LONG, row_version=1)
     page = open_page(viewport=size)
     sign_in(page, "lea", address("letter", letter))
 

@@ -3,8 +3,7 @@
 import pytest
 from playwright.sync_api import expect
 
-from deadletters.groups import rollup
-from deadletters.letters import services
+from deadletters.groups import rollup, services
 from deadletters.models import DeadLetter, FailureGroup, Note
 from tests.support.browser import sign_in
 from tests.support.factories import create_letter

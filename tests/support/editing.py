@@ -9,13 +9,13 @@ from deadletters.models import DeadLetter
 def edit(letter, text, user, **named):
     letter.refresh_from_db()
     given = {"reason": "the house number was missing", "row_version": letter.row_version, **named}
-    return services.edit(user=user, dead_letter_id=letter.pk, text=text, **given)
+    return services.edit_payload(user=user, dead_letter_id=letter.pk, text=text, **given)
 
 
 def restore(letter, version, user):
     letter.refresh_from_db()
     given = {"reason": "it was right", "row_version": letter.row_version}
-    return services.restore(user=user, dead_letter_id=letter.pk, version=version, **given)
+    return services.restore_payload(user=user, dead_letter_id=letter.pk, version=version, **given)
 
 
 def payload_of(letter):

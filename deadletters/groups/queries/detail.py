@@ -13,7 +13,7 @@ from deadletters.core.charts import Bars, Bucket, Mark
 from deadletters.groups.queries.counts import FingerprintKey
 from deadletters.groups.queries.lookup import MAX_FINGERPRINTS, Counts, SourceCount
 from deadletters.groups.queries.trends import MAX_MARKS, Span, chart
-from deadletters.letters.queries.timeline import LIMIT, Timeline, of_actions
+from deadletters.letters.queries.timeline import MAX_EVENTS, Timeline, from_group_actions
 from deadletters.models import DeadLetter, FailureGroup, Note, OperatorAction
 
 MAX_NOTES = 100
@@ -134,7 +134,7 @@ UNION ALL
 
 def records(group: FailureGroup) -> Records:
     """Return a group's notes, and what people did to it."""
-    found = _rows(_RECORDS, {"group": group.group_id, "notes": MAX_NOTES, "actions": LIMIT + 1})
+    found = _rows(_RECORDS, {"group": group.group_id, "notes": MAX_NOTES, "actions": MAX_EVENTS + 1})
     notes = [
         Note(id=key, written_at=at, author=by, text=text) for kind, key, at, by, text, *_ in found if kind == "note"
     ]
@@ -145,7 +145,7 @@ def records(group: FailureGroup) -> Records:
     ]
     notes.sort(key=lambda note: (note.written_at, note.pk), reverse=True)
     actions.sort(key=lambda action: (action.at, action.pk), reverse=True)
-    return Records(notes=notes, timeline=of_actions(actions))
+    return Records(notes=notes, timeline=from_group_actions(actions))
 
 
 def _json(text: str | None) -> Any:

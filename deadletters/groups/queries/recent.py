@@ -12,7 +12,7 @@ from uuid import UUID
 
 from django.db import connection
 
-from deadletters.letters.queries.rows import LIST_FIELDS, Row
+from deadletters.letters.queries.rows import LIST_FIELDS, LetterRow
 from deadletters.models import DeadLetter, DeadLetterSubject
 
 SAMPLE_SIZE = 200
@@ -54,7 +54,7 @@ class Single:
 class RecentLetters:
     """The newest letters, newest first, and what they have in common, the most frequent first."""
 
-    rows: Sequence[Row]
+    rows: Sequence[LetterRow]
     streams: Sequence[Tally]
     more_streams: int
     destinations: Sequence[Tally]
@@ -90,7 +90,7 @@ _COLUMNS = [field.attname for field in DeadLetter._meta.concrete_fields if field
 """In the order in which a letter is made of them."""
 
 
-class _Rows(Sequence[Row]):
+class _Rows(Sequence[LetterRow]):
     """Rows that are made when they are asked for: a page lists a tenth of the letters that it counts."""
 
     def __init__(self, found: Sequence[tuple[Sequence[Any], _Beside, Sequence[Sequence[str]]]]) -> None:
@@ -100,17 +100,17 @@ class _Rows(Sequence[Row]):
         return len(self.found)
 
     @overload
-    def __getitem__(self, at: int) -> Row: ...
+    def __getitem__(self, at: int) -> LetterRow: ...
     @overload
-    def __getitem__(self, at: slice) -> Sequence[Row]: ...
-    def __getitem__(self, at: int | slice) -> Row | Sequence[Row]:
+    def __getitem__(self, at: slice) -> Sequence[LetterRow]: ...
+    def __getitem__(self, at: int | slice) -> LetterRow | Sequence[LetterRow]:
         return _Rows(self.found[at]) if isinstance(at, slice) else _row(*self.found[at])
 
 
-def _row(read: Sequence[Any], beside: _Beside, about: Sequence[Sequence[str]]) -> Row:
+def _row(read: Sequence[Any], beside: _Beside, about: Sequence[Sequence[str]]) -> LetterRow:
     letter = DeadLetter.from_db(connection.alias, _COLUMNS, read[: len(_COLUMNS)])
     first = DeadLetterSubject(type=about[0][0], id=about[0][1]) if about else None
-    return Row(letter=letter, subject=first, more_subjects=max(beside.about_n - 1, 0))
+    return LetterRow(letter=letter, subject=first, more_subjects=max(beside.about_n - 1, 0))
 
 
 _RECENT = """

@@ -10,13 +10,13 @@ from django.db.models import Count, Q, QuerySet
 
 from deadletters.filters import STATUSES, LetterFilter
 from deadletters.letters.queries import listing
-from deadletters.letters.queries.rows import Row
+from deadletters.letters.queries.rows import LetterRow
 from deadletters.models import DeadLetter, RecoveryStatus
 
-SENDABLE = (RecoveryStatus.PENDING, RecoveryStatus.HELD)
+RECOVERABLE_STATUSES = (RecoveryStatus.PENDING, RecoveryStatus.HELD)
 """States of letters that a recovery can send."""
-_SENDABLE = Q(recovery_status__in=SENDABLE)
-AMONG = 1_000
+_SENDABLE = Q(recovery_status__in=RECOVERABLE_STATUSES)
+RECOVERABLE_COUNT_LIMIT = 1_000
 """Letters up to which those are counted that a recovery can send."""
 
 _COUNTED = {"status", "source", "disposition"}
@@ -32,7 +32,7 @@ SELECT coalesce(sum(n), 0)::bigint, coalesce(sum(n) FILTER (WHERE recovery_statu
 
 
 @dataclass(frozen=True, kw_only=True)
-class Total:
+class LetterCount:
     """How many letters match, and how many of them a recovery can send: the open and the held ones.
 
     is_capped: there are more than were counted. Not `is_sure`: as many can be sent at most.
@@ -49,33 +49,35 @@ class Total:
         return self.sendable > 0
 
 
-def total(
+def count_letters(
     filters: LetterFilter, *, now: datetime, exactly: bool = False, parts: Sequence[QuerySet[DeadLetter]] = ()
-) -> Total:
+) -> LetterCount:
     """Return how many letters match: of a kept count, else of what is counted up to COUNT_CAP, or to the end.
 
     parts: the matching letters, where a page of them was read already.
     """
-    known = counted(filters)
+    known = read_counters(filters)
     if known is not None:
         return known
-    parts = parts or listing.matching(filters, now)
+    parts = parts or listing.get_querysets(filters, now)
     if listing.is_looked_through(filters) and not exactly:
         return _looked_at(parts)
     n = sum(part.count() for part in parts) if exactly else listing.count_of(parts)
     sendable = _sendable(parts, filters, n)
     is_capped = not exactly and n > listing.COUNT_CAP
-    return Total(n=n, sendable=n if sendable is None else sendable, is_capped=is_capped, is_sure=sendable is not None)
+    return LetterCount(
+        n=n, sendable=n if sendable is None else sendable, is_capped=is_capped, is_sure=sendable is not None
+    )
 
 
-def _looked_at(parts: Iterable[QuerySet[DeadLetter]]) -> Total:
+def _looked_at(parts: Iterable[QuerySet[DeadLetter]]) -> LetterCount:
     """Count letters of which each is looked at anyway, with those that can be sent."""
     n, sendable = 0, 0
     for part in parts:
         statuses = part.values("recovery_status")[: listing.COUNT_CAP + 1 - n]
         found = statuses.aggregate(n=Count("*"), sendable=Count("recovery_status", filter=_SENDABLE))
         n, sendable = n + found["n"], sendable + found["sendable"]
-    return Total(n=n, sendable=sendable, is_capped=n > listing.COUNT_CAP)
+    return LetterCount(n=n, sendable=sendable, is_capped=n > listing.COUNT_CAP)
 
 
 def _sendable(parts: Sequence[QuerySet[DeadLetter]], filters: LetterFilter, n: int) -> int | None:
@@ -84,10 +86,10 @@ def _sendable(parts: Sequence[QuerySet[DeadLetter]], filters: LetterFilter, n: i
     Counting needs no more than an index, while a look at the state of each is as dear as reading it.
     """
     if filters.status:
-        return n if STATUSES[filters.status] in SENDABLE else 0
-    if n > AMONG:
+        return n if STATUSES[filters.status] in RECOVERABLE_STATUSES else 0
+    if n > RECOVERABLE_COUNT_LIMIT:
         return None
-    return listing.count_of([part.filter(_SENDABLE) for part in parts], AMONG) if n else 0
+    return listing.count_of([part.filter(_SENDABLE) for part in parts], RECOVERABLE_COUNT_LIMIT) if n else 0
 
 
 _HAS_SOURCE = """
@@ -103,17 +105,19 @@ def has_source(source_table: str) -> bool:
         return bool(cursor.fetchone()[0])
 
 
-def of_rows(rows: Iterable[Row]) -> Total:
+def count_rows(rows: Iterable[LetterRow]) -> LetterCount:
     """Return the total of rows that are all that match."""
-    return of_statuses(Counter(row.letter.recovery_status for row in rows))
+    return sum_statuses(Counter(row.letter.recovery_status for row in rows))
 
 
-def of_statuses(by_status: Mapping[int, int]) -> Total:
+def sum_statuses(by_status: Mapping[int, int]) -> LetterCount:
     """Return the total of letters that are counted by recovery status."""
-    return Total(n=sum(by_status.values()), sendable=sum(by_status.get(status, 0) for status in SENDABLE))
+    return LetterCount(
+        n=sum(by_status.values()), sendable=sum(by_status.get(status, 0) for status in RECOVERABLE_STATUSES)
+    )
 
 
-def counted(filters: LetterFilter) -> Total | None:
+def read_counters(filters: LetterFilter) -> LetterCount | None:
     """Return how many letters a filter finds that names no more than a state, a source and a decision.
 
     None: of such letters no count is kept.
@@ -128,4 +132,4 @@ def counted(filters: LetterFilter) -> Total | None:
     with connection.cursor() as cursor:
         cursor.execute(_TOTAL, wanted)
         n, sendable = cursor.fetchone()
-        return Total(n=n, sendable=sendable)
+        return LetterCount(n=n, sendable=sendable)

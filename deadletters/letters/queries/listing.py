@@ -16,7 +16,7 @@ from django.db.models.functions import Cast, Coalesce, Left
 
 from deadletters.filters import SOURCES, STATUSES, Cursor, LetterFilter
 from deadletters.letters.queries import payload_search
-from deadletters.letters.queries.rows import LIST_FIELDS, Row, with_subjects
+from deadletters.letters.queries.rows import LIST_FIELDS, LetterRow, with_subjects
 from deadletters.models import (
     DeadLetter,
     DeadLetterPayload,
@@ -30,15 +30,15 @@ from deadletters.models import (
 from deadletters.models.letters import OWNER_PREFIX, TYPE_PREFIX
 
 COUNT_CAP = 10_000
-SEARCHED = 20_000
+SCAN_LIMIT = 20_000
 """How many of the newest letters are looked through for what no index finds: a text, a cause, a build and the like."""
-SEARCHED_OF_SOME = 5_000
+FILTERED_SCAN_LIMIT = 5_000
 """How many of the newest that another index yields: they lie far apart, and each is read for itself."""
 
 MAX_FINGERPRINTS = 50
 """How many fingerprints of one group are read."""
 
-NEAR = 1_000
+ADJACENT_SCAN_LIMIT = 1_000
 """How many letters on each side of one are looked through for its neighbours in a list that no index finds."""
 
 _LAST_ID = UUID(int=2**128 - 1)
@@ -60,7 +60,7 @@ class Page:
     whatever page; see `matching`.
     """
 
-    rows: Sequence[Row]
+    rows: Sequence[LetterRow]
     next: Cursor | None
     newest: Cursor | None
     cut_short: bool
@@ -69,11 +69,11 @@ class Page:
     parts: Sequence[QuerySet[DeadLetter]] = ()
 
     @property
-    def matching(self) -> Sequence[Row]:
+    def matching(self) -> Sequence[LetterRow]:
         return [row for row in self.rows if row.letter.pk not in self.staying]
 
 
-def page(filters: LetterFilter, *, now: datetime, kept: Collection[UUID] = ()) -> Page:
+def get_page(filters: LetterFilter, *, now: datetime, kept: Collection[UUID] = ()) -> Page:
     """Return the page of the list that the filter names, newest first; `kept`: letters that stay in their places."""
     parts = _parts(filters, now)
     matching = _newest([_after(part.letters, filters.after) for part in parts], filters.size + 1)
@@ -85,13 +85,13 @@ def page(filters: LetterFilter, *, now: datetime, kept: Collection[UUID] = ()) -
         next=_cursor(shown[-1]) if len(letters) > filters.size else None,
         newest=_newest_place(shown, now) if shown else None,
         cut_short=any(part.is_cut for part in parts),
-        searched=searched(filters),
+        searched=get_scan_limit(filters),
         staying={letter.pk for letter in shown} & {letter.pk for letter in staying},
         parts=[part.letters for part in parts],
     )
 
 
-def on_page(filters: LetterFilter, dead_letter_ids: Iterable[UUID]) -> Sequence[UUID]:
+def get_ids_on_page(filters: LetterFilter, dead_letter_ids: Iterable[UUID]) -> Sequence[UUID]:
     """Return which of these letters would be on the page that the filter names, if they all matched it."""
     found = DeadLetter.objects.filter(pk__in=list(dead_letter_ids), superseded_by=None)
     return list(_after(found, filters.after).order_by(*ORDER).values_list("pk", flat=True)[: filters.size])
@@ -104,29 +104,29 @@ def _staying(kept: Collection[UUID], matching: Iterable[DeadLetter], filters: Le
     return _newest([found], filters.size + 1)
 
 
-def newest(filters: LetterFilter, limit: int, *, now: datetime) -> Sequence[Row]:
+def get_rows(filters: LetterFilter, limit: int, *, now: datetime) -> Sequence[LetterRow]:
     """Return the newest matching letters after the filter's place, without counting the others."""
-    return with_subjects(_newest([_after(part, filters.after) for part in matching(filters, now)], limit))
+    return with_subjects(_newest([_after(part, filters.after) for part in get_querysets(filters, now)], limit))
 
 
 def count(filters: LetterFilter, cap: int, *, now: datetime) -> int:
     """Return how many letters match, at most `cap` + 1."""
-    return count_of(matching(filters, now), cap)
+    return count_of(get_querysets(filters, now), cap)
 
 
-def all_matching(filters: LetterFilter, *, now: datetime) -> Sequence[QuerySet[DeadLetter]]:
+def select_for_action(filters: LetterFilter, *, now: datetime) -> Sequence[QuerySet[DeadLetter]]:
     """Return all letters that match, in parts that do not overlap: none is left out for the cost of looking.
 
     Recovered ones are only among them when the filter asks for them. Raises ValidationError for a text that is looked for in
     payloads where not all of them can be looked through.
     """
-    if filters.payload and is_cut_short(filters, now):
+    if filters.payload and is_scan_truncated(filters, now):
         raise payload_search.too_many()
     parts = [_filtered(part, filters) for part in _indexed(filters, now)]
     return parts if filters.status else [part.exclude(recovery_status=RecoveryStatus.RECOVERED) for part in parts]
 
 
-def place_of(row: Row) -> Cursor:
+def get_cursor(row: LetterRow) -> Cursor:
     return _cursor(row.letter)
 
 
@@ -161,7 +161,9 @@ def sides(
 def _near(letters: QuerySet[DeadLetter], filters: LetterFilter, order: Sequence[str]) -> QuerySet[DeadLetter]:
     if not is_looked_through(filters):
         return _filtered(letters, filters).order_by(*order)
-    near = letters.order_by(*order).values("dead_letter_id")[: payload_search.SEARCHED if filters.payload else NEAR]
+    near = letters.order_by(*order).values("dead_letter_id")[
+        : payload_search.SCAN_LIMIT if filters.payload else ADJACENT_SCAN_LIMIT
+    ]
     return _filtered(DeadLetter.objects.filter(dead_letter_id__in=near), filters).order_by(*order)
 
 
@@ -192,13 +194,13 @@ _SURVIVOR = """
 """
 
 
-def briefly(dead_letter_ids: Iterable[UUID]) -> Mapping[UUID, DeadLetter]:
+def get_summaries(dead_letter_ids: Iterable[UUID]) -> Mapping[UUID, DeadLetter]:
     """Return what lists show of these letters, by id; one that was purged is missing."""
     columns = (*LIST_FIELDS, "stream_id")
     return DeadLetter.objects.filter(pk__in=list(dead_letter_ids)).only(*columns).in_bulk()
 
 
-def states_of(dead_letter_ids: Iterable[UUID]) -> Mapping[tuple[int, int], int]:
+def count_by_state(dead_letter_ids: Iterable[UUID]) -> Mapping[tuple[int, int], int]:
     """Return how many of these letters there are by recovery status and disposition."""
     found = DeadLetter.objects.filter(pk__in=list(dead_letter_ids), superseded_by=None).order_by()
     counted = found.values_list("recovery_status", "operator_disposition").annotate(n=Count("pk"))
@@ -233,7 +235,7 @@ def any_letter_exists() -> bool:
     return DeadLetter.objects.filter(superseded_by=None).exists()
 
 
-def matching(filters: LetterFilter, now: datetime) -> Sequence[QuerySet[DeadLetter]]:
+def get_querysets(filters: LetterFilter, now: datetime) -> Sequence[QuerySet[DeadLetter]]:
     """Return the matching letters in parts that do not overlap, each of which an index yields in order."""
     return [part.letters for part in _parts(filters, now)]
 
@@ -272,7 +274,7 @@ def _looked_through(letters: QuerySet[DeadLetter], filters: LetterFilter) -> _Pa
     found = _filtered(letters, filters)
     if not is_looked_through(filters):
         return _Part(letters=found, is_cut=False)
-    last = list(letters.order_by(*ORDER).only(*ORDER_FIELDS)[searched(filters) - 1 : searched(filters) + 1])
+    last = list(letters.order_by(*ORDER).only(*ORDER_FIELDS)[get_scan_limit(filters) - 1 : get_scan_limit(filters) + 1])
     if len(last) < 2:
         return _Part(letters=found, is_cut=False)
     place = _cursor(last[0])
@@ -354,11 +356,11 @@ def _of_group(letters: QuerySet[DeadLetter], group_id: UUID) -> Sequence[QuerySe
 
 def _about(kind: str, identity: str) -> QuerySet[DeadLetterSubject, UUID]:
     """Return the ids of the letters about a subject; by its key for the index, and whole since keys may collide."""
-    about = DeadLetterSubject.objects.filter(subject_key=subject_key(kind, identity), type=kind, id=identity)
+    about = DeadLetterSubject.objects.filter(subject_key=get_subject_key(kind, identity), type=kind, id=identity)
     return about.values_list("dead_letter_id", flat=True)
 
 
-def subject_key(kind: str, identity: str) -> UUID:
+def get_subject_key(kind: str, identity: str) -> UUID:
     """Return the key under which a subject is indexed and counted."""
     with connection.cursor() as cursor:
         cursor.execute("SELECT deadletters_subject_key(%s, %s)", [kind, identity])
@@ -366,17 +368,17 @@ def subject_key(kind: str, identity: str) -> UUID:
         return UUID(str(key))
 
 
-def is_cut_short(filters: LetterFilter, now: datetime) -> bool:
+def is_scan_truncated(filters: LetterFilter, now: datetime) -> bool:
     """Say whether only the newest letters are looked through, of more."""
     return any(part.is_cut for part in _parts(filters, now))
 
 
-def searched(filters: LetterFilter) -> int:
+def get_scan_limit(filters: LetterFilter) -> int:
     """Return how many of the newest letters are looked through for what no index finds."""
     if filters.payload:
-        return payload_search.SEARCHED
+        return payload_search.SCAN_LIMIT
     some = (filters.type, filters.reason, filters.status, filters.source, filters.again, filters.owner, filters.subject)
-    return SEARCHED_OF_SOME if any(some) or filters.stream or filters.group or filters.fingerprint else SEARCHED
+    return FILTERED_SCAN_LIMIT if any(some) or filters.stream or filters.group or filters.fingerprint else SCAN_LIMIT
 
 
 def _after(letters: QuerySet[DeadLetter], cursor: Cursor | None) -> QuerySet[DeadLetter]:

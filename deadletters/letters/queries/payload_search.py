@@ -12,7 +12,7 @@ from django.utils.translation import gettext as _
 from deadletters.models import DeadLetter
 from deadletters.parsing.masked_json import mask_json
 
-SEARCHED = 1_000
+SCAN_LIMIT = 1_000
 """How many of the newest letters are looked at."""
 MAX_BYTES = 64 * 1024
 """Stored bytes of a payload that is looked into; a larger one is passed over."""
@@ -32,7 +32,7 @@ def ids_with(letters: QuerySet[DeadLetter], text: str) -> Sequence[UUID]:
 
     Secrets are masked before they are compared, so that a search does not spell out what a page hides.
     """
-    newest = letters.order_by("-dead_lettered_at", "-dead_letter_id").values("dead_letter_id")[:SEARCHED]
+    newest = letters.order_by("-dead_lettered_at", "-dead_letter_id").values("dead_letter_id")[:SCAN_LIMIT]
     small = DeadLetter.objects.filter(dead_letter_id__in=newest).alias(stored=StoredBytes("envelope"))
     bodies = small.filter(stored__lte=MAX_BYTES).annotate(body=Cast("envelope", TextField()))
     wanted = json.dumps(text, ensure_ascii=False)[1:-1]
@@ -47,5 +47,5 @@ def _visible(body: str) -> str:
 def too_many() -> ValidationError:
     """Return the refusal of a search that has to look through all payloads and cannot."""
     return ValidationError(
-        _("Only the newest %(most)s payloads can be looked through: narrow it down.") % {"most": f"{SEARCHED:,}"}
+        _("Only the newest %(most)s payloads can be looked through: narrow it down.") % {"most": f"{SCAN_LIMIT:,}"}
     )

@@ -38,7 +38,7 @@ class Similar:
     about_subject: Sequence[DeadLetter]
 
 
-def in_list(letter: DeadLetter, filters: LetterFilter, *, now: datetime) -> Steps:
+def get_adjacent(letter: DeadLetter, filters: LetterFilter, *, now: datetime) -> Steps:
     """Return the neighbours of a letter in the list that a filter names, in one statement; it need not be in it."""
     place = Cursor(at=letter.dead_lettered_at, id=letter.dead_letter_id)
     newer, older = listing.sides(filters, place, now=now)
@@ -51,7 +51,7 @@ def in_list(letter: DeadLetter, filters: LetterFilter, *, now: datetime) -> Step
     )
 
 
-def like(letter: DeadLetter, subject: DeadLetterSubject | None) -> Similar:
+def get_similar(letter: DeadLetter, subject: DeadLetterSubject | None) -> Similar:
     """Return letters like one, in one statement."""
     others = DeadLetter.objects.filter(superseded_by=None).exclude(pk=letter.pk).order_by(*listing.ORDER)
     parts = [

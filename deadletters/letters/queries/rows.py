@@ -31,7 +31,7 @@ LIST_FIELDS = (
 
 
 @dataclass(frozen=True, kw_only=True)
-class Row:
+class LetterRow:
     """One row of the list with its first subject."""
 
     letter: DeadLetter
@@ -45,7 +45,7 @@ SELECT DISTINCT ON (dead_letter_id) dead_letter_id, type, id, count(*) OVER (PAR
 """
 
 
-def with_subjects(letters: Sequence[DeadLetter]) -> Sequence[Row]:
+def with_subjects(letters: Sequence[DeadLetter]) -> Sequence[LetterRow]:
     """Return letters as rows, each with its first subject."""
     with connection.cursor() as cursor:
         cursor.execute(_FIRST, [[letter.dead_letter_id for letter in letters]])
@@ -53,25 +53,25 @@ def with_subjects(letters: Sequence[DeadLetter]) -> Sequence[Row]:
     return [_row(letter, *first.get(letter.dead_letter_id, (None, 0))) for letter in letters]
 
 
-def _row(letter: DeadLetter, subject: DeadLetterSubject | None, more_subjects: int) -> Row:
-    return Row(letter=letter, subject=subject, more_subjects=more_subjects)
+def _row(letter: DeadLetter, subject: DeadLetterSubject | None, more_subjects: int) -> LetterRow:
+    return LetterRow(letter=letter, subject=subject, more_subjects=more_subjects)
 
 
-def row_of(dead_letter_id: UUID) -> Row:
+def get_row(dead_letter_id: UUID) -> LetterRow:
     """Return one letter as the list shows it; raises DeadLetter.DoesNotExist."""
-    found = rows_of([dead_letter_id])
+    found = get_rows([dead_letter_id])
     if not found:
         raise DeadLetter.DoesNotExist(str(dead_letter_id))
     return found[0]
 
 
-def rows_of(dead_letter_ids: Iterable[UUID]) -> Sequence[Row]:
+def get_rows(dead_letter_ids: Iterable[UUID]) -> Sequence[LetterRow]:
     """Return letters as the list shows them, those that are still there, in no order."""
     there = DeadLetter.objects.filter(pk__in=list(dead_letter_ids), superseded_by=None)
     return with_subjects(list(there.only(*LIST_FIELDS)))
 
 
-def statuses_of(dead_letter_ids: Iterable[UUID]) -> Mapping[UUID, int]:
+def get_statuses(dead_letter_ids: Iterable[UUID]) -> Mapping[UUID, int]:
     """Return the recovery status of letters, of those that are still there."""
     there = DeadLetter.objects.filter(pk__in=list(dead_letter_ids), superseded_by=None)
     return dict(there.values_list("pk", "recovery_status"))

@@ -140,7 +140,7 @@ _READ = """
 """
 
 
-def around(letter: DeadLetter) -> Stream | None:
+def get_stream_context(letter: DeadLetter) -> Stream | None:
     """Return the stream of a letter; None for one without a stream, or from where there is none."""
     if letter.stream_id is None or letter.source_table not in (INBOX, OUTBOX, PERSPECTIVES):
         return None

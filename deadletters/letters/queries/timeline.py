@@ -15,7 +15,7 @@ from deadletters.letters.queries.detail import EVENTS, History
 from deadletters.models import Occurrence, OperatorAction, RecoveryOutcome, RecoveryRun
 from queues.models import DeliveryLogEntry
 
-LIMIT = 100
+MAX_EVENTS = 100
 """Events of each kind that are read, the newest ones."""
 
 
@@ -44,7 +44,7 @@ class Timeline:
     older_than: datetime | None = None
 
 
-def of(history: History, before: datetime | None = None) -> Timeline:
+def for_letter(history: History, before: datetime | None = None) -> Timeline:
     """Return the events of a letter, the newest first, those before a time; more of one moment are not parted."""
     in_runs = {item.item_id: item.run_id for item in history.items}
     events = [
@@ -63,25 +63,28 @@ def of(history: History, before: datetime | None = None) -> Timeline:
     return Timeline(events=[event for event in told if event.at >= oldest], is_cut=True, older_than=oldest)
 
 
-def of_message(message_id: UUID) -> Timeline:
+def for_message(message_id: UUID) -> Timeline:
     """Return what is known of a message that may be alive: its runs, and what people did to it, the newest first."""
     log = DeliveryLogEntry.objects.filter(message_id=message_id).defer("failure_detail")
-    runs = list(log.order_by("-logged_at", "-id")[: LIMIT + 1])
-    actions = OperatorAction.objects.filter(message_id=message_id).order_by("-at", "-id")[:LIMIT]
-    events = [*(_run(entry) for entry in runs[:LIMIT]), *(event for action in actions for event in _action(action))]
-    return Timeline(events=sorted(events, key=_moment, reverse=True), is_cut=len(runs) > LIMIT)
+    runs = list(log.order_by("-logged_at", "-id")[: MAX_EVENTS + 1])
+    actions = OperatorAction.objects.filter(message_id=message_id).order_by("-at", "-id")[:MAX_EVENTS]
+    events = [
+        *(_run(entry) for entry in runs[:MAX_EVENTS]),
+        *(event for action in actions for event in _action(action)),
+    ]
+    return Timeline(events=sorted(events, key=_moment, reverse=True), is_cut=len(runs) > MAX_EVENTS)
 
 
-def of_group(group_id: UUID) -> Timeline:
+def for_group(group_id: UUID) -> Timeline:
     """Return what people did to a group, the newest first; its notes stand elsewhere."""
     actions = OperatorAction.objects.filter(group_id=group_id).exclude(action="note").order_by("-at", "-id")
-    return of_actions(list(actions[: LIMIT + 1]))
+    return from_group_actions(list(actions[: MAX_EVENTS + 1]))
 
 
-def of_actions(newest: Sequence[OperatorAction]) -> Timeline:
+def from_group_actions(newest: Sequence[OperatorAction]) -> Timeline:
     """Return what people did to a group and its runs, of which one more than LIMIT says that there is more."""
-    events = [_in_group(event, action) for action in newest[:LIMIT] for event in _action(action)]
-    return Timeline(events=events, is_cut=len(newest) > LIMIT)
+    events = [_in_group(event, action) for action in newest[:MAX_EVENTS] for event in _action(action)]
+    return Timeline(events=events, is_cut=len(newest) > MAX_EVENTS)
 
 
 def _in_group(event: Event, action: OperatorAction) -> Event:
@@ -89,13 +92,13 @@ def _in_group(event: Event, action: OperatorAction) -> Event:
     return replace(event, title=_("Recovery run: %(done)s") % {"done": event.title}) if is_of_run else event
 
 
-def of_run(run: RecoveryRun) -> Timeline:
+def for_run(run: RecoveryRun) -> Timeline:
     """Return how a recovery run ended, and what people did to it, the newest first."""
-    newest = list(OperatorAction.objects.filter(run_id=run.run_id).order_by("-at", "-id")[: LIMIT + 1])
-    events = [event for action in newest[:LIMIT] for event in _action(action)]
+    newest = list(OperatorAction.objects.filter(run_id=run.run_id).order_by("-at", "-id")[: MAX_EVENTS + 1])
+    events = [event for action in newest[:MAX_EVENTS] for event in _action(action)]
     if run.finished_at is not None:
         events.insert(0, Event(at=run.finished_at, kind="action", title=_("Ended"), text=retold(run.stop_reason)))
-    return Timeline(events=events, is_cut=len(newest) > LIMIT)
+    return Timeline(events=events, is_cut=len(newest) > MAX_EVENTS)
 
 
 def _moment(event: Event) -> tuple[datetime, bool]:

@@ -63,7 +63,7 @@ def beginning_of(dead_letter_id: UUID, length: int) -> bytes:
     return bytes(row[0])
 
 
-def of_letter(letter: DeadLetter) -> Sequence[DeadLetterPayload]:
+def get_versions(letter: DeadLetter) -> Sequence[DeadLetterPayload]:
     """Return a letter's payload versions without their bodies, the newest first; none when it was never edited."""
     if letter.edited_version is None:
         return []

@@ -22,7 +22,7 @@ from deadletters.filters.selection import Letters, Matching
 from deadletters.letters.queries import listing
 from deadletters.letters.services import changes as values
 from deadletters.letters.services.notes import already_written, kept_text
-from deadletters.letters.services.transitions import dispose_many
+from deadletters.letters.services.transitions import set_dispositions
 from deadletters.models import DeadLetter, Note, OperatorAction
 from deadletters.policies import apply
 from deadletters.policies.rules import Event, Status, next_disposition, next_status
@@ -41,7 +41,7 @@ DECISIONS = {
     "give_up": Event.GIVE_UP,
     "reopen": Event.REOPEN,
 }
-VERBS = (*DECISIONS, "assign", "note")
+ACTIONS = (*DECISIONS, "assign", "note")
 
 SO_ALREADY = gettext_noop("so already")
 DECIDED_MEANWHILE = gettext_noop("decided by somebody since it was asked")
@@ -62,7 +62,7 @@ _COLUMNS = (
 
 
 @dataclass(frozen=True, kw_only=True)
-class Done:
+class BulkResult:
     """Which letters were changed, how many were left alone, by why, and since when the audit tells of it."""
 
     ids: Sequence[UUID] = ()
@@ -75,7 +75,7 @@ class Done:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Order:
+class BulkAction:
     """What is done to the letters: a verb, with the owner of "assign" and the text of "note"; and why.
 
     requested_at: when a person was shown what they are; what somebody decided or whom they assigned since then stays.
@@ -95,19 +95,19 @@ class _Written:
     left: Mapping[str, int]
 
 
-def frozen(filters: LetterFilter, *, now: datetime) -> LetterFilter:
+def pin_time_range(filters: LetterFilter, *, now: datetime) -> LetterFilter:
     """Return the filter with its times as they are now, so that it finds no letter that dies later."""
     since, until = filters.times(now)
     until = min(until, now) if until else now
     return replace(filters, after=None, since=since.isoformat() if since else "", until=until.isoformat())
 
 
-def find(scope: Letters | Matching, *, now: datetime) -> Sequence[UUID]:
+def resolve_selection(scope: Letters | Matching, *, now: datetime) -> Sequence[UUID]:
     """Return the letters of a scope, those of a filter in no order; raises ValidationError for more than MAX_LETTERS."""
     if isinstance(scope, Letters):
         return list(dict.fromkeys(scope.ids))
     found: list[UUID] = []
-    for part in listing.all_matching(scope.filters, now=now):
+    for part in listing.select_for_action(scope.filters, now=now):
         found += part.order_by().values_list("dead_letter_id", flat=True)[: MAX_LETTERS + 1 - len(found)]
     if len(found) > MAX_LETTERS:
         raise ValidationError(
@@ -117,7 +117,7 @@ def find(scope: Letters | Matching, *, now: datetime) -> Sequence[UUID]:
     return found
 
 
-def able(states: Mapping[tuple[int, int], int], verb: str) -> int:
+def count_applicable(states: Mapping[tuple[int, int], int], verb: str) -> int:
     """Return how many letters, counted by (recovery status, disposition), a verb would change as they are now.
 
     Whose owner it is already is not known before the owner is.
@@ -128,7 +128,7 @@ def able(states: Mapping[tuple[int, int], int], verb: str) -> int:
     return sum(n for (status, decided), n in states.items() if not _why_not(status, decided, event))
 
 
-def triage_many(*, user: Any, ids: Iterable[UUID], order: Order, scope_label: str) -> Done:
+def bulk_triage(*, user: Any, ids: Iterable[UUID], order: BulkAction, scope_label: str) -> BulkResult:
     """Triage letters, BATCH_ROWS in each transaction in order of id, with one operator action for each that changes.
 
     One more action, in the first transaction, says what was asked for. A letter that may not be changed so, or is so
@@ -151,7 +151,7 @@ def triage_many(*, user: Any, ids: Iterable[UUID], order: Order, scope_label: st
             written = _batch(todo[start : start + BATCH_ROWS], write)
         done += [action.dead_letter_id for action in written.actions if action.dead_letter_id]
         left.update(written.left)
-    return Done(ids=done, left=dict(left), began_at=began_at)
+    return BulkResult(ids=done, left=dict(left), began_at=began_at)
 
 
 Writer = Callable[[Sequence[DeadLetter]], _Written]
@@ -166,21 +166,21 @@ def _batch(ids: Sequence[UUID], write: Writer) -> _Written:
     return replace(written, left=gone + Counter(written.left))
 
 
-def _writer(order: Order, by: Actor) -> Writer:
+def _writer(order: BulkAction, by: Actor) -> Writer:
     """Return what does the verb to locked letters; raises ValidationError before any is."""
     order = replace(order, reason=make_storable(order.reason))
     if order.verb in DECISIONS:
         return lambda found: _decide(found, order, by)
     if order.verb == "assign":
-        owner = values.text("owner", values.MAX_OWNER)(order.value)
+        owner = values.text_cleaner("owner", values.MAX_OWNER)(order.value)
         return lambda found: _assign(found, owner, by, order)
     if order.verb == "note":
         text = kept_text(order.value)
         return lambda found: _note(found, text, by)
-    raise field_error("verb", _("is none of %(known)s") % {"known": ", ".join(VERBS)})
+    raise field_error("verb", _("is none of %(known)s") % {"known": ", ".join(ACTIONS)})
 
 
-def _decide(found: Sequence[DeadLetter], order: Order, by: Actor) -> _Written:
+def _decide(found: Sequence[DeadLetter], order: BulkAction, by: Actor) -> _Written:
     event, left, chosen = DECISIONS[order.verb], Counter[str](), []
     for letter in found:
         why = _why_not(letter.recovery_status, letter.operator_disposition, event)
@@ -188,7 +188,7 @@ def _decide(found: Sequence[DeadLetter], order: Order, by: Actor) -> _Written:
             left[why] += 1
         else:
             chosen.append(letter)
-    outcomes = dispose_many(_ids(sorted(chosen, key=_stream)), next_disposition(0, event))
+    outcomes = set_dispositions(_ids(sorted(chosen, key=_stream)), next_disposition(0, event))
     changed = [letter for letter in chosen if not outcomes[letter.dead_letter_id]]
     left.update(why for why in outcomes.values() if why)
     apply.apply_policies(_ids(changed))
@@ -232,7 +232,7 @@ def _decided(letter: DeadLetter, event: Event, by: Actor, reason: str) -> Operat
     )
 
 
-def _assign(found: Sequence[DeadLetter], owner: object, by: Actor, order: Order) -> _Written:
+def _assign(found: Sequence[DeadLetter], owner: object, by: Actor, order: BulkAction) -> _Written:
     others = [letter for letter in found if (letter.owner or None) != owner]
     meanwhile = _assigned_since(_ids(others), order.requested_at)
     chosen = [letter for letter in others if letter.dead_letter_id not in meanwhile]

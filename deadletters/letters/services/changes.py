@@ -28,7 +28,7 @@ Cleaner = Callable[[object], object]
 
 
 @dataclass(frozen=True, kw_only=True)
-class Changed:
+class ChangeSet:
     """The columns that were changed, before and after; empty when all of them had these values already."""
 
     before: Mapping[str, Any] = field(default_factory=dict)
@@ -42,14 +42,14 @@ class Changed:
         return _json(self.before), _json(self.after)
 
 
-def with_found_out(changed: Changed, row: object, name: str, value: object) -> Changed:
+def add_derived_change(changed: ChangeSet, row: object, name: str, value: object) -> ChangeSet:
     """Return the changes and one more that follows from them."""
     if value == getattr(row, name):
         return changed
-    return Changed(before={**changed.before, name: getattr(row, name)}, after={**changed.after, name: value})
+    return ChangeSet(before={**changed.before, name: getattr(row, name)}, after={**changed.after, name: value})
 
 
-def compare(row: object, changes: Mapping[str, object], cleaners: Mapping[str, Cleaner]) -> Changed:
+def compare(row: object, changes: Mapping[str, object], cleaners: Mapping[str, Cleaner]) -> ChangeSet:
     """Return which of the changes change the row; raises ValidationError for a column or a value that may not be."""
     unknown = sorted(set(changes) - set(cleaners))
     if unknown:
@@ -57,7 +57,7 @@ def compare(row: object, changes: Mapping[str, object], cleaners: Mapping[str, C
     cleaned = {name: cleaners[name](value) for name, value in changes.items()}
     after = {name: value for name, value in cleaned.items() if value != getattr(row, name)}
     _refuse_past(after.get("muted_until"))
-    return Changed(before={name: getattr(row, name) for name in after}, after=after)
+    return ChangeSet(before={name: getattr(row, name) for name in after}, after=after)
 
 
 def _refuse_past(until: object) -> None:
@@ -65,7 +65,7 @@ def _refuse_past(until: object) -> None:
         raise field_error("muted_until", _("must be in the future"))
 
 
-def text(name: str, limit: int) -> Cleaner:
+def text_cleaner(name: str, limit: int) -> Cleaner:
     """Return what takes one line of text; blank is none."""
 
     def clean(value: object) -> str | None:
@@ -79,9 +79,9 @@ def text(name: str, limit: int) -> Cleaner:
     return clean
 
 
-def reference(name: str, limit: int) -> Cleaner:
+def link_cleaner(name: str, limit: int) -> Cleaner:
     """Return what takes one line of text, a web address or words; an address of a program is neither."""
-    clean_text = text(name, limit)
+    clean_text = text_cleaner(name, limit)
 
     def clean(value: object) -> object:
         kept = clean_text(value)
@@ -92,7 +92,7 @@ def reference(name: str, limit: int) -> Cleaner:
     return clean
 
 
-def moment(name: str) -> Cleaner:
+def datetime_cleaner(name: str) -> Cleaner:
     """Return what takes a time with a zone, or none."""
 
     def clean(value: object) -> datetime | None:
@@ -105,7 +105,7 @@ def moment(name: str) -> Cleaner:
     return clean
 
 
-def count(name: str) -> Cleaner:
+def count_cleaner(name: str) -> Cleaner:
     """Return what takes a number from 1, or none."""
 
     def clean(value: object) -> int | None:
@@ -118,14 +118,14 @@ def count(name: str) -> Cleaner:
     return clean
 
 
-def state(value: object) -> str:
+def clean_group_state(value: object) -> str:
     """Take a state that a person may set."""
     if value not in SETTABLE_STATES:
         raise field_error("state", _("must be one of %(known)s") % {"known": ", ".join(SETTABLE_STATES)})
     return str(value)
 
 
-def disposition(value: object) -> int:
+def clean_disposition(value: object) -> int:
     """Take an operator disposition."""
     if isinstance(value, bool) or value not in Disposition.values:
         raise field_error(
@@ -134,7 +134,7 @@ def disposition(value: object) -> int:
     return int(str(value))
 
 
-def group_hold(value: object) -> int:
+def clean_group_disposition(value: object) -> int:
     """Take a group's disposition: none, or hold."""
     known = {str(int(each)): int(each) for each in (Disposition.NONE, Disposition.HOLD_INDEFINITELY)}
     if isinstance(value, bool) or str(value) not in known:

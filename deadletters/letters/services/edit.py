@@ -60,7 +60,7 @@ class Preview:
     from_original: Sequence[DiffLine]
 
 
-def draft(*, dead_letter_id: UUID, user: Any, max_bytes: int = MAX_DRAFT) -> Draft:
+def get_draft(*, dead_letter_id: UUID, user: Any, max_bytes: int = MAX_DRAFT) -> Draft:
     """Return the payload as it is edited. Raises PermissionDenied, DeadLetter.DoesNotExist, and ValidationError for a larger one."""
     authorize(user, permissions.EDIT_PAYLOAD)
     return _draft(dead_letter_id, max_bytes)
@@ -81,7 +81,7 @@ def preview(*, dead_letter_id: UUID, text: str, user: Any, row_version: int, max
 
 
 @transaction.atomic
-def edit(*, user: Any, dead_letter_id: UUID, text: str, reason: str, row_version: int) -> int:
+def edit_payload(*, user: Any, dead_letter_id: UUID, text: str, reason: str, row_version: int) -> int:
     """Put an edited payload, a JSON text, into a letter and return its version; the original stays as version 1.
 
     A mask of the draft that is left in place keeps the value behind it. row_version: the one of the draft. The message
@@ -95,7 +95,7 @@ def edit(*, user: Any, dead_letter_id: UUID, text: str, reason: str, row_version
 
 
 @transaction.atomic
-def restore(*, user: Any, dead_letter_id: UUID, version: int, reason: str, row_version: int) -> int:
+def restore_payload(*, user: Any, dead_letter_id: UUID, version: int, reason: str, row_version: int) -> int:
     """Put an earlier version back, byte for byte, as the newest one; return its number.
 
     Raises PermissionDenied, DeadLetter.DoesNotExist, DeadLetterPayload.DoesNotExist, ValidationError, StaleChange.
@@ -117,7 +117,7 @@ def compare(*, dead_letter_id: UUID, version: int, with_version: int, user: Any,
     return editable_json.diff_lines(*texts)
 
 
-def why_not(letter: DeadLetter) -> str:
+def get_edit_restriction(letter: DeadLetter) -> str:
     """Say why a letter's payload cannot be edited; empty when it can."""
     if letter.source_table == Source.PERSPECTIVE:
         return _(_REFUSED["an event"])
@@ -168,7 +168,7 @@ def _present(dead_letter_id: UUID, row_version: int, max_bytes: int) -> Draft:
     letter = DeadLetter.objects.only(*columns).filter(pk=dead_letter_id).first()
     if letter is None:
         raise DeadLetter.DoesNotExist(str(dead_letter_id))
-    if problem := _(_REFUSED["superseded"]) if letter.superseded_by else why_not(letter):
+    if problem := _(_REFUSED["superseded"]) if letter.superseded_by else get_edit_restriction(letter):
         raise field_error("payload", problem)
     present = _draft(dead_letter_id, max_bytes)
     if present.row_version != row_version:

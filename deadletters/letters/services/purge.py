@@ -23,7 +23,7 @@ MAX_PURGED = 1_000
 """Letters that one call removes."""
 
 PURGED = "purged"
-WHY_NOT = {
+SKIP_REASONS = {
     "recovering": gettext_noop("its message is out; wait for what becomes of it"),
     "kept": gettext_noop("a legal hold keeps it"),
     "holds its stream": gettext_noop("a stream waits behind it; let the stream go on with it"),
@@ -33,7 +33,7 @@ WHY_NOT = {
 
 
 @dataclass(frozen=True, kw_only=True)
-class Purge:
+class PurgeResult:
     """How many letters are gone, and why others are not."""
 
     purged: int
@@ -41,14 +41,14 @@ class Purge:
 
 
 @transaction.atomic
-def purge(
+def purge_letters(
     *,
     user: Any,
     dead_letter_ids: Sequence[UUID],
     reason: str,
     let_streams_go: bool = False,
     row_version: int | None = None,
-) -> Purge:
+) -> PurgeResult:
     """Remove letters for good, each with its deaths, subjects, payloads and notes; the audit stays.
 
     let_streams_go: streams that wait behind them run on. row_version: the one of a single letter that the person saw.
@@ -66,8 +66,8 @@ def purge(
     if let_streams_go:
         for source in {letter.source_table for letter in purged} & set(SOURCES):
             wakeups.wake(source)
-    refused = {each: WHY_NOT[outcomes.get(each, "gone")] for each in ids if outcomes.get(each) != PURGED}
-    return Purge(purged=len(purged), refused=refused)
+    refused = {each: SKIP_REASONS[outcomes.get(each, "gone")] for each in ids if outcomes.get(each) != PURGED}
+    return PurgeResult(purged=len(purged), refused=refused)
 
 
 def _reason(reason: str) -> str:

@@ -31,7 +31,7 @@ PAYLOAD, HEADER = "payload:", "header:"
 
 
 @dataclass(frozen=True, kw_only=True)
-class Revealed:
+class RevealedValue:
     """What was revealed: which field, and its text; of bytes a dump."""
 
     field: str
@@ -40,14 +40,14 @@ class Revealed:
 
 
 @transaction.atomic
-def reveal(*, dead_letter_id: UUID, user: Any, field: str, reason: str) -> Revealed:
+def reveal_value(*, dead_letter_id: UUID, user: Any, field: str, reason: str) -> RevealedValue:
     """Return one masked value: of a place in the payload, of a header, or the first bytes as they were sent.
 
     field: "payload:" and a JSON pointer, "header:" and a name, or "bytes". It is written to the audit first, without
     the value. Raises PermissionDenied, DeadLetter.DoesNotExist, ValidationError without a reason or for a field that is not masked.
     """
     by = authorize(user, permissions.REVEAL)
-    said = why(reason)
+    said = clean_reason(reason)
     letter = listing.get(dead_letter_id)
     shown = _read(letter, _named(field))
     log.record(
@@ -56,13 +56,13 @@ def reveal(*, dead_letter_id: UUID, user: Any, field: str, reason: str) -> Revea
     return shown
 
 
-def revealed(*, dead_letter_id: UUID, user: Any, field: str) -> Revealed:
+def read_revealed_value(*, dead_letter_id: UUID, user: Any, field: str) -> RevealedValue:
     """Return what `reveal` has written down just now. Raises PermissionDenied, DeadLetter.DoesNotExist, ValidationError."""
     authorize(user, permissions.REVEAL)
     return _read(listing.get(dead_letter_id), _named(field))
 
 
-def why(reason: str) -> str:
+def clean_reason(reason: str) -> str:
     """Return the reason for which somebody sees what is masked; raises ValidationError without one."""
     said = make_storable(reason.replace("\r\n", "\n").strip())[:MAX_REASON]
     if not said:
@@ -74,10 +74,10 @@ def _named(field: str) -> str:
     return make_storable(field)[: MAX_POINTER + len(PAYLOAD)]
 
 
-def _read(letter: Any, field: str) -> Revealed:
+def _read(letter: Any, field: str) -> RevealedValue:
     if field == BYTES:
         data = versions.beginning_of(letter.dead_letter_id, FIRST_BYTES)
-        return Revealed(field=f"the first {len(data):,} bytes", text=hexdump(data), is_bytes=True)
+        return RevealedValue(field=f"the first {len(data):,} bytes", text=hexdump(data), is_bytes=True)
     if field.startswith(PAYLOAD):
         return _shown(field.removeprefix(PAYLOAD), _payload(letter.dead_letter_id), "payload ")
     if field.startswith(HEADER):
@@ -92,8 +92,8 @@ def _payload(dead_letter_id: UUID) -> str:
     return versions.current(dead_letter_id).text
 
 
-def _shown(pointer: str, text: str, where: str) -> Revealed:
-    return Revealed(
+def _shown(pointer: str, text: str, where: str) -> RevealedValue:
+    return RevealedValue(
         field=mask_text(where + (pointer or "/")),
         text=escape_controls(truncate(get_masked_value(text, pointer), MAX_REVEALED)),
     )

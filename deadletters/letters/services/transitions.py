@@ -7,7 +7,7 @@ from uuid import UUID
 from django.db import connection
 
 
-class Sent(StrEnum):
+class RecoverResult(StrEnum):
     """What `recover` did; everything but SENT changed nothing.
 
     DIED_AGAIN: the person saw an earlier death. EDITED: the person saw an earlier payload. DECIDED: somebody has
@@ -27,7 +27,7 @@ class Sent(StrEnum):
     DECIDED = "decided"
 
 
-def recover(dead_letter_id: UUID, actor: str) -> Sent | None:
+def recover(dead_letter_id: UUID, actor: str) -> RecoverResult | None:
     """Re-emit the letter's message to its source and return what happened; None = there is no such letter.
 
     Locks the letter for the caller's transaction. Source: `sql/recover.sql`.
@@ -35,10 +35,10 @@ def recover(dead_letter_id: UUID, actor: str) -> Sent | None:
     with connection.cursor() as cursor:
         cursor.execute("SELECT recover_dead_letter(%s, %s)", [dead_letter_id, actor])
         (code,) = cursor.fetchone()
-    return None if code is None else Sent(code)
+    return None if code is None else RecoverResult(code)
 
 
-def dispose(dead_letter_id: UUID, disposition: int) -> str:
+def set_disposition(dead_letter_id: UUID, disposition: int) -> str:
     """Set a person's disposition with the status that follows; "" = done, else what the letter is instead.
 
     Locks the letter for the caller's transaction. Source: `sql/triage.sql`.
@@ -49,7 +49,7 @@ def dispose(dead_letter_id: UUID, disposition: int) -> str:
     return "gone" if code is None else str(code)
 
 
-def dispose_many(dead_letter_ids: Sequence[UUID], disposition: int) -> Mapping[UUID, str]:
+def set_dispositions(dead_letter_ids: Sequence[UUID], disposition: int) -> Mapping[UUID, str]:
     """Set a person's disposition of letters that the caller has locked, in this order; what `dispose` says, by id."""
     with connection.cursor() as cursor:
         cursor.execute(

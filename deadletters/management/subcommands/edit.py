@@ -50,7 +50,7 @@ def add(verbs: Any) -> None:
 
 def run_edit(call: Call) -> int:
     asked = call.options
-    draft = edits.draft(dead_letter_id=asked.id, user=call.user)
+    draft = edits.get_draft(dead_letter_id=asked.id, user=call.user)
     if asked.show:
         call.answer({"row_version": draft.row_version, "is_json": draft.is_json, "payload": draft.text}, draft.text)
         return FINE
@@ -64,8 +64,8 @@ def put(call: Call, dead_letter_id: UUID, row_version: int, file: str | None = N
     """Edit or restore what the options ask for; return the version that the letter holds then."""
     given = {"user": call.user, "dead_letter_id": dead_letter_id, "row_version": row_version}
     if file is None and call.options.restore is not None:
-        return services.restore(**given, version=call.options.restore, reason=call.options.why)
-    return services.edit(**given, text=read_text(file or call.options.file), reason=call.options.why)
+        return services.restore_payload(**given, version=call.options.restore, reason=call.options.why)
+    return services.edit_payload(**given, text=read_text(file or call.options.file), reason=call.options.why)
 
 
 def run_purge(call: Call) -> int:
@@ -76,7 +76,7 @@ def run_purge(call: Call) -> int:
     call.confirm(f"{said} would be removed for good{'' if filters is None else f': {filters.describe()}'}.")
     purged, refused = 0, 0
     for batch in _batches(call.options.ids, filters):
-        done = services.purge(
+        done = services.purge_letters(
             user=call.user,
             dead_letter_ids=batch,
             reason=call.options.why,
@@ -97,6 +97,6 @@ def _batches(ids: Sequence[UUID], filters: LetterFilter | None) -> Iterator[Sequ
     now = timezone.now()
     until = filters.times(now)[1]
     place = filters if until is not None and until <= now else replace(filters, until=now.isoformat())
-    while rows := listing.newest(place, MAX_PURGED, now=now):
-        place = replace(place, after=listing.place_of(rows[-1]))
+    while rows := listing.get_rows(place, MAX_PURGED, now=now):
+        place = replace(place, after=listing.get_cursor(rows[-1]))
         yield [row.letter.dead_letter_id for row in rows]

@@ -12,7 +12,7 @@ from django.db import transaction
 
 from deadletters.filters.selection import Letters, Matching, Scope
 from deadletters.letters import services
-from deadletters.letters.services import Recovery, edit
+from deadletters.letters.services import RecoverResponse, edit
 from deadletters.management.subcommands import wait
 from deadletters.management.subcommands.base import (
     FINE,
@@ -71,7 +71,7 @@ def run_recover(call: Call) -> int:
 
 def _recover_one(call: Call, dead_letter_id: UUID) -> int:
     if call.options.edited_file:
-        draft = edit.draft(dead_letter_id=dead_letter_id, user=call.user)
+        draft = edit.get_draft(dead_letter_id=dead_letter_id, user=call.user)
         put(call, dead_letter_id, draft.row_version, file=call.options.edited_file)
     recovery = services.recover(dead_letter_id=dead_letter_id, user=call.user)
     if recovery.is_sent and call.options.wait:
@@ -80,7 +80,7 @@ def _recover_one(call: Call, dead_letter_id: UUID) -> int:
     return FINE if recovery.is_sent else NOT_ALL
 
 
-def _answer(call: Call, dead_letter_id: UUID, recovery: Recovery) -> None:
+def _answer(call: Call, dead_letter_id: UUID, recovery: RecoverResponse) -> None:
     at = recovery.at.isoformat() if recovery.at else None
     outcome, by = str(recovery.sent), recovery.by or None
     values = {"dead_letter_id": str(dead_letter_id), "outcome": outcome, "by": by, "at": at}

@@ -41,7 +41,7 @@ def run_list(call: Call) -> int:
             break
         call.answer(row, _line(row))
         last = row
-    if letters.is_cut_short(filters, now):
+    if letters.is_scan_truncated(filters, now):
         call.say("Only the newest letters were looked through for what no index finds.")
     return FINE
 

@@ -8,6 +8,7 @@ from django.core.management.base import CommandError
 
 from deadletters.core.exceptions import field_error
 from deadletters.filters import DISPOSITIONS
+from deadletters.groups import services as group_services
 from deadletters.letters import services
 from deadletters.management.subcommands.base import FINE, WRONG_USE, Call, add_reason, verb
 from deadletters.web.common.forms import read
@@ -48,7 +49,7 @@ def run_triage(call: Call) -> int:
     if asked.id is not None:
         changed = services.change_letter(dead_letter_id=asked.id, **given)
     else:
-        changed = services.change_group(group_id=asked.group, **given)
+        changed = group_services.change_group(group_id=asked.group, **given)
     before, after = changed.as_json()
     said = ", ".join(f"{name.replace('_', ' ')}: {before[name] or '-'} → {after[name] or '-'}" for name in after)
     call.answer({"before": before, "after": after}, said or "Nothing was different; nothing was changed.")

@@ -185,5 +185,5 @@ def samples(run_id: UUID) -> Sequence[DeadLetter]:
         samples=SAMPLES,
     )
     ids = [letter_id for (letter_id,) in found]
-    known = listing.briefly(ids)
+    known = listing.get_summaries(ids)
     return [known[letter_id] for letter_id in ids if letter_id in known]

@@ -198,7 +198,7 @@ def count_new_matches(run: RecoveryRun) -> int:
     if not isinstance(scope, Matching) or run.snapshot_at is None:
         return 0
     counted = 0
-    for part in listing.all_matching(scope.filters, now=timezone.now()):
+    for part in listing.select_for_action(scope.filters, now=timezone.now()):
         died_again = Exists(run.items.filter(dead_letter_id=OuterRef("pk")))
         newer = part.filter(~died_again, dead_lettered_at__gt=run.snapshot_at).values("pk")
         counted += newer[: COUNT_CAP + 1 - counted].count()

@@ -15,8 +15,8 @@ from deadletters.core.sections import Section, SectionError
 from deadletters.filters.completion import Suggestion
 from deadletters.groups.queries import group_rows as grouprows
 from deadletters.groups.queries import trends
-from deadletters.letters.queries.counts import Total
-from deadletters.letters.queries.rows import Row
+from deadletters.letters.queries.counts import LetterCount
+from deadletters.letters.queries.rows import LetterRow
 from deadletters.letters.queries.timeline import Event, Timeline
 from deadletters.models import (
     DeadLetter,
@@ -253,12 +253,12 @@ def run_rows(now: datetime) -> Sequence[runs.RunRow]:
     return [runs.RunRow(run=run, totals={} if run.state == RunState.FREEZING else ENDS) for run in made]
 
 
-def letter_rows(now: datetime) -> Sequence[Row]:
+def letter_rows(now: datetime) -> Sequence[LetterRow]:
     """Return a letter of each status, with and without an error, an owner and a decision."""
     return [_letter_row(status, place, now) for place, status in enumerate(RecoveryStatus.values)]
 
 
-def _letter_row(status: int, place: int, now: datetime) -> Row:
+def _letter_row(status: int, place: int, now: datetime) -> LetterRow:
     letter = DeadLetter(
         dead_letter_id=uuid4(),
         recovery_status=status,
@@ -274,14 +274,14 @@ def _letter_row(status: int, place: int, now: datetime) -> Row:
         dead_lettered_at=now - timedelta(hours=30**place),
         row_version=1,
     )
-    return Row(letter=letter, subject=DeadLetterSubject(type="order", id=str(40 + place)), more_subjects=place)
+    return LetterRow(letter=letter, subject=DeadLetterSubject(type="order", id=str(40 + place)), more_subjects=place)
 
 
-TOTALS: Mapping[str, Total | None] = {
-    "counted": Total(n=336, sendable=312),
-    "many": Total(n=10_001, sendable=10_001, is_capped=True, is_sure=False),
-    "not looked at": Total(n=5_432, sendable=5_432, is_sure=False),
-    "none can go": Total(n=12, sendable=0),
+TOTALS: Mapping[str, LetterCount | None] = {
+    "counted": LetterCount(n=336, sendable=312),
+    "many": LetterCount(n=10_001, sendable=10_001, is_capped=True, is_sure=False),
+    "not looked at": LetterCount(n=5_432, sendable=5_432, is_sure=False),
+    "none can go": LetterCount(n=12, sendable=0),
     "took too long": None,
 }
 """How many letters a list has, and how many of them a recovery could send."""

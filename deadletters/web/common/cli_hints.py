@@ -25,7 +25,7 @@ def of_letter(request: HttpRequest, letter: DeadLetter, decisions: Sequence[str]
         lines += [command_for(decision.replace("_", "-"), letter_id) for decision in decisions]
         lines.append(command_for("triage", letter_id, owner=FILL_IN, why=FILL_IN))
         lines.append(command_for("note", letter_id, text=FILL_IN))
-    if user.has_perm(permissions.EDIT_PAYLOAD) and not edit.why_not(letter):
+    if user.has_perm(permissions.EDIT_PAYLOAD) and not edit.get_edit_restriction(letter):
         lines.append(command_for("edit", letter_id, show=True))
         lines.append(command_for("edit", letter_id, file="payload.json", why=FILL_IN))
     if user.has_perm(permissions.PURGE):

@@ -52,7 +52,7 @@ def answer(
     row: Row,
     fields: Sequence[str],
     *,
-    change: Callable[..., services.Changed],
+    change: Callable[..., services.ChangeSet],
     fresh: Callable[[], Row],
     is_stale: bool = False,
 ) -> Answer[Row]:

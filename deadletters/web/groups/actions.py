@@ -20,6 +20,7 @@ from django.views.decorators.http import require_POST, require_safe
 
 from deadletters.core import permissions, sections, visit_queries
 from deadletters.core.exceptions import StaleChange, error_message, field_error
+from deadletters.groups import services as group_services
 from deadletters.groups.queries import group_rows, lookup
 from deadletters.letters import services
 from deadletters.models import Disposition, FailureGroup, GroupState, RecoveryStatus
@@ -147,7 +148,7 @@ def _do(request: HttpRequest, found: FailureGroup, name: str) -> str:
         services.add_note(group_id=found.group_id, text=typed, user=request.user)
         return _("The note is written.")
     verb = VERBS[name]
-    changed = services.change_group(
+    changed = group_services.change_group(
         group_id=found.group_id,
         user=request.user,
         changes=verb.changes(request.user.get_username(), typed),

@@ -65,7 +65,7 @@ def context(request: HttpRequest, found: FailureGroup, read: sections.Reader) ->
         **notes_context(request, found, notes=kept.notes if kept else ()),
         "numbers": numbers,
         **status_context(by_status),
-        "recoverable": counts.of_statuses(by_status) if numbers.value else None,
+        "recoverable": counts.sum_statuses(by_status) if numbers.value else None,
         "sample": sample,
         "newest": newest,
         "worked": worked,

@@ -27,6 +27,7 @@ from deadletters.filters import (
     SIZES,
     GroupFilter,
 )
+from deadletters.groups import services as group_services
 from deadletters.groups.queries import facets, group_rows, listing, lookup, trends
 from deadletters.letters import services
 from deadletters.letters.queries import timeline
@@ -151,7 +152,7 @@ def triage_group(request: HttpRequest, group_id: UUID) -> HttpResponse:
     """Save the triage form: 422 with what was typed when it cannot be kept, 409 when somebody was first."""
     try:
         found = lookup.get_group(group_id)
-        change = partial(services.change_group, group_id=found.group_id, row_version=version_of(request.POST))
+        change = partial(group_services.change_group, group_id=found.group_id, row_version=version_of(request.POST))
         answer = triageforms.answer(request, found, FIELDS, change=change, fresh=partial(lookup.get_group, group_id))
     except FailureGroup.DoesNotExist:
         return _no_such_group(request)
@@ -189,7 +190,7 @@ def add_note(request: HttpRequest, group_id: UUID) -> HttpResponse:
 
 def _triage_context(request: HttpRequest, found: FailureGroup) -> dict[str, Any]:
     numbers = status_context(sections.load_section("group numbers", lambda: lookup.count_by_status(found)).value or {})
-    return triage_context(request, found, timeline_of=timeline.of_group(found.group_id)) | numbers
+    return triage_context(request, found, timeline_of=timeline.for_group(found.group_id)) | numbers
 
 
 def _refused(request: HttpRequest, answer: triageforms.Answer[FailureGroup]) -> HttpResponse:

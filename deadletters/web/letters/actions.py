@@ -16,7 +16,7 @@ from deadletters.core import dates, permissions
 from deadletters.core.exceptions import StaleChange, error_message
 from deadletters.letters import services
 from deadletters.letters.queries import listing
-from deadletters.letters.services.transitions import Sent
+from deadletters.letters.services.transitions import RecoverResult
 from deadletters.models import DeadLetter, Disposition
 from deadletters.web.common import triageforms
 from deadletters.web.common.decorators import require_permission
@@ -66,17 +66,17 @@ def what_was_seen(request: HttpRequest) -> dict[str, Any]:
 
 def has_changed(request: HttpRequest, letter: DeadLetter) -> bool:
     """Say whether a letter is in another state than a form was about, or somebody has decided about it since."""
-    seen = request.POST.get("decided", services.decision_of(letter))
-    return request.POST.get("status") != str(letter.recovery_status) or seen != services.decision_of(letter)
+    seen = request.POST.get("decided", services.get_decision_token(letter))
+    return request.POST.get("status") != str(letter.recovery_status) or seen != services.get_decision_token(letter)
 
 
 def changed_words(request: HttpRequest, dead_letter_id: UUID) -> str:
     """Say that a letter is another than a form was about: by whom and since when, where somebody was first."""
     said = _("It has changed meanwhile. Nothing was done.")
-    first = services.who_was_first(dead_letter_id, request.POST.get("decided"))
+    first = services.find_conflict(dead_letter_id, request.POST.get("decided"))
     if first is None:
         return said
-    return recovery_words(first) if first.sent is Sent.DECIDED else f"{said} {recovery_words(first)}"
+    return recovery_words(first) if first.sent is RecoverResult.DECIDED else f"{said} {recovery_words(first)}"
 
 
 @require_permission(permissions.TRIAGE)
@@ -161,7 +161,7 @@ def _decided(request: HttpRequest, dead_letter_id: UUID, status: int, said: str)
     return back_to(request, dead_letter_id)
 
 
-def recovery_words(recovery: services.Recovery) -> str:
+def recovery_words(recovery: services.RecoverResponse) -> str:
     """Say what became of a request to recover."""
     by = recovery.by or _("somebody")
     at = (
@@ -170,16 +170,20 @@ def recovery_words(recovery: services.Recovery) -> str:
         else _("an unknown time")
     )
     return {
-        Sent.SENT: _("Sent back to its queue. It counts as recovered once its handler has handled it."),
-        Sent.RECOVERING: _("Already recovering, by %(by)s at %(at)s.") % {"by": by, "at": at},
-        Sent.RECOVERED: _("Already recovered by %(by)s at %(at)s.") % {"by": by, "at": at},
-        Sent.GIVEN_UP: _("It was given up; it is not recovered again."),
-        Sent.CONFLICT: _("A message with the same id waits in the queue already. Nothing was changed."),
-        Sent.SUPERSEDED: _("A later dead letter has taken its place. Nothing was changed."),
-        Sent.DIED_AGAIN: _("It has died again since this page was read. Look at the new failure; nothing was changed."),
-        Sent.EDITED: _("Its payload was edited since this page was read. Look at it; nothing was changed."),
-        Sent.DECIDED: _("Since this page was read, %(by)s has decided about it, at %(at)s. Nothing was changed.")
+        RecoverResult.SENT: _("Sent back to its queue. It counts as recovered once its handler has handled it."),
+        RecoverResult.RECOVERING: _("Already recovering, by %(by)s at %(at)s.") % {"by": by, "at": at},
+        RecoverResult.RECOVERED: _("Already recovered by %(by)s at %(at)s.") % {"by": by, "at": at},
+        RecoverResult.GIVEN_UP: _("It was given up; it is not recovered again."),
+        RecoverResult.CONFLICT: _("A message with the same id waits in the queue already. Nothing was changed."),
+        RecoverResult.SUPERSEDED: _("A later dead letter has taken its place. Nothing was changed."),
+        RecoverResult.DIED_AGAIN: _(
+            "It has died again since this page was read. Look at the new failure; nothing was changed."
+        ),
+        RecoverResult.EDITED: _("Its payload was edited since this page was read. Look at it; nothing was changed."),
+        RecoverResult.DECIDED: _(
+            "Since this page was read, %(by)s has decided about it, at %(at)s. Nothing was changed."
+        )
         % {"by": by, "at": at},
-        Sent.UNSUPPORTED: _("Letters of this source cannot be recovered here."),
-        Sent.BROKEN: _("Its row cannot be restored as it is stored. Nothing was changed."),
+        RecoverResult.UNSUPPORTED: _("Letters of this source cannot be recovered here."),
+        RecoverResult.BROKEN: _("Its row cannot be restored as it is stored. Nothing was changed."),
     }[recovery.sent]

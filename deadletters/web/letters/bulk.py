@@ -159,17 +159,17 @@ def change(request: HttpRequest) -> HttpResponse:
             return _confirm(request, typed, chosen, status=422, errors={"typed": wrong})
         with translation.override(None):
             scope_label = chosen.scope.describe()
-        done = services.triage_many(user=request.user, ids=chosen.ids, order=_order(typed), scope_label=scope_label)
+        done = services.bulk_triage(user=request.user, ids=chosen.ids, order=_order(typed), scope_label=scope_label)
     except ValidationError as exc:
         return _confirm(request, typed, chosen, status=422, errors={"value": error_message(exc)})
     return _back(request, chosen, done)
 
 
-def _back(request: HttpRequest, chosen: Chosen, done: services.Done) -> HttpResponse:
+def _back(request: HttpRequest, chosen: Chosen, done: services.BulkResult) -> HttpResponse:
     """Lead back to the page of the list, on which the letters stay for one look; if there are more, to the audit."""
     here = reverse("deadletters:letters")
     address = f"{here}?{chosen.filter}" if chosen.filter else here
-    stayed = listing.on_page(chosen.page, done.ids)
+    stayed = listing.get_ids_on_page(chosen.page, done.ids)
     order = _order(request.POST)
     links = [(_audited(request, done), _("Each of them, in the audit"))] if done.n > len(stayed) else []
     links += _opposite(request, order.verb, chosen, done)
@@ -184,7 +184,7 @@ def _back(request: HttpRequest, chosen: Chosen, done: services.Done) -> HttpResp
 _LINK = ' <a href="{}">{}</a>'
 
 
-def _opposite(request: HttpRequest, verb: str, chosen: Chosen, done: services.Done) -> Sequence[tuple[str, str]]:
+def _opposite(request: HttpRequest, verb: str, chosen: Chosen, done: services.BulkResult) -> Sequence[tuple[str, str]]:
     """Offer the opposite for exactly the letters that were changed, if they are not too many to be named."""
     if verb not in OPPOSITES or not done.n:
         return []
@@ -197,7 +197,7 @@ def _opposite(request: HttpRequest, verb: str, chosen: Chosen, done: services.Do
         return []
 
 
-def _audited(request: HttpRequest, done: services.Done) -> str:
+def _audited(request: HttpRequest, done: services.BulkResult) -> str:
     """Return the address of what the person has done since it began: an action for each of the letters."""
     since = done.began_at.isoformat() if done.began_at else ""
     action = "note" if _order(request.POST).verb == "note" else "triage"
@@ -205,7 +205,7 @@ def _audited(request: HttpRequest, done: services.Done) -> str:
     return f"{reverse('deadletters:audit')}?{mine.query()}"
 
 
-def said(verb: str, done: services.Done, asked: int) -> str:
+def said(verb: str, done: services.BulkResult, asked: int) -> str:
     """Say what was done to how many letters, and why how many were left alone."""
     counts = {"done": DONE[verb], "n": f"{done.n:,}", "asked": f"{asked:,}"}
     text = ngettext("%(done)s %(n)s of %(asked)s letter.", "%(done)s %(n)s of %(asked)s letters.", asked) % counts
@@ -219,8 +219,10 @@ def _chosen(typed: QueryDict) -> Chosen:
     """Find the letters; those of a filter are those that were there when it was asked first."""
     scope, now = scope_of(typed), timezone.now()
     at = _moment(typed) or now
-    found = bulk.frozen(scope.filters, now=at) if isinstance(scope, Matching) else None
-    region = load_section("letters_chosen", lambda: bulk.find(Matching(filters=found) if found else scope, now=now))
+    found = bulk.pin_time_range(scope.filters, now=at) if isinstance(scope, Matching) else None
+    region = load_section(
+        "letters_chosen", lambda: bulk.resolve_selection(Matching(filters=found) if found else scope, now=now)
+    )
     if region.value is None:
         raise ValidationError(_("Finding them took too long; narrow it down."), code="invalid_selection")
     if not region.value:
@@ -244,11 +246,13 @@ def _not_confirmed(given: QueryDict, n: int) -> str:
     return _("Type how many letters they are: %(n)s.") % {"n": f"{n:,}"}
 
 
-def _order(typed: QueryDict) -> services.Order:
+def _order(typed: QueryDict) -> services.BulkAction:
     verb = typed.get("verb", "")
-    if verb not in bulk.VERBS:
+    if verb not in bulk.ACTIONS:
         raise ValidationError(_("There is no such action."), code="invalid_selection")
-    return services.Order(verb=verb, value=typed.get("value", ""), reason=reason_in(typed), requested_at=_moment(typed))
+    return services.BulkAction(
+        verb=verb, value=typed.get("value", ""), reason=reason_in(typed), requested_at=_moment(typed)
+    )
 
 
 def _confirm(
@@ -260,8 +264,8 @@ def _confirm(
     errors: Mapping[str, str] | None = None,
 ) -> HttpResponse:
     order, n = _order(typed), len(chosen.ids)
-    states = listing.states_of(chosen.ids)
-    able = bulk.able(states, order.verb)
+    states = listing.count_by_state(chosen.ids)
+    able = bulk.count_applicable(states, order.verb)
     context = {
         "chosen": chosen,
         "order": order,

@@ -119,7 +119,7 @@ def _context(request: HttpRequest, letter: DeadLetter, read: sections.Reader, *,
 
 
 def _of_parts(letter: DeadLetter, parts: Parts, before: datetime | None) -> dict[str, Any]:
-    told = timeline.of(parts.history, before)
+    told = timeline.for_letter(parts.history, before)
     return {
         "deaths": parts.deaths,
         "latest": parts.deaths[0] if parts.deaths else None,
@@ -141,12 +141,12 @@ def _around(
     subject, filters = next(iter(parts.subjects), None), _list_of(request)
     found = {
         "others": read("the letter's fault", lambda: lookup.others_of(letter)),
-        "stream": read("the letter's stream", lambda: streams.around(letter)),
-        "similar": read("letters like it", lambda: related.like(letter, subject)),
+        "stream": read("the letter's stream", lambda: streams.get_stream_context(letter)),
+        "similar": read("letters like it", lambda: related.get_similar(letter, subject)),
     }
     if filters is None:
         return found
-    steps = read("its neighbours in the list", lambda: related.in_list(letter, filters, now=now))
+    steps = read("its neighbours in the list", lambda: related.get_adjacent(letter, filters, now=now))
     names = read("names", lambda: filter_objects.get_filter_objects(filters))
     return {**found, "steps": steps.value, "list": filters, "named": names.value}
 
@@ -156,7 +156,7 @@ def _for_person(request: HttpRequest, letter: DeadLetter) -> dict[str, Any]:
     return {
         "commands": cli_hints.of_letter(request, letter, decisions),
         "decisions": decisions,
-        "may_edit": user.has_perm(permissions.EDIT_PAYLOAD) and not edit.why_not(letter),
+        "may_edit": user.has_perm(permissions.EDIT_PAYLOAD) and not edit.get_edit_restriction(letter),
         "may_recover": user.has_perm(permissions.RECOVER),
         "may_triage": user.has_perm(permissions.TRIAGE),
         "may_reveal": user.has_perm(permissions.REVEAL),

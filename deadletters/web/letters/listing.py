@@ -32,7 +32,7 @@ from deadletters.filters import (
 from deadletters.filters.letters import OTHER_SOURCES
 from deadletters.groups.queries import filter_objects
 from deadletters.letters.queries import counts, listing
-from deadletters.letters.queries.counts import Total
+from deadletters.letters.queries.counts import LetterCount
 from deadletters.web.common import cli_hints
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.forms import filter_of, filter_once
@@ -112,7 +112,7 @@ def count(request: HttpRequest) -> HttpResponse:
     if asked.error:
         return _listed(request, {"page": None, "filters": asked.filters}, asked, status=400)
     filters = asked.filters
-    region = load_section("letters_count", lambda: counts.total(filters, now=timezone.now(), exactly=True))
+    region = load_section("letters_count", lambda: counts.count_letters(filters, now=timezone.now(), exactly=True))
     if wants_fragment(request):
         return _render(request, "_count.html", {"filters": filters, "counted": region})
     return _listed(request, {**_page(request, asked), "counted": region}, asked)
@@ -158,11 +158,13 @@ def _page(request: HttpRequest, asked: Asked, stay: JustDone = NOTHING) -> dict[
     """
     now, filters = timezone.now(), asked.filters
     with reading() as read:
-        rows: Section[listing.Page] = read("letters", lambda: listing.page(filters, now=now, kept=stay.ids))
+        rows: Section[listing.Page] = read("letters", lambda: listing.get_page(filters, now=now, kept=stay.ids))
         names = read("names", lambda: filter_objects.get_filter_objects(filters))
         page = rows.value
         parts = page.parts if page else ()
-        counted = _whole(rows, filters) or read("letters_count", lambda: counts.total(filters, now=now, parts=parts))
+        counted = _whole(rows, filters) or read(
+            "letters_count", lambda: counts.count_letters(filters, now=now, parts=parts)
+        )
         is_empty = page is not None and not page.rows
         saved = read_views(request, read) if _renews_form(request, asked) else None
         any_letter = read("any letter", listing.any_letter_exists).value if is_empty else True
@@ -179,11 +181,11 @@ def _page(request: HttpRequest, asked: Asked, stay: JustDone = NOTHING) -> dict[
     }
 
 
-def _whole(rows: Section[listing.Page], filters: LetterFilter) -> Section[Total] | None:
+def _whole(rows: Section[listing.Page], filters: LetterFilter) -> Section[LetterCount] | None:
     """Count the rows of a first page that has no second one; None where there may be more."""
     if rows.value is None or rows.value.next is not None or filters.after is not None:
         return None
-    return Section(name="letters_count", value=counts.of_rows(rows.value.matching))
+    return Section(name="letters_count", value=counts.count_rows(rows.value.matching))
 
 
 def _listed(request: HttpRequest, shown: dict[str, Any], asked: Asked, *, status: int = 200) -> HttpResponse:

@@ -139,9 +139,9 @@ def purge(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
 
 
 def _draft(request: HttpRequest, letter: DeadLetter) -> Draft:
-    if problem := edits.why_not(letter):
+    if problem := edits.get_edit_restriction(letter):
         raise field_error("payload", problem)
-    return edits.draft(dead_letter_id=letter.dead_letter_id, user=request.user, max_bytes=MAX_EDITED_BYTES)
+    return edits.get_draft(dead_letter_id=letter.dead_letter_id, user=request.user, max_bytes=MAX_EDITED_BYTES)
 
 
 def _show(request: HttpRequest, letter: DeadLetter, draft: Draft) -> HttpResponse:
@@ -200,7 +200,7 @@ def _save(request: HttpRequest, shown: EditContext, draft: Draft) -> HttpRespons
     if request.POST.get("step") not in ("save", "recover") or request.POST.get("previewed") != shown.previewed:
         return _to_preview(request, shown)
     try:
-        number = services.edit(**_edit_of(request, shown, draft), reason=shown.reason)
+        number = services.edit_payload(**_edit_of(request, shown, draft), reason=shown.reason)
     except ValidationError as exc:
         return _form(request, replace(shown, errors={error_field(exc): error_message(exc)}), status=422)
     asked.forget(request)
@@ -240,7 +240,7 @@ def _hash(text: str) -> str:
 
 def _restore(request: HttpRequest, letter: DeadLetter, number: int) -> HttpResponse:
     try:
-        new = services.restore(
+        new = services.restore_payload(
             user=request.user,
             dead_letter_id=letter.dead_letter_id,
             version=number,
@@ -258,7 +258,7 @@ def _restore(request: HttpRequest, letter: DeadLetter, number: int) -> HttpRespo
 def _version(
     request: HttpRequest, letter: DeadLetter, number: int, *, status: int = 200, said: str = "", errors: Any = None
 ) -> HttpResponse:
-    known = versions.of_letter(letter)
+    known = versions.get_versions(letter)
     shown = next((one for one in known if one.version == number), None)
     if shown is None:
         raise DeadLetterPayload.DoesNotExist(f"There is no version {number:,}.")
@@ -305,14 +305,14 @@ def _difference(request: HttpRequest, letter: DeadLetter, number: int, beside: i
 
 
 def _may_edit(request: HttpRequest, letter: DeadLetter) -> bool:
-    return request.user.has_perm(permissions.EDIT_PAYLOAD) and not edits.why_not(letter)
+    return request.user.has_perm(permissions.EDIT_PAYLOAD) and not edits.get_edit_restriction(letter)
 
 
 # --- the purge
 
 
 def _purge(request: HttpRequest, letter: DeadLetter) -> HttpResponse:
-    done = services.purge(
+    done = services.purge_letters(
         user=request.user,
         dead_letter_ids=[letter.dead_letter_id],
         reason=request.POST.get("reason", ""),

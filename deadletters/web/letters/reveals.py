@@ -47,7 +47,7 @@ def reveal(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
 
 def _asked(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     field, reason = request.POST.get("field", ""), request.POST.get("reason", "")
-    revealed = services.reveal(dead_letter_id=dead_letter_id, user=request.user, field=field, reason=reason)
+    revealed = services.reveal_value(dead_letter_id=dead_letter_id, user=request.user, field=field, reason=reason)
     if wants_fragment(request):
         return _render(request, dead_letter_id, revealed=revealed)
     kept = QueryDict(mutable=True)
@@ -66,7 +66,9 @@ def _once(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
         said = _("It was shown once, and is not shown again: ask for it anew, with a reason.")
         return _render(request, dead_letter_id, status=404, reveal_error=said)
     asked.forget(request)
-    revealed = services.revealed(dead_letter_id=dead_letter_id, user=request.user, field=kept.get("field", ""))
+    revealed = services.read_revealed_value(
+        dead_letter_id=dead_letter_id, user=request.user, field=kept.get("field", "")
+    )
     return _render(request, dead_letter_id, revealed=revealed)
 
 

@@ -60,7 +60,7 @@ def act(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
 
 def _linked(dead_letter_id: UUID, said: str) -> SafeString:
     """Say what was done to a letter with a link to it: a list has many, and may not show it any more."""
-    found = listing.briefly([dead_letter_id]).get(dead_letter_id)
+    found = listing.get_summaries([dead_letter_id]).get(dead_letter_id)
     kind = name(found.message_type)[:80] if found else _("The letter")
     return format_html('<a href="{}">{}</a>: {}', reverse("deadletters:letter", args=[dead_letter_id]), kind, said)
 
@@ -88,11 +88,11 @@ def picked(request: HttpRequest) -> HttpResponse:
     if not wants_fragment(request):
         return redirect("deadletters:letters")
     seen = {UUID(pick[:32]): int(pick[32:]) for pick in request.GET.get("seen", "").split(".") if pick}
-    statuses = letterrows.statuses_of(seen)
+    statuses = letterrows.get_statuses(seen)
     others = [letter_id for letter_id, status in seen.items() if statuses.get(letter_id) != status]
     if not others:
         return HttpResponse()
-    rows = letterrows.rows_of(others)
+    rows = letterrows.get_rows(others)
     gone = set(others) - {row.letter.dead_letter_id for row in rows}
     context = {**_in_list(request), "apart": True, "rows": rows, "gone": gone}
     return render(request, "deadletters/letters/_picked.html", context)
@@ -105,7 +105,7 @@ def _recover(request: HttpRequest, dead_letter_id: UUID) -> tuple[bool, str]:
 
 def _decide(request: HttpRequest, dead_letter_id: UUID) -> tuple[bool, str]:
     verb = request.POST["verb"]
-    letter = letterrows.row_of(dead_letter_id).letter
+    letter = letterrows.get_row(dead_letter_id).letter
     try:
         if has_changed(request, letter):
             raise StaleChange
@@ -125,7 +125,7 @@ def _decide(request: HttpRequest, dead_letter_id: UUID) -> tuple[bool, str]:
 def _row(request: HttpRequest, dead_letter_id: UUID, *, status: int = 200, **more: Any) -> HttpResponse:
     """Render a row as the list does: with its pick and its actions, and with what was said."""
     try:
-        found = letterrows.row_of(dead_letter_id)
+        found = letterrows.get_row(dead_letter_id)
     except DeadLetter.DoesNotExist:
         return _gone(request)
     if more.get("seen") == str(found.letter.row_version):

@@ -33,6 +33,7 @@ from deadletters.filters import (
 from deadletters.letters import services
 from deadletters.letters.queries import timeline
 from deadletters.letters.queries.timeline import Timeline
+from deadletters.operations import services as queue_services
 from deadletters.operations.queries import detail
 from deadletters.operations.queries import messages as live
 from deadletters.operations.queries.detail import Detail
@@ -154,14 +155,14 @@ def message_state(request: HttpRequest, source: str, message_id: UUID) -> HttpRe
 @require_POST
 def run_now(request: HttpRequest, source: str, message_id: UUID) -> HttpResponse:
     """Make a message due now; 409 with its fresh state when it runs already."""
-    return _acted(request, source, message_id, services.run_now)
+    return _acted(request, source, message_id, queue_services.run_now)
 
 
 @require_permission(permissions.TRIAGE)
 @require_POST
 def stop(request: HttpRequest, source: str, message_id: UUID) -> HttpResponse:
     """Park a message until somebody runs it; a run of it is undone when it reports."""
-    return _acted(request, source, message_id, services.stop)
+    return _acted(request, source, message_id, queue_services.stop)
 
 
 @require_permission(permissions.TRIAGE)
@@ -169,7 +170,7 @@ def stop(request: HttpRequest, source: str, message_id: UUID) -> HttpResponse:
 def dead_letter(request: HttpRequest, source: str, message_id: UUID) -> HttpResponse:
     """Dead-letter a message and show the letter; 422 without a reason, 409 when it is gone."""
     try:
-        moved = services.dead_letter(
+        moved = queue_services.dead_letter(
             source=SOURCES[source], message_id=message_id, user=request.user, reason=request.POST.get("reason", "")
         )
     except ObjectDoesNotExist:
@@ -226,7 +227,7 @@ def _page(request: HttpRequest, source: str, message_id: UUID, *, status: int = 
 def _gone(request: HttpRequest, source: str, message_id: UUID, *, status: int) -> HttpResponse:
     """Say what became of a message that is alive no more, as far as anything is known."""
     with sections.reading() as read:
-        told = read("timeline of the message", lambda: timeline.of_message(message_id))
+        told = read("timeline of the message", lambda: timeline.for_message(message_id))
         letter = read("letter of the message", lambda: detail.letter_of(SOURCES[source], message_id))
     context = {
         **_about(request, source, message_id),
@@ -252,7 +253,7 @@ def _about(request: HttpRequest, source: str, message_id: UUID) -> dict[str, Any
 
 
 def _context(request: HttpRequest, source: str, found: Detail) -> dict[str, Any]:
-    told = sections.load_section("timeline of the message", lambda: timeline.of_message(found.live.id))
+    told = sections.load_section("timeline of the message", lambda: timeline.for_message(found.live.id))
     return {
         **_about(request, source, found.live.id),
         **_told(source, found.live.id, told),

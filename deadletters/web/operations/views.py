@@ -16,7 +16,8 @@ from django_htmx.http import push_url
 from deadletters.core import permissions
 from deadletters.core.exceptions import AlreadyPaused, error_field, error_message, field_error
 from deadletters.filters import SOURCES, StreamFilter
-from deadletters.letters import services
+from deadletters.operations import pauses as pause_services
+from deadletters.operations import services as queue_services
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.forms import filter_of, moment_of, takes
 from deadletters.web.common.http import wants_fragment
@@ -55,7 +56,7 @@ def pause(request: HttpRequest) -> HttpResponse:
     typed = {name: request.POST.get(name, "").strip() for name in FORM}
     try:
         source, kind = _pausable(typed["what"])
-        made = services.pause(
+        made = pause_services.pause(
             source=source,
             kind=kind,
             value=typed["value"],
@@ -76,7 +77,7 @@ def pause(request: HttpRequest) -> HttpResponse:
 def resume(request: HttpRequest, pause_id: int) -> HttpResponse:
     """End a pause; 409 when somebody has ended it."""
     try:
-        services.resume(pause_id=pause_id, user=request.user, reason=request.POST.get("reason", ""))
+        pause_services.resume(pause_id=pause_id, user=request.user, reason=request.POST.get("reason", ""))
     except SourcePause.DoesNotExist:
         return _overview_again(request, 409, _("Somebody has resumed it already."))
     return _overview_again(request, 200, _("Resumed."))
@@ -112,7 +113,7 @@ def let_stream_go(request: HttpRequest) -> HttpResponse:
         stream_id, held_by = UUID(stream), UUID(letter)
     except ValueError:
         return HttpResponse(_("There is no such stream."), status=400, content_type="text/plain")
-    gone = services.let_stream_go(
+    gone = queue_services.let_stream_go(
         queue=queue,
         stream_id=stream_id,
         held_by=held_by,
@@ -146,7 +147,7 @@ def destinations(request: HttpRequest) -> HttpResponse:
 def try_destination(request: HttpRequest) -> HttpResponse:
     """Let a destination be tried at once; 409 when it is up, or is not known."""
     try:
-        tried = services.try_destination(name=make_storable(request.POST.get("name", "")), user=request.user)
+        tried = pause_services.try_destination(name=make_storable(request.POST.get("name", "")), user=request.user)
     except Destination.DoesNotExist:
         status, said = 409, _("There is no such destination.")
     else:

@@ -257,7 +257,7 @@ def _context(request: HttpRequest, found: RecoveryRun) -> dict[str, Any]:
     progress = _progress(found, counts, plan)
     elapsed = (now - found.started_at).total_seconds() if found.started_at else 0
     awaited = _awaited(found, progress)
-    told = load_section("timeline of the run", lambda: timeline.of_run(found))
+    told = load_section("timeline of the run", lambda: timeline.for_run(found))
     return {
         "run": found,
         "group": _group(found),
@@ -337,7 +337,9 @@ def _again(found: RecoveryRun) -> str:
 def _items(found: RecoveryRun, filters: ItemFilter) -> dict[str, Any]:
     """Return a page of a run's letters; whether they may change is found out first, so that the last are right."""
     page = runs.list_items(found.run_id, filters, failures_first=True)
-    region = load_section("letters of the run", lambda: listing.briefly(item.dead_letter_id for item in page.rows))
+    region = load_section(
+        "letters of the run", lambda: listing.get_summaries(item.dead_letter_id for item in page.rows)
+    )
     known = region.value or {}
     return {
         "known": region,

@@ -79,5 +79,5 @@ def test_a_purge_takes_what_was_typed_about_the_letter_with_it():
     keep(about="edit", dead_letter_id=letter.pk)
     keep(about="edit", dead_letter_id=other.pk)
 
-    services.purge(user=create_user("lea", "Leads"), dead_letter_ids=[letter.pk], reason="asked to")
+    services.purge_letters(user=create_user("lea", "Leads"), dead_letter_ids=[letter.pk], reason="asked to")
     assert [kept.dead_letter_id for kept in KeptForm.objects.all()] == [other.pk]

@@ -10,7 +10,7 @@ import pytest
 from django.db import connection, transaction
 
 from deadletters.groups import rollup
-from deadletters.letters.services.transitions import dispose, recover
+from deadletters.letters.services.transitions import recover, set_disposition
 from deadletters.models import (
     DeadLetter,
     FailureGroup,
@@ -266,7 +266,7 @@ def test_subjects_that_change_while_their_letter_does_stay_exact(before, sql):
 
     def hold():
         with closing(connection), transaction.atomic():
-            dispose(letter.pk, 2)
+            set_disposition(letter.pk, 2)
 
     threads = [threading.Thread(target=change_subjects), threading.Thread(target=hold)]
     threads[0].start()
@@ -359,7 +359,7 @@ def storm_of_dispositions(letters):
     chance = random.Random(3)
     for letter_id in chance.sample(letters, 60):
         with transaction.atomic():
-            dispose(letter_id, chance.randrange(4))
+            set_disposition(letter_id, chance.randrange(4))
 
 
 def storm_of_purges(letters):

@@ -8,6 +8,7 @@ from django.core.exceptions import ValidationError
 from django.utils import timezone
 
 from deadletters.groups import refingerprint, rollup
+from deadletters.groups import services as group_services
 from deadletters.letters import services
 from deadletters.models import DeadLetter, FailureGroup, PolicyUpdateJob, RecoveryPolicy
 from deadletters.policies import apply, decisions, queries
@@ -36,7 +37,7 @@ def state_of(letter: DeadLetter) -> tuple[int, int]:
 
 
 def change(group: FailureGroup, user: Any, changes: dict[str, Any]) -> None:
-    services.change_group(group_id=group.pk, user=user, changes=changes)
+    group_services.change_group(group_id=group.pk, user=user, changes=changes)
     apply.process_updates(seconds=60)
 
 
@@ -45,7 +46,7 @@ def test_a_group_that_is_held_holds_its_open_letters_at_once(ann):
     other = new_letter(error="KeyError: other", next_recovery_at=timezone.now())
     group = a_group_of(*letters)
 
-    services.change_group(group_id=group.pk, user=ann, changes=HOLD)
+    group_services.change_group(group_id=group.pk, user=ann, changes=HOLD)
 
     group.refresh_from_db()
     assert (group.state, group.held_at is not None) == ("held", True)
@@ -177,7 +178,7 @@ def test_a_big_group_is_held_in_batches_that_any_worker_goes_on_with(ann, monkey
     group = a_group_of(*letters)
     monkeypatch.setattr(apply, "BATCH_ROWS", 2)
 
-    services.change_group(group_id=group.pk, user=ann, changes=HOLD)
+    group_services.change_group(group_id=group.pk, user=ann, changes=HOLD)
     assert DeadLetter.objects.filter(recovery_status=2).count() == 2
     assert PolicyUpdateJob.objects.get().group_id == group.pk
 
@@ -204,7 +205,7 @@ def test_a_group_is_only_held_or_not(ann, wrong):
     group = a_group_of(new_letter())
 
     with pytest.raises(ValidationError):
-        services.change_group(group_id=group.pk, user=ann, changes={"operator_disposition": wrong})
+        group_services.change_group(group_id=group.pk, user=ann, changes={"operator_disposition": wrong})
 
 
 def test_a_pass_brings_the_open_letters_of_a_policy_in_line_and_changes_nothing_the_second_time(sql):
@@ -251,7 +252,7 @@ def test_a_group_is_held_while_its_letters_are_fingerprinted_anew(ann):
     group = a_group_of(*letters)
 
     run_concurrently(
-        lambda: services.change_group(group_id=group.pk, user=ann, changes=HOLD),
+        lambda: group_services.change_group(group_id=group.pk, user=ann, changes=HOLD),
         refingerprint.refingerprint,
     )
     apply.process_updates(seconds=60)

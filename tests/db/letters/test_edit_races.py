@@ -9,7 +9,7 @@ from django.db import transaction
 
 from deadletters.core.exceptions import StaleChange
 from deadletters.filters.selection import Letters
-from deadletters.letters.services.transitions import Sent, recover
+from deadletters.letters.services.transitions import RecoverResult, recover
 from deadletters.models import DeadLetterPayload, RecoveryItem, RecoveryStatus
 from deadletters.recovery import services
 from deadletters.recovery.dispatcher import dispatch_run
@@ -63,7 +63,7 @@ def test_a_recovery_that_waits_for_an_edit_sends_what_was_edited(lea, sql):
         lambda: edit(letter, '{"v": 2}', lea), lambda: transaction.atomic(recover)(letter.pk, "ann")
     )
 
-    assert (edited, sent) == (2, Sent.SENT)
+    assert (edited, sent) == (2, RecoverResult.SENT)
     (row,) = sql("SELECT message_id, event_data::text AS body FROM wh_inbox")
     assert json.loads(row["body"]) == {"v": 2}
     assert row["message_id"] == DeadLetterPayload.objects.get(version=2).message_id
@@ -79,7 +79,7 @@ def test_an_edit_that_waits_for_a_recovery_is_refused_and_changes_nothing(lea, s
 
     sent, _ = first_and_second(lambda: recover(letter.pk, "ann"), attempt)
 
-    assert sent is Sent.SENT
+    assert sent is RecoverResult.SENT
     assert [json.loads(row["body"]) for row in sql("SELECT event_data::text AS body FROM wh_inbox")] == [{"v": 1}]
     assert not DeadLetterPayload.objects.exists()
 

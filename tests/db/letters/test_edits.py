@@ -78,10 +78,10 @@ def test_an_editor_without_the_right_to_reveal_neither_sees_nor_destroys_a_secre
     lea.groups.clear()
     letter = create_letter(payload='{"password": "hunter2!", "city": "Bonn"}')
     with pytest.raises(PermissionDenied):
-        edits.draft(dead_letter_id=letter.pk, user=lea)
+        edits.get_draft(dead_letter_id=letter.pk, user=lea)
     give(lea, "edit_payload")
 
-    draft = edits.draft(dead_letter_id=letter.pk, user=lea)
+    draft = edits.get_draft(dead_letter_id=letter.pk, user=lea)
     assert "hunter2!" not in draft.text
     edit(letter, draft.text.replace("Bonn", "Köln"), lea)
 
@@ -199,7 +199,7 @@ def test_what_is_not_there_says_so(lea):
         restore(letter, 7, lea)
     letter.delete()
     with pytest.raises(DeadLetter.DoesNotExist):
-        services.edit(user=lea, dead_letter_id=letter.pk, text="{}", reason="x", row_version=1)
+        services.edit_payload(user=lea, dead_letter_id=letter.pk, text="{}", reason="x", row_version=1)
     assert not DeadLetterPayload.objects.exists()
 
 
@@ -216,7 +216,7 @@ def test_unreadable_bytes_become_a_payload(lea, sql):
     letter = create_letter(source_table="broker", cause="unreadable")
     set_raw(sql, letter, b"\xff\xfe password=hunter2!")
 
-    draft = edits.draft(dead_letter_id=letter.pk, user=lea)
+    draft = edits.get_draft(dead_letter_id=letter.pk, user=lea)
     assert (draft.is_json, "hunter2!" in draft.text) == (False, False)
     edit(letter, '{"order_id": "42"}', lea)
 

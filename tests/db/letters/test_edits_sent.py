@@ -8,7 +8,7 @@ from django.utils import timezone
 
 from deadletters.filters import LetterFilter
 from deadletters.letters.queries import detail, listing, timeline
-from deadletters.letters.services.transitions import Sent, recover
+from deadletters.letters.services.transitions import RecoverResult, recover
 from deadletters.models import DeadLetter, DeadLetterPayload, RecoveryStatus
 from queues import Terminal, deduplication, handles, send
 from queues.testing import drain
@@ -44,7 +44,7 @@ def test_an_edited_message_is_sent_under_a_new_id_that_knows_its_original(picky,
     edit(letter, '{"order": 43}', lea)
     new = DeadLetterPayload.objects.get(version=2).message_id
 
-    assert recover(letter.pk, "ann") is Sent.SENT
+    assert recover(letter.pk, "ann") is RecoverResult.SENT
     row = inbox_row(new)
     assert (row["dead_letter_id"], json.loads(row["metadata"])["original_id"]) == (letter.pk, str(original))
     assert inbox_row(original) is None
@@ -118,7 +118,7 @@ def test_an_id_that_is_dead_under_another_letter_is_a_conflict_and_changes_nothi
     restore(letter, 1, lea)
     create_letter(source_id=original)
 
-    assert recover(letter.pk, "ann") is Sent.CONFLICT
+    assert recover(letter.pk, "ann") is RecoverResult.CONFLICT
     letter.refresh_from_db()
     assert (letter.recovery_status, letter.original_id) == (RecoveryStatus.PENDING, original)
 
@@ -167,7 +167,7 @@ def test_both_ids_find_the_letter_and_its_whole_story(picky, lea):
     letter.refresh_from_db()
 
     for wanted in (original, letter.source_id):
-        rows = listing.page(LetterFilter(q=str(wanted)), now=timezone.now()).rows
+        rows = listing.get_page(LetterFilter(q=str(wanted)), now=timezone.now()).rows
         assert [row.letter.pk for row in rows] == [letter.pk]
-    told = timeline.of(detail.of(listing.get(letter.pk)).history)
+    told = timeline.for_letter(detail.of(listing.get(letter.pk)).history)
     assert len([event for event in told.events if event.kind == "terminal"]) == 2

@@ -6,7 +6,7 @@ import uuid
 import pytest
 from django.db import IntegrityError, transaction
 
-from deadletters.letters.services.transitions import Sent, recover
+from deadletters.letters.services.transitions import RecoverResult, recover
 from deadletters.models import DeadLetter, DeadLetterSubject
 from tests.support.rows import (
     BODY,
@@ -121,7 +121,7 @@ def test_what_is_recovered_is_the_whole_row(source):
     before = get_only_row(source)
     letter_id = move_with_sql(before[PRIMARY_KEYS[source]], source=source)
 
-    assert recover(letter_id, "ann") is Sent.SENT
+    assert recover(letter_id, "ann") is RecoverResult.SENT
 
     after = get_only_row(source)
     reset = {"attempts": 0, "delays": 0, "releases": 0, "error": None, "failure_detail": None, "failure_reason": 99}
@@ -143,7 +143,7 @@ def test_a_perspective_row_that_waits_already_is_a_conflict_on_either_key(sql):
     letter_id = move_with_sql(insert_row(source), source=source)
     insert_row(source)  # another id, the same stream, perspective and event
 
-    assert recover(letter_id, "ann") is Sent.CONFLICT
+    assert recover(letter_id, "ann") is RecoverResult.CONFLICT
     assert DeadLetter.objects.get().recovery_status == 0
 
 
@@ -154,7 +154,7 @@ def test_a_letter_that_a_broker_gave_up_on_is_recovered_into_the_inbox(sql):
         " 'shop.Wire', 'orders/all', '{\"event_data\": [1], \"metadata\": {}}', 17, 10, 'g')"
     )
 
-    assert recover(DeadLetter.objects.get().pk, "ann") is Sent.SENT
+    assert recover(DeadLetter.objects.get().pk, "ann") is RecoverResult.SENT
     assert (get_only_row("wh_inbox")["message_type"], get_only_row("wh_inbox")["cycle"]) == ("shop.Wire", 2)
 
 

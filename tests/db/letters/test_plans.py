@@ -8,7 +8,7 @@ from django.db import connection, transaction
 from deadletters.filters import LetterFilter
 from deadletters.letters.queries import listing
 from deadletters.letters.queries.rows import LIST_FIELDS
-from deadletters.letters.services.transitions import Sent, recover
+from deadletters.letters.services.transitions import RecoverResult, recover
 from deadletters.models import DeadLetter, FailureGroup, GroupFingerprint
 from queues import NewMessage, send, send_many
 from tests.support.factories import NOON
@@ -204,7 +204,7 @@ def test_a_page_of_the_list_among_100_000_letters_is_an_index_scan_whatever_the_
         "wh_dead_letters_by_group": LetterFilter(group=str(a_group_of("00000000000003e7").pk)),
     }
     for index, chosen in filters.items():
-        (matching,) = listing.matching(chosen, NOON)
+        (matching,) = listing.get_querysets(chosen, NOON)
         page = matching.order_by(*listing.ORDER).only(*LIST_FIELDS)[:51].explain()
         assert index in page
         assert "Seq Scan" not in page
@@ -289,4 +289,4 @@ def test_a_move_reads_no_other_letters_though_the_index_of_sources_is_dearer_tha
 
 
 def send_back(message_id):
-    assert recover(DeadLetter.objects.get(source_id=message_id).pk, "olga") is Sent.SENT
+    assert recover(DeadLetter.objects.get(source_id=message_id).pk, "olga") is RecoverResult.SENT

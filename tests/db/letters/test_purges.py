@@ -12,7 +12,7 @@ from deadletters.core.exceptions import StaleChange, error_field
 from deadletters.filters.selection import Letters
 from deadletters.groups import rollup
 from deadletters.letters import services
-from deadletters.letters.services.purge import MAX_PURGED, WHY_NOT
+from deadletters.letters.services.purge import MAX_PURGED, SKIP_REASONS
 from deadletters.letters.services.transitions import recover
 from deadletters.models import (
     DeadLetter,
@@ -39,13 +39,15 @@ pytestmark = pytest.mark.django_db
 
 
 def purge(user, *letters, **named):
-    return services.purge(user=user, dead_letter_ids=[letter.pk for letter in letters], reason="asked to", **named)
+    return services.purge_letters(
+        user=user, dead_letter_ids=[letter.pk for letter in letters], reason="asked to", **named
+    )
 
 
 def test_a_letter_goes_with_all_that_belongs_to_it_and_leaves_its_audit(lea):
     letter, other = create_letter(subjects=[("order", "42")], deaths=2), create_letter(subjects=[("order", "43")])
     services.add_note(text="look", user=lea, dead_letter_id=letter.pk)
-    services.edit(user=lea, dead_letter_id=letter.pk, text="{}", reason="why not", row_version=1)
+    services.edit_payload(user=lea, dead_letter_id=letter.pk, text="{}", reason="why not", row_version=1)
 
     done = purge(lea, letter)
 
@@ -77,7 +79,7 @@ def test_what_is_out_is_not_purged(lea):
     letter = create_letter()
     recover(letter.pk, "ann")
 
-    assert purge(lea, letter).refused == {letter.pk: WHY_NOT["recovering"]}
+    assert purge(lea, letter).refused == {letter.pk: SKIP_REASONS["recovering"]}
     assert DeadLetter.objects.exists()
     assert not OperatorAction.objects.exists()
 
@@ -99,7 +101,7 @@ def test_a_legal_hold_keeps_letters_until_it_is_lifted(lea, kind):
     letter = create_letter(subjects=[("order", "42")])
     hold = LegalHold.objects.create(reason="court", placed_by="lea", **held_by(letter, kind))
 
-    assert purge(lea, letter).refused == {letter.pk: WHY_NOT["kept"]}
+    assert purge(lea, letter).refused == {letter.pk: SKIP_REASONS["kept"]}
 
     hold.lifted_at, hold.lifted_by = letter.dead_lettered_at, "lea"
     hold.save()
@@ -130,7 +132,7 @@ def test_a_hold_that_is_being_placed_is_waited_for(lea):
         return purge(lea, letter)
 
     (_, done) = run_concurrently(place, purge_meanwhile)
-    assert done.refused == {letter.pk: WHY_NOT["kept"]}
+    assert done.refused == {letter.pk: SKIP_REASONS["kept"]}
     assert DeadLetter.objects.exists()
 
 
@@ -150,7 +152,7 @@ def test_a_letter_that_holds_its_stream_is_purged_only_with_its_stream_let_go(le
     letter = a_holder()
     assert Stream.objects.get().held_by == letter.pk
 
-    assert purge(lea, letter).refused == {letter.pk: WHY_NOT["holds its stream"]}
+    assert purge(lea, letter).refused == {letter.pk: SKIP_REASONS["holds its stream"]}
     assert purge(lea, letter, let_streams_go=True).purged == 1
 
     assert not Stream.objects.filter(held_by__isnull=False).exists()
@@ -179,19 +181,19 @@ def test_each_letter_of_a_batch_is_answered_for(lea):
 
     done = purge(lea, out, gone, free, free)
     assert done.purged == 1
-    assert done.refused == {out.pk: WHY_NOT["recovering"], gone.pk: WHY_NOT["gone"]}
+    assert done.refused == {out.pk: SKIP_REASONS["recovering"], gone.pk: SKIP_REASONS["gone"]}
 
 
 def test_a_purge_is_bounded_and_says_so(lea):
     with pytest.raises(ValidationError, match="at most 1,000"):
-        services.purge(user=lea, dead_letter_ids=[uuid4() for _ in range(MAX_PURGED + 1)], reason="x")
+        services.purge_letters(user=lea, dead_letter_ids=[uuid4() for _ in range(MAX_PURGED + 1)], reason="x")
 
 
 def test_a_purge_needs_a_reason_and_the_version_that_was_seen(lea):
     letter = create_letter()
 
     with pytest.raises(ValidationError) as raised:
-        services.purge(user=lea, dead_letter_ids=[letter.pk], reason="")
+        services.purge_letters(user=lea, dead_letter_ids=[letter.pk], reason="")
     assert error_field(raised.value) == "reason"
     with pytest.raises(StaleChange):
         purge(lea, letter, row_version=7)

@@ -8,8 +8,9 @@ from django.core.exceptions import PermissionDenied, ValidationError
 
 from deadletters.core.exceptions import StaleChange, error_field
 from deadletters.groups import rollup
+from deadletters.groups import services as group_services
 from deadletters.letters import services
-from deadletters.letters.services.transitions import dispose
+from deadletters.letters.services.transitions import set_disposition
 from deadletters.models import DeadLetter, FailureGroup, Note, OperatorAction, RecoveryStatus
 from deadletters.policies.rules import Event, next_status
 from tests.support.factories import create_letter, create_user
@@ -60,7 +61,7 @@ def test_each_triage_column_of_a_letter_is_changed_and_audited(ann, column):
 
 @pytest.mark.parametrize("column", GROUP_CHANGES)
 def test_each_triage_column_of_a_group_is_changed_and_audited(ann, group, column):
-    services.change_group(group_id=group.pk, user=ann, changes={column: GROUP_CHANGES[column]})
+    group_services.change_group(group_id=group.pk, user=ann, changes={column: GROUP_CHANGES[column]})
 
     group.refresh_from_db()
     assert getattr(group, column) == GROUP_CHANGES[column]
@@ -69,7 +70,7 @@ def test_each_triage_column_of_a_group_is_changed_and_audited(ann, group, column
 
 
 def test_a_change_that_changes_nothing_writes_nothing(ann, group):
-    assert not services.change_group(group_id=group.pk, user=ann, changes={"owner": "  "})
+    assert not group_services.change_group(group_id=group.pk, user=ann, changes={"owner": "  "})
 
     group.refresh_from_db()
     assert (group.row_version, group.state) == (1, "new")
@@ -77,7 +78,7 @@ def test_a_change_that_changes_nothing_writes_nothing(ann, group):
 
 
 def test_a_new_group_that_somebody_works_on_is_ongoing(ann, group):
-    services.change_group(group_id=group.pk, user=ann, changes={"owner": "ann"})
+    group_services.change_group(group_id=group.pk, user=ann, changes={"owner": "ann"})
 
     group.refresh_from_db()
     assert (group.state, group.row_version) == ("ongoing", 2)
@@ -91,7 +92,7 @@ def test_nobody_without_the_permission_changes_anything(group, name):
     with pytest.raises(PermissionDenied):
         services.change_letter(dead_letter_id=letter.pk, user=user, changes={"owner": "x"})
     with pytest.raises(PermissionDenied):
-        services.change_group(group_id=group.pk, user=user, changes={"owner": "x"})
+        group_services.change_group(group_id=group.pk, user=user, changes={"owner": "x"})
     with pytest.raises(PermissionDenied):
         services.add_note(group_id=group.pk, user=user, text="x")
     assert not OperatorAction.objects.exists()
@@ -99,11 +100,11 @@ def test_nobody_without_the_permission_changes_anything(group, name):
 
 def test_a_change_of_what_somebody_changed_meanwhile_is_refused(ann, group):
     letter = DeadLetter.objects.get()
-    services.change_group(group_id=group.pk, user=ann, changes={"owner": "bob"}, row_version=1)
+    group_services.change_group(group_id=group.pk, user=ann, changes={"owner": "bob"}, row_version=1)
     services.change_letter(dead_letter_id=letter.pk, user=ann, changes={"owner": "bob"}, row_version=1)
 
     with pytest.raises(StaleChange):
-        services.change_group(group_id=group.pk, user=ann, changes={"owner": "eve"}, row_version=1)
+        group_services.change_group(group_id=group.pk, user=ann, changes={"owner": "eve"}, row_version=1)
     with pytest.raises(StaleChange):
         services.change_letter(dead_letter_id=letter.pk, user=ann, changes={"owner": "eve"}, row_version=1)
     assert FailureGroup.objects.get().owner == DeadLetter.objects.get().owner == "bob"
@@ -126,7 +127,7 @@ def test_a_change_of_what_somebody_changed_meanwhile_is_refused(ann, group):
 )
 def test_a_bad_change_says_which_column_and_changes_nothing(ann, group, changes):
     with pytest.raises(ValidationError) as caught:
-        services.change_group(group_id=group.pk, user=ann, changes=changes)
+        group_services.change_group(group_id=group.pk, user=ann, changes=changes)
 
     assert error_field(caught.value) in {*changes, "fixed_in_generation"}
     assert FailureGroup.objects.get().row_version == 1
@@ -134,7 +135,9 @@ def test_a_bad_change_says_which_column_and_changes_nothing(ann, group, changes)
 
 
 def test_a_fix_that_names_its_build_is_taken(ann, group):
-    services.change_group(group_id=group.pk, user=ann, changes={"state": "fixed", "fixed_in_generation": "build-9"})
+    group_services.change_group(
+        group_id=group.pk, user=ann, changes={"state": "fixed", "fixed_in_generation": "build-9"}
+    )
     assert FailureGroup.objects.get().state == "fixed"
 
 
@@ -144,7 +147,7 @@ def test_letters_and_groups_that_are_not_there_say_so(ann):
     with pytest.raises(DeadLetter.DoesNotExist):
         services.change_letter(dead_letter_id=uuid.uuid4(), user=ann, changes={"owner": "x"})
     with pytest.raises(FailureGroup.DoesNotExist):
-        services.change_group(group_id=uuid.uuid4(), user=ann, changes={"owner": "x"})
+        group_services.change_group(group_id=uuid.uuid4(), user=ann, changes={"owner": "x"})
     with pytest.raises(FailureGroup.DoesNotExist):
         services.add_note(group_id=uuid.uuid4(), user=ann, text="x")
 
@@ -166,7 +169,7 @@ def test_the_database_changes_the_status_as_the_table_of_transitions_says(status
     following = [next_status(status, event) for event in EVENTS[disposition]]
     expected = next((status for status in following if status is not None), status)
 
-    refused = dispose(letter.pk, disposition)
+    refused = set_disposition(letter.pk, disposition)
 
     letter.refresh_from_db()
     assert letter.recovery_status == expected
@@ -201,8 +204,8 @@ def test_a_note_that_is_sent_again_is_the_one_that_was_written(ann):
 
     assert services.add_note(dead_letter_id=letter.pk, user=ann, text=" look at the bank\r\n") == first
     assert services.add_note(dead_letter_id=other.pk, user=ann, text="look at the bank") != first
-    order = services.Order(verb="note", value="look at the bank")
-    done = services.triage_many(user=ann, ids=[letter.pk, create_letter().pk], order=order, scope_label="two")
+    order = services.BulkAction(verb="note", value="look at the bank")
+    done = services.bulk_triage(user=ann, ids=[letter.pk, create_letter().pk], order=order, scope_label="two")
     assert (done.n, done.left) == (1, {"so already": 1})
     assert OperatorAction.objects.filter(action="note").count() == Note.objects.count() == 3
 

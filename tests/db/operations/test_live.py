@@ -7,8 +7,8 @@ import pytest
 from django.core.exceptions import ObjectDoesNotExist, PermissionDenied, ValidationError
 from django.db import connection
 
-from deadletters.letters import services
 from deadletters.models import DeadLetter, OperatorAction
+from deadletters.operations import services
 from queues import Delay, handles, send, wakeups
 from queues.core.sources import STOPPED_UNTIL
 from queues.store.controls import RunNowResult, StopResult

@@ -9,8 +9,8 @@ import pytest
 from django.core.exceptions import ObjectDoesNotExist
 from django.db import connection, transaction
 
-from deadletters.letters import services
 from deadletters.models import DeadLetter
+from deadletters.operations import services
 from queues import handles, send, wakeups
 from queues.core.sources import Queue
 from queues.models import InboxMessage, Stream

@@ -9,8 +9,9 @@ from django.db import IntegrityError, transaction
 from django.utils import timezone
 
 from deadletters.core.exceptions import AlreadyPaused, error_field
-from deadletters.letters import services
 from deadletters.models import OperatorAction
+from deadletters.operations import pauses as pause_services
+from deadletters.operations import services as queue_services
 from queues import handles, send, wakeups
 from queues.models import Destination, PerspectiveSubscription, SourcePause, Stream
 from queues.testing import drain
@@ -39,7 +40,7 @@ def test_what_is_paused_is_not_claimed_until_it_is_resumed(olga, handlers, woken
     handles("t.T")(lambda message: ran.append(message.payload))
     send("t.T", 1, stream=stream)
 
-    pause = services.pause(source="wh_inbox", kind=kind, value=value, user=olga, reason="the bank is down")
+    pause = pause_services.pause(source="wh_inbox", kind=kind, value=value, user=olga, reason="the bank is down")
     drain()
     assert ran == []
     assert (last_action().action, last_action().after["value"], last_action().reason) == (
@@ -49,7 +50,7 @@ def test_what_is_paused_is_not_claimed_until_it_is_resumed(olga, handlers, woken
     )
 
     woken.clear()
-    services.resume(pause_id=pause.pk, user=olga, reason="it is back")
+    pause_services.resume(pause_id=pause.pk, user=olga, reason="it is back")
     assert woken == ["wh_inbox"]
     drain()
     assert ran == [1]
@@ -65,7 +66,7 @@ def test_a_pause_that_is_over_holds_nothing_and_is_replaced(olga, handlers):
 
     drain()
     assert ran == [1]
-    services.pause(source="wh_inbox", kind="source", user=olga)
+    pause_services.pause(source="wh_inbox", kind="source", user=olga)
     assert SourcePause.objects.get().paused_by == "olga"
 
 
@@ -77,8 +78,8 @@ def test_a_resume_wakes_the_streams_that_were_put_off_and_no_others(olga):
         Stream.objects.create(queue=name, stream_id=UUID(int=number), due_at=due)
     Stream.objects.create(queue=queue, stream_id=UUID(int=9), due_at=soon, held_by=UUID(int=1))
 
-    pause = services.pause(source="wh_perspective_events", kind="source", user=olga)
-    services.resume(pause_id=pause.pk, user=olga)
+    pause = pause_services.pause(source="wh_perspective_events", kind="source", user=olga)
+    pause_services.resume(pause_id=pause.pk, user=olga)
     due = Stream.objects.filter(due_at__lte=timezone.now() + timedelta(seconds=5))
     assert list(due.values_list("stream_id", flat=True)) == [UUID(int=0)]
 
@@ -98,7 +99,7 @@ def test_a_resume_wakes_the_streams_that_were_put_off_and_no_others(olga):
 )
 def test_what_cannot_be_paused_is_refused_by_its_field(olga, field, wrong):
     with pytest.raises(ValidationError) as refused:
-        services.pause(user=olga, **wrong)
+        pause_services.pause(user=olga, **wrong)
 
     assert error_field(refused.value) == field
     assert not SourcePause.objects.exists()
@@ -112,10 +113,10 @@ def test_the_database_refuses_a_pause_that_no_claim_honours(source, kind):
 
 
 def test_the_second_of_two_is_told_who_was_first(olga):
-    services.pause(source="wh_inbox", kind="source", user=olga)
+    pause_services.pause(source="wh_inbox", kind="source", user=olga)
 
     with pytest.raises(AlreadyPaused) as refused:
-        services.pause(source="wh_inbox", kind="source", user=olga)
+        pause_services.pause(source="wh_inbox", kind="source", user=olga)
     assert refused.value.pause.paused_by == "olga"
     assert OperatorAction.objects.count() == 1
 
@@ -124,13 +125,13 @@ def test_the_second_of_two_is_told_who_was_first(olga):
 def test_two_who_pause_and_resume_at_once_do_each_once(olga):
     def pause():
         try:
-            return services.pause(source="wh_inbox", kind="source", user=olga).pk
+            return pause_services.pause(source="wh_inbox", kind="source", user=olga).pk
         except AlreadyPaused:
             return None
 
     def resume():
         try:
-            return services.resume(pause_id=made, user=olga).pk
+            return pause_services.resume(pause_id=made, user=olga).pk
         except SourcePause.DoesNotExist:
             return "gone"
 
@@ -145,7 +146,7 @@ def test_a_destination_that_is_down_is_tried_now(olga, woken):
     row = Destination.objects.create(name="bank", state="open", failures=3, opened_at=later, retry_at=later)
     Stream.objects.create(queue="wh_outbox", stream_id=UUID(int=1), due_at=later)
 
-    assert services.try_destination(name="bank", user=olga)
+    assert pause_services.try_destination(name="bank", user=olga)
     row.refresh_from_db()
     assert row.retry_at < later
     assert Stream.objects.get().due_at < later
@@ -153,9 +154,9 @@ def test_a_destination_that_is_down_is_tried_now(olga, woken):
     assert last_action().action == "try_destination"
 
     Destination.objects.update(state="closed")
-    assert not services.try_destination(name="bank", user=olga)
+    assert not pause_services.try_destination(name="bank", user=olga)
     with pytest.raises(Destination.DoesNotExist):
-        services.try_destination(name="elsewhere", user=olga)
+        pause_services.try_destination(name="elsewhere", user=olga)
     assert OperatorAction.objects.count() == 1
 
 
@@ -165,13 +166,13 @@ def test_a_held_stream_goes_on_only_past_the_letter_that_was_seen(olga, woken):
     )
     held = {"queue": "wh_inbox", "stream_id": UUID(int=1), "user": olga}
 
-    assert not services.let_stream_go(**held, held_by=UUID(int=6))
+    assert not queue_services.let_stream_go(**held, held_by=UUID(int=6))
     assert Stream.objects.get().held_by == UUID(int=5)
-    assert services.let_stream_go(**held, held_by=UUID(int=5), reason="give it up")
+    assert queue_services.let_stream_go(**held, held_by=UUID(int=5), reason="give it up")
     stream = Stream.objects.get()
     assert (stream.held_by, stream.due_at <= timezone.now()) == (None, True)
     assert (last_action().action, last_action().dead_letter_id) == ("let_stream_go", UUID(int=5))
-    assert not services.let_stream_go(**held, held_by=UUID(int=5))
+    assert not queue_services.let_stream_go(**held, held_by=UUID(int=5))
     assert OperatorAction.objects.count() == 1
     assert woken == ["wh_inbox"]
 
@@ -181,11 +182,11 @@ def test_nobody_pauses_or_resumes_without_the_right(db):
     pause = SourcePause.objects.create(source="wh_inbox", kind="source", paused_by="lea")
     Destination.objects.create(name="bank")
     acts = [
-        lambda: services.pause(source="wh_outbox", kind="source", user=vic),
-        lambda: services.change_pause(pause_id=pause.pk, user=vic, reason="x", until=None),
-        lambda: services.resume(pause_id=pause.pk, user=vic),
-        lambda: services.try_destination(name="bank", user=vic),
-        lambda: services.let_stream_go(queue="wh_inbox", stream_id=UUID(int=1), held_by=UUID(int=1), user=vic),
+        lambda: pause_services.pause(source="wh_outbox", kind="source", user=vic),
+        lambda: pause_services.change_pause(pause_id=pause.pk, user=vic, reason="x", until=None),
+        lambda: pause_services.resume(pause_id=pause.pk, user=vic),
+        lambda: pause_services.try_destination(name="bank", user=vic),
+        lambda: queue_services.let_stream_go(queue="wh_inbox", stream_id=UUID(int=1), held_by=UUID(int=1), user=vic),
     ]
 
     for act in acts:

@@ -6,7 +6,7 @@ from uuid import uuid4
 
 import pytest
 
-from deadletters.letters.services.transitions import dispose, recover
+from deadletters.letters.services.transitions import recover, set_disposition
 from deadletters.models import DeadLetter, Disposition, RecoveryStatus
 from queues import Terminal, handles, publish, send
 from queues.core.sources import INBOX, OUTBOX, Queue
@@ -137,7 +137,7 @@ def test_a_stream_runs_on_when_its_dead_message_is_given_up(steps):
     send_steps(1, 2, 3)
     drain()
 
-    dispose(DeadLetter.objects.get().dead_letter_id, Disposition.MARK_PERMANENTLY_FAILED)
+    set_disposition(DeadLetter.objects.get().dead_letter_id, Disposition.MARK_PERMANENTLY_FAILED)
     drain()
 
     assert ran == [2, 3]
@@ -149,7 +149,7 @@ def test_a_stream_runs_on_when_its_message_was_given_up_in_flight_and_dies_again
     drain()
     letter = DeadLetter.objects.get()
     recover(letter.dead_letter_id, "ann")
-    dispose(letter.dead_letter_id, Disposition.MARK_PERMANENTLY_FAILED)
+    set_disposition(letter.dead_letter_id, Disposition.MARK_PERMANENTLY_FAILED)
     drain()
     drain()
 

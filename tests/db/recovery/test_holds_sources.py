@@ -2,7 +2,7 @@
 
 import pytest
 
-from deadletters.letters.services.transitions import Sent, dispose, recover
+from deadletters.letters.services.transitions import RecoverResult, recover, set_disposition
 from deadletters.models import DeadLetter, Disposition, RecoveryStatus
 from queues import Delay, Terminal
 from queues.core.sources import INBOX, PERSPECTIVES, Queue
@@ -53,7 +53,7 @@ def test_those_behind_a_dead_message_wait_uncounted_and_unclaimed_and_other_stre
 
 
 def test_of_a_held_stream_only_the_dead_message_itself_is_claimed(work, letter):
-    assert recover(letter.pk, "ann") is Sent.SENT
+    assert recover(letter.pk, "ann") is RecoverResult.SENT
 
     rows, held = work.claim()
     assert [(row.message_id, row.dead_letter_id) for row in rows] == [(letter.source_id, letter.pk)]
@@ -93,7 +93,7 @@ def test_its_second_death_keeps_the_hold_and_so_does_a_delay_or_a_failure_of_it(
 
 
 def test_a_stream_goes_on_when_its_dead_message_is_given_up(work, letter):
-    dispose(letter.pk, Disposition.MARK_PERMANENTLY_FAILED)
+    set_disposition(letter.pk, Disposition.MARK_PERMANENTLY_FAILED)
     work.drain()
 
     assert work.payloads[-2:] == [1, 2]

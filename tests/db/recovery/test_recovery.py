@@ -5,7 +5,7 @@ from uuid import uuid4
 import pytest
 from django.db import transaction
 
-from deadletters.letters.services.transitions import Sent, dispose, recover
+from deadletters.letters.services.transitions import RecoverResult, recover, set_disposition
 from deadletters.models import DeadLetter, Occurrence, RecoveryStatus
 from queues import Terminal, handles, send
 from queues.core.outcomes import FailureReason
@@ -40,7 +40,7 @@ def test_recovered_means_handled_not_sent(flaky):
     letter = die()
     flaky["works"] = True
 
-    assert recover(letter.dead_letter_id, "ann") is Sent.SENT
+    assert recover(letter.dead_letter_id, "ann") is RecoverResult.SENT
     letter.refresh_from_db()
     assert letter.recovery_status == RecoveryStatus.RECOVERING
     assert letter.recovered_at is None
@@ -96,10 +96,10 @@ def test_a_letter_that_is_recovering_recovered_or_unknown_is_not_sent_again(flak
     letter = die()
     flaky["works"] = True
 
-    assert recover(letter.dead_letter_id, "ann") is Sent.SENT
-    assert recover(letter.dead_letter_id, "bob") is Sent.RECOVERING
+    assert recover(letter.dead_letter_id, "ann") is RecoverResult.SENT
+    assert recover(letter.dead_letter_id, "bob") is RecoverResult.RECOVERING
     drain()
-    assert recover(letter.dead_letter_id, "bob") is Sent.RECOVERED
+    assert recover(letter.dead_letter_id, "bob") is RecoverResult.RECOVERED
     assert recover(letter.source_id, "bob") is None
     assert Occurrence.objects.get().recovery_actor == "ann"
 
@@ -109,7 +109,7 @@ def test_a_waiting_message_with_the_same_id_is_a_conflict_and_changes_nothing(fl
     letter = die()
     sql("INSERT INTO wh_inbox (message_id, message_type, event_data) VALUES (%s, 'other', '{}')", letter.source_id)
 
-    assert recover(letter.dead_letter_id, "ann") is Sent.CONFLICT
+    assert recover(letter.dead_letter_id, "ann") is RecoverResult.CONFLICT
 
     letter.refresh_from_db()
     assert letter.recovery_status == RecoveryStatus.PENDING
@@ -136,7 +136,7 @@ def test_a_letter_of_an_adopted_database_without_a_source_row_is_recovered(handl
     )
     letter = DeadLetter.objects.get()
 
-    assert recover(letter.dead_letter_id, "ann") is Sent.SENT
+    assert recover(letter.dead_letter_id, "ann") is RecoverResult.SENT
     drain()
 
     assert seen == [{"a": 1}]
@@ -155,7 +155,7 @@ def test_two_people_recovering_at_once_make_one_run_of_the_handler(flaky):
     )
     drain()
 
-    assert sorted(answers) == [Sent.RECOVERING, Sent.SENT]
+    assert sorted(answers) == [RecoverResult.RECOVERING, RecoverResult.SENT]
     assert len(flaky["runs"]) == 1
 
 
@@ -187,7 +187,7 @@ def test_a_recovered_message_takes_its_old_place_in_its_stream(handlers):
 def test_what_a_person_decided_of_a_message_in_flight_wins_when_it_dies_again(flaky, disposition, status):
     letter = die()
     recover(letter.dead_letter_id, "ann")
-    dispose(letter.dead_letter_id, disposition)
+    set_disposition(letter.dead_letter_id, disposition)
     drain()
 
     letter.refresh_from_db()
@@ -199,7 +199,7 @@ def test_a_handled_message_is_recovered_whatever_a_person_decided_meanwhile(flak
     letter = die()
     flaky["works"] = True
     recover(letter.dead_letter_id, "ann")
-    dispose(letter.dead_letter_id, 2)
+    set_disposition(letter.dead_letter_id, 2)
     drain()
 
     letter.refresh_from_db()

@@ -8,7 +8,7 @@ from django.db import IntegrityError, transaction
 
 from deadletters.filters.selection import Letters
 from deadletters.letters.services import recover
-from deadletters.letters.services.transitions import Sent
+from deadletters.letters.services.transitions import RecoverResult
 from deadletters.models import DeadLetter, OperatorAction, RecoveryItem, RecoveryRun
 from deadletters.recovery import services
 from deadletters.recovery.dispatcher import dispatch_runs
@@ -38,7 +38,7 @@ def test_a_letter_whose_row_cannot_be_restored_does_not_keep_the_others(shop, ol
 
     assert item_counts(run_id) == {"recovered": 3, "skipped": 1}
     assert reading.count_reasons(run_id) == [("skipped", "its row cannot be restored as it is stored", 1)]
-    assert recover(dead_letter_id=letter.pk, user=olga).sent is Sent.BROKEN
+    assert recover(dead_letter_id=letter.pk, user=olga).sent is RecoverResult.BROKEN
     assert DeadLetter.objects.get(pk=letter.pk).recovery_status == 0
 
 

@@ -8,7 +8,7 @@ from deadletters.audit.log import Actor
 from deadletters.filters import LetterFilter
 from deadletters.filters.selection import Letters, Matching
 from deadletters.letters.services import recover
-from deadletters.letters.services.transitions import Sent
+from deadletters.letters.services.transitions import RecoverResult
 from deadletters.models import (
     DeadLetter,
     FailureGroup,
@@ -64,7 +64,7 @@ def test_the_rate_bounds_what_is_sent(shop, olga):
 
 def test_letters_of_a_filter_beyond_the_newest_are_not_left_out(shop, olga, monkeypatch):
     dead_letter_messages(8)
-    monkeypatch.setattr("deadletters.letters.queries.listing.SEARCHED", 3)
+    monkeypatch.setattr("deadletters.letters.queries.listing.SCAN_LIMIT", 3)
     run_id = services.prepare(user=olga, scope=Matching(filters=LetterFilter(cause="attempts_exhausted")))
     assert reading.get_run(run_id).snapshot_size == 8
 
@@ -75,7 +75,7 @@ def test_a_single_recovery_and_a_run_send_a_message_once(shop, olga):
     run_id = start_and_dispatch(olga)
     again = recover(dead_letter_id=DeadLetter.objects.get().pk, user=olga)
 
-    assert again.sent is Sent.RECOVERING
+    assert again.sent is RecoverResult.RECOVERING
     assert again.by == "olga"
     run_to_completion(run_id)
     assert shop.ran == [0]

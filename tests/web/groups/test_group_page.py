@@ -12,6 +12,7 @@ from django.utils import timezone
 
 from deadletters.core import sections
 from deadletters.groups import rollup
+from deadletters.groups import services as group_services
 from deadletters.groups.queries import recent
 from deadletters.letters import services
 from deadletters.models import DeadLetter, FailureGroup, GroupFingerprint, ItemState, Note, RunKind, RunState
@@ -78,7 +79,7 @@ def test_the_letters_of_a_run_are_not_told_twice(page):
 
 def test_the_runbook_and_the_last_notes_stand_beside_what_worked(page, operator):
     group = a_group()
-    services.change_group(group_id=group.pk, user=operator, changes={"runbook": "https://wiki.example/torn"})
+    group_services.change_group(group_id=group.pk, user=operator, changes={"runbook": "https://wiki.example/torn"})
     for text in ("an older one", "second", "password=hunter2"):
         services.add_note(text=text, user=operator, group_id=group.pk)
 
@@ -140,7 +141,7 @@ def test_it_costs_at_most_twelve_queries_whatever_it_holds(page, operator):
     for _ in range(25):
         create_run([letter], states=[ItemState.RECOVERED], state=RunState.FINISHED, group_id=group.pk, reason=ugly)
     for number in range(120):
-        services.change_group(group_id=group.pk, user=operator, changes={"ticket": f"{number}{ugly}"[:400]})
+        group_services.change_group(group_id=group.pk, user=operator, changes={"ticket": f"{number}{ugly}"[:400]})
         Note.objects.create(group=group, text=f"{uuid4()} " * 20, author=ugly)
     FailureGroup.objects.filter(pk=group.pk).update(runbook=ugly, template=ugly)
 

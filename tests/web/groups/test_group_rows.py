@@ -11,6 +11,7 @@ from django.urls import reverse
 from django.utils import timezone
 
 from deadletters.groups import rollup
+from deadletters.groups import services as group_services
 from deadletters.groups.queries import group_rows, lookup
 from deadletters.letters import services
 from deadletters.models import DeadLetter, FailureGroup, ItemState, LastVisit, Note, OperatorAction, RunState
@@ -287,7 +288,7 @@ def test_what_cannot_be_kept_is_said_and_changes_nothing(page, headers, action, 
 @pytest.mark.parametrize("headers", [{}, HTMX])
 def test_who_is_second_reads_so_and_changes_nothing(page, operator, headers):
     group = a_group()
-    services.change_group(group_id=group.pk, user=operator, changes={"owner": "vera"})
+    group_services.change_group(group_id=group.pk, user=operator, changes={"owner": "vera"})
 
     answer = act(page, group, "assign_me", headers=headers)
     assert answer.status_code == (409 if headers else 302)
@@ -369,7 +370,9 @@ def test_a_full_list_stays_within_twelve_queries_and_60_kilobytes(page, operator
 
     for number in range(50):
         group = a_group(2, destination=f"queue-{number}")
-        services.change_group(group_id=group.pk, user=operator, changes={"owner": "vera" * 30, "ticket": "T" * 400})
+        group_services.change_group(
+            group_id=group.pk, user=operator, changes={"owner": "vera" * 30, "ticket": "T" * 400}
+        )
         services.add_note(text=f"{uuid4()} " * 50, user=operator, group_id=group.pk)
         create_run([DeadLetter.objects.first()], state=RunState.RUNNING, group_id=group.pk, starts_at=timezone.now())
 

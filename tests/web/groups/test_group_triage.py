@@ -5,7 +5,7 @@ from uuid import uuid4
 import pytest
 from django.urls import reverse
 
-from deadletters.letters import services
+from deadletters.groups import services
 from deadletters.models import Note, OperatorAction
 from tests.support.grouping import a_group, form
 from tests.support.html import HTMX

@@ -10,6 +10,7 @@ from django.urls import reverse
 from django.utils import timezone
 
 from deadletters.groups import rollup
+from deadletters.groups import services as group_services
 from deadletters.letters import services
 from deadletters.models import FailureGroup, Generation, GroupAlias, GroupFingerprint, Note, OperatorAction
 from tests.support.factories import create_letter
@@ -35,7 +36,7 @@ def test_a_row_shows_exact_counts_trend_note_and_owner(page, operator):
     rollup.roll_up()
     group = of(letter)
     create_letter(error="shop.Declined: no funds", dead_lettered_at=now)  # not folded yet
-    services.change_group(group_id=group.pk, user=operator, changes={"owner": "olga", "ticket": "PAY-1"})
+    group_services.change_group(group_id=group.pk, user=operator, changes={"owner": "olga", "ticket": "PAY-1"})
     services.add_note(text="older", user=operator, group_id=group.pk)
     services.add_note(text="the newest", user=operator, group_id=group.pk)
 
@@ -130,7 +131,7 @@ def test_one_group_shows_sample_counts_letters_subjects_builds_and_audit(page, o
     Generation.objects.create(service="shop", build="build-77", first_seen_at=now - timedelta(hours=2))
     rollup.roll_up()
     group = of(letter)
-    services.change_group(group_id=group.pk, user=operator, changes={"owner": "vera"}, reason="she knows")
+    group_services.change_group(group_id=group.pk, user=operator, changes={"owner": "vera"}, reason="she knows")
 
     response = page.get(address("group", group))
     content = response.content.decode()

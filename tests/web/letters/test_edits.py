@@ -135,7 +135,7 @@ def test_what_cannot_be_kept_is_422_with_what_was_typed(lead, text, reason, said
 def test_a_form_on_a_payload_that_somebody_changed_is_409_and_keeps_what_was_typed(lead, lea):
     letter = create_letter(payload=PAYLOAD)
     shown = send(lead, letter, typed("Köln"), "preview", form_of(lead.get(address("edit", letter))))
-    services.edit(user=lea, dead_letter_id=letter.pk, text='{"city": "Ulm"}', reason="first", row_version=1)
+    services.edit_payload(user=lea, dead_letter_id=letter.pk, text='{"city": "Ulm"}', reason="first", row_version=1)
 
     response = send(lead, letter, typed("Köln"), "save", form_of(shown))
     content = response.content.decode()
@@ -199,7 +199,7 @@ def test_bytes_that_are_no_json_are_shown_as_text_to_write_anew(lead):
 def test_a_payload_that_was_edited_since_the_page_was_read_is_not_sent_unseen(page, lea, headers):
     letter = create_letter(payload=PAYLOAD)
     shown = page.get(address("letter", letter)).content.decode()
-    services.edit(user=lea, dead_letter_id=letter.pk, text="{}", reason="someone else", row_version=1)
+    services.edit_payload(user=lea, dead_letter_id=letter.pk, text="{}", reason="someone else", row_version=1)
     assert 'name="version" value="1"' in shown
 
     stale = page.post(address("recover", letter), {"death": "1", "version": "1"}, headers=headers)
@@ -212,7 +212,7 @@ def test_a_payload_that_was_edited_since_the_page_was_read_is_not_sent_unseen(pa
 
 def test_a_letter_whose_message_has_another_id_by_now_shows_both(page, lea):
     letter = create_letter(payload=PAYLOAD)
-    services.edit(user=lea, dead_letter_id=letter.pk, text='{"city": "Ulm"}', reason="moved", row_version=1)
+    services.edit_payload(user=lea, dead_letter_id=letter.pk, text='{"city": "Ulm"}', reason="moved", row_version=1)
     recover(letter.pk, "ann")
     sent = DeadLetter.objects.get()
 
@@ -228,7 +228,9 @@ def test_a_letter_whose_message_has_another_id_by_now_shows_both(page, lea):
 def edited(lea):
     letter = create_letter(payload=PAYLOAD)
     for number, city in enumerate(("Köln", "Ulm"), 1):
-        services.edit(user=lea, dead_letter_id=letter.pk, text=typed(city), reason=f"to {city}", row_version=number)
+        services.edit_payload(
+            user=lea, dead_letter_id=letter.pk, text=typed(city), reason=f"to {city}", row_version=number
+        )
     return DeadLetter.objects.get()
 
 

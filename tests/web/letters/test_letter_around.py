@@ -188,8 +188,8 @@ def test_letters_of_one_moment_are_each_met_once(page):
 
 @pytest.mark.parametrize("given", ["q=KeyError", "cause=terminal", "payload=wanted"])
 def test_what_no_index_finds_is_looked_for_near_the_letter_only(page, monkeypatch, given):
-    monkeypatch.setattr("deadletters.letters.queries.listing.NEAR", 2)
-    monkeypatch.setattr("deadletters.letters.queries.payload_search.SEARCHED", 2)
+    monkeypatch.setattr("deadletters.letters.queries.listing.ADJACENT_SCAN_LIMIT", 2)
+    monkeypatch.setattr("deadletters.letters.queries.payload_search.SCAN_LIMIT", 2)
     wanted = {"error": "KeyError: map", "cause": "terminal", "payload": '{"a": "wanted"}'}
     first, letter = create_letter(**wanted), create_letter()
     for _ in range(2):

@@ -131,7 +131,7 @@ def test_letters_that_die_after_it_was_asked_are_left_out(page):
     ("until", "ends"), [("", NOON), ("2026-01-01", NOON - timedelta(days=14, hours=12)), ("2999-01-31", NOON)]
 )
 def test_a_frozen_filter_ends_now_or_sooner(until, ends):
-    filters = bulk.frozen(LetterFilter(until=until), now=NOON)
+    filters = bulk.pin_time_range(LetterFilter(until=until), now=NOON)
 
     assert filters.times(NOON + timedelta(days=9))[1] == ends
 
@@ -240,8 +240,8 @@ def test_no_opposite_is_offered_where_nothing_was_decided_or_too_many_were(page,
 def test_what_somebody_decided_after_it_was_asked_is_not_decided_again(page):
     held, free = create_letter(), create_letter()
     asked = ask(page, "give_up", scope="picked", letter=[str(held.pk), str(free.pk)])
-    services.triage_many(
-        user=create_user("mei", "Operators"), ids=[held.pk], order=services.Order(verb="hold"), scope_label="one"
+    services.bulk_triage(
+        user=create_user("mei", "Operators"), ids=[held.pk], order=services.BulkAction(verb="hold"), scope_label="one"
     )
 
     confirm(page, asked)
@@ -301,8 +301,8 @@ def test_letters_are_triaged_in_batches_and_the_gone_are_counted(operator, monke
     survivor = create_letter()
     superseded = create_letter(source_id=survivor.source_id, superseded_by=survivor.pk)
 
-    done = services.triage_many(
-        user=operator, ids=[*made, superseded.pk], order=services.Order(verb="hold"), scope_label="six"
+    done = services.bulk_triage(
+        user=operator, ids=[*made, superseded.pk], order=services.BulkAction(verb="hold"), scope_label="six"
     )
     assert (done.n, dict(done.left)) == (5, {"gone": 1})
     assert OperatorAction.objects.filter(action="triage_many").count() == 1
@@ -312,7 +312,7 @@ def test_it_takes_few_statements_for_many_letters(operator, django_assert_max_nu
     made = [create_letter().pk for _ in range(40)]
 
     with django_assert_max_num_queries(14):
-        services.triage_many(user=operator, ids=made, order=services.Order(verb="hold"), scope_label="forty")
+        services.bulk_triage(user=operator, ids=made, order=services.BulkAction(verb="hold"), scope_label="forty")
 
 
 def test_the_list_offers_it_by_right_and_without_script(page, signed_in, viewer):

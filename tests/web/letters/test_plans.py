@@ -43,7 +43,7 @@ def many():
 
 
 def plan(filters):
-    (matching,) = listing.matching(filters, timezone.now())
+    (matching,) = listing.get_querysets(filters, timezone.now())
     ordered = listing._after(matching, filters.after).order_by(*listing.ORDER)
     return ordered.only(*LIST_FIELDS)[:51].explain()
 
@@ -113,7 +113,7 @@ def test_the_letters_of_a_group_are_read_by_its_index(grouped):
         (lambda: subjects.get_page(SubjectFilter()), "deadletters_subjects_top"),
         (lambda: subjects.get_page(SubjectFilter(type="customer")), "deadletters_subjects_top_type"),
         (subjects.get_top_subjects_by_type, "deadletters_subjects_top_type"),
-        (lambda: counts.count_by_subject([listing.subject_key("customer", "7")]), "subject_counts_pkey"),
+        (lambda: counts.count_by_subject([listing.get_subject_key("customer", "7")]), "subject_counts_pkey"),
     ],
     ids=["letters of a group", "letters about a subject", "subjects", "subjects of a type", "types", "counts"],
 )

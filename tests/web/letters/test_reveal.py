@@ -130,10 +130,10 @@ def test_a_value_that_cannot_be_written_down_is_not_revealed(letter, monkeypatch
     def fails(**fields):
         raise RuntimeError("no audit")
 
-    monkeypatch.setattr("deadletters.letters.services.reveal.audit.record", fails)
+    monkeypatch.setattr("deadletters.letters.services.reveal.log.record", fails)
 
     with pytest.raises(RuntimeError), transaction.atomic():
-        services.reveal(
+        services.reveal_value(
             dead_letter_id=letter.pk,
             user=create_user("lea", "Leads"),
             field="payload:/card/pin",
@@ -186,7 +186,7 @@ def test_a_large_payload_is_not_read_for_one_value(letter, monkeypatch):
     monkeypatch.setattr("deadletters.letters.services.reveal.MAX_READ", 10)
 
     with pytest.raises(ValidationError, match="too large"):
-        services.reveal(
+        services.reveal_value(
             dead_letter_id=letter.pk,
             user=create_user("lea", "Leads"),
             field="payload:/card/pin",

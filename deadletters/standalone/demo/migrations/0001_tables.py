@@ -4,44 +4,48 @@ from django.db import migrations, models
 
 
 class Migration(migrations.Migration):
-
     initial = True
 
-    dependencies = [
-    ]
+    dependencies = []
 
     operations = [
         migrations.CreateModel(
-            name='CustomerBalance',
+            name="CustomerBalance",
             fields=[
-                ('customer', models.TextField(primary_key=True, serialize=False)),
-                ('cents', models.BigIntegerField()),
+                ("customer", models.TextField(primary_key=True, serialize=False)),
+                ("cents", models.BigIntegerField()),
             ],
             options={
-                'db_table': 'demo_customer_balances',
-                'constraints': [models.CheckConstraint(condition=models.Q(('cents__gte', 0)), name='demo_customer_balances_not_negative')],
+                "db_table": "demo_customer_balances",
+                "constraints": [
+                    models.CheckConstraint(
+                        condition=models.Q(("cents__gte", 0)), name="demo_customer_balances_not_negative"
+                    )
+                ],
             },
         ),
         migrations.CreateModel(
-            name='FailedOrder',
+            name="FailedOrder",
             fields=[
-                ('order_id', models.TextField(primary_key=True, serialize=False)),
-                ('why', models.TextField()),
+                ("order_id", models.TextField(primary_key=True, serialize=False)),
+                ("why", models.TextField()),
             ],
             options={
-                'db_table': 'demo_failed_orders',
+                "db_table": "demo_failed_orders",
             },
         ),
         migrations.CreateModel(
-            name='OrderTotal',
+            name="OrderTotal",
             fields=[
-                ('order_id', models.TextField(primary_key=True, serialize=False)),
-                ('cents', models.BigIntegerField()),
-                ('lines', models.IntegerField()),
+                ("order_id", models.TextField(primary_key=True, serialize=False)),
+                ("cents", models.BigIntegerField()),
+                ("lines", models.IntegerField()),
             ],
             options={
-                'db_table': 'demo_order_totals',
-                'constraints': [models.CheckConstraint(condition=models.Q(('lines__gte', 1)), name='demo_order_totals_have_lines')],
+                "db_table": "demo_order_totals",
+                "constraints": [
+                    models.CheckConstraint(condition=models.Q(("lines__gte", 1)), name="demo_order_totals_have_lines")
+                ],
             },
         ),
     ]

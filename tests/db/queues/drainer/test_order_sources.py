@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 import pytest
 from django.db import connection, transaction
 
-from deadletters.letters.services.transitions import Sent, recover
+from deadletters.letters.services.transitions import RecoverResult, recover
 from deadletters.models import DeadLetter
 from queues import Delay, Terminal
 from queues.core.sources import PERSPECTIVES
@@ -219,7 +219,7 @@ def test_a_recovered_head_that_returns_while_its_stream_is_being_claimed_is_not_
     with barrier():
         claimed = in_thread(work.claim)
         wait_for_lock_waiter()
-        assert in_thread(lambda: recover(letter.pk, "ann"))() is Sent.SENT
+        assert in_thread(lambda: recover(letter.pk, "ann"))() is RecoverResult.SENT
     rows, _ = claimed()
 
     assert rows == [], "the head is due a moment after the claim began, and holds its stream"

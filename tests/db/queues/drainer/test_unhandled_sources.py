@@ -47,13 +47,13 @@ def test_r5_what_another_live_process_runs_waits_for_it_uncounted(work, sql):
 
 
 def test_r5_a_letter_recovered_for_a_handler_that_is_still_gone_is_dead_again_untried(work, sql):
-    from deadletters.letters.services.transitions import Sent, recover
+    from deadletters.letters.services.transitions import RecoverResult, recover
 
     if work.source == "wh_outbox":
         pytest.skip("a destination without a route has tests of its own")
     rename(work, work.put("gone"), sql)
     work.drain()
-    assert recover(DeadLetter.objects.get().pk, "ann") is Sent.SENT
+    assert recover(DeadLetter.objects.get().pk, "ann") is RecoverResult.SENT
     work.drain()
 
     letter = DeadLetter.objects.get()

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from deadletters.letters.services.transitions import Sent, recover
+from deadletters.letters.services.transitions import RecoverResult, recover
 from deadletters.models import DeadLetter, RecoveryStatus
 from queues import Terminal, append_event, send
 from queues.core.outcomes import Cause
@@ -29,7 +29,7 @@ def test_a_dead_event_is_recovered_when_it_is_applied(project):
     assert json.loads(letter.envelope)["event_id"] == str(event.event_id)
 
     state["raises"].clear()
-    assert recover(letter.dead_letter_id, "ann") is Sent.SENT
+    assert recover(letter.dead_letter_id, "ann") is RecoverResult.SENT
     letter.refresh_from_db()
     assert letter.recovery_status == RecoveryStatus.RECOVERING
     drain(PERSPECTIVES)

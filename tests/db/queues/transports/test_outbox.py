@@ -7,7 +7,7 @@ from datetime import timedelta
 import pytest
 from django.db import transaction
 
-from deadletters.letters.services.transitions import Sent, recover
+from deadletters.letters.services.transitions import RecoverResult, recover
 from deadletters.models import DeadLetter, RecoveryStatus
 from queues import InvalidMessage, handles, publish
 from queues.conf import conf
@@ -199,7 +199,7 @@ def test_a_dead_letter_of_the_outbox_is_recovered_when_it_is_published(broken_tr
     assert (letter.destination, letter.message_type) == ("orders", "test.Paid")
 
     broken_transport["works"] = True
-    assert recover(letter.dead_letter_id, "ann") is Sent.SENT
+    assert recover(letter.dead_letter_id, "ann") is RecoverResult.SENT
     letter.refresh_from_db()
     assert letter.recovery_status == RecoveryStatus.RECOVERING
     drain(OUTBOX)

@@ -11,7 +11,7 @@ from django.core.management import call_command
 from django.db import DataError, OperationalError
 from kombu import Connection, Exchange, Producer
 
-from deadletters.letters.services.transitions import Sent, recover
+from deadletters.letters.services.transitions import RecoverResult, recover
 from deadletters.models import DeadLetter, Occurrence
 from queues import circuits, handles, publish, receiving
 from queues.core.messages import stream_uuid
@@ -220,7 +220,7 @@ def test_a_letter_of_the_broker_is_recovered_once_its_bytes_are_mended(queue, ha
     letter.envelope_raw = b'{"mended": true}'
     letter.save(update_fields=["envelope_raw"])
 
-    assert recover(letter.dead_letter_id, "ann") is Sent.SENT
+    assert recover(letter.dead_letter_id, "ann") is RecoverResult.SENT
     drain()
 
     letter.refresh_from_db()
