@@ -114,7 +114,7 @@ def varied_letters():
         for n, (cause, status, source, decided) in enumerate(kinds)
     ]
     for number, outcome in enumerate(("success", "failure", "terminal", "delayed", "worker_lost", "released"), 1):
-        ran = {"number": number, "attempt": 1, "outcome": outcome, "duration_ms": 5, "generation": "build-1"}
+        ran = {"cycle": number, "attempt": 1, "outcome": outcome, "duration_ms": 5, "generation": "build-1"}
         DeliveryLogEntry.objects.create(source="wh_inbox", message_id=letters[0].source_id, **ran)
     rollup.roll_up()
     return letters
