@@ -1,4 +1,4 @@
-"""The tables of the dead letters."""
+"""Models of the deadletters app."""
 
 from deadletters.models.activity import KeptForm, LastVisit, LegalHold, Note, OperatorAction, SavedView
 from deadletters.models.groups import (

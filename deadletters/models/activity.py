@@ -1,4 +1,4 @@
-"""What people wrote, did, kept and saw."""
+"""User activity: notes, the audit log, legal holds, saved views and visits."""
 
 from django.db import models
 from django.db.models import F, Q
@@ -8,11 +8,11 @@ from deadletters.models.groups import FailureGroup
 from deadletters.models.letters import DeadLetter
 
 NAME_PREFIX = 200
-"""Characters of an actor's name and of an action that are indexed; a longer one is compared whole after the index."""
+"""The number of leading characters of `actor` and `action` that are indexed. Index entries have a size limit."""
 
 
 class Note(models.Model):
-    """A note on a dead letter or on a group: appended, never changed."""
+    """An immutable note on a dead letter or a failure group."""
 
     id = models.BigAutoField(primary_key=True)
     dead_letter = models.ForeignKey(DeadLetter, models.CASCADE, db_index=False, null=True, related_name="notes")
@@ -26,12 +26,11 @@ class Note(models.Model):
         constraints = [
             models.CheckConstraint(name="deadletters_notes_text_not_empty", condition=~Q(text="")),
             models.CheckConstraint(
-                name="deadletters_notes_on_a_letter_or_a_group",
+                name="deadletters_notes_one_target",
                 condition=Q(dead_letter__isnull=False, group=None) | Q(dead_letter=None, group__isnull=False),
             ),
         ]
         indexes = [
-            # The notes of one letter, and of one group, newest last.
             models.Index(name="deadletters_notes_letter", fields=["dead_letter", "written_at"]),
             models.Index(
                 name="deadletters_notes_group", fields=["group", "written_at"], condition=Q(group__isnull=False)
@@ -40,10 +39,9 @@ class Note(models.Model):
 
 
 class OperatorAction(models.Model):
-    """One thing that a person did; written in that thing's own transaction.
+    """An audit log entry, written in the same transaction as the change that it describes.
 
-    Append-only: a trigger refuses UPDATE and DELETE. The actor is text and an id without a foreign key, so
-    that removing a user removes no history; nor do letters, groups and runs take it with them.
+    A trigger rejects UPDATE and DELETE. There are no foreign keys, so the entry outlives its user and its target.
     """
 
     id = models.BigAutoField(primary_key=True)
@@ -63,7 +61,7 @@ class OperatorAction(models.Model):
         db_table = "deadletters_operator_actions"
         verbose_name = "operator action"
         indexes = [
-            # What was done to one letter, to one group, to one run, to one message that was alive.
+            # For the history of a letter, group, run or queued message.
             models.Index(name="deadletters_audit_letter", fields=["dead_letter_id", "at"]),
             models.Index(
                 name="deadletters_audit_group", fields=["group_id", "at"], condition=Q(group_id__isnull=False)
@@ -72,17 +70,15 @@ class OperatorAction(models.Model):
             models.Index(
                 name="deadletters_audit_message", fields=["message_id", "at"], condition=Q(message_id__isnull=False)
             ),
-            # The audit page, newest first.
+            # For the audit log and its filters.
             models.Index(name="deadletters_audit_newest", fields=["-at", "-id"]),
-            # What one person did; a prefix, since a name may be longer than an index entry.
             models.Index(Left("actor", NAME_PREFIX), F("at").desc(), F("id").desc(), name="deadletters_audit_actor"),
-            # Who did one kind of thing.
             models.Index(Left("action", NAME_PREFIX), F("at").desc(), F("id").desc(), name="deadletters_audit_action"),
         ]
 
 
 class LegalHold(models.Model):
-    """Keeps one letter, or all letters of a group or about a subject, from any purge until it is lifted."""
+    """Prevents a letter, a group's letters or a subject's letters from being purged until the hold is lifted."""
 
     id = models.BigAutoField(primary_key=True)
     dead_letter_id = models.UUIDField(null=True, blank=True)
@@ -100,18 +96,17 @@ class LegalHold(models.Model):
         verbose_name = "legal hold"
         constraints = [
             models.CheckConstraint(
-                name="deadletters_legal_holds_keep_one_thing",
+                name="deadletters_legal_holds_one_target",
                 condition=Q(dead_letter_id__isnull=False, group_id=None, subject_type=None, subject_id=None)
                 | Q(dead_letter_id=None, group_id__isnull=False, subject_type=None, subject_id=None)
                 | Q(dead_letter_id=None, group_id=None, subject_type__isnull=False, subject_id__isnull=False),
             ),
             models.CheckConstraint(
-                name="deadletters_legal_holds_lifted_by_somebody",
+                name="deadletters_legal_holds_lifted_has_actor",
                 condition=Q(lifted_at=None, lifted_by=None) | Q(lifted_at__isnull=False, lifted_by__isnull=False),
             ),
         ]
         indexes = [
-            # The purge's "what must stay?"
             models.Index(name="deadletters_legal_holds_active", fields=["placed_at"], condition=Q(lifted_at=None)),
         ]
 
@@ -120,7 +115,7 @@ class LegalHold(models.Model):
 
 
 class SavedView(models.Model):
-    """A filter that a person keeps under a name, for themselves or for everybody."""
+    """A named list filter, either private or shared with all users. `query` is its URL query string."""
 
     id = models.BigAutoField(primary_key=True)
     owner_id = models.TextField()
@@ -135,21 +130,19 @@ class SavedView(models.Model):
         db_table = "deadletters_saved_views"
         verbose_name = "saved view"
         constraints = [
-            # The views of one person for a page, by name.
-            models.UniqueConstraint(name="deadletters_saved_views_once", fields=["owner_id", "page", "name"]),
+            models.UniqueConstraint(name="deadletters_saved_views_unique", fields=["owner_id", "page", "name"]),
         ]
         indexes = [
-            # The shared views of a page.
             models.Index(name="deadletters_saved_views_shared", fields=["page", "name"], condition=Q(is_shared=True)),
         ]
 
 
 DASHBOARD = "dashboard"
-"""The page by whose name visits are kept: all pages are one."""
+"""The value of `LastVisit.page`. Visits are tracked for the dashboard as a whole."""
 
 
 class LastVisit(models.Model):
-    """When a person last looked at a page: what is newer is new to them."""
+    """A user's latest page view. Anything after `previous_at`, the end of the previous visit, is shown as new."""
 
     id = models.BigAutoField(primary_key=True)
     visitor_id = models.TextField()
@@ -161,8 +154,7 @@ class LastVisit(models.Model):
         db_table = "deadletters_last_visits"
         verbose_name = "last visit"
         constraints = [
-            # A person's last look at a page.
-            models.UniqueConstraint(name="deadletters_last_visits_once", fields=["visitor_id", "page"]),
+            models.UniqueConstraint(name="deadletters_last_visits_unique", fields=["visitor_id", "page"]),
         ]
 
 
@@ -185,7 +177,7 @@ class KeptForm(models.Model):
         verbose_name = "kept form"
         constraints = [
             # The form that an address names.
-            models.UniqueConstraint(name="deadletters_kept_forms_once", fields=["name"]),
+            models.UniqueConstraint(name="deadletters_kept_forms_unique", fields=["name"]),
         ]
         indexes = [
             # The forms of one person, newest first: the oldest make room.

@@ -1,8 +1,14 @@
-"""Failure groups: letters of one fingerprint, their triage, and their counts by append and fold."""
+"""Failure groups and their counters.
+
+Triggers append deltas instead of updating shared counter rows, so concurrent failures never wait for each other.
+`deadletters.groups.rollup` adds the deltas to the counters. An exact count is a counter plus its pending deltas. In
+these models `version` is the version of the fingerprint algorithm and `n` is a number of letters.
+"""
 
 from django.db import models
 from django.db.models import Q, Value
 from django.db.models.functions import Concat, Now, Upper
+from django.urls import reverse
 from django.utils.translation import gettext_lazy
 
 from deadletters.models.letters import Disposition, RecoveryStatus
@@ -10,7 +16,7 @@ from queues.models import Source
 
 
 class GroupState(models.TextChoices):
-    """Where the triage of a group stands. `regressed`: it died again after it was fixed or resolved."""
+    """The triage state of a group. `REGRESSED` means that the error recurred after it was fixed or resolved."""
 
     NEW = "new", gettext_lazy("New")
     ONGOING = "ongoing", gettext_lazy("Ongoing")
@@ -20,17 +26,22 @@ class GroupState(models.TextChoices):
     RESOLVED = "resolved", gettext_lazy("Resolved")
 
 
-def _lines(first: str, *others: str) -> Concat:
+def _join_lines(first: str, *others: str) -> Concat:
     return Concat(first, *(part for name in others for part in (Value("\n"), name)), output_field=models.TextField())
 
 
 class FailureGroup(models.Model):
-    """One fault: a sample of it and the triage by people.
+    """Dead letters that failed with the same error, and their shared triage state.
 
-    Made by the folder when it meets a fingerprint for the first time, never by a mover: two movers of one new
-    fault would wait for each other. `title` is empty until the folder has read the sample. `letters` and
-    `open_letters` are what its counts add up to, without the deltas still waiting: lists are put in order by them.
-    `search_text` is what a text is looked for in, in capitals: to make it for each search was half of one.
+    The roll-up task creates a group when it first sees a fingerprint.
+
+    Attributes:
+        title: Empty until the roll-up task has read a sample letter.
+        template: The error message with its variable parts replaced by placeholders.
+        place: Where in the code the error was raised.
+        letters: The letter count excluding pending deltas. Used for sorting, as is `open_letters`.
+        row_version: A counter for optimistic locking.
+        search_text: Precomputed text for searches.
     """
 
     group_id = models.UUIDField(primary_key=True)
@@ -58,7 +69,7 @@ class FailureGroup(models.Model):
     held_at = models.DateTimeField(null=True, editable=False)
     row_version = models.IntegerField(db_default=1)
     search_text = models.GeneratedField(
-        expression=Upper(_lines("title", "template", "place", "message_type", "sample_line", "ticket")),
+        expression=Upper(_join_lines("title", "template", "place", "message_type", "sample_line", "ticket")),
         output_field=models.TextField(),
         db_persist=True,
     )
@@ -78,26 +89,28 @@ class FailureGroup(models.Model):
             ),
         ]
         indexes = [
-            # The list of groups, the one that died last first.
+            # For the sort orders of the group list.
             models.Index(name="deadletters_groups_last_seen", fields=["-last_seen_at", "-group_id"]),
-            # The groups with most open letters; those with changes that are not folded yet are put among them.
             models.Index(name="deadletters_groups_most_open", fields=["-open_letters", "-group_id"]),
-            # Held groups: new letters of theirs are held, too.
+            # For applying a group's hold to its new letters.
             models.Index(
                 name="deadletters_groups_held",
                 fields=["-last_seen_at"],
                 condition=Q(operator_disposition=Disposition.HOLD_INDEFINITELY),
             ),
-            # Groups that the folder has still to name.
+            # For groups that the roll-up task has yet to give a title.
             models.Index(name="deadletters_groups_untitled", fields=["group_id"], condition=Q(title="")),
         ]
 
     def __str__(self) -> str:
         return f"group {self.group_id}"
 
+    def get_absolute_url(self) -> str:
+        return reverse("deadletters:group", args=[self.pk])
+
 
 class GroupFingerprint(models.Model):
-    """A fingerprint of a group; several when groups were merged or a fault was fingerprinted anew."""
+    """Maps a fingerprint to its group. A group has several after a merge or a fingerprint upgrade."""
 
     pk = models.CompositePrimaryKey("fingerprint", "version")
     fingerprint = models.CharField(max_length=16)
@@ -107,13 +120,12 @@ class GroupFingerprint(models.Model):
     class Meta:
         db_table = "deadletters_group_fingerprints"
         indexes = [
-            # The fingerprints of one group, to find its letters and counts.
             models.Index(name="deadletters_fingerprints_group", fields=["group"]),
         ]
 
 
 class GroupAlias(models.Model):
-    """The id of a group that was merged into another: old links keep working."""
+    """The id of a group that was merged into another, retained so that old links still work."""
 
     alias = models.UUIDField(primary_key=True)
     group = models.ForeignKey(FailureGroup, models.CASCADE, db_index=False, related_name="aliases")
@@ -125,16 +137,12 @@ class GroupAlias(models.Model):
         verbose_name = "group alias"
         verbose_name_plural = "group aliases"
         indexes = [
-            # What was merged into one group.
             models.Index(name="deadletters_aliases_group", fields=["group"]),
         ]
 
 
 class GroupCount(models.Model):
-    """How many current letters have a fingerprint, source, status and disposition, as far as deltas are folded.
-
-    The exact count is this one plus the deltas still waiting, read by one statement.
-    """
+    """The number of letters by fingerprint, source, status and disposition."""
 
     pk = models.CompositePrimaryKey("fingerprint", "version", "source_table", "recovery_status", "operator_disposition")
     fingerprint = models.CharField(max_length=16)
@@ -149,10 +157,9 @@ class GroupCount(models.Model):
 
 
 class SourceCount(models.Model):
-    """What the counts of all groups add up to: ten thousand groups have fifty thousand of them.
+    """`GroupCount` summed over all fingerprints, so that the overview reads only a few rows.
 
-    `changed_at`: when a change was folded into it last; the latest one of the open counts that are all 0 is since when
-    nothing is open.
+    `changed_at` is the time of the last roll-up. When no letters are open, it shows how long that has been true.
     """
 
     pk = models.CompositePrimaryKey("source_table", "recovery_status", "operator_disposition")
@@ -167,9 +174,9 @@ class SourceCount(models.Model):
 
 
 class GroupDelta(models.Model):
-    """A change of a group's counts: appended by triggers in the mover's transaction, eaten by the folder.
+    """A pending change to the counters.
 
-    `deaths` counts deaths of `hour` on `generation`; 0 where letters only changed their state.
+    `deaths` is the number of dead-letterings in `hour` on `generation`. It is 0 for a change of status.
     """
 
     id = models.BigAutoField(primary_key=True)
@@ -189,7 +196,7 @@ class GroupDelta(models.Model):
 
 
 class GroupHour(models.Model):
-    """Deaths of one fingerprint in one hour on one build: the trend of a group."""
+    """The number of dead-letterings by fingerprint, hour and generation (build), for trend charts."""
 
     pk = models.CompositePrimaryKey("fingerprint", "version", "hour", "generation")
     fingerprint = models.CharField(max_length=16)
@@ -201,13 +208,13 @@ class GroupHour(models.Model):
     class Meta:
         db_table = "deadletters_group_hours"
         indexes = [
-            # Hours that are older than the trend goes back.
+            # For deleting expired rows.
             models.Index(name="deadletters_group_hours_hour", fields=["hour"]),
         ]
 
 
 class HourlyTotal(models.Model):
-    """Deaths of all groups in one hour on one build."""
+    """`GroupHour` summed over all fingerprints."""
 
     pk = models.CompositePrimaryKey("hour", "generation")
     hour = models.DateTimeField()

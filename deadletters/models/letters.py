@@ -1,24 +1,23 @@
-"""Dead letters, their deaths, subjects and payload versions."""
+"""Dead letters, their occurrences and their payload versions."""
 
 from django.contrib.postgres.fields import ArrayField
 from django.db import models
 from django.db.models import F, Q
 from django.db.models.functions import Left, Now
+from django.urls import reverse
 from django.utils.translation import gettext_lazy
 
 from queues.models import Source
-from queues.models.fields import JSONTextField, in_calendar
+from queues.models.fields import JSONTextField, timestamps_in_range
 
+# The number of leading characters that are indexed, because index entries have a size limit. Queries must compare
+# both the prefix, to use the index, and the full value.
 TYPE_PREFIX = 200
-"""Characters of a message type that are indexed; a longer type is compared whole after the index."""
-
-
 OWNER_PREFIX = 200
-"""Characters of an owner that are indexed; pages write none that is longer."""
 
 
 class RecoveryStatus(models.IntegerChoices):
-    """What the machine knows about a dead letter's recovery."""
+    """The recovery state of a dead letter. `RECOVERED` means that its message was processed successfully."""
 
     PENDING = 0, gettext_lazy("Open")
     RECOVERING = 1, gettext_lazy("Recovering")
@@ -28,7 +27,7 @@ class RecoveryStatus(models.IntegerChoices):
 
 
 class Disposition(models.IntegerChoices):
-    """What a person decided; it wins over everything automatic."""
+    """An operator's decision about a letter or group. It overrides the recovery policies."""
 
     NONE = 0, gettext_lazy("None")
     RETRY_NOW = 1, gettext_lazy("Retry now")
@@ -37,14 +36,24 @@ class Disposition(models.IntegerChoices):
 
 
 class DeadLetter(models.Model):
-    """One message that a queue gave up on, as it was at its latest death.
+    """A message that was removed from its queue after failing, with the details of its latest failure.
 
-    Written by the SQL function `move_to_dead_letters`; a message that dies again re-opens its letter
-    (`deaths` + 1). `source_row` is the work row without its bodies, so that a recovery rebuilds it whole.
-    `edited_version` is the payload version that it holds, NULL = it was never edited; `original_id` is the id that its
-    message had before it was sent under another one, with an edited payload.
-    `held_by_group`: the group whose hold is the letter's disposition. `decided_at`: when a person decided about this
-    letter itself.
+    Rows are created by the SQL function `move_to_dead_letters`. If a recovered message fails again, its letter is
+    reopened and gains another `Occurrence`. The first block of fields follows Whizbang's documented schema.
+
+    Attributes:
+        source_id: The message's id in `source_table`.
+        generation: The build that was running when the message failed.
+        cycle: The message's delivery cycle. It starts at 1, and each recovery increments it.
+        envelope_raw: The exact payload bytes, if jsonb cannot represent them.
+        source_row: The message's remaining columns as JSON, from which recovery rebuilds it.
+        superseded_by: A newer letter for the same message. Lists and counts exclude superseded letters.
+        row_version: A counter for optimistic locking.
+        current_item_id: The `RecoveryItem` that is recovering this letter.
+        original_id: The message's id before an edited payload was sent under a new id.
+        edited_version: The current `DeadLetterPayload.version`, or None if the payload was never edited.
+        held_by_group: The group from which the letter inherited its hold.
+        decided_at: When an operator last set a disposition on this letter directly.
     """
 
     dead_letter_id = models.UUIDField(primary_key=True)
@@ -108,7 +117,7 @@ class DeadLetter(models.Model):
             ("purge", "Can purge dead letters"),
         ]
         constraints = [
-            # One current letter for each message; the move finds the letter to re-open by it, a search for an id too.
+            # A message has at most one current letter. Also used to look up a letter by message id.
             models.UniqueConstraint(
                 name="wh_dead_letters_one_current",
                 fields=["source_id", "source_table"],
@@ -118,14 +127,14 @@ class DeadLetter(models.Model):
                 name="wh_dead_letters_recovered_has_time",
                 condition=~Q(recovery_status=RecoveryStatus.RECOVERED) | Q(recovered_at__isnull=False),
             ),
-            models.CheckConstraint(name="wh_dead_letters_status_known", condition=Q(recovery_status__range=(0, 4))),
+            models.CheckConstraint(name="wh_dead_letters_status_valid", condition=Q(recovery_status__range=(0, 4))),
             models.CheckConstraint(
-                name="wh_dead_letters_disposition_known", condition=Q(operator_disposition__range=(0, 3))
+                name="wh_dead_letters_disposition_valid", condition=Q(operator_disposition__range=(0, 3))
             ),
             models.CheckConstraint(name="wh_dead_letters_deaths_positive", condition=Q(deaths__gte=1)),
             models.CheckConstraint(
-                name="wh_dead_letters_times_in_calendar",
-                condition=in_calendar(
+                name="wh_dead_letters_timestamps_in_range",
+                condition=timestamps_in_range(
                     "dead_lettered_at",
                     "first_dead_lettered_at",
                     "last_recovery_at",
@@ -137,37 +146,34 @@ class DeadLetter(models.Model):
             ),
         ]
         indexes = [
-            # The list, newest first; the tie-break makes pages stable.
+            # For the letter list and its filters. The id breaks ties for keyset pagination.
             models.Index(
                 name="wh_dead_letters_newest",
                 fields=["-dead_lettered_at", "-dead_letter_id"],
                 condition=Q(superseded_by=None),
             ),
-            # The list of one state.
             models.Index(
                 name="wh_dead_letters_by_status",
                 fields=["recovery_status", "-dead_lettered_at", "-dead_letter_id"],
                 condition=Q(superseded_by=None),
             ),
-            # The list of one failure reason.
             models.Index(
                 name="wh_dead_letters_by_reason",
                 fields=["failure_reason", "-dead_lettered_at", "-dead_letter_id"],
                 condition=Q(superseded_by=None),
             ),
-            # The overview's open letters by reason and age, and the list of open letters of one reason.
+            # For the overview's counts of open letters by reason and age.
             models.Index(
                 name="wh_dead_letters_open_by_reason",
                 fields=["failure_reason", "-dead_lettered_at", "-dead_letter_id"],
                 condition=Q(recovery_status=0, superseded_by=None),
             ),
-            # Open letters that died again after a recovery, by source: the overview's number and its list.
+            # For open letters that failed again after a recovery, by source.
             models.Index(
-                name="wh_dead_letters_died_again",
+                name="wh_dead_letters_failed_again",
                 fields=["source_table", "-dead_lettered_at", "-dead_letter_id"],
                 condition=Q(recovery_status=0, deaths__gt=1, superseded_by=None),
             ),
-            # The list of one message type; a prefix, since a type may be longer than an index entry.
             models.Index(
                 Left("message_type", TYPE_PREFIX),
                 F("dead_lettered_at").desc(),
@@ -175,7 +181,6 @@ class DeadLetter(models.Model):
                 name="wh_dead_letters_by_type",
                 condition=Q(superseded_by=None),
             ),
-            # The list of what one person owns; a prefix, since others may write a longer one.
             models.Index(
                 Left("owner", OWNER_PREFIX),
                 F("dead_lettered_at").desc(),
@@ -183,50 +188,48 @@ class DeadLetter(models.Model):
                 name="wh_dead_letters_by_owner",
                 condition=Q(owner__isnull=False, superseded_by=None),
             ),
-            # The list of what died again after a recovery.
             models.Index(
                 name="wh_dead_letters_again_newest",
                 fields=["-dead_lettered_at", "-dead_letter_id"],
                 condition=Q(deaths__gt=1, superseded_by=None),
             ),
-            # What died of one stream.
             models.Index(
                 name="wh_dead_letters_by_stream",
                 fields=["stream_id", "-dead_lettered_at"],
                 condition=Q(stream_id__isnull=False),
             ),
-            # The letters of a group, and which of its oldest are open without a look at them; the folder's sample.
+            # For the letters of a group. Including the status allows index-only scans for open letters.
             models.Index(
                 name="wh_dead_letters_by_group",
                 fields=["error_fingerprint", "error_fingerprint_version", "-dead_lettered_at", "-dead_letter_id"],
                 include=["recovery_status"],
                 condition=Q(superseded_by=None),
             ),
-            # How many of a group's open letters died again after a recovery.
+            # For counting a group's open letters that failed again after a recovery.
             models.Index(
                 name="wh_dead_letters_again_in_group",
                 fields=["error_fingerprint", "error_fingerprint_version", "-dead_lettered_at", "-dead_letter_id"],
                 condition=Q(deaths__gt=1, recovery_status=RecoveryStatus.PENDING, superseded_by=None),
             ),
-            # The due scan of the schedule. Held, closed and unscheduled letters are not in it, however many.
+            # For the scheduler. Held, closed and unscheduled letters do not slow down its scan.
             models.Index(
                 name="wh_dead_letters_due",
                 fields=["next_recovery_at", "dead_letter_id"],
                 condition=Q(recovery_status=0, next_recovery_at__isnull=False, superseded_by=None),
             ),
-            # What became of an id that was edited: the search for an id, and "is it dead?" of the deduplication.
+            # For finding an edited letter by its original message id.
             models.Index(
                 name="wh_dead_letters_by_original_id",
                 fields=["original_id"],
                 condition=Q(original_id__isnull=False),
             ),
-            # The letters to let go when a group's hold is lifted.
+            # For releasing letters when a group's hold is lifted.
             models.Index(
                 name="wh_dead_letters_held_by_group",
                 fields=["held_by_group", "dead_letter_id"],
                 condition=Q(held_by_group__isnull=False),
             ),
-            # Letters of movers without version 2, until the re-fingerprinting has looked at them.
+            # For the task that upgrades version 1 fingerprints, which SQL clients produce.
             models.Index(
                 name="wh_dead_letters_refingerprint",
                 fields=["dead_letter_id"],
@@ -237,12 +240,15 @@ class DeadLetter(models.Model):
     def __str__(self) -> str:
         return f"letter {self.dead_letter_id}"
 
+    def get_absolute_url(self) -> str:
+        return reverse("deadletters:letter", args=[self.pk])
+
 
 class DeadLetterPayload(models.Model):
-    """A payload version of a dead letter: 1 is the original, kept when the first edit is made.
+    """A version of a letter's payload. The original is saved as version 1 on the first edit.
 
-    The one with the highest number is what the letter holds. `message_id` is the id under which it is sent: another
-    content has another id, so that whoever knows the original's does not take it for that.
+    The highest version is current. An edited payload is sent under a new `message_id`, so that consumers do not discard
+    it as a duplicate of the original.
     """
 
     pk = models.CompositePrimaryKey("dead_letter_id", "version")
@@ -277,9 +283,9 @@ class RecoveryOutcome(models.TextChoices):
 
 
 class Occurrence(models.Model):
-    """One death of a letter, with the recovery that followed it and that recovery's verdict.
+    """One dead-lettering of a message, and the outcome of the recovery that followed it.
 
-    Written by the move; the first failure stays readable for ever.
+    A letter shows only its latest failure. Occurrences, numbered from 1, preserve the history.
     """
 
     id = models.BigAutoField(primary_key=True)
@@ -310,7 +316,6 @@ class Occurrence(models.Model):
     class Meta:
         db_table = "deadletters_occurrences"
         constraints = [
-            # The deaths of one letter, in order.
             models.UniqueConstraint(name="deadletters_occurrences_numbered", fields=["dead_letter", "number"]),
             models.CheckConstraint(
                 name="deadletters_occurrences_verdict_follows_recovery",
@@ -318,7 +323,7 @@ class Occurrence(models.Model):
                 | Q(verdict__isnull=False, recovery_ended_at__isnull=False, recovery_sent_at__isnull=False),
             ),
             models.CheckConstraint(
-                name="deadletters_occurrences_times_in_calendar",
-                condition=in_calendar("dead_lettered_at", "recovery_sent_at", "recovery_ended_at"),
+                name="deadletters_occurrences_timestamps_in_range",
+                condition=timestamps_in_range("dead_lettered_at", "recovery_sent_at", "recovery_ended_at"),
             ),
         ]

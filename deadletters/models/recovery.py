@@ -1,4 +1,4 @@
-"""How dead letters are brought back: policies, runs with their items, and the builds that were deployed."""
+"""Recovery policies, bulk recovery runs and deployed builds."""
 
 from django.contrib.postgres.fields import ArrayField
 from django.contrib.postgres.indexes import GinIndex
@@ -6,23 +6,24 @@ from django.db import models
 from django.db.models import Q
 from django.db.models.functions import Now
 from django.db.models.lookups import Exact
+from django.urls import reverse
 from django.utils.translation import gettext_lazy
 
 from queues.core.outcomes import Cause, FailureReason
-from queues.models.fields import in_calendar
+from queues.models.fields import timestamps_in_range
 
 
 class ExhaustedAction(models.TextChoices):
-    """What becomes of a letter whose automatic recoveries are used up."""
+    """The action to take when a letter has used all its automatic recoveries."""
 
     HOLD = "hold", gettext_lazy("Hold it for a person")
     GIVE_UP = "give_up", gettext_lazy("Give it up")
 
 
 class RecoveryPolicy(models.Model):
-    """What the schedule does with letters of a cause, or of a cause and a failure reason.
+    """The automatic recovery rule for a cause, or for a cause and a failure reason.
 
-    The more exact row wins. Made once from the defaults; what an administrator edits stays.
+    A policy with a matching reason takes precedence. The defaults are created once and can be edited in the admin.
     """
 
     id = models.BigAutoField(primary_key=True)
@@ -41,12 +42,11 @@ class RecoveryPolicy(models.Model):
         verbose_name = "recovery policy"
         verbose_name_plural = "recovery policies"
         constraints = [
-            # The move's "which policy is this death's?", and one answer to it.
             models.UniqueConstraint(
-                name="deadletters_recovery_policies_once", fields=["cause", "failure_reason"], nulls_distinct=False
+                name="deadletters_recovery_policies_unique", fields=["cause", "failure_reason"], nulls_distinct=False
             ),
             models.CheckConstraint(
-                name="deadletters_recovery_policies_then_known", condition=Q(then__in=ExhaustedAction.values)
+                name="deadletters_recovery_policies_then_valid", condition=Q(then__in=ExhaustedAction.values)
             ),
         ]
 
@@ -55,10 +55,10 @@ class RecoveryPolicy(models.Model):
 
 
 class PolicyUpdateJob(models.Model):
-    """A walk over open letters, the newest first, that brings them in line with a policy or a group that changed.
+    """A background job that applies a changed policy or group to existing letters, newest first.
 
-    Written in the transaction of the change, gone when it is through. Of letters of a cause, with one reason or any;
-    or of a group. `cursor_at`, `cursor_id`: the last letter that was looked at, NULL before the first.
+    The job is created in the same transaction as the change and deleted on completion. `cursor_at` and `cursor_id`
+    identify the last letter processed, and are None until the job starts.
     """
 
     id = models.BigAutoField(primary_key=True)
@@ -75,19 +75,19 @@ class PolicyUpdateJob(models.Model):
         verbose_name_plural = "recovery passes"
         constraints = [
             models.CheckConstraint(
-                name="deadletters_policy_update_jobs_of_one_thing",
+                name="deadletters_policy_update_jobs_one_target",
                 condition=Q(cause__isnull=False, group_id=None)
                 | Q(cause=None, failure_reason=None, group_id__isnull=False),
             ),
             models.CheckConstraint(
-                name="deadletters_policy_update_jobs_reached_one_letter",
+                name="deadletters_policy_update_jobs_cursor_complete",
                 condition=Q(cursor_at=None, cursor_id=None) | Q(cursor_at__isnull=False, cursor_id__isnull=False),
             ),
         ]
 
 
 class RunKind(models.TextChoices):
-    """Who began a run."""
+    """The trigger of a recovery run."""
 
     PERSON = "person", gettext_lazy("A person")
     SCHEDULE = "schedule", gettext_lazy("The schedule")
@@ -95,7 +95,7 @@ class RunKind(models.TextChoices):
 
 
 class RunState(models.TextChoices):
-    """Where a run is."""
+    """The state of a recovery run."""
 
     FREEZING = "freezing", gettext_lazy("Collecting its letters")
     READY = "ready", gettext_lazy("Waits for its start")
@@ -111,12 +111,15 @@ def _is_object(column: str) -> Q:
 
 
 class RecoveryRun(models.Model):
-    """One recovery of more than one letter: its frozen scope, its plan and its progress.
+    """A bulk recovery. Its selection is fixed as a snapshot of `RecoveryItem` rows before it starts.
 
-    `scope` is the filter or the list of ids that was asked for, `scope_label` says it in English; what it came
-    to is in the items. `plan`: canary size, ramp, rate, stop rule, stream order, start, deadline. `fresh_count`: of a
-    scheduled run, how many of its letters had died since the scan before. `fingerprints`: the most frequent ones of a
-    run that is of no one group.
+    Attributes:
+        scope: The requested filter or list of letter ids. `scope_label` describes it.
+        plan: Canary size, batch growth, rate limit, stop rule and timing. See `deadletters.recovery.plan`.
+        fingerprints: The most frequent fingerprints, if the run is not limited to one group.
+        rate_tokens: The balance of the rate limiter's token bucket at `rate_refilled_at`.
+        fresh_count: For a scheduled run, the number of letters that failed since the previous scan.
+        row_version: A counter for optimistic locking.
     """
 
     run_id = models.UUIDField(primary_key=True)
@@ -151,7 +154,7 @@ class RecoveryRun(models.Model):
         verbose_name = "recovery run"
         constraints = [
             models.CheckConstraint(
-                name="deadletters_recovery_runs_frozen_has_count",
+                name="deadletters_recovery_runs_snapshot_has_size",
                 condition=Q(snapshot_at=None, snapshot_size=None) | Q(snapshot_at__isnull=False, snapshot_size__gte=0),
             ),
             models.CheckConstraint(
@@ -159,12 +162,12 @@ class RecoveryRun(models.Model):
                 condition=~Q(state__in=[RunState.STOPPED, RunState.FINISHED]) | Q(finished_at__isnull=False),
             ),
             models.CheckConstraint(
-                name="deadletters_recovery_runs_words_known",
+                name="deadletters_recovery_runs_state_and_kind_valid",
                 condition=Q(state__in=RunState.values, kind__in=RunKind.values),
             ),
             models.CheckConstraint(
-                name="deadletters_recovery_runs_times_in_calendar",
-                condition=in_calendar(
+                name="deadletters_recovery_runs_timestamps_in_range",
+                condition=timestamps_in_range(
                     "created_at",
                     "starts_at",
                     "snapshot_at",
@@ -175,10 +178,10 @@ class RecoveryRun(models.Model):
                 ),
             ),
             models.CheckConstraint(
-                name="deadletters_recovery_runs_asked_for_as_objects",
+                name="deadletters_recovery_runs_json_objects",
                 condition=_is_object("scope") & _is_object("plan"),
             ),
-            # One replay of a group on a build, however many workers report it.
+            # A group is replayed once per build, even if several workers report that build.
             models.UniqueConstraint(
                 name="deadletters_recovery_runs_one_replay",
                 fields=["group_id", "generation"],
@@ -186,34 +189,35 @@ class RecoveryRun(models.Model):
             ),
         ]
         indexes = [
-            # The list of runs, newest first.
             models.Index(name="deadletters_runs_newest", fields=["-created_at", "-run_id"]),
-            # The stepper's "which runs have something to do?"
+            # For the dispatcher.
             models.Index(
                 name="deadletters_runs_active",
                 fields=["starts_at", "run_id"],
                 condition=Q(state__in=[RunState.FREEZING, RunState.READY, RunState.RUNNING]),
             ),
-            # The overview's runs that are not at their end.
+            # For the overview.
             models.Index(
                 name="deadletters_runs_unfinished",
                 fields=["-created_at", "-run_id"],
                 condition=Q(state__in=[RunState.FREEZING, RunState.READY, RunState.RUNNING, RunState.PAUSED]),
             ),
-            # What was tried on a group before.
+            # For the recovery history of a group, including runs that covered several groups.
             models.Index(name="deadletters_runs_group", fields=["group_id", "-created_at"]),
-            # What was tried on letters of a group in runs that were not of it.
             GinIndex(name="deadletters_runs_fingerprints", fields=["fingerprints"]),
-            # What a build replayed.
+            # For listing the replays of a build.
             models.Index(name="deadletters_runs_generation", fields=["generation"], condition=Q(kind=RunKind.REPLAY)),
         ]
 
     def __str__(self) -> str:
         return f"run {self.run_id}"
 
+    def get_absolute_url(self) -> str:
+        return reverse("deadletters:run", args=[self.pk])
+
 
 class ItemState(models.TextChoices):
-    """How the recovery of one letter in a run stands; all but the first two are ends."""
+    """The state of one letter in a run. All states except `WAITING` and `SENT` are final."""
 
     WAITING = "waiting", gettext_lazy("Waiting")
     SENT = "sent", gettext_lazy("Sent")
@@ -225,10 +229,15 @@ class ItemState(models.TextChoices):
 
 
 class RecoveryItem(models.Model):
-    """One letter of a run as it was when the scope was frozen.
+    """A letter in the snapshot of a run.
 
-    Sent only if `cycle` and `row_version` still hold. `is_next`: nothing of its stream goes before it in this run.
-    `delayed_until`: its handler asked for that. Without a foreign key to the letter: a purge keeps the report.
+    The letter is sent only if its `cycle` and `row_version` are unchanged. There is no foreign key to the letter, so
+    the run's report survives a purge.
+
+    Attributes:
+        is_canary: The letter is in the trial batch that is sent first.
+        is_next: No earlier item of the same stream is outstanding in this run.
+        delayed_until: Set if the handler postponed the message with `Delay`.
     """
 
     item_id = models.UUIDField(primary_key=True)
@@ -253,8 +262,8 @@ class RecoveryItem(models.Model):
         db_table = "deadletters_recovery_items"
         verbose_name = "recovery item"
         constraints = [
-            # A letter is in a run once; the runs in which it was, on its page.
-            models.UniqueConstraint(name="deadletters_recovery_items_once", fields=["dead_letter_id", "run"]),
+            # Also used to list the runs that included a letter.
+            models.UniqueConstraint(name="deadletters_recovery_items_unique", fields=["dead_letter_id", "run"]),
             # A letter is in flight for one run at most.
             models.UniqueConstraint(
                 name="deadletters_recovery_items_one_in_flight",
@@ -262,11 +271,11 @@ class RecoveryItem(models.Model):
                 condition=Q(state=ItemState.SENT),
             ),
             models.CheckConstraint(
-                name="deadletters_recovery_items_state_known", condition=Q(state__in=ItemState.values)
+                name="deadletters_recovery_items_state_valid", condition=Q(state__in=ItemState.values)
             ),
             models.CheckConstraint(
-                name="deadletters_recovery_items_times_in_calendar",
-                condition=in_calendar("sent_at", "deadline_at", "delayed_until", "ended_at"),
+                name="deadletters_recovery_items_timestamps_in_range",
+                condition=timestamps_in_range("sent_at", "deadline_at", "delayed_until", "ended_at"),
             ),
             models.CheckConstraint(
                 name="deadletters_recovery_items_sent_has_times",
@@ -274,29 +283,30 @@ class RecoveryItem(models.Model):
             ),
         ]
         indexes = [
-            # The totals of a run and its table of items.
+            # For the totals and the item list of a run.
             models.Index(name="deadletters_items_state", fields=["run", "state", "place"]),
-            # The stepper's next items: canaries, then in order. One behind another of its stream is not there.
+            # For the dispatcher, which sends canaries first.
             models.Index(
                 name="deadletters_items_next",
                 fields=["run", "-is_canary", "place"],
                 condition=Q(state=ItemState.WAITING, is_next=True),
             ),
-            # What follows in a stream when an item has ended.
+            # For finding the next item of a stream.
             models.Index(
                 name="deadletters_items_stream",
                 fields=["run", "stream_id", "place"],
                 condition=Q(state=ItemState.WAITING, stream_id__isnull=False),
             ),
-            # Items whose answer is overdue.
+            # For timing out items that have no outcome.
             models.Index(name="deadletters_items_overdue", fields=["deadline_at"], condition=Q(state=ItemState.SENT)),
         ]
 
 
 class Generation(models.Model):
-    """One build of one service, registered when a worker reports it; with the types and perspectives that it handles.
+    """A deployed build of a service, with the message types and perspectives that it handles.
 
-    `replay_ended_at` without `replay_begun_at`: there was nothing to replay.
+    A new build replays open letters in case it fixes them. If there was nothing to replay, `replay_ended_at` is set
+    without `replay_begun_at`.
     """
 
     id = models.BigAutoField(primary_key=True)
@@ -312,10 +322,9 @@ class Generation(models.Model):
     class Meta:
         db_table = "deadletters_generations"
         constraints = [
-            # "Is this build new to this service?"
-            models.UniqueConstraint(name="deadletters_generations_once", fields=["service", "build"]),
+            models.UniqueConstraint(name="deadletters_generations_unique", fields=["service", "build"]),
         ]
         indexes = [
-            # The last builds, newest first: deploy marks, and what each replayed.
+            # For deployment markers on charts and the list of recent builds.
             models.Index(name="deadletters_generations_newest", fields=["-first_seen_at"]),
         ]

@@ -1,4 +1,4 @@
-"""What dead letters are about, and how many are about each subject."""
+"""Subjects: the business entities, such as order 42, that a failure is attributed to."""
 
 from django.db import models
 from django.db.models import Q
@@ -8,7 +8,10 @@ from deadletters.models.letters import DeadLetter, RecoveryStatus
 
 
 class DeadLetterSubject(models.Model):
-    """What a letter is about: the subjects of its latest death that recorded any, in their order."""
+    """A subject of a letter, taken from the latest failure that named any.
+
+    `subject_key` is a fixed-size hash of `type` and `id`, either of which can be too long to index.
+    """
 
     pk = models.CompositePrimaryKey("dead_letter_id", "position")
     dead_letter = models.ForeignKey(
@@ -22,13 +25,13 @@ class DeadLetterSubject(models.Model):
     class Meta:
         db_table = "deadletters_subjects"
         indexes = [
-            # "Every dead letter about order 42", by a key of fixed size.
+            # For finding the letters of a subject.
             models.Index(name="deadletters_subjects_key", fields=["subject_key", "dead_letter"]),
         ]
 
 
 class SubjectCount(models.Model):
-    """How many current letters in one recovery status are about a subject, as far as the deltas are folded."""
+    """The number of letters (`n`) with a given subject and status, excluding pending deltas."""
 
     pk = models.CompositePrimaryKey("subject_key", "recovery_status")
     subject_key = models.UUIDField()
@@ -41,7 +44,7 @@ class SubjectCount(models.Model):
     class Meta:
         db_table = "deadletters_subject_counts"
         indexes = [
-            # The subjects with most letters of a status, of all types or of one; a type's prefix, since it may be long.
+            # For ranking subjects by letter count, overall and within a type.
             models.Index(name="deadletters_subjects_top", fields=["recovery_status", "-n"], condition=Q(n__gt=0)),
             models.Index(
                 models.functions.Left("type", 100),
@@ -54,7 +57,7 @@ class SubjectCount(models.Model):
 
 
 class SubjectDelta(models.Model):
-    """A change of a subject's counts: appended by triggers in the mover's transaction, eaten by the folder."""
+    """A pending change (`n`) to a `SubjectCount`. Appended by triggers and consumed by the roll-up task."""
 
     id = models.BigAutoField(primary_key=True)
     subject_key = models.UUIDField()

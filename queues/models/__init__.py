@@ -1,4 +1,8 @@
-"""The tables of the queues."""
+"""Models of the queues app.
+
+Tables named `wh_*` follow Whizbang's documented schema so that services in other languages can share them. They include
+some columns that this package stores and restores but does not use.
+"""
 
 from queues.models.controls import CircuitState, Destination, PauseKind, SourcePause
 from queues.models.counters import CounterDelta, CounterTotal

@@ -1,15 +1,15 @@
-"""What stops messages from being claimed: a person's pause, a destination that is down."""
+"""Pauses and circuit breakers, which stop messages from being claimed."""
 
 from django.db import models
 from django.db.models import Q
 from django.db.models.functions import Now
 
-from queues.models.fields import in_calendar
+from queues.models.fields import timestamps_in_range
 from queues.models.messages import Source
 
 
 class PauseKind(models.TextChoices):
-    """What a pause covers. A perspective is paused as the type of its events."""
+    """The scope of a pause. Perspectives are paused with `TYPE`."""
 
     SOURCE = "source", "A whole source"
     TYPE = "type", "A message type or a perspective"
@@ -17,10 +17,13 @@ class PauseKind(models.TextChoices):
 
 
 class SourcePause(models.Model):
-    """A source, type or destination that an operator stopped; deleted when it is resumed.
+    """A source, message type, perspective or destination that an operator has paused.
 
-    `value` is the type, perspective or destination, and empty for a whole source. Types are the inbox's, destinations
-    the outbox's. Past `until` the pause is over, and stays as a row until somebody pauses the same again.
+    Resuming deletes the row. An expired pause has no effect, and is replaced if the same target is paused again.
+
+    Attributes:
+        value: The message type, perspective or destination. Empty for a whole source.
+        until: When the pause expires, or None if it lasts until resumed.
     """
 
     id = models.BigAutoField(primary_key=True)
@@ -36,9 +39,11 @@ class SourcePause(models.Model):
         db_table = "queues_pauses"
         verbose_name = "pause"
         constraints = [
-            # The claim's "what of this source is paused?", and one pause for each thing.
-            models.UniqueConstraint(name="queues_pauses_once", fields=["source", "kind", "value"]),
-            models.CheckConstraint(name="queues_pauses_times_in_calendar", condition=in_calendar("paused_at", "until")),
+            # Also used to look up a source's pauses when claiming.
+            models.UniqueConstraint(name="queues_pauses_unique", fields=["source", "kind", "value"]),
+            models.CheckConstraint(
+                name="queues_pauses_timestamps_in_range", condition=timestamps_in_range("paused_at", "until")
+            ),
             models.CheckConstraint(
                 name="queues_pauses_value_fits_kind",
                 condition=Q(kind=PauseKind.SOURCE, value="") | (~Q(kind=PauseKind.SOURCE) & ~Q(value="")),
@@ -56,7 +61,7 @@ class SourcePause(models.Model):
 
 
 class CircuitState(models.TextChoices):
-    """Whether messages are sent to a destination."""
+    """The state of a destination's circuit breaker."""
 
     CLOSED = "closed", "Closed: messages flow"
     OPEN = "open", "Open: messages wait"
@@ -64,7 +69,12 @@ class CircuitState(models.TextChoices):
 
 
 class Destination(models.Model):
-    """The circuit of one destination of the outbox: its backlog burns no attempts while it is open."""
+    """The circuit breaker of an outbox destination. Messages use no attempts while it is open.
+
+    Attributes:
+        failures: The number of consecutive failures to reach the destination.
+        retry_at: When one message may be published to probe the destination.
+    """
 
     id = models.BigAutoField(primary_key=True)
     name = models.CharField(max_length=500)
@@ -78,12 +88,11 @@ class Destination(models.Model):
     class Meta:
         db_table = "queues_circuits"
         constraints = [
-            # A destination's circuit, before each publish.
-            models.UniqueConstraint(name="queues_circuits_once", fields=["name"]),
-            models.CheckConstraint(name="queues_circuits_state_known", condition=Q(state__in=CircuitState.values)),
+            models.UniqueConstraint(name="queues_circuits_unique", fields=["name"]),
+            models.CheckConstraint(name="queues_circuits_state_valid", condition=Q(state__in=CircuitState.values)),
             models.CheckConstraint(
-                name="queues_circuits_times_in_calendar",
-                condition=in_calendar("opened_at", "retry_at", "changed_at"),
+                name="queues_circuits_timestamps_in_range",
+                condition=timestamps_in_range("opened_at", "retry_at", "changed_at"),
             ),
             models.CheckConstraint(
                 name="queues_circuits_open_has_times",

@@ -1,10 +1,20 @@
-"""How many messages came, succeeded, died and left, per source."""
+"""Message throughput counters for each source.
+
+Writers append deltas instead of updating a shared row, so they never wait for each other. A periodic task rolls the
+deltas up into totals. The exact count is the total plus the pending deltas.
+"""
 
 from django.db import models
 
 
-class Flow(models.Model):
-    """Numbers of messages: `removed` ones left without a verdict, deleted by hand or withdrawn."""
+class Counters(models.Model):
+    """Message counts.
+
+    Attributes:
+        sent: New messages.
+        returned: Messages put back in the queue by a recovery.
+        removed: Messages deleted without succeeding or being dead-lettered.
+    """
 
     sent = models.BigIntegerField(db_default=0)
     returned = models.BigIntegerField(db_default=0)
@@ -16,8 +26,8 @@ class Flow(models.Model):
         abstract = True
 
 
-class CounterDelta(Flow):
-    """A change of a source's flow: appended in the transaction of whoever writes work rows, eaten by the folder."""
+class CounterDelta(Counters):
+    """A pending change to a source's counters, written in the transaction that changes the messages."""
 
     id = models.BigAutoField(primary_key=True)
     source = models.TextField()
@@ -26,8 +36,8 @@ class CounterDelta(Flow):
         db_table = "queues_counter_deltas"
 
 
-class CounterTotal(Flow):
-    """The flow of a source without the deltas that still wait. Written by the folder alone; never deleted."""
+class CounterTotal(Counters):
+    """The counters of a source, excluding pending deltas."""
 
     id = models.BigAutoField(primary_key=True)
     source = models.TextField()
@@ -35,6 +45,5 @@ class CounterTotal(Flow):
     class Meta:
         db_table = "queues_counter_totals"
         constraints = [
-            # The folder adds to a source's one row.
-            models.UniqueConstraint(name="queues_counter_totals_once", fields=["source"]),
+            models.UniqueConstraint(name="queues_counter_totals_unique", fields=["source"]),
         ]

@@ -1,15 +1,15 @@
-"""Events that were appended, who projects them and how far, and who reacts to deaths."""
+"""The event store, perspective (projection) state, and dead-letter hook subscriptions."""
 
 from django.db import models
 from django.db.models import Q
 from django.db.models.functions import Now
 
 from queues.core.hooks import MAX_HOOKED_TYPE_LENGTH
-from queues.models.fields import JSONTextField, in_calendar
+from queues.models.fields import JSONTextField, timestamps_in_range
 
 
 class StoredEvent(models.Model):
-    """One event of a stream, kept for ever; `version` counts within the stream from 1."""
+    """An event in the append-only event store. `version` is its position in the stream, starting at 1."""
 
     event_id = models.UUIDField(primary_key=True)
     stream_id = models.UUIDField()
@@ -32,16 +32,18 @@ class StoredEvent(models.Model):
         db_table = "wh_event_store"
         verbose_name = "event"
         constraints = [
-            # The expected version of an append, and a stream's events in order.
+            # Enforces optimistic concurrency on append, and returns a stream's events in order.
             models.UniqueConstraint(name="wh_event_store_stream_version", fields=["stream_id", "version"]),
             models.UniqueConstraint(name="wh_event_store_aggregate_version", fields=["aggregate_id", "version"]),
             models.CheckConstraint(name="wh_event_store_version_positive", condition=Q(version__gte=1)),
-            models.CheckConstraint(name="wh_event_store_times_in_calendar", condition=in_calendar("created_at")),
+            models.CheckConstraint(
+                name="wh_event_store_timestamps_in_range", condition=timestamps_in_range("created_at")
+            ),
         ]
 
 
 class PerspectiveCursor(models.Model):
-    """How far a perspective is in a stream; written in the transaction of each apply."""
+    """The last event of a stream that a perspective has applied. Updated in the same transaction."""
 
     pk = models.CompositePrimaryKey("stream_id", "perspective_name")
     stream_id = models.UUIDField()
@@ -63,9 +65,10 @@ class PerspectiveCursor(models.Model):
 
 
 class PerspectiveSubscription(models.Model):
-    """ "This perspective applies events of this type."
+    """Records that a perspective applies events of a type.
 
-    Rows and not code, read at each append: older processes and SQL writers feed new perspectives too.
+    Subscriptions are stored in the database so that events appended by SQL clients or older deployments also reach a
+    new perspective.
     """
 
     id = models.BigAutoField(primary_key=True)
@@ -77,17 +80,17 @@ class PerspectiveSubscription(models.Model):
         db_table = "queues_perspective_subscriptions"
         verbose_name = "perspective subscription"
         constraints = [
-            # An append's "which perspectives apply this type?"
+            # Also used to find the subscribers when an event is appended.
             models.UniqueConstraint(
-                name="queues_perspective_subscriptions_once", fields=["event_type", "perspective_name"]
+                name="queues_perspective_subscriptions_unique", fields=["event_type", "perspective_name"]
             ),
         ]
 
 
 class DeadLetterSubscription(models.Model):
-    """ "Somebody reacts to deaths of this type."
+    """Records that a message type has an `on_dead_letter` hook.
 
-    Rows and not code, read at each move: whoever moves a message, in any language, tells those who react.
+    Subscriptions are stored in the database so that hooks also run when a SQL client dead-letters a message.
     """
 
     id = models.BigAutoField(primary_key=True)
@@ -98,8 +101,7 @@ class DeadLetterSubscription(models.Model):
         db_table = "queues_dead_letter_subscriptions"
         verbose_name = "dead letter subscription"
         constraints = [
-            # A move's "does anybody react to this type?"
-            models.UniqueConstraint(name="queues_dead_letter_subscriptions_once", fields=["message_type"]),
+            models.UniqueConstraint(name="queues_dead_letter_subscriptions_unique", fields=["message_type"]),
         ]
 
 

@@ -1,6 +1,5 @@
-"""Column types of the queues."""
+"""Field types and constraint conditions shared by both apps."""
 
-from datetime import UTC, datetime
 from typing import Any
 
 from django.db.backends.base.base import BaseDatabaseWrapper
@@ -9,18 +8,21 @@ from django.db.models.expressions import Expression
 
 
 class JSONTextField(JSONField):
-    """A jsonb column read as text.
+    """A jsonb column that is returned as unparsed JSON text.
 
-    A message may nest deeper than the interpreter can parse; reading a list of rows must not raise for it.
+    A payload can be nested more deeply than Python can parse, and one such row must not break a whole query.
     """
 
     def from_db_value(self, value: Any, _expression: Expression, _connection: BaseDatabaseWrapper) -> Any:
         return value
 
 
-FROM, BEFORE = datetime(1900, 1, 1, tzinfo=UTC), datetime(9999, 1, 1, tzinfo=UTC)
+TIMESTAMP_RANGE = ("1900-01-01T00:00:00Z", "9998-12-31T23:59:59.999999Z")
 
 
-def in_calendar(*columns: str) -> Q:
-    """Return that times, where set, are ones that every reader knows: PostgreSQL also has infinity and 4713 BC."""
-    return Q(*(Q(**{column: None}) | Q(**{f"{column}__gte": FROM, f"{column}__lt": BEFORE}) for column in columns))
+def timestamps_in_range(*columns: str) -> Q:
+    """Return a check condition that limits timestamp columns to `TIMESTAMP_RANGE`. NULL passes the check.
+
+    PostgreSQL also accepts infinity and years BC, which Python cannot represent.
+    """
+    return Q(**{f"{column}__range": TIMESTAMP_RANGE for column in columns})

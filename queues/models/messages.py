@@ -1,4 +1,4 @@
-"""The three work tables: inbox, outbox and perspective events, with the columns that they share."""
+"""The three work tables: inbox, outbox and perspective events."""
 
 from typing import Any
 
@@ -6,11 +6,11 @@ from django.db import models
 from django.db.models import Q
 from django.db.models.functions import Coalesce, Now
 
-from queues.models.fields import JSONTextField, in_calendar
+from queues.models.fields import JSONTextField, timestamps_in_range
 
 
 class Source(models.TextChoices):
-    """Where a message waits, and where a dead letter came from."""
+    """The table that contains a message, or the origin of a dead letter."""
 
     INBOX = "wh_inbox", "Inbox"
     OUTBOX = "wh_outbox", "Outbox"
@@ -19,11 +19,20 @@ class Source(models.TextChoices):
 
 
 class WorkRow(models.Model):
-    """One waiting or running piece of work.
+    """A queued or running message. The row is deleted when it succeeds or is dead-lettered.
 
-    Written by the application, by any SQL writer of the database and by a recovery; leaves when its run
-    succeeded or when it is dead-lettered. `attempts` counts runs that ended or were charged and never goes down;
-    budget used = attempts - delays - releases.
+    Attributes:
+        attempts: All attempts so far. `attempts - delays - releases` of them count towards `max_attempts`.
+        delays: Attempts that ended with `Delay`.
+        releases: Attempts that were refunded because the message was not at fault.
+        position: Insertion order, which is also the delivery order within a stream.
+        suspect: The message was claimed by a worker that crashed, and may have caused the crash.
+        cycle: The delivery cycle. It starts at 1, and each recovery increments it.
+        lease_token: Identifies the claim that currently owns the row.
+        max_attempts: Overrides the handler's limit. -1 means unlimited, as it does for `max_delays`.
+        dead_letter_id: The letter that this message was recovered from.
+        only_generation: If set, only workers running this build may claim the message.
+        envelope_raw: The exact payload bytes, if jsonb cannot represent them.
     """
 
     stream_id = models.UUIDField(null=True)
@@ -57,7 +66,7 @@ class WorkRow(models.Model):
 
 
 class MessageRow(WorkRow):
-    """A piece of work that brings its own body."""
+    """A work row that contains its payload, in `event_data`."""
 
     message_id = models.UUIDField(primary_key=True)
     message_type = models.CharField(max_length=500)
@@ -73,8 +82,8 @@ class MessageRow(WorkRow):
         abstract = True
 
 
-def work_constraints(table: str, *times: str) -> list[models.BaseConstraint]:
-    """Return what holds of every work row, whoever writes it; `times`: its own columns beside those of all."""
+def work_constraints(table: str, *timestamps: str) -> list[models.BaseConstraint]:
+    """Return the check constraints of a work table. `timestamps` names its additional timestamp columns."""
 
     def check(name: str, condition: Q) -> models.CheckConstraint:
         return models.CheckConstraint(name=f"{table}_{name}", condition=condition)
@@ -83,20 +92,23 @@ def work_constraints(table: str, *times: str) -> list[models.BaseConstraint]:
         check("max_attempts_positive_or_unlimited", Q(max_attempts=-1) | Q(max_attempts__gte=1)),
         check("max_delays_not_negative", Q(max_delays__gte=-1)),
         check("counts_not_negative", Q(attempts__gte=0, delays__gte=0, releases__gte=0, cycle__gte=1)),
-        check("times_in_calendar", in_calendar("scheduled_for", "processed_at", "started_at", "lease_expiry", *times)),
-        check("lease_is_whole", Q(lease_token=None) | Q(lease_expiry__isnull=False, instance_id__isnull=False)),
+        check(
+            "timestamps_in_range",
+            timestamps_in_range("scheduled_for", "processed_at", "started_at", "lease_expiry", *timestamps),
+        ),
+        check("lease_complete", Q(lease_token=None) | Q(lease_expiry__isnull=False, instance_id__isnull=False)),
     ]
 
 
 def work_indexes(table: str) -> list[models.Index]:
     """Return the indexes that every work table has."""
     return [
-        # The pages: what runs next, when the oldest has been due, what is delayed or stopped. Of use to what says
-        # `cycle > 0`, which is always so: a claim must not be planned by it, and read all lanes for one.
+        # For dashboard lists ordered by due time. `cycle > 0` is always true: only queries that repeat it can use this
+        # index, which stops the planner from choosing it for claims and scanning every lane.
         models.Index(
             name=f"{table}_due", fields=["scheduled_for", "position"], condition=Q(processed_at=None, cycle__gt=0)
         ),
-        # A held stream's "is the row of the letter that holds it back?"
+        # Finds the message that was recovered from a letter.
         models.Index(
             name=f"{table}_returned",
             fields=["dead_letter_id"],
@@ -106,7 +118,10 @@ def work_indexes(table: str) -> list[models.Index]:
 
 
 def message_indexes(table: str, lane: str | Coalesce) -> list[models.Index]:
-    """Return the indexes by which messages are claimed; none names a column that a claim changes."""
+    """Return the indexes of the inbox or outbox. `lane` is the message type or destination expression.
+
+    No index includes a column that claiming changes, so claims can be heap-only (HOT) updates.
+    """
 
     def index(name: str, *columns: str | Coalesce, condition: Q) -> models.Index:
         return models.Index(*columns, name=f"{table}_{name}", condition=condition)
@@ -114,15 +129,15 @@ def message_indexes(table: str, lane: str | Coalesce) -> list[models.Index]:
     waiting: dict[str, Any] = {"processed_at": None}
     return [
         *work_indexes(table),
-        # The claim of rows without a stream: of each lane the due ones, oldest first, and the lanes that there are.
+        # For claiming messages without a stream, oldest first within each lane.
         index("free_due", lane, "scheduled_for", "position", condition=Q(stream_id=None, **waiting)),
-        # The claim's read of a leased stream's first rows, and "what waits behind it" on the pages.
+        # For reading the messages of a stream in order.
         index("stream_order", "stream_id", "position", condition=Q(stream_id__isnull=False, **waiting)),
     ]
 
 
 class InboxMessage(MessageRow):
-    """One message of the inbox: a handler of this service is to run on it."""
+    """A message waiting for its handler."""
 
     handler_name = models.CharField(max_length=500, db_default="")
     received_at = models.DateTimeField(db_default=Now())
@@ -138,7 +153,7 @@ class InboxMessage(MessageRow):
 
 
 class OutboxMessage(MessageRow):
-    """One message of the outbox: it is to be published to its destination."""
+    """A message waiting to be published to its destination."""
 
     destination = models.CharField(max_length=500, null=True)
     envelope_type = models.CharField(max_length=500, null=True)
@@ -153,7 +168,7 @@ class OutboxMessage(MessageRow):
 
 
 class PerspectiveEvent(WorkRow):
-    """One event that a perspective has still to apply; its body is in the event store."""
+    """An event that a perspective has yet to apply. The payload is in the event store."""
 
     event_work_id = models.UUIDField(primary_key=True)
     stream_id = models.UUIDField()
@@ -169,14 +184,14 @@ class PerspectiveEvent(WorkRow):
         verbose_name = "perspective event"
         constraints = [
             *work_constraints("wh_perspective_events", "created_at", "claimed_at"),
-            # An event is applied once by each perspective, however often it is appended or recovered.
+            # An event is queued at most once per perspective.
             models.UniqueConstraint(
-                name="wh_perspective_events_once", fields=["stream_id", "perspective_name", "event_id"]
+                name="wh_perspective_events_unique", fields=["stream_id", "perspective_name", "event_id"]
             ),
         ]
         indexes = [
             *work_indexes("wh_perspective_events"),
-            # The claim's read of a leased stream's first rows; each perspective has its own order.
+            # For reading the messages of a stream in order.
             models.Index(
                 name="wh_perspective_stream_order",
                 fields=["perspective_name", "stream_id", "position"],

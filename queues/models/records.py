@@ -1,16 +1,16 @@
-"""What happened, who works, and which ids were seen."""
+"""The delivery log, deduplication ids and worker heartbeats."""
 
 from django.db import models
 from django.db.models.functions import Now
 
-from queues.models.fields import in_calendar
+from queues.models.fields import timestamps_in_range
 
 
 class DeliveryLogEntry(models.Model):
-    """One event of one message: a run that ended, a lost worker, a release.
+    """The outcome of one delivery attempt.
 
-    Append-only and partitioned by month of `logged_at`; retention drops partitions. The database's key is
-    (id, logged_at); `id` alone is unique because one sequence feeds all partitions.
+    The table is append-only and partitioned by month (see `sql/delivery_log.sql`). Its real primary key is `(id,
+    logged_at)`, but `id` alone is unique because all partitions share one sequence.
     """
 
     id = models.BigAutoField(primary_key=True)
@@ -32,13 +32,13 @@ class DeliveryLogEntry(models.Model):
         verbose_name = "delivery log entry"
         verbose_name_plural = "delivery log"
         indexes = [
-            # The timeline of one message on its page.
+            # For the timeline of a message.
             models.Index(name="delivery_log_message", fields=["message_id", "logged_at"]),
         ]
 
 
 class SeenMessage(models.Model):
-    """An id that a sender chose and that was stored; it outlives its message and dead letter."""
+    """A sender-supplied message id, retained after delivery so that duplicates can be rejected."""
 
     message_id = models.UUIDField(primary_key=True)
     first_seen_at = models.DateTimeField(db_default=Now())
@@ -47,13 +47,13 @@ class SeenMessage(models.Model):
     class Meta:
         db_table = "wh_message_deduplication"
         indexes = [
-            # Housekeeping's "which ids are old?"
+            # For deleting expired ids.
             models.Index(name="wh_deduplication_age", fields=["first_seen_at", "message_id"]),
         ]
 
 
 class ServiceInstance(models.Model):
-    """One process that drains; `metadata` holds its generation, handled types and what it drains now."""
+    """A worker process. `metadata` contains its generation (build), handled types and current activity."""
 
     instance_id = models.UUIDField(primary_key=True)
     service_name = models.TextField()
@@ -67,10 +67,11 @@ class ServiceInstance(models.Model):
         db_table = "wh_service_instances"
         constraints = [
             models.CheckConstraint(
-                name="wh_instances_times_in_calendar", condition=in_calendar("started_at", "last_heartbeat_at")
+                name="wh_instances_timestamps_in_range",
+                condition=timestamps_in_range("started_at", "last_heartbeat_at"),
             ),
         ]
         indexes = [
-            # "Is a live worker there, and which types does it handle?"
+            # For finding live workers.
             models.Index(name="wh_instances_heartbeat", fields=["last_heartbeat_at"]),
         ]

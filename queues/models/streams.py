@@ -1,17 +1,20 @@
-"""Order and leases of streams."""
+"""Streams: sequences of messages that are delivered one at a time, in order."""
 
 from django.db import models
 from django.db.models import Q
 
-from queues.models.fields import in_calendar
+from queues.models.fields import timestamps_in_range
 
 
 class Stream(models.Model):
-    """One stream that has waiting messages in a queue.
+    """A stream that has messages in a queue. Drainers lease the whole stream rather than its messages.
 
-    Its lease, not its messages', says who runs it. Made by drainers out of arrivals, deleted by a claim that
-    finds it empty and unchanged (`version`). `due_at` is when its first message may run. `held_by`: the dead
-    letter behind which the others wait; only that letter's own message runs.
+    Drainers create these rows from arrivals and delete them when the stream is empty.
+
+    Attributes:
+        due_at: When the first message may run.
+        held_by: The dead letter that blocks the stream. Later messages wait until it is recovered or given up.
+        version: Incremented when messages arrive, so that a stream is not deleted just as it is refilled.
     """
 
     pk = models.CompositePrimaryKey("queue", "stream_id")
@@ -28,29 +31,28 @@ class Stream(models.Model):
         db_table = "wh_streams"
         constraints = [
             models.CheckConstraint(
-                name="wh_streams_times_in_calendar", condition=in_calendar("due_at", "lease_expiry")
+                name="wh_streams_timestamps_in_range", condition=timestamps_in_range("due_at", "lease_expiry")
             ),
             models.CheckConstraint(
-                name="wh_streams_lease_is_whole",
+                name="wh_streams_lease_complete",
                 condition=Q(lease_token=None, lease_expiry=None, instance_id=None)
                 | Q(lease_token__isnull=False, lease_expiry__isnull=False, instance_id__isnull=False),
             ),
         ]
         indexes = [
-            # The claim: streams of a queue that are due, longest first. Of use to what says `version > 0`, which is
-            # always so: a reader of single streams must not be planned by it, and read all of the queue.
+            # For claiming due streams, oldest first. `version > 0` is always true: only queries that repeat it can use
+            # this index, which stops the planner from choosing it for single-stream lookups.
             models.Index(name="wh_streams_due", fields=["queue", "due_at"], condition=Q(version__gt=0)),
-            # The page of the streams that a dead letter holds, and which one a letter holds.
+            # For listing blocked streams.
             models.Index(name="wh_streams_held", fields=["queue", "stream_id"], condition=Q(held_by__isnull=False)),
         ]
 
 
 class Arrival(models.Model):
-    """ "This stream has got a message": appended by a trigger in the sender's transaction, eaten by drainers.
+    """A notice that a stream has a new message. Appended by a trigger and consumed by drainers.
 
-    `dead_letter_id`: the message came back from that letter, so it may run though the letter holds the stream.
-
-    Senders never touch `Stream` rows, so that two senders of several streams cannot deadlock.
+    Senders write arrivals instead of updating `Stream` rows, so two transactions that send to the same streams cannot
+    deadlock. `dead_letter_id` is set if the message was recovered from a letter.
     """
 
     queue = models.TextField()

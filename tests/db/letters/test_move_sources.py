@@ -203,7 +203,7 @@ def test_a_mover_moves_a_row_of_a_stream_that_its_own_instance_holds(sql):
 def test_a_time_that_no_reader_knows_is_refused(time, column, sql):
     move_with_sql(insert_row("wh_inbox"))
 
-    with pytest.raises(IntegrityError, match="in_calendar"), transaction.atomic():
+    with pytest.raises(IntegrityError, match="timestamps_in_range"), transaction.atomic():
         sql(f"UPDATE wh_dead_letters SET {column} = %s", time)
-    with pytest.raises(IntegrityError, match="in_calendar"), transaction.atomic():
+    with pytest.raises(IntegrityError, match="timestamps_in_range"), transaction.atomic():
         insert_row("wh_inbox", received_at=time)

@@ -380,10 +380,10 @@ def test_a_crowd_of_types_that_nobody_handles_leaves_the_others_their_share(ran,
     ],
 )
 def test_the_database_refuses_times_that_no_reader_knows(sql, statement, at):
-    with pytest.raises(IntegrityError, match="in_calendar"):
+    with pytest.raises(IntegrityError, match="timestamps_in_range"):
         sql(statement, at)
 
 
 def test_the_database_refuses_a_circuit_in_a_state_that_nobody_knows(sql):
-    with pytest.raises(IntegrityError, match="state_known"):
+    with pytest.raises(IntegrityError, match="state_valid"):
         sql("INSERT INTO queues_circuits (name, state, opened_at, retry_at) VALUES ('there', 'x', now(), now())")
