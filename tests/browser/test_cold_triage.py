@@ -47,7 +47,7 @@ def drain(shop: Shop, *, is_away: bool) -> None:
 
 
 def tick(shop: Shop) -> None:
-    assert shop.run("dead_letters", "tick", TEST_CLOCK_AHEAD_SECONDS=clock(False)).wait() == 0, shop.log()
+    assert shop.run("dead_letters", "run-scheduled", TEST_CLOCK_AHEAD_SECONDS=clock(False)).wait() == 0, shop.log()
 
 
 @pytest.fixture

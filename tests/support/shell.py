@@ -1,28 +1,37 @@
-"""`manage.py dead_letters` as a shell runs it."""
+"""Run `manage.py dead_letters` in the test process."""
 
 import io
 import json
-from types import SimpleNamespace
+from dataclasses import dataclass
 from typing import Any
 
 from django.core.management import call_command
 from django.core.management.base import CommandError
 
 
-def run(*words: Any) -> SimpleNamespace:
-    """Run the command; return its exit code and what it wrote."""
+@dataclass(frozen=True)
+class CommandResult:
+    """The exit code, standard output and standard error of a command."""
+
+    code: int
+    out: str
+    err: str
+
+
+def run(*args: object) -> CommandResult:
+    """Run the command. Errors from argparse give exit code 1 here, although a real shell gets 2."""
     out, err = io.StringIO(), io.StringIO()
-    code: Any = 0
+    code = 0
     try:
-        call_command("dead_letters", *map(str, words), stdout=out, stderr=err)
+        call_command("dead_letters", *map(str, args), stdout=out, stderr=err)
     except SystemExit as exc:
         code = exc.code
     except CommandError as exc:
         code = exc.returncode
         err.write(str(exc))
-    return SimpleNamespace(code=code, out=out.getvalue(), err=err.getvalue())
+    return CommandResult(code, out.getvalue(), err.getvalue())
 
 
-def objects(done: SimpleNamespace) -> list[dict[str, Any]]:
-    """Return the JSON Lines that it wrote."""
-    return [json.loads(line) for line in done.out.splitlines()]
+def parse_json_lines(result: CommandResult) -> list[dict[str, Any]]:
+    """Parse the output of a command that was run with `--json`."""
+    return [json.loads(line) for line in result.out.splitlines()]

@@ -1,4 +1,4 @@
-"""`manage.py dead_letters`: what operators do on the pages, from a shell."""
+"""`manage.py dead_letters`: the dashboard's actions, from the command line."""
 
 import os
 import sys
@@ -9,51 +9,43 @@ from django.core.exceptions import ObjectDoesNotExist, PermissionDenied, Validat
 from django.core.management.base import BaseCommand, CommandError
 from django.db import OperationalError
 
-from deadletters.core.exceptions import (
-    DeadLettersError,
-    StaleChange,
-    error_message,
-)
-from deadletters.management.subcommands import deciding, edit, recover, run_scheduled, runs, show, triage
-from deadletters.management.subcommands.base import FINE, NOT_ALL, WRONG_USE, Call
+from deadletters.core.exceptions import DeadLettersError, StaleChange, error_message
+from deadletters.management.subcommands import edit, purge, recover, run_scheduled, runs, show, triage
+from deadletters.management.subcommands.base import FAILURE, SUCCESS, Context, UsageError
 
-FAMILIES = (show, recover, runs, deciding, triage, edit, run_scheduled)
-
-WRONG = ValidationError
-"""What was asked for in a wrong way; any other of our errors says that something is not there or not possible now."""
+SUBCOMMAND_MODULES = (show, recover, runs, triage, edit, purge, run_scheduled)
 
 
 class Command(BaseCommand):
-    help = "List, show, recover, hold, edit and purge dead letters, as on the pages: the same rights, the same audit."
+    help = (
+        "List, recover, triage, edit and purge dead letters. Changes are recorded in the audit log. "
+        "Exit status: 0 on success, 1 if any part failed, 2 for invalid arguments."
+    )
 
     def add_arguments(self, parser: ArgumentParser) -> None:
-        verbs = parser.add_subparsers(metavar="VERB", required=True)
-        for family in FAMILIES:
-            family.add(verbs)
+        subparsers = parser.add_subparsers(metavar="SUBCOMMAND", required=True)
+        for module in SUBCOMMAND_MODULES:
+            module.register(subparsers)
 
     def handle(self, *args: Any, **options: Any) -> None:
-        """Run the verb; exits with 0 when all of it was done, 1 when something was not, 2 when it was used wrongly."""
-        call = Call(options=Namespace(**options), stdout=self.stdout, stderr=self.stderr)
+        context = Context(options=Namespace(**options), stdout=self.stdout, stderr=self.stderr)
         try:
-            code = options["act"](call)
-        except BrokenPipeError:  # whoever read the answer has had enough of it
-            os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # else Python complains when it flushes
-            code = NOT_ALL
-        except WRONG as exc:
-            raise CommandError(error_message(exc), returncode=WRONG_USE) from exc
+            exit_code = options["handler"](context)
+        except BrokenPipeError:
+            # The reader, such as `head`, has exited. Redirect stdout so that Python's final flush does not fail too.
+            os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+            exit_code = FAILURE
+        except ValidationError as exc:
+            raise UsageError(error_message(exc)) from exc
         except StaleChange as exc:
-            raise CommandError("Somebody changed it meanwhile. Nothing was done.", returncode=NOT_ALL) from exc
+            raise CommandError("The record has changed since it was read. Nothing was saved.") from exc
         except PermissionDenied as exc:
-            raise CommandError(f"{call.user.get_username()} lacks the right “{exc}”.", returncode=NOT_ALL) from exc
+            raise CommandError(f"{context.user.get_username()} does not have the permission “{exc}”.") from exc
+        except ObjectDoesNotExist as exc:
+            raise CommandError(f"Not found: {exc}") from exc
         except OperationalError as exc:
-            raise CommandError(f"The database did not do it: {exc}", returncode=NOT_ALL) from exc
-        except (DeadLettersError, ObjectDoesNotExist) as exc:
-            raise CommandError(_said(exc), returncode=NOT_ALL) from exc
-        if code != FINE:
-            raise SystemExit(code)
-
-
-def _said(exc: Exception) -> str:
-    if isinstance(exc, ObjectDoesNotExist) and not str(exc).startswith("There is no"):
-        return f"There is no such record: {exc}"
-    return str(exc)
+            raise CommandError(f"Database error: {exc}") from exc
+        except DeadLettersError as exc:
+            raise CommandError(str(exc)) from exc
+        if exit_code != SUCCESS:
+            raise SystemExit(exit_code)

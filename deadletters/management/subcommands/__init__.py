@@ -1,4 +1,6 @@
-"""What `manage.py dead_letters` can do: a module for each family of verbs.
+"""The subcommands of `manage.py dead_letters`.
 
-Each has `add(verbs)`, which adds its parsers; a parser's default `act` takes a Call and returns the exit code.
+A subcommand module defines `register(subparsers)` and is listed in `SUBCOMMAND_MODULES` in
+`commands/dead_letters.py`. Its handlers take a `Context`, call a service and return an exit code.
+`base`, `options` and `wait` hold shared code.
 """

@@ -1,30 +1,36 @@
-"""One call of the command: who acts, what was asked for, and how it is answered."""
+"""The context, exit codes and parser setup shared by all subcommands."""
 
 import getpass
 import os
 import sys
 from argparse import ArgumentParser, Namespace
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import cached_property
-from pathlib import Path
 from typing import Any
-from uuid import UUID
 
 from django.contrib.auth import get_user_model
 from django.core.management.base import CommandError, OutputWrapper
 
-from deadletters.filters import LetterFilter
-from deadletters.filters.base import ListFilter
 from deadletters.parsing.masked_json import dump_json
 from queues.core.text import escape_controls
 
-FINE, NOT_ALL, WRONG_USE = 0, 1, 2
-"""Exit codes: all of it was done; something was not; it was asked for in a wrong way."""
+SUCCESS = 0
+FAILURE = 1
+
+
+class UsageError(CommandError):
+    """Invalid arguments. Exits with status 2, as argparse does."""
+
+    def __init__(self, message: str) -> None:
+        super().__init__(message, returncode=2)
 
 
 class SystemUser:
-    """Whoever may run the command has the database, and so every right; the audit has the name in the system."""
+    """The operating system user, who acts unless `--as` is given.
+
+    Anyone who can run the command has direct access to the database, so this user has every permission.
+    """
 
     is_authenticated = True
     pk = ""
@@ -35,14 +41,14 @@ class SystemUser:
     def get_username(self) -> str:
         try:
             name = getpass.getuser()
-        except (OSError, KeyError):  # no such user in the system
+        except (OSError, KeyError):  # Containers often run with a UID that has no passwd entry.
             name = f"uid {os.getuid()}"
         return f"{name} (command line)"
 
 
 @dataclass(frozen=True)
-class Call:
-    """What a verb is called with; `say` is for people and goes beside the answer."""
+class Context:
+    """The parsed options and output streams of one invocation."""
 
     options: Namespace
     stdout: OutputWrapper
@@ -50,99 +56,39 @@ class Call:
 
     @cached_property
     def user(self) -> Any:
-        """The user named by --as, else that of the system; raises CommandError for an unknown or inactive one."""
-        if not self.options.as_user:
+        """The user named by `--as`, or a `SystemUser`. Raises UsageError if the user is unknown or inactive."""
+        username = self.options.as_user
+        if not username:
             return SystemUser()
-        users = get_user_model()
-        found = users._default_manager.filter(**{users.USERNAME_FIELD: self.options.as_user}).first()
-        if found is None or not found.is_active:
-            raise CommandError(f"There is no active user “{self.options.as_user}”.", returncode=WRONG_USE)
-        return found
+        user_model = get_user_model()
+        user = user_model._default_manager.filter(**{user_model.USERNAME_FIELD: username}).first()
+        if user is None or not user.is_active:
+            raise UsageError(f"There is no active user “{username}”.")
+        return user
 
-    def answer(self, values: Mapping[str, Any], text: str) -> None:
-        """Write the answer, or one line of it: an object, or its text."""
-        self.stdout.write(dump_json(values) if self.options.json else escape_controls(text))
+    def write_result(self, data: Mapping[str, Any], text: str) -> None:
+        """Write one result to stdout: `data` as a line of JSON with `--json`, otherwise `text`."""
+        self.stdout.write(dump_json(data) if self.options.json else escape_controls(text))
 
-    def say(self, text: str) -> None:
+    def write_message(self, text: str) -> None:
+        """Write progress or a warning to stderr, which keeps stdout machine-readable."""
         self.stderr.write(escape_controls(text))
 
     def confirm(self, question: str) -> None:
-        """Go on with --yes, or when a person says so; raises CommandError else."""
+        """Ask for confirmation unless `--yes` was given. Raises CommandError if it is declined or impossible."""
         if self.options.yes:
             return
         if not sys.stdin.isatty():
-            raise CommandError(f"{question} Say so with --yes.", returncode=WRONG_USE)
-        self.say(f"{question} [y/N]")
+            raise UsageError(f"{question} Pass --yes to confirm.")
+        self.write_message(f"{question} [y/N]")
         if sys.stdin.readline().strip().lower() not in ("y", "yes"):
-            raise CommandError("Nothing was done.", returncode=NOT_ALL)
+            raise CommandError("Cancelled.")
 
 
-def verb(verbs: Any, name: str, run: Callable[[Call], int], told: str) -> ArgumentParser:
-    """Add a verb with what all have: --json and --as."""
-    parser: ArgumentParser = verbs.add_parser(name, help=told, description=told)
-    parser.add_argument("--json", action="store_true", help="for machines: one JSON object, a list as JSON Lines")
-    parser.add_argument(
-        "--as", dest="as_user", metavar="USERNAME", help="act with this user's rights, and in their name"
-    )
-    parser.set_defaults(act=run)
+def add_subcommand(subparsers: Any, name: str, handler: Callable[[Context], int], description: str) -> ArgumentParser:
+    """Add a subcommand with the common `--json` and `--as` options, and return its parser."""
+    parser: ArgumentParser = subparsers.add_parser(name, help=description, description=description)
+    parser.add_argument("--json", action="store_true", help="print JSON, one object per line")
+    parser.add_argument("--as", dest="as_user", metavar="USERNAME", help="act as this user, with their permissions")
+    parser.set_defaults(handler=handler)
     return parser
-
-
-def add_ids(parser: ArgumentParser) -> None:
-    parser.add_argument("ids", metavar="ID", nargs="+", type=UUID, help="dead letters")
-
-
-def add_id(parser: ArgumentParser) -> None:
-    parser.add_argument("id", metavar="ID", type=UUID, help="a dead letter")
-
-
-def add_reason(parser: ArgumentParser, *, required: bool = False) -> None:
-    parser.add_argument("--why", default="", required=required, help="the reason, for the record")
-
-
-def add_yes(parser: ArgumentParser) -> None:
-    parser.add_argument("--yes", action="store_true", help="do not ask")
-
-
-def add_filters(parser: ArgumentParser, kind: type[ListFilter] = LetterFilter) -> None:
-    """Add the filters of a page's list as options of the same names."""
-    group = parser.add_argument_group("filters, as on the page")
-    for name, field in kind.get_term_fields().items():
-        told = str(field.help_text or field.label)
-        group.add_argument(f"--{name.replace('_', '-')}", dest=f"filter_{name}", metavar=name.upper(), help=told)
-
-
-def filters_of(options: Namespace, kind: type[Any] = LetterFilter, **more: str | None) -> Any:
-    """Return the filter that the options are; raises ValidationError."""
-    given = {name: getattr(options, f"filter_{name}") for name in kind.get_term_fields()} | more
-    return kind.parse({name: value for name, value in given.items() if value is not None})
-
-
-def scope_of(call: Call) -> LetterFilter | None:
-    """Return the filter that is asked for, None = letters by their ids; raises CommandError for both or neither."""
-    asked = call.options
-    filters: LetterFilter = filters_of(asked)
-    ways = [bool(asked.ids), asked.all, asked.everything]
-    if sum(ways) != 1:
-        raise CommandError("Name dead letters, or give --all with filters, or --everything.", returncode=WRONG_USE)
-    if asked.all == filters.is_empty:
-        wrong = "--all needs a filter; --everything is for all of them." if asked.all else "Filters go with --all."
-        raise CommandError(wrong, returncode=WRONG_USE)
-    return None if asked.ids else filters
-
-
-def read_text(name: str) -> str:
-    """Return what a file holds, or standard input for "-"; raises CommandError."""
-    try:
-        raw = sys.stdin.buffer.read() if name == "-" else Path(name).read_bytes()
-        return raw.decode("utf-8")
-    except OSError as exc:
-        raise CommandError(f"{name}: {exc.strerror}", returncode=WRONG_USE) from exc
-    except UnicodeDecodeError as exc:
-        raise CommandError(f"{name}: not UTF-8 at byte {exc.start:,}", returncode=WRONG_USE) from exc
-
-
-def table(rows: Sequence[Sequence[str]]) -> Sequence[str]:
-    """Return rows as lines with aligned columns; the last one is as long as it is."""
-    widths = [max(len(row[n]) for row in rows) for n in range(len(rows[0]) - 1)] if rows else []
-    return ["  ".join([*(cell.ljust(w) for cell, w in zip(row, widths, strict=False)), row[-1]]) for row in rows]

@@ -1,102 +1,70 @@
-"""`edit` and `purge`: what changes or removes a letter itself."""
+"""The `edit` subcommand."""
 
-from collections.abc import Iterator, Sequence
-from dataclasses import replace
+import sys
+from pathlib import Path
 from typing import Any
 from uuid import UUID
 
-from django.utils import timezone
-
-from deadletters.filters import LetterFilter
-from deadletters.letters import services
-from deadletters.letters.queries import listing
-from deadletters.letters.services import edit as edits
-from deadletters.letters.services.purge import MAX_PURGED
-from deadletters.management.subcommands.base import (
-    FINE,
-    NOT_ALL,
-    Call,
-    add_filters,
-    add_id,
-    add_reason,
-    add_yes,
-    read_text,
-    scope_of,
-    verb,
+from deadletters.letters.services.edit import edit_payload, get_draft, restore_payload
+from deadletters.management.subcommands.base import SUCCESS, Context, UsageError, add_subcommand
+from deadletters.management.subcommands.options import (
+    add_comment_option,
 )
 
-COUNTED = 1_000_000
-"""Letters up to which it is counted how many a purge is about."""
+
+def register(subparsers: Any) -> None:
+    description = "edit a payload; the original is kept, and masks left in place keep their secret values"
+    parser = add_subcommand(subparsers, "edit", handle_edit, description)
+    parser.add_argument("id", metavar="ID", type=UUID, help="dead letter ID")
+    mode = parser.add_mutually_exclusive_group(required=True)
+    mode.add_argument("--show", action="store_true", help="print the masked payload for editing")
+    mode.add_argument("--file", help="file with the new payload, or - for standard input")
+    mode.add_argument("--restore", type=int, metavar="VERSION", help="restore an earlier version, byte for byte")
+    parser.add_argument(
+        "--row-version", type=int, help="fail unless the letter still has this row version, from --show --json"
+    )
+    add_comment_option(parser)
 
 
-def add(verbs: Any) -> None:
-    edit = verb(verbs, "edit", run_edit, "edit a payload: the original is kept, masks left in place keep their values")
-    add_id(edit)
-    add_reason(edit)
-    how = edit.add_mutually_exclusive_group(required=True)
-    how.add_argument("--show", action="store_true", help="write the payload as it is edited, masked")
-    how.add_argument("--file", help="the new payload: a file, or - for standard input")
-    how.add_argument("--restore", type=int, metavar="VERSION", help="put an earlier version back, byte for byte")
-    edit.add_argument("--row-version", type=int, help="refuse when the letter has another one than --show has told")
-    purge = verb(verbs, "purge", run_purge, "remove dead letters for good; the audit stays")
-    purge.add_argument("ids", metavar="ID", nargs="*", type=UUID, help="dead letters")
-    purge.add_argument("--all", action="store_true", help="all that match the filters")
-    purge.add_argument("--everything", action="store_true", help="all of them, without a filter")
-    purge.add_argument("--let-streams-go", action="store_true", help="streams that wait behind them run on")
-    add_reason(purge, required=True)
-    add_yes(purge)
-    add_filters(purge)
+def handle_edit(context: Context) -> int:
+    options = context.options
+    draft = get_draft(dead_letter_id=options.id, user=context.user)
+    if options.show:
+        result = {"row_version": draft.row_version, "is_json": draft.is_json, "payload": draft.text}
+        context.write_result(result, draft.text)
+        return SUCCESS
 
-
-def run_edit(call: Call) -> int:
-    asked = call.options
-    draft = edits.get_draft(dead_letter_id=asked.id, user=call.user)
-    if asked.show:
-        call.answer({"row_version": draft.row_version, "is_json": draft.is_json, "payload": draft.text}, draft.text)
-        return FINE
-    version = put(call, asked.id, asked.row_version or draft.row_version)
-    values = {"dead_letter_id": str(asked.id), "version": version}
-    call.answer(values, f"The letter holds version {version} now. Its message is sent when it is recovered.")
-    return FINE
-
-
-def put(call: Call, dead_letter_id: UUID, row_version: int, file: str | None = None) -> int:
-    """Edit or restore what the options ask for; return the version that the letter holds then."""
-    given = {"user": call.user, "dead_letter_id": dead_letter_id, "row_version": row_version}
-    if file is None and call.options.restore is not None:
-        return services.restore_payload(**given, version=call.options.restore, reason=call.options.why)
-    return services.edit_payload(**given, text=read_text(file or call.options.file), reason=call.options.why)
-
-
-def run_purge(call: Call) -> int:
-    """Purge in batches, each a transaction of its own; write what became of those that stay."""
-    filters = scope_of(call)
-    count = len(call.options.ids) if filters is None else listing.count(filters, COUNTED, now=timezone.now())
-    said = f"{count:,} dead letter{'' if count == 1 else 's'}"
-    call.confirm(f"{said} would be removed for good{'' if filters is None else f': {filters.describe()}'}.")
-    purged, refused = 0, 0
-    for batch in _batches(call.options.ids, filters):
-        done = services.purge_letters(
-            user=call.user,
-            dead_letter_ids=batch,
-            reason=call.options.why,
-            let_streams_go=call.options.let_streams_go,
+    row_version = draft.row_version if options.row_version is None else options.row_version
+    if options.restore is None:
+        version = edit_from_file(context, options.id, options.file, row_version)
+    else:
+        version = restore_payload(
+            dead_letter_id=options.id,
+            user=context.user,
+            row_version=row_version,
+            version=options.restore,
+            reason=options.comment,
         )
-        purged, refused = purged + done.purged, refused + len(done.refused)
-        for letter_id, why in done.refused.items():
-            call.say(f"{letter_id}  {why}")
-    call.answer({"purged": purged, "refused": refused}, f"{purged:,} purged, {refused:,} left as they are.")
-    return NOT_ALL if refused else FINE
+    context.write_result(
+        {"dead_letter_id": str(options.id), "version": version},
+        f"Saved payload version {version}. Recover the letter to send it.",
+    )
+    return SUCCESS
 
 
-def _batches(ids: Sequence[UUID], filters: LetterFilter | None) -> Iterator[Sequence[UUID]]:
-    if filters is None:
-        for start in range(0, len(ids), MAX_PURGED):
-            yield ids[start : start + MAX_PURGED]
-        return
-    now = timezone.now()
-    until = filters.times(now)[1]
-    place = filters if until is not None and until <= now else replace(filters, until=now.isoformat())
-    while rows := listing.get_rows(place, MAX_PURGED, now=now):
-        place = replace(place, after=listing.get_cursor(rows[-1]))
-        yield [row.letter.dead_letter_id for row in rows]
+def edit_from_file(context: Context, letter_id: UUID, path: str, row_version: int) -> int:
+    """Replace a payload with the contents of a file, or of stdin for "-", and return the new payload version.
+
+    Raises:
+        UsageError: The file is unreadable or not UTF-8.
+    """
+    try:
+        content = sys.stdin.buffer.read() if path == "-" else Path(path).read_bytes()
+        text = content.decode("utf-8")
+    except OSError as exc:
+        raise UsageError(f"{path}: {exc.strerror}") from exc
+    except UnicodeDecodeError as exc:
+        raise UsageError(f"{path}: invalid UTF-8 at byte {exc.start:,}") from exc
+    return edit_payload(
+        dead_letter_id=letter_id, user=context.user, row_version=row_version, text=text, reason=context.options.comment
+    )

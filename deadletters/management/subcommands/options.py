@@ -1,50 +1,129 @@
-"""The plan of a run, as options."""
+"""Options that several subcommands share, and the functions that read them."""
 
 from argparse import ArgumentParser, ArgumentTypeError, Namespace
+from typing import TypeVar
+from uuid import UUID
 
+from deadletters.filters import LetterFilter, ListFilter
+from deadletters.management.subcommands.base import UsageError
 from deadletters.recovery.plan import Plan
 
-NEVER = "never"
+FilterT = TypeVar("FilterT", bound=ListFilter)
+
+_PLAN_OPTIONS = (
+    "canary",
+    "ramp",
+    "rate",
+    "in_flight",
+    "stop_failures",
+    "stop_share",
+    "deadline_seconds",
+    "include_held",
+)
 
 
-def add_plan(parser: ArgumentParser) -> None:
-    """Add an option for each part of a plan; one that is left out is as usual."""
-    usual = Plan()
-    group = parser.add_argument_group("plan of a run")
-    group.add_argument("--canary", type=int, help=f"letters that are sent first, 0 = none ({usual.canary})")
-    group.add_argument("--ramp", type=float, help=f"times by which each wave is larger, 0 = the rest ({usual.ramp:g})")
-    group.add_argument("--rate", type=float, help="letters per second (no limit)")
-    group.add_argument("--in-flight", type=int, help=f"most that are sent without an answer ({usual.in_flight:,})")
+def add_comment_option(parser: ArgumentParser, *, required: bool = False) -> None:
+    """Add `--comment`. It cannot be called `--reason`, which filters by failure reason."""
+    parser.add_argument("--comment", default="", required=required, help="comment for the audit log")
+
+
+def add_limit_option(parser: ArgumentParser, *, default: int, maximum: int) -> None:
+    parser.add_argument(
+        "--limit", type=int, default=default, help=f"number of rows, up to {maximum:,} (default: {default:,})"
+    )
+    parser.set_defaults(max_limit=maximum)
+
+
+def get_limit(options: Namespace) -> int:
+    """Return `--limit`. Raises UsageError if it is out of range."""
+    if not 1 <= options.limit <= options.max_limit:
+        raise UsageError(f"--limit must be between 1 and {options.max_limit:,}.")
+    return int(options.limit)
+
+
+def add_filter_options(parser: ArgumentParser, filter_class: type[ListFilter]) -> None:
+    """Add an option for each term of a filter."""
+    group = parser.add_argument_group("filters")
+    for name, field in filter_class.get_term_fields().items():
+        examples = f" (e.g. {', '.join(field.suggestions[:5])})" if len(field.suggestions) > 1 else ""
+        group.add_argument(
+            f"--{name.replace('_', '-')}",
+            dest=f"filter_{name}",
+            metavar=name.upper(),
+            help=f"{field.help_text or field.label}{examples}",
+        )
+
+
+def get_filter(options: Namespace, filter_class: type[FilterT], *, after: str = "") -> FilterT:
+    """Build a filter from the options. Raises ValidationError for invalid values."""
+    params = {name: getattr(options, f"filter_{name}") or "" for name in filter_class.get_term_fields()}
+    return filter_class.parse({**params, "after": after})
+
+
+def add_selection_options(parser: ArgumentParser) -> None:
+    """Add the three ways to select letters: IDs, `--all` with filters, and `--everything`."""
+    parser.add_argument("ids", metavar="ID", nargs="*", type=UUID, help="dead letter IDs")
+    parser.add_argument("--all", action="store_true", help="select all letters that match the filters")
+    parser.add_argument("--everything", action="store_true", help="select every letter, without filters")
+    parser.add_argument("--yes", action="store_true", help="do not ask for confirmation")
+    add_filter_options(parser, LetterFilter)
+
+
+def get_selection_filter(options: Namespace) -> LetterFilter | None:
+    """Return the filter for `--all` or `--everything`, or None if letters are selected by ID.
+
+    Raises:
+        UsageError: The selection is missing or ambiguous.
+    """
+    filters = get_filter(options, LetterFilter)
+    if sum([bool(options.ids), options.all, options.everything]) != 1:
+        raise UsageError("Specify exactly one of: letter IDs, --all with filters, or --everything.")
+    if options.all and filters.is_empty:
+        raise UsageError("--all requires a filter. Use --everything to select every letter.")
+    if not options.all and not filters.is_empty:
+        raise UsageError("Filters require --all.")
+    return None if options.ids else filters
+
+
+def add_plan_options(parser: ArgumentParser) -> None:
+    """Add an option for each setting of a recovery plan."""
+    default = Plan()
+    group = parser.add_argument_group("recovery plan")
+    group.add_argument("--canary", type=int, help=f"letters to try first; 0 for none (default: {default.canary})")
+    group.add_argument(
+        "--ramp", type=float, help=f"batch growth factor; 0 sends the rest at once (default: {default.ramp:g})"
+    )
+    group.add_argument("--rate", type=float, help="maximum letters per second (default: unlimited)")
+    group.add_argument(
+        "--in-flight", type=int, help=f"maximum letters awaiting a result (default: {default.in_flight:,})"
+    )
     group.add_argument(
         "--stop-failures",
-        type=_number_or_never,
-        help=f"failures at which it may stop itself, or {NEVER} ({usual.stop_failures})",
+        type=_parse_failure_count,
+        help=f"failures required for an automatic stop, or 'never' (default: {default.stop_failures})",
     )
     group.add_argument(
-        "--stop-share", type=float, help=f"share of the answers that they must be ({usual.stop_share:g})"
+        "--stop-share",
+        type=float,
+        help=f"failure rate, from 0 to 1, required for an automatic stop (default: {default.stop_share:g})",
     )
     group.add_argument(
-        "--deadline-seconds", type=int, help=f"after that a letter gave no answer ({usual.deadline_seconds:,})"
+        "--deadline-seconds", type=int, help=f"timeout for each letter (default: {default.deadline_seconds:,})"
     )
-    group.add_argument("--include-held", action="store_true", default=None, help="what a person holds, too")
-    group.add_argument("--starts-at", metavar="TIME", help="with a zone, such as 2026-01-31T12:00+00:00 (now)")
+    group.add_argument("--include-held", action="store_true", default=None, help="also recover held letters")
+    group.add_argument("--starts-at", metavar="TIME", help="start time, such as 2026-01-31T12:00+00:00 (default: now)")
 
 
-PARTS = ("canary", "ramp", "rate", "in_flight", "stop_failures", "stop_share", "deadline_seconds", "include_held")
+def get_plan(options: Namespace) -> Plan:
+    """Build a recovery plan from the options. Raises ValidationError for invalid values."""
+    values = {name: value for name in _PLAN_OPTIONS if (value := getattr(options, name)) is not None}
+    if values.get("stop_failures") == "never":
+        values["stop_failures"] = None
+    return Plan.from_json({**values, "starts_at": options.starts_at})
 
 
-def plan_of(options: Namespace) -> Plan:
-    """Return the plan that the options are; raises ValidationError."""
-    given = {name: value for name in PARTS if (value := getattr(options, name)) is not None}
-    if given.get("stop_failures") == NEVER:
-        given["stop_failures"] = None
-    return Plan.from_json({**given, "starts_at": options.starts_at})
-
-
-def _number_or_never(text: str) -> int | str:
-    if text == NEVER:
-        return text
+def _parse_failure_count(text: str) -> int | str:
     try:
-        return int(text)
+        return text if text == "never" else int(text)
     except ValueError as exc:
-        raise ArgumentTypeError(f"must be a number or {NEVER}") from exc
+        raise ArgumentTypeError("must be a number or 'never'") from exc

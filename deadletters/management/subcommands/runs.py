@@ -1,147 +1,176 @@
-"""`runs`: the recovery runs, their letters, and what is done to them."""
+"""The `runs` subcommands, which inspect and control recovery runs."""
 
-from collections.abc import Callable
-from datetime import datetime
-from typing import Any
+from argparse import ArgumentParser
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import replace
+from functools import partial
+from itertools import islice
+from typing import Any, TypeVar
 from uuid import UUID
-
-from django.core.management.base import CommandError
 
 from deadletters.audit.log import authorize
 from deadletters.core import permissions
-from deadletters.filters import ItemFilter, RunFilter
-from deadletters.management.subcommands import wait
-from deadletters.management.subcommands.base import FINE, WRONG_USE, Call, add_filters, add_reason, filters_of, verb
-from deadletters.management.subcommands.options import add_plan, plan_of
-from deadletters.models import RecoveryItem
+from deadletters.filters import SIZES, CursorPage, ItemFilter, RunFilter
+from deadletters.management.subcommands.base import SUCCESS, Context, add_subcommand
+from deadletters.management.subcommands.options import (
+    FilterT,
+    add_comment_option,
+    add_filter_options,
+    add_limit_option,
+    add_plan_options,
+    get_filter,
+    get_limit,
+    get_plan,
+)
+from deadletters.models import RecoveryRun, RunState
 from deadletters.recovery import services
-from deadletters.recovery.queries import runs as reading
+from deadletters.recovery.progress import DISPLAY_ORDER, STATE_LABELS, Progress
+from deadletters.recovery.queries import runs
 
-PAGE = 100
-MAX_LISTED = 1_000_000
-CHANGES: dict[str, tuple[Callable[..., None], str]] = {
-    "pause": (services.pause, "send nothing more until it is resumed"),
-    "resume": (services.resume, "go on with a paused run"),
-    "stop": (services.stop, "send nothing more, for good; a run that has not begun is undone"),
-}
+MAX_ROWS = 1_000_000
+
+RowT = TypeVar("RowT")
 
 
-def add(verbs: Any) -> None:
-    parser = verbs.add_parser("runs", help="recovery runs: list, show, items, start, pause, resume, stop")
-    inner = parser.add_subparsers(metavar="VERB", required=True)
-    listing = verb(inner, "list", run_list, "list recovery runs, the newest first")
-    _add_limit(listing, 50)
-    add_filters(listing, RunFilter)
-    _add_run(verb(inner, "show", run_show, "show one run: its letters by state, and why they ended so"))
-    items = verb(inner, "items", run_items, "list the letters of a run, in the order in which they are sent")
-    _add_run(items)
-    _add_limit(items, MAX_LISTED)
-    add_filters(items, ItemFilter)
-    start = verb(inner, "start", run_start, "start a run that waits for it")
-    _add_run(start)
-    add_reason(start)
-    start.add_argument("--count", type=int, help="how many letters it has, asked for when they are many")
-    add_plan(start)
-    for name, (change, told) in CHANGES.items():
-        changing = verb(inner, name, _changing(change), told)
-        _add_run(changing)
-        add_reason(changing)
+def register(subparsers: Any) -> None:
+    runs_parser = subparsers.add_parser("runs", help="inspect and control recovery runs")
+    actions = runs_parser.add_subparsers(metavar="ACTION", required=True)
+
+    def add_run_action(name: str, handler: Callable[[Context], int], description: str) -> ArgumentParser:
+        parser = add_subcommand(actions, name, handler, description)
+        parser.add_argument("run_id", metavar="RUN", type=UUID, help="recovery run ID")
+        return parser
+
+    parser = add_subcommand(actions, "list", handle_list, "list recovery runs, newest first")
+    add_limit_option(parser, default=50, maximum=MAX_ROWS)
+    add_filter_options(parser, RunFilter)
+
+    add_run_action("show", handle_show, "show the progress and results of a run")
+
+    parser = add_run_action("items", handle_items, "list the letters of a run")
+    add_limit_option(parser, default=MAX_ROWS, maximum=MAX_ROWS)
+    add_filter_options(parser, ItemFilter)
+
+    parser = add_run_action("start", handle_start, "start a prepared run")
+    parser.add_argument("--count", type=int, help="expected number of letters; required to confirm a large run")
+    add_comment_option(parser)
+    add_plan_options(parser)
+
+    for name, service, description in (
+        ("pause", services.pause, "stop sending letters until the run is resumed"),
+        ("resume", services.resume, "resume a paused run"),
+        ("stop", services.stop, "stop a run permanently, or cancel one that has not started"),
+    ):
+        add_comment_option(add_run_action(name, partial(handle_state_change, service=service), description))
 
 
-def _add_run(parser: Any) -> None:
-    parser.add_argument("run", metavar="RUN", type=UUID, help="a recovery run")
+def handle_list(context: Context) -> int:
+    authorize(context.user, permissions.VIEW)
+    rows = _iter_rows(runs.list_runs, get_filter(context.options, RunFilter))
+    for row in islice(rows, get_limit(context.options)):
+        run, progress = row.run, describe_progress(row.run, row.totals)
+        line = f"{run.run_id}  {run.created_at:%Y-%m-%d %H:%M:%S}  {run.state:<8}  {run.scope_label}: {progress}"
+        context.write_result(_serialize_run(run, row.totals), line)
+    return SUCCESS
 
 
-def _add_limit(parser: Any, usual: int) -> None:
-    parser.add_argument("--limit", type=int, default=usual, help=f"at most so many ({usual:,})")
+def handle_show(context: Context) -> int:
+    authorize(context.user, permissions.VIEW)
+    run = runs.get_run(context.options.run_id)
+    totals = runs.count_items(run.run_id)
+    lines, reasons = [_format_run(run, totals)], []
+    for state, reason, count in runs.count_reasons(run.run_id):
+        reasons.append({"state": state, "reason": reason, "count": count})
+        lines.append(f"  {count:,} {STATE_LABELS[state]}: {reason}")
+    if new_matches := runs.count_new_matches(run):
+        lines.append(f"  Newer matching letters, not included in this run: {new_matches:,}")
+    result = {**_serialize_run(run, totals), "reasons": reasons, "new_matches": new_matches}
+    context.write_result(result, "\n".join(lines))
+    return SUCCESS
 
 
-def run_list(call: Call) -> int:
-    authorize(call.user, permissions.VIEW)
-    left, place = _limit(call), None
-    while left > 0:
-        page = reading.list_runs(filters_of(call.options, RunFilter, size=str(PAGE), after=place))
-        for row in page.rows[:left]:
-            call.answer(wait.described(row.run, row.totals), _line(row))
-        left, place = left - len(page.rows), str(page.next) if page.next else None
-        if place is None:
-            break
-    return FINE
+def handle_items(context: Context) -> int:
+    authorize(context.user, permissions.VIEW)
+    run = runs.get_run(context.options.run_id)
+    items = _iter_rows(partial(runs.list_items, run.run_id), get_filter(context.options, ItemFilter))
+    for item in islice(items, get_limit(context.options)):
+        result = {
+            "dead_letter_id": str(item.dead_letter_id),
+            "state": item.state,
+            "reason": item.why,
+            "is_canary": item.is_canary,
+            "stream_id": item.stream_id and str(item.stream_id),
+            **_serialize_times(item, "sent_at", "deadline_at", "delayed_until", "ended_at"),
+        }
+        context.write_result(result, f"{item.dead_letter_id}  {item.state:<18}  {item.why}".rstrip())
+    return SUCCESS
 
 
-def _limit(call: Call) -> int:
-    limit: int = call.options.limit
-    if not 1 <= limit <= MAX_LISTED:
-        raise CommandError(f"--limit must be from 1 to {MAX_LISTED:,}.", returncode=WRONG_USE)
-    return limit
+def handle_start(context: Context) -> int:
+    options = context.options
+    services.start(
+        user=context.user, run_id=options.run_id, plan=get_plan(options), reason=options.comment, count=options.count
+    )
+    write_run(context, options.run_id)
+    return SUCCESS
 
 
-def _line(row: reading.RunRow) -> str:
-    words = wait.progress(row.run, row.totals).words()
+def handle_state_change(context: Context, *, service: Callable[..., None]) -> int:
+    service(user=context.user, run_id=context.options.run_id, reason=context.options.comment)
+    write_run(context, context.options.run_id)
+    return SUCCESS
+
+
+def write_run(context: Context, run_id: UUID) -> None:
+    """Print the current state of a run."""
+    run, totals = runs.get_run(run_id), runs.count_items(run_id)
+    context.write_result(_serialize_run(run, totals), _format_run(run, totals))
+
+
+def describe_progress(run: RecoveryRun, totals: Mapping[str, int]) -> str:
+    """Return a one-line summary of a run, given its item counts by state."""
+    state = "starting" if run.state == RunState.READY and run.starts_at else run.state
+    plan = runs.get_plan(run)
+    canary = plan.canary if plan else 0
+    return Progress(state=state, counts=totals, wave=run.wave, canary=canary, stop_reason=run.stop_reason).words()
+
+
+def _iter_rows(get_page: Callable[[FilterT], CursorPage[RowT]], filters: FilterT) -> Iterator[RowT]:
+    """Yield the rows of successive pages, loading each page only when it is needed."""
+    filters = replace(filters, size=max(SIZES))
+    page = get_page(filters)
+    yield from page.rows
+    while page.next:
+        page = get_page(replace(filters, after=page.next))
+        yield from page.rows
+
+
+def _format_run(run: RecoveryRun, totals: Mapping[str, int]) -> str:
+    counts = ", ".join(f"{totals[state]:,} {STATE_LABELS[state]}" for state in DISPLAY_ORDER if totals.get(state))
     return (
-        f"{row.run.run_id}  {row.run.created_at:%Y-%m-%d %H:%M:%S}  {row.run.state:<8}  {row.run.scope_label}: {words}"
+        f"Run {run.run_id}: {describe_progress(run, totals)}\n"
+        f"  {run.scope_label}, by {run.actor}\n"
+        f"  {counts or 'no letters'}"
     )
 
 
-def run_show(call: Call) -> int:
-    authorize(call.user, permissions.VIEW)
-    found, totals = reading.get_run(call.options.run), reading.count_items(call.options.run)
-    whys = [{"state": state, "why": why, "n": n} for state, why, n in reading.count_reasons(found.run_id)]
-    newcomers = reading.count_new_matches(found)
-    if call.options.json:
-        call.answer({**wait.described(found, totals), "whys": whys, "newcomers": newcomers}, "")
-        return FINE
-    wait.tell(call, found.run_id)
-    for one in whys:
-        call.answer({}, f"  {one['n']:,} {str(one['state']).replace('_', ' ')}: {one['why']}")
-    if newcomers:
-        call.answer({}, f"  {newcomers:,} match that died since; they are not in it")
-    return FINE
-
-
-def run_items(call: Call) -> int:
-    authorize(call.user, permissions.VIEW)
-    reading.get_run(call.options.run)
-    left, place = _limit(call), None
-    while left > 0:
-        page = reading.list_items(call.options.run, filters_of(call.options, ItemFilter, size=str(PAGE), after=place))
-        for item in page.rows[:left]:
-            call.answer(_item(item), f"{item.dead_letter_id}  {item.state:<18}  {item.why}".rstrip())
-        left, place = left - len(page.rows), str(page.next) if page.next else None
-        if place is None:
-            break
-    return FINE
-
-
-def _item(item: RecoveryItem) -> dict[str, Any]:
+def _serialize_run(run: RecoveryRun, totals: Mapping[str, int]) -> dict[str, Any]:
     return {
-        "dead_letter_id": str(item.dead_letter_id),
-        "state": item.state,
-        "why": item.why,
-        "is_canary": item.is_canary,
-        "stream_id": item.stream_id and str(item.stream_id),
-        "sent_at": _time(item.sent_at),
-        "deadline_at": _time(item.deadline_at),
-        "delayed_until": _time(item.delayed_until),
-        "ended_at": _time(item.ended_at),
+        "run_id": str(run.run_id),
+        "kind": run.kind,
+        "state": run.state,
+        "scope": run.scope_label,
+        "by": run.actor,
+        "reason": run.reason,
+        "letters": run.snapshot_size,
+        "totals": dict(totals),
+        "stop_reason": run.stop_reason,
+        "plan": run.plan,
+        "group_id": run.group_id and str(run.group_id),
+        "build": run.generation,
+        **_serialize_times(run, "created_at", "snapshot_at", "starts_at", "started_at", "finished_at"),
     }
 
 
-def _time(moment: datetime | None) -> str | None:
-    return None if moment is None else moment.isoformat()
-
-
-def run_start(call: Call) -> int:
-    asked = call.options
-    services.start(user=call.user, run_id=asked.run, plan=plan_of(asked), reason=asked.why, count=asked.count)
-    wait.tell(call, asked.run)
-    return FINE
-
-
-def _changing(change: Callable[..., None]) -> Callable[[Call], int]:
-    def run(call: Call) -> int:
-        change(user=call.user, run_id=call.options.run, reason=call.options.why)
-        wait.tell(call, call.options.run)
-        return FINE
-
-    return run
+def _serialize_times(instance: object, *names: str) -> dict[str, str | None]:
+    return {name: timestamp.isoformat() if (timestamp := getattr(instance, name)) else None for name in names}

@@ -1,75 +1,69 @@
-"""`list` and `show`: what the pages show, masked as there."""
+"""The `list` and `show` subcommands. Their output is masked, as in the dashboard."""
 
 from collections.abc import Iterator, Mapping
 from datetime import datetime
+from itertools import islice
 from typing import Any
 from uuid import UUID
 
-from django.core.management.base import CommandError
 from django.utils import timezone
 
-from deadletters.filters import Cursor
-from deadletters.letters.queries import listing as letters
-from deadletters.management.subcommands.base import FINE, WRONG_USE, Call, add_filters, add_id, filters_of, verb
+from deadletters.filters import Cursor, LetterFilter
+from deadletters.letters.queries import listing
+from deadletters.management.subcommands.base import SUCCESS, Context, add_subcommand
+from deadletters.management.subcommands.options import (
+    add_filter_options,
+    add_limit_option,
+    get_filter,
+    get_limit,
+)
 from deadletters.parsing.masked_json import RawJSON
 from deadletters.reports import export_letters
 
-MAX_LISTED = 100_000
+
+def register(subparsers: Any) -> None:
+    parser = add_subcommand(subparsers, "list", handle_list, "list dead letters, newest first")
+    add_limit_option(parser, default=50, maximum=100_000)
+    parser.add_argument("--after", metavar="CURSOR", default="", help="continue from the cursor of a previous listing")
+    add_filter_options(parser, LetterFilter)
+
+    parser = add_subcommand(subparsers, "show", handle_show, "show the details of a dead letter")
+    parser.add_argument("id", metavar="ID", type=UUID, help="dead letter ID")
 
 
-def add(verbs: Any) -> None:
-    listing = verb(verbs, "list", run_list, "list dead letters, the newest first")
-    add_filters(listing)
-    listing.add_argument("--limit", type=int, default=50, help=f"at most so many (50; up to {MAX_LISTED:,})")
-    listing.add_argument("--after", metavar="PLACE", help="begin after this place, as the end of a list names it")
-    add_id(verb(verbs, "show", run_show, "show one dead letter with all that belongs to it"))
-
-
-def run_list(call: Call) -> int:
-    """Write a line for each letter; standard error says where the next list begins."""
-    limit = call.options.limit
-    if not 1 <= limit <= MAX_LISTED:
-        raise CommandError(f"--limit must be from 1 to {MAX_LISTED:,}.", returncode=WRONG_USE)
+def handle_list(context: Context) -> int:
+    """Print one line per letter. If there are more, print the cursor of the next page to stderr."""
     now = timezone.now()
-    filters = filters_of(call.options, after=call.options.after)
-    last: Mapping[str, Any] = {}
-    for number, row in enumerate(
-        export_letters.list_letters(filters=filters, user=call.user, limit=limit + 1, now=now)
-    ):
-        if number == limit:
-            call.say(f"There are more: --after={_place(last)}")
-            break
-        call.answer(row, _line(row))
-        last = row
-    if letters.is_scan_truncated(filters, now):
-        call.say("Only the newest letters were looked through for what no index finds.")
-    return FINE
+    limit = get_limit(context.options)
+    filters = get_filter(context.options, LetterFilter, after=context.options.after)
+    rows = iter(export_letters.list_letters(filters=filters, user=context.user, limit=limit + 1, now=now))
+    cursor = None
+    for row in islice(rows, limit):
+        cursor = Cursor(at=datetime.fromisoformat(row["died_at"]), id=UUID(row["dead_letter_id"]))
+        error = "(no error recorded)" if row["error"] is None else row["error"] or "(empty error)"
+        line = f"{cursor.id}  {cursor.at:%Y-%m-%d %H:%M:%S}  {row['status']:<10}  {row['type']}  {error}"
+        context.write_result(row, line)
+    if next(rows, None):
+        context.write_message(f"More letters match. Continue with --after={cursor}")
+    if listing.is_scan_truncated(filters, now):
+        context.write_message("Only the newest letters were searched, because this filter cannot use an index.")
+    return SUCCESS
 
 
-def _place(row: Mapping[str, Any]) -> Cursor:
-    return Cursor(at=datetime.fromisoformat(row["died_at"]), id=UUID(row["dead_letter_id"]))
+def handle_show(context: Context) -> int:
+    letter = export_letters.show_letter(dead_letter_id=context.options.id, user=context.user)
+    context.write_result(letter, "\n".join(_format_tree(letter)))
+    return SUCCESS
 
 
-def run_show(call: Call) -> int:
-    letter = export_letters.show_letter(dead_letter_id=call.options.id, user=call.user)
-    call.answer(letter, "\n".join(_lines(letter)))
-    return FINE
-
-
-def _line(row: Mapping[str, Any]) -> str:
-    error = "(no reason recorded)" if row["error"] is None else row["error"] or "(empty reason)"
-    died = row["died_at"][:19].replace("T", " ")
-    return f"{row['dead_letter_id']}  {died}  {row['status']:<10}  {row['type']}  {error}"
-
-
-def _lines(values: Any, indent: str = "") -> Iterator[str]:
-    """Lay values out for reading: `name: value`, lists and objects below their name."""
-    for name, value in values.items() if isinstance(values, Mapping) else enumerate(values, 1):
+def _format_tree(data: Any, indent: str = "") -> Iterator[str]:
+    """Yield `name: value` lines for a mapping or list, indenting nested values."""
+    for name, value in data.items() if isinstance(data, Mapping) else enumerate(data, 1):
         if isinstance(value, Mapping | list | tuple) and value:
             yield f"{indent}{name}:"
-            yield from _lines(value, f"{indent}  ")
+            yield from _format_tree(value, f"{indent}  ")
+        elif value in (None, [], {}):
+            yield f"{indent}{name}: -"
         else:
-            shown = value.text if isinstance(value, RawJSON) else "-" if value in (None, [], {}) else str(value)
-            first, *rest = shown.split("\n")
-            yield f"{indent}{name}: {first}"
-            yield from (f"{indent}  {line}" for line in rest)
+            text = value.text if isinstance(value, RawJSON) else str(value)
+            yield f"{indent}{name}: " + text.replace("\n", f"\n{indent}  ")

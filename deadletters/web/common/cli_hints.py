@@ -23,13 +23,13 @@ def of_letter(request: HttpRequest, letter: DeadLetter, decisions: Sequence[str]
         lines.append(command_for("recover", letter_id))
     if user.has_perm(permissions.TRIAGE):
         lines += [command_for(decision.replace("_", "-"), letter_id) for decision in decisions]
-        lines.append(command_for("triage", letter_id, owner=FILL_IN, why=FILL_IN))
+        lines.append(command_for("triage", letter_id, owner=FILL_IN, comment=FILL_IN))
         lines.append(command_for("note", letter_id, text=FILL_IN))
     if user.has_perm(permissions.EDIT_PAYLOAD) and not edit.get_edit_restriction(letter):
         lines.append(command_for("edit", letter_id, show=True))
-        lines.append(command_for("edit", letter_id, file="payload.json", why=FILL_IN))
+        lines.append(command_for("edit", letter_id, file="payload.json", comment=FILL_IN))
     if user.has_perm(permissions.PURGE):
-        lines.append(command_for("purge", letter_id, why=FILL_IN))
+        lines.append(command_for("purge", letter_id, comment=FILL_IN))
     return lines
 
 
@@ -39,7 +39,7 @@ def of_list(request: HttpRequest, filters: LetterFilter) -> Sequence[str]:
     if request.user.has_perm(permissions.RECOVER):
         lines.append(command_for("recover", filters=filters))
     if request.user.has_perm(permissions.PURGE):
-        lines.append(command_for("purge", filters=filters, why=FILL_IN))
+        lines.append(command_for("purge", filters=filters, comment=FILL_IN))
     return lines
 
 
@@ -47,7 +47,7 @@ def of_group(request: HttpRequest, group: FailureGroup) -> Sequence[str]:
     """Return the commands for a group and its letters."""
     lines = list(of_list(request, LetterFilter(group=str(group.group_id))))
     if request.user.has_perm(permissions.TRIAGE):
-        lines.append(command_for("triage", group=group.group_id, owner=FILL_IN, why=FILL_IN))
+        lines.append(command_for("triage", group=group.group_id, owner=FILL_IN, comment=FILL_IN))
         lines.append(command_for("note", group=group.group_id, text=FILL_IN))
     return lines
 

@@ -118,10 +118,10 @@ class Show:
         for name in ("mended in the new build", "held by a person"):
             known = compute_fingerprint(name, cause="attempts_exhausted", reason=99)
             letters.make(LATER, 1_000, build="build-1", error=name, fingerprint=(known.value, known.version))
-        self._command("tick")
+        self._command("run-scheduled")
         ((group,),) = _execute("SELECT group_id FROM deadletters_failure_groups WHERE sample_line = 'held by a person'")
         held, _ = self._command("triage", "--group", str(group), "--decision", "hold")
-        self._command("tick")
+        self._command("run-scheduled")
         self._expect("holding a group exits with", held, 0)
         with self._workers("build-2"):
             _until(lambda: self._states(1_000) == {"recovered": 1_000}, "the new build has replayed the group")

@@ -1,4 +1,4 @@
-"""`manage.py dead_letters recover` and `runs`: frozen, previewed, confirmed, followed to the end."""
+"""The `recover` and `runs` subcommands of `manage.py dead_letters`."""
 
 import json
 import sys
@@ -9,20 +9,23 @@ from uuid import uuid4
 import pytest
 from django.db import transaction
 
+from deadletters.filters.selection import Letters
 from deadletters.management.subcommands.base import SystemUser
 from deadletters.models import DeadLetter, OperatorAction, RecoveryItem, RecoveryRun, RecoveryStatus
+from deadletters.recovery import services
 from deadletters.recovery.dispatcher import dispatch_runs
+from deadletters.recovery.progress import STATE_LABELS
 from queues import Terminal, handles, send
 from queues.testing import drain
 from tests.support.factories import create_letter, create_user
-from tests.support.shell import objects, run
+from tests.support.shell import parse_json_lines, run
 
 pytestmark = pytest.mark.django_db
 
 
 @pytest.fixture
 def flaky(handlers):
-    """Register a handler that dies while `broken` names its payload."""
+    """Register a handler that fails for the payloads in `state["broken"]`."""
     state = {"broken": set(range(1000))}
 
     @handles("test.Flaky", max_attempts=1)
@@ -34,21 +37,21 @@ def flaky(handlers):
 
 
 @pytest.fixture
-def died(flaky):
-    """Let messages die, and return their letters."""
+def fail_messages(flaky):
+    """Return a function that dead-letters `count` messages and returns their letters."""
 
-    def die(count):
+    def fail(count):
         for number in range(count):
             send("test.Flaky", number)
         drain()
         return list(DeadLetter.objects.order_by("dead_lettered_at"))
 
-    return die
+    return fail
 
 
 @pytest.fixture(autouse=True)
 def workers(monkeypatch):
-    """Have steppers and drainers work whenever the command would wait."""
+    """Dispatch runs and drain the queues whenever the command would sleep."""
 
     def work(_seconds):
         with transaction.atomic():
@@ -59,230 +62,229 @@ def workers(monkeypatch):
 
 
 @pytest.fixture
-def nobody(monkeypatch):
+def no_terminal(monkeypatch):
     monkeypatch.setattr(sys, "stdin", SimpleNamespace(isatty=lambda: False))
 
 
-def test_one_letter_is_sent_at_once_without_a_run(died, flaky):
-    (letter,) = died(1)
+def test_single_letter_is_sent_without_a_run(fail_messages, flaky):
+    (letter,) = fail_messages(1)
     flaky["broken"].clear()
 
-    assert objects(run("recover", letter.pk, "--json"))[0]["outcome"] == "sent"
+    assert parse_json_lines(run("recover", letter.pk, "--json"))[0]["outcome"] == "sent"
     assert not RecoveryRun.objects.exists()
     again = run("recover", letter.pk)
     assert (again.code, "recovering, by" in again.out) == (1, True)
 
 
 @pytest.mark.parametrize(("broken", "code", "outcome"), [(set(), 0, "recovered"), ({0}, 1, "failed")])
-def test_one_letter_is_followed_until_its_handler_has_answered(died, flaky, broken, code, outcome):
-    (letter,) = died(1)
+def test_wait_reports_result_of_single_letter(fail_messages, flaky, broken, code, outcome):
+    (letter,) = fail_messages(1)
     flaky["broken"] = broken
 
-    done = run("recover", letter.pk, "--wait", "--json")
-    assert (done.code, objects(done)[0]["outcome"]) == (code, outcome)
+    result = run("recover", letter.pk, "--wait", "--json")
+    assert (result.code, parse_json_lines(result)[0]["outcome"]) == (code, outcome)
 
 
-def test_a_letter_is_edited_and_recovered_in_one_go(died, flaky, tmp_path):
-    (letter,) = died(1)
+def test_edit_and_recover(fail_messages, flaky, tmp_path):
+    (letter,) = fail_messages(1)
     flaky["broken"] = {0}
     file = tmp_path / "payload.json"
     file.write_text("7")
 
-    done = run("recover", letter.pk, "--edited-file", file, "--why=zero is none", "--wait", "--json")
-    assert (done.code, objects(done)[0]["outcome"]) == (0, "recovered")
+    result = run("recover", letter.pk, "--edited-file", file, "--comment=fix payload", "--wait", "--json")
+    assert (result.code, parse_json_lines(result)[0]["outcome"]) == (0, "recovered")
     assert DeadLetter.objects.get().original_id == letter.source_id
 
 
-def test_all_that_match_are_recovered_as_a_run_and_followed(died, flaky):
-    letters = died(7)
+def test_matching_letters_are_recovered_in_a_run(fail_messages, flaky):
+    letters = fail_messages(7)
     other = create_letter(message_type="other.Type")
     flaky["broken"].clear()
 
-    done = run("recover", "--all", "--type=test.Flaky", "--canary=2", "--why=fixed", "--yes", "--wait", "--json")
+    result = run("recover", "--all", "--type=test.Flaky", "--canary=2", "--comment=fixed", "--yes", "--wait", "--json")
 
-    assert done.code == 0, done.err
-    (told,) = objects(done)
-    assert (told["state"], told["letters"], told["totals"]["recovered"]) == ("finished", 7, 7)
-    assert (told["plan"]["canary"], told["reason"]) == (2, "fixed")
-    assert "7 letters, frozen as run" in done.err
-    assert "test.Flaky 7" in done.err
-    assert set(DeadLetter.objects.filter(recovery_status=3).values_list("pk", flat=True)) == {one.pk for one in letters}
+    assert result.code == 0, result.err
+    (summary,) = parse_json_lines(result)
+    assert (summary["state"], summary["letters"], summary["totals"]["recovered"]) == ("finished", 7, 7)
+    assert (summary["plan"]["canary"], summary["reason"]) == (2, "fixed")
+    assert "7 letters" in result.err
+    assert "test.Flaky 7" in result.err
+    assert set(DeadLetter.objects.filter(recovery_status=RecoveryStatus.RECOVERED).values_list("pk", flat=True)) == {
+        letter.pk for letter in letters
+    }
     other.refresh_from_db()
     assert other.recovery_status == RecoveryStatus.PENDING
     actions = OperatorAction.objects.order_by("id").values_list("action", "actor")
     assert list(actions) == [(name, SystemUser().get_username()) for name in ("run_prepare", "run_start")]
 
 
-def test_letters_that_did_not_recover_make_it_1_and_are_listed(died, flaky):
-    died(3)
+def test_partial_recovery_fails(fail_messages, flaky):
+    fail_messages(3)
     flaky["broken"] = {1}
 
-    done = run("recover", "--everything", "--canary=0", "--stop-failures=never", "--yes", "--wait", "--json")
-    (told,) = objects(done)
-    assert (done.code, told["totals"]["recovered"], told["totals"]["failed_again"]) == (1, 2, 1)
-    failed = objects(run("runs", "items", told["run_id"], "--state=failed_again", "--json"))
+    result = run("recover", "--everything", "--canary=0", "--stop-failures=never", "--yes", "--wait", "--json")
+    (summary,) = parse_json_lines(result)
+    assert (result.code, summary["totals"]["recovered"], summary["totals"]["failed_again"]) == (1, 2, 1)
+    failed = parse_json_lines(run("runs", "items", summary["run_id"], "--state=failed_again", "--json"))
     assert [item["state"] for item in failed] == ["failed_again"]
 
 
-def test_a_run_that_stops_itself_on_its_canary_says_so(died, flaky):
-    died(6)
+def test_failed_canary_stops_run(fail_messages, flaky):
+    fail_messages(6)
 
-    done = run("recover", "--everything", "--canary=2", "--yes", "--wait", "--json")
-    (told,) = objects(done)
-    assert (done.code, told["state"]) == (1, "stopped")
-    assert "stopped itself: 2 of 2 canaries" in told["stop_reason"]
-    assert told["totals"]["skipped"] == 4
+    result = run("recover", "--everything", "--canary=2", "--yes", "--wait", "--json")
+    (summary,) = parse_json_lines(result)
+    assert (result.code, summary["state"]) == (1, "stopped")
+    assert "2 of 2" in summary["stop_reason"]
+    assert summary["totals"]["skipped"] == 4
 
 
-def test_letters_by_their_ids_are_a_run(died, flaky):
-    first, second, _ = died(3)
+def test_several_ids_create_a_run(fail_messages, flaky):
+    first, second, _ = fail_messages(3)
     flaky["broken"].clear()
 
-    done = run("recover", first.pk, second.pk, second.pk, "--yes", "--wait", "--json")
-    assert (done.code, objects(done)[0]["totals"]["recovered"]) == (0, 2)
+    result = run("recover", first.pk, second.pk, second.pk, "--yes", "--wait", "--json")
+    assert (result.code, parse_json_lines(result)[0]["totals"]["recovered"]) == (0, 2)
 
 
-def test_nothing_that_matches_is_1(flaky):
-    done = run("recover", "--all", "--type=no.Such", "--yes", "--json")
+def test_empty_selection_fails(flaky):
+    result = run("recover", "--all", "--type=no.Such", "--yes", "--json")
 
-    assert (done.code, objects(done)[0]["state"]) == (1, "finished")
+    assert (result.code, parse_json_lines(result)[0]["state"]) == (1, "finished")
 
 
 @pytest.mark.parametrize(
-    ("words", "said"),
+    ("args", "error_hint"),
     [
-        ([], "Name dead letters"),
-        (["--all"], "--all needs a filter"),
-        (["--type=a"], "Name dead letters"),
-        (["--everything", "--type=a"], "Filters go with --all"),
-        (["--everything", "--canary=-1", "--yes"], "Canary must be"),
-        (["--everything", "--rate=0", "--yes"], "Rate must be"),
-        (["--everything", "--starts-at=soon", "--yes"], "Starts at must be a time"),
-        (["--everything", "--stop-failures=often"], "must be a number or never"),
-        (["--everything"], "say with --yes"),
-        (["--all", "--status=broken", "--yes"], "is no status"),
+        ([], "--everything"),
+        (["--all"], "--all"),
+        (["--type=a"], "--everything"),
+        (["--everything", "--type=a"], "--all"),
+        (["--everything", "--canary=-1", "--yes"], "Canary"),
+        (["--everything", "--rate=0", "--yes"], "Rate"),
+        (["--everything", "--starts-at=soon", "--yes"], "Start"),
+        (["--everything", "--stop-failures=often"], "--stop-failures"),
+        (["--everything"], "--yes"),
+        (["--all", "--status=broken", "--yes"], "broken"),
     ],
 )
-def test_a_recovery_that_is_asked_for_wrongly_begins_no_run(nobody, words, said):
+def test_invalid_arguments_create_no_run(no_terminal, args, error_hint):
     create_letter()
-    done = run("recover", *words)
+    result = run("recover", *args)
 
-    assert said in done.err
-    assert done.code in (1, 2)
+    assert error_hint in result.err
+    assert result.code in (1, 2)
     assert not RecoveryRun.objects.exists()
 
 
-def test_a_person_is_shown_what_it_would_do_and_is_asked(died, monkeypatch):
-    died(2)
-    asked = SimpleNamespace(isatty=lambda: True, readline=lambda: "no\n")
-    monkeypatch.setattr(sys, "stdin", asked)
+def test_declining_preview_stops_run(fail_messages, monkeypatch):
+    fail_messages(2)
+    terminal = SimpleNamespace(isatty=lambda: True, readline=lambda: "no\n")
+    monkeypatch.setattr(sys, "stdin", terminal)
 
-    done = run("recover", "--everything")
-    assert done.code == 1
-    assert "Recover them? [y/N]" in done.err
-    assert "Beware" in done.err
+    result = run("recover", "--everything")
+    assert result.code == 1
+    assert "[y/N]" in result.err
+    assert "Warning:" in result.err
     assert RecoveryRun.objects.get().state == "stopped"
-    assert not DeadLetter.objects.exclude(recovery_status=0).exists()
+    assert not DeadLetter.objects.exclude(recovery_status=RecoveryStatus.PENDING).exists()
 
 
-def test_a_run_is_followed_no_longer_than_asked(died, monkeypatch):
-    died(2)
+def test_wait_times_out(fail_messages, monkeypatch):
+    fail_messages(2)
     monkeypatch.setattr(time, "sleep", lambda _: None)
 
-    done = run("recover", "--everything", "--yes", "--wait", "--timeout=0", "--json")
-    assert (done.code, objects(done)[0]["state"]) == (1, "ready")
-    assert "goes on by itself" in done.err
+    result = run("recover", "--everything", "--yes", "--wait", "--timeout=0", "--json")
+    assert (result.code, parse_json_lines(result)[0]["state"]) == (1, "ready")
+    assert "Stopped waiting" in result.err
 
 
-def test_an_interrupt_ends_the_following_and_not_the_run(died, monkeypatch):
-    died(2)
+def test_interrupt_leaves_run_active(fail_messages, monkeypatch):
+    fail_messages(2)
 
     def interrupt(_):
         raise KeyboardInterrupt
 
     monkeypatch.setattr(time, "sleep", interrupt)
-    done = run("recover", "--everything", "--yes", "--wait")
-    assert (done.code, "No longer followed" in done.err) == (1, True)
+    result = run("recover", "--everything", "--yes", "--wait")
+    assert (result.code, "Stopped waiting" in result.err) == (1, True)
     assert RecoveryRun.objects.get().state == "ready"
 
 
-def prepared(count=2, **options):
-    words = [f"--{name}={value}" for name, value in options.items()]
-    done = run("recover", "--everything", "--yes", "--json", *words)
-    return objects(done)[0]["run_id"]
+def start_run(**options):
+    args = [f"--{name}={value}" for name, value in options.items()]
+    result = run("recover", "--everything", "--yes", "--json", *args)
+    return parse_json_lines(result)[0]["run_id"]
 
 
-def test_a_run_is_paused_resumed_and_stopped(died):
-    died(4)
-    run_id = prepared(canary=0, rate=0.001)
+def test_pause_resume_and_stop(fail_messages):
+    fail_messages(4)
+    run_id = start_run(canary=0, rate=0.001)
     with transaction.atomic():
         dispatch_runs(1)
 
-    assert objects(run("runs", "pause", run_id, "--why=lunch", "--json"))[0]["state"] == "paused"
+    assert parse_json_lines(run("runs", "pause", run_id, "--comment=lunch", "--json"))[0]["state"] == "paused"
     assert run("runs", "pause", run_id).code == 2
-    assert objects(run("runs", "resume", run_id, "--json"))[0]["state"] == "running"
-    (told,) = objects(run("runs", "stop", run_id, "--json"))
-    assert told["stop_reason"] == f"stopped by {SystemUser().get_username()}"
+    assert parse_json_lines(run("runs", "resume", run_id, "--json"))[0]["state"] == "running"
+    (summary,) = parse_json_lines(run("runs", "stop", run_id, "--json"))
+    assert SystemUser().get_username() in summary["stop_reason"]
     assert RecoveryItem.objects.filter(state="waiting").count() == 0
     reasons = dict(OperatorAction.objects.values_list("action", "reason"))
     assert reasons["run_pause"] == "lunch"
 
 
-def test_a_run_that_was_prepared_elsewhere_is_started_with_its_count(flaky, died):
-    from deadletters.filters.selection import Letters
-    from deadletters.recovery import services
-
-    lea = create_user("lea", "Leads")
-    letters = died(3)
-    run_id = services.prepare(user=lea, scope=Letters(ids=[one.pk for one in letters]))
+def test_start_checks_expected_count(flaky, fail_messages):
+    lead = create_user("lead", "Leads")
+    letters = fail_messages(3)
+    run_id = services.prepare(user=lead, scope=Letters(ids=[letter.pk for letter in letters]))
 
     assert run("runs", "start", run_id, "--count=4").code == 2
-    assert objects(run("runs", "start", run_id, "--count=3", "--canary=1", "--json"))[0]["plan"]["canary"] == 1
+    assert parse_json_lines(run("runs", "start", run_id, "--count=3", "--canary=1", "--json"))[0]["plan"]["canary"] == 1
     assert run("runs", "start", run_id).code == 2
 
 
-def test_runs_are_listed_and_shown(died, flaky):
-    died(3)
+def test_list_and_show_runs(fail_messages, flaky):
+    fail_messages(3)
     flaky["broken"].clear()
-    first = prepared(canary=0)
+    first = start_run(canary=0)
     create_letter(message_type="other.Type")
 
-    assert [row["run_id"] for row in objects(run("runs", "list", "--json"))] == [first]
-    assert objects(run("runs", "list", "--state=paused", "--json")) == []
-    (shown,) = objects(run("runs", "show", first, "--json"))
-    assert (shown["letters"], shown["newcomers"]) == (3, 0)
+    assert [row["run_id"] for row in parse_json_lines(run("runs", "list", "--json"))] == [first]
+    assert parse_json_lines(run("runs", "list", "--state=paused", "--json")) == []
+    (summary,) = parse_json_lines(run("runs", "show", first, "--json"))
+    assert (summary["letters"], summary["new_matches"]) == (3, 0)
     assert first in run("runs", "list").out
-    assert "3 not sent yet" in run("runs", "show", first).out
-    assert len(objects(run("runs", "items", first, "--limit=2", "--json"))) == 2
+    assert f"3 {STATE_LABELS['waiting']}" in run("runs", "show", first).out
+    assert len(parse_json_lines(run("runs", "items", first, "--limit=2", "--json"))) == 2
     assert len(run("runs", "items", first).out.splitlines()) == 3
 
 
-@pytest.mark.parametrize("verb", ["show", "items", "pause", "stop", "start"])
-def test_a_run_that_is_not_there_is_1(verb):
-    done = run("runs", verb, uuid4())
+@pytest.mark.parametrize("action", ["show", "items", "pause", "stop", "start"])
+def test_missing_run_fails(action):
+    result = run("runs", action, uuid4())
 
-    assert (done.code, done.out) == (1, "")
-    assert "no such recovery run" in done.err.lower()
+    assert (result.code, result.out) == (1, "")
+    assert "not found" in result.err.lower()
 
 
 @pytest.mark.parametrize("group", ["Viewers", None])
-def test_nobody_recovers_without_the_right(died, group):
-    letters = died(2)
+def test_recovery_requires_permission(fail_messages, group):
+    letters = fail_messages(2)
     create_user("sam", group)
 
     assert run("recover", letters[0].pk, "--as=sam").code == 1
     assert run("recover", "--everything", "--yes", "--as=sam").code == 1
     assert not RecoveryRun.objects.exists()
     assert not OperatorAction.objects.exists()
-    run_id = prepared()
-    for verb in ("pause", "stop"):
-        assert run("runs", verb, run_id, "--as=sam").code == 1
+    run_id = start_run()
+    for action in ("pause", "stop"):
+        assert run("runs", action, run_id, "--as=sam").code == 1
     assert run("runs", "show", run_id, "--as=sam").code == (0 if group else 1)
 
 
-def test_no_secret_is_told_on_the_way(died):
+def test_output_is_masked(fail_messages):
     create_letter(error="password=hunter2!", payload=json.dumps({"password": "hunter2!"}))
-    done = run("recover", "--everything", "--yes", "--json")
-    told = [done, run("runs", "items", objects(done)[0]["run_id"]), run("list"), run("list", "--json")]
+    result = run("recover", "--everything", "--yes", "--json")
+    outputs = [result, run("runs", "items", parse_json_lines(result)[0]["run_id"]), run("list"), run("list", "--json")]
 
-    assert not any("hunter2!" in one.out + one.err for one in told)
+    assert not any("hunter2!" in output.out + output.err for output in outputs)

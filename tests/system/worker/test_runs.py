@@ -49,7 +49,7 @@ def to_the_end(shop: Shop, run_id: UUID, **faults: str) -> Sequence[int]:
     codes = []
     faults["TEST_QUEUES"] = SAME_BUILD
     for _ in range(40):
-        codes += [shop.run("dead_letters", "tick", **faults).wait(), shop.drainer(**faults).wait()]
+        codes += [shop.run("dead_letters", "run-scheduled", **faults).wait(), shop.drainer(**faults).wait()]
         is_over = reading.get_run(run_id).state in (RunState.FINISHED, RunState.STOPPED)
         if is_over and not reading.count_items(run_id)["sent"] and not InboxMessage.objects.exists():
             return [code for code in codes if code]
@@ -86,7 +86,8 @@ def test_letters_are_collected_once_though_the_collector_is_killed(shop: Shop, m
     run_id = services.prepare(user=create_user("olga", "Operators"), scope=Matching(filters=LetterFilter()))
 
     codes = [
-        shop.run("dead_letters", "tick", TEST_QUEUES=SAME_BUILD, TEST_KILL_AT="after_freeze").wait() for _ in range(2)
+        shop.run("dead_letters", "run-scheduled", TEST_QUEUES=SAME_BUILD, TEST_KILL_AT="after_freeze").wait()
+        for _ in range(2)
     ]
 
     assert codes == [-signal.SIGKILL, 0]

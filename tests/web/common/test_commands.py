@@ -12,7 +12,7 @@ from deadletters.groups import rollup
 from deadletters.models import DeadLetter, FailureGroup, Note, RecoveryRun, RecoveryStatus
 from deadletters.web.common.commands import command_for
 from tests.support.factories import create_letter, create_user
-from tests.support.shell import objects, run
+from tests.support.shell import parse_json_lines, run
 
 pytestmark = pytest.mark.django_db
 
@@ -77,7 +77,7 @@ def test_a_letter_is_shown_noted_edited_and_purged_by_its_commands(lead, tmp_pat
     commands = told(lead, letter_page(letter))
     monkeypatch.chdir(tmp_path)
 
-    assert objects(run(*the(commands, "show"), "--json"))[0]["dead_letter_id"] == str(letter.pk)
+    assert parse_json_lines(run(*the(commands, "show"), "--json"))[0]["dead_letter_id"] == str(letter.pk)
     assert run(*the(commands, "note")).code == 0
     assert Note.objects.get().text == "…"
     assert run(*the(commands, "triage")).code == 0
@@ -102,10 +102,10 @@ def test_a_list_is_read_and_recovered_by_its_commands_whatever_its_filter_says(p
     address = f"{reverse('deadletters:letters')}?{LetterFilter(**AWKWARD).query()}"
     commands = told(page, address)
 
-    rows = objects(run(*the(commands, "list"), "--json"))
+    rows = parse_json_lines(run(*the(commands, "list"), "--json"))
     assert {row["dead_letter_id"] for row in rows} == {str(one.pk) for one in wanted}
     done = run(*the(commands, "recover"), "--yes", "--json")
-    assert (done.code, objects(done)[0]["letters"]) == (0, 2)
+    assert (done.code, parse_json_lines(done)[0]["letters"]) == (0, 2)
 
 
 def _now():
@@ -131,7 +131,7 @@ def test_a_group_is_read_noted_and_recovered_by_its_commands(page, is_menu):
     group = FailureGroup.objects.first()
     commands = told(page, reverse("deadletters:group", args=[group.pk]))
 
-    assert len(objects(run(*the(commands, "list"), "--json"))) == 1
+    assert len(parse_json_lines(run(*the(commands, "list"), "--json"))) == 1
     assert run(*the(commands, "note")).code == 0
     assert Note.objects.get().group_id == group.pk
     assert run(*the(commands, "triage")).code == 0
@@ -151,9 +151,9 @@ def test_a_purge_of_a_list_is_shown_to_leads_only(page, lead):
 
 
 def test_options_that_are_off_are_left_out_and_words_are_quoted():
-    line = command_for("runs stop", "id", why="it's $HOME", json=False, count=None, wait=True)
+    line = command_for("runs stop", "id", comment="it's $HOME", json=False, count=None, wait=True)
 
-    assert line == "python manage.py dead_letters runs stop id '--why=it'\"'\"'s $HOME' --wait"
+    assert line == "python manage.py dead_letters runs stop id '--comment=it'\"'\"'s $HOME' --wait"
 
 
 def test_the_letters_about_a_subject_are_read_and_recovered_by_its_commands(page):
@@ -161,6 +161,8 @@ def test_the_letters_about_a_subject_are_read_and_recovered_by_its_commands(page
     create_letter(subjects=[("order", "43")])
     commands = told(page, f"{reverse('deadletters:subject')}?type=order&id=it%27s+42")
 
-    assert [row["dead_letter_id"] for row in objects(run(*the(commands, "list"), "--json"))] == [str(wanted.pk)]
+    assert [row["dead_letter_id"] for row in parse_json_lines(run(*the(commands, "list"), "--json"))] == [
+        str(wanted.pk)
+    ]
     assert run(*the(commands, "recover"), "--yes").code == 0
     assert RecoveryRun.objects.get().snapshot_size == 1

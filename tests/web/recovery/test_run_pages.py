@@ -16,7 +16,7 @@ from deadletters.recovery.queries import runs
 from queues.store import workers
 from tests.support.factories import NOON, create_letter, create_run
 from tests.support.html import HTMX, normalized_html
-from tests.support.shell import objects
+from tests.support.shell import parse_json_lines
 from tests.support.shell import run as shell
 from tests.support.urls import address
 
@@ -268,7 +268,7 @@ def test_a_plan_that_nobody_understands_hides_no_run(page, plan):
     assert page.get("/runs/").status_code == 200
     listed = shell("runs", "list", "--json")
     assert listed.code == 0
-    assert {told["run_id"] for told in objects(listed)} == {str(odd.pk), str(fine.pk)}
+    assert {told["run_id"] for told in parse_json_lines(listed)} == {str(odd.pk), str(fine.pk)}
     assert "0 of 1 done or under way" in shell("runs", "list").out
 
 
