@@ -6,7 +6,6 @@ from deadletters.core.wakeups import DISPATCHER, SCHEDULER
 from deadletters.groups import refingerprint, rollup
 from deadletters.policies import apply
 from deadletters.recovery import builds, dispatcher, scheduler, timeouts
-from deadletters.web.common import keptforms
 from queues import wakeups
 from queues.conf import conf
 
@@ -22,7 +21,6 @@ def cleanup() -> None:
     """Fingerprint anew what movers in other languages wrote; forget old trends, and forms that were not sent."""
     refingerprint.refingerprint()
     rollup.cleanup()
-    keptforms.forget_old()
 
 
 @shared_task(name=DISPATCHER.task, acks_late=True, ignore_result=True)

@@ -3,7 +3,6 @@
 from django.urls import path, re_path, register_converter
 from django.urls.converters import StringConverter
 
-from deadletters.standalone.demo import styleguide
 from deadletters.web import audit, exports, health, overview, subjects
 from deadletters.web.groups import actions, views
 from deadletters.web.letters import actions as letteractions
@@ -92,7 +91,6 @@ urlpatterns = [
     path("queues/<live_source:source>/<uuid:message_id>/dead-letter", messages.dead_letter, name="dead_letter"),
     path("audit/", audit.action_list, name="audit"),
     re_path(r"^audit/export\.(?P<form>jsonl|csv)$", audit.export, name="export_audit"),
-    path("patterns", styleguide.patterns, name="patterns"),
     path("healthz", health.healthz, name="healthz"),
     path("readyz", health.readyz, name="readyz"),
 ]

@@ -55,15 +55,3 @@ def error_message(error: Exception) -> str:
 def error_field(error: ValidationError) -> str:
     """Return the name of the first invalid field, or "" if the error is not tied to a field."""
     return next(iter(getattr(error, "error_dict", ())), "")
-
-
-class FormTooLong(DeadLettersError):
-    """That is too much to be kept."""
-
-
-class NoSuchForm(DeadLettersError):
-    """What was filled in here was sent, or is not kept any more."""
-
-
-class NotYourForm(DeadLettersError):
-    """Somebody else filled this in."""

@@ -1,6 +1,6 @@
 """Models of the deadletters app."""
 
-from deadletters.models.activity import KeptForm, LastVisit, LegalHold, Note, OperatorAction, SavedView
+from deadletters.models.activity import LastVisit, LegalHold, Note, OperatorAction, SavedView
 from deadletters.models.groups import (
     FailureGroup,
     GroupAlias,
@@ -49,7 +49,6 @@ __all__ = [
     "GroupState",
     "HourlyTotal",
     "ItemState",
-    "KeptForm",
     "LastVisit",
     "LegalHold",
     "Note",

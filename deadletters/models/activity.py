@@ -156,34 +156,3 @@ class LastVisit(models.Model):
         constraints = [
             models.UniqueConstraint(name="deadletters_last_visits_unique", fields=["visitor_id", "page"]),
         ]
-
-
-class KeptForm(models.Model):
-    """A form that a person filled and has not confirmed: kept under a name in the address, for the person only.
-
-    Written by the page that asks; it leaves when it is sent, when it is old, and with its letter.
-    """
-
-    id = models.BigAutoField(primary_key=True)
-    person_id = models.TextField()
-    name = models.CharField(max_length=40)
-    about = models.CharField(max_length=20)
-    dead_letter_id = models.UUIDField(null=True)
-    query = models.TextField()
-    kept_at = models.DateTimeField(db_default=Now())
-
-    class Meta:
-        db_table = "deadletters_kept_forms"
-        verbose_name = "kept form"
-        constraints = [
-            # The form that an address names.
-            models.UniqueConstraint(name="deadletters_kept_forms_unique", fields=["name"]),
-        ]
-        indexes = [
-            # The forms of one person, newest first: the oldest make room.
-            models.Index(name="deadletters_forms_user", fields=["person_id", "-kept_at"]),
-            # The purge takes what was typed about its letters with it.
-            models.Index(
-                name="deadletters_forms_letter", fields=["dead_letter_id"], condition=Q(dead_letter_id__isnull=False)
-            ),
-        ]

@@ -4,12 +4,14 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import datetime
+from functools import partial
+from typing import Any
 from uuid import UUID
 
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_noop
 
-from deadletters.core.sections import Reader, reading
+from deadletters.core.sections import load_section
 from deadletters.models import DeadLetter
 from deadletters.recovery.queries import preview as previews
 from deadletters.recovery.queries import risks
@@ -85,21 +87,21 @@ def build_preview(run_id: UUID) -> Preview:
     At most `previews.MAX_ITEMS` letters are looked at, and no part takes longer than `previews.PART_SECONDS`.
     """
     now = database_now()
-    with reading(previews.PART_SECONDS) as read:
-        kinds = read("kinds of letters", lambda: previews.kinds(run_id)).value
-        is_cut = read("size of the run", lambda: previews.is_cut(run_id)).value
-        return Preview(
-            sources=_breakdown(_("Source"), kinds, lambda kind: kind.source),
-            types=_breakdown(_("Type"), kinds, lambda kind: kind.type),
-            targets=_breakdown(_("Goes to"), kinds, lambda kind: kind.target),
-            ages=read("ages of letters", lambda: previews.ages(run_id, now)).value,
-            streams=read("streams of letters", lambda: previews.streams(run_id)).value,
-            unsendable=read("letters that would not be sent", lambda: previews.unsendable(run_id)).value,
-            samples=read("samples of letters", lambda: previews.samples(run_id)).value,
-            risks=list(_risks(run_id, kinds, now, read)),
-            looked_at=previews.MAX_ITEMS if is_cut else None,
-            now=now,
-        )
+    read: Any = partial(load_section, seconds=previews.PART_SECONDS)
+    kinds = read("kinds of letters", lambda: previews.kinds(run_id)).value
+    is_cut = read("size of the run", lambda: previews.is_cut(run_id)).value
+    return Preview(
+        sources=_breakdown(_("Source"), kinds, lambda kind: kind.source),
+        types=_breakdown(_("Type"), kinds, lambda kind: kind.type),
+        targets=_breakdown(_("Goes to"), kinds, lambda kind: kind.target),
+        ages=read("ages of letters", lambda: previews.ages(run_id, now)).value,
+        streams=read("streams of letters", lambda: previews.streams(run_id)).value,
+        unsendable=read("letters that would not be sent", lambda: previews.unsendable(run_id)).value,
+        samples=read("samples of letters", lambda: previews.samples(run_id)).value,
+        risks=list(_risks(run_id, kinds, now, read)),
+        looked_at=previews.MAX_ITEMS if is_cut else None,
+        now=now,
+    )
 
 
 def _breakdown(title: str, kinds: Sequence[Kind] | None, name_of: Callable[[Kind], str]) -> Breakdown | None:
@@ -153,7 +155,7 @@ _SAID = {
 }
 
 
-def _risks(run_id: UUID, kinds: Sequence[Kind] | None, now: datetime, read: Reader) -> Iterator[Risk]:
+def _risks(run_id: UUID, kinds: Sequence[Kind] | None, now: datetime, read: Any) -> Iterator[Risk]:
     """Yield what speaks against it, and what could not be found out in time."""
     known = kinds or ()
     alive = read("live workers", risks.workers_alive).value

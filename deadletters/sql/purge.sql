@@ -58,7 +58,6 @@ BEGIN
         (SELECT jsonb_agg(h) FROM jsonb_array_elements(v_held) AS h WHERE (h ->> 'held_by')::uuid = ANY (v_purged)),
         p_now);
     DELETE FROM deadletters_subjects s WHERE s.dead_letter_id = ANY (v_purged);
-    DELETE FROM deadletters_kept_forms k WHERE k.dead_letter_id = ANY (v_purged);
     DELETE FROM deadletters_notes n WHERE n.dead_letter_id = ANY (v_purged);
     DELETE FROM deadletters_payload_versions p WHERE p.dead_letter_id = ANY (v_purged);
     DELETE FROM deadletters_occurrences e WHERE e.dead_letter_id = ANY (v_purged);

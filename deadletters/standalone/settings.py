@@ -57,7 +57,6 @@ MIDDLEWARE = [
     "django.contrib.messages.middleware.MessageMiddleware",
     "django.middleware.clickjacking.XFrameOptionsMiddleware",
     "django_htmx.middleware.HtmxMiddleware",
-    "deadletters.web.common.timing.EveryView",
 ]
 
 ROOT_URLCONF = "deadletters.standalone.urls"
@@ -120,7 +119,7 @@ AUTH_PASSWORD_VALIDATORS = [
 LOGIN_URL = "login"
 LOGIN_REDIRECT_URL = "deadletters:overview"
 LOGOUT_REDIRECT_URL = "login"
-CSRF_FAILURE_VIEW = "deadletters.web.common.errors.out_of_date"
+CSRF_FAILURE_VIEW = "deadletters.web.common.errors.csrf_failure"
 
 USE_TZ = True
 TIME_ZONE = "UTC"

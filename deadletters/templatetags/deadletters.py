@@ -11,6 +11,7 @@ from uuid import UUID
 
 from django import template
 from django.conf import settings
+from django.http import HttpRequest
 from django.template.defaultfilters import stringfilter
 from django.templatetags.static import static
 from django.urls import get_script_prefix, get_urlconf, reverse
@@ -390,3 +391,10 @@ def web_link(text: str) -> SafeString | str:
     if not re.match(r"https?://[^\s]+$", text, re.IGNORECASE) or shown != text:
         return shown
     return fill('<a href="{}" rel="noopener noreferrer" target="_blank">{}</a>', text, text)
+
+
+@register.simple_tag
+def nav_section(request: HttpRequest) -> str:
+    """Return the navigation entry to highlight: the first path segment below the dashboard's root."""
+    segment = request.path.removeprefix(reverse("deadletters:overview")).partition("/")[0]
+    return {"": "overview", "subject": "subjects"}.get(segment, segment)

@@ -11,16 +11,15 @@ from django.views.decorators.http import require_safe
 from django_htmx.http import push_url
 
 from deadletters.audit import queries
-from deadletters.core import permissions, sections
+from deadletters.core import permissions
 from deadletters.core.exceptions import error_message
 from deadletters.filters import AuditFilter
 from deadletters.groups.queries import filter_objects
 from deadletters.reports import export_audit
 from deadletters.reports.export_letters import ExportFormat
 from deadletters.web.common.decorators import require_permission
-from deadletters.web.common.forms import filter_of
-from deadletters.web.common.http import wants_fragment
-from deadletters.web.common.timing import streamed
+from deadletters.web.common.http import stream_with_timeout, wants_fragment
+from deadletters.web.common.params import parse_filter
 from deadletters.web.exports import PLAIN, TYPES, named
 
 TARGETS = {
@@ -41,29 +40,25 @@ def action_list(request: HttpRequest) -> HttpResponse:
     template = "_results.html" if is_fragment else "list.html"
     context: dict[str, Any] = {"now": now, "targets": TARGETS}
     try:
-        filters = filter_of(request, AuditFilter)
+        filters = parse_filter(request, AuditFilter)
     except ValidationError as exc:
         wrong = {"filters": AuditFilter(), "typed": request.GET.dict(), "error": error_message(exc)}
         return _render(request, template, context | wrong, status=400)
-    with sections.reading() as read:
-        names = (
-            None
-            if is_fragment
-            else read(
-                "names in the audit",
-                lambda: {
-                    "actors": queries.get_distinct_values("actor"),
-                    "verbs": queries.get_distinct_values("action"),
-                },
-            ).value
-        )
-        region = read("the audit", lambda: queries.get_page(filters, now=now))
-        rows = region.value.rows if region.value else ()
-        done_to = read("what it was done to", lambda: queries.with_targets(rows))
-        known = read("names", lambda: filter_objects.get_filter_objects(filters)).value
+    names = (
+        None
+        if is_fragment
+        else {
+            "actors": queries.get_distinct_values("actor"),
+            "verbs": queries.get_distinct_values("action"),
+        }
+    )
+    page = queries.get_page(filters, now=now)
+    rows = page.rows
+    done_to = queries.with_targets(rows)
+    known = filter_objects.get_filter_objects(filters)
     context |= {"filters": filters, "typed": vars(filters), "named": known, "names": names}
-    context |= {"page": region.value, "region": region, "done_to": done_to}
-    context["rows"] = done_to.value or rows
+    context |= {"page": page, "done_to": done_to}
+    context["rows"] = done_to or rows
     here = filters.query(after=str(filters.after or ""))
     return push_url(_render(request, template, context), f"{request.path}?{here}" if here else request.path)
 
@@ -74,11 +69,11 @@ def export(request: HttpRequest, form: str) -> HttpResponseBase:
     """Stream the actions that the filter names; 400 with the reason for a filter that is not understood."""
     now, known = timezone.now(), ExportFormat(form)
     try:
-        filters = filter_of(request, AuditFilter)
+        filters = parse_filter(request, AuditFilter)
         exported = export_audit.export_actions(filters=filters, form=known, user=request.user, now=now)
     except ValidationError as exc:
         return HttpResponse(error_message(exc), status=400, content_type=PLAIN)
-    response = StreamingHttpResponse(streamed(exported.lines), content_type=TYPES[known])
+    response = StreamingHttpResponse(stream_with_timeout(exported.lines), content_type=TYPES[known])
     return named(response, f"audit-{now:%Y%m%d-%H%M%S}.{known}")
 
 

@@ -14,8 +14,8 @@ from deadletters.models import DeadLetter
 from deadletters.reports import export_letters
 from deadletters.reports.export_letters import ExportFormat
 from deadletters.web.common.decorators import require_permission
-from deadletters.web.common.forms import takes
-from deadletters.web.common.timing import streamed
+from deadletters.web.common.http import stream_with_timeout
+from deadletters.web.common.params import allow_params
 from deadletters.web.letters.detail import no_such_letter, whole
 from deadletters.web.letters.listing import filters_of
 
@@ -33,13 +33,13 @@ def letter_list(request: HttpRequest, form: str) -> HttpResponseBase:
         export = export_letters.export_letters(filters=filters_of(request), form=known, user=request.user, now=now)
     except ValidationError as exc:
         return HttpResponse(error_message(exc), status=400, content_type=PLAIN)
-    response = StreamingHttpResponse(streamed(export.lines), content_type=TYPES[known])
+    response = StreamingHttpResponse(stream_with_timeout(export.lines), content_type=TYPES[known])
     return named(response, f"dead-letters-{now:%Y%m%d-%H%M%S}.{known}")
 
 
 @require_permission(permissions.VIEW)
 @require_safe
-@takes()
+@allow_params()
 def letter(request: HttpRequest, dead_letter_id: UUID) -> HttpResponseBase:
     """Send one letter as JSON, masked."""
     try:
@@ -61,7 +61,7 @@ def payload(request: HttpRequest, dead_letter_id: UUID) -> HttpResponseBase:
     except ValidationError as exc:
         return whole(request, dead_letter_id, status=422, download_error=error_message(exc))
     kind, ending = ("application/octet-stream", "bin") if stored.is_exact else ("application/json", "json")
-    response = StreamingHttpResponse(streamed(stored.pieces()), content_type=kind)
+    response = StreamingHttpResponse(stream_with_timeout(stored.pieces()), content_type=kind)
     response["Content-Length"] = str(stored.size)
     return named(response, f"payload-{dead_letter_id}.{ending}")
 

@@ -14,15 +14,15 @@ from django.utils.functional import Promise
 from django.utils.translation import gettext_lazy as _
 from django.views.decorators.http import require_safe
 
-from deadletters.core import permissions, sections, visit_queries
-from deadletters.core.sections import Section, SectionError
+from deadletters.core import permissions, visit_queries
+from deadletters.core.sections import Section, SectionError, load_section
 from deadletters.core.visits import arrive
 from deadletters.groups.queries import trends
 from deadletters.operations.queries import depth
 from deadletters.reports import overview as queries
 from deadletters.web.common.decorators import require_permission
-from deadletters.web.common.forms import among, takes
 from deadletters.web.common.http import wants_fragment
+from deadletters.web.common.params import allow_params, one_of
 
 SHORTEST = next(iter(trends.SPANS))
 
@@ -95,26 +95,25 @@ PARTS = {**FIRST, **LATER}
 
 @require_permission(permissions.VIEW)
 @require_safe
-@takes(trend=among(trends.SPANS))
+@allow_params(trend=one_of(trends.SPANS))
 def overview(request: HttpRequest) -> HttpResponse:
     """Show the overview; that somebody looks is noted."""
     visit = arrive(str(request.user.pk))
     asked = Asked(request, timezone.now(), since=visit.previous_at)
-    with sections.reading() as read:
-        found = {name: read(name, partial(part.read, asked)) for name, part in FIRST.items()}
+    found = {name: load_section(name, partial(part.read, asked)) for name, part in FIRST.items()}
     if not visit.is_known:
-        found["shift"] = Section(name="shift", value=None, trouble=SectionError.SLOW)
+        found["shift"] = Section(name="shift", value=None, error=SectionError.TIMEOUT)
     shown = {name: _shown(part, found.get(name), asked) for name, part in PARTS.items()}
     return render(request, "deadletters/overview/overview.html", {"parts": shown, "asked": asked, "now": asked.now})
 
 
 @require_permission(permissions.VIEW)
 @require_safe
-@takes(trend=among(trends.SPANS))
+@allow_params(trend=one_of(trends.SPANS))
 def region(request: HttpRequest, name: str) -> HttpResponse:
     """Show one region: alone for htmx, else as a page."""
     part, asked = PARTS[name], Asked(request, timezone.now())
-    shown = _shown(part, sections.load_section(name, partial(part.read, asked)), asked)
+    shown = _shown(part, load_section(name, partial(part.read, asked)), asked)
     template = "_region.html" if wants_fragment(request) else "region.html"
     context = {"part": shown, "asked": asked, "now": asked.now}
     return render(request, f"deadletters/overview/{template}", context)

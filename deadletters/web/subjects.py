@@ -10,7 +10,7 @@ from django.utils.translation import gettext as _
 from django.views.decorators.http import require_safe
 from django_htmx.http import push_url
 
-from deadletters.core import permissions, sections
+from deadletters.core import permissions
 from deadletters.core.exceptions import error_message
 from deadletters.filters import SIZES, Cursor, LetterFilter, SubjectFilter
 from deadletters.letters.queries import counts
@@ -18,9 +18,9 @@ from deadletters.models import RecoveryStatus
 from deadletters.reports import subject_detail, subjects
 from deadletters.web.common import cli_hints
 from deadletters.web.common.decorators import require_permission
-from deadletters.web.common.errors import no_such
-from deadletters.web.common.forms import filter_of, takes
+from deadletters.web.common.errors import error_response
 from deadletters.web.common.http import wants_fragment
+from deadletters.web.common.params import allow_params, parse_filter
 
 MISSING = "deadletters/subjects/missing.html"
 MAX_NAME = 1_000
@@ -33,42 +33,41 @@ def subject_list(request: HttpRequest) -> HttpResponse:
     """Show each type's first subjects, or a page of those that the filter names; 400 when it is not understood."""
     template = "_results.html" if wants_fragment(request) else "list.html"
     try:
-        filters = filter_of(request, SubjectFilter)
+        filters = parse_filter(request, SubjectFilter)
     except ValidationError as exc:
         wrong = {"filters": SubjectFilter(), "typed": request.GET.dict(), "error": error_message(exc), "sizes": SIZES}
         return _render(request, template, wrong, status=400)
     context: dict[str, Any] = {"filters": filters, "typed": vars(filters), "sizes": SIZES}
     if filters.is_empty and not filters.after:
-        region: sections.Section[Any] = sections.load_section("subjects by type", subjects.get_top_subjects_by_type)
-        context |= {"region": region, "types": region.value}
+        results: Any = subjects.get_top_subjects_by_type()
+        context |= {"types": results}
     else:
-        region = sections.load_section("subjects", lambda: subjects.get_page(filters))
-        context |= {"region": region, "page": region.value}
+        results = subjects.get_page(filters)
+        context |= {"page": results}
     here = filters.query(after=str(filters.after or ""))
     return push_url(_render(request, template, context), f"{request.path}?{here}" if here else request.path)
 
 
 @require_permission(permissions.VIEW)
 @require_safe
-@takes("type", "id", "after")
+@allow_params("type", "id", "after")
 def subject(request: HttpRequest) -> HttpResponse:
     """Show one subject. Type and id stand in the query, which keeps every character; a path would not."""
     kind, identity = request.GET.get("type", ""), request.GET.get("id", "")
     if not kind or not _is_name(kind) or not _is_name(identity):
-        return no_such(request, MISSING, _("A subject has a type and an id."))
+        return error_response(request, MISSING, _("A subject has a type and an id."))
     try:
         after = Cursor.parse(request.GET["after"]) if request.GET.get("after") else None
     except ValidationError as exc:
-        return no_such(request, MISSING, error_message(exc), status=400, error=error_message(exc))
+        return error_response(request, MISSING, error_message(exc), status=400, error=error_message(exc))
     filters = _list_of(kind, identity)
-    with sections.reading() as read:
-        counted = read("subject counts", lambda: subject_detail.count_by_status(kind, identity))
-        known = sum((counted.value or {}).values())
-        found = read("subject letters", lambda: subject_detail.get_letter_page(kind, identity, after, known=known))
-        shown = found.value.rows if found.value else ()
-        told = read("subject timeline", lambda: subject_detail.get_timeline(shown))
-        streams = read("subject streams", lambda: subject_detail.get_streams(shown))
-    numbers = counted.value or {}
+    counted = subject_detail.count_by_status(kind, identity)
+    known = sum((counted).values())
+    found = subject_detail.get_letter_page(kind, identity, after, known=known)
+    shown = found.rows
+    told = subject_detail.get_timeline(shown)
+    streams = subject_detail.get_streams(shown)
+    numbers = counted
     context = {
         "subject": {"type": kind, "id": identity},
         "counted": counted,
@@ -79,7 +78,7 @@ def subject(request: HttpRequest) -> HttpResponse:
         "filters": filters,
         "now": timezone.now(),
         "opens": numbers.get(RecoveryStatus.PENDING, 0),
-        "recoverable": counts.sum_statuses(numbers) if counted.value is not None else None,
+        "recoverable": counts.sum_statuses(numbers),
         "total": sum(numbers.values()),
         "commands": cli_hints.of_list(request, filters) if filters else (),
         "retry": request.get_full_path(),

@@ -85,7 +85,7 @@ def test_no_page_without_data_breaks_a_rule(open_page, colours):
 def test_no_page_of_an_error_or_of_an_account_breaks_a_rule(open_page, settings, colours, screen):
     page = open_page(**COLOURS[colours], **SCREENS[screen])
     wrong = visit(page, [reverse("login")])
-    page.get_by_label("User name").fill("lea")
+    page.get_by_label("Username").fill("lea")
     page.get_by_label("Password").fill("wrong")
     page.get_by_role("button", name="Sign in").click()
     expect(page.get_by_role("alert")).to_be_visible()
@@ -117,7 +117,7 @@ def test_no_page_after_something_was_done_on_it_breaks_a_rule(open_page):
     sign_in(page, "lea", f"/letters/{letter.pk}/")
 
     page.locator("#note-text").fill("called the bank")
-    page.get_by_role("button", name="Write the note").click()
+    page.get_by_role("button", name="Add note").click()
     expect(page.locator(".notes li")).to_have_count(1)
     wrong = look(page, "a note")
     page.get_by_role("button", name="Recover", exact=True).click()
@@ -130,7 +130,7 @@ def test_no_page_after_something_was_done_on_it_breaks_a_rule(open_page):
     page.keyboard.press("Escape")
     page.route("**/notes", lambda route: route.abort())
     page.locator("#note-text").fill("and again")
-    page.get_by_role("button", name="Write the note").click()
+    page.get_by_role("button", name="Add note").click()
     expect(page.locator(".failure")).to_be_visible()
     wrong += look(page, "a failure")
 

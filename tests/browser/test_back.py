@@ -77,7 +77,7 @@ def test_back_after_a_filter_is_the_page_as_it_was_with_all_that_works_on_it(ope
         expect(state).to_have_value(name)
         expect(page).to_have_title(f"Dead letters in state {name} · Deadletters")
         page.keyboard.press("?")
-        expect(page.get_by_role("dialog", name="Keys on this page")).to_be_visible()
+        expect(page.get_by_role("dialog", name="Keyboard shortcuts")).to_be_visible()
         page.keyboard.press("Escape")
 
     shows("held")

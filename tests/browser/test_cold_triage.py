@@ -104,8 +104,8 @@ def test_an_outage_is_triaged_from_cold_by_mouse(open_page, shop, outage):
     assert_is_right(page, "the group")
     page.get_by_role("button", name="Assign to me").first.click()
     expect(page.locator("#group-facts")).to_contain_text("olga")
-    page.get_by_label("What should the next person know?").fill("the warehouse is up again, says Nils")
-    page.get_by_role("button", name="Write the note").click()
+    page.get_by_label("New note").fill("the warehouse is up again, says Nils")
+    page.get_by_role("button", name="Add note").click()
     expect(page.locator(".notes")).to_contain_text("says Nils")
     assert_is_right(page, "the group with a note")
 

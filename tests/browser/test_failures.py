@@ -40,7 +40,7 @@ def page(open_page) -> Page:
 
 
 def write(page: Page) -> None:
-    page.get_by_role("button", name="Write the note").click()
+    page.get_by_role("button", name="Add note").click()
 
 
 def assert_is_told_once(page: Page, text: str) -> None:
@@ -48,7 +48,7 @@ def assert_is_told_once(page: Page, text: str) -> None:
     expect(page.locator("#notes form .failure")).to_contain_text(text)
     expect(page.locator(".failure, .toast")).to_have_count(1)
     expect(page.locator("#note-text")).to_have_value(TYPED)
-    expect(page.get_by_role("button", name="Write the note")).to_be_enabled()
+    expect(page.get_by_role("button", name="Add note")).to_be_enabled()
     expect(page.locator("main")).to_have_count(1)
     assert "Sign in to the proxy" not in page.content()
 
@@ -253,7 +253,7 @@ def test_a_session_that_ended_leads_to_the_sign_in_and_back_with_what_was_typed(
     expect(page.get_by_role("heading", level=1)).to_have_text("Sign in")
     sign_in_again = page.url
     assert "next=" in sign_in_again
-    page.get_by_label("User name").fill("olga")
+    page.get_by_label("Username").fill("olga")
     page.get_by_label("Password").fill("correct horse battery")
     page.get_by_role("button", name="Sign in").click()
     expect(page.locator("#note-text")).to_have_value(TYPED)

@@ -43,10 +43,10 @@ def test_find_read_note_and_recover_one_letter(open_page, script):
 
     expect(page.get_by_role("heading", level=1)).to_have_text("billing.ChargeCard")
     expect(page.locator(".why")).to_contain_text("CardDeclined: no funds")
-    page.get_by_label("What should the next person know?").fill("called <b>the</b> bank")
-    page.get_by_role("button", name="Write the note").click()
+    page.get_by_label("New note").fill("called <b>the</b> bank")
+    page.get_by_role("button", name="Add note").click()
     expect(page.locator(".notes li")).to_contain_text("called <b>the</b> bank")
-    expect(page.get_by_label("What should the next person know?")).to_have_value("")
+    expect(page.get_by_label("New note")).to_have_value("")
 
     page.get_by_role("button", name="Recover").click()
     expect(page.locator("#state")).to_contain_text("Recovering")
@@ -78,10 +78,10 @@ def test_a_session_that_ends_loses_no_typed_note_and_shows_no_page_in_a_fragment
     page.locator("#note-text").fill("half a thought")
     Session.objects.all().delete()
 
-    page.get_by_role("button", name="Write the note").click()
+    page.get_by_role("button", name="Add note").click()
     expect(page.get_by_role("heading", level=1)).to_have_text("Sign in")
     assert not Note.objects.exists()
-    page.get_by_label("User name").fill("olga")
+    page.get_by_label("Username").fill("olga")
     page.get_by_label("Password").fill("correct horse battery")
     page.get_by_role("button", name="Sign in").click()
     page.wait_for_url(f"**{address}")
@@ -106,7 +106,7 @@ def test_a_right_that_was_taken_away_is_said_and_the_note_stays(open_page, opera
     operator.groups.clear()
 
     page.locator("#note-text").fill("still here")
-    page.get_by_role("button", name="Write the note").click()
+    page.get_by_role("button", name="Add note").click()
     expect(page.locator("#notes form .failure")).to_contain_text("You lack the right to do this. Nothing was changed.")
     expect(page.locator("#note-text")).to_have_value("still here")
 
@@ -119,7 +119,7 @@ def test_a_server_that_does_not_answer_is_said_and_polls_say_since_when(open_pag
     page.route("**/live*", lambda route: route.fulfill(status=503))
     page.route("**/notes", lambda route: route.fulfill(status=503))
 
-    page.get_by_role("button", name="Write the note").click()
+    page.get_by_role("button", name="Add note").click()
     expect(page.locator("#notes form .failure")).to_contain_text("The server is away for the moment.")
     expect(page.locator("#note-text")).to_have_value("still here")
     expect(page.locator("#live-note.stale")).to_contain_text("Not up to date since")
@@ -161,7 +161,7 @@ def test_hostile_text_does_nothing(open_page, text):
 
     page.get_by_role("link", name=text, exact=True).first.click()
     page.locator("#note-text").fill(text)
-    page.get_by_role("button", name="Write the note").click()
+    page.get_by_role("button", name="Add note").click()
     expect(page.locator(".notes li .text")).to_have_text(text)
     page.get_by_role("button", name="Recover").click()
     expect(page.locator("#state")).to_contain_text("Recovering")

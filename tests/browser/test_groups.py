@@ -41,8 +41,8 @@ def test_find_assign_and_note_a_group(open_page, script):
     page.get_by_role("button", name="Save").click()
     expect(page.locator("#group-facts")).to_contain_text("PAY-1")
 
-    page.get_by_label("What should the next person know?").fill("ask <b>Marta</b>")
-    page.get_by_role("button", name="Write the note").click()
+    page.get_by_label("New note").fill("ask <b>Marta</b>")
+    page.get_by_role("button", name="Add note").click()
     expect(page.locator(".notes li .text")).to_have_text("ask <b>Marta</b>")
     group = FailureGroup.objects.get(title="CardDeclined")
     assert (group.owner, group.ticket, Note.objects.get().group_id) == ("vera", "PAY-1", group.pk)

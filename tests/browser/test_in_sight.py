@@ -92,7 +92,7 @@ def test_what_is_wrong_with_a_plan_is_in_sight_on_a_phone(open_page, script):
 def test_a_button_whose_answer_is_an_error_keeps_the_focus(open_page):
     page = open_page()
     sign_in(page, "root", f"/letters/{create_letter().pk}/")
-    button = page.get_by_role("button", name="Write the note")
+    button = page.get_by_role("button", name="Add note")
     page.route("**/notes", lambda route: (expect(page.locator(":focus")).to_have_count(0), route.fulfill(status=500)))
 
     page.locator("#note-text").fill("lost")

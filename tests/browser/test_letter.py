@@ -31,7 +31,7 @@ def test_keys_walk_the_list_from_letter_to_letter(open_page):
     for key, name in (("j", "shop.B"), ("j", "shop.A"), ("j", "shop.A"), ("k", "shop.B"), ("k", "shop.C")):
         page.keyboard.press(key)
         expect(heading).to_have_text(name)
-    page.get_by_label("What should the next person know?").press("j")
+    page.get_by_label("New note").press("j")
     expect(heading).to_have_text("shop.C")
 
 

@@ -130,13 +130,13 @@ def test_colours_follow_the_system_and_a_choice_is_kept_without_a_flash(open_pag
 
     switch = page.locator("[data-theme-switch]")
     switch.click()
-    expect(switch).to_have_attribute("aria-label", "Colours: light")
+    expect(switch).to_have_attribute("aria-label", "Theme: light")
     light = page.evaluate(ground)
     assert light != dark
     page.add_init_script("addEventListener('DOMContentLoaded', () => { window.first = " + ground + " })")
     page.reload()
     assert page.evaluate("window.first") == light
-    expect(switch).to_have_attribute("aria-label", "Colours: light")
+    expect(switch).to_have_attribute("aria-label", "Theme: light")
     switch.click()
     assert page.evaluate(ground) == dark
 
@@ -170,7 +170,7 @@ def test_the_skip_link_is_the_first_stop_and_focus_can_be_seen(open_page, operat
     page.goto("/letters/")
 
     page.keyboard.press("Tab")
-    skip = page.get_by_role("link", name="Skip to the content")
+    skip = page.get_by_role("link", name="Skip to content")
     expect(skip).to_be_focused()
     assert page.evaluate("getComputedStyle(document.activeElement).outlineStyle") == "solid"
     page.keyboard.press("Enter")

@@ -90,14 +90,14 @@ def test_a_slow_region_keeps_the_rest_and_can_be_tried_again(open_page, settings
     page = open_page(java_script_enabled=script)
     sign_in(page, "olga", "/")
 
-    expect(page.locator("#matrix")).to_contain_text("Took too long.")
+    expect(page.locator("#matrix")).to_contain_text("took too long to load.")
     expect(page.locator("#sources a.figure").first).to_have_text("6")
     expect(page.locator("#groups")).to_contain_text("CardDeclined")
     for parts in (overview.FIRST, overview.PARTS):
         monkeypatch.setitem(parts, "matrix", whole)
     page.locator("#matrix").get_by_role("link", name="Try again").click()
     expect(page.locator("#matrix")).to_contain_text("validation error")
-    expect(page.locator("#matrix")).not_to_contain_text("Took too long.")
+    expect(page.locator("#matrix")).not_to_contain_text("took too long to load.")
 
 
 def test_it_renews_itself_without_moving_the_focus(open_page):

@@ -25,7 +25,7 @@ def operator():
 
 def sign_in_again(page: Page, name: str = "olga") -> None:
     expect(page.get_by_role("heading", level=1)).to_have_text("Sign in")
-    page.get_by_label("User name").fill(name)
+    page.get_by_label("Username").fill(name)
     page.get_by_label("Password").fill(PASSWORD)
     page.get_by_role("button", name="Sign in").click()
     page.wait_for_url(lambda url: "/accounts/login/" not in url)
@@ -96,7 +96,7 @@ def test_without_script_what_was_typed_is_there_to_be_copied(open_page):
     page.locator("#note-text").fill(TYPED)
     Session.objects.all().delete()
 
-    page.get_by_role("button", name="Write the note").click()
+    page.get_by_role("button", name="Add note").click()
     sign_in_again(page)
     expect(page.locator(".unsent")).to_contain_text(NOTHING_DONE)
     expect(page.locator(".unsent textarea")).to_have_value(TYPED)

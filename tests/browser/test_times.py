@@ -69,7 +69,7 @@ def test_the_colours_are_switched_on_every_page(open_page, address):
 
     for name in ("light", "dark", "system"):
         switch.click()
-        expect(switch).to_have_attribute("aria-label", f"Colours: {name}")
+        expect(switch).to_have_attribute("aria-label", f"Theme: {name}")
     assert page.evaluate("document.documentElement.dataset.theme") == "system"
 
 

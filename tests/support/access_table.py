@@ -112,5 +112,5 @@ TABLE = {
     "export_audit": file(),
 }
 
-OPEN = {"patterns", "healthz", "readyz"}
+OPEN = {"healthz", "readyz"}
 """Without a permission: the patterns are there with DEBUG only, and a probe has no session."""

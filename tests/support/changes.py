@@ -14,7 +14,6 @@ TABLES = (
         "deadletters_recovery_items",
     ),
     *("queues_pauses", "wh_streams", "queues_circuits", "wh_inbox", "wh_arrivals", "deadletters_saved_views"),
-    "deadletters_kept_forms",
 )
 SUM = "(SELECT md5(coalesce(string_agg(t::text, '' ORDER BY t::text), '')) FROM {0} t)"
 

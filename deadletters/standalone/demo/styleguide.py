@@ -1,105 +1,45 @@
-"""Every component in every state on one page, for those who build pages; only with DEBUG."""
+"""A style guide that shows the shared components. It is only served when DEBUG is on."""
 
-from datetime import datetime
-from types import SimpleNamespace
-from typing import Any
-
+from django import forms
 from django.conf import settings
 from django.http import Http404, HttpRequest, HttpResponse
 from django.shortcuts import render
 from django.utils import timezone
-from django.views.decorators.http import require_safe
+from django.views.decorators.http import require_http_methods
 
+from deadletters.core import permissions
 from deadletters.core.sections import Section, SectionError
-from deadletters.filters import ITEM_STATES, LIVE_STATES, LetterFilter
-from deadletters.groups.queries import trends
 from deadletters.models import RecoveryStatus
-from deadletters.recovery.preview import Preview
-from deadletters.recovery.progress import Progress
-from deadletters.recovery.queries.preview import Unsendable
-from deadletters.standalone.demo import patternstates as states
-from deadletters.web.common.session import JustDone
+from deadletters.web.common.decorators import require_permission
+from deadletters.web.common.forms import ActionForm, FieldChange, LocalDateTimeField, ReasonField, VersionedActionForm
 
 
-@require_safe
-def patterns(request: HttpRequest) -> HttpResponse:
-    """Show the components; 404 without DEBUG."""
+class ExampleForm(ActionForm):
+    owner = forms.CharField(max_length=150, help_text="A user or a team.")
+    until = LocalDateTimeField(label="Mute until", required=False)
+    reason = ReasonField()
+    include_held = forms.BooleanField(label="Include held letters", required=False)
+
+
+class ExampleVersionedForm(VersionedActionForm):
+    owner = forms.CharField(max_length=150)
+
+
+@require_permission(permissions.VIEW)
+@require_http_methods(["GET", "HEAD", "POST"])
+def styleguide(request: HttpRequest) -> HttpResponse:
+    """Render the components. The popover's form can be submitted; it is validated but saves nothing."""
     if not settings.DEBUG:
         raise Http404
-    now = timezone.now()
-    context = {"now": now, **_of_lists(now), **_of_groups(request, now), **_of_runs(now), **_of_overview(now)}
-    return render(request, "deadletters/patterns.html", context)
-
-
-def _of_lists(now: datetime) -> dict[str, Any]:
-    rows = states.letter_rows(now)
-    return {
-        "perms": states.RIGHTS,
-        "no_rights": states.NO_RIGHTS,
+    popover_form = ExampleForm(request.POST or None, auto_id="popover_%s")
+    conflict_form = ExampleVersionedForm({"owner": "payments", "row_version": "1"})
+    conflict_form.add_conflict([FieldChange("Owner", "", "olga"), FieldChange("Status", "Open", "Held")], row_version=2)
+    context = {
+        "now": timezone.now(),
         "statuses": RecoveryStatus.values,
-        "live_states": tuple(LIVE_STATES),
-        "numbers": {status: 40**status for status in RecoveryStatus.values},
-        "filters": LetterFilter(status="open", type="shop.PlaceOrder"),
-        "everything": LetterFilter(),
-        "rows": rows,
-        "stay": JustDone(ids=frozenset({rows[2].letter.pk}), said="Held by you just now."),
-        "totals": {name: Section(name="letters_count", value=total) for name, total in states.TOTALS.items()},
-        "uncounted": Section(name="letters_count", value=None, trouble=SectionError.SLOW),
-        "suggested": states.SUGGESTED,
-        "regions": [Section(name="sources", value=None, trouble=trouble) for trouble in SectionError],
-        "notes": states.notes(now),
-        "lost": states.unsent(),
-        "timelines": states.timelines(now),
-        "long": states.LONG * 3,
+        "popover_form": popover_form,
+        "invalid_form": ExampleForm({"reason": "Waiting for the bank"}),
+        "conflict_form": conflict_form,
+        "sections": [Section(name="example", value=None, error=error) for error in SectionError],
     }
-
-
-def _of_groups(request: HttpRequest, now: datetime) -> dict[str, Any]:
-    groups = states.groups(now)
-    return {
-        "groups": groups,
-        "group_page": SimpleNamespace(rows=states.group_rows(now)),
-        "menus": {
-            "nobody's": (groups[1], 312, 0),
-            "yours, held, quiet and resolved": (states.held_group(now, request.user.get_username()), 0, 316),
-        },
-        "hours": states.HOURS,
-        "trend": states.chart(states.HOURS, now),
-        "span": trends.SPANS["24h"],
-        "spans": tuple(trends.SPANS.values()),
-    }
-
-
-def _of_runs(now: datetime) -> dict[str, Any]:
-    waiting = Progress(state="ready", counts={"waiting": 60})
-    return {
-        "items": {state: 60 // (place + 1) for place, state in enumerate(ITEM_STATES)},
-        "run_rows": states.run_rows(now),
-        "progress": waiting,
-        "nothing_waits": Progress(state="ready", counts={}),
-        "previews": {
-            "all go": _preview(now, changed=0, held=0),
-            "some are held": _preview(now, changed=3, held=20),
-            "not known yet": None,
-        },
-    }
-
-
-def _of_overview(now: datetime) -> dict[str, Any]:
-    asked = SimpleNamespace(span=trends.SPANS["24h"], since=now)
-    return {"parts": states.parts(now), "asked": asked}
-
-
-def _preview(now: datetime, *, changed: int, held: int) -> Preview:
-    return Preview(
-        sources=None,
-        types=None,
-        targets=None,
-        ages=None,
-        streams=None,
-        unsendable=Unsendable(changed=changed, held=held),
-        samples=None,
-        risks=(),
-        looked_at=None,
-        now=now,
-    )
+    return render(request, "deadletters/styleguide/index.html", context, status=popover_form.status_code)

@@ -1,76 +1,74 @@
-"""The gate before each view: signed in, permitted, in time, never cached, and never a page inside a fragment."""
+"""The decorator that guards every dashboard view."""
 
-from collections.abc import Callable, Sequence
-from functools import partial, wraps
+from collections.abc import Callable
+from functools import wraps
+from http import HTTPStatus
 from typing import Concatenate, ParamSpec
 
+import structlog
 from django.contrib.auth.views import redirect_to_login
 from django.core.exceptions import PermissionDenied
-from django.http import HttpRequest, HttpResponse, HttpResponseBase
+from django.db import DatabaseError
+from django.http import Http404, HttpRequest, HttpResponse, HttpResponseBase
 from django.utils import timezone
 from django.utils.cache import add_never_cache_headers, patch_vary_headers
 from django_htmx.http import HttpResponseClientRedirect
 
-from deadletters.web.common import unsent
-from deadletters.web.common.errors import not_allowed, wrong_method
-from deadletters.web.common.http import wants_fragment
-from deadletters.web.common.places import PAGES, referring_page
-from deadletters.web.common.timing import in_time
-from deadletters.web.common.zones import zone_of
+from deadletters.conf import conf
+from deadletters.core.timeouts import is_timeout, statement_timeout
+from deadletters.web.common import errors
+from deadletters.web.common.http import PAGE_URL_NAMES, get_referring_page, get_viewer_timezone, wants_fragment
 
-NOT_THIS_WAY = 405
+log = structlog.get_logger(__name__)
 
 P = ParamSpec("P")
 View = Callable[Concatenate[HttpRequest, P], HttpResponseBase]
-Gated = Callable[Concatenate[HttpRequest, P], HttpResponseBase]
 
 
-def require_permission(*permissions: str) -> Callable[[View[P]], Gated[P]]:
-    """Let only signed-in users with the permission, or one of them, reach the view, before any data is read.
+def require_permission(*permissions: str) -> Callable[[View[P]], View[P]]:
+    """Restrict a view to signed-in users who have at least one of the permissions.
 
-    Who it is and what the view reads have one time; see `timing`. A refusal is answered here: Django would log it as a
-    failure, with where it was raised.
+    The view runs in one transaction, with the PAGE_TIMEOUT_SECONDS statement timeout and in the viewer's time zone.
+    Its response is never cached. The 403, 404, 405 and 503 pages are rendered here, so they do not depend on the
+    host project's error handlers.
     """
 
-    def gate(view: View[P]) -> Gated[P]:
+    def decorator(view: View[P]) -> View[P]:
         @wraps(view)
-        def gated(request: HttpRequest, /, *args: P.args, **kwargs: P.kwargs) -> HttpResponseBase:
+        def wrapper(request: HttpRequest, /, *args: P.args, **kwargs: P.kwargs) -> HttpResponseBase:
+            seconds = conf().page_timeout_seconds
             try:
-                return in_time(request, lambda: _let_in(request, permissions, partial(view, request, *args, **kwargs)))
+                with timezone.override(get_viewer_timezone(request)), statement_timeout(seconds):
+                    if not request.user.is_authenticated:
+                        return _login_redirect(request)
+                    if not any(request.user.has_perm(permission) for permission in permissions):
+                        return errors.permission_denied(request)
+                    response = view(request, *args, **kwargs)
             except PermissionDenied:
-                return not_allowed(request)
+                return errors.permission_denied(request)
+            except Http404:
+                return errors.page_not_found(request)
+            except DatabaseError as exc:
+                if not is_timeout(exc):
+                    raise
+                log.warning("request_timed_out", path=request.path, method=request.method, limit_seconds=seconds)
+                return errors.timed_out(request)
+            if response.status_code == HTTPStatus.METHOD_NOT_ALLOWED:
+                return errors.method_not_allowed(request, allowed=response["Allow"])
+            patch_vary_headers(response, ["HX-Request"])
+            add_never_cache_headers(response)
+            return response
 
-        return gated
+        return wrapper
 
-    return gate
-
-
-def _let_in(
-    request: HttpRequest, permissions: Sequence[str], answer: Callable[[], HttpResponseBase]
-) -> HttpResponseBase:
-    if not request.user.is_authenticated:
-        return _to_sign_in(request)
-    if not any(request.user.has_perm(permission) for permission in permissions):
-        raise PermissionDenied(*permissions)
-    with timezone.override(zone_of(request)):
-        response = answer()
-    if response.status_code == NOT_THIS_WAY:
-        response = wrong_method(request, allowed=response.headers["Allow"])
-    patch_vary_headers(response, ["HX-Request"])
-    add_never_cache_headers(response)
-    unsent.remember(request, response)
-    return response
+    return decorator
 
 
-def _to_sign_in(request: HttpRequest) -> HttpResponse:
-    """Send a browser to the sign-in and back to where it was; htmx does so for the whole page."""
-    if request.method == "POST":
-        unsent.keep(request)
-    if not wants_fragment(request):
-        match = request.resolver_match
-        here = request.get_full_path() if match is not None and match.url_name in PAGES else None
-        if here and request.method != "POST":
-            return redirect_to_login(here)
-        return redirect_to_login(referring_page(request, here or "deadletters:overview"))
-    target = redirect_to_login(referring_page(request))
-    return HttpResponseClientRedirect(target.url)
+def _login_redirect(request: HttpRequest) -> HttpResponse:
+    """Redirect to the login page, with `next` pointing to a page rather than to an action or a fragment."""
+    if wants_fragment(request):
+        return HttpResponseClientRedirect(redirect_to_login(get_referring_page(request)).url)
+    if request.resolver_match and request.resolver_match.url_name in PAGE_URL_NAMES:
+        url = request.get_full_path()
+        return redirect_to_login(get_referring_page(request, url) if request.method == "POST" else url)
+    return redirect_to_login(get_referring_page(request))

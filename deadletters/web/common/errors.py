@@ -1,5 +1,6 @@
-"""Answers to what goes wrong: a page for a browser, a line of text where htmx asked for a part of one."""
+"""Error responses: a full page for a browser, or one line of plain text for htmx."""
 
+from http import HTTPStatus
 from typing import Any
 
 from django.core.exceptions import RequestDataTooBig
@@ -8,87 +9,85 @@ from django.shortcuts import render
 from django.utils.cache import add_never_cache_headers, patch_vary_headers
 from django.utils.translation import gettext as _
 
-from deadletters.web.common.http import wants_fragment
-from deadletters.web.common.places import page_above
+from deadletters.web.common.http import get_parent_page, wants_fragment
 
+ERROR_TEMPLATE = "deadletters/errors/error.html"
 RETRY_AFTER_SECONDS = 10
 
 
+def error_response(
+    request: HttpRequest, template: str, message: str, *, status: int = 404, **context: Any
+) -> HttpResponse:
+    """Render `template` with `message` and `context`. An htmx request gets only `message`, as plain text."""
+    if wants_fragment(request):
+        response = HttpResponse(message, status=status, content_type="text/plain; charset=utf-8")
+    else:
+        # Context processors load the session and the user, which must not happen when the database has just failed.
+        is_server_error = status >= HTTPStatus.INTERNAL_SERVER_ERROR
+        response = render(
+            None if is_server_error else request, template, {"message": message, **context}, status=status
+        )
+    patch_vary_headers(response, ["HX-Request"])
+    add_never_cache_headers(response)
+    return response
+
+
+def invalid_request(request: HttpRequest, message: str) -> HttpResponse:
+    """Return 400 with a message that explains the problem."""
+    return error_response(request, ERROR_TEMPLATE, message, status=400, title=_("Invalid request"))
+
+
 def bad_request(request: HttpRequest, exception: Exception) -> HttpResponse:
-    """Answer 400, or 413 to more than the server takes at once."""
+    """Return 400, or 413 for an oversized request body. Usable as `handler400`."""
     if isinstance(exception, RequestDataTooBig):
-        said = _("That is more than the server takes at once. Nothing was changed; shorten it and try again.")
-        return _answer(request, 413, "413.html", said)
-    return _answer(request, 400, "400.html", _("The server did not understand that. Nothing was changed."))
+        message = _("The form is too large. Nothing was changed. Shorten the text and try again.")
+        return error_response(request, ERROR_TEMPLATE, message, status=413, title=_("Request too large"))
+    return invalid_request(request, _("The request was invalid. Nothing was changed."))
 
 
-def not_understood(request: HttpRequest, why: str) -> HttpResponse:
-    """Answer 400 to an address that says what no page understands."""
-    return _answer(request, 400, "400.html", why, why=why)
+def permission_denied(request: HttpRequest, exception: Exception | None = None) -> HttpResponse:
+    """Return 403. Usable as `handler403`."""
+    message = _("You do not have permission to do this. Ask an administrator for access.")
+    return error_response(request, ERROR_TEMPLATE, message, status=403, title=_("Permission denied"))
 
 
-def no_such(request: HttpRequest, page: str, said: str, *, status: int = 404, **context: Any) -> HttpResponse:
-    """Answer that a thing is not there: with the page that says so, or in a line of text."""
-    return _answer(request, status, page, said, **context)
+def csrf_failure(request: HttpRequest, reason: str = "") -> HttpResponse:
+    """Return 403 for a missing or outdated CSRF token. Usable as `CSRF_FAILURE_VIEW`."""
+    message = _("This page is out of date. Nothing was changed. Reload it and try again.")
+    return error_response(request, ERROR_TEMPLATE, message, status=403, title=_("Page expired"))
 
 
-def not_allowed(request: HttpRequest, exception: Exception | None = None) -> HttpResponse:
-    """Answer 403 to who lacks the right."""
-    return _answer(request, 403, "403.html", _("You lack the right to do this. Nothing was changed."))
+def page_not_found(request: HttpRequest, exception: Exception | None = None) -> HttpResponse:
+    """Return 404. Usable as `handler404`."""
+    message = _("This page does not exist. The link may be incomplete, or the item may have been deleted.")
+    return error_response(request, ERROR_TEMPLATE, message, status=404, title=_("Page not found"))
 
 
-def out_of_date(request: HttpRequest, reason: str = "") -> HttpResponse:
-    """Answer 403 to a form without the right token: its page is from another session."""
-    said = _("This page is out of date. Nothing was changed: reload it and try again.")
-    return _answer(request, 403, "403_csrf.html", said)
-
-
-def not_found(request: HttpRequest, exception: Exception | None = None) -> HttpResponse:
-    """Answer 404."""
-    return _answer(request, 404, "404.html", _("It is not there any more. Reload the page to see what is."))
-
-
-def wrong_method(request: HttpRequest, *, allowed: str) -> HttpResponse:
-    """Answer 405 to who opens an address that only takes a form: a bookmark of it, or a reload after a sign-in."""
-    said = _("Nothing was done: this address only takes a form.")
-    response = _answer(request, 405, "405.html", said, above=page_above(request))
+def method_not_allowed(request: HttpRequest, *, allowed: str) -> HttpResponse:
+    """Return 405 with a link to the parent page, typically because a user opened a form's action URL."""
+    message = _("This URL cannot be opened this way. Nothing was changed. Go back and submit the form again.")
+    response = error_response(
+        request, ERROR_TEMPLATE, message, status=405, title=_("Method not allowed"), back_url=get_parent_page(request)
+    )
     response["Allow"] = allowed
     return response
 
 
-def took_too_long(request: HttpRequest, *, is_safe: bool) -> HttpResponse:
-    """Answer 503 to what the database was not ready with in time; what only reads may be asked for again.
+def server_error(request: HttpRequest) -> HttpResponse:
+    """Return 500. Usable as `handler500`."""
+    message = _("A server error occurred and was logged. Check whether your change was saved before trying again.")
+    return error_response(request, ERROR_TEMPLATE, message, status=500, title=_("Server error"))
 
-    Its page needs the session no more than that of a failure where that may be what was waited for.
-    """
-    if is_safe:
-        said = _("It took too long, and was given up. Try again, or narrow it down.")
+
+def timed_out(request: HttpRequest) -> HttpResponse:
+    """Return 503 after a statement timeout has rolled back the request's transaction."""
+    if request.method == "POST":
+        message, retry_url = _("The database took too long to respond. Nothing was changed. Try again."), ""
     else:
-        said = _("It took too long, and was given up. Look whether it was done before you try again.")
-    again = request.get_full_path() if is_safe else ""
-    if wants_fragment(request) or hasattr(request, "_cached_user"):  # as Django's middleware keeps who it is
-        response = _answer(request, 503, "503.html", said, explained=said, again=again)
-    else:
-        response = _kept_apart(render(None, "503.html", {"explained": said, "again": again}, status=503))
+        message = _("The database took too long to respond. Try again or use a narrower filter.")
+        retry_url = request.get_full_path()
+    response = error_response(
+        request, ERROR_TEMPLATE, message, status=503, title=_("Request timed out"), retry_url=retry_url
+    )
     response["Retry-After"] = str(RETRY_AFTER_SECONDS)
-    return response
-
-
-def failed(request: HttpRequest) -> HttpResponse:
-    """Answer 500; its page needs neither session nor database, for these may be what failed."""
-    said = _("The server failed, and has logged why. Look whether it was done before you try again.")
-    if wants_fragment(request):
-        return _answer(request, 500, "500.html", said)
-    return _kept_apart(render(None, "500.html", status=500))
-
-
-def _answer(request: HttpRequest, status: int, page: str, said: str, **context: Any) -> HttpResponse:
-    if wants_fragment(request):
-        return _kept_apart(HttpResponse(said, status=status, content_type="text/plain"))
-    return _kept_apart(render(request, page, context, status=status))
-
-
-def _kept_apart(response: HttpResponse) -> HttpResponse:
-    patch_vary_headers(response, ["HX-Request"])
-    add_never_cache_headers(response)
     return response

@@ -1,10 +1,108 @@
-"""Parts of pages, as htmx asks for them."""
+"""Request and response helpers shared by the views."""
+
+from collections.abc import Iterable, Iterator
+from datetime import UTC, tzinfo
+from functools import cache
+from typing import TypeVar
+from urllib.parse import urlsplit
+from zoneinfo import ZoneInfo, available_timezones
 
 from django.http import HttpRequest
-from django_htmx.middleware import HtmxDetails
+from django.shortcuts import resolve_url
+from django.urls import Resolver404, ResolverMatch, resolve
+from django.utils.http import url_has_allowed_host_and_scheme
+
+from deadletters.conf import conf
+from deadletters.core.timeouts import statement_timeout
+
+T = TypeVar("T")
+
+PAGE_URL_NAMES = {
+    "overview",
+    "region",
+    "letters",
+    "ask_many",
+    "letter",
+    "edit",
+    "version",
+    "purge",
+    "groups",
+    "group",
+    "group_menu",
+    "group_of",
+    "subjects",
+    "subject",
+    "runs",
+    "run",
+    "run_preview",
+    "audit",
+    "queues",
+    "live_messages",
+    "live_message",
+    "held_streams",
+    "destinations",
+    "workers",
+}
+"""URLs that render a full page and so can be redirect targets. The others are actions, fragments and downloads."""
+
+_timezone_names = cache(available_timezones)  # the function scans the file system
 
 
 def wants_fragment(request: HttpRequest) -> bool:
-    """Say whether htmx asks for a part of a page; a history restore wants the page."""
-    htmx: HtmxDetails | None = getattr(request, "htmx", None)  # a host may lack the middleware
-    return bool(htmx) and htmx is not None and not htmx.history_restore_request
+    """Return True for an htmx request, unless it restores a whole page from the browser history."""
+    htmx = getattr(request, "htmx", None)  # the middleware is optional in a host project
+    return bool(htmx and not htmx.history_restore_request)
+
+
+def get_viewer_timezone(request: HttpRequest) -> tzinfo:
+    """Return the time zone from the cookie set by times.js, or UTC if it is missing or unknown.
+
+    A submitted `zone` field takes precedence, because the cookie may have changed since the form was rendered.
+    """
+    name = request.POST.get("zone") or request.COOKIES.get("deadletters_zone", "")
+    return ZoneInfo(name) if name in _timezone_names() else UTC
+
+
+def get_referring_page(request: HttpRequest, default: str = "deadletters:overview") -> str:
+    """Return the URL of the page that sent the request, or `default` if that is an action or on another site."""
+    url = request.headers.get("HX-Current-URL") or request.headers.get("Referer") or ""
+    if not url_has_allowed_host_and_scheme(url, {request.get_host()}):
+        return resolve_url(default)
+    parts = urlsplit(url)
+    match = _resolve_dashboard_url(parts.path)
+    if match and match.url_name not in PAGE_URL_NAMES:
+        return resolve_url(default)
+    return f"{parts.path}?{parts.query}" if parts.query else parts.path
+
+
+def get_parent_page(request: HttpRequest) -> str:
+    """Return the nearest page above the request's path, such as /letters/<id>/ for /letters/<id>/notes."""
+    parent = request.path.rstrip("/")
+    while "/" in parent:
+        parent = parent.rpartition("/")[0]
+        for path in (f"{parent}/", parent):
+            match = _resolve_dashboard_url(path)
+            if match and match.url_name in PAGE_URL_NAMES:
+                # A detail page takes the same parameters as its actions. A list would read them as filters.
+                query = request.GET.urlencode() if match.kwargs else ""
+                return f"{path}?{query}" if query else path
+    return resolve_url("deadletters:overview")
+
+
+def stream_with_timeout(chunks: Iterable[T]) -> Iterator[T]:
+    """Apply the page timeout to each chunk of a streaming response, which is produced after the view has returned."""
+    iterator = iter(chunks)
+    while True:
+        with statement_timeout(conf().page_timeout_seconds):
+            chunk = next(iterator, None)
+        if chunk is None:
+            return
+        yield chunk
+
+
+def _resolve_dashboard_url(path: str) -> ResolverMatch | None:
+    try:
+        match = resolve(path)
+    except Resolver404:
+        return None
+    return match if match.app_name == "deadletters" else None

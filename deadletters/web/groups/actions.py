@@ -18,17 +18,16 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 from django.views.decorators.http import require_POST, require_safe
 
-from deadletters.core import permissions, sections, visit_queries
+from deadletters.core import permissions, visit_queries
 from deadletters.core.exceptions import StaleChange, error_message, field_error
 from deadletters.groups import services as group_services
 from deadletters.groups.queries import group_rows, lookup
 from deadletters.letters import services
 from deadletters.models import Disposition, FailureGroup, GroupState, RecoveryStatus
 from deadletters.web.common.decorators import require_permission
-from deadletters.web.common.errors import no_such
-from deadletters.web.common.forms import read, takes
-from deadletters.web.common.http import wants_fragment
-from deadletters.web.common.places import referring_page
+from deadletters.web.common.errors import error_response
+from deadletters.web.common.http import get_referring_page, wants_fragment
+from deadletters.web.common.params import allow_params
 from deadletters.web.groups.context import status_context
 
 QUIET = timedelta(hours=1)
@@ -64,9 +63,7 @@ VERBS: Mapping[str, Verb] = {
         said=gettext_lazy("Quiet until that build."),
     ),
     "quiet_count": Verb(
-        changes=lambda _who, typed: {
-            "muted_until_count": read("muted_until_count", _given("muted_until_count", typed))
-        },
+        changes=lambda _who, typed: {"muted_until_count": _given("muted_until_count", typed)()},
         said=gettext_lazy("Quiet until it has so many letters."),
     ),
     "loud": Verb(
@@ -88,22 +85,20 @@ def _given(name: str, typed: str) -> str:
 
 @require_permission(permissions.VIEW)
 @require_safe
-@takes()
+@allow_params()
 def menu(request: HttpRequest, group_id: UUID) -> HttpResponse:
     """Return what can be done to a group in one step, for its row; without htmx as a page of its own."""
     in_row = wants_fragment(request)
-    with sections.reading() as read:
-        try:
-            region = read("group", lambda: lookup.get_group(group_id))
-        except FailureGroup.DoesNotExist:
-            return no_such(request, "deadletters/groups/missing.html", _("There is no such group."))
-        numbers = read("group numbers", lambda: _numbers(region.value), needs=[region])
+    try:
+        group = lookup.get_group(group_id)
+    except FailureGroup.DoesNotExist:
+        return error_response(request, "deadletters/groups/missing.html", _("There is no such group."))
+    numbers = _numbers(group)
     context = {
-        "region": region,
         "numbers": numbers,
-        "group": region.value,
+        "group": group,
         "group_id": group_id,
-        **status_context(numbers.value or {}),
+        **status_context(numbers),
         "now": timezone.now(),
         "in_row": in_row,
     }
@@ -131,7 +126,7 @@ def act(request: HttpRequest, group_id: UUID) -> HttpResponse:
         else:
             said, status = _do(request, found, name), 200
     except FailureGroup.DoesNotExist:
-        return no_such(request, "deadletters/groups/missing.html", _("There is no such group."))
+        return error_response(request, "deadletters/groups/missing.html", _("There is no such group."))
     except ValidationError as exc:
         said, status = error_message(exc), 422
     except StaleChange:
@@ -139,7 +134,7 @@ def act(request: HttpRequest, group_id: UUID) -> HttpResponse:
     if wants_fragment(request):
         return _row(request, found.group_id, said, status)
     (messages.success if status == 200 else messages.error)(request, _linked(found, said))
-    return redirect(referring_page(request, "deadletters:groups"))
+    return redirect(get_referring_page(request, "deadletters:groups"))
 
 
 def _do(request: HttpRequest, found: FailureGroup, name: str) -> str:

@@ -1,4 +1,4 @@
-"""What the page of one failure group shows, each region read in a time of its own."""
+"""What the page of one failure group shows."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -9,7 +9,7 @@ from django.urls import reverse
 from django.utils import timezone
 from django.utils.translation import gettext as _
 
-from deadletters.core import permissions, sections
+from deadletters.core import permissions
 from deadletters.filters import LetterFilter
 from deadletters.groups.queries import detail, recent, trends
 from deadletters.groups.queries.recent import RecentLetters
@@ -20,7 +20,7 @@ from deadletters.letters.services.changes import SETTABLE_STATES
 from deadletters.models import FailureGroup, GroupState, RecoveryStatus
 from deadletters.recovery.queries import runs
 from deadletters.web.common import cli_hints
-from deadletters.web.common.forms import form_of
+from deadletters.web.common.triage import get_triage_form
 
 FIELDS = (
     "owner",
@@ -49,29 +49,29 @@ class Worked:
     results: Sequence[RecoverySummary]
 
 
-def context(request: HttpRequest, found: FailureGroup, read: sections.Reader) -> dict[str, Any]:
+def context(request: HttpRequest, found: FailureGroup) -> dict[str, Any]:
     """Return all that the page shows."""
     now = timezone.now()
     span = trends.choose_span(request.GET.get("trend", ""), found.last_seen_at, now=now)
-    numbers = read("group numbers", lambda: detail.numbers(found, span, now=now))
-    sample = read("group sample", lambda: detail.sample(found))
-    newest = read("group letters", lambda: recent.get_recent_letters(found.group_id))
-    worked = read("group recoveries", lambda: _worked(found, newest.value))
-    records = read("group records", lambda: detail.records(found))
-    kept = records.value
-    by_status = numbers.value.counts.all.by_status if numbers.value else {}
+    numbers = detail.numbers(found, span, now=now)
+    sample = detail.sample(found)
+    newest = recent.get_recent_letters(found.group_id)
+    worked = _worked(found, newest)
+    records = detail.records(found)
+    kept = records
+    by_status = numbers.counts.all.by_status
     return {
         **triage_context(request, found, timeline_of=kept.timeline if kept else None),
         **notes_context(request, found, notes=kept.notes if kept else ()),
         "numbers": numbers,
         **status_context(by_status),
-        "recoverable": counts.sum_statuses(by_status) if numbers.value else None,
+        "recoverable": counts.sum_statuses(by_status),
         "sample": sample,
         "newest": newest,
         "worked": worked,
         "records": records,
         "last_notes": kept.notes[:LAST_NOTES] if kept else (),
-        "shown": newest.value.rows[:NEWEST] if newest.value else (),
+        "shown": newest.rows[:NEWEST],
         "span": span,
         "spans": tuple(trends.SPANS.values()),
         "filters": LetterFilter(group=str(found.group_id)),
@@ -109,7 +109,7 @@ def triage_context(
     """Return what the triage form and what hangs on it show; `timeline_of` is None where it could not be read."""
     return {
         "group": found,
-        "form": form_of(found, FIELDS),
+        "form": get_triage_form(found, FIELDS),
         "states": _states(found),
         "timeline": timeline_of,
         "timeline_title": _("What was done"),
@@ -123,7 +123,7 @@ def notes_context(request: HttpRequest, found: FailureGroup, *, notes: Sequence[
     """Return what the notes and their form show."""
     return {
         "notes": notes,
-        "note_address": reverse("deadletters:add_group_note", args=[found.group_id]),
+        "note_url": reverse("deadletters:add_group_note", args=[found.group_id]),
         "note_key": found.group_id,
         "may_triage": request.user.has_perm(permissions.TRIAGE),
         "max_note": services.MAX_NOTE,

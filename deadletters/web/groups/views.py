@@ -16,7 +16,7 @@ from django.utils.translation import gettext as _
 from django.views.decorators.http import require_POST, require_safe
 from django_htmx.http import push_url, trigger_client_event
 
-from deadletters.core import permissions, sections, visit_queries
+from deadletters.core import permissions, visit_queries
 from deadletters.core.exceptions import error_message
 from deadletters.core.visits import arrive
 from deadletters.filters import (
@@ -32,11 +32,11 @@ from deadletters.groups.queries import facets, group_rows, listing, lookup, tren
 from deadletters.letters import services
 from deadletters.letters.queries import timeline
 from deadletters.models import FailureGroup
-from deadletters.web.common import triageforms
 from deadletters.web.common.decorators import require_permission
-from deadletters.web.common.errors import no_such
-from deadletters.web.common.forms import among, filter_of, takes, time_with_zone
+from deadletters.web.common.errors import error_response
 from deadletters.web.common.http import wants_fragment
+from deadletters.web.common.params import allow_params, check_timestamp, one_of, parse_filter
+from deadletters.web.common.triage import TriageResult, submit_triage_form
 from deadletters.web.groups import context as grouppage
 from deadletters.web.groups.actions import version_of
 from deadletters.web.groups.context import FIELDS, notes_context, status_context, triage_context
@@ -54,7 +54,7 @@ def group_list(request: HttpRequest) -> HttpResponse:
     template = "_results.html" if wants_fragment(request) else "list.html"
     context: dict[str, Any] = {"now": timezone.now(), "states": tuple(GROUP_STATES), "sizes": SIZES}
     try:
-        filters = filter_of(request, GroupFilter)
+        filters = parse_filter(request, GroupFilter)
     except ValidationError as exc:
         context |= {
             "filters": GroupFilter(),
@@ -70,18 +70,11 @@ def group_list(request: HttpRequest) -> HttpResponse:
 
 
 def _groups(request: HttpRequest, filters: GroupFilter) -> Mapping[str, Any]:
-    """Return the page of the groups and what their filter may be filled with, read in their own time."""
+    """Return the page of the groups and what their filter may be filled with."""
     now, is_page = timezone.now(), not wants_fragment(request)
     visit = arrive(str(request.user.pk)) if is_page else None
-    region = sections.load_section(
-        "groups",
-        lambda: listing.get_page(
-            filters, now=now, seen=visit.previous_at if visit else visit_queries.since(request.user)
-        ),
-    )
-    page = region.value
+    page = listing.get_page(filters, now=now, seen=visit.previous_at if visit else visit_queries.since(request.user))
     return {
-        "region": region,
         "visit": visit,
         "page": page,
         "sorts": tuple(GROUP_SORTS),
@@ -92,7 +85,7 @@ def _groups(request: HttpRequest, filters: GroupFilter) -> Mapping[str, Any]:
 
 def _tallies(filters: GroupFilter) -> Mapping[str, Any]:
     return {
-        "region": sections.load_section("letters by value", lambda: facets.get_facet_page(filters)),
+        "tallies": facets.get_facet_page(filters),
         "sorts": FACET_SORTS,
     }
 
@@ -104,42 +97,36 @@ def _wrong_ids(given: str) -> str:
 
 @require_permission(permissions.VIEW)
 @require_safe
-@takes(shown=_wrong_ids, since=time_with_zone)
+@allow_params(shown=_wrong_ids, since=check_timestamp)
 def rows(request: HttpRequest) -> HttpResponse:
     """Return the rows of a page as they are now, each in its old place, and how many groups are newer than the page."""
     if not wants_fragment(request):
         return redirect("deadletters:groups")
     now, since = timezone.now(), request.GET.get("since")
     shown = [UUID(each) for each in _ID.findall(request.GET.get("shown", ""))]
-    with sections.reading() as read:
-        fresh = read.needed(
-            lambda: group_rows.build_rows(
-                lookup.get_groups_with_notes(shown), now=now, seen=visit_queries.since(request.user)
-            )
-        )
-        count = read.needed(lambda: lookup.count_new(datetime.fromisoformat(since), NEW_CAP)) if since else 0
+    fresh = group_rows.build_rows(lookup.get_groups_with_notes(shown), now=now, seen=visit_queries.since(request.user))
+    count = lookup.count_new(datetime.fromisoformat(since), NEW_CAP) if since else 0
     return _render(request, "_renewed.html", {"rows": fresh, "count": count, "cap": NEW_CAP, "now": now})
 
 
 @require_permission(permissions.VIEW)
 @require_safe
-@takes(trend=among(trends.SPANS))
+@allow_params(trend=one_of(trends.SPANS))
 def group(request: HttpRequest, group_id: UUID) -> HttpResponse:
     """Show one group, by htmx how it stands; the id of one that was merged leads to the one that took its place."""
-    with sections.reading() as read:
-        try:
-            found = read.needed(lambda: lookup.get_group(group_id))
-        except FailureGroup.DoesNotExist:
-            return _no_such_group(request)
-        if found.group_id != group_id:
-            return redirect("deadletters:group", found.group_id)
-        context = grouppage.context(request, found, read)
+    try:
+        found = lookup.get_group(group_id)
+    except FailureGroup.DoesNotExist:
+        return _no_such_group(request)
+    if found.group_id != group_id:
+        return redirect("deadletters:group", found.group_id)
+    context = grouppage.context(request, found)
     return _render(request, "_standing.html" if wants_fragment(request) else "group.html", context)
 
 
 @require_permission(permissions.VIEW)
 @require_safe
-@takes()
+@allow_params()
 def by_fingerprint(request: HttpRequest, fingerprint: str) -> HttpResponse:
     """Lead from a fingerprint to its group."""
     found = lookup.get_by_fingerprint(fingerprint.lower()) if "\x00" not in fingerprint else None
@@ -153,15 +140,15 @@ def triage_group(request: HttpRequest, group_id: UUID) -> HttpResponse:
     try:
         found = lookup.get_group(group_id)
         change = partial(group_services.change_group, group_id=found.group_id, row_version=version_of(request.POST))
-        answer = triageforms.answer(request, found, FIELDS, change=change, fresh=partial(lookup.get_group, group_id))
+        answer = submit_triage_form(request, found, FIELDS, change=change, reload=partial(lookup.get_group, group_id))
     except FailureGroup.DoesNotExist:
         return _no_such_group(request)
     if answer.form:
         return _refused(request, answer)
     if wants_fragment(request):
-        context = _triage_context(request, lookup.get_group(found.group_id)) | answer.kept
+        context = _triage_context(request, lookup.get_group(found.group_id)) | answer.success_context
         return trigger_client_event(_render(request, "_triaged.html", context), "group-triaged")
-    answer.tell(request)
+    answer.add_messages(request)
     return redirect("deadletters:group", found.group_id)
 
 
@@ -181,7 +168,7 @@ def add_note(request: HttpRequest, group_id: UUID) -> HttpResponse:
     status = 422 if wrong else 200
     if wants_fragment(request):
         context = {**notes_context(request, found, notes=lookup.notes_of(found)), **wrong}
-        return render(request, "deadletters/_notes.html", context, status=status)
+        return render(request, "deadletters/components/notes.html", context, status=status)
     if wrong:
         return _page(request, found, status=status, **wrong)
     messages.success(request, _("The note is written."))
@@ -189,25 +176,24 @@ def add_note(request: HttpRequest, group_id: UUID) -> HttpResponse:
 
 
 def _triage_context(request: HttpRequest, found: FailureGroup) -> dict[str, Any]:
-    numbers = status_context(sections.load_section("group numbers", lambda: lookup.count_by_status(found)).value or {})
+    numbers = status_context(lookup.count_by_status(found) or {})
     return triage_context(request, found, timeline_of=timeline.for_group(found.group_id)) | numbers
 
 
-def _refused(request: HttpRequest, answer: triageforms.Answer[FailureGroup]) -> HttpResponse:
+def _refused(request: HttpRequest, answer: TriageResult[FailureGroup]) -> HttpResponse:
     if wants_fragment(request):
-        context = {**_triage_context(request, answer.row), **answer.again}
+        context = {**_triage_context(request, answer.row), **answer.error_context}
         return _render(request, "_triage.html", context, status=answer.status)
-    return _page(request, answer.row, status=answer.status, **answer.again)
+    return _page(request, answer.row, status=answer.status, **answer.error_context)
 
 
 def _page(request: HttpRequest, found: FailureGroup, *, status: int = 200, **more: Any) -> HttpResponse:
-    with sections.reading() as read:
-        context = grouppage.context(request, found, read)
+    context = grouppage.context(request, found)
     return _render(request, "group.html", {**context, **more}, status=status)
 
 
 def _no_such_group(request: HttpRequest) -> HttpResponse:
-    return no_such(request, "deadletters/groups/missing.html", _("There is no such group."))
+    return error_response(request, "deadletters/groups/missing.html", _("There is no such group."))
 
 
 def _render(request: HttpRequest, template: str, context: dict[str, Any], *, status: int = 200) -> HttpResponse:

@@ -18,10 +18,9 @@ from deadletters.letters import services
 from deadletters.letters.queries import listing
 from deadletters.letters.services.transitions import RecoverResult
 from deadletters.models import DeadLetter, Disposition
-from deadletters.web.common import triageforms
 from deadletters.web.common.decorators import require_permission
-from deadletters.web.common.forms import reason_of
 from deadletters.web.common.http import wants_fragment
+from deadletters.web.common.triage import get_reason, submit_triage_form
 from deadletters.web.letters.detail import FIELDS, NOTES, WHOLE, back_to, form_seen, fragment, no_such_letter, whole
 
 DECISIONS = {
@@ -105,22 +104,22 @@ def triage_letter(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     """Save the triage form: 422 with what was typed when it cannot be kept, 409 when somebody was first."""
     try:
         letter = listing.get(dead_letter_id)
-        answer = triageforms.answer(
+        answer = submit_triage_form(
             request,
             letter,
             FIELDS,
             change=partial(services.change_letter, dead_letter_id=letter.pk, row_version=letter.row_version),
-            fresh=partial(listing.get, dead_letter_id),
+            reload=partial(listing.get, dead_letter_id),
             is_stale=request.POST.get("seen") != form_seen(letter),
         )
     except DeadLetter.DoesNotExist:
         return no_such_letter(request)
     if answer.form:
         template = "_triage.html" if wants_fragment(request) else WHOLE
-        return fragment(request, letter.dead_letter_id, template, status=answer.status, **answer.again)
+        return fragment(request, letter.dead_letter_id, template, status=answer.status, **answer.error_context)
     if wants_fragment(request):
-        return fragment(request, letter.dead_letter_id, "_triaged.html", **answer.kept)
-    answer.tell(request)
+        return fragment(request, letter.dead_letter_id, "_triaged.html", **answer.success_context)
+    answer.add_messages(request)
     return back_to(request, letter.dead_letter_id)
 
 
@@ -140,7 +139,7 @@ def decide(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
             dead_letter_id=letter.dead_letter_id,
             user=request.user,
             changes=changes,
-            reason=reason_of(request),
+            reason=get_reason(request.POST),
             row_version=letter.row_version,
         )
     except DeadLetter.DoesNotExist:

@@ -9,20 +9,19 @@ from django.views.decorators.http import require_safe
 
 from deadletters.core import permissions
 from deadletters.core.labels import get_label
-from deadletters.core.sections import load_section
 from deadletters.core.users import list_assignees
 from deadletters.filters import MAX_SEARCH, NOBODY
 from deadletters.filters.completion import PartialToken, Suggestion, get_last_token, suggest_keys, suggest_value
 from deadletters.filters.search import SEARCH_FIELDS
 from deadletters.reports import autocomplete
 from deadletters.web.common.decorators import require_permission
-from deadletters.web.common.forms import takes
 from deadletters.web.common.http import wants_fragment
+from deadletters.web.common.params import allow_params
 
 
 @require_permission(permissions.VIEW)
 @require_safe
-@takes("search")
+@allow_params("search")
 def suggest(request: HttpRequest) -> HttpResponse:
     """Return the keys or the values that the last word of a search may become; none where nothing fits."""
     if not wants_fragment(request):
@@ -35,19 +34,19 @@ def suggest(request: HttpRequest) -> HttpResponse:
 
 @require_permission(permissions.TRIAGE)
 @require_safe
-@takes()
+@allow_params()
 def people(request: HttpRequest) -> HttpResponse:
     """Return who may be an owner, for a field that is being filled in."""
     if not wants_fragment(request):
         return redirect("deadletters:letters")
-    found = load_section("people", list_assignees)
-    return render(request, "deadletters/_people.html", {"people": found.value or ()})
+    found = list_assignees()
+    return render(request, "deadletters/components/user_options.html", {"people": found})
 
 
 def _values(request: HttpRequest, typed: PartialToken) -> Sequence[Suggestion]:
     known = autocomplete.rank_matches(_known(request, typed.key), typed.text)
-    region = load_section("suggestions", lambda: autocomplete.suggest_values(typed.key, typed.text))
-    values = list(dict.fromkeys([*known, *(region.value or ())]))[: autocomplete.MAX_VALUES * 2]
+    stored = autocomplete.suggest_values(typed.key, typed.text)
+    values = list(dict.fromkeys([*known, *(stored)]))[: autocomplete.MAX_VALUES * 2]
     return [suggest_value(typed.key, value, _told(request, typed.key, value)) for value in values]
 
 

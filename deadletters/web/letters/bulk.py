@@ -20,12 +20,8 @@ from django.views.decorators.http import require_http_methods, require_POST
 
 from deadletters.core import permissions
 from deadletters.core.exceptions import (
-    FormTooLong,
-    NoSuchForm,
-    NotYourForm,
     error_message,
 )
-from deadletters.core.sections import load_section
 from deadletters.filters import AuditFilter, LetterFilter
 from deadletters.filters.selection import Letters, Matching
 from deadletters.groups.queries import filter_objects
@@ -33,16 +29,15 @@ from deadletters.letters import services
 from deadletters.letters.queries import listing
 from deadletters.letters.services import bulk
 from deadletters.templatetags.runs import letters_n
-from deadletters.web.common import asked, session
+from deadletters.web.common import session
 from deadletters.web.common.decorators import require_permission
-from deadletters.web.common.forms import reason_in, takes
+from deadletters.web.common.params import allow_params
 from deadletters.web.common.scopes import EVERYTHING, MATCHING, PICKED, page_of, scope_of
-from deadletters.web.common.triageforms import doubt_of
+from deadletters.web.common.triage import get_owner_warning, get_reason
 from queues.store.controls import database_now
 
-ABOUT = "many"
-MAX_CHARACTERS = 100_000
-"""Characters of what is picked and asked for."""
+MAX_UNDO_LETTERS = 50
+"""The most letters that an undo link covers. Their ids have to fit in its URL."""
 
 NAMES: Mapping[str, Any] = {
     "hold": gettext_lazy("Hold"),
@@ -101,45 +96,24 @@ class Chosen:
 
 
 @require_permission(permissions.TRIAGE)
-@takes(asked.PARAMETER)
+@allow_params("verb", "filter", "letters")
 @require_http_methods(["GET", "HEAD", "POST"])
 def ask(request: HttpRequest) -> HttpResponse:
-    """Show what would be done to how many letters; 422 with the reason when it cannot be.
+    """Show the confirmation page for a bulk action. The selection travels on in hidden fields.
 
-    What a form asks for is kept for a while under an address, so that one can come back to it.
+    The list posts its selection here. Undo links use GET, with dot-separated ids in `letters`.
     """
-    if request.method == "POST":
-        return _keep(request)
-    if asked.PARAMETER not in request.GET:
-        return redirect("deadletters:letters")
+    data = (request.POST if request.method == "POST" else request.GET).copy()
+    if request.method != "POST":
+        if "letters" not in data:
+            return redirect("deadletters:letters")
+        data["scope"] = PICKED
+        data.setlist("letter", request.GET["letters"].split("."))
+    data.setdefault("requested_at", database_now().isoformat())
     try:
-        typed = asked.find(request, about=ABOUT)
-        return _confirm(request, typed, _chosen(typed))
-    except NoSuchForm as exc:
-        return _refused(request, asked.not_found(exc) + " " + _("Pick the letters again."), status=404)
-    except NotYourForm as exc:
-        return _refused(request, asked.not_found(exc), status=403)
+        return _confirm(request, data, _chosen(data))
     except ValidationError as exc:
         return _refused(request, error_message(exc))
-
-
-def _keep(request: HttpRequest) -> HttpResponse:
-    typed = request.POST.copy()
-    typed.pop("csrfmiddlewaretoken", None)
-    try:
-        scope_of(typed)
-        _order(typed)
-        return redirect(_kept(request, typed))
-    except FormTooLong:
-        return _refused(request, _("Those are too many to be picked one by one; take all that match a filter."))
-    except ValidationError as exc:
-        return _refused(request, error_message(exc))
-
-
-def _kept(request: HttpRequest, typed: QueryDict) -> str:
-    """Return the address of the page that asks whether a form is meant; raises FormTooLong."""
-    typed.setdefault("requested_at", database_now().isoformat())
-    return f"{reverse('deadletters:ask_many')}?{asked.keep(request, typed, about=ABOUT, most=MAX_CHARACTERS)}"
 
 
 @require_permission(permissions.TRIAGE)
@@ -172,10 +146,10 @@ def _back(request: HttpRequest, chosen: Chosen, done: services.BulkResult) -> Ht
     stayed = listing.get_ids_on_page(chosen.page, done.ids)
     order = _order(request.POST)
     links = [(_audited(request, done), _("Each of them, in the audit"))] if done.n > len(stayed) else []
-    links += _opposite(request, order.verb, chosen, done)
+    links += _opposite(order.verb, chosen, done)
     words = format_html("{}{}", said(order.verb, done, len(chosen.ids)), format_html_join("", _LINK, links))
     (messages.success if done.n else messages.warning)(request, words)
-    if order.verb == "assign" and (doubt := doubt_of(order.value.strip())):
+    if order.verb == "assign" and (doubt := get_owner_warning(order.value.strip())):
         messages.warning(request, doubt)
     session.keep(request, stayed, address=address, said=str(STAYED[order.verb]))
     return redirect(address)
@@ -184,17 +158,12 @@ def _back(request: HttpRequest, chosen: Chosen, done: services.BulkResult) -> Ht
 _LINK = ' <a href="{}">{}</a>'
 
 
-def _opposite(request: HttpRequest, verb: str, chosen: Chosen, done: services.BulkResult) -> Sequence[tuple[str, str]]:
+def _opposite(verb: str, chosen: Chosen, done: services.BulkResult) -> Sequence[tuple[str, str]]:
     """Offer the opposite for exactly the letters that were changed, if they are not too many to be named."""
-    if verb not in OPPOSITES or not done.n:
+    if verb not in OPPOSITES or not 0 < done.n <= MAX_UNDO_LETTERS:
         return []
-    typed = QueryDict(mutable=True)
-    typed.update({"verb": OPPOSITES[verb], "scope": PICKED, "filter": chosen.filter})
-    typed.setlist("letter", [each.hex for each in done.ids])
-    try:
-        return [(_kept(request, typed), f"{NAMES[OPPOSITES[verb]]} {letters_n(done.n)}…")]
-    except FormTooLong:
-        return []
+    query = {"verb": OPPOSITES[verb], "filter": chosen.filter, "letters": ".".join(pk.hex for pk in done.ids)}
+    return [(reverse("deadletters:ask_many", query=query), f"{NAMES[OPPOSITES[verb]]} {letters_n(done.n)}…")]
 
 
 def _audited(request: HttpRequest, done: services.BulkResult) -> str:
@@ -220,14 +189,10 @@ def _chosen(typed: QueryDict) -> Chosen:
     scope, now = scope_of(typed), timezone.now()
     at = _moment(typed) or now
     found = bulk.pin_time_range(scope.filters, now=at) if isinstance(scope, Matching) else None
-    region = load_section(
-        "letters_chosen", lambda: bulk.resolve_selection(Matching(filters=found) if found else scope, now=now)
-    )
-    if region.value is None:
-        raise ValidationError(_("Finding them took too long; narrow it down."), code="invalid_selection")
-    if not region.value:
+    ids = bulk.resolve_selection(Matching(filters=found) if found else scope, now=now)
+    if not ids:
         raise ValidationError(_("No letter matches that is not recovered."), code="invalid_selection")
-    return Chosen(scope=scope, ids=region.value, page=page_of(typed))
+    return Chosen(scope=scope, ids=ids, page=page_of(typed))
 
 
 def _moment(typed: QueryDict) -> datetime | None:
@@ -251,7 +216,7 @@ def _order(typed: QueryDict) -> services.BulkAction:
     if verb not in bulk.ACTIONS:
         raise ValidationError(_("There is no such action."), code="invalid_selection")
     return services.BulkAction(
-        verb=verb, value=typed.get("value", ""), reason=reason_in(typed), requested_at=_moment(typed)
+        verb=verb, value=typed.get("value", ""), reason=get_reason(typed), requested_at=_moment(typed)
     )
 
 

@@ -15,22 +15,23 @@ from django.utils import timezone
 from django.utils.translation import gettext as _
 from django.views.decorators.http import require_safe
 
-from deadletters.core import permissions, sections
+from deadletters.core import permissions
 from deadletters.core.exceptions import error_message
 from deadletters.filters import LetterFilter
 from deadletters.groups.queries import filter_objects, lookup
 from deadletters.letters import services
 from deadletters.letters.queries import listing, related, streams, timeline
-from deadletters.letters.queries.detail import NOTHING, Parts
+from deadletters.letters.queries.detail import Parts
 from deadletters.letters.queries.detail import of as parts_of
 from deadletters.letters.services import edit
 from deadletters.models import DeadLetter
 from deadletters.policies.rules import available_actions
 from deadletters.web.common import cli_hints
 from deadletters.web.common.decorators import require_permission
-from deadletters.web.common.errors import no_such
-from deadletters.web.common.forms import form_of, takes, time_with_zone
+from deadletters.web.common.errors import error_response
 from deadletters.web.common.http import wants_fragment
+from deadletters.web.common.params import allow_params, check_timestamp
+from deadletters.web.common.triage import get_triage_form
 
 NOTES, TIMELINE = "_notes.html", "_timeline.html"
 WHOLE = "detail.html"
@@ -51,7 +52,7 @@ def _wrong_list(given: str) -> str:
 
 @require_permission(permissions.VIEW)
 @require_safe
-@takes(**{IN: _wrong_list, BEFORE: time_with_zone})
+@allow_params(**{IN: _wrong_list, BEFORE: check_timestamp})
 def detail(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     """Show one dead letter; by htmx an older part of its timeline."""
     if wants_fragment(request) and BEFORE in request.GET:
@@ -61,7 +62,7 @@ def detail(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
 
 @require_permission(permissions.VIEW)
 @require_safe
-@takes("seen", **{IN: _wrong_list})
+@allow_params("seen", **{IN: _wrong_list})
 def live(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     """Return what changes by itself while a letter is recovering: its state and its timeline."""
     if not wants_fragment(request):
@@ -89,30 +90,28 @@ def fragment(
 
 def _context_of(request: HttpRequest, dead_letter_id: UUID, *, is_whole: bool = False) -> dict[str, Any] | None:
     """Return what the page shows; None = there is no such letter."""
-    with sections.reading() as read:
-        try:
-            letter = read.needed(lambda: listing.get(dead_letter_id))
-        except DeadLetter.DoesNotExist:
-            return None
-        return _context(request, letter, read, is_whole=is_whole)
+    try:
+        letter = listing.get(dead_letter_id)
+    except DeadLetter.DoesNotExist:
+        return None
+    return _context(request, letter, is_whole=is_whole)
 
 
-def _context(request: HttpRequest, letter: DeadLetter, read: sections.Reader, *, is_whole: bool) -> dict[str, Any]:
+def _context(request: HttpRequest, letter: DeadLetter, *, is_whole: bool) -> dict[str, Any]:
     """Return what the page shows; stream, similar ones and neighbours in the list for the whole page only."""
     before, now = _older_than(request), timezone.now()
-    parts = read("what happened to the letter", lambda: parts_of(letter, before))
-    around = _around(request, letter, parts.value or NOTHING, read, now) if is_whole else {}
+    parts = parts_of(letter, before)
+    around = _around(request, letter, parts, now) if is_whole else {}
     return {
         "letter": letter,
-        "region": parts,
-        **_of_parts(letter, parts.value or NOTHING, before),
+        **_of_parts(letter, parts, before),
         **around,
         **_for_person(request, letter),
         "inside": inside(request),
         "failure_detail": listing.failure_detail_of(letter),
         "timeline_title": _("Timeline"),
         "audited": f"letter={letter.dead_letter_id}",
-        "form": form_of(letter, FIELDS),
+        "form": get_triage_form(letter, FIELDS),
         "form_seen": form_seen(letter),
         "now": now,
     }
@@ -135,20 +134,18 @@ def _of_parts(letter: DeadLetter, parts: Parts, before: datetime | None) -> dict
     }
 
 
-def _around(
-    request: HttpRequest, letter: DeadLetter, parts: Parts, read: sections.Reader, now: datetime
-) -> dict[str, Any]:
+def _around(request: HttpRequest, letter: DeadLetter, parts: Parts, now: datetime) -> dict[str, Any]:
     subject, filters = next(iter(parts.subjects), None), _list_of(request)
     found = {
-        "others": read("the letter's fault", lambda: lookup.others_of(letter)),
-        "stream": read("the letter's stream", lambda: streams.get_stream_context(letter)),
-        "similar": read("letters like it", lambda: related.get_similar(letter, subject)),
+        "others": lookup.others_of(letter),
+        "stream": streams.get_stream_context(letter),
+        "similar": related.get_similar(letter, subject),
     }
     if filters is None:
         return found
-    steps = read("its neighbours in the list", lambda: related.get_adjacent(letter, filters, now=now))
-    names = read("names", lambda: filter_objects.get_filter_objects(filters))
-    return {**found, "steps": steps.value, "list": filters, "named": names.value}
+    steps = related.get_adjacent(letter, filters, now=now)
+    names = filter_objects.get_filter_objects(filters)
+    return {**found, "steps": steps, "list": filters, "named": names}
 
 
 def _for_person(request: HttpRequest, letter: DeadLetter) -> dict[str, Any]:
@@ -160,7 +157,7 @@ def _for_person(request: HttpRequest, letter: DeadLetter) -> dict[str, Any]:
         "may_recover": user.has_perm(permissions.RECOVER),
         "may_triage": user.has_perm(permissions.TRIAGE),
         "may_reveal": user.has_perm(permissions.REVEAL),
-        "note_address": reverse("deadletters:add_note", args=[letter.dead_letter_id]) + inside(request),
+        "note_url": reverse("deadletters:add_note", args=[letter.dead_letter_id]) + inside(request),
         "note_key": letter.dead_letter_id,
         "max_note": services.MAX_NOTE,
     }
@@ -208,7 +205,7 @@ def _decisions(letter: DeadLetter) -> Sequence[str]:
 
 
 def no_such_letter(request: HttpRequest) -> HttpResponse:
-    return no_such(request, "deadletters/letters/missing.html", _("There is no such dead letter."))
+    return error_response(request, "deadletters/letters/missing.html", _("There is no such dead letter."))
 
 
 def _render(request: HttpRequest, template: str, context: dict[str, Any], *, status: int = 200) -> HttpResponse:
@@ -218,5 +215,5 @@ def _render(request: HttpRequest, template: str, context: dict[str, Any], *, sta
 
 def form_seen(letter: DeadLetter) -> str:
     """Return what the triage form was filled with: only another person's change makes it out of date."""
-    values = form_of(letter, FIELDS).values
+    values = get_triage_form(letter, FIELDS).values
     return sha256("\x1f".join(values.values()).encode()).hexdigest()[:16]

@@ -16,7 +16,7 @@ from django_htmx.http import push_url
 
 from deadletters.core import permissions
 from deadletters.core.exceptions import error_message
-from deadletters.core.sections import Section, load_section, reading
+from deadletters.core.sections import Section, load_section
 from deadletters.filters import (
     AGAIN,
     CAUSES,
@@ -35,8 +35,8 @@ from deadletters.letters.queries import counts, listing
 from deadletters.letters.queries.counts import LetterCount
 from deadletters.web.common import cli_hints
 from deadletters.web.common.decorators import require_permission
-from deadletters.web.common.forms import filter_of, filter_once
 from deadletters.web.common.http import wants_fragment
+from deadletters.web.common.params import parse_filter, reject_repeated_filters
 from deadletters.web.common.session import NOTHING, JustDone, take
 from deadletters.web.letters.saved_views import Tabs, read_views, tabs_of
 from queues.core.outcomes import FailureReason
@@ -112,10 +112,10 @@ def count(request: HttpRequest) -> HttpResponse:
     if asked.error:
         return _listed(request, {"page": None, "filters": asked.filters}, asked, status=400)
     filters = asked.filters
-    region = load_section("letters_count", lambda: counts.count_letters(filters, now=timezone.now(), exactly=True))
+    section = load_section("letters_count", lambda: counts.count_letters(filters, now=timezone.now(), exactly=True))
     if wants_fragment(request):
-        return _render(request, "_count.html", {"filters": filters, "counted": region})
-    return _listed(request, {**_page(request, asked), "counted": region}, asked)
+        return _render(request, "_count.html", {"filters": filters, "counted": section})
+    return _listed(request, {**_page(request, asked), "counted": section}, asked)
 
 
 def _asked(request: HttpRequest) -> Asked:
@@ -128,7 +128,7 @@ def _asked(request: HttpRequest) -> Asked:
         return Asked(filters=filters, typed=vars(filters), search=format_search(filters.terms))
     search = given["search"]
     try:
-        filter_once(request)
+        reject_repeated_filters(request)
         layout = LetterFilter.parse({name: value for name, value in given.items() if name == "size"})
         if others := sorted(set(given) - {"search", "size"}):
             raise ValidationError(
@@ -152,28 +152,26 @@ def _of_known_source(filters: LetterFilter) -> LetterFilter:
 
 
 def _page(request: HttpRequest, asked: Asked, stay: JustDone = NOTHING) -> dict[str, Any]:
-    """Read the page, its count and what is above it, each in a time of its own.
+    """Read the page, its count and what is above it.
 
     `stay`: letters whose rows stay on it for one look.
     """
     now, filters = timezone.now(), asked.filters
-    with reading() as read:
-        rows: Section[listing.Page] = read("letters", lambda: listing.get_page(filters, now=now, kept=stay.ids))
-        names = read("names", lambda: filter_objects.get_filter_objects(filters))
-        page = rows.value
-        parts = page.parts if page else ()
-        counted = _whole(rows, filters) or read(
-            "letters_count", lambda: counts.count_letters(filters, now=now, parts=parts)
-        )
-        is_empty = page is not None and not page.rows
-        saved = read_views(request, read) if _renews_form(request, asked) else None
-        any_letter = read("any letter", listing.any_letter_exists).value if is_empty else True
+    rows: listing.Page = listing.get_page(filters, now=now, kept=stay.ids)
+    names = filter_objects.get_filter_objects(filters)
+    page = rows
+    parts = page.parts if page else ()
+    counted = _whole(rows, filters) or load_section(
+        "letters_count", lambda: counts.count_letters(filters, now=now, parts=parts)
+    )
+    is_empty = page is not None and not page.rows
+    saved = read_views(request) if _renews_form(request, asked) else None
+    any_letter = listing.any_letter_exists() if is_empty else True
     return {
         "filters": filters,
         "page": page,
         "stay": stay,
-        "named": names.value,
-        "region": rows,
+        "named": names,
         "counted": counted,
         "now": now,
         "saved": saved,
@@ -181,11 +179,11 @@ def _page(request: HttpRequest, asked: Asked, stay: JustDone = NOTHING) -> dict[
     }
 
 
-def _whole(rows: Section[listing.Page], filters: LetterFilter) -> Section[LetterCount] | None:
+def _whole(rows: listing.Page, filters: LetterFilter) -> Section[LetterCount] | None:
     """Count the rows of a first page that has no second one; None where there may be more."""
-    if rows.value is None or rows.value.next is not None or filters.after is not None:
+    if rows is None or rows.next is not None or filters.after is not None:
         return None
-    return Section(name="letters_count", value=counts.count_rows(rows.value.matching))
+    return Section(name="letters_count", value=counts.count_rows(rows.matching))
 
 
 def _listed(request: HttpRequest, shown: dict[str, Any], asked: Asked, *, status: int = 200) -> HttpResponse:
@@ -208,8 +206,7 @@ def _listed(request: HttpRequest, shown: dict[str, Any], asked: Asked, *, status
 def _tabs(request: HttpRequest, shown: Mapping[str, Any], asked: Asked) -> Tabs:
     saved = shown.get("saved")
     if saved is None:
-        with reading() as read:
-            saved = read_views(request, read)
+        saved = read_views(request)
     return tabs_of(request, asked.filters, saved)
 
 
@@ -232,7 +229,7 @@ def _address(request: HttpRequest, filters: LetterFilter) -> str:
 
 def filters_of(request: HttpRequest) -> LetterFilter:
     """Return the filter in the address; raises ValidationError, also for one that is given twice."""
-    return _of_known_source(filter_of(request, LetterFilter))
+    return _of_known_source(parse_filter(request, LetterFilter))
 
 
 def _render(request: HttpRequest, template: str, context: dict[str, Any], *, status: int = 200) -> HttpResponse:

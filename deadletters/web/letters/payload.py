@@ -1,6 +1,6 @@
 """The payload of one letter: its edit, its versions and their differences; and the letter's purge."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from hashlib import sha256
 from typing import Any
@@ -8,18 +8,14 @@ from uuid import UUID
 
 from django.contrib import messages
 from django.core.exceptions import ValidationError
-from django.http import HttpRequest, HttpResponse, QueryDict
+from django.http import HttpRequest, HttpResponse
 from django.shortcuts import redirect, render
-from django.urls import reverse
 from django.utils import timezone
 from django.utils.translation import gettext as _
 from django.views.decorators.http import require_http_methods, require_POST, require_safe
 
 from deadletters.core import permissions
 from deadletters.core.exceptions import (
-    FormTooLong,
-    NoSuchForm,
-    NotYourForm,
     StaleChange,
     error_field,
     error_message,
@@ -32,17 +28,13 @@ from deadletters.letters.services.edit import Draft, Preview
 from deadletters.letters.services.purge import MAX_REASON
 from deadletters.models import DeadLetter, DeadLetterPayload
 from deadletters.parsing.editable_json import DiffLine
-from deadletters.web.common import asked
 from deadletters.web.common.commands import command_for
 from deadletters.web.common.decorators import require_permission
-from deadletters.web.common.forms import takes
+from deadletters.web.common.params import allow_params
 from deadletters.web.letters.detail import no_such_letter
 
-ABOUT = "edit"
 MAX_EDITED_BYTES = 256 * 1024
 """Bytes of a payload that a page lays out; the command takes larger ones."""
-MAX_KEPT_CHARACTERS = 1_000_000
-"""Characters of what was typed, urlencoded, while its difference is looked at."""
 
 PAGE = require_http_methods(["GET", "HEAD", "POST"])
 
@@ -74,7 +66,7 @@ class EditContext:
 
 
 @require_permission(permissions.EDIT_PAYLOAD)
-@takes(asked.PARAMETER)
+@allow_params()
 @PAGE
 def edit(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     """Show the payload as it is edited; a POST leads to the difference first, and saves what was shown.
@@ -94,7 +86,7 @@ def edit(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
 
 @require_permission(permissions.VIEW)
 @require_safe
-@takes(**{"with": _wrong_number})
+@allow_params(**{"with": _wrong_number})
 def version(request: HttpRequest, dead_letter_id: UUID, number: int) -> HttpResponse:
     """Show a version of a payload beside the one before it, or beside the one that `with` names."""
     try:
@@ -119,7 +111,7 @@ def restore(request: HttpRequest, dead_letter_id: UUID, number: int) -> HttpResp
 
 
 @require_permission(permissions.PURGE)
-@takes()
+@allow_params()
 @PAGE
 def purge(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     """Ask before a letter is removed for good; 409 with the reason when it stays."""
@@ -145,43 +137,26 @@ def _draft(request: HttpRequest, letter: DeadLetter) -> Draft:
 
 
 def _show(request: HttpRequest, letter: DeadLetter, draft: Draft) -> HttpResponse:
-    """Show the payload as it is, or what the address names: what was typed, with its difference."""
+    """Show the payload as it is."""
     shown = EditContext(letter=letter, draft=draft, typed=draft.text, seen=_hash(draft.text))
-    if asked.PARAMETER not in request.GET:
-        return _form(request, shown)
-    try:
-        typed = asked.find(request, about=ABOUT, dead_letter_id=letter.dead_letter_id)
-    except NoSuchForm as exc:
-        said = asked.not_found(exc) + " " + _("Below is the payload as it is now.")
-        return _form(request, replace(shown, said=said), status=404)
-    except NotYourForm as exc:
-        return _form(request, replace(shown, said=asked.not_found(exc)), status=403)
-    return _typed(request, letter, draft, typed, _previewed)
+    return _form(request, shown)
 
 
 def _post(request: HttpRequest, letter: DeadLetter, draft: Draft) -> HttpResponse:
-    return _typed(request, letter, draft, request.POST, _save)
-
-
-def _typed(
-    request: HttpRequest, letter: DeadLetter, draft: Draft, given: QueryDict, go_on: Callable[..., HttpResponse]
-) -> HttpResponse:
     """Go on with what was typed, unless the payload has changed since the form was filled."""
-    typed = given.get("text", "").replace("\r\n", "\n")
-    shown = EditContext(letter=letter, draft=draft, seen=_hash(draft.text), reason=given.get("reason", "").strip())
-    if given.get("seen") != shown.seen:
+    typed = request.POST.get("text", "").replace("\r\n", "\n")
+    shown = EditContext(
+        letter=letter, draft=draft, seen=_hash(draft.text), reason=request.POST.get("reason", "").strip()
+    )
+    if request.POST.get("seen") != shown.seen:
         return _form(request, replace(shown, typed=draft.text, overtaken=typed), status=409)
     shown = replace(shown, typed=typed)
     try:
-        return go_on(request, shown, draft)
+        return _save(request, shown, draft)
     except ValidationError as exc:
         return _form(request, replace(shown, errors={error_field(exc): error_message(exc)}), status=422)
     except StaleChange:
         return _form(request, replace(shown, said=_("It has changed meanwhile. Try again.")), status=409)
-
-
-def _previewed(request: HttpRequest, shown: EditContext, draft: Draft) -> HttpResponse:
-    return _form(request, _with_preview(request, shown, draft))
 
 
 def _with_preview(request: HttpRequest, shown: EditContext, draft: Draft) -> EditContext:
@@ -198,12 +173,11 @@ def _save(request: HttpRequest, shown: EditContext, draft: Draft) -> HttpRespons
     """Lead to the difference, or save the very text whose difference was shown."""
     letter, shown = shown.letter, _with_preview(request, shown, draft)
     if request.POST.get("step") not in ("save", "recover") or request.POST.get("previewed") != shown.previewed:
-        return _to_preview(request, shown)
+        return _form(request, shown)
     try:
         number = services.edit_payload(**_edit_of(request, shown, draft), reason=shown.reason)
     except ValidationError as exc:
         return _form(request, replace(shown, errors={error_field(exc): error_message(exc)}), status=422)
-    asked.forget(request)
     if request.POST.get("step") == "recover":
         recovery = services.recover(
             dead_letter_id=letter.dead_letter_id, user=request.user, death=letter.deaths, version=number
@@ -213,17 +187,6 @@ def _save(request: HttpRequest, shown: EditContext, draft: Draft) -> HttpRespons
     else:
         messages.success(request, _("Saved as version %(n)s. Recover sends it.") % {"n": number})
     return redirect("deadletters:letter", letter.dead_letter_id)
-
-
-def _to_preview(request: HttpRequest, shown: EditContext) -> HttpResponse:
-    """Keep what was typed under an address, and lead there: a browser that goes back finds it again."""
-    kept, letter_id = QueryDict(mutable=True), shown.letter.dead_letter_id
-    kept.update({"text": shown.typed, "reason": shown.reason, "seen": shown.seen})
-    try:
-        name = asked.keep(request, kept, about=ABOUT, most=MAX_KEPT_CHARACTERS, dead_letter_id=letter_id)
-    except FormTooLong as exc:
-        raise field_error("payload", _("is too large for a page; a command takes it")) from exc
-    return redirect(f"{reverse('deadletters:edit', args=[letter_id])}?{name}")
 
 
 def _form(request: HttpRequest, context: EditContext, *, status: int = 200) -> HttpResponse:

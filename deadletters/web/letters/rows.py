@@ -27,10 +27,9 @@ from deadletters.models import DeadLetter
 from deadletters.templatetags.deadletters import name
 from deadletters.web.common import session
 from deadletters.web.common.decorators import require_permission
-from deadletters.web.common.errors import no_such
-from deadletters.web.common.forms import takes
-from deadletters.web.common.http import wants_fragment
-from deadletters.web.common.places import referring_page
+from deadletters.web.common.errors import error_response
+from deadletters.web.common.http import get_referring_page, wants_fragment
+from deadletters.web.common.params import allow_params
 from deadletters.web.letters.actions import DECISIONS, DONE, changed_words, has_changed, recovery_words, what_was_seen
 
 _PICK = re.compile(r"[0-9a-f]{32}[0-4]")
@@ -53,7 +52,7 @@ def act(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     if wants_fragment(request):
         return _row(request, dead_letter_id, said=said, went_wrong=not is_done, status=200 if is_done else 409)
     (messages.success if is_done else messages.error)(request, _linked(dead_letter_id, said))
-    address = referring_page(request)
+    address = get_referring_page(request)
     session.keep(request, [dead_letter_id], address=address, said=said, went_wrong=not is_done)
     return redirect(address)
 
@@ -67,7 +66,7 @@ def _linked(dead_letter_id: UUID, said: str) -> SafeString:
 
 @require_permission(permissions.VIEW)
 @require_safe
-@takes("seen")
+@allow_params("seen")
 def row(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     """Return the row of a letter that is recovering, once it differs from the one that was seen."""
     if not wants_fragment(request):
@@ -82,7 +81,7 @@ def _wrong_picks(given: str) -> str:
 
 @require_permission(permissions.VIEW)
 @require_safe
-@takes(seen=_wrong_picks)
+@allow_params(seen=_wrong_picks)
 def picked(request: HttpRequest) -> HttpResponse:
     """Return the rows of picked letters that are in another state than the one that was seen, or gone."""
     if not wants_fragment(request):
@@ -143,9 +142,9 @@ def _in_list(request: HttpRequest) -> dict[str, Any]:
 def _filters_here(request: HttpRequest) -> LetterFilter:
     """Return the filter of the list that the row is on, so that its links go on with it."""
     with suppress(ValidationError):
-        return LetterFilter.parse(dict(parse_qsl(urlsplit(referring_page(request)).query)))
+        return LetterFilter.parse(dict(parse_qsl(urlsplit(get_referring_page(request)).query)))
     return LetterFilter()
 
 
 def _gone(request: HttpRequest) -> HttpResponse:
-    return no_such(request, "deadletters/letters/missing.html", _("There is no such dead letter."))
+    return error_response(request, "deadletters/letters/missing.html", _("There is no such dead letter."))

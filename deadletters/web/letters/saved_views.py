@@ -14,15 +14,14 @@ from django.views.decorators.http import require_POST, require_safe
 
 from deadletters.core import permissions
 from deadletters.core.exceptions import error_message
-from deadletters.core.sections import Reader, Section
 from deadletters.filters import MAX_TEXT, LetterFilter
 from deadletters.groups.queries import filter_objects
 from deadletters.models import SavedView
 from deadletters.reports import saved_views
 from deadletters.reports.saved_views import SavedViewRow
 from deadletters.web.common.decorators import require_permission
-from deadletters.web.common.errors import no_such
-from deadletters.web.common.forms import takes
+from deadletters.web.common.errors import error_response
+from deadletters.web.common.params import allow_params
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -39,32 +38,31 @@ class Tab:
 class Tabs:
     """The links above the list; `own`: the view of this person that the list is filtered by, if it is.
 
-    `saved`: the views that people saved, as far as they could be read.
+    `saved`: the views that people saved.
     """
 
     tabs: Sequence[Tab]
     own: SavedViewRow | None
     may_save: bool
-    saved: Section[Sequence[SavedViewRow]]
+    saved: Sequence[SavedViewRow]
 
 
-def read_views(request: HttpRequest, read: Reader) -> Section[Sequence[SavedViewRow]]:
+def read_views(request: HttpRequest) -> Sequence[SavedViewRow]:
     """Read the views that the person sees."""
-    return read("saved views", lambda: saved_views.list_views(request.user))
+    return saved_views.list_views(request.user)
 
 
-def tabs_of(request: HttpRequest, filters: LetterFilter, region: Section[Sequence[SavedViewRow]]) -> Tabs:
+def tabs_of(request: HttpRequest, filters: LetterFilter, saved: Sequence[SavedViewRow]) -> Tabs:
     """Return the links above a list that is filtered so."""
     here = filters.query(size="")
-    saved = region.value or ()
     tabs = [
         *(Tab(name=name, query=one.query(), is_current=here == one.query()) for name, one in _usual(request)),
         *(Tab(name=view.name, query=view.query, is_current=_is_shown(view, here), view=view) for view in saved),
     ]
     own = [tab.view for tab in tabs if tab.view is not None and tab.is_current and tab.view.is_own]
     is_known = any(tab.is_current for tab in tabs) or filters.is_empty
-    may_save = not is_known and region.trouble is None
-    return Tabs(tabs=tabs, own=own[0] if own else None, may_save=may_save, saved=region)
+    may_save = not is_known
+    return Tabs(tabs=tabs, own=own[0] if own else None, may_save=may_save, saved=saved)
 
 
 def _usual(request: HttpRequest) -> Sequence[tuple[str, LetterFilter]]:
@@ -87,7 +85,7 @@ def _is_shown(view: SavedViewRow, here: str) -> bool:
 
 @require_permission(permissions.VIEW)
 @require_safe
-@takes()
+@allow_params()
 def view(request: HttpRequest, view_id: int) -> HttpResponse:
     """Show one view: what it filters by, or why that is not understood any more."""
     try:
@@ -160,4 +158,4 @@ def _page(request: HttpRequest, context: dict[str, Any], *, status: int = 200) -
 
 def _missing(request: HttpRequest) -> HttpResponse:
     error = _("There is no such saved view, or it is another person's.")
-    return no_such(request, "deadletters/letters/refused.html", error, error=error)
+    return error_response(request, "deadletters/letters/refused.html", error, error=error)

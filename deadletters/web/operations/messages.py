@@ -18,9 +18,8 @@ from django.utils.translation import gettext_lazy
 from django.views.decorators.http import require_POST, require_safe
 from django_htmx.http import HttpResponseClientRedirect, push_url, retarget
 
-from deadletters.core import permissions, sections
+from deadletters.core import permissions
 from deadletters.core.exceptions import error_message
-from deadletters.core.sections import Section
 from deadletters.filters import (
     LIVE_STATES,
     SIZES,
@@ -38,8 +37,9 @@ from deadletters.operations.queries import detail
 from deadletters.operations.queries import messages as live
 from deadletters.operations.queries.detail import Detail
 from deadletters.web.common.decorators import require_permission
-from deadletters.web.common.forms import filter_of, reason_of, takes
 from deadletters.web.common.http import wants_fragment
+from deadletters.web.common.params import allow_params, parse_filter
+from deadletters.web.common.triage import get_reason
 from queues.store.controls import RunNowResult, StopResult
 
 FILTERS: Mapping[str, type[LiveFilter]] = {
@@ -75,8 +75,7 @@ class ListContext:
     filters: LiveFilter
     page: live.Page | None
     rows: Sequence[live.Live] = ()
-    region: Section[live.Page] | None = None
-    around: Section[live.Around] | None = None
+    around: live.Around | None = None
     typed: Mapping[str, Any]
     now: datetime
     error: str = ""
@@ -91,7 +90,7 @@ def message_list(request: HttpRequest, source: str) -> HttpResponse:
     template = "_results.html" if wants_fragment(request) else "list.html"
     table = SOURCES[source]
     try:
-        filters = filter_of(request, FILTERS[source])
+        filters = parse_filter(request, FILTERS[source])
     except ValidationError as exc:
         wrong = ListContext(
             short=source,
@@ -113,13 +112,12 @@ def message_list(request: HttpRequest, source: str) -> HttpResponse:
 
 def _page_of(table: str, filters: LiveFilter) -> dict[str, Any]:
     """Read a page, and what is known around its rows, which it can be shown without."""
-    with sections.reading() as read:
-        region = read("messages that are alive", lambda: live.page(table, filters))
-        page, now = region.value, region.value.now if region.value else timezone.now()
-        rows = page.rows if page else ()
-        around = read("what messages wait for", lambda: live.around(table, rows, now))
-    shown = live.lives_of(table, rows, around.value or live.NOTHING_AROUND)
-    return {"page": page, "rows": shown, "region": region, "around": around, "now": now}
+    page = live.page(table, filters)
+    now = page.now
+    rows = page.rows if page else ()
+    around = live.around(table, rows, now)
+    shown = live.lives_of(table, rows, around)
+    return {"page": page, "rows": shown, "around": around, "now": now}
 
 
 def _is_poll(request: HttpRequest) -> bool:
@@ -129,7 +127,7 @@ def _is_poll(request: HttpRequest) -> bool:
 
 @require_permission(permissions.VIEW)
 @require_safe
-@takes()
+@allow_params()
 def message(request: HttpRequest, source: str, message_id: UUID) -> HttpResponse:
     """Show one message; 404 with what became of it when it is alive no more."""
     return _page(request, source, message_id)
@@ -137,7 +135,7 @@ def message(request: HttpRequest, source: str, message_id: UUID) -> HttpResponse
 
 @require_permission(permissions.VIEW)
 @require_safe
-@takes("seen")
+@allow_params("seen")
 def message_state(request: HttpRequest, source: str, message_id: UUID) -> HttpResponse:
     """Return what changes by itself on a message's page; the polling ends when the message is gone."""
     if not wants_fragment(request):
@@ -200,7 +198,7 @@ def _acted(
 ) -> HttpResponse:
     """Do it, and answer with the message as it is now; 409 when it is gone."""
     try:
-        became = act(source=SOURCES[source], message_id=message_id, user=request.user, reason=reason_of(request))
+        became = act(source=SOURCES[source], message_id=message_id, user=request.user, reason=get_reason(request.POST))
         status, said = SAID[became]
     except ObjectDoesNotExist:
         return _gone(request, source, message_id, status=409)
@@ -211,7 +209,7 @@ def _acted(
             return _gone(request, source, message_id, status=status)
         return _render(request, "_live.html", {**context, "said": said, "is_done": status == 200}, status=status)
     if status != 200:
-        return _page(request, source, message_id, status=status, said=said, reason=reason_of(request))
+        return _page(request, source, message_id, status=status, said=said, reason=get_reason(request.POST))
     success(request, said)
     return redirect("deadletters:live_message", source, message_id)
 
@@ -226,15 +224,13 @@ def _page(request: HttpRequest, source: str, message_id: UUID, *, status: int = 
 
 def _gone(request: HttpRequest, source: str, message_id: UUID, *, status: int) -> HttpResponse:
     """Say what became of a message that is alive no more, as far as anything is known."""
-    with sections.reading() as read:
-        told = read("timeline of the message", lambda: timeline.for_message(message_id))
-        letter = read("letter of the message", lambda: detail.letter_of(SOURCES[source], message_id))
+    told = timeline.for_message(message_id)
+    letter = detail.letter_of(SOURCES[source], message_id)
     context = {
         **_about(request, source, message_id),
         **_told(source, message_id, told),
-        "letter_id": letter.value,
-        "is_unknown": bool(told.trouble or letter.trouble),
-        "was_handled": told.value is not None and any(event.kind == "success" for event in told.value.events),
+        "letter_id": letter,
+        "was_handled": told is not None and any(event.kind == "success" for event in told.events),
     }
     return _render(request, "_gone.html" if wants_fragment(request) else "gone.html", context, status=status)
 
@@ -253,21 +249,20 @@ def _about(request: HttpRequest, source: str, message_id: UUID) -> dict[str, Any
 
 
 def _context(request: HttpRequest, source: str, found: Detail) -> dict[str, Any]:
-    told = sections.load_section("timeline of the message", lambda: timeline.for_message(found.live.id))
+    told = timeline.for_message(found.live.id)
     return {
         **_about(request, source, found.live.id),
         **_told(source, found.live.id, told),
         "detail": found,
         "live": found.live,
-        "seen": _seen(found, len(told.value.events) if told.value else 0),
+        "seen": _seen(found, len(told.events)),
         "now": found.now,
     }
 
 
-def _told(source: str, message_id: UUID, told: Section[Timeline]) -> dict[str, Any]:
+def _told(source: str, message_id: UUID, told: Timeline) -> dict[str, Any]:
     return {
-        "region": told,
-        "timeline": told.value,
+        "timeline": told,
         "timeline_title": _("Timeline"),
         "retry": reverse("deadletters:live_message", args=[source, message_id]),
     }
@@ -281,4 +276,4 @@ def _seen(found: Detail, events: int) -> str:
 
 
 def _render(request: HttpRequest, template: str, context: dict[str, Any], *, status: int = 200) -> HttpResponse:
-    return render(request, f"deadletters/queues/{template}", context, status=status)
+    return render(request, f"deadletters/operations/{template}", context, status=status)

@@ -1,4 +1,4 @@
-"""What the pages of the queues show, each region read in a time of its own."""
+"""What the pages of the queues show."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -9,8 +9,8 @@ from uuid import UUID
 from django.http import HttpRequest
 from django.utils.translation import gettext as _
 
-from deadletters.core import permissions, sections
-from deadletters.core.sections import Section
+from deadletters.core import permissions
+from deadletters.core.sections import Section, load_section
 from deadletters.filters import StreamFilter
 from deadletters.models import DeadLetter
 from deadletters.operations.queries import depth as depths
@@ -38,18 +38,14 @@ class Card:
 def overview(request: HttpRequest) -> dict[str, Any]:
     """Return what the page of all sources shows."""
     now = database_now()
-    with sections.reading() as read:
-        counted = read("messages of the sources", stats.get_depths)
-        paused = read("pauses", lambda: pauses.shown(now))
-        found = {
-            source: read(f"depth of {source}", partial(depths.of_source, source, now=now), needs=[paused])
-            for source in SOURCES
-        }
-        known = read("workers", workers.all_workers)
-        unhandled = read(
-            "unhandled types", lambda: workers.unhandled(known.value or (), now=now), needs=[known, paused]
-        )
-        down = read("destinations that are down", queues.down)
+    counted = load_section("messages of the sources", stats.get_depths)
+    paused = load_section("pauses", lambda: pauses.shown(now))
+    found = {
+        source: load_section(f"depth of {source}", partial(depths.of_source, source, now=now)) for source in SOURCES
+    }
+    known = load_section("workers", workers.all_workers)
+    unhandled = load_section("unhandled types", lambda: workers.unhandled(known.value or (), now=now))
+    down = load_section("destinations that are down", queues.down)
     return {
         "cards": [_card(source, depth, counted, paused) for source, depth in found.items()],
         "counted": counted,
@@ -79,15 +75,13 @@ def _card(
 def streams(request: HttpRequest, filters: StreamFilter) -> dict[str, Any]:
     """Return what the page of the held streams shows."""
     now = database_now()
-    with sections.reading() as read:
-        region = read("held streams", lambda: queues.held_streams(filters))
-        rows = region.value.rows if region.value else ()
-        letters = read("letters that hold streams", lambda: queues.holders(rows))
-        behind = read("messages behind the letters", lambda: queues.behind(rows))
+    region = queues.held_streams(filters)
+    rows = region.rows
+    letters = queues.holders(rows)
+    behind = queues.behind(rows)
     return {
         "filters": filters,
-        "region": region,
-        "page": region.value,
+        "page": region,
         "rows": [_held(row, letters, behind) for row in rows],
         "letters": letters,
         "behind": behind,
@@ -109,22 +103,19 @@ class Held:
         return self.behind is not None and self.behind > queues.MAX_BEHIND
 
 
-def _held(
-    stream: HeldStream, letters: Section[Mapping[UUID, DeadLetter]], behind: Section[Mapping[HeldStream, int]]
-) -> Held:
+def _held(stream: HeldStream, letters: Mapping[UUID, DeadLetter], behind: Mapping[HeldStream, int]) -> Held:
     return Held(
         stream=stream,
-        letter=letters.value.get(stream.held_by) if letters.value else None,
-        behind=behind.value[stream] if behind.value else None,
+        letter=letters.get(stream.held_by),
+        behind=behind[stream],
     )
 
 
 def destinations(request: HttpRequest) -> dict[str, Any]:
     """Return what the page of the destinations shows."""
-    region = sections.load_section("destinations", queues.destinations)
+    region = queues.destinations()
     return {
-        "region": region,
-        "destinations": region.value,
+        "destinations": region,
         "may_triage": request.user.has_perm(permissions.TRIAGE),
         "now": database_now(),
     }
@@ -133,14 +124,12 @@ def destinations(request: HttpRequest) -> dict[str, Any]:
 def processes(*, is_page: bool) -> dict[str, Any]:
     """Return what the page of the workers shows; what the last builds replayed for the whole page only."""
     now = database_now()
-    with sections.reading() as read:
-        region = read("workers", workers.all_workers)
-        unhandled = read("unhandled types", lambda: workers.unhandled(region.value or (), now=now), needs=[region])
-        builds = read("last builds", replays.summarize_recent_builds) if is_page else None
+    region = workers.all_workers()
+    unhandled = workers.unhandled(region, now=now)
+    builds = replays.summarize_recent_builds() if is_page else None
     return {
-        "region": region,
-        "workers": region.value,
-        "alive": sum(worker.is_alive for worker in region.value or ()),
+        "workers": region,
+        "alive": sum(worker.is_alive for worker in region),
         "unhandled": unhandled,
         "builds": builds,
         "now": now,

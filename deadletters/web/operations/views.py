@@ -19,8 +19,9 @@ from deadletters.filters import SOURCES, StreamFilter
 from deadletters.operations import pauses as pause_services
 from deadletters.operations import services as queue_services
 from deadletters.web.common.decorators import require_permission
-from deadletters.web.common.forms import filter_of, moment_of, takes
 from deadletters.web.common.http import wants_fragment
+from deadletters.web.common.params import allow_params, parse_filter
+from deadletters.web.common.triage import parse_local_datetime
 from deadletters.web.operations import queuepage
 from queues.core.sources import Queue
 from queues.core.text import make_storable
@@ -42,7 +43,7 @@ FORM = ("what", "value", "until", "reason")
 
 @require_permission(permissions.VIEW)
 @require_safe
-@takes()
+@allow_params()
 def overview(request: HttpRequest) -> HttpResponse:
     """Show the sources with what is in them, and the pauses in force."""
     template = "_overview.html" if wants_fragment(request) else "overview.html"
@@ -62,7 +63,7 @@ def pause(request: HttpRequest) -> HttpResponse:
             value=typed["value"],
             user=request.user,
             reason=typed["reason"],
-            until=moment_of("until", typed["until"]),
+            until=parse_local_datetime("until", typed["until"]),
         )
     except ValidationError as exc:
         return _paused(request, 422, form=typed, errors={error_field(exc): error_message(exc)})
@@ -89,7 +90,7 @@ def held_streams(request: HttpRequest) -> HttpResponse:
     """Show the streams that dead letters hold; 400 with the reason for a filter that is not understood."""
     template = "_streams.html" if wants_fragment(request) else "streams.html"
     try:
-        filters = filter_of(request, StreamFilter)
+        filters = parse_filter(request, StreamFilter)
     except ValidationError as exc:
         context = {
             "filters": StreamFilter(),
@@ -135,7 +136,7 @@ def let_stream_go(request: HttpRequest) -> HttpResponse:
 
 @require_permission(permissions.VIEW)
 @require_safe
-@takes()
+@allow_params()
 def destinations(request: HttpRequest) -> HttpResponse:
     """Show the destinations of the outbox that have failed at least once."""
     template = "_destinations.html" if wants_fragment(request) else "destinations.html"
@@ -161,7 +162,7 @@ def try_destination(request: HttpRequest) -> HttpResponse:
 
 @require_permission(permissions.VIEW)
 @require_safe
-@takes()
+@allow_params()
 def worker_list(request: HttpRequest) -> HttpResponse:
     """Show the processes that drain, which waiting types none of them handles, and what the last builds replayed."""
     is_page = not wants_fragment(request)
@@ -205,4 +206,4 @@ def _overview_again(request: HttpRequest, status: int, said: str) -> HttpRespons
 
 
 def _render(request: HttpRequest, template: str, context: dict[str, Any], *, status: int = 200) -> HttpResponse:
-    return render(request, f"deadletters/queues/{template}", context, status=status)
+    return render(request, f"deadletters/operations/{template}", context, status=status)

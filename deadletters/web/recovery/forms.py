@@ -12,7 +12,7 @@ from django.utils.translation import gettext as _
 
 from deadletters.core.exceptions import error_field, error_message, field_error
 from deadletters.recovery.plan import Plan
-from deadletters.web.common.forms import minutes, moment_of
+from deadletters.web.common.triage import format_local_datetime, parse_local_datetime
 
 _FIELD_OF = {"deadline_seconds": "deadline_minutes", "stop_share": "stop_percent"}
 """Parts of a plan that are typed in another unit."""
@@ -37,7 +37,7 @@ def form_of(plan: Plan) -> PlanForm:
             "stop_failures": "" if plan.stop_failures is None else str(plan.stop_failures),
             "stop_percent": f"{plan.stop_share * 100:g}",
             "deadline_minutes": f"{plan.deadline_seconds / 60:g}",
-            "starts_at": "" if plan.starts_at is None else minutes(plan.starts_at),
+            "starts_at": "" if plan.starts_at is None else format_local_datetime(plan.starts_at),
             "include_held": "yes" if plan.include_held else "",
             "reason": "",
             "count": "",
@@ -113,6 +113,6 @@ def _seconds(name: str, text: str) -> int:
 
 def _moment(name: str, text: str) -> datetime | None:
     try:
-        return moment_of(name, text)
+        return parse_local_datetime(name, text)
     except ValidationError as exc:
         raise ValidationError({name: exc.messages}) from exc

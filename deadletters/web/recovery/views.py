@@ -17,7 +17,6 @@ from django_htmx.http import HttpResponseClientRefresh, push_url, trigger_client
 
 from deadletters.core import permissions
 from deadletters.core.exceptions import StaleChange, error_field, error_message
-from deadletters.core.sections import load_section, reading
 from deadletters.filters import ITEM_STATES, RUN_KINDS, RUN_STATES, ItemFilter, RunFilter
 from deadletters.filters.selection import Matching, fingerprint_in, parse_scope
 from deadletters.groups.queries import filter_objects, lookup
@@ -31,9 +30,10 @@ from deadletters.recovery.progress import Progress
 from deadletters.recovery.queries import runs
 from deadletters.web.common import cli_hints, scopes
 from deadletters.web.common.decorators import require_permission
-from deadletters.web.common.errors import no_such
-from deadletters.web.common.forms import filter_of, reason_of, takes
+from deadletters.web.common.errors import error_response
 from deadletters.web.common.http import wants_fragment
+from deadletters.web.common.params import allow_params, parse_filter
+from deadletters.web.common.triage import get_reason
 from deadletters.web.recovery import forms
 from queues import heartbeat
 
@@ -63,16 +63,15 @@ def run_list(request: HttpRequest) -> HttpResponse:
     template = "_results.html" if wants_fragment(request) else "list.html"
     context: dict[str, Any] = {"now": timezone.now(), "states": tuple(RUN_STATES), "kinds": tuple(RUN_KINDS)}
     try:
-        filters = filter_of(request, RunFilter)
+        filters = parse_filter(request, RunFilter)
     except ValidationError as exc:
         wrong = {"filters": RunFilter(), "typed": request.GET.dict(), "error": error_message(exc)}
         return _render(request, template, context | wrong, status=400)
-    with reading() as read:
-        region = read("runs", lambda: runs.list_runs(filters))
-        suspended = read("schedule", scheduler.get_status)
-        known = read("names", lambda: filter_objects.get_filter_objects(filters))
-    context |= {"filters": filters, "typed": vars(filters), "region": region, "page": region.value}
-    context |= {"named": known.value, "suspended": suspended, "schedule": suspended.value}
+    region = runs.list_runs(filters)
+    suspended = scheduler.get_status()
+    known = filter_objects.get_filter_objects(filters)
+    context |= {"filters": filters, "typed": vars(filters), "page": region}
+    context |= {"named": known, "suspended": suspended, "schedule": suspended}
     if _is_poll(request, "results"):
         return _render(request, template, context)
     here = filters.query(after=str(filters.after or ""))
@@ -84,7 +83,9 @@ def run_list(request: HttpRequest) -> HttpResponse:
 def prepare(request: HttpRequest) -> HttpResponse:
     """Freeze what is asked for as a new run and lead to it; 422 with the reason when nothing can be."""
     try:
-        run_id = service.prepare(user=request.user, scope=scopes.scope_of(request.POST), reason=reason_of(request))
+        run_id = service.prepare(
+            user=request.user, scope=scopes.scope_of(request.POST), reason=get_reason(request.POST)
+        )
     except ValidationError as exc:
         return _render(request, "refused.html", {"error": error_message(exc)}, status=422)
     return redirect("deadletters:run", run_id)
@@ -96,7 +97,7 @@ def run(request: HttpRequest, run_id: UUID) -> HttpResponse:
     """Show one run: what it would do before its start, how it goes after it; by htmx a page of its letters."""
     try:
         found = runs.get_run(run_id)
-        filters = filter_of(request, ItemFilter)
+        filters = parse_filter(request, ItemFilter)
     except RecoveryRun.DoesNotExist:
         return _no_such_run(request)
     except ValidationError as exc:
@@ -126,7 +127,7 @@ def _is_poll(request: HttpRequest, element: str) -> bool:
 
 @require_permission(permissions.VIEW)
 @require_safe
-@takes("seen")
+@allow_params("seen")
 def live(request: HttpRequest, run_id: UUID) -> HttpResponse:
     """Return what changes by itself while a run goes on: its numbers, its state and what was done to it."""
     if not wants_fragment(request):
@@ -145,7 +146,7 @@ def live(request: HttpRequest, run_id: UUID) -> HttpResponse:
 
 @require_permission(permissions.VIEW)
 @require_safe
-@takes()
+@allow_params()
 def run_preview(request: HttpRequest, run_id: UUID) -> HttpResponse:
     """Return what a run that waits for its start would do; without htmx the whole page with it."""
     try:
@@ -174,7 +175,7 @@ def start(request: HttpRequest, run_id: UUID) -> HttpResponse:
             user=request.user,
             run_id=run_id,
             plan=forms.plan_of(request.POST),
-            reason=reason_of(request),
+            reason=get_reason(request.POST),
             count=forms.count_of(request.POST),
             row_version=_version(request),
         )
@@ -202,7 +203,7 @@ def change(request: HttpRequest, run_id: UUID) -> HttpResponse:
         return HttpResponse(_("There is no such action."), status=400, content_type="text/plain")
     status, said = 200, ""
     try:
-        act(user=request.user, run_id=run_id, reason=reason_of(request))
+        act(user=request.user, run_id=run_id, reason=get_reason(request.POST))
     except RecoveryRun.DoesNotExist:
         return _no_such_run(request)
     except (ValidationError, StaleChange):
@@ -240,9 +241,7 @@ def _page(request: HttpRequest, found: RecoveryRun, *, status: int = 200, **more
     filters = more.get("filters") or ItemFilter()
     context = _context(request, found)
     context |= {"renews": context["progress"].is_moving, **_items(found, filters), **more}
-    context["newcomers"] = (
-        load_section("newcomers of a run", lambda: runs.count_new_matches(found)).value if found.snapshot_at else 0
-    )
+    context["newcomers"] = runs.count_new_matches(found) if found.snapshot_at else 0
     context |= _whys(found)
     if context["stage"] == "wizard" and "preview" not in more and (found.snapshot_size or 0) <= INLINE:
         context["preview"] = build_preview(found.run_id)
@@ -257,7 +256,7 @@ def _context(request: HttpRequest, found: RecoveryRun) -> dict[str, Any]:
     progress = _progress(found, counts, plan)
     elapsed = (now - found.started_at).total_seconds() if found.started_at else 0
     awaited = _awaited(found, progress)
-    told = load_section("timeline of the run", lambda: timeline.for_run(found))
+    told = timeline.for_run(found)
     return {
         "run": found,
         "group": _group(found),
@@ -269,9 +268,8 @@ def _context(request: HttpRequest, found: RecoveryRun) -> dict[str, Any]:
         "left": None if awaited else progress.seconds_left(rate=plan.rate if plan else None, elapsed=elapsed),
         "form": forms.form_of(plan or Plan()),
         "confirm_above": service.CONFIRM_ABOVE,
-        "region": told,
         "retry": reverse("deadletters:run", args=[found.run_id]),
-        "timeline": told.value,
+        "timeline": told,
         "timeline_title": _("What was done"),
         "audited": f"run={found.run_id}",
         "seen": ".".join(map(str, (found.state, found.wave, found.row_version, int(bool(awaited)), *counts.values()))),
@@ -337,10 +335,8 @@ def _again(found: RecoveryRun) -> str:
 def _items(found: RecoveryRun, filters: ItemFilter) -> dict[str, Any]:
     """Return a page of a run's letters; whether they may change is found out first, so that the last are right."""
     page = runs.list_items(found.run_id, filters, failures_first=True)
-    region = load_section(
-        "letters of the run", lambda: listing.get_summaries(item.dead_letter_id for item in page.rows)
-    )
-    known = region.value or {}
+    region = listing.get_summaries(item.dead_letter_id for item in page.rows)
+    known = region
     return {
         "known": region,
         "filters": filters,
@@ -351,8 +347,8 @@ def _items(found: RecoveryRun, filters: ItemFilter) -> dict[str, Any]:
 
 
 def _no_such_run(request: HttpRequest) -> HttpResponse:
-    return no_such(request, "deadletters/runs/missing.html", _("There is no such run."))
+    return error_response(request, "deadletters/recovery/missing.html", _("There is no such run."))
 
 
 def _render(request: HttpRequest, template: str, context: dict[str, Any], *, status: int = 200) -> HttpResponse:
-    return render(request, f"deadletters/runs/{template}", context, status=status)
+    return render(request, f"deadletters/recovery/{template}", context, status=status)

@@ -14,4 +14,3 @@ import "./rows.js";
 import "./suggestions.js";
 import "./scrollers.js";
 import "./times.js";
-import "./unsent.js";

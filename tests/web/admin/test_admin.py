@@ -6,7 +6,7 @@ from django.contrib import admin
 from django.db.models import CompositePrimaryKey
 from django.urls import reverse
 
-from deadletters.models import DeadLetter, FailureGroup, KeptForm, LegalHold, RecoveryPolicy
+from deadletters.models import DeadLetter, FailureGroup, LegalHold, RecoveryPolicy
 from queues.models import SourcePause
 from tests.support.admin_rows import FINGERPRINT, SECRET, one_of_each
 from tests.support.factories import create_letter, create_user
@@ -14,7 +14,7 @@ from tests.support.factories import create_letter, create_user
 pytestmark = pytest.mark.django_db
 
 MODELS = [model for label in ("deadletters", "queues") for model in apps.get_app_config(label).get_models()]
-OWN = (KeptForm,)
+OWN = ()
 """What a person typed and has not sent: nobody else sees it."""
 TABLES = [model for model in MODELS if not isinstance(model._meta.pk, CompositePrimaryKey) and model not in OWN]
 SET_UP = (RecoveryPolicy, SourcePause, LegalHold)

@@ -217,7 +217,7 @@ def test_an_audit_that_takes_too_long_says_so_and_the_form_stays(page, settings)
         cursor.execute("CREATE VIEW deadletters_operator_actions AS SELECT a.* FROM slow_actions a, pg_sleep(1)")
 
     content = page.get(AUDIT, {"actor": "olga"}).content.decode()
-    assert "Took too long." in content
+    assert "took too long to load." in content
     assert 'value="olga"' in content
     assert 'href="/audit/?actor=olga"' in content
 

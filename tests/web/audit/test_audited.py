@@ -145,7 +145,7 @@ LEAVES = {"change_many": 2}
 
 def allowed(page, pattern):
     """Return the methods that an address takes, by what it says of one that it does not."""
-    if pattern.name in ("patterns", "healthz", "readyz", *READS):
+    if pattern.name in ("healthz", "readyz", *READS):
         return ""
     return page.put(address(pattern.name)).headers.get("Allow", "")
 

@@ -122,10 +122,10 @@ def test_the_policy_forbids_everything_but_our_own_files(page):
 
 def test_pages_that_are_not_there_say_so(page):
     assert "There is no such page." in page.get("/nowhere").content.decode()
-    assert page.get("/patterns").status_code == 404
+    assert page.get("/styleguide").status_code == 404
 
 
 def test_the_patterns_page_is_there_with_debug(page, settings):
     settings.DEBUG = True
 
-    assert "Patterns" in page.get("/patterns").content.decode()
+    assert "Patterns" in page.get("/styleguide").content.decode()

@@ -140,7 +140,7 @@ def varied_pages():
     insert_row("wh_outbox")
     Destination.objects.create(name="bank", state="open", failures=4, opened_at=at(hours=-1), retry_at=at(minutes=5))
     SourcePause.objects.create(source="wh_outbox", kind="destination", value="bank", paused_by="lea")
-    yield from (address(name) for name in names() if name not in ("patterns", "healthz", "readyz", *READS))
+    yield from (address(name) for name in names() if name not in ("healthz", "readyz", *READS))
 
 
 def test_every_word_of_every_page_is_translated(root):

@@ -52,7 +52,7 @@ def test_it_says_by_verb_what_worked_how_often_and_who_was_last(page):
     create_run(letters[9:], states=[ItemState.SKIPPED], kind=RunKind.REPLAY, generation="build-9", **done)
 
     response = page.get(address(group))
-    found = [(r.verb, r.times, r.share, r.answered, r.by) for r in response.context["worked"].value.results]
+    found = [(r.verb, r.times, r.share, r.answered, r.by) for r in response.context["worked"].results]
     assert found == [("person", 2, 83, 6, "vera"), ("schedule", 1, 0, 3, "schedule")]
     content = response.content.decode()
     assert "<b>83 %</b> of 6 letters handled" in content
@@ -64,7 +64,7 @@ def test_letters_that_were_sent_one_by_one_count_by_their_verdicts(page):
     create_letter(error="shop.Torn: x", status=1, actor="vera", dead_lettered_at=timezone.now())
     group = a_group(1)
 
-    (result,) = page.get(address(group)).context["worked"].value.results
+    (result,) = page.get(address(group)).context["worked"].results
     assert (result.verb, result.times, result.answered, result.recovered, result.by) == ("single", 1, 1, 1, "olga")
 
 
@@ -74,7 +74,7 @@ def test_the_letters_of_a_run_are_not_told_twice(page):
     run = create_run([letter], states=[ItemState.RECOVERED], state=RunState.FINISHED, group_id=group.pk)
     letter.occurrences.update(recovery_item_id=run.items.get().pk)
 
-    assert [r.verb for r in page.get(address(group)).context["worked"].value.results] == ["person"]
+    assert [r.verb for r in page.get(address(group)).context["worked"].results] == ["person"]
 
 
 def test_the_runbook_and_the_last_notes_stand_beside_what_worked(page, operator):
@@ -97,7 +97,7 @@ def test_what_it_touches_is_counted_in_its_newest_letters(page):
                  dead_lettered_at=timezone.now())  # fmt: skip
     group = a_group(1, stream_id=None)
 
-    found = page.get(address(group)).context["newest"].value
+    found = page.get(address(group)).context["newest"]
     assert [(t.value, t.n) for t in found.streams] == [(STREAM.format(0), 2), (STREAM.format(1), 1)]
     assert [(t.value, t.n) for t in found.destinations] == [("billing", 3)]
     assert {t.value for t in found.builds} == {"build-0", "build-1", "build-2"}
@@ -147,7 +147,7 @@ def test_it_costs_at_most_twelve_queries_whatever_it_holds(page, operator):
 
     with CaptureQueriesContext(connection) as queries:
         response = page.get(address(group))
-    assert len(response.context["newest"].value.rows) == 90
+    assert len(response.context["newest"].rows) == 90
     assert len(queries) <= 12, [query["sql"][:80] for query in queries]
     assert len(gzip.compress(response.content)) < 60_000
 
@@ -172,7 +172,7 @@ def test_a_region_that_takes_too_long_says_so_and_the_others_stay(page, monkeypa
     monkeypatch.setattr(f"deadletters.{read}", slow)
 
     content = page.get(address(group)).content.decode()
-    assert "Took too long." in content
+    assert "took too long to load." in content
     assert still_there in content
     assert "Torn" in content
 

@@ -29,7 +29,7 @@ def rows(page, **parameters):
     """Return {value: (open, total)} of the page that the parameters name."""
     response = page.get("/groups/", parameters)
     assert response.status_code == 200, response.content.decode()
-    return {row.value: (row.open, row.total) for row in response.context["region"].value.rows}
+    return {row.value: (row.open, row.total) for row in response.context["tallies"].rows}
 
 
 def some_letters():
@@ -61,7 +61,7 @@ def test_each_number_leads_to_exactly_its_letters_and_so_does_the_run(page):
     some_letters()
 
     for by in GROUPINGS:
-        shown = page.get("/groups/", {"by": by}).context["region"].value.rows
+        shown = page.get("/groups/", {"by": by}).context["tallies"].rows
         for row in (each for each in shown if each.filters is not None):
             listed = [page.get(f"/letters/?{row.filters.query(status=status)}") for status in ("open", "")]
             assert [len(each.context["page"].rows) for each in listed] == [row.open, row.total], (by, row.value)
@@ -74,7 +74,7 @@ def test_a_reason_is_named_as_filters_name_it(page):
     create_letter(failure_reason=2)
     create_letter(failure_reason=777)
 
-    shown = page.get("/groups/", {"by": "reason"}).context["region"].value.rows
+    shown = page.get("/groups/", {"by": "reason"}).context["tallies"].rows
     assert {row.value for row in shown} == {reason_name(2), "777"}
     assert [row.filters.reason for row in shown] == [row.value for row in shown]
 
@@ -92,7 +92,7 @@ def test_what_no_filter_can_name_is_shown_without_a_link(page, field, by, value)
     create_letter(**{field: value})
 
     response = page.get("/groups/", {"by": by})
-    (row,) = response.context["region"].value.rows
+    (row,) = response.context["tallies"].rows
     assert row.filters is None
     assert "hunter2" not in response.content.decode()
     assert "Recover 1" not in response.content.decode()
@@ -154,7 +154,7 @@ def pages(page, **parameters):
     found, query = [], urlencode(parameters)
     while query is not None:
         response = page.get(f"/groups/?{query}")
-        found.append(response.context["region"].value.rows)
+        found.append(response.context["tallies"].rows)
         following = re.search(r'rel="next" href="/groups/\?([^"]+)"', response.content.decode())
         query = unescape(following[1]) if following else None
     return found
@@ -257,6 +257,6 @@ def test_a_list_that_takes_too_long_says_so_and_the_rest_of_the_page_stays(page,
     response = page.get("/groups/", {"q": "x & y", **parameters}, headers=headers)
     content = response.content.decode()
     assert response.status_code == 200
-    assert "Took too long." in content
+    assert "took too long to load." in content
     assert "q=x+%26+y" in content
     assert ("<h1>Groups</h1>" in content) == (not headers)

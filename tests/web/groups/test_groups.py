@@ -135,11 +135,11 @@ def test_one_group_shows_sample_counts_letters_subjects_builds_and_audit(page, o
 
     response = page.get(address("group", group))
     content = response.content.decode()
-    counts = response.context["numbers"].value.counts
+    counts = response.context["numbers"].counts
     assert counts.all.by_status == {0: 1, 2: 1}
     assert [source.source for source in counts.sources] == ["wh_inbox", "wh_outbox"]
     assert "/srv/shop/pay.py" in content
-    assert [(subject.id, subject.n) for subject in response.context["newest"].value.subjects] == [("7", 2), ("1", 1)]
+    assert [(subject.id, subject.n) for subject in response.context["newest"].subjects] == [("7", 2), ("1", 1)]
     assert len(response.context["shown"]) == 2
     assert "build-77" in content
     assert "Changed owner: – → vera, state: new → ongoing" in content
@@ -154,7 +154,7 @@ def test_a_trend_counts_every_death_once(page, asked, bars):
     create_letter(dead_lettered_at=timezone.now())
     rollup.roll_up()
 
-    chart = page.get(address("group", of(letter)), asked).context["numbers"].value.trend
+    chart = page.get(address("group", of(letter)), asked).context["numbers"].trend
     assert (len(chart.bars), chart.total) == (bars, 2)
 
 
@@ -199,7 +199,7 @@ def test_a_group_of_several_fingerprints_lists_their_letters_in_one_order(page):
     shown = [row.letter.pk for row in [*first.rows, *rest.rows]]
     assert shown == [letter.pk for letter in letters]
     assert response.context["counted"].value.n == 60
-    assert page.get(address("group", one)).context["numbers"].value.counts.all.total == 60
+    assert page.get(address("group", one)).context["numbers"].counts.all.total == 60
 
 
 HOSTILE = ("<img src=x onerror=alert(1)>", "</textarea></title><script>alert(1)</script>", "javascript:alert(1)//\"'")

@@ -59,8 +59,8 @@ def test_what_stands_behind_a_failure_is_a_step_of_its_own(page):
 
 
 def test_no_reason_and_an_empty_reason_look_different(page):
-    assert "No reason was recorded." in shown(page, create_letter(error=None))
-    assert "The recorded reason is empty." in shown(page, create_letter(error=""))
+    assert "No error text was recorded." in shown(page, create_letter(error=None))
+    assert "The recorded error text is empty." in shown(page, create_letter(error=""))
 
 
 def test_the_last_reported_error_stands_beside_a_lost_worker(page):
@@ -78,7 +78,7 @@ def test_subjects_lead_to_their_pages_with_their_letters(page):
 
     content = shown(page, letter)
     link = content.partition('<a class="subject" href="')[2].partition('"')[0].replace("&amp;", "&")
-    assert [row.letter.pk for row in page.get(link).context["found"].value.rows] == [letter.pk]
+    assert [row.letter.pk for row in page.get(link).context["found"].rows] == [letter.pk]
     assert "Unattributed" in shown(page, create_letter())
 
 

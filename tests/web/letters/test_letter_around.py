@@ -311,7 +311,11 @@ def test_a_recovery_tells_its_verdict_and_leads_to_its_run(page):
 
 @pytest.mark.parametrize(
     ("table", "said"),
-    [("delivery_log", "Took too long."), ("wh_streams", "Took too long."), ("deadletters_subjects", "Took too long.")],
+    [
+        ("delivery_log", "took too long to load."),
+        ("wh_streams", "took too long to load."),
+        ("deadletters_subjects", "took too long to load."),
+    ],
 )
 def test_a_part_that_takes_too_long_leaves_the_rest_of_the_page(page, settings, table, said):
     letter = at(1, uuid4(), error="ValueError: the reason", subjects=[("order", "42")])

@@ -82,7 +82,7 @@ def test_rows_that_take_too_long_leave_the_search_and_say_so(page, monkeypatch):
     with override_settings(DEADLETTERS={"SECTION_TIMEOUT_SECONDS": 0.05}):
         content = page.get("/letters/", {"q": "x y"}).content.decode()
 
-    assert "Took too long." in content
+    assert "took too long to load." in content
     assert "/letters/?q=x+y" in content
     assert "the.Row" not in content
 

@@ -246,8 +246,8 @@ def test_a_query_string_is_what_the_filter_says():
 def test_a_filter_that_was_looked_for_as_a_text_is_offered(page, address):
     shown = page.get(address, {"q": "Typ:billing"}).content.decode()
 
-    assert "Looked for as a text." in shown
+    assert "Searched as plain text." in shown
     offered = re.search(r'href="([^"]+)">type:billing</a>', shown)[1]
     assert page.get(offered).headers["Location"] == "/letters/?type=billing"
     for text in ("http://shop.example", "12:30"):
-        assert "Looked for as a text." not in page.get(address, {"q": text}).content.decode()
+        assert "Searched as plain text." not in page.get(address, {"q": text}).content.decode()

@@ -44,7 +44,7 @@ def test_a_list_of_a_group_is_named_after_its_fault(page, group, address, said):
 
     assert said in words_of(response)
     assert SECRET not in response.content.decode()
-    assert str(group.pk) not in words_of(response).partition("Administration")[0].partition("As commands")[0]
+    assert str(group.pk) not in words_of(response).partition("Administration")[0].partition("Command line")[0]
 
 
 def test_a_fingerprint_is_named_with_its_fault_and_one_of_no_group_alone(page, group):

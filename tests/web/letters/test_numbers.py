@@ -85,7 +85,7 @@ def test_of_more_than_are_looked_at_it_is_the_most_that_can_go(page, monkeypatch
 def test_where_counting_took_too_long_the_button_says_that_it_is_not_known(page, monkeypatch):
     from deadletters.core.sections import Section, SectionError
 
-    slow = Section(name="letters_count", value=None, trouble=SectionError.SLOW)
+    slow = Section(name="letters_count", value=None, error=SectionError.TIMEOUT)
     monkeypatch.setattr("deadletters.web.letters.listing._whole", lambda *_: slow)
     create_letter()
 

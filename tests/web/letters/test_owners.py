@@ -35,9 +35,9 @@ def test_those_who_may_triage_are_offered(page, viewer, stranger):
 @pytest.mark.parametrize(
     ("owner", "doubt"),
     [
-        ("ogla", "No account that may triage is called “ogla”. Did you mean “olga”?"),
-        ("OLGA", "No account that may triage is called “OLGA”. Did you mean “olga”?"),
-        ("payments", "No account that may triage is called “payments”."),
+        ("ogla", "No user with triage permission is named “ogla”. Did you mean “olga”?"),
+        ("OLGA", "No user with triage permission is named “OLGA”. Did you mean “olga”?"),
+        ("payments", "No user with triage permission is named “payments”."),
     ],
 )
 def test_a_name_that_is_nobodys_is_kept_and_doubted(page, group, owner, doubt):

@@ -77,7 +77,7 @@ def test_the_last_builds_are_shown_with_what_each_replayed_and_lead_to_its_runs(
     create_run(letters[:1], kind="person", generation="build-1")
 
     answer = page.get("/queues/workers/")
-    new, old = answer.context["builds"].value
+    new, old = answer.context["builds"]
     assert (new.groups, new.letters, new.totals["recovered"], old.groups) == (1, 3, 2, 0)
     content = answer.content.decode()
     assert "nothing replayed" in content
@@ -95,5 +95,5 @@ def test_the_builds_cost_the_same_however_many_there_are_and_are_not_polled(page
 
     with django_assert_max_num_queries(16):
         answer = page.get("/queues/workers/")
-    assert len(answer.context["builds"].value) == 10
+    assert len(answer.context["builds"]) == 10
     assert page.get("/queues/workers/", headers=HTMX).context["builds"] is None

@@ -262,10 +262,10 @@ def test_a_slow_region_says_so_and_the_others_are_whole(page, operator, settings
 
     response = page.get(OVERVIEW)
     parts = response.context["parts"]
-    assert parts[name]["region"].trouble is sections.SectionError.SLOW
+    assert parts[name]["region"].error is sections.SectionError.TIMEOUT
     assert all(parts[other]["value"] for other in overview.FIRST if other != name)
     content = response.content.decode()
-    assert "Took too long." in content
+    assert "took too long to load." in content
     assert reverse("deadletters:region", args=[name]) in content
     assert LastVisit.objects.get().seen_at > timezone.now() - timedelta(minutes=1), "the visit is noted all the same"
 

@@ -54,7 +54,7 @@ def test_any_name_leads_to_its_page_with_its_letters(page, name):
     assert response.status_code == 200
     subject = response.context["subject"]
     assert (subject["type"], subject["id"]) == name
-    assert [row.letter.pk for row in response.context["found"].value.rows] == [letter.pk]
+    assert [row.letter.pk for row in response.context["found"].rows] == [letter.pk]
     assert sum(response.context["counted"].value.values()) == 1
     assert "<img src=x" not in response.content.decode()
 
@@ -75,8 +75,8 @@ def test_its_letters_are_paged_whole(page):
         create_letter(subjects=[("order", "1")], dead_lettered_at=NOON + timedelta(minutes=n // 2)) for n in range(60)
     ]
 
-    first = page.get("/subject/", {"type": "order", "id": "1"}).context["found"].value
-    rest = page.get("/subject/", {"type": "order", "id": "1", "after": str(first.next)}).context["found"].value
+    first = page.get("/subject/", {"type": "order", "id": "1"}).context["found"]
+    rest = page.get("/subject/", {"type": "order", "id": "1", "after": str(first.next)}).context["found"]
     shown = [row.letter.pk for row in [*first.rows, *rest.rows]]
     assert len(first.rows) == 50
     assert len(shown) == 60
@@ -96,8 +96,8 @@ def test_of_a_subject_of_many_letters_the_pages_are_the_same_whatever_way_they_a
     create_letter(subjects=[("order", "2")], dead_lettered_at=NOON + timedelta(hours=9))
 
     def shown():
-        first = about(page).context["found"].value
-        rest = about(page, after=str(first.next)).context["found"].value
+        first = about(page).context["found"]
+        rest = about(page, after=str(first.next)).context["found"]
         return [row.letter.pk for row in [*first.rows, *rest.rows]]
 
     by_key = shown()
@@ -117,7 +117,7 @@ def test_it_shows_what_waits_in_the_streams_of_its_letters_and_what_holds_them(p
     Stream.objects.create(queue="wh_inbox", stream_id=STREAM, due_at=NOON, held_by=letter.pk)
 
     response = about(page)
-    found = [(s.queue.source, s.letters, s.behind, s.held_by) for s in response.context["streams"].value]
+    found = [(s.queue.source, s.letters, s.behind, s.held_by) for s in response.context["streams"]]
     assert found == [("wh_inbox", 2, 3, letter.pk), ("wh_outbox", 1, 0, None)]
     content = response.content.decode()
     assert f"/letters/?stream={STREAM}" in content
@@ -133,7 +133,7 @@ def test_its_timeline_holds_deaths_recoveries_notes_and_decisions_newest_first(p
     services.change_letter(dead_letter_id=letter.pk, user=operator, changes={"owner": "vera"}, reason="she knows")
 
     response = about(page)
-    events = response.context["told"].value.events
+    events = response.context["told"].events
     assert Counter(event.kind for event in events) == {"death": 3, "sent": 1, "recovered": 1, "note": 1, "action": 1}
     assert [event.at for event in events] == sorted((event.at for event in events), reverse=True)
     content = response.content.decode()
@@ -187,8 +187,8 @@ def test_one_subject_costs_at_most_twelve_queries_and_60_kilobytes(page, operato
 
     with CaptureQueriesContext(connection) as queries:
         response = about(page)
-    assert response.context["told"].value.is_cut
-    assert len(response.context["streams"].value) == 20
+    assert response.context["told"].is_cut
+    assert len(response.context["streams"]) == 20
     assert len(queries) <= 12, [query["sql"][:80] for query in queries]
     assert len(gzip.compress(response.content)) < 60_000
 
@@ -204,7 +204,7 @@ def test_a_region_of_it_that_takes_too_long_says_so_and_the_others_stay(page, mo
     monkeypatch.setattr(f"deadletters.reports.subject_detail.{read}", slow)
 
     content = about(page).content.decode()
-    assert "Took too long." in content
+    assert "took too long to load." in content
     assert "<bdi>1</bdi>" in content
     assert ("Letters about it" in content) == (read != "page")
 

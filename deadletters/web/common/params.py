@@ -1,0 +1,90 @@
+"""Validation of query parameters. Unknown and repeated parameters are errors, so a typo is never silently ignored."""
+
+from collections.abc import Callable, Iterable
+from datetime import UTC, datetime
+from functools import wraps
+from typing import ParamSpec, TypeVar
+
+from django.core.exceptions import ValidationError
+from django.http import HttpRequest, HttpResponseBase
+from django.utils.translation import gettext as _
+
+from deadletters.filters.base import ListFilter
+from deadletters.web.common.decorators import View
+from deadletters.web.common.errors import invalid_request
+
+P = ParamSpec("P")
+Filter = TypeVar("Filter", bound=ListFilter)
+
+Check = Callable[[str], str]
+"""Takes a parameter's value and returns the problem with it, such as "must be a number", or "" if it is valid."""
+
+MAX_QUOTED_LENGTH = 40
+"""Characters of user input that an error message repeats."""
+
+
+def allow_params(*names: str, **checks: Check) -> Callable[[View[P]], View[P]]:
+    """Make a view return 400 for an unknown, repeated or invalid query parameter.
+
+    Args:
+        names: Parameters that accept any value.
+        checks: Parameters whose value must pass a check.
+    """
+    allowed = sorted([*names, *checks])
+
+    def find_error(request: HttpRequest) -> str:
+        for name, values in request.GET.lists():
+            if name not in allowed:
+                return _("Unknown parameter “%(name)s”. Allowed parameters: %(allowed)s.") % {
+                    "name": name[:MAX_QUOTED_LENGTH],
+                    "allowed": ", ".join(allowed) or _("none"),
+                }
+            if len(values) > 1:
+                return _("The parameter “%(name)s” is given more than once.") % {"name": name}
+            if name in checks and (problem := checks[name](values[0])):
+                return _("The parameter “%(name)s” %(problem)s.") % {"name": name, "problem": problem}
+        return ""
+
+    def decorator(view: View[P]) -> View[P]:
+        @wraps(view)
+        def wrapper(request: HttpRequest, /, *args: P.args, **kwargs: P.kwargs) -> HttpResponseBase:
+            if error := find_error(request):
+                return invalid_request(request, error)
+            return view(request, *args, **kwargs)
+
+        return wrapper
+
+    return decorator
+
+
+def one_of(choices: Iterable[str]) -> Check:
+    """Return a check that accepts only the given values."""
+    allowed = tuple(choices)
+    return lambda value: "" if value in allowed else _("must be one of %(choices)s") % {"choices": ", ".join(allowed)}
+
+
+def check_timestamp(value: str) -> str:
+    """Accept an ISO 8601 timestamp with a UTC offset, or an empty value."""
+    if not value:
+        return ""
+    problem = _("must be a timestamp with a time zone, such as 2026-01-31T12:00:00+00:00")
+    try:
+        timestamp = datetime.fromisoformat(value)
+        timestamp.astimezone(UTC)  # overflows near the years 1 and 9999
+    except (ValueError, OverflowError):
+        return problem
+    return "" if timestamp.tzinfo else problem
+
+
+def parse_filter(request: HttpRequest, filter_class: type[Filter]) -> Filter:
+    """Parse the query string as a list filter. Raises ValidationError for an unknown, repeated or invalid filter."""
+    reject_repeated_filters(request)
+    return filter_class.parse(request.GET.dict())
+
+
+def reject_repeated_filters(request: HttpRequest) -> None:
+    """Raise ValidationError if the query string has several values for one name."""
+    for name, values in request.GET.lists():
+        if len(values) > 1:
+            message = _("The filter “%(name)s” is given %(count)s times.")
+            raise ValidationError(message % {"name": name[:MAX_QUOTED_LENGTH], "count": len(values)})
