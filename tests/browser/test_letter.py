@@ -46,7 +46,7 @@ def test_one_value_is_revealed_for_a_reason_and_gone_after_a_reload(open_page, s
     form = page.locator(".reveal form").first
     form.get_by_label("Which one").select_option("payload:/card_number")
     form.get_by_role("button", name="Reveal this one value").click()
-    expect(page.locator("#revealed")).to_contain_text("Say why, ")
+    expect(page.locator("#revealed")).to_contain_text("Enter a reason ")
     assert not OperatorAction.objects.exists()
     if not script:
         page.go_back()

@@ -94,7 +94,7 @@ def test_stop_run_and_dead_letter_a_message(open_page, ran, script):
 
     page.get_by_label("Reason").fill("")
     page.get_by_role("button", name="Dead-letter").click()
-    expect(page.locator("#act")).to_contain_text("Say why, ")
+    expect(page.locator("#act")).to_contain_text("Enter a reason ")
     page.get_by_label("Reason").fill("the wrong tenant")
     page.get_by_role("button", name="Dead-letter").click()
     page.wait_for_url("**/letters/**")

@@ -116,7 +116,7 @@ def test_a_reason_that_is_missing_is_asked_for_beside_the_difference(lead):
     [
         ('{"a": }', "why", "no JSON at line 1, column 7"),
         (f'{{"note": "{MASK}#1"}}', "why", "where its value would be shown"),
-        ('{"a": 1}', "", "Say why, "),
+        ('{"a": 1}', "", "Enter a reason "),
     ],
 )
 def test_what_cannot_be_kept_is_422_with_what_was_typed(lead, text, reason, said):

@@ -231,7 +231,7 @@ def test_no_opposite_is_offered_where_nothing_was_decided_or_too_many_were(page,
     assert "/letters/many?" not in said(page)
 
     asked = ask(page, **picked)
-    monkeypatch.setattr("deadletters.web.letters.bulk.MAX_CHARACTERS", 10)
+    monkeypatch.setattr("deadletters.web.letters.bulk.MAX_UNDO_LETTERS", 0)
     confirm(page, asked)
     assert "Held 1 of 1 letter." in (content := said(page))
     assert "/letters/many?" not in content

@@ -112,7 +112,7 @@ def test_without_a_reason_nothing_is_revealed(lead, letter, reason):
 
     assert response.status_code == 422
     assert "hunter2" not in response.content.decode()
-    assert "Say why, " in response.content.decode()
+    assert "Enter a reason " in response.content.decode()
     assert not OperatorAction.objects.exists()
 
 

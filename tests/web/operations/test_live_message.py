@@ -190,7 +190,7 @@ def test_a_dead_letter_needs_a_reason_and_is_shown(page, headers):
 
     refused = page.post(address(message_id, "dead_letter"), {"reason": " "}, headers=headers)
     assert refused.status_code == 422
-    assert "Say why, " in refused.content.decode()
+    assert "Enter a reason " in refused.content.decode()
     assert InboxMessage.objects.exists()
 
     moved = page.post(address(message_id, "dead_letter"), {"reason": "the wrong tenant"}, headers=headers)

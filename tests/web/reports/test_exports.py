@@ -153,7 +153,7 @@ def test_exact_bytes_are_for_a_reason_which_the_audit_keeps(lead):
     for reason in ("", "  "):
         refused = download(lead, letter, reason)
         assert refused.status_code == 422
-        assert "Say why, " in refused.content.decode()
+        assert "Enter a reason " in refused.content.decode()
         assert b"hunter2" not in refused.content
     assert not OperatorAction.objects.exists()
     download(lead, letter, " the bank asks ")
