@@ -15,5 +15,5 @@ class DeadLettersConfig(AppConfig):
             checks,  # noqa: F401 - registers the checks
         )
 
-        for make in (bootstrap.make_groups, bootstrap.make_policies, bootstrap.make_beat_rows):
+        for make in (bootstrap.create_auth_groups, bootstrap.create_default_policies, bootstrap.create_periodic_tasks):
             post_migrate.connect(make, sender=self)

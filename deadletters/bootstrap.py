@@ -18,7 +18,7 @@ from queues.conf import conf
 HOUSE_SECONDS = 300
 
 
-def make_groups(app_config: AppConfig, using: str, **_: Any) -> None:
+def create_auth_groups(app_config: AppConfig, using: str, **_: Any) -> None:
     """Make the groups that are missing, with their permissions; present ones are left as they are.
 
     Permissions are made first: Django makes them by the same signal, and the order of apps is the host's.
@@ -36,7 +36,7 @@ def make_groups(app_config: AppConfig, using: str, **_: Any) -> None:
             group.permissions.set([known[name] for name in permissions if name in known])
 
 
-def make_policies(using: str, apps: Apps = present, **_: Any) -> None:
+def create_default_policies(using: str, apps: Apps = present, **_: Any) -> None:
     """Make the recovery policies of a database that has none; `apps`: the models as they are migrated to."""
     try:
         policy_model = apps.get_model("deadletters", "RecoveryPolicy")
@@ -62,7 +62,7 @@ def make_policies(using: str, apps: Apps = present, **_: Any) -> None:
     )
 
 
-def make_beat_rows(**_: Any) -> None:
+def create_periodic_tasks(**_: Any) -> None:
     """Make the beat rows that are missing."""
     create_periodic_task(
         "dead letters: fold counts",

@@ -1,96 +1,109 @@
-"""The pages."""
+"""URLs of the dashboard. A host project can include them under any prefix."""
 
 from django.urls import path, re_path, register_converter
 from django.urls.converters import StringConverter
 
 from deadletters.web import audit, exports, health, overview, subjects
-from deadletters.web.groups import actions, views
-from deadletters.web.letters import actions as letteractions
-from deadletters.web.letters import autocomplete, bulk, detail, listing, payload, reveals, rows, saved_views
+from deadletters.web.groups import actions as group_actions
+from deadletters.web.groups import views as groups
+from deadletters.web.letters import actions as letter_actions
+from deadletters.web.letters import autocomplete, bulk, detail, listing, payload, reveal, rows, saved_views
 from deadletters.web.operations import messages
 from deadletters.web.operations import views as queues
 from deadletters.web.recovery import views as runs
 
 
-class LiveSource(StringConverter):
-    """A source whose messages are alive, by its short name."""
+class SourceConverter(StringConverter):
+    """Matches the short name of a queue table, such as "inbox"."""
 
     regex = "|".join(messages.FILTERS)
 
 
-class RegionName(StringConverter):
-    """A region of the overview."""
+class SectionConverter(StringConverter):
+    """Matches the name of an overview section."""
 
     regex = "|".join(overview.PARTS)
 
 
-register_converter(LiveSource, "live_source")
-register_converter(RegionName, "region")
+register_converter(SourceConverter, "deadletters_source")
+register_converter(SectionConverter, "deadletters_section")
 
 app_name = "deadletters"
 urlpatterns = [
+    # Overview
     path("", overview.overview, name="overview"),
-    path("overview/<region:name>", overview.region, name="region"),
-    path("letters/", listing.letter_list, name="letters"),
-    path("letters/newer", listing.newer, name="newer"),
-    path("letters/many", bulk.ask, name="ask_many"),
-    path("letters/many/do", bulk.change, name="change_many"),
-    path("letters/suggest", autocomplete.suggest, name="suggest"),
-    path("people", autocomplete.people, name="people"),
-    path("letters/views", saved_views.save, name="save_view"),
-    path("letters/views/<int:view_id>", saved_views.view, name="saved_view"),
-    path("letters/views/<int:view_id>/change", saved_views.change, name="change_view"),
-    path("letters/picked", rows.picked, name="picked"),
-    path("letters/count", listing.count, name="count_letters"),
-    re_path(r"^letters/export\.(?P<form>jsonl|csv)$", exports.letter_list, name="export"),
-    path("letters/<uuid:dead_letter_id>/export.json", exports.letter, name="export_letter"),
-    path("letters/<uuid:dead_letter_id>/payload", exports.payload, name="payload"),
-    path("letters/<uuid:dead_letter_id>/", detail.detail, name="letter"),
-    path("letters/<uuid:dead_letter_id>/row", rows.row, name="row"),
-    path("letters/<uuid:dead_letter_id>/act", rows.act, name="act"),
-    path("letters/<uuid:dead_letter_id>/live", detail.live, name="live"),
-    path("letters/<uuid:dead_letter_id>/recover", letteractions.recover, name="recover"),
-    path("letters/<uuid:dead_letter_id>/notes", letteractions.add_note, name="add_note"),
-    path("letters/<uuid:dead_letter_id>/triage", letteractions.triage_letter, name="triage_letter"),
-    path("letters/<uuid:dead_letter_id>/reveal", reveals.reveal, name="reveal"),
-    path("letters/<uuid:dead_letter_id>/edit", payload.edit, name="edit"),
-    path("letters/<uuid:dead_letter_id>/versions/<int:number>", payload.version, name="version"),
-    path("letters/<uuid:dead_letter_id>/versions/<int:number>/restore", payload.restore, name="restore"),
-    path("letters/<uuid:dead_letter_id>/purge", payload.purge, name="purge"),
-    path("letters/<uuid:dead_letter_id>/decide", letteractions.decide, name="decide"),
-    path("groups/", views.group_list, name="groups"),
-    path("groups/rows", views.rows, name="group_rows"),
-    path("groups/<uuid:group_id>/", views.group, name="group"),
-    path("groups/<uuid:group_id>/triage", views.triage_group, name="triage_group"),
-    path("groups/<uuid:group_id>/menu", actions.menu, name="group_menu"),
-    path("groups/<uuid:group_id>/act", actions.act, name="group_act"),
-    path("groups/<uuid:group_id>/notes", views.add_note, name="add_group_note"),
-    path("groups/of/<str:fingerprint>", views.by_fingerprint, name="group_of"),
-    path("subjects/", subjects.subject_list, name="subjects"),
-    path("subject/", subjects.subject, name="subject"),
-    path("runs/", runs.run_list, name="runs"),
-    path("runs/prepare", runs.prepare, name="prepare_run"),
-    path("runs/<uuid:run_id>/", runs.run, name="run"),
-    path("runs/<uuid:run_id>/live", runs.live, name="run_live"),
+    path("overview/<deadletters_section:name>", overview.section, name="overview_section"),
+    # Dead letters
+    path("letters/", listing.letter_list, name="letter_list"),
+    path("letters/newer", listing.new_count, name="letter_new_count"),
+    path("letters/many", bulk.confirm, name="bulk_confirm"),
+    path("letters/many/do", bulk.apply, name="bulk_apply"),
+    path("letters/suggest", autocomplete.suggest, name="search_autocomplete"),
+    path("people", autocomplete.user_options, name="user_autocomplete"),
+    path("letters/views", saved_views.save, name="saved_view_create"),
+    path("letters/views/<int:view_id>", saved_views.view, name="saved_view_detail"),
+    path("letters/views/<int:view_id>/change", saved_views.change, name="saved_view_update"),
+    path("letters/picked", rows.selected_rows, name="letter_selected_rows"),
+    path("letters/count", listing.count, name="letter_count"),
+    re_path(r"^letters/export\.(?P<form>jsonl|csv)$", exports.letter_list, name="letter_list_export"),
+    path("letters/<uuid:dead_letter_id>/export.json", exports.letter, name="letter_export"),
+    path("letters/<uuid:dead_letter_id>/payload", exports.payload, name="payload_download"),
+    path("letters/<uuid:dead_letter_id>/", detail.detail, name="letter_detail"),
+    path("letters/<uuid:dead_letter_id>/row", rows.row, name="letter_row"),
+    path("letters/<uuid:dead_letter_id>/act", rows.row_action, name="letter_row_action"),
+    path("letters/<uuid:dead_letter_id>/live", detail.live, name="letter_status"),
+    path("letters/<uuid:dead_letter_id>/recover", letter_actions.recover, name="letter_recover"),
+    path("letters/<uuid:dead_letter_id>/notes", letter_actions.add_note, name="letter_add_note"),
+    path("letters/<uuid:dead_letter_id>/triage", letter_actions.triage_letter, name="letter_triage"),
+    path("letters/<uuid:dead_letter_id>/reveal", reveal.reveal, name="letter_reveal"),
+    path("letters/<uuid:dead_letter_id>/edit", payload.edit, name="payload_edit"),
+    path("letters/<uuid:dead_letter_id>/versions/<int:number>", payload.version, name="payload_version"),
+    path("letters/<uuid:dead_letter_id>/versions/<int:number>/restore", payload.restore, name="payload_restore"),
+    path("letters/<uuid:dead_letter_id>/purge", payload.purge, name="letter_purge"),
+    path("letters/<uuid:dead_letter_id>/decide", letter_actions.decide, name="letter_set_status"),
+    # Failure groups
+    path("groups/", groups.group_list, name="group_list"),
+    path("groups/rows", groups.rows, name="group_rows"),
+    path("groups/<uuid:group_id>/", groups.group, name="group_detail"),
+    path("groups/<uuid:group_id>/triage", groups.triage_group, name="group_triage"),
+    path("groups/<uuid:group_id>/menu", group_actions.menu, name="group_menu"),
+    path("groups/<uuid:group_id>/act", group_actions.group_action, name="group_action"),
+    path("groups/<uuid:group_id>/notes", groups.add_note, name="group_add_note"),
+    path("groups/of/<str:fingerprint>", groups.by_fingerprint, name="group_by_fingerprint"),
+    # Subjects
+    path("subjects/", subjects.subject_list, name="subject_list"),
+    path("subject/", subjects.subject, name="subject_detail"),
+    # Recovery runs
+    path("runs/", runs.run_list, name="run_list"),
+    path("runs/prepare", runs.prepare, name="run_create"),
+    path("runs/<uuid:run_id>/", runs.run, name="run_detail"),
+    path("runs/<uuid:run_id>/live", runs.live, name="run_status"),
     path("runs/<uuid:run_id>/preview", runs.run_preview, name="run_preview"),
-    path("runs/<uuid:run_id>/start", runs.start, name="start_run"),
-    path("runs/<uuid:run_id>/change", runs.change, name="change_run"),
-    path("queues/", queues.overview, name="queues"),
-    path("queues/pause", queues.pause, name="pause"),
-    path("queues/pauses/<int:pause_id>/resume", queues.resume, name="resume"),
-    path("queues/streams/", queues.held_streams, name="held_streams"),
-    path("queues/streams/let-go", queues.let_stream_go, name="let_stream_go"),
-    path("queues/destinations/", queues.destinations, name="destinations"),
-    path("queues/destinations/try", queues.try_destination, name="try_destination"),
-    path("queues/workers/", queues.worker_list, name="workers"),
-    path("queues/<live_source:source>/", messages.message_list, name="live_messages"),
-    path("queues/<live_source:source>/<uuid:message_id>/", messages.message, name="live_message"),
-    path("queues/<live_source:source>/<uuid:message_id>/state", messages.message_state, name="message_state"),
-    path("queues/<live_source:source>/<uuid:message_id>/run", messages.run_now, name="run_now"),
-    path("queues/<live_source:source>/<uuid:message_id>/stop", messages.stop, name="stop"),
-    path("queues/<live_source:source>/<uuid:message_id>/dead-letter", messages.dead_letter, name="dead_letter"),
-    path("audit/", audit.action_list, name="audit"),
-    re_path(r"^audit/export\.(?P<form>jsonl|csv)$", audit.export, name="export_audit"),
+    path("runs/<uuid:run_id>/start", runs.start, name="run_start"),
+    path("runs/<uuid:run_id>/change", runs.change, name="run_action"),
+    # Queues and workers
+    path("queues/", queues.overview, name="queue_overview"),
+    path("queues/pause", queues.pause, name="pause_create"),
+    path("queues/pauses/<int:pause_id>/resume", queues.resume, name="pause_delete"),
+    path("queues/streams/", queues.held_streams, name="blocked_stream_list"),
+    path("queues/streams/let-go", queues.let_stream_go, name="stream_unblock"),
+    path("queues/destinations/", queues.destinations, name="destination_list"),
+    path("queues/destinations/try", queues.try_destination, name="destination_retry"),
+    path("queues/workers/", queues.worker_list, name="worker_list"),
+    path("queues/<deadletters_source:source>/", messages.message_list, name="message_list"),
+    path("queues/<deadletters_source:source>/<uuid:message_id>/", messages.message, name="message_detail"),
+    path("queues/<deadletters_source:source>/<uuid:message_id>/state", messages.message_state, name="message_status"),
+    path("queues/<deadletters_source:source>/<uuid:message_id>/run", messages.run_now, name="message_run_now"),
+    path("queues/<deadletters_source:source>/<uuid:message_id>/stop", messages.stop, name="message_stop"),
+    path(
+        "queues/<deadletters_source:source>/<uuid:message_id>/dead-letter",
+        messages.dead_letter,
+        name="message_dead_letter",
+    ),
+    # Audit log
+    path("audit/", audit.action_list, name="audit_list"),
+    re_path(r"^audit/export\.(?P<form>jsonl|csv)$", audit.export, name="audit_export"),
+    # Health probes (no login required)
     path("healthz", health.healthz, name="healthz"),
     path("readyz", health.readyz, name="readyz"),
 ]

@@ -104,7 +104,7 @@ class FailureGroupAdmin(TriageAdmin):
         return change_group(group_id=row.group_id, user=user, changes=changes, reason=reason, row_version=row_version)
 
     def get_view_on_site_url(self, obj: Model | None = None) -> str | None:
-        return page_of("group", obj)
+        return page_of("group_detail", obj)
 
     @admin.display(description="sample letter")
     def sample(self, group: FailureGroup) -> str:

@@ -100,7 +100,7 @@ class DeadLetterAdmin(TriageAdmin):
         )
 
     def get_view_on_site_url(self, obj: Model | None = None) -> str | None:
-        return page_of("letter", obj)
+        return page_of("letter_detail", obj)
 
     @admin.display(description="subjects")
     def subjects_of(self, letter: DeadLetter) -> str:

@@ -14,7 +14,7 @@ from queues.admin.base import EMPTY, MAX_LINE, masked, masked_json
 def page_of(run: RecoveryRun) -> str:
     """Link to the page on which the run is started, paused and stopped."""
     try:
-        address = reverse("deadletters:run", args=[run.run_id])
+        address = reverse("deadletters:run_detail", args=[run.run_id])
     except NoReverseMatch:  # a host without the pages
         return EMPTY
     return format_html('<a href="{}">look at it, start, pause or stop it</a>', address)

@@ -27,7 +27,7 @@ class Layer:
 
 
 @dataclass(frozen=True, kw_only=True)
-class SparkBars:
+class Sparkline:
     """Stacked bars without axes, `width` x `height` units. `summary`: the text alternative."""
 
     width: int
@@ -37,7 +37,7 @@ class SparkBars:
     summary: str
 
 
-def sparkbars(hours: Sequence[Mapping[str, int]], *, width: int, height: int, ends_at: datetime) -> SparkBars:
+def build_sparkline(hours: Sequence[Mapping[str, int]], *, width: int, height: int, ends_at: datetime) -> Sparkline:
     """Draw counts by build, one for each hour, the last of which begins at `ends_at`."""
     # A page of groups has seventy of these, most of one build in a few hours: what is empty is not looked at again.
     counted = {place: counts for place, counts in enumerate(hours) if counts}
@@ -52,7 +52,7 @@ def sparkbars(hours: Sequence[Mapping[str, int]], *, width: int, height: int, en
     said = summary_of(totals, Axis(start=ends_at - (len(hours) - 1) * HOUR, step=HOUR, steps=len(hours)))
     builds = ", ".join(f"{series_name(layer.build)} {layer.count:,}" for layer in layers)
     summary = _("%(said)s; on %(builds)s") % {"said": said, "builds": builds} if len(layers) > 1 else said
-    return SparkBars(width=width, height=height, layers=layers, total=sum(totals), summary=summary)
+    return Sparkline(width=width, height=height, layers=layers, total=sum(totals), summary=summary)
 
 
 def _names(hours: Iterable[Mapping[str, int]]) -> Sequence[str]:

@@ -7,7 +7,7 @@ from deadletters.models import FailureGroup, GroupState, LastVisit
 from deadletters.models.activity import DASHBOARD
 
 
-def since(user: Any) -> datetime | None:
+def get_previous_visit(user: Any) -> datetime | None:
     """Return when the user's visit before the present one ended; None = there was none, so that nothing is new."""
     if not user.is_authenticated:
         return None

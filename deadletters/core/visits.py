@@ -24,7 +24,7 @@ class Visit:
     is_known: bool = True
 
 
-def arrive(visitor_id: str) -> Visit:
+def record_visit(visitor_id: str) -> Visit:
     """Note that a person looks, unless that would have a page wait."""
     with connection.cursor() as cursor:
         cursor.execute(_ARRIVE, [visitor_id, DASHBOARD, GAP_MINUTES])

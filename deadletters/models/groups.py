@@ -106,7 +106,7 @@ class FailureGroup(models.Model):
         return f"group {self.group_id}"
 
     def get_absolute_url(self) -> str:
-        return reverse("deadletters:group", args=[self.pk])
+        return reverse("deadletters:group_detail", args=[self.pk])
 
 
 class GroupFingerprint(models.Model):

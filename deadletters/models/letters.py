@@ -241,7 +241,7 @@ class DeadLetter(models.Model):
         return f"letter {self.dead_letter_id}"
 
     def get_absolute_url(self) -> str:
-        return reverse("deadletters:letter", args=[self.pk])
+        return reverse("deadletters:letter_detail", args=[self.pk])
 
 
 class DeadLetterPayload(models.Model):

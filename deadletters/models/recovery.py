@@ -213,7 +213,7 @@ class RecoveryRun(models.Model):
         return f"run {self.run_id}"
 
     def get_absolute_url(self) -> str:
-        return reverse("deadletters:run", args=[self.pk])
+        return reverse("deadletters:run_detail", args=[self.pk])
 
 
 class ItemState(models.TextChoices):

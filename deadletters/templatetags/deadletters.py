@@ -84,11 +84,11 @@ def ago(moment: datetime, now: datetime) -> str:
     """Return how long ago, in the largest fitting unit; how far ahead for what is more than a minute off."""
     seconds = int((now - moment).total_seconds())
     if seconds < -60:
-        return _("in %(span)s") % {"span": age(-seconds)}
-    return _("%(span)s ago") % {"span": age(seconds)} if seconds > 0 else _("now")
+        return _("in %(span)s") % {"span": format_age(-seconds)}
+    return _("%(span)s ago") % {"span": format_age(seconds)} if seconds > 0 else _("now")
 
 
-def age(seconds: int) -> str:
+def format_age(seconds: int) -> str:
     """Write a time in the largest unit that it fills."""
     for below, unit, size in _STEPS:
         if seconds < below:
@@ -97,7 +97,7 @@ def age(seconds: int) -> str:
 
 
 @register.simple_tag
-def moment(at: datetime | None, now: datetime) -> SafeString | str:
+def relative_time(at: datetime | None, now: datetime) -> SafeString | str:
     """Render a time: relative, with the absolute one in UTC behind it."""
     if at is None:
         return "–"
@@ -108,7 +108,7 @@ def moment(at: datetime | None, now: datetime) -> SafeString | str:
 
 
 @register.simple_tag
-def clock(at: datetime) -> SafeString:
+def absolute_time(at: datetime) -> SafeString:
     """Render a time absolutely, in UTC until the viewer's zone is known."""
     utc = at.astimezone(UTC)
     return fill(
@@ -120,7 +120,7 @@ def clock(at: datetime) -> SafeString:
 
 
 @register.simple_tag
-def state(status: int) -> SafeString:
+def status_chip(status: int) -> SafeString:
     """Render a recovery status as a chip with a shape, so that colour is never alone."""
     key, name = _STATES[status]
     return _state_chip(key, _(name))
@@ -140,24 +140,24 @@ def icon(name: str) -> SafeString:
 
 
 @register.filter
-def reason(number: int) -> str:
+def reason_code(number: int) -> str:
     """Return a failure reason as it is filtered by."""
     return reason_name(number)
 
 
-register.filter("spaced", stringfilter(get_label))
+register.filter("label", stringfilter(get_label))
 register.filter("retold", stringfilter(retold))
 register.filter("translated", stringfilter(_))
 
 
 @register.filter
-def cause_words(cause: str | None) -> str:
+def cause_label(cause: str | None) -> str:
     """Say in a sentence why a letter is dead."""
     return _(_CAUSES[cause]) if cause in _CAUSES else _("Its source did not say why.")
 
 
 @register.filter
-def source_name(source: str) -> str:
+def source_label(source: str) -> str:
     """Return a source table's name for people."""
     return _(_SOURCES[source]) if source in _SOURCES else source
 
@@ -178,7 +178,7 @@ def masked(text: str | None) -> str:
 
 
 @register.filter
-def name(text: str) -> str:
+def display_name(text: str) -> str:
     """Return a name with secrets masked and control characters visible, cut where nobody sends one so long.
 
     One of blanks alone is in quotes: nothing of it could be seen, or clicked.
@@ -187,13 +187,13 @@ def name(text: str) -> str:
     return f'"{shown}"' if text.isspace() else shown
 
 
-def short(text: str, limit: int) -> str:
+def shorten(text: str, limit: int) -> str:
     """Return at most so many characters of a text, as truncatechars does, which looks at each of them."""
     return text if len(text) <= limit and text.isascii() else Truncator(text).chars(limit)
 
 
 @register.filter
-def error_steps(text: str | None) -> Sequence[ChainedException]:
+def exception_chain(text: str | None) -> Sequence[ChainedException]:
     """Return an error text as the exceptions of its chain: messages, own frames, folded library frames."""
     return split_traceback(escape_controls(masked(text)), conf().in_app_paths)
 
@@ -207,19 +207,19 @@ _RELATIONS = {
 
 
 @register.filter
-def relation_words(relation: Relation) -> str:
+def relation_label(relation: Relation) -> str:
     """Say what an exception has to do with the one before it."""
     return _(_RELATIONS[relation])
 
 
 @register.simple_tag
-def payload(letter: DeadLetter) -> trees.Drawn:
+def payload_tree(letter: DeadLetter) -> trees.Drawn:
     """Render the payload as a tree, with the places of what is masked in it."""
     return trees.draw(letter.envelope, "event_data")
 
 
 @register.simple_tag
-def metadata(letter: DeadLetter | Detail) -> SafeString:
+def metadata_tree(letter: DeadLetter | Detail) -> SafeString:
     """Render the metadata, headers among them, as a tree."""
     return trees.render(letter.metadata)
 
@@ -237,25 +237,25 @@ def has_detail(structure: str | None) -> bool:
 
 
 @register.filter
-def masked_headers_of(letter: DeadLetter) -> Sequence[str]:
+def masked_header_pointers(letter: DeadLetter) -> Sequence[str]:
     """Return the names of the headers of which something is masked, as JSON pointers."""
     return trees.masked_headers(letter.metadata)
 
 
 @register.filter
-def headers_of(letter: DeadLetter | Detail) -> Sequence[tuple[str, str]]:
+def masked_headers(letter: DeadLetter | Detail) -> Sequence[tuple[str, str]]:
     """Return the message's headers, masked."""
     return trees.headers(letter.metadata)
 
 
 @register.simple_tag
-def query(filters: ListFilter, **changes: Any) -> str:
+def filter_query(filters: ListFilter, **changes: Any) -> str:
     """Return the filter as a query string with changes."""
     return filters.query(**{name: str(value) for name, value in changes.items()})
 
 
 @register.simple_tag
-def group_state(group: FailureGroup) -> SafeString:
+def group_status_chip(group: FailureGroup) -> SafeString:
     """Render the state of a group's triage as a chip with a shape."""
     known = GroupState(group.state)
     name = _("Fixed") if known is GroupState.FIXED else known.label
@@ -269,7 +269,7 @@ def group_title(group: FailureGroup) -> str:
 
 
 @register.simple_tag
-def quiet(row: DeadLetter | FailureGroup, now: datetime) -> str:
+def mute_label(row: DeadLetter | FailureGroup, now: datetime) -> str:
     """Say until when a letter or a group is quiet; empty when it is not."""
     until = row.muted_until
     said = []
@@ -285,10 +285,10 @@ def quiet(row: DeadLetter | FailureGroup, now: datetime) -> str:
 @register.simple_tag
 def sparkline(hours: Sequence[int], now: datetime) -> Sparkline:
     """Draw deaths by hour, the present hour last."""
-    return draw_sparkline(hours, width=96, height=24, ends_at=hour_of(now))
+    return draw_sparkline(hours, width=96, height=24, ends_at=start_of_hour(now))
 
 
-def hour_of(now: datetime) -> datetime:
+def start_of_hour(now: datetime) -> datetime:
     """Return when the present hour began, as deaths are counted by hours; in the viewer's zone."""
     return _hour_in(get_current_timezone(), now)
 
@@ -299,7 +299,7 @@ def _hour_in(zone: tzinfo, now: datetime) -> datetime:
     return localtime(now.replace(minute=0, second=0, microsecond=0), zone)
 
 
-def address(name: str, identity: UUID) -> str:
+def object_url(name: str, identity: UUID) -> str:
     """Return an address of a letter or a group by its id: looking up each that a list has takes longer than its row."""
     return _looked_up(name, NONE, *_where()).replace(str(NONE), str(identity))
 
@@ -315,13 +315,13 @@ def _looked_up(name: str, identity: UUID | None, _prefix: str, _urls: Any) -> st
 
 
 @register.filter
-def by_state(numbers: Mapping[int, int]) -> Sequence[tuple[str, int, int]]:
+def status_counts(numbers: Mapping[int, int]) -> Sequence[tuple[str, int, int]]:
     """Return (name as filters write it, status, count) of every recovery status."""
     return [(name, status, numbers.get(status, 0)) for name, status in STATUSES.items()]
 
 
 @register.filter
-def short_source(source: str) -> str:
+def source_slug(source: str) -> str:
     """Return a source's name as addresses write it."""
     return next((name for name, table in SOURCES.items() if table == source), source)
 
@@ -348,7 +348,7 @@ _SORTS = {
 
 
 @register.filter
-def sort_name(name: str) -> str:
+def sort_label(name: str) -> str:
     """Return the name of an order for people."""
     return _(_SORTS.get(name, name))
 
@@ -362,7 +362,7 @@ _DECISIONS = {
 
 
 @register.filter
-def decision_name(name: str) -> str:
+def decision_label(name: str) -> str:
     """Return the name of a decision about a letter for people."""
     return _(_DECISIONS.get(name, name))
 
@@ -377,10 +377,10 @@ def subject_query(kind: str, identity: str, after: object = "") -> str:
 @register.simple_tag
 def subject_link(kind: str, identity: str) -> SafeString:
     """Render a subject as a link to its page."""
-    shown = fill("<span>{}</span> {}", name(kind), name(identity))
+    shown = fill("<span>{}</span> {}", display_name(kind), display_name(identity))
     if len(kind) + len(identity) > MAX_LINKED:
         return fill('<span class="subject">{}</span>', shown)
-    address = f"{_looked_up('subject', None, *_where())}?{subject_query(kind, identity)}"
+    address = f"{_looked_up('subject_detail', None, *_where())}?{subject_query(kind, identity)}"
     return fill('<a class="subject" href="{}">{}</a>', address, shown)
 
 

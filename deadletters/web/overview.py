@@ -16,7 +16,7 @@ from django.views.decorators.http import require_safe
 
 from deadletters.core import permissions, visit_queries
 from deadletters.core.sections import Section, SectionError, load_section
-from deadletters.core.visits import arrive
+from deadletters.core.visits import record_visit
 from deadletters.groups.queries import trends
 from deadletters.operations.queries import depth
 from deadletters.reports import overview as queries
@@ -38,7 +38,7 @@ class Asked:
     @cached_property
     def since(self) -> datetime | None:
         """When the person's visit before this one ended."""
-        return visit_queries.since(self.user)
+        return visit_queries.get_previous_visit(self.user)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -55,7 +55,7 @@ class Part:
 
     @property
     def address(self) -> str:
-        return reverse("deadletters:region", args=[self.name])
+        return reverse("deadletters:overview_section", args=[self.name])
 
 
 FIRST: Mapping[str, Part] = {
@@ -98,7 +98,7 @@ PARTS = {**FIRST, **LATER}
 @allow_params(trend=one_of(trends.SPANS))
 def overview(request: HttpRequest) -> HttpResponse:
     """Show the overview; that somebody looks is noted."""
-    visit = arrive(str(request.user.pk))
+    visit = record_visit(str(request.user.pk))
     asked = Asked(request, timezone.now(), since=visit.previous_at)
     found = {name: load_section(name, partial(part.read, asked)) for name, part in FIRST.items()}
     if not visit.is_known:
@@ -110,7 +110,7 @@ def overview(request: HttpRequest) -> HttpResponse:
 @require_permission(permissions.VIEW)
 @require_safe
 @allow_params(trend=one_of(trends.SPANS))
-def region(request: HttpRequest, name: str) -> HttpResponse:
+def section(request: HttpRequest, name: str) -> HttpResponse:
     """Show one region: alone for htmx, else as a page."""
     part, asked = PARTS[name], Asked(request, timezone.now())
     shown = _shown(part, load_section(name, partial(part.read, asked)), asked)

@@ -80,7 +80,7 @@ def subject(request: HttpRequest) -> HttpResponse:
         "opens": numbers.get(RecoveryStatus.PENDING, 0),
         "recoverable": counts.sum_statuses(numbers),
         "total": sum(numbers.values()),
-        "commands": cli_hints.of_list(request, filters) if filters else (),
+        "commands": cli_hints.for_list(request, filters) if filters else (),
         "retry": request.get_full_path(),
     }
     return _render(request, "subject.html", context)

@@ -118,21 +118,21 @@ def _addresses() -> Mapping[str, str]:
     subject = DeadLetterSubject.objects.filter(dead_letter=letter.pk).first() or DeadLetterSubject.objects.all()[0]
     listed = {"letters": {}, "letters_deep": {"after": _deep()}, **_filters(letter, group, subject)}
     return {
-        **{name: f"{reverse('deadletters:letters')}?{urlencode(values)}" for name, values in listed.items()},
+        **{name: f"{reverse('deadletters:letter_list')}?{urlencode(values)}" for name, values in listed.items()},
         "overview": reverse("deadletters:overview"),
-        **{f"overview_{name}": reverse("deadletters:region", args=[name]) for name in LATER},
-        "groups": reverse("deadletters:groups"),
-        "groups_open": f"{reverse('deadletters:groups')}?sort=open",
-        "groups_text": f"{reverse('deadletters:groups')}?q=timeout",
-        "groups_by_type": f"{reverse('deadletters:groups')}?by=type",
-        "group": reverse("deadletters:group", args=[group.pk]),
-        "subjects": reverse("deadletters:subjects"),
-        "subject": f"{reverse('deadletters:subject')}?{urlencode({'type': subject.type, 'id': subject.id})}",
-        "letter": reverse("deadletters:letter", args=[letter.pk]),
-        "audit": reverse("deadletters:audit"),
-        "runs": reverse("deadletters:runs"),
-        "run": reverse("deadletters:run", args=[RecoveryRun.objects.order_by("-created_at")[0].pk]),
-        "queues": reverse("deadletters:queues"),
+        **{f"overview_{name}": reverse("deadletters:overview_section", args=[name]) for name in LATER},
+        "groups": reverse("deadletters:group_list"),
+        "groups_open": f"{reverse('deadletters:group_list')}?sort=open",
+        "groups_text": f"{reverse('deadletters:group_list')}?q=timeout",
+        "groups_by_type": f"{reverse('deadletters:group_list')}?by=type",
+        "group": reverse("deadletters:group_detail", args=[group.pk]),
+        "subjects": reverse("deadletters:subject_list"),
+        "subject": f"{reverse('deadletters:subject_detail')}?{urlencode({'type': subject.type, 'id': subject.id})}",
+        "letter": reverse("deadletters:letter_detail", args=[letter.pk]),
+        "audit": reverse("deadletters:audit_list"),
+        "runs": reverse("deadletters:run_list"),
+        "run": reverse("deadletters:run_detail", args=[RecoveryRun.objects.order_by("-created_at")[0].pk]),
+        "queues": reverse("deadletters:queue_overview"),
     }
 
 

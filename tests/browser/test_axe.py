@@ -9,14 +9,14 @@ from django.urls import reverse
 from playwright.sync_api import Page, expect
 
 from tests.browser.test_looks import PHONE, ugly  # noqa: F401
-from tests.support.access_table import TABLE
+from tests.support.access_table import ACCESS_RULES
 from tests.support.browser import sign_in
 from tests.support.factories import create_letter
-from tests.support.urls import address, parameters
+from tests.support.urls import get_url, get_url_params
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("lead")]
 
-PAGES = [name for name, entry in TABLE.items() if entry.kind == "page" and "get" in entry.methods]
+PAGES = [name for name, entry in ACCESS_RULES.items() if entry.kind == "page" and "get" in entry.methods]
 RULES = {
     "runOnly": ["wcag2a", "wcag2aa", "wcag21a", "wcag21aa", "wcag22aa", "best-practice"],
     "resultTypes": ["violations"],
@@ -48,7 +48,7 @@ def look(page: Page, where: str) -> list[str]:
 
 def pages() -> list[str]:
     """Return the address of every URL that may be a page."""
-    return [address(name) for name in PAGES]
+    return [get_url(name) for name in PAGES]
 
 
 def visit(page: Page, addresses: list[str]) -> list[str]:
@@ -74,7 +74,7 @@ def test_no_page_with_ugly_data_breaks_a_rule(open_page, ugly, colours, screen):
 def test_no_page_without_data_breaks_a_rule(open_page, colours):
     page = open_page(**COLOURS[colours])
     sign_in(page, "lea")
-    empty = [reverse(f"deadletters:{name}") for name in PAGES if not parameters(name)]
+    empty = [reverse(f"deadletters:{name}") for name in PAGES if not get_url_params(name)]
 
     wrong = visit(page, empty)
     assert not wrong, "\n".join(wrong)
@@ -140,7 +140,7 @@ def test_no_page_after_something_was_done_on_it_breaks_a_rule(open_page):
 def test_the_difference_of_an_edit_breaks_no_rule(open_page):
     letter = create_letter(payload='{"city": "Bonn"}')
     page = open_page()
-    sign_in(page, "lea", reverse("deadletters:edit", args=[letter.pk]))
+    sign_in(page, "lea", reverse("deadletters:payload_edit", args=[letter.pk]))
 
     page.get_by_label("Payload, as JSON").fill('{"city": "Ulm"}')
     page.get_by_role("button", name="Show the difference").click()

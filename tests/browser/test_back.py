@@ -4,7 +4,7 @@ import pytest
 from django.apps import apps
 from playwright.sync_api import expect
 
-from deadletters.bootstrap import make_groups
+from deadletters.bootstrap import create_auth_groups
 from deadletters.models import OperatorAction
 from tests.support.browser import open_hold_confirmation, sign_in
 from tests.support.factories import create_letter, create_user
@@ -14,7 +14,7 @@ pytestmark = pytest.mark.django_db(transaction=True)
 
 @pytest.mark.parametrize("script", [True, False], ids=["script", "no script"])
 def test_back_from_what_was_done_to_many_shows_what_was_asked_and_then_the_list(open_page, script):
-    make_groups(apps.get_app_config("deadletters"), using="default")
+    create_auth_groups(apps.get_app_config("deadletters"), using="default")
     create_user("olga", "Operators")
     for _ in range(2):
         create_letter()
@@ -36,7 +36,7 @@ def test_back_from_what_was_done_to_many_shows_what_was_asked_and_then_the_list(
 
 @pytest.mark.parametrize("script", [True, False], ids=["script", "no script"])
 def test_back_from_an_edit_shows_what_was_typed_and_its_difference_and_sends_nothing(open_page, script):
-    make_groups(apps.get_app_config("deadletters"), using="default")
+    create_auth_groups(apps.get_app_config("deadletters"), using="default")
     create_user("lea", "Leads")
     letter = create_letter(payload='{"city": "Bonn"}')
     page = open_page(java_script_enabled=script)
@@ -65,7 +65,7 @@ def test_back_from_an_edit_shows_what_was_typed_and_its_difference_and_sends_not
 
 
 def test_back_after_a_filter_is_the_page_as_it_was_with_all_that_works_on_it(open_page):
-    make_groups(apps.get_app_config("deadletters"), using="default")
+    create_auth_groups(apps.get_app_config("deadletters"), using="default")
     create_user("olga", "Operators")
     create_letter()
     page = open_page()

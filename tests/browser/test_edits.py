@@ -9,7 +9,7 @@ from deadletters.letters import services
 from deadletters.models import DeadLetter, RecoveryStatus
 from tests.support.browser import sign_in
 from tests.support.factories import create_letter
-from tests.support.urls import address
+from tests.support.urls import get_url
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("lead")]
 
@@ -21,7 +21,7 @@ PHONE = {"width": 390, "height": 844}
 def test_a_payload_is_edited_compared_and_recovered(open_page, script):
     letter = create_letter(payload='{"password": "hunter2!", "city": "Bonn"}')
     page = open_page(java_script_enabled=script)
-    sign_in(page, "lea", address("letter", letter))
+    sign_in(page, "lea", get_url("letter_detail", letter))
 
     page.get_by_role("link", name="Edit and recover").click()
     area = page.get_by_label("Payload, as JSON")
@@ -41,7 +41,7 @@ def test_a_payload_is_edited_compared_and_recovered(open_page, script):
 def test_the_focus_is_on_what_is_wrong_in_a_form(open_page):
     letter = create_letter(payload='{"city": "Bonn"}')
     page = open_page()
-    sign_in(page, "lea", address("edit", letter))
+    sign_in(page, "lea", get_url("payload_edit", letter))
 
     page.get_by_label("Payload, as JSON").fill('{"city": NaN}')
     page.get_by_role("button", name="Show the difference").click()
@@ -53,7 +53,7 @@ def test_a_version_is_put_back_and_a_letter_purged(open_page, lead):
     letter = create_letter(payload='{"city": "Bonn"}')
     services.edit_payload(user=lead, dead_letter_id=letter.pk, text='{"city": "Ulm"}', reason="moved", row_version=1)
     page = open_page()
-    sign_in(page, "lea", address("letter", letter))
+    sign_in(page, "lea", get_url("letter_detail", letter))
 
     page.get_by_role("link", name="Version 1").click()
     page.get_by_label("Why").fill("it was right")
@@ -72,12 +72,16 @@ def test_no_page_of_an_edit_is_wider_than_the_window(open_page, lead, size):
     letter = create_letter(message_type=f"shop.{LONG}", payload=payload)
     services.edit_payload(user=lead, dead_letter_id=letter.pk, text=json.dumps({LONG: 1}), reason=LONG, row_version=1)
     page = open_page(viewport=size)
-    sign_in(page, "lea", address("letter", letter))
+    sign_in(page, "lea", get_url("letter_detail", letter))
 
-    for here in (address("letter", letter), address("version", letter, 2), address("purge", letter)):
+    for here in (
+        get_url("letter_detail", letter),
+        get_url("payload_version", letter, 2),
+        get_url("letter_purge", letter),
+    ):
         page.goto(here)
         assert page.evaluate("document.documentElement.scrollWidth <= innerWidth")
-    page.goto(address("edit", letter))
+    page.goto(get_url("payload_edit", letter))
     page.get_by_label("Payload, as JSON").fill(payload)
     page.get_by_role("button", name="Show the difference").click()
     expect(page.locator(".diff ins").first).to_be_visible()

@@ -46,7 +46,7 @@ def test_rows_that_were_held_stay_on_the_list_of_open_ones_until_it_is_loaded_an
 def test_the_button_of_a_plan_follows_whether_held_letters_go_too(open_page, script, without_held, with_held):
     run = create_run([create_letter(), create_letter(status=RecoveryStatus.HELD, operator_disposition=2)])
     page = open_page(java_script_enabled=script)
-    sign_in(page, "root", reverse("deadletters:run", args=[run.pk]))
+    sign_in(page, "root", reverse("deadletters:run_detail", args=[run.pk]))
 
     expect(page.locator("#start-line button:visible")).to_have_accessible_name(without_held)
     page.get_by_label("Letters that a person holds, too").check()
@@ -56,7 +56,7 @@ def test_the_button_of_a_plan_follows_whether_held_letters_go_too(open_page, scr
 def test_the_button_of_a_plan_names_a_canary_only_where_one_goes_and_no_more_than_there_are(open_page):
     run = create_run([create_letter() for _ in range(3)])
     page = open_page()
-    sign_in(page, "root", reverse("deadletters:run", args=[run.pk]))
+    sign_in(page, "root", reverse("deadletters:run_detail", args=[run.pk]))
 
     for typed, said in {"0": "", "2": ", 2 first", "two": "", "9": ", 3 first", "": ""}.items():
         page.get_by_label("First, as a canary").fill(typed)
@@ -67,7 +67,7 @@ def test_the_button_of_a_plan_names_a_canary_only_where_one_goes_and_no_more_tha
 def test_after_an_action_that_loads_a_page_the_focus_is_on_what_came_of_it(open_page, script):
     run = create_run([create_letter()])
     page = open_page(java_script_enabled=script)
-    sign_in(page, "root", reverse("deadletters:run", args=[run.pk]))
+    sign_in(page, "root", reverse("deadletters:run_detail", args=[run.pk]))
 
     page.locator("#start-line button:visible").press("Enter")
 
@@ -80,7 +80,7 @@ def test_after_an_action_that_loads_a_page_the_focus_is_on_what_came_of_it(open_
 def test_what_is_wrong_with_a_plan_is_in_sight_on_a_phone(open_page, script):
     run = create_run([create_letter()])
     page = open_page(java_script_enabled=script, viewport={"width": 390, "height": 600})
-    sign_in(page, "root", reverse("deadletters:run", args=[run.pk]))
+    sign_in(page, "root", reverse("deadletters:run_detail", args=[run.pk]))
 
     page.get_by_label("First, as a canary").fill("x")
     page.locator("#start-line button:visible").click()
@@ -105,7 +105,7 @@ def test_a_button_whose_answer_is_an_error_keeps_the_focus(open_page):
 def test_a_run_of_held_letters_is_started_only_once_they_go_too(open_page):
     run = create_run([create_letter(status=RecoveryStatus.HELD, operator_disposition=2)])
     page = open_page(java_script_enabled=False)
-    sign_in(page, "root", reverse("deadletters:run", args=[run.pk]))
+    sign_in(page, "root", reverse("deadletters:run_detail", args=[run.pk]))
 
     expect(page.locator("#start-line button:visible")).to_be_disabled()
     page.get_by_label("Letters that a person holds, too").check()
@@ -121,7 +121,7 @@ def test_the_button_of_a_long_plan_is_renewed_and_keeps_what_was_typed(open_page
     sign_in(page, "root")
 
     page.route("**/preview", lambda route: (page.get_by_label("First, as a canary").fill("1"), route.continue_()))
-    page.goto(reverse("deadletters:run", args=[run.pk]))
+    page.goto(reverse("deadletters:run_detail", args=[run.pk]))
     expect(page.get_by_role("button", name="Recover 2 of 3 letters, 1 first")).to_be_visible()
 
 
@@ -140,7 +140,7 @@ def test_a_phone_leads_to_the_administration_and_shows_every_view_and_little_of_
     page.locator(".tools summary").click()
     expect(page.locator(".tools").get_by_role("link", name="Administration")).to_be_visible()
 
-    page.goto(reverse("deadletters:letter", args=[letter.pk]))
+    page.goto(reverse("deadletters:letter_detail", args=[letter.pk]))
     assert page.locator("h1").bounding_box()["height"] < 130
     page.locator("details.whole summary").click()
     expect(page.locator("details.whole p")).to_contain_text("LongName" * 60)

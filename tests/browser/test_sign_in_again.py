@@ -5,7 +5,7 @@ from django.apps import apps
 from django.contrib.sessions.models import Session
 from playwright.sync_api import Page, expect
 
-from deadletters.bootstrap import make_groups
+from deadletters.bootstrap import create_auth_groups
 from deadletters.groups import rollup
 from deadletters.models import FailureGroup, OperatorAction, RecoveryStatus, RunState
 from tests.support.browser import open_hold_confirmation, sign_in
@@ -19,7 +19,7 @@ NOTHING_DONE = "Nothing was done: you were signed out when the form was sent."
 
 @pytest.fixture(autouse=True)
 def operator():
-    make_groups(apps.get_app_config("deadletters"), using="default")
+    create_auth_groups(apps.get_app_config("deadletters"), using="default")
     return create_user("olga", "Operators")
 
 

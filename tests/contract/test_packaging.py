@@ -48,9 +48,9 @@ from django.test import Client
 from django.urls import reverse
 User.objects.create_superuser("root", password="x")
 client = Client()
-assert client.get(reverse("deadletters:letters")).status_code == 302
+assert client.get(reverse("deadletters:letter_list")).status_code == 302
 client.login(username="root", password="x")
-page = client.get(reverse("deadletters:letters"))
+page = client.get(reverse("deadletters:letter_list"))
 print(page.status_code, deadletters.__file__, queues.__file__, b"</html>" in page.content)
 """
 

@@ -13,7 +13,7 @@ Kind = Literal["page", "fragment", "file", "action"]
 
 
 @dataclass(frozen=True, kw_only=True)
-class Entry:
+class AccessRule:
     """A URL: the permissions of which it needs one, the methods that it answers and what it is."""
 
     permissions: tuple[str, ...]
@@ -21,96 +21,96 @@ class Entry:
     kind: Kind
 
 
-def page(permission: str = access.VIEW) -> Entry:
-    return Entry(permissions=(permission,), methods=("get", "head"), kind="page")
+def page(permission: str = access.VIEW) -> AccessRule:
+    return AccessRule(permissions=(permission,), methods=("get", "head"), kind="page")
 
 
-def form(permission: str) -> Entry:
+def form(permission: str) -> AccessRule:
     """Return an entry for a page whose form is sent to itself."""
-    return Entry(permissions=(permission,), methods=("get", "head", "post"), kind="page")
+    return AccessRule(permissions=(permission,), methods=("get", "head", "post"), kind="page")
 
 
-def fragment() -> Entry:
-    return Entry(permissions=(access.VIEW,), methods=("get", "head"), kind="fragment")
+def fragment() -> AccessRule:
+    return AccessRule(permissions=(access.VIEW,), methods=("get", "head"), kind="fragment")
 
 
-def file(permission: str = access.VIEW) -> Entry:
-    return Entry(permissions=(permission,), methods=("get", "head"), kind="file")
+def file(permission: str = access.VIEW) -> AccessRule:
+    return AccessRule(permissions=(permission,), methods=("get", "head"), kind="file")
 
 
-def action(*permissions: str) -> Entry:
-    return Entry(permissions=permissions, methods=("post",), kind="action")
+def action(*permissions: str) -> AccessRule:
+    return AccessRule(permissions=permissions, methods=("post",), kind="action")
 
 
-def sent_whole(permission: str) -> Entry:
+def sent_whole(permission: str) -> AccessRule:
     """Return an entry for an action whose form is never sent by htmx, and which answers with a page."""
-    return Entry(permissions=(permission,), methods=("post",), kind="page")
+    return AccessRule(permissions=(permission,), methods=("post",), kind="page")
 
 
-TABLE = {
+ACCESS_RULES = {
     "overview": page(),
-    "region": page(),
-    "letters": page(),
-    "newer": fragment(),
-    "picked": fragment(),
-    "count_letters": fragment(),
-    "export": file(),
-    "export_letter": file(),
-    "payload": sent_whole(access.REVEAL),
-    "suggest": fragment(),
-    "people": Entry(permissions=(access.TRIAGE,), methods=("get", "head"), kind="fragment"),
-    "save_view": sent_whole(access.VIEW),
-    "saved_view": page(),
-    "change_view": sent_whole(access.VIEW),
-    "reveal": Entry(permissions=(access.REVEAL,), methods=("get", "post"), kind="action"),
-    "letter": page(),
-    "live": fragment(),
-    "ask_many": form(access.TRIAGE),
-    "change_many": sent_whole(access.TRIAGE),
-    "row": fragment(),
-    "act": action(access.RECOVER, access.TRIAGE),
-    "recover": action(access.RECOVER),
-    "add_note": action(access.TRIAGE),
-    "triage_letter": action(access.TRIAGE),
-    "edit": form(access.EDIT_PAYLOAD),
-    "version": page(),
-    "restore": sent_whole(access.EDIT_PAYLOAD),
-    "purge": form(access.PURGE),
-    "decide": action(access.TRIAGE),
-    "groups": page(),
+    "overview_section": page(),
+    "letter_list": page(),
+    "letter_new_count": fragment(),
+    "letter_selected_rows": fragment(),
+    "letter_count": fragment(),
+    "letter_list_export": file(),
+    "letter_export": file(),
+    "payload_download": sent_whole(access.REVEAL),
+    "search_autocomplete": fragment(),
+    "user_autocomplete": AccessRule(permissions=(access.TRIAGE,), methods=("get", "head"), kind="fragment"),
+    "saved_view_create": sent_whole(access.VIEW),
+    "saved_view_detail": page(),
+    "saved_view_update": sent_whole(access.VIEW),
+    "letter_reveal": AccessRule(permissions=(access.REVEAL,), methods=("get", "post"), kind="action"),
+    "letter_detail": page(),
+    "letter_status": fragment(),
+    "bulk_confirm": form(access.TRIAGE),
+    "bulk_apply": sent_whole(access.TRIAGE),
+    "letter_row": fragment(),
+    "letter_row_action": action(access.RECOVER, access.TRIAGE),
+    "letter_recover": action(access.RECOVER),
+    "letter_add_note": action(access.TRIAGE),
+    "letter_triage": action(access.TRIAGE),
+    "payload_edit": form(access.EDIT_PAYLOAD),
+    "payload_version": page(),
+    "payload_restore": sent_whole(access.EDIT_PAYLOAD),
+    "letter_purge": form(access.PURGE),
+    "letter_set_status": action(access.TRIAGE),
+    "group_list": page(),
     "group_rows": fragment(),
-    "group": page(),
-    "triage_group": action(access.TRIAGE),
-    "add_group_note": action(access.TRIAGE),
-    "group_of": page(),
+    "group_detail": page(),
+    "group_triage": action(access.TRIAGE),
+    "group_add_note": action(access.TRIAGE),
+    "group_by_fingerprint": page(),
     "group_menu": page(),
-    "group_act": action(access.TRIAGE),
-    "subjects": page(),
-    "subject": page(),
-    "runs": page(),
-    "prepare_run": sent_whole(access.RECOVER),
-    "run": page(),
-    "run_live": fragment(),
+    "group_action": action(access.TRIAGE),
+    "subject_list": page(),
+    "subject_detail": page(),
+    "run_list": page(),
+    "run_create": sent_whole(access.RECOVER),
+    "run_detail": page(),
+    "run_status": fragment(),
     "run_preview": page(),
-    "start_run": action(access.RECOVER),
-    "change_run": action(access.RECOVER),
-    "queues": page(),
-    "pause": action(access.TRIAGE),
-    "resume": action(access.TRIAGE),
-    "held_streams": page(),
-    "let_stream_go": action(access.TRIAGE),
-    "destinations": page(),
-    "try_destination": action(access.TRIAGE),
-    "workers": page(),
-    "live_messages": page(),
-    "live_message": page(),
-    "message_state": fragment(),
-    "run_now": action(access.RECOVER),
-    "stop": action(access.TRIAGE),
-    "dead_letter": action(access.TRIAGE),
-    "audit": page(),
-    "export_audit": file(),
+    "run_start": action(access.RECOVER),
+    "run_action": action(access.RECOVER),
+    "queue_overview": page(),
+    "pause_create": action(access.TRIAGE),
+    "pause_delete": action(access.TRIAGE),
+    "blocked_stream_list": page(),
+    "stream_unblock": action(access.TRIAGE),
+    "destination_list": page(),
+    "destination_retry": action(access.TRIAGE),
+    "worker_list": page(),
+    "message_list": page(),
+    "message_detail": page(),
+    "message_status": fragment(),
+    "message_run_now": action(access.RECOVER),
+    "message_stop": action(access.TRIAGE),
+    "message_dead_letter": action(access.TRIAGE),
+    "audit_list": page(),
+    "audit_export": file(),
 }
 
-OPEN = {"healthz", "readyz"}
+PUBLIC_URLS = {"healthz", "readyz"}
 """Without a permission: the patterns are there with DEBUG only, and a probe has no session."""

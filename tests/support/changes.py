@@ -18,7 +18,7 @@ TABLES = (
 SUM = "(SELECT md5(coalesce(string_agg(t::text, '' ORDER BY t::text), '')) FROM {0} t)"
 
 
-def everything() -> tuple[Any, ...]:
+def table_checksums() -> tuple[Any, ...]:
     """Return a sum of every table that an operator changes, but for the audit."""
     with connection.cursor() as cursor:
         cursor.execute(f"SELECT {', '.join(SUM.format(table) for table in TABLES)}")

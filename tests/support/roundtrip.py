@@ -218,7 +218,7 @@ def fix_and_recover(letter: DeadLetter, handler: FailingHandler) -> bool:
 
 
 def post_recover(letter: DeadLetter) -> None:
-    pressed = logged_in_client().post(reverse("deadletters:recover", args=[letter.pk]))
+    pressed = logged_in_client().post(reverse("deadletters:letter_recover", args=[letter.pk]))
     assert pressed.status_code == 302
 
 
@@ -237,13 +237,13 @@ def logged_in_client(group: str = "Leads", *, admin: bool = False) -> Client:
 def render_all_views(letter: DeadLetter) -> dict[str, str]:
     """Return every place that shows the letter, by name: pages, fragments, exports and the admin; all answer 200."""
     reader, administrator = logged_in_client("Viewers"), logged_in_client(admin=True)
-    page = reverse("deadletters:letter", args=[letter.pk])
+    page = reverse("deadletters:letter_detail", args=[letter.pk])
     places = {
         "list": reader.get("/letters/"),
         "list fragment": reader.get("/letters/", headers=HTMX),
         "page": reader.get(page),
         "live fragment": reader.get(f"{page}live", headers=HTMX),
-        "export": reader.get(reverse("deadletters:export_letter", args=[letter.pk])),
+        "export": reader.get(reverse("deadletters:letter_export", args=[letter.pk])),
         "jsonl": reader.get("/letters/export.jsonl"),
         "csv": reader.get("/letters/export.csv"),
         "admin list": administrator.get("/admin/deadletters/deadletter/"),
@@ -257,7 +257,7 @@ def render_all_views(letter: DeadLetter) -> dict[str, str]:
 
 def download_payload(letter: DeadLetter) -> bytes:
     """Return the payload's bytes as they are downloaded."""
-    answer = logged_in_client().post(reverse("deadletters:payload", args=[letter.pk]), {"reason": "a test"})
+    answer = logged_in_client().post(reverse("deadletters:payload_download", args=[letter.pk]), {"reason": "a test"})
     assert answer.status_code == 200
     return answer.getvalue()
 

@@ -18,22 +18,22 @@ from tests.support.rows import insert_row
 SECRET = "the secret of the letter"
 """Stands in the error of every letter and message, and in the reason of every run and pause, that is made here."""
 
-QUERIES = {"subject": "?type=order&id=42"}
+QUERIES = {"subject_detail": "?type=order&id=42"}
 
 
-def names() -> dict[str, URLPattern]:
+def get_patterns() -> dict[str, URLPattern]:
     """Return every URL of the pages by its name."""
     return {str(pattern.name): pattern for pattern in urls.urlpatterns}
 
 
-def parameters(name: str) -> list[str]:
+def get_url_params(name: str) -> list[str]:
     """Return what the URL names, by its names for it."""
-    return list(names()[name].pattern.regex.groupindex)
+    return list(get_patterns()[name].pattern.regex.groupindex)
 
 
-def address(name: str, *named: Any) -> str:
+def get_url(name: str, *named: Any) -> str:
     """Return the address of rows, given as such or by their keys; without any they are made where there are none."""
-    given = [getattr(each, "pk", each) for each in named] or [VALUES[parameter]() for parameter in parameters(name)]
+    given = [getattr(each, "pk", each) for each in named] or [VALUES[parameter]() for parameter in get_url_params(name)]
     here = reverse(f"deadletters:{name}", args=given)
     return here + QUERIES.get(name, "")
 

@@ -21,7 +21,7 @@ def at(**span: float) -> datetime:
     return timezone.now() + timedelta(**span)
 
 
-def address(message_id: UUID, name: str = "live_message", source: str = "inbox") -> str:
+def address(message_id: UUID, name: str = "message_detail", source: str = "inbox") -> str:
     """Return the address of a message's page, or of what is done with it."""
     return reverse(f"deadletters:{name}", args=[source, message_id])
 

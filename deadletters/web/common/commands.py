@@ -7,7 +7,7 @@ from deadletters.filters.base import ListFilter
 PROGRAM = ("python", "manage.py", "dead_letters")
 
 
-def command_for(verb: str, *words: object, filters: ListFilter | None = None, **options: object) -> str:
+def build_command(verb: str, *words: object, filters: ListFilter | None = None, **options: object) -> str:
     """Return the line of a verb such as "recover" or "runs stop", quoted; an option that is None or False is left out.
 
     filters: their values become options; with one that is empty, a recovery is of everything.

@@ -111,7 +111,7 @@ def _numbers(found: FailureGroup | None) -> Mapping[int, int]:
 
 @require_permission(permissions.TRIAGE)
 @require_POST
-def act(request: HttpRequest, group_id: UUID) -> HttpResponse:
+def group_action(request: HttpRequest, group_id: UUID) -> HttpResponse:
     """Do one thing to a group; 400 unknown verb, 404 no group, 409 somebody was first, 422 what cannot be kept.
 
     By htmx the row is answered as it is then, with what was done in it.
@@ -134,7 +134,7 @@ def act(request: HttpRequest, group_id: UUID) -> HttpResponse:
     if wants_fragment(request):
         return _row(request, found.group_id, said, status)
     (messages.success if status == 200 else messages.error)(request, _linked(found, said))
-    return redirect(get_referring_page(request, "deadletters:groups"))
+    return redirect(get_referring_page(request, "deadletters:group_list"))
 
 
 def _do(request: HttpRequest, found: FailureGroup, name: str) -> str:
@@ -176,13 +176,15 @@ def _name(found: FailureGroup) -> str:
 
 def _linked(found: FailureGroup, said: str) -> SafeString:
     """Say what was done to a group with a link to it: the list may not show it any more."""
-    return format_html('<a href="{}">{}</a>: {}', reverse("deadletters:group", args=[found.pk]), _name(found), said)
+    return format_html(
+        '<a href="{}">{}</a>: {}', reverse("deadletters:group_detail", args=[found.pk]), _name(found), said
+    )
 
 
 def _row(request: HttpRequest, group_id: UUID, said: str, status: int) -> HttpResponse:
     now = timezone.now()
     (row,) = group_rows.build_rows(
-        lookup.get_groups_with_notes([group_id]), now=now, seen=visit_queries.since(request.user)
+        lookup.get_groups_with_notes([group_id]), now=now, seen=visit_queries.get_previous_visit(request.user)
     )
     context = {"row": row, "now": now, "said": said, "went_wrong": status != 200}
     return render(request, "deadletters/groups/_one_row.html", context, status=status)

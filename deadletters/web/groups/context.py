@@ -75,8 +75,10 @@ def context(request: HttpRequest, found: FailureGroup) -> dict[str, Any]:
         "span": span,
         "spans": tuple(trends.SPANS.values()),
         "filters": LetterFilter(group=str(found.group_id)),
-        "commands": cli_hints.of_group(request, found),
-        "retry": request.get_full_path() if request.method == "GET" else reverse("deadletters:group", args=[found.pk]),
+        "commands": cli_hints.for_group(request, found),
+        "retry": request.get_full_path()
+        if request.method == "GET"
+        else reverse("deadletters:group_detail", args=[found.pk]),
     }
 
 
@@ -123,7 +125,7 @@ def notes_context(request: HttpRequest, found: FailureGroup, *, notes: Sequence[
     """Return what the notes and their form show."""
     return {
         "notes": notes,
-        "note_url": reverse("deadletters:add_group_note", args=[found.group_id]),
+        "note_url": reverse("deadletters:group_add_note", args=[found.group_id]),
         "note_key": found.group_id,
         "may_triage": request.user.has_perm(permissions.TRIAGE),
         "max_note": services.MAX_NOTE,

@@ -18,7 +18,7 @@ from django_htmx.http import push_url, trigger_client_event
 
 from deadletters.core import permissions, visit_queries
 from deadletters.core.exceptions import error_message
-from deadletters.core.visits import arrive
+from deadletters.core.visits import record_visit
 from deadletters.filters import (
     FACET_SORTS,
     GROUP_SORTS,
@@ -72,8 +72,10 @@ def group_list(request: HttpRequest) -> HttpResponse:
 def _groups(request: HttpRequest, filters: GroupFilter) -> Mapping[str, Any]:
     """Return the page of the groups and what their filter may be filled with."""
     now, is_page = timezone.now(), not wants_fragment(request)
-    visit = arrive(str(request.user.pk)) if is_page else None
-    page = listing.get_page(filters, now=now, seen=visit.previous_at if visit else visit_queries.since(request.user))
+    visit = record_visit(str(request.user.pk)) if is_page else None
+    page = listing.get_page(
+        filters, now=now, seen=visit.previous_at if visit else visit_queries.get_previous_visit(request.user)
+    )
     return {
         "visit": visit,
         "page": page,
@@ -101,10 +103,12 @@ def _wrong_ids(given: str) -> str:
 def rows(request: HttpRequest) -> HttpResponse:
     """Return the rows of a page as they are now, each in its old place, and how many groups are newer than the page."""
     if not wants_fragment(request):
-        return redirect("deadletters:groups")
+        return redirect("deadletters:group_list")
     now, since = timezone.now(), request.GET.get("since")
     shown = [UUID(each) for each in _ID.findall(request.GET.get("shown", ""))]
-    fresh = group_rows.build_rows(lookup.get_groups_with_notes(shown), now=now, seen=visit_queries.since(request.user))
+    fresh = group_rows.build_rows(
+        lookup.get_groups_with_notes(shown), now=now, seen=visit_queries.get_previous_visit(request.user)
+    )
     count = lookup.count_new(datetime.fromisoformat(since), NEW_CAP) if since else 0
     return _render(request, "_renewed.html", {"rows": fresh, "count": count, "cap": NEW_CAP, "now": now})
 
@@ -119,7 +123,7 @@ def group(request: HttpRequest, group_id: UUID) -> HttpResponse:
     except FailureGroup.DoesNotExist:
         return _no_such_group(request)
     if found.group_id != group_id:
-        return redirect("deadletters:group", found.group_id)
+        return redirect("deadletters:group_detail", found.group_id)
     context = grouppage.context(request, found)
     return _render(request, "_standing.html" if wants_fragment(request) else "group.html", context)
 
@@ -130,7 +134,7 @@ def group(request: HttpRequest, group_id: UUID) -> HttpResponse:
 def by_fingerprint(request: HttpRequest, fingerprint: str) -> HttpResponse:
     """Lead from a fingerprint to its group."""
     found = lookup.get_by_fingerprint(fingerprint.lower()) if "\x00" not in fingerprint else None
-    return redirect("deadletters:group", found.group_id) if found else _no_such_group(request)
+    return redirect("deadletters:group_detail", found.group_id) if found else _no_such_group(request)
 
 
 @require_permission(permissions.TRIAGE)
@@ -149,7 +153,7 @@ def triage_group(request: HttpRequest, group_id: UUID) -> HttpResponse:
         context = _triage_context(request, lookup.get_group(found.group_id)) | answer.success_context
         return trigger_client_event(_render(request, "_triaged.html", context), "group-triaged")
     answer.add_messages(request)
-    return redirect("deadletters:group", found.group_id)
+    return redirect("deadletters:group_detail", found.group_id)
 
 
 @require_permission(permissions.TRIAGE)
@@ -172,7 +176,7 @@ def add_note(request: HttpRequest, group_id: UUID) -> HttpResponse:
     if wrong:
         return _page(request, found, status=status, **wrong)
     messages.success(request, _("The note is written."))
-    return redirect("deadletters:group", found.group_id)
+    return redirect("deadletters:group_detail", found.group_id)
 
 
 def _triage_context(request: HttpRequest, found: FailureGroup) -> dict[str, Any]:

@@ -25,7 +25,7 @@ from deadletters.web.common.params import allow_params
 def suggest(request: HttpRequest) -> HttpResponse:
     """Return the keys or the values that the last word of a search may become; none where nothing fits."""
     if not wants_fragment(request):
-        return redirect("deadletters:letters")
+        return redirect("deadletters:letter_list")
     text = request.GET.get("search", "")[:MAX_SEARCH].replace("\x00", "")
     typed = get_last_token(text)
     found = _values(request, typed) if typed.key else suggest_keys(text, typed)
@@ -35,10 +35,10 @@ def suggest(request: HttpRequest) -> HttpResponse:
 @require_permission(permissions.TRIAGE)
 @require_safe
 @allow_params()
-def people(request: HttpRequest) -> HttpResponse:
+def user_options(request: HttpRequest) -> HttpResponse:
     """Return who may be an owner, for a field that is being filled in."""
     if not wants_fragment(request):
-        return redirect("deadletters:letters")
+        return redirect("deadletters:letter_list")
     found = list_assignees()
     return render(request, "deadletters/components/user_options.html", {"people": found})
 

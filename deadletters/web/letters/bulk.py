@@ -28,11 +28,11 @@ from deadletters.groups.queries import filter_objects
 from deadletters.letters import services
 from deadletters.letters.queries import listing
 from deadletters.letters.services import bulk
-from deadletters.templatetags.runs import letters_n
+from deadletters.templatetags.deadletters_runs import letters_n
 from deadletters.web.common import session
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.params import allow_params
-from deadletters.web.common.scopes import EVERYTHING, MATCHING, PICKED, page_of, scope_of
+from deadletters.web.common.selection import EVERYTHING, MATCHING, SELECTED, parse_list_filter, parse_selection
 from deadletters.web.common.triage import get_owner_warning, get_reason
 from queues.store.controls import database_now
 
@@ -91,14 +91,14 @@ class Chosen:
     @property
     def kind(self) -> str:
         if isinstance(self.scope, Letters):
-            return PICKED
+            return SELECTED
         return EVERYTHING if self.scope.filters.is_empty else MATCHING
 
 
 @require_permission(permissions.TRIAGE)
 @allow_params("verb", "filter", "letters")
 @require_http_methods(["GET", "HEAD", "POST"])
-def ask(request: HttpRequest) -> HttpResponse:
+def confirm(request: HttpRequest) -> HttpResponse:
     """Show the confirmation page for a bulk action. The selection travels on in hidden fields.
 
     The list posts its selection here. Undo links use GET, with dot-separated ids in `letters`.
@@ -106,8 +106,8 @@ def ask(request: HttpRequest) -> HttpResponse:
     data = (request.POST if request.method == "POST" else request.GET).copy()
     if request.method != "POST":
         if "letters" not in data:
-            return redirect("deadletters:letters")
-        data["scope"] = PICKED
+            return redirect("deadletters:letter_list")
+        data["scope"] = SELECTED
         data.setlist("letter", request.GET["letters"].split("."))
     data.setdefault("requested_at", database_now().isoformat())
     try:
@@ -118,7 +118,7 @@ def ask(request: HttpRequest) -> HttpResponse:
 
 @require_permission(permissions.TRIAGE)
 @require_POST
-def change(request: HttpRequest) -> HttpResponse:
+def apply(request: HttpRequest) -> HttpResponse:
     """Do it, and lead back to the list; 422 with what is wrong in the form, 409 when other letters match by now."""
     typed = request.POST
     try:
@@ -141,7 +141,7 @@ def change(request: HttpRequest) -> HttpResponse:
 
 def _back(request: HttpRequest, chosen: Chosen, done: services.BulkResult) -> HttpResponse:
     """Lead back to the page of the list, on which the letters stay for one look; if there are more, to the audit."""
-    here = reverse("deadletters:letters")
+    here = reverse("deadletters:letter_list")
     address = f"{here}?{chosen.filter}" if chosen.filter else here
     stayed = listing.get_ids_on_page(chosen.page, done.ids)
     order = _order(request.POST)
@@ -151,7 +151,7 @@ def _back(request: HttpRequest, chosen: Chosen, done: services.BulkResult) -> Ht
     (messages.success if done.n else messages.warning)(request, words)
     if order.verb == "assign" and (doubt := get_owner_warning(order.value.strip())):
         messages.warning(request, doubt)
-    session.keep(request, stayed, address=address, said=str(STAYED[order.verb]))
+    session.set_recently_changed(request, stayed, address=address, said=str(STAYED[order.verb]))
     return redirect(address)
 
 
@@ -163,7 +163,7 @@ def _opposite(verb: str, chosen: Chosen, done: services.BulkResult) -> Sequence[
     if verb not in OPPOSITES or not 0 < done.n <= MAX_UNDO_LETTERS:
         return []
     query = {"verb": OPPOSITES[verb], "filter": chosen.filter, "letters": ".".join(pk.hex for pk in done.ids)}
-    return [(reverse("deadletters:ask_many", query=query), f"{NAMES[OPPOSITES[verb]]} {letters_n(done.n)}…")]
+    return [(reverse("deadletters:bulk_confirm", query=query), f"{NAMES[OPPOSITES[verb]]} {letters_n(done.n)}…")]
 
 
 def _audited(request: HttpRequest, done: services.BulkResult) -> str:
@@ -171,7 +171,7 @@ def _audited(request: HttpRequest, done: services.BulkResult) -> str:
     since = done.began_at.isoformat() if done.began_at else ""
     action = "note" if _order(request.POST).verb == "note" else "triage"
     mine = AuditFilter(actor=request.user.get_username(), action=action, since=since)
-    return f"{reverse('deadletters:audit')}?{mine.query()}"
+    return f"{reverse('deadletters:audit_list')}?{mine.query()}"
 
 
 def said(verb: str, done: services.BulkResult, asked: int) -> str:
@@ -186,13 +186,13 @@ def said(verb: str, done: services.BulkResult, asked: int) -> str:
 
 def _chosen(typed: QueryDict) -> Chosen:
     """Find the letters; those of a filter are those that were there when it was asked first."""
-    scope, now = scope_of(typed), timezone.now()
+    scope, now = parse_selection(typed), timezone.now()
     at = _moment(typed) or now
     found = bulk.pin_time_range(scope.filters, now=at) if isinstance(scope, Matching) else None
     ids = bulk.resolve_selection(Matching(filters=found) if found else scope, now=now)
     if not ids:
         raise ValidationError(_("No letter matches that is not recovered."), code="invalid_selection")
-    return Chosen(scope=scope, ids=ids, page=page_of(typed))
+    return Chosen(scope=scope, ids=ids, page=parse_list_filter(typed))
 
 
 def _moment(typed: QueryDict) -> datetime | None:

@@ -66,7 +66,7 @@ def detail(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
 def live(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     """Return what changes by itself while a letter is recovering: its state and its timeline."""
     if not wants_fragment(request):
-        return redirect("deadletters:letter", dead_letter_id)
+        return redirect("deadletters:letter_detail", dead_letter_id)
     context = _context_of(request, dead_letter_id)
     if context is None:
         return no_such_letter(request)
@@ -151,13 +151,13 @@ def _around(request: HttpRequest, letter: DeadLetter, parts: Parts, now: datetim
 def _for_person(request: HttpRequest, letter: DeadLetter) -> dict[str, Any]:
     user, decisions = request.user, _decisions(letter)
     return {
-        "commands": cli_hints.of_letter(request, letter, decisions),
+        "commands": cli_hints.for_letter(request, letter, decisions),
         "decisions": decisions,
         "may_edit": user.has_perm(permissions.EDIT_PAYLOAD) and not edit.get_edit_restriction(letter),
         "may_recover": user.has_perm(permissions.RECOVER),
         "may_triage": user.has_perm(permissions.TRIAGE),
         "may_reveal": user.has_perm(permissions.REVEAL),
-        "note_url": reverse("deadletters:add_note", args=[letter.dead_letter_id]) + inside(request),
+        "note_url": reverse("deadletters:letter_add_note", args=[letter.dead_letter_id]) + inside(request),
         "note_key": letter.dead_letter_id,
         "max_note": services.MAX_NOTE,
     }
@@ -197,7 +197,7 @@ def _older_than(request: HttpRequest) -> datetime | None:
 
 def back_to(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     """Lead back to a letter in the list from which it was opened."""
-    return redirect(reverse("deadletters:letter", args=[dead_letter_id]) + inside(request))
+    return redirect(reverse("deadletters:letter_detail", args=[dead_letter_id]) + inside(request))
 
 
 def _decisions(letter: DeadLetter) -> Sequence[str]:

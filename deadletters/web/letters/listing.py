@@ -37,7 +37,7 @@ from deadletters.web.common import cli_hints
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.http import wants_fragment
 from deadletters.web.common.params import parse_filter, reject_repeated_filters
-from deadletters.web.common.session import NOTHING, JustDone, take
+from deadletters.web.common.session import NO_CHANGES, RecentlyChanged, pop_recently_changed
 from deadletters.web.letters.saved_views import Tabs, read_views, tabs_of
 from queues.core.outcomes import FailureReason
 
@@ -84,21 +84,21 @@ def letter_list(request: HttpRequest) -> HttpResponse:
         return _listed(request, {"page": None, "filters": asked.filters}, asked, status=400)
     if "search" in request.GET and not wants_fragment(request):
         return redirect(_address(request, asked.filters))
-    stay = NOTHING if wants_fragment(request) else take(request)
+    stay = NO_CHANGES if wants_fragment(request) else pop_recently_changed(request)
     response = _listed(request, _page(request, asked, stay), asked)
     return push_url(response, _address(request, asked.filters))
 
 
 @require_permission(permissions.VIEW)
 @require_safe
-def newer(request: HttpRequest) -> HttpResponse:
+def new_count(request: HttpRequest) -> HttpResponse:
     """Say how many letters died since the page was made; its rows stay where they are."""
     try:
         filters = filters_of(request)
     except ValidationError as exc:
         return HttpResponse(error_message(exc), status=400, content_type="text/plain")
     if not wants_fragment(request):
-        return redirect(f"{reverse('deadletters:letters')}?{filters.query()}")
+        return redirect(f"{reverse('deadletters:letter_list')}?{filters.query()}")
     now = timezone.now()
     context = {"filters": filters, "count": listing.count_newer(filters, filters.after, now=now), "now": now}
     return _render(request, "_newer.html", context)
@@ -151,7 +151,7 @@ def _of_known_source(filters: LetterFilter) -> LetterFilter:
     return filters
 
 
-def _page(request: HttpRequest, asked: Asked, stay: JustDone = NOTHING) -> dict[str, Any]:
+def _page(request: HttpRequest, asked: Asked, stay: RecentlyChanged = NO_CHANGES) -> dict[str, Any]:
     """Read the page, its count and what is above it.
 
     `stay`: letters whose rows stay on it for one look.
@@ -198,7 +198,7 @@ def _listed(request: HttpRequest, shown: dict[str, Any], asked: Asked, *, status
         "is_rare": any(asked.typed.get(name) for name in RARE),
         "renews_form": is_fragment and renews_form,
         "views": _tabs(request, shown, asked) if renews_form else None,
-        "commands": cli_hints.of_list(request, asked.filters),
+        "commands": cli_hints.for_list(request, asked.filters),
     }
     return _render(request, "_results.html" if is_fragment else "list.html", context, status=status)
 

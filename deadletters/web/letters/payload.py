@@ -28,7 +28,7 @@ from deadletters.letters.services.edit import Draft, Preview
 from deadletters.letters.services.purge import MAX_REASON
 from deadletters.models import DeadLetter, DeadLetterPayload
 from deadletters.parsing.editable_json import DiffLine
-from deadletters.web.common.commands import command_for
+from deadletters.web.common.commands import build_command
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.params import allow_params
 from deadletters.web.letters.detail import no_such_letter
@@ -80,7 +80,9 @@ def edit(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     except DeadLetter.DoesNotExist:
         return no_such_letter(request)
     except ValidationError as exc:
-        context = EditContext(letter=letter, said=error_message(exc), command=command_for("edit", letter.pk, show=True))
+        context = EditContext(
+            letter=letter, said=error_message(exc), command=build_command("edit", letter.pk, show=True)
+        )
         return _render(request, "edit.html", vars(context), status=422 if request.method == "POST" else 200)
 
 
@@ -186,7 +188,7 @@ def _save(request: HttpRequest, shown: EditContext, draft: Draft) -> HttpRespons
         messages.success(request, _("Saved as version %(n)s.") % {"n": number} + " " + sent)
     else:
         messages.success(request, _("Saved as version %(n)s. Recover sends it.") % {"n": number})
-    return redirect("deadletters:letter", letter.dead_letter_id)
+    return redirect("deadletters:letter_detail", letter.dead_letter_id)
 
 
 def _form(request: HttpRequest, context: EditContext, *, status: int = 200) -> HttpResponse:
@@ -215,7 +217,7 @@ def _restore(request: HttpRequest, letter: DeadLetter, number: int) -> HttpRespo
     except StaleChange:
         return _version(request, letter, number, status=409, said=_("It has changed meanwhile. Nothing was done."))
     messages.success(request, _("Version %(old)s is back, as version %(new)s.") % {"old": number, "new": new})
-    return redirect("deadletters:letter", letter.dead_letter_id)
+    return redirect("deadletters:letter_detail", letter.dead_letter_id)
 
 
 def _version(
@@ -286,7 +288,7 @@ def _purge(request: HttpRequest, letter: DeadLetter) -> HttpResponse:
         said = _("It was not purged: %(why)s.") % {"why": _(done.refused[letter.dead_letter_id])}
         return _ask_to_purge(request, letter, status=409, said=said)
     messages.success(request, _("The dead letter is gone. The audit keeps who purged it, and why."))
-    return redirect("deadletters:letters")
+    return redirect("deadletters:letter_list")
 
 
 def _ask_to_purge(

@@ -24,7 +24,7 @@ from deadletters.letters import services
 from deadletters.letters.queries import listing
 from deadletters.letters.queries import rows as letterrows
 from deadletters.models import DeadLetter
-from deadletters.templatetags.deadletters import name
+from deadletters.templatetags.deadletters import display_name
 from deadletters.web.common import session
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import error_response
@@ -38,7 +38,7 @@ _PICK = re.compile(r"[0-9a-f]{32}[0-4]")
 
 @require_permission(permissions.RECOVER, permissions.TRIAGE)
 @require_POST
-def act(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
+def row_action(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     """Recover or decide about a letter from its row; 409 with the row as it is when somebody was first."""
     verb = request.POST.get("verb", "")
     if not request.user.has_perm(permissions.RECOVER if verb == "recover" else permissions.TRIAGE):
@@ -53,15 +53,17 @@ def act(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
         return _row(request, dead_letter_id, said=said, went_wrong=not is_done, status=200 if is_done else 409)
     (messages.success if is_done else messages.error)(request, _linked(dead_letter_id, said))
     address = get_referring_page(request)
-    session.keep(request, [dead_letter_id], address=address, said=said, went_wrong=not is_done)
+    session.set_recently_changed(request, [dead_letter_id], address=address, said=said, went_wrong=not is_done)
     return redirect(address)
 
 
 def _linked(dead_letter_id: UUID, said: str) -> SafeString:
     """Say what was done to a letter with a link to it: a list has many, and may not show it any more."""
     found = listing.get_summaries([dead_letter_id]).get(dead_letter_id)
-    kind = name(found.message_type)[:80] if found else _("The letter")
-    return format_html('<a href="{}">{}</a>: {}', reverse("deadletters:letter", args=[dead_letter_id]), kind, said)
+    kind = display_name(found.message_type)[:80] if found else _("The letter")
+    return format_html(
+        '<a href="{}">{}</a>: {}', reverse("deadletters:letter_detail", args=[dead_letter_id]), kind, said
+    )
 
 
 @require_permission(permissions.VIEW)
@@ -70,7 +72,7 @@ def _linked(dead_letter_id: UUID, said: str) -> SafeString:
 def row(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     """Return the row of a letter that is recovering, once it differs from the one that was seen."""
     if not wants_fragment(request):
-        return redirect("deadletters:letter", dead_letter_id)
+        return redirect("deadletters:letter_detail", dead_letter_id)
     return _row(request, dead_letter_id, seen=request.GET.get("seen", ""))
 
 
@@ -82,10 +84,10 @@ def _wrong_picks(given: str) -> str:
 @require_permission(permissions.VIEW)
 @require_safe
 @allow_params(seen=_wrong_picks)
-def picked(request: HttpRequest) -> HttpResponse:
+def selected_rows(request: HttpRequest) -> HttpResponse:
     """Return the rows of picked letters that are in another state than the one that was seen, or gone."""
     if not wants_fragment(request):
-        return redirect("deadletters:letters")
+        return redirect("deadletters:letter_list")
     seen = {UUID(pick[:32]): int(pick[32:]) for pick in request.GET.get("seen", "").split(".") if pick}
     statuses = letterrows.get_statuses(seen)
     others = [letter_id for letter_id, status in seen.items() if statuses.get(letter_id) != status]

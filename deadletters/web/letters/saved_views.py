@@ -103,7 +103,7 @@ def save(request: HttpRequest) -> HttpResponse:
     except ValidationError as exc:
         return _page(request, {"view": None, "errors": _errors(exc)}, status=422)
     messages.success(request, _("Saved as “%(name)s”.") % {"name": saved.name})
-    return redirect(f"{reverse('deadletters:letters')}?{saved.query}")
+    return redirect(f"{reverse('deadletters:letter_list')}?{saved.query}")
 
 
 @require_permission(permissions.VIEW)
@@ -128,7 +128,7 @@ def change(request: HttpRequest, view_id: int) -> HttpResponse:
 
 
 def _list_of(view: SavedViewRow) -> str:
-    here = reverse("deadletters:letters")
+    here = reverse("deadletters:letter_list")
     return f"{here}?{view.query}" if view.filters is not None and view.query else here
 
 

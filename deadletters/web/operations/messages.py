@@ -139,7 +139,7 @@ def message(request: HttpRequest, source: str, message_id: UUID) -> HttpResponse
 def message_state(request: HttpRequest, source: str, message_id: UUID) -> HttpResponse:
     """Return what changes by itself on a message's page; the polling ends when the message is gone."""
     if not wants_fragment(request):
-        return redirect("deadletters:live_message", source, message_id)
+        return redirect("deadletters:message_detail", source, message_id)
     try:
         context = _context(request, source, detail.get(SOURCES[source], message_id))
     except ObjectDoesNotExist:
@@ -176,7 +176,7 @@ def dead_letter(request: HttpRequest, source: str, message_id: UUID) -> HttpResp
     except ValidationError as exc:
         return _unreasoned(request, source, message_id, error_message(exc))
     success(request, _("It is a dead letter now."))
-    address = reverse("deadletters:letter", args=[moved.dead_letter_id])
+    address = reverse("deadletters:letter_detail", args=[moved.dead_letter_id])
     return HttpResponseClientRedirect(address) if wants_fragment(request) else redirect(address)
 
 
@@ -211,7 +211,7 @@ def _acted(
     if status != 200:
         return _page(request, source, message_id, status=status, said=said, reason=get_reason(request.POST))
     success(request, said)
-    return redirect("deadletters:live_message", source, message_id)
+    return redirect("deadletters:message_detail", source, message_id)
 
 
 def _page(request: HttpRequest, source: str, message_id: UUID, *, status: int = 200, **more: Any) -> HttpResponse:
@@ -264,7 +264,7 @@ def _told(source: str, message_id: UUID, told: Timeline) -> dict[str, Any]:
     return {
         "timeline": told,
         "timeline_title": _("Timeline"),
-        "retry": reverse("deadletters:live_message", args=[source, message_id]),
+        "retry": reverse("deadletters:message_detail", args=[source, message_id]),
     }
 
 

@@ -22,7 +22,7 @@ from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.http import wants_fragment
 from deadletters.web.common.params import allow_params, parse_filter
 from deadletters.web.common.triage import parse_local_datetime
-from deadletters.web.operations import queuepage
+from deadletters.web.operations import context as queuepage
 from queues.core.sources import Queue
 from queues.core.text import make_storable
 from queues.models import Destination, PauseKind, SourcePause
@@ -131,7 +131,7 @@ def let_stream_go(request: HttpRequest) -> HttpResponse:
             request, "streams.html", {**queuepage.streams(request, StreamFilter()), "said": said}, status=status
         )
     messages.success(request, said)
-    return redirect("deadletters:held_streams")
+    return redirect("deadletters:blocked_stream_list")
 
 
 @require_permission(permissions.VIEW)
@@ -157,7 +157,7 @@ def try_destination(request: HttpRequest) -> HttpResponse:
         template = "_destinations.html" if wants_fragment(request) else "destinations.html"
         return _render(request, template, {**queuepage.destinations(request), "said": said}, status=status)
     messages.success(request, said)
-    return redirect("deadletters:destinations")
+    return redirect("deadletters:destination_list")
 
 
 @require_permission(permissions.VIEW)
@@ -193,7 +193,7 @@ def _paused(
     if made is None:
         return _render(request, "overview.html", context, status=status)
     messages.success(request, said)
-    return redirect("deadletters:queues")
+    return redirect("deadletters:queue_overview")
 
 
 def _overview_again(request: HttpRequest, status: int, said: str) -> HttpResponse:
@@ -202,7 +202,7 @@ def _overview_again(request: HttpRequest, status: int, said: str) -> HttpRespons
     if status != 200:
         return _render(request, "overview.html", {**queuepage.overview(request), "said": said}, status=status)
     messages.success(request, said)
-    return redirect("deadletters:queues")
+    return redirect("deadletters:queue_overview")
 
 
 def _render(request: HttpRequest, template: str, context: dict[str, Any], *, status: int = 200) -> HttpResponse:

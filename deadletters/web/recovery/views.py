@@ -28,7 +28,7 @@ from deadletters.recovery.plan import Plan
 from deadletters.recovery.preview import Preview, build_preview
 from deadletters.recovery.progress import Progress
 from deadletters.recovery.queries import runs
-from deadletters.web.common import cli_hints, scopes
+from deadletters.web.common import cli_hints, selection
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import error_response
 from deadletters.web.common.http import wants_fragment
@@ -84,11 +84,11 @@ def prepare(request: HttpRequest) -> HttpResponse:
     """Freeze what is asked for as a new run and lead to it; 422 with the reason when nothing can be."""
     try:
         run_id = service.prepare(
-            user=request.user, scope=scopes.scope_of(request.POST), reason=get_reason(request.POST)
+            user=request.user, scope=selection.parse_selection(request.POST), reason=get_reason(request.POST)
         )
     except ValidationError as exc:
         return _render(request, "refused.html", {"error": error_message(exc)}, status=422)
-    return redirect("deadletters:run", run_id)
+    return redirect("deadletters:run_detail", run_id)
 
 
 @require_permission(permissions.VIEW)
@@ -131,7 +131,7 @@ def _is_poll(request: HttpRequest, element: str) -> bool:
 def live(request: HttpRequest, run_id: UUID) -> HttpResponse:
     """Return what changes by itself while a run goes on: its numbers, its state and what was done to it."""
     if not wants_fragment(request):
-        return redirect("deadletters:run", run_id)
+        return redirect("deadletters:run_detail", run_id)
     try:
         context = _context(request, runs.get_run(run_id))
     except RecoveryRun.DoesNotExist:
@@ -191,7 +191,7 @@ def start(request: HttpRequest, run_id: UUID) -> HttpResponse:
         said = _("Somebody changed it meanwhile. Nothing was started.")
         return _page(request, runs.get_run(run_id), status=409, form=forms.refused(request.POST), said=said)
     messages.success(request, _("Started."))
-    return redirect("deadletters:run", run_id)
+    return redirect("deadletters:run_detail", run_id)
 
 
 @require_permission(permissions.RECOVER)
@@ -215,7 +215,7 @@ def change(request: HttpRequest, run_id: UUID) -> HttpResponse:
     if status != 200:
         return _page(request, found, status=status, said=said)
     messages.success(request, said)
-    return redirect("deadletters:run", run_id)
+    return redirect("deadletters:run_detail", run_id)
 
 
 def _done(action: str, found: RecoveryRun) -> str:
@@ -268,13 +268,13 @@ def _context(request: HttpRequest, found: RecoveryRun) -> dict[str, Any]:
         "left": None if awaited else progress.seconds_left(rate=plan.rate if plan else None, elapsed=elapsed),
         "form": forms.form_of(plan or Plan()),
         "confirm_above": service.CONFIRM_ABOVE,
-        "retry": reverse("deadletters:run", args=[found.run_id]),
+        "retry": reverse("deadletters:run_detail", args=[found.run_id]),
         "timeline": told,
         "timeline_title": _("What was done"),
         "audited": f"run={found.run_id}",
         "seen": ".".join(map(str, (found.state, found.wave, found.row_version, int(bool(awaited)), *counts.values()))),
         "again": _again(found),
-        "commands": cli_hints.of_run(request, found),
+        "commands": cli_hints.for_run(request, found),
         "may_recover": request.user.has_perm(permissions.RECOVER),
         "now": now,
     }

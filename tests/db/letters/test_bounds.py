@@ -80,7 +80,9 @@ def test_pages_of_a_letter_with_a_large_payload_are_small_and_do_not_read_its_by
     send(roundtrip.TYPE, {"text": "x" * 10 * MIB})
     letter = drain_until_dead_lettered()
     reader = logged_in_client("Viewers")
-    addresses = [reverse(f"deadletters:{name}", args=[letter.pk]) for name in ("letter", "live", "export_letter")]
+    addresses = [
+        reverse(f"deadletters:{name}", args=[letter.pk]) for name in ("letter_detail", "letter_status", "letter_export")
+    ]
 
     with CaptureQueriesContext(
         connection,
@@ -202,10 +204,14 @@ def test_secrets_reach_the_handler_and_the_download_unmasked(telling):
 
 def test_secrets_are_masked_in_the_live_fragment_after_a_second_death(telling):
     letter, _ = telling
-    logged_in_client().post(reverse("deadletters:recover", args=[letter.pk]))
+    logged_in_client().post(reverse("deadletters:letter_recover", args=[letter.pk]))
     drain()
 
-    live = logged_in_client("Viewers").get(reverse("deadletters:live", args=[letter.pk]), headers=HTMX).content.decode()
+    live = (
+        logged_in_client("Viewers")
+        .get(reverse("deadletters:letter_status", args=[letter.pk]), headers=HTMX)
+        .content.decode()
+    )
     assert "refused" in live
     assert leaks(live) == []
 
@@ -231,7 +237,7 @@ def test_secrets_are_not_in_the_audit(telling):
     letter, _ = telling
     logged_in_client().get("/letters/", {"q": SAID[:200]})
     logged_in_client().get("/letters/export.csv", {"q": SAID[:200]})
-    logged_in_client().get(reverse("deadletters:export_letter", args=[letter.pk]))
+    logged_in_client().get(reverse("deadletters:letter_export", args=[letter.pk]))
 
     told = json.dumps(list(OperatorAction.objects.values_list("action", "after", "reason")))
     assert "export" in told

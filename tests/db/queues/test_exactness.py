@@ -119,7 +119,7 @@ def test_any_json_text_reaches_the_handler_the_same_before_and_after_its_death(t
         assert same(decode_payload(None, download_payload(letter), limits=conf().payload_limits()), sent)
         if letter.envelope_raw is not None:
             assert bytes(letter.envelope_raw) == download_payload(letter) == raw
-        assert logged_in_client().get(reverse("deadletters:letter", args=[letter.pk])).status_code == 200
+        assert logged_in_client().get(reverse("deadletters:letter_detail", args=[letter.pk])).status_code == 200
         assert fix_and_recover(letter, handler)
         assert same(handler.got[1], sent)
 
@@ -144,13 +144,13 @@ def test_any_bytes_reach_the_handler_or_die_as_unreadable_and_are_kept_shown_and
         assert (letter.cause == "unreadable") == (sent is _UNREADABLE)
         assert handler.got == [] or same(handler.got[0], sent)
         assert download_payload(letter) == raw
-        page = logged_in_client().get(reverse("deadletters:letter", args=[letter.pk]))
+        page = logged_in_client().get(reverse("deadletters:letter_detail", args=[letter.pk]))
         assert page.status_code == 200
         if sent is not _UNREADABLE:
             assert fix_and_recover(letter, handler)
             assert same(handler.got[1], sent)
         else:
-            logged_in_client().post(reverse("deadletters:recover", args=[letter.pk]))
+            logged_in_client().post(reverse("deadletters:letter_recover", args=[letter.pk]))
             again = drain_until_dead_lettered()
             assert (again.pk, again.deaths, bytes(again.envelope_raw)) == (letter.pk, 2, raw)
 

@@ -78,7 +78,7 @@ def test_e1_a_message_with_a_nul_and_terminal_codes_dies_readable_with_one_finge
     assert not [name for name, content in shown.items() if re.search(r"[\x00\x01\x1b]", content)]
     assert all(r"bad header \x00\x01\x1b[31mred" in shown[name] for name in ("list", "page", "admin log", "csv"))
     assert r"bad header \\x00\\x01\\x1b[31mred" in shown["export"]
-    logged_in_client().post(reverse("deadletters:recover", args=[letter.pk]))
+    logged_in_client().post(reverse("deadletters:letter_recover", args=[letter.pk]))
     drain_until_dead_lettered(2)
     first, second = Occurrence.objects.order_by("number")
     assert (first.error_fingerprint, first.verdict) == (second.error_fingerprint, "failed_again")
@@ -334,7 +334,7 @@ def test_e4_a_long_note_is_kept_or_refused_with_its_limit(text):
     if len(text) > services.MAX_NOTE:
         with pytest.raises(ValidationError, match=r"4,?000"):
             services.add_note(dead_letter_id=letter.pk, text=text, user=user)
-        answer = logged_in_client().post(reverse("deadletters:add_note", args=[letter.pk]), {"text": text})
+        answer = logged_in_client().post(reverse("deadletters:letter_add_note", args=[letter.pk]), {"text": text})
         assert answer.status_code == 422
         assert text in answer.content.decode()
     else:

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from deadletters.core.charts import OTHERS
-from deadletters.core.sparklines import MAX_BUILDS, sparkbars
+from deadletters.core.sparklines import MAX_BUILDS, build_sparkline
 
 NOON = datetime(2026, 1, 15, 12, tzinfo=UTC)
 HOURS = st.lists(
@@ -16,7 +16,7 @@ HOURS = st.lists(
 
 
 def draw(hours):
-    return sparkbars(hours, width=96, height=26, ends_at=NOON)
+    return build_sparkline(hours, width=96, height=26, ends_at=NOON)
 
 
 @given(HOURS)

@@ -93,7 +93,7 @@ def test_a_letter_shows_what_belongs_to_it(browsers, rows):
     assert "&lt;b&gt;42&lt;/b&gt;" in content
     assert "payload versions" in content.lower()
     assert "budget spent" in content
-    assert reverse("deadletters:letter", args=[rows[DeadLetter]]) in content
+    assert reverse("deadletters:letter_detail", args=[rows[DeadLetter]]) in content
 
 
 def test_a_group_shows_its_fingerprints_aliases_and_exact_counts(browsers, rows):

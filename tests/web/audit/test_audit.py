@@ -40,7 +40,7 @@ def test_actions_are_shown_the_newest_first_with_their_target_and_reason(page):
 
     content = page.get(AUDIT).content.decode()
     assert content.index("the bank is down") < content.index("shop.ChargeCard")
-    assert f'href="{reverse("deadletters:letter", args=[letter.pk])}"' in content
+    assert f'href="{reverse("deadletters:letter_detail", args=[letter.pk])}"' in content
     assert "Changed owner: – → vera" in content
 
 

@@ -10,50 +10,50 @@ from deadletters.models import (
 )
 from tests.support.factories import PASSWORD, create_letter, create_user
 from tests.support.html import HTMX
-from tests.support.urls import address
+from tests.support.urls import get_url
 
 pytestmark = pytest.mark.django_db
 
 
 def test_a_viewer_sees_why_recover_is_off_and_no_form(signed_in, viewer):
-    content = signed_in(viewer).get(address("letter")).content.decode()
+    content = signed_in(viewer).get(get_url("letter_detail")).content.decode()
 
     assert "You lack the right to recover." in content
     assert "You lack the right to triage." in content
     assert "<textarea" not in content
     assert 'name="decision"' not in content
-    group = signed_in(viewer).get(address("group")).content.decode()
+    group = signed_in(viewer).get(get_url("group_detail")).content.decode()
     assert "You lack the right to triage." in group
     assert "<textarea" not in group
     assert 'name="owner"' not in group
-    run = signed_in(viewer).get(address("run")).content.decode()
+    run = signed_in(viewer).get(get_url("run_detail")).content.decode()
     assert "You lack the right to start it." in run
-    assert "start_run" not in run
+    assert "run_start" not in run
     assert 'name="canary"' not in run
 
 
 def test_a_refusal_is_logged_in_a_line_not_as_a_failure(signed_in, viewer, caplog):
     letter = create_letter()
 
-    assert signed_in(viewer).post(address("recover", letter)).status_code == 403
+    assert signed_in(viewer).post(get_url("letter_recover", letter)).status_code == 403
     logged = [record for record in caplog.records if record.name == "django.request"]
     assert [(record.levelname, record.exc_info) for record in logged] == [("WARNING", None)]
 
 
 def test_a_fragment_sends_a_signed_out_browser_to_the_sign_in_and_back_to_its_page(client):
     letter = create_letter()
-    here = f"http://testserver{address('letter', letter)}?x=1"
+    here = f"http://testserver{get_url('letter', letter)}?x=1"
 
-    response = client.get(address("live", letter), headers={**HTMX, "HX-Current-URL": here})
+    response = client.get(get_url("letter_status", letter), headers={**HTMX, "HX-Current-URL": here})
     assert response.status_code == 200
     assert response.content == b""
-    assert response.headers["HX-Redirect"] == f"{reverse('login')}?next={address('letter', letter)}%3Fx%3D1"
+    assert response.headers["HX-Redirect"] == f"{reverse('login')}?next={get_url('letter', letter)}%3Fx%3D1"
 
 
 def test_a_signed_out_browser_is_never_sent_to_another_site(client):
     headers = {**HTMX, "HX-Current-URL": "https://evil.example/elsewhere"}
 
-    response = client.post(address("recover", create_letter()), headers=headers)
+    response = client.post(get_url("letter_recover", create_letter()), headers=headers)
     assert response.headers["HX-Redirect"] == f"{reverse('login')}?next=/"
 
 
@@ -61,14 +61,14 @@ def test_an_action_after_the_session_ended_comes_back_to_a_page_not_to_the_actio
     letter = create_letter()
 
     response = client.post(
-        address("recover", letter), headers={"Referer": f"http://testserver{address('letter', letter)}"}
+        get_url("letter_recover", letter), headers={"Referer": f"http://testserver{get_url('letter', letter)}"}
     )
-    assert response.headers["Location"] == f"{reverse('login')}?next={address('letter', letter)}"
-    assert client.get(address("recover", letter)).headers["Location"] == f"{reverse('login')}?next=/"
+    assert response.headers["Location"] == f"{reverse('login')}?next={get_url('letter', letter)}"
+    assert client.get(get_url("letter_recover", letter)).headers["Location"] == f"{reverse('login')}?next=/"
 
 
 def test_an_action_comes_back_to_the_page_of_its_form_and_not_to_the_answer_to_another(client):
-    asked, done = f"{reverse('deadletters:ask_many')}?asked=x", reverse("deadletters:change_many")
+    asked, done = f"{reverse('deadletters:bulk_confirm')}?asked=x", reverse("deadletters:bulk_apply")
 
     for here, after in ((asked, "/letters/many%3Fasked%3Dx"), (done, reverse("deadletters:overview"))):
         response = client.post(done, headers={"Referer": f"http://testserver{here}"})
@@ -80,7 +80,7 @@ def test_a_user_made_inactive_is_signed_out_at_once(signed_in, operator):
     operator.is_active = False
     operator.save()
 
-    assert browser.post(address("recover", create_letter())).status_code == 302
+    assert browser.post(get_url("letter_recover", create_letter())).status_code == 302
     assert DeadLetter.objects.get().recovery_status == RecoveryStatus.PENDING
 
 

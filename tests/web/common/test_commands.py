@@ -10,7 +10,7 @@ from django.urls import reverse
 from deadletters.filters import LetterFilter
 from deadletters.groups import rollup
 from deadletters.models import DeadLetter, FailureGroup, Note, RecoveryRun, RecoveryStatus
-from deadletters.web.common.commands import command_for
+from deadletters.web.common.commands import build_command
 from tests.support.factories import create_letter, create_user
 from tests.support.shell import parse_json_lines, run
 
@@ -30,7 +30,7 @@ def told(browser, address):
 
 
 def letter_page(letter):
-    return reverse("deadletters:letter", args=[letter.pk])
+    return reverse("deadletters:letter_detail", args=[letter.pk])
 
 
 def the(commands, *begins):
@@ -50,9 +50,12 @@ def test_a_command_of_an_open_letter_does_what_its_button_does(page, verb):
     by_page, by_command = create_letter(), create_letter()
     commands = told(page, letter_page(by_command))
     if verb == "recover":
-        page.post(reverse("deadletters:recover", args=[by_page.pk]))
+        page.post(reverse("deadletters:letter_recover", args=[by_page.pk]))
     else:
-        page.post(reverse("deadletters:decide", args=[by_page.pk]), {"decision": verb.replace("-", "_"), "status": "0"})
+        page.post(
+            reverse("deadletters:letter_set_status", args=[by_page.pk]),
+            {"decision": verb.replace("-", "_"), "status": "0"},
+        )
 
     assert run(*the(commands, verb)).code == 0
     for letter in (by_page, by_command):
@@ -99,7 +102,7 @@ def test_a_list_is_read_and_recovered_by_its_commands_whatever_its_filter_says(p
         create_letter(message_type=AWKWARD["type"], error=f"x {AWKWARD['q']}", dead_lettered_at=_now()) for _ in "ab"
     ]
     create_letter()
-    address = f"{reverse('deadletters:letters')}?{LetterFilter(**AWKWARD).query()}"
+    address = f"{reverse('deadletters:letter_list')}?{LetterFilter(**AWKWARD).query()}"
     commands = told(page, address)
 
     rows = parse_json_lines(run(*the(commands, "list"), "--json"))
@@ -116,7 +119,7 @@ def _now():
 
 def test_the_whole_list_is_recovered_only_by_the_word_everything(page):
     create_letter()
-    words = the(told(page, reverse("deadletters:letters")), "recover")
+    words = the(told(page, reverse("deadletters:letter_list")), "recover")
 
     assert words == ["recover", "--everything"]
     assert run(*words, "--yes").code == 0
@@ -129,7 +132,7 @@ def test_a_group_is_read_noted_and_recovered_by_its_commands(page, is_menu):
     create_letter(error="ValueError: b", error_fingerprint="b" * 16)
     rollup.roll_up()
     group = FailureGroup.objects.first()
-    commands = told(page, reverse("deadletters:group", args=[group.pk]))
+    commands = told(page, reverse("deadletters:group_detail", args=[group.pk]))
 
     assert len(parse_json_lines(run(*the(commands, "list"), "--json"))) == 1
     assert run(*the(commands, "note")).code == 0
@@ -142,7 +145,7 @@ def test_a_group_is_read_noted_and_recovered_by_its_commands(page, is_menu):
 
 
 def test_a_purge_of_a_list_is_shown_to_leads_only(page, lead):
-    here = reverse("deadletters:letters")
+    here = reverse("deadletters:letter_list")
     create_letter()
 
     assert not any(words[0] == "purge" for words in told(page, here))
@@ -151,7 +154,7 @@ def test_a_purge_of_a_list_is_shown_to_leads_only(page, lead):
 
 
 def test_options_that_are_off_are_left_out_and_words_are_quoted():
-    line = command_for("runs stop", "id", comment="it's $HOME", json=False, count=None, wait=True)
+    line = build_command("runs stop", "id", comment="it's $HOME", json=False, count=None, wait=True)
 
     assert line == "python manage.py dead_letters runs stop id '--comment=it'\"'\"'s $HOME' --wait"
 
@@ -159,7 +162,7 @@ def test_options_that_are_off_are_left_out_and_words_are_quoted():
 def test_the_letters_about_a_subject_are_read_and_recovered_by_its_commands(page):
     wanted = create_letter(subjects=[("order", "it's 42")])
     create_letter(subjects=[("order", "43")])
-    commands = told(page, f"{reverse('deadletters:subject')}?type=order&id=it%27s+42")
+    commands = told(page, f"{reverse('deadletters:subject_detail')}?type=order&id=it%27s+42")
 
     assert [row["dead_letter_id"] for row in parse_json_lines(run(*the(commands, "list"), "--json"))] == [
         str(wanted.pk)

@@ -10,16 +10,16 @@ from django.test.utils import CaptureQueriesContext
 from django.urls import reverse
 
 from deadletters.models import DeadLetter, DeadLetterSubject, FailureGroup, GroupFingerprint
-from tests.support.access_table import TABLE
+from tests.support.access_table import ACCESS_RULES
 from tests.support.factories import create_user
-from tests.support.urls import address
+from tests.support.urls import get_url
 
 pytestmark = pytest.mark.django_db
 
 MOST_QUERIES, MOST_BYTES = 12, 60_000
 MORE_QUERIES = {"run": 30, "run_preview": 30}
 """Pages that read each part of a preview in a time of its own."""
-PAGES = [name for name, entry in TABLE.items() if entry.kind == "page" and "get" in entry.methods]
+PAGES = [name for name, entry in ACCESS_RULES.items() if entry.kind == "page" and "get" in entry.methods]
 
 
 @pytest.fixture
@@ -38,16 +38,16 @@ def cost(reader, here: str) -> tuple[int, int]:
 
 
 def test_every_page_takes_few_statements_and_few_bytes_whatever_the_data(reader):
-    costs = {name: cost(reader, address(name)) for name in PAGES}
+    costs = {name: cost(reader, get_url(name)) for name in PAGES}
 
     assert {name: cost for name, cost in costs.items() if cost[0] > MORE_QUERIES.get(name, MOST_QUERIES)} == {}
     assert {name: cost for name, cost in costs.items() if cost[1] > MOST_BYTES} == {}
 
 
 def test_a_letter_and_a_group_of_any_fault_take_few_statements(reader):
-    groups = [reverse("deadletters:group", args=[group.pk]) for group in FailureGroup.objects.all()[:15]]
+    groups = [reverse("deadletters:group_detail", args=[group.pk]) for group in FailureGroup.objects.all()[:15]]
     samples = FailureGroup.objects.exclude(sample_letter_id=None).values_list("sample_letter_id", flat=True)[:15]
-    letters = [reverse("deadletters:letter", args=[letter]) for letter in samples]
+    letters = [reverse("deadletters:letter_detail", args=[letter]) for letter in samples]
 
     costs = {here: cost(reader, here) for here in [*groups, *letters]}
 
@@ -75,7 +75,7 @@ def test_a_list_takes_few_statements_by_any_filter(reader):
         {"source": "other"},
     ]
 
-    costs = {str(each): cost(reader, f"{reverse('deadletters:letters')}?{urlencode(each)}") for each in filters}
+    costs = {str(each): cost(reader, f"{reverse('deadletters:letter_list')}?{urlencode(each)}") for each in filters}
 
     assert {each: cost for each, cost in costs.items() if cost[0] > MOST_QUERIES} == {}
     assert {each: cost for each, cost in costs.items() if cost[1] > MOST_BYTES} == {}

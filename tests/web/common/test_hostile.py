@@ -57,8 +57,8 @@ def a_hostile_letter(text):
 @pytest.mark.parametrize("text", HOSTILE)
 def test_hostile_text_is_characters_on_pages_and_in_fragments(page, text):
     letter = a_hostile_letter(text)
-    address = reverse("deadletters:letter", args=[letter.pk])
-    recover, note = (reverse(f"deadletters:{name}", args=[letter.pk]) for name in ("recover", "add_note"))
+    address = reverse("deadletters:letter_detail", args=[letter.pk])
+    recover, note = (reverse(f"deadletters:{name}", args=[letter.pk]) for name in ("letter_recover", "letter_add_note"))
 
     answers = [
         page.get("/letters/"),
@@ -93,13 +93,13 @@ def test_hostile_text_is_characters_on_pages_of_groups_and_subjects_and_in_their
         page.get("/groups/"),
         page.get("/groups/", {"q": text[:200], "owner": text[:200]}),
         page.get("/groups/", {"state": text}),
-        page.post(reverse("deadletters:triage_group", args=[group]), typed),
-        page.get(reverse("deadletters:group", args=[group])),
-        page.post(reverse("deadletters:triage_letter", args=[letter.pk]), typed, headers=HTMX),
-        page.post(reverse("deadletters:decide", args=[letter.pk]), {"decision": text}, headers=HTMX),
+        page.post(reverse("deadletters:group_triage", args=[group]), typed),
+        page.get(reverse("deadletters:group_detail", args=[group])),
+        page.post(reverse("deadletters:letter_triage", args=[letter.pk]), typed, headers=HTMX),
+        page.post(reverse("deadletters:letter_set_status", args=[letter.pk]), {"decision": text}, headers=HTMX),
         page.get("/subjects/", {"q": text[:200]}),
-        page.get(reverse("deadletters:subject"), {"type": text, "id": text}),
-        page.get(reverse("deadletters:letter", args=[letter.pk])),
+        page.get(reverse("deadletters:subject_detail"), {"type": text, "id": text}),
+        page.get(reverse("deadletters:letter_detail", args=[letter.pk])),
     ]
     for answer in answers:
         assert answer.status_code < 500
@@ -113,7 +113,7 @@ def test_hostile_text_in_an_export_is_never_a_page(page, text):
     answers = [
         *(page.get(f"/letters/export.{form}") for form in ("csv", "jsonl")),
         *(page.get(f"/letters/export.{form}", {"status": text}) for form in ("csv", "jsonl")),
-        page.get(reverse("deadletters:export_letter", args=[letter.pk])),
+        page.get(reverse("deadletters:letter_export", args=[letter.pk])),
     ]
     for answer in answers:
         assert answer.status_code in (200, 400)

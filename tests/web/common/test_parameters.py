@@ -8,17 +8,17 @@ from django.urls import reverse
 
 from deadletters.filters import LetterFilter, RunFilter
 from deadletters.models import DeadLetter
-from tests.support.access_table import TABLE
+from tests.support.access_table import ACCESS_RULES
 from tests.support.factories import create_letter, create_user
 from tests.support.html import HTMX, normalized_html
-from tests.support.urls import address
+from tests.support.urls import get_url
 
 pytestmark = pytest.mark.django_db
 
 NOBODYS = UUID(int=4711)
 """An id that no row has; the same in each process, since it is in the names of tests."""
 
-READ = [name for name, entry in TABLE.items() if "get" in entry.methods]
+READ = [name for name, entry in ACCESS_RULES.items() if "get" in entry.methods]
 """All that answers a GET: pages, parts of pages and downloads."""
 
 
@@ -34,7 +34,7 @@ def with_more(here, more):
 @pytest.mark.parametrize("headers", [{}, HTMX], ids=["plain", "htmx"])
 @pytest.mark.parametrize("name", READ)
 def test_a_parameter_that_an_address_does_not_know_is_400_and_named(root, name, headers):
-    response = root.get(with_more(address(name), "stauts=open"), headers=headers)
+    response = root.get(with_more(get_url(name), "stauts=open"), headers=headers)
 
     content = response.content.decode()
     assert response.status_code == 400
@@ -47,7 +47,7 @@ def test_a_parameter_that_is_given_twice_is_400(root, name):
     of_page = {"overview": "trend", "region": "trend", "group": "trend", "letter": "before", "subject": "type"}
     known = of_page.get(name, "size")
 
-    assert root.get(with_more(address(name), f"{known}=25&{known}=25")).status_code == 400
+    assert root.get(with_more(get_url(name), f"{known}=25&{known}=25")).status_code == 400
 
 
 @pytest.mark.parametrize(
@@ -65,7 +65,7 @@ def test_a_parameter_that_is_given_twice_is_400(root, name):
     ],
 )
 def test_a_value_that_is_not_understood_is_400_with_what_is(root, name, given, said):
-    response = root.get(with_more(address(name), given))
+    response = root.get(with_more(get_url(name), given))
 
     assert response.status_code == 400
     assert said in normalized_html(response)
@@ -148,7 +148,7 @@ def test_a_run_of_a_source_of_another_program_takes_its_letters_only(page):
     wanted = create_letter(source_table="legacy.queue")
     create_letter(source_table="older")
 
-    run = page.post(reverse("deadletters:prepare_run"), {"scope": "matching", "filter": "source=legacy.queue"})
+    run = page.post(reverse("deadletters:run_create"), {"scope": "matching", "filter": "source=legacy.queue"})
     shown = page.get(run.headers["Location"])
     items = shown.context["items"]
     assert shown.status_code == 200

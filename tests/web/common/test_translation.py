@@ -29,13 +29,13 @@ from queues import wakeups
 from queues.core.outcomes import FailureReason
 from queues.models import DeliveryLogEntry, Destination, SourcePause
 from tests.support import pseudolanguage
-from tests.support.asking import ask, confirm
+from tests.support.bulk import confirm, request_confirmation
 from tests.support.changes import TABLES
 from tests.support.factories import create_letter, create_run, create_user
 from tests.support.html import HTMX
 from tests.support.pseudolanguage import MARKUP, WIDE, Reader
 from tests.support.rows import insert_row
-from tests.support.urls import SECRET, address, names
+from tests.support.urls import SECRET, get_patterns, get_url
 from tests.support.waiting import a_held_stream, a_message, a_worker, at, lease
 from tests.web.audit.test_audited import DONE, FILES, READS, made
 
@@ -123,24 +123,24 @@ def varied_letters():
 def varied_pages():
     """Make letters, groups, runs and messages in each of their states; yield their addresses."""
     letters = varied_letters()
-    yield from (address("letter", letter) for letter in letters)
+    yield from (get_url("letter_detail", letter) for letter in letters)
     quiet = {"muted_until_count": 9, "muted_until_generation": "build-9"}
     for group, state in zip(FailureGroup.objects.all(), GroupState, strict=False):
         FailureGroup.objects.filter(pk=group.pk).update(state=state, fixed_in_generation="build-2", **quiet)
-        yield address("group", group)
+        yield get_url("group_detail", group)
     for state, kind in zip(RunState, cycle([RunKind.PERSON, RunKind.SCHEDULE])):
         states = list(ItemState) if state == RunState.RUNNING else []
         why = "stopped by olga" if state == RunState.STOPPED else ""
-        yield address(
+        yield get_url(
             "run", create_run(letters, states=states, state=state, kind=kind, stop_reason=why, plan={"rate": 2})
         )
     for columns in (lease(), {"scheduled_for": at(minutes=90)}, {"stream_id": a_held_stream().stream_id}):
-        yield address("live_message", "inbox", a_message(**columns))
+        yield get_url("message_detail", "inbox", a_message(**columns))
     a_worker(metadata={"generation": "build-1", "draining": "wh_inbox"})
     insert_row("wh_outbox")
     Destination.objects.create(name="bank", state="open", failures=4, opened_at=at(hours=-1), retry_at=at(minutes=5))
     SourcePause.objects.create(source="wh_outbox", kind="destination", value="bank", paused_by="lea")
-    yield from (address(name) for name in names() if name not in ("healthz", "readyz", *READS))
+    yield from (get_url(name) for name in get_patterns() if name not in ("healthz", "readyz", *READS))
 
 
 def test_every_word_of_every_page_is_translated(root):
@@ -163,7 +163,7 @@ FILTERS = {
     ],
     "runs": [f"state={state}&kind=replay&actor=δ&build=δ" for state in RUN_STATES],
     "audit": [*(f"target={target}&action=run_now&actor=δ&q=δ&since=5m" for target in TARGETS), "letter=1"],
-    "live_messages": [*(f"state={state}&type=δ" for state in LIVE_STATES), "q=1"],
+    "message_list": [*(f"state={state}&type=δ" for state in LIVE_STATES), "q=1"],
     "subjects": ["type=δ&q=δ"],
     "letter": ["δ=1", "in=1"],
 }
@@ -171,7 +171,7 @@ FILTERS = {
 
 def test_filters_are_said_and_refused_in_the_language(root):
     varied_letters()
-    pages = [f"{address(name)}?{query}" for name, queries in FILTERS.items() for query in queries]
+    pages = [f"{get_url(name)}?{query}" for name, queries in FILTERS.items() for query in queries]
 
     assert {text: here for here in pages for text in untranslated(root.get(here, headers=HTMX))} == {}
 
@@ -185,7 +185,7 @@ def test_forms_answer_in_the_language_and_store_english(root):
         with transaction.atomic():
             (here, typed), _ = made(root, name)
             answers = [root.post(here, form, follow=True) for form in (typed | WRONG, typed)]
-            answers.append(root.get(address("audit")))
+            answers.append(root.get(get_url("audit_list")))
             found |= {text: name for answer in answers for text in untranslated(answer)}
             assert not WIDE.search(stored()), name
             transaction.set_rollback(True)
@@ -197,10 +197,10 @@ def test_what_is_put_into_words_for_a_row_or_an_export_is_english(root):
     letter, matching = create_letter(), {"scope": "matching", "filter": "status=open"}
     dispatch_run(create_run(state=RunState.FREEZING, scope={}).pk)
     dispatch_run(create_run([letter], state=RunState.RUNNING, plan={"canary": -1}).pk)
-    root.post(address("prepare_run"), matching)
-    confirm(root, ask(root, **matching))
+    root.post(get_url("run_create"), matching)
+    confirm(root, request_confirmation(root, **matching))
 
-    exported = "".join(root.get(address(name)).getvalue().decode() for name in READS)
+    exported = "".join(root.get(get_url(name)).getvalue().decode() for name in READS)
 
     assert not WIDE.search(stored() + exported)
     for said in ("Dead letters in state open", "This is no scope of a run.", "Canary must be a whole number"):
@@ -223,7 +223,10 @@ def test_a_name_that_others_wrote_is_not_taken_for_a_word():
 
 def test_a_page_holds_nothing_of_the_language_of_the_reader_before(root):
     varied_letters()
-    for here in map(address, ("overview", "letters", "letter", "groups", "group", "run", "queues")):
+    for here in map(
+        get_url,
+        ("overview", "letter_list", "letter_detail", "group_list", "group_detail", "run_detail", "queue_overview"),
+    ):
         assert WIDE.search(root.get(here).content.decode())
         with translation.override("en"):
             assert not WIDE.search(root.get(here).content.decode()), here

@@ -39,7 +39,7 @@ def test_a_run_is_prepared_for_a_reason_with_a_nul_in_it(page):
 def test_a_run_is_started_for_a_reason_with_a_nul_in_it(page):
     run = create_run([create_letter()])
 
-    response = page.post(reverse("deadletters:start_run", args=[run.pk]), {"reason": TYPED})
+    response = page.post(reverse("deadletters:run_start", args=[run.pk]), {"reason": TYPED})
     assert response.status_code == 302
     assert told(reason_of("run_start"))
 
@@ -50,7 +50,7 @@ def test_a_run_is_started_for_a_reason_with_a_nul_in_it(page):
 def test_a_run_is_changed_for_a_reason_with_a_nul_in_it(page, action, state):
     run = create_run([create_letter()], state=state, started_at=NOON)
 
-    response = page.post(reverse("deadletters:change_run", args=[run.pk]), {"action": action, "reason": TYPED})
+    response = page.post(reverse("deadletters:run_action", args=[run.pk]), {"action": action, "reason": TYPED})
     assert response.status_code == 302
     assert told(reason_of(f"run_{action}"))
 
@@ -61,7 +61,7 @@ def test_a_group_is_triaged_with_a_nul_in_reason_and_ticket(page):
     group = FailureGroup.objects.get()
 
     response = page.post(
-        reverse("deadletters:triage_group", args=[group.pk]),
+        reverse("deadletters:group_triage", args=[group.pk]),
         {"ticket": TYPED, "owner": TYPED, "reason": TYPED, "row_version": str(group.row_version)},
     )
     assert response.status_code == 302

@@ -6,7 +6,7 @@ from django.contrib.auth.models import Group
 from django.db import OperationalError
 from django.test import Client, override_settings
 
-from deadletters.bootstrap import make_groups
+from deadletters.bootstrap import create_auth_groups
 from deadletters.checks import check_middleware
 from deadletters.core.permissions import GROUPS
 from deadletters.web import health
@@ -67,7 +67,7 @@ def test_a_second_migrate_leaves_edited_groups_as_they_are_and_makes_missing_one
     Group.objects.get(name="Deadletters Viewers").permissions.clear()
     Group.objects.get(name="Deadletters Leads").delete()
 
-    make_groups(apps.get_app_config("deadletters"), using="default")
+    create_auth_groups(apps.get_app_config("deadletters"), using="default")
     assert not Group.objects.get(name="Deadletters Viewers").permissions.exists()
     assert Group.objects.get(name="Deadletters Leads").permissions.count() == len(GROUPS["Deadletters Leads"])
 

@@ -3,14 +3,14 @@
 import pytest
 from django.urls import reverse
 
-from tests.support.access_table import TABLE
+from tests.support.access_table import ACCESS_RULES
 from tests.support.factories import create_user
 from tests.support.html import HTMX
-from tests.support.urls import address, letter
+from tests.support.urls import get_url, letter
 
 pytestmark = pytest.mark.django_db
 
-ONLY_FORMS = [name for name, entry in TABLE.items() if entry.methods == ("post",)]
+ONLY_FORMS = [name for name, entry in ACCESS_RULES.items() if entry.methods == ("post",)]
 
 
 @pytest.fixture
@@ -20,7 +20,7 @@ def reader(signed_in):
 
 @pytest.mark.parametrize("name", ONLY_FORMS)
 def test_an_address_that_only_takes_a_form_says_so_and_leads_to_a_page(reader, name):
-    here = address(name)
+    here = get_url(name)
 
     whole, part = reader.get(here), reader.get(here, headers=HTMX)
     assert (whole.status_code, part.status_code) == (405, 405)
@@ -34,17 +34,17 @@ def test_an_address_that_only_takes_a_form_says_so_and_leads_to_a_page(reader, n
 
 @pytest.mark.parametrize(
     ("name", "above"),
-    [("add_note", "letter"), ("restore", "version"), ("change_run", "run"), ("let_stream_go", "held_streams"),
-     ("resume", "queues"), ("group_act", "group"), ("stop", "live_message"), ("save_view", "letters")],
+    [("letter_add_note", "letter"), ("restore", "version"), ("run_action", "run"), ("let_stream_go", "held_streams"),
+     ("resume", "queues"), ("group_action", "group"), ("stop", "message_detail"), ("save_view", "letters")],
 )  # fmt: skip
 def test_it_leads_to_what_the_form_is_about(reader, name, above):
-    wanted = address(above)
+    wanted = get_url(above)
 
-    assert reader.get(address(name)).context["above"] == wanted
+    assert reader.get(get_url(name)).context["above"] == wanted
 
 
 def test_it_leads_to_the_letter_in_its_list(reader):
-    here = reverse("deadletters:add_note", args=[letter().pk])
+    here = reverse("deadletters:letter_add_note", args=[letter().pk])
 
     above = reader.get(f"{here}?in=status%3Dopen").context["above"]
-    assert above == f"{reverse('deadletters:letter', args=[letter().pk])}?in=status%3Dopen"
+    assert above == f"{reverse('deadletters:letter_detail', args=[letter().pk])}?in=status%3Dopen"

@@ -9,7 +9,7 @@ from deadletters.groups import rollup
 from deadletters.models import FailureGroup
 from tests.support.factories import create_letter
 from tests.support.html import HTMX
-from tests.support.urls import address
+from tests.support.urls import get_url
 
 pytestmark = pytest.mark.django_db
 
@@ -24,7 +24,7 @@ def group():
 def save(page, group, **typed):
     group.refresh_from_db()
     form = {"row_version": str(group.row_version), **typed}
-    content = page.post(address("triage_group", group), form, headers=HTMX).content.decode()
+    content = page.post(get_url("group_triage", group), form, headers=HTMX).content.decode()
     group.refresh_from_db()
     return content
 
@@ -40,7 +40,7 @@ def save(page, group, **typed):
 def test_a_time_is_typed_and_shown_in_the_zone_that_its_field_names(page, group, zone, named, hour, words):
     page.cookies["deadletters_zone"] = zone
 
-    content = page.get(address("group", group)).content.decode()
+    content = page.get(get_url("group_detail", group)).content.decode()
     assert f"<span>Quiet until ({named})</span>" in content
     assert f'name="zone" value="{named}"' in content
     content = save(page, group, muted_until="2030-01-31T12:00")
@@ -58,9 +58,9 @@ def test_a_form_is_read_in_the_zone_that_it_was_shown_in(page, group):
 
 
 def test_the_chart_says_whose_times_it_shows(page, group):
-    assert ">UTC</text>" in page.get(address("group", group)).content.decode()
+    assert ">UTC</text>" in page.get(get_url("group_detail", group)).content.decode()
 
     page.cookies["deadletters_zone"] = "Asia/Kolkata"
-    content = page.get(address("group", group)).content.decode()
+    content = page.get(get_url("group_detail", group)).content.decode()
     assert ">IST</text>" in content
     assert ">From (Asia/Kolkata)</th>" in content

@@ -36,7 +36,7 @@ def a_group(letters=1, error="shop.Torn: x", **fields):
 
 
 def address(group):
-    return reverse("deadletters:group", args=[group.pk])
+    return reverse("deadletters:group_detail", args=[group.pk])
 
 
 def test_it_says_by_verb_what_worked_how_often_and_who_was_last(page):
@@ -117,7 +117,7 @@ def test_of_a_large_group_it_is_said_that_only_the_newest_were_looked_at(page, m
 
 def test_an_operator_takes_it_from_its_page_and_reads_so(page):
     group = a_group()
-    act = reverse("deadletters:group_act", args=[group.pk])
+    act = reverse("deadletters:group_action", args=[group.pk])
 
     assert "Assign to me" in page.get(address(group)).content.decode()
     sent = {"action": "assign_me", "row_version": group.row_version}
@@ -189,6 +189,6 @@ def test_a_group_is_said_to_be_all_recovered_only_when_its_last_letter_was_handl
 def test_the_menu_names_its_numbers_still_after_the_triage_was_saved(page):
     group = a_group(3)
 
-    saved = page.post(reverse("deadletters:triage_group", args=[group.pk]), form(group, ticket="T-1"), headers=HTMX)
+    saved = page.post(reverse("deadletters:group_triage", args=[group.pk]), form(group, ticket="T-1"), headers=HTMX)
 
     assert "Give up its 3 open letters" in saved.content.decode()

@@ -41,7 +41,7 @@ def menu_of(group):
 
 
 def act(page, group, action, *, headers=None, version=None, **typed):
-    address = reverse("deadletters:group_act", args=[group.pk])
+    address = reverse("deadletters:group_action", args=[group.pk])
     sent = {"action": action, "row_version": group.row_version if version is None else version, **typed}
     return page.post(address, sent, headers=headers or {})
 
@@ -184,7 +184,7 @@ def test_recover_names_how_many_and_asks_for_exactly_the_open_ones(page):
     content = page.get("/groups/").content.decode()
     assert "Recover 3…" in content
     sent = {"scope": "matching", "filter": f"status=open&group={group.pk}"}
-    run = page.get(page.post(reverse("deadletters:prepare_run"), sent).headers["Location"]).context["run"]
+    run = page.get(page.post(reverse("deadletters:run_create"), sent).headers["Location"]).context["run"]
     assert (run.snapshot_size, run.group_id) == (3, group.pk)
 
 
@@ -208,7 +208,7 @@ def test_giving_up_asks_about_exactly_the_open_ones_first(page):
     given = unescape(content.partition('name="filter" value="')[2].partition('"')[0])
 
     asked = page.post(
-        reverse("deadletters:ask_many"), {"scope": "matching", "filter": given, "verb": "give_up"}, follow=True
+        reverse("deadletters:bulk_confirm"), {"scope": "matching", "filter": given, "verb": "give_up"}, follow=True
     )
     assert (asked.status_code, asked.context["n"]) == (200, 3)
     assert DeadLetter.objects.filter(recovery_status=0).count() == 3

@@ -9,7 +9,7 @@ from deadletters.groups import services
 from deadletters.models import Note, OperatorAction
 from tests.support.grouping import a_group, form
 from tests.support.html import HTMX
-from tests.support.urls import address
+from tests.support.urls import get_url
 
 pytestmark = pytest.mark.django_db
 
@@ -28,14 +28,14 @@ def test_triage_is_saved_and_said_without_script(page):
         reason="shipped",
     )
 
-    response = page.post(address("triage_group", group), sent)
-    assert response.headers["Location"] == address("group", group)
+    response = page.post(get_url("group_triage", group), sent)
+    assert response.headers["Location"] == get_url("group_detail", group)
     group.refresh_from_db()
     assert (group.owner, group.state, group.fixed_in_generation) == ("vera", "fixed", "build-9")
     assert (group.muted_until.isoformat(), group.muted_until_count) == ("2030-01-31T12:00:00+00:00", 500)
     action = OperatorAction.objects.get()
     assert (action.actor, action.action, action.reason, action.group_id) == ("olga", "triage", "shipped", group.pk)
-    content = page.get(address("group", group)).content.decode()
+    content = page.get(get_url("group_detail", group)).content.decode()
     assert "Saved." in content
     assert '<a href="https://wiki.example/x" rel="noopener noreferrer"' in content
     assert "quiet until 2030-01-31 12:00 UTC, until 500 letters" in content
@@ -44,7 +44,7 @@ def test_triage_is_saved_and_said_without_script(page):
 def test_triage_by_htmx_answers_with_the_changed_regions_only(page):
     group = a_group()
 
-    content = page.post(address("triage_group", group), form(group, owner="vera"), headers=HTMX).content.decode()
+    content = page.post(get_url("group_triage", group), form(group, owner="vera"), headers=HTMX).content.decode()
     assert "<html" not in content
     assert content.count("hx-swap-oob") == 3
     assert "Ongoing" in content
@@ -69,7 +69,7 @@ def test_triage_that_cannot_be_kept_is_422_and_nothing_typed_is_lost(page, heade
     group = a_group()
     sent = form(group, **{"ticket": "PAY-9", "reason": "because", **changes})
 
-    response = page.post(address("triage_group", group), sent, headers=headers)
+    response = page.post(get_url("group_triage", group), sent, headers=headers)
     content = response.content.decode()
     assert response.status_code == 422
     assert said in content
@@ -82,7 +82,7 @@ def test_triage_that_cannot_be_kept_is_422_and_nothing_typed_is_lost(page, heade
 def test_words_and_web_addresses_are_runbooks(page, runbook):
     group = a_group()
 
-    page.post(address("triage_group", group), form(group, runbook=runbook))
+    page.post(get_url("group_triage", group), form(group, runbook=runbook))
 
     group.refresh_from_db()
     assert group.runbook == runbook
@@ -93,7 +93,7 @@ def test_a_stale_form_is_409_and_shows_what_others_wrote_beside_what_was_typed(p
     group = a_group()
     services.change_group(group_id=group.pk, user=operator, changes={"owner": "first"})
 
-    response = page.post(address("triage_group", group), form(group, owner="second"), headers=headers)
+    response = page.post(get_url("group_triage", group), form(group, owner="second"), headers=headers)
     content = response.content.decode()
     assert response.status_code == 409
     assert "Somebody changed it meanwhile." in content
@@ -101,21 +101,21 @@ def test_a_stale_form_is_409_and_shows_what_others_wrote_beside_what_was_typed(p
     assert "<b>first</b>" in content
     group.refresh_from_db()
     assert group.owner == "first"
-    assert page.post(address("triage_group", group), form(group, owner="second")).status_code == 302
+    assert page.post(get_url("group_triage", group), form(group, owner="second")).status_code == 302
 
 
 @pytest.mark.parametrize("version", ["", "x", "-1", "9" * 30, "²"])
 def test_a_form_without_the_version_that_was_seen_changes_nothing(page, version):
     group = a_group()
 
-    assert page.post(address("triage_group", group), form(group, owner="x", row_version=version)).status_code == 409
+    assert page.post(get_url("group_triage", group), form(group, owner="x", row_version=version)).status_code == 409
     assert not OperatorAction.objects.exists()
 
 
 def test_a_found_out_state_stays_while_other_fields_are_saved(page):
     group = a_group(state="regressed")
 
-    page.post(address("triage_group", group), form(group, owner="vera"))
+    page.post(get_url("group_triage", group), form(group, owner="vera"))
     group.refresh_from_db()
     assert (group.state, group.owner) == ("regressed", "vera")
 
@@ -124,14 +124,14 @@ def test_a_found_out_state_stays_while_other_fields_are_saved(page):
 def test_a_note_on_a_group_is_kept_or_refused_with_its_text(page, headers):
     group = a_group()
 
-    assert page.post(address("add_group_note", group), {"text": "é" * 4_001}, headers=headers).status_code == 422
-    answer = page.post(address("add_group_note", group), {"text": "ask <Marta>"}, headers=headers)
-    shown = answer if headers else page.get(address("group", group))
+    assert page.post(get_url("group_add_note", group), {"text": "é" * 4_001}, headers=headers).status_code == 422
+    answer = page.post(get_url("group_add_note", group), {"text": "ask <Marta>"}, headers=headers)
+    shown = answer if headers else page.get(get_url("group_detail", group))
     assert "ask &lt;Marta&gt;" in shown.content.decode()
     assert Note.objects.get().group_id == group.pk
 
 
-@pytest.mark.parametrize("name", ["triage_group", "add_group_note"])
+@pytest.mark.parametrize("name", ["group_triage", "group_add_note"])
 @pytest.mark.parametrize("headers", [{}, HTMX])
 def test_an_unknown_group_is_404_and_leaves_no_trace(page, name, headers):
     response = page.post(reverse(f"deadletters:{name}", args=[uuid4()]), {"text": "x"}, headers=headers)
@@ -142,9 +142,9 @@ def test_an_unknown_group_is_404_and_leaves_no_trace(page, name, headers):
 
 def test_the_decision_says_how_many_letters_it_holds_or_releases(page):
     group = a_group()
-    holds, where = "Hold its 1 open letter, new ones too</option>", address("triage_group", group)
+    holds, where = "Hold its 1 open letter, new ones too</option>", get_url("group_triage", group)
 
-    assert holds in page.get(address("group", group)).content.decode()
+    assert holds in page.get(get_url("group_detail", group)).content.decode()
     assert holds in page.post(where, form(group, state="fixed"), headers=HTMX).content.decode()
     held = page.post(where, form(group, operator_disposition="2"), headers=HTMX)
     assert "Release it: 1 is held</option>" in held.content.decode()
@@ -154,4 +154,4 @@ def test_what_was_done_to_a_run_is_not_told_as_done_to_its_group(page):
     group = a_group()
     OperatorAction.objects.create(actor="vera", action="run_pause", group_id=group.pk)
 
-    assert "Recovery run: Paused it" in page.get(address("group", group)).content.decode()
+    assert "Recovery run: Paused it" in page.get(get_url("group_detail", group)).content.decode()

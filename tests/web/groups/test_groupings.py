@@ -66,7 +66,7 @@ def test_each_number_leads_to_exactly_its_letters_and_so_does_the_run(page):
             listed = [page.get(f"/letters/?{row.filters.query(status=status)}") for status in ("open", "")]
             assert [len(each.context["page"].rows) for each in listed] == [row.open, row.total], (by, row.value)
             sent = {"scope": "matching", "filter": row.filters.query(status="open")}
-            run = page.get(page.post(reverse("deadletters:prepare_run"), sent).headers["Location"]).context["run"]
+            run = page.get(page.post(reverse("deadletters:run_create"), sent).headers["Location"]).context["run"]
             assert run.snapshot_size == row.open
 
 

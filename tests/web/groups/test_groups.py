@@ -16,7 +16,7 @@ from deadletters.models import FailureGroup, Generation, GroupAlias, GroupFinger
 from tests.support.factories import create_letter
 from tests.support.grouping import a_group, form, of
 from tests.support.html import HTMX
-from tests.support.urls import address
+from tests.support.urls import get_url
 
 pytestmark = pytest.mark.django_db
 
@@ -133,7 +133,7 @@ def test_one_group_shows_sample_counts_letters_subjects_builds_and_audit(page, o
     group = of(letter)
     group_services.change_group(group_id=group.pk, user=operator, changes={"owner": "vera"}, reason="she knows")
 
-    response = page.get(address("group", group))
+    response = page.get(get_url("group_detail", group))
     content = response.content.decode()
     counts = response.context["numbers"].counts
     assert counts.all.by_status == {0: 1, 2: 1}
@@ -154,7 +154,7 @@ def test_a_trend_counts_every_death_once(page, asked, bars):
     create_letter(dead_lettered_at=timezone.now())
     rollup.roll_up()
 
-    chart = page.get(address("group", of(letter)), asked).context["numbers"].trend
+    chart = page.get(get_url("group_detail", of(letter)), asked).context["numbers"].trend
     assert (len(chart.bars), chart.total) == (bars, 2)
 
 
@@ -162,7 +162,7 @@ def test_a_group_that_was_quiet_for_days_shows_the_span_of_its_last_death(page):
     letter = create_letter(dead_lettered_at=timezone.now() - timedelta(days=3))
     rollup.roll_up()
 
-    assert page.get(address("group", of(letter))).context["span"].name == "7d"
+    assert page.get(get_url("group_detail", of(letter))).context["span"].name == "7d"
 
 
 def test_a_merged_id_and_a_fingerprint_lead_to_the_group(page):
@@ -171,7 +171,7 @@ def test_a_merged_id_and_a_fingerprint_lead_to_the_group(page):
     fingerprint = GroupFingerprint.objects.get(group=group).fingerprint
 
     for path in (f"/groups/{alias.alias}/", f"/groups/of/{fingerprint}"):
-        assert page.get(path).headers["Location"] == address("group", group)
+        assert page.get(path).headers["Location"] == get_url("group_detail", group)
     assert found_letters(page, group=str(alias.alias)) == found_letters(page, group=str(group.pk)) != []
     for path in (f"/groups/{uuid4()}/", "/groups/of/0000000000000000"):
         assert page.get(path).status_code == 404
@@ -199,7 +199,7 @@ def test_a_group_of_several_fingerprints_lists_their_letters_in_one_order(page):
     shown = [row.letter.pk for row in [*first.rows, *rest.rows]]
     assert shown == [letter.pk for letter in letters]
     assert response.context["counted"].value.n == 60
-    assert page.get(address("group", one)).context["numbers"].counts.all.total == 60
+    assert page.get(get_url("group_detail", one)).context["numbers"].counts.all.total == 60
 
 
 HOSTILE = ("<img src=x onerror=alert(1)>", "</textarea></title><script>alert(1)</script>", "javascript:alert(1)//\"'")
@@ -219,9 +219,9 @@ def test_hostile_text_is_characters(page, text, headers):
     answers = [
         page.get("/groups/", headers=headers),
         page.get("/groups/", {"q": text, "owner": text}, headers=headers),
-        page.get(address("group", group)),
-        page.post(address("triage_group", group), form(group, owner=text * 9), headers=headers),
-        page.post(address("triage_group", group), form(group, row_version=""), headers=headers),
+        page.get(get_url("group_detail", group)),
+        page.post(get_url("group_triage", group), form(group, owner=text * 9), headers=headers),
+        page.post(get_url("group_triage", group), form(group, row_version=""), headers=headers),
     ]
     for answer in answers:
         content = answer.content.decode()
@@ -236,22 +236,22 @@ def test_secrets_in_what_a_group_says_are_masked(page):
     )
     FailureGroup.objects.update(sample_letter_id=uuid4())
 
-    for path in ("/groups/", address("group", group)):
+    for path in ("/groups/", get_url("group_detail", group)):
         content = page.get(path).content.decode()
         assert "hunter2" not in content.replace('name="ticket" value="https://a:hunter2@x.y/"', "")
 
 
 def test_a_letter_shows_its_group_and_one_that_is_not_folded_says_nothing(page):
     first = create_letter(error="shop.Declined: no")
-    unfolded = page.get(reverse("deadletters:letter", args=[first.pk]))
+    unfolded = page.get(reverse("deadletters:letter_detail", args=[first.pk]))
     assert unfolded.status_code == 200
     assert "died of the same" not in unfolded.content.decode()
     create_letter(error="shop.Declined: no")
     rollup.roll_up()
 
-    content = page.get(reverse("deadletters:letter", args=[first.pk])).content.decode()
+    content = page.get(reverse("deadletters:letter_detail", args=[first.pk])).content.decode()
     assert "1 other died of the same" in content
-    assert address("group", of(first)) in content
+    assert get_url("group_detail", of(first)) in content
 
 
 @pytest.mark.parametrize("headers", [{}, HTMX])

@@ -13,7 +13,7 @@ from queues.models import InboxMessage
 from queues.testing import drain
 from tests.support.factories import create_letter
 from tests.support.html import HTMX
-from tests.support.urls import address
+from tests.support.urls import get_url
 
 pytestmark = pytest.mark.django_db
 
@@ -32,19 +32,19 @@ def test_recover_puts_the_message_back_and_says_it_is_not_recovered_yet(
     letter = create_letter(payload='{"order_id": "42"}')
 
     with django_capture_on_commit_callbacks(execute=True):
-        response = page.post(address("recover", letter))
-    assert response.headers["Location"] == address("letter", letter)
+        response = page.post(get_url("letter_recover", letter))
+    assert response.headers["Location"] == get_url("letter_detail", letter)
     assert InboxMessage.objects.get().message_id == letter.source_id
     assert woken == ["wh_inbox"]
     action = OperatorAction.objects.get()
     assert (action.actor, action.action, action.after) == ("olga", "recover", {"outcome": "sent"})
-    content = page.get(address("letter", letter)).content.decode()
+    content = page.get(get_url("letter_detail", letter)).content.decode()
     assert "It counts as recovered once its handler has handled it." in content
     assert "waiting for its handler" in content
 
 
 def test_recover_by_htmx_answers_with_the_changed_regions_only(page):
-    content = page.post(address("recover", create_letter()), headers=HTMX).content.decode()
+    content = page.post(get_url("letter_recover", create_letter()), headers=HTMX).content.decode()
 
     assert "<html" not in content
     assert "Recovering" in content
@@ -56,7 +56,7 @@ def test_recover_by_htmx_answers_with_the_changed_regions_only(page):
 def test_the_second_of_two_people_reads_who_was_first_and_when(page, headers, woken):
     letter = create_letter(status=RecoveryStatus.RECOVERING, actor="vera")
 
-    response = page.post(address("recover", letter), headers=headers)
+    response = page.post(get_url("letter_recover", letter), headers=headers)
     assert response.status_code == 409
     content = response.content.decode()
     assert f"Already recovering, by vera at {letter.last_recovery_at:%Y-%m-%d %H:%M:%S} UTC." in content
@@ -70,7 +70,7 @@ def test_the_second_of_two_people_reads_who_was_first_and_when(page, headers, wo
 def test_a_resubmitted_recover_of_a_recovered_letter_says_so_and_runs_nothing(page):
     letter = create_letter(status=RecoveryStatus.RECOVERED, actor="<b>vera</b>")
 
-    response = page.post(address("recover", letter))
+    response = page.post(get_url("letter_recover", letter))
     assert response.status_code == 409
     assert "Already recovered by &lt;b&gt;vera&lt;/b&gt; at" in response.content.decode()
     assert not InboxMessage.objects.exists()
@@ -83,12 +83,12 @@ def test_the_same_request_that_arrives_again_after_the_success_says_who_was_firs
     ran = []
     handles("test.Order")(lambda message: ran.append(message.payload))
     letter = create_letter(message_type="test.Order", payload="42")
-    assert page.post(address("recover", letter), {"death": "1"}).status_code == 302
+    assert page.post(get_url("letter_recover", letter), {"death": "1"}).status_code == 302
     drain()
     letter.refresh_from_db()
     assert (ran, letter.recovery_status) == ([42], RecoveryStatus.RECOVERED)
 
-    again = page.post(address("recover", letter), {"death": "1"}, headers=headers)
+    again = page.post(get_url("letter_recover", letter), {"death": "1"}, headers=headers)
 
     assert again.status_code == 409
     said = f"Already recovered by olga at {letter.last_recovery_at:%Y-%m-%d %H:%M:%S} UTC"
@@ -112,7 +112,7 @@ def test_the_same_request_that_arrives_again_after_the_success_says_who_was_firs
     ],
 )
 def test_what_cannot_be_recovered_says_why(page, fields, said):
-    response = page.post(address("recover", create_letter(**fields)))
+    response = page.post(get_url("letter_recover", create_letter(**fields)))
 
     assert response.status_code in (404, 409)
     assert said in response.content.decode()
@@ -121,17 +121,17 @@ def test_what_cannot_be_recovered_says_why(page, fields, said):
 
 def test_an_id_that_waits_already_is_a_conflict_and_changes_nothing(page):
     letter = create_letter()
-    page.post(address("recover", letter))
+    page.post(get_url("letter_recover", letter))
     DeadLetter.objects.update(recovery_status=RecoveryStatus.PENDING)
 
-    response = page.post(address("recover", letter))
+    response = page.post(get_url("letter_recover", letter))
     assert response.status_code == 409
     assert "waits in the queue already" in response.content.decode()
     assert InboxMessage.objects.count() == 1
     assert DeadLetter.objects.get().recovery_status == RecoveryStatus.PENDING
 
 
-@pytest.mark.parametrize("name", ["recover", "add_note"])
+@pytest.mark.parametrize("name", ["letter_recover", "letter_add_note"])
 @pytest.mark.parametrize("headers", [{}, HTMX])
 def test_an_unknown_letter_is_404_and_leaves_no_trace(page, name, headers):
     response = page.post(reverse(f"deadletters:{name}", args=[uuid4()]), {"text": "x"}, headers=headers)
@@ -143,14 +143,18 @@ def test_an_unknown_letter_is_404_and_leaves_no_trace(page, name, headers):
 def test_a_note_is_kept_with_author_and_shown_at_once(page):
     letter = create_letter()
 
-    fragment = page.post(address("add_note", letter), {"text": " first\r\nsecond "}, headers=HTMX).content.decode()
+    fragment = page.post(
+        get_url("letter_add_note", letter), {"text": " first\r\nsecond "}, headers=HTMX
+    ).content.decode()
     assert "first\nsecond" in fragment
     assert "<html" not in fragment
     note = Note.objects.get()
     assert (note.text, note.author) == ("first\nsecond", "olga")
     assert OperatorAction.objects.get().after == {"note_id": note.pk}
-    assert page.post(address("add_note", letter), {"text": "plain"}).headers["Location"] == address("letter", letter)
-    assert "The note is written." in page.get(address("letter", letter)).content.decode()
+    assert page.post(get_url("letter_add_note", letter), {"text": "plain"}).headers["Location"] == get_url(
+        "letter_detail", letter
+    )
+    assert "The note is written." in page.get(get_url("letter_detail", letter)).content.decode()
 
 
 @pytest.mark.parametrize("headers", [{}, HTMX])
@@ -159,7 +163,7 @@ def test_a_note_is_kept_with_author_and_shown_at_once(page):
     [("  \n ", "A note needs some text."), ("é" * 4_001, "A note may have 4,000 characters; this one has 4,001.")],
 )
 def test_a_note_that_cannot_be_kept_is_422_and_nothing_typed_is_lost(page, headers, text, said):
-    response = page.post(address("add_note", create_letter()), {"text": text}, headers=headers)
+    response = page.post(get_url("letter_add_note", create_letter()), {"text": text}, headers=headers)
 
     assert response.status_code == 422
     assert said in response.content.decode()
@@ -169,7 +173,7 @@ def test_a_note_that_cannot_be_kept_is_422_and_nothing_typed_is_lost(page, heade
 
 
 def test_a_nul_in_a_note_is_made_visible(page):
-    page.post(address("add_note", create_letter()), {"text": "a\x00b"})
+    page.post(get_url("letter_add_note", create_letter()), {"text": "a\x00b"})
 
     assert Note.objects.get().text == "a\\x00b"
 
@@ -211,7 +215,7 @@ def test_a_recovery_that_fails_leaves_no_action(operator, monkeypatch):
 def test_the_same_request_that_arrives_again_after_another_death_recovers_nothing(page, headers):
     letter = create_letter(deaths=2)
 
-    answer = page.post(address("recover", letter), {"death": "1"}, headers=headers)
+    answer = page.post(get_url("letter_recover", letter), {"death": "1"}, headers=headers)
 
     assert answer.status_code == 409
     assert "died again since this page was read" in answer.content.decode()
@@ -223,5 +227,5 @@ def test_the_same_request_that_arrives_again_after_another_death_recovers_nothin
 def test_the_recover_form_says_which_death_it_is_about(page):
     letter = create_letter(deaths=2)
 
-    assert '<input type="hidden" name="death" value="2">' in page.get(address("letter", letter)).content.decode()
-    assert page.post(address("recover", letter), {"death": "2"}).status_code == 302
+    assert '<input type="hidden" name="death" value="2">' in page.get(get_url("letter_detail", letter)).content.decode()
+    assert page.post(get_url("letter_recover", letter), {"death": "2"}).status_code == 302

@@ -39,7 +39,7 @@ def received(queue):
 
 
 def test_the_page_shows_where_it_came_from_why_it_died_and_its_bytes(page, letter):
-    content = page.get(reverse("deadletters:letter", args=[letter.pk])).content.decode()
+    content = page.get(reverse("deadletters:letter_detail", args=[letter.pk])).content.decode()
 
     assert "Broker" in content
     assert letter.destination in content
@@ -49,13 +49,13 @@ def test_the_page_shows_where_it_came_from_why_it_died_and_its_bytes(page, lette
 
 
 def test_the_list_shows_it_under_its_source(page, letter):
-    content = page.get(reverse("deadletters:letters"), {"source": "broker"}).content.decode()
+    content = page.get(reverse("deadletters:letter_list"), {"source": "broker"}).content.decode()
 
     assert "test.Paid" in content
 
 
 def test_recover_sends_it_to_the_inbox(page, letter):
-    response = page.post(reverse("deadletters:recover", args=[letter.pk]))
+    response = page.post(reverse("deadletters:letter_recover", args=[letter.pk]))
 
     assert response.status_code in (200, 302)
     letter.refresh_from_db()

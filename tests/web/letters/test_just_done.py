@@ -7,9 +7,9 @@ from html import unescape
 import pytest
 
 from deadletters.models import DeadLetter, RecoveryStatus
+from tests.support.bulk import confirm, request_confirmation
 from tests.support.factories import NOON, create_letter
 from tests.web.groups.test_group_rows import a_group
-from tests.web.letters.test_many import ask, confirm
 
 pytestmark = pytest.mark.django_db
 
@@ -26,7 +26,9 @@ def test_rows_that_no_longer_match_stay_in_their_places_with_their_new_state_for
     letters = [create_letter(dead_lettered_at=NOON - timedelta(minutes=n)) for n in range(4)]
     picked = [letters[1].pk, letters[3].pk]
 
-    done = confirm(page, ask(page, scope="picked", letter=[str(pk) for pk in picked], filter="status=open"))
+    done = confirm(
+        page, request_confirmation(page, scope="picked", letter=[str(pk) for pk in picked], filter="status=open")
+    )
     after = page.get(done.headers["Location"])
     content = after.content.decode()
     assert shown(after) == [(letter.pk, letter.pk in picked) for letter in letters]
@@ -40,7 +42,7 @@ def test_rows_that_no_longer_match_stay_in_their_places_with_their_new_state_for
 def test_all_that_match_are_gone_from_the_filter_and_still_on_the_page(page):
     letters = [create_letter(dead_lettered_at=NOON - timedelta(minutes=n)) for n in range(3)]
 
-    done = confirm(page, ask(page, "give_up", scope="matching", filter="status=open"))
+    done = confirm(page, request_confirmation(page, "give_up", scope="matching", filter="status=open"))
     after = page.get(done.headers["Location"])
     assert [pk for pk, _ in shown(after)] == [letter.pk for letter in letters]
     assert after.content.decode().count("Given up by you just now.") == 3
@@ -57,7 +59,7 @@ def test_a_later_page_of_the_list_is_the_same_page_after_it(page):
     assert held_out in second.content.decode()
 
     filters = f"status=open&size=25&after={place}"
-    done = confirm(page, ask(page, scope="picked", letter=[str(pk) for pk in before], filter=filters))
+    done = confirm(page, request_confirmation(page, scope="picked", letter=[str(pk) for pk in before], filter=filters))
     assert [pk for pk, _ in shown(page.get(done.headers["Location"]))] == before
     assert before == [letter.pk for letter in letters[25:50]]
 
@@ -65,7 +67,7 @@ def test_a_later_page_of_the_list_is_the_same_page_after_it(page):
 def test_what_is_kept_is_of_one_page_of_the_list_only(page):
     letter = create_letter()
 
-    confirm(page, ask(page, scope="picked", letter=[str(letter.pk)], filter="status=open"))
+    confirm(page, request_confirmation(page, scope="picked", letter=[str(letter.pk)], filter="status=open"))
     assert shown(page.get(f"{OPEN}&type=shop.PlaceOrder")) == []
     assert shown(page.get(OPEN)) == []
 
@@ -107,7 +109,7 @@ def test_of_more_letters_than_a_page_shows_each_is_found_in_the_audit(page):
     for n in range(30):
         create_letter(dead_lettered_at=NOON - timedelta(minutes=n))
 
-    done = confirm(page, ask(page, scope="matching", filter="status=open&size=25"))
+    done = confirm(page, request_confirmation(page, scope="matching", filter="status=open&size=25"))
     content = page.get(done.headers["Location"]).content.decode()
     assert content.count("Held by you just now.") == 25
     link = unescape(re.search(r'<a href="([^"]+)">Each of them, in the audit</a>', content)[1])
@@ -115,7 +117,9 @@ def test_of_more_letters_than_a_page_shows_each_is_found_in_the_audit(page):
     assert audited.total == 30
     assert {row.action.dead_letter_id for row in audited.rows} == set(DeadLetter.objects.values_list("pk", flat=True))
 
-    few = confirm(page, ask(page, "release", scope="picked", letter=[str(DeadLetter.objects.first().pk)]))
+    few = confirm(
+        page, request_confirmation(page, "release", scope="picked", letter=[str(DeadLetter.objects.first().pk)])
+    )
     assert "Each of them" not in page.get(few.headers["Location"]).content.decode()
 
 
@@ -123,7 +127,11 @@ def test_notes_on_more_letters_than_a_page_shows_are_found_in_the_audit(page):
     for _ in range(26):
         create_letter()
 
-    done = confirm(page, ask(page, "note", scope="matching", filter="status=open&size=25"), value="called the bank")
+    done = confirm(
+        page,
+        request_confirmation(page, "note", scope="matching", filter="status=open&size=25"),
+        value="called the bank",
+    )
     content = page.get(done.headers["Location"]).content.decode()
     link = unescape(re.search(r'<a href="([^"]+)">Each of them, in the audit</a>', content)[1])
     assert page.get(link).context["page"].total == 26

@@ -27,7 +27,7 @@ shop.errors.Declined: no funds"""
 
 
 def shown(page, letter):
-    response = page.get(reverse("deadletters:letter", args=[letter.pk]))
+    response = page.get(reverse("deadletters:letter_detail", args=[letter.pk]))
     assert response.status_code == 200
     return response.content.decode()
 
@@ -181,7 +181,8 @@ def test_the_timeline_tells_everything_in_order(page):
         )
 
     titles = [
-        event.title for event in page.get(reverse("deadletters:letter", args=[letter.pk])).context["timeline"].events
+        event.title
+        for event in page.get(reverse("deadletters:letter_detail", args=[letter.pk])).context["timeline"].events
     ]
     assert titles == [
         "Note",
@@ -207,12 +208,12 @@ def test_letters_that_supersede_each_other_are_not_followed_for_ever(page):
     DeadLetter.objects.filter(pk=one.pk).update(superseded_by=two.pk)
     DeadLetter.objects.filter(pk=two.pk).update(superseded_by=one.pk)
 
-    assert page.get(reverse("deadletters:letter", args=[one.pk])).status_code == 404
+    assert page.get(reverse("deadletters:letter_detail", args=[one.pk])).status_code == 404
 
 
 @pytest.mark.parametrize("headers", [{}, HTMX])
 def test_a_letter_that_is_not_there_is_404(page, headers):
-    response = page.get(reverse("deadletters:live", args=[uuid4()]), headers=headers, follow=True)
+    response = page.get(reverse("deadletters:letter_status", args=[uuid4()]), headers=headers, follow=True)
 
     assert response.status_code == 404
     assert "There is no such dead letter." in response.content.decode()
@@ -240,8 +241,8 @@ def test_a_poll_swaps_nothing_until_something_happened(page):
 def test_the_poll_without_htmx_is_the_page(page):
     letter = create_letter()
 
-    response = page.get(reverse("deadletters:live", args=[letter.pk]))
-    assert response.headers["Location"] == reverse("deadletters:letter", args=[letter.pk])
+    response = page.get(reverse("deadletters:letter_status", args=[letter.pk]))
+    assert response.headers["Location"] == reverse("deadletters:letter_detail", args=[letter.pk])
 
 
 def test_the_number_of_queries_is_bounded_and_the_exact_bytes_are_not_read(page):
@@ -253,7 +254,7 @@ def test_the_number_of_queries_is_bounded_and_the_exact_bytes_are_not_read(page)
         )
     DeadLetter.objects.filter(pk=letter.pk).update(edited_version=2, source_row={"position": 7})
     create_run([letter])
-    address = reverse("deadletters:letter", args=[old.pk])
+    address = reverse("deadletters:letter_detail", args=[old.pk])
 
     with CaptureQueriesContext(connection) as queries:
         assert page.get(address, {"in": "status=open&q=Value"}).status_code == 200

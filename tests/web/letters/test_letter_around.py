@@ -20,7 +20,7 @@ pytestmark = pytest.mark.django_db
 
 
 def address(letter):
-    return reverse("deadletters:letter", args=[letter.pk])
+    return reverse("deadletters:letter_detail", args=[letter.pk])
 
 
 def context(page, letter, **parameters):
@@ -181,7 +181,7 @@ def test_letters_of_one_moment_are_each_met_once(page):
     assert steps.newer is None
     while steps.older:
         walked.append(steps.older)
-        steps = page.get(reverse("deadletters:letter", args=[steps.older]), {"in": ""}).context["steps"]
+        steps = page.get(reverse("deadletters:letter_detail", args=[steps.older]), {"in": ""}).context["steps"]
     assert set(walked) == letters
     assert len(walked) == 5
 
@@ -211,7 +211,7 @@ def test_without_a_list_there_is_no_previous_and_no_next(page, given):
     assert 'rel="prev"' not in shown
 
 
-@pytest.mark.parametrize("name", ["recover", "decide", "add_note", "triage_letter"])
+@pytest.mark.parametrize("name", ["recover", "decide", "letter_add_note", "letter_triage"])
 def test_what_is_done_without_script_leads_back_into_the_list(page, name):
     letter = create_letter()
     form = page.get(address(letter), {"in": "status=open"}).content.decode()

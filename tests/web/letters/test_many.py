@@ -1,5 +1,6 @@
 """The triage of many letters: exactly the picked or those that match, confirmed by their number, each audited."""
 
+import html
 import re
 from datetime import timedelta
 
@@ -10,7 +11,7 @@ from deadletters.filters import LetterFilter
 from deadletters.letters import services
 from deadletters.letters.services import bulk
 from deadletters.models import DeadLetter, Disposition, Note, OperatorAction, RecoveryRun, RecoveryStatus
-from tests.support.asking import ask, confirm, statuses
+from tests.support.bulk import confirm, request_confirmation, statuses
 from tests.support.factories import NOON, create_letter, create_user
 
 pytestmark = pytest.mark.django_db
@@ -30,7 +31,7 @@ def test_all_that_match_are_exactly_those_and_the_filter_survives_to_the_end(pag
         create_letter(message_type="b", error="needle", dead_lettered_at=NOON)
     query = "type=a&q=needle&since=2026-01-14"
 
-    asked = ask(page, scope="matching", filter=query)
+    asked = request_confirmation(page, scope="matching", filter=query)
     content = asked.content.decode()
     assert "Hold 5 letters" in content
     assert "Dead letters type a, with “needle” in them, since 2026-01-14 UTC" in content
@@ -45,7 +46,7 @@ def test_all_that_match_are_exactly_those_and_the_filter_survives_to_the_end(pag
 
 def test_each_letter_and_the_whole_are_audited_with_the_reason(page):
     one, two = create_letter(), create_letter(status=HELD)
-    confirm(page, ask(page, "give_up", scope="matching", filter="q=no+such"), reason="a lost cause")
+    confirm(page, request_confirmation(page, "give_up", scope="matching", filter="q=no+such"), reason="a lost cause")
 
     whole = OperatorAction.objects.get(action="triage_many")
     assert whole.after == {"verb": "give_up", "letters": 2, "scope": "Dead letters with “no such” in them"}
@@ -67,8 +68,8 @@ def test_no_filter_is_never_everything_unless_everything_is_said(page):
     ):
         for address in ("/letters/many", "/letters/many/do"):
             assert page.post(address, {"verb": "hold", **form}).status_code == 422
-    assert ask(page, scope="everything", filter="status=open").status_code == 422
-    assert ask(page, scope="everything", filter="").context["n"] == 1
+    assert request_confirmation(page, scope="everything", filter="status=open").status_code == 422
+    assert request_confirmation(page, scope="everything", filter="").context["n"] == 1
     assert statuses() == [OPEN]
 
 
@@ -76,7 +77,7 @@ def test_no_filter_is_never_everything_unless_everything_is_said(page):
 def test_a_filter_that_is_not_understood_is_refused_and_nothing_is_done(page, query):
     create_letter()
 
-    response = ask(page, scope="matching", filter=query)
+    response = request_confirmation(page, scope="matching", filter=query)
     assert response.status_code == 422
     assert "Nothing was done." in response.content.decode()
 
@@ -98,7 +99,7 @@ def test_who_is_picked_is_changed_and_nobody_else(page):
     picked = [create_letter(), create_letter()]
     create_letter()
 
-    asked = ask(page, scope="picked", letter=[str(each.pk) for each in picked], filter="status=open")
+    asked = request_confirmation(page, scope="picked", letter=[str(each.pk) for each in picked], filter="status=open")
     response = confirm(page, asked)
     assert response.headers["Location"] == "/letters/?status=open"
     assert set(DeadLetter.objects.filter(recovery_status=HELD)) == set(picked)
@@ -107,7 +108,7 @@ def test_who_is_picked_is_changed_and_nobody_else(page):
 def test_other_letters_by_now_are_409_with_the_new_number_and_nothing_done(page):
     create_letter()
     gone = create_letter()
-    asked = ask(page, scope="matching", filter="status=open")
+    asked = request_confirmation(page, scope="matching", filter="status=open")
     DeadLetter.objects.filter(pk=gone.pk).update(recovery_status=HELD)
 
     response = confirm(page, asked)
@@ -120,7 +121,7 @@ def test_other_letters_by_now_are_409_with_the_new_number_and_nothing_done(page)
 
 def test_letters_that_die_after_it_was_asked_are_left_out(page):
     create_letter()
-    asked = ask(page, scope="matching", filter="status=open")
+    asked = request_confirmation(page, scope="matching", filter="status=open")
     late = create_letter(dead_lettered_at=timezone.now() + timedelta(hours=1))
 
     assert confirm(page, asked).status_code == 302
@@ -140,7 +141,7 @@ def test_a_frozen_filter_ends_now_or_sooner(until, ends):
 def test_a_hundred_letters_are_confirmed_without_their_number_and_more_with_it(page, n, is_typed):
     for _ in range(n):
         create_letter()
-    asked = ask(page, scope="matching", filter="status=open")
+    asked = request_confirmation(page, scope="matching", filter="status=open")
 
     assert (f"Type how many letters they are: {n}" in asked.content.decode()) is is_typed
     assert confirm(page, asked).status_code == (422 if is_typed else 302)
@@ -151,7 +152,7 @@ def test_above_the_threshold_the_number_is_typed(page, monkeypatch):
     monkeypatch.setattr(bulk, "CONFIRM_ABOVE", 1)
     for _ in range(2):
         create_letter()
-    asked = ask(page, scope="matching", filter="status=open")
+    asked = request_confirmation(page, scope="matching", filter="status=open")
     assert "Type how many letters they are: 2" in asked.content.decode()
 
     for typed in ("", "1", "two"):
@@ -168,7 +169,7 @@ def test_more_than_one_call_may_triage_is_refused(page, monkeypatch):
     for _ in range(2):
         create_letter()
 
-    response = ask(page, scope="matching", filter="status=open")
+    response = request_confirmation(page, scope="matching", filter="status=open")
     assert response.status_code == 422
     assert "More than 1 letters match; narrow it down." in response.content.decode()
 
@@ -180,7 +181,7 @@ def test_letters_that_cannot_be_changed_so_are_left_alone_and_said_by_why(page):
     ]
     letters.append(create_letter(status=HELD, operator_disposition=Disposition.HOLD_INDEFINITELY))
 
-    confirm(page, ask(page, scope="picked", letter=[str(each.pk) for each in letters]))
+    confirm(page, request_confirmation(page, scope="picked", letter=[str(each.pk) for each in letters]))
     assert "Held 2 of 6 letters. Left alone: 2 recovered, 1 given up, 1 so already." in said(page)
     assert OperatorAction.objects.filter(action="triage").count() == 2
 
@@ -194,7 +195,7 @@ def test_each_decision_does_what_it_does_to_one_letter(page, operator, verb, bef
     changes = {"operator_disposition": bulk.next_disposition(0, bulk.DECISIONS[verb])}
     services.change_letter(dead_letter_id=other.pk, user=operator, changes=changes)
 
-    confirm(page, ask(page, verb, scope="picked", letter=[str(one.pk)]))
+    confirm(page, request_confirmation(page, verb, scope="picked", letter=[str(one.pk)]))
     columns = ("recovery_status", "operator_disposition", "row_version", "next_recovery_at")
     rows = DeadLetter.objects.values_list(*columns)
     assert rows.get(pk=one.pk)[:3] == rows.get(pk=other.pk)[:3]
@@ -214,11 +215,11 @@ def test_each_decision_does_what_it_does_to_one_letter(page, operator, verb, bef
 def test_after_a_decision_the_opposite_is_offered_for_exactly_what_it_changed(page, verb, before, offered, after):
     changed = [create_letter(status=before) for _ in range(2)]
     left = create_letter(status=RecoveryStatus.RECOVERED)
-    confirm(page, ask(page, verb, scope="picked", letter=[str(each.pk) for each in [*changed, left]]))
+    confirm(page, request_confirmation(page, verb, scope="picked", letter=[str(each.pk) for each in [*changed, left]]))
 
     address, words = re.search(r'href="(/letters/many[^"]*)">([^<]*)<', said(page)).groups()
     assert words == offered
-    asked = page.get(address)
+    asked = page.get(html.unescape(address))
     assert set(asked.context["chosen"].ids) == {each.pk for each in changed}
     confirm(page, asked)
     assert set(DeadLetter.objects.filter(recovery_status=after)) == set(changed)
@@ -227,10 +228,10 @@ def test_after_a_decision_the_opposite_is_offered_for_exactly_what_it_changed(pa
 def test_no_opposite_is_offered_where_nothing_was_decided_or_too_many_were(page, monkeypatch):
     letter = create_letter()
     picked = {"scope": "picked", "letter": [str(letter.pk)]}
-    confirm(page, ask(page, "release", **picked))
+    confirm(page, request_confirmation(page, "release", **picked))
     assert "/letters/many?" not in said(page)
 
-    asked = ask(page, **picked)
+    asked = request_confirmation(page, **picked)
     monkeypatch.setattr("deadletters.web.letters.bulk.MAX_UNDO_LETTERS", 0)
     confirm(page, asked)
     assert "Held 1 of 1 letter." in (content := said(page))
@@ -239,7 +240,7 @@ def test_no_opposite_is_offered_where_nothing_was_decided_or_too_many_were(page,
 
 def test_what_somebody_decided_after_it_was_asked_is_not_decided_again(page):
     held, free = create_letter(), create_letter()
-    asked = ask(page, "give_up", scope="picked", letter=[str(held.pk), str(free.pk)])
+    asked = request_confirmation(page, "give_up", scope="picked", letter=[str(held.pk), str(free.pk)])
     services.bulk_triage(
         user=create_user("mei", "Operators"), ids=[held.pk], order=services.BulkAction(verb="hold"), scope_label="one"
     )
@@ -250,13 +251,13 @@ def test_what_somebody_decided_after_it_was_asked_is_not_decided_again(page):
     assert DeadLetter.objects.get(pk=held.pk).operator_disposition == Disposition.HOLD_INDEFINITELY
     assert DeadLetter.objects.get(pk=free.pk).recovery_status == RecoveryStatus.PERMANENTLY_FAILED
 
-    confirm(page, ask(page, "give_up", scope="picked", letter=[str(held.pk)]))
+    confirm(page, request_confirmation(page, "give_up", scope="picked", letter=[str(held.pk)]))
     assert DeadLetter.objects.get(pk=held.pk).recovery_status == RecoveryStatus.PERMANENTLY_FAILED
 
 
 def test_whom_somebody_assigned_after_it_was_asked_stays_the_owner(page):
     taken, free = create_letter(), create_letter()
-    asked = ask(page, "assign", scope="picked", letter=[str(taken.pk), str(free.pk)])
+    asked = request_confirmation(page, "assign", scope="picked", letter=[str(taken.pk), str(free.pk)])
     services.change_letter(dead_letter_id=taken.pk, user=create_user("mei", "Operators"), changes={"owner": "mei"})
 
     confirm(page, asked, value="vera")
@@ -264,7 +265,7 @@ def test_whom_somebody_assigned_after_it_was_asked_stays_the_owner(page):
     assert "Assigned 1 of 2 letters. Left alone: 1 assigned by somebody since it was asked." in said(page)
     assert [DeadLetter.objects.get(pk=letter.pk).owner for letter in (taken, free)] == ["mei", "vera"]
 
-    confirm(page, ask(page, "assign", scope="picked", letter=[str(taken.pk)]), value="vera")
+    confirm(page, request_confirmation(page, "assign", scope="picked", letter=[str(taken.pk)]), value="vera")
     assert DeadLetter.objects.get(pk=taken.pk).owner == "vera"
 
 
@@ -272,9 +273,9 @@ def test_an_owner_is_assigned_and_a_note_written_on_each(page):
     one, two = create_letter(owner="olga"), create_letter()
     picked = {"scope": "picked", "letter": [str(one.pk), str(two.pk)]}
 
-    confirm(page, ask(page, "assign", **picked), value=" olga ")
+    confirm(page, request_confirmation(page, "assign", **picked), value=" olga ")
     assert "Assigned 1 of 2 letters. Left alone: 1 so already." in said(page)
-    confirm(page, ask(page, "note", **picked), value="called the bank")
+    confirm(page, request_confirmation(page, "note", **picked), value="called the bank")
     assert {note.dead_letter_id: note.text for note in Note.objects.all()} == dict.fromkeys(
         (one.pk, two.pk), "called the bank"
     )
@@ -286,12 +287,12 @@ def test_a_bad_owner_or_note_is_422_with_what_was_typed_and_nothing_done(page):
     letter = create_letter()
     picked = {"scope": "picked", "letter": [str(letter.pk)]}
 
-    long = confirm(page, ask(page, "assign", **picked), value="x" * 151)
-    empty = confirm(page, ask(page, "note", **picked), value=" ")
+    long = confirm(page, request_confirmation(page, "assign", **picked), value="x" * 151)
+    empty = confirm(page, request_confirmation(page, "note", **picked), value=" ")
     assert (long.status_code, empty.status_code) == (422, 422)
     assert "x" * 151 in long.content.decode()
     assert "A note needs some text." in empty.content.decode()
-    assert ask(page, "burn", **picked).status_code == 422
+    assert request_confirmation(page, "burn", **picked).status_code == 422
     assert not OperatorAction.objects.exists()
 
 

@@ -5,9 +5,9 @@ from django.urls import reverse
 
 from deadletters.models import FailureGroup, GroupAlias, GroupFingerprint, OperatorAction
 from deadletters.reports import saved_views
+from tests.support.bulk import request_confirmation
 from tests.support.factories import create_letter, create_run
 from tests.web.groups.test_group_rows import a_group
-from tests.web.letters.test_many import ask
 
 pytestmark = pytest.mark.django_db
 
@@ -72,16 +72,16 @@ def test_an_unknown_group_keeps_its_id(page):
 def test_the_wizard_and_what_is_asked_before_many_are_triaged_name_the_fault(page, group):
     filters = f"group={group.pk.hex}&status=open"
 
-    run = page.post(reverse("deadletters:prepare_run"), {"scope": "matching", "filter": filters})
+    run = page.post(reverse("deadletters:run_create"), {"scope": "matching", "filter": filters})
     assert "of group “CardDeclined" in words_of(page.get(run.headers["Location"]))
-    assert "of group “CardDeclined" in words_of(ask(page, scope="matching", filter=filters))
+    assert "of group “CardDeclined" in words_of(request_confirmation(page, scope="matching", filter=filters))
 
 
 def test_a_run_of_a_fingerprint_is_named_after_its_fault(page, group):
     value = GroupFingerprint.objects.get().fingerprint
 
     sent = {"scope": "matching", "filter": f"fingerprint={value}"}
-    run = page.post(reverse("deadletters:prepare_run"), sent).headers["Location"]
+    run = page.post(reverse("deadletters:run_create"), sent).headers["Location"]
     response = page.get(run)
     assert f"with fingerprint {value}, “CardDeclined" in words_of(response)
     assert SECRET not in response.content.decode()
@@ -92,9 +92,9 @@ def test_a_letter_in_the_list_of_a_group_and_a_saved_view_name_it(page, operator
     letter = create_letter(error=f"shop.{group.title}: gone")
     view = saved_views.create_view(user=operator, name="mine", query=f"group={group.pk}", is_shared=False)
 
-    crumbs = page.get(reverse("deadletters:letter", args=[letter.pk]), {"in": f"group={group.pk}"})
+    crumbs = page.get(reverse("deadletters:letter_detail", args=[letter.pk]), {"in": f"group={group.pk}"})
     assert "of group “CardDeclined" in words_of(crumbs)
-    assert "of group “CardDeclined" in words_of(page.get(reverse("deadletters:saved_view", args=[view.id])))
+    assert "of group “CardDeclined" in words_of(page.get(reverse("deadletters:saved_view_detail", args=[view.id])))
 
 
 def test_the_audit_of_a_run_and_of_a_letter_names_them(page):

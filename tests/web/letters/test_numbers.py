@@ -8,10 +8,10 @@ from deadletters.letters.queries import counts, listing
 from deadletters.models import RecoveryRun, RecoveryStatus
 from deadletters.recovery.queries import preview
 from deadletters.web.recovery import views
+from tests.support.bulk import confirm, request_confirmation
 from tests.support.factories import create_letter, create_run
 from tests.support.html import HTMX
 from tests.web.groups.test_group_rows import a_group
-from tests.web.letters.test_many import ask, confirm
 
 pytestmark = pytest.mark.django_db
 
@@ -61,7 +61,7 @@ def test_what_cannot_go_is_offered_to_nobody(page):
 
 def test_where_not_all_were_counted_it_is_at_least_so_many(page, monkeypatch):
     monkeypatch.setattr(listing, "COUNT_CAP", 2)
-    monkeypatch.setattr("deadletters.templatetags.lists.COUNT_CAP", 2)
+    monkeypatch.setattr("deadletters.templatetags.deadletters_letters.COUNT_CAP", 2)
     monkeypatch.setattr("deadletters.web.letters.listing._whole", lambda *_: None)
     for _ in range(4):
         create_letter()
@@ -98,7 +98,7 @@ def test_a_group_and_a_subject_recover_what_is_open_or_held(page):
         create_letter(error=f"shop.{group.title}: gone", status=status, subjects=[("order", "42")])
     rollup.roll_up()
 
-    assert "Recover the group: 3…" in text_of(page.get(reverse("deadletters:group", args=[group.pk])))
+    assert "Recover the group: 3…" in text_of(page.get(reverse("deadletters:group_detail", args=[group.pk])))
     assert "Recover all about it: 3…" in text_of(page.get("/subject/?type=order&id=42"))
 
 
@@ -112,7 +112,7 @@ def test_the_last_button_names_both_numbers_where_some_are_left_alone(page, verb
     create_letter(status=RecoveryStatus.HELD, operator_disposition=2)
 
     ids = [str(pk) for pk in listing.DeadLetter.objects.values_list("pk", flat=True)]
-    asked = ask(page, verb, scope="picked", letter=ids)
+    asked = request_confirmation(page, verb, scope="picked", letter=ids)
     assert said in button(asked, said)
     done = confirm(page, asked, value="so it is")
     assert asked.context["able"] == int(page.get(done.headers["Location"]).content.decode().count("row-said"))
@@ -121,14 +121,14 @@ def test_the_last_button_names_both_numbers_where_some_are_left_alone(page, verb
 def test_a_verb_that_changes_nothing_cannot_be_confirmed(page):
     letter = create_letter(status=RecoveryStatus.RECOVERED)
 
-    asked = ask(page, "give_up", scope="picked", letter=[str(letter.pk)])
+    asked = request_confirmation(page, "give_up", scope="picked", letter=[str(letter.pk)])
     assert "disabled" in button(asked, "0 of 1 letter")
 
 
 def test_a_long_run_names_the_most_until_it_is_known_how_many_would_go(page, monkeypatch):
     monkeypatch.setattr(views, "INLINE", 1)
     run = create_run([create_letter(), create_letter(status=RecoveryStatus.HELD, operator_disposition=2)])
-    here = reverse("deadletters:run", args=[run.pk])
+    here = reverse("deadletters:run_detail", args=[run.pk])
 
     assert "Recover up to 2 letters" in text_of(page.get(here))
     looked = text_of(page.get(f"{here}preview", headers=HTMX))

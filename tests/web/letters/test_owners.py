@@ -6,7 +6,7 @@ from deadletters.groups import rollup
 from deadletters.models import DeadLetter, FailureGroup
 from tests.support.factories import create_letter, create_user
 from tests.support.html import HTMX
-from tests.support.urls import address
+from tests.support.urls import get_url
 
 pytestmark = pytest.mark.django_db
 
@@ -20,14 +20,14 @@ def group():
 
 def assign(page, group, owner, **headers):
     form = {"owner": owner, "row_version": str(group.row_version)}
-    return page.post(address("triage_group", group), form, headers=headers)
+    return page.post(get_url("group_triage", group), form, headers=headers)
 
 
 def test_those_who_may_triage_are_offered(page, viewer, stranger):
     create_user("root", is_superuser=True)
     create_user("gone", "Operators", is_active=False)
 
-    assert page.get(address("people"), headers=HTMX).content.decode().split("\n")[0] == (
+    assert page.get(get_url("user_autocomplete"), headers=HTMX).content.decode().split("\n")[0] == (
         '<option value="olga"></option><option value="root"></option>'
     )
 
@@ -48,7 +48,7 @@ def test_a_name_that_is_nobodys_is_kept_and_doubted(page, group, owner, doubt):
     assign(page, group, "")
     group.refresh_from_db()
     assign(page, group, owner)
-    assert doubt in page.get(address("group", group)).content.decode()
+    assert doubt in page.get(get_url("group_detail", group)).content.decode()
 
 
 def test_the_name_of_an_account_is_not_doubted(page, group):
@@ -57,9 +57,11 @@ def test_the_name_of_an_account_is_not_doubted(page, group):
 
 def test_an_owner_of_many_letters_is_doubted_too(page, group):
     letter = DeadLetter.objects.get()
-    asked = page.post(address("ask_many"), {"verb": "assign", "scope": "picked", "letter": str(letter.pk)}, follow=True)
+    asked = page.post(
+        get_url("bulk_confirm"), {"verb": "assign", "scope": "picked", "letter": str(letter.pk)}, follow=True
+    )
     form = {"verb": "assign", "scope": "picked", "letter": str(letter.pk), "count": "1", "value": "ogla"}
 
-    done = page.post(address("change_many"), {**form, "requested_at": asked.context["requested_at"]}, follow=True)
+    done = page.post(get_url("bulk_apply"), {**form, "requested_at": asked.context["requested_at"]}, follow=True)
 
     assert "Did you mean “olga”?" in done.content.decode()

@@ -35,7 +35,7 @@ def lead(signed_in):
 
 
 def address(letter):
-    return reverse("deadletters:reveal", args=[letter.pk])
+    return reverse("deadletters:letter_reveal", args=[letter.pk])
 
 
 @pytest.mark.parametrize(
@@ -66,12 +66,12 @@ def test_one_value_is_shown_whole_and_written_down_without_it(lead, letter, fiel
 def test_get_after_reveal_redirects_without_showing_the_value(lead, letter):
     lead.post(address(letter), {"field": "payload:/a~1b~0c/0/password", "reason": "the bank asks"})
 
-    assert lead.get(address(letter)).headers["Location"] == reverse("deadletters:letter", args=[letter.pk])
+    assert lead.get(address(letter)).headers["Location"] == reverse("deadletters:letter_detail", args=[letter.pk])
     assert OperatorAction.objects.count() == 1
 
 
 def test_the_page_offers_what_is_masked_and_stays_masked_after_a_reveal(lead, letter):
-    page = reverse("deadletters:letter", args=[letter.pk])
+    page = reverse("deadletters:letter_detail", args=[letter.pk])
     offered = lead.get(page).content.decode()
 
     for place in ("/card/card_number", "/card/pin", "/a~1b~0c/0/password", "/note"):
@@ -132,7 +132,7 @@ def test_a_value_that_cannot_be_written_down_is_not_revealed(letter, monkeypatch
 
 
 def test_who_may_not_reveal_is_offered_nothing(page, letter):
-    shown = page.get(reverse("deadletters:letter", args=[letter.pk])).content.decode()
+    shown = page.get(reverse("deadletters:letter_detail", args=[letter.pk])).content.decode()
 
     assert "You lack the right to reveal what is masked." in shown
     assert address(letter) not in shown

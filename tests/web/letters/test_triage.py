@@ -6,19 +6,19 @@ from deadletters.letters import services
 from deadletters.models import OperatorAction, RecoveryStatus
 from tests.support.factories import create_letter
 from tests.support.html import HTMX
-from tests.support.urls import address
+from tests.support.urls import get_url
 
 pytestmark = pytest.mark.django_db
 
 
 def decide(page, letter, decision, **headers):
     sent = {"decision": decision, "status": letter.recovery_status}
-    return page.post(address("decide", letter), sent, headers=headers)
+    return page.post(get_url("letter_set_status", letter), sent, headers=headers)
 
 
 def seen(page, letter):
     """Return what the letter's form was filled with."""
-    content = page.get(address("letter", letter)).content.decode()
+    content = page.get(get_url("letter_detail", letter)).content.decode()
     return content.partition('name="seen" value="')[2].partition('"')[0]
 
 
@@ -38,19 +38,19 @@ def test_a_decision_is_taken_and_kept(page, before, decision, after, decided, by
     dispositions = {RecoveryStatus.HELD: 2, RecoveryStatus.PERMANENTLY_FAILED: 3} if by == "a person" else {}
     letter = create_letter(status=before, operator_disposition=dispositions.get(before, 0))
 
-    assert f'value="{decision}"' in page.get(address("letter", letter)).content.decode()
-    assert decide(page, letter, decision).headers["Location"] == address("letter", letter)
+    assert f'value="{decision}"' in page.get(get_url("letter_detail", letter)).content.decode()
+    assert decide(page, letter, decision).headers["Location"] == get_url("letter_detail", letter)
     letter.refresh_from_db()
     assert (letter.recovery_status, letter.operator_disposition) == (after, decided)
     assert OperatorAction.objects.get().action == "triage"
-    assert "Changed " in page.get(address("letter", letter)).content.decode()
+    assert "Changed " in page.get(get_url("letter_detail", letter)).content.decode()
 
 
 @pytest.mark.parametrize("headers", [{}, HTMX])
 def test_a_decision_on_a_letter_in_another_state_is_409_and_does_nothing(page, headers):
     letter = create_letter(status=RecoveryStatus.RECOVERED)
 
-    response = page.post(address("decide", letter), {"decision": "hold", "status": "0"}, headers=headers)
+    response = page.post(get_url("letter_set_status", letter), {"decision": "hold", "status": "0"}, headers=headers)
     assert response.status_code == 409
     assert "It has changed meanwhile. Nothing was done." in response.content.decode()
     assert not OperatorAction.objects.exists()
@@ -59,7 +59,7 @@ def test_a_decision_on_a_letter_in_another_state_is_409_and_does_nothing(page, h
 def test_a_recovered_letter_offers_no_decision_and_takes_none(page):
     letter = create_letter(status=RecoveryStatus.RECOVERED)
 
-    assert 'name="decision"' not in page.get(address("letter", letter)).content.decode()
+    assert 'name="decision"' not in page.get(get_url("letter_detail", letter)).content.decode()
     assert decide(page, letter, "give_up").status_code == 409
     assert not OperatorAction.objects.exists()
 
@@ -80,8 +80,8 @@ def test_the_form_is_saved_and_shown(page):
     letter = create_letter(destination="https://u:hunter2@crm.example/", perspective_name="orders")
     sent = {"seen": seen(page, letter), "owner": "vera", "muted_until": "2030-01-31T12:00", "reason": "asked her"}
 
-    assert page.post(address("triage_letter", letter), sent).headers["Location"] == address("letter", letter)
-    content = page.get(address("letter", letter)).content.decode()
+    assert page.post(get_url("letter_triage", letter), sent).headers["Location"] == get_url("letter_detail", letter)
+    content = page.get(get_url("letter_detail", letter)).content.decode()
     assert "<dt>Quiet</dt><dd>until 2030-01-31 12:00 UTC</dd>" in content
     assert "<dd>vera</dd>" in content
     assert "asked her" in content
@@ -95,7 +95,7 @@ def test_a_form_that_cannot_be_kept_is_422_with_what_was_typed(page, headers):
     letter = create_letter()
     sent = {"seen": seen(page, letter), "owner": "vera", "muted_until": "soon"}
 
-    response = page.post(address("triage_letter", letter), sent, headers=headers)
+    response = page.post(get_url("letter_triage", letter), sent, headers=headers)
     assert response.status_code == 422
     assert "Quiet until must be a date and a time" in response.content.decode()
     assert 'value="vera"' in response.content.decode()
@@ -106,12 +106,12 @@ def test_a_form_that_cannot_be_kept_is_422_with_what_was_typed(page, headers):
 def test_a_form_is_out_of_date_by_another_person_but_not_by_a_recovery(page, operator, headers):
     letter = create_letter()
     filled = seen(page, letter)
-    page.post(address("recover", letter))
+    page.post(get_url("letter_recover", letter))
     sent = {"seen": filled, "owner": "vera"}
-    assert page.post(address("triage_letter", letter), sent, headers=headers).status_code in (200, 302)
+    assert page.post(get_url("letter_triage", letter), sent, headers=headers).status_code in (200, 302)
 
     services.change_letter(dead_letter_id=letter.pk, user=operator, changes={"owner": "first"})
-    response = page.post(address("triage_letter", letter), {"seen": filled, "owner": "second"}, headers=headers)
+    response = page.post(get_url("letter_triage", letter), {"seen": filled, "owner": "second"}, headers=headers)
     assert response.status_code == 409
     assert "<b>first</b>" in response.content.decode()
     letter.refresh_from_db()
@@ -122,7 +122,7 @@ def test_a_form_is_out_of_date_by_another_person_but_not_by_a_recovery(page, ope
 def test_hostile_owners_are_characters(page, owner):
     letter = create_letter(owner=owner, muted_until_generation=owner, destination=owner)
 
-    content = page.get(address("letter", letter)).content.decode()
+    content = page.get(get_url("letter_detail", letter)).content.decode()
     assert "<img src=x" not in content
     assert "<script>alert" not in content
 

@@ -27,7 +27,7 @@ def test_a_held_stream_is_listed_with_its_letter_and_what_waits_behind_it(page):
     (row,) = answer.context["rows"]
     assert (row.stream.held_by, row.behind, row.is_capped) == (letter.pk, 3, False)
     assert "CardDeclined" in answer.content.decode()
-    assert reverse("deadletters:letter", args=[letter.pk]) in answer.content.decode()
+    assert reverse("deadletters:letter_detail", args=[letter.pk]) in answer.content.decode()
 
 
 def test_what_waits_behind_a_letter_is_counted_up_to_a_cap(page, monkeypatch):
@@ -93,7 +93,7 @@ def test_a_stream_is_let_go_past_the_letter_that_was_seen_and_no_other(page, hea
     assert Stream.objects.get().held_by is None
     assert page.post("/queues/streams/let-go", typed, headers=headers).status_code == 409
     assert OperatorAction.objects.get().action == "let_stream_go"
-    assert "Let its stream go on" in page.get(reverse("deadletters:letter", args=[letter.pk])).content.decode()
+    assert "Let its stream go on" in page.get(reverse("deadletters:letter_detail", args=[letter.pk])).content.decode()
 
 
 @pytest.mark.parametrize("wrong", [{}, {"stream": "x", "letter": str(UUID(int=1))}, {"stream": str(UUID(int=1))}])

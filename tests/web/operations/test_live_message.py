@@ -7,7 +7,7 @@ import pytest
 from django.urls import reverse
 
 from deadletters.models import OperatorAction
-from deadletters.templatetags.live import when
+from deadletters.templatetags.deadletters_queues import when
 from queues import Delay, handles, send
 from queues.core.sources import STOPPED_UNTIL
 from queues.models import InboxMessage, ServiceInstance
@@ -90,14 +90,14 @@ def test_a_message_that_is_gone_says_what_became_of_it(page, handlers):
     letter = create_letter()
     died = page.get(address(letter.source_id))
     assert died.status_code == 404
-    assert reverse("deadletters:letter", args=[letter.pk]) in died.content.decode()
+    assert reverse("deadletters:letter_detail", args=[letter.pk]) in died.content.decode()
 
 
 def test_a_page_renews_only_what_changed_and_stops_when_the_message_is_gone(page, handlers):
     handles("t.T")(lambda message: None)
     message_id = send("t.T", 1).message_id
     seen = page.get(address(message_id)).context["seen"]
-    state = address(message_id, "message_state")
+    state = address(message_id, "message_status")
 
     assert page.get(f"{state}?seen={seen}", headers=HTMX).status_code == 204
     InboxMessage.objects.update(attempts=3)
@@ -115,17 +115,17 @@ def test_a_page_renews_only_what_changed_and_stops_when_the_message_is_gone(page
 def test_stop_and_run_now_answer_with_the_message_as_it_is(page, woken, headers):
     message_id = a_message()
 
-    stopped = page.post(address(message_id, "stop"), {"reason": "wait for\r\nthe bank"}, headers=headers)
+    stopped = page.post(address(message_id, "message_stop"), {"reason": "wait for\r\nthe bank"}, headers=headers)
     assert stopped.status_code == (200 if headers else 302)
     assert InboxMessage.objects.get().scheduled_for == STOPPED_UNTIL
     content = page.get(address(message_id)).content.decode()
     assert "Stopped it" in content
     assert "wait for\nthe bank" in content
-    again = page.post(address(message_id, "stop"), headers=headers)
+    again = page.post(address(message_id, "message_stop"), headers=headers)
     assert again.status_code == 409
     assert "It was stopped already." in again.content.decode()
 
-    ran = page.post(address(message_id, "run_now"), headers=headers)
+    ran = page.post(address(message_id, "message_run_now"), headers=headers)
     assert ran.status_code == (200 if headers else 302)
     assert InboxMessage.objects.get().scheduled_for <= datetime.now(UTC)
     assert woken[-1] == "wh_inbox"
@@ -133,17 +133,17 @@ def test_stop_and_run_now_answer_with_the_message_as_it_is(page, woken, headers)
 
 def test_a_stopped_message_is_not_to_be_stopped_and_the_reason_is_used_up(page):
     message_id, reason = a_message(), {"reason": "the bank is down"}
-    stop = f'formaction="{address(message_id, "stop")}"'
+    stop = f'formaction="{address(message_id, "message_stop")}"'
     assert stop in page.get(address(message_id)).content.decode()
 
-    stopped = page.post(address(message_id, "stop"), reason, headers=HTMX).content.decode()
+    stopped = page.post(address(message_id, "message_stop"), reason, headers=HTMX).content.decode()
     assert 'id="act" class="card" aria-labelledby="act-title" hx-swap-oob="true"' in stopped
     assert 'name="reason" value=""' in stopped
     assert stop not in stopped
     assert stop not in page.get(address(message_id)).content.decode()
-    refused = page.post(address(message_id, "dead_letter"), {"reason": " "}, headers=HTMX).content.decode()
+    refused = page.post(address(message_id, "message_dead_letter"), {"reason": " "}, headers=HTMX).content.decode()
     assert stop not in refused
-    assert stop in page.post(address(message_id, "run_now"), headers=HTMX).content.decode()
+    assert stop in page.post(address(message_id, "message_run_now"), headers=HTMX).content.decode()
 
 
 def test_what_renews_itself_takes_stop_away_and_leaves_what_is_typed(page):
@@ -176,7 +176,7 @@ def test_a_time_to_come_is_told_in_two_units(span, said):
 def test_what_runs_is_not_run_now(page, headers):
     message_id = a_message(**lease())
 
-    answer = page.post(address(message_id, "run_now"), {"reason": "kept as typed"}, headers=headers)
+    answer = page.post(address(message_id, "message_run_now"), {"reason": "kept as typed"}, headers=headers)
     assert answer.status_code == 409
     assert headers or 'value="kept as typed"' in answer.content.decode()
     assert "It runs at this moment." in answer.content.decode()
@@ -188,22 +188,22 @@ def test_what_runs_is_not_run_now(page, headers):
 def test_a_dead_letter_needs_a_reason_and_is_shown(page, headers):
     message_id = a_message()
 
-    refused = page.post(address(message_id, "dead_letter"), {"reason": " "}, headers=headers)
+    refused = page.post(address(message_id, "message_dead_letter"), {"reason": " "}, headers=headers)
     assert refused.status_code == 422
     assert "Enter a reason " in refused.content.decode()
     assert InboxMessage.objects.exists()
 
-    moved = page.post(address(message_id, "dead_letter"), {"reason": "the wrong tenant"}, headers=headers)
+    moved = page.post(address(message_id, "message_dead_letter"), {"reason": "the wrong tenant"}, headers=headers)
     letter = OperatorAction.objects.get().dead_letter_id
     target = moved.headers["HX-Redirect" if headers else "Location"]
-    assert target == reverse("deadletters:letter", args=[letter])
+    assert target == reverse("deadletters:letter_detail", args=[letter])
     shown = page.get(target).content.decode()
     assert "the wrong tenant" in shown
     assert "A person moved it here." in shown
     assert "Dead-lettered it" in shown
 
 
-@pytest.mark.parametrize("name", ["run_now", "stop", "dead_letter"])
+@pytest.mark.parametrize("name", ["message_run_now", "message_stop", "message_dead_letter"])
 @pytest.mark.parametrize("headers", [{}, HTMX])
 def test_an_action_on_what_is_gone_is_409(page, name, headers):
     answer = page.post(address(uuid4(), name), {"reason": "x"}, headers=headers)

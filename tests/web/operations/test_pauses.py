@@ -68,7 +68,7 @@ def test_a_pause_is_shown_with_who_and_why_and_ends_with_a_resume(page, woken, w
     assert "olga" in content
     assert row[2] in content
 
-    resumed = page.post(reverse("deadletters:resume", args=[made.pk]), headers=HTMX if headers else {})
+    resumed = page.post(reverse("deadletters:pause_delete", args=[made.pk]), headers=HTMX if headers else {})
     assert resumed.status_code == (200 if headers else 302)
     assert not SourcePause.objects.exists()
     assert woken == [row[0]]
@@ -106,7 +106,7 @@ def test_what_is_paused_or_resumed_already_is_409_with_how_it_is(page, headers):
     assert "It is paused already." in again.content.decode()
     assert "lea" in again.content.decode()
     SourcePause.objects.all().delete()
-    gone = page.post(reverse("deadletters:resume", args=[made.pk]), headers=headers)
+    gone = page.post(reverse("deadletters:pause_delete", args=[made.pk]), headers=headers)
     assert gone.status_code == 409
     assert "Somebody has resumed it already." in gone.content.decode()
     assert not OperatorAction.objects.exists()

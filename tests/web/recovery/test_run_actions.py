@@ -23,7 +23,7 @@ from queues import wakeups
 from queues.models import InboxMessage
 from tests.support.factories import create_letter, create_run
 from tests.support.html import HTMX, normalized_html
-from tests.support.urls import address
+from tests.support.urls import get_url
 
 pytestmark = pytest.mark.django_db
 
@@ -47,7 +47,7 @@ def prepared(page, data):
     """Prepare a run as a form does, and return it."""
     response = page.post(PREPARE, data)
     run = RecoveryRun.objects.get()
-    assert response.headers["Location"] == address("run", run)
+    assert response.headers["Location"] == get_url("run_detail", run)
     return run
 
 
@@ -64,7 +64,7 @@ def test_a_filter_becomes_a_run_of_the_letters_that_match(page):
     assert (run.state, run.snapshot_size) == (RunState.READY, 1)
     assert RecoveryItem.objects.get().dead_letter_id == wanted.pk
     assert DeadLetter.objects.get(pk=wanted.pk).recovery_status == RecoveryStatus.PENDING
-    assert "Dead letters type billing.ChargeCard" in normalized_html(page.get(address("run", run)))
+    assert "Dead letters type billing.ChargeCard" in normalized_html(page.get(get_url("run_detail", run)))
 
 
 def test_picked_letters_become_a_run_of_them(page):
@@ -85,7 +85,7 @@ def test_a_run_of_a_group_is_known_on_its_page(page):
     run = prepared(page, matching(f"group={group.pk}"))
 
     assert run.group_id == group.pk
-    assert address("run", run) in normalized_html(page.get(reverse("deadletters:group", args=[group.pk])))
+    assert get_url("run_detail", run) in normalized_html(page.get(reverse("deadletters:group_detail", args=[group.pk])))
 
 
 @pytest.mark.parametrize(
@@ -128,13 +128,13 @@ def test_letters_that_are_many_are_not_frozen_in_the_request(page, monkeypatch, 
 
     assert run.state == RunState.FREEZING
     assert not RecoveryItem.objects.exists()
-    content = normalized_html(page.get(address("run", run)))
+    content = normalized_html(page.get(get_url("run_detail", run)))
     assert "Collecting its letters" in content
     assert "every 2s" in content
     dispatch_runs(5)
     run.refresh_from_db()
     assert (run.state, run.snapshot_size) == (RunState.READY, 3)
-    assert "Recover 3 letters" in normalized_html(page.get(address("run", run)))
+    assert "Recover 3 letters" in normalized_html(page.get(get_url("run_detail", run)))
 
 
 def test_letters_are_sent_in_the_waves_of_the_plan_and_never_all_at_once(page):
@@ -142,13 +142,13 @@ def test_letters_are_sent_in_the_waves_of_the_plan_and_never_all_at_once(page):
     letters = [create_letter() for _ in range(8)]
     run = prepared(page, matching("type=shop.PlaceOrder"))
 
-    page.post(address("start_run", run), {"canary": "2"})
+    page.post(get_url("run_start", run), {"canary": "2"})
     dispatch_runs(5)
 
     assert InboxMessage.objects.count() == 2
     assert DeadLetter.objects.filter(recovery_status=RecoveryStatus.RECOVERING).count() == 2
     assert len(letters) == 8
-    content = normalized_html(page.get(address("run", run)))
+    content = normalized_html(page.get(get_url("run_detail", run)))
     assert "Canary: 0 of 2 answered" in content
     assert "Stop: 6 letters not sent stay dead" in content
 
@@ -163,14 +163,16 @@ def test_a_recovered_letter_does_not_come_back_into_the_next_run(page):
     create_letter(dead_lettered_at=timezone.now() + timedelta(seconds=1))
 
     assert run.snapshot_size == 1
-    assert "1 letter that matches has died since it was frozen." in normalized_html(page.get(address("run", run)))
+    assert "1 letter that matches has died since it was frozen." in normalized_html(
+        page.get(get_url("run_detail", run))
+    )
 
 
 def test_a_filter_that_nothing_matches_any_more_ends_at_once_and_says_so(page):
     run = prepared(page, matching("type=shop.PlaceOrder"))
 
     assert run.state == RunState.FINISHED
-    assert "Finished: no letter matches" in normalized_html(page.get(address("run", run)))
+    assert "Finished: no letter matches" in normalized_html(page.get(get_url("run_detail", run)))
 
 
 # --- the start
@@ -199,9 +201,9 @@ def test_a_start_keeps_the_plan_that_was_typed_and_says_who_started(page, django
     }
 
     with django_capture_on_commit_callbacks(execute=True):
-        response = page.post(address("start_run", run), typed)
+        response = page.post(get_url("run_start", run), typed)
 
-    assert response.headers["Location"] == address("run", run)
+    assert response.headers["Location"] == get_url("run_detail", run)
     run.refresh_from_db()
     assert run.plan == {
         "canary": 1,
@@ -215,7 +217,7 @@ def test_a_start_keeps_the_plan_that_was_typed_and_says_who_started(page, django
         "starts_at": "2030-01-31T12:00:00+00:00",
     }
     assert woken == ["deadletters.dispatch_runs"]
-    content = normalized_html(page.get(address("run", run)))
+    content = normalized_html(page.get(get_url("run_detail", run)))
     assert "Starts: 3 not sent yet" in content
     assert "Started it, 3 letters, 1 first" in content
     assert "the bank is back" in content
@@ -246,7 +248,7 @@ def test_a_start_keeps_the_plan_that_was_typed_and_says_who_started(page, django
 def test_a_plan_that_cannot_be_is_said_at_its_field_and_what_was_typed_stays(page, field, text):
     run = a_ready_run(page)
 
-    response = page.post(address("start_run", run), {"canary": "2", "reason": "because", field: text})
+    response = page.post(get_url("run_start", run), {"canary": "2", "reason": "because", field: text})
 
     assert response.status_code == 422
     form = response.context["form"]
@@ -263,18 +265,18 @@ def test_above_a_hundred_letters_a_start_without_their_number_is_refused(page):
     run = create_run([create_letter() for _ in range(101)])
 
     for wrong in ({}, {"count": "100"}):
-        response = page.post(address("start_run", run), wrong)
+        response = page.post(get_url("run_start", run), wrong)
         assert response.status_code == 422
         assert list(response.context["form"].errors) == ["count"]
         assert 'aria-describedby="error-count"' in response.content.decode()
-    assert page.post(address("start_run", run), {"count": " 1 0,1"}).status_code == 302
+    assert page.post(get_url("run_start", run), {"count": " 1 0,1"}).status_code == 302
 
 
 def test_two_clicks_are_one_start(page):
     """R2: a form that arrives twice recovers once, and the second reads how it stands."""
     run = a_ready_run(page, 2)
 
-    first, second = (page.post(address("start_run", run), {"canary": "0"}) for _ in range(2))
+    first, second = (page.post(get_url("run_start", run), {"canary": "0"}) for _ in range(2))
     dispatch_runs(5)
 
     assert (first.status_code, second.status_code) == (302, 409)
@@ -289,20 +291,20 @@ def test_two_runs_of_the_same_letters_send_each_once(page):
     runs = [create_run(letters), create_run(letters)]
 
     for run in runs:
-        page.post(address("start_run", run), {"canary": "0"})
+        page.post(get_url("run_start", run), {"canary": "0"})
     dispatch_runs(5)
 
     assert InboxMessage.objects.count() == 2
     states = {run.pk: set(run.items.values_list("state", flat=True)) for run in runs}
     assert sorted(states.values(), key=sorted) == [{ItemState.SENT}, {ItemState.SKIPPED}]
     skipped = next(run for run in runs if states[run.pk] == {ItemState.SKIPPED})
-    assert "is being recovered already by olga at" in normalized_html(page.get(address("run", skipped)))
+    assert "is being recovered already by olga at" in normalized_html(page.get(get_url("run_detail", skipped)))
 
 
 def test_a_form_that_is_out_of_date_starts_nothing_and_keeps_what_was_typed(page):
     run = a_ready_run(page)
 
-    response = page.post(address("start_run", run), {"row_version": "77", "reason": "because"})
+    response = page.post(get_url("run_start", run), {"row_version": "77", "reason": "because"})
 
     assert response.status_code == 409
     assert "Somebody changed it meanwhile. Nothing was started." in normalized_html(response)
@@ -315,16 +317,16 @@ def test_a_form_that_is_out_of_date_starts_nothing_and_keeps_what_was_typed(page
 
 
 def change(page, run, action, **more):
-    return page.post(address("change_run", run), {"action": action}, **more)
+    return page.post(get_url("run_action", run), {"action": action}, **more)
 
 
 def test_a_run_is_paused_resumed_and_stopped_with_what_is_sent_and_unsent_told(page):
     run = a_ready_run(page, 3)
-    page.post(address("start_run", run), {"canary": "1"})
+    page.post(get_url("run_start", run), {"canary": "1"})
     dispatch_runs(5)
 
     assert change(page, run, "pause").status_code == 302
-    assert "Paused. Canary: 0 of 1 answered" in normalized_html(page.get(address("run", run)))
+    assert "Paused. Canary: 0 of 1 answered" in normalized_html(page.get(get_url("run_detail", run)))
     assert "Canary: 0 of 1 answered" in normalized_html(change(page, run, "resume", headers=HTMX))
     stopped = normalized_html(change(page, run, "stop", headers=HTMX))
     assert "<html" not in stopped
@@ -336,7 +338,7 @@ def test_a_run_is_paused_resumed_and_stopped_with_what_is_sent_and_unsent_told(p
     assert set(RecoveryItem.objects.filter(state=ItemState.SKIPPED).values_list("why", flat=True)) == {
         "not sent: stopped by olga"
     }
-    content = normalized_html(page.get(address("run", run)))
+    content = normalized_html(page.get(get_url("run_detail", run)))
     for said in ("Paused it", "Resumed it", "Stopped it, 2 not sent", "not sent: stopped by olga"):
         assert said in content
 
@@ -361,7 +363,7 @@ def test_a_run_that_was_not_started_is_discarded_and_its_letters_stay(page):
     run.refresh_from_db()
     assert run.state == RunState.STOPPED
     assert set(DeadLetter.objects.values_list("recovery_status", flat=True)) == {RecoveryStatus.PENDING}
-    assert "Stopped by olga" in normalized_html(page.get(address("run", run)))
+    assert "Stopped by olga" in normalized_html(page.get(get_url("run_detail", run)))
 
 
 def test_a_run_that_is_still_collecting_is_discarded(page):
@@ -373,11 +375,11 @@ def test_a_run_that_is_still_collecting_is_discarded(page):
 
     run.refresh_from_db()
     assert run.state == RunState.STOPPED
-    assert page.get(address("run", run)).status_code == 200
+    assert page.get(get_url("run_detail", run)).status_code == 200
 
 
 def test_an_action_that_is_none_is_refused(page):
     run = create_run([create_letter()])
 
     assert change(page, run, "explode").status_code == 400
-    assert page.post(address("change_run", run)).status_code == 400
+    assert page.post(get_url("run_action", run)).status_code == 400

@@ -12,7 +12,7 @@ from django.utils import timezone
 from deadletters.models import ItemState, OperatorAction, RecoveryItem, RecoveryStatus, RunKind, RunState
 from tests.support.factories import NOON, create_letter, create_run
 from tests.support.html import HTMX, normalized_html
-from tests.support.urls import address
+from tests.support.urls import get_url
 
 pytestmark = pytest.mark.django_db
 EVERY_STATE = [
@@ -96,7 +96,7 @@ def test_the_list_costs_the_same_however_many_runs_it_shows(page):
 def test_a_run_that_collects_its_letters_says_so_and_asks_again(page):
     run = create_run(state=RunState.FREEZING)
 
-    content = normalized_html(page.get(address("run", run)))
+    content = normalized_html(page.get(get_url("run_detail", run)))
     assert "Collecting its letters" in content
     assert "Nothing is sent before you have seen it and started it." in content
     assert "every 2s" in content
@@ -107,7 +107,7 @@ def test_a_run_that_collects_its_letters_says_so_and_asks_again(page):
 def test_a_run_that_has_collected_its_letters_is_loaded_anew(page):
     run = create_run([create_letter()])
 
-    response = page.get(f"{address('run_live', run)}?seen=freezing.0.1.0", headers=HTMX)
+    response = page.get(f"{get_url('run_live', run)}?seen=freezing.0.1.0", headers=HTMX)
     assert response.headers["HX-Refresh"] == "true"
 
 
@@ -115,7 +115,7 @@ def test_the_button_says_how_many_would_go_and_who_holds_the_others(page):
     held = {"status": RecoveryStatus.HELD, "operator_disposition": 2}
     run = create_run([create_letter(), create_letter(**held), create_letter(**held)])
 
-    content = normalized_html(page.get(address("run", run)))
+    content = normalized_html(page.get(get_url("run_detail", run)))
     assert "<span>Recover 1 of 3 letters<" in content
     assert "<span>Recover 3 letters<" in content
     assert "Letters that a person holds, too (2)" in content
@@ -126,7 +126,7 @@ def test_a_ready_run_shows_what_would_be_sent_and_a_plan_filled_as_usual(page):
     run = create_run([*letters, create_letter()], states=[ItemState.SKIPPED])
     RecoveryItem.objects.filter(place=0).update(why="already recovered")
 
-    response = page.get(address("run", run))
+    response = page.get(get_url("run_detail", run))
     content = normalized_html(response)
     assert "Waits for its start: 3 not sent yet" in content
     assert "and they are this share of the answers (%)" in content
@@ -144,7 +144,7 @@ def test_above_a_hundred_letters_the_number_that_the_button_names_is_typed(page,
     monkeypatch.setattr("deadletters.recovery.services.CONFIRM_ABOVE", 1)
     run = create_run([create_letter() for _ in range(3)], states=[ItemState.SKIPPED])
 
-    content = normalized_html(page.get(address("run", run)))
+    content = normalized_html(page.get(get_url("run_detail", run)))
     assert "Type how many letters the run is about: 2" in content
     assert "Recover 2 letters" in content
 
@@ -155,14 +155,14 @@ def test_the_preview_of_a_large_run_comes_after_the_page_or_by_a_link(page, monk
     monkeypatch.setattr(views, "INLINE", 0)
     run = create_run([create_letter(message_type="billing.ChargeCard")])
 
-    content = normalized_html(page.get(address("run", run)))
-    assert f'hx-get="{address("run_preview", run)}" hx-trigger="load"' in content
-    assert f'href="{address("run_preview", run)}"' in content
+    content = normalized_html(page.get(get_url("run_detail", run)))
+    assert f'hx-get="{get_url("run_preview", run)}" hx-trigger="load"' in content
+    assert f'href="{get_url("run_preview", run)}"' in content
     assert "No worker is alive" not in content
-    fragment = normalized_html(page.get(address("run_preview", run), headers=HTMX))
+    fragment = normalized_html(page.get(get_url("run_preview", run), headers=HTMX))
     assert "No worker is alive" in fragment
     assert "<html" not in fragment
-    whole = normalized_html(page.get(address("run_preview", run)))
+    whole = normalized_html(page.get(get_url("run_preview", run)))
     assert "No worker is alive" in whole
     assert "<html" in whole
 
@@ -173,7 +173,7 @@ def test_letters_that_came_since_are_offered_and_not_swallowed(page):
     for _ in range(2):
         create_letter(message_type="billing.ChargeCard")
 
-    content = normalized_html(page.get(address("run", run)))
+    content = normalized_html(page.get(get_url("run_detail", run)))
     assert "2 letters that match have died since it was frozen. They are not in it." in content
     assert 'name="filter" value="type=billing.ChargeCard"' in content
 
@@ -181,7 +181,7 @@ def test_letters_that_came_since_are_offered_and_not_swallowed(page):
 def test_a_running_run_shows_every_state_in_numbers_and_names_what_stays_when_stopped(page):
     run = a_run_in_every_state(state=RunState.RUNNING, started_at=timezone.now(), wave=1, plan={"canary": 2})
 
-    content = normalized_html(page.get(address("run", run)))
+    content = normalized_html(page.get(get_url("run_detail", run)))
     assert "Wave 1: 6 of 7 done or under way" in content
     for state in EVERY_STATE:
         assert f"?state={state}#items" in content
@@ -203,7 +203,7 @@ def test_a_running_run_shows_every_state_in_numbers_and_names_what_stays_when_st
 def test_a_run_offers_what_its_state_allows(page, state, buttons):
     run = create_run([create_letter()], state=state, started_at=NOON)
 
-    content = normalized_html(page.get(address("run", run)))
+    content = normalized_html(page.get(get_url("run_detail", run)))
     assert {name for name in ("pause", "resume", "stop") if f'value="{name}"' in content} == buttons
     assert {name for name in ("pause", "resume", "stop") if f"runs {name} {run.pk}" in content} == buttons
 
@@ -211,7 +211,7 @@ def test_a_run_offers_what_its_state_allows(page, state, buttons):
 def test_a_run_that_is_being_stopped_is_not_stopped_again(page):
     run = create_run([create_letter()], state=RunState.RUNNING, started_at=NOON, stop_reason="stopped by vera")
 
-    content = normalized_html(page.get(address("run", run)))
+    content = normalized_html(page.get(get_url("run_detail", run)))
     assert "Ends, stopped by vera: 1 not sent stays dead" in content
     assert 'value="stop"' not in content
 
@@ -222,45 +222,45 @@ def test_an_ended_run_is_polled_only_while_something_is_unanswered(page):
         [create_letter()], states=[ItemState.SENT], state=RunState.STOPPED, stop_reason="4 of 5 answered failed"
     )
 
-    assert "every" not in normalized_html(page.get(address("run", done)))
-    content = normalized_html(page.get(address("run", waits)))
+    assert "every" not in normalized_html(page.get(get_url("run_detail", done)))
+    content = normalized_html(page.get(get_url("run_detail", waits)))
     assert "every 2s" in content
     assert "Stopped: 4 of 5 answered failed. 1 still without an answer" in content
 
 
 def test_a_poll_answers_with_nothing_until_something_changed(page):
     run = create_run([create_letter()], state=RunState.RUNNING, started_at=timezone.now())
-    response = page.get(address("run", run))
+    response = page.get(get_url("run_detail", run))
     seen = response.context["seen"]
 
-    assert page.get(f"{address('run_live', run)}?seen={seen}", headers=HTMX).status_code == 204
+    assert page.get(f"{get_url('run_live', run)}?seen={seen}", headers=HTMX).status_code == 204
     RecoveryItem.objects.update(state=ItemState.SKIPPED, ended_at=NOON)
-    changed = page.get(f"{address('run_live', run)}?seen={seen}", headers=HTMX)
+    changed = page.get(f"{get_url('run_live', run)}?seen={seen}", headers=HTMX)
     assert changed.status_code == 200
     assert 'id="timeline"' in normalized_html(changed)
     assert "<html" not in normalized_html(changed)
-    assert page.get(address("run_live", run)).headers["Location"] == address("run", run)
+    assert page.get(get_url("run_status", run)).headers["Location"] == get_url("run_detail", run)
 
 
 def test_the_letters_of_a_run_are_filtered_and_paged_and_lead_to_their_pages(page):
     run = a_run_in_every_state(state=RunState.RUNNING, started_at=NOON)
     failed = RecoveryItem.objects.get(state=ItemState.FAILED_AGAIN)
 
-    content = normalized_html(page.get(f"{address('run', run)}?state=failed_again"))
-    assert reverse("deadletters:letter", args=[failed.dead_letter_id]) in content
+    content = normalized_html(page.get(f"{get_url('run', run)}?state=failed_again"))
+    assert reverse("deadletters:letter_detail", args=[failed.dead_letter_id]) in content
     assert "type.Number0" not in content.partition('id="items"')[2].partition("</section>")[0]
-    fragment = page.get(f"{address('run', run)}?state=failed_again&size=25", headers=HTMX)
+    fragment = page.get(f"{get_url('run', run)}?state=failed_again&size=25", headers=HTMX)
     assert fragment.headers["HX-Push-Url"].endswith("?state=failed_again&size=25")
-    assert page.get(f"{address('run', run)}?state=gone").status_code == 400
-    assert page.get(f"{address('run', run)}?after=x").status_code == 400
+    assert page.get(f"{get_url('run', run)}?state=gone").status_code == 400
+    assert page.get(f"{get_url('run', run)}?after=x").status_code == 400
 
 
 def test_what_the_canary_tried_is_on_the_first_page_of_letters(page):
     letters = [create_letter() for _ in range(26)]
     run = create_run(letters, states=[ItemState.SKIPPED] * 25 + [ItemState.FAILED_AGAIN], state=RunState.STOPPED)
 
-    content = normalized_html(page.get(f"{address('run', run)}?size=25"))
-    assert reverse("deadletters:letter", args=[letters[-1].pk]) in content
+    content = normalized_html(page.get(f"{get_url('run', run)}?size=25"))
+    assert reverse("deadletters:letter_detail", args=[letters[-1].pk]) in content
     assert "after=5_23" in content
 
 
@@ -272,7 +272,7 @@ def test_why_a_letter_waits_or_ended_is_shown_with_what_is_left_of_a_purged_one(
     gone = letters[2].pk
     letters[2].delete()
 
-    content = normalized_html(page.get(address("run", run)))
+    content = normalized_html(page.get(get_url("run_detail", run)))
     assert "changed since frozen" in content
     assert "its handler put it off:" in content
     assert "in 2 h" in content
@@ -291,7 +291,7 @@ def test_what_people_did_to_a_run_is_told(page):
     ):
         OperatorAction.objects.create(actor="vera", action=action, run_id=run.pk, after=after, reason="so")
 
-    content = normalized_html(page.get(address("run", run)))
+    content = normalized_html(page.get(get_url("run_detail", run)))
     for said in ("Prepared it", "Started it, 1,204 letters, 5 first", "Paused it", "Resumed it", "Stopped it, 700 not"):
         assert said in content
 
@@ -306,7 +306,7 @@ def test_hostile_names_are_text_and_secrets_are_masked(page):
         reason="<s>why</s>",
     )
 
-    for content in (normalized_html(page.get("/runs/")), normalized_html(page.get(address("run", run)))):
+    for content in (normalized_html(page.get("/runs/")), normalized_html(page.get(get_url("run_detail", run)))):
         for raw in ("<b>x</b>", "<i>x</i>", "<u>olga", "<s>why", "abcdefghijklmnopqrstuvwxyz", "hunter2hunter2"):
             assert raw not in content
 
@@ -314,10 +314,10 @@ def test_hostile_names_are_text_and_secrets_are_masked(page):
 def test_a_run_of_which_another_version_wrote_the_plan_is_shown(page):
     run = create_run([create_letter()], plan={"colour": "red"}, scope={"x": 1})
 
-    assert page.get(address("run", run)).status_code == 200
+    assert page.get(get_url("run_detail", run)).status_code == 200
 
 
-@pytest.mark.parametrize("name", ["run", "run_preview"])
+@pytest.mark.parametrize("name", ["run_detail", "run_preview"])
 def test_there_is_no_such_run(page, name):
     missing = reverse(f"deadletters:{name}", args=[uuid4()])
 
@@ -333,7 +333,7 @@ def test_a_page_of_many_letters_costs_as_much_as_one_of_few(page):
 
     def cost(run):
         with CaptureQueriesContext(connection) as queries:
-            page.get(address("run", run))
+            page.get(get_url("run_detail", run))
         return len(queries)
 
     assert cost(few) == cost(many)

@@ -7,7 +7,7 @@ from deadletters.groups import rollup
 from deadletters.models import FailureGroup, ItemState, RecoveryItem, RecoveryRun, RunState
 from tests.support.factories import create_letter, create_run
 from tests.support.html import normalized_html
-from tests.support.urls import address
+from tests.support.urls import get_url
 
 pytestmark = pytest.mark.django_db
 
@@ -18,11 +18,13 @@ def test_a_letter_says_in_which_runs_it_was_and_with_what_verdict(page):
         [letter], states=[ItemState.FAILED_AGAIN], scope_label="the night's letters", state=RunState.FINISHED
     )
 
-    content = normalized_html(page.get(reverse("deadletters:letter", args=[letter.pk])))
-    assert address("run", run) in content
+    content = normalized_html(page.get(reverse("deadletters:letter_detail", args=[letter.pk])))
+    assert get_url("run_detail", run) in content
     assert "the night&#x27;s letters" in content
     assert "Failed again" in content
-    assert "It was in none." in normalized_html(page.get(reverse("deadletters:letter", args=[create_letter().pk])))
+    assert "It was in none." in normalized_html(
+        page.get(reverse("deadletters:letter_detail", args=[create_letter().pk]))
+    )
 
 
 def test_a_group_shows_its_runs_and_what_worked_last_time(page):
@@ -34,15 +36,15 @@ def test_a_group_shows_its_runs_and_what_worked_last_time(page):
     )
     create_run([letter], states=[ItemState.FAILED_AGAIN], group_id=group.pk, state=RunState.STOPPED)
 
-    content = normalized_html(page.get(reverse("deadletters:group", args=[group.pk])))
+    content = normalized_html(page.get(reverse("deadletters:group_detail", args=[group.pk])))
     told = content.partition("What worked last time")[2]
     assert "<b>50 %</b> of 2 letters handled" in told.partition("</ul>")[0]
-    assert f'href="{address("run", worked)}"' in told
+    assert f'href="{get_url("run_detail", worked)}"' in told
     assert "bank up" in content
     assert "Recover the group: 1…" in content
     assert f'name="filter" value="group={group.pk}"' in content
     FailureGroup.objects.update(state="fixed", fixed_in_generation="build-9")
-    content = normalized_html(page.get(reverse("deadletters:group", args=[group.pk])))
+    content = normalized_html(page.get(reverse("deadletters:group_detail", args=[group.pk])))
     assert "Recover what build build-9 should fix: 1…" in content
 
 
@@ -69,7 +71,7 @@ def test_the_admin_leads_to_the_page_of_a_run(signed_in, viewer):
     run = create_run([create_letter()])
 
     content = normalized_html(signed_in(viewer).get(reverse("admin:deadletters_recoveryrun_change", args=[run.pk])))
-    assert f'href="{address("run", run)}"' in content
+    assert f'href="{get_url("run_detail", run)}"' in content
 
 
 def test_what_worked_counts_the_letters_of_the_group_in_runs_that_were_not_of_it(page):
@@ -79,13 +81,13 @@ def test_what_worked_counts_the_letters_of_the_group_in_runs_that_were_not_of_it
     group = FailureGroup.objects.get(title="CardDeclined")
     ids = [str(letter.pk) for letter in (*mine, other)]
 
-    picked = page.post(reverse("deadletters:prepare_run"), {"scope": "picked", "letter": ids}).headers["Location"]
+    picked = page.post(reverse("deadletters:run_create"), {"scope": "picked", "letter": ids}).headers["Location"]
     items = RecoveryItem.objects.filter(dead_letter_id__in=ids)
     items.update(state=ItemState.RECOVERED)
     items.filter(dead_letter_id=mine[0].pk).update(state=ItemState.FAILED_AGAIN)
     items.filter(dead_letter_id=other.pk).update(state=ItemState.FAILED_DIFFERENTLY)
 
-    content = normalized_html(page.get(reverse("deadletters:group", args=[group.pk])))
+    content = normalized_html(page.get(reverse("deadletters:group_detail", args=[group.pk])))
     told = content.partition("What worked last time")[2]
     assert "<b>66 %</b> of 3 letters handled" in told.partition("</ul>")[0]
     assert f'href="{picked}"' in told
@@ -102,8 +104,8 @@ def test_a_run_of_one_group_is_known_by_it_and_any_other_by_the_faults_of_its_le
     group = FailureGroup.objects.get(title="CardDeclined")
     fingerprints = [letters[0].error_fingerprint, letters[2].error_fingerprint]
 
-    page.post(reverse("deadletters:prepare_run"), {"scope": "everything", "filter": ""})
-    page.post(reverse("deadletters:prepare_run"), {"scope": "matching", "filter": f"group={group.pk}"})
+    page.post(reverse("deadletters:run_create"), {"scope": "everything", "filter": ""})
+    page.post(reverse("deadletters:run_create"), {"scope": "matching", "filter": f"group={group.pk}"})
     runs = RecoveryRun.objects.order_by("created_at")
     assert [list(run.fingerprints) for run in runs] == [fingerprints, []]
 
@@ -112,9 +114,9 @@ def test_runs_over_picked_letters_cost_a_group_no_statement_each(page, django_as
     letters = [create_letter(error="CardDeclined: no funds") for _ in range(5)]
     rollup.roll_up()
     for letter in letters:
-        page.post(reverse("deadletters:prepare_run"), {"scope": "picked", "letter": [str(letter.pk)]})
+        page.post(reverse("deadletters:run_create"), {"scope": "picked", "letter": [str(letter.pk)]})
 
-    here = reverse("deadletters:group", args=[FailureGroup.objects.get().pk])
+    here = reverse("deadletters:group_detail", args=[FailureGroup.objects.get().pk])
     with django_assert_max_num_queries(12):
         content = normalized_html(page.get(here))
     assert content.count("1 picked letter</a>") == 5

@@ -45,11 +45,11 @@ def table(page, **filters):
 
 
 def one(page, letter):
-    return json.loads(body(page.get(reverse("deadletters:export_letter", args=[letter.pk]))), parse_float=Decimal)
+    return json.loads(body(page.get(reverse("deadletters:letter_export", args=[letter.pk]))), parse_float=Decimal)
 
 
 def download(browser, letter, reason="the bank asks"):
-    return browser.post(reverse("deadletters:payload", args=[letter.pk]), {"reason": reason})
+    return browser.post(reverse("deadletters:payload_download", args=[letter.pk]), {"reason": reason})
 
 
 @pytest.fixture
@@ -158,12 +158,12 @@ def test_exact_bytes_are_for_a_reason_which_the_audit_keeps(lead):
     assert not OperatorAction.objects.exists()
     download(lead, letter, " the bank asks ")
     assert OperatorAction.objects.get().reason == "the bank asks"
-    assert lead.get(reverse("deadletters:payload", args=[letter.pk])).status_code == 405
+    assert lead.get(reverse("deadletters:payload_download", args=[letter.pk])).status_code == 405
 
 
 def test_downloads_are_saved_and_never_shown(lead):
     letter = create_letter()
-    addresses = [*LISTS, reverse("deadletters:export_letter", args=[letter.pk])]
+    addresses = [*LISTS, reverse("deadletters:letter_export", args=[letter.pk])]
 
     for response in (download(lead, letter), *(lead.get(address) for address in addresses)):
         assert response["Content-Disposition"].startswith('attachment; filename="')
@@ -205,7 +205,7 @@ def test_numbers_keep_all_their_digits(page):
     ]
     letter = create_letter(payload=f'{{"n": [{", ".join(numbers)}]}}')
 
-    texts = [body(page.get(LISTS[0])), body(page.get(reverse("deadletters:export_letter", args=[letter.pk])))]
+    texts = [body(page.get(LISTS[0])), body(page.get(reverse("deadletters:letter_export", args=[letter.pk])))]
     for text in texts:
         assert f'"payload":{{"n":[{",".join(numbers)}]}}' in text.decode()
 
@@ -223,7 +223,7 @@ def test_secrets_are_masked_in_every_form(page):
     Note.objects.create(dead_letter=letter, text="try password=hunter2", author="olga")
 
     texts = [body(page.get(address)).decode() for address in LISTS]
-    texts.append(body(page.get(reverse("deadletters:export_letter", args=[letter.pk]))).decode())
+    texts.append(body(page.get(reverse("deadletters:letter_export", args=[letter.pk]))).decode())
     for text in texts:
         assert "••••" in text
         assert not [secret for secret in ("hunter2", "abcdefghij", "4111111111111111") if secret in text]
@@ -323,7 +323,7 @@ def test_a_payload_of_a_foreign_writer_that_is_only_large_unpacked_is_cut(page):
 def test_a_secret_in_a_payload_that_is_cut_is_masked(page):
     letter = create_letter(payload=json.dumps({"password": "hunter2", "token": {"deep": "hunter2"}, "x": "x" * 70_000}))
 
-    for text in (body(page.get(LISTS[0])), body(page.get(reverse("deadletters:export_letter", args=[letter.pk])))):
+    for text in (body(page.get(LISTS[0])), body(page.get(reverse("deadletters:letter_export", args=[letter.pk])))):
         assert b"hunter2" not in text
 
 
@@ -338,8 +338,8 @@ def test_a_deep_payload_is_shown_cut_and_its_neighbours_whole(page):
 
 
 def test_a_missing_letter_is_not_found(lead):
-    assert lead.get(reverse("deadletters:export_letter", args=[uuid4()])).status_code == 404
-    assert lead.post(reverse("deadletters:payload", args=[uuid4()]), {"reason": "x"}).status_code == 404
+    assert lead.get(reverse("deadletters:letter_export", args=[uuid4()])).status_code == 404
+    assert lead.post(reverse("deadletters:payload_download", args=[uuid4()]), {"reason": "x"}).status_code == 404
 
 
 def test_one_letter_holds_all_that_belongs_to_it(page):
@@ -363,7 +363,7 @@ def test_pages_lead_to_the_exports(page, lead):
     results = page.get("/letters/", {"type": "shop.Pay"}).content.decode()
     for address in LISTS:
         assert f'href="{address}?type=shop.Pay"' in results
-    address = reverse("deadletters:letter", args=[letter.pk])
-    assert reverse("deadletters:export_letter", args=[letter.pk]) in page.get(address).content.decode()
-    assert reverse("deadletters:payload", args=[letter.pk]) not in page.get(address).content.decode()
-    assert reverse("deadletters:payload", args=[letter.pk]) in lead.get(address).content.decode()
+    address = reverse("deadletters:letter_detail", args=[letter.pk])
+    assert reverse("deadletters:letter_export", args=[letter.pk]) in page.get(address).content.decode()
+    assert reverse("deadletters:payload_download", args=[letter.pk]) not in page.get(address).content.decode()
+    assert reverse("deadletters:payload_download", args=[letter.pk]) in lead.get(address).content.decode()

@@ -28,7 +28,7 @@ from deadletters.web import overview
 from queues.models import ServiceInstance, SourcePause
 from tests.support.factories import NOON, create_letter, create_run, create_user
 from tests.support.html import HTMX
-from tests.support.regions import OVERVIEW, region_of, total_of, value_of, visited
+from tests.support.overview import OVERVIEW, create_visit, get_list_total, get_section, get_section_value
 
 pytestmark = pytest.mark.django_db
 FIGURE = re.compile(r'<a class="figure[^"]*" href="(/letters/\?[^"]+)">([\d,]+\+?)</a>')
@@ -63,7 +63,7 @@ def test_every_number_leads_to_a_list_of_as_many_letters(page, at_noon):
 
     found = figures(page.get(OVERVIEW))
     assert len(found) > 30
-    assert {address: total_of(page, address) for address, _ in found} == dict(found)
+    assert {address: get_list_total(page, address) for address, _ in found} == dict(found)
     assert any("source=other" in address for address, _ in found)
     assert any("again=yes" in address for address, _ in found)
     assert any("reason=4711" in address for address, _ in found)
@@ -72,7 +72,7 @@ def test_every_number_leads_to_a_list_of_as_many_letters(page, at_noon):
 def test_the_matrix_counts_what_is_as_old_as_its_column_and_no_older(page, at_noon):
     a_bit_of_everything(at_noon)
 
-    matrix = value_of(page, "matrix")
+    matrix = get_section_value(page, "matrix")
     of_reason = {line.reason: list(line.numbers) for line in matrix.lines}
     assert of_reason[4] == [2, 5, 8, 11, 14, 15]
     assert matrix.all.numbers[-1] == 15 + 1 + 1 + 1
@@ -80,7 +80,7 @@ def test_the_matrix_counts_what_is_as_old_as_its_column_and_no_older(page, at_no
 
 def test_a_number_ends_where_counting_does(page, at_noon, monkeypatch):
     monkeypatch.setattr(queries, "COUNT_CAP", 2)
-    monkeypatch.setattr("deadletters.templatetags.overview.COUNT_CAP", 2)
+    monkeypatch.setattr("deadletters.templatetags.deadletters_overview.COUNT_CAP", 2)
     for _ in range(4):
         create_letter(dead_lettered_at=at_noon, deaths=2)
 
@@ -95,7 +95,7 @@ def test_a_reason_that_nobody_named_is_a_line_that_leads_to_its_letters(page, nu
     create_letter(failure_reason=number)
 
     assert page.get(OVERVIEW).status_code == 200
-    assert [line.reason for line in value_of(page, "matrix").lines] == [number]
+    assert [line.reason for line in get_section_value(page, "matrix").lines] == [number]
     assert len(page.get(f"/letters/?reason={number}").context["page"].rows) == 1
 
 
@@ -104,7 +104,7 @@ def test_more_reasons_than_are_shown_are_in_the_sum_and_said(page, monkeypatch):
     for reason in range(200, 205):
         create_letter(failure_reason=reason)
 
-    response = region_of(page, "matrix")
+    response = get_section(page, "matrix")
     assert len(response.context["part"]["value"].lines) == 3
     assert response.context["part"]["value"].all.numbers[-1] == 5
     assert "There are more reasons" in response.content.decode()
@@ -150,10 +150,10 @@ def test_the_top_groups_are_those_with_most_open_letters_with_their_trend(page):
     rollup.roll_up()
     create_letter(error="shop.Often: gone", dead_lettered_at=now)  # not folded yet
 
-    lines = value_of(page, "groups")
+    lines = get_section_value(page, "groups")
     assert [(line.group.title, line.open) for line in lines] == [("Often", 4), ("Rare", 1)]
     assert (lines[0].hours[-1], lines[0].hours[-2], sum(lines[0].hours)) == (2, 1, 4)
-    assert total_of(page, f"/letters/?group={lines[0].group.pk}&status=open") == "4"
+    assert get_list_total(page, f"/letters/?group={lines[0].group.pk}&status=open") == "4"
 
 
 def test_runs_that_go_on_are_shown_with_their_meter_and_drafts_are_not(page):
@@ -166,8 +166,8 @@ def test_runs_that_go_on_are_shown_with_their_meter_and_drafts_are_not(page):
     create_run([letter], state=RunState.READY, scope_label="a draft")
     create_run([letter], state=RunState.FINISHED, scope_label="the finished one")
 
-    content = region_of(page, "runs").content.decode()
-    assert reverse("deadletters:run", args=[running.pk]) in content
+    content = get_section(page, "runs").content.decode()
+    assert reverse("deadletters:run_detail", args=[running.pk]) in content
     assert "the paused one" in content
     assert "1 recovered" in content
     assert "1 failed again" in content
@@ -187,12 +187,12 @@ def test_the_last_builds_say_which_is_live_and_what_each_replayed(page):
         metadata={"generation": "build-2"},
     )  # fmt: skip
 
-    builds = value_of(page, "builds")
+    builds = get_section_value(page, "builds")
     assert [(build.replayed.generation.build, build.is_live) for build in builds] == [
         ("build-2", True),
         ("build-1", False),
     ]
-    content = region_of(page, "builds").content.decode()
+    content = get_section(page, "builds").content.decode()
     assert "replayed 1 group" in content
     assert "1 recovered" in content
 
@@ -203,10 +203,10 @@ def test_queues_show_depth_oldest_and_pauses(page):
     insert_row("wh_inbox")
     SourcePause.objects.create(source="wh_outbox", kind="source", paused_by="lea")
 
-    inbox, outbox, _ = value_of(page, "queues")
+    inbox, outbox, _ = get_section_value(page, "queues")
     assert (inbox.depth, inbox.oldest_due_at is not None) == (1, True)
     assert outbox.pause.paused_by == "lea"
-    assert "lea" in region_of(page, "queues").content.decode()
+    assert "lea" in get_section(page, "queues").content.decode()
 
 
 def test_the_chart_shows_all_deaths_with_the_builds_and_the_numbers(page):
@@ -217,12 +217,12 @@ def test_the_chart_shows_all_deaths_with_the_builds_and_the_numbers(page):
     rollup.roll_up()
     create_letter(dead_lettered_at=now, generation="build-2")  # not folded yet
 
-    content = region_of(page, "deaths").content.decode()
+    content = get_section(page, "deaths").content.decode()
     assert "3 in 24 h" in content
     assert "build-77" in content
     assert "weave-1" in content, "the second series is told apart without colour"
     assert '<th scope="row">' in content
-    week = region_of(page, "deaths", trend="7d").content.decode()
+    week = get_section(page, "deaths", trend="7d").content.decode()
     assert "4 in 7 d" in week
     assert "deaths?trend=7d" in week, "it renews itself as it is"
 
@@ -233,13 +233,13 @@ def test_subjects_are_those_of_most_open_letters(page):
             create_letter(subjects=[(subject, "7")])
     rollup.roll_up()
 
-    assert [(row.type, row.open) for row in value_of(page, "subjects")] == [("order", 3), ("customer", 1)]
+    assert [(row.type, row.open) for row in get_section_value(page, "subjects")] == [("order", 3), ("customer", 1)]
 
 
 @pytest.mark.parametrize("name", overview.PARTS)
 def test_each_region_has_a_page_of_its_own_without_script_and_stands_alone_with_it(page, name):
     create_letter()
-    address = reverse("deadletters:region", args=[name])
+    address = reverse("deadletters:overview_section", args=[name])
 
     whole, part = page.get(address), page.get(address, headers=HTMX)
     assert "<html" in whole.content.decode()
@@ -255,7 +255,7 @@ def test_each_region_has_a_page_of_its_own_without_script_and_stands_alone_with_
 def test_a_slow_region_says_so_and_the_others_are_whole(page, operator, settings, monkeypatch, name, atomic):
     settings.DEADLETTERS = {"SECTION_TIMEOUT_SECONDS": 0.2}
     monkeypatch.setitem(connection.settings_dict, "ATOMIC_REQUESTS", atomic)
-    visited(operator)
+    create_visit(operator)
     create_letter(error="shop.Gone: x", dead_lettered_at=timezone.now())
     rollup.roll_up()
     monkeypatch.setitem(overview.FIRST, name, overview.Part(name=name, title="Slow", read=asleep))
@@ -266,7 +266,7 @@ def test_a_slow_region_says_so_and_the_others_are_whole(page, operator, settings
     assert all(parts[other]["value"] for other in overview.FIRST if other != name)
     content = response.content.decode()
     assert "took too long to load." in content
-    assert reverse("deadletters:region", args=[name]) in content
+    assert reverse("deadletters:overview_section", args=[name]) in content
     assert LastVisit.objects.get().seen_at > timezone.now() - timedelta(minutes=1), "the visit is noted all the same"
 
 
@@ -276,7 +276,7 @@ def asleep(_asked):
 
 
 def many_of_everything(operator):
-    visited(operator)
+    create_visit(operator)
     for n in range(12):
         letter = create_letter(
             error=f"shop.E{chr(97 + n)}: x", subjects=[("order", str(n))], failure_reason=200 + n,
@@ -303,7 +303,7 @@ def test_the_page_and_each_region_take_at_most_twelve_queries_whatever_there_is(
         page.get(OVERVIEW)
     for name in overview.PARTS:
         with django_assert_max_num_queries(12, info=name):
-            region_of(page, name)
+            get_section(page, name)
 
 
 def test_what_is_hostile_is_text_and_masked(page):
@@ -318,7 +318,7 @@ def test_what_is_hostile_is_text_and_masked(page):
     rollup.roll_up()
 
     content = page.get(OVERVIEW).content.decode() + "".join(
-        region_of(page, name).content.decode() for name in overview.LATER
+        get_section(page, name).content.decode() for name in overview.LATER
     )
     assert "<script>alert" not in content
     assert "hunter2secret" not in re.sub(r'href="[^"]*"', "", content)

@@ -41,7 +41,7 @@ NAMES = [
 
 def link_to(page, letter):
     """Return where the subject on a letter's page leads to."""
-    content = page.get(reverse("deadletters:letter", args=[letter.pk])).content.decode()
+    content = page.get(reverse("deadletters:letter_detail", args=[letter.pk])).content.decode()
     return content.partition('<a class="subject" href="')[2].partition('"')[0].replace("&amp;", "&")
 
 
@@ -122,7 +122,7 @@ def test_it_shows_what_waits_in_the_streams_of_its_letters_and_what_holds_them(p
     content = response.content.decode()
     assert f"/letters/?stream={STREAM}" in content
     assert f"/queues/inbox/?stream={STREAM}" in content
-    assert reverse("deadletters:letter", args=[letter.pk]) in content
+    assert reverse("deadletters:letter_detail", args=[letter.pk]) in content
 
 
 def test_its_timeline_holds_deaths_recoveries_notes_and_decisions_newest_first(page, operator):
@@ -160,7 +160,7 @@ def test_recovering_all_of_it_is_a_run_over_exactly_it(page):
     response = page.get("/subject/", {"type": "order", "id": "a:b/ ?&é%"})
     assert "Recover all about it: 3…" in response.content.decode()
     sent = {"scope": "matching", "filter": response.context["filters"].query()}
-    run = page.get(page.post(reverse("deadletters:prepare_run"), sent).headers["Location"]).context["run"]
+    run = page.get(page.post(reverse("deadletters:run_create"), sent).headers["Location"]).context["run"]
     assert run.snapshot_size == 3
 
 
@@ -174,7 +174,7 @@ def test_holding_all_of_it_asks_about_exactly_its_open_letters_first(page):
     assert "Hold all about it: 2 open…" in response.content.decode()
     given = response.context["filters"].query(status="open")
     asked = page.post(
-        reverse("deadletters:ask_many"), {"scope": "matching", "filter": given, "verb": "hold"}, follow=True
+        reverse("deadletters:bulk_confirm"), {"scope": "matching", "filter": given, "verb": "hold"}, follow=True
     )
     assert (asked.status_code, asked.context["n"]) == (200, 2)
 

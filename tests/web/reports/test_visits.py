@@ -17,13 +17,13 @@ from deadletters.models import (
     OperatorAction,
 )
 from tests.support.factories import create_letter
-from tests.support.regions import OVERVIEW, region_of, total_of, visited
+from tests.support.overview import OVERVIEW, create_visit, get_list_total, get_section
 
 pytestmark = pytest.mark.django_db
 
 
 def test_marks_are_on_what_appeared_or_came_back_since_the_last_visit(page, operator):
-    since = visited(operator)
+    since = create_visit(operator)
     for name in ("Old", "Fresh", "Back"):
         create_letter(error=f"shop.{name}: gone", dead_lettered_at=timezone.now())
     rollup.roll_up()
@@ -37,14 +37,14 @@ def test_marks_are_on_what_appeared_or_came_back_since_the_last_visit(page, oper
     shift = response.context["parts"]["shift"]["value"]
     assert (shift.letters, shift.groups, shift.new, shift.regressed) == (3, 3, 1, 1)
     address = re.search(r'href="(/letters/\?since=[^"]+)"', response.content.decode())[1]
-    assert total_of(page, unescape(address)) == "3"
+    assert get_list_total(page, unescape(address)) == "3"
 
 
 def test_a_reload_does_not_take_the_marks_away_and_a_pause_begins_another_visit(page, operator):
-    first = visited(operator)
+    first = create_visit(operator)
     for _ in range(2):
         assert page.get(OVERVIEW).context["asked"].since == first
-    assert visit_queries.since(operator) == first
+    assert visit_queries.get_previous_visit(operator) == first
     assert LastVisit.objects.count() == 1
 
     gone = timezone.now() - timedelta(minutes=31)
@@ -53,9 +53,9 @@ def test_a_reload_does_not_take_the_marks_away_and_a_pause_begins_another_visit(
 
 
 def test_a_poll_is_no_visit(page, operator):
-    first = visited(operator)
+    first = create_visit(operator)
 
-    region_of(page, "groups")
+    get_section(page, "groups")
     assert LastVisit.objects.get().seen_at == first
 
 
@@ -67,11 +67,11 @@ def test_at_the_first_visit_nothing_is_new(page, operator):
     assert response.context["asked"].since is None
     assert "Since your last visit" not in response.content.decode()
     assert not response.context["parts"]["groups"]["value"][0].is_new
-    assert visit_queries.since(AnonymousUser()) is None
+    assert visit_queries.get_previous_visit(AnonymousUser()) is None
 
 
 def test_what_others_did_since_is_shown_masked_and_leads_to_the_audit(page, operator):
-    visited(operator)
+    create_visit(operator)
     group = uuid4()
     for actor_id, reason in ((str(operator.pk), "mine"), ("99", "token=hunter2secret"), ("98", "x")):
         OperatorAction.objects.create(actor=f"a{actor_id}", actor_id=actor_id, action="pause", reason=reason)
@@ -80,7 +80,7 @@ def test_what_others_did_since_is_shown_masked_and_leads_to_the_audit(page, oper
     )
 
     page.get(OVERVIEW)
-    content = region_of(page, "others").content.decode()
+    content = get_section(page, "others").content.decode()
     assert "a99" in content
     assert "a98" in content
     assert f"a{operator.pk}<" not in content

@@ -16,17 +16,17 @@ from deadletters.groups.queries.group_rows import STREAM_SAMPLE_SIZE, GroupRow
 from deadletters.models import FailureGroup, RecoveryStatus
 from deadletters.templatetags.deadletters import (
     NONE,
-    address,
+    display_name,
     group_title,
     icon,
     masked,
-    moment,
-    name,
-    quiet,
+    mute_label,
+    object_url,
+    relative_time,
     thousands,
     web_link,
 )
-from deadletters.templatetags.groups import (
+from deadletters.templatetags.deadletters_groups import (
     again_bars,
     bars_of,
     drawn,
@@ -67,8 +67,8 @@ def group_words(context: RequestContext) -> GroupWords:
     """Return what the rows of the list have in common that the page shows."""
     may_recover = context["perms"]["deadletters"]["recover"]
     return GroupWords(
-        page=address("group", NONE),
-        menu=address("group_menu", NONE),
+        page=object_url("group_detail", NONE),
+        menu=object_url("group_menu", NONE),
         opens=open_letters(NONE),
         may_recover=may_recover,
         token=CsrfTokenNode().render(context) if may_recover else "",
@@ -135,7 +135,7 @@ def _recovered() -> SafeString:
 
 def quiet_chip(group: FailureGroup, now: datetime) -> SafeString:
     """Say until when a group is quiet, if it is."""
-    until = quiet(group, now)
+    until = mute_label(group, now)
     return fill('<span class="hush">{}{} {}</span>', icon("quiet"), _("quiet"), until) if until else _EMPTY
 
 
@@ -145,9 +145,9 @@ def _template(group: FailureGroup) -> SafeString:
 
 
 def _type(row: GroupRow) -> str:
-    goes_to = f" → {name(row.goes_to)}" if row.goes_to else ""
-    place = f" · {name(row.group.place)}" if row.group.place else ""
-    return f"{name(row.group.message_type)}{goes_to}{place}"
+    goes_to = f" → {display_name(row.goes_to)}" if row.goes_to else ""
+    place = f" · {display_name(row.group.place)}" if row.group.place else ""
+    return f"{display_name(row.group.message_type)}{goes_to}{place}"
 
 
 def _streams(row: GroupRow) -> SafeString:
@@ -191,8 +191,8 @@ def _seen(row: GroupRow, labels: Mapping[str, str], now: datetime) -> SafeString
     oldest = _EMPTY
     if row.open and row.oldest:
         label = labels["oldest"] if row.oldest.is_exact else labels["oldest_after"]
-        oldest = fill(' <span class="quiet">{} {}</span>', label, moment(row.oldest.at, now))
-    last, first = moment(row.group.last_seen_at, now), moment(row.group.first_seen_at, now)
+        oldest = fill(' <span class="quiet">{} {}</span>', label, relative_time(row.oldest.at, now))
+    last, first = relative_time(row.group.last_seen_at, now), relative_time(row.group.first_seen_at, now)
     return fill('{} <span class="quiet">{} {}</span>{}', last, labels["first"], first, oldest)
 
 
@@ -200,7 +200,7 @@ def owner_of(group: FailureGroup, labels: Mapping[str, str]) -> SafeString:
     """Name the owner of a group."""
     if not group.owner:
         return fill('<span class="quiet">{}</span>', labels["nobody"])
-    return fill('<span class="clamp" title="{owner}">{owner}</span>', owner=name(group.owner))
+    return fill('<span class="clamp" title="{owner}">{owner}</span>', owner=display_name(group.owner))
 
 
 def _owner(group: FailureGroup, labels: Mapping[str, str]) -> SafeString:

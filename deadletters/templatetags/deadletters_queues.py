@@ -12,7 +12,7 @@ from deadletters.filters import SOURCES
 from deadletters.operations.queries.depth import Depth
 from deadletters.operations.queries.messages import COUNT_CAP, Live
 from deadletters.templatetags import trees
-from deadletters.templatetags.deadletters import age, ago, icon
+from deadletters.templatetags.deadletters import ago, format_age, icon
 from deadletters.templatetags.markup import fill
 from queues.core.sources import STOPPED_UNTIL
 from queues.models import CircuitState, Destination, PauseKind, SourcePause
@@ -96,7 +96,7 @@ def _lasted(since: datetime, now: datetime) -> str:
     seconds = int((now - since).total_seconds())
     if seconds < -60:
         return ago(since, now)
-    return age(seconds) if seconds > 0 else _("a moment")
+    return format_age(seconds) if seconds > 0 else _("a moment")
 
 
 @register.filter

@@ -8,8 +8,8 @@ from deadletters.filters import search
 from deadletters.filters.base import ListFilter
 from deadletters.groups.queries.filter_objects import FilterObject
 from deadletters.models import FailureGroup, RecoveryRun
-from deadletters.templatetags.deadletters import group_title, name, short
-from deadletters.templatetags.runs import run_title
+from deadletters.templatetags.deadletters import display_name, group_title, shorten
+from deadletters.templatetags.deadletters_runs import run_title
 from queues.core.text import escape_controls
 
 register = template.Library()
@@ -45,8 +45,8 @@ def _names(filters: ListFilter, named: Mapping[str, FilterObject] | None) -> Map
 
 def _name(key: str, value: str, one: FilterObject) -> str:
     if isinstance(one, FailureGroup):
-        title = f"“{short(escape_controls(group_title(one)), MAX_TITLE)}”"
+        title = f"“{shorten(escape_controls(group_title(one)), MAX_TITLE)}”"
         return f"{value}, {title}" if key == "fingerprint" else title
     if isinstance(one, RecoveryRun):
-        return f"“{short(run_title(one, None), MAX_TITLE)}”"
-    return f"{short(name(one.message_type), MAX_TITLE)} {str(one.pk)[:ID_SHOWN]}…"
+        return f"“{shorten(run_title(one, None), MAX_TITLE)}”"
+    return f"{shorten(display_name(one.message_type), MAX_TITLE)} {str(one.pk)[:ID_SHOWN]}…"

@@ -13,24 +13,24 @@ from tests.support.html import HTMX
 OVERVIEW = "/"
 
 
-def region_of(page, name, **parameters):
-    response = page.get(reverse("deadletters:region", args=[name]), parameters, headers=HTMX)
+def get_section(page, name, **parameters):
+    response = page.get(reverse("deadletters:overview_section", args=[name]), parameters, headers=HTMX)
     assert response.status_code == 200
     return response
 
 
-def value_of(page, name):
-    return region_of(page, name).context["part"]["value"]
+def get_section_value(page, name):
+    return get_section(page, name).context["part"]["value"]
 
 
-def visited(user, before=timedelta(hours=14)):
+def create_visit(user, before=timedelta(hours=14)):
     """Note that a person looked last so long ago."""
     at = timezone.now() - before
     LastVisit.objects.create(visitor_id=str(user.pk), page="dashboard", seen_at=at)
     return at
 
 
-def total_of(page, address):
+def get_list_total(page, address):
     response = page.get(address)
     assert response.status_code == 200, response.content.decode()
     counted = response.context["counted"].value

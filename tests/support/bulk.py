@@ -3,7 +3,7 @@
 from deadletters.models import DeadLetter
 
 
-def ask(page, verb="hold", **form):
+def request_confirmation(page, verb="hold", **form):
     return page.post("/letters/many", {"verb": verb, **form}, follow=True)
 
 

@@ -9,10 +9,10 @@ from django.utils.translation import gettext as _
 
 from deadletters.core.stored import retold
 from deadletters.models import DeadLetter, ItemState, RecoveryItem
-from deadletters.templatetags.deadletters import address, masked, moment, name, without_module
-from deadletters.templatetags.live import when
+from deadletters.templatetags.deadletters import display_name, masked, object_url, relative_time, without_module
+from deadletters.templatetags.deadletters_queues import when
+from deadletters.templatetags.deadletters_runs import item_state
 from deadletters.templatetags.markup import fill
-from deadletters.templatetags.runs import item_state
 
 register = template.Library()
 
@@ -61,17 +61,17 @@ def item_row(
         put_off=fill(_TYPE, fill("{} {}", labels["put_off"], when(item.delayed_until, now))) if is_put_off else "",
         error=fill(_ERROR, line, without_module(line)) if line else "",
         sent_name=labels["sent"],
-        sent=moment(item.sent_at, now),
+        sent=relative_time(item.sent_at, now),
         answered_name=labels["answered"],
-        answered=moment(item.ended_at, now) if item.sent_at else "–",
+        answered=relative_time(item.ended_at, now) if item.sent_at else "–",
     )
 
 
 def _letter(item: RecoveryItem, letter: DeadLetter | None, *, is_known: bool) -> SafeString:
     """Draw a letter as a link with its type; by its id where that is not known, without a link where it is gone."""
-    here = address("letter", item.dead_letter_id)
+    here = object_url("letter_detail", item.dead_letter_id)
     if letter:
-        return fill('<a href="{}" title="{type}">{type}</a>', here, type=fill("{}", name(letter.message_type)))
+        return fill('<a href="{}" title="{type}">{type}</a>', here, type=fill("{}", display_name(letter.message_type)))
     if is_known:
         return fill("<b>{}</b>", item.dead_letter_id)
     return fill('<a href="{}"><code>{}</code></a>', here, item.dead_letter_id)

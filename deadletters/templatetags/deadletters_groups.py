@@ -13,13 +13,13 @@ from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
 from deadletters.core.labels import capital, get_label
-from deadletters.core.sparklines import SparkBars, sparkbars
+from deadletters.core.sparklines import Sparkline, build_sparkline
 from deadletters.filters import GROUPED_BY, LetterFilter
 from deadletters.groups.queries.group_rows import GroupRow
 from deadletters.models import Disposition, FailureGroup, GroupState, RecoveryStatus
-from deadletters.templatetags.deadletters import group_state, hour_of, icon, name
+from deadletters.templatetags.deadletters import display_name, group_status_chip, icon, start_of_hour
 from deadletters.templatetags.markup import fill
-from deadletters.web.common.commands import command_for
+from deadletters.web.common.commands import build_command
 
 register = template.Library()
 
@@ -36,8 +36,8 @@ MAX_BUILD = 40
 def row_labels() -> Mapping[str, str]:
     """Return what all rows of the list say and lead to: looked up once, not in each of them."""
     return {
-        "letters": reverse("deadletters:letters"),
-        "prepare": reverse("deadletters:prepare_run"),
+        "letters": reverse("deadletters:letter_list"),
+        "prepare": reverse("deadletters:run_create"),
         "unread": _("New since your last visit"),
         "open": _("Open"),
         "of": _("of"),
@@ -69,8 +69,8 @@ def greyed(text: str) -> SafeString:
 def triage_state(group: FailureGroup) -> SafeString:
     """Render the state of a group's triage as a chip, with the build in which it is fixed."""
     if group.state != GroupState.FIXED or not group.fixed_in_generation:
-        return group_state(group)
-    build = name(group.fixed_in_generation)
+        return group_status_chip(group)
+    build = display_name(group.fixed_in_generation)
     short = build if len(build) <= MAX_BUILD else f"{build[: MAX_BUILD - 1]}…"
     said = _("Fixed in %(build)s") % {"build": short}
     return fill('<span class="chip group-fixed" title="{}">{}{}</span>', build, icon("group-fixed"), said)
@@ -88,19 +88,21 @@ def is_all_recovered(by_status: Mapping[int, int]) -> bool:
     return 0 < by_status.get(RecoveryStatus.RECOVERED, 0) == sum(by_status.values())
 
 
-def bars_of(row: GroupRow, now: datetime) -> SparkBars:
+def bars_of(row: GroupRow, now: datetime) -> Sparkline:
     """Draw a group's deaths of the last hours by build, the present hour last."""
-    names = {build: name(build) or "–" for build in set().union(*row.hours)}
+    names = {build: display_name(build) or "–" for build in set().union(*row.hours)}
     named = [{names[build]: n for build, n in counts.items()} if counts else counts for counts in row.hours]
-    return sparkbars(named, width=96, height=26, ends_at=hour_of(now))
+    return build_sparkline(named, width=96, height=26, ends_at=start_of_hour(now))
 
 
-def again_bars(row: GroupRow, now: datetime) -> SparkBars:
+def again_bars(row: GroupRow, now: datetime) -> Sparkline:
     """Draw when a group's open letters died again after a recovery, in the last hours."""
-    return sparkbars([{"": n} if n else {} for n in row.again_hours], width=96, height=10, ends_at=hour_of(now))
+    return build_sparkline(
+        [{"": n} if n else {} for n in row.again_hours], width=96, height=10, ends_at=start_of_hour(now)
+    )
 
 
-def drawn(bars: SparkBars, of: str = "") -> SafeString:
+def drawn(bars: Sparkline, of: str = "") -> SafeString:
     """Render a small chart; `of`: what it counts, where that is not all deaths."""
     layers = "".join([f'<path class="series-{layer.index}" d="{layer.path}"/>' for layer in bars.layers])
     return fill(
@@ -127,7 +129,7 @@ def open_query(group: FailureGroup) -> str:
 @register.simple_tag
 def recover_command(group: FailureGroup) -> str:
     """Return the command that prepares what the row's button does."""
-    return command_for("recover", filters=_opens(group.group_id))
+    return build_command("recover", filters=_opens(group.group_id))
 
 
 def _opens(group_id: UUID) -> LetterFilter:

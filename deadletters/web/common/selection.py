@@ -10,16 +10,16 @@ from django.utils.translation import gettext as _
 from deadletters.filters import LetterFilter, parse_uuid
 from deadletters.filters.selection import Letters, Matching
 
-PICKED, MATCHING, EVERYTHING = "picked", "matching", "everything"
+SELECTED, MATCHING, EVERYTHING = "picked", "matching", "everything"
 
 
-def scope_of(typed: QueryDict) -> Letters | Matching:
+def parse_selection(typed: QueryDict) -> Letters | Matching:
     """Read which letters are meant; raises ValidationError.
 
     A form without a filter means no letter, unless it asks for everything.
     """
     scope = typed.get("scope")
-    if scope == PICKED:
+    if scope == SELECTED:
         ids = [parse_uuid(text) for text in typed.getlist("letter")]
         return Letters(ids=[letter_id for letter_id in ids if letter_id is not None])
     if scope not in (MATCHING, EVERYTHING):
@@ -40,10 +40,10 @@ def scope_of(typed: QueryDict) -> Letters | Matching:
 
 def filters_of(typed: QueryDict) -> LetterFilter:
     """Read the filter that the form carries as a query string; raises ValidationError."""
-    return replace(page_of(typed), after=None, size=LetterFilter.size)
+    return replace(parse_list_filter(typed), after=None, size=LetterFilter.size)
 
 
-def page_of(typed: QueryDict) -> LetterFilter:
+def parse_list_filter(typed: QueryDict) -> LetterFilter:
     """Read the filter with the page of the list on which the form stands; raises ValidationError."""
     given = parse_qsl(typed.get("filter", ""))
     if len(dict(given)) != len(given):

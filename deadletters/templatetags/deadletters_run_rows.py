@@ -10,9 +10,9 @@ from django.utils.translation import gettext as _
 from deadletters.core.stored import retold
 from deadletters.models import RecoveryRun, RunKind
 from deadletters.recovery.queries.runs import RunRow
-from deadletters.templatetags.deadletters import address, icon, masked, moment, name, thousands
+from deadletters.templatetags.deadletters import display_name, icon, masked, object_url, relative_time, thousands
+from deadletters.templatetags.deadletters_runs import meter, meter_drawn, run_kind, run_state, run_title, took
 from deadletters.templatetags.markup import fill
-from deadletters.templatetags.runs import meter, meter_drawn, run_kind, run_state, run_title, took
 
 register = template.Library()
 
@@ -45,18 +45,20 @@ def run_row(row: RunRow, labels: Mapping[str, str], now: datetime) -> SafeString
     return fill(
         _ROW,
         state=run_state(run),
-        page=address("run", run.run_id),
+        page=object_url("run_detail", run.run_id),
         title=fill("{}", run_title(run, row.group)),
         kind=run_kind(run),
-        actor=name(run.actor),
-        build=f" · {labels['build']} {name(run.generation)}" if run.generation and run.kind != RunKind.REPLAY else "",
+        actor=display_name(run.actor),
+        build=f" · {labels['build']} {display_name(run.generation)}"
+        if run.generation and run.kind != RunKind.REPLAY
+        else "",
         why=_why(run),
         meter=meter_drawn(meter(row.totals, 300, 12), small=True),
         letters_name=labels["letters"],
         letters="–" if run.snapshot_size is None else thousands(run.snapshot_size),
         took_name=labels["took"],
         took=took(run, now) or "–",
-        made=moment(run.created_at, now),
+        made=relative_time(run.created_at, now),
     )
 
 

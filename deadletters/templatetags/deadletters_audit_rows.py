@@ -16,10 +16,19 @@ from deadletters.audit.queries import MAX_JSON_LENGTH, AuditEntry
 from deadletters.core.labels import get_label
 from deadletters.filters import AuditFilter
 from deadletters.parsing.masked_json import mask_json_prefix
-from deadletters.templatetags.actions import said
-from deadletters.templatetags.deadletters import address, ago, clock, group_title, icon, masked, name, short
+from deadletters.templatetags.deadletters import (
+    absolute_time,
+    ago,
+    display_name,
+    group_title,
+    icon,
+    masked,
+    object_url,
+    shorten,
+)
+from deadletters.templatetags.deadletters_audit import said
+from deadletters.templatetags.deadletters_runs import run_title
 from deadletters.templatetags.markup import fill, fill_each
-from deadletters.templatetags.runs import run_title
 
 register = template.Library()
 
@@ -52,7 +61,7 @@ class ActionWords:
 @register.simple_tag
 def action_words(filters: AuditFilter, trouble: object) -> ActionWords:
     """Return what the rows of the audit have in common; `trouble`: why it is not known what they were done to."""
-    here = reverse("deadletters:audit")
+    here = reverse("deadletters:audit_list")
     labels = {
         "of_person": _("Only what this person did"),
         "of_kind": _("Only actions of this kind"),
@@ -83,17 +92,17 @@ def action_row(row: AuditEntry, words: ActionWords, now: datetime) -> SafeString
     action = row.action
     return fill(
         _ROW,
-        at=clock(action.at),
+        at=absolute_time(action.at),
         ago=ago(action.at, now),
         of_person=words.narrowed("actor", action.actor),
         person_title=words.labels["of_person"],
-        person=name(action.actor),
+        person=display_name(action.actor),
         kind=_KIND_OF.get(action.action, "triages"),
         of_kind=words.narrowed("action", action.action),
         kind_title=words.labels["of_kind"],
-        verb=name(get_label(action.action)),
-        said=short(said(action), MAX_SAID),
-        reason=fill(_REASON, icon("note"), short(masked(action.reason), MAX_REASON)) if action.reason else _EMPTY,
+        verb=display_name(get_label(action.action)),
+        said=shorten(said(action), MAX_SAID),
+        reason=fill(_REASON, icon("note"), shorten(masked(action.reason), MAX_REASON)) if action.reason else _EMPTY,
         values=_values(row, words.labels),
         targets=_targets(row, is_known=words.is_known),
     )
@@ -118,7 +127,7 @@ def _values(row: AuditEntry, labels: Mapping[str, str]) -> SafeString:
 def _pair(change: Change) -> tuple[str, ...]:
     before = _EMPTY if change.before is None else fill("<del>{}</del>", masked(change.before))
     after = _EMPTY if change.after is None else fill("<ins>{}</ins>", masked(change.after))
-    return name(change.name), before, " → " if before and after else "", after
+    return display_name(change.name), before, " → " if before and after else "", after
 
 
 _TARGET = '<p><span class="quiet">{}</span> {}</p>'
@@ -138,11 +147,11 @@ def _targets(row: AuditEntry, *, is_known: bool) -> SafeString:
     if action.dead_letter_id:
         drawn.append((_("letter"), _letter(row, action.dead_letter_id, is_known=is_known)))
     if action.group_id:
-        title = short(name(group_title(row.group)), MAX_TITLE) if row.group else fill(_ID, action.group_id)
-        drawn.append((_("group"), fill(_LINK, address("group", action.group_id), title)))
+        title = shorten(display_name(group_title(row.group)), MAX_TITLE) if row.group else fill(_ID, action.group_id)
+        drawn.append((_("group"), fill(_LINK, object_url("group_detail", action.group_id), title)))
     if action.run_id:
-        title = short(run_title(row.run, row.group), MAX_TITLE) if row.run else fill(_ID, action.run_id)
-        drawn.append((_("run"), fill(_LINK, address("run", action.run_id), title)))
+        title = shorten(run_title(row.run, row.group), MAX_TITLE) if row.run else fill(_ID, action.run_id)
+        drawn.append((_("run"), fill(_LINK, object_url("run_detail", action.run_id), title)))
     if action.message_id:
         drawn.append((_("message"), _message(row, action.message_id)))
     return fill_each(_TARGET, drawn)
@@ -152,12 +161,12 @@ def _letter(row: AuditEntry, dead_letter_id: UUID, *, is_known: bool) -> SafeStr
     shown = fill(_ID, dead_letter_id)
     if row.letter is None and is_known:
         return fill('{} <span class="none">{}</span>', shown, _("gone"))
-    title = short(name(row.letter.message_type), MAX_TYPE) if row.letter else shown
-    return fill(_LINK, address("letter", dead_letter_id), title)
+    title = shorten(display_name(row.letter.message_type), MAX_TYPE) if row.letter else shown
+    return fill(_LINK, object_url("letter_detail", dead_letter_id), title)
 
 
 def _message(row: AuditEntry, message_id: UUID) -> SafeString:
     shown = fill(_ID, message_id)
     if not row.queue:
         return shown
-    return fill(_LINK, reverse("deadletters:live_message", args=[row.queue, message_id]), shown)
+    return fill(_LINK, reverse("deadletters:message_detail", args=[row.queue, message_id]), shown)

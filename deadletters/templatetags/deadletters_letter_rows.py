@@ -28,22 +28,22 @@ from deadletters.models import DeadLetter, Disposition, RecoveryStatus
 from deadletters.policies.rules import available_actions
 from deadletters.templatetags.deadletters import (
     NONE,
-    address,
     ago,
-    decision_name,
+    decision_label,
+    display_name,
     icon,
     masked,
-    moment,
-    name,
-    reason,
-    short,
-    source_name,
-    state,
+    object_url,
+    reason_code,
+    relative_time,
+    shorten,
+    source_label,
+    status_chip,
     subject_link,
     without_module,
 )
 from deadletters.templatetags.markup import fill, fill_each, row_said
-from deadletters.web.common.session import NOTHING, JustDone
+from deadletters.web.common.session import NO_CHANGES, RecentlyChanged
 
 register = template.Library()
 
@@ -93,7 +93,7 @@ class RowWords:
     apart: SafeString
     said: str
     went_wrong: bool
-    stay: JustDone
+    stay: RecentlyChanged
     why: Callable[[int], SafeString]
     comes_from: Callable[[str], SafeString]
     goes_to: Callable[[str | None, str | None], SafeString]
@@ -111,15 +111,15 @@ def row_words(context: RequestContext) -> RowWords:
     """Return what the rows of the list have in common that the page shows."""
     shown = context.get("filters")
     filters = shown if isinstance(shown, LetterFilter) else LetterFilter()
-    letters = reverse("deadletters:letters")
+    letters = reverse("deadletters:letter_list")
     may = context["perms"]["deadletters"]
     has_verbs, has_acts = may["recover"] or may["triage"], bool(context.get("acting"))
     narrowed = cache(lambda name, value: f"{letters}?{filters.query(**{name: value})}")
     return RowWords(
         within=f"?{urlencode({'in': filters.query()})}" if filters is shown else "",
-        page=address("letter", NONE),
-        act=address("act", NONE),
-        again=address("row", NONE) if context.get("watched") else "",
+        page=object_url("letter_detail", NONE),
+        act=object_url("letter_row_action", NONE),
+        again=object_url("letter_row", NONE) if context.get("watched") else "",
         may_pick=bool(context.get("picking")) and has_verbs,
         has_acts=has_acts,
         may_act=has_acts and has_verbs,
@@ -127,7 +127,7 @@ def row_words(context: RequestContext) -> RowWords:
         apart=_APART if context.get("apart") else _EMPTY,
         said=context.get("said") or "",
         went_wrong=bool(context.get("went_wrong")),
-        stay=context.get("stay") or NOTHING,
+        stay=context.get("stay") or NO_CHANGES,
         why=cache(partial(_why, narrowed)),
         comes_from=cache(partial(_comes_from, narrowed)),
         goes_to=cache(_goes_to),
@@ -159,7 +159,7 @@ _ROW = """
 def letter_row(row: LetterRow, words: RowWords, now: datetime) -> SafeString:
     """Draw the row of a letter."""
     letter = row.letter
-    identity, kind = SafeString(letter.dead_letter_id), fill("{}", name(letter.message_type))
+    identity, kind = SafeString(letter.dead_letter_id), fill("{}", display_name(letter.message_type))
     return fill(
         _ROW,
         id=identity,
@@ -180,7 +180,7 @@ def letter_row(row: LetterRow, words: RowWords, now: datetime) -> SafeString:
         owner_name=words.owner,
         attempts_name=words.attempts,
         attempts=_attempts(letter),
-        died=moment(letter.dead_lettered_at, now),
+        died=relative_time(letter.dead_lettered_at, now),
         acts=_acts(letter, kind, words) if words.has_acts else _EMPTY,
     )
 
@@ -205,7 +205,7 @@ def _pick(letter: DeadLetter, kind: SafeString, words: RowWords, now: datetime) 
 
 
 def _state(letter: DeadLetter) -> SafeString:
-    chip, decision = state(letter.recovery_status), _decided(letter)
+    chip, decision = status_chip(letter.recovery_status), _decided(letter)
     return fill('{}<span class="decided">{}</span>', chip, decision) if decision else chip
 
 
@@ -246,19 +246,19 @@ def _about(row: LetterRow) -> SafeString:
 
 def _why(narrowed: Callable[[str, str], str], number: int) -> SafeString:
     """Draw the reason of letters."""
-    why = reason(number)
+    why = reason_code(number)
     return fill('<a class="chip reason" href="{}">{}</a>', narrowed("reason", why), get_label(why))
 
 
 def _comes_from(narrowed: Callable[[str, str], str], source: str) -> SafeString:
-    return fill('<a href="{}">{}</a>', narrowed("source", _source_key(source)), name(source_name(source)))
+    return fill('<a href="{}">{}</a>', narrowed("source", _source_key(source)), display_name(source_label(source)))
 
 
 def _goes_to(destination: str | None, perspective: str | None) -> SafeString:
     """Draw where letters were to go."""
     if destination:
-        return fill(" <span>→ {}</span>", name(destination))
-    return fill(" <span>{}</span>", name(perspective)) if perspective else _EMPTY
+        return fill(" <span>→ {}</span>", display_name(destination))
+    return fill(" <span>{}</span>", display_name(perspective)) if perspective else _EMPTY
 
 
 def _source_key(source: str) -> str:
@@ -270,8 +270,8 @@ def _source_key(source: str) -> str:
 def _owner(letter: DeadLetter, words: RowWords) -> SafeString:
     if not letter.owner:
         return _NOTHING
-    address = words.narrowed("owner", short(letter.owner, MAX_OWNER))
-    return fill('<a href="{}">{}</a>', address, name(letter.owner))
+    address = words.narrowed("owner", shorten(letter.owner, MAX_OWNER))
+    return fill('<a href="{}">{}</a>', address, display_name(letter.owner))
 
 
 def _attempts(letter: DeadLetter) -> SafeString:
@@ -319,6 +319,6 @@ def _verbs(status: int, disposition: int, *, may_recover: bool, may_triage: bool
     if may_recover and status in RECOVERABLE_STATUSES:
         recover = fill(_RECOVER, _("Recover"), _KIND, _("Recover this letter"), icon("recover"))
     if may_triage and (verbs := available_actions(status, disposition)):
-        buttons = fill_each(_VERB, ((verb, decision_name(verb)) for verb in verbs))
+        buttons = fill_each(_VERB, ((verb, decision_label(verb)) for verb in verbs))
         menu = fill(_MENU, _("More for"), _KIND, icon("more"), buttons)
     return fill("{}\n    {}", recover, menu)

@@ -18,8 +18,8 @@ from deadletters.models import FailureGroup, RecoveryRun, RunKind
 from deadletters.recovery.preview import Preview
 from deadletters.recovery.progress import STATE_LABELS, Meter, format_duration
 from deadletters.recovery.progress import meter as draw_meter
-from deadletters.templatetags.deadletters import MAX_NAME, group_title, icon, masked, short, thousands
-from deadletters.templatetags.deadletters import name as name_for_people
+from deadletters.templatetags.deadletters import MAX_NAME, group_title, icon, masked, shorten, thousands
+from deadletters.templatetags.deadletters import display_name as name_for_people
 from deadletters.templatetags.markup import fill, fill_each
 from queues.core.text import escape_controls, truncate
 
@@ -131,7 +131,7 @@ def run_title(run: RecoveryRun, group: FailureGroup | None) -> str:
     words = retold(masked(run.scope_label))
     if not group:
         return escape_controls(truncate(words, MAX_NAME))
-    title = f"“{short(group_title(group), MAX_TITLE)}”"
+    title = f"“{shorten(group_title(group), MAX_TITLE)}”"
     if run.group_id is None:
         fingerprint = fingerprint_in(run.scope)
         return escape_controls(
@@ -147,9 +147,9 @@ def fault(name: str, known: Mapping[str, FailureGroup]) -> SafeString:
     """Render what a risk was found by: the fingerprint of a known group as a link to it, else a chip."""
     group = known.get(name) if known else None
     if group is None:
-        return fill('<bdi class="chip">{}</bdi>', short(name_for_people(name), MAX_CHIP))
-    address = reverse("deadletters:group", args=[group.group_id])
-    return fill('<a class="chip" href="{}">{}</a>', address, short(group_title(group), MAX_TITLE))
+        return fill('<bdi class="chip">{}</bdi>', shorten(name_for_people(name), MAX_CHIP))
+    address = reverse("deadletters:group_detail", args=[group.group_id])
+    return fill('<a class="chip" href="{}">{}</a>', address, shorten(group_title(group), MAX_TITLE))
 
 
 @register.filter

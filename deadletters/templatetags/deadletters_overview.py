@@ -15,9 +15,17 @@ from deadletters.filters import OTHER_SOURCES, STATUSES, LetterFilter, reason_na
 from deadletters.groups.queries import trends
 from deadletters.letters.queries.listing import COUNT_CAP
 from deadletters.reports.overview import AGES, ReasonRow, SourceRow, TopGroup
-from deadletters.templatetags.deadletters import address, group_state, group_title, masked, moment, name, sparkline
-from deadletters.templatetags.grouprows import owner_of, quiet_chip
-from deadletters.templatetags.groups import open_letters
+from deadletters.templatetags.deadletters import (
+    display_name,
+    group_status_chip,
+    group_title,
+    masked,
+    object_url,
+    relative_time,
+    sparkline,
+)
+from deadletters.templatetags.deadletters_group_rows import owner_of, quiet_chip
+from deadletters.templatetags.deadletters_groups import open_letters
 from deadletters.templatetags.markup import fill
 
 register = template.Library()
@@ -111,23 +119,23 @@ def top_group(row: TopGroup, labels: Mapping[str, str], now: datetime) -> SafeSt
     group, line = row.group, sparkline(row.hours, now)
     return fill(
         _GROUP,
-        state=group_state(group),
+        state=group_status_chip(group),
         quiet=quiet_chip(group, now),
-        page=address("group", group.group_id),
+        page=object_url("group_detail", group.group_id),
         title=group_title(group),
         new=fill(_NEW, _("new since your last visit"), _("new")) if row.is_new else _EMPTY,
         template=fill(_TEMPLATE, text=masked(group.template)) if group.template else _EMPTY,
-        type=name(group.message_type),
-        place=f" · {name(group.place)}" if group.place else "",
+        type=display_name(group.message_type),
+        place=f" · {display_name(group.place)}" if group.place else "",
         open_name=labels["open"],
         letters=labels["letters"],
         opens=open_letters(group.group_id),
         n=f"{row.open:,}",
         line=drawn_line(line),
         total=f"{line.total:,}" if line.total else labels["none"],
-        last=moment(group.last_seen_at, now),
+        last=relative_time(group.last_seen_at, now),
         first_name=labels["first"],
-        first=moment(group.first_seen_at, now),
+        first=relative_time(group.first_seen_at, now),
         owner_name=labels["owner"],
         owner=owner_of(group, labels),
     )
