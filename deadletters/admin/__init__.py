@@ -1,4 +1,4 @@
-"""The dead letters in Django's admin: read by those who may see them, triaged through the same door as on the pages."""
+"""Django admin integration. Triage fields and settings are editable and audited; everything else is read-only."""
 
 from deadletters.admin import audit, groups, letters, policies, recovery
 

@@ -1,8 +1,13 @@
-"""What people wrote, did, kept and saw."""
+"""Admins for user activity: the audit log, notes, saved views and page visits."""
 
 from django.contrib import admin
 
-from deadletters.admin.base import ReadOnlyAdmin, group_of, letter_of, run_of
+from deadletters.admin.base import ReadOnlyAdmin
+from deadletters.admin.columns import (
+    group_link,
+    letter_link,
+    run_link,
+)
 from deadletters.models import LastVisit, Note, OperatorAction, SavedView
 from queues.admin.base import MAX_LINE, masked, masked_json
 
@@ -13,7 +18,7 @@ class OperatorActionAdmin(ReadOnlyAdmin):
     ordering = ("-at", "-id")
     list_display = ("at", "actor", "action", "dead_letter_id", "group_id", masked("reason", limit=MAX_LINE))
     columns = (
-        "at", "actor", "actor_id", "action", letter_of, group_of, run_of, masked_json("before"),
+        "at", "actor", "actor_id", "action", letter_link, group_link, run_link, masked_json("before"),
         masked_json("after"), masked("reason"),
     )  # fmt: skip
 
@@ -23,7 +28,7 @@ class NoteAdmin(ReadOnlyAdmin):
     searched = ("dead_letter", "group")
     ordering = ("-id",)
     list_display = ("written_at", "author", "dead_letter_id", "group_id", masked("text", limit=MAX_LINE))
-    columns = ("written_at", "author", letter_of, group_of, masked("text"))
+    columns = ("written_at", "author", letter_link, group_link, masked("text"))
 
 
 @admin.register(SavedView)

@@ -1,70 +1,167 @@
-"""The base of this app's admins: the pages' permission to view is the permission here."""
+"""Base model admins: read-only, editable through the triage services, and editable with auditing."""
 
+from collections.abc import Mapping, Sequence
 from typing import Any
-from uuid import UUID
 
-from django.contrib import admin
-from django.db.models import Model
-from django.http import HttpRequest
-from django.urls import NoReverseMatch, reverse
-from django.utils.html import format_html
+from django.contrib import messages
+from django.contrib.auth import get_permission_codename
+from django.core.exceptions import ValidationError
+from django.db import transaction
+from django.db.models import Model, QuerySet
+from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
+from django.urls import NoReverseMatch
 
+from deadletters.admin.forms import OptimisticLockForm, serialize_row
+from deadletters.audit import log
 from deadletters.core import permissions
-from deadletters.filters import reason_name
-from queues.admin.base import EMPTY
-from queues.admin.base import ReadOnlyAdmin as BoundedAdmin
-
-MAX_ROWS = 100
-"""Rows of another table that are shown on a page."""
+from deadletters.core.exceptions import StaleChange
+from queues.admin import base as queues_admin
 
 
-class ReadOnlyAdmin(BoundedAdmin):
-    """A table that those see who may see dead letters, whatever model permissions they have."""
+class ReadOnlyAdmin(queues_admin.ReadOnlyAdmin):
+    """Visible to users with the dashboard's view permission, regardless of per-model permissions."""
 
-    def has_view_permission(self, request: HttpRequest, obj: Model | None = None) -> bool:  # noqa: ARG002 - Django gives them
+    def has_view_permission(self, request: HttpRequest, obj: Model | None = None) -> bool:
         return request.user.has_perm(permissions.VIEW)
 
-
-def link(model: str, key: UUID | int | None) -> str:
-    """Return a key as a link to its page in the admin; EMPTY for none."""
-    if key is None:
-        return EMPTY
-    try:
-        return format_html('<a href="{}">{}</a>', reverse(f"admin:deadletters_{model}_change", args=[key]), key)
-    except NoReverseMatch:  # a host's own admin site
-        return str(key)
+    def get_view_on_site_url(self, obj: Any = None) -> str | None:
+        """Link straight to the dashboard. Django's default redirect would load the whole row, payload included."""
+        try:
+            return obj.get_absolute_url() if hasattr(obj, "get_absolute_url") else None
+        except NoReverseMatch:  # The host project does not include the dashboard's URLs.
+            return None
 
 
-@admin.display(description="dead letter")
-def letter_of(row: Any) -> str:
-    """Link to the row's dead letter."""
-    return link("deadletter", row.dead_letter_id)
+class TriageAdmin(ReadOnlyAdmin):
+    """Edits triage fields through the same service as the dashboard, which validates and audits the change.
+
+    Attributes:
+        triage_fields: The editable columns. Each must be declared on `form`, a subclass of `TriageForm`.
+        readonly_fieldsets: The other sections of the page, as `{heading: fields}`.
+    """
+
+    triage_fields: Sequence[str] = ()
+    readonly_fieldsets: Mapping[str, Sequence[Any]] = {}
+
+    def call_service(self, obj: Any, **kwargs: Any) -> None:
+        """Call the model's triage service. `kwargs` are `user`, `changes`, `reason` and `row_version`."""
+        raise NotImplementedError
+
+    def has_change_permission(self, request: HttpRequest, obj: Model | None = None) -> bool:
+        return request.user.has_perms([permissions.VIEW, permissions.TRIAGE])
+
+    def get_fieldsets(self, request: HttpRequest, obj: Any = None) -> Any:
+        triage_fields = list(self.triage_fields)
+        if self.has_change_permission(request, obj):
+            triage_fields += ["reason", "row_version"]
+        sections = {"Triage": triage_fields, **self.readonly_fieldsets}
+        return [(heading, {"fields": fields}) for heading, fields in sections.items()]
+
+    def get_readonly_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
+        return [field for fields in self.readonly_fieldsets.values() for field in fields]
+
+    def get_form(self, request: HttpRequest, obj: Any = None, change: bool = False, **kwargs: Any) -> Any:
+        # Leaving the triage fields out of Meta.fields keeps them on the form but skips model validation, which would
+        # pre-empt the service's clearer errors.
+        kwargs["fields"] = ["row_version"]
+        form_class: Any = super().get_form(request, obj, change, **kwargs)  # A new class on every call.
+        form_class.service_error = getattr(request, "triage_error", None)
+        return form_class
+
+    def save_model(self, request: HttpRequest, obj: Any, form: Any, change: Any) -> None:
+        self.call_service(
+            obj,
+            user=request.user,
+            changes={name: form.cleaned_data[name] for name in form.changed_data if name in self.triage_fields},
+            reason=form.cleaned_data["reason"],
+            row_version=form.cleaned_data["row_version"],
+        )
+
+    def changeform_view(self, request: HttpRequest, *args: Any, **kwargs: Any) -> HttpResponse:
+        try:
+            return super().changeform_view(request, *args, **kwargs)
+        except ValidationError as error:
+            # The admin has no hook for errors from save_model(). Its transaction has rolled back, so process the
+            # request again with a form that reports the error and keeps the user's input.
+            request.triage_error = error  # type: ignore[attr-defined]
+            return super().changeform_view(request, *args, **kwargs)
+        except (StaleChange, self.model.DoesNotExist):
+            message = "This record has changed since you opened it. Nothing was saved. Review the current values."
+            self.message_user(request, message, messages.ERROR)
+            return HttpResponseRedirect(request.get_full_path())
 
 
-@admin.display(description="group")
-def group_of(row: Any) -> str:
-    """Link to the row's failure group."""
-    return link("failuregroup", row.group_id)
+class AuditedAdmin(ReadOnlyAdmin):
+    """Editable with the usual model permissions. Each change is audited in the same transaction.
 
+    Attributes:
+        audit_name: Prefix of the audit action, such as "policy" in "policy_changed".
+        required_permissions: Needed for any change, in addition to the model permission.
+        automatic_fields: Columns that users never enter, such as the author and creation time.
+        immutable_fields: Columns that users can enter only when adding a row.
+    """
 
-@admin.display(description="recovery run")
-def run_of(row: Any) -> str:
-    """Link to the row's recovery run."""
-    return link("recoveryrun", row.run_id)
+    form = OptimisticLockForm
+    audit_name = ""
+    required_permissions: Sequence[str] = (permissions.VIEW,)
+    automatic_fields: Sequence[str] = ()
+    immutable_fields: Sequence[str] = ()
 
+    def get_audit_targets(self, obj: Any) -> Mapping[str, Any]:
+        """Return the IDs to link the audit entry to, as keyword arguments for `audit.log.record()`."""
+        return {}
 
-@admin.display(description="failure reason")
-def reason_of(row: Any) -> str:
-    """Name the row's failure reason."""
-    return words(reason_name(row.failure_reason))
+    def apply_side_effects(self, before: Any, after: Any) -> Mapping[str, Any]:
+        """React to a change within its transaction, and return extra values for the audit entry.
 
+        `before` is None for a new row, and `after` is None for a deleted one.
+        """
+        return {}
 
-def words(name: str) -> str:
-    """Return a name of the code as words."""
-    return name.replace("_", " ")
+    def get_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
+        fields = [field.name for field in self.opts.concrete_fields if field.editable and not field.primary_key]
+        if obj is None:
+            return [name for name in fields if name not in self.automatic_fields]
+        return [*fields, "row_digest"] if self.has_change_permission(request, obj) else fields
 
+    def get_readonly_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
+        return [] if obj is None else [*self.automatic_fields, *self.immutable_fields]
 
-@admin.display(description="cause")
-def cause_of(row: Any) -> str:
-    """Say the row's cause in words."""
-    return words(row.cause or "not recorded")
+    def has_add_permission(self, request: HttpRequest) -> bool:
+        return self._has_permission(request, "add")
+
+    def has_change_permission(self, request: HttpRequest, obj: Model | None = None) -> bool:
+        return self._has_permission(request, "change")
+
+    def has_delete_permission(self, request: HttpRequest, obj: Model | None = None) -> bool:
+        return self._has_permission(request, "delete")
+
+    @transaction.atomic
+    def save_model(self, request: HttpRequest, obj: Any, form: Any, change: Any) -> None:
+        previous = self.model.objects.select_for_update().get(pk=obj.pk) if change else None
+        obj.save()
+        obj.refresh_from_db()  # Load database defaults.
+        before = serialize_row(previous) if previous else None
+        after = serialize_row(obj)
+        if before != after:
+            after |= self.apply_side_effects(previous, obj)
+            self._record(request, "changed" if change else "added", obj, before=before, after=after)
+
+    @transaction.atomic
+    def delete_model(self, request: HttpRequest, obj: Any) -> None:
+        side_effects = self.apply_side_effects(obj, None)
+        self._record(request, "deleted", obj, before=serialize_row(obj), after=side_effects or None)
+        obj.delete()
+
+    @transaction.atomic
+    def delete_queryset(self, request: HttpRequest, queryset: QuerySet[Any]) -> None:
+        for obj in queryset.select_for_update():
+            self.delete_model(request, obj)
+
+    def _has_permission(self, request: HttpRequest, action: str) -> bool:
+        model_permission = f"{self.opts.app_label}.{get_permission_codename(action, self.opts)}"
+        return request.user.has_perms([*self.required_permissions, model_permission])
+
+    def _record(self, request: HttpRequest, event: str, obj: Any, **values: Any) -> None:
+        actor = log.Actor(name=request.user.get_username(), id=str(request.user.pk))
+        log.record(actor=actor, action=f"{self.audit_name}_{event}", **values, **self.get_audit_targets(obj))

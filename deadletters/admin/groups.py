@@ -1,31 +1,34 @@
-"""Failure groups with what belongs to them, and what their counting leaves behind."""
+"""Admins for failure groups, their aliases and their pending count deltas."""
 
 from collections import Counter
-from collections.abc import Mapping
 from datetime import timedelta
 from typing import Any
 
 from django import forms
 from django.contrib import admin
-from django.contrib.admin.widgets import AdminIntegerFieldWidget, AdminSplitDateTime
-from django.db.models import Model, Q
+from django.contrib.admin.widgets import AdminIntegerFieldWidget
+from django.db.models import Q
 from django.utils import timezone
 
-from deadletters.admin.base import MAX_ROWS, ReadOnlyAdmin, group_of, link
-from deadletters.admin.letters import notes, page_of
-from deadletters.admin.triaging import TriageAdmin, TriageForm, line
+from deadletters.admin.base import ReadOnlyAdmin, TriageAdmin
+from deadletters.admin.columns import (
+    MAX_RELATED_ROWS,
+    admin_link,
+    group_link,
+    notes_table,
+)
+from deadletters.admin.forms import OptionalTextField, TriageForm
 from deadletters.groups.queries import counts
 from deadletters.groups.services import change_group
-from deadletters.letters.services import ChangeSet
 from deadletters.letters.services.changes import (
     MAX_BUILD,
     MAX_COUNT,
-    MAX_OWNER,
     MAX_RUNBOOK,
     MAX_TICKET,
     SETTABLE_STATES,
 )
 from deadletters.models import (
+    Disposition,
     FailureGroup,
     GroupAlias,
     GroupDelta,
@@ -37,32 +40,32 @@ from deadletters.models import (
 from queues.admin.base import MAX_LINE, masked, table
 from queues.models import Source
 
-TREND = timedelta(days=2)
+TREND_WINDOW = timedelta(days=2)
 
 
 class GroupForm(TriageForm):
-    owner = line(limit=MAX_OWNER)
-    state = forms.ChoiceField(help_text="Held and regressed are found out; the others are set by people.")
-    fixed_in_generation = line(
-        limit=MAX_BUILD, label="Fixed in build", help_text="Needed for the state “fixed”; letters wait for this build."
+    state = forms.ChoiceField(help_text="Held and regressed are set automatically.")
+    fixed_in_generation = OptionalTextField(
+        max_length=MAX_BUILD,
+        label="Fixed in build",
+        help_text="Required for the state “fixed”. Letters are replayed on this build.",
     )
     operator_disposition = forms.TypedChoiceField(
         coerce=int,
-        choices=[(0, "None"), (2, "Hold")],
+        choices=[(Disposition.NONE.value, "None"), (Disposition.HOLD_INDEFINITELY.value, "Hold")],
         label="Decision",
-        help_text="Hold: its letters are held, new ones too, but for those that somebody decided about themselves.",
+        help_text="Holds current and future letters, except those that have their own decision.",
     )
-    muted_until = forms.SplitDateTimeField(required=False, widget=AdminSplitDateTime)
-    muted_until_generation = line(limit=MAX_BUILD, label="Quiet until build")
     muted_until_count = forms.IntegerField(
         required=False,
         min_value=1,
         max_value=MAX_COUNT,
         widget=AdminIntegerFieldWidget,
-        help_text="Quiet until it has this many letters.",
+        label="Mute until count",
+        help_text="Unmutes when the group has this many letters.",
     )
-    ticket = line(limit=MAX_TICKET)
-    runbook = line(limit=MAX_RUNBOOK, help_text="An address, or words that say what to do.")
+    ticket = OptionalTextField(max_length=MAX_TICKET)
+    runbook = OptionalTextField(max_length=MAX_RUNBOOK, help_text="A URL or short instructions.")
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
@@ -82,75 +85,60 @@ class FailureGroupAdmin(TriageAdmin):
         "group_id", masked("title", limit=MAX_LINE), "message_type", "state", "owner", "ticket", "first_seen_at",
         "last_seen_at",
     )  # fmt: skip
-    triaged = (
+    triage_fields = (
         "owner", "state", "fixed_in_generation", "operator_disposition", "muted_until", "muted_until_generation",
         "muted_until_count", "ticket", "runbook",
     )  # fmt: skip
-    facts = (
-        ("Fault", (
+    readonly_fieldsets = {
+        "Error": (
             "group_id", masked("title"), masked("template"), "message_type", masked("sample_line"), "sample",
             "first_seen_at", "last_seen_at", "state_at", "held_at",
-        )),
-        ("What belongs to it", ("fingerprints_of", "aliases_of", "counts_of", "trend_of", "notes_of")),
-    )  # fmt: skip
+        ),
+        "Related records": ("fingerprints_table", "aliases_table", "counts_table", "trend_table", notes_table),
+    }  # fmt: skip
 
     def matching(self, term: str) -> Q:
-        groups = GroupFingerprint.objects.filter(fingerprint=term).values_list("group_id", flat=True)[:MAX_ROWS]
+        groups = GroupFingerprint.objects.filter(fingerprint=term).values_list("group_id", flat=True)[:MAX_RELATED_ROWS]
         return super().matching(term) | Q(pk__in=list(groups))
 
-    def change(
-        self, row: FailureGroup, *, user: Any, changes: Mapping[str, object], reason: str, row_version: int
-    ) -> ChangeSet:
-        return change_group(group_id=row.group_id, user=user, changes=changes, reason=reason, row_version=row_version)
-
-    def get_view_on_site_url(self, obj: Model | None = None) -> str | None:
-        return page_of("group_detail", obj)
+    def call_service(self, obj: FailureGroup, **kwargs: Any) -> None:
+        change_group(group_id=obj.pk, **kwargs)
 
     @admin.display(description="sample letter")
     def sample(self, group: FailureGroup) -> str:
-        """Link to the letter that the group was named by."""
-        return link("deadletter", group.sample_letter_id)
+        return admin_link("deadletter", group.sample_letter_id)
 
     @admin.display(description="fingerprints")
-    def fingerprints_of(self, group: FailureGroup) -> str:
-        """Return the fingerprints of the group."""
+    def fingerprints_table(self, group: FailureGroup) -> str:
         columns = ("fingerprint", "version")
-        return table(columns, list(group.fingerprints.order_by(*columns).values_list(*columns)[:MAX_ROWS]))
+        return table(columns, list(group.fingerprints.order_by(*columns).values_list(*columns)[:MAX_RELATED_ROWS]))
 
-    @admin.display(description="ids merged into it")
-    def aliases_of(self, group: FailureGroup) -> str:
-        """Return the ids of groups that were merged into this one."""
+    @admin.display(description="merged groups")
+    def aliases_table(self, group: FailureGroup) -> str:
         columns = ("alias", "merged_by", "merged_at")
-        rows = group.aliases.order_by("-merged_at").values_list(*columns)[:MAX_ROWS]
-        return table(("id", "by", "at"), list(rows))
+        rows = group.aliases.order_by("-merged_at").values_list(*columns)[:MAX_RELATED_ROWS]
+        return table(("former id", "merged by", "merged at"), list(rows))
 
     @admin.display(description="letters")
-    def counts_of(self, group: FailureGroup) -> str:
-        """Return how many current letters it has by source and status."""
-        found = counts.of_fingerprints(self._fingerprints(group))
+    def counts_table(self, group: FailureGroup) -> str:
+        status_counts = counts.of_fingerprints(self._get_fingerprints(group))
         letters: Counter[tuple[str, int]] = Counter()
-        for count in found:
+        for count in status_counts:
             letters[count.source, count.status] += count.n
         rows = [
-            (dict(Source.choices).get(source, source), RecoveryStatus(status).label, n)
-            for (source, status), n in sorted(letters.items())
+            (dict(Source.choices).get(source, source), RecoveryStatus(status).label, total)
+            for (source, status), total in sorted(letters.items())
         ]
         return table(("source", "recovery status", "letters"), rows)
 
-    @admin.display(description="deaths of the last two days")
-    def trend_of(self, group: FailureGroup) -> str:
-        """Return deaths by hour and build, the latest first."""
-        deaths = counts.deaths_since(self._fingerprints(group), timezone.now() - TREND)
-        rows = [(death.hour, death.generation, death.n) for death in reversed(deaths)]
-        return table(("hour", "build", "deaths"), rows[:MAX_ROWS])
+    @admin.display(description="failures in the last two days")
+    def trend_table(self, group: FailureGroup) -> str:
+        buckets = counts.deaths_since(self._get_fingerprints(group), timezone.now() - TREND_WINDOW)
+        rows = [(bucket.hour, bucket.generation, bucket.n) for bucket in reversed(buckets)]
+        return table(("hour", "build", "failures"), rows[:MAX_RELATED_ROWS])
 
-    def _fingerprints(self, group: FailureGroup) -> list[counts.FingerprintKey]:
-        return list(group.fingerprints.values_list("fingerprint", "version")[:MAX_ROWS])
-
-    @admin.display(description="notes")
-    def notes_of(self, group: FailureGroup) -> str:
-        """Return what people wrote, the newest first."""
-        return notes(group.notes)
+    def _get_fingerprints(self, group: FailureGroup) -> list[counts.FingerprintKey]:
+        return list(group.fingerprints.values_list("fingerprint", "version")[:MAX_RELATED_ROWS])
 
 
 @admin.register(GroupAlias)
@@ -158,12 +146,12 @@ class GroupAliasAdmin(ReadOnlyAdmin):
     searched = ("alias",)
     ordering = ("alias",)
     list_display = ("alias", "group_id", "merged_by", "merged_at")
-    columns = ("alias", group_of, "merged_by", "merged_at")
+    columns = ("alias", group_link, "merged_by", "merged_at")
 
 
 @admin.register(GroupDelta)
 class GroupDeltaAdmin(ReadOnlyAdmin):
-    """Changes of groups' counts that wait to be folded."""
+    """Changes to group counts that have not been rolled up yet."""
 
     searched = ("id",)
     ordering = ("-id",)
@@ -172,7 +160,7 @@ class GroupDeltaAdmin(ReadOnlyAdmin):
 
 @admin.register(SubjectDelta)
 class SubjectDeltaAdmin(ReadOnlyAdmin):
-    """Changes of subjects' counts that wait to be folded."""
+    """Changes to subject counts that have not been rolled up yet."""
 
     searched = ("id",)
     ordering = ("-id",)

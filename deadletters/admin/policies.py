@@ -1,10 +1,8 @@
-"""What administrators set: recovery policies, pauses and legal holds."""
+"""Admins for settings: recovery policies, pauses and legal holds."""
 
-import json
 from collections.abc import Mapping
 from contextlib import suppress
-from hashlib import sha256
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from django import forms
 from django.contrib import admin
@@ -14,79 +12,45 @@ from django.core.exceptions import ValidationError
 from django.http import HttpRequest, HttpResponse
 from django.utils import timezone
 
-from deadletters.admin.auditing import AuditedAdmin, values_of
-from deadletters.audit.log import Actor
+from deadletters.admin.base import AuditedAdmin
+from deadletters.admin.forms import OptimisticLockForm, add_service_error
 from deadletters.core import permissions
-from deadletters.core.exceptions import error_field, error_message
 from deadletters.models import LegalHold, RecoveryPolicy
 from deadletters.operations import pauses as pause_services
 from deadletters.policies.decisions import to_policy
 from deadletters.policies.simulate import PolicyChange, Simulation, apply_change, simulate
 from queues.models import SourcePause
 
-if TYPE_CHECKING:
-    _ModelForm = forms.ModelForm[Any]
-else:
-    _ModelForm = forms.ModelForm  # generic for the type checker only
-
 SIMULATE = "_simulate"
-"""The name of the button that asks what a change would do."""
+"""Name of the "Simulate" submit button."""
 
 
-class SetUpForm(_ModelForm):
-    """A form that says itself what is wrong; a constraint of the database is named only where it does not.
-
-    `seen`: a digest of the row that the person saw, so that nobody writes over what another one saved meanwhile.
-    """
-
-    seen = forms.CharField(required=False, widget=forms.HiddenInput)
-
-    def __init__(self, *args: Any, **named: Any) -> None:
-        super().__init__(*args, **named)
-        self.present = _digest(self.instance) if self.instance.pk else ""
-        self.initial["seen"] = self.present
-
-    def clean(self) -> dict[str, Any]:
-        cleaned = super().clean() or self.cleaned_data
-        if cleaned.get("seen") not in ("", self.present):
-            self.add_error(None, "Somebody has changed it since this page was read. Open it again; nothing was saved.")
-        return cleaned
-
-    def _update_errors(self, errors: ValidationError) -> None:
-        if not self.errors:
-            super()._update_errors(errors)  # type: ignore[misc]  # of Django's ModelForm, which the stubs leave out
-
-
-class PolicyForm(SetUpForm):
-    """A policy. Asked to simulate, it says what the change would do to present letters, and is not saved."""
+class PolicyForm(OptimisticLockForm):
+    """On "Simulate", computes the effect on existing letters and reports itself invalid, so nothing is saved."""
 
     simulation: Simulation | None = None
 
     def is_valid(self) -> bool:
-        is_good = super().is_valid()
-        if is_good and SIMULATE in self.data:
+        is_valid = super().is_valid()
+        if is_valid and SIMULATE in self.data:
             before = RecoveryPolicy.objects.filter(pk=self.instance.pk).first()
             self.simulation = simulate(_policy_change(before, self.instance))
-        return is_good and SIMULATE not in self.data
+        return is_valid and SIMULATE not in self.data
 
     class Meta:
         labels = {
-            "is_automatic": "Recovered by the schedule",
-            "max_recoveries": "Automatic recoveries",
+            "is_automatic": "Recover automatically",
+            "max_recoveries": "Maximum automatic recoveries",
             "cooldown_seconds": "Cooldown (seconds)",
-            "then": "When they are used up",
+            "then": "After the last recovery fails",
         }
         help_texts = {
             "cause": "Why the message was dead-lettered.",
-            "failure_reason": "Empty: any reason. A row with a reason goes before the one without.",
-            "is_automatic": "Off: the schedule leaves such letters alone, open for a person.",
-            "max_recoveries": "How often the schedule recovers a letter before it holds it or gives it up.",
-            "cooldown_seconds": "Seconds from a death to the first automatic recovery; doubled with each further one.",
+            "failure_reason": "Leave empty to match any reason. A policy with a matching reason takes precedence.",
+            "is_automatic": "If unchecked, matching letters stay open until they are recovered manually.",
+            "max_recoveries": "Number of automatic recoveries before a letter is held or given up.",
+            "cooldown_seconds": "Delay before the first automatic recovery. It doubles after each one.",
         }
-
-
-def _digest(row: Any) -> str:
-    return sha256(json.dumps(values_of(row), sort_keys=True).encode()).hexdigest()[:16]
 
 
 def _policy_change(before: RecoveryPolicy | None, after: RecoveryPolicy | None) -> PolicyChange:
@@ -95,131 +59,120 @@ def _policy_change(before: RecoveryPolicy | None, after: RecoveryPolicy | None) 
 
 @admin.register(RecoveryPolicy)
 class RecoveryPolicyAdmin(AuditedAdmin):
-    """Policies; what a change does to present letters is shown before it, done after it, and kept in the audit."""
+    """Previews the effect of a change on existing letters, applies it on save and audits the counts."""
 
-    thing = "policy"
+    audit_name = "policy"
     form = PolicyForm
     ordering = ("cause", "id")
     list_display = ("name", "cause", "failure_reason", "is_automatic", "max_recoveries", "cooldown_seconds", "then")
 
-    def carry_out(self, before: RecoveryPolicy | None, after: RecoveryPolicy | None) -> Mapping[str, Any]:
+    def apply_side_effects(self, before: RecoveryPolicy | None, after: RecoveryPolicy | None) -> Mapping[str, Any]:
         change = _policy_change(before, after)
-        expected = simulate(change)
+        simulation = simulate(change)
         apply_change(change)
-        return {"letters": expected.as_json()}
+        return {"letters": simulation.as_json()}
 
     def delete_view(
         self, request: HttpRequest, object_id: str, extra_context: dict[str, Any] | None = None
     ) -> HttpResponse:
-        found = self.get_object(request, unquote(object_id)) if request.method == "GET" else None
-        expected = simulate(_policy_change(found, None)) if found and self.has_delete_permission(request) else None
-        return super().delete_view(request, object_id, {**(extra_context or {}), "simulation": expected})
+        policy = self.get_object(request, unquote(object_id)) if request.method == "GET" else None
+        simulation = simulate(_policy_change(policy, None)) if policy and self.has_delete_permission(request) else None
+        return super().delete_view(request, object_id, {**(extra_context or {}), "simulation": simulation})
 
 
-class PauseForm(SetUpForm):
+class PauseForm(OptimisticLockForm):
     class Meta:
-        labels = {"kind": "Covers", "value": "Type, perspective or destination"}
+        labels = {"kind": "Applies to", "value": "Type, perspective or destination"}
         help_texts = {
-            "value": "Empty for a whole source.",
-            "until": "When it ends by itself; empty: when it is deleted.",
+            "value": "Leave empty to pause a whole source.",
+            "until": "Leave empty to pause until this record is deleted.",
         }
         widgets = {"reason": AdminTextInputWidget}
 
-    def clean(self) -> dict[str, Any]:
-        cleaned = super().clean() or self.cleaned_data
-        said = {name: cleaned.get(name, getattr(self.instance, name)) for name in ("source", "kind", "value")}
+    def clean(self) -> None:
+        super().clean()
+        cleaned = self.cleaned_data
+        target = {name: cleaned.get(name, getattr(self.instance, name)) for name in ("source", "kind", "value")}
         try:
-            pause_services.check_pause(**said, until=cleaned.get("until") if "until" in self.changed_data else None)
+            pause_services.check_pause(**target, until=cleaned.get("until") if "until" in self.changed_data else None)
         except ValidationError as exc:
-            self.add_error(error_field(exc) if error_field(exc) in self.fields else None, error_message(exc))
-        return cleaned
+            add_service_error(self, exc)
 
 
 @admin.register(SourcePause)
 class SourcePauseAdmin(AuditedAdmin):
-    """Pauses; made, changed and ended through the door that the pages use."""
+    """Saves through the pause services, which write their own audit entries."""
 
-    thing = "pause"
+    required_permissions = (permissions.VIEW, permissions.TRIAGE)
     form = PauseForm
-    kept = ("source", "kind", "value")
-    stamped = ("paused_by", "paused_at")
+    immutable_fields = ("source", "kind", "value")
+    automatic_fields = ("paused_by", "paused_at")
     ordering = ("-paused_at", "-id")
     list_display = ("source", "kind", "value", "paused_by", "paused_at", "until", "reason")
 
-    def get_readonly_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
-        return [*(self.kept if obj is not None else ()), *super().get_readonly_fields(request, obj)]
-
-    def has_add_permission(self, request: HttpRequest) -> bool:
-        return super().has_add_permission(request) and request.user.has_perm(permissions.TRIAGE)
-
-    def has_change_permission(self, request: HttpRequest, obj: Any = None) -> bool:
-        return super().has_change_permission(request, obj) and request.user.has_perm(permissions.TRIAGE)
-
-    def has_delete_permission(self, request: HttpRequest, obj: Any = None) -> bool:
-        return super().has_delete_permission(request, obj) and request.user.has_perm(permissions.TRIAGE)
-
-    def save_model(self, request: HttpRequest, obj: Any, form: Any, change: Any) -> None:  # noqa: ARG002 - Django gives them
+    def save_model(self, request: HttpRequest, obj: Any, form: Any, change: Any) -> None:
         if change:
             pause_services.change_pause(pause_id=obj.pk, user=request.user, reason=obj.reason, until=obj.until)
             return
-        named = {name: getattr(obj, name) for name in (*self.kept, "reason", "until")}
-        obj.pk = pause_services.pause(**named, user=request.user).pk
+        values = {name: getattr(obj, name) for name in (*self.immutable_fields, "reason", "until")}
+        obj.pk = pause_services.pause(**values, user=request.user).pk
         obj.refresh_from_db()
 
     def delete_model(self, request: HttpRequest, obj: Any) -> None:
-        with suppress(SourcePause.DoesNotExist):  # somebody was first, and it is over
+        with suppress(SourcePause.DoesNotExist):  # Another user has already resumed it.
             pause_services.resume(pause_id=obj.pk, user=request.user)
 
 
-class HoldForm(SetUpForm):
-    """A hold; what it keeps is said once, and it ends by being lifted."""
+class LegalHoldForm(OptimisticLockForm):
+    """Places or lifts a legal hold."""
 
-    lift = forms.BooleanField(required=False, help_text="End the hold: what it kept may be purged from now on.")
+    lift = forms.BooleanField(required=False, help_text="End the hold, so that its letters can be purged.")
 
     class Meta:
         help_texts = {
-            "dead_letter_id": "One letter, or one group, or a subject by its type and id.",
-            "reason": "Why it must be kept.",
+            "dead_letter_id": "Enter a letter ID, a group ID, or a subject type and ID.",
+            "reason": "Why the letters must be retained.",
         }
         widgets = dict.fromkeys(("subject_type", "subject_id", "reason"), AdminTextInputWidget)
 
-    def clean(self) -> dict[str, Any]:
-        cleaned = super().clean() or self.cleaned_data
-        if "dead_letter_id" in self.fields:
-            cleaned |= {name: cleaned.get(name) or None for name in ("subject_type", "subject_id")}
-            subject = bool(cleaned.get("subject_type")), bool(cleaned.get("subject_id"))
-            given = [bool(cleaned.get("dead_letter_id")), bool(cleaned.get("group_id")), any(subject)]
-            if sum(given) != 1 or (any(subject) and not all(subject)):
-                self.add_error(None, "A hold keeps one letter, or one group, or one subject by its type and id.")
-        return cleaned
+    def clean(self) -> None:
+        super().clean()
+        cleaned = self.cleaned_data
+        if "dead_letter_id" not in self.fields:  # The target of an existing hold is read-only.
+            return
+        # The constraint requires NULL rather than an empty string.
+        subject_type = cleaned["subject_type"] = cleaned.get("subject_type") or None
+        subject_id = cleaned["subject_id"] = cleaned.get("subject_id") or None
+        targets = [cleaned.get("dead_letter_id"), cleaned.get("group_id"), subject_type]
+        if sum(map(bool, targets)) != 1 or bool(subject_type) != bool(subject_id):
+            # A field error, unlike a non-field error, stops Django from also reporting the database constraint.
+            message = "Enter exactly one target: a letter ID, a group ID, or a subject type and ID."
+            self.add_error("dead_letter_id", ValidationError(message, code="invalid_target"))
 
 
 @admin.register(LegalHold)
 class LegalHoldAdmin(AuditedAdmin):
-    thing = "legal_hold"
-    form = HoldForm
+    audit_name = "legal_hold"
+    form = LegalHoldForm
     searched = ("id",)
-    kept = ("dead_letter_id", "group_id", "subject_type", "subject_id")
-    stamped = ("placed_by", "placed_at", "lifted_by", "lifted_at")
+    immutable_fields = ("dead_letter_id", "group_id", "subject_type", "subject_id")
+    automatic_fields = ("placed_by", "placed_at", "lifted_by", "lifted_at")
     ordering = ("-id",)
-    list_display = ("id", *kept, "reason", "placed_by", "placed_at", "lifted_at")
+    list_display = ("id", *immutable_fields, "reason", "placed_by", "placed_at", "lifted_at")
 
     def get_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
         lift = ("lift",) if obj is not None and self.has_change_permission(request, obj) else ()
         return [*super().get_fields(request, obj), *lift]
 
-    def get_readonly_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
-        kept = self.kept if obj is not None else ()
-        return [*super().get_readonly_fields(request, obj), *kept]
-
     def has_change_permission(self, request: HttpRequest, obj: Any = None) -> bool:
         return super().has_change_permission(request, obj) and (obj is None or obj.lifted_at is None)
 
-    def stamp(self, row: LegalHold, *, by: Actor, change: bool, form: Any) -> None:
+    def save_model(self, request: HttpRequest, obj: LegalHold, form: Any, change: Any) -> None:
         if not change:
-            row.placed_by = by.name
+            obj.placed_by = request.user.get_username()
         elif form.cleaned_data.get("lift"):
-            row.lifted_by, row.lifted_at = by.name, timezone.now()
+            obj.lifted_by, obj.lifted_at = request.user.get_username(), timezone.now()
+        super().save_model(request, obj, form, change)
 
-    def subject_of(self, row: LegalHold) -> Mapping[str, Any]:
-        return {"dead_letter_id": row.dead_letter_id, "group_id": row.group_id}
+    def get_audit_targets(self, obj: LegalHold) -> Mapping[str, Any]:
+        return {"dead_letter_id": obj.dead_letter_id, "group_id": obj.group_id}

@@ -1,28 +1,21 @@
-"""Recovery runs with their items, and the builds that were deployed."""
+"""Admins for recovery runs, their items, builds and policy update jobs."""
 
 from django.contrib import admin
-from django.urls import NoReverseMatch, reverse
-from django.utils.html import format_html
 
-from deadletters.admin.base import ReadOnlyAdmin, group_of, letter_of, run_of
+from deadletters.admin.base import ReadOnlyAdmin
+from deadletters.admin.columns import (
+    group_link,
+    letter_link,
+    run_link,
+)
 from deadletters.models import Generation, PolicyUpdateJob, RecoveryItem, RecoveryRun
 from deadletters.recovery.queries.replays import summarize_build
-from queues.admin.base import EMPTY, MAX_LINE, masked, masked_json
-
-
-@admin.display(description="page")
-def page_of(run: RecoveryRun) -> str:
-    """Link to the page on which the run is started, paused and stopped."""
-    try:
-        address = reverse("deadletters:run_detail", args=[run.run_id])
-    except NoReverseMatch:  # a host without the pages
-        return EMPTY
-    return format_html('<a href="{}">look at it, start, pause or stop it</a>', address)
+from queues.admin.base import MAX_LINE, masked, masked_json
 
 
 @admin.register(RecoveryRun)
 class RecoveryRunAdmin(ReadOnlyAdmin):
-    """Runs; `scope` may list thousands of ids, so that a list never reads it."""
+    """Read-only. Runs are started, paused and stopped in the dashboard."""
 
     heavy = ("scope", "plan")
     searched = ("run_id", "group_id")
@@ -32,10 +25,11 @@ class RecoveryRunAdmin(ReadOnlyAdmin):
         "created_at", "finished_at",
     )  # fmt: skip
     columns = (
-        "run_id", "kind", "state", masked("scope_label", "scope"), masked_json("scope", "scope as asked for"),
-        masked_json("plan"), group_of, "generation", "actor", "reason", "approved_by", "created_at", "starts_at",
+        "run_id", "kind", "state", masked("scope_label", "scope"), masked_json("scope", "scope (JSON)"),
+        masked_json("plan"), group_link, "generation", "actor", masked("reason"),
+        "approved_by", "created_at", "starts_at",
         "snapshot_at", "snapshot_size", "fresh_count", "started_at", "finished_at", "wave", "stop_reason",
-        "dispatched_at", page_of,
+        "dispatched_at",
     )  # fmt: skip
 
 
@@ -45,7 +39,7 @@ class RecoveryItemAdmin(ReadOnlyAdmin):
     ordering = ("-item_id",)
     list_display = ("item_id", "run_id", "dead_letter_id", "state", "is_canary", "sent_at", "ended_at")
     columns = (
-        "item_id", run_of, letter_of, "place", "stream_id", "state", "is_canary", "is_next", "cycle",
+        "item_id", run_link, letter_link, "place", "stream_id", "state", "is_canary", "is_next", "cycle",
         "row_version", "fingerprint", "fingerprint_version", "sent_at", "deadline_at", "delayed_until", "ended_at",
         masked("why"),
     )  # fmt: skip
@@ -60,15 +54,14 @@ class GenerationAdmin(ReadOnlyAdmin):
 
     @admin.display(description="replayed")
     def replayed(self, generation: Generation) -> str:
-        """Say how many groups and letters the build replayed, and how those ended."""
         result = summarize_build(generation)
-        by_state = ", ".join(f"{n:,} {state.replace('_', ' ')}" for state, n in result.totals.items() if n)
+        by_state = ", ".join(f"{count:,} {state.replace('_', ' ')}" for state, count in result.totals.items() if count)
         return f"{result.groups:,} groups, {result.letters:,} letters" + (f": {by_state}" if by_state else "")
 
 
 @admin.register(PolicyUpdateJob)
-class RecoveryPassAdmin(ReadOnlyAdmin):
-    """Walks that bring letters in line with a policy or group that changed; none, most of the time."""
+class PolicyUpdateJobAdmin(ReadOnlyAdmin):
+    """Pending jobs that apply a changed policy or group to existing letters. The list is usually empty."""
 
     searched = ("group_id",)
     ordering = ("-id",)

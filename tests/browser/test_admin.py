@@ -5,16 +5,15 @@ from django.urls import reverse
 from playwright.sync_api import expect
 
 from deadletters.models import DeadLetter, FailureGroup, OperatorAction
-from tests.support.admin_rows import one_of_each
+from tests.support.admin_rows import ADMIN_MODELS, admin_url, create_admin_rows
 from tests.support.factories import PASSWORD, create_user
-from tests.web.admin.test_admin import TABLES, address
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
 
 @pytest.fixture
 def rows():
-    return one_of_each()
+    return create_admin_rows()
 
 
 def sign_in(page, name):
@@ -31,10 +30,10 @@ def test_an_operator_walks_through_every_list_and_page_and_edits(open_page, rows
     sign_in(page, "olga")
 
     expect(page.locator("#content-main .model-deadletter")).to_be_visible()
-    for model in TABLES:
-        page.goto(address(model, "changelist"))
+    for model in ADMIN_MODELS:
+        page.goto(admin_url(model, "changelist"))
         expect(page.locator("#changelist")).to_be_visible()
-        page.goto(address(model, "change", rows[model]))
+        page.goto(admin_url(model, "change", rows[model]))
         expect(page.locator("#content-main form")).to_be_visible()
     _assign(page, DeadLetter, rows)
     _assign(page, FailureGroup, rows)
@@ -42,7 +41,7 @@ def test_an_operator_walks_through_every_list_and_page_and_edits(open_page, rows
 
 
 def _assign(page, model, rows):
-    page.goto(address(model, "change", rows[model]))
+    page.goto(admin_url(model, "change", rows[model]))
     page.locator("#id_owner").fill("ann")
     page.locator("#id_reason").fill("by hand")
     page.get_by_role("button", name="Save", exact=True).click()
@@ -65,7 +64,7 @@ def test_a_superuser_sets_up_policies_and_the_schedule(open_page, rows, width):
     page.locator("#result_list th a").first.click()
     page.get_by_label("Cooldown (seconds)").fill("120")
     page.get_by_role("button", name="Simulate").click()
-    expect(page.get_by_role("status")).to_contain_text("What it would do to present letters")
+    expect(page.get_by_role("status")).to_contain_text("Effect on existing letters")
     expect(page.get_by_label("Cooldown (seconds)")).to_have_value("120")
     page.get_by_role("button", name="Save", exact=True).click()
     expect(page.locator(".messagelist .success")).to_be_visible()

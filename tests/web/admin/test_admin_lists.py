@@ -1,8 +1,9 @@
-"""The admin's lists cost the same over a million rows: no whole count, no join, no sort, no scan."""
+"""Admin change lists use bounded, indexed queries regardless of table size."""
 
 import re
 
 import pytest
+from django.contrib import admin
 from django.db import connection
 from django.test.utils import CaptureQueriesContext
 from django.urls import reverse
@@ -29,14 +30,13 @@ from queues.models import (
     SeenMessage,
     StoredEvent,
 )
-from tests.support.admin_rows import DEEP, sql
-from tests.web.admin.test_admin import TABLES, address, one_of_each
+from tests.support.admin_rows import ADMIN_MODELS, DEEP_JSON, admin_url, create_admin_rows, execute_sql
 
 pytestmark = pytest.mark.django_db
 
 ROWS = 3_000
 CAP = 500
-FILL = {
+BULK_INSERTS = {
     DeadLetter: "(dead_letter_id, source_table, source_id, message_type, envelope, failure_reason, attempts_when_dlq,"
     " generation, dead_lettered_at, recovery_status, stream_id, error_fingerprint, error_fingerprint_version)"
     " SELECT gen_random_uuid(), 'wh_inbox', gen_random_uuid(), 't', '{}', mod(n, 4), 1, '', now() - n * interval '1 s',"
@@ -68,32 +68,34 @@ FILL = {
     CounterDelta: "(source, sent) SELECT 'wh_inbox', n",
     Arrival: "(queue, stream_id) SELECT 'wh_inbox', gen_random_uuid()",
 }
-BIG = list(FILL)
+LARGE_MODELS = [
+    pytest.param(model, marks=() if model in (DeadLetter, InboxMessage) else pytest.mark.slow) for model in BULK_INSERTS
+]
 
 
 @pytest.fixture
-def many(request):
-    """ROWS rows of a table, and of those that it refers to."""
+def large_model(request):
+    """Fill the table of the parametrized model, and those it references, with `ROWS` rows. Returns the model."""
     model = request.param
-    needs = {Occurrence: [DeadLetter], Note: [DeadLetter], RecoveryItem: [RecoveryRun]}.get(model, [])
-    for each in (*needs, model):
-        table = each._meta.db_table
-        if each is not DeliveryLogEntry:  # a partitioned table is not reindexed within a transaction
-            sql(f"REINDEX TABLE {table}")  # an index stays as large as earlier tests made it, and then seems dear
-        sql(f"INSERT INTO {table} {FILL[each]} FROM generate_series(1, {ROWS}) n")
-        sql(f"ANALYZE {table}")
+    dependencies = {Occurrence: [DeadLetter], Note: [DeadLetter], RecoveryItem: [RecoveryRun]}.get(model, [])
+    for model_to_fill in (*dependencies, model):
+        table = model_to_fill._meta.db_table
+        if model_to_fill is not DeliveryLogEntry:  # A partitioned table cannot be reindexed in a transaction.
+            execute_sql(f"REINDEX TABLE {table}")  # Bloat from earlier tests would make the planner avoid the index.
+        execute_sql(f"INSERT INTO {table} {BULK_INSERTS[model_to_fill]} FROM generate_series(1, {ROWS}) n")
+        execute_sql(f"ANALYZE {table}")
     return model
 
 
-def statements_of(browser, model, query=""):
+def capture_list_queries(staff_client, model, query=""):
     with CaptureQueriesContext(connection) as queries:
-        response = browser.get(address(model, "changelist") + query)
+        response = staff_client.get(admin_url(model, "changelist") + query)
     assert response.status_code == 200
     table = f'FROM "{model._meta.db_table}"'
     return [query["sql"] for query in queries if table in query["sql"]], response.content.decode()
 
 
-def plan_of(statement):
+def explain(statement):
     with connection.cursor() as cursor:
         cursor.execute("EXPLAIN " + statement.replace("%", "%%"), [])
         return "\n".join(line for (line,) in cursor.fetchall())
@@ -103,89 +105,93 @@ def is_count(statement):
     return "COUNT(" in statement
 
 
-@pytest.mark.parametrize("many", BIG, indirect=True, ids=lambda model: model.__name__)
-def test_a_list_is_read_by_an_index_and_counted_no_further_than_the_cap(admin_client, many, monkeypatch):
+@pytest.mark.parametrize("large_model", LARGE_MODELS, indirect=True, ids=lambda model: model.__name__)
+def test_list_uses_index_and_capped_count(admin_client, large_model, monkeypatch):
     monkeypatch.setattr(bounds, "COUNT_CAP", CAP)
 
-    statements, content = statements_of(admin_client, many, "?o=2.-3")
+    statements, content = capture_list_queries(admin_client, large_model, "?o=2.-3")
 
     assert f"{CAP:,}+" in content
     assert [s for s in statements if is_count(s) and f"LIMIT {CAP + 1}" not in s] == []
     assert len(statements) == 2
     assert not any(re.search(r"\bJOIN\b|\bDISTINCT\b", statement) for statement in statements)
     (page,) = (statement for statement in statements if not is_count(statement))
-    chosen = plan_of(page)
-    scanned = re.findall(r"Seq Scan on (\w+).*?rows=(\d+)", chosen)
+    plan = explain(page)
+    scanned = re.findall(r"Seq Scan on (\w+).*?rows=(\d+)", plan)
     assert [table for table, rows in scanned if int(rows) >= ROWS] == []
-    assert "Index" in chosen
+    assert "Index" in plan
     assert not re.search(r'"(envelope|envelope_raw|event_data|metadata|source_row|failure_detail|scope|plan)"', page)
 
 
-@pytest.mark.parametrize("many", BIG, indirect=True, ids=lambda model: model.__name__)
-def test_a_search_is_answered_by_indexes(admin_client, many):
-    from django.contrib import admin
-
-    columns = admin.site._registry[many].searched
+@pytest.mark.parametrize("large_model", LARGE_MODELS, indirect=True, ids=lambda model: model.__name__)
+def test_search_uses_indexes(admin_client, large_model):
+    columns = admin.site.get_model_admin(large_model).searched
     for column in columns:
-        wanted = many.objects.defer(*admin.site._registry[many].heavy).order_by("pk").values_list(column, flat=True)[0]
-        if wanted is None:
+        value = (
+            large_model.objects.defer(*admin.site.get_model_admin(large_model).heavy)
+            .order_by("pk")
+            .values_list(column, flat=True)[0]
+        )
+        if value is None:
             continue
-        statements, content = statements_of(admin_client, many, f"?q={wanted}")
+        statements, content = capture_list_queries(admin_client, large_model, f"?q={value}")
 
-        assert str(wanted) in content
+        assert str(value) in content
         for statement in statements:
-            chosen = plan_of(statement)
-            scanned = re.findall(r"Seq Scan on (\w+).*?rows=(\d+)", chosen)
-            assert [table for table, rows in scanned if table == many._meta.db_table] == [], chosen
+            plan = explain(statement)
+            scanned = re.findall(r"Seq Scan on (\w+).*?rows=(\d+)", plan)
+            assert [table for table, rows in scanned if table == large_model._meta.db_table] == [], plan
 
 
-@pytest.mark.parametrize("many", [DeadLetter], indirect=True)
+@pytest.mark.parametrize("large_model", [DeadLetter], indirect=True)
 @pytest.mark.parametrize("query", ["?recovery_status__exact=2", "?failure_reason=3"])
-def test_a_filter_of_letters_is_answered_by_its_index(admin_client, many, query):
-    statements, _ = statements_of(admin_client, many, query)
+def test_letter_filter_uses_index(admin_client, large_model, query):
+    statements, _ = capture_list_queries(admin_client, large_model, query)
 
     (page,) = (statement for statement in statements if not is_count(statement))
-    assert "Seq Scan" not in plan_of(page)
-    assert "Sort" not in plan_of(page)
+    assert "Seq Scan" not in explain(page)
+    assert "Sort" not in explain(page)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("term", ["x", "%", "{0}", "9" * 60, "0" * 32, "é\N{SNOWMAN}", "a b 'c", '"', "\x00", "1,2"])
-def test_a_search_for_anything_is_a_page(admin_client, term):
-    for model in TABLES:
-        assert admin_client.get(address(model, "changelist"), {"q": term}).status_code == 200, model
+def test_unusual_search_terms_are_accepted(admin_client, term):
+    for model in ADMIN_MODELS:
+        assert admin_client.get(admin_url(model, "changelist"), {"q": term}).status_code == 200, model
 
 
-def test_an_address_spells_out_no_column_that_is_not_filtered_by(admin_client):
-    """Else a masked value is guessed letter by letter, and a scan is had for the asking."""
-    for model in TABLES:
+def test_arbitrary_lookups_are_rejected(admin_client):
+    """Lookups would allow table scans, and guessing a masked value one character at a time."""
+    for model in ADMIN_MODELS:
         text = next((f.name for f in model._meta.fields if f.get_internal_type() in ("TextField", "CharField")), "pk")
         for lookup in (f"{text}__startswith", f"{text}__regex", "pk__in"):
-            assert admin_client.get(address(model, "changelist"), {lookup: "a"}).status_code == 400, model
+            assert admin_client.get(admin_url(model, "changelist"), {lookup: "a"}).status_code == 400, model
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("query", ["?_facets=True", "?all=", "?p=9999", "?e=1", "?o=-1.2", "?p=x"])
-def test_no_address_makes_a_list_count_or_sort_everything(admin_client, query, monkeypatch):
+def test_url_parameters_cannot_force_full_count_or_sort(admin_client, query, monkeypatch):
     monkeypatch.setattr(bounds, "COUNT_CAP", CAP)
-    sql(f"INSERT INTO wh_dead_letters {FILL[DeadLetter]} FROM generate_series(1, {ROWS}) n")
+    execute_sql(f"INSERT INTO wh_dead_letters {BULK_INSERTS[DeadLetter]} FROM generate_series(1, {ROWS}) n")
 
     with CaptureQueriesContext(connection) as queries:
-        admin_client.get(address(DeadLetter, "changelist") + query)
-    of_letters = [query["sql"] for query in queries if 'FROM "wh_dead_letters"' in query["sql"]]
-    assert of_letters
-    assert all("LIMIT" in statement for statement in of_letters)
-    orders = [re.search(r"ORDER BY 1?\d? ?(.*) LIMIT", statement) for statement in of_letters]
-    assert not any(found and "message_type" in found[1] for found in orders)
+        admin_client.get(admin_url(DeadLetter, "changelist") + query)
+    letter_queries = [query["sql"] for query in queries if 'FROM "wh_dead_letters"' in query["sql"]]
+    assert letter_queries
+    assert all("LIMIT" in statement for statement in letter_queries)
+    orders = [re.search(r"ORDER BY 1?\d? ?(.*) LIMIT", statement) for statement in letter_queries]
+    assert not any(match and "message_type" in match[1] for match in orders)
 
 
-def test_lists_of_rows_that_nest_deep_open_with_many_of_them(admin_client):
-    one_of_each()
-    sql("UPDATE wh_inbox SET event_data = %s::jsonb", DEEP)
+def test_lists_render_with_deeply_nested_json(admin_client):
+    create_admin_rows()
+    execute_sql("UPDATE wh_inbox SET event_data = %s::jsonb", DEEP_JSON)
 
-    for model in TABLES:
-        assert admin_client.get(address(model, "changelist")).status_code == 200
+    for model in ADMIN_MODELS:
+        assert admin_client.get(admin_url(model, "changelist")).status_code == 200
 
 
-def test_the_history_of_a_page_is_paged(admin_client):
-    rows = one_of_each()
+def test_history_page_renders(admin_client):
+    rows = create_admin_rows()
 
     assert admin_client.get(reverse("admin:queues_inboxmessage_history", args=[rows[InboxMessage]])).status_code == 200

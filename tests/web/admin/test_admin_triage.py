@@ -1,4 +1,4 @@
-"""Triage in the admin goes through the pages' door: same permission, same transition, same audit row."""
+"""Triage in the admin uses the same permissions, state changes and audit entries as the dashboard."""
 
 from datetime import UTC, datetime
 
@@ -7,9 +7,9 @@ from django.db import connection
 from django.test.utils import CaptureQueriesContext
 
 from deadletters.models import DeadLetter, Disposition, FailureGroup, OperatorAction, RecoveryStatus
-from tests.support.admin_rows import FINGERPRINT, a_group
+from tests.support.admin_rows import FINGERPRINT, admin_url, create_group
 from tests.support.factories import create_letter, create_user
-from tests.web.admin.test_admin import address
+from tests.support.html import select, select_one
 
 pytestmark = pytest.mark.django_db
 
@@ -34,8 +34,8 @@ GROUP_EDITS = [
 
 
 @pytest.fixture
-def browser(signed_in):
-    """Somebody on the staff who is in no group but Operators."""
+def staff_client(signed_in):
+    """A client signed in as a staff user with the Operators role."""
     return signed_in(create_user("olga", "Operators", is_staff=True))
 
 
@@ -46,12 +46,12 @@ def letter():
 
 @pytest.fixture
 def group(letter):
-    return a_group(letter)
+    return create_group(letter)
 
 
-def a_form(browser, row, **typed):
-    """Return what a browser would post of the row's page, with some fields typed over."""
-    response = browser.get(address(type(row), "change", row.pk))
+def get_post_data(staff_client, row, **overrides):
+    """Return the POST data of a row's change form, with some values overridden."""
+    response = staff_client.get(admin_url(type(row), "change", row.pk))
     form = response.context["adminform"].form
     values = {}
     for name in form.fields:
@@ -60,16 +60,16 @@ def a_form(browser, row, **typed):
             values |= {f"{name}_0": value.strftime("%Y-%m-%d"), f"{name}_1": f"{value:%H:%M:%S}"} if value else {}
         else:
             values[name] = "" if value is None else value
-    return {**values, **typed}
+    return {**values, **overrides}
 
 
-def save(browser, row, data):
-    return browser.post(address(type(row), "change", row.pk), data)
+def save(staff_client, row, data):
+    return staff_client.post(admin_url(type(row), "change", row.pk), data)
 
 
-@pytest.mark.parametrize(("column", "typed", "stored"), LETTER_EDITS, ids=[edit[0] for edit in LETTER_EDITS])
-def test_each_triage_column_of_a_letter_is_edited_and_audited(browser, letter, column, typed, stored):
-    response = save(browser, letter, a_form(browser, letter, **typed, reason="asked to"))
+@pytest.mark.parametrize(("column", "overrides", "stored"), LETTER_EDITS, ids=[edit[0] for edit in LETTER_EDITS])
+def test_letter_edit_is_saved_and_audited(staff_client, letter, column, overrides, stored):
+    response = save(staff_client, letter, get_post_data(staff_client, letter, **overrides, reason="requested"))
 
     assert response.status_code == 302
     after = DeadLetter.objects.get()
@@ -77,136 +77,141 @@ def test_each_triage_column_of_a_letter_is_edited_and_audited(browser, letter, c
     assert after.row_version == letter.row_version + 1
     action = OperatorAction.objects.get()
     assert (action.actor, action.action, action.dead_letter_id, action.reason) == (
-        "olga", "triage", letter.pk, "asked to",
+        "olga", "triage", letter.pk, "requested",
     )  # fmt: skip
-    shown = stored.isoformat() if isinstance(stored, datetime) else stored
-    assert action.after == {column: shown}
+    audited = stored.isoformat() if isinstance(stored, datetime) else stored
+    assert action.after == {column: audited}
     assert set(action.before) == {column}
 
 
-@pytest.mark.parametrize(("column", "typed", "stored"), GROUP_EDITS, ids=[edit[0] for edit in GROUP_EDITS])
-def test_each_triage_column_of_a_group_is_edited_and_audited(browser, group, column, typed, stored):
-    response = save(browser, group, a_form(browser, group, **typed, reason="asked to"))
+@pytest.mark.parametrize(("column", "overrides", "stored"), GROUP_EDITS, ids=[edit[0] for edit in GROUP_EDITS])
+def test_group_edit_is_saved_and_audited(staff_client, group, column, overrides, stored):
+    response = save(staff_client, group, get_post_data(staff_client, group, **overrides, reason="requested"))
 
     assert response.status_code == 302
     assert getattr(FailureGroup.objects.get(), column) == stored
     action = OperatorAction.objects.get()
-    assert (action.actor, action.action, action.group_id, action.reason) == ("olga", "triage", group.pk, "asked to")
+    assert (action.actor, action.action, action.group_id, action.reason) == ("olga", "triage", group.pk, "requested")
     assert action.after[column] == (stored.isoformat() if isinstance(stored, datetime) else stored)
     assert column in action.before
 
 
-def test_a_disposition_takes_the_recovery_status_with_it(browser, letter):
-    save(browser, letter, a_form(browser, letter, operator_disposition="2"))
+def test_decision_updates_recovery_status(staff_client, letter):
+    save(staff_client, letter, get_post_data(staff_client, letter, operator_disposition="2"))
     assert DeadLetter.objects.get().recovery_status == RecoveryStatus.HELD
 
-    save(browser, letter, a_form(browser, letter, operator_disposition="0"))
+    save(staff_client, letter, get_post_data(staff_client, letter, operator_disposition="0"))
     assert DeadLetter.objects.get().recovery_status == RecoveryStatus.PENDING
 
 
-def test_what_is_cleared_is_null_again(browser, letter):
-    save(browser, letter, a_form(browser, letter, owner="ann", **TIME))
-    save(browser, letter, a_form(browser, letter, owner="", muted_until_0="", muted_until_1=""))
+def test_cleared_fields_become_null(staff_client, letter):
+    save(staff_client, letter, get_post_data(staff_client, letter, owner="ann", **TIME))
+    save(staff_client, letter, get_post_data(staff_client, letter, owner="", muted_until_0="", muted_until_1=""))
 
     after = DeadLetter.objects.get()
     assert (after.owner, after.muted_until) == (None, None)
 
 
-def test_a_form_that_changes_nothing_writes_nothing(browser, letter, group):
+def test_unchanged_form_writes_nothing(staff_client, letter, group):
     for row in (letter, group):
-        assert save(browser, row, a_form(browser, row, reason="no reason")).status_code == 302
+        assert save(staff_client, row, get_post_data(staff_client, row, reason="no reason")).status_code == 302
 
     assert not OperatorAction.objects.exists()
     assert DeadLetter.objects.get().row_version == letter.row_version
 
 
 @pytest.mark.parametrize("model", [DeadLetter, FailureGroup])
-def test_a_stale_form_is_refused_and_shows_how_it_is_now(browser, group, model):
+def test_stale_form_redirects_to_current_values(staff_client, group, model):
     row = model.objects.get()
-    stale = a_form(browser, row, owner="ann")
-    save(browser, row, a_form(browser, row, owner="bob"))
+    stale = get_post_data(staff_client, row, owner="ann")
+    save(staff_client, row, get_post_data(staff_client, row, owner="bob"))
 
-    response = browser.post(address(model, "change", row.pk), stale, follow=True)
+    response = staff_client.post(admin_url(model, "change", row.pk), stale, follow=True)
 
     assert model.objects.get().owner == "bob"
-    assert "somebody changed this meanwhile" in response.content.decode()
-    assert 'value="bob"' in response.content.decode()
+    assert select(response, ".messagelist .error")
+    assert select_one(response, "#id_owner")["value"] == "bob"
     assert OperatorAction.objects.count() == 1
 
 
-def test_what_the_service_refuses_is_said_at_its_field_and_keeps_what_was_typed(browser, signed_in):
+def test_service_error_is_shown_with_input_preserved(staff_client, signed_in):
     recovered = create_letter(status=RecoveryStatus.RECOVERED)
 
-    response = save(browser, recovered, a_form(browser, recovered, operator_disposition="2", owner="ann"))
+    response = save(
+        staff_client, recovered, get_post_data(staff_client, recovered, operator_disposition="2", owner="ann")
+    )
 
     assert response.status_code == 200
     errors = response.context["adminform"].form.errors
-    assert "cannot be changed" in errors["operator_disposition"][0]
-    assert 'value="ann"' in response.content.decode()
+    assert list(errors) == ["operator_disposition"]
+    assert select_one(response, "#id_owner")["value"] == "ann"
     assert DeadLetter.objects.get().owner is None
     assert not OperatorAction.objects.exists()
 
 
-def test_a_fix_without_its_build_is_refused_at_the_build(browser, group):
-    response = save(browser, group, a_form(browser, group, state="fixed"))
+def test_fixed_state_requires_build(staff_client, group):
+    response = save(staff_client, group, get_post_data(staff_client, group, state="fixed"))
 
-    assert "must name the build" in response.context["adminform"].form.errors["fixed_in_generation"][0]
+    assert list(response.context["adminform"].form.errors) == ["fixed_in_generation"]
     assert FailureGroup.objects.get().state == "new"
 
 
-def test_a_person_is_not_offered_a_state_that_is_found_out(browser, group):
-    response = save(browser, group, a_form(browser, group, state="regressed"))
+def test_automatic_state_cannot_be_selected(staff_client, group):
+    response = save(staff_client, group, get_post_data(staff_client, group, state="regressed"))
 
     assert "state" in response.context["adminform"].form.errors
 
 
-def test_a_state_that_was_found_out_stays_when_something_else_is_changed(browser, group):
+def test_automatic_state_survives_other_edits(staff_client, group):
     FailureGroup.objects.update(state="regressed")
 
-    assert save(browser, group, a_form(browser, group, owner="ann")).status_code == 302
+    assert save(staff_client, group, get_post_data(staff_client, group, owner="ann")).status_code == 302
     assert FailureGroup.objects.get().state == "regressed"
 
 
 @pytest.mark.parametrize("column", ["message_type", "recovery_status", "attempts_when_dlq", "error_line", "envelope"])
-def test_what_was_recorded_cannot_be_posted(browser, letter, column):
+def test_read_only_fields_are_ignored(staff_client, letter, column):
     before = DeadLetter.objects.values().get()
 
-    save(browser, letter, a_form(browser, letter, **{column: "3"}))
+    save(staff_client, letter, get_post_data(staff_client, letter, **{column: "3"}))
 
     assert DeadLetter.objects.values().get() == before
     assert not OperatorAction.objects.exists()
 
 
-def test_a_form_without_its_version_is_refused(browser, letter):
-    data = a_form(browser, letter, owner="ann")
+def test_row_version_is_required(staff_client, letter):
+    data = get_post_data(staff_client, letter, owner="ann")
     del data["row_version"]
 
-    assert save(browser, letter, data).status_code == 200
+    assert save(staff_client, letter, data).status_code == 200
     assert DeadLetter.objects.get().owner is None
 
 
-def test_saving_writes_a_letter_by_the_service_alone(browser, letter):
-    data = a_form(browser, letter, owner="ann")
+def test_save_updates_only_triage_columns(staff_client, letter):
+    data = get_post_data(staff_client, letter, owner="ann")
     with CaptureQueriesContext(connection) as queries:
-        save(browser, letter, data)
+        save(staff_client, letter, data)
 
     updates = [query["sql"] for query in queries if query["sql"].startswith('UPDATE "wh_dead_letters"')]
     assert len(updates) == 1
     assert "message_type" not in updates[0]
 
 
-def test_a_viewer_sees_no_form(signed_in, letter, group):
-    browser = signed_in(create_user("vic", "Viewers", is_staff=True))
+def test_viewer_cannot_edit(signed_in, letter, group):
+    staff_client = signed_in(create_user("vic", "Viewers", is_staff=True))
 
     for row in (letter, group):
-        content = browser.get(address(type(row), "change", row.pk)).content.decode()
-        assert 'name="owner"' not in content
-        assert 'name="_save"' not in content
-        assert browser.post(address(type(row), "change", row.pk), {"owner": "vic", "row_version": 1}).status_code == 403
+        content = staff_client.get(admin_url(type(row), "change", row.pk)).content.decode()
+        assert not select(content, "[name=owner]")
+        assert not select(content, "[name=_save]")
+        assert (
+            staff_client.post(admin_url(type(row), "change", row.pk), {"owner": "vic", "row_version": 1}).status_code
+            == 403
+        )
     assert not OperatorAction.objects.exists()
 
 
-def test_a_change_needs_the_token_of_the_page(signed_in, letter):
-    browser = signed_in(create_user("olga", "Operators", is_staff=True), csrf=True)
+def test_csrf_token_is_required(signed_in, letter):
+    staff_client = signed_in(create_user("olga", "Operators", is_staff=True), csrf=True)
 
-    assert browser.post(address(DeadLetter, "change", letter.pk), {"owner": "ann"}).status_code == 403
+    assert staff_client.post(admin_url(DeadLetter, "change", letter.pk), {"owner": "ann"}).status_code == 403

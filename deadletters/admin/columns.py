@@ -1,0 +1,60 @@
+"""Read-only columns shared by several model admins."""
+
+from typing import Any
+from uuid import UUID
+
+from django.contrib import admin
+from django.urls import NoReverseMatch, reverse
+from django.utils.html import format_html
+
+from deadletters.core.labels import get_label
+from deadletters.filters import reason_name
+from deadletters.models import DeadLetter, FailureGroup
+from queues.admin.base import EMPTY, table
+from queues.core.redaction import mask_text
+from queues.core.text import truncate
+
+MAX_RELATED_ROWS = 100
+MAX_NOTE_LENGTH = 500
+
+
+def admin_link(model_name: str, pk: UUID | int | None) -> str:
+    """Render a primary key as a link to its admin page, without loading the row."""
+    if pk is None:
+        return EMPTY
+    try:
+        return format_html('<a href="{}">{}</a>', reverse(f"admin:deadletters_{model_name}_change", args=[pk]), pk)
+    except NoReverseMatch:  # The host project has unregistered the model.
+        return str(pk)
+
+
+@admin.display(description="dead letter")
+def letter_link(obj: Any) -> str:
+    return admin_link("deadletter", obj.dead_letter_id)
+
+
+@admin.display(description="group")
+def group_link(obj: Any) -> str:
+    return admin_link("failuregroup", obj.group_id)
+
+
+@admin.display(description="recovery run")
+def run_link(obj: Any) -> str:
+    return admin_link("recoveryrun", obj.run_id)
+
+
+@admin.display(description="failure reason")
+def reason_label(obj: Any) -> str:
+    return get_label(reason_name(obj.failure_reason))
+
+
+@admin.display(description="cause")
+def cause_label(obj: Any) -> str:
+    return get_label(obj.cause) if obj.cause else "not recorded"
+
+
+@admin.display(description="notes")
+def notes_table(obj: DeadLetter | FailureGroup) -> str:
+    notes = obj.notes.order_by("-written_at", "-id")[:MAX_RELATED_ROWS]
+    rows = [(note.written_at, note.author, truncate(mask_text(note.text), MAX_NOTE_LENGTH)) for note in notes]
+    return table(("time", "author", "text"), rows)
