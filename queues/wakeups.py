@@ -1,7 +1,7 @@
-"""Wake-ups of drainers and others: task names sent to the broker, on commit only, and folded.
+"""Wake-ups: Celery tasks that tell workers to look for new work in the database.
 
-A lost wake-up delays work by one tick and loses nothing, so a broker that is out of reach is logged, never
-raised into the sender.
+A wake-up carries no data. If it is lost, the work waits for the next poll. Wake-ups are therefore published by a
+background thread, and a broker failure is logged without delaying or failing the caller.
 """
 
 import atexit
@@ -9,15 +9,16 @@ import math
 import os
 import threading
 import time
+from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
 import structlog
 from celery import current_app
-from django.db import connection, transaction
-from kombu.exceptions import OperationalError
+from django.db import transaction
 
 from queues.conf import conf
+from queues.core.redaction import mask_text
 from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES
 
 log = structlog.get_logger(__name__)
@@ -28,7 +29,7 @@ CELERY_QUEUES = {INBOX: "inbox", OUTBOX: "outbox", PERSPECTIVES: "perspective"}
 
 @dataclass(frozen=True, kw_only=True)
 class Wakeup:
-    """A task to be run by whoever serves the Celery queue; `wake_up` keeps it in this process for `delay_seconds`."""
+    """A Celery task to publish, after waiting `delay_seconds` in this process."""
 
     task: str
     queue: str
@@ -36,98 +37,55 @@ class Wakeup:
     delay_seconds: float = 0
 
 
-def _drain_of(source: str) -> Wakeup:
-    return Wakeup(task=DRAIN_TASK, queue=CELERY_QUEUES[source], args=(source,))
+DRAIN_WAKEUPS = {
+    source: Wakeup(task=DRAIN_TASK, queue=queue, args=(source,)) for source, queue in CELERY_QUEUES.items()
+}
 
 
 def wake(source: str) -> None:
-    """Ask for a drain of the source when the present transaction commits; see `wake_up`."""
-    send_on_commit(_drain_of(source))
+    """Request a drain of the source when the current transaction commits."""
+    send_on_commit(DRAIN_WAKEUPS[source])
 
 
 def send_on_commit(wakeup: Wakeup) -> None:
-    """Send a wake-up when the present transaction commits, or now without one.
+    """Send a wake-up once when the current transaction commits, or immediately outside a transaction."""
+    unsent = _thread_state.unsent
+    unsent.add(wakeup)
 
-    Equal ones of this process that follow each other within WAKEUP_DEBOUNCE_MS become one: the first goes at once, one
-    more at the end of the time for all the others.
-    """
-    if not _is_due(wakeup):
-        transaction.on_commit(partial(_send_folded, wakeup), robust=True)
+    def send_once() -> None:
+        if wakeup in unsent:
+            unsent.remove(wakeup)
+            send(wakeup)
 
-
-def _is_due(wakeup: Wakeup) -> bool:
-    """Say whether this transaction has this wake-up already."""
-    return any(
-        isinstance(entry[1], partial) and entry[1].func == _send_folded and entry[1].args == (wakeup,)
-        for entry in connection.run_on_commit
-    )
-
-
-class _Fold:
-    """When this process last sent each wake-up, and which wait for the time to pass."""
-
-    def __init__(self) -> None:
-        self._lock = threading.Lock()
-        self._sent_at: dict[Wakeup, float] = {}
-        self._waiting: dict[Wakeup, threading.Timer] = {}
-
-    def send(self, wakeup: Wakeup) -> None:
-        with self._lock:
-            wait = self._sent_at.get(wakeup, -math.inf) + conf().wakeup_debounce_ms / 1000 - time.monotonic()
-            wait = max(wait, wakeup.delay_seconds)
-            if wait > 0:
-                if wakeup not in self._waiting:
-                    self._waiting[wakeup] = timer = threading.Timer(wait, self._send_waiting, [wakeup])
-                    timer.daemon = True
-                    timer.start()
-                return
-            self._sent_at[wakeup] = time.monotonic()
-        send(wakeup)
-
-    def _send_waiting(self, wakeup: Wakeup) -> None:
-        with self._lock:
-            if self._waiting.pop(wakeup, None) is None:
-                return
-            self._sent_at[wakeup] = time.monotonic()
-        send(wakeup)
-
-    def send_all(self) -> None:
-        """Send at once what waits: the process ends."""
-        for wakeup in list(self._waiting):
-            self._send_waiting(wakeup)
-
-
-_fold = _Fold()
-
-
-def _send_folded(wakeup: Wakeup) -> None:
-    _fold.send(wakeup)
-
-
-def _unfold() -> None:
-    """Begin anew in a fork: its parent's threads are not there, and what waits is the parent's to send."""
-    global _fold
-    _fold = _Fold()
-
-
-os.register_at_fork(after_in_child=_unfold)
-atexit.register(lambda: _fold.send_all())
-
-_silent_until = 0.0
-
-
-def send_wakeup(source: str) -> None:
-    """Ask for a drain of the source now."""
-    send(_drain_of(source))
+    # Every call registers a callback, because a savepoint rollback may have discarded the earlier ones.
+    transaction.on_commit(send_once, robust=True)
 
 
 def send(wakeup: Wakeup) -> None:
-    """Send a wake-up now; after a failure the broker is left alone for a tick."""
-    global _silent_until
-    if time.monotonic() < _silent_until:
-        return
+    """Hand a wake-up to the background thread and return immediately.
+
+    The first wake-up is published without delay. Equal ones within the next WAKEUP_DEBOUNCE_MS are merged into one,
+    which is published at the end of that interval.
+    """
+    _publisher.schedule(wakeup)
+
+
+def send_wakeup(source: str) -> None:
+    """Publish a drain task from the calling thread, without debouncing. For workers, which may wait for the broker."""
+    _publish(current_app.send_task, DRAIN_WAKEUPS[source])
+
+
+def flush(timeout: float = 1) -> bool:
+    """Publish all scheduled wake-ups now. Return False if that takes more than `timeout` seconds.
+
+    Called when the process exits.
+    """
+    return _publisher.flush(timeout)
+
+
+def _publish(send_task: Callable[..., object], wakeup: Wakeup) -> bool:
     try:
-        current_app.send_task(
+        send_task(
             wakeup.task,
             args=wakeup.args,
             queue=wakeup.queue,
@@ -135,6 +93,79 @@ def send(wakeup: Wakeup) -> None:
             ignore_result=True,
             retry=False,
         )
-    except OperationalError as exc:
-        _silent_until = time.monotonic() + conf().poll_interval_seconds
-        log.warning("wakeup_lost", task=wakeup.task, queue=wakeup.queue, error=str(exc))
+    except Exception as error:  # Each broker client has its own exception classes.
+        log.warning("wakeup_lost", task=wakeup.task, queue=wakeup.queue, error=mask_text(str(error)))
+        return False
+    return True
+
+
+class _ThreadState(threading.local):
+    def __init__(self) -> None:
+        self.unsent: set[Wakeup] = set()
+
+
+class _Publisher:
+    """Publishes wake-ups from a thread that runs while any are scheduled. Times are `time.monotonic()` values."""
+
+    def __init__(self) -> None:
+        self._condition = threading.Condition()
+        self._due_at: dict[Wakeup, float] = {}
+        self._debounced_until: dict[Wakeup, float] = {}
+        self._suspended_until = -math.inf
+        self._is_running = False
+
+    def schedule(self, wakeup: Wakeup) -> None:
+        with self._condition:
+            now = time.monotonic()
+            if wakeup in self._due_at or now < self._suspended_until:
+                return
+            if not self._is_running:
+                # Celery's current app is thread-local, so it must be resolved on the calling thread.
+                run = partial(self._run, current_app.send_task)
+                threading.Thread(target=run, name="queues-wakeups", daemon=True).start()
+                self._is_running = True
+            self._due_at[wakeup] = max(now + wakeup.delay_seconds, self._debounced_until.get(wakeup, now))
+            self._condition.notify_all()
+
+    def flush(self, timeout: float) -> bool:
+        with self._condition:
+            self._due_at = dict.fromkeys(self._due_at, time.monotonic())
+            self._condition.notify_all()
+            return self._condition.wait_for(lambda: not self._is_running, timeout)
+
+    def _run(self, send_task: Callable[..., object]) -> None:
+        while wakeup := self._wait_for_next():
+            if not _publish(send_task, wakeup):
+                # Leave an unreachable broker alone until the next poll, which replaces the dropped wake-ups.
+                with self._condition:
+                    self._suspended_until = time.monotonic() + conf().poll_interval_seconds
+                    self._due_at.clear()
+
+    def _wait_for_next(self) -> Wakeup | None:
+        """Return the next wake-up once it is due, or None if there is none and the thread must exit."""
+        with self._condition:
+            while self._due_at:
+                wakeup, due_at = min(self._due_at.items(), key=lambda item: item[1])
+                now = time.monotonic()
+                if due_at > now:
+                    self._condition.wait(due_at - now)
+                    continue
+                del self._due_at[wakeup]
+                self._debounced_until = {key: until for key, until in self._debounced_until.items() if until > now}
+                self._debounced_until[wakeup] = now + conf().wakeup_debounce_ms / 1000
+                return wakeup
+            self._is_running = False
+            self._condition.notify_all()
+            return None
+
+
+def _reset_publisher() -> None:
+    """Give a forked process its own publisher. Threads do not survive a fork, and the parent sends its own wake-ups."""
+    global _publisher
+    _publisher = _Publisher()
+
+
+_thread_state = _ThreadState()
+_publisher = _Publisher()
+os.register_at_fork(after_in_child=_reset_publisher)
+atexit.register(flush)

@@ -113,3 +113,17 @@ def subscribe(subscriptions: Sequence[tuple[str, str]]) -> None:
         [PerspectiveSubscription(perspective_name=name, event_type=event_type) for name, event_type in sorted(missing)],
         ignore_conflicts=True,
     )
+
+
+def get_appending_transactions() -> set[str]:
+    """Return the virtual ids of other sessions' open transactions that have written to the event store."""
+    with connection.cursor() as cursor:
+        cursor.execute(
+            """
+            SELECT virtualtransaction FROM pg_locks
+             WHERE relation = 'wh_event_store'::regclass AND mode = 'RowExclusiveLock'
+               AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
+               AND pid IS DISTINCT FROM pg_backend_pid()
+            """
+        )
+        return {transaction_id for (transaction_id,) in cursor.fetchall()}

@@ -5,18 +5,19 @@ from typing import Any
 
 from django.core.management.base import BaseCommand
 
-from queues.management.subcommands import drain, receive, send, stats
+from queues.management.subcommands import drain, rebuild, receive, send, stats
 
 SUBCOMMANDS: dict[str, type[BaseCommand]] = {
     "drain": drain.Command,
     "send": send.Command,
     "receive": receive.Command,
     "stats": stats.Command,
+    "rebuild": rebuild.Command,
 }
 
 
 class Command(BaseCommand):
-    help = "Process, send, receive and inspect queued messages."
+    help = "Process, send, receive and inspect queued messages, and rebuild perspectives."
 
     def add_arguments(self, parser: ArgumentParser) -> None:
         subparsers = parser.add_subparsers(dest="subcommand", required=True)

@@ -148,7 +148,7 @@ def test_a_fold_is_bounded(sql, monkeypatch):
     for _ in range(5):
         insert_by_hand(sql, 1)
 
-    assert roll_up(at_most=2) == 2
+    assert roll_up(limit=2) == 2
     assert CounterDelta.objects.count() == 3
     assert get_counters()[INBOX].sent == 5
 
@@ -204,7 +204,7 @@ def test_two_folders_and_two_writers_at_once_lose_and_double_nothing(sql):
             insert_by_hand(sql, 1, OUTBOX if n % 2 else INBOX)
 
     def fold_often():
-        return sum(roll_up(at_most=1) for _ in range(40))
+        return sum(roll_up(limit=1) for _ in range(40))
 
     run_concurrently(write, fold_often, fold_often, write)
     roll_up()
@@ -229,7 +229,7 @@ def test_a_folder_skips_what_another_one_holds(sql):
     def fold_meanwhile():
         assert taken.wait(20)
         try:
-            return roll_up(at_most=1)
+            return roll_up(limit=1)
         finally:
             done.set()
 
@@ -271,7 +271,7 @@ def test_a_reader_finds_counters_and_rows_agree_at_every_moment(sql):
         )
 
     def fold_some(_):
-        roll_up(at_most=1)
+        roll_up(limit=1)
 
     def work(action):
         try:

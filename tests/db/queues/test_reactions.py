@@ -271,7 +271,7 @@ def test_the_inbox_is_woken_when_a_death_may_have_been_told(dead, monkeypatch):
     dies_with(lambda message: ValueError("boom"))
     send(TYPE, {})
     woken = []
-    monkeypatch.setattr("queues.wakeups._send_folded", woken.append)
+    monkeypatch.setattr("queues.wakeups.send", woken.append)
     drain("wh_inbox", seconds=None)
 
     assert [wakeup.args for wakeup in woken] == [("wh_inbox",)]

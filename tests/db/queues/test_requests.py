@@ -54,7 +54,7 @@ def client(settings, monkeypatch, transactional_db):
     monkeypatch.setitem(connection.settings_dict, "ATOMIC_REQUESTS", True)
     woken.clear()
     woken_inside.clear()
-    monkeypatch.setattr("celery.app.base.Celery.send_task", lambda self, name, **options: woken.append(name))
+    monkeypatch.setattr("queues.wakeups.send", lambda wakeup: woken.append(wakeup.task))
     return Client(raise_request_exception=False)
 
 

@@ -11,7 +11,7 @@ from queues.models import InboxMessage
 @pytest.fixture
 def woken(monkeypatch):
     sent = []
-    monkeypatch.setattr("celery.app.base.Celery.send_task", lambda self, name, **options: sent.append((name, options)))
+    monkeypatch.setattr("queues.wakeups.send", sent.append)
     return sent
 
 
@@ -22,8 +22,8 @@ def test_a_transaction_wakes_once_when_it_commits_however_much_it_sent(woken):
         send_many([NewMessage(type="test.A", payload=n) for n in range(3)])
         assert woken == []
 
-    assert [name for name, _ in woken] == ["queues.drain"]
-    assert woken[0][1]["queue"] == "inbox"
+    assert [wakeup.task for wakeup in woken] == ["queues.drain"]
+    assert woken[0].queue == "inbox"
 
 
 @pytest.mark.django_db(transaction=True)
@@ -37,25 +37,6 @@ def test_a_rollback_stores_nothing_and_wakes_nobody(woken):
 
     assert woken == []
     assert not InboxMessage.objects.exists()
-
-
-@pytest.mark.django_db(transaction=True)
-def test_a_broker_out_of_reach_loses_the_wakeup_and_nothing_else(monkeypatch):
-    from kombu.exceptions import OperationalError
-
-    tried = []
-
-    def refuse(self, name, **options):
-        tried.append(name)
-        raise OperationalError("connection refused")
-
-    monkeypatch.setattr("celery.app.base.Celery.send_task", refuse)
-    monkeypatch.setattr(wakeups, "_silent_until", 0.0)
-    send("test.A", 1)
-    send("test.A", 2)
-
-    assert InboxMessage.objects.count() == 2
-    assert len(tried) == 1, "a broker that is away is left alone for a tick"
 
 
 @pytest.mark.django_db

@@ -1,117 +1,146 @@
-"""Wake-ups are folded: many commits of one process put few tasks on the broker, and none is lost."""
+"""Wake-ups are sent on commit, debounced, and published without blocking the sender."""
 
 import threading
+from queue import SimpleQueue
 
 import pytest
 from django.db import transaction
+from kombu.exceptions import OperationalError
 
 from queues import send, wakeups
+from queues.conf import Conf
+from queues.core.exceptions import InvalidSetting
 from queues.core.sources import INBOX, OUTBOX
+from queues.models import InboxMessage
 
-LONG_MS = 3_600_000
+pytestmark = pytest.mark.django_db(transaction=True)
 
-
-@pytest.fixture
-def fold(settings, monkeypatch):
-    """Set the time within which wake-ups are folded, with none sent before."""
-
-    def begin(milliseconds):
-        settings.QUEUES = {**settings.QUEUES, "WAKEUP_DEBOUNCE_MS": milliseconds}
-        monkeypatch.setattr(wakeups, "_fold", wakeups._Fold())
-        return wakeups._fold
-
-    yield begin
-    for timer in wakeups._fold._waiting.values():
-        timer.cancel()
-        timer.join()
+HOUR_MS = 3_600_000
+TIMEOUT = 20
 
 
-@pytest.fixture
-def woken(monkeypatch):
-    sources = []
-    monkeypatch.setattr(
-        "celery.app.base.Celery.send_task", lambda self, name, **options: sources.append(*options["args"])
-    )
-    return sources
+@pytest.fixture(autouse=True)
+def published(monkeypatch):
+    """Use a new publisher. Return a queue that receives the source of each published drain task."""
+    assert wakeups.flush(TIMEOUT)
+    sources = SimpleQueue()
+    monkeypatch.setattr(wakeups, "_publisher", wakeups._Publisher())
+    monkeypatch.setattr("celery.Celery.send_task", lambda app, name, **options: sources.put(*options["args"]))
+    yield sources
+    assert wakeups.flush(TIMEOUT)
 
 
-@pytest.mark.django_db(transaction=True)
-def test_the_first_of_many_commits_wakes_at_once_and_one_more_stands_for_the_rest(fold, woken):
-    folding = fold(LONG_MS)
-    for n in range(200):
-        send("test.A", n)
-    assert woken == [INBOX]
+def test_burst_publishes_one_immediate_and_one_trailing_wakeup(configure, published):
+    configure(WAKEUP_DEBOUNCE_MS=HOUR_MS)
+    send("test.A", 0)
+    assert published.get(timeout=TIMEOUT) == INBOX
 
-    folding.send_all()
+    for number in range(20):
+        send("test.A", number)
+    assert published.empty()
 
-    assert woken == [INBOX, INBOX]
+    assert wakeups.flush(TIMEOUT)
+    assert published.qsize() == 1
 
 
-def test_ten_thousand_wakeups_start_one_thread(fold, woken):
-    fold(LONG_MS)
-    before = threading.active_count()
+def test_burst_uses_one_thread(configure):
+    configure(WAKEUP_DEBOUNCE_MS=HOUR_MS)
+    threads_before = threading.active_count()
 
     for _ in range(10_000):
-        wakeups._fold.send(wakeups._drain_of(INBOX))
+        wakeups.wake(INBOX)
 
-    assert threading.active_count() == before + 1
-    assert woken == [INBOX]
-
-
-def test_a_folded_wakeup_is_sent_when_its_time_has_passed(fold, monkeypatch):
-    sent = [threading.Event(), threading.Event()]
-    left = list(sent)
-    monkeypatch.setattr("celery.app.base.Celery.send_task", lambda self, name, **options: left.pop(0).set())
-    fold(50)
-
-    wakeups._fold.send(wakeups._drain_of(INBOX))
-    wakeups._fold.send(wakeups._drain_of(INBOX))
-
-    assert all(event.wait(20) for event in sent)
+    assert threading.active_count() <= threads_before + 1
 
 
-def test_sources_are_folded_apart(fold, woken):
-    fold(LONG_MS)
-
-    for source in (INBOX, OUTBOX, INBOX, OUTBOX):
-        wakeups._fold.send(wakeups._drain_of(source))
-
-    assert woken == [INBOX, OUTBOX]
-
-
-def test_a_fork_sends_its_own_wakeups_and_not_those_of_its_parent(fold, woken):
-    fold(LONG_MS)
+def test_debounced_wakeup_is_published_after_the_interval(configure, published):
+    configure(WAKEUP_DEBOUNCE_MS=50)
     for _ in range(2):
-        wakeups._fold.send(wakeups._drain_of(INBOX))
-    parents = wakeups._fold
-
-    wakeups._unfold()
-    wakeups._fold.send_all()
-    assert woken == [INBOX]
-    wakeups._fold.send(wakeups._drain_of(INBOX))
-
-    assert woken == [INBOX, INBOX]
-    parents.send_all()
-    assert woken == [INBOX] * 3
+        wakeups.wake(INBOX)
+        assert published.get(timeout=TIMEOUT) == INBOX
 
 
-@pytest.mark.django_db(transaction=True)
-def test_nested_transactions_wake_when_the_outermost_commits(fold, woken):
-    fold(0)
+def test_sources_are_debounced_separately(configure, published):
+    configure(WAKEUP_DEBOUNCE_MS=HOUR_MS)
+    for source in (INBOX, OUTBOX, INBOX, OUTBOX):
+        wakeups.wake(source)
+
+    assert [published.get(timeout=TIMEOUT) for _ in range(2)] == [INBOX, OUTBOX]
+    assert published.empty()
+
+
+def test_forked_process_publishes_only_its_own_wakeups(configure, published):
+    configure(WAKEUP_DEBOUNCE_MS=HOUR_MS)
+    wakeups.wake(INBOX)
+    published.get(timeout=TIMEOUT)
+    wakeups.wake(INBOX)
+    parent = wakeups._publisher
+
+    wakeups._reset_publisher()
+    assert wakeups.flush(TIMEOUT)
+    assert published.empty()
+    wakeups.wake(INBOX)
+    assert published.get(timeout=TIMEOUT) == INBOX
+
+    assert parent.flush(TIMEOUT)
+    assert published.qsize() == 1
+
+
+def test_nested_transactions_wake_once_on_the_outermost_commit(published):
+    with transaction.atomic():
+        for number in range(2):
+            with transaction.atomic():
+                send("test.A", number)
+        assert wakeups.flush(TIMEOUT)
+        assert published.empty()
+
+    assert wakeups.flush(TIMEOUT)
+    assert published.qsize() == 1
+
+
+def test_savepoint_rollback_does_not_suppress_a_later_wakeup(published):
     with transaction.atomic():
         with transaction.atomic():
             send("test.A", 1)
-        assert woken == []
-        with transaction.atomic():
-            send("test.A", 2)
-        assert woken == []
+            transaction.set_rollback(True)
+        send("test.A", 2)
 
-    assert woken == [INBOX]
+    assert published.get(timeout=TIMEOUT) == INBOX
 
 
-def test_a_time_below_nothing_is_refused():
-    from queues.conf import Conf
-    from queues.core.exceptions import InvalidSetting
+def test_send_returns_while_the_broker_hangs(monkeypatch):
+    publishing, send_returned, results = threading.Event(), threading.Event(), SimpleQueue()
 
+    def hang(app, name, **options):
+        publishing.set()
+        results.put(send_returned.wait(TIMEOUT))
+
+    monkeypatch.setattr("celery.Celery.send_task", hang)
+    send("test.A", 1)
+    assert publishing.wait(TIMEOUT)
+    send("test.A", 2)
+    assert not wakeups.flush(timeout=0)
+    send_returned.set()
+
+    assert results.get(timeout=TIMEOUT) is True
+
+
+def test_unreachable_broker_is_not_retried_before_the_next_poll(configure, monkeypatch):
+    attempts = []
+
+    def refuse(app, name, **options):
+        attempts.append(name)
+        raise OperationalError("connection refused")
+
+    monkeypatch.setattr("celery.Celery.send_task", refuse)
+    for number in range(2):
+        send("test.A", number)
+        assert wakeups.flush(TIMEOUT)
+
+    assert InboxMessage.objects.count() == 2
+    assert len(attempts) == 1
+
+
+def test_negative_debounce_interval_is_rejected():
     with pytest.raises(InvalidSetting, match="WAKEUP_DEBOUNCE_MS"):
         Conf(wakeup_debounce_ms=-1)

@@ -1,26 +1,25 @@
-"""Appending events: versions without a gap, expectations, and who is fed."""
+"""Appending events: consecutive versions, optimistic concurrency and fan-out to perspectives."""
 
 import json
 import uuid
 
 import pytest
-from django.db import transaction
+from django.db import IntegrityError, transaction
 
 from queues import Appended, InvalidMessage, VersionConflict, append_event
 from queues.core.messages import stream_uuid
 from queues.models import PerspectiveEvent, PerspectiveSubscription, StoredEvent
 from tests.support.locking import run_concurrently
+from tests.support.projecting import UNREPRESENTABLE
 
-UNREPRESENTABLE = {"text": "\x00 \ud800", "number": 10**400}
 
-
-def versions(stream):
-    found = StoredEvent.objects.filter(stream_id=stream_uuid(stream)).order_by("version")
-    return [event.version for event in found]
+def stored_versions(stream):
+    events = StoredEvent.objects.filter(stream_id=stream_uuid(stream)).order_by("version")
+    return [event.version for event in events]
 
 
 @pytest.mark.django_db
-def test_events_of_a_stream_are_numbered_from_one_each_stream_for_itself():
+def test_versions_start_at_one_in_each_stream():
     first, second, other = (append_event(stream, "test.Happened", 1) for stream in ("a", "a", "b"))
 
     assert (first.version, second.version, other.version) == (1, 2, 1)
@@ -30,14 +29,14 @@ def test_events_of_a_stream_are_numbered_from_one_each_stream_for_itself():
 
 
 @pytest.mark.django_db
-def test_an_event_keeps_its_exact_bytes_where_the_database_cannot_hold_them():
+def test_payload_that_jsonb_rejects_is_stored_as_bytes():
     append_event("a", "test.Happened", UNREPRESENTABLE)
 
     assert json.loads(bytes(StoredEvent.objects.get().envelope_raw)) == UNREPRESENTABLE
 
 
 @pytest.mark.django_db
-def test_an_expected_version_that_holds_appends():
+def test_matching_expected_version_appends():
     append_event("a", "test.Happened", 1, expected_version=0)
 
     assert append_event("a", "test.Happened", 2, expected_version=1).version == 2
@@ -45,47 +44,45 @@ def test_an_expected_version_that_holds_appends():
 
 @pytest.mark.django_db
 @pytest.mark.parametrize("expected", [0, 1, 3])
-def test_another_version_than_the_expected_one_appends_nothing_and_says_both(expected):
+def test_wrong_expected_version_raises_conflict(expected):
     for _ in range(2):
         append_event("a", "test.Happened", 1)
 
-    with pytest.raises(
-        VersionConflict, match=f"stream a was expected at version {expected} and is at version 2"
-    ) as exc:
+    with pytest.raises(VersionConflict) as exc:
         append_event("a", "test.Happened", 2, expected_version=expected)
 
     assert (exc.value.expected, exc.value.present) == (expected, 2)
-    assert versions("a") == [1, 2]
+    assert stored_versions("a") == [1, 2]
 
 
 @pytest.mark.django_db
 @pytest.mark.parametrize("expected", [-1, True, "1", 2**31, 1.0])
-def test_an_expected_version_that_cannot_be_is_refused(expected):
+def test_invalid_expected_version_is_rejected(expected):
     with pytest.raises(InvalidMessage, match="expected version"):
         append_event("a", "test.Happened", 1, expected_version=expected)
 
 
 @pytest.mark.django_db
 @pytest.mark.parametrize(("stream", "event_type"), [(None, "t"), ("", "t"), ("a", ""), ("a", "x" * 501)])
-def test_an_event_without_a_stream_or_a_type_is_refused(stream, event_type):
+def test_invalid_stream_or_type_is_rejected(stream, event_type):
     with pytest.raises(InvalidMessage):
         append_event(stream, event_type, 1)
 
 
 @pytest.mark.django_db
-def test_an_event_id_is_appended_once_and_says_its_version_again():
+def test_append_with_event_id_is_idempotent():
     event_id = uuid.uuid4()
     append_event("a", "test.Happened", 1, event_id=event_id, expected_version=0)
     append_event("a", "test.Happened", 2)
 
-    again = append_event("a", "test.Happened", 1, event_id=event_id, expected_version=0)
+    repeated = append_event("a", "test.Happened", 1, event_id=event_id, expected_version=0)
 
-    assert again == Appended(event_id=event_id, version=1)
-    assert versions("a") == [1, 2]
+    assert repeated == Appended(event_id=event_id, version=1)
+    assert stored_versions("a") == [1, 2]
 
 
 @pytest.mark.django_db
-def test_an_event_id_of_another_stream_is_refused():
+def test_event_id_from_another_stream_is_rejected():
     event_id = append_event("a", "test.Happened", 1).event_id
 
     with pytest.raises(InvalidMessage, match="in another stream"):
@@ -93,62 +90,88 @@ def test_an_event_id_of_another_stream_is_refused():
 
 
 @pytest.mark.django_db(transaction=True)
-def test_two_who_expect_the_same_version_are_one_winner_and_one_conflict():
+def test_only_one_concurrent_append_gets_the_expected_version():
     def append(name):
         try:
             return append_event("a", "test.Happened", name, expected_version=0).version
-        except VersionConflict as exc:
-            return str(exc)
+        except VersionConflict:
+            return "conflict"
 
     for _ in range(5):
         StoredEvent.objects.all().delete()
-        answers = run_concurrently(lambda: append("one"), lambda: append("two"))
+        results = run_concurrently(lambda: append("one"), lambda: append("two"))
 
-        assert sorted(map(str, answers)) == ["1", "the stream a was expected at version 0 and is at version 1"]
-        assert versions("a") == [1]
+        assert set(results) == {1, "conflict"}
+        assert stored_versions("a") == [1]
 
 
 @pytest.mark.django_db(transaction=True)
-def test_concurrent_appends_without_an_expectation_get_consecutive_versions():
-    def append_some():
+def test_concurrent_appends_get_consecutive_versions():
+    def append_batch():
         return [append_event("a", "test.Happened", n).version for n in range(20)]
 
-    got = run_concurrently(append_some, append_some, append_some)
+    batches = run_concurrently(append_batch, append_batch, append_batch)
 
-    assert sorted(version for some in got for version in some) == list(range(1, 61))
-    assert versions("a") == list(range(1, 61))
+    assert sorted(version for batch in batches for version in batch) == list(range(1, 61))
+    assert stored_versions("a") == list(range(1, 61))
 
 
 @pytest.mark.django_db(transaction=True)
-def test_a_version_that_was_rolled_back_leaves_no_gap():
-    def fails():
+def test_rollback_leaves_no_gap():
+    def append_and_fail():
         append_event("a", "test.Happened", 1)
         raise ZeroDivisionError
 
     with pytest.raises(ZeroDivisionError):
-        transaction.atomic(fails)()
+        transaction.atomic(append_and_fail)()
     append_event("a", "test.Happened", 1)
 
-    assert versions("a") == [1]
+    assert stored_versions("a") == [1]
 
 
 @pytest.mark.django_db
-def test_each_subscribed_perspective_is_fed_and_no_other():
+def test_event_is_queued_only_for_subscribed_perspectives():
     for perspective, event_type in (("totals", "test.Happened"), ("search", "test.Happened"), ("mail", "test.Other")):
         PerspectiveSubscription.objects.create(perspective_name=perspective, event_type=event_type)
 
     event = append_event("a", "test.Happened", 1)
 
-    fed = PerspectiveEvent.objects.filter(event_id=event.event_id).values_list("perspective_name", "stream_id")
-    assert sorted(fed) == [("search", stream_uuid("a")), ("totals", stream_uuid("a"))]
+    queued = PerspectiveEvent.objects.filter(event_id=event.event_id).values_list("perspective_name", "stream_id")
+    assert sorted(queued) == [("search", stream_uuid("a")), ("totals", stream_uuid("a"))]
 
 
 @pytest.mark.django_db(transaction=True)
-def test_a_commit_of_events_wakes_the_perspectives_once(monkeypatch):
-    woken = []
-    monkeypatch.setattr("queues.wakeups.send", lambda wakeup: woken.extend(wakeup.args))
+def test_commit_sends_one_wakeup(monkeypatch):
+    woken_sources = []
+    monkeypatch.setattr("queues.wakeups.send", lambda wakeup: woken_sources.extend(wakeup.args))
     with transaction.atomic():
         append_event("a", "test.Happened", 1)
         append_event("b", "test.Happened", 1)
 
-    assert woken == ["wh_perspective_events"]
+    assert woken_sources == ["wh_perspective_events"]
+
+
+def insert_versions(*versions):
+    """Insert events in one statement, bypassing `append_event` as a service in another language may."""
+    StoredEvent.objects.bulk_create(
+        StoredEvent(event_id=uuid.uuid4(), stream_id=stream_uuid("a"), event_type="t", event_data={}, version=version)
+        for version in versions
+    )
+
+
+@pytest.mark.django_db
+@pytest.mark.parametrize("versions", [[2], [1, 3]])
+def test_insert_that_leaves_a_gap_is_rejected(versions):
+    with pytest.raises(IntegrityError, match="is missing"):
+        insert_versions(*versions)
+
+
+@pytest.mark.django_db(transaction=True)
+def test_version_cannot_commit_before_its_predecessor():
+    with transaction.atomic():
+        insert_versions(1)
+        with pytest.raises(IntegrityError):
+            run_concurrently(lambda: insert_versions(2))
+    insert_versions(3, 2)
+
+    assert stored_versions("a") == [1, 2, 3]

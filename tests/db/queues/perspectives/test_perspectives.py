@@ -1,4 +1,4 @@
-"""Perspectives: events applied in order, once, together with their cursor."""
+"""Perspectives apply each event once, in stream order."""
 
 from datetime import timedelta
 
@@ -17,7 +17,7 @@ from tests.support.projecting import PERSPECTIVES, UNREPRESENTABLE, applied_vers
 pytestmark = pytest.mark.django_db
 
 
-def test_a_projection_gets_the_event_exactly_with_its_stream_and_version(project):
+def test_projection_receives_exact_payload_and_metadata(project):
     state = project()
     event = append_event("order-1", "test.Happened", UNREPRESENTABLE, headers={"trace": "t"})
 
@@ -32,7 +32,7 @@ def test_a_projection_gets_the_event_exactly_with_its_stream_and_version(project
     assert not PerspectiveEvent.objects.exists()
 
 
-def test_the_cursor_says_what_was_applied_last(project):
+def test_cursor_records_last_applied_event(project):
     project()
     append_event("a", "test.Happened", 1)
     last = append_event("a", "test.Happened", 2)
@@ -42,7 +42,7 @@ def test_the_cursor_says_what_was_applied_last(project):
     assert (cursor.last_event_id, cursor.version) == (last.event_id, 2)
 
 
-def test_a_failed_apply_leaves_neither_its_writes_nor_its_cursor(project, make_events_due):
+def test_failure_rolls_back_writes_and_cursor(project, make_events_due):
     state = project()
     state["raises"][1] = ValueError("not yet")
     append_event("a", "test.Happened", 1)
@@ -59,9 +59,9 @@ def test_a_failed_apply_leaves_neither_its_writes_nor_its_cursor(project, make_e
     assert get_cursor("a").version == 1
 
 
-def test_an_event_that_the_cursor_has_reached_is_done_and_not_applied_again(project, sql):
+def test_requeued_event_is_not_applied_twice(project, sql):
     state = project()
-    events = [append_event("a", "test.Happened", n).event_id for n in range(2)]
+    events = [append_event("a", "test.Happened", number).event_id for number in range(2)]
     drain(PERSPECTIVES)
     for event_id in events:
         sql(
@@ -79,24 +79,24 @@ def test_an_event_that_the_cursor_has_reached_is_done_and_not_applied_again(proj
     assert not PerspectiveEvent.objects.exists()
 
 
-def test_each_perspective_applies_each_stream_in_the_order_of_its_versions(project):
+def test_events_are_applied_in_version_order(project):
     states = [project("totals"), project("search")]
-    for n in range(3):
+    for number in range(3):
         for stream in "ab":
-            append_event(stream, "test.Happened", n)
+            append_event(stream, "test.Happened", number)
 
     drain(PERSPECTIVES)
 
     for state in states:
         for stream in "ab":
-            assert [m.meta.version for m in state["applied"] if m.meta.stream == stream] == [1, 2, 3]
+            assert [message.meta.version for message in state["applied"] if message.meta.stream == stream] == [1, 2, 3]
 
 
-def test_a_failing_event_keeps_its_stream_waiting_in_its_perspective_and_nothing_else(project, make_events_due):
+def test_failure_does_not_delay_other_perspectives(project, make_events_due):
     totals, search = project("totals"), project("search")
     totals["raises"][1] = ValueError("broken")
-    for n in range(3):
-        append_event("a", "test.Happened", n)
+    for number in range(3):
+        append_event("a", "test.Happened", number)
 
     drain(PERSPECTIVES)
     assert (applied_versions(totals), applied_versions(search)) == ([], [1, 2, 3])
@@ -107,14 +107,14 @@ def test_a_failing_event_keeps_its_stream_waiting_in_its_perspective_and_nothing
     assert applied_versions(totals) == [1, 2, 3]
 
 
-def test_no_perspective_starves_behind_the_backlog_of_another(project, settings):
+def test_backlog_does_not_starve_other_perspectives(project, settings):
     settings.QUEUES = {**settings.QUEUES, "CLAIM_BATCH": 2, "CLAIM_PER_STREAM": 2}
     order = []
     for name in ("big", "small"):
         projects(name, f"test.{name}")(lambda message: order.append(message.type))
     subscribe()
-    for n in range(20):
-        append_event(f"s{n}", "test.big", n)
+    for number in range(20):
+        append_event(f"s{number}", "test.big", number)
     append_event("s", "test.small", 1)
 
     drain(PERSPECTIVES)
@@ -123,12 +123,12 @@ def test_no_perspective_starves_behind_the_backlog_of_another(project, settings)
     assert order.index("test.small") <= 2
 
 
-def test_the_default_cap_of_a_perspective_is_ten_runs(project, make_events_due):
-    runs = []
+def test_default_attempt_limit_is_ten(project, make_events_due):
+    attempts = []
 
     @projects("totals", "test.Happened")
     def fail(message):
-        runs.append(message.meta.attempts)
+        attempts.append(message.meta.attempts)
         raise ValueError
 
     subscribe()
@@ -137,11 +137,11 @@ def test_the_default_cap_of_a_perspective_is_ten_runs(project, make_events_due):
         drain(PERSPECTIVES)
         make_events_due()
 
-    assert runs == list(range(1, 11))
+    assert attempts == list(range(1, 11))
     assert DeadLetter.objects.get().attempts_when_dlq == 10
 
 
-def test_the_longest_name_of_a_perspective_is_drained(project):
+def test_long_unicode_perspective_name_works(project):
     name = "\N{SNOWMAN}" * 99 + ":"
     state = project(name)
     append_event("a", "test.Happened", 1)
@@ -150,8 +150,7 @@ def test_the_longest_name_of_a_perspective_is_drained(project):
     assert applied_versions(state) == [1]
 
 
-def test_a_slow_perspective_leaves_the_others_streams_their_leases(project, sql):
-    """Each perspective has a queue of its own: a stream that one of them holds is free for the other."""
+def test_stream_leases_are_per_perspective(project, sql):
     totals, search = project("totals"), project("search")
     append_event("a", "test.Happened", 1)
     with connection.cursor() as cursor:

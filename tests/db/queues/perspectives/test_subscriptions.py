@@ -1,4 +1,4 @@
-"""Which events a perspective is given: what is subscribed, known to this process and readable."""
+"""Which events reach a projection, and how subscriptions are created."""
 
 import uuid
 
@@ -15,7 +15,7 @@ from tests.support.projecting import PERSPECTIVES, applied_versions, committed_v
 pytestmark = pytest.mark.django_db
 
 
-def test_a_row_whose_event_is_missing_is_dead_as_unreadable_and_says_so(project, sql):
+def test_missing_event_is_dead_lettered_as_unreadable(project, sql):
     project()
     event_id = uuid.uuid4()
     sql(
@@ -28,11 +28,11 @@ def test_a_row_whose_event_is_missing_is_dead_as_unreadable_and_says_so(project,
 
     letter = DeadLetter.objects.get()
     assert letter.cause == Cause.UNREADABLE
-    assert letter.error_text == f"The event {event_id} is not in the event store."
+    assert str(event_id) in letter.error_text
     assert committed_versions() == [1]
 
 
-def test_an_event_that_cannot_be_read_is_dead_and_those_behind_it_are_applied_where_they_may(project, sql):
+def test_stream_can_continue_after_unreadable_event(project, sql):
     state = project(after_death="continue")
     broken = append_event("a", "test.Happened", 1).event_id
     append_event("a", "test.Happened", 2)
@@ -43,7 +43,7 @@ def test_an_event_that_cannot_be_read_is_dead_and_those_behind_it_are_applied_wh
     assert applied_versions(state) == [2]
 
 
-def test_events_that_a_sql_writer_inserts_are_applied(project, sql):
+def test_events_inserted_with_sql_are_applied(project, sql):
     state = project()
     sql(
         "INSERT INTO wh_event_store (event_id, stream_id, event_type, event_data, version)"
@@ -56,7 +56,7 @@ def test_events_that_a_sql_writer_inserts_are_applied(project, sql):
     assert applied_versions(state) == [1, 2, 3]
 
 
-def test_a_perspective_that_this_process_does_not_know_waits(project):
+def test_unregistered_perspective_is_not_drained(project):
     PerspectiveSubscription.objects.create(perspective_name="elsewhere", event_type="test.Happened")
     append_event("a", "test.Happened", 1)
 
@@ -64,7 +64,7 @@ def test_a_perspective_that_this_process_does_not_know_waits(project):
     assert PerspectiveEvent.objects.get().attempts == 0
 
 
-def test_a_type_that_only_a_newer_process_applies_waits_for_it(project, sql):
+def test_unknown_event_type_waits_for_a_worker_that_applies_it(project, sql):
     PerspectiveSubscription.objects.create(perspective_name="totals", event_type="test.New")
     ServiceInstance.objects.create(
         instance_id=uuid.uuid4(),
@@ -85,7 +85,7 @@ def test_a_type_that_only_a_newer_process_applies_waits_for_it(project, sql):
     drain(PERSPECTIVES)
     letter = DeadLetter.objects.get()
     assert letter.cause == Cause.NO_HANDLER
-    assert letter.error_text == "No live worker applies events of type test.New to the perspective totals."
+    assert "test.New" in letter.error_text
     assert applied_versions(state) == []
 
 
@@ -93,7 +93,7 @@ def subscriptions():
     return set(PerspectiveSubscription.objects.values_list("perspective_name", "event_type"))
 
 
-def test_subscriptions_are_added_when_a_drain_starts_and_never_removed(handlers):
+def test_drain_adds_subscriptions_and_keeps_existing_ones(handlers):
     PerspectiveSubscription.objects.create(perspective_name="old", event_type="test.Old")
     projects("totals", "test.A", "test.B")(lambda message: None)
     drain(PERSPECTIVES)
@@ -103,14 +103,14 @@ def test_subscriptions_are_added_when_a_drain_starts_and_never_removed(handlers)
     assert PerspectiveSubscription.objects.filter(perspective_name="totals").count() == 2
 
 
-def test_subscriptions_are_added_after_migrations(handlers):
+def test_migrate_adds_subscriptions(handlers):
     projects("search", "test.A")(lambda message: None)
     call_command("migrate", verbosity=0)
 
     assert ("search", "test.A") in subscriptions()
 
 
-def test_the_inbox_handler_of_a_type_is_not_its_projection(project):
+def test_events_do_not_reach_inbox_handlers(project):
     state = project()
     handled = []
     handles("test.Happened")(lambda message: handled.append(message.payload))

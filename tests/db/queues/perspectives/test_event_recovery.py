@@ -1,4 +1,4 @@
-"""Dead events of a perspective: recovered when applied, and what becomes of those that later ones have passed."""
+"""Recovery of dead-lettered events, including those that later events have overtaken."""
 
 import json
 
@@ -15,7 +15,7 @@ from tests.support.projecting import PERSPECTIVES, UNREPRESENTABLE, applied_vers
 pytestmark = pytest.mark.django_db
 
 
-def test_a_dead_event_is_recovered_when_it_is_applied(project):
+def test_letter_is_recovered_when_its_event_is_applied(project):
     state = project(max_attempts=1)
     state["raises"][1] = ValueError("broken")
     event = append_event("a", "test.Happened", UNREPRESENTABLE)
@@ -40,11 +40,11 @@ def test_a_dead_event_is_recovered_when_it_is_applied(project):
     assert get_cursor("a").version == 1
 
 
-def test_a_dead_event_that_later_ones_have_passed_is_not_called_recovered(project):
+def test_overtaken_event_is_skipped_with_a_reason(project):
     state = project(after_death="continue")
     state["raises"][1] = Terminal("broken")
-    for n in range(3):
-        append_event("a", "test.Happened", n)
+    for number in range(3):
+        append_event("a", "test.Happened", number)
     drain(PERSPECTIVES)
     letter = DeadLetter.objects.get()
     state["raises"].clear()
@@ -52,22 +52,25 @@ def test_a_dead_event_that_later_ones_have_passed_is_not_called_recovered(projec
     drain(PERSPECTIVES)
 
     letter.refresh_from_db()
-    assert (letter.recovery_status, letter.deaths) == (RecoveryStatus.PENDING, 2)
-    assert "totals is at version 3 of the stream; version 1 cannot be applied any more" in letter.error_text
+    assert (letter.recovery_status, letter.recovered_at) == (RecoveryStatus.HELD, None)
+    occurrence = letter.occurrences.get()
+    assert occurrence.verdict == "skipped"
+    assert "version 3" in occurrence.skip_reason
     assert applied_versions(state) == [2, 3]
 
 
-def append_and_pass(state, *, dead, count=4):
-    """Append events of which some die, and let the perspective pass them; then let nothing die any more."""
-    for version in dead:
+def drain_with_failures(state, *, failing, count=4):
+    """Append and drain events, dead-lettering the `failing` versions. Then fix the projection."""
+    for version in failing:
         state["raises"][version] = Terminal("broken")
-    for n in range(count):
-        append_event("a", "test.Happened", n)
+    for number in range(count):
+        append_event("a", "test.Happened", number)
     drain(PERSPECTIVES)
     state["raises"].clear()
 
 
 def recover_version(version):
+    """Recover the event with this version, drain, and return its letter's status."""
     letters = DeadLetter.objects.all()
     (letter,) = [letter for letter in letters if json.loads(letter.envelope)["event_data"] == version - 1]
     assert recover(letter.dead_letter_id, "ann") == "sent"
@@ -76,9 +79,9 @@ def recover_version(version):
     return letter.recovery_status
 
 
-def test_a_commutative_projection_applies_an_event_late_and_its_cursor_stays(project):
+def test_commutative_projection_applies_event_out_of_order(project):
     state = project(after_death="continue", commutative=True)
-    append_and_pass(state, dead=[2])
+    drain_with_failures(state, failing=[2])
 
     assert recover_version(2) == RecoveryStatus.RECOVERED
 
@@ -86,10 +89,10 @@ def test_a_commutative_projection_applies_an_event_late_and_its_cursor_stays(pro
     assert PerspectiveCursor.objects.get().version == 4
 
 
-def test_a_rewind_empties_the_projection_and_applies_all_but_the_dead_in_order(project):
+def test_rewind_replays_all_except_dead_lettered_events(project):
     rewound = []
     state = project(after_death="continue", rewind=rewound.append)
-    append_and_pass(state, dead=[1, 3])
+    drain_with_failures(state, failing=[1, 3])
     stream = PerspectiveCursor.objects.get().stream_id
 
     assert recover_version(3) == RecoveryStatus.RECOVERED
@@ -100,13 +103,13 @@ def test_a_rewind_empties_the_projection_and_applies_all_but_the_dead_in_order(p
     assert PerspectiveCursor.objects.get().version == 4
 
 
-def test_a_rewind_that_fails_leaves_the_projection_as_it_was(project):
-    def refuse(stream_id):
+def test_failed_rewind_is_rolled_back(project):
+    def failing_rewind(stream_id):
         send("test.Effect", "emptied")
         raise Terminal("not empty")
 
-    state = project(after_death="continue", rewind=refuse)
-    append_and_pass(state, dead=[1])
+    state = project(after_death="continue", rewind=failing_rewind)
+    drain_with_failures(state, failing=[1])
     effects = InboxMessage.objects.count()
 
     assert recover_version(1) == RecoveryStatus.PENDING
@@ -115,11 +118,31 @@ def test_a_rewind_that_fails_leaves_the_projection_as_it_was(project):
     assert InboxMessage.objects.count() == effects
 
 
-def test_a_perspective_waits_behind_its_dead_event_unless_told_otherwise(project):
+def test_dead_lettered_event_blocks_its_stream_by_default(project):
     state = project()
-    append_and_pass(state, dead=[2])
+    drain_with_failures(state, failing=[2])
     assert applied_versions(state) == [1]
 
     assert recover_version(2) == RecoveryStatus.RECOVERED
 
     assert applied_versions(state) == [1, 2, 3, 4]
+
+
+def test_skipping_an_applied_event_unblocks_its_stream(project):
+    state = project()
+    drain_with_failures(state, failing=[2])
+    PerspectiveCursor.objects.update(version=2)
+
+    assert recover_version(2) == RecoveryStatus.HELD
+
+    assert applied_versions(state) == [1, 3, 4]
+
+
+def test_applied_event_is_skipped_on_every_recovery(project):
+    state = project(commutative=True)
+    drain_with_failures(state, failing=[2])
+    PerspectiveCursor.objects.update(version=2)
+
+    assert [recover_version(2), recover_version(2)] == [RecoveryStatus.HELD] * 2
+
+    assert applied_versions(state) == [1, 3, 4]
