@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from queues.outbox import publish
     from queues.perspectives import Appended, append_event
 
-_HOMES = {
+_MODULES = {
     "Appended": "queues.perspectives",
     "DeadLetter": "queues.core.hooks",
     "Delay": "queues.core.outcomes",
@@ -69,6 +69,6 @@ __all__ = [
 
 
 def __getattr__(name: str) -> Any:
-    if name not in _HOMES:
+    if name not in _MODULES:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(import_module(_HOMES[name]), name)
+    return getattr(import_module(_MODULES[name]), name)

@@ -1,4 +1,4 @@
-"""The beat rows: made once, so that what an administrator edits stays."""
+"""Create the log partitions, periodic tasks and subscriptions that the queues need after `migrate`."""
 
 import json
 from collections.abc import Sequence
@@ -29,22 +29,19 @@ def after_migrate(*, apps: Apps = global_apps, **_: Any) -> None:
 
 
 def create_periodic_tasks() -> None:
-    """Make the rows that are missing: one tick for each source, one for folding counters, one for keeping house."""
+    """Schedule polling of each source, the counter roll-up and the hourly cleanup."""
+    interval, inbox_queue = conf().poll_interval_seconds, CELERY_QUEUES[INBOX]
     for source, queue in CELERY_QUEUES.items():
-        create_periodic_task(
-            f"queues: tick {queue}", DRAIN_TASK, seconds=conf().poll_interval_seconds, args=[source], queue=queue
-        )
-    create_periodic_task(
-        "queues: fold counters",
-        "queues.fold_counters",
-        seconds=conf().poll_interval_seconds,
-        queue=CELERY_QUEUES[INBOX],
-    )
-    create_periodic_task("queues: keep house", "queues.keep_house", seconds=3600, queue=CELERY_QUEUES[INBOX])
+        create_periodic_task(f"queues: poll {queue}", DRAIN_TASK, seconds=interval, args=[source], queue=queue)
+    create_periodic_task("queues: roll up counters", "queues.fold_counters", seconds=interval, queue=inbox_queue)
+    create_periodic_task("queues: cleanup", "queues.keep_house", seconds=3600, queue=inbox_queue)
 
 
 def create_periodic_task(name: str, task: str, *, seconds: float, queue: str, args: Sequence[str] = ()) -> None:
-    """Make a beat row unless there is one of this name, or no django_celery_beat; rounded to whole seconds."""
+    """Create a django-celery-beat task, if that app is installed. The interval is rounded to whole seconds.
+
+    An existing task with this name is left unchanged, so an administrator's edits survive migrations.
+    """
     if not global_apps.is_installed("django_celery_beat"):
         return
     from django_celery_beat.models import IntervalSchedule, PeriodicTask
@@ -52,12 +49,14 @@ def create_periodic_task(name: str, task: str, *, seconds: float, queue: str, ar
     if PeriodicTask.objects.filter(name=name).exists():
         return
     period = max(round(seconds), 1)
-    every, _ = IntervalSchedule.objects.get_or_create(every=period, period=IntervalSchedule.SECONDS)
+    # IntervalSchedule has no unique constraint, so get_or_create() fails if the host project has duplicates.
+    lookup = {"every": period, "period": IntervalSchedule.SECONDS}
+    schedule = IntervalSchedule.objects.filter(**lookup).first() or IntervalSchedule.objects.create(**lookup)
     PeriodicTask.objects.get_or_create(
         name=name,
         defaults={
             "task": task,
-            "interval": every,
+            "interval": schedule,
             "args": json.dumps(args),
             "queue": queue,
             "expire_seconds": period,

@@ -1,4 +1,4 @@
-"""System checks of the queues."""
+"""Django system checks for the queues."""
 
 from typing import Any
 
@@ -13,7 +13,7 @@ from queues.wakeups import CELERY_QUEUES, DRAIN_TASK
 
 @register()
 def check_dead_letter_store(**_: Any) -> list[CheckMessage]:
-    """Warn when nothing keeps dead letters, since rows then retry for ever."""
+    """Check that a dead letter store is configured. Without one, failing messages are retried indefinitely."""
     if conf().dead_letter_store is None:
         hint = 'Set QUEUES["DEAD_LETTER_STORE"] = "deadletters.letters.store.Store".'
         return [
@@ -28,18 +28,19 @@ def check_dead_letter_store(**_: Any) -> list[CheckMessage]:
 
 @register()
 def check_schedule(**_: Any) -> list[CheckMessage]:
-    """Warn when no beat rows can be made, since only a tick replaces a wake-up that was lost or has expired."""
+    """Warn if django-celery-beat is missing, because only polling makes up for lost wake-ups."""
     if apps.is_installed("django_celery_beat"):
         return []
-    said = (
-        "Nothing ticks: a message whose wake-up is lost or expires waits for the next one, what is delayed or left by"
-        " a crash runs late or never, counters are not folded, and no months of the delivery log are made ahead."
+    message = (
+        "No scheduler polls the queues. Delayed messages, retries and messages whose wake-up was lost may never run,"
+        " counters are not rolled up, and delivery log partitions are not created."
     )
-    ticks = ", ".join(f"{source} to the queue {queue}" for source, queue in CELERY_QUEUES.items())
+    routes = ", ".join(f"{source} on the {queue} queue" for source, queue in CELERY_QUEUES.items())
     hint = (
-        'Add "django_celery_beat" to INSTALLED_APPS, migrate, and run Celery beat with its DatabaseScheduler. If'
-        f" another scheduler ticks, let it send every {conf().poll_interval_seconds:g} seconds (POLL_INTERVAL_SECONDS) the task"
-        f" {DRAIN_TASK} with each source ({ticks}) and queues.fold_counters, every hour queues.keep_house, both to the"
-        f' queue {CELERY_QUEUES[INBOX]}, and set SILENCED_SYSTEM_CHECKS = ["queues.W002"].'
+        'Add "django_celery_beat" to INSTALLED_APPS, migrate, and run Celery beat with its DatabaseScheduler.'
+        f" To use another scheduler, run {DRAIN_TASK} for each source ({routes})"
+        f" every {conf().poll_interval_seconds:g} seconds. On the {CELERY_QUEUES[INBOX]} queue,"
+        " run queues.fold_counters at the same interval and queues.keep_house hourly."
+        ' Then add "queues.W002" to SILENCED_SYSTEM_CHECKS.'
     )
-    return [checks.Warning(said, hint=hint, id="queues.W002")]
+    return [checks.Warning(message, hint=hint, id="queues.W002")]

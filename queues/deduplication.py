@@ -1,31 +1,37 @@
-"""Ids that senders chose, remembered as long as their message is about, and for a while beyond."""
+"""Retention of the message ids that the inbox stores to detect duplicates."""
+
+from datetime import timedelta
+
+from django.db.models import Exists, OuterRef
+from django.db.models.functions import Now
 
 from queues.conf import conf, dead_letter_store
 from queues.core.sources import BROKER, INBOX
-from queues.store import deduplication
-from queues.store.deduplication import Seen
+from queues.models import InboxMessage, SeenMessage
 
+PAGE_SIZE = 1_000
 MAX_PAGES = 1_000
-"""Pages of ids looked at in one go."""
 
 
 def delete_expired() -> int:
-    """Forget ids seen too long ago whose message neither waits nor is dead; return how many. Commits page by page."""
+    """Delete ids older than DEDUPLICATION_DAYS, unless their message is still queued or dead-lettered.
+
+    Each page of ids is committed separately. Returns the number of ids deleted.
+    """
     days = conf().deduplication_days
     if days is None:
         return 0
-    forgotten, after = 0, None
+    store = dead_letter_store()
+    is_queued = Exists(InboxMessage.objects.filter(pk=OuterRef("pk")))
+    expired = SeenMessage.objects.filter(first_seen_at__lt=Now() - timedelta(days=days)).order_by("first_seen_at", "pk")
+    remaining, deleted = expired, 0
     for _ in range(MAX_PAGES):
-        page = deduplication.older(days, after=after)
+        page = list(remaining.values_list("first_seen_at", "pk")[:PAGE_SIZE])
         if not page:
             break
-        forgotten += _forget(page)
-        after = page[-1]
-    return forgotten
-
-
-def _forget(page: list[Seen]) -> int:
-    ids = [one.message_id for one in page]
-    store = dead_letter_store()
-    dead = store.is_dead(INBOX, ids) | store.is_dead(BROKER, ids) if store else set()
-    return deduplication.forget([message_id for message_id in ids if message_id not in dead])
+        ids = [message_id for _, message_id in page]
+        dead_ids = store.is_dead(INBOX, ids) | store.is_dead(BROKER, ids) if store else set()
+        deleted += SeenMessage.objects.filter(~is_queued, pk__in=set(ids) - dead_ids).delete()[0]
+        seen_at, last_id = page[-1]
+        remaining = expired.filter(first_seen_at__gte=seen_at).exclude(first_seen_at=seen_at, pk__lte=last_id)
+    return deleted

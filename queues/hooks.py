@@ -1,37 +1,49 @@
-"""Reactions to deaths: who is told of them, and what they are told."""
+"""Database support for `@on_dead_letter` hooks.
+
+When a message of a subscribed type is dead-lettered, the same transaction adds a hook message to the inbox.
+A drainer then calls the hook like any other handler.
+"""
 
 from uuid import UUID
 
 from queues import wakeups
 from queues.conf import conf, dead_letter_store
-from queues.core import hooks as words
 from queues.core.exceptions import DeadLetterPurged
-from queues.core.hooks import DeadLetter, StoredBody
+from queues.core.hooks import DeadLetter, StoredBody, parse_hook_message
 from queues.core.messages import Message
 from queues.core.registry import registry
 from queues.core.sources import INBOX
-from queues.store import hooks
+from queues.models import DeadLetterSubscription
 
 
 def parse_dead_letter(message: Message) -> DeadLetter:
-    """Return what the handler of a reaction gets; raises PayloadUnreadable when the message tells of no letter."""
-    return words.parse_hook_message(message, read=_read, limits=conf().payload_limits())
+    """Convert a hook message to the argument of its hook. The original payload is loaded on first access.
+
+    Raises:
+        PayloadUnreadable: The message does not describe a dead letter.
+    """
+    return parse_hook_message(message, read=_read_body, limits=conf().payload_limits())
 
 
-def _read(dead_letter_id: UUID) -> StoredBody:
+def _read_body(dead_letter_id: UUID) -> StoredBody:
     store = dead_letter_store()
-    content = store.read(dead_letter_id) if store else None
-    if content is None:
+    body = store.read(dead_letter_id) if store else None
+    if body is None:
         raise DeadLetterPurged
-    return content
+    return body
 
 
 def wake() -> None:
-    """Wake the inbox after a move when this process knows of anybody who reacts; else the next tick does."""
+    """Request an inbox drain after dead-lettering. Hooks registered only in other processes wait for the next poll."""
     if registry.hooked_types():
         wakeups.wake(INBOX)
 
 
 def subscribe() -> None:
-    """Write the subscriptions of the registered reactions that are missing; none is removed."""
-    hooks.subscribe(registry.hooked_types())
+    """Create the missing subscriptions of the registered hooks. Existing subscriptions are never deleted."""
+    message_types = set(registry.hooked_types())
+    existing = DeadLetterSubscription.objects.filter(message_type__in=message_types)
+    missing = message_types - set(existing.values_list("message_type", flat=True))
+    DeadLetterSubscription.objects.bulk_create(
+        [DeadLetterSubscription(message_type=message_type) for message_type in sorted(missing)], ignore_conflicts=True
+    )

@@ -1,5 +1,5 @@
 -- The delivery log: append-only, partitioned by month of logged_at.
--- There is no default partition: it would block making the month whose rows it holds.
+-- There is no default partition: it would prevent creating the partition for any month that it has rows of.
 -- The ORM cannot create a partitioned table, so this replaces the empty table from the initial migration.
 DROP TABLE delivery_log;
 CREATE TABLE delivery_log (
@@ -26,47 +26,46 @@ CREATE TABLE delivery_log (
 -- Serves the timeline of one message on its page.
 CREATE INDEX delivery_log_message ON delivery_log (message_id, logged_at);
 
--- Makes the partitions from this month to p_months ahead that are missing.
+-- Creates the missing partitions from the month of p_now to p_months months ahead.
 --
--- p_months: months ahead, 0 or more. p_now: defaults to the database clock. Returns how many were made, and how many
--- are missing still: a lock was waited for too long, or another caller makes them now. Each is made apart and then
--- attached, which writers of the log do not wait for. Locks: a transaction-level advisory lock, then the log against
--- other changes of its partitions.
+-- Returns how many were created, and how many are still missing because of a lock timeout or a concurrent caller.
+-- Each table is created first and then attached, which does not block writers.
+-- Lock order: an advisory lock, then SHARE UPDATE EXCLUSIVE on delivery_log.
 CREATE FUNCTION queues_create_log_partitions(
-    p_months integer, p_now timestamptz DEFAULT clock_timestamp(), OUT made integer, OUT missing integer
+    p_months integer, p_now timestamptz DEFAULT clock_timestamp(), OUT created integer, OUT missing integer
 ) LANGUAGE plpgsql SET lock_timeout = '3s' AS $$
 DECLARE
     v_month timestamp;
     v_name text;
-    v_is_mine boolean := pg_try_advisory_xact_lock(hashtext('queues_create_log_partitions'));
+    v_has_lock boolean := pg_try_advisory_xact_lock(hashtext('queues_create_log_partitions'));
 BEGIN
-    made := 0;
+    created := 0;
     missing := 0;
     FOR i IN 0..p_months LOOP
         v_month := date_trunc('month', p_now AT TIME ZONE 'UTC') + make_interval(months => i);
         v_name := 'delivery_log_' || to_char(v_month, 'YYYY_MM');
         CONTINUE WHEN to_regclass(v_name) IS NOT NULL;
         missing := missing + 1;
-        CONTINUE WHEN NOT v_is_mine;
+        CONTINUE WHEN NOT v_has_lock;
         BEGIN
             EXECUTE format('CREATE TABLE %I (LIKE delivery_log INCLUDING DEFAULTS INCLUDING CONSTRAINTS)', v_name);
             EXECUTE format(
                 'ALTER TABLE delivery_log ATTACH PARTITION %I FOR VALUES FROM (%L) TO (%L)',
                 v_name, v_month AT TIME ZONE 'UTC', (v_month + interval '1 month') AT TIME ZONE 'UTC'
             );
-            made := made + 1;
+            created := created + 1;
             missing := missing - 1;
         EXCEPTION WHEN lock_not_available THEN
-            RAISE WARNING '% not made: %', v_name, SQLERRM;
-            v_is_mine := false;
+            RAISE WARNING '% not created: %', v_name, SQLERRM;
+            v_has_lock := false;
         END;
     END LOOP;
 END $$;
 
 SELECT queues_create_log_partitions(3);
 
--- Months that ended more than p_days days ago: partitions (`pending`: detached half-way), and detached tables that
--- carry the mark below. Other detached ones are somebody's archive. The present month is never among them.
+-- Lists the partitions whose month ended more than p_days days ago. `pending` means that a concurrent detach was
+-- interrupted. A detached table is listed only if it is marked for dropping; otherwise it may be an archive.
 CREATE FUNCTION queues_expired_log_partitions(p_days integer, p_now timestamptz DEFAULT clock_timestamp())
 RETURNS TABLE (relname name, attached boolean, pending boolean) LANGUAGE sql STABLE AS $$
     SELECT c.relname, i.inhrelid IS NOT NULL, coalesce(i.inhdetachpending, false)
@@ -82,17 +81,16 @@ RETURNS TABLE (relname name, attached boolean, pending boolean) LANGUAGE sql STA
        AND (i.inhrelid IS NOT NULL OR obj_description(c.oid, 'pg_class') = 'expired: to be dropped')
 $$;
 
--- Marks a partition as one to be dropped, whoever goes on after it was detached.
+-- Marks a partition for dropping, so that a later cleanup can finish the job if this one stops after detaching it.
 CREATE FUNCTION queues_mark_log_partition(p_name text) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
     EXECUTE format('COMMENT ON TABLE %I IS %L', p_name, 'expired: to be dropped');
 END $$;
 
--- Appends events; the outcome that they describe never fails with them.
+-- Appends entries to the delivery log. A logging failure never aborts the caller's transaction.
 --
--- p_events: array of objects with the table's columns (source, message_id, cycle, attempt, outcome,
--- failure_message, failure_detail, started_at, duration_ms, worker, generation). Returns the number of rows
--- written, or -1 when they could not be written (a missing month, a full disk), with a warning.
+-- p_events: an array of objects whose keys are column names. Returns the number of rows written, or -1 with a
+-- warning if they could not be written (for example, because the partition is missing).
 CREATE FUNCTION queues_append_delivery_log(p_events jsonb) RETURNS integer LANGUAGE plpgsql AS $$
 DECLARE
     v_rows integer;

@@ -1,7 +1,10 @@
--- Events and those who project them.
+-- The event store: appending events and queueing them for perspectives.
 
--- Whoever appends events, by this library or by SQL, feeds each perspective that is subscribed to their types, in
--- the same transaction. Rows get their positions in the order of the streams' versions.
+-- Queues each inserted event for the perspectives that subscribe to its type, in version order.
+--
+-- Rejects an event unless the previous version is committed or belongs to the same transaction. Otherwise a
+-- perspective could apply version 2 first and then never apply version 1. Sequential scans are disabled because the
+-- session caches the plan, which may have been made while the event store was empty.
 CREATE FUNCTION queues_enqueue_perspective_events() RETURNS trigger LANGUAGE plpgsql SET enable_seqscan = off AS $$
 DECLARE
     v_gap record;
@@ -29,11 +32,13 @@ CREATE TRIGGER queues_enqueue_perspective_events AFTER INSERT ON wh_event_store
 
 -- Appends one event to a stream.
 --
--- p_expected: version of the stream's last event, 0 = it has none; NULL takes the next version, whatever it is.
--- Returns what happened and a version: `appended` and the event's; `present` and its version, when the stream has
--- an event of this id already; `conflict` and the stream's, when that is not the expected one; `elsewhere` and 0,
--- when the id is in another stream. Locks: an appender waits for another one of the stream until that commits, and
--- then takes the version after it; versions have no gap.
+-- p_expected: the version that the stream must be at (0 for a new stream), or NULL to skip the check.
+-- Returns (result, version):
+--   'appended'      the version of the new event
+--   'present'       the version of the event that already has this id
+--   'conflict'      the stream's current version, which differs from p_expected
+--   'other_stream'  0; the id belongs to an event of another stream
+-- Locks: waits on the unique index for a concurrent append to the stream, then retries with the next version.
 CREATE FUNCTION queues_append_event(
     p_event_id uuid, p_stream_id uuid, p_event_type text, p_event_data jsonb, p_metadata jsonb DEFAULT '{}',
     p_envelope_raw bytea DEFAULT NULL, p_envelope_bytes integer DEFAULT NULL, p_expected integer DEFAULT NULL

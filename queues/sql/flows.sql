@@ -1,17 +1,19 @@
--- What has flowed through each source, exactly, by append and fold: `queues_counter_deltas` are appended by whoever writes or
--- deletes work rows, in the writer's transaction, so that no two writers meet at a row; a folder adds them to
--- `queues_counter_totals`. A reader adds totals and waiting deltas in one statement. At every committed moment, per source:
--- sent + returned = rows in the table + succeeded + died + removed.
+-- Exact message counters for each source.
 --
--- Triggers count every writer: rows that come as sent or returned, rows that go as removed. Who deletes a row because
--- its message succeeded or died says so with a delta that takes it off the removed ones again.
+-- Writers append to queues_counter_deltas in their own transaction, so they never contend for a counter row. A
+-- periodic roll-up moves the deltas to queues_counter_totals, and readers sum both. In every snapshot, per source:
+--
+--   sent + returned = rows in the table + succeeded + died + removed
+--
+-- A trigger counts every deleted row as removed. Functions that complete or dead-letter a message add a second delta
+-- that moves the count to the right column.
 
--- Rows come and go for ever: vacuum by number, not by share.
+-- The table is small but has constant turnover, so vacuum it after a fixed number of dead rows.
 ALTER TABLE queues_counter_deltas SET (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 20000);
 ALTER TABLE queues_counter_totals SET (fillfactor = 50);
 
--- TRUNCATE fires no trigger for deleted rows. Its lock keeps every other writer out, so the count is exact; a snapshot
--- from before the lock would miss rows that TRUNCATE takes all the same.
+-- Counts truncated rows as removed, because TRUNCATE does not fire delete triggers. The count is exact only under
+-- READ COMMITTED: an older snapshot would miss rows that TRUNCATE still removes.
 CREATE FUNCTION queues_count_truncated_work() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     IF current_setting('transaction_isolation') IN ('repeatable read', 'serializable') THEN
@@ -24,23 +26,21 @@ BEGIN
     RETURN NULL;
 END $$;
 
--- Adds up to p_limit deltas, the oldest first, to the totals.
---
--- Returns how many were eaten. Locks: deltas (those that another folder holds are skipped), then totals in the order
--- of their sources.
+-- Moves up to p_limit deltas, oldest first, into the totals. Returns the number of deltas processed.
+-- Lock order: deltas (skipping locked ones), then totals by source.
 CREATE FUNCTION queues_roll_up_counters(p_limit integer) RETURNS integer LANGUAGE plpgsql AS $$
 DECLARE
-    v_eaten integer;
+    v_processed integer;
 BEGIN
-    WITH picked AS (
+    WITH batch AS (
         SELECT id FROM queues_counter_deltas ORDER BY id LIMIT p_limit FOR UPDATE SKIP LOCKED
-    ), eaten AS (
-        DELETE FROM queues_counter_deltas d USING picked p WHERE d.id = p.id
+    ), deleted AS (
+        DELETE FROM queues_counter_deltas d USING batch p WHERE d.id = p.id
         RETURNING d.source, d.sent, d.returned, d.succeeded, d.died, d.removed
     ), summed AS (
         SELECT source, sum(sent) AS sent, sum(returned) AS returned, sum(succeeded) AS succeeded, sum(died) AS died,
                sum(removed) AS removed, count(*) AS deltas
-          FROM eaten GROUP BY source
+          FROM deleted GROUP BY source
     ), added AS (
         INSERT INTO queues_counter_totals AS t (source, sent, returned, succeeded, died, removed)
         SELECT source, sent, returned, succeeded, died, removed FROM summed ORDER BY source
@@ -49,11 +49,11 @@ BEGIN
                succeeded = t.succeeded + excluded.succeeded, died = t.died + excluded.died,
                removed = t.removed + excluded.removed
     )
-    SELECT coalesce(sum(deltas), 0) INTO v_eaten FROM summed;
-    RETURN v_eaten;
+    SELECT coalesce(sum(deltas), 0) INTO v_processed FROM summed;
+    RETURN v_processed;
 END $$;
 
--- The flow of each source that has had any: totals and waiting deltas at one moment. Reads only.
+-- Returns totals plus pending deltas for each source that has had a message. Takes no row locks.
 CREATE FUNCTION queues_source_counters() RETURNS TABLE (
     source text, sent bigint, returned bigint, succeeded bigint, died bigint, removed bigint
 ) LANGUAGE sql STABLE AS $$

@@ -1,7 +1,7 @@
--- What an operator does to one message of {{work}}, waiting or claimed.
+-- Operator actions on a single message in {{work}}.
 
--- Locks the stream of a message, if it has one, so that no claim of it begins or ends meanwhile. A stream that no
--- drainer has admitted yet is admitted. Returns the stream as it is; no row = no stream, or no such message.
+-- Locks a message's stream so that it cannot be claimed or released, creating the wh_streams row if necessary.
+-- Returns that row, or no row if the message does not exist or has no stream.
 CREATE FUNCTION queues_lock_stream_{{work}}(p_message uuid) RETURNS SETOF wh_streams LANGUAGE sql AS $$
     INSERT INTO wh_streams AS s (queue, stream_id, due_at)
     SELECT {{queue}}, w.stream_id, clock_timestamp() FROM {{work}} w
@@ -10,20 +10,19 @@ CREATE FUNCTION queues_lock_stream_{{work}}(p_message uuid) RETURNS SETOF wh_str
     RETURNING s.*
 $$;
 
--- Stops a message: it is due at p_until, which is when an operator starts it again, and it holds its stream like
--- any first message that waits. A live claim of it, or of its stream, is revoked: what runs under it is rolled back
--- when it reports, and the charge of a recorded start is given back. A claim that lapsed is left to the next one,
--- which knows how to charge it.
+-- Stops a message by setting its due time to p_until. Later messages in its stream wait for it.
 --
--- Returns 'stopped', 'revoked' (stopped, and a claim was revoked), 'already', or NULL without such a message.
--- Locks: the stream, then its rows by position.
+-- An active lease on the message or its stream is revoked: the handler's transaction is rolled back when it finishes,
+-- and the attempt is not counted. An expired lease is left for the next claim, which counts the lost attempt.
+-- Returns 'stopped', 'revoked' (stopped, and a lease was revoked), 'already' (stopped), or NULL if not found.
+-- Lock order: the stream, then its messages.
 CREATE FUNCTION queues_stop_{{work}}(p_message uuid, p_until timestamptz) RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
     v_now timestamptz := clock_timestamp();
     v_stream wh_streams;
     v_due timestamptz;
     v_lease timestamptz;
-    v_charged uuid[];
+    v_started uuid[];
     p_queue text;
 BEGIN
     SELECT * INTO v_stream FROM queues_lock_stream_{{work}}(p_message);
@@ -41,24 +40,24 @@ BEGIN
 
     UPDATE wh_streams s SET lease_token = NULL, lease_expiry = NULL, instance_id = NULL
      WHERE s.queue = v_stream.queue AND s.stream_id = v_stream.stream_id;
-    -- Of a stream's messages only one of the first can have been started.
-    v_charged := ARRAY(
+    -- A started message is always near the head of its stream, so the scan can be bounded.
+    v_started := ARRAY(
         SELECT f.message_id FROM (
             SELECT w.{{id}} AS message_id, w.started_at FROM {{work}} w
              WHERE w.stream_id = v_stream.stream_id AND w.processed_at IS NULL{{in_queue}}
              ORDER BY w.position LIMIT 1000) f
          WHERE f.started_at IS NOT NULL);
     UPDATE {{work}} w SET releases = w.releases + 1, started_at = NULL
-     WHERE w.started_at IS NOT NULL AND (w.{{id}} = p_message OR w.{{id}} = ANY (v_charged));
+     WHERE w.started_at IS NOT NULL AND (w.{{id}} = p_message OR w.{{id}} = ANY (v_started));
     UPDATE {{work}} w SET scheduled_for = p_until, lease_token = NULL, lease_expiry = NULL, instance_id = NULL
      WHERE w.{{id}} = p_message;
     RETURN 'revoked';
 END $$;
 
--- Makes a message due now, a stopped or a delayed one too; nothing is counted.
+-- Makes a stopped or delayed message due immediately, without changing its attempt count.
 --
--- Returns 'due'; 'waiting' (it was due already) or 'in_flight' (it runs), and then nothing was changed; NULL without
--- such a message. Locks: the stream, then the row.
+-- Returns 'due', 'waiting' (already due), 'in_flight' (being processed), or NULL if not found.
+-- Lock order: the stream, then the message.
 CREATE FUNCTION queues_run_now_{{work}}(p_message uuid) RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
     v_now timestamptz := clock_timestamp();

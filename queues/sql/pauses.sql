@@ -1,8 +1,8 @@
--- After a pause, or before the trial of a destination: lets drainers look at once at streams that they put off.
+-- Makes streams due that were deferred by a pause or an open circuit.
 --
--- p_queues: names in wh_streams. p_until: streams that are put off until then at most; NULL = for half a minute, as a
--- claim does that finds the first message of a stream paused. p_limit: streams at most; the others come by themselves.
--- Returns how many there were. Locks: stream rows in order; those that others hold are skipped.
+-- p_queues: queue names in wh_streams. p_until: the latest due time to reset; NULL means 30 seconds from now.
+-- p_limit: the maximum number of streams. Returns the number of streams updated.
+-- Locks: stream rows in key order, skipping locked ones.
 CREATE FUNCTION queues_recheck_streams(
     p_queues text[], p_until timestamptz, p_limit integer, p_now timestamptz DEFAULT clock_timestamp()
 ) RETURNS integer LANGUAGE plpgsql AS $$
@@ -15,8 +15,8 @@ BEGIN
                AND p.due_at <= coalesce(p_until, p_now + interval '30 seconds') AND p.held_by IS NULL
              ORDER BY p.queue, p.stream_id
              LIMIT p_limit
-               FOR UPDATE SKIP LOCKED) put_off
-     WHERE s.queue = put_off.queue AND s.stream_id = put_off.stream_id;
+               FOR UPDATE SKIP LOCKED) postponed
+     WHERE s.queue = postponed.queue AND s.stream_id = postponed.stream_id;
     GET DIAGNOSTICS v_streams = ROW_COUNT;
     RETURN v_streams;
 END $$;

@@ -1,7 +1,5 @@
--- Counts the rows of {{work}} by what they wait for, each once; reads the table whole, locks nothing. `oldest` is the due
--- time of the longest waiting one, NULL when none waits. Of a leased stream only the head is in flight, or of a held one
--- the row of the letter that holds it: what is due behind it waits. `processed`: left there by a foreign drainer that
--- was done with them.
+-- Counts the rows of {{work}} by state; queues.stats.StateCounts defines the states. `oldest` is the earliest due
+-- time of a waiting message, or NULL. Scans the whole table and takes no row locks.
 CREATE FUNCTION queues_count_{{work}}(p_now timestamptz DEFAULT statement_timestamp()) RETURNS TABLE (
     waiting bigint, delayed bigint, held bigint, stopped bigint, in_flight bigint, processed bigint, oldest timestamptz
 ) LANGUAGE sql STABLE AS $$

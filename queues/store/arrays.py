@@ -1,9 +1,9 @@
-"""Arrays as PostgreSQL reads them: psycopg looks at each element of a list twice, to quote it and to dump it."""
+"""Array literals for query parameters, which are cheaper than having psycopg adapt each element of a list."""
 
 from collections.abc import Iterable
 from uuid import UUID
 
 
 def uuid_array(ids: Iterable[UUID]) -> str:
-    """Return the text of an array of UUIDs."""
-    return "{" + ",".join(["%032x" % each.int for each in ids]) + "}"  # noqa: UP031 - half the time of the others
+    """Format UUIDs as a PostgreSQL array literal."""
+    return "{" + ",".join(value.hex for value in ids) + "}"

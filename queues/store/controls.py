@@ -1,4 +1,4 @@
-"""What an operator does to waiting messages and their streams. Every function is one statement of `queues/sql`."""
+"""Database operations behind operator actions on queued messages and streams."""
 
 from collections.abc import Sequence
 from datetime import datetime
@@ -10,12 +10,12 @@ from django.db import connection
 
 from queues.core.sources import STOPPED_UNTIL
 
-MAX_STREAMS_WOKEN = 10_000
-"""Streams that a resumed pause lets drainers look at at once; the others follow within half a minute."""
+MAX_RESCHEDULED_STREAMS = 10_000
+"""Streams made due per call. Any others become due on their own within 30 seconds."""
 
 
 class StopResult(StrEnum):
-    """What `stop` did. REVOKED: it was claimed, and the claim's work is rolled back when it reports."""
+    """The result of `stop`. REVOKED means that the message was stopped and a drainer's lease was revoked."""
 
     STOPPED = "stopped"
     REVOKED = "revoked"
@@ -23,7 +23,7 @@ class StopResult(StrEnum):
 
 
 class RunNowResult(StrEnum):
-    """What `run_now` did; WAITING (it was due) and IN_FLIGHT changed nothing."""
+    """The result of `run_now`. WAITING (already due) and IN_FLIGHT leave the message unchanged."""
 
     DUE = "due"
     WAITING = "waiting"
@@ -31,20 +31,20 @@ class RunNowResult(StrEnum):
 
 
 def stop(source: str, message_id: UUID) -> StopResult | None:
-    """Park a message until it is started by hand, and revoke a claim of it; None = there is no such message.
+    """Suspend a message until `run_now` is called, revoking any lease. Return None if it does not exist.
 
-    Locks its stream and its row for the caller's transaction. Source: `sql/live.sql`.
+    Locks the stream and the message until the transaction ends.
     """
-    code = _value(f"SELECT queues_stop_{source}(%s, %s)", [message_id, STOPPED_UNTIL])
+    code = _fetch_value(f"SELECT queues_stop_{source}(%s, %s)", [message_id, STOPPED_UNTIL])
     return None if code is None else StopResult(code)
 
 
 def run_now(source: str, message_id: UUID) -> RunNowResult | None:
-    """Make a message due now; None = there is no such message.
+    """Make a message due immediately. Return None if it does not exist.
 
-    Locks its stream and its row for the caller's transaction. Source: `sql/live.sql`.
+    Locks the stream and the message until the transaction ends.
     """
-    code = _value(f"SELECT queues_run_now_{source}(%s)", [message_id])
+    code = _fetch_value(f"SELECT queues_run_now_{source}(%s)", [message_id])
     return None if code is None else RunNowResult(code)
 
 
@@ -55,32 +55,29 @@ def lock_message_stream(source: str, message_id: UUID) -> None:
 
 
 def let_stream_go(queue: str, stream_id: UUID) -> bool:
-    """Let a stream go on that a dead letter holds; False = none does. Source: `sql/streams.sql`."""
-    return bool(_value("SELECT queues_unblock_stream(%s, %s)", [queue, stream_id]))
+    """Unblock a stream that a dead letter blocks. Return False if it is not blocked."""
+    return bool(_fetch_value("SELECT queues_unblock_stream(%s, %s)", [queue, stream_id]))
 
 
 def reschedule_streams(queues: Sequence[str], until: datetime | None = None) -> int:
-    """Make streams due that claims put off because of a pause, or until a time at most; return how many.
-
-    Source: `sql/pauses.sql`.
-    """
-    arguments = [list(queues), until, MAX_STREAMS_WOKEN]
-    return int(_value("SELECT queues_recheck_streams(%s, %s, %s)", arguments))
+    """Make streams due that a pause or an open circuit deferred to no later than `until`. Return their number."""
+    params = [list(queues), until, MAX_RESCHEDULED_STREAMS]
+    return int(_fetch_value("SELECT queues_recheck_streams(%s, %s, %s)", params))
 
 
 def database_now() -> datetime:
-    """Return the time of the database, which decides what is due and whose lease has run out."""
-    now: datetime = _value("SELECT clock_timestamp()", [])
+    """Return the time on the database clock, which decides when messages are due and leases expire."""
+    now: datetime = _fetch_value("SELECT clock_timestamp()", [])
     return now
 
 
-def _value(statement: str, arguments: Sequence[Any]) -> Any:
+def _fetch_value(statement: str, params: Sequence[Any]) -> Any:
     with connection.cursor() as cursor:
-        cursor.execute(statement, arguments)
+        cursor.execute(statement, params)
         return cursor.fetchone()[0]
 
 
-_BEHIND = """
+_COUNT_MESSAGES_SQL = """
 SELECT k.queue, k.stream_id, b.n
   FROM unnest(%s::text[], %s::uuid[]) AS k(queue, stream_id)
  CROSS JOIN LATERAL (
@@ -99,10 +96,10 @@ SELECT k.queue, k.stream_id, b.n
 
 
 def count_stream_messages(streams: Sequence[tuple[str, UUID]], limit: int) -> dict[tuple[str, UUID], int]:
-    """Return how many messages wait in each stream, counted up to `limit`; streams are (queue, id)."""
+    """Count the queued messages of each (queue name, stream id) pair, up to `limit` per stream."""
     if not streams:
         return {}
     queues, ids = zip(*streams, strict=True)
     with connection.cursor() as cursor:
-        cursor.execute(_BEHIND, [list(queues), list(ids), limit, limit, limit])
-        return {(queue, stream_id): n for queue, stream_id, n in cursor.fetchall()}
+        cursor.execute(_COUNT_MESSAGES_SQL, [list(queues), list(ids), limit, limit, limit])
+        return {(queue, stream_id): count for queue, stream_id, count in cursor.fetchall()}

@@ -1,4 +1,4 @@
-"""How much has flowed through each source: totals and the deltas that wait to be folded into them."""
+"""Lifetime message counters for each source, stored as totals plus pending deltas."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -8,14 +8,19 @@ from django.db import connection
 from queues.core.sources import SOURCES
 
 ROLL_UP_BATCH_SIZE = 20_000
-"""Deltas that one transaction folds."""
+"""Deltas rolled up per transaction."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Counters:
-    """Messages of one source since its table was made, as numbers.
+    """How many messages have entered and left a source.
 
-    `returned`: sent back from the dead letters. `removed`: gone without a verdict, as by a DELETE by hand.
+    Attributes:
+        sent: New messages.
+        returned: Dead letters that a recovery queued again.
+        succeeded: Messages that were processed.
+        died: Messages that were dead-lettered.
+        removed: Messages deleted in any other way, such as a manual DELETE.
     """
 
     sent: int = 0
@@ -26,35 +31,34 @@ class Counters:
 
     @property
     def depth(self) -> int:
-        """Messages that are in the source now."""
+        """The number of messages in the source now."""
         return self.sent + self.returned - self.succeeded - self.died - self.removed
 
     @property
     def dead(self) -> int:
-        """Messages that died and were not sent back; below 0 when letters came back that had not died here."""
+        """Dead-lettered messages that have not been queued again. Negative if imported letters were recovered."""
         return self.died - self.returned
 
 
 def get_counters() -> Mapping[str, Counters]:
-    """Return the flow of each source, exactly, at one moment."""
+    """Return the exact counters of each source, including deltas that have not been rolled up."""
     with connection.cursor() as cursor:
         cursor.execute("SELECT source, sent, returned, succeeded, died, removed FROM queues_source_counters()")
-        found = {
+        counters = {
             source: Counters(sent=sent, returned=returned, succeeded=succeeded, died=died, removed=removed)
             for source, sent, returned, succeeded, died, removed in cursor.fetchall()
         }
-    return {source: found.get(source, Counters()) for source in SOURCES}
+    return {source: counters.get(source, Counters()) for source in SOURCES}
 
 
 def roll_up(limit: int = 1_000_000) -> int:
-    """Fold deltas, in transactions of FOLD_ROWS; return how many there were. No reading depends on it."""
-    folded = 0
-    while folded < limit and (eaten := _fold_once()):
-        folded += eaten
-    return folded
-
-
-def _fold_once() -> int:
+    """Add pending deltas to the totals, in batches until `limit` is reached. Return the number processed."""
+    total = 0
     with connection.cursor() as cursor:
-        cursor.execute("SELECT queues_roll_up_counters(%s)", [ROLL_UP_BATCH_SIZE])
-        return int(cursor.fetchone()[0])
+        while total < limit:
+            cursor.execute("SELECT queues_roll_up_counters(%s)", [ROLL_UP_BATCH_SIZE])
+            (count,) = cursor.fetchone()
+            if not count:
+                break
+            total += count
+    return total

@@ -1,13 +1,10 @@
-"""Months of the delivery log: made ahead, and dropped when they are old.
+"""Create and drop the monthly partitions of the delivery log.
 
-Writers of the log never wait for this long. Whatever waits for too long gives up, and the next call goes on there.
+Neither operation blocks writers for long. A step that times out waiting for a lock is retried by the next call.
 """
 
-from collections.abc import Iterator
-from contextlib import contextmanager
-from dataclasses import dataclass
+from collections.abc import Sequence
 from threading import Timer
-from typing import Any
 
 import structlog
 from django.db import Error as DatabaseError
@@ -15,81 +12,62 @@ from django.db import connection, transaction
 
 log = structlog.get_logger(__name__)
 
-LOCK_SECONDS = 3
-MAX_DROPPED = 100
-"""Months that one call drops."""
+LOCK_TIMEOUT_SECONDS = 3
+MAX_DROPS_PER_CALL = 100
 
 
 def create_upcoming(months: int) -> int:
-    """Make the missing partitions from this month to `months` ahead; return how many were made."""
+    """Create the missing partitions from this month to `months` months ahead. Return the number created."""
     with connection.cursor() as cursor:
-        cursor.execute("SELECT made, missing FROM queues_create_log_partitions(%s)", [months])
-        made, missing = cursor.fetchone()
+        cursor.execute("SELECT created, missing FROM queues_create_log_partitions(%s)", [months])
+        created, missing = cursor.fetchone()
     if missing:
-        log.warning("delivery_log_months_missing", missing=missing)
-    return int(made)
-
-
-@dataclass(frozen=True, kw_only=True)
-class _Month:
-    """A partition that is old, or a table that was one and is marked to be dropped."""
-
-    name: str
-    is_attached: bool
-    is_pending: bool
-    """Its detaching was interrupted half-way."""
-
-
-_EXPIRED = """
-SELECT relname, attached, pending FROM queues_expired_log_partitions(%s) ORDER BY relname LIMIT %s
-"""
+        log.warning("delivery_log_partitions_missing", missing=missing)
+    return int(created)
 
 
 def drop_expired(days: int) -> int:
-    """Drop the months that ended more than `days` days ago, oldest first; return how many.
+    """Drop the partitions whose month ended more than `days` days ago. Return the number dropped.
 
-    Runs outside a transaction: a month is marked, detached while others write, and dropped. What another process or
-    an end half-way leaves of that is done by the next call. A table that somebody else detached is left alone.
+    Must run outside a transaction. Each partition is marked, detached and dropped in separate steps. The mark lets
+    the next call finish an interrupted drop, without touching tables that an administrator detached to archive.
     """
     with connection.cursor() as cursor:
-        cursor.execute(_EXPIRED, [days, MAX_DROPPED])
-        months = [_Month(name=name, is_attached=is_in, is_pending=half) for name, is_in, half in cursor.fetchall()]
-    return sum(_drop(month) for month in months)
+        cursor.execute(
+            "SELECT relname, attached, pending FROM queues_expired_log_partitions(%s) ORDER BY relname LIMIT %s",
+            [days, MAX_DROPS_PER_CALL],
+        )
+        partitions = cursor.fetchall()
+    dropped = 0
+    for name, is_attached, is_detach_pending in partitions:
+        try:
+            if is_detach_pending:
+                _execute_with_lock_timeout(f'ALTER TABLE delivery_log DETACH PARTITION "{name}" FINALIZE')
+            elif is_attached:
+                _execute_with_lock_timeout("SELECT queues_mark_log_partition(%s)", [name])
+                _detach_concurrently(name)
+            _execute_with_lock_timeout(f'DROP TABLE IF EXISTS "{name}"')
+        except DatabaseError as error:
+            log.warning("delivery_log_partition_not_dropped", partition=name, error=str(error)[:200])
+        else:
+            log.info("delivery_log_partition_dropped", partition=name)
+            dropped += 1
+    return dropped
 
 
-def _drop(month: _Month) -> bool:
-    try:
-        if month.is_attached and not month.is_pending:
-            _in_transaction("SELECT queues_mark_log_partition(%s)", [month.name])
-            _detach(month.name)
-        elif month.is_pending:
-            _in_transaction(f'ALTER TABLE delivery_log DETACH PARTITION "{month.name}" FINALIZE')
-        _in_transaction(f'DROP TABLE IF EXISTS "{month.name}"')
-    except DatabaseError as exc:
-        log.warning("delivery_log_month_not_dropped", month=month.name, error=str(exc)[:200])
-        return False
-    log.info("delivery_log_month_dropped", month=month.name)
-    return True
-
-
-def _in_transaction(statement: str, arguments: tuple[Any, ...] | list[Any] | None = None) -> None:
+def _execute_with_lock_timeout(statement: str, params: Sequence[str] | None = None) -> None:
     with transaction.atomic(), connection.cursor() as cursor:
-        cursor.execute("SELECT set_config('lock_timeout', %s, true)", [f"{LOCK_SECONDS}s"])
-        cursor.execute(statement, arguments)
+        cursor.execute("SELECT set_config('lock_timeout', %s, true)", [f"{LOCK_TIMEOUT_SECONDS}s"])
+        cursor.execute(statement, params)
 
 
-def _detach(name: str) -> None:
-    """Detach without keeping writers out, which no transaction and so no local timeout allows."""
-    with connection.cursor() as cursor, _cancelled_later():
-        cursor.execute(f'ALTER TABLE delivery_log DETACH PARTITION "{name}" CONCURRENTLY')
-
-
-@contextmanager
-def _cancelled_later() -> Iterator[None]:
-    timer = Timer(LOCK_SECONDS, connection.connection.cancel)
-    timer.start()
-    try:
-        yield
-    finally:
-        timer.cancel()
-        timer.join()
+def _detach_concurrently(name: str) -> None:
+    # CONCURRENTLY cannot run in a transaction, which rules out SET LOCAL. A timer cancels the statement instead.
+    with connection.cursor() as cursor:
+        timer = Timer(LOCK_TIMEOUT_SECONDS, connection.connection.cancel)
+        timer.start()
+        try:
+            cursor.execute(f'ALTER TABLE delivery_log DETACH PARTITION "{name}" CONCURRENTLY')
+        finally:
+            timer.cancel()
+            timer.join()

@@ -1,4 +1,4 @@
-"""What the database tests share: handlers of one test, rows as they are, time that passes at once."""
+"""Fixtures shared by the database tests."""
 
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -42,32 +42,32 @@ def inbox_row(sql: Callable[..., Any]) -> Callable[[UUID], dict[str, Any] | None
 
 @pytest.fixture
 def make_all_due(sql: Callable[..., Any]) -> Callable[[], None]:
-    """Make every waiting message due, as if its back-off or delay were over."""
+    """Return a function that makes every inbox message due, skipping retry delays."""
 
-    def passes() -> None:
+    def make_due() -> None:
         sql("UPDATE wh_inbox SET scheduled_for = now() - interval '1 second' WHERE scheduled_for > now()")
         sql("UPDATE wh_streams SET due_at = now() - interval '1 second' WHERE due_at > now()")
 
-    return passes
+    return make_due
 
 
 @pytest.fixture
 def expire_leases(sql: Callable[..., Any]) -> Callable[[], None]:
-    """Let every lease run out."""
+    """Return a function that expires every inbox and stream lease."""
 
-    def lapse() -> None:
+    def expire() -> None:
         sql("UPDATE wh_inbox SET lease_expiry = now() - interval '1 second' WHERE lease_token IS NOT NULL")
         sql("UPDATE wh_streams SET lease_expiry = now() - interval '1 second' WHERE lease_token IS NOT NULL")
 
-    return lapse
+    return expire
 
 
 @pytest.fixture
 def configure(settings: Any) -> Callable[..., None]:
-    """Change settings of the queues."""
+    """Return a function that overrides keys of the QUEUES setting."""
 
-    def change(**named: Any) -> None:
-        settings.QUEUES = {**settings.QUEUES, **named}
+    def change(**overrides: Any) -> None:
+        settings.QUEUES = {**settings.QUEUES, **overrides}
 
     return change
 
@@ -76,14 +76,14 @@ def configure(settings: Any) -> Callable[..., None]:
 def work(
     request: pytest.FixtureRequest, handlers: Registry, configure: Callable[..., None], monkeypatch: pytest.MonkeyPatch
 ) -> SourceDriver:
-    """Return each of the three sources in turn, with runs that the test decides."""
+    """Run the test once per source, with a `SourceDriver` for it."""
     configure(ROUTES={DESTINATION: "inbox"})
     return create_driver(request.param, monkeypatch)
 
 
 @pytest.fixture
 def effects(sql: Callable[..., Any]) -> Iterator[Callable[[], list[str]]]:
-    """Give runs a table `test_effects` to write to, and return what reads it in the order of the writes."""
+    """Create a `test_effects` table for handlers to write to. Return a function that lists its payloads in order."""
     sql("CREATE TABLE test_effects (n bigint GENERATED ALWAYS AS IDENTITY, payload text NOT NULL)")
     yield lambda: [row["payload"] for row in sql("SELECT payload FROM test_effects ORDER BY n")]
     sql("DROP TABLE test_effects")
@@ -91,25 +91,25 @@ def effects(sql: Callable[..., Any]) -> Iterator[Callable[[], list[str]]]:
 
 @pytest.fixture
 def ann(db: None) -> User:
-    """A user who may recover and triage."""
+    """An operator, who can recover and triage."""
     return create_user("ann", "Operators")
 
 
 @pytest.fixture
 def lea(db: None) -> User:
-    """A user who may edit and purge as well."""
+    """A lead, who can also edit and purge."""
     return create_user("lea", "Leads")
 
 
 @pytest.fixture
 def olga(db: None) -> User:
-    """Another one who may recover and triage."""
+    """A second operator."""
     return create_user("olga", "Operators")
 
 
 @pytest.fixture
 def shop(handlers: Registry) -> Any:
-    """A handler of test.N that is broken until the test mends it."""
+    """A `test.N` handler that fails until the test fixes it."""
     from tests.support.runs import OrderHandler
 
     return OrderHandler()
@@ -117,7 +117,10 @@ def shop(handlers: Registry) -> Any:
 
 @pytest.fixture
 def project(handlers: Registry) -> Callable[..., dict[str, Any]]:
-    """Register a projection that notes what it applies, and raises what it is told to; subscribe it."""
+    """Return a function that registers and subscribes a projection, and returns its state.
+
+    `state["applied"]` lists the applied messages. `state["raises"]` maps a version to the exception to raise.
+    """
 
     def register(name: str = "totals", *event_types: str, **options: Any) -> dict[str, Any]:
         state: dict[str, Any] = {"applied": [], "raises": {}}
@@ -137,10 +140,10 @@ def project(handlers: Registry) -> Callable[..., dict[str, Any]]:
 
 @pytest.fixture
 def make_events_due(sql: Callable[..., Any]) -> Callable[[], None]:
-    """Make every event due, as if its back-off were over."""
+    """Return a function that makes every perspective event due, skipping retry delays."""
 
-    def due() -> None:
+    def make_due() -> None:
         sql("UPDATE wh_perspective_events SET scheduled_for = now() - interval '1 second'")
         sql("UPDATE wh_streams SET due_at = now() - interval '1 second'")
 
-    return due
+    return make_due

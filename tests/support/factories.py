@@ -1,4 +1,4 @@
-"""Rows as the engine writes them, by the state that a test wants."""
+"""Factories for users, dead letters and recovery runs."""
 
 import itertools
 from collections.abc import Sequence
@@ -27,7 +27,7 @@ _minutes = itertools.count()
 
 
 def create_user(name: str, group: str | None = None, **fields: Any) -> User:
-    """Make a user, in one of the product's groups."""
+    """Create a user, optionally in the "Viewers", "Operators" or "Leads" group."""
     user = User.objects.create_user(name, password=PASSWORD, **fields)
     if group:
         user.groups.add(Group.objects.get(name=f"Deadletters {group}"))
@@ -46,11 +46,12 @@ def create_letter(
     last_reported: str | None = None,
     **fields: Any,
 ) -> DeadLetter:
-    """Make a dead letter with its deaths and subjects; a recovering or recovered one was sent by `actor`.
+    """Create a dead letter with its occurrences and subjects.
 
-    `payload` and `metadata` are JSON texts, so that a test chooses every character.
+    `payload` and `metadata` are JSON text, so a test controls their exact content. `actor` is the user who started
+    the recovery of a recovering or recovered letter.
     """
-    died_at = fields.pop("dead_lettered_at", NOON + timedelta(minutes=next(_minutes)))
+    failed_at = fields.pop("dead_lettered_at", NOON + timedelta(minutes=next(_minutes)))
     values = {
         "source_table": "wh_inbox",
         "source_id": uuid4(),
@@ -63,15 +64,15 @@ def create_letter(
         **fields,
     }
     if status == RecoveryStatus.RECOVERED:
-        values["recovered_at"] = died_at + timedelta(minutes=2)
+        values["recovered_at"] = failed_at + timedelta(minutes=2)
     if status in (RecoveryStatus.RECOVERING, RecoveryStatus.RECOVERED):
-        values["last_recovery_at"] = died_at + timedelta(minutes=1)
+        values["last_recovery_at"] = failed_at + timedelta(minutes=1)
     letter_id = values.pop("dead_letter_id", uuid4())
     error_line = None if error is None else error.strip().partition("\n")[0][:300]
     DeadLetter.objects.create(
         dead_letter_id=letter_id,
-        dead_lettered_at=died_at,
-        first_dead_lettered_at=died_at,
+        dead_lettered_at=failed_at,
+        first_dead_lettered_at=failed_at,
         error_text=error,
         error_line=error_line,
         cause=cause,
@@ -81,7 +82,7 @@ def create_letter(
     )
     _store_bodies(letter_id, payload, metadata)
     letter = DeadLetter.objects.get(pk=letter_id)
-    _add_deaths(letter, last_reported, actor)
+    _add_occurrences(letter, last_reported, actor)
     _add_subjects(letter, subjects)
     return letter
 
@@ -95,7 +96,7 @@ def _store_bodies(letter_id: UUID, payload: str, metadata: str) -> None:
         )
 
 
-def _add_deaths(letter: DeadLetter, last_reported: str | None, actor: str) -> None:
+def _add_occurrences(letter: DeadLetter, last_reported: str | None, actor: str) -> None:
     was_sent = letter.last_recovery_at is not None
     for number in range(1, letter.deaths + 1):
         is_latest = number == letter.deaths
@@ -117,16 +118,18 @@ def _add_deaths(letter: DeadLetter, last_reported: str | None, actor: str) -> No
 
 
 def _add_subjects(letter: DeadLetter, subjects: Sequence[tuple[str, str]]) -> None:
-    for position, (kind, identity) in enumerate(subjects):
+    for position, (kind, subject_id) in enumerate(subjects):
         with connection.cursor() as cursor:
-            cursor.execute("SELECT deadletters_subject_key(%s, %s)", [kind, identity])
+            cursor.execute("SELECT deadletters_subject_key(%s, %s)", [kind, subject_id])
             key = cursor.fetchone()[0]
-        DeadLetterSubject.objects.create(dead_letter=letter, position=position, type=kind, id=identity, subject_key=key)
+        DeadLetterSubject.objects.create(
+            dead_letter=letter, position=position, type=kind, id=subject_id, subject_key=key
+        )
 
 
 def create_run(letters: Sequence[DeadLetter] = (), *, states: Sequence[ItemState] = (), **fields: Any) -> RecoveryRun:
-    """Make a recovery run that is ready to start, with the letters as its items; `states`: of the first of them."""
-    made_at = fields.pop("created_at", NOON + timedelta(minutes=next(_minutes)))
+    """Create a recovery run with one item per letter. Items beyond the end of `states` are waiting."""
+    created_at = fields.pop("created_at", NOON + timedelta(minutes=next(_minutes)))
     values = {
         "kind": RunKind.PERSON,
         "state": RunState.READY,
@@ -134,15 +137,15 @@ def create_run(letters: Sequence[DeadLetter] = (), *, states: Sequence[ItemState
         "scope_label": f"{len(letters)} picked letters",
         "plan": {},
         "actor": "olga",
-        "snapshot_at": made_at,
+        "snapshot_at": created_at,
         "snapshot_size": len(letters),
         **fields,
     }
     if values["state"] in (RunState.FINISHED, RunState.STOPPED):
-        values.setdefault("finished_at", made_at + timedelta(minutes=5))
+        values.setdefault("finished_at", created_at + timedelta(minutes=5))
     if values["state"] == RunState.FREEZING:
         values |= {"snapshot_at": None, "snapshot_size": None}
-    run = RecoveryRun.objects.create(run_id=uuid4(), created_at=made_at, **values)
+    run = RecoveryRun.objects.create(run_id=uuid4(), created_at=created_at, **values)
     for place, letter in enumerate(letters):
         create_run_item(run, letter, place, states[place] if place < len(states) else ItemState.WAITING)
     return RecoveryRun.objects.get(pk=run.pk)
@@ -151,7 +154,7 @@ def create_run(letters: Sequence[DeadLetter] = (), *, states: Sequence[ItemState
 def create_run_item(
     run: RecoveryRun, letter: DeadLetter, place: int, state: ItemState = ItemState.WAITING, **fields: Any
 ) -> RecoveryItem:
-    """Add a letter to a run, with the times that its state has."""
+    """Add a letter to a run, with timestamps that match the item's state."""
     was_sent = state not in (ItemState.WAITING, ItemState.SKIPPED)
     values = {
         "cycle": letter.cycle,

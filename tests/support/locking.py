@@ -1,4 +1,4 @@
-"""How tests have somebody else hold a table."""
+"""Helpers for tests of concurrency and database locks."""
 
 import threading
 import time
@@ -11,22 +11,30 @@ import psycopg
 from django.db import connection
 
 
+def open_connection() -> psycopg.Connection:
+    """Open a second connection to the test database. An idle transaction times out, so a test cannot hang on it."""
+    database = connection.settings_dict
+    return psycopg.connect(
+        dbname=database["NAME"],
+        host=database["HOST"],
+        port=database["PORT"] or None,
+        user=database["USER"],
+        password=database["PASSWORD"],
+        options="-c idle_in_transaction_session_timeout=60s",
+    )
+
+
 @contextmanager
 def lock_table(table: str) -> Iterator[None]:
-    """Have somebody else hold a table so that nobody can read it; what waits for the end of that fails."""
-    known = connection.settings_dict
-    with psycopg.connect(
-        dbname=known["NAME"], host=known["HOST"], port=known["PORT"] or None, user=known["USER"],
-        password=known["PASSWORD"],
-    ) as other:  # fmt: skip
-        other.execute("SET idle_in_transaction_session_timeout = '60s'")
+    """Lock a table against reads and writes from a second connection."""
+    with open_connection() as other:
         other.execute(f"LOCK TABLE {table} IN ACCESS EXCLUSIVE MODE")
         yield
-        other.execute("SELECT 1")
+        other.execute("SELECT 1")  # Fails if the test finished only because this session timed out.
 
 
 def run_concurrently(*actions: Callable[[], Any]) -> list[Any]:
-    """Run actions in threads that start together, each on a connection of its own; return what they returned."""
+    """Start the actions together, each with its own thread and connection. Return their results in order."""
     barrier = threading.Barrier(len(actions), timeout=20)
 
     def run(action: Callable[[], Any]) -> Any:
@@ -42,12 +50,12 @@ def run_concurrently(*actions: Callable[[], Any]) -> list[Any]:
 
 
 def wait_for_lock_waiter() -> None:
-    """Return once a session of this database waits for another's lock; the deadline is for a lock that is not there."""
-    until = time.monotonic() + 10
-    waiting = "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND datname = current_database()"
+    """Wait until a database session is blocked on a lock. Fail after ten seconds."""
+    deadline = time.monotonic() + 10
+    query = "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND datname = current_database()"
     count = 0
     while not count:
-        assert time.monotonic() < until, "nobody waits for a lock"
+        assert time.monotonic() < deadline, "no session is waiting for a lock"
         with connection.cursor() as cursor:
-            cursor.execute(waiting)
+            cursor.execute(query)
             (count,) = cursor.fetchone()

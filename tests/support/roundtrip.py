@@ -1,4 +1,4 @@
-"""A message's whole way, as tests walk it: into any source, run, dead, looked at everywhere, recovered."""
+"""Helpers that take a message through its whole lifecycle: send, fail, display and recover."""
 
 import io
 import json
@@ -34,41 +34,38 @@ DESTINATION = "test.orders"
 
 @dataclass
 class FailingHandler:
-    """A handler or projection that raises `error` until it works, and the payloads that it was given."""
+    """A handler or projection that records its payloads and raises `error()` until `is_fixed` is set."""
 
     error: Callable[[], BaseException] = lambda: Terminal("it cannot be done")
-    works: bool = False
-    got: list[Any] = field(default_factory=list)
+    is_fixed: bool = False
+    payloads: list[Any] = field(default_factory=list)
 
     def __call__(self, message: Any) -> None:
-        self.take(message.payload)
+        self.handle_payload(message.payload)
 
-    def take(self, payload: Any) -> None:
-        self.got.append(payload)
-        if not self.works:
+    def handle_payload(self, payload: Any) -> None:
+        self.payloads.append(payload)
+        if not self.is_fixed:
             raise self.error()
 
 
 @dataclass
 class FailingTransport(FailingHandler):
-    """A transport of that kind, and the exact bytes that it was given as well."""
+    """A failing transport that also records the exact bytes of each message."""
 
     sent: list[bytes] = field(default_factory=list)
 
     def __call__(self, message: OutgoingMessage) -> None:
         raw = message.envelope_raw
         self.sent.append(message.event_data.encode() if raw is None else raw)
-        self.take(decode_payload(message.event_data, raw, limits=conf().payload_limits()))
+        self.handle_payload(decode_payload(message.event_data, raw, limits=conf().payload_limits()))
 
 
 def register_failing_handler(error: Callable[[], BaseException] | None = None, **options: Any) -> FailingHandler:
-    """Register a handler that dies, in the test's own registry."""
+    """Register a FailingHandler for TYPE."""
     handler = FailingHandler() if error is None else FailingHandler(error=error)
     handles(TYPE, **options)(handler)
     return handler
-
-
-# --- three ways into the inbox
 
 
 def send_with_python(text: str) -> None:
@@ -91,20 +88,16 @@ INBOX_SENDERS = (send_with_python, send_with_command, send_with_sql)
 
 
 def send_lines(data: bytes) -> str:
-    """Give lines to `manage.py queues send -` and return what it said."""
-    import sys
-
-    said, before = io.StringIO(), sys.stdin
-    sys.stdin = io.TextIOWrapper(io.BytesIO(data))
-    try:
-        call_command("queues", "send", "-", stderr=said)
-    finally:
-        sys.stdin = before
-    return said.getvalue()
+    """Pipe lines to `manage.py queues send` and return its stderr."""
+    stderr = io.StringIO()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(data)))
+        call_command("queues", "send", "-", stderr=stderr)
+    return stderr.getvalue()
 
 
 def insert(text: str, *, raw: bytes | None = None, message_type: str = TYPE) -> UUID:
-    """Insert a row into the inbox with the least that a foreign writer must give."""
+    """Insert an inbox row with only the required columns."""
     message_id = uuid4()
     with connection.cursor() as cursor:
         cursor.execute(
@@ -114,18 +107,15 @@ def insert(text: str, *, raw: bytes | None = None, message_type: str = TYPE) -> 
     return message_id
 
 
-# --- the other sources: what fails there, and two ways in
-
-
 @dataclass(frozen=True, kw_only=True)
 class SourceCase:
-    """A source beside the inbox: what makes its messages fail, and how they get in by Python and by SQL.
+    """How to queue messages in the outbox or a perspective, and make them fail.
 
-    `insert` takes a JSON text, exact bytes beside it, and the name of a stream.
+    `write` queues JSON text through the Python API, and `insert` with SQL.
     """
 
     source: str
-    mortal: Callable[..., FailingHandler]
+    register_failing: Callable[..., FailingHandler]
     write: Callable[[str], object]
     insert: Callable[..., UUID]
 
@@ -133,7 +123,7 @@ class SourceCase:
 def register_failing_transport(
     patch: pytest.MonkeyPatch, error: Callable[[], BaseException] | None = None
 ) -> FailingTransport:
-    """Let the transport of the destination die; the destination needs a route to the inbox."""
+    """Replace the inbox transport with a failing one. DESTINATION must be routed to it."""
     transport = FailingTransport() if error is None else FailingTransport(error=error)
     patch.setattr(InboxTransport, "publish", lambda _, message: transport(message))
     return transport
@@ -142,7 +132,7 @@ def register_failing_transport(
 def register_failing_projection(
     _: pytest.MonkeyPatch, error: Callable[[], BaseException] | None = None
 ) -> FailingHandler:
-    """Register and subscribe a projection that dies, in the test's own registry."""
+    """Register and subscribe a failing projection."""
     projection = FailingHandler() if error is None else FailingHandler(error=error)
     projects(PERSPECTIVE, TYPE, after_death="continue")(projection)
     subscribe()
@@ -150,7 +140,7 @@ def register_failing_projection(
 
 
 def insert_outgoing(text: str, *, raw: bytes | None = None, stream: str | None = None) -> UUID:
-    """Insert a row into the outbox with the least that a foreign writer must give."""
+    """Insert an outbox row with only the required columns."""
     message_id = uuid4()
     with connection.cursor() as cursor:
         cursor.execute(
@@ -162,7 +152,7 @@ def insert_outgoing(text: str, *, raw: bytes | None = None, stream: str | None =
 
 
 def insert_event(text: str, *, raw: bytes | None = None, stream: str | None = None) -> UUID:
-    """Insert an event as the last of its stream, without a name as the only one of a new stream."""
+    """Append an event with SQL, by default to a new stream."""
     event_id = uuid4()
     with connection.cursor() as cursor:
         cursor.execute(
@@ -177,25 +167,22 @@ def insert_event(text: str, *, raw: bytes | None = None, stream: str | None = No
 NON_INBOX_SOURCES = (
     SourceCase(
         source=OUTBOX,
-        mortal=register_failing_transport,
+        register_failing=register_failing_transport,
         write=lambda text: publish(TYPE, json.loads(text), destination=DESTINATION),
         insert=insert_outgoing,
     ),
     SourceCase(
         source=PERSPECTIVES,
-        mortal=register_failing_projection,
+        register_failing=register_failing_projection,
         write=lambda text: append_event("order-1", TYPE, json.loads(text)),
         insert=insert_event,
     ),
 )
 
 
-# --- the ends
-
-
-def drain_until_dead_lettered(runs: int = 1, source: str = "wh_inbox") -> DeadLetter:
-    """Drain until the one message of the source has used its runs, and return its letter."""
-    for _ in range(runs):
+def drain_until_dead_lettered(attempts: int = 1, source: str = "wh_inbox") -> DeadLetter:
+    """Drain once per attempt and return the only dead letter."""
+    for _ in range(attempts):
         make_due(source)
         drain(source)
     return DeadLetter.objects.get()
@@ -208,25 +195,22 @@ def make_due(source: str = "wh_inbox") -> None:
 
 
 def fix_and_recover(letter: DeadLetter, handler: FailingHandler) -> bool:
-    """Press Recover on the letter's page, let the handler work, and say whether the letter is recovered."""
-    handler.works = True
+    """Fix the handler, recover the letter from its page and drain. Return True if it was recovered."""
+    handler.is_fixed = True
     post_recover(letter)
     drain(letter.source_table)
     letter.refresh_from_db(fields=["recovery_status"])
-    death = Occurrence.objects.filter(dead_letter=letter).latest("number")
-    return letter.recovery_status == RecoveryStatus.RECOVERED and death.verdict == "recovered"
+    occurrence = Occurrence.objects.filter(dead_letter=letter).latest("number")
+    return letter.recovery_status == RecoveryStatus.RECOVERED and occurrence.verdict == "recovered"
 
 
 def post_recover(letter: DeadLetter) -> None:
-    pressed = logged_in_client().post(reverse("deadletters:letter_recover", args=[letter.pk]))
-    assert pressed.status_code == 302
-
-
-# --- the places
+    response = logged_in_client().post(reverse("deadletters:letter_recover", args=[letter.pk]))
+    assert response.status_code == 302
 
 
 def logged_in_client(group: str = "Leads", *, admin: bool = False) -> Client:
-    """Return a browser of somebody of the group; a server error is an answer, as it is for a person."""
+    """Return a client for a member of the group. Server errors are returned as responses rather than raised."""
     name = f"{group}-admin" if admin else group
     user = User.objects.filter(username=name).first() or create_user(name, group, is_staff=admin, is_superuser=admin)
     client = Client(raise_request_exception=False)
@@ -235,10 +219,10 @@ def logged_in_client(group: str = "Leads", *, admin: bool = False) -> Client:
 
 
 def render_all_views(letter: DeadLetter) -> dict[str, str]:
-    """Return every place that shows the letter, by name: pages, fragments, exports and the admin; all answer 200."""
+    """Request every page, fragment and export that shows the letter. Assert 200 and return the bodies by name."""
     reader, administrator = logged_in_client("Viewers"), logged_in_client(admin=True)
     page = reverse("deadletters:letter_detail", args=[letter.pk])
-    places = {
+    responses = {
         "list": reader.get("/letters/"),
         "list fragment": reader.get("/letters/", headers=HTMX),
         "page": reader.get(page),
@@ -248,26 +232,26 @@ def render_all_views(letter: DeadLetter) -> dict[str, str]:
         "csv": reader.get("/letters/export.csv"),
         "admin list": administrator.get("/admin/deadletters/deadletter/"),
         "admin page": administrator.get(f"/admin/deadletters/deadletter/{letter.pk}/change/"),
-        "admin deaths": administrator.get("/admin/deadletters/occurrence/"),
+        "admin occurrences": administrator.get("/admin/deadletters/occurrence/"),
         "admin log": administrator.get("/admin/queues/deliverylogentry/"),
     }
-    assert {name: answer.status_code for name, answer in places.items()} == dict.fromkeys(places, 200)
-    return {name: _text(answer) for name, answer in places.items()}
+    assert {name: response.status_code for name, response in responses.items()} == dict.fromkeys(responses, 200)
+    return {name: _get_body(response) for name, response in responses.items()}
 
 
 def download_payload(letter: DeadLetter) -> bytes:
-    """Return the payload's bytes as they are downloaded."""
-    answer = logged_in_client().post(reverse("deadletters:payload_download", args=[letter.pk]), {"reason": "a test"})
-    assert answer.status_code == 200
-    return answer.getvalue()
+    """Return the bytes of the letter's payload download."""
+    response = logged_in_client().post(reverse("deadletters:payload_download", args=[letter.pk]), {"reason": "a test"})
+    assert response.status_code == 200
+    return response.getvalue()
 
 
 def filter_matches(letters: Sequence[DeadLetter], **filters: str) -> bool:
-    """Say whether the list finds exactly these letters."""
-    answer = logged_in_client("Viewers").get("/letters/", filters)
-    assert answer.status_code == 200
-    return {row.letter.pk for row in answer.context["page"].rows} == {letter.pk for letter in letters}
+    """Return True if the filtered list contains exactly these letters."""
+    response = logged_in_client("Viewers").get("/letters/", filters)
+    assert response.status_code == 200
+    return {row.letter.pk for row in response.context["page"].rows} == {letter.pk for letter in letters}
 
 
-def _text(answer: Any) -> str:
-    return (answer.getvalue() if answer.streaming else answer.content).decode()
+def _get_body(response: Any) -> str:
+    return (response.getvalue() if response.streaming else response.content).decode()

@@ -1,4 +1,4 @@
-"""Rows of each source as another language's service writes them, and rows as they are."""
+"""Read and write queue rows with plain SQL, as a service in another language would."""
 
 import json
 import uuid
@@ -20,7 +20,7 @@ SOURCE_COLUMNS = {
 
 
 def insert_row(source, **columns):
-    """Write a row as another language's service would, and return its id."""
+    """Insert a message into a source and return its id."""
     values = {
         PRIMARY_KEYS[source]: uuid.uuid4(),
         "stream_id": uuid.UUID(int=9),
@@ -37,6 +37,7 @@ def insert_row(source, **columns):
 
 
 def store_event(event_id=SOURCE_COLUMNS["wh_perspective_events"]["event_id"]):
+    """Insert the event that a default perspective row refers to."""
     with connection.cursor() as cursor:
         cursor.execute(
             "INSERT INTO wh_event_store (event_id, stream_id, event_type, event_data, metadata, version, envelope_raw)"
@@ -46,6 +47,7 @@ def store_event(event_id=SOURCE_COLUMNS["wh_perspective_events"]["event_id"]):
 
 
 def get_only_row(source):
+    """Return the only row of a source as a dictionary."""
     with connection.cursor() as cursor:
         cursor.execute(f"SELECT * FROM {source}")
         names = [column.name for column in cursor.description]
@@ -57,18 +59,18 @@ INSTANCE_ID = UUID(int=7)
 
 
 def move_with_sql(
-    source_id: UUID, *, source: str = "wh_inbox", error: str | None = "boom", **named: Any
+    source_id: UUID, *, source: str = "wh_inbox", error: str | None = "boom", **options: Any
 ) -> UUID | None:
-    """Move a row as a mover in plain SQL does, with the seven arguments of the source and any others by name."""
-    extra = "".join(f", p_{name} => %s" for name in named)
+    """Call `move_to_dead_letters` and return the letter id. Extra keywords become its named `p_*` arguments."""
+    extra = "".join(f", p_{name} => %s" for name in options)
     with connection.cursor() as cursor:
         cursor.execute(
             f"SELECT move_to_dead_letters(gen_random_uuid(), %s, %s, 2, %s, %s, 'build-1'{extra})",
-            [source, source_id, error, INSTANCE_ID, *named.values()],
+            [source, source_id, error, INSTANCE_ID, *options.values()],
         )
         return cursor.fetchone()[0]
 
 
 def send_numbers(count: int, stream: str | None = None) -> None:
-    """Send messages of the type test.N whose payloads count from 0."""
+    """Send `test.N` messages with the payloads 0, 1, 2 and so on."""
     send_many([NewMessage(type="test.N", payload=n, stream=stream) for n in range(count)])

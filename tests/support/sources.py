@@ -1,4 +1,4 @@
-"""Any of the three sources, driven alike: work put into it, runs that the test decides, and what came of them."""
+"""A driver that lets one test run against the inbox, the outbox and a perspective."""
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -33,9 +33,9 @@ QUEUES = (Queue(source=INBOX), Queue(source=OUTBOX), Queue(source=PERSPECTIVES, 
 
 @dataclass(frozen=True, kw_only=True)
 class Call:
-    """One run: a message handled, published or applied. `number` counts the runs of its payload from 1.
+    """One call of a handler, transport or projection.
 
-    `message` is what a handler or projection was given; a transport is given none.
+    `number` counts the calls with this payload, from 1. `message` is None for a transport.
     """
 
     payload: Any
@@ -46,7 +46,7 @@ class Call:
 
 @dataclass
 class SourceDriver:
-    """A source whose runs the test decides: `side_effect` is called for each, and raises or returns."""
+    """Queues messages in one source and records their calls. Set `side_effect` to control each call."""
 
     queue: Queue
     side_effect: Callable[[Call], object] = lambda run: None
@@ -58,7 +58,7 @@ class SourceDriver:
 
     @property
     def payloads(self) -> list[Any]:
-        """The payloads that were run, in the order of their runs."""
+        """The payload of each call, in order."""
         return [run.payload for run in self.calls]
 
     def run(self, payload: Any, stream_id: UUID | None, message: Message | None = None) -> None:
@@ -68,12 +68,12 @@ class SourceDriver:
         self.side_effect(run)
 
     def put(self, payload: Any = 0, *, stream: str | None = None, **columns: Any) -> UUID:
-        """Put one message into the source by its own door, set columns of its row, and return the row's id.
+        """Queue a message through the public API, override `columns` in its row, and return the row id.
 
-        An event without a stream is the only one of a new stream.
+        An event without a `stream` gets a new stream.
         """
         with transaction.atomic():
-            work_id = _PUT[self.source](payload, stream)
+            work_id = _SENDERS[self.source](payload, stream)
             if columns:
                 changes = ", ".join(f"{name} = %s" for name in columns)
                 self._execute(f"UPDATE {self.source} SET {changes} WHERE {self.key} = %s", *columns.values(), work_id)
@@ -86,18 +86,18 @@ class SourceDriver:
     def drain(self) -> Report:
         return drain(self.source)
 
-    def drain_repeatedly(self, turns: int) -> None:
-        """Drain so often, and let every wait be over before each time."""
-        for _ in range(turns):
+    def drain_repeatedly(self, times: int) -> None:
+        """Drain several times, skipping retry delays."""
+        for _ in range(times):
             self.make_all_due()
             self.drain()
 
     def row(self, work_id: UUID) -> dict[str, Any] | None:
-        """Return the work row as it is, or None."""
+        """Return a queue row, or None."""
         return next(iter(self.rows(work_id)), None)
 
     def rows(self, *work_ids: UUID) -> list[dict[str, Any]]:
-        """Return work rows, all without ids, with `waits`: the seconds until each is due."""
+        """Return the given queue rows (by default, all). The extra key `waits` is the seconds until each is due."""
         with connection.cursor() as cursor:
             cursor.execute(
                 f"SELECT w.*, extract(epoch FROM w.scheduled_for - clock_timestamp()) AS waits FROM {self.source} w"
@@ -108,7 +108,7 @@ class SourceDriver:
             return [dict(zip(names, row, strict=True)) for row in cursor.fetchall()]
 
     def logged(self) -> list[tuple[int, str]]:
-        """Return attempt and outcome of each event in the log of this source."""
+        """Return (attempt, outcome) for each of the source's delivery log entries."""
         entries = DeliveryLogEntry.objects.filter(source=self.source).order_by("id")
         return list(entries.values_list("attempt", "outcome"))
 
@@ -123,7 +123,7 @@ class SourceDriver:
         return rows, claims.Held.of(self.queue, token, rows)
 
     def start_and_crash(self) -> claims.Claimed:
-        """Let another drainer start the first due message, alone, and never be heard of again."""
+        """Simulate a drainer that starts the first due message and crashes."""
         rows, held = self.claim(limit=1)
         assert claims.start(self.queue, token=held.token, message_id=rows[0].message_id)
         self.expire_leases()
@@ -137,7 +137,7 @@ class SourceDriver:
         self._execute("UPDATE wh_streams SET due_at = now() - interval '1 second' WHERE due_at > now()")
 
     def expire_leases(self) -> None:
-        """Let every lease run out."""
+        """Expire every lease."""
         for table in (self.source, "wh_streams"):
             self._execute(
                 f"UPDATE {table} SET lease_expiry = now() - interval '1 second' WHERE lease_token IS NOT NULL"
@@ -153,11 +153,8 @@ def always_fail(run: Call) -> None:
 
 
 def attempt_counters(row: dict[str, Any]) -> tuple[int, int, bool]:
-    """Return what a work row was charged and given back, and whether it is a suspect."""
+    """Return a row's attempts, its uncounted attempts, and whether it is suspected of causing a crash."""
     return row["attempts"], row["releases"], row["suspect"]
-
-
-# --- in by the front door
 
 
 def _send(payload: Any, stream: str | None) -> UUID:
@@ -172,24 +169,21 @@ def _append(payload: Any, stream: str | None) -> UUID:
     event = append_event(stream or uuid4(), TYPE, payload)
     with connection.cursor() as cursor:
         cursor.execute("SELECT event_work_id FROM wh_perspective_events WHERE event_id = %s", [event.event_id])
-        (found,) = cursor.fetchone()
-    return UUID(str(found))
+        (work_id,) = cursor.fetchone()
+    return UUID(str(work_id))
 
 
-_PUT: dict[str, Callable[[Any, str | None], UUID]] = {INBOX: _send, OUTBOX: _publish, PERSPECTIVES: _append}
-
-
-# --- what runs it
+_SENDERS: dict[str, Callable[[Any, str | None], UUID]] = {INBOX: _send, OUTBOX: _publish, PERSPECTIVES: _append}
 
 
 def create_driver(queue: Queue, patch: pytest.MonkeyPatch, **options: Any) -> SourceDriver:
-    """Register, in the test's own registry, what runs the source's messages; the destination needs a route.
+    """Create a driver and register its handler, transport or projection with `options`.
 
-    options: those of the handler or projection; unless they say so, streams run on behind a death.
+    The outbox needs a route for DESTINATION. By default, streams continue after a dead-lettering.
     """
     work = SourceDriver(queue=queue)
     if queue.source == OUTBOX:
-        patch.setattr(InboxTransport, "publish", lambda _, message: _publishes(work, message))
+        patch.setattr(InboxTransport, "publish", lambda _, message: _record_publish(work, message))
         return work
     register = handles if queue.source == INBOX else partial(projects, PERSPECTIVE)
     register(TYPE, **{"after_death": "continue", **options})(
@@ -199,6 +193,6 @@ def create_driver(queue: Queue, patch: pytest.MonkeyPatch, **options: Any) -> So
     return work
 
 
-def _publishes(work: SourceDriver, message: OutgoingMessage) -> None:
+def _record_publish(work: SourceDriver, message: OutgoingMessage) -> None:
     payload = decode_payload(message.event_data, message.envelope_raw, limits=conf().payload_limits())
     work.run(payload, message.stream_id)

@@ -1,4 +1,4 @@
-"""Chosen ids: remembered while their message is about and for a while beyond, then forgotten."""
+"""Retention of the message ids used for deduplication."""
 
 import uuid
 
@@ -7,7 +7,6 @@ import pytest
 from deadletters.models import DeadLetter
 from queues import Terminal, deduplication, handles, send
 from queues.models import SeenMessage
-from queues.store import deduplication as seen
 from queues.tasks import cleanup
 from queues.testing import drain
 
@@ -15,17 +14,17 @@ pytestmark = pytest.mark.django_db
 
 
 @pytest.fixture
-def sent(handlers, sql):
-    """Send messages of chosen ids that were done, are dead, wait, or are of today."""
+def message_ids(handlers, sql):
+    """Return the ids of three expired messages (done, dead and waiting) and one fresh message."""
     handles("test.Done")(lambda message: None)
 
-    @handles("test.Dies")
-    def die(message):
+    @handles("test.Fails")
+    def fail(message):
         raise Terminal("no")
 
     ids = {name: uuid.uuid4() for name in ("done", "dead", "waiting", "fresh")}
     send("test.Done", 1, message_id=ids["done"])
-    send("test.Dies", 1, message_id=ids["dead"])
+    send("test.Fails", 1, message_id=ids["dead"])
     drain()
     send("test.Done", 1, message_id=ids["waiting"])
     sql("UPDATE wh_message_deduplication SET first_seen_at = now() - interval '31 days'")
@@ -33,34 +32,34 @@ def sent(handlers, sql):
     return ids
 
 
-def remembered():
+def stored_ids():
     return set(SeenMessage.objects.values_list("message_id", flat=True))
 
 
-def test_an_old_id_is_forgotten_once_its_message_is_gone(sent):
+def test_cleanup_deletes_expired_ids_of_processed_messages(message_ids):
     cleanup()
 
-    assert remembered() == {sent["dead"], sent["waiting"], sent["fresh"]}
-    assert send("test.Done", 1, message_id=sent["done"]).is_new
+    assert stored_ids() == {message_ids["dead"], message_ids["waiting"], message_ids["fresh"]}
+    assert send("test.Done", 1, message_id=message_ids["done"]).is_new
 
 
-def test_an_old_id_of_a_dead_letter_that_was_received_from_a_broker_stays(sent):
+def test_id_of_broker_dead_letter_is_retained(message_ids):
     DeadLetter.objects.update(source_table="broker")
 
     deduplication.delete_expired()
 
-    assert sent["dead"] in remembered()
+    assert message_ids["dead"] in stored_ids()
 
 
-def test_ids_are_kept_for_ever_where_that_is_set(sent, settings):
+def test_retention_can_be_unlimited(message_ids, settings):
     settings.QUEUES = {**settings.QUEUES, "DEDUPLICATION_DAYS": None}
 
     assert deduplication.delete_expired() == 0
-    assert remembered() == set(sent.values())
+    assert stored_ids() == set(message_ids.values())
 
 
-def test_ids_that_stay_do_not_hide_old_ones_behind_them(sent, monkeypatch):
-    monkeypatch.setattr(seen, "PAGE", 1)
+def test_cleanup_pages_past_retained_ids(message_ids, monkeypatch):
+    monkeypatch.setattr(deduplication, "PAGE_SIZE", 1)
 
     assert deduplication.delete_expired() == 1
-    assert sent["done"] not in remembered()
+    assert message_ids["done"] not in stored_ids()

@@ -1,4 +1,4 @@
-"""Payloads that poison others' systems, on their whole way: sent, handled, dead, shown, exported, recovered."""
+"""Inbox payloads with NUL, extreme numbers or deep nesting survive dead-lettering, display and recovery."""
 
 import json
 import math
@@ -12,6 +12,9 @@ from queues.core.payloads import PLACEHOLDER_KEY
 from queues.models import DeliveryLogEntry, InboxMessage, OutboxMessage
 from queues.testing import drain
 from tests.support import roundtrip
+from tests.support.edge_cases import (
+    LARGE_IDS_JSON,
+)
 from tests.support.roundtrip import (
     INBOX_SENDERS,
     download_payload,
@@ -28,64 +31,56 @@ from tests.support.roundtrip import (
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("handlers")]
 
-IDS = """
-    {"id": 1970670598291982291, "neg": -9223372036854775808, "edge": 9007199254740993,
-     "in": {"list":[9007199254740995]}}
-""".strip().replace("\n", "")
 
-
-# --- P1: NUL in a value and in a key
-
-
-@pytest.mark.parametrize("way", [send_with_python, send_with_command])
+@pytest.mark.parametrize("sender", [send_with_python, send_with_command])
 @pytest.mark.parametrize("text", ['{"note":"a\\u0000b"}', '{"a\\u0000b":1}', '{"note":"\\ud800 half"}'])
-def test_p1_a_payload_with_a_nul_is_kept_to_the_byte_marked_as_altered_and_recovered(way, text):
+def test_payload_that_jsonb_rejects_is_preserved(sender, text):
     handler = register_failing_handler(lambda: ValueError("never"), max_attempts=3)
-    way(text)
+    sender(text)
 
     letter = drain_until_dead_lettered(3)
-    assert handler.got == [json.loads(text)] * 3
+    assert handler.payloads == [json.loads(text)] * 3
     assert json.loads(bytes(letter.envelope_raw)) == json.loads(text)
     assert PLACEHOLDER_KEY in json.loads(letter.envelope)["event_data"]
     assert download_payload(letter) == text.encode()
-    shown = render_all_views(letter)
-    for place in ("page", "export", "jsonl"):
-        assert "not the exact bytes" in shown[place]
+    views = render_all_views(letter)
+    for view in ("page", "export", "jsonl"):
+        assert "not the exact bytes" in views[view]
     assert fix_and_recover(letter, handler)
-    assert handler.got[3:] == [json.loads(text)]
+    assert handler.payloads[3:] == [json.loads(text)]
 
 
-@pytest.mark.parametrize("way", INBOX_SENDERS)
-def test_p1_a_backslash_and_u0000_is_legal_text_and_untouched(way):
+@pytest.mark.parametrize("sender", INBOX_SENDERS)
+def test_escaped_backslash_before_u0000_is_ordinary_text(sender):
     text = r'{"note": "a\\u0000b"}'
     handler = register_failing_handler(lambda: ValueError("never"), max_attempts=3)
-    way(text)
+    sender(text)
 
     letter = drain_until_dead_lettered(3)
     assert letter.envelope_raw is None
-    assert handler.got == [{"note": "a\\u0000b"}] * 3
+    assert handler.payloads == [{"note": "a\\u0000b"}] * 3
     assert download_payload(letter) == text.encode()
     assert "not the exact bytes" not in render_all_views(letter)["page"]
     assert fix_and_recover(letter, handler)
-    assert handler.got[-1] == {"note": "a\\u0000b"}
+    assert handler.payloads[-1] == {"note": "a\\u0000b"}
 
 
-def test_p1_a_foreign_writer_is_refused_a_nul_in_json_and_may_give_the_bytes():
+def test_sql_writer_can_supply_nul_as_raw_bytes():
     text = '{"note":"a\\u0000b"}'
-    with pytest.raises(DataError) as refused, transaction.atomic():
+    with pytest.raises(DataError) as raised, transaction.atomic():
         insert(text)
-    assert refused.value.__cause__.sqlstate == "22P05"
+    assert raised.value.__cause__.sqlstate == "22P05"
     handler = register_failing_handler()
     insert("{}", raw=text.encode())
 
     letter = drain_until_dead_lettered()
-    assert handler.got == [{"note": "a\x00b"}]
+    assert handler.payloads == [{"note": "a\x00b"}]
     assert download_payload(letter) == text.encode()
     assert fix_and_recover(letter, handler)
-    assert handler.got == [{"note": "a\x00b"}] * 2
+    assert handler.payloads == [{"note": "a\x00b"}] * 2
 
 
-def test_p1_three_poisoned_messages_leave_three_letters_and_an_empty_inbox():
+def test_nul_payloads_do_not_stall_the_inbox():
     register_failing_handler(lambda: ValueError("never"), max_attempts=3)
     for text in ('{"note":"a\\u0000b"}', '{"a\\u0000b":1}', r'{"note":"a\\u0000b"}'):
         send_with_command(text)
@@ -98,10 +93,7 @@ def test_p1_three_poisoned_messages_leave_three_letters_and_an_empty_inbox():
     assert {letter.attempts_when_dlq for letter in DeadLetter.objects.all()} == {3}
 
 
-# --- P2: NaN and Infinity
-
-
-def test_p2_numbers_that_json_has_not_are_text_in_the_detail_and_the_rest_of_it_is_whole():
+def test_non_finite_numbers_in_detail_become_text():
     numbers = {"ratio": math.nan, "max": math.inf, "min": -math.inf, "fine": 1.5, "deep": [math.nan, {"ok": 1}]}
     register_failing_handler(lambda: detail(ValueError("odd numbers"), numbers), max_attempts=2)
     send(roundtrip.TYPE, {})
@@ -115,13 +107,13 @@ def test_p2_numbers_that_json_has_not_are_text_in_the_detail_and_the_rest_of_it_
         "fine": 1.5,
         "deep": ["nan (no JSON number)", {"ok": 1}],
     }
-    shown = render_all_views(letter)
-    assert "nan (no JSON number)" in shown["page"]
-    assert "-inf (no JSON number)" in shown["export"]
+    views = render_all_views(letter)
+    assert "nan (no JSON number)" in views["page"]
+    assert "-inf (no JSON number)" in views["export"]
 
 
 @pytest.mark.parametrize("number", [math.nan, math.inf, -math.inf])
-def test_p2_a_payload_with_a_number_that_json_has_not_is_refused_by_every_sender(number):
+def test_non_finite_numbers_in_payload_are_rejected(number):
     with pytest.raises(InvalidMessage, match="not JSON"):
         send(roundtrip.TYPE, {"score": number})
     with pytest.raises(InvalidMessage, match="not JSON"):
@@ -135,45 +127,42 @@ def test_p2_a_payload_with_a_number_that_json_has_not_is_refused_by_every_sender
 @pytest.mark.parametrize(
     "raw", [b'{"score": NaN}', b'{"score": -Infinity}', b"\xff\xfe", b'{"a": 1', b"", b"\xef\xbb\xbf{}", b"'text'"]
 )
-def test_p2_bytes_that_are_no_json_die_at_once_as_unreadable_with_every_byte_kept(raw):
+def test_invalid_json_is_dead_lettered_with_its_bytes(raw):
     handler = register_failing_handler()
     insert('{"stub": true}', raw=raw)
 
     letter = drain_until_dead_lettered()
-    assert handler.got == []
+    assert handler.payloads == []
     assert (letter.cause, letter.attempts_when_dlq) == ("unreadable", 0)
     assert "The payload cannot be read" in letter.error_text
     assert download_payload(letter) == raw
     assert "The payload cannot be read" in render_all_views(letter)["page"]
 
 
-# --- P3: 64-bit ids
-
-
-@pytest.mark.parametrize("way", INBOX_SENDERS)
-def test_p3_every_place_shows_every_digit_and_the_handler_gets_them_again(way):
+@pytest.mark.parametrize("sender", INBOX_SENDERS)
+def test_large_integers_keep_every_digit(sender):
     handler = register_failing_handler()
-    way(IDS)
+    sender(LARGE_IDS_JSON)
 
     letter = drain_until_dead_lettered()
-    shown = render_all_views(letter)
+    views = render_all_views(letter)
     for digits in ("1970670598291982291", "-9223372036854775808", "9007199254740993", "9007199254740995"):
-        for place in ("page", "export", "jsonl"):
-            assert digits in shown[place], place
+        for view in ("page", "export", "jsonl"):
+            assert digits in views[view], view
         assert digits in download_payload(letter).decode()
     assert fix_and_recover(letter, handler)
-    assert handler.got == [json.loads(IDS)] * 2
+    assert handler.payloads == [json.loads(LARGE_IDS_JSON)] * 2
 
 
 @pytest.mark.parametrize("digits", ["1970670598291982291", "9007199254740993"])
-def test_p3_the_exact_id_finds_its_letter_and_a_rounded_one_does_not(digits):
+def test_search_does_not_round_large_ids(digits):
     with_id = {"id": int(digits)}
 
     def declined():
         with attributed(Subject("row", digits), **with_id):
             raise ValueError(f"row {digits} is gone")
 
-    register_failing_handler(lambda: _raised(declined), max_attempts=1)
+    register_failing_handler(lambda: catch_exception(declined), max_attempts=1)
     send(roundtrip.TYPE, with_id)
 
     letter = drain_until_dead_lettered()
@@ -188,7 +177,8 @@ def test_p3_the_exact_id_finds_its_letter_and_a_rounded_one_does_not(digits):
 
 
 @pytest.mark.parametrize("number", ["1e400", "-0.0", "1e3", "9" * 5_000, "0." + "1" * 2_000, "1.10"])
-def test_p3_numbers_beyond_every_type_keep_their_bytes(number):
+@pytest.mark.slow
+def test_extreme_numbers_keep_their_bytes(number):
     handler = register_failing_handler()
     send_with_command(f'{{"n":{number}}}')
 
@@ -196,15 +186,12 @@ def test_p3_numbers_beyond_every_type_keep_their_bytes(number):
     assert download_payload(letter).decode().replace(" ", "") == f'{{"n":{number}}}'
     render_all_views(letter)
     assert fix_and_recover(letter, handler)
-    first, second = handler.got
+    first, second = handler.payloads
     assert repr(first) == repr(second) if len(number) < 4_000 else first == second
 
 
-# --- P4: very deep nesting
-
-
 @pytest.mark.parametrize("levels", [101, 1_500, 10_000])
-def test_p4_a_payload_that_is_too_deep_is_dead_at_once_listed_shown_and_its_neighbours_run(levels):
+def test_too_deep_payload_does_not_affect_other_messages(levels):
     handler = register_failing_handler()
     deep = "[" * levels + "]" * levels
     insert('{"before": 1}')
@@ -212,20 +199,20 @@ def test_p4_a_payload_that_is_too_deep_is_dead_at_once_listed_shown_and_its_neig
     insert('{"after": 1}')
 
     drain()
-    assert handler.got == [{"before": 1}, {"after": 1}]
+    assert handler.payloads == [{"before": 1}, {"after": 1}]
     letter = DeadLetter.objects.get(cause="unreadable")
     assert f"nests deeper than {100} levels" in letter.error_text
     assert download_payload(letter).decode() == deep
-    shown = render_all_views(letter)
-    assert "levels" in shown["page"]
-    assert len(shown["page"]) < 200_000
-    assert shown["list"].count("<tr data-row ") == shown["list fragment"].count("<tr data-row ") == 3
-    assert len(shown["jsonl"].splitlines()) == 5
+    views = render_all_views(letter)
+    assert "levels" in views["page"]
+    assert len(views["page"]) < 200_000
+    assert views["list"].count("<tr data-row ") == views["list fragment"].count("<tr data-row ") == 3
+    assert len(views["jsonl"].splitlines()) == 5
     for neighbour in DeadLetter.objects.exclude(pk=letter.pk):
         assert render_all_views(neighbour)
 
 
-def test_p4_a_payload_at_the_limit_is_handled():
+def test_payload_at_depth_limit_is_handled():
     handler = register_failing_handler()
     text = "[" * 100 + "]" * 100
     send_with_command(text)
@@ -234,11 +221,11 @@ def test_p4_a_payload_at_the_limit_is_handled():
     assert letter.cause == "terminal"
     render_all_views(letter)
     assert fix_and_recover(letter, handler)
-    assert handler.got == [json.loads(text)] * 2
+    assert handler.payloads == [json.loads(text)] * 2
 
 
 @pytest.mark.parametrize("levels", [101, 1_500, 10_000, 200_000])
-def test_p4_senders_refuse_what_is_too_deep_and_say_the_limit(levels):
+def test_senders_reject_too_deep_payload(levels):
     deep = []
     for _ in range(levels - 1):
         deep = [deep]
@@ -250,7 +237,7 @@ def test_p4_senders_refuse_what_is_too_deep_and_say_the_limit(levels):
     assert not InboxMessage.objects.exists()
 
 
-def test_p4_a_detail_of_2000_levels_is_cut_and_says_so():
+def test_deep_failure_detail_is_truncated():
     deep: dict = {}
     for _ in range(2_000):
         deep = {"in": deep}
@@ -265,7 +252,8 @@ def test_p4_a_detail_of_2000_levels_is_cut_and_says_so():
 
 
 @pytest.mark.parametrize("column", ["failure_detail", "metadata", "source_row"])
-def test_p4_a_foreign_column_of_any_depth_is_shown_and_never_a_server_error(column):
+@pytest.mark.slow
+def test_deep_json_column_does_not_break_views(column):
     register_failing_handler()
     send(roundtrip.TYPE, {})
     letter = drain_until_dead_lettered()
@@ -280,7 +268,7 @@ def test_p4_a_foreign_column_of_any_depth_is_shown_and_never_a_server_error(colu
     assert DeadLetter.objects.defer("failure_detail").get().recovery_status == RecoveryStatus.RECOVERING
 
 
-def _raised(function):
+def catch_exception(function):
     try:
         function()
     except Exception as exc:

@@ -1,4 +1,4 @@
-"""The same poison on the way of the other two sources: published or applied, dead, shown, exported, recovered."""
+"""The payload and error edge cases of the inbox, repeated for the outbox and perspectives."""
 
 import html
 import json
@@ -15,14 +15,14 @@ from queues.core.sources import OUTBOX, PERSPECTIVES
 from queues.models import DeliveryLogEntry, OutboxMessage, PerspectiveEvent
 from queues.perspectives import subscribe
 from queues.testing import drain
-from tests.db.queues.test_hard_cases_errors import (
+from tests.support.edge_cases import (
+    LARGE_IDS_JSON,
     MAX_FAILURE_BYTES,
-    a_huge_error,
     long_texts,
+    make_huge_error,
     random_text,
     stored_bytes,
 )
-from tests.db.queues.test_hard_cases_payload import IDS
 from tests.support.roundtrip import (
     DESTINATION,
     NON_INBOX_SOURCES,
@@ -38,89 +38,83 @@ from tests.support.roundtrip import (
     render_all_views,
 )
 
-pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("handlers")]
+pytestmark = [pytest.mark.slow, pytest.mark.django_db, pytest.mark.usefixtures("handlers")]
 
-RUNS = 2
+MAX_ATTEMPTS = 2
 NUL = '{"a\\u0000b":"c\\u0000d","half":"\\ud800"}'
 DIGITS = ("1970670598291982291", "-9223372036854775808", "9007199254740993", "9007199254740995")
 
 
-@pytest.fixture(params=NON_INBOX_SOURCES, ids=[other.source for other in NON_INBOX_SOURCES])
-def other(request, settings):
-    """Each source beside the inbox, with a budget of two runs."""
-    settings.QUEUES = {**settings.QUEUES, "MAX_ATTEMPTS": RUNS, "ROUTES": {DESTINATION: "inbox"}}
+@pytest.fixture(params=NON_INBOX_SOURCES, ids=[case.source for case in NON_INBOX_SOURCES])
+def case(request, settings):
+    """Run the test for the outbox and for a perspective, with two attempts per message."""
+    settings.QUEUES = {**settings.QUEUES, "MAX_ATTEMPTS": MAX_ATTEMPTS, "ROUTES": {DESTINATION: "inbox"}}
     return request.param
 
 
 @pytest.fixture
-def mortal(other, monkeypatch):
-    """Return what makes the source's messages fail with an error."""
-    return lambda error=lambda: ValueError("never"): other.mortal(monkeypatch, error)
+def register_failing(case, monkeypatch):
+    """Return a function that makes the source's messages fail with `error()`."""
+    return lambda error=lambda: ValueError("never"): case.register_failing(monkeypatch, error)
 
 
-def dead(other, runs=RUNS):
-    """Drain the source until its message is dead; check what the letter says of where it came from."""
-    letter = drain_until_dead_lettered(runs, other.source)
-    assert letter.source_table == other.source
-    place = (DESTINATION, None) if other.source == OUTBOX else (None, PERSPECTIVE)
-    assert (letter.destination, letter.perspective_name) == place
-    assert (DESTINATION if other.source == OUTBOX else PERSPECTIVE) in render_all_views(letter)["page"]
+def drain_and_check_letter(case, attempts=MAX_ATTEMPTS):
+    """Drain until the message is dead-lettered, check the letter's origin, and return it."""
+    letter = drain_until_dead_lettered(attempts, case.source)
+    assert letter.source_table == case.source
+    expected = (DESTINATION, None) if case.source == OUTBOX else (None, PERSPECTIVE)
+    assert (letter.destination, letter.perspective_name) == expected
+    assert (DESTINATION if case.source == OUTBOX else PERSPECTIVE) in render_all_views(letter)["page"]
     assert not OutboxMessage.objects.exists()
     assert not PerspectiveEvent.objects.exists()
     return letter
 
 
 def sent_bytes(handler, letter):
-    """Return the different bytes that a transport was given; a projection is given none but the payload's."""
+    """Return the distinct bodies that the transport received. For a projection, use the downloaded payload."""
     return set(handler.sent) if letter.source_table == OUTBOX else {download_payload(letter)}
 
 
-# --- P1: NUL in a value and in a key
-
-
 @pytest.mark.parametrize("by_sql", [False, True], ids=["python", "sql"])
-def test_p1_a_nul_is_delivered_to_the_byte_each_time_and_its_letter_recovered(other, mortal, by_sql):
-    handler = mortal()
+def test_nul_payload_is_delivered_exactly(case, register_failing, by_sql):
+    handler = register_failing()
     if by_sql:
-        other.insert("{}", raw=NUL.encode())
+        case.insert("{}", raw=NUL.encode())
     else:
-        other.write(NUL)
+        case.write(NUL)
 
-    letter = dead(other)
-    assert (letter.cause, letter.attempts_when_dlq) == ("attempts_exhausted", RUNS)
+    letter = drain_and_check_letter(case)
+    assert (letter.cause, letter.attempts_when_dlq) == ("attempts_exhausted", MAX_ATTEMPTS)
     assert bytes(letter.envelope_raw) == download_payload(letter) == NUL.encode()
-    shown = render_all_views(letter)
-    for place in () if by_sql else ("page", "export", "jsonl"):
-        assert "not the exact bytes" in shown[place], place
+    views = render_all_views(letter)
+    for view in () if by_sql else ("page", "export", "jsonl"):
+        assert "not the exact bytes" in views[view], view
     assert fix_and_recover(letter, handler)
-    assert handler.got == [json.loads(NUL)] * (RUNS + 1)
+    assert handler.payloads == [json.loads(NUL)] * (MAX_ATTEMPTS + 1)
     assert sent_bytes(handler, letter) == {NUL.encode()}
 
 
-@pytest.mark.parametrize("way", ["write", "insert"])
-def test_p1_a_backslash_and_u0000_is_legal_text_and_untouched(other, mortal, way):
+@pytest.mark.parametrize("sender", ["write", "insert"])
+def test_escaped_backslash_before_u0000_is_ordinary_text(case, register_failing, sender):
     text = r'{"note": "a\\u0000b"}'
-    handler = mortal()
-    getattr(other, way)(text)
+    handler = register_failing()
+    getattr(case, sender)(text)
 
-    letter = dead(other)
+    letter = drain_and_check_letter(case)
     assert letter.envelope_raw is None
     assert "not the exact bytes" not in render_all_views(letter)["page"]
     assert fix_and_recover(letter, handler)
-    assert handler.got == [{"note": "a\\u0000b"}] * (RUNS + 1)
+    assert handler.payloads == [{"note": "a\\u0000b"}] * (MAX_ATTEMPTS + 1)
     assert sent_bytes(handler, letter) == {text.encode()}
 
 
-# --- P2: NaN and Infinity
-
-
-def test_p2_numbers_that_json_has_not_are_text_in_the_detail_and_the_rest_of_it_is_whole(other, mortal):
+def test_non_finite_numbers_in_detail_become_text(case, register_failing):
     numbers = {"ratio": math.nan, "max": math.inf, "min": -math.inf, "fine": 1.5}
-    handler = mortal(lambda: detail(ValueError("odd numbers"), numbers))
-    other.write("{}")
+    handler = register_failing(lambda: detail(ValueError("odd numbers"), numbers))
+    case.write("{}")
 
-    letter = dead(other)
-    assert letter.attempts_when_dlq == RUNS
+    letter = drain_and_check_letter(case)
+    assert letter.attempts_when_dlq == MAX_ATTEMPTS
     assert letter.failure_detail["detail"] == {
         "ratio": "nan (no JSON number)",
         "max": "inf (no JSON number)",
@@ -132,146 +126,134 @@ def test_p2_numbers_that_json_has_not_are_text_in_the_detail_and_the_rest_of_it_
 
 
 @pytest.mark.parametrize("raw", [b'{"score": NaN}', b"\xff\xfe", b""])
-def test_p2_bytes_that_are_no_json_are_never_delivered_die_at_once_and_those_behind_go_on(other, mortal, raw):
-    handler = mortal()
-    handler.works = True
-    other.insert('{"stub": true}', raw=raw, stream="one")
-    other.insert('{"behind": 1}', stream="one")
-    other.insert('{"beside": 1}')
+def test_invalid_json_is_never_delivered(case, register_failing, raw):
+    handler = register_failing()
+    handler.is_fixed = True
+    case.insert('{"stub": true}', raw=raw, stream="one")
+    case.insert('{"behind": 1}', stream="one")
+    case.insert('{"beside": 1}')
 
-    drain(other.source)
+    drain(case.source)
     letter = DeadLetter.objects.get()
     assert (letter.cause, letter.attempts_when_dlq) == ("unreadable", 0)
     assert "The payload cannot be read" in render_all_views(letter)["page"]
     assert download_payload(letter) == raw
     post_recover(letter)
-    drain(other.source)
+    drain(case.source)
     letter.refresh_from_db()
     assert (letter.cause, letter.deaths, letter.recovery_status) == ("unreadable", 2, 0)
     assert download_payload(letter) == raw
-    assert sorted(map(str, handler.got)) == ["{'behind': 1}", "{'beside': 1}"]
-    assert other.source != OUTBOX or raw not in handler.sent
+    assert sorted(map(str, handler.payloads)) == ["{'behind': 1}", "{'beside': 1}"]
+    assert case.source != OUTBOX or raw not in handler.sent
 
 
-# --- P3: 64-bit ids
+@pytest.mark.parametrize("sender", ["write", "insert"])
+def test_large_integers_keep_every_digit(case, register_failing, sender):
+    handler = register_failing()
+    getattr(case, sender)(LARGE_IDS_JSON)
 
-
-@pytest.mark.parametrize("way", ["write", "insert"])
-def test_p3_every_place_shows_every_digit_and_they_are_delivered_again(other, mortal, way):
-    handler = mortal()
-    getattr(other, way)(IDS)
-
-    letter = dead(other)
-    shown = render_all_views(letter)
+    letter = drain_and_check_letter(case)
+    views = render_all_views(letter)
     for digits in DIGITS:
-        assert all(digits in shown[place] for place in ("page", "export", "jsonl")), digits
+        assert all(digits in views[view] for view in ("page", "export", "jsonl")), digits
         assert digits in download_payload(letter).decode()
     assert fix_and_recover(letter, handler)
-    assert handler.got == [json.loads(IDS)] * (RUNS + 1)
+    assert handler.payloads == [json.loads(LARGE_IDS_JSON)] * (MAX_ATTEMPTS + 1)
     (delivered,) = sent_bytes(handler, letter)
     assert all(digits in delivered.decode() for digits in DIGITS)
 
 
-# --- P4: very deep nesting
-
-
 @pytest.mark.parametrize("levels", [101, 1_500, 10_000])
-def test_p4_a_payload_that_is_too_deep_is_dead_at_once_and_its_neighbours_are_delivered(other, mortal, levels):
-    handler = mortal()
-    handler.works = True
+def test_too_deep_payload_does_not_affect_other_messages(case, register_failing, levels):
+    handler = register_failing()
+    handler.is_fixed = True
     deep = "[" * levels + "]" * levels
-    other.insert('{"before": 1}', stream="one")
-    deep_id = other.insert(deep, stream="one")
-    other.insert('{"after": 1}', stream="one")
-    admin_shows(other, deep_id)
+    case.insert('{"before": 1}', stream="one")
+    deep_id = case.insert(deep, stream="one")
+    case.insert('{"after": 1}', stream="one")
+    assert_admin_pages_load(case, deep_id)
 
-    drain(other.source)
+    drain(case.source)
     letter = DeadLetter.objects.get()
     assert letter.cause == "unreadable"
     assert "nests deeper than 100 levels" in letter.error_text
-    assert handler.got == [{"before": 1}, {"after": 1}]
-    assert other.source != OUTBOX or len(handler.sent) == 2
+    assert handler.payloads == [{"before": 1}, {"after": 1}]
+    assert case.source != OUTBOX or len(handler.sent) == 2
     assert download_payload(letter).decode() == deep
     assert len(render_all_views(letter)["page"]) < 200_000
 
 
-def admin_shows(other, row_id):
-    """Open the row that waits, and the event behind it, in the admin."""
-    waits = PerspectiveEvent.objects.filter(event_id=row_id).values_list("pk", flat=True).first()
+def assert_admin_pages_load(case, row_id):
+    """Open the admin pages of a queued message, and of its event if it has one."""
+    work_id = PerspectiveEvent.objects.filter(event_id=row_id).values_list("pk", flat=True).first()
     pages = (
         [f"outboxmessage/{row_id}"]
-        if other.source == OUTBOX
-        else [f"storedevent/{row_id}", f"perspectiveevent/{waits}"]
+        if case.source == OUTBOX
+        else [f"storedevent/{row_id}", f"perspectiveevent/{work_id}"]
     )
     for page in pages:
-        for address in (f"/admin/queues/{page.partition('/')[0]}/", f"/admin/queues/{page}/change/"):
-            assert logged_in_client(admin=True).get(address).status_code == 200, address
+        for url in (f"/admin/queues/{page.partition('/')[0]}/", f"/admin/queues/{page}/change/"):
+            assert logged_in_client(admin=True).get(url).status_code == 200, url
 
 
 @pytest.mark.parametrize("levels", [100, 500, 10_000])
-def test_p4_metadata_that_is_too_deep_is_dead_at_once_whatever_the_interpreter_can_read(other, mortal, sql, levels):
-    mortal()
-    other.insert("{}")
-    table = "wh_outbox" if other.source == OUTBOX else "wh_event_store"
+def test_too_deep_metadata_is_dead_lettered(case, register_failing, sql, levels):
+    register_failing()
+    case.insert("{}")
+    table = "wh_outbox" if case.source == OUTBOX else "wh_event_store"
     sql(f"UPDATE {table} SET metadata = %s::jsonb", '{"deep":' + "[" * levels + "]" * levels + "}")
 
-    letter = drain_until_dead_lettered(source=other.source)
+    letter = drain_until_dead_lettered(source=case.source)
     assert (letter.cause, letter.attempts_when_dlq) == ("unreadable", 0)
     assert "the metadata nests deeper than 100 levels" in letter.error_text
     render_all_views(letter)
 
 
-def test_p4_a_detail_of_2000_levels_is_cut_and_says_so(other, mortal):
+def test_deep_failure_detail_is_truncated(case, register_failing):
     deep: dict = {}
     for _ in range(2_000):
         deep = {"in": deep}
-    handler = mortal(lambda: detail(ValueError("deep"), {"deep": deep, "flat": 1}))
-    other.write("{}")
+    handler = register_failing(lambda: detail(ValueError("deep"), {"deep": deep, "flat": 1}))
+    case.write("{}")
 
-    letter = dead(other)
+    letter = drain_and_check_letter(case)
     assert letter.failure_detail["detail"]["flat"] == 1
     assert "… (cut)" in render_all_views(letter)["page"]
     assert fix_and_recover(letter, handler)
 
 
-# --- E1: NUL in a message and in subjects
-
-
-def test_e1_an_error_with_a_nul_is_readable_everywhere_and_has_one_fingerprint(other, mortal):
+def test_control_characters_in_error_are_escaped(case, register_failing):
     def error():
         exc = attribute(ValueError("bad header \x00\x01\x1b[31mred\x1b[0m"), Subject("or\x00der", "4\x002"))
         return detail(exc, {"k\x00": "v\x00"})
 
-    handler = mortal(error)
-    other.write('{"order_id":"42"}')
+    handler = register_failing(error)
+    case.write('{"order_id":"42"}')
 
-    letter = dead(other)
-    assert letter.attempts_when_dlq == RUNS
+    letter = drain_and_check_letter(case)
+    assert letter.attempts_when_dlq == MAX_ATTEMPTS
     assert letter.error_line == r"ValueError: bad header \x00\x01\x1b[31mred\x1b[0m"
     assert letter.failure_detail["detail"] == {r"k\x00": r"v\x00"}
-    log = DeliveryLogEntry.objects.filter(source=other.source).order_by("id")
+    log = DeliveryLogEntry.objects.filter(source=case.source).order_by("id")
     assert list(log.values_list("attempt", "outcome")) == [(1, "failure"), (2, "failure")]
     assert all(entry.failure_message.startswith(r"ValueError: bad header \x00") for entry in log)
-    shown = render_all_views(letter)
-    assert not [name for name, content in shown.items() if re.search(r"[\x00\x01\x1b]", content)]
-    assert all(r"bad header \x00\x01\x1b[31mred" in shown[name] for name in ("list", "page", "admin log", "csv"))
+    views = render_all_views(letter)
+    assert not [name for name, content in views.items() if re.search(r"[\x00\x01\x1b]", content)]
+    assert all(r"bad header \x00\x01\x1b[31mred" in views[name] for name in ("list", "page", "admin log", "csv"))
     assert filter_matches([letter], subject=r"or\x00der:4\x002")
     post_recover(letter)
-    drain_until_dead_lettered(RUNS, other.source)
+    drain_until_dead_lettered(MAX_ATTEMPTS, case.source)
     first, second = Occurrence.objects.order_by("number")
     assert (first.error_fingerprint, first.verdict) == (second.error_fingerprint, "failed_again")
     assert fix_and_recover(letter, handler)
 
 
-# --- E2: too big to record
+def test_huge_failure_is_truncated(case, register_failing):
+    handler = register_failing(make_huge_error)
+    case.write('{"order_id":"42"}')
 
-
-def test_e2_a_failure_too_big_to_record_is_cut_in_each_part_and_moves(other, mortal):
-    handler = mortal(a_huge_error)
-    other.write('{"order_id":"42"}')
-
-    letter = dead(other)
-    assert (letter.cause, letter.attempts_when_dlq) == ("attempts_exhausted", RUNS)
+    letter = drain_and_check_letter(case)
+    assert (letter.cause, letter.attempts_when_dlq) == ("attempts_exhausted", MAX_ATTEMPTS)
     assert "(cut, 6,000,0" in letter.error_text
     assert "frames)" in letter.error_text
     assert letter.subjects.count() == DEFAULT_LIMITS.subjects
@@ -285,29 +267,26 @@ def test_e2_a_failure_too_big_to_record_is_cut_in_each_part_and_moves(other, mor
     assert fix_and_recover(letter, handler)
 
 
-# --- E4: long text in indexed columns
-
-
 @long_texts
-def test_e4_a_long_random_error_detail_and_subject_are_kept_as_far_as_their_bounds(other, mortal, text):
+def test_long_error_and_subjects_are_truncated(case, register_failing, text):
     def error():
         return detail(attribute(ValueError(text), Subject("thing", text), Subject(text, "thing")), {text: text})
 
-    handler = mortal(error)
-    other.write(json.dumps({text: text}))
+    handler = register_failing(error)
+    case.write(json.dumps({text: text}))
 
-    letter = dead(other)
+    letter = drain_and_check_letter(case)
     assert (text[: DEFAULT_LIMITS.message - 100] if len(text) > DEFAULT_LIMITS.message else text) in letter.error_text
-    said = f"… (cut, {len(text):,} characters)"
+    marker = f"… (cut, {len(text):,} characters)"
     first, second = letter.subjects.order_by("position")
-    assert (first.id, second.type) == (text[: DEFAULT_LIMITS.subject] + said,) * 2
+    assert (first.id, second.type) == (text[: DEFAULT_LIMITS.subject] + marker,) * 2
     assert fix_and_recover(letter, handler)
-    assert handler.got == [{text: text}] * (RUNS + 1)
-    assert stream_uuid("order-1") == letter.stream_id or other.source == OUTBOX
+    assert handler.payloads == [{text: text}] * (MAX_ATTEMPTS + 1)
+    assert stream_uuid("order-1") == letter.stream_id or case.source == OUTBOX
 
 
 @pytest.mark.parametrize("text", [random_text(500, 4), "🦊" * 500], ids=["characters", "emoji"])
-def test_e4_the_longest_destination_goes_the_whole_way(settings, monkeypatch, text):
+def test_longest_destination_is_supported(settings, monkeypatch, text):
     settings.QUEUES = {**settings.QUEUES, "MAX_ATTEMPTS": 1, "ROUTES": {text: "inbox"}}
     handler = register_failing_transport(monkeypatch)
     publish(text, {}, destination=text, stream=text)
@@ -319,7 +298,7 @@ def test_e4_the_longest_destination_goes_the_whole_way(settings, monkeypatch, te
 
 
 @pytest.mark.parametrize("name", [random_text(100, 5), "🦊" * 100], ids=["characters", "emoji"])
-def test_e4_the_longest_perspective_and_event_type_go_the_whole_way(settings, name):
+def test_longest_perspective_and_event_type_are_supported(settings, name):
     settings.QUEUES = {**settings.QUEUES, "MAX_ATTEMPTS": 1}
     handler = FailingHandler()
     projects(name, name * 5)(handler)

@@ -1,8 +1,8 @@
-"""What reconcilers of dead letters must do, built on `on_dead_letter`: a merge queue whose batches carry requests.
+"""A realistic `@on_dead_letter` hook that repairs application state in one transaction.
 
-A message of the type merge.Speculate that dies fails batches: those that its failure is about, else its own. The
-requests of a failed batch end as errors, the live batches of the queue are told to go on, once, and why is logged.
-All of it is one transaction with the end of the reaction.
+The application is a merge queue, in which each batch contains requests. When a merge.Speculate message is
+dead-lettered, the hook fails the batches named by the failure's subjects (by default, the batch in the payload),
+marks their requests as errors, logs the reason, and wakes the next active batch.
 """
 
 import pytest
@@ -17,12 +17,12 @@ from tests.support.rows import move_with_sql
 pytestmark = pytest.mark.django_db
 
 TYPE = "merge.Speculate"
-REACTION = "dead_letter:" + TYPE
-LIVE = ("running", "cancelling")
+HOOK_TYPE = "dead_letter:" + TYPE
+ACTIVE_STATES = ("running", "cancelling")
 
 
-class Queue:
-    """The tables of the merge queue, and its reconciler."""
+class MergeQueue:
+    """The application's tables, and its hook, `reconcile`."""
 
     def __init__(self, sql):
         self.sql = sql
@@ -42,27 +42,27 @@ class Queue:
         return self.sql("SELECT * FROM request_log ORDER BY request")
 
     def reconcile(self, letter):
-        label, batches = self.blamed(letter)
-        moved = [batch for batch in batches if self.fail(batch)]
+        label, batches = self.find_affected_batches(letter)
+        newly_failed = [batch for batch in batches if self.fail(batch)]
         for batch in batches:
             self.fail_requests(batch, letter, label)
-        if moved:
-            self.wake_the_next()
+        if newly_failed:
+            self.wake_next_batch()
 
-    def blamed(self, letter):
-        own = letter.payload["batch_id"]
-        if not own:
+    def find_affected_batches(self, letter):
+        payload_batch = letter.payload["batch_id"]
+        if not payload_batch:
             raise ValueError("the batch id is empty")
         if letter.failure is None:
-            return "unattributed", [own]
-        if named := letter.failure.ids("batch"):
-            return "batch", list(named)
-        return ("queue" if letter.failure.ids("queue") else "unattributed"), [own]
+            return "unattributed", [payload_batch]
+        if subject_batches := letter.failure.ids("batch"):
+            return "batch", list(subject_batches)
+        return ("queue" if letter.failure.ids("queue") else "unattributed"), [payload_batch]
 
     def fail(self, batch):
-        """Fail a live batch; False = it is not there, or at its end already."""
-        changed = "UPDATE batches SET state = 'failed' WHERE id = %s AND state = ANY (%s) RETURNING id"
-        return bool(self.sql(changed, batch, list(LIVE)))
+        """Fail an active batch. Return False if it does not exist or has finished."""
+        statement = "UPDATE batches SET state = 'failed' WHERE id = %s AND state = ANY (%s) RETURNING id"
+        return bool(self.sql(statement, batch, list(ACTIVE_STATES)))
 
     def fail_requests(self, batch, letter, label):
         failed = self.sql(
@@ -79,10 +79,12 @@ class Queue:
     def write_log(self, request, label, error, stage):
         self.sql("INSERT INTO request_log VALUES (%s, %s, %s, %s)", request, label, error, stage)
 
-    def wake_the_next(self):
-        live = self.sql("SELECT min(id) AS id FROM batches WHERE queue = 'main' AND state = ANY (%s)", list(LIVE))
-        if live[0]["id"]:
-            send("merge.WakeUp", {"batch_id": live[0]["id"]})
+    def wake_next_batch(self):
+        active = self.sql(
+            "SELECT min(id) AS id FROM batches WHERE queue = 'main' AND state = ANY (%s)", list(ACTIVE_STATES)
+        )
+        if active[0]["id"]:
+            send("merge.WakeUp", {"batch_id": active[0]["id"]})
 
     def woken(self):
         return [row.event_data for row in InboxMessage.objects.filter(message_type="merge.WakeUp")]
@@ -90,8 +92,8 @@ class Queue:
 
 @pytest.fixture
 def queue(sql, handlers):
-    """Let speculation fail with what the test puts into the message, and reconcile what died."""
-    made = Queue(sql)
+    """Register the hook, and a handler that fails with the subjects and detail given in its payload."""
+    merge_queue = MergeQueue(sql)
 
     @handles(TYPE, max_attempts=1)
     def speculate(message):
@@ -100,34 +102,34 @@ def queue(sql, handlers):
             raise ValueError("no path merges")
 
     handles("merge.WakeUp")(lambda message: None)
-    on_dead_letter(TYPE, max_attempts=3)(lambda letter: made.reconcile(letter))
+    on_dead_letter(TYPE, max_attempts=3)(lambda letter: merge_queue.reconcile(letter))
     subscribe()
-    return made
+    return merge_queue
 
 
-def die(batch, about=(), **detail):
-    """Let a message about a batch die, up to the message that tells of it."""
+def dead_letter_batch(batch, about=(), **detail):
+    """Send a failing message for a batch and drain the inbox, which also runs the hook."""
     send(TYPE, {"batch_id": batch, "about": about, "detail": detail})
     drain("wh_inbox", seconds=None)
 
 
-def without_wake_ups(monkeypatch):
-    """Keep the wake-ups in the inbox, to be read."""
+def capture_wakeups(monkeypatch):
+    """Record calls to `wake_next_batch` instead of sending messages."""
     woken = []
-    monkeypatch.setattr(Queue, "wake_the_next", lambda queue: woken.append(queue.states()))
+    monkeypatch.setattr(MergeQueue, "wake_next_batch", lambda queue: woken.append(queue.states()))
     return woken
 
 
-def test_a_batch_subject_that_names_another_batch_fails_that_one(queue):
+def test_batch_subject_selects_the_batch_to_fail(queue):
     queue.add("b1", requests=["r1"])
     queue.add("b2", requests=["r2", "r3"])
 
-    die("b1", [("batch", "b2"), ("request", "r1")], stage="read dependency")
+    dead_letter_batch("b1", [("batch", "b2"), ("request", "r1")], stage="read dependency")
 
     assert queue.states() == {"b1": "running", "b2": "failed"}
     assert queue.states("requests") == {"r1": "queued", "r2": "error", "r3": "error"}
-    said = {"label": "batch", "error": "ValueError: no path merges", "stage": "read dependency"}
-    assert queue.log() == [{"request": name, **said} for name in ("r2", "r3")]
+    expected = {"label": "batch", "error": "ValueError: no path merges", "stage": "read dependency"}
+    assert queue.log() == [{"request": name, **expected} for name in ("r2", "r3")]
 
 
 @pytest.mark.parametrize(
@@ -135,18 +137,18 @@ def test_a_batch_subject_that_names_another_batch_fails_that_one(queue):
     [([("queue", "main")], "queue"), ([], "unattributed"), ([("request", "r2")], "unattributed")],
     ids=["a queue subject", "a message only", "a request subject"],
 )
-def test_without_a_batch_subject_the_message_s_own_batch_fails(queue, about, label):
+def test_payload_batch_fails_without_batch_subject(queue, about, label):
     queue.add("b1", requests=["r1"])
     queue.add("b2", requests=["r2"])
 
-    die("b1", about)
+    dead_letter_batch("b1", about)
 
     assert queue.states() == {"b1": "failed", "b2": "running"}
     assert [(row["request"], row["label"]) for row in queue.log()] == [("r1", label)]
 
 
 @pytest.mark.parametrize("error", [None, ""])
-def test_no_recorded_failure_blames_the_message_s_batch_and_is_not_an_empty_one(queue, error):
+def test_payload_batch_fails_without_recorded_error(queue, error):
     queue.add("b1", requests=["r1"])
 
     move_with_sql(send(TYPE, {"batch_id": "b1"}).message_id, error=error)
@@ -156,94 +158,92 @@ def test_no_recorded_failure_blames_the_message_s_batch_and_is_not_an_empty_one(
     assert [(row["label"], row["error"]) for row in queue.log()] == [("unattributed", error)]
 
 
-def test_live_batches_that_remain_are_woken_once_by_the_smallest_id(queue, handlers):
+def test_next_active_batch_is_woken_once(queue, handlers):
     woken = []
     for batch in ("b3", "b2", "b1"):
         queue.add(batch)
     with handlers.scratch() as scratch:
         scratch._handlers.pop("merge.WakeUp")
         handles("merge.WakeUp")(lambda message: woken.append(message.payload))
-        die("b1")
+        dead_letter_batch("b1")
 
     assert woken == [{"batch_id": "b2"}]
 
 
-def test_no_wake_up_is_sent_when_no_live_batch_remains(queue):
+def test_no_wakeup_without_active_batches(queue):
     queue.add("b1")
     queue.add("b2", "succeeded")
 
-    die("b1")
+    dead_letter_batch("b1")
 
     assert not DeadLetter.objects.exclude(message_type=TYPE).exists()
     assert queue.woken() == []
 
 
-def test_a_batch_that_has_failed_already_gets_its_requests_repaired_and_wakes_nobody(queue, monkeypatch):
-    woken = without_wake_ups(monkeypatch)
+def test_already_failed_batch_only_has_its_requests_repaired(queue, monkeypatch):
+    woken = capture_wakeups(monkeypatch)
     queue.add("b1", "failed", requests=["r1"])
     queue.add("b2")
 
-    die("b1")
+    dead_letter_batch("b1")
 
     assert queue.states("requests") == {"r1": "error"}
     assert woken == []
 
 
 @pytest.mark.parametrize("state", ["succeeded", "cancelled"])
-def test_a_batch_at_its_end_is_left_alone(queue, state, monkeypatch):
-    woken = without_wake_ups(monkeypatch)
+def test_finished_batch_is_unchanged(queue, state, monkeypatch):
+    woken = capture_wakeups(monkeypatch)
     queue.add("b1", state, requests=["r1"])
     queue.add("b2")
 
-    die("b1")
+    dead_letter_batch("b1")
 
     assert queue.states() == {"b1": state, "b2": "running"}
     assert queue.states("requests") == {"r1": "queued"}
     assert woken == []
 
 
-def test_a_batch_that_is_being_cancelled_fails_with_its_requests(queue):
+def test_cancelling_batch_fails_with_its_requests(queue):
     queue.add("b1", "cancelling", requests=["r1"], request_state="cancelling")
 
-    die("b1")
+    dead_letter_batch("b1")
 
     assert (queue.states(), queue.states("requests")) == ({"b1": "failed"}, {"r1": "error"})
 
 
-def test_a_batch_that_is_not_there_is_done_with(queue):
-    die("nowhere")
+def test_unknown_batch_is_ignored(queue):
+    dead_letter_batch("nowhere")
 
     assert not InboxMessage.objects.exists()
     assert [letter.message_type for letter in DeadLetter.objects.all()] == [TYPE]
 
 
-def broken_once(monkeypatch, name):
-    """Let one step of the reconciler fail at its first call, after it has done its work."""
-    whole, calls = getattr(Queue, name), []
+def fail_step_once(monkeypatch, name):
+    """Make a MergeQueue method raise on its first call, after doing its work."""
+    original, calls = getattr(MergeQueue, name), []
 
-    def breaks(queue, *arguments):
+    def fail_first_call(queue, *arguments):
         calls.append(name)
-        done = whole(queue, *arguments)
+        result = original(queue, *arguments)
         if len(calls) == 1:
-            raise ConnectionError("the store is away")
-        return done
+            raise ConnectionError("the store is unreachable")
+        return result
 
-    monkeypatch.setattr(Queue, name, breaks)
+    monkeypatch.setattr(MergeQueue, name, fail_first_call)
 
 
-@pytest.mark.parametrize("step", ["fail", "write_log", "wake_the_next"])
-def test_an_error_at_any_step_undoes_the_others_and_the_next_run_does_all_of_them_once(
-    queue, step, monkeypatch, make_all_due
-):
-    """A batch that is failed, and whose wake-up is not sent, would look failed already: the queue would be stranded."""
-    broken_once(monkeypatch, step)
+@pytest.mark.parametrize("step", ["fail", "write_log", "wake_next_batch"])
+def test_error_at_any_step_rolls_back_the_whole_hook(queue, step, monkeypatch, make_all_due):
+    """After a partial commit, the retry would see a failed batch and never wake the next one."""
+    fail_step_once(monkeypatch, step)
     queue.add("b1", requests=["r1"])
     queue.add("b2")
 
-    die("b1")
+    dead_letter_batch("b1")
     assert queue.states() == {"b1": "running", "b2": "running"}
     assert (queue.log(), queue.woken()) == ([], [])
-    assert [(row.message_type, row.attempts) for row in InboxMessage.objects.all()] == [(REACTION, 1)]
+    assert [(row.message_type, row.attempts) for row in InboxMessage.objects.all()] == [(HOOK_TYPE, 1)]
 
     woken = []
     monkeypatch.setattr(
@@ -256,9 +256,7 @@ def test_an_error_at_any_step_undoes_the_others_and_the_next_run_does_all_of_the
 
 
 @pytest.mark.parametrize("payload", [{"batch_id": ""}, {}, [], "b1", None])
-def test_a_malformed_payload_or_an_empty_id_is_an_error_and_ends_as_a_dead_letter_of_its_own(
-    queue, payload, make_all_due
-):
+def test_malformed_payload_dead_letters_the_hook_message(queue, payload, make_all_due):
     queue.add("b1", requests=["r1"])
     move_with_sql(send(TYPE, payload).message_id)
     for _ in range(3):
@@ -266,14 +264,13 @@ def test_a_malformed_payload_or_an_empty_id_is_an_error_and_ends_as_a_dead_lette
         make_all_due()
 
     assert queue.states() == {"b1": "running"}
-    letter = DeadLetter.objects.get(message_type=REACTION)
+    letter = DeadLetter.objects.get(message_type=HOOK_TYPE)
     assert (letter.attempts_when_dlq, letter.cause) == (3, "attempts_exhausted")
 
 
-def test_a_second_death_of_the_same_message_is_reconciled_as_one_of_its_own(queue, sql):
-    """The first one's outcome is not taken for the second's: each death is told."""
+def test_each_occurrence_is_reconciled(queue, sql):
     queue.add("b1", requests=["r1"])
-    die("b1")
+    dead_letter_batch("b1")
     sql("UPDATE batches SET state = 'running'")
     sql("UPDATE requests SET state = 'queued'")
 

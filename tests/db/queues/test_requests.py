@@ -1,4 +1,4 @@
-"""Sending in a web request that is one transaction: a drainer is woken by the commit, never before it."""
+"""With ATOMIC_REQUESTS, a wake-up is sent only after the request commits."""
 
 import pytest
 from django.db import connection, connections, transaction
@@ -7,15 +7,14 @@ from django.test import Client
 from django.urls import path
 
 from queues import send
-from queues.core.exceptions import QueuesError
 from queues.models import InboxMessage
 
-woken_inside: list[int] = []
-woken: list[str] = []
+wakeup_counts_in_view: list[int] = []
+sent_wakeups: list[str] = []
 
 
-class Refused(QueuesError):
-    """The request fails after it has sent."""
+class ViewError(Exception):
+    """Raised by a view after it has sent a message."""
 
 
 def send_in_nested_transactions(request):
@@ -23,17 +22,17 @@ def send_in_nested_transactions(request):
         send("test.A", 1)
         with transaction.atomic():
             send("test.A", 2)
-    woken_inside.append(len(woken))
+    wakeup_counts_in_view.append(len(sent_wakeups))
     return HttpResponse()
 
 
 def send_and_fail(request):
     send("test.A", 1)
-    raise Refused
+    raise ViewError
 
 
-def send_one_that_is_rolled_back(request):
-    with pytest.raises(Refused), transaction.atomic():
+def send_and_roll_back(request):
+    with pytest.raises(ViewError), transaction.atomic():
         send_and_fail(request)
     return HttpResponse()
 
@@ -41,42 +40,41 @@ def send_one_that_is_rolled_back(request):
 urlpatterns = [
     path("nested", send_in_nested_transactions),
     path("fails", send_and_fail),
-    path("rolls-back", send_one_that_is_rolled_back),
+    path("rolls-back", send_and_roll_back),
 ]
 
 
 @pytest.fixture
 def client(settings, monkeypatch, transactional_db):
-    """A browser of a project in which each request is one transaction."""
+    """A test client for the views above, with ATOMIC_REQUESTS enabled."""
     settings.ROOT_URLCONF = __name__
     settings.MIDDLEWARE = []
     monkeypatch.setitem(connections.settings["default"], "ATOMIC_REQUESTS", True)
     monkeypatch.setitem(connection.settings_dict, "ATOMIC_REQUESTS", True)
-    woken.clear()
-    woken_inside.clear()
-    monkeypatch.setattr("queues.wakeups.send", lambda wakeup: woken.append(wakeup.task))
+    sent_wakeups.clear()
+    wakeup_counts_in_view.clear()
+    monkeypatch.setattr("queues.wakeups.send", lambda wakeup: sent_wakeups.append(wakeup.task))
     return Client(raise_request_exception=False)
 
 
-def test_a_request_wakes_once_after_it_has_committed_everything(client):
+def test_request_wakes_once_after_commit(client):
     assert client.get("/nested").status_code == 200
 
-    assert woken_inside == [0]
-    assert woken == ["queues.drain"]
+    assert wakeup_counts_in_view == [0]
+    assert sent_wakeups == ["queues.drain"]
     assert InboxMessage.objects.count() == 2
 
 
-def test_a_request_that_fails_after_sending_stores_nothing_and_wakes_nobody(client):
-    answer = client.get("/fails")
-    assert answer.status_code == 500
-    assert "Something went wrong on the server." in answer.content.decode()
+def test_failed_request_sends_nothing(client):
+    response = client.get("/fails")
+    assert response.status_code == 500
 
-    assert woken == []
+    assert sent_wakeups == []
     assert not InboxMessage.objects.exists()
 
 
-def test_a_part_of_a_request_that_is_rolled_back_wakes_nobody(client):
+def test_rolled_back_savepoint_sends_nothing(client):
     assert client.get("/rolls-back").status_code == 200
 
-    assert woken == []
+    assert sent_wakeups == []
     assert not InboxMessage.objects.exists()

@@ -1,10 +1,9 @@
-"""Months of the delivery log: made ahead, dropped when old, whoever else does it at the same time."""
+"""Creation and retention of the monthly delivery log partitions."""
 
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-import psycopg
 import pytest
 from django.core.management import call_command
 
@@ -12,69 +11,69 @@ from queues import handles, send, tasks
 from queues.models import DeliveryLogEntry
 from queues.store import partitions
 from queues.testing import drain
-from tests.support.locking import run_concurrently, wait_for_lock_waiter
-from tests.system.worker.conftest import database_url
+from tests.support.locking import open_connection, run_concurrently, wait_for_lock_waiter
 
-TABLES = """
+PARTITIONS_SQL = """
 SELECT c.relname AS name, i.inhrelid IS NOT NULL AS attached, coalesce(i.inhdetachpending, false) AS pending
   FROM pg_class c LEFT JOIN pg_inherits i ON i.inhrelid = c.oid AND i.inhparent = 'delivery_log'::regclass
  WHERE c.relkind = 'r' AND c.relname ~ '^delivery_log_[0-9_]+$'
 """
-A_ROW = (
+INSERT_ENTRY_SQL = (
     "INSERT INTO delivery_log (source, message_id, attempt, outcome) VALUES ('test', gen_random_uuid(), 1, 'failure')"
 )
 
 
 @pytest.fixture
-def months(transactional_db: None, sql) -> Iterator[None]:
-    """Let a test change the log's months; afterwards they are those of a new database."""
-    before = tables(sql)
+def restore_partitions(transactional_db: None, sql) -> Iterator[None]:
+    """Restore the partitions of a newly migrated database after the test."""
+    before = partition_states(sql)
     yield
-    for name in tables(sql).keys() - before.keys():
+    for name in partition_states(sql).keys() - before.keys():
         sql(f"DROP TABLE {name}")
     partitions.create_upcoming(3)
-    assert tables(sql) == before
+    assert partition_states(sql) == before
 
 
-def tables(sql):
-    """Return the tables of months: `attached`, `pending` when detached half-way, or `apart`."""
+def partition_states(sql):
+    """Map each partition to "attached", "pending" (partly detached) or "detached"."""
     return {
-        row["name"]: "pending" if row["pending"] else "attached" if row["attached"] else "apart" for row in sql(TABLES)
+        row["name"]: "pending" if row["pending"] else "attached" if row["attached"] else "detached"
+        for row in sql(PARTITIONS_SQL)
     }
 
 
-def month_ago(sql, number):
-    """Make the partition of a past month, with one row, and return its name."""
-    sql("SELECT queues_create_log_partitions(0, now() - make_interval(months => %s))", number)
+def create_past_partition(sql, months_ago):
+    """Create a partition with one row and return its name."""
+    sql("SELECT queues_create_log_partitions(0, now() - make_interval(months => %s))", months_ago)
     sql(
         "INSERT INTO delivery_log (source, message_id, attempt, outcome, logged_at)"
         " VALUES ('test', gen_random_uuid(), 1, 'failure', now() - make_interval(months => %s))",
-        number,
+        months_ago,
     )
-    when = "to_char((now() - make_interval(months => %s)) AT TIME ZONE 'UTC', 'YYYY_MM')"
-    return sql(f"SELECT 'delivery_log_' || {when} AS name", number)[0]["name"]
+    suffix_sql = "to_char((now() - make_interval(months => %s)) AT TIME ZONE 'UTC', 'YYYY_MM')"
+    return sql(f"SELECT 'delivery_log_' || {suffix_sql} AS name", months_ago)[0]["name"]
 
 
 @contextmanager
-def somebody_reads_the_log():
-    """Hold what a reader holds; it is ended if nobody gives up waiting for it."""
-    with psycopg.connect(database_url(), options="-c idle_in_transaction_session_timeout=20s") as other:
+def open_reader():
+    """Keep a transaction open that has read the delivery log."""
+    with open_connection() as other:
         other.execute("SELECT count(*) FROM delivery_log")
         yield
 
 
-def test_whole_months_are_dropped_once_they_ended_so_long_ago(months, sql):
-    present, last, old, older = (month_ago(sql, number) for number in (0, 1, 5, 30))
+def test_expired_partitions_are_dropped(restore_partitions, sql):
+    current, last, old, older = (create_past_partition(sql, months_ago) for months_ago in (0, 1, 5, 30))
 
     assert partitions.drop_expired(90) == 2
 
-    assert {present, last} <= tables(sql).keys()
-    assert not {old, older} & tables(sql).keys()
+    assert {current, last} <= partition_states(sql).keys()
+    assert not {old, older} & partition_states(sql).keys()
     assert DeliveryLogEntry.objects.filter(source="test").count() == 2
     assert partitions.drop_expired(90) == 0
 
 
-def test_the_age_counts_from_the_end_of_the_month(months, sql):
+def test_age_counts_from_the_end_of_the_month(restore_partitions, sql):
     sql("SELECT queues_create_log_partitions(0, '2024-02-10Z')")
     expired = "SELECT relname FROM queues_expired_log_partitions(10, %s)"
 
@@ -83,81 +82,81 @@ def test_the_age_counts_from_the_end_of_the_month(months, sql):
 
 
 @pytest.mark.parametrize("now", ["2024-02-01Z", "2024-02-29 23:59:59Z"])
-def test_the_present_month_is_never_dropped(months, sql, now):
+def test_current_month_never_expires(restore_partitions, sql, now):
     sql("SELECT queues_create_log_partitions(0, %s)", now)
 
     assert sql("SELECT relname FROM queues_expired_log_partitions(0, %s)", now) == []
 
 
-@pytest.mark.parametrize(("days", "left"), [(None, True), (90, False), (36_000, True)])
-def test_keeping_house_drops_by_the_setting(months, sql, settings, days, left):
+@pytest.mark.parametrize(("days", "is_kept"), [(None, True), (90, False), (36_000, True)])
+def test_cleanup_uses_retention_setting(restore_partitions, sql, settings, days, is_kept):
     settings.QUEUES = {**settings.QUEUES, "DELIVERY_LOG_RETENTION_DAYS": days}
-    old = month_ago(sql, 12)
+    old = create_past_partition(sql, 12)
 
     tasks.cleanup()
 
-    assert (old in tables(sql)) is left
+    assert (old in partition_states(sql)) is is_kept
 
 
-def test_what_an_end_between_detach_and_drop_left_is_dropped_by_the_next_call(months, sql):
-    old = month_ago(sql, 12)
+def test_interrupted_drop_is_finished_by_next_call(restore_partitions, sql):
+    old = create_past_partition(sql, 12)
     sql("SELECT queues_mark_log_partition(%s)", old)
     sql(f"ALTER TABLE delivery_log DETACH PARTITION {old} CONCURRENTLY")
 
     assert partitions.drop_expired(90) == 1
-    assert old not in tables(sql)
+    assert old not in partition_states(sql)
 
 
-def test_a_month_that_somebody_detached_to_keep_it_stays(months, sql):
-    old = month_ago(sql, 12)
+def test_manually_detached_partition_is_kept(restore_partitions, sql):
+    old = create_past_partition(sql, 12)
     sql(f"ALTER TABLE delivery_log DETACH PARTITION {old}")
 
     assert partitions.drop_expired(90) == 0
-    assert tables(sql)[old] == "apart"
+    assert partition_states(sql)[old] == "detached"
 
 
-def test_a_reader_delays_the_drop_and_no_writer_waits_meanwhile(months, sql, monkeypatch):
-    monkeypatch.setattr(partitions, "LOCK_SECONDS", 0.5)
-    old = month_ago(sql, 12)
+def test_drop_waiting_for_a_reader_does_not_block_writers(restore_partitions, sql, monkeypatch):
+    monkeypatch.setattr(partitions, "LOCK_TIMEOUT_SECONDS", 0.5)
+    old = create_past_partition(sql, 12)
     written = threading.Event()
 
     def write():
         wait_for_lock_waiter()
-        sql(A_ROW)
+        sql(INSERT_ENTRY_SQL)
         written.set()
 
-    with somebody_reads_the_log():
+    with open_reader():
         assert run_concurrently(lambda: partitions.drop_expired(90), write)[0] == 0
         assert written.is_set()
-        assert tables(sql)[old] == "pending"
+        assert partition_states(sql)[old] == "pending"
 
     assert partitions.drop_expired(90) == 1
-    assert old not in tables(sql)
+    assert old not in partition_states(sql)
 
 
-def test_those_who_drop_at_once_drop_everything_and_none_fails(months, sql):
-    old = {month_ago(sql, number) for number in (6, 12, 18, 24)}
+def test_concurrent_drops_do_not_fail(restore_partitions, sql):
+    old = {create_past_partition(sql, months_ago) for months_ago in (6, 12, 18, 24)}
 
     dropped = run_concurrently(*[lambda: partitions.drop_expired(90)] * 3)
     partitions.drop_expired(90)
 
     assert sum(dropped) >= 1
-    assert not old & tables(sql).keys()
+    assert not old & partition_states(sql).keys()
 
 
-def test_those_who_make_months_at_once_make_each_once(months, sql):
-    made = run_concurrently(*[lambda: partitions.create_upcoming(5)] * 3)
+def test_concurrent_callers_create_each_partition_once(restore_partitions, sql):
+    created = run_concurrently(*[lambda: partitions.create_upcoming(5)] * 3)
     partitions.create_upcoming(5)
 
-    assert sum(made) in range(1, 3)
-    assert sorted(tables(sql).values()) == ["attached"] * 6
+    assert sum(created) in range(1, 3)
+    assert sorted(partition_states(sql).values()) == ["attached"] * 6
 
 
-def test_making_a_month_does_not_wait_long_and_is_done_by_the_next_call(months, sql):
+def test_creation_is_retried_after_lock_timeout(restore_partitions, sql):
     function = "queues_create_log_partitions(integer, timestamptz)"
     sql(f"ALTER FUNCTION {function} SET lock_timeout = '50ms'")
     try:
-        with psycopg.connect(database_url()) as other:
+        with open_connection() as other:
             other.execute("LOCK delivery_log IN SHARE UPDATE EXCLUSIVE MODE")
             assert partitions.create_upcoming(4) == 0
     finally:
@@ -166,12 +165,12 @@ def test_making_a_month_does_not_wait_long_and_is_done_by_the_next_call(months, 
     assert partitions.create_upcoming(4) == 1
 
 
-def test_an_outcome_is_recorded_without_its_month_and_logged_again_once_house_was_kept(months, handlers, sql):
+def test_missing_partition_loses_only_the_log_entry(restore_partitions, handlers, sql):
     @handles("test.Fail")
     def fail(message):
         raise ValueError
 
-    for name in tables(sql):
+    for name in partition_states(sql):
         sql(f"DROP TABLE {name}")
 
     first = send("test.Fail", 1).message_id
@@ -189,11 +188,11 @@ def test_an_outcome_is_recorded_without_its_month_and_logged_again_once_house_wa
     lambda: call_command("queues", "drain", "inbox", "--until-empty"),
     tasks.create_partitions,
 ], ids=["migrate", "drain", "worker"])  # fmt: skip
-def test_each_start_makes_the_months(months, sql, start, monkeypatch):
+def test_startup_creates_partitions(restore_partitions, sql, start, monkeypatch):
     monkeypatch.setattr("signal.signal", lambda *_: None)
-    for name in tables(sql):
+    for name in partition_states(sql):
         sql(f"DROP TABLE {name}")
 
     start()
 
-    assert sorted(tables(sql).values()) == ["attached"] * 4
+    assert sorted(partition_states(sql).values()) == ["attached"] * 4

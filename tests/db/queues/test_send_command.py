@@ -1,4 +1,4 @@
-"""`manage.py queues send`: every good line is stored, every bad one is named."""
+"""`manage.py queues send` stores valid lines and reports invalid ones."""
 
 import io
 import json
@@ -15,27 +15,27 @@ pytestmark = pytest.mark.django_db
 
 @pytest.fixture
 def send_lines(monkeypatch):
-    """Send bytes through standard input; return the exit code and what was reported."""
+    """Return a function that pipes bytes to the command and returns (exit code, stderr)."""
 
     def run(data):
         monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(data)))
-        said = io.StringIO()
+        stderr = io.StringIO()
         try:
-            call_command("queues", "send", "-", stderr=said)
+            call_command("queues", "send", "-", stderr=stderr)
         except SystemExit as exc:
-            return exc.code, said.getvalue()
-        return 0, said.getvalue()
+            return exc.code, stderr.getvalue()
+        return 0, stderr.getvalue()
 
     return run
 
 
-def test_one_bad_line_is_named_with_its_reason_and_the_others_are_stored(send_lines):
-    code, said = send_lines(b'{"type":"shop.PlaceOrder","payload":{"order_id":"42"}}\nnot json\n')
+def test_invalid_line_does_not_prevent_valid_ones(send_lines):
+    code, stderr = send_lines(b'{"type":"shop.PlaceOrder","payload":{"order_id":"42"}}\nnot json\n')
 
     assert code == 1
     assert InboxMessage.objects.get().message_type == "shop.PlaceOrder"
-    assert "line 2: not JSON" in said
-    assert "1 stored" in said
+    assert "line 2: not JSON" in stderr
+    assert "1 stored" in stderr
 
 
 @pytest.mark.parametrize(
@@ -52,15 +52,15 @@ def test_one_bad_line_is_named_with_its_reason_and_the_others_are_stored(send_li
         (b"[" * 5000 + b"]" * 5000, "deep"),
     ],
 )
-def test_each_kind_of_bad_line_has_its_reason(send_lines, line, reason):
-    code, said = send_lines(line + b"\n")
+def test_invalid_line_is_reported_with_its_reason(send_lines, line, reason):
+    code, stderr = send_lines(line + b"\n")
 
     assert code == 1
-    assert reason in said
+    assert reason in stderr
     assert not InboxMessage.objects.exists()
 
 
-def test_a_cloud_event_is_stored_with_its_attributes_and_once(send_lines):
+def test_cloud_event_is_stored_once_with_its_attributes(send_lines):
     event = {
         "specversion": "1.0",
         "type": "order.placed",
@@ -71,32 +71,32 @@ def test_a_cloud_event_is_stored_with_its_attributes_and_once(send_lines):
     }
     line = json.dumps(event).encode() + b"\n"
 
-    assert send_lines(line + line) == (0, "1 stored, 1 sent before, 0 refused\n")
+    assert send_lines(line + line) == (0, "1 stored, 1 duplicate, 0 rejected\n")
 
     row = InboxMessage.objects.get()
     assert json.loads(row.event_data) == {"n": 1}
     assert json.loads(row.metadata)["headers"] == {"ce-id": "A-1", "ce-source": "/shop", "ce-trace": "t"}
 
 
-def test_blank_lines_and_no_lines_are_no_error(send_lines):
-    assert send_lines(b"\n  \n") == (0, "0 stored, 0 sent before, 0 refused\n")
+def test_blank_lines_are_ignored(send_lines):
+    assert send_lines(b"\n  \n") == (0, "0 stored, 0 duplicate, 0 rejected\n")
 
 
-def test_a_line_over_the_limit_is_refused_and_the_next_is_read(send_lines, settings):
+def test_reading_continues_after_oversized_line(send_lines, settings):
     settings.QUEUES = {**settings.QUEUES, "MAX_PAYLOAD_BYTES": 2000}
-    code, said = send_lines(b'{"type":"a","payload":"' + b"x" * 9000 + b'"}\n{"type":"b","payload":1}\n')
+    code, stderr = send_lines(b'{"type":"a","payload":"' + b"x" * 9000 + b'"}\n{"type":"b","payload":1}\n')
 
     assert code == 1
-    assert said.startswith("line 1: ")
+    assert stderr.startswith("line 1: ")
     assert InboxMessage.objects.get().message_type == "b"
 
 
-def test_a_file_that_is_not_there_is_one_sentence(tmp_path):
+def test_missing_file_is_a_command_error(tmp_path):
     with pytest.raises(CommandError, match="No such file"):
         call_command("queues", "send", str(tmp_path / "missing"))
 
 
-def test_more_lines_than_a_batch_are_all_stored_in_order(send_lines, tmp_path):
+def test_order_is_preserved_across_batches(send_lines, tmp_path):
     lines = [json.dumps({"type": "n", "payload": n, "id": str(uuid.uuid4())}) for n in range(450)]
 
     assert send_lines("\n".join(lines).encode())[0] == 0

@@ -124,9 +124,9 @@ def test_flows_of_the_sources_add_up_to_the_letters_that_are_dead() -> None:
     )
 
     found = get_stats().sources
-    assert {source.source: source.flow.dead for source in found} == dead
+    assert {source.source: source.counters.dead for source in found} == dead
     assert [source.adds_up for source in found] == [True] * 3
-    assert sum(source.flow.depth for source in found) > 0
+    assert sum(source.counters.depth for source in found) > 0
 
 
 def test_each_group_is_one_fingerprint_named_and_some_are_triaged() -> None:

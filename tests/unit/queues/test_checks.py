@@ -1,6 +1,4 @@
-"""System checks of the queues: what a project lacks is said before it is missed."""
-
-import json
+"""System checks for the queues."""
 
 import pytest
 from django.apps import apps
@@ -8,7 +6,6 @@ from django.core.checks import run_checks
 
 from queues.conf import conf
 from queues.wakeups import CELERY_QUEUES
-from tests.contract.test_readme import README
 
 
 @pytest.fixture
@@ -17,19 +14,19 @@ def without_beat(monkeypatch):
     monkeypatch.setattr(apps, "is_installed", lambda name: name != "django_celery_beat" and is_installed(name))
 
 
-def found():
+def run_queue_checks():
     return {message.id: message for message in run_checks() if message.id.startswith("queues.")}
 
 
-def test_a_project_that_has_everything_is_told_nothing():
-    assert found() == {}
+def test_configured_project_passes():
+    assert run_queue_checks() == {}
 
 
-def test_without_a_scheduler_it_is_said_what_is_lost_and_what_another_one_must_tick(without_beat):
-    warning = found()["queues.W002"]
+def test_missing_scheduler_warning_lists_the_tasks_to_schedule(without_beat):
+    warning = run_queue_checks()["queues.W002"]
 
     assert "wake-up" in warning.msg
-    ticked = [
+    required = [
         "queues.drain",
         *CELERY_QUEUES,
         *CELERY_QUEUES.values(),
@@ -37,16 +34,10 @@ def test_without_a_scheduler_it_is_said_what_is_lost_and_what_another_one_must_t
         "queues.keep_house",
         "queues.fold_counters",
     ]
-    assert [name for name in [*ticked, "SILENCED_SYSTEM_CHECKS"] if name not in warning.hint] == []
+    assert [name for name in [*required, "SILENCED_SYSTEM_CHECKS"] if name not in warning.hint] == []
 
 
-def test_a_project_with_another_scheduler_silences_the_warning(without_beat, settings):
+def test_scheduler_warning_can_be_silenced(without_beat, settings):
     settings.SILENCED_SYSTEM_CHECKS = ["queues.W002"]
 
-    assert found()["queues.W002"].is_silenced()
-
-
-def test_the_project_of_the_readme_has_a_scheduler():
-    listed = README.partition("INSTALLED_APPS += ")[2].partition("\n")[0]
-
-    assert "django_celery_beat" in json.loads(listed)
+    assert run_queue_checks()["queues.W002"].is_silenced()

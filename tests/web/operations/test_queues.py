@@ -69,7 +69,7 @@ def test_the_tiles_add_up_and_each_leads_to_as_many_messages(page, of_each_state
 
 
 def test_a_message_is_counted_as_the_statistics_count_it(page, of_each_state):
-    inbox, counted = dict(page.get("/queues/").context["cards"][0].depth.value.parts), get_stats().sources[0].present
+    inbox, counted = dict(page.get("/queues/").context["cards"][0].depth.value.parts), get_stats().sources[0].states
 
     inbox["waiting"] += inbox.pop("paused")
     assert inbox == {state: getattr(counted, state) for state in inbox}

@@ -1,0 +1,66 @@
+"""Oversized errors, long text and large integers for edge-case tests."""
+
+import random
+import string
+import sys
+
+import pytest
+from django.db import connection
+
+from queues import Subject, attribute, detail
+from queues.core.failures.failure import DEFAULT_LIMITS
+
+MAX_FAILURE_BYTES = 4 * (
+    DEFAULT_LIMITS.message
+    + DEFAULT_LIMITS.trace
+    + DEFAULT_LIMITS.detail
+    + 2 * DEFAULT_LIMITS.subjects * DEFAULT_LIMITS.subject
+)
+"""The largest possible stored failure, at four bytes per character."""
+
+
+LARGE_IDS_JSON = """
+    {"id": 1970670598291982291, "neg": -9223372036854775808, "edge": 9007199254740993,
+     "in": {"list":[9007199254740995]}}
+""".strip().replace("\n", "")
+
+
+PRINTABLE = string.ascii_letters + string.digits + "äöü€日本語_-./:;"
+
+
+def random_text(length, seed):
+    return "".join(random.Random(seed).choices(PRINTABLE, k=length))
+
+
+LONG_TEXTS = {"2,800": random_text(2_800, 1), "9,000": random_text(9_000, 2), "3,000 emoji": "🦊🐝🦉" * 1_000}
+long_texts = pytest.mark.parametrize("text", LONG_TEXTS.values(), ids=LONG_TEXTS.keys())
+
+
+def stored_bytes(statement):
+    with connection.cursor() as cursor:
+        cursor.execute(statement)
+        return cursor.fetchone()[0]
+
+
+def make_huge_error():
+    """Return 6 MB of message, 20,000 frames, 300 causes, 50,000 subjects and 12 MB of detail in one exception."""
+
+    def deep(n):
+        if n == 0:
+            raise ValueError("huge " + random.Random(2).randbytes(3_000_000).hex())
+        deep(n - 1)
+
+    limit = sys.getrecursionlimit()
+    sys.setrecursionlimit(25_000)
+    try:
+        deep(20_000)
+    except ValueError as exc:
+        huge = exc
+    finally:
+        sys.setrecursionlimit(limit)
+    node = huge
+    for n in range(300):
+        node.__cause__ = KeyError(f"cause {n} " + "y" * 10_000)
+        node = node.__cause__
+    attribute(huge, *(Subject("order", f"{n:06}" + "x" * 594) for n in range(50_000)))
+    return detail(huge, {"blob": "z" * 6_000_000, "list": list(range(500_000)), "deep": {"k" * 9_000: "v" * 9_000}})
