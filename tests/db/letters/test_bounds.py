@@ -51,7 +51,7 @@ def test_a_payload_over_1_mib_is_kept_as_bytes_behind_a_marked_stub_and_handled_
     assert json.loads(download_payload(letter)) == big
     assert letter.envelope_bytes == len(download_payload(letter)) == row.envelope_bytes
     assert fix_and_recover(letter, handler)
-    assert handler.got == [big, big]
+    assert handler.payloads == [big, big]
 
 
 def test_a_payload_of_1_mib_stays_readable_json():
@@ -199,7 +199,7 @@ def test_secrets_reach_the_handler_and_the_download_unmasked(telling):
 
     assert leaks(download_payload(letter).decode()) == list(SECRETS)
     assert fix_and_recover(letter, handler)
-    assert handler.got[-1] == {**HELD, "said": SAID}
+    assert handler.payloads[-1] == {**HELD, "said": SAID}
 
 
 def test_secrets_are_masked_in_the_live_fragment_after_a_second_death(telling):

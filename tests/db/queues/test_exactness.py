@@ -115,13 +115,13 @@ def test_any_json_text_reaches_the_handler_the_same_before_and_after_its_death(t
         sent = decode_payload(None, raw, limits=conf().payload_limits())
 
         letter = drain_until_dead_lettered()
-        assert same(handler.got[0], sent)
+        assert same(handler.payloads[0], sent)
         assert same(decode_payload(None, download_payload(letter), limits=conf().payload_limits()), sent)
         if letter.envelope_raw is not None:
             assert bytes(letter.envelope_raw) == download_payload(letter) == raw
         assert logged_in_client().get(reverse("deadletters:letter_detail", args=[letter.pk])).status_code == 200
         assert fix_and_recover(letter, handler)
-        assert same(handler.got[1], sent)
+        assert same(handler.payloads[1], sent)
 
     alone(walk)
 
@@ -142,13 +142,13 @@ def test_any_bytes_reach_the_handler_or_die_as_unreadable_and_are_kept_shown_and
         insert("{}", raw=raw)
         letter = drain_until_dead_lettered()
         assert (letter.cause == "unreadable") == (sent is _UNREADABLE)
-        assert handler.got == [] or same(handler.got[0], sent)
+        assert handler.payloads == [] or same(handler.payloads[0], sent)
         assert download_payload(letter) == raw
         page = logged_in_client().get(reverse("deadletters:letter_detail", args=[letter.pk]))
         assert page.status_code == 200
         if sent is not _UNREADABLE:
             assert fix_and_recover(letter, handler)
-            assert same(handler.got[1], sent)
+            assert same(handler.payloads[1], sent)
         else:
             logged_in_client().post(reverse("deadletters:letter_recover", args=[letter.pk]))
             again = drain_until_dead_lettered()
@@ -179,8 +179,8 @@ def test_any_python_value_reaches_the_handler_the_same_before_and_after_its_deat
 
         letter = drain_until_dead_lettered()
         assert fix_and_recover(letter, handler)
-        assert len(handler.got) == 2
-        assert all(got == value for got in handler.got)
+        assert len(handler.payloads) == 2
+        assert all(got == value for got in handler.payloads)
 
     alone(walk)
 

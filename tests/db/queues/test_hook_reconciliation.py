@@ -246,9 +246,7 @@ def test_error_at_any_step_rolls_back_the_whole_hook(queue, step, monkeypatch, m
     assert [(row.message_type, row.attempts) for row in InboxMessage.objects.all()] == [(HOOK_TYPE, 1)]
 
     woken = []
-    monkeypatch.setattr(
-        "tests.db.queues.test_reconcilers.send", lambda kind, payload: woken.append(payload["batch_id"])
-    )
+    monkeypatch.setattr(f"{__name__}.send", lambda kind, payload: woken.append(payload["batch_id"]))
     make_all_due()
     drain("wh_inbox", seconds=None)
     assert queue.states() == {"b1": "failed", "b2": "running"}
