@@ -100,7 +100,8 @@ def apply(projection: Projection, message: Message) -> Skipped | None:
     cursor_version = events.get_cursor_version(perspective, stream_id)
 
     if version > cursor_version:
-        if version > cursor_version + 1 and events.has_queued_between(perspective, stream_id, cursor_version, version):
+        gap = range(cursor_version + 1, version)
+        if gap and events.is_any_queued_after(perspective, stream_id, gap, message.meta.position):
             raise Terminal(f"Version {version} is queued ahead of an earlier event of its stream.")
         call(projection.handler.function, message)
         if not events.advance_cursor(perspective, stream_id, message.id, version):

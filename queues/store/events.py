@@ -89,17 +89,17 @@ def advance_cursor(perspective: str, stream_id: UUID, event_id: UUID, version: i
         return bool(cursor.rowcount)
 
 
-def has_queued_between(perspective: str, stream_id: UUID, after: int, before: int) -> bool:
-    """Return True if an event strictly between two versions is queued. Recovered dead letters do not count."""
+def is_any_queued_after(perspective: str, stream_id: UUID, versions: range, position: int) -> bool:
+    """Return True if one of these versions is queued after `position`. Recovered dead letters do not count."""
     with connection.cursor() as cursor:
         cursor.execute(
             """
             SELECT EXISTS (
                 SELECT FROM wh_event_store e JOIN wh_perspective_events w USING (stream_id, event_id)
-                 WHERE w.perspective_name = %s AND e.stream_id = %s AND e.version > %s AND e.version < %s
-                   AND w.processed_at IS NULL AND w.dead_letter_id IS NULL)
+                 WHERE w.perspective_name = %s AND e.stream_id = %s AND e.version >= %s AND e.version < %s
+                   AND w.position > %s AND w.processed_at IS NULL AND w.dead_letter_id IS NULL)
             """,
-            [perspective, stream_id, after, before],
+            [perspective, stream_id, versions.start, versions.stop, position],
         )
         return bool(cursor.fetchone()[0])
 

@@ -121,7 +121,7 @@ def test_huge_failure_has_bounded_size_in_every_table():
     letter = drain_until_dead_lettered()
     sizes = {
         "letter": "SELECT octet_length(error_text) + pg_column_size(failure_detail::text) FROM wh_dead_letters",
-        "occurrence": "SELECT octet_length(error_text) + octet_length(failure_detail::text) FROM deadletters_occurrences",
+        "occurrence": "SELECT octet_length(error_text || failure_detail::text) FROM deadletters_occurrences",
         "log": "SELECT max(octet_length(failure_message) + octet_length(failure_detail::text)) FROM delivery_log",
         "subjects": "SELECT sum(octet_length(type) + octet_length(id)) FROM deadletters_subjects",
         "source row": "SELECT octet_length(source_row::text) FROM wh_dead_letters",

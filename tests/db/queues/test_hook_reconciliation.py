@@ -26,6 +26,7 @@ class MergeQueue:
 
     def __init__(self, sql):
         self.sql = sql
+        self.handled_wakeups = []
         sql("CREATE TEMP TABLE batches (id text PRIMARY KEY, queue text, state text) ON COMMIT DROP")
         sql("CREATE TEMP TABLE requests (id text PRIMARY KEY, batch text, state text) ON COMMIT DROP")
         sql("CREATE TEMP TABLE request_log (request text, label text, error text, stage text) ON COMMIT DROP")
@@ -101,7 +102,7 @@ def queue(sql, handlers):
         with attributed(*subjects, **message.payload.get("detail", {})):
             raise ValueError("no path merges")
 
-    handles("merge.WakeUp")(lambda message: None)
+    handles("merge.WakeUp")(lambda message: merge_queue.handled_wakeups.append(message.payload))
     on_dead_letter(TYPE, max_attempts=3)(lambda letter: merge_queue.reconcile(letter))
     subscribe()
     return merge_queue
@@ -158,16 +159,13 @@ def test_payload_batch_fails_without_recorded_error(queue, error):
     assert [(row["label"], row["error"]) for row in queue.log()] == [("unattributed", error)]
 
 
-def test_next_active_batch_is_woken_once(queue, handlers):
-    woken = []
+def test_next_active_batch_is_woken_once(queue):
     for batch in ("b3", "b2", "b1"):
         queue.add(batch)
-    with handlers.scratch() as scratch:
-        scratch._handlers.pop("merge.WakeUp")
-        handles("merge.WakeUp")(lambda message: woken.append(message.payload))
-        dead_letter_batch("b1")
 
-    assert woken == [{"batch_id": "b2"}]
+    dead_letter_batch("b1")
+
+    assert queue.handled_wakeups == [{"batch_id": "b2"}]
 
 
 def test_no_wakeup_without_active_batches(queue):
@@ -177,7 +175,7 @@ def test_no_wakeup_without_active_batches(queue):
     dead_letter_batch("b1")
 
     assert not DeadLetter.objects.exclude(message_type=TYPE).exists()
-    assert queue.woken() == []
+    assert queue.woken() == queue.handled_wakeups == []
 
 
 def test_already_failed_batch_only_has_its_requests_repaired(queue, monkeypatch):

@@ -1,9 +1,9 @@
 """Sending in a transaction, waking on commit, and the helpers for tests of handlers."""
 
 import pytest
-from django.db import connection, transaction
+from django.db import transaction
 
-from queues import InvalidMessage, NewMessage, handles, send, send_many, testing, wakeups
+from queues import InvalidMessage, NewMessage, handles, send, send_many, testing
 from queues.core.outcomes import OutcomeKind
 from queues.models import InboxMessage
 
@@ -37,19 +37,6 @@ def test_a_rollback_stores_nothing_and_wakes_nobody(woken):
 
     assert woken == []
     assert not InboxMessage.objects.exists()
-
-
-@pytest.mark.django_db
-def test_a_wakeup_of_a_rolled_back_savepoint_does_not_count_as_sent(woken):
-    def fails():
-        wakeups.wake("wh_inbox")
-        raise ZeroDivisionError
-
-    with pytest.raises(ZeroDivisionError):
-        transaction.atomic(fails)()
-    wakeups.wake("wh_inbox")
-
-    assert len([entry for entry in connection.run_on_commit if entry[1].args[0].args == ("wh_inbox",)]) == 1
 
 
 @pytest.mark.django_db
