@@ -11,6 +11,7 @@ from uuid import UUID
 from django.core.exceptions import PermissionDenied
 
 from deadletters.models import OperatorAction
+from queues.core.redaction import mask_text
 from queues.core.text import make_storable
 
 
@@ -60,5 +61,5 @@ def record(
         message_id=message_id,
         before=before,
         after=after,
-        reason=make_storable(reason),
+        reason=mask_text(make_storable(reason)),
     )

@@ -15,6 +15,7 @@ from deadletters.models import DeadLetter, FailureGroup, OperatorAction, Recover
 from deadletters.models.activity import NAME_PREFIX
 from deadletters.parsing.masked_json import MAX_DEPTH
 from queues.core.payloads import measure_depth
+from queues.core.redaction import mask_text
 
 COUNT_CAP = 10_000
 EXPORT_CHUNK_SIZE = 500
@@ -142,7 +143,13 @@ def _filter_actions(filters: AuditFilter, now: datetime) -> QuerySet[OperatorAct
     actions = _filter_by_indexes(filters, now)
     if condition := _get_unindexed_condition(filters):
         recent_ids = actions.order_by(*_NEWEST_FIRST).values("id")[:SCAN_LIMIT]
-        return OperatorAction.objects.filter(condition, id__in=recent_ids)
+        actions = OperatorAction.objects.filter(condition, id__in=recent_ids)
+    if filters.q and not filters.exact_id:
+        # Entries cannot be rewritten when the masking rules change, so check each match against the current rules.
+        reasons = actions.values_list("reason", flat=True).distinct()
+        actions = actions.filter(
+            reason__in=[reason for reason in reasons if filters.q.casefold() in mask_text(reason).casefold()]
+        )
     return actions
 
 

@@ -1,4 +1,4 @@
-"""The dead letter store of the queues: the move and the verdicts, in the drainer's transaction."""
+"""The dead letter store that the queues call. Everything here runs in the caller's transaction."""
 
 import json
 from collections.abc import Mapping, Sequence
@@ -11,7 +11,7 @@ from django.db.models.fields.json import KT
 from uuid_utils.compat import uuid7
 
 from deadletters.core import wakeups
-from deadletters.models import DeadLetter, RecoveryStatus
+from deadletters.models import DeadLetter
 from deadletters.parsing.fingerprints import compute_fingerprint
 from queues.conf import conf
 from queues.core.dead_letters import ALREADY_APPLIED, FailedMessage, RecoveryAttempt, RejectedMessage
@@ -19,10 +19,11 @@ from queues.core.hooks import StoredBody
 from queues.core.outcomes import Cause, FailureReason, OutcomeKind
 from queues.core.sources import PERSPECTIVES
 
-_READ = """
-SELECT coalesce((c.envelope -> 'event_data')::text, 'null'), c.metadata::text, c.envelope_raw
-  FROM wh_dead_letters l JOIN wh_dead_letters c ON c.dead_letter_id = coalesce(l.superseded_by, l.dead_letter_id)
- WHERE l.dead_letter_id = %s
+_BODY_SQL = """
+SELECT coalesce((letter.envelope -> 'event_data')::text, 'null'), letter.metadata::text, letter.envelope_raw
+  FROM wh_dead_letters requested
+  JOIN wh_dead_letters letter ON letter.dead_letter_id = coalesce(requested.superseded_by, requested.dead_letter_id)
+ WHERE requested.dead_letter_id = %s
 """
 
 
@@ -30,101 +31,113 @@ class Store:
     """Implements `queues.core.dead_letters.DeadLetterStore` on `wh_dead_letters`."""
 
     def lock(self, dead_letter_ids: Sequence[UUID]) -> None:
-        """Lock these letters, in order of id."""
+        """Lock the letters in id order."""
         if dead_letter_ids:
-            letters = DeadLetter.objects.filter(dead_letter_id__in=dead_letter_ids).order_by("dead_letter_id")
-            list(letters.select_for_update().values_list("dead_letter_id", flat=True))
+            list(DeadLetter.objects.filter(pk__in=dead_letter_ids).locked().values_list("pk"))
 
-    def move(self, deaths: Sequence[FailedMessage]) -> Mapping[UUID, UUID]:
-        """Move messages of one source and claim; return source id to letter id of those that were moved.
+    def move(self, messages: Sequence[FailedMessage]) -> Mapping[UUID, UUID]:
+        """Dead-letter messages that share a source and a lease.
 
-        Raises ValueError without the name of a source or of the build.
+        Returns:
+            Letter ids by message id. Messages that are gone or no longer leased are omitted.
+
+        Raises:
+            ValueError: The source or generation is empty.
         """
-        if not deaths:
+        if not messages:
             return {}
-        first = deaths[0]
+        first = messages[0]
         if not first.source or not first.generation:
-            raise ValueError("a death names its source and its generation")
-        moves = [_move(death) for death in deaths]
-        arguments: list[Any] = [first.source, json.dumps(moves), first.instance_id, first.generation, first.lease_token]
-        new = {move["dead_letter_id"] for move in moves}
+            raise ValueError("A failed message must have a source and a generation.")
+        moves = [_serialize_failed(message) for message in messages]
         with connection.cursor() as cursor:
-            cursor.execute("SELECT * FROM deadletters_move_batch(%s, %s, %s, %s, %s)", arguments)
-            moved = dict(cursor.fetchall())
-        if any(str(letter) not in new for letter in moved.values()):
-            wakeups.wake_dispatcher()  # a recovery came to nothing
-        return moved
-
-    def settle(self, settlements: Sequence[RecoveryAttempt]) -> None:
-        """Mark the letters of handled messages recovered; a delayed one stays recovering, and its run waits for it."""
-        handled = [item for item in settlements if item.outcome is OutcomeKind.SUCCESS]
-        put_off = [item for item in settlements if item.outcome is OutcomeKind.DELAYED]
-        answered = 0
-        if handled:
-            skipped = json.dumps({str(item.dead_letter_id): item.skip_reason for item in handled if item.skip_reason})
-            answered += _call(
-                "deadletters_settle_recovered(%s, %s)", [item.dead_letter_id for item in handled], skipped
+            cursor.execute(
+                "SELECT * FROM deadletters_move_batch(%s, %s, %s, %s, %s)",
+                [first.source, json.dumps(moves), first.instance_id, first.generation, first.lease_token],
             )
-        if put_off:
-            answered += _call("deadletters_settle_delayed(%s)", json.dumps([_delay(item) for item in put_off]))
-        if answered:
+            letter_ids = dict(cursor.fetchall())
+        # A message that returned to its existing letter is a failed recovery, which a run may be waiting for.
+        proposed_ids = {move["dead_letter_id"] for move in moves}
+        if any(str(letter_id) not in proposed_ids for letter_id in letter_ids.values()):
+            wakeups.wake_dispatcher()
+        return letter_ids
+
+    def settle(self, attempts: Sequence[RecoveryAttempt]) -> None:
+        """Record successful, skipped and delayed recovery attempts. A delayed letter stays in recovery."""
+        completed = [attempt for attempt in attempts if attempt.outcome is OutcomeKind.SUCCESS]
+        skip_reasons = {
+            str(attempt.dead_letter_id): attempt.skip_reason for attempt in completed if attempt.skip_reason
+        }
+        delays = [
+            {
+                "dead_letter_id": str(attempt.dead_letter_id),
+                "due_in_ms": round((attempt.due_in or timedelta(0)) / timedelta(milliseconds=1)),
+            }
+            for attempt in attempts
+            if attempt.outcome is OutcomeKind.DELAYED
+        ]
+        updated_items = 0
+        with connection.cursor() as cursor:
+            if completed:
+                letter_ids = [attempt.dead_letter_id for attempt in completed]
+                cursor.execute("SELECT deadletters_settle_recovered(%s, %s)", [letter_ids, json.dumps(skip_reasons)])
+                updated_items += cursor.fetchone()[0]
+            if delays:
+                cursor.execute("SELECT deadletters_settle_delayed(%s)", [json.dumps(delays)])
+                updated_items += cursor.fetchone()[0]
+        if updated_items:
             wakeups.wake_dispatcher()
 
     def dead_events(self, perspective: str, stream_id: UUID) -> set[UUID]:
-        """Return the stream's events that died in the perspective and have not been applied since."""
-        letters = DeadLetter.objects.filter(stream_id=stream_id, perspective_name=perspective, superseded_by=None)
-        letters = letters.filter(source_table=PERSPECTIVES).exclude(recovery_status=RecoveryStatus.RECOVERED)
-        letters = letters.exclude(occurrences__skip_reason=ALREADY_APPLIED)
-        return {UUID(event) for event in letters.values_list(KT("source_row__event_id"), flat=True) if event}
+        """Return the ids of the stream's dead-lettered events that the perspective has still not applied."""
+        letters = (
+            DeadLetter.objects.unrecovered()
+            .filter(source_table=PERSPECTIVES, perspective_name=perspective, stream_id=stream_id)
+            .exclude(occurrences__skip_reason=ALREADY_APPLIED)
+        )
+        return {UUID(event_id) for event_id in letters.values_list(KT("source_row__event_id"), flat=True) if event_id}
 
     def read(self, dead_letter_id: UUID) -> StoredBody | None:
-        """Return the body of the letter's message as it is kept now, the current letter's if it was superseded."""
+        """Return the current body of a letter or of its replacement, or None if it has been purged."""
         with connection.cursor() as cursor:
-            cursor.execute(_READ, [dead_letter_id])
+            cursor.execute(_BODY_SQL, [dead_letter_id])
             row = cursor.fetchone()
         if row is None:
             return None
         event_data, metadata, raw = row
         return StoredBody(event_data=event_data, metadata=metadata, envelope_raw=None if raw is None else bytes(raw))
 
-    def keep(self, unreceivable: Sequence[RejectedMessage]) -> None:
-        """Write a letter with the source `broker` for each, unless there is one of its id."""
-        if not unreceivable:
+    def keep(self, messages: Sequence[RejectedMessage]) -> None:
+        """Store broker messages that the inbox rejected. A message that already has a letter is ignored."""
+        if not messages:
             return
-        first = unreceivable[0]
-        letters = json.dumps([_letter(one) for one in unreceivable])
-        bodies = [one.body for one in unreceivable]
+        letters = json.dumps([_serialize_rejected(message) for message in messages])
         with connection.cursor() as cursor:
             cursor.execute(
                 "SELECT deadletters_store_broker_letters(%s, %s::bytea[], %s, %s)",
-                [letters, bodies, first.instance_id, first.generation],
+                [letters, [message.body for message in messages], messages[0].instance_id, messages[0].generation],
             )
 
     def is_dead(self, source: str, source_ids: Sequence[UUID]) -> set[UUID]:
-        """Return which of these messages have a letter that is not recovered, also one that was edited since."""
-        current = DeadLetter.objects.filter(source_table=source, superseded_by=None)
-        dead = current.exclude(recovery_status=RecoveryStatus.RECOVERED)
-        by_id = dead.filter(source_id__in=source_ids).values_list("source_id", flat=True)
-        by_original_id = dead.filter(original_id__in=source_ids).values_list("original_id", flat=True)
-        return {*by_id, *(original for original in by_original_id if original is not None)}
-
-
-def _call(function: str, *arguments: Any) -> int:
-    with connection.cursor() as cursor:
-        cursor.execute(f"SELECT {function}", arguments)
-        return int(cursor.fetchone()[0])
-
-
-def _delay(item: RecoveryAttempt) -> dict[str, Any]:
-    due_in = item.due_in or timedelta(0)
-    return {"dead_letter_id": str(item.dead_letter_id), "due_in_ms": round(due_in / timedelta(milliseconds=1))}
+        """Return the message ids that have an unrecovered letter, including ids replaced by a payload edit."""
+        letters = DeadLetter.objects.unrecovered().filter(source_table=source)
+        current_ids = letters.filter(source_id__in=source_ids).values_list("source_id", flat=True)
+        original_ids = letters.filter(original_id__in=source_ids).values_list("original_id", flat=True)
+        return {*current_ids, *filter(None, original_ids)}
 
 
 def move_manually(source: str, source_id: UUID, *, reason: int | None, error: str, holds: bool | None) -> UUID | None:
-    """Move one message for a person, whoever has it claimed; return its letter's id, None = somebody moved it first.
+    """Dead-letter a message at an operator's request, even if a drainer has claimed it.
 
-    error: what the person says; what the row has stored is added to it. holds: its stream waits behind it, None = as
-    is usual for the source. A run of it is rolled back when it reports.
+    Args:
+        source: The queue table.
+        source_id: The message id.
+        reason: A `FailureReason` value, or None if it is unknown.
+        error: The operator's explanation. The message's last stored error is appended.
+        holds: Whether the letter blocks its stream. None uses the source's default.
+
+    Returns:
+        The letter id, or None if the message has already left the queue.
     """
     move = {
         "dead_letter_id": str(uuid7()),
@@ -144,38 +157,38 @@ def move_manually(source: str, source_id: UUID, *, reason: int | None, error: st
         return None if row is None else row[0]
 
 
-def _move(death: FailedMessage) -> dict[str, Any]:
-    text = death.failure.text if death.failure else None
-    known = compute_fingerprint(text, cause=death.cause, reason=death.reason)
+def _serialize_failed(message: FailedMessage) -> dict[str, Any]:
+    text = message.failure.text if message.failure else None
+    fingerprint = compute_fingerprint(text, cause=message.cause, reason=message.reason)
     return {
         "dead_letter_id": str(uuid7()),
-        "source_id": str(death.source_id),
-        "failure_reason": int(death.reason),
+        "source_id": str(message.source_id),
+        "failure_reason": int(message.reason),
         "error_text": text,
-        "failure_detail": death.failure.structure() if death.failure else None,
-        "cause": str(death.cause),
-        "last_reported_error": death.last_reported,
-        "attempts": death.attempts,
-        "holds": death.holds,
-        "fingerprint": known.value,
-        "fingerprint_version": known.version,
+        "failure_detail": message.failure.structure() if message.failure else None,
+        "cause": str(message.cause),
+        "last_reported_error": message.last_reported,
+        "attempts": message.attempts,
+        "holds": message.holds,
+        "fingerprint": fingerprint.value,
+        "fingerprint_version": fingerprint.version,
     }
 
 
-def _letter(one: RejectedMessage) -> dict[str, Any]:
+def _serialize_rejected(message: RejectedMessage) -> dict[str, Any]:
     reason = FailureReason.SERIALIZATION_ERROR
-    known = compute_fingerprint(one.failure.text, cause=Cause.UNREADABLE, reason=reason)
+    fingerprint = compute_fingerprint(message.failure.text, cause=Cause.UNREADABLE, reason=reason)
     return {
         "dead_letter_id": str(uuid7()),
-        "source_id": str(one.message_id),
-        "stream_id": str(one.stream_id) if one.stream_id else None,
-        "message_type": one.message_type,
-        "destination": one.queue,
-        "event_data": one.shown,
-        "metadata": one.metadata,
+        "source_id": str(message.message_id),
+        "stream_id": str(message.stream_id) if message.stream_id else None,
+        "message_type": message.message_type,
+        "destination": message.queue,
+        "event_data": message.shown,
+        "metadata": message.metadata,
         "failure_reason": int(reason),
-        "error_text": one.failure.text,
+        "error_text": message.failure.text,
         "cause": str(Cause.UNREADABLE),
-        "fingerprint": known.value,
-        "fingerprint_version": known.version,
+        "fingerprint": fingerprint.value,
+        "fingerprint_version": fingerprint.version,
     }

@@ -20,6 +20,7 @@ FILES = [
     "triage.sql",
     "edits.sql",
     "purge.sql",
+    "search.sql",
     "replays.sql",
     "schedule.sql",
     "runs.sql",

@@ -31,6 +31,7 @@ from deadletters.models.recovery import (
     RunKind,
     RunState,
 )
+from deadletters.models.search import LetterSearchEntry
 from deadletters.models.subjects import DeadLetterSubject, SubjectCount, SubjectDelta
 
 __all__ = [
@@ -51,6 +52,7 @@ __all__ = [
     "ItemState",
     "LastVisit",
     "LegalHold",
+    "LetterSearchEntry",
     "Note",
     "Occurrence",
     "OperatorAction",

@@ -6,8 +6,8 @@ these models `version` is the version of the fingerprint algorithm and `n` is a 
 """
 
 from django.db import models
-from django.db.models import Q, Value
-from django.db.models.functions import Concat, Now, Upper
+from django.db.models import Q
+from django.db.models.functions import Now
 from django.urls import reverse
 from django.utils.translation import gettext_lazy
 
@@ -26,10 +26,6 @@ class GroupState(models.TextChoices):
     RESOLVED = "resolved", gettext_lazy("Resolved")
 
 
-def _join_lines(first: str, *others: str) -> Concat:
-    return Concat(first, *(part for name in others for part in (Value("\n"), name)), output_field=models.TextField())
-
-
 class FailureGroup(models.Model):
     """Dead letters that failed with the same error, and their shared triage state.
 
@@ -41,7 +37,7 @@ class FailureGroup(models.Model):
         place: Where in the code the error was raised.
         letters: The letter count excluding pending deltas. Used for sorting, as is `open_letters`.
         row_version: A counter for optimistic locking.
-        search_text: Precomputed text for searches.
+        search_text: Masked, lower-case text for searches. NULL until the group is indexed.
     """
 
     group_id = models.UUIDField(primary_key=True)
@@ -68,11 +64,7 @@ class FailureGroup(models.Model):
     operator_disposition = models.IntegerField(choices=Disposition, db_default=Disposition.NONE)
     held_at = models.DateTimeField(null=True, editable=False)
     row_version = models.IntegerField(db_default=1)
-    search_text = models.GeneratedField(
-        expression=Upper(_join_lines("title", "template", "place", "message_type", "sample_line", "ticket")),
-        output_field=models.TextField(),
-        db_persist=True,
-    )
+    search_text = models.TextField(null=True, editable=False)
 
     class Meta:
         db_table = "deadletters_failure_groups"
@@ -100,6 +92,7 @@ class FailureGroup(models.Model):
             ),
             # For groups that the roll-up task has yet to give a title.
             models.Index(name="deadletters_groups_untitled", fields=["group_id"], condition=Q(title="")),
+            models.Index(name="deadletters_groups_unindexed", fields=["group_id"], condition=Q(search_text=None)),
         ]
 
     def __str__(self) -> str:

@@ -1,5 +1,7 @@
 """Dead letters, their occurrences and their payload versions."""
 
+from typing import Self
+
 from django.contrib.postgres.fields import ArrayField
 from django.db import models
 from django.db.models import F, Q
@@ -33,6 +35,22 @@ class Disposition(models.IntegerChoices):
     RETRY_NOW = 1, gettext_lazy("Retry now")
     HOLD_INDEFINITELY = 2, gettext_lazy("Hold")
     MARK_PERMANENTLY_FAILED = 3, gettext_lazy("Give up")
+
+
+class DeadLetterQuerySet(models.QuerySet["DeadLetter"]):
+    def current(self) -> Self:
+        """Exclude superseded letters. Most indexes can only be used with this condition."""
+        return self.filter(superseded_by=None)
+
+    def unrecovered(self) -> Self:
+        return self.current().exclude(recovery_status=RecoveryStatus.RECOVERED)
+
+    def newest_first(self) -> Self:
+        return self.order_by("-dead_lettered_at", "-dead_letter_id")
+
+    def locked(self) -> Self:
+        """Lock the letters in id order, the order that every writer uses to avoid deadlocks."""
+        return self.order_by("dead_letter_id").select_for_update()
 
 
 class DeadLetter(models.Model):
@@ -105,6 +123,9 @@ class DeadLetter(models.Model):
     recoveries_total = models.IntegerField(db_default=0)
     held_by_group = models.UUIDField(null=True)
     decided_at = models.DateTimeField(null=True)
+    given_up_at = models.DateTimeField(null=True, editable=False)  # Set by a trigger when the status changes.
+
+    objects = DeadLetterQuerySet.as_manager()
 
     class Meta:
         db_table = "wh_dead_letters"

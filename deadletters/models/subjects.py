@@ -38,12 +38,14 @@ class SubjectCount(models.Model):
     recovery_status = models.SmallIntegerField(choices=RecoveryStatus)
     type = models.TextField()
     id = models.TextField()
+    masked_id = models.TextField(null=True)  # Searched instead of `id`. NULL until the subject is indexed.
     n = models.BigIntegerField(db_default=0)
     last_seen_at = models.DateTimeField(db_default=Now())
 
     class Meta:
         db_table = "deadletters_subject_counts"
         indexes = [
+            models.Index(name="deadletters_subjects_unindexed", fields=["subject_key"], condition=Q(masked_id=None)),
             # For ranking subjects by letter count, overall and within a type.
             models.Index(name="deadletters_subjects_top", fields=["recovery_status", "-n"], condition=Q(n__gt=0)),
             models.Index(

@@ -23,7 +23,8 @@ from deadletters.audit.log import authorize
 from deadletters.core import permissions
 from deadletters.filters import DISPOSITIONS, SOURCES, STATUSES, LetterFilter, reason_name
 from deadletters.letters.queries import listing
-from deadletters.letters.services.reveal import clean_reason
+from deadletters.letters.queries.detail import get_failure_json, get_letter, get_notes, get_occurrences, get_subjects
+from deadletters.letters.services.changes import clean_reason
 from deadletters.models import DeadLetter, Disposition, Occurrence, RecoveryStatus
 from deadletters.parsing.masked_json import dump_json, mask_json
 from deadletters.reports import export_queries as reads
@@ -108,13 +109,13 @@ def show_letter(*, dead_letter_id: UUID, user: Any) -> Mapping[str, Any]:
     Raises PermissionDenied, DeadLetter.DoesNotExist.
     """
     authorize(user, permissions.VIEW)
-    return _whole(listing.get(dead_letter_id))
+    return _whole(get_letter(dead_letter_id))
 
 
 def export_letter(*, dead_letter_id: UUID, user: Any) -> str:
     """Return one letter with all that belongs to it as JSON, masked. Raises PermissionDenied, DeadLetter.DoesNotExist."""
     by = authorize(user, permissions.VIEW)
-    letter = listing.get(dead_letter_id)
+    letter = get_letter(dead_letter_id)
     log.record(actor=by, action="export", dead_letter_id=letter.dead_letter_id, after={"form": "json"})
     return dump_json(_whole(letter)) + "\n"
 
@@ -256,13 +257,13 @@ def _identity(letter: DeadLetter) -> dict[str, Any]:
 
 
 def _failure(letter: DeadLetter) -> dict[str, Any]:
-    detail = listing.failure_detail_of(letter)
+    detail = get_failure_json(letter)
     return {
         "reason": reason_name(letter.failure_reason),
         "cause": letter.cause,
         "error": _masked(letter.error_text),
         "detail": None if detail is None else mask_json(detail, max_characters=MAX_PAYLOAD),
-        "subjects": [{"type": subject.type, "id": mask_text(subject.id)} for subject in listing.subjects_of(letter)],
+        "subjects": [{"type": subject.type, "id": mask_text(subject.id)} for subject in get_subjects(letter)],
         "build": letter.generation,
         "fingerprint": letter.error_fingerprint,
         "fingerprint_version": letter.error_fingerprint_version,
@@ -277,10 +278,10 @@ def _history(letter: DeadLetter) -> dict[str, Any]:
         "first_died_at": _time(letter.first_dead_lettered_at),
         "died_at": _time(letter.dead_lettered_at),
         "recovered_at": _time(letter.recovered_at),
-        "deaths": [_death(death) for death in listing.deaths_of(letter)],
+        "deaths": [_death(death) for death in get_occurrences(letter)],
         "notes": [
             {"at": _time(note.written_at), "by": note.author, "text": mask_text(note.text)}
-            for note in listing.notes_of(letter)
+            for note in get_notes(letter)
         ],
     }
 

@@ -196,7 +196,7 @@ def get_timeline(rows: Sequence[LetterRow]) -> Timeline:
     events = [_event(types, *fields) for fields in found]
     events.sort(key=lambda event: (event.at, event.kind), reverse=True)
     most = max(Counter(kind for kind, *_ in found).values(), default=0)
-    return Timeline(events=events[:EVENTS], is_cut=most > EVENTS or len(events) > EVENTS)
+    return Timeline(events=events[:EVENTS], truncated=most > EVENTS or len(events) > EVENTS)
 
 
 def _event(

@@ -5,8 +5,8 @@
 -- A content that an earlier version had goes under that version's message id, any other under a new one; the letter
 -- takes the id when it is sent.
 -- outcome: '' when it was done, with the version that the letter holds now; else why nothing was changed: 'gone',
--- 'changed' (not that row version), 'recovering', 'recovered', 'given up', 'superseded', 'an event' (of a perspective:
--- what happened is not edited), 'no such version', 'full' (it has p_limit versions). Locks the letter.
+-- 'stale' (not that row version), 'recovering', 'recovered', 'given_up', 'superseded', 'immutable_event' (of a perspective:
+-- what happened is not edited), 'unknown_version', 'too_many_versions' (it has p_limit versions). Locks the letter.
 CREATE FUNCTION deadletters_edit_payload(
     p_dead_letter_id uuid, p_row_version integer, p_event_data jsonb, p_raw bytea, p_bytes integer, p_version integer,
     p_editor text, p_reason text, p_limit integer, p_now timestamptz DEFAULT clock_timestamp(),
@@ -23,10 +23,10 @@ BEGIN
         WHEN v_letter.superseded_by IS NOT NULL THEN 'superseded'
         WHEN v_letter.recovery_status = 1 THEN 'recovering'
         WHEN v_letter.recovery_status = 3 THEN 'recovered'
-        WHEN v_letter.recovery_status = 4 THEN 'given up'
-        WHEN v_letter.source_table = 'wh_perspective_events' THEN 'an event'
-        WHEN v_letter.row_version <> p_row_version THEN 'changed'
-        WHEN coalesce(v_letter.edited_version, 1) >= p_limit THEN 'full'
+        WHEN v_letter.recovery_status = 4 THEN 'given_up'
+        WHEN v_letter.source_table = 'wh_perspective_events' THEN 'immutable_event'
+        WHEN v_letter.row_version <> p_row_version THEN 'stale'
+        WHEN coalesce(v_letter.edited_version, 1) >= p_limit THEN 'too_many_versions'
         ELSE '' END;
     IF outcome <> '' THEN
         RETURN;
@@ -48,7 +48,7 @@ BEGIN
         SELECT * INTO v_new FROM deadletters_payload_versions p
          WHERE p.dead_letter_id = p_dead_letter_id AND p.version = p_version;
         IF NOT FOUND THEN
-            outcome := 'no such version';
+            outcome := 'unknown_version';
             RETURN;
         END IF;
     END IF;

@@ -3,8 +3,8 @@
 -- it is old.
 --
 -- p_let_go: the streams that wait behind them run on; without it such a letter is left alone.
--- Returns for each id what became of it: 'purged'; 'recovering' (its message is out); 'kept' (a legal hold on it, its
--- group or a subject of it); 'holds its stream'; 'gone'.
+-- Returns for each id what became of it: 'purged'; 'recovering' (its message is out); 'legal_hold' (a legal hold on it, its
+-- group or a subject of it); 'blocks_stream'; 'gone'.
 -- Locks: the legal holds against new ones, letters in id order, then streams, then the rest.
 CREATE FUNCTION deadletters_purge(
     p_dead_letters uuid[], p_let_go boolean DEFAULT false, p_now timestamptz DEFAULT clock_timestamp()
@@ -43,8 +43,8 @@ BEGIN
     SELECT jsonb_object_agg(d.id, CASE
                WHEN l.dead_letter_id IS NULL THEN 'gone'
                WHEN l.recovery_status = 1 THEN 'recovering'
-               WHEN k.dead_letter_id IS NOT NULL THEN 'kept'
-               WHEN w.id IS NOT NULL AND NOT p_let_go THEN 'holds its stream'
+               WHEN k.dead_letter_id IS NOT NULL THEN 'legal_hold'
+               WHEN w.id IS NOT NULL AND NOT p_let_go THEN 'blocks_stream'
                ELSE 'purged' END)
       INTO v_outcomes
       FROM (SELECT DISTINCT unnest(p_dead_letters) AS id) d

@@ -41,3 +41,13 @@ BEGIN
     END IF;
     RETURN '';
 END $$;
+
+-- Records when a letter is given up, whether by an operator, a policy or plain SQL. Purges measure its age from then.
+CREATE FUNCTION deadletters_set_given_up_at() RETURNS trigger LANGUAGE plpgsql AS $$
+BEGIN
+    NEW.given_up_at := clock_timestamp();
+    RETURN NEW;
+END $$;
+CREATE TRIGGER deadletters_set_given_up_at BEFORE UPDATE OF recovery_status ON wh_dead_letters
+    FOR EACH ROW WHEN (NEW.recovery_status = 4 AND OLD.recovery_status <> 4)
+    EXECUTE FUNCTION deadletters_set_given_up_at();

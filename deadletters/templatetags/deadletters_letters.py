@@ -23,7 +23,7 @@ def total_n(total: LetterCount | None) -> str:
     """Say how many letters match; empty where that was not counted."""
     if total is None:
         return ""
-    return f"{COUNT_CAP:,}+" if total.is_capped else f"{total.n:,}"
+    return f"{COUNT_CAP:,}+" if total.is_capped else f"{total.total:,}"
 
 
 @register.filter
@@ -31,7 +31,9 @@ def sendable_n(total: LetterCount) -> str:
     """Say how many letters a recovery can send, as far as that is known."""
     if total.is_capped:
         return f"{COUNT_CAP:,}+"
-    return f"{total.sendable:,}" if total.is_sure else _("up to %(n)s") % {"n": f"{total.sendable:,}"}
+    return (
+        f"{total.recoverable:,}" if total.is_recoverable_exact else _("up to %(n)s") % {"n": f"{total.recoverable:,}"}
+    )
 
 
 @register.filter

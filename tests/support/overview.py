@@ -34,4 +34,4 @@ def get_list_total(page, address):
     response = page.get(address)
     assert response.status_code == 200, response.content.decode()
     counted = response.context["counted"].value
-    return "10,000+" if counted.is_capped else f"{counted.n:,}"
+    return "10,000+" if counted.is_capped else f"{counted.total:,}"

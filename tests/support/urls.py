@@ -3,12 +3,11 @@
 from collections.abc import Callable
 from typing import Any
 
+from django.db import connection
 from django.urls import URLPattern, reverse
 
 from deadletters import urls
-from deadletters.audit.log import Actor
 from deadletters.groups import rollup
-from deadletters.letters.services import edit_store
 from deadletters.models import DeadLetter, FailureGroup, RecoveryRun, SavedView
 from queues.core.payloads import EncodedPayload
 from queues.models import InboxMessage, SourcePause
@@ -63,7 +62,11 @@ def version() -> int:
     about = letter()
     if not about.payloads.exists():
         encoded = EncodedPayload(json="{}", raw=None, size=2)
-        edit_store.edit(about.pk, encoded, by=Actor(name="lea"), reason="", row_version=about.row_version, limit=9)
+        with connection.cursor() as cursor:
+            cursor.execute(
+                "SELECT deadletters_edit_payload(%s, %s, %s::jsonb, NULL, %s, NULL, 'lea', '', 9)",
+                [about.pk, about.row_version, encoded.json, encoded.size],
+            )
     return 1
 
 

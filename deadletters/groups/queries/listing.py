@@ -9,7 +9,6 @@ from uuid import UUID
 
 from django.db import connection
 from django.db.models import Case, DateTimeField, Exists, Q, QuerySet, Subquery, Value, When
-from django.db.models.functions import Upper
 
 from deadletters.filters import CountCursor, Cursor, GroupFilter
 from deadletters.groups.queries import group_rows, lookup
@@ -231,6 +230,6 @@ def _is_quiet(now: datetime) -> Q:
 
 
 def _says(text: str) -> Q:
-    said = Q(search_text__contains=Upper(Value(text)))
+    said = Q(search_text__contains=text.lower())
     with_it = GroupFingerprint.objects.filter(fingerprint=text.lower()[:16]).values("group_id")
     return said | Q(group_id__in=with_it) if len(text) == 16 else said

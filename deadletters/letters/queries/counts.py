@@ -1,135 +1,108 @@
-"""How many letters a filter finds, and how many of them can be sent: of a table that counts them, or counted."""
+"""Count the letters that match a filter, using the counter tables where possible."""
 
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 
-from django.db import connection
-from django.db.models import Count, Q, QuerySet
+from django.db.models import Count, Q, QuerySet, Sum
 
 from deadletters.filters import STATUSES, LetterFilter
 from deadletters.letters.queries import listing
 from deadletters.letters.queries.rows import LetterRow
-from deadletters.models import DeadLetter, RecoveryStatus
+from deadletters.models import DeadLetter, GroupDelta, RecoveryStatus, SourceCount
 
 RECOVERABLE_STATUSES = (RecoveryStatus.PENDING, RecoveryStatus.HELD)
-"""States of letters that a recovery can send."""
-_SENDABLE = Q(recovery_status__in=RECOVERABLE_STATUSES)
 RECOVERABLE_COUNT_LIMIT = 1_000
-"""Letters up to which those are counted that a recovery can send."""
-
-_COUNTED = {"status", "source", "disposition"}
-_TOTAL = """
-SELECT coalesce(sum(n), 0)::bigint, coalesce(sum(n) FILTER (WHERE recovery_status IN (0, 2)), 0)::bigint
-  FROM (SELECT source_table, recovery_status, operator_disposition, n FROM deadletters_source_counts
-        UNION ALL
-        SELECT source_table, recovery_status, operator_disposition, n FROM deadletters_group_deltas) c
- WHERE (%(status)s::int IS NULL OR recovery_status = %(status)s)
-   AND (%(source)s::text IS NULL OR source_table = %(source)s)
-   AND (%(disposition)s::int IS NULL OR operator_disposition = %(disposition)s)
-"""
+"""Above this many matches, recoverable letters are not counted separately, because that means reading every row."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class LetterCount:
-    """How many letters match, and how many of them a recovery can send: the open and the held ones.
+    """The size of a set of letters.
 
-    is_capped: there are more than were counted. Not `is_sure`: as many can be sent at most.
+    Attributes:
+        total: The number of letters.
+        recoverable: How many of them are open or held.
+        is_capped: True if counting stopped early, so that `total` is a lower bound.
+        is_recoverable_exact: False if `recoverable` is only an upper bound.
     """
 
-    n: int
-    sendable: int
+    total: int
+    recoverable: int
     is_capped: bool = False
-    is_sure: bool = True
-
-    @property
-    def may_send(self) -> bool:
-        """Whether any can be sent, as far as is known."""
-        return self.sendable > 0
+    is_recoverable_exact: bool = True
 
 
 def count_letters(
-    filters: LetterFilter, *, now: datetime, exactly: bool = False, parts: Sequence[QuerySet[DeadLetter]] = ()
+    filters: LetterFilter, *, now: datetime, exactly: bool = False, querysets: Sequence[QuerySet[DeadLetter]] = ()
 ) -> LetterCount:
-    """Return how many letters match: of a kept count, else of what is counted up to COUNT_CAP, or to the end.
+    """Count the letters that match a filter.
 
-    parts: the matching letters, where a page of them was read already.
+    Args:
+        filters: The filter. Its cursor is ignored.
+        now: The reference time for relative dates.
+        exactly: Keep counting past `listing.COUNT_CAP`.
+        querysets: `LetterPage.querysets`, if available, to avoid building them again.
     """
-    known = read_counters(filters)
-    if known is not None:
-        return known
-    parts = parts or listing.get_querysets(filters, now)
-    if listing.is_looked_through(filters) and not exactly:
-        return _looked_at(parts)
-    n = sum(part.count() for part in parts) if exactly else listing.count_of(parts)
-    sendable = _sendable(parts, filters, n)
-    is_capped = not exactly and n > listing.COUNT_CAP
-    return LetterCount(
-        n=n, sendable=n if sendable is None else sendable, is_capped=is_capped, is_sure=sendable is not None
-    )
+    if stored_count := read_counters(filters):
+        return stored_count
+    querysets = querysets or listing.get_querysets(filters, now)
+    is_recoverable = Q(recovery_status__in=RECOVERABLE_STATUSES)
 
+    if listing.requires_scan(filters) and not exactly:
+        # A scan reads every row anyway, so both numbers come from one pass.
+        total = recoverable = 0
+        for letters in querysets:
+            statuses = letters.values("recovery_status")[: listing.COUNT_CAP + 1 - total]
+            counts = statuses.aggregate(total=Count("*"), recoverable=Count("recovery_status", filter=is_recoverable))
+            total += counts["total"]
+            recoverable += counts["recoverable"]
+        return LetterCount(total=total, recoverable=recoverable, is_capped=total > listing.COUNT_CAP)
 
-def _looked_at(parts: Iterable[QuerySet[DeadLetter]]) -> LetterCount:
-    """Count letters of which each is looked at anyway, with those that can be sent."""
-    n, sendable = 0, 0
-    for part in parts:
-        statuses = part.values("recovery_status")[: listing.COUNT_CAP + 1 - n]
-        found = statuses.aggregate(n=Count("*"), sendable=Count("recovery_status", filter=_SENDABLE))
-        n, sendable = n + found["n"], sendable + found["sendable"]
-    return LetterCount(n=n, sendable=sendable, is_capped=n > listing.COUNT_CAP)
-
-
-def _sendable(parts: Sequence[QuerySet[DeadLetter]], filters: LetterFilter, n: int) -> int | None:
-    """Return how many of n letters can be sent: by their state, or where they are few by looking; None = not known.
-
-    Counting needs no more than an index, while a look at the state of each is as dear as reading it.
-    """
+    total = sum(letters.count() for letters in querysets) if exactly else listing.count_capped(querysets)
+    is_capped = not exactly and total > listing.COUNT_CAP
     if filters.status:
-        return n if STATUSES[filters.status] in RECOVERABLE_STATUSES else 0
-    if n > RECOVERABLE_COUNT_LIMIT:
+        recoverable = total if STATUSES[filters.status] in RECOVERABLE_STATUSES else 0
+    elif total > RECOVERABLE_COUNT_LIMIT:
+        return LetterCount(total=total, recoverable=total, is_capped=is_capped, is_recoverable_exact=False)
+    else:
+        recoverable = listing.count_capped([letters.filter(is_recoverable) for letters in querysets]) if total else 0
+    return LetterCount(total=total, recoverable=recoverable, is_capped=is_capped)
+
+
+def read_counters(filters: LetterFilter) -> LetterCount | None:
+    """Return an exact count from the counter tables, or None if they do not cover the filter."""
+    if filters.is_other_source or not set(filters.terms) <= {"status", "source", "disposition"}:
         return None
-    return listing.count_of([part.filter(_SENDABLE) for part in parts], RECOVERABLE_COUNT_LIMIT) if n else 0
-
-
-_HAS_SOURCE = """
-SELECT EXISTS (SELECT FROM deadletters_source_counts WHERE source_table = %(source)s)
-    OR EXISTS (SELECT FROM deadletters_group_deltas WHERE source_table = %(source)s)
-"""
+    lookups = {
+        "recovery_status": STATUSES.get(filters.status),
+        "source_table": filters.source_table,
+        "operator_disposition": filters.disposition_number,
+    }
+    condition = Q(**{lookup: value for lookup, value in lookups.items() if value is not None})
+    rolled_up = SourceCount.objects.filter(condition).values_list("recovery_status").annotate(total=Sum("n"))
+    pending = GroupDelta.objects.filter(condition).values_list("recovery_status").annotate(total=Sum("n"))
+    by_status = Counter[int]()
+    # One query reads both tables, so a concurrent roll-up cannot make a delta count twice.
+    for status, total in rolled_up.union(pending, all=True):
+        by_status[status] += total
+    return sum_statuses(by_status)
 
 
 def has_source(source_table: str) -> bool:
-    """Say whether a letter of a source was ever counted."""
-    with connection.cursor() as cursor:
-        cursor.execute(_HAS_SOURCE, {"source": source_table})
-        return bool(cursor.fetchone()[0])
+    """Return True if there has ever been a letter from this source."""
+    rolled_up = SourceCount.objects.filter(source_table=source_table).values("source_table")
+    pending = GroupDelta.objects.filter(source_table=source_table).values("source_table")
+    return rolled_up.union(pending, all=True).exists()
 
 
 def count_rows(rows: Iterable[LetterRow]) -> LetterCount:
-    """Return the total of rows that are all that match."""
+    """Count rows that are already loaded."""
     return sum_statuses(Counter(row.letter.recovery_status for row in rows))
 
 
 def sum_statuses(by_status: Mapping[int, int]) -> LetterCount:
-    """Return the total of letters that are counted by recovery status."""
-    return LetterCount(
-        n=sum(by_status.values()), sendable=sum(by_status.get(status, 0) for status in RECOVERABLE_STATUSES)
-    )
-
-
-def read_counters(filters: LetterFilter) -> LetterCount | None:
-    """Return how many letters a filter finds that names no more than a state, a source and a decision.
-
-    None: of such letters no count is kept.
-    """
-    if filters.is_other_source or not {name for name, _ in filters.terms.items()} <= _COUNTED:
-        return None
-    wanted = {
-        "status": STATUSES.get(filters.status),
-        "source": filters.source_table,
-        "disposition": filters.disposition_number,
-    }
-    with connection.cursor() as cursor:
-        cursor.execute(_TOTAL, wanted)
-        n, sendable = cursor.fetchone()
-        return LetterCount(n=n, sendable=sendable)
+    """Add up a mapping of recovery status to number of letters."""
+    recoverable = sum(by_status.get(status, 0) for status in RECOVERABLE_STATUSES)
+    return LetterCount(total=sum(by_status.values()), recoverable=recoverable)

@@ -1,6 +1,10 @@
-"""Reads of dead letters: a page of the list, one letter, and what a page needs around them.
+"""Turn a `LetterFilter` into querysets and pages.
 
-Lists never select bodies or whole error texts.
+Most filters are backed by an index and apply to every letter. The others (see `requires_scan`) are checked against the
+newest letters only, and the page reports that its results are truncated.
+
+A filter yields a list of disjoint querysets. There is usually one, but a group has one per fingerprint, so that
+PostgreSQL can read each in index order instead of sorting the whole group.
 """
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
@@ -8,318 +12,226 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from uuid import UUID
 
-from django.contrib.postgres.expressions import ArraySubquery
+from django.core.exceptions import ValidationError
 from django.db import connection
-from django.db.models import Count, OuterRef, Q, QuerySet, TextField, UUIDField, Value
-from django.db.models.expressions import RawSQL
-from django.db.models.functions import Cast, Coalesce, Left
+from django.db.models import Count, Q, QuerySet, UUIDField, Value
+from django.db.models.functions import Coalesce, Left
+from django.utils.translation import gettext as _
 
-from deadletters.filters import SOURCES, STATUSES, Cursor, LetterFilter
+from deadletters.filters import SOURCES, STATUSES, Cursor, CursorPage, LetterFilter
+from deadletters.letters import search
 from deadletters.letters.queries import payload_search
 from deadletters.letters.queries.rows import LIST_FIELDS, LetterRow, with_subjects
-from deadletters.models import (
-    DeadLetter,
-    DeadLetterPayload,
-    DeadLetterSubject,
-    GroupAlias,
-    GroupFingerprint,
-    Note,
-    Occurrence,
-    RecoveryStatus,
-)
+from deadletters.models import DeadLetter, DeadLetterSubject, GroupAlias, GroupFingerprint, RecoveryStatus
 from deadletters.models.letters import OWNER_PREFIX, TYPE_PREFIX
+from queues.core.redaction import mask_subject
 
-COUNT_CAP = 10_000
-SCAN_LIMIT = 20_000
-"""How many of the newest letters are looked through for what no index finds: a text, a cause, a build and the like."""
-FILTERED_SCAN_LIMIT = 5_000
-"""How many of the newest that another index yields: they lie far apart, and each is read for itself."""
-
-MAX_FINGERPRINTS = 50
-"""How many fingerprints of one group are read."""
-
-ADJACENT_SCAN_LIMIT = 1_000
-"""How many letters on each side of one are looked through for its neighbours in a list that no index finds."""
-
-_LAST_ID = UUID(int=2**128 - 1)
-ORDER_FIELDS = ("dead_lettered_at", "dead_letter_id")
 ORDER = ("-dead_lettered_at", "-dead_letter_id")
+COUNT_CAP = 10_000
 
-AHEAD = timedelta(minutes=1)
-"""How far the clocks of those that write letters may be ahead; what died later than that is never news."""
+SCAN_LIMIT = 20_000
+"""Number of letters checked against a filter that has no index."""
+FILTERED_SCAN_LIMIT = 5_000
+"""The scan limit when an indexed filter applies too. The rows are then scattered, so each costs more to read."""
+ADJACENT_SCAN_LIMIT = 1_000
+"""The scan limit, in each direction, for a letter's previous and next links."""
+MAX_FINGERPRINTS = 50
+"""Maximum number of fingerprints read for one group."""
+MAX_CLOCK_SKEW = timedelta(minutes=1)
+"""Letters dated further in the future than this are not reported as new."""
 
-MAX_SURVIVORS = 10
-"""How many letters that took another's place are followed."""
+_MAX_UUID = UUID(int=2**128 - 1)
 
 
 @dataclass(frozen=True, kw_only=True)
-class Page:
-    """A page of the list. `cut_short`: only the `searched` newest were looked at.
+class LetterPage(CursorPage[LetterRow]):
+    """A page of the letter list.
 
-    `staying`: the letters of it that do not match any more, and stay for one look. `parts`: all letters that match, on
-    whatever page; see `matching`.
+    Attributes:
+        newest: The cursor to pass to `count_newer` when polling for new letters.
+        retained_ids: Letters that are shown although they no longer match.
+        querysets: The matching letters on all pages, for counting.
+        is_indexing: True if this is a text search and some letters are not searchable yet.
     """
 
-    rows: Sequence[LetterRow]
-    next: Cursor | None
     newest: Cursor | None
-    cut_short: bool
-    searched: int
-    staying: Collection[UUID] = ()
-    parts: Sequence[QuerySet[DeadLetter]] = ()
+    retained_ids: Collection[UUID] = ()
+    querysets: Sequence[QuerySet[DeadLetter]] = ()
+    is_indexing: bool = False
 
     @property
     def matching(self) -> Sequence[LetterRow]:
-        return [row for row in self.rows if row.letter.pk not in self.staying]
+        return [row for row in self.rows if row.letter.pk not in self.retained_ids]
 
 
-def get_page(filters: LetterFilter, *, now: datetime, kept: Collection[UUID] = ()) -> Page:
-    """Return the page of the list that the filter names, newest first; `kept`: letters that stay in their places."""
-    parts = _parts(filters, now)
-    matching = _newest([_after(part.letters, filters.after) for part in parts], filters.size + 1)
-    staying = _staying(kept, matching, filters) if kept else []
-    letters = sorted([*matching, *staying], key=_place, reverse=True)[: filters.size + 1]
-    shown = letters[: filters.size]
-    return Page(
-        rows=with_subjects(shown),
-        next=_cursor(shown[-1]) if len(letters) > filters.size else None,
-        newest=_newest_place(shown, now) if shown else None,
-        cut_short=any(part.is_cut for part in parts),
-        searched=get_scan_limit(filters),
-        staying={letter.pk for letter in shown} & {letter.pk for letter in staying},
-        parts=[part.letters for part in parts],
+def get_page(filters: LetterFilter, *, now: datetime, retain: Collection[UUID] = ()) -> LetterPage:
+    """Return one page of matching letters, newest first.
+
+    Args:
+        filters: The filter, including the cursor and page size.
+        now: The reference time for relative dates such as "24h".
+        retain: Letters to show even if they do not match, typically because the user has just changed them.
+    """
+    querysets, truncated = _scan(_apply_indexed_filters(filters, now), filters)
+    matches = _fetch(querysets, filters.after, filters.size + 1)
+    unmatched_ids = set(retain) - {letter.pk for letter in matches}
+    retained = _fetch([DeadLetter.objects.current().filter(pk__in=unmatched_ids)], filters.after, filters.size + 1)
+    letters = sorted([*matches, *retained], key=lambda letter: (letter.dead_lettered_at, letter.pk), reverse=True)
+    rows = with_subjects(letters[: filters.size])
+
+    # Using a future-dated letter as the newest would hide every arrival until that date.
+    cursors = (get_cursor(row) for row in rows if row.letter.dead_lettered_at <= now + MAX_CLOCK_SKEW)
+    return LetterPage(
+        rows=rows,
+        next=get_cursor(rows[-1]) if len(letters) > filters.size else None,
+        newest=next(cursors, Cursor(at=now, id=_MAX_UUID)) if rows else None,
+        truncated=truncated,
+        scan_limit=get_scan_limit(filters),
+        retained_ids=unmatched_ids & {row.letter.pk for row in rows},
+        querysets=querysets,
+        is_indexing=is_waiting_for_index(filters),
     )
-
-
-def get_ids_on_page(filters: LetterFilter, dead_letter_ids: Iterable[UUID]) -> Sequence[UUID]:
-    """Return which of these letters would be on the page that the filter names, if they all matched it."""
-    found = DeadLetter.objects.filter(pk__in=list(dead_letter_ids), superseded_by=None)
-    return list(_after(found, filters.after).order_by(*ORDER).values_list("pk", flat=True)[: filters.size])
-
-
-def _staying(kept: Collection[UUID], matching: Iterable[DeadLetter], filters: LetterFilter) -> Sequence[DeadLetter]:
-    """Return the letters that are kept on a page, and that do not match."""
-    others = set(kept) - {letter.pk for letter in matching}
-    found = _after(DeadLetter.objects.filter(pk__in=others, superseded_by=None), filters.after)
-    return _newest([found], filters.size + 1)
 
 
 def get_rows(filters: LetterFilter, limit: int, *, now: datetime) -> Sequence[LetterRow]:
-    """Return the newest matching letters after the filter's place, without counting the others."""
-    return with_subjects(_newest([_after(part, filters.after) for part in get_querysets(filters, now)], limit))
-
-
-def count(filters: LetterFilter, cap: int, *, now: datetime) -> int:
-    """Return how many letters match, at most `cap` + 1."""
-    return count_of(get_querysets(filters, now), cap)
-
-
-def select_for_action(filters: LetterFilter, *, now: datetime) -> Sequence[QuerySet[DeadLetter]]:
-    """Return all letters that match, in parts that do not overlap: none is left out for the cost of looking.
-
-    Recovered ones are only among them when the filter asks for them. Raises ValidationError for a text that is looked for in
-    payloads where not all of them can be looked through.
-    """
-    if filters.payload and is_scan_truncated(filters, now):
-        raise payload_search.too_many()
-    parts = [_filtered(part, filters) for part in _indexed(filters, now)]
-    return parts if filters.status else [part.exclude(recovery_status=RecoveryStatus.RECOVERED) for part in parts]
+    """Return up to `limit` matching rows after the filter's cursor, newest first."""
+    return with_subjects(_fetch(get_querysets(filters, now), filters.after, limit))
 
 
 def get_cursor(row: LetterRow) -> Cursor:
-    return _cursor(row.letter)
+    """Return the cursor that continues the list after this row."""
+    return Cursor(at=row.letter.dead_lettered_at, id=row.letter.pk)
 
 
-def _newest_place(shown: Sequence[DeadLetter], now: datetime) -> Cursor:
-    """Return the place after which letters are news: letters of the future stay above it and hide none."""
-    past = next((letter for letter in shown if letter.dead_lettered_at <= now + AHEAD), None)
-    return Cursor(at=now, id=_LAST_ID) if past is None else _cursor(past)
-
-
-def count_newer(filters: LetterFilter, seen: Cursor | None, *, now: datetime) -> int:
-    """Return how many matching letters died after the newest one on the page, at most COUNT_CAP + 1."""
-    newer = Q(dead_lettered_at__lte=now + AHEAD)
-    if seen is not None:
-        newer &= _newer_than(seen)
-    return count_of([_looked_through(part.filter(newer), filters).letters for part in _indexed(filters, now)])
-
-
-def sides(
-    filters: LetterFilter, place: Cursor, *, now: datetime
-) -> tuple[Sequence[QuerySet[DeadLetter]], Sequence[QuerySet[DeadLetter]]]:
-    """Return the parts of a list that are newer than a place and those that are older, each from the place on.
-
-    What no index finds is looked for in the NEAR letters on each side only.
-    """
-    indexed = _indexed(filters, now)
-    oldest_first = tuple(name.removeprefix("-") for name in ORDER)
-    newer = [part.filter(_newer_than(place), dead_lettered_at__gte=place.at) for part in indexed]
-    older = [_after(part, place) for part in indexed]
-    return [_near(part, filters, oldest_first) for part in newer], [_near(part, filters, ORDER) for part in older]
-
-
-def _near(letters: QuerySet[DeadLetter], filters: LetterFilter, order: Sequence[str]) -> QuerySet[DeadLetter]:
-    if not is_looked_through(filters):
-        return _filtered(letters, filters).order_by(*order)
-    near = letters.order_by(*order).values("dead_letter_id")[
-        : payload_search.SCAN_LIMIT if filters.payload else ADJACENT_SCAN_LIMIT
-    ]
-    return _filtered(DeadLetter.objects.filter(dead_letter_id__in=near), filters).order_by(*order)
-
-
-def get(dead_letter_id: UUID) -> DeadLetter:
-    """Return one letter, the survivor of a superseded one; raises DeadLetter.DoesNotExist.
-
-    With `detail_text`, its failure's structure as JSON text, since a foreign writer's may nest deeper than Python
-    parses, and `message_ids`, the ids that its message had in versions of its payload.
-    """
-    detail = Cast("failure_detail", TextField())
-    ids = ArraySubquery(DeadLetterPayload.objects.filter(dead_letter=OuterRef("pk")).values("message_id"))
-    survivor = RawSQL(_SURVIVOR, [dead_letter_id, MAX_SURVIVORS])  # noqa: S611 - a statement of this module
-    found = _whole().filter(dead_letter_id=survivor, superseded_by=None)
-    letter = found.annotate(detail_text=detail, message_ids=ids).first()
-    if letter is None:
-        raise DeadLetter.DoesNotExist(str(dead_letter_id))
-    return letter
-
-
-_SURVIVOR = """
-    WITH RECURSIVE one(id, n) AS (
-        SELECT %s::uuid, 0
-        UNION ALL
-        SELECT l.superseded_by, n + 1 FROM one JOIN wh_dead_letters l ON l.dead_letter_id = one.id
-         WHERE l.superseded_by IS NOT NULL AND n < %s
-    )
-    SELECT id FROM one ORDER BY n DESC LIMIT 1
-"""
-
-
-def get_summaries(dead_letter_ids: Iterable[UUID]) -> Mapping[UUID, DeadLetter]:
-    """Return what lists show of these letters, by id; one that was purged is missing."""
-    columns = (*LIST_FIELDS, "stream_id")
-    return DeadLetter.objects.filter(pk__in=list(dead_letter_ids)).only(*columns).in_bulk()
-
-
-def count_by_state(dead_letter_ids: Iterable[UUID]) -> Mapping[tuple[int, int], int]:
-    """Return how many of these letters there are by recovery status and disposition."""
-    found = DeadLetter.objects.filter(pk__in=list(dead_letter_ids), superseded_by=None).order_by()
-    counted = found.values_list("recovery_status", "operator_disposition").annotate(n=Count("pk"))
-    return {(status, disposition): n for status, disposition, n in counted}
-
-
-def failure_detail_of(letter: DeadLetter) -> str | None:
-    """Return the latest failure's structure of a letter that `get` returned, as JSON text."""
-    text: str | None = getattr(letter, "detail_text", None)
-    return text
-
-
-def _whole() -> QuerySet[DeadLetter]:
-    """What the page of one letter reads: not the exact bytes, nor the row for its recovery."""
-    return DeadLetter.objects.defer("envelope_raw", "source_row", "failure_detail")
-
-
-def subjects_of(letter: DeadLetter) -> Sequence[DeadLetterSubject]:
-    return list(letter.subjects.order_by("position")[:200])
-
-
-def deaths_of(letter: DeadLetter) -> Sequence[Occurrence]:
-    """Return the letter's deaths, the latest first."""
-    return list(letter.occurrences.defer("failure_detail").order_by("-number")[:50])
-
-
-def notes_of(letter: DeadLetter) -> Sequence[Note]:
-    return list(letter.notes.order_by("-written_at", "-id")[:100])
-
-
-def any_letter_exists() -> bool:
-    return DeadLetter.objects.filter(superseded_by=None).exists()
+def get_ids_on_page(filters: LetterFilter, dead_letter_ids: Iterable[UUID]) -> Sequence[UUID]:
+    """Return the ids that would fit on the filter's page if exactly these letters matched."""
+    letters = DeadLetter.objects.current().filter(older_than(filters.after), pk__in=list(dead_letter_ids))
+    return list(letters.newest_first().values_list("pk", flat=True)[: filters.size])
 
 
 def get_querysets(filters: LetterFilter, now: datetime) -> Sequence[QuerySet[DeadLetter]]:
-    """Return the matching letters in parts that do not overlap, each of which an index yields in order."""
-    return [part.letters for part in _parts(filters, now)]
+    """Return the matching letters within the scan limit, as disjoint querysets."""
+    querysets, _truncated = _scan(_apply_indexed_filters(filters, now), filters)
+    return querysets
 
 
-@dataclass(frozen=True, kw_only=True)
-class _Part:
-    """Letters that match; `is_cut`: older ones were not looked through."""
+def select_for_action(
+    filters: LetterFilter, *, now: datetime, include_recovered: bool = False
+) -> Sequence[QuerySet[DeadLetter]]:
+    """Return every matching letter, without a scan limit, as disjoint querysets.
 
-    letters: QuerySet[DeadLetter]
-    is_cut: bool
+    Recovered letters are included only with `include_recovered`, or if the filter asks for that status.
 
-
-def _parts(filters: LetterFilter, now: datetime) -> Sequence[_Part]:
-    return [_looked_through(part, filters) for part in _indexed(filters, now)]
-
-
-def _newest(parts: Sequence[QuerySet[DeadLetter]], limit: int) -> Sequence[DeadLetter]:
-    tops = [part.order_by(*ORDER).only(*LIST_FIELDS)[:limit] for part in parts]
-    return list(tops[0].union(*tops[1:], all=True).order_by(*ORDER)[:limit] if len(tops) > 1 else tops[0])
-
-
-def count_of(parts: Sequence[QuerySet[DeadLetter]], cap: int = COUNT_CAP) -> int:
-    """Return how many letters are in parts that do not overlap, at most `cap` + 1, by one statement.
-
-    In their order: an index yields the first ones, where the planner would rather have found the places of all.
+    Raises:
+        ValidationError: The filter searches more payloads than can be scanned.
     """
-    first, *others = (part.order_by(*ORDER).values("pk")[: cap + 1] for part in parts)
+    if filters.payload and is_scan_truncated(filters, now):
+        message = _("Only the newest %(limit)s payloads can be searched. Narrow the filter.")
+        raise ValidationError(message % {"limit": f"{payload_search.SCAN_LIMIT:,}"}, code="too_many_payloads")
+    querysets = [_apply_scan_filters(letters, filters) for letters in _apply_indexed_filters(filters, now)]
+    if filters.status or include_recovered:
+        return querysets
+    return [letters.exclude(recovery_status=RecoveryStatus.RECOVERED) for letters in querysets]
+
+
+def get_adjacent_querysets(filters: LetterFilter, cursor: Cursor, *, now: datetime) -> Sequence[QuerySet[DeadLetter]]:
+    """Return querysets of the matching letters on either side of the cursor, each ordered nearest first."""
+    limit = payload_search.SCAN_LIMIT if filters.payload else ADJACENT_SCAN_LIMIT
+    directions = [(newer_than(cursor), ("dead_lettered_at", "dead_letter_id")), (older_than(cursor), ORDER)]
+    querysets = []
+    for letters in _apply_indexed_filters(filters, now):
+        for condition, ordering in directions:
+            side = letters.filter(condition)
+            if requires_scan(filters):
+                side = DeadLetter.objects.filter(pk__in=side.order_by(*ordering).values("pk")[:limit])
+            querysets.append(_apply_scan_filters(side, filters).order_by(*ordering))
+    return querysets
+
+
+def count(filters: LetterFilter, cap: int, *, now: datetime) -> int:
+    """Count the matching letters, stopping at `cap` + 1."""
+    return count_capped(get_querysets(filters, now), cap)
+
+
+def count_newer(filters: LetterFilter, cursor: Cursor | None, *, now: datetime) -> int:
+    """Count the matching letters that are newer than the cursor, stopping at COUNT_CAP + 1."""
+    condition = newer_than(cursor) & Q(dead_lettered_at__lte=now + MAX_CLOCK_SKEW)
+    candidates = [letters.filter(condition) for letters in _apply_indexed_filters(filters, now)]
+    querysets, _truncated = _scan(candidates, filters)
+    return count_capped(querysets)
+
+
+def count_capped(querysets: Sequence[QuerySet[DeadLetter]], cap: int = COUNT_CAP) -> int:
+    """Count the letters in disjoint querysets with one query, stopping at `cap` + 1."""
+    # Ordering makes the planner use an index scan, which stops early. A bitmap scan would find every match first.
+    first, *others = (letters.order_by(*ORDER).values("pk")[: cap + 1] for letters in querysets)
     return (first.union(*others, all=True)[: cap + 1] if others else first).count()
 
 
-def _looked_through(letters: QuerySet[DeadLetter], filters: LetterFilter) -> _Part:
-    """Look through the newest SEARCHED of the letters for what no index finds; an id is found among all.
-
-    From the last of them on: then an index yields the newest first, and a page is found without the others.
-    """
-    found = _filtered(letters, filters)
-    if not is_looked_through(filters):
-        return _Part(letters=found, is_cut=False)
-    last = list(letters.order_by(*ORDER).only(*ORDER_FIELDS)[get_scan_limit(filters) - 1 : get_scan_limit(filters) + 1])
-    if len(last) < 2:
-        return _Part(letters=found, is_cut=False)
-    place = _cursor(last[0])
-    newest = Q(dead_letter_id=place.id) | _newer_than(place)
-    return _Part(letters=found.filter(newest, dead_lettered_at__gte=place.at), is_cut=True)
+def count_by_state(dead_letter_ids: Iterable[UUID]) -> Mapping[tuple[int, int], int]:
+    """Count the given letters by (recovery status, disposition)."""
+    letters = DeadLetter.objects.current().filter(pk__in=list(dead_letter_ids))
+    states = letters.values_list("recovery_status", "operator_disposition").annotate(total=Count("pk"))
+    return {(status, disposition): total for status, disposition, total in states}
 
 
-def is_looked_through(filters: LetterFilter) -> bool:
-    """Say whether the filter asks for what no index finds."""
-    return bool(filters.payload) or (filters.exact_id is None and bool(filters.q or _unindexed(filters)))
+def get_summaries(dead_letter_ids: Iterable[UUID]) -> Mapping[UUID, DeadLetter]:
+    """Return letters by id, with only their list columns loaded. Purged letters are omitted."""
+    return DeadLetter.objects.only(*LIST_FIELDS, "stream_id").in_bulk(list(dead_letter_ids))
 
 
-def _filtered(letters: QuerySet[DeadLetter], filters: LetterFilter) -> QuerySet[DeadLetter]:
-    """Filter the letters by what no index finds."""
-    conditions = _unindexed(filters)
+def get_subject_key(subject_type: str, subject_id: str) -> UUID:
+    """Return the hash under which a subject is indexed and counted."""
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT deadletters_subject_key(%s, %s)", [subject_type, subject_id])
+        return UUID(str(cursor.fetchone()[0]))
+
+
+def requires_scan(filters: LetterFilter) -> bool:
+    """Return True if the filter has a condition that no index supports."""
     if filters.payload:
-        letters = letters.filter(dead_letter_id__in=payload_search.ids_with(letters, filters.payload))
+        return True
     if filters.exact_id is not None:
-        conditions.append(_has_id(filters.exact_id))
-    elif filters.q:
-        conditions.append(Q(error_line__icontains=filters.q) | Q(message_type__icontains=filters.q))
-    return letters.filter(*conditions)
+        return False
+    return bool(_get_unindexed_condition(filters) or (filters.q and not search.can_use_index(filters.q)))
 
 
-def _has_id(wanted: UUID) -> Q:
-    of_message = Q(source_id=wanted) | Q(original_id=wanted)
-    return Q(dead_letter_id=wanted) | of_message | Q(stream_id=wanted)
+def is_scan_truncated(filters: LetterFilter, now: datetime) -> bool:
+    """Return True if the scan limit leaves some letters unchecked."""
+    _querysets, truncated = _scan(_apply_indexed_filters(filters, now), filters)
+    return truncated
 
 
-def _unindexed(filters: LetterFilter) -> list[Q]:
-    wanted = {
-        "cause": filters.cause,
-        "operator_disposition": filters.disposition_number,
-        "generation": filters.generation,
-        "destination": filters.destination,
-        "perspective_name": filters.perspective,
-    }
-    conditions = [Q(**{name: value}) for name, value in wanted.items() if value not in ("", None)]
-    return [*conditions, Q(owner=None) | Q(owner="")] if filters.is_unowned else conditions
+def is_waiting_for_index(filters: LetterFilter) -> bool:
+    """Return True if the filter is a text search and some letters are not searchable yet."""
+    return bool(filters.q) and filters.exact_id is None and search.has_unindexed_letters()
 
 
-def _indexed(filters: LetterFilter, now: datetime) -> Sequence[QuerySet[DeadLetter]]:
-    letters = DeadLetter.objects.filter(superseded_by=None)
+def get_scan_limit(filters: LetterFilter) -> int:
+    """Return the number of letters that are checked if the filter requires a scan."""
+    if filters.payload:
+        return payload_search.SCAN_LIMIT
+    indexed = ("type", "reason", "status", "source", "again", "owner", "subject", "stream", "group", "fingerprint")
+    return FILTERED_SCAN_LIMIT if any(getattr(filters, name) for name in indexed) else SCAN_LIMIT
+
+
+def older_than(cursor: Cursor | None) -> Q:
+    """Match the letters listed after the cursor, or all letters if it is None."""
+    if cursor is None:
+        return Q()
+    return Q(dead_lettered_at__lte=cursor.at) & (Q(dead_lettered_at__lt=cursor.at) | Q(pk__lt=cursor.id))
+
+
+def newer_than(cursor: Cursor | None) -> Q:
+    """Match the letters listed before the cursor, or all letters if it is None."""
+    if cursor is None:
+        return Q()
+    return Q(dead_lettered_at__gte=cursor.at) & (Q(dead_lettered_at__gt=cursor.at) | Q(pk__gt=cursor.id))
+
+
+def _apply_indexed_filters(filters: LetterFilter, now: datetime) -> Sequence[QuerySet[DeadLetter]]:
     since, until = filters.times(now)
-    conditions = {
+    lookups = {
         "recovery_status": STATUSES.get(filters.status),
         "source_table": filters.source_table,
         "failure_reason": filters.reason_number,
@@ -328,73 +240,87 @@ def _indexed(filters: LetterFilter, now: datetime) -> Sequence[QuerySet[DeadLett
         "dead_lettered_at__gte": since,
         "dead_lettered_at__lt": until,
     }
-    letters = letters.filter(**{name: value for name, value in conditions.items() if value is not None})
+    letters: QuerySet[DeadLetter] = DeadLetter.objects.current()
+    letters = letters.filter(**{lookup: value for lookup, value in lookups.items() if value is not None})
     if filters.is_other_source:
         letters = letters.exclude(source_table__in=list(SOURCES.values()))
     if filters.again:
         letters = letters.filter(deaths__gt=1)
     if filters.type:
-        prefixed = letters.annotate(type_prefix=Left("message_type", TYPE_PREFIX))
-        letters = prefixed.filter(type_prefix=filters.type[:TYPE_PREFIX])
-        if len(filters.type) >= TYPE_PREFIX:  # only then: the planner would take two conditions for independent ones
+        letters = letters.alias(type_prefix=Left("message_type", TYPE_PREFIX)).filter(
+            type_prefix=filters.type[:TYPE_PREFIX]
+        )
+        # Add the second condition only when needed: the planner treats the two as independent and underestimates.
+        if len(filters.type) >= TYPE_PREFIX:
             letters = letters.filter(message_type=filters.type)
     if filters.owner and not filters.is_unowned:
-        letters = letters.annotate(owner_prefix=Left("owner", OWNER_PREFIX)).filter(owner_prefix=filters.owner)
+        letters = letters.alias(owner_prefix=Left("owner", OWNER_PREFIX)).filter(owner_prefix=filters.owner)
     if filters.subject_pair:
-        letters = letters.filter(dead_letter_id__in=_about(*filters.subject_pair))
-    return [letters] if filters.group_id is None else _of_group(letters, filters.group_id)
+        subject_type, subject_id = filters.subject_pair
+        # The key selects the index entry. Type and id rule out hash collisions.
+        subjects = DeadLetterSubject.objects.filter(
+            subject_key=get_subject_key(subject_type, subject_id), type=subject_type, id=subject_id
+        )
+        letters = letters.filter(pk__in=subjects.values("dead_letter_id"))
+        if mask_subject(subject_type, subject_id) != subject_id:
+            return [letters.none()]  # A match would confirm a guess at a masked value.
+    if (uuid := filters.exact_id) is not None:
+        letters = letters.filter(Q(pk=uuid) | Q(source_id=uuid) | Q(original_id=uuid) | Q(stream_id=uuid))
+    elif search.can_use_index(filters.q):
+        letters = search.filter_letters(letters, filters.q)
+    if filters.group_id is None:
+        return [letters]
+
+    merged_into = GroupAlias.objects.filter(alias=filters.group_id).values("group")
+    fingerprints = GroupFingerprint.objects.filter(group=Coalesce(merged_into, Value(filters.group_id, UUIDField())))
+    return [
+        letters.filter(error_fingerprint=row.fingerprint, error_fingerprint_version=row.version)
+        for row in fingerprints.order_by("fingerprint", "version")[:MAX_FINGERPRINTS]
+    ] or [letters.none()]
 
 
-def _of_group(letters: QuerySet[DeadLetter], group_id: UUID) -> Sequence[QuerySet[DeadLetter]]:
-    """Return a group's letters by fingerprint; of the group that took its place where it was merged."""
-    merged = GroupAlias.objects.filter(alias=group_id).values("group")
-    known = GroupFingerprint.objects.filter(group=Coalesce(merged, Value(group_id, UUIDField())))
-    pairs = known.order_by("fingerprint", "version").values_list("fingerprint", "version")[:MAX_FINGERPRINTS]
-    parts = [letters.filter(error_fingerprint=value, error_fingerprint_version=version) for value, version in pairs]
-    return parts or [DeadLetter.objects.none()]
-
-
-def _about(kind: str, identity: str) -> QuerySet[DeadLetterSubject, UUID]:
-    """Return the ids of the letters about a subject; by its key for the index, and whole since keys may collide."""
-    about = DeadLetterSubject.objects.filter(subject_key=get_subject_key(kind, identity), type=kind, id=identity)
-    return about.values_list("dead_letter_id", flat=True)
-
-
-def get_subject_key(kind: str, identity: str) -> UUID:
-    """Return the key under which a subject is indexed and counted."""
-    with connection.cursor() as cursor:
-        cursor.execute("SELECT deadletters_subject_key(%s, %s)", [kind, identity])
-        (key,) = cursor.fetchone()
-        return UUID(str(key))
-
-
-def is_scan_truncated(filters: LetterFilter, now: datetime) -> bool:
-    """Say whether only the newest letters are looked through, of more."""
-    return any(part.is_cut for part in _parts(filters, now))
-
-
-def get_scan_limit(filters: LetterFilter) -> int:
-    """Return how many of the newest letters are looked through for what no index finds."""
+def _apply_scan_filters(letters: QuerySet[DeadLetter], filters: LetterFilter) -> QuerySet[DeadLetter]:
     if filters.payload:
-        return payload_search.SCAN_LIMIT
-    some = (filters.type, filters.reason, filters.status, filters.source, filters.again, filters.owner, filters.subject)
-    return FILTERED_SCAN_LIMIT if any(some) or filters.stream or filters.group or filters.fingerprint else SCAN_LIMIT
+        letters = letters.filter(pk__in=payload_search.find_ids(letters, filters.payload))
+    if filters.q and not search.can_use_index(filters.q):
+        letters = search.filter_letters(letters, filters.q)
+    return letters.filter(_get_unindexed_condition(filters))
 
 
-def _after(letters: QuerySet[DeadLetter], cursor: Cursor | None) -> QuerySet[DeadLetter]:
-    if cursor is None:
-        return letters
-    later = Q(dead_lettered_at=cursor.at, dead_letter_id__lt=cursor.id) | Q(dead_lettered_at__lt=cursor.at)
-    return letters.filter(later, dead_lettered_at__lte=cursor.at)
+def _get_unindexed_condition(filters: LetterFilter) -> Q:
+    lookups = {
+        "cause": filters.cause,
+        "operator_disposition": filters.disposition_number,
+        "generation": filters.generation,
+        "destination": filters.destination,
+        "perspective_name": filters.perspective,
+    }
+    condition = Q(**{lookup: value for lookup, value in lookups.items() if value not in ("", None)})
+    if filters.is_unowned:
+        condition &= Q(owner=None) | Q(owner="")
+    return condition
 
 
-def _newer_than(cursor: Cursor) -> Q:
-    return Q(dead_lettered_at=cursor.at, dead_letter_id__gt=cursor.id) | Q(dead_lettered_at__gt=cursor.at)
+def _scan(
+    candidates: Sequence[QuerySet[DeadLetter]], filters: LetterFilter
+) -> tuple[Sequence[QuerySet[DeadLetter]], bool]:
+    """Apply the unindexed filters to the newest candidates. Return the querysets and whether any was truncated."""
+    limit = get_scan_limit(filters)
+    querysets, truncated = [], False
+    for letters in candidates:
+        matches = _apply_scan_filters(letters, filters)
+        if requires_scan(filters):
+            # A range condition, unlike a LIMIT subquery, lets the index scan stop as soon as the page is full.
+            first_skipped = letters.order_by(*ORDER).values_list("dead_lettered_at", "pk")[limit:].first()
+            if first_skipped:
+                matches = matches.filter(newer_than(Cursor(at=first_skipped[0], id=first_skipped[1])))
+                truncated = True
+        querysets.append(matches)
+    return querysets, truncated
 
 
-def _place(letter: DeadLetter) -> tuple[datetime, UUID]:
-    return letter.dead_lettered_at, letter.dead_letter_id
-
-
-def _cursor(letter: DeadLetter) -> Cursor:
-    return Cursor(at=letter.dead_lettered_at, id=letter.dead_letter_id)
+def _fetch(querysets: Sequence[QuerySet[DeadLetter]], after: Cursor | None, limit: int) -> Sequence[DeadLetter]:
+    first, *others = (
+        letters.filter(older_than(after)).order_by(*ORDER).only(*LIST_FIELDS)[:limit] for letters in querysets
+    )
+    return list(first.union(*others, all=True).order_by(*ORDER)[:limit] if others else first)

@@ -1,51 +1,41 @@
-"""Letters by what is in their payloads: a bounded look at the newest, of what everybody may see."""
+"""Search the masked payloads of the newest letters. Payloads are not indexed."""
 
 import json
 from collections.abc import Sequence
 from uuid import UUID
 
-from django.core.exceptions import ValidationError
 from django.db.models import Func, IntegerField, QuerySet, TextField
 from django.db.models.functions import Cast
-from django.utils.translation import gettext as _
 
 from deadletters.models import DeadLetter
 from deadletters.parsing.masked_json import mask_json
 
 SCAN_LIMIT = 1_000
-"""How many of the newest letters are looked at."""
 MAX_BYTES = 64 * 1024
-"""Stored bytes of a payload that is looked into; a larger one is passed over."""
+"""Payloads with a larger stored (compressed) size are skipped."""
 MAX_CHARACTERS = 128 * 1024
-"""Characters of a payload that is masked whole before it is compared; of a longer one only its beginning is."""
+"""Only the beginning of a longer payload is searched."""
 
 
 class StoredBytes(Func):
-    """What a value takes in the table, read without its body."""
+    """The size of a value on disk, which PostgreSQL knows without loading the value."""
 
     function = "pg_column_size"
     output_field = IntegerField()
 
 
-def ids_with(letters: QuerySet[DeadLetter], text: str) -> Sequence[UUID]:
-    """Return which of the newest SEARCHED letters hold a text in their payload.
-
-    Secrets are masked before they are compared, so that a search does not spell out what a page hides.
-    """
-    newest = letters.order_by("-dead_lettered_at", "-dead_letter_id").values("dead_letter_id")[:SCAN_LIMIT]
-    small = DeadLetter.objects.filter(dead_letter_id__in=newest).alias(stored=StoredBytes("envelope"))
-    bodies = small.filter(stored__lte=MAX_BYTES).annotate(body=Cast("envelope", TextField()))
-    wanted = json.dumps(text, ensure_ascii=False)[1:-1]
-    found = bodies.filter(body__icontains=wanted).values_list("dead_letter_id", "body")
-    return [letter_id for letter_id, body in found if wanted.casefold() in _visible(body)]
-
-
-def _visible(body: str) -> str:
-    return mask_json(body, "event_data", max_characters=MAX_CHARACTERS).text.casefold()
-
-
-def too_many() -> ValidationError:
-    """Return the refusal of a search that has to look through all payloads and cannot."""
-    return ValidationError(
-        _("Only the newest %(most)s payloads can be looked through: narrow it down.") % {"most": f"{SCAN_LIMIT:,}"}
+def find_ids(letters: QuerySet[DeadLetter], term: str) -> Sequence[UUID]:
+    """Return the ids of those among the newest SCAN_LIMIT letters whose masked payload contains the term."""
+    escaped_term = json.dumps(term, ensure_ascii=False)[1:-1]
+    newest = letters.order_by("-dead_lettered_at", "-dead_letter_id").values("pk")[:SCAN_LIMIT]
+    candidates = (
+        DeadLetter.objects.alias(size=StoredBytes("envelope"))
+        .annotate(body=Cast("envelope", TextField()))
+        .filter(pk__in=newest, size__lte=MAX_BYTES, body__icontains=escaped_term)
     )
+    # SQL matched the original text. Check again after masking, so that results do not disclose secrets.
+    return [
+        letter_id
+        for letter_id, body in candidates.values_list("pk", "body")
+        if escaped_term.casefold() in mask_json(body, "event_data", max_characters=MAX_CHARACTERS).text.casefold()
+    ]

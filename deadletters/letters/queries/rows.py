@@ -1,10 +1,10 @@
-"""What the rows of lists show of letters."""
+"""Rows of the letter list."""
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from uuid import UUID
 
-from django.db import connection
+from django.db.models import Count, Window
 
 from deadletters.models import DeadLetter, DeadLetterSubject
 
@@ -28,50 +28,44 @@ LIST_FIELDS = (
     "edited_version",
     "row_version",
 )
+"""The columns that lists load. Payloads and full error texts are left out because they can be very large."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class LetterRow:
-    """One row of the list with its first subject."""
+    """A letter with its first subject and the number of further subjects."""
 
     letter: DeadLetter
     subject: DeadLetterSubject | None
     more_subjects: int
 
 
-_FIRST = """
-SELECT DISTINCT ON (dead_letter_id) dead_letter_id, type, id, count(*) OVER (PARTITION BY dead_letter_id) - 1
-  FROM deadletters_subjects WHERE dead_letter_id = ANY(%s) ORDER BY dead_letter_id, position
-"""
-
-
 def with_subjects(letters: Sequence[DeadLetter]) -> Sequence[LetterRow]:
-    """Return letters as rows, each with its first subject."""
-    with connection.cursor() as cursor:
-        cursor.execute(_FIRST, [[letter.dead_letter_id for letter in letters]])
-        first = {letter_id: (DeadLetterSubject(type=kind, id=one), more) for letter_id, kind, one, more in cursor}
-    return [_row(letter, *first.get(letter.dead_letter_id, (None, 0))) for letter in letters]
-
-
-def _row(letter: DeadLetter, subject: DeadLetterSubject | None, more_subjects: int) -> LetterRow:
-    return LetterRow(letter=letter, subject=subject, more_subjects=more_subjects)
+    """Build a row for each letter, loading the subjects in one query."""
+    first_subjects = (
+        DeadLetterSubject.objects.filter(dead_letter__in=letters)
+        .annotate(total=Window(Count("*"), partition_by="dead_letter_id"))
+        .order_by("dead_letter_id", "position")
+        .distinct("dead_letter_id")
+    )
+    by_letter = {subject.dead_letter_id: subject for subject in first_subjects}
+    rows = []
+    for letter in letters:
+        subject = by_letter.get(letter.pk)
+        rows.append(LetterRow(letter=letter, subject=subject, more_subjects=subject.total - 1 if subject else 0))
+    return rows
 
 
 def get_row(dead_letter_id: UUID) -> LetterRow:
-    """Return one letter as the list shows it; raises DeadLetter.DoesNotExist."""
-    found = get_rows([dead_letter_id])
-    if not found:
-        raise DeadLetter.DoesNotExist(str(dead_letter_id))
-    return found[0]
+    """Return one letter's row, or raise `DeadLetter.DoesNotExist`."""
+    return with_subjects([DeadLetter.objects.current().only(*LIST_FIELDS).get(pk=dead_letter_id)])[0]
 
 
 def get_rows(dead_letter_ids: Iterable[UUID]) -> Sequence[LetterRow]:
-    """Return letters as the list shows them, those that are still there, in no order."""
-    there = DeadLetter.objects.filter(pk__in=list(dead_letter_ids), superseded_by=None)
-    return with_subjects(list(there.only(*LIST_FIELDS)))
+    """Return rows in no particular order, omitting purged and superseded letters."""
+    return with_subjects(list(DeadLetter.objects.current().filter(pk__in=list(dead_letter_ids)).only(*LIST_FIELDS)))
 
 
 def get_statuses(dead_letter_ids: Iterable[UUID]) -> Mapping[UUID, int]:
-    """Return the recovery status of letters, of those that are still there."""
-    there = DeadLetter.objects.filter(pk__in=list(dead_letter_ids), superseded_by=None)
-    return dict(there.values_list("pk", "recovery_status"))
+    """Return recovery statuses by letter id, omitting purged and superseded letters."""
+    return dict(DeadLetter.objects.current().filter(pk__in=list(dead_letter_ids)).values_list("pk", "recovery_status"))

@@ -1,181 +1,172 @@
-"""Reads of a letter's stream: what stands before and behind it, what waits, what was applied after it."""
+"""Describe a letter's position in its stream and the messages around it."""
 
-import json
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any
+from typing import Literal
 from uuid import UUID
 
-from django.db import connection
-from django.db.models import DateTimeField
+from django.db.models import OuterRef, Q
+from django.db.models.fields.json import KT
 
-from deadletters.models import DeadLetter
+from deadletters.filters.fields import parse_uuid
+from deadletters.models import DeadLetter, RecoveryStatus
 from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES
+from queues.models import InboxMessage, OutboxMessage, PerspectiveCursor, PerspectiveEvent, StoredEvent, Stream
 
 COUNT_CAP = 10_000
 NEIGHBOURS = 3
-"""How many of a stream are shown before a letter, and behind it."""
-
-SEARCHED = 500
-"""How many of a stream's letters, those that died last, are looked through for neighbours."""
+"""Number of entries shown on each side of the letter."""
+SCAN_LIMIT = 500
+"""Number of the stream's newest letters that are considered as neighbours."""
 
 
 @dataclass(frozen=True, kw_only=True)
-class Neighbour:
-    """A message or event of the stream. `state`: dead, waiting or applied; `place`: its position, or its version.
+class StreamEntry:
+    """A message or event. `letter` is set if it is dead-lettered, and `message` if it is still queued."""
 
-    `letter`: the dead letter that it is; `message`: the live message that it is.
-    """
-
-    place: int
-    state: str
+    position: int
+    state: Literal["dead", "waiting", "applied"]
     type: str
     at: datetime | None
-    letter: UUID | None
-    message: UUID | None
-    recovery_status: int | None
+    letter: UUID | None = None
+    message: UUID | None = None
+    recovery_status: int | None = None
 
 
 @dataclass(frozen=True, kw_only=True)
-class Stream:
-    """The stream around one letter. `waiting` is at most COUNT_CAP + 1; `applied_later`: handled though they follow it.
+class StreamContext:
+    """The part of a stream around one letter.
 
-    place: the letter's own, None = it is not recorded, so that nothing is said about what stands where.
+    Attributes:
+        blocked_by: The id of the letter that blocks the stream, if any.
+        position: The letter's queue position, or its event version for a perspective. None if it was not recorded.
+        entries: Nearby entries in stream order.
+        waiting: The number of queued messages after the letter, up to COUNT_CAP + 1.
+        applied_later: The number of later messages known to have been handled already.
     """
 
-    place: int | None
-    before: Sequence[Neighbour]
-    after: Sequence[Neighbour]
-    waiting: int
-    applied_later: int
-    held_by: UUID | None
+    blocked_by: UUID | None
+    position: int | None = None
+    entries: Sequence[StreamEntry] = ()
+    waiting: int = 0
+    applied_later: int = 0
+
+    @property
+    def before(self) -> Sequence[StreamEntry]:
+        return [entry for entry in self.entries if entry.position < (self.position or 0)][-NEIGHBOURS:]
+
+    @property
+    def after(self) -> Sequence[StreamEntry]:
+        return [entry for entry in self.entries if entry.position > (self.position or 0)][:NEIGHBOURS]
 
 
-_POSITION = "CASE WHEN source_row->>'position' ~ '^-?[0-9]{1,18}$' THEN (source_row->>'position')::bigint END"
-_EVENT = "CASE WHEN d.source_row->>'event_id' ~* '^[0-9a-f-]{36}$' THEN (d.source_row->>'event_id')::uuid END"
-_DEAD = """
-    SELECT dead_letter_id, message_type, recovery_status, dead_lettered_at, source_row
-      FROM (SELECT dead_letter_id, message_type, recovery_status, dead_lettered_at, source_row, source_table,
-                   perspective_name
-              FROM wh_dead_letters
-             WHERE stream_id = %(stream)s AND superseded_by IS NULL
-             ORDER BY dead_lettered_at DESC LIMIT %(searched)s) l
-     WHERE source_table = %(source)s AND perspective_name IS NOT DISTINCT FROM %(perspective)s
-"""
-
-# `row`: place, state, type, at, letter, message, recovery_status
-_OF_MESSAGES = """
-    WITH dead AS MATERIALIZED (
-        SELECT {position} AS place, 'dead' AS state, message_type AS type, dead_lettered_at AS at,
-               dead_letter_id AS letter, NULL::uuid AS message, recovery_status
-          FROM ({dead}) d
-    ), own AS (SELECT {position} AS place FROM wh_dead_letters WHERE dead_letter_id = %(letter)s),
-    behind AS (
-        SELECT position AS place, 'waiting' AS state, message_type AS type, scheduled_for AS at, NULL::uuid AS letter,
-               message_id AS message, NULL::int AS recovery_status
-          FROM {table}
-         WHERE stream_id = %(stream)s AND processed_at IS NULL AND position > (SELECT place FROM own)
-         ORDER BY position LIMIT %(shown)s
-    ), ahead AS (
-        SELECT position AS place, 'waiting' AS state, message_type AS type, scheduled_for AS at, NULL::uuid AS letter,
-               message_id AS message, NULL::int AS recovery_status
-          FROM {table}
-         WHERE stream_id = %(stream)s AND processed_at IS NULL AND position < (SELECT place FROM own)
-         ORDER BY position DESC LIMIT %(shown)s
-    ), later AS (SELECT count(*) AS n FROM dead WHERE recovery_status = 3 AND place > (SELECT place FROM own)),
-    waiting AS (
-        SELECT count(*) AS n
-          FROM (SELECT FROM {table}
-                 WHERE stream_id = %(stream)s AND processed_at IS NULL AND position > (SELECT place FROM own)
-                 LIMIT %(cap)s) w
-    )
-"""
-_OF_EVENTS = """
-    WITH own AS (
-        SELECT e.version AS place, {position} AS position
-          FROM wh_dead_letters d JOIN wh_event_store e ON e.event_id = {event}
-         WHERE d.dead_letter_id = %(letter)s
-    ), applied AS (
-        SELECT max(version) AS version FROM wh_perspective_cursors
-         WHERE stream_id = %(stream)s AND perspective_name = %(perspective)s
-    ), dead AS MATERIALIZED (
-        SELECT e.version AS place, 'dead' AS state, d.message_type AS type, d.dead_lettered_at AS at,
-               d.dead_letter_id AS letter, NULL::uuid AS message, d.recovery_status
-          FROM ({dead}) d JOIN wh_event_store e ON e.event_id = {event}
-    ), near AS MATERIALIZED (
-        SELECT e.version AS place, CASE WHEN w.event_work_id IS NULL THEN 'applied' ELSE 'waiting' END AS state,
-               e.event_type AS type, e.created_at AS at, NULL::uuid AS letter, w.event_work_id AS message,
-               NULL::int AS recovery_status
-          FROM wh_event_store e
-          LEFT JOIN wh_perspective_events w ON w.stream_id = e.stream_id AND w.event_id = e.event_id
-               AND w.perspective_name = %(perspective)s AND w.processed_at IS NULL
-         WHERE e.stream_id = %(stream)s
-           AND e.version BETWEEN (SELECT place FROM own) - %(shown)s AND (SELECT place FROM own) + %(shown)s
-           AND (w.event_work_id IS NOT NULL OR e.version <= (SELECT version FROM applied))
-           AND e.version NOT IN (SELECT place FROM dead)
-    ), behind AS (SELECT * FROM near WHERE place > (SELECT place FROM own)),
-    ahead AS (SELECT * FROM near WHERE place < (SELECT place FROM own)),
-    later AS (SELECT greatest((SELECT version FROM applied) - (SELECT place FROM own), 0) AS n),
-    waiting AS (
-        SELECT count(*) AS n
-          FROM (SELECT FROM wh_perspective_events
-                 WHERE perspective_name = %(perspective)s AND stream_id = %(stream)s AND processed_at IS NULL
-                   AND position > (SELECT position FROM own) LIMIT %(cap)s) w
-    )
-"""
-_READ = """
-    SELECT json_build_object(
-        'place', (SELECT place FROM own),
-        'before', (SELECT json_agg(n ORDER BY n.place) FROM (
-            SELECT * FROM (SELECT * FROM dead UNION ALL SELECT * FROM ahead) a
-             WHERE place < (SELECT place FROM own) ORDER BY place DESC LIMIT %(shown)s) n),
-        'after', (SELECT json_agg(n ORDER BY n.place) FROM (
-            SELECT * FROM (SELECT * FROM dead UNION ALL SELECT * FROM behind) b
-             WHERE place > (SELECT place FROM own) ORDER BY place LIMIT %(shown)s) n),
-        'waiting', (SELECT n FROM waiting),
-        'applied_later', coalesce((SELECT n FROM later), 0),
-        'held_by', (SELECT held_by FROM wh_streams WHERE queue = %(queue)s AND stream_id = %(stream)s)
-    )::text
-"""
-
-
-def get_stream_context(letter: DeadLetter) -> Stream | None:
-    """Return the stream of a letter; None for one without a stream, or from where there is none."""
+def get_stream_context(letter: DeadLetter) -> StreamContext | None:
+    """Return the letter's surroundings, or None if it has no stream or did not come from a queue."""
     if letter.stream_id is None or letter.source_table not in (INBOX, OUTBOX, PERSPECTIVES):
         return None
-    is_event = letter.source_table == PERSPECTIVES
-    statement = (_OF_EVENTS if is_event else _OF_MESSAGES) + _READ
-    statement = statement.format(dead=_DEAD, position=_POSITION, event=_EVENT, table=letter.source_table)
-    with connection.cursor() as cursor:
-        cursor.execute(statement, _parameters(letter))
-        (text,) = cursor.fetchone()
-    found = json.loads(text)
-    return Stream(
-        place=found["place"],
-        before=[_neighbour(row) for row in found["before"] or ()],
-        after=[_neighbour(row) for row in found["after"] or ()],
-        waiting=found["waiting"],
-        applied_later=found["applied_later"],
-        held_by=UUID(found["held_by"]) if found["held_by"] else None,
+    queue = ":".join(filter(None, (letter.source_table, letter.perspective_name)))
+    blocked_by = (
+        Stream.objects.filter(queue=queue, stream_id=letter.stream_id).values_list("held_by", flat=True).first()
+    )
+
+    newest = DeadLetter.objects.current().filter(stream_id=letter.stream_id).order_by("-dead_lettered_at")
+    siblings = (
+        DeadLetter.objects.filter(pk__in=[letter.pk, *newest.values_list("pk", flat=True)[:SCAN_LIMIT]])
+        .filter(source_table=letter.source_table, perspective_name=letter.perspective_name)
+        .only("message_type", "dead_lettered_at", "recovery_status")
+        .annotate(position=KT("source_row__position"), event_id=KT("source_row__event_id"))
+    )
+    # Other SQL clients can put anything in source_row, so its values are validated here.
+    positions: dict[DeadLetter, int] = {
+        sibling: int(sibling.position) for sibling in siblings if re.fullmatch(r"-?[0-9]{1,18}", sibling.position or "")
+    }
+    if letter.source_table != PERSPECTIVES:
+        return _get_message_context(letter, letter.stream_id, positions, blocked_by)
+
+    event_ids = {sibling: event_id for sibling in siblings if (event_id := parse_uuid(sibling.event_id or ""))}
+    stored = dict(StoredEvent.objects.filter(event_id__in=event_ids.values()).values_list("event_id", "version"))
+    versions: dict[DeadLetter, int] = {
+        sibling: stored[event_id] for sibling, event_id in event_ids.items() if event_id in stored
+    }
+    return _get_event_context(letter, versions, positions.get(letter), blocked_by)
+
+
+def _get_message_context(
+    letter: DeadLetter, stream_id: UUID, positions: dict[DeadLetter, int], blocked_by: UUID | None
+) -> StreamContext:
+    position = positions.get(letter)
+    if position is None:
+        return StreamContext(blocked_by=blocked_by)
+    model = InboxMessage if letter.source_table == INBOX else OutboxMessage
+    queued = model.objects.filter(stream_id=stream_id, processed_at=None).values_list(
+        "position", "message_type", "scheduled_for", "pk"
+    )
+    earlier = queued.filter(position__lt=position).order_by("-position")
+    later = queued.filter(position__gt=position).order_by("position")
+    entries = _build_letter_entries(positions) + [
+        StreamEntry(position=queue_position, state="waiting", type=message_type, at=due_at, message=message_id)
+        for queue_position, message_type, due_at, message_id in [*earlier[:NEIGHBOURS], *later[:NEIGHBOURS]]
+    ]
+    return StreamContext(
+        blocked_by=blocked_by,
+        position=position,
+        entries=sorted(entries, key=lambda entry: entry.position),
+        waiting=later.values("position")[: COUNT_CAP + 1].count(),
+        # Handled messages are deleted, so only recovered letters show that a later message has overtaken this one.
+        applied_later=sum(
+            entry.position > position and entry.recovery_status == RecoveryStatus.RECOVERED for entry in entries
+        ),
     )
 
 
-def _parameters(letter: DeadLetter) -> dict[str, Any]:
-    return {
-        "letter": letter.dead_letter_id,
-        "stream": letter.stream_id,
-        "source": letter.source_table,
-        "perspective": letter.perspective_name,
-        "queue": ":".join(filter(None, (letter.source_table, letter.perspective_name))),
-        "shown": NEIGHBOURS,
-        "searched": SEARCHED,
-        "cap": COUNT_CAP + 1,
-    }
+def _get_event_context(
+    letter: DeadLetter, versions: dict[DeadLetter, int], queue_position: int | None, blocked_by: UUID | None
+) -> StreamContext:
+    version = versions.get(letter)
+    if version is None:
+        return StreamContext(blocked_by=blocked_by)
+    in_stream = Q(stream_id=letter.stream_id)
+    in_perspective = in_stream & Q(perspective_name=letter.perspective_name)
+    applied_version = PerspectiveCursor.objects.filter(in_perspective).values_list("version", flat=True).first() or 0
+    queued = PerspectiveEvent.objects.filter(in_perspective, processed_at=None)
+    events = (
+        StoredEvent.objects.filter(in_stream, version__range=(version - NEIGHBOURS, version + NEIGHBOURS))
+        .exclude(version__in=versions.values())
+        .only("version", "event_type", "created_at")
+        .annotate(queued_id=queued.filter(event_id=OuterRef("event_id")).values("pk")[:1])
+    )
+    entries = _build_letter_entries(versions) + [
+        StreamEntry(
+            position=event.version,
+            state="waiting" if event.queued_id else "applied",
+            type=event.event_type,
+            at=event.created_at,
+            message=event.queued_id,
+        )
+        for event in events
+        if event.queued_id or event.version <= applied_version
+    ]
+    later = queued.none() if queue_position is None else queued.filter(position__gt=queue_position)
+    return StreamContext(
+        blocked_by=blocked_by,
+        position=version,
+        entries=sorted(entries, key=lambda entry: entry.position),
+        waiting=later[: COUNT_CAP + 1].count(),
+        applied_later=max(applied_version - version, 0),
+    )
 
 
-def _neighbour(row: dict[str, Any]) -> Neighbour:
-    at = DateTimeField().to_python(row["at"])
-    letter, message = (UUID(row[name]) if row[name] else None for name in ("letter", "message"))
-    shown = {name: row[name] for name in ("place", "state", "type", "recovery_status")}
-    return Neighbour(**shown, at=at, letter=letter, message=message)
+def _build_letter_entries(positions: dict[DeadLetter, int]) -> list[StreamEntry]:
+    return [
+        StreamEntry(
+            position=position,
+            state="dead",
+            type=letter.message_type,
+            at=letter.dead_lettered_at,
+            letter=letter.pk,
+            recovery_status=letter.recovery_status,
+        )
+        for letter, position in positions.items()
+    ]

@@ -1,29 +1,49 @@
-"""All that happened to one letter's message, to a group, or around a subject, in one list."""
+"""Build activity timelines for letters, queued messages, groups and recovery runs."""
 
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
 from datetime import datetime, timedelta
 from uuid import UUID
 
+from django.db.models import DateTimeField, ExpressionWrapper, F, OuterRef, Q
 from django.utils.translation import gettext as _
-from django.utils.translation import gettext_noop
+from django.utils.translation import gettext_lazy
 
 from deadletters.audit.descriptions import describe
 from deadletters.core.labels import get_label
 from deadletters.core.stored import retold
-from deadletters.letters.queries.detail import EVENTS, History
-from deadletters.models import Occurrence, OperatorAction, RecoveryOutcome, RecoveryRun
+from deadletters.models import DeadLetter, Occurrence, OperatorAction, RecoveryItem, RecoveryOutcome, RecoveryRun
 from queues.models import DeliveryLogEntry
 
+PAGE_SIZE = 30
+"""Events per page of a letter's timeline."""
 MAX_EVENTS = 100
-"""Events of each kind that are read, the newest ones."""
+"""Events of each kind in the other timelines, which are not paginated."""
+MAX_LOG_DELAY = timedelta(minutes=1)
+"""The longest expected gap between the end of an attempt and its delivery log entry."""
+
+OUTCOME_LABELS = {
+    "success": gettext_lazy("Handled"),
+    "failure": gettext_lazy("Failed"),
+    "terminal": gettext_lazy("Failed permanently"),
+    "delayed": gettext_lazy("Delayed"),
+    "worker_lost": gettext_lazy("Worker lost"),
+    "released": gettext_lazy("Released, not counted"),
+}
 
 
 @dataclass(frozen=True, kw_only=True)
 class Event:
-    """One thing that happened. `kind` picks the icon; `text` may be anything that a failure says.
+    """One entry in a timeline.
 
-    `letter`: the dead letter that it happened to, where the list is of several; `run`: the recovery run that did it.
+    Attributes:
+        at: When it happened.
+        kind: Selects the icon.
+        title: A translated summary.
+        text: The error, note or comment. Mask it before display.
+        by: The name of the acting user, if any.
+        letter: The letter id, in timelines that cover several letters.
+        run: The id of the recovery run responsible, if any.
     """
 
     at: datetime
@@ -37,126 +57,130 @@ class Event:
 
 @dataclass(frozen=True, kw_only=True)
 class Timeline:
-    """Events, the newest first; `older_than`: before when those are that were left out, where they can be asked for."""
+    """Events, newest first. `older_than` is the `before` argument for the next page, if there is one."""
 
-    events: Sequence[Event]
-    is_cut: bool
+    events: Sequence[Event] = ()
+    truncated: bool = False
     older_than: datetime | None = None
 
 
-def for_letter(history: History, before: datetime | None = None) -> Timeline:
-    """Return the events of a letter, the newest first, those before a time; more of one moment are not parted."""
-    in_runs = {item.item_id: item.run_id for item in history.items}
-    events = [
-        *map(_run, history.log),
-        *(event for death in history.deaths for event in _death(death, in_runs)),
-        *(
-            Event(at=note.written_at, kind="note", title=_("Note"), text=note.text, by=note.author)
-            for note in history.notes
-        ),
-        *(event for action in history.actions for event in _action(action)),
-    ]
-    told = sorted((each for each in events if before is None or each.at < before), key=_moment, reverse=True)
-    if len(told) <= EVENTS:
-        return Timeline(events=told, is_cut=False)
-    oldest = told[EVENTS - 1].at
-    return Timeline(events=[event for event in told if event.at >= oldest], is_cut=True, older_than=oldest)
+def for_letter(letter: DeadLetter, before: datetime | None = None) -> Timeline:
+    """Return a page of the letter's attempts, occurrences, notes and operator actions."""
+    message_ids = {letter.source_id}
+    if letter.edited_version is not None:
+        message_ids.update(letter.payloads.values_list("message_id", flat=True))
+
+    attempts = DeliveryLogEntry.objects.filter(message_id__in=message_ids).defer("failure_detail")
+    occurrences = letter.occurrences.defer("failure_detail").annotate(
+        run_id=RecoveryItem.objects.filter(pk=OuterRef("recovery_item_id")).values("run_id")
+    )
+    notes = letter.notes.all()
+    actions = OperatorAction.objects.filter(Q(dead_letter_id=letter.pk) | Q(message_id__in=message_ids))
+    if before is not None:
+        ended_at = ExpressionWrapper(F("started_at") + F("duration_ms") * timedelta(milliseconds=1), DateTimeField())
+        attempts = attempts.alias(ended_at=ended_at).filter(
+            Q(logged_at__lt=before) | Q(ended_at__lt=before), logged_at__lt=before + MAX_LOG_DELAY
+        )
+        occurrences = occurrences.filter(dead_lettered_at__lt=before)
+        notes = notes.filter(written_at__lt=before)
+        actions = actions.filter(at__lt=before)
+
+    # Read more than a page of each kind: events that share a timestamp must stay on the same page.
+    events = [_build_attempt_event(entry) for entry in attempts.order_by("-logged_at", "-id")[:MAX_EVENTS]]
+    for occurrence in occurrences.order_by("-number")[: PAGE_SIZE + 1]:
+        events += _build_occurrence_events(occurrence, occurrence.run_id)
+    for note in notes.order_by("-written_at", "-id")[:MAX_EVENTS]:
+        events.append(Event(at=note.written_at, kind="note", title=_("Note"), text=note.text, by=note.author))
+    events += _build_action_events(actions.exclude(action="note").order_by("-at", "-id")[:MAX_EVENTS])
+
+    events = _sort_events(event for event in events if before is None or event.at < before)
+    if len(events) <= PAGE_SIZE:
+        return Timeline(events=events)
+    oldest = events[PAGE_SIZE - 1].at
+    return Timeline(events=[event for event in events if event.at >= oldest], truncated=True, older_than=oldest)
 
 
 def for_message(message_id: UUID) -> Timeline:
-    """Return what is known of a message that may be alive: its runs, and what people did to it, the newest first."""
+    """Return the attempts and operator actions of a message that may still be queued."""
     log = DeliveryLogEntry.objects.filter(message_id=message_id).defer("failure_detail")
-    runs = list(log.order_by("-logged_at", "-id")[: MAX_EVENTS + 1])
+    attempts = list(log.order_by("-logged_at", "-id")[: MAX_EVENTS + 1])
     actions = OperatorAction.objects.filter(message_id=message_id).order_by("-at", "-id")[:MAX_EVENTS]
-    events = [
-        *(_run(entry) for entry in runs[:MAX_EVENTS]),
-        *(event for action in actions for event in _action(action)),
-    ]
-    return Timeline(events=sorted(events, key=_moment, reverse=True), is_cut=len(runs) > MAX_EVENTS)
+    events = [*map(_build_attempt_event, attempts[:MAX_EVENTS]), *_build_action_events(actions)]
+    return Timeline(events=_sort_events(events), truncated=len(attempts) > MAX_EVENTS)
 
 
 def for_group(group_id: UUID) -> Timeline:
-    """Return what people did to a group, the newest first; its notes stand elsewhere."""
+    """Return a group's operator actions, except notes, which its page lists separately."""
     actions = OperatorAction.objects.filter(group_id=group_id).exclude(action="note").order_by("-at", "-id")
     return from_group_actions(list(actions[: MAX_EVENTS + 1]))
 
 
-def from_group_actions(newest: Sequence[OperatorAction]) -> Timeline:
-    """Return what people did to a group and its runs, of which one more than LIMIT says that there is more."""
-    events = [_in_group(event, action) for action in newest[:MAX_EVENTS] for event in _action(action)]
-    return Timeline(events=events, is_cut=len(newest) > MAX_EVENTS)
-
-
-def _in_group(event: Event, action: OperatorAction) -> Event:
-    is_of_run = action.action.startswith("run_")
-    return replace(event, title=_("Recovery run: %(done)s") % {"done": event.title}) if is_of_run else event
+def from_group_actions(actions: Sequence[OperatorAction]) -> Timeline:
+    """Build a timeline from up to MAX_EVENTS + 1 actions on a group and its runs, given newest first."""
+    events = []
+    for action in actions[:MAX_EVENTS]:
+        title = describe(action)
+        if action.action.startswith("run_"):
+            title = _("Recovery run: %(action)s") % {"action": title}
+        events.append(Event(at=action.at, kind="action", title=title, text=action.reason, by=action.actor))
+    return Timeline(events=events, truncated=len(actions) > MAX_EVENTS)
 
 
 def for_run(run: RecoveryRun) -> Timeline:
-    """Return how a recovery run ended, and what people did to it, the newest first."""
-    newest = list(OperatorAction.objects.filter(run_id=run.run_id).order_by("-at", "-id")[: MAX_EVENTS + 1])
-    events = [event for action in newest[:MAX_EVENTS] for event in _action(action)]
+    """Return a recovery run's operator actions, preceded by its end if it has finished."""
+    actions = list(OperatorAction.objects.filter(run_id=run.pk).order_by("-at", "-id")[: MAX_EVENTS + 1])
+    events = list(_build_action_events(actions[:MAX_EVENTS]))
     if run.finished_at is not None:
         events.insert(0, Event(at=run.finished_at, kind="action", title=_("Ended"), text=retold(run.stop_reason)))
-    return Timeline(events=events, is_cut=len(newest) > MAX_EVENTS)
+    return Timeline(events=events, truncated=len(actions) > MAX_EVENTS)
 
 
-def _moment(event: Event) -> tuple[datetime, bool]:
-    """Order by time; a run and the death that it caused are written at one moment, the run came first."""
-    return event.at, event.kind == "death"
+def _sort_events(events: Iterable[Event]) -> list[Event]:
+    # A dead-lettering can share its timestamp with the attempt that caused it, but counts as later.
+    return sorted(events, key=lambda event: (event.at, event.kind == "death"), reverse=True)
 
 
-_OUTCOMES = {
-    "success": gettext_noop("Handled"),
-    "failure": gettext_noop("Failed"),
-    "terminal": gettext_noop("Failed for good"),
-    "delayed": gettext_noop("Delayed"),
-    "worker_lost": gettext_noop("Worker lost"),
-    "released": gettext_noop("Given back, not counted"),
-}
-
-
-def _run(entry: DeliveryLogEntry) -> Event:
-    outcome = _(_OUTCOMES[entry.outcome]) if entry.outcome in _OUTCOMES else entry.outcome
+def _build_attempt_event(entry: DeliveryLogEntry) -> Event:
+    outcome = str(OUTCOME_LABELS.get(entry.outcome, entry.outcome))
+    ended_at = entry.logged_at
     if entry.duration_ms is not None:
-        outcome = _("%(outcome)s after %(n)s ms") % {"outcome": outcome, "n": f"{entry.duration_ms:,}"}
+        outcome = _("%(outcome)s after %(duration)s ms") % {"outcome": outcome, "duration": f"{entry.duration_ms:,}"}
+        if entry.started_at is not None:
+            ended_at = min(ended_at, entry.started_at + timedelta(milliseconds=entry.duration_ms))
     attempt = _("attempt %(attempt)s of cycle %(cycle)s") if entry.cycle > 1 else _("attempt %(attempt)s")
-    build = [_("build %(build)s") % {"build": entry.generation}] if entry.generation else []
-    title = " · ".join([outcome, attempt % {"attempt": entry.attempt, "cycle": entry.cycle}, *build])
-    return Event(at=_ended_at(entry), kind=entry.outcome, title=title, text=entry.failure_message or "")
+    parts = [outcome, attempt % {"attempt": entry.attempt, "cycle": entry.cycle}]
+    if entry.generation:
+        parts.append(_("build %(build)s") % {"build": entry.generation})
+    return Event(at=ended_at, kind=entry.outcome, title=" · ".join(parts), text=entry.failure_message or "")
 
 
-def _ended_at(entry: DeliveryLogEntry) -> datetime:
-    """Return when a run ended: its log is written after the death that it caused."""
-    if entry.started_at is None or entry.duration_ms is None:
-        return entry.logged_at
-    return min(entry.logged_at, entry.started_at + timedelta(milliseconds=entry.duration_ms))
+def _build_occurrence_events(occurrence: Occurrence, run_id: UUID | None) -> Iterator[Event]:
+    title = _("Dead-lettered")
+    if occurrence.number > 1:
+        title = _("Dead-lettered again (occurrence %(number)s)") % {"number": occurrence.number}
+    title += " · " + _("build %(build)s") % {"build": occurrence.generation or "–"}
+    error_line = (occurrence.error_text or "").partition("\n")[0]
+    yield Event(at=occurrence.dead_lettered_at, kind="death", title=title, text=error_line)
+
+    outcome = occurrence.verdict
+    if outcome == RecoveryOutcome.RECOVERED and occurrence.recovery_ended_at:
+        yield Event(at=occurrence.recovery_ended_at, kind="recovered", title=_("Recovered: the handler succeeded"))
+    if occurrence.recovery_sent_at:
+        title = _("Recovery sent")
+        if outcome and outcome != RecoveryOutcome.RECOVERED:
+            title += f", {get_label(outcome)}"
+        yield Event(
+            at=occurrence.recovery_sent_at,
+            kind="sent",
+            title=title,
+            text=occurrence.skip_reason or "",
+            by=occurrence.recovery_actor or "",
+            run=run_id,
+        )
 
 
-def _death(death: Occurrence, in_runs: Mapping[UUID, UUID]) -> Iterable[Event]:
-    nth = (
-        _("Dead-lettered")
-        if death.number == 1
-        else _("Dead-lettered again (death %(number)s)") % {"number": death.number}
-    )
-    title = f"{nth} · " + _("build %(build)s") % {"build": death.generation or "–"}
-    yield Event(at=death.dead_lettered_at, kind="death", title=title, text=_line(death))
-    if death.recovery_ended_at is not None and death.verdict == "recovered":
-        yield Event(at=death.recovery_ended_at, kind="recovered", title=_("Recovered: the handler has handled it"))
-    if death.recovery_sent_at is not None:
-        ended = f", {get_label(str(death.verdict))}" if death.verdict not in (None, RecoveryOutcome.RECOVERED) else ""
-        run = in_runs.get(death.recovery_item_id) if death.recovery_item_id else None
-        title, by = _("Recovery sent") + ended, death.recovery_actor or ""
-        yield Event(at=death.recovery_sent_at, kind="sent", title=title, by=by, run=run)
-
-
-def _line(death: Occurrence) -> str:
-    return (death.error_text or "").partition("\n")[0]
-
-
-def _action(action: OperatorAction) -> Iterable[Event]:
-    """Yield what a person did; a recovery that was sent is told by the death that it follows."""
-    outcome = (action.after or {}).get("outcome", "")
-    if action.action == "recover" and outcome == "sent":
-        return
-    yield Event(at=action.at, kind="action", title=describe(action), text=action.reason, by=action.actor)
+def _build_action_events(actions: Iterable[OperatorAction]) -> Iterator[Event]:
+    for action in actions:
+        if action.action == "recover" and (action.after or {}).get("outcome") == "sent":
+            continue  # The occurrence already provides a "Recovery sent" event.
+        yield Event(at=action.at, kind="action", title=describe(action), text=action.reason, by=action.actor)

@@ -1,6 +1,6 @@
-"""What people do to dead letters, their groups, live messages and queues: one door for pages, admin and commands.
+"""Operator actions on dead letters, shared by the dashboard, the admin and the CLI.
 
-Each call checks the permission, changes the row and writes one operator action, in one transaction.
+Each service checks the permission, makes the change and writes the audit entry in one transaction.
 """
 
 from deadletters.letters.services.bulk import BulkAction, BulkResult, bulk_triage

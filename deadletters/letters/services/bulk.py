@@ -1,8 +1,8 @@
-"""The triage of many letters at once: those that are picked, or all that match a filter."""
+"""Apply one triage action to many letters."""
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any
 from uuid import UUID
@@ -17,262 +17,224 @@ from deadletters.audit import log
 from deadletters.audit.log import Actor, authorize
 from deadletters.core import permissions
 from deadletters.core.exceptions import field_error
-from deadletters.filters import LetterFilter
 from deadletters.filters.selection import Letters, Matching
 from deadletters.letters.queries import listing
-from deadletters.letters.services import changes as values
-from deadletters.letters.services.notes import already_written, kept_text
+from deadletters.letters.services.changes import MAX_OWNER, ChangeSet, add_derived_change, text_cleaner
+from deadletters.letters.services.notes import clean_note, find_duplicates
 from deadletters.letters.services.transitions import set_dispositions
-from deadletters.models import DeadLetter, Note, OperatorAction
+from deadletters.models import DeadLetter, Disposition, Note, OperatorAction, RecoveryStatus
 from deadletters.policies import apply
-from deadletters.policies.rules import Event, Status, next_disposition, next_status
+from deadletters.policies.rules import Event, next_disposition, next_status
+from queues.core.redaction import mask_text
 from queues.core.text import make_storable
 
 MAX_LETTERS = 10_000
-"""Letters that one call triages."""
 BATCH_ROWS = 500
-"""Letters that one transaction triages."""
+"""Letters per transaction."""
 CONFIRM_ABOVE = 100
-"""Letters above which a person types how many they are."""
+"""For larger selections, the user confirms by typing the number of letters."""
 
-DECISIONS = {
-    "hold": Event.HOLD,
-    "release": Event.RELEASE,
-    "give_up": Event.GIVE_UP,
-    "reopen": Event.REOPEN,
-}
+DECISIONS = {"hold": Event.HOLD, "release": Event.RELEASE, "give_up": Event.GIVE_UP, "reopen": Event.REOPEN}
 ACTIONS = (*DECISIONS, "assign", "note")
 
-SO_ALREADY = gettext_noop("so already")
-DECIDED_MEANWHILE = gettext_noop("decided by somebody since it was asked")
-ASSIGNED_MEANWHILE = gettext_noop("assigned by somebody since it was asked")
-WHY_NOT = {
-    Status.PENDING: "open",
-    Status.RECOVERING: "recovering",
-    Status.HELD: "held",
-    Status.RECOVERED: "recovered",
-    Status.PERMANENTLY_FAILED: "given up",
+# Reasons for skipping a letter. They are translated when displayed.
+UNCHANGED = gettext_noop("already up to date")
+DECISION_CONFLICT = gettext_noop("changed by another user")
+OWNER_CONFLICT = gettext_noop("assigned by another user")
+WRONG_STATUS: Mapping[int, str] = {
+    RecoveryStatus.PENDING: "open",
+    RecoveryStatus.RECOVERING: "recovering",
+    RecoveryStatus.HELD: "held",
+    RecoveryStatus.RECOVERED: "recovered",
+    RecoveryStatus.PERMANENTLY_FAILED: "given up",
 }
-"""What a letter is that a decision leaves alone."""
 
-_COLUMNS = (
-    *("recovery_status", "operator_disposition", "owner", "superseded_by", "decided_at"),
-    *("source_table", "perspective_name", "stream_id"),
+_FIELDS = (
+    "recovery_status",
+    "operator_disposition",
+    "owner",
+    "decided_at",
+    "source_table",
+    "perspective_name",
+    "stream_id",
 )
 
-
-@dataclass(frozen=True, kw_only=True)
-class BulkResult:
-    """Which letters were changed, how many were left alone, by why, and since when the audit tells of it."""
-
-    ids: Sequence[UUID] = ()
-    began_at: datetime | None = None
-    left: Mapping[str, int] = field(default_factory=dict)
-
-    @property
-    def n(self) -> int:
-        return len(self.ids)
+_BatchResult = tuple[dict[UUID, ChangeSet], Counter[str]]
+"""The changes by letter id, and the number of skipped letters by reason."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class BulkAction:
-    """What is done to the letters: a verb, with the owner of "assign" and the text of "note"; and why.
+    """An action to apply to each selected letter.
 
-    requested_at: when a person was shown what they are; what somebody decided or whom they assigned since then stays.
+    Attributes:
+        name: One of ACTIONS.
+        value: The owner for "assign", or the text for "note".
+        reason: An optional comment for the audit log.
+        previewed_at: When the user saw the selection. Later decisions and assignments are not overwritten.
     """
 
-    verb: str
+    name: str
     value: str = ""
     reason: str = ""
-    requested_at: datetime | None = None
+    previewed_at: datetime | None = None
 
 
 @dataclass(frozen=True, kw_only=True)
-class _Written:
-    """What became of the letters of a batch: what the audit says of each that was changed, and why others were not."""
+class BulkResult:
+    """The ids of the changed letters, the number skipped by reason, and the time of the first audit entry."""
 
-    actions: Sequence[OperatorAction]
-    left: Mapping[str, int]
+    ids: Sequence[UUID] = ()
+    skipped: Mapping[str, int] = field(default_factory=dict)
+    started_at: datetime | None = None
 
-
-def pin_time_range(filters: LetterFilter, *, now: datetime) -> LetterFilter:
-    """Return the filter with its times as they are now, so that it finds no letter that dies later."""
-    since, until = filters.times(now)
-    until = min(until, now) if until else now
-    return replace(filters, after=None, since=since.isoformat() if since else "", until=until.isoformat())
+    @property
+    def count(self) -> int:
+        return len(self.ids)
 
 
 def resolve_selection(scope: Letters | Matching, *, now: datetime) -> Sequence[UUID]:
-    """Return the letters of a scope, those of a filter in no order; raises ValidationError for more than MAX_LETTERS."""
+    """Return the ids of the selected letters. Raise `ValidationError` if a filter matches more than MAX_LETTERS."""
     if isinstance(scope, Letters):
         return list(dict.fromkeys(scope.ids))
-    found: list[UUID] = []
-    for part in listing.select_for_action(scope.filters, now=now):
-        found += part.order_by().values_list("dead_letter_id", flat=True)[: MAX_LETTERS + 1 - len(found)]
-    if len(found) > MAX_LETTERS:
-        raise ValidationError(
-            _("More than %(most)s letters match; narrow it down.") % {"most": f"{MAX_LETTERS:,}"},
-            code="invalid_selection",
-        )
-    return found
+    ids: list[UUID] = []
+    for letters in listing.select_for_action(scope.filters, now=now):
+        ids += letters.order_by().values_list("pk", flat=True)[: MAX_LETTERS + 1 - len(ids)]
+    if len(ids) > MAX_LETTERS:
+        message = _("More than %(limit)s letters match. Narrow the filter.")
+        raise ValidationError(message % {"limit": f"{MAX_LETTERS:,}"}, code="too_many")
+    return ids
 
 
-def count_applicable(states: Mapping[tuple[int, int], int], verb: str) -> int:
-    """Return how many letters, counted by (recovery status, disposition), a verb would change as they are now.
+def count_applicable(states: Mapping[tuple[int, int], int], action_name: str) -> int:
+    """Return how many letters an action applies to, given their counts by (recovery status, disposition)."""
+    event = DECISIONS.get(action_name)
+    return sum(count for state, count in states.items() if event is None or not _get_skip_reason(*state, event))
 
-    Whose owner it is already is not known before the owner is.
+
+def bulk_triage(*, user: Any, ids: Iterable[UUID], action: BulkAction, description: str) -> BulkResult:
+    """Apply an action to letters, skipping those to which it does not apply.
+
+    Each batch is its own transaction. The audit log gets one entry for the request, which includes `description`
+    (the selection as shown to the user), and one for each changed letter.
+
+    Raises:
+        PermissionDenied: The user may not triage.
+        ValidationError: The action is invalid, or there are more than MAX_LETTERS ids.
     """
-    event = DECISIONS.get(verb)
-    if event is None:
-        return sum(states.values())
-    return sum(n for (status, decided), n in states.items() if not _why_not(status, decided, event))
-
-
-def bulk_triage(*, user: Any, ids: Iterable[UUID], order: BulkAction, scope_label: str) -> BulkResult:
-    """Triage letters, BATCH_ROWS in each transaction in order of id, with one operator action for each that changes.
-
-    One more action, in the first transaction, says what was asked for. A letter that may not be changed so, or is so
-    already, is left alone. Raises PermissionDenied, ValidationError.
-    """
-    by = authorize(user, permissions.TRIAGE)
-    write = _writer(order, by)
-    todo = sorted(set(ids))
-    if len(todo) > MAX_LETTERS:
+    actor = authorize(user, permissions.TRIAGE)
+    if action.name not in ACTIONS:
+        raise field_error("action", _("must be one of %(choices)s") % {"choices": ", ".join(ACTIONS)})
+    owner = text_cleaner("owner", MAX_OWNER)(action.value) if action.name == "assign" else None
+    note = clean_note(action.value) if action.name == "note" else ""
+    reason = mask_text(make_storable(action.reason))
+    letter_ids = sorted(set(ids))
+    if len(letter_ids) > MAX_LETTERS:
         raise field_error(
-            "letters",
-            _("are %(n)s; at most %(most)s are triaged at once") % {"n": f"{len(todo):,}", "most": f"{MAX_LETTERS:,}"},
+            "letters", _("are limited to %(limit)s at a time") % {"limit": f"{MAX_LETTERS:,}"}, code="too_many"
         )
-    done, left, began_at = list[UUID](), Counter[str](), None
-    for start in range(0, len(todo), BATCH_ROWS):
+
+    changed_ids: list[UUID] = []
+    skipped = Counter[str]()
+    started_at = None
+    for start in range(0, len(letter_ids), BATCH_ROWS):
+        batch = letter_ids[start : start + BATCH_ROWS]
         with transaction.atomic():
             if start == 0:
-                asked = {"verb": order.verb, "letters": len(todo), "scope": make_storable(scope_label)}
-                began_at = log.record(actor=by, action="triage_many", after=asked, reason=order.reason).at
-            written = _batch(todo[start : start + BATCH_ROWS], write)
-        done += [action.dead_letter_id for action in written.actions if action.dead_letter_id]
-        left.update(written.left)
-    return BulkResult(ids=done, left=dict(left), began_at=began_at)
+                request = {
+                    "verb": action.name,
+                    "letters": len(letter_ids),
+                    "scope": mask_text(make_storable(description)),
+                }
+                started_at = log.record(actor=actor, action="triage_many", after=request, reason=reason).at
+            letters = list(DeadLetter.objects.current().filter(pk__in=batch).locked().only(*_FIELDS))
+            if action.name == "assign":
+                changes, batch_skipped = _assign(letters, owner, action.previewed_at)
+            elif action.name == "note":
+                changes, batch_skipped = _add_notes(letters, note, actor)
+            else:
+                changes, batch_skipped = _decide(letters, DECISIONS[action.name], action.previewed_at)
+            OperatorAction.objects.bulk_create(
+                OperatorAction(
+                    actor=actor.name,
+                    actor_id=actor.id,
+                    action="note" if note else "triage",
+                    dead_letter_id=letter_id,
+                    before=change.before or None,
+                    after=change.after,
+                    reason=reason,
+                )
+                for letter_id, change in changes.items()
+            )
+        changed_ids.extend(changes)
+        skipped += batch_skipped + Counter(gone=len(batch) - len(letters))
+    return BulkResult(ids=changed_ids, skipped=dict(skipped), started_at=started_at)
 
 
-Writer = Callable[[Sequence[DeadLetter]], _Written]
+def _get_skip_reason(status: int, disposition: int, event: Event) -> str:
+    new_status = next_status(status, event)
+    if new_status is None:
+        return WRONG_STATUS[status]
+    return UNCHANGED if (new_status, next_disposition(Disposition.NONE, event)) == (status, disposition) else ""
 
 
-def _batch(ids: Sequence[UUID], write: Writer) -> _Written:
-    locked = DeadLetter.objects.select_for_update().only(*_COLUMNS).filter(pk__in=ids).order_by("dead_letter_id")
-    current = [letter for letter in locked if letter.superseded_by is None]
-    written = write(current)
-    OperatorAction.objects.bulk_create(written.actions)
-    gone = Counter({"gone": len(ids) - len(current)}) if len(ids) > len(current) else Counter[str]()
-    return replace(written, left=gone + Counter(written.left))
-
-
-def _writer(order: BulkAction, by: Actor) -> Writer:
-    """Return what does the verb to locked letters; raises ValidationError before any is."""
-    order = replace(order, reason=make_storable(order.reason))
-    if order.verb in DECISIONS:
-        return lambda found: _decide(found, order, by)
-    if order.verb == "assign":
-        owner = values.text_cleaner("owner", values.MAX_OWNER)(order.value)
-        return lambda found: _assign(found, owner, by, order)
-    if order.verb == "note":
-        text = kept_text(order.value)
-        return lambda found: _note(found, text, by)
-    raise field_error("verb", _("is none of %(known)s") % {"known": ", ".join(ACTIONS)})
-
-
-def _decide(found: Sequence[DeadLetter], order: BulkAction, by: Actor) -> _Written:
-    event, left, chosen = DECISIONS[order.verb], Counter[str](), []
-    for letter in found:
-        why = _why_not(letter.recovery_status, letter.operator_disposition, event)
-        if why := why or _meanwhile(letter, order.requested_at):
-            left[why] += 1
+def _decide(letters: Sequence[DeadLetter], event: Event, previewed_at: datetime | None) -> _BatchResult:
+    skipped = Counter[str]()
+    eligible = []
+    for letter in letters:
+        if reason := _get_skip_reason(letter.recovery_status, letter.operator_disposition, event):
+            skipped[reason] += 1
+        elif previewed_at and letter.decided_at and letter.decided_at > previewed_at:
+            skipped[DECISION_CONFLICT] += 1
         else:
-            chosen.append(letter)
-    outcomes = set_dispositions(_ids(sorted(chosen, key=_stream)), next_disposition(0, event))
-    changed = [letter for letter in chosen if not outcomes[letter.dead_letter_id]]
-    left.update(why for why in outcomes.values() if why)
-    apply.apply_policies(_ids(changed))
-    return _Written(actions=[_decided(letter, event, by, order.reason) for letter in changed], left=left)
+            eligible.append(letter)
 
-
-def _why_not(status: int, disposition: int, event: Event) -> str:
-    """Say why a decision leaves a letter alone; empty: it does not."""
-    after = next_status(status, event)
-    if after is None:
-        return WHY_NOT[Status(status)]
-    is_so = after == status and next_disposition(0, event) == disposition
-    return SO_ALREADY if is_so else ""
-
-
-def _meanwhile(letter: DeadLetter, requested_at: datetime | None) -> str:
-    """Say that somebody decided about a letter after a person was asked; empty: nobody did."""
-    is_later = requested_at is not None and letter.decided_at is not None and letter.decided_at > requested_at
-    return DECIDED_MEANWHILE if is_later else ""
-
-
-def _stream(letter: DeadLetter) -> tuple[str, str, UUID]:
-    """Return the order in which streams are locked by whoever gives letters up."""
-    return letter.source_table, letter.perspective_name or "", letter.stream_id or UUID(int=0)
-
-
-def _decided(letter: DeadLetter, event: Event, by: Actor, reason: str) -> OperatorAction:
-    before = {"operator_disposition": letter.operator_disposition, "recovery_status": letter.recovery_status}
-    after = {
-        "operator_disposition": int(next_disposition(0, event)),
-        "recovery_status": int(next_status(letter.recovery_status, event) or 0),
-    }
-    differing = [name for name in before if before[name] != after[name]]
-    return _action(
-        letter,
-        by,
-        action="triage",
-        before={name: before[name] for name in differing},
-        after={name: after[name] for name in differing},
-        reason=reason,
+    # Giving up a letter locks its stream. A consistent stream order prevents deadlocks.
+    by_stream = sorted(
+        eligible,
+        key=lambda letter: (letter.source_table, letter.perspective_name or "", letter.stream_id or UUID(int=0)),
     )
+    disposition = next_disposition(Disposition.NONE, event)
+    rejections = set_dispositions([letter.pk for letter in by_stream], disposition)
 
-
-def _assign(found: Sequence[DeadLetter], owner: object, by: Actor, order: BulkAction) -> _Written:
-    others = [letter for letter in found if (letter.owner or None) != owner]
-    meanwhile = _assigned_since(_ids(others), order.requested_at)
-    chosen = [letter for letter in others if letter.dead_letter_id not in meanwhile]
-    DeadLetter.objects.filter(pk__in=_ids(chosen)).update(owner=owner, row_version=F("row_version") + 1)
-    actions = [
-        _action(
-            letter, by, action="triage", before={"owner": letter.owner}, after={"owner": owner}, reason=order.reason
+    changes = {}
+    for letter in eligible:
+        if reason := rejections[letter.pk]:
+            skipped[reason] += 1
+            continue
+        change = add_derived_change(ChangeSet(), letter, "operator_disposition", disposition)
+        changes[letter.pk] = add_derived_change(
+            change, letter, "recovery_status", next_status(letter.recovery_status, event)
         )
-        for letter in chosen
-    ]
-    left = {SO_ALREADY: len(found) - len(others), ASSIGNED_MEANWHILE: len(meanwhile)}
-    return _Written(actions=actions, left={why: n for why, n in left.items() if n})
+    apply.apply_policies(list(changes))
+    return changes, skipped
 
 
-def _assigned_since(ids: Sequence[UUID], requested_at: datetime | None) -> set[UUID | None]:
-    """Return the letters whose owner somebody changed after a person was asked; the audit knows when."""
-    if requested_at is None:
-        return set()
-    told = OperatorAction.objects.filter(dead_letter_id__in=ids, at__gt=requested_at, after__has_key="owner")
-    return set(told.values_list("dead_letter_id", flat=True))
+def _assign(letters: Sequence[DeadLetter], owner: object, previewed_at: datetime | None) -> _BatchResult:
+    old_owners = {letter.pk: letter.owner for letter in letters if (letter.owner or None) != owner}
+    conflicts = set()
+    if previewed_at:
+        # Only the audit log records when a letter was assigned.
+        entries = OperatorAction.objects.filter(
+            dead_letter_id__in=old_owners, at__gt=previewed_at, after__has_key="owner"
+        )
+        conflicts = set(entries.values_list("dead_letter_id", flat=True))
+    changes = {
+        letter_id: ChangeSet(before={"owner": old_owner}, after={"owner": owner})
+        for letter_id, old_owner in old_owners.items()
+        if letter_id not in conflicts
+    }
+    DeadLetter.objects.filter(pk__in=changes).update(owner=owner, row_version=F("row_version") + 1)
+    return changes, Counter({UNCHANGED: len(letters) - len(old_owners), OWNER_CONFLICT: len(conflicts)})
 
 
-def _note(found: Sequence[DeadLetter], text: str, by: Actor) -> _Written:
-    written = set(
-        already_written(text, by).filter(dead_letter__in=_ids(found)).values_list("dead_letter_id", flat=True)
-    )
-    chosen = [letter for letter in found if letter.dead_letter_id not in written]
-    notes = Note.objects.bulk_create(
-        Note(dead_letter_id=letter.dead_letter_id, text=text, author=by.name) for letter in chosen
-    )
-    actions = [
-        _action(letter, by, action="note", after={"note_id": note.pk})
-        for letter, note in zip(chosen, notes, strict=True)
-    ]
-    return _Written(actions=actions, left={SO_ALREADY: len(written)} if written else {})
-
-
-def _action(letter: DeadLetter, by: Actor, **fields: Any) -> OperatorAction:
-    return OperatorAction(actor=by.name, actor_id=by.id, dead_letter_id=letter.dead_letter_id, **fields)
-
-
-def _ids(found: Iterable[DeadLetter]) -> list[UUID]:
-    return [letter.dead_letter_id for letter in found]
+def _add_notes(letters: Sequence[DeadLetter], text: str, actor: Actor) -> _BatchResult:
+    duplicates = set(find_duplicates(text, actor).filter(dead_letter__in=letters).values_list("dead_letter", flat=True))
+    notes = {
+        letter.pk: Note(dead_letter=letter, text=text, author=actor.name)
+        for letter in letters
+        if letter.pk not in duplicates
+    }
+    Note.objects.bulk_create(notes.values())
+    changes = {letter_id: ChangeSet(after={"note_id": note.pk}) for letter_id, note in notes.items()}
+    return changes, Counter({UNCHANGED: len(duplicates)})

@@ -1,21 +1,21 @@
-"""Edits of a letter's payload before its recovery: versions that can be compared and restored."""
+"""Edit a letter's payload before recovery. Every version is kept, and version 1 is the original."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 from uuid import UUID
 
 from django.core.exceptions import ValidationError
-from django.db import transaction
+from django.db import connection, transaction
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_noop
 
 from deadletters.audit import log
 from deadletters.audit.log import Actor, authorize
 from deadletters.core import permissions
-from deadletters.core.exceptions import StaleChange, field_error, reason_required
+from deadletters.core.exceptions import StaleChange, field_error
 from deadletters.letters.queries import versions
-from deadletters.letters.services import edit_store as store
+from deadletters.letters.services.changes import clean_reason
 from deadletters.models import DeadLetter, DeadLetterPayload, RecoveryStatus
 from deadletters.parsing import editable_json
 from deadletters.parsing.editable_json import DiffLine, Secret
@@ -26,25 +26,35 @@ from queues.core.redaction import mask_text
 from queues.core.text import make_storable
 from queues.models import Source
 
-MAX_REASON = 500
-"""Characters of the reason that is kept with a version."""
 MAX_VERSIONS = 100
-"""Versions of one letter's payload."""
-MAX_DRAFT = 16 * 1024 * 1024
-"""Bytes of a payload that is laid out for an edit."""
+MAX_PAYLOAD_BYTES = 16 * 1024 * 1024
 
-_REFUSED = {
+# Keyed by the outcomes of `deadletters_edit_payload` in `sql/edits.sql`, which are also used as error codes.
+_RESTRICTIONS = {
     "recovering": gettext_noop("cannot be edited while the letter is recovering"),
     "recovered": gettext_noop("cannot be edited: the letter is recovered"),
-    "given up": gettext_noop("cannot be edited: the letter is given up; reopen it first"),
-    "superseded": gettext_noop("cannot be edited: a later dead letter has taken its place"),
-    "an event": gettext_noop("cannot be edited: an event says what happened, and others have applied it already"),
+    "given_up": gettext_noop("cannot be edited: the letter is given up; reopen it first"),
+    "superseded": gettext_noop("cannot be edited: a later dead letter has replaced this one"),
+    "immutable_event": gettext_noop("cannot be edited: stored events are immutable"),
+    "too_many_versions": gettext_noop("has reached the maximum number of versions"),
+}
+_STATUS_RESTRICTIONS: Mapping[int, str] = {
+    RecoveryStatus.RECOVERING: "recovering",
+    RecoveryStatus.RECOVERED: "recovered",
+    RecoveryStatus.PERMANENTLY_FAILED: "given_up",
 }
 
 
 @dataclass(frozen=True, kw_only=True)
 class Draft:
-    """A payload to be edited: JSON laid out with numbered masks; `is_json` false = what it was cannot be kept."""
+    """A payload prepared for editing.
+
+    Attributes:
+        row_version: The letter's version, to be submitted with the edit.
+        text: Indented JSON in which each secret is replaced by a numbered mask.
+        is_json: False if the payload is not JSON. It must then be replaced entirely.
+        secrets: The original values by mask number. Never send these to the client.
+    """
 
     row_version: int
     text: str
@@ -54,175 +64,180 @@ class Draft:
 
 @dataclass(frozen=True, kw_only=True)
 class Preview:
-    """How what was typed differs from what the letter holds and from the original, secrets masked."""
+    """Masked diffs of an edit against the current and the original payload."""
 
-    from_present: Sequence[DiffLine]
+    from_current: Sequence[DiffLine]
     from_original: Sequence[DiffLine]
 
 
-def get_draft(*, dead_letter_id: UUID, user: Any, max_bytes: int = MAX_DRAFT) -> Draft:
-    """Return the payload as it is edited. Raises PermissionDenied, DeadLetter.DoesNotExist, and ValidationError for a larger one."""
+def get_draft(*, dead_letter_id: UUID, user: Any, max_bytes: int = MAX_PAYLOAD_BYTES) -> Draft:
+    """Return the current payload in editable form.
+
+    Raises:
+        PermissionDenied: The user may not edit payloads.
+        DeadLetter.DoesNotExist: There is no such letter.
+        ValidationError: The payload is larger than `max_bytes`.
+    """
     authorize(user, permissions.EDIT_PAYLOAD)
-    return _draft(dead_letter_id, max_bytes)
+    # Read the version first, so that a concurrent edit makes this draft stale instead of being overwritten.
+    row_version = DeadLetter.objects.values_list("row_version", flat=True).get(pk=dead_letter_id)
+    text, secrets, is_json = _load_masked(dead_letter_id, None, max_bytes)
+    return Draft(row_version=row_version, text=text, is_json=is_json, secrets=secrets)
 
 
-def preview(*, dead_letter_id: UUID, text: str, user: Any, row_version: int, max_bytes: int = MAX_DRAFT) -> Preview:
-    """Say what an edit would change, without making it; raises what `edit` raises."""
-    authorize(user, permissions.EDIT_PAYLOAD)
-    present = _present(dead_letter_id, row_version, max_bytes)
-    typed, _ = _read(text, present)
-    shown = editable_json.dump_indented(editable_json.mask_new_secrets(typed))
+def preview(
+    *, dead_letter_id: UUID, text: str, user: Any, row_version: int, max_bytes: int = MAX_PAYLOAD_BYTES
+) -> Preview:
+    """Validate an edit and return its diffs without saving it. See `edit_payload` for errors."""
+    draft = get_draft(dead_letter_id=dead_letter_id, user=user, max_bytes=max_bytes)
+    value, _payload = _validate_edit(dead_letter_id, draft, text, row_version)
+    edited = editable_json.dump_indented(editable_json.mask_new_secrets(value))
+    try:
+        original, _secrets, _is_json = _load_masked(dead_letter_id, 1, MAX_PAYLOAD_BYTES)
+    except DeadLetterPayload.DoesNotExist:
+        original = draft.text
     return Preview(
-        from_present=editable_json.diff_lines(present.text, shown),
+        from_current=editable_json.diff_lines(draft.text, edited),
         from_original=editable_json.diff_lines(
-            _original(dead_letter_id, present), editable_json.strip_mask_numbers(shown)
+            editable_json.strip_mask_numbers(original), editable_json.strip_mask_numbers(edited)
         ),
     )
 
 
 @transaction.atomic
 def edit_payload(*, user: Any, dead_letter_id: UUID, text: str, reason: str, row_version: int) -> int:
-    """Put an edited payload, a JSON text, into a letter and return its version; the original stays as version 1.
+    """Save a new payload and return its version number. A changed payload is recovered under a new message id.
 
-    A mask of the draft that is left in place keeps the value behind it. row_version: the one of the draft. The message
-    is sent under a new id from then on. Raises PermissionDenied, DeadLetter.DoesNotExist, ValidationError, StaleChange.
+    Args:
+        user: The acting user.
+        dead_letter_id: The letter to edit.
+        text: The new JSON. Numbered masks from the draft keep their original values.
+        reason: A required comment for the audit log.
+        row_version: `Draft.row_version`.
+
+    Raises:
+        PermissionDenied: The user may not edit payloads.
+        DeadLetter.DoesNotExist: There is no such letter.
+        ValidationError: The text or reason is invalid, or the letter cannot be edited.
+        StaleChange: The letter changed after the draft was loaded.
     """
-    by = authorize(user, permissions.EDIT_PAYLOAD)
-    said = _reason(reason)
-    present = _present(dead_letter_id, row_version, MAX_DRAFT)
-    _, payload = _read(text, present)
-    return _put(dead_letter_id, payload, by=by, action="edit", reason=said, row_version=row_version)
+    actor = authorize(user, permissions.EDIT_PAYLOAD)
+    reason = clean_reason(reason)
+    draft = get_draft(dead_letter_id=dead_letter_id, user=user)
+    _value, payload = _validate_edit(dead_letter_id, draft, text, row_version)
+    return _save_version(dead_letter_id, actor, reason, row_version, payload=payload)
 
 
 @transaction.atomic
 def restore_payload(*, user: Any, dead_letter_id: UUID, version: int, reason: str, row_version: int) -> int:
-    """Put an earlier version back, byte for byte, as the newest one; return its number.
+    """Copy an earlier version, byte for byte, to a new version and return its number.
 
-    Raises PermissionDenied, DeadLetter.DoesNotExist, DeadLetterPayload.DoesNotExist, ValidationError, StaleChange.
+    Raises `DeadLetterPayload.DoesNotExist` for an unknown version, in addition to the errors of `edit_payload`.
     """
-    by = authorize(user, permissions.EDIT_PAYLOAD)
-    return _put(dead_letter_id, version, by=by, action="restore", reason=_reason(reason), row_version=row_version)
+    actor = authorize(user, permissions.EDIT_PAYLOAD)
+    return _save_version(dead_letter_id, actor, clean_reason(reason), row_version, restore=version)
 
 
 def compare(*, dead_letter_id: UUID, version: int, with_version: int, user: Any, max_bytes: int) -> Sequence[DiffLine]:
-    """Say how two versions differ; masked values are not compared.
+    """Return the diff from `with_version` to `version`. Masked values are treated as equal.
 
-    Raises PermissionDenied, DeadLetterPayload.DoesNotExist, ValidationError.
+    Raises:
+        PermissionDenied: The user may not view letters.
+        DeadLetterPayload.DoesNotExist: A version does not exist.
+        ValidationError: A version is larger than `max_bytes`.
     """
     authorize(user, permissions.VIEW)
-    texts = []
-    for number in (with_version, version):
-        _refuse_large(versions.size_of(dead_letter_id, number), max_bytes)
-        texts.append(editable_json.strip_mask_numbers(_laid_out(versions.text_of(dead_letter_id, number))[0]))
-    return editable_json.diff_lines(*texts)
+    old, new = (_load_masked(dead_letter_id, number, max_bytes)[0] for number in (with_version, version))
+    return editable_json.diff_lines(editable_json.strip_mask_numbers(old), editable_json.strip_mask_numbers(new))
 
 
 def get_edit_restriction(letter: DeadLetter) -> str:
-    """Say why a letter's payload cannot be edited; empty when it can."""
+    """Return the reason why the payload cannot be edited, or "" if it can."""
+    code = _get_restriction_code(letter)
+    return _(_RESTRICTIONS[code]) if code else ""
+
+
+def _get_restriction_code(letter: DeadLetter) -> str | None:
+    if letter.superseded_by:
+        return "superseded"
     if letter.source_table == Source.PERSPECTIVE:
-        return _(_REFUSED["an event"])
-    names = {
-        RecoveryStatus.RECOVERING: "recovering",
-        RecoveryStatus.RECOVERED: "recovered",
-        RecoveryStatus.PERMANENTLY_FAILED: "given up",
-    }
-    return _(_REFUSED.get(names.get(RecoveryStatus(letter.recovery_status), ""), ""))
+        return "immutable_event"
+    return _STATUS_RESTRICTIONS.get(letter.recovery_status)
 
 
-def _put(
-    dead_letter_id: UUID, payload: EncodedPayload | int, *, by: Actor, action: str, reason: str, row_version: int
-) -> int:
-    before = DeadLetter.objects.filter(pk=dead_letter_id).values("edited_version", "envelope_bytes").first()
-    limits = {"row_version": row_version, "limit": MAX_VERSIONS}
-    done = store.edit(dead_letter_id, payload, by=by, reason=reason, **limits)
-    if done.version is None or before is None:
-        raise _refusal(done.refused, dead_letter_id, payload)
-    size = DeadLetter.objects.values_list("envelope_bytes", flat=True).get(pk=dead_letter_id)
-    restored = {"restored": payload} if isinstance(payload, int) else {}
-    log.record(
-        actor=by,
-        action=action,
-        dead_letter_id=dead_letter_id,
-        before={"version": before["edited_version"] or 1, "bytes": before["envelope_bytes"]},
-        after={"version": done.version, "bytes": size, **restored},
-        reason=reason,
-    )
-    return done.version
-
-
-def _refusal(refused: str, dead_letter_id: UUID, payload: EncodedPayload | int) -> Exception:
-    if refused == "gone":
-        return DeadLetter.DoesNotExist(str(dead_letter_id))
-    if refused == "changed":
-        return StaleChange()
-    if refused == "no such version" and isinstance(payload, int):
-        return DeadLetterPayload.DoesNotExist(f"There is no version {payload:,}.")
-    if refused == "full":
-        return field_error("payload", _("has %(most)s versions; there is no room for more") % {"most": MAX_VERSIONS})
-    return field_error("payload", _(_REFUSED[refused]))
-
-
-def _present(dead_letter_id: UUID, row_version: int, max_bytes: int) -> Draft:
-    """Return the draft as the editor saw it; raises ValidationError where there is nothing to edit."""
-    columns = ("source_table", "recovery_status", "superseded_by")
-    letter = DeadLetter.objects.only(*columns).filter(pk=dead_letter_id).first()
-    if letter is None:
-        raise DeadLetter.DoesNotExist(str(dead_letter_id))
-    if problem := _(_REFUSED["superseded"]) if letter.superseded_by else get_edit_restriction(letter):
-        raise field_error("payload", problem)
-    present = _draft(dead_letter_id, max_bytes)
-    if present.row_version != row_version:
-        raise StaleChange
-    return present
-
-
-def _draft(dead_letter_id: UUID, max_bytes: int) -> Draft:
-    _refuse_large(versions.size_of(dead_letter_id), max_bytes)
-    current = versions.current(dead_letter_id)
-    text, secrets, is_json = _laid_out(current.text)
-    return Draft(row_version=current.row_version, text=text, is_json=is_json, secrets=secrets)
-
-
-def _refuse_large(size: int, max_bytes: int) -> None:
+def _load_masked(dead_letter_id: UUID, version: int | None, max_bytes: int) -> tuple[str, dict[int, Secret], bool]:
+    """Return a payload's masked text, its secrets by mask number, and whether it is JSON."""
+    size = versions.get_size(dead_letter_id, version)
     if size > max_bytes:
-        raise field_error(
-            "payload",
-            _("has %(size)s bytes; at most %(most)s are edited and compared here")
-            % {"size": f"{size:,}", "most": f"{max_bytes:,}"},
-        )
-
-
-def _laid_out(text: str) -> tuple[str, dict[int, Secret], bool]:
-    """Return a payload with its secrets masked, what stands behind the masks, and whether it is JSON at all."""
+        message = _("has %(size)s bytes; at most %(limit)s can be edited or compared here")
+        raise field_error("payload", message % {"size": f"{size:,}", "limit": f"{max_bytes:,}"}, code="too_large")
+    text = versions.get_text(dead_letter_id, version)
     try:
-        shown, secrets = editable_json.mask_secrets(editable_json.parse(text))
+        value, secrets = editable_json.mask_secrets(editable_json.parse(text))
     except ValidationError:
         return mask_text(make_storable(text)), {}, False
-    return editable_json.dump_indented(shown), secrets, True
+    return editable_json.dump_indented(value), secrets, True
 
 
-def _original(dead_letter_id: UUID, present: Draft) -> str:
-    try:
-        return editable_json.strip_mask_numbers(_laid_out(versions.text_of(dead_letter_id, 1))[0])
-    except DeadLetterPayload.DoesNotExist:
-        return editable_json.strip_mask_numbers(present.text)
+def _validate_edit(dead_letter_id: UUID, draft: Draft, text: str, row_version: int) -> tuple[Any, EncodedPayload]:
+    """Return the submitted JSON value, and the payload to store with its secrets restored."""
+    letter = DeadLetter.objects.only("source_table", "recovery_status", "superseded_by", "row_version").get(
+        pk=dead_letter_id
+    )
+    if code := _get_restriction_code(letter):
+        raise field_error("payload", _(_RESTRICTIONS[code]), code=code)
+    if letter.row_version != row_version:
+        raise StaleChange
 
-
-def _read(text: str, present: Draft) -> tuple[Any, EncodedPayload]:
-    """Return what was typed, as typed and as it is stored; raises ValidationError."""
     limits = conf().payload_limits()
-    typed = editable_json.parse(text, limits.max_depth)
-    whole = editable_json.dump_compact(editable_json.restore_secrets(typed, present.secrets))
-    if present.is_json and editable_json.dump_indented(typed) == present.text:
-        raise field_error("payload", _("is as it was; nothing was changed"))
+    value = editable_json.parse(text, limits.max_depth)
+    unmasked = editable_json.dump_compact(editable_json.restore_secrets(value, draft.secrets))
+    # Compare the masked forms. Comparing real values would confirm a correctly guessed secret.
+    if draft.is_json and editable_json.dump_indented(value) == draft.text:
+        raise field_error("payload", _("is unchanged"), code="unchanged")
     try:
-        return typed, encode_bytes(whole.encode("utf-8", "backslashreplace"), limits=limits)
-    except InvalidMessage as exc:
-        raise field_error("payload", _("cannot be sent: %(why)s") % {"why": exc}) from exc
+        return value, encode_bytes(unmasked.encode("utf-8", "backslashreplace"), limits=limits)
+    except InvalidMessage as error:
+        raise field_error(
+            "payload", _("cannot be sent: %(error)s") % {"error": error}, code="invalid_message"
+        ) from error
 
 
-def _reason(reason: str) -> str:
-    said = make_storable(reason.replace("\r\n", "\n").strip())[:MAX_REASON]
-    if not said:
-        raise reason_required(_("for those who ask what became of the original"))
-    return said
+def _save_version(
+    dead_letter_id: UUID,
+    actor: Actor,
+    reason: str,
+    row_version: int,
+    *,
+    payload: EncodedPayload | None = None,
+    restore: int | None = None,
+) -> int:
+    """Store and audit either a new `payload` or a copy of version `restore`."""
+    sizes = DeadLetter.objects.filter(pk=dead_letter_id).values_list("envelope_bytes", flat=True)
+    old_size = sizes.select_for_update().get()
+    content = (payload.json, payload.raw, payload.size) if payload else (None, None, None)
+    with connection.cursor() as cursor:
+        cursor.execute(
+            "SELECT outcome, version FROM deadletters_edit_payload(%s, %s, %s::jsonb, %s, %s, %s, %s, %s, %s)",
+            [dead_letter_id, row_version, *content, restore, actor.name, reason, MAX_VERSIONS],
+        )
+        outcome, version = cursor.fetchone()
+    if outcome == "stale":
+        raise StaleChange
+    if outcome == "unknown_version":
+        raise DeadLetterPayload.DoesNotExist(f"There is no version {restore}.")
+    if outcome:
+        raise field_error("payload", _(_RESTRICTIONS[outcome]), code=outcome)
+
+    after = {"version": version, "bytes": sizes.get()}
+    if restore is not None:
+        after["restored"] = restore
+    log.record(
+        actor=actor,
+        action="edit" if payload else "restore",
+        dead_letter_id=dead_letter_id,
+        before={"version": version - 1, "bytes": old_size},
+        after=after,
+        reason=reason,
+    )
+    return int(version)

@@ -1,43 +1,46 @@
-"""Purges: letters that are removed for good."""
+"""Permanently delete letters."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 from uuid import UUID
 
-from django.db import transaction
+from django.db import connection, transaction
+from django.db.models import Case, QuerySet, When
+from django.db.models.functions import Greatest
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_noop
 
-from deadletters.audit.log import Actor, authorize
+from deadletters.audit.log import authorize
 from deadletters.core import permissions
-from deadletters.core.exceptions import StaleChange, field_error, reason_required
-from deadletters.letters.services import edit_store as store
-from deadletters.models import DeadLetter, OperatorAction
+from deadletters.core.exceptions import StaleChange, field_error
+from deadletters.filters import Cursor, LetterFilter
+from deadletters.letters.queries import listing
+from deadletters.letters.services.changes import clean_reason
+from deadletters.models import DeadLetter, OperatorAction, RecoveryStatus
 from queues import wakeups
 from queues.core.sources import SOURCES
-from queues.core.text import make_storable
 
-MAX_REASON = 500
 MAX_PURGED = 1_000
-"""Letters that one call removes."""
+"""Maximum number of letters deleted in one transaction."""
 
-PURGED = "purged"
 SKIP_REASONS = {
-    "recovering": gettext_noop("its message is out; wait for what becomes of it"),
-    "kept": gettext_noop("a legal hold keeps it"),
-    "holds its stream": gettext_noop("a stream waits behind it; let the stream go on with it"),
+    "recovering": gettext_noop("a recovery is in progress"),
+    "legal_hold": gettext_noop("it is under a legal hold"),
+    "blocks_stream": gettext_noop("it blocks a stream, which must be unblocked as well"),
     "gone": gettext_noop("there is no such letter"),
 }
-"""Why a letter was not purged, by what its SQL function says."""
+"""Messages for the outcomes of `deadletters_purge` in `sql/purge.sql`."""
+
+_FIELDS = ("source_table", "source_id", "message_type", "deaths", "dead_lettered_at", "recovery_status", "row_version")
 
 
 @dataclass(frozen=True, kw_only=True)
 class PurgeResult:
-    """How many letters are gone, and why others are not."""
+    """The number of deleted letters, and a message from SKIP_REASONS for each of the others."""
 
     purged: int
-    refused: Mapping[UUID, str] = field(default_factory=dict)
+    skipped: Mapping[UUID, str] = field(default_factory=dict)
 
 
 @transaction.atomic
@@ -46,76 +49,103 @@ def purge_letters(
     user: Any,
     dead_letter_ids: Sequence[UUID],
     reason: str,
-    let_streams_go: bool = False,
+    unblock_streams: bool = False,
     row_version: int | None = None,
 ) -> PurgeResult:
-    """Remove letters for good, each with its deaths, subjects, payloads and notes; the audit stays.
+    """Delete letters with their occurrences, subjects, payload versions and notes. Audit entries are kept.
 
-    let_streams_go: streams that wait behind them run on. row_version: the one of a single letter that the person saw.
-    Raises PermissionDenied, ValidationError without a reason or for more than MAX_PURGED, StaleChange.
+    Args:
+        user: The acting user.
+        dead_letter_ids: At most MAX_PURGED ids.
+        reason: A required comment for the audit log.
+        unblock_streams: Also purge letters that block a stream, and unblock it.
+        row_version: For a single letter, the version that the user saw.
+
+    Raises:
+        PermissionDenied: The user may not purge.
+        ValidationError: The reason is blank, or there are too many ids.
+        StaleChange: The letter no longer has `row_version`.
     """
-    by = authorize(user, permissions.PURGE)
-    said = _reason(reason)
-    ids = _bounded(dead_letter_ids)
-    seen = _lock(ids)
-    if row_version is not None and any(letter.row_version != row_version for letter in seen.values()):
-        raise StaleChange
-    outcomes = store.purge(ids, let_go=let_streams_go)
-    purged = [seen[each] for each in ids if outcomes.get(each) == PURGED]
-    _record(purged, by, said)
-    if let_streams_go:
-        for source in {letter.source_table for letter in purged} & set(SOURCES):
-            wakeups.wake(source)
-    refused = {each: SKIP_REASONS[outcomes.get(each, "gone")] for each in ids if outcomes.get(each) != PURGED}
-    return PurgeResult(purged=len(purged), refused=refused)
-
-
-def _reason(reason: str) -> str:
-    said = make_storable(reason.replace("\r\n", "\n").strip())[:MAX_REASON]
-    if not said:
-        raise reason_required(_("since nothing else will be left"))
-    return said
-
-
-def _bounded(dead_letter_ids: Sequence[UUID]) -> Sequence[UUID]:
+    actor = authorize(user, permissions.PURGE)
+    reason = clean_reason(reason)
     ids = list(dict.fromkeys(dead_letter_ids))
     if len(ids) > MAX_PURGED:
         raise field_error(
-            "letters",
-            _("are %(n)s; at most %(most)s are purged at once") % {"n": f"{len(ids):,}", "most": f"{MAX_PURGED:,}"},
+            "letters", _("are limited to %(limit)s at a time") % {"limit": f"{MAX_PURGED:,}"}, code="too_many"
         )
-    return ids
+    letters = list(DeadLetter.objects.filter(pk__in=ids).locked().only(*_FIELDS))
+    if row_version is not None and any(letter.row_version != row_version for letter in letters):
+        raise StaleChange
 
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT dead_letter_id, outcome FROM deadletters_purge(%s, %s)", [ids, unblock_streams])
+        outcomes = dict(cursor.fetchall())
+    purged = [letter for letter in letters if outcomes[letter.pk] == "purged"]
 
-_COLUMNS = ("source_table", "source_id", "message_type", "deaths", "dead_lettered_at", "recovery_status", "row_version")
-
-
-def _lock(ids: Sequence[UUID]) -> dict[UUID, DeadLetter]:
-    found = DeadLetter.objects.filter(pk__in=ids).order_by("dead_letter_id").only(*_COLUMNS)
-    return {letter.dead_letter_id: letter for letter in found.select_for_update()}
-
-
-def _record(purged: Sequence[DeadLetter], by: Actor, reason: str) -> None:
+    # Audit entries cannot be deleted, so they must not contain the payload or the error.
     OperatorAction.objects.bulk_create(
         OperatorAction(
-            actor=by.name,
-            actor_id=by.id,
+            actor=actor.name,
+            actor_id=actor.id,
             action="purge",
-            dead_letter_id=letter.dead_letter_id,
-            before=_describe(letter),
+            dead_letter_id=letter.pk,
             reason=reason,
+            before={
+                "source": letter.source_table,
+                "message_id": str(letter.source_id),
+                "type": letter.message_type[:500],
+                "times_dead_lettered": letter.deaths,
+                "dead_lettered_at": letter.dead_lettered_at.isoformat(),
+                "recovery_status": letter.recovery_status,
+            },
         )
         for letter in purged
     )
+    if unblock_streams:
+        for source in {letter.source_table for letter in purged} & set(SOURCES):
+            wakeups.wake(source)
+    skipped = {letter_id: SKIP_REASONS[outcome] for letter_id, outcome in outcomes.items() if outcome != "purged"}
+    return PurgeResult(purged=len(purged), skipped=skipped)
 
 
-def _describe(letter: DeadLetter) -> dict[str, Any]:
-    """Return what the audit keeps of a letter: nothing of its content."""
-    return {
-        "source": letter.source_table,
-        "message_id": str(letter.source_id),
-        "type": letter.message_type[:500],
-        "deaths": letter.deaths,
-        "died_at": letter.dead_lettered_at.isoformat(),
-        "recovery_status": letter.recovery_status,
-    }
+def select_for_purge(filters: LetterFilter) -> Sequence[QuerySet[DeadLetter]]:
+    """Return the letters that a purge by filter covers, as disjoint querysets.
+
+    `until` is a minimum age: a letter must have been both dead-lettered and, if it is recovered or given up, resolved
+    before that time. Relative times use the database clock. Letters that fail or are resolved after this call are
+    never included.
+
+    Raises:
+        ValidationError: The filter searches more payloads than can be scanned.
+    """
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT clock_timestamp()")
+        (now,) = cursor.fetchone()
+    filters = filters.frozen_at(now)
+    _since, until = filters.times(now)
+    resolved_at = Case(
+        When(recovery_status=RecoveryStatus.RECOVERED, then="recovered_at"),
+        When(recovery_status=RecoveryStatus.PERMANENTLY_FAILED, then="given_up_at"),
+    )
+    return [
+        letters.alias(age_from=Greatest("dead_lettered_at", resolved_at)).filter(age_from__lt=until)
+        for letters in listing.select_for_action(filters, now=now, include_recovered=True)
+    ]
+
+
+def purge_selection(
+    querysets: Sequence[QuerySet[DeadLetter]], *, user: Any, reason: str, unblock_streams: bool = False
+) -> Iterator[PurgeResult]:
+    """Purge the result of `select_for_purge`, yielding after each committed batch. See `purge_letters` for errors."""
+    authorize(user, permissions.PURGE)
+    for letters in querysets:
+        sort_keys = letters.order_by(*listing.ORDER).values_list("dead_lettered_at", "pk")
+        cursor = None
+        while batch := list(sort_keys.filter(listing.older_than(cursor))[:MAX_PURGED]):
+            cursor = Cursor(at=batch[-1][0], id=batch[-1][1])
+            with transaction.atomic():
+                # Apply the filter again under lock: a letter may have been resolved or reopened since it was read.
+                locked = letters.filter(pk__in=[pk for _at, pk in batch]).order_by("pk").select_for_update(of=["self"])
+                ids = [letter.pk for letter in locked.only("pk")]
+                result = purge_letters(user=user, dead_letter_ids=ids, reason=reason, unblock_streams=unblock_streams)
+            yield result

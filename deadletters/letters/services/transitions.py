@@ -1,4 +1,7 @@
-"""Changes of a dead letter's recovery status, each as one call of its SQL function."""
+"""Wrappers for the SQL functions that change a letter's recovery status.
+
+They lock the letter until the caller's transaction ends. They do not check permissions or write audit entries.
+"""
 
 from collections.abc import Mapping, Sequence
 from enum import StrEnum
@@ -8,30 +11,25 @@ from django.db import connection
 
 
 class RecoverResult(StrEnum):
-    """What `recover` did; everything but SENT changed nothing.
-
-    DIED_AGAIN: the person saw an earlier death. EDITED: the person saw an earlier payload. DECIDED: somebody has
-    decided about the letter since the person saw it.
-    """
+    """The result of a recovery request. Only SENT changes the letter."""
 
     SENT = "sent"
     RECOVERING = "recovering"
     RECOVERED = "recovered"
     GIVEN_UP = "given_up"
-    CONFLICT = "conflict"
     SUPERSEDED = "superseded"
-    UNSUPPORTED = "unsupported"
-    BROKEN = "broken"
-    DIED_AGAIN = "died_again"
+    CONFLICT = "conflict"  # The message is already queued, or another letter has its id.
+    UNSUPPORTED = "unsupported"  # There is no queue for the letter's source.
+    BROKEN = "broken"  # The stored row cannot be inserted into its queue.
+
+    # The letter changed after the user loaded it.
+    FAILED_AGAIN = "failed_again"
     EDITED = "edited"
     DECIDED = "decided"
 
 
 def recover(dead_letter_id: UUID, actor: str) -> RecoverResult | None:
-    """Re-emit the letter's message to its source and return what happened; None = there is no such letter.
-
-    Locks the letter for the caller's transaction. Source: `sql/recover.sql`.
-    """
+    """Put the letter's message back in its queue. Return None if there is no such letter. See `sql/recover.sql`."""
     with connection.cursor() as cursor:
         cursor.execute("SELECT recover_dead_letter(%s, %s)", [dead_letter_id, actor])
         (code,) = cursor.fetchone()
@@ -39,22 +37,20 @@ def recover(dead_letter_id: UUID, actor: str) -> RecoverResult | None:
 
 
 def set_disposition(dead_letter_id: UUID, disposition: int) -> str:
-    """Set a person's disposition with the status that follows; "" = done, else what the letter is instead.
+    """Set the operator's disposition and the status that follows from it. See `sql/triage.sql`.
 
-    Locks the letter for the caller's transaction. Source: `sql/triage.sql`.
+    Returns:
+        "" on success. Otherwise the state that prevents it: "recovered", "superseded", "given up" or "gone".
     """
-    with connection.cursor() as cursor:
-        cursor.execute("SELECT deadletters_set_disposition(%s, %s)", [dead_letter_id, disposition])
-        (code,) = cursor.fetchone()
-    return "gone" if code is None else str(code)
+    return set_dispositions([dead_letter_id], disposition)[dead_letter_id]
 
 
 def set_dispositions(dead_letter_ids: Sequence[UUID], disposition: int) -> Mapping[UUID, str]:
-    """Set a person's disposition of letters that the caller has locked, in this order; what `dispose` says, by id."""
+    """Like `set_disposition`, for several letters in the given order. Return the results by id."""
     with connection.cursor() as cursor:
         cursor.execute(
-            "SELECT o.id, coalesce(deadletters_set_disposition(o.id, %s), 'gone')"
-            "  FROM unnest(%s::uuid[]) WITH ORDINALITY AS o(id, place) ORDER BY o.place",
+            "SELECT id, coalesce(deadletters_set_disposition(id, %s), 'gone')"
+            "  FROM unnest(%s::uuid[]) WITH ORDINALITY AS requested(id, number) ORDER BY number",
             [disposition, list(dead_letter_ids)],
         )
         return dict(cursor.fetchall())

@@ -1,20 +1,14 @@
 """The `purge` subcommand."""
 
-from collections.abc import Iterator, Sequence
-from dataclasses import replace
-from datetime import datetime
+from collections.abc import Iterator
 from typing import Any
-from uuid import UUID
 
 from django.template.defaultfilters import pluralize
-from django.utils import timezone
 
 from deadletters.audit.log import authorize
 from deadletters.core import permissions
-from deadletters.filters import LetterFilter
-from deadletters.letters import services
 from deadletters.letters.queries import listing
-from deadletters.letters.services.purge import MAX_PURGED
+from deadletters.letters.services.purge import MAX_PURGED, PurgeResult, purge_letters, purge_selection, select_for_purge
 from deadletters.management.subcommands.base import FAILURE, SUCCESS, Context, add_subcommand
 from deadletters.management.subcommands.options import (
     add_comment_option,
@@ -27,7 +21,8 @@ COUNT_CAP = 1_000_000
 
 
 def register(subparsers: Any) -> None:
-    parser = add_subcommand(subparsers, "purge", handle_purge, "permanently delete dead letters; audit entries remain")
+    description = "permanently delete dead letters; for resolved letters, --until applies to the time of resolution"
+    parser = add_subcommand(subparsers, "purge", handle_purge, description)
     parser.add_argument("--unblock-streams", action="store_true", help="unblock streams that the letters are blocking")
     add_comment_option(parser, required=True)
     add_selection_options(parser)
@@ -38,31 +33,25 @@ def handle_purge(context: Context) -> int:
     authorize(context.user, permissions.PURGE)
     options = context.options
     filters = get_selection_filter(options)
-    batches: Iterator[Sequence[UUID]]
+    arguments = {"user": context.user, "reason": options.comment, "unblock_streams": options.unblock_streams}
+    # Both iterators are lazy: nothing is deleted before the user confirms.
+    results: Iterator[PurgeResult]
     if filters is None:
         count = len(options.ids)
         batches = (options.ids[start : start + MAX_PURGED] for start in range(0, count, MAX_PURGED))
+        results = (purge_letters(dead_letter_ids=batch, **arguments) for batch in batches)
     else:
-        now = timezone.now()
-        count = listing.count(filters, COUNT_CAP, now=now)
-        batches = _iter_matching_ids(filters.frozen_at(now), now)
+        selection = select_for_purge(filters)
+        count = listing.count_capped(selection, COUNT_CAP)
+        results = purge_selection(selection, **arguments)
         context.write_message(filters.describe())
     context.confirm(f"Permanently delete {count:,} dead letter{pluralize(count)}?")
 
     purged = skipped = 0
-    for batch in batches:
-        result = services.purge_letters(
-            user=context.user, dead_letter_ids=batch, reason=options.comment, let_streams_go=options.unblock_streams
-        )
+    for result in results:
         purged += result.purged
-        skipped += len(result.refused)
-        for letter_id, reason in result.refused.items():
+        skipped += len(result.skipped)
+        for letter_id, reason in result.skipped.items():
             context.write_message(f"{letter_id}  {reason}")
     context.write_result({"purged": purged, "skipped": skipped}, f"{purged:,} purged, {skipped:,} skipped.")
     return FAILURE if skipped else SUCCESS
-
-
-def _iter_matching_ids(filters: LetterFilter, now: datetime) -> Iterator[Sequence[UUID]]:
-    while rows := listing.get_rows(filters, MAX_PURGED, now=now):
-        filters = replace(filters, after=listing.get_cursor(rows[-1]))
-        yield [row.letter.dead_letter_id for row in rows]

@@ -58,11 +58,11 @@ def _recover_letter(context: Context, letter_id: UUID) -> int:
     if context.options.edited_file:
         draft = get_draft(dead_letter_id=letter_id, user=context.user)
         edit_from_file(context, letter_id, context.options.edited_file, draft.row_version)
-    recovery = recover(dead_letter_id=letter_id, user=context.user)
+    recovery = recover(dead_letter_id=letter_id, user=context.user, reason=context.options.comment)
     if recovery.is_sent and context.options.wait:
         return wait_for_letter(context, letter_id)
 
-    outcome, actor = str(recovery.sent), recovery.by or None
+    outcome, actor = str(recovery.result), recovery.by or None
     timestamp = recovery.at.isoformat() if recovery.at else None
     context.write_result(
         {"dead_letter_id": str(letter_id), "outcome": outcome, "by": actor, "at": timestamp},

@@ -5,6 +5,7 @@ from typing import Any
 from deadletters.audit.log import authorize
 from deadletters.core import permissions
 from deadletters.groups import rollup
+from deadletters.letters import search
 from deadletters.management.subcommands.base import SUCCESS, Context, add_subcommand
 from deadletters.policies import apply
 from deadletters.recovery import builds, dispatcher, scheduler, timeouts
@@ -27,5 +28,6 @@ def handle_run_scheduled(context: Context) -> int:
         "timed_out": timeouts.sweep(),
     }
     rollup.roll_up()
+    search.update_index(seconds)
     context.write_result(results, ", ".join(f"{name.replace('_', ' ')}: {value}" for name, value in results.items()))
     return SUCCESS

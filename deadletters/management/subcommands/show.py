@@ -45,6 +45,8 @@ def handle_list(context: Context) -> int:
         context.write_result(row, line)
     if next(rows, None):
         context.write_message(f"More letters match. Continue with --after={cursor}")
+    if listing.is_waiting_for_index(filters):
+        context.write_message("Some letters are still being indexed and were not searched.")
     if listing.is_scan_truncated(filters, now):
         context.write_message("Only the newest letters were searched, because this filter cannot use an index.")
     return SUCCESS

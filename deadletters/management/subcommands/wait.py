@@ -7,7 +7,7 @@ from uuid import UUID
 
 from django.db import transaction
 
-from deadletters.letters.queries import listing
+from deadletters.letters.queries.detail import get_letter
 from deadletters.management.subcommands.base import FAILURE, SUCCESS, Context
 from deadletters.management.subcommands.runs import describe_progress, write_run
 from deadletters.models import RecoveryRun, RecoveryStatus, RunState
@@ -51,7 +51,7 @@ def wait_for_letter(context: Context, letter_id: UUID) -> int:
     """Wait for the result of one recovery and print it. Succeeds if the handler succeeded."""
     outcome = "timed_out"
     for _ in _poll(context, context.options.timeout):
-        status = listing.get(letter_id).recovery_status
+        status = get_letter(letter_id).recovery_status
         if status != RecoveryStatus.RECOVERING:
             outcome = "recovered" if status == RecoveryStatus.RECOVERED else "failed"
             break

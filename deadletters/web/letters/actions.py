@@ -15,7 +15,7 @@ from django.views.decorators.http import require_POST
 from deadletters.core import dates, permissions
 from deadletters.core.exceptions import StaleChange, error_message
 from deadletters.letters import services
-from deadletters.letters.queries import listing
+from deadletters.letters.queries.detail import get_letter
 from deadletters.letters.services.transitions import RecoverResult
 from deadletters.models import DeadLetter, Disposition
 from deadletters.web.common.decorators import require_permission
@@ -60,7 +60,11 @@ def what_was_seen(request: HttpRequest) -> dict[str, Any]:
     given = {name: request.POST.get(name, "") for name in ("death", "version")}
     is_number = {name: text.isascii() and text.isdigit() and len(text) < 10 for name, text in given.items()}
     numbers = {name: int(text) if is_number[name] else None for name, text in given.items()}
-    return {**numbers, "decided": request.POST.get("decided")}
+    return {
+        "occurrence": numbers["death"],
+        "version": numbers["version"],
+        "decision_token": request.POST.get("decided"),
+    }
 
 
 def has_changed(request: HttpRequest, letter: DeadLetter) -> bool:
@@ -75,7 +79,7 @@ def changed_words(request: HttpRequest, dead_letter_id: UUID) -> str:
     first = services.find_conflict(dead_letter_id, request.POST.get("decided"))
     if first is None:
         return said
-    return recovery_words(first) if first.sent is RecoverResult.DECIDED else f"{said} {recovery_words(first)}"
+    return recovery_words(first) if first.result is RecoverResult.DECIDED else f"{said} {recovery_words(first)}"
 
 
 @require_permission(permissions.TRIAGE)
@@ -103,13 +107,13 @@ def add_note(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
 def triage_letter(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     """Save the triage form: 422 with what was typed when it cannot be kept, 409 when somebody was first."""
     try:
-        letter = listing.get(dead_letter_id)
+        letter = get_letter(dead_letter_id)
         answer = submit_triage_form(
             request,
             letter,
             FIELDS,
             change=partial(services.change_letter, dead_letter_id=letter.pk, row_version=letter.row_version),
-            reload=partial(listing.get, dead_letter_id),
+            reload=partial(get_letter, dead_letter_id),
             is_stale=request.POST.get("seen") != form_seen(letter),
         )
     except DeadLetter.DoesNotExist:
@@ -131,7 +135,7 @@ def decide(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     if decision is None:
         return HttpResponse(_("There is no such decision."), status=400, content_type="text/plain")
     try:
-        letter = listing.get(dead_letter_id)
+        letter = get_letter(dead_letter_id)
         if has_changed(request, letter):
             raise StaleChange
         changes = {"operator_disposition": decision.value}
@@ -175,7 +179,7 @@ def recovery_words(recovery: services.RecoverResponse) -> str:
         RecoverResult.GIVEN_UP: _("It was given up; it is not recovered again."),
         RecoverResult.CONFLICT: _("A message with the same id waits in the queue already. Nothing was changed."),
         RecoverResult.SUPERSEDED: _("A later dead letter has taken its place. Nothing was changed."),
-        RecoverResult.DIED_AGAIN: _(
+        RecoverResult.FAILED_AGAIN: _(
             "It has died again since this page was read. Look at the new failure; nothing was changed."
         ),
         RecoverResult.EDITED: _("Its payload was edited since this page was read. Look at it; nothing was changed."),
@@ -185,4 +189,4 @@ def recovery_words(recovery: services.RecoverResponse) -> str:
         % {"by": by, "at": at},
         RecoverResult.UNSUPPORTED: _("Letters of this source cannot be recovered here."),
         RecoverResult.BROKEN: _("Its row cannot be restored as it is stored. Nothing was changed."),
-    }[recovery.sent]
+    }[recovery.result]

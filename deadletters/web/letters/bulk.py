@@ -133,7 +133,7 @@ def apply(request: HttpRequest) -> HttpResponse:
             return _confirm(request, typed, chosen, status=422, errors={"typed": wrong})
         with translation.override(None):
             scope_label = chosen.scope.describe()
-        done = services.bulk_triage(user=request.user, ids=chosen.ids, order=_order(typed), scope_label=scope_label)
+        done = services.bulk_triage(user=request.user, ids=chosen.ids, action=_order(typed), description=scope_label)
     except ValidationError as exc:
         return _confirm(request, typed, chosen, status=422, errors={"value": error_message(exc)})
     return _back(request, chosen, done)
@@ -145,13 +145,13 @@ def _back(request: HttpRequest, chosen: Chosen, done: services.BulkResult) -> Ht
     address = f"{here}?{chosen.filter}" if chosen.filter else here
     stayed = listing.get_ids_on_page(chosen.page, done.ids)
     order = _order(request.POST)
-    links = [(_audited(request, done), _("Each of them, in the audit"))] if done.n > len(stayed) else []
-    links += _opposite(order.verb, chosen, done)
-    words = format_html("{}{}", said(order.verb, done, len(chosen.ids)), format_html_join("", _LINK, links))
-    (messages.success if done.n else messages.warning)(request, words)
-    if order.verb == "assign" and (doubt := get_owner_warning(order.value.strip())):
+    links = [(_audited(request, done), _("Each of them, in the audit"))] if done.count > len(stayed) else []
+    links += _opposite(order.name, chosen, done)
+    words = format_html("{}{}", said(order.name, done, len(chosen.ids)), format_html_join("", _LINK, links))
+    (messages.success if done.count else messages.warning)(request, words)
+    if order.name == "assign" and (doubt := get_owner_warning(order.value.strip())):
         messages.warning(request, doubt)
-    session.set_recently_changed(request, stayed, address=address, said=str(STAYED[order.verb]))
+    session.set_recently_changed(request, stayed, address=address, said=str(STAYED[order.name]))
     return redirect(address)
 
 
@@ -160,15 +160,15 @@ _LINK = ' <a href="{}">{}</a>'
 
 def _opposite(verb: str, chosen: Chosen, done: services.BulkResult) -> Sequence[tuple[str, str]]:
     """Offer the opposite for exactly the letters that were changed, if they are not too many to be named."""
-    if verb not in OPPOSITES or not 0 < done.n <= MAX_UNDO_LETTERS:
+    if verb not in OPPOSITES or not 0 < done.count <= MAX_UNDO_LETTERS:
         return []
     query = {"verb": OPPOSITES[verb], "filter": chosen.filter, "letters": ".".join(pk.hex for pk in done.ids)}
-    return [(reverse("deadletters:bulk_confirm", query=query), f"{NAMES[OPPOSITES[verb]]} {letters_n(done.n)}…")]
+    return [(reverse("deadletters:bulk_confirm", query=query), f"{NAMES[OPPOSITES[verb]]} {letters_n(done.count)}…")]
 
 
 def _audited(request: HttpRequest, done: services.BulkResult) -> str:
     """Return the address of what the person has done since it began: an action for each of the letters."""
-    since = done.began_at.isoformat() if done.began_at else ""
+    since = done.started_at.isoformat() if done.started_at else ""
     action = "note" if _order(request.POST).verb == "note" else "triage"
     mine = AuditFilter(actor=request.user.get_username(), action=action, since=since)
     return f"{reverse('deadletters:audit_list')}?{mine.query()}"
@@ -176,11 +176,13 @@ def _audited(request: HttpRequest, done: services.BulkResult) -> str:
 
 def said(verb: str, done: services.BulkResult, asked: int) -> str:
     """Say what was done to how many letters, and why how many were left alone."""
-    counts = {"done": DONE[verb], "n": f"{done.n:,}", "asked": f"{asked:,}"}
+    counts = {"done": DONE[verb], "n": f"{done.count:,}", "asked": f"{asked:,}"}
     text = ngettext("%(done)s %(n)s of %(asked)s letter.", "%(done)s %(n)s of %(asked)s letters.", asked) % counts
-    if not done.left:
+    if not done.skipped:
         return text
-    whys = ", ".join(f"{n:,} " + _(why) for why, n in sorted(done.left.items(), key=lambda each: (-each[1], each[0])))
+    whys = ", ".join(
+        f"{n:,} " + _(why) for why, n in sorted(done.skipped.items(), key=lambda each: (-each[1], each[0]))
+    )
     return f"{text} " + _("Left alone: %(whys)s.") % {"whys": whys}
 
 
@@ -188,7 +190,7 @@ def _chosen(typed: QueryDict) -> Chosen:
     """Find the letters; those of a filter are those that were there when it was asked first."""
     scope, now = parse_selection(typed), timezone.now()
     at = _moment(typed) or now
-    found = bulk.pin_time_range(scope.filters, now=at) if isinstance(scope, Matching) else None
+    found = scope.filters.frozen_at(at) if isinstance(scope, Matching) else None
     ids = bulk.resolve_selection(Matching(filters=found) if found else scope, now=now)
     if not ids:
         raise ValidationError(_("No letter matches that is not recovered."), code="invalid_selection")
@@ -216,7 +218,7 @@ def _order(typed: QueryDict) -> services.BulkAction:
     if verb not in bulk.ACTIONS:
         raise ValidationError(_("There is no such action."), code="invalid_selection")
     return services.BulkAction(
-        verb=verb, value=typed.get("value", ""), reason=get_reason(typed), requested_at=_moment(typed)
+        name=verb, value=typed.get("value", ""), reason=get_reason(typed), previewed_at=_moment(typed)
     )
 
 
@@ -230,13 +232,13 @@ def _confirm(
 ) -> HttpResponse:
     order, n = _order(typed), len(chosen.ids)
     states = listing.count_by_state(chosen.ids)
-    able = bulk.count_applicable(states, order.verb)
+    able = bulk.count_applicable(states, order.name)
     context = {
         "chosen": chosen,
         "order": order,
         "n": n,
-        "name": NAMES[order.verb],
-        "consequence": CONSEQUENCES[order.verb],
+        "name": NAMES[order.name],
+        "consequence": CONSEQUENCES[order.name],
         "named": filter_objects.get_filter_objects(chosen.scope.filters)
         if isinstance(chosen.scope, Matching)
         else None,

@@ -20,9 +20,8 @@ from deadletters.core.exceptions import error_message
 from deadletters.filters import LetterFilter
 from deadletters.groups.queries import filter_objects, lookup
 from deadletters.letters import services
-from deadletters.letters.queries import listing, related, streams, timeline
-from deadletters.letters.queries.detail import Parts
-from deadletters.letters.queries.detail import of as parts_of
+from deadletters.letters.queries import related, streams, timeline
+from deadletters.letters.queries.detail import LetterRecords, get_failure_json, get_letter, get_records
 from deadletters.letters.services import edit
 from deadletters.models import DeadLetter
 from deadletters.policies.rules import available_actions
@@ -91,7 +90,7 @@ def fragment(
 def _context_of(request: HttpRequest, dead_letter_id: UUID, *, is_whole: bool = False) -> dict[str, Any] | None:
     """Return what the page shows; None = there is no such letter."""
     try:
-        letter = listing.get(dead_letter_id)
+        letter = get_letter(dead_letter_id)
     except DeadLetter.DoesNotExist:
         return None
     return _context(request, letter, is_whole=is_whole)
@@ -100,7 +99,7 @@ def _context_of(request: HttpRequest, dead_letter_id: UUID, *, is_whole: bool = 
 def _context(request: HttpRequest, letter: DeadLetter, *, is_whole: bool) -> dict[str, Any]:
     """Return what the page shows; stream, similar ones and neighbours in the list for the whole page only."""
     before, now = _older_than(request), timezone.now()
-    parts = parts_of(letter, before)
+    parts = get_records(letter)
     around = _around(request, letter, parts, now) if is_whole else {}
     return {
         "letter": letter,
@@ -108,7 +107,7 @@ def _context(request: HttpRequest, letter: DeadLetter, *, is_whole: bool) -> dic
         **around,
         **_for_person(request, letter),
         "inside": inside(request),
-        "failure_detail": listing.failure_detail_of(letter),
+        "failure_detail": get_failure_json(letter),
         "timeline_title": _("Timeline"),
         "audited": f"letter={letter.dead_letter_id}",
         "form": get_triage_form(letter, FIELDS),
@@ -117,12 +116,14 @@ def _context(request: HttpRequest, letter: DeadLetter, *, is_whole: bool) -> dic
     }
 
 
-def _of_parts(letter: DeadLetter, parts: Parts, before: datetime | None) -> dict[str, Any]:
-    told = timeline.for_letter(parts.history, before)
+def _of_parts(letter: DeadLetter, parts: LetterRecords, before: datetime | None) -> dict[str, Any]:
+    told = timeline.for_letter(letter, before)
     return {
-        "deaths": parts.deaths,
-        "latest": parts.deaths[0] if parts.deaths else None,
-        "builds": list(dict.fromkeys([*(death.generation for death in parts.deaths), *letter.retried_on_generations])),
+        "deaths": parts.occurrences,
+        "latest": parts.occurrences[0] if parts.occurrences else None,
+        "builds": list(
+            dict.fromkeys([*(death.generation for death in parts.occurrences), *letter.retried_on_generations])
+        ),
         "versions": parts.versions,
         "group": parts.group,
         "notes": parts.notes,
@@ -134,7 +135,7 @@ def _of_parts(letter: DeadLetter, parts: Parts, before: datetime | None) -> dict
     }
 
 
-def _around(request: HttpRequest, letter: DeadLetter, parts: Parts, now: datetime) -> dict[str, Any]:
+def _around(request: HttpRequest, letter: DeadLetter, parts: LetterRecords, now: datetime) -> dict[str, Any]:
     subject, filters = next(iter(parts.subjects), None), _list_of(request)
     found = {
         "others": lookup.others_of(letter),

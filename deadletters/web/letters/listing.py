@@ -33,6 +33,7 @@ from deadletters.filters.letters import OTHER_SOURCES
 from deadletters.groups.queries import filter_objects
 from deadletters.letters.queries import counts, listing
 from deadletters.letters.queries.counts import LetterCount
+from deadletters.models import DeadLetter
 from deadletters.web.common import cli_hints
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.http import wants_fragment
@@ -157,16 +158,16 @@ def _page(request: HttpRequest, asked: Asked, stay: RecentlyChanged = NO_CHANGES
     `stay`: letters whose rows stay on it for one look.
     """
     now, filters = timezone.now(), asked.filters
-    rows: listing.Page = listing.get_page(filters, now=now, kept=stay.ids)
+    rows: listing.LetterPage = listing.get_page(filters, now=now, retain=stay.ids)
     names = filter_objects.get_filter_objects(filters)
     page = rows
-    parts = page.parts if page else ()
+    parts = page.querysets if page else ()
     counted = _whole(rows, filters) or load_section(
-        "letters_count", lambda: counts.count_letters(filters, now=now, parts=parts)
+        "letters_count", lambda: counts.count_letters(filters, now=now, querysets=parts)
     )
     is_empty = page is not None and not page.rows
     saved = read_views(request) if _renews_form(request, asked) else None
-    any_letter = listing.any_letter_exists() if is_empty else True
+    any_letter = DeadLetter.objects.current().exists() if is_empty else True
     return {
         "filters": filters,
         "page": page,
@@ -179,7 +180,7 @@ def _page(request: HttpRequest, asked: Asked, stay: RecentlyChanged = NO_CHANGES
     }
 
 
-def _whole(rows: listing.Page, filters: LetterFilter) -> Section[LetterCount] | None:
+def _whole(rows: listing.LetterPage, filters: LetterFilter) -> Section[LetterCount] | None:
     """Count the rows of a first page that has no second one; None where there may be more."""
     if rows is None or rows.next is not None or filters.after is not None:
         return None

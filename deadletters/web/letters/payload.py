@@ -22,10 +22,11 @@ from deadletters.core.exceptions import (
     field_error,
 )
 from deadletters.letters import services
-from deadletters.letters.queries import listing, versions
+from deadletters.letters.queries import versions
+from deadletters.letters.queries.detail import get_letter, get_notes
 from deadletters.letters.services import edit as edits
+from deadletters.letters.services.changes import MAX_REASON
 from deadletters.letters.services.edit import Draft, Preview
-from deadletters.letters.services.purge import MAX_REASON
 from deadletters.models import DeadLetter, DeadLetterPayload
 from deadletters.parsing.editable_json import DiffLine
 from deadletters.web.common.commands import build_command
@@ -61,7 +62,7 @@ class EditContext:
     overtaken: str = ""
     errors: Mapping[str, str] = field(default_factory=dict)
     may_recover: bool = False
-    max_reason: int = edits.MAX_REASON
+    max_reason: int = MAX_REASON
     command: str = ""
 
 
@@ -74,7 +75,7 @@ def edit(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     422 for what cannot be kept, 409 when the payload has changed since the form was filled.
     """
     try:
-        letter = listing.get(dead_letter_id)
+        letter = get_letter(dead_letter_id)
         draft = _draft(request, letter)
         return _post(request, letter, draft) if request.method == "POST" else _show(request, letter, draft)
     except DeadLetter.DoesNotExist:
@@ -92,7 +93,7 @@ def edit(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
 def version(request: HttpRequest, dead_letter_id: UUID, number: int) -> HttpResponse:
     """Show a version of a payload beside the one before it, or beside the one that `with` names."""
     try:
-        letter = listing.get(dead_letter_id)
+        letter = get_letter(dead_letter_id)
         return _version(request, letter, number)
     except DeadLetter.DoesNotExist:
         return no_such_letter(request)
@@ -105,7 +106,7 @@ def version(request: HttpRequest, dead_letter_id: UUID, number: int) -> HttpResp
 def restore(request: HttpRequest, dead_letter_id: UUID, number: int) -> HttpResponse:
     """Put an earlier version back; 422 without a reason, 409 when the letter has changed meanwhile."""
     try:
-        return _restore(request, listing.get(dead_letter_id), number)
+        return _restore(request, get_letter(dead_letter_id), number)
     except DeadLetter.DoesNotExist:
         return no_such_letter(request)
     except DeadLetterPayload.DoesNotExist as exc:
@@ -118,7 +119,7 @@ def restore(request: HttpRequest, dead_letter_id: UUID, number: int) -> HttpResp
 def purge(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     """Ask before a letter is removed for good; 409 with the reason when it stays."""
     try:
-        letter = listing.get(dead_letter_id)
+        letter = get_letter(dead_letter_id)
         return _purge(request, letter) if request.method == "POST" else _ask_to_purge(request, letter)
     except DeadLetter.DoesNotExist:
         return no_such_letter(request)
@@ -126,7 +127,7 @@ def purge(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
         return _ask_to_purge(request, letter, status=422, errors={error_field(exc): error_message(exc)})
     except StaleChange:
         said = _("It has changed meanwhile. Nothing was done; look at it again.")
-        return _ask_to_purge(request, listing.get(dead_letter_id), status=409, said=said)
+        return _ask_to_purge(request, get_letter(dead_letter_id), status=409, said=said)
 
 
 # --- the edit
@@ -182,7 +183,7 @@ def _save(request: HttpRequest, shown: EditContext, draft: Draft) -> HttpRespons
         return _form(request, replace(shown, errors={error_field(exc): error_message(exc)}), status=422)
     if request.POST.get("step") == "recover":
         recovery = services.recover(
-            dead_letter_id=letter.dead_letter_id, user=request.user, death=letter.deaths, version=number
+            dead_letter_id=letter.dead_letter_id, user=request.user, occurrence=letter.deaths, version=number
         )
         sent = _("It was sent.") if recovery.is_sent else _("It was not sent: somebody was first.")
         messages.success(request, _("Saved as version %(n)s.") % {"n": number} + " " + sent)
@@ -243,7 +244,7 @@ def _version(
         "said": said,
         "errors": errors or {},
         "may_restore": _may_edit(request, letter) and number != letter.edited_version,
-        "max_reason": edits.MAX_REASON,
+        "max_reason": MAX_REASON,
         "now": timezone.now(),
     }
     return _render(request, "version.html", context, status=status)
@@ -281,11 +282,11 @@ def _purge(request: HttpRequest, letter: DeadLetter) -> HttpResponse:
         user=request.user,
         dead_letter_ids=[letter.dead_letter_id],
         reason=request.POST.get("reason", ""),
-        let_streams_go=request.POST.get("let_stream_go") == "on",
+        unblock_streams=request.POST.get("let_stream_go") == "on",
         row_version=_number(request, "row_version"),
     )
-    if done.refused:
-        said = _("It was not purged: %(why)s.") % {"why": _(done.refused[letter.dead_letter_id])}
+    if done.skipped:
+        said = _("It was not purged: %(why)s.") % {"why": _(done.skipped[letter.dead_letter_id])}
         return _ask_to_purge(request, letter, status=409, said=said)
     messages.success(request, _("The dead letter is gone. The audit keeps who purged it, and why."))
     return redirect("deadletters:letter_list")
@@ -297,7 +298,7 @@ def _ask_to_purge(
     context = {
         "letter": letter,
         "reason": request.POST.get("reason", ""),
-        "notes": len(listing.notes_of(letter)),
+        "notes": len(get_notes(letter)),
         "said": said,
         "errors": errors or {},
         "max_reason": MAX_REASON,

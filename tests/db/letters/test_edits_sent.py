@@ -8,6 +8,7 @@ from django.utils import timezone
 
 from deadletters.filters import LetterFilter
 from deadletters.letters.queries import detail, listing, timeline
+from deadletters.letters.queries.detail import get_letter
 from deadletters.letters.services.transitions import RecoverResult, recover
 from deadletters.models import DeadLetter, DeadLetterPayload, RecoveryStatus
 from queues import Terminal, deduplication, handles, send
@@ -169,5 +170,5 @@ def test_both_ids_find_the_letter_and_its_whole_story(picky, lea):
     for wanted in (original, letter.source_id):
         rows = listing.get_page(LetterFilter(q=str(wanted)), now=timezone.now()).rows
         assert [row.letter.pk for row in rows] == [letter.pk]
-    told = timeline.for_letter(detail.of(listing.get(letter.pk)).history)
+    told = timeline.for_letter(detail.get_records(get_letter(letter.pk)).history)
     assert len([event for event in told.events if event.kind == "terminal"]) == 2

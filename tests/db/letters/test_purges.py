@@ -153,7 +153,7 @@ def test_a_letter_that_holds_its_stream_is_purged_only_with_its_stream_let_go(le
     assert Stream.objects.get().held_by == letter.pk
 
     assert purge(lea, letter).refused == {letter.pk: SKIP_REASONS["holds its stream"]}
-    assert purge(lea, letter, let_streams_go=True).purged == 1
+    assert purge(lea, letter, unblock_streams=True).purged == 1
 
     assert not Stream.objects.filter(held_by__isnull=False).exists()
     drain()

@@ -204,8 +204,8 @@ def test_a_note_that_is_sent_again_is_the_one_that_was_written(ann):
 
     assert services.add_note(dead_letter_id=letter.pk, user=ann, text=" look at the bank\r\n") == first
     assert services.add_note(dead_letter_id=other.pk, user=ann, text="look at the bank") != first
-    order = services.BulkAction(verb="note", value="look at the bank")
-    done = services.bulk_triage(user=ann, ids=[letter.pk, create_letter().pk], order=order, scope_label="two")
+    order = services.BulkAction(name="note", value="look at the bank")
+    done = services.bulk_triage(user=ann, ids=[letter.pk, create_letter().pk], action=order, description="two")
     assert (done.n, done.left) == (1, {"so already": 1})
     assert OperatorAction.objects.filter(action="note").count() == Note.objects.count() == 3
 

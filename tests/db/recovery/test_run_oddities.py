@@ -38,7 +38,7 @@ def test_a_letter_whose_row_cannot_be_restored_does_not_keep_the_others(shop, ol
 
     assert item_counts(run_id) == {"recovered": 3, "skipped": 1}
     assert reading.count_reasons(run_id) == [("skipped", "its row cannot be restored as it is stored", 1)]
-    assert recover(dead_letter_id=letter.pk, user=olga).sent is RecoverResult.BROKEN
+    assert recover(dead_letter_id=letter.pk, user=olga).result is RecoverResult.BROKEN
     assert DeadLetter.objects.get(pk=letter.pk).recovery_status == 0
 
 

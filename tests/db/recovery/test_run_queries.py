@@ -143,8 +143,8 @@ def test_the_runs_of_a_letter_are_known_newest_first():
     letter = create_letter()
     first, second = create_run([letter, create_letter()]), create_run([letter])
 
-    assert [item.run_id for item in detail.of(letter).items] == [second.pk, first.pk]
-    assert detail.of(create_letter()).items == []
+    assert [item.run_id for item in detail.get_records(letter).items] == [second.pk, first.pk]
+    assert detail.get_records(create_letter()).items == []
 
 
 def test_there_is_no_such_run():

@@ -75,7 +75,7 @@ def test_a_single_recovery_and_a_run_send_a_message_once(shop, olga):
     run_id = start_and_dispatch(olga)
     again = recover(dead_letter_id=DeadLetter.objects.get().pk, user=olga)
 
-    assert again.sent is RecoverResult.RECOVERING
+    assert again.result is RecoverResult.RECOVERING
     assert again.by == "olga"
     run_to_completion(run_id)
     assert shop.ran == [0]

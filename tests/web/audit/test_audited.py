@@ -203,7 +203,7 @@ def test_what_is_handed_out_is_written_down(root, name):
 def test_the_database_refuses_to_change_or_remove_an_action(root):
     (here, typed), _ = made(root, "letter_add_note")
     root.post(here, typed)
-    assert detail.of(DeadLetter.objects.get()).notes
+    assert detail.get_records(DeadLetter.objects.get()).notes
 
     for statement in (
         "UPDATE deadletters_operator_actions SET reason = 'x'",

@@ -221,7 +221,7 @@ def test_the_same_request_that_arrives_again_after_another_death_recovers_nothin
     assert "died again since this page was read" in answer.content.decode()
     letter.refresh_from_db()
     assert (letter.recovery_status, letter.recoveries_total) == (0, 0)
-    assert OperatorAction.objects.get().after == {"outcome": "died_again"}
+    assert OperatorAction.objects.get().after == {"outcome": "failed_again"}
 
 
 def test_the_recover_form_says_which_death_it_is_about(page):

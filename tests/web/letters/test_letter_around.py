@@ -9,7 +9,7 @@ from django.urls import reverse
 from django.utils import timezone
 
 from deadletters.groups import rollup
-from deadletters.letters.queries import detail
+from deadletters.letters.queries import timeline
 from deadletters.models import DeadLetter, FailureGroup, GroupFingerprint, Occurrence, RecoveryStatus
 from queues.models import DeliveryLogEntry, InboxMessage, PerspectiveCursor, StoredEvent, Stream
 from tests.support.factories import NOON, create_letter, create_run
@@ -54,8 +54,8 @@ def test_the_stream_shows_what_stands_before_and_behind_by_position(page):
     at(47, uuid4())
 
     found = context(page, letter)["stream"].value
-    assert [(one.place, one.state) for one in found.before] == [(20, "dead"), (30, "dead"), (40, "dead")]
-    assert [(one.place, one.state) for one in found.after] == [(50, "waiting"), (55, "waiting"), (60, "dead")]
+    assert [(one.position, one.state) for one in found.before] == [(20, "dead"), (30, "dead"), (40, "dead")]
+    assert [(one.position, one.state) for one in found.after] == [(50, "waiting"), (55, "waiting"), (60, "dead")]
     assert found.waiting == 3
     assert found.applied_later == 0
 
@@ -95,9 +95,9 @@ def test_an_event_of_a_perspective_stands_among_the_events_that_were_applied(pag
     insert_row("wh_perspective_events", stream_id=stream, perspective_name="totals", event_id=events[4].pk, position=5)
 
     found = context(page, letter)["stream"].value
-    assert found.place == 3
-    assert [(one.place, one.state) for one in found.before] == [(1, "applied"), (2, "applied")]
-    assert [(one.place, one.state) for one in found.after] == [(4, "applied"), (5, "waiting")]
+    assert found.position == 3
+    assert [(one.position, one.state) for one in found.before] == [(1, "applied"), (2, "applied")]
+    assert [(one.position, one.state) for one in found.after] == [(4, "applied"), (5, "waiting")]
     assert (found.applied_later, found.waiting) == (1, 1)
 
 
@@ -114,7 +114,7 @@ def test_the_stream_of_a_foreign_event_id_breaks_nothing(page):
     letter = create_letter(source_table="wh_perspective_events", perspective_name="totals", stream_id=uuid4())
     DeadLetter.objects.update(source_row={"event_id": "no id", "position": 3})
 
-    assert context(page, letter)["stream"].value.place is None
+    assert context(page, letter)["stream"].value.position is None
 
 
 # --- letters like it
@@ -128,8 +128,8 @@ def test_the_newest_of_the_same_fault_and_of_the_same_subject_are_shown(page):
     rollup.roll_up()
 
     found = context(page, letter)["similar"].value
-    assert [one.pk for one in found.of_fault] == [one.pk for one in reversed(same[3:])]
-    assert [one.pk for one in found.about_subject] == [one.pk for one in reversed(about[2:])]
+    assert [one.pk for one in found.same_error] == [one.pk for one in reversed(same[3:])]
+    assert [one.pk for one in found.same_subject] == [one.pk for one in reversed(about[2:])]
     assert "Same fault: 8 others" in content(page, letter)
 
 
@@ -138,7 +138,7 @@ def test_a_letter_of_a_fault_of_its_own_and_without_a_subject_is_like_none(page)
     letter = create_letter(error="KeyError: map")
 
     found = context(page, letter)["similar"].value
-    assert (found.of_fault, found.about_subject) == ([], [])
+    assert (found.same_error, found.same_subject) == ([], [])
 
 
 # --- its place in a list
@@ -256,7 +256,7 @@ def test_every_run_is_found_by_going_to_older_ones_and_none_twice(page):
         titles += [event.title for event in told.events]
         if told.older_than is None:
             break
-        assert len(told.events) >= detail.EVENTS
+        assert len(told.events) >= timeline.PAGE_SIZE
         given = {"before": told.older_than.isoformat()}
     runs = [title for title in titles if title.startswith("Failed")]
     assert runs == [f"Failed after 5 ms · attempt {n}" for n in range(100, 0, -1)]

@@ -34,7 +34,7 @@ def test_what_is_counted_anyway_is_exact_whatever_the_cap(page, monkeypatch):
     def counted(**parameters):
         total = page.get("/letters/", parameters).context["counted"].value
         assert not total.is_capped
-        return total.n
+        return total.total
 
     assert [counted(), counted(status="held"), counted(source="outbox")] == [5, 3, 1]
     assert counted(disposition="none", source="inbox") == 4

@@ -132,7 +132,7 @@ def test_letters_that_die_after_it_was_asked_are_left_out(page):
     ("until", "ends"), [("", NOON), ("2026-01-01", NOON - timedelta(days=14, hours=12)), ("2999-01-31", NOON)]
 )
 def test_a_frozen_filter_ends_now_or_sooner(until, ends):
-    filters = bulk.pin_time_range(LetterFilter(until=until), now=NOON)
+    filters = LetterFilter(until=until).frozen_at(NOON)
 
     assert filters.times(NOON + timedelta(days=9))[1] == ends
 
@@ -182,7 +182,7 @@ def test_letters_that_cannot_be_changed_so_are_left_alone_and_said_by_why(page):
     letters.append(create_letter(status=HELD, operator_disposition=Disposition.HOLD_INDEFINITELY))
 
     confirm(page, request_confirmation(page, scope="picked", letter=[str(each.pk) for each in letters]))
-    assert "Held 2 of 6 letters. Left alone: 2 recovered, 1 given up, 1 so already." in said(page)
+    assert "Held 2 of 6 letters. Left alone: 2 recovered, 1 given up, 1 already up to date." in said(page)
     assert OperatorAction.objects.filter(action="triage").count() == 2
 
 
@@ -242,12 +242,12 @@ def test_what_somebody_decided_after_it_was_asked_is_not_decided_again(page):
     held, free = create_letter(), create_letter()
     asked = request_confirmation(page, "give_up", scope="picked", letter=[str(held.pk), str(free.pk)])
     services.bulk_triage(
-        user=create_user("mei", "Operators"), ids=[held.pk], order=services.BulkAction(verb="hold"), scope_label="one"
+        user=create_user("mei", "Operators"), ids=[held.pk], action=services.BulkAction(name="hold"), description="one"
     )
 
     confirm(page, asked)
 
-    assert "Given up 1 of 2 letters. Left alone: 1 decided by somebody since it was asked." in said(page)
+    assert "Given up 1 of 2 letters. Left alone: 1 changed by another user." in said(page)
     assert DeadLetter.objects.get(pk=held.pk).operator_disposition == Disposition.HOLD_INDEFINITELY
     assert DeadLetter.objects.get(pk=free.pk).recovery_status == RecoveryStatus.PERMANENTLY_FAILED
 
@@ -262,7 +262,7 @@ def test_whom_somebody_assigned_after_it_was_asked_stays_the_owner(page):
 
     confirm(page, asked, value="vera")
 
-    assert "Assigned 1 of 2 letters. Left alone: 1 assigned by somebody since it was asked." in said(page)
+    assert "Assigned 1 of 2 letters. Left alone: 1 assigned by another user." in said(page)
     assert [DeadLetter.objects.get(pk=letter.pk).owner for letter in (taken, free)] == ["mei", "vera"]
 
     confirm(page, request_confirmation(page, "assign", scope="picked", letter=[str(taken.pk)]), value="vera")
@@ -274,7 +274,7 @@ def test_an_owner_is_assigned_and_a_note_written_on_each(page):
     picked = {"scope": "picked", "letter": [str(one.pk), str(two.pk)]}
 
     confirm(page, request_confirmation(page, "assign", **picked), value=" olga ")
-    assert "Assigned 1 of 2 letters. Left alone: 1 so already." in said(page)
+    assert "Assigned 1 of 2 letters. Left alone: 1 already up to date." in said(page)
     confirm(page, request_confirmation(page, "note", **picked), value="called the bank")
     assert {note.dead_letter_id: note.text for note in Note.objects.all()} == dict.fromkeys(
         (one.pk, two.pk), "called the bank"
@@ -303,9 +303,9 @@ def test_letters_are_triaged_in_batches_and_the_gone_are_counted(operator, monke
     superseded = create_letter(source_id=survivor.source_id, superseded_by=survivor.pk)
 
     done = services.bulk_triage(
-        user=operator, ids=[*made, superseded.pk], order=services.BulkAction(verb="hold"), scope_label="six"
+        user=operator, ids=[*made, superseded.pk], action=services.BulkAction(name="hold"), description="six"
     )
-    assert (done.n, dict(done.left)) == (5, {"gone": 1})
+    assert (done.count, dict(done.skipped)) == (5, {"gone": 1})
     assert OperatorAction.objects.filter(action="triage_many").count() == 1
 
 
@@ -313,7 +313,7 @@ def test_it_takes_few_statements_for_many_letters(operator, django_assert_max_nu
     made = [create_letter().pk for _ in range(40)]
 
     with django_assert_max_num_queries(14):
-        services.bulk_triage(user=operator, ids=made, order=services.BulkAction(verb="hold"), scope_label="forty")
+        services.bulk_triage(user=operator, ids=made, action=services.BulkAction(name="hold"), description="forty")
 
 
 def test_the_list_offers_it_by_right_and_without_script(page, signed_in, viewer):

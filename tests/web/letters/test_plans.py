@@ -44,7 +44,7 @@ def many():
 
 def plan(filters):
     (matching,) = listing.get_querysets(filters, timezone.now())
-    ordered = listing._after(matching, filters.after).order_by(*listing.ORDER)
+    ordered = matching.filter(listing.older_than(filters.after)).order_by(*listing.ORDER)
     return ordered.only(*LIST_FIELDS)[:51].explain()
 
 

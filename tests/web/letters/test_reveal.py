@@ -173,7 +173,7 @@ def test_a_payload_that_cannot_be_read_says_so(lead, raw):
 
 
 def test_a_large_payload_is_not_read_for_one_value(letter, monkeypatch):
-    monkeypatch.setattr("deadletters.letters.services.reveal.MAX_READ", 10)
+    monkeypatch.setattr("deadletters.letters.services.reveal.MAX_PAYLOAD_BYTES", 10)
 
     with pytest.raises(ValidationError, match="too large"):
         services.reveal_value(

@@ -93,7 +93,7 @@ def test_what_somebody_decided_after_the_page_was_read_wins(page, where, theirs,
     shown = page.get(where.format(letter.pk)).content.decode()
     mei = create_user("mei", "Operators")
     for decision in theirs:
-        services.bulk_triage(user=mei, ids=[letter.pk], order=services.BulkAction(verb=decision), scope_label="one")
+        services.bulk_triage(user=mei, ids=[letter.pk], action=services.BulkAction(name=decision), description="one")
     before = DeadLetter.objects.get()
 
     answer = press(page, shown, letter, verb)

@@ -1,0 +1,25 @@
+"""The search index for letters."""
+
+from django.db import models
+
+from deadletters.models.letters import DeadLetter
+
+
+class LetterSearchEntry(models.Model):
+    """A letter's searchable text, masked and in lower case. `text` is NULL until the letter is indexed.
+
+    This is a separate table so that moves and status changes do not have to update a trigram index. That index and
+    the triggers that create and delete entries are in `sql/search.sql`.
+    """
+
+    dead_letter = models.OneToOneField(
+        DeadLetter, models.DO_NOTHING, primary_key=True, db_constraint=False, related_name="search_entry"
+    )
+    text = models.TextField(null=True)
+
+    class Meta:
+        db_table = "deadletters_search_entries"
+        verbose_name_plural = "letter search entries"
+        indexes = [
+            models.Index(name="deadletters_search_pending", fields=["dead_letter"], condition=models.Q(text=None))
+        ]

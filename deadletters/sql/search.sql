@@ -1,0 +1,52 @@
+-- Mark text as pending whenever its original changes. `deadletters.letters.search` then masks and indexes it.
+-- Lock order: a letter, then its search entry.
+
+-- Search still works without pg_trgm, but reads every entry.
+DO $$
+BEGIN
+    CREATE EXTENSION IF NOT EXISTS pg_trgm;
+    CREATE INDEX deadletters_search_trigrams ON deadletters_search_entries USING gin (text gin_trgm_ops)
+     WHERE text IS NOT NULL;
+EXCEPTION WHEN insufficient_privilege OR feature_not_supported OR undefined_file OR undefined_object THEN
+    RAISE WARNING 'pg_trgm is not available, so dead letter search will not use an index: %', SQLERRM;
+END $$;
+
+CREATE FUNCTION deadletters_add_search_entries() RETURNS trigger LANGUAGE plpgsql AS $$
+BEGIN
+    INSERT INTO deadletters_search_entries (dead_letter_id) SELECT dead_letter_id FROM new_letters
+        ON CONFLICT (dead_letter_id) DO UPDATE SET text = NULL;
+    RETURN NULL;
+END $$;
+CREATE TRIGGER deadletters_add_search_entries AFTER INSERT ON wh_dead_letters
+    REFERENCING NEW TABLE AS new_letters FOR EACH STATEMENT EXECUTE FUNCTION deadletters_add_search_entries();
+
+CREATE FUNCTION deadletters_reset_search_entry() RETURNS trigger LANGUAGE plpgsql AS $$
+BEGIN
+    INSERT INTO deadletters_search_entries (dead_letter_id) VALUES (NEW.dead_letter_id)
+        ON CONFLICT (dead_letter_id) DO UPDATE SET text = NULL;
+    RETURN NULL;
+END $$;
+CREATE TRIGGER deadletters_reset_search_entry AFTER UPDATE OF error_text, message_type ON wh_dead_letters
+    FOR EACH ROW
+    WHEN ((OLD.error_text, OLD.error_line, OLD.message_type)
+          IS DISTINCT FROM (NEW.error_text, NEW.error_line, NEW.message_type))
+    EXECUTE FUNCTION deadletters_reset_search_entry();
+
+-- This replaces a foreign key, whose per-row check would slow down every move.
+CREATE FUNCTION deadletters_delete_search_entries() RETURNS trigger LANGUAGE plpgsql AS $$
+BEGIN
+    DELETE FROM deadletters_search_entries WHERE dead_letter_id = ANY (ARRAY(SELECT dead_letter_id FROM old_letters));
+    RETURN NULL;
+END $$;
+CREATE TRIGGER deadletters_delete_search_entries AFTER DELETE ON wh_dead_letters
+    REFERENCING OLD TABLE AS old_letters FOR EACH STATEMENT EXECUTE FUNCTION deadletters_delete_search_entries();
+
+-- The column list matches GROUP_FIELDS in `deadletters.letters.search`.
+CREATE FUNCTION deadletters_reset_group_search() RETURNS trigger LANGUAGE plpgsql AS $$
+BEGIN
+    NEW.search_text := NULL;
+    RETURN NEW;
+END $$;
+CREATE TRIGGER deadletters_reset_group_search
+    BEFORE UPDATE OF title, template, place, message_type, sample_line, ticket ON deadletters_failure_groups
+    FOR EACH ROW EXECUTE FUNCTION deadletters_reset_group_search();
