@@ -128,3 +128,8 @@ def _patterns_for(text: str) -> Sequence[re.Pattern[str]]:
         *([_ELEMENT] if is_named and has_element else []),
         *([_BEARER] if not is_plain or "bearer" in lowered else []),
     ]
+
+
+def mask_subject(subject_type: str, subject_id: str) -> str:
+    """Return a subject's id for display. It is masked entirely if the type names a secret."""
+    return MASK if is_secret(subject_type) else mask_text(subject_id)
