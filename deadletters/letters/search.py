@@ -13,7 +13,7 @@ import time
 
 from django.contrib.postgres.expressions import ArraySubquery
 from django.db import transaction
-from django.db.models import BooleanField, F, Func, Q, QuerySet
+from django.db.models import BooleanField, F, Func, QuerySet
 from django.db.models.functions import Left
 
 from deadletters.models import DeadLetter, FailureGroup, LetterSearchEntry, SubjectCount
@@ -33,6 +33,15 @@ COMMON_MATCHES = 5
 GROUP_FIELDS = ("title", "template", "place", "message_type", "sample_line", "ticket")
 
 
+class EqualsAny(Func):
+    """The SQL condition `value = ANY(array)`."""
+
+    arity = 2
+    arg_joiner = " = ANY("
+    template = "%(expressions)s)"
+    output_field = BooleanField()
+
+
 def can_use_index(term: str) -> bool:
     """Return True if the term has three consecutive letters or digits, which a trigram index needs."""
     return re.search(r"[^\W_]{3}", term) is not None
@@ -41,26 +50,18 @@ def can_use_index(term: str) -> bool:
 def filter_letters(letters: QuerySet[DeadLetter], term: str) -> QuerySet[DeadLetter]:
     """Keep the letters whose masked error line or message type contains the term, ignoring case."""
     term = term.lower()
-    condition = Q(search_entry__text__contains=term)
+    matches = LetterSearchEntry.objects.filter(text__contains=term).values("pk")
     if not can_use_index(term):
-        return letters.filter(condition)
+        return letters.filter(pk__in=matches)
 
-    sample = DeadLetter.objects.current().newest_first().values_list("search_entry__text", flat=True)[:SAMPLE_SIZE]
-    if sum(term in text for text in sample if text) >= COMMON_MATCHES:
-        return letters.filter(condition)
+    sample = DeadLetter.objects.current().newest_first().values("pk")[:SAMPLE_SIZE]
+    texts = LetterSearchEntry.objects.filter(pk__in=sample).values_list("text", flat=True)
+    if sum(term in text for text in texts if text) >= COMMON_MATCHES:
+        return letters.filter(pk__in=matches)
 
     # The planner assumes that matches are spread evenly over time, so it would walk through every newer letter to
     # reach an old incident. Comparing with an array makes it start from the trigram index.
-    ids = ArraySubquery(LetterSearchEntry.objects.filter(text__contains=term).values("pk"))
-    return letters.filter(
-        Func(
-            F("pk"),
-            Func(ids, function="ANY"),
-            template="%(expressions)s",
-            arg_joiner=" = ",
-            output_field=BooleanField(),
-        )
-    )
+    return letters.filter(EqualsAny(F("pk"), ArraySubquery(matches)))
 
 
 def has_unindexed_letters() -> bool:
@@ -142,7 +143,7 @@ def _index_letters() -> int:
     entries = [LetterSearchEntry(dead_letter_id=letter_id, text=text) for letter_id, text in texts.items()]
     # An upsert is much faster than the CASE expression of bulk_update().
     LetterSearchEntry.objects.bulk_create(
-        entries, update_conflicts=True, unique_fields=["dead_letter"], update_fields=["text"]
+        entries, update_conflicts=True, unique_fields=["dead_letter_id"], update_fields=["text"]
     )
     return len(entries)
 

@@ -18,6 +18,169 @@ class Migration(migrations.Migration):
 
     operations = [
         migrations.CreateModel(
+            name="GroupCount",
+            fields=[
+                (
+                    "pk",
+                    models.CompositePrimaryKey(
+                        "fingerprint",
+                        "version",
+                        "source_table",
+                        "recovery_status",
+                        "operator_disposition",
+                        blank=True,
+                        editable=False,
+                        primary_key=True,
+                        serialize=False,
+                    ),
+                ),
+                ("fingerprint", models.CharField(max_length=16)),
+                ("version", models.SmallIntegerField()),
+                (
+                    "source_table",
+                    models.TextField(
+                        choices=[
+                            ("wh_inbox", "Inbox"),
+                            ("wh_outbox", "Outbox"),
+                            ("wh_perspective_events", "Perspectives"),
+                            ("broker", "Broker"),
+                        ]
+                    ),
+                ),
+                (
+                    "recovery_status",
+                    models.SmallIntegerField(
+                        choices=[(0, "Open"), (1, "Recovering"), (2, "Held"), (3, "Recovered"), (4, "Given up")]
+                    ),
+                ),
+                (
+                    "operator_disposition",
+                    models.SmallIntegerField(choices=[(0, "None"), (1, "Retry now"), (2, "Hold"), (3, "Give up")]),
+                ),
+                ("n", models.BigIntegerField(db_default=0)),
+            ],
+            options={
+                "db_table": "deadletters_group_counts",
+            },
+        ),
+        migrations.CreateModel(
+            name="GroupDelta",
+            fields=[
+                ("id", models.BigAutoField(primary_key=True, serialize=False)),
+                ("fingerprint", models.CharField(max_length=16)),
+                ("version", models.SmallIntegerField()),
+                (
+                    "source_table",
+                    models.TextField(
+                        choices=[
+                            ("wh_inbox", "Inbox"),
+                            ("wh_outbox", "Outbox"),
+                            ("wh_perspective_events", "Perspectives"),
+                            ("broker", "Broker"),
+                        ]
+                    ),
+                ),
+                (
+                    "recovery_status",
+                    models.SmallIntegerField(
+                        choices=[(0, "Open"), (1, "Recovering"), (2, "Held"), (3, "Recovered"), (4, "Given up")]
+                    ),
+                ),
+                (
+                    "operator_disposition",
+                    models.SmallIntegerField(choices=[(0, "None"), (1, "Retry now"), (2, "Hold"), (3, "Give up")]),
+                ),
+                ("n", models.IntegerField()),
+                ("deaths", models.IntegerField(db_default=0)),
+                ("hour", models.DateTimeField(null=True)),
+                ("generation", models.TextField(db_default="")),
+                ("seen_at", models.DateTimeField(null=True)),
+            ],
+            options={
+                "db_table": "deadletters_group_deltas",
+            },
+        ),
+        migrations.CreateModel(
+            name="HourlyTotal",
+            fields=[
+                (
+                    "pk",
+                    models.CompositePrimaryKey(
+                        "hour", "generation", blank=True, editable=False, primary_key=True, serialize=False
+                    ),
+                ),
+                ("hour", models.DateTimeField()),
+                ("generation", models.TextField()),
+                ("deaths", models.IntegerField(db_default=0)),
+            ],
+            options={
+                "db_table": "deadletters_hourly_totals",
+            },
+        ),
+        migrations.CreateModel(
+            name="SourceCount",
+            fields=[
+                (
+                    "pk",
+                    models.CompositePrimaryKey(
+                        "source_table",
+                        "recovery_status",
+                        "operator_disposition",
+                        blank=True,
+                        editable=False,
+                        primary_key=True,
+                        serialize=False,
+                    ),
+                ),
+                (
+                    "source_table",
+                    models.TextField(
+                        choices=[
+                            ("wh_inbox", "Inbox"),
+                            ("wh_outbox", "Outbox"),
+                            ("wh_perspective_events", "Perspectives"),
+                            ("broker", "Broker"),
+                        ]
+                    ),
+                ),
+                (
+                    "recovery_status",
+                    models.SmallIntegerField(
+                        choices=[(0, "Open"), (1, "Recovering"), (2, "Held"), (3, "Recovered"), (4, "Given up")]
+                    ),
+                ),
+                (
+                    "operator_disposition",
+                    models.SmallIntegerField(choices=[(0, "None"), (1, "Retry now"), (2, "Hold"), (3, "Give up")]),
+                ),
+                ("n", models.BigIntegerField(db_default=0)),
+                ("changed_at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
+            ],
+            options={
+                "db_table": "deadletters_source_counts",
+            },
+        ),
+        migrations.CreateModel(
+            name="SubjectDelta",
+            fields=[
+                ("id", models.BigAutoField(primary_key=True, serialize=False)),
+                ("subject_key", models.UUIDField()),
+                ("subject_type", models.TextField()),
+                ("subject_id", models.TextField()),
+                (
+                    "recovery_status",
+                    models.SmallIntegerField(
+                        choices=[(0, "Open"), (1, "Recovering"), (2, "Held"), (3, "Recovered"), (4, "Given up")]
+                    ),
+                ),
+                ("n", models.IntegerField()),
+                ("seen_at", models.DateTimeField(null=True)),
+            ],
+            options={
+                "db_table": "deadletters_subject_deltas",
+            },
+        ),
+        migrations.CreateModel(
             name="DeadLetter",
             fields=[
                 ("dead_letter_id", models.UUIDField(primary_key=True, serialize=False)),
@@ -110,46 +273,137 @@ class Migration(migrations.Migration):
                     ("reveal", "Can reveal masked values"),
                     ("purge", "Can purge dead letters"),
                 ],
-            },
-        ),
-        migrations.CreateModel(
-            name="DeadLetterPayload",
-            fields=[
-                (
-                    "pk",
-                    models.CompositePrimaryKey(
-                        "dead_letter_id", "version", blank=True, editable=False, primary_key=True, serialize=False
+                "indexes": [
+                    models.Index(
+                        condition=models.Q(("superseded_by", None)),
+                        fields=["-dead_lettered_at", "-dead_letter_id"],
+                        name="wh_dead_letters_newest",
                     ),
-                ),
-                ("version", models.IntegerField()),
-                ("envelope", queues.models.fields.JSONTextField()),
-                ("envelope_raw", models.BinaryField(null=True)),
-                ("envelope_bytes", models.IntegerField(null=True)),
-                ("message_id", models.UUIDField()),
-                ("edited_by", models.TextField(null=True)),
-                ("reason", models.TextField(db_default="")),
-                ("at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
-            ],
-            options={
-                "db_table": "deadletters_payload_versions",
-            },
-        ),
-        migrations.CreateModel(
-            name="DeadLetterSubject",
-            fields=[
-                (
-                    "pk",
-                    models.CompositePrimaryKey(
-                        "dead_letter_id", "position", blank=True, editable=False, primary_key=True, serialize=False
+                    models.Index(
+                        condition=models.Q(("superseded_by", None)),
+                        fields=["recovery_status", "-dead_lettered_at", "-dead_letter_id"],
+                        name="wh_dead_letters_by_status",
                     ),
-                ),
-                ("position", models.IntegerField()),
-                ("type", models.TextField()),
-                ("id", models.TextField()),
-                ("subject_key", models.UUIDField()),
-            ],
-            options={
-                "db_table": "deadletters_subjects",
+                    models.Index(
+                        condition=models.Q(("superseded_by", None)),
+                        fields=["failure_reason", "-dead_lettered_at", "-dead_letter_id"],
+                        name="wh_dead_letters_by_reason",
+                    ),
+                    models.Index(
+                        condition=models.Q(("recovery_status", 0), ("superseded_by", None)),
+                        fields=["failure_reason", "-dead_lettered_at", "-dead_letter_id"],
+                        name="wh_dead_letters_open_by_reason",
+                    ),
+                    models.Index(
+                        condition=models.Q(("deaths__gt", 1), ("recovery_status", 0), ("superseded_by", None)),
+                        fields=["source_table", "-dead_lettered_at", "-dead_letter_id"],
+                        name="wh_dead_letters_failed_again",
+                    ),
+                    models.Index(
+                        django.db.models.functions.text.Left("message_type", 200),
+                        models.OrderBy(models.F("dead_lettered_at"), descending=True),
+                        models.OrderBy(models.F("dead_letter_id"), descending=True),
+                        condition=models.Q(("superseded_by", None)),
+                        name="wh_dead_letters_by_type",
+                    ),
+                    models.Index(
+                        django.db.models.functions.text.Left("owner", 200),
+                        models.OrderBy(models.F("dead_lettered_at"), descending=True),
+                        models.OrderBy(models.F("dead_letter_id"), descending=True),
+                        condition=models.Q(("owner__isnull", False), ("superseded_by", None)),
+                        name="wh_dead_letters_by_owner",
+                    ),
+                    models.Index(
+                        condition=models.Q(("deaths__gt", 1), ("superseded_by", None)),
+                        fields=["-dead_lettered_at", "-dead_letter_id"],
+                        name="wh_dead_letters_again_newest",
+                    ),
+                    models.Index(
+                        condition=models.Q(("stream_id__isnull", False)),
+                        fields=["stream_id", "-dead_lettered_at"],
+                        name="wh_dead_letters_by_stream",
+                    ),
+                    models.Index(
+                        condition=models.Q(("superseded_by", None)),
+                        fields=[
+                            "error_fingerprint",
+                            "error_fingerprint_version",
+                            "-dead_lettered_at",
+                            "-dead_letter_id",
+                        ],
+                        include=("recovery_status",),
+                        name="wh_dead_letters_by_group",
+                    ),
+                    models.Index(
+                        condition=models.Q(("deaths__gt", 1), ("recovery_status", 0), ("superseded_by", None)),
+                        fields=[
+                            "error_fingerprint",
+                            "error_fingerprint_version",
+                            "-dead_lettered_at",
+                            "-dead_letter_id",
+                        ],
+                        name="wh_dead_letters_again_in_group",
+                    ),
+                    models.Index(
+                        condition=models.Q(
+                            ("next_recovery_at__isnull", False), ("recovery_status", 0), ("superseded_by", None)
+                        ),
+                        fields=["next_recovery_at", "dead_letter_id"],
+                        name="wh_dead_letters_due",
+                    ),
+                    models.Index(
+                        condition=models.Q(("original_id__isnull", False)),
+                        fields=["original_id"],
+                        name="wh_dead_letters_by_original_id",
+                    ),
+                    models.Index(
+                        condition=models.Q(("held_by_group__isnull", False)),
+                        fields=["held_by_group", "dead_letter_id"],
+                        name="wh_dead_letters_held_by_group",
+                    ),
+                    models.Index(
+                        condition=models.Q(("error_fingerprint_version", 1), ("fingerprint_checked_at", None)),
+                        fields=["dead_letter_id"],
+                        name="wh_dead_letters_refingerprint",
+                    ),
+                ],
+                "constraints": [
+                    models.UniqueConstraint(
+                        condition=models.Q(("superseded_by", None)),
+                        fields=("source_id", "source_table"),
+                        name="wh_dead_letters_one_current",
+                    ),
+                    models.CheckConstraint(
+                        condition=models.Q(
+                            models.Q(("recovery_status", 3), _negated=True),
+                            ("recovered_at__isnull", False),
+                            _connector="OR",
+                        ),
+                        name="wh_dead_letters_recovered_has_time",
+                    ),
+                    models.CheckConstraint(
+                        condition=models.Q(("recovery_status__range", (0, 4))), name="wh_dead_letters_status_valid"
+                    ),
+                    models.CheckConstraint(
+                        condition=models.Q(("operator_disposition__range", (0, 3))),
+                        name="wh_dead_letters_disposition_valid",
+                    ),
+                    models.CheckConstraint(
+                        condition=models.Q(("deaths__gte", 1)), name="wh_dead_letters_deaths_positive"
+                    ),
+                    models.CheckConstraint(
+                        condition=models.Q(
+                            ("dead_lettered_at__range", ("1900-01-01T00:00:00Z", "9998-12-31T23:59:59.999999Z")),
+                            ("decided_at__range", ("1900-01-01T00:00:00Z", "9998-12-31T23:59:59.999999Z")),
+                            ("first_dead_lettered_at__range", ("1900-01-01T00:00:00Z", "9998-12-31T23:59:59.999999Z")),
+                            ("last_recovery_at__range", ("1900-01-01T00:00:00Z", "9998-12-31T23:59:59.999999Z")),
+                            ("muted_until__range", ("1900-01-01T00:00:00Z", "9998-12-31T23:59:59.999999Z")),
+                            ("next_recovery_at__range", ("1900-01-01T00:00:00Z", "9998-12-31T23:59:59.999999Z")),
+                            ("recovered_at__range", ("1900-01-01T00:00:00Z", "9998-12-31T23:59:59.999999Z")),
+                        ),
+                        name="wh_dead_letters_timestamps_in_range",
+                    ),
+                ],
             },
         ),
         migrations.CreateModel(
@@ -201,6 +455,41 @@ class Migration(migrations.Migration):
             options={
                 "verbose_name": "failure group",
                 "db_table": "deadletters_failure_groups",
+                "indexes": [
+                    models.Index(fields=["-last_seen_at", "-group_id"], name="deadletters_groups_last_seen"),
+                    models.Index(fields=["-open_letters", "-group_id"], name="deadletters_groups_most_open"),
+                    models.Index(
+                        condition=models.Q(("operator_disposition", 2)),
+                        fields=["-last_seen_at"],
+                        name="deadletters_groups_held",
+                    ),
+                    models.Index(
+                        condition=models.Q(("title", "")), fields=["group_id"], name="deadletters_groups_untitled"
+                    ),
+                    models.Index(
+                        condition=models.Q(("search_text", None)),
+                        fields=["group_id"],
+                        name="deadletters_groups_unindexed",
+                    ),
+                ],
+                "constraints": [
+                    models.CheckConstraint(
+                        condition=models.Q(
+                            models.Q(("state", "fixed"), _negated=True),
+                            ("fixed_in_generation__isnull", False),
+                            _connector="OR",
+                        ),
+                        name="deadletters_failure_groups_fixed_names_the_build",
+                    ),
+                    models.CheckConstraint(
+                        condition=models.Q(
+                            models.Q(("held_at__isnull", False), ("operator_disposition", 2)),
+                            models.Q(("held_at", None), ("operator_disposition", 0)),
+                            _connector="OR",
+                        ),
+                        name="deadletters_failure_groups_held_has_time",
+                    ),
+                ],
             },
         ),
         migrations.CreateModel(
@@ -236,118 +525,10 @@ class Migration(migrations.Migration):
             ],
             options={
                 "db_table": "deadletters_generations",
-            },
-        ),
-        migrations.CreateModel(
-            name="GroupAlias",
-            fields=[
-                ("alias", models.UUIDField(primary_key=True, serialize=False)),
-                ("merged_by", models.TextField()),
-                ("merged_at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
-            ],
-            options={
-                "verbose_name": "group alias",
-                "verbose_name_plural": "group aliases",
-                "db_table": "deadletters_group_aliases",
-            },
-        ),
-        migrations.CreateModel(
-            name="GroupCount",
-            fields=[
-                (
-                    "pk",
-                    models.CompositePrimaryKey(
-                        "fingerprint",
-                        "version",
-                        "source_table",
-                        "recovery_status",
-                        "operator_disposition",
-                        blank=True,
-                        editable=False,
-                        primary_key=True,
-                        serialize=False,
-                    ),
-                ),
-                ("fingerprint", models.CharField(max_length=16)),
-                ("version", models.SmallIntegerField()),
-                (
-                    "source_table",
-                    models.TextField(
-                        choices=[
-                            ("wh_inbox", "Inbox"),
-                            ("wh_outbox", "Outbox"),
-                            ("wh_perspective_events", "Perspectives"),
-                            ("broker", "Broker"),
-                        ]
-                    ),
-                ),
-                (
-                    "recovery_status",
-                    models.SmallIntegerField(
-                        choices=[(0, "Open"), (1, "Recovering"), (2, "Held"), (3, "Recovered"), (4, "Given up")]
-                    ),
-                ),
-                (
-                    "operator_disposition",
-                    models.SmallIntegerField(choices=[(0, "None"), (1, "Retry now"), (2, "Hold"), (3, "Give up")]),
-                ),
-                ("n", models.BigIntegerField(db_default=0)),
-            ],
-            options={
-                "db_table": "deadletters_group_counts",
-            },
-        ),
-        migrations.CreateModel(
-            name="GroupDelta",
-            fields=[
-                ("id", models.BigAutoField(primary_key=True, serialize=False)),
-                ("fingerprint", models.CharField(max_length=16)),
-                ("version", models.SmallIntegerField()),
-                (
-                    "source_table",
-                    models.TextField(
-                        choices=[
-                            ("wh_inbox", "Inbox"),
-                            ("wh_outbox", "Outbox"),
-                            ("wh_perspective_events", "Perspectives"),
-                            ("broker", "Broker"),
-                        ]
-                    ),
-                ),
-                (
-                    "recovery_status",
-                    models.SmallIntegerField(
-                        choices=[(0, "Open"), (1, "Recovering"), (2, "Held"), (3, "Recovered"), (4, "Given up")]
-                    ),
-                ),
-                (
-                    "operator_disposition",
-                    models.SmallIntegerField(choices=[(0, "None"), (1, "Retry now"), (2, "Hold"), (3, "Give up")]),
-                ),
-                ("n", models.IntegerField()),
-                ("deaths", models.IntegerField(db_default=0)),
-                ("hour", models.DateTimeField(null=True)),
-                ("generation", models.TextField(db_default="")),
-                ("seen_at", models.DateTimeField(null=True)),
-            ],
-            options={
-                "db_table": "deadletters_group_deltas",
-            },
-        ),
-        migrations.CreateModel(
-            name="GroupFingerprint",
-            fields=[
-                (
-                    "pk",
-                    models.CompositePrimaryKey(
-                        "fingerprint", "version", blank=True, editable=False, primary_key=True, serialize=False
-                    ),
-                ),
-                ("fingerprint", models.CharField(max_length=16)),
-                ("version", models.SmallIntegerField()),
-            ],
-            options={
-                "db_table": "deadletters_group_fingerprints",
+                "indexes": [models.Index(fields=["-first_seen_at"], name="deadletters_generations_newest")],
+                "constraints": [
+                    models.UniqueConstraint(fields=("service", "build"), name="deadletters_generations_unique")
+                ],
             },
         ),
         migrations.CreateModel(
@@ -374,23 +555,7 @@ class Migration(migrations.Migration):
             ],
             options={
                 "db_table": "deadletters_group_hours",
-            },
-        ),
-        migrations.CreateModel(
-            name="HourlyTotal",
-            fields=[
-                (
-                    "pk",
-                    models.CompositePrimaryKey(
-                        "hour", "generation", blank=True, editable=False, primary_key=True, serialize=False
-                    ),
-                ),
-                ("hour", models.DateTimeField()),
-                ("generation", models.TextField()),
-                ("deaths", models.IntegerField(db_default=0)),
-            ],
-            options={
-                "db_table": "deadletters_hourly_totals",
+                "indexes": [models.Index(fields=["hour"], name="deadletters_group_hours_hour")],
             },
         ),
         migrations.CreateModel(
@@ -405,6 +570,9 @@ class Migration(migrations.Migration):
             options={
                 "verbose_name": "last visit",
                 "db_table": "deadletters_last_visits",
+                "constraints": [
+                    models.UniqueConstraint(fields=("visitor_id", "page"), name="deadletters_last_visits_unique")
+                ],
             },
         ),
         migrations.CreateModel(
@@ -424,59 +592,63 @@ class Migration(migrations.Migration):
             options={
                 "verbose_name": "legal hold",
                 "db_table": "deadletters_legal_holds",
-            },
-        ),
-        migrations.CreateModel(
-            name="Note",
-            fields=[
-                ("id", models.BigAutoField(primary_key=True, serialize=False)),
-                ("text", models.TextField()),
-                ("author", models.TextField()),
-                ("written_at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
-            ],
-            options={
-                "db_table": "deadletters_notes",
-            },
-        ),
-        migrations.CreateModel(
-            name="Occurrence",
-            fields=[
-                ("id", models.BigAutoField(primary_key=True, serialize=False)),
-                ("number", models.IntegerField()),
-                ("dead_lettered_at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
-                ("dead_lettered_by", models.UUIDField(null=True)),
-                ("generation", models.TextField()),
-                ("cycle", models.IntegerField(db_default=1)),
-                ("cause", models.TextField()),
-                ("failure_reason", models.IntegerField()),
-                ("error_text", models.TextField(null=True)),
-                ("last_reported_error", models.TextField(null=True)),
-                ("failure_detail", models.JSONField(null=True)),
-                ("error_fingerprint", models.CharField(max_length=16, null=True)),
-                ("error_fingerprint_version", models.SmallIntegerField(null=True)),
-                ("attempts", models.IntegerField()),
-                ("delays", models.IntegerField(db_default=0)),
-                ("recovery_item_id", models.UUIDField(null=True)),
-                ("recovery_sent_at", models.DateTimeField(null=True)),
-                ("recovery_actor", models.TextField(null=True)),
-                (
-                    "verdict",
-                    models.TextField(
-                        choices=[
-                            ("recovered", "Recovered"),
-                            ("failed_again", "Failed again"),
-                            ("failed_differently", "Failed differently"),
-                            ("no_answer", "No answer"),
-                            ("skipped", "Skipped"),
-                        ],
-                        null=True,
+                "indexes": [
+                    models.Index(
+                        condition=models.Q(("lifted_at", None)),
+                        fields=["placed_at"],
+                        name="deadletters_legal_holds_active",
+                    )
+                ],
+                "constraints": [
+                    models.CheckConstraint(
+                        condition=models.Q(
+                            models.Q(
+                                ("dead_letter_id__isnull", False),
+                                ("group_id", None),
+                                ("subject_id", None),
+                                ("subject_type", None),
+                            ),
+                            models.Q(
+                                ("dead_letter_id", None),
+                                ("group_id__isnull", False),
+                                ("subject_id", None),
+                                ("subject_type", None),
+                            ),
+                            models.Q(
+                                ("dead_letter_id", None),
+                                ("group_id", None),
+                                ("subject_id__isnull", False),
+                                ("subject_type__isnull", False),
+                            ),
+                            _connector="OR",
+                        ),
+                        name="deadletters_legal_holds_one_target",
                     ),
-                ),
-                ("skip_reason", models.TextField(null=True)),
-                ("recovery_ended_at", models.DateTimeField(null=True)),
+                    models.CheckConstraint(
+                        condition=models.Q(
+                            models.Q(("lifted_at", None), ("lifted_by", None)),
+                            models.Q(("lifted_at__isnull", False), ("lifted_by__isnull", False)),
+                            _connector="OR",
+                        ),
+                        name="deadletters_legal_holds_lifted_has_actor",
+                    ),
+                ],
+            },
+        ),
+        migrations.CreateModel(
+            name="LetterSearchEntry",
+            fields=[
+                ("dead_letter_id", models.UUIDField(primary_key=True, serialize=False)),
+                ("text", models.TextField(null=True)),
             ],
             options={
-                "db_table": "deadletters_occurrences",
+                "verbose_name_plural": "letter search entries",
+                "db_table": "deadletters_search_entries",
+                "indexes": [
+                    models.Index(
+                        condition=models.Q(("text", None)), fields=["dead_letter_id"], name="deadletters_search_pending"
+                    )
+                ],
             },
         ),
         migrations.CreateModel(
@@ -498,6 +670,37 @@ class Migration(migrations.Migration):
             options={
                 "verbose_name": "operator action",
                 "db_table": "deadletters_operator_actions",
+                "indexes": [
+                    models.Index(fields=["dead_letter_id", "at"], name="deadletters_audit_letter"),
+                    models.Index(
+                        condition=models.Q(("group_id__isnull", False)),
+                        fields=["group_id", "at"],
+                        name="deadletters_audit_group",
+                    ),
+                    models.Index(
+                        condition=models.Q(("run_id__isnull", False)),
+                        fields=["run_id", "at"],
+                        name="deadletters_audit_run",
+                    ),
+                    models.Index(
+                        condition=models.Q(("message_id__isnull", False)),
+                        fields=["message_id", "at"],
+                        name="deadletters_audit_message",
+                    ),
+                    models.Index(fields=["-at", "-id"], name="deadletters_audit_newest"),
+                    models.Index(
+                        django.db.models.functions.text.Left("actor", 200),
+                        models.OrderBy(models.F("at"), descending=True),
+                        models.OrderBy(models.F("id"), descending=True),
+                        name="deadletters_audit_actor",
+                    ),
+                    models.Index(
+                        django.db.models.functions.text.Left("action", 200),
+                        models.OrderBy(models.F("at"), descending=True),
+                        models.OrderBy(models.F("id"), descending=True),
+                        name="deadletters_audit_action",
+                    ),
+                ],
             },
         ),
         migrations.CreateModel(
@@ -515,45 +718,24 @@ class Migration(migrations.Migration):
                 "verbose_name": "recovery pass",
                 "verbose_name_plural": "recovery passes",
                 "db_table": "deadletters_policy_update_jobs",
-            },
-        ),
-        migrations.CreateModel(
-            name="RecoveryItem",
-            fields=[
-                ("item_id", models.UUIDField(primary_key=True, serialize=False)),
-                ("dead_letter_id", models.UUIDField()),
-                ("place", models.BigIntegerField()),
-                ("stream_id", models.UUIDField(null=True)),
-                (
-                    "state",
-                    models.TextField(
-                        choices=[
-                            ("waiting", "Waiting"),
-                            ("sent", "Sent"),
-                            ("recovered", "Recovered"),
-                            ("failed_again", "Failed again"),
-                            ("failed_differently", "Failed differently"),
-                            ("skipped", "Skipped"),
-                            ("no_answer", "No answer"),
-                        ],
-                        db_default="waiting",
+                "constraints": [
+                    models.CheckConstraint(
+                        condition=models.Q(
+                            models.Q(("cause__isnull", False), ("group_id", None)),
+                            models.Q(("cause", None), ("failure_reason", None), ("group_id__isnull", False)),
+                            _connector="OR",
+                        ),
+                        name="deadletters_policy_update_jobs_one_target",
                     ),
-                ),
-                ("is_canary", models.BooleanField(db_default=False)),
-                ("is_next", models.BooleanField(db_default=True)),
-                ("cycle", models.IntegerField()),
-                ("row_version", models.IntegerField()),
-                ("fingerprint", models.CharField(max_length=16, null=True)),
-                ("fingerprint_version", models.SmallIntegerField(null=True)),
-                ("sent_at", models.DateTimeField(null=True)),
-                ("deadline_at", models.DateTimeField(null=True)),
-                ("delayed_until", models.DateTimeField(null=True)),
-                ("ended_at", models.DateTimeField(null=True)),
-                ("why", models.TextField(db_default="")),
-            ],
-            options={
-                "verbose_name": "recovery item",
-                "db_table": "deadletters_recovery_items",
+                    models.CheckConstraint(
+                        condition=models.Q(
+                            models.Q(("cursor_at", None), ("cursor_id", None)),
+                            models.Q(("cursor_at__isnull", False), ("cursor_id__isnull", False)),
+                            _connector="OR",
+                        ),
+                        name="deadletters_policy_update_jobs_cursor_complete",
+                    ),
+                ],
             },
         ),
         migrations.CreateModel(
@@ -619,6 +801,17 @@ class Migration(migrations.Migration):
                 "verbose_name": "recovery policy",
                 "verbose_name_plural": "recovery policies",
                 "db_table": "deadletters_recovery_policies",
+                "constraints": [
+                    models.UniqueConstraint(
+                        fields=("cause", "failure_reason"),
+                        name="deadletters_recovery_policies_unique",
+                        nulls_distinct=False,
+                    ),
+                    models.CheckConstraint(
+                        condition=models.Q(("then__in", ["hold", "give_up"])),
+                        name="deadletters_recovery_policies_then_valid",
+                    ),
+                ],
             },
         ),
         migrations.CreateModel(
@@ -681,6 +874,85 @@ class Migration(migrations.Migration):
             options={
                 "verbose_name": "recovery run",
                 "db_table": "deadletters_recovery_runs",
+                "indexes": [
+                    models.Index(fields=["-created_at", "-run_id"], name="deadletters_runs_newest"),
+                    models.Index(
+                        condition=models.Q(("state__in", ["freezing", "ready", "running"])),
+                        fields=["starts_at", "run_id"],
+                        name="deadletters_runs_active",
+                    ),
+                    models.Index(
+                        condition=models.Q(("state__in", ["freezing", "ready", "running", "paused"])),
+                        fields=["-created_at", "-run_id"],
+                        name="deadletters_runs_unfinished",
+                    ),
+                    models.Index(fields=["group_id", "-created_at"], name="deadletters_runs_group"),
+                    django.contrib.postgres.indexes.GinIndex(
+                        fields=["fingerprints"], name="deadletters_runs_fingerprints"
+                    ),
+                    models.Index(
+                        condition=models.Q(("kind", "replay")),
+                        fields=["generation"],
+                        name="deadletters_runs_generation",
+                    ),
+                ],
+                "constraints": [
+                    models.CheckConstraint(
+                        condition=models.Q(
+                            models.Q(("snapshot_at", None), ("snapshot_size", None)),
+                            models.Q(("snapshot_at__isnull", False), ("snapshot_size__gte", 0)),
+                            _connector="OR",
+                        ),
+                        name="deadletters_recovery_runs_snapshot_has_size",
+                    ),
+                    models.CheckConstraint(
+                        condition=models.Q(
+                            models.Q(("state__in", ["stopped", "finished"]), _negated=True),
+                            ("finished_at__isnull", False),
+                            _connector="OR",
+                        ),
+                        name="deadletters_recovery_runs_ended_has_time",
+                    ),
+                    models.CheckConstraint(
+                        condition=models.Q(
+                            ("kind__in", ["person", "schedule", "replay"]),
+                            ("state__in", ["freezing", "ready", "running", "paused", "stopped", "finished"]),
+                        ),
+                        name="deadletters_recovery_runs_state_and_kind_valid",
+                    ),
+                    models.CheckConstraint(
+                        condition=models.Q(
+                            ("created_at__range", ("1900-01-01T00:00:00Z", "9998-12-31T23:59:59.999999Z")),
+                            ("dispatched_at__range", ("1900-01-01T00:00:00Z", "9998-12-31T23:59:59.999999Z")),
+                            ("finished_at__range", ("1900-01-01T00:00:00Z", "9998-12-31T23:59:59.999999Z")),
+                            ("rate_refilled_at__range", ("1900-01-01T00:00:00Z", "9998-12-31T23:59:59.999999Z")),
+                            ("snapshot_at__range", ("1900-01-01T00:00:00Z", "9998-12-31T23:59:59.999999Z")),
+                            ("started_at__range", ("1900-01-01T00:00:00Z", "9998-12-31T23:59:59.999999Z")),
+                            ("starts_at__range", ("1900-01-01T00:00:00Z", "9998-12-31T23:59:59.999999Z")),
+                        ),
+                        name="deadletters_recovery_runs_timestamps_in_range",
+                    ),
+                    models.CheckConstraint(
+                        condition=models.Q(
+                            django.db.models.lookups.Exact(
+                                models.Func(
+                                    models.F("scope"), function="jsonb_typeof", output_field=models.TextField()
+                                ),
+                                models.Value("object"),
+                            ),
+                            django.db.models.lookups.Exact(
+                                models.Func(models.F("plan"), function="jsonb_typeof", output_field=models.TextField()),
+                                models.Value("object"),
+                            ),
+                        ),
+                        name="deadletters_recovery_runs_json_objects",
+                    ),
+                    models.UniqueConstraint(
+                        condition=models.Q(("kind", "replay")),
+                        fields=("group_id", "generation"),
+                        name="deadletters_recovery_runs_one_replay",
+                    ),
+                ],
             },
         ),
         migrations.CreateModel(
@@ -698,49 +970,16 @@ class Migration(migrations.Migration):
             options={
                 "verbose_name": "saved view",
                 "db_table": "deadletters_saved_views",
-            },
-        ),
-        migrations.CreateModel(
-            name="SourceCount",
-            fields=[
-                (
-                    "pk",
-                    models.CompositePrimaryKey(
-                        "source_table",
-                        "recovery_status",
-                        "operator_disposition",
-                        blank=True,
-                        editable=False,
-                        primary_key=True,
-                        serialize=False,
-                    ),
-                ),
-                (
-                    "source_table",
-                    models.TextField(
-                        choices=[
-                            ("wh_inbox", "Inbox"),
-                            ("wh_outbox", "Outbox"),
-                            ("wh_perspective_events", "Perspectives"),
-                            ("broker", "Broker"),
-                        ]
-                    ),
-                ),
-                (
-                    "recovery_status",
-                    models.SmallIntegerField(
-                        choices=[(0, "Open"), (1, "Recovering"), (2, "Held"), (3, "Recovered"), (4, "Given up")]
-                    ),
-                ),
-                (
-                    "operator_disposition",
-                    models.SmallIntegerField(choices=[(0, "None"), (1, "Retry now"), (2, "Hold"), (3, "Give up")]),
-                ),
-                ("n", models.BigIntegerField(db_default=0)),
-                ("changed_at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
-            ],
-            options={
-                "db_table": "deadletters_source_counts",
+                "indexes": [
+                    models.Index(
+                        condition=models.Q(("is_shared", True)),
+                        fields=["page", "name"],
+                        name="deadletters_saved_views_shared",
+                    )
+                ],
+                "constraints": [
+                    models.UniqueConstraint(fields=("owner_id", "page", "name"), name="deadletters_saved_views_unique")
+                ],
             },
         ),
         migrations.CreateModel(
@@ -767,800 +1006,373 @@ class Migration(migrations.Migration):
             ],
             options={
                 "db_table": "deadletters_subject_counts",
+                "indexes": [
+                    models.Index(
+                        condition=models.Q(("masked_id", None)),
+                        fields=["subject_key"],
+                        name="deadletters_subjects_unindexed",
+                    ),
+                    models.Index(
+                        condition=models.Q(("n__gt", 0)),
+                        fields=["recovery_status", "-n"],
+                        name="deadletters_subjects_top",
+                    ),
+                    models.Index(
+                        django.db.models.functions.text.Left("type", 100),
+                        models.F("recovery_status"),
+                        models.OrderBy(models.F("n"), descending=True),
+                        condition=models.Q(("n__gt", 0)),
+                        name="deadletters_subjects_top_type",
+                    ),
+                ],
             },
         ),
         migrations.CreateModel(
-            name="SubjectDelta",
+            name="DeadLetterPayload",
             fields=[
-                ("id", models.BigAutoField(primary_key=True, serialize=False)),
-                ("subject_key", models.UUIDField()),
-                ("subject_type", models.TextField()),
-                ("subject_id", models.TextField()),
                 (
-                    "recovery_status",
-                    models.SmallIntegerField(
-                        choices=[(0, "Open"), (1, "Recovering"), (2, "Held"), (3, "Recovered"), (4, "Given up")]
+                    "pk",
+                    models.CompositePrimaryKey(
+                        "dead_letter_id", "version", blank=True, editable=False, primary_key=True, serialize=False
                     ),
                 ),
-                ("n", models.IntegerField()),
-                ("seen_at", models.DateTimeField(null=True)),
-            ],
-            options={
-                "db_table": "deadletters_subject_deltas",
-            },
-        ),
-        migrations.CreateModel(
-            name="LetterSearchEntry",
-            fields=[
+                ("version", models.IntegerField()),
+                ("envelope", queues.models.fields.JSONTextField()),
+                ("envelope_raw", models.BinaryField(null=True)),
+                ("envelope_bytes", models.IntegerField(null=True)),
+                ("message_id", models.UUIDField()),
+                ("edited_by", models.TextField(null=True)),
+                ("reason", models.TextField(db_default="")),
+                ("at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
                 (
                     "dead_letter",
-                    models.OneToOneField(
-                        db_constraint=False,
-                        on_delete=django.db.models.deletion.DO_NOTHING,
-                        primary_key=True,
-                        related_name="search_entry",
-                        serialize=False,
+                    models.ForeignKey(
+                        db_index=False,
+                        on_delete=django.db.models.deletion.CASCADE,
+                        related_name="payloads",
                         to="deadletters.deadletter",
                     ),
                 ),
-                ("text", models.TextField(null=True)),
             ],
             options={
-                "verbose_name_plural": "letter search entries",
-                "db_table": "deadletters_search_entries",
+                "db_table": "deadletters_payload_versions",
+                "constraints": [
+                    models.CheckConstraint(
+                        condition=models.Q(("version", 1), ("edited_by__isnull", False), _connector="OR"),
+                        name="deadletters_payload_versions_edits_have_an_editor",
+                    )
+                ],
             },
         ),
-        migrations.AddIndex(
-            model_name="deadletter",
-            index=models.Index(
-                condition=models.Q(("superseded_by", None)),
-                fields=["-dead_lettered_at", "-dead_letter_id"],
-                name="wh_dead_letters_newest",
-            ),
-        ),
-        migrations.AddIndex(
-            model_name="deadletter",
-            index=models.Index(
-                condition=models.Q(("superseded_by", None)),
-                fields=["recovery_status", "-dead_lettered_at", "-dead_letter_id"],
-                name="wh_dead_letters_by_status",
-            ),
-        ),
-        migrations.AddIndex(
-            model_name="deadletter",
-            index=models.Index(
-                condition=models.Q(("superseded_by", None)),
-                fields=["failure_reason", "-dead_lettered_at", "-dead_letter_id"],
-                name="wh_dead_letters_by_reason",
-            ),
-        ),
-        migrations.AddIndex(
-            model_name="deadletter",
-            index=models.Index(
-                condition=models.Q(("recovery_status", 0), ("superseded_by", None)),
-                fields=["failure_reason", "-dead_lettered_at", "-dead_letter_id"],
-                name="wh_dead_letters_open_by_reason",
-            ),
-        ),
-        migrations.AddIndex(
-            model_name="deadletter",
-            index=models.Index(
-                condition=models.Q(("deaths__gt", 1), ("recovery_status", 0), ("superseded_by", None)),
-                fields=["source_table", "-dead_lettered_at", "-dead_letter_id"],
-                name="wh_dead_letters_failed_again",
-            ),
-        ),
-        migrations.AddIndex(
-            model_name="deadletter",
-            index=models.Index(
-                django.db.models.functions.text.Left("message_type", 200),
-                models.OrderBy(models.F("dead_lettered_at"), descending=True),
-                models.OrderBy(models.F("dead_letter_id"), descending=True),
-                condition=models.Q(("superseded_by", None)),
-                name="wh_dead_letters_by_type",
-            ),
-        ),
-        migrations.AddIndex(
-            model_name="deadletter",
-            index=models.Index(
-                django.db.models.functions.text.Left("owner", 200),
-                models.OrderBy(models.F("dead_lettered_at"), descending=True),
-                models.OrderBy(models.F("dead_letter_id"), descending=True),
-                condition=models.Q(("owner__isnull", False), ("superseded_by", None)),
-                name="wh_dead_letters_by_owner",
-            ),
-        ),
-        migrations.AddIndex(
-            model_name="deadletter",
-            index=models.Index(
-                condition=models.Q(("deaths__gt", 1), ("superseded_by", None)),
-                fields=["-dead_lettered_at", "-dead_letter_id"],
-                name="wh_dead_letters_again_newest",
-            ),
-        ),
-        migrations.AddIndex(
-            model_name="deadletter",
-            index=models.Index(
-                condition=models.Q(("stream_id__isnull", False)),
-                fields=["stream_id", "-dead_lettered_at"],
-                name="wh_dead_letters_by_stream",
-            ),
-        ),
-        migrations.AddIndex(
-            model_name="deadletter",
-            index=models.Index(
-                condition=models.Q(("superseded_by", None)),
-                fields=["error_fingerprint", "error_fingerprint_version", "-dead_lettered_at", "-dead_letter_id"],
-                include=("recovery_status",),
-                name="wh_dead_letters_by_group",
-            ),
-        ),
-        migrations.AddIndex(
-            model_name="deadletter",
-            index=models.Index(
-                condition=models.Q(("deaths__gt", 1), ("recovery_status", 0), ("superseded_by", None)),
-                fields=["error_fingerprint", "error_fingerprint_version", "-dead_lettered_at", "-dead_letter_id"],
-                name="wh_dead_letters_again_in_group",
-            ),
-        ),
-        migrations.AddIndex(
-            model_name="deadletter",
-            index=models.Index(
-                condition=models.Q(
-                    ("next_recovery_at__isnull", False), ("recovery_status", 0), ("superseded_by", None)
-                ),
-                fields=["next_recovery_at", "dead_letter_id"],
-                name="wh_dead_letters_due",
-            ),
-        ),
-        migrations.AddIndex(
-            model_name="deadletter",
-            index=models.Index(
-                condition=models.Q(("original_id__isnull", False)),
-                fields=["original_id"],
-                name="wh_dead_letters_by_original_id",
-            ),
-        ),
-        migrations.AddIndex(
-            model_name="deadletter",
-            index=models.Index(
-                condition=models.Q(("held_by_group__isnull", False)),
-                fields=["held_by_group", "dead_letter_id"],
-                name="wh_dead_letters_held_by_group",
-            ),
-        ),
-        migrations.AddIndex(
-            model_name="deadletter",
-            index=models.Index(
-                condition=models.Q(("error_fingerprint_version", 1), ("fingerprint_checked_at", None)),
-                fields=["dead_letter_id"],
-                name="wh_dead_letters_refingerprint",
-            ),
-        ),
-        migrations.AddConstraint(
-            model_name="deadletter",
-            constraint=models.UniqueConstraint(
-                condition=models.Q(("superseded_by", None)),
-                fields=("source_id", "source_table"),
-                name="wh_dead_letters_one_current",
-            ),
-        ),
-        migrations.AddConstraint(
-            model_name="deadletter",
-            constraint=models.CheckConstraint(
-                condition=models.Q(
-                    models.Q(("recovery_status", 3), _negated=True), ("recovered_at__isnull", False), _connector="OR"
-                ),
-                name="wh_dead_letters_recovered_has_time",
-            ),
-        ),
-        migrations.AddConstraint(
-            model_name="deadletter",
-            constraint=models.CheckConstraint(
-                condition=models.Q(("recovery_status__range", (0, 4))), name="wh_dead_letters_status_valid"
-            ),
-        ),
-        migrations.AddConstraint(
-            model_name="deadletter",
-            constraint=models.CheckConstraint(
-                condition=models.Q(("operator_disposition__range", (0, 3))), name="wh_dead_letters_disposition_valid"
-            ),
-        ),
-        migrations.AddConstraint(
-            model_name="deadletter",
-            constraint=models.CheckConstraint(
-                condition=models.Q(("deaths__gte", 1)), name="wh_dead_letters_deaths_positive"
-            ),
-        ),
-        migrations.AddConstraint(
-            model_name="deadletter",
-            constraint=models.CheckConstraint(
-                condition=models.Q(
-                    ("dead_lettered_at__range", ("1900-01-01T00:00:00Z", "9998-12-31T23:59:59.999999Z")),
-                    ("decided_at__range", ("1900-01-01T00:00:00Z", "9998-12-31T23:59:59.999999Z")),
-                    ("first_dead_lettered_at__range", ("1900-01-01T00:00:00Z", "9998-12-31T23:59:59.999999Z")),
-                    ("last_recovery_at__range", ("1900-01-01T00:00:00Z", "9998-12-31T23:59:59.999999Z")),
-                    ("muted_until__range", ("1900-01-01T00:00:00Z", "9998-12-31T23:59:59.999999Z")),
-                    ("next_recovery_at__range", ("1900-01-01T00:00:00Z", "9998-12-31T23:59:59.999999Z")),
-                    ("recovered_at__range", ("1900-01-01T00:00:00Z", "9998-12-31T23:59:59.999999Z")),
-                ),
-                name="wh_dead_letters_timestamps_in_range",
-            ),
-        ),
-        migrations.AddField(
-            model_name="deadletterpayload",
-            name="dead_letter",
-            field=models.ForeignKey(
-                db_index=False,
-                on_delete=django.db.models.deletion.CASCADE,
-                related_name="payloads",
-                to="deadletters.deadletter",
-            ),
-        ),
-        migrations.AddField(
-            model_name="deadlettersubject",
-            name="dead_letter",
-            field=models.ForeignKey(
-                db_constraint=False,
-                db_index=False,
-                on_delete=django.db.models.deletion.CASCADE,
-                related_name="subjects",
-                to="deadletters.deadletter",
-            ),
-        ),
-        migrations.AddIndex(
-            model_name="failuregroup",
-            index=models.Index(fields=["-last_seen_at", "-group_id"], name="deadletters_groups_last_seen"),
-        ),
-        migrations.AddIndex(
-            model_name="failuregroup",
-            index=models.Index(fields=["-open_letters", "-group_id"], name="deadletters_groups_most_open"),
-        ),
-        migrations.AddIndex(
-            model_name="failuregroup",
-            index=models.Index(
-                condition=models.Q(("operator_disposition", 2)),
-                fields=["-last_seen_at"],
-                name="deadletters_groups_held",
-            ),
-        ),
-        migrations.AddIndex(
-            model_name="failuregroup",
-            index=models.Index(
-                condition=models.Q(("title", "")), fields=["group_id"], name="deadletters_groups_untitled"
-            ),
-        ),
-        migrations.AddIndex(
-            model_name="failuregroup",
-            index=models.Index(
-                condition=models.Q(("search_text", None)), fields=["group_id"], name="deadletters_groups_unindexed"
-            ),
-        ),
-        migrations.AddConstraint(
-            model_name="failuregroup",
-            constraint=models.CheckConstraint(
-                condition=models.Q(
-                    models.Q(("state", "fixed"), _negated=True), ("fixed_in_generation__isnull", False), _connector="OR"
-                ),
-                name="deadletters_failure_groups_fixed_names_the_build",
-            ),
-        ),
-        migrations.AddConstraint(
-            model_name="failuregroup",
-            constraint=models.CheckConstraint(
-                condition=models.Q(
-                    models.Q(("held_at__isnull", False), ("operator_disposition", 2)),
-                    models.Q(("held_at", None), ("operator_disposition", 0)),
-                    _connector="OR",
-                ),
-                name="deadletters_failure_groups_held_has_time",
-            ),
-        ),
-        migrations.AddIndex(
-            model_name="generation",
-            index=models.Index(fields=["-first_seen_at"], name="deadletters_generations_newest"),
-        ),
-        migrations.AddConstraint(
-            model_name="generation",
-            constraint=models.UniqueConstraint(fields=("service", "build"), name="deadletters_generations_unique"),
-        ),
-        migrations.AddField(
-            model_name="groupalias",
-            name="group",
-            field=models.ForeignKey(
-                db_index=False,
-                on_delete=django.db.models.deletion.CASCADE,
-                related_name="aliases",
-                to="deadletters.failuregroup",
-            ),
-        ),
-        migrations.AddField(
-            model_name="groupfingerprint",
-            name="group",
-            field=models.ForeignKey(
-                db_index=False,
-                on_delete=django.db.models.deletion.CASCADE,
-                related_name="fingerprints",
-                to="deadletters.failuregroup",
-            ),
-        ),
-        migrations.AddIndex(
-            model_name="grouphour",
-            index=models.Index(fields=["hour"], name="deadletters_group_hours_hour"),
-        ),
-        migrations.AddConstraint(
-            model_name="lastvisit",
-            constraint=models.UniqueConstraint(fields=("visitor_id", "page"), name="deadletters_last_visits_unique"),
-        ),
-        migrations.AddIndex(
-            model_name="legalhold",
-            index=models.Index(
-                condition=models.Q(("lifted_at", None)), fields=["placed_at"], name="deadletters_legal_holds_active"
-            ),
-        ),
-        migrations.AddConstraint(
-            model_name="legalhold",
-            constraint=models.CheckConstraint(
-                condition=models.Q(
-                    models.Q(
-                        ("dead_letter_id__isnull", False),
-                        ("group_id", None),
-                        ("subject_id", None),
-                        ("subject_type", None),
-                    ),
-                    models.Q(
-                        ("dead_letter_id", None),
-                        ("group_id__isnull", False),
-                        ("subject_id", None),
-                        ("subject_type", None),
-                    ),
-                    models.Q(
-                        ("dead_letter_id", None),
-                        ("group_id", None),
-                        ("subject_id__isnull", False),
-                        ("subject_type__isnull", False),
-                    ),
-                    _connector="OR",
-                ),
-                name="deadletters_legal_holds_one_target",
-            ),
-        ),
-        migrations.AddConstraint(
-            model_name="legalhold",
-            constraint=models.CheckConstraint(
-                condition=models.Q(
-                    models.Q(("lifted_at", None), ("lifted_by", None)),
-                    models.Q(("lifted_at__isnull", False), ("lifted_by__isnull", False)),
-                    _connector="OR",
-                ),
-                name="deadletters_legal_holds_lifted_has_actor",
-            ),
-        ),
-        migrations.AddField(
-            model_name="note",
-            name="dead_letter",
-            field=models.ForeignKey(
-                db_index=False,
-                null=True,
-                on_delete=django.db.models.deletion.CASCADE,
-                related_name="notes",
-                to="deadletters.deadletter",
-            ),
-        ),
-        migrations.AddField(
-            model_name="note",
-            name="group",
-            field=models.ForeignKey(
-                db_index=False,
-                null=True,
-                on_delete=django.db.models.deletion.CASCADE,
-                related_name="notes",
-                to="deadletters.failuregroup",
-            ),
-        ),
-        migrations.AddField(
-            model_name="occurrence",
-            name="dead_letter",
-            field=models.ForeignKey(
-                db_constraint=False,
-                db_index=False,
-                on_delete=django.db.models.deletion.CASCADE,
-                related_name="occurrences",
-                to="deadletters.deadletter",
-            ),
-        ),
-        migrations.AddIndex(
-            model_name="operatoraction",
-            index=models.Index(fields=["dead_letter_id", "at"], name="deadletters_audit_letter"),
-        ),
-        migrations.AddIndex(
-            model_name="operatoraction",
-            index=models.Index(
-                condition=models.Q(("group_id__isnull", False)),
-                fields=["group_id", "at"],
-                name="deadletters_audit_group",
-            ),
-        ),
-        migrations.AddIndex(
-            model_name="operatoraction",
-            index=models.Index(
-                condition=models.Q(("run_id__isnull", False)), fields=["run_id", "at"], name="deadletters_audit_run"
-            ),
-        ),
-        migrations.AddIndex(
-            model_name="operatoraction",
-            index=models.Index(
-                condition=models.Q(("message_id__isnull", False)),
-                fields=["message_id", "at"],
-                name="deadletters_audit_message",
-            ),
-        ),
-        migrations.AddIndex(
-            model_name="operatoraction",
-            index=models.Index(fields=["-at", "-id"], name="deadletters_audit_newest"),
-        ),
-        migrations.AddIndex(
-            model_name="operatoraction",
-            index=models.Index(
-                django.db.models.functions.text.Left("actor", 200),
-                models.OrderBy(models.F("at"), descending=True),
-                models.OrderBy(models.F("id"), descending=True),
-                name="deadletters_audit_actor",
-            ),
-        ),
-        migrations.AddIndex(
-            model_name="operatoraction",
-            index=models.Index(
-                django.db.models.functions.text.Left("action", 200),
-                models.OrderBy(models.F("at"), descending=True),
-                models.OrderBy(models.F("id"), descending=True),
-                name="deadletters_audit_action",
-            ),
-        ),
-        migrations.AddConstraint(
-            model_name="policyupdatejob",
-            constraint=models.CheckConstraint(
-                condition=models.Q(
-                    models.Q(("cause__isnull", False), ("group_id", None)),
-                    models.Q(("cause", None), ("failure_reason", None), ("group_id__isnull", False)),
-                    _connector="OR",
-                ),
-                name="deadletters_policy_update_jobs_one_target",
-            ),
-        ),
-        migrations.AddConstraint(
-            model_name="policyupdatejob",
-            constraint=models.CheckConstraint(
-                condition=models.Q(
-                    models.Q(("cursor_at", None), ("cursor_id", None)),
-                    models.Q(("cursor_at__isnull", False), ("cursor_id__isnull", False)),
-                    _connector="OR",
-                ),
-                name="deadletters_policy_update_jobs_cursor_complete",
-            ),
-        ),
-        migrations.AddConstraint(
-            model_name="recoverypolicy",
-            constraint=models.UniqueConstraint(
-                fields=("cause", "failure_reason"), name="deadletters_recovery_policies_unique", nulls_distinct=False
-            ),
-        ),
-        migrations.AddConstraint(
-            model_name="recoverypolicy",
-            constraint=models.CheckConstraint(
-                condition=models.Q(("then__in", ["hold", "give_up"])), name="deadletters_recovery_policies_then_valid"
-            ),
-        ),
-        migrations.AddIndex(
-            model_name="recoveryrun",
-            index=models.Index(fields=["-created_at", "-run_id"], name="deadletters_runs_newest"),
-        ),
-        migrations.AddIndex(
-            model_name="recoveryrun",
-            index=models.Index(
-                condition=models.Q(("state__in", ["freezing", "ready", "running"])),
-                fields=["starts_at", "run_id"],
-                name="deadletters_runs_active",
-            ),
-        ),
-        migrations.AddIndex(
-            model_name="recoveryrun",
-            index=models.Index(
-                condition=models.Q(("state__in", ["freezing", "ready", "running", "paused"])),
-                fields=["-created_at", "-run_id"],
-                name="deadletters_runs_unfinished",
-            ),
-        ),
-        migrations.AddIndex(
-            model_name="recoveryrun",
-            index=models.Index(fields=["group_id", "-created_at"], name="deadletters_runs_group"),
-        ),
-        migrations.AddIndex(
-            model_name="recoveryrun",
-            index=django.contrib.postgres.indexes.GinIndex(
-                fields=["fingerprints"], name="deadletters_runs_fingerprints"
-            ),
-        ),
-        migrations.AddIndex(
-            model_name="recoveryrun",
-            index=models.Index(
-                condition=models.Q(("kind", "replay")), fields=["generation"], name="deadletters_runs_generation"
-            ),
-        ),
-        migrations.AddConstraint(
-            model_name="recoveryrun",
-            constraint=models.CheckConstraint(
-                condition=models.Q(
-                    models.Q(("snapshot_at", None), ("snapshot_size", None)),
-                    models.Q(("snapshot_at__isnull", False), ("snapshot_size__gte", 0)),
-                    _connector="OR",
-                ),
-                name="deadletters_recovery_runs_snapshot_has_size",
-            ),
-        ),
-        migrations.AddConstraint(
-            model_name="recoveryrun",
-            constraint=models.CheckConstraint(
-                condition=models.Q(
-                    models.Q(("state__in", ["stopped", "finished"]), _negated=True),
-                    ("finished_at__isnull", False),
-                    _connector="OR",
-                ),
-                name="deadletters_recovery_runs_ended_has_time",
-            ),
-        ),
-        migrations.AddConstraint(
-            model_name="recoveryrun",
-            constraint=models.CheckConstraint(
-                condition=models.Q(
-                    ("kind__in", ["person", "schedule", "replay"]),
-                    ("state__in", ["freezing", "ready", "running", "paused", "stopped", "finished"]),
-                ),
-                name="deadletters_recovery_runs_state_and_kind_valid",
-            ),
-        ),
-        migrations.AddConstraint(
-            model_name="recoveryrun",
-            constraint=models.CheckConstraint(
-                condition=models.Q(
-                    ("created_at__range", ("1900-01-01T00:00:00Z", "9998-12-31T23:59:59.999999Z")),
-                    ("dispatched_at__range", ("1900-01-01T00:00:00Z", "9998-12-31T23:59:59.999999Z")),
-                    ("finished_at__range", ("1900-01-01T00:00:00Z", "9998-12-31T23:59:59.999999Z")),
-                    ("rate_refilled_at__range", ("1900-01-01T00:00:00Z", "9998-12-31T23:59:59.999999Z")),
-                    ("snapshot_at__range", ("1900-01-01T00:00:00Z", "9998-12-31T23:59:59.999999Z")),
-                    ("started_at__range", ("1900-01-01T00:00:00Z", "9998-12-31T23:59:59.999999Z")),
-                    ("starts_at__range", ("1900-01-01T00:00:00Z", "9998-12-31T23:59:59.999999Z")),
-                ),
-                name="deadletters_recovery_runs_timestamps_in_range",
-            ),
-        ),
-        migrations.AddConstraint(
-            model_name="recoveryrun",
-            constraint=models.CheckConstraint(
-                condition=models.Q(
-                    django.db.models.lookups.Exact(
-                        models.Func(models.F("scope"), function="jsonb_typeof", output_field=models.TextField()),
-                        models.Value("object"),
-                    ),
-                    django.db.models.lookups.Exact(
-                        models.Func(models.F("plan"), function="jsonb_typeof", output_field=models.TextField()),
-                        models.Value("object"),
+        migrations.CreateModel(
+            name="DeadLetterSubject",
+            fields=[
+                (
+                    "pk",
+                    models.CompositePrimaryKey(
+                        "dead_letter_id", "position", blank=True, editable=False, primary_key=True, serialize=False
                     ),
                 ),
-                name="deadletters_recovery_runs_json_objects",
-            ),
-        ),
-        migrations.AddConstraint(
-            model_name="recoveryrun",
-            constraint=models.UniqueConstraint(
-                condition=models.Q(("kind", "replay")),
-                fields=("group_id", "generation"),
-                name="deadletters_recovery_runs_one_replay",
-            ),
-        ),
-        migrations.AddField(
-            model_name="recoveryitem",
-            name="run",
-            field=models.ForeignKey(
-                db_index=False,
-                on_delete=django.db.models.deletion.CASCADE,
-                related_name="items",
-                to="deadletters.recoveryrun",
-            ),
-        ),
-        migrations.AddIndex(
-            model_name="savedview",
-            index=models.Index(
-                condition=models.Q(("is_shared", True)), fields=["page", "name"], name="deadletters_saved_views_shared"
-            ),
-        ),
-        migrations.AddConstraint(
-            model_name="savedview",
-            constraint=models.UniqueConstraint(
-                fields=("owner_id", "page", "name"), name="deadletters_saved_views_unique"
-            ),
-        ),
-        migrations.AddIndex(
-            model_name="subjectcount",
-            index=models.Index(
-                condition=models.Q(("masked_id", None)), fields=["subject_key"], name="deadletters_subjects_unindexed"
-            ),
-        ),
-        migrations.AddIndex(
-            model_name="subjectcount",
-            index=models.Index(
-                condition=models.Q(("n__gt", 0)), fields=["recovery_status", "-n"], name="deadletters_subjects_top"
-            ),
-        ),
-        migrations.AddIndex(
-            model_name="subjectcount",
-            index=models.Index(
-                django.db.models.functions.text.Left("type", 100),
-                models.F("recovery_status"),
-                models.OrderBy(models.F("n"), descending=True),
-                condition=models.Q(("n__gt", 0)),
-                name="deadletters_subjects_top_type",
-            ),
-        ),
-        migrations.AddIndex(
-            model_name="lettersearchentry",
-            index=models.Index(
-                condition=models.Q(("text", None)), fields=["dead_letter"], name="deadletters_search_pending"
-            ),
-        ),
-        migrations.AddConstraint(
-            model_name="deadletterpayload",
-            constraint=models.CheckConstraint(
-                condition=models.Q(("version", 1), ("edited_by__isnull", False), _connector="OR"),
-                name="deadletters_payload_versions_edits_have_an_editor",
-            ),
-        ),
-        migrations.AddIndex(
-            model_name="deadlettersubject",
-            index=models.Index(fields=["subject_key", "dead_letter"], name="deadletters_subjects_key"),
-        ),
-        migrations.AddIndex(
-            model_name="groupalias",
-            index=models.Index(fields=["group"], name="deadletters_aliases_group"),
-        ),
-        migrations.AddIndex(
-            model_name="groupfingerprint",
-            index=models.Index(fields=["group"], name="deadletters_fingerprints_group"),
-        ),
-        migrations.AddIndex(
-            model_name="note",
-            index=models.Index(fields=["dead_letter", "written_at"], name="deadletters_notes_letter"),
-        ),
-        migrations.AddIndex(
-            model_name="note",
-            index=models.Index(
-                condition=models.Q(("group__isnull", False)),
-                fields=["group", "written_at"],
-                name="deadletters_notes_group",
-            ),
-        ),
-        migrations.AddConstraint(
-            model_name="note",
-            constraint=models.CheckConstraint(
-                condition=models.Q(("text", ""), _negated=True), name="deadletters_notes_text_not_empty"
-            ),
-        ),
-        migrations.AddConstraint(
-            model_name="note",
-            constraint=models.CheckConstraint(
-                condition=models.Q(
-                    models.Q(("dead_letter__isnull", False), ("group", None)),
-                    models.Q(("dead_letter", None), ("group__isnull", False)),
-                    _connector="OR",
-                ),
-                name="deadletters_notes_one_target",
-            ),
-        ),
-        migrations.AddConstraint(
-            model_name="occurrence",
-            constraint=models.UniqueConstraint(
-                fields=("dead_letter", "number"), name="deadletters_occurrences_numbered"
-            ),
-        ),
-        migrations.AddConstraint(
-            model_name="occurrence",
-            constraint=models.CheckConstraint(
-                condition=models.Q(
-                    models.Q(("recovery_ended_at", None), ("verdict", None)),
-                    models.Q(
-                        ("recovery_ended_at__isnull", False),
-                        ("recovery_sent_at__isnull", False),
-                        ("verdict__isnull", False),
+                ("position", models.IntegerField()),
+                ("type", models.TextField()),
+                ("id", models.TextField()),
+                ("subject_key", models.UUIDField()),
+                (
+                    "dead_letter",
+                    models.ForeignKey(
+                        db_constraint=False,
+                        db_index=False,
+                        on_delete=django.db.models.deletion.CASCADE,
+                        related_name="subjects",
+                        to="deadletters.deadletter",
                     ),
-                    _connector="OR",
                 ),
-                name="deadletters_occurrences_verdict_follows_recovery",
-            ),
+            ],
+            options={
+                "db_table": "deadletters_subjects",
+                "indexes": [models.Index(fields=["subject_key", "dead_letter"], name="deadletters_subjects_key")],
+            },
         ),
-        migrations.AddConstraint(
-            model_name="occurrence",
-            constraint=models.CheckConstraint(
-                condition=models.Q(
-                    ("dead_lettered_at__range", ("1900-01-01T00:00:00Z", "9998-12-31T23:59:59.999999Z")),
-                    ("recovery_ended_at__range", ("1900-01-01T00:00:00Z", "9998-12-31T23:59:59.999999Z")),
-                    ("recovery_sent_at__range", ("1900-01-01T00:00:00Z", "9998-12-31T23:59:59.999999Z")),
+        migrations.CreateModel(
+            name="GroupAlias",
+            fields=[
+                ("alias", models.UUIDField(primary_key=True, serialize=False)),
+                ("merged_by", models.TextField()),
+                ("merged_at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
+                (
+                    "group",
+                    models.ForeignKey(
+                        db_index=False,
+                        on_delete=django.db.models.deletion.CASCADE,
+                        related_name="aliases",
+                        to="deadletters.failuregroup",
+                    ),
                 ),
-                name="deadletters_occurrences_timestamps_in_range",
-            ),
+            ],
+            options={
+                "verbose_name": "group alias",
+                "verbose_name_plural": "group aliases",
+                "db_table": "deadletters_group_aliases",
+                "indexes": [models.Index(fields=["group"], name="deadletters_aliases_group")],
+            },
         ),
-        migrations.AddIndex(
-            model_name="recoveryitem",
-            index=models.Index(fields=["run", "state", "place"], name="deadletters_items_state"),
-        ),
-        migrations.AddIndex(
-            model_name="recoveryitem",
-            index=models.Index(
-                condition=models.Q(("is_next", True), ("state", "waiting")),
-                fields=["run", "-is_canary", "place"],
-                name="deadletters_items_next",
-            ),
-        ),
-        migrations.AddIndex(
-            model_name="recoveryitem",
-            index=models.Index(
-                condition=models.Q(("state", "waiting"), ("stream_id__isnull", False)),
-                fields=["run", "stream_id", "place"],
-                name="deadletters_items_stream",
-            ),
-        ),
-        migrations.AddIndex(
-            model_name="recoveryitem",
-            index=models.Index(
-                condition=models.Q(("state", "sent")), fields=["deadline_at"], name="deadletters_items_overdue"
-            ),
-        ),
-        migrations.AddConstraint(
-            model_name="recoveryitem",
-            constraint=models.UniqueConstraint(
-                fields=("dead_letter_id", "run"), name="deadletters_recovery_items_unique"
-            ),
-        ),
-        migrations.AddConstraint(
-            model_name="recoveryitem",
-            constraint=models.UniqueConstraint(
-                condition=models.Q(("state", "sent")),
-                fields=("dead_letter_id",),
-                name="deadletters_recovery_items_one_in_flight",
-            ),
-        ),
-        migrations.AddConstraint(
-            model_name="recoveryitem",
-            constraint=models.CheckConstraint(
-                condition=models.Q(
-                    (
-                        "state__in",
-                        ["waiting", "sent", "recovered", "failed_again", "failed_differently", "skipped", "no_answer"],
-                    )
+        migrations.CreateModel(
+            name="GroupFingerprint",
+            fields=[
+                (
+                    "pk",
+                    models.CompositePrimaryKey(
+                        "fingerprint", "version", blank=True, editable=False, primary_key=True, serialize=False
+                    ),
                 ),
-                name="deadletters_recovery_items_state_valid",
-            ),
-        ),
-        migrations.AddConstraint(
-            model_name="recoveryitem",
-            constraint=models.CheckConstraint(
-                condition=models.Q(
-                    ("deadline_at__range", ("1900-01-01T00:00:00Z", "9998-12-31T23:59:59.999999Z")),
-                    ("delayed_until__range", ("1900-01-01T00:00:00Z", "9998-12-31T23:59:59.999999Z")),
-                    ("ended_at__range", ("1900-01-01T00:00:00Z", "9998-12-31T23:59:59.999999Z")),
-                    ("sent_at__range", ("1900-01-01T00:00:00Z", "9998-12-31T23:59:59.999999Z")),
+                ("fingerprint", models.CharField(max_length=16)),
+                ("version", models.SmallIntegerField()),
+                (
+                    "group",
+                    models.ForeignKey(
+                        db_index=False,
+                        on_delete=django.db.models.deletion.CASCADE,
+                        related_name="fingerprints",
+                        to="deadletters.failuregroup",
+                    ),
                 ),
-                name="deadletters_recovery_items_timestamps_in_range",
-            ),
+            ],
+            options={
+                "db_table": "deadletters_group_fingerprints",
+                "indexes": [models.Index(fields=["group"], name="deadletters_fingerprints_group")],
+            },
         ),
-        migrations.AddConstraint(
-            model_name="recoveryitem",
-            constraint=models.CheckConstraint(
-                condition=models.Q(
-                    models.Q(("state", "sent"), _negated=True),
-                    models.Q(("deadline_at__isnull", False), ("sent_at__isnull", False)),
-                    _connector="OR",
+        migrations.CreateModel(
+            name="Note",
+            fields=[
+                ("id", models.BigAutoField(primary_key=True, serialize=False)),
+                ("text", models.TextField()),
+                ("author", models.TextField()),
+                ("written_at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
+                (
+                    "dead_letter",
+                    models.ForeignKey(
+                        db_index=False,
+                        null=True,
+                        on_delete=django.db.models.deletion.CASCADE,
+                        related_name="notes",
+                        to="deadletters.deadletter",
+                    ),
                 ),
-                name="deadletters_recovery_items_sent_has_times",
-            ),
+                (
+                    "group",
+                    models.ForeignKey(
+                        db_index=False,
+                        null=True,
+                        on_delete=django.db.models.deletion.CASCADE,
+                        related_name="notes",
+                        to="deadletters.failuregroup",
+                    ),
+                ),
+            ],
+            options={
+                "db_table": "deadletters_notes",
+                "indexes": [
+                    models.Index(fields=["dead_letter", "written_at"], name="deadletters_notes_letter"),
+                    models.Index(
+                        condition=models.Q(("group__isnull", False)),
+                        fields=["group", "written_at"],
+                        name="deadletters_notes_group",
+                    ),
+                ],
+                "constraints": [
+                    models.CheckConstraint(
+                        condition=models.Q(("text", ""), _negated=True), name="deadletters_notes_text_not_empty"
+                    ),
+                    models.CheckConstraint(
+                        condition=models.Q(
+                            models.Q(("dead_letter__isnull", False), ("group", None)),
+                            models.Q(("dead_letter", None), ("group__isnull", False)),
+                            _connector="OR",
+                        ),
+                        name="deadletters_notes_one_target",
+                    ),
+                ],
+            },
+        ),
+        migrations.CreateModel(
+            name="Occurrence",
+            fields=[
+                ("id", models.BigAutoField(primary_key=True, serialize=False)),
+                ("number", models.IntegerField()),
+                ("dead_lettered_at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
+                ("dead_lettered_by", models.UUIDField(null=True)),
+                ("generation", models.TextField()),
+                ("cycle", models.IntegerField(db_default=1)),
+                ("cause", models.TextField()),
+                ("failure_reason", models.IntegerField()),
+                ("error_text", models.TextField(null=True)),
+                ("last_reported_error", models.TextField(null=True)),
+                ("failure_detail", models.JSONField(null=True)),
+                ("error_fingerprint", models.CharField(max_length=16, null=True)),
+                ("error_fingerprint_version", models.SmallIntegerField(null=True)),
+                ("attempts", models.IntegerField()),
+                ("delays", models.IntegerField(db_default=0)),
+                ("recovery_item_id", models.UUIDField(null=True)),
+                ("recovery_sent_at", models.DateTimeField(null=True)),
+                ("recovery_actor", models.TextField(null=True)),
+                (
+                    "verdict",
+                    models.TextField(
+                        choices=[
+                            ("recovered", "Recovered"),
+                            ("failed_again", "Failed again"),
+                            ("failed_differently", "Failed differently"),
+                            ("no_answer", "No answer"),
+                            ("skipped", "Skipped"),
+                        ],
+                        null=True,
+                    ),
+                ),
+                ("skip_reason", models.TextField(null=True)),
+                ("recovery_ended_at", models.DateTimeField(null=True)),
+                (
+                    "dead_letter",
+                    models.ForeignKey(
+                        db_constraint=False,
+                        db_index=False,
+                        on_delete=django.db.models.deletion.CASCADE,
+                        related_name="occurrences",
+                        to="deadletters.deadletter",
+                    ),
+                ),
+            ],
+            options={
+                "db_table": "deadletters_occurrences",
+                "constraints": [
+                    models.UniqueConstraint(fields=("dead_letter", "number"), name="deadletters_occurrences_numbered"),
+                    models.CheckConstraint(
+                        condition=models.Q(
+                            models.Q(("recovery_ended_at", None), ("verdict", None)),
+                            models.Q(
+                                ("recovery_ended_at__isnull", False),
+                                ("recovery_sent_at__isnull", False),
+                                ("verdict__isnull", False),
+                            ),
+                            _connector="OR",
+                        ),
+                        name="deadletters_occurrences_verdict_follows_recovery",
+                    ),
+                    models.CheckConstraint(
+                        condition=models.Q(
+                            ("dead_lettered_at__range", ("1900-01-01T00:00:00Z", "9998-12-31T23:59:59.999999Z")),
+                            ("recovery_ended_at__range", ("1900-01-01T00:00:00Z", "9998-12-31T23:59:59.999999Z")),
+                            ("recovery_sent_at__range", ("1900-01-01T00:00:00Z", "9998-12-31T23:59:59.999999Z")),
+                        ),
+                        name="deadletters_occurrences_timestamps_in_range",
+                    ),
+                ],
+            },
+        ),
+        migrations.CreateModel(
+            name="RecoveryItem",
+            fields=[
+                ("item_id", models.UUIDField(primary_key=True, serialize=False)),
+                ("dead_letter_id", models.UUIDField()),
+                ("place", models.BigIntegerField()),
+                ("stream_id", models.UUIDField(null=True)),
+                (
+                    "state",
+                    models.TextField(
+                        choices=[
+                            ("waiting", "Waiting"),
+                            ("sent", "Sent"),
+                            ("recovered", "Recovered"),
+                            ("failed_again", "Failed again"),
+                            ("failed_differently", "Failed differently"),
+                            ("skipped", "Skipped"),
+                            ("no_answer", "No answer"),
+                        ],
+                        db_default="waiting",
+                    ),
+                ),
+                ("is_canary", models.BooleanField(db_default=False)),
+                ("is_next", models.BooleanField(db_default=True)),
+                ("cycle", models.IntegerField()),
+                ("row_version", models.IntegerField()),
+                ("fingerprint", models.CharField(max_length=16, null=True)),
+                ("fingerprint_version", models.SmallIntegerField(null=True)),
+                ("sent_at", models.DateTimeField(null=True)),
+                ("deadline_at", models.DateTimeField(null=True)),
+                ("delayed_until", models.DateTimeField(null=True)),
+                ("ended_at", models.DateTimeField(null=True)),
+                ("why", models.TextField(db_default="")),
+                (
+                    "run",
+                    models.ForeignKey(
+                        db_index=False,
+                        on_delete=django.db.models.deletion.CASCADE,
+                        related_name="items",
+                        to="deadletters.recoveryrun",
+                    ),
+                ),
+            ],
+            options={
+                "verbose_name": "recovery item",
+                "db_table": "deadletters_recovery_items",
+                "indexes": [
+                    models.Index(fields=["run", "state", "place"], name="deadletters_items_state"),
+                    models.Index(
+                        condition=models.Q(("is_next", True), ("state", "waiting")),
+                        fields=["run", "-is_canary", "place"],
+                        name="deadletters_items_next",
+                    ),
+                    models.Index(
+                        condition=models.Q(("state", "waiting"), ("stream_id__isnull", False)),
+                        fields=["run", "stream_id", "place"],
+                        name="deadletters_items_stream",
+                    ),
+                    models.Index(
+                        condition=models.Q(("state", "sent")), fields=["deadline_at"], name="deadletters_items_overdue"
+                    ),
+                ],
+                "constraints": [
+                    models.UniqueConstraint(fields=("dead_letter_id", "run"), name="deadletters_recovery_items_unique"),
+                    models.UniqueConstraint(
+                        condition=models.Q(("state", "sent")),
+                        fields=("dead_letter_id",),
+                        name="deadletters_recovery_items_one_in_flight",
+                    ),
+                    models.CheckConstraint(
+                        condition=models.Q(
+                            (
+                                "state__in",
+                                [
+                                    "waiting",
+                                    "sent",
+                                    "recovered",
+                                    "failed_again",
+                                    "failed_differently",
+                                    "skipped",
+                                    "no_answer",
+                                ],
+                            )
+                        ),
+                        name="deadletters_recovery_items_state_valid",
+                    ),
+                    models.CheckConstraint(
+                        condition=models.Q(
+                            ("deadline_at__range", ("1900-01-01T00:00:00Z", "9998-12-31T23:59:59.999999Z")),
+                            ("delayed_until__range", ("1900-01-01T00:00:00Z", "9998-12-31T23:59:59.999999Z")),
+                            ("ended_at__range", ("1900-01-01T00:00:00Z", "9998-12-31T23:59:59.999999Z")),
+                            ("sent_at__range", ("1900-01-01T00:00:00Z", "9998-12-31T23:59:59.999999Z")),
+                        ),
+                        name="deadletters_recovery_items_timestamps_in_range",
+                    ),
+                    models.CheckConstraint(
+                        condition=models.Q(
+                            models.Q(("state", "sent"), _negated=True),
+                            models.Q(("deadline_at__isnull", False), ("sent_at__isnull", False)),
+                            _connector="OR",
+                        ),
+                        name="deadletters_recovery_items_sent_has_times",
+                    ),
+                ],
+            },
         ),
     ]

@@ -2,8 +2,6 @@
 
 from django.db import models
 
-from deadletters.models.letters import DeadLetter
-
 
 class LetterSearchEntry(models.Model):
     """A letter's searchable text, masked and in lower case. `text` is NULL until the letter is indexed.
@@ -12,14 +10,12 @@ class LetterSearchEntry(models.Model):
     the triggers that create and delete entries are in `sql/search.sql`.
     """
 
-    dead_letter = models.OneToOneField(
-        DeadLetter, models.DO_NOTHING, primary_key=True, db_constraint=False, related_name="search_entry"
-    )
+    dead_letter_id = models.UUIDField(primary_key=True)
     text = models.TextField(null=True)
 
     class Meta:
         db_table = "deadletters_search_entries"
         verbose_name_plural = "letter search entries"
         indexes = [
-            models.Index(name="deadletters_search_pending", fields=["dead_letter"], condition=models.Q(text=None))
+            models.Index(name="deadletters_search_pending", fields=["dead_letter_id"], condition=models.Q(text=None))
         ]
