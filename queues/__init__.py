@@ -1,23 +1,24 @@
-"""Queues in PostgreSQL, drained by Celery workers.
+"""Message queues in PostgreSQL: an inbox, an outbox and an event store with projections.
 
-The public names load on first use, so that `from queues import send` works before Django's apps are ready.
+The public names are imported lazily, because Django imports this package before models can be loaded.
 """
 
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
+    from queues.core.encoding import PayloadEncoder
     from queues.core.exceptions import InvalidMessage, VersionConflict
     from queues.core.failures.failure import Failure, Subject, attribute, attributed, attribution, detail
     from queues.core.hooks import DeadLetter
     from queues.core.messages import Message, NewMessage
     from queues.core.outcomes import Delay, Terminal
     from queues.core.registry import handles, on_dead_letter, projects
-    from queues.inbox import Receipt, send, send_many
-    from queues.outbox import publish
+    from queues.inbox import Receipt, asend, send, send_many
+    from queues.outbox import apublish, publish
     from queues.perspectives import Appended, append_event
 
-_MODULES = {
+_MODULE_BY_NAME = {
     "Appended": "queues.perspectives",
     "DeadLetter": "queues.core.hooks",
     "Delay": "queues.core.outcomes",
@@ -25,11 +26,14 @@ _MODULES = {
     "InvalidMessage": "queues.core.exceptions",
     "Message": "queues.core.messages",
     "NewMessage": "queues.core.messages",
+    "PayloadEncoder": "queues.core.encoding",
     "Receipt": "queues.inbox",
     "Subject": "queues.core.failures.failure",
     "Terminal": "queues.core.outcomes",
     "VersionConflict": "queues.core.exceptions",
     "append_event": "queues.perspectives",
+    "apublish": "queues.outbox",
+    "asend": "queues.inbox",
     "attribute": "queues.core.failures.failure",
     "attributed": "queues.core.failures.failure",
     "attribution": "queues.core.failures.failure",
@@ -50,11 +54,14 @@ __all__ = [
     "InvalidMessage",
     "Message",
     "NewMessage",
+    "PayloadEncoder",
     "Receipt",
     "Subject",
     "Terminal",
     "VersionConflict",
     "append_event",
+    "apublish",
+    "asend",
     "attribute",
     "attributed",
     "attribution",
@@ -69,6 +76,6 @@ __all__ = [
 
 
 def __getattr__(name: str) -> Any:
-    if name not in _MODULES:
+    if name not in _MODULE_BY_NAME:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(import_module(_MODULES[name]), name)
+    return getattr(import_module(_MODULE_BY_NAME[name]), name)

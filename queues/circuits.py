@@ -1,86 +1,86 @@
-"""Circuits of destinations: what publishing came to, noted here and written once for each batch.
+"""Circuit breakers that suspend publishing to a destination after consecutive failures.
 
-A note is written outside the transaction that publishes, whose rollback would take it along.
+Publishing threads record their results in memory, and the drainer saves them with `write`. Saving a failure in the
+publishing transaction would not work, because that transaction is rolled back. All functions are thread-safe.
 """
 
+import threading
 import time
-from dataclasses import dataclass
 from datetime import timedelta
 
 import structlog
 
 from queues.conf import conf
-from queues.core.exceptions import NotReady
+from queues.core.exceptions import NotReady, PublishUnconfirmed
 from queues.core.redaction import mask_text
 from queues.core.text import excerpt
-from queues.store import circuits
+from queues.store.circuits import DestinationStatus, update_circuits
 
 log = structlog.get_logger(__name__)
 
-MAX_ERROR = 500
+MAX_ERROR_LENGTH = 500
+
+_lock = threading.Lock()
+_unsaved: dict[str, DestinationStatus] = {}
+"""The results since the last `write`, by destination."""
+_consecutive_failures: dict[str, int] = {}
+_suspended_until: dict[str, float] = {}
+"""The `time.monotonic()` value until which this process skips each destination."""
 
 
-@dataclass
-class _Note:
-    """Failures in a row up to now, and what the last one said; none = the last message was published."""
+def check(destination: str) -> None:
+    """Raise `NotReady` if this process has just reached CIRCUIT_FAILURES for the destination.
 
-    failures: int = 0
-    wait: timedelta = timedelta(0)
-    error: str = ""
-
-
-_notes: dict[str, _Note] = {}
-_away_until: dict[str, float] = {}
-"""Destinations that this process leaves alone, by its monotonic clock."""
+    An open circuit only prevents new claims. This check saves already claimed messages from timing out one by one.
+    """
+    with _lock:
+        if time.monotonic() < _suspended_until.get(destination, 0):
+            raise NotReady("The destination is unreachable.", wait=pause())
 
 
-def refuse_if_away(destination: str) -> None:
-    """Raise NotReady, without a try, for a destination that has just failed here as often as opens its circuit."""
-    until = _away_until.get(destination)
-    if until is None:
-        return
-    if time.monotonic() < until:
-        raise NotReady("the destination is away", wait=pause())
-    _away_until.pop(destination, None)
+def record_failure(destination: str, exc: NotReady | PublishUnconfirmed) -> None:
+    """Record that the destination was unavailable or did not reply."""
+    error = excerpt(mask_text(str(exc)), MAX_ERROR_LENGTH)
+    with _lock:
+        previous = _unsaved.get(destination)
+        _unsaved[destination] = DestinationStatus(
+            destination=destination,
+            failures=previous.failures + 1 if previous else 1,
+            wait=exc.wait if isinstance(exc, NotReady) else timedelta(0),
+            error=error,
+        )
+        _consecutive_failures[destination] = _consecutive_failures.get(destination, 0) + 1
+        if _consecutive_failures[destination] >= conf().circuit_failures:
+            # The suspension must end before the circuit becomes half-open and lets a trial message through.
+            _suspended_until[destination] = time.monotonic() + pause().total_seconds() / 2
 
 
-def note_failure(destination: str, failure: NotReady) -> None:
-    """Note that the destination was not ready."""
-    note = _notes.setdefault(destination, _Note())
-    note.failures += 1
-    note.wait = failure.wait
-    note.error = excerpt(mask_text(str(failure)), MAX_ERROR)
-    if note.failures >= conf().circuit_failures:
-        # Half of the circuit's shortest wait: the rest of a batch is over by then, and no trial has begun.
-        _away_until[destination] = time.monotonic() + pause().total_seconds() / 2
-
-
-def note_success(destination: str) -> None:
-    """Note that the destination has answered."""
-    _away_until.pop(destination, None)
-    _notes[destination] = _Note()
+def record_success(destination: str) -> None:
+    """Record that the destination replied."""
+    with _lock:
+        _unsaved[destination] = DestinationStatus(destination=destination)
+        _consecutive_failures.pop(destination, None)
+        _suspended_until.pop(destination, None)
 
 
 def write() -> None:
-    """Write what was noted, in a transaction of its own: circuits open, or close where they were not closed."""
-    if not _notes:
-        return
-    noted = dict(_notes)
-    _notes.clear()
-    changes = circuits.note(
-        [
-            circuits.Note(destination=name, failures=note.failures, wait=note.wait, error=note.error)
-            for name, note in noted.items()
-        ],
-        failures_to_open=conf().circuit_failures,
-        base=pause(),
-        factor=conf().backoff_factor,
-        cap=timedelta(seconds=conf().backoff_max_seconds),
-    )
-    for change in changes:
-        log.warning("circuit", destination=change.destination, state=change.state, retry_at=change.retry_at)
+    """Save the recorded results, opening and closing circuits. Call this outside the publishing transaction."""
+    with _lock:
+        statuses = list(_unsaved.values())
+        _unsaved.clear()
+    if statuses:
+        for change in update_circuits(statuses):
+            log.warning("circuit", destination=change.destination, state=change.state, retry_at=change.retry_at)
+
+
+def reset() -> None:
+    """Discard this process's in-memory state. Intended for tests."""
+    with _lock:
+        _unsaved.clear()
+        _consecutive_failures.clear()
+        _suspended_until.clear()
 
 
 def pause() -> timedelta:
-    """Return the shortest wait for a destination that is not ready."""
+    """Return the minimum time before an unavailable destination is tried again."""
     return timedelta(seconds=conf().backoff_base_seconds)

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field, fields
 from datetime import timedelta
 from functools import cache, cached_property
 from hashlib import sha256
+from json import JSONEncoder
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
@@ -121,6 +122,8 @@ class Conf:
     """The fewest attempts that a message has, whatever cap it or its handler brings."""
     max_attempts_override: Caps = None
     """The most."""
+    json_encoder: str = "queues.PayloadEncoder"
+    """Dotted path of the `json.JSONEncoder` subclass whose `default()` converts payload values that are not JSON."""
     max_payload_bytes: int = 64 * 1024 * 1024
     offload_payload_bytes: int = 1024 * 1024
     max_payload_depth: int = 100
@@ -278,6 +281,19 @@ def conf() -> Conf:
     if "journal_dir" in given:
         given["journal_dir"] = _folder("JOURNAL_DIR", given["journal_dir"])
     return Conf(**given)
+
+
+def get_json_encoder() -> type[JSONEncoder]:
+    """Return the class named by JSON_ENCODER, or raise `InvalidSetting`."""
+    path = conf().json_encoder
+    expected = "the dotted path of a json.JSONEncoder subclass"
+    try:
+        encoder = import_string(str(path))
+    except ImportError as exc:
+        raise InvalidSetting("JSON_ENCODER", path, expected) from exc
+    if not (isinstance(encoder, type) and issubclass(encoder, JSONEncoder)):
+        raise InvalidSetting("JSON_ENCODER", path, expected)
+    return encoder
 
 
 @cache

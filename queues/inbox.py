@@ -1,28 +1,39 @@
-"""Sending: messages stored in the caller's transaction, and drainers woken when it commits."""
+"""Send messages to the inbox, from which drainers pass them to handlers."""
 
 import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import Any
+from typing import Any, TypedDict, Unpack
 from uuid import UUID
 
+from asgiref.sync import sync_to_async
 from uuid_utils.compat import uuid7
 
 from queues import wakeups
-from queues.conf import conf
+from queues.conf import conf, get_json_encoder
 from queues.core.messages import NewMessage, stream_uuid, validate
-from queues.core.registry import registry
 from queues.core.sources import INBOX
-from queues.store import messages
+from queues.store.messages import MessageRow, insert
 
 
 @dataclass(frozen=True, kw_only=True)
 class Receipt:
-    """The id of a sent message; `is_new` is False when that id had been sent before and nothing was stored."""
+    """The result of sending a message. `is_new` is False if the id was a duplicate and nothing was stored."""
 
     message_id: UUID
     is_new: bool
+
+
+class SendOptions(TypedDict, total=False):
+    """The optional keyword arguments of `send` and `publish`."""
+
+    headers: Mapping[str, str] | None
+    stream: str | UUID | None
+    delay: timedelta
+    message_id: UUID | None
+    max_attempts: int | None
+    max_delays: int | None
 
 
 def send(
@@ -36,57 +47,76 @@ def send(
     max_attempts: int | None = None,
     max_delays: int | None = None,
 ) -> Receipt:
-    """Send one message to the inbox, in the present transaction if there is one.
+    """Store a message in the inbox, in the current transaction if there is one, and wake a drainer on commit.
 
-    payload: any JSON value, at most 64 MiB. Messages of one stream run in order, one at a time. A chosen
-    message_id is remembered: the same id again stores nothing. max_attempts, max_delays: -1 = no limit.
-    Raises InvalidMessage.
+    Args:
+        message_type: The type that a handler is registered for, up to 500 characters.
+        payload: A JSON value of up to MAX_PAYLOAD_BYTES. The handler receives an equal value, although the order of
+            dictionary keys may differ. Other objects are converted by the JSON_ENCODER setting; see `PayloadEncoder`.
+        headers: Up to 100 string headers.
+        stream: A name or UUID. Messages in the same stream are handled in order, one at a time.
+        delay: The time to wait before the first attempt.
+        message_id: An idempotency key. Sending the same id again within DEDUPLICATION_DAYS stores nothing.
+        max_attempts: Overrides the handler's limit on failed attempts. -1 means unlimited.
+        max_delays: Overrides the handler's limit on raising `Delay`. -1 means unlimited.
+
+    Raises:
+        InvalidMessage: An argument is invalid. For the payload, the error names the offending field.
     """
-    (receipt,) = send_many(
-        [
-            NewMessage(
-                type=message_type,
-                payload=payload,
-                headers=headers or {},
-                stream=stream,
-                delay=delay,
-                id=message_id,
-                max_attempts=max_attempts,
-                max_delays=max_delays,
-            )
-        ]
+    message = NewMessage(
+        type=message_type,
+        payload=payload,
+        headers=headers or {},
+        stream=stream,
+        delay=delay,
+        id=message_id,
+        max_attempts=max_attempts,
+        max_delays=max_delays,
     )
-    return receipt
+    return send_many([message])[0]
 
 
-def send_many(new: Sequence[NewMessage]) -> list[Receipt]:
-    """Send messages in one statement, all or none; receipts come in their order. Raises InvalidMessage."""
-    rows = [build_row(message) for message in new]
-    stored = messages.insert(rows)
-    if stored:
+async def asend(message_type: str, payload: Any, **options: Unpack[SendOptions]) -> Receipt:
+    """Asynchronous version of `send`. Inside an atomic handler, it joins the handler's transaction."""
+    return await sync_to_async(send)(message_type, payload, **options)
+
+
+def send_many(messages: Sequence[NewMessage]) -> list[Receipt]:
+    """Store several messages with one INSERT, and return their receipts in the same order.
+
+    Raises:
+        InvalidMessage: One of the messages is invalid. None is stored.
+    """
+    rows = [build_row(message) for message in messages]
+    inserted_ids = insert(rows)
+    if inserted_ids:
         wakeups.wake(INBOX)
-    return [Receipt(message_id=row.message_id, is_new=_is_new(row.message_id, stored)) for row in rows]
+    receipts = []
+    for row in rows:
+        receipts.append(Receipt(message_id=row.message_id, is_new=row.message_id in inserted_ids))
+        inserted_ids.discard(row.message_id)  # If an id is repeated, only its first message is new.
+    return receipts
 
 
-def _is_new(message_id: UUID, stored: set[UUID]) -> bool:
-    """Say whether the id was stored; of one that was sent twice at once, the first is the new one."""
-    is_new = message_id in stored
-    stored.discard(message_id)
-    return is_new
+def build_row(message: NewMessage, *, keep_bytes: bool = False) -> MessageRow:
+    """Validate and encode a message. With `keep_bytes`, the serialized payload is stored byte for byte.
 
-
-def build_row(message: NewMessage) -> messages.MessageRow:
-    """Return a checked message as it is stored; raises InvalidMessage."""
+    Raises:
+        InvalidMessage: The message cannot be stored.
+    """
     validate(message)
-    encoded = message.encoded(conf().payload_limits())
-    handler = registry.get(message.type)
-    return messages.MessageRow(
+    encoded = message.encode(conf().payload_limits(), encoder=get_json_encoder(), keep_bytes=keep_bytes)
+    metadata: dict[str, Any] = {}
+    if message.headers:
+        metadata["headers"] = dict(message.headers)
+    if message.stream is not None:
+        metadata["stream"] = str(message.stream)
+    return MessageRow(
         message_id=message.id or uuid7(),
-        chosen_id=message.id is not None,
+        deduplicate=message.id is not None,
         message_type=message.type,
-        handler_name=handler.name[:500] if handler else "",
         event_data=encoded.json,
-        metadata=json.dumps(_metadata(message)),
+        metadata=json.dumps(metadata),
         envelope_raw=encoded.raw,
         envelope_bytes=encoded.size,
         stream_id=stream_uuid(message.stream),
@@ -94,12 +124,3 @@ def build_row(message: NewMessage) -> messages.MessageRow:
         max_attempts=message.max_attempts,
         max_delays=message.max_delays,
     )
-
-
-def _metadata(message: NewMessage) -> dict[str, Any]:
-    metadata: dict[str, Any] = {}
-    if message.headers:
-        metadata["headers"] = dict(message.headers)
-    if message.stream is not None:
-        metadata["stream"] = str(message.stream)
-    return metadata

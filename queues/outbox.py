@@ -1,16 +1,18 @@
-"""The outbox: messages that other services are to get, published after the caller's transaction has committed."""
+"""The transactional outbox: messages for other services, published after the caller's transaction commits."""
 
 from collections.abc import Mapping
 from datetime import timedelta
-from typing import Any
+from typing import Any, Unpack
 from uuid import UUID
+
+from asgiref.sync import sync_to_async
 
 from queues import circuits, wakeups
 from queues.conf import conf
-from queues.core.exceptions import DestinationTimeout, InvalidMessage, NotReady
-from queues.core.messages import MAX_DESTINATION, NewMessage, is_storable_text
+from queues.core.exceptions import DestinationTimeout, InvalidMessage, NoRoute, NotReady, PublishUnconfirmed
+from queues.core.messages import MAX_NAME_LENGTH, NewMessage, is_storable_text
 from queues.core.sources import OUTBOX
-from queues.inbox import Receipt, build_row
+from queues.inbox import Receipt, SendOptions, build_row
 from queues.store import messages
 from queues.transports.base import OutgoingMessage
 from queues.transports.routes import get_transport
@@ -28,14 +30,19 @@ def publish(
     max_attempts: int | None = None,
     max_delays: int | None = None,
 ) -> Receipt:
-    """Store one message in the outbox, in the present transaction if there is one.
+    """Store a message in the outbox, in the current transaction if there is one.
 
-    It is published through the transport that the setting ROUTES names for the destination, messages of one
-    stream in order. The other arguments are those of `send`. A chosen message_id stores nothing while one of that
-    id waits; once published, its receiver tells a repetition by the id. Raises InvalidMessage.
+    A drainer publishes it through the transport that the ROUTES setting assigns to `destination`. The published body
+    is the payload as compact UTF-8 JSON, with dictionary keys in their original order.
+
+    The other arguments are those of `send`, except that `message_id` is deduplicated only against messages that are
+    still in the outbox. After that, detecting duplicates is up to the receiver.
+
+    Raises:
+        InvalidMessage: An argument is invalid. For the payload, the error names the offending field.
     """
-    if not is_storable_text(destination) or not 1 <= len(destination) <= MAX_DESTINATION:
-        raise InvalidMessage(f"the destination must be text of 1 to {MAX_DESTINATION} characters")
+    if not is_storable_text(destination) or not 1 <= len(destination) <= MAX_NAME_LENGTH:
+        raise InvalidMessage(f"the destination must be text of 1 to {MAX_NAME_LENGTH} characters")
     message = NewMessage(
         type=message_type,
         payload=payload,
@@ -46,35 +53,50 @@ def publish(
         max_attempts=max_attempts,
         max_delays=max_delays,
     )
-    row = build_row(message)
+    row = build_row(message, keep_bytes=True)
     is_new = messages.insert_outgoing(row, destination)
     if is_new:
         wakeups.wake(OUTBOX)
     return Receipt(message_id=row.message_id, is_new=is_new)
 
 
-def deliver(message: OutgoingMessage) -> None:
-    """Publish a claimed message; raises NoRoute, or what its transport raises.
+async def apublish(message_type: str, payload: Any, *, destination: str, **options: Unpack[SendOptions]) -> Receipt:
+    """Asynchronous version of `publish`. Inside an atomic handler, it joins the handler's transaction."""
+    return await sync_to_async(publish)(message_type, payload, destination=destination, **options)
 
-    NotReady is noted for the destination's circuit, anything else says that it answers. A message that has waited
-    for its destination too long raises DestinationTimeout instead.
+
+def is_atomic(destination: str | None) -> bool:
+    """Return True if `deliver` must run in the transaction that deletes the outbox row."""
+    try:
+        return get_transport(destination).atomic
+    except NoRoute:
+        return False
+
+
+def deliver(message: OutgoingMessage) -> None:
+    """Publish a claimed message and report the result to the destination's circuit breaker. Thread-safe.
+
+    Raises:
+        NotReady: The message certainly was not delivered. This is the only exception that uses no attempt.
+        DestinationTimeout: The destination has been unavailable for longer than TRANSPORT_MAX_WAIT_SECONDS.
+        PublishUnconfirmed: The message may have been delivered.
+        NoRoute: The destination has no transport.
     """
     transport = get_transport(message.destination)
     destination = message.destination or ""
     try:
-        circuits.refuse_if_away(destination)
+        circuits.check(destination)
         try:
             transport.publish(message)
-        except NotReady as exc:
-            circuits.note_failure(destination, exc)
+        except (NotReady, PublishUnconfirmed) as exc:
+            circuits.record_failure(destination, exc)
             raise
+        except Exception:
+            circuits.record_success(destination)  # The problem is this message, not the destination.
+            raise
+        circuits.record_success(destination)
     except NotReady as exc:
-        if message.waited > timedelta(seconds=conf().transport_max_wait_seconds):
-            raise DestinationTimeout(
-                f"not published within {conf().transport_max_wait_seconds:,.0f} seconds: {exc}"
-            ) from exc
+        max_wait = conf().transport_max_wait_seconds
+        if message.waited.total_seconds() > max_wait:
+            raise DestinationTimeout(f"The message was not published within {max_wait:,.0f} seconds: {exc}") from exc
         raise
-    except Exception:
-        circuits.note_success(destination)
-        raise
-    circuits.note_success(destination)

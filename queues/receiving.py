@@ -1,16 +1,21 @@
-"""Receiving: messages of a broker's queue, stored in the inbox before the broker may forget them."""
+"""Move messages from a broker queue to the inbox.
+
+A message is acknowledged only after the transaction that stores it has committed. After a crash in between, the broker
+delivers it again: a message with an id is then skipped as a duplicate, and a message without one is stored twice.
+"""
 
 import json
 import threading
 from collections import Counter
 from collections.abc import Sequence
-from dataclasses import replace
+from contextlib import closing
 from datetime import timedelta
 from random import random
 
 import structlog
 from django.db import DataError, IntegrityError, InterfaceError, OperationalError, connection, transaction
-from kombu.exceptions import OperationalError as BrokerError
+from psycopg.errors import ReadOnlySqlTransaction
+from uuid_utils.compat import uuid7
 
 from queues import heartbeat, hooks, wakeups
 from queues.conf import conf, dead_letter_store
@@ -19,145 +24,119 @@ from queues.core.dead_letters import RejectedMessage
 from queues.core.exceptions import InvalidMessage
 from queues.core.failures.classifiers import is_unavailable
 from queues.core.failures.failure import Failure
-from queues.core.messages import MAX_NAME_LENGTH, NewMessage, stream_uuid
+from queues.core.messages import MAX_NAME_LENGTH, stream_uuid
 from queues.core.payloads import build_placeholder
+from queues.core.redaction import mask_text
 from queues.core.sources import INBOX
 from queues.core.text import excerpt
 from queues.inbox import build_row
 from queues.store import messages
-from queues.transports import incoming
-from queues.transports.consumers import QUIET_SECONDS, Consumer, open_consumer
+from queues.transports.consumers import BATCH_GAP_SECONDS, open_consumer
 from queues.transports.incoming import IncomingMessage
 from queues.transports.kombu import default_url
 
 log = structlog.get_logger(__name__)
 
-WAIT_SECONDS = 1
-"""Longest wait for a message before a signal to stop is seen."""
+POLL_SECONDS = 1
+"""How often an idle receiver checks whether it should stop."""
 UNTYPED = "broker.untyped"
-"""Type of a message that came without one."""
-
-Stored = Counter[str]
-"""How many messages were stored, seen before, and unreadable."""
+"""The type given to a message that arrives without one."""
 
 
-def receive(queue: str, *, url: str | None = None, stop: threading.Event, until_empty: bool = False) -> Stored:
-    """Move messages of the queue to the inbox until asked to stop, or until the queue is empty; declare it first.
+def receive(
+    queue: str, *, url: str | None = None, stop: threading.Event, until_empty: bool = False, declare: bool = False
+) -> Counter[str]:
+    """Consume a queue, reconnecting with backoff while the broker or the database is unavailable.
 
-    A broker or database that is away is waited for. A message is acknowledged after the commit that stored it, and
-    told by its id when it comes again.
+    Args:
+        queue: The name of the broker queue.
+        url: The broker URL. Defaults to Celery's broker.
+        stop: Set this event to return after the current batch.
+        until_empty: Also return when the queue is empty.
+        declare: Create the queue if it does not exist.
+
+    Returns:
+        Message counts under the keys "stored", "seen_before" and "unreadable".
+
+    Raises:
+        DestinationMissing: The queue does not exist.
+        ConsumerRejected: The broker denied access to the queue.
     """
-    stored: Stored = Counter()
+    totals: Counter[str] = Counter()
     failures = 0
     while not stop.is_set():
-        before = stored.total()
         try:
-            _receive(url or default_url(), queue, stop, until_empty, stored)
-            break
+            with closing(open_consumer(url or default_url(), queue, declare=declare)) as consumer:
+                while not stop.is_set():
+                    if batch := consumer.fetch(wait=BATCH_GAP_SECONDS if until_empty else POLL_SECONDS):
+                        counts = store_batch(batch, queue)
+                        totals.update(counts)
+                        consumer.acknowledge(batch)
+                        failures = 0
+                        log.info("received", queue=queue, **counts)
+                    elif until_empty and consumer.is_empty():
+                        return totals
         except Exception as exc:
-            if not _is_away(exc):
+            if not _is_outage(exc):
                 raise
             connection.close()
-            failures = 1 if stored.total() > before else failures + 1
-            wait = _wait(failures)
-            log.warning("receive_interrupted", queue=queue, error=str(exc)[:200], wait_seconds=round(wait, 1))
-            stop.wait(wait)
-    return stored
+            failures += 1
+            wait_seconds = backoff(
+                failures,
+                base=timedelta(seconds=1),
+                factor=conf().backoff_factor,
+                cap=timedelta(seconds=conf().backoff_max_seconds / 10),
+                spread=random(),  # noqa: S311 - jitter, not cryptography
+            ).total_seconds()
+            error = mask_text(str(exc))[:200]
+            log.warning("receive_interrupted", queue=queue, error=error, wait_seconds=round(wait_seconds, 1))
+            stop.wait(wait_seconds)
+    return totals
 
 
-def _receive(url: str, queue: str, stop: threading.Event, until_empty: bool, stored: Stored) -> None:
-    consumer = open_consumer(url, queue)
-    try:
-        while not stop.is_set():
-            batch = consumer.fetch(wait=QUIET_SECONDS if until_empty else WAIT_SECONDS)
-            if batch:
-                _take(consumer, batch, queue, stored)
-            elif until_empty and consumer.is_empty():
-                return
-    finally:
-        consumer.close()
-
-
-def _take(consumer: Consumer, batch: Sequence[IncomingMessage], queue: str, stored: Stored) -> None:
-    done = store_batch(batch, queue)
-    consumer.acknowledge(batch)
-    stored.update(done)
-    log.info("received", queue=queue, **done)
-
-
-def _is_away(exc: Exception) -> bool:
-    """Say whether the broker or the database is out of reach, which passes."""
-    return isinstance(exc, OSError | BrokerError | OperationalError | InterfaceError) or is_unavailable(exc)
-
-
-def _wait(failures: int) -> float:
-    wait = backoff(
-        failures,
-        base=timedelta(seconds=1),
-        factor=conf().backoff_factor,
-        cap=timedelta(seconds=conf().backoff_max_seconds / 10),
-        spread=random(),  # noqa: S311 - spreads load, guards nothing
+def _is_outage(exc: Exception) -> bool:
+    return (
+        isinstance(exc, OSError | OperationalError | InterfaceError)
+        or isinstance(exc.__cause__, ReadOnlySqlTransaction)
+        or is_unavailable(exc)
     )
-    return wait.total_seconds()
 
 
-def store_batch(batch: Sequence[IncomingMessage], queue: str) -> Stored:
-    """Store arrivals in one transaction; those that no inbox can take go to the dead letters.
-
-    What the database refuses is found by storing each for itself.
-    """
-    try:
-        return _store(batch, queue)
-    except (DataError, IntegrityError) as exc:
-        if len(batch) == 1:
-            return _keep([_unreceivable(batch[0], queue, f"the database refused it: {exc}")])
-        return sum((store_batch([arrival], queue) for arrival in batch), Stored())
-
-
-@transaction.atomic
-def _store(batch: Sequence[IncomingMessage], queue: str) -> Stored:
-    good: list[messages.MessageRow] = []
-    bad: list[RejectedMessage] = []
-    for arrival in batch:
+def store_batch(batch: Sequence[IncomingMessage], queue: str) -> Counter[str]:
+    """Store valid messages in the inbox and dead-letter the rest. Return counts as `receive` does."""
+    rows, rejected = [], []
+    for message in batch:
         try:
-            good.append(build_row(incoming.message_of(arrival, limits=conf().payload_limits())))
-        except InvalidMessage as exc:
-            bad.append(_unreceivable(arrival, queue, exc.reason))
-        except (ValueError, TypeError, RecursionError) as exc:  # whatever it holds, it must not stop those behind it
-            bad.append(_unreceivable(arrival, queue, f"{type(exc).__name__}: {exc}"))
-    new = messages.insert(good)
-    if new:
-        wakeups.wake(INBOX)
-    done = Stored({"stored": len(new), "seen_before": len(good) - len(new)})
-    return done + _keep(bad) if bad else +done
+            rows.append(build_row(message.parse(conf().payload_limits())))
+        except (InvalidMessage, ValueError, TypeError, RecursionError) as exc:
+            rejected.append(_reject(message, queue, str(exc)))
+    try:
+        with transaction.atomic():
+            stored = len(messages.insert(rows))
+            unreadable = _store_rejected(rejected) if rejected else 0
+            if stored:
+                wakeups.wake(INBOX)
+    except (DataError, IntegrityError) as exc:
+        if len(batch) > 1:  # Store the messages one by one to find the one that PostgreSQL rejects.
+            return sum((store_batch([message], queue) for message in batch), Counter())
+        stored = 0
+        unreadable = _store_rejected([_reject(batch[0], queue, f"the database rejected it: {exc}")])
+    # Unary plus drops the zero counts.
+    return +Counter(stored=stored, unreadable=unreadable, seen_before=len(batch) - stored - unreadable)
 
 
-@transaction.atomic
-def _keep(bad: Sequence[RejectedMessage]) -> Stored:
-    """Keep what cannot be received, each once; without a store of dead letters the inbox keeps it, undecoded."""
-    fresh = messages.remember([one.message_id for one in bad])
-    new = list({one.message_id: one for one in bad if one.message_id in fresh}.values())
-    letters = dead_letter_store()
-    if letters is not None and new:
-        letters.keep(new)
-        hooks.wake()
-    elif new:
-        messages.insert([_undecoded(one) for one in new])
-    for one in new:
-        log.warning("unreadable_arrival", message_id=str(one.message_id), queue=one.queue, error=one.failure.message)
-    return +Stored({"unreadable": len(new), "seen_before": len(bad) - len(new)})
-
-
-def _unreceivable(arrival: IncomingMessage, queue: str, reason: str) -> RejectedMessage:
-    partition = incoming.stream_of(arrival)
-    metadata = {"headers": incoming.storable_headers(arrival), **({"stream": partition} if partition else {})}
+def _reject(message: IncomingMessage, queue: str, reason: str) -> RejectedMessage:
+    metadata: dict[str, object] = {"headers": message.get_truncated_headers()}
+    if stream := message.get_stream():
+        metadata["stream"] = stream
     return RejectedMessage(
-        message_id=incoming.id_of(arrival) or incoming.id_by_content(arrival, queue),
-        message_type=excerpt(incoming.type_of(arrival) or UNTYPED, MAX_NAME_LENGTH - 100),
+        # Never derive the id from the content: two messages with equal content are still two messages.
+        message_id=message.get_id() or uuid7(),
+        message_type=excerpt(message.get_type() or UNTYPED, MAX_NAME_LENGTH - 100),  # Leave room for the marker.
         queue=queue,
-        stream_id=stream_uuid(partition),
-        body=arrival.body,
-        shown=build_placeholder(arrival.body),
+        stream_id=stream_uuid(stream),
+        body=message.body,
+        event_data=build_placeholder(message.body),
         metadata=json.dumps(metadata),
         failure=Failure(message=f"The message cannot be received: {reason}"),
         instance_id=heartbeat.get_instance().id,
@@ -165,14 +144,34 @@ def _unreceivable(arrival: IncomingMessage, queue: str, reason: str) -> Rejected
     )
 
 
-def _undecoded(one: RejectedMessage) -> messages.MessageRow:
-    row = build_row(NewMessage(type=one.message_type, payload=None))
-    return replace(
-        row,
-        message_id=one.message_id,
-        event_data=one.shown,
-        metadata=one.metadata,
-        envelope_raw=one.body,
-        envelope_bytes=len(one.body),
-        stream_id=one.stream_id,
-    )
+@transaction.atomic
+def _store_rejected(rejected: Sequence[RejectedMessage]) -> int:
+    """Dead-letter the messages whose ids are new, and return their number.
+
+    Without a dead-letter store they go to the inbox unparsed, so that they are not lost.
+    """
+    new_ids = messages.record_ids([message.message_id for message in rejected])
+    new_messages = list({message.message_id: message for message in rejected if message.message_id in new_ids}.values())
+    if not new_messages:
+        return 0
+    if store := dead_letter_store():
+        store.keep(new_messages)
+        hooks.wake()
+    else:
+        rows = [
+            messages.MessageRow(
+                message_id=message.message_id,
+                message_type=message.message_type,
+                event_data=message.event_data,
+                metadata=message.metadata,
+                envelope_raw=message.body,
+                envelope_bytes=len(message.body),
+                stream_id=message.stream_id,
+            )
+            for message in new_messages
+        ]
+        messages.insert(rows)
+    for message in new_messages:
+        error = mask_text(message.failure.message)
+        log.warning("message_rejected", message_id=str(message.message_id), queue=message.queue, error=error)
+    return len(new_messages)

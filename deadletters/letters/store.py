@@ -184,7 +184,7 @@ def _serialize_rejected(message: RejectedMessage) -> dict[str, Any]:
         "stream_id": str(message.stream_id) if message.stream_id else None,
         "message_type": message.message_type,
         "destination": message.queue,
-        "event_data": message.shown,
+        "event_data": message.event_data,
         "metadata": message.metadata,
         "failure_reason": int(reason),
         "error_text": message.failure.text,

@@ -60,7 +60,7 @@ class RejectedMessage:
     queue: str
     stream_id: UUID | None
     body: bytes
-    shown: str
+    event_data: str
     metadata: str
     failure: Failure
     instance_id: UUID

@@ -1,10 +1,10 @@
-"""Errors of the queues: a class for each thing that a caller does differently."""
+"""Exceptions raised by the queues."""
 
 from datetime import timedelta
 
 
 class QueuesError(Exception):
-    """Something went wrong in the queues."""
+    """Base class of the queues' exceptions. A subclass's docstring is its default message."""
 
     def __str__(self) -> str:
         return super().__str__() or (type(self).__doc__ or "").strip()
@@ -19,7 +19,7 @@ class InvalidMessage(QueuesError):
 
 
 class PayloadUnreadable(QueuesError):
-    """The payload cannot be read."""
+    """The payload cannot be parsed."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(reason)
@@ -27,7 +27,7 @@ class PayloadUnreadable(QueuesError):
 
 
 class HandlerConflict(QueuesError):
-    """Two handlers claim one message type, or two projections one perspective."""
+    """Two functions are registered for the same message type or perspective."""
 
     def __init__(self, name: str, first: str, second: str, *, verb: str = "handle") -> None:
         super().__init__(f"{first} and {second} both {verb} {name}; only one can")
@@ -35,11 +35,11 @@ class HandlerConflict(QueuesError):
 
 
 class Unhandled(QueuesError):
-    """No code of this process runs the message."""
+    """This process has no handler for the message."""
 
 
 class DeadLetterPurged(QueuesError):
-    """The dead letter is not there any more: it was purged."""
+    """The dead letter has been purged."""
 
 
 class EventMissing(QueuesError):
@@ -50,7 +50,7 @@ class EventMissing(QueuesError):
 
 
 class NoRoute(QueuesError):
-    """No transport publishes to the destination."""
+    """The ROUTES setting has no transport for the destination."""
 
     def __init__(self, destination: str | None) -> None:
         if destination is None:
@@ -63,21 +63,24 @@ class NoRoute(QueuesError):
 
 
 class DestinationMissing(QueuesError):
-    """There is no such queue at the broker."""
+    """The queue does not exist on the broker."""
 
     def __init__(self, queue: str) -> None:
-        super().__init__(f'there is no queue "{queue}" at the broker: whoever receives from it declares it')
+        super().__init__(
+            f'there is no queue "{queue}" on the broker; check the name, or create it with "queues receive --declare"'
+        )
         self.queue = queue
 
 
 class Unpublishable(QueuesError):
-    """The broker cannot carry the message."""
+    """The message exceeds a limit of the broker's protocol."""
 
 
 class NotReady(QueuesError):
-    """The destination cannot take messages now, through no fault of the message.
+    """The destination is unavailable and certainly does not have the message, so no attempt is counted.
 
-    `wait`: how long the other side asked for; nothing = it did not say.
+    Attributes:
+        wait: The delay that the destination requested, or zero.
     """
 
     def __init__(self, reason: str, *, wait: timedelta = timedelta(0)) -> None:
@@ -85,12 +88,20 @@ class NotReady(QueuesError):
         self.wait = wait
 
 
+class PublishUnconfirmed(QueuesError):
+    """The message was sent but not confirmed. The destination may have it, so the attempt is counted."""
+
+
+class ConsumerRejected(QueuesError):
+    """The broker denied access to the queue, and retrying cannot help."""
+
+
 class DestinationTimeout(QueuesError):
-    """The destination could not take the message for as long as a message waits for that."""
+    """The destination has been unavailable for longer than TRANSPORT_MAX_WAIT_SECONDS."""
 
 
 class VersionConflict(QueuesError):
-    """The stream is at another version than the one expected; nothing was appended."""
+    """The stream is not at the expected version, so the event was not appended."""
 
     def __init__(self, stream: object, expected: int, present: int) -> None:
         super().__init__(f"the stream {stream} was expected at version {expected} and is at version {present}")
@@ -98,12 +109,12 @@ class VersionConflict(QueuesError):
 
 
 class InvalidSetting(QueuesError):
-    """A setting has a value that cannot be used."""
+    """A setting has an invalid value."""
 
-    def __init__(self, name: str, value: object, want: str) -> None:
-        super().__init__(f"{name} is {value!r}; it must be {want}")
-        self.name, self.value, self.want = name, value, want
+    def __init__(self, name: str, value: object, expected: str) -> None:
+        super().__init__(f"{name} is {value!r}; it must be {expected}")
+        self.name, self.value, self.expected = name, value, expected
 
 
 class ClaimLost(QueuesError):
-    """The claim is no longer held: somebody else runs or moved the message."""
+    """The lease was lost: another drainer or an operator has taken over the message."""

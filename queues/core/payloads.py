@@ -1,7 +1,8 @@
-"""Payloads between Python, exact bytes and PostgreSQL's jsonb.
+"""Convert payloads between Python values, JSON bytes and PostgreSQL's jsonb.
 
-jsonb cannot hold every JSON text exactly: no NUL, no lone surrogate, no duplicate key, no number beyond
-numeric's range; and it writes 1e3 back as 1000. Then the exact bytes are kept, and handlers get the bytes.
+Every payload has a jsonb column, for queries and display. jsonb is lossy: it sorts keys, drops duplicate keys, turns
+1e3 into 1000, and rejects NUL, lone surrogates and very large numbers. Where that matters, the original bytes are also
+stored, in `envelope_raw`, and take precedence. If jsonb cannot represent the payload, it holds a placeholder.
 """
 
 import json
@@ -12,25 +13,32 @@ from dataclasses import dataclass
 from decimal import Decimal
 from typing import Any
 
+from queues.core.encoding import PayloadEncoder, serialize
 from queues.core.exceptions import InvalidMessage, PayloadUnreadable
-from queues.core.text import excerpt, make_storable, safe_str
+from queues.core.text import excerpt, make_storable
 
 PLACEHOLDER_KEY = "$deadletters"
-"""Key that marks a rendering in the jsonb column."""
+"""The key that identifies a jsonb value as a placeholder rather than the payload."""
 
-# Possessive, and content with an open end: linear in the text whatever it holds.
+# Possessive quantifiers and the optional closing quote keep matching linear, even for malformed JSON.
 _STRING_OR_BRACKET = re.compile(r'"(?:[^"\\]++|\\.)*+"?|[\[\]{}]', re.DOTALL)
-_BETWEEN = re.compile(r"[ \t\r\n]*+[{,:}]?[ \t\r\n]*+")
+_SEPARATOR = re.compile(r"[ \t\r\n]*+[{,:}]?[ \t\r\n]*+")
 _MAX_DIGITS = 20_000
-"""Longest number that is read; the cost of reading one grows with the square."""
-_SHOWN_DIGITS = 1_000
-"""Longest number of a rendering; PostgreSQL takes more, Python's default reader and browsers do not."""
-_PREVIEW = 2_000
+"""The longest integer that is parsed. Parsing time is quadratic in the number of digits."""
+_MAX_JSONB_DIGITS = 1_000
+"""The longest number stored as jsonb. PostgreSQL allows more, but clients such as `json.loads` may fail."""
+_PREVIEW_LENGTH = 2_000
 
 
 @dataclass(frozen=True, kw_only=True)
 class PayloadLimits:
-    """Bytes beyond which only the bytes are kept, bytes that are refused, and levels of nesting."""
+    """Limits on the size of a payload.
+
+    Attributes:
+        offload_bytes: A larger payload is stored only as bytes, with a placeholder in the jsonb column.
+        max_bytes: A larger payload is rejected.
+        max_depth: A payload with more levels of nesting is rejected.
+    """
 
     offload_bytes: int = 1024 * 1024
     max_bytes: int = 64 * 1024 * 1024
@@ -39,109 +47,100 @@ class PayloadLimits:
 
 @dataclass(frozen=True, kw_only=True)
 class EncodedPayload:
-    """A payload as it is stored: `json` always fits a jsonb column; `raw` only where that is not exact."""
+    """A payload that is ready to be stored.
+
+    Attributes:
+        json: Text that PostgreSQL accepts as jsonb: the payload or a placeholder.
+        raw: The original bytes, or None if `json` is sufficient.
+        size: The length of the original bytes.
+    """
 
     json: str
     raw: bytes | None
     size: int
 
 
-def encode_payload(payload: Any, *, limits: PayloadLimits) -> EncodedPayload:
-    """Encode a Python value; raises InvalidMessage for what is not JSON (NaN, other types), too deep or too big."""
-    _refuse_odd_keys(payload, limits)
-    try:
-        text = json.dumps(payload, allow_nan=False, ensure_ascii=False, separators=(",", ":"))
-    except (TypeError, ValueError, RecursionError) as exc:
-        raise InvalidMessage(f"the payload is not JSON: {exc}") from exc
-    return encode_bytes(_utf8(text), limits=limits)
+def encode_payload(
+    payload: Any, *, limits: PayloadLimits, encoder: type[json.JSONEncoder] = PayloadEncoder, keep_bytes: bool = False
+) -> EncodedPayload:
+    """Serialize a Python value and prepare it for storage.
+
+    Args:
+        payload: The value to serialize.
+        limits: The maximum size and depth.
+        encoder: The class that converts values that are not JSON.
+        keep_bytes: Always store the serialized bytes, which preserves the order of keys.
+
+    Raises:
+        InvalidMessage: The payload cannot be serialized without loss, or exceeds the limits.
+    """
+    raw = serialize(payload, encoder(), max_depth=limits.max_depth, max_bytes=limits.max_bytes)
+    return encode_bytes(raw, limits=limits, keep_bytes=keep_bytes)
 
 
-def _utf8(text: str) -> bytes:
-    """Encode a JSON text; a lone surrogate in it becomes an escape, which JSON allows."""
-    return text.encode("utf-8", "backslashreplace")
+def encode_bytes(raw: bytes, *, limits: PayloadLimits, keep_bytes: bool = False) -> EncodedPayload:
+    """Validate JSON bytes and prepare them for storage.
 
+    The bytes are stored if `keep_bytes` is True or jsonb would change a value.
 
-def _refuse_odd_keys(payload: Any, limits: PayloadLimits) -> None:
-    level: list[Any] = [payload]
-    for _ in range(limits.max_depth + 1):
-        maps = [value for value in level if isinstance(value, dict)]
-        for key in (key for mapping in maps for key in mapping if not isinstance(key, str)):
-            raise InvalidMessage(f"the payload has the key {excerpt(safe_str(key), 100)}; keys must be text")
-        lists = [value for value in level if isinstance(value, list | tuple)]
-        if sum(map(len, lists)) + sum(map(len, maps)) > limits.max_bytes:
-            raise InvalidMessage(f"the payload has more than {limits.max_bytes:,} bytes")
-        level = [inner for value in (*lists, *(mapping.values() for mapping in maps)) for inner in value]
-        if not level:
-            return
-    raise InvalidMessage(f"the payload nests deeper than {limits.max_depth} levels")
-
-
-def encode_bytes(raw: bytes, *, limits: PayloadLimits) -> EncodedPayload:
-    """Encode exact JSON bytes; raises InvalidMessage when they are no JSON, too deep or too big."""
+    Raises:
+        InvalidMessage: The bytes are not UTF-8 JSON, or exceed the limits.
+    """
     if len(raw) > limits.max_bytes:
         raise InvalidMessage(f"the payload has {len(raw):,} bytes; the limit is {limits.max_bytes:,}")
-    parser = _Parser()
+    parser = _JsonbCheckingParser()
     try:
-        text = _decoded(raw)
+        text = _decode_utf8(raw)
         value = parser.parse(text, limits)
     except PayloadUnreadable as exc:
         raise InvalidMessage(f"the payload is not readable: {exc.reason}") from exc
     if len(raw) > limits.offload_bytes:
         return EncodedPayload(json=build_placeholder(raw), raw=raw, size=len(raw))
-    if parser.loses or not _is_storable(text, value):
-        return EncodedPayload(json=_rendering(value), raw=raw, size=len(raw))
-    return EncodedPayload(json=text, raw=raw if parser.restyles else None, size=len(raw))
+    has_unstorable_string = "\\u" in text and any(string != make_storable(string) for string in _iter_strings(value))
+    if parser.needs_placeholder or has_unstorable_string:
+        notice = "not the exact bytes: PostgreSQL cannot store part of this payload as JSON"
+        placeholder = json.dumps({PLACEHOLDER_KEY: notice, "value": _approximate(value)}, allow_nan=False)
+        return EncodedPayload(json=placeholder, raw=raw, size=len(raw))
+    return EncodedPayload(json=text, raw=raw if keep_bytes or parser.changes_number else None, size=len(raw))
 
 
 def decode_payload(json_text: str | None, raw: bytes | None, *, limits: PayloadLimits) -> Any:
-    """Return the payload, from the exact bytes where they are kept; raises PayloadUnreadable.
+    """Parse a stored payload from its original bytes or, if there are none, from its jsonb text.
 
-    Integers are exact. Depth is checked before anything is parsed.
+    Raises:
+        PayloadUnreadable: The payload is not UTF-8 JSON, or is too deeply nested.
     """
-    text = _decoded(raw) if raw is not None else json_text or ""
-    if exceeds_depth(text, limits.max_depth):
-        raise _too_deep(limits.max_depth)
-    try:
-        value, end = _scan(text, 0)
-    except (ValueError, RecursionError, StopIteration):  # which the reader tells apart
-        end = -1
-    return value if end == len(text) else _READER.parse(text, limits)
+    return _PARSER.parse(_decode_utf8(raw) if raw is not None else json_text or "", limits)
 
 
 def parse_members(line: bytes, *, limits: PayloadLimits) -> Mapping[str, tuple[Any, bytes]]:
-    """Return the members of a JSON object, each as its value and its exact bytes; each may nest to the limit.
+    """Parse a JSON object into `{key: (value, original bytes of the value)}`.
 
-    Raises PayloadUnreadable for what is no object, and for a key that comes twice.
+    Raises:
+        PayloadUnreadable: The line is not a JSON object, has a duplicate key or has a value that is too deeply nested.
     """
-    text = _decoded(line)
-    if not isinstance(_Parser().parse(text, limits, around=1), dict):
-        raise PayloadUnreadable("it is not a JSON object")
+    text = _decode_utf8(line)
+    if not isinstance(_PARSER.parse(text, limits, envelope_depth=1), dict):
+        raise PayloadUnreadable("the value is not a JSON object")
     members: dict[str, tuple[Any, bytes]] = {}
-    for key, value, part in _members(text):
+    index = _skip_separator(text, 0)
+    while text.startswith('"', index):
+        key, index = _PARSER.decoder.raw_decode(text, index)
         if key in members:
-            raise PayloadUnreadable(f'the key "{excerpt(key, 100)}" comes twice')
-        members[key] = (value, part.encode())
+            raise PayloadUnreadable(f'duplicate key "{excerpt(key, 100)}"')
+        start = _skip_separator(text, index)
+        value, end = _PARSER.decoder.raw_decode(text, start)
+        members[key] = (value, text[start:end].encode())
+        index = _skip_separator(text, end)
     return members
 
 
-def _members(text: str) -> Iterable[tuple[str, Any, str]]:
-    """Yield key, value and text of each member of an object that is known to be well-formed."""
-    parser = _Parser()
-    at = _past_mark(text, 0)
-    while at < len(text) and text[at] == '"':
-        key, at = parser.decoder.raw_decode(text, at)
-        start = _past_mark(text, at)
-        value, end = parser.decoder.raw_decode(text, start)
-        yield key, value, text[start:end]
-        at = _past_mark(text, end)
+def _skip_separator(text: str, index: int) -> int:
+    match = _SEPARATOR.match(text, index)
+    return match.end() if match else index
 
 
-def _past_mark(text: str, at: int) -> int:
-    found = _BETWEEN.match(text, at)
-    return found.end() if found else at
-
-
-def _decoded(raw: bytes) -> str:
+def _decode_utf8(raw: bytes) -> str:
     try:
         return raw.decode("utf-8")
     except UnicodeDecodeError as exc:
@@ -149,139 +148,125 @@ def _decoded(raw: bytes) -> str:
 
 
 def measure_depth(text: str, *, enough: int = sys.maxsize) -> int:
-    """Return how deep brackets nest in a JSON text, without parsing it; it stops at the first beyond `enough`."""
+    """Return the nesting depth of JSON text without parsing it. Scanning stops once the depth exceeds `enough`."""
     depth = deepest = 0
-    for found in _STRING_OR_BRACKET.finditer(text):
-        mark = text[found.start()]
-        if mark in "[{":
+    for match in _STRING_OR_BRACKET.finditer(text):
+        character = text[match.start()]
+        if character in "[{":
             depth += 1
             if depth > deepest:
                 deepest = depth
                 if deepest > enough:
                     break
-        elif mark != '"':
+        elif character != '"':
             depth -= 1
     return deepest
 
 
-def _too_deep(limit: int) -> PayloadUnreadable:
-    return PayloadUnreadable(f"it nests deeper than {limit} levels")
-
-
 def exceeds_depth(text: str, limit: int) -> bool:
-    """Say whether brackets nest deeper in a JSON text than the limit, without parsing it."""
-    if "[" not in text and text.find("{", 1) < 0 and limit > 0:  # to find is quicker than to count
-        return False
+    """Return True if JSON text has more than `limit` levels of nesting."""
     return text.count("[") + text.count("{") > limit and measure_depth(text, enough=limit) > limit
 
 
-class _Reader:
-    """Parses strictly."""
+class _StrictParser:
+    """A JSON parser that limits nesting, rejects NaN and Infinity, and accepts very long integers."""
 
     def __init__(self, **hooks: Any) -> None:
-        self.decoder = json.JSONDecoder(parse_constant=_refuse_constant, **{"parse_int": self._int, **hooks})
+        self.decoder = json.JSONDecoder(parse_constant=_reject_constant, parse_int=self._parse_int, **hooks)
 
-    def parse(self, text: str, limits: PayloadLimits, *, around: int = 0) -> Any:
-        """Parse a text; `around`: levels that do not count, being around what is limited."""
-        if exceeds_depth(text, limits.max_depth + around):
-            raise _too_deep(limits.max_depth)
+    def parse(self, text: str, limits: PayloadLimits, *, envelope_depth: int = 0) -> Any:
+        """Parse `text`. The outermost `envelope_depth` levels do not count towards the depth limit."""
+        if exceeds_depth(text, limits.max_depth + envelope_depth):
+            raise PayloadUnreadable(f"the JSON nests deeper than {limits.max_depth} levels")
         if text.startswith("\ufeff"):
-            raise PayloadUnreadable("it begins with a byte order mark")
+            raise PayloadUnreadable("the JSON begins with a byte order mark")
         try:
             return self.decoder.decode(text)
         except (ValueError, RecursionError) as exc:
             raise PayloadUnreadable(str(exc)) from exc
 
-    def _int(self, digits: str) -> int:
-        if len(digits) <= _SHOWN_DIGITS:
+    def _parse_int(self, digits: str) -> int:
+        if len(digits) <= _MAX_JSONB_DIGITS:
             return int(digits)
         if len(digits) > _MAX_DIGITS:
             raise PayloadUnreadable(f"a number has {len(digits):,} digits; the limit is {_MAX_DIGITS:,}")
-        return int(Decimal(digits))  # int() of a text refuses more than 4,300 digits
+        return int(Decimal(digits))  # int() rejects strings of more than 4,300 digits.
 
 
-class _Parser(_Reader):
-    """Notes besides what jsonb would lose (`loses`) or write in another way (`restyles`)."""
+class _JsonbCheckingParser(_StrictParser):
+    """A single-use parser that also detects values that would not survive storage as jsonb."""
 
     def __init__(self) -> None:
-        self.loses = self.restyles = False
-        super().__init__(parse_float=self._float, object_pairs_hook=self._object)
+        self.needs_placeholder = self.changes_number = False
+        super().__init__(parse_float=self._parse_float, object_pairs_hook=self._build_object)
 
-    def _int(self, digits: str) -> int:
-        self.loses = self.loses or len(digits) > _SHOWN_DIGITS
-        return super()._int(digits)
+    def _parse_int(self, digits: str) -> int:
+        self.needs_placeholder = self.needs_placeholder or len(digits) > _MAX_JSONB_DIGITS
+        return super()._parse_int(digits)
 
-    def _float(self, digits: str) -> float:
+    def _parse_float(self, digits: str) -> float:
         value = float(digits)
         exponent = digits.lower().partition("e")[2]
-        if len(digits) > _SHOWN_DIGITS or abs(int(exponent or 0)) > _SHOWN_DIGITS:
-            self.loses = True
+        if len(digits) > _MAX_JSONB_DIGITS or abs(int(exponent or 0)) > _MAX_JSONB_DIGITS:
+            self.needs_placeholder = True
         elif (exponent and int(exponent) >= 0) or (value == 0 and digits.startswith("-")):
-            self.restyles = True  # 1e3 comes back as the integer 1000, -0.0 as 0.0
+            self.changes_number = True  # jsonb returns 1e3 as the integer 1000, and -0.0 as 0.0.
         return value
 
-    def _object(self, pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-        built = dict(pairs)
-        if len(built) != len(pairs):
-            self.loses = True
-        return built
+    def _build_object(self, pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+        members = dict(pairs)
+        if len(members) != len(pairs):
+            self.needs_placeholder = True
+        return members
 
 
-def _refuse_constant(name: str) -> Any:
+def _reject_constant(name: str) -> Any:
     raise PayloadUnreadable(f"{name} is not JSON")
 
 
-_READER = _Reader()
-_scan = json.JSONDecoder(parse_constant=_refuse_constant).scan_once  # type: ignore[attr-defined]
-"""Reads in C what has no space around it and no number of thousands of digits, which is nearly everything."""
+_PARSER = _StrictParser()
 
 
-def _is_storable(text: str, value: Any) -> bool:
-    if "\\u" not in text:
-        return True
-    return all(part == make_storable(part) for part in _strings(value))
+def _iter_strings(value: Any) -> Iterable[str]:
+    stack = [value]
+    while stack:
+        item = stack.pop()
+        if isinstance(item, str):
+            yield item
+        elif isinstance(item, dict):
+            stack.extend(item)
+            stack.extend(item.values())
+        elif isinstance(item, list):
+            stack.extend(item)
 
 
-def _strings(value: Any) -> Iterable[str]:
-    waiting = [value]
-    while waiting:
-        part = waiting.pop()
-        if isinstance(part, str):
-            yield part
-        elif isinstance(part, dict):
-            waiting.extend(part)
-            waiting.extend(part.values())
-        elif isinstance(part, list):
-            waiting.extend(part)
-
-
-def _rendering(value: Any) -> str:
-    mark = "not the exact bytes: the database cannot hold a part of them as JSON"
-    return json.dumps({PLACEHOLDER_KEY: mark, "value": _readable(value)}, allow_nan=False)
-
-
-def _readable(value: Any) -> Any:
+def _approximate(value: Any) -> Any:
+    """Return a copy of `value` in which everything that jsonb rejects is escaped or described."""
     if isinstance(value, str):
         return make_storable(value)
     if isinstance(value, dict):
-        return {make_storable(key): _readable(inner) for key, inner in value.items()}
+        return {make_storable(key): _approximate(item) for key, item in value.items()}
     if isinstance(value, list):
-        return [_readable(inner) for inner in value]
+        return [_approximate(item) for item in value]
     if isinstance(value, float) and abs(value) == float("inf"):
         return "a number out of range"
-    if isinstance(value, int) and value.bit_length() > _SHOWN_DIGITS * 10 // 3:
+    if isinstance(value, int) and value.bit_length() > _MAX_JSONB_DIGITS * 10 // 3:
         return f"a number of about {round(value.bit_length() * 0.30103):,} digits"
     return value
 
 
 def build_placeholder(raw: bytes) -> str:
-    """Return what stands in the JSON column where only the bytes are kept: how many, and how they begin."""
-    preview = excerpt(raw[: _PREVIEW * 4].decode("utf-8", "replace"), _PREVIEW)
+    """Return the jsonb text for a payload that is stored only as bytes: its size and a preview."""
+    preview = excerpt(raw[: _PREVIEW_LENGTH * 4].decode("utf-8", "replace"), _PREVIEW_LENGTH)
     return json.dumps({PLACEHOLDER_KEY: f"only the bytes are kept: {len(raw):,}", "preview": preview})
 
 
 def read_metadata(text: str, max_depth: int) -> Mapping[str, Any]:
-    """Read what a foreign writer may nest as deep as a payload; {} unless it is an object. Raises PayloadUnreadable."""
+    """Parse the `metadata` column. Return an empty mapping if it is not an object.
+
+    Raises:
+        PayloadUnreadable: The metadata is invalid or too deeply nested, which is possible for rows inserted with SQL.
+    """
     if text == "{}":
         return {}
     if exceeds_depth(text, max_depth):

@@ -41,7 +41,6 @@ from queues.runfile import RunFile
 from queues.store import claims
 from queues.store.bodies import Body, bodies
 from queues.store.claims import Claimed, Held
-from queues.transports.kombu import in_one_trip
 
 log = structlog.get_logger(__name__)
 
@@ -150,16 +149,15 @@ class Batch:
         held_back = set(self._waiting_streams)
         with transaction.atomic(), SharedTransaction(connections[DEFAULT_DB_ALIAS]) as shared:
             run = partial(run_atomic, shared)
-            with in_one_trip():
-                for turn in self._members(waiting, results):
-                    taken.append(turn)  # also one that waits: if the group runs again, it comes before those behind it
-                    if turn.row.stream_id in held_back:
-                        continue
-                    result = self._turn(turn, run)
-                    if result is not None:
-                        results.append(result)
-                        if result.kind is not _SUCCESS:
-                            held_back |= _held_back_by(result)
+            for turn in self._members(waiting, results):
+                taken.append(turn)  # also one that waits: if the group runs again, it comes before those behind it
+                if turn.row.stream_id in held_back:
+                    continue
+                result = self._turn(turn, run)
+                if result is not None:
+                    results.append(result)
+                    if result.kind is not _SUCCESS:
+                        held_back |= _held_back_by(result)
             recording.write(results, self.token)
             _make_callbacks_robust()
         return results

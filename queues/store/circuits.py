@@ -1,50 +1,58 @@
-"""Circuits of destinations as they are stored. Source: `sql/circuits.sql`."""
+"""Save the state of circuit breakers. The state transitions are defined in `sql/circuits.sql`."""
 
 import json
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import Any
+from typing import Any, NamedTuple
 
 from django.db import connection
 
+from queues.conf import conf
+
 
 @dataclass(frozen=True, kw_only=True)
-class Note:
-    """What publishing to one destination came to: failures in a row, 0 = the last message was published.
+class DestinationStatus:
+    """The recent results of publishing to a destination.
 
-    wait: how long the other side asked for, nothing = it did not say.
+    Attributes:
+        failures: The number of new consecutive failures, or 0 if the last publish succeeded.
+        wait: The delay that the destination requested, or zero.
+        error: The last error message, masked.
     """
 
     destination: str
-    failures: int
-    wait: timedelta
-    error: str
+    failures: int = 0
+    wait: timedelta = timedelta(0)
+    error: str = ""
 
 
-@dataclass(frozen=True, kw_only=True)
-class Change:
-    """A circuit that changed; `retry_at` is set unless it is closed."""
+class CircuitChange(NamedTuple):
+    """The new state of a circuit. `retry_at` is None if the circuit is closed."""
 
     destination: str
     state: str
     retry_at: datetime | None
 
 
-def note(
-    notes: Sequence[Note], *, failures_to_open: int, base: timedelta, factor: float, cap: timedelta
-) -> list[Change]:
-    """Open circuits that failed often enough, for a doubling time; close those that work. Return what changed."""
-    arguments: list[Any] = [json.dumps([_row(one) for one in notes]), failures_to_open, base, factor, cap]
+def update_circuits(statuses: Sequence[DestinationStatus]) -> list[CircuitChange]:
+    """Apply one status per destination, and return the circuits that opened or closed."""
+    rows = [
+        {
+            "name": status.destination,
+            "failures": status.failures,
+            "wait_ms": round(status.wait / timedelta(milliseconds=1)),
+            "error": status.error,
+        }
+        for status in statuses
+    ]
+    params: list[Any] = [
+        json.dumps(rows),
+        conf().circuit_failures,
+        timedelta(seconds=conf().backoff_base_seconds),
+        conf().backoff_factor,
+        timedelta(seconds=conf().backoff_max_seconds),
+    ]
     with connection.cursor() as cursor:
-        cursor.execute("SELECT * FROM queues_update_circuits(%s, %s, %s, %s, %s)", arguments)
-        return [Change(destination=name, state=state, retry_at=retry_at) for name, state, retry_at in cursor.fetchall()]
-
-
-def _row(one: Note) -> dict[str, object]:
-    return {
-        "name": one.destination,
-        "failures": one.failures,
-        "wait_ms": round(one.wait / timedelta(milliseconds=1)),
-        "error": one.error,
-    }
+        cursor.execute("SELECT * FROM queues_update_circuits(%s, %s, %s, %s, %s)", params)
+        return [CircuitChange(*row) for row in cursor.fetchall()]

@@ -1,4 +1,4 @@
-"""New messages, written in the caller's transaction."""
+"""Insert new messages into the inbox and the outbox, in the caller's transaction."""
 
 import base64
 import json
@@ -10,41 +10,49 @@ from uuid import UUID
 
 from django.db import connection, transaction
 
+from queues.core.messages import MAX_NAME_LENGTH
+from queues.core.registry import registry
+
 
 @dataclass(frozen=True, kw_only=True)
 class MessageRow:
-    """One message as it is stored; `chosen_id`: the sender chose the id, so it is remembered."""
+    """The column values of a new message. `event_data`, `metadata` and `scope` are JSON text.
+
+    Attributes:
+        deduplicate: Record the id, and skip the message if the id was recorded before. Generated ids do not need this.
+    """
 
     message_id: UUID
-    chosen_id: bool
+    deduplicate: bool = False
     message_type: str
-    handler_name: str
     event_data: str
     metadata: str
     envelope_raw: bytes | None
     envelope_bytes: int
     stream_id: UUID | None
-    delay: timedelta
-    max_attempts: int | None
-    max_delays: int | None
+    delay: timedelta = timedelta(0)
+    max_attempts: int | None = None
+    max_delays: int | None = None
     scope: str | None = None
     is_event: bool = False
     flags: int | None = None
 
 
-_REMEMBER = """
+# The ids are locked in sorted order, so that concurrent senders do not deadlock.
+_RECORD_IDS = """
 INSERT INTO wh_message_deduplication AS d (message_id) SELECT m FROM unnest(%s::uuid[]) AS m ORDER BY m
 ON CONFLICT (message_id) DO UPDATE SET observation_count = d.observation_count + 1
 RETURNING message_id, observation_count = 1
 """
 
+# {extra} is the one column in which the inbox and the outbox differ.
 _VALUES = """
 SELECT m.message_id, m.message_type, m.event_data::jsonb, m.metadata::jsonb, decode(m.envelope_raw, 'base64'),
        m.envelope_bytes, m.stream_id, clock_timestamp() + m.delay_ms * interval '1 millisecond', m.max_attempts,
-       m.max_delays, m.scope::jsonb, m.is_event, m.flags, m.{own}
+       m.max_delays, m.scope::jsonb, m.is_event, m.flags, m.{extra}
   FROM ROWS FROM (jsonb_to_recordset(%s) AS (message_id uuid, message_type text, event_data text, metadata text,
        envelope_raw text, envelope_bytes integer, stream_id uuid, delay_ms bigint, max_attempts integer,
-       max_delays integer, scope text, is_event boolean, flags integer, {own} text)) WITH ORDINALITY AS m
+       max_delays integer, scope text, is_event boolean, flags integer, {extra} text)) WITH ORDINALITY AS m
  ORDER BY m.ordinality
 ON CONFLICT (message_id) DO NOTHING
 RETURNING message_id
@@ -53,23 +61,25 @@ _COLUMNS = (
     "message_id, message_type, event_data, metadata, envelope_raw, envelope_bytes, stream_id, scheduled_for, "
     "max_attempts, max_delays, scope, is_event, flags"
 )
-_TO_INBOX = f"INSERT INTO wh_inbox ({_COLUMNS}, handler_name) {_VALUES.format(own='handler_name')}"
-_TO_OUTBOX = f"INSERT INTO wh_outbox ({_COLUMNS}, destination) {_VALUES.format(own='destination')}"
+_INSERT_INBOX = f"INSERT INTO wh_inbox ({_COLUMNS}, handler_name) {_VALUES.format(extra='handler_name')}"
+_INSERT_OUTBOX = f"INSERT INTO wh_outbox ({_COLUMNS}, destination) {_VALUES.format(extra='destination')}"
 
 
 @transaction.atomic
 def insert(rows: Sequence[MessageRow]) -> set[UUID]:
-    """Store messages in the inbox and return the ids that are new; an id seen before stores nothing."""
-    fresh = remember([row.message_id for row in rows if row.chosen_id])
-    new = [row for row in rows if not row.chosen_id or row.message_id in fresh]
-    if not new:
-        return set()
-    return _insert(_TO_INBOX, [{**_json(row), "handler_name": row.handler_name} for row in new])
+    """Insert messages into the inbox, skipping duplicates. Return the ids that were inserted."""
+    new_ids = record_ids([row.message_id for row in rows if row.deduplicate])
+    records = []
+    for row in rows:
+        if not row.deduplicate or row.message_id in new_ids:
+            handler = registry.get(row.message_type)
+            records.append({**_serialize(row), "handler_name": handler.name[:MAX_NAME_LENGTH] if handler else ""})
+    return _insert(_INSERT_INBOX, records) if records else set()
 
 
 def insert_outgoing(row: MessageRow, destination: str) -> bool:
-    """Store a message in the outbox; False = one with its id waits there."""
-    return bool(_insert(_TO_OUTBOX, [{**_json(row), "destination": destination}]))
+    """Insert a message into the outbox. Return False if the outbox already has a message with its id."""
+    return bool(_insert(_INSERT_OUTBOX, [{**_serialize(row), "destination": destination}]))
 
 
 def _insert(statement: str, rows: Sequence[Mapping[str, Any]]) -> set[UUID]:
@@ -78,16 +88,16 @@ def _insert(statement: str, rows: Sequence[Mapping[str, Any]]) -> set[UUID]:
         return {row[0] for row in cursor.fetchall()}
 
 
-def remember(message_ids: Sequence[UUID]) -> set[UUID]:
-    """Note the ids as seen, and return those that had not been."""
+def record_ids(message_ids: Sequence[UUID]) -> set[UUID]:
+    """Record ids for deduplication, and return those that were not recorded before."""
     if not message_ids:
         return set()
     with connection.cursor() as cursor:
-        cursor.execute(_REMEMBER, [sorted(set(message_ids))])
-        return {row[0] for row in cursor.fetchall() if row[1]}
+        cursor.execute(_RECORD_IDS, [sorted(set(message_ids))])
+        return {message_id for message_id, is_new in cursor.fetchall() if is_new}
 
 
-def _json(row: MessageRow) -> dict[str, Any]:
+def _serialize(row: MessageRow) -> dict[str, Any]:
     return {
         "message_id": str(row.message_id),
         "message_type": row.message_type,

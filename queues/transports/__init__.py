@@ -1,1 +1,1 @@
-"""Transports: what publishes the messages of the outbox."""
+"""Transports publish outbox messages. To add one, implement `base.Transport` and list it in `conf.TRANSPORTS`."""

@@ -1,15 +1,23 @@
-"""What a transport is, and what it gets."""
+"""The interface that every transport implements."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import Any, Protocol
+from typing import Any, ClassVar, Protocol
 from uuid import UUID
 
 
 @dataclass(frozen=True, kw_only=True)
 class OutgoingMessage:
-    """One outbox message as it is stored: the exact bytes where they are kept, else the JSON text."""
+    """An outbox row that is ready to be published. Most attributes are columns of `wh_outbox`.
+
+    Attributes:
+        event_data: The payload as JSON text, normalised by PostgreSQL.
+        envelope_raw: The original payload bytes, if stored. They take precedence over `event_data`.
+        envelope_bytes: The size of the payload in bytes.
+        metadata: `{"headers": {...}, "stream": "name"}`. Both keys are optional.
+        waited: The time since the message was created or its destination's circuit opened, whichever is later.
+    """
 
     message_id: UUID
     message_type: str
@@ -27,10 +35,17 @@ class OutgoingMessage:
 
 
 class Transport(Protocol):
-    """Publishes messages; named by the setting ROUTES."""
+    """Publishes messages to the destinations that the ROUTES setting assigns to it. Must be thread-safe."""
+
+    atomic: ClassVar[bool]
+    """True if `publish` writes to this database and must run in the transaction that deletes the outbox row."""
 
     def publish(self, message: OutgoingMessage) -> None:
-        """Publish one message, or raise: a return means that the other side has it.
+        """Send the message at most once, and return only after the destination has confirmed it.
 
-        NotReady says that the other side takes none now, whatever the message.
+        Every exception except `NotReady` counts as a failed attempt.
+
+        Raises:
+            NotReady: The destination is unavailable and certainly does not have the message.
+            PublishUnconfirmed: The message was sent, but no confirmation arrived.
         """

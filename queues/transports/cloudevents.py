@@ -1,8 +1,7 @@
-"""A message as a broker carries it: its exact bytes, and a CloudEvent's attributes as headers."""
+"""Serialize outgoing messages in the binary content mode of CloudEvents 1.0."""
 
 import json
 from collections.abc import Mapping
-from typing import Any
 
 from queues.conf import conf
 from queues.transports.base import OutgoingMessage
@@ -11,26 +10,21 @@ CONTENT_TYPE = "application/json"
 
 
 def get_body(message: OutgoingMessage) -> bytes:
-    """Return the payload's exact bytes: those that are kept, else the stored JSON text."""
+    """Return the original payload bytes, or the jsonb text of a row that was inserted without them."""
     return message.event_data.encode() if message.envelope_raw is None else message.envelope_raw
 
 
 def build_headers(message: OutgoingMessage) -> dict[str, str]:
-    """Return the headers of a CloudEvent in binary mode.
+    """Return the CloudEvents attributes merged with the message's custom headers.
 
-    The message's own headers are among them and win, except where they would make it another message.
+    Custom headers can override the source and the time, but not the id, the type or the stream.
     """
-    given = message.metadata.get("headers")
-    stream = message.metadata.get("stream") or (str(message.stream_id) if message.stream_id else None)
-    about = {"ce-source": conf().service, "ce-time": message.sent_at.isoformat()}
-    identity = {"ce-specversion": "1.0", "ce-id": str(message.message_id), "ce-type": message.message_type}
-    return {
-        **about,
-        **({str(name): _text(value) for name, value in given.items()} if isinstance(given, Mapping) else {}),
-        **identity,
-        **({"ce-partitionkey": _text(stream)} if stream else {}),
-    }
-
-
-def _text(value: Any) -> str:
-    return value if isinstance(value, str) else json.dumps(value)
+    headers = {"ce-source": conf().service, "ce-time": message.sent_at.isoformat()}
+    custom_headers = message.metadata.get("headers")
+    if isinstance(custom_headers, Mapping):
+        headers.update(custom_headers)
+    headers |= {"ce-specversion": "1.0", "ce-id": str(message.message_id), "ce-type": message.message_type}
+    if message.metadata.get("stream") or message.stream_id:
+        headers["ce-partitionkey"] = message.metadata.get("stream") or str(message.stream_id)
+    # Rows inserted with SQL can have any JSON value as a header.
+    return {name: value if isinstance(value, str) else json.dumps(value) for name, value in headers.items()}

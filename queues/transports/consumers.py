@@ -1,206 +1,222 @@
-"""How messages are taken from a queue of a broker: looked at first, gone only when they are acknowledged."""
+"""Read messages from a broker queue. A message stays on the broker until it is acknowledged."""
 
 import base64
 import json
 from collections.abc import Sequence
 from contextlib import suppress
+from ssl import SSLCertVerificationError
 from typing import Any, Protocol
 
-from kombu import entity
+from amqp.exceptions import AMQPNotImplementedError, ChannelError, NotAllowed, NotFound
 from kombu.connection import Connection
+from kombu.entity import Exchange, Queue
 from kombu.messaging import Consumer as KombuConsumer
+from redis.exceptions import AuthenticationError, NoPermissionError
 
 from queues.conf import conf
+from queues.core.exceptions import ConsumerRejected, DestinationMissing, NotReady
 from queues.transports.incoming import IncomingMessage
-from queues.transports.kombu import connect
+from queues.transports.kombu import create_connection, disconnect, is_declared, open_channel
 
 HEARTBEAT_SECONDS = 30
-QUIET_SECONDS = 0.02
-"""A batch is over when nothing more comes for so long."""
+BATCH_GAP_SECONDS = 0.02
+"""A batch ends when no further message arrives within this time."""
+
+_CONFIGURATION_ERRORS = (
+    ChannelError,
+    NotAllowed,
+    AMQPNotImplementedError,
+    AuthenticationError,
+    NoPermissionError,
+    SSLCertVerificationError,
+)
 
 
 class Consumer(Protocol):
-    """Takes messages from one queue."""
+    """Reads from one queue."""
 
     def fetch(self, *, wait: float) -> list[IncomingMessage]:
-        """Return a bounded batch, the oldest first; empty = none came within `wait` seconds."""
+        """Return the next batch, oldest first, or an empty list if nothing arrives within `wait` seconds."""
         ...
 
-    def acknowledge(self, arrivals: Sequence[IncomingMessage]) -> None:
-        """Let the broker forget these messages."""
+    def acknowledge(self, batch: Sequence[IncomingMessage]) -> None:
+        """Remove a fetched batch from the broker."""
 
     def is_empty(self) -> bool:
-        """Say whether nothing waits in the queue for anybody."""
+        """Return True if no message is waiting in the queue."""
         ...
 
     def close(self) -> None:
-        """Leave; what is not acknowledged stays at the broker."""
+        """Disconnect. Unacknowledged messages are delivered again."""
 
 
-def open_consumer(url: str, queue: str) -> Consumer:
-    """Connect to the broker and declare the queue: durable, and bound to an exchange of its name."""
-    connection = connect(url, heartbeat=HEARTBEAT_SECONDS)
+def open_consumer(url: str, queue: str, *, declare: bool = False) -> Consumer:
+    """Start consuming a queue. With `declare`, a missing queue is created and bound to an exchange of its name.
+
+    Raises:
+        DestinationMissing: The queue does not exist and `declare` is False.
+        ConsumerRejected: The credentials, permissions or virtual host are wrong, so retrying cannot help.
+    """
+    connection = create_connection(url, heartbeat_seconds=HEARTBEAT_SECONDS)
+    driver = connection.transport.driver_type
     try:
-        channel = connection.channel()
-        _queue(queue)(channel).declare()
-        is_redis = connection.transport.driver_type == "redis"
-        return RedisConsumer(connection, channel, queue) if is_redis else AckingConsumer(connection, channel, queue)
-    except BaseException:
-        connection.collect()
+        channel = open_channel(connection)
+        exists = _queue_exists(connection, queue)
+        if not exists and not declare:
+            raise DestinationMissing(queue)
+        # AMQP rejects a declaration whose arguments (queue type, TTL) differ from those of the existing queue.
+        # On Redis, declaring an existing list lets us find the queue again after it has been emptied.
+        if not exists or driver != "amqp":
+            Queue(queue, Exchange(queue), routing_key=queue, durable=True).declare(channel=channel)
+        consumer_class = RedisConsumer if driver == "redis" else AmqpConsumer
+        return consumer_class(connection, channel, queue)
+    except BaseException as exc:
+        disconnect(connection)
+        if isinstance(exc, _CONFIGURATION_ERRORS):
+            raise ConsumerRejected(f'Cannot consume the queue "{queue}": {exc}') from exc
         raise
 
 
-def _queue(name: str) -> Any:
-    exchange = entity.Exchange(name, "direct", durable=True)
-    return entity.Queue(name, exchange, routing_key=name, durable=True)
+def _queue_exists(connection: Connection, queue: str) -> bool:
+    # A failed passive declaration closes its channel, so the consumer's channel is not used.
+    channel = connection.channel()
+    try:
+        channel.queue_declare(queue, passive=True)
+    except NotFound as exc:
+        # RabbitMQ also replies 404 while the cluster node that hosts an existing queue is down.
+        if "no queue" not in str(exc):
+            raise NotReady(str(exc)) from exc
+        return False
+    except ChannelError:
+        if connection.transport.driver_type == "amqp":
+            raise
+        return is_declared(channel, queue)
+    return True
 
 
-class AckingConsumer:
-    """For brokers that keep what is delivered until it is acknowledged, as AMQP does.
-
-    At most a batch is on its way at once; while a batch is full nothing more is read from the connection.
-    """
+class AmqpConsumer:
+    """Consumes from RabbitMQ, or from kombu's in-memory emulation of AMQP. Prefetches at most one batch."""
 
     def __init__(self, connection: Connection, channel: Any, queue: str) -> None:
-        self._connection, self._channel, self._queue = connection, channel, queue
-        self._arrived: list[IncomingMessage] = []
-        channel.auto_decode = False  # AMQP: the bytes as they came, whatever encoding the sender names
+        self._connection = connection
+        self._channel = channel
+        self._queue = queue
+        self._buffer: list[IncomingMessage] = []
+        channel.auto_decode = False  # Keep the original bytes, whichever encoding the sender declares.
         channel.basic_qos(0, conf().receive_batch, False)
-        self._consumer = KombuConsumer(channel, [_queue(queue)], on_message=self._take, auto_declare=False)
-        self._consumer.consume()
+        KombuConsumer(channel, [Queue(queue)], on_message=self._on_message, auto_declare=False).consume()
 
     def fetch(self, *, wait: float) -> list[IncomingMessage]:
         self._connection.heartbeat_check()
-        while not self._is_full() and self._drain(QUIET_SECONDS if self._arrived else wait):
-            pass
-        arrived, self._arrived = self._arrived, []
-        return arrived
+        with suppress(TimeoutError):
+            while not self._is_buffer_full():
+                self._connection.drain_events(timeout=BATCH_GAP_SECONDS if self._buffer else wait)
+        batch, self._buffer = self._buffer, []
+        return batch
 
-    def acknowledge(self, arrivals: Sequence[IncomingMessage]) -> None:
-        # AMQP: everything up to the last one at once, since whole batches are acknowledged, in their order.
-        together = self._connection.transport.driver_type == "amqp"
-        for arrival in arrivals[-1:] if together else arrivals:
-            self._channel.basic_ack(arrival.tag, multiple=together)
+    def acknowledge(self, batch: Sequence[IncomingMessage]) -> None:
+        for message in batch:
+            self._channel.basic_ack(message.tag)
 
     def is_empty(self) -> bool:
-        waiting = _queue(self._queue)(self._channel).queue_declare(passive=True).message_count
-        return int(waiting) == 0 and not self._arrived  # what was on its way has come before the answer
+        waiting = self._channel.queue_declare(self._queue, passive=True).message_count
+        # Messages that were in transit have reached the buffer before the broker's reply.
+        return not waiting and not self._buffer
 
     def close(self) -> None:
-        with suppress(Exception):  # the broker may be gone, which says the same
-            self._connection.release()
-
-    def _drain(self, wait: float) -> bool:
-        """Read until something came; False = nothing did."""
         try:
-            self._connection.drain_events(timeout=wait)
-        except TimeoutError:
-            return False
-        return True
+            self._connection.release()  # A clean shutdown makes the broker process pending acknowledgements.
+        except Exception:
+            disconnect(self._connection)
 
-    def _is_full(self) -> bool:
-        size = sum(len(arrival.body) for arrival in self._arrived)
-        return len(self._arrived) >= conf().receive_batch or size >= conf().claim_bytes
+    def _is_buffer_full(self) -> bool:
+        size = sum(len(message.body) for message in self._buffer)
+        return len(self._buffer) >= conf().receive_batch or size >= conf().claim_bytes
 
-    def _take(self, message: Any) -> None:
-        body = message.body
-        if isinstance(body, str):
-            body = body.encode()
-        self._arrived.append(
+    def _on_message(self, message: Any) -> None:
+        self._buffer.append(
             IncomingMessage(
-                body=bytes(body),
+                body=message.body.encode() if isinstance(message.body, str) else bytes(message.body),
                 headers=message.headers or {},
                 content_type=str(message.content_type or ""),
                 message_id=message.properties.get("message_id"),
                 message_type=message.properties.get("type"),
-                delivery_id=None,
                 tag=message.delivery_tag,
             )
         )
 
 
-# The oldest members of a list, as many as fit: at least one. KEYS: the list. ARGV: how many, how many bytes.
-_LOOK = """
-local found, size = {}, 0
+# Returns the oldest items of the list KEYS[1] without removing them: up to ARGV[1] items and ARGV[2] bytes.
+# The first item is returned whatever its size.
+_PEEK_SCRIPT = """
+local items, size = {}, 0
 for i = 1, tonumber(ARGV[1]) do
-  local member = redis.call('LINDEX', KEYS[1], -i)
-  if not member then break end
-  size = size + #member
+  local item = redis.call('LINDEX', KEYS[1], -i)
+  if not item then break end
+  size = size + #item
   if i > 1 and size > tonumber(ARGV[2]) then break end
-  found[i] = member
+  items[i] = item
 end
-return found
+return items
 """
 
 
 class RedisConsumer:
-    """For Redis and Valkey, by the lists that kombu writes.
+    """Consumes the Redis or Valkey lists that kombu writes, one list per priority.
 
-    kombu's own consumer takes a message off its list before it notes it elsewhere: a process killed in between
-    loses it. Here a message stays in its list until it is acknowledged; two receivers may see it, one stores it.
+    kombu's consumer pops a message before recording it as unacknowledged, so a crash in between loses the message.
+    This consumer leaves it in the list instead. Two receivers may then read it, and the inbox deduplicates it by id.
     """
 
     def __init__(self, connection: Connection, channel: Any, queue: str) -> None:
-        self._connection, self._client = connection, channel.client
-        self._lists = [channel._q_for_pri(queue, priority) for priority in channel.priority_steps]
-        self._look = self._client.register_script(_LOOK)
+        self._connection = connection
+        self._client = channel.client
+        self._keys = [f"{queue}{channel.sep}{priority}" if priority else queue for priority in channel.priority_steps]
+        self._peek_script = self._client.register_script(_PEEK_SCRIPT)
 
     def fetch(self, *, wait: float) -> list[IncomingMessage]:
-        found = self._found()
-        if not found and wait > 0:
-            # The last member moved to the last place: waits for one, and changes nothing.
-            seconds = min(wait, conf().transport_timeout_seconds / 2)
-            self._client.blmove(self._lists[0], self._lists[0], seconds, "RIGHT", "RIGHT")
-            found = self._found()
-        return found
+        batch = self._peek()
+        if not batch and wait > 0:
+            # Moving the last item onto itself blocks until the list has an item, and changes nothing.
+            timeout = min(wait, conf().transport_timeout_seconds / 2)
+            self._client.blmove(self._keys[0], self._keys[0], timeout, "RIGHT", "RIGHT")
+            batch = self._peek()
+        return batch
 
-    def acknowledge(self, arrivals: Sequence[IncomingMessage]) -> None:
-        with self._client.pipeline(transaction=False) as pipe:
-            for arrival in arrivals:
-                key, member = arrival.tag
-                pipe.lrem(key, -1, member)
-            pipe.execute()
+    def acknowledge(self, batch: Sequence[IncomingMessage]) -> None:
+        with self._client.pipeline(transaction=False) as pipeline:
+            for message in batch:
+                key, item = message.tag
+                pipeline.lrem(key, -1, item)
+            pipeline.execute()
 
     def is_empty(self) -> bool:
-        return not any(self._client.llen(key) for key in self._lists)
+        return not any(self._client.llen(key) for key in self._keys)
 
     def close(self) -> None:
-        self._connection.collect()
+        disconnect(self._connection)
 
-    def _found(self) -> list[IncomingMessage]:
-        for key in self._lists:
-            members = self._look(keys=[key], args=[conf().receive_batch, conf().claim_bytes])
-            if members:
-                return [_arrival(key, member) for member in members]
+    def _peek(self) -> list[IncomingMessage]:
+        for key in self._keys:
+            if items := self._peek_script(keys=[key], args=[conf().receive_batch, conf().claim_bytes]):
+                return [_parse_list_item(key, item) for item in items]
         return []
 
 
-def _arrival(key: str, member: bytes) -> IncomingMessage:
-    """Read a member as kombu writes it; one that somebody else wrote is a body without headers."""
-    with suppress(ValueError, RecursionError, LookupError, TypeError, AttributeError):
-        envelope = json.loads(member)
-        properties = envelope["properties"]
+def _parse_list_item(key: str, item: bytes) -> IncomingMessage:
+    """Unwrap kombu's JSON envelope. An item in any other format is treated as a body without headers."""
+    try:
+        envelope = json.loads(item)
+        body, properties = envelope["body"], envelope["properties"]
+        is_base64 = properties.get("body_encoding") == "base64"
         return IncomingMessage(
-            body=_body(envelope["body"], properties),
+            body=base64.b64decode(body, validate=True) if is_base64 else body.encode(),
             headers=dict(envelope.get("headers") or {}),
             content_type=str(envelope.get("content-type") or ""),
             message_id=properties.get("message_id"),
             message_type=properties.get("type"),
             delivery_id=properties.get("delivery_tag"),
-            tag=(key, member),
+            tag=(key, item),
         )
-    return IncomingMessage(
-        body=member,
-        headers={},
-        content_type="",
-        message_id=None,
-        message_type=None,
-        delivery_id=None,
-        tag=(key, member),
-    )
-
-
-def _body(body: str, properties: Any) -> bytes:
-    if properties.get("body_encoding") == "base64":
-        return base64.b64decode(body, validate=True)
-    return body.encode()
+    except (ValueError, RecursionError, LookupError, TypeError, AttributeError):
+        return IncomingMessage(body=item, tag=(key, item))

@@ -1,9 +1,8 @@
-"""What arrives from a message broker, and the message that it is."""
+"""Convert a message from a broker into an inbox message."""
 
 import json
 from collections.abc import Mapping
-from dataclasses import dataclass
-from hashlib import sha256
+from dataclasses import dataclass, field
 from itertools import islice
 from typing import Any
 from uuid import UUID, uuid5
@@ -25,89 +24,84 @@ from queues.core.payloads import PayloadLimits
 from queues.core.text import excerpt, safe_str
 
 ATTRIBUTE_PREFIXES = ("ce-", "cloudEvents:", "cloudEvents_", "ce_")
-"""How senders mark an attribute of a CloudEvent among the headers; the first is ours."""
-STRUCTURED = "application/cloudevents+json"
+"""Header prefixes of the HTTP, AMQP and Kafka bindings of CloudEvents."""
+STRUCTURED_CONTENT_TYPE = "application/cloudevents+json"
 
 
 @dataclass(frozen=True, kw_only=True)
 class IncomingMessage:
-    """One message as a broker hands it over; `tag` is what acknowledges it, `delivery_id` the broker's own id of it."""
+    """An unvalidated message from a broker.
+
+    Attributes:
+        message_id: The AMQP `message_id` property.
+        message_type: The AMQP `type` property.
+        delivery_id: An id that stays the same on redelivery. kombu assigns one on Redis.
+        tag: The value that the consumer needs to acknowledge the message.
+    """
 
     body: bytes
-    headers: Mapping[str, Any]
-    content_type: str
-    message_id: Any
-    message_type: Any
-    delivery_id: str | None
-    tag: Any
+    headers: Mapping[str, Any] = field(default_factory=dict)
+    content_type: str = ""
+    message_id: Any = None
+    message_type: Any = None
+    delivery_id: str | None = None
+    tag: Any = None
 
+    def parse(self, limits: PayloadLimits) -> NewMessage:
+        """Return the message to store in the inbox. The payload is validated later, when it is encoded.
 
-def message_of(arrival: IncomingMessage, *, limits: PayloadLimits) -> NewMessage:
-    """Return the message that arrived; raises InvalidMessage with the reason when no inbox can take it."""
-    if arrival.content_type.partition(";")[0].strip().lower() == STRUCTURED:
-        return parse_line(arrival.body, limits=limits)
-    message_type = type_of(arrival)
-    if message_type is None:
-        raise InvalidMessage('it has no type: neither a header "ce-type" nor a property')
-    message = NewMessage(
-        type=message_type,
-        raw=arrival.body,
-        id=id_of(arrival),
-        headers=headers_of(arrival),
-        stream=_attribute(arrival, "partitionkey"),
-    )
-    validate(message)
-    message.encoded(limits)
-    return message
+        Raises:
+            InvalidMessage: The type is missing, or the type, stream or headers cannot be stored.
+        """
+        if self.content_type.partition(";")[0].strip().lower() == STRUCTURED_CONTENT_TYPE:
+            return parse_line(self.body, limits=limits)
+        message_type = self.get_type()
+        if message_type is None:
+            raise InvalidMessage('the message has no type: set the "ce-type" header or the "type" property')
+        message = NewMessage(
+            type=message_type,
+            raw=self.body,
+            id=self.get_id(),
+            headers=self.get_text_headers(),
+            stream=self._get_attribute("partitionkey"),
+        )
+        validate(message)
+        return message
 
+    def get_type(self) -> str | None:
+        """Return the CloudEvents type, falling back to the `type` header and then the `type` property."""
+        value = self._get_attribute("type") or self.headers.get("type") or self.message_type
+        return value if isinstance(value, str) and value else None
 
-def type_of(arrival: IncomingMessage) -> str | None:
-    """Return the message's type: the CloudEvent's, else the property's."""
-    found = _attribute(arrival, "type") or arrival.headers.get("type") or arrival.message_type
-    return found if isinstance(found, str) and found else None
+    def get_stream(self) -> str | None:
+        """Return the stream name, or None if it is missing or invalid."""
+        value = self._get_attribute("partitionkey")
+        return value if is_storable_text(value) and len(value) <= MAX_NAME_LENGTH else None
 
+    def get_id(self) -> UUID | None:
+        """Return the id used for deduplication, if any. An id that is not a UUID is hashed with its source."""
+        sender_id = self.message_id or self._get_attribute("id")
+        if not sender_id:
+            return as_uuid(self.delivery_id)
+        source = self._get_attribute("source") or ""
+        return as_uuid(sender_id) or uuid5(STREAM_NAMESPACE, json.dumps([safe_str(source), safe_str(sender_id)]))
 
-def stream_of(arrival: IncomingMessage) -> str | None:
-    """Return the stream's name if it is one that can be kept."""
-    found = _attribute(arrival, "partitionkey")
-    return found if is_storable_text(found) and len(found) <= MAX_NAME_LENGTH else None
+    def get_text_headers(self) -> dict[str, str]:
+        """Return the headers as strings. Numbers and tables, such as RabbitMQ's `x-death`, become JSON."""
+        headers = {}
+        for name, value in self.headers.items():
+            if isinstance(value, str):
+                headers[safe_str(name)] = value
+            elif value is not None:
+                limit = SizeLimit(characters=4_000, items=50, depth=5)
+                headers[safe_str(name)] = json.dumps(to_json_safe(value, limit))
+        return headers
 
+    def get_truncated_headers(self) -> dict[str, str]:
+        """Return the headers escaped and truncated, so that even an invalid message can be stored."""
+        headers = islice(self.get_text_headers().items(), MAX_HEADERS)
+        return {excerpt(name, MAX_HEADER_LENGTH): excerpt(value, MAX_HEADER_LENGTH) for name, value in headers}
 
-def id_of(arrival: IncomingMessage) -> UUID | None:
-    """Return the id by which a repetition is told; an id that is no UUID becomes one by a fixed rule.
-
-    None = the sender gave none, and the broker neither.
-    """
-    given = arrival.message_id or _attribute(arrival, "id")
-    if not given:
-        return as_uuid(arrival.delivery_id)
-    source = _attribute(arrival, "source") or ""
-    return as_uuid(given) or uuid5(STREAM_NAMESPACE, json.dumps([safe_str(source), safe_str(given)]))
-
-
-def id_by_content(arrival: IncomingMessage, queue: str) -> UUID:
-    """Return an id that the same bytes with the same headers always get in a queue."""
-    digest = sha256(arrival.body).hexdigest()
-    return uuid5(STREAM_NAMESPACE, json.dumps([queue, sorted(headers_of(arrival).items()), digest]))
-
-
-def headers_of(arrival: IncomingMessage) -> dict[str, str]:
-    """Return the headers as text; a broker's own may be numbers and tables."""
-    return {safe_str(name): _text(value) for name, value in arrival.headers.items() if value is not None}
-
-
-def storable_headers(arrival: IncomingMessage) -> dict[str, str]:
-    """Return the headers so that the database can keep them; those beyond the limits are cut."""
-    kept = islice(headers_of(arrival).items(), MAX_HEADERS)
-    return {excerpt(name, MAX_HEADER_LENGTH): excerpt(value, MAX_HEADER_LENGTH) for name, value in kept}
-
-
-def _attribute(arrival: IncomingMessage, name: str) -> Any:
-    found = (arrival.headers.get(prefix + name) for prefix in ATTRIBUTE_PREFIXES)
-    return next((value for value in found if value), None)
-
-
-def _text(value: Any) -> str:
-    if isinstance(value, str):
-        return value
-    return json.dumps(to_json_safe(value, SizeLimit(characters=4_000, items=50, depth=5)))
+    def _get_attribute(self, name: str) -> Any:
+        values = (self.headers.get(prefix + name) for prefix in ATTRIBUTE_PREFIXES)
+        return next(filter(None, values), None)

@@ -1,269 +1,213 @@
-"""The transport to message brokers: RabbitMQ, Redis, Valkey and what else kombu knows."""
+"""Publish to RabbitMQ, Redis and Valkey through kombu.
+
+Publishing has two steps, so that a failure shows whether the broker may have the message:
+
+1. Check the connection with a round trip. A failure raises `NotReady`, because nothing has been sent.
+2. Send the message once and wait for the reply. A missing reply raises `PublishUnconfirmed`.
+"""
 
 import os
-import threading
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, nullcontext
-from typing import Any
+from collections import deque
+from contextlib import suppress
+from typing import Any, ClassVar
 
-from amqp.exceptions import ChannelError, MessageNacked, NotFound
+from amqp.exceptions import ChannelError, MessageNacked
 from celery import current_app
 from kombu.connection import Connection
 from kombu.messaging import Producer
+from redis.exceptions import BusyLoadingError, OutOfMemoryError, ReadOnlyError
 
 from queues.conf import conf
-from queues.core.exceptions import DestinationMissing, NotReady, Unpublishable
+from queues.core.exceptions import DestinationMissing, NotReady, PublishUnconfirmed, Unpublishable
 from queues.core.failures.classifiers import is_unavailable
 from queues.transports import cloudevents
 from queues.transports.base import OutgoingMessage
 
+# AMQP 0-9-1 encodes names as short strings, and all headers must fit in one frame (128 KiB by default).
 MAX_NAME_BYTES = 255
 MAX_HEADERS_BYTES = 100_000
-"""AMQP: names are short strings, and the headers must fit in one frame of 128 KiB."""
+
+_TEMPORARY_REJECTIONS = (MessageNacked, OutOfMemoryError, ReadOnlyError, BusyLoadingError)
+"""Replies of a broker that is full, read-only or still starting, and has not stored the message."""
+
+_idle_publishers: dict[tuple[int, str], deque["Publisher"]] = {}
+"""Connection pools by process id and broker URL. A forked child must neither use nor close its parent's sockets."""
 
 
 class KombuTransport:
-    """Publishes to a queue at a broker, by the exchange of the queue's name; the broker has confirmed what returns.
+    """Publishes to an existing queue on a broker.
 
-    url: the broker's, by default Celery's. queue: by default the destination's name. A receiver declares it:
-    publishing where nothing is declared raises DestinationMissing.
+    Args:
+        url: The broker URL. Defaults to Celery's broker.
+        queue: The queue name. Defaults to the message's destination.
     """
 
+    atomic: ClassVar[bool] = False
+
     def __init__(self, *, url: str = "", queue: str = "") -> None:
-        self.url, self.queue = url, queue
+        self.url = url
+        self.queue = queue
 
     def publish(self, message: OutgoingMessage) -> None:
-        """Publish one message; raises NotReady, DestinationMissing, Unpublishable, or what the broker says of it."""
-        queue = self.queue or message.destination or ""
-        publisher_to(self.url or default_url()).publish(queue, message)
+        """Send the message once and wait for the broker's confirmation.
 
-
-def default_url() -> str:
-    """Return the URL of Celery's broker."""
-    return str(current_app.connection_for_write().as_uri(include_password=True))
-
-
-def connect(url: str, **options: Any) -> Connection:
-    """Return a connection that opens on first use; each wait of it is bounded."""
-    seconds = conf().transport_timeout_seconds
-    made = Connection(url, connect_timeout=seconds)
-    made.transport_options = {**_limits(made.transport.driver_type, seconds), **options}
-    return made
-
-
-def _limits(driver: str, seconds: float) -> dict[str, Any]:
-    if driver == "amqp":
-        return {"confirm_publish": True, "read_timeout": seconds, "write_timeout": seconds}
-    if driver == "redis":
-        return {"socket_timeout": seconds, "socket_connect_timeout": seconds, "socket_keepalive": True}
-    return {}
+        Raises:
+            NotReady: The broker is unreachable, full or read-only.
+            PublishUnconfirmed: The connection failed or timed out after sending began.
+            DestinationMissing: The queue does not exist.
+            Unpublishable: The message exceeds a limit of the protocol.
+        """
+        url = self.url or default_url()
+        pool = _idle_publishers.setdefault((os.getpid(), url), deque())
+        try:
+            publisher = pool.pop()
+        except IndexError:
+            publisher = Publisher(url)
+        try:
+            publisher.publish(self.queue or message.destination or "", message)
+        except BaseException:
+            # On a reused connection, a late confirmation would be mistaken for that of the next message.
+            publisher.close()
+            raise
+        pool.append(publisher)
 
 
 class Publisher:
-    """One connection of this process to a broker, opened when it is needed and again after it was lost."""
+    """A lazily opened broker connection, used by one thread at a time."""
 
     def __init__(self, url: str) -> None:
         self._url = url
-        self._lock = threading.Lock()
-        self._connection: Connection | None = None
+        self._connection = create_connection(url)
+        self._is_amqp = self._connection.transport.driver_type == "amqp"
         self._producer: Any = None
-        self._ways: _Ways | None = None
-        self._returned: list[Any] = []
-        self._trip: ExitStack | None = None
+        self._was_returned = False
 
     def publish(self, queue: str, message: OutgoingMessage) -> None:
-        """Publish one message; one connection that was lost since the last message is replaced at once."""
-        with self._lock:
-            if self._producer is not None:
-                try:
-                    return self._publish(queue, message)
-                except NotReady:
-                    self.close()
-            return self._publish(queue, message)
+        """Publish to `queue`. See `KombuTransport.publish` for the exceptions."""
+        headers = cloudevents.build_headers(message)
+        if self._is_amqp:
+            _check_amqp_limits(queue, headers)
+        self._prepare(queue)
+        self._was_returned = False
+        try:
+            self._producer.publish(
+                cloudevents.get_body(message),
+                # The default exchange routes to exactly one queue, so a rejection means that no copy was stored.
+                exchange="",
+                routing_key=queue,
+                mandatory=True,
+                retry=False,
+                delivery_mode="persistent",
+                content_type=cloudevents.CONTENT_TYPE,
+                content_encoding="utf-8",
+                headers=headers,
+                message_id=str(message.message_id),
+                timeout=conf().transport_timeout_seconds,
+                confirm_timeout=conf().transport_timeout_seconds,
+            )
+        except _TEMPORARY_REJECTIONS as exc:
+            raise NotReady(f"The broker is not accepting messages: {str(exc) or type(exc).__name__}") from exc
+        except ChannelError:
+            raise  # The broker rejected this particular message, for example because of its size.
+        except Exception as exc:
+            if is_unavailable(exc) or isinstance(exc, self._connection.connection_errors):
+                raise PublishUnconfirmed(f"The broker did not confirm the message: {exc}") from exc
+            raise
+        if self._was_returned:
+            raise DestinationMissing(queue)
 
     def close(self) -> None:
-        """Leave the broker without a word: it may be gone."""
-        connection, self._connection, self._producer, self._ways = self._connection, None, None, None
-        self._trip = None
-        if connection is not None:
-            connection.collect()
+        self._producer = None
+        disconnect(self._connection)
 
-    def _publish(self, queue: str, message: OutgoingMessage) -> None:
-        producer = self._open()
+    def _prepare(self, queue: str) -> None:
+        """Verify the connection with a round trip, and replace it once if it went stale while idle."""
+        is_reused = self._producer is not None
         try:
-            if self._trip is not _trip and _trip is not None:
-                _trip.enter_context(self._in_one_trip(_trip))
-            self._refuse_missing(queue)
-            self._send(producer, queue, message)
+            if not is_reused:
+                on_return = self._on_return if self._is_amqp else None
+                self._producer = Producer(open_channel(self._connection), auto_declare=False, on_return=on_return)
+            if self._is_amqp:
+                self._producer.channel.basic_qos(0, 0, False)  # AMQP has no ping. This request changes nothing.
+            elif not is_declared(self._producer.channel, queue):
+                raise DestinationMissing(queue)  # Redis would create a list that nothing consumes.
         except DestinationMissing:
             raise
         except Exception as exc:
-            is_away = _is_away(exc, self._connection)
-            self.close()  # a confirmation that comes late must not be taken for the next message's
-            if isinstance(exc, NotFound):
-                raise DestinationMissing(queue) from exc
-            if is_away:
-                raise NotReady(f"the broker is away: {exc}") from exc
-            raise
-
-    def _open(self) -> Any:
-        if self._producer is None:
-            self._connection = connect(self._url, heartbeat=0)
-            try:
-                _reach(self._connection)
-                channel = self._connection.channel()
-            except Exception as exc:  # whatever keeps it from answering, the message is not at fault
-                self.close()
-                raise NotReady(f"the broker cannot be reached: {exc}") from exc
-            if self._connection.transport.driver_type == "redis":
-                _keep_client(channel)
-            if not self._is_amqp():
-                self._ways = _Ways(channel)
-            noted = (lambda *args: self._returned.append(args)) if self._is_amqp() else None
-            self._producer = Producer(channel, auto_declare=False, on_return=noted)
-        return self._producer
-
-    @contextmanager
-    def _in_one_trip(self, trip: ExitStack) -> Iterator[None]:
-        """Keep what is published in the block until its end; a connection that did not take it is not used again."""
-        self._trip = trip
-        try:
-            with self._producer.batch():
-                yield
-        except Exception:
+            if not is_reused:
+                raise NotReady(f"The broker cannot be reached: {exc}") from exc
             self.close()
-            raise
-        finally:
-            self._trip = None
+            self._connection = create_connection(self._url)
+            self._prepare(queue)
 
-    def _refuse_missing(self, queue: str) -> None:
-        """Ask a broker that drops what it cannot route, in one trip once; AMQP says it by itself."""
-        if self._ways is None:
-            return
-        if self._trip is None:
-            self._ways.forget()
-        try:
-            is_bound = bool(self._ways.to(queue))
-        except KeyError:
-            is_bound = False
-        if not is_bound:
-            raise DestinationMissing(queue)
-
-    def _send(self, producer: Any, queue: str, message: OutgoingMessage) -> None:
-        headers = cloudevents.build_headers(message)
-        if self._is_amqp():
-            _refuse_unfit(queue, headers)
-        self._returned.clear()
-        producer.publish(
-            cloudevents.get_body(message),
-            exchange=queue,
-            routing_key=queue,
-            mandatory=True,
-            delivery_mode=2,
-            content_type=cloudevents.CONTENT_TYPE,
-            content_encoding="utf-8",
-            headers=headers,
-            message_id=str(message.message_id),
-            timeout=conf().transport_timeout_seconds,
-            confirm_timeout=conf().transport_timeout_seconds,
-        )
-        if self._returned:
-            raise DestinationMissing(queue)
-
-    def _is_amqp(self) -> bool:
-        return self._connection is not None and self._connection.transport.driver_type == "amqp"
+    def _on_return(self, *_: Any) -> None:
+        """Record that the queue is missing: an AMQP broker returns an unroutable message, then confirms it."""
+        self._was_returned = True
 
 
-def _reach(connection: Connection) -> None:
-    """Try each of the broker's hosts once: by itself kombu waits two seconds, and tries again.
-
-    Whoever publishes keeps the messages for other destinations waiting.
-    """
-    others = max(len(connection.alt) - 1, 0)
-    connection.ensure_connection(max_retries=others, interval_start=0, interval_step=0, reraise_as_library_errors=False)
-
-
-def _keep_client(channel: Any) -> None:
-    """Let a channel keep one client of the broker, and that its connection: to get them takes longer than a command.
-
-    A connection that was lost meanwhile is found out when it is used.
-    """
-    with channel.conn_or_acquire() as client:
-        client.connection = client.connection_pool.get_connection()
-        channel.conn_or_acquire = lambda given=None: nullcontext(given or client)
-
-
-class _Ways:
-    """Where messages go: asked by us, that it is somewhere, and by kombu right after, for which one answer does."""
-
-    def __init__(self, channel: Any) -> None:
-        self._look_up = channel.get_table
-        self._answers: dict[str, Any] = {}
-        channel.get_table = self.to
-
-    def to(self, queue: str) -> Any:
-        """Return the bindings of a queue's exchange, asking the broker unless it has answered."""
-        if queue not in self._answers:
-            self._answers[queue] = self._look_up(queue)
-        return self._answers[queue]
-
-    def forget(self) -> None:
-        """Ask again from now on."""
-        self._answers.clear()
-
-
-def _refuse_unfit(queue: str, headers: dict[str, str]) -> None:
-    """Refuse what makes an AMQP broker close the connection, as if it were away."""
+def _check_amqp_limits(queue: str, headers: dict[str, str]) -> None:
+    """Reject a message that would make the broker close the connection, which would look like an outage."""
     for name in (queue, *headers):
         if len(name.encode()) > MAX_NAME_BYTES:
-            raise Unpublishable(f'the name "{name[:50]}…" has more than {MAX_NAME_BYTES} bytes, the most AMQP takes')
+            raise Unpublishable(f'The name "{name[:50]}…" exceeds the AMQP limit of {MAX_NAME_BYTES} bytes.')
     size = sum(len(name.encode()) + len(value.encode()) for name, value in headers.items())
     if size > MAX_HEADERS_BYTES:
-        raise Unpublishable(f"the headers have {size:,} bytes; AMQP takes {MAX_HEADERS_BYTES:,}")
+        raise Unpublishable(f"The headers have {size:,} bytes; the limit for AMQP is {MAX_HEADERS_BYTES:,}.")
 
 
-def _is_away(exc: Exception, connection: Connection | None) -> bool:
-    """Say whether the broker takes nothing now: it is out of reach, busy, full or a replica."""
-    if isinstance(exc, ChannelError | NotReady):
-        return isinstance(exc, NotReady)
-    known = connection is not None and isinstance(exc, connection.connection_errors)
-    return known or isinstance(exc, MessageNacked) or is_unavailable(exc)
+def default_url() -> str:
+    """Return the URL of Celery's broker, including the password."""
+    return str(current_app.connection_for_write().as_uri(include_password=True))
 
 
-_trip: ExitStack | None = None
-"""Of the block in which messages are published in one trip to each broker."""
+def create_connection(url: str, *, heartbeat_seconds: int = 0) -> Connection:
+    """Return an unopened connection whose operations time out after TRANSPORT_TIMEOUT_SECONDS."""
+    timeout = conf().transport_timeout_seconds
+    connection = Connection(url, connect_timeout=timeout, heartbeat=heartbeat_seconds)
+    if connection.transport.driver_type == "amqp":
+        connection.transport_options = {"confirm_publish": True, "read_timeout": timeout, "write_timeout": timeout}
+    elif connection.transport.driver_type == "redis":
+        connection.transport_options = {
+            "socket_timeout": timeout,
+            "socket_connect_timeout": timeout,
+            "socket_keepalive": True,
+            "retry_on_timeout": False,
+        }
+    return connection
 
 
-@contextmanager
-def in_one_trip() -> Iterator[None]:
-    """Send what is published in the block at its end, at once to each broker that can take it so (Redis, Valkey).
+def open_channel(connection: Connection) -> Any:
+    """Connect and return a channel. Each failover host is tried once, without kombu's default pause."""
+    connection.ensure_connection(
+        max_retries=max(len(connection.alt) - 1, 0), interval_start=0, interval_step=0, reraise_as_library_errors=False
+    )
+    return connection.channel()
 
-    Raises what that comes to; then nobody knows which of them the broker has. A block that raises sends nothing.
+
+def is_declared(channel: Any, queue: str) -> bool:
+    """Return True if the queue was declared on a broker that does not speak AMQP.
+
+    Redis deletes empty lists, so the only lasting trace of a queue is its binding to the exchange of the same name.
     """
-    global _trip
-    with ExitStack() as _trip:
-        try:
-            yield
-        finally:
-            _trip = None
+    try:
+        return any(bound_queue == queue for _key, _pattern, bound_queue in channel.get_table(queue))
+    except KeyError:
+        return False
 
 
-_publishers: dict[str, Publisher] = {}
-_process_id = os.getpid()
-_of_parents: list[dict[str, Publisher]] = []
-"""Kept for ever: to collect a connection of the process that we were forked from would close it there."""
-
-
-def publisher_to(url: str) -> Publisher:
-    """Return this process's publisher to the broker."""
-    global _publishers, _process_id
-    if _process_id != os.getpid():
-        _of_parents.append(_publishers)
-        _publishers, _process_id = {}, os.getpid()
-    return _publishers.setdefault(url, Publisher(url))
+def disconnect(connection: Connection) -> None:
+    """Close a connection without waiting for the broker, which may be unreachable."""
+    with suppress(*connection.connection_errors):
+        if connection.transport.driver_type == "amqp":
+            connection.collect()
+        else:
+            connection.release()  # Here collect() would change the process-wide default socket timeout.
 
 
 def close_all() -> None:
-    """Close this process's connections; the next publish opens one again."""
-    while _publishers:
-        _publishers.popitem()[1].close()
+    """Close this process's idle broker connections. The next publish reconnects."""
+    for (process_id, _url), pool in _idle_publishers.copy().items():
+        if process_id == os.getpid():
+            with suppress(IndexError):  # Another thread may take the last publisher.
+                while pool:
+                    pool.pop().close()

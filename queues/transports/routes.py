@@ -1,7 +1,6 @@
-"""Which transport publishes to a destination."""
+"""Resolve a destination to its transport using the ROUTES setting."""
 
 from fnmatch import fnmatchcase
-from typing import Any
 
 from django.utils.module_loading import import_string
 
@@ -11,19 +10,20 @@ from queues.transports.base import Transport
 
 
 def get_transport(destination: str | None) -> Transport:
-    """Return the transport of the destination itself, else of the longest pattern that matches; raises NoRoute."""
-    routes = conf().routes
+    """Return the transport for a destination. An exact match wins, followed by the longest matching pattern.
+
+    Raises:
+        NoRoute: No route matches.
+    """
     if destination is None:
         raise NoRoute(None)
-    if destination in routes:
-        return _transport(routes[destination])
-    matching = [pattern for pattern in routes if fnmatchcase(destination, pattern)]
-    if not matching:
-        raise NoRoute(destination)
-    return _transport(routes[max(matching, key=len)])
-
-
-def _transport(route: Any) -> Transport:
+    routes = conf().routes
+    route = routes.get(destination)
+    if route is None:
+        patterns = [pattern for pattern in routes if fnmatchcase(destination, pattern)]
+        if not patterns:
+            raise NoRoute(destination)
+        route = routes[max(patterns, key=len)]
     name, options = parse_route(route)
-    made: Transport = import_string(TRANSPORTS[str(name)])(**options)
-    return made
+    transport: Transport = import_string(TRANSPORTS[str(name)])(**options)
+    return transport

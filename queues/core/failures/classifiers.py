@@ -37,7 +37,7 @@ _NETWORK_DOWN = {errno.ENETDOWN, errno.ENETUNREACH, errno.EHOSTDOWN, errno.EHOST
 _CLASSES: Mapping[FailureReason | None, str] = {
     FailureReason.TRANSPORT_NOT_READY: "queues.NotReady queues.DestinationTimeout",
     FailureReason.TRANSPORT_EXCEPTION: """
-        builtins.ConnectionError builtins.TimeoutError asyncio.IncompleteReadError
+        queues.PublishUnconfirmed builtins.ConnectionError builtins.TimeoutError asyncio.IncompleteReadError
         socket.gaierror socket.herror ssl.SSLError urllib.URLError
         http.BadStatusLine http.IncompleteRead smtplib.SMTPConnectError smtplib.SMTPServerDisconnected
         psycopg.OperationalError psycopg.InterfaceError psycopg2.OperationalError psycopg2.InterfaceError

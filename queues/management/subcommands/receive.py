@@ -1,28 +1,32 @@
-"""`manage.py queues receive --queue NAME`: messages of a broker's queue, into the inbox."""
+"""The `manage.py queues receive` subcommand."""
 
 import signal
 import threading
 from argparse import ArgumentParser
 from typing import Any
 
-from django.core.management.base import BaseCommand
+from django.core.management.base import BaseCommand, CommandError
 
+from queues.core.exceptions import ConsumerRejected, DestinationMissing
 from queues.receiving import receive
 
 
 class Command(BaseCommand):
-    help = "Store the messages of a broker's queue in the inbox until a signal ends it; the queue is declared first."
+    help = "Move messages from a broker queue to the inbox. SIGINT or SIGTERM stops it after the current batch."
 
     def add_arguments(self, parser: ArgumentParser) -> None:
-        parser.add_argument("--queue", required=True, help="the queue, and the exchange that it is bound to")
-        parser.add_argument("--url", help="the broker; by default Celery's")
-        parser.add_argument("--until-empty", action="store_true", help="end when the queue is empty")
+        parser.add_argument("--queue", required=True, help="The name of the broker queue.")
+        parser.add_argument("--url", help="The broker URL. Defaults to Celery's broker.")
+        parser.add_argument("--declare", action="store_true", help="Create the queue if it does not exist.")
+        parser.add_argument("--until-empty", action="store_true", help="Exit when the queue is empty.")
 
-    def handle(self, *args: Any, **options: Any) -> None:
-        """Receive; a first SIGINT or SIGTERM lets the present batch be stored and acknowledged."""
+    def handle(self, *args: Any, queue: str, url: str | None, declare: bool, until_empty: bool, **options: Any) -> None:
         stop = threading.Event()
-        for number in (signal.SIGINT, signal.SIGTERM):
-            signal.signal(number, lambda *_: stop.set())
-        stored = receive(options["queue"], url=options["url"], stop=stop, until_empty=options["until_empty"])
-        for what, count in sorted(stored.items()):
-            self.stdout.write(f"{what}: {count}")
+        for signal_number in (signal.SIGINT, signal.SIGTERM):
+            signal.signal(signal_number, lambda *_: stop.set())
+        try:
+            counts = receive(queue, url=url, stop=stop, until_empty=until_empty, declare=declare)
+        except (DestinationMissing, ConsumerRejected) as exc:
+            raise CommandError(str(exc)) from exc
+        for outcome, count in sorted(counts.items()):
+            self.stdout.write(f"{outcome}: {count}")

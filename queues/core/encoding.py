@@ -1,0 +1,109 @@
+"""Serialize Python values to JSON without losing information."""
+
+import dataclasses
+import json
+import math
+import re
+from datetime import date, time, timedelta
+from decimal import Decimal
+from enum import Enum
+from typing import Any
+from uuid import UUID
+
+from django.utils.duration import duration_iso_string
+from django.utils.functional import Promise
+
+from queues.core.exceptions import InvalidMessage
+from queues.core.text import excerpt, safe_str
+
+_SURROGATE_PAIR = re.compile(r"[\ud800-\udbff][\udc00-\udfff]")
+
+
+class PayloadEncoder(json.JSONEncoder):
+    """The default JSON_ENCODER. Subclass it and override `default` to support more types.
+
+    Unlike `DjangoJSONEncoder`, it keeps microseconds. Handlers receive the JSON form, not the original object:
+
+    | Type | JSON form | Parse with |
+    |---|---|---|
+    | `UUID` | `"0f0ee6ee-7d5c-4c8a-9d2a-6a1b8e3a52d4"` | `UUID` |
+    | `Decimal` | `"19.90"`, with every digit | `Decimal` |
+    | `datetime`, `date`, `time` | `"2030-01-02T03:04:05.000006+05:30"`; no offset if naive | `fromisoformat` |
+    | `timedelta` | `"P1DT02H00M00.000003S"` | `django.utils.dateparse.parse_duration` |
+    | `Enum` | The member's value | The enum class |
+    | Dataclass | An object of its fields | |
+    | `tuple` | An array | |
+    | Lazy translation | A string | |
+    """
+
+    def default(self, o: Any) -> Any:
+        """Return the JSON form of `o`, or raise `TypeError` if its type is not supported."""
+        if isinstance(o, UUID | Decimal | Promise):
+            return str(o)
+        if isinstance(o, time) and o.tzinfo is not None and o.utcoffset() is None:
+            raise ValueError("a time in a named time zone has no UTC offset; use a datetime")
+        if isinstance(o, date | time):
+            return o.isoformat()
+        if isinstance(o, timedelta):
+            return duration_iso_string(o)
+        if isinstance(o, Enum):
+            return o.value
+        if dataclasses.is_dataclass(o) and not isinstance(o, type):
+            return {field.name: getattr(o, field.name) for field in dataclasses.fields(o)}
+        return super().default(o)
+
+
+def serialize(payload: Any, encoder: json.JSONEncoder, *, max_depth: int, max_bytes: int) -> bytes:
+    """Return the payload as compact UTF-8 JSON.
+
+    `json.dumps` alone is not enough: it silently converts keys to strings, and its errors do not name the field.
+
+    Raises:
+        InvalidMessage: A value has no exact JSON form, or the payload exceeds a limit. The error gives the path of the
+            value, such as `payload["lines"][0]["price"]`.
+    """
+    path: list[str | int] = []
+    min_size = 0  # Stops early on a small structure whose shared references expand to a huge document.
+
+    def convert(value: Any) -> Any:
+        nonlocal min_size
+        min_size += len(value) + 1 if isinstance(value, str) else 1
+        if min_size > max_bytes:
+            raise InvalidMessage(f"the payload has more than {max_bytes:,} bytes")
+        if value is None or isinstance(value, str | int | float):
+            _check_scalar(value)
+            return value
+        if not isinstance(value, dict | list | tuple):
+            return convert(encoder.default(value))
+        if len(path) >= max_depth:
+            raise ValueError(f"the value nests deeper than {max_depth} levels")
+        if not isinstance(value, dict):
+            return [convert_item(index, item) for index, item in enumerate(value)]
+        for key in value:
+            if not isinstance(key, str):
+                raise TypeError(f"keys must be strings, but the key {safe_str(key)} has type {type(key).__name__}")
+        return {convert(key): convert_item(key, item) for key, item in value.items()}
+
+    def convert_item(key: str | int, value: Any) -> Any:
+        path.append(key)
+        converted = convert(value)
+        path.pop()  # Skipped on an error, so that `path` leads to the offending value.
+        return converted
+
+    try:
+        text = json.dumps(convert(payload), ensure_ascii=False, separators=(",", ":"))
+    except (TypeError, ValueError, RecursionError) as exc:
+        field = "payload" + "".join(f"[{json.dumps(key, ensure_ascii=False)}]" for key in path)
+        raise InvalidMessage(f"{excerpt(field, 300)} is not JSON: {excerpt(str(exc), 300)}") from exc
+    # UTF-8 cannot encode a lone surrogate, but its backslash escape is valid JSON.
+    return text.encode("utf-8", "backslashreplace")
+
+
+def _check_scalar(value: str | float | None) -> None:
+    """Raise `ValueError` if the value would not survive a round trip through JSON."""
+    if isinstance(value, str) and not value.isascii() and _SURROGATE_PAIR.search(value):
+        raise ValueError("the string has a surrogate pair, which JSON would merge into one character")
+    if isinstance(value, float) and not math.isfinite(value):
+        raise ValueError(f"{value} is not a finite number")
+    if isinstance(value, int):
+        str(value)  # Raises beyond sys.get_int_max_str_digits().
