@@ -7,7 +7,7 @@ from uuid import UUID
 
 from uuid_utils.compat import uuid7
 
-from queues.conf import conf
+from queues.conf import conf, get_json_encoder
 from queues.core.exceptions import QueuesError
 from queues.core.failures.failure import Failure
 from queues.core.hooks import StoredBody, get_hook_type, parse_hook_message
@@ -111,7 +111,7 @@ def _a_death(message_type: str) -> dict[str, Any]:
 
 def _content(payload: Any, headers: Mapping[str, str]) -> StoredBody:
     """Return a message's content as it is stored."""
-    encoded = encode_payload(payload, limits=conf().payload_limits())
+    encoded = encode_payload(payload, encoder=get_json_encoder(), limits=conf().payload_limits())
     return StoredBody(
         event_data=encoded.json, metadata=json.dumps({"headers": dict(headers)}), envelope_raw=encoded.raw
     )
@@ -121,7 +121,7 @@ def _message(
     handler: Handler, source: str, message_type: str, payload: Any, *, attempts: int = 1, delays: int = 0
 ) -> Message:
     limits = conf().payload_limits()
-    encoded = encode_payload(payload, limits=limits)
+    encoded = encode_payload(payload, encoder=get_json_encoder(), limits=limits)
     meta = MessageMeta(
         attempts=attempts,
         delays=delays,

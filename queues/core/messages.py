@@ -1,6 +1,7 @@
 """The message types that senders and handlers use, their validation, and their JSON Lines formats."""
 
 import base64
+import builtins
 import json
 import re
 from collections.abc import Mapping
@@ -92,7 +93,11 @@ class NewMessage:
     max_delays: int | None = None
 
     def encode(
-        self, limits: PayloadLimits, *, encoder: type[json.JSONEncoder] = PayloadEncoder, keep_bytes: bool = False
+        self,
+        limits: PayloadLimits,
+        *,
+        encoder: builtins.type[json.JSONEncoder] = PayloadEncoder,
+        keep_bytes: bool = False,
     ) -> EncodedPayload:
         """Prepare the payload for storage. See `encode_payload` for the arguments and errors."""
         if self.raw is None:

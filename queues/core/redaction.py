@@ -1,9 +1,15 @@
-"""Masks for secrets in payloads, headers and error texts."""
+"""Mask secrets in payloads, headers and error messages.
+
+Masking is a heuristic based on field names and well-known formats. It runs on untrusted input, so every pattern must
+take linear time: quantifiers are possessive or bounded, and an unterminated value is consumed instead of rescanned.
+"""
 
 import re
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import lru_cache
 from typing import Any
+
+from queues.core.text import truncation_marker
 
 MASK = "••••••"
 
@@ -12,124 +18,211 @@ DEFAULT_KEYS = frozenset(
         "password", "passwd", "pwd", "passphrase", "passcode", "password_hash", "password_confirm",
         "password_confirmation", "otp", "pin",
         "secret", "client_secret", "secret_key", "private_key", "access_key", "signing_key", "encryption_key",
-        "api_key", "apikey",
+        "api_key", "apikey", "account_key", "master_key", "shared_key", "subscription_key",
         "token", "access_token", "refresh_token", "id_token", "authtoken", "csrftoken", "csrfmiddlewaretoken",
         "csrf", "xsrf", "jwt",
-        "auth", "authorization", "credential", "credentials", "signature", "cookie", "set_cookie", "session_id",
+        "auth", "authorization", "credential", "credentials", "signature", "sig", "cookie", "set_cookie", "session_id",
         "sessionid", "session_key",
         "card_number", "cardnumber", "pan", "cvv", "cvc", "iban", "ssn",
     }
 )  # fmt: skip
 MAX_DEPTH = 200
-"""Levels beyond which everything is masked."""
+"""Values that are nested deeper than this are masked entirely."""
 
-_LONG = 6
-"""Letters from which a key is no chance ending of another word: `adminpassword` is one, `span` is none."""
-_PROSE = {"auth", "pin"}
-"""Keys that are ordinary words where a sentence has a colon."""
+_MIN_SUFFIX_LENGTH = 6
+"""Keys of this length also match at the end of a word: `adminpassword` is a secret, but `span` is not a `pan`."""
+_TEXT_KEYS = DEFAULT_KEYS - {"auth", "pin"}
+"""The keys searched for in free text. The excluded ones occur in prose, as in "auth: connection refused"."""
+_TEXT_KEY_FRAGMENTS = {max(key.split("_"), key=len) for key in _TEXT_KEYS}
+"""A text that contains none of these substrings contains no key, so the slower patterns can be skipped."""
+_NAME_FIELDS = ("name", "key", "field", "header", "type")
+_VALUE_FIELDS = ("value", "values", "id")
+"""In an object such as {"name": "password", "value": "x"}, a name field decides whether the value fields are secret."""
+_TRUNCATION_MARGIN = 4_000
+"""How many characters beyond the limit `mask_and_truncate` reads to recognise a secret that crosses it."""
 
-_HUMP = re.compile(r"(?<=[a-z0-9])(?=[A-Z])|(?<=[A-Z])(?=[A-Z][a-z])")
-_GAP = re.compile(r"[\W_]+")
 
-
-def _pattern_of(keys: Collection[str]) -> str:
+def _any_of(keys: Iterable[str]) -> str:
+    """Return a regular expression that matches each key in snake case, kebab case or as one word."""
     return "|".join(sorted((key.replace("_", "[_-]?") for key in keys), key=len, reverse=True))
 
 
-_IN_TEXT = DEFAULT_KEYS - _PROSE
+_FLAGS = re.IGNORECASE | re.VERBOSE
+_CAMEL_CASE_BOUNDARY = re.compile(r"(?<=[a-z0-9])(?=[A-Z])|(?<=[A-Z])(?=[A-Z][a-z])")
+_WORD_SEPARATOR = re.compile(r"[\W_]+")
+
+# Building blocks of the patterns below.
 _KEY = rf"""
-    (?: (?: {_pattern_of([key for key in _IN_TEXT if len(key) >= _LONG])} )s?
-      | (?: (?<![a-z0-9]) | (?-i: (?<=[a-z0-9])(?=[A-Z]) | (?<=[A-Z])(?=[A-Z][a-z]) ) )
-        (?: {_pattern_of([key for key in _IN_TEXT if len(key) < _LONG])} )
+    (?: (?: {_any_of(key for key in _TEXT_KEYS if len(key) >= _MIN_SUFFIX_LENGTH)} )s?
+      | (?: (?<![a-z0-9]) | (?-i: {_CAMEL_CASE_BOUNDARY.pattern} ) )
+        (?: {_any_of(key for key in _TEXT_KEYS if len(key) < _MIN_SUFFIX_LENGTH)} )
     ) \d{{0,3}}
 """
-_QUOTED = r"""(?: "(?:[^"\\\n]++|\\.)*+"? | '(?:[^'\\\n]++|\\.)*+'? | \\{1,8}"[^"\n]*+"? )"""
-_ENDS = r"""\s,;&"'<>{}\])"""
+_QUOTE = r"""\\{0,8}["']"""  # Backslashes precede the quotes of JSON that is nested in a JSON string.
+_STRING = r"""(?: "(?:[^"\\\n]++|\\.)*+"? | '(?:[^'\\\n]++|\\.)*+'? | \\{1,8}"[^"\n]*+"? | \\{1,8}'[^'\n]*+'? )"""
+_DELIMITERS = r"""\s,;&"'<>{}\])"""
+_ASSIGN = rf"(?: {_QUOTE} | \] ){{0,2}} \s*+ [=:]{{1,3}}+>? \s*+"  # The end of key=, key=>, "key": or ["key"]=
+_VALUE = rf"""
+    (?: {MASK}(?=[{_DELIMITERS}@]|\Z)                                               # already masked
+      | (?: (?:basic|bearer|digest|token) \s++ )?
+        (?: (?: [\w.]{{1,40}}\( )? [bru]{{0,2}} {_STRING} [^{_DELIMITERS}]*+        # "x", b'x' or SecretStr('x'
+          | [\[({{] (?: {_STRING} | [^"'\[\](){{}}\n] )*+ [\])}}] [^{_DELIMITERS}]*+  # a flat collection
+          | [\[({{] [^\n]*+                                                         # a nested one: the whole line
+          | [^\s,;&"'<>{{}}]++                                                      # an unquoted value
+        )
+    )
+"""
 
-# Every pattern is linear in the text whatever it holds, and finds in its own result what it found before.
-_PRIVATE_KEY = re.compile(r"(-----BEGIN [A-Z ]{0,40}PRIVATE KEY-----).*?(?=-----END|\Z)", re.DOTALL)
-_HEADER = re.compile(
+# In these patterns, group 1 is kept and the rest of the match is masked.
+_PRIVATE_KEY = re.compile(r"(-----BEGIN [A-Z ]{0,40}PRIVATE KEY(?: BLOCK)?-----).*?(?=-----END|\Z)", re.DOTALL)
+_HTTP_HEADER = re.compile(
     r"""
     \b ( (?:set-)?cookie: [ \t]*+
        | authorization: [ \t]*+ (?= (?:basic|bearer|digest|hawk|negotiate|ntlm|token|aws4-hmac-sha256) [ \t] ) )
     (?: = (?: "[^"\r\n]*+"? | '[^'\r\n]*+'? ) | [^\r\n"'] )++
     """,
-    re.IGNORECASE | re.VERBOSE,
+    _FLAGS,
 )
-_PAIR = re.compile(
-    rf"""
-    ( {_KEY} (?: \\{{0,8}}["'] | \] ){{0,2}} \s*+ [=:]{{1,3}}>? \s*+ )  # key= key: key=> "key": [key]= ["key"]=
-    (?: {MASK}(?=[{_ENDS}@]|\Z)
-      | (?: (?:basic|bearer|digest|token) \s++ )?
-        (?: {_QUOTED} [^{_ENDS}]*+
-          | [\[({{] (?: {_QUOTED} | [^"'\[\](){{}}\n] )*+ [\])}}] [^{_ENDS}]*+
-          | [\[({{] [^\n]*+                                         # a branch within a branch: the rest of the line
-          | [^\s,;&"'<>{{}}]++
+_ASSIGNMENT = re.compile(rf"( {_KEY} {_ASSIGN} ) {_VALUE}", _FLAGS)
+_TUPLE = re.compile(rf"( [\[(] \s*+ b?{_QUOTE} [\w.-]*? {_KEY} {_QUOTE} , \s*+ ) (?: b?{_STRING} | \d++ )", _FLAGS)
+_XML_ELEMENT = re.compile(rf"( < (?:[\w.-]++:)? [\w.-]*? {_KEY} (?:\s[^<>]*+)? > ) [^<…]++ (?= </ | … )", _FLAGS)
+_BEARER_TOKEN = re.compile(r"\b(bearer\s)\s*+[\w.~+/=-]{6,}", re.IGNORECASE)
+_URL_CREDENTIALS = re.compile(
+    r"""
+    (?<=://)
+    (?: ( [^\s:/@\[]*+ : )
+        (?: [^\s/]+ (?=@)                           # user:password@
+          | [^\s/…]++ (?=\n?…)                      # user:passw… truncated before the text was stored
+          | (?! \d{1,5} \W*+ \Z ) [^\s/]++ \Z       # the same without an ellipsis, unless it is host:port
         )
+      | [^\s:/@]{20,}+ (?=@)                        # token@
+      | [^\s:/@.…]++ (?=\n?…)                       # tok…
     )
     """,
-    re.IGNORECASE | re.VERBOSE,
+    re.VERBOSE,
 )
-_ELEMENT = re.compile(rf"(<(?:[\w.-]++:)?[\w.-]*?{_KEY}(?:\s[^<>]*+)?>)[^<]++(?=</)", re.IGNORECASE | re.VERBOSE)
-_BEARER = re.compile(r"\b(bearer\s)\s*+[\w.~+/=-]{6,}", re.IGNORECASE)
-_WEB_TOKEN = re.compile(r"\beyJ[\w-]{8,}\.[\w-]{8,}(?:\.[\w-]*)?")
-_IN_URL = re.compile(r"(?<=://)(?:([^\s:/@]*+:)[^\s/]+(?=@)|[^\s:/@]{20,}+(?=@))")
 
-
-_PARTS = tuple({max(key.split("_"), key=len) for key in _IN_TEXT})
-"""Of each key its longest part: a text without any of them names no secret."""
+_JSON_WEB_TOKEN = re.compile(r"\beyJ[\w-]{8,}+(?P<claims>\.[\w-]{8,}+(?:\.[\w-]*+)?)?")
+# PostgreSQL reports a constraint violation as: Key (user_id, token)=(7, x) already exists.
+_CONSTRAINT_DETAIL = re.compile(
+    r"(\b[Kk]ey \((?P<columns>[^\n=]{1,300})\)=\().*?(?=\) (?:already exists|is not|is still|conflicts)|\)?\.?$)",
+    re.MULTILINE,
+)
+_NAME_OR_VALUE_FIELD = re.compile(
+    rf"""
+    \b (?: (?: {_any_of(_NAME_FIELDS)} ) {_ASSIGN} (?: b?{_QUOTE} )? (?P<name> [\w.-]++ )
+         | (?: {_any_of(_VALUE_FIELDS)} ) {_ASSIGN} )
+    | (?P<object_boundary> [{{}}<>()] | ^[ ]*+-[ ] )
+    """,
+    _FLAGS | re.MULTILINE,
+)
+_FIELD_VALUE = re.compile(_VALUE, _FLAGS)
 
 
 def is_secret(key: str, keys: Collection[str] = DEFAULT_KEYS) -> bool:
-    """Say whether a key names a secret: it ends in one of the keys, as a word of its own unless the key is long."""
-    name = _GAP.sub("_", _HUMP.sub("_", key)).lower().strip("_").rstrip("0123456789").rstrip("_")
-    words, run_together = _endings(frozenset(keys))
-    return f"_{name}".endswith(words) or name.replace("_", "").removesuffix("s").endswith(run_together)
+    """Return True if a field name ends in one of `keys`, ignoring case, separators and trailing digits."""
+    name = _WORD_SEPARATOR.sub("_", _CAMEL_CASE_BOUNDARY.sub("_", key)).lower()
+    name = name.strip("_").rstrip("0123456789").rstrip("_")
+    whole_words, suffixes = _get_endings(frozenset(keys))
+    return f"_{name}".endswith(whole_words) or name.replace("_", "").removesuffix("s").endswith(suffixes)
 
 
 @lru_cache(maxsize=8)
-def _endings(keys: frozenset[str]) -> tuple[tuple[str, ...], tuple[str, ...]]:
-    joined = (key.replace("_", "").removesuffix("s") for key in keys)
-    return tuple(f"_{key}" for key in keys), tuple(key for key in joined if len(key) >= _LONG)
+def _get_endings(keys: frozenset[str]) -> tuple[tuple[str, ...], tuple[str, ...]]:
+    suffixes = (key.replace("_", "").removesuffix("s") for key in keys)
+    return tuple(f"_{key}" for key in keys), tuple(suffix for suffix in suffixes if len(suffix) >= _MIN_SUFFIX_LENGTH)
+
+
+def find_secret_keys(items: Collection[tuple[Any, Any]], keys: Collection[str] = DEFAULT_KEYS) -> set[Any]:
+    """Given the (key, value) items of an object, return the keys whose values must be masked.
+
+    Unlike `is_secret`, this also finds "value" in `{"name": "password", "value": "x"}`.
+    """
+    has_secret_name = any(str(key).lower() in _NAME_FIELDS and _is_secret_name(value, keys) for key, value in items)
+    return {
+        key for key, _ in items if is_secret(str(key), keys) or (has_secret_name and str(key).lower() in _VALUE_FIELDS)
+    }
+
+
+def is_secret_pair(items: Sequence[Any], keys: Collection[str] = DEFAULT_KEYS) -> bool:
+    """Return True for an array such as `["Authorization", "x"]`, whose second item must be masked."""
+    return len(items) == 2 and _is_secret_name(items[0], keys)
+
+
+def _is_secret_name(value: object, keys: Collection[str]) -> bool:
+    return isinstance(value, str) and bool(re.fullmatch(r"[\w.\[\]-]{1,100}", value)) and is_secret(value, keys)
 
 
 def mask(value: Any, keys: Collection[str] = DEFAULT_KEYS, _depth: int = MAX_DEPTH) -> Any:
-    """Return a JSON value with every secret replaced, at any depth; secrets inside text are masked too."""
+    """Return a copy of a JSON value in which secret fields, and secrets inside strings, are masked."""
     if _depth <= 0:
         return MASK
     if isinstance(value, Mapping):
-        return {k: MASK if is_secret(str(k), keys) else mask(v, keys, _depth - 1) for k, v in value.items()}
+        secret_keys = find_secret_keys(value.items(), keys)
+        return {key: MASK if key in secret_keys else mask(item, keys, _depth - 1) for key, item in value.items()}
     if isinstance(value, list | tuple):
-        return [mask(inner, keys, _depth - 1) for inner in value]
+        return [value[0], MASK] if is_secret_pair(value, keys) else [mask(item, keys, _depth - 1) for item in value]
     return mask_text(value) if isinstance(value, str) else value
 
 
+def mask_subject(subject_type: str, subject_id: str) -> str:
+    """Return a subject's id for display. The whole id is masked if the type names a secret, such as "api_key"."""
+    return MASK if is_secret(subject_type) else mask_text(subject_id)
+
+
+def mask_and_truncate(text: str, limit: int) -> str:
+    """Mask a text and then truncate it to `limit` characters, in time that does not depend on its length."""
+    masked = mask_text(text[: limit + _TRUNCATION_MARGIN])
+    if len(text) <= limit or (len(masked) <= limit and len(text) <= limit + _TRUNCATION_MARGIN):
+        return masked
+    return masked[:limit] + truncation_marker(len(text))
+
+
 def mask_text(text: str) -> str:
-    """Return a text with private keys, tokens, passwords in URLs, cookies and `secret=value` pairs replaced."""
-    for pattern in _patterns_for(text):
-        text = pattern.sub(rf"\1{MASK}", text)
+    """Mask private keys, tokens, cookies, credentials in URLs and the values of secret fields in free text."""
+    keep_prefix = rf"\1{MASK}"
+    lowercase = text.lower()
+    # re.IGNORECASE equates some non-ASCII letters with ASCII ones, which str.lower() does not.
+    may_have_key = not text.isascii() or any(fragment in lowercase for fragment in _TEXT_KEY_FRAGMENTS)
+    if may_have_key:
+        for pattern in (_PRIVATE_KEY, _HTTP_HEADER, _ASSIGNMENT, _TUPLE, _XML_ELEMENT):
+            text = pattern.sub(keep_prefix, text)
+        text = _mask_named_values(text)
+    if ")=(" in text:
+        text = _CONSTRAINT_DETAIL.sub(_mask_constraint_detail, text)
+    if "bearer" in lowercase:
+        text = _BEARER_TOKEN.sub(keep_prefix, text)
     if "eyJ" in text:
-        text = _WEB_TOKEN.sub(MASK, text)
+        text = _JSON_WEB_TOKEN.sub(lambda match: MASK if match["claims"] else match[0], text)
     if "://" in text:
-        text = _IN_URL.sub(lambda found: (found[1] or "") + MASK, text)
+        text = _URL_CREDENTIALS.sub(keep_prefix, text)
     return text
 
 
-def _patterns_for(text: str) -> Sequence[re.Pattern[str]]:
-    """Return those that can find anything at all: most of what a page shows is short and holds no secret."""
-    lowered = text.lower()
-    is_plain = text.isascii()  # beyond ASCII, other letters compare alike
-    has_pair, has_element = ":" in text or "=" in text, "</" in text
-    is_named = (has_pair or has_element) and (not is_plain or any(map(lowered.__contains__, _PARTS)))
-    return [
-        *([_PRIVATE_KEY] if "-----BEGIN" in text else []),
-        *([_HEADER] if ":" in text else []),
-        *([_PAIR] if is_named and has_pair else []),
-        *([_ELEMENT] if is_named and has_element else []),
-        *([_BEARER] if not is_plain or "bearer" in lowered else []),
-    ]
+def _mask_constraint_detail(match: re.Match[str]) -> str:
+    has_secret_column = any(is_secret(column) for column in re.findall(r"\w+", match["columns"]))
+    return match[1] + MASK if has_secret_column else match[0]
 
 
-def mask_subject(subject_type: str, subject_id: str) -> str:
-    """Return a subject's id for display. It is masked entirely if the type names a secret."""
-    return MASK if is_secret(subject_type) else mask_text(subject_id)
+def _mask_named_values(text: str) -> str:
+    """Mask the value in objects such as `{"name": "password", "value": "x"}` written as JSON, YAML, XML or repr()."""
+    secret_offsets: list[int] = []
+    value_offsets: list[int] = []  # The values seen in the current object; its name may come after them.
+    has_secret_name = False
+    for match in _NAME_OR_VALUE_FIELD.finditer(text):
+        if match["object_boundary"]:
+            value_offsets, has_secret_name = [], False
+        elif match["name"]:
+            has_secret_name = has_secret_name or is_secret(match["name"])
+        else:
+            value_offsets.append(match.end())
+        if has_secret_name:
+            secret_offsets += value_offsets
+            value_offsets = []
+
+    parts, position = [], 0
+    for offset in secret_offsets:
+        if offset >= position and (value := _FIELD_VALUE.match(text, offset)):
+            parts += [text[position:offset], MASK]
+            position = value.end()
+    return "".join(parts) + text[position:]

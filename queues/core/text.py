@@ -1,63 +1,69 @@
-"""Text that a database can store and a page can show, cut where it is too long."""
+"""Escape and truncate untrusted text for storage and display."""
 
 import re
 
 from queues.core.introspect import class_name
 
-# Those that turn the direction of writing among them: what follows one reads as something else.
-_CONTROL = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]|\r(?!\n)")
+# Includes the bidirectional overrides, which can make one name look like another.
+_CONTROL_CHARACTER = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]|\r(?!\n)")
 
 
 def make_storable(text: str) -> str:
-    """Make visible what PostgreSQL's text cannot hold: NUL and lone surrogates."""
-    if "\x00" not in text and text.isascii():
-        return text
-    without_nul = text.replace("\x00", "\\x00")
-    return without_nul.encode("utf-8", "backslashreplace").decode("utf-8")
+    """Replace NUL and lone surrogates, which PostgreSQL cannot store, with backslash escapes."""
+    return text.replace("\x00", "\\x00").encode("utf-8", "backslashreplace").decode("utf-8")
 
 
 def escape_controls(text: str) -> str:
-    """Make visible what cannot be stored, and control characters except tabs and line ends."""
-    return make_storable(_CONTROL.sub(_written, text))
+    """Like `make_storable`, but also escape all control characters except tabs and line breaks."""
+
+    def escape(match: re.Match[str]) -> str:
+        code_point = ord(match[0])
+        return f"\\x{code_point:02x}" if code_point < 256 else f"\\u{code_point:04x}"
+
+    return make_storable(_CONTROL_CHARACTER.sub(escape, text))
 
 
-def _written(control: re.Match[str]) -> str:
-    number = ord(control[0])
-    return f"\\x{number:02x}" if number < 256 else f"\\u{number:04x}"
+def truncation_marker(total: int, unit: str = "characters") -> str:
+    """Return the marker that ends a truncated text or list. Error fingerprinting parses this format."""
+    return f"… (cut, {total:,} {unit})"
 
 
 def truncate(text: str, limit: int) -> str:
-    """Return at most about `limit` characters; what is cut says so and how long the text was."""
-    return text if len(text) <= limit else f"{text[:limit]}… (cut, {len(text):,} characters)"
+    """Keep the first `limit` characters and, if there were more, append a marker with the original length.
+
+    For text that may contain secrets, use `redaction.mask_and_truncate`.
+    """
+    return text if len(text) <= limit else text[:limit] + truncation_marker(len(text))
 
 
 def excerpt(text: str, limit: int) -> str:
-    """Return the visible text, cut like `cut` after making it visible, which may lengthen it."""
+    """Escape control characters and truncate. The limit applies to the escaped text."""
     head = escape_controls(text[:limit])
     if len(text) <= limit and len(head) <= limit:
         return head
-    return f"{head[:limit]}… (cut, {len(text):,} characters)"
+    return head[:limit] + truncation_marker(len(text))
 
 
 def excerpt_ends(text: str, limit: int) -> str:
-    """Return the visible text, or its head and tail and in between how many characters there were."""
-    if len(text) <= limit:
-        whole = escape_controls(text)
-        if len(whole) <= limit:
-            return whole
+    """Like `excerpt`, but keep the beginning and the end, and drop the middle."""
+    if len(text) <= limit and len(escaped := escape_controls(text)) <= limit:
+        return escaped
     half = limit // 2
-    head, tail = escape_controls(text[:half])[:half], escape_controls(text[-half:])[-half:]
-    return f"{head}\n… (cut, {len(text):,} characters) …\n{tail}"
+    head = escape_controls(text[:half])[:half]
+    tail = escape_controls(text[-half:])[-half:]
+    # Drop the partial first line, which could hold a secret without the key that identifies it.
+    tail = tail.split("\n", 1)[-1]
+    return f"{head}\n{truncation_marker(len(text))} …\n{tail}"
 
 
 def safe_str(value: object) -> str:
-    """Return str(value), exactly a str, or a description when the value cannot say itself."""
+    """Return `str(value)` as a plain string, or a placeholder if the conversion raises."""
     try:
-        return str.__str__(str(value))
-    except Exception as exc:  # an exception's own __str__ may raise anything
+        return str.__str__(str(value))  # __str__ may return an instance of a str subclass.
+    except Exception as exc:
         return unprintable(value, exc)
 
 
 def unprintable(value: object, exc: Exception) -> str:
-    """Return what is shown of a value whose reading raised."""
+    """Return the placeholder for a value that raised `exc` when it was converted."""
     return f"<unprintable {class_name(value)}: {class_name(exc)}>"

@@ -135,4 +135,5 @@ def _message(turn: Turn, body: Body) -> Message:
             row.dead_letter_id,
             body.version,
         ),
+        body.envelope_raw,
     )

@@ -17,7 +17,7 @@ MAX_NOTES = 20
 MAX_CARRIED = 100
 """How far an exception that only carries another is followed, which may carry a third, or itself."""
 
-_OWN = re.compile(r"^(?:builtins|__main__|queues\.words\.\w+)\.")
+_OWN = re.compile(r"^(?:builtins|__main__|queues\.core\.\w+)\.")
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -20,7 +20,7 @@ class Command(BaseCommand):
         parser.add_argument("--declare", action="store_true", help="Create the queue if it does not exist.")
         parser.add_argument("--until-empty", action="store_true", help="Exit when the queue is empty.")
 
-    def handle(self, *args: Any, queue: str, url: str | None, declare: bool, until_empty: bool, **options: Any) -> None:
+    def handle(self, *, queue: str, url: str | None, declare: bool, until_empty: bool, **_options: Any) -> None:
         stop = threading.Event()
         for signal_number in (signal.SIGINT, signal.SIGTERM):
             signal.signal(signal_number, lambda *_: stop.set())

@@ -52,7 +52,7 @@ class Command(BaseCommand):
                 if line is None:
                     raise InvalidMessage(f"longer than {limits.max_bytes:,} bytes")
                 message = parse_line(line, limits=limits)
-                message.encoded(limits)  # Validate now, because one invalid payload would fail its whole batch.
+                message.encode(limits)  # Validate now, because one invalid payload would fail its whole batch.
             except InvalidMessage as error:
                 self.rejected += 1
                 self.stderr.write(f"line {number}: {error}")

@@ -99,7 +99,7 @@ class Soak:
         if any(flow.sent for flow in get_counters().values()):
             raise NotEmpty
         if self.broker:
-            open_consumer(self.broker, DESTINATION).close()  # declares the queue: to publish where none is would fail
+            open_consumer(self.broker, DESTINATION, declare=True).close()
         with connection.cursor() as cursor:
             cursor.execute("DROP TABLE IF EXISTS soak_effects")
             cursor.execute(

@@ -12,7 +12,7 @@ from tests.bench.soak.messages import DESTINATION
 
 ROOT = Path(__file__).parents[3]
 COMMAND = ("manage.py", "queues", "drain", "all")
-RECEIVE = ("manage.py", "queues", "receive", "--queue", DESTINATION)
+RECEIVE = ("manage.py", "queues", "receive", "--declare", "--queue", DESTINATION)
 CELERY = (
     *("-m", "celery", "-A", "deadletters.standalone", "worker", "-Q", "inbox,outbox,perspective", "-c", "2"),
     *("-l", "WARNING", "--without-mingle", "--without-gossip"),

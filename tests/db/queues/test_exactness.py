@@ -1,9 +1,7 @@
-"""Whatever is sent arrives, dies and comes back the same; whatever is raised is recorded and shown."""
+"""Property tests: arbitrary payloads and exceptions survive dead-lettering, display and recovery."""
 
-import math
 import os
 import traceback
-from typing import Any
 
 import pytest
 from django.db import transaction
@@ -18,6 +16,7 @@ from queues.core.messages import NewMessage
 from queues.core.payloads import decode_payload
 from queues.core.registry import registry
 from tests.support import roundtrip
+from tests.support.json_values import is_identical
 from tests.support.roundtrip import (
     download_payload,
     drain_until_dead_lettered,
@@ -29,38 +28,38 @@ from tests.support.roundtrip import (
 
 pytestmark = pytest.mark.django_db
 
-few = settings(
+example_settings = settings(
     max_examples=int(os.environ.get("EXACTNESS_EXAMPLES", "25")),
     deadline=None,
     suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
 )
 
 
-class _Undo(Exception):
+class _Rollback(Exception):
     """Rolls an example back."""
 
 
-def alone(test):
-    """Run an example with its own handlers, in a savepoint that is rolled back.
+def run_isolated(test):
+    """Run one Hypothesis example with its own handler registry, and roll it back.
 
-    A failure is told as text: reporters may not survive the exceptions that examples raise.
+    A failure is re-raised as plain text, because the generated exceptions can crash pytest's reporting.
     """
-    said = ""
+    report = ""
     try:
         with registry.temporary(), transaction.atomic():
             try:
                 test()
             except BaseException as exc:
-                said = f"{type(exc).__name__} {repr(exc)[:500] if type(exc) is AssertionError else ''}\n"
-                said += "".join(traceback.format_tb(exc.__traceback__))
-            raise _Undo
-    except _Undo:
+                report = f"{type(exc).__name__} {repr(exc)[:500] if type(exc) is AssertionError else ''}\n"
+                report += "".join(traceback.format_tb(exc.__traceback__))
+            raise _Rollback
+    except _Rollback:
         pass
-    if said:
-        raise AssertionError(said) from None
+    if report:
+        raise AssertionError(report) from None
 
 
-# --- JSON texts, as bytes that a program of any language may write
+# --- JSON documents as other programs may write them
 
 numbers = st.one_of(
     st.integers().map(str),
@@ -87,79 +86,65 @@ def containers(inner):
 json_texts = st.recursive(st.one_of(numbers, texts, st.sampled_from(["true", "false", "null"])), containers)
 
 
-def same(one: Any, other: Any) -> bool:
-    """Say whether two values are the same to the last sign: 1 is not 1.0, 0.0 is not -0.0; keys have no order."""
-    if type(one) is not type(other):
-        return False
-    if isinstance(one, dict):
-        return one.keys() == other.keys() and all(same(one[key], other[key]) for key in one)
-    if isinstance(one, list):
-        return len(one) == len(other) and all(map(same, one, other))
-    if isinstance(one, float):
-        return one == other and math.copysign(1, one) == math.copysign(1, other)
-    return bool(one == other)
-
-
-@few
+@example_settings
 @given(text=json_texts)
 @example(text='{"b": 1, "a": {"z": 0, "y": -0.0}}')
 @example(text='{"a": 1, "a": 2}')
 @example(text='{"a\\u0000": "\\ud800"}')
 @example(text="9" * 5_000)
 @example(text="[" * 100 + "1e400" + "]" * 100)
-def test_any_json_text_reaches_the_handler_the_same_before_and_after_its_death(text):
-    def walk():
+def test_json_bytes_survive_dead_lettering_and_recovery(text):
+    def check():
         handler = register_failing_handler()
         raw = text.encode()
         send_many([NewMessage(type=roundtrip.TYPE, raw=raw)])
-        sent = decode_payload(None, raw, limits=conf().payload_limits())
+        expected = decode_payload(None, raw, limits=conf().payload_limits())
 
         letter = drain_until_dead_lettered()
-        assert same(handler.payloads[0], sent)
-        assert same(decode_payload(None, download_payload(letter), limits=conf().payload_limits()), sent)
-        if letter.envelope_raw is not None:
-            assert bytes(letter.envelope_raw) == download_payload(letter) == raw
+        assert is_identical(handler.payloads[0], expected)
+        assert is_identical(decode_payload(None, download_payload(letter), limits=conf().payload_limits()), expected)
+        assert bytes(letter.envelope_raw) == download_payload(letter) == raw
         assert logged_in_client().get(reverse("deadletters:letter_detail", args=[letter.pk])).status_code == 200
         assert fix_and_recover(letter, handler)
-        assert same(handler.payloads[1], sent)
+        assert is_identical(handler.payloads[1], expected)
 
-    alone(walk)
+    run_isolated(check)
 
 
-@few
+@example_settings
 @given(raw=st.one_of(st.binary(max_size=200), json_texts.map(str.encode), json_texts.map(lambda t: t.encode("utf-16"))))
 @example(raw=b"\xff")
 @example(raw=b"NaN")
 @example(raw=b'{"a":' * 101 + b"1" + b"}" * 101)
-def test_any_bytes_reach_the_handler_or_die_as_unreadable_and_are_kept_shown_and_kept_through_a_recovery(raw):
+def test_arbitrary_bytes_are_preserved(raw):
     try:
-        sent = decode_payload(None, raw, limits=conf().payload_limits())
+        expected = decode_payload(None, raw, limits=conf().payload_limits())
     except PayloadUnreadable:
-        sent = _UNREADABLE
+        expected = _UNREADABLE
 
-    def walk():
+    def check():
         handler = register_failing_handler()
         insert("{}", raw=raw)
         letter = drain_until_dead_lettered()
-        assert (letter.cause == "unreadable") == (sent is _UNREADABLE)
-        assert handler.payloads == [] or same(handler.payloads[0], sent)
+        assert (letter.cause == "unreadable") == (expected is _UNREADABLE)
+        assert handler.payloads == [] or is_identical(handler.got[0], expected)
         assert download_payload(letter) == raw
         page = logged_in_client().get(reverse("deadletters:letter_detail", args=[letter.pk]))
         assert page.status_code == 200
-        if sent is not _UNREADABLE:
+        if expected is not _UNREADABLE:
             assert fix_and_recover(letter, handler)
-            assert same(handler.payloads[1], sent)
+            assert is_identical(handler.payloads[1], expected)
         else:
             logged_in_client().post(reverse("deadletters:letter_recover", args=[letter.pk]))
             again = drain_until_dead_lettered()
             assert (again.pk, again.deaths, bytes(again.envelope_raw)) == (letter.pk, 2, raw)
 
-    alone(walk)
+    run_isolated(check)
 
 
 _UNREADABLE = object()
 
-any_text = st.text(st.characters(exclude_categories=[]))  # half characters too
+any_text = st.text(st.characters(exclude_categories=[]))  # Includes lone surrogates.
 values = st.recursive(
     st.one_of(st.none(), st.booleans(), st.integers(), st.floats(allow_nan=False, allow_infinity=False), any_text),
     lambda inner: st.one_of(st.lists(inner, max_size=4), st.dictionaries(any_text, inner, max_size=4)),
@@ -167,10 +152,10 @@ values = st.recursive(
 )
 
 
-@few
+@example_settings
 @given(value=values)
-def test_any_python_value_reaches_the_handler_the_same_before_and_after_its_death(value):
-    def walk():
+def test_python_value_survives_dead_lettering_and_recovery(value):
+    def check():
         handler = register_failing_handler()
         try:
             roundtrip.send(roundtrip.TYPE, value)
@@ -180,9 +165,9 @@ def test_any_python_value_reaches_the_handler_the_same_before_and_after_its_deat
         letter = drain_until_dead_lettered()
         assert fix_and_recover(letter, handler)
         assert len(handler.payloads) == 2
-        assert all(got == value for got in handler.payloads)
+        assert all(payload == value for payload in handler.payloads)
 
-    alone(walk)
+    run_isolated(check)
 
 
 # --- exceptions
@@ -195,18 +180,18 @@ class Unprintable(Exception):
     __repr__ = __str__
 
 
-class Lying(Exception):
+class BrokenAttributes(Exception):
     __class__ = property(lambda self: 1 / 0)
     __cause__ = property(lambda self: 1 / 0)
     args = property(lambda self: 1 / 0)
 
 
-class NotText(Exception):
+class NonStringStr(Exception):
     def __str__(self):
         return 42
 
 
-class Evil:
+class InterruptingStr:
     def __str__(self):
         raise KeyboardInterrupt
 
@@ -219,35 +204,36 @@ def cyclic():
     return one
 
 
-odd = st.sampled_from([
-    Unprintable, Lying, NotText, cyclic, lambda: ValueError("x" * 1_000_000), lambda: KeyError(Unprintable()),
+unusual_exceptions = st.sampled_from([
+    Unprintable, BrokenAttributes, NonStringStr, cyclic,
+    lambda: ValueError("x" * 1_000_000), lambda: KeyError(Unprintable()),
     lambda: SystemExit(3), lambda: GeneratorExit(), lambda: StopIteration(7), lambda: RecursionError("deep"),
     lambda: MemoryError(), lambda: UnicodeDecodeError("utf-8", b"\xff", 0, 1, "bad"),
     lambda: OSError(2, "no", "\ud800"),
 ])  # fmt: skip
-plain = st.builds(lambda text: lambda: ValueError(text), any_text)
+simple_exceptions = st.builds(lambda text: lambda: ValueError(text), any_text)
 
 
-def _group(makers):
-    return lambda: ExceptionGroup("several", [_exception(make()) for make in makers])
+def _group(exception_factories):
+    return lambda: ExceptionGroup("several", [_exception(build_exception()) for build_exception in exception_factories])
 
 
 def _exception(exc):
     return exc if isinstance(exc, Exception) else RuntimeError(type(exc).__name__)
 
 
-def _chain(makers):
-    def make():
-        first = makers[0]()
-        for maker in makers[1:]:
-            BaseException.__dict__["__context__"].__set__(first, maker())
+def _chain(exception_factories):
+    def build_exception():
+        first = exception_factories[0]()
+        for factory in exception_factories[1:]:
+            BaseException.__dict__["__context__"].__set__(first, factory())
         return first
 
-    return make
+    return build_exception
 
 
-makers = st.recursive(
-    st.one_of(odd, plain),
+exception_factories = st.recursive(
+    st.one_of(unusual_exceptions, simple_exceptions),
     lambda inner: st.one_of(
         st.lists(inner, min_size=1, max_size=4).map(_group), st.lists(inner, min_size=2, max_size=3).map(_chain)
     ),
@@ -258,17 +244,22 @@ anything = st.one_of(
     st.floats(),
     st.integers(),
     st.binary(),
-    st.just(Evil),
+    st.just(InterruptingStr),
     st.dictionaries(any_text, st.floats(), max_size=2),
 )
 
 
-@few
-@given(make=makers, kind=anything, identity=anything, extra=st.dictionaries(st.text(max_size=20), anything, max_size=3))
-def test_any_exception_is_recorded_and_its_letter_is_shown_and_recovered(make, kind, identity, extra):
-    def walk():
+@example_settings
+@given(
+    build_exception=exception_factories,
+    subject_type=anything,
+    subject_id=anything,
+    extra=st.dictionaries(st.text(max_size=20), anything, max_size=3),
+)
+def test_any_exception_produces_a_recoverable_letter(build_exception, subject_type, subject_id, extra):
+    def check():
         handler = register_failing_handler(
-            lambda: detail(attribute(make(), Subject(kind, identity)), extra), max_attempts=1
+            lambda: detail(attribute(build_exception(), Subject(subject_type, subject_id)), extra), max_attempts=1
         )
         roundtrip.send(roundtrip.TYPE, {"order_id": "42"})
 
@@ -276,8 +267,8 @@ def test_any_exception_is_recorded_and_its_letter_is_shown_and_recovered(make, k
         assert letter.error_text
         assert letter.error_line
         assert len(letter.error_text) < 50_000
-        for address in ("letter", "export_letter"):
-            assert logged_in_client().get(reverse(f"deadletters:{address}", args=[letter.pk])).status_code == 200
+        for url_name in ("letter_detail", "export_letter"):
+            assert logged_in_client().get(reverse(f"deadletters:{url_name}", args=[letter.pk])).status_code == 200
         assert fix_and_recover(letter, handler)
 
-    alone(walk)
+    run_isolated(check)

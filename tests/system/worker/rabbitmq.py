@@ -1,4 +1,4 @@
-"""A RabbitMQ node of the tests' own: on 127.0.0.1, with ports, cookie and data of its own, as whoever runs them."""
+"""A temporary RabbitMQ node on 127.0.0.1, with its own ports and data directory."""
 
 import os
 import shutil
@@ -12,45 +12,45 @@ from kombu import Connection
 from tests.system.worker.conftest import eventually
 
 
-def server() -> Path | None:
-    """Return the server's own start script: Debian's refuses everybody but root."""
-    found = sorted(Path("/usr/lib/rabbitmq/lib").glob("rabbitmq_server-*/sbin/rabbitmq-server"))
-    elsewhere = shutil.which("rabbitmq-server")
-    return found[-1] if found else Path(elsewhere) if elsewhere else None
+def find_start_script() -> Path | None:
+    """Return the path of the start script, if installed. Debian's wrapper on PATH only runs as root."""
+    debian_scripts = sorted(Path("/usr/lib/rabbitmq/lib").glob("rabbitmq_server-*/sbin/rabbitmq-server"))
+    on_path = shutil.which("rabbitmq-server")
+    return debian_scripts[-1] if debian_scripts else Path(on_path) if on_path else None
 
 
 def _free_ports(count: int) -> list[int]:
     sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
-    ports = [opened.getsockname()[1] for opened in sockets]
-    for opened in sockets:
-        opened.close()
+    ports = [listener.getsockname()[1] for listener in sockets]
+    for listener in sockets:
+        listener.close()
     return ports
 
 
 class Node:
-    """One node; what is persistent survives its restart."""
+    """A RabbitMQ process. Durable queues and persistent messages survive a restart."""
 
-    def __init__(self, folder: Path, script: Path) -> None:
-        self.folder, self.script = folder, script
-        self.port, self._mapper_port, self._nodes_port = _free_ports(3)
+    def __init__(self, directory: Path, script: Path) -> None:
+        self.directory, self.script = directory, script
+        self.port, self._epmd_port, self._distribution_port = _free_ports(3)
         self.url = f"amqp://guest:guest@127.0.0.1:{self.port}//"
-        self._mapper: subprocess.Popen[bytes] | None = None
+        self._epmd: subprocess.Popen[bytes] | None = None
         self._process: subprocess.Popen[bytes] | None = None
 
     def start(self) -> None:
-        """Start the node and wait until it lets somebody in."""
-        if self._mapper is None:
-            mapper = ["epmd", "-address", "127.0.0.1", "-port", str(self._mapper_port)]
-            self._mapper = subprocess.Popen(mapper, env=self._environment())
-        with (self.folder / "output").open("ab") as output:
+        """Start the node and wait until it accepts connections."""
+        if self._epmd is None:
+            command = ["epmd", "-address", "127.0.0.1", "-port", str(self._epmd_port)]
+            self._epmd = subprocess.Popen(command, env=self._environment())
+        with (self.directory / "output").open("ab") as output:
             self._process = subprocess.Popen(
                 [self.script], env=self._environment(), stdout=output, stderr=output, start_new_session=True
             )
-        eventually(self._answers, "RabbitMQ answers")
+        eventually(self._accepts_connections, "RabbitMQ accepts connections")
 
-    def stop(self, number: int = signal.SIGTERM) -> None:
+    def stop(self, signal_number: int = signal.SIGTERM) -> None:
         if self._process is not None:
-            os.killpg(self._process.pid, number)
+            os.killpg(self._process.pid, signal_number)
             self._process.wait(60)
             self._process = None
 
@@ -62,13 +62,13 @@ class Node:
 
     def close(self) -> None:
         self.stop(signal.SIGKILL)
-        if self._mapper is not None:
-            self._mapper.kill()
-            self._mapper.wait()
+        if self._epmd is not None:
+            self._epmd.kill()
+            self._epmd.wait()
 
-    def _answers(self) -> bool:
+    def _accepts_connections(self) -> bool:
         assert self._process is not None
-        assert self._process.poll() is None, (self.folder / "output").read_text()[-2000:]
+        assert self._process.poll() is None, (self.directory / "output").read_text()[-2000:]
         try:
             with Connection(self.url, connect_timeout=5) as connection:
                 connection.connect()
@@ -77,21 +77,21 @@ class Node:
         return True
 
     def _environment(self) -> dict[str, str]:
-        folder = str(self.folder)
+        directory = str(self.directory)
         return {
             "PATH": os.environ["PATH"],
-            "HOME": folder,
+            "HOME": directory,
             "ERL_EPMD_ADDRESS": "127.0.0.1",
-            "ERL_EPMD_PORT": str(self._mapper_port),
+            "ERL_EPMD_PORT": str(self._epmd_port),
             "RABBITMQ_NODENAME": f"test{self.port}@localhost",
             "RABBITMQ_NODE_IP_ADDRESS": "127.0.0.1",
             "RABBITMQ_NODE_PORT": str(self.port),
-            "RABBITMQ_DIST_PORT": str(self._nodes_port),
+            "RABBITMQ_DIST_PORT": str(self._distribution_port),
             "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": "-kernel inet_dist_use_interface {127,0,0,1}",
-            "RABBITMQ_CONF_ENV_FILE": f"{folder}/none",
-            "RABBITMQ_CONFIG_FILE": f"{folder}/none",
-            "RABBITMQ_ENABLED_PLUGINS_FILE": f"{folder}/plugins",
-            "RABBITMQ_MNESIA_BASE": f"{folder}/data",
-            "RABBITMQ_LOG_BASE": f"{folder}/log",
-            "RABBITMQ_PID_FILE": f"{folder}/pid",
+            "RABBITMQ_CONF_ENV_FILE": f"{directory}/none",
+            "RABBITMQ_CONFIG_FILE": f"{directory}/none",
+            "RABBITMQ_ENABLED_PLUGINS_FILE": f"{directory}/plugins",
+            "RABBITMQ_MNESIA_BASE": f"{directory}/data",
+            "RABBITMQ_LOG_BASE": f"{directory}/log",
+            "RABBITMQ_PID_FILE": f"{directory}/pid",
         }

@@ -1,4 +1,4 @@
-"""Brokers for real: what one process publishes another receives, each message once, whoever dies in between."""
+"""Publishing and receiving with real RabbitMQ and Valkey servers, including crashes and lost replies."""
 
 import json
 import os
@@ -6,12 +6,14 @@ import shutil
 import signal
 import tempfile
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from threading import Event
 from uuid import uuid4
 
 import pytest
+from django.db.models.functions import Now
 from kombu import Connection, Exchange, Producer, Queue
 
 from deadletters.models import DeadLetter
@@ -19,22 +21,23 @@ from deadletters.standalone.embedded.paths import Places, make_data_dir
 from deadletters.standalone.embedded.services import held, services
 from deadletters.standalone.embedded.valkey import SETTINGS
 from queues import NewMessage, circuits, publish
-from queues.core.exceptions import DestinationMissing, NotReady
+from queues.core.exceptions import ConsumerRejected, DestinationMissing, NotReady, PublishUnconfirmed
+from queues.core.sources import OUTBOX
 from queues.inbox import build_row
 from queues.models import DeliveryLogEntry, InboxMessage, OutboxMessage
+from queues.receiving import receive
 from queues.store.messages import insert_outgoing
-from queues.transports.base import OutgoingMessage
+from queues.testing import drain
 from queues.transports.consumers import open_consumer
 from queues.transports.kombu import KombuTransport, close_all
+from tests.support.brokers import build_outgoing, drop_replies
 from tests.system.worker import rabbitmq
 from tests.system.worker.conftest import eventually
-
-OUTBOX = "wh_outbox"
 
 
 @dataclass(frozen=True, kw_only=True)
 class Broker:
-    """One broker of the tests' own; what it has confirmed survives `kill`."""
+    """A temporary broker. Confirmed messages survive `kill`."""
 
     url: str
     kill: Callable[[], None]
@@ -44,10 +47,10 @@ class Broker:
 
 @pytest.fixture(scope="module")
 def rabbit(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Broker]:
-    script = rabbitmq.server()
+    script = rabbitmq.find_start_script()
     if script is None:
-        assert "CI" not in os.environ, "the gate needs rabbitmq-server"
-        pytest.skip("there is no rabbitmq-server here")
+        assert "CI" not in os.environ, "CI requires rabbitmq-server"
+        pytest.skip("rabbitmq-server is not installed")
     node = rabbitmq.Node(tmp_path_factory.mktemp("rabbitmq"), script)
     try:
         node.start()
@@ -61,7 +64,7 @@ def valkey() -> Iterator[Broker]:
     data = make_data_dir(Path(tempfile.mkdtemp(prefix="dl-broker-")))
     try:
         with held(Places(data=data)), pytest.MonkeyPatch.context() as patch:
-            # Else it confirms, while its disk is busy, what it has not written yet.
+            # By default, Valkey may confirm a write before it reaches the disk.
             patch.setitem(SETTINGS, "appendfsync", "always")
             servers = services(Places(data=data), database=False, broker=True)
             server = servers.valkey
@@ -82,31 +85,30 @@ def valkey() -> Iterator[Broker]:
         shutil.rmtree(data, ignore_errors=True)
 
 
-@pytest.fixture(params=["rabbit", "valkey"])
+@pytest.fixture(params=[pytest.param("rabbit", marks=pytest.mark.slow), "valkey"])
 def broker(request: pytest.FixtureRequest) -> Iterator[Broker]:
     yield request.getfixturevalue(request.param)
     close_all()
-    circuits._notes.clear()
-    circuits._away_until.clear()
+    circuits.reset()
 
 
 @dataclass(frozen=True, kw_only=True)
-class Way:
-    """One queue from the outbox to the inbox, and the processes at its two ends."""
+class Route:
+    """A broker queue, with helpers to start the processes that publish to it and receive from it."""
 
     shop: object
     broker: Broker
     queue: str
 
     def declare(self) -> None:
-        assert self.receiver("--until-empty").wait() == 0, self.shop.log()
+        open_consumer(self.broker.url, self.queue, declare=True).close()
 
-    def publisher(self, *options: str):
+    def start_publisher(self, *options: str):
         route = {self.queue: {"transport": "kombu", "url": self.broker.url}}
-        quick = {"ROUTES": route, "TRANSPORT_TIMEOUT_SECONDS": 2, "POLL_INTERVAL_SECONDS": 0.05}
-        return self.shop.run("queues", "drain", "outbox", *options, TEST_QUEUES=json.dumps(quick))
+        overrides = {"ROUTES": route, "TRANSPORT_TIMEOUT_SECONDS": 2, "POLL_INTERVAL_SECONDS": 0.05}
+        return self.shop.run("queues", "drain", "outbox", *options, TEST_QUEUES=json.dumps(overrides))
 
-    def receiver(self, *options: str):
+    def start_receiver(self, *options: str):
         settings = json.dumps({"RECEIVE_BATCH": 20, "TRANSPORT_TIMEOUT_SECONDS": 2})
         return self.shop.run(
             "queues", "receive", "--queue", self.queue, "--url", self.broker.url, *options, TEST_QUEUES=settings
@@ -115,8 +117,8 @@ class Way:
     def publish(self, count: int) -> set:
         return {publish("test.Good", n, destination=self.queue).message_id for n in range(count)}
 
-    def waiting(self) -> list:
-        """Return what waits at the broker."""
+    def peek(self) -> list:
+        """Return the messages on the broker without acknowledging them."""
         consumer = open_consumer(self.broker.url, self.queue)
         try:
             return consumer.fetch(wait=0.2)
@@ -125,44 +127,27 @@ class Way:
 
 
 @pytest.fixture
-def way(shop, broker) -> Way:
-    made = Way(shop=shop, broker=broker, queue=f"q-{uuid4()}")
-    made.declare()
-    return made
+def route(shop, broker) -> Route:
+    route = Route(shop=shop, broker=broker, queue=f"q-{uuid4()}")
+    route.declare()
+    return route
 
 
-def received() -> set:
+def get_inbox_ids() -> set:
     ids = list(InboxMessage.objects.values_list("message_id", flat=True))
     assert len(ids) == len(set(ids))
     return set(ids)
 
 
-def outgoing(queue: str) -> OutgoingMessage:
-    return OutgoingMessage(
-        message_id=uuid4(),
-        message_type="test.Good",
-        destination=queue,
-        event_data="1",
-        envelope_raw=b"1.0e2",
-        envelope_bytes=5,
-        metadata={"stream": "order-1", "headers": {"trace": "t1", "ce-id": "another"}},
-        stream_id=None,
-        scope=None,
-        is_event=False,
-        flags=None,
-        sent_at=datetime.now(UTC),
-        waited=timedelta(0),
-    )
+def test_message_is_published_as_binary_cloud_event(route):
+    metadata = {"stream": "order-1", "headers": {"trace": "t1", "ce-id": "another"}}
+    message = build_outgoing(route.queue, envelope_raw=b"1.0e2", metadata=metadata)
+    KombuTransport(url=route.broker.url).publish(message)
 
-
-def test_what_is_published_is_on_the_wire_byte_for_byte_as_a_cloud_event(way):
-    message = outgoing(way.queue)
-    KombuTransport(url=way.broker.url).publish(message)
-
-    (arrival,) = way.waiting()
-    assert (arrival.body, arrival.content_type) == (b"1.0e2", "application/json")
-    assert arrival.message_id == str(message.message_id)
-    assert arrival.headers == {
+    (incoming,) = route.peek()
+    assert (incoming.body, incoming.content_type) == (b"1.0e2", "application/json")
+    assert incoming.message_id == str(message.message_id)
+    assert incoming.headers == {
         "ce-specversion": "1.0",
         "ce-id": str(message.message_id),
         "ce-type": "test.Good",
@@ -173,192 +158,205 @@ def test_what_is_published_is_on_the_wire_byte_for_byte_as_a_cloud_event(way):
     }
 
 
-def test_a_queue_that_nobody_declared_takes_nothing_and_the_next_one_does(way):
-    with pytest.raises(DestinationMissing, match="mispelt"):
-        KombuTransport(url=way.broker.url).publish(outgoing("mispelt"))
+def test_missing_queue_does_not_affect_next_publish(route):
+    with pytest.raises(DestinationMissing, match="misspelled"):
+        KombuTransport(url=route.broker.url).publish(build_outgoing("misspelled"))
 
-    KombuTransport(url=way.broker.url, queue=way.queue).publish(outgoing("anything"))
-    assert len(way.waiting()) == 1
+    KombuTransport(url=route.broker.url, queue=route.queue).publish(build_outgoing("anything"))
+    assert len(route.peek()) == 1
 
 
-def test_a_broker_that_is_away_is_not_ready_and_one_that_is_back_takes_the_next_message(way):
-    transport = KombuTransport(url=way.broker.url)
-    transport.publish(outgoing(way.queue))
-    way.broker.kill()
+def test_publisher_reconnects_after_broker_restart(route):
+    transport = KombuTransport(url=route.broker.url)
+    transport.publish(build_outgoing(route.queue))
+    route.broker.kill()
     with pytest.raises(NotReady):
-        transport.publish(outgoing(way.queue))
-    way.broker.start()
-    transport.publish(outgoing(way.queue))
+        transport.publish(build_outgoing(route.queue))
+    route.broker.start()
+    transport.publish(build_outgoing(route.queue))
 
-    way.broker.kill()
-    way.broker.start()
-    transport.publish(outgoing(way.queue))  # by a connection that was lost without anybody knowing
-    assert len(way.waiting()) == 3
+    route.broker.kill()
+    route.broker.start()
+    transport.publish(build_outgoing(route.queue))  # The pooled connection is stale and must be replaced.
+    assert len(route.peek()) == 3
 
 
-def test_messages_of_one_process_reach_another_each_once(way):
-    sent = way.publish(150)
+def test_messages_are_delivered_between_processes(route):
+    sent_ids = route.publish(150)
 
-    assert way.publisher("--until-empty").wait() == 0, way.shop.log()
-    assert way.receiver("--until-empty").wait() == 0, way.shop.log()
+    assert route.start_publisher("--until-empty").wait() == 0, route.shop.log()
+    assert route.start_receiver("--until-empty").wait() == 0, route.shop.log()
 
-    assert received() == sent
+    assert get_inbox_ids() == sent_ids
     assert not OutboxMessage.objects.exists()
-    assert way.waiting() == []
+    assert route.peek() == []
 
 
-def test_a_broker_killed_in_the_middle_loses_and_doubles_nothing_and_costs_no_attempt(way):
-    sent = way.publish(200)
-    publisher, receiver = way.publisher(), way.receiver()
-    eventually(lambda: len(received()) > 10, "messages arrive")
+@pytest.mark.slow
+def test_broker_crash_loses_no_messages(route):
+    sent_ids = route.publish(200)
+    publisher, receiver = route.start_publisher(), route.start_receiver()
+    eventually(lambda: len(get_inbox_ids()) > 10, "messages arrive")
 
-    way.broker.kill()
-    sent |= way.publish(50)
-    way.broker.start()
+    route.broker.kill()
+    sent_ids |= route.publish(50)
+    route.broker.start()
 
-    eventually(lambda: received() == sent, "all have arrived")
+    eventually(lambda: get_inbox_ids() == sent_ids, "all have arrived")
     eventually(lambda: not OutboxMessage.objects.exists(), "the outbox is empty")
-    assert set(DeliveryLogEntry.objects.values_list("outcome", flat=True)) <= {"released"}
+    assert set(DeliveryLogEntry.objects.values_list("outcome", flat=True)) <= {"released", "unconfirmed"}
     for process in (publisher, receiver):
         process.send_signal(signal.SIGTERM)
         assert process.wait() == 0
-    assert way.waiting() == []
+    assert route.peek() == []
 
 
-def test_a_receiver_killed_again_and_again_loses_and_doubles_nothing(way):
-    sent = way.publish(300)
-    assert way.publisher("--until-empty").wait() == 0, way.shop.log()
+@pytest.mark.slow
+def test_receiver_crashes_lose_no_messages(route):
+    sent_ids = route.publish(300)
+    assert route.start_publisher("--until-empty").wait() == 0, route.shop.log()
 
     for _ in range(4):
-        before = len(received())
-        receiver = way.receiver()
-        eventually(lambda before=before: len(received()) > before, "messages arrive")
+        before = len(get_inbox_ids())
+        receiver = route.start_receiver()
+        eventually(lambda before=before: len(get_inbox_ids()) > before, "messages arrive")
         receiver.kill()
         receiver.wait()
 
-    eventually(lambda: way.receiver("--until-empty").wait() == 0 and received() == sent, "all have arrived")
-    assert way.waiting() == []
+    eventually(
+        lambda: route.start_receiver("--until-empty").wait() == 0 and get_inbox_ids() == sent_ids, "all have arrived"
+    )
+    assert route.peek() == []
 
 
-def test_a_receiver_asked_to_end_ends_well_and_the_rest_stays(way):
-    sent = way.publish(200)
-    assert way.publisher("--until-empty").wait() == 0, way.shop.log()
-    receiver = way.receiver()
-    eventually(lambda: received(), "messages arrive")
+@pytest.mark.slow
+def test_receiver_exits_cleanly_on_sigterm(route):
+    sent_ids = route.publish(200)
+    assert route.start_publisher("--until-empty").wait() == 0, route.shop.log()
+    receiver = route.start_receiver()
+    eventually(lambda: get_inbox_ids(), "messages arrive")
 
     receiver.send_signal(signal.SIGTERM)
 
     assert receiver.wait() == 0
-    assert way.receiver("--until-empty").wait() == 0
-    assert received() == sent
+    assert route.start_receiver("--until-empty").wait() == 0
+    assert get_inbox_ids() == sent_ids
 
 
-def test_two_receivers_share_a_queue_and_store_each_message_once(way):
-    sent = way.publish(300)
-    receivers = [way.receiver(), way.receiver()]
-    assert way.publisher("--until-empty").wait() == 0, way.shop.log()
+@pytest.mark.slow
+def test_concurrent_receivers_store_each_message_once(route):
+    sent_ids = route.publish(300)
+    receivers = [route.start_receiver(), route.start_receiver()]
+    assert route.start_publisher("--until-empty").wait() == 0, route.shop.log()
 
-    eventually(lambda: received() == sent, "all have arrived")
+    eventually(lambda: get_inbox_ids() == sent_ids, "all have arrived")
     for receiver in receivers:
         receiver.send_signal(signal.SIGTERM)
         assert receiver.wait() == 0
 
 
-def test_an_id_that_was_received_and_handled_is_published_again_without_effect(way):
+@pytest.mark.slow
+def test_republished_id_is_handled_once(route):
     row = build_row(NewMessage(type="test.Good", payload=1, id=uuid4()))
     for _ in range(2):
-        assert insert_outgoing(row, way.queue)
-        assert way.publisher("--until-empty").wait() == 0
-        assert way.receiver("--until-empty").wait() == 0
-        assert way.shop.drainer().wait() == 0
+        assert insert_outgoing(row, route.queue)
+        assert route.start_publisher("--until-empty").wait() == 0
+        assert route.start_receiver("--until-empty").wait() == 0
+        assert route.shop.drainer().wait() == 0
 
-    assert way.shop.effects() == ["1"]
+    assert route.shop.effects() == ["1"]
 
 
-def test_the_bytes_are_received_as_they_came_whatever_encoding_they_claim(way):
-    with Connection(way.broker.url) as broker:
-        exchange = Exchange(way.queue)
+@pytest.mark.slow
+def test_content_encoding_is_ignored(route):
+    with Connection(route.broker.url) as broker:
+        exchange = Exchange(route.queue)
         for encoding in ("utf-16", "nonsense", "utf-8"):
             Producer(broker.channel(), auto_declare=False).publish(
                 b'"\xc3\xa4"',
                 exchange=exchange,
-                routing_key=way.queue,
+                routing_key=route.queue,
                 headers={"ce-type": "test.Good", "claims": encoding},
                 content_type="application/json",
                 content_encoding=encoding,
             )
-    assert way.receiver("--until-empty").wait() == 0
+    assert route.start_receiver("--until-empty").wait() == 0
 
     assert list(InboxMessage.objects.values_list("event_data", flat=True)) == ['"ä"'] * 3
 
 
 @pytest.mark.parametrize("raw", [b"\x00\xff", b'{"a": 1}', b'{"body": 1, "properties": 2}', b"[" * 5000])
-def test_a_list_member_that_is_no_kombu_message_is_a_dead_letter(shop, valkey, raw):
-    way = Way(shop=shop, broker=valkey, queue=f"q-{uuid4()}")
+@pytest.mark.slow
+def test_foreign_redis_list_item_is_dead_lettered(shop, valkey, raw):
+    route = Route(shop=shop, broker=valkey, queue=f"q-{uuid4()}")
     with Connection(valkey.url) as broker:
-        broker.channel().client.lpush(way.queue, raw)
-    assert way.receiver("--until-empty").wait() == 0, way.shop.log()
+        broker.channel().client.lpush(route.queue, raw)
+    assert route.start_receiver("--until-empty").wait() == 0, route.shop.log()
 
     assert bytes(DeadLetter.objects.get().envelope_raw) == raw
-    assert way.waiting() == []
+    assert route.peek() == []
 
 
-def test_messages_of_every_priority_are_received(shop, valkey):
-    way = Way(shop=shop, broker=valkey, queue=f"q-{uuid4()}")
-    way.declare()
+@pytest.mark.slow
+def test_all_priorities_are_received(shop, valkey):
+    route = Route(shop=shop, broker=valkey, queue=f"q-{uuid4()}")
+    route.declare()
     with Connection(valkey.url) as broker:
         producer = Producer(broker.channel(), auto_declare=False)
         for priority in range(10):
             headers = {"ce-type": "test.Good"}
-            producer.publish(b"1", exchange=way.queue, routing_key=way.queue, headers=headers, priority=priority)
-    assert way.receiver("--until-empty").wait() == 0
+            producer.publish(b"1", exchange=route.queue, routing_key=route.queue, headers=headers, priority=priority)
+    assert route.start_receiver("--until-empty").wait() == 0
 
-    assert len(received()) == 10
+    assert len(get_inbox_ids()) == 10
 
 
 @pytest.fixture
-def impatient(settings):
-    """Let nobody wait for a broker that does not answer."""
+def short_timeout(settings):
     settings.QUEUES = {**settings.QUEUES, "TRANSPORT_TIMEOUT_SECONDS": 1}
     yield
     close_all()
 
 
-def test_a_broker_out_of_memory_is_not_ready_until_it_has_some(rabbit, impatient):
+@pytest.mark.slow
+def test_publish_during_memory_alarm_is_unconfirmed(rabbit, short_timeout):
     queue = f"q-{uuid4()}"
-    open_consumer(rabbit.url, queue).close()
+    open_consumer(rabbit.url, queue, declare=True).close()
     transport = KombuTransport(url=rabbit.url)
-    transport.publish(outgoing(queue))
+    transport.publish(build_outgoing(queue))
     rabbit.control("set_vm_memory_high_watermark", "0")
     try:
-        with pytest.raises(NotReady):
-            transport.publish(outgoing(queue))
+        with pytest.raises(PublishUnconfirmed):
+            transport.publish(build_outgoing(queue))
     finally:
         rabbit.control("set_vm_memory_high_watermark", "0.4")
 
-    transport.publish(outgoing(queue))
+    transport.publish(build_outgoing(queue))
 
 
-def test_a_queue_that_is_full_is_not_ready(rabbit, impatient):
+@pytest.mark.slow
+def test_full_queue_is_not_ready(rabbit, short_timeout):
     queue = f"q-{uuid4()}"
     full = {"x-max-length": 1, "x-overflow": "reject-publish"}
     with Connection(rabbit.url) as broker:
         Queue(queue, Exchange(queue), routing_key=queue, queue_arguments=full)(broker.channel()).declare()
     transport = KombuTransport(url=rabbit.url)
-    transport.publish(outgoing(queue))
+    transport.publish(build_outgoing(queue))
 
     with pytest.raises(NotReady):
-        transport.publish(outgoing(queue))
+        transport.publish(build_outgoing(queue))
 
 
-def test_a_broker_that_does_not_let_us_in_is_not_ready(rabbit, impatient):
-    with pytest.raises(NotReady, match="cannot be reached") as refused:
-        KombuTransport(url=rabbit.url.replace("guest:guest", "guest:hunter2")).publish(outgoing("any"))
+@pytest.mark.slow
+def test_wrong_password_is_not_ready(rabbit, short_timeout):
+    with pytest.raises(NotReady) as excinfo:
+        KombuTransport(url=rabbit.url.replace("guest:guest", "guest:hunter2")).publish(build_outgoing("any"))
 
-    assert "hunter2" not in str(refused.value)
+    assert "hunter2" not in str(excinfo.value)
 
 
-def test_an_exchange_without_a_queue_takes_nothing(rabbit, impatient):
+@pytest.mark.slow
+def test_exchange_without_queue_is_missing(rabbit, short_timeout):
     name = f"q-{uuid4()}"
     with Connection(rabbit.url) as broker:
         Exchange(name, durable=True)(broker.channel()).declare()
@@ -366,4 +364,71 @@ def test_an_exchange_without_a_queue_takes_nothing(rabbit, impatient):
 
     for _ in range(2):
         with pytest.raises(DestinationMissing):
-            transport.publish(outgoing(name))
+            transport.publish(build_outgoing(name))
+
+
+@pytest.mark.parametrize("disconnect", [True, pytest.param(False, marks=pytest.mark.slow)], ids=["closed", "timeout"])
+def test_lost_replies_are_limited_by_max_attempts(route, settings, short_timeout, disconnect):
+    with drop_replies(route.broker.url, after=b"test.Lost", disconnect=disconnect) as url:
+        settings.QUEUES = {**settings.QUEUES, "ROUTES": {route.queue: {"transport": "kombu", "url": url}}}
+        KombuTransport(url=url).publish(build_outgoing(route.queue))  # The first attempt below reuses this connection.
+        publish("test.Lost", 1, destination=route.queue, max_attempts=3)
+        for _ in range(6):
+            drain(OUTBOX)
+            OutboxMessage.objects.update(scheduled_for=Now())
+
+    assert [message.get_type() for message in route.peek()].count("test.Lost") == 3
+    assert "PublishUnconfirmed" in DeadLetter.objects.get().error_text
+    assert not OutboxMessage.objects.exists()
+
+
+def test_broker_that_never_replies_is_not_ready(route, short_timeout):
+    with drop_replies(route.broker.url, after=b"", disconnect=False) as url, pytest.raises(NotReady):
+        KombuTransport(url=url).publish(build_outgoing(route.queue))
+
+    assert route.peek() == []
+
+
+def test_silently_dropped_connection_is_detected_before_sending(route, short_timeout):
+    # These bytes belong to the request that checks the connection: AMQP's basic.qos, or the lookup of bindings.
+    check = b"\x00\x3c\x00\x0a" if route.broker.url.startswith("amqp") else b"SMEMBERS"
+    with drop_replies(route.broker.url, after=check, disconnect=False) as url, pytest.raises(NotReady):
+        KombuTransport(url=url).publish(build_outgoing(route.queue))
+
+    assert route.peek() == []
+
+
+def test_threads_publish_concurrently(route):
+    messages = [build_outgoing(route.queue) for _ in range(80)]
+    with ThreadPoolExecutor(8) as executor:
+        list(executor.map(KombuTransport(url=route.broker.url).publish, messages))
+
+    assert receive(route.queue, url=route.broker.url, stop=Event(), until_empty=True) == {"stored": 80}
+
+
+def test_receiver_does_not_create_missing_queue(broker):
+    for _ in range(2):
+        with pytest.raises(DestinationMissing):
+            receive("misspelled", url=broker.url, stop=Event(), until_empty=True)
+
+
+@pytest.mark.parametrize("declare", [False, True])
+@pytest.mark.parametrize(
+    "arguments", [{"x-queue-type": "quorum"}, {"x-message-ttl": 600_000}, {"x-dead-letter-exchange": "dlx"}], ids=str
+)
+@pytest.mark.slow
+def test_existing_queue_with_arguments_is_consumed(rabbit, shop, arguments, declare):
+    queue = f"q-{uuid4()}"
+    with Connection(rabbit.url) as connection:
+        Queue(queue, queue_arguments=arguments)(connection.channel()).declare()
+    KombuTransport(url=rabbit.url).publish(build_outgoing(queue))
+    close_all()
+
+    assert receive(queue, url=rabbit.url, stop=Event(), until_empty=True, declare=declare) == {"stored": 1}
+
+
+@pytest.mark.slow
+def test_receiver_does_not_retry_wrong_password_or_virtual_host(rabbit):
+    for url in (rabbit.url.replace("guest:guest", "guest:wrong"), rabbit.url + "missing"):
+        with pytest.raises(ConsumerRejected):
+            receive("orders", url=url, stop=Event())

@@ -35,7 +35,7 @@ def letter():
 
 
 def received(queue):
-    receive(queue, url=URL, stop=threading.Event(), until_empty=True)
+    receive(queue, url=URL, stop=threading.Event(), until_empty=True, declare=True)
 
 
 def test_the_page_shows_where_it_came_from_why_it_died_and_its_bytes(page, letter):

@@ -1,82 +1,74 @@
-"""Circuits of destinations: one that is away costs no attempts, and its messages wait."""
+"""Circuit breakers: messages for an unreachable destination wait without using attempts."""
 
 from datetime import timedelta
+from types import SimpleNamespace
 
 import pytest
+from django.db import transaction
 
 from deadletters.models import DeadLetter
 from queues import circuits, publish
-from queues.core.exceptions import NotReady
+from queues.core.exceptions import NotReady, PublishUnconfirmed
 from queues.core.outcomes import FailureReason
+from queues.core.sources import OUTBOX
 from queues.models import DeliveryLogEntry, Destination, InboxMessage, OutboxMessage
-from queues.store.circuits import Note, note
+from queues.outbox import deliver
+from queues.store.circuits import DestinationStatus, update_circuits
 from queues.testing import drain
 from queues.transports.inbox import InboxTransport
+from tests.support.brokers import build_outgoing
 from tests.support.locking import run_concurrently
-
-OUTBOX = "wh_outbox"
 
 
 @pytest.fixture(autouse=True)
 def routes(settings):
-    """Route two destinations to a transport that tests break, and forget what other tests noted."""
     settings.QUEUES = {**settings.QUEUES, "ROUTES": {"bank": "inbox", "shop": "inbox"}}
-    circuits._notes.clear()
-    circuits._away_until.clear()
-    yield
-    circuits._notes.clear()
-    circuits._away_until.clear()
 
 
 @pytest.fixture
-def away(monkeypatch):
-    """Return what is away, by destination; `tried` lists what was really tried."""
-    works = InboxTransport.publish
-    state = {"tried": []}
+def transport(monkeypatch):
+    """Make publishing raise `errors[destination]`, and record each destination in `calls`."""
+    original_publish = InboxTransport.publish
+    state = SimpleNamespace(errors={}, calls=[])
 
-    def publish_if_there(self, message):
-        state["tried"].append(message.destination)
-        if message.destination in state:
-            raise state[message.destination]
-        works(self, message)
+    def publish_or_raise(self, message):
+        state.calls.append(message.destination)
+        if message.destination in state.errors:
+            raise state.errors[message.destination]
+        original_publish(self, message)
 
-    monkeypatch.setattr(InboxTransport, "publish", publish_if_there)
+    monkeypatch.setattr(InboxTransport, "publish", publish_or_raise)
     return state
 
 
-def outbox_due(sql):
+def make_messages_due(sql):
     sql("UPDATE wh_outbox SET scheduled_for = now() - interval '1 second'")
 
 
-def circuit_is_due(sql):
-    """Let the time of the open circuits be over, in the database and in this process."""
+def make_circuits_due(sql):
+    """Fast-forward to the time when open circuits allow a trial message."""
     sql("UPDATE queues_circuits SET retry_at = now() - interval '1 second' WHERE state <> 'closed'")
-    circuits._away_until.clear()
+    circuits.reset()
 
 
-def noted(failures, *, name="bank", wait=timedelta(0), error="away"):
-    return note(
-        [Note(destination=name, failures=failures, wait=wait, error=error)],
-        failures_to_open=3,
-        base=timedelta(seconds=5),
-        factor=2,
-        cap=timedelta(seconds=300),
-    )
+def save_failures(failures, *, wait=timedelta(0)):
+    """Save consecutive failures, or a success if `failures` is 0. Return the state changes."""
+    return update_circuits([DestinationStatus(destination="bank", failures=failures, wait=wait, error="refused")])
 
 
-def retry_in(sql):
+def get_backoff_seconds(sql):
     ((row,),) = [sql("SELECT extract(epoch FROM retry_at - changed_at)::float8 AS wait FROM queues_circuits")]
     return row["wait"]
 
 
 @pytest.mark.django_db
-def test_a_destination_that_is_not_ready_costs_no_attempt_however_often(away, sql):
-    away["bank"] = NotReady("connection refused")
+def test_not_ready_never_uses_an_attempt(transport, sql):
+    transport.errors["bank"] = NotReady("connection refused")
     publish("test.Paid", 1, destination="bank", max_attempts=1)
     for _ in range(12):
         drain(OUTBOX)
-        outbox_due(sql)
-        circuit_is_due(sql)
+        make_messages_due(sql)
+        make_circuits_due(sql)
 
     row = OutboxMessage.objects.get()
     assert row.attempts - row.delays - row.releases == 0
@@ -86,16 +78,16 @@ def test_a_destination_that_is_not_ready_costs_no_attempt_however_often(away, sq
 
 
 @pytest.mark.django_db
-def test_its_messages_wait_in_order_and_arrive_when_it_is_back(away, sql):
-    away["bank"] = NotReady("connection refused")
+def test_stream_order_survives_outage(transport, sql):
+    transport.errors["bank"] = NotReady("connection refused")
     ids = [publish("test.Paid", n, destination="bank", stream="s").message_id for n in range(3)]
     drain(OUTBOX)
-    assert OutboxMessage.objects.filter(attempts__gt=0).count() == 1, "the head alone was tried"
+    assert OutboxMessage.objects.filter(attempts__gt=0).count() == 1, "only the first message was tried"
 
-    del away["bank"]
+    del transport.errors["bank"]
     sql("UPDATE wh_outbox SET scheduled_for = now() - interval '1 second'")
     sql("UPDATE wh_streams SET due_at = now() - interval '1 second'")
-    circuit_is_due(sql)
+    make_circuits_due(sql)
     drain(OUTBOX)
 
     assert list(InboxMessage.objects.order_by("position").values_list("message_id", flat=True)) == ids
@@ -103,14 +95,14 @@ def test_its_messages_wait_in_order_and_arrive_when_it_is_back(away, sql):
 
 
 @pytest.mark.django_db
-def test_failures_in_a_row_open_the_circuit_and_the_rest_of_the_batch_is_not_tried(away):
-    away["bank"] = NotReady("connection refused")
+def test_consecutive_failures_open_circuit(transport):
+    transport.errors["bank"] = NotReady("connection refused")
     for n in range(10):
         publish("test.Paid", n, destination="bank")
         publish("test.Paid", n, destination="shop")
     drain(OUTBOX)
 
-    assert away["tried"].count("bank") == 3
+    assert transport.calls.count("bank") == 3
     circuit = Destination.objects.get()
     assert (circuit.name, circuit.state, circuit.failures) == ("bank", "open", 3)
     assert "connection refused" in circuit.last_error
@@ -119,45 +111,45 @@ def test_failures_in_a_row_open_the_circuit_and_the_rest_of_the_batch_is_not_tri
 
 
 @pytest.mark.django_db
-def test_while_a_circuit_is_open_nothing_is_tried_and_then_one_message(away, sql):
-    away["bank"] = NotReady("connection refused")
-    noted(3)
+def test_open_circuit_allows_one_trial_when_due(transport, sql):
+    transport.errors["bank"] = NotReady("connection refused")
+    save_failures(3)
     for n in range(10):
         publish("test.Paid", n, destination="bank")
     drain(OUTBOX)
-    assert away["tried"] == []
+    assert transport.calls == []
 
-    circuit_is_due(sql)
+    make_circuits_due(sql)
     drain(OUTBOX)
-    assert away["tried"] == ["bank"]
+    assert transport.calls == ["bank"]
     assert Destination.objects.get().state == "open"
-    assert retry_in(sql) == 10
+    assert get_backoff_seconds(sql) == 10
 
-    del away["bank"]
-    circuit_is_due(sql)
-    outbox_due(sql)
+    del transport.errors["bank"]
+    make_circuits_due(sql)
+    make_messages_due(sql)
     drain(OUTBOX)
     assert InboxMessage.objects.count() == 10, "the trial let the others through, in the same drain"
     assert not OutboxMessage.objects.exists()
 
 
 @pytest.mark.django_db
-def test_a_trial_that_succeeds_lets_all_streams_go_on_in_the_same_drain(away, sql):
-    away["bank"] = NotReady("connection refused")
-    noted(3)
+def test_successful_trial_resumes_all_streams(transport, sql):
+    transport.errors["bank"] = NotReady("connection refused")
+    save_failures(3)
     for n in range(6):
         publish("test.Paid", n, destination="bank", stream=f"s{n % 3}")
     drain(OUTBOX)
 
-    del away["bank"]
+    del transport.errors["bank"]
     sql("UPDATE wh_streams SET due_at = now() - interval '1 second'")
-    circuit_is_due(sql)
+    make_circuits_due(sql)
     drain(OUTBOX)
     assert InboxMessage.objects.count() == 6
 
 
 @pytest.mark.django_db
-def test_a_destination_that_works_is_not_written_about(away):
+def test_healthy_destination_has_no_circuit_row(transport):
     publish("test.Paid", 1, destination="shop")
     drain(OUTBOX)
 
@@ -165,11 +157,11 @@ def test_a_destination_that_works_is_not_written_about(away):
 
 
 @pytest.mark.django_db
-def test_an_answer_that_is_a_failure_charges_the_message_and_closes_the_circuit(away, sql):
-    noted(3)
-    away["bank"] = ValueError("no such account")
+def test_rejected_message_closes_circuit(transport, sql):
+    save_failures(3)
+    transport.errors["bank"] = ValueError("no such account")
     publish("test.Paid", 1, destination="bank")
-    circuit_is_due(sql)
+    make_circuits_due(sql)
     drain(OUTBOX)
 
     assert OutboxMessage.objects.get().releases == 0
@@ -178,9 +170,9 @@ def test_an_answer_that_is_a_failure_charges_the_message_and_closes_the_circuit(
 
 
 @pytest.mark.django_db
-def test_a_message_older_than_the_patience_fails_by_its_budget(away, settings, sql):
+def test_attempts_count_after_max_wait(transport, settings, sql):
     settings.QUEUES = {**settings.QUEUES, "TRANSPORT_MAX_WAIT_SECONDS": 3600}
-    away["bank"] = NotReady("connection refused")
+    transport.errors["bank"] = NotReady("connection refused")
     publish("test.Old", 1, destination="bank", max_attempts=1)
     sql("UPDATE wh_outbox SET created_at = now() - interval '61 minutes'")
     publish("test.Young", 1, destination="bank", max_attempts=1)
@@ -189,86 +181,86 @@ def test_a_message_older_than_the_patience_fails_by_its_budget(away, settings, s
     letter = DeadLetter.objects.get()
     assert (letter.message_type, letter.failure_reason) == ("test.Old", FailureReason.TRANSPORT_NOT_READY)
     assert letter.cause == "attempts_exhausted"
-    assert "not published within 3,600 seconds" in letter.error_text
+    assert "DestinationTimeout" in letter.error_text
     assert OutboxMessage.objects.get().message_type == "test.Young"
 
 
 @pytest.mark.django_db
-def test_an_old_message_has_the_same_patience_with_a_destination_that_went_away_just_now(away, settings, sql):
+def test_max_wait_starts_when_circuit_opens(transport, settings, sql):
     settings.QUEUES = {**settings.QUEUES, "TRANSPORT_MAX_WAIT_SECONDS": 3600}
-    away["bank"] = NotReady("connection refused")
+    transport.errors["bank"] = NotReady("connection refused")
     publish("test.Old", 1, destination="bank", max_attempts=1)
     sql("UPDATE wh_outbox SET created_at = now() - interval '9 days'")
-    noted(3)
-    circuit_is_due(sql)
+    save_failures(3)
+    make_circuits_due(sql)
     drain(OUTBOX)
     assert OutboxMessage.objects.get().releases == 1
 
     sql("UPDATE queues_circuits SET opened_at = now() - interval '61 minutes'")
-    circuit_is_due(sql)
-    outbox_due(sql)
+    make_circuits_due(sql)
+    make_messages_due(sql)
     drain(OUTBOX)
     assert DeadLetter.objects.get().failure_reason == FailureReason.TRANSPORT_NOT_READY
 
 
 @pytest.mark.django_db
-def test_waits_double_up_to_the_cap_and_a_success_starts_anew(sql):
-    assert noted(2) == []
-    assert [change.state for change in noted(1)] == ["open"]
-    waits = [retry_in(sql)]
+def test_backoff_doubles_until_success(sql):
+    assert save_failures(2) == []
+    assert [change.state for change in save_failures(1)] == ["open"]
+    waits = [get_backoff_seconds(sql)]
     for _ in range(8):
-        circuit_is_due(sql)
-        assert noted(1) == []
-        waits.append(retry_in(sql))
+        make_circuits_due(sql)
+        assert save_failures(1) == []
+        waits.append(get_backoff_seconds(sql))
     assert waits == [5, 10, 20, 40, 80, 160, 300, 300, 300]
 
-    assert [change.state for change in noted(0)] == ["closed"]
+    assert [change.state for change in save_failures(0)] == ["closed"]
     circuit = Destination.objects.get()
     assert (circuit.failures, circuit.retry_at, circuit.opened_at) == (0, None, None)
-    noted(3)
-    assert retry_in(sql) == 5
+    save_failures(3)
+    assert get_backoff_seconds(sql) == 5
 
 
 @pytest.mark.django_db
-def test_what_the_other_side_asks_for_wins_up_to_a_day(sql):
-    noted(3, wait=timedelta(seconds=42))
-    assert retry_in(sql) == 42
+def test_requested_wait_is_capped_at_one_day(sql):
+    save_failures(3, wait=timedelta(seconds=42))
+    assert get_backoff_seconds(sql) == 42
 
-    circuit_is_due(sql)
-    noted(1, wait=timedelta(days=400))
-    assert retry_in(sql) == 86_400
+    make_circuits_due(sql)
+    save_failures(1, wait=timedelta(days=400))
+    assert get_backoff_seconds(sql) == 86_400
 
 
 @pytest.mark.django_db
-def test_failures_noted_while_a_circuit_is_open_say_nothing_new(sql):
-    noted(3)
+def test_failures_are_ignored_while_circuit_is_open(sql):
+    save_failures(3)
     before = Destination.objects.values().get()
 
-    assert noted(3) == []
+    assert save_failures(3) == []
     assert Destination.objects.values().get() == before
 
 
 @pytest.mark.django_db
-def test_a_trial_that_fails_opens_the_circuit_for_longer(sql):
-    noted(3)
+def test_failed_trial_doubles_backoff(sql):
+    save_failures(3)
     sql("UPDATE queues_circuits SET state = 'half_open'")
 
-    assert [change.state for change in noted(1)] == ["open"]
-    assert retry_in(sql) == 10
+    assert [change.state for change in save_failures(1)] == ["open"]
+    assert get_backoff_seconds(sql) == 10
 
 
 @pytest.mark.django_db
-def test_some_failures_and_then_a_success_leave_it_closed():
-    noted(2)
-    assert noted(0) == []
-    assert noted(2) == []
+def test_success_resets_failure_count():
+    save_failures(2)
+    assert save_failures(0) == []
+    assert save_failures(2) == []
 
     assert Destination.objects.get().state == "closed"
 
 
 @pytest.mark.django_db
-def test_secrets_in_an_error_are_masked(away):
-    away["bank"] = NotReady("cannot reach amqp://app:hunter2@broker/")
+def test_last_error_is_masked(transport):
+    transport.errors["bank"] = NotReady("cannot reach amqp://app:hunter2@broker/")
     for n in range(3):
         publish("test.Paid", n, destination="bank")
     drain(OUTBOX)
@@ -277,32 +269,43 @@ def test_secrets_in_an_error_are_masked(away):
 
 
 @pytest.mark.django_db(transaction=True)
-def test_two_drainers_that_note_many_circuits_at_once_neither_wait_for_ever_nor_count_wrong():
+def test_concurrent_updates_count_every_failure(configure):
+    configure(CIRCUIT_FAILURES=1000)
     names = [f"bank-{n}" for n in range(20)]
 
-    def note_all(order):
-        notes = [Note(destination=name, failures=1, wait=timedelta(0), error="away") for name in order]
+    def update_all(order):
+        statuses = [
+            DestinationStatus(destination=name, failures=1, wait=timedelta(0), error="refused") for name in order
+        ]
         for _ in range(10):
-            note(notes, failures_to_open=1000, base=timedelta(seconds=5), factor=2, cap=timedelta(seconds=300))
+            update_circuits(statuses)
 
-    run_concurrently(lambda: note_all(names), lambda: note_all(names[::-1]))
+    run_concurrently(lambda: update_all(names), lambda: update_all(names[::-1]))
 
     assert set(Destination.objects.values_list("name", "failures")) == {(name, 20) for name in names}
 
 
-@pytest.mark.django_db(transaction=True)
-def test_the_note_survives_the_rollback_of_the_group_that_published(away, monkeypatch, configure):
-    configure(COMMIT_BATCH_MS=5_000)  # all in one group, however busy the machine is
-    away["bank"] = NotReady("connection refused")
-    for n in range(3):
-        publish("test.Paid", n, destination="bank")
-
-    def fails(*_, **__):
-        raise RuntimeError
-
-    monkeypatch.setattr("queues.drainer.recording.append_log", fails)
-    with pytest.raises(RuntimeError):
-        drain(OUTBOX)
+@pytest.mark.django_db
+@pytest.mark.parametrize("error", [NotReady, PublishUnconfirmed])
+def test_failures_survive_rollback(transport, error):
+    transport.errors["bank"] = error("timed out")
+    for _ in range(3):
+        with pytest.raises(error), transaction.atomic():
+            deliver(build_outgoing("bank"))
     circuits.write()
 
     assert Destination.objects.get().state == "open"
+
+
+@pytest.mark.django_db(transaction=True)
+def test_failures_recorded_during_write_are_not_lost(configure):
+    configure(CIRCUIT_FAILURES=100_000)
+
+    def record():
+        for _ in range(2000):
+            circuits.record_failure("bank", NotReady("refused"))
+
+    run_concurrently(record, record, lambda: [circuits.write() for _ in range(50)])
+    circuits.write()
+
+    assert Destination.objects.get().failures == 4000

@@ -1,4 +1,4 @@
-"""The outbox: published through a transport, with the inbox's guarantees."""
+"""Publishing through the outbox, using the inbox transport."""
 
 import json
 import uuid
@@ -13,21 +13,22 @@ from queues import InvalidMessage, handles, publish
 from queues.conf import conf
 from queues.core.exceptions import InvalidSetting
 from queues.core.outcomes import Cause, OutcomeKind
+from queues.core.sources import OUTBOX
 from queues.models import DeliveryLogEntry, InboxMessage, OutboxMessage
+from queues.outbox import is_atomic
 from queues.testing import drain
 from queues.transports.inbox import InboxTransport
 from queues.transports.routes import get_transport
 
-OUTBOX = "wh_outbox"
-UNREPRESENTABLE = {"text": "\x00 \ud800", "number": 10**400}
+NOT_JSONB = {"text": "\x00 \ud800", "number": 10**400}
 
 
 @pytest.fixture(autouse=True)
 def routes(settings):
-    """Route two destinations to the inbox; return what changes the routes."""
+    """Route two destinations to the inbox, and return a function that replaces the routes."""
 
-    def set_routes(given):
-        settings.QUEUES = {**settings.QUEUES, "ROUTES": given}
+    def set_routes(value):
+        settings.QUEUES = {**settings.QUEUES, "ROUTES": value}
 
     set_routes({"orders": "inbox", "billing.*": "inbox"})
     return set_routes
@@ -35,27 +36,27 @@ def routes(settings):
 
 @pytest.fixture
 def broken_transport(monkeypatch):
-    """Let publishing fail until the returned switch says that it works."""
+    """Make publishing fail until the test sets "works". "tried" lists the id of each attempted message."""
     state = {"works": False, "tried": []}
-    works = InboxTransport.publish
+    original_publish = InboxTransport.publish
 
     def publish_or_fail(self, message):
         state["tried"].append(message.message_id)
         if not state["works"]:
-            raise ConnectionError("the other side is away")
-        works(self, message)
+            raise ConnectionError("connection refused")
+        original_publish(self, message)
 
     monkeypatch.setattr(InboxTransport, "publish", publish_or_fail)
     return state
 
 
-def outbox_due(sql):
+def make_messages_due(sql):
     sql("UPDATE wh_outbox SET scheduled_for = now() - interval '1 second'")
     sql("UPDATE wh_streams SET due_at = now() - interval '1 second'")
 
 
 @pytest.mark.django_db
-def test_a_published_message_arrives_in_the_inbox_and_leaves_the_outbox():
+def test_message_moves_from_outbox_to_inbox():
     receipt = publish(
         "test.Paid", {"a": 1}, destination="billing.eu", headers={"trace": "t1"}, stream="order-1", max_attempts=3
     )
@@ -78,20 +79,20 @@ def test_a_published_message_arrives_in_the_inbox_and_leaves_the_outbox():
 
 
 @pytest.mark.django_db
-def test_a_handler_gets_what_was_published_exactly(handlers):
-    got = []
-    handles("test.Paid")(lambda message: got.append(message))
-    publish("test.Paid", UNREPRESENTABLE, destination="orders", stream="s")
+def test_handler_receives_exact_payload(handlers):
+    received = []
+    handles("test.Paid")(lambda message: received.append(message))
+    publish("test.Paid", NOT_JSONB, destination="orders", stream="s")
     drain(OUTBOX)
     drain()
 
-    (message,) = got
-    assert message.payload == UNREPRESENTABLE
+    (message,) = received
+    assert message.payload == NOT_JSONB
     assert message.meta.stream == "s"
 
 
 @pytest.mark.django_db
-def test_headers_that_a_message_brings_are_not_overwritten():
+def test_custom_headers_are_preserved():
     publish("test.Paid", 1, destination="orders", headers={"ce-source": "elsewhere"})
     drain(OUTBOX)
 
@@ -99,7 +100,7 @@ def test_headers_that_a_message_brings_are_not_overwritten():
 
 
 @pytest.mark.django_db
-def test_an_id_that_waits_is_stored_once():
+def test_duplicate_id_is_stored_once():
     message_id = uuid.uuid4()
 
     receipts = [publish("test.Paid", 1, destination="orders", message_id=message_id) for _ in range(2)]
@@ -109,33 +110,33 @@ def test_an_id_that_waits_is_stored_once():
 
 
 @pytest.mark.django_db
-def test_an_id_that_was_handled_is_not_received_again(handlers):
-    got = []
-    handles("test.Paid")(lambda message: got.append(message.id))
+def test_handled_id_is_not_received_again(handlers):
+    received = []
+    handles("test.Paid")(lambda message: received.append(message.id))
     message_id = uuid.uuid4()
     for _ in range(2):
         publish("test.Paid", 1, destination="orders", message_id=message_id)
         drain(OUTBOX)
         drain()
 
-    assert got == [message_id]
+    assert received == [message_id]
     assert not OutboxMessage.objects.exists()
 
 
 @pytest.mark.django_db(transaction=True)
-def test_a_rollback_publishes_nothing():
-    def fails():
+def test_rollback_publishes_nothing():
+    def publish_and_fail():
         publish("test.Paid", 1, destination="orders")
         raise ZeroDivisionError
 
     with pytest.raises(ZeroDivisionError):
-        transaction.atomic(fails)()
+        transaction.atomic(publish_and_fail)()
 
     assert not OutboxMessage.objects.exists()
 
 
 @pytest.mark.django_db(transaction=True)
-def test_a_commit_wakes_the_outbox_and_its_drain_wakes_the_inbox(monkeypatch):
+def test_commit_wakes_outbox_then_inbox(monkeypatch):
     woken = []
     monkeypatch.setattr("queues.wakeups.send", lambda wakeup: woken.extend(wakeup.args))
     publish("test.Paid", 1, destination="orders")
@@ -146,13 +147,13 @@ def test_a_commit_wakes_the_outbox_and_its_drain_wakes_the_inbox(monkeypatch):
 
 @pytest.mark.django_db
 @pytest.mark.parametrize("destination", ["", "x" * 501, None, 7, "a\x00b"])
-def test_a_destination_that_cannot_be_stored_is_refused(destination):
+def test_invalid_destination_is_rejected(destination):
     with pytest.raises(InvalidMessage, match="destination"):
         publish("test.Paid", 1, destination=destination)
 
 
 @pytest.mark.django_db
-def test_a_message_is_not_published_before_it_is_due():
+def test_delayed_message_is_not_published_early():
     publish("test.Paid", 1, destination="orders", delay=timedelta(hours=1))
     drain(OUTBOX)
 
@@ -161,7 +162,7 @@ def test_a_message_is_not_published_before_it_is_due():
 
 
 @pytest.mark.django_db
-def test_a_destination_without_a_route_fails_waits_and_dies_by_its_budget(sql):
+def test_unroutable_message_is_dead_lettered_after_max_attempts(sql):
     message_id = publish("test.Paid", 1, destination="nowhere", max_attempts=2).message_id
     drain(OUTBOX)
 
@@ -170,7 +171,7 @@ def test_a_destination_without_a_route_fails_waits_and_dies_by_its_budget(sql):
     assert row.scheduled_for > row.created_at + timedelta(seconds=2)
     assert 'no transport publishes to the destination "nowhere"' in row.error
 
-    outbox_due(sql)
+    make_messages_due(sql)
     drain(OUTBOX)
     letter = DeadLetter.objects.get()
     assert (letter.source_table, letter.source_id, letter.destination) == (OUTBOX, message_id, "nowhere")
@@ -179,21 +180,21 @@ def test_a_destination_without_a_route_fails_waits_and_dies_by_its_budget(sql):
 
 
 @pytest.mark.django_db
-def test_the_default_cap_of_the_outbox_is_ten_runs(broken_transport, sql):
+def test_default_max_attempts_is_ten(broken_transport, sql):
     publish("test.Paid", 1, destination="orders")
     for _ in range(12):
         drain(OUTBOX)
-        outbox_due(sql)
+        make_messages_due(sql)
 
     assert len(broken_transport["tried"]) == 10
     assert DeadLetter.objects.get().attempts_when_dlq == 10
 
 
 @pytest.mark.django_db
-def test_a_dead_letter_of_the_outbox_is_recovered_when_it_is_published(broken_transport, handlers):
-    got = []
-    handles("test.Paid")(lambda message: got.append(message.payload))
-    publish("test.Paid", UNREPRESENTABLE, destination="orders", stream="s", max_attempts=1)
+def test_letter_is_recovered_once_published(broken_transport, handlers):
+    received = []
+    handles("test.Paid")(lambda message: received.append(message.payload))
+    publish("test.Paid", NOT_JSONB, destination="orders", stream="s", max_attempts=1)
     drain(OUTBOX)
     letter = DeadLetter.objects.get()
     assert (letter.destination, letter.message_type) == ("orders", "test.Paid")
@@ -207,20 +208,20 @@ def test_a_dead_letter_of_the_outbox_is_recovered_when_it_is_published(broken_tr
 
     letter.refresh_from_db()
     assert letter.recovery_status == RecoveryStatus.RECOVERED
-    assert got == [UNREPRESENTABLE]
+    assert received == [NOT_JSONB]
     logged = DeliveryLogEntry.objects.filter(source=OUTBOX).order_by("id")
     assert list(logged.values_list("cycle", "outcome")) == [(1, "failure"), (2, "success")]
 
 
 @pytest.mark.django_db
-def test_a_stream_is_published_in_order_and_a_failing_head_keeps_it_waiting(broken_transport, sql):
+def test_failed_message_delays_rest_of_stream(broken_transport, sql):
     ids = [publish("test.Paid", n, destination="orders", stream="s").message_id for n in range(3)]
     other = publish("test.Paid", 9, destination="orders", stream="other").message_id
     drain(OUTBOX)
 
     assert set(broken_transport["tried"]) == {ids[0], other}
     broken_transport["works"] = True
-    outbox_due(sql)
+    make_messages_due(sql)
     drain(OUTBOX)
 
     arrived = InboxMessage.objects.exclude(message_id=other).order_by("position")
@@ -228,11 +229,11 @@ def test_a_stream_is_published_in_order_and_a_failing_head_keeps_it_waiting(brok
 
 
 @pytest.mark.django_db
-def test_a_failing_message_keeps_nothing_of_its_own_and_its_neighbours_arrive(monkeypatch):
-    works = InboxTransport.publish
+def test_failure_rolls_back_only_its_own_message(monkeypatch):
+    original_publish = InboxTransport.publish
 
     def store_and_fail(self, message):
-        works(self, message)
+        original_publish(self, message)
         if message.message_type == "test.Bad":
             raise ValueError
 
@@ -246,7 +247,7 @@ def test_a_failing_message_keeps_nothing_of_its_own_and_its_neighbours_arrive(mo
 
 
 @pytest.mark.django_db
-def test_a_row_that_a_sql_writer_inserts_is_published(sql):
+def test_row_inserted_with_sql_is_published(sql):
     sql(
         "INSERT INTO wh_outbox (message_id, message_type, event_data, destination, stream_id)"
         " VALUES (gen_random_uuid(), 'test.Paid', '{\"a\": 1}', 'orders', gen_random_uuid()),"
@@ -258,15 +259,15 @@ def test_a_row_that_a_sql_writer_inserts_is_published(sql):
     assert "has no destination" in OutboxMessage.objects.get().error
 
 
-def test_a_destination_itself_wins_over_patterns_and_the_longest_pattern_over_others(routes):
+def test_most_specific_route_wins(routes):
     routes({name: {"transport": "kombu", "queue": name} for name in ("*", "billing.*", "billing.eu")})
 
-    found = [get_transport(name).queue for name in ("orders", "billing.us", "billing.eu")]
-    assert found == ["*", "billing.*", "billing.eu"]
+    queues = [get_transport(name).queue for name in ("orders", "billing.us", "billing.eu")]
+    assert queues == ["*", "billing.*", "billing.eu"]
 
 
 @pytest.mark.parametrize(
-    "given",
+    "value",
     [
         {"orders": "pigeon"},
         {"": "inbox"},
@@ -282,16 +283,16 @@ def test_a_destination_itself_wins_over_patterns_and_the_longest_pattern_over_ot
         {"orders": {"transport": "pigeon", "url": "amqp://ann:hunter2@host/"}},
     ],
 )
-def test_routes_that_cannot_be_used_stop_the_start(routes, given):
-    routes(given)
+def test_invalid_routes_are_rejected(routes, value):
+    routes(value)
 
-    with pytest.raises(InvalidSetting, match="ROUTES") as refused:
+    with pytest.raises(InvalidSetting, match="ROUTES") as excinfo:
         conf()
-    assert "hunter2" not in str(refused.value)
+    assert "hunter2" not in str(excinfo.value)
 
 
 @pytest.mark.django_db
-def test_scope_kind_and_flags_of_a_row_cross_to_the_inbox(sql):
+def test_scope_and_flags_are_copied_to_inbox(sql):
     sql(
         "INSERT INTO wh_outbox (message_id, message_type, event_data, destination, scope, is_event, flags)"
         " VALUES (gen_random_uuid(), 'test.Paid', '1', 'orders', '{\"tenant\": 7}', true, 5)"
@@ -303,7 +304,13 @@ def test_scope_kind_and_flags_of_a_row_cross_to_the_inbox(sql):
 
 
 @pytest.mark.django_db
-def test_a_cap_of_delays_is_stored_with_the_message():
+def test_max_delays_is_stored():
     publish("test.Paid", 1, destination="orders", max_delays=7)
 
     assert OutboxMessage.objects.get().max_delays == 7
+
+
+def test_only_inbox_transport_is_atomic(routes):
+    routes({"local": "inbox", "remote": "kombu"})
+
+    assert [is_atomic(name) for name in ("local", "remote", "unroutable", None)] == [True, False, False, False]

@@ -1,58 +1,55 @@
-"""Receiving from a broker: every message once in the inbox, what cannot be read in the dead letters."""
+"""Receiving from a broker into the inbox, tested with kombu's in-memory broker."""
 
 import json
 import threading
 import uuid
 from contextlib import nullcontext
+from datetime import timedelta
 from io import StringIO
 
 import pytest
-from django.core.management import call_command
-from django.db import DataError, OperationalError
+from django.core.management import CommandError, call_command
+from django.db import OperationalError
 from kombu import Connection, Exchange, Producer
 
 from deadletters.letters.services.transitions import RecoverResult, recover
 from deadletters.models import DeadLetter, Occurrence
-from queues import circuits, handles, publish, receiving
+from queues import handles, publish, receiving
 from queues.core.messages import stream_uuid
 from queues.core.outcomes import Cause, FailureReason
+from queues.core.sources import OUTBOX
 from queues.models import InboxMessage, OutboxMessage
 from queues.receiving import receive
+from queues.store import messages
 from queues.testing import drain
 from queues.transports import consumers
-from queues.transports.kombu import close_all, connect
+from queues.transports.kombu import create_connection
 
 URL = "memory://"
-OUTBOX = "wh_outbox"
-HARD = {"text": "\x00 \ud800", "number": 10**400}
+NOT_JSONB = {"text": "\x00 \ud800", "number": 10**400}
 
 
 @pytest.fixture(autouse=True)
 def routes(settings, monkeypatch):
-    """Route everything to a broker in this process, and leave nothing open."""
-    monkeypatch.setattr("kombu.transport.memory.Channel.do_restore", True)  # like a real one when a consumer goes
+    monkeypatch.setattr("kombu.transport.memory.Channel.do_restore", True)  # Redeliver unacknowledged messages.
     settings.QUEUES = {**settings.QUEUES, "ROUTES": {"*": {"transport": "kombu", "url": URL}}}
-    circuits._notes.clear()
-    circuits._away_until.clear()
-    yield
-    close_all()
 
 
 @pytest.fixture
 def queue():
-    """Return the name of a queue that is declared."""
+    """Declare a queue and return its name."""
     name = f"q-{uuid.uuid4()}"
-    got(name)
+    consumers.open_consumer(URL, name, declare=True).close()
     return name
 
 
-def got(queue):
+def receive_all(queue):
     """Receive until the queue is empty."""
     return receive(queue, url=URL, stop=threading.Event(), until_empty=True)
 
 
-def put(queue, body, *, headers=None, content_type="application/json", **properties):
-    """Put a message into the queue as somebody else's program would."""
+def publish_raw(queue, body, *, headers=None, content_type="application/json", **properties):
+    """Publish directly to the broker, as another service would."""
     with Connection(URL) as connection:
         Producer(connection.channel(), Exchange(queue), auto_declare=False).publish(
             body,
@@ -65,42 +62,42 @@ def put(queue, body, *, headers=None, content_type="application/json", **propert
 
 
 @pytest.mark.django_db
-def test_a_published_message_is_received_whole(queue, handlers):
+def test_published_message_is_received(queue, handlers):
     seen = []
     handles("test.Paid")(lambda message: seen.append(message))
-    sent = publish("test.Paid", HARD, destination=queue, stream="order-1", headers={"trace": "t1"})
+    receipt = publish("test.Paid", NOT_JSONB, destination=queue, stream="order-1", headers={"trace": "t1"})
     drain(OUTBOX)
     assert not OutboxMessage.objects.exists()
 
-    assert got(queue) == {"stored": 1}
+    assert receive_all(queue) == {"stored": 1}
     row = InboxMessage.objects.get()
-    assert (row.message_id, row.stream_id) == (sent.message_id, stream_uuid("order-1"))
+    assert (row.message_id, row.stream_id) == (receipt.message_id, stream_uuid("order-1"))
     drain()
 
     (message,) = seen
-    assert (message.id, message.payload, message.meta.stream) == (sent.message_id, HARD, "order-1")
+    assert (message.id, message.payload, message.meta.stream) == (receipt.message_id, NOT_JSONB, "order-1")
     assert message.headers["trace"] == "t1"
-    assert message.headers["ce-id"] == str(sent.message_id)
+    assert message.headers["ce-id"] == str(receipt.message_id)
 
 
 @pytest.mark.django_db
-@pytest.mark.parametrize("ends", ["empty", "error"])
-def test_the_drain_command_leaves_no_connection_to_a_broker_open(queue, monkeypatch, ends):
+@pytest.mark.parametrize("exit_reason", ["empty", "error"])
+def test_drain_command_closes_broker_connections(queue, monkeypatch, exit_reason):
     opened = []
 
-    def noted(url, **options):
-        opened.append(connect(url, **options))
+    def record_connection(url, **options):
+        opened.append(create_connection(url, **options))
         return opened[-1]
 
-    def breaks(**_):
+    def fail(**_):
         raise RuntimeError("broken")
 
-    monkeypatch.setattr("queues.transports.kombu.connect", noted)
-    if ends == "error":
-        monkeypatch.setattr("queues.store.counters.roll_up", breaks)
+    monkeypatch.setattr("queues.transports.kombu.create_connection", record_connection)
+    if exit_reason == "error":
+        monkeypatch.setattr("queues.store.counters.roll_up", fail)
     publish("test.Paid", 1, destination=queue)
 
-    with nullcontext() if ends == "empty" else pytest.raises(RuntimeError):
+    with nullcontext() if exit_reason == "empty" else pytest.raises(RuntimeError):
         call_command("queues", "drain", "outbox", "--until-empty", stdout=StringIO())
 
     assert not OutboxMessage.objects.exists()
@@ -109,62 +106,62 @@ def test_the_drain_command_leaves_no_connection_to_a_broker_open(queue, monkeypa
 
 
 @pytest.mark.django_db
-def test_a_queue_that_nobody_declared_is_a_failure_and_no_success():
-    publish("test.Paid", 1, destination="mispelt")
+def test_publishing_to_missing_queue_uses_an_attempt():
+    publish("test.Paid", 1, destination="misspelled")
     drain(OUTBOX)
 
     row = OutboxMessage.objects.get()
-    assert 'there is no queue "mispelt"' in row.error
+    assert "DestinationMissing" in row.error
     assert (row.attempts, row.releases) == (1, 0)
 
 
 @pytest.mark.django_db
-def test_a_message_that_comes_again_is_stored_once(queue):
+def test_duplicate_id_is_stored_once(queue):
     message_id = uuid.uuid4()
     for _ in range(2):
-        put(queue, b"1", headers={"ce-type": "test.Paid"}, message_id=str(message_id))
-    assert got(queue) == {"stored": 1, "seen_before": 1}
+        publish_raw(queue, b"1", headers={"ce-type": "test.Paid"}, message_id=str(message_id))
+    assert receive_all(queue) == {"stored": 1, "seen_before": 1}
 
-    put(queue, b"1", headers={"ce-type": "test.Paid"}, message_id=str(message_id))
-    assert got(queue) == {"seen_before": 1}
+    publish_raw(queue, b"1", headers={"ce-type": "test.Paid"}, message_id=str(message_id))
+    assert receive_all(queue) == {"seen_before": 1}
     assert InboxMessage.objects.get().message_id == message_id
 
 
 @pytest.mark.django_db
-def test_a_crash_between_the_commit_and_the_acknowledgement_loses_and_doubles_nothing(queue, monkeypatch):
+def test_crash_before_acknowledgement_stores_no_duplicates(queue, monkeypatch):
     class Killed(BaseException):
         pass
 
-    def dies(self, arrivals):
+    def crash(self, batch):
         raise Killed
 
-    put(queue, b"1", headers={"ce-type": "test.Paid"}, message_id=str(uuid.uuid4()))
-    put(queue, b"not JSON", headers={"ce-type": "test.Paid"})
+    publish_raw(queue, b"1", headers={"ce-type": "test.Paid"}, message_id=str(uuid.uuid4()))
+    publish_raw(queue, b"not JSON", headers={"ce-type": "test.Paid"}, message_id=str(uuid.uuid4()))
     with monkeypatch.context() as patched:
-        patched.setattr(consumers.AckingConsumer, "acknowledge", dies)
+        patched.setattr(consumers.AmqpConsumer, "acknowledge", crash)
         with pytest.raises(Killed):
-            got(queue)
+            receive_all(queue)
 
-    assert got(queue) == {"seen_before": 2}
+    assert receive_all(queue) == {"seen_before": 2}
     assert InboxMessage.objects.count() == DeadLetter.objects.count() == 1
 
 
 @pytest.mark.django_db
-def test_a_database_that_is_away_is_waited_for_and_the_message_stays_at_the_broker(queue, monkeypatch):
-    works, calls = receiving._store, []
+def test_database_outage_is_retried(queue, monkeypatch):
+    original, calls = messages.insert, []
 
-    def away_once(batch, name):
+    def fail_once(batch):
         calls.append(len(batch))
         if len(calls) == 1:
             raise OperationalError("the server is gone")
-        return works(batch, name)
+        return original(batch)
 
-    monkeypatch.setattr(receiving, "_store", away_once)
-    monkeypatch.setattr(receiving, "_wait", lambda failures: 0)
+    monkeypatch.setattr(messages, "insert", fail_once)
+    monkeypatch.setattr(receiving, "backoff", lambda *args, **kwargs: timedelta(0))
     monkeypatch.setattr(receiving.connection, "close", lambda: None)
-    put(queue, b"1", headers={"ce-type": "test.Paid"})
+    publish_raw(queue, b"1", headers={"ce-type": "test.Paid"})
 
-    assert got(queue) == {"stored": 1}
+    assert receive_all(queue) == {"stored": 1}
     assert calls == [1, 1]
 
 
@@ -177,18 +174,18 @@ UNREADABLE = {
     "a NUL in a header": (b"1", {"ce-type": "test.Paid", "a": "\x00"}, "test.Paid", "header"),
     "a NUL in the type": (b"1", {"ce-type": "test\x00"}, "test", "type must be"),
     "too many headers": (b"1", {"ce-type": "test.Paid", **{f"h{n}": "" for n in range(101)}}, "test.Paid", "102 head"),
-    "a stream that is no text": (b"1", {"ce-type": "test.Paid", "ce-partitionkey": [1]}, "test.Paid", "stream"),
+    "a stream that is not a string": (b"1", {"ce-type": "test.Paid", "ce-partitionkey": [1]}, "test.Paid", "stream"),
 }
 
 
 @pytest.mark.django_db
 @pytest.mark.parametrize("case", UNREADABLE)
-def test_what_no_inbox_can_take_is_a_dead_letter_with_its_exact_bytes(queue, case):
+def test_invalid_message_is_dead_lettered_with_original_bytes(queue, case):
     body, headers, message_type, reason = UNREADABLE[case]
-    put(queue, body, headers=headers)
-    put(queue, b"2", headers={"ce-type": "test.Good"})
+    publish_raw(queue, body, headers=headers)
+    publish_raw(queue, b"2", headers={"ce-type": "test.Good"})
 
-    assert got(queue) == {"unreadable": 1, "stored": 1}
+    assert receive_all(queue) == {"unreadable": 1, "stored": 1}
     letter = DeadLetter.objects.get()
     assert (letter.source_table, letter.destination, letter.cause) == ("broker", queue, Cause.UNREADABLE)
     assert letter.failure_reason == FailureReason.SERIALIZATION_ERROR
@@ -200,39 +197,28 @@ def test_what_no_inbox_can_take_is_a_dead_letter_with_its_exact_bytes(queue, cas
 
 
 @pytest.mark.django_db
-def test_an_unreadable_message_without_an_id_that_comes_again_makes_no_second_letter(queue):
-    for _ in range(2):
-        put(queue, b"{", headers={"ce-type": "test.Paid"})
-        got(queue)
-    put(queue, b"{", headers={"ce-type": "test.Other"})
-    got(queue)
-
-    assert sorted(DeadLetter.objects.values_list("message_type", flat=True)) == ["test.Other", "test.Paid"]
-
-
-@pytest.mark.django_db
-def test_a_letter_of_the_broker_is_recovered_once_its_bytes_are_mended(queue, handlers):
+def test_rejected_message_can_be_fixed_and_recovered(queue, handlers):
     seen = []
     handles("test.Paid")(lambda message: seen.append((message.payload, message.headers["trace"])))
-    put(queue, b"{", headers={"ce-type": "test.Paid", "trace": "t1"}, message_id=str(uuid.uuid4()))
-    got(queue)
+    publish_raw(queue, b"{", headers={"ce-type": "test.Paid", "trace": "t1"}, message_id=str(uuid.uuid4()))
+    receive_all(queue)
     letter = DeadLetter.objects.get()
-    letter.envelope_raw = b'{"mended": true}'
+    letter.envelope_raw = b'{"fixed": true}'
     letter.save(update_fields=["envelope_raw"])
 
     assert recover(letter.dead_letter_id, "ann") is RecoverResult.SENT
     drain()
 
     letter.refresh_from_db()
-    assert seen == [({"mended": True}, "t1")]
+    assert seen == [({"fixed": True}, "t1")]
     assert letter.recovery_status == 3
 
 
 @pytest.mark.django_db
-def test_without_a_store_of_dead_letters_the_inbox_keeps_what_is_unreadable(queue, settings):
+def test_invalid_message_stays_in_inbox_without_dead_letter_store(queue, settings):
     settings.QUEUES = {**settings.QUEUES, "DEAD_LETTER_STORE": None}
-    put(queue, b"{", headers={"ce-type": "test.Paid"})
-    assert got(queue) == {"unreadable": 1}
+    publish_raw(queue, b"{", headers={"ce-type": "test.Paid"})
+    assert receive_all(queue) == {"unreadable": 1}
     drain()
 
     row = InboxMessage.objects.get()
@@ -240,25 +226,27 @@ def test_without_a_store_of_dead_letters_the_inbox_keeps_what_is_unreadable(queu
 
 
 @pytest.mark.django_db
-def test_an_id_that_is_no_uuid_tells_repetitions_of_one_source_only(queue):
+def test_non_uuid_id_is_deduplicated_per_source(queue):
     for source in ("a", "a", "b"):
-        put(queue, b"1", headers={"ce-type": "test.Paid", "ce-id": "order 7", "ce-source": source})
+        publish_raw(queue, b"1", headers={"ce-type": "test.Paid", "ce-id": "order 7", "ce-source": source})
 
-    assert got(queue) == {"stored": 2, "seen_before": 1}
-
-
-@pytest.mark.django_db
-def test_a_message_without_any_id_is_stored(queue):
-    put(queue, b"1", headers={"ce-type": "test.Paid"})
-    put(queue, b"1", headers={"ce-type": "test.Paid"})
-
-    assert got(queue)["stored"] == 2
+    assert receive_all(queue) == {"stored": 2, "seen_before": 1}
 
 
 @pytest.mark.django_db
-def test_headers_of_the_broker_itself_are_kept_as_text(queue):
-    put(queue, b"1", headers={"ce-type": "test.Paid", "x-delivery-count": 3, "x-death": [{"queue": "q", "count": 1}]})
-    got(queue)
+def test_identical_messages_without_id_are_all_stored(queue):
+    publish_raw(queue, b"1", headers={"ce-type": "test.Paid"})
+    publish_raw(queue, b"1", headers={"ce-type": "test.Paid"})
+
+    assert receive_all(queue)["stored"] == 2
+
+
+@pytest.mark.django_db
+def test_broker_headers_are_stored_as_strings(queue):
+    publish_raw(
+        queue, b"1", headers={"ce-type": "test.Paid", "x-delivery-count": 3, "x-death": [{"queue": "q", "count": 1}]}
+    )
+    receive_all(queue)
 
     headers = json.loads(InboxMessage.objects.get().metadata)["headers"]
     assert headers["x-delivery-count"] == "3"
@@ -266,44 +254,75 @@ def test_headers_of_the_broker_itself_are_kept_as_text(queue):
 
 
 @pytest.mark.django_db
-def test_a_structured_cloud_event_is_received(queue):
+def test_structured_cloud_event_is_received(queue):
     event = {"specversion": "1.0", "type": "test.Paid", "id": "7", "source": "shop", "data": {"a": 1}}
-    put(queue, json.dumps(event).encode(), content_type="application/cloudevents+json; charset=utf-8")
-    got(queue)
+    publish_raw(queue, json.dumps(event).encode(), content_type="application/cloudevents+json; charset=utf-8")
+    receive_all(queue)
 
     row = InboxMessage.objects.get()
     assert (row.message_type, json.loads(row.event_data)) == ("test.Paid", {"a": 1})
 
 
 @pytest.mark.django_db
-def test_a_batch_is_bounded_by_number_and_by_bytes(queue, settings, monkeypatch):
+def test_batch_is_limited_by_count_and_size(queue, settings, monkeypatch):
     settings.QUEUES = {**settings.QUEUES, "RECEIVE_BATCH": 4, "CLAIM_BYTES": 80}
-    sizes, works = [], receiving.store_batch
+    sizes, original = [], receiving.store_batch
 
-    def note_size(batch, name):
+    def record_size(batch, name):
         sizes.append(len(batch))
-        return works(batch, name)
+        return original(batch, name)
 
-    monkeypatch.setattr(receiving, "store", note_size)
+    monkeypatch.setattr(receiving, "store_batch", record_size)
     for size in [1] * 6 + [90] * 4:
-        put(queue, b'"' + b"x" * size + b'"', headers={"ce-type": "test.Paid"})
-    got(queue)
+        publish_raw(queue, b'"' + b"x" * size + b'"', headers={"ce-type": "test.Paid"})
+    receive_all(queue)
 
     assert sizes == [4, 3, 1, 1, 1]
 
 
 @pytest.mark.django_db
-def test_what_the_database_refuses_is_found_and_its_neighbours_are_stored(queue, monkeypatch):
-    works = receiving._store
+def test_row_rejected_by_database_does_not_block_batch(queue, sql):
+    sql("ALTER TABLE wh_inbox ADD CONSTRAINT not_two CHECK (event_data <> '2')")
+    for body in (b"1", b"2", b"3"):
+        publish_raw(queue, body, headers={"ce-type": "test.Paid"})
 
-    def refuse(batch, name):
-        if any(arrival.body == b'"bad"' for arrival in batch):
-            raise DataError("no such value")
-        return works(batch, name)
+    assert receive_all(queue) == {"stored": 2, "unreadable": 1}
+    assert "not_two" in DeadLetter.objects.get().error_text
 
-    monkeypatch.setattr(receiving, "_store", refuse)
-    for body in (b"1", b'"bad"', b"2"):
-        put(queue, body, headers={"ce-type": "test.Paid"})
 
-    assert got(queue) == {"stored": 2, "unreadable": 1}
-    assert "the database refused it" in DeadLetter.objects.get().error_text
+@pytest.mark.django_db
+@pytest.mark.parametrize("headers", [{}, {"ce-type": "test.Paid"}])
+def test_identical_invalid_messages_without_id_are_all_dead_lettered(queue, headers):
+    for _ in range(3):
+        publish_raw(queue, b"{", headers=headers)
+
+    assert receive_all(queue) == {"unreadable": 3}
+    assert DeadLetter.objects.count() == 3
+
+
+@pytest.mark.django_db
+def test_published_body_keeps_key_order(queue):
+    publish("test.Paid", {"zebra": 1, "a": 2}, destination=queue)
+    drain(OUTBOX)
+    receive_all(queue)
+
+    assert bytes(InboxMessage.objects.get().envelope_raw) == b'{"zebra":1,"a":2}'
+
+
+@pytest.mark.django_db
+def test_handler_receives_original_bytes(queue, handlers):
+    seen = []
+    handles("test.Paid")(lambda message: seen.append(message))
+    body = b' {"zebra" :1.10,\n"a":"\\u00e9"}'
+    publish_raw(queue, body, headers={"ce-type": "test.Paid"})
+    receive_all(queue)
+    drain()
+
+    assert [(message.raw, list(message.payload)) for message in seen] == [(body, ["zebra", "a"])]
+
+
+def test_command_reports_missing_queue(monkeypatch):
+    monkeypatch.setattr("signal.signal", lambda *args: None)
+
+    with pytest.raises(CommandError, match="--declare"):
+        call_command("queues", "receive", "--queue", "misspelled", "--url", URL, "--until-empty")

@@ -11,7 +11,7 @@ from queues.core.exceptions import (
 
 
 def test_an_error_says_its_docstring_unless_told_more() -> None:
-    assert str(ClaimLost()) == "The claim is no longer held: somebody else runs or moved the message."
+    assert str(ClaimLost()) == ClaimLost.__doc__
     assert str(ClaimLost("row 7")) == "row 7"
 
 

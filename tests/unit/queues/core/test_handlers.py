@@ -141,7 +141,7 @@ def test_scratch_forgets_what_was_registered_in_it() -> None:
     own = Registry()
     own.add(Handler(type="kept", function=first))
 
-    with own.scratch():
+    with own.temporary():
         own.add(Handler(type="gone", function=second))
         assert own.types() == ("gone", "kept")
 
@@ -197,7 +197,7 @@ def test_event_types_that_no_event_can_have_are_refused(types: tuple[Any, ...]) 
 def test_scratch_forgets_projections_too() -> None:
     own = Registry()
 
-    with own.scratch():
+    with own.temporary():
         own.add_projection(Projection(handler=Handler(type="gone", function=first), event_types=("a",)))
 
     assert own.projections() == ()

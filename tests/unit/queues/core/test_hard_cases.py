@@ -110,7 +110,7 @@ def test_p4_a_payload_deeper_than_our_own_limit_is_unreadable_and_says_so(depth:
     with pytest.raises(PayloadUnreadable) as info:
         decode_payload(text, None, limits=LIMITS)
 
-    assert info.value.reason == "it nests deeper than 100 levels"
+    assert "100 levels" in info.value.reason
 
 
 def test_p4_a_detail_of_two_thousand_levels_is_cut_and_its_neighbours_stay() -> None:

@@ -25,7 +25,7 @@ def event(**members: Any) -> bytes:
 
 
 def received(message: NewMessage) -> Any:
-    encoded = message.encoded(LIMITS)
+    encoded = message.encode(LIMITS)
     return decode_payload(encoded.json, encoded.raw, limits=LIMITS)
 
 
@@ -59,7 +59,7 @@ def test_a_message_that_can_be_stored_is_let_through(parts: dict[str, Any]) -> N
         ({"type": "a\ud800"}, "the type must be"),
         ({"type": 7}, "the type must be"),
         ({"id": "not-a-uuid"}, "the id must be a UUID"),
-        ({"headers": ["a"]}, "the headers must be an object"),
+        ({"headers": ["a"]}, "the headers must be a mapping"),
         ({"headers": {"n": 7}}, 'the header "n" must be text'),
         ({"headers": {7: "n"}}, 'the header "7" must be text'),
         ({"headers": {"n": "\x00"}}, 'the header "n" must be text'),
@@ -70,13 +70,13 @@ def test_a_message_that_can_be_stored_is_let_through(parts: dict[str, Any]) -> N
         ({"stream": 7}, "the stream must be"),
         ({"delay": timedelta(seconds=-1)}, "the delay must be from 0 to 36,525 days"),
         ({"delay": timedelta.max}, "the delay must be"),
-        ({"max_attempts": 0}, "max_attempts must be a whole number from 1, or -1 for no limit"),
+        ({"max_attempts": 0}, "max_attempts must be an integer of at least 1, or -1 for no limit"),
         ({"max_attempts": -2}, "max_attempts must be"),
         ({"max_attempts": 2**31}, "max_attempts must be"),
         ({"max_attempts": True}, "max_attempts must be"),
         ({"max_attempts": -1.0}, "max_attempts must be"),
         ({"max_attempts": "3"}, "max_attempts must be"),
-        ({"max_delays": -2}, "max_delays must be a whole number from 0"),
+        ({"max_delays": -2}, "max_delays must be an integer of at least 0"),
     ],
 )
 def test_a_message_that_cannot_be_stored_is_refused_with_the_reason(parts: dict[str, Any], reason: str) -> None:
@@ -145,20 +145,20 @@ def test_an_option_that_is_null_is_not_given() -> None:
 def test_a_line_keeps_the_exact_bytes_of_its_payload(payload: bytes) -> None:
     message = parse_line(b'{"payload": %s, "type": "a"}' % payload, limits=LIMITS)
 
-    encoded = message.encoded(LIMITS)
+    encoded = message.encode(LIMITS)
     assert (message.raw, encoded.raw or encoded.json.encode()) == (payload, payload)
 
 
 @pytest.mark.parametrize(
     ("text", "reason"),
     [
-        (b"not json", "not JSON of a message: Expecting value"),
-        (b"", "not JSON of a message"),
-        (b"[]", "it is not a JSON object"),
+        (b"not json", "invalid JSON: Expecting value"),
+        (b"", "invalid JSON"),
+        (b"[]", "not a JSON object"),
         (b"\xff", "not UTF-8 at byte 0"),
         (b'{"type": "a", "payload": NaN}', "NaN is not JSON"),
         (b'{"type": "a", "payload": ' + b"[" * 1_500 + b"]" * 1_500 + b"}", "nests deeper than 100 levels"),
-        (b'{"type": "a", "payload": 1, "payload": 2}', 'the key "payload" comes twice'),
+        (b'{"type": "a", "payload": 1, "payload": 2}', 'duplicate key "payload"'),
         (b'{"payload": 1}', '"type" and "payload" are required'),
         (b'{"type": "a"}', '"type" and "payload" are required'),
         (line(typ="x", Payload=1), "unknown keys: Payload, typ"),
@@ -167,7 +167,7 @@ def test_a_line_keeps_the_exact_bytes_of_its_payload(payload: bytes) -> None:
         (line(type=7), "the type must be text"),
         (line(id="42"), '"id" must be a UUID'),
         (line(id=7), '"id" must be a UUID'),
-        (line(headers=[]), "the headers must be an object of text"),
+        (line(headers=[]), "the headers must be a mapping"),
         (line(headers={"n": 1}), 'the header "n" must be text'),
         (line(stream=5), "the stream must be text"),
         (line(delay_seconds=-1), '"delay_seconds" must be a number from 0'),
@@ -175,7 +175,7 @@ def test_a_line_keeps_the_exact_bytes_of_its_payload(payload: bytes) -> None:
         (line(delay_seconds=True), '"delay_seconds" must be'),
         (b'{"type": "a", "payload": 1, "delay_seconds": 1e400}', '"delay_seconds" must be'),
         (b'{"type": "a", "payload": 1, "delay_seconds": ' + b"1" * 5_000 + b"}", '"delay_seconds" must be'),
-        (line(max_attempts=0), "max_attempts must be a whole number from 1"),
+        (line(max_attempts=0), "max_attempts must be an integer of at least 1"),
         (b'{"type": "a", "payload": 1, "max_attempts": ' + b"1" * 5_000 + b"}", "max_attempts must be"),
         (line(max_delays=1.5), "max_delays must be"),
     ],
@@ -221,7 +221,7 @@ def test_binary_data_of_a_cloud_event_is_taken_as_the_exact_json_bytes() -> None
     raw = b'{"a":1,"a":2}'
     message = parse_line(event(data_base64=base64.b64encode(raw).decode()), limits=LIMITS)
 
-    assert message.encoded(LIMITS).raw == raw
+    assert message.encode(LIMITS).raw == raw
     assert received(message) == {"a": 2}
 
 
@@ -236,8 +236,8 @@ def test_a_cloud_event_without_data_has_a_null_payload() -> None:
         (event(id=7), 'a CloudEvent needs "id"'),
         (event(source=None), 'a CloudEvent needs "source"'),
         (event(type=None), 'a CloudEvent needs "type"'),
-        (event(specversion="0.3"), "only CloudEvents of version 1 are known"),
-        (event(specversion=2), "only CloudEvents of version 1 are known"),
+        (event(specversion="0.3"), "version 1"),
+        (event(specversion=2), "version 1"),
         (event(data=1, data_base64="MQ=="), '"data" or "data_base64", not both'),
         (event(data_base64="no!"), '"data_base64" is not base64'),
         (event(data_base64=7), '"data_base64" is not base64'),
@@ -254,7 +254,7 @@ def test_binary_data_that_is_no_json_cannot_be_sent() -> None:
     message = parse_line(event(data_base64=base64.b64encode(b"\xff\xd8").decode()), limits=LIMITS)
 
     with pytest.raises(InvalidMessage, match="not UTF-8 at byte 0"):
-        message.encoded(LIMITS)
+        message.encode(LIMITS)
 
 
 def test_a_huge_number_among_the_attributes_of_a_cloud_event_is_a_reason_or_a_header() -> None:

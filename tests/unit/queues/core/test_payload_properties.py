@@ -1,4 +1,4 @@
-"""Any JSON and any bytes: what is stored comes back as it was, or was refused with a reason."""
+"""Property tests: every payload either survives storage unchanged or is rejected."""
 
 import json
 import math
@@ -19,24 +19,10 @@ from queues.core.payloads import (
     encode_bytes,
     encode_payload,
 )
+from tests.support.json_values import is_identical
 from tests.support.storable import is_storable, texts_in
 
 LIMITS = PayloadLimits(offload_bytes=2_000, max_bytes=100_000, max_depth=20)
-
-
-def same(first: Any, second: Any) -> bool:
-    """Equal also in type and sign, at any depth; the order of keys does not count."""
-    if type(first) is not type(second):
-        return False
-    match first:
-        case dict():
-            return first.keys() == second.keys() and all(same(first[key], second[key]) for key in first)
-        case list():
-            return len(first) == len(second) and all(map(same, first, second))
-        case float():
-            return first == second and math.copysign(1, first) == math.copysign(1, second)
-        case _:
-            return bool(first == second)
 
 
 TOKENS = st.sampled_from(
@@ -70,9 +56,9 @@ BYTES = st.one_of(
 )
 
 
-def written_out(drawn: bytes) -> bytes:
-    """Return the bytes that are meant by what was drawn: (9*5000) is a nine five thousand times."""
-    return re.sub(rb"\((.)\*([0-9]{4,5})\)", lambda found: found[1] * int(found[2]), drawn)
+def expand_repeats(shorthand: bytes) -> bytes:
+    """Expand "(9*5000)" to 5,000 nines. The shorthand keeps Hypothesis examples small."""
+    return re.sub(rb"\((.)\*([0-9]{4,5})\)", lambda match: match[1] * int(match[2]), shorthand)
 
 
 @given(BYTES)
@@ -80,47 +66,49 @@ def written_out(drawn: bytes) -> bytes:
 @example(b'{"a":1,"a":2}')
 @example(b'"\xed\xa0\x80"')
 @example(b"1e(9*5000)")
-def test_any_bytes_are_stored_so_that_they_come_back_or_refused_with_one_reason(drawn: bytes) -> None:
-    raw = written_out(drawn)
+def test_bytes_round_trip_or_are_rejected(shorthand: bytes) -> None:
+    raw = expand_repeats(shorthand)
 
-    encoded = taken(lambda: encode_bytes(raw, limits=LIMITS))
+    encoded = try_encode(lambda: encode_bytes(raw, limits=LIMITS))
     if isinstance(encoded, InvalidMessage):
-        with pytest.raises(PayloadUnreadable) as unreadable:
+        with pytest.raises(PayloadUnreadable) as excinfo:
             decode_payload(None, raw, limits=LIMITS)
-        assert encoded.reason == f"the payload is not readable: {unreadable.value.reason}"
+        assert encoded.reason == f"the payload is not readable: {excinfo.value.reason}"
         return
 
     assert encoded.size == len(raw)
     assert (encoded.raw or encoded.json.encode()) == raw
     assert_fits_jsonb(encoded)
-    assert same(decode_payload(encoded.json, encoded.raw, limits=LIMITS), decode_payload(None, raw, limits=LIMITS))
+    assert is_identical(
+        decode_payload(encoded.json, encoded.raw, limits=LIMITS), decode_payload(None, raw, limits=LIMITS)
+    )
 
 
-def taken(encode: Callable[[], EncodedPayload]) -> EncodedPayload | InvalidMessage:
+def try_encode(encode: Callable[[], EncodedPayload]) -> EncodedPayload | InvalidMessage:
     try:
         return encode()
-    except InvalidMessage as refused:
-        return refused
+    except InvalidMessage as exc:
+        return exc
 
 
 def is_plain_json(value: Any) -> bool:
-    """Say whether there is nothing about a value that may be refused."""
+    """Return True if `encode_payload` must accept the value."""
     try:
         text = json.dumps(value, allow_nan=False)
     except (TypeError, ValueError):
         return False
-    return same(json.loads(text), value) and len(text) < 20_000
+    return is_identical(json.loads(text), value) and len(text) < 20_000
 
 
 def assert_fits_jsonb(encoded: EncodedPayload) -> None:
-    """What is in the jsonb column can be stored and shown, and is marked where it is not the payload."""
-    shown = json.loads(encoded.json, parse_constant=pytest.fail)
-    assert all(is_storable(text) for text in texts_in(shown))
+    """Assert that the jsonb text is storable, and is either the payload or a placeholder."""
+    value = json.loads(encoded.json, parse_constant=pytest.fail)
+    assert all(is_storable(text) for text in texts_in(value))
     if encoded.raw is not None and encoded.json.encode() != encoded.raw:
-        assert PLACEHOLDER_KEY in shown
+        assert PLACEHOLDER_KEY in value
 
 
-HALVES = st.text("a\ud83d\udca5", max_size=4)
+SURROGATES = st.text("a\ud83d\udca5", max_size=4)
 VALUES = st.recursive(
     st.one_of(
         st.none(),
@@ -142,20 +130,21 @@ VALUES = st.recursive(
 
 @given(VALUES)
 @settings(max_examples=100)
-def test_any_value_comes_back_identical_or_is_refused(payload: Any) -> None:
-    encoded = taken(lambda: encode_payload(payload, limits=LIMITS))
+def test_value_round_trips_or_is_rejected(payload: Any) -> None:
+    encoded = try_encode(lambda: encode_payload(payload, limits=LIMITS))
     if isinstance(encoded, InvalidMessage):
         assert not is_plain_json(payload)
         return
 
     assert_fits_jsonb(encoded)
-    assert same(decode_payload(encoded.json, encoded.raw, limits=LIMITS), payload)
+    assert is_identical(decode_payload(encoded.json, encoded.raw, limits=LIMITS), payload)
 
 
-@given(HALVES)
-def test_two_halves_of_a_character_are_that_character_and_one_alone_stays(text: str) -> None:
-    """In JSON an escaped pair is one character, so that no writer can tell them apart."""
-    encoded = encode_payload(text, limits=LIMITS)
-    joined = text.encode("utf-16", "surrogatepass").decode("utf-16", "surrogatepass")
+@given(SURROGATES)
+def test_surrogates_round_trip_unless_paired(text: str) -> None:
+    encoded = try_encode(lambda: encode_payload(text, limits=LIMITS))
 
-    assert decode_payload(encoded.json, encoded.raw, limits=LIMITS) == joined
+    if "\ud83d\udca5" in text:
+        assert isinstance(encoded, InvalidMessage)
+    else:
+        assert decode_payload(encoded.json, encoded.raw, limits=LIMITS) == text

@@ -1,3 +1,5 @@
+"""Encoding payloads for storage and decoding them again."""
+
 import json
 import math
 from decimal import Decimal
@@ -18,44 +20,34 @@ from queues.core.payloads import (
     measure_depth,
     parse_members,
 )
+from tests.support.json_values import is_identical
 
 LIMITS = PayloadLimits()
-NUMBER = "\ue000"
-"""Stands around the digits of a number, which have to leave their quotes."""
+NUMBER_MARKER = "\ue000"
+"""Marks the strings that `as_jsonb` turns back into number literals."""
 
 
 def as_jsonb(text: str) -> str:
-    """Return a JSON text as PostgreSQL's jsonb gives it back; raises where jsonb would refuse it."""
+    """Simulate a round trip through PostgreSQL's jsonb. Fails on input that jsonb rejects."""
 
-    def pairs(found: list[tuple[str, Any]]) -> dict[str, Any]:
-        return dict(sorted(dict(found).items(), key=lambda pair: (len(pair[0].encode()), pair[0].encode())))
+    def pairs(members: list[tuple[str, Any]]) -> dict[str, Any]:
+        return dict(sorted(dict(members).items(), key=lambda pair: (len(pair[0].encode()), pair[0].encode())))
 
     def number(digits: str) -> Any:
         value = Decimal(digits)
         assert value.adjusted() < 131_072
-        return f"{NUMBER}{abs(value) if value == 0 else value:f}{NUMBER}"
+        return f"{NUMBER_MARKER}{abs(value) if value == 0 else value:f}{NUMBER_MARKER}"
 
     value = json.loads(text, parse_int=number, parse_float=number, object_pairs_hook=pairs)
-    written = json.dumps(value, ensure_ascii=False).replace(f'"{NUMBER}', "").replace(f'{NUMBER}"', "")
-    assert "\\u0000" not in written.replace("\\\\", "")
-    assert written == written.encode("utf-8", "replace").decode()
-    return written
+    output = json.dumps(value, ensure_ascii=False).replace(f'"{NUMBER_MARKER}', "").replace(f'{NUMBER_MARKER}"', "")
+    assert "\\u0000" not in output.replace("\\\\", "")
+    assert output == output.encode("utf-8", "replace").decode()
+    return output
 
 
-def stored(encoded: EncodedPayload) -> Any:
-    """Return what a handler gets after the payload was in the database."""
+def store_and_decode(encoded: EncodedPayload) -> Any:
+    """Return the payload that a handler would receive."""
     return decode_payload(as_jsonb(encoded.json), encoded.raw, limits=LIMITS)
-
-
-def same(first: Any, second: Any) -> bool:
-    """Equal also in type and sign: 1 is not 1.0 and 0.0 is not -0.0."""
-    return first == second and repr(_sorted(first)) == repr(_sorted(second))
-
-
-def _sorted(value: Any) -> Any:
-    if isinstance(value, dict):
-        return {key: _sorted(value[key]) for key in sorted(value)}
-    return [_sorted(inner) for inner in value] if isinstance(value, list) else value
 
 
 def has_no_pair_of_surrogates(text: str) -> bool:
@@ -74,26 +66,26 @@ JSON = st.recursive(
 
 
 @given(JSON)
-def test_any_json_value_comes_back_identical_from_the_database(payload: Any) -> None:
-    assert same(stored(encode_payload(payload, limits=LIMITS)), payload)
+def test_json_value_survives_storage(payload: Any) -> None:
+    assert is_identical(store_and_decode(encode_payload(payload, limits=LIMITS)), payload)
 
 
 @given(JSON, st.sampled_from([None, 2]), st.booleans())
-def test_exact_bytes_come_back_identical_from_the_database(payload: Any, indent: int | None, ascii_only: bool) -> None:
+def test_json_bytes_survive_storage(payload: Any, indent: int | None, ascii_only: bool) -> None:
     raw = json.dumps(payload, indent=indent, ensure_ascii=ascii_only).encode("utf-8", "backslashreplace")
     encoded = encode_bytes(raw, limits=LIMITS)
 
-    assert same(stored(encoded), payload)
+    assert is_identical(store_and_decode(encoded), payload)
     assert encoded.size == len(raw)
     assert encoded.raw in (None, raw)
 
 
 @given(st.from_regex(r"-?(0|[1-9][0-9]{0,30})(\.[0-9]{1,30})?([eE][+-]?[0-9]{1,3})?", fullmatch=True))
-def test_any_number_as_written_comes_back_as_python_reads_it(digits: str) -> None:
-    assert same(stored(encode_bytes(digits.encode(), limits=LIMITS)), json.loads(digits))
+def test_number_literal_survives_storage(digits: str) -> None:
+    assert is_identical(store_and_decode(encode_bytes(digits.encode(), limits=LIMITS)), json.loads(digits))
 
 
-def test_ordinary_payloads_are_stored_once() -> None:
+def test_ordinary_payload_needs_no_raw_bytes() -> None:
     payload = {"order": 9007199254740993, "price": 19.99, "tiny": 1e-7, "name": "Zoë 💥", "lines": [None, True, {}]}
     encoded = encode_payload(payload, limits=LIMITS)
 
@@ -109,18 +101,18 @@ def test_ordinary_payloads_are_stored_once() -> None:
         10**999,
     ],
 )
-def test_what_only_looks_dangerous_is_left_alone(payload: Any) -> None:
+def test_large_integers_and_escaped_backslashes_need_no_raw_bytes(payload: Any) -> None:
     encoded = encode_payload(payload, limits=LIMITS)
 
     assert encoded.raw is None
-    assert same(stored(encoded), payload)
+    assert is_identical(store_and_decode(encoded), payload)
 
 
-def test_a_tuple_is_sent_as_a_list() -> None:
-    assert stored(encode_payload((1, (2,)), limits=LIMITS)) == [1, [2]]
+def test_tuple_becomes_list() -> None:
+    assert store_and_decode(encode_payload((1, (2,)), limits=LIMITS)) == [1, [2]]
 
 
-# --- what jsonb cannot hold
+# --- values that jsonb cannot store
 
 
 @pytest.mark.parametrize(
@@ -139,70 +131,70 @@ def test_a_tuple_is_sent_as_a_list() -> None:
     ],
     ids=lambda value: repr(value)[:24],
 )
-def test_what_jsonb_cannot_hold_is_kept_as_bytes_beside_a_marked_rendering(raw: bytes, value: Any) -> None:
+def test_value_unsupported_by_jsonb_gets_placeholder(raw: bytes, value: Any) -> None:
     encoded = encode_bytes(raw, limits=LIMITS)
 
     assert encoded.raw == raw
     assert PLACEHOLDER_KEY in json.loads(as_jsonb(encoded.json))
-    assert same(stored(encoded), value)
+    assert is_identical(store_and_decode(encoded), value)
 
 
-def test_a_number_of_five_thousand_digits_reaches_the_handler_with_every_digit() -> None:
+def test_long_integer_keeps_every_digit() -> None:
     encoded = encode_bytes(b"[" + b"7" * 5_000 + b"]", limits=LIMITS)
 
     assert PLACEHOLDER_KEY in json.loads(encoded.json)
-    assert stored(encoded) == [(10**5_000 - 1) // 9 * 7]
+    assert store_and_decode(encoded) == [(10**5_000 - 1) // 9 * 7]
 
 
-def test_a_number_too_long_to_read_is_refused_with_its_length() -> None:
+def test_integer_over_digit_limit_is_rejected() -> None:
     assert encode_bytes(b"9" * 20_000, limits=LIMITS).size == 20_000
     with pytest.raises(InvalidMessage, match="a number has 20,001 digits; the limit is 20,000"):
         encode_bytes(b"-" + b"9" * 20_000, limits=LIMITS)
 
 
-def test_a_rendering_shows_the_value_readably() -> None:
+def test_placeholder_escapes_unsupported_values() -> None:
     encoded = encode_bytes(rb'{"a\u0000b":["c\ud800",1e9999,3,1.5]}', limits=LIMITS)
 
     assert json.loads(encoded.json)["value"] == {"a\\x00b": ["c\\ud800", "a number out of range", 3, 1.5]}
 
 
-def test_a_rendering_of_a_huge_number_says_how_long_it_is() -> None:
+def test_placeholder_describes_long_integer() -> None:
     encoded = encode_bytes(b"1" * 5_000, limits=LIMITS)
 
     assert json.loads(encoded.json)["value"] == "a number of about 4,999 digits"
 
 
 @pytest.mark.parametrize("raw", [b"1e3", b"1.5E+22", b"-0.0", b"[1e400]", b"0e0"])
-def test_a_number_that_jsonb_writes_in_another_way_is_kept_as_bytes_too(raw: bytes) -> None:
+def test_number_changed_by_jsonb_keeps_raw_bytes(raw: bytes) -> None:
     encoded = encode_bytes(raw, limits=LIMITS)
 
     assert (encoded.json, encoded.raw) == (raw.decode(), raw)
-    assert same(stored(encoded), json.loads(raw))
+    assert is_identical(store_and_decode(encoded), json.loads(raw))
 
 
 # --- size
 
 
-def test_a_payload_over_the_offload_limit_is_bytes_and_a_marked_stub() -> None:
+def test_large_payload_is_offloaded() -> None:
     payload = {"blob": "é" * 600_000}
     encoded = encode_payload(payload, limits=LIMITS)
 
-    stub = json.loads(as_jsonb(encoded.json))
+    placeholder = json.loads(as_jsonb(encoded.json))
     assert encoded.raw is not None
     assert (encoded.size, len(encoded.raw)) == (1_200_011, 1_200_011)
-    assert stub[PLACEHOLDER_KEY] == "only the bytes are kept: 1,200,011"
+    assert placeholder[PLACEHOLDER_KEY] == "only the bytes are kept: 1,200,011"
     assert len(encoded.json) < 20_000
-    assert stored(encoded) == payload
+    assert store_and_decode(encoded) == payload
 
 
-def test_a_payload_of_exactly_the_offload_limit_is_not_offloaded() -> None:
+def test_offload_limit_is_inclusive() -> None:
     limits = PayloadLimits(offload_bytes=10)
 
     assert encode_bytes(b'"12345678"', limits=limits).raw is None
     assert encode_bytes(b'"123456789"', limits=limits).raw == b'"123456789"'
 
 
-def test_a_payload_over_the_limit_is_refused_with_both_sizes() -> None:
+def test_size_limit_is_inclusive() -> None:
     limits = PayloadLimits(max_bytes=1_000)
 
     assert encode_bytes(b"1" * 1_000, limits=limits).size == 1_000
@@ -210,7 +202,7 @@ def test_a_payload_over_the_limit_is_refused_with_both_sizes() -> None:
         encode_bytes(b"1" * 1_001, limits=limits)
 
 
-def test_a_small_value_that_unfolds_to_a_huge_one_is_refused() -> None:
+def test_exponentially_expanding_value_is_rejected() -> None:
     value: Any = [0]
     for _ in range(60):
         value = [value, value]
@@ -219,7 +211,7 @@ def test_a_small_value_that_unfolds_to_a_huge_one_is_refused() -> None:
         encode_payload(value, limits=PayloadLimits(max_bytes=100_000))
 
 
-# --- what is no JSON
+# --- invalid JSON
 
 
 @pytest.mark.parametrize(
@@ -227,24 +219,24 @@ def test_a_small_value_that_unfolds_to_a_huge_one_is_refused() -> None:
     [
         ({"score": math.nan}, "not JSON"),
         ([math.inf], "not JSON"),
-        ({1: "a"}, "has the key 1; keys must be text"),
-        ({"in": [{b"k": 1}]}, "has the key b'k'; keys must be text"),
+        ({1: "a"}, "keys must be strings"),
+        ({"in": [{b"k": 1}]}, "keys must be strings"),
         ({"at": object()}, "object is not JSON serializable"),
         ({"bytes": b"x"}, "bytes is not JSON serializable"),
         ({"set": {1}}, "set is not JSON serializable"),
     ],
 )
-def test_a_value_that_is_no_json_is_refused_with_the_reason(payload: Any, reason: str) -> None:
+def test_non_json_value_is_rejected(payload: Any, reason: str) -> None:
     with pytest.raises(InvalidMessage, match=reason):
         encode_payload(payload, limits=LIMITS)
 
 
-def test_a_number_that_python_cannot_write_is_refused() -> None:
+def test_integer_over_interpreter_limit_is_rejected() -> None:
     with pytest.raises(InvalidMessage, match="not JSON: Exceeds the limit"):
         encode_payload(10**5_000, limits=LIMITS)
 
 
-def test_a_value_that_holds_itself_is_refused() -> None:
+def test_circular_reference_is_rejected() -> None:
     cyclic: list[Any] = []
     cyclic.append(cyclic)
 
@@ -269,7 +261,7 @@ UNREADABLE = [
 
 
 @pytest.mark.parametrize(("raw", "reason"), UNREADABLE)
-def test_bytes_that_are_no_json_are_unreadable_with_the_reason(raw: bytes, reason: str) -> None:
+def test_invalid_bytes_are_rejected(raw: bytes, reason: str) -> None:
     with pytest.raises(PayloadUnreadable, match=reason):
         decode_payload(None, raw, limits=LIMITS)
     with pytest.raises(InvalidMessage, match=reason):
@@ -277,12 +269,12 @@ def test_bytes_that_are_no_json_are_unreadable_with_the_reason(raw: bytes, reaso
 
 
 @pytest.mark.parametrize("text", [None, "", '{"score": NaN}'])
-def test_a_stored_text_that_is_no_json_is_unreadable(text: str | None) -> None:
+def test_invalid_stored_text_is_unreadable(text: str | None) -> None:
     with pytest.raises(PayloadUnreadable):
         decode_payload(text, None, limits=LIMITS)
 
 
-def test_the_exact_bytes_win_over_the_rendering() -> None:
+def test_raw_bytes_take_precedence() -> None:
     assert decode_payload('{"shown": 1}', b'{"exact": 2}', limits=LIMITS) == {"exact": 2}
 
 
@@ -294,7 +286,7 @@ SHAPES = [("[", "]"), ('{"a":', "}"), ('[{"a":', "}]")]
 
 @pytest.mark.parametrize("depth", [1_500, 10_000])
 @pytest.mark.parametrize(("opening", "closing"), SHAPES)
-def test_deep_bytes_are_refused_without_a_recursion_error(depth: int, opening: str, closing: str) -> None:
+def test_deeply_nested_bytes_are_rejected(depth: int, opening: str, closing: str) -> None:
     text = opening * depth + "1" + closing * depth
 
     with pytest.raises(PayloadUnreadable, match="nests deeper than 100 levels"):
@@ -304,13 +296,13 @@ def test_deep_bytes_are_refused_without_a_recursion_error(depth: int, opening: s
 
 
 @pytest.mark.parametrize("depth", [1_500, 10_000])
-def test_brackets_that_never_close_are_refused_without_a_recursion_error(depth: int) -> None:
+def test_unclosed_brackets_are_rejected(depth: int) -> None:
     with pytest.raises(PayloadUnreadable):
         decode_payload("[" * depth, None, limits=LIMITS)
 
 
 @pytest.mark.parametrize("depth", [1_500, 10_000])
-def test_a_deep_value_is_refused_without_a_recursion_error(depth: int) -> None:
+def test_deeply_nested_value_is_rejected(depth: int) -> None:
     value: Any = 1
     for number in range(depth):
         value = [value] if number % 2 else {"a": value}
@@ -319,7 +311,7 @@ def test_a_deep_value_is_refused_without_a_recursion_error(depth: int) -> None:
         encode_payload(value, limits=LIMITS)
 
 
-def test_a_limit_above_what_the_interpreter_can_read_is_no_recursion_error() -> None:
+def test_recursion_error_becomes_payload_unreadable() -> None:
     limits = PayloadLimits(max_depth=10**6)
 
     with pytest.raises(PayloadUnreadable):
@@ -327,13 +319,13 @@ def test_a_limit_above_what_the_interpreter_can_read_is_no_recursion_error() -> 
 
 
 @pytest.mark.parametrize(("depth", "fits"), [(100, True), (101, False)])
-def test_the_depth_limit_is_the_deepest_that_is_read_and_sent(depth: int, fits: bool) -> None:
+def test_depth_limit_is_inclusive(depth: int, fits: bool) -> None:
     value: Any = []
     for _ in range(depth - 1):
         value = [value, {}]
 
     if fits:
-        assert same(stored(encode_payload(value, limits=LIMITS)), value)
+        assert is_identical(store_and_decode(encode_payload(value, limits=LIMITS)), value)
         return
     with pytest.raises(InvalidMessage):
         encode_payload(value, limits=LIMITS)
@@ -342,7 +334,7 @@ def test_the_depth_limit_is_the_deepest_that_is_read_and_sent(depth: int, fits: 
 
 
 @given(JSON)
-def test_depth_is_that_of_the_parsed_value(payload: Any) -> None:
+def test_measure_depth_matches_parsed_value(payload: Any) -> None:
     def depth(value: Any) -> int:
         if not isinstance(value, list | dict):
             return 0
@@ -355,12 +347,12 @@ def test_depth_is_that_of_the_parsed_value(payload: Any) -> None:
     ("text", "depth"),
     [('"[[["', 0), ('["[[\\"[[["]', 1), ('["\\\\",[]]', 2), ('["never closed [[[', 1), ('["ends in \\', 1)],
 )
-def test_brackets_inside_text_do_not_count(text: str, depth: int) -> None:
+def test_measure_depth_ignores_brackets_in_strings(text: str, depth: int) -> None:
     assert measure_depth(text) == depth
 
 
 @pytest.mark.parametrize("part", ['\\"', '"', "\\", "[", '[""]', "x"])
-def test_depth_of_long_text_made_to_be_slow_is_found(part: str) -> None:
+def test_measure_depth_handles_pathological_input(part: str) -> None:
     """A quadratic pattern takes minutes here."""
     assert measure_depth('["' + part * 200_000) >= 1
 
@@ -369,18 +361,18 @@ def test_depth_of_long_text_made_to_be_slow_is_found(part: str) -> None:
 
 
 @given(st.dictionaries(TEXT, JSON, max_size=5), st.sampled_from([None, 1]))
-def test_members_are_the_values_and_the_exact_bytes_of_each(document: dict[str, Any], indent: int | None) -> None:
+def test_parse_members_preserves_bytes(document: dict[str, Any], indent: int | None) -> None:
     line = json.dumps(document, indent=indent).encode()
     members = parse_members(b" \t" + line + b"\r\n ", limits=LIMITS)
 
-    assert same({key: value for key, (value, _) in members.items()}, document)
-    assert all(same(json.loads(raw), document[key]) and raw in line for key, (_, raw) in members.items())
+    assert is_identical({key: value for key, (value, _) in members.items()}, document)
+    assert all(is_identical(json.loads(raw), document[key]) and raw in line for key, (_, raw) in members.items())
 
 
 @pytest.mark.parametrize(
     ("line", "reason"),
-    [(b"[]", "not a JSON object"), (b"7", "not a JSON object"), (b'{"a":1,"\\u0061":2}', 'the key "a" comes twice')],
+    [(b"[]", "not a JSON object"), (b"7", "not a JSON object"), (b'{"a":1,"\\u0061":2}', 'duplicate key "a"')],
 )
-def test_members_of_what_has_none_or_names_one_twice_are_refused(line: bytes, reason: str) -> None:
+def test_parse_members_rejects_non_objects_and_duplicate_keys(line: bytes, reason: str) -> None:
     with pytest.raises(PayloadUnreadable, match=reason):
         parse_members(line, limits=LIMITS)

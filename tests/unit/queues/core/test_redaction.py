@@ -1,3 +1,5 @@
+"""Masking secrets in JSON values and free text."""
+
 from collections.abc import Callable
 from typing import Any
 
@@ -5,7 +7,8 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from queues.core.redaction import MASK, MAX_DEPTH, is_secret, mask, mask_text
+from queues.core.redaction import MASK, MAX_DEPTH, is_secret, mask, mask_and_truncate, mask_subject, mask_text
+from queues.core.text import truncate
 
 SECRET = "hunter2-s3cr3t"
 
@@ -18,7 +21,7 @@ SECRET = "hunter2-s3cr3t"
      "user[password]", "user.password", "user password", "password?", "passwords", "accessTokens", "cookies",
      "password_confirmation", "csrfmiddlewaretoken", "X-CSRFToken", "jwt", "pin", "auth"],
 )  # fmt: skip
-def test_a_key_that_names_or_ends_in_a_secret_is_secret(key: str) -> None:
+def test_secret_key_is_recognised(key: str) -> None:
     assert is_secret(key)
 
 
@@ -27,11 +30,11 @@ def test_a_key_that_names_or_ends_in_a_secret_is_secret(key: str) -> None:
     ["passwordless", "tokens_used", "max_tokens", "company", "span", "author", "cookies_enabled", "id", "", "_", "42",
      "pinned", "shipping", "spans", "laptop", "secretary", "password_changed_at"],
 )  # fmt: skip
-def test_a_key_that_only_looks_alike_is_no_secret(key: str) -> None:
+def test_similar_key_is_not_secret(key: str) -> None:
     assert not is_secret(key)
 
 
-def test_mask_replaces_the_whole_value_of_a_secret_key_whatever_it_is() -> None:
+def test_mask_replaces_whole_value() -> None:
     assert mask({"card_number": 4111, "token": {"a": [1]}, "cvv": None}) == {
         "card_number": MASK,
         "token": MASK,
@@ -39,7 +42,7 @@ def test_mask_replaces_the_whole_value_of_a_secret_key_whatever_it_is() -> None:
     }
 
 
-def test_mask_leaves_everything_else_as_it_is() -> None:
+def test_mask_preserves_other_values() -> None:
     value = {"order": 9007199254740993, "lines": [{"sku": "a", "price": 1.5, "gift": True, "note": None}]}
 
     assert mask(value) == value
@@ -47,7 +50,7 @@ def test_mask_leaves_everything_else_as_it_is() -> None:
 
 @given(st.lists(st.sampled_from(["list", "map"]), max_size=90))
 @settings(max_examples=30)
-def test_mask_reaches_a_secret_at_any_depth(shape: list[str]) -> None:
+def test_mask_finds_nested_secret(shape: list[str]) -> None:
     value: Any = {"api_key": SECRET, "note": f"password={SECRET}"}
     for kind in shape:
         value = [value] if kind == "list" else {"inner": value}
@@ -56,7 +59,7 @@ def test_mask_reaches_a_secret_at_any_depth(shape: list[str]) -> None:
 
 
 @pytest.mark.parametrize("deeper", [lambda inner: [inner], lambda inner: {"in": inner}])
-def test_mask_hides_what_is_too_deep_to_look_at(deeper: Callable[[Any], Any]) -> None:
+def test_mask_hides_values_beyond_max_depth(deeper: Callable[[Any], Any]) -> None:
     value: Any = SECRET
     for _ in range(MAX_DEPTH + 10):
         value = deeper(value)
@@ -64,7 +67,7 @@ def test_mask_hides_what_is_too_deep_to_look_at(deeper: Callable[[Any], Any]) ->
     assert SECRET not in str(mask(value))
 
 
-def test_mask_takes_keys_of_its_caller() -> None:
+def test_mask_accepts_custom_keys() -> None:
     assert mask({"shoe_size": 43, "password": "x"}, keys={"shoe_size"}) == {"shoe_size": MASK, "password": "x"}
 
 
@@ -113,9 +116,26 @@ def test_mask_takes_keys_of_its_caller() -> None:
         f"-----BEGIN RSA PRIVATE KEY-----\nMII\n{SECRET}\n-----END RSA PRIVATE KEY-----",
         f"-----BEGIN PRIVATE KEY-----\\n{SECRET}… (cut, 9,000 characters)",
         f"got eyJhbGciOiJIUzI1NiJ9.{SECRET}eyJzdWIiOiI0MiJ9.abc back",
+        f"x-eyJhbGciOiJIUzI1NiJ9.{SECRET}.abc",
+        f"{{'password': b'{SECRET}'}}",
+        f"{{b'token': bytearray(b'a {SECRET}')}}",
+        f"https://shop.blob.example/a?sv=1&sig={SECRET}",
+        f"AccountName=shop;AccountKey={SECRET}==;",
+        f'[{{"name":"password","value":"{SECRET}"}}]',
+        f'{{"value": [{{"Value": "{SECRET}", "Key": "DB_PASSWORD"}}]}}',
+        f"- name: API_KEY\n  value: {SECRET}",
+        f'<add key="ApiKey" value="{SECRET}"/>',
+        f"DETAIL:  Key (token)=({SECRET}) already exists.",
+        f"Key (lower(api_key::text), user_id)=(a) {SECRET}, 7) already exists.",
+        f'Subject("api_key", "{SECRET}")',
+        f"Subject(type='api_key', id='{SECRET}')",
+        f"[(b'x-api-key', b'{SECRET}')]",
+        f"postgres://shop:{SECRET}",
+        f"postgres://shop:{SECRET}… (cut, 9,000 characters)",
+        f"<password>{SECRET}… (cut, 9,000 characters)",
     ],
 )
-def test_mask_text_hides_a_secret(text: str) -> None:
+def test_mask_text_hides_secret(text: str) -> None:
     masked = mask_text(text)
 
     assert SECRET not in masked
@@ -133,39 +153,44 @@ def test_mask_text_hides_a_secret(text: str) -> None:
         "KeyError: 'company'",
         "auth: connection refused",
         "the pin: pulled",
+        "cannot reach 'redis://cache:6379'",
+        "cannot reach http://[::1]:8000",
+        "Key (order_id)=(42) already exists.",
+        '[{"name": "token"}, {"name": "colour", "value": "red"}]',
         "<Order object at 0x7f3a> has <token/>",
         "postgres://shop@db.example/shop",
         "-----BEGIN CERTIFICATE-----\nMII\n-----END CERTIFICATE-----",
         '{"shipping": {"cost": 7}, "spans": [1]}',
     ],
 )
-def test_mask_text_leaves_other_text_as_it_is(text: str) -> None:
+def test_mask_text_preserves_harmless_text(text: str) -> None:
     assert mask_text(text) == text
 
 
-def test_mask_text_keeps_what_stands_around_a_secret() -> None:
+def test_mask_text_preserves_surrounding_text() -> None:
     masked = mask_text(f'{{"password": "{SECRET}", "order": 42}} at https://shop:{SECRET}@db/x?y=1')
 
     assert masked == f'{{"password": {MASK}, "order": 42}} at https://shop:{MASK}@db/x?y=1'
 
 
-def test_mask_text_keeps_the_end_of_a_call() -> None:
+def test_mask_text_preserves_closing_parenthesis() -> None:
     assert mask_text(f"charge(token='{SECRET}') failed") == f"charge(token={MASK}) failed"
 
 
-SLOW = ["a", "a_", "password ", 'password="', "://", "://a:", "token  ", "eyJaaaaaaaa.", "\\", "password=[", "['", "<a",
+PATHOLOGICAL = ["a", "a_", "password ", 'password="', "://", "://a:", "token  ", "eyJaaaaaaaa.", "\\", "password=[", "['", "<a",
         "<a:", "<token ", "<token>a", 'cookie:="', "-----BEGIN PRIVATE KEY-----", "token::", 'password=\\"', "secret]",
-        "authorization: basic =", "bearer  ", "\n", "password={'a':", "••••••", "aA"]  # fmt: skip
+        "authorization: basic =", "bearer  ", "\n", "password={'a':", "••••••", "aA", "eyJ-", "-", " ", "Key (",
+        "Key (a)=(", "('token", "name=token value=[", "value=", "://a:1", "token=a("]  # fmt: skip
 
 
-@pytest.mark.parametrize("part", SLOW)
+@pytest.mark.parametrize("part", PATHOLOGICAL)
 @pytest.mark.parametrize("start", ["token", "password=["])
-def test_mask_text_gets_through_long_text_made_to_be_slow(start: str, part: str) -> None:
+def test_mask_text_handles_pathological_input(start: str, part: str) -> None:
     """A quadratic pattern takes minutes here."""
     assert len(mask_text(start + part * (64_000 // len(part)))) > 0
 
 
-# --- whatever the text
+# --- property tests
 
 
 PIECES = st.sampled_from(
@@ -178,7 +203,7 @@ PIECES = st.sampled_from(
 @given(st.lists(PIECES, max_size=14).map("".join))
 @example('://password://"@')
 @settings(max_examples=150)
-def test_masking_a_masked_text_changes_nothing(text: str) -> None:
+def test_mask_text_is_idempotent(text: str) -> None:
     masked = mask_text(text)
 
     assert mask_text(masked) == masked
@@ -201,26 +226,26 @@ TREES = st.recursive(
 )
 
 
-def hidden(value: Any, key: str = "") -> Any:
-    """Put a secret wherever a secret key stands, whatever stood there."""
+def plant_secrets(value: Any, key: str = "") -> Any:
+    """Insert SECRET under every secret key."""
     if is_secret(key):
         return {"inner": [SECRET, value]}
     if isinstance(value, dict):
-        return {name: hidden(inner, name) for name, inner in value.items()}
-    return [hidden(inner) for inner in value] if isinstance(value, list) else value
+        return {name: plant_secrets(inner, name) for name, inner in value.items()}
+    return [plant_secrets(inner) for inner in value] if isinstance(value, list) else value
 
 
 @given(TREES)
 @settings(max_examples=100)
-def test_no_secret_survives_anywhere_and_masking_twice_changes_nothing(tree: Any) -> None:
-    masked = mask(hidden(tree))
+def test_mask_hides_all_secrets_in_one_pass(tree: Any) -> None:
+    masked = mask(plant_secrets(tree))
 
     assert SECRET not in str(masked)
     assert mask(masked) == masked
 
 
 @given(TREES)
-def test_mask_keeps_the_shape(tree: Any) -> None:
+def test_mask_preserves_structure(tree: Any) -> None:
     def shape(value: Any) -> Any:
         if isinstance(value, dict):
             return {name: None if is_secret(name) else shape(inner) for name, inner in value.items()}
@@ -230,5 +255,31 @@ def test_mask_keeps_the_shape(tree: Any) -> None:
 
 
 @pytest.mark.parametrize("key", ["Paſſword", "toKen", "PİN_token", "APİ-TOKEN"])
-def test_a_key_in_letters_that_only_compare_alike_is_masked(key: str) -> None:
+def test_key_with_unicode_case_variants_is_masked(key: str) -> None:
     assert SECRET not in mask_text(f"{key}={SECRET}")
+
+
+def test_repeated_token_prefix_is_scanned_once() -> None:
+    """A quadratic pattern takes about an hour here."""
+    text = "eyJ-" * 500_000
+
+    assert mask_text(text) == text
+
+
+@pytest.mark.parametrize(
+    "value", [{"name": "password", "value": SECRET}, {"id": SECRET, "type": "api_key"}, ["Authorization", SECRET]]
+)
+def test_mask_hides_value_named_by_sibling(value: Any) -> None:
+    assert str(mask([value])) == str([value]).replace(SECRET, MASK)
+
+
+def test_subject_id_is_masked_by_type() -> None:
+    assert mask_subject("api_key", SECRET) == MASK
+    assert mask_subject("order", "42") == "42"
+
+
+@pytest.mark.parametrize("text", ["amqp://shop:ZZZZZZZZZZ@broker/orders", f"https://{'Z' * 30}@git.example/shop"])
+def test_truncation_never_exposes_part_of_a_secret(text: str) -> None:
+    for limit in range(len(text) + 1):
+        assert "Z" not in mask_and_truncate(text, limit)
+        assert "Z" not in mask_text(truncate(text, limit))
