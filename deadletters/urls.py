@@ -45,7 +45,7 @@ urlpatterns = [
     path("letters/views/<int:view_id>/change", saved_views.change, name="saved_view_update"),
     path("letters/picked", rows.selected_rows, name="letter_selected_rows"),
     path("letters/count", listing.count, name="letter_count"),
-    re_path(r"^letters/export\.(?P<form>jsonl|csv)$", exports.letter_list, name="letter_list_export"),
+    re_path(r"^letters/export\.(?P<extension>jsonl|csv)$", exports.letter_list, name="letter_list_export"),
     path("letters/<uuid:dead_letter_id>/export.json", exports.letter, name="letter_export"),
     path("letters/<uuid:dead_letter_id>/payload", exports.payload, name="payload_download"),
     path("letters/<uuid:dead_letter_id>/", detail.detail, name="letter_detail"),
@@ -102,7 +102,7 @@ urlpatterns = [
     ),
     # Audit log
     path("audit/", audit.action_list, name="audit_list"),
-    re_path(r"^audit/export\.(?P<form>jsonl|csv)$", audit.export, name="audit_export"),
+    re_path(r"^audit/export\.(?P<extension>jsonl|csv)$", exports.audit_log, name="audit_export"),
     # Health probes (no login required)
     path("healthz", health.healthz, name="healthz"),
     path("readyz", health.readyz, name="readyz"),

@@ -47,7 +47,7 @@ class TriageForm(_ModelForm):
     muted_until_generation = OptionalTextField(
         max_length=MAX_BUILD, label="Mute until build", help_text="Unmutes when a worker starts on this build."
     )
-    reason = OptionalTextField(max_length=500, label="Comment", help_text="Recorded in the audit log.")
+    reason = OptionalTextField(max_length=500, help_text="Recorded in the audit log.")
     row_version = forms.IntegerField(widget=forms.HiddenInput)
 
     service_error: ValidationError | None = None

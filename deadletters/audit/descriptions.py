@@ -1,181 +1,167 @@
-"""What people did, in words."""
+"""Human-readable text for audit entries.
 
-from collections.abc import Callable, Mapping, Sequence
+Other programs can write to the audit table, so nothing here assumes a known action or a particular JSON shape.
+"""
+
+from collections import defaultdict
+from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass
+from datetime import datetime
 from typing import Any
 
+from django.db.models import Choices
+from django.utils import timezone
 from django.utils.translation import gettext as _
-from django.utils.translation import gettext_noop, ngettext
+from django.utils.translation import gettext_lazy, ngettext
 
 from deadletters.core.labels import get_label, get_title
-from deadletters.core.stored import retold
 from deadletters.models import Disposition, GroupState, OperatorAction, RecoveryStatus
 from deadletters.parsing.masked_json import dump_json
 from queues.core.redaction import MASK, is_secret, mask
 from queues.core.text import truncate
+from queues.models import Source
 
-_NAMES = {
-    "operator_disposition": gettext_noop("decision"),
-    "fixed_in_generation": gettext_noop("fixed in build"),
-    "muted_until_generation": gettext_noop("quiet until build"),
-    "muted_until_count": gettext_noop("quiet until letters"),
+MAX_VALUE_LENGTH = 300
+
+ACTIONS = {
+    "recover": (gettext_lazy("Recover"), gettext_lazy("Sent the message back to its queue")),
+    "triage": (gettext_lazy("Triage"), gettext_lazy("Changed triage fields")),
+    "triage_many": (gettext_lazy("Bulk triage"), gettext_lazy("Applied “%(verb)s” to %(scope)s")),
+    "note": (gettext_lazy("Note"), gettext_lazy("Added a note")),
+    "edit": (gettext_lazy("Edit payload"), gettext_lazy("Edited the payload")),
+    "restore": (gettext_lazy("Restore payload"), gettext_lazy("Restored version %(restored)s of the payload")),
+    "purge": (gettext_lazy("Purge"), gettext_lazy("Purged the letter")),
+    "reveal": (gettext_lazy("Reveal"), gettext_lazy("Revealed %(field)s")),
+    "export": (gettext_lazy("Export"), gettext_lazy("Exported the letter as %(form)s")),
+    "download_payload": (gettext_lazy("Download payload"), gettext_lazy("Downloaded the unmasked payload")),
+    "run_prepare": (gettext_lazy("Prepare run"), gettext_lazy("Prepared the run")),
+    "run_start": (gettext_lazy("Start run"), gettext_lazy("Started the run")),
+    "run_pause": (gettext_lazy("Pause run"), gettext_lazy("Paused the run")),
+    "run_resume": (gettext_lazy("Resume run"), gettext_lazy("Resumed the run")),
+    "run_stop": (gettext_lazy("Stop run"), gettext_lazy("Stopped the run")),
+    "run_discard": (gettext_lazy("Discard run"), gettext_lazy("Discarded the run")),
+    "run_now": (gettext_lazy("Run now"), gettext_lazy("Requested immediate delivery")),
+    "stop": (gettext_lazy("Stop message"), gettext_lazy("Stopped the message")),
+    "dead_letter": (gettext_lazy("Dead-letter"), gettext_lazy("Dead-lettered the message")),
+    "let_stream_go": (gettext_lazy("Unblock stream"), gettext_lazy("Unblocked the stream")),
+    "pause": (gettext_lazy("Pause queue"), gettext_lazy("Paused %(pause_target)s")),
+    "change_pause": (gettext_lazy("Change pause"), gettext_lazy("Changed the pause of %(pause_target)s")),
+    "resume": (gettext_lazy("Resume queue"), gettext_lazy("Resumed %(pause_target)s")),
+    "try_destination": (gettext_lazy("Retry destination"), gettext_lazy("Retried destination %(destination)s")),
+    "save_view": (gettext_lazy("Save view"), gettext_lazy("Saved the view “%(view)s”")),
+    "change_view": (gettext_lazy("Change view"), gettext_lazy("Changed the view “%(view)s”")),
+    "remove_view": (gettext_lazy("Remove view"), gettext_lazy("Removed the view “%(view)s”")),
 }
+"""`(label, summary)` by action code. A summary's placeholders are filled from the entry's `after` or `before`."""
 
-MAX_VALUE = 300
-"""Characters of one value, before or after."""
+_FIELD_LABELS = {
+    "operator_disposition": gettext_lazy("decision"),
+    "fixed_in_generation": gettext_lazy("fixed in build"),
+    "muted_until_generation": gettext_lazy("muted until build"),
+    "muted_until_count": gettext_lazy("muted until letter count"),
+}
+_FIELD_CHOICES: dict[str, type[Choices]] = {
+    "operator_disposition": Disposition,
+    "recovery_status": RecoveryStatus,
+    "state": GroupState,
+}
 
 
 @dataclass(frozen=True, kw_only=True)
 class Change:
-    """One value that an action changed or names, masked; None on a side that has none."""
+    """The masked values of one field before and after an action. None means that the side was not recorded."""
 
-    name: str
+    label: str
     before: str | None
     after: str | None
 
 
-def changes_of(action: OperatorAction) -> Sequence[Change]:
-    """Return what an action changed, value by value; a note stands with what it is on."""
-    if action.action == "note":
+def get_action_label(code: str) -> str:
+    """Return the short name of an action code, such as "Start run" for "run_start"."""
+    return str(ACTIONS[code][0]) if code in ACTIONS else get_title(code)
+
+
+def get_changes(action: OperatorAction) -> list[Change]:
+    """Return the values that an entry recorded, field by field."""
+    if action.action == "note":  # Notes are shown on their letter or group.
         return []
-    before, after = _changes(action.before), _changes(action.after)
+    before, after = _as_mapping(action.before), _as_mapping(action.after)
     return [
-        Change(name=_name(key), before=_value(key, before), after=_value(key, after))
-        for key in dict.fromkeys([*before, *after])
+        Change(
+            label=str(_FIELD_LABELS.get(name) or get_label(name)),
+            before=_format_value(name, before[name]) if name in before else None,
+            after=_format_value(name, after[name]) if name in after else None,
+        )
+        for name in {**before, **after}
     ]
 
 
-def _value(key: str, values: Mapping[str, Any]) -> str | None:
-    if key not in values:
-        return None
-    value = MASK if is_secret(key) else mask(values[key])
-    return truncate(dump_json(value), MAX_VALUE) if isinstance(value, dict | list) else _shown(key, value)
-
-
 def describe(action: OperatorAction) -> str:
-    """Say an action in a line, such as "Changed owner: olga → vera, state: new → ongoing"."""
-    before, after = _changes(action.before), _changes(action.after)
-    if action.action == "recover" and after.get("outcome") == "sent":
-        return _("Sent it back to its queue")
-    if action.action == "recover":
-        return _("Tried to recover: %(outcome)s") % {"outcome": _shown("", after.get("outcome", ""))}
-    if action.action == "triage" and after:
-        changes = (f"{_name(key)}: {_shown(key, before.get(key))} → {_shown(key, after[key])}" for key in after)
+    """Summarize an entry in one line, such as "Changed owner: olga → vera". The caller must mask the result."""
+    code, before, after = action.action, _as_mapping(action.before), _as_mapping(action.after)
+    if code not in ACTIONS or (code in ("recover", "export") and not after):
+        return get_action_label(code)
+    if code == "triage" and after:
+        changes = (f"{change.label}: {change.before or '–'} → {change.after}" for change in get_changes(action))
         return _("Changed %(changes)s") % {"changes": ", ".join(changes)}
-    if action.action == "triage_many":
-        asked = _shown("", after.get("verb", ""))
-        said = _("Triaged at once (%(verb)s)") % {"verb": asked} + _letters(after.get("letters"))
-        return f"{said}: {retold(str(after.get('scope', '')))}"
-    if action.action in ("edit", "restore"):
-        return _of_payload(action.action, before, after)
-    found = (
-        _of_queues(action.action, before, after)
-        or _of_runs(action.action, after)
-        or _of_reading(action.action, after)
-        or _of_views(action.action, before, after)
-    )
-    return found or get_title(action.action)
+
+    values = defaultdict(str, {name: str(value) for name, value in (after or before).items() if value is not None})
+    for name in ("outcome", "verb", "kind"):
+        values[name] = get_label(values[name])
+    source = str(dict(Source.choices).get(values["source"], values["source"]))
+    values["pause_target"] = f"{values['kind']} {values['value']} ({source})" if values["value"] else source
+    summary = _get_summary_format(code, before, after) % values
+
+    if code in ("edit", "restore"):
+        versions = {"summary": summary, "old": before.get("version"), "new": after.get("version")}
+        return _("%(summary)s: version %(old)s → %(new)s") % versions
+    if code in ("triage_many", "run_start", "run_stop", "download_payload"):
+        return ", ".join([summary, *_format_counts(after)])
+    return summary
 
 
-def _of_payload(action: str, before: Mapping[str, Any], after: Mapping[str, Any]) -> str:
-    versions = {"old": before.get("version"), "new": after.get("version"), "restored": after.get("restored")}
-    if action == "restore":
-        return _("Restored version %(restored)s of the payload: version %(old)s → %(new)s") % versions
-    return _("Edited the payload: version %(old)s → %(new)s") % versions
+def _get_summary_format(code: str, before: Mapping[str, Any], after: Mapping[str, Any]) -> str:
+    """Return the summary from `ACTIONS`, or a more specific one if the recorded values call for it."""
+    if code == "recover" and after.get("outcome") != "sent":
+        return _("Tried to recover: %(outcome)s")
+    if code == "stop" and after.get("outcome") == "revoked":
+        return _("Stopped the message and revoked its current attempt")
+    if code == "export" and after.get("filter"):
+        return _("Exported %(filter)s as %(form)s")
+    if code == "save_view" and after.get("shared"):
+        return _("Saved and shared the view “%(view)s”")
+    if code == "change_view" and before.get("shared") != after.get("shared"):
+        return _("Shared the view “%(view)s”") if after.get("shared") else _("Unshared the view “%(view)s”")
+    return str(ACTIONS[code][1])
 
 
-def _of_queues(action: str, before: Mapping[str, Any], after: Mapping[str, Any]) -> str:
-    """Say what was done to a live message, a stream, a pause or a destination; empty for anything else."""
-    outcome = after.get("outcome", "")
-    paused = _paused(after or before)
-    return {
-        "run_now": _("Ran it now") if outcome == "due" else _("Woke its drainers; it was due"),
-        "stop": _("Stopped it, and undid its run") if outcome == "revoked" else _("Stopped it"),
-        "dead_letter": _("Dead-lettered it"),
-        "let_stream_go": _("Let its stream go on"),
-        "pause": _("Paused %(paused)s") % {"paused": paused},
-        "change_pause": _("Changed the pause of %(paused)s") % {"paused": paused},
-        "resume": _("Resumed %(paused)s") % {"paused": paused},
-        "purge": _("Purged it"),
-        "try_destination": _("Had %(destination)s tried") % {"destination": after.get("destination", "")},
-    }.get(action, "")
+def _format_counts(after: Mapping[str, Any]) -> list[str]:
+    """Return a phrase such as "3 letters" for each non-zero count in an entry."""
+    recorded = {**_as_mapping(after.get("plan")), **after}
+    counts = defaultdict(int, {name: value for name, value in recorded.items() if isinstance(value, int)})
+    counts["canary"] = min(counts["canary"], counts["letters"] - counts["to_skip"])
+    formats = {
+        "letters": ngettext("%(count)s letter", "%(count)s letters", counts["letters"]),
+        "to_skip": _("%(count)s to be skipped"),
+        "canary": _("canary of %(count)s"),
+        "not_sent": _("%(count)s not sent"),
+        "bytes": ngettext("%(count)s byte", "%(count)s bytes", counts["bytes"]),
+    }
+    return [text % {"count": f"{counts[name]:,}"} for name, text in formats.items() if counts[name] > 0]
 
 
-def _paused(values: Mapping[str, Any]) -> str:
-    parts = (values.get("source"), get_label(str(values.get("kind") or "")), values.get("value"))
-    return " ".join(str(part) for part in parts if part)
-
-
-def _of_runs(action: str, after: Mapping[str, Any]) -> str:
-    """Say what was done to a recovery run; empty for anything else."""
-    not_sent = _some(after.get("not_sent"), lambda n: ngettext("%(n)s not sent", "%(n)s not sent", n))
-    return {
-        "run_prepare": _("Prepared it"),
-        "run_start": _started(after),
-        "run_pause": _("Paused it"),
-        "run_resume": _("Resumed it"),
-        "run_stop": _("Stopped it") + not_sent,
-    }.get(action, "")
-
-
-def _started(after: Mapping[str, Any]) -> str:
-    letters, to_skip, canary = after.get("letters"), after.get("to_skip", 0), _changes(after.get("plan")).get("canary")
-    if isinstance(canary, int) and isinstance(letters, int) and isinstance(to_skip, int):
-        canary = min(canary, letters - to_skip)
-    skipped = _some(to_skip, lambda n: ngettext("%(n)s to be skipped", "%(n)s to be skipped", n))
-    first = _some(canary, lambda n: ngettext("%(n)s first", "%(n)s first", n))
-    return _("Started it") + _letters(letters) + skipped + first
-
-
-def _of_reading(action: str, after: Mapping[str, Any]) -> str:
-    """Say what was read that not everybody sees, or taken away; empty for anything else."""
-    exported = _("Exported %(what)s as %(form)s") if after.get("filter") else _("Exported it as %(form)s")
-    size = _some(after.get("bytes"), lambda n: ngettext("%(n)s byte", "%(n)s bytes", n))
-    return {
-        "export": exported % {"what": retold(str(after.get("filter"))), "form": after.get("form", "")},
-        "download_payload": _("Downloaded the payload, unmasked") + size,
-        "reveal": _("Revealed %(field)s") % {"field": retold(str(after.get("field", "")))},
-        "note": _("Wrote a note"),
-    }.get(action, "")
-
-
-def _of_views(action: str, before: Mapping[str, Any], after: Mapping[str, Any]) -> str:
-    """Say what was done to a saved view; empty for anything else."""
-    name = str((after or before).get("view", ""))
-    is_shared, was_shared = after.get("shared"), before.get("shared")
-    changed = _("Shared the view “%(name)s”") if is_shared and not was_shared else _("Changed the view “%(name)s”")
-    return {
-        "save_view": _("Saved the view “%(name)s”, for everybody") if is_shared else _("Saved the view “%(name)s”"),
-        "change_view": _("Unshared the view “%(name)s”") if was_shared and not is_shared else changed,
-        "remove_view": _("Removed the view “%(name)s”"),
-    }.get(action, "") % {"name": name}
-
-
-def _letters(number: Any) -> str:
-    return _some(number, lambda n: ngettext("%(n)s letter", "%(n)s letters", n))
-
-
-def _some(number: Any, phrase: Callable[[int], str]) -> str:
-    return ", " + phrase(number) % {"n": f"{number:,}"} if isinstance(number, int) and number else ""
-
-
-def _changes(values: Any) -> Mapping[str, Any]:
-    return values if isinstance(values, Mapping) else {}
-
-
-def _name(key: str) -> str:
-    return _(_NAMES[key]) if key in _NAMES else get_label(key)
-
-
-def _shown(key: str, value: Any) -> str:
+def _format_value(name: str, value: Any) -> str:
+    value = MASK if is_secret(name) else mask(value)
     if value is None or value == "":
         return "–"
-    if key == "operator_disposition" and value in Disposition.values:
-        return str(Disposition(value).label).lower()
-    if key == "recovery_status" and value in RecoveryStatus.values:
-        return str(RecoveryStatus(value).label).lower()
-    if key == "state" and value in GroupState.values:
-        return str(GroupState(value).label).lower()
-    if key == "muted_until":
-        return f"{str(value)[:16].replace('T', ' ')} UTC"
-    return get_label(str(value)[:100]) if not key else str(value)[:100]
+    if name in _FIELD_CHOICES and value in _FIELD_CHOICES[name].values:
+        return str(_FIELD_CHOICES[name](value).label).lower()
+    if name == "muted_until":
+        with suppress(ValueError, OverflowError):
+            return f"{timezone.localtime(datetime.fromisoformat(str(value))):%Y-%m-%d %H:%M %Z}"
+    return truncate(dump_json(value) if isinstance(value, dict | list) else str(value), MAX_VALUE_LENGTH)
+
+
+def _as_mapping(value: Any) -> Mapping[str, Any]:
+    return value if isinstance(value, Mapping) else {}

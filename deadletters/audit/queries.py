@@ -22,7 +22,7 @@ EXPORT_CHUNK_SIZE = 500
 MAX_SUGGESTIONS = 100
 
 SCAN_LIMIT = 50_000
-"""Number of recent entries examined for the filters that have no index: comment text and target type."""
+"""Number of recent entries examined for the filters that have no index: reason text and target type."""
 
 MAX_JSON_LENGTH = 4_000
 """Characters read from each of an entry's `before` and `after` columns."""
@@ -52,6 +52,11 @@ class AuditEntry:
     @property
     def cursor(self) -> NumberedCursor:
         return NumberedCursor(at=self.action.at, position=self.action.pk)
+
+    @property
+    def run_group(self) -> FailureGroup | None:
+        """The target group, if it is the group that the target run recovers."""
+        return self.group if self.run and self.run.group_id == self.action.group_id else None
 
     @property
     def queue(self) -> str:

@@ -12,8 +12,8 @@ MAX_PHRASE = 500
 
 PHRASES = (
     # What a run is of, and why
-    gettext_noop("1 picked letter"),
-    gettext_noop("%(number)s picked letters"),
+    gettext_noop("1 selected letter"),
+    gettext_noop("%(number)s selected letters"),
     gettext_noop("Replay of group %(group_id)s on build %(build)s"),
     gettext_noop("All dead letters"),
     gettext_noop("A person asked for it: retry now"),

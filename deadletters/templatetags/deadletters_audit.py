@@ -1,16 +1,29 @@
-"""Tags of what people did, in words; all of it masked."""
+"""Template filters for audit entries."""
 
 from django import template
 
 from deadletters.audit import descriptions
+from deadletters.audit.queries import MAX_JSON_LENGTH, AuditEntry
 from deadletters.models import OperatorAction
+from deadletters.parsing.masked_json import mask_json_prefix
 from queues.core.redaction import mask_text
 from queues.core.text import escape_controls
 
 register = template.Library()
+register.filter("action_label", descriptions.get_action_label)
+register.filter("action_changes", descriptions.get_changes)
 
 
 @register.filter
-def said(action: OperatorAction) -> str:
-    """Say an action in a line."""
+def action_summary(action: OperatorAction) -> str:
+    """Return a masked one-line description of an action."""
     return escape_controls(mask_text(descriptions.describe(action)))
+
+
+@register.filter
+def truncated_json(entry: AuditEntry) -> list[str]:
+    """Return masked excerpts of `before` and `after` if either was too long to load, otherwise an empty list."""
+    texts = [text for text in (entry.before, entry.after) if text]
+    if all(len(text) <= MAX_JSON_LENGTH for text in texts):
+        return []
+    return [mask_json_prefix(text, MAX_JSON_LENGTH) for text in texts]

@@ -3,19 +3,12 @@
 from django import template
 from django.utils.translation import gettext as _
 
-from deadletters.filters.base import ListFilter
 from deadletters.letters.queries.counts import LetterCount
 from deadletters.letters.queries.listing import COUNT_CAP
 from deadletters.letters.services import get_decision_token
 from deadletters.models import DeadLetter
 
 register = template.Library()
-
-
-@register.simple_tag
-def without(filters: ListFilter, name: str) -> str:
-    """Return the filter as a query string without one of its parts."""
-    return filters.query(**{name: ""})
 
 
 @register.filter

@@ -1,4 +1,4 @@
-"""Downloads: one letter, its payload's bytes, and the list as it is filtered."""
+"""File downloads. The export services check permissions and record each download in the audit log."""
 
 from uuid import UUID
 
@@ -10,8 +10,9 @@ from django.views.decorators.http import require_POST, require_safe
 
 from deadletters.core import permissions
 from deadletters.core.exceptions import error_message
+from deadletters.filters import AuditFilter
 from deadletters.models import DeadLetter
-from deadletters.reports import export_letters
+from deadletters.reports import export_audit, export_letters
 from deadletters.reports.export_letters import ExportFormat
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.http import stream_with_timeout
@@ -19,40 +20,56 @@ from deadletters.web.common.params import allow_params
 from deadletters.web.letters.detail import no_such_letter, whole
 from deadletters.web.letters.listing import filters_of
 
-PLAIN = "text/plain; charset=utf-8"
-TYPES = {ExportFormat.JSON_LINES: "application/x-ndjson; charset=utf-8", ExportFormat.CSV: "text/csv; charset=utf-8"}
+PLAIN_TEXT = "text/plain; charset=utf-8"
+CONTENT_TYPES = {"jsonl": "application/x-ndjson; charset=utf-8", "csv": "text/csv; charset=utf-8"}
 
 
 @require_permission(permissions.VIEW)
 @require_safe
-def letter_list(request: HttpRequest, form: str) -> HttpResponseBase:
-    """Stream the list that the filter names; 400 with the reason for a filter that is not understood."""
+def letter_list(request: HttpRequest, extension: str) -> HttpResponseBase:
+    """Stream the matching letters as CSV or JSON Lines. An invalid filter gives status 400."""
     now = timezone.now()
-    known = ExportFormat(form)
     try:
-        export = export_letters.export_letters(filters=filters_of(request), form=known, user=request.user, now=now)
+        export = export_letters.export_letters(
+            filters=filters_of(request), form=ExportFormat(extension), user=request.user, now=now
+        )
     except ValidationError as exc:
-        return HttpResponse(error_message(exc), status=400, content_type=PLAIN)
-    response = StreamingHttpResponse(stream_with_timeout(export.lines), content_type=TYPES[known])
-    return named(response, f"dead-letters-{now:%Y%m%d-%H%M%S}.{known}")
+        return HttpResponse(error_message(exc), status=400, content_type=PLAIN_TEXT)
+    response = StreamingHttpResponse(stream_with_timeout(export.lines), content_type=CONTENT_TYPES[extension])
+    return _as_attachment(response, f"dead-letters-{now:%Y%m%d-%H%M%S}.{extension}")
+
+
+@require_permission(permissions.VIEW)
+@require_safe
+def audit_log(request: HttpRequest, extension: str) -> HttpResponseBase:
+    """Stream the matching audit entries as CSV or JSON Lines. An invalid filter gives status 400."""
+    now = timezone.now()
+    try:
+        export = export_audit.export_actions(
+            filters=AuditFilter.parse(request.GET), form=ExportFormat(extension), user=request.user, now=now
+        )
+    except ValidationError as exc:
+        return HttpResponse(error_message(exc), status=400, content_type=PLAIN_TEXT)
+    response = StreamingHttpResponse(stream_with_timeout(export.lines), content_type=CONTENT_TYPES[extension])
+    return _as_attachment(response, f"audit-{now:%Y%m%d-%H%M%S}.{extension}")
 
 
 @require_permission(permissions.VIEW)
 @require_safe
 @allow_params()
 def letter(request: HttpRequest, dead_letter_id: UUID) -> HttpResponseBase:
-    """Send one letter as JSON, masked."""
+    """Download one letter as masked JSON."""
     try:
         text = export_letters.export_letter(dead_letter_id=dead_letter_id, user=request.user)
     except DeadLetter.DoesNotExist:
-        return _missing()
-    return named(HttpResponse(text, content_type="application/json"), f"dead-letter-{dead_letter_id}.json")
+        return HttpResponse(_("Dead letter not found."), status=404, content_type=PLAIN_TEXT)
+    return _as_attachment(HttpResponse(text, content_type="application/json"), f"dead-letter-{dead_letter_id}.json")
 
 
 @require_permission(permissions.REVEAL)
 @require_POST
 def payload(request: HttpRequest, dead_letter_id: UUID) -> HttpResponseBase:
-    """Stream a payload's bytes, as JSON only where they are the database's own rendering; 422 without a reason."""
+    """Download an unmasked payload. Without a reason, show the letter again with status 422."""
     reason = request.POST.get("reason", "")
     try:
         stored = export_letters.export_payload(dead_letter_id=dead_letter_id, user=request.user, reason=reason)
@@ -60,18 +77,15 @@ def payload(request: HttpRequest, dead_letter_id: UUID) -> HttpResponseBase:
         return no_such_letter(request)
     except ValidationError as exc:
         return whole(request, dead_letter_id, status=422, download_error=error_message(exc))
-    kind, ending = ("application/octet-stream", "bin") if stored.is_exact else ("application/json", "json")
-    response = StreamingHttpResponse(stream_with_timeout(stored.pieces()), content_type=kind)
+    # Bytes stored as received can be anything. Only a payload rendered by PostgreSQL is known to be JSON.
+    content_type, extension = ("application/octet-stream", "bin") if stored.is_exact else ("application/json", "json")
+    response = StreamingHttpResponse(stream_with_timeout(stored.pieces()), content_type=content_type)
     response["Content-Length"] = str(stored.size)
-    return named(response, f"payload-{dead_letter_id}.{ending}")
+    return _as_attachment(response, f"payload-{dead_letter_id}.{extension}")
 
 
-def named(response: HttpResponseBase, name: str) -> HttpResponseBase:
-    """Let a browser save the answer, and never show it: it holds what others wrote."""
-    response["Content-Disposition"] = f'attachment; filename="{name}"'
+def _as_attachment(response: HttpResponseBase, filename: str) -> HttpResponseBase:
+    """Mark a response as a download. Its content is untrusted, so the browser must never render it."""
+    response["Content-Disposition"] = f'attachment; filename="{filename}"'
     response["X-Content-Type-Options"] = "nosniff"
     return response
-
-
-def _missing() -> HttpResponse:
-    return HttpResponse(_("There is no such dead letter."), status=404, content_type=PLAIN)

@@ -75,7 +75,7 @@ def test_back_after_a_filter_is_the_page_as_it_was_with_all_that_works_on_it(ope
     def shows(name):
         expect(box).to_have_value(f"status:{name}")
         expect(state).to_have_value(name)
-        expect(page).to_have_title(f"Dead letters in state {name} · Deadletters")
+        expect(page).to_have_title(f"Dead letters (Status: {name.capitalize()}) · Deadletters")
         page.keyboard.press("?")
         expect(page.get_by_role("dialog", name="Keyboard shortcuts")).to_be_visible()
         page.keyboard.press("Escape")

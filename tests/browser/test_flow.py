@@ -37,7 +37,7 @@ def test_find_read_note_and_recover_one_letter(open_page, script):
     page.get_by_label("Search", exact=True).fill("carddeclined")
     page.get_by_role("button", name="Search").click()
     expect(page.locator("[data-row]")).to_have_count(1)
-    expect(page.locator("#results")).to_contain_text("with “carddeclined” in them")
+    expect(page.locator("#results")).to_contain_text("Text: carddeclined")
     assert "q=carddeclined" in page.url
     page.get_by_role("link", name="billing.ChargeCard").click()
 

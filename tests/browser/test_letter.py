@@ -125,7 +125,7 @@ def test_hostile_text_does_nothing_on_the_page_in_a_fragment_and_in_the_audit(op
     expect(page.locator("#revealed pre")).to_contain_text("<img src=x")
     page.goto("/audit/")
     expect(page.locator("tbody tr")).to_have_count(2)
-    page.get_by_text("Before and after").first.click()
+    page.locator("tbody summary").first.click()
     expect(page.locator("main")).to_contain_text("<img src=x")
     assert page.title() != "owned"
     assert page.locator("main img").count() == 0

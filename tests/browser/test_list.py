@@ -36,11 +36,11 @@ def test_a_search_is_the_filter_and_its_chips_take_parts_of_it_away(open_page, s
     expect(page.locator("[data-row]")).to_have_count(1)
     expect(page.get_by_label("Search", exact=True)).to_have_value("status:open type:order.placed boom")
     assert page.url.endswith("/letters/?status=open&type=order.placed&q=boom")
-    page.get_by_role("link", name="No longer filter by: type order.placed").click()
+    page.get_by_role("link", name="Remove filter Type: order.placed").click()
     expect(page.locator("[data-row]")).to_have_count(2)
     expect(page.get_by_label("Search", exact=True)).to_have_value("status:open boom")
     search(page, "stauts:open boom")
-    expect(page.locator("#results")).to_contain_text("did you mean “status”?")
+    expect(page.locator("#results")).to_contain_text("Did you mean “status”?")
     expect(page.get_by_label("Search", exact=True)).to_have_value("stauts:open boom")
 
 
@@ -132,7 +132,7 @@ def test_all_that_match_are_taken_from_every_page_and_nothing_else(open_page):
     page.get_by_label("Search", exact=True).fill("type:b")
     page.get_by_role("button", name="Give up 30…").click()
     expect(page.get_by_role("heading", level=1)).to_have_text("Give up 30 letters")
-    expect(page.locator("main")).to_contain_text("Dead letters type a")
+    expect(page.locator("main")).to_contain_text("Type: a")
     page.get_by_role("button", name="Give up 30 letters").click()
     expect(page.locator(".messages")).to_contain_text("Given up 30 of 30 letters.")
     closed = DeadLetter.objects.filter(recovery_status=RecoveryStatus.PERMANENTLY_FAILED)
@@ -149,7 +149,7 @@ def test_one_pick_taken_back_takes_all_that_match_back(open_page):
     page.get_by_role("button", name="Take all 30 that match").click()
     page.locator("input.pick").first.uncheck()
     page.get_by_role("button", name="Recover 24…").click()
-    expect(page.get_by_role("heading", level=1)).to_have_text("24 picked letters")
+    expect(page.get_by_role("heading", level=1)).to_have_text("24 selected letters")
     assert RecoveryRun.objects.get().snapshot_size == 24
 
 

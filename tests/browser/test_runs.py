@@ -45,13 +45,13 @@ def test_a_group_is_recovered_canary_first_and_every_letter_is_verified(open_pag
     expect(page.get_by_label("First, as a canary")).to_have_value("two")
     if script:
         page.get_by_label("First, as a canary").fill("9")
-        expect(page.get_by_role("button", name="Recover 5 letters, 5 first")).to_be_visible()
+        expect(page.get_by_role("button", name="Recover 5 letters, canary of 5")).to_be_visible()
     page.get_by_label("First, as a canary").fill("2")
     page.get_by_label("Reason, for the record").fill("the shop is mended")
     if script:
-        expect(page.get_by_role("button", name="Recover 5 letters, 2 first")).to_be_visible()
+        expect(page.get_by_role("button", name="Recover 5 letters, canary of 2")).to_be_visible()
     page.get_by_role("button", name="Recover 5 letters").click()
-    expect(page.locator("#timeline")).to_contain_text("Started it, 5 letters, 2 first")
+    expect(page.locator("#timeline")).to_contain_text("Started the run, 5 letters, canary of 2")
 
     dispatch_runs(5)
     reread(page, script)
@@ -94,5 +94,5 @@ def test_letters_are_picked_with_the_shift_key_and_counted(open_page, shop):
     for key in "jjjjx":
         page.keyboard.press(key)
     page.get_by_role("button", name="Recover 3…").click()
-    expect(page.get_by_role("heading", level=1)).to_have_text("3 picked letters")
+    expect(page.get_by_role("heading", level=1)).to_have_text("3 selected letters")
     assert RecoveryRun.objects.get().snapshot_size == 3

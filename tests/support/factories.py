@@ -134,7 +134,7 @@ def create_run(letters: Sequence[DeadLetter] = (), *, states: Sequence[ItemState
         "kind": RunKind.PERSON,
         "state": RunState.READY,
         "scope": {"letters": [str(letter.pk) for letter in letters]},
-        "scope_label": f"{len(letters)} picked letters",
+        "scope_label": f"{len(letters)} selected letters",
         "plan": {},
         "actor": "olga",
         "snapshot_at": created_at,

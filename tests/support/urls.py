@@ -96,7 +96,7 @@ VALUES: dict[str, Callable[[], Any]] = {
     "source": lambda: "inbox",
     "message_id": message_id,
     "pause_id": lambda: pause().pk,
-    "form": lambda: "csv",
+    "extension": lambda: "csv",
     "view_id": lambda: view().pk,
 }
 """What a parameter of a URL is given."""

@@ -86,7 +86,7 @@ def test_a_single_recovery_and_a_run_send_a_message_once(shop, olga):
     [
         ("scope", {"everything": True}, "its scope is not understood: This is no scope of a run."),
         ("scope", {"letters": ["no id"]}, "its scope is not understood: This is no scope of a run: an id is none."),
-        ("scope", {"filter": {"colour": "red"}}, "its scope is not understood: There is no filter “colour”"),
+        ("scope", {"filter": {"colour": "red"}}, "its scope is not understood: Unknown filter “colour”"),
         ("plan", {"canary": "five"}, "stopped: its plan is not understood: Canary must be a whole number."),
     ],
 )

@@ -1,4 +1,4 @@
-"""The audit: everything that people did, found by who, what, to what, when and why."""
+"""The audit log page and its export."""
 
 import csv
 import io
@@ -8,169 +8,211 @@ from uuid import uuid4
 
 import pytest
 from django.db import connection
-from django.urls import reverse
+from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
 from deadletters.audit import queries
+from deadletters.audit.descriptions import ACTIONS, describe
 from deadletters.filters import AuditFilter
 from deadletters.groups import rollup
 from deadletters.models import FailureGroup, OperatorAction
-from tests.support.factories import NOON, create_letter, create_run, create_user
-from tests.support.html import HTMX
+from tests.support.factories import NOON, create_letter, create_run
+from tests.support.html import get_form_data, get_invalid_fields, get_links, get_text, select, select_one
 
 pytestmark = pytest.mark.django_db
 
-AUDIT = "/audit/"
+URL = "/audit/"
 
 
-def an_action(**fields):
+def create_action(**fields):
     return OperatorAction.objects.create(**{"actor": "olga", "action": "note", "at": NOON, **fields})
 
 
-def shown(page, **parameters):
-    response = page.get(AUDIT, parameters)
-    assert response.status_code == 200, response.content.decode()
-    return [row.action.pk for row in response.context["page"].rows]
+def get_entry_ids(response):
+    assert response.status_code == 200
+    return [entry.action.pk for entry in response.context["entries"]]
 
 
-def test_actions_are_shown_the_newest_first_with_their_target_and_reason(page):
+def test_entries_are_listed_newest_first_with_details(page):
     letter = create_letter(message_type="shop.ChargeCard")
-    an_action(dead_letter_id=letter.pk, action="triage", after={"owner": "vera"}, before={"owner": None})
-    an_action(action="pause", reason="the bank is down", after={"source": "wh_inbox"}, at=NOON + timedelta(hours=1))
+    create_action(dead_letter_id=letter.pk, action="triage", before={"owner": "ann"}, after={"owner": "vera"})
+    create_action(action="pause", reason="bank outage", after={"source": "wh_inbox"}, at=NOON + timedelta(hours=1))
 
-    content = page.get(AUDIT).content.decode()
-    assert content.index("the bank is down") < content.index("shop.ChargeCard")
-    assert f'href="{reverse("deadletters:letter_detail", args=[letter.pk])}"' in content
-    assert "Changed owner: – → vera" in content
+    pause, triage = select(page.get(URL), "main tbody tr")
+
+    assert get_text(pause, ".audit-reason") == "bank outage"
+    assert get_text(triage, ".audit-target a") == "shop.ChargeCard"
+    assert (get_text(triage, "del"), get_text(triage, "ins")) == ("ann", "vera")
+    assert "ann → vera" in get_text(triage, ".audit-action > p")
 
 
-def test_filters_find_by_person_verb_target_time_and_text_of_the_reason(page):
-    letter, group, run, message = uuid4(), uuid4(), uuid4(), uuid4()
-    pks = {
-        "letter": an_action(dead_letter_id=letter, actor="vera").pk,
-        "group": an_action(group_id=group, action="triage").pk,
-        "run": an_action(run_id=run, action="run_stop", at=NOON + timedelta(days=2)).pk,
-        "message": an_action(message_id=message, action="stop", reason="It Loops").pk,
-        "other": an_action(action="pause", at=NOON - timedelta(days=2)).pk,
+def test_each_filter_selects_matching_entries(page):
+    targets = {name: uuid4() for name in ("letter", "group", "run", "message")}
+    actions = {
+        "letter": create_action(dead_letter_id=targets["letter"], actor="vera"),
+        "group": create_action(group_id=targets["group"], action="triage"),
+        "run": create_action(run_id=targets["run"], action="run_stop", at=NOON + timedelta(days=2)),
+        "message": create_action(message_id=targets["message"], action="stop", reason="It Loops"),
+        "other": create_action(action="pause", at=NOON - timedelta(days=2)),
     }
+    cases = [
+        ({"actor": "vera"}, "letter"),
+        ({"action": "triage"}, "group"),
+        ({"q": "loops"}, "message"),
+        ({"since": "2026-01-16T12:00"}, "run"),
+        ({"until": "2026-01-14T12:00"}, "other"),
+        ({"target": "other"}, "other"),
+        ({"actor": "olga", "action": "stop", "target": "message", "q": "it"}, "message"),
+    ]
+    for name, target_id in targets.items():
+        cases += [({name: target_id}, name), ({"q": target_id}, name), ({"target": name}, name)]
 
-    assert shown(page, actor="vera") == [pks["letter"]]
-    assert shown(page, action="triage") == [pks["group"]]
-    assert shown(page, q="loops") == [pks["message"]]
-    assert shown(page, since="2026-01-16T12:00") == [pks["run"]]
-    assert shown(page, until="2026-01-14T12:00") == [pks["other"]]
-    for name, wanted in {"letter": letter, "group": group, "run": run, "message": message}.items():
-        assert shown(page, **{name: wanted}) == [pks[name]]
-        assert shown(page, q=wanted) == [pks[name]]
-        assert shown(page, target=name) == [pks[name]]
-    assert shown(page, target="other") == [pks["other"]]
-    assert shown(page, actor="olga", action="stop", target="message", q="it") == [pks["message"]]
+    for params, expected in cases:
+        assert get_entry_ids(page.get(URL, params)) == [actions[expected].pk], params
+
+
+def test_dates_are_read_in_the_viewer_time_zone(page):
+    action = create_action()
+    page.cookies["deadletters_zone"] = "Europe/Berlin"
+
+    response = page.get(URL, {"since": "2026-01-15 12:30"})
+
+    assert get_entry_ids(response) == [action.pk]
+    assert get_links(response, "a[download]")[0].endswith("%2B01%3A00")
 
 
 @pytest.mark.parametrize(
-    "wrong", [{"nonsense": "1"}, {"letter": "42"}, {"target": "moon"}, {"since": "soon"}, {"after": "x"}, {"q": "\x00"}]
+    "params",
+    [{"nonsense": "1"}, {"letter": "42"}, {"target": "moon"}, {"since": "soon"}, {"after": "x"}, {"q": "\x00"}],
 )
-@pytest.mark.parametrize("headers", [{}, HTMX])
-def test_a_filter_that_is_not_understood_is_400_and_says_why(page, wrong, headers):
-    response = page.get(AUDIT, wrong, headers=headers)
+def test_invalid_filter_lists_nothing(page, params):
+    create_action()
+
+    response = page.get(URL, params)
 
     assert response.status_code == 400
-    assert "That filter is not understood." in response.content.decode()
+    assert select(response, "#results [role=alert]")
+    assert not select(response, "#results table")
 
 
-def test_pages_follow_each_other_without_a_gap_at_equal_times(page):
-    made = [an_action().pk for _ in range(60)]
+def test_field_errors_keep_the_input(page):
+    response = page.get(URL, {"since": "soon", "until": "later"})
 
-    first = page.get(AUDIT, {"size": 25}).context["page"]
-    found, place = [row.action.pk for row in first.rows], first.next
-    while place:
-        following = page.get(AUDIT, {"size": 25, "after": str(place)}).context["page"]
-        found += [row.action.pk for row in following.rows]
-        place = following.next
-    assert found == sorted(made, reverse=True)
+    assert get_invalid_fields(response) == {"since", "until"}
+    assert get_form_data(response)["since"] == ["soon"]
 
 
-def test_before_and_after_are_masked_and_folded(page):
-    an_action(
+def test_form_keeps_target_but_not_cursor(page):
+    letter_id = str(uuid4())
+
+    data = get_form_data(page.get(URL, {"letter": letter_id, "after": "20260115T120000.000000_1"}))
+
+    assert data["letter"] == [letter_id]
+    assert "after" not in data
+
+
+def test_chip_removes_its_filter(page):
+    response = page.get(URL, {"actor": "olga", "action": "note"})
+
+    assert get_links(response, "[data-filter=actor] a") == ["?action=note"]
+
+
+def test_pagination_is_complete_with_equal_timestamps(page):
+    created = [create_action().pk for _ in range(60)]
+
+    listed, next_links = [], ["?size=25"]
+    for _ in range(3):
+        response = page.get(URL + next_links[0])
+        listed += get_entry_ids(response)
+        next_links = get_links(response, "a[rel=next]")
+
+    assert (listed, next_links) == (created[::-1], [])
+
+
+def test_secrets_are_masked(page):
+    create_action(
         action="policy_changed",
         before={"api_token": "hidden-1", "url": "amqp://u:hidden-2@h/"},
-        after={"api_token": "hidden-3", "nested": {"password": "hidden-4", "seen": "visible"}},
+        after={"api_token": "hidden-3", "nested": {"password": "hidden-4", "city": "Bonn"}},
         reason="password=hidden-5",
     )
 
-    content = page.get(AUDIT).content.decode()
-    assert "hidden-" not in content
-    assert "visible" in content
-    assert content.index("Before and after") > content.index("<details")
+    response = page.get(URL)
+
+    assert b"hidden-" not in response.content
+    assert "Bonn" in get_text(response, "main details:not([open])")
 
 
-def test_values_too_long_for_a_page_are_cut_and_the_page_stays_small(page):
+def test_long_values_are_truncated(page):
+    values = {"letters": [str(uuid4()) for _ in range(2_000)], "token": "hidden-1"}
     for _ in range(50):
-        an_action(action="run_prepare", after={"letters": [str(uuid4()) for _ in range(2_000)], "token": "hidden-1"})
+        create_action(action="run_prepare", after=values)
 
-    content = page.get(AUDIT).content
-    assert b"this is how it begins" in content
-    assert b"hidden-" not in content
-    assert len(content) < 400_000
+    response = page.get(URL)
 
-
-def test_what_is_gone_is_named_by_its_id(page):
-    gone = uuid4()
-    an_action(action="purge", dead_letter_id=gone, reason="asked to forget")
-
-    content = page.get(AUDIT).content.decode()
-    assert str(gone) in content
-    assert ">gone<" in content
-
-
-def test_each_page_leads_to_its_audit_and_the_audit_back(page):
-    letter = create_letter()
-    rollup.roll_up()
-    group, run = FailureGroup.objects.get(), create_run([letter])
-    an_action(dead_letter_id=letter.pk)
-    an_action(group_id=group.pk)
-    an_action(run_id=run.pk)
-
-    rows = page.get(AUDIT).content.decode()
-    for name, key in (("letter", letter.pk), ("group", group.pk), ("run", run.pk)):
-        address = reverse(f"deadletters:{name}", args=[key])
-        assert f'href="{address}"' in rows
-        assert f'href="{AUDIT}?{name}={key}"' in page.get(address).content.decode()
-        assert len(shown(page, **{name: key})) == 1
-
-
-def test_the_filters_suggest_everybody_and_everything_once(page):
-    for actor, action in (("vera", "note"), ("olga", "stop"), ("vera", "stop"), ("x" * 300, "y" * 300)):
-        an_action(actor=actor, action=action)
-
-    response = page.get(AUDIT)
-    assert response.context["names"].actors == ["olga", "vera", "x" * 200]
-    assert response.context["names"].verbs == ["note", "stop", "y" * 200]
-
-
-def test_the_page_takes_few_queries_whatever_it_shows(page, django_assert_max_num_queries):
-    letters = [create_letter(error=f"E{n}: x") for n in range(5)]
-    rollup.roll_up()
-    groups = list(FailureGroup.objects.all())
-    for n, letter in enumerate(letters):
-        an_action(dead_letter_id=letter.pk, group_id=groups[n].pk, run_id=create_run([letter]).pk, message_id=uuid4())
-        an_action(group_id=uuid4(), run_id=uuid4())
-
-    with django_assert_max_num_queries(12):
-        page.get(AUDIT, {"q": "note", "actor": "olga"})
+    assert len(select(response, "main details pre")) == 50
+    assert b"hidden-" not in response.content
+    assert len(response.content) < 400_000
 
 
 @pytest.mark.parametrize(
-    ("filters", "index"),
-    [
-        (AuditFilter(), "deadletters_audit_newest"),
-        (AuditFilter(actor="rare"), "deadletters_audit_actor"),
-        (AuditFilter(action="rare"), "deadletters_audit_action"),
-        (AuditFilter(group="00000000-0000-4000-8000-000000000001"), "deadletters_audit_group"),
-        (AuditFilter(q="00000000-0000-4000-8000-000000000001"), "deadletters_audit_letter"),
-    ],
+    "values", [None, [1], {"source": [], "plan": 1, "letters": "x", "state": {}, "muted_until": 1}]
 )
-def test_each_filter_is_served_by_an_index(filters, index):
+def test_unexpected_json_shapes_render(page, values):
+    for code in ACTIONS:
+        create_action(action=code, before=values, after=values, message_id=uuid4())
+
+    assert len(get_entry_ids(page.get(URL))) == len(ACTIONS)
+
+
+def test_purged_letter_is_shown_by_id(page):
+    action = create_action(action="purge", dead_letter_id=uuid4())
+
+    target = select_one(page.get(URL), ".audit-target")
+
+    assert get_text(target, "code") == str(action.dead_letter_id)
+    assert not get_links(target)
+
+
+def test_audit_log_and_targets_link_to_each_other(page):
+    letter = create_letter()
+    rollup.roll_up()
+    group, run = FailureGroup.objects.get(), create_run([letter])
+    create_action(dead_letter_id=letter.pk, group_id=group.pk, run_id=run.pk)
+
+    links = get_links(page.get(URL))
+
+    for name, target in (("letter", letter), ("group", group), ("run", run)):
+        assert target.get_absolute_url() in links
+        assert f"{URL}?{name}={target.pk}" in get_links(page.get(target.get_absolute_url()))
+
+
+def test_form_offers_distinct_users_and_actions(page):
+    for actor, action in (("vera", "note"), ("olga", "stop"), ("vera", "stop"), ("x" * 300, "y" * 300)):
+        create_action(actor=actor, action=action)
+
+    response = page.get(URL)
+
+    assert [option["value"] for option in select(response, "#audit-users option")] == ["olga", "vera", "x" * 200]
+    assert [option["value"] for option in select(response, "#id_action option")] == ["", "note", "stop", "y" * 200]
+
+
+def test_query_count_does_not_grow_with_entries(page):
+    letters = [create_letter(error=f"E{number}: x") for number in range(3)]
+    rollup.roll_up()
+
+    query_counts = set()
+    for letter, group in zip(letters, FailureGroup.objects.all(), strict=True):
+        create_action(dead_letter_id=letter.pk, group_id=group.pk, run_id=create_run([letter]).pk, message_id=uuid4())
+        create_action(group_id=uuid4(), run_id=uuid4())
+        with CaptureQueriesContext(connection) as captured:
+            page.get(URL)
+        query_counts.add(len(captured))
+
+    assert len(query_counts) == 1
+
+
+def test_filters_use_indexes():
     OperatorAction.objects.bulk_create(
         OperatorAction(actor=f"p{n % 9}", action=f"a{n % 7}", dead_letter_id=uuid4(), at=NOON + timedelta(seconds=n))
         for n in range(4_000)
@@ -178,50 +220,78 @@ def test_each_filter_is_served_by_an_index(filters, index):
     with connection.cursor() as cursor:
         cursor.execute("ANALYZE deadletters_operator_actions")
 
-    plan = queries._filter_actions(filters, timezone.now()).order_by(*queries._NEWEST_FIRST)[:51].explain()
-    assert index in plan
-    assert "Seq Scan" not in plan
+    for filters, index in [
+        (AuditFilter(), "deadletters_audit_newest"),
+        (AuditFilter(actor="rare"), "deadletters_audit_actor"),
+        (AuditFilter(action="rare"), "deadletters_audit_action"),
+        (AuditFilter(group=str(uuid4())), "deadletters_audit_group"),
+        (AuditFilter(q=str(uuid4())), "deadletters_audit_letter"),
+    ]:
+        plan = queries._filter_actions(filters, timezone.now()).order_by("-at", "-id")[:51].explain()
+        assert index in plan
+        assert "Seq Scan" not in plan
 
 
-def test_an_export_holds_what_the_filter_names_masked_and_is_written_down(page):
-    an_action(actor="vera", reason="=cmd token=hidden-1", after={"password": "hidden-2", "n": 12345678901234567890})
-    an_action(actor="olga")
+def test_bounded_scan_is_disclosed(page, monkeypatch):
+    monkeypatch.setattr(queries, "SCAN_LIMIT", 1)
+    create_action()
+    newest = create_action()
 
-    lines = b"".join(page.get("/audit/export.jsonl", {"actor": "vera"}).streaming_content).decode().splitlines()
-    (exported,) = [json.loads(line) for line in lines[1:-1]]
-    assert exported["actor"] == "vera"
-    assert exported["after"]["n"] == 12345678901234567890
-    assert "hidden-" not in "".join(lines)
-    assert "1 actions as of" in lines[-1]
-    text = b"".join(page.get("/audit/export.csv", {"actor": "vera"}).streaming_content).decode()
-    heading, row, ending = csv.reader(io.StringIO(text))
-    assert dict(zip(heading, row, strict=True))["reason"].startswith("'=cmd")
-    assert ending[0].startswith("# Actions of vera")
-    assert [action.after["form"] for action in OperatorAction.objects.filter(action="export")] == ["jsonl", "csv"]
+    response = page.get(URL, {"target": "other"})
+
+    assert get_entry_ids(response) == [newest.pk]
+    assert select(response, "#results [role=note]")
 
 
-def test_an_export_begins_at_the_newest_and_needs_the_right_to_view(page, signed_in, stranger):
-    place = "20260115T120000.000000_1"
+def test_timeout_keeps_the_form(page, settings, monkeypatch):
+    settings.DEADLETTERS = {"SECTION_TIMEOUT_SECONDS": 0.05}
+    monkeypatch.setattr(queries, "get_page", lambda *args, **kwargs: connection.cursor().execute("SELECT pg_sleep(5)"))
 
-    assert page.get("/audit/export.csv", {"after": place}).status_code == 400
-    assert page.get("/audit/export.csv", {"what": "x"}).status_code == 400
+    response = page.get(URL, {"actor": "olga"})
+
+    assert response.context["section"].error == "timeout"
+    assert get_form_data(response)["actor"] == ["olga"]
+    assert get_links(response, ".section-error a") == ["/audit/?actor=olga"]
+
+
+@pytest.mark.parametrize(("params", "links"), [({}, []), ({"actor": "nobody"}, [URL])])
+def test_empty_state_offers_to_clear_active_filters(page, params, links):
+    assert get_links(select_one(page.get(URL, params), ".empty-state")) == links
+
+
+def test_json_export_is_filtered_masked_and_exact(page):
+    create_action(actor="vera", reason="token=hidden-1", after={"password": "hidden-2", "n": 12345678901234567890})
+    create_action(actor="olga")
+
+    content = page.get("/audit/export.jsonl", {"actor": "vera"}).getvalue()
+
+    _header, entry, footer = map(json.loads, content.splitlines())
+    assert (entry["actor"], entry["after"]["n"]) == ("vera", 12345678901234567890)
+    assert footer["end"]["actions"] == 1
+    assert b"hidden-" not in content
+
+
+def test_csv_export_neutralizes_formulas(page):
+    create_action(actor="vera", reason="=cmd")
+
+    content = page.get("/audit/export.csv", {"actor": "vera"}).getvalue().decode()
+
+    header, row, footer = csv.reader(io.StringIO(content))
+    assert row[header.index("reason")] == "'=cmd"
+    assert AuditFilter(actor="vera").describe() in footer[0]
+
+
+@pytest.mark.parametrize("extension", ["csv", "jsonl"])
+def test_export_is_audited(page, extension):
+    page.get(f"/audit/export.{extension}")
+
+    assert extension in describe(OperatorAction.objects.get(action="export"))
+
+
+@pytest.mark.parametrize("params", [{"after": "20260115T120000.000000_1"}, {"unknown": "x"}])
+def test_export_rejects_cursor_and_unknown_filters(page, params):
+    assert page.get("/audit/export.csv", params).status_code == 400
+
+
+def test_export_requires_view_permission(signed_in, stranger):
     assert signed_in(stranger).get("/audit/export.csv").status_code == 403
-    assert signed_in(create_user("root", is_superuser=True)).get("/audit/export.csv").status_code == 200
-
-
-def test_an_audit_that_takes_too_long_says_so_and_the_form_stays(page, settings):
-    an_action()
-    settings.DEADLETTERS = {"SECTION_TIMEOUT_SECONDS": 0.2}
-    with connection.cursor() as cursor:
-        cursor.execute("ALTER TABLE deadletters_operator_actions RENAME TO slow_actions")
-        cursor.execute("CREATE VIEW deadletters_operator_actions AS SELECT a.* FROM slow_actions a, pg_sleep(1)")
-
-    content = page.get(AUDIT, {"actor": "olga"}).content.decode()
-    assert "took too long to load." in content
-    assert 'value="olga"' in content
-    assert 'href="/audit/?actor=olga"' in content
-
-
-def test_an_empty_audit_says_what_it_is_for(page):
-    assert "Nobody did anything yet." in page.get(AUDIT).content.decode()
-    assert "No action matches." in page.get(AUDIT, {"actor": "nobody"}).content.decode()

@@ -59,9 +59,9 @@ def test_a_parameter_that_is_given_twice_is_400(root, name):
         ("letter", "before=yesterday", "must be a time with its zone"),
         ("letter", "before=2026-01-31T12:00", "must be a time with its zone"),
         ("letter", "before=0001-01-01T00:00:00%2B23:00", "must be a time with its zone"),
-        ("letter", "in=stauts%3Dopen", "names a list that is not understood: There is no filter “stauts”"),
+        ("letter", "in=stauts%3Dopen", "names a list that is not understood: Unknown filter “stauts”"),
         ("version", "with=first", "must be the number of a version"),
-        ("letters", "search=a&search=b", "given 2 times"),
+        ("letters", "search=a&search=b", "more than once"),
     ],
 )
 def test_a_value_that_is_not_understood_is_400_with_what_is(root, name, given, said):

@@ -203,7 +203,7 @@ def test_what_is_put_into_words_for_a_row_or_an_export_is_english(root):
     exported = "".join(root.get(get_url(name)).getvalue().decode() for name in READS)
 
     assert not WIDE.search(stored() + exported)
-    for said in ("Dead letters in state open", "This is no scope of a run.", "Canary must be a whole number"):
+    for said in ("Dead letters (Status: Open)", "This is no scope of a run.", "Canary must be a whole number"):
         assert said in stored()
 
 

@@ -154,4 +154,4 @@ def test_what_was_done_to_a_run_is_not_told_as_done_to_its_group(page):
     group = a_group()
     OperatorAction.objects.create(actor="vera", action="run_pause", group_id=group.pk)
 
-    assert "Recovery run: Paused it" in page.get(get_url("group_detail", group)).content.decode()
+    assert "Recovery run: Paused the run" in page.get(get_url("group_detail", group)).content.decode()

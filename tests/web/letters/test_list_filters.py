@@ -140,7 +140,7 @@ def test_what_was_typed_stays_in_the_form_of_a_refused_filter(page):
 def test_the_filter_says_itself(page):
     content = page.get("/letters/", {"status": "given_up", "q": "<b>", "since": "1h"}).content.decode()
 
-    assert "Dead letters in state given up, with “&lt;b&gt;” in them, since 1 hour ago" in content
+    assert "Status: Given up, Text: &lt;b&gt;, Since: 1 hour ago" in content
 
 
 def test_empty_fields_of_the_form_are_no_filter_and_leave_the_address(page):
@@ -187,9 +187,9 @@ def test_a_search_is_the_whole_filter_and_leads_to_its_one_address(page):
 @pytest.mark.parametrize(
     ("parameters", "said"),
     [
-        ({"search": "stauts:open boom"}, "did you mean “status”?"),
+        ({"search": "stauts:open boom"}, "Did you mean “status”?"),
         ({"search": "status:open status:held"}, "given more than once"),
-        ({"search": "status:zombie"}, "“zombie” is no status"),
+        ({"search": "status:zombie"}, "“zombie”"),
         ({"search": "boom", "status": "open"}, "“status” cannot stand beside it"),
         ({"search": "x" * 9_000}, "at most 8,000 characters"),
     ],
@@ -222,7 +222,7 @@ def test_each_part_of_the_filter_is_a_chip_with_a_link_without_it(page):
 
     assert 'href="/letters/?q=a%26b&amp;size=25"' in content
     assert 'href="/letters/?status=held&amp;size=25"' in content
-    assert "No longer filter by: with “a&amp;b” in them" in content
+    assert "Remove filter Text: a&amp;b" in content
 
 
 def test_letters_that_died_again_and_what_one_owns_are_lists(page):

@@ -93,7 +93,7 @@ def test_a_viewer_keeps_views_and_shares_none(signed_in, viewer):
         ({"name": " "}, "A view needs a name."),
         ({"name": "x" * 61}, "A name has at most 60 characters"),
         ({"name": "taken"}, "You keep a view named “taken” already."),
-        ({"query": "stauts=open"}, "There is no filter “stauts”"),
+        ({"query": "stauts=open"}, "Unknown filter “stauts”"),
         ({"query": "q=a&q=b"}, "A filter is given twice"),
         ({"query": "type=" + "é" * 400}, "This filter is too long to be kept."),
     ],
@@ -132,7 +132,7 @@ def test_a_view_that_is_not_understood_any_more_says_so_and_loses_nothing(page):
     assert f'href="/letters/views/{view.pk}"' in content
     shown = page.get(f"/letters/views/{view.pk}").content.decode()
     assert "Its filter is not understood any more." in shown
-    assert "There is no filter “colour”" in shown
+    assert "Unknown filter “colour”" in shown
     assert 'value="colour=red&amp;q=boom"' in shown
     wrong = page.post(f"/letters/views/{view.pk}/change", {"name": "Night", "query": "colour=red"})
     assert wrong.status_code == 422

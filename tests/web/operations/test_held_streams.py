@@ -93,7 +93,7 @@ def test_a_stream_is_let_go_past_the_letter_that_was_seen_and_no_other(page, hea
     assert Stream.objects.get().held_by is None
     assert page.post("/queues/streams/let-go", typed, headers=headers).status_code == 409
     assert OperatorAction.objects.get().action == "let_stream_go"
-    assert "Let its stream go on" in page.get(reverse("deadletters:letter_detail", args=[letter.pk])).content.decode()
+    assert "Unblocked the stream" in page.get(reverse("deadletters:letter_detail", args=[letter.pk])).content.decode()
 
 
 @pytest.mark.parametrize("wrong", [{}, {"stream": "x", "letter": str(UUID(int=1))}, {"stream": str(UUID(int=1))}])

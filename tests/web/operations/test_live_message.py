@@ -119,7 +119,7 @@ def test_stop_and_run_now_answer_with_the_message_as_it_is(page, woken, headers)
     assert stopped.status_code == (200 if headers else 302)
     assert InboxMessage.objects.get().scheduled_for == STOPPED_UNTIL
     content = page.get(address(message_id)).content.decode()
-    assert "Stopped it" in content
+    assert "Stopped the message" in content
     assert "wait for\nthe bank" in content
     again = page.post(address(message_id, "message_stop"), headers=headers)
     assert again.status_code == 409
@@ -200,7 +200,7 @@ def test_a_dead_letter_needs_a_reason_and_is_shown(page, headers):
     shown = page.get(target).content.decode()
     assert "the wrong tenant" in shown
     assert "A person moved it here." in shown
-    assert "Dead-lettered it" in shown
+    assert "Dead-lettered the message" in shown
 
 
 @pytest.mark.parametrize("name", ["message_run_now", "message_stop", "message_dead_letter"])

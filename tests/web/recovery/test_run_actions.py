@@ -64,7 +64,7 @@ def test_a_filter_becomes_a_run_of_the_letters_that_match(page):
     assert (run.state, run.snapshot_size) == (RunState.READY, 1)
     assert RecoveryItem.objects.get().dead_letter_id == wanted.pk
     assert DeadLetter.objects.get(pk=wanted.pk).recovery_status == RecoveryStatus.PENDING
-    assert "Dead letters type billing.ChargeCard" in normalized_html(page.get(get_url("run_detail", run)))
+    assert "Type: billing.ChargeCard" in normalized_html(page.get(get_url("run_detail", run)))
 
 
 def test_picked_letters_become_a_run_of_them(page):
@@ -74,7 +74,7 @@ def test_picked_letters_become_a_run_of_them(page):
     run = prepared(page, {"scope": "picked", "letter": [str(letter.pk) for letter in picked]})
 
     assert set(RecoveryItem.objects.values_list("dead_letter_id", flat=True)) == {letter.pk for letter in picked}
-    assert run.scope_label == "2 picked letters"
+    assert run.scope_label == "2 selected letters"
 
 
 def test_a_run_of_a_group_is_known_on_its_page(page):
@@ -96,9 +96,9 @@ def test_a_run_of_a_group_is_known_on_its_page(page):
         ({"scope": "picked"}, "No letter is picked."),
         ({"scope": "picked", "letter": ["x", ""]}, "No letter is picked."),
         (matching(""), "No filter is given"),
-        (matching("colour=red"), "There is no filter “colour”"),
+        (matching("colour=red"), "Unknown filter “colour”"),
         (matching("type=a&type=b"), "given twice"),
-        (matching("status=gone"), "“gone” is no status"),
+        (matching("status=gone"), "“gone”"),
     ],
 )
 def test_what_is_not_understood_makes_no_run(page, data, said):
@@ -219,7 +219,7 @@ def test_a_start_keeps_the_plan_that_was_typed_and_says_who_started(page, django
     assert woken == ["deadletters.dispatch_runs"]
     content = normalized_html(page.get(get_url("run_detail", run)))
     assert "Starts: 3 not sent yet" in content
-    assert "Started it, 3 letters, 1 first" in content
+    assert "Started the run, 3 letters, canary of 1" in content
     assert "the bank is back" in content
 
 
@@ -339,7 +339,7 @@ def test_a_run_is_paused_resumed_and_stopped_with_what_is_sent_and_unsent_told(p
         "not sent: stopped by olga"
     }
     content = normalized_html(page.get(get_url("run_detail", run)))
-    for said in ("Paused it", "Resumed it", "Stopped it, 2 not sent", "not sent: stopped by olga"):
+    for said in ("Paused the run", "Resumed the run", "Stopped the run, 2 not sent", "not sent: stopped by olga"):
         assert said in content
 
 

@@ -273,7 +273,7 @@ def test_a_plan_that_nobody_understands_hides_no_run(page, plan):
 
 
 @pytest.mark.parametrize(
-    ("include_held", "said"), [("", "2 letters, 1 to be skipped, 1 first"), ("yes", "2 letters, 2 first")]
+    ("include_held", "said"), [("", "2 letters, 1 to be skipped, canary of 1"), ("yes", "2 letters, canary of 2")]
 )
 def test_the_record_of_a_start_counts_as_its_button_did(page, include_held, said):
     run = create_run(
@@ -281,7 +281,7 @@ def test_the_record_of_a_start_counts_as_its_button_did(page, include_held, said
     )
 
     started = page.post(get_url("run_start", run), {"include_held": include_held}, follow=True)
-    assert f"Started it, {said}" in normalized_html(started)
+    assert f"Started the run, {said}" in normalized_html(started)
 
 
 def test_a_run_that_is_discarded_says_that_nothing_was_sent(page):

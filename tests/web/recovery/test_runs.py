@@ -45,7 +45,7 @@ def test_the_list_shows_who_recovers_what_and_what_became_of_it(page):
     a_run_in_every_state(state=RunState.RUNNING, started_at=NOON, reason="the bank is back", actor="vera")
 
     content = normalized_html(page.get("/runs/"))
-    assert "7 picked letters" in content
+    assert "7 selected letters" in content
     assert "by a person: vera" in content
     assert "the bank is back" in content
     assert 'aria-label="1 recovered, 1 failed again, 1 failed differently, 1 no answer, 1 skipped,' in content
@@ -56,9 +56,7 @@ def test_the_list_is_filtered_in_the_address_and_refuses_what_is_not_a_filter(pa
     create_run(scope_label="second", kind=RunKind.REPLAY, state=RunState.PAUSED)
 
     assert "first" not in normalized_html(page.get("/runs/?state=paused&kind=replay"))
-    assert "Recovery runs that are paused, begun for a new build" in normalized_html(
-        page.get("/runs/?state=paused&kind=replay")
-    )
+    assert "State: Paused, Kind: Replay" in normalized_html(page.get("/runs/?state=paused&kind=replay"))
     assert page.get("/runs/?state=gone").status_code == 400
     assert page.get("/runs/?colour=red").status_code == 400
     assert "No run matches." in normalized_html(page.get("/runs/?actor=nobody"))
@@ -292,7 +290,13 @@ def test_what_people_did_to_a_run_is_told(page):
         OperatorAction.objects.create(actor="vera", action=action, run_id=run.pk, after=after, reason="so")
 
     content = normalized_html(page.get(get_url("run_detail", run)))
-    for said in ("Prepared it", "Started it, 1,204 letters, 5 first", "Paused it", "Resumed it", "Stopped it, 700 not"):
+    for said in (
+        "Prepared the run",
+        "Started the run, 1,204 letters, canary of 5",
+        "Paused the run",
+        "Resumed the run",
+        "Stopped the run, 700 not",
+    ):
         assert said in content
 
 

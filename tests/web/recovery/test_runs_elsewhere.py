@@ -119,4 +119,4 @@ def test_runs_over_picked_letters_cost_a_group_no_statement_each(page, django_as
     here = reverse("deadletters:group_detail", args=[FailureGroup.objects.get().pk])
     with django_assert_max_num_queries(12):
         content = normalized_html(page.get(here))
-    assert content.count("1 picked letter</a>") == 5
+    assert content.count("1 selected letter</a>") == 5
