@@ -1,32 +1,24 @@
 """Every POST endpoint writes an audit entry in the same transaction as its change.
 
-A new endpoint needs an entry in `REQUEST_BUILDERS`: a function that takes a client and a letter and returns the URL
-and data of a valid request.
+A new endpoint needs an entry in `tests.support.action_requests.REQUEST_BUILDERS`.
 """
-
-from uuid import uuid4
 
 import pytest
 from django.db import connection
 from django.urls import reverse
 
 from deadletters import urls
-from deadletters.groups import rollup
-from deadletters.models import DeadLetter, FailureGroup, OperatorAction, RecoveryRun, SavedView
+from deadletters.models import DeadLetter, OperatorAction
 from queues import wakeups
-from queues.models import Destination, Stream
+from tests.support.action_requests import DOWNLOADS, EXPORTS, REQUEST_BUILDERS, prepare_request
 from tests.support.changes import table_checksums
-from tests.support.factories import NOON, create_letter, create_run, create_user
-from tests.support.html import get_form_data
+from tests.support.factories import create_letter, create_user
 from tests.support.urls import get_url
 
 pytestmark = pytest.mark.django_db
 
 CONFIRMATIONS = {"bulk_confirm"}
 """Endpoints that accept POST only because the selection can be too long for a URL."""
-
-EXPORTS = ("letter_list_export", "letter_export", "audit_export")
-"""GET endpoints that are audited because they export data."""
 
 
 @pytest.fixture(autouse=True)
@@ -38,108 +30,6 @@ def disable_wakeups(monkeypatch):
 def root(signed_in):
     return signed_in(create_user("root", is_superuser=True))
 
-
-def letter_request(name, /, **data):
-    def build(page, letter):
-        context = page.get(reverse("deadletters:letter_detail", args=[letter.pk])).context
-        return get_url(name), {"seen": context["form_seen"], "row_version": letter.row_version, **data}
-
-    return build
-
-
-def group_request(name, /, **data):
-    def build(_page, _letter):
-        return get_url(name), {"row_version": FailureGroup.objects.get().row_version, **data}
-
-    return build
-
-
-def message_request(name, /, **data):
-    return lambda _page, _letter: (get_url(name), {"reason": "it loops", **data})
-
-
-def restore_request(_page, _letter):
-    url = get_url("payload_restore")
-    return url, {"reason": "it checksums right", "row_version": DeadLetter.objects.get().row_version}
-
-
-def edit_request(page, letter):
-    url, data = get_url("payload_edit"), {"text": '{"city": "Bonn"}', "reason": "the city"}
-    previewed = page.post(
-        url, {**get_form_data(page.get(url), "main form:has([name=text])"), **data, "step": "preview"}, follow=True
-    )
-    return url, {**get_form_data(previewed, "main form:has([name=text])"), **data, "step": "save"}
-
-
-def bulk_request(page, letter):
-    context = page.post(
-        "/letters/many", {"verb": "hold", "scope": "picked", "letter": [str(letter.pk)]}, follow=True
-    ).context
-    data = {"verb": "hold", "scope": "picked", "letter": [str(letter.pk)], "count": "1"}
-    return "/letters/many/do", {**data, "requested_at": context["requested_at"]}
-
-
-def run_request(name, /, **data):
-    def build(_page, letter):
-        run = RecoveryRun.objects.first() or create_run([letter])
-        return get_url(name), {"row_version": run.row_version, "count": "1", **data}
-
-    return build
-
-
-def run_pause_request(page, letter):
-    page.post(*run_request("run_start", canary="0")(page, letter))
-    return get_url("run_action"), {"action": "pause"}
-
-
-def stream_request(_page, letter):
-    stream = uuid4()
-    Stream.objects.create(queue="wh_inbox", stream_id=stream, due_at=NOON, held_by=letter.pk)
-    return "/queues/streams/let-go", {"queue": "wh_inbox", "stream": str(stream), "letter": str(letter.pk)}
-
-
-def destination_request(_page, _letter):
-    Destination.objects.create(name="bank", state="open", failures=4, opened_at=NOON, retry_at=NOON)
-    return "/queues/destinations/try", {"name": "bank"}
-
-
-def view_request(page, _letter):
-    page.post("/letters/views", {"name": "night", "query": "status=open"})
-    return f"/letters/views/{SavedView.objects.get().pk}/change", {"name": "day"}
-
-
-REQUEST_BUILDERS = {
-    "letter_recover": letter_request("letter_recover"),
-    "letter_add_note": letter_request("letter_add_note", text="called the bank"),
-    "letter_triage": letter_request("letter_triage", owner="vera"),
-    "letter_set_status": letter_request("letter_set_status", decision="hold", status="0"),
-    "letter_row_action": letter_request("letter_row_action", verb="hold", status="0"),
-    "letter_reveal": letter_request("letter_reveal", field="bytes", reason="the bank asks"),
-    "payload_download": letter_request("payload_download", reason="the bank asks"),
-    "payload_edit": edit_request,
-    "payload_restore": restore_request,
-    "letter_purge": letter_request("letter_purge", reason="asked to"),
-    "bulk_apply": bulk_request,
-    "group_triage": group_request("group_triage", owner="vera"),
-    "group_add_note": group_request("group_add_note", text="called the bank"),
-    "group_action": group_request("group_action", action="assign_me"),
-    "run_create": lambda _page, letter: ("/runs/prepare", {"scope": "picked", "letter": [str(letter.pk)]}),
-    "run_start": run_request("run_start", canary="0"),
-    "run_action": run_pause_request,
-    "pause_create": lambda _page, _letter: ("/queues/pause", {"what": "inbox", "reason": "deploying"}),
-    "pause_delete": message_request("pause_delete"),
-    "stream_unblock": stream_request,
-    "destination_retry": destination_request,
-    "message_run_now": message_request("message_run_now"),
-    "message_stop": message_request("message_stop"),
-    "message_dead_letter": message_request("message_dead_letter"),
-    "saved_view_create": lambda _page, _letter: ("/letters/views", {"name": "night", "query": "status=open"}),
-    "saved_view_update": view_request,
-}
-
-
-DOWNLOADS = {"payload_download", "letter_reveal"}
-"""Actions that return data instead of redirecting."""
 
 ENTRY_COUNTS = {"bulk_apply": 2}
 """A bulk action writes a summary entry in addition to one per letter."""
@@ -155,13 +45,6 @@ def get_allowed_methods(page, pattern):
 def test_every_post_endpoint_is_covered(root):
     posts = {pattern.name for pattern in urls.urlpatterns if "POST" in get_allowed_methods(root, pattern)}
     assert posts == set(REQUEST_BUILDERS) | CONFIRMATIONS
-
-
-def prepare_request(page, name):
-    letter = create_letter()
-    rollup.roll_up()
-    url_and_data = REQUEST_BUILDERS[name](page, letter)
-    return url_and_data, OperatorAction.objects.count()
 
 
 @pytest.mark.parametrize("name", REQUEST_BUILDERS)

@@ -29,6 +29,7 @@ from queues import wakeups
 from queues.core.outcomes import FailureReason
 from queues.models import DeliveryLogEntry, Destination, SourcePause
 from tests.support import pseudolanguage
+from tests.support.action_requests import DOWNLOADS, EXPORTS, REQUEST_BUILDERS, prepare_request
 from tests.support.bulk import confirm, request_confirmation
 from tests.support.changes import TABLES
 from tests.support.factories import create_letter, create_run, create_user
@@ -37,7 +38,6 @@ from tests.support.pseudolanguage import MARKUP, WIDE, Reader
 from tests.support.rows import insert_row
 from tests.support.urls import SECRET, get_patterns, get_url
 from tests.support.waiting import a_held_stream, a_message, a_worker, at, lease
-from tests.web.audit.test_audited import DONE, FILES, READS, made
 
 pytestmark = [
     pytest.mark.django_db,
@@ -140,7 +140,7 @@ def varied_pages():
     insert_row("wh_outbox")
     Destination.objects.create(name="bank", state="open", failures=4, opened_at=at(hours=-1), retry_at=at(minutes=5))
     SourcePause.objects.create(source="wh_outbox", kind="destination", value="bank", paused_by="lea")
-    yield from (get_url(name) for name in get_patterns() if name not in ("healthz", "readyz", *READS))
+    yield from (get_url(name) for name in get_patterns() if name not in ("healthz", "readyz", *EXPORTS))
 
 
 def test_every_word_of_every_page_is_translated(root):
@@ -181,9 +181,9 @@ WRONG = {"reason": "", "text": "", "name": "", "owner": "Î´" * 200, "canary": "Î
 
 def test_forms_answer_in_the_language_and_store_english(root):
     found = {}
-    for name in sorted(set(DONE) - FILES):
+    for name in sorted(set(REQUEST_BUILDERS) - DOWNLOADS):
         with transaction.atomic():
-            (here, typed), _ = made(root, name)
+            (here, typed), _ = prepare_request(root, name)
             answers = [root.post(here, form, follow=True) for form in (typed | WRONG, typed)]
             answers.append(root.get(get_url("audit_list")))
             found |= {text: name for answer in answers for text in untranslated(answer)}
@@ -200,7 +200,7 @@ def test_what_is_put_into_words_for_a_row_or_an_export_is_english(root):
     root.post(get_url("run_create"), matching)
     confirm(root, request_confirmation(root, **matching))
 
-    exported = "".join(root.get(get_url(name)).getvalue().decode() for name in READS)
+    exported = "".join(root.get(get_url(name)).getvalue().decode() for name in EXPORTS)
 
     assert not WIDE.search(stored() + exported)
     for said in ("Dead letters (Status: Open)", "This is no scope of a run.", "Canary must be a whole number"):
