@@ -1,0 +1,1 @@
+"""Inspect and control the queues: queued messages, pauses, blocked streams, destinations and workers."""

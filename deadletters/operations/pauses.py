@@ -1,4 +1,4 @@
-"""Pauses of sources, types, perspectives and destinations, and the trial of a destination that is down."""
+"""Pause and resume processing, and retry unreachable destinations. Each action is authorized and audited."""
 
 from collections.abc import Mapping, Sequence
 from datetime import datetime
@@ -12,7 +12,7 @@ from deadletters.audit import log
 from deadletters.audit.log import authorize
 from deadletters.core import permissions
 from deadletters.core.exceptions import AlreadyPaused, field_error
-from deadletters.letters.services import changes as values
+from deadletters.letters.services import changes
 from queues import wakeups
 from queues.core.sources import PERSPECTIVES, SOURCES, Queue
 from queues.core.text import make_storable
@@ -24,127 +24,150 @@ KINDS: Mapping[str, Sequence[str]] = {
     Source.OUTBOX: (PauseKind.SOURCE, PauseKind.DESTINATION),
     Source.PERSPECTIVE: (PauseKind.SOURCE, PauseKind.TYPE),
 }
-"""What can be paused of each source."""
+"""The kinds of pause that each source supports. For perspectives, TYPE pauses one perspective."""
 
-MAX_VALUE = 500
-MAX_REASON = 500
+MAX_LANE_LENGTH = 500
+MAX_REASON_LENGTH = 500
 MAX_PERSPECTIVES = 1_000
-"""Perspectives whose streams are looked at at once when their source is resumed."""
 
 
 @transaction.atomic
 def pause(
     *, source: str, kind: str, value: str = "", user: Any, reason: str = "", until: datetime | None = None
 ) -> SourcePause:
-    """Pause a source, or one type, perspective or destination of it, from the next claim on.
+    """Stop drainers from claiming messages of a source, or of the type, destination or perspective named by `value`.
 
-    Raises PermissionDenied, ValidationError, and AlreadyPaused with the pause that is in force. One that is over is replaced.
+    Messages that are already claimed still finish. An expired pause with the same scope is replaced.
+
+    Raises:
+        PermissionDenied: The user lacks the triage permission.
+        ValidationError: The scope is invalid, or `until` is not in the future.
+        AlreadyPaused: An active pause has the same scope.
     """
-    by = authorize(user, permissions.TRIAGE)
-    kept = {"source": source, "kind": kind, "value": value.strip()}
-    check_pause(**kept, until=until)
-    SourcePause.objects.filter(**kept, until__lte=Now()).delete()
+    actor = authorize(user, permissions.TRIAGE)
+    scope = {"source": source, "kind": kind, "value": value.strip()}
+    check_pause(**scope, until=until)
+    SourcePause.objects.filter(**scope, until__lte=Now()).delete()
     try:
         with transaction.atomic():
-            made = SourcePause.objects.create(**kept, until=until, paused_by=by.name, reason=_reason(reason))
+            source_pause = SourcePause.objects.create(
+                **scope, until=until, paused_by=actor.name, reason=_clean_reason(reason)
+            )
     except IntegrityError as exc:
-        raise AlreadyPaused(SourcePause.objects.filter(**kept).first()) from exc
-    made.refresh_from_db()
-    log.record(actor=by, action="pause", after=describe(made), reason=made.reason)
-    return made
+        raise AlreadyPaused(SourcePause.objects.filter(**scope).first()) from exc
+    source_pause.refresh_from_db()
+    log.record(actor=actor, action="pause", after=describe(source_pause), reason=source_pause.reason)
+    return source_pause
 
 
 @transaction.atomic
 def change_pause(*, pause_id: int, user: Any, reason: str, until: datetime | None) -> SourcePause:
-    """Change why and until when something is paused. Raises PermissionDenied, ValidationError, SourcePause.DoesNotExist."""
-    by = authorize(user, permissions.TRIAGE)
-    found = SourcePause.objects.select_for_update().filter(pk=pause_id).first()
-    if found is None:
-        raise SourcePause.DoesNotExist(str(pause_id))
-    before = describe(found)
-    if until != found.until:
+    """Change the reason and expiry time of a pause.
+
+    Raises:
+        PermissionDenied: The user lacks the triage permission.
+        ValidationError: The new expiry time is not in the future.
+        SourcePause.DoesNotExist: The pause has already been removed.
+    """
+    actor = authorize(user, permissions.TRIAGE)
+    source_pause = SourcePause.objects.select_for_update().get(pk=pause_id)
+    before = describe(source_pause)
+    if until != source_pause.until:
         _check_until(until)
-    found.reason, found.until = _reason(reason), until
-    if describe(found) != before:
-        found.save(update_fields=["reason", "until"])
-        log.record(actor=by, action="change_pause", before=before, after=describe(found), reason=found.reason)
-    return found
+    source_pause.reason, source_pause.until = _clean_reason(reason), until
+    if describe(source_pause) != before:
+        source_pause.save(update_fields=["reason", "until"])
+        log.record(
+            actor=actor, action="change_pause", before=before, after=describe(source_pause), reason=source_pause.reason
+        )
+    return source_pause
 
 
 @transaction.atomic
 def resume(*, pause_id: int, user: Any, reason: str = "") -> SourcePause:
-    """End a pause: what waited is claimed from now on. Returns what it was; raises PermissionDenied, SourcePause.DoesNotExist."""
-    by = authorize(user, permissions.TRIAGE)
-    ended = SourcePause.objects.select_for_update().filter(pk=pause_id).first()
-    if ended is None:
-        raise SourcePause.DoesNotExist(str(pause_id))
+    """Remove a pause, wake the drainers, and return the removed pause.
+
+    Raises:
+        PermissionDenied: The user lacks the triage permission.
+        SourcePause.DoesNotExist: The pause has already been removed.
+    """
+    actor = authorize(user, permissions.TRIAGE)
+    source_pause = SourcePause.objects.select_for_update().get(pk=pause_id)
     SourcePause.objects.filter(pk=pause_id).delete()
-    controls.reschedule_streams(_queues_of(ended))
-    log.record(actor=by, action="resume", before=describe(ended), reason=_reason(reason))
-    wakeups.wake(ended.source)
-    return ended
+    controls.reschedule_streams(_get_affected_queues(source_pause))
+    log.record(actor=actor, action="resume", before=describe(source_pause), reason=_clean_reason(reason))
+    wakeups.wake(source_pause.source)
+    return source_pause
 
 
 @transaction.atomic
 def try_destination(*, name: str, user: Any, reason: str = "") -> bool:
-    """Let a destination whose circuit is not closed be tried at once; False = it is closed, messages flow.
+    """Retry an unreachable destination now. Return False if its circuit is already closed.
 
-    Raises PermissionDenied, Destination.DoesNotExist.
+    Raises:
+        PermissionDenied: The user lacks the triage permission.
+        Destination.DoesNotExist: There is no such destination.
     """
-    by = authorize(user, permissions.TRIAGE)
-    found = Destination.objects.select_for_update().filter(name=name).first()
-    if found is None:
-        raise Destination.DoesNotExist(name)
-    if found.state == CircuitState.CLOSED:
+    actor = authorize(user, permissions.TRIAGE)
+    destination = Destination.objects.select_for_update().get(name=name)
+    if destination.state == CircuitState.CLOSED:
         return False
-    Destination.objects.filter(pk=found.pk).update(retry_at=Now(), changed_at=Now())
-    controls.reschedule_streams([Source.OUTBOX], found.retry_at)
-    before = {"destination": name, "retry_at": found.retry_at and found.retry_at.isoformat()}
-    log.record(actor=by, action="try_destination", before=before, after={"destination": name}, reason=_reason(reason))
+    Destination.objects.filter(pk=destination.pk).update(retry_at=Now(), changed_at=Now())
+    controls.reschedule_streams([Source.OUTBOX], destination.retry_at)
+    before = {"destination": name, "retry_at": destination.retry_at and destination.retry_at.isoformat()}
+    log.record(
+        actor=actor, action="try_destination", before=before, after={"destination": name}, reason=_clean_reason(reason)
+    )
     wakeups.wake(Source.OUTBOX)
     return True
 
 
-def describe(row: SourcePause) -> dict[str, Any]:
-    """Return a pause as the audit keeps it."""
+def describe(source_pause: SourcePause) -> dict[str, Any]:
+    """Serialize a pause for the audit log."""
     return {
-        "source": row.source,
-        "kind": row.kind,
-        "value": row.value,
-        "until": row.until and row.until.isoformat(),
-        "paused_by": row.paused_by,
-        "reason": row.reason,
+        "source": source_pause.source,
+        "kind": source_pause.kind,
+        "value": source_pause.value,
+        "until": source_pause.until and source_pause.until.isoformat(),
+        "paused_by": source_pause.paused_by,
+        "reason": source_pause.reason,
     }
 
 
 def check_pause(*, source: str | None, kind: str | None, value: str | None, until: datetime | None) -> None:
-    """Raise ValidationError when such a pause cannot be."""
+    """Raise ValidationError if a pause's scope or expiry time is invalid."""
     if source not in SOURCES:
-        raise field_error("source", _("must be one of %(known)s") % {"known": ", ".join(SOURCES)})
+        raise field_error("source", _("must be one of %(choices)s") % {"choices": ", ".join(SOURCES)})
     if kind not in KINDS[source]:
-        raise field_error("kind", _("must be one of %(known)s") % {"known": ", ".join(KINDS[source])})
-    named = (value or "").strip()
-    if (kind == PauseKind.SOURCE) == bool(named):
-        raise field_error("value", _("must be empty for a whole source") if named else _("must name what is paused"))
-    if named != make_storable(named) or len(named) > MAX_VALUE:
-        raise field_error("value", _("must be text of at most %(most)s characters") % {"most": f"{MAX_VALUE:,}"})
+        raise field_error("kind", _("must be one of %(choices)s") % {"choices": ", ".join(KINDS[source])})
+    lane = (value or "").strip()
+    if (kind == PauseKind.SOURCE) == bool(lane):
+        raise field_error(
+            "value",
+            _("must be empty for a whole source") if lane else _("must name what is paused"),
+        )
+    if lane != make_storable(lane) or len(lane) > MAX_LANE_LENGTH:
+        raise field_error(
+            "value", _("must be text of at most %(limit)s characters") % {"limit": f"{MAX_LANE_LENGTH:,}"}
+        )
     _check_until(until)
 
 
 def _check_until(until: datetime | None) -> None:
-    if values.datetime_cleaner("until")(until) is not None and until is not None and until <= controls.database_now():
+    changes.datetime_cleaner("until")(until)
+    if until is not None and until <= controls.database_now():
         raise field_error("until", _("must be in the future"))
 
 
-def _reason(reason: str) -> str:
-    return " ".join(make_storable(reason).split())[:MAX_REASON]
+def _clean_reason(reason: str) -> str:
+    return " ".join(make_storable(reason).split())[:MAX_REASON_LENGTH]
 
 
-def _queues_of(ended: SourcePause) -> list[str]:
-    """Return the queues whose streams may have been put off by a pause."""
-    if ended.source != PERSPECTIVES:
-        return [ended.source]
-    if ended.kind == PauseKind.TYPE:
-        return [Queue(source=PERSPECTIVES, perspective=ended.value).name]
-    known = PerspectiveSubscription.objects.values_list("perspective_name", flat=True).distinct()
-    return [Queue(source=PERSPECTIVES, perspective=name).name for name in known[:MAX_PERSPECTIVES]]
+def _get_affected_queues(source_pause: SourcePause) -> list[str]:
+    """Return the names of the queues that a pause covers."""
+    if source_pause.source != PERSPECTIVES:
+        return [source_pause.source]
+    if source_pause.kind == PauseKind.TYPE:
+        return [Queue(source=PERSPECTIVES, perspective=source_pause.value).name]
+    perspectives = PerspectiveSubscription.objects.values_list("perspective_name", flat=True).distinct()
+    return [Queue(source=PERSPECTIVES, perspective=name).name for name in perspectives[:MAX_PERSPECTIVES]]

@@ -30,7 +30,7 @@ from deadletters.core.stored import retold
 from deadletters.filters import SOURCES, STATUSES, reason_name
 from deadletters.filters.base import ListFilter
 from deadletters.models import DeadLetter, FailureGroup, GroupState, RecoveryStatus
-from deadletters.operations.queries.detail import Detail
+from deadletters.operations.queries.detail import MessageDetail
 from deadletters.parsing.tracebacks import ChainedException, Relation, split_traceback
 from deadletters.templatetags import trees
 from deadletters.templatetags.markup import fill
@@ -219,7 +219,7 @@ def payload_tree(letter: DeadLetter) -> trees.Drawn:
 
 
 @register.simple_tag
-def metadata_tree(letter: DeadLetter | Detail) -> SafeString:
+def metadata_tree(letter: DeadLetter | MessageDetail) -> SafeString:
     """Render the metadata, headers among them, as a tree."""
     return trees.render(letter.metadata)
 
@@ -243,7 +243,7 @@ def masked_header_pointers(letter: DeadLetter) -> Sequence[str]:
 
 
 @register.filter
-def masked_headers(letter: DeadLetter | Detail) -> Sequence[tuple[str, str]]:
+def masked_headers(letter: DeadLetter | MessageDetail) -> Sequence[tuple[str, str]]:
     """Return the message's headers, masked."""
     return trees.headers(letter.metadata)
 

@@ -10,7 +10,7 @@ from django.utils.translation import gettext_noop
 from deadletters.core.labels import format_time_unit
 from deadletters.filters import SOURCES
 from deadletters.operations.queries.depth import Depth
-from deadletters.operations.queries.messages import COUNT_CAP, Live
+from deadletters.operations.queries.messages import COUNT_CAP, QueuedMessage
 from deadletters.templatetags import trees
 from deadletters.templatetags.deadletters import ago, format_age, icon
 from deadletters.templatetags.markup import fill
@@ -106,9 +106,9 @@ def short_source(source: str) -> str:
 
 
 @register.filter
-def why_words(live: Live) -> str:
+def why_words(live: QueuedMessage) -> str:
     """Say why a message waits for its time; empty when it is not known."""
-    return _(_WHY.get(live.why, ""))
+    return _(_WHY.get(live.delay_reason, ""))
 
 
 @register.filter
@@ -132,7 +132,7 @@ def tiles(depth: Depth) -> list[dict[str, str]]:
     """Return the parts of a source as they are shown; "paused" only where something is."""
     return [
         {"state": state, "name": _(_STATES[state][1]), "number": _part(number, is_capped=state in depth.capped)}
-        for state, number in depth.parts.items()
+        for state, number in depth.counts.items()
         if number or state != "paused"
     ]
 

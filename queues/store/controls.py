@@ -54,7 +54,7 @@ def lock_message_stream(source: str, message_id: UUID) -> None:
         cursor.execute(f"SELECT FROM queues_lock_stream_{source}(%s)", [message_id])
 
 
-def let_stream_go(queue: str, stream_id: UUID) -> bool:
+def unblock_stream(queue: str, stream_id: UUID) -> bool:
     """Unblock a stream that a dead letter blocks. Return False if it is not blocked."""
     return bool(_fetch_value("SELECT queues_unblock_stream(%s, %s)", [queue, stream_id]))
 

@@ -1,160 +1,171 @@
-"""How many messages each source has, by what they wait for."""
+"""Bounded counts of each source's messages by state, cheap enough for pages that poll."""
 
-import json
-from collections.abc import Callable, Mapping, Sequence, Set
+from collections.abc import Mapping, Set
 from dataclasses import dataclass
-from datetime import UTC, datetime
-from functools import cache
-from typing import Any
+from datetime import datetime
 
 from django.db import connection
-from django.db.models import Q, TextField, Value
-from django.db.models.functions import Concat
 
 from deadletters.operations.queries import pauses
-from deadletters.operations.queries.messages import ORDER, annotated, bare
 from queues import stats
-from queues.core.sources import OUTBOX, PERSPECTIVES, SOURCES, STOPPED_UNTIL
-from queues.models import PerspectiveSubscription, SourcePause, Stream
+from queues.core.sources import PERSPECTIVES, SOURCES, STOPPED_UNTIL
+from queues.models import Source, SourcePause
 
+SCAN_LIMIT = 1_000
+"""Messages examined in each range of due times: due, future and stopped."""
 COUNT_CAP = 1_000
-LOOKED_AT = 1_000
-"""How many messages are counted one by one of those that are due, of those that are delayed, and of the stopped."""
-MAX_PERSPECTIVES = 200
 
 STATES = ("waiting", "in_flight", "delayed", "held", "paused", "stopped")
+STATES_BY_RANGE = {
+    "due": {"waiting", "paused", "held", "in_flight"},
+    "future": {"delayed", "held"},
+    "stopped": {"stopped"},
+}
+
+# The CASE must agree with `messages.with_state`. `cycle > 0` is always true; it selects the partial due-time index.
+_DEPTH_SQL = """
+WITH ranges (name, starts_at, ends_before) AS (
+    VALUES ('due', '-infinity'::timestamptz, %(now)s + interval '1 microsecond'),
+           ('future', %(now)s + interval '1 microsecond', %(stopped_until)s),
+           ('stopped', %(stopped_until)s, 'infinity')
+), scanned AS (
+    SELECT r.name AS due_range, w.*
+      FROM ranges r CROSS JOIN LATERAL (
+           SELECT w.scheduled_for, w.position, w.stream_id, w.lease_expiry, w.dead_letter_id, w.{lane} AS lane,
+                  row_number() OVER (ORDER BY w.scheduled_for, w.position) > %(limit)s AS is_over_limit
+             FROM {table} w
+            WHERE w.processed_at IS NULL AND w.cycle > 0
+              AND w.scheduled_for >= r.starts_at AND w.scheduled_for < r.ends_before
+            ORDER BY w.scheduled_for, w.position LIMIT %(limit)s + 1) w
+     WHERE r.name = 'due' OR NOT %(due_only)s
+), messages AS MATERIALIZED (
+    SELECT w.*, s.held_by, s.lease_expiry AS stream_lease_expiry,
+           CASE WHEN w.stream_id IS NULL THEN true
+                WHEN s.held_by IS NOT NULL THEN w.dead_letter_id IS NOT DISTINCT FROM s.held_by
+                ELSE NOT EXISTS (SELECT FROM {table} earlier
+                                  WHERE earlier.stream_id = w.stream_id AND earlier.position < w.position
+                                    AND earlier.processed_at IS NULL AND {same_queue})
+           END AS is_next
+      FROM scanned w LEFT JOIN LATERAL (
+           SELECT * FROM wh_streams s WHERE s.queue = {queue} AND s.stream_id = w.stream_id LIMIT 1) s ON true
+), pauses AS (
+    SELECT kind, value FROM queues_pauses WHERE source = %(source)s AND (until IS NULL OR until > %(now)s)
+), unreachable AS (
+    SELECT name FROM queues_circuits WHERE state <> 'closed' AND %(source)s = 'wh_outbox'
+), states AS (
+    SELECT due_range,
+           CASE WHEN is_over_limit THEN 'over_limit'
+                WHEN lease_expiry > %(now)s THEN 'in_flight'
+                WHEN stream_lease_expiry > %(now)s AND is_next AND due_range = 'due' THEN 'in_flight'
+                WHEN due_range = 'stopped' THEN 'stopped'
+                WHEN held_by IS NOT NULL AND NOT is_next THEN 'held'
+                WHEN due_range = 'future' THEN 'delayed'
+                WHEN 'source' IN (SELECT kind FROM pauses) OR lane IN (SELECT value FROM pauses) THEN 'paused'
+                ELSE 'waiting'
+           END AS state,
+           count(*),
+           min(scheduled_for) FILTER (WHERE is_next AND (lane IN (SELECT name FROM unreachable)) IS NOT TRUE)
+      FROM messages GROUP BY 1, 2
+), blocked_streams AS (
+    SELECT FROM wh_streams
+     WHERE held_by IS NOT NULL AND queue IN (
+           SELECT %(source)s UNION SELECT %(source)s || ':' || perspective_name FROM queues_perspective_subscriptions)
+     LIMIT %(count_cap)s + 1
+)
+SELECT * FROM (SELECT count(*) FROM blocked_streams) blocked LEFT JOIN states ON true
+"""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Depth:
-    """What the messages of one source wait for: `parts` by state, all of them unless some are `capped`.
+    """The messages of one source, by state.
 
-    `capped`: the states of which there may be more. `oldest_due_at`: since when the message has been due that waits
-    longest for a worker, and for nothing else; `looked_at`: among how many it was looked for, None = all.
+    Attributes:
+        counts: The number of messages in each of `STATES`.
+        capped: The states whose count is a lower bound, because the scan reached `SCAN_LIMIT`.
+        blocked_streams: The number of blocked streams, up to `COUNT_CAP + 1`.
+        oldest_due_at: The earliest due time of the messages that wait only for a free worker.
+        scan_limit: How many due messages were examined, or None if all of them were.
     """
 
-    parts: Mapping[str, int]
+    counts: Mapping[str, int]
     capped: Set[str]
-    held_streams: int
+    blocked_streams: int
     oldest_due_at: datetime | None
-    looked_at: int | None
+    scan_limit: int | None
 
-    def total(self, counted: int | None) -> int | None:
-        """Return how many messages there are: those looked at where that were all, else as many as were counted."""
-        seen = sum(self.parts.values())
+    def total(self, counter_depth: int | None) -> int | None:
+        """Return the number of messages. If the scan was capped, use the source's counters when they are available."""
+        scanned = sum(self.counts.values())
         if not self.capped:
-            return seen
-        return None if counted is None else max(counted, seen)
+            return scanned
+        return None if counter_depth is None else max(counter_depth, scanned)
 
 
 @dataclass(frozen=True, kw_only=True)
-class _Looked:
-    """Messages of a source by state, and the ranges of due times of which there are more than were looked at."""
-
-    parts: Mapping[str, int]
-    oldest: datetime | None
-    held_streams: int
-    cut: Set[str]
-
-
-@dataclass(frozen=True, kw_only=True)
-class Brief:
-    """How many messages one source has, exactly. The others as in Depth."""
+class SourceSummary:
+    """A source's row on the overview page. `depth` is exact; see `Depth` for `oldest_due_at` and `scan_limit`."""
 
     source: str
     depth: int
     oldest_due_at: datetime | None
-    looked_at: int | None
+    scan_limit: int | None
     pause: SourcePause | None
 
 
-def briefly(*, now: datetime) -> Sequence[Brief]:
-    """Return how many messages each source has, and since when the one is due that waits longest."""
-    whole = stats.get_depths()
-    paused = pauses.of_whole_sources(now)
-    return [_brief(source, whole[source], now, paused.get(source)) for source in SOURCES]
-
-
-def _brief(source: str, depth: int, now: datetime, pause: SourcePause | None) -> Brief:
-    looked = _look(source, ("due",), now)
-    looked_at = LOOKED_AT if looked.cut else None
-    return Brief(source=source, depth=depth, oldest_due_at=looked.oldest, looked_at=looked_at, pause=pause)
-
-
-def of_source(source: str, *, now: datetime) -> Depth:
-    """Return what the messages of a source wait for, by one statement."""
-    looked = _look(source, tuple(_RANGES), now)
-    return Depth(
-        parts=looked.parts,
-        capped=frozenset[str]().union(*(_STATES_OF[name] for name in looked.cut)),
-        held_streams=looked.held_streams,
-        oldest_due_at=looked.oldest,
-        looked_at=LOOKED_AT if "due" in looked.cut else None,
+def get_depth(source: str, *, now: datetime, due_only: bool = False) -> Depth:
+    """Count a source's messages by state in one query. With `due_only`, skip messages that are due after `now`."""
+    # Each perspective is a separate queue within the shared table.
+    is_perspective = source == PERSPECTIVES
+    query = _DEPTH_SQL.format(
+        table=source,
+        lane=pauses.LANE_FIELDS[Source(source)],
+        queue="%(source)s || ':' || w.lane" if is_perspective else "%(source)s",
+        same_queue="earlier.perspective_name = w.lane" if is_perspective else "true",
     )
-
-
-_RANGES: Mapping[str, Callable[[datetime], Q]] = {
-    "due": lambda now: Q(scheduled_for__lte=now),
-    "later": lambda now: Q(scheduled_for__gt=now, scheduled_for__lt=STOPPED_UNTIL),
-    "stopped": lambda _: Q(scheduled_for__gte=STOPPED_UNTIL),
-}
-"""Ranges of due times, of which the first messages are counted."""
-_STATES_OF = {
-    "due": frozenset({"waiting", "paused", "held", "in_flight"}),
-    "later": frozenset({"delayed", "held"}),
-    "stopped": frozenset({"stopped"}),
-}
-_COLUMNS = ("state", "is_behind", "held_by", "dead_letter_id", *ORDER)
-
-
-_NOW = datetime(1, 1, 1, tzinfo=UTC)
-"""Stands for the time in a statement that is written once."""
-_LOOK = """
-WITH looked AS MATERIALIZED ({rows})
-SELECT (SELECT jsonb_object_agg(s.state, s.n)::text FROM (SELECT state, count(*) AS n FROM looked GROUP BY 1) s),
-       (SELECT min(scheduled_for) FROM looked WHERE {waits_for_a_worker}),
-       (SELECT count(*) FROM ({held}) h), ARRAY[{are_more}]
-"""
-_WAITS = "state = 'waiting' AND (NOT is_behind OR dead_letter_id = held_by)"
-"""Which messages wait for no other one."""
-_IS_UP = "destination NOT IN (SELECT name FROM queues_circuits WHERE state <> 'closed')"
-
-
-def _look(source: str, names: tuple[str, ...], now: datetime) -> _Looked:
-    sql, parameters = _statement(source, names, LOOKED_AT)
+    params: dict[str, str | int | datetime] = {
+        "source": source,
+        "now": now,
+        "stopped_until": STOPPED_UNTIL,
+        "due_only": due_only,
+        "limit": SCAN_LIMIT,
+        "count_cap": COUNT_CAP,
+    }
     with connection.cursor() as cursor:
-        cursor.execute(sql, [now if value == _NOW else value for value in parameters])
-        parts, oldest, held_streams, are_more = cursor.fetchone()
-    return _Looked(
-        parts=dict.fromkeys(STATES, 0) | json.loads(parts or "{}"),
-        oldest=oldest,
-        held_streams=held_streams,
-        cut={name for name, is_cut in zip(names, are_more, strict=True) if is_cut},
+        cursor.execute(query, params)
+        rows = cursor.fetchall()
+
+    counts = dict.fromkeys(STATES, 0)
+    capped: set[str] = set()
+    oldest_due_at = None
+    for _, due_range, state, count, earliest_due_at in rows:
+        if state == "over_limit":
+            capped |= STATES_BY_RANGE[due_range]
+        elif state is not None:
+            counts[state] += count
+        if state == "waiting":
+            oldest_due_at = earliest_due_at
+    return Depth(
+        counts=counts,
+        capped=capped,
+        blocked_streams=rows[0][0],
+        oldest_due_at=oldest_due_at,
+        scan_limit=SCAN_LIMIT if "waiting" in capped else None,
     )
 
 
-@cache
-def _statement(source: str, names: Sequence[str], looked_at: int) -> tuple[str, Sequence[Any]]:
-    """Return a statement with its parameters, _NOW for the time: the ORM takes longer to write it than it runs."""
-    ranges = [bare(source).filter(_RANGES[name](_NOW)).order_by(*ORDER) for name in names]
-    first, *others = (rows.values("pk")[:looked_at] for rows in ranges)
-    columns = (*_COLUMNS, "destination") if source == OUTBOX else _COLUMNS
-    rows = annotated(source, _NOW).filter(pk__in=first.union(*others, all=True) if others else first).values(*columns)
-    held = Stream.objects.filter(held_by__isnull=False, queue__in=_queues_of(source)).values("stream_id")
-    following = [rows.values("position")[looked_at : looked_at + 1] for rows in ranges]
-    parts = [each.query.sql_with_params() for each in (rows, held[: COUNT_CAP + 1], *following)]
-    (of_rows, _), (of_held, _), *of_following = parts
-    sql = _LOOK.format(
-        rows=of_rows,
-        waits_for_a_worker=f"{_WAITS} AND (destination IS NULL OR {_IS_UP})" if source == OUTBOX else _WAITS,
-        held=of_held,
-        are_more=", ".join(f"EXISTS ({each})" for each, _ in of_following),
-    )
-    return sql, [value for _, parameters in parts for value in parameters]
-
-
-def _queues_of(source: str) -> Any:
-    if source != PERSPECTIVES:
-        return [source]
-    queue = Concat(Value(f"{source}:"), "perspective_name", output_field=TextField())
-    return PerspectiveSubscription.objects.values(queue=queue).distinct().order_by("queue")[:MAX_PERSPECTIVES]
+def summarize_sources(*, now: datetime) -> list[SourceSummary]:
+    """Return a summary of each source, in the order of `SOURCES`."""
+    depths = stats.get_depths()
+    source_pauses = pauses.get_source_pauses(now)
+    due = {source: get_depth(source, now=now, due_only=True) for source in SOURCES}
+    return [
+        SourceSummary(
+            source=source,
+            depth=depths[source],
+            oldest_due_at=due[source].oldest_due_at,
+            scan_limit=due[source].scan_limit,
+            pause=source_pauses.get(source),
+        )
+        for source in SOURCES
+    ]

@@ -1,28 +1,28 @@
-"""Reads of one message that is alive, with its body, and of what became of one that is not."""
+"""Queries for a queued message's detail page."""
 
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any
 from uuid import UUID
 
-from django.core.exceptions import ObjectDoesNotExist
 from django.db.models import F, TextField
 from django.db.models.functions import Cast
 
 from deadletters.models import DeadLetter
-from deadletters.operations.queries.messages import Live, annotated, around, lives_of
+from deadletters.operations.queries.messages import QueuedMessage, build_messages, with_state
 from queues.core.sources import PERSPECTIVES
 from queues.models import StoredEvent
 from queues.store.controls import database_now
 
-_BODY = ("event_data", "metadata", "envelope_bytes")
-
 
 @dataclass(frozen=True, kw_only=True)
-class Detail:
-    """One message with its body, as JSON texts; the failure's structure too."""
+class MessageDetail:
+    """A queued message with its body and last error.
 
-    live: Live
+    `failure_detail`, `event_data` and `metadata` are unmasked JSON text. `event_data` is None if a perspective
+    message refers to an event that is missing from the event store.
+    """
+
+    message: QueuedMessage
     error: str | None
     failure_detail: str | None
     message_type: str
@@ -32,37 +32,31 @@ class Detail:
     now: datetime
 
 
-def get(source: str, message_id: UUID) -> Detail:
-    """Return one message; raises ObjectDoesNotExist."""
+def get_message(source: str, message_id: UUID) -> MessageDetail:
+    """Return a queued message, or raise ObjectDoesNotExist if it has left the queue."""
     now = database_now()
-    whole = annotated(source, now).filter(pk=message_id)
-    found = whole.annotate(whole_error=F("error"), failure_text=Cast("failure_detail", TextField())).first()
-    if found is None:
-        raise ObjectDoesNotExist(str(message_id))
-    (live,) = lives_of(source, [found], around(source, [found], now))
-    body = _body(source, found)
-    return Detail(live=live, error=found.whole_error, failure_detail=found.failure_text, now=now, **body)
+    rows = with_state(source, now).annotate(full_error=F("error"), failure_json=Cast("failure_detail", TextField()))
+    row = rows.get(pk=message_id)
+    (message,) = build_messages(source, [row], now)
+    if source == PERSPECTIVES:
+        body = StoredEvent.objects.defer("envelope_raw").filter(event_id=row.event_id).first()
+        message_type = body.event_type if body else ""
+    else:
+        row.refresh_from_db(fields=["event_data", "metadata", "envelope_bytes"])
+        body, message_type = row, row.message_type
+    return MessageDetail(
+        message=message,
+        error=row.full_error,
+        failure_detail=row.failure_json,
+        message_type=message_type,
+        event_data=body.event_data if body else None,
+        metadata=body.metadata if body else "{}",
+        body_bytes=body.envelope_bytes if body else None,
+        now=now,
+    )
 
 
-def letter_of(source: str, message_id: UUID) -> UUID | None:
-    """Return the dead letter that a message became, if it did."""
+def find_letter_id(source: str, message_id: UUID) -> UUID | None:
+    """Return the id of the message's dead letter, or None if it has none."""
     letters = DeadLetter.objects.filter(source_table=source, source_id=message_id, superseded_by=None)
     return letters.values_list("dead_letter_id", flat=True).first()
-
-
-def _body(source: str, row: Any) -> dict[str, Any]:
-    """Return the body of a message; an event's is in the event store."""
-    if source == PERSPECTIVES:
-        event = StoredEvent.objects.defer("envelope_raw").filter(event_id=row.event_id).first()
-        if event is None:
-            return {"message_type": "", "event_data": None, "metadata": "{}", "body_bytes": None}
-        kept, message_type = event, event.event_type
-    else:
-        row.refresh_from_db(fields=_BODY)
-        kept, message_type = row, row.message_type
-    return {
-        "message_type": message_type,
-        "event_data": kept.event_data,
-        "metadata": kept.metadata,
-        "body_bytes": kept.envelope_bytes,
-    }

@@ -1,4 +1,4 @@
-"""Reads of what is paused: by claims' own rule, in the database, however many pauses there are."""
+"""Queries for active pauses. A pause covers either a whole source or one of its lanes."""
 
 from collections.abc import Mapping, Sequence, Set
 from dataclasses import dataclass
@@ -8,67 +8,68 @@ from django.db.models import Case, Exists, OuterRef, Q, QuerySet, When
 
 from queues.models import PauseKind, Source, SourcePause
 
-PAUSED_BY = {Source.INBOX: "message_type", Source.OUTBOX: "destination", Source.PERSPECTIVE: "perspective_name"}
-"""Of each source the column whose values can be paused."""
+LANE_FIELDS = {Source.INBOX: "message_type", Source.OUTBOX: "destination", Source.PERSPECTIVE: "perspective_name"}
+"""The field that holds each source's lane: the message type, destination or perspective."""
 
-_KINDS = {
+_LANE_KINDS = {
     Source.INBOX: PauseKind.TYPE,
     Source.OUTBOX: PauseKind.DESTINATION,
     Source.PERSPECTIVE: PauseKind.TYPE,
 }
-MAX_SHOWN = 50
+MAX_LISTED = 50
 COUNT_CAP = 1_000
 
 
 @dataclass(frozen=True, kw_only=True)
-class Shown:
-    """What is paused: whole sources by name, the newest MAX_SHOWN parts of sources, and how many more of them.
+class PauseSummary:
+    """Pauses of whole sources, and the newest lane pauses. `omitted` counts the rest, up to `COUNT_CAP + 1`."""
 
-    `more`: COUNT_CAP + 1 at most.
-    """
-
-    whole: Mapping[str, SourcePause]
-    parts: Sequence[SourcePause]
-    more: int
+    by_source: Mapping[str, SourcePause]
+    lane_pauses: Sequence[SourcePause]
+    omitted: int
 
 
-def in_force(now: datetime) -> QuerySet[SourcePause]:
-    """Return the pauses that claims honour at a time."""
+def get_active(now: datetime) -> QuerySet[SourcePause]:
+    """Return the pauses that have not expired."""
     return SourcePause.objects.filter(Q(until=None) | Q(until__gt=now))
 
 
-def covered(source: str, now: datetime) -> Q:
-    """Return which messages of the source a pause covers."""
-    mine = in_force(now).filter(source=source)
-    column = PAUSED_BY[Source(source)]
-    own = mine.filter(kind=_KINDS[Source(source)], value=OuterRef(column))
-    return Q(Exists(mine.filter(kind=PauseKind.SOURCE))) | Q(Exists(own))
+def is_paused(source: str, now: datetime) -> Q:
+    """Return a condition that matches the source's paused messages."""
+    active = get_active(now).filter(source=source)
+    column = LANE_FIELDS[Source(source)]
+    lane_pauses = active.filter(kind=_LANE_KINDS[Source(source)], value=OuterRef(column))
+    return Q(Exists(active.filter(kind=PauseKind.SOURCE))) | Q(Exists(lane_pauses))
 
 
-def of_source(source: str, names: Set[str], now: datetime) -> tuple[SourcePause | None, Mapping[str, SourcePause]]:
-    """Return the pause of the whole source, and those of the named types, destinations or perspectives."""
-    mine = in_force(now).filter(source=source)
-    named = Q(kind=_KINDS[Source(source)], value__in=names)
-    found = {(pause.kind, pause.value): pause for pause in mine.filter(Q(kind=PauseKind.SOURCE) | named)}
-    whole = found.pop((PauseKind.SOURCE, ""), None)
-    return whole, {value: pause for (_, value), pause in found.items()}
+def get_for_lanes(source: str, lanes: Set[str], now: datetime) -> tuple[SourcePause | None, Mapping[str, SourcePause]]:
+    """Return the pause of the whole source, if any, and the given lanes' pauses by lane."""
+    active = get_active(now).filter(source=source)
+    is_lane_pause = Q(kind=_LANE_KINDS[Source(source)], value__in=lanes)
+    by_key = {(pause.kind, pause.value): pause for pause in active.filter(Q(kind=PauseKind.SOURCE) | is_lane_pause)}
+    source_pause = by_key.pop((PauseKind.SOURCE, ""), None)
+    return source_pause, {value: pause for (_, value), pause in by_key.items()}
 
 
-def unpaused(source: str, names: Set[str], now: datetime) -> Set[str]:
-    """Return which of the types or perspectives may be claimed."""
-    whole, parts = of_source(source, names, now)
-    return set() if whole else names - set(parts)
+def exclude_paused(source: str, lanes: Set[str], now: datetime) -> Set[str]:
+    """Return the lanes that no pause covers."""
+    source_pause, lane_pauses = get_for_lanes(source, lanes, now)
+    return set() if source_pause else lanes - set(lane_pauses)
 
 
-def of_whole_sources(now: datetime) -> Mapping[str, SourcePause]:
-    """Return the pauses of whole sources."""
-    return {pause.source: pause for pause in in_force(now).filter(kind=PauseKind.SOURCE)}
+def get_source_pauses(now: datetime) -> Mapping[str, SourcePause]:
+    """Return the pauses of whole sources, by source."""
+    return {pause.source: pause for pause in get_active(now).filter(kind=PauseKind.SOURCE)}
 
 
-def shown(now: datetime) -> Shown:
-    """Return what is paused, as a page shows it: by one statement, though it reads what is only counted."""
-    is_part = Case(When(kind=PauseKind.SOURCE, then=0), default=1)
-    paused = in_force(now).order_by(is_part, "-paused_at", "-id")[: len(Source) + MAX_SHOWN + COUNT_CAP + 1]
-    whole = {pause.source: pause for pause in paused if pause.kind == PauseKind.SOURCE}
-    parts = [pause for pause in paused if pause.kind != PauseKind.SOURCE]
-    return Shown(whole=whole, parts=parts[:MAX_SHOWN], more=min(len(parts[MAX_SHOWN:]), COUNT_CAP + 1))
+def summarize(now: datetime) -> PauseSummary:
+    """Return the active pauses for the queue overview, in one query."""
+    sources_first = Case(When(kind=PauseKind.SOURCE, then=0), default=1)
+    pauses = get_active(now).order_by(sources_first, "-paused_at", "-id")[: len(Source) + MAX_LISTED + COUNT_CAP + 1]
+    by_source = {pause.source: pause for pause in pauses if pause.kind == PauseKind.SOURCE}
+    lane_pauses = [pause for pause in pauses if pause.kind != PauseKind.SOURCE]
+    return PauseSummary(
+        by_source=by_source,
+        lane_pauses=lane_pauses[:MAX_LISTED],
+        omitted=min(len(lane_pauses[MAX_LISTED:]), COUNT_CAP + 1),
+    )

@@ -1,7 +1,7 @@
-"""Reads of the processes that drain: who lives, on which build, and what it runs."""
+"""Queries for worker processes and their heartbeats."""
 
 import json
-from collections.abc import Iterable, Mapping, Sequence, Set
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import Any
@@ -14,24 +14,21 @@ from django.db.models.functions import Now
 
 from queues.conf import conf
 from queues.core.payloads import measure_depth
-from queues.core.sources import INBOX, PERSPECTIVES
 from queues.core.text import truncate
 from queues.models import ServiceInstance
 
 MAX_WORKERS = 200
 MAX_NAMES = 500
-"""Types and perspectives of one process that are shown."""
+SCAN_LIMIT = 5_000
+"""Due messages examined per source when looking for unhandled lanes."""
 
-LOOKED_AT = 5_000
-"""How many of the messages that are due first are looked at for types that nobody handles."""
-
-_MAX_LIST = 256 * 1024
-"""Characters of a list in a process's metadata that is read."""
+_MAX_LIST_LENGTH = 256 * 1024
+"""Longer lists in a worker's metadata are ignored. In characters of JSON."""
 
 
 @dataclass(frozen=True, kw_only=True)
-class Running:
-    """What a process has been running for a while."""
+class RunningMessage:
+    """The message that a worker reported in its last heartbeat."""
 
     message_id: UUID | None
     type: str
@@ -41,7 +38,7 @@ class Running:
 
 @dataclass(frozen=True, kw_only=True)
 class Worker:
-    """One process. `is_alive`: it gave a sign of cycle lately, by the clock of the database."""
+    """A worker process. `is_alive` is True if its last heartbeat is within INSTANCE_TIMEOUT_SECONDS."""
 
     instance_id: UUID
     service: str
@@ -52,69 +49,65 @@ class Worker:
     is_alive: bool
     generation: str
     draining: str
-    running: Running | None
-    ticked_at: datetime | None
+    running: RunningMessage | None
+    polled_at: datetime | None
     types: Sequence[str]
     perspectives: Sequence[str]
 
 
-def all_workers() -> Sequence[Worker]:
-    """Return the processes, the living first, then by their last sign of cycle."""
-    return [_worker(row) for row in _rows().order_by("-is_alive", "-last_heartbeat_at", "instance_id")[:MAX_WORKERS]]
+def get_workers() -> Sequence[Worker]:
+    """Return the workers, most recent heartbeat first."""
+    return [
+        _build_worker(row)
+        for row in _get_rows().order_by("-is_alive", "-last_heartbeat_at", "instance_id")[:MAX_WORKERS]
+    ]
 
 
-def by_id(ids: Iterable[UUID]) -> Mapping[UUID, Worker]:
-    """Return the processes with these ids; one that is long gone is missing."""
-    wanted = set(ids)
-    return {row["instance_id"]: _worker(row) for row in _rows().filter(instance_id__in=wanted)} if wanted else {}
+def get_workers_by_id(ids: Iterable[UUID]) -> Mapping[UUID, Worker]:
+    """Return the given workers by id, omitting those whose record has been cleaned up."""
+    return {row["instance_id"]: _build_worker(row) for row in _get_rows().filter(instance_id__in=set(ids))}
 
 
-def unhandled(workers: Sequence[Worker], *, now: datetime) -> Sequence[str]:
-    """Return types and perspectives with due messages that no living process handles; what is paused needs none."""
+def get_unhandled_lanes(workers: Sequence[Worker], *, now: datetime) -> Sequence[str]:
+    """Return the unpaused types and perspectives that have due messages but no live worker to handle them."""
     alive = [worker for worker in workers if worker.is_alive]
     types = {name for worker in alive for name in worker.types}
     perspectives = {name for worker in alive for name in worker.perspectives}
-    due = _due(now)
-    return [*sorted(due[INBOX] - types), *sorted(due[PERSPECTIVES] - perspectives)][:MAX_NAMES]
+    with connection.cursor() as cursor:
+        cursor.execute(_DUE_LANES_SQL, {"now": now, "limit": SCAN_LIMIT})
+        due_types, due_perspectives = cursor.fetchone()
+    return [*sorted(set(due_types) - types), *sorted(set(due_perspectives) - perspectives)][:MAX_NAMES]
 
 
-_DUE = """
+_DUE_LANES_SQL = """
 SELECT ARRAY(SELECT DISTINCT i.message_type
                FROM (SELECT message_type FROM wh_inbox
                       WHERE processed_at IS NULL AND cycle > 0 AND scheduled_for <= %(now)s
-                      ORDER BY scheduled_for, position LIMIT %(looked_at)s) i
+                      ORDER BY scheduled_for, position LIMIT %(limit)s) i
               WHERE NOT EXISTS (SELECT FROM queues_pauses p
                                  WHERE p.source = 'wh_inbox' AND (p.until IS NULL OR p.until > %(now)s)
                                    AND (p.kind = 'source' OR p.value = i.message_type))),
        ARRAY(SELECT DISTINCT e.perspective_name
                FROM (SELECT perspective_name FROM wh_perspective_events
                       WHERE processed_at IS NULL AND cycle > 0 AND scheduled_for <= %(now)s
-                      ORDER BY scheduled_for, position LIMIT %(looked_at)s) e
+                      ORDER BY scheduled_for, position LIMIT %(limit)s) e
               WHERE NOT EXISTS (SELECT FROM queues_pauses p
                                  WHERE p.source = 'wh_perspective_events' AND (p.until IS NULL OR p.until > %(now)s)
                                    AND (p.kind = 'source' OR p.value = e.perspective_name)))
 """
 
 
-def _due(now: datetime) -> Mapping[str, Set[str]]:
-    """Return the types and the perspectives that the messages due first are of, and that are not paused."""
-    with connection.cursor() as cursor:
-        cursor.execute(_DUE, {"now": now, "looked_at": LOOKED_AT})
-        types, perspectives = cursor.fetchone()
-    return {INBOX: set(types), PERSPECTIVES: set(perspectives)}
-
-
-def _rows() -> QuerySet[Any, dict[str, Any]]:
-    """Read the metadata key by key, as text: another program's may nest deeper than Python parses."""
-    silent = timedelta(seconds=conf().instance_timeout_seconds)
+def _get_rows() -> QuerySet[Any, dict[str, Any]]:
+    """Select metadata keys as text, because another program may store JSON nested too deeply for Python to parse."""
+    timeout = timedelta(seconds=conf().instance_timeout_seconds)
     message = KeyTransform("message", "metadata")
-    alive = Case(When(last_heartbeat_at__gt=Now() - silent, then=True), default=False, output_field=BooleanField())
+    alive = Case(When(last_heartbeat_at__gt=Now() - timeout, then=True), default=False, output_field=BooleanField())
     rows: QuerySet[Any] = ServiceInstance.objects.all()
-    known: QuerySet[Any, dict[str, Any]] = rows.annotate(
+    values: QuerySet[Any, dict[str, Any]] = rows.annotate(
         is_alive=alive,
         generation=KeyTextTransform("generation", "metadata"),
         draining=KeyTextTransform("draining", "metadata"),
-        ticked_at=KeyTextTransform("ticked_at", "metadata"),
+        polled_at=KeyTextTransform("ticked_at", "metadata"),
         types=KeyTextTransform("types", "metadata"),
         perspectives=KeyTextTransform("perspectives", "metadata"),
         running_id=KeyTextTransform("id", message),
@@ -122,17 +115,17 @@ def _rows() -> QuerySet[Any, dict[str, Any]]:
         running_attempt=KeyTextTransform("attempt", message),
         running_since=KeyTextTransform("started_at", message),
     ).values(*_COLUMNS)
-    return known
+    return values
 
 
 _COLUMNS = (
     *("instance_id", "service_name", "host_name", "process_id", "started_at", "last_heartbeat_at", "is_alive"),
-    *("generation", "draining", "ticked_at", "types", "perspectives"),
+    *("generation", "draining", "polled_at", "types", "perspectives"),
     *("running_id", "running_type", "running_attempt", "running_since"),
 )
 
 
-def _worker(row: Mapping[str, Any]) -> Worker:
+def _build_worker(row: Mapping[str, Any]) -> Worker:
     return Worker(
         instance_id=row["instance_id"],
         service=row["service_name"],
@@ -143,42 +136,42 @@ def _worker(row: Mapping[str, Any]) -> Worker:
         is_alive=row["is_alive"],
         generation=row["generation"] or "",
         draining=row["draining"] or "",
-        running=_running(row),
-        ticked_at=_moment(row["ticked_at"]),
-        types=_names(row["types"]),
-        perspectives=_names(row["perspectives"]),
+        running=_build_running_message(row),
+        polled_at=_parse_datetime(row["polled_at"]),
+        types=_parse_names(row["types"]),
+        perspectives=_parse_names(row["perspectives"]),
     )
 
 
-def _running(row: Mapping[str, Any]) -> Running | None:
+def _build_running_message(row: Mapping[str, Any]) -> RunningMessage | None:
     if not row["running_type"]:
         return None
-    return Running(
-        message_id=_uuid(row["running_id"]),
+    return RunningMessage(
+        message_id=_parse_uuid(row["running_id"]),
         type=row["running_type"],
         attempt=truncate(row["running_attempt"] or "", 20),
-        started_at=_moment(row["running_since"]),
+        started_at=_parse_datetime(row["running_since"]),
     )
 
 
-def _uuid(text: str | None) -> UUID | None:
+def _parse_uuid(text: str | None) -> UUID | None:
     try:
         return UUID(text) if text else None
     except ValueError:
         return None
 
 
-def _moment(text: str | None) -> datetime | None:
+def _parse_datetime(text: str | None) -> datetime | None:
     try:
-        moment = datetime.fromisoformat(text) if text else None
-        return moment if moment is None or moment.tzinfo else moment.replace(tzinfo=UTC)
+        timestamp = datetime.fromisoformat(text) if text else None
+        return timestamp if timestamp is None or timestamp.tzinfo else timestamp.replace(tzinfo=UTC)
     except ValueError:
         return None
 
 
-def _names(text: str | None) -> Sequence[str]:
-    """Read a list of names, or the names of an object; of anything else none."""
-    if not text or len(text) > _MAX_LIST or measure_depth(text) > 3:
+def _parse_names(text: str | None) -> Sequence[str]:
+    """Return the strings of a JSON array or the keys of a JSON object. Ignore any other value."""
+    if not text or len(text) > _MAX_LIST_LENGTH or measure_depth(text) > 3:
         return ()
     try:
         value = json.loads(text)

@@ -112,7 +112,7 @@ def _counted(run_id: UUID, condition: str) -> Found:
 
 
 def workers_alive() -> Sequence[workers.Worker]:
-    return [worker for worker in workers.all_workers() if worker.is_alive]
+    return [worker for worker in workers.get_workers() if worker.is_alive]
 
 
 def unhandled(kinds: Sequence[Kind], alive: Sequence[workers.Worker]) -> Found:
@@ -140,7 +140,7 @@ def paused(kinds: Sequence[Kind], now: datetime) -> Found:
 
 def _paused_names(source: str, names: Set[str], now: datetime) -> Set[str]:
     """Return which are paused; another program's source has no queue here that could be."""
-    return names - pauses.unpaused(source, names, now) if source in Source.values else set()
+    return names - pauses.exclude_paused(source, names, now) if source in Source.values else set()
 
 
 def down(kinds: Sequence[Kind]) -> Found:

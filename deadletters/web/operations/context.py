@@ -17,7 +17,7 @@ from deadletters.operations.queries import depth as depths
 from deadletters.operations.queries import pauses, workers
 from deadletters.operations.queries import streams as queues
 from deadletters.operations.queries.depth import Depth
-from deadletters.operations.queries.streams import HeldStream
+from deadletters.operations.queries.streams import BlockedStream
 from deadletters.recovery.queries import replays
 from queues import stats
 from queues.core.sources import SOURCES
@@ -39,13 +39,13 @@ def overview(request: HttpRequest) -> dict[str, Any]:
     """Return what the page of all sources shows."""
     now = database_now()
     counted = load_section("messages of the sources", stats.get_depths)
-    paused = load_section("pauses", lambda: pauses.shown(now))
+    paused = load_section("pauses", lambda: pauses.summarize(now))
     found = {
-        source: load_section(f"depth of {source}", partial(depths.of_source, source, now=now)) for source in SOURCES
+        source: load_section(f"depth of {source}", partial(depths.get_depth, source, now=now)) for source in SOURCES
     }
-    known = load_section("workers", workers.all_workers)
-    unhandled = load_section("unhandled types", lambda: workers.unhandled(known.value or (), now=now))
-    down = load_section("destinations that are down", queues.down)
+    known = load_section("workers", workers.get_workers)
+    unhandled = load_section("unhandled types", lambda: workers.get_unhandled_lanes(known.value or (), now=now))
+    down = load_section("destinations that are down", queues.get_unreachable_destinations)
     return {
         "cards": [_card(source, depth, counted, paused) for source, depth in found.items()],
         "counted": counted,
@@ -61,13 +61,13 @@ def overview(request: HttpRequest) -> dict[str, Any]:
 
 
 def _card(
-    source: str, depth: Section[Depth], counted: Section[Mapping[str, int]], paused: Section[pauses.Shown]
+    source: str, depth: Section[Depth], counted: Section[Mapping[str, int]], paused: Section[pauses.PauseSummary]
 ) -> Card:
     by_counter = counted.value[source] if counted.value else None
     return Card(
         source=source,
         total=depth.value.total(by_counter) if depth.value else by_counter,
-        pause=paused.value.whole.get(source) if paused.value else None,
+        pause=paused.value.by_source.get(source) if paused.value else None,
         depth=depth,
     )
 
@@ -75,10 +75,10 @@ def _card(
 def streams(request: HttpRequest, filters: StreamFilter) -> dict[str, Any]:
     """Return what the page of the held streams shows."""
     now = database_now()
-    region = queues.held_streams(filters)
+    region = queues.get_blocked_streams(filters)
     rows = region.rows
-    letters = queues.holders(rows)
-    behind = queues.behind(rows)
+    letters = queues.get_blocking_letters(rows)
+    behind = queues.count_waiting(rows)
     return {
         "filters": filters,
         "page": region,
@@ -94,16 +94,16 @@ def streams(request: HttpRequest, filters: StreamFilter) -> dict[str, Any]:
 class Held:
     """A held stream. `letter`: None where it is gone or was not read; `behind`: as they are counted, None = not."""
 
-    stream: HeldStream
+    stream: BlockedStream
     letter: DeadLetter | None
     behind: int | None
 
     @property
     def is_capped(self) -> bool:
-        return self.behind is not None and self.behind > queues.MAX_BEHIND
+        return self.behind is not None and self.behind > queues.COUNT_CAP
 
 
-def _held(stream: HeldStream, letters: Mapping[UUID, DeadLetter], behind: Mapping[HeldStream, int]) -> Held:
+def _held(stream: BlockedStream, letters: Mapping[UUID, DeadLetter], behind: Mapping[BlockedStream, int]) -> Held:
     return Held(
         stream=stream,
         letter=letters.get(stream.held_by),
@@ -113,7 +113,7 @@ def _held(stream: HeldStream, letters: Mapping[UUID, DeadLetter], behind: Mappin
 
 def destinations(request: HttpRequest) -> dict[str, Any]:
     """Return what the page of the destinations shows."""
-    region = queues.destinations()
+    region = queues.get_destinations()
     return {
         "destinations": region,
         "may_triage": request.user.has_perm(permissions.TRIAGE),
@@ -124,8 +124,8 @@ def destinations(request: HttpRequest) -> dict[str, Any]:
 def processes(*, is_page: bool) -> dict[str, Any]:
     """Return what the page of the workers shows; what the last builds replayed for the whole page only."""
     now = database_now()
-    region = workers.all_workers()
-    unhandled = workers.unhandled(region, now=now)
+    region = workers.get_workers()
+    unhandled = workers.get_unhandled_lanes(region, now=now)
     builds = replays.summarize_recent_builds() if is_page else None
     return {
         "workers": region,

@@ -35,7 +35,7 @@ from deadletters.letters.queries.timeline import Timeline
 from deadletters.operations import services as queue_services
 from deadletters.operations.queries import detail
 from deadletters.operations.queries import messages as live
-from deadletters.operations.queries.detail import Detail
+from deadletters.operations.queries.detail import MessageDetail
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.http import wants_fragment
 from deadletters.web.common.params import allow_params, parse_filter
@@ -73,9 +73,8 @@ class ListContext:
     short: str
     source: str
     filters: LiveFilter
-    page: live.Page | None
-    rows: Sequence[live.Live] = ()
-    around: live.Around | None = None
+    page: live.MessagePage | None
+    rows: Sequence[live.QueuedMessage] = ()
     typed: Mapping[str, Any]
     now: datetime
     error: str = ""
@@ -111,13 +110,8 @@ def message_list(request: HttpRequest, source: str) -> HttpResponse:
 
 
 def _page_of(table: str, filters: LiveFilter) -> dict[str, Any]:
-    """Read a page, and what is known around its rows, which it can be shown without."""
-    page = live.page(table, filters)
-    now = page.now
-    rows = page.rows if page else ()
-    around = live.around(table, rows, now)
-    shown = live.lives_of(table, rows, around)
-    return {"page": page, "rows": shown, "around": around, "now": now}
+    page = live.get_page(table, filters)
+    return {"page": page, "rows": page.rows, "now": page.now}
 
 
 def _is_poll(request: HttpRequest) -> bool:
@@ -141,7 +135,7 @@ def message_state(request: HttpRequest, source: str, message_id: UUID) -> HttpRe
     if not wants_fragment(request):
         return redirect("deadletters:message_detail", source, message_id)
     try:
-        context = _context(request, source, detail.get(SOURCES[source], message_id))
+        context = _context(request, source, detail.get_message(SOURCES[source], message_id))
     except ObjectDoesNotExist:
         return _gone(request, source, message_id, status=STOP_POLLING)
     if request.GET.get("seen") == context["seen"]:
@@ -168,7 +162,7 @@ def stop(request: HttpRequest, source: str, message_id: UUID) -> HttpResponse:
 def dead_letter(request: HttpRequest, source: str, message_id: UUID) -> HttpResponse:
     """Dead-letter a message and show the letter; 422 without a reason, 409 when it is gone."""
     try:
-        moved = queue_services.dead_letter(
+        letter_id = queue_services.dead_letter(
             source=SOURCES[source], message_id=message_id, user=request.user, reason=request.POST.get("reason", "")
         )
     except ObjectDoesNotExist:
@@ -176,7 +170,7 @@ def dead_letter(request: HttpRequest, source: str, message_id: UUID) -> HttpResp
     except ValidationError as exc:
         return _unreasoned(request, source, message_id, error_message(exc))
     success(request, _("It is a dead letter now."))
-    address = reverse("deadletters:letter_detail", args=[moved.dead_letter_id])
+    address = reverse("deadletters:letter_detail", args=[letter_id])
     return HttpResponseClientRedirect(address) if wants_fragment(request) else redirect(address)
 
 
@@ -186,10 +180,10 @@ def _unreasoned(request: HttpRequest, source: str, message_id: UUID, error: str)
     if not wants_fragment(request):
         return _page(request, source, message_id, status=422, **wrong)
     try:
-        found = detail.get(SOURCES[source], message_id)
+        found = detail.get_message(SOURCES[source], message_id)
     except ObjectDoesNotExist:
         return _gone(request, source, message_id, status=409)
-    context = {**_about(request, source, message_id), "live": found.live, **wrong}
+    context = {**_about(request, source, message_id), "live": found.message, **wrong}
     return retarget(_render(request, "_act.html", context, status=422), "#act")
 
 
@@ -204,7 +198,7 @@ def _acted(
         return _gone(request, source, message_id, status=409)
     if wants_fragment(request):
         try:
-            context = _context(request, source, detail.get(SOURCES[source], message_id))
+            context = _context(request, source, detail.get_message(SOURCES[source], message_id))
         except ObjectDoesNotExist:  # it ran meanwhile
             return _gone(request, source, message_id, status=status)
         return _render(request, "_live.html", {**context, "said": said, "is_done": status == 200}, status=status)
@@ -216,7 +210,7 @@ def _acted(
 
 def _page(request: HttpRequest, source: str, message_id: UUID, *, status: int = 200, **more: Any) -> HttpResponse:
     try:
-        context = _context(request, source, detail.get(SOURCES[source], message_id))
+        context = _context(request, source, detail.get_message(SOURCES[source], message_id))
     except ObjectDoesNotExist:
         return _gone(request, source, message_id, status=404 if status == 200 else status)
     return _render(request, "message.html", {**context, **more}, status=status)
@@ -225,7 +219,7 @@ def _page(request: HttpRequest, source: str, message_id: UUID, *, status: int = 
 def _gone(request: HttpRequest, source: str, message_id: UUID, *, status: int) -> HttpResponse:
     """Say what became of a message that is alive no more, as far as anything is known."""
     told = timeline.for_message(message_id)
-    letter = detail.letter_of(SOURCES[source], message_id)
+    letter = detail.find_letter_id(SOURCES[source], message_id)
     context = {
         **_about(request, source, message_id),
         **_told(source, message_id, told),
@@ -248,13 +242,13 @@ def _about(request: HttpRequest, source: str, message_id: UUID) -> dict[str, Any
     }
 
 
-def _context(request: HttpRequest, source: str, found: Detail) -> dict[str, Any]:
-    told = timeline.for_message(found.live.id)
+def _context(request: HttpRequest, source: str, found: MessageDetail) -> dict[str, Any]:
+    told = timeline.for_message(found.message.id)
     return {
-        **_about(request, source, found.live.id),
-        **_told(source, found.live.id, told),
+        **_about(request, source, found.message.id),
+        **_told(source, found.message.id, told),
         "detail": found,
-        "live": found.live,
+        "live": found.message,
         "seen": _seen(found, len(told.events)),
         "now": found.now,
     }
@@ -268,9 +262,9 @@ def _told(source: str, message_id: UUID, told: Timeline) -> dict[str, Any]:
     }
 
 
-def _seen(found: Detail, events: int) -> str:
+def _seen(found: MessageDetail, events: int) -> str:
     """Return what the page was made of that changes by itself; the lease moves on while nothing happens."""
-    one = found.live
+    one = found.message
     parts = (one.state, one.due_at, one.attempt, one.delays, one.worker_id, one.held_by, one.is_behind, one.pause)
     return sha256(repr((*parts, found.error, events)).encode()).hexdigest()[:16]
 

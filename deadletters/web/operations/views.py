@@ -114,7 +114,7 @@ def let_stream_go(request: HttpRequest) -> HttpResponse:
         stream_id, held_by = UUID(stream), UUID(letter)
     except ValueError:
         return HttpResponse(_("There is no such stream."), status=400, content_type="text/plain")
-    gone = queue_services.let_stream_go(
+    gone = queue_services.unblock_stream(
         queue=queue,
         stream_id=stream_id,
         held_by=held_by,

@@ -1,4 +1,4 @@
-"""Pauses through the operators' door: what is claimed, what is refused, and what a resume wakes."""
+"""Services that pause and resume queues, retry destinations and unblock streams."""
 
 from datetime import timedelta
 from uuid import UUID
@@ -10,8 +10,7 @@ from django.utils import timezone
 
 from deadletters.core.exceptions import AlreadyPaused, error_field
 from deadletters.models import OperatorAction
-from deadletters.operations import pauses as pause_services
-from deadletters.operations import services as queue_services
+from deadletters.operations import pauses, services
 from queues import handles, send, wakeups
 from queues.models import Destination, PerspectiveSubscription, SourcePause, Stream
 from queues.testing import drain
@@ -23,7 +22,7 @@ pytestmark = pytest.mark.django_db
 
 @pytest.fixture(autouse=True)
 def woken(monkeypatch):
-    """Note the sources whose drainers would be woken."""
+    """Record the sources for which a drain is requested."""
     sources = []
     monkeypatch.setattr(wakeups, "wake", sources.append)
     return sources
@@ -35,14 +34,14 @@ def last_action():
 
 @pytest.mark.parametrize("stream", [None, "s"])
 @pytest.mark.parametrize(("kind", "value"), [("source", ""), ("type", "t.T")])
-def test_what_is_paused_is_not_claimed_until_it_is_resumed(olga, handlers, woken, stream, kind, value):
-    ran = []
-    handles("t.T")(lambda message: ran.append(message.payload))
+def test_paused_messages_wait_until_resumed(olga, handlers, woken, stream, kind, value):
+    payloads = []
+    handles("t.T")(lambda message: payloads.append(message.payload))
     send("t.T", 1, stream=stream)
 
-    pause = pause_services.pause(source="wh_inbox", kind=kind, value=value, user=olga, reason="the bank is down")
+    pause = pauses.pause(source="wh_inbox", kind=kind, value=value, user=olga, reason="the bank is down")
     drain()
-    assert ran == []
+    assert payloads == []
     assert (last_action().action, last_action().after["value"], last_action().reason) == (
         "pause",
         value,
@@ -50,27 +49,27 @@ def test_what_is_paused_is_not_claimed_until_it_is_resumed(olga, handlers, woken
     )
 
     woken.clear()
-    pause_services.resume(pause_id=pause.pk, user=olga, reason="it is back")
+    pauses.resume(pause_id=pause.pk, user=olga, reason="it is back")
     assert woken == ["wh_inbox"]
     drain()
-    assert ran == [1]
+    assert payloads == [1]
     assert (last_action().action, last_action().reason) == ("resume", "it is back")
 
 
-def test_a_pause_that_is_over_holds_nothing_and_is_replaced(olga, handlers):
-    ran = []
-    handles("t.T")(lambda message: ran.append(message.payload))
+def test_expired_pause_is_ignored_and_replaced(olga, handlers):
+    payloads = []
+    handles("t.T")(lambda message: payloads.append(message.payload))
     send("t.T", 1)
     past = timezone.now() - timedelta(seconds=1)
     SourcePause.objects.create(source="wh_inbox", kind="source", paused_by="lea", until=past)
 
     drain()
-    assert ran == [1]
-    pause_services.pause(source="wh_inbox", kind="source", user=olga)
+    assert payloads == [1]
+    pauses.pause(source="wh_inbox", kind="source", user=olga)
     assert SourcePause.objects.get().paused_by == "olga"
 
 
-def test_a_resume_wakes_the_streams_that_were_put_off_and_no_others(olga):
+def test_resume_reschedules_only_deferred_streams(olga):
     soon, later = timezone.now() + timedelta(seconds=20), timezone.now() + timedelta(hours=1)
     PerspectiveSubscription.objects.create(perspective_name="totals", event_type="x")
     queue = "wh_perspective_events:totals"
@@ -78,14 +77,14 @@ def test_a_resume_wakes_the_streams_that_were_put_off_and_no_others(olga):
         Stream.objects.create(queue=name, stream_id=UUID(int=number), due_at=due)
     Stream.objects.create(queue=queue, stream_id=UUID(int=9), due_at=soon, held_by=UUID(int=1))
 
-    pause = pause_services.pause(source="wh_perspective_events", kind="source", user=olga)
-    pause_services.resume(pause_id=pause.pk, user=olga)
+    pause = pauses.pause(source="wh_perspective_events", kind="source", user=olga)
+    pauses.resume(pause_id=pause.pk, user=olga)
     due = Stream.objects.filter(due_at__lte=timezone.now() + timedelta(seconds=5))
     assert list(due.values_list("stream_id", flat=True)) == [UUID(int=0)]
 
 
 @pytest.mark.parametrize(
-    ("field", "wrong"),
+    ("field", "params"),
     [
         ("source", {"source": "broker", "kind": "source"}),
         ("kind", {"source": "wh_inbox", "kind": "destination", "value": "x"}),
@@ -97,56 +96,56 @@ def test_a_resume_wakes_the_streams_that_were_put_off_and_no_others(olga):
         ("until", {"source": "wh_inbox", "kind": "source", "until": timezone.now() - timedelta(days=1)}),
     ],
 )
-def test_what_cannot_be_paused_is_refused_by_its_field(olga, field, wrong):
-    with pytest.raises(ValidationError) as refused:
-        pause_services.pause(user=olga, **wrong)
+def test_invalid_pause_names_the_field(olga, field, params):
+    with pytest.raises(ValidationError) as raised:
+        pauses.pause(user=olga, **params)
 
-    assert error_field(refused.value) == field
+    assert error_field(raised.value) == field
     assert not SourcePause.objects.exists()
     assert not OperatorAction.objects.exists()
 
 
 @pytest.mark.parametrize(("source", "kind"), [("wh_inbox", "destination"), ("wh_outbox", "type"), ("broker", "type")])
-def test_the_database_refuses_a_pause_that_no_claim_honours(source, kind):
+def test_database_rejects_unsupported_pause_kind(source, kind):
     with pytest.raises(IntegrityError), transaction.atomic():
         SourcePause.objects.create(source=source, kind=kind, value="x", paused_by="sql")
 
 
-def test_the_second_of_two_is_told_who_was_first(olga):
-    pause_services.pause(source="wh_inbox", kind="source", user=olga)
+def test_duplicate_pause_reports_the_existing_one(olga):
+    pauses.pause(source="wh_inbox", kind="source", user=olga)
 
-    with pytest.raises(AlreadyPaused) as refused:
-        pause_services.pause(source="wh_inbox", kind="source", user=olga)
-    assert refused.value.pause.paused_by == "olga"
+    with pytest.raises(AlreadyPaused) as raised:
+        pauses.pause(source="wh_inbox", kind="source", user=olga)
+    assert raised.value.pause.paused_by == "olga"
     assert OperatorAction.objects.count() == 1
 
 
 @pytest.mark.django_db(transaction=True)
-def test_two_who_pause_and_resume_at_once_do_each_once(olga):
+def test_concurrent_pause_and_resume_each_succeed_once(olga):
     def pause():
         try:
-            return pause_services.pause(source="wh_inbox", kind="source", user=olga).pk
+            return pauses.pause(source="wh_inbox", kind="source", user=olga).pk
         except AlreadyPaused:
             return None
 
     def resume():
         try:
-            return pause_services.resume(pause_id=made, user=olga).pk
+            return pauses.resume(pause_id=pause_id, user=olga).pk
         except SourcePause.DoesNotExist:
             return "gone"
 
-    made = next(pk for pk in run_concurrently(pause, pause) if pk)
+    pause_id = next(pk for pk in run_concurrently(pause, pause) if pk)
     assert SourcePause.objects.count() == 1
     assert run_concurrently(resume, resume).count("gone") == 1
     assert OperatorAction.objects.count() == 2
 
 
-def test_a_destination_that_is_down_is_tried_now(olga, woken):
+def test_try_destination_advances_retry_time(olga, woken):
     later = timezone.now() + timedelta(minutes=5)
     row = Destination.objects.create(name="bank", state="open", failures=3, opened_at=later, retry_at=later)
     Stream.objects.create(queue="wh_outbox", stream_id=UUID(int=1), due_at=later)
 
-    assert pause_services.try_destination(name="bank", user=olga)
+    assert pauses.try_destination(name="bank", user=olga)
     row.refresh_from_db()
     assert row.retry_at < later
     assert Stream.objects.get().due_at < later
@@ -154,42 +153,42 @@ def test_a_destination_that_is_down_is_tried_now(olga, woken):
     assert last_action().action == "try_destination"
 
     Destination.objects.update(state="closed")
-    assert not pause_services.try_destination(name="bank", user=olga)
+    assert not pauses.try_destination(name="bank", user=olga)
     with pytest.raises(Destination.DoesNotExist):
-        pause_services.try_destination(name="elsewhere", user=olga)
+        pauses.try_destination(name="elsewhere", user=olga)
     assert OperatorAction.objects.count() == 1
 
 
-def test_a_held_stream_goes_on_only_past_the_letter_that_was_seen(olga, woken):
+def test_unblock_requires_the_current_blocking_letter(olga, woken):
     Stream.objects.create(
         queue="wh_inbox", stream_id=UUID(int=1), due_at=timezone.now() + timedelta(days=1), held_by=UUID(int=5)
     )
-    held = {"queue": "wh_inbox", "stream_id": UUID(int=1), "user": olga}
+    params = {"queue": "wh_inbox", "stream_id": UUID(int=1), "user": olga}
 
-    assert not queue_services.let_stream_go(**held, held_by=UUID(int=6))
+    assert not services.unblock_stream(**params, held_by=UUID(int=6))
     assert Stream.objects.get().held_by == UUID(int=5)
-    assert queue_services.let_stream_go(**held, held_by=UUID(int=5), reason="give it up")
+    assert services.unblock_stream(**params, held_by=UUID(int=5), reason="give it up")
     stream = Stream.objects.get()
     assert (stream.held_by, stream.due_at <= timezone.now()) == (None, True)
     assert (last_action().action, last_action().dead_letter_id) == ("let_stream_go", UUID(int=5))
-    assert not queue_services.let_stream_go(**held, held_by=UUID(int=5))
+    assert not services.unblock_stream(**params, held_by=UUID(int=5))
     assert OperatorAction.objects.count() == 1
     assert woken == ["wh_inbox"]
 
 
-def test_nobody_pauses_or_resumes_without_the_right(db):
-    vic = create_user("vic", "Viewers")
+def test_actions_require_permission(db):
+    viewer = create_user("vic", "Viewers")
     pause = SourcePause.objects.create(source="wh_inbox", kind="source", paused_by="lea")
     Destination.objects.create(name="bank")
-    acts = [
-        lambda: pause_services.pause(source="wh_outbox", kind="source", user=vic),
-        lambda: pause_services.change_pause(pause_id=pause.pk, user=vic, reason="x", until=None),
-        lambda: pause_services.resume(pause_id=pause.pk, user=vic),
-        lambda: pause_services.try_destination(name="bank", user=vic),
-        lambda: queue_services.let_stream_go(queue="wh_inbox", stream_id=UUID(int=1), held_by=UUID(int=1), user=vic),
+    actions = [
+        lambda: pauses.pause(source="wh_outbox", kind="source", user=viewer),
+        lambda: pauses.change_pause(pause_id=pause.pk, user=viewer, reason="x", until=None),
+        lambda: pauses.resume(pause_id=pause.pk, user=viewer),
+        lambda: pauses.try_destination(name="bank", user=viewer),
+        lambda: services.unblock_stream(queue="wh_inbox", stream_id=UUID(int=1), held_by=UUID(int=1), user=viewer),
     ]
 
-    for act in acts:
+    for action in actions:
         with pytest.raises(PermissionDenied):
-            act()
+            action()
     assert SourcePause.objects.count() == 1

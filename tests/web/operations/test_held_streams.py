@@ -31,7 +31,7 @@ def test_a_held_stream_is_listed_with_its_letter_and_what_waits_behind_it(page):
 
 
 def test_what_waits_behind_a_letter_is_counted_up_to_a_cap(page, monkeypatch):
-    monkeypatch.setattr(streams, "MAX_BEHIND", 2)
+    monkeypatch.setattr(streams, "COUNT_CAP", 2)
     a_held_stream()
     for _ in range(4):
         insert_row("wh_inbox", stream_id=UUID(int=1))
@@ -77,7 +77,7 @@ def test_held_streams_are_found_by_their_index(db):
     held = Stream.objects.filter(held_by__isnull=False).order_by("queue", "stream_id")[:51]
 
     assert "wh_streams_held" in held.explain()
-    assert len(streams.held_streams(StreamFilter()).rows) == 12
+    assert len(streams.get_blocked_streams(StreamFilter()).rows) == 12
 
 
 @pytest.mark.parametrize("headers", [{}, HTMX])

@@ -57,8 +57,8 @@ STATE_OF = {
 def test_a_state_finds_its_messages_in_the_order_in_which_they_are_due(db, state):
     ids = of_each_state()
 
-    found = messages.page("wh_inbox", InboxFilter(state=state))
-    assert [row.pk for row in found.rows] == [ids[name] for name in STATE_OF[state]]
+    found = messages.get_page("wh_inbox", InboxFilter(state=state))
+    assert [row.id for row in found.rows] == [ids[name] for name in STATE_OF[state]]
     assert {row.state for row in found.rows} == {state}
     assert found.total == len(found.rows)
 
@@ -205,7 +205,9 @@ def test_a_page_is_read_by_its_index_and_not_sorted_whole(db, state):
     with connection.cursor() as cursor:
         cursor.execute(FILL, [at(seconds=-3000)])
         cursor.execute("ANALYZE wh_inbox")
-    rows = messages._indexed(messages.annotated("wh_inbox", timezone.now()), InboxFilter(state=state), timezone.now())
+    rows = messages._filter_by_index(
+        messages.with_state("wh_inbox", timezone.now()), InboxFilter(state=state), timezone.now()
+    )
 
     chosen = rows.order_by(*messages.ORDER)[:51].explain()
     assert "wh_inbox_due" in chosen
@@ -214,12 +216,15 @@ def test_a_page_is_read_by_its_index_and_not_sorted_whole(db, state):
 
 @pytest.mark.parametrize(
     "read",
-    [lambda: depth.of_source("wh_inbox", now=timezone.now()), lambda: workers.unhandled([], now=timezone.now())],
+    [
+        lambda: depth.get_depth("wh_inbox", now=timezone.now()),
+        lambda: workers.get_unhandled_lanes([], now=timezone.now()),
+    ],
     ids=["states", "types that nobody handles"],
 )
 def test_the_first_messages_of_a_source_are_read_by_the_index_of_due_times(db, monkeypatch, read):
     for module in (depth, workers):
-        monkeypatch.setattr(module, "LOOKED_AT", 50)
+        monkeypatch.setattr(module, "SCAN_LIMIT", 50)
     with connection.cursor() as cursor:
         cursor.execute(FILL, [at(seconds=-3000)])
         cursor.execute("ANALYZE wh_inbox")
@@ -234,7 +239,7 @@ def test_the_first_messages_of_a_source_are_read_by_the_index_of_due_times(db, m
 
 
 def test_what_no_index_finds_is_looked_for_among_the_first_and_that_is_said(page, monkeypatch):
-    monkeypatch.setattr(messages, "SEARCHED", 5)
+    monkeypatch.setattr(messages, "SCAN_LIMIT", 5)
     for n in range(7):
         a_message(message_type=f"type.{n}", scheduled_for=at(minutes=-(60 - n)))
 

@@ -43,16 +43,23 @@ def of_each_state(db):
 def test_the_overview_counts_each_message_once_by_what_it_waits_for(page, of_each_state):
     inbox, outbox, _ = page.get("/queues/").context["cards"]
 
-    assert inbox.depth.value.parts == {"waiting": 3, "in_flight": 2, "delayed": 1, "held": 3, "paused": 1, "stopped": 1}
-    assert (inbox.total, inbox.depth.value.held_streams, inbox.depth.value.capped) == (11, 1, set())
-    assert (outbox.total, sum(outbox.depth.value.parts.values()), outbox.depth.value.oldest_due_at) == (0, 0, None)
+    assert inbox.depth.value.counts == {
+        "waiting": 3,
+        "in_flight": 2,
+        "delayed": 1,
+        "held": 3,
+        "paused": 1,
+        "stopped": 1,
+    }
+    assert (inbox.total, inbox.depth.value.blocked_streams, inbox.depth.value.capped) == (11, 1, set())
+    assert (outbox.total, sum(outbox.depth.value.counts.values()), outbox.depth.value.oldest_due_at) == (0, 0, None)
 
 
 def test_all_sources_take_few_statements_whatever_they_hold(
     signed_in, of_each_state, monkeypatch, django_assert_max_num_queries
 ):
     page = signed_in(create_user("rita", is_superuser=True))
-    monkeypatch.setattr(depth, "LOOKED_AT", 2)
+    monkeypatch.setattr(depth, "SCAN_LIMIT", 2)
 
     with django_assert_max_num_queries(12):
         response = page.get("/queues/")
@@ -63,13 +70,13 @@ def test_the_tiles_add_up_and_each_leads_to_as_many_messages(page, of_each_state
     inbox = page.get("/queues/").context["cards"][0]
 
     assert {
-        state: page.get(f"/queues/inbox/?state={state}").context["page"].total for state in inbox.depth.value.parts
-    } == dict(inbox.depth.value.parts)
-    assert inbox.total == sum(inbox.depth.value.parts.values())
+        state: page.get(f"/queues/inbox/?state={state}").context["page"].total for state in inbox.depth.value.counts
+    } == dict(inbox.depth.value.counts)
+    assert inbox.total == sum(inbox.depth.value.counts.values())
 
 
 def test_a_message_is_counted_as_the_statistics_count_it(page, of_each_state):
-    inbox, counted = dict(page.get("/queues/").context["cards"][0].depth.value.parts), get_stats().sources[0].states
+    inbox, counted = dict(page.get("/queues/").context["cards"][0].depth.value.counts), get_stats().sources[0].states
 
     inbox["waiting"] += inbox.pop("paused")
     assert inbox == {state: getattr(counted, state) for state in inbox}
@@ -88,18 +95,18 @@ def test_what_waits_for_a_destination_that_is_down_waits_for_no_worker(page):
     Destination.objects.create(name="bank", state="open", opened_at=at(), retry_at=at(minutes=5))
 
     outbox = page.get("/queues/").context["cards"][1]
-    assert (outbox.depth.value.parts["waiting"], outbox.depth.value.oldest_due_at) == (1, None)
+    assert (outbox.depth.value.counts["waiting"], outbox.depth.value.oldest_due_at) == (1, None)
 
 
 def test_counts_end_where_looking_does_and_say_so(page, monkeypatch):
-    monkeypatch.setattr(depth, "LOOKED_AT", 2)
+    monkeypatch.setattr(depth, "SCAN_LIMIT", 2)
     for number in range(4):
         insert_row("wh_inbox", stream_id=None, scheduled_for=at(hours=-number), **(lease() if number > 1 else {}))
     insert_row("wh_inbox", stream_id=None, scheduled_for=STOPPED_UNTIL)
 
     answer = page.get("/queues/")
     inbox = answer.context["cards"][0]
-    assert (inbox.total, inbox.depth.value.parts["in_flight"], inbox.depth.value.parts["stopped"]) == (5, 2, 1)
+    assert (inbox.total, inbox.depth.value.counts["in_flight"], inbox.depth.value.counts["stopped"]) == (5, 2, 1)
     assert inbox.depth.value.capped == {"waiting", "in_flight", "held", "paused"}
     content = answer.content.decode()
     assert ">2+</a>" in content
@@ -112,7 +119,7 @@ def test_a_leased_stream_is_in_flight_with_its_first_message_in_each_perspective
     Stream.objects.create(queue="wh_perspective_events:totals", stream_id=UUID(int=1), due_at=at(), **lease())
 
     perspectives = page.get("/queues/").context["cards"][2]
-    assert (perspectives.depth.value.parts["in_flight"], perspectives.depth.value.parts["waiting"]) == (1, 2)
+    assert (perspectives.depth.value.counts["in_flight"], perspectives.depth.value.counts["waiting"]) == (1, 2)
 
 
 def test_no_live_worker_is_the_first_thing_that_is_said(page):

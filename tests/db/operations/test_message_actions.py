@@ -1,4 +1,4 @@
-"""What an operator does to live messages: stopped, run now, moved by hand; also while they run."""
+"""Stop, run now and dead-letter, on waiting and in-flight messages."""
 
 import threading
 from uuid import UUID, uuid4
@@ -22,22 +22,22 @@ pytestmark = pytest.mark.django_db
 
 @pytest.fixture(autouse=True)
 def woken(monkeypatch):
-    """Note the sources whose drainers would be woken."""
+    """Record wake-ups instead of publishing them."""
     sources = []
     monkeypatch.setattr(wakeups, "send", lambda wakeup: sources.extend(wakeup.args))
     return sources
 
 
 @pytest.fixture
-def ran(handlers):
-    """Note the payloads that the handler of the type t.T got."""
+def calls(handlers):
+    """Register a handler for t.T and return the payloads that it receives."""
     payloads = []
     handles("t.T")(lambda message: payloads.append(message.payload))
     return payloads
 
 
 @pytest.fixture
-def one(sql):
+def get_row(sql):
     """Return a row of a source by its id."""
 
     def row(source, message_id):
@@ -46,32 +46,32 @@ def one(sql):
     return row
 
 
-def put(*arguments, **named):
+def send_message(*args, **kwargs):
     """Send a message and return its id."""
-    return send(*arguments, **named).message_id
+    return send(*args, **kwargs).message_id
 
 
 def last_action():
     return OperatorAction.objects.latest("id")
 
 
-def test_a_stopped_message_waits_until_it_is_run_by_hand(olga, ran, inbox_row):
-    message_id = put("t.T", 1)
+def test_stopped_message_waits_for_run_now(olga, calls, inbox_row):
+    message_id = send_message("t.T", 1)
 
     assert services.stop(source="wh_inbox", message_id=message_id, user=olga, reason="wait") is StopResult.STOPPED
     drain()
-    assert ran == []
+    assert calls == []
     assert inbox_row(message_id)["scheduled_for"] == STOPPED_UNTIL
     assert (last_action().action, last_action().message_id, last_action().reason) == ("stop", message_id, "wait")
 
     assert services.run_now(source="wh_inbox", message_id=message_id, user=olga) is RunNowResult.DUE
     drain()
-    assert ran == [1]
+    assert calls == [1]
     assert last_action().action == "run_now"
 
 
-def test_a_second_click_changes_and_audits_nothing(olga, ran):
-    message_id = put("t.T", 1)
+def test_repeated_stop_is_not_audited(olga, calls):
+    message_id = send_message("t.T", 1)
 
     assert services.run_now(source="wh_inbox", message_id=message_id, user=olga) is RunNowResult.WAITING
     services.stop(source="wh_inbox", message_id=message_id, user=olga)
@@ -80,62 +80,62 @@ def test_a_second_click_changes_and_audits_nothing(olga, ran):
     assert OperatorAction.objects.count() == before
 
 
-def test_a_stopped_message_holds_its_stream_and_run_now_lets_it_on(olga, ran):
-    first, _second = put("t.T", 1, stream="s"), put("t.T", 2, stream="s")
+def test_stopped_message_delays_its_stream(olga, calls):
+    first, _second = send_message("t.T", 1, stream="s"), send_message("t.T", 2, stream="s")
     send("t.T", 3, stream="other")
 
     services.stop(source="wh_inbox", message_id=first, user=olga)
     drain()
-    assert ran == [3]
+    assert calls == [3]
     services.run_now(source="wh_inbox", message_id=first, user=olga)
     drain()
-    assert ran == [3, 1, 2]
+    assert calls == [3, 1, 2]
 
 
-def test_stopping_one_in_the_middle_of_a_stream_lets_those_before_it_run(olga, ran):
+def test_stop_does_not_delay_earlier_stream_messages(olga, calls):
     send("t.T", 1, stream="s")
-    second = put("t.T", 2, stream="s")
+    second = send_message("t.T", 2, stream="s")
     send("t.T", 3, stream="s")
 
     services.stop(source="wh_inbox", message_id=second, user=olga)
     drain()
-    assert ran == [1]
+    assert calls == [1]
 
 
-def test_a_delayed_message_runs_now(olga, handlers):
-    ran = []
+def test_run_now_ends_a_delay(olga, handlers):
+    calls = []
 
     @handles("t.T")
-    def later(message):
-        ran.append(message.meta.delays)
+    def delay_once(message):
+        calls.append(message.meta.delays)
         if not message.meta.delays:
             raise Delay(3600)
 
-    message_id = put("t.T", 1)
+    message_id = send_message("t.T", 1)
     drain()
     drain()
-    assert ran == [0]
+    assert calls == [0]
 
     assert services.run_now(source="wh_inbox", message_id=message_id, user=olga) is RunNowResult.DUE
     drain()
-    assert ran == [0, 1]
+    assert calls == [0, 1]
 
 
 @pytest.mark.parametrize("source", SOURCES)
 @pytest.mark.parametrize("stream", [None, UUID(int=9)])
-def test_every_source_is_stopped_run_and_moved(olga, one, source, stream):
+def test_actions_work_on_every_source(olga, get_row, source, stream):
     if stream is None and source == "wh_perspective_events":
         stream = UUID(int=10)
     message_id = insert_row(source, stream_id=stream, error="ValueError: seen before", failure_reason=4)
 
     services.stop(source=source, message_id=message_id, user=olga)
-    assert one(source, message_id)["scheduled_for"] == STOPPED_UNTIL
+    assert get_row(source, message_id)["scheduled_for"] == STOPPED_UNTIL
     assert services.run_now(source=source, message_id=message_id, user=olga) is RunNowResult.DUE
-    assert one(source, message_id)["attempts"] == 7
+    assert get_row(source, message_id)["attempts"] == 7
 
-    moved = services.dead_letter(source=source, message_id=message_id, user=olga, reason="the wrong tenant")
-    letter = DeadLetter.objects.get(pk=moved.dead_letter_id)
-    assert one(source, message_id) is None
+    letter_id = services.dead_letter(source=source, message_id=message_id, user=olga, reason="the wrong tenant")
+    letter = DeadLetter.objects.get(pk=letter_id)
+    assert get_row(source, message_id) is None
     assert (letter.cause, letter.failure_reason, letter.attempts_when_dlq) == ("operator", 4, 7)
     assert letter.error_text == "the wrong tenant\nlast error: ValueError: seen before"
     assert (last_action().action, last_action().message_id, last_action().dead_letter_id) == (
@@ -145,125 +145,126 @@ def test_every_source_is_stopped_run_and_moved(olga, one, source, stream):
     )
 
 
-def test_what_is_gone_is_said_so_and_not_audited(olga):
-    for act in (services.stop, services.run_now, services.dead_letter):
+def test_missing_message_raises_without_audit(olga):
+    for action in (services.stop, services.run_now, services.dead_letter):
         with pytest.raises(ObjectDoesNotExist):
-            act(source="wh_inbox", message_id=uuid4(), user=olga, reason="x")
+            action(source="wh_inbox", message_id=uuid4(), user=olga, reason="x")
 
     assert not OperatorAction.objects.exists()
 
 
-def test_a_letter_made_by_hand_says_why(olga, inbox_row):
-    message_id = put("t.T", 1)
+def test_dead_letter_requires_a_reason(olga, inbox_row):
+    message_id = send_message("t.T", 1)
 
     with pytest.raises(ValidationError):
         services.dead_letter(source="wh_inbox", message_id=message_id, user=olga, reason=" \n ")
     assert inbox_row(message_id)
 
 
-def test_nobody_acts_without_the_right(db, inbox_row):
-    vic, message_id = create_user("vic", "Viewers"), put("t.T", 1)
+def test_actions_require_permission(db, inbox_row):
+    viewer, message_id = create_user("vic", "Viewers"), send_message("t.T", 1)
     actions = (services.stop, services.run_now, services.dead_letter)
 
-    for act in actions:
+    for action in actions:
         with pytest.raises(PermissionDenied):
-            act(source="wh_inbox", message_id=message_id, user=vic, reason="x")
+            action(source="wh_inbox", message_id=message_id, user=viewer, reason="x")
     assert inbox_row(message_id)["scheduled_for"] != STOPPED_UNTIL
 
 
-def test_a_stream_goes_on_when_its_stopped_first_message_is_dead_lettered(olga, ran):
-    first = put("t.T", 1, stream="s")
-    put("t.T", 2, stream="s")
+def test_stream_continues_after_stopped_head_is_dead_lettered(olga, calls):
+    first = send_message("t.T", 1, stream="s")
+    send_message("t.T", 2, stream="s")
     services.stop(source="wh_inbox", message_id=first, user=olga)
     drain()
-    assert ran == []
+    assert calls == []
 
     services.dead_letter(source="wh_inbox", message_id=first, user=olga, reason="wrong")
     drain()
-    assert ran == [2]
+    assert calls == [2]
 
 
-def test_a_stream_waits_behind_a_letter_made_by_hand_where_its_handler_says_so(olga, handlers, sql):
-    ran = []
-    handles("t.Strict", after_death="hold")(lambda message: ran.append(message.payload))
-    first = put("t.Strict", 1, stream="s")
-    put("t.Strict", 2, stream="s")
+def test_manual_dead_letter_respects_hold_option(olga, handlers, sql):
+    calls = []
+    handles("t.Strict", after_death="hold")(lambda message: calls.append(message.payload))
+    first = send_message("t.Strict", 1, stream="s")
+    send_message("t.Strict", 2, stream="s")
 
-    moved = services.dead_letter(source="wh_inbox", message_id=first, user=olga, reason="wrong")
+    letter_id = services.dead_letter(source="wh_inbox", message_id=first, user=olga, reason="wrong")
     drain()
-    assert ran == []
-    (held,) = sql("SELECT * FROM wh_streams WHERE held_by IS NOT NULL")
-    assert held["held_by"] == moved.dead_letter_id
-    gone = {"queue": held["queue"], "stream_id": held["stream_id"], "held_by": held["held_by"]}
-    assert services.let_stream_go(**gone, user=olga)
+    assert calls == []
+    (blocked,) = sql("SELECT * FROM wh_streams WHERE held_by IS NOT NULL")
+    assert blocked["held_by"] == letter_id
+    params = {"queue": blocked["queue"], "stream_id": blocked["stream_id"], "held_by": blocked["held_by"]}
+    assert services.unblock_stream(**params, user=olga)
     drain()
-    assert ran == [2]
+    assert calls == [2]
 
 
 @pytest.mark.parametrize("stream", [None, "s"])
-def test_a_claim_that_lapsed_is_left_to_the_next_one_to_charge(olga, ran, sql, inbox_row, stream):
-    message_id = put("t.T", 1, stream=stream)
+def test_stop_leaves_expired_lease_for_next_claim(olga, calls, sql, inbox_row, stream):
+    message_id = send_message("t.T", 1, stream=stream)
     sql("SELECT queues_admit_arrivals('wh_inbox', 10)")
-    where = "wh_streams" if stream else "wh_inbox"
-    lapsed = "lease_expiry = now() - interval '1 second', instance_id = gen_random_uuid()"
-    sql(f"UPDATE {where} SET lease_token = gen_random_uuid(), {lapsed}")
+    table = "wh_streams" if stream else "wh_inbox"
+    expired = "lease_expiry = now() - interval '1 second', instance_id = gen_random_uuid()"
+    sql(f"UPDATE {table} SET lease_token = gen_random_uuid(), {expired}")
 
     assert services.stop(source="wh_inbox", message_id=message_id, user=olga) is StopResult.STOPPED
-    (left,) = sql(f"SELECT lease_token IS NOT NULL AS is_there FROM {where}")
-    assert left["is_there"]
+    (row,) = sql(f"SELECT lease_token IS NOT NULL AS has_lease FROM {table}")
+    assert row["has_lease"]
     services.run_now(source="wh_inbox", message_id=message_id, user=olga)
     drain()
-    assert ran == [1]
+    assert calls == [1]
 
 
-class Gate:
-    """A handler that says that it runs, and waits."""
+class BlockingHandler:
+    """A handler that signals when it starts, waits to be released, and then writes a row."""
 
     def __init__(self, handlers, **options):
-        self.started, self.go, self.ran = threading.Event(), threading.Event(), []
+        self.started, self.release, self.calls = threading.Event(), threading.Event(), []
         handles("t.Slow", **options)(self.handle)
 
     def handle(self, message):
-        self.ran.append(message.meta.attempts)
+        self.calls.append(message.meta.attempts)
         self.started.set()
-        assert self.go.wait(20)
+        assert self.release.wait(20)
         with connection.cursor() as cursor:
-            cursor.execute("INSERT INTO demo_effects_of_live_tests VALUES (%s)", [message.payload])
+            cursor.execute("INSERT INTO test_handler_writes VALUES (%s)", [message.payload])
 
-    def meanwhile(self, act):
-        """Drain, and act once the handler runs; return what the act returned."""
+    def while_running(self, action):
+        """Drain, call `action` while the handler is running, and return its result."""
 
-        def acted():
+        def run_action():
             assert self.started.wait(20)
             try:
-                return act()
+                return action()
             finally:
-                self.go.set()
+                self.release.set()
 
-        return run_concurrently(drain, acted)[1]
+        return run_concurrently(drain, run_action)[1]
 
 
 @pytest.fixture
 def effects(sql):
-    sql("CREATE TABLE demo_effects_of_live_tests (n int)")
-    yield lambda: [row["n"] for row in sql("SELECT n FROM demo_effects_of_live_tests ORDER BY n")]
-    sql("DROP TABLE demo_effects_of_live_tests")
+    sql("CREATE TABLE test_handler_writes (n int)")
+    yield lambda: [row["n"] for row in sql("SELECT n FROM test_handler_writes ORDER BY n")]
+    sql("DROP TABLE test_handler_writes")
 
 
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize("stream", [None, "s"])
-@pytest.mark.parametrize("cap", [1, 5], ids=["alone", "in a group"])
-def test_a_running_message_is_stopped_its_work_undone_and_nothing_charged(
-    olga, handlers, effects, inbox_row, stream, cap
+@pytest.mark.parametrize("max_attempts", [1, 5], ids=["last attempt", "first attempt"])
+def test_stop_rolls_back_running_handler_without_counting_attempt(
+    olga, handlers, effects, inbox_row, stream, max_attempts
 ):
-    gate = Gate(handlers, max_attempts=cap)
-    message_id = put("t.Slow", 1, stream=stream)
+    handler = BlockingHandler(handlers, max_attempts=max_attempts)
+    message_id = send_message("t.Slow", 1, stream=stream)
 
     assert (
-        gate.meanwhile(lambda: services.stop(source="wh_inbox", message_id=message_id, user=olga)) is StopResult.REVOKED
+        handler.while_running(lambda: services.stop(source="wh_inbox", message_id=message_id, user=olga))
+        is StopResult.REVOKED
     )
     row = inbox_row(message_id)
-    assert (gate.ran, effects()) == ([1], [])
+    assert (handler.calls, effects()) == ([1], [])
     assert row["attempts"] - row["delays"] - row["releases"] == 0
     assert (row["scheduled_for"], row["lease_token"], row["started_at"]) == (STOPPED_UNTIL, None, None)
 
@@ -273,13 +274,14 @@ def test_a_running_message_is_stopped_its_work_undone_and_nothing_charged(
 
 
 @pytest.mark.django_db(transaction=True)
-@pytest.mark.parametrize("cap", [1, 5], ids=["alone", "in a group"])
-def test_stopping_a_follower_of_a_running_head_keeps_it_from_running(olga, handlers, effects, inbox_row, cap):
-    gate = Gate(handlers, max_attempts=cap)
-    head, follower = put("t.Slow", 1, stream="s"), put("t.Slow", 2, stream="s")
+@pytest.mark.parametrize("max_attempts", [1, 5], ids=["last attempt", "first attempt"])
+def test_stop_applies_to_claimed_message_behind_running_head(olga, handlers, effects, inbox_row, max_attempts):
+    handler = BlockingHandler(handlers, max_attempts=max_attempts)
+    head, follower = send_message("t.Slow", 1, stream="s"), send_message("t.Slow", 2, stream="s")
 
     assert (
-        gate.meanwhile(lambda: services.stop(source="wh_inbox", message_id=follower, user=olga)) is StopResult.REVOKED
+        handler.while_running(lambda: services.stop(source="wh_inbox", message_id=follower, user=olga))
+        is StopResult.REVOKED
     )
     row = inbox_row(head)
     assert row is None or row["attempts"] - row["releases"] == 0
@@ -290,11 +292,11 @@ def test_stopping_a_follower_of_a_running_head_keeps_it_from_running(olga, handl
 
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize("stream", [None, "s"])
-def test_a_running_message_is_not_run_now(olga, handlers, effects, stream):
-    gate = Gate(handlers)
-    message_id = put("t.Slow", 1, stream=stream)
+def test_run_now_leaves_in_flight_message_unchanged(olga, handlers, effects, stream):
+    handler = BlockingHandler(handlers)
+    message_id = send_message("t.Slow", 1, stream=stream)
 
-    started = gate.meanwhile(lambda: services.run_now(source="wh_inbox", message_id=message_id, user=olga))
+    started = handler.while_running(lambda: services.run_now(source="wh_inbox", message_id=message_id, user=olga))
     assert started is RunNowResult.IN_FLIGHT
     assert effects() == [1]
     assert not OperatorAction.objects.exists()
@@ -302,21 +304,21 @@ def test_a_running_message_is_not_run_now(olga, handlers, effects, stream):
 
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize("stream", [None, "s"])
-@pytest.mark.parametrize("cap", [1, 5], ids=["alone", "in a group"])
-def test_a_running_message_is_dead_lettered_and_its_work_undone(olga, handlers, effects, inbox_row, stream, cap):
-    gate = Gate(handlers, max_attempts=cap)
-    message_id = put("t.Slow", 1, stream=stream)
+@pytest.mark.parametrize("max_attempts", [1, 5], ids=["last attempt", "first attempt"])
+def test_dead_letter_rolls_back_running_handler(olga, handlers, effects, inbox_row, stream, max_attempts):
+    handler = BlockingHandler(handlers, max_attempts=max_attempts)
+    message_id = send_message("t.Slow", 1, stream=stream)
 
-    moved = gate.meanwhile(
+    letter_id = handler.while_running(
         lambda: services.dead_letter(source="wh_inbox", message_id=message_id, user=olga, reason="wrong")
     )
-    assert DeadLetter.objects.get(pk=moved.dead_letter_id).cause == "operator"
+    assert DeadLetter.objects.get(pk=letter_id).cause == "operator"
     assert (effects(), inbox_row(message_id)) == ([], None)
 
 
 @pytest.mark.django_db(transaction=True)
-def test_two_people_who_move_one_message_make_one_letter(olga):
-    message_id = put("t.T", 1)
+def test_concurrent_dead_letter_calls_create_one_letter(olga):
+    message_id = send_message("t.T", 1)
 
     def move():
         try:
@@ -324,7 +326,7 @@ def test_two_people_who_move_one_message_make_one_letter(olga):
         except ObjectDoesNotExist:
             return None
 
-    moved = run_concurrently(move, move)
-    assert sorted(outcome is None for outcome in moved) == [False, True]
+    results = run_concurrently(move, move)
+    assert sorted(outcome is None for outcome in results) == [False, True]
     assert DeadLetter.objects.get().deaths == 1
     assert OperatorAction.objects.count() == 1

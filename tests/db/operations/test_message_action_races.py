@@ -1,4 +1,4 @@
-"""Operators and drainers at the same messages at once: whatever they do, each message ends once."""
+"""Operator actions racing with drainers never lose or duplicate a message."""
 
 import random
 import threading
@@ -30,35 +30,35 @@ def _no_broker(monkeypatch):
 
 @pytest.fixture
 def effects(sql):
-    sql("CREATE TABLE demo_effects_of_races (n int)")
-    yield lambda: [row["n"] for row in sql("SELECT n FROM demo_effects_of_races ORDER BY n")]
-    sql("DROP TABLE demo_effects_of_races")
+    sql("CREATE TABLE test_handler_writes (n int)")
+    yield lambda: [row["n"] for row in sql("SELECT n FROM test_handler_writes ORDER BY n")]
+    sql("DROP TABLE test_handler_writes")
 
 
-def act(user, ids, seed):
+def run_random_actions(user, ids, seed):
     """Stop, run and dead-letter messages in a random order."""
-    chosen = random.Random(seed)
+    rng = random.Random(seed)
     for _ in range(MESSAGES):
-        named = {"source": "wh_inbox", "message_id": chosen.choice(ids), "user": user}
+        params = {"source": "wh_inbox", "message_id": rng.choice(ids), "user": user}
         try:
-            match chosen.randrange(5):
+            match rng.randrange(5):
                 case 0:
-                    services.dead_letter(**named, reason="by chance")
+                    services.dead_letter(**params, reason="by chance")
                 case 1 | 2:
-                    services.stop(**named)
+                    services.stop(**params)
                 case _:
-                    services.run_now(**named)
+                    services.run_now(**params)
         except ObjectDoesNotExist:
             pass
 
 
-def drain_for_a_while():
+def drain_repeatedly():
     for _ in range(6):
         drain()
 
 
-def test_a_start_that_races_with_a_stop_in_its_stream_is_not_charged(olga, sql, inbox_row):
-    """The stop revokes the claim before the start is there to be seen, so the start must see that."""
+def test_start_racing_with_stop_counts_no_attempt(olga, sql, inbox_row):
+    """The stop cannot see the uncommitted start, so the start must notice that its lease was revoked."""
     token, queue = uuid4(), Queue(source="wh_inbox")
     head = send("t.Race", 1, stream="s").message_id
     follower = send("t.Race", 2, stream="s").message_id
@@ -89,19 +89,19 @@ def test_a_start_that_races_with_a_stop_in_its_stream_is_not_charged(olga, sql, 
 
 
 @pytest.mark.parametrize("seed", [1, 2, 3])
-def test_each_message_has_its_effect_once_or_is_a_letter_and_nobody_waits_for_nobody(olga, handlers, effects, seed):
+def test_each_message_is_handled_once_or_dead_lettered(olga, handlers, effects, seed):
     @handles("t.Race", max_attempts=1 + seed % 2)
     def write(message):
         with connection.cursor() as cursor:
-            cursor.execute("INSERT INTO demo_effects_of_races VALUES (%s)", [message.payload])
+            cursor.execute("INSERT INTO test_handler_writes VALUES (%s)", [message.payload])
 
     streams = [None, *(f"s{n}" for n in range(STREAMS))]
     ids = [send("t.Race", n, stream=streams[n % len(streams)]).message_id for n in range(MESSAGES)]
     run_concurrently(
-        drain_for_a_while,
-        drain_for_a_while,
-        lambda: act(olga, ids, seed),
-        lambda: act(olga, ids, seed + 100),
+        drain_repeatedly,
+        drain_repeatedly,
+        lambda: run_random_actions(olga, ids, seed),
+        lambda: run_random_actions(olga, ids, seed + 100),
     )
 
     for message_id in InboxMessage.objects.values_list("message_id", flat=True):
