@@ -1,4 +1,4 @@
-"""The dead letters app."""
+"""Django app configuration."""
 
 from django.apps import AppConfig
 from django.db.models.signals import post_migrate
@@ -15,5 +15,9 @@ class DeadLettersConfig(AppConfig):
             checks,  # noqa: F401 - registers the checks
         )
 
-        for make in (bootstrap.create_auth_groups, bootstrap.create_default_policies, bootstrap.create_periodic_tasks):
-            post_migrate.connect(make, sender=self)
+        for receiver in (
+            bootstrap.create_auth_groups,
+            bootstrap.create_default_policies,
+            bootstrap.create_periodic_tasks,
+        ):
+            post_migrate.connect(receiver, sender=self)

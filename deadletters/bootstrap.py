@@ -1,12 +1,12 @@
-"""Rows that a new database gets after its migrations: groups of people, policies, beat rows.
+"""`post_migrate` receivers that create the default auth groups, recovery policies and periodic tasks.
 
-What is there already is left as it is: an administrator's changes stay.
+Existing rows are never modified, so changes made by an administrator are preserved.
 """
 
 from typing import Any
 
 from django.apps import AppConfig
-from django.apps import apps as present
+from django.apps import apps as global_apps
 from django.apps.registry import Apps
 
 from deadletters.core.permissions import GROUPS
@@ -15,32 +15,35 @@ from deadletters.policies.rules import DEFAULT_POLICIES
 from queues.bootstrap import create_periodic_task
 from queues.conf import conf
 
-HOUSE_SECONDS = 300
+CLEANUP_INTERVAL_SECONDS = 300
 
 
 def create_auth_groups(app_config: AppConfig, using: str, **_: Any) -> None:
-    """Make the groups that are missing, with their permissions; present ones are left as they are.
+    """Create the missing auth groups with their permissions.
 
-    Permissions are made first: Django makes them by the same signal, and the order of apps is the host's.
+    The permissions are created first, because Django's own receiver may run later, depending on INSTALLED_APPS.
     """
     from django.contrib.auth.management import create_permissions
     from django.contrib.auth.models import Group, Permission
 
-    for app in (app_config, present.get_app_config("queues")):
+    for app in (app_config, global_apps.get_app_config("queues")):
         create_permissions(app, using=using, verbosity=0)
     for name, permissions in GROUPS.items():
-        group, is_new = Group.objects.using(using).get_or_create(name=name)
-        if is_new:
-            ours = Permission.objects.using(using).filter(content_type__app_label__in=("deadletters", "queues"))
-            known = {f"{each.content_type.app_label}.{each.codename}": each for each in ours.select_related()}
-            group.permissions.set([known[name] for name in permissions if name in known])
+        group, created = Group.objects.using(using).get_or_create(name=name)
+        if created:
+            available = Permission.objects.using(using).filter(content_type__app_label__in=("deadletters", "queues"))
+            by_name = {
+                f"{permission.content_type.app_label}.{permission.codename}": permission
+                for permission in available.select_related()
+            }
+            group.permissions.set([by_name[name] for name in permissions if name in by_name])
 
 
-def create_default_policies(using: str, apps: Apps = present, **_: Any) -> None:
-    """Make the recovery policies of a database that has none; `apps`: the models as they are migrated to."""
+def create_default_policies(using: str, apps: Apps = global_apps, **_: Any) -> None:
+    """Create the default recovery policies if the database has no policy at all."""
     try:
         policy_model = apps.get_model("deadletters", "RecoveryPolicy")
-    except LookupError:  # migrated back to before there was one
+    except LookupError:  # the app was migrated to zero
         return
     policies = policy_model.objects.using(using)
     if policies.exists():
@@ -58,24 +61,26 @@ def create_default_policies(using: str, apps: Apps = present, **_: Any) -> None:
             )
             for policy in DEFAULT_POLICIES
         ],
-        ignore_conflicts=True,  # two hosts may migrate at once
+        ignore_conflicts=True,  # migrate may run concurrently
     )
 
 
 def create_periodic_tasks(**_: Any) -> None:
-    """Make the beat rows that are missing."""
+    """Create the missing Celery beat entries."""
     create_periodic_task(
-        "dead letters: fold counts",
+        "dead letters: roll up counts",
         "deadletters.roll_up_counts",
         seconds=conf().poll_interval_seconds,
         queue="recovery",
     )
     create_periodic_task(
-        "dead letters: step runs", DISPATCHER.task, seconds=conf().poll_interval_seconds, queue=DISPATCHER.queue
+        "dead letters: dispatch runs", DISPATCHER.task, seconds=conf().poll_interval_seconds, queue=DISPATCHER.queue
     )
-    create_periodic_task("dead letters: recover what is due", SCHEDULER.task, seconds=60, queue=SCHEDULER.queue)
+    create_periodic_task("dead letters: recover due letters", SCHEDULER.task, seconds=60, queue=SCHEDULER.queue)
     create_periodic_task("dead letters: check builds", "deadletters.check_builds", seconds=15, queue=DISPATCHER.queue)
     create_periodic_task(
         "dead letters: sweep recoveries", "deadletters.sweep_recoveries", seconds=60, queue=DISPATCHER.queue
     )
-    create_periodic_task("dead letters: keep house", "deadletters.cleanup", seconds=HOUSE_SECONDS, queue="recovery")
+    create_periodic_task(
+        "dead letters: cleanup", "deadletters.cleanup", seconds=CLEANUP_INTERVAL_SECONDS, queue="recovery"
+    )

@@ -1,4 +1,4 @@
-"""System checks of the pages."""
+"""System checks for the dashboard."""
 
 from typing import Any
 
@@ -8,24 +8,24 @@ from django.core.checks import Warning as CheckWarning
 
 from deadletters.conf import conf
 
-HTMX = "django_htmx.middleware.HtmxMiddleware"
+HTMX_MIDDLEWARE = "django_htmx.middleware.HtmxMiddleware"
 
 
 @register()
 def check_settings(**_: Any) -> list[CheckMessage]:
-    """Let a bad setting stop the start, by its name."""
+    """Load the settings at startup, so that an invalid value raises InvalidSetting immediately."""
     conf()
     return []
 
 
 @register()
 def check_middleware(**_: Any) -> list[CheckMessage]:
-    """Say what the pages miss in MIDDLEWARE; they work without, only less well."""
-    missing: list[CheckMessage] = []
-    if HTMX not in settings.MIDDLEWARE:
-        said = "The pages cannot tell fragments from pages, so that each click loads a whole page."
-        missing.append(CheckWarning(said, hint=f"Add {HTMX} to MIDDLEWARE.", id="deadletters.W001"))
+    """Warn about recommended middleware that is not installed."""
+    warnings: list[CheckMessage] = []
+    if HTMX_MIDDLEWARE not in settings.MIDDLEWARE:
+        message = "The dashboard cannot detect htmx requests, so partial page updates do not work."
+        warnings.append(CheckWarning(message, hint=f"Add {HTMX_MIDDLEWARE} to MIDDLEWARE.", id="deadletters.W001"))
     if not any("csp" in name.lower() for name in settings.MIDDLEWARE):
-        hint = "Add csp.middleware.CSPMiddleware; the pages need nothing but 'self'."
-        missing.append(CheckWarning("No Content-Security-Policy is sent.", hint=hint, id="deadletters.W002"))
-    return missing
+        hint = "Add csp.middleware.CSPMiddleware. The dashboard needs only the source 'self'."
+        warnings.append(CheckWarning("No Content-Security-Policy is sent.", hint=hint, id="deadletters.W002"))
+    return warnings

@@ -1,11 +1,11 @@
-"""The geometry of charts that the server draws, and what they show in words.
+"""Layout of the stacked bar charts rendered by `components/chart.html`.
 
-Coordinates are texts in SVG's notation, y downwards: a template would write numbers in the reader's language.
+Coordinates are SVG units, with y pointing down. They are strings because templates would localize numbers.
 """
 
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from datetime import datetime, timedelta
 from itertools import accumulate, count, pairwise
 
@@ -17,47 +17,27 @@ from deadletters.core.labels import format_time_unit
 HOUR, DAY = timedelta(hours=1), timedelta(days=1)
 
 MAX_SERIES = 5
-"""Series of a chart that are told apart; the smaller ones are one more, OTHERS."""
+"""The number of series shown separately. Smaller series are merged into OTHERS."""
 OTHERS = "others"
 
-GUTTER = 40
-"""Units at the left for the labels of the y ticks."""
-FOOT = 18
-"""Units at the bottom for the labels of the x ticks."""
-HEAD = 8
-"""Units at the top, for half a label."""
+# Space around the bars for the axis labels, in SVG units.
+MARGIN_LEFT = 40
+MARGIN_BOTTOM = 18
+MARGIN_TOP = 8
 
 _MAX_Y_TICKS = 4
 _MAX_X_TICKS = 8
-_ROUND_TIMES = (
+_TICK_INTERVALS = (
     *(timedelta(minutes=minutes) for minutes in (1, 5, 10, 15, 30)),
     *(timedelta(hours=hours) for hours in (1, 2, 3, 6, 12)),
     *(timedelta(days=days) for days in (1, 2, 7, 14, 30)),
 )
-_SHORT = ((10**12, "T"), (10**9, "G"), (10**6, "M"), (10**3, "k"))
-
-
-@dataclass(frozen=True, kw_only=True)
-class Sparkline:
-    """A small line without axes, `width` x `height` units.
-
-    `points`: "x,y x,y …" for a polyline; `area`: the path of what lies below it; both empty without counts.
-    `end`: the last point as (x, y). `summary`: the text alternative.
-    """
-
-    width: int
-    height: int
-    points: str
-    area: str
-    end: tuple[str, str]
-    peak: int
-    total: int
-    summary: str
+_SI_PREFIXES = ((10**12, "T"), (10**9, "G"), (10**6, "M"), (10**3, "k"))
 
 
 @dataclass(frozen=True, kw_only=True)
 class Bucket:
-    """Counts by series of the step of time that begins at `at`."""
+    """Counts by series for the time interval that starts at `at`."""
 
     at: datetime
     counts: Mapping[str, int]
@@ -65,7 +45,7 @@ class Bucket:
 
 @dataclass(frozen=True, kw_only=True)
 class Mark:
-    """A moment worth a line across the chart, such as a deploy."""
+    """An event to mark with a vertical line, such as a deployment."""
 
     at: datetime
     label: str
@@ -73,17 +53,18 @@ class Mark:
 
 @dataclass(frozen=True, kw_only=True)
 class Axis:
-    """The steps of time that a chart shows: `steps` of them from `start` on, by the clock of its zone."""
+    """A time axis of `steps` intervals of length `step`, in the wall-clock time of the zone of `start`."""
 
     start: datetime
     step: timedelta
     steps: int
 
     def at(self, index: int) -> datetime:
+        """Return the start of an interval."""
         return self.start + index * self.step
 
-    def until(self, at: datetime) -> timedelta:
-        """Return how far along the axis a moment is."""
+    def offset(self, at: datetime) -> timedelta:
+        """Return the wall-clock time from the start of the axis to `at`."""
         return at.astimezone(self.start.tzinfo) - self.start
 
     @property
@@ -93,7 +74,7 @@ class Axis:
 
 @dataclass(frozen=True, kw_only=True)
 class Segment:
-    """The part of a bar that belongs to the series with number `index`."""
+    """One series' part of a bar. `index` selects its colour and fill pattern."""
 
     series: str
     index: int
@@ -104,7 +85,7 @@ class Segment:
 
 @dataclass(frozen=True, kw_only=True)
 class Bar:
-    """One step of time; `segments` from the bottom up, none of them empty. `label` says it in words."""
+    """The bar for one interval. `segments` run from bottom to top; `label` is the tooltip."""
 
     at: datetime
     x: str
@@ -116,26 +97,26 @@ class Bar:
 
 @dataclass(frozen=True, kw_only=True)
 class Tick:
-    """A label on an axis: `place` is y on the y axis, x on the x axis."""
+    """An axis label and its coordinate along that axis."""
 
-    place: str
+    position: str
     label: str
 
 
 @dataclass(frozen=True, kw_only=True)
-class Line:
-    """A mark on the chart."""
+class MarkLine:
+    """The position and label of a `Mark`."""
 
     x: str
     label: str
 
 
 @dataclass(frozen=True, kw_only=True)
-class Bars:
-    """A chart of stacked bars, `width` x `height` units, the bars between `left`, `top`, `right` and `bottom`.
+class BarChart:
+    """A laid-out chart.
 
-    `series` in the order of their numbers; `y_ticks` begin with 0; `zone`: whose times the x ticks are; `summary`: the
-    text alternative.
+    `left`, `top`, `right` and `bottom` bound the plot area. `series` holds the legend labels by `Segment.index`, `zone`
+    is the abbreviated time zone of the x axis, and `summary` is the text alternative.
     """
 
     width: int
@@ -148,189 +129,182 @@ class Bars:
     series: Sequence[str]
     y_ticks: Sequence[Tick]
     x_ticks: Sequence[Tick]
-    marks: Sequence[Line]
+    marks: Sequence[MarkLine]
     zone: str
     peak: int
     total: int
     summary: str
 
 
-def sparkline(
-    counts: Sequence[int], *, width: int, height: int, ends_at: datetime, step: timedelta = HOUR
-) -> Sparkline:
-    """Return the line of counts, one for each step of time, the last of which begins at `ends_at`."""
-    shown = [max(number, 0) for number in counts]
-    peak = max(shown, default=0)
-    ys = [_number(height - 1 - _share(number, peak) * (height - 2)) for number in shown]
-    if len(ys) == 1:
-        ys *= 2
-    xs = [_number(width * place / max(len(ys) - 1, 1)) for place in range(len(ys))]
-    points = " ".join(f"{x},{y}" for x, y in zip(xs, ys, strict=True))
-    start = ends_at - max(len(shown) - 1, 0) * step
-    return Sparkline(
-        width=width,
-        height=height,
-        points=points,
-        area=f"M0,{height} L{points.replace(' ', ' L')} L{width},{height} Z" if points else "",
-        end=(xs[-1], ys[-1]) if points else ("0", _number(height)),
-        peak=peak,
-        total=sum(shown),
-        summary=summary_of(shown, Axis(start=start, step=step, steps=len(shown))),
-    )
-
-
 @dataclass(frozen=True, kw_only=True)
-class _Plot:
-    """Where on the chart a moment and a count are; `top_count` is that of the highest y tick."""
+class _Scale:
+    """Converts times and counts to coordinates. `top_count` is the value of the highest y tick."""
 
     axis: Axis
     width: int
     height: int
     top_count: int
-    bottom: int = field(init=False)
 
-    def __post_init__(self) -> None:
-        object.__setattr__(self, "bottom", self.height - FOOT)
+    @property
+    def bottom(self) -> int:
+        return self.height - MARGIN_BOTTOM
 
     def x(self, at: datetime) -> float:
-        return GUTTER + (self.width - GUTTER) * (self.axis.until(at) / self.axis.span)
+        return MARGIN_LEFT + (self.width - MARGIN_LEFT) * (self.axis.offset(at) / self.axis.span)
 
-    def y(self, number: int) -> float:
-        return self.bottom - self.rise(number)
-
-    def rise(self, number: int) -> float:
-        """Return how high a count is; one that is not nothing can be seen."""
-        return max(_share(number, self.top_count) * (self.bottom - HEAD), 1.0 if number else 0.0)
+    def bar_height(self, number: int) -> float:
+        """Return the height of a bar. Any non-zero count is at least one unit high."""
+        return max(_fraction(number, self.top_count) * (self.bottom - MARGIN_TOP), 1.0 if number else 0.0)
 
 
-def bars(buckets: Iterable[Bucket], axis: Axis, *, width: int, height: int, marks: Iterable[Mark] = ()) -> Bars:
-    """Return the chart of buckets along an axis; what lies outside of it is left out, a step without a bucket is 0.
-
-    Buckets of one step are added. Series are numbered by their first appearance; of more than MAX_SERIES the
-    smallest are shown as OTHERS.
-    """
-    by_step = _by_step(buckets, axis)
-    series = _series(by_step)
-    folded = [_folded(counts, series) for counts in by_step]
-    totals = [sum(counts.values()) for counts in folded]
-    y_ticks = _nice_ticks(max(totals, default=0))
-    plot = _Plot(axis=axis, width=width, height=height, top_count=y_ticks[-1])
-    return Bars(
+def build_bar_chart(
+    buckets: Iterable[Bucket], axis: Axis, *, width: int, height: int, marks: Iterable[Mark] = ()
+) -> BarChart:
+    """Lay out a chart. Buckets in the same interval are summed; buckets and marks outside the axis are ignored."""
+    series, merged = limit_series(_sum_by_step(buckets, axis), MAX_SERIES)
+    totals = [sum(counts.values()) for counts in merged]
+    y_ticks = _get_y_values(max(totals, default=0))
+    scale = _Scale(axis=axis, width=width, height=height, top_count=y_ticks[-1])
+    return BarChart(
         width=width,
         height=height,
-        left=_number(GUTTER),
-        top=_number(HEAD),
-        right=_number(width),
-        bottom=_number(plot.bottom),
-        bars=[_bar(place, counts, series, plot) for place, counts in enumerate(folded)],
-        series=[series_name(name) for name in series],
+        left=_format_number(MARGIN_LEFT),
+        top=_format_number(MARGIN_TOP),
+        right=_format_number(width),
+        bottom=_format_number(scale.bottom),
+        bars=[_build_bar(step_index, counts, series, scale) for step_index, counts in enumerate(merged)],
+        series=[get_series_label(name) for name in series],
         y_ticks=[
-            Tick(place=_number(plot.bottom - _share(n, y_ticks[-1]) * (plot.bottom - HEAD)), label=_short(n))
+            Tick(
+                position=_format_number(scale.bottom - _fraction(n, y_ticks[-1]) * (scale.bottom - MARGIN_TOP)),
+                label=_abbreviate(n),
+            )
             for n in y_ticks
         ],
-        x_ticks=_x_ticks(plot),
-        marks=_lines(marks, plot),
+        x_ticks=_build_x_ticks(scale),
+        marks=_build_mark_lines(marks, scale),
         zone=f"{axis.start:%Z}",
         peak=max(totals, default=0),
         total=sum(totals),
-        summary=summary_of(totals, axis),
+        summary=summarize(totals, axis),
     )
 
 
-def _by_step(buckets: Iterable[Bucket], axis: Axis) -> Sequence[Counter[str]]:
+def _sum_by_step(buckets: Iterable[Bucket], axis: Axis) -> Sequence[Counter[str]]:
     by_step: list[Counter[str]] = [Counter() for _ in range(axis.steps)]
     for bucket in buckets:
-        place = axis.until(bucket.at) // axis.step
-        if 0 <= place < axis.steps:
-            by_step[place].update({name: max(number, 0) for name, number in bucket.counts.items()})
+        step_index = axis.offset(bucket.at) // axis.step
+        if 0 <= step_index < axis.steps:
+            by_step[step_index].update({name: max(number, 0) for name, number in bucket.counts.items()})
     return by_step
 
 
-def _series(by_step: Sequence[Counter[str]]) -> Sequence[str]:
-    """Return the names that are told apart, in the order of their first appearance, OTHERS last."""
+def limit_series(steps: Sequence[Mapping[str, int]], limit: int) -> tuple[list[str], list[Counter[str]]]:
+    """Keep the `limit` largest series and merge the rest into OTHERS. Counts below 1 are dropped.
+
+    Returns:
+        The series names in order of first appearance with OTHERS last, and the merged counts of each step.
+    """
     totals: Counter[str] = Counter()
-    for counts in by_step:
-        totals.update(counts)
-    names = [name for name, number in totals.items() if number]
-    if len(names) <= MAX_SERIES:
-        return names
-    largest = {name for name, _ in totals.most_common(MAX_SERIES)}
-    return [*(name for name in names if name in largest), OTHERS]
+    for counts in filter(None, steps):
+        totals.update({name: number for name, number in counts.items() if number > 0})
+    largest = dict(totals.most_common(limit))
+    names = [name for name in totals if name in largest]
+    if len(totals) > limit and OTHERS not in names:
+        names.append(OTHERS)
+    merged: list[Counter[str]] = [Counter() for _step in steps]
+    for counts, merged_counts in zip(steps, merged, strict=True):
+        for name, number in counts.items():
+            if number > 0:
+                merged_counts[name if name in largest else OTHERS] += number
+    return names, merged
 
 
-def series_name(name: str) -> str:
-    """Return what a series is called for people."""
+def get_series_label(name: str) -> str:
+    """Return the display name of a series."""
     return _("others") if name == OTHERS else name
 
 
-def _folded(counts: Counter[str], series: Sequence[str]) -> Counter[str]:
-    folded: Counter[str] = Counter()
-    for name, number in counts.items():
-        folded[name if name in series else OTHERS] += number
-    return folded
-
-
-def _bar(place: int, counts: Counter[str], series: Sequence[str], plot: _Plot) -> Bar:
-    at, total = plot.axis.at(place), counts.total()
-    left, right = plot.x(at), plot.x(plot.axis.at(place + 1))
+def _build_bar(step_index: int, counts: Counter[str], series: Sequence[str], scale: _Scale) -> Bar:
+    at, total = scale.axis.at(step_index), counts.total()
+    left, right = scale.x(at), scale.x(scale.axis.at(step_index + 1))
     gap = min(1.0, (right - left) / 4)
-    shown = [(index, series_name(name), counts[name]) for index, name in enumerate(series) if counts[name]]
-    heights = [_share(sofar, total) * plot.rise(total) for sofar in accumulate((n for *_, n in shown), initial=0)]
+    visible = [(index, get_series_label(name), counts[name]) for index, name in enumerate(series) if counts[name]]
+    heights = [
+        _fraction(subtotal, total) * scale.bar_height(total)
+        for subtotal in accumulate((n for *_, n in visible), initial=0)
+    ]
     segments = [
-        Segment(series=name, index=index, count=number, y=_number(plot.bottom - above), height=_number(above - below))
-        for (index, name, number), (below, above) in zip(shown, pairwise(heights), strict=True)
-    ]
-    parts = ", ".join(f"{name} {number:,}" for _, name, number in shown)
-    label = f"{_time(at, plot.axis)}: {total:,}" + (f" ({parts})" if len(shown) > 1 else "")
-    return Bar(at=at, x=_number(left), width=_number(right - left - gap), total=total, label=label, segments=segments)
-
-
-def _lines(marks: Iterable[Mark], plot: _Plot) -> Sequence[Line]:
-    end = plot.axis.start + plot.axis.span
-    shown = sorted((mark for mark in marks if plot.axis.start <= mark.at < end), key=lambda mark: mark.at)
-    return [
-        Line(
-            x=_number(plot.x(mark.at)), label=f"{mark.label}, {dates.format_with_utc(mark.at, plot.axis.start.tzinfo)}"
+        Segment(
+            series=name,
+            index=index,
+            count=number,
+            y=_format_number(scale.bottom - above),
+            height=_format_number(above - below),
         )
-        for mark in shown
+        for (index, name, number), (below, above) in zip(visible, pairwise(heights), strict=True)
+    ]
+    breakdown = ", ".join(f"{name} {number:,}" for _, name, number in visible)
+    label = f"{_format_time(at, scale.axis)}: {total:,}" + (f" ({breakdown})" if len(visible) > 1 else "")
+    return Bar(
+        at=at,
+        x=_format_number(left),
+        width=_format_number(right - left - gap),
+        total=total,
+        label=label,
+        segments=segments,
+    )
+
+
+def _build_mark_lines(marks: Iterable[Mark], scale: _Scale) -> Sequence[MarkLine]:
+    end = scale.axis.start + scale.axis.span
+    visible = sorted((mark for mark in marks if scale.axis.start <= mark.at < end), key=lambda mark: mark.at)
+    return [
+        MarkLine(
+            x=_format_number(scale.x(mark.at)),
+            label=f"{mark.label}, {dates.format_with_utc(mark.at, scale.axis.start.tzinfo)}",
+        )
+        for mark in visible
     ]
 
 
-def _nice_ticks(peak: int) -> Sequence[int]:
-    """Return few whole numbers from 0 to at least the peak, 1, 2 or 5 times a power of ten apart."""
+def _get_y_values(peak: int) -> Sequence[int]:
+    """Return tick values from 0 to at least `peak`, spaced by 1, 2 or 5 times a power of ten."""
     candidates = (factor * 10**power for power in count() for factor in (1, 2, 5))
     step = next(size for size in candidates if size * _MAX_Y_TICKS >= peak)
     last = max(-(-peak // step), 1)
     return [step * number for number in range(last + 1)]
 
 
-def _x_ticks(plot: _Plot) -> Sequence[Tick]:
-    """Return labels at round times, _MAX_X_TICKS at most; of more than two days they are the days'."""
-    axis = plot.axis
-    apart = _apart(axis)
-    shape = "%m-%d" if apart >= DAY else "%H:%M"
+def _build_x_ticks(scale: _Scale) -> Sequence[Tick]:
+    """Return up to _MAX_X_TICKS labels at round times. An axis longer than two days is labelled with dates."""
+    axis = scale.axis
+    interval = _get_tick_interval(axis)
+    date_format = "%m-%d" if interval >= DAY else "%H:%M"
     epoch = datetime(1970, 1, 1, tzinfo=axis.start.tzinfo)
-    moments = [axis.at(place) for place in range(axis.steps)]
+    starts = [axis.at(step_index) for step_index in range(axis.steps)]
     return [
-        Tick(place=_number(plot.x(at)), label=at.strftime(shape))
-        for at in moments
-        if (at - epoch) // axis.step % (apart // axis.step) == 0
+        Tick(position=_format_number(scale.x(at)), label=at.strftime(date_format))
+        for at in starts
+        if (at - epoch) // axis.step % (interval // axis.step) == 0
     ]
 
 
-def _apart(axis: Axis) -> timedelta:
-    least = max(axis.step, DAY if axis.span > 2 * DAY else axis.step)
-    fitting = (time for time in _ROUND_TIMES if time >= least and time * _MAX_X_TICKS >= axis.span)
-    return next(fitting, max(axis.span, axis.step))
+def _get_tick_interval(axis: Axis) -> timedelta:
+    minimum = max(axis.step, DAY if axis.span > 2 * DAY else axis.step)
+    candidates = (
+        interval for interval in _TICK_INTERVALS if interval >= minimum and interval * _MAX_X_TICKS >= axis.span
+    )
+    return next(candidates, max(axis.span, axis.step))
 
 
-def summary_of(totals: Sequence[int], axis: Axis) -> str:
-    """Say a chart in words, such as "peak 120 at 03:00 UTC, 340 in 24 h"."""
-    span = _span(axis.span)
+def summarize(totals: Sequence[int], axis: Axis) -> str:
+    """Return the text alternative for a chart, such as "peak 120 at 03:00 UTC, 340 in 24 h"."""
+    span = _format_span(axis.span)
     peak = max(totals, default=0)
     if not peak:
         return _("none in %(span)s") % {"span": span}
-    at = _time(axis.at(totals.index(peak)), axis)
+    at = _format_time(axis.at(totals.index(peak)), axis)
     return _("peak %(peak)s at %(at)s, %(total)s in %(span)s") % {
         "peak": f"{peak:,}",
         "at": at,
@@ -339,29 +313,29 @@ def summary_of(totals: Sequence[int], axis: Axis) -> str:
     }
 
 
-def _span(span: timedelta) -> str:
+def _format_span(span: timedelta) -> str:
     if span < HOUR:
         return format_time_unit(span // timedelta(minutes=1), "min")
     return format_time_unit(span // HOUR, "h") if span < 2 * DAY else format_time_unit(span // DAY, "d")
 
 
-def _time(at: datetime, axis: Axis) -> str:
+def _format_time(at: datetime, axis: Axis) -> str:
     if axis.step >= DAY:
         return f"{at:%Y-%m-%d}"
     return dates.format_with_utc(at, axis.start.tzinfo, "%H:%M" if axis.span <= DAY else "%Y-%m-%d %H:%M")
 
 
-def _share(number: int, whole: int) -> float:
+def _fraction(number: int, whole: int) -> float:
     return number / whole if whole else 0.0
 
 
-def _number(value: float) -> str:
+def _format_number(value: float) -> str:
     return f"{value:.2f}".rstrip("0").rstrip(".") if value else "0"
 
 
-def _short(number: int) -> str:
-    """Write a count in a few characters; ticks are round, so little is lost."""
+def _abbreviate(number: int) -> str:
+    """Abbreviate a large tick value, such as 20000 to "20k"."""
     if number < 10_000:
         return f"{number:,}"
-    size, unit = next((size, unit) for size, unit in _SHORT if number >= size)
-    return f"{_number(number / size)}{unit}"
+    size, unit = next((size, unit) for size, unit in _SI_PREFIXES if number >= size)
+    return f"{_format_number(number / size)}{unit}"

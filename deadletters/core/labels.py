@@ -1,7 +1,12 @@
-"""Names of the code as people read them. Addresses, filters and rows hold the name, never what is made of it here."""
+"""Display labels for codes and names. URLs, filters and database rows hold the code, never its label."""
 
+from django.utils.text import capfirst
 from django.utils.translation import gettext as _
-from django.utils.translation import gettext_noop
+from django.utils.translation import gettext_noop, ngettext
+
+from deadletters.models import FailureGroup
+from queues.core.redaction import mask_text
+from queues.core.text import escape_controls, truncate
 
 _KNOWN = {
     # States of letters, groups, runs and their items
@@ -184,7 +189,10 @@ _KNOWN = {
     gettext_noop("view"),
 }
 
-_UNITS = {
+MAX_NAME = 600
+"""Characters shown of a message type, build, subject or similar name."""
+
+_TIME_UNITS = {
     "s": gettext_noop("%(n)s s"),
     "min": gettext_noop("%(n)s min"),
     "h": gettext_noop("%(n)s h"),
@@ -193,21 +201,35 @@ _UNITS = {
 
 
 def get_label(name: str) -> str:
-    """Return a name of the code as words; one that others wrote is not translated."""
-    said = name.replace("_", " ")
-    return _(said) if said in _KNOWN else said
+    """Return the label for a code such as "lease_expired". Codes from other systems are not translated."""
+    label = name.replace("_", " ")
+    return _(label) if label in _KNOWN else label
 
 
 def get_title(name: str) -> str:
-    """Return a name of the code as the words that begin a sentence."""
-    return capital(get_label(name.lower()))
+    """Return the label for a code, starting with a capital letter."""
+    return capfirst(get_label(name.lower()))
 
 
-def capital(text: str) -> str:
-    """Begin with a capital and leave the rest, where other languages have more of them."""
-    return text[:1].upper() + text[1:]
+def format_time_unit(amount: int | str, unit: str) -> str:
+    """Return a duration such as "5 min". `unit` is "s", "min", "h" or "d"."""
+    return _(_TIME_UNITS[unit]) % {"n": amount}
 
 
-def format_time_unit(n: int | str, unit: str) -> str:
-    """Write a time in one of the units s, min, h and d."""
-    return _(_UNITS[unit]) % {"n": n}
+def display_name(text: str) -> str:
+    """Return a name truncated, with secrets masked and control characters escaped.
+
+    A name that is only whitespace is quoted, so that a link to it stays visible.
+    """
+    name = mask_text(escape_controls(truncate(text, MAX_NAME)))
+    return f'"{name}"' if text.isspace() else name
+
+
+def group_title(group: FailureGroup) -> str:
+    """Return a group's masked title, falling back to its sample error line."""
+    return mask_text(group.title or group.sample_line or "") or _("Error without a message")
+
+
+def letter_count(count: int) -> str:
+    """Return a count with its noun, such as "1,200 letters"."""
+    return ngettext("%(count)s letter", "%(count)s letters", count) % {"count": f"{count:,}"}

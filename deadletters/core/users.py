@@ -1,4 +1,4 @@
-"""Who may own letters and groups: the accounts that may triage them."""
+"""Users who can be assigned letters and groups: those with the triage permission."""
 
 from collections.abc import Sequence
 from difflib import get_close_matches
@@ -10,27 +10,26 @@ from django.db.models import QuerySet
 
 from deadletters.core import permissions
 
-MAX_PEOPLE = 500
-"""Accounts that are offered as owners."""
+MAX_ASSIGNEES = 500
 
 
 def list_assignees() -> Sequence[str]:
-    """Return the names of those who may triage, in their order."""
+    """Return up to MAX_ASSIGNEES usernames, sorted."""
     field = get_user_model().USERNAME_FIELD
-    return list(_who_triage().order_by(field).values_list(field, flat=True)[:MAX_PEOPLE])
+    return list(_triage_users().order_by(field).values_list(field, flat=True)[:MAX_ASSIGNEES])
 
 
 def is_assignable(name: str) -> bool:
-    """Say whether an account of exactly this name may triage."""
-    return _who_triage().filter(**{get_user_model().USERNAME_FIELD: name}).exists()
+    """Return True if a user with exactly this username has the triage permission."""
+    return _triage_users().filter(**{get_user_model().USERNAME_FIELD: name}).exists()
 
 
 def suggest_assignee(name: str) -> str:
-    """Return the owner whose name is nearly that; empty where none is."""
-    by_small_letters = {owner.casefold(): owner for owner in list_assignees()}
-    close = get_close_matches(name.casefold(), by_small_letters, n=1)
-    return by_small_letters[close[0]] if close else ""
+    """Return the username closest to a misspelt `name`, or "" if none is close."""
+    usernames = {username.casefold(): username for username in list_assignees()}
+    matches = get_close_matches(name.casefold(), usernames, n=1)
+    return usernames[matches[0]] if matches else ""
 
 
-def _who_triage() -> QuerySet[Any]:
+def _triage_users() -> QuerySet[Any]:
     return ModelBackend().with_perm(permissions.TRIAGE)

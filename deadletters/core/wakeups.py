@@ -1,4 +1,4 @@
-"""Wake-ups of what steps the recovery runs, and of the schedule."""
+"""Wake-ups for the recovery tasks. Each is sent when the current transaction commits."""
 
 from dataclasses import replace
 
@@ -10,15 +10,15 @@ SCHEDULER = Wakeup(task="deadletters.recover_due", queue="recovery")
 
 
 def wake_dispatcher() -> None:
-    """Have the open runs stepped when the present transaction commits: an answer came, or a person acted."""
+    """Ask the dispatcher to advance the active recovery runs."""
     wakeups.send_on_commit(DISPATCHER)
 
 
 def wake_dispatcher_after(seconds: float) -> None:
-    """Have the open runs stepped so long after the present transaction commits: a rate allows more by then."""
+    """Wake the dispatcher after a delay, for example when a run's rate limit allows the next batch."""
     wakeups.send_on_commit(replace(DISPATCHER, delay_seconds=seconds))
 
 
 def wake_scheduler() -> None:
-    """Have the schedule look at what is due, and go on with its passes, when the present transaction commits."""
+    """Ask the scheduler to recover due letters and to continue pending policy updates."""
     wakeups.send_on_commit(SCHEDULER)

@@ -10,7 +10,7 @@ from uuid import UUID
 from django.db import connection
 
 from deadletters.audit import queries
-from deadletters.core import visit_queries
+from deadletters.core import visits
 from deadletters.filters import OTHER_SOURCES, SOURCES, SubjectFilter
 from deadletters.groups.queries import lookup
 from deadletters.letters.queries.listing import COUNT_CAP
@@ -253,7 +253,7 @@ def get_top_groups(since: datetime | None, *, now: datetime) -> Sequence[TopGrou
             group=group,
             open=group.open,
             hours=[trends.get((group.group_id, hour), 0) for hour in hours],
-            is_new=visit_queries.is_new(group, since),
+            is_new=visits.is_new(group, since),
         )
         for group in top
     ]

@@ -1,31 +1,29 @@
-"""Tags of the pages: times, states, payload trees, tracebacks; all text is escaped, all secrets masked."""
+"""Template tags and filters shared by all dashboard pages."""
 
 import re
 from collections.abc import Mapping, Sequence
-from datetime import UTC, datetime, tzinfo
+from datetime import UTC, datetime
 from functools import lru_cache
-from html import escape
 from typing import Any
 from urllib.parse import urlencode
 from uuid import UUID
 
 from django import template
-from django.conf import settings
 from django.http import HttpRequest
 from django.template.defaultfilters import stringfilter
 from django.templatetags.static import static
-from django.urls import get_script_prefix, get_urlconf, reverse
+from django.urls import reverse
+from django.utils.html import format_html
 from django.utils.safestring import SafeString
 from django.utils.text import Truncator
 from django.utils.timezone import get_current_timezone, localtime
 from django.utils.translation import gettext as _
-from django.utils.translation import gettext_noop, ngettext
+from django.utils.translation import gettext_lazy, ngettext
 
 from deadletters.conf import conf
 from deadletters.core import dates
-from deadletters.core.charts import Sparkline
-from deadletters.core.charts import sparkline as draw_sparkline
-from deadletters.core.labels import format_time_unit, get_label
+from deadletters.core.labels import display_name, format_time_unit, get_label, group_title, letter_count
+from deadletters.core.sparklines import Sparkline, build_sparkline
 from deadletters.core.stored import retold
 from deadletters.filters import SOURCES, STATUSES, reason_name
 from deadletters.filters.base import ListFilter
@@ -33,7 +31,6 @@ from deadletters.models import DeadLetter, FailureGroup, GroupState, RecoverySta
 from deadletters.operations.queries.detail import MessageDetail
 from deadletters.parsing.tracebacks import ChainedException, Relation, split_traceback
 from deadletters.templatetags import trees
-from deadletters.templatetags.markup import fill
 from queues.core.redaction import mask_text
 from queues.core.text import escape_controls, truncate
 from queues.models import Source
@@ -41,77 +38,68 @@ from queues.models import Source
 register = template.Library()
 
 MAX_ERROR = 64_000
-"""Characters of an error text that a page shows."""
+"""Characters shown of an error text."""
 
-MAX_NAME = 600
-"""Characters of a message type, a build, a subject and other names that a page shows."""
-
-MAX_LINKED = 1_000
-"""Characters of a subject that an address holds."""
+MAX_LINKED_SUBJECT_LENGTH = 1_000
+"""A subject with more characters is not linked, because its URL would be too long."""
 
 MAX_COUNTED = 10_000
 
-NONE = UUID(int=0)
-"""Stands for the id in an address that is looked up once for all."""
-_STATES: Mapping[int, tuple[str, str]] = {
-    RecoveryStatus.PENDING: ("open", gettext_noop("Open")),
-    RecoveryStatus.RECOVERING: ("recovering", gettext_noop("Recovering")),
-    RecoveryStatus.HELD: ("held", gettext_noop("Held")),
-    RecoveryStatus.RECOVERED: ("recovered", gettext_noop("Recovered")),
-    RecoveryStatus.PERMANENTLY_FAILED: ("given-up", gettext_noop("Given up")),
+_STATUS_SLUGS = {status: name.replace("_", "-") for name, status in STATUSES.items()}
+_SOURCE_LABELS: Mapping[str, object] = {
+    Source.INBOX: gettext_lazy("Inbox"),
+    Source.OUTBOX: gettext_lazy("Outbox"),
+    Source.PERSPECTIVE: gettext_lazy("Perspectives"),
+    Source.BROKER: gettext_lazy("Broker"),
 }
-_SOURCES: Mapping[str, str] = {
-    Source.INBOX: gettext_noop("Inbox"),
-    Source.OUTBOX: gettext_noop("Outbox"),
-    Source.PERSPECTIVE: gettext_noop("Perspectives"),
-    Source.BROKER: gettext_noop("Broker"),
+_CAUSE_LABELS = {
+    "attempts_exhausted": gettext_lazy("All delivery attempts failed."),
+    "terminal": gettext_lazy("The handler reported a permanent failure."),
+    "delay_cap": gettext_lazy("The handler delayed the message too many times."),
+    "worker_lost": gettext_lazy("The worker was lost too many times while handling the message."),
+    "no_handler": gettext_lazy("No running worker handles this message type."),
+    "unreadable": gettext_lazy("The payload could not be decoded."),
+    "imported": gettext_lazy("Imported from a broker's dead-letter queue."),
+    "operator": gettext_lazy("An operator dead-lettered the message manually."),
 }
-_CAUSES = {
-    "attempts_exhausted": gettext_noop("It failed as often as it may."),
-    "terminal": gettext_noop("Its handler said that it can never succeed."),
-    "delay_cap": gettext_noop("It asked to wait more often than it may."),
-    "worker_lost": gettext_noop("The process that ran it was lost, as often as it may be."),
-    "no_handler": gettext_noop("No live worker handles its type."),
-    "unreadable": gettext_noop("Its payload cannot be read."),
-    "imported": gettext_noop("A broker had given up on it."),
-    "operator": gettext_noop("A person moved it here."),
-}
-_STEPS = ((60, "s", 1), (3600, "min", 60), (86400, "h", 3600), (86400 * 60, "d", 86400))
 
 
 @register.filter
-def ago(moment: datetime, now: datetime) -> str:
-    """Return how long ago, in the largest fitting unit; how far ahead for what is more than a minute off."""
-    seconds = int((now - moment).total_seconds())
+def ago(timestamp: datetime, now: datetime) -> str:
+    """Return "5 min ago" or "in 3 h". Up to a minute in the future counts as "now", to allow for clock skew."""
+    seconds = int((now - timestamp).total_seconds())
     if seconds < -60:
         return _("in %(span)s") % {"span": format_age(-seconds)}
     return _("%(span)s ago") % {"span": format_age(seconds)} if seconds > 0 else _("now")
 
 
 def format_age(seconds: int) -> str:
-    """Write a time in the largest unit that it fills."""
-    for below, unit, size in _STEPS:
-        if seconds < below:
-            return format_time_unit(seconds // size, unit)
-    return format_time_unit(f"{seconds // 86400:,}", "d")
+    """Format a duration in its largest whole unit."""
+    for unit, size in (("d", 86400), ("h", 3600), ("min", 60)):
+        if seconds >= size:
+            return format_time_unit(f"{seconds // size:,}", unit)
+    return format_time_unit(seconds, "s")
 
 
 @register.simple_tag
-def relative_time(at: datetime | None, now: datetime) -> SafeString | str:
-    """Render a time: relative, with the absolute one in UTC behind it."""
-    if at is None:
+def relative_time(timestamp: datetime | None, now: datetime) -> SafeString | str:
+    """Render a relative time, with the UTC timestamp as its tooltip. times.js keeps it up to date."""
+    if timestamp is None:
         return "–"
-    utc = at.astimezone(UTC).isoformat()
-    # No digit has to be escaped, and a page of groups has 150 times.
-    said = f'title="{utc[:10]} {utc[11:19]} UTC">{escape(ago(at, now))}'
-    return SafeString(f'<time class="ago" datetime="{utc}" {said}</time>')
+    utc = timestamp.astimezone(UTC)
+    return format_html(
+        '<time class="ago" datetime="{}" title="{} UTC">{}</time>',
+        utc.isoformat(),
+        f"{utc:%Y-%m-%d %H:%M:%S}",
+        ago(timestamp, now),
+    )
 
 
 @register.simple_tag
-def absolute_time(at: datetime) -> SafeString:
-    """Render a time absolutely, in UTC until the viewer's zone is known."""
-    utc = at.astimezone(UTC)
-    return fill(
+def absolute_time(timestamp: datetime) -> SafeString:
+    """Render a UTC timestamp. times.js converts it to the viewer's time zone."""
+    utc = timestamp.astimezone(UTC)
+    return format_html(
         '<time class="clock" datetime="{}" title="{} UTC">{} UTC</time>',
         utc.isoformat(),
         f"{utc:%Y-%m-%d %H:%M:%S.%f}",
@@ -121,30 +109,30 @@ def absolute_time(at: datetime) -> SafeString:
 
 @register.simple_tag
 def status_chip(status: int) -> SafeString:
-    """Render a recovery status as a chip with a shape, so that colour is never alone."""
-    key, name = _STATES[status]
-    return _state_chip(key, _(name))
-
-
-@lru_cache(maxsize=128)
-def _state_chip(key: str, name: str) -> SafeString:
-    return fill('<span class="chip state-{}">{}{}</span>', key, icon(f"state-{key}"), name)
+    """Render a letter's recovery status with an icon, so that it does not rely on colour."""
+    slug = _STATUS_SLUGS[status]
+    return format_html(
+        '<span class="chip state-{}">{}{}</span>', slug, icon(f"state-{slug}"), RecoveryStatus(status).label
+    )
 
 
 @register.simple_tag
 @lru_cache(maxsize=128)
 def icon(name: str) -> SafeString:
-    """Render an icon of the sprite; it says nothing to a screen reader. A page of a list has three in each row."""
+    """Render a decorative icon from the sprite. Cached because list rows repeat the same icons."""
     sprite = static("deadletters/img/icons.svg")
-    return fill('<svg class="icon" aria-hidden="true"><use href="{}#{}"></use></svg>', sprite, name)
+    return format_html('<svg class="icon" aria-hidden="true"><use href="{}#{}"></use></svg>', sprite, name)
 
 
 @register.filter
 def reason_code(number: int) -> str:
-    """Return a failure reason as it is filtered by."""
+    """Return the filter value for a numeric failure reason."""
     return reason_name(number)
 
 
+register.filter(display_name)
+register.filter(group_title)
+register.filter(letter_count)
 register.filter("label", stringfilter(get_label))
 register.filter("retold", stringfilter(retold))
 register.filter("translated", stringfilter(_))
@@ -152,93 +140,83 @@ register.filter("translated", stringfilter(_))
 
 @register.filter
 def cause_label(cause: str | None) -> str:
-    """Say in a sentence why a letter is dead."""
-    return _(_CAUSES[cause]) if cause in _CAUSES else _("Its source did not say why.")
+    """Return a sentence that explains why the message was dead-lettered."""
+    return str(_CAUSE_LABELS[cause]) if cause in _CAUSE_LABELS else _("The source did not record a cause.")
 
 
 @register.filter
 def source_label(source: str) -> str:
-    """Return a source table's name for people."""
-    return _(_SOURCES[source]) if source in _SOURCES else source
+    """Return the display name of a source table."""
+    return str(_SOURCE_LABELS[source]) if source in _SOURCE_LABELS else source
 
 
-_MODULE = re.compile(r"^(?:[A-Za-z_]\w*\.)+(?=[A-Z]\w*(?: \[[^\]\n]{1,40}\])?(?::|$))")
+_MODULE_PREFIX = re.compile(r"^(?:[A-Za-z_]\w*\.)+(?=[A-Z]\w*(?: \[[^\]\n]{1,40}\])?(?::|$))")
 
 
 @register.filter
 def without_module(line: str) -> str:
-    """Return an error line without its type's module, which would fill a narrow column."""
-    return _MODULE.sub("", line)
+    """Strip the module path from the exception type in an error line."""
+    return _MODULE_PREFIX.sub("", line)
 
 
 @register.filter
 def masked(text: str | None) -> str:
-    """Return a text with secrets masked, cut where it is longer than any that a page shows."""
+    """Mask secrets in a text and truncate it to MAX_ERROR characters."""
     return mask_text(truncate(text or "", MAX_ERROR))
 
 
-@register.filter
-def display_name(text: str) -> str:
-    """Return a name with secrets masked and control characters visible, cut where nobody sends one so long.
-
-    One of blanks alone is in quotes: nothing of it could be seen, or clicked.
-    """
-    shown = mask_text(escape_controls(truncate(text, MAX_NAME)))
-    return f'"{shown}"' if text.isspace() else shown
-
-
 def shorten(text: str, limit: int) -> str:
-    """Return at most so many characters of a text, as truncatechars does, which looks at each of them."""
+    """Truncate like `truncatechars`, with a fast path for short ASCII text."""
     return text if len(text) <= limit and text.isascii() else Truncator(text).chars(limit)
 
 
 @register.filter
 def exception_chain(text: str | None) -> Sequence[ChainedException]:
-    """Return an error text as the exceptions of its chain: messages, own frames, folded library frames."""
+    """Mask an error text and split it into its chained exceptions."""
     return split_traceback(escape_controls(masked(text)), conf().in_app_paths)
 
 
-_RELATIONS = {
-    Relation.CAUSE: gettext_noop("Its direct cause"),
-    Relation.CONTEXT: gettext_noop("It was raised while handling"),
-    Relation.BEHIND: gettext_noop("Behind it"),
-    Relation.MEMBER: gettext_noop("One of its group"),
+_RELATION_LABELS = {
+    Relation.CAUSE: gettext_lazy("Directly caused by"),
+    Relation.CONTEXT: gettext_lazy("Raised while handling"),
+    Relation.BEHIND: gettext_lazy("Caused by"),
+    Relation.MEMBER: gettext_lazy("Member of the exception group"),
 }
 
 
 @register.filter
 def relation_label(relation: Relation) -> str:
-    """Say what an exception has to do with the one before it."""
-    return _(_RELATIONS[relation])
+    """Return the heading that links an exception to the previous one in its chain."""
+    return str(_RELATION_LABELS[relation])
 
 
 @register.simple_tag
 def payload_tree(letter: DeadLetter) -> trees.Drawn:
-    """Render the payload as a tree, with the places of what is masked in it."""
+    """Return the payload rendered as a tree, with the JSON pointers of its masked values."""
     return trees.draw(letter.envelope, "event_data")
 
 
 @register.simple_tag
 def metadata_tree(letter: DeadLetter | MessageDetail) -> SafeString:
-    """Render the metadata, headers among them, as a tree."""
+    """Render the metadata, including headers, as a masked tree."""
     return trees.render(letter.metadata)
 
 
 @register.simple_tag
-def detail_tree(structure: str) -> SafeString:
-    """Render the detail in a failure's structure as a tree."""
-    return trees.render(structure, "detail")
+def detail_tree(failure_json: str) -> SafeString:
+    """Render the `detail` key of a structured failure as a masked tree."""
+    return trees.render(failure_json, "detail")
 
 
 @register.filter
-def has_detail(structure: str | None) -> bool:
-    """Say whether a failure's structure holds detail beside its subjects."""
-    return '"detail":' in (structure or "")
+def has_detail(failure_json: str | None) -> bool:
+    """Return True if a structured failure has a `detail` key."""
+    return '"detail":' in (failure_json or "")
 
 
 @register.filter
 def masked_header_pointers(letter: DeadLetter) -> Sequence[str]:
-    """Return the names of the headers of which something is masked, as JSON pointers."""
+    """Return the JSON pointers of the headers that contain masked values."""
     return trees.masked_headers(letter.metadata)
 
 
@@ -250,147 +228,125 @@ def masked_headers(letter: DeadLetter | MessageDetail) -> Sequence[tuple[str, st
 
 @register.simple_tag
 def filter_query(filters: ListFilter, **changes: Any) -> str:
-    """Return the filter as a query string with changes."""
+    """Return the filter's query string with some parameters replaced."""
     return filters.query(**{name: str(value) for name, value in changes.items()})
 
 
 @register.simple_tag
 def group_status_chip(group: FailureGroup) -> SafeString:
-    """Render the state of a group's triage as a chip with a shape."""
-    known = GroupState(group.state)
-    name = _("Fixed") if known is GroupState.FIXED else known.label
-    return fill('<span class="chip group-{}">{}{}</span>', known.value, icon(f"group-{known.value}"), name)
-
-
-@register.filter
-def group_title(group: FailureGroup) -> str:
-    """Return what a group is called; one that is not named yet by its sample."""
-    return mask_text(group.title or group.sample_line or "") or _("A fault without a text")
+    """Render a group's triage state with an icon."""
+    state = GroupState(group.state)
+    name = _("Fixed") if state is GroupState.FIXED else state.label
+    return format_html('<span class="chip group-{}">{}{}</span>', state.value, icon(f"group-{state.value}"), name)
 
 
 @register.simple_tag
 def mute_label(row: DeadLetter | FailureGroup, now: datetime) -> str:
-    """Say until when a letter or a group is quiet; empty when it is not."""
+    """Describe when a letter or group stops being muted. Returns "" if it is not muted."""
     until = row.muted_until
-    said = []
+    conditions = []
     if until is not None and until > now:
-        said.append(_("until %(time)s") % {"time": dates.format_with_utc(until, get_current_timezone())})
+        conditions.append(_("until %(time)s") % {"time": dates.format_with_utc(until, get_current_timezone())})
     if row.muted_until_generation:
-        said.append(_("until build %(build)s") % {"build": row.muted_until_generation})
-    if isinstance(row, FailureGroup) and (n := row.muted_until_count):
-        said.append(ngettext("until %(n)s letter", "until %(n)s letters", n) % {"n": f"{n:,}"})
-    return ", ".join(said)
+        conditions.append(_("until build %(build)s") % {"build": row.muted_until_generation})
+    if isinstance(row, FailureGroup) and (count := row.muted_until_count):
+        conditions.append(ngettext("until %(n)s letter", "until %(n)s letters", count) % {"n": f"{count:,}"})
+    return ", ".join(conditions)
 
 
 @register.simple_tag
 def sparkline(hours: Sequence[int], now: datetime) -> Sparkline:
-    """Draw deaths by hour, the present hour last."""
-    return draw_sparkline(hours, width=96, height=24, ends_at=start_of_hour(now))
+    """Lay out hourly counts, ending with the current hour, for `components/sparkline.html`."""
+    return build_sparkline([{"": count} for count in hours], width=96, height=24, ends_at=start_of_hour(now))
 
 
 def start_of_hour(now: datetime) -> datetime:
-    """Return when the present hour began, as deaths are counted by hours; in the viewer's zone."""
-    return _hour_in(get_current_timezone(), now)
+    """Return the start of the current hourly bucket, in the viewer's time zone."""
+    return localtime(now.replace(minute=0, second=0, microsecond=0))
 
 
-@lru_cache(maxsize=8)
-def _hour_in(zone: tzinfo, now: datetime) -> datetime:
-    """Return the hour that each small chart of a page ends at: seventy ask for it."""
-    return localtime(now.replace(minute=0, second=0, microsecond=0), zone)
-
-
-def object_url(name: str, identity: UUID) -> str:
-    """Return an address of a letter or a group by its id: looking up each that a list has takes longer than its row."""
-    return _looked_up(name, NONE, *_where()).replace(str(NONE), str(identity))
-
-
-def _where() -> tuple[str, Any]:
-    """Return what an address depends on besides its name: where the host is, and which URLs a request has."""
-    return get_script_prefix(), get_urlconf() or settings.ROOT_URLCONF
-
-
-@lru_cache(maxsize=64)
-def _looked_up(name: str, identity: UUID | None, _prefix: str, _urls: Any) -> str:
-    return reverse(f"deadletters:{name}", args=[] if identity is None else [identity])
+def object_url(name: str, object_id: UUID) -> str:
+    """Reverse a dashboard URL that takes a single id."""
+    return reverse(f"deadletters:{name}", args=[object_id])
 
 
 @register.filter
-def status_counts(numbers: Mapping[int, int]) -> Sequence[tuple[str, int, int]]:
-    """Return (name as filters write it, status, count) of every recovery status."""
-    return [(name, status, numbers.get(status, 0)) for name, status in STATUSES.items()]
+def status_counts(counts: Mapping[int, int]) -> Sequence[tuple[str, int, int]]:
+    """Return (filter value, status, count) for every recovery status."""
+    return [(name, status, counts.get(status, 0)) for name, status in STATUSES.items()]
 
 
 @register.filter
 def source_slug(source: str) -> str:
-    """Return a source's name as addresses write it."""
+    """Return the short name of a source table, as used in URLs."""
     return next((name for name, table in SOURCES.items() if table == source), source)
 
 
 @register.filter
 def capped(number: int) -> str:
-    """Write a count that is counted up to 10,000 and one more."""
+    """Format the result of a count that stops above MAX_COUNTED."""
     return "10,000+" if number > MAX_COUNTED else f"{number:,}"
 
 
 @register.filter
 def thousands(number: int) -> str:
-    """Write a count in groups of three digits."""
+    """Format a count with thousands separators."""
     return f"{number:,}"
 
 
-_SORTS = {
-    "last_seen": gettext_noop("last seen"),
-    "first_seen": gettext_noop("newest"),
-    "open": gettext_noop("most open"),
-    "total": gettext_noop("most letters"),
-    "rate": gettext_noop("most deaths lately"),
+_SORT_LABELS = {
+    "last_seen": gettext_lazy("last seen"),
+    "first_seen": gettext_lazy("newest"),
+    "open": gettext_lazy("most open"),
+    "total": gettext_lazy("most letters"),
+    "rate": gettext_lazy("highest recent rate"),
 }
 
 
 @register.filter
 def sort_label(name: str) -> str:
-    """Return the name of an order for people."""
-    return _(_SORTS.get(name, name))
+    """Return the label of a group sort order."""
+    return str(_SORT_LABELS.get(name, name))
 
 
-_DECISIONS = {
-    "hold": gettext_noop("Hold"),
-    "release": gettext_noop("Release"),
-    "give_up": gettext_noop("Give up"),
-    "reopen": gettext_noop("Open again"),
+_DECISION_LABELS = {
+    "hold": gettext_lazy("Hold"),
+    "release": gettext_lazy("Release"),
+    "give_up": gettext_lazy("Give up"),
+    "reopen": gettext_lazy("Reopen"),
 }
 
 
 @register.filter
 def decision_label(name: str) -> str:
-    """Return the name of a decision about a letter for people."""
-    return _(_DECISIONS.get(name, name))
+    """Return the button label of a status change."""
+    return str(_DECISION_LABELS.get(name, name))
 
 
 @register.simple_tag
-def subject_query(kind: str, identity: str, after: object = "") -> str:
+def subject_query(subject_type: str, object_id: str, after: object = "") -> str:
     """Return the query string of a subject's page."""
     page = {"after": str(after)} if after else {}
-    return urlencode({"type": kind, "id": identity, **page})
+    return urlencode({"type": subject_type, "id": object_id, **page})
 
 
 @register.simple_tag
-def subject_link(kind: str, identity: str) -> SafeString:
+def subject_link(subject_type: str, object_id: str) -> SafeString:
     """Render a subject as a link to its page."""
-    shown = fill("<span>{}</span> {}", display_name(kind), display_name(identity))
-    if len(kind) + len(identity) > MAX_LINKED:
-        return fill('<span class="subject">{}</span>', shown)
-    address = f"{_looked_up('subject_detail', None, *_where())}?{subject_query(kind, identity)}"
-    return fill('<a class="subject" href="{}">{}</a>', address, shown)
+    label = format_html("<span>{}</span> {}", display_name(subject_type), display_name(object_id))
+    if len(subject_type) + len(object_id) > MAX_LINKED_SUBJECT_LENGTH:
+        return format_html('<span class="subject">{}</span>', label)
+    url = f"{reverse('deadletters:subject_detail')}?{subject_query(subject_type, object_id)}"
+    return format_html('<a class="subject" href="{}">{}</a>', url, label)
 
 
 @register.simple_tag
 def web_link(text: str) -> SafeString | str:
-    """Render a web address as a link, and any other text as text."""
-    shown = mask_text(text)
-    if not re.match(r"https?://[^\s]+$", text, re.IGNORECASE) or shown != text:
-        return shown
-    return fill('<a href="{}" rel="noopener noreferrer" target="_blank">{}</a>', text, text)
+    """Render an HTTP(S) URL as a link. Other text, and URLs that contain secrets, are returned as masked text."""
+    label = mask_text(text)
+    if not re.match(r"https?://[^\s]+$", text, re.IGNORECASE) or label != text:
+        return label
+    return format_html('<a href="{}" rel="noopener noreferrer" target="_blank">{}</a>', text, text)
 
 
 @register.simple_tag

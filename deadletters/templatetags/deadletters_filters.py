@@ -7,10 +7,11 @@ from collections.abc import Mapping
 
 from django import template
 
+from deadletters.core.labels import display_name, group_title
 from deadletters.filters import Chip, ListFilter, search
 from deadletters.groups.queries.filter_objects import FilterObject
 from deadletters.models import FailureGroup, RecoveryRun
-from deadletters.templatetags.deadletters import display_name, group_title, shorten
+from deadletters.templatetags.deadletters import shorten
 from deadletters.templatetags.deadletters_runs import run_title
 from queues.core.text import escape_controls
 

@@ -12,12 +12,11 @@ from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
+from deadletters.core.labels import display_name, group_title
 from deadletters.groups.queries.group_rows import STREAM_SAMPLE_SIZE, GroupRow
 from deadletters.models import FailureGroup, RecoveryStatus
 from deadletters.templatetags.deadletters import (
     NONE,
-    display_name,
-    group_title,
     icon,
     masked,
     mute_label,

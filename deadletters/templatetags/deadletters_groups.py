@@ -9,17 +9,18 @@ from uuid import UUID
 from django import template
 from django.urls import reverse
 from django.utils.safestring import SafeString
+from django.utils.text import capfirst
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
-from deadletters.core.labels import capital, get_label
+from deadletters.core.labels import display_name, get_label
 from deadletters.core.sparklines import Sparkline, build_sparkline
 from deadletters.filters import GROUPED_BY, LetterFilter
 from deadletters.groups.queries.group_rows import GroupRow
 from deadletters.models import Disposition, FailureGroup, GroupState, RecoveryStatus
-from deadletters.templatetags.deadletters import display_name, group_status_chip, icon, start_of_hour
+from deadletters.templatetags.deadletters import group_status_chip, icon, start_of_hour
 from deadletters.templatetags.markup import fill
-from deadletters.web.common.commands import build_command
+from deadletters.web.common.cli_hints import build_command
 
 register = template.Library()
 
@@ -139,7 +140,7 @@ def _opens(group_id: UUID) -> LetterFilter:
 @register.filter
 def grouping_name(by: str) -> str:
     """Return for people what letters are put together by."""
-    return capital(str(GROUPED_BY[by]))
+    return capfirst(str(GROUPED_BY[by]))
 
 
 @register.filter

@@ -7,9 +7,10 @@ from django import template
 from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
 
+from deadletters.core.labels import display_name
 from deadletters.core.stored import retold
 from deadletters.models import DeadLetter, ItemState, RecoveryItem
-from deadletters.templatetags.deadletters import display_name, masked, object_url, relative_time, without_module
+from deadletters.templatetags.deadletters import masked, object_url, relative_time, without_module
 from deadletters.templatetags.deadletters_queues import when
 from deadletters.templatetags.deadletters_runs import item_state
 from deadletters.templatetags.markup import fill

@@ -18,7 +18,7 @@ from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_noop
 
-from deadletters.core.labels import get_label
+from deadletters.core.labels import display_name, get_label
 from deadletters.filters import MAX_TEXT, SOURCES, LetterFilter
 from deadletters.filters.letters import OTHER_SOURCES
 from deadletters.letters.queries.counts import RECOVERABLE_STATUSES
@@ -30,7 +30,6 @@ from deadletters.templatetags.deadletters import (
     NONE,
     ago,
     decision_label,
-    display_name,
     icon,
     masked,
     object_url,
@@ -233,7 +232,7 @@ def _said(letter: DeadLetter, words: RowWords) -> SafeString:
     if words.said:
         return row_said(words.said, went_wrong=words.went_wrong)
     if letter.dead_letter_id in words.stay.ids:
-        return row_said(words.stay.said, went_wrong=words.stay.went_wrong, is_new=False)
+        return row_said(words.stay.message, went_wrong=words.stay.is_error, is_new=False)
     return _EMPTY
 
 

@@ -5,25 +5,17 @@ from datetime import datetime
 from functools import lru_cache
 
 from django import template
+from django.template.loader import render_to_string
 from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_noop
 
-from deadletters.core.charts import Sparkline
-from deadletters.core.labels import format_time_unit, get_label
+from deadletters.core.labels import display_name, format_time_unit, get_label, group_title
 from deadletters.filters import OTHER_SOURCES, STATUSES, LetterFilter, reason_name
 from deadletters.groups.queries import trends
 from deadletters.letters.queries.listing import COUNT_CAP
 from deadletters.reports.overview import AGES, ReasonRow, SourceRow, TopGroup
-from deadletters.templatetags.deadletters import (
-    display_name,
-    group_status_chip,
-    group_title,
-    masked,
-    object_url,
-    relative_time,
-    sparkline,
-)
+from deadletters.templatetags.deadletters import group_status_chip, masked, object_url, relative_time, sparkline
 from deadletters.templatetags.deadletters_group_rows import owner_of, quiet_chip
 from deadletters.templatetags.deadletters_groups import open_letters
 from deadletters.templatetags.markup import fill
@@ -131,33 +123,13 @@ def top_group(row: TopGroup, labels: Mapping[str, str], now: datetime) -> SafeSt
         letters=labels["letters"],
         opens=open_letters(group.group_id),
         n=f"{row.open:,}",
-        line=drawn_line(line),
+        line=render_to_string("deadletters/components/sparkline.html", {"chart": line}),
         total=f"{line.total:,}" if line.total else labels["none"],
         last=relative_time(group.last_seen_at, now),
         first_name=labels["first"],
         first=relative_time(group.first_seen_at, now),
         owner_name=labels["owner"],
         owner=owner_of(group, labels),
-    )
-
-
-_LINE = (
-    '<svg class="spark" viewBox="0 0 {width} {height}" width="{width}" height="{height}" role="img"'
-    ' aria-label="{said}"><title>{said}</title>{area}<polyline points="{points}"/>{end}</svg>'
-)
-
-
-@register.filter
-def drawn_line(line: Sparkline) -> SafeString:
-    """Draw a small line with what is below it."""
-    return fill(
-        _LINE,
-        width=line.width,
-        height=line.height,
-        said=line.summary,
-        area=fill('<path d="{}"/>', line.area) if line.total else _EMPTY,
-        points=line.points,
-        end=fill('<circle cx="{}" cy="{}" r="2"/>', *line.end) if line.total else _EMPTY,
     )
 
 

@@ -7,10 +7,11 @@ from django import template
 from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
 
+from deadletters.core.labels import display_name
 from deadletters.core.stored import retold
 from deadletters.models import RecoveryRun, RunKind
 from deadletters.recovery.queries.runs import RunRow
-from deadletters.templatetags.deadletters import display_name, icon, masked, object_url, relative_time, thousands
+from deadletters.templatetags.deadletters import icon, masked, object_url, relative_time, thousands
 from deadletters.templatetags.deadletters_runs import meter, meter_drawn, run_kind, run_state, run_title, took
 from deadletters.templatetags.markup import fill
 

@@ -8,18 +8,18 @@ from django import template
 from django.templatetags.static import static
 from django.urls import reverse
 from django.utils.safestring import SafeString
+from django.utils.text import capfirst
 from django.utils.translation import gettext as _
-from django.utils.translation import gettext_noop, ngettext
+from django.utils.translation import gettext_noop
 
-from deadletters.core.labels import capital
+from deadletters.core.labels import MAX_NAME, display_name, group_title, letter_count
 from deadletters.core.stored import retold
 from deadletters.filters.selection import fingerprint_in
 from deadletters.models import FailureGroup, RecoveryRun, RunKind
 from deadletters.recovery.preview import Preview
 from deadletters.recovery.progress import STATE_LABELS, Meter, format_duration
 from deadletters.recovery.progress import meter as draw_meter
-from deadletters.templatetags.deadletters import MAX_NAME, group_title, icon, masked, shorten, thousands
-from deadletters.templatetags.deadletters import display_name as name_for_people
+from deadletters.templatetags.deadletters import icon, masked, shorten, thousands
 from deadletters.templatetags.markup import fill, fill_each
 from queues.core.text import escape_controls, truncate
 
@@ -75,7 +75,7 @@ def item_name(state: str) -> str:
 
 
 def _name(state: str) -> str:
-    return _("Sent") if state == "sent" else capital(_(STATE_LABELS[state]))
+    return _("Sent") if state == "sent" else capfirst(_(STATE_LABELS[state]))
 
 
 @register.filter
@@ -147,7 +147,7 @@ def fault(name: str, known: Mapping[str, FailureGroup]) -> SafeString:
     """Render what a risk was found by: the fingerprint of a known group as a link to it, else a chip."""
     group = known.get(name) if known else None
     if group is None:
-        return fill('<bdi class="chip">{}</bdi>', shorten(name_for_people(name), MAX_CHIP))
+        return fill('<bdi class="chip">{}</bdi>', shorten(display_name(name), MAX_CHIP))
     address = reverse("deadletters:group_detail", args=[group.group_id])
     return fill('<a class="chip" href="{}">{}</a>', address, shorten(group_title(group), MAX_TITLE))
 
@@ -156,12 +156,6 @@ def fault(name: str, known: Mapping[str, FailureGroup]) -> SafeString:
 def span(seconds: float) -> str:
     """Say a time in one unit."""
     return format_duration(seconds)
-
-
-@register.filter
-def letters_n(number: int) -> str:
-    """Say a number of letters."""
-    return ngettext("%(n)s letter", "%(n)s letters", number) % {"n": f"{number:,}"}
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -182,7 +176,7 @@ def sendable(waiting: int, found: Preview | None) -> Sequence[Sendable]:
     if not waiting:
         return [_some_of(0, 0)]
     if not found or found.unsendable is None or found.looked_at is not None:
-        return [Sendable(n=waiting, words=_("Recover up to %(all)s") % {"all": letters_n(waiting)})]
+        return [Sendable(n=waiting, words=_("Recover up to %(all)s") % {"all": letter_count(waiting)})]
     with_held = max(waiting - found.unsendable.changed, 0)
     without_held = max(with_held - found.unsendable.held, 0)
     if with_held == without_held:
@@ -192,4 +186,4 @@ def sendable(waiting: int, found: Preview | None) -> Sequence[Sendable]:
 
 def _some_of(some: int, waiting: int, when: str = "") -> Sendable:
     words = _("Recover %(all)s") if some == waiting else _("Recover %(some)s of %(all)s")
-    return Sendable(n=some, words=words % {"some": thousands(some), "all": letters_n(waiting)}, when=when)
+    return Sendable(n=some, words=words % {"some": thousands(some), "all": letter_count(waiting)}, when=when)

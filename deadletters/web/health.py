@@ -1,4 +1,4 @@
-"""What a load balancer asks: does the process answer, and can it work?"""
+"""Liveness and readiness probes. They require no login."""
 
 from django.db import Error, connection
 from django.db.migrations.executor import MigrationExecutor
@@ -8,21 +8,17 @@ from django.views.decorators.http import require_safe
 
 @require_safe
 def healthz(_request: HttpRequest) -> JsonResponse:
-    """Answer: the process runs."""
+    """Return 200 while the process can serve requests."""
     return JsonResponse({"status": "ok"})
 
 
 @require_safe
 def readyz(_request: HttpRequest) -> JsonResponse:
-    """Answer 200 when the database answers and is migrated, else 503 with what is missing."""
+    """Return 200 if the database is reachable and migrated. Otherwise return 503 and name the problem in `missing`."""
     try:
-        missing = _missing()
+        executor = MigrationExecutor(connection)
+        missing = ["migrations"] if executor.migration_plan(executor.loader.graph.leaf_nodes()) else []
     except Error:
         missing = ["database"]
     status = {"status": "waiting", "missing": missing} if missing else {"status": "ok"}
     return JsonResponse(status, status=503 if missing else 200)
-
-
-def _missing() -> list[str]:
-    executor = MigrationExecutor(connection)
-    return ["migrations"] if executor.migration_plan(executor.loader.graph.leaf_nodes()) else []

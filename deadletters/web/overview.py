@@ -14,7 +14,7 @@ from django.utils.functional import Promise
 from django.utils.translation import gettext_lazy as _
 from django.views.decorators.http import require_safe
 
-from deadletters.core import permissions, visit_queries
+from deadletters.core import permissions, visits
 from deadletters.core.sections import Section, SectionError, load_section
 from deadletters.core.visits import record_visit
 from deadletters.groups.queries import trends
@@ -38,7 +38,7 @@ class Asked:
     @cached_property
     def since(self) -> datetime | None:
         """When the person's visit before this one ended."""
-        return visit_queries.get_previous_visit(self.user)
+        return visits.get_previous_visit(self.user)
 
 
 @dataclass(frozen=True, kw_only=True)

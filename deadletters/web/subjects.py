@@ -20,7 +20,7 @@ from deadletters.web.common import cli_hints
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import error_response
 from deadletters.web.common.http import wants_fragment
-from deadletters.web.common.params import allow_params, parse_filter
+from deadletters.web.common.params import allow_params
 
 MISSING = "deadletters/subjects/missing.html"
 MAX_NAME = 1_000
@@ -33,7 +33,7 @@ def subject_list(request: HttpRequest) -> HttpResponse:
     """Show each type's first subjects, or a page of those that the filter names; 400 when it is not understood."""
     template = "_results.html" if wants_fragment(request) else "list.html"
     try:
-        filters = parse_filter(request, SubjectFilter)
+        filters = SubjectFilter.parse(request.GET)
     except ValidationError as exc:
         wrong = {"filters": SubjectFilter(), "typed": request.GET.dict(), "error": error_message(exc), "sizes": SIZES}
         return _render(request, template, wrong, status=400)

@@ -15,17 +15,17 @@ pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("
 TYPED = "half a thought"
 A_PAGE = "<!doctype html><html><body><h1>Sign in to the proxy</h1></body></html>"
 ANSWERS = {
-    "a page with 200": (200, "text/html", A_PAGE, "The server answered with another page"),
-    "a page with 400": (400, "text/html", A_PAGE, "The server did not understand that"),
+    "a page with 200": (200, "text/html", A_PAGE, "Unexpected response"),
+    "a page with 400": (400, "text/html", A_PAGE, "The request was invalid"),
     "a line with 400": (400, "text/plain", "There is no such decision.", "There is no such decision."),
-    "a page with 403": (403, "text/html", A_PAGE, "You may not do this, or the page is out of date"),
-    "a page with 404": (404, "text/html", A_PAGE, "It is not there any more"),
-    "a page with 409": (409, "text/html", A_PAGE, "It has changed meanwhile"),
-    "a page with 413": (413, "text/html", A_PAGE, "That is more than the server takes at once"),
-    "a page with 422": (422, "text/html", A_PAGE, "The server did not understand that"),
-    "a page with 500": (500, "text/html", A_PAGE, "That did not work; the server has logged why"),
-    "a page with 502": (502, "text/html", A_PAGE, "The server is away for the moment"),
-    "a page with 504": (504, "text/html", A_PAGE, "The server takes too long"),
+    "a page with 403": (403, "text/html", A_PAGE, "You do not have permission, or the page is out of date"),
+    "a page with 404": (404, "text/html", A_PAGE, "no longer exists"),
+    "a page with 409": (409, "text/html", A_PAGE, "This item has changed"),
+    "a page with 413": (413, "text/html", A_PAGE, "too large"),
+    "a page with 422": (422, "text/html", A_PAGE, "The request was invalid"),
+    "a page with 500": (500, "text/html", A_PAGE, "A server error occurred"),
+    "a page with 502": (502, "text/html", A_PAGE, "temporarily unavailable"),
+    "a page with 504": (504, "text/html", A_PAGE, "timed out"),
 }
 
 
@@ -73,7 +73,7 @@ def test_a_dropped_connection_is_told_and_whether_it_was_done_is_left_open(page)
     page.route("**/notes", lambda route: route.abort("connectionreset"))
 
     write(page)
-    assert_is_told_once(page, "The server did not answer. Whether it was done is not known")
+    assert_is_told_once(page, "The server did not respond. Whether it was done is not known")
 
 
 def lose_answers(page, how: str) -> None:
@@ -92,7 +92,7 @@ def test_an_answer_that_takes_too_long_is_told(page):
     page.evaluate("htmx.config.timeout = 300")
 
     write(page)
-    assert_is_told_once(page, "The server takes too long. It may still do it")
+    assert_is_told_once(page, "timed out. It may still do it")
     for route in held:
         route.abort()
 
@@ -100,7 +100,7 @@ def test_an_answer_that_takes_too_long_is_told(page):
 def test_a_note_whose_answer_came_too_late_is_written_once_however_often_it_is_sent(page):
     lose_answers(page, "timedout")
     write(page)
-    assert_is_told_once(page, "The server takes too long. It may still do it")
+    assert_is_told_once(page, "timed out. It may still do it")
     assert Note.objects.count() == 1
 
     page.unroute("**/notes")
@@ -142,7 +142,7 @@ def test_more_than_the_server_takes_is_refused_with_413(page, settings):
     settings.DATA_UPLOAD_MAX_MEMORY_SIZE = 10
 
     write(page)
-    assert_is_told_once(page, "That is more than the server takes at once")
+    assert_is_told_once(page, "too large")
 
 
 def test_a_list_that_cannot_be_read_stays_and_says_so(open_page):
@@ -152,7 +152,7 @@ def test_a_list_that_cannot_be_read_stays_and_says_so(open_page):
     page.route("**/groups/?*", lambda route: route.abort())
 
     page.get_by_label("State").select_option("held")
-    expect(page.locator(".toast")).to_contain_text("The server did not answer")
+    expect(page.locator(".toast")).to_contain_text("The server did not respond")
     expect(page.locator("#results")).to_have_count(1)
     page.get_by_role("button", name="Close").first.click()
     expect(page.locator(".toast")).to_have_count(0)

@@ -120,7 +120,7 @@ def test_a_server_that_does_not_answer_is_said_and_polls_say_since_when(open_pag
     page.route("**/notes", lambda route: route.fulfill(status=503))
 
     page.get_by_role("button", name="Add note").click()
-    expect(page.locator("#notes form .failure")).to_contain_text("The server is away for the moment.")
+    expect(page.locator("#notes form .failure")).to_contain_text("temporarily unavailable.")
     expect(page.locator("#note-text")).to_have_value("still here")
     expect(page.locator("#live-note.stale")).to_contain_text("Not up to date since")
     page.unroute("**/live*")

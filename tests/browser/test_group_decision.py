@@ -27,4 +27,4 @@ def test_the_numbers_follow_a_decision_at_once(page):
 
 
 def test_builds_in_the_chart_are_woven(page):
-    expect(page.locator(".chart .weave").first).not_to_have_css("stroke", "none")
+    expect(page.locator(".chart .hatch").first).not_to_have_css("stroke", "none")

@@ -114,7 +114,7 @@ def test_a_letter_is_held_and_released_from_its_page(open_page):
     expect(page.locator("#state")).to_contain_text("Open")
     page.get_by_role("button", name="Give up").click()
     expect(page.locator("#state")).to_contain_text("Given up")
-    page.get_by_role("button", name="Open again").click()
+    page.get_by_role("button", name="Reopen").click()
     expect(page.get_by_role("button", name="Recover")).to_be_enabled()
     assert DeadLetter.objects.get().recovery_status == 0
 

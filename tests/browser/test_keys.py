@@ -75,7 +75,7 @@ def test_keys_are_kept_too_on_a_page_that_says_what_came_of_an_action(open_page)
     sign_in(page, "olga", f"/groups/{FailureGroup.objects.get().pk}/")
     let_go = held_back(page, "**/js/*keys*.js")
     page.get_by_role("button", name="Assign to me").first.click()
-    expect(page.locator("[data-said]")).to_be_focused()
+    expect(page.locator("[data-flash-messages]")).to_be_focused()
 
     page.keyboard.type("nmine")
     let_go()

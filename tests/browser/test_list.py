@@ -93,7 +93,7 @@ def test_picks_outlive_newer_letters_and_what_is_not_shown_is_no_longer_picked(o
     page.locator("#newer a").click()
     expect(page.locator("input.pick:checked")).to_have_count(1)
     assert page.locator("input.pick:checked").get_attribute("value") == str(letters[-2].pk)
-    expect(page.locator("#toasts")).to_contain_text("no longer picked: 2")
+    expect(page.locator("#toasts")).to_contain_text("left the list: 2")
     expect(page.get_by_label("Search", exact=True)).to_have_value("half a thou")
     page.get_by_role("button", name="Hold 1…").click()
     page.get_by_role("button", name="Hold 1 letter").click()
@@ -111,7 +111,7 @@ def test_what_others_do_to_picked_letters_is_shown_and_they_are_no_longer_picked
 
     expect(page.locator(f"#row-{given_up.pk}")).to_contain_text("Given up")
     expect(page.locator(f"#row-{purged.pk}")).to_contain_text("This letter is not there any more.")
-    expect(page.locator("#toasts")).to_contain_text("Changed or not shown any more, and so no longer picked: 2")
+    expect(page.locator("#toasts")).to_contain_text("left the list: 2")
     expect(page.locator(".bulk-count")).to_contain_text("1 picked")
     assert page.locator("input.pick:checked").get_attribute("value") == str(kept.pk)
 

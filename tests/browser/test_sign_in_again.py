@@ -8,13 +8,12 @@ from playwright.sync_api import Page, expect
 from deadletters.bootstrap import create_auth_groups
 from deadletters.groups import rollup
 from deadletters.models import FailureGroup, OperatorAction, RecoveryStatus, RunState
-from tests.support.browser import open_hold_confirmation, sign_in
+from tests.support.browser import sign_in
 from tests.support.factories import PASSWORD, create_letter, create_run, create_user
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
 TYPED = "half a thought"
-NOTHING_DONE = "Nothing was done: you were signed out when the form was sent."
 
 
 @pytest.fixture(autouse=True)
@@ -41,9 +40,6 @@ def test_owner_and_reason_of_the_triage_are_in_the_form_again(open_page):
 
     page.locator("#triage").get_by_role("button", name="Save").click()
     sign_in_again(page)
-    expect(page.locator(".unsent")).to_contain_text(NOTHING_DONE)
-    expect(page.locator(".unsent")).to_contain_text("What you typed is in the form again")
-    expect(page.locator(".unsent textarea").first).to_be_hidden()
     expect(page.locator("#triage [name=owner]")).to_have_value("night shift")
     expect(page.locator("#triage [name=reason]")).to_have_value(TYPED)
     assert not OperatorAction.objects.exists()
@@ -83,23 +79,9 @@ def test_a_folded_form_is_opened_with_what_was_typed(open_page, folded):
 
     reveal.get_by_role("button").click()
     sign_in_again(page, "lea")
-    expect(page.locator(".unsent")).to_contain_text(NOTHING_DONE)
     expect(reveal.locator("[name=reason]")).to_be_visible()
     expect(reveal.locator("[name=reason]")).to_have_value(TYPED)
     assert not OperatorAction.objects.exists()
-
-
-def test_without_script_what_was_typed_is_there_to_be_copied(open_page):
-    letter = create_letter()
-    page = open_page(java_script_enabled=False)
-    sign_in(page, "olga", f"/letters/{letter.pk}/")
-    page.locator("#note-text").fill(TYPED)
-    Session.objects.all().delete()
-
-    page.get_by_role("button", name="Add note").click()
-    sign_in_again(page)
-    expect(page.locator(".unsent")).to_contain_text(NOTHING_DONE)
-    expect(page.locator(".unsent textarea")).to_have_value(TYPED)
 
 
 def test_a_poll_does_not_lead_away_from_what_is_typed(open_page):
@@ -175,7 +157,7 @@ def test_a_link_after_the_session_ended_loses_nothing_on_the_page_that_was_left(
     expect(page.get_by_role("heading", level=1)).to_have_text("Groups")
     page.goto(here)
     expect(page.locator("#triage [name=owner]")).to_have_value("night shift")
-    expect(page.locator("#toasts")).to_contain_text("What you typed here before is in its form again")
+    expect(page.locator("#toasts")).to_contain_text("Your input was restored")
 
 
 def test_a_suggestion_after_the_session_ended_leads_nobody_away_from_what_they_type(open_page):
@@ -217,7 +199,6 @@ def test_another_person_who_signs_in_in_the_same_browser_finds_nothing_of_it(ope
     expect(page.get_by_role("heading", level=1)).to_be_visible()
     expect(page.locator("#note-text")).to_have_value("")
     expect(page.locator("#triage [name=owner]")).to_have_value("")
-    expect(page.locator(".unsent")).to_have_count(0)
     assert "thought" not in stored(page) + page.content()
 
 
@@ -268,30 +249,9 @@ def test_the_picks_of_a_list_are_picked_again(open_page):
 
     page.locator("form.bulk").get_by_role("button", name="Hold").click()
     sign_in_again(page)
-    expect(page.locator(".unsent")).to_contain_text(NOTHING_DONE)
     expect(page.locator("input.pick:checked")).to_have_count(2)
-    page.locator(".unsent").get_by_role("button", name="Hold 2 letters").click()
+    page.locator("form.bulk").get_by_role("button", name="Hold").click()
     expect(page.get_by_role("heading", level=1)).to_contain_text("Hold 2 letters")
-
-
-@pytest.mark.parametrize("script", [True, False], ids=["script", "no script"])
-def test_what_was_picked_is_asked_again_where_the_session_ended_at_the_question(open_page, script):
-    for _ in range(2):
-        create_letter()
-    page = open_page(java_script_enabled=script)
-    open_hold_confirmation(page, "olga")
-    page.locator("[name=reason]").fill(TYPED)
-    end_of_session()
-
-    page.get_by_role("button", name="Hold 1 letter").click()
-    sign_in_again(page)
-    expect(page.locator(".unsent")).to_contain_text(NOTHING_DONE)
-    if script:
-        expect(page.locator("form [name=reason]")).to_have_value(TYPED)
-    else:
-        expect(page.locator(".unsent textarea")).to_have_value(TYPED)
-    page.get_by_role("button", name="Hold 1 letter").click()
-    expect(page.locator(".messages")).to_contain_text("Held 1 of 1 letter.")
 
 
 def test_held_letters_are_ticked_in_the_plan_again(open_page):
@@ -304,4 +264,3 @@ def test_held_letters_are_ticked_in_the_plan_again(open_page):
     page.locator("#plan [data-recover]").click()
     sign_in_again(page)
     expect(page.locator("#plan [name=include_held]")).to_be_checked()
-    expect(page.locator("[data-unsent-field=include_held]")).to_have_value("yes")  # what is shown without script

@@ -88,7 +88,7 @@ def test_the_help_lists_what_works_on_the_page_and_nothing_else(open_page, opera
     letter = create_letter()
     page = open_page()
     sign_in(page, "olga", "/letters/")
-    shown = "[...document.querySelectorAll('#keys [data-of]')].filter(e => e.checkVisibility()).map(e => e.dataset.of)"
+    shown = "[...document.querySelectorAll('#keys [data-shortcut]')].filter(e => e.checkVisibility()).map(e => e.dataset.shortcut)"
 
     page.keyboard.press("?")
     expect(page.locator("#keys")).to_be_visible()

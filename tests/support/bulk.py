@@ -1,24 +1,24 @@
-"""What a browser sends to triage many letters: the question, and its answer."""
+"""Submit the two steps of a bulk action."""
 
 from deadletters.models import DeadLetter
 
 
-def request_confirmation(page, verb="hold", **form):
-    return page.post("/letters/many", {"verb": verb, **form}, follow=True)
+def request_confirmation(client, verb="hold", **data):
+    return client.post("/letters/many", {"verb": verb, **data}, follow=True)
 
 
-def confirm(page, asked, **form):
-    """Send what the confirm page holds, and what is typed into it."""
-    chosen, order = asked.context["chosen"], asked.context["order"]
-    held = {
+def confirm(client, confirmation, **data):
+    """Submit the confirmation page, with `data` added to its hidden fields."""
+    chosen, order = confirmation.context["chosen"], confirmation.context["order"]
+    hidden = {
         "verb": order.verb,
         "scope": chosen.kind,
         "filter": chosen.filter,
-        "letter": [str(each) for each in chosen.ids] if chosen.kind == "picked" else [],
-        "count": str(asked.context["n"]),
-        "requested_at": asked.context["requested_at"],
+        "letter": [str(pk) for pk in chosen.ids] if chosen.kind == "picked" else [],
+        "count": str(confirmation.context["n"]),
+        "requested_at": confirmation.context["requested_at"],
     }
-    return page.post("/letters/many/do", {**held, **form})
+    return client.post("/letters/many/do", {**hidden, **data})
 
 
 def statuses():

@@ -1,25 +1,28 @@
-"""What an operator can change, as one value to compare."""
+"""Detect whether a request changed any data."""
 
 from typing import Any
 
 from django.db import connection
 
 TABLES = (
-    *(
-        "wh_dead_letters",
-        "deadletters_payload_versions",
-        "deadletters_notes",
-        "deadletters_failure_groups",
-        "deadletters_recovery_runs",
-        "deadletters_recovery_items",
-    ),
-    *("queues_pauses", "wh_streams", "queues_circuits", "wh_inbox", "wh_arrivals", "deadletters_saved_views"),
+    "wh_dead_letters",
+    "deadletters_payload_versions",
+    "deadletters_notes",
+    "deadletters_failure_groups",
+    "deadletters_recovery_runs",
+    "deadletters_recovery_items",
+    "queues_pauses",
+    "wh_streams",
+    "queues_circuits",
+    "wh_inbox",
+    "wh_arrivals",
+    "deadletters_saved_views",
 )
-SUM = "(SELECT md5(coalesce(string_agg(t::text, '' ORDER BY t::text), '')) FROM {0} t)"
+CHECKSUM = "(SELECT md5(coalesce(string_agg(t::text, '' ORDER BY t::text), '')) FROM {0} t)"
 
 
 def table_checksums() -> tuple[Any, ...]:
-    """Return a sum of every table that an operator changes, but for the audit."""
+    """Return a checksum of each table that operators can change, excluding the audit log."""
     with connection.cursor() as cursor:
-        cursor.execute(f"SELECT {', '.join(SUM.format(table) for table in TABLES)}")
+        cursor.execute(f"SELECT {', '.join(CHECKSUM.format(table) for table in TABLES)}")
         return cursor.fetchone()

@@ -1,4 +1,4 @@
-"""A host's URLs: the pages under a prefix and nothing else."""
+"""URLconf of a minimal host project that mounts the dashboard under a prefix."""
 
 from django.urls import include, path
 

@@ -1,4 +1,4 @@
-"""How the tests of the overview read its regions and let a person visit it."""
+"""Helpers for the overview tests."""
 
 from datetime import timedelta
 
@@ -13,25 +13,25 @@ from tests.support.html import HTMX
 OVERVIEW = "/"
 
 
-def get_section(page, name, **parameters):
-    response = page.get(reverse("deadletters:overview_section", args=[name]), parameters, headers=HTMX)
+def get_section(client, name, **parameters):
+    response = client.get(reverse("deadletters:overview_section", args=[name]), parameters, headers=HTMX)
     assert response.status_code == 200
     return response
 
 
-def get_section_value(page, name):
-    return get_section(page, name).context["part"]["value"]
+def get_section_value(client, name):
+    return get_section(client, name).context["part"]["value"]
 
 
 def create_visit(user, before=timedelta(hours=14)):
-    """Note that a person looked last so long ago."""
-    at = timezone.now() - before
-    LastVisit.objects.create(visitor_id=str(user.pk), page="dashboard", seen_at=at)
-    return at
+    """Record a visit that ended `before` ago, and return its time."""
+    seen_at = timezone.now() - before
+    LastVisit.objects.create(visitor_id=str(user.pk), client="dashboard", seen_at=seen_at)
+    return seen_at
 
 
-def get_list_total(page, address):
-    response = page.get(address)
+def get_list_total(client, url):
+    response = client.get(url)
     assert response.status_code == 200, response.content.decode()
-    counted = response.context["counted"].value
-    return "10,000+" if counted.is_capped else f"{counted.total:,}"
+    total = response.context["counted"].value
+    return "10,000+" if total.is_capped else f"{total.total:,}"

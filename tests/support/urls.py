@@ -1,4 +1,4 @@
-"""An address for every URL of the pages, with the rows that it names; only a new kind of id needs a line here."""
+"""Build a working URL for any dashboard view, creating the sample rows that it refers to."""
 
 from collections.abc import Callable
 from typing import Any
@@ -15,26 +15,28 @@ from tests.support.factories import create_letter, create_run
 from tests.support.rows import insert_row
 
 SECRET = "the secret of the letter"
-"""Stands in the error of every letter and message, and in the reason of every run and pause, that is made here."""
+"""A marker in the sample rows' errors and reasons, used to detect leaks to unauthorized users."""
 
-QUERIES = {"subject_detail": "?type=order&id=42"}
+REQUIRED_QUERIES = {"subject_detail": "?type=order&id=42"}
 
 
 def get_patterns() -> dict[str, URLPattern]:
-    """Return every URL of the pages by its name."""
+    """Return the URL patterns by name."""
     return {str(pattern.name): pattern for pattern in urls.urlpatterns}
 
 
 def get_url_params(name: str) -> list[str]:
-    """Return what the URL names, by its names for it."""
+    """Return the names of a URL's path parameters."""
     return list(get_patterns()[name].pattern.regex.groupindex)
 
 
-def get_url(name: str, *named: Any) -> str:
-    """Return the address of rows, given as such or by their keys; without any they are made where there are none."""
-    given = [getattr(each, "pk", each) for each in named] or [VALUES[parameter]() for parameter in get_url_params(name)]
-    here = reverse(f"deadletters:{name}", args=given)
-    return here + QUERIES.get(name, "")
+def get_url(name: str, *objects: Any) -> str:
+    """Reverse a URL for model instances or keys. Without them, use sample rows and create any that are missing."""
+    args = [getattr(obj, "pk", obj) for obj in objects] or [
+        PARAM_FACTORIES[parameter]() for parameter in get_url_params(name)
+    ]
+    url = reverse(f"deadletters:{name}", args=args)
+    return url + REQUIRED_QUERIES.get(name, "")
 
 
 def letter() -> DeadLetter:
@@ -58,36 +60,36 @@ def run() -> RecoveryRun:
 
 
 def version() -> int:
-    """Return the number of a version of the letter's payload; it is edited for that, once."""
-    about = letter()
-    if not about.payloads.exists():
+    """Return a payload version of the sample letter, editing the letter first if necessary."""
+    sample = letter()
+    if not sample.payloads.exists():
         encoded = EncodedPayload(json="{}", raw=None, size=2)
         with connection.cursor() as cursor:
             cursor.execute(
                 "SELECT deadletters_edit_payload(%s, %s, %s::jsonb, NULL, %s, NULL, 'lea', '', 9)",
-                [about.pk, about.row_version, encoded.json, encoded.size],
+                [sample.pk, sample.row_version, encoded.json, encoded.size],
             )
     return 1
 
 
 def pause() -> SourcePause:
-    known = SourcePause.objects.first()
-    return known or SourcePause.objects.create(source="wh_inbox", kind="source", paused_by="lea", reason=SECRET)
+    existing = SourcePause.objects.first()
+    return existing or SourcePause.objects.create(source="wh_inbox", kind="source", paused_by="lea", reason=SECRET)
 
 
 def message_id() -> Any:
-    known = InboxMessage.objects.values_list("message_id", flat=True).first()
-    return known or insert_row("wh_inbox", error=SECRET)
+    existing = InboxMessage.objects.values_list("message_id", flat=True).first()
+    return existing or insert_row("wh_inbox", error=SECRET)
 
 
 def view() -> SavedView:
-    known = SavedView.objects.first()
-    about = {"owner_id": "0", "owner": "lea", "page": "letters", "query": "status=open"}
-    return known or SavedView.objects.create(name="night shift", is_shared=True, **about)
+    existing = SavedView.objects.first()
+    defaults = {"owner_id": "0", "owner": "lea", "page": "letters", "query": "status=open"}
+    return existing or SavedView.objects.create(name="night shift", is_shared=True, **defaults)
 
 
-VALUES: dict[str, Callable[[], Any]] = {
-    "name": lambda: "groups",  # a region of the overview
+PARAM_FACTORIES: dict[str, Callable[[], Any]] = {
+    "name": lambda: "groups",  # an overview section
     "dead_letter_id": lambda: letter().pk,
     "number": version,
     "group_id": lambda: group().pk,
@@ -99,4 +101,4 @@ VALUES: dict[str, Callable[[], Any]] = {
     "extension": lambda: "csv",
     "view_id": lambda: view().pk,
 }
-"""What a parameter of a URL is given."""
+"""Returns a sample value for each URL parameter."""

@@ -9,7 +9,7 @@ from typing import Any
 
 from django.db import connection
 
-from deadletters.core.charts import Bars, Bucket, Mark
+from deadletters.core.charts import BarChart, Bucket, Mark
 from deadletters.groups.queries.counts import FingerprintKey
 from deadletters.groups.queries.lookup import MAX_FINGERPRINTS, Counts, SourceCount
 from deadletters.groups.queries.trends import MAX_MARKS, Span, chart
@@ -26,7 +26,7 @@ class Numbers:
     """A group's letters by source and status, its deaths by time, and how often it died on each build meanwhile."""
 
     counts: Counts
-    trend: Bars
+    trend: BarChart
 
 
 @dataclass(frozen=True, kw_only=True)

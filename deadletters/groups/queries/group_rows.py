@@ -10,7 +10,7 @@ from uuid import UUID
 
 from django.db import connection
 
-from deadletters.core import visit_queries
+from deadletters.core import visits
 from deadletters.groups.queries import counts
 from deadletters.models import FailureGroup, RecoveryStatus
 
@@ -142,7 +142,7 @@ def build_rows(groups: Sequence[FailureGroup], *, now: datetime, seen: datetime 
             note=getattr(group, "newest_note", None) or "",
             by_status=numbers.letters[group.group_id],
             hours=_each_hour(numbers.deaths[group.group_id]),
-            is_unread=visit_queries.is_new(group, seen),
+            is_unread=visits.is_new(group, seen),
             **facts.get(group.group_id, {}),
         )
         for group in groups

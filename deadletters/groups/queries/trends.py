@@ -7,7 +7,7 @@ from datetime import UTC, datetime, timedelta
 from django.utils import timezone
 from django.utils.translation import gettext_noop
 
-from deadletters.core.charts import DAY, HOUR, Axis, Bars, Bucket, Mark, bars
+from deadletters.core.charts import DAY, HOUR, Axis, BarChart, Bucket, Mark, build_bar_chart
 from deadletters.groups.queries import counts
 from deadletters.groups.queries.counts import FingerprintKey
 from deadletters.models import Generation
@@ -49,20 +49,20 @@ def choose_span(name: str, last_seen_at: datetime, *, now: datetime) -> Span:
     return SPANS.get(name) or next(reaching, spans[-1])
 
 
-def of_fingerprints(fingerprints: Sequence[FingerprintKey], span: Span, *, now: datetime) -> Bars:
+def of_fingerprints(fingerprints: Sequence[FingerprintKey], span: Span, *, now: datetime) -> BarChart:
     """Return the chart of deaths by build."""
     axis = span.axis(now)
     deaths = counts.deaths_since(fingerprints, axis.start)
     buckets = [Bucket(at=death.hour, counts={death.generation or "–": death.n}) for death in deaths]
-    return bars(buckets, axis, width=WIDTH, height=HEIGHT, marks=_builds_since(axis.start))
+    return build_bar_chart(buckets, axis, width=WIDTH, height=HEIGHT, marks=_builds_since(axis.start))
 
 
-def chart(deaths: Iterable[Bucket], axis: Axis, marks: Iterable[Mark]) -> Bars:
+def chart(deaths: Iterable[Bucket], axis: Axis, marks: Iterable[Mark]) -> BarChart:
     """Return the chart of deaths that were read."""
-    return bars(deaths, axis, width=WIDTH, height=HEIGHT, marks=marks)
+    return build_bar_chart(deaths, axis, width=WIDTH, height=HEIGHT, marks=marks)
 
 
-def get_overall_trend(span: Span, *, now: datetime) -> Bars:
+def get_overall_trend(span: Span, *, now: datetime) -> BarChart:
     """Return the chart of all deaths by build."""
     axis = span.axis(now)
     deaths = counts.all_deaths_since(axis.start)

@@ -3,18 +3,16 @@
 from collections.abc import Callable, Iterable
 from datetime import UTC, datetime
 from functools import wraps
-from typing import ParamSpec, TypeVar
+from typing import ParamSpec
 
 from django.core.exceptions import ValidationError
 from django.http import HttpRequest, HttpResponseBase
 from django.utils.translation import gettext as _
 
-from deadletters.filters.base import ListFilter
 from deadletters.web.common.decorators import View
 from deadletters.web.common.errors import invalid_request
 
 P = ParamSpec("P")
-Filter = TypeVar("Filter", bound=ListFilter)
 
 Check = Callable[[str], str]
 """Takes a parameter's value and returns the problem with it, such as "must be a number", or "" if it is valid."""
@@ -74,12 +72,6 @@ def check_timestamp(value: str) -> str:
     except (ValueError, OverflowError):
         return problem
     return "" if timestamp.tzinfo else problem
-
-
-def parse_filter(request: HttpRequest, filter_class: type[Filter]) -> Filter:
-    """Parse the query string as a list filter. Raises ValidationError for an unknown, repeated or invalid filter."""
-    reject_repeated_filters(request)
-    return filter_class.parse(request.GET.dict())
 
 
 def reject_repeated_filters(request: HttpRequest) -> None:

@@ -1,7 +1,6 @@
-"""The letters that a form is about: those that are picked in it, or all that match its filter."""
+"""Parse the letters that a bulk form applies to: the selected rows, or all letters that match its filter."""
 
 from dataclasses import replace
-from urllib.parse import parse_qsl
 
 from django.core.exceptions import ValidationError
 from django.http import QueryDict
@@ -10,42 +9,34 @@ from django.utils.translation import gettext as _
 from deadletters.filters import LetterFilter, parse_uuid
 from deadletters.filters.selection import Letters, Matching
 
-SELECTED, MATCHING, EVERYTHING = "picked", "matching", "everything"
+# Values of the `scope` field.
+SELECTED = "picked"
+MATCHING = "matching"
+EVERYTHING = "everything"
 
 
-def parse_selection(typed: QueryDict) -> Letters | Matching:
-    """Read which letters are meant; raises ValidationError.
+def parse_selection(data: QueryDict) -> Letters | Matching:
+    """Parse the `scope`, `letter` and `filter` fields.
 
-    A form without a filter means no letter, unless it asks for everything.
+    An empty filter matches every letter, so the form has to request that explicitly.
+
+    Raises:
+        ValidationError: The selection is missing, contradictory or invalid.
     """
-    scope = typed.get("scope")
+    scope = data.get("scope")
     if scope == SELECTED:
-        ids = [parse_uuid(text) for text in typed.getlist("letter")]
+        ids = [parse_uuid(text) for text in data.getlist("letter")]
         return Letters(ids=[letter_id for letter_id in ids if letter_id is not None])
     if scope not in (MATCHING, EVERYTHING):
-        raise ValidationError(
-            _("Say which letters: those that match a filter, or those that are picked."), code="invalid_selection"
-        )
-    filters = filters_of(typed)
-    wants_everything = scope == EVERYTHING or typed.get("everything") == "yes"
-    if filters.is_empty and not wants_everything:
-        raise ValidationError(
-            _("No filter is given, which is every dead letter there is: say so, or filter first."),
-            code="invalid_selection",
-        )
+        raise ValidationError(_("Choose either the selected letters or all matching letters."), code="scope_required")
+    filters = replace(parse_list_filter(data), after=None, size=LetterFilter.size)
+    if filters.is_empty and scope != EVERYTHING and data.get("everything") != "yes":
+        raise ValidationError(_("Add a filter, or confirm that you mean every dead letter."), code="filter_required")
     if scope == EVERYTHING and not filters.is_empty:
-        raise ValidationError(_("Everything is asked for, and a filter is given: say which."), code="invalid_selection")
+        raise ValidationError(_("Choose either all letters or a filter, not both."), code="ambiguous_scope")
     return Matching(filters=filters)
 
 
-def filters_of(typed: QueryDict) -> LetterFilter:
-    """Read the filter that the form carries as a query string; raises ValidationError."""
-    return replace(parse_list_filter(typed), after=None, size=LetterFilter.size)
-
-
-def parse_list_filter(typed: QueryDict) -> LetterFilter:
-    """Read the filter with the page of the list on which the form stands; raises ValidationError."""
-    given = parse_qsl(typed.get("filter", ""))
-    if len(dict(given)) != len(given):
-        raise ValidationError(_("A filter is given twice; once is enough."))
-    return LetterFilter.parse(dict(given))
+def parse_list_filter(data: QueryDict) -> LetterFilter:
+    """Parse the `filter` field: the list's query string, including cursor and page size. Raises ValidationError."""
+    return LetterFilter.parse(QueryDict(data.get("filter", "")))

@@ -1,4 +1,4 @@
-"""What a person did just now to letters of a list: their rows stay for one look, whether they match or not."""
+"""Keep changed rows in the letter list for one page load, even if they no longer match the filter."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -6,36 +6,33 @@ from uuid import UUID
 
 from django.http import HttpRequest
 
-_KEY = "deadletters_just_done"
+SESSION_KEY = "deadletters_recently_changed"
 
 
 @dataclass(frozen=True, kw_only=True)
 class RecentlyChanged:
-    """Letters that stay in their places, and what is said in their rows."""
+    """The letters that the user just acted on, and the message to show in their rows."""
 
     ids: frozenset[UUID] = frozenset()
-    said: str = ""
-    went_wrong: bool = False
+    message: str = ""
+    is_error: bool = False
 
 
 NO_CHANGES = RecentlyChanged()
 
 
 def set_recently_changed(
-    request: HttpRequest, ids: Iterable[UUID], *, address: str, said: str, went_wrong: bool = False
+    request: HttpRequest, ids: Iterable[UUID], *, url: str, message: str, is_error: bool = False
 ) -> None:
-    """Keep letters for the next look at the list under an address; where there is no session they are not kept."""
-    session = getattr(request, "session", None)
-    if session is not None:
-        session[_KEY] = {"ids": [each.hex for each in ids], "address": address, "said": said, "went_wrong": went_wrong}
+    """Store the letters in the session, for the next request to the list at `url`."""
+    request.session[SESSION_KEY] = {"ids": [pk.hex for pk in ids], "url": url, "message": message, "is_error": is_error}
 
 
 def pop_recently_changed(request: HttpRequest) -> RecentlyChanged:
-    """Return what is kept for this look, once; nothing for another address: it was for a page that is gone."""
-    session = getattr(request, "session", None)
-    kept = session.pop(_KEY, None) if session is not None else None
-    if not kept or kept["address"] != request.get_full_path():
+    """Remove the stored letters from the session, and return them if they were stored for this URL."""
+    stored = request.session.pop(SESSION_KEY, None)
+    if not stored or stored["url"] != request.get_full_path():
         return NO_CHANGES
     return RecentlyChanged(
-        ids=frozenset(UUID(each) for each in kept["ids"]), said=kept["said"], went_wrong=kept.get("went_wrong", False)
+        ids=frozenset(map(UUID, stored["ids"])), message=stored["message"], is_error=stored["is_error"]
     )

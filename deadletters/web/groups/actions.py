@@ -18,8 +18,9 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 from django.views.decorators.http import require_POST, require_safe
 
-from deadletters.core import permissions, visit_queries
+from deadletters.core import permissions, visits
 from deadletters.core.exceptions import StaleChange, error_message, field_error
+from deadletters.core.labels import group_title
 from deadletters.groups import services as group_services
 from deadletters.groups.queries import group_rows, lookup
 from deadletters.letters import services
@@ -169,7 +170,6 @@ def _number(given: str) -> int:
 
 
 def _name(found: FailureGroup) -> str:
-    from deadletters.templatetags.deadletters import group_title
 
     return group_title(found)[:80]
 
@@ -184,7 +184,7 @@ def _linked(found: FailureGroup, said: str) -> SafeString:
 def _row(request: HttpRequest, group_id: UUID, said: str, status: int) -> HttpResponse:
     now = timezone.now()
     (row,) = group_rows.build_rows(
-        lookup.get_groups_with_notes([group_id]), now=now, seen=visit_queries.get_previous_visit(request.user)
+        lookup.get_groups_with_notes([group_id]), now=now, seen=visits.get_previous_visit(request.user)
     )
     context = {"row": row, "now": now, "said": said, "went_wrong": status != 200}
     return render(request, "deadletters/groups/_one_row.html", context, status=status)

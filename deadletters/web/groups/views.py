@@ -16,7 +16,7 @@ from django.utils.translation import gettext as _
 from django.views.decorators.http import require_POST, require_safe
 from django_htmx.http import push_url, trigger_client_event
 
-from deadletters.core import permissions, visit_queries
+from deadletters.core import permissions, visits
 from deadletters.core.exceptions import error_message
 from deadletters.core.visits import record_visit
 from deadletters.filters import (
@@ -35,7 +35,7 @@ from deadletters.models import FailureGroup
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import error_response
 from deadletters.web.common.http import wants_fragment
-from deadletters.web.common.params import allow_params, check_timestamp, one_of, parse_filter
+from deadletters.web.common.params import allow_params, check_timestamp, one_of
 from deadletters.web.common.triage import TriageResult, submit_triage_form
 from deadletters.web.groups import context as grouppage
 from deadletters.web.groups.actions import version_of
@@ -54,7 +54,7 @@ def group_list(request: HttpRequest) -> HttpResponse:
     template = "_results.html" if wants_fragment(request) else "list.html"
     context: dict[str, Any] = {"now": timezone.now(), "states": tuple(GROUP_STATES), "sizes": SIZES}
     try:
-        filters = parse_filter(request, GroupFilter)
+        filters = GroupFilter.parse(request.GET)
     except ValidationError as exc:
         context |= {
             "filters": GroupFilter(),
@@ -74,7 +74,7 @@ def _groups(request: HttpRequest, filters: GroupFilter) -> Mapping[str, Any]:
     now, is_page = timezone.now(), not wants_fragment(request)
     visit = record_visit(str(request.user.pk)) if is_page else None
     page = listing.get_page(
-        filters, now=now, seen=visit.previous_at if visit else visit_queries.get_previous_visit(request.user)
+        filters, now=now, seen=visit.previous_at if visit else visits.get_previous_visit(request.user)
     )
     return {
         "visit": visit,
@@ -107,7 +107,7 @@ def rows(request: HttpRequest) -> HttpResponse:
     now, since = timezone.now(), request.GET.get("since")
     shown = [UUID(each) for each in _ID.findall(request.GET.get("shown", ""))]
     fresh = group_rows.build_rows(
-        lookup.get_groups_with_notes(shown), now=now, seen=visit_queries.get_previous_visit(request.user)
+        lookup.get_groups_with_notes(shown), now=now, seen=visits.get_previous_visit(request.user)
     )
     count = lookup.count_new(datetime.fromisoformat(since), NEW_CAP) if since else 0
     return _render(request, "_renewed.html", {"rows": fresh, "count": count, "cap": NEW_CAP, "now": now})

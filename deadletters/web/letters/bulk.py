@@ -22,13 +22,13 @@ from deadletters.core import permissions
 from deadletters.core.exceptions import (
     error_message,
 )
+from deadletters.core.labels import letter_count
 from deadletters.filters import AuditFilter, LetterFilter
 from deadletters.filters.selection import Letters, Matching
 from deadletters.groups.queries import filter_objects
 from deadletters.letters import services
 from deadletters.letters.queries import listing
 from deadletters.letters.services import bulk
-from deadletters.templatetags.deadletters_runs import letters_n
 from deadletters.web.common import session
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.params import allow_params
@@ -43,7 +43,7 @@ NAMES: Mapping[str, Any] = {
     "hold": gettext_lazy("Hold"),
     "release": gettext_lazy("Release"),
     "give_up": gettext_lazy("Give up"),
-    "reopen": gettext_lazy("Open again"),
+    "reopen": gettext_lazy("Reopen"),
     "assign": gettext_lazy("Assign"),
     "note": gettext_lazy("Write a note on"),
 }
@@ -151,7 +151,7 @@ def _back(request: HttpRequest, chosen: Chosen, done: services.BulkResult) -> Ht
     (messages.success if done.count else messages.warning)(request, words)
     if order.name == "assign" and (doubt := get_owner_warning(order.value.strip())):
         messages.warning(request, doubt)
-    session.set_recently_changed(request, stayed, address=address, said=str(STAYED[order.name]))
+    session.set_recently_changed(request, stayed, url=address, message=str(STAYED[order.name]))
     return redirect(address)
 
 
@@ -163,7 +163,7 @@ def _opposite(verb: str, chosen: Chosen, done: services.BulkResult) -> Sequence[
     if verb not in OPPOSITES or not 0 < done.count <= MAX_UNDO_LETTERS:
         return []
     query = {"verb": OPPOSITES[verb], "filter": chosen.filter, "letters": ".".join(pk.hex for pk in done.ids)}
-    return [(reverse("deadletters:bulk_confirm", query=query), f"{NAMES[OPPOSITES[verb]]} {letters_n(done.count)}…")]
+    return [(reverse("deadletters:bulk_confirm", query=query), f"{NAMES[OPPOSITES[verb]]} {letter_count(done.count)}…")]
 
 
 def _audited(request: HttpRequest, done: services.BulkResult) -> str:

@@ -37,7 +37,7 @@ from deadletters.models import DeadLetter
 from deadletters.web.common import cli_hints
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.http import wants_fragment
-from deadletters.web.common.params import parse_filter, reject_repeated_filters
+from deadletters.web.common.params import reject_repeated_filters
 from deadletters.web.common.session import NO_CHANGES, RecentlyChanged, pop_recently_changed
 from deadletters.web.letters.saved_views import Tabs, read_views, tabs_of
 from queues.core.outcomes import FailureReason
@@ -230,7 +230,7 @@ def _address(request: HttpRequest, filters: LetterFilter) -> str:
 
 def filters_of(request: HttpRequest) -> LetterFilter:
     """Return the filter in the address; raises ValidationError, also for one that is given twice."""
-    return _of_known_source(parse_filter(request, LetterFilter))
+    return _of_known_source(LetterFilter.parse(request.GET))
 
 
 def _render(request: HttpRequest, template: str, context: dict[str, Any], *, status: int = 200) -> HttpResponse:

@@ -29,7 +29,7 @@ from deadletters.letters.services.changes import MAX_REASON
 from deadletters.letters.services.edit import Draft, Preview
 from deadletters.models import DeadLetter, DeadLetterPayload
 from deadletters.parsing.editable_json import DiffLine
-from deadletters.web.common.commands import build_command
+from deadletters.web.common.cli_hints import build_command
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.params import allow_params
 from deadletters.web.letters.detail import no_such_letter

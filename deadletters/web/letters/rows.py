@@ -19,12 +19,12 @@ from django.views.decorators.http import require_POST, require_safe
 
 from deadletters.core import permissions
 from deadletters.core.exceptions import StaleChange, error_message
+from deadletters.core.labels import display_name
 from deadletters.filters import SIZES, LetterFilter
 from deadletters.letters import services
 from deadletters.letters.queries import listing
 from deadletters.letters.queries import rows as letterrows
 from deadletters.models import DeadLetter
-from deadletters.templatetags.deadletters import display_name
 from deadletters.web.common import session
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import error_response
@@ -53,7 +53,7 @@ def row_action(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
         return _row(request, dead_letter_id, said=said, went_wrong=not is_done, status=200 if is_done else 409)
     (messages.success if is_done else messages.error)(request, _linked(dead_letter_id, said))
     address = get_referring_page(request)
-    session.set_recently_changed(request, [dead_letter_id], address=address, said=said, went_wrong=not is_done)
+    session.set_recently_changed(request, [dead_letter_id], url=address, message=said, is_error=not is_done)
     return redirect(address)
 
 

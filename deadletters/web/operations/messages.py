@@ -38,7 +38,7 @@ from deadletters.operations.queries import messages as live
 from deadletters.operations.queries.detail import MessageDetail
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.http import wants_fragment
-from deadletters.web.common.params import allow_params, parse_filter
+from deadletters.web.common.params import allow_params
 from deadletters.web.common.triage import get_reason
 from queues.store.controls import RunNowResult, StopResult
 
@@ -89,7 +89,7 @@ def message_list(request: HttpRequest, source: str) -> HttpResponse:
     template = "_results.html" if wants_fragment(request) else "list.html"
     table = SOURCES[source]
     try:
-        filters = parse_filter(request, FILTERS[source])
+        filters = FILTERS[source].parse(request.GET)
     except ValidationError as exc:
         wrong = ListContext(
             short=source,

@@ -20,7 +20,7 @@ from deadletters.operations import pauses as pause_services
 from deadletters.operations import services as queue_services
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.http import wants_fragment
-from deadletters.web.common.params import allow_params, parse_filter
+from deadletters.web.common.params import allow_params
 from deadletters.web.common.triage import parse_local_datetime
 from deadletters.web.operations import context as queuepage
 from queues.core.sources import Queue
@@ -90,7 +90,7 @@ def held_streams(request: HttpRequest) -> HttpResponse:
     """Show the streams that dead letters hold; 400 with the reason for a filter that is not understood."""
     template = "_streams.html" if wants_fragment(request) else "streams.html"
     try:
-        filters = parse_filter(request, StreamFilter)
+        filters = StreamFilter.parse(request.GET)
     except ValidationError as exc:
         context = {
             "filters": StreamFilter(),

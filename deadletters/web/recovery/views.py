@@ -32,7 +32,7 @@ from deadletters.web.common import cli_hints, selection
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import error_response
 from deadletters.web.common.http import wants_fragment
-from deadletters.web.common.params import allow_params, parse_filter
+from deadletters.web.common.params import allow_params
 from deadletters.web.common.triage import get_reason
 from deadletters.web.recovery import forms
 from queues import heartbeat
@@ -63,7 +63,7 @@ def run_list(request: HttpRequest) -> HttpResponse:
     template = "_results.html" if wants_fragment(request) else "list.html"
     context: dict[str, Any] = {"now": timezone.now(), "states": tuple(RUN_STATES), "kinds": tuple(RUN_KINDS)}
     try:
-        filters = parse_filter(request, RunFilter)
+        filters = RunFilter.parse(request.GET)
     except ValidationError as exc:
         wrong = {"filters": RunFilter(), "typed": request.GET.dict(), "error": error_message(exc)}
         return _render(request, template, context | wrong, status=400)
@@ -97,7 +97,7 @@ def run(request: HttpRequest, run_id: UUID) -> HttpResponse:
     """Show one run: what it would do before its start, how it goes after it; by htmx a page of its letters."""
     try:
         found = runs.get_run(run_id)
-        filters = parse_filter(request, ItemFilter)
+        filters = ItemFilter.parse(request.GET)
     except RecoveryRun.DoesNotExist:
         return _no_such_run(request)
     except ValidationError as exc:

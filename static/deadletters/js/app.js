@@ -1,16 +1,16 @@
-// What script adds to pages that work without it; each concern has a module.
+// Entry point. The pages work without JavaScript; each module adds one enhancement.
 
-import "./colours.js";
-import "./copying.js";
+import "./theme-switch.js";
+import "./clipboard.js";
 import "./drafts.js";
-import "./failures.js";
+import "./request-errors.js";
 import "./focus.js";
 import "./forms.js";
-import "./keys.js";
-import "./picks.js";
-import "./polls.js";
-import "./reveals.js";
+import "./shortcuts.js";
+import "./selection.js";
+import "./polling.js";
+import "./auto-hide.js";
 import "./rows.js";
-import "./suggestions.js";
-import "./scrollers.js";
+import "./autocomplete.js";
+import "./scroll-focus.js";
 import "./times.js";

@@ -1,161 +1,161 @@
-// What was typed or picked survives a sign-in in between and an answer that never came. It is kept in this tab, for its
-// person only, until it is in its form again or somebody signs out.
+// Restore form input and row selection after an expired session or a failed request. Drafts live in this tab's
+// sessionStorage, belong to one user, and are deleted once restored or when the user signs out.
 
-import { isEdited } from "./polls.js";
-import { choose, chosen } from "./picks.js";
+import { isEdited } from "./polling.js";
+import { restoreSelection, captureSelection } from "./selection.js";
 import { toast } from "./toasts.js";
-import { words } from "./words.js";
+import { strings } from "./strings.js";
 
 const PREFIX = "deadletters:";
-const SIGNED_OUT = `${PREFIX}signed-out`; // when, for all tabs
-const NOTE = `${PREFIX}note:`;
-const PAGE = `${PREFIX}page:`;
-const KEPT = "input:not([type=hidden], [type=password], [type=submit], [readonly]), textarea:not([readonly]), select";
-const LOST = [403, 413]; // answers to a form that do not hold it
+const SIGNED_OUT_KEY = `${PREFIX}signed-out`; // a timestamp in localStorage, shared by all tabs
+const NOTE_PREFIX = `${PREFIX}note:`;
+const PAGE_PREFIX = `${PREFIX}page:`;
+const DRAFT_FIELDS = "input:not([type=hidden], [type=password], [type=submit], [readonly]), textarea:not([readonly]), select";
+const REJECTED_STATUSES = [403, 413]; // error pages that do not redisplay the form
 
-const person = document.body.dataset.person ?? "";
-const opened = Date.now();
-let isLost = false; // the server has refused a form of this page without an answer to it
+const userId = document.body.dataset.userId ?? "";
+const loadedAt = Date.now();
+let shouldRestore = false; // set when a submission fails without returning the form
 
-// A browser may refuse to store, or be full: then nothing is kept, and the page works on.
-function stored(act) {
+// Storage can be disabled or full. The page then works without drafts.
+function tryStorage(operation) {
   try {
-    return act();
+    return operation();
   } catch {
     return null;
   }
 }
 
-const read = (key) => stored(() => JSON.parse(sessionStorage.getItem(key)));
-const keys = () => stored(() => Object.keys(sessionStorage).filter((key) => key.startsWith(PREFIX))) ?? [];
-const signedOutAt = () => Number(stored(() => localStorage.getItem(SIGNED_OUT)) ?? 0);
+const readDraft = (key) => tryStorage(() => JSON.parse(sessionStorage.getItem(key)));
+const draftKeys = () => tryStorage(() => Object.keys(sessionStorage).filter((key) => key.startsWith(PREFIX))) ?? [];
+const signedOutAt = () => Number(tryStorage(() => localStorage.getItem(SIGNED_OUT_KEY)) ?? 0);
 
-function write(key, kept) {
-  if (person && signedOutAt() < opened) stored(() => sessionStorage.setItem(key, JSON.stringify({ ...kept, person, at: Date.now() })));
+function writeDraft(key, draft) {
+  if (userId && signedOutAt() < loadedAt) tryStorage(() => sessionStorage.setItem(key, JSON.stringify({ ...draft, userId, savedAt: Date.now() })));
 }
 
-function forget(isMeant = () => true) {
-  for (const key of keys()) if (isMeant(read(key), key)) sessionStorage.removeItem(key);
+function deleteDrafts(predicate = () => true) {
+  for (const key of draftKeys()) if (predicate(readDraft(key), key)) sessionStorage.removeItem(key);
 }
 
 function signOut() {
-  stored(() => localStorage.setItem(SIGNED_OUT, Date.now()));
-  forget();
+  tryStorage(() => localStorage.setItem(SIGNED_OUT_KEY, Date.now()));
+  deleteDrafts();
 }
 
-// --- fields
+// Fields
 
-const pathOf = (form) => new URL(form.getAttribute("action") ?? "", location).pathname;
-const forms = () => [...document.querySelectorAll("main form[method=post]:not([data-sign-in], .unsent *)")];
-const withPath = (path) => forms().filter((form) => pathOf(form) === path);
-const named = (form, name) => [...form.elements].filter((field) => field.name === name && field.matches(KEPT));
-const isTicked = (field) => field.type === "checkbox" || field.type === "radio";
-// Payloads stay out of the browser's storage.
-const isKept = (field) => field.name && field.matches(KEPT) && !field.matches(".pick, [data-draft], [data-unkept], .bulk-scope *");
+const actionPath = (form) => new URL(form.getAttribute("action") ?? "", location).pathname;
+const postForms = () => [...document.querySelectorAll("main form[method=post]:not([data-sign-in])")];
+const formsWithAction = (path) => postForms().filter((form) => actionPath(form) === path);
+const fieldsNamed = (form, name) => [...form.elements].filter((field) => field.name === name && field.matches(DRAFT_FIELDS));
+const isCheckable = (field) => field.type === "checkbox" || field.type === "radio";
+// Payload editors carry data-no-draft, because a purge cannot reach the browser's storage.
+const shouldSave = (field) => field.name && field.matches(DRAFT_FIELDS) && !field.matches(".pick, [data-draft], [data-no-draft], .bulk-scope *");
 
-function describe(form, field) {
-  const path = pathOf(form);
-  const value = isTicked(field) ? field.checked : field.value;
-  return { path, form: withPath(path).indexOf(form), name: field.name, nth: named(form, field.name).indexOf(field), value };
+function serializeField(form, field) {
+  const path = actionPath(form);
+  const value = isCheckable(field) ? field.checked : field.value;
+  return { path, form: formsWithAction(path).indexOf(form), name: field.name, nth: fieldsNamed(form, field.name).indexOf(field), value };
 }
 
-const find = ({ path, form, name, nth }) => {
-  const found = withPath(path)[form];
-  return found && named(found, name)[nth];
+const findField = ({ path, form, name, nth }) => {
+  const formElement = formsWithAction(path)[form];
+  return formElement && fieldsNamed(formElement, name)[nth];
 };
 
-function show(field) {
-  for (let around = field.closest("details"); around; around = around.parentElement.closest("details")) around.open = true;
+function expandAncestors(field) {
+  for (let details = field.closest("details"); details; details = details.parentElement.closest("details")) details.open = true;
 }
 
-// Returns whether it is in its field; what has been typed into that since stays.
-function putBack(kept) {
-  const field = find(kept);
+// Return false if the field is not on the page yet. Newer input is never overwritten.
+function restoreField(draft) {
+  const field = findField(draft);
   if (!field) return false;
   if (isEdited(field)) return true;
-  if (isTicked(field)) field.checked = kept.value;
-  else field.value = kept.value;
+  if (isCheckable(field)) field.checked = draft.value;
+  else field.value = draft.value;
   if (isEdited(field)) {
-    show(field);
+    expandAncestors(field);
     field.dispatchEvent(new Event("input", { bubbles: true }));
   }
   return true;
 }
 
-// --- a page
+// Page drafts
 
-const here = PAGE + location.pathname;
+const pageKey = PAGE_PREFIX + location.pathname;
 
-function keepPage() {
-  const fields = forms().flatMap((form) => [...form.elements].filter((field) => isKept(field) && isEdited(field)).map((field) => describe(form, field)));
-  const picks = chosen();
-  if (fields.length || picks.ids.length) write(here, { fields, picks, isLost });
+function savePage() {
+  const fields = postForms().flatMap((form) => [...form.elements].filter((field) => shouldSave(field) && isEdited(field)).map((field) => serializeField(form, field)));
+  const selection = captureSelection();
+  if (fields.length || selection.ids.length) writeDraft(pageKey, { fields, selection, shouldRestore });
 }
 
-// A page that was left with its session at hand was left on purpose, unless its form came back without an answer.
-function promote() {
-  for (const key of keys()) {
-    const kept = read(key);
-    if (key.startsWith(PAGE) && kept) stored(() => sessionStorage.setItem(key, JSON.stringify({ ...kept, isLost: true })));
+// A draft is saved whenever a page is left, but restored only after a failure or a history navigation.
+function markDraftsForRestore() {
+  for (const key of draftKeys()) {
+    const draft = readDraft(key);
+    if (key.startsWith(PAGE_PREFIX) && draft) tryStorage(() => sessionStorage.setItem(key, JSON.stringify({ ...draft, shouldRestore: true })));
   }
 }
 
 function restorePage() {
-  const kept = read(here);
-  if (!kept?.isLost) return;
-  const before = forms().flatMap((form) => [...form.elements]).filter(isEdited).length;
-  const left = kept.fields.filter((field) => !putBack(field));
-  if (kept.picks?.ids.length) choose(kept.picks);
-  stored(() => sessionStorage.removeItem(here));
-  if (left.length) write(here, { ...kept, fields: left, picks: null });
-  const after = forms().flatMap((form) => [...form.elements]).filter(isEdited).length;
-  if (after > before && !document.querySelector("[data-unsent]")) toast(words.typedAgain, { stays: true });
+  const draft = readDraft(pageKey);
+  if (!draft?.shouldRestore) return;
+  const editedBefore = postForms().flatMap((form) => [...form.elements]).filter(isEdited).length;
+  const pending = draft.fields.filter((field) => !restoreField(field));
+  if (draft.selection?.ids.length) restoreSelection(draft.selection);
+  tryStorage(() => sessionStorage.removeItem(pageKey));
+  if (pending.length) writeDraft(pageKey, { ...draft, fields: pending, selection: null });
+  const editedAfter = postForms().flatMap((form) => [...form.elements]).filter(isEdited).length;
+  if (editedAfter > editedBefore) toast(strings.draftRestored, { sticky: true });
 }
 
-function arrive() {
+function initialize() {
   const [navigation] = performance.getEntriesByType("navigation");
   const status = navigation?.responseStatus ?? 200;
   const signIn = document.querySelector("[data-sign-in]");
   if (signIn && !signIn.dataset.signIn) signOut();
-  if (!person) return promote();
-  forget((kept) => kept?.person !== person || kept.at < signedOutAt());
-  if (document.querySelector("[data-unsent]") || LOST.includes(status) || status >= 500) promote();
-  if (navigation?.type === "back_forward" && read(here)) promote();
+  if (!userId) return markDraftsForRestore();
+  deleteDrafts((draft) => draft?.userId !== userId || draft.savedAt < signedOutAt());
+  if (REJECTED_STATUSES.includes(status) || status >= 500) markDraftsForRestore();
+  if (navigation?.type === "back_forward" && readDraft(pageKey)) markDraftsForRestore();
   restorePage();
-  forget((kept, key) => key.startsWith(PAGE) && !kept.isLost);
+  deleteDrafts((draft, key) => key.startsWith(PAGE_PREFIX) && !draft.shouldRestore);
 }
 
-// --- notes: kept from letter to letter until they are written
+// Note drafts, which survive any navigation until the note is saved
 
-const noteKey = (area) => NOTE + area.dataset.draft;
+const noteKey = (textarea) => NOTE_PREFIX + textarea.dataset.draft;
 
-// A note may have been written though its answer was lost.
-const isWritten = (text) => [...document.querySelectorAll(".notes .text")].some((note) => note.textContent === text.trim());
+// The note may have been saved even though the response was lost.
+const isSaved = (text) => [...document.querySelectorAll(".notes .text")].some((note) => note.textContent === text.trim());
 
 function restoreNotes() {
-  for (const area of document.querySelectorAll("[data-draft]")) {
-    const text = read(noteKey(area))?.text ?? "";
-    if (isWritten(text)) stored(() => sessionStorage.removeItem(noteKey(area)));
-    else if (!area.value) area.value = text;
+  for (const textarea of document.querySelectorAll("[data-draft]")) {
+    const text = readDraft(noteKey(textarea))?.text ?? "";
+    if (isSaved(text)) tryStorage(() => sessionStorage.removeItem(noteKey(textarea)));
+    else if (!textarea.value) textarea.value = text;
   }
 }
 
 document.addEventListener("input", (event) => {
-  if (event.target.dataset?.draft) write(noteKey(event.target), { text: event.target.value });
+  if (event.target.dataset?.draft) writeDraft(noteKey(event.target), { text: event.target.value });
 });
 
-// Before the swap, so that the fresh field is not filled with what has just been kept.
+// Delete the draft before the swap, or the new textarea would be filled with the note that was just saved.
 document.addEventListener("htmx:beforeSwap", (event) => {
   const { isError, requestConfig, xhr } = event.detail;
   if (isError || xhr.status >= 300 || !requestConfig.elt.matches("form[method=post]")) return;
-  for (const area of requestConfig.elt.querySelectorAll("[data-draft]")) stored(() => sessionStorage.removeItem(noteKey(area)));
+  for (const textarea of requestConfig.elt.querySelectorAll("[data-draft]")) tryStorage(() => sessionStorage.removeItem(noteKey(textarea)));
 });
 
 document.addEventListener("htmx:beforeOnLoad", ({ detail }) => {
-  if (detail.xhr?.getResponseHeader("HX-Redirect")) isLost = true;
+  if (detail.xhr?.getResponseHeader("HX-Redirect")) shouldRestore = true;
 });
 document.addEventListener("htmx:responseError", ({ detail }) => {
-  if (LOST.includes(detail.xhr.status)) isLost = true;
+  if (REJECTED_STATUSES.includes(detail.xhr.status)) shouldRestore = true;
 });
 document.addEventListener("htmx:afterSwap", () => {
   restoreNotes();
@@ -165,9 +165,9 @@ document.addEventListener("submit", (event) => {
   if (event.target.matches("[data-sign-out]")) signOut();
 });
 addEventListener("storage", (event) => {
-  if (event.key === SIGNED_OUT) forget();
+  if (event.key === SIGNED_OUT_KEY) deleteDrafts();
 });
-addEventListener("pagehide", keepPage);
+addEventListener("pagehide", savePage);
 
-arrive();
+initialize();
 restoreNotes();

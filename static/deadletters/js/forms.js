@@ -1,20 +1,20 @@
-// What a button says of a field follows the field; a form that begins something is sent once.
+// Keep the canary size on the Recover button in sync with its field, and prevent double submits of data-once forms.
 
-function sayCanary(place) {
-  const typed = place.closest("form")?.elements.canary.value.trim() ?? "";
-  const first = /^\d+$/.test(typed) ? Math.min(Number(typed), Number(place.dataset.canaryOf)) : 0;
-  place.hidden = first === 0;
-  place.firstElementChild.textContent = first.toLocaleString("en");
+function updateCanaryLabel(label) {
+  const value = label.closest("form")?.elements.canary.value.trim() ?? "";
+  const size = /^\d+$/.test(value) ? Math.min(Number(value), Number(label.dataset.canaryOf)) : 0;
+  label.hidden = size === 0;
+  label.firstElementChild.textContent = size.toLocaleString("en");
 }
 
-function follow() {
-  document.querySelectorAll("[data-canary-of]").forEach(sayCanary);
+function updateLabels() {
+  document.querySelectorAll("[data-canary-of]").forEach(updateCanaryLabel);
 }
 
-follow();
-document.addEventListener("input", follow);
-document.addEventListener("change", follow);
-document.addEventListener("htmx:oobAfterSwap", follow); // the button is renewed once it is known what can be sent
+updateLabels();
+document.addEventListener("input", updateLabels);
+document.addEventListener("change", updateLabels);
+document.addEventListener("htmx:oobAfterSwap", updateLabels); // the button is replaced when the preview has loaded
 
 document.addEventListener("submit", (event) => {
   if (!event.target.matches("[data-once]")) return;
@@ -23,6 +23,6 @@ document.addEventListener("submit", (event) => {
 });
 
 addEventListener("pageshow", () => {
-  follow();
+  updateLabels();
   for (const form of document.querySelectorAll("[data-once]")) delete form.dataset.sent;
 });

@@ -1,20 +1,20 @@
-// Rows of lists: the current one, and a click anywhere on a row that opens it; menus close when one looks elsewhere.
+// List rows: track the current row and open a row on click. Also closes menus and popovers on an outside click.
 
 export const rows = () => [...document.querySelectorAll("[data-row]")];
 export const currentRow = () => document.querySelector("[data-row].current");
 
-export function move(step) {
-  const all = rows();
-  if (!all.length) return;
-  const at = all.indexOf(currentRow());
-  const next = all[Math.min(Math.max(at + step, 0), all.length - 1)];
-  all[at]?.classList.remove("current");
+export function moveCurrentRow(step) {
+  const allRows = rows();
+  if (!allRows.length) return;
+  const index = allRows.indexOf(currentRow());
+  const next = allRows[Math.min(Math.max(index + step, 0), allRows.length - 1)];
+  allRows[index]?.classList.remove("current");
   next.classList.add("current");
   next.querySelector("a").focus({ preventScroll: true });
   next.scrollIntoView({ block: "nearest" });
 }
 
-// Unless something in the row was meant, or text is being selected.
+// Ignore clicks on a row's own controls and clicks that select text.
 document.addEventListener("click", (event) => {
   const row = event.target.closest("[data-row]");
   if (!row || event.target.closest("a, button, input, select, textarea, label, summary, details, form")) return;
@@ -22,16 +22,16 @@ document.addEventListener("click", (event) => {
 });
 
 document.addEventListener("click", (event) => {
-  for (const menu of document.querySelectorAll("details.menu[open]")) {
+  for (const menu of document.querySelectorAll("details:is(.menu, .popover)[open]")) {
     if (!menu.contains(event.target)) menu.open = false;
   }
 });
 
-// A row that shows its new state is still the current one.
-let current = null;
+// Keep a row current when htmx replaces it.
+let currentId = null;
 document.addEventListener("htmx:beforeSwap", () => {
-  current = currentRow()?.id;
+  currentId = currentRow()?.id;
 });
 document.addEventListener("htmx:afterSwap", ({ target }) => {
-  if (current && target.id === current && target.matches("[data-row]")) target.classList.add("current");
+  if (currentId && target.id === currentId && target.matches("[data-row]")) target.classList.add("current");
 });

@@ -1,8 +1,8 @@
-// Runs before the page is painted, so that a chosen theme does not flash.
+// Apply the saved theme before the first paint, to avoid a flash of the wrong colours.
 "use strict";
 document.documentElement.classList.add("script");
 try {
   document.documentElement.dataset.theme = localStorage.getItem("deadletters-theme") || "system";
 } catch {
-  // Storage may be refused; the system's colours are right then.
+  // Storage is unavailable; use the system theme.
 }

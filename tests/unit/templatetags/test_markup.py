@@ -1,4 +1,4 @@
-"""What fills markup escapes what Django escapes."""
+"""HTML escaping in the markup helpers."""
 
 import pytest
 from django.utils.html import format_html
@@ -11,14 +11,14 @@ VALUES = ["<b>&amp;\"'{}", SafeString("<b>"), 7, None, gettext_lazy("Open"), b"<
 
 
 @pytest.mark.parametrize("value", VALUES, ids=repr)
-def test_values_are_escaped_as_django_does_it_and_markup_is_not(value):
+def test_fill_escapes_like_format_html(value):
     filled = fill('<a title="{}">{named}</a>', value, named=value)
 
     assert filled == format_html('<a title="{}">{named}</a>', value, named=value)
     assert isinstance(filled, SafeString)
 
 
-def test_rows_are_filled_one_by_one():
+def test_fill_each_escapes_every_row():
     filled = fill_each("<li>{}", [("<",), (SafeString("<i>"),)])
 
     assert filled == "<li>&lt;<li><i>"

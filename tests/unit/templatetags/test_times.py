@@ -1,4 +1,4 @@
-"""How pages say when something was, or will be."""
+"""Relative time formatting."""
 
 from datetime import UTC, datetime, timedelta
 
@@ -10,7 +10,7 @@ NOON = datetime(2026, 1, 31, 12, tzinfo=UTC)
 
 
 @pytest.mark.parametrize(
-    ("apart", "said"),
+    ("offset", "expected"),
     [
         (timedelta(days=-2000), "2,000 d ago"),
         (timedelta(days=-1), "1 d ago"),
@@ -24,5 +24,5 @@ NOON = datetime(2026, 1, 31, 12, tzinfo=UTC)
         (timedelta(days=2000), "in 2,000 d"),
     ],
 )
-def test_a_time_is_said_in_its_largest_fitting_unit_whichever_side_of_now_it_is_on(apart: timedelta, said: str) -> None:
-    assert ago(NOON + apart, NOON) == said
+def test_ago_uses_largest_whole_unit(offset: timedelta, expected: str) -> None:
+    assert ago(NOON + offset, NOON) == expected

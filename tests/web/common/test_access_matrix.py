@@ -1,147 +1,121 @@
-"""Every URL by every role and method, with htmx and without, as one table and the rights of the groups have it."""
+"""Every URL against every role and HTTP method. Each test creates the sample rows once and visits all URLs."""
+
+from itertools import product
 
 import pytest
-from django.http import HttpResponse
-from django.test import Client
+from django.db import transaction
 from django.urls import reverse
 
 from deadletters.core import permissions
 from deadletters.models import OperatorAction
-from tests.support.access_table import ACCESS_RULES, PUBLIC_URLS, AccessRule
+from tests.support.access_table import ACCESS_RULES, PUBLIC_URLS
 from tests.support.changes import table_checksums
-from tests.support.factories import create_letter, create_user
+from tests.support.factories import create_user
 from tests.support.html import HTMX
 from tests.support.urls import SECRET, get_patterns, get_url
 
 pytestmark = pytest.mark.django_db
 
-METHODS = ("get", "head", "post", "put", "patch", "delete", "options")
-ROLES = {"stranger": None, "viewer": "Viewers", "operator": "Operators", "lead": "Leads", "administrator": None}
-PAGE = (b"<!doctype", b"<html")
-REFUSED, NO_METHOD = 403, 405
-REQUESTS = [
-    *((method, headers) for method in METHODS for headers in ({}, HTMX)),
-    ("get", {"X-HTTP-Method-Override": "POST"}),
+ROLES = {"no_group": None, "viewer": "Viewers", "operator": "Operators", "lead": "Leads", "superuser": None}
+POST_URLS = [name for name, rule in ACCESS_RULES.items() if "post" in rule.methods]
+METHODS = [
+    pytest.param(("get", "post"), id="get-post"),
+    pytest.param(("head", "put", "patch", "delete", "options"), id="other", marks=pytest.mark.slow),
 ]
-FIELDS = "text={}&decision=hold&status=0&reason=x&row_version=1"
-"""What a form would send; in the address, where no action looks for it."""
 
 
-def may(role: str, name: str) -> bool:
-    """Say whether a role has one of the permissions that a URL needs."""
-    if role == "administrator":
-        return True
-    has = permissions.GROUPS.get(f"Deadletters {ROLES[role]}", ())
-    return any(permission in has for permission in ACCESS_RULES[name].permissions)
+@pytest.fixture
+def urls():
+    return {name: get_url(name) for name in ACCESS_RULES}
 
 
-def browser_of(role: str) -> Client:
-    client = Client()
-    if role != "anonymous":
-        client.force_login(create_user(role, ROLES[role], is_superuser=role == "administrator"))
-    return client
+def is_full_page(content):
+    return content.lstrip()[:20].lower().startswith((b"<!doctype", b"<html"))
 
 
-def is_page(content: bytes) -> bool:
-    return content.lstrip()[:20].lower().startswith(PAGE)
-
-
-def is_for_this_request_only(response: HttpResponse, entry: AccessRule) -> bool:
-    """Say whether no cache keeps it, and none gives a fragment to who asks for the page."""
-    varies = "HX-Request" in response.headers.get("Vary", "") or entry.kind == "file" or response.status_code != 200
-    return varies and "no-store" in response.headers.get("Cache-Control", "")
-
-
-def test_every_url_has_an_entry_and_every_entry_a_url():
+def test_every_url_has_an_access_rule():
     assert set(get_patterns()) == set(ACCESS_RULES) | PUBLIC_URLS
 
 
-@pytest.mark.parametrize("name", ACCESS_RULES)
-def test_without_a_session_everything_leads_to_the_sign_in_and_nothing_else(name):
-    here, browser = get_url(name), browser_of("anonymous")
+@pytest.mark.parametrize("methods", METHODS)
+def test_anonymous_requests_redirect_to_login(client, urls, methods):
+    login = f"{reverse('login')}?next="
     before = table_checksums()
 
-    for method in METHODS:
-        plain = getattr(browser, method)(here)
-        assert plain.status_code == 302
-        assert plain.headers["Location"].startswith(f"{reverse('login')}?next=")
-        fragment = getattr(browser, method)(here, headers=HTMX)
-        assert (fragment.status_code, fragment.content) == (200, b"")
-        assert fragment.headers["HX-Redirect"].startswith(f"{reverse('login')}?next=")
+    for url, method in product(urls.values(), methods):
+        response = getattr(client, method)(url)
+        assert response.status_code == 302, url
+        assert response["Location"].startswith(login), url
+        fragment = getattr(client, method)(url, headers=HTMX)
+        assert (fragment.status_code, fragment.content) == (200, b""), url
+        assert fragment["HX-Redirect"].startswith(login), url
     assert table_checksums() == before
 
 
+@pytest.mark.parametrize("methods", METHODS)
 @pytest.mark.parametrize("role", ROLES)
-@pytest.mark.parametrize("name", ACCESS_RULES)
-def test_a_role_reaches_what_it_has_the_right_for_and_changes_nothing_else(role, name):
-    here, browser = get_url(name), browser_of(role)
-    entry, before, written = ACCESS_RULES[name], table_checksums(), OperatorAction.objects.count()
-
-    for method, headers in REQUESTS:
-        if may(role, name) and method == "post" and "post" in entry.methods:
-            continue  # what it does has tests of its own
-        response = getattr(browser, method)(here, headers=headers)
-        content = b"".join(response) if response.streaming else response.content
-        if not may(role, name):
-            assert response.status_code == REFUSED
-            assert SECRET.encode() not in content
-        elif method not in entry.methods:
-            assert response.status_code == NO_METHOD
-        else:
-            assert response.status_code in (200, 302)
-            assert is_for_this_request_only(response, entry)
-        if headers == HTMX and (entry.kind != "page" or response.status_code >= 400):
-            assert not is_page(content)
-    assert table_checksums() == before
-    is_download = may(role, name) and entry.kind == "file"
-    assert (OperatorAction.objects.count() > written) == is_download, "only a download is written down"
-
-
-@pytest.mark.parametrize("name", [name for name, entry in ACCESS_RULES.items() if "post" in entry.methods])
-def test_what_a_form_would_send_changes_nothing_from_an_address(name):
-    here, browser = get_url(name), browser_of("administrator")
+def test_role_reaches_only_permitted_urls(signed_in, urls, role, methods):
+    client = signed_in(create_user(role, ROLES[role], is_superuser=role == "superuser"))
+    granted = set(permissions.GROUPS.get(f"Deadletters {ROLES[role]}", ()))
     before = table_checksums()
 
-    for headers in (HTMX, {}):
-        response = browser.get(f"{here}?{FIELDS}", headers=headers)
-        assert response.status_code in (200, 302, 400, NO_METHOD)
+    for name, rule in ACCESS_RULES.items():
+        is_permitted = role == "superuser" or not granted.isdisjoint(rule.permissions)
+        audit_count = OperatorAction.objects.count()
+        # The override header must have no effect.
+        for method, headers in product(methods, ({"X-HTTP-Method-Override": "POST"}, HTMX)):
+            if is_permitted and method == "post" and method in rule.methods:
+                continue  # each action has its own tests
+            response = getattr(client, method)(urls[name], headers=headers)
+            content, case = response.getvalue(), (name, method, headers)
+            if not is_permitted:
+                assert response.status_code == 403, case
+                assert SECRET.encode() not in content, case
+            else:
+                assert response.status_code in ((200, 302) if method in rule.methods else (405,)), case
+            assert "no-store" in response["Cache-Control"], case
+            assert "HX-Request" in response["Vary"], case
+            if headers == HTMX and (rule.kind != "page" or response.status_code >= 400):
+                assert not is_full_page(content), case
+        assert (OperatorAction.objects.count() > audit_count) == (is_permitted and rule.kind == "file"), name
     assert table_checksums() == before
 
 
-@pytest.mark.parametrize("name", [name for name, entry in ACCESS_RULES.items() if "post" in entry.methods])
-def test_an_empty_post_by_an_administrator_is_answered_and_never_a_page_for_htmx(name):
-    here, browser = get_url(name), browser_of("administrator")
+def test_form_fields_in_a_get_request_change_nothing(admin_client, urls):
+    fields = {"text": "{}", "decision": "hold", "status": 0, "reason": "x", "row_version": 1}
+    before = table_checksums()
 
-    for headers in (HTMX, {}):
-        response = browser.post(here, headers=headers)
-        assert response.status_code in (200, 302, 400, 404, 409, 422)
+    for name, headers in product(POST_URLS, ({}, HTMX)):
+        assert admin_client.get(urls[name], fields, headers=headers).status_code in (200, 302, 400, 405), name
+    assert table_checksums() == before
+
+
+def test_empty_post_is_handled(admin_client, urls):
+    for name, headers in product(POST_URLS, ({}, HTMX)):
+        with transaction.atomic():
+            response = admin_client.post(urls[name], headers=headers)
+            transaction.set_rollback(True)
+        assert response.status_code in (200, 302, 400, 404, 409, 422), name
         if headers and ACCESS_RULES[name].kind == "action":
-            assert not is_page(response.content)
+            assert not is_full_page(response.content), name
 
 
-@pytest.mark.parametrize("name", [name for name, entry in ACCESS_RULES.items() if "post" in entry.methods])
-def test_nobody_acts_with_a_form_of_another_site(name):
-    here = get_url(name)
-    browser = Client(enforce_csrf_checks=True)
-    browser.force_login(create_user("root", is_superuser=True))
+def test_post_requires_csrf_token(signed_in, admin_user, urls):
+    client = signed_in(admin_user, csrf=True)
     before = table_checksums()
 
-    for headers in ({}, HTMX, {"Origin": "https://evil.example"}):
-        response = browser.post(here, {"text": "x"}, headers=headers)
-        assert response.status_code == REFUSED
-        assert is_page(response.content) == (headers != HTMX)
-        assert b"out of date" in response.content
+    for name, headers in product(POST_URLS, ({}, HTMX, {"Origin": "https://evil.example"})):
+        response = client.post(urls[name], {"text": "x"}, headers=headers)
+        assert response.status_code == 403, name
+        assert is_full_page(response.content) == (headers != HTMX), name
     assert table_checksums() == before
 
 
-@pytest.mark.parametrize("name", [name for name, entry in ACCESS_RULES.items() if entry.kind == "fragment"])
-def test_who_asks_for_a_fragment_with_a_browser_gets_a_page(name):
-    create_letter()
-    browser = browser_of("viewer")
-    here = get_url(name)
+def test_fragment_urls_lead_to_a_full_page_without_htmx(page, urls):
+    history_restore = {**HTMX, "HX-History-Restore-Request": "true"}
 
-    fragment = browser.get(here, headers=HTMX)
-    assert not is_page(fragment.content)
-    restored = browser.get(here, headers={**HTMX, "HX-History-Restore-Request": "true"}, follow=True)
-    assert is_page(restored.content)
-    assert is_page(browser.get(here, follow=True).content)
+    for name, rule in ACCESS_RULES.items():
+        if rule.kind == "fragment":
+            assert not is_full_page(page.get(urls[name], headers=HTMX).content), name
+            assert is_full_page(page.get(urls[name], headers=history_restore, follow=True).content), name
+            assert is_full_page(page.get(urls[name], follow=True).content), name

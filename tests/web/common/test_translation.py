@@ -1,4 +1,4 @@
-"""In a project with another language every word of the pages is translated, and nothing that is stored."""
+"""With another language active, all page text is translated and no stored text is."""
 
 import re
 import shutil
@@ -34,13 +34,14 @@ from tests.support.bulk import confirm, request_confirmation
 from tests.support.changes import TABLES
 from tests.support.factories import create_letter, create_run, create_user
 from tests.support.html import HTMX
-from tests.support.pseudolanguage import MARKUP, WIDE, Reader
+from tests.support.pseudolanguage import MARKUP, WIDE, TextExtractor
 from tests.support.rows import insert_row
 from tests.support.urls import SECRET, get_patterns, get_url
 from tests.support.waiting import a_held_stream, a_message, a_worker, at, lease
 
 pytestmark = [
     pytest.mark.django_db,
+    pytest.mark.slow,
     pytest.mark.skipif(not shutil.which("xgettext"), reason="gettext is not installed"),
 ]
 
@@ -49,26 +50,36 @@ DATA = (
     *("night shift", "night", "day", "deploying", "shop.PlaceOrder", "by.Hand", "ValueError", "order_id", "order"),
     *("root", "olga", "lea", "vera", "bank", "shop", "totals", "tenant", "headers", "host-a", "city", "Bonn"),
 )
-"""What rows and forms of these tests hold."""
+"""Text that comes from the test data."""
 
-SAME = ("Deadletters", "UTC", "CSV", "JSON Lines", "JSON", "https", r"build-\d", r"[0-9a-f-]{8,}", r"\d+\xa0bytes")
+LANGUAGE_NEUTRAL = (
+    "Deadletters",
+    "UTC",
+    "CSV",
+    "JSON Lines",
+    "JSON",
+    "https",
+    r"build-\d",
+    r"[0-9a-f-]{8,}",
+    r"\d+\xa0bytes",
+)
 """Names, ids, and sizes, which Django's own catalogues translate."""
 
-OF_OTHERS = ("wh_inbox", "Expecting value")
-"""A table as the audit notes it, and what Python says of a text that is no JSON."""
+EXTERNAL_TEXT = ("wh_inbox", "Expecting value")
+"""A table name in the audit log, and the error text of Python's JSON parser."""
 
-NO_WORDS = re.compile(rf"\b(?:{'|'.join([*DATA, *SAME, *OF_OTHERS])})\b")
+IGNORED = re.compile(rf"\b(?:{'|'.join([*DATA, *LANGUAGE_NEUTRAL, *EXTERNAL_TEXT])})\b")
 TOKENS = re.compile(r"“\w+”|\w+(?:, \w+)+", re.ASCII)
-"""How a refusal quotes and lists what an address may hold."""
+"""Quoted parameter names and lists of allowed values in error messages."""
 
 
 @pytest.fixture(scope="session")
 def locale(tmp_path_factory):
-    return pseudolanguage.make(tmp_path_factory.mktemp("words"))
+    return pseudolanguage.build_catalog(tmp_path_factory.mktemp("locale"))
 
 
 @pytest.fixture(autouse=True)
-def foreign(locale, monkeypatch):
+def pseudo_locale(locale, monkeypatch):
     monkeypatch.setattr(wakeups, "send", lambda wakeup: None)
     monkeypatch.setattr(translation, "_trans", type(translation._trans)())  # which reads USE_I18N only once
     with override_settings(USE_I18N=True, LANGUAGE_CODE=pseudolanguage.CODE, LOCALE_PATHS=[locale]):
@@ -76,33 +87,33 @@ def foreign(locale, monkeypatch):
 
 
 @pytest.fixture
-def root(signed_in):
+def superuser_client(signed_in):
     return signed_in(create_user("root", is_superuser=True))
 
 
-def untranslated(response) -> set[str]:
-    """Return the texts of an answer that hold an English word."""
+def find_untranslated(response) -> set[str]:
+    """Return the texts in a response that still contain English words."""
     page = response.content.decode()
     assert MARKUP not in page or "html" not in response["Content-Type"]
-    texts = [TOKENS.sub("", text) if response.status_code == 400 else text for text in Reader(page).texts]
-    return {text.strip() for text in texts if re.search("[A-Za-z]{2}", NO_WORDS.sub("", text))}
+    texts = [TOKENS.sub("", text) if response.status_code == 400 else text for text in TextExtractor(page).texts]
+    return {text.strip() for text in texts if re.search("[A-Za-z]{2}", IGNORED.sub("", text))}
 
 
-def stored() -> str:
+def dump_tables() -> str:
     tables = (*TABLES, "deadletters_operator_actions", "deadletters_occurrences")
     with connection.cursor() as cursor:
         cursor.execute(" UNION ALL ".join(f"SELECT t::text FROM {table} t" for table in tables))
         return "\n".join(row for (row,) in cursor.fetchall())
 
 
-def varied_letters():
+def create_varied_letters():
     kinds = zip(CAUSES, cycle(RecoveryStatus), cycle(SOURCES.values()), cycle([0, 2, 2, 0, 3, 1]))
     letters = [
         create_letter(
             cause=cause,
             status=status,
             source_table=source,
-            operator_disposition=decided,
+            operator_disposition=disposition,
             failure_reason=n,
             deaths=n % 3 + 1,
             generation=f"build-{n}",
@@ -111,28 +122,28 @@ def varied_letters():
             dead_lettered_at=at(seconds=-(7**n)),
             muted_until=at(days=n - 4),
         )
-        for n, (cause, status, source, decided) in enumerate(kinds)
+        for n, (cause, status, source, disposition) in enumerate(kinds)
     ]
     for number, outcome in enumerate(("success", "failure", "terminal", "delayed", "worker_lost", "released"), 1):
-        ran = {"cycle": number, "attempt": 1, "outcome": outcome, "duration_ms": 5, "generation": "build-1"}
-        DeliveryLogEntry.objects.create(source="wh_inbox", message_id=letters[0].source_id, **ran)
+        attempt = {"cycle": number, "attempt": 1, "outcome": outcome, "duration_ms": 5, "generation": "build-1"}
+        DeliveryLogEntry.objects.create(source="wh_inbox", message_id=letters[0].source_id, **attempt)
     rollup.roll_up()
     return letters
 
 
-def varied_pages():
-    """Make letters, groups, runs and messages in each of their states; yield their addresses."""
-    letters = varied_letters()
+def create_varied_pages():
+    """Create letters, groups, runs and messages in every state, and yield their URLs."""
+    letters = create_varied_letters()
     yield from (get_url("letter_detail", letter) for letter in letters)
-    quiet = {"muted_until_count": 9, "muted_until_generation": "build-9"}
+    mute = {"muted_until_count": 9, "muted_until_generation": "build-9"}
     for group, state in zip(FailureGroup.objects.all(), GroupState, strict=False):
-        FailureGroup.objects.filter(pk=group.pk).update(state=state, fixed_in_generation="build-2", **quiet)
+        FailureGroup.objects.filter(pk=group.pk).update(state=state, fixed_in_generation="build-2", **mute)
         yield get_url("group_detail", group)
     for state, kind in zip(RunState, cycle([RunKind.PERSON, RunKind.SCHEDULE])):
         states = list(ItemState) if state == RunState.RUNNING else []
         why = "stopped by olga" if state == RunState.STOPPED else ""
         yield get_url(
-            "run", create_run(letters, states=states, state=state, kind=kind, stop_reason=why, plan={"rate": 2})
+            "run_detail", create_run(letters, states=states, state=state, kind=kind, stop_reason=why, plan={"rate": 2})
         )
     for columns in (lease(), {"scheduled_for": at(minutes=90)}, {"stream_id": a_held_stream().stream_id}):
         yield get_url("message_detail", "inbox", a_message(**columns))
@@ -143,68 +154,68 @@ def varied_pages():
     yield from (get_url(name) for name in get_patterns() if name not in ("healthz", "readyz", *EXPORTS))
 
 
-def test_every_word_of_every_page_is_translated(root):
-    pages = list(varied_pages())
+def test_pages_are_translated(superuser_client):
+    pages = list(create_varied_pages())
 
-    assert {text: here for here in pages for text in untranslated(root.get(here, follow=True))} == {}
+    assert {text: url for url in pages for text in find_untranslated(superuser_client.get(url, follow=True))} == {}
 
 
 FILTERS = {
-    "letters": [
+    "letter_list": [
         "status=given_up&again=yes&disposition=hold&owner=-&type=δ&reason=throttled&cause=terminal&source=inbox",
         f"destination=δ&perspective=δ&stream={UUID(int=1)}&subject=δ:1&generation=δ&payload=δδδ&q=δ&since=2d&until=1h",
         *(f"{name}=1" for name in ("status", "cause", "source", "subject", "group", "fingerprint", "payload", "since")),
         *("δ=1", "size=1", "after=1", "q=1&q=2", "q=%00", 'search="', "search=staus:1"),
     ],
-    "groups": [
+    "group_list": [
         *(f"state={state}&sort={sort}" for state, sort in zip(GROUP_STATES, cycle(GROUP_SORTS))),
-        *(f"by={by}" for by in GROUPED_BY if by != "reason"),  # whose links have the filter's value for a title
+        *(f"by={by}" for by in GROUPED_BY if by != "reason"),  # reason links use the code as their title
         *("by=type&owner=δ", "sort=1", "owner=δ&type=δ&q=δ"),
     ],
-    "runs": [f"state={state}&kind=replay&actor=δ&build=δ" for state in RUN_STATES],
-    "audit": [*(f"target={target}&action=run_now&actor=δ&q=δ&since=5m" for target in TARGETS), "letter=1"],
+    "run_list": [f"state={state}&kind=replay&actor=δ&build=δ" for state in RUN_STATES],
+    "audit_list": [*(f"target={target}&action=run_now&actor=δ&q=δ&since=5m" for target in TARGETS), "letter=1"],
     "message_list": [*(f"state={state}&type=δ" for state in LIVE_STATES), "q=1"],
-    "subjects": ["type=δ&q=δ"],
-    "letter": ["δ=1", "in=1"],
+    "subject_list": ["type=δ&q=δ"],
+    "letter_detail": ["δ=1", "in=1"],
 }
 
 
-def test_filters_are_said_and_refused_in_the_language(root):
-    varied_letters()
+def test_filter_descriptions_and_errors_are_translated(superuser_client):
+    create_varied_letters()
     pages = [f"{get_url(name)}?{query}" for name, queries in FILTERS.items() for query in queries]
 
-    assert {text: here for here in pages for text in untranslated(root.get(here, headers=HTMX))} == {}
+    assert {text: url for url in pages for text in find_untranslated(superuser_client.get(url, headers=HTMX))} == {}
 
 
-WRONG = {"reason": "", "text": "", "name": "", "owner": "δ" * 200, "canary": "δ", "scope": "", "what": "δ"}
+INVALID_DATA = {"reason": "", "text": "", "name": "", "owner": "δ" * 200, "canary": "δ", "scope": "", "what": "δ"}
 
 
-def test_forms_answer_in_the_language_and_store_english(root):
-    found = {}
+def test_actions_translate_responses_but_not_stored_data(superuser_client):
+    missing = {}
     for name in sorted(set(REQUEST_BUILDERS) - DOWNLOADS):
         with transaction.atomic():
-            (here, typed), _ = prepare_request(root, name)
-            answers = [root.post(here, form, follow=True) for form in (typed | WRONG, typed)]
-            answers.append(root.get(get_url("audit_list")))
-            found |= {text: name for answer in answers for text in untranslated(answer)}
-            assert not WIDE.search(stored()), name
+            (url, data), _ = prepare_request(superuser_client, name)
+            responses = [superuser_client.post(url, form, follow=True) for form in (data | INVALID_DATA, data)]
+            responses.append(superuser_client.get(get_url("audit_list")))
+            missing |= {text: name for response in responses for text in find_untranslated(response)}
+            assert not WIDE.search(dump_tables()), name
             transaction.set_rollback(True)
 
-    assert found == {}
+    assert missing == {}
 
 
-def test_what_is_put_into_words_for_a_row_or_an_export_is_english(root):
+def test_stored_and_exported_text_is_not_translated(superuser_client):
     letter, matching = create_letter(), {"scope": "matching", "filter": "status=open"}
     dispatch_run(create_run(state=RunState.FREEZING, scope={}).pk)
     dispatch_run(create_run([letter], state=RunState.RUNNING, plan={"canary": -1}).pk)
-    root.post(get_url("run_create"), matching)
-    confirm(root, request_confirmation(root, **matching))
+    superuser_client.post(get_url("run_create"), matching)
+    confirm(superuser_client, request_confirmation(superuser_client, **matching))
 
-    exported = "".join(root.get(get_url(name)).getvalue().decode() for name in EXPORTS)
+    exported = "".join(superuser_client.get(get_url(name)).getvalue().decode() for name in EXPORTS)
 
-    assert not WIDE.search(stored() + exported)
-    for said in ("Dead letters (Status: Open)", "This is no scope of a run.", "Canary must be a whole number"):
-        assert said in stored()
+    assert not WIDE.search(dump_tables() + exported)
+    for text in ("Dead letters (Status: Open)", "This is no scope of a run.", "Canary must be a whole number"):
+        assert text in dump_tables()
 
 
 def test_each_reason_for_which_the_database_skips_a_letter_is_translated():
@@ -216,17 +227,17 @@ def test_each_reason_for_which_the_database_skips_a_letter_is_translated():
     assert [why for why in reasons if re.search("[a-z]", retold(f"not sent: {why}"))] == []
 
 
-def test_a_name_that_others_wrote_is_not_taken_for_a_word():
+def test_unknown_codes_are_not_translated():
     assert all(WIDE.search(get_label(reason.name.lower())) for reason in FailureReason)
     assert (get_label("Owner"), retold("Owner")) == ("Owner", "Owner")
 
 
-def test_a_page_holds_nothing_of_the_language_of_the_reader_before(root):
-    varied_letters()
-    for here in map(
+def test_language_does_not_leak_between_requests(superuser_client):
+    create_varied_letters()
+    for url in map(
         get_url,
         ("overview", "letter_list", "letter_detail", "group_list", "group_detail", "run_detail", "queue_overview"),
     ):
-        assert WIDE.search(root.get(here).content.decode())
+        assert WIDE.search(superuser_client.get(url).content.decode())
         with translation.override("en"):
-            assert not WIDE.search(root.get(here).content.decode()), here
+            assert not WIDE.search(superuser_client.get(url).content.decode()), url

@@ -1,4 +1,4 @@
-"""What a person may paste into a form and PostgreSQL cannot store: the character NUL."""
+"""Form input that contains NUL, which PostgreSQL cannot store."""
 
 import pytest
 from django.urls import reverse
@@ -9,7 +9,7 @@ from tests.support.factories import NOON, create_letter, create_run
 
 pytestmark = pytest.mark.django_db
 
-TYPED = "back\x00up"
+TEXT_WITH_NUL = "back\x00up"
 
 
 @pytest.fixture(autouse=True)
@@ -17,55 +17,60 @@ def _no_broker(monkeypatch):
     monkeypatch.setattr("queues.wakeups.send", lambda _: None)
 
 
-def reason_of(action):
+def get_audit_reason(action):
     return OperatorAction.objects.get(action=action).reason
 
 
-def told(reason):
-    """Say whether a reason was kept, in characters that can be stored."""
+def is_sanitized(reason):
+    """Return True if the text was stored without its NUL."""
     return reason.startswith("back") and reason.endswith("up") and "\x00" not in reason
 
 
-def test_a_run_is_prepared_for_a_reason_with_a_nul_in_it(page):
+def test_nul_in_run_creation_reason(page):
     letter = create_letter()
 
-    response = page.post("/runs/prepare", {"scope": "picked", "letter": [str(letter.pk)], "reason": TYPED})
+    response = page.post("/runs/prepare", {"scope": "picked", "letter": [str(letter.pk)], "reason": TEXT_WITH_NUL})
     assert response.status_code == 302
-    assert told(RecoveryRun.objects.get().reason)
-    assert told(reason_of("run_prepare"))
+    assert is_sanitized(RecoveryRun.objects.get().reason)
+    assert is_sanitized(get_audit_reason("run_prepare"))
     assert page.get(response.headers["Location"]).status_code == 200
 
 
-def test_a_run_is_started_for_a_reason_with_a_nul_in_it(page):
+def test_nul_in_run_start_reason(page):
     run = create_run([create_letter()])
 
-    response = page.post(reverse("deadletters:run_start", args=[run.pk]), {"reason": TYPED})
+    response = page.post(reverse("deadletters:run_start", args=[run.pk]), {"reason": TEXT_WITH_NUL})
     assert response.status_code == 302
-    assert told(reason_of("run_start"))
+    assert is_sanitized(get_audit_reason("run_start"))
 
 
 @pytest.mark.parametrize(
     ("action", "state"), [("pause", RunState.RUNNING), ("resume", RunState.PAUSED), ("stop", RunState.RUNNING)]
 )
-def test_a_run_is_changed_for_a_reason_with_a_nul_in_it(page, action, state):
+def test_nul_in_run_action_reason(page, action, state):
     run = create_run([create_letter()], state=state, started_at=NOON)
 
-    response = page.post(reverse("deadletters:run_action", args=[run.pk]), {"action": action, "reason": TYPED})
+    response = page.post(reverse("deadletters:run_action", args=[run.pk]), {"action": action, "reason": TEXT_WITH_NUL})
     assert response.status_code == 302
-    assert told(reason_of(f"run_{action}"))
+    assert is_sanitized(get_audit_reason(f"run_{action}"))
 
 
-def test_a_group_is_triaged_with_a_nul_in_reason_and_ticket(page):
+def test_nul_in_group_triage_fields(page):
     create_letter()
     rollup.roll_up()
     group = FailureGroup.objects.get()
 
     response = page.post(
         reverse("deadletters:group_triage", args=[group.pk]),
-        {"ticket": TYPED, "owner": TYPED, "reason": TYPED, "row_version": str(group.row_version)},
+        {
+            "ticket": TEXT_WITH_NUL,
+            "owner": TEXT_WITH_NUL,
+            "reason": TEXT_WITH_NUL,
+            "row_version": str(group.row_version),
+        },
     )
     assert response.status_code == 302
     group.refresh_from_db()
-    assert told(group.ticket)
-    assert told(group.owner)
-    assert [told(action.reason) for action in OperatorAction.objects.filter(group_id=group.pk)] == [True]
+    assert is_sanitized(group.ticket)
+    assert is_sanitized(group.owner)
+    assert [is_sanitized(action.reason) for action in OperatorAction.objects.filter(group_id=group.pk)] == [True]

@@ -1,50 +1,42 @@
-"""Who opens an address that only takes a form is told so, and led to the page that they want."""
+"""Opening a POST-only URL returns 405 with a link to the page that has the form."""
 
 import pytest
-from django.urls import reverse
 
 from tests.support.access_table import ACCESS_RULES
-from tests.support.factories import create_user
-from tests.support.html import HTMX
-from tests.support.urls import get_url, letter
+from tests.support.html import HTMX, get_links
+from tests.support.urls import get_url
 
 pytestmark = pytest.mark.django_db
 
-ONLY_FORMS = [name for name, entry in ACCESS_RULES.items() if entry.methods == ("post",)]
 
+def test_get_on_action_is_405_with_working_link(admin_client):
+    for url in [get_url(name) for name, rule in ACCESS_RULES.items() if rule.methods == ("post",)]:
+        response, fragment = admin_client.get(url), admin_client.get(url, headers=HTMX)
 
-@pytest.fixture
-def reader(signed_in):
-    return signed_in(create_user("rita", is_superuser=True))
-
-
-@pytest.mark.parametrize("name", ONLY_FORMS)
-def test_an_address_that_only_takes_a_form_says_so_and_leads_to_a_page(reader, name):
-    here = get_url(name)
-
-    whole, part = reader.get(here), reader.get(here, headers=HTMX)
-    assert (whole.status_code, part.status_code) == (405, 405)
-    assert whole.headers["Allow"] == "POST"
-    assert "Nothing was done." in whole.content.decode()
-    assert reader.get(whole.context["above"], follow=True).status_code == 200
-    assert f'href="{whole.context["above"]}"' in whole.content.decode()
-    assert part.content.decode() == "Nothing was done: this address only takes a form."
-    assert "HX-Request" in part.headers["Vary"]
+        assert (response.status_code, fragment.status_code, response["Allow"]) == (405, 405, "POST"), url
+        assert fragment["Content-Type"].startswith("text/plain"), url
+        (link,) = get_links(response, "main a")
+        assert admin_client.get(link, follow=True).status_code == 200, url
 
 
 @pytest.mark.parametrize(
-    ("name", "above"),
-    [("letter_add_note", "letter"), ("restore", "version"), ("run_action", "run"), ("let_stream_go", "held_streams"),
-     ("resume", "queues"), ("group_action", "group"), ("stop", "message_detail"), ("save_view", "letters")],
-)  # fmt: skip
-def test_it_leads_to_what_the_form_is_about(reader, name, above):
-    wanted = get_url(above)
+    ("action", "parent"),
+    [
+        ("letter_add_note", "letter_detail"),
+        ("payload_restore", "payload_version"),
+        ("run_action", "run_detail"),
+        ("stream_unblock", "blocked_stream_list"),
+        ("pause_delete", "queue_overview"),
+        ("group_action", "group_detail"),
+        ("message_stop", "message_detail"),
+        ("saved_view_create", "letter_list"),
+    ],
+)
+def test_link_points_to_parent_page(admin_client, action, parent):
+    assert admin_client.get(get_url(action)).context["back_url"] == get_url(parent)
 
-    assert reader.get(get_url(name)).context["above"] == wanted
 
+def test_link_keeps_the_list_context(admin_client):
+    response = admin_client.get(get_url("letter_add_note"), {"in": "status=open"})
 
-def test_it_leads_to_the_letter_in_its_list(reader):
-    here = reverse("deadletters:letter_add_note", args=[letter().pk])
-
-    above = reader.get(f"{here}?in=status%3Dopen").context["above"]
-    assert above == f"{reverse('deadletters:letter_detail', args=[letter().pk])}?in=status%3Dopen"
+    assert response.context["back_url"] == get_url("letter_detail") + "?in=status%3Dopen"

@@ -1,4 +1,4 @@
-"""Times in the zone of who looks, which a cookie says; UTC where none does."""
+"""Times are shown and entered in the viewer's time zone, which defaults to UTC."""
 
 from datetime import UTC, datetime
 
@@ -8,7 +8,7 @@ from django.utils import timezone
 from deadletters.groups import rollup
 from deadletters.models import FailureGroup
 from tests.support.factories import create_letter
-from tests.support.html import HTMX
+from tests.support.html import HTMX, get_text, select
 from tests.support.urls import get_url
 
 pytestmark = pytest.mark.django_db
@@ -21,35 +21,34 @@ def group():
     return FailureGroup.objects.get()
 
 
-def save(page, group, **typed):
+def save(page, group, **data):
     group.refresh_from_db()
-    form = {"row_version": str(group.row_version), **typed}
+    form = {"row_version": str(group.row_version), **data}
     content = page.post(get_url("group_triage", group), form, headers=HTMX).content.decode()
     group.refresh_from_db()
     return content
 
 
 @pytest.mark.parametrize(
-    ("zone", "named", "hour", "words"),
+    ("zone", "effective_zone", "hour", "label"),
     [
-        ("Asia/Kolkata", "Asia/Kolkata", 6, "quiet until 2030-01-31 12:00 (06:30 UTC)"),
-        ("", "UTC", 12, "quiet until 2030-01-31 12:00 UTC"),
-        ("../../etc/passwd", "UTC", 12, "quiet until 2030-01-31 12:00 UTC"),
+        ("Asia/Kolkata", "Asia/Kolkata", 6, "2030-01-31 12:00 (06:30 UTC)"),
+        ("", "UTC", 12, "2030-01-31 12:00 UTC"),
+        ("../../etc/passwd", "UTC", 12, "2030-01-31 12:00 UTC"),
     ],
 )
-def test_a_time_is_typed_and_shown_in_the_zone_that_its_field_names(page, group, zone, named, hour, words):
+def test_datetime_input_uses_cookie_zone(page, group, zone, effective_zone, hour, label):
     page.cookies["deadletters_zone"] = zone
 
     content = page.get(get_url("group_detail", group)).content.decode()
-    assert f"<span>Quiet until ({named})</span>" in content
-    assert f'name="zone" value="{named}"' in content
+    assert select(content, "[name=zone]")[0]["value"] == effective_zone
     content = save(page, group, muted_until="2030-01-31T12:00")
     assert group.muted_until.hour == hour
-    assert words in content
-    assert 'value="2030-01-31T12:00"' in content
+    assert label in content
+    assert select(content, "input[value='2030-01-31T12:00']")
 
 
-def test_a_form_is_read_in_the_zone_that_it_was_shown_in(page, group):
+def test_submitted_zone_overrides_cookie(page, group):
     page.cookies["deadletters_zone"] = "America/New_York"
 
     save(page, group, muted_until="2030-01-31T12:00", zone="Asia/Kolkata")
@@ -57,10 +56,10 @@ def test_a_form_is_read_in_the_zone_that_it_was_shown_in(page, group):
     assert group.muted_until == datetime(2030, 1, 31, 6, 30, tzinfo=UTC)
 
 
-def test_the_chart_says_whose_times_it_shows(page, group):
-    assert ">UTC</text>" in page.get(get_url("group_detail", group)).content.decode()
+def test_chart_names_its_zone(page, group):
+    assert "UTC" in get_text(page.get(get_url("group_detail", group)).content.decode(), "svg.chart")
 
     page.cookies["deadletters_zone"] = "Asia/Kolkata"
     content = page.get(get_url("group_detail", group)).content.decode()
-    assert ">IST</text>" in content
-    assert ">From (Asia/Kolkata)</th>" in content
+    assert "IST" in get_text(content, "svg.chart")
+    assert "Asia/Kolkata" in get_text(content, ".numbers-table thead")

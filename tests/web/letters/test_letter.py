@@ -35,7 +35,7 @@ def shown(page, letter):
 def test_it_says_why_with_library_frames_folded(page):
     content = shown(page, create_letter(error=TRACE, cause="terminal"))
 
-    assert "Its handler said that it can never succeed." in content
+    assert "The handler reported a permanent failure." in content
     assert "1 library frame<" in content
     folded = content.partition('<details class="library">')[2].partition("</details>")[0]
     assert "site-packages" in folded

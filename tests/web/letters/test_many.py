@@ -208,7 +208,7 @@ def test_each_decision_does_what_it_does_to_one_letter(page, operator, verb, bef
     [
         ("hold", OPEN, "Release 2 letters…", OPEN),
         ("release", HELD, "Hold 2 letters…", HELD),
-        ("give_up", OPEN, "Open again 2 letters…", OPEN),
+        ("give_up", OPEN, "Reopen 2 letters…", OPEN),
         ("reopen", GIVEN_UP, "Give up 2 letters…", GIVEN_UP),
     ],
 )

@@ -104,7 +104,7 @@ def test_a_group_and_a_subject_recover_what_is_open_or_held(page):
 
 @pytest.mark.parametrize(
     ("verb", "said"),
-    [("hold", "Hold 4 of 7 letters"), ("reopen", "Open again 1 of 7 letters"), ("note", "Write a note on 7 letters")],
+    [("hold", "Hold 4 of 7 letters"), ("reopen", "Reopen 1 of 7 letters"), ("note", "Write a note on 7 letters")],
 )
 def test_the_last_button_names_both_numbers_where_some_are_left_alone(page, verb, said):
     for status in EACH:

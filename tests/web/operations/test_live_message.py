@@ -199,7 +199,7 @@ def test_a_dead_letter_needs_a_reason_and_is_shown(page, headers):
     assert target == reverse("deadletters:letter_detail", args=[letter])
     shown = page.get(target).content.decode()
     assert "the wrong tenant" in shown
-    assert "A person moved it here." in shown
+    assert "An operator dead-lettered the message manually." in shown
     assert "Dead-lettered the message" in shown
 
 

@@ -91,11 +91,11 @@ def test_a_run_of_a_group_is_known_on_its_page(page):
 @pytest.mark.parametrize(
     ("data", "said"),
     [
-        ({}, "Say which letters"),
-        ({"scope": "all"}, "Say which letters"),
+        ({}, "Choose either the selected letters"),
+        ({"scope": "all"}, "Choose either the selected letters"),
         ({"scope": "picked"}, "No letter is picked."),
         ({"scope": "picked", "letter": ["x", ""]}, "No letter is picked."),
-        (matching(""), "No filter is given"),
+        (matching(""), "Add a filter"),
         (matching("colour=red"), "Unknown filter “colour”"),
         (matching("type=a&type=b"), "given twice"),
         (matching("status=gone"), "“gone”"),

@@ -220,7 +220,7 @@ def test_the_chart_shows_all_deaths_with_the_builds_and_the_numbers(page):
     content = get_section(page, "deaths").content.decode()
     assert "3 in 24 h" in content
     assert "build-77" in content
-    assert "weave-1" in content, "the second series is told apart without colour"
+    assert "hatch-1" in content, "the second series is told apart without colour"
     assert '<th scope="row">' in content
     week = get_section(page, "deaths", trend="7d").content.decode()
     assert "4 in 7 d" in week

@@ -9,7 +9,7 @@ import pytest
 from django.contrib.auth.models import AnonymousUser
 from django.utils import timezone
 
-from deadletters.core import visit_queries
+from deadletters.core import visits
 from deadletters.groups import rollup
 from deadletters.models import (
     FailureGroup,
@@ -44,7 +44,7 @@ def test_a_reload_does_not_take_the_marks_away_and_a_pause_begins_another_visit(
     first = create_visit(operator)
     for _ in range(2):
         assert page.get(OVERVIEW).context["asked"].since == first
-    assert visit_queries.get_previous_visit(operator) == first
+    assert visits.get_previous_visit(operator) == first
     assert LastVisit.objects.count() == 1
 
     gone = timezone.now() - timedelta(minutes=31)
@@ -67,7 +67,7 @@ def test_at_the_first_visit_nothing_is_new(page, operator):
     assert response.context["asked"].since is None
     assert "Since your last visit" not in response.content.decode()
     assert not response.context["parts"]["groups"]["value"][0].is_new
-    assert visit_queries.get_previous_visit(AnonymousUser()) is None
+    assert visits.get_previous_visit(AnonymousUser()) is None
 
 
 def test_what_others_did_since_is_shown_masked_and_leads_to_the_audit(page, operator):

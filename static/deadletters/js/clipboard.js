@@ -1,19 +1,19 @@
-// Copy buttons. Without HTTPS there is no clipboard: the older command is tried, and else the text is selected.
+// Copy buttons. The Clipboard API needs HTTPS, so fall back to execCommand, and then to selecting the text.
 
 import { toast } from "./toasts.js";
-import { words } from "./words.js";
+import { strings } from "./strings.js";
 
-const DONE_MS = 1500;
+const FEEDBACK_MS = 1500;
 
-function select(element) {
+function selectText(element) {
   const range = document.createRange();
   range.selectNodeContents(element);
   getSelection().removeAllRanges();
   getSelection().addRange(range);
 }
 
-// Selects a copy of the text outside the page's sight, so that what is copied is exactly what the button carries.
-function copyByCommand(text) {
+// Copy from a hidden textarea, because the visible text may differ from the button's data-copy value.
+function copyWithExecCommand(text) {
   const area = document.createElement("textarea");
   area.value = text;
   area.className = "unseen";
@@ -29,26 +29,26 @@ function copyByCommand(text) {
   }
 }
 
-async function put(text) {
+async function writeToClipboard(text) {
   try {
     await navigator.clipboard.writeText(text);
     return true;
   } catch {
-    return copyByCommand(text);
+    return copyWithExecCommand(text);
   }
 }
 
 async function copy(button) {
-  const isCopied = await put(button.dataset.copy);
+  const isCopied = await writeToClipboard(button.dataset.copy);
   button.focus();
   if (!isCopied) {
-    if (button.previousElementSibling) select(button.previousElementSibling);
-    toast(words.copyByHand);
+    if (button.previousElementSibling) selectText(button.previousElementSibling);
+    toast(strings.copyManually);
     return;
   }
-  toast(words.copied);
+  toast(strings.copied);
   button.classList.add("done");
-  setTimeout(() => button.classList.remove("done"), DONE_MS);
+  setTimeout(() => button.classList.remove("done"), FEEDBACK_MS);
 }
 
 document.addEventListener("click", (event) => {

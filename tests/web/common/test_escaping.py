@@ -1,4 +1,4 @@
-"""Hostile text is shown as characters, on every page and in every fragment."""
+"""Untrusted text is escaped, and secrets are masked, on every page and fragment."""
 
 import json
 import re
@@ -23,10 +23,10 @@ HOSTILE = (
     "{% load i18n %}{{ user.password }}",
     "\x1b]8;;http://x\x07link\u202egnp.exe",
 )
-LIVE = re.compile(r"<(img|svg onload|b hx|script>)|href=.?javascript:|</pre></title>")
+UNESCAPED_MARKUP = re.compile(r"<(img|svg onload|b hx|script>)|href=.?javascript:|</pre></title>")
 
 
-def a_hostile_letter(text):
+def create_hostile_letter(text):
     letter = create_letter(
         message_type=text,
         error=f"{text}\n{text}",
@@ -55,73 +55,75 @@ def a_hostile_letter(text):
 
 
 @pytest.mark.parametrize("text", HOSTILE)
-def test_hostile_text_is_characters_on_pages_and_in_fragments(page, text):
-    letter = a_hostile_letter(text)
-    address = reverse("deadletters:letter_detail", args=[letter.pk])
+def test_letter_pages_escape_untrusted_text(page, text):
+    letter = create_hostile_letter(text)
+    url = reverse("deadletters:letter_detail", args=[letter.pk])
     recover, note = (reverse(f"deadletters:{name}", args=[letter.pk]) for name in ("letter_recover", "letter_add_note"))
 
-    answers = [
+    responses = [
         page.get("/letters/"),
         page.get("/letters/", headers=HTMX),
         page.get("/letters/", {"q": text[:200], "type": text, "subject": f"{text}:{text}"[:200]}),
         page.get("/letters/", {"status": text}),
         page.get("/letters/", {text: "1"}),
-        page.get(address),
-        page.get(f"{address}live", headers=HTMX),
+        page.get(url),
+        page.get(f"{url}live", headers=HTMX),
         page.post(recover),
         page.post(recover, headers=HTMX),
         page.post(note, {"text": text}, headers=HTMX),
         page.post(note, {"text": text + "x" * 4_000}, headers=HTMX),
-        page.get(address),
+        page.get(url),
     ]
-    for answer in answers:
-        content = answer.content.decode()
-        assert answer.status_code < 500
-        assert not LIVE.search(content), LIVE.search(content)
+    for response in responses:
+        content = response.content.decode()
+        assert response.status_code < 500
+        assert not UNESCAPED_MARKUP.search(content), UNESCAPED_MARKUP.search(content)
         assert "user.password" not in content or "{{ user.password }}" in content
 
 
 @pytest.mark.parametrize("text", HOSTILE)
-def test_hostile_text_is_characters_on_pages_of_groups_and_subjects_and_in_their_forms(page, text):
-    letter = a_hostile_letter(text)
+def test_group_and_subject_pages_escape_untrusted_text(page, text):
+    letter = create_hostile_letter(text)
     rollup.roll_up()
     group = FailureGroup.objects.get().pk
     version = DeadLetter.objects.get().row_version
-    typed = {"owner": text[:100], "ticket": text, "runbook": text, "reason": text, "row_version": version}
+    data = {"owner": text[:100], "ticket": text, "runbook": text, "reason": text, "row_version": version}
 
-    answers = [
+    responses = [
         page.get("/groups/"),
         page.get("/groups/", {"q": text[:200], "owner": text[:200]}),
         page.get("/groups/", {"state": text}),
-        page.post(reverse("deadletters:group_triage", args=[group]), typed),
+        page.post(reverse("deadletters:group_triage", args=[group]), data),
         page.get(reverse("deadletters:group_detail", args=[group])),
-        page.post(reverse("deadletters:letter_triage", args=[letter.pk]), typed, headers=HTMX),
+        page.post(reverse("deadletters:letter_triage", args=[letter.pk]), data, headers=HTMX),
         page.post(reverse("deadletters:letter_set_status", args=[letter.pk]), {"decision": text}, headers=HTMX),
         page.get("/subjects/", {"q": text[:200]}),
         page.get(reverse("deadletters:subject_detail"), {"type": text, "id": text}),
         page.get(reverse("deadletters:letter_detail", args=[letter.pk])),
     ]
-    for answer in answers:
-        assert answer.status_code < 500
-        assert not LIVE.search(answer.content.decode()), LIVE.search(answer.content.decode())
+    for response in responses:
+        assert response.status_code < 500
+        assert not UNESCAPED_MARKUP.search(response.content.decode()), UNESCAPED_MARKUP.search(
+            response.content.decode()
+        )
 
 
 @pytest.mark.parametrize("text", HOSTILE)
-def test_hostile_text_in_an_export_is_never_a_page(page, text):
-    letter = a_hostile_letter(text)
+def test_exports_are_never_served_as_html(page, text):
+    letter = create_hostile_letter(text)
 
-    answers = [
-        *(page.get(f"/letters/export.{form}") for form in ("csv", "jsonl")),
-        *(page.get(f"/letters/export.{form}", {"status": text}) for form in ("csv", "jsonl")),
+    responses = [
+        *(page.get(f"/letters/export.{extension}") for extension in ("csv", "jsonl")),
+        *(page.get(f"/letters/export.{extension}", {"status": text}) for extension in ("csv", "jsonl")),
         page.get(reverse("deadletters:letter_export", args=[letter.pk])),
     ]
-    for answer in answers:
-        assert answer.status_code in (200, 400)
-        assert answer["Content-Type"].startswith(("text/csv", "text/plain", "application/"))
-        assert answer["X-Content-Type-Options"] == "nosniff"
+    for response in responses:
+        assert response.status_code in (200, 400)
+        assert response["Content-Type"].startswith(("text/csv", "text/plain", "application/"))
+        assert response["X-Content-Type-Options"] == "nosniff"
 
 
-def test_a_hostile_user_name_is_characters(signed_in, django_user_model):
+def test_username_is_escaped(signed_in, django_user_model):
     from django.contrib.auth.models import Group
 
     user = django_user_model.objects.create_user("<script>alert(1)</script>")
@@ -132,14 +134,14 @@ def test_a_hostile_user_name_is_characters(signed_in, django_user_model):
     assert "&lt;script&gt;alert(1)" in content
 
 
-def test_hostile_letters_are_characters_in_the_admin(admin_client):
-    letter = a_hostile_letter(HOSTILE[1])
+def test_admin_escapes_untrusted_text(admin_client):
+    letter = create_hostile_letter(HOSTILE[1])
 
     for model, key in (("deadletter", letter.pk), ("operatoraction", None), ("occurrence", None)):
-        addresses = [reverse(f"admin:deadletters_{model}_changelist")]
-        addresses += [reverse(f"admin:deadletters_{model}_change", args=[key])] if key else []
-        for address in addresses:
-            response = admin_client.get(address)
+        urls = [reverse(f"admin:deadletters_{model}_changelist")]
+        urls += [reverse(f"admin:deadletters_{model}_change", args=[key])] if key else []
+        for url in urls:
+            response = admin_client.get(url)
             assert response.status_code == 200
             assert "<script>document" not in response.content.decode()
 
@@ -149,7 +151,7 @@ ADMIN_PAGE = "/admin/deadletters/deadletter/{letter}/change/"
 
 @pytest.mark.parametrize("path", ["/letters/", "/groups/", "/letters/{letter}/", ADMIN_PAGE])
 @pytest.mark.django_db
-def test_a_secret_in_a_name_is_masked_wherever_the_name_is_shown(path, signed_in):
+def test_secrets_in_names_are_masked(path, signed_in):
     secret = "amqp://user:hunter2@host/q"
     letter = create_letter(
         source_table="wh_outbox",
@@ -160,14 +162,14 @@ def test_a_secret_in_a_name_is_masked_wherever_the_name_is_shown(path, signed_in
         subjects=[("order", "https://u:hunter2@h/")],
     )
     rollup.roll_up()
-    browser = signed_in(create_user("root", is_superuser=True, is_staff=True))
+    client = signed_in(create_user("root", is_superuser=True, is_staff=True))
 
-    content = browser.get(path.format(letter=letter.pk)).content.decode()
-    shown = re.sub(r'(href|hx-get)="[^"]*"', "", content)  # an address names its subject as it is
-    assert "hunter2" not in shown
+    content = client.get(path.format(letter=letter.pk)).content.decode()
+    visible = re.sub(r'(href|hx-get)="[^"]*"', "", content)  # a subject link needs the unmasked id
+    assert "hunter2" not in visible
 
 
-def test_a_name_of_blanks_alone_can_be_seen_and_clicked(page):
+def test_whitespace_only_name_is_quoted(page):
     create_letter(message_type="  ", subjects=[("order", " ")])
 
     assert ">&quot;  &quot;</a>" in page.get("/letters/").content.decode()

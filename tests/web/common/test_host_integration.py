@@ -1,10 +1,16 @@
-"""Health, groups, checks, and a host project that brings little."""
+"""Integration with a host project: probes, auth groups, system checks and namespacing."""
+
+from pathlib import Path
 
 import pytest
 from django.apps import apps
 from django.contrib.auth.models import Group
 from django.db import OperationalError
+from django.template import engines
+from django.template.loader import get_template
 from django.test import Client, override_settings
+from django.urls import reverse
+from django.urls.converters import get_converters
 
 from deadletters.bootstrap import create_auth_groups
 from deadletters.checks import check_middleware
@@ -14,10 +20,10 @@ from tests.support.factories import create_letter
 
 pytestmark = pytest.mark.django_db
 
-SET_UP_VERBS = ("add", "change", "delete")
+WRITE_ACTIONS = ("add", "change", "delete")
 
 
-def test_health_is_open_and_says_nothing_but_health(client):
+def test_health_probes_need_no_login(client):
     create_letter()
 
     assert client.get("/healthz").json() == {"status": "ok"}
@@ -25,7 +31,7 @@ def test_health_is_open_and_says_nothing_but_health(client):
     assert client.post("/readyz").status_code == 405
 
 
-def test_not_ready_names_what_is_missing(client, monkeypatch):
+def test_readiness_probe_names_the_problem(client, monkeypatch):
     def unreachable(*_):
         raise OperationalError("could not connect to secret-host")
 
@@ -38,32 +44,34 @@ def test_not_ready_names_what_is_missing(client, monkeypatch):
     assert b"secret-host" not in response.content
 
 
-def test_groups_carry_their_permissions():
-    def codes(name):
-        carried = Group.objects.get(name=name).permissions.values_list("content_type__app_label", "codename")
-        return {codename for app, codename in carried if (app, codename[:5]) != ("queues", "view_")}
+def test_default_group_permissions():
+    def get_codenames(name):
+        granted = Group.objects.get(name=name).permissions.values_list("content_type__app_label", "codename")
+        return {codename for app, codename in granted if (app, codename[:5]) != ("queues", "view_")}
 
-    set_up = {f"{verb}_{model}" for verb in SET_UP_VERBS for model in ("recoverypolicy", "legalhold", "sourcepause")}
-    assert codes("Deadletters Viewers") == {"view_deadletter"}
-    assert codes("Deadletters Operators") == {"view_deadletter", "triage", "recover"}
-    assert codes("Deadletters Leads") == {
+    configure = {
+        f"{action}_{model}" for action in WRITE_ACTIONS for model in ("recoverypolicy", "legalhold", "sourcepause")
+    }
+    assert get_codenames("Deadletters Viewers") == {"view_deadletter"}
+    assert get_codenames("Deadletters Operators") == {"view_deadletter", "triage", "recover"}
+    assert get_codenames("Deadletters Leads") == {
         "view_deadletter",
         "triage",
         "recover",
         "edit_payload",
         "reveal",
         "purge",
-        *set_up,
+        *configure,
     }
 
 
-def test_every_permission_of_a_group_is_one_that_django_made():
+def test_all_group_permissions_exist():
     for name, permissions in GROUPS.items():
-        carried = Group.objects.get(name=name).permissions.values_list("content_type__app_label", "codename")
-        assert {f"{app}.{codename}" for app, codename in carried} == set(permissions)
+        granted = Group.objects.get(name=name).permissions.values_list("content_type__app_label", "codename")
+        assert {f"{app}.{codename}" for app, codename in granted} == set(permissions)
 
 
-def test_a_second_migrate_leaves_edited_groups_as_they_are_and_makes_missing_ones():
+def test_migrate_only_creates_missing_groups():
     Group.objects.get(name="Deadletters Viewers").permissions.clear()
     Group.objects.get(name="Deadletters Leads").delete()
 
@@ -72,7 +80,7 @@ def test_a_second_migrate_leaves_edited_groups_as_they_are_and_makes_missing_one
     assert Group.objects.get(name="Deadletters Leads").permissions.count() == len(GROUPS["Deadletters Leads"])
 
 
-def test_checks_name_missing_middleware(settings):
+def test_check_warns_about_missing_middleware(settings):
     assert check_middleware() == []
 
     settings.MIDDLEWARE = []
@@ -97,19 +105,19 @@ HOST = {
 
 
 @override_settings(**HOST)
-def test_pages_render_in_a_host_without_our_sign_in_admin_and_optional_middleware(operator):
+def test_pages_work_in_minimal_host(operator):
     letter = create_letter()
     client = Client()
     assert client.get("/triage/letters/").headers["Location"] == "/elsewhere/?next=/triage/letters/"
 
     client.force_login(operator)
-    for address in ("/triage/letters/", f"/triage/letters/{letter.pk}/", "/triage/queues/", "/triage/queues/inbox/"):
-        assert client.get(address).status_code == 200
+    for url in ("/triage/letters/", f"/triage/letters/{letter.pk}/", "/triage/queues/", "/triage/queues/inbox/"):
+        assert client.get(url).status_code == 200
     assert client.post(f"/triage/letters/{letter.pk}/notes", {"text": "x"}).status_code == 302
     assert client.post("/triage/queues/pause", {"what": "inbox"}).status_code == 302
 
 
-def test_a_list_leads_to_where_the_pages_are_though_they_were_elsewhere_before(operator):
+def test_links_follow_the_url_prefix(operator):
     letter, client = create_letter(), Client()
     client.force_login(operator)
     assert f'href="/letters/{letter.pk}/' in client.get("/letters/").content.decode()
@@ -118,3 +126,29 @@ def test_a_list_leads_to_where_the_pages_are_though_they_were_elsewhere_before(o
         client.force_login(operator)
         assert f'href="/triage/letters/{letter.pk}/' in client.get("/triage/letters/").content.decode()
     assert f'href="/letters/{letter.pk}/' in client.get("/letters/").content.decode()
+
+
+def test_templates_are_namespaced():
+    directory = Path(get_template("deadletters/base.html").origin.name).parents[1]
+
+    assert {path.name for path in directory.iterdir()} <= {"admin", "deadletters", "queues"}
+
+
+def test_tag_libraries_and_converters_are_namespaced():
+    reverse("deadletters:overview")  # importing the URLconf registers the converters
+    modules = engines["django"].engine.libraries | {
+        name: type(converter).__module__ for name, converter in get_converters().items()
+    }
+
+    names = [name for name, module in modules.items() if module.startswith("deadletters.")]
+    assert names
+    assert [name for name in names if not name.startswith("deadletters")] == []
+
+
+@override_settings(**HOST)
+def test_host_keeps_its_own_error_pages(signed_in, operator):
+    client = signed_in(operator, csrf=True)
+
+    for response, status in [(client.get("/missing"), 404), (client.post("/triage/queues/pause"), 403)]:
+        assert response.status_code == status
+        assert "deadletters/base.html" not in [template.name for template in response.templates]

@@ -1,0 +1,89 @@
+"""Query count and response size budgets."""
+
+import gzip
+import re
+from urllib.parse import urlencode
+
+import pytest
+from django.core.management import call_command
+from django.db import connection
+from django.test.utils import CaptureQueriesContext
+from django.urls import reverse
+
+from deadletters.models import DeadLetter, DeadLetterSubject, FailureGroup, GroupFingerprint
+from tests.support.access_table import ACCESS_RULES
+from tests.support.factories import create_user
+from tests.support.urls import get_url
+
+pytestmark = pytest.mark.django_db
+
+MAX_QUERIES = 25
+MAX_BYTES = 60_000
+QUERY_OVERRIDES = {"run_detail": 35, "run_preview": 35}
+"""Pages that include a recovery preview."""
+PAGES = [name for name, rule in ACCESS_RULES.items() if rule.kind == "page" and "get" in rule.methods]
+
+
+@pytest.fixture
+def seeded_client(signed_in):
+    """A superuser's client, with more than one page of every kind of row in the database."""
+    call_command("seed_dead_letters", count=2_000, groups=120, verbosity=0)
+    return signed_in(create_user("rita", is_superuser=True))
+
+
+def measure(seeded_client, url: str) -> tuple[int, int]:
+    """Return a page's query count, excluding transaction control, and its gzipped size in bytes."""
+    with CaptureQueriesContext(connection) as queries:
+        response = seeded_client.get(url)
+    assert response.status_code in (200, 302), url
+    data_queries = [query for query in queries if not re.search("SAVEPOINT|set_config", query["sql"])]
+    return len(data_queries), len(gzip.compress(response.content, 6))
+
+
+def test_every_page_is_within_budget(seeded_client):
+    costs = {name: measure(seeded_client, get_url(name)) for name in PAGES}
+
+    assert {name: cost for name, cost in costs.items() if cost[0] > QUERY_OVERRIDES.get(name, MAX_QUERIES)} == {}
+    assert {name: cost for name, cost in costs.items() if cost[1] > MAX_BYTES} == {}
+
+
+@pytest.mark.slow
+def test_detail_pages_are_within_budget_for_varied_errors(seeded_client):
+    groups = [reverse("deadletters:group_detail", args=[group.pk]) for group in FailureGroup.objects.all()[:15]]
+    samples = FailureGroup.objects.exclude(sample_letter_id=None).values_list("sample_letter_id", flat=True)[:15]
+    letters = [reverse("deadletters:letter_detail", args=[letter]) for letter in samples]
+
+    costs = {url: measure(seeded_client, url) for url in [*groups, *letters]}
+
+    assert len(costs) == 30
+    assert {url: cost for url, cost in costs.items() if cost[0] > MAX_QUERIES} == {}
+
+
+@pytest.mark.slow
+def test_filtered_lists_are_within_budget(seeded_client):
+    group, *others = FailureGroup.objects.order_by("-letters")[:5]
+    GroupFingerprint.objects.filter(group__in=others).update(group=group)
+    letter = DeadLetter.objects.exclude(owner=None).exclude(stream_id=None)[0]
+    subject = DeadLetterSubject.objects.all()[0]
+    filters = [
+        {"group": str(group.pk)},
+        {"group": str(group.pk), "status": "open"},
+        {"subject": f"{subject.type}:{subject.id}"},
+        {"stream": str(letter.stream_id)},
+        {"owner": letter.owner},
+        {"owner": "-"},
+        {"type": letter.message_type, "since": "30d"},
+        {"reason": "max_attempts_exceeded", "q": "a"},
+        {"fingerprint": letter.error_fingerprint},
+        {"again": "yes"},
+        {"generation": letter.generation},
+        {"source": "other"},
+    ]
+
+    costs = {
+        str(params): measure(seeded_client, f"{reverse('deadletters:letter_list')}?{urlencode(params)}")
+        for params in filters
+    }
+
+    assert {params: cost for params, cost in costs.items() if cost[0] > MAX_QUERIES} == {}
+    assert {params: cost for params, cost in costs.items() if cost[1] > MAX_BYTES} == {}
