@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
+from uuid import UUID
 
 from django import template
 from django.template import RequestContext
@@ -16,7 +17,6 @@ from deadletters.core.labels import display_name, group_title
 from deadletters.groups.queries.group_rows import STREAM_SAMPLE_SIZE, GroupRow
 from deadletters.models import FailureGroup, RecoveryStatus
 from deadletters.templatetags.deadletters import (
-    NONE,
     icon,
     masked,
     mute_label,
@@ -38,6 +38,9 @@ from deadletters.templatetags.deadletters_groups import (
 from deadletters.templatetags.markup import fill, row_said
 
 register = template.Library()
+
+NONE = UUID(int=0)
+"""A placeholder id in URLs that are reversed once per page."""
 
 _NONE = str(NONE)
 _EMPTY = SafeString("")

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from functools import cache, partial
 from urllib.parse import urlencode
+from uuid import UUID
 
 from django import template
 from django.template import RequestContext
@@ -27,7 +28,6 @@ from deadletters.letters.services import get_decision_token
 from deadletters.models import DeadLetter, Disposition, RecoveryStatus
 from deadletters.policies.rules import available_actions
 from deadletters.templatetags.deadletters import (
-    NONE,
     ago,
     decision_label,
     icon,
@@ -45,6 +45,9 @@ from deadletters.templatetags.markup import fill, fill_each, row_said
 from deadletters.web.common.session import NO_CHANGES, RecentlyChanged
 
 register = template.Library()
+
+NONE = UUID(int=0)
+"""A placeholder id in URLs that are reversed once per page."""
 
 DIED_OFTEN = 3
 """Deaths from which on a letter is marked in red."""
