@@ -1,5 +1,5 @@
 #!/usr/bin/env python
-"""Django's command line for the stand-alone product."""
+"""Run Django management commands with the stand-alone settings."""
 
 import os
 import sys

@@ -1,7 +1,7 @@
 """App configuration."""
 
 from django.apps import AppConfig
-from django.db.models.signals import post_migrate
+from django.db.models.signals import post_migrate, pre_migrate
 from django.utils.module_loading import autodiscover_modules
 
 
@@ -11,9 +11,10 @@ class QueuesConfig(AppConfig):
     default_auto_field = "django.db.models.BigAutoField"
 
     def ready(self) -> None:
-        from queues import bootstrap, checks  # noqa: F401 - importing checks registers them
+        from queues import bootstrap, checks, legacy  # noqa: F401 - importing checks registers them
         from queues.conf import conf
 
         conf()  # Invalid settings fail at start-up rather than at the first message.
         autodiscover_modules("handlers")
+        pre_migrate.connect(legacy.reject_legacy_database, sender=self)
         post_migrate.connect(bootstrap.after_migrate, sender=self)

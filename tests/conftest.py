@@ -1,4 +1,4 @@
-"""What all tests share: handlers of one test, and a quick way back to the database as it was migrated."""
+"""Shared fixtures: temporary handler registration and fast database clean-up."""
 
 import gc
 from collections.abc import Iterable, Iterator, Mapping
@@ -11,73 +11,73 @@ from psycopg import errors
 
 from queues.core.registry import Registry, registry
 
-_WRITTEN = """
+_USED_TABLES_SQL = """
 SELECT relname FROM pg_class
  WHERE relnamespace = current_schema()::regnamespace AND relkind = 'r' AND pg_relation_size(oid) > 0
 """
-_SUM = "SELECT '{0}', (SELECT coalesce(sum(hashtextextended(t::text, 0)), 0) FROM {0} t)"
+_CHECKSUM_SQL = "SELECT '{0}', (SELECT coalesce(sum(hashtextextended(t::text, 0)), 0) FROM {0} t)"
 
 
 def pytest_collection_finish() -> None:
-    """Keep modules and tests out of the search for garbage, which was an eighth of the processor time."""
+    """Exclude the collected modules from garbage collection, which saves about 12% of CPU time."""
     gc.collect()
     gc.freeze()
 
 
 @pytest.fixture
 def handlers() -> Iterator[Registry]:
-    """Let a test register handlers that are gone after it."""
+    """Unregister the test's handlers afterwards."""
     with registry.temporary() as scratch:
         yield scratch
 
 
 @pytest.fixture(scope="session")
 def django_db_setup(django_db_setup: None, django_db_blocker: Any) -> Iterator[None]:
-    """After a test that commits, empty what it wrote: a flush of all tables takes longer than most tests.
+    """Truncate only the used tables after a transactional test, because a full flush is slower than most tests.
 
-    Where a test changed rows that migrations make, the flush makes them anew.
+    If the test changed rows that `migrate` creates, fall back to the flush, which recreates them.
     """
     with django_db_blocker.unblock():
-        made = dict(_sums(_written()))
+        baseline = dict(_get_checksums(_get_used_tables()))
         connection.close()
     flush = TransactionTestCase._fixture_teardown
 
     def restore(case: TransactionTestCase) -> None:
-        _empty(_written() - made.keys())
-        if _sums(made) != made:
+        _truncate(_get_used_tables() - baseline.keys())
+        if _get_checksums(baseline) != baseline:
             flush(case)
-            made.update(_sums(made))
+            baseline.update(_get_checksums(baseline))
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(TransactionTestCase, "_fixture_teardown", restore)
         yield
 
 
-def _written() -> set[str]:
-    """Return the tables with something in them, be it dead."""
+def _get_used_tables() -> set[str]:
+    """Return the tables that contain live or dead rows."""
     with connection.cursor() as cursor:
-        cursor.execute(_WRITTEN)
+        cursor.execute(_USED_TABLES_SQL)
         return {name for (name,) in cursor.fetchall()}
 
 
-def _empty(tables: Iterable[str]) -> None:
-    """Truncate tables, with what truncating work rows writes.
+def _truncate(tables: Iterable[str]) -> None:
+    """Truncate tables, and the counter deltas that their TRUNCATE triggers write.
 
-    A request that a closed browser left behind may lock them in another order; it ends by itself.
+    Retries on deadlock, because a request from a closed browser may still be running.
     """
     names = ", ".join(f'"{name}"' for name in sorted({*tables, "queues_counter_deltas"}))
-    for may_try_again in (True, True, False):
+    for can_retry in (True, True, False):
         try:
             with connection.cursor() as cursor:
                 cursor.execute(f"TRUNCATE {names} CASCADE")
             return
         except OperationalError as exc:
-            if not (may_try_again and isinstance(exc.__cause__, errors.DeadlockDetected)):
+            if not (can_retry and isinstance(exc.__cause__, errors.DeadlockDetected)):
                 raise
 
 
-def _sums(tables: Iterable[str]) -> Mapping[str, Any]:
-    """Return a sum of each table's rows."""
+def _get_checksums(tables: Iterable[str]) -> Mapping[str, Any]:
+    """Return a checksum of each table's rows."""
     with connection.cursor() as cursor:
-        cursor.execute(" UNION ALL ".join(_SUM.format(name) for name in sorted(tables)))
+        cursor.execute(" UNION ALL ".join(_CHECKSUM_SQL.format(name) for name in sorted(tables)))
         return dict(cursor.fetchall())

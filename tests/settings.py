@@ -1,4 +1,4 @@
-"""Settings of the tests: those of the product, with quick password hashing and static files as they are."""
+"""Test settings: the stand-alone settings with fast password hashing and unhashed static files."""
 
 import atexit
 import os
@@ -6,9 +6,9 @@ import shutil
 import tempfile
 from pathlib import Path
 
-from deadletters.standalone import settings as product
+from deadletters.standalone import settings as standalone
 from deadletters.standalone.settings import *  # noqa: F403
-from deadletters.standalone.settings import QUEUES as PRODUCT_QUEUES
+from deadletters.standalone.settings import QUEUES as STANDALONE_QUEUES
 
 PASSWORD_HASHERS = ["django.contrib.auth.hashers.MD5PasswordHasher"]
 STORAGES = {
@@ -16,21 +16,21 @@ STORAGES = {
     "staticfiles": {"BACKEND": "django.contrib.staticfiles.storage.StaticFilesStorage"},
 }
 
-# Each test process notes its runs apart: a sweep must not find those of another database.
+# Each test process has its own database, so it needs its own crash journal.
 JOURNAL_DIR = Path(tempfile.mkdtemp(prefix="deadletters-test-"))
 atexit.register(shutil.rmtree, JOURNAL_DIR, ignore_errors=True)
 QUEUES = {
-    **PRODUCT_QUEUES,
+    **STANDALONE_QUEUES,
     "JOURNAL_DIR": JOURNAL_DIR,
-    "WAKEUP_DEBOUNCE_MS": 0,  # a test sees its own wake-ups only, each at once
+    "WAKEUP_DEBOUNCE_MS": 0,  # Debouncing would carry state between tests.
 }
 
-# WhiteNoise warns of a folder that nobody has collected static files into.
+# WhiteNoise warns if this directory does not exist.
 STATIC_ROOT = JOURNAL_DIR
 
-# Test processes share a broker, and each has a database of its own: their wake-ups must not cross.
-if product.CELERY_BROKER_URL.startswith("redis"):
+# Test processes share one broker. A key prefix keeps their wake-ups separate.
+if standalone.CELERY_BROKER_URL.startswith("redis"):
     CELERY_BROKER_TRANSPORT_OPTIONS = {
-        **product.CELERY_BROKER_TRANSPORT_OPTIONS,
+        **standalone.CELERY_BROKER_TRANSPORT_OPTIONS,
         "global_keyprefix": f"{os.environ.get('PYTEST_XDIST_WORKER', 'only')}-",
     }

@@ -1,4 +1,7 @@
-"""The SQL files of the dead letters, and how a snapshot of each work table is made and restored."""
+"""Placeholder values for the SQL that moves messages between the work tables and `wh_dead_letters`.
+
+See `queues.sql` for how the files are loaded.
+"""
 
 from collections.abc import Mapping
 from pathlib import Path
@@ -7,30 +10,30 @@ from queues.sql import WORK_TABLES
 
 SQL_DIR = Path(__file__).parent
 
-_ROW = [
+_WORK_COLUMNS = [
     *("stream_id", "partition_number", "attempts", "instance_id", "lease_expiry", "scheduled_for", "processed_at"),
     *("priority", "position", "delays", "releases", "suspect", "cycle", "lease_token", "started_at", "max_attempts"),
     *("max_delays", "dead_letter_id", "recovery_item_id", "only_generation", "status", "failure_reason"),
 ]
-_MESSAGE = [*_ROW, "scope", "is_event", "flags"]
-KEPT: Mapping[str, list[str]] = {
+_MESSAGE_COLUMNS = [*_WORK_COLUMNS, "scope", "is_event", "flags"]
+SNAPSHOT_COLUMNS: Mapping[str, list[str]] = {
     "wh_inbox": [
-        *(*_MESSAGE, "handler_name", "received_at", "source_service_id", "source_commit_sequence"),
+        *(*_MESSAGE_COLUMNS, "handler_name", "received_at", "source_service_id", "source_commit_sequence"),
         "chain_emitted_at",
     ],
-    "wh_outbox": [*_MESSAGE, "envelope_type", "created_at", "published_at"],
-    "wh_perspective_events": [*_ROW, "event_id", "created_at", "claimed_at"],
+    "wh_outbox": [*_MESSAGE_COLUMNS, "envelope_type", "created_at", "published_at"],
+    "wh_perspective_events": [*_WORK_COLUMNS, "event_id", "created_at", "claimed_at"],
 }
-"""The columns that `source_row` keeps; the others have columns of their own, are bodies, or are the failure."""
+"""The columns saved in `DeadLetter.source_row`. The id, type, payload and error have their own columns."""
 
 
-def _snapshot(columns: list[str]) -> str:
-    # A row's columns are told to JSON at a third of what jsonb_build_object takes for as many names and values.
+def _build_snapshot_sql(columns: list[str]) -> str:
+    # to_jsonb on a row is three times faster than jsonb_build_object.
     names = ", ".join(f"g.{name}" for name in columns)
     return f"(SELECT to_jsonb(k) FROM (SELECT {names}) k)"  # noqa: S608 - columns of this module
 
 
-_BODY = {
+_MESSAGE_PLACEHOLDERS = {
     "message_type": "g.message_type",
     "destination": "NULL::text",
     "perspective_name": "NULL::text",
@@ -50,20 +53,20 @@ _MESSAGE_BODY = {
     "body_values": f"l.message_type, coalesce(l.envelope -> 'event_data', 'null'::jsonb), {_METADATA}",
 }
 
-_OWN: Mapping[str, Mapping[str, str]] = {
+_TABLE_PLACEHOLDERS: Mapping[str, Mapping[str, str]] = {
     "wh_inbox": {
-        **_BODY,
+        **_MESSAGE_PLACEHOLDERS,
         **_MESSAGE_BODY,
         "defaults": "'is_event', false, 'status', 1, 'handler_name', '', 'received_at', p_now",
     },
     "wh_outbox": {
-        **_BODY,
+        **_MESSAGE_PLACEHOLDERS,
         "destination": "g.destination",
         "defaults": "'is_event', false, 'status', 1, 'created_at', p_now",
         "body": f"{_MESSAGE_BODY['body']}, destination",
         "body_values": f"{_MESSAGE_BODY['body_values']}, l.destination",
     },
-    # The event's body is in the event store, for ever; the letter has a copy, to show and to search.
+    # The letter gets a copy of the stored event, for display and search.
     "wh_perspective_events": {
         "message_type": "coalesce(b.event_type, 'perspective_event')",
         "destination": "NULL::text",
@@ -81,26 +84,40 @@ _OWN: Mapping[str, Mapping[str, str]] = {
     },
 }
 
-_ANEW = {
+_RESET_COLUMNS = {
     *("stream_id", "attempts", "instance_id", "lease_expiry", "scheduled_for", "processed_at", "position", "delays"),
     *("releases", "suspect", "cycle", "lease_token", "started_at", "dead_letter_id", "recovery_item_id"),
     *("only_generation", "failure_reason", "event_id"),
 }
-"""What a recovered row gets anew, of the columns that its snapshot kept."""
+"""Snapshot columns that recovery sets or resets instead of restoring."""
 
 
-def _kept(columns: list[str], prefix: str = "") -> str:
-    return ", ".join(f"{prefix}{name}" for name in columns if name not in _ANEW)
+def _list_restored_columns(columns: list[str], prefix: str = "") -> str:
+    return ", ".join(f"{prefix}{name}" for name in columns if name not in _RESET_COLUMNS)
 
 
 SNAPSHOTS: Mapping[str, Mapping[str, str]] = {
     table: {
         **names,
-        **_OWN[table],
-        "snapshot": _snapshot(KEPT[table]),
-        "kept": _kept(KEPT[table]),
-        "kept_values": _kept(KEPT[table], "r."),
+        **_TABLE_PLACEHOLDERS[table],
+        "snapshot": _build_snapshot_sql(SNAPSHOT_COLUMNS[table]),
+        "restored": _list_restored_columns(SNAPSHOT_COLUMNS[table]),
+        "restored_values": _list_restored_columns(SNAPSHOT_COLUMNS[table], "r."),
     }
     for table, names in WORK_TABLES.items()
 }
-"""How the work tables differ for the move and the recovery, as the files' `{{key}}` placeholders."""
+"""`WORK_TABLES` with the placeholders for dead-lettering and recovery added.
+
+In `move.sql`, `g` is the deleted work row and `b` is its stored event:
+
+- `message_type`, `destination`, `perspective_name`, `envelope`, `metadata`, `envelope_raw`: the letter's columns.
+- `snapshot`: the value of `source_row`.
+- `from_event`: the join to the event store, if any.
+- `holds`: whether a letter blocks its stream by default.
+
+In `emit.sql`, `l` is the letter and `r` is the row rebuilt from its snapshot:
+
+- `restored`, `restored_values`: the columns restored from the snapshot, and their values.
+- `body`, `body_values`, `restore_raw`: the payload columns, their values and the exact bytes.
+- `defaults`: values for columns that an imported letter's snapshot lacks.
+"""

@@ -9,9 +9,9 @@ CREATE FUNCTION deadletters_emit_{{work}}(
     p_letters uuid[], p_items uuid[], p_message_ids uuid[], p_original_ids uuid[], p_generation text, p_now timestamptz
 ) RETURNS SETOF uuid LANGUAGE sql AS $$
     INSERT INTO {{work}} AS w (
-           {{kept}}, {{id}}, {{body}}, envelope_raw, envelope_bytes, stream_id, position, cycle,
+           {{restored}}, {{id}}, {{body}}, envelope_raw, envelope_bytes, stream_id, position, cycle,
            scheduled_for, dead_letter_id, recovery_item_id, only_generation, failure_reason)
-    SELECT {{kept_values}}, s.message_id, {{body_values}}, {{restore_raw}}, l.envelope_bytes,
+    SELECT {{restored_values}}, s.message_id, {{body_values}}, {{restore_raw}}, l.envelope_bytes,
            nullif(r.stream_id, '00000000-0000-0000-0000-000000000000'),
            coalesce(r.position, nextval(pg_get_serial_sequence('{{work}}', 'position'))), l.cycle + 1,
            p_now, l.dead_letter_id, s.item_id, p_generation, 99

@@ -1,4 +1,4 @@
-"""The stand-alone product: settings, URLs, Celery app and runner. A host project uses none of it."""
+"""The stand-alone Django project: settings, URLs, Celery app and launcher. Host projects do not use it."""
 
 from deadletters.standalone.celery import app as celery_app
 

@@ -1,4 +1,4 @@
-"""The Celery app of the stand-alone product."""
+"""The Celery app of the stand-alone project."""
 
 import os
 from pathlib import Path
@@ -7,8 +7,8 @@ from typing import Any
 from celery import Celery
 from celery.signals import worker_ready
 
-READY_FILE = "_DEADLETTERS_READY_FILE"
-"""Environment variable with the file that a worker makes when it takes tasks: the runner waits for it."""
+READY_FILE_ENV = "_DEADLETTERS_READY_FILE"
+"""Names a file that the worker creates once it accepts tasks. The launcher waits for that file."""
 
 os.environ.setdefault("DJANGO_SETTINGS_MODULE", "deadletters.standalone.settings")
 app = Celery("deadletters")
@@ -17,7 +17,7 @@ app.autodiscover_tasks()
 
 
 @worker_ready.connect  # type: ignore[untyped-decorator]
-def say_ready(**_: Any) -> None:
-    """Tell the runner, if one waits."""
-    if path := os.environ.get(READY_FILE):
+def create_ready_file(**_: Any) -> None:
+    """Notify the launcher, if it started this worker."""
+    if path := os.environ.get(READY_FILE_ENV):
         Path(path).touch()

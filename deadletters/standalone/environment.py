@@ -1,4 +1,4 @@
-"""Settings from the environment: a bad value stops the start with the variable's name and no traceback."""
+"""Read settings from environment variables."""
 
 from typing import Any
 from urllib.parse import urlsplit
@@ -11,7 +11,10 @@ FALSE = ("0", "off", "false", "no", "")
 
 
 class Environment(environ.FileAwareEnv):  # type: ignore[misc]
-    """django-environ, stricter: NAME_FILE is stripped, and what cannot be read ends the process by name."""
+    """A stricter django-environ: an invalid value raises SystemExit with a message that names the variable.
+
+    A value can also be read from the file named by `<VARIABLE>_FILE`.
+    """
 
     def get_value(self, var: str, *args: Any, **kwargs: Any) -> Any:
         try:
@@ -20,43 +23,43 @@ class Environment(environ.FileAwareEnv):  # type: ignore[misc]
             raise SystemExit(f"{var}: {exc}") from None
 
     def text(self, var: str, default: str = "") -> str:
-        """Return a text without the white space around it."""
+        """Return a string with surrounding whitespace removed."""
         return str(self.str(var, default=default)).strip()
 
     def flag(self, var: str, *, default: bool) -> bool:
-        """Return yes or no; any other word ends the process."""
-        given = self.text(var).lower()
-        if not given:
+        """Return a boolean, accepting only the spellings in `TRUE` and `FALSE`."""
+        value = self.text(var).lower()
+        if not value:
             return default
-        if given not in TRUE + FALSE:
-            raise SystemExit(f"{var}: {given!r} is neither on nor off.")
-        return given in TRUE
+        if value not in TRUE + FALSE:
+            raise SystemExit(f"{var}: {value!r} must be 'on' or 'off'.")
+        return value in TRUE
 
-    def number(self, var: str, *, default: int, least: int, most: int) -> int:
-        """Return a whole number within its bounds; anything else ends the process."""
-        given = self.text(var) or str(default)
-        if not (given.isascii() and given.isdigit() and least <= int(given) <= most):
-            raise SystemExit(f"{var}: {given!r} is not a whole number from {least} to {most}.")
-        return int(given)
+    def number(self, var: str, *, default: int, minimum: int, maximum: int) -> int:
+        """Return an integer between `minimum` and `maximum`, inclusive."""
+        value = self.text(var) or str(default)
+        if not (value.isascii() and value.isdigit() and minimum <= int(value) <= maximum):
+            raise SystemExit(f"{var}: {value!r} is not an integer from {minimum} to {maximum}.")
+        return int(value)
 
-    def words(self, var: str, default: list[str]) -> list[str]:
+    def comma_list(self, var: str, default: list[str]) -> list[str]:
         """Return a comma-separated list."""
-        return [word.strip() for word in self.text(var).split(",") if word.strip()] or default
+        return [item.strip() for item in self.text(var).split(",") if item.strip()] or default
 
-    def choice(self, var: str, *, default: str, among: tuple[str, ...]) -> str:
-        """Return one of the given words, without regard to case; anything else ends the process."""
-        given = self.text(var) or default
-        for word in among:
-            if word.lower() == given.lower():
-                return word
-        raise SystemExit(f"{var}: {given!r} is not one of {', '.join(among)}.")
+    def choice(self, var: str, *, default: str, choices: tuple[str, ...]) -> str:
+        """Return one of `choices`, matched case-insensitively."""
+        value = self.text(var) or default
+        for item in choices:
+            if item.lower() == value.lower():
+                return item
+        raise SystemExit(f"{var}: {value!r} is not one of {', '.join(choices)}.")
 
-    def address(self, var: str, *, schemes: tuple[str, ...]) -> str:
-        """Return a URL of one of the schemes, or nothing when the variable is not set."""
-        given = self.text(var)
-        if given and urlsplit(given).scheme not in schemes:
-            raise SystemExit(f"{var}: it has to start with {' or '.join(f'{scheme}://' for scheme in schemes)}.")
-        return given
+    def service_url(self, var: str, *, schemes: tuple[str, ...]) -> str:
+        """Return a URL that uses one of `schemes`, or an empty string if the variable is unset."""
+        value = self.text(var)
+        if value and urlsplit(value).scheme not in schemes:
+            raise SystemExit(f"{var}: the URL must start with {' or '.join(f'{scheme}://' for scheme in schemes)}.")
+        return value
 
 
 env = Environment()
@@ -64,24 +67,24 @@ DATABASE_SCHEMES = ("postgresql", "postgres")
 BROKER_SCHEMES = ("redis", "rediss", "redis+socket", "sentinel", "amqp", "amqps", "pyamqp", "memory")
 
 
-def given_database_url() -> str:
-    """Return DATABASE_URL, or nothing: then PostgreSQL is embedded."""
-    return env.address("DATABASE_URL", schemes=DATABASE_SCHEMES)
+def get_external_database_url() -> str:
+    """Return DATABASE_URL, or an empty string if the embedded PostgreSQL should be used."""
+    return env.service_url("DATABASE_URL", schemes=DATABASE_SCHEMES)
 
 
-def given_broker_url() -> str:
-    """Return CELERY_BROKER_URL, or nothing: then Valkey is embedded."""
-    return env.address("CELERY_BROKER_URL", schemes=BROKER_SCHEMES)
+def get_external_broker_url() -> str:
+    """Return CELERY_BROKER_URL, or an empty string if the embedded Valkey should be used."""
+    return env.service_url("CELERY_BROKER_URL", schemes=BROKER_SCHEMES)
 
 
 def database_settings(url: str) -> dict[str, Any]:
-    """Return Django's settings for a PostgreSQL URL; libpq options such as sslmode ride in the query."""
+    """Convert a PostgreSQL URL to a DATABASES entry. Query parameters such as sslmode become OPTIONS."""
     try:
-        found: dict[str, Any] = env.db_url_config(url)
+        config: dict[str, Any] = env.db_url_config(url)
     except (ImproperlyConfigured, ValueError) as exc:
-        raise SystemExit(f"DATABASE_URL: it cannot be read ({type(exc).__name__}).") from None
-    options = found.setdefault("OPTIONS", {})
-    found["HOST"] = options.pop("host", found["HOST"])  # the only form that keeps the case of a socket's path
-    if not found["NAME"]:
-        raise SystemExit("DATABASE_URL: it names no database.")
-    return found | {"CONN_HEALTH_CHECKS": True, "CONN_MAX_AGE": found.get("CONN_MAX_AGE", 60)}
+        raise SystemExit(f"DATABASE_URL: invalid URL ({type(exc).__name__}).") from None
+    options = config.setdefault("OPTIONS", {})
+    config["HOST"] = options.pop("host", config["HOST"])  # Only `?host=` preserves the case of a socket path.
+    if not config["NAME"]:
+        raise SystemExit("DATABASE_URL: the database name is missing.")
+    return config | {"CONN_HEALTH_CHECKS": True, "CONN_MAX_AGE": config.get("CONN_MAX_AGE", 60)}

@@ -1,7 +1,6 @@
-"""Settings of the stand-alone product, read from the environment.
+"""Settings of the stand-alone project, read from environment variables.
 
-Every variable is listed in the README's table. Without DATABASE_URL or CELERY_BROKER_URL the embedded
-PostgreSQL or Valkey of the data directory is used.
+If DATABASE_URL or CELERY_BROKER_URL is unset, the embedded PostgreSQL or Valkey is used.
 """
 
 from datetime import timedelta
@@ -11,8 +10,13 @@ import structlog
 from csp.constants import NONE, SELF
 
 from deadletters.standalone import embedded
-from deadletters.standalone.embedded.exceptions import CannotStart
-from deadletters.standalone.environment import database_settings, env, given_broker_url, given_database_url
+from deadletters.standalone.embedded.exceptions import StartupError
+from deadletters.standalone.environment import (
+    database_settings,
+    env,
+    get_external_broker_url,
+    get_external_database_url,
+)
 
 PACKAGE_DIR = Path(__file__).resolve().parent.parent
 BASE_DIR = PACKAGE_DIR.parent
@@ -20,14 +24,14 @@ BASE_DIR = PACKAGE_DIR.parent
 try:
     DATA_DIR = embedded.data_dir(env.text("DEADLETTERS_DATA_DIR"))
     SECRET_KEY = env.text("DEADLETTERS_SECRET_KEY") or embedded.secret_key(DATA_DIR)
-    DATABASE_URL = given_database_url() or embedded.database_url(DATA_DIR)
-    CELERY_BROKER_URL = given_broker_url() or embedded.broker_url(DATA_DIR)
-except CannotStart as exc:
+    DATABASE_URL = get_external_database_url() or embedded.database_url(DATA_DIR)
+    CELERY_BROKER_URL = get_external_broker_url() or embedded.broker_url(DATA_DIR)
+except StartupError as exc:
     raise SystemExit(str(exc)) from None
 
 DEBUG = env.flag("DEADLETTERS_DEBUG", default=False)
-ALLOWED_HOSTS = env.words("DEADLETTERS_ALLOWED_HOSTS", ["127.0.0.1", "localhost", "[::1]"])
-CSRF_TRUSTED_ORIGINS = env.words("DEADLETTERS_TRUSTED_ORIGINS", [])
+ALLOWED_HOSTS = env.comma_list("DEADLETTERS_ALLOWED_HOSTS", ["127.0.0.1", "localhost", "[::1]"])
+CSRF_TRUSTED_ORIGINS = env.comma_list("DEADLETTERS_TRUSTED_ORIGINS", [])
 GENERATION = env.text("DEADLETTERS_GENERATION") or embedded.source_revision(BASE_DIR)
 
 INSTALLED_APPS = [
@@ -92,7 +96,7 @@ CELERY_ACCEPT_CONTENT = ["json"]
 CELERY_WORKER_PREFETCH_MULTIPLIER = 1
 CELERY_WORKER_HIJACK_ROOT_LOGGER = False
 CELERY_WORKER_CONSUMER = "queues.consumer:Consumer"
-CELERY_WORKER_CANCEL_LONG_RUNNING_TASKS_ON_CONNECTION_LOSS = False  # the lease fences a drain that runs on
+CELERY_WORKER_CANCEL_LONG_RUNNING_TASKS_ON_CONNECTION_LOSS = False  # Leases make it safe to finish a drain.
 CELERY_BROKER_CONNECTION_RETRY_ON_STARTUP = True
 CELERY_BROKER_CONNECTION_MAX_RETRIES = None
 CELERY_BEAT_SCHEDULER = "django_celery_beat.schedulers:DatabaseScheduler"
@@ -105,7 +109,7 @@ if CELERY_BROKER_URL.startswith(("redis", "sentinel")):
         "socket_timeout": 30,
         "socket_connect_timeout": 5,
         "socket_keepalive": True,
-        # A sender does not wait for a broker that is away: its wake-up is lost, and the tick finds the message.
+        # Fail fast if the broker is unreachable. Periodic polling finds messages whose wake-up was lost.
         "max_retries": 1,
         "interval_start": 0,
         "interval_step": 0.1,
@@ -124,7 +128,7 @@ CSRF_FAILURE_VIEW = "deadletters.web.common.errors.csrf_failure"
 USE_TZ = True
 TIME_ZONE = "UTC"
 LANGUAGE_CODE = "en"
-USE_I18N = False  # there is one language: to look up each word in it is a tenth of a page
+USE_I18N = False  # No translations are shipped, and lookups cost about 10% of rendering time.
 
 SOURCE_STATIC = BASE_DIR / "static"
 STATIC_URL = "static/"
@@ -164,16 +168,18 @@ QUEUES = {
     "DRAIN_SECONDS": DRAIN_SECONDS,
     "TIME_LIMIT_SECONDS": HANDLER_SECONDS,
     "SERVICE": env.text("DEADLETTERS_SERVICE", "deadletters"),
-    "ROUTES": {"shop.warehouse": "inbox"},  # the demo shop's
+    "ROUTES": {"shop.warehouse": "inbox"},  # Used by the demo shop.
 }
 
 DEADLETTERS = {
-    "IN_APP_PATHS": env.words("DEADLETTERS_IN_APP_PATHS", []),
-    "SECTION_TIMEOUT_SECONDS": env.number("DEADLETTERS_SECTION_TIMEOUT_SECONDS", default=2, least=1, most=60),
-    "PAGE_TIMEOUT_SECONDS": env.number("DEADLETTERS_PAGE_TIMEOUT_SECONDS", default=10, least=1, most=600),
+    "IN_APP_PATHS": env.comma_list("DEADLETTERS_IN_APP_PATHS", []),
+    "SECTION_TIMEOUT_SECONDS": env.number("DEADLETTERS_SECTION_TIMEOUT_SECONDS", default=2, minimum=1, maximum=60),
+    "PAGE_TIMEOUT_SECONDS": env.number("DEADLETTERS_PAGE_TIMEOUT_SECONDS", default=10, minimum=1, maximum=600),
 }
 
-LOG_LEVEL = env.choice("DEADLETTERS_LOG_LEVEL", default="INFO", among=("DEBUG", "INFO", "WARNING", "ERROR", "CRITICAL"))
+LOG_LEVEL = env.choice(
+    "DEADLETTERS_LOG_LEVEL", default="INFO", choices=("DEBUG", "INFO", "WARNING", "ERROR", "CRITICAL")
+)
 structlog.configure(
     processors=[
         structlog.contextvars.merge_contextvars,

@@ -1,4 +1,4 @@
-"""Static files under hashed names, also where one script module of the pages imports another."""
+"""Static file storage that also hashes the paths in JavaScript imports."""
 
 from whitenoise.storage import CompressedManifestStaticFilesStorage
 
@@ -7,9 +7,9 @@ IMPORT = r"""(?P<matched>import (?P<names>(?:\{[^}]*\} from )?)"(?P<url>\./[^"]+
 
 
 class ModuleStorage(CompressedManifestStaticFilesStorage):  # type: ignore[misc]  # whitenoise is untyped
-    """Else a browser could run a new module with an old one from its cache.
+    """Rewrites imports so that a browser never combines a new module with a stale cached one.
 
-    Only the pages' own: Django's switch for this trips over an import in a file of django-htmx.
+    Django's `support_js_module_import_aggregation` fails on a django-htmx file, so this covers only our modules.
     """
 
     patterns = (*CompressedManifestStaticFilesStorage.patterns, (MODULES, ((IMPORT, 'import %(names)s"%(url)s";'),)))

@@ -1,4 +1,4 @@
-"""URLs of the stand-alone product: the pages at the root, accounts and the admin beside them."""
+"""Root URLconf of the stand-alone project."""
 
 from django.contrib import admin
 from django.contrib.auth import views as auth_views

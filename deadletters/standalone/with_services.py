@@ -1,4 +1,4 @@
-"""A command with services around it: embedded ones, unless URLs say where others are."""
+"""`deadletters services`: run a command while the embedded servers are running."""
 
 import os
 import signal
@@ -9,64 +9,70 @@ from pathlib import Path
 from types import FrameType
 
 from deadletters.standalone.embedded import processes
-from deadletters.standalone.embedded.exceptions import CannotStart
-from deadletters.standalone.embedded.paths import Places, data_dir
-from deadletters.standalone.embedded.services import held, services, temporary_data_dir
-from deadletters.standalone.environment import env, given_broker_url, given_database_url
+from deadletters.standalone.embedded.exceptions import StartupError
+from deadletters.standalone.embedded.paths import DataPaths, data_dir
+from deadletters.standalone.embedded.services import create_services, lock_data_dir, temporary_data_dir
+from deadletters.standalone.environment import env, get_external_broker_url, get_external_database_url
 
 SETTINGS = "deadletters.standalone.settings"
 
 
 def run_with_services(argv: Sequence[str], *, is_durable: bool = False) -> int:
-    """Run a command with DATABASE_URL and CELERY_BROKER_URL set; returns its exit code.
+    """Run a command with DATABASE_URL and CELERY_BROKER_URL set, and return its exit code.
 
-    The data directory is a temporary one unless DEADLETTERS_DATA_DIR says where it is. is_durable: a temporary one,
-    too, is written as if it were kept: a commit waits for the disk.
+    A server is embedded only if its variable is unset. Unless DEADLETTERS_DATA_DIR is set, the data is temporary.
+
+    Args:
+        argv: The command and its arguments.
+        is_durable: Enable fsync even for temporary data, as benchmarks require.
     """
-    given = env.text("DEADLETTERS_DATA_DIR")
-    with nullcontext(data_dir(given)) if given else temporary_data_dir() as data, held(Places(data=data)):
-        made = services(
-            Places(data=data),
-            database=not given_database_url(),
-            broker=not given_broker_url(),
-            keep=bool(given) or is_durable,
+    configured = env.text("DEADLETTERS_DATA_DIR")
+    with (
+        nullcontext(data_dir(configured)) if configured else temporary_data_dir() as data,
+        lock_data_dir(DataPaths(data=data)),
+    ):
+        services = create_services(
+            DataPaths(data=data),
+            database=not get_external_database_url(),
+            broker=not get_external_broker_url(),
+            durable=bool(configured) or is_durable,
         )
         try:
-            made.start()
-            return _run(argv, made.environment | {"DEADLETTERS_DATA_DIR": str(data)}, made.programs)
+            services.start()
+            return _run(argv, services.environment | {"DEADLETTERS_DATA_DIR": str(data)}, services.bin_dir)
         finally:
-            made.stop()
+            services.stop()
 
 
-def _run(argv: Sequence[str], environment: dict[str, str], programs: Path | None) -> int:
+def _run(argv: Sequence[str], environment: dict[str, str], bin_dir: Path | None) -> int:
     environment = os.environ | environment
     if environment.get("DJANGO_SETTINGS_MODULE") == SETTINGS:
-        del environment["DJANGO_SETTINGS_MODULE"]  # our Celery app set it; a test command has its own
-    if programs is not None:
+        del environment["DJANGO_SETTINGS_MODULE"]  # Set by our Celery app; let the command choose.
+    if bin_dir is not None:
         path = environment.get("PATH", os.defpath)
-        environment["PATH"] = f"{path}{os.pathsep}{programs}"  # psql and pg_dump, behind the machine's own
+        environment["PATH"] = f"{path}{os.pathsep}{bin_dir}"  # The system's psql and pg_dump take precedence.
     try:
-        ending = processes.end_with_parent(signal.SIGTERM)
-        process = subprocess.Popen(argv, env=environment, preexec_fn=ending)
+        preexec_fn = processes.signal_on_parent_exit(signal.SIGTERM)
+        process = subprocess.Popen(argv, env=environment, preexec_fn=preexec_fn)
     except FileNotFoundError:
-        raise CannotStart(f"There is no command {argv[0]!r}.") from None
+        raise StartupError(f"Command not found: {argv[0]!r}.") from None
     except PermissionError:
-        raise CannotStart(f"The command {argv[0]!r} cannot be run.") from None
-    with _passing_signals_to(process):
+        raise StartupError(f"The command {argv[0]!r} cannot be run.") from None
+    with _forward_signals(process):
         code = process.wait()
     return code if code >= 0 else 128 - code
 
 
 @contextmanager
-def _passing_signals_to(process: subprocess.Popen[bytes]) -> Iterator[None]:
-    """Pass SIGTERM on; the terminal sends SIGINT to the command itself."""
+def _forward_signals(process: subprocess.Popen[bytes]) -> Iterator[None]:
+    """Forward SIGTERM and ignore SIGINT, which the terminal already sends to the child."""
 
-    def forward(number: int, _frame: FrameType | None) -> None:
-        process.send_signal(number)
+    def forward(signum: int, _frame: FrameType | None) -> None:
+        process.send_signal(signum)
 
-    before = signal.signal(signal.SIGTERM, forward), signal.signal(signal.SIGINT, lambda *_: None)
+    previous_handlers = signal.signal(signal.SIGTERM, forward), signal.signal(signal.SIGINT, lambda *_: None)
     try:
         yield
     finally:
-        signal.signal(signal.SIGTERM, before[0])
-        signal.signal(signal.SIGINT, before[1])
+        signal.signal(signal.SIGTERM, previous_handlers[0])
+        signal.signal(signal.SIGINT, previous_handlers[1])

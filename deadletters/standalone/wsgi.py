@@ -10,7 +10,7 @@ from django.core.wsgi import get_wsgi_application
 os.environ.setdefault("DJANGO_SETTINGS_MODULE", "deadletters.standalone.settings")
 application = get_wsgi_application()
 
-# What the views import stays for good: to look through it for garbage would hold up a request for twice as long.
+# Imported modules are never freed. Freezing them shortens garbage collection pauses during requests.
 import_module(settings.ROOT_URLCONF)
 gc.collect()
 gc.freeze()

@@ -8,7 +8,7 @@ from deadletters.models import DeadLetter, FailureGroup, OperatorAction
 from tests.support.admin_rows import ADMIN_MODELS, admin_url, create_admin_rows
 from tests.support.factories import PASSWORD, create_user
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 
 @pytest.fixture

@@ -61,6 +61,7 @@ def visit(page: Page, addresses: list[str]) -> list[str]:
 
 @pytest.mark.parametrize("colours", COLOURS)
 @pytest.mark.parametrize("screen", SCREENS)
+@pytest.mark.slow
 def test_no_page_with_ugly_data_breaks_a_rule(open_page, ugly, colours, screen):  # noqa: F811
     page = open_page(**COLOURS[colours], **SCREENS[screen])
     sign_in(page, "lea")
@@ -71,6 +72,7 @@ def test_no_page_with_ugly_data_breaks_a_rule(open_page, ugly, colours, screen):
 
 
 @pytest.mark.parametrize("colours", COLOURS)
+@pytest.mark.slow
 def test_no_page_without_data_breaks_a_rule(open_page, colours):
     page = open_page(**COLOURS[colours])
     sign_in(page, "lea")
@@ -82,6 +84,7 @@ def test_no_page_without_data_breaks_a_rule(open_page, colours):
 
 @pytest.mark.parametrize("colours", COLOURS)
 @pytest.mark.parametrize("screen", SCREENS)
+@pytest.mark.slow
 def test_no_page_of_an_error_or_of_an_account_breaks_a_rule(open_page, settings, colours, screen):
     page = open_page(**COLOURS[colours], **SCREENS[screen])
     wrong = visit(page, [reverse("login")])
@@ -137,6 +140,7 @@ def test_no_page_after_something_was_done_on_it_breaks_a_rule(open_page):
     assert not wrong, "\n".join(wrong)
 
 
+@pytest.mark.slow
 def test_the_difference_of_an_edit_breaks_no_rule(open_page):
     letter = create_letter(payload='{"city": "Bonn"}')
     page = open_page()

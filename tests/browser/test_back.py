@@ -8,7 +8,7 @@ from deadletters.bootstrap import create_auth_groups
 from tests.support.browser import sign_in
 from tests.support.factories import create_letter, create_user
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 
 def test_back_after_a_filter_is_the_page_as_it_was_with_all_that_works_on_it(open_page):

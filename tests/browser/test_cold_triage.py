@@ -26,7 +26,7 @@ from tests.support.browser import sign_in
 from tests.support.factories import PASSWORD
 from tests.system.worker.conftest import Shop, forge, shop
 
-pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("operator")]
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("operator")]
 __all__ = ["forge", "shop"]
 
 WAREHOUSE = "warehouse north"

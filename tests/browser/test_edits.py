@@ -38,6 +38,7 @@ def test_a_payload_is_edited_compared_and_recovered(open_page, script):
     assert json.loads(edited.envelope)["event_data"] == {"password": "hunter2!", "city": "Köln"}
 
 
+@pytest.mark.slow
 def test_the_focus_is_on_what_is_wrong_in_a_form(open_page):
     letter = create_letter(payload='{"city": "Bonn"}')
     page = open_page()
@@ -49,6 +50,7 @@ def test_the_focus_is_on_what_is_wrong_in_a_form(open_page):
     expect(page.get_by_label("Payload, as JSON")).to_be_focused()
 
 
+@pytest.mark.slow
 def test_a_version_is_put_back_and_a_letter_purged(open_page, lead):
     letter = create_letter(payload='{"city": "Bonn"}')
     services.edit_payload(user=lead, dead_letter_id=letter.pk, text='{"city": "Ulm"}', reason="moved", row_version=1)
@@ -67,6 +69,7 @@ def test_a_version_is_put_back_and_a_letter_purged(open_page, lead):
 
 
 @pytest.mark.parametrize("size", [PHONE, {"width": 1280, "height": 800}])
+@pytest.mark.slow
 def test_no_page_of_an_edit_is_wider_than_the_window(open_page, lead, size):
     payload = json.dumps({LONG: LONG, "text": f"{LONG} {LONG}"})
     letter = create_letter(message_type=f"shop.{LONG}", payload=payload)

@@ -54,6 +54,7 @@ def assert_is_told_once(page: Page, text: str) -> None:
 
 
 @pytest.mark.parametrize("answer", ANSWERS)
+@pytest.mark.slow
 def test_an_answer_that_is_no_part_of_the_page_is_told_where_it_was_asked_for(page, answer):
     status, kind, body, said = ANSWERS[answer]
     page.route("**/notes", lambda route: route.fulfill(status=status, content_type=kind, body=body))
@@ -86,6 +87,7 @@ def lose_answers(page, how: str) -> None:
     page.route("**/notes", lose)
 
 
+@pytest.mark.slow
 def test_an_answer_that_takes_too_long_is_told(page):
     held: list[Route] = []
     page.route("**/notes", lambda route: held.append(route))  # playwright marks the function
@@ -97,6 +99,7 @@ def test_an_answer_that_takes_too_long_is_told(page):
         route.abort()
 
 
+@pytest.mark.slow
 def test_a_note_whose_answer_came_too_late_is_written_once_however_often_it_is_sent(page):
     lose_answers(page, "timedout")
     write(page)
@@ -110,6 +113,7 @@ def test_a_note_whose_answer_came_too_late_is_written_once_however_often_it_is_s
     assert Note.objects.count() == 1
 
 
+@pytest.mark.slow
 def test_what_was_written_though_its_answer_was_lost_is_not_typed_again_after_a_reload(page):
     lose_answers(page, "connectionreset")
     write(page)
@@ -120,6 +124,7 @@ def test_what_was_written_though_its_answer_was_lost_is_not_typed_again_after_a_
     expect(page.locator("#note-text")).to_have_value("")
 
 
+@pytest.mark.slow
 def test_a_server_that_fails_of_itself_answers_htmx_with_a_line(page, monkeypatch):
     def broken(**_):
         raise RuntimeError("not for the reader")
@@ -131,6 +136,7 @@ def test_a_server_that_fails_of_itself_answers_htmx_with_a_line(page, monkeypatc
     assert "not for the reader" not in page.content()
 
 
+@pytest.mark.slow
 def test_a_form_of_another_session_says_so_in_place(page):
     page.evaluate("document.querySelectorAll('[name=csrfmiddlewaretoken]').forEach(field => { field.value = 'x' })")
 
@@ -138,6 +144,7 @@ def test_a_form_of_another_session_says_so_in_place(page):
     assert_is_told_once(page, "This page is out of date. Nothing was changed: reload it and try again.")
 
 
+@pytest.mark.slow
 def test_more_than_the_server_takes_is_refused_with_413(page, settings):
     settings.DATA_UPLOAD_MAX_MEMORY_SIZE = 10
 
@@ -145,6 +152,7 @@ def test_more_than_the_server_takes_is_refused_with_413(page, settings):
     assert_is_told_once(page, "too large")
 
 
+@pytest.mark.slow
 def test_a_list_that_cannot_be_read_stays_and_says_so(open_page):
     create_letter()
     page = open_page()
@@ -158,6 +166,7 @@ def test_a_list_that_cannot_be_read_stays_and_says_so(open_page):
     expect(page.locator(".toast")).to_have_count(0)
 
 
+@pytest.mark.slow
 def test_a_poll_says_since_when_it_is_stale_and_is_right_again_after_a_restart(open_page):
     letter = create_letter(status=RecoveryStatus.RECOVERING)
     page = open_page()
@@ -172,6 +181,7 @@ def test_a_poll_says_since_when_it_is_stale_and_is_right_again_after_a_restart(o
     expect(page.locator("#live-note")).to_have_text("")
 
 
+@pytest.mark.slow
 def test_a_poll_without_an_answer_is_given_up_and_says_since_when_it_is_stale(open_page):
     letter = create_letter(status=RecoveryStatus.RECOVERING)
     page = open_page()
@@ -187,6 +197,7 @@ def test_a_poll_without_an_answer_is_given_up_and_says_since_when_it_is_stale(op
         route.abort()
 
 
+@pytest.mark.slow
 def test_what_is_shown_is_called_stale_before_a_late_answer_is_given_up(open_page):
     letter = create_letter(status=RecoveryStatus.RECOVERING)
     page = open_page()
@@ -203,6 +214,7 @@ def test_what_is_shown_is_called_stale_before_a_late_answer_is_given_up(open_pag
     expect(page.locator("#live-note")).to_have_text("")
 
 
+@pytest.mark.slow
 def test_a_region_rests_while_somebody_types_in_it_and_says_so(open_page):
     create_letter()
     page = open_page()
@@ -221,6 +233,7 @@ def test_a_region_rests_while_somebody_types_in_it_and_says_so(open_page):
     assert asked
 
 
+@pytest.mark.slow
 def test_no_poll_asks_while_the_tab_is_hidden(open_page):
     letter = create_letter(status=RecoveryStatus.RECOVERING)
     page = open_page()
@@ -236,6 +249,7 @@ def test_no_poll_asks_while_the_tab_is_hidden(open_page):
         page.evaluate(hide + " document.dispatchEvent(new Event('visibilitychange')) }", False)
 
 
+@pytest.mark.slow
 def test_the_focus_goes_to_what_changed(open_page):
     letter = create_letter()
     page = open_page()
@@ -246,6 +260,7 @@ def test_the_focus_goes_to_what_changed(open_page):
     assert page.evaluate("document.activeElement.closest('#state') !== null")
 
 
+@pytest.mark.slow
 def test_a_session_that_ended_leads_to_the_sign_in_and_back_with_what_was_typed(page):
     Session.objects.all().delete()
 

@@ -59,6 +59,7 @@ def test_find_read_note_and_recover_one_letter(open_page, script):
     expect(page.locator("[hx-trigger*=every]")).to_have_count(0)
 
 
+@pytest.mark.slow
 def test_a_lost_race_says_who_was_first(open_page):
     letter = create_letter()
     page = open_page()
@@ -88,6 +89,7 @@ def test_a_session_that_ends_loses_no_typed_note_and_shows_no_page_in_a_fragment
     expect(page.locator("#note-text")).to_have_value("half a thought")
 
 
+@pytest.mark.slow
 def test_a_poll_of_an_ended_session_leads_to_the_sign_in(open_page):
     letter = create_letter(status=RecoveryStatus.RECOVERING)
     page = open_page()
@@ -99,6 +101,7 @@ def test_a_poll_of_an_ended_session_leads_to_the_sign_in(open_page):
     expect(page.locator("main")).to_have_count(1)
 
 
+@pytest.mark.slow
 def test_a_right_that_was_taken_away_is_said_and_the_note_stays(open_page, operator):
     letter = create_letter()
     page = open_page()
@@ -111,6 +114,7 @@ def test_a_right_that_was_taken_away_is_said_and_the_note_stays(open_page, opera
     expect(page.locator("#note-text")).to_have_value("still here")
 
 
+@pytest.mark.slow
 def test_a_server_that_does_not_answer_is_said_and_polls_say_since_when(open_page):
     letter = create_letter(status=RecoveryStatus.RECOVERING)
     page = open_page()
@@ -127,6 +131,7 @@ def test_a_server_that_does_not_answer_is_said_and_polls_say_since_when(open_pag
     expect(page.locator("#live-note")).to_have_text("")
 
 
+@pytest.mark.slow
 def test_newer_letters_are_offered_and_rows_stay_until_asked(open_page):
     first = create_letter(message_type="the.First")
     page = open_page()
@@ -148,6 +153,7 @@ HOSTILE = (
 
 
 @pytest.mark.parametrize("text", HOSTILE)
+@pytest.mark.slow
 def test_hostile_text_does_nothing(open_page, text):
     create_letter(
         message_type=text,
@@ -170,6 +176,7 @@ def test_hostile_text_does_nothing(open_page, text):
     assert page.locator("[hx-post*=logout]").count() == 0
 
 
+@pytest.mark.slow
 def test_back_and_forth_shows_what_the_address_says(open_page):
     for number in range(30):
         create_letter(message_type=f"type.Number{number}")
@@ -191,6 +198,7 @@ def test_back_and_forth_shows_what_the_address_says(open_page):
     expect(page.get_by_role("heading", level=1)).to_have_text("type.Number29")
 
 
+@pytest.mark.slow
 def test_a_letter_that_dies_again_while_watched_says_so_and_can_be_recovered_again(open_page):
     letter = create_letter(status=RecoveryStatus.RECOVERING)
     page = open_page()

@@ -7,7 +7,7 @@ from tests.support.browser import sign_in
 from tests.support.grouping import a_group
 from tests.support.urls import get_url
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ from deadletters.models import FailureGroup, Note, OperatorAction
 from tests.support.browser import sign_in
 from tests.support.factories import create_letter
 
-pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("operator")]
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("operator")]
 
 PHONE = {"viewport": {"width": 390, "height": 844}}
 

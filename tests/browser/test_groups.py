@@ -52,6 +52,7 @@ def test_find_assign_and_note_a_group(open_page, script):
     expect(page.locator("[data-row]")).to_have_count(1)
 
 
+@pytest.mark.slow
 def test_keys_act_on_what_a_search_has_found(open_page):
     create_letter(error="Boom: a")
     create_letter(error="Hush: b")
@@ -69,6 +70,7 @@ def test_keys_act_on_what_a_search_has_found(open_page):
     expect(page.get_by_label("Text", exact=True)).to_have_value("Boom")
 
 
+@pytest.mark.slow
 def test_a_row_that_a_key_chose_right_after_a_search_stays_chosen(open_page):
     create_letter(error="Boom: a")
     rollup.roll_up()
@@ -86,6 +88,7 @@ def test_a_row_that_a_key_chose_right_after_a_search_stays_chosen(open_page):
     expect(page.locator("[data-row].current")).to_have_count(1)
 
 
+@pytest.mark.slow
 def test_a_stale_form_keeps_what_was_typed_and_shows_what_is_there(open_page, operator):
     create_letter(error="CardDeclined: no funds")
     rollup.roll_up()
@@ -103,6 +106,7 @@ def test_a_stale_form_keeps_what_was_typed_and_shows_what_is_there(open_page, op
     expect(page.locator("#group-facts")).to_contain_text("second")
 
 
+@pytest.mark.slow
 def test_a_letter_is_held_and_released_from_its_page(open_page):
     letter = create_letter()
     page = open_page()
@@ -119,6 +123,7 @@ def test_a_letter_is_held_and_released_from_its_page(open_page):
     assert DeadLetter.objects.get().recovery_status == 0
 
 
+@pytest.mark.slow
 def test_what_was_saved_is_said_where_it_was_and_what_was_said_before_is_over(open_page):
     create_letter(error="Boom: a")
     rollup.roll_up()

@@ -9,7 +9,7 @@ from tests.browser.test_looks import PHONE
 from tests.support.browser import sign_in
 from tests.support.factories import create_letter, create_run, create_user
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 
 @pytest.fixture(autouse=True)

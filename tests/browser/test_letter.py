@@ -17,6 +17,7 @@ pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("
 HOSTILE = '<img src=x onerror="document.title=\'owned\'"></pre><b hx-get="/accounts/logout/" hx-trigger="load">x</b>'
 
 
+@pytest.mark.slow
 def test_keys_walk_the_list_from_letter_to_letter(open_page):
     for name in ("A", "B", "C"):
         create_letter(message_type=f"shop.{name}")
@@ -66,6 +67,7 @@ def test_one_value_is_revealed_for_a_reason_and_gone_after_a_reload(open_page, s
         expect(page.locator("main")).not_to_contain_text("9007199254740993")
 
 
+@pytest.mark.slow
 def test_what_was_revealed_is_hidden_again_after_a_minute(open_page):
     letter = create_letter(payload='{"password": "hunter2"}')
     page = open_page()
@@ -81,6 +83,7 @@ def test_what_was_revealed_is_hidden_again_after_a_minute(open_page):
 
 
 @pytest.mark.parametrize("script", [True, False], ids=["with script", "without script"])
+@pytest.mark.slow
 def test_older_events_are_a_step_away(open_page, script):
     letter, now = create_letter(), timezone.now()
     DeliveryLogEntry.objects.bulk_create(
@@ -104,6 +107,7 @@ def test_older_events_are_a_step_away(open_page, script):
     expect(page.locator(".timeline li")).to_have_count(30)
 
 
+@pytest.mark.slow
 def test_hostile_text_does_nothing_on_the_page_in_a_fragment_and_in_the_audit(open_page):
     letter = create_letter(
         message_type=HOSTILE,
@@ -132,6 +136,7 @@ def test_hostile_text_does_nothing_on_the_page_in_a_fragment_and_in_the_audit(op
     assert "/accounts/login/" not in page.url
 
 
+@pytest.mark.slow
 def test_p3_a_payload_is_copied_with_every_digit_and_without_its_secrets(open_page):
     create_user("copier", "Viewers")
     letter = create_letter(payload='{"id": 1970670598291982291, "password": "hunter2"}')

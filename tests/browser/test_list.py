@@ -44,6 +44,7 @@ def test_a_search_is_the_filter_and_its_chips_take_parts_of_it_away(open_page, s
     expect(page.get_by_label("Search", exact=True)).to_have_value("stauts:open boom")
 
 
+@pytest.mark.slow
 def test_a_search_is_finished_with_the_keyboard_alone(open_page):
     create_letter(message_type="order.placed")
     create_letter(message_type="order.placed", status=RecoveryStatus.HELD)
@@ -78,6 +79,7 @@ def test_a_search_is_finished_with_the_keyboard_alone(open_page):
     assert page.url.endswith("/letters/?status=open&type=order.placed")
 
 
+@pytest.mark.slow
 def test_picks_outlive_newer_letters_and_what_is_not_shown_is_no_longer_picked(open_page):
     letters = [create_letter(dead_lettered_at=NOON + timedelta(minutes=n)) for n in range(25)]
     page = open_page()
@@ -101,6 +103,7 @@ def test_picks_outlive_newer_letters_and_what_is_not_shown_is_no_longer_picked(o
     assert set(held().values_list("pk", flat=True)) == {letters[-1].pk, letters[-2].pk}
 
 
+@pytest.mark.slow
 def test_what_others_do_to_picked_letters_is_shown_and_they_are_no_longer_picked(open_page):
     given_up, purged, kept = (create_letter(dead_lettered_at=NOON + timedelta(minutes=n)) for n in range(3))
     page = open_page()
@@ -139,6 +142,7 @@ def test_all_that_match_are_taken_from_every_page_and_nothing_else(open_page):
     assert set(closed.values_list("message_type", flat=True)) == {"a"}
 
 
+@pytest.mark.slow
 def test_one_pick_taken_back_takes_all_that_match_back(open_page):
     for n in range(30):
         create_letter(dead_lettered_at=NOON + timedelta(minutes=n))
@@ -153,6 +157,7 @@ def test_one_pick_taken_back_takes_all_that_match_back(open_page):
     assert RecoveryRun.objects.get().snapshot_size == 24
 
 
+@pytest.mark.slow
 def test_many_are_held_without_script(open_page):
     for _ in range(3):
         create_letter()
@@ -170,6 +175,7 @@ def test_many_are_held_without_script(open_page):
 
 
 @SCRIPT
+@pytest.mark.slow
 def test_a_row_stays_where_it_is_and_shows_its_new_state(open_page, script):
     for n in range(3):
         create_letter(message_type=f"the.Row{n}", dead_lettered_at=NOON + timedelta(minutes=n))
@@ -196,6 +202,7 @@ def test_a_row_stays_where_it_is_and_shows_its_new_state(open_page, script):
     assert page.url.endswith("/letters/?q=no+such")
 
 
+@pytest.mark.slow
 def test_a_row_is_picked_on_a_phone_and_by_keyboard(open_page):
     for n in range(2):
         create_letter(message_type=f"the.Row{n}")
@@ -212,6 +219,7 @@ def test_a_row_is_picked_on_a_phone_and_by_keyboard(open_page):
     expect(page.locator(".bulk")).to_be_hidden()
 
 
+@pytest.mark.slow
 def test_the_keys_are_for_what_is_picked_not_for_all_that_match(open_page):
     for _ in range(3):
         create_letter()
@@ -227,6 +235,7 @@ def test_the_keys_are_for_what_is_picked_not_for_all_that_match(open_page):
 
 
 @SCRIPT
+@pytest.mark.slow
 def test_a_view_is_saved_opened_renamed_and_removed(open_page, script):
     create_letter(error="boom")
     page = open_page(java_script_enabled=script)

@@ -15,7 +15,7 @@ from tests.support.browser import sign_in
 from tests.support.factories import NOON, create_letter, create_run, create_user
 from tests.support.rows import insert_row
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 LONG = "x" * 400
 WIDEST = """document.documentElement.scrollWidth <= innerWidth ? [] : [...document.querySelectorAll('body *')].filter(

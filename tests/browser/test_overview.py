@@ -49,6 +49,7 @@ def test_numbers_lead_to_lists_of_as_many_letters_and_a_fault_to_its_group(open_
     expect(page.get_by_role("heading", level=1)).to_have_text("CardDeclined")
 
 
+@pytest.mark.slow
 def test_what_is_not_with_the_page_loads_itself(open_page):
     some_letters()
     page = open_page()
@@ -63,6 +64,7 @@ def test_what_is_not_with_the_page_loads_itself(open_page):
     expect(page).to_have_url(re.compile(r"/$"))
 
 
+@pytest.mark.slow
 def test_without_script_each_region_is_a_link_away(open_page):
     some_letters()
     page = open_page(java_script_enabled=False)
@@ -80,6 +82,7 @@ def asleep(_asked):
 
 
 @SCRIPT
+@pytest.mark.slow
 def test_a_slow_region_keeps_the_rest_and_can_be_tried_again(open_page, settings, monkeypatch, script):
     settings.DEADLETTERS = {"SECTION_TIMEOUT_SECONDS": 1}
     some_letters()
@@ -100,6 +103,7 @@ def test_a_slow_region_keeps_the_rest_and_can_be_tried_again(open_page, settings
     expect(page.locator("#matrix")).not_to_contain_text("took too long to load.")
 
 
+@pytest.mark.slow
 def test_it_renews_itself_without_moving_the_focus(open_page):
     some_letters()
     page = open_page()
@@ -115,6 +119,7 @@ def test_it_renews_itself_without_moving_the_focus(open_page):
     expect(page.locator("#toasts")).to_be_empty()
 
 
+@pytest.mark.slow
 def test_nothing_open_is_said_in_words(open_page):
     page = open_page()
     sign_in(page, "olga", "/")

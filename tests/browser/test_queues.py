@@ -57,6 +57,7 @@ def test_pause_a_source_see_messages_wait_and_resume(open_page, ran, script):
 
 
 @SCRIPT
+@pytest.mark.slow
 def test_pause_a_type_by_the_form_and_correct_what_was_typed(open_page, script):
     page = open_page(java_script_enabled=script)
     sign_in(page, "olga", "/queues/")
@@ -76,6 +77,7 @@ def test_pause_a_type_by_the_form_and_correct_what_was_typed(open_page, script):
 
 
 @SCRIPT
+@pytest.mark.slow
 def test_stop_run_and_dead_letter_a_message(open_page, ran, script):
     message_id = send("shop.Pack", 1).message_id
     page = open_page(java_script_enabled=script)
@@ -102,6 +104,7 @@ def test_stop_run_and_dead_letter_a_message(open_page, ran, script):
     assert DeadLetter.objects.get().source_id == message_id
 
 
+@pytest.mark.slow
 def test_a_page_notices_that_its_message_was_handled(open_page, ran):
     message_id = send("shop.Pack", 1).message_id
     page = open_page()
@@ -120,6 +123,7 @@ NOTE_RESTS = """document.addEventListener(
 )"""
 
 
+@pytest.mark.slow
 def test_a_list_renews_itself_but_not_while_somebody_is_at_one_of_its_rows(open_page):
     send("shop.Pack", 1)
     page = open_page()
@@ -140,6 +144,7 @@ def test_a_list_renews_itself_but_not_while_somebody_is_at_one_of_its_rows(open_
 
 
 @SCRIPT
+@pytest.mark.slow
 def test_let_a_held_stream_go(open_page, ran, script):
     letter = create_letter(message_type="shop.Pack", stream_id=UUID(int=5))
     Stream.objects.create(queue="wh_inbox", stream_id=UUID(int=5), due_at=STOPPED_UNTIL, held_by=letter.pk)

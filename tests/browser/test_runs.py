@@ -78,6 +78,7 @@ def reread(page, script):
         page.reload()
 
 
+@pytest.mark.slow
 def test_letters_are_picked_with_the_shift_key_and_counted(open_page, shop):
     send_numbers(4)
     drain("wh_inbox", seconds=None)

@@ -11,7 +11,7 @@ from deadletters.models import FailureGroup, OperatorAction, RecoveryStatus, Run
 from tests.support.browser import sign_in
 from tests.support.factories import PASSWORD, create_letter, create_run, create_user
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 TYPED = "half a thought"
 

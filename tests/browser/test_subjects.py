@@ -14,6 +14,7 @@ UGLY = "a/../b?c=d&e#f%2F אבג 🦆 <b>\"'"
 
 
 @pytest.mark.parametrize("script", [True, False], ids=["with script", "without script"])
+@pytest.mark.slow
 def test_an_ugly_id_is_found_and_all_about_it_recovered(open_page, script):
     for number in range(3):
         create_letter(subjects=[("order", UGLY), ("line", str(number))])

@@ -26,6 +26,7 @@ def test_a_time_is_in_the_viewers_zone_with_utc_behind_it(open_page):
     assert utc in page.evaluate("getComputedStyle(document.activeElement, '::after').content").replace("\\n", "\n")
 
 
+@pytest.mark.slow
 def test_a_time_is_in_utc_without_script(open_page):
     letter = create_letter()
     page = open_page(java_script_enabled=False, timezone_id="Asia/Tokyo")
@@ -34,6 +35,7 @@ def test_a_time_is_in_utc_without_script(open_page):
     expect(page.locator("#timeline time.clock").first).to_have_text(f"{letter.dead_lettered_at:%Y-%m-%d %H:%M:%S} UTC")
 
 
+@pytest.mark.slow
 def test_how_long_ago_goes_on_by_the_servers_clock(open_page):
     letter = create_letter()
     page = open_page()
@@ -47,6 +49,7 @@ def test_how_long_ago_goes_on_by_the_servers_clock(open_page):
 
 
 @pytest.mark.parametrize("is_secure", [True, False], ids=["with a clipboard", "without HTTPS"])
+@pytest.mark.slow
 def test_an_id_is_copied_whole(open_page, is_secure):
     letter = create_letter()
     page = open_page(permissions=["clipboard-read", "clipboard-write"])
@@ -62,6 +65,7 @@ def test_an_id_is_copied_whole(open_page, is_secure):
 
 
 @pytest.mark.parametrize("address", ["/accounts/login/", "/nowhere"])
+@pytest.mark.slow
 def test_the_colours_are_switched_on_every_page(open_page, address):
     page = open_page(color_scheme="light")
     page.goto(address)
@@ -73,6 +77,7 @@ def test_the_colours_are_switched_on_every_page(open_page, address):
     assert page.evaluate("document.documentElement.dataset.theme") == "system"
 
 
+@pytest.mark.slow
 def test_a_letter_is_printed_whole_and_without_buttons(open_page):
     letter = create_letter(payload='{"order_id": "42"}')
     page = open_page()
@@ -84,6 +89,7 @@ def test_a_letter_is_printed_whole_and_without_buttons(open_page):
     expect(page.locator(".why")).to_be_visible()
 
 
+@pytest.mark.slow
 def test_the_help_lists_what_works_on_the_page_and_nothing_else(open_page, operator):
     letter = create_letter()
     page = open_page()
@@ -107,6 +113,7 @@ def test_the_help_lists_what_works_on_the_page_and_nothing_else(open_page, opera
 
 
 @pytest.mark.parametrize("script", [True, False], ids=["script", "no script"])
+@pytest.mark.slow
 def test_a_time_is_typed_in_the_viewers_zone_or_said_to_be_in_utc(open_page, script):
     letter = create_letter()
     page = open_page(timezone_id="Asia/Tokyo", java_script_enabled=script)

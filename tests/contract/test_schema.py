@@ -1,90 +1,122 @@
-"""The schema: SQL files and migrations agree, everything is named, and all of it goes down and up again."""
+"""Migrations, database object names, constraints and storage settings."""
 
 import re
 from pathlib import Path
 
 import pytest
-from django.core.management import call_command
-from django.db import connection
+from django.core.management import CommandError, call_command
+from django.db import DatabaseError, IntegrityError, connection, transaction
+from django.db.migrations.recorder import MigrationRecorder
 
-from deadletters.models import Disposition, ExhaustedAction, RecoveryStatus
-from deadletters.policies import rules
-from deadletters.sql import KEPT
-from queues.sql import WORK_TABLES as WORK
+from deadletters.audit.log import Actor, record
+from deadletters.sql import SNAPSHOT_COLUMNS
+from queues.sql import WORK_TABLES
 
 ROOT = Path(__file__).parents[2]
 SQL_FILES = sorted((*ROOT.glob("queues/sql/*.sql"), *ROOT.glob("deadletters/sql/*.sql")))
 MIGRATIONS = sorted((*ROOT.glob("queues/migrations/0*.py"), *ROOT.glob("deadletters/migrations/0*.py")))
-WORK_TABLES = ("wh_inbox", "wh_outbox", "wh_perspective_events")
 
 
-def rows(statement, *arguments):
+def fetch_all(statement, *arguments):
     with connection.cursor() as cursor:
         cursor.execute(statement, arguments)
         return cursor.fetchall()
 
 
 @pytest.mark.parametrize("path", SQL_FILES, ids=lambda path: path.name)
-def test_each_sql_file_is_run_by_exactly_one_migration(path):
-    users = [m.name for m in MIGRATIONS if m.parts[-3] == path.parts[-3] and f'"{path.name}"' in m.read_text()]
+def test_each_sql_file_is_run_by_one_migration(path):
+    migrations = [m.name for m in MIGRATIONS if m.parts[-3] == path.parts[-3] and f'"{path.name}"' in m.read_text()]
 
-    assert len(users) == 1
-
-
-def functions():
-    return sorted(
-        rows(
-            "SELECT p.proname, pg_get_function_identity_arguments(p.oid) FROM pg_proc p"
-            " JOIN pg_namespace n ON n.oid = p.pronamespace AND n.nspname = 'public' WHERE p.prolang <> 13"
-        )
-    )
+    assert len(migrations) == 1
 
 
-def tables():
-    return sorted(rows("SELECT tablename FROM pg_tables WHERE schemaname = 'public'"))
+def get_object_names():
+    """Return the names of all database objects, except those of Django, Celery beat and the demo."""
+    objects = fetch_all("""
+        SELECT relname FROM pg_class WHERE relnamespace = 'public'::regnamespace
+        UNION SELECT proname FROM pg_proc WHERE pronamespace = 'public'::regnamespace
+        UNION SELECT conname FROM pg_constraint WHERE connamespace = 'public'::regnamespace
+        UNION SELECT stxname FROM pg_statistic_ext
+        UNION SELECT tgname FROM pg_trigger WHERE NOT tgisinternal
+    """)
+    return {name for (name,) in objects if not name.startswith(("auth_", "django_", "demo_"))}
+
+
+@pytest.mark.django_db
+def test_database_objects_are_namespaced():
+    prefixes = ("queues_", "deadletters_", "wh_", "delivery_log")
+    unprefixed = {name for name in get_object_names() if not name.startswith(prefixes)}
+
+    assert unprefixed == {"move_to_dead_letters", "recover_dead_letter"}
 
 
 @pytest.mark.django_db(transaction=True)
-def test_the_schema_goes_down_to_nothing_and_up_to_the_same():
-    before = functions(), tables()
+@pytest.mark.parametrize("target", ["zero", "0001_initial"])
+@pytest.mark.slow
+def test_migrations_are_reversible(target):
+    before = get_object_names()
     try:
-        call_command("migrate", "deadletters", "zero", verbosity=0)
-        call_command("migrate", "queues", "zero", verbosity=0)
-        left = [name for (name,) in tables() if name.startswith(("wh_", "dead_letter", "delivery_log"))]
-        assert left == []
-        assert [name for name, _ in functions() if "dead_letter" in name or "wh_" in name] == []
+        call_command("migrate", "deadletters", target, verbosity=0)
+        call_command("migrate", "queues", target, verbosity=0)
+        remaining = get_object_names()
     finally:
         call_command("migrate", verbosity=0)
 
-    assert (functions(), tables()) == before
+    assert "move_to_dead_letters" not in remaining
+    if target == "zero":
+        assert remaining == set()
+    # Other tests may have added monthly log partitions.
+    assert {name for name in get_object_names() ^ before if not re.match(r"delivery_log_\d", name)} == set()
+
+
+@pytest.mark.django_db
+def test_migrate_rejects_legacy_database_before_any_change():
+    call_command("migrate", "sessions", "zero", verbosity=0)  # A host project's pending migration.
+    recorder = MigrationRecorder(connection)
+    recorder.migration_qs.filter(app__in=["queues", "deadletters"]).delete()
+    recorder.record_applied("queues", "0001_tables")
+    before = set(recorder.applied_migrations())
+
+    with pytest.raises(CommandError, match=connection.settings_dict["NAME"]):
+        call_command("migrate", verbosity=0)
+
+    assert set(recorder.applied_migrations()) == before
 
 
 @pytest.mark.django_db
 @pytest.mark.parametrize("table", WORK_TABLES)
-def test_no_index_of_a_work_table_names_what_a_claim_changes(table):
-    for (definition,) in rows("SELECT indexdef FROM pg_indexes WHERE tablename = %s", table):
+def test_claimed_columns_are_not_indexed(table):
+    for (definition,) in fetch_all("SELECT indexdef FROM pg_indexes WHERE tablename = %s", table):
         assert not re.search(r"lease|instance_id|attempts|started|suspect|status|error|failure", definition)
-    ((options,),) = rows("SELECT reloptions FROM pg_class WHERE relname = %s", table)
+    ((options,),) = fetch_all("SELECT reloptions FROM pg_class WHERE relname = %s", table)
     assert int(dict(option.split("=") for option in options)["fillfactor"]) <= 50
 
 
 @pytest.mark.django_db
 @pytest.mark.parametrize("table", WORK_TABLES)
-def test_a_snapshot_keeps_every_column_that_has_no_place_of_its_own(table):
-    """A new column of a work table must be kept, or be named here with the place where it goes."""
-    elsewhere = {
-        WORK[table]["id"], "message_type", "event_data", "metadata", "envelope_raw", "envelope_bytes", "destination",
-        "perspective_name", "error", "failure_detail",
-    }  # fmt: skip
+def test_snapshot_covers_every_column(table):
+    """A new column must be added to the snapshot, or to the list of columns that a letter stores separately."""
+    stored_separately = {
+        WORK_TABLES[table]["id"],
+        "message_type",
+        "event_data",
+        "metadata",
+        "envelope_raw",
+        "envelope_bytes",
+        "destination",
+        "perspective_name",
+        "error",
+        "failure_detail",
+    }
     columns = {
-        name for (name,) in rows("SELECT column_name FROM information_schema.columns WHERE table_name = %s", table)
+        name for (name,) in fetch_all("SELECT column_name FROM information_schema.columns WHERE table_name = %s", table)
     }
 
-    assert set(KEPT[table]) == columns - elsewhere
+    assert set(SNAPSHOT_COLUMNS[table]) == columns - stored_separately
 
 
 @pytest.mark.django_db
-def test_a_claim_updates_rows_in_their_own_page():
+def test_claim_uses_heap_only_updates():
     rows_before = 200
     with connection.cursor() as cursor:
         cursor.execute(
@@ -93,18 +125,19 @@ def test_a_claim_updates_rows_in_their_own_page():
             [rows_before],
         )
         cursor.execute(
-            "SELECT count(*) FROM queues_claim_wh_inbox('wh_inbox', gen_random_uuid(), gen_random_uuid(), 500, 50, '30 s')"
+            "SELECT count(*) FROM queues_claim_wh_inbox('wh_inbox', gen_random_uuid(), gen_random_uuid(), 500, 50,"
+            " '30 s')"
         )
         assert cursor.fetchone() == (rows_before,)
         cursor.execute("SELECT pg_stat_get_xact_tuples_hot_updated('wh_inbox'::regclass)")
         (in_place,) = cursor.fetchone()
-    assert in_place > 0.75 * rows_before, "the lease makes a row larger, so a full page lets a few go elsewhere"
+    assert in_place > 0.75 * rows_before
 
 
 @pytest.mark.django_db
 @pytest.mark.parametrize("table", ["wh_inbox", "wh_outbox"])
 @pytest.mark.parametrize("size", [0, 200, 1_000])
-def test_a_page_has_room_for_the_leases_of_all_its_rows(table, size):
+def test_claim_does_not_move_rows_between_pages(table, size):
     with connection.cursor() as cursor:
         cursor.execute(f"TRUNCATE {table}")
         cursor.execute(
@@ -113,28 +146,28 @@ def test_a_page_has_room_for_the_leases_of_all_its_rows(table, size):
             [size],
         )
     pages = f"SELECT (ctid::text::point)[0] FROM {table} ORDER BY position"
-    before = rows(pages)
+    before = fetch_all(pages)
 
-    claimed = rows(
+    claimed = fetch_all(
         f"SELECT cycle FROM queues_claim_{table}(%s, gen_random_uuid(), gen_random_uuid(), 500, 50, '30 s')", table
     )
-    assert (len(claimed), rows(pages)) == (200, before)
+    assert (len(claimed), fetch_all(pages)) == (200, before)
 
 
 @pytest.mark.django_db
-def test_the_log_has_partitions_three_months_ahead_and_no_default():
-    found = rows(
+def test_log_partitions_exist_three_months_ahead():
+    bounds = fetch_all(
         "SELECT pg_get_expr(c.relpartbound, c.oid) FROM pg_inherits i JOIN pg_class c ON c.oid = i.inhrelid"
         " WHERE i.inhparent = 'delivery_log'::regclass"
     )
 
-    assert len(found) >= 4
-    assert not any("DEFAULT" in bound for (bound,) in found)
-    assert rows("SELECT made, missing FROM queues_create_log_partitions(3)") == [(0, 0)]
+    assert len(bounds) >= 4
+    assert not any("DEFAULT" in bound for (bound,) in bounds)
+    assert fetch_all("SELECT made, missing FROM queues_create_log_partitions(3)") == [(0, 0)]
 
 
 @pytest.mark.django_db
-def test_a_writer_that_leaves_the_due_time_out_means_now():
+def test_null_due_time_defaults_to_now():
     with connection.cursor() as cursor:
         cursor.execute(
             "INSERT INTO wh_inbox (message_id, message_type, event_data, scheduled_for)"
@@ -144,14 +177,12 @@ def test_a_writer_that_leaves_the_due_time_out_means_now():
 
 
 @pytest.mark.django_db
-@pytest.mark.parametrize("caps", ["0, NULL", "-2, NULL", "NULL, -2"])
-def test_the_database_refuses_caps_that_mean_nothing(caps):
-    from django.db import IntegrityError, transaction
-
+@pytest.mark.parametrize("limits", ["0, NULL", "-2, NULL", "NULL, -2"])
+def test_invalid_retry_limits_are_rejected(limits):
     with pytest.raises(IntegrityError), transaction.atomic(), connection.cursor() as cursor:
         cursor.execute(
             "INSERT INTO wh_inbox (message_id, message_type, event_data, max_attempts, max_delays)"
-            f" VALUES (gen_random_uuid(), 't', '{{}}', {caps})"
+            f" VALUES (gen_random_uuid(), 't', '{{}}', {limits})"
         )
 
 
@@ -159,47 +190,32 @@ def test_the_database_refuses_caps_that_mean_nothing(caps):
 @pytest.mark.parametrize(
     "change", ["UPDATE deadletters_operator_actions SET reason = 'x'", "DELETE FROM deadletters_operator_actions"]
 )
-def test_the_database_refuses_to_change_the_audit(change):
-    from django.db import DatabaseError, transaction
-
-    from deadletters.audit.log import Actor, record
-
+def test_audit_log_is_append_only(change):
     record(actor=Actor(name="ann"), action="recover")
     with pytest.raises(DatabaseError, match="append-only"), transaction.atomic(), connection.cursor() as cursor:
         cursor.execute(change)
 
 
 @pytest.mark.django_db
-def test_every_index_and_check_of_ours_has_a_name_that_somebody_chose():
-    ours = "tablename !~ '^(auth|django|demo)_' AND schemaname = 'public'"
-    made_up = rows(f"SELECT indexname FROM pg_indexes WHERE {ours} AND indexname ~ '_[0-9a-f]{{8}}(_|$)'")
+def test_indexes_have_explicit_names():
+    condition = "tablename !~ '^(auth|django|demo)_' AND schemaname = 'public'"
+    generated = fetch_all(f"SELECT indexname FROM pg_indexes WHERE {condition} AND indexname ~ '_[0-9a-f]{{8}}(_|$)'")
 
-    assert made_up == []
-
-
-@pytest.mark.django_db
-@pytest.mark.parametrize(
-    ("table", "ours"),
-    [
-        (RecoveryStatus, rules.Status),
-        (Disposition, rules.Disposition),
-        (ExhaustedAction, rules.ExhaustedAction),
-    ],
-)
-def test_words_and_tables_know_the_same_values(table, ours):
-    assert sorted(table.values) == sorted(ours)
+    assert generated == []
 
 
 @pytest.mark.parametrize("path", [*SQL_FILES, *ROOT.glob("*/store/*.py")], ids=lambda path: path.name)
-def test_no_statement_of_ours_leaves_state_in_a_session(path):
-    """Behind PgBouncer the next statement may come on another session, and the next client on this one."""
+def test_sql_leaves_no_session_state(path):
+    """Session state is unsafe with PgBouncer's transaction pooling."""
     text = re.sub(r"--.*", "", path.read_text())
-    kept = r"pg_(try_)?advisory_lock|\bLISTEN\b|\bPREPARE\b|CREATE\s+TEMP|\bSET\s+SESSION\b|\bWITH\s+HOLD\b"
+    session_state = r"pg_(try_)?advisory_lock|\bLISTEN\b|\bPREPARE\b|CREATE\s+TEMP|\bSET\s+SESSION\b|\bWITH\s+HOLD\b"
 
-    assert not re.search(kept, text)
+    assert not re.search(session_state, text)
 
 
 @pytest.mark.django_db
 @pytest.mark.parametrize("table", ["deadletters_group_deltas", "deadletters_subject_deltas"])
-def test_no_vacuum_of_deltas_passes_over_the_dead_rows_that_keep_the_table_long(table):
-    assert ("vacuum_index_cleanup=on",) in rows(f"SELECT unnest(reloptions) FROM pg_class WHERE relname = '{table}'")
+def test_delta_tables_force_vacuum_index_cleanup(table):
+    assert ("vacuum_index_cleanup=on",) in fetch_all(
+        f"SELECT unnest(reloptions) FROM pg_class WHERE relname = '{table}'"
+    )

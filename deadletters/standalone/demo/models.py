@@ -1,10 +1,10 @@
-"""What the demo shop keeps."""
+"""Read models of the demo shop."""
 
 from django.db import models
 
 
 class OrderTotal(models.Model):
-    """What one order came to; written by the perspective `order_totals`."""
+    """The total of an order, maintained by the `order_totals` perspective."""
 
     order_id = models.TextField(primary_key=True)
     cents = models.BigIntegerField()
@@ -16,7 +16,7 @@ class OrderTotal(models.Model):
 
 
 class CustomerBalance(models.Model):
-    """What a customer paid, in all; written by the perspective `customer_balances`."""
+    """The sum of a customer's payments, maintained by the `customer_balances` perspective."""
 
     customer = models.TextField(primary_key=True)
     cents = models.BigIntegerField()
@@ -29,10 +29,10 @@ class CustomerBalance(models.Model):
 
 
 class FailedOrder(models.Model):
-    """An order whose payment died, until that is made good; written by the reaction to dead payments."""
+    """An order whose payment is dead-lettered. Created by a hook and deleted when the payment succeeds."""
 
     order_id = models.TextField(primary_key=True)
-    why = models.TextField()
+    reason = models.TextField()
 
     class Meta:
         db_table = "demo_failed_orders"

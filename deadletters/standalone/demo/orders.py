@@ -1,23 +1,23 @@
-"""Orders of the demo shop, seeded: the same seed, the same orders."""
+"""Generate reproducible orders for the demo shop."""
 
 from collections.abc import Iterator
 from itertools import count
 from random import Random
 from typing import Any
 
-FATES = (
+SCENARIOS = (
     *("no lines", "bad quantity", "too much discount", "misspelt destination", "gift", "unknown field"),
-    *("no score", "fraud suspected", "flaky model", "odd birthday"),
+    *("no score", "fraud suspected", "flaky model", "invalid birthday"),
     *("declined", "stolen card", "bank pending", "bank undecided", "gateway timeout", "flaky gateway"),
     *("unknown currency", "paid in text", "refunded too much"),
-    *("no tax rate", "bad tax amount", "endless regions", "out of stock", "bad shelf", "nothing per box"),
+    *("no tax rate", "bad tax amount", "circular regions", "out of stock", "bad shelf", "nothing per box"),
     *("no address", "long label", "no carrier", "carrier throttles", "embargo", "no tariff", "bad declaration"),
-    *("mail refused", "mailbox full", "old template", "plain ascii", "huge picture", "killer", "slow report"),
+    *("mail refused", "mailbox full", "old template", "plain ascii", "huge picture", "worker crash", "slow report"),
     *("retired command", "discount invoice", "not a number", "not text", "too deep", "exact bytes"),
 )
-"""What may become of an order; each handler knows its own. Dealt like cards, so that none is long in coming."""
+"""The failures that handlers simulate. They are drawn without replacement, so that each appears soon."""
 
-FATED_OF_FIVE = 2
+FAILURES_PER_FIVE_ORDERS = 2
 
 NAMES = (
     *("ada", "björk", "chidi", "dolores", "emre", "fatou", "grace", "haruki", "iñaki", "joão", "عائشة", "李雷"),
@@ -28,17 +28,17 @@ SKUS = ("mug", "teapot", "lamp", "chair", "desk", "notebook", "ink")
 COUNTRIES = ("CH", "CH", "NO", "JP")
 
 
-def orders(seed: int) -> Iterator[dict[str, Any]]:
-    """Yield orders for ever; two of five meet a fate, the others none."""
-    random = Random(seed)  # noqa: S311 - a story, not a secret
-    fates: list[str] = []
+def generate_orders(seed: int) -> Iterator[dict[str, Any]]:
+    """Yield orders indefinitely. Two in five have a failure scenario."""
+    random = Random(seed)  # noqa: S311 - sample data
+    scenarios: list[str] = []
     for number in count(1):
-        if not fates:
-            fates = random.sample(FATES, len(FATES))
-        yield _order(random, number, fates.pop() if number % 5 < FATED_OF_FIVE else "fine")
+        if not scenarios:
+            scenarios = random.sample(SCENARIOS, len(SCENARIOS))
+        yield _build_order(random, number, scenarios.pop() if number % 5 < FAILURES_PER_FIVE_ORDERS else "success")
 
 
-def _order(random: Random, number: int, fate: str) -> dict[str, Any]:
+def _build_order(random: Random, number: int, scenario: str) -> dict[str, Any]:
     name = random.choice(NAMES)
     lines = [
         {"sku": random.choice(SKUS), "quantity": random.randint(1, 4), "cents": random.randint(199, 24_999)}
@@ -52,5 +52,5 @@ def _order(random: Random, number: int, fate: str) -> dict[str, Any]:
         "address": {"street": random.choice(STREETS), "city": "Zürich", "country": random.choice(COUNTRIES)},
         "warehouse": random.choice(("north", "south")),
         "lines": lines,
-        "fate": fate,
+        "scenario": scenario,
     }

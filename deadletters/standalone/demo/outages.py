@@ -1,26 +1,26 @@
-"""What goes wrong by the clock: upstreams that are away for a minute, and a release with a bug until the next one.
+"""Time-based failures: one-minute service outages, and a bug in every second release.
 
-So what died of it can be recovered a little later, and what is recovered too early dies again.
+Recovery fails while the problem lasts and succeeds afterwards.
 """
 
 import time
 
 OUTAGE_EVERY_MINUTES = 6
 OUTAGES = {"warehouse north": 2, "fraud model": 4}
-"""The minute of each OUTAGE_EVERY_MINUTES in which an upstream is away."""
+"""The minute of each period during which a service is down."""
 
 RELEASE_MINUTES = 4
 FIRST_RELEASE = "2026.11"
 
 
-def is_away(upstream: str, now: float | None = None) -> bool:
-    """Say whether an upstream is away in this minute."""
+def is_down(upstream: str, now: float | None = None) -> bool:
+    """Return True if the service is down at `now` (Unix time, by default the current time)."""
     minute = int(_now(now) // 60)
     return minute % OUTAGE_EVERY_MINUTES == OUTAGES[upstream]
 
 
-def release(now: float | None = None) -> tuple[str, bool]:
-    """Return the shop's release and whether it has the bug: every second one has it."""
+def get_release(now: float | None = None) -> tuple[str, bool]:
+    """Return the current release name and whether it has the invoice bug."""
     number = int(_now(now) // 60 // RELEASE_MINUTES) % 1000
     return f"{FIRST_RELEASE}.{number}", number % 2 == 1
 

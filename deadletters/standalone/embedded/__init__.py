@@ -1,6 +1,6 @@
-"""PostgreSQL and Valkey from wheels, run in a data directory by a launcher of our own.
+"""Run PostgreSQL and Valkey from their wheels, with all state in one data directory.
 
-Importing this starts nothing. The names here say where the services of a data directory are, running or not.
+Importing this package starts nothing. The exported functions work whether or not the servers are running.
 """
 
 from deadletters.standalone.embedded.paths import data_dir

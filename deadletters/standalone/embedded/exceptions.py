@@ -3,22 +3,29 @@
 import errno
 from pathlib import Path
 
-FULL = frozenset({errno.ENOSPC, errno.EDQUOT})
-ABOUT_THE_FOLDER = FULL | {errno.EACCES, errno.EPERM, errno.EROFS, errno.ENOTDIR, errno.ENAMETOOLONG, errno.EFBIG}
-"""What the system refuses because of the place, so that a sentence about the place helps."""
+DISK_FULL_ERRNOS = frozenset({errno.ENOSPC, errno.EDQUOT})
+PATH_ERRNOS = DISK_FULL_ERRNOS | {
+    errno.EACCES,
+    errno.EPERM,
+    errno.EROFS,
+    errno.ENOTDIR,
+    errno.ENAMETOOLONG,
+    errno.EFBIG,
+}
+"""Errors that the user can fix by repairing or changing the data directory."""
 
 
-class CannotStart(Exception):
-    """Something cannot start; the text is the sentence that the person at the terminal reads."""
+class StartupError(Exception):
+    """A service could not start. The message is printed without a traceback."""
 
 
-def unusable(path: Path, exc: OSError) -> CannotStart:
-    """Say why a folder or file cannot be used."""
-    if exc.errno in FULL:
-        return disk_full(path)
-    return CannotStart(f"{path} cannot be used: {(exc.strerror or str(exc)).lower()}.")
+def path_error(path: Path, exc: OSError) -> StartupError:
+    """Return an error that explains why a path cannot be used."""
+    if exc.errno in DISK_FULL_ERRNOS:
+        return disk_full_error(path)
+    return StartupError(f"{path} cannot be used: {(exc.strerror or str(exc)).lower()}.")
 
 
-def disk_full(path: Path) -> CannotStart:
-    """Say that there is no room left."""
-    return CannotStart(f"The disk that holds {path} is full: make room, or set DEADLETTERS_DATA_DIR to another place.")
+def disk_full_error(path: Path) -> StartupError:
+    """Return an error that reports a full disk."""
+    return StartupError(f"The disk containing {path} is full. Free some space or change DEADLETTERS_DATA_DIR.")

@@ -1,17 +1,17 @@
-"""Logs of the programs that we start: their last lines, the reason in them, and their bound."""
+"""Read and rotate the log files of child processes."""
 
 import os
 import shutil
 from pathlib import Path
 
-from deadletters.standalone.embedded.exceptions import FULL, CannotStart, disk_full
+from deadletters.standalone.embedded.exceptions import DISK_FULL_ERRNOS, StartupError, disk_full_error
 
 MAX_LOG_BYTES = 10 * 1024 * 1024
 TAIL_BYTES = 4096
 
 
 def tail(log: Path, *, since: int = 0, size: int = TAIL_BYTES) -> str:
-    """Return the end of a log, nothing of it older than the byte offset `since`."""
+    """Return the last `size` bytes of a log, ignoring anything before the byte offset `since`."""
     try:
         with log.open("rb") as file:
             end = file.seek(0, os.SEEK_END)
@@ -21,17 +21,17 @@ def tail(log: Path, *, since: int = 0, size: int = TAIL_BYTES) -> str:
         return ""
 
 
-def reason(server: str, said: str, log: Path, data: Path) -> CannotStart:
-    """Say in one sentence why a server did not start, from what it said."""
-    if any(os.strerror(number) in said for number in FULL):
-        return disk_full(data)
-    lines = [line.strip() for line in said.splitlines() if line.strip()]
-    last = next((line for line in lines if "FATAL" in line or "PANIC" in line), lines[-1] if lines else "nothing")
-    return CannotStart(f"{server} did not start; it said: {last[-300:]} (see {log}).")
+def server_error(server: str, output: str, log: Path, data: Path) -> StartupError:
+    """Return an error that quotes the most relevant line of a failed server's output."""
+    if any(os.strerror(number) in output for number in DISK_FULL_ERRNOS):
+        return disk_full_error(data)
+    lines = [line.strip() for line in output.splitlines() if line.strip()]
+    detail = next((line for line in lines if "FATAL" in line or "PANIC" in line), lines[-1] if lines else "no output")
+    return StartupError(f"{server} failed to start: {detail[-300:]} (see {log}).")
 
 
 def rotate(log: Path) -> None:
-    """Keep a log and one older part of it within bounds; the writer appends, so its file stays open."""
+    """Copy an oversized log to `<name>.1` and truncate it in place, because its writer keeps it open."""
     if log.exists() and log.stat().st_size > MAX_LOG_BYTES:
         shutil.copyfile(log, log.with_name(log.name + ".1"))
         os.truncate(log, 0)

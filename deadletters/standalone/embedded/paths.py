@@ -1,4 +1,4 @@
-"""Where the data live: the data directory, its parts, and the small private files in it."""
+"""The location and layout of the data directory, and the secrets stored in it."""
 
 import hashlib
 import os
@@ -10,31 +10,31 @@ from dataclasses import dataclass
 from pathlib import Path
 from stat import S_ISDIR
 
-from deadletters.standalone.embedded.exceptions import CannotStart, unusable
+from deadletters.standalone.embedded.exceptions import StartupError, path_error
 
 SYSTEM_DATA_DIR = Path("/var/lib/deadletters")
 MAX_SOCKET_PATH_BYTES = 107
 LONGEST_SOCKET_NAME = ".s.PGSQL.5432.lock"
 
 
-def data_dir(given: str) -> Path:
-    """Return the data directory as an absolute path: the given one, else the platform's; nothing is made."""
-    if given:
-        return Path(given).expanduser().resolve()
+def data_dir(configured: str) -> Path:
+    """Return `configured` as an absolute path, or the platform's default if it is empty. Creates nothing."""
+    if configured:
+        return Path(configured).expanduser().resolve()
     if os.geteuid() == 0:
         return SYSTEM_DATA_DIR
     try:
         home = Path.home()
     except RuntimeError as exc:
-        raise CannotStart("This user has no home folder: set DEADLETTERS_DATA_DIR.") from exc
+        raise StartupError("This user has no home directory. Set DEADLETTERS_DATA_DIR.") from exc
     if sys.platform == "darwin":
         return home / "Library" / "Application Support" / "deadletters"
     return Path(os.environ.get("XDG_DATA_HOME") or home / ".local" / "share") / "deadletters"
 
 
 @dataclass(frozen=True, kw_only=True)
-class Places:
-    """The parts of one data directory."""
+class DataPaths:
+    """The paths inside a data directory."""
 
     data: Path
 
@@ -59,18 +59,18 @@ class Places:
         return self.data / "valkey"
 
     @property
-    def programs(self) -> Path:
+    def bin_dir(self) -> Path:
         return self.data / "programs"
 
     @property
     def sockets(self) -> Path:
-        """Return the folder of the sockets: under /tmp when the data directory's path will not do for one.
+        """The directory for Unix sockets.
 
-        That is when it is too long, or has a comma, which separates hosts for libpq.
+        Falls back to /tmp if the path is too long for a socket or contains a comma, which libpq treats as a separator.
         """
-        inside = self.data / "sockets"
-        if len(os.fsencode(inside / LONGEST_SOCKET_NAME)) <= MAX_SOCKET_PATH_BYTES and "," not in str(inside):
-            return inside
+        default = self.data / "sockets"
+        if len(os.fsencode(default / LONGEST_SOCKET_NAME)) <= MAX_SOCKET_PATH_BYTES and "," not in str(default):
+            return default
         name = hashlib.sha256(os.fsencode(self.data)).hexdigest()[:16]
         return Path("/tmp") / f"deadletters-{os.geteuid()}-{name}"  # noqa: S108 - owner and mode are checked
 
@@ -79,66 +79,70 @@ class Places:
         return self.sockets / "valkey"
 
 
-def make_folder(path: Path, *, mode: int = 0o700, owner: tuple[int, int] | None = None) -> Path:
-    """Make a folder of ours, or take the one that is there; a folder or link of somebody else is refused."""
+def ensure_private_dir(path: Path, *, mode: int = 0o700, owner: tuple[int, int] | None = None) -> Path:
+    """Create a directory if necessary, and set its mode and its `(uid, gid)` owner.
+
+    Raises:
+        StartupError: The path is a symlink, belongs to another user or cannot be created.
+    """
     try:
         path.mkdir(mode=mode, parents=True, exist_ok=True)
-        found = path.lstat()
-        if not S_ISDIR(found.st_mode) or found.st_uid not in {os.geteuid(), *(owner or ())[:1]}:
-            raise CannotStart(f"{path} belongs to somebody else: set DEADLETTERS_DATA_DIR to a folder of yours.")
+        stat = path.lstat()
+        if not S_ISDIR(stat.st_mode) or stat.st_uid not in {os.geteuid(), *(owner or ())[:1]}:
+            raise StartupError(f"{path} is a symlink or belongs to another user. Change DEADLETTERS_DATA_DIR.")
         path.chmod(mode)
         if owner is not None:
             os.chown(path, *owner)
     except OSError as exc:
-        raise unusable(path, exc) from exc
+        raise path_error(path, exc) from exc
     return path
 
 
 def make_data_dir(data: Path) -> Path:
-    """Make the data directory; as root others may pass through it, since the servers run as somebody else."""
+    """Create the data directory. Root makes it traversable because the servers run as another user."""
     if os.geteuid() != 0:
-        return make_folder(data)
+        return ensure_private_dir(data)
     try:
         data.mkdir(mode=0o711, parents=True, exist_ok=True)
         data.chmod(data.stat().st_mode & 0o777 | 0o111)
     except OSError as exc:
-        raise unusable(data, exc) from exc
+        raise path_error(data, exc) from exc
     return data
 
 
-def private_text(path: Path, make: Callable[[], str] = secrets.token_urlsafe) -> str:
-    """Return the text of a file that only its owner may read; made on first need, one winner in a race."""
+def get_or_create_secret(path: Path, generate: Callable[[], str] = secrets.token_urlsafe) -> str:
+    """Return the secret stored at `path`, generating it on first use. Concurrent callers get the same value."""
     with suppress(FileNotFoundError):
         return _read(path)
     make_data_dir(path.parent)
     try:
-        write_private(path, make(), replace=False)
+        write_private(path, generate(), replace=False)
     except FileExistsError:
         pass
     except OSError as exc:
-        raise unusable(path, exc) from exc
+        raise path_error(path, exc) from exc
     return _read(path)
 
 
 def write_private(path: Path, text: str, *, replace: bool = True) -> None:
-    """Write a file that only its owner may read, complete or not at all; raises FileExistsError unless replacing."""
-    made = path.with_name(f".{path.name}.{secrets.token_hex(8)}")
+    """Atomically write a file that only its owner can read.
+
+    Raises:
+        FileExistsError: The file exists and `replace` is False.
+    """
+    temp_path = path.with_name(f".{path.name}.{secrets.token_hex(8)}")
     try:
-        made.touch(mode=0o600, exist_ok=False)
-        made.write_text(text + "\n")
+        temp_path.touch(mode=0o600, exist_ok=False)
+        temp_path.write_text(text + "\n")
         if os.geteuid() == 0:
-            os.chown(made, *_owner(path.parent))
+            parent = path.parent.stat()
+            os.chown(temp_path, parent.st_uid, parent.st_gid)
         if replace:
-            made.replace(path)
+            temp_path.replace(path)
         else:
-            os.link(made, path)
+            os.link(temp_path, path)
     finally:
-        made.unlink(missing_ok=True)
-
-
-def _owner(folder: Path) -> tuple[int, int]:
-    found = folder.stat()
-    return found.st_uid, found.st_gid
+        temp_path.unlink(missing_ok=True)
 
 
 def _read(path: Path) -> str:
@@ -147,4 +151,4 @@ def _read(path: Path) -> str:
     except FileNotFoundError:
         raise
     except OSError as exc:
-        raise unusable(path, exc) from exc
+        raise path_error(path, exc) from exc

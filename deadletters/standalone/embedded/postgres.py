@@ -1,4 +1,4 @@
-"""PostgreSQL in a data directory: made, started, stopped, and taken back after a crash."""
+"""Initialise, start and stop the embedded PostgreSQL server."""
 
 import os
 import secrets
@@ -15,16 +15,16 @@ from psycopg import sql
 from psycopg.conninfo import make_conninfo
 
 from deadletters.standalone.embedded import processes
-from deadletters.standalone.embedded.binaries import Runner, postgres_programs
-from deadletters.standalone.embedded.exceptions import CannotStart, unusable
-from deadletters.standalone.embedded.logs import reason, tail
-from deadletters.standalone.embedded.paths import Places, make_folder, private_text
-from deadletters.standalone.embedded.urls import DATABASE, ROLE, database_password, database_url
+from deadletters.standalone.embedded.binaries import ServerUser, find_postgres_bin_dir
+from deadletters.standalone.embedded.exceptions import StartupError, path_error
+from deadletters.standalone.embedded.logs import server_error, tail
+from deadletters.standalone.embedded.paths import DataPaths, ensure_private_dir, get_or_create_secret
+from deadletters.standalone.embedded.urls import DATABASE, LEGACY_DATABASE, ROLE, database_password, database_url
 
 SUPERUSER = "postgres"
-START_SECONDS = 60.0
-STOP: processes.Stop = ((signal.SIGINT, 20), (signal.SIGQUIT, 5), (signal.SIGKILL, 5))
-"""Fast shutdown (open sessions are ended), then the immediate one, which is a crash that is recovered from."""
+START_TIMEOUT_SECONDS = 60.0
+STOP_SIGNALS: processes.StopSignals = ((signal.SIGINT, 20), (signal.SIGQUIT, 5), (signal.SIGKILL, 5))
+"""A fast shutdown, then an immediate shutdown, which needs crash recovery at the next start."""
 
 SETTINGS = {
     "listen_addresses": "",
@@ -36,158 +36,173 @@ SETTINGS = {
     "log_timezone": "UTC",
     "lc_messages": "C",  # the launcher reads some messages
 }
-THROWN_AWAY = {"fsync": "off", "synchronous_commit": "off", "full_page_writes": "off"}
-"""Settings for data that nobody keeps."""
+NON_DURABLE_SETTINGS = {"fsync": "off", "synchronous_commit": "off", "full_page_writes": "off"}
+"""Faster settings for temporary data."""
 
 
 @dataclass(kw_only=True)
 class Postgres:
-    """One PostgreSQL server; the caller holds the lock of the data directory."""
+    """A PostgreSQL server. The caller must hold the data directory lock."""
 
-    places: Places
-    who: Runner | None
-    keep: bool = True
-    programs: Path = field(init=False)
+    paths: DataPaths
+    server_user: ServerUser | None
+    durable: bool = True
+    bin_dir: Path = field(init=False)
     process: subprocess.Popen[bytes] | None = field(default=None, init=False)
 
     def __post_init__(self) -> None:
-        self.programs = postgres_programs(self.places, self.who)
+        self.bin_dir = find_postgres_bin_dir(self.paths, self.server_user)
 
     @property
     def log(self) -> Path:
-        return self.places.logs / "postgres.log"
+        return self.paths.logs / "postgres.log"
 
     def start(self) -> None:
-        """Start the server and wait until our role can use our database."""
+        """Start the server and wait until the application's database is usable."""
         self._check_version()
-        self._clear_the_way()
-        if not self.places.postgres.exists():
-            self._make_cluster()
-        limit = time.monotonic() + START_SECONDS
-        while not self._attempt(limit):
+        self._clean_up_previous_server()
+        if not self.paths.postgres.exists():
+            self._create_cluster()
+        deadline = time.monotonic() + START_TIMEOUT_SECONDS
+        while not self._try_start(deadline):
             time.sleep(0.1)
-        self._provide_database()
+        self._ensure_database()
 
     def stop(self) -> None:
         """Stop the server, ending open sessions."""
         if self.process is not None:
-            processes.stop(self.process, STOP)
+            processes.stop(self.process, STOP_SIGNALS)
             self.process = None
 
+    def has_legacy_database(self) -> bool:
+        """Return True if the cluster contains the database of an earlier development version."""
+        with psycopg.connect(database_url(self.paths.data), connect_timeout=5) as connection:
+            cursor = connection.execute("SELECT 1 FROM pg_database WHERE datname = %s", [LEGACY_DATABASE])
+            return cursor.fetchone() is not None
+
     def _check_version(self) -> None:
-        """Refuse data of another major version, which this one can neither read nor convert alone."""
+        """Raise StartupError if the data was written by another major version."""
         with suppress(FileNotFoundError):
-            theirs = (self.places.postgres / "PG_VERSION").read_text().strip()
-            command = [str(self.programs / "postgres"), "-V"]
-            shown = subprocess.run(command, capture_output=True, text=True, check=True).stdout
-            ours = shown.split()[2].split(".")[0]
-            if theirs != ours:
-                raise CannotStart(_other_version(self.places, theirs, ours))
+            data_version = (self.paths.postgres / "PG_VERSION").read_text().strip()
+            command = [str(self.bin_dir / "postgres"), "-V"]
+            output = subprocess.run(command, capture_output=True, text=True, check=True).stdout
+            server_version = output.split()[2].split(".")[0]
+            if data_version != server_version:
+                raise StartupError(_describe_version_mismatch(self.paths, data_version, server_version))
 
-    def _clear_the_way(self) -> None:
-        """Stop a server that an earlier start left behind, then remove what it noted.
+    def _clean_up_previous_server(self) -> None:
+        """Stop an orphaned server and remove its pid file and sockets.
 
-        PostgreSQL believes a pid file whose pid is a zombie or has become somebody else's.
+        PostgreSQL would refuse to start if the recorded pid is a zombie or has been reused.
         """
-        pid_file = self.places.postgres / "postmaster.pid"
+        pid_file = self.paths.postgres / "postmaster.pid"
         with suppress(FileNotFoundError, ValueError, IndexError):
             pid = int(pid_file.read_text().split()[0])
-            if pid > 0 and processes.works_in(pid, self.places.postgres):
-                processes.stop_pid(pid, STOP)
-        for stale in (pid_file, *self.places.sockets.glob(".s.PGSQL.*")):
+            if pid > 0 and processes.runs_in_directory(pid, self.paths.postgres):
+                processes.stop_pid(pid, STOP_SIGNALS)
+        for stale in (pid_file, *self.paths.sockets.glob(".s.PGSQL.*")):
             stale.unlink(missing_ok=True)
 
-    def _make_cluster(self) -> None:
-        """Make the cluster beside its place and move it there, so that a half-made one is never started."""
-        made = self.places.postgres.with_name("postgres.new")
-        password = self.places.sockets / ".initdb"
-        shutil.rmtree(made, ignore_errors=True)
-        make_folder(made, owner=self._owner)
+    def _create_cluster(self) -> None:
+        """Run initdb in a staging directory, so that an incomplete cluster is never started."""
+        staging = self.paths.postgres.with_name("postgres.new")
+        password_file = self.paths.sockets / ".initdb"
+        shutil.rmtree(staging, ignore_errors=True)
+        ensure_private_dir(staging, owner=self._owner)
         try:
-            password.touch(mode=0o600)
-            password.write_text(self._superuser_password())
-            if self.who:
-                os.chown(password, self.who.uid, self.who.gid)
-            self._initdb(made, password)
-            made.rename(self.places.postgres)
+            password_file.touch(mode=0o600)
+            password_file.write_text(self._superuser_password())
+            if self.server_user:
+                os.chown(password_file, self.server_user.uid, self.server_user.gid)
+            self._initdb(staging, password_file)
+            staging.rename(self.paths.postgres)
         except OSError as exc:
-            raise unusable(self.places.data, exc) from exc
+            raise path_error(self.paths.data, exc) from exc
         finally:
-            password.unlink(missing_ok=True)
+            password_file.unlink(missing_ok=True)
 
-    def _initdb(self, made: Path, password: Path) -> None:
-        who = {"user": self.who.uid, "group": self.who.gid, "extra_groups": []} if self.who else {}
-        command = [self.programs / "initdb", "-D", made, "-U", SUPERUSER, f"--pwfile={password}"]
+    def _initdb(self, staging: Path, password_file: Path) -> None:
+        user_options = (
+            {"user": self.server_user.uid, "group": self.server_user.gid, "extra_groups": []}
+            if self.server_user
+            else {}
+        )
+        command = [self.bin_dir / "initdb", "-D", staging, "-U", SUPERUSER, f"--pwfile={password_file}"]
         command += ["--auth=scram-sha-256", "--encoding=UTF8", "--locale=C"]
         command += ["--locale-provider=builtin", "--builtin-locale=C.UTF-8"]
-        if not self.keep:
+        if not self.durable:
             command += ["--no-sync"]
-        done = subprocess.run(command, cwd=made, capture_output=True, text=True, check=False, **who)  # type: ignore[call-overload]
-        if done.returncode:
+        result = subprocess.run(command, cwd=staging, capture_output=True, text=True, check=False, **user_options)  # type: ignore[call-overload]
+        if result.returncode:
             with self.log.open("a") as log:
-                log.write(done.stdout + done.stderr)
-            shutil.rmtree(made, ignore_errors=True)
-            raise reason("PostgreSQL", done.stderr, self.log, self.places.data)
+                log.write(result.stdout + result.stderr)
+            shutil.rmtree(staging, ignore_errors=True)
+            raise server_error("PostgreSQL", result.stderr, self.log, self.paths.data)
 
-    def _attempt(self, limit: float) -> bool:
-        """Start the server once; False when what is left of a killed one is still going, worth a retry."""
-        before = self.log.stat().st_size if self.log.exists() else 0
+    def _try_start(self, deadline: float) -> bool:
+        """Start the server. Return False if a killed server still holds the shared memory and a retry may work."""
+        log_offset = self.log.stat().st_size if self.log.exists() else 0
         self.process = processes.start(self.command())
         while self.process.poll() is None:
-            if self._answers():
+            if self._is_ready():
                 return True
-            if time.monotonic() > limit:
+            if time.monotonic() > deadline:
                 self.stop()
-                raise CannotStart(f"PostgreSQL does not answer after {START_SECONDS:.0f} seconds: see {self.log}.")
+                raise StartupError(
+                    f"PostgreSQL did not respond within {START_TIMEOUT_SECONDS:.0f} seconds: see {self.log}."
+                )
             time.sleep(processes.POLL_SECONDS)
-        said = tail(self.log, since=before)
-        if "shared memory block" in said and time.monotonic() < limit:
+        output = tail(self.log, since=log_offset)
+        if "shared memory block" in output and time.monotonic() < deadline:
             return False
-        raise reason("PostgreSQL", said, self.log, self.places.data)
+        raise server_error("PostgreSQL", output, self.log, self.paths.data)
 
     def command(self) -> processes.Command:
-        """Return how the server is run."""
-        settings = SETTINGS | ({} if self.keep else THROWN_AWAY)
-        settings["unix_socket_directories"] = _quoted(self.places.sockets)
-        argv: list[str | Path] = [self.programs / "postgres", "-D", self.places.postgres]
+        settings = SETTINGS | ({} if self.durable else NON_DURABLE_SETTINGS)
+        settings["unix_socket_directories"] = _quote_path(self.paths.sockets)
+        argv: list[str | Path] = [self.bin_dir / "postgres", "-D", self.paths.postgres]
         for name, value in settings.items():
             argv += ["-c", f"{name}={value}"]
-        return processes.Command(argv=argv, folder=self.places.postgres, log=self.log, stop=STOP, who=self.who)
+        return processes.Command(
+            argv=argv, directory=self.paths.postgres, log=self.log, stop=STOP_SIGNALS, server_user=self.server_user
+        )
 
-    def _answers(self) -> bool:
-        """Say whether the server lets anybody in; a refused password is an answer."""
+    def _is_ready(self) -> bool:
+        """Return True if the server is accepting connections, even if it rejects the password."""
         try:
-            psycopg.connect(self._superuser("postgres"), connect_timeout=5).close()
+            psycopg.connect(self._superuser_conninfo("postgres"), connect_timeout=5).close()
         except psycopg.OperationalError as exc:
             return "password authentication failed" in str(exc)
         return True
 
-    def _provide_database(self) -> None:
-        """Make our role and our database where they are missing; set the role's password when it is not the file's."""
+    def _ensure_database(self) -> None:
+        """Create the application's role and database if missing, and reset the password if it is out of date."""
         with suppress(psycopg.OperationalError):
-            psycopg.connect(database_url(self.places.data), connect_timeout=5).close()
+            psycopg.connect(database_url(self.paths.data), connect_timeout=5).close()
             return
         try:
-            with psycopg.connect(self._superuser("postgres"), autocommit=True, connect_timeout=5) as connection:
-                _provide(connection, database_password(self.places.data))
+            with psycopg.connect(
+                self._superuser_conninfo("postgres"), autocommit=True, connect_timeout=5
+            ) as connection:
+                _create_role_and_database(connection, database_password(self.paths.data))
         except psycopg.Error as exc:
             self.stop()
-            raise CannotStart(f"The embedded PostgreSQL cannot be set up: {str(exc).splitlines()[0]}.") from exc
+            raise StartupError(f"The embedded PostgreSQL cannot be set up: {str(exc).splitlines()[0]}.") from exc
 
-    def _superuser(self, database: str) -> str:
-        host, password = str(self.places.sockets), self._superuser_password()
+    def _superuser_conninfo(self, database: str) -> str:
+        host, password = str(self.paths.sockets), self._superuser_password()
         return make_conninfo(host=host, user=SUPERUSER, password=password, dbname=database)
 
     def _superuser_password(self) -> str:
-        return private_text(self.places.data / "superuser-password", secrets.token_hex)
+        return get_or_create_secret(self.paths.data / "superuser-password", secrets.token_hex)
 
     @property
     def _owner(self) -> tuple[int, int] | None:
-        return (self.who.uid, self.who.gid) if self.who else None
+        return (self.server_user.uid, self.server_user.gid) if self.server_user else None
 
 
-def _provide(connection: psycopg.Connection, password: str) -> None:
-    """Make the role (no superuser; it may create databases, which tests need) and its database."""
+def _create_role_and_database(connection: psycopg.Connection, password: str) -> None:
+    """Create the role and its database. The role has CREATEDB so that Django can create test databases."""
     names = {"role": sql.Identifier(ROLE), "database": sql.Identifier(DATABASE), "password": sql.Literal(password)}
     if not connection.execute("SELECT 1 FROM pg_roles WHERE rolname = %s", [ROLE]).fetchone():
         connection.execute(sql.SQL("CREATE ROLE {role}").format(**names))
@@ -196,14 +211,14 @@ def _provide(connection: psycopg.Connection, password: str) -> None:
         connection.execute(sql.SQL("CREATE DATABASE {database} OWNER {role}").format(**names))
 
 
-def _quoted(folder: Path) -> str:
-    """Return a path as one element of a list setting."""
-    return '"' + str(folder).replace('"', '""') + '"'
+def _quote_path(directory: Path) -> str:
+    """Quote a path as an element of a comma-separated PostgreSQL setting."""
+    return '"' + str(directory).replace('"', '""') + '"'
 
 
-def _other_version(places: Places, theirs: str, ours: str) -> str:
+def _describe_version_mismatch(paths: DataPaths, data_version: str, server_version: str) -> str:
     return (
-        f"{places.postgres} holds data of PostgreSQL {theirs}, and this version runs PostgreSQL {ours}: "
-        f"with PostgreSQL {theirs} run `pg_dump -Fc {DATABASE} > dump`, move the folder away, "
-        f"then here `deadletters services -- sh -c 'pg_restore -d \"$DATABASE_URL\" dump'`."
+        f"{paths.postgres} was created by PostgreSQL {data_version}, but the server is version {server_version}. "
+        f"Using PostgreSQL {data_version}, run `pg_dump -Fc {DATABASE} > dump`, move the directory aside, "
+        f"then run `deadletters services -- sh -c 'pg_restore -d \"$DATABASE_URL\" dump'`."
     )

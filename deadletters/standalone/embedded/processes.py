@@ -1,4 +1,4 @@
-"""Processes that we start, and those that an earlier start left behind."""
+"""Start and stop child processes, and find orphans left by an earlier launcher."""
 
 import ctypes
 import os
@@ -13,83 +13,83 @@ from pathlib import Path
 from typing import IO
 
 from deadletters.standalone.embedded import watchdog
-from deadletters.standalone.embedded.binaries import Runner
+from deadletters.standalone.embedded.binaries import ServerUser
 
 PR_SET_PDEATHSIG = 1
 POLL_SECONDS = 0.02
-CHILD_OF = "_DEADLETTERS_CHILD_OF"
-"""Environment variable that marks our children, so that the next start can recognise what survived."""
+CHILD_MARKER_ENV = "_DEADLETTERS_CHILD_OF"
+"""Set to the data directory in each child's environment, so that the next launcher can find orphans."""
 
-Stop = Sequence[tuple[signal.Signals, float]]
-"""Signals in turn, each with the seconds to wait for its effect."""
+StopSignals = Sequence[tuple[signal.Signals, float]]
+"""Escalating signals, each with the number of seconds to wait before sending the next."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Command:
-    """A program to run beside us until we end."""
+    """The arguments, working directory, log file and stop signals of a child process."""
 
     argv: Sequence[str | Path]
-    folder: Path
+    directory: Path
     log: Path
     environment: dict[str, str] = field(default_factory=lambda: dict(os.environ))
-    stop: Stop
-    who: Runner | None = None
+    stop: StopSignals
+    server_user: ServerUser | None = None
 
 
 def start(command: Command) -> subprocess.Popen[bytes]:
-    """Start a program that stops when we end, also when we are killed.
+    """Start a child that stops when this process exits, even by SIGKILL.
 
-    Call it from the main thread: on Linux the parent's death is the death of the thread that started the child.
+    Call this from the main thread: Linux signals the child when the thread that started it exits.
     """
-    who: dict[str, object] = {}
-    if command.who is not None:
-        who = {"user": command.who.uid, "group": command.who.gid, "extra_groups": []}
+    user_options: dict[str, object] = {}
+    if command.server_user is not None:
+        user_options = {"user": command.server_user.uid, "group": command.server_user.gid, "extra_groups": []}
     with command.log.open("ab") as log:
         process = subprocess.Popen(  # type: ignore[call-overload]
             [os.fspath(part) for part in command.argv],
-            cwd=command.folder,
+            cwd=command.directory,
             env=command.environment,
             stdin=subprocess.DEVNULL,
             stdout=log,
             stderr=log,
             start_new_session=True,
-            preexec_fn=end_with_parent(command.stop[0][0]),
-            **who,
+            preexec_fn=signal_on_parent_exit(command.stop[0][0]),
+            **user_options,
         )
     if sys.platform != "linux":
         watch(process.pid, command.stop[0][0])
     return process  # type: ignore[no-any-return]
 
 
-def stop(process: subprocess.Popen[bytes], how: Stop) -> None:
-    """Stop a child, the next signal when the one before had no effect in its time; then what it left of its group."""
-    for number, seconds in how:
+def stop(process: subprocess.Popen[bytes], signals: StopSignals) -> None:
+    """Stop a child with escalating signals, then kill the rest of its process group."""
+    for signum, seconds in signals:
         if process.poll() is not None:
             break
-        process.send_signal(number)
+        process.send_signal(signum)
         with suppress(subprocess.TimeoutExpired):
             process.wait(seconds)
     with suppress(ProcessLookupError, PermissionError):
         os.killpg(process.pid, signal.SIGKILL)
     process.wait()
-    if _watcher is not None:
+    if _watchdog_stdin is not None:
         watch(process.pid, None)
 
 
-def stop_pid(pid: int, how: Stop) -> None:
+def stop_pid(pid: int, signals: StopSignals) -> None:
     """Stop a process that is not our child."""
-    for number, seconds in how:
+    for signum, seconds in signals:
         with suppress(ProcessLookupError):
-            os.kill(pid, number)
-        limit = time.monotonic() + seconds
-        while is_running(pid) and time.monotonic() < limit:
+            os.kill(pid, signum)
+        deadline = time.monotonic() + seconds
+        while is_running(pid) and time.monotonic() < deadline:
             time.sleep(POLL_SECONDS)
         if not is_running(pid):
             return
 
 
 def is_running(pid: int) -> bool:
-    """Say whether the process exists and is no zombie."""
+    """Return True if the process exists and is not a zombie."""
     if Path("/proc/self/stat").exists():
         with suppress(OSError):
             return Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(")")[2].split()[0] not in "ZX"
@@ -97,56 +97,56 @@ def is_running(pid: int) -> bool:
     return bool(_ps(pid, "stat").lstrip("Z+"))
 
 
-def works_in(pid: int, folder: Path) -> bool:
-    """Say whether the process lives and works in the folder: a reused pid does not."""
+def runs_in_directory(pid: int, directory: Path) -> bool:
+    """Return True if the process is running in `directory`. This guards against reused pids."""
     if not is_running(pid):
         return False
     if Path("/proc/self/cwd").exists():
         with suppress(OSError):
-            return Path(os.readlink(f"/proc/{pid}/cwd")) == folder.resolve()  # noqa: PTH115
+            return Path(os.readlink(f"/proc/{pid}/cwd")) == directory.resolve()  # noqa: PTH115
         return False
-    return str(folder) in _ps(pid, "command")
+    return str(directory) in _ps(pid, "command")
 
 
-def leftovers(data: Path) -> Iterator[int]:
-    """Yield the living processes that an earlier start on this data directory left behind (Linux only)."""
-    mark = f"{CHILD_OF}={data}".encode()
+def find_orphans(data: Path) -> Iterator[int]:
+    """Yield the pids of running children that were started for this data directory (Linux only)."""
+    marker = f"{CHILD_MARKER_ENV}={data}".encode()
     for entry in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):
-            if mark in (entry / "environ").read_bytes().split(b"\0") and is_running(int(entry.name)):
+            if marker in (entry / "environ").read_bytes().split(b"\0") and is_running(int(entry.name)):
                 yield int(entry.name)
 
 
-def end_with_parent(number: signal.Signals) -> Callable[[], None] | None:
-    """Return what a child has to call before it becomes its program; None where the system has no such thing."""
+def signal_on_parent_exit(signum: signal.Signals) -> Callable[[], None] | None:
+    """Return a `preexec_fn` that has Linux signal the child when its parent exits, or None on other systems."""
     if sys.platform != "linux":
         return None
     libc = ctypes.CDLL(None)
     parent = os.getpid()
 
-    def arrange() -> None:
-        libc.prctl(PR_SET_PDEATHSIG, int(number))
+    def set_parent_exit_signal() -> None:
+        libc.prctl(PR_SET_PDEATHSIG, int(signum))
         if os.getppid() != parent:
-            os._exit(1)  # it died before we could ask to be told
+            os._exit(1)  # The parent exited before prctl took effect.
 
-    return arrange
-
-
-_watcher: IO[bytes] | None = None
+    return set_parent_exit_signal
 
 
-def watch(pid: int, number: signal.Signals | None) -> None:
-    """Have a watchdog send the signal to the process when we end: for systems without PR_SET_PDEATHSIG.
+_watchdog_stdin: IO[bytes] | None = None
 
-    None forgets the process, whose pid may be somebody else's by then.
+
+def watch(pid: int, signum: signal.Signals | None) -> None:
+    """Ask the watchdog to signal `pid` when this process exits. Used on systems without PR_SET_PDEATHSIG.
+
+    Pass None to cancel the request once the child has stopped, because its pid may be reused.
     """
-    global _watcher
-    if _watcher is None:
+    global _watchdog_stdin
+    if _watchdog_stdin is None:
         process = subprocess.Popen([sys.executable, watchdog.__file__], stdin=subprocess.PIPE, start_new_session=True)
-        _watcher = process.stdin
-    assert _watcher is not None
-    _watcher.write(b"%d %d\n" % (pid, number or 0))
-    _watcher.flush()
+        _watchdog_stdin = process.stdin
+    assert _watchdog_stdin is not None
+    _watchdog_stdin.write(b"%d %d\n" % (pid, signum or 0))
+    _watchdog_stdin.flush()
 
 
 def _ps(pid: int, column: str) -> str:

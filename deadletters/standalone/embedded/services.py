@@ -1,4 +1,4 @@
-"""The services of one data directory together, held by one process at a time."""
+"""Lock a data directory and manage its servers as a unit."""
 
 import fcntl
 import os
@@ -11,119 +11,126 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from deadletters.standalone.embedded import processes
-from deadletters.standalone.embedded.binaries import runner
-from deadletters.standalone.embedded.exceptions import CannotStart, unusable
-from deadletters.standalone.embedded.paths import Places, make_data_dir, make_folder
+from deadletters.standalone.embedded.binaries import get_server_user
+from deadletters.standalone.embedded.exceptions import StartupError, path_error
+from deadletters.standalone.embedded.paths import DataPaths, ensure_private_dir, make_data_dir
 from deadletters.standalone.embedded.postgres import Postgres
 from deadletters.standalone.embedded.urls import broker_url, database_url
 from deadletters.standalone.embedded.valkey import Valkey
 
-STOP_LEFTOVERS: processes.Stop = ((signal.SIGTERM, 5), (signal.SIGKILL, 5))
+ORPHAN_STOP_SIGNALS: processes.StopSignals = ((signal.SIGTERM, 5), (signal.SIGKILL, 5))
 
 
 @dataclass(kw_only=True)
-class Hold:
-    """The lock of a data directory, and what its holder says about itself."""
+class DataDirLock:
+    """An exclusive lock on a data directory."""
 
     descriptor: int
 
-    def say(self, url: str) -> None:
-        """Note the holder and its address, for the one who tries to start a second one."""
+    def record_owner(self, url: str) -> None:
+        """Write this process's pid and URL to the lock file, for a second launcher to report."""
         os.ftruncate(self.descriptor, 0)
         os.pwrite(self.descriptor, f"{os.getpid()}\n{url}\n".encode(), 0)
 
 
 @contextmanager
-def held(places: Places) -> Iterator[Hold]:
-    """Hold the data directory; raises CannotStart, saying who holds it, when somebody else does."""
-    make_data_dir(places.data)
+def lock_data_dir(paths: DataPaths) -> Iterator[DataDirLock]:
+    """Lock the data directory.
+
+    Raises:
+        StartupError: Another process holds the lock, or the directory is unusable.
+    """
+    make_data_dir(paths.data)
     try:
-        descriptor = os.open(places.lock, os.O_RDWR | os.O_CREAT, 0o600)
+        descriptor = os.open(paths.lock, os.O_RDWR | os.O_CREAT, 0o600)
     except OSError as exc:
-        raise unusable(places.data, exc) from exc
+        raise path_error(paths.data, exc) from exc
     try:
-        _lock(descriptor, places)
-        hold = Hold(descriptor=descriptor)
-        hold.say("")
-        yield hold
+        _lock(descriptor, paths)
+        lock = DataDirLock(descriptor=descriptor)
+        lock.record_owner("")
+        yield lock
     finally:
         os.close(descriptor)
 
 
-def _lock(descriptor: int, places: Places) -> None:
+def _lock(descriptor: int, paths: DataPaths) -> None:
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
-        raise CannotStart(_already_running(places, os.pread(descriptor, 200, 0).decode())) from None
-
-
-def _already_running(places: Places, said: str) -> str:
-    pid, _, url = said.partition("\n")
-    where = f" at {url.strip()}" if url.strip() else f" in {places.data}"
-    return f"deadletters is already running{where} (process {pid.strip() or 'unknown'})."
+        pid, _, url = os.pread(descriptor, 200, 0).decode().strip().partition("\n")
+        location = f"at {url}" if url else f"in {paths.data}"
+        raise StartupError(f"deadletters is already running {location} (process {pid or 'unknown'}).") from None
 
 
 @dataclass(kw_only=True)
 class Services:
-    """The embedded servers that are wanted, started and stopped together."""
+    """The embedded servers of a data directory. A server is None if an external one is used."""
 
-    places: Places
+    paths: DataPaths
     postgres: Postgres | None = None
     valkey: Valkey | None = None
     environment: dict[str, str] = field(default_factory=dict)
-    """Variables that tell a program where the embedded servers are."""
+    """DATABASE_URL and CELERY_BROKER_URL for the embedded servers."""
 
     def start(self) -> None:
-        """Start the servers, in turn."""
+        """Start the servers and wait until they are ready."""
         for server in self.servers():
             server.start()
 
     def stop(self) -> None:
-        """Stop the servers, the last one first."""
+        """Stop the servers in reverse order."""
         for server in reversed(self.servers()):
             server.stop()
 
     @property
-    def programs(self) -> Path | None:
-        """Return the folder with psql and pg_dump; None when PostgreSQL is not embedded."""
-        return self.postgres.programs if self.postgres else None
+    def bin_dir(self) -> Path | None:
+        """The directory that contains psql and pg_dump, or None if PostgreSQL is external."""
+        return self.postgres.bin_dir if self.postgres else None
 
     def servers(self) -> list[Postgres | Valkey]:
         """Return the servers that are embedded."""
         return [server for server in (self.postgres, self.valkey) if server is not None]
 
 
-def services(places: Places, *, database: bool, broker: bool, keep: bool = True) -> Services:
-    """Prepare the wanted servers of a data directory that the caller holds; what an earlier start left is stopped."""
-    for pid in processes.leftovers(places.data):
-        processes.stop_pid(pid, STOP_LEFTOVERS)
-    who = runner(places)
-    owner = (who.uid, who.gid) if who else None
-    if who is not None and not who.can_enter(places.data):
-        raise CannotStart(
-            f"The user who runs the servers (uid {who.uid}) cannot enter {places.data}: "
-            "set DEADLETTERS_DATA_DIR to a folder that everybody can reach."
+def create_services(paths: DataPaths, *, database: bool, broker: bool, durable: bool = True) -> Services:
+    """Stop orphaned processes and configure the servers, without starting them.
+
+    Args:
+        paths: A data directory that the caller has locked.
+        database: Whether to embed PostgreSQL.
+        broker: Whether to embed Valkey.
+        durable: If False, PostgreSQL runs without fsync.
+    """
+    for pid in processes.find_orphans(paths.data):
+        processes.stop_pid(pid, ORPHAN_STOP_SIGNALS)
+    server_user = get_server_user(paths)
+    owner = (server_user.uid, server_user.gid) if server_user else None
+    if server_user is not None and not server_user.can_enter(paths.data):
+        raise StartupError(
+            f"The user who runs the servers (uid {server_user.uid}) cannot enter {paths.data}: "
+            "set DEADLETTERS_DATA_DIR to a directory that all users can traverse."
         )
-    make_folder(places.logs)
-    made = Services(places=places)
+    ensure_private_dir(paths.logs)
+    services = Services(paths=paths)
     if database or broker:
-        make_folder(places.sockets, owner=owner)
+        ensure_private_dir(paths.sockets, owner=owner)
     if database:
-        made.postgres = Postgres(places=places, who=who, keep=keep)
-        made.environment["DATABASE_URL"] = database_url(places.data)
+        services.postgres = Postgres(paths=paths, server_user=server_user, durable=durable)
+        services.environment["DATABASE_URL"] = database_url(paths.data)
     if broker:
-        make_folder(places.valkey, owner=owner)
-        made.valkey = Valkey(places=places, who=who)
-        made.environment["CELERY_BROKER_URL"] = broker_url(places.data)
-    return made
+        ensure_private_dir(paths.valkey, owner=owner)
+        services.valkey = Valkey(paths=paths, server_user=server_user)
+        services.environment["CELERY_BROKER_URL"] = broker_url(paths.data)
+    return services
 
 
 @contextmanager
 def temporary_data_dir() -> Iterator[Path]:
-    """Make a data directory that is removed afterwards."""
+    """Create a data directory that is deleted on exit."""
     data = Path(tempfile.mkdtemp(prefix="deadletters-"))
     try:
         yield make_data_dir(data)
     finally:
         shutil.rmtree(data, ignore_errors=True)
-        shutil.rmtree(Places(data=data).sockets, ignore_errors=True)
+        shutil.rmtree(DataPaths(data=data).sockets, ignore_errors=True)

@@ -1,4 +1,4 @@
-"""Children kept running: started, started again when they die, stopped together."""
+"""Supervise child processes, restarting them with exponential backoff."""
 
 import signal
 import subprocess
@@ -7,52 +7,48 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from deadletters.standalone.embedded import processes
-from deadletters.standalone.embedded.exceptions import CannotStart
+from deadletters.standalone.embedded.exceptions import StartupError
 from deadletters.standalone.embedded.logs import rotate, tail
 from deadletters.standalone.embedded.services import Services
 
-LOOK_SECONDS = 0.2
+CHECK_INTERVAL_SECONDS = 0.2
 ROTATE_SECONDS = 10.0
-FIRST_PAUSE_SECONDS = 1.0
-MAX_PAUSE_SECONDS = 30.0
-STEADY_SECONDS = 60.0
-"""A child that ran this long counts as well again: its next pause is the first one."""
+INITIAL_BACKOFF_SECONDS = 1.0
+MAX_BACKOFF_SECONDS = 30.0
+BACKOFF_RESET_SECONDS = 60.0
+"""A child's restart delay is reset once it has run for this long."""
 
 
 @dataclass(kw_only=True)
 class Child:
-    """A program of ours and its present process."""
+    """A supervised command and its current process. Times are `time.monotonic()` values."""
 
     name: str
     command: processes.Command
     process: subprocess.Popen[bytes] | None = None
     started_at: float = 0.0
-    pause_seconds: float = FIRST_PAUSE_SECONDS
-    due_at: float | None = None
+    backoff_seconds: float = INITIAL_BACKOFF_SECONDS
+    restart_at: float | None = None
 
     def start(self) -> None:
         self.process = processes.start(self.command)
-        self.started_at, self.due_at = time.monotonic(), None
+        self.started_at, self.restart_at = time.monotonic(), None
 
-    def has_died(self) -> bool:
+    def has_exited(self) -> bool:
         return self.process is not None and self.process.poll() is not None
 
-    def code(self) -> int | None:
+    def exit_code(self) -> int | None:
         return self.process.returncode if self.process else None
-
-    def last_words(self) -> str:
-        """Return the end of its log, for the one who has to find out why it died."""
-        return tail(self.command.log).strip()
 
 
 @dataclass(kw_only=True)
 class Supervisor:
-    """Keeps the children and the embedded servers running; everything happens in the main thread."""
+    """Keeps the children and the embedded servers running. Must be used from the main thread."""
 
     services: Services
     children: Sequence[Child]
-    say: Callable[[str], None]
-    _hurried: bool = field(default=False, init=False)
+    report: Callable[[str], None]
+    _force_stop: bool = field(default=False, init=False)
     _rotated_at: float = field(default=0.0, init=False)
 
     def start(self) -> None:
@@ -60,35 +56,36 @@ class Supervisor:
         for child in self.children:
             child.start()
 
-    def refuse_deaths(self) -> None:
-        """Raise CannotStart when a child has died already: at the start that is a fault, not an accident."""
+    def check_started(self) -> None:
+        """Raise StartupError if a child has exited. During start-up this indicates bad configuration."""
         for child in self.children:
-            if child.has_died():
-                said = "\n".join(child.last_words().splitlines()[-20:])
-                raise CannotStart(
-                    f"{said}\nThe {child.name} ended at once (exit code {child.code()}): see {child.command.log}."
+            if child.has_exited():
+                output = "\n".join(tail(child.command.log).strip().splitlines()[-20:])
+                raise StartupError(
+                    f"{output}\nThe {child.name} process failed to start (exit code {child.exit_code()}): "
+                    f"see {child.command.log}."
                 )
 
-    def keep(self) -> None:
-        """Keep everything running for ever; a signal's exception ends it."""
+    def run_forever(self) -> None:
+        """Supervise until a signal handler raises an exception."""
         while True:
-            self.look()
-            time.sleep(LOOK_SECONDS)
+            self.check()
+            time.sleep(CHECK_INTERVAL_SECONDS)
 
-    def look(self) -> None:
-        """Look after everybody once."""
-        self._look_after_servers()
+    def check(self) -> None:
+        """Restart any process that has exited, and rotate the logs."""
+        self._check_servers()
         for child in self.children:
-            self._look_after(child)
+            self._check_child(child)
         if time.monotonic() - self._rotated_at > ROTATE_SECONDS:
             self._rotated_at = time.monotonic()
             for log in {command.log for command in self._commands()}:
                 rotate(log)
 
     def stop(self) -> None:
-        """Stop the children warmly, all at once, then the servers; a signal meanwhile makes it quick."""
-        for number in (signal.SIGINT, signal.SIGTERM):
-            signal.signal(number, self._hurry)
+        """Stop the children gracefully, then the servers. A second signal skips the grace period."""
+        for signum in (signal.SIGINT, signal.SIGTERM):
+            signal.signal(signum, self._request_force_stop)
         running = [child for child in self.children if child.process is not None]
         for child in running:
             if child.process is not None and child.process.poll() is None:
@@ -97,44 +94,44 @@ class Supervisor:
             self._wait_for(child)
         self.services.stop()
 
-    def _hurry(self, *_: object) -> None:
-        self._hurried = True
+    def _request_force_stop(self, *_: object) -> None:
+        self._force_stop = True
 
     def _wait_for(self, child: Child) -> None:
         assert child.process is not None
-        limit = time.monotonic() + child.command.stop[0][1]
-        while child.process.poll() is None and time.monotonic() < limit and not self._hurried:
+        deadline = time.monotonic() + child.command.stop[0][1]
+        while child.process.poll() is None and time.monotonic() < deadline and not self._force_stop:
             time.sleep(processes.POLL_SECONDS)
         processes.stop(child.process, child.command.stop[1:])
 
-    def _look_after(self, child: Child) -> None:
-        if child.due_at is not None:
-            if time.monotonic() >= child.due_at:
+    def _check_child(self, child: Child) -> None:
+        if child.restart_at is not None:
+            if time.monotonic() >= child.restart_at:
                 child.start()
-        elif child.has_died():
-            self._plan_again(child)
+        elif child.has_exited():
+            self._schedule_restart(child)
 
-    def _plan_again(self, child: Child) -> None:
+    def _schedule_restart(self, child: Child) -> None:
         assert child.process is not None
-        processes.stop(child.process, ())  # what is left of its group would hold its port
-        if time.monotonic() - child.started_at > STEADY_SECONDS:
-            child.pause_seconds = FIRST_PAUSE_SECONDS
-        child.due_at = time.monotonic() + child.pause_seconds
-        self.say(
-            f"The {child.name} ended (exit code {child.code()}) and starts again "
-            f"in {child.pause_seconds:.0f} s: see {child.command.log}."
+        processes.stop(child.process, ())  # Surviving subprocesses would keep the port open.
+        if time.monotonic() - child.started_at > BACKOFF_RESET_SECONDS:
+            child.backoff_seconds = INITIAL_BACKOFF_SECONDS
+        child.restart_at = time.monotonic() + child.backoff_seconds
+        self.report(
+            f"The {child.name} process exited with code {child.exit_code()} and will restart "
+            f"in {child.backoff_seconds:.0f} s: see {child.command.log}."
         )
-        child.pause_seconds = min(child.pause_seconds * 2, MAX_PAUSE_SECONDS)
+        child.backoff_seconds = min(child.backoff_seconds * 2, MAX_BACKOFF_SECONDS)
 
-    def _look_after_servers(self) -> None:
+    def _check_servers(self) -> None:
         for server in self.services.servers():
             if server.process is None or server.process.poll() is not None:
-                self.say(f"{type(server).__name__} ended and starts again: see {server.log}.")
+                self.report(f"{type(server).__name__} exited and is restarting: see {server.log}.")
                 try:
                     server.start()
-                except CannotStart as exc:
-                    self.say(str(exc))
-                    time.sleep(FIRST_PAUSE_SECONDS)
+                except StartupError as exc:
+                    self.report(str(exc))
+                    time.sleep(INITIAL_BACKOFF_SECONDS)
 
     def _commands(self) -> list[processes.Command]:
         return [child.command for child in self.children] + [server.command() for server in self.services.servers()]

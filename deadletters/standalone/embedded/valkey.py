@@ -1,4 +1,4 @@
-"""Valkey in a data directory, with its data kept: Celery's broker."""
+"""Start and stop the embedded Valkey server, which is Celery's broker."""
 
 import signal
 import subprocess
@@ -11,13 +11,13 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from deadletters.standalone.embedded import processes
-from deadletters.standalone.embedded.binaries import Runner, valkey_program
-from deadletters.standalone.embedded.exceptions import CannotStart
-from deadletters.standalone.embedded.logs import reason, tail
-from deadletters.standalone.embedded.paths import Places
+from deadletters.standalone.embedded.binaries import ServerUser, find_valkey_binary
+from deadletters.standalone.embedded.exceptions import StartupError
+from deadletters.standalone.embedded.logs import server_error, tail
+from deadletters.standalone.embedded.paths import DataPaths
 
-START_SECONDS = 30.0
-STOP: processes.Stop = ((signal.SIGTERM, 10), (signal.SIGKILL, 5))
+START_TIMEOUT_SECONDS = 30.0
+STOP_SIGNALS: processes.StopSignals = ((signal.SIGTERM, 10), (signal.SIGKILL, 5))
 SETTINGS = {
     "port": "0",
     "unixsocketperm": "700",
@@ -31,50 +31,52 @@ SETTINGS = {
 
 @dataclass(kw_only=True)
 class Valkey:
-    """One Valkey server; the caller holds the lock of the data directory."""
+    """A Valkey server with persistence enabled. The caller must hold the data directory lock."""
 
-    places: Places
-    who: Runner | None
-    program: Path = field(init=False)
+    paths: DataPaths
+    server_user: ServerUser | None
+    binary: Path = field(init=False)
     process: subprocess.Popen[bytes] | None = field(default=None, init=False)
 
     def __post_init__(self) -> None:
-        self.program = valkey_program(self.places, self.who)
+        self.binary = find_valkey_binary(self.paths, self.server_user)
 
     @property
     def log(self) -> Path:
-        return self.places.logs / "valkey.log"
+        return self.paths.logs / "valkey.log"
 
     def start(self) -> None:
         """Start the server and wait until it has loaded its data."""
-        self._stop_leftover()
-        before = self.log.stat().st_size if self.log.exists() else 0
-        limit = time.monotonic() + START_SECONDS
+        self._stop_orphan()
+        log_offset = self.log.stat().st_size if self.log.exists() else 0
+        deadline = time.monotonic() + START_TIMEOUT_SECONDS
         self.process = processes.start(self.command())
         while self._server_pid() != self.process.pid:
             if self.process.poll() is not None:
-                raise reason("Valkey", tail(self.log, since=before), self.log, self.places.data)
-            if time.monotonic() > limit:
+                raise server_error("Valkey", tail(self.log, since=log_offset), self.log, self.paths.data)
+            if time.monotonic() > deadline:
                 self.stop()
-                raise CannotStart(f"Valkey does not answer after {START_SECONDS:.0f} seconds: see {self.log}.")
+                raise StartupError(
+                    f"Valkey did not respond within {START_TIMEOUT_SECONDS:.0f} seconds: see {self.log}."
+                )
             time.sleep(processes.POLL_SECONDS)
 
     def stop(self) -> None:
         """Stop the server; it writes its data first."""
         if self.process is not None:
-            processes.stop(self.process, STOP)
+            processes.stop(self.process, STOP_SIGNALS)
             self.process = None
 
-    def _stop_leftover(self) -> None:
-        """Stop a server that an earlier start left behind on our socket."""
+    def _stop_orphan(self) -> None:
+        """Stop a server that an earlier launcher left listening on the socket."""
         pid = self._server_pid()
-        if pid and processes.works_in(pid, self.places.valkey):
-            processes.stop_pid(pid, STOP)
+        if pid and processes.runs_in_directory(pid, self.paths.valkey):
+            processes.stop_pid(pid, STOP_SIGNALS)
 
     def _server_pid(self) -> int | None:
-        """Return the process that answers on our socket; None when nobody does or it still loads."""
-        once = Retry(NoBackoff(), 0)
-        client = redis.Redis(unix_socket_path=str(self.places.valkey_socket), socket_timeout=5, retry=once)
+        """Return the pid of the server on the socket, or None if no server is ready."""
+        no_retry = Retry(NoBackoff(), 0)
+        client = redis.Redis(unix_socket_path=str(self.paths.valkey_socket), socket_timeout=5, retry=no_retry)
         try:
             return int(client.info("server")["process_id"])
         except redis.RedisError:
@@ -83,8 +85,9 @@ class Valkey:
             client.close()
 
     def command(self) -> processes.Command:
-        """Return how the server is run."""
-        argv: list[str | Path] = [self.program, "--dir", self.places.valkey, "--unixsocket", self.places.valkey_socket]
+        argv: list[str | Path] = [self.binary, "--dir", self.paths.valkey, "--unixsocket", self.paths.valkey_socket]
         for name, value in SETTINGS.items():
             argv += [f"--{name}", value]
-        return processes.Command(argv=argv, folder=self.places.valkey, log=self.log, stop=STOP, who=self.who)
+        return processes.Command(
+            argv=argv, directory=self.paths.valkey, log=self.log, stop=STOP_SIGNALS, server_user=self.server_user
+        )

@@ -1,6 +1,6 @@
-"""Signals processes when the one that named them ends: reads `PID SIGNAL` lines until its standard input closes.
+"""A helper process that signals the launcher's children when the launcher exits.
 
-Signal 0 forgets the process.
+It reads `PID SIGNAL` lines until standard input closes, then sends the signals. Signal 0 cancels an earlier line.
 """
 
 import os
@@ -10,16 +10,15 @@ from contextlib import suppress
 
 
 def main() -> None:
-    """Remember each line; at the end of the input send every signal."""
     for ignored in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(ignored, signal.SIG_IGN)
     watched: dict[int, int] = {}
     for line in sys.stdin:
-        pid, number = line.split()
-        watched[int(pid)] = int(number)
-    for each in watched:
+        pid, signum = line.split()
+        watched[int(pid)] = int(signum)
+    for child_pid in watched:
         with suppress(ProcessLookupError, PermissionError):
-            os.kill(each, watched[each])
+            os.kill(child_pid, watched[child_pid])
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""The demo shop: what its orders come to."""
+"""The demo shop's scenarios produce the intended dead letters."""
 
 import signal
 from collections import Counter
@@ -7,21 +7,21 @@ from itertools import islice
 from typing import Any
 
 import pytest
+from deadletters.standalone.demo.orders import SCENARIOS, generate_orders
 from django.db import connection
 
-from deadletters.models import DeadLetter
+from deadletters.models import DeadLetter, RecoveryStatus
 from deadletters.standalone.demo import outages
 from deadletters.standalone.demo.handlers import pictures
 from deadletters.standalone.demo.models import CustomerBalance, FailedOrder, OrderTotal
-from deadletters.standalone.demo.orders import FATES, orders
 from queues import send
 from queues.testing import drain
 
 pytestmark = pytest.mark.django_db
 
 SOURCES = ("wh_inbox", "wh_outbox", "wh_perspective_events")
-FAIR_WEATHER = 0.0
-NORTH_IS_AWAY = outages.OUTAGES["warehouse north"] * 60.0
+NO_OUTAGE = 0.0
+WAREHOUSE_OUTAGE = outages.OUTAGES["warehouse north"] * 60.0
 BUGGY_RELEASE = outages.RELEASE_MINUTES * 60.0 + 60 * 1
 
 
@@ -30,30 +30,30 @@ class Killed(BaseException):
 
 
 @pytest.fixture(autouse=True)
-def fair(monkeypatch: pytest.MonkeyPatch) -> Callable[[float], None]:
-    """Let it be fair weather, or that of another time; killers only say so and reports take no time."""
+def set_time(monkeypatch: pytest.MonkeyPatch) -> Callable[[float], None]:
+    """Return a function that sets the outage clock. Also disables the demo's real sleeps and kills."""
 
-    def at(now: float) -> None:
-        monkeypatch.setattr(outages, "_now", lambda given: now if given is None else given)
+    def set_clock(now: float) -> None:
+        monkeypatch.setattr(outages, "_now", lambda timestamp: now if timestamp is None else timestamp)
 
     def kill(pid: int, number: int) -> None:
         assert number == signal.SIGKILL
         raise Killed("killed")
 
-    at(FAIR_WEATHER)
+    set_clock(NO_OUTAGE)
     monkeypatch.setattr(pictures, "SLOW_SECONDS", 0)
     monkeypatch.setattr(pictures.os, "kill", kill)
-    return at
+    return set_clock
 
 
-def run_all(orders_placed: list[dict[str, Any]]) -> None:
-    for order in orders_placed:
+def process_orders(orders: list[dict[str, Any]]) -> None:
+    for order in orders:
         send("shop.PlaceOrder", order, stream=f"order-{order['order_id']}")
-    settle()
+    drain_all()
 
 
-def settle() -> None:
-    """Drain until nothing waits, as if every wait were over."""
+def drain_all() -> None:
+    """Drain every queue until it is empty, skipping retry delays."""
     for _ in range(60):
         for source in SOURCES:
             drain(source)
@@ -64,118 +64,121 @@ def settle() -> None:
             cursor.execute(" UNION ALL ".join(f"SELECT 1 FROM {source}" for source in SOURCES))
             if not cursor.fetchall():
                 return
-    pytest.fail("something waits for ever")
+    pytest.fail("The queues did not drain.")
 
 
-def ordered(fate: str, number: int = 1, **other: Any) -> dict[str, Any]:
-    order = next(islice(orders(1), number, None))
+def build_order(scenario: str, number: int = 1, **overrides: Any) -> dict[str, Any]:
+    order = next(islice(generate_orders(1), number, None))
     address = {**order["address"], "country": "NO"}
-    return {**order, "fate": fate, "warehouse": "south", "address": address, **other}
+    return {**order, "scenario": scenario, "warehouse": "south", "address": address, **overrides}
 
 
-def letters(**wanted: Any) -> list[DeadLetter]:
-    return list(DeadLetter.objects.filter(**wanted).defer("envelope"))
+def get_letters(**filters: Any) -> list[DeadLetter]:
+    return list(DeadLetter.objects.filter(**filters).defer("envelope"))
 
 
-def test_an_order_without_a_fate_leaves_no_letter() -> None:
-    run_all([ordered("fine")])
+def test_successful_order_creates_no_letter() -> None:
+    process_orders([build_order("success")])
 
-    assert letters() == []
+    assert get_letters() == []
     assert OrderTotal.objects.count() == CustomerBalance.objects.count() == 1
 
 
-@pytest.mark.parametrize("fate", sorted(set(FATES) - {"bank pending", "flaky gateway", "flaky model", "exact bytes"}))
-def test_each_fate_leaves_letters(fate: str, fair: Callable[[float], None]) -> None:
-    if fate == "discount invoice":
-        fair(BUGGY_RELEASE)
+@pytest.mark.parametrize(
+    "scenario", sorted(set(SCENARIOS) - {"bank pending", "flaky gateway", "flaky model", "exact bytes"})
+)
+@pytest.mark.slow
+def test_failure_scenario_creates_letter(scenario: str, set_time: Callable[[float], None]) -> None:
+    if scenario == "discount invoice":
+        set_time(BUGGY_RELEASE)
 
-    run_all([ordered(fate)])
+    process_orders([build_order(scenario)])
 
-    assert letters(), fate
-
-
-@pytest.mark.parametrize("fate", ["bank pending", "flaky gateway", "flaky model", "exact bytes"])
-def test_what_passes_leaves_none(fate: str) -> None:
-    run_all([ordered(fate)])
-
-    assert letters() == []
+    assert get_letters(), scenario
 
 
-def test_all_fates_make_thirty_faults_of_all_sources_and_most_causes(fair: Callable[[float], None]) -> None:
-    fair(BUGGY_RELEASE)
-    run_all([ordered(fate, number) for number, fate in enumerate(FATES)])
+@pytest.mark.parametrize("scenario", ["bank pending", "flaky gateway", "flaky model", "exact bytes"])
+def test_transient_scenario_creates_no_letter(scenario: str) -> None:
+    process_orders([build_order(scenario)])
 
-    found = letters()
-    assert len({letter.error_fingerprint for letter in found}) >= 30
-    assert {letter.source_table for letter in found} == set(SOURCES)
+    assert get_letters() == []
+
+
+def test_scenarios_cover_all_sources_and_thirty_errors(set_time: Callable[[float], None]) -> None:
+    set_time(BUGGY_RELEASE)
+    process_orders([build_order(scenario, number) for number, scenario in enumerate(SCENARIOS)])
+
+    letters = get_letters()
+    assert len({letter.error_fingerprint for letter in letters}) >= 30
+    assert {letter.source_table for letter in letters} == set(SOURCES)
     causes = {"attempts_exhausted", "terminal", "delay_cap", "no_handler", "unreadable"}
-    assert {letter.cause for letter in found} == causes
-    assert Counter(letter.cause for letter in found)["unreadable"] == 3
+    assert {letter.cause for letter in letters} == causes
+    assert Counter(letter.cause for letter in letters)["unreadable"] == 3
 
 
-def test_a_misspelt_destination_is_a_letter_of_the_outbox() -> None:
-    run_all([ordered("misspelt destination")])
+def test_unknown_destination_creates_outbox_letter() -> None:
+    process_orders([build_order("misspelt destination")])
 
-    (letter,) = letters(source_table="wh_outbox")
+    (letter,) = get_letters(source_table="wh_outbox")
     assert letter.destination == "shop.warehosue"
 
 
-def test_an_event_of_an_unknown_shape_is_a_letter_of_its_perspective() -> None:
-    run_all([ordered("gift")])
+def test_invalid_event_creates_perspective_letter() -> None:
+    process_orders([build_order("gift")])
 
-    (letter,) = letters(source_table="wh_perspective_events")
+    (letter,) = get_letters(source_table="wh_perspective_events")
     assert letter.perspective_name == "order_totals"
 
 
-def test_an_upstream_that_is_away_is_back_later(fair: Callable[[float], None]) -> None:
-    fair(NORTH_IS_AWAY)
-    run_all([ordered("fine", warehouse="north")])
-    (letter,) = letters()
+def test_recovery_succeeds_after_outage(set_time: Callable[[float], None]) -> None:
+    set_time(WAREHOUSE_OUTAGE)
+    process_orders([build_order("success", warehouse="north")])
+    (letter,) = get_letters()
     assert "WarehouseUnreachable" in (letter.error_text or "")
 
-    fair(FAIR_WEATHER)
+    set_time(NO_OUTAGE)
     recover(letter)
 
     letter.refresh_from_db(fields=["recovery_status"])
-    assert letter.recovery_status == 3
+    assert letter.recovery_status == RecoveryStatus.RECOVERED
 
 
-def test_the_bug_of_a_release_is_gone_with_the_next(fair: Callable[[float], None]) -> None:
-    fair(BUGGY_RELEASE)
-    run_all([ordered("discount invoice")])
-    (letter,) = letters()
+def test_recovery_succeeds_only_after_fixed_release(set_time: Callable[[float], None]) -> None:
+    set_time(BUGGY_RELEASE)
+    process_orders([build_order("discount invoice")])
+    (letter,) = get_letters()
     recover(letter)
     assert DeadLetter.objects.get(pk=letter.pk).deaths == 2
 
-    fair(FAIR_WEATHER)
+    set_time(NO_OUTAGE)
     recover(letter)
 
     letter.refresh_from_db(fields=["recovery_status"])
-    assert letter.recovery_status == 3
+    assert letter.recovery_status == RecoveryStatus.RECOVERED
 
 
 def recover(letter: DeadLetter) -> None:
     with connection.cursor() as cursor:
         cursor.execute("SELECT recover_dead_letter(%s, 'olga')", [letter.pk])
         assert cursor.fetchone() == ("sent",)
-    settle()
+    drain_all()
 
 
-def test_every_fate_comes_within_one_round() -> None:
-    rounds = islice(orders(7), len(FATES) * 5 // 2 + 5)
+def test_every_scenario_appears_in_first_round() -> None:
+    rounds = islice(generate_orders(7), len(SCENARIOS) * 5 // 2 + 5)
 
-    assert {order["fate"] for order in rounds} == {*FATES, "fine"}
-
-
-def test_the_same_seed_gives_the_same_orders() -> None:
-    assert list(islice(orders(7), 50)) == list(islice(orders(7), 50))
+    assert {order["scenario"] for order in rounds} == {*SCENARIOS, "success"}
 
 
-def test_an_order_is_failed_while_its_payment_is_dead():
-    declined = next(order for order in orders(1) if order["fate"] == "declined")
-    run_all([declined])
-    assert FailedOrder.objects.get().why.endswith("51 insufficient funds")
+def test_orders_are_reproducible() -> None:
+    assert list(islice(generate_orders(7), 50)) == list(islice(generate_orders(7), 50))
 
-    send("shop.ChargeCard", {**declined, "cents": 1, "fate": "fine"})
-    settle()
+
+def test_order_is_marked_failed_until_payment_succeeds():
+    declined = next(order for order in generate_orders(1) if order["scenario"] == "declined")
+    process_orders([declined])
+    assert FailedOrder.objects.get().reason.endswith("51 insufficient funds")
+
+    send("shop.ChargeCard", {**declined, "cents": 1, "scenario": "success"})
+    drain_all()
     assert not FailedOrder.objects.exists()

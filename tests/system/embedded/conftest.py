@@ -1,4 +1,4 @@
-"""Data directories for real servers, and programs started around them."""
+"""Fixtures for tests that start their own embedded servers."""
 
 import os
 import shutil
@@ -6,42 +6,38 @@ import signal
 import subprocess
 import sys
 import tempfile
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
-LIMIT_SECONDS = 60
+from tests.support.launcher import Starter
 
 
 @pytest.fixture
-def place() -> Iterator[Path]:
-    """A folder that everybody can reach, unlike pytest's own, since as root the servers run as somebody else."""
-    folder = Path(tempfile.mkdtemp(prefix="dl-"))
-    folder.chmod(0o755)
-    yield folder
-    shutil.rmtree(folder)
+def shared_tmp() -> Iterator[Path]:
+    """A world-readable temporary directory. Under root, the server user cannot enter pytest's `tmp_path`."""
+    directory = Path(tempfile.mkdtemp(prefix="dl-"))
+    directory.chmod(0o755)
+    yield directory
+    shutil.rmtree(directory)
 
 
 @pytest.fixture(autouse=True)
-def _no_services_given(monkeypatch: pytest.MonkeyPatch) -> None:
+def _clear_environment(monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("DATABASE_URL", "CELERY_BROKER_URL", "DEADLETTERS_DATA_DIR", "DEADLETTERS_PORT", "DEADLETTERS_DEMO"):
         monkeypatch.delenv(name, raising=False)
 
 
-Starter = Callable[..., subprocess.Popen[str]]
-
-
 @pytest.fixture
-def start(place: Path) -> Iterator[Starter]:
-    """Start `deadletters ARGUMENTS`, its output in one pipe; what still runs afterwards is killed."""
+def start(shared_tmp: Path) -> Iterator[Starter]:
+    """Return a function that starts `deadletters` with merged output. Processes are killed after the test."""
     started: list[subprocess.Popen[str]] = []
 
     def start(*arguments: str, **environment: str) -> subprocess.Popen[str]:
         command = [sys.executable, "-m", "deadletters.standalone", *arguments]
-        variables = os.environ | {"DEADLETTERS_DATA_DIR": str(place / "data")} | environment
+        variables = os.environ | {"DEADLETTERS_DATA_DIR": str(shared_tmp / "data")} | environment
         process = subprocess.Popen(
             command, env=variables, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, start_new_session=True
         )
@@ -53,11 +49,3 @@ def start(place: Path) -> Iterator[Starter]:
         with suppress(ProcessLookupError):
             os.killpg(process.pid, signal.SIGKILL)
         process.communicate()
-
-
-def until(is_true: Callable[[], object], what: str) -> None:
-    """Look again and again until it is true."""
-    limit = time.monotonic() + LIMIT_SECONDS
-    while not is_true():
-        assert time.monotonic() < limit, f"never came true: {what}"
-        time.sleep(0.02)

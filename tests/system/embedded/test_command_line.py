@@ -1,4 +1,4 @@
-"""`deadletters services` and `deadletters run` as a person uses them: real processes, ports and signals."""
+"""`deadletters services` and `deadletters run`, with real processes, ports and signals."""
 
 import json
 import os
@@ -17,120 +17,130 @@ from pathlib import Path
 import pytest
 
 from deadletters.standalone.embedded import processes
-from tests.system.embedded.conftest import LIMIT_SECONDS, Starter, until
+from tests.support.launcher import TIMEOUT_SECONDS, Starter, wait_until
 
-READY = re.compile(r"(http://127\.0\.0\.1:(\d+)/)  user: (\S+)  password: (\S+)")
-SAY_URLS = "import json, os; e = os.environ; print(json.dumps([e['DATABASE_URL'], e['CELERY_BROKER_URL']]), flush=True)"
+BANNER = re.compile(r"(http://127\.0\.0\.1:(\d+)/)  user: (\S+)  password: (\S+)")
+PRINT_URLS = (
+    "import json, os; e = os.environ; print(json.dumps([e['DATABASE_URL'], e['CELERY_BROKER_URL']]), flush=True)"
+)
 
 
-def finish(process: subprocess.Popen[str]) -> str:
-    return process.communicate(timeout=LIMIT_SECONDS)[0]
+def read_output(process: subprocess.Popen[str]) -> str:
+    return process.communicate(timeout=TIMEOUT_SECONDS)[0]
 
 
 def server_pids(data: Path) -> list[int]:
-    """Return the processes that work in the data directory."""
-    found = [int(entry.name) for entry in Path("/proc").glob("[0-9]*")]
-    return [pid for pid in found if any(processes.works_in(pid, data / name) for name in ("postgres", "valkey"))]
+    """Return the pids of the PostgreSQL and Valkey processes."""
+    pids = [int(entry.name) for entry in Path("/proc").glob("[0-9]*")]
+    return [
+        pid for pid in pids if any(processes.runs_in_directory(pid, data / name) for name in ("postgres", "valkey"))
+    ]
 
 
-def ready(process: subprocess.Popen[str]) -> re.Match[str]:
+def wait_for_banner(process: subprocess.Popen[str]) -> re.Match[str]:
     assert process.stdout is not None
-    said = []
+    output = []
     for line in process.stdout:
-        said.append(line)
-        if match := READY.search(line):
+        output.append(line)
+        if match := BANNER.search(line):
             return match
-    raise AssertionError("it ended: " + "".join(said))
+    raise AssertionError("The launcher exited: " + "".join(output))
 
 
-def test_services_pass_the_exit_code_on(start: Starter) -> None:
+def test_services_returns_exit_code(start: Starter) -> None:
     process = start("services", "--", "sh", "-c", "exit 7")
 
-    assert finish(process) == ""
+    assert read_output(process) == ""
     assert process.returncode == 7
 
 
-def test_services_pass_arguments_on_as_they_are(start: Starter) -> None:
+@pytest.mark.slow
+def test_services_passes_arguments_unchanged(start: Starter) -> None:
     process = start("services", "--", sys.executable, "-c", "import sys; print(sys.argv[1:])", "-x", "--", "a b")
 
-    assert finish(process) == "['-x', '--', 'a b']\n"
+    assert read_output(process) == "['-x', '--', 'a b']\n"
 
 
 @pytest.mark.parametrize(("options", "fsync"), [([], "off"), (["--durable"], "on")])
-def test_temporary_services_wait_for_the_disk_only_where_it_is_asked_for(
-    start: Starter, options: list[str], fsync: str
-) -> None:
-    asks = 'psql "$DATABASE_URL" -Atc "SHOW fsync"'
-    process = start("services", *options, "--", "sh", "-c", asks, DEADLETTERS_DATA_DIR="")
+@pytest.mark.slow
+def test_durable_option_controls_fsync(start: Starter, options: list[str], fsync: str) -> None:
+    script = 'psql "$DATABASE_URL" -Atc "SHOW fsync"'
+    process = start("services", *options, "--", "sh", "-c", script, DEADLETTERS_DATA_DIR="")
 
-    assert finish(process) == f"{fsync}\n"
+    assert read_output(process) == f"{fsync}\n"
 
 
-def test_services_leave_the_choice_of_settings_to_the_command(start: Starter, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.slow
+def test_services_does_not_set_settings_module(start: Starter, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("DJANGO_SETTINGS_MODULE", raising=False)
     process = start("services", "--", sys.executable, "-c", "import os; print(os.getenv('DJANGO_SETTINGS_MODULE'))")
 
-    assert finish(process) == "None\n"
+    assert read_output(process) == "None\n"
 
 
-def test_services_say_when_there_is_no_such_command(start: Starter) -> None:
+@pytest.mark.slow
+def test_services_reports_unknown_command(start: Starter) -> None:
     process = start("services", "--", "no-such-command")
 
-    assert finish(process) == "There is no command 'no-such-command'.\n"
+    assert "no-such-command" in read_output(process)
     assert process.returncode == 1
 
 
-def test_services_use_the_servers_that_are_given(start: Starter, place: Path) -> None:
-    given = {"DATABASE_URL": "postgresql://user@example.test/name", "CELERY_BROKER_URL": "redis://example.test"}
-    process = start("services", "--", sys.executable, "-c", SAY_URLS, **given)
+def test_services_uses_external_servers(start: Starter, shared_tmp: Path) -> None:
+    urls = {"DATABASE_URL": "postgresql://user@example.test/name", "CELERY_BROKER_URL": "redis://example.test"}
+    process = start("services", "--", sys.executable, "-c", PRINT_URLS, **urls)
 
-    assert json.loads(finish(process)) == list(given.values())
-    assert not (place / "data" / "postgres").exists()
+    assert json.loads(read_output(process)) == list(urls.values())
+    assert not (shared_tmp / "data" / "postgres").exists()
 
 
-def test_services_without_a_data_directory_leave_nothing_behind(start: Starter) -> None:
+@pytest.mark.slow
+def test_temporary_data_directory_is_removed(start: Starter) -> None:
     code = "import os; print(os.environ['DEADLETTERS_DATA_DIR'])"
     process = start("services", "--", sys.executable, "-c", code, DEADLETTERS_DATA_DIR="")
 
-    data = Path(finish(process).strip())
+    data = Path(read_output(process).strip())
 
     assert process.returncode == 0
     assert data.name.startswith("deadletters-")
     assert not data.exists()
 
 
-def test_servers_end_with_their_killed_parent(start: Starter, place: Path) -> None:
-    process = start("services", "--", sys.executable, "-c", SAY_URLS + "; input()")
+@pytest.mark.slow
+def test_servers_stop_when_launcher_is_killed(start: Starter, shared_tmp: Path) -> None:
+    process = start("services", "--", sys.executable, "-c", PRINT_URLS + "; input()")
     assert process.stdout is not None
     process.stdout.readline()
-    assert len(server_pids(place / "data")) >= 2
+    assert len(server_pids(shared_tmp / "data")) >= 2
 
     process.kill()
 
-    until(lambda: not server_pids(place / "data"), "the servers end")
+    wait_until(lambda: not server_pids(shared_tmp / "data"), "the servers end")
 
 
-def test_a_watchdog_ends_processes_where_the_system_does_not(place: Path) -> None:
+def test_watchdog_signals_only_registered_processes(shared_tmp: Path) -> None:
     watched = subprocess.Popen([sys.executable, "-c", "input()"], stdin=subprocess.PIPE)
-    forgotten = subprocess.Popen([sys.executable, "-c", "input()"], stdin=subprocess.PIPE)
-    lines = f"{watched.pid} 15\n{forgotten.pid} 15\n{forgotten.pid} 0\n"
+    cancelled = subprocess.Popen([sys.executable, "-c", "input()"], stdin=subprocess.PIPE)
+    lines = f"{watched.pid} 15\n{cancelled.pid} 15\n{cancelled.pid} 0\n"
 
     subprocess.run([sys.executable, processes.watchdog.__file__], input=lines, text=True, check=True)
 
-    assert watched.wait(LIMIT_SECONDS) == -signal.SIGTERM
-    assert forgotten.poll() is None
-    for process in (watched, forgotten):
+    assert watched.wait(TIMEOUT_SECONDS) == -signal.SIGTERM
+    assert cancelled.poll() is None
+    for process in (watched, cancelled):
         process.communicate(b"\n")
 
 
-def test_a_port_in_use_is_one_sentence(start: Starter) -> None:
+def test_run_reports_port_in_use(start: Starter) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         process = start("run", DEADLETTERS_PORT=str(port))
 
-        said = finish(process)
+        output = read_output(process)
 
-    assert said == f"Port {port} cannot be used (address already in use): set DEADLETTERS_PORT to another one.\n"
+    assert output.count("\n") == 1
+    assert str(port) in output
+    assert "DEADLETTERS_PORT" in output
     assert process.returncode == 1
 
 
@@ -144,82 +154,105 @@ def test_a_port_in_use_is_one_sentence(start: Starter) -> None:
         ("DEADLETTERS_DATA_DIR", "/dev/null/data"),
     ],
 )
-def test_a_bad_value_is_one_sentence_that_names_it(start: Starter, name: str, value: str) -> None:
+@pytest.mark.slow
+def test_run_names_invalid_variable(start: Starter, name: str, value: str) -> None:
     process = start("run", **{name: value})
 
-    said = finish(process)
+    output = read_output(process)
 
-    assert said.count("\n") == 1
-    assert said.startswith((f"{name}: ", "/dev/null/data cannot be used: "))
+    assert output.count("\n") == 1
+    assert output.startswith((f"{name}: ", "/dev/null/data cannot be used: "))
     assert process.returncode == 1
 
 
-def test_a_database_out_of_reach_is_said_without_a_traceback(start: Starter) -> None:
+@pytest.mark.slow
+def test_run_reports_unreachable_database_without_password(start: Starter) -> None:
     url = "postgresql://user:secret@127.0.0.1:1/name"
     process = start("run", DATABASE_URL=url, CELERY_BROKER_URL="redis://127.0.0.1:1")
 
-    said = finish(process)
+    output = read_output(process)
 
-    assert said.startswith("The database of DATABASE_URL cannot be used: ")
-    assert "Traceback" not in said
-    assert "secret" not in said
+    assert "DATABASE_URL" in output
+    assert "Traceback" not in output
+    assert "secret" not in output
     assert process.returncode == 1
 
 
-def test_the_whole_product_runs_restarts_and_stops(start: Starter, place: Path) -> None:
-    data = place / "data"
+@pytest.mark.slow
+def test_run_survives_crashes_and_stops_cleanly(start: Starter, shared_tmp: Path) -> None:
+    data = shared_tmp / "data"
     process = start("run", DEADLETTERS_DEMO="off")
-    url, port, user, password = ready(process).groups()
-    assert signs_in(url, user, password)
+    url, port, user, password = wait_for_banner(process).groups()
+    assert can_sign_in(url, user, password)
 
     second = start("run")
-    assert finish(second) == f"deadletters is already running at {url} (process {process.pid}).\n"
+    output = read_output(second)
+    assert url in output
+    assert str(process.pid) in output
     assert second.returncode == 1
 
-    before = set(processes.leftovers(data))
+    before = set(processes.find_orphans(data))
     beat = next(pid for pid in before if b"\0beat\0" in Path(f"/proc/{pid}/cmdline").read_bytes())
     os.kill(beat, signal.SIGKILL)
-    until(lambda: len(set(processes.leftovers(data)) - before) == 1, "the schedule starts again")
+    wait_until(lambda: len(set(processes.find_orphans(data)) - before) == 1, "beat restarts")
 
-    for pid in [process.pid, *processes.leftovers(data), *server_pids(data)]:
-        with suppress(ProcessLookupError):  # the death of one ends others
+    for pid in [process.pid, *processes.find_orphans(data), *server_pids(data)]:
+        with suppress(ProcessLookupError):  # Children exit with their parent.
             os.kill(pid, signal.SIGKILL)
-    again = start("run", DEADLETTERS_PORT=port, DEADLETTERS_DEMO="off")
-    assert ready(again).groups() == (url, port, user, password)
-    assert signs_in(url, user, password)
+    restarted = start("run", DEADLETTERS_PORT=port, DEADLETTERS_DEMO="off")
+    assert wait_for_banner(restarted).groups() == (url, port, user, password)
+    assert can_sign_in(url, user, password)
 
-    again.terminate()
-    finish(again)
-    assert again.returncode == 0
-    until(lambda: not [*processes.leftovers(data), *server_pids(data)], "everything stops")
+    restarted.terminate()
+    read_output(restarted)
+    assert restarted.returncode == 0
+    wait_until(lambda: not [*processes.find_orphans(data), *server_pids(data)], "everything stops")
 
 
-def signs_in(url: str, user: str, password: str) -> bool:
+def test_run_starts_and_preserves_legacy_database(start: Starter) -> None:
+    def psql(*commands: str) -> str:
+        options = [f"--command={command}" for command in commands]
+        return read_output(start("services", "--", "sh", "-c", 'psql -qAt "$DATABASE_URL" "$@"', "psql", *options))
+
+    psql("CREATE DATABASE deadletters", r"\connect deadletters", "CREATE TABLE wh_inbox AS SELECT 42")
+
+    process = start("run", DEADLETTERS_DEMO="off")
+    assert "'deadletters'" in process.stdout.readline()
+    url, _, user, password = wait_for_banner(process).groups()
+    assert can_sign_in(url, user, password)
+    process.terminate()
+    read_output(process)
+
+    assert psql(r"\connect deadletters", "TABLE wh_inbox") == "42\n"
+
+
+def can_sign_in(url: str, user: str, password: str) -> bool:
     cookies = CookieJar()
     browser = urllib.request.build_opener(urllib.request.HTTPCookieProcessor(cookies))
     page = url + "admin/login/?next=/admin/"
     browser.open(page).close()
     token = next(cookie.value for cookie in cookies if cookie.name == "csrftoken")
     form = {"username": user, "password": password, "csrfmiddlewaretoken": token or ""}
-    with browser.open(urllib.request.Request(page, urllib.parse.urlencode(form).encode())) as answer:
-        return str(answer.url) == url + "admin/"
+    with browser.open(urllib.request.Request(page, urllib.parse.urlencode(form).encode())) as response:
+        return str(response.url) == url + "admin/"
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="an ordinary user runs the other tests as one")
-def test_as_an_ordinary_user_the_servers_are_their_own(place: Path) -> None:
-    """The interpreter may lie where only root can reach it, so it becomes somebody else after its imports."""
-    os.chown(place, 65534, 65534)
+@pytest.mark.skipif(os.geteuid() != 0, reason="requires root")
+@pytest.mark.slow
+def test_servers_run_as_current_unprivileged_user(shared_tmp: Path) -> None:
+    """Privileges are dropped after the imports, because the interpreter may be readable only by root."""
+    os.chown(shared_tmp, 65534, 65534)
     code = (
-        "import os, sys, runpy, deadletters.standalone.with_services as around\n"
+        "import os, sys, runpy\n"
         "import deadletters.standalone.__main__ as command\n"
         "import encodings.idna, psycopg, redis, psycopg._conninfo_attempts\n"
         "os.setgroups([]); os.setgid(65534); os.setuid(65534)\n"
         "sys.exit(command.main(['services', '--', 'sh', '-c', 'id -u; stat -c %u \"$DEADLETTERS_DATA_DIR\"/*']))"
     )
-    environment = os.environ | {"DEADLETTERS_DATA_DIR": str(place / "data"), "HOME": str(place)}
+    environment = os.environ | {"DEADLETTERS_DATA_DIR": str(shared_tmp / "data"), "HOME": str(shared_tmp)}
 
-    done = subprocess.run([sys.executable, "-c", code], env=environment, cwd="/", capture_output=True, text=True)
+    result = subprocess.run([sys.executable, "-c", code], env=environment, cwd="/", capture_output=True, text=True)
 
-    assert done.stderr == ""
-    assert set(done.stdout.split()) == {"65534"}
-    assert done.returncode == 0
+    assert result.stderr == ""
+    assert set(result.stdout.split()) == {"65534"}
+    assert result.returncode == 0

@@ -17,9 +17,9 @@ from uuid import uuid4
 import psycopg
 import redis
 
-from deadletters.standalone.embedded.paths import Places, make_data_dir
+from deadletters.standalone.embedded.paths import DataPaths, make_data_dir
 from deadletters.standalone.embedded.postgres import Postgres
-from deadletters.standalone.embedded.services import Services, held, services
+from deadletters.standalone.embedded.services import Services, create_services, lock_data_dir
 from deadletters.standalone.embedded.valkey import Valkey
 from tests.system.worker.conftest import DEADLINE, Fork, Shop, eventually, started_forge
 
@@ -135,14 +135,14 @@ def island_servers() -> Iterator[Services]:
     """Start PostgreSQL and Valkey, where the user who runs them can reach their data; what is committed is kept."""
     data = make_data_dir(Path(tempfile.mkdtemp(prefix="dl-island-")))
     try:
-        with held(Places(data=data)):
-            made = services(Places(data=data), database=True, broker=True)
+        with lock_data_dir(DataPaths(data=data)):
+            made = create_services(DataPaths(data=data), database=True, broker=True)
             try:
                 made.start()
                 yield made
             finally:
                 made.stop()
-                shutil.rmtree(made.places.sockets, ignore_errors=True)
+                shutil.rmtree(made.paths.sockets, ignore_errors=True)
     finally:
         shutil.rmtree(data, ignore_errors=True)
 

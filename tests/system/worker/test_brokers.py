@@ -17,8 +17,8 @@ from django.db.models.functions import Now
 from kombu import Connection, Exchange, Producer, Queue
 
 from deadletters.models import DeadLetter
-from deadletters.standalone.embedded.paths import Places, make_data_dir
-from deadletters.standalone.embedded.services import held, services
+from deadletters.standalone.embedded.paths import DataPaths, make_data_dir
+from deadletters.standalone.embedded.services import create_services, lock_data_dir
 from deadletters.standalone.embedded.valkey import SETTINGS
 from queues import NewMessage, circuits, publish
 from queues.core.exceptions import ConsumerRejected, DestinationMissing, NotReady, PublishUnconfirmed
@@ -63,10 +63,10 @@ def rabbit(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Broker]:
 def valkey() -> Iterator[Broker]:
     data = make_data_dir(Path(tempfile.mkdtemp(prefix="dl-broker-")))
     try:
-        with held(Places(data=data)), pytest.MonkeyPatch.context() as patch:
+        with lock_data_dir(DataPaths(data=data)), pytest.MonkeyPatch.context() as patch:
             # By default, Valkey may confirm a write before it reaches the disk.
             patch.setitem(SETTINGS, "appendfsync", "always")
-            servers = services(Places(data=data), database=False, broker=True)
+            servers = create_services(DataPaths(data=data), database=False, broker=True)
             server = servers.valkey
             assert server is not None
 
@@ -80,7 +80,7 @@ def valkey() -> Iterator[Broker]:
                 yield Broker(url=servers.environment["CELERY_BROKER_URL"], kill=kill, start=server.start)
             finally:
                 servers.stop()
-                shutil.rmtree(servers.places.sockets, ignore_errors=True)
+                shutil.rmtree(servers.paths.sockets, ignore_errors=True)
     finally:
         shutil.rmtree(data, ignore_errors=True)
 

@@ -22,10 +22,10 @@ def test_a_killed_drain_is_not_handed_out_again_by_the_broker() -> None:
 
 
 def test_each_source_has_a_queue_and_the_worker_of_the_product_takes_from_all() -> None:
-    from deadletters.standalone.run import _worker
+    from deadletters.standalone.run import _worker_arguments
 
     assert {INBOX: "inbox", OUTBOX: "outbox", PERSPECTIVES: "perspective"} == CELERY_QUEUES
-    arguments = _worker(8300)
+    arguments = _worker_arguments(8300)
     taken = set(arguments[arguments.index("-Q") + 1].split(","))
     assert set(CELERY_QUEUES.values()) <= taken
 

@@ -1,6 +1,7 @@
-"""Handlers of the demo shop: they succeed, fail, wait and die as real ones do.
+"""Handlers of the demo shop. Their bugs are deliberate.
 
-What an order meets is its fate, dealt by its sender; some faults pass with the clock or the next cycle, some never.
+Each order has a `scenario` that selects the failure to simulate. Some failures are permanent, and others clear with
+time or on recovery. Most are raised in small helper functions so that the dashboard has realistic tracebacks to show.
 """
 
 from deadletters.standalone.demo.handlers import (

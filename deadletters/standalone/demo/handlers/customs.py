@@ -1,9 +1,9 @@
-"""Declaring goods: countries that get nothing, tariffs that nobody knows, documents that are not well-formed."""
+"""Customs declarations. Simulates embargoes, unknown tariffs and malformed XML."""
 
 from typing import Any
 from xml.etree import ElementTree
 
-from deadletters.standalone.demo.handlers.about import about
+from deadletters.standalone.demo.handlers.common import get_subjects
 from queues import Message, Subject, Terminal, attributed, handles
 
 TARIFFS = {
@@ -18,7 +18,7 @@ TARIFFS = {
 
 
 class Embargo(Exception):
-    """Nothing may be sent there."""
+    """The destination country is under embargo."""
 
 
 @handles("shop.DeclareGoods", max_attempts=2)
@@ -26,18 +26,18 @@ def declare_goods(message: Message) -> None:
     """Declare a parcel that leaves the country."""
     order = message.payload
     declaration = f"dec-{order['order_id']}"
-    with attributed(*about(order), Subject("declaration", declaration), country=order["address"]["country"]):
-        if order["fate"] == "embargo":
+    with attributed(*get_subjects(order), Subject("declaration", declaration), country=order["address"]["country"]):
+        if order["scenario"] == "embargo":
             raise Terminal(Embargo("licence 0C003 is missing"))
-        codes = [_tariff(line, order["fate"]) for line in order["lines"]]
-        _check(codes, order)
+        codes = [_get_tariff(line, order["scenario"]) for line in order["lines"]]
+        _validate_declaration(codes, order)
 
 
-def _tariff(line: dict[str, Any], fate: str) -> str:
-    return TARIFFS[f"{line['sku']}-xl" if fate == "no tariff" else line["sku"]]
+def _get_tariff(line: dict[str, Any], scenario: str) -> str:
+    return TARIFFS[f"{line['sku']}-xl" if scenario == "no tariff" else line["sku"]]
 
 
-def _check(codes: list[str], order: dict[str, Any]) -> None:
+def _validate_declaration(codes: list[str], order: dict[str, Any]) -> None:
     items = "".join(f"<item>{code}</item>" for code in codes)
-    end = "" if order["fate"] == "bad declaration" else "</declaration>"
+    end = "" if order["scenario"] == "bad declaration" else "</declaration>"
     ElementTree.fromstring(f"<declaration>{items}{end}")  # noqa: S314 - our own text

@@ -1,49 +1,49 @@
-"""Checking for fraud: a model that is asked over the network, and is away for a minute now and then."""
+"""Fraud checks. Simulates a remote scoring model with periodic outages."""
 
 from datetime import date
 from typing import Any
 
-from deadletters.standalone.demo.handlers.about import about, stream_of
-from deadletters.standalone.demo.outages import is_away
+from deadletters.standalone.demo.handlers.common import get_stream, get_subjects
+from deadletters.standalone.demo.outages import is_down
 from queues import Message, Terminal, attributed, handles, send
 
 
 class FraudSuspected(Exception):
-    """The model said no."""
+    """The order's fraud score is too high."""
 
     code = "rule_17"
 
 
 class ModelUnavailable(Exception):
-    """The model's server said that it is busy."""
+    """The scoring service returned HTTP 503."""
 
     status_code = 503
 
 
 @handles("shop.CheckFraud", max_attempts=2)
 def check_fraud(message: Message) -> None:
-    """Score an order, and ask for its payment."""
+    """Score an order, then request payment."""
     order = message.payload
-    with attributed(*about(order), cents=order["cents"]):
-        _ask_model(order, message.meta.attempts)
-        if _score(order) > 90:
+    with attributed(*get_subjects(order), cents=order["cents"]):
+        _call_model(order, message.meta.attempts)
+        if _get_score(order) > 90:
             raise Terminal(FraudSuspected(f"score 97 for order {order['order_id']}"))
-        _age(order)
-    send("shop.ChargeCard", order, stream=stream_of(order))
+        _parse_birthday(order)
+    send("shop.ChargeCard", order, stream=get_stream(order))
 
 
-def _ask_model(order: dict[str, Any], attempt: int) -> None:
-    is_asked = order["order_id"].endswith(("3", "6"))  # the others are known customers
-    if (is_asked and is_away("fraud model")) or (order["fate"] == "flaky model" and attempt == 1):
-        raise ModelUnavailable("POST https://fraud.example/score?api_key=sk-live-9f3 answered 503")
+def _call_model(order: dict[str, Any], attempt: int) -> None:
+    needs_check = order["order_id"].endswith(("3", "6"))  # the others are known customers
+    if (needs_check and is_down("fraud model")) or (order["scenario"] == "flaky model" and attempt == 1):
+        raise ModelUnavailable("POST https://fraud.example/score?api_key=sk-live-9f3 returned 503")
 
 
-def _score(order: dict[str, Any]) -> int:
-    scores = {} if order["fate"] == "no score" else {order["customer"]: 12}
-    if order["fate"] == "fraud suspected":
+def _get_score(order: dict[str, Any]) -> int:
+    scores = {} if order["scenario"] == "no score" else {order["customer"]: 12}
+    if order["scenario"] == "fraud suspected":
         scores[order["customer"]] = 97
     return scores[order["customer"]]
 
 
-def _age(order: dict[str, Any]) -> date:
-    return date.fromisoformat("1990-02-30" if order["fate"] == "odd birthday" else "1990-02-28")
+def _parse_birthday(order: dict[str, Any]) -> date:
+    return date.fromisoformat("1990-02-30" if order["scenario"] == "invalid birthday" else "1990-02-28")

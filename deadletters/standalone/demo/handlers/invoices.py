@@ -1,9 +1,9 @@
-"""Printing invoices: a release has a bug with discounts, and the next one has not."""
+"""Invoices. Simulates a bug that the next release fixes."""
 
 from typing import Any
 
-from deadletters.standalone.demo.handlers.about import about, stream_of
-from deadletters.standalone.demo.outages import release
+from deadletters.standalone.demo.handlers.common import get_stream, get_subjects
+from deadletters.standalone.demo.outages import get_release
 from queues import Message, Subject, attributed, handles, send
 
 
@@ -11,13 +11,13 @@ from queues import Message, Subject, attributed, handles, send
 def print_invoice(message: Message) -> None:
     """Print an invoice, and send the receipt."""
     order = message.payload
-    build, has_bug = release()
-    with attributed(*about(order), Subject("invoice", f"inv-{order['order_id']}"), shop_release=build):
-        if has_bug and (order["fate"] == "discount invoice" or order["order_id"].endswith("7")):
+    build, has_bug = get_release()
+    with attributed(*get_subjects(order), Subject("invoice", f"inv-{order['order_id']}"), shop_release=build):
+        if has_bug and (order["scenario"] == "discount invoice" or order["order_id"].endswith("7")):
             _print_discount(order)
-    send("shop.SendReceipt", order, stream=stream_of(order))
+    send("shop.SendReceipt", order, stream=get_stream(order))
 
 
 def _print_discount(order: dict[str, Any]) -> str:
-    rebate: Any = order.get("discount")  # the bug: orders without a discount have none
+    rebate: Any = order.get("discount")  # Deliberate bug: this is None for orders without a discount.
     return f"{rebate['percent']} %"

@@ -1,9 +1,9 @@
-"""Placing orders: where every message of an order begins."""
+"""Order placement, which sends all the other messages of an order."""
 
 from typing import Any
 
-from deadletters.standalone.demo.handlers.about import about, stream_of
-from deadletters.standalone.demo.poison import BYTES, send_bytes
+from deadletters.standalone.demo.handlers.common import get_stream, get_subjects
+from deadletters.standalone.demo.malformed import RAW_PAYLOADS, send_bytes
 from queues import Message, Terminal, append_event, attributed, handles, publish, send
 
 
@@ -13,62 +13,58 @@ class EmptyOrder(Exception):
 
 @handles("shop.PlaceOrder", max_attempts=3)
 def place_order(message: Message) -> None:
-    """Check an order, and tell everybody who works on it; an order without lines is the sender's bug."""
+    """Validate an order and start fulfilment."""
     order = message.payload
-    with attributed(*about(order), lines=len(order["lines"]), fate=order["fate"]):
-        cents = _total(order) - _discount(order)
-        _refuse_negative(order, cents)
+    with attributed(*get_subjects(order), lines=len(order["lines"]), scenario=order["scenario"]):
+        cents = _calculate_total(order) - _get_discount(order)
+        assert cents >= 0, f"order {order['order_id']} has a negative total: {cents}"
         placed = {**order, "cents": cents}
-        _tell(placed)
-        _also_send(placed)
+        _start_fulfilment(placed)
+        _send_scenario_messages(placed)
 
 
-def _total(order: dict[str, Any]) -> int:
-    lines = [] if order["fate"] == "no lines" else order["lines"]
+def _calculate_total(order: dict[str, Any]) -> int:
+    lines = [] if order["scenario"] == "no lines" else order["lines"]
     if not lines:
         raise Terminal(EmptyOrder(f"order {order['order_id']} has no line"))
-    return sum(_quantity(line, order["fate"]) * int(line["cents"]) for line in lines)
+    return sum(_parse_quantity(line, order["scenario"]) * int(line["cents"]) for line in lines)
 
 
-def _quantity(line: dict[str, Any], fate: str) -> int:
-    return int("a dozen" if fate == "bad quantity" else line["quantity"])
+def _parse_quantity(line: dict[str, Any], scenario: str) -> int:
+    return int("a dozen" if scenario == "bad quantity" else line["quantity"])
 
 
-def _discount(order: dict[str, Any]) -> int:
-    return 10_000_000 if order["fate"] == "too much discount" else 0
+def _get_discount(order: dict[str, Any]) -> int:
+    return 10_000_000 if order["scenario"] == "too much discount" else 0
 
 
-def _refuse_negative(order: dict[str, Any], cents: int) -> None:
-    assert cents >= 0, f"order {order['order_id']} comes to {cents} cents"
-
-
-def _tell(order: dict[str, Any]) -> None:
-    stream = stream_of(order)
+def _start_fulfilment(order: dict[str, Any]) -> None:
+    stream = get_stream(order)
     event = {"order_id": order["order_id"], "lines": len(order["lines"]), "total": {"cents": order["cents"]}}
-    if order["fate"] == "gift":
-        event["total"] = None  # the shape that the projection does not know
-    if order["fate"] == "unknown field":
+    if order["scenario"] == "gift":
+        event["total"] = None  # The order_totals perspective does not expect this.
+    if order["scenario"] == "unknown field":
         event["lines"] = 0
     append_event(stream, "shop.OrderPlaced", event)
-    destination = "shop.warehosue" if order["fate"] == "misspelt destination" else "shop.warehouse"
+    destination = "shop.warehosue" if order["scenario"] == "misspelt destination" else "shop.warehouse"
     publish("shop.PickOrder", order, destination=destination, stream=stream, max_attempts=3)
     send("shop.CheckFraud", order, stream=stream)
 
 
-def _also_send(order: dict[str, Any]) -> None:
-    if order["fate"] in BYTES:
-        send_bytes(order["fate"], order["order_id"])
-    if order["fate"] == "retired command":
+def _send_scenario_messages(order: dict[str, Any]) -> None:
+    if order["scenario"] in RAW_PAYLOADS:
+        send_bytes(order["scenario"], order["order_id"])
+    if order["scenario"] == "retired command":
         send("shop.NotifyFax", {"order_id": order["order_id"]})
-    if order["fate"] in ("huge picture", "killer"):
-        for number in range(4):  # neighbours of a killer are released, and handled after it
+    if order["scenario"] in ("huge picture", "worker crash"):
+        for number in range(4):  # Only one of the four fails; the others must be unaffected.
             send("shop.ResizePicture", {**order, "number": number})
-    if order["fate"] == "slow report":
+    if order["scenario"] == "slow report":
         send("shop.WriteReport", order)
 
 
 @handles("shop.ImportOrder", max_attempts=3)
 def import_order(message: Message) -> None:
-    """Take an order of a partner, exactly as it was written."""
-    with attributed(*about(message.payload)):
+    """Import a partner's order. The demo sends this type with malformed payloads."""
+    with attributed(*get_subjects(message.payload)):
         _ = message.payload["cents"] + 0

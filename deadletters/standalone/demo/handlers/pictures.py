@@ -1,11 +1,11 @@
-"""Pictures and reports: what eats memory, kills its process once in a while, or is slow."""
+"""Pictures and reports. Simulates memory errors, a worker crash and a slow handler."""
 
 import os
 import signal
 import time
 from typing import Any
 
-from deadletters.standalone.demo.handlers.about import about
+from deadletters.standalone.demo.handlers.common import get_subjects
 from queues import Message, Subject, attributed, handles
 
 SLOW_SECONDS = 1.5
@@ -13,12 +13,12 @@ SLOW_SECONDS = 1.5
 
 @handles("shop.ResizePicture", max_attempts=2)
 def resize_picture(message: Message) -> None:
-    """Resize a picture. One is a killer: its process ends, and another one takes its place."""
+    """Resize a picture. The "worker crash" scenario kills the worker process."""
     picture = message.payload
-    with attributed(*about(picture), Subject("picture", f"{picture['order_id']}-{picture['number']}")):
-        if picture["number"] == 1 and picture["fate"] == "killer":
+    with attributed(*get_subjects(picture), Subject("picture", f"{picture['order_id']}-{picture['number']}")):
+        if picture["number"] == 1 and picture["scenario"] == "worker crash":
             os.kill(os.getpid(), signal.SIGKILL)
-        if picture["number"] == 2 and picture["fate"] == "huge picture":
+        if picture["number"] == 2 and picture["scenario"] == "huge picture":
             _decode(picture)
 
 
@@ -28,8 +28,8 @@ def _decode(picture: dict[str, Any]) -> None:
 
 @handles("shop.WriteReport", max_attempts=2)
 def write_report(message: Message) -> None:
-    """Write a report, slowly: what was claimed together with it is given back meanwhile."""
-    with attributed(*about(message.payload)):
+    """Write a slow report that fails until it is recovered."""
+    with attributed(*get_subjects(message.payload)):
         time.sleep(SLOW_SECONDS)
         if message.meta.cycle == 1:
             raise OSError(28, "No space left on device", f"/srv/reports/{message.payload['order_id']}.pdf")

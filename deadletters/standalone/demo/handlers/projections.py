@@ -1,4 +1,4 @@
-"""Perspectives of the shop: what orders came to, and what customers paid."""
+"""Perspectives (projections) that maintain order totals and customer balances."""
 
 from django.db.models import F
 
@@ -8,7 +8,7 @@ from queues import Message, Subject, attributed, projects
 
 @projects("order_totals", "shop.OrderPlaced", max_attempts=3)
 def order_totals(message: Message) -> None:
-    """Keep what an order came to. The bug: gifts have no total."""
+    """Store an order's total. Deliberately fails for gifts, which have none."""
     event = message.payload
     with attributed(Subject("order", event["order_id"])):
         cents = event["total"]["cents"]
@@ -19,7 +19,7 @@ def order_totals(message: Message) -> None:
 
 @projects("customer_balances", "shop.PaymentReceived", max_attempts=3)
 def customer_balances(message: Message) -> None:
-    """Add a payment to what its customer paid."""
+    """Add a payment to the customer's balance."""
     event = message.payload
     with attributed(Subject("customer", event["customer"]), Subject("order", event["order_id"])):
         cents = int(event["cents"])

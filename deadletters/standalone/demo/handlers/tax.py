@@ -1,9 +1,9 @@
-"""Calculating taxes: tables with holes, amounts that are none, regions that contain each other."""
+"""Tax. Simulates missing rates, invalid amounts and infinite recursion."""
 
 from decimal import Decimal
 from typing import Any
 
-from deadletters.standalone.demo.handlers.about import about, stream_of
+from deadletters.standalone.demo.handlers.common import get_stream, get_subjects
 from queues import Message, Subject, attributed, handles, send
 
 RATES = {"CH": Decimal("8.1"), "NO": Decimal(25), "JP": Decimal(10)}
@@ -19,24 +19,24 @@ def calculate_tax(message: Message) -> None:
     """Calculate the tax of an order, and have its invoice printed."""
     order = message.payload
     country = order["address"]["country"]
-    with attributed(*about(order), Subject("country", country)):
-        rate = _rate("AQ" if order["fate"] == "no tax rate" else country)
-        tax = _amount(order) * rate / 100
-        if order["fate"] == "endless regions":
-            _root_of("zürich")
-    send("shop.PrintInvoice", {**order, "tax": str(tax)}, stream=stream_of(order))
+    with attributed(*get_subjects(order), Subject("country", country)):
+        rate = _get_rate("AQ" if order["scenario"] == "no tax rate" else country)
+        tax = _parse_amount(order) * rate / 100
+        if order["scenario"] == "circular regions":
+            _find_root_region("zürich")
+    send("shop.PrintInvoice", {**order, "tax": str(tax)}, stream=get_stream(order))
 
 
-def _rate(country: str) -> Decimal:
+def _get_rate(country: str) -> Decimal:
     try:
         return RATES[country]
     except KeyError as exc:
         raise RateUnknown(f"no rate for {country}") from exc
 
 
-def _amount(order: dict[str, Any]) -> Decimal:
-    return Decimal("CHF 12.-" if order["fate"] == "bad tax amount" else order["cents"])
+def _parse_amount(order: dict[str, Any]) -> Decimal:
+    return Decimal("CHF 12.-" if order["scenario"] == "bad tax amount" else order["cents"])
 
 
-def _root_of(region: str) -> str:
-    return _root_of(PARENTS[region]) if region in PARENTS else region
+def _find_root_region(region: str) -> str:
+    return _find_root_region(PARENTS[region]) if region in PARENTS else region

@@ -1,1 +1,1 @@
-"""Made-up dead letters in any number: what the demo of a large database, and measuring it, is done with."""
+"""Bulk generation of sample dead letters, for `manage.py seed_dead_letters`."""

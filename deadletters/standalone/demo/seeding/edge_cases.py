@@ -1,25 +1,25 @@
-"""What is odd among the made-up letters: texts, payloads and ids that break a careless page."""
+"""Unusual errors, payloads and subject ids that exercise escaping, truncation and masking."""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
-from deadletters.standalone.demo.seeding.texts import Fault, traceback_of
+from deadletters.standalone.demo.seeding.errors import SampleError, format_traceback
 from queues.core.exceptions import InvalidMessage
 from queues.core.outcomes import Cause, FailureReason
 from queues.core.payloads import PLACEHOLDER_KEY, PayloadLimits, encode_bytes
 
-HOSTILE = "<img src=x onerror=alert(1)>\"'><script>alert('order')</script>{{ 7*7 }}"
+XSS = "<img src=x onerror=alert(1)>\"'><script>alert('order')</script>{{ 7*7 }}"
 ARABIC = "رفضت البطاقة"
 REVERSED = "\u202egnp.yppah\u202c"
-FAMILY = "👩‍👩‍👧‍👦🏴‍☠️"
+EMOJI = "👩‍👩‍👧‍👦🏴‍☠️"
 
-ODD_SUBJECTS = (
-    *(HOSTILE, ARABIC, REVERSED, FAMILY, "Zoë Ångström", "a:b:c", "../../etc/passwd", " ", "'; DROP TABLE orders; --"),
+EDGE_CASE_SUBJECTS = (
+    *(XSS, ARABIC, REVERSED, EMOJI, "Zoë Ångström", "a:b:c", "../../etc/passwd", " ", "'; DROP TABLE orders; --"),
     *("x" * 500, "%00", "line\nbreak", "¡Ñandú!", "100% off & more"),
 )
 
 
-def _odd(
+def _build_error(
     error: str | None,
     *,
     cause: Cause = Cause.ATTEMPTS_EXHAUSTED,
@@ -29,9 +29,9 @@ def _odd(
     destination: str | None = None,
     perspective: str | None = None,
     attempts: int = 10,
-    is_foreign: bool = False,
-) -> Fault:
-    return Fault(
+    is_external: bool = False,
+) -> SampleError:
+    return SampleError(
         source=source,
         message_type=message_type,
         cause=cause,
@@ -40,64 +40,78 @@ def _odd(
         error=error,
         destination=destination,
         perspective=perspective,
-        is_foreign=is_foreign,
+        is_external=is_external,
     )
 
 
-def _names_and_texts() -> Iterator[Fault]:
-    place = [("orders/handlers.py", "place_order")]
-    yield _odd(traceback_of(f"ValueError: {HOSTILE} in order {{n}}", [*place, ("orders/names.py", "read_name")]))
-    yield _odd(traceback_of(f"shop.payments.CardDeclined: {ARABIC} {REVERSED} {{n}}", [*place, ("x/bank.py", "ask")]))
-    yield _odd(traceback_of(f"LookupError: no stock of {FAMILY} {{n}}", [*place, ("stock/emoji.py", "find")]))
-    yield _odd(
-        traceback_of(
+def _errors_with_unusual_text() -> Iterator[SampleError]:
+    frames = [("orders/handlers.py", "place_order")]
+    yield _build_error(
+        format_traceback(f"ValueError: {XSS} in order {{n}}", [*frames, ("orders/names.py", "read_name")])
+    )
+    yield _build_error(
+        format_traceback(f"shop.payments.CardDeclined: {ARABIC} {REVERSED} {{n}}", [*frames, ("x/bank.py", "ask")])
+    )
+    yield _build_error(
+        format_traceback(f"LookupError: no stock of {EMOJI} {{n}}", [*frames, ("stock/emoji.py", "find")])
+    )
+    yield _build_error(
+        format_traceback(
             "PermissionError: Bearer eyJhbGciOiJIUzI1NiJ9.e30.c2VjcmV0 was refused, password=hunter2 for {n}",
-            [*place, ("accounts/tokens.py", "check_token")],
+            [*frames, ("accounts/tokens.py", "check_token")],
         )
     )
-    yield _odd("shop.imports.BadFile: row {n}\n" + "\n".join(f"row {at}: a cell was empty" for at in range(1500)))
-    yield _odd("MemoryError: " + "A" * 20_000, message_type="shop.ImportCatalogue")
-    yield _odd("the printer said no (order {n})", message_type="shop.PrintLabel")
-    yield _odd("  \n\n  SomethingBad: after blank lines, order {n}", message_type="shop.PrintLabel")
-    yield _odd("Unknown", reason=99, message_type="X" * 480)
-    yield _odd(
+    yield _build_error(
+        "shop.imports.BadFile: row {n}\n" + "\n".join(f"row {index}: a cell was empty" for index in range(1500))
+    )
+    yield _build_error("MemoryError: " + "A" * 20_000, message_type="shop.ImportCatalogue")
+    yield _build_error("the printer said no (order {n})", message_type="shop.PrintLabel")
+    yield _build_error("  \n\n  SomethingBad: after blank lines, order {n}", message_type="shop.PrintLabel")
+    yield _build_error("Unknown", reason=99, message_type="X" * 480)
+    yield _build_error(
         "System.InvalidOperationException: order {n}\r\n   at Shop.Orders.Place(Order order)\r\n   at Shop.Host.Run()",
         message_type="Shop.Orders.PlaceOrder, Shop",
         reason=5,
-        is_foreign=True,
+        is_external=True,
     )
-    for place_of_bug in ("read_total", "read_totals"):
-        yield _odd(
-            traceback_of("KeyError: 'total'", [("reports/totals.py", place_of_bug)]),
+    for function in ("read_total", "read_totals"):
+        yield _build_error(
+            format_traceback("KeyError: 'total'", [("reports/totals.py", function)]),
             source="wh_perspective_events",
             perspective="order_totals",
             message_type="shop.OrderPlaced",
         )
 
 
-def _without_text() -> Iterator[Fault]:
-    yield _odd(None, cause=Cause.ATTEMPTS_EXHAUSTED, reason=5)
-    yield _odd("", cause=Cause.TERMINAL, reason=99, attempts=1)
-    yield _odd(" \n ", cause=Cause.ATTEMPTS_EXHAUSTED, reason=2, source="wh_outbox", destination="shop.warehouse")
-    yield _odd(None, cause=Cause.IMPORTED, reason=17, source="broker", message_type="partner.PriceList")
+def _errors_without_text() -> Iterator[SampleError]:
+    yield _build_error(None, cause=Cause.ATTEMPTS_EXHAUSTED, reason=5)
+    yield _build_error("", cause=Cause.TERMINAL, reason=99, attempts=1)
+    yield _build_error(
+        " \n ", cause=Cause.ATTEMPTS_EXHAUSTED, reason=2, source="wh_outbox", destination="shop.warehouse"
+    )
+    yield _build_error(None, cause=Cause.IMPORTED, reason=17, source="broker", message_type="partner.PriceList")
 
 
-def _causes() -> Iterator[Fault]:
-    yield _odd("exceeded retry limit", cause=Cause.WORKER_LOST, reason=6, message_type="shop.ResizePicture", attempts=2)
-    yield _odd("asked to run again after 3:00:00", cause=Cause.DELAY_CAP, message_type="shop.ChargeCard", attempts=101)
-    yield _odd("No live worker handles messages of type shop.OldCommand.", cause=Cause.NO_HANDLER, attempts=0)
-    yield _odd("The payload cannot be read: NaN is not JSON", cause=Cause.UNREADABLE, reason=3, attempts=0)
-    yield _odd(
+def _errors_for_each_cause() -> Iterator[SampleError]:
+    yield _build_error(
+        "exceeded retry limit", cause=Cause.WORKER_LOST, reason=6, message_type="shop.ResizePicture", attempts=2
+    )
+    yield _build_error(
+        "asked to run again after 3:00:00", cause=Cause.DELAY_CAP, message_type="shop.ChargeCard", attempts=101
+    )
+    yield _build_error("No live worker handles messages of type shop.OldCommand.", cause=Cause.NO_HANDLER, attempts=0)
+    yield _build_error("The payload cannot be read: NaN is not JSON", cause=Cause.UNREADABLE, reason=3, attempts=0)
+    yield _build_error(
         "The payload cannot be read: it nests deeper than 100 levels", cause=Cause.UNREADABLE, reason=3, attempts=0
     )
-    yield _odd("Moved by olga: duplicates of last week's import", cause=Cause.OPERATOR, attempts=0)
-    yield _odd(
+    yield _build_error("Moved by olga: duplicates of last week's import", cause=Cause.OPERATOR, attempts=0)
+    yield _build_error(
         "queues.core.exceptions.NoRoute: no transport is routed to shop.warehosue",
         source="wh_outbox",
         destination="shop.warehosue",
         message_type="shop.OrderPlaced",
     )
-    yield _odd(
+    yield _build_error(
         "amqp.exceptions.NotFound [404]: NOT_FOUND - no exchange 'prices' in vhost '/'",
         cause=Cause.IMPORTED,
         reason=17,
@@ -110,19 +124,24 @@ def _causes() -> Iterator[Fault]:
 _RARE_REASONS = (0, 1, 7, 8, 10, 11, 12, 13, 14, 15, 16, 18)
 
 
-def _reasons() -> Iterator[Fault]:
+def _errors_for_rare_reasons() -> Iterator[SampleError]:
     for reason in _RARE_REASONS:
         name = FailureReason(reason).name.lower().replace("_", " ")
         frames = [("platform/limits.py", f"check_{reason}")]
-        yield _odd(traceback_of(f"shop.platform.Refused: {name}, message {{n}}", frames), reason=reason)
+        yield _build_error(format_traceback(f"shop.platform.Refused: {name}, message {{n}}", frames), reason=reason)
 
 
-ODD_FAULTS: Sequence[Fault] = (*_names_and_texts(), *_without_text(), *_causes(), *_reasons())
+EDGE_CASE_ERRORS: Sequence[SampleError] = (
+    *_errors_with_unusual_text(),
+    *_errors_without_text(),
+    *_errors_for_each_cause(),
+    *_errors_for_rare_reasons(),
+)
 
 
 @dataclass(frozen=True, kw_only=True)
 class Body:
-    """A payload as a row keeps it: JSON text, the exact bytes where that is not exact, and their number."""
+    """A stored payload: its JSON text, its exact bytes if jsonb cannot represent them, and its size in bytes."""
 
     json: str
     raw: bytes | None
@@ -130,8 +149,8 @@ class Body:
 
 
 _READABLE = (
-    f'{{"order_id": "1", "note": "{HOSTILE.replace(chr(34), chr(92) + chr(34))}"}}',
-    f'{{"order_id": "2", "name": "{ARABIC}", "file": "{REVERSED}", "family": "{FAMILY}"}}',
+    f'{{"order_id": "1", "note": "{XSS.replace(chr(34), chr(92) + chr(34))}"}}',
+    f'{{"order_id": "2", "name": "{ARABIC}", "file": "{REVERSED}", "family": "{EMOJI}"}}',
     '{"order_id": "3", "name": "nul \\u0000 inside", "half": "\\ud83d"}',
     '{"order_id": "4", "order_id": "5", "total": 1e3}',
     f'{{"order_id": "6", "total": {"9" * 60}.{"1" * 40}, "huge": {"7" * 5000}}}',
@@ -143,7 +162,9 @@ _READABLE = (
     "null",
     "-0.0",
     '{"": "", " ": null, "a\\nb": true, "<b>": {"<i>": "</script>"}}',
-    '{"order_id": "9", "lines": [' + ",".join(f'{{"sku": "sku-{at}", "quantity": {at}}}' for at in range(400)) + "]}",
+    '{"order_id": "9", "lines": ['
+    + ",".join(f'{{"sku": "sku-{index}", "quantity": {index}}}' for index in range(400))
+    + "]}",
 )
 _UNREADABLE = (
     b'{"order_id": "10", "total": NaN}',
@@ -154,17 +175,17 @@ _UNREADABLE = (
 )
 
 
-def odd_bodies() -> list[Body]:
-    """Return the odd payloads, the unreadable ones too, as the engine would store them."""
+def build_edge_case_bodies() -> list[Body]:
+    """Return readable and unreadable edge-case payloads in their stored form."""
     limits = PayloadLimits()
     bodies = [encode_bytes(text.encode(), limits=limits) for text in _READABLE]
-    made = [Body(json=body.json, raw=body.raw, size=body.size) for body in bodies]
-    return made + [_unreadable(raw, limits) for raw in _UNREADABLE]
+    readable = [Body(json=body.json, raw=body.raw, size=body.size) for body in bodies]
+    return readable + [_build_unreadable_body(raw, limits) for raw in _UNREADABLE]
 
 
-def _unreadable(raw: bytes, limits: PayloadLimits) -> Body:
+def _build_unreadable_body(raw: bytes, limits: PayloadLimits) -> Body:
     try:
         encode_bytes(raw, limits=limits)
     except InvalidMessage:
         return Body(json=f'{{"{PLACEHOLDER_KEY}": "unreadable"}}', raw=raw, size=len(raw))
-    raise ValueError("this payload can be read")
+    raise ValueError("Expected an unreadable payload.")

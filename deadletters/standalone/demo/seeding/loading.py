@@ -1,4 +1,4 @@
-"""Writes made-up letters: set-based, a transaction for each batch, through the tables and triggers of all letters."""
+"""Insert sample letters with set-based SQL, one transaction per batch. The normal triggers maintain the counters."""
 
 from collections import deque
 from collections.abc import Callable, Mapping
@@ -14,27 +14,30 @@ from django.db import connection, transaction
 
 from deadletters.groups import rollup
 from deadletters.models import DeadLetter
-from deadletters.standalone.demo.seeding.edge_cases import ODD_SUBJECTS, odd_bodies
-from deadletters.standalone.demo.seeding.faults import SeededFault, seeded_faults, steady_number
+from deadletters.standalone.demo.seeding.edge_cases import EDGE_CASE_SUBJECTS, build_edge_case_bodies
+from deadletters.standalone.demo.seeding.groups import SampleGroup, build_groups, count_steady_groups
 
-HERE = Path(__file__).parent
-BATCH = 20_000
+SQL_DIR = Path(__file__).parent
+BATCH_SIZE = 20_000
 CONNECTIONS = 2
 SPAN = timedelta(days=30)
 BUILDS = [f"shop-{number}" for number in range(140, 152)]
-"""The builds on which the letters died, each for a part of the span."""
+"""Fictional builds, each deployed for an equal part of `SPAN`."""
 
-CHOICES = 64
-"""Room between the choices of two seeds."""
+SALTS_PER_SEED = 64
+"""Each random attribute hashes with its own salt. This spacing keeps the salts of different seeds apart."""
 WORK_MEM = "128MB"
 FIRST_ID = "SELECT pg_temp.letter_id(1, %(count)s, %(salt)s, %(until)s, %(span)s)"
-INSERT_FAULT = "INSERT INTO seed_faults VALUES (%s, %s, %s, %s, %s, %s, %s, %s, %s, %s, %s, %s, %s)"
-TABLES = "wh_dead_letters, deadletters_occurrences, deadletters_subjects, deadletters_group_counts, deadletters_group_hours, deadletters_subject_counts, notes"
+INSERT_FAULT = "INSERT INTO seed_groups VALUES (%s, %s, %s, %s, %s, %s, %s, %s, %s, %s, %s, %s, %s)"
+TABLES = (
+    "wh_dead_letters, deadletters_occurrences, deadletters_subjects, deadletters_group_counts,"
+    " deadletters_group_hours, deadletters_subject_counts, deadletters_notes"
+)
 
 
 @dataclass(frozen=True, kw_only=True)
 class Plan:
-    """What is to be written. `until`: the time of the last death; the same plan always gives the same letters."""
+    """The parameters that determine the generated letters. `until` is the time of the newest letter."""
 
     count: int
     groups: int
@@ -43,54 +46,54 @@ class Plan:
     until: datetime
 
 
-def is_written(plan: Plan) -> bool:
-    """Say whether the letters of this plan are there."""
-    _prepare([])
+def is_loaded(plan: Plan) -> bool:
+    """Return True if this plan's first letter already exists."""
+    _create_temp_tables([])
     with connection.cursor() as cursor:
-        cursor.execute(FIRST_ID, _values(plan))
+        cursor.execute(FIRST_ID, _get_sql_params(plan))
         first: UUID = cursor.fetchone()[0]
     return DeadLetter.objects.filter(dead_letter_id=first).exists()
 
 
-def load(plan: Plan, *, said: Callable[[int], None]) -> None:
-    """Write the letters of a plan, on several connections at once; `said` is told how many are done."""
-    work = _Work(plan=plan, firsts=deque(range(1, plan.count + 1, BATCH)), said=said)
-    if len(work.firsts) == 1:
-        work.write()
+def load(plan: Plan, *, on_progress: Callable[[int], None]) -> None:
+    """Insert the letters over parallel connections, calling `on_progress` with the total after each batch."""
+    loader = _Loader(plan=plan, batch_starts=deque(range(1, plan.count + 1, BATCH_SIZE)), on_progress=on_progress)
+    if len(loader.batch_starts) == 1:
+        loader.write()
     else:
         with ThreadPoolExecutor(CONNECTIONS) as pool:
-            writers = [pool.submit(work.write_and_close) for _ in range(CONNECTIONS)]
+            writers = [pool.submit(loader.write_and_close) for _ in range(CONNECTIONS)]
             try:
                 for writer in writers:
                     writer.result()
             finally:
-                work.firsts.clear()  # after a fault, or an interruption, nobody begins another batch
-    _prepare([])
+                loader.batch_starts.clear()  # Start no more batches after an error or interrupt.
+    _create_temp_tables([])
     with transaction.atomic():
-        _execute("recovering", _values(plan))
+        _execute("recovering", _get_sql_params(plan))
 
 
 @dataclass
-class _Work:
-    """What the writers share. `firsts`: what the batches that are left begin with."""
+class _Loader:
+    """State shared by the writer threads. `batch_starts` holds the first letter number of each remaining batch."""
 
     plan: Plan
-    firsts: deque[int]
-    said: Callable[[int], None]
+    batch_starts: deque[int]
+    on_progress: Callable[[int], None]
     done: int = 0
     lock: Lock = field(default_factory=Lock)
 
     def write(self) -> None:
-        """Write batches as long as there are any."""
-        _prepare(seeded_faults(self.plan.groups, seed=self.plan.seed))
-        values = _values(self.plan)
+        """Insert batches until none remain."""
+        _create_temp_tables(build_groups(self.plan.groups, seed=self.plan.seed))
+        params = _get_sql_params(self.plan)
         while first := self._next():
-            last = min(first + BATCH - 1, self.plan.count)
+            last = min(first + BATCH_SIZE - 1, self.plan.count)
             with transaction.atomic():
-                _execute("letters", {**values, "first": first, "last": last})
+                _execute("letters", {**params, "first": first, "last": last})
             with self.lock:
                 self.done += last - first + 1
-                self.said(self.done)
+                self.on_progress(self.done)
 
     def write_and_close(self) -> None:
         try:
@@ -100,61 +103,61 @@ class _Work:
 
     def _next(self) -> int | None:
         try:
-            return self.firsts.popleft()
+            return self.batch_starts.popleft()
         except IndexError:
             return None
 
 
-def _execute(name: str, values: Mapping[str, Any]) -> None:
+def _execute(name: str, params: Mapping[str, Any]) -> None:
     with connection.cursor() as cursor:
         cursor.execute(f"SET LOCAL work_mem = '{WORK_MEM}'; SET LOCAL jit = off; SET LOCAL synchronous_commit = off")
-        cursor.execute((HERE / f"{name}.sql").read_text(), values)
+        cursor.execute((SQL_DIR / f"{name}.sql").read_text(), params)
 
 
-def fold() -> int:
-    """Fold all that waits and name every new group; return how many changes there were."""
-    folded = 0
-    while eaten := rollup.roll_up():
-        folded += eaten
+def roll_up_all() -> int:
+    """Roll up all pending deltas and title the new groups. Return the number of deltas."""
+    total = 0
+    while processed := rollup.roll_up():
+        total += processed
     while rollup.name_new_groups():
         pass
-    return folded
+    return total
 
 
 def analyse() -> None:
-    """Let the planner know of the rows: it would read the tables as if they were small."""
+    """Update the planner's statistics after the bulk load."""
     with connection.cursor() as cursor:
         cursor.execute(f"ANALYZE {TABLES}")
 
 
-def _prepare(faults: list[SeededFault]) -> None:
-    rows = [_row(seeded) for seeded in faults]
-    bodies = [(number, body.json, body.raw, body.size) for number, body in enumerate(odd_bodies())]
+def _create_temp_tables(samples: list[SampleGroup]) -> None:
+    rows = [_build_row(group) for group in samples]
+    bodies = [(number, body.json, body.raw, body.size) for number, body in enumerate(build_edge_case_bodies())]
     with transaction.atomic(), connection.cursor() as cursor:
-        cursor.execute((HERE / "prepare.sql").read_text())
+        cursor.execute((SQL_DIR / "prepare.sql").read_text())
         cursor.executemany(INSERT_FAULT, rows)
         cursor.executemany("INSERT INTO seed_bodies VALUES (%s, %s::jsonb, %s, %s)", bodies)
-        cursor.execute("ANALYZE seed_faults, seed_bodies")
+        cursor.execute("ANALYZE seed_groups, seed_bodies")
 
 
-def _row(seeded: SeededFault) -> tuple[Any, ...]:
-    fault = seeded.fault
-    where = (fault.source, fault.message_type, fault.destination, fault.perspective)
-    why = (str(fault.cause), int(fault.reason), fault.attempts, fault.error)
-    return (seeded.number, *where, *why, seeded.fingerprint, seeded.version, seeded.ends, seeded.begins)
+def _build_row(group: SampleGroup) -> tuple[Any, ...]:
+    sample = group.sample
+    origin = (sample.source, sample.message_type, sample.destination, sample.perspective)
+    reason = (str(sample.cause), int(sample.reason), sample.attempts, sample.error)
+    return (group.number, *origin, *reason, group.fingerprint, group.version, group.min_age, group.max_age)
 
 
-def _values(plan: Plan) -> dict[str, Any]:
+def _get_sql_params(plan: Plan) -> dict[str, Any]:
     return {
         "count": plan.count,
         "groups": plan.groups,
         "subjects": plan.subjects,
-        "salt": plan.seed * CHOICES,
+        "salt": plan.seed * SALTS_PER_SEED,
         "stride": max(plan.count // plan.groups, 1),
-        "steady": steady_number(plan.groups),
+        "steady": count_steady_groups(plan.groups),
         "until": plan.until,
         "span": SPAN,
         "builds": BUILDS,
-        "bodies": len(odd_bodies()),
-        "odd_subjects": list(ODD_SUBJECTS),
+        "bodies": len(build_edge_case_bodies()),
+        "edge_case_subjects": list(EDGE_CASE_SUBJECTS),
     }

@@ -1,9 +1,9 @@
--- The rows of letters that are recovering: each waits for its run in the next day. One statement after all batches,
--- since rows of one stream from two connections would wait for each other.
+-- Queue a message, due within a day, for each letter with the status Recovering. This runs once after all batches,
+-- because connections writing to the same stream would block each other.
 SELECT count(*)
   FROM generate_series(1, %(count)s::bigint) n
  CROSS JOIN LATERAL (SELECT %(until)s::timestamptz
-                            + (1 + 23 * pg_temp.share(n, %(salt)s + 8)) * interval '1 hour' AS due_at) d
+                            + (1 + 23 * pg_temp.uniform(n, %(salt)s + 8)) * interval '1 hour' AS due_at) d
   JOIN wh_dead_letters l ON l.dead_letter_id = pg_temp.letter_id(n, %(count)s, %(salt)s, %(until)s, %(span)s)
  CROSS JOIN LATERAL (
        SELECT ARRAY[l.dead_letter_id], ARRAY[NULL::uuid], ARRAY[l.source_id], ARRAY[l.original_id])
@@ -17,4 +17,4 @@ SELECT count(*)
        UNION ALL
        SELECT deadletters_emit_wh_inbox(a.letters, a.items, a.ids, a.originals, NULL, d.due_at)
         WHERE l.source_table NOT IN ('wh_outbox', 'wh_perspective_events')) e
- WHERE l.recovery_status = 1 AND pg_temp.share(n, %(salt)s + 2) BETWEEN 0.62 AND 0.625
+ WHERE l.recovery_status = 1 AND pg_temp.uniform(n, %(salt)s + 2) BETWEEN 0.62 AND 0.625

@@ -1,4 +1,4 @@
-"""`manage.py seed_dead_letters`: made-up dead letters in any number, for a look at the pages and for measuring."""
+"""`manage.py seed_dead_letters`: generate sample dead letters for demos and benchmarks."""
 
 import time
 from argparse import ArgumentParser
@@ -8,47 +8,48 @@ from typing import Any
 from django.core.management.base import BaseCommand, CommandError
 
 from deadletters.models import DeadLetter
-from deadletters.standalone.demo.seeding import loading, triaging
-from deadletters.standalone.demo.seeding.edge_cases import ODD_FAULTS
+from deadletters.standalone.demo.seeding import loading, triage
+from deadletters.standalone.demo.seeding.edge_cases import EDGE_CASE_ERRORS
 
 MAX_SEED = 2**31
 
 
 class Command(BaseCommand):
-    help = "Write made-up dead letters: every status, cause and source, odd texts too. Same arguments, same letters."
+    help = "Generate reproducible sample dead letters covering every status, cause and source."
 
     def add_arguments(self, parser: ArgumentParser) -> None:
-        parser.add_argument("--count", type=int, default=10_000, help="how many letters (10,000)")
-        parser.add_argument("--groups", type=int, default=400, help="of how many groups (400)")
+        parser.add_argument("--count", type=int, default=10_000, help="number of letters (default: 10,000)")
+        parser.add_argument("--groups", type=int, default=400, help="number of failure groups (default: 400)")
         parser.add_argument(
-            "--subjects", type=int, default=None, help="about how many subjects (a tenth of the letters)"
+            "--subjects", type=int, default=None, help="approximate number of subjects (default: count / 10)"
         )
-        parser.add_argument("--seed", type=int, default=1, help="another seed, other letters (1)")
-        parser.add_argument("--until", type=_moment, default=None, help="time of the last death (the present hour)")
-        parser.add_argument("--add", action="store_true", help="add to the letters that are there")
+        parser.add_argument("--seed", type=int, default=1, help="random seed (default: 1)")
+        parser.add_argument(
+            "--until", type=parse_timestamp, default=None, help="ISO time of the newest letter (default: this hour)"
+        )
+        parser.add_argument("--add", action="store_true", help="allow a database that already has letters")
 
     def handle(self, *args: Any, **options: Any) -> None:
-        """Write, fold and triage; says what it does."""
-        plan = _plan(options)
+        plan = _build_plan(options)
         if DeadLetter.objects.exists() and not options["add"]:
-            raise CommandError("This database has dead letters already: --add adds to them.")
-        if loading.is_written(plan):
-            raise CommandError("These very letters are there already: choose another --seed.")
-        began = time.monotonic()
-        loading.load(plan, said=lambda done: self._say(f"{done:,} letters", began))
-        self._say(f"{loading.fold():,} changes folded", began)
-        self._say(f"{triaging.triage(plan.seed):,} groups triaged", began)
+            raise CommandError("This database already has dead letters. Use --add to add more.")
+        if loading.is_loaded(plan):
+            raise CommandError("These letters have already been loaded. Choose another --seed.")
+        started_at = time.monotonic()
+        loading.load(plan, on_progress=lambda done: self._report(f"{done:,} letters", started_at))
+        self._report(f"{loading.roll_up_all():,} counter deltas rolled up", started_at)
+        self._report(f"{triage.triage_groups(plan.seed):,} groups triaged", started_at)
         loading.analyse()
-        self._say(f"Done: {plan.count:,} letters of {plan.groups:,} groups, seed {plan.seed}", began)
+        self._report(f"Done: {plan.count:,} letters of {plan.groups:,} groups, seed {plan.seed}", started_at)
 
-    def _say(self, text: str, began: float) -> None:
-        self.stdout.write(f"{text}, {time.monotonic() - began:.1f} s")
+    def _report(self, text: str, started_at: float) -> None:
+        self.stdout.write(f"{text}, {time.monotonic() - started_at:.1f} s")
 
 
-def _plan(options: dict[str, Any]) -> loading.Plan:
+def _build_plan(options: dict[str, Any]) -> loading.Plan:
     count, groups, seed = options["count"], options["groups"], options["seed"]
-    if groups < len(ODD_FAULTS):
-        raise CommandError(f"--groups must be {len(ODD_FAULTS)} or more: every cause and reason has one.")
+    if groups < len(EDGE_CASE_ERRORS):
+        raise CommandError(f"--groups must be {len(EDGE_CASE_ERRORS)} or more to cover every cause and reason.")
     if count < groups:
         raise CommandError("--count must not be less than --groups.")
     if not 0 <= seed < MAX_SEED:
@@ -60,6 +61,6 @@ def _plan(options: dict[str, Any]) -> loading.Plan:
     return loading.Plan(count=count, groups=groups, subjects=subjects, seed=seed, until=until)
 
 
-def _moment(text: str) -> datetime:
-    moment = datetime.fromisoformat(text)
-    return moment if moment.tzinfo else moment.replace(tzinfo=UTC)
+def parse_timestamp(text: str) -> datetime:
+    timestamp = datetime.fromisoformat(text)
+    return timestamp if timestamp.tzinfo else timestamp.replace(tzinfo=UTC)

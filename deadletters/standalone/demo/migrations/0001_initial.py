@@ -28,7 +28,7 @@ class Migration(migrations.Migration):
             name="FailedOrder",
             fields=[
                 ("order_id", models.TextField(primary_key=True, serialize=False)),
-                ("why", models.TextField()),
+                ("reason", models.TextField()),
             ],
             options={
                 "db_table": "demo_failed_orders",

@@ -1,0 +1,16 @@
+"""Helpers shared by the demo handlers."""
+
+from collections.abc import Mapping
+from typing import Any
+
+from queues import Subject
+
+
+def get_subjects(payload: Mapping[str, Any]) -> tuple[Subject, ...]:
+    """Return the order and customer subjects, under which the dashboard lists a failure."""
+    return Subject("order", payload["order_id"]), Subject("customer", payload.get("customer", "a guest"))
+
+
+def get_stream(payload: Mapping[str, Any]) -> str:
+    """Return the order's stream name, so that its messages are handled in sequence."""
+    return f"order-{payload['order_id']}"
