@@ -39,7 +39,7 @@ def get_object_names():
         UNION SELECT stxname FROM pg_statistic_ext
         UNION SELECT tgname FROM pg_trigger WHERE NOT tgisinternal
     """)
-    return {name for (name,) in objects if not name.startswith(("auth_", "django_", "demo_"))}
+    return {name for (name,) in objects if not name.startswith(("auth_", "django_", "deadletters_demo_"))}
 
 
 @pytest.mark.django_db
@@ -198,7 +198,7 @@ def test_audit_log_is_append_only(change):
 
 @pytest.mark.django_db
 def test_indexes_have_explicit_names():
-    condition = "tablename !~ '^(auth|django|demo)_' AND schemaname = 'public'"
+    condition = "tablename !~ '^(auth|django)_' AND schemaname = 'public'"
     generated = fetch_all(f"SELECT indexname FROM pg_indexes WHERE {condition} AND indexname ~ '_[0-9a-f]{{8}}(_|$)'")
 
     assert generated == []

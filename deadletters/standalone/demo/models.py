@@ -11,8 +11,10 @@ class OrderTotal(models.Model):
     lines = models.IntegerField()
 
     class Meta:
-        db_table = "demo_order_totals"
-        constraints = [models.CheckConstraint(name="demo_order_totals_have_lines", condition=models.Q(lines__gte=1))]
+        db_table = "deadletters_demo_order_totals"
+        constraints = [
+            models.CheckConstraint(name="deadletters_demo_order_totals_have_lines", condition=models.Q(lines__gte=1))
+        ]
 
 
 class CustomerBalance(models.Model):
@@ -22,9 +24,11 @@ class CustomerBalance(models.Model):
     cents = models.BigIntegerField()
 
     class Meta:
-        db_table = "demo_customer_balances"
+        db_table = "deadletters_demo_customer_balances"
         constraints = [
-            models.CheckConstraint(name="demo_customer_balances_not_negative", condition=models.Q(cents__gte=0))
+            models.CheckConstraint(
+                name="deadletters_demo_customer_balances_not_negative", condition=models.Q(cents__gte=0)
+            )
         ]
 
 
@@ -35,4 +39,4 @@ class FailedOrder(models.Model):
     reason = models.TextField()
 
     class Meta:
-        db_table = "demo_failed_orders"
+        db_table = "deadletters_demo_failed_orders"

@@ -16,10 +16,10 @@ class Migration(migrations.Migration):
                 ("cents", models.BigIntegerField()),
             ],
             options={
-                "db_table": "demo_customer_balances",
+                "db_table": "deadletters_demo_customer_balances",
                 "constraints": [
                     models.CheckConstraint(
-                        condition=models.Q(("cents__gte", 0)), name="demo_customer_balances_not_negative"
+                        condition=models.Q(("cents__gte", 0)), name="deadletters_demo_customer_balances_not_negative"
                     )
                 ],
             },
@@ -31,7 +31,7 @@ class Migration(migrations.Migration):
                 ("reason", models.TextField()),
             ],
             options={
-                "db_table": "demo_failed_orders",
+                "db_table": "deadletters_demo_failed_orders",
             },
         ),
         migrations.CreateModel(
@@ -42,9 +42,11 @@ class Migration(migrations.Migration):
                 ("lines", models.IntegerField()),
             ],
             options={
-                "db_table": "demo_order_totals",
+                "db_table": "deadletters_demo_order_totals",
                 "constraints": [
-                    models.CheckConstraint(condition=models.Q(("lines__gte", 1)), name="demo_order_totals_have_lines")
+                    models.CheckConstraint(
+                        condition=models.Q(("lines__gte", 1)), name="deadletters_demo_order_totals_have_lines"
+                    )
                 ],
             },
         ),
