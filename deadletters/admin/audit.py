@@ -14,10 +14,10 @@ from queues.admin.base import MAX_LINE, masked, masked_json
 
 @admin.register(OperatorAction)
 class OperatorActionAdmin(ReadOnlyAdmin):
-    searched = ("dead_letter_id", "group_id", "run_id")
+    search_fields = ("dead_letter_id", "group_id", "run_id")
     ordering = ("-at", "-id")
     list_display = ("at", "actor", "action", "dead_letter_id", "group_id", masked("reason", limit=MAX_LINE))
-    columns = (
+    detail_fields = (
         "at", "actor", "actor_id", "action", letter_link, group_link, run_link, masked_json("before"),
         masked_json("after"), masked("reason"),
     )  # fmt: skip
@@ -25,21 +25,21 @@ class OperatorActionAdmin(ReadOnlyAdmin):
 
 @admin.register(Note)
 class NoteAdmin(ReadOnlyAdmin):
-    searched = ("dead_letter", "group")
+    search_fields = ("dead_letter", "group")
     ordering = ("-id",)
     list_display = ("written_at", "author", "dead_letter_id", "group_id", masked("text", limit=MAX_LINE))
-    columns = ("written_at", "author", letter_link, group_link, masked("text"))
+    detail_fields = ("written_at", "author", letter_link, group_link, masked("text"))
 
 
 @admin.register(SavedView)
 class SavedViewAdmin(ReadOnlyAdmin):
-    searched = ("owner_id",)
+    search_fields = ("owner_id",)
     ordering = ("-id",)
     list_display = ("name", "page", "owner", "is_shared", "created_at")
 
 
 @admin.register(LastVisit)
 class LastVisitAdmin(ReadOnlyAdmin):
-    searched = ("visitor_id",)
+    search_fields = ("visitor_id",)
     ordering = ("-id",)
     list_display = ("visitor_id", "page", "seen_at", "previous_at")

@@ -77,8 +77,8 @@ class GroupForm(TriageForm):
 @admin.register(FailureGroup)
 class FailureGroupAdmin(TriageAdmin):
     form = GroupForm
-    searched = ("group_id",)
-    searched_words = "group id, fingerprint"
+    search_fields = ("group_id",)
+    search_help_text = "Search by exact group id or fingerprint."
     ordering = ("-last_seen_at", "-group_id")
     list_filter = ("state",)
     list_display = (
@@ -97,9 +97,9 @@ class FailureGroupAdmin(TriageAdmin):
         "Related records": ("fingerprints_table", "aliases_table", "counts_table", "trend_table", notes_table),
     }  # fmt: skip
 
-    def matching(self, term: str) -> Q:
+    def get_search_filter(self, term: str) -> Q:
         groups = GroupFingerprint.objects.filter(fingerprint=term).values_list("group_id", flat=True)[:MAX_RELATED_ROWS]
-        return super().matching(term) | Q(pk__in=list(groups))
+        return super().get_search_filter(term) | Q(pk__in=list(groups))
 
     def call_service(self, obj: FailureGroup, **kwargs: Any) -> None:
         change_group(group_id=obj.pk, **kwargs)
@@ -143,17 +143,17 @@ class FailureGroupAdmin(TriageAdmin):
 
 @admin.register(GroupAlias)
 class GroupAliasAdmin(ReadOnlyAdmin):
-    searched = ("alias",)
+    search_fields = ("alias",)
     ordering = ("alias",)
     list_display = ("alias", "group_id", "merged_by", "merged_at")
-    columns = ("alias", group_link, "merged_by", "merged_at")
+    detail_fields = ("alias", group_link, "merged_by", "merged_at")
 
 
 @admin.register(GroupDelta)
 class GroupDeltaAdmin(ReadOnlyAdmin):
     """Changes to group counts that have not been rolled up yet."""
 
-    searched = ("id",)
+    search_fields = ("id",)
     ordering = ("-id",)
     list_display = ("id", "fingerprint", "source_table", "recovery_status", "operator_disposition", "n", "deaths")
 
@@ -162,6 +162,6 @@ class GroupDeltaAdmin(ReadOnlyAdmin):
 class SubjectDeltaAdmin(ReadOnlyAdmin):
     """Changes to subject counts that have not been rolled up yet."""
 
-    searched = ("id",)
+    search_fields = ("id",)
     ordering = ("-id",)
     list_display = ("id", "subject_type", "subject_id", "recovery_status", "n")

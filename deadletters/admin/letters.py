@@ -56,8 +56,8 @@ class LetterForm(TriageForm):
 @admin.register(DeadLetter)
 class DeadLetterAdmin(TriageAdmin):
     form = LetterForm
-    heavy = LARGE_COLUMNS
-    searched = ("dead_letter_id", "source_id", "stream_id", "error_fingerprint")
+    deferred_fields = LARGE_COLUMNS
+    search_fields = ("dead_letter_id", "source_id", "stream_id", "error_fingerprint")
     ordering = ("-dead_lettered_at", "-dead_letter_id")
     list_filter = ("recovery_status", ReasonFilter)
     list_display = (
@@ -84,14 +84,14 @@ class DeadLetterAdmin(TriageAdmin):
         "Related records": ("subjects_table", "occurrences_table", "payloads_table", notes_table),
     }  # fmt: skip
 
-    def listed(self, rows: QuerySet[DeadLetter]) -> QuerySet[DeadLetter]:
+    def filter_changelist(self, rows: QuerySet[DeadLetter]) -> QuerySet[DeadLetter]:
         """Hide superseded letters. A search by ID still finds them."""
         return rows.filter(superseded_by=None)
 
-    def matching(self, term: str) -> Q:
+    def get_search_filter(self, term: str) -> Q:
         """Exclude superseded letters where the column's partial index does, so that the index is used."""
-        current = self.found_by(term, ("source_id", "error_fingerprint"))
-        return self.found_by(term, ("dead_letter_id", "stream_id")) | Q(current, superseded_by=None)
+        current = self.match_exactly(term, ("source_id", "error_fingerprint"))
+        return self.match_exactly(term, ("dead_letter_id", "stream_id")) | Q(current, superseded_by=None)
 
     def call_service(self, obj: DeadLetter, **kwargs: Any) -> None:
         change_letter(dead_letter_id=obj.pk, **kwargs)
@@ -145,13 +145,13 @@ class DeadLetterAdmin(TriageAdmin):
 
 @admin.register(Occurrence)
 class OccurrenceAdmin(ReadOnlyAdmin):
-    heavy = ("failure_detail",)
-    searched = ("dead_letter",)
+    deferred_fields = ("failure_detail",)
+    search_fields = ("dead_letter",)
     ordering = ("-id",)
     list_display = (
         "id", "dead_letter_id", "number", cause_label, reason_label, "attempts", "verdict", "dead_lettered_at",
     )  # fmt: skip
-    columns = (
+    detail_fields = (
         letter_link, "number", "dead_lettered_at", "dead_lettered_by", "generation", "cycle", cause_label, reason_label,
         masked("error_text"), masked("last_reported_error"), "error_fingerprint", "error_fingerprint_version",
         "attempts", "delays", "recovery_item_id", "recovery_sent_at", "recovery_actor", "verdict", "recovery_ended_at",

@@ -154,7 +154,7 @@ class LegalHoldForm(OptimisticLockForm):
 class LegalHoldAdmin(AuditedAdmin):
     audit_name = "legal_hold"
     form = LegalHoldForm
-    searched = ("id",)
+    search_fields = ("id",)
     immutable_fields = ("dead_letter_id", "group_id", "subject_type", "subject_id")
     automatic_fields = ("placed_by", "placed_at", "lifted_by", "lifted_at")
     ordering = ("-id",)

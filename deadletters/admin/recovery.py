@@ -17,14 +17,14 @@ from queues.admin.base import MAX_LINE, masked, masked_json
 class RecoveryRunAdmin(ReadOnlyAdmin):
     """Read-only. Runs are started, paused and stopped in the dashboard."""
 
-    heavy = ("scope", "plan")
-    searched = ("run_id", "group_id")
+    deferred_fields = ("scope", "plan")
+    search_fields = ("run_id", "group_id")
     ordering = ("-created_at", "-run_id")
     list_display = (
         "run_id", "kind", "state", masked("scope_label", "scope", limit=MAX_LINE), "actor", "snapshot_size",
         "created_at", "finished_at",
     )  # fmt: skip
-    columns = (
+    detail_fields = (
         "run_id", "kind", "state", masked("scope_label", "scope"), masked_json("scope", "scope (JSON)"),
         masked_json("plan"), group_link, "generation", "actor", masked("reason"),
         "approved_by", "created_at", "starts_at",
@@ -35,10 +35,10 @@ class RecoveryRunAdmin(ReadOnlyAdmin):
 
 @admin.register(RecoveryItem)
 class RecoveryItemAdmin(ReadOnlyAdmin):
-    searched = ("item_id", "run", "dead_letter_id")
+    search_fields = ("item_id", "run", "dead_letter_id")
     ordering = ("-item_id",)
     list_display = ("item_id", "run_id", "dead_letter_id", "state", "is_canary", "sent_at", "ended_at")
-    columns = (
+    detail_fields = (
         "item_id", run_link, letter_link, "place", "stream_id", "state", "is_canary", "is_next", "cycle",
         "row_version", "fingerprint", "fingerprint_version", "sent_at", "deadline_at", "delayed_until", "ended_at",
         masked("why"),
@@ -47,10 +47,10 @@ class RecoveryItemAdmin(ReadOnlyAdmin):
 
 @admin.register(Generation)
 class GenerationAdmin(ReadOnlyAdmin):
-    searched = ("service",)
+    search_fields = ("service",)
     ordering = ("-first_seen_at", "-id")
     list_display = ("service", "build", "first_seen_at", "last_seen_at", "replay_begun_at", "replay_ended_at")
-    columns = (*list_display, "types", "perspectives", "replayed")
+    detail_fields = (*list_display, "types", "perspectives", "replayed")
 
     @admin.display(description="replayed")
     def replayed(self, generation: Generation) -> str:
@@ -63,6 +63,6 @@ class GenerationAdmin(ReadOnlyAdmin):
 class PolicyUpdateJobAdmin(ReadOnlyAdmin):
     """Pending jobs that apply a changed policy or group to existing letters. The list is usually empty."""
 
-    searched = ("group_id",)
+    search_fields = ("group_id",)
     ordering = ("-id",)
     list_display = ("id", "cause", "failure_reason", "group_id", "requested_at", "cursor_at")

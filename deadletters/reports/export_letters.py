@@ -309,6 +309,7 @@ def _death(death: Occurrence) -> dict[str, Any]:
         "recovery_sent_at": _time(death.recovery_sent_at),
         "recovery_by": death.recovery_actor,
         "verdict": death.verdict,
+        "skip_reason": death.skip_reason,
         "recovery_ended_at": _time(death.recovery_ended_at),
     }
 

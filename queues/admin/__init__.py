@@ -1,4 +1,4 @@
-"""The tables of the queues in Django's admin, to read."""
+"""Read-only admin pages for the queue tables."""
 
 from queues.admin import messages, records
 

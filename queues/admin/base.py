@@ -1,4 +1,4 @@
-"""The base of admins that read: no write, no unbounded read, no secret."""
+"""A read-only ModelAdmin for large tables, and display columns that mask secrets."""
 
 import json
 from collections.abc import Sequence
@@ -10,18 +10,18 @@ from django.contrib.admin.views.main import ChangeList
 from django.core.exceptions import ValidationError
 from django.db.models import Field, ForeignKey, Model, Q, QuerySet
 from django.http import HttpRequest
-from django.utils.html import format_html, format_html_join
+from django.template.loader import render_to_string
 from django.utils.safestring import SafeString
 
-from queues.admin.bounds import BoundedChangeList, CappedPaginator
+from queues.admin.changelist import BoundedChangeList, CappedPaginator
 from queues.core.redaction import mask, mask_text
 from queues.core.text import truncate
 
 MAX_TEXT = 4_000
-"""Characters of a text that are shown."""
+"""Maximum characters of a text field on a detail page."""
 
 MAX_LINE = 120
-"""Characters of a text that are shown in a list."""
+"""Maximum characters of a text field in a change list."""
 
 EMPTY = "-"
 
@@ -32,18 +32,19 @@ else:
 
 
 class ReadOnlyAdmin(_Admin):
-    """Shows a table's rows without changing them; lists cost the same however many there are.
+    """A read-only admin whose queries stay fast on large tables.
 
-    heavy: columns that are never read. columns: what a page shows; empty = all but the heavy ones. searched: columns
-    with an index by which a row is found, whole values only.
-    list_filter names only columns with an index, or columns of small tables; nothing else is filtered by, since
-    a lookup in the address could also spell out a masked value letter by letter.
+    URL lookups outside `list_filter` are rejected. They could scan the table, or reveal a masked value one
+    character at a time.
+
+    Attributes:
+        deferred_fields: Large or sensitive fields that are neither loaded nor displayed.
+        detail_fields: The fields on the detail page. Defaults to all fields that are not deferred.
+        search_fields: Indexed fields. Unlike in Django's default search, only exact values match.
     """
 
-    heavy: Sequence[str] = ()
-    searched: Sequence[str] = ()
-    searched_words = ""
-    columns: Sequence[Any] = ()
+    deferred_fields: Sequence[str] = ()
+    detail_fields: Sequence[Any] = ()
     show_full_result_count = False
     show_facets = admin.ShowFacets.NEVER
     paginator = CappedPaginator
@@ -54,52 +55,51 @@ class ReadOnlyAdmin(_Admin):
 
     def __init__(self, model: type[Model], admin_site: admin.AdminSite) -> None:
         super().__init__(model, admin_site)
-        names = self.searched_words or ", ".join(name.replace("_", " ") for name in self.searched)
-        self.search_help_text = f"Whole values of {names}."  # type: ignore[misc]  # said by each table
-
-    def get_search_fields(self, request: HttpRequest) -> tuple[str, ...]:  # noqa: ARG002 - Django gives it
-        return tuple(self.searched)
+        if not self.search_help_text:
+            names = " or ".join(name.replace("_", " ") for name in self.search_fields)
+            self.search_help_text = f"Search by exact {names}."  # type: ignore[misc]
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[Any]:
-        return super().get_queryset(request).defer(*self.heavy)
+        return super().get_queryset(request).defer(*self.deferred_fields)
 
-    def listed(self, rows: QuerySet[Any]) -> QuerySet[Any]:
-        """Return the rows that the list shows when nothing is searched for."""
+    def filter_changelist(self, rows: QuerySet[Any]) -> QuerySet[Any]:
+        """Restrict the change list when there is no search term."""
         return rows
 
-    def get_changelist(self, request: HttpRequest, **kwargs: Any) -> type[ChangeList]:  # noqa: ARG002 - Django gives them
+    def get_changelist(self, request: HttpRequest, **kwargs: Any) -> type[ChangeList]:
         return BoundedChangeList
 
-    def lookup_allowed(self, lookup: str, value: str, request: HttpRequest | None = None) -> bool:  # noqa: ARG002 - Django gives them
-        return lookup in {allowed for name in map(_filter_name, self.list_filter) for allowed in _lookups(name)}
+    def lookup_allowed(self, lookup: str, value: str, request: HttpRequest | None = None) -> bool:
+        names = [getattr(list_filter, "parameter_name", list_filter) for list_filter in self.list_filter]
+        return any(lookup in (name, f"{name}__exact", f"{name}__isnull") for name in names)
 
     def get_search_results(
         self,
-        request: HttpRequest,  # noqa: ARG002 - Django gives it
+        request: HttpRequest,
         queryset: QuerySet[Any],
         search_term: str,
     ) -> tuple[QuerySet[Any], bool]:
         term = search_term.strip()
-        return (queryset.filter(self.matching(term)) if term else queryset), False
+        return (queryset.filter(self.get_search_filter(term)) if term else queryset), False
 
-    def matching(self, term: str) -> Q:
-        """Return which rows a search finds."""
-        return self.found_by(term, self.searched)
+    def get_search_filter(self, term: str) -> Q:
+        """Return the condition for a search term."""
+        return self.match_exactly(term, self.search_fields)
 
-    def found_by(self, term: str, names: Sequence[str]) -> Q:
-        """Return which rows have the term in one of the columns; where it is no value of the column, none."""
-        found = Q(pk__in=[])
+    def match_exactly(self, term: str, names: Sequence[str]) -> Q:
+        """Match rows in which any named field equals the term. Fields whose type cannot hold it are skipped."""
+        condition = Q(pk__in=[])
         for name in names:
-            value = _value(self.opts.get_field(name), term)
+            value = _parse_term(self.opts.get_field(name), term)
             if value is not None:
-                found |= Q(**{name: value})
-        return found
+                condition |= Q(**{name: value})
+        return condition
 
-    def get_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:  # noqa: ARG002 - Django gives them
-        if self.columns:
-            return list(self.columns)
-        shown = [field for field in self.opts.concrete_fields if field.name not in self.heavy]
-        return [field.attname for field in sorted(shown, key=lambda field: not field.primary_key)]
+    def get_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
+        if self.detail_fields:
+            return list(self.detail_fields)
+        fields = [field for field in self.opts.concrete_fields if field.name not in self.deferred_fields]
+        return [field.attname for field in sorted(fields, key=lambda field: not field.primary_key)]
 
     def get_readonly_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
         return self.get_fields(request, obj)
@@ -107,63 +107,53 @@ class ReadOnlyAdmin(_Admin):
     def has_module_permission(self, request: HttpRequest) -> bool:
         return self.has_view_permission(request)
 
-    def has_add_permission(self, request: HttpRequest) -> bool:  # noqa: ARG002 - Django gives it
+    def has_add_permission(self, request: HttpRequest) -> bool:
         return False
 
-    def has_change_permission(self, request: HttpRequest, obj: Model | None = None) -> bool:  # noqa: ARG002 - Django gives them
+    def has_change_permission(self, request: HttpRequest, obj: Model | None = None) -> bool:
         return False
 
-    def has_delete_permission(self, request: HttpRequest, obj: Model | None = None) -> bool:  # noqa: ARG002 - Django gives them
+    def has_delete_permission(self, request: HttpRequest, obj: Model | None = None) -> bool:
         return False
 
 
 def masked(name: str, label: str = "", *, limit: int = MAX_TEXT) -> Any:
-    """Return an admin column that shows a text column cut and with its secrets masked."""
+    """Return an admin column that displays a text field, masked and truncated."""
 
     @admin.display(description=label or name.replace("_", " "))
-    def shown(row: Any) -> str:
+    def column(row: Any) -> str:
         text = getattr(row, name)
         return EMPTY if text is None else mask_text(truncate(text, limit))
 
-    return shown
+    return column
 
 
 def masked_json(name: str, label: str = "") -> Any:
-    """Return an admin column that shows a JSON column, one that this program wrote, masked and cut."""
+    """Return an admin column that displays a JSON field, masked and truncated."""
 
     @admin.display(description=label or name.replace("_", " "))
-    def shown(row: Any) -> str:
+    def column(row: Any) -> str:
         value = getattr(row, name)
         return EMPTY if value is None else truncate(json.dumps(mask(value), ensure_ascii=False), MAX_TEXT)
 
-    return shown
+    return column
 
 
 def table(headings: Sequence[str], rows: Sequence[Sequence[object]]) -> SafeString | str:
-    """Return rows of another table as an HTML table, or EMPTY when there are none."""
+    """Render related rows as an HTML table, or return EMPTY if there are none."""
     if not rows:
         return EMPTY
-    head = format_html_join("", '<th scope="col">{}</th>', ((heading,) for heading in headings))
-    cells = (format_html_join("", "<td>{}</td>", ((_cell(value),) for value in row)) for row in rows)
-    body = format_html_join("", "<tr>{}</tr>", ((row,) for row in cells))
-    return format_html("<table><thead><tr>{}</tr></thead><tbody>{}</tbody></table>", head, body)
+    cells = [[_format_cell(value) for value in row] for row in rows]
+    return render_to_string("admin/queues/related_table.html", {"headings": headings, "rows": cells})
 
 
-def _cell(value: object) -> Any:
-    """Show a value; text that others wrote with its secrets masked, markup of our own as it is."""
+def _format_cell(value: object) -> Any:
+    """Format a value as the admin does. Plain strings are masked; safe HTML, such as a link, is not."""
     is_text = isinstance(value, str) and not isinstance(value, SafeString)
     return display_for_value(mask_text(str(value)) if is_text else value, EMPTY)
 
 
-def _filter_name(of: Any) -> str:
-    return of if isinstance(of, str) else str(of.parameter_name)
-
-
-def _lookups(name: str) -> tuple[str, ...]:
-    return name, f"{name}__exact", f"{name}__isnull"
-
-
-def _value(field: Any, term: str) -> object:
+def _parse_term(field: Any, term: str) -> object:
     column: Field[Any, Any] = field.target_field if isinstance(field, ForeignKey) else field
     try:
         return column.to_python(term)

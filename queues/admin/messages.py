@@ -1,4 +1,4 @@
-"""What waits: inbox, outbox and perspective events. Bodies are neither read nor shown."""
+"""Admin pages for queued messages. Message bodies are never loaded."""
 
 from typing import Any
 
@@ -10,36 +10,38 @@ from queues.admin.base import MAX_LINE, ReadOnlyAdmin, masked, table
 from queues.admin.records import cursor_table
 from queues.models import InboxMessage, OutboxMessage, PerspectiveCursor, PerspectiveEvent, Stream
 
-BODIES = ("event_data", "metadata", "scope", "envelope_raw", "failure_detail")
+BODY_FIELDS = ("event_data", "metadata", "scope", "envelope_raw", "failure_detail")
 
 
-class WorkAdmin(ReadOnlyAdmin):
-    """A work table in the order of its ids: an index by time, which each claim would have to keep, is too dear."""
+class QueueTableAdmin(ReadOnlyAdmin):
+    """Base admin for the queue tables. Lists are ordered by id, because an extra index would slow down writes."""
 
     def get_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
         names = [name for name in super().get_fields(request, obj) if name != "error"]
         return [*names, masked("error"), "stream"]
 
-    @admin.display(description="stream in its queue")
+    @admin.display(description="stream state")
     def stream(self, row: Any) -> str:
-        """Return the lease and the holder of the row's stream, when it has one."""
+        """Display the lease and the blocking letter of the message's stream."""
         columns = ("due_at", "instance_id", "lease_expiry", "held_by", "version")
-        found = Stream.objects.filter(queue=self.queue_of(row), stream_id=row.stream_id)
-        return table(("due", "leased by", "until", "held by", "version"), list(found.values_list(*columns)))
+        queryset = Stream.objects.filter(queue=self.get_queue_name(row), stream_id=row.stream_id)
+        return table(("due", "leased by", "until", "blocked by", "version"), list(queryset.values_list(*columns)))
 
-    def queue_of(self, row: Any) -> str:
-        """Return the queue under which the row's stream is kept."""
+    def get_queue_name(self, row: Any) -> str:
+        """Return the queue name that `wh_streams` uses for this message."""
         return str(row._meta.db_table)
 
 
-class MessageAdmin(WorkAdmin):
-    heavy = BODIES
-    searched = ("message_id", "stream_id")
+class MessageAdmin(QueueTableAdmin):
+    deferred_fields = BODY_FIELDS
+    search_fields = ("message_id", "stream_id")
     ordering = ("-message_id",)
 
-    def matching(self, term: str) -> Q:
-        """Return which rows a search finds; by stream only those that wait, since the index holds no others."""
-        return self.found_by(term, ("message_id",)) | Q(self.found_by(term, ("stream_id",)), processed_at=None)
+    def get_search_filter(self, term: str) -> Q:
+        """Search by stream only among unprocessed messages, so that the partial index applies."""
+        return self.match_exactly(term, ("message_id",)) | Q(
+            self.match_exactly(term, ("stream_id",)), processed_at=None
+        )
 
 
 @admin.register(InboxMessage)
@@ -59,9 +61,9 @@ class OutboxMessageAdmin(MessageAdmin):
 
 
 @admin.register(PerspectiveEvent)
-class PerspectiveEventAdmin(WorkAdmin):
-    heavy = ("envelope_raw", "failure_detail")
-    searched = ("event_work_id", "stream_id")
+class PerspectiveEventAdmin(QueueTableAdmin):
+    deferred_fields = ("envelope_raw", "failure_detail")
+    search_fields = ("event_work_id", "stream_id")
     ordering = ("-event_work_id",)
     list_display = (
         "event_work_id", "perspective_name", "stream_id", "created_at", "scheduled_for", "attempts",
@@ -71,11 +73,11 @@ class PerspectiveEventAdmin(WorkAdmin):
     def get_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
         return [*super().get_fields(request, obj), "cursor"]
 
-    def queue_of(self, row: PerspectiveEvent) -> str:
+    def get_queue_name(self, row: PerspectiveEvent) -> str:
         return f"{row._meta.db_table}:{row.perspective_name}"
 
-    @admin.display(description="how far the perspective is in the stream")
+    @admin.display(description="perspective cursor")
     def cursor(self, row: PerspectiveEvent) -> str:
         """Return the cursor of the row's perspective in its stream."""
-        found = PerspectiveCursor.objects.filter(stream_id=row.stream_id, perspective_name=row.perspective_name)
-        return cursor_table(found)
+        queryset = PerspectiveCursor.objects.filter(stream_id=row.stream_id, perspective_name=row.perspective_name)
+        return cursor_table(queryset)

@@ -1,4 +1,4 @@
-"""Events, the delivery log, and what the queues keep about themselves."""
+"""Admin pages for the event store, the delivery log and the queues' bookkeeping tables."""
 
 from typing import Any
 
@@ -24,31 +24,30 @@ from queues.models import (
     StoredEvent,
 )
 
-MAX_ROWS = 100
-"""Rows of another table that are shown on a page."""
+MAX_CURSORS = 100
 
 
 def cursor_table(rows: QuerySet[PerspectiveCursor]) -> str:
-    """Return cursors as a table, at most MAX_ROWS."""
+    """Render perspective cursors as an HTML table."""
     columns = ("perspective_name", "version", "last_event_id", "processed_at", "error")
-    found = rows.order_by("stream_id", "perspective_name").values_list(*columns)[:MAX_ROWS]
+    cursors = rows.order_by("stream_id", "perspective_name").values_list(*columns)[:MAX_CURSORS]
     return table(
         ("perspective", "version", "last event", "at", "error"),
-        [(*rest, mask_text(truncate(error or "", MAX_LINE))) for *rest, error in found],
+        [(*rest, mask_text(truncate(error or "", MAX_LINE))) for *rest, error in cursors],
     )
 
 
 @admin.register(StoredEvent)
 class StoredEventAdmin(ReadOnlyAdmin):
-    heavy = ("event_data", "metadata", "scope", "envelope_raw")
-    searched = ("event_id", "stream_id", "aggregate_id")
+    deferred_fields = ("event_data", "metadata", "scope", "envelope_raw")
+    search_fields = ("event_id", "stream_id", "aggregate_id")
     ordering = ("-event_id",)
     list_display = ("event_id", "event_type", "stream_id", "version", "created_at")
 
     def get_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
         return [*super().get_fields(request, obj), "cursors"]
 
-    @admin.display(description="perspectives of its stream")
+    @admin.display(description="perspective cursors")
     def cursors(self, event: StoredEvent) -> str:
         """Return how far each perspective is in the event's stream."""
         return cursor_table(PerspectiveCursor.objects.filter(stream_id=event.stream_id))
@@ -56,8 +55,8 @@ class StoredEventAdmin(ReadOnlyAdmin):
 
 @admin.register(DeliveryLogEntry)
 class DeliveryLogAdmin(ReadOnlyAdmin):
-    heavy = ("failure_detail",)
-    searched = ("message_id",)
+    deferred_fields = ("failure_detail",)
+    search_fields = ("message_id",)
     ordering = ("-id",)
     list_display = (
         "logged_at", "source", "message_id", "attempt", "outcome", "duration_ms", "generation",
@@ -71,52 +70,52 @@ class DeliveryLogAdmin(ReadOnlyAdmin):
 
 @admin.register(SeenMessage)
 class SeenMessageAdmin(ReadOnlyAdmin):
-    searched = ("message_id",)
+    search_fields = ("message_id",)
     ordering = ("-message_id",)
     list_display = ("message_id", "first_seen_at", "observation_count")
 
 
 @admin.register(ServiceInstance)
 class ServiceInstanceAdmin(ReadOnlyAdmin):
-    heavy = ("metadata",)
-    searched = ("instance_id",)
+    deferred_fields = ("metadata",)
+    search_fields = ("instance_id",)
     ordering = ("-last_heartbeat_at", "-instance_id")
     list_display = ("instance_id", "service_name", "host_name", "process_id", "started_at", "last_heartbeat_at")
 
     def get_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
-        return [*super().get_fields(request, obj), "tells"]
+        return [*super().get_fields(request, obj), "masked_metadata"]
 
-    @admin.display(description="tells of itself")
-    def tells(self, instance: ServiceInstance) -> str:
-        """Return the instance's metadata as text, which a foreign writer may nest deeper than Python parses."""
-        told = ServiceInstance.objects.filter(pk=instance.pk).values_list(Cast("metadata", TextField()), flat=True)
-        return mask_text(truncate(told.first() or "", MAX_TEXT))
+    @admin.display(description="metadata")
+    def masked_metadata(self, instance: ServiceInstance) -> str:
+        """Read the metadata as text, because another program may store JSON nested too deeply for Python."""
+        metadata = ServiceInstance.objects.filter(pk=instance.pk).values_list(Cast("metadata", TextField()), flat=True)
+        return mask_text(truncate(metadata.first() or "", MAX_TEXT))
 
 
 @admin.register(Arrival)
 class ArrivalAdmin(ReadOnlyAdmin):
-    searched = ("id",)
+    search_fields = ("id",)
     ordering = ("-id",)
     list_display = ("id", "queue", "stream_id")
 
 
 @admin.register(CounterTotal)
-class FlowTotalAdmin(ReadOnlyAdmin):
-    searched = ("source",)
+class CounterTotalAdmin(ReadOnlyAdmin):
+    search_fields = ("source",)
     ordering = ("source",)
     list_display = ("source", "sent", "returned", "succeeded", "died", "removed")
 
 
 @admin.register(CounterDelta)
-class FlowDeltaAdmin(ReadOnlyAdmin):
-    searched = ("id",)
+class CounterDeltaAdmin(ReadOnlyAdmin):
+    search_fields = ("id",)
     ordering = ("-id",)
     list_display = ("id", "source", "sent", "returned", "succeeded", "died", "removed")
 
 
 @admin.register(Destination)
 class DestinationAdmin(ReadOnlyAdmin):
-    searched = ("name",)
+    search_fields = ("name",)
     ordering = ("name",)
     list_display = ("name", "state", "failures", "opened_at", "retry_at", "changed_at")
     list_filter = ("state",)
@@ -128,13 +127,13 @@ class DestinationAdmin(ReadOnlyAdmin):
 
 @admin.register(PerspectiveSubscription)
 class PerspectiveSubscriptionAdmin(ReadOnlyAdmin):
-    searched = ("event_type",)
+    search_fields = ("event_type",)
     ordering = ("perspective_name", "event_type")
     list_display = ("perspective_name", "event_type", "created_at")
 
 
 @admin.register(DeadLetterSubscription)
 class DeadLetterSubscriptionAdmin(ReadOnlyAdmin):
-    searched = ("message_type",)
+    search_fields = ("message_type",)
     ordering = ("message_type",)
     list_display = ("message_type", "created_at")

@@ -7,13 +7,13 @@ from queues.sql import SQL_DIR, load_sql
 # In dependency order: PostgreSQL checks the body of a `LANGUAGE sql` function when it is created.
 FILES = [
     "delivery_log.sql",
-    "flows.sql",
+    "counters.sql",
     "work_table.sql",
     "streams.sql",
     "claim.sql",
     "outcomes.sql",
     "events.sql",
-    "live.sql",
+    "controls.sql",
     "stats.sql",
     "pauses.sql",
     "circuits.sql",

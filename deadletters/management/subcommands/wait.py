@@ -10,7 +10,7 @@ from django.db import transaction
 from deadletters.letters.queries.detail import get_letter
 from deadletters.management.subcommands.base import FAILURE, SUCCESS, Context
 from deadletters.management.subcommands.runs import describe_progress, write_run
-from deadletters.models import RecoveryRun, RecoveryStatus, RunState
+from deadletters.models import RecoveryOutcome, RecoveryRun, RecoveryStatus, RunState
 from deadletters.recovery.dispatcher import dispatch_run
 from deadletters.recovery.queries import runs
 
@@ -51,12 +51,18 @@ def wait_for_letter(context: Context, letter_id: UUID) -> int:
     """Wait for the result of one recovery and print it. Succeeds if the handler succeeded."""
     outcome = "timed_out"
     for _ in _poll(context, context.options.timeout):
-        status = get_letter(letter_id).recovery_status
+        letter = get_letter(letter_id)
+        status = letter.recovery_status
         if status != RecoveryStatus.RECOVERING:
             outcome = "recovered" if status == RecoveryStatus.RECOVERED else "failed"
             break
     result = {"dead_letter_id": str(letter_id), "outcome": outcome}
-    context.write_result(result, f"{letter_id}  {outcome.replace('_', ' ')}")
+    line = f"{letter_id}  {outcome.replace('_', ' ')}"
+    skipped = letter.occurrences.filter(number=letter.deaths, verdict=RecoveryOutcome.SKIPPED)
+    if reason := skipped.values_list("skip_reason", flat=True).first():
+        result |= {"outcome": "skipped", "reason": reason}
+        line = f"{letter_id}  skipped: {reason}"
+    context.write_result(result, line)
     return SUCCESS if outcome == "recovered" else FAILURE
 
 

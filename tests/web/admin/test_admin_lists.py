@@ -19,7 +19,7 @@ from deadletters.models import (
     RecoveryRun,
     SubjectDelta,
 )
-from queues.admin import bounds
+from queues.admin import changelist
 from queues.models import (
     Arrival,
     CounterDelta,
@@ -107,7 +107,7 @@ def is_count(statement):
 
 @pytest.mark.parametrize("large_model", LARGE_MODELS, indirect=True, ids=lambda model: model.__name__)
 def test_list_uses_index_and_capped_count(admin_client, large_model, monkeypatch):
-    monkeypatch.setattr(bounds, "COUNT_CAP", CAP)
+    monkeypatch.setattr(changelist, "COUNT_CAP", CAP)
 
     statements, content = capture_list_queries(admin_client, large_model, "?o=2.-3")
 
@@ -125,10 +125,10 @@ def test_list_uses_index_and_capped_count(admin_client, large_model, monkeypatch
 
 @pytest.mark.parametrize("large_model", LARGE_MODELS, indirect=True, ids=lambda model: model.__name__)
 def test_search_uses_indexes(admin_client, large_model):
-    columns = admin.site.get_model_admin(large_model).searched
+    columns = admin.site.get_model_admin(large_model).search_fields
     for column in columns:
         value = (
-            large_model.objects.defer(*admin.site.get_model_admin(large_model).heavy)
+            large_model.objects.defer(*admin.site.get_model_admin(large_model).deferred_fields)
             .order_by("pk")
             .values_list(column, flat=True)[0]
         )
@@ -171,7 +171,7 @@ def test_arbitrary_lookups_are_rejected(admin_client):
 @pytest.mark.slow
 @pytest.mark.parametrize("query", ["?_facets=True", "?all=", "?p=9999", "?e=1", "?o=-1.2", "?p=x"])
 def test_url_parameters_cannot_force_full_count_or_sort(admin_client, query, monkeypatch):
-    monkeypatch.setattr(bounds, "COUNT_CAP", CAP)
+    monkeypatch.setattr(changelist, "COUNT_CAP", CAP)
     execute_sql(f"INSERT INTO wh_dead_letters {BULK_INSERTS[DeadLetter]} FROM generate_series(1, {ROWS}) n")
 
     with CaptureQueriesContext(connection) as queries:

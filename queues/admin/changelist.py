@@ -1,4 +1,4 @@
-"""Change lists whose cost does not grow with their tables."""
+"""An admin change list and paginator that never count or sort a whole table."""
 
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
@@ -10,7 +10,7 @@ from django.http import HttpRequest
 from django.utils.functional import cached_property
 
 COUNT_CAP = 10_000
-"""Rows that are counted, and that can be paged to; what is older is found by searching."""
+"""Rows reachable by paging. Older rows can be found by searching."""
 
 if TYPE_CHECKING:
     _Paginator = Paginator[Any]
@@ -19,18 +19,18 @@ else:
 
 
 class CappedPaginator(_Paginator):
-    """Pages through at most COUNT_CAP rows, of which no more than one beyond is counted."""
+    """A paginator that stops counting after COUNT_CAP rows."""
 
     @cached_property
     def count(self) -> int:
-        return min(self._found, COUNT_CAP)
+        return min(self._bounded_count, COUNT_CAP)
 
     @property
     def is_capped(self) -> bool:
-        return self._found > COUNT_CAP
+        return self._bounded_count > COUNT_CAP
 
     @cached_property
-    def _found(self) -> int:
+    def _bounded_count(self) -> int:
         rows = self.object_list
         if not isinstance(rows, QuerySet):
             return len(rows)
@@ -38,23 +38,23 @@ class CappedPaginator(_Paginator):
 
 
 class BoundedChangeList(ChangeList):
-    """A change list in the order of its admin's index alone, and over what the admin lists."""
+    """The change list of a `ReadOnlyAdmin`: fixed ordering, no joins and a capped count."""
 
     def get_queryset(self, request: HttpRequest, exclude_parameters: Any = None) -> QuerySet[Any]:
         if not request.GET.get(SEARCH_VAR):
-            self.root_queryset = self.model_admin.listed(self.root_queryset)  # type: ignore[attr-defined]  # see reading.py
+            self.root_queryset = self.model_admin.filter_changelist(self.root_queryset)  # type: ignore[attr-defined]
         return super().get_queryset(request, exclude_parameters)
 
     def get_results(self, request: HttpRequest) -> None:
-        """Read the page; its foot alone says how many rows there are."""
+        """Load the page, and format the capped count for the pagination template."""
         super().get_results(request)
         self.full_result_count = self.result_count
-        self.counted = f"{self.result_count:,}{'+' if self.paginator.is_capped else ''}"
+        self.count_label = f"{self.result_count:,}{'+' if self.paginator.is_capped else ''}"
 
-    def get_ordering(self, request: HttpRequest, queryset: QuerySet[Any]) -> Sequence[Any]:  # type: ignore[override]  # noqa: ARG002
-        """Return the admin's ordering, whatever the address asks for: another would sort the whole table."""
+    def get_ordering(self, request: HttpRequest, queryset: QuerySet[Any]) -> Sequence[Any]:  # type: ignore[override]
+        """Ignore any ordering in the URL, because only the admin's own ordering has an index."""
         return list(self.model_admin.get_ordering(request))
 
     def apply_select_related(self, qs: QuerySet[Any]) -> QuerySet[Any]:
-        """Join nothing."""
+        """Skip the automatic joins, which would load the large columns of related rows."""
         return qs
