@@ -13,13 +13,12 @@ from queues.conf import conf
 @shared_task(name="deadletters.roll_up_counts", ignore_result=True)
 def roll_up_counts() -> None:
     """Fold the waiting changes of the groups' and subjects' counts."""
-    rollup.roll_up()
+    refingerprint.update_groups()
 
 
 @shared_task(name="deadletters.cleanup", ignore_result=True)
 def cleanup() -> None:
     """Fingerprint anew what movers in other languages wrote; forget old trends, and forms that were not sent."""
-    refingerprint.refingerprint()
     rollup.cleanup()
 
 

@@ -1,70 +1,148 @@
-"""Version 2 fingerprints for letters whose mover knew only version 1."""
+"""Replace the version 1 fingerprints of letters that were moved by SQL with the current version.
 
+This normally happens before the letters have a group. If they have one, no triage is lost: the group adopts the
+first new fingerprint, and every other group that receives its letters inherits its notes, holds and links.
+"""
+
+from collections import defaultdict
 from collections.abc import Sequence
-from uuid import UUID
+from copy import copy
+from typing import Any
+from uuid import UUID, uuid4
 
 from django.db import transaction
+from django.db.models import F, Q
+from django.db.models.fields.json import KT
 from django.db.models.functions import Now
 
-from deadletters.models import DeadLetter, GroupFingerprint
-from deadletters.parsing.fingerprints import VERSION, Fingerprint, compute_fingerprint, is_readable
+from deadletters.groups import regrouping, rollup
+from deadletters.groups.queries.counts import FingerprintKey
+from deadletters.groups.queries.lookup import MAX_FINGERPRINTS
+from deadletters.models import DeadLetter, FailureGroup, GroupAlias, GroupFingerprint, Occurrence
+from deadletters.parsing.fingerprints import CUSTOM_KEY, SQL_VERSION, compute_fingerprint
+from deadletters.policies import apply
 
-BATCH_ROWS = 200
-
-NOTHING_NAMED = "e3b0c44298fc1c14"
-"""Version 1 of any text without a capitalised name: all such prose is one fault to it."""
-
-
-def refingerprint(at_most: int = 10_000) -> int:
-    """Look at letters of version 1, in transactions of BATCH_ROWS; return how many got version 2.
-
-    A text that version 2 cannot read keeps version 1 and is not looked at again. The first version 2 fingerprint
-    that comes out of a group joins it, so that its triage and links stay; others make groups of their own.
-    """
-    changed = looked_at = 0
-    while looked_at < at_most and (letters := _batch()):
-        looked_at += len(letters)
-        changed += _look_at(letters)
-    return changed
+BATCH_SIZE = 200
 
 
-def _batch() -> Sequence[UUID]:
-    waiting = DeadLetter.objects.filter(error_fingerprint_version=1, fingerprint_checked_at=None)
-    return list(waiting.order_by("dead_letter_id").values_list("dead_letter_id", flat=True)[:BATCH_ROWS])
+def update_groups() -> None:
+    """Refingerprint, then roll up. A version 1 letter that arrives in between gets its group on the next call."""
+    try:
+        refingerprint()
+    finally:
+        rollup.roll_up(min_version=SQL_VERSION + 1)
+
+
+def refingerprint(limit: int = 5_000) -> int:
+    """Process about `limit` letters in batches and return the number updated. Locked letters wait for the next call."""
+    pending = (
+        DeadLetter.objects.filter(error_fingerprint_version=SQL_VERSION, fingerprint_checked_at=None)
+        .annotate(custom_key=KT(f"failure_detail__detail__{CUSTOM_KEY}"))
+        .only("error_text", "error_fingerprint", "cause", "failure_reason", "deaths")
+        .order_by("pk")
+    )
+    updated = 0
+    remaining = pending
+    for _ in range(0, limit, BATCH_SIZE):
+        letters = list(remaining[:BATCH_SIZE])
+        if not letters:
+            break
+        moves: defaultdict[tuple[Any, FingerprintKey], list[DeadLetter]] = defaultdict(list)
+        for letter in letters:
+            fingerprint = compute_fingerprint(
+                letter.error_text, cause=letter.cause or "", reason=letter.failure_reason, custom_key=letter.custom_key
+            )
+            moves[letter.error_fingerprint, (fingerprint.value, fingerprint.version)].append(letter)
+        updated += sum(_move_letters(batch, old_value, new_key) for (old_value, new_key), batch in moves.items())
+        remaining = pending.filter(pk__gt=letters[-1].pk)
+    return updated
 
 
 @transaction.atomic
-def _look_at(letter_ids: Sequence[UUID]) -> int:
-    locked = DeadLetter.objects.select_for_update().filter(
-        dead_letter_id__in=letter_ids, error_fingerprint_version=1, fingerprint_checked_at=None
-    )
-    columns = ("error_text", "cause", "failure_reason", "error_fingerprint")
-    changed = 0
-    for letter in locked.order_by("dead_letter_id").only(*columns):
-        text = letter.error_text or ""
-        if text.strip() and letter.error_fingerprint != NOTHING_NAMED and not is_readable(text):
-            DeadLetter.objects.filter(pk=letter.pk).update(fingerprint_checked_at=Now())
-            continue
-        _refingerprint(letter, compute_fingerprint(text, cause=letter.cause or "", reason=letter.failure_reason))
-        changed += 1
-    return changed
+def _move_letters(letters: Sequence[DeadLetter], old_value: str, new_key: FingerprintKey) -> int:
+    """Move letters from one version 1 fingerprint to a new fingerprint, and return the number moved."""
+    regrouping.lock_grouping()
+    old_key = (old_value, SQL_VERSION)
+    source = _lock_group(old_key)
+    target = _prepare_target(source, old_key, new_key, letters[0].pk) if source else None
+
+    # Skip a letter that has been dead-lettered again since it was read: it has a different error text.
+    unchanged = Q()
+    for letter in letters:
+        unchanged |= Q(pk=letter.pk, deaths=letter.deaths)
+    old_letters = DeadLetter.objects.filter(error_fingerprint=old_value, error_fingerprint_version=SQL_VERSION)
+    letter_ids = list(old_letters.filter(unchanged).select_for_update(skip_locked=True).values_list("pk", flat=True))
+    values = {"error_fingerprint": new_key[0], "error_fingerprint_version": new_key[1]}
+    DeadLetter.objects.filter(pk__in=letter_ids).update(**values, fingerprint_checked_at=Now())
+    Occurrence.objects.filter(dead_letter__in=letter_ids, number=F("dead_letter__deaths")).update(**values)
+
+    if source and target:
+        regrouping.transfer_letter_holds(DeadLetter.objects.filter(pk__in=letter_ids, held_by_group=source.pk), target)
+        if not old_letters.filter(superseded_by=None).exists():
+            _remove_fingerprint(source, old_key, successor=target)
+        if target.held_at:
+            apply.enqueue_group_update(target.pk)
+    elif FailureGroup.objects.filter(
+        fingerprints__fingerprint=new_key[0], fingerprints__version=new_key[1], held_at__isnull=False
+    ).exists():
+        # The periodic scan for new letters in held groups would miss letters that waited here for long.
+        apply.apply_policies(letter_ids)
+    return len(letter_ids)
 
 
-def _refingerprint(letter: DeadLetter, known: Fingerprint) -> None:
-    _join_group(letter, known)
-    DeadLetter.objects.filter(pk=letter.pk).update(
-        error_fingerprint=known.value, error_fingerprint_version=known.version, fingerprint_checked_at=Now()
-    )
-    letter.occurrences.filter(number=letter.deaths).update(
-        error_fingerprint=known.value, error_fingerprint_version=known.version
-    )
+def _lock_group(key: FingerprintKey) -> FailureGroup | None:
+    groups = FailureGroup.objects.select_for_update(of=["self"])
+    return groups.filter(fingerprints__fingerprint=key[0], fingerprints__version=key[1]).first()
 
 
-def _join_group(letter: DeadLetter, known: Fingerprint) -> None:
-    """Let the fingerprint belong to the letter's present group when that has none of version 2 yet."""
-    present = GroupFingerprint.objects.filter(fingerprint=letter.error_fingerprint, version=1).first()
-    if present is None or GroupFingerprint.objects.filter(group=present.group_id, version=VERSION).exists():
+def _prepare_target(
+    source: FailureGroup, old_key: FingerprintKey, new_key: FingerprintKey, sample_id: UUID
+) -> FailureGroup:
+    """Return the locked group for `new_key`, with the notes, holds and links of `source`."""
+    target = _lock_group(new_key)
+    if target is None:
+        merges = source.aliases.filter(snapshot__isnull=False)
+        if merges.exists() and source.fingerprints.count() < MAX_FINGERPRINTS:
+            # A user put these letters together, so they stay together, and the merge can still be undone.
+            target = source
+            for alias in merges:
+                if alias.snapshot and list(old_key) in alias.snapshot["fingerprints"]:
+                    alias.snapshot["fingerprints"].append(new_key)
+                    alias.save()
+        else:
+            target = source
+            sample = DeadLetter.objects.only("error_line", "message_type", "dead_lettered_at").get(pk=sample_id)
+            if source.fingerprints.exclude(version=SQL_VERSION).exists():
+                target = copy(source)
+                target.group_id = uuid4()
+                target.first_seen_at = target.last_seen_at = sample.dead_lettered_at
+            target.sample_letter_id = sample_id
+            target.sample_line = sample.error_line
+            target.message_type = sample.message_type
+            target.save()
+            rollup.describe_group(target)
+        GroupFingerprint.objects.create(fingerprint=new_key[0], version=new_key[1], group=target)
+
+    if target != source:
+        regrouping.inherit_triage(source, target)
+        regrouping.save_regrouped(target)
+        regrouping.copy_legal_holds(source, target)
+        for note in source.notes.values("text", "author", "written_at"):
+            if not target.notes.filter(**note).exists():
+                target.notes.create(**note)
+    return target
+
+
+def _remove_fingerprint(group: FailureGroup, key: FingerprintKey, *, successor: FailureGroup) -> None:
+    """Detach an unused version 1 fingerprint, so that unrelated errors which share it do not enter the group.
+
+    A group that has no other fingerprint is replaced by an alias of `successor`.
+    """
+    group.fingerprints.filter(pk=key).delete()
+    if group.fingerprints.exists():
+        regrouping.save_regrouped(group)
         return
-    GroupFingerprint.objects.get_or_create(
-        fingerprint=known.value, version=known.version, defaults={"group_id": present.group_id}
-    )
+    regrouping.transfer_letter_holds(DeadLetter.objects.filter(held_by_group=group.pk, superseded_by=None), successor)
+    group.aliases.update(group=successor)
+    GroupAlias.objects.create(alias=group.pk, group=successor, merged_by="")
+    group.delete()

@@ -1,4 +1,4 @@
-"""The folder: adds waiting changes to the counts of groups and subjects, and makes and names new groups."""
+"""Roll up pending deltas into group and subject counts, and create missing groups. See `sql/counts.sql`."""
 
 from datetime import timedelta
 
@@ -6,59 +6,68 @@ from django.db import connection, transaction
 from django.db.models.functions import Now
 
 from deadletters.models import DeadLetter, FailureGroup, GroupHour, GroupState, HourlyTotal
-from deadletters.parsing.fingerprints import compute_fingerprint
+from deadletters.parsing.fingerprints import SQL_VERSION, compute_fingerprint
+from queues.core.outcomes import FailureReason
+from queues.core.redaction import mask_text
 
-FOLD_ROWS = 20_000
-"""Changes that one transaction folds."""
-
-NAMED_ROWS = 200
-TREND_DAYS = 90
-NEW_HOURS = 24
-"""How long a group that nobody touched counts as new."""
+DELTA_BATCH_SIZE = 20_000
+DESCRIBE_BATCH_SIZE = 200
+MAX_SAMPLE_LENGTH = 500
+TREND_RETENTION = timedelta(days=90)
+NEW_GROUP_PERIOD = timedelta(hours=24)
 
 
-def roll_up(at_most: int = 1_000_000) -> int:
-    """Fold what waits, in transactions of FOLD_ROWS, and name the new groups; return how many changes there were.
+def roll_up(limit: int = 1_000_000, *, min_version: int = SQL_VERSION) -> int:
+    """Apply pending deltas in batches and return the number applied.
 
-    Exactness does not depend on it: readers add what is still waiting.
+    Counts are exact even if this has not run, because readers add the pending deltas.
+
+    Args:
+        limit: No further batch starts after this many deltas.
+        min_version: Fingerprints of a lower version are counted but get no new group.
     """
-    folded = 0
-    for function in ("deadletters_roll_up_groups", "deadletters_roll_up_subjects"):
-        while folded < at_most and (eaten := _fold_once(function)):
-            folded += eaten
-    name_new_groups()
-    return folded
-
-
-def _fold_once(function: str) -> int:
+    statements = [
+        ("SELECT deadletters_roll_up_groups(%s, %s)", [DELTA_BATCH_SIZE, min_version]),
+        ("SELECT deadletters_roll_up_subjects(%s)", [DELTA_BATCH_SIZE]),
+    ]
+    total = 0
     with connection.cursor() as cursor:
-        cursor.execute(f"SELECT {function}(%s)", [FOLD_ROWS])
-        return int(cursor.fetchone()[0])
+        for sql, params in statements:
+            while total < limit:
+                cursor.execute(sql, params)
+                (applied,) = cursor.fetchone()
+                if not applied:
+                    break
+                total += applied
+    describe_new_groups()
+    return total
 
 
-def name_new_groups() -> int:
-    """Give groups without a title what their sample says; return how many were named."""
-    named = 0
-    with transaction.atomic():
-        unnamed = FailureGroup.objects.select_for_update(skip_locked=True).filter(title="")[:NAMED_ROWS]
-        for group in unnamed:
-            _name(group)
-            named += 1
-    return named
+@transaction.atomic
+def describe_new_groups() -> int:
+    """Describe one batch of groups that have no title yet, and return its size."""
+    groups = FailureGroup.objects.select_for_update(skip_locked=True).filter(title="")[:DESCRIBE_BATCH_SIZE]
+    for group in groups:
+        describe_group(group)
+    return len(groups)
 
 
-def _name(group: FailureGroup) -> None:
-    sample = DeadLetter.objects.filter(dead_letter_id__in=[group.sample_letter_id])
-    letter = sample.only("error_text", "cause", "failure_reason").first()
-    text = letter.error_text if letter else group.sample_line
-    cause, reason = (letter.cause or "", letter.failure_reason) if letter else ("", 99)
-    known = compute_fingerprint(text, cause=cause, reason=reason)
-    FailureGroup.objects.filter(pk=group.pk).update(title=known.title, template=known.template, place=known.place)
+def describe_group(group: FailureGroup) -> None:
+    """Save a group's title, pattern, location and sample message, all derived from its masked sample error."""
+    sample = DeadLetter.objects.filter(pk__in=[group.sample_letter_id])
+    purged_sample = (group.sample_line, "", FailureReason.UNKNOWN)
+    text, cause, reason = sample.values_list("error_text", "cause", "failure_reason").first() or purged_sample
+    error = compute_fingerprint(text and mask_text(text), cause=cause or "", reason=reason)
+    group.title = error.title
+    group.template = error.pattern
+    group.place = error.location
+    group.sample_message = error.message[:MAX_SAMPLE_LENGTH]
+    group.save(update_fields=["title", "template", "place", "sample_message"])
 
 
 def cleanup() -> None:
-    """Forget trends that are older than TREND_DAYS; groups that nobody touched for NEW_HOURS are no longer new."""
-    for trend in (GroupHour, HourlyTotal):
-        trend.objects.filter(hour__lt=Now() - timedelta(days=TREND_DAYS)).delete()
-    new = FailureGroup.objects.filter(state=GroupState.NEW, first_seen_at__lt=Now() - timedelta(hours=NEW_HOURS))
-    new.update(state=GroupState.ONGOING, state_at=Now())
+    """Delete expired trend data, and mark groups as ongoing once they are older than `NEW_GROUP_PERIOD`."""
+    for model in (GroupHour, HourlyTotal):
+        model.objects.filter(hour__lt=Now() - TREND_RETENTION).delete()
+    groups = FailureGroup.objects.filter(state=GroupState.NEW, first_seen_at__lt=Now() - NEW_GROUP_PERIOD)
+    groups.update(state=GroupState.ONGOING, state_at=Now())

@@ -12,7 +12,7 @@ from uuid_utils.compat import uuid7
 
 from deadletters.core import wakeups
 from deadletters.models import DeadLetter
-from deadletters.parsing.fingerprints import compute_fingerprint
+from deadletters.parsing.fingerprints import CUSTOM_KEY, compute_fingerprint
 from queues.conf import conf
 from queues.core.dead_letters import ALREADY_APPLIED, FailedMessage, RecoveryAttempt, RejectedMessage
 from queues.core.hooks import StoredBody
@@ -159,7 +159,8 @@ def move_manually(source: str, source_id: UUID, *, reason: int | None, error: st
 
 def _serialize_failed(message: FailedMessage) -> dict[str, Any]:
     text = message.failure.text if message.failure else None
-    fingerprint = compute_fingerprint(text, cause=message.cause, reason=message.reason)
+    custom_key = message.failure.detail.get(CUSTOM_KEY) if message.failure else None
+    fingerprint = compute_fingerprint(text, cause=message.cause, reason=message.reason, custom_key=custom_key)
     return {
         "dead_letter_id": str(uuid7()),
         "source_id": str(message.source_id),

@@ -416,6 +416,7 @@ class Migration(migrations.Migration):
                 ("message_type", models.TextField(db_default="")),
                 ("sample_letter_id", models.UUIDField(null=True)),
                 ("sample_line", models.TextField(null=True)),
+                ("sample_message", models.TextField(db_default="")),
                 ("first_seen_at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
                 ("last_seen_at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
                 ("letters", models.BigIntegerField(db_default=0, editable=False)),
@@ -1099,6 +1100,7 @@ class Migration(migrations.Migration):
                 ("alias", models.UUIDField(primary_key=True, serialize=False)),
                 ("merged_by", models.TextField()),
                 ("merged_at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
+                ("snapshot", models.JSONField(editable=False, null=True)),
                 (
                     "group",
                     models.ForeignKey(

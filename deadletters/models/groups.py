@@ -47,6 +47,8 @@ class FailureGroup(models.Model):
     message_type = models.TextField(db_default="")
     sample_letter_id = models.UUIDField(null=True)
     sample_line = models.TextField(null=True)
+    # A real error message of the group, masked. `template` is its pattern.
+    sample_message = models.TextField(db_default="")
     first_seen_at = models.DateTimeField(db_default=Now())
     last_seen_at = models.DateTimeField(db_default=Now())
     letters = models.BigIntegerField(db_default=0, editable=False)
@@ -124,6 +126,8 @@ class GroupAlias(models.Model):
     group = models.ForeignKey(FailureGroup, models.CASCADE, db_index=False, related_name="aliases")
     merged_by = models.TextField()
     merged_at = models.DateTimeField(db_default=Now())
+    # The data needed to undo the merge (see `groups.merging`). NULL if refingerprinting merged the group.
+    snapshot = models.JSONField(null=True, editable=False)
 
     class Meta:
         db_table = "deadletters_group_aliases"

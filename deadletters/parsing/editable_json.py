@@ -1,12 +1,13 @@
-"""Payloads as people edit them: laid out, secrets as numbered masks that can be left in place.
+"""Prepare a payload for editing, and restore its secrets afterwards.
 
-Every digit, the order of keys and keys that come twice are kept.
+Each secret is replaced by a numbered mask that the user can leave in place. Exact digits, key order and duplicate
+keys survive the round trip.
 """
 
 import difflib
 import json
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -14,225 +15,210 @@ from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
 from deadletters.core.exceptions import field_error
-from deadletters.parsing.masked_json import RawJSON
+from deadletters.parsing.masked_json import MAX_DEPTH, RawJSON
 from queues.core.payloads import exceeds_depth
 from queues.core.redaction import MASK, is_secret, mask_text
 
-MAX_DEPTH = 150
-"""Levels of a payload that is laid out; the queues take fewer."""
 MAX_DIFF_LINES = 2_000
-"""Lines of a difference that are told."""
 MAX_COMPARED_LINES = 5_000
-"""Lines of a text that is compared; the cost may grow with their square."""
 
-_INDENT = "  "
-_NUMBERED = re.compile(re.escape(MASK) + r"#(\d{1,9})")
-_plain = json.JSONEncoder(ensure_ascii=False).encode
+_NUMBERED_MASK = re.compile(re.escape(MASK) + r"#(\d{1,9})")
+_encode = json.JSONEncoder(ensure_ascii=False).encode
 
 
 class JSONObject(list[tuple[str, Any]]):
-    """The members of a JSON object in their order; a key may come twice."""
+    """The (key, value) pairs of a JSON object, in order and including duplicates."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Secret:
-    """What stands behind a numbered mask; `is_whole`: the value of a secret key, else a text with a secret in it."""
+    """The value behind a numbered mask.
 
-    shown: str
+    Attributes:
+        placeholder: The string shown in the editor.
+        value: The original value.
+        masked_by_key: True if the value is masked because of its key, False if because of its content.
+    """
+
+    placeholder: str
     value: Any
-    is_whole: bool
+    masked_by_key: bool
 
 
 @dataclass(frozen=True, kw_only=True)
 class DiffLine:
-    """A line of a difference: `kind` is same, added, removed or gap (lines that are left out)."""
+    """A line of a diff. `kind` is "same", "added", "removed" or "gap", which stands for omitted lines."""
 
     kind: str
     text: str
 
 
 def parse(text: str, max_depth: int = MAX_DEPTH) -> Any:
-    """Read a JSON text; raises ValidationError that says where it is none."""
+    """Parse JSON, with objects as `JSONObject` and numbers as `RawJSON`.
+
+    Raises:
+        ValidationError: For the field "payload", with the code "too_deep" or "invalid_json".
+    """
     if exceeds_depth(text, max_depth):
-        raise field_error("payload", _("nests deeper than %(most)s levels") % {"most": max_depth})
-    if text.startswith("\ufeff"):
-        raise field_error("payload", _("begins with a byte order mark; leave it out"))
-    try:
-        return _decoder.decode(text)
-    except json.JSONDecodeError as exc:
         raise field_error(
-            "payload",
-            _("is no JSON at line %(line)s, column %(column)s: %(why)s")
-            % {"line": f"{exc.lineno:,}", "column": f"{exc.colno:,}", "why": exc.msg},
-        ) from exc
+            "payload", _("is nested deeper than %(limit)s levels") % {"limit": max_depth}, code="too_deep"
+        )
+    if text.startswith("\ufeff"):
+        raise field_error("payload", _("must not start with a byte order mark"), code="invalid_json")
+    try:
+        return json.loads(
+            text, object_pairs_hook=JSONObject, parse_int=RawJSON, parse_float=RawJSON, parse_constant=_reject_constant
+        )
+    except json.JSONDecodeError as exc:
+        params = {"line": f"{exc.lineno:,}", "column": f"{exc.colno:,}", "error": exc.msg}
+        problem = _("is not valid JSON at line %(line)s, column %(column)s: %(error)s") % params
+        raise field_error("payload", problem, code="invalid_json") from exc
     except (ValueError, RecursionError) as exc:
-        raise field_error("payload", _("is no JSON: %(why)s") % {"why": exc}) from exc
+        raise field_error("payload", _("is not valid JSON: %(error)s") % {"error": exc}, code="invalid_json") from exc
 
 
-def _refuse_constant(name: str) -> Any:
-    raise ValueError(_("%(name)s is no JSON value") % {"name": name})
-
-
-_decoder = json.JSONDecoder(
-    object_pairs_hook=JSONObject, parse_int=RawJSON, parse_float=RawJSON, parse_constant=_refuse_constant
-)
+def _reject_constant(name: str) -> Any:
+    raise ValueError(_("%(name)s is not allowed") % {"name": name})
 
 
 def dump_compact(value: Any) -> str:
-    """Write a value as JSON without spaces."""
-    return "".join(_pieces(value, None, 0))
+    """Serialize a result of `parse` without whitespace."""
+    return _dump(value, newline="")
 
 
 def dump_indented(value: Any) -> str:
-    """Write a value as JSON, one member a line."""
-    return "".join(_pieces(value, _INDENT, 0))
+    """Serialize a result of `parse` with one member per line."""
+    return _dump(value, newline="\n")
 
 
-def _pieces(value: Any, indent: str | None, depth: int) -> Iterator[str]:
-    if isinstance(value, list) and value:
-        opening, closing = "{}" if isinstance(value, JSONObject) else "[]"
-        yield opening
-        for number, child in enumerate(value):
-            yield "," if number else ""
-            yield "" if indent is None else "\n" + indent * (depth + 1)
-            if isinstance(value, JSONObject):
-                yield _text(child[0]) + (":" if indent is None else ": ")
-                child = child[1]
-            yield from _pieces(child, indent, depth + 1)
-        yield closing if indent is None else "\n" + indent * depth + closing
-    else:
-        yield _leaf(value)
-
-
-def _leaf(value: Any) -> str:
+def _dump(value: Any, newline: str) -> str:
+    """Serialize a value. `newline` is a line break plus the current indentation, or "" for compact output."""
     if isinstance(value, RawJSON):
         return value.text
-    if isinstance(value, list):
-        return "{}" if isinstance(value, JSONObject) else "[]"
-    return _text(value) if isinstance(value, str) else _plain(value)
+    if not isinstance(value, list):
+        # Escape lone surrogates, which neither HTML nor PostgreSQL can represent.
+        return _encode(value).encode("utf-8", "backslashreplace").decode()
+    child_newline, colon = (newline + "  ", ": ") if newline else ("", ":")
+    if isinstance(value, JSONObject):
+        opening, closing = "{", "}"
+        members = [child_newline + dump_compact(key) + colon + _dump(child, child_newline) for key, child in value]
+    else:
+        opening, closing = "[", "]"
+        members = [child_newline + _dump(child, child_newline) for child in value]
+    return opening + ",".join(members) + (newline if members else "") + closing
 
 
-def _text(text: str) -> str:
-    """Write a text; half a character becomes an escape, since no page and no database holds it."""
-    return _plain(text).encode("utf-8", "backslashreplace").decode("utf-8")
-
-
-# --- masks
-
-
-def mask_secrets(value: Any) -> tuple[Any, dict[int, Secret]]:
-    """Return a value with each secret as a numbered mask, and what stands behind the numbers."""
+def mask_secrets(document: Any) -> tuple[Any, dict[int, Secret]]:
+    """Replace the secrets in a result of `parse` with numbered masks. Return it and the secrets by number."""
     secrets: dict[int, Secret] = {}
-    return _masked(value, secrets), secrets
+
+    def visit(value: Any, *, has_secret_key: bool = False) -> Any:
+        if has_secret_key or (isinstance(value, str) and (MASK in value or mask_text(value) != value)):
+            number = len(secrets) + 1
+            placeholder = (MASK if has_secret_key else mask_text(value)).replace(MASK, f"{MASK}#{number}")
+            secrets[number] = Secret(placeholder=placeholder, value=value, masked_by_key=has_secret_key)
+            return placeholder
+        if isinstance(value, JSONObject):
+            secret_keys = _find_secret_keys(value)
+            return JSONObject((key, visit(child, has_secret_key=key in secret_keys)) for key, child in value)
+        return [visit(child) for child in value] if isinstance(value, list) else value
+
+    return visit(document), secrets
 
 
-def _masked(value: Any, secrets: dict[int, Secret]) -> Any:
-    if isinstance(value, JSONObject):
-        return JSONObject(
-            (key, _hidden(child, secrets, is_whole=True) if is_secret(key) else _masked(child, secrets))
-            for key, child in value
-        )
-    if isinstance(value, list):
-        return [_masked(child, secrets) for child in value]
-    if isinstance(value, str) and (MASK in value or mask_text(value) != value):
-        return _hidden(value, secrets, is_whole=False)
-    return value
+def restore_secrets(document: Any, secrets: dict[int, Secret]) -> Any:
+    """Replace the numbered masks in an edited document with their original values.
 
-
-def _hidden(value: Any, secrets: dict[int, Secret], *, is_whole: bool) -> str:
-    number = len(secrets) + 1
-    mask = f"{MASK}#{number}"
-    shown = mask if is_whole else _shown(value, mask)
-    secrets[number] = Secret(shown=shown, value=value, is_whole=is_whole)
-    return shown
-
-
-def _shown(text: str, mask: str) -> str:
-    return mask_text(text).replace(MASK, mask)
-
-
-def restore_secrets(value: Any, secrets: dict[int, Secret]) -> Any:
-    """Return what was typed with each numbered mask replaced by what stands behind it.
-
-    Raises ValidationError for a mask that hides nothing, was changed, or stands where its secret would be shown.
+    Raises:
+        ValidationError: A mask has no known number ("unknown_mask"), the text around it was edited ("edited_mask"),
+            or it was moved to a key where its value would become visible ("moved_mask").
     """
-    return _merged(value, secrets, "$", is_hidden=False)
+
+    def visit(value: Any, path: tuple[str, ...], *, under_secret_key: bool) -> Any:
+        if isinstance(value, JSONObject):
+            secret_keys = _find_secret_keys(value)
+            return JSONObject(
+                (key, visit(child, (*path, f".{key}"), under_secret_key=under_secret_key or key in secret_keys))
+                for key, child in value
+            )
+        if isinstance(value, list):
+            return [
+                visit(child, (*path, f"[{index}]"), under_secret_key=under_secret_key)
+                for index, child in enumerate(value)
+            ]
+        if not isinstance(value, str) or MASK not in value:
+            return value
+
+        match = _NUMBERED_MASK.search(value)
+        secret = secrets.get(int(match[1])) if match else None
+        if secret is None:
+            code, problem = "unknown_mask", _("has an unknown mask at %(path)s; keep each mask with its number")
+        elif secret.placeholder != value:
+            code, problem = "edited_mask", _("has edited text around the mask at %(path)s; enter the whole value")
+        elif secret.masked_by_key and not under_secret_key:
+            code, problem = "moved_mask", _("has a mask at %(path)s, where its value would be shown")
+        else:
+            return secret.value
+        raise field_error("payload", problem % {"path": "".join(path)}, code=code)
+
+    return visit(document, ("$",), under_secret_key=False)
 
 
-def _merged(value: Any, secrets: dict[int, Secret], path: str, *, is_hidden: bool) -> Any:
+def mask_new_secrets(value: Any, *, has_secret_key: bool = False) -> Any:
+    """Mask the secrets that the user has entered, for a preview. Existing masks are left unchanged."""
+    if has_secret_key and not (isinstance(value, str) and _NUMBERED_MASK.fullmatch(value)):
+        return _("%(mask)s (new)") % {"mask": MASK}
     if isinstance(value, JSONObject):
-        return JSONObject(
-            (key, _merged(child, secrets, f"{path}.{key}", is_hidden=is_hidden or is_secret(key)))
-            for key, child in value
-        )
-    if isinstance(value, list):
-        return [_merged(child, secrets, f"{path}[{n}]", is_hidden=is_hidden) for n, child in enumerate(value)]
-    if isinstance(value, str) and MASK in value:
-        return _behind(value, secrets, path, is_hidden=is_hidden)
-    return value
-
-
-def _behind(shown: str, secrets: dict[int, Secret], path: str, *, is_hidden: bool) -> Any:
-    found = _NUMBERED.search(shown)
-    secret = secrets.get(int(found[1])) if found else None
-    if secret is None:
-        raise field_error(
-            "payload", _("has a mask at %(path)s that hides nothing: keep the mask with its number") % {"path": path}
-        )
-    if secret.shown != shown:
-        raise field_error(
-            "payload",
-            _("has at %(path)s a text around a mask that was changed: write the text in full") % {"path": path},
-        )
-    if secret.is_whole and not is_hidden:
-        raise field_error(
-            "payload",
-            _("has a mask at %(path)s, where its value would be shown: masks stay under their keys") % {"path": path},
-        )
-    return secret.value
-
-
-def mask_new_secrets(value: Any) -> Any:
-    """Return what was typed with masks left as they are and every other secret masked without a number."""
-    if isinstance(value, JSONObject):
-        return JSONObject((key, _covered(child) if is_secret(key) else mask_new_secrets(child)) for key, child in value)
+        secret_keys = _find_secret_keys(value)
+        return JSONObject((key, mask_new_secrets(child, has_secret_key=key in secret_keys)) for key, child in value)
     if isinstance(value, list):
         return [mask_new_secrets(child) for child in value]
     return mask_text(value) if isinstance(value, str) and MASK not in value else value
 
 
-def _covered(value: Any) -> str:
-    return value if isinstance(value, str) and _NUMBERED.fullmatch(value) else _("%(mask)s (new)") % {"mask": MASK}
+def _find_secret_keys(members: JSONObject) -> set[str]:
+    return {key for key, _value in members if is_secret(key)}
 
 
 def strip_mask_numbers(text: str) -> str:
-    """Return a text with its masks as everywhere else."""
-    return _NUMBERED.sub(MASK, text)
+    """Replace numbered masks with plain ones."""
+    return _NUMBERED_MASK.sub(MASK, text)
 
 
-# --- differences
+class _BoundedMatcher(difflib.SequenceMatcher[str]):
+    """A matcher that reports the remaining ranges as replaced once it has scanned a fixed number of lines.
+
+    difflib rescans a range after every match, which takes cubic time in the worst case.
+    """
+
+    remaining_lines = 20 * MAX_COMPARED_LINES
+
+    def find_longest_match(
+        self, alo: int = 0, ahi: int | None = None, blo: int = 0, bhi: int | None = None
+    ) -> difflib.Match:
+        self.remaining_lines -= (ahi or 0) - alo
+        if self.remaining_lines < 0:
+            return difflib.Match(alo, blo, 0)
+        return super().find_longest_match(alo, ahi, blo, bhi)
 
 
 def diff_lines(before: str, after: str, *, context: int = 3) -> Sequence[DiffLine]:
-    """Return how two texts differ, line by line; empty when they do not."""
+    """Return a diff with `context` unchanged lines around each change, or an empty list if the texts are equal."""
     old, new = before.splitlines(), after.splitlines()
     if max(len(old), len(new)) > MAX_COMPARED_LINES:
-        return [
-            DiffLine(
-                kind="gap",
-                text=_("More than %(most)s lines: they are not compared.") % {"most": f"{MAX_COMPARED_LINES:,}"},
-            )
-        ]
-    lines = [_line(text) for text in list(difflib.unified_diff(old, new, lineterm="", n=context))[2:]]
-    if len(lines) > MAX_DIFF_LINES:
-        more = len(lines) - MAX_DIFF_LINES
-        cut = DiffLine(kind="gap", text=ngettext("… %(n)s more line", "… %(n)s more lines", more) % {"n": f"{more:,}"})
-        return [*lines[:MAX_DIFF_LINES], cut]
+        message = _("Payloads with more than %(limit)s lines are not compared.") % {"limit": f"{MAX_COMPARED_LINES:,}"}
+        return [DiffLine(kind="gap", text=message)]
+    lines = []
+    for hunk in _BoundedMatcher(a=old, b=new).get_grouped_opcodes(context):
+        for index, (operation, old_start, old_end, new_start, new_end) in enumerate(hunk):
+            if index == 0:
+                lines.append(DiffLine(kind="gap", text=f"@@ -{old_start + 1} +{new_start + 1} @@"))
+            if operation == "equal":
+                lines += [DiffLine(kind="same", text=text) for text in old[old_start:old_end]]
+            else:
+                lines += [DiffLine(kind="removed", text=text) for text in old[old_start:old_end]]
+                lines += [DiffLine(kind="added", text=text) for text in new[new_start:new_end]]
+    if (omitted := len(lines) - MAX_DIFF_LINES) > 0:
+        message = ngettext("… %(count)s more line", "… %(count)s more lines", omitted) % {"count": f"{omitted:,}"}
+        lines[MAX_DIFF_LINES:] = [DiffLine(kind="gap", text=message)]
     return lines
-
-
-_KINDS = {"+": "added", "-": "removed", " ": "same"}
-
-
-def _line(text: str) -> DiffLine:
-    return DiffLine(kind=_KINDS[text[0]], text=text[1:]) if text[0] in _KINDS else DiffLine(kind="gap", text=text)

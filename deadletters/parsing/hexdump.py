@@ -1,13 +1,13 @@
-"""Bytes for people: where, which, and as characters."""
+"""Format binary payloads for display."""
 
-WIDTH = 16
+BYTES_PER_LINE = 16
 
 
 def hexdump(data: bytes) -> str:
-    """Return bytes as lines of an offset, WIDTH bytes in hexadecimal, and the printable ones among them."""
-    return "\n".join(_line(start, data[start : start + WIDTH]) for start in range(0, len(data), WIDTH))
-
-
-def _line(start: int, piece: bytes) -> str:
-    shown = "".join(chr(byte) if 32 <= byte < 127 else "." for byte in piece)
-    return f"{start:08x}  {piece.hex(' '):<{3 * WIDTH - 1}}  {shown}"
+    """Return lines with an offset, the bytes in hexadecimal and their printable ASCII characters."""
+    lines = []
+    for offset in range(0, len(data), BYTES_PER_LINE):
+        chunk = data[offset : offset + BYTES_PER_LINE]
+        printable = "".join(chr(byte) if 32 <= byte < 127 else "." for byte in chunk)
+        lines.append(f"{offset:08x}  {chunk.hex(' '):<{3 * BYTES_PER_LINE - 1}}  {printable}")
+    return "\n".join(lines)

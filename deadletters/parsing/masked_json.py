@@ -1,4 +1,4 @@
-"""JSON texts as others may see them: secrets masked, every digit kept, nothing parsed that is too deep."""
+"""Mask the secrets in a JSON text without changing the digits of its numbers."""
 
 import json
 import re
@@ -11,32 +11,32 @@ from queues.core.redaction import MASK, is_secret, mask, mask_text
 from queues.core.text import truncate
 
 MAX_DEPTH = 150
-"""Levels of a JSON text that is parsed; payloads that handlers get nest less deep."""
+"""The deepest nesting that is parsed. This exceeds the default limit for payloads."""
+PREVIEW_LENGTH = 4_000
+"""Characters shown of a text that is too long or too deep to parse."""
 
-MAX_HEAD = 4_000
-"""Characters that are shown of a JSON text that is not parsed."""
-
-_plain = json.JSONEncoder(ensure_ascii=False).encode
-_SECRET_BRANCH = re.compile(r'"((?:[^"\\]|\\.)*)"\s*:\s*[\[{]')
+_encode = json.JSONEncoder(ensure_ascii=False).encode
+# Starting only at unescaped quotes keeps the scan linear.
+_CONTAINER_KEY = re.compile(r'(?<!\\)"(?P<key>(?:[^"\\]|\\.)*+)"(?=\s*:\s*[\[{])')
 
 
 @dataclass(frozen=True, slots=True)
 class RawJSON:
-    """JSON that is written as it is: a number with its digits, or a whole text."""
+    """Serialized JSON, such as a number with its exact digits, that `dump_json` writes unchanged."""
 
     text: str
 
 
 def mask_json(text: str, key: str | None = None, *, max_characters: int) -> RawJSON:
-    """Return a JSON text, or the value of one of its keys, with secrets masked.
+    """Mask a valid JSON text, or only the value of its top-level `key` if it has that key.
 
-    Of one that is too long or too deep only the beginning, as {MARK: what was cut, "begins": text}.
+    A text longer than `max_characters` or deeper than `MAX_DEPTH` is replaced by an object with its size under
+    `PLACEHOLDER_KEY` and its masked beginning under "preview".
     """
     depth = measure_depth(text) if len(text) <= max_characters else 0
     if len(text) > max_characters or depth > MAX_DEPTH:
-        levels = f", {depth:,} levels" if depth else ""
-        said = f"cut: {len(text):,} characters{levels}"
-        return RawJSON(dump_json({PLACEHOLDER_KEY: said, "begins": mask_json_prefix(text, MAX_HEAD)}))
+        size = f"truncated: {len(text):,} characters" + (f", {depth:,} levels" if depth else "")
+        return RawJSON(dump_json({PLACEHOLDER_KEY: size, "preview": mask_json_prefix(text, PREVIEW_LENGTH)}))
     value = json.loads(text, parse_int=RawJSON, parse_float=RawJSON)
     if key is not None and isinstance(value, dict):
         value = value.get(key, value)
@@ -44,21 +44,23 @@ def mask_json(text: str, key: str | None = None, *, max_characters: int) -> RawJ
 
 
 def dump_json(value: Any) -> str:
-    """Write a value as JSON without spaces."""
+    """Serialize a value, which may contain `RawJSON`, as compact JSON."""
     if isinstance(value, RawJSON):
         return value.text
     if isinstance(value, Mapping):
-        members = (f"{_plain(name)}:{dump_json(inner)}" for name, inner in value.items())
-        return f"{{{','.join(members)}}}"
+        return "{" + ",".join(f"{_encode(key)}:{dump_json(child)}" for key, child in value.items()) + "}"
     if isinstance(value, list | tuple):
-        return f"[{','.join(map(dump_json, value))}]"
-    return _plain(value)
+        return "[" + ",".join(map(dump_json, value)) + "]"
+    return _encode(value)
 
 
 def mask_json_prefix(text: str, limit: int) -> str:
-    """Mask the beginning of a JSON text without parsing it; it ends before the first branch below a secret key."""
-    head = truncate(text, limit)
-    for branch in _SECRET_BRANCH.finditer(head):
-        if is_secret(branch[1]):
-            return mask_text(head[: branch.end(1) + 1]) + f": {MASK} …"
-    return mask_text(head)
+    """Mask the first `limit` characters of a JSON text without parsing it.
+
+    The result stops at the first secret key that holds an object or array, because the end of that value is unknown.
+    """
+    prefix = truncate(text, limit)
+    for match in _CONTAINER_KEY.finditer(prefix):
+        if is_secret(match["key"]):
+            return mask_text(prefix[: match.end()]) + f": {MASK} …"
+    return mask_text(prefix)

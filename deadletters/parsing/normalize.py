@@ -1,6 +1,6 @@
-"""The template of an error message: what is left of it when ids, numbers and other data change.
+"""Replace the variable data in an error message, such as IDs, numbers and host names, with placeholders.
 
-Whatever is changed here changes fingerprints: it needs a new version of them.
+Changing these rules changes fingerprints and requires a new `fingerprints.VERSION`.
 """
 
 import re
@@ -9,12 +9,12 @@ from dataclasses import dataclass
 from queues.core.redaction import mask_text
 
 MAX_MESSAGE_LENGTH = 8_200
-"""Characters of a message that are read: a recorded one is no longer, with what says that it was cut."""
+"""Characters that are normalized. This covers the longest message that the drainer stores."""
 MAX_PATTERN_LENGTH = 300
 
-_CUT = re.compile(r"… \(cut, ")
-_OPENING = re.compile(r"(?<!\w)[bBfFrRuU]{0,2}([\"'`“‘«„])")
-_CLOSING = {
+_TRUNCATION_MARKER = re.compile(r"… \((?:cut|truncated), ")
+_OPENING_QUOTE = re.compile(r"(?<!\w)[bBfFrRuU]{0,2}([\"'`“‘«„])")
+_CLOSING_QUOTES = {
     opening: re.compile(rf"(?:(?<!\\)|(?<=\\\\)){closing}(?!\w)")
     for opening, closing in {'"': '"', "'": "'", "`": "`", "“": "”", "‘": "’", "«": "»", "„": "[“”]"}.items()
 }
@@ -24,31 +24,62 @@ _MONTHS = (
     "|oct(?:ober)?|nov(?:ember)?|dec(?:ember)?)"
 )
 _DAYS = "(?:mon|tue|wed|thu|fri|sat|sun)[a-z]{0,6}"
-_CLOCK = r"\d{1,2}:\d{2}(?::\d{2}(?:[.,]\d+)?)?"
+_TIME = r"\d{1,2}:\d{2}(?::\d{2}(?:[.,]\d+)?)?"
 _ZONE = r"(?:\s?(?:Z|UTC|GMT|[+\-]\d{2}:?\d{2})(?!\w))?"
-_REPRESENTATIONS = (
+
+# An unquoted name is recognized by its context: "for user ann" and "user ann is locked", but not "user not found".
+_NAMED_ENTITY = "(?:user(?: ?name)?|login|account|customer|tenant|role|owner|host(?: ?name)?|server|node|pod|peer)"
+_PREPOSITION = "(?:for|by|as|of|on|at|in|to|from|with)"
+_VERB = (
+    "(?:is|was|has|had|does|doesn|did|not|can|cannot|could|may|must|already|lacks|failed|exceeded|refused|denied"
+    "|timed|closed|returned|locked|disabled|expired|unreachable|unavailable)"
+)
+_COMMON_WORD = (
+    f"(?:{_NAMED_ENTITY}|{_PREPOSITION}|{_VERB}|an?|the|and|or|no|that|because|after|before|while|when|during"
+    "|id|name|key|type|data|input|record|profile|session|token|password|email|address|balance|limit|quota|status"
+    "|settings|credentials|permissions?|certificate|request|response|error|timeout|lookup|update|service|[a-z]+tion)"
+)
+_NAME = rf"(?!{_COMMON_WORD}(?![\w\-]|\.\w))[^\W\d]\w*+(?:[.'\\\-]\w++){{0,8}}+(?-i: [A-Z][a-z]+)?"
+_HOST_START = r"(?<![\w.\-])"
+_DOMAIN_SUFFIX = "(?:com|net|org|io|dev|cloud|internal|local|localdomain|lan|corp|svc|consul|example|eu|uk|de|fr|ch)"
+
+_URL_AND_REPR_RULES = (
     (re.compile(r"\b[a-zA-Z][a-zA-Z0-9+.\-]{1,30}://[^\s<>\"'`]*[^\s<>\"'`.,;:!?)\]}]"), "<url>"),
-    (re.compile(r"<([^<>]{1,100}?)(?: object)? at 0x[0-9a-fA-F]+[^<>]*>"), r"<\1>"),
+    (re.compile(r"<([^<>]{1,100}?)(?: object)? at 0x[0-9a-fA-F][^<>]*+>"), r"<\1>"),
     (re.compile(r"<([^\W\d][\w.]{0,100}): [^<>]*>"), r"<\1>"),
 )
-_DATA = (
-    (re.compile(r"=\([^()]*\)"), "=<value>"),  # of a PostgreSQL key
+_VALUE_RULES = (
+    (re.compile(r"=\([^()]*\)"), "=<value>"),  # PostgreSQL: "Key (id)=(42)"
     (re.compile(r"(?<![\w.+\-])[\w.+\-]{1,64}@[\w\-]{1,63}(?:\.[\w\-]{1,63}){0,8}"), "<email>"),
-    (re.compile(rf"(?<!\w)\d{{4}}-\d{{2}}-\d{{2}}(?:[T ]{_CLOCK}{_ZONE})?"), "<time>"),
+    (re.compile(rf"(?<!\w)\d{{4}}-\d{{2}}-\d{{2}}(?:[T ]{_TIME}{_ZONE})?"), "<time>"),
     (
         re.compile(
             rf"(?<!\w)(?:{_DAYS},? )?(?:\d{{1,2}}[ \-]{_MONTHS}|{_MONTHS} \d{{1,2}},?)"
-            rf"(?:[ \-]\d{{4}})?(?: {_CLOCK}{_ZONE})?(?!\w)",
+            rf"(?:[ \-]\d{{4}})?(?: {_TIME}{_ZONE})?(?!\w)",
             re.IGNORECASE,
         ),
         "<time>",
     ),
     (re.compile(r"(?<![\w.])\d{1,3}(?:\.\d{1,3}){3}(?:[:/]\d{1,5})?(?![\w.]\d)"), "<address>"),
-    (re.compile(rf"(?<!\w)(?:-?\d+ days?, )?{_CLOCK}{_ZONE}(?![\w:])"), "<time>"),
+    (re.compile(rf"(?<!\w)(?:-?\d+ days?, )?{_TIME}{_ZONE}(?![\w:])"), "<time>"),
     (re.compile(r"(?<![\w:.])(?=[0-9a-fA-F:]*\d)(?:[0-9a-fA-F]{0,4}:){2,7}[0-9a-fA-F]{0,4}(?:%\w+)?"), "<address>"),
     (re.compile(r"(?<![\w/.~])(?:~|\.{1,2})?(?:/[^\s/:,;\"'<>()|]+){2,}/?"), "<path>"),
     (re.compile(r"(?<!\w)(?:[A-Za-z]:|\\)\\[^\s,;\"'<>()|]+"), "<path>"),
-    # Any locale's digits and grouping, an exponent, a short unit.
+    # A host name has a well-known suffix or a port, or follows a networking verb. Other dotted names may be code.
+    (re.compile(rf"{_HOST_START}(?:[\w\-]++\.){{1,8}}{_DOMAIN_SUFFIX}(?::\d{{1,5}})?(?![\w\-]|\.\w)"), "<host>"),
+    (re.compile(rf"{_HOST_START}[a-z][a-z\d.\-]*+:\d{{2,5}}(?!\w|[.:]\d)"), "<host>"),
+    (
+        re.compile(r"\b((?:connect(?:ing|ion)? to|route to|reach) )[a-z]\w*+(?:[.\-]\w++)+", re.IGNORECASE),
+        r"\1<host>",
+    ),
+    (re.compile(r"\b((?:ENOTFOUND|EAI_AGAIN|tcp: lookup) )[\w.\-]+"), r"\1<host>"),
+    (re.compile(rf"\b({_NAMED_ENTITY}=|{_PREPOSITION} {_NAMED_ENTITY} ){_NAME}", re.IGNORECASE), r"\1<name>"),
+    (
+        re.compile(rf"\b((?:unknown|invalid|no such|find|resolve) {_NAMED_ENTITY}:? ){_NAME}", re.IGNORECASE),
+        r"\1<name>",
+    ),
+    (re.compile(rf"\b({_NAMED_ENTITY} ){_NAME}(?= {_VERB}\b)", re.IGNORECASE), r"\1<name>"),
+    # A number in any locale's digits and grouping, with an optional exponent and short unit.
     (
         re.compile(r"(?<![\w\-])[+\-−]?[.,]?\d+(?:[.,'’٬٫_]\d+)*(?:[eE][+\-]?\d+)?[^\W\d_]{0,3}%?(?![\w\-])"),
         "<number>",
@@ -56,76 +87,73 @@ _DATA = (
     (re.compile(r"(?<![\w\-])[\w\-]*\d[\w\-]*"), "<id>"),
     (re.compile(r"(<\w+>)(?:[\s,;|/&]+\1)+"), r"\1"),
 )
-_PLACEHOLDER = re.compile(r"<(?:address|email|id|items|number|path|time|url|value)>")
-_NEIGHBOURS = re.compile(r"\*[\s,;:./_+*\-]*\*")
+_PLACEHOLDER = re.compile(r"<(?:address|email|host|id|items|name|number|path|time|url|value)>")
+_ADJACENT_WILDCARDS = re.compile(r"\*[\s,;:./_+*\-]*\*")
 _TUPLE = re.compile(r"\(\*,?\)")
 
 
 @dataclass(frozen=True, kw_only=True)
 class MessagePattern:
-    """A message without its data: `shown` says what kind of data stood where, `identity` only that some did.
+    """A message without its variable data.
 
-    Two kinds may look alike (an id of digits only is a number), so they must not tell two faults apart.
+    Attributes:
+        text: The masked pattern for display, such as "order <number> not found".
+        key: The pattern for comparison, with every placeholder reduced to "*". Placeholder types are ambiguous
+            (a hexadecimal ID may contain only digits), so they must not split a group.
     """
 
-    shown: str
-    identity: str
+    text: str
+    key: str
 
 
 def normalize_message(message: str) -> MessagePattern:
-    """Return the template of one message in time linear to its length; never raises."""
-    found = _CUT.search(message[:MAX_MESSAGE_LENGTH])
-    is_cut = found is not None or len(message) > MAX_MESSAGE_LENGTH
-    text = " ".join(message[: found.start() if found else MAX_MESSAGE_LENGTH].split())
-    for pattern, placeholder in _REPRESENTATIONS:
-        text = pattern.sub(placeholder, text)
-    text = _fold_brackets(_fold_quotes(text, is_cut=is_cut), is_cut=is_cut)
-    for pattern, placeholder in _DATA:
-        text = pattern.sub(placeholder, text)
-    return MessagePattern(
-        shown=mask_text(text[: 2 * MAX_PATTERN_LENGTH])[:MAX_PATTERN_LENGTH], identity=_identity(text)
-    )
+    """Return the pattern of an error message. Never raises."""
+    marker = _TRUNCATION_MARKER.search(message[:MAX_MESSAGE_LENGTH])
+    truncated = marker is not None or len(message) > MAX_MESSAGE_LENGTH
+    text = " ".join(message[: marker.start() if marker else MAX_MESSAGE_LENGTH].split())
+    for regex, placeholder in _URL_AND_REPR_RULES:
+        text = regex.sub(placeholder, text)
+    text = _replace_quoted(text, truncated=truncated)
+    text = _replace_bracketed(text, truncated=truncated)
+    for regex, placeholder in _VALUE_RULES:
+        text = regex.sub(placeholder, text)
+    key = _TUPLE.sub("(*)", _ADJACENT_WILDCARDS.sub("*", _PLACEHOLDER.sub("*", text)))
+    return MessagePattern(text=mask_text(text)[:MAX_PATTERN_LENGTH], key=key[:MAX_PATTERN_LENGTH])
 
 
-def _identity(text: str) -> str:
-    folded = _NEIGHBOURS.sub("*", _PLACEHOLDER.sub("*", text))
-    return _TUPLE.sub("(*)", folded)[:MAX_PATTERN_LENGTH]
-
-
-def _fold_quotes(text: str, *, is_cut: bool) -> str:
-    """Replace quoted values; of a message that was cut, a value whose end is missing too."""
+def _replace_quoted(text: str, *, truncated: bool) -> str:
+    """Replace quoted values. In a truncated message, an unclosed quote extends to the end."""
     parts: list[str] = []
-    at = 0
-    unclosed: dict[str, int] = {}
-    while opening := _OPENING.search(text, at):
-        kind = opening[1]
-        closing = None if kind in unclosed else _CLOSING[kind].search(text, opening.end())
-        if closing is None:
-            # None further on has an end either: looking again for each would take quadratic time.
-            if kind not in unclosed:
-                unclosed[kind] = sum(map(len, parts)) + opening.start() - at
-            parts.append(text[at : opening.end()])
-            at = opening.end()
-            continue
-        parts += text[at : opening.start()], "<value>"
-        at = closing.end()
-    folded = "".join(parts) + text[at:]
-    return f"{folded[: min(unclosed.values())]}<value>" if unclosed and is_cut else folded
+    position = 0
+    # If a quote is never closed, no later quote of that kind is either. Searching again would be quadratic.
+    unclosed: set[str] = set()
+    while opening := _OPENING_QUOTE.search(text, position):
+        quote = opening[1]
+        closing = None if quote in unclosed else _CLOSING_QUOTES[quote].search(text, opening.end())
+        if closing or truncated:
+            parts += text[position : opening.start()], "<value>"
+            position = closing.end() if closing else len(text)
+        else:
+            unclosed.add(quote)
+            parts.append(text[position : opening.end()])
+            position = opening.end()
+    return "".join(parts) + text[position:]
 
 
-def _fold_brackets(text: str, *, is_cut: bool) -> str:
-    """Replace what stands in square and curly brackets, whatever is nested in it."""
+def _replace_bracketed(text: str, *, truncated: bool) -> str:
+    """Replace the outermost square or curly brackets and their contents."""
     parts: list[str] = []
-    kept, opened, depth = 0, 0, 0
+    position = start = depth = 0
     for bracket in _BRACKET.finditer(text):
         if bracket[0] in "[{":
-            opened = opened if depth else bracket.start()
+            if depth == 0:
+                start = bracket.start()
             depth += 1
         elif depth:
             depth -= 1
-            if not depth:
-                parts += text[kept:opened], "<items>"
-                kept = bracket.end()
-    if depth and is_cut:
-        return "".join((*parts, text[kept:opened], "<items>"))
-    return "".join((*parts, text[kept:]))
+            if depth == 0:
+                parts += text[position:start], "<items>"
+                position = bracket.end()
+    if depth and truncated:
+        return "".join((*parts, text[position:start], "<items>"))
+    return "".join((*parts, text[position:]))

@@ -1,7 +1,7 @@
-"""Places in JSON, as JSON pointers (RFC 6901), and what stands there."""
+"""JSON Pointers (RFC 6901), which identify the masked value that a user wants to reveal."""
 
 import json
-from typing import Any
+import re
 
 from django.utils.translation import gettext as _
 
@@ -11,47 +11,42 @@ from queues.core.payloads import measure_depth
 from queues.core.redaction import is_secret, mask_text
 
 MAX_POINTER = 500
-"""Characters of a place that can be asked for."""
+"""The maximum length of a pointer, in characters."""
 
 
-def join_pointer(place: str, name: str) -> str:
-    """Return the place of a member of an object."""
-    return f"{place}/{name.replace('~', '~0').replace('/', '~1')}"
+def join_pointer(pointer: str, key: str) -> str:
+    """Return the pointer to member `key` of the object at `pointer`."""
+    return f"{pointer}/{key.replace('~', '~0').replace('/', '~1')}"
 
 
 def get_masked_value(text: str, pointer: str) -> str:
-    """Return what is masked at a place of a JSON text: a text as it is, a number with its digits, else JSON.
+    """Return the original of the masked value at `pointer`: a string as it is, any other value as JSON.
 
-    Raises ValidationError where nothing is, where it is not masked, and for a text that cannot be read.
+    Raises:
+        ValidationError: The text cannot be parsed, the pointer does not resolve, or the value is not masked.
     """
-    value, is_hidden = _parsed(text), False
-    for name in _names(pointer):
-        value, is_hidden = _step(value, name), is_hidden or is_secret(name)
-    found = value if isinstance(value, str) else dump_json(value)
-    if not is_hidden and mask_text(found) == found:
-        raise field_error("field", _("is not masked"))
-    return found
-
-
-def _names(pointer: str) -> list[str]:
-    if pointer and not pointer.startswith("/"):
-        raise field_error("field", _("is no place in the payload"))
-    return [name.replace("~1", "/").replace("~0", "~") for name in pointer.split("/")[1:]]
-
-
-def _step(value: Any, name: str) -> Any:
-    if isinstance(value, dict) and name in value:
-        return value[name]
-    is_place = name.isascii() and name.isdigit() and len(name) < 10
-    if isinstance(value, list) and is_place and int(name) < len(value):
-        return value[int(name)]
-    raise field_error("field", _("is not there (any more)"))
-
-
-def _parsed(text: str) -> Any:
     if measure_depth(text) > MAX_DEPTH:
-        raise field_error("field", _("is in a payload that nests too deep to be read; download it"))
+        raise field_error("field", _("is in a payload that is nested too deeply; download it"), code="too_deep")
     try:
-        return json.loads(text, parse_int=RawJSON, parse_float=RawJSON, parse_constant=RawJSON)
+        value = json.loads(text, parse_int=RawJSON, parse_float=RawJSON, parse_constant=RawJSON)
     except ValueError as exc:
-        raise field_error("field", _("is in a payload that is no JSON; download it")) from exc
+        problem = _("is in a payload that is not valid JSON; download it")
+        raise field_error("field", problem, code="invalid_json") from exc
+    if pointer and not pointer.startswith("/"):
+        raise field_error("field", _("is not a JSON Pointer"), code="invalid_pointer")
+
+    under_secret_key = False
+    for token in pointer.split("/")[1:]:
+        key = token.replace("~1", "/").replace("~0", "~")
+        if isinstance(value, dict) and key in value:
+            under_secret_key = under_secret_key or is_secret(key)
+            value = value[key]
+        elif isinstance(value, list) and re.fullmatch("[0-9]{1,9}", key) and int(key) < len(value):
+            value = value[int(key)]
+        else:
+            raise field_error("field", _("does not exist"), code="not_found")
+
+    original = value if isinstance(value, str) else dump_json(value)
+    if not under_secret_key and mask_text(original) == original:
+        raise field_error("field", _("is not masked"), code="not_masked")
+    return original

@@ -1,191 +1,163 @@
-"""Error texts as a page shows them: what was raised last first, own frames open, library frames folded.
+"""Split an error text for display: outermost exception first, with library frames marked for collapsing.
 
-Python's tracebacks are read in both orders: as Python writes them, the outcome last, and as the queues record them, the
-outcome first. Any other text stays as it is.
+Python prints the outermost exception last and the drainer stores it first; both orders are understood. Any other
+text is returned unchanged. Fingerprints use the separate parsers in `stack_traces`.
 """
 
 import re
-from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Sequence
+from dataclasses import dataclass
 from enum import StrEnum
 from itertools import groupby
 
-_MARGIN = re.compile(r"^[ ]*(?:[|+][ ]?)+")
+_GROUP_MARGIN = re.compile(r"^ *(?:[|+] ?)+")
 _FRAME = re.compile(r'\s*File "(?P<file>[^"]+)", line \d+')
-_LIBRARY = re.compile(r"(site-packages|dist-packages|[\\/]lib\d*[\\/]python\d|^<|[\\/]queues[\\/]drainer[\\/])")
+_LIBRARY_PATH = re.compile(r"site-packages|dist-packages|[\\/]lib\d*[\\/]python\d|^<|[\\/]queues[\\/]drainer[\\/]")
 _HEADER = re.compile(r"(?:Exception Group )?Traceback \(most recent call last\):$")
-_AGAIN = re.compile(r"\s*\[Previous line repeated \d+ more times?\]$")
-_MEMBER = re.compile(r"[+-]*-{10,} (?:\d+|\.\.\.) -{10,}$")
+_REPEATED_FRAME = re.compile(r"\s*\[Previous line repeated \d+ more times?\]$")
+_GROUP_MEMBER = re.compile(r"\+(?:-\+)?-{10,} (?:\d+|\.\.\.) -{10,}$")
 
 
 class Relation(StrEnum):
-    """What an exception has to do with the one that is shown before it."""
+    """How an exception relates to the one displayed above it."""
 
     NONE = ""
-    CAUSE = "cause"
-    CONTEXT = "context"
-    BEHIND = "behind"
-    MEMBER = "member"
+    CAUSE = "cause"  # `__cause__`
+    CONTEXT = "context"  # `__context__`
+    MEMBER = "member"  # A member of an exception group.
+    INNER = "inner"  # Any of the above: the drainer does not record which.
 
 
 class PartKind(StrEnum):
-    """What the lines of a part are. `repeated`: the message once more; `link`: what its step's relation says."""
+    """The role of consecutive lines in a traceback."""
 
     MESSAGE = "message"
-    OWN = "own"
+    IN_APP = "own"
     LIBRARY = "library"
     TEXT = "text"
     HEADER = "header"
-    REPEATED = "repeated"
-    LINK = "link"
+    REPEATED = "repeated"  # A copy of the message at the top of the text.
+    SEPARATOR = "link"  # The line between two chained exceptions.
 
 
-_OUTWARD = {
+_FRAME_KINDS = (PartKind.IN_APP, PartKind.LIBRARY)
+_HEADING_KINDS = (PartKind.SEPARATOR, PartKind.HEADER)
+_SEPARATORS = {
     "The above exception was the direct cause of the following exception:": Relation.CAUSE,
     "During handling of the above exception, another exception occurred:": Relation.CONTEXT,
+    "Behind it:": Relation.INNER,
+    "Caused by:": Relation.INNER,
 }
 
 
 @dataclass(frozen=True, kw_only=True)
 class TracebackPart:
-    """Lines that belong together; `frames`: how many there are in them."""
+    """Consecutive lines of one kind, and the number of frames in them."""
 
     kind: PartKind
     text: str
     frames: int = 0
 
 
-@dataclass(frozen=True, kw_only=True)
+@dataclass(kw_only=True)
 class ChainedException:
-    """One exception of a chain: its message, and where it was raised."""
+    """One exception in a chain."""
 
     relation: Relation
-    parts: Sequence[TracebackPart]
+    parts: list[TracebackPart]
 
     @property
     def is_repeated(self) -> bool:
-        """Whether it says only what the text began with: an error that hands on the message of the one behind it."""
-        return all(part.kind in (PartKind.LINK, PartKind.HEADER, PartKind.REPEATED) for part in self.parts)
+        """True if the exception only repeats the top message, as one wrapped in `Terminal` does."""
+        return all(part.kind in (*_HEADING_KINDS, PartKind.REPEATED) for part in self.parts)
 
 
-def split_traceback(text: str, own: Sequence[str] = ()) -> Sequence[ChainedException]:
-    """Split an error text into the exceptions of its chain, the one that was raised last first.
+def split_traceback(text: str, in_app_paths: Sequence[str] = ()) -> list[ChainedException]:
+    """Split an error text into its chained exceptions, outermost first. Every non-blank line is preserved.
 
-    own: how paths of files begin whose frames are shown although they look like a library's.
+    Args:
+        text: The error text.
+        in_app_paths: Path prefixes that count as application code even inside a library directory.
     """
     lines = text.split("\n")
-    start = next((at for at, line in enumerate(lines) if _HEADER.match(_bare(line))), len(lines))
-    head = _message(lines[:start])
-    said = "\n".join(part.text for part in head).strip()
-    chain = _newest_first(lines[start:])
-    steps = [ChainedException(relation=relation, parts=_parts(each, said, own)) for relation, each in chain]
-    if not head:
-        return steps
-    first = steps[0] if steps else ChainedException(relation=Relation.NONE, parts=())
-    return [replace(first, parts=[*head, *first.parts]), *steps[1:]]
+    start = next((index for index, line in enumerate(lines) if _HEADER.match(_GROUP_MARGIN.sub("", line))), len(lines))
+    summary = "\n".join(lines[:start]).strip()
+
+    # Python's separators introduce an outer exception, so those sections are reversed. The other separators
+    # introduce an inner exception, which keeps its position within the section.
+    sections: list[list[tuple[Relation, list[str]]]] = [[(Relation.NONE, [])]]
+    for line in lines[start:]:
+        relation = _parse_separator(line)
+        if relation is Relation.CAUSE or relation is Relation.CONTEXT:
+            _, inner_lines = sections[-1][0]
+            sections[-1][0] = (relation, inner_lines)
+            sections.append([(Relation.NONE, [])])
+        elif relation is not None:
+            sections[-1].append((relation, []))
+        _, current_lines = sections[-1][-1]
+        current_lines.append(line)
+
+    chain = [
+        ChainedException(relation=relation, parts=_split_exception(exception_lines, summary, in_app_paths))
+        for section in reversed(sections)
+        for relation, exception_lines in section
+    ]
+    chain[0].parts[:0] = _split_message(lines[:start])
+    return chain
 
 
-def _bare(line: str) -> str:
-    """Take off what a traceback of an exception group draws at its left, unless it is all that the line holds."""
-    margin = _MARGIN.match(line)
-    bare = line[margin.end() :] if margin else line
-    return line.strip() if _MEMBER.match(line.strip()) else bare
+def _parse_separator(line: str) -> Relation | None:
+    return Relation.MEMBER if _GROUP_MEMBER.match(line.strip()) else _SEPARATORS.get(line.strip())
 
 
-def _newest_first(lines: Sequence[str]) -> Sequence[tuple[Relation, Sequence[str]]]:
-    """Cut the lines where one exception ends and another begins, and turn round what Python writes oldest first."""
-    blocks = _cut(lines, lambda line: _OUTWARD.get(line.strip()))
-    chain: list[tuple[Relation, Sequence[str]]] = []
-    relation = Relation.NONE
-    for follows, block in reversed(blocks):
-        (_, first), *behind = _cut(block, _inward)
-        chain += [(relation, first), *behind]
-        relation = follows
-    return chain if lines else []
+def _split_exception(lines: Sequence[str], summary: str, in_app_paths: Sequence[str]) -> list[TracebackPart]:
+    """Split the lines of one exception into its headings, frames and message."""
+    blocks = _classify_lines(lines, in_app_paths)
+    frame_indexes = [index for index, (kind, _) in enumerate(blocks) if kind in _FRAME_KINDS]
+    if frame_indexes and all(kind is not PartKind.IN_APP for kind, _ in blocks):
+        # Without any application frame, show the frame that raised.
+        blocks[frame_indexes[-1]] = (PartKind.IN_APP, blocks[frame_indexes[-1]][1])
+    message_start = max((index + 1 for index, (kind, _) in enumerate(blocks) if kind is not PartKind.TEXT), default=0)
+
+    parts = []
+    for kind, run in groupby(blocks[:message_start], key=lambda block: block[0]):
+        texts = ["\n".join(block_lines) for _, block_lines in run]
+        parts.append(TracebackPart(kind=kind, text="\n".join(texts), frames=len(texts) if kind in _FRAME_KINDS else 0))
+
+    message_lines = [line for _, block_lines in blocks[message_start:] for line in block_lines]
+    message = "\n".join(message_lines)
+    if summary and message.strip() == summary:
+        parts.append(TracebackPart(kind=PartKind.REPEATED, text=message))
+    elif summary and message.startswith(summary) and message.startswith("\n", len(summary)):
+        parts.append(TracebackPart(kind=PartKind.REPEATED, text=summary))
+        parts.append(TracebackPart(kind=PartKind.TEXT, text=message[len(summary) + 1 :]))
+    else:
+        parts += _split_message(message_lines)
+    return [part for part in parts if part.text or part.kind is not PartKind.TEXT]
 
 
-def _inward(line: str) -> Relation | None:
-    if line.strip() == "Behind it:":
-        return Relation.BEHIND
-    return Relation.MEMBER if _MEMBER.match(_bare(line)) else None
-
-
-def _cut(lines: Sequence[str], relation_at: Callable[[str], Relation | None]) -> list[tuple[Relation, list[str]]]:
-    """Cut before each line that says how what follows is related; the line stays with what follows."""
-    found: list[tuple[Relation, list[str]]] = [(Relation.NONE, [])]
+def _classify_lines(lines: Sequence[str], in_app_paths: Sequence[str]) -> list[tuple[PartKind, list[str]]]:
+    """Return one block per frame, including its source lines, and one per other line."""
+    blocks: list[tuple[PartKind, list[str]]] = []
     for line in lines:
-        if (relation := relation_at(line)) is not None:
-            found.append((relation, []))
-        found[-1][1].append(line)
-    return found
+        content = _GROUP_MARGIN.sub("", line)
+        if frame := _FRAME.match(content):
+            in_app = frame["file"].startswith(tuple(in_app_paths)) or not _LIBRARY_PATH.search(frame["file"])
+            blocks.append((PartKind.IN_APP if in_app else PartKind.LIBRARY, [line]))
+        elif (
+            blocks and blocks[-1][0] in _FRAME_KINDS and (content.startswith("    ") or _REPEATED_FRAME.match(content))
+        ):
+            blocks[-1][1].append(line)
+        elif _HEADER.match(content):
+            blocks.append((PartKind.HEADER, [line]))
+        else:
+            blocks.append((PartKind.SEPARATOR if _parse_separator(line) else PartKind.TEXT, [line]))
+    return blocks
 
 
-def _parts(lines: Sequence[str], said: str, own: Sequence[str]) -> Sequence[TracebackPart]:
-    blocks = list(_blocks(lines))
-    kinds = [_kind(block, own) for block in blocks]
-    last_frame = max((at for at, kind in enumerate(kinds) if kind in (PartKind.OWN, PartKind.LIBRARY)), default=-1)
-    if PartKind.OWN not in kinds and last_frame >= 0:
-        kinds[last_frame] = PartKind.OWN  # nothing is known to be ours: where it was raised says most
-    split = last_frame + 1 if last_frame >= 0 else _after_links(kinds)
-    parts = [*_grouped(kinds[:split], blocks[:split]), *_ending(kinds[split:], blocks[split:], said)]
-    return [part for part in parts if part.text or part.kind is not PartKind.TEXT or len(parts) == 1]
-
-
-def _after_links(kinds: Sequence[PartKind]) -> int:
-    return next((at for at, kind in enumerate(kinds) if kind not in (PartKind.LINK, PartKind.HEADER)), len(kinds))
-
-
-def _grouped(kinds: Sequence[PartKind], blocks: Sequence[Sequence[str]]) -> Iterator[TracebackPart]:
-    for kind, group in groupby(zip(kinds, blocks, strict=True), key=lambda pair: pair[0]):
-        members = [block for _, block in group]
-        frames = len(members) if kind in (PartKind.OWN, PartKind.LIBRARY) else 0
-        yield TracebackPart(kind=kind, text="\n".join(line for block in members for line in block), frames=frames)
-
-
-def _ending(kinds: Sequence[PartKind], blocks: Sequence[Sequence[str]], said: str) -> Sequence[TracebackPart]:
-    """Return what stands behind the frames: the message, unless it is only said once more."""
-    lines = [line for block in blocks for line in block]
-    if any(kind in (PartKind.LINK, PartKind.HEADER) for kind in kinds):
-        return list(_grouped(kinds, blocks))
-    text = "\n".join(lines)
-    if said and text.strip() == said:
-        return [TracebackPart(kind=PartKind.REPEATED, text=text)]
-    if said and text.startswith(f"{said}\n"):
-        notes = text.removeprefix(f"{said}\n")
-        return [TracebackPart(kind=PartKind.REPEATED, text=said), TracebackPart(kind=PartKind.TEXT, text=notes)]
-    return _message(lines)
-
-
-def _message(lines: Sequence[str]) -> Sequence[TracebackPart]:
-    """Return a message whose first line says most, and what follows it: more of it, or its notes."""
-    if not lines:
-        return []
-    first, *rest = lines
-    message = TracebackPart(kind=PartKind.MESSAGE, text=first)
-    return [message, TracebackPart(kind=PartKind.TEXT, text="\n".join(rest))] if rest else [message]
-
-
-def _blocks(lines: Sequence[str]) -> Iterator[list[str]]:
-    """Yield a frame with its source lines, or a line that belongs to none."""
-    block: list[str] = []
-    for line in lines:
-        bare = _bare(line)
-        is_of_frame = _AGAIN.match(bare) or (bare.startswith("    ") and not _FRAME.match(bare))
-        continues = block and _FRAME.match(_bare(block[0])) and is_of_frame
-        if block and not continues:
-            yield block
-            block = []
-        block.append(line)
-    if block:
-        yield block
-
-
-def _kind(block: Sequence[str], own: Sequence[str]) -> PartKind:
-    line = _bare(block[0])
-    if frame := _FRAME.match(line):
-        is_own = frame["file"].startswith(tuple(own)) or _LIBRARY.search(frame["file"]) is None
-        return PartKind.OWN if is_own else PartKind.LIBRARY
-    if _HEADER.match(line):
-        return PartKind.HEADER
-    is_link = block[0].strip() in _OUTWARD or _inward(block[0]) is not None
-    return PartKind.LINK if is_link else PartKind.TEXT
+def _split_message(lines: Sequence[str]) -> list[TracebackPart]:
+    """Separate the first line of a message from its remaining lines and notes."""
+    parts = [TracebackPart(kind=PartKind.MESSAGE, text=lines[0])] if lines else []
+    if len(lines) > 1:
+        parts.append(TracebackPart(kind=PartKind.TEXT, text="\n".join(lines[1:])))
+    return parts

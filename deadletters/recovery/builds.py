@@ -22,7 +22,7 @@ from django.utils import timezone
 from deadletters.audit.log import Actor
 from deadletters.core.exceptions import error_message
 from deadletters.filters.selection import Replay
-from deadletters.groups import rollup
+from deadletters.groups import refingerprint
 from deadletters.models import Generation, RecoveryRun, RunKind
 from deadletters.recovery import services
 from deadletters.recovery.plan import Plan
@@ -52,7 +52,7 @@ def check() -> int:
     Any number of processes may check at once, and each may die at any point: the next check goes on.
     """
     live = register_all(heartbeat.get_live_builds())
-    rollup.roll_up()  # a group is not there before its first death is folded
+    refingerprint.update_groups()  # a group is not there before its first death is folded
     begun = sum(_replay(generation_id, live) for generation_id in replays.due(live))
     builds = Generation.objects.filter(pk__in=live).order_by("build").values_list("build", flat=True).distinct()
     return begun + sum(_replay_fixed(build) for build in builds)

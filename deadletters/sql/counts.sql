@@ -1,10 +1,13 @@
--- Exact counts of groups and subjects by append and fold. Triggers append what a statement changed, summed up, in
--- the writer's transaction, so that no two writers meet at a row; a folder adds the changes to the counts. The move
--- appends what it inserts by itself, and says so: `deadletters.counted`, set by its functions while they run. A reader
--- adds counts and waiting changes in one statement. Only current letters count (`superseded_by` is NULL).
--- The LIMITs in the triggers make the planner look each letter up by its key: it knows nothing of what was written.
+-- Exact letter counts per group and subject, without contention between writers.
+--
+-- Statement-level triggers append deltas in the writer's transaction, so no two writers update the same row. A
+-- periodic roll-up adds the deltas to the counts. Readers sum the counts and the pending deltas in one statement.
+-- Superseded letters are not counted.
+--
+-- The move functions append their own deltas, and set `deadletters.counted` to disable the insert triggers.
+-- Transition tables have no statistics, so the LIMITs in the triggers force one index lookup per letter.
 
--- Rows come and go for ever: vacuum by number, not by share.
+-- The delta tables turn over constantly, so vacuum them after a fixed number of rows.
 ALTER TABLE deadletters_group_deltas SET (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 20000);
 ALTER TABLE deadletters_subject_deltas SET (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 20000);
 -- Every count scans the delta tables, so they must shrink after a burst. By default VACUUM may skip a few dead rows,
@@ -23,40 +26,42 @@ BEGIN
     SELECT w.error_fingerprint, w.error_fingerprint_version, w.source_table, w.recovery_status,
            w.operator_disposition, count(*), count(*), date_trunc('hour', w.dead_lettered_at, 'UTC'),
            left(w.generation, 200), max(w.dead_lettered_at)
-      FROM written w
+      FROM new_rows w
      WHERE w.superseded_by IS NULL
      GROUP BY 1, 2, 3, 4, 5, 8, 9;
     RETURN NULL;
 END $$;
 CREATE TRIGGER deadletters_count_inserted AFTER INSERT ON wh_dead_letters
-    REFERENCING NEW TABLE AS written FOR EACH STATEMENT
+    REFERENCING NEW TABLE AS new_rows FOR EACH STATEMENT
     WHEN (current_setting('deadletters.counted', true) IS DISTINCT FROM 'on')
     EXECUTE FUNCTION deadletters_count_inserted();
 
--- Without JIT: of subjects that were never analysed the planner expects so many that compiling would cost a second.
+-- Move updated letters from their old counts to their new ones. A refingerprinted letter takes its latest occurrence
+-- to the new fingerprint's trend. JIT is off because the planner overestimates an unanalyzed subjects table and would
+-- spend a second compiling.
 CREATE FUNCTION deadletters_count_updated() RETURNS trigger LANGUAGE plpgsql SET jit = off AS $$
 BEGIN
-    IF NOT EXISTS (SELECT FROM written) THEN  -- every move tries to re-open letters, most of them none
+    IF NOT EXISTS (SELECT FROM new_rows) THEN  -- Every move runs an UPDATE, which usually matches no rows.
         RETURN NULL;
     END IF;
     WITH changed AS (
-        SELECT w.dead_letter_id, w.dead_lettered_at, w.generation, w.deaths > o.deaths AS died,
+        SELECT w.dead_letter_id, w.dead_lettered_at, w.generation, w.deaths > o.deaths AS failed_again,
                w.deaths = o.deaths AND (w.error_fingerprint, w.error_fingerprint_version)
-                   <> (o.error_fingerprint, o.error_fingerprint_version) AS renamed,
-               o.error_fingerprint AS was_fingerprint, o.error_fingerprint_version AS was_version,
-               o.source_table AS was_source, o.recovery_status AS was_status,
-               o.operator_disposition AS was_disposition, o.superseded_by IS NULL AS was_current,
+                   <> (o.error_fingerprint, o.error_fingerprint_version) AS refingerprinted,
+               o.error_fingerprint AS old_fingerprint, o.error_fingerprint_version AS old_version,
+               o.source_table AS old_source, o.recovery_status AS old_status,
+               o.operator_disposition AS old_disposition, o.superseded_by IS NULL AS was_current,
                w.error_fingerprint, w.error_fingerprint_version, w.source_table, w.recovery_status,
                w.operator_disposition, w.superseded_by IS NULL AS is_current
-          FROM replaced o JOIN written w ON w.dead_letter_id = o.dead_letter_id
+          FROM old_rows o JOIN new_rows w ON w.dead_letter_id = o.dead_letter_id
          WHERE (o.error_fingerprint, o.error_fingerprint_version, o.source_table, o.recovery_status,
                 o.operator_disposition, o.deaths, o.superseded_by IS NULL)
                IS DISTINCT FROM
                (w.error_fingerprint, w.error_fingerprint_version, w.source_table, w.recovery_status,
                 w.operator_disposition, w.deaths, w.superseded_by IS NULL)
-    ), sides AS (
-        SELECT c.was_fingerprint AS fingerprint, c.was_version AS version, c.was_source AS source_table,
-               c.was_status AS recovery_status, c.was_disposition AS operator_disposition, -1 AS n, 0 AS deaths,
+    ), adjustments AS (
+        SELECT c.old_fingerprint AS fingerprint, c.old_version AS version, c.old_source AS source_table,
+               c.old_status AS recovery_status, c.old_disposition AS operator_disposition, -1 AS n, 0 AS deaths,
                NULL::timestamptz AS hour, '' AS generation, NULL::timestamptz AS seen_at
           FROM changed c WHERE c.was_current
         UNION ALL
@@ -67,17 +72,17 @@ BEGIN
         SELECT c.error_fingerprint, c.error_fingerprint_version, c.source_table, c.recovery_status,
                c.operator_disposition, 0, 1, date_trunc('hour', c.dead_lettered_at, 'UTC'), left(c.generation, 200),
                c.dead_lettered_at
-          FROM changed c WHERE c.is_current AND (c.died OR c.renamed)
+          FROM changed c WHERE c.is_current AND (c.failed_again OR c.refingerprinted)
         UNION ALL
-        SELECT c.was_fingerprint, c.was_version, c.was_source, c.was_status, c.was_disposition, 0, -1,
+        SELECT c.old_fingerprint, c.old_version, c.old_source, c.old_status, c.old_disposition, 0, -1,
                date_trunc('hour', c.dead_lettered_at, 'UTC'), left(c.generation, 200), NULL
-          FROM changed c WHERE c.was_current AND c.renamed
-    ), of_groups AS (
+          FROM changed c WHERE c.was_current AND c.refingerprinted
+    ), insert_group_deltas AS (
         INSERT INTO deadletters_group_deltas (fingerprint, version, source_table, recovery_status, operator_disposition, n,
                                   deaths, hour, generation, seen_at)
         SELECT fingerprint, version, source_table, recovery_status, operator_disposition, sum(n), sum(deaths), hour,
                generation, max(seen_at)
-          FROM sides
+          FROM adjustments
          GROUP BY 1, 2, 3, 4, 5, 8, 9
         HAVING sum(n) <> 0 OR sum(deaths) <> 0
     )
@@ -87,54 +92,54 @@ BEGIN
      CROSS JOIN LATERAL (
            SELECT b.subject_key, b.type, b.id FROM deadletters_subjects b
             WHERE b.dead_letter_id = c.dead_letter_id LIMIT 10000) s
-     CROSS JOIN LATERAL (VALUES (c.was_status, -1, c.was_current), (c.recovery_status, 1, c.is_current))
+     CROSS JOIN LATERAL (VALUES (c.old_status, -1, c.was_current), (c.recovery_status, 1, c.is_current))
            AS v(status, n, counts)
-     WHERE v.counts AND (c.was_status, c.was_current) IS DISTINCT FROM (c.recovery_status, c.is_current)
+     WHERE v.counts AND (c.old_status, c.was_current) IS DISTINCT FROM (c.recovery_status, c.is_current)
      GROUP BY s.subject_key, v.status
     HAVING sum(v.n) <> 0;
     RETURN NULL;
 END $$;
 CREATE TRIGGER deadletters_count_updated AFTER UPDATE ON wh_dead_letters
-    REFERENCING OLD TABLE AS replaced NEW TABLE AS written FOR EACH STATEMENT EXECUTE FUNCTION deadletters_count_updated();
+    REFERENCING OLD TABLE AS old_rows NEW TABLE AS new_rows FOR EACH STATEMENT EXECUTE FUNCTION deadletters_count_updated();
 
--- The deaths and subjects of a deleted letter go with it: they have no foreign key, whose check of each row would be
--- a third of what a move costs.
+-- Subtract deleted letters, and delete their occurrences and subjects. Those tables have no foreign key, because
+-- checking it would account for a third of the cost of a move.
 CREATE FUNCTION deadletters_count_deleted() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     INSERT INTO deadletters_group_deltas (fingerprint, version, source_table, recovery_status, operator_disposition, n)
     SELECT r.error_fingerprint, r.error_fingerprint_version, r.source_table, r.recovery_status,
            r.operator_disposition, -count(*)
-      FROM removed r
+      FROM old_rows r
      WHERE r.superseded_by IS NULL
      GROUP BY 1, 2, 3, 4, 5;
-    WITH about AS (
+    WITH deleted_subjects AS (
         DELETE FROM deadletters_subjects s
-         WHERE s.dead_letter_id = ANY (ARRAY(SELECT r.dead_letter_id FROM removed r))
+         WHERE s.dead_letter_id = ANY (ARRAY(SELECT r.dead_letter_id FROM old_rows r))
         RETURNING s.dead_letter_id, s.type, s.id, s.subject_key
     )
     INSERT INTO deadletters_subject_deltas (subject_key, subject_type, subject_id, recovery_status, n, seen_at)
     SELECT a.subject_key, min(a.type), min(a.id), r.recovery_status, -count(*), max(r.dead_lettered_at)
-      FROM about a JOIN removed r ON r.dead_letter_id = a.dead_letter_id
+      FROM deleted_subjects a JOIN old_rows r ON r.dead_letter_id = a.dead_letter_id
      WHERE r.superseded_by IS NULL
      GROUP BY a.subject_key, r.recovery_status;
-    DELETE FROM deadletters_occurrences e WHERE e.dead_letter_id = ANY (ARRAY(SELECT r.dead_letter_id FROM removed r));
+    DELETE FROM deadletters_occurrences e WHERE e.dead_letter_id = ANY (ARRAY(SELECT r.dead_letter_id FROM old_rows r));
     RETURN NULL;
 END $$;
 CREATE TRIGGER deadletters_count_deleted AFTER DELETE ON wh_dead_letters
-    REFERENCING OLD TABLE AS removed FOR EACH STATEMENT EXECUTE FUNCTION deadletters_count_deleted();
+    REFERENCING OLD TABLE AS old_rows FOR EACH STATEMENT EXECUTE FUNCTION deadletters_count_deleted();
 
--- Subjects are written and removed, never changed; each counts under the present status of its letter.
--- It is locked, so that nobody changes it before this is committed.
+-- Count inserted and deleted subjects under their letter's current status. Subjects are never updated.
+-- Locks: the letters FOR SHARE in ID order, so that their status cannot change before the commit.
 CREATE FUNCTION deadletters_count_subjects() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     PERFORM 1 FROM wh_dead_letters l
-     WHERE l.dead_letter_id = ANY (ARRAY(SELECT DISTINCT c.dead_letter_id FROM counted c))
+     WHERE l.dead_letter_id = ANY (ARRAY(SELECT DISTINCT c.dead_letter_id FROM changed_rows c))
      ORDER BY l.dead_letter_id
        FOR SHARE;
     INSERT INTO deadletters_subject_deltas (subject_key, subject_type, subject_id, recovery_status, n, seen_at)
     SELECT c.subject_key, min(c.type), min(c.id), l.recovery_status,
            CASE TG_OP WHEN 'INSERT' THEN count(*) ELSE -count(*) END, max(l.dead_lettered_at)
-      FROM counted c
+      FROM changed_rows c
      CROSS JOIN LATERAL (
            SELECT b.recovery_status, b.dead_lettered_at FROM wh_dead_letters b
             WHERE b.dead_letter_id = c.dead_letter_id AND b.superseded_by IS NULL LIMIT 1) l
@@ -142,77 +147,79 @@ BEGIN
     RETURN NULL;
 END $$;
 CREATE TRIGGER deadletters_subjects_inserted AFTER INSERT ON deadletters_subjects
-    REFERENCING NEW TABLE AS counted FOR EACH STATEMENT
+    REFERENCING NEW TABLE AS changed_rows FOR EACH STATEMENT
     WHEN (current_setting('deadletters.counted', true) IS DISTINCT FROM 'on')
     EXECUTE FUNCTION deadletters_count_subjects();
 CREATE TRIGGER deadletters_subjects_deleted AFTER DELETE ON deadletters_subjects
-    REFERENCING OLD TABLE AS counted FOR EACH STATEMENT EXECUTE FUNCTION deadletters_count_subjects();
+    REFERENCING OLD TABLE AS changed_rows FOR EACH STATEMENT EXECUTE FUNCTION deadletters_count_subjects();
 
--- Adds up to p_limit changes to the groups' counts and trends, and makes the groups that are new.
+-- Apply up to p_limit deltas to the group counts and trends, and create a group for each new fingerprint of version
+-- p_min_version or later. A group regresses if a letter fails after it was resolved, or on the build that was meant
+-- to fix it.
 --
--- Returns how many changes were eaten; 0 also when another folder is at work. A death after a group was resolved,
--- or on the build in which it was said to be fixed, makes the group regressed. Locks: a transaction-level advisory
--- lock, then counts in the order of their keys.
-CREATE FUNCTION deadletters_roll_up_groups(p_limit integer) RETURNS integer LANGUAGE plpgsql AS $$
+-- Returns the number of deltas applied, or 0 if another roll-up or a regrouping is in progress.
+-- Locks: a transaction-level advisory lock, the counts in key order, then the groups.
+CREATE FUNCTION deadletters_roll_up_groups(p_limit integer, p_min_version integer) RETURNS integer LANGUAGE plpgsql AS $$
 DECLARE
-    v_eaten integer;
-    v_seen jsonb;
+    v_applied integer;
+    v_fingerprints jsonb;
 BEGIN
     IF NOT pg_try_advisory_xact_lock(hashtext('deadletters_roll_up_groups')) THEN
         RETURN 0;
     END IF;
-    WITH eaten AS (
+    WITH deltas AS (
         DELETE FROM deadletters_group_deltas WHERE id IN (SELECT id FROM deadletters_group_deltas ORDER BY id LIMIT p_limit) RETURNING *
-    ), counted AS (
+    ), update_counts AS (
         INSERT INTO deadletters_group_counts AS c (fingerprint, version, source_table, recovery_status, operator_disposition, n)
         SELECT fingerprint, version, source_table, recovery_status, operator_disposition, sum(n)
-          FROM eaten GROUP BY 1, 2, 3, 4, 5 HAVING sum(n) <> 0 ORDER BY 1, 2, 3, 4, 5
+          FROM deltas GROUP BY 1, 2, 3, 4, 5 HAVING sum(n) <> 0 ORDER BY 1, 2, 3, 4, 5
         ON CONFLICT (fingerprint, version, source_table, recovery_status, operator_disposition)
         DO UPDATE SET n = c.n + excluded.n
-    ), of_sources AS (
+    ), update_source_counts AS (
         INSERT INTO deadletters_source_counts AS c (source_table, recovery_status, operator_disposition, n)
         SELECT source_table, recovery_status, operator_disposition, sum(n)
-          FROM eaten GROUP BY 1, 2, 3
-        HAVING sum(n) <> 0 OR recovery_status = 0 AND bool_or(n <> 0)  -- also when nothing is left open: changed_at
+          FROM deltas GROUP BY 1, 2, 3
+        HAVING sum(n) <> 0 OR recovery_status = 0 AND bool_or(n <> 0)  -- Keeps changed_at current.
          ORDER BY 1, 2, 3
         ON CONFLICT (source_table, recovery_status, operator_disposition)
         DO UPDATE SET n = c.n + excluded.n, changed_at = statement_timestamp()
-    ), hours_of_all AS (
+    ), update_hourly_totals AS (
         INSERT INTO deadletters_hourly_totals AS h (hour, generation, deaths)
         SELECT hour, generation, sum(deaths)
-          FROM eaten WHERE deaths <> 0 GROUP BY 1, 2 HAVING sum(deaths) <> 0 ORDER BY 1, 2
+          FROM deltas WHERE deaths <> 0 GROUP BY 1, 2 HAVING sum(deaths) <> 0 ORDER BY 1, 2
         ON CONFLICT (hour, generation) DO UPDATE SET deaths = h.deaths + excluded.deaths
-    ), hours AS (
+    ), update_group_hours AS (
         INSERT INTO deadletters_group_hours AS h (fingerprint, version, hour, generation, deaths)
         SELECT fingerprint, version, hour, generation, sum(deaths)
-          FROM eaten WHERE deaths <> 0 GROUP BY 1, 2, 3, 4 ORDER BY 1, 2, 3, 4
+          FROM deltas WHERE deaths <> 0 GROUP BY 1, 2, 3, 4 ORDER BY 1, 2, 3, 4
         ON CONFLICT (fingerprint, version, hour, generation) DO UPDATE SET deaths = h.deaths + excluded.deaths
-    ), seen AS (
+    ), per_fingerprint AS (
         SELECT fingerprint, version, min(seen_at) AS first, max(seen_at) AS last,
-               jsonb_object_agg(generation, seen_at ORDER BY seen_at) FILTER (WHERE deaths > 0) AS deaths_on,
+               jsonb_object_agg(generation, seen_at ORDER BY seen_at) FILTER (WHERE deaths > 0) AS last_seen_by_build,
                count(*) AS changes
-          FROM eaten GROUP BY 1, 2
+          FROM deltas GROUP BY 1, 2
     )
-    SELECT jsonb_agg(to_jsonb(s)), sum(s.changes) INTO v_seen, v_eaten FROM seen s;
+    SELECT jsonb_agg(to_jsonb(s)), sum(s.changes) INTO v_fingerprints, v_applied FROM per_fingerprint s;
 
-    WITH unknown AS (
+    WITH ungrouped AS (
         SELECT gen_random_uuid() AS group_id, e.fingerprint, e.version, e.first, e.last, l.*
-          FROM jsonb_to_recordset(v_seen) AS e(fingerprint varchar, version smallint, first timestamptz, last timestamptz)
+          FROM jsonb_to_recordset(v_fingerprints) AS e(fingerprint varchar, version smallint, first timestamptz, last timestamptz)
          CROSS JOIN LATERAL (
                SELECT l.dead_letter_id, l.message_type, l.error_line, l.dead_lettered_at
                  FROM wh_dead_letters l
                 WHERE l.error_fingerprint = e.fingerprint AND l.error_fingerprint_version = e.version
                   AND l.superseded_by IS NULL
                 ORDER BY l.dead_lettered_at DESC, l.dead_letter_id DESC LIMIT 1) l
-         WHERE NOT EXISTS (SELECT FROM deadletters_group_fingerprints f
+         WHERE e.version >= p_min_version
+           AND NOT EXISTS (SELECT FROM deadletters_group_fingerprints f
                             WHERE f.fingerprint = e.fingerprint AND f.version = e.version)
-    ), made AS (
+    ), new_groups AS (
         INSERT INTO deadletters_failure_groups (group_id, message_type, sample_letter_id, sample_line, first_seen_at, last_seen_at)
         SELECT group_id, message_type, dead_letter_id, error_line, coalesce(first, dead_lettered_at),
                coalesce(last, dead_lettered_at)
-          FROM unknown
+          FROM ungrouped
     )
-    INSERT INTO deadletters_group_fingerprints (fingerprint, version, group_id) SELECT fingerprint, version, group_id FROM unknown;
+    INSERT INTO deadletters_group_fingerprints (fingerprint, version, group_id) SELECT fingerprint, version, group_id FROM ungrouped;
 
     UPDATE deadletters_failure_groups g
        SET last_seen_at = greatest(g.last_seen_at, s.last), first_seen_at = least(g.first_seen_at, s.first),
@@ -222,10 +229,10 @@ BEGIN
            row_version = g.row_version + CASE WHEN s.regressed THEN 1 ELSE 0 END
       FROM (SELECT f.group_id, min(e.first) AS first, max(e.last) AS last,
                    bool_or(CASE r.state WHEN 'resolved' THEN e.last > r.state_at
-                                        WHEN 'fixed' THEN (e.deaths_on ->> r.fixed_in_generation)::timestamptz > r.state_at
+                                        WHEN 'fixed' THEN (e.last_seen_by_build ->> r.fixed_in_generation)::timestamptz > r.state_at
                                         ELSE false END) AS regressed
-              FROM jsonb_to_recordset(v_seen) AS e(fingerprint varchar, version smallint, first timestamptz,
-                   last timestamptz, deaths_on jsonb)
+              FROM jsonb_to_recordset(v_fingerprints) AS e(fingerprint varchar, version smallint, first timestamptz,
+                   last timestamptz, last_seen_by_build jsonb)
               JOIN deadletters_group_fingerprints f ON f.fingerprint = e.fingerprint AND f.version = e.version
               JOIN deadletters_failure_groups r ON r.group_id = f.group_id
              GROUP BY f.group_id) s
@@ -237,33 +244,34 @@ BEGIN
                    WHERE c.fingerprint = f.fingerprint AND c.version = f.version LIMIT 10000) c
             WHERE f.group_id = s.group_id) n
      WHERE g.group_id = s.group_id;
-    RETURN coalesce(v_eaten, 0);
+    RETURN coalesce(v_applied, 0);
 END $$;
 
--- Adds up to p_limit changes to the subjects' counts. Returns how many were eaten; 0 also when another folder is
--- at work. Locks: as above.
+-- Apply up to p_limit deltas to the subject counts.
+--
+-- Returns the number of deltas applied, or 0 if another roll-up is in progress.
+-- Locks: a transaction-level advisory lock, then the counts in key order.
 CREATE FUNCTION deadletters_roll_up_subjects(p_limit integer) RETURNS integer LANGUAGE plpgsql AS $$
 DECLARE
-    v_eaten integer;
+    v_applied integer;
 BEGIN
     IF NOT pg_try_advisory_xact_lock(hashtext('deadletters_roll_up_subjects')) THEN
         RETURN 0;
     END IF;
-    WITH eaten AS (
+    WITH deltas AS (
         DELETE FROM deadletters_subject_deltas WHERE id IN (SELECT id FROM deadletters_subject_deltas ORDER BY id LIMIT p_limit) RETURNING *
-    ), counted AS (
+    ), update_counts AS (
         INSERT INTO deadletters_subject_counts AS c (subject_key, recovery_status, type, id, n, last_seen_at)
         SELECT subject_key, recovery_status, min(subject_type), min(subject_id), sum(n), max(seen_at)
-          FROM eaten GROUP BY 1, 2 HAVING sum(n) <> 0 ORDER BY 1, 2
+          FROM deltas GROUP BY 1, 2 HAVING sum(n) <> 0 ORDER BY 1, 2
         ON CONFLICT (subject_key, recovery_status)
         DO UPDATE SET n = c.n + excluded.n, last_seen_at = greatest(c.last_seen_at, excluded.last_seen_at)
     )
-    SELECT count(*) INTO v_eaten FROM eaten;
-    RETURN v_eaten;
+    SELECT count(*) INTO v_applied FROM deltas;
+    RETURN v_applied;
 END $$;
 
--- Letters of a group's fingerprints by source, status and disposition, exactly: counts and waiting changes at one
--- moment. A view, so that every reader adds them the same way.
+-- Exact letter counts per fingerprint, source, status and disposition, including pending deltas.
 CREATE VIEW deadletters_group_totals AS
     SELECT fingerprint, version, source_table, recovery_status, operator_disposition, sum(n)::bigint AS n
       FROM (SELECT fingerprint, version, source_table, recovery_status, operator_disposition, n FROM deadletters_group_counts

@@ -1,8 +1,9 @@
--- Fingerprints of error texts: what makes two dead letters one fault.
+-- Fingerprints for letters that are written by SQL. See parsing/fingerprints.py for the versions.
 
--- Version 1, of the source system: the first capitalised name of line 1 and the first three frames (`   at NAME`)
--- that are not the framework's, as 16 hex characters of their SHA-256. NULL stays NULL; no text makes it raise.
--- Only the first 256 Ki characters count.
+-- Version 1, compatible with Whizbang. It must not change.
+--
+-- Hashes the first capitalized name on the first line and the first three non-framework frames (`   at NAME`) within
+-- the first 262,144 characters. Returns 16 hexadecimal characters of the SHA-256, or NULL for NULL. Never raises.
 CREATE FUNCTION deadletters_error_fingerprint(p_error text) RETURNS varchar
 LANGUAGE sql IMMUTABLE STRICT PARALLEL SAFE AS $$
     SELECT left(encode(sha256(convert_to(array_to_string(
@@ -21,14 +22,13 @@ $$;
 CREATE FUNCTION deadletters_error_fingerprint_version() RETURNS smallint
 LANGUAGE sql IMMUTABLE PARALLEL SAFE AS 'SELECT 1::smallint';
 
--- The fingerprint of a letter without an error text. Movers in any language agree on it, so it counts as version 2.
+-- Version 2, for letters without an error text. Must match `cause_fingerprint` in Python.
 CREATE FUNCTION deadletters_cause_fingerprint(p_cause text, p_reason integer) RETURNS varchar
 LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
     SELECT left(encode(sha256(convert_to('cause:' || coalesce(p_cause, '') || ':' || coalesce(p_reason, 99), 'UTF8')), 'hex'), 16)
 $$;
 
--- A letter that comes without a fingerprint, or without its version, from whatever writer, gets one: groups know no
--- NULL, and version 1 is the one that others have.
+-- Ensure that every letter has a fingerprint and a version. A fingerprint without a version is treated as version 1.
 CREATE FUNCTION deadletters_set_fingerprint() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     IF NEW.error_fingerprint IS NOT NULL THEN

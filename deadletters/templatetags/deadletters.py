@@ -179,7 +179,7 @@ def exception_chain(text: str | None) -> Sequence[ChainedException]:
 _RELATION_LABELS = {
     Relation.CAUSE: gettext_lazy("Directly caused by"),
     Relation.CONTEXT: gettext_lazy("Raised while handling"),
-    Relation.BEHIND: gettext_lazy("Caused by"),
+    Relation.INNER: gettext_lazy("Caused by"),
     Relation.MEMBER: gettext_lazy("Member of the exception group"),
 }
 

@@ -24,7 +24,7 @@ from deadletters.web.common.cli_hints import build_command
 
 register = template.Library()
 
-_DATA = re.compile(r"(<(?:address|email|id|items|number|path|time|url|value)>)")
+_DATA = re.compile(r"(<(?:address|email|host|id|items|name|number|path|time|url|value)>)")
 _CHART = (
     '<svg class="sparkbars{of_again}" width="{width}" height="{height}" viewBox="0 0 {width} {height}" role="img"'
     ' aria-label="{said}"><title>{said}</title><path class="ground" d="M0 {height}H{width}"/>{layers}</svg>'

@@ -46,7 +46,7 @@ def test_the_focus_is_on_what_is_wrong_in_a_form(open_page):
 
     page.get_by_label("Payload, as JSON").fill('{"city": NaN}')
     page.get_by_role("button", name="Show the difference").click()
-    expect(page.get_by_text("NaN is no JSON value.")).to_be_visible()
+    expect(page.get_by_text("NaN is not allowed.")).to_be_visible()
     expect(page.get_by_label("Payload, as JSON")).to_be_focused()
 
 

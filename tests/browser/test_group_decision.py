@@ -4,7 +4,7 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.support.browser import sign_in
-from tests.support.grouping import a_group
+from tests.support.grouping import create_group
 from tests.support.urls import get_url
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
@@ -15,7 +15,7 @@ def page(open_page, operator):
     """The page of a group with one letter, which does not renew itself by the clock."""
     page = open_page()
     page.add_init_script("{ const later = setTimeout; window.setTimeout = (f, ms) => ms === 5000 || later(f, ms); }")
-    sign_in(page, "olga", get_url("group_detail", a_group()))
+    sign_in(page, "olga", get_url("group_detail", create_group()))
     return page
 
 

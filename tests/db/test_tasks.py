@@ -34,12 +34,12 @@ def test_keeping_house_fingerprints_anew_and_forgets_old_trends():
     letter = create_letter(error="ValueError: order 17")
     create_letter(dead_lettered_at=timezone.now() - timedelta(days=91))
     tasks.roll_up_counts()
-    assert GroupHour.objects.count() == 2
+    assert GroupHour.objects.exclude(deaths=0).count() == 2
 
     tasks.cleanup()
 
     letter.refresh_from_db()
-    assert letter.error_fingerprint_version == 2
+    assert letter.error_fingerprint_version == 3
     assert not GroupHour.objects.filter(hour__lt=timezone.now() - timedelta(days=90)).exists()
 
 

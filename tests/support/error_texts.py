@@ -1,52 +1,47 @@
-"""Error texts as drainers record them, and what a fault is known by."""
+"""Build Python error texts in the drainer's format, and fingerprint them. Frames are written as "file:function"."""
 
-from types import CodeType
 from typing import Any
 
 from deadletters.parsing.fingerprints import Fingerprint, compute_fingerprint
 from queues.core.failures.failure import attribution
 
 HEADER = "Traceback (most recent call last):"
-ENGINE = "/srv/v/lib/python3.11/site-packages/queues/drainer/runs.py:call"
-HANDLER = "/opt/app-1/shop/handlers.py:charge"
-LIBRARY = "/srv/v/lib/python3.11/site-packages/httpx/_client.py:send"
-STANDARD = "/usr/lib/python3.11/json/decoder.py:decode"
+DRAINER_FRAME = "/srv/v/lib/python3.11/site-packages/queues/drainer/execute.py:call"
+HANDLER_FRAME = "/opt/app-1/shop/handlers.py:charge"
+LIBRARY_FRAME = "/srv/v/lib/python3.11/site-packages/httpx/_client.py:send"
+STDLIB_FRAME = "/usr/lib/python3.11/json/decoder.py:decode"
+BASE = ("ValueError: no", DRAINER_FRAME, HANDLER_FRAME, "/opt/app-1/shop/orders.py:load")
+"""The exception line and frames of a typical error."""
 
 
-def known_by(error_text: str | None, **known: Any) -> Fingerprint:
-    return compute_fingerprint(error_text, **{"cause": "attempts_exhausted", "reason": 5} | known)
+def get_fingerprint(error_text: str | None, **options: Any) -> Fingerprint:
+    return compute_fingerprint(error_text, **{"cause": "budget_spent", "reason": 5} | options)
 
 
-def value(error_text: str) -> str:
-    return known_by(error_text).value
+def get_hash(error_text: str) -> str:
+    return get_fingerprint(error_text).value
 
 
-def part(says: str, *frames: str, first_line: int = 10) -> str:
-    """Write one exception as it is recorded; a frame is file:function."""
-    lines = []
-    for number, frame in enumerate(frames):
+def format_exception(exception_line: str, *frames: str, first_line: int = 10) -> str:
+    """Return the traceback of a single exception."""
+    lines = [HEADER] if frames else []
+    for index, frame in enumerate(frames):
         file, _, function = frame.rpartition(":")
-        lines += [
-            f'  File "{file}", line {first_line + 7 * number}, in {function}',
-            f"    call({number})",
-            "    ~~~~^^",
-        ]
-    return "\n".join([HEADER, *lines, says] if frames else [says])
+        lines += [f'  File "{file}", line {first_line + 7 * index}, in {function}', f"    call({index})", "    ~~~~^^"]
+    return "\n".join([*lines, exception_line])
 
 
-def recorded(says: str, *frames: str, behind: tuple[str, ...] = (), first_line: int = 10) -> str:
-    """Write an error text as drainers record it: the message, the traceback, what is behind it."""
-    return "\n".join([says, "\n\nBehind it:\n".join([part(says, *frames, first_line=first_line), *behind])])
+def format_error(exception_line: str, *frames: str, causes: tuple[str, ...] = (), first_line: int = 10) -> str:
+    """Return a complete error text: the exception line, its traceback and the tracebacks of its causes."""
+    chain = [format_exception(exception_line, *frames, first_line=first_line), *causes]
+    return f"{exception_line}\n" + "\n\nCaused by:\n".join(chain)
 
 
-def raised(source: str, file: str, *, blank_lines: int = 0, **names: Any) -> str:
-    """Run a source as if it lay in a file; return what is recorded of the exception that it raises."""
-    code: CodeType = compile("\n" * blank_lines + source, file, "exec")
+def capture_error(source: str, file: str, *, blank_lines: int = 0, **variables: Any) -> str:
+    """Execute source code as if it were in `file`, and return the error text of the exception that it raises."""
+    code = compile("\n" * blank_lines + source, file, "exec")
     try:
-        exec(code, {"__name__": "shop.handlers", **names})
+        exec(code, {"__name__": "shop.handlers", **variables})
     except Exception as exc:
         return attribution(exc).text
-    raise AssertionError("the source raises nothing")
-
-
-BASE = ("ValueError: no", ENGINE, HANDLER, "/opt/app-1/shop/orders.py:load")
+    raise AssertionError("The source did not raise an exception.")

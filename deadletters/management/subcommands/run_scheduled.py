@@ -4,7 +4,7 @@ from typing import Any
 
 from deadletters.audit.log import authorize
 from deadletters.core import permissions
-from deadletters.groups import rollup
+from deadletters.groups import refingerprint
 from deadletters.letters import search
 from deadletters.management.subcommands.base import SUCCESS, Context, add_subcommand
 from deadletters.policies import apply
@@ -27,7 +27,7 @@ def handle_run_scheduled(context: Context) -> int:
         "has_more": dispatcher.dispatch_runs(seconds),
         "timed_out": timeouts.sweep(),
     }
-    rollup.roll_up()
+    refingerprint.update_groups()
     search.update_index(seconds)
     context.write_result(results, ", ".join(f"{name.replace('_', ' ')}: {value}" for name, value in results.items()))
     return SUCCESS

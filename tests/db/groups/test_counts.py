@@ -1,4 +1,4 @@
-"""Counts of groups and subjects: exact at every moment, whoever changes letters and however many at once."""
+"""Group and subject counts stay exact under any writer and under concurrency."""
 
 import random
 import threading
@@ -43,7 +43,7 @@ SUBJECTS_COUNTED = """
 """
 
 
-def table(statement):
+def fetch_counts(statement):
     with connection.cursor() as cursor:
         cursor.execute(statement)
         return {row[:-1]: int(row[-1]) for row in cursor.fetchall() if row[-1]}
@@ -59,23 +59,24 @@ SOURCES_RECOUNTED = """
     SELECT source_table, recovery_status, operator_disposition, count(*)
       FROM wh_dead_letters WHERE superseded_by IS NULL GROUP BY 1, 2, 3
 """
-DEATHS = "SELECT hour, generation, sum(deaths) FROM {} GROUP BY 1, 2"
+HOURLY_TOTALS = "SELECT hour, generation, sum(deaths) FROM {} GROUP BY 1, 2"
 
 
 def assert_exact():
-    assert table("SELECT * FROM deadletters_group_totals") == table(GROUPS_RECOUNTED)
-    assert table(SOURCES_COUNTED) == table(SOURCES_RECOUNTED)
-    assert table(DEATHS.format("deadletters_hourly_totals")) == table(DEATHS.format("deadletters_group_hours"))
-    assert table(SUBJECTS_COUNTED) == table(SUBJECTS_RECOUNTED)
+    assert fetch_counts("SELECT * FROM deadletters_group_totals") == fetch_counts(GROUPS_RECOUNTED)
+    assert fetch_counts(SOURCES_COUNTED) == fetch_counts(SOURCES_RECOUNTED)
+    assert fetch_counts(HOURLY_TOTALS.format("deadletters_hourly_totals")) == fetch_counts(
+        HOURLY_TOTALS.format("deadletters_group_hours")
+    )
+    assert fetch_counts(SUBJECTS_COUNTED) == fetch_counts(SUBJECTS_RECOUNTED)
 
 
-def assert_groups_have_their_numbers():
-    """Of letters whose faults have groups; other letters have none to be counted in."""
-    folded = table(
+def assert_group_totals_match():
+    stored = fetch_counts(
         "SELECT group_id::text, 'all', letters FROM deadletters_failure_groups"
         " UNION ALL SELECT group_id::text, 'open', open_letters FROM deadletters_failure_groups"
     )
-    assert folded == table(
+    assert stored == fetch_counts(
         "SELECT f.group_id::text, k.kind, sum(t.n)"
         "  FROM deadletters_group_totals t JOIN deadletters_group_fingerprints f USING (fingerprint, version)"
         " CROSS JOIN LATERAL (VALUES ('all', true), ('open', t.recovery_status = 0)) AS k (kind, counts)"
@@ -83,19 +84,19 @@ def assert_groups_have_their_numbers():
     )
 
 
-ABOUT_42 = [("order", "42"), ("customer", "ada")]
+SUBJECTS = [("order", "42"), ("customer", "ada")]
 
 
 @pytest.mark.django_db
-def test_counts_are_exact_before_and_after_folding():
+def test_counts_are_exact_before_and_after_roll_up():
     for status in RecoveryStatus:
-        create_letter(status=status, subjects=ABOUT_42)
+        create_letter(status=status, subjects=SUBJECTS)
     create_letter(error="KeyError: 'x'", source_table="wh_outbox", destination="bank")
 
     assert_exact()
     assert rollup.roll_up() > 0
     assert_exact()
-    assert_groups_have_their_numbers()
+    assert_group_totals_match()
     assert not GroupDelta.objects.exists()
     assert not SubjectDelta.objects.exists()
 
@@ -118,7 +119,7 @@ def test_counts_are_exact_before_and_after_folding():
            SELECT dead_letter_id, 9, 'order', '42', gen_random_uuid() FROM wh_dead_letters""",
     ],
 )
-def test_any_writer_of_the_tables_keeps_the_counts_exact(change, sql):
+def test_plain_sql_keeps_counts_exact(change, sql):
     for status in RecoveryStatus:
         create_letter(status=status, subjects=[("customer", "ada"), ("tenant", str(status))])
     rollup.roll_up()
@@ -128,12 +129,12 @@ def test_any_writer_of_the_tables_keeps_the_counts_exact(change, sql):
     assert_exact()
     rollup.roll_up()
     assert_exact()
-    assert_groups_have_their_numbers()
+    assert_group_totals_match()
 
 
 @pytest.mark.django_db
-def test_a_change_that_no_count_knows_appends_nothing(sql):
-    create_letter(subjects=ABOUT_42)
+def test_uncounted_change_appends_no_delta(sql):
+    create_letter(subjects=SUBJECTS)
     rollup.roll_up()
 
     sql("UPDATE wh_dead_letters SET owner = 'ann', row_version = 2")
@@ -143,7 +144,7 @@ def test_a_change_that_no_count_knows_appends_nothing(sql):
 
 
 @pytest.mark.django_db
-def test_a_batch_of_one_fault_appends_one_change():
+def test_batch_with_one_fingerprint_appends_one_delta():
     ids = [receipt.message_id for receipt in send_many([NewMessage(type="test.Any", payload=n) for n in range(20)])]
     moves = ", ".join(
         f"jsonb_build_object('source_id', '{message_id}', 'failure_reason', 2, 'error_text', 'boom')"
@@ -156,7 +157,7 @@ def test_a_batch_of_one_fault_appends_one_change():
 
 
 @pytest.mark.django_db
-def test_a_group_is_made_by_the_folder_with_the_sample_and_its_name():
+def test_roll_up_creates_group_from_newest_letter():
     first = create_letter(error="shop.errors.CardDeclined [E51]: card 4242 of order 17", message_type="shop.Charge")
     newest = create_letter(error="shop.errors.CardDeclined [E51]: card 1111 of order 18", message_type="shop.Charge")
     assert not FailureGroup.objects.exists()
@@ -172,7 +173,7 @@ def test_a_group_is_made_by_the_folder_with_the_sample_and_its_name():
 
 
 @pytest.mark.django_db
-def test_folding_twice_makes_no_second_group_and_counts_nothing_twice():
+def test_roll_up_is_idempotent():
     create_letter()
     rollup.roll_up()
     create_letter()
@@ -184,9 +185,9 @@ def test_folding_twice_makes_no_second_group_and_counts_nothing_twice():
 
 
 @pytest.mark.django_db
-def test_the_trend_counts_deaths_by_hour_and_build(handlers):
+def test_trend_counts_every_occurrence(handlers):
     @handles("test.Dies", max_attempts=1)
-    def dies(message):
+    def fail(message):
         raise Terminal("no")
 
     for _ in range(2):
@@ -211,7 +212,7 @@ def test_the_trend_counts_deaths_by_hour_and_build(handlers):
         ("state = 'held'", "held"),
     ],
 )
-def test_a_death_after_a_fix_makes_the_group_regressed(triage, state, sql):
+def test_failure_after_fix_regresses_group(triage, state, sql):
     create_letter()
     rollup.roll_up()
     sql(f"UPDATE deadletters_failure_groups SET {triage}")
@@ -223,7 +224,7 @@ def test_a_death_after_a_fix_makes_the_group_regressed(triage, state, sql):
 
 
 @pytest.mark.django_db
-def test_a_group_knows_its_first_and_its_last_death_whatever_order_they_are_folded_in():
+def test_first_and_last_seen_ignore_roll_up_order():
     for day in (5, 2, 9, 4):
         create_letter(dead_lettered_at=datetime(2026, 3, day, tzinfo=UTC))
         rollup.roll_up()
@@ -233,7 +234,7 @@ def test_a_group_knows_its_first_and_its_last_death_whatever_order_they_are_fold
 
 
 @pytest.mark.django_db
-def test_a_letter_that_is_fingerprinted_anew_takes_its_death_to_the_other_trend(sql):
+def test_refingerprinted_letter_moves_to_new_trend(sql):
     letter = create_letter(dead_lettered_at=datetime(2026, 3, 5, 10, 30, tzinfo=UTC))
     create_letter(dead_lettered_at=datetime(2026, 3, 5, 10, 40, tzinfo=UTC))
     rollup.roll_up()
@@ -246,23 +247,23 @@ def test_a_letter_that_is_fingerprinted_anew_takes_its_death_to_the_other_trend(
 
 
 @pytest.mark.django_db(transaction=True)
-@pytest.mark.parametrize("before", ["DELETE FROM deadletters_subjects", "INSERT INTO deadletters_subjects SELECT"])
-def test_subjects_that_change_while_their_letter_does_stay_exact(before, sql):
-    letter = create_letter(subjects=ABOUT_42)
+@pytest.mark.parametrize("statement", ["DELETE FROM deadletters_subjects", "INSERT INTO deadletters_subjects SELECT"])
+def test_concurrent_subject_and_status_changes_stay_exact(statement, sql):
+    letter = create_letter(subjects=SUBJECTS)
     change = {
-        "DELETE FROM deadletters_subjects": before,
+        "DELETE FROM deadletters_subjects": statement,
         "INSERT INTO deadletters_subjects SELECT": (
             "INSERT INTO deadletters_subjects (dead_letter_id, position, type, id, subject_key)"
             " SELECT dead_letter_id, 9, 'tenant', 'a', deadletters_subject_key('tenant', 'a') FROM wh_dead_letters"
         ),
-    }[before]
-    changed, leave = threading.Event(), threading.Event()
+    }[statement]
+    changed, may_commit = threading.Event(), threading.Event()
 
     def change_subjects():
         with closing(connection), transaction.atomic(), connection.cursor() as cursor:
             cursor.execute(change)
             changed.set()
-            assert leave.wait(20)
+            assert may_commit.wait(20)
 
     def hold():
         with closing(connection), transaction.atomic():
@@ -275,7 +276,7 @@ def test_subjects_that_change_while_their_letter_does_stay_exact(before, sql):
     try:
         wait_for_lock_waiter()
     finally:
-        leave.set()
+        may_commit.set()
     for thread in threads:
         thread.join(20)
 
@@ -283,33 +284,33 @@ def test_subjects_that_change_while_their_letter_does_stay_exact(before, sql):
 
 
 @pytest.mark.django_db(transaction=True)
-def test_two_movers_of_one_new_fault_do_not_wait_for_each_other(sql):
+def test_moves_with_same_new_fingerprint_do_not_block(sql):
     first, second = (send("test.Any", {}).message_id for _ in range(2))
-    entered, leave = threading.Event(), threading.Event()
+    entered, may_commit = threading.Event(), threading.Event()
 
-    def hold_open():
+    def move_without_committing():
         with closing(connection), transaction.atomic():
             move_with_sql(first, error="SameError: x")
             entered.set()
-            assert leave.wait(20)
+            assert may_commit.wait(20)
 
-    thread = threading.Thread(target=hold_open)
+    thread = threading.Thread(target=move_without_committing)
     thread.start()
     assert entered.wait(20)
     try:
         sql("SET lock_timeout = '3s'")
         assert move_with_sql(second, error="SameError: x") is not None
     finally:
-        leave.set()
+        may_commit.set()
         thread.join()
         sql("RESET lock_timeout")
     assert_exact()
 
 
 @pytest.mark.django_db(transaction=True)
-def test_two_folders_at_once_count_everything_once():
+def test_concurrent_roll_ups_count_once():
     for n in range(5):
-        create_letter(error=f"Error{n}: x", subjects=ABOUT_42)
+        create_letter(error=f"Error{n}: x", subjects=SUBJECTS)
 
     run_concurrently(*[rollup.roll_up] * 4)
 
@@ -320,9 +321,7 @@ def test_two_folders_at_once_count_everything_once():
 
 
 @pytest.mark.django_db(transaction=True)
-def test_counts_are_exact_after_a_storm_of_moves_recoveries_and_folds(handlers):
-    """Movers, recoverers, people, purgers and folders at once; afterwards counts and a recount agree."""
-
+def test_counts_are_exact_after_concurrent_workload(handlers):
     @handles("test.Storm", max_attempts=1)
     def storm(message):
         with attributed(Subject("order", str(message.payload % 7)), Subject("tenant", "acme")):
@@ -335,34 +334,36 @@ def test_counts_are_exact_after_a_storm_of_moves_recoveries_and_folds(handlers):
     assert len(letters) == 150
 
     run_concurrently(
-        *(partial(storm_of_recoveries, letters, seed) for seed in range(2)),
-        partial(storm_of_dispositions, letters),
-        partial(storm_of_purges, letters[:20]),
-        drain_some,  # one to a process
-        *[fold_some] * 2,
+        *(partial(recover_randomly, letters, seed) for seed in range(2)),
+        partial(triage_randomly, letters),
+        partial(delete_letters, letters[:20]),
+        drain_repeatedly,  # A process can run only one drainer.
+        *[roll_up_repeatedly] * 2,
     )
 
     drain()
     assert_exact()
     rollup.roll_up()
     assert_exact()
-    assert sum(table("SELECT 'all', sum(n) FROM deadletters_group_totals").values()) == DeadLetter.objects.count()
+    assert (
+        sum(fetch_counts("SELECT 'all', sum(n) FROM deadletters_group_totals").values()) == DeadLetter.objects.count()
+    )
 
 
-def storm_of_recoveries(letters, seed):
+def recover_randomly(letters, seed):
     for letter_id in random.Random(seed).sample(letters, len(letters)):
         with transaction.atomic():
-            recover(letter_id, f"person {seed}")
+            recover(letter_id, f"user {seed}")
 
 
-def storm_of_dispositions(letters):
-    chance = random.Random(3)
-    for letter_id in chance.sample(letters, 60):
+def triage_randomly(letters):
+    rng = random.Random(3)
+    for letter_id in rng.sample(letters, 60):
         with transaction.atomic():
-            set_disposition(letter_id, chance.randrange(4))
+            set_disposition(letter_id, rng.randrange(4))
 
 
-def storm_of_purges(letters):
+def delete_letters(letters):
     for letter_id in letters:
         with transaction.atomic():
             letter = DeadLetter.objects.select_for_update().filter(pk=letter_id, recovery_status__in=(0, 2, 3, 4))
@@ -370,11 +371,11 @@ def storm_of_purges(letters):
                 DeadLetter.objects.filter(pk=letter_id).delete()
 
 
-def drain_some():
+def drain_repeatedly():
     for _ in range(5):
         drain()
 
 
-def fold_some():
+def roll_up_repeatedly():
     for _ in range(20):
         rollup.roll_up()

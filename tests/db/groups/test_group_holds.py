@@ -1,4 +1,4 @@
-"""A group's hold and quiet time reach its letters, new ones too, and nothing that a person decided about a letter."""
+"""Holding or muting a group applies to its letters, unless a user has triaged a letter individually."""
 
 from datetime import timedelta
 from typing import Any
@@ -15,6 +15,7 @@ from deadletters.policies import apply, decisions, queries
 from deadletters.policies.decisions import LetterDecision
 from deadletters.policies.rules import Decision
 from tests.support.factories import create_letter
+from tests.support.html import select
 from tests.support.locking import run_concurrently
 
 pytestmark = pytest.mark.django_db
@@ -22,16 +23,16 @@ pytestmark = pytest.mark.django_db
 HOLD, RELEASE = {"operator_disposition": 2}, {"operator_disposition": 0}
 
 
-def a_group_of(*letters: DeadLetter) -> FailureGroup:
+def roll_up_group(*letters: DeadLetter) -> FailureGroup:
     rollup.roll_up()
     return FailureGroup.objects.get(fingerprints__fingerprint=letters[0].error_fingerprint)
 
 
-def new_letter(**fields: Any) -> DeadLetter:
+def create_recent_letter(**fields: Any) -> DeadLetter:
     return create_letter(dead_lettered_at=timezone.now() - timedelta(seconds=5), **fields)
 
 
-def state_of(letter: DeadLetter) -> tuple[int, int]:
+def get_state(letter: DeadLetter) -> tuple[int, int]:
     letter.refresh_from_db()
     return letter.recovery_status, letter.operator_disposition
 
@@ -41,127 +42,129 @@ def change(group: FailureGroup, user: Any, changes: dict[str, Any]) -> None:
     apply.process_updates(seconds=60)
 
 
-def test_a_group_that_is_held_holds_its_open_letters_at_once(ann):
-    letters = [new_letter(next_recovery_at=timezone.now()) for _ in range(3)]
-    other = new_letter(error="KeyError: other", next_recovery_at=timezone.now())
-    group = a_group_of(*letters)
+def test_hold_applies_to_open_letters_immediately(ann):
+    letters = [create_recent_letter(next_recovery_at=timezone.now()) for _ in range(3)]
+    other = create_recent_letter(error="KeyError: other", next_recovery_at=timezone.now())
+    group = roll_up_group(*letters)
 
     group_services.change_group(group_id=group.pk, user=ann, changes=HOLD)
 
     group.refresh_from_db()
     assert (group.state, group.held_at is not None) == ("held", True)
-    assert [state_of(letter) for letter in letters] == [(2, 2)] * 3
+    assert [get_state(letter) for letter in letters] == [(2, 2)] * 3
     assert {letter.next_recovery_at for letter in letters} == {None}
     assert {letter.held_by_group for letter in letters} == {group.pk}
-    assert state_of(other) == (0, 0)
+    assert get_state(other) == (0, 0)
 
 
-def test_a_letter_in_flight_is_held_from_its_next_death_on_and_a_recovered_one_never(ann):
-    flying, recovered = new_letter(status=1), new_letter(status=3)
-    group = a_group_of(flying)
+def test_hold_marks_recovering_but_not_recovered_letters(ann):
+    recovering, recovered = create_recent_letter(status=1), create_recent_letter(status=3)
+    group = roll_up_group(recovering)
 
     change(group, ann, HOLD)
-    assert (state_of(flying), state_of(recovered)) == ((1, 2), (3, 0))
+    assert (get_state(recovering), get_state(recovered)) == ((1, 2), (3, 0))
 
     change(group, ann, RELEASE)
-    assert (state_of(flying), state_of(recovered)) == ((1, 0), (3, 0))
+    assert (get_state(recovering), get_state(recovered)) == ((1, 0), (3, 0))
 
 
-def test_a_letter_that_dies_in_a_held_group_is_held_within_a_tick(ann):
-    first = new_letter()
-    change(a_group_of(first), ann, HOLD)
-    late = new_letter(next_recovery_at=timezone.now())
+def test_new_letter_in_held_group_is_held(ann):
+    first = create_recent_letter()
+    change(roll_up_group(first), ann, HOLD)
+    late = create_recent_letter(next_recovery_at=timezone.now())
     rollup.roll_up()
 
     apply.process_updates(seconds=60)
 
-    assert state_of(late) == (2, 2)
+    assert get_state(late) == (2, 2)
 
 
-@pytest.mark.parametrize("decided", [1, 2, 3])
-def test_what_a_person_decided_about_a_letter_is_not_written_over(ann, decided):
-    letter, other = new_letter(), new_letter()
-    group = a_group_of(letter)
-    services.change_letter(dead_letter_id=letter.pk, user=ann, changes={"operator_disposition": decided})
-    before = state_of(letter)
+@pytest.mark.parametrize("disposition", [1, 2, 3])
+def test_individual_disposition_is_not_overwritten(ann, disposition):
+    letter, other = create_recent_letter(), create_recent_letter()
+    group = roll_up_group(letter)
+    services.change_letter(dead_letter_id=letter.pk, user=ann, changes={"operator_disposition": disposition})
+    before = get_state(letter)
 
     change(group, ann, HOLD)
-    assert (state_of(letter), state_of(other)) == (before, (2, 2))
+    assert (get_state(letter), get_state(other)) == (before, (2, 2))
 
     change(group, ann, RELEASE)
-    assert (state_of(letter), state_of(other)) == (before, (0, 0))
+    assert (get_state(letter), get_state(other)) == (before, (0, 0))
 
 
 @pytest.mark.parametrize(("status", "disposition"), [(0, 1), (2, 2), (1, 3), (0, 3)])
-def test_a_hold_that_was_decided_before_a_person_decided_is_not_written(ann, status, disposition):
-    """Nor where the decision was made in plain SQL, that counts no versions."""
-    letter, other = new_letter(status=status), new_letter()
-    group = a_group_of(other)
-    looked = decisions.load_candidates([letter.pk, other.pk])
+def test_stale_group_hold_is_not_saved(ann, status, disposition):
+    """Plain SQL does not increment the row version, so the disposition itself must be checked."""
+    letter, other = create_recent_letter(status=status), create_recent_letter()
+    group = roll_up_group(other)
+    candidates = decisions.load_candidates([letter.pk, other.pk])
     DeadLetter.objects.filter(pk=letter.pk).update(operator_disposition=disposition)
 
-    written = decisions.save_decisions([LetterDecision(letter=each, decision=Decision.GROUP_HOLD) for each in looked])
+    written = decisions.save_decisions(
+        [LetterDecision(letter=candidate, decision=Decision.GROUP_HOLD) for candidate in candidates]
+    )
 
     assert written == {other.pk: Decision.GROUP_HOLD}
-    assert (state_of(letter), letter.held_by_group) == ((status, disposition), None)
-    assert (state_of(other), other.held_by_group) == ((2, 2), group.pk)
+    assert (get_state(letter), letter.held_by_group) == ((status, disposition), None)
+    assert (get_state(other), other.held_by_group) == ((2, 2), group.pk)
 
     change(group, ann, RELEASE)
-    assert state_of(letter) == (status, disposition)
+    assert get_state(letter) == (status, disposition)
 
 
-def test_a_letter_that_a_person_took_out_of_the_hold_stays_out(ann):
-    letter, other = new_letter(), new_letter()
-    group = a_group_of(letter)
+def test_individually_released_letter_stays_released(ann):
+    letter, other = create_recent_letter(), create_recent_letter()
+    group = roll_up_group(letter)
     change(group, ann, HOLD)
     services.change_letter(dead_letter_id=letter.pk, user=ann, changes=RELEASE)
 
     change(group, ann, {"muted_until": timezone.now() + timedelta(hours=1)})
 
-    assert (state_of(letter), state_of(other)) == ((0, 0), (2, 2))
+    assert (get_state(letter), get_state(other)) == ((0, 0), (2, 2))
 
 
-def test_a_letter_that_a_person_held_stays_held_when_its_group_is_not_any_more(ann):
-    letter = new_letter()
-    group = a_group_of(letter)
+def test_individual_hold_survives_group_release(ann):
+    letter = create_recent_letter()
+    group = roll_up_group(letter)
     change(group, ann, HOLD)
     for decision in (RELEASE, HOLD):
         services.change_letter(dead_letter_id=letter.pk, user=ann, changes=decision)
 
     change(group, ann, RELEASE)
 
-    assert state_of(letter) == (2, 2)
+    assert get_state(letter) == (2, 2)
 
 
-def test_lifting_a_hold_puts_letters_back_in_the_schedule_as_their_policy_says(ann):
-    automatic, never = new_letter(), new_letter(cause="terminal")
-    group = a_group_of(automatic)
+def test_release_reschedules_letters_by_policy(ann):
+    automatic, never = create_recent_letter(), create_recent_letter(cause="terminal")
+    group = roll_up_group(automatic)
     change(group, ann, HOLD)
 
     change(group, ann, RELEASE)
 
     group.refresh_from_db()
     assert (group.state, group.held_at) == ("ongoing", None)
-    assert (state_of(automatic), state_of(never)) == ((0, 0), (0, 0))
+    assert (get_state(automatic), get_state(never)) == ((0, 0), (0, 0))
     wait = automatic.next_recovery_at - automatic.dead_lettered_at
     assert timedelta(minutes=30) <= wait <= timedelta(minutes=60)
     assert never.next_recovery_at is None
 
 
-def test_a_letter_that_died_differently_meanwhile_is_let_go_with_the_group_that_held_it(ann):
-    letter = new_letter()
-    group = a_group_of(letter)
+def test_release_reaches_letter_with_changed_fingerprint(ann):
+    letter = create_recent_letter()
+    group = roll_up_group(letter)
     change(group, ann, HOLD)
     DeadLetter.objects.filter(pk=letter.pk).update(error_fingerprint="0" * 16)
 
     change(group, ann, RELEASE)
 
-    assert state_of(letter) == (0, 0)
+    assert get_state(letter) == (0, 0)
 
 
-def test_a_quiet_group_puts_its_letters_off_and_back_when_it_is_not_quiet_any_more(ann):
-    letter = new_letter()
-    group = a_group_of(letter)
+def test_mute_postpones_letters_until_unmuted(ann):
+    letter = create_recent_letter()
+    group = roll_up_group(letter)
     late = timezone.now() + timedelta(days=3)
 
     change(group, ann, {"muted_until": late})
@@ -173,9 +176,9 @@ def test_a_quiet_group_puts_its_letters_off_and_back_when_it_is_not_quiet_any_mo
     assert letter.next_recovery_at < timezone.now() + timedelta(hours=1)
 
 
-def test_a_big_group_is_held_in_batches_that_any_worker_goes_on_with(ann, monkeypatch):
-    letters = [new_letter() for _ in range(7)]
-    group = a_group_of(*letters)
+def test_large_group_is_held_in_batches(ann, monkeypatch):
+    letters = [create_recent_letter() for _ in range(7)]
+    group = roll_up_group(*letters)
     monkeypatch.setattr(apply, "BATCH_ROWS", 2)
 
     group_services.change_group(group_id=group.pk, user=ann, changes=HOLD)
@@ -187,31 +190,31 @@ def test_a_big_group_is_held_in_batches_that_any_worker_goes_on_with(ann, monkey
     assert not PolicyUpdateJob.objects.exists()
 
 
-def test_letters_that_died_at_one_moment_are_all_met_by_a_walk_in_parts():
-    moment = timezone.now()
-    letters = {create_letter(dead_lettered_at=moment).pk for _ in range(5)}
-    met, last = [], None
+def test_batched_scan_handles_equal_timestamps():
+    timestamp = timezone.now()
+    letters = {create_letter(dead_lettered_at=timestamp).pk for _ in range(5)}
+    scanned, last = [], None
 
-    while (part := queries.open_of("attempts_exhausted", None, after=last, limit=2)).last is not None:
-        met += part.ids
-        last = part.last
+    while (batch := queries.open_of("attempts_exhausted", None, after=last, limit=2)).last is not None:
+        scanned += batch.ids
+        last = batch.last
 
-    assert len(met) == 5
-    assert set(met) == letters
+    assert len(scanned) == 5
+    assert set(scanned) == letters
 
 
-@pytest.mark.parametrize("wrong", [1, 3, True, "hold"])
-def test_a_group_is_only_held_or_not(ann, wrong):
-    group = a_group_of(new_letter())
+@pytest.mark.parametrize("value", [1, 3, True, "hold"])
+def test_group_rejects_other_dispositions(ann, value):
+    group = roll_up_group(create_recent_letter())
 
     with pytest.raises(ValidationError):
-        group_services.change_group(group_id=group.pk, user=ann, changes={"operator_disposition": wrong})
+        group_services.change_group(group_id=group.pk, user=ann, changes={"operator_disposition": value})
 
 
-def test_a_pass_brings_the_open_letters_of_a_policy_in_line_and_changes_nothing_the_second_time(sql):
-    spent = new_letter(recovery_attempts=1)
-    early = new_letter()
-    closed = new_letter(status=4)
+def test_policy_update_is_idempotent(sql):
+    exhausted = create_recent_letter(recovery_attempts=1)
+    early = create_recent_letter()
+    closed = create_recent_letter(status=4)
     RecoveryPolicy.objects.filter(cause="attempts_exhausted", failure_reason=None).update(
         cooldown_seconds=60, then="give_up"
     )
@@ -221,35 +224,33 @@ def test_a_pass_brings_the_open_letters_of_a_policy_in_line_and_changes_nothing_
         apply.process_updates(seconds=60)
         versions = list(DeadLetter.objects.order_by("pk").values_list("row_version", "next_recovery_at"))
 
-    assert [state_of(letter) for letter in (spent, early, closed)] == [(4, 0), (0, 0), (4, 0)]
+    assert [get_state(letter) for letter in (exhausted, early, closed)] == [(4, 0), (0, 0), (4, 0)]
     assert timedelta(seconds=30) <= early.next_recovery_at - early.dead_lettered_at <= timedelta(seconds=60)
     assert versions == list(DeadLetter.objects.order_by("pk").values_list("row_version", "next_recovery_at"))
-    assert DeadLetter.objects.get(pk=spent.pk).row_version == 2
+    assert DeadLetter.objects.get(pk=exhausted.pk).row_version == 2
 
 
 @pytest.mark.parametrize(
     ("fields", "is_scheduled"),
     [({}, True), ({"recovery_attempts": 1}, False), ({"cause": "terminal"}, False), ({"failure_reason": 4}, False)],
-    ids=["something is left", "spent", "never automatic", "without recoveries"],
+    ids=["recoveries left", "exhausted", "never automatic", "without recoveries"],
 )
-def test_a_letter_that_a_person_opens_is_scheduled_again_if_anything_is_left_and_never_held_again(
-    ann, fields, is_scheduled
-):
-    letter = new_letter(status=2, operator_disposition=2, **fields)
+def test_released_letter_is_scheduled_if_recoveries_remain(ann, fields, is_scheduled):
+    letter = create_recent_letter(status=2, operator_disposition=2, **fields)
 
     services.change_letter(dead_letter_id=letter.pk, user=ann, changes=RELEASE)
     apply.enqueue_policy_update(letter.cause, None)
     apply.process_updates(seconds=60)
 
-    assert state_of(letter) == (0, 0)
+    assert get_state(letter) == (0, 0)
     assert (letter.next_recovery_at is not None) is is_scheduled
 
 
 @pytest.mark.django_db(transaction=True)
-def test_a_group_is_held_while_its_letters_are_fingerprinted_anew(ann):
-    """The one locks the group and wants letters, the other letters and a key of the group."""
-    letters = [new_letter(error_fingerprint_version=1, error_fingerprint="1" * 16) for _ in range(20)]
-    group = a_group_of(*letters)
+def test_hold_during_refingerprinting_does_not_deadlock(ann):
+    """Both operations lock the group and its letters."""
+    letters = [create_recent_letter(error_fingerprint_version=1, error_fingerprint="1" * 16) for _ in range(20)]
+    group = roll_up_group(*letters)
 
     run_concurrently(
         lambda: group_services.change_group(group_id=group.pk, user=ann, changes=HOLD),
@@ -257,29 +258,29 @@ def test_a_group_is_held_while_its_letters_are_fingerprinted_anew(ann):
     )
     apply.process_updates(seconds=60)
 
-    assert {state_of(letter) for letter in letters} == {(2, 2)}
+    assert {get_state(letter) for letter in letters} == {(2, 2)}
 
 
-def test_a_letter_s_page_says_that_it_is_held_with_its_group(ann, client):
-    letter = new_letter()
-    group = a_group_of(letter)
+def test_letter_page_links_to_holding_group(ann, client):
+    letter = create_recent_letter()
+    group = roll_up_group(letter)
     change(group, ann, HOLD)
 
     client.force_login(ann)
-    content = client.get(f"/letters/{letter.pk}/").content.decode()
+    response = client.get(f"/letters/{letter.pk}/")
 
-    assert f'/groups/{group.pk}/">with its group</a>' in content
+    assert any("group" in link.text for link in select(response, f'a[href="/groups/{group.pk}/"]'))
 
 
-def test_a_group_is_held_and_let_go_on_its_page(ann, client):
-    letter = new_letter()
-    group = a_group_of(letter)
+def test_group_page_holds_and_releases(ann, client):
+    letter = create_recent_letter()
+    group = roll_up_group(letter)
     client.force_login(ann)
     page = f"/groups/{group.pk}/"
 
     for decision, state in (("2", (2, 2)), ("0", (0, 0))):
         version = FailureGroup.objects.get().row_version
         client.post(f"{page}triage", {"operator_disposition": decision, "row_version": version})
-        assert state_of(letter) == state
-        is_selected = '<option value="2" selected>' in client.get(page).content.decode()
+        assert get_state(letter) == state
+        is_selected = bool(select(client.get(page), 'option[value="2"][selected]'))
         assert is_selected is (decision == "2")

@@ -147,10 +147,10 @@ def test_a_superseded_letter_is_not_edited(lea):
     [
         ('{"a": ]', "line 1, column 7"),
         ("[" * 101 + "]" * 101, "deeper than 100 levels"),
-        ('{"a": Infinity}', "no JSON"),
+        ('{"a": Infinity}', "not valid JSON"),
         ("1" * 20_001, "digits"),
         ('{"order_id": "42"}', "nothing was changed"),
-        (f'{{"password": "{MASK}"}}', "hides nothing"),
+        (f'{{"password": "{MASK}"}}', "unknown mask"),
     ],
 )
 def test_what_could_not_be_sent_is_refused_with_its_reason(lea, text, problem):

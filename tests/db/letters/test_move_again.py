@@ -90,7 +90,7 @@ def test_versions_of_fingerprints_are_compared_at_one_version():
 
     store_death(source_id, Failure(message="Boom: order 18"))
 
-    assert DeadLetter.objects.get().error_fingerprint_version == 2
+    assert DeadLetter.objects.get().error_fingerprint_version == 3
     assert Occurrence.objects.get(number=1).verdict == "failed_again"
 
 

@@ -143,7 +143,7 @@ def test_groups_are_titled_and_triaged() -> None:
 def test_fingerprints_match_error_texts() -> None:
     seed()
 
-    for letter in DeadLetter.objects.filter(error_fingerprint_version=2).defer("envelope"):
+    for letter in DeadLetter.objects.filter(error_fingerprint_version__gte=2).defer("envelope"):
         expected = compute_fingerprint(letter.error_text, cause=letter.cause or "", reason=letter.failure_reason)
         assert expected.value == letter.error_fingerprint, letter.error_text
 

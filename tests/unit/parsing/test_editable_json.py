@@ -1,4 +1,4 @@
-"""Payloads as people edit them: masks that stay in place, digits and orders that stay as they are."""
+"""Editing a payload preserves its secrets, digits and key order."""
 
 import json
 
@@ -29,21 +29,21 @@ JSON = st.recursive(
 )
 
 
-def draft(text):
-    shown, secrets = mask_secrets(parse(text))
-    return dump_indented(shown), secrets
+def open_draft(text):
+    masked, secrets = mask_secrets(parse(text))
+    return dump_indented(masked), secrets
 
 
-def saved(text, secrets):
+def save_draft(text, secrets):
     return dump_compact(restore_secrets(parse(text), secrets))
 
 
 @given(JSON)
-def test_a_draft_that_is_left_as_it_was_is_what_it_was(value):
+def test_unchanged_draft_round_trips(value):
     text = json.dumps(value, ensure_ascii=False)
-    shown, secrets = draft(text)
+    masked, secrets = open_draft(text)
 
-    assert json.loads(saved(shown, secrets)) == value
+    assert json.loads(save_draft(masked, secrets)) == value
 
 
 @pytest.mark.parametrize(
@@ -57,19 +57,19 @@ def test_a_draft_that_is_left_as_it_was_is_what_it_was(value):
         '"text"',
     ],
 )
-def test_orders_digits_and_doubled_keys_are_kept(text):
-    shown, secrets = draft(text)
+def test_key_order_digits_and_duplicate_keys_are_preserved(text):
+    masked, secrets = open_draft(text)
 
     assert not secrets
-    assert saved(shown, secrets) == text
+    assert save_draft(masked, secrets) == text
 
 
-def test_a_secret_is_never_shown_and_survives_an_edit_beside_it():
-    shown, secrets = draft('{"user":"ann","password":"hunter2!","url":"https://me:s3cretly@bank/x","pin":[1,2]}')
+def test_secrets_survive_unrelated_edit():
+    masked, secrets = open_draft('{"user":"ann","password":"hunter2!","url":"https://me:s3cretly@bank/x","pin":[1,2]}')
 
-    assert "hunter2!" not in shown
-    assert "s3cretly" not in shown
-    assert json.loads(saved(shown.replace("ann", "bob"), secrets)) == {
+    assert "hunter2!" not in masked
+    assert "s3cretly" not in masked
+    assert json.loads(save_draft(masked.replace("ann", "bob"), secrets)) == {
         "user": "bob",
         "password": "hunter2!",
         "url": "https://me:s3cretly@bank/x",
@@ -77,39 +77,40 @@ def test_a_secret_is_never_shown_and_survives_an_edit_beside_it():
     }
 
 
-def test_a_secret_goes_with_its_number_when_a_list_is_reordered():
-    shown, secrets = draft('{"cards":[{"of":"ann","pan":"1111"},{"of":"bob","pan":"2222"}]}')
-    tree = json.loads(shown)
+def test_secret_follows_its_mask_when_reordered():
+    masked, secrets = open_draft('{"cards":[{"of":"ann","pan":"1111"},{"of":"bob","pan":"2222"}]}')
+    tree = json.loads(masked)
     tree["cards"].reverse()
 
-    assert json.loads(saved(json.dumps(tree), secrets))["cards"] == [
+    assert json.loads(save_draft(json.dumps(tree), secrets))["cards"] == [
         {"of": "bob", "pan": "2222"},
         {"of": "ann", "pan": "1111"},
     ]
 
 
-def test_a_secret_that_is_typed_anew_replaces_the_old_one():
-    shown, secrets = draft('{"password":"old one"}')
+def test_new_secret_replaces_old_one():
+    masked, secrets = open_draft('{"password":"old one"}')
 
-    assert saved(shown.replace(f"{MASK}#1", "new one"), secrets) == '{"password":"new one"}'
+    assert save_draft(masked.replace(f"{MASK}#1", "new one"), secrets) == '{"password":"new one"}'
 
 
 @pytest.mark.parametrize(
     ("text", "problem"),
     [
-        (f'{{"note":"{MASK}#1"}}', "where its value would be shown"),
-        (f'{{"passwords_of":{{"a":"{MASK}#1"}}}}', "where its value would be shown"),
-        (f'{{"password":"{MASK}"}}', "hides nothing"),
-        (f'{{"password":"{MASK}#7"}}', "hides nothing"),
-        (f'{{"password":"x{MASK}#1"}}', "write the text in full"),
-        (f'{{"url":"https://evil:{MASK}#2@other/"}}', "write the text in full"),
+        (f'{{"note":"{MASK}#1"}}', "moved_mask"),
+        (f'{{"passwords_of":{{"a":"{MASK}#1"}}}}', "moved_mask"),
+        (f'{{"password":"{MASK}"}}', "unknown_mask"),
+        (f'{{"password":"{MASK}#7"}}', "unknown_mask"),
+        (f'{{"password":"x{MASK}#1"}}', "edited_mask"),
+        (f'{{"url":"https://evil:{MASK}#2@other/"}}', "edited_mask"),
     ],
 )
-def test_a_mask_cannot_be_used_to_show_or_to_bend_what_it_hides(text, problem):
-    _, secrets = draft('{"password":"hunter2!","url":"https://me:s3cretly@bank/x"}')
+def test_misused_mask_is_rejected(text, problem):
+    _, secrets = open_draft('{"password":"hunter2!","url":"https://me:s3cretly@bank/x"}')
 
-    with pytest.raises(ValidationError, match=problem) as raised:
-        saved(text, secrets)
+    with pytest.raises(ValidationError) as raised:
+        save_draft(text, secrets)
+    assert raised.value.error_dict["payload"][0].code == problem
     assert "hunter2!" not in str(raised.value)
 
 
@@ -117,29 +118,29 @@ def test_a_mask_cannot_be_used_to_show_or_to_bend_what_it_hides(text, problem):
     ("text", "problem"),
     [
         ('{"a": 1,\n "b" 2}', "line 2, column 6"),
-        ('{"a": NaN}', "NaN is no JSON value"),
+        ('{"a": NaN}', "NaN"),
         ("", "line 1, column 1"),
         ("[" * 200 + "]" * 200, "deeper than 150 levels"),
         ("\ufeff{}", "byte order mark"),
         ('{"a": "x\ny"}', "line 1"),
     ],
 )
-def test_what_is_no_json_is_refused_with_its_place(text, problem):
+def test_invalid_json_error_locates_problem(text, problem):
     with pytest.raises(ValidationError, match=problem):
         parse(text)
 
 
-def test_what_is_typed_is_masked_in_a_preview():
-    typed = parse(f'{{"password":"brand new","token":"{MASK}#1","note":"Bearer abcdefgh12345"}}')
+def test_preview_masks_new_secrets():
+    edited = parse(f'{{"password":"brand new","token":"{MASK}#1","note":"Bearer abcdefgh12345"}}')
 
-    shown = dump_indented(mask_new_secrets(typed))
-    assert "brand new" not in shown
-    assert "abcdefgh12345" not in shown
-    assert f'"{MASK}#1"' in shown
-    assert f'"{MASK} (new)"' in shown
+    masked = dump_indented(mask_new_secrets(edited))
+    assert "brand new" not in masked
+    assert "abcdefgh12345" not in masked
+    assert f'"{MASK}#1"' in masked
+    assert f'"{MASK} (new)"' in masked
 
 
-def test_a_difference_is_told_line_by_line():
+def test_diff_lists_changed_lines():
     lines = diff_lines(dump_indented(parse('{"a":1,"b":2}')), dump_indented(parse('{"a":1,"b":3}')))
 
     assert [(line.kind, line.text.strip()) for line in lines if line.kind in ("added", "removed")] == [
@@ -149,7 +150,7 @@ def test_a_difference_is_told_line_by_line():
     assert diff_lines("same", "same") == []
 
 
-def test_what_is_too_long_is_not_compared_and_says_so():
+def test_long_texts_are_not_compared():
     (line,) = diff_lines("x\n" * (MAX_COMPARED_LINES + 1), "y")
 
-    assert "not compared" in line.text
+    assert line.kind == "gap"

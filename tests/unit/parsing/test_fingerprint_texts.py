@@ -1,4 +1,4 @@
-"""Any error text has a fingerprint: Python's own, one that is cut, one of another language, and one that is nothing."""
+"""Fingerprints of native, truncated and malformed tracebacks."""
 
 import traceback
 
@@ -6,26 +6,34 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from deadletters.parsing.fingerprints import MAX_TITLE, compute_fingerprint, is_readable
+from deadletters.parsing.fingerprints import MAX_TITLE_LENGTH, compute_fingerprint
 from deadletters.parsing.normalize import MAX_PATTERN_LENGTH
 from queues.core.failures.failure import attribution
 from queues.core.text import escape_controls
-from tests.support.error_texts import BASE, HANDLER, HEADER, known_by, part, recorded, value
+from tests.support.error_texts import (
+    BASE,
+    HANDLER_FRAME,
+    HEADER,
+    format_error,
+    format_exception,
+    get_fingerprint,
+    get_hash,
+)
 
 
-def both_texts(raising: str) -> tuple[str, str]:
-    """Return Python's own traceback and the recorded text of one exception raised over another."""
-    source = f"def find():\n    dict()['a']\ntry:\n    find()\nexcept KeyError as e:\n    {raising}"
+def format_both_ways(statement: str) -> tuple[str, str]:
+    """Return a chained exception as Python prints it and as the drainer stores it."""
+    source = f"def find():\n    dict()['a']\ntry:\n    find()\nexcept KeyError as e:\n    {statement}"
     try:
         exec(compile(source, "/a/shop/handlers.py", "exec"), {})
     except Exception as exc:
         exc = exc.with_traceback(exc.__traceback__ and exc.__traceback__.tb_next)
         return "".join(traceback.format_exception(exc)), attribution(exc).text
-    raise AssertionError("nothing is raised")
+    raise AssertionError("The statement did not raise.")
 
 
 @pytest.mark.parametrize(
-    "raising",
+    "statement",
     [
         "raise ValueError(1) from e",
         "raise ValueError(1)",
@@ -33,125 +41,94 @@ def both_texts(raising: str) -> tuple[str, str]:
         "raise ExceptionGroup('several', [e, OSError('x')]) from None",
     ],
 )
-def test_the_traceback_that_python_writes_is_the_same_fault(raising: str) -> None:
-    python, ours = both_texts(raising)
+def test_native_and_stored_tracebacks_match(statement: str) -> None:
+    python, stored = format_both_ways(statement)
 
-    assert value(python) == value(ours)
-    assert known_by(python).title in ("ValueError", "ExceptionGroup")
-    assert is_readable(python)
-    assert is_readable(ours)
+    assert get_hash(python) == get_hash(stored)
+    assert get_fingerprint(python).title in ("ValueError", "ExceptionGroup")
 
 
-def test_that_more_exceptions_lie_behind_than_are_recorded_is_no_exception() -> None:
-    behind = (part("OSError: x", "/a/shop/files.py:read"),)
+def test_truncated_chain_marker_is_ignored() -> None:
+    causes = (format_exception("OSError: x", "/a/shop/files.py:read"),)
 
-    assert value(recorded(*BASE, behind=(*behind, "… (cut, 25 exceptions in all)"))) == value(
-        recorded(*BASE, behind=behind)
+    assert get_hash(format_error(*BASE, causes=(*causes, "… (cut, 25 exceptions in all)"))) == get_hash(
+        format_error(*BASE, causes=causes)
     )
 
 
-def test_an_end_that_is_cut_off_leaves_the_exceptions_that_are_whole() -> None:
-    whole = recorded(*BASE, behind=(part("KeyError: 'a'", HANDLER), part("OSError: x", HANDLER)))
+def test_incomplete_last_exception_is_ignored() -> None:
+    whole = format_error(
+        *BASE, causes=(format_exception("KeyError: 'a'", HANDLER_FRAME), format_exception("OSError: x", HANDLER_FRAME))
+    )
     end = whole.rindex("\n    call(0)")
 
-    assert value(whole[:end]) == value(recorded(*BASE, behind=(part("KeyError: 'a'", HANDLER),)))
+    assert get_hash(whole[:end]) == get_hash(
+        format_error(*BASE, causes=(format_exception("KeyError: 'a'", HANDLER_FRAME),))
+    )
 
 
 @given(st.integers(0, 400), st.integers(2, 30))
-def test_a_middle_that_is_cut_out_leaves_the_exceptions_that_are_whole(place: int, length: int) -> None:
+def test_truncated_middle_keeps_complete_exceptions(offset: int, length: int) -> None:
     frames = ("/a/shop/files.py:read", "/a/shop/files.py:open_one")
-    behind = tuple(part(f"OSError: {number}", *frames) for number in range(20))
-    text = recorded(*BASE, behind=behind)
-    at = text.index("Behind it:") + place
-    torn = f"{text[:at]}\n… (cut, 90,000 characters) …\n{text[at + length :]}"
+    causes = tuple(format_exception(f"OSError: {number}", *frames) for number in range(20))
+    text = format_error(*BASE, causes=causes)
+    at = text.index("Caused by:") + offset
+    truncated = f"{text[:at]}\n… (cut, 90,000 characters) …\n{text[at + length :]}"
 
-    assert value(torn) == value(text)
-
-
-def test_a_stack_too_long_to_be_recorded_is_known_by_its_end() -> None:
-    stack = recorded("ValueError: no", *["/a/shop/tree.py:down"] * 300, "/a/shop/tree.py:leaf")
-    torn = f"{stack[:2000]}\n… (cut, 90,000 characters) …\n{stack[-2000:]}"
-
-    assert value(torn) == value(recorded("ValueError: no", "/a/shop/tree.py:down", "/a/shop/tree.py:leaf"))
+    assert get_hash(truncated) == get_hash(text)
 
 
-def test_a_traceback_within_a_message_does_not_hide_the_real_one() -> None:
-    remote = f"shop.Remote: worker says\n{part('KeyError: x', '/far/depot/jobs.py:run')}"
+def test_truncated_stack_uses_innermost_frames() -> None:
+    stack = format_error("ValueError: no", *["/a/shop/tree.py:down"] * 300, "/a/shop/tree.py:leaf")
+    truncated = f"{stack[:2000]}\n… (cut, 90,000 characters) …\n{stack[-2000:]}"
 
-    assert value(recorded(remote, HANDLER)) != value(recorded("shop.Remote: worker says", HANDLER))
-    assert value(recorded(remote, HANDLER)) != value(recorded(remote, "/a/shop/handlers.py:refund"))
-    assert known_by(recorded(remote, HANDLER)).title == "Remote"
+    assert get_hash(truncated) == get_hash(
+        format_error("ValueError: no", "/a/shop/tree.py:down", "/a/shop/tree.py:leaf")
+    )
+
+
+def test_traceback_inside_message_does_not_hide_real_one() -> None:
+    remote = f"shop.Remote: worker says\n{format_exception('KeyError: x', '/far/depot/jobs.py:run')}"
+
+    assert get_hash(format_error(remote, HANDLER_FRAME)) != get_hash(
+        format_error("shop.Remote: worker says", HANDLER_FRAME)
+    )
+    assert get_hash(format_error(remote, HANDLER_FRAME)) != get_hash(format_error(remote, "/a/shop/handlers.py:refund"))
+    assert get_fingerprint(format_error(remote, HANDLER_FRAME)).title == "Remote"
 
 
 @pytest.mark.parametrize(
     "unit", ["x", "\n", " \n", '\n  File "/a/b/c.py", line 1, in f', f"\n{HEADER}", "'", "\x00", "« "]
 )
-def test_of_a_text_of_six_million_characters_the_ends_are_read(unit: str) -> None:
+def test_only_ends_of_huge_text_are_parsed(unit: str) -> None:
     def huge(length: int) -> str:
-        text = recorded("ValueError: no", HANDLER)
+        text = format_error("ValueError: no", HANDLER_FRAME)
         return f"{text[:-14]}{unit * (length // len(unit))}{text[-14:]}"
 
-    assert value(huge(6_000_000)) == value(huge(7_000_000))
+    assert get_hash(huge(6_000_000)) == get_hash(huge(7_000_000))
 
 
-_PIECES = [
+LINES = [
     HEADER,
-    *('  File "/a/shop/x.py", line 3, in f', "    call()", "Behind it:", "ValueError [5]: x", "ValueError", "x: y", ""),
+    *('  File "/a/shop/x.py", line 3, in f', "    call()", "Caused by:", "ValueError [5]: x", "ValueError", "x: y", ""),
     *("… (cut, 5 characters) …", "  … (cut, 90 frames)", "  | ", "  + Exception Group " + HEADER, "  +-+---- 1 ----"),
     *("The above exception was the direct cause of the following exception:", "\x00", "\ud800", "\r", "   at A.B()"),
     *('  File "", line ٣, in ', "“", "\U0001f600", "x" * 500, "²: ٣", "a.<locals>.b: c", ".a: b", "A.: b", ": "),
 ]
-TEXTS = st.lists(st.sampled_from(_PIECES), max_size=30).map("\n".join) | st.text(max_size=300)
+TEXTS = st.lists(st.sampled_from(LINES), max_size=30).map("\n".join) | st.text(max_size=300)
 
 
 @given(st.none() | TEXTS, st.text(max_size=20) | st.just("\ud800"), st.integers())
 def test_any_text_has_a_fingerprint(text: str | None, cause: str, reason: int) -> None:
-    found = compute_fingerprint(text, cause=cause, reason=reason)
+    fingerprint = compute_fingerprint(text, cause=cause, reason=reason)
 
-    assert len(found.value) == 16
-    assert 0 < len(found.title) <= MAX_TITLE
-    assert len(found.template) <= MAX_PATTERN_LENGTH
-    assert f"{found.title}{found.template}".encode()
-    assert "\n" not in f"{found.title}{found.template}"
+    assert len(fingerprint.value) == 16
+    assert 0 < len(fingerprint.title) <= MAX_TITLE_LENGTH
+    assert len(fingerprint.pattern) <= MAX_PATTERN_LENGTH
+    assert f"{fingerprint.title}{fingerprint.pattern}".encode()
+    assert "\n" not in f"{fingerprint.title}{fingerprint.pattern}"
 
 
 @given(TEXTS)
-def test_a_text_has_the_fingerprint_of_what_is_stored_of_it(text: str) -> None:
-    assert known_by(escape_controls(text)) == known_by(text)
-    assert is_readable(escape_controls(text)) == is_readable(text)
-
-
-@pytest.mark.parametrize(
-    "text",
-    [
-        recorded(*BASE),
-        recorded("shop.Declined: no funds"),
-        "Declined: no funds",
-        "Declined",
-        "shop.make.<locals>.Odd [51]: x",
-        "A worker says\n" + part(*BASE),
-        "Remote: it says\n   at Shop.Pay()\n" + part(*BASE),
-    ],
-)
-def test_a_text_shaped_like_python_s_is_readable(text: str) -> None:
-    assert is_readable(text)
-
-
-@pytest.mark.parametrize(
-    "text",
-    [
-        "",
-        " \n",
-        "System.InvalidOperationException: boom",
-        "System.Exception: no\n   at Shop.Pay(Int32 x) in C:\\a.cs:line 5",
-        "TypeError: x is undefined\n    at pay (/srv/a.js:1:5)",
-        "java.lang.IllegalStateException: no\n\tat com.shop.Pay.run(Pay.java:5)",
-        "json: System.Text.Json.JsonException was thrown",
-        "exceeded retry limit",
-        "InboxDispatchWorker dead-lettered: attempts=11 > max=10",
-        "PerspectiveWorker … — last error: System.InvalidOperationException: boom",
-        HEADER,
-    ],
-)
-def test_other_languages_and_prose_are_not_readable(text: str) -> None:
-    assert not is_readable(text)
+def test_escaping_for_storage_keeps_fingerprint(text: str) -> None:
+    assert get_fingerprint(escape_controls(text)) == get_fingerprint(text)

@@ -1,8 +1,8 @@
-"""What is data in a message and what is the message."""
+"""Replacing the variable data in error messages with placeholders."""
 
-import random
 import uuid
 from collections.abc import Callable, Iterator
+from random import Random
 
 import pytest
 from hypothesis import example, given
@@ -10,103 +10,101 @@ from hypothesis import strategies as st
 
 from deadletters.parsing.normalize import MAX_MESSAGE_LENGTH, MAX_PATTERN_LENGTH, normalize_message
 
-Dice = random.Random
+
+def _uuid(rng: Random) -> str:
+    return str(uuid.UUID(int=rng.getrandbits(128)))
 
 
-def _uuid(dice: Dice) -> str:
-    return str(uuid.UUID(int=dice.getrandbits(128)))
+def _time(rng: Random) -> str:
+    day = f"{rng.randint(1970, 2040)}-{rng.randint(1, 12):02}-{rng.randint(1, 28):02}"
+    zone = rng.choice(["", "Z", "+00:00", "-0530", " UTC"])
+    clock = f"{rng.randint(0, 23):02}:{rng.randint(0, 59):02}:{rng.randint(0, 59):02}"
+    return rng.choice([day, f"{day}T{clock}{zone}", f"{day} {clock}.{rng.randint(0, 999999):06}{zone}"])
 
 
-def _time(dice: Dice) -> str:
-    day = f"{dice.randint(1970, 2040)}-{dice.randint(1, 12):02}-{dice.randint(1, 28):02}"
-    zone = dice.choice(["", "Z", "+00:00", "-0530", " UTC"])
-    clock = f"{dice.randint(0, 23):02}:{dice.randint(0, 59):02}:{dice.randint(0, 59):02}"
-    return dice.choice([day, f"{day}T{clock}{zone}", f"{day} {clock}.{dice.randint(0, 999999):06}{zone}"])
+def _mail_time(rng: Random) -> str:
+    day = rng.choice(["Mon", "Tue", "Sun"])
+    return f"{day}, {rng.randint(1, 28):02} {rng.choice(['Jan', 'May', 'September'])} 2026 10:00:00 GMT"
 
 
-def _mail_time(dice: Dice) -> str:
-    day = dice.choice(["Mon", "Tue", "Sun"])
-    return f"{day}, {dice.randint(1, 28):02} {dice.choice(['Jan', 'May', 'September'])} 2026 10:00:00 GMT"
-
-
-def _localised(dice: Dice) -> str:
-    english = f"{dice.randint(0, 10**9) / 100:,.2f}"
+def _localised(rng: Random) -> str:
+    english = f"{rng.randint(0, 10**9) / 100:,.2f}"
     german = english.translate(str.maketrans(",.", ".,"))
     grouped = [english.replace(",", space) for space in (" ", "\u00a0", "\u202f", "’", "'", "")]
     arabic = english.translate(str.maketrans("0123456789,.", "٠١٢٣٤٥٦٧٨٩٬٫"))
-    return dice.choice([english, german, arabic, f"{dice.randint(1, 99)},34,567.8", *grouped])
+    return rng.choice([english, german, arabic, f"{rng.randint(1, 99)},34,567.8", *grouped])
 
 
-def _keys(dice: Dice) -> list[str]:
-    return dice.sample(["id", "sku", "price", "tags", "note", "customer's"], dice.randint(1, 6))
+def _keys(rng: Random) -> list[str]:
+    return rng.sample(["id", "sku", "price", "tags", "note", "customer's"], rng.randint(1, 6))
 
 
-def _set(dice: Dice) -> str:
-    return "{" + ", ".join(map(repr, _keys(dice))) + "}"
+def _set(rng: Random) -> str:
+    return "{" + ", ".join(map(repr, _keys(rng))) + "}"
 
 
-def _path(dice: Dice) -> str:
-    name = "".join(dice.choices("abcdefghijklmnopqrstuvwxyz_0123456789", k=8))
-    return dice.choice([f"/tmp/tmp{name}/in.csv", f"/var/folders/{name}/T/x", rf"C:\Temp\{name}\in.csv", f"~/{name}/y"])
+def _path(rng: Random) -> str:
+    name = "".join(rng.choices("abcdefghijklmnopqrstuvwxyz_0123456789", k=8))
+    return rng.choice([f"/tmp/tmp{name}/in.csv", f"/var/folders/{name}/T/x", rf"C:\Temp\{name}\in.csv", f"~/{name}/y"])
 
 
-DATA: dict[str, Callable[[Dice], str]] = {
+GENERATORS: dict[str, Callable[[Random], str]] = {
     "uuid": _uuid,
-    "uuid without hyphens": lambda dice: _uuid(dice).replace("-", ""),
-    "integer": lambda dice: str(dice.randint(-5, 10 ** dice.randint(1, 30))),
-    "decimal": lambda dice: f"{dice.random() * 10 ** dice.randint(-9, 9)}",
+    "uuid without hyphens": lambda rng: _uuid(rng).replace("-", ""),
+    "integer": lambda rng: str(rng.randint(-5, 10 ** rng.randint(1, 30))),
+    "decimal": lambda rng: f"{rng.random() * 10 ** rng.randint(-9, 9)}",
     "localised number": _localised,
-    "number with a unit": lambda dice: f"{dice.randint(1, 9000)}{dice.choice(['ms', 's', 'KB', '%', 'min', ''])}",
-    "short hexadecimal": lambda dice: f"{dice.getrandbits(32):08x}",
-    "long hexadecimal": lambda dice: f"{dice.getrandbits(160):040X}",
-    "address in memory": lambda dice: f"0x{dice.getrandbits(44):x}",
-    "object": lambda dice: f"<Order object at 0x{dice.getrandbits(44):x}>",
-    "model": lambda dice: f"<Order: of {dice.choice(['Ann', 'Bob & Co', 'ü'])}>",
+    "number with a unit": lambda rng: f"{rng.randint(1, 9000)}{rng.choice(['ms', 's', 'KB', '%', 'min', ''])}",
+    "short hexadecimal": lambda rng: f"{rng.getrandbits(32):08x}",
+    "long hexadecimal": lambda rng: f"{rng.getrandbits(160):040X}",
+    "address in memory": lambda rng: f"0x{rng.getrandbits(44):x}",
+    "object": lambda rng: f"<Order object at 0x{rng.getrandbits(44):x}>",
+    "model": lambda rng: f"<Order: of {rng.choice(['Ann', 'Bob & Co', 'ü'])}>",
     "time": _time,
     "time of mail": _mail_time,
-    "duration": lambda dice: dice.choice(["", "1 day, ", "12 days, "]) + f"{dice.randint(0, 23)}:05:09",
-    "e-mail": lambda dice: dice.choice(["ann@x.org", "bob.b+tag@mail.example.co.uk", "ü_1@host"]),
-    "url": lambda dice: f"https://u:p@{dice.choice(['x.org', '[::1]:80'])}/a/{dice.random()}?q={dice.random()}#f",
-    "ip 4": lambda dice: ".".join(str(dice.randint(0, 255)) for _ in range(4)) + dice.choice(["", ":80", "/24"]),
-    "ip 6": lambda dice: dice.choice(["::1", "fe80::1%eth0", "2001:db8:0:0:1:0:0:1", "2001:db8::ff00:42:8329"]),
+    "duration": lambda rng: rng.choice(["", "1 day, ", "12 days, "]) + f"{rng.randint(0, 23)}:05:09",
+    "e-mail": lambda rng: rng.choice(["ann@x.org", "bob.b+tag@mail.example.co.uk", "ü_1@host"]),
+    "url": lambda rng: f"https://u:p@{rng.choice(['x.org', '[::1]:80'])}/a/{rng.random()}?q={rng.random()}#f",
+    "ip 4": lambda rng: ".".join(str(rng.randint(0, 255)) for _ in range(4)) + rng.choice(["", ":80", "/24"]),
+    "ip 6": lambda rng: rng.choice(["::1", "fe80::1%eth0", "2001:db8:0:0:1:0:0:1", "2001:db8::ff00:42:8329"]),
     "path": _path,
-    "quoted": lambda dice: repr(dice.choice(["a", "two words", "it's", 'say "x"', "[", "a, b", "\n", "", "{x"])),
-    "typographically quoted": lambda dice: dice.choice(["“a b”", "«1»", "„x“", "‘y’", "`z`"]),
+    "quoted": lambda rng: repr(rng.choice(["a", "two words", "it's", 'say "x"', "[", "a, b", "\n", "", "{x"])),
+    "typographically quoted": lambda rng: rng.choice(["“a b”", "«1»", "„x“", "‘y’", "`z`"]),
     "set": _set,
-    "list": lambda dice: str([[dice.random()] * dice.randint(0, 3), {"a": _keys(dice)}]),
-    "mapping": lambda dice: str({key: dice.random() for key in _keys(dice)}),
-    "tuple": lambda dice: str(tuple(dice.random() for _ in range(dice.randint(1, 4)))),
-    "some ids": lambda dice: ", ".join(str(dice.randint(1, 999)) for _ in range(dice.randint(1, 5))),
-    "ids of several kinds": lambda dice: ", ".join(dice.choices(["7", "a7f3", "ord-5", "1.5"], k=dice.randint(1, 5))),
-    "quoted, with an apostrophe": lambda dice: dice.choice(["'it's fine'", "'no'", "'don't'"]),
-    "opaque id": lambda dice: "ch_" + "".join(dice.choices("abcdefXYZ", k=8)) + str(dice.randint(1, 9)),
-    "number of an order": lambda dice: f"ORD-{dice.randint(2000, 2030)}-{dice.randint(1, 99999):06}",
+    "list": lambda rng: str([[rng.random()] * rng.randint(0, 3), {"a": _keys(rng)}]),
+    "mapping": lambda rng: str({key: rng.random() for key in _keys(rng)}),
+    "tuple": lambda rng: str(tuple(rng.random() for _ in range(rng.randint(1, 4)))),
+    "some ids": lambda rng: ", ".join(str(rng.randint(1, 999)) for _ in range(rng.randint(1, 5))),
+    "ids of several kinds": lambda rng: ", ".join(rng.choices(["7", "a7f3", "ord-5", "1.5"], k=rng.randint(1, 5))),
+    "quoted, with an apostrophe": lambda rng: rng.choice(["'it's fine'", "'no'", "'don't'"]),
+    "opaque id": lambda rng: "ch_" + "".join(rng.choices("abcdefXYZ", k=8)) + str(rng.randint(1, 9)),
+    "number of an order": lambda rng: f"ORD-{rng.randint(2000, 2030)}-{rng.randint(1, 99999):06}",
 }
 
 
-@pytest.mark.parametrize("kind", DATA)
-def test_two_hundred_messages_that_differ_in_data_have_one_template(kind: str) -> None:
-    dice = Dice(kind)
+@pytest.mark.parametrize("kind", GENERATORS)
+def test_variable_data_inside_message_is_replaced(kind: str) -> None:
+    rng = Random(kind)
 
-    found = {normalize_message(f"cannot charge {DATA[kind](dice)} for the order").identity for _ in range(200)}
+    keys = {normalize_message(f"cannot charge {GENERATORS[kind](rng)} for the order").key for _ in range(200)}
 
-    assert len(found) == 1
-    (template,) = found
-    assert template.startswith("cannot charge ")
-    assert template.endswith(" for the order")
+    assert len(keys) == 1
+    (pattern,) = keys
+    assert pattern.startswith("cannot charge ")
+    assert pattern.endswith(" for the order")
 
 
-@pytest.mark.parametrize("kind", DATA)
-def test_data_at_the_end_of_a_message_is_data(kind: str) -> None:
-    dice = Dice(kind)
+@pytest.mark.parametrize("kind", GENERATORS)
+def test_variable_data_at_end_of_message_is_replaced(kind: str) -> None:
+    rng = Random(kind)
 
-    found = {normalize_message(f"no such order: {DATA[kind](dice)}").identity for _ in range(200)}
+    keys = {normalize_message(f"no such order: {GENERATORS[kind](rng)}").key for _ in range(200)}
 
-    assert len(found) == 1
+    assert len(keys) == 1
 
 
 @pytest.mark.parametrize(
-    ("one", "other"),
+    ("first", "second"),
     [
         ("no funds", "no such card"),
         ("order 5 is late", "order 5 is gone"),
@@ -115,18 +113,24 @@ def test_data_at_the_end_of_a_message_is_data(kind: str) -> None:
         ("it can't be that it won't", "it can't be that it will"),
         ("the orders' total", "the orders' sum"),
         ("don't", "won't"),
+        ("user not found", "user already exists"),
+        ("user profile not found", "user session not found"),
+        ("invalid user input", "invalid user token"),
+        ("user creation failed", "user deletion failed"),
+        ("order.total is missing", "order.currency is missing"),
+        ("cannot connect to database", "cannot connect to broker"),
         ("a list[ of", "a list[ or"),
         ("the 'orders are late", "the 'orders are gone"),
     ],
 )
-def test_other_words_are_another_template(one: str, other: str) -> None:
-    assert normalize_message(one).identity != normalize_message(other).identity
+def test_different_wording_gives_different_patterns(first: str, second: str) -> None:
+    assert normalize_message(first).key != normalize_message(second).key
 
 
 @pytest.mark.parametrize(
-    ("message", "shown"),
+    ("message", "expected"),
     [
-        ("order 0192f0c0-1111-7000-8000-00000000aaaa of 3 not found", "order <id> of <number> not found"),
+        ("order 0192f0c0-1111-7000-8000-00000000aaaa of 3 not keys", "order <id> of <number> not keys"),
         ("Key (id, sku)=(42, abc) already exists.", "Key (id, sku)=<value> already exists."),
         ("<Order object at 0x7f3a5c> at 2026-01-31T12:00:00Z", "<Order> at <time>"),
         ("GET https://x.org/a?b=1: 503 for ann@x.org", "GET <url>: <number> for <email>"),
@@ -138,12 +142,12 @@ def test_other_words_are_another_template(one: str, other: str) -> None:
         ("", ""),
     ],
 )
-def test_a_template_shows_what_kind_of_data_stood_where(message: str, shown: str) -> None:
-    assert normalize_message(message).shown == shown
+def test_placeholders_name_the_type_of_data(message: str, expected: str) -> None:
+    assert normalize_message(message).text == expected
 
 
-def test_a_secret_is_not_shown() -> None:
-    assert "hunter" not in normalize_message("login with password=hunter failed").shown
+def test_pattern_is_masked() -> None:
+    assert "hunter" not in normalize_message("login with password=hunter failed").text
 
 
 @pytest.mark.parametrize(
@@ -154,24 +158,24 @@ def test_a_secret_is_not_shown() -> None:
         ("missing 'abc… (cut, 9,000 characters)", "missing 'x'"),
     ],
 )
-def test_what_says_that_a_message_was_cut_is_no_part_of_it(cut: str, whole: str) -> None:
+def test_truncation_marker_is_ignored(cut: str, whole: str) -> None:
     assert normalize_message(cut) == normalize_message(whole)
 
 
 @given(st.integers(MAX_MESSAGE_LENGTH, 10**7), st.integers(MAX_MESSAGE_LENGTH, 10**7))
-def test_how_much_of_a_value_was_cut_away_is_data(one: int, other: int) -> None:
-    def recorded(length: int) -> str:
+def test_truncated_length_is_ignored(first: int, second: int) -> None:
+    def build_message(length: int) -> str:
         return f"bad order {{'note': '{'x' * 50}… (cut, {length:,} characters)"
 
-    assert normalize_message(recorded(one)) == normalize_message(recorded(other))
+    assert normalize_message(build_message(first)) == normalize_message(build_message(second))
 
 
-def test_a_huge_quoted_value_is_data_although_its_end_is_not_read() -> None:
+def test_quoted_value_beyond_length_limit_is_replaced() -> None:
     whole = normalize_message("bad number 'x'")
 
     assert normalize_message(f"bad number '{'x' * 2 * MAX_MESSAGE_LENGTH}'") == whole
     assert normalize_message(f"bad number '{'x' * 2 * MAX_MESSAGE_LENGTH}") == whole
-    assert normalize_message(f'bad number \'{{"a": "{"x" * 2 * MAX_MESSAGE_LENGTH}').identity == whole.identity
+    assert normalize_message(f'bad number \'{{"a": "{"x" * 2 * MAX_MESSAGE_LENGTH}').key == whole.key
 
 
 def _pieces() -> Iterator[str]:
@@ -196,9 +200,26 @@ def _pieces() -> Iterator[str]:
 
 @given(st.lists(st.sampled_from(list(_pieces())), max_size=60).map("".join) | st.text(max_size=200))
 @example("<" * 5 + "0x1" * 5)
-def test_any_message_has_a_bounded_template(message: str) -> None:
-    template = normalize_message(message)
+def test_pattern_is_one_bounded_line(message: str) -> None:
+    pattern = normalize_message(message)
 
-    assert len(template.shown) <= MAX_PATTERN_LENGTH
-    assert len(template.identity) <= MAX_PATTERN_LENGTH
-    assert "\n" not in template.shown + template.identity
+    assert len(pattern.text) <= MAX_PATTERN_LENGTH
+    assert len(pattern.key) <= MAX_PATTERN_LENGTH
+    assert "\n" not in pattern.text + pattern.key
+
+
+@pytest.mark.parametrize(
+    ("message", "names"),
+    [
+        ("no route to {}", ["db-a.internal", "cache.internal", "db-b", "pg.prod", "10.0.0.1", "web3"]),
+        ("certificate of {} expired", ["api.example.com", "pg-0.shop.svc.cluster.local"]),
+        ("dial {} failed", ["localhost:5432", "db-a.internal:6432", "10.0.0.1:80"]),
+        ("getaddrinfo ENOTFOUND {}", ["redis", "api.example.com"]),
+        ("Could not resolve host: {}", ["alpha", "beta.lan"]),
+        ("access denied for user {} on host alpha", ["ann", "bob.smith", "o'neil", "'eve'", "zoë", "42", "a@x.org"]),
+        ("User {} is locked", ["ann", "Bob Smith", "svc_billing"]),
+        ("rejected: tenant={} retry=no", ["acme", "north-wind"]),
+    ],
+)
+def test_host_and_user_names_are_replaced(message: str, names: list[str]) -> None:
+    assert len({normalize_message(message.format(name)).key for name in names}) == 1

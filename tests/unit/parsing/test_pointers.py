@@ -1,4 +1,4 @@
-"""Places in JSON, and bytes for people."""
+"""JSON Pointers and hex dumps."""
 
 import json
 
@@ -14,34 +14,34 @@ NAMES = st.text(st.characters(exclude_categories=["Cs"]), max_size=8)
 
 
 @given(st.lists(NAMES, max_size=5), st.text(st.characters(exclude_categories=["Cs"])))
-def test_what_stands_under_any_keys_is_found_by_its_pointer(names, secret):
-    value, place = {"password": secret}, ""
+def test_pointer_resolves_any_keys(names, secret):
+    value, pointer = {"password": secret}, ""
     for name in reversed(names):
         value = {name: value}
     for name in [*names, "password"]:
-        place = join_pointer(place, name)
+        pointer = join_pointer(pointer, name)
 
-    assert get_masked_value(json.dumps(value), place) == secret
+    assert get_masked_value(json.dumps(value), pointer) == secret
 
 
 @given(st.integers() | st.decimals(allow_nan=False, allow_infinity=False))
-def test_a_number_keeps_its_digits(number):
+def test_number_keeps_its_digits(number):
     assert get_masked_value(f'{{"pin": {number}}}', "/pin") == str(number)
 
 
-def test_what_is_below_a_secret_key_is_masked_too():
+def test_values_below_secret_key_can_be_revealed():
     assert get_masked_value('{"credentials": {"user": ["lea"]}}', "/credentials/user/0") == "lea"
     assert get_masked_value('{"credentials": {"user": ["lea", 1.50]}}', "/credentials") == '{"user":["lea",1.50]}'
 
 
 @pytest.mark.parametrize("pointer", ["/a", "a", "/password/x", "/list/2", "/list/01x", "/list/²", "/"])
-def test_other_places_are_refused(pointer):
+def test_invalid_or_unmasked_pointer_is_rejected(pointer):
     with pytest.raises(ValidationError):
         get_masked_value('{"password": "x", "list": [1, 2], "a": "open"}', pointer)
 
 
 @given(st.binary(max_size=100))
-def test_a_dump_holds_every_byte(data):
+def test_hexdump_contains_every_byte(data):
     lines = hexdump(data).splitlines()
 
     assert bytes.fromhex("".join(line[10:57] for line in lines)) == data

@@ -17,7 +17,7 @@ from deadletters.groups.queries import recent
 from deadletters.letters import services
 from deadletters.models import DeadLetter, FailureGroup, GroupFingerprint, ItemState, Note, RunKind, RunState
 from tests.support.factories import create_letter, create_run
-from tests.support.grouping import form
+from tests.support.grouping import get_triage_data
 from tests.support.html import HTMX
 
 pytestmark = pytest.mark.django_db
@@ -189,6 +189,8 @@ def test_a_group_is_said_to_be_all_recovered_only_when_its_last_letter_was_handl
 def test_the_menu_names_its_numbers_still_after_the_triage_was_saved(page):
     group = a_group(3)
 
-    saved = page.post(reverse("deadletters:group_triage", args=[group.pk]), form(group, ticket="T-1"), headers=HTMX)
+    saved = page.post(
+        reverse("deadletters:group_triage", args=[group.pk]), get_triage_data(group, ticket="T-1"), headers=HTMX
+    )
 
     assert "Give up its 3 open letters" in saved.content.decode()

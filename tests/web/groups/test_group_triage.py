@@ -7,7 +7,7 @@ from django.urls import reverse
 
 from deadletters.groups import services
 from deadletters.models import Note, OperatorAction
-from tests.support.grouping import a_group, form
+from tests.support.grouping import create_group, get_triage_data
 from tests.support.html import HTMX
 from tests.support.urls import get_url
 
@@ -15,8 +15,8 @@ pytestmark = pytest.mark.django_db
 
 
 def test_triage_is_saved_and_said_without_script(page):
-    group = a_group()
-    sent = form(
+    group = create_group()
+    sent = get_triage_data(
         group,
         owner=" vera ",
         state="fixed",
@@ -42,9 +42,11 @@ def test_triage_is_saved_and_said_without_script(page):
 
 
 def test_triage_by_htmx_answers_with_the_changed_regions_only(page):
-    group = a_group()
+    group = create_group()
 
-    content = page.post(get_url("group_triage", group), form(group, owner="vera"), headers=HTMX).content.decode()
+    content = page.post(
+        get_url("group_triage", group), get_triage_data(group, owner="vera"), headers=HTMX
+    ).content.decode()
     assert "<html" not in content
     assert content.count("hx-swap-oob") == 3
     assert "Ongoing" in content
@@ -66,8 +68,8 @@ def test_triage_by_htmx_answers_with_the_changed_regions_only(page):
     ],
 )
 def test_triage_that_cannot_be_kept_is_422_and_nothing_typed_is_lost(page, headers, changes, said):
-    group = a_group()
-    sent = form(group, **{"ticket": "PAY-9", "reason": "because", **changes})
+    group = create_group()
+    sent = get_triage_data(group, **{"ticket": "PAY-9", "reason": "because", **changes})
 
     response = page.post(get_url("group_triage", group), sent, headers=headers)
     content = response.content.decode()
@@ -80,9 +82,9 @@ def test_triage_that_cannot_be_kept_is_422_and_nothing_typed_is_lost(page, heade
 
 @pytest.mark.parametrize("runbook", ["Data: ask Marta", "https://wiki.example/javascript:x", "javascript is off"])
 def test_words_and_web_addresses_are_runbooks(page, runbook):
-    group = a_group()
+    group = create_group()
 
-    page.post(get_url("group_triage", group), form(group, runbook=runbook))
+    page.post(get_url("group_triage", group), get_triage_data(group, runbook=runbook))
 
     group.refresh_from_db()
     assert group.runbook == runbook
@@ -90,10 +92,10 @@ def test_words_and_web_addresses_are_runbooks(page, runbook):
 
 @pytest.mark.parametrize("headers", [{}, HTMX])
 def test_a_stale_form_is_409_and_shows_what_others_wrote_beside_what_was_typed(page, operator, headers):
-    group = a_group()
+    group = create_group()
     services.change_group(group_id=group.pk, user=operator, changes={"owner": "first"})
 
-    response = page.post(get_url("group_triage", group), form(group, owner="second"), headers=headers)
+    response = page.post(get_url("group_triage", group), get_triage_data(group, owner="second"), headers=headers)
     content = response.content.decode()
     assert response.status_code == 409
     assert "Somebody changed it meanwhile." in content
@@ -101,28 +103,31 @@ def test_a_stale_form_is_409_and_shows_what_others_wrote_beside_what_was_typed(p
     assert "<b>first</b>" in content
     group.refresh_from_db()
     assert group.owner == "first"
-    assert page.post(get_url("group_triage", group), form(group, owner="second")).status_code == 302
+    assert page.post(get_url("group_triage", group), get_triage_data(group, owner="second")).status_code == 302
 
 
 @pytest.mark.parametrize("version", ["", "x", "-1", "9" * 30, "²"])
 def test_a_form_without_the_version_that_was_seen_changes_nothing(page, version):
-    group = a_group()
+    group = create_group()
 
-    assert page.post(get_url("group_triage", group), form(group, owner="x", row_version=version)).status_code == 409
+    assert (
+        page.post(get_url("group_triage", group), get_triage_data(group, owner="x", row_version=version)).status_code
+        == 409
+    )
     assert not OperatorAction.objects.exists()
 
 
 def test_a_found_out_state_stays_while_other_fields_are_saved(page):
-    group = a_group(state="regressed")
+    group = create_group(state="regressed")
 
-    page.post(get_url("group_triage", group), form(group, owner="vera"))
+    page.post(get_url("group_triage", group), get_triage_data(group, owner="vera"))
     group.refresh_from_db()
     assert (group.state, group.owner) == ("regressed", "vera")
 
 
 @pytest.mark.parametrize("headers", [{}, HTMX])
 def test_a_note_on_a_group_is_kept_or_refused_with_its_text(page, headers):
-    group = a_group()
+    group = create_group()
 
     assert page.post(get_url("group_add_note", group), {"text": "é" * 4_001}, headers=headers).status_code == 422
     answer = page.post(get_url("group_add_note", group), {"text": "ask <Marta>"}, headers=headers)
@@ -141,17 +146,17 @@ def test_an_unknown_group_is_404_and_leaves_no_trace(page, name, headers):
 
 
 def test_the_decision_says_how_many_letters_it_holds_or_releases(page):
-    group = a_group()
+    group = create_group()
     holds, where = "Hold its 1 open letter, new ones too</option>", get_url("group_triage", group)
 
     assert holds in page.get(get_url("group_detail", group)).content.decode()
-    assert holds in page.post(where, form(group, state="fixed"), headers=HTMX).content.decode()
-    held = page.post(where, form(group, operator_disposition="2"), headers=HTMX)
+    assert holds in page.post(where, get_triage_data(group, state="fixed"), headers=HTMX).content.decode()
+    held = page.post(where, get_triage_data(group, operator_disposition="2"), headers=HTMX)
     assert "Release it: 1 is held</option>" in held.content.decode()
 
 
 def test_what_was_done_to_a_run_is_not_told_as_done_to_its_group(page):
-    group = a_group()
+    group = create_group()
     OperatorAction.objects.create(actor="vera", action="run_pause", group_id=group.pk)
 
     assert "Recovery run: Paused the run" in page.get(get_url("group_detail", group)).content.decode()

@@ -14,7 +14,7 @@ from deadletters.groups import services as group_services
 from deadletters.letters import services
 from deadletters.models import FailureGroup, Generation, GroupAlias, GroupFingerprint, Note, OperatorAction
 from tests.support.factories import create_letter
-from tests.support.grouping import a_group, form, of
+from tests.support.grouping import create_group, get_letter_group, get_triage_data
 from tests.support.html import HTMX
 from tests.support.urls import get_url
 
@@ -34,7 +34,7 @@ def test_a_row_shows_exact_counts_trend_note_and_owner(page, operator):
         letter = create_letter(error="shop.Declined: no funds", dead_lettered_at=now - timedelta(hours=hours))
     create_letter(error="shop.Declined: no funds", status=3, dead_lettered_at=now)
     rollup.roll_up()
-    group = of(letter)
+    group = get_letter_group(letter)
     create_letter(error="shop.Declined: no funds", dead_lettered_at=now)  # not folded yet
     group_services.change_group(group_id=group.pk, user=operator, changes={"owner": "olga", "ticket": "PAY-1"})
     services.add_note(text="older", user=operator, group_id=group.pk)
@@ -54,7 +54,7 @@ def test_a_row_shows_exact_counts_trend_note_and_owner(page, operator):
 
 @pytest.mark.parametrize("sort", ["last_seen", "first_seen", "open", "total"])
 def test_pages_lose_and_repeat_nothing_in_any_order(page, sort):
-    made = {a_group().pk for _ in range(28)}
+    made = {create_group().pk for _ in range(28)}
     FailureGroup.objects.update(last_seen_at=timezone.now(), first_seen_at=timezone.now())  # all equal
 
     walked, after = [], ""
@@ -76,7 +76,7 @@ def test_the_order_is_by_what_was_chosen(page):
     new = create_letter(error="shop.New: x", dead_lettered_at=now - timedelta(days=1, hours=2))
     create_letter(error="shop.New: x", dead_lettered_at=now - timedelta(days=1, hours=1))
     rollup.roll_up()
-    old, new = of(old).pk, of(new).pk
+    old, new = get_letter_group(old).pk, get_letter_group(new).pk
 
     assert found(page) == [old, new]
     assert found(page, sort="first_seen") == [new, old]
@@ -85,9 +85,11 @@ def test_the_order_is_by_what_was_chosen(page):
 
 
 def test_a_filter_finds_its_groups_only(page):
-    wanted = a_group(owner="vera", state="fixed", fixed_in_generation="build-9", ticket="PAY-77", message_type="a.B")
-    quiet = a_group(muted_until=timezone.now() + timedelta(hours=1))
-    loud = a_group(muted_until=timezone.now() - timedelta(hours=1))
+    wanted = create_group(
+        owner="vera", state="fixed", fixed_in_generation="build-9", ticket="PAY-77", message_type="a.B"
+    )
+    quiet = create_group(muted_until=timezone.now() + timedelta(hours=1))
+    loud = create_group(muted_until=timezone.now() - timedelta(hours=1))
 
     fingerprint = GroupFingerprint.objects.get(group=wanted).fingerprint
     for parameters in (
@@ -116,7 +118,7 @@ def test_the_list_costs_the_same_queries_however_many_groups(page):
     counts = []
     for number in (1, 12):
         for _ in range(number):
-            a_group()
+            create_group()
         with CaptureQueriesContext(connection) as queries:
             page.get("/groups/", {"sort": "open"})
         counts.append(len(queries))
@@ -130,7 +132,7 @@ def test_one_group_shows_sample_counts_letters_subjects_builds_and_audit(page, o
     create_letter(error=trace, subjects=[("customer", "7")], source_table="wh_outbox", status=2, dead_lettered_at=now)
     Generation.objects.create(service="shop", build="build-77", first_seen_at=now - timedelta(hours=2))
     rollup.roll_up()
-    group = of(letter)
+    group = get_letter_group(letter)
     group_services.change_group(group_id=group.pk, user=operator, changes={"owner": "vera"}, reason="she knows")
 
     response = page.get(get_url("group_detail", group))
@@ -154,7 +156,7 @@ def test_a_trend_counts_every_death_once(page, asked, bars):
     create_letter(dead_lettered_at=timezone.now())
     rollup.roll_up()
 
-    chart = page.get(get_url("group_detail", of(letter)), asked).context["numbers"].trend
+    chart = page.get(get_url("group_detail", get_letter_group(letter)), asked).context["numbers"].trend
     assert (len(chart.bars), chart.total) == (bars, 2)
 
 
@@ -162,11 +164,11 @@ def test_a_group_that_was_quiet_for_days_shows_the_span_of_its_last_death(page):
     letter = create_letter(dead_lettered_at=timezone.now() - timedelta(days=3))
     rollup.roll_up()
 
-    assert page.get(get_url("group_detail", of(letter))).context["span"].name == "7d"
+    assert page.get(get_url("group_detail", get_letter_group(letter))).context["span"].name == "7d"
 
 
 def test_a_merged_id_and_a_fingerprint_lead_to_the_group(page):
-    group = a_group()
+    group = create_group()
     alias = GroupAlias.objects.create(alias=uuid4(), group=group, merged_by="olga")
     fingerprint = GroupFingerprint.objects.get(group=group).fingerprint
 
@@ -189,7 +191,7 @@ def test_a_group_of_several_fingerprints_lists_their_letters_in_one_order(page):
     ]
     create_letter(error="shop.Other: of another group", dead_lettered_at=now)
     rollup.roll_up()
-    one, two = of(letters[0]), of(letters[1])
+    one, two = get_letter_group(letters[0]), get_letter_group(letters[1])
     assert one != two
     GroupFingerprint.objects.filter(group=two).update(group=one)
 
@@ -208,7 +210,7 @@ HOSTILE = ("<img src=x onerror=alert(1)>", "</textarea></title><script>alert(1)<
 @pytest.mark.parametrize("text", HOSTILE)
 @pytest.mark.parametrize("headers", [{}, HTMX])
 def test_hostile_text_is_characters(page, text, headers):
-    group = a_group(
+    group = create_group(
         title=text, template=text, place=text, message_type=text, sample_line=text, owner=text, ticket=text,
         runbook=text, muted_until_generation=text, fixed_in_generation=text,
     )  # fmt: skip
@@ -220,8 +222,8 @@ def test_hostile_text_is_characters(page, text, headers):
         page.get("/groups/", headers=headers),
         page.get("/groups/", {"q": text, "owner": text}, headers=headers),
         page.get(get_url("group_detail", group)),
-        page.post(get_url("group_triage", group), form(group, owner=text * 9), headers=headers),
-        page.post(get_url("group_triage", group), form(group, row_version=""), headers=headers),
+        page.post(get_url("group_triage", group), get_triage_data(group, owner=text * 9), headers=headers),
+        page.post(get_url("group_triage", group), get_triage_data(group, row_version=""), headers=headers),
     ]
     for answer in answers:
         content = answer.content.decode()
@@ -231,7 +233,7 @@ def test_hostile_text_is_characters(page, text, headers):
 
 
 def test_secrets_in_what_a_group_says_are_masked(page):
-    group = a_group(
+    group = create_group(
         title="E", template="password=hunter2", sample_line="token: hunter2", ticket="https://a:hunter2@x.y/"
     )
     FailureGroup.objects.update(sample_letter_id=uuid4())
@@ -251,7 +253,7 @@ def test_a_letter_shows_its_group_and_one_that_is_not_folded_says_nothing(page):
 
     content = page.get(reverse("deadletters:letter_detail", args=[first.pk])).content.decode()
     assert "1 other died of the same" in content
-    assert get_url("group_detail", of(first)) in content
+    assert get_url("group_detail", get_letter_group(first)) in content
 
 
 @pytest.mark.parametrize("headers", [{}, HTMX])
@@ -263,7 +265,7 @@ def test_a_fingerprint_that_no_group_has_is_not_found(page, fingerprint, headers
 @pytest.mark.parametrize("field", ["title", "template", "place", "message_type", "sample_line", "ticket"])
 @pytest.mark.parametrize("text", ["9% Off", "a_B", "c:\\d", "%s %(p0)s"])
 def test_a_text_is_found_as_it_is_typed_in_any_case(page, field, text):
-    wanted, other = a_group(**{field: f"({text})"}), a_group(**{field: "99 off, axb, c:d"})
+    wanted, other = create_group(**{field: f"({text})"}), create_group(**{field: "99 off, axb, c:d"})
 
     content = page.get("/groups/", {"q": text.swapcase()}).content.decode()
     assert (wanted.pk.hex in content, other.pk.hex in content) == (True, False)

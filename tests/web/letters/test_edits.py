@@ -114,7 +114,7 @@ def test_a_reason_that_is_missing_is_asked_for_beside_the_difference(lead):
 @pytest.mark.parametrize(
     ("text", "reason", "said"),
     [
-        ('{"a": }', "why", "no JSON at line 1, column 7"),
+        ('{"a": }', "why", "not valid JSON at line 1, column 7"),
         (f'{{"note": "{MASK}#1"}}', "why", "where its value would be shown"),
         ('{"a": 1}', "", "Enter a reason "),
     ],

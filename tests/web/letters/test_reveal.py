@@ -86,15 +86,15 @@ def test_the_page_offers_what_is_masked_and_stays_masked_after_a_reveal(lead, le
     ("field", "said"),
     [
         ("payload:/order", "is not masked"),
-        ("payload:/nowhere", "is not there"),
-        ("payload:/a~1b~0c/7/password", "is not there"),
-        ("payload:/a~1b~0c/-1", "is not there"),
-        ("payload:card", "is no place"),
+        ("payload:/nowhere", "does not exist"),
+        ("payload:/a~1b~0c/7/password", "does not exist"),
+        ("payload:/a~1b~0c/-1", "does not exist"),
+        ("payload:card", "is not a JSON Pointer"),
         ("header:/x-trace", "is not masked"),
         ("source_row", "is none that can be revealed"),
         ("", "is none that can be revealed"),
-        ("payload:/" + "x" * 9_000, "is not there"),
-        ("payload:/\x00", "is not there"),
+        ("payload:/" + "x" * 9_000, "does not exist"),
+        ("payload:/\x00", "does not exist"),
     ],
 )
 @pytest.mark.parametrize("headers", [{}, HTMX])

@@ -308,7 +308,7 @@ def test_a_large_payload_is_left_out_of_a_list_and_cut_in_a_letter_and_both_say_
 
     (listed,), whole = json_lines(page)[1], one(page, letter)
     assert (listed["payload"], "payload_left_out" in listed) == (None, True)
-    assert whole["payload"]["$deadletters"].startswith("cut: 2,09")
+    assert whole["payload"]["$deadletters"].startswith("truncated: 2,09")
     assert len(json.dumps(whole)) < 20_000
 
 
@@ -316,8 +316,8 @@ def test_a_payload_of_a_foreign_writer_that_is_only_large_unpacked_is_cut(page):
     create_letter(payload=json.dumps({"text": "x" * 500_000}))
 
     ((letter,)) = json_lines(page)[1]
-    assert letter["payload"]["$deadletters"].startswith("cut: 65,537")
-    assert letter["payload"]["begins"].startswith('{"text": "xxx')
+    assert letter["payload"]["$deadletters"].startswith("truncated: 65,537")
+    assert letter["payload"]["preview"].startswith('{"text": "xxx')
 
 
 def test_a_secret_in_a_payload_that_is_cut_is_masked(page):
@@ -332,7 +332,7 @@ def test_a_deep_payload_is_shown_cut_and_its_neighbours_whole(page):
 
     newest, oldest = json_lines(page)[1]
     assert newest["payload"] == {"order_id": "42"}
-    assert oldest["payload"]["$deadletters"] == "cut: 20,000 characters, 10,000 levels"
+    assert oldest["payload"]["$deadletters"] == "truncated: 20,000 characters, 10,000 levels"
     assert one(page, deep)["payload"]["$deadletters"].endswith("10,001 levels")
     assert one(page, flat)["payload"] == {"order_id": "42"}
 

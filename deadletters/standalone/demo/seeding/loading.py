@@ -119,7 +119,7 @@ def roll_up_all() -> int:
     total = 0
     while processed := rollup.roll_up():
         total += processed
-    while rollup.name_new_groups():
+    while rollup.describe_new_groups():
         pass
     return total
 

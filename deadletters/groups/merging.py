@@ -1,0 +1,177 @@
+"""Merge failure groups, and undo a merge.
+
+A merged group is replaced by a `GroupAlias` with the same ID, so its URL and legal holds keep working. The alias
+stores a snapshot from which the group can be restored. Letters keep their fingerprints.
+"""
+
+from collections.abc import Collection, Mapping
+from datetime import datetime
+from typing import Any
+from uuid import UUID
+
+from django.core import serializers
+from django.core.exceptions import ValidationError
+from django.db import transaction
+from django.db.models import OuterRef, Q, Subquery
+from django.utils import timezone
+from django.utils.translation import gettext as _
+
+from deadletters.audit import log
+from deadletters.core import permissions
+from deadletters.core.exceptions import StaleChange
+from deadletters.groups import regrouping, rollup
+from deadletters.groups.queries.lookup import MAX_FINGERPRINTS
+from deadletters.models import DeadLetter, FailureGroup, GroupAlias, GroupFingerprint, GroupState
+from deadletters.policies import apply
+
+_CLOSED_STATES = (GroupState.FIXED, GroupState.RESOLVED)
+
+
+@transaction.atomic
+def merge_groups(
+    *,
+    target_id: UUID,
+    source_ids: Collection[UUID],
+    user: Any,
+    reason: str = "",
+    row_versions: Mapping[UUID, int] | None = None,
+) -> FailureGroup:
+    """Move the fingerprints and notes of the source groups to the target, and return the target.
+
+    The target keeps its title and mute settings, and takes over an owner, ticket or runbook that it lacks. It is held
+    if any of the groups was. A fixed or resolved target is reopened if a source was neither.
+
+    Args:
+        target_id: The group that remains.
+        source_ids: The groups to merge into it.
+        user: Needs the triage permission.
+        reason: A comment for the audit log.
+        row_versions: The versions that the user saw, by group ID. Groups that are not listed are not checked.
+
+    Raises:
+        PermissionDenied: The user may not triage.
+        FailureGroup.DoesNotExist: A group is unknown or has been merged already.
+        StaleChange: A group has changed since the user saw it.
+        ValidationError: With the code "too_few_groups" or "too_many_fingerprints".
+    """
+    actor = log.authorize(user, permissions.TRIAGE)
+    group_ids = {target_id, *source_ids}
+    if len(group_ids) < 2:
+        raise ValidationError(_("Select at least two groups to merge."), code="too_few_groups")
+    regrouping.lock_grouping()
+    groups = FailureGroup.objects.select_for_update().order_by("pk").in_bulk(group_ids)
+    if missing := group_ids - groups.keys():
+        raise FailureGroup.DoesNotExist(str(missing.pop()))
+    if row_versions and any(row_versions.get(pk) not in (None, group.row_version) for pk, group in groups.items()):
+        raise StaleChange
+    if GroupFingerprint.objects.filter(group__in=group_ids).count() > MAX_FINGERPRINTS:
+        message = _("A group can have at most %(limit)s fingerprints.") % {"limit": MAX_FINGERPRINTS}
+        raise ValidationError(message, code="too_many_fingerprints")
+
+    target = groups.pop(target_id)
+    before = _get_audited_values(target)
+    for source in groups.values():
+        snapshot = {
+            "group": serializers.serialize("json", [source]),
+            "fingerprints": list(source.fingerprints.values_list("fingerprint", "version")),
+            "notes": list(source.notes.values_list("pk", flat=True)),
+            "aliases": [str(alias_id) for alias_id in source.aliases.values_list("pk", flat=True)],
+        }
+        GroupAlias.objects.create(alias=source.pk, group=target, merged_by=actor.name, snapshot=snapshot)
+        source.fingerprints.update(group=target)
+        source.notes.update(group=target)
+        source.aliases.update(group=target)
+        target.first_seen_at = min(target.first_seen_at, source.first_seen_at)
+        target.last_seen_at = max(target.last_seen_at, source.last_seen_at)
+        if target.state in _CLOSED_STATES and source.state not in _CLOSED_STATES:
+            target.state, target.state_at = GroupState.ONGOING, timezone.now()
+        regrouping.inherit_triage(source, target)
+        source.delete()
+    regrouping.save_regrouped(target)
+    regrouping.transfer_letter_holds(DeadLetter.objects.filter(held_by_group__in=groups, superseded_by=None), target)
+    apply.enqueue_group_update(target_id)
+
+    changes = {name: value for name, value in _get_audited_values(target).items() if value != before[name]}
+    log.record(
+        actor=actor,
+        action="merge_groups",
+        group_id=target_id,
+        before={name: before[name] for name in changes},
+        after={"groups": [str(group_id) for group_id in groups], **changes},
+        reason=reason,
+    )
+    return target
+
+
+@transaction.atomic
+def unmerge_group(*, group_id: UUID, user: Any, reason: str = "", row_version: int | None = None) -> FailureGroup:
+    """Restore a merged group with its ID, fingerprints, notes and triage, and return it.
+
+    Holds are not reverted: the restored group is held if the combined group is, and gets copies of its legal holds.
+    Notes written after the merge stay with the combined group.
+
+    Args:
+        group_id: The ID that the group had before it was merged.
+        user: Needs the triage permission.
+        reason: A comment for the audit log.
+        row_version: The version of the combined group that the user saw, or None to skip the check.
+
+    Raises:
+        PermissionDenied: The user may not triage.
+        GroupAlias.DoesNotExist: No group with this ID is currently merged.
+        StaleChange: The combined group has changed since the user saw it.
+        ValidationError: With the code "not_separable", if either group would have no fingerprint.
+    """
+    actor = log.authorize(user, permissions.TRIAGE)
+    regrouping.lock_grouping()
+    alias = GroupAlias.objects.get(pk=group_id)
+    combined = FailureGroup.objects.select_for_update().get(pk=alias.group_id)
+    if row_version not in (None, combined.row_version):
+        raise StaleChange
+    snapshot = alias.snapshot or {"fingerprints": []}
+    all_keys = list(combined.fingerprints.values_list("fingerprint", "version"))
+    keys = [key for key in all_keys if list(key) in snapshot["fingerprints"]]
+    if not 0 < len(keys) < len(all_keys):
+        message = _("These groups have the same fingerprint and cannot be separated.")
+        raise ValidationError(message, code="not_separable")
+
+    alias.delete()
+    next(serializers.deserialize("json", snapshot["group"], ignorenonexistent=True)).save()
+    group = FailureGroup.objects.get(pk=group_id)
+    combined.fingerprints.filter(pk__in=keys).update(group=group)
+    combined.notes.filter(pk__in=snapshot["notes"]).update(group=group)
+    combined.aliases.filter(pk__in=snapshot["aliases"]).update(group=group)
+    regrouping.copy_legal_holds(combined, group)
+
+    for changed_group in (group, combined):
+        changed_group.last_seen_at = _find_last_seen(changed_group)
+    group.operator_disposition, group.held_at = combined.operator_disposition, combined.held_at
+    if bool(group.held_at) != (group.state == GroupState.HELD):
+        group.state, group.state_at = GroupState.HELD if group.held_at else GroupState.ONGOING, timezone.now()
+    elif group.state == GroupState.RESOLVED and group.last_seen_at > group.state_at:
+        group.state, group.state_at = GroupState.REGRESSED, group.last_seen_at
+    regrouping.save_regrouped(group)
+    regrouping.save_regrouped(combined)
+    rollup.describe_group(group)  # The masking rules may have changed since the snapshot.
+
+    in_group = Q()
+    for fingerprint, version in keys:
+        in_group |= Q(error_fingerprint=fingerprint, error_fingerprint_version=version)
+    held_letters = DeadLetter.objects.filter(in_group, held_by_group=combined.pk, superseded_by=None)
+    regrouping.transfer_letter_holds(held_letters, group)
+    apply.enqueue_group_update(group_id)
+    log.record(actor=actor, action="unmerge_group", group_id=combined.pk, after={"group": str(group_id)}, reason=reason)
+    return group
+
+
+def _get_audited_values(group: FailureGroup) -> dict[str, Any]:
+    return {name: getattr(group, name) for name in ("state", "operator_disposition", "owner", "ticket", "runbook")}
+
+
+def _find_last_seen(group: FailureGroup) -> datetime:
+    """Return when the group's newest letter failed, with one index lookup per fingerprint."""
+    newest = DeadLetter.objects.filter(
+        error_fingerprint=OuterRef("fingerprint"), error_fingerprint_version=OuterRef("version"), superseded_by=None
+    ).order_by("-dead_lettered_at")
+    timestamps = group.fingerprints.values_list(Subquery(newest.values("dead_lettered_at")[:1]), flat=True)
+    return max(filter(None, timestamps), default=group.last_seen_at)

@@ -1,0 +1,67 @@
+"""The result type and helpers shared by the stack trace parsers."""
+
+import re
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, replace
+from itertools import islice
+
+ROOT_CAUSE_FRAMES = 3
+"""Application frames that identify a root cause. Outer frames are unreliable because runtimes truncate stacks."""
+
+_EXCEPTION_LINE = re.compile(
+    r"""(?P<type>[^\W\d][\w$+`]*+(?:(?:\.|::)(?:<locals>|[^\W\d][\w$+`]*+))*+)
+        (?:[ ]\[(?P<code>[^\[\]]{1,64})\])?
+        (?::[ ]?(?P<message>.*))?""",
+    re.VERBOSE,
+)
+_TYPE_IN_LOG_LINE = re.compile(r"(?<!\S)[\w.$+]*(?:Exception|Error)(?=: |$| \[)")
+
+
+@dataclass(frozen=True, kw_only=True)
+class ParsedException:
+    """One exception in an error text.
+
+    Attributes:
+        type: The qualified class name, or "" if the text names none.
+        code: An error code such as a SQLSTATE, or "".
+        message: The first line of the message.
+        frames: Distinct application frames without line numbers, innermost first.
+    """
+
+    type: str = ""
+    code: str = ""
+    message: str = ""
+    frames: Sequence[str] = ()
+
+
+def parse_exception_line(line: str, *, expect_type: bool = False) -> ParsedException:
+    """Parse a line such as "shop.Declined [51]: no funds".
+
+    Plain text can contain a colon too, so the class name must be capitalized unless `expect_type` is True.
+    """
+    match = _EXCEPTION_LINE.fullmatch(line)
+    if match is None or not (expect_type or match["type"].rpartition(".")[2][:1].isupper()):
+        return ParsedException(message=line)
+    return ParsedException(type=match["type"], code=match["code"] or "", message=match["message"] or "")
+
+
+def find_exception(lines: Sequence[str]) -> ParsedException:
+    """Find the exception in the lines above a stack, skipping log prefixes and source excerpts."""
+    for line in lines:
+        if match := _TYPE_IN_LOG_LINE.search(line):
+            exception = parse_exception_line(line[match.start() :])
+            # In "Declined: Error: timeout", the first name is the type.
+            outer = parse_exception_line(line.strip())
+            return outer if outer.type and not outer.type.isupper() else exception
+    exceptions = [parse_exception_line(line.strip()) for line in lines if line.strip()] or [ParsedException()]
+    return next((exception for exception in exceptions if exception.type), exceptions[0])
+
+
+def with_frames(exception: ParsedException, frames: Iterable[str], limit: int = ROOT_CAUSE_FRAMES) -> ParsedException:
+    """Return the exception with the first `limit` distinct frames, so that recursion depth does not matter."""
+    return replace(exception, frames=tuple(islice(dict.fromkeys(frames), limit)))
+
+
+def split_path(path: str) -> list[str]:
+    """Split a POSIX or Windows path into its components."""
+    return path.replace("\\", "/").split("/")

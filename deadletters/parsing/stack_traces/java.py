@@ -1,0 +1,46 @@
+"""Parse JVM stack traces in the format of `Throwable.printStackTrace`."""
+
+import re
+from collections.abc import Sequence
+
+from deadletters.parsing.stack_traces.base import ParsedException, find_exception, parse_exception_line, with_frames
+
+# at java.base/java.util.Objects.requireNonNull(Objects.java:209)
+_FRAME = re.compile(r"\s*at (?P<method>[^\s(]+)\((?:[\w$-]+\.[a-z]+(?::-?\d+)?|Native Method|Unknown Source)\)")
+_THREAD_PREFIX = re.compile(r'^Exception in thread "[^"]*" ')
+_LIBRARY = re.compile(
+    r"(?:javax?|jakarta|jdk|sun|kotlinx?|scala|groovy|clojure|akka|reactor|feign|okhttp3|okio|retrofit2|oracle"
+    r"|ch\.qos|redis\.clients|software\.amazon"
+    r"|com\.(?:sun|google|fasterxml|zaxxer|mysql|mongodb|rabbitmq|amazonaws|azure|microsoft)"
+    r"|io\.(?:netty|grpc|micrometer|micronaut|quarkus|vertx|reactivex|lettuce|opentelemetry|undertow)"
+    r"|org\.(?:springframework|apache|hibernate|postgresql|eclipse|jboss|jooq|glassfish|aspectj|slf4j|quartz))\."
+)
+_PROXY = re.compile(r"\$\$|\$Proxy|\$HibernateProxy")
+_GENERATED_NUMBER = re.compile(r"\$\d+")
+
+
+def parse(lines: Sequence[str]) -> list[ParsedException]:
+    """Return the last "Caused by" exception, or the only exception."""
+    start = next((index for index, line in enumerate(lines) if _FRAME.match(line)), None)
+    if start is None:
+        return []
+    root_cause = find_exception([_THREAD_PREFIX.sub("", line) for line in lines[:start]])
+    stacks: list[list[str]] = [[]]
+    suppressed_indent = None
+    for line in lines:
+        text = line.lstrip()
+        indent = len(line) - len(text)
+        is_cause = text.startswith("Caused by: ")
+        # Suppressed exceptions and their causes come from cleanup code and do not identify the error.
+        if suppressed_indent is not None and not (is_cause and indent < suppressed_indent):
+            continue
+        suppressed_indent = indent if text.startswith("Suppressed: ") else None
+        if is_cause:
+            root_cause = parse_exception_line(text.removeprefix("Caused by: "))
+            stacks.append([])
+        elif (match := _FRAME.match(text)) and not _PROXY.search(match["method"]):
+            method = match["method"].rpartition("/")[2]  # Remove the class loader and module.
+            if not _LIBRARY.match(method):
+                stacks[-1].append(_GENERATED_NUMBER.sub("", method))
+    # A cause omits the frames that it shares with its wrapper ("... 12 more"), so continue with the wrapper's.
+    return [with_frames(root_cause, (frame for stack in reversed(stacks) for frame in stack))]

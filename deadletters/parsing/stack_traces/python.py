@@ -1,0 +1,121 @@
+"""Parse Python tracebacks, as printed by Python (outermost exception last) or stored by the drainer (first)."""
+
+import re
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+from typing import NamedTuple
+
+from deadletters.parsing.stack_traces.base import ParsedException, parse_exception_line, split_path, with_frames
+
+MAX_FRAMES = 10
+"""Application frames used per exception, counted from the innermost."""
+
+_HEADER = re.compile(r"(?:Exception Group )?Traceback \(most recent call last\):")
+_FRAME = re.compile(r'\s+File "(?P<file>[^"]*)", line \d+, in (?P<function>.+)')
+_GROUP_MARGIN = re.compile(r"^ +[|+] ")
+_INNER_FOLLOWS = re.compile(r"(?:Behind it|Caused by):$| *\+(?:-\+)?-{4,} \d+ -{4}")
+_OUTER_FOLLOWS = ("The above exception was the direct cause of", "During handling of the above exception")
+_TRUNCATED_MIDDLE = re.compile(r"… \((?:cut|truncated), [\d,]+ characters\) …")
+
+# Separate from the display rules in `tracebacks`, which can change without affecting fingerprints.
+_LIBRARY_PATH = re.compile(
+    r"[\\/](?:site|dist)-packages[\\/]"
+    r"|[\\/]lib(?:64)?[\\/]python\d[\d.]*t?[\\/]"
+    r"|[\\/]Python\d+[\\/]Lib[\\/]"
+    r"|(?:^|[\\/])queues[\\/](?:core|drainer|store|transports)(?:[\\/]|\.py)"
+    r"|^<"
+)
+_PACKAGE_PATH = re.compile(r".*[\\/](?:site|dist)-packages[\\/](?P<package>[^\\/]+)[\\/]")
+_HANDLER_PATH = re.compile(r"[\\/]handlers(?:\.py$|[\\/][^\\/]+$)")
+# Since Python 3.12 (PEP 709), most comprehensions have no frame.
+_COMPREHENSIONS = frozenset({"<listcomp>", "<setcomp>", "<dictcomp>", "<genexpr>"})
+
+
+class Frame(NamedTuple):
+    """A traceback entry."""
+
+    file: str
+    function: str
+
+
+def parse(lines: Sequence[str]) -> list[ParsedException]:
+    """Return the exception chain, or an empty list if the lines contain no Python traceback."""
+    return parse_chain(lines) if any(map(_HEADER.search, lines)) else []
+
+
+def parse_chain(lines: Sequence[str]) -> list[ParsedException]:
+    """Return at least one exception, outermost first. The lines need not contain a traceback."""
+    # The lines on either side of a truncation marker may be incomplete.
+    markers = {index for index, line in enumerate(lines) if _TRUNCATED_MIDDLE.fullmatch(line)}
+    lines = [
+        _GROUP_MARGIN.sub("", line)
+        for index, line in enumerate(lines)
+        if index == 0 or markers.isdisjoint((index - 1, index + 1))
+    ]
+    start = next((index for index, line in enumerate(lines) if _HEADER.match(line)), len(lines))
+    stacks = _read_stacks(lines[start:] if start < len(lines) else lines[1:])
+    package = _find_application_package([frame.file for _, frames in stacks for frame in frames])
+    chain = [with_frames(exception, _application_frames(frames, package), MAX_FRAMES) for exception, frames in stacks]
+    if start == 0:
+        return chain or [ParsedException(message=_first_nonblank(lines[1:]))]
+
+    # The drainer repeats the outermost exception above the traceback, with a longer message.
+    summary = parse_exception_line(lines[0], expect_type=bool(chain))
+    if not summary.message.strip():
+        summary = replace(summary, message=_first_nonblank(lines[1:start]))
+    if chain and (chain[0].type, chain[0].code) == (summary.type, summary.code):
+        return [replace(summary, frames=chain[0].frames), *chain[1:]]
+    if chain and not summary.type:
+        return chain
+    return [summary, *chain]
+
+
+def _read_stacks(lines: Iterable[str]) -> list[tuple[ParsedException, list[Frame]]]:
+    """Return each exception with all of its frames, outermost exception first."""
+    sections: list[list[tuple[ParsedException, list[Frame]]]] = [[]]
+    frames: list[Frame] | None = None  # None while no exception line is expected.
+    after_truncation = False
+    for line in lines:
+        if _HEADER.match(line):
+            frames, after_truncation = [], False
+        elif line.startswith(_OUTER_FOLLOWS):
+            sections.append([])
+        elif _TRUNCATED_MIDDLE.fullmatch(line):
+            frames, after_truncation = None, True
+        elif match := _FRAME.match(line):
+            if frames is None and after_truncation:
+                frames = []
+            if frames is not None:
+                frames.append(Frame(match["file"], match["function"].strip()))
+        elif _INNER_FOLLOWS.match(line):
+            frames = []
+        elif frames is not None and line.strip() and not line.startswith(("  ", "… (")):
+            # Ignore the partial stack of an inner exception: how much of it survives depends on message lengths.
+            if not after_truncation or not sections[-1]:
+                sections[-1].append((parse_exception_line(line, expect_type=True), frames))
+            frames, after_truncation = None, False
+    return [stack for section in reversed(sections) for stack in section]
+
+
+def _find_application_package(files: Sequence[str]) -> str | None:
+    """Recognize an application installed in site-packages by its `handlers` module."""
+    if not all(map(_LIBRARY_PATH.search, files)):
+        return None
+    matches = (_PACKAGE_PATH.match(file) for file in files if _HANDLER_PATH.search(file))
+    return next((match["package"] for match in matches if match and match["package"] != "queues"), None)
+
+
+def _application_frames(frames: Sequence[Frame], package: str | None) -> Iterable[str]:
+    """Yield "directory/file:function" for each application frame, innermost first."""
+    for file, function in reversed(frames):
+        if function in _COMPREHENSIONS:
+            continue
+        if _LIBRARY_PATH.search(file):
+            match = _PACKAGE_PATH.match(file)
+            if match is None or match["package"] != package:
+                continue
+        yield f"{'/'.join(split_path(file)[-2:])}:{function.rpartition('<locals>.')[2]}"
+
+
+def _first_nonblank(lines: Iterable[str]) -> str:
+    return next((line.strip() for line in lines if line.strip()), "")

@@ -1,0 +1,40 @@
+"""Parse Ruby backtraces: `Exception#full_message`, or a "Class: message" line followed by `backtrace`."""
+
+import re
+from collections.abc import Sequence
+
+from deadletters.parsing.stack_traces.base import ParsedException, parse_exception_line, split_path, with_frames
+
+# /app/billing.rb:42:in `charge': card declined (Billing::Declined)
+#     from /app/job.rb:7:in 'Job#perform'
+_FRAME = re.compile(
+    r"\s*+(?:from )?(?P<file><internal:[^>]+>|(?:[A-Za-z]:)?[^:]+):\d+:in [`'](?P<label>[^']+)'(?:: (?P<error>.*))?"
+)
+_TRAILING_CLASS = re.compile(r"(?P<message>.*) \((?P<type>[A-Z][\w:]*)\)")
+_RAILS_HEADER = re.compile(r"(?P<type>[A-Z][\w:]*) \((?P<message>.*)\):")
+_LIBRARY_PATH = re.compile(r"/gems/|/lib/ruby/|^<internal:|^[\w-]+ \(\d|(?:^|/)bin/")
+
+
+def parse(lines: Sequence[str]) -> list[ParsedException]:
+    """Return the innermost `cause`, which Ruby prints last, or the only exception."""
+    if not any(map(_FRAME.match, lines)):
+        return []
+    header = lines[0]
+    stacks: list[list[str]] = [[]]
+    for line in lines:
+        if line.startswith("Caused by: "):
+            header = line.removeprefix("Caused by: ")
+            stacks.append([])
+        elif match := _FRAME.match(line):
+            if match["error"]:
+                header = match["error"]
+                stacks.append([])
+            if not _LIBRARY_PATH.search(match["file"]):
+                # Remove "block in" and "rescue in", and the class name that Ruby 3.4 added.
+                method = re.split(r" in |[#.]", match["label"])[-1]
+                stacks[-1].append(f"{split_path(match['file'])[-1]}:{method}")
+    if match := _RAILS_HEADER.fullmatch(header) or _TRAILING_CLASS.fullmatch(header):
+        root_cause = ParsedException(type=match["type"], message=match["message"])
+    else:
+        root_cause = parse_exception_line(header)
+    return [with_frames(root_cause, (frame for stack in reversed(stacks) for frame in stack))]
