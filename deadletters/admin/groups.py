@@ -38,6 +38,7 @@ from deadletters.models import (
     SubjectDelta,
 )
 from queues.admin.base import MAX_LINE, masked, table
+from queues.core.redaction import mask_subject
 from queues.models import Source
 
 TREND_WINDOW = timedelta(days=2)
@@ -164,4 +165,9 @@ class SubjectDeltaAdmin(ReadOnlyAdmin):
 
     search_fields = ("id",)
     ordering = ("-id",)
-    list_display = ("id", "subject_type", "subject_id", "recovery_status", "n")
+    list_display = ("id", "subject_type", "masked_subject_id", "recovery_status", "n")
+    detail_fields = (*list_display, "subject_key")
+
+    @admin.display(description="subject id")
+    def masked_subject_id(self, delta: SubjectDelta) -> str:
+        return mask_subject(delta.subject_type, delta.subject_id)

@@ -25,6 +25,7 @@ from deadletters.letters.services import change_letter
 from deadletters.models import DeadLetter, Disposition, Occurrence, RecoveryStatus
 from queues.admin.base import MAX_LINE, masked, table
 from queues.core.outcomes import FailureReason
+from queues.core.redaction import mask_subject
 
 LARGE_COLUMNS = ("envelope", "envelope_raw", "metadata", "source_row", "failure_detail", "error_text")
 """Large columns that the admin never loads. The dashboard shows them, masked."""
@@ -101,7 +102,11 @@ class DeadLetterAdmin(TriageAdmin):
         subjects = list(letter.subjects.order_by("position")[:MAX_RELATED_ROWS])
         subject_counts = counts.count_by_subject(subject.subject_key for subject in subjects)
         rows = [
-            (subject.type, subject.id, subject_counts.get(subject.subject_key, {}).get(RecoveryStatus.PENDING, 0))
+            (
+                subject.type,
+                mask_subject(subject.type, subject.id),
+                subject_counts.get(subject.subject_key, {}).get(RecoveryStatus.PENDING, 0),
+            )
             for subject in subjects
         ]
         return table(("type", "id", "open letters"), rows)
@@ -140,7 +145,7 @@ class DeadLetterAdmin(TriageAdmin):
     def payloads_table(self, letter: DeadLetter) -> str:
         columns = ("version", "edited_by", "at", "reason")
         rows = letter.payloads.order_by("version").values_list(*columns)[:MAX_RELATED_ROWS]
-        return table(("version", "edited by", "edited at", "comment"), list(rows))
+        return table(("version", "edited by", "edited at", "reason"), list(rows))
 
 
 @admin.register(Occurrence)

@@ -39,7 +39,7 @@ def message_request(name, /, **data):
 
 def restore_request(_page, _letter):
     url = get_url("payload_restore")
-    return url, {"reason": "it checksums right", "row_version": DeadLetter.objects.get().row_version}
+    return url, {"reason": "it was right", "row_version": DeadLetter.objects.get().row_version}
 
 
 def edit_request(page, letter):

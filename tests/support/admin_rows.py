@@ -73,7 +73,10 @@ def execute_sql(statement: str, *arguments: Any) -> None:
 def create_admin_rows() -> dict[type[Model], Any]:
     """Create a row in every table and return the primary keys by model."""
     letter = create_letter(
-        error=ERROR_TEXT, subjects=[("order", "<b>42</b>")], error_fingerprint=FINGERPRINT, error_fingerprint_version=2
+        error=ERROR_TEXT,
+        subjects=[("order", "<b>42</b>"), ("api_key", SECRET)],
+        error_fingerprint=FINGERPRINT,
+        error_fingerprint_version=2,
     )
     execute_sql(
         "UPDATE wh_dead_letters SET envelope = %s::jsonb, metadata = %s::jsonb, failure_detail = %s::jsonb"

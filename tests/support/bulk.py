@@ -11,7 +11,7 @@ def confirm(client, confirmation, **data):
     """Submit the confirmation page, with `data` added to its hidden fields."""
     chosen, order = confirmation.context["chosen"], confirmation.context["order"]
     hidden = {
-        "verb": order.verb,
+        "verb": order.name,
         "scope": chosen.kind,
         "filter": chosen.filter,
         "letter": [str(pk) for pk in chosen.ids] if chosen.kind == "picked" else [],

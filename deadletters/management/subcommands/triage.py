@@ -43,7 +43,7 @@ class TriageOptionsForm(forms.Form):
         required=False,
         choices=[(name, name) for name in DISPOSITIONS],
         coerce=DISPOSITIONS.get,
-        empty_value=Disposition.NONE.value,
+        empty_value=Disposition.NONE.value,  # type: ignore[arg-type]  # The stubs allow only strings.
         label="--decision",
         help_text="hold or none; holding a group also holds its letters",
     )

@@ -169,7 +169,7 @@ def _opposite(verb: str, chosen: Chosen, done: services.BulkResult) -> Sequence[
 def _audited(request: HttpRequest, done: services.BulkResult) -> str:
     """Return the address of what the person has done since it began: an action for each of the letters."""
     since = done.started_at.isoformat() if done.started_at else ""
-    action = "note" if _order(request.POST).verb == "note" else "triage"
+    action = "note" if _order(request.POST).name == "note" else "triage"
     mine = AuditFilter(actor=request.user.get_username(), action=action, since=since)
     return f"{reverse('deadletters:audit_list')}?{mine.query()}"
 

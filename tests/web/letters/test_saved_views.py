@@ -175,7 +175,7 @@ def test_a_view_that_cannot_be_written_down_is_not_saved(page, monkeypatch):
     def broken(**_):
         raise RuntimeError("no room")
 
-    monkeypatch.setattr("deadletters.reports.saved_views.audit.record", broken)
+    monkeypatch.setattr("deadletters.audit.log.record", broken)
     with pytest.raises(RuntimeError):
         save(page)
 

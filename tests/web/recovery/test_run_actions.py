@@ -93,8 +93,8 @@ def test_a_run_of_a_group_is_known_on_its_page(page):
     [
         ({}, "Choose either the selected letters"),
         ({"scope": "all"}, "Choose either the selected letters"),
-        ({"scope": "picked"}, "No letter is picked."),
-        ({"scope": "picked", "letter": ["x", ""]}, "No letter is picked."),
+        ({"scope": "picked"}, "at least one"),
+        ({"scope": "picked", "letter": ["x", ""]}, "at least one"),
         (matching(""), "Add a filter"),
         (matching("colour=red"), "Unknown filter “colour”"),
         (matching("type=a&type=b"), "given twice"),
