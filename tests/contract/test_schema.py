@@ -31,10 +31,11 @@ def test_each_sql_file_is_run_by_one_migration(path):
 
 
 def get_object_names():
-    """Return the names of all database objects, except those of Django, Celery beat and the demo."""
+    """Return the names of all database objects, except those of extensions, Django, Celery beat and the demo."""
     objects = fetch_all("""
         SELECT relname FROM pg_class WHERE relnamespace = 'public'::regnamespace
         UNION SELECT proname FROM pg_proc WHERE pronamespace = 'public'::regnamespace
+                 AND oid NOT IN (SELECT objid FROM pg_depend WHERE deptype = 'e')
         UNION SELECT conname FROM pg_constraint WHERE connamespace = 'public'::regnamespace
         UNION SELECT stxname FROM pg_statistic_ext
         UNION SELECT tgname FROM pg_trigger WHERE NOT tgisinternal
@@ -163,7 +164,7 @@ def test_log_partitions_exist_three_months_ahead():
 
     assert len(bounds) >= 4
     assert not any("DEFAULT" in bound for (bound,) in bounds)
-    assert fetch_all("SELECT made, missing FROM queues_create_log_partitions(3)") == [(0, 0)]
+    assert fetch_all("SELECT * FROM queues_create_log_partitions(3)") == [(0, 0)]
 
 
 @pytest.mark.django_db
@@ -198,7 +199,7 @@ def test_audit_log_is_append_only(change):
 
 @pytest.mark.django_db
 def test_indexes_have_explicit_names():
-    condition = "tablename !~ '^(auth|django)_' AND schemaname = 'public'"
+    condition = "tablename !~ '^(auth|django|deadletters_demo)_' AND schemaname = 'public'"
     generated = fetch_all(f"SELECT indexname FROM pg_indexes WHERE {condition} AND indexname ~ '_[0-9a-f]{{8}}(_|$)'")
 
     assert generated == []
