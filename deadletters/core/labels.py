@@ -5,8 +5,8 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_noop, ngettext
 
 from deadletters.models import FailureGroup
-from queues.core.redaction import mask_text
-from queues.core.text import escape_controls, truncate
+from queues.core.redaction import mask_and_truncate, mask_text
+from queues.core.text import escape_controls
 
 _KNOWN = {
     # States of letters, groups, runs and their items
@@ -221,7 +221,7 @@ def display_name(text: str) -> str:
 
     A name that is only whitespace is quoted, so that a link to it stays visible.
     """
-    name = mask_text(escape_controls(truncate(text, MAX_NAME)))
+    name = escape_controls(mask_and_truncate(text, MAX_NAME))
     return f'"{name}"' if text.isspace() else name
 
 

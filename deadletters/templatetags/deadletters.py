@@ -31,8 +31,8 @@ from deadletters.models import DeadLetter, FailureGroup, GroupState, RecoverySta
 from deadletters.operations.queries.detail import MessageDetail
 from deadletters.parsing.tracebacks import ChainedException, Relation, split_traceback
 from deadletters.templatetags import trees
-from queues.core.redaction import mask_text
-from queues.core.text import escape_controls, truncate
+from queues.core.redaction import mask_and_truncate, mask_text
+from queues.core.text import escape_controls
 from queues.models import Source
 
 register = template.Library()
@@ -162,7 +162,7 @@ def without_module(line: str) -> str:
 @register.filter
 def masked(text: str | None) -> str:
     """Mask secrets in a text and truncate it to MAX_ERROR characters."""
-    return mask_text(truncate(text or "", MAX_ERROR))
+    return mask_and_truncate(text or "", MAX_ERROR)
 
 
 def shorten(text: str, limit: int) -> str:

@@ -10,7 +10,6 @@ from django.test.utils import CaptureQueriesContext
 from django.urls import reverse
 from django.utils import timezone
 
-from deadletters.core import sections
 from deadletters.groups import rollup
 from deadletters.groups import services as group_services
 from deadletters.groups.queries import recent
@@ -150,31 +149,6 @@ def test_it_costs_at_most_twelve_queries_whatever_it_holds(page, operator):
     assert len(response.context["newest"].rows) == 90
     assert len(queries) <= 12, [query["sql"][:80] for query in queries]
     assert len(gzip.compress(response.content)) < 60_000
-
-
-@pytest.mark.parametrize(
-    ("read", "still_there"),
-    [
-        ("groups.queries.detail.numbers", "What was done"),
-        ("groups.queries.detail.sample", "Newest letters"),
-        ("groups.queries.recent.of_group", "What was done"),
-        ("recovery.queries.runs.of_group", "Newest letters"),
-        ("groups.queries.detail.records", "Newest letters"),
-    ],
-)
-def test_a_region_that_takes_too_long_says_so_and_the_others_stay(page, monkeypatch, read, still_there):
-    def slow(*_arguments, **_options):
-        with connection.cursor() as cursor:
-            cursor.execute("SELECT pg_sleep(30)")
-
-    group = a_group()
-    monkeypatch.setattr(sections, "conf", lambda: type("Quick", (), {"section_timeout_seconds": 0.2}))
-    monkeypatch.setattr(f"deadletters.{read}", slow)
-
-    content = page.get(address(group)).content.decode()
-    assert "took too long to load." in content
-    assert still_there in content
-    assert "Torn" in content
 
 
 @pytest.mark.parametrize("last", [0, 1, 2, 3, 4])

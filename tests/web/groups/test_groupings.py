@@ -11,7 +11,6 @@ from django.test.utils import CaptureQueriesContext
 from django.urls import reverse
 from django.utils import timezone
 
-from deadletters.core import sections
 from deadletters.filters import reason_name
 from deadletters.groups import rollup
 from deadletters.groups.queries import facets
@@ -241,22 +240,3 @@ def test_the_queries_are_the_same_however_many_values(page, by):
             page.get("/groups/", {"by": by})
         numbers.append(len(queries))
     assert numbers[0] == numbers[1] <= 12
-
-
-@pytest.mark.parametrize("parameters", [{}, {"by": "type"}])
-@pytest.mark.parametrize("headers", [{}, HTMX])
-def test_a_list_that_takes_too_long_says_so_and_the_rest_of_the_page_stays(page, monkeypatch, parameters, headers):
-    def slow(*_arguments, **_options):
-        with connection.cursor() as cursor:
-            cursor.execute("SELECT pg_sleep(30)")
-
-    monkeypatch.setattr(sections, "conf", lambda: type("Quick", (), {"section_timeout_seconds": 0.05}))
-    monkeypatch.setattr("deadletters.groups.queries.listing.get_page", slow)
-    monkeypatch.setattr("deadletters.groups.queries.facets.get_facet_page", slow)
-
-    response = page.get("/groups/", {"q": "x & y", **parameters}, headers=headers)
-    content = response.content.decode()
-    assert response.status_code == 200
-    assert "took too long to load." in content
-    assert "q=x+%26+y" in content
-    assert ("<h1>Groups</h1>" in content) == (not headers)

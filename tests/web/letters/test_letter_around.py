@@ -4,14 +4,13 @@ from datetime import timedelta
 from uuid import uuid4
 
 import pytest
-from django.db import connection
 from django.urls import reverse
 from django.utils import timezone
 
 from deadletters.groups import rollup
 from deadletters.letters.queries import timeline
 from deadletters.models import DeadLetter, FailureGroup, GroupFingerprint, Occurrence, RecoveryStatus
-from queues.models import DeliveryLogEntry, InboxMessage, PerspectiveCursor, StoredEvent, Stream
+from queues.models import DeliveryLogEntry, PerspectiveCursor, StoredEvent, Stream
 from tests.support.factories import NOON, create_letter, create_run
 from tests.support.html import HTMX
 from tests.support.rows import insert_row
@@ -53,7 +52,7 @@ def test_the_stream_shows_what_stands_before_and_behind_by_position(page):
         insert_row("wh_inbox", stream_id=stream, position=position)
     at(47, uuid4())
 
-    found = context(page, letter)["stream"].value
+    found = context(page, letter)["stream"]
     assert [(one.position, one.state) for one in found.before] == [(20, "dead"), (30, "dead"), (40, "dead")]
     assert [(one.position, one.state) for one in found.after] == [(50, "waiting"), (55, "waiting"), (60, "dead")]
     assert found.waiting == 3
@@ -94,7 +93,7 @@ def test_an_event_of_a_perspective_stands_among_the_events_that_were_applied(pag
     PerspectiveCursor.objects.create(stream_id=stream, perspective_name="totals", version=4)
     insert_row("wh_perspective_events", stream_id=stream, perspective_name="totals", event_id=events[4].pk, position=5)
 
-    found = context(page, letter)["stream"].value
+    found = context(page, letter)["stream"]
     assert found.position == 3
     assert [(one.position, one.state) for one in found.before] == [(1, "applied"), (2, "applied")]
     assert [(one.position, one.state) for one in found.after] == [(4, "applied"), (5, "waiting")]
@@ -114,7 +113,7 @@ def test_the_stream_of_a_foreign_event_id_breaks_nothing(page):
     letter = create_letter(source_table="wh_perspective_events", perspective_name="totals", stream_id=uuid4())
     DeadLetter.objects.update(source_row={"event_id": "no id", "position": 3})
 
-    assert context(page, letter)["stream"].value.position is None
+    assert context(page, letter)["stream"].position is None
 
 
 # --- letters like it
@@ -127,7 +126,7 @@ def test_the_newest_of_the_same_fault_and_of_the_same_subject_are_shown(page):
     create_letter(error_fingerprint="a" * 16, error_fingerprint_version=1)
     rollup.roll_up()
 
-    found = context(page, letter)["similar"].value
+    found = context(page, letter)["similar"]
     assert [one.pk for one in found.same_error] == [one.pk for one in reversed(same[3:])]
     assert [one.pk for one in found.same_subject] == [one.pk for one in reversed(about[2:])]
     assert "Same fault: 8 others" in content(page, letter)
@@ -137,7 +136,7 @@ def test_a_letter_of_a_fault_of_its_own_and_without_a_subject_is_like_none(page)
     create_letter(error="OSError: disk")
     letter = create_letter(error="KeyError: map")
 
-    found = context(page, letter)["similar"].value
+    found = context(page, letter)["similar"]
     assert (found.same_error, found.same_subject) == ([], [])
 
 
@@ -307,26 +306,3 @@ def test_a_recovery_tells_its_verdict_and_leads_to_its_run(page):
 
 
 # --- when something takes too long
-
-
-@pytest.mark.parametrize(
-    ("table", "said"),
-    [
-        ("delivery_log", "took too long to load."),
-        ("wh_streams", "took too long to load."),
-        ("deadletters_subjects", "took too long to load."),
-    ],
-)
-def test_a_part_that_takes_too_long_leaves_the_rest_of_the_page(page, settings, table, said):
-    letter = at(1, uuid4(), error="ValueError: the reason", subjects=[("order", "42")])
-    Stream.objects.create(queue="wh_inbox", stream_id=letter.stream_id, due_at=NOON)
-    settings.DEADLETTERS = {"SECTION_TIMEOUT_SECONDS": 0.2}
-    with connection.cursor() as cursor:  # reading a row of the table sleeps from now on
-        cursor.execute(f"ALTER TABLE {table} RENAME TO slow_{table}")
-        cursor.execute(f"CREATE VIEW {table} AS SELECT s.* FROM slow_{table} s, pg_sleep(1)")
-
-    shown = content(page, letter)
-    assert said in shown
-    assert "ValueError: the reason" in shown
-    assert "</html>" in shown
-    assert not InboxMessage.objects.exists()

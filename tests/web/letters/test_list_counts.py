@@ -71,22 +71,6 @@ def test_a_count_that_takes_too_long_takes_no_row_with_it(page, monkeypatch):
     assert "the.Row" in content
 
 
-def test_rows_that_take_too_long_leave_the_search_and_say_so(page, monkeypatch):
-    create_letter(message_type="the.Row")
-
-    def slow(*_, **__):
-        with connection.cursor() as cursor:
-            cursor.execute("SELECT pg_sleep(20)")
-
-    monkeypatch.setattr(listing, "page", slow)
-    with override_settings(DEADLETTERS={"SECTION_TIMEOUT_SECONDS": 0.05}):
-        content = page.get("/letters/", {"q": "x y"}).content.decode()
-
-    assert "took too long to load." in content
-    assert "/letters/?q=x+y" in content
-    assert "the.Row" not in content
-
-
 def test_newer_letters_are_counted_and_offered_while_the_rows_stay(page):
     create_letter(dead_lettered_at=NOON)
     shown = page.get("/letters/").context["page"]

@@ -136,12 +136,12 @@ def test_a_paused_type_needs_no_worker(page, paused):
     a_worker()
     insert_row("wh_inbox", scheduled_for=at(minutes=-1))
     insert_row("wh_perspective_events", scheduled_for=at(minutes=-1))
-    assert page.get("/queues/workers/").context["unhandled"].value == ["by.Hand", "totals"]
+    assert page.get("/queues/workers/").context["unhandled"] == ["by.Hand", "totals"]
 
     made = SourcePause.objects.create(source="wh_inbox", paused_by="lea", **paused)
-    assert page.get("/queues/workers/").context["unhandled"].value == ["totals"]
+    assert page.get("/queues/workers/").context["unhandled"] == ["totals"]
     SourcePause.objects.filter(pk=made.pk).update(until=at(minutes=-1))
-    assert page.get("/queues/workers/").context["unhandled"].value == ["by.Hand", "totals"]
+    assert page.get("/queues/workers/").context["unhandled"] == ["by.Hand", "totals"]
 
 
 @pytest.mark.parametrize("headers", [{}, HTMX])

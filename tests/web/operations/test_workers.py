@@ -34,7 +34,7 @@ def test_workers_are_alive_by_the_clock_of_the_database_and_say_what_they_run(pa
     first, second = answer.context["workers"]
     assert (first.is_alive, first.generation, first.running.attempt) == (True, "build-9", "3")
     assert (second.instance_id, second.is_alive) == (silent.pk, False)
-    assert answer.context["unhandled"].value == ["by.Hand"]
+    assert answer.context["unhandled"] == ["by.Hand"]
     content = answer.content.decode()
     for said in ("1 is alive.", "shop.PlaceOrder", "build-9", "Silent", "No live worker handles"):
         assert said in content

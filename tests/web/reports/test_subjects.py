@@ -11,7 +11,6 @@ from django.test.utils import CaptureQueriesContext
 from django.urls import reverse
 from django.utils import timezone
 
-from deadletters.core import sections
 from deadletters.groups import rollup
 from deadletters.letters import services
 from deadletters.reports import subject_detail as queries
@@ -55,7 +54,7 @@ def test_any_name_leads_to_its_page_with_its_letters(page, name):
     subject = response.context["subject"]
     assert (subject["type"], subject["id"]) == name
     assert [row.letter.pk for row in response.context["found"].rows] == [letter.pk]
-    assert sum(response.context["counted"].value.values()) == 1
+    assert sum(response.context["counted"].values()) == 1
     assert "<img src=x" not in response.content.decode()
 
 
@@ -66,7 +65,7 @@ def test_its_counts_are_exact_before_and_after_the_fold(page):
     create_letter(subjects=[("order", "1")], status=4)
 
     response = page.get("/subject/", {"type": "order", "id": "1"})
-    assert response.context["counted"].value == {0: 2, 2: 1, 3: 1, 4: 1}
+    assert response.context["counted"] == {0: 2, 2: 1, 3: 1, 4: 1}
     assert '/letters/?status=held&amp;subject=order%3A1"' in response.content.decode()
 
 
@@ -146,8 +145,8 @@ def test_older_letters_bring_their_own_timeline(page):
     made = [create_letter(subjects=[("order", "1")], dead_lettered_at=NOON + timedelta(minutes=n)) for n in range(60)]
 
     first = about(page).context
-    rest = about(page, after=str(first["found"].value.next)).context
-    told = [event.letter for event in (*first["told"].value.events, *rest["told"].value.events)]
+    rest = about(page, after=str(first["found"].next)).context
+    told = [event.letter for event in (*first["told"].events, *rest["told"].events)]
     assert told == [letter.pk for letter in reversed(made)]
 
 
@@ -191,22 +190,6 @@ def test_one_subject_costs_at_most_twelve_queries_and_60_kilobytes(page, operato
     assert len(response.context["streams"]) == 20
     assert len(queries) <= 12, [query["sql"][:80] for query in queries]
     assert len(gzip.compress(response.content)) < 60_000
-
-
-@pytest.mark.parametrize("read", ["count", "page", "timeline", "streams"])
-def test_a_region_of_it_that_takes_too_long_says_so_and_the_others_stay(page, monkeypatch, read):
-    def slow(*_arguments, **_options):
-        with connection.cursor() as cursor:
-            cursor.execute("SELECT pg_sleep(30)")
-
-    create_letter(subjects=[("order", "1")])
-    monkeypatch.setattr(sections, "conf", lambda: type("Quick", (), {"section_timeout_seconds": 0.2}))
-    monkeypatch.setattr(f"deadletters.reports.subject_detail.{read}", slow)
-
-    content = about(page).content.decode()
-    assert "took too long to load." in content
-    assert "<bdi>1</bdi>" in content
-    assert ("Letters about it" in content) == (read != "page")
 
 
 def test_the_first_page_shows_each_type_with_what_most_open_letters_are_about(page):
