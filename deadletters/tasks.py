@@ -1,4 +1,4 @@
-"""Celery tasks of the dead letters. Each may run twice or die half-way: all state is in the rows."""
+"""Celery tasks. All state is in the database, so each task is safe to repeat or interrupt."""
 
 from celery import shared_task
 
@@ -12,39 +12,39 @@ from queues.conf import conf
 
 @shared_task(name="deadletters.roll_up_counts", ignore_result=True)
 def roll_up_counts() -> None:
-    """Fold the waiting changes of the groups' and subjects' counts."""
+    """Assign new letters to groups, and roll up the group and subject counts."""
     refingerprint.update_groups()
 
 
 @shared_task(name="deadletters.cleanup", ignore_result=True)
 def cleanup() -> None:
-    """Fingerprint anew what movers in other languages wrote; forget old trends, and forms that were not sent."""
+    """Delete old trend data and age the state of new groups."""
     rollup.cleanup()
 
 
 @shared_task(name=DISPATCHER.task, acks_late=True, ignore_result=True)
 def dispatch_runs() -> None:
-    """Take the open recovery runs on for a while, and ask for more while there is more to do."""
+    """Advance the active recovery runs. Requeues itself while work remains."""
     if dispatcher.dispatch_runs(seconds=conf().drain_seconds):
         wakeups.send(DISPATCHER)
 
 
 @shared_task(name="deadletters.sweep_recoveries", ignore_result=True)
 def sweep_recoveries() -> None:
-    """Say of recoveries without an answer that there was none."""
+    """Time out recoveries that have no outcome."""
     timeouts.sweep()
 
 
 @shared_task(name="deadletters.check_builds", ignore_result=True)
 def check_builds() -> None:
-    """Register the builds that workers report, and replay on a new one what it may have mended."""
+    """Register live builds, and recover the letters that a new build or handler may fix."""
     builds.check()
 
 
 @shared_task(name=SCHEDULER.task, acks_late=True, ignore_result=True)
 def recover_due() -> None:
-    """Bring letters in line with what people changed, then recover what is due; ask for more while there is more."""
-    aligned = apply.process_updates(seconds=conf().drain_seconds)
+    """Apply policy and group changes, then recover due letters. Requeues itself while work remains."""
+    updated = apply.process_updates(seconds=conf().drain_seconds)
     recovered = scheduler.recover_due(seconds=conf().drain_seconds)
-    if aligned.more or recovered.more:
+    if updated.has_more or recovered.has_more:
         wakeups.send(SCHEDULER)

@@ -345,6 +345,11 @@ class Migration(migrations.Migration):
                         name="wh_dead_letters_again_in_group",
                     ),
                     models.Index(
+                        django.db.models.functions.text.Left("message_type", 200),
+                        condition=models.Q(("cause", "no_handler"), ("recovery_status", 0), ("superseded_by", None)),
+                        name="wh_dead_letters_no_handler",
+                    ),
+                    models.Index(
                         condition=models.Q(
                             ("next_recovery_at__isnull", False), ("recovery_status", 0), ("superseded_by", None)
                         ),
@@ -868,6 +873,7 @@ class Migration(migrations.Migration):
                 ("rate_tokens", models.FloatField(db_default=0)),
                 ("rate_refilled_at", models.DateTimeField(null=True)),
                 ("stop_reason", models.TextField(db_default="")),
+                ("stop_params", models.JSONField(null=True)),
                 ("dispatched_at", models.DateTimeField(null=True)),
                 ("fresh_count", models.IntegerField(null=True)),
                 ("row_version", models.IntegerField(db_default=1)),
@@ -1294,7 +1300,6 @@ class Migration(migrations.Migration):
                     ),
                 ),
                 ("is_canary", models.BooleanField(db_default=False)),
-                ("is_next", models.BooleanField(db_default=True)),
                 ("cycle", models.IntegerField()),
                 ("row_version", models.IntegerField()),
                 ("fingerprint", models.CharField(max_length=16, null=True)),
@@ -1303,7 +1308,8 @@ class Migration(migrations.Migration):
                 ("deadline_at", models.DateTimeField(null=True)),
                 ("delayed_until", models.DateTimeField(null=True)),
                 ("ended_at", models.DateTimeField(null=True)),
-                ("why", models.TextField(db_default="")),
+                ("reason", models.TextField(db_default="")),
+                ("reason_params", models.JSONField(null=True)),
                 (
                     "run",
                     models.ForeignKey(
@@ -1320,7 +1326,7 @@ class Migration(migrations.Migration):
                 "indexes": [
                     models.Index(fields=["run", "state", "place"], name="deadletters_items_state"),
                     models.Index(
-                        condition=models.Q(("is_next", True), ("state", "waiting")),
+                        condition=models.Q(("state", "waiting")),
                         fields=["run", "-is_canary", "place"],
                         name="deadletters_items_next",
                     ),

@@ -24,6 +24,7 @@ FILES = [
     "replays.sql",
     "schedule.sql",
     "runs.sql",
+    "timeouts.sql",
     "visits.sql",
 ]
 

@@ -232,6 +232,12 @@ class DeadLetter(models.Model):
                 fields=["error_fingerprint", "error_fingerprint_version", "-dead_lettered_at", "-dead_letter_id"],
                 condition=Q(deaths__gt=1, recovery_status=RecoveryStatus.PENDING, superseded_by=None),
             ),
+            # For recovering letters when their handler appears.
+            models.Index(
+                Left("message_type", TYPE_PREFIX),
+                name="wh_dead_letters_no_handler",
+                condition=Q(cause="no_handler", recovery_status=0, superseded_by=None),
+            ),
             # For the scheduler. Held, closed and unscheduled letters do not slow down its scan.
             models.Index(
                 name="wh_dead_letters_due",

@@ -9,6 +9,7 @@ from django.db.models.lookups import Exact
 from django.urls import reverse
 from django.utils.translation import gettext_lazy
 
+from deadletters.models.reasons import ItemReason, StopReason, format_reason
 from queues.core.outcomes import Cause, FailureReason
 from queues.models.fields import timestamps_in_range
 
@@ -144,7 +145,8 @@ class RecoveryRun(models.Model):
     wave = models.IntegerField(db_default=0)
     rate_tokens = models.FloatField(db_default=0)
     rate_refilled_at = models.DateTimeField(null=True)
-    stop_reason = models.TextField(db_default="")
+    stop_reason = models.TextField(db_default="")  # A StopReason code.
+    stop_params = models.JSONField(null=True)
     dispatched_at = models.DateTimeField(null=True)
     fresh_count = models.IntegerField(null=True)
     row_version = models.IntegerField(db_default=1)
@@ -215,6 +217,11 @@ class RecoveryRun(models.Model):
     def get_absolute_url(self) -> str:
         return reverse("deadletters:run_detail", args=[self.pk])
 
+    @property
+    def stop_message(self) -> str:
+        """The translated stop reason, or an empty string."""
+        return format_reason(StopReason, self.stop_reason, self.stop_params)
+
 
 class ItemState(models.TextChoices):
     """The state of one letter in a run. All states except `WAITING` and `SENT` are final."""
@@ -236,7 +243,7 @@ class RecoveryItem(models.Model):
 
     Attributes:
         is_canary: The letter is in the trial batch that is sent first.
-        is_next: No earlier item of the same stream is outstanding in this run.
+        reason: An `ItemReason` code. `reason_params` holds the parameters of its label.
         delayed_until: Set if the handler postponed the message with `Delay`.
     """
 
@@ -247,7 +254,6 @@ class RecoveryItem(models.Model):
     stream_id = models.UUIDField(null=True)
     state = models.TextField(choices=ItemState, db_default=ItemState.WAITING)
     is_canary = models.BooleanField(db_default=False)
-    is_next = models.BooleanField(db_default=True)
     cycle = models.IntegerField()
     row_version = models.IntegerField()
     fingerprint = models.CharField(max_length=16, null=True)
@@ -256,7 +262,8 @@ class RecoveryItem(models.Model):
     deadline_at = models.DateTimeField(null=True)
     delayed_until = models.DateTimeField(null=True)
     ended_at = models.DateTimeField(null=True)
-    why = models.TextField(db_default="")
+    reason = models.TextField(db_default="")
+    reason_params = models.JSONField(null=True)
 
     class Meta:
         db_table = "deadletters_recovery_items"
@@ -289,9 +296,9 @@ class RecoveryItem(models.Model):
             models.Index(
                 name="deadletters_items_next",
                 fields=["run", "-is_canary", "place"],
-                condition=Q(state=ItemState.WAITING, is_next=True),
+                condition=Q(state=ItemState.WAITING),
             ),
-            # For finding the next item of a stream.
+            # For skipping the rest of a stream after a timeout.
             models.Index(
                 name="deadletters_items_stream",
                 fields=["run", "stream_id", "place"],
@@ -300,6 +307,11 @@ class RecoveryItem(models.Model):
             # For timing out items that have no outcome.
             models.Index(name="deadletters_items_overdue", fields=["deadline_at"], condition=Q(state=ItemState.SENT)),
         ]
+
+    @property
+    def reason_message(self) -> str:
+        """The translated reason, or an empty string."""
+        return format_reason(ItemReason, self.reason, self.reason_params)
 
 
 class Generation(models.Model):

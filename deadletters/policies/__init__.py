@@ -1,0 +1,1 @@
+"""Recovery policies: which dead letters are recovered automatically, when and how often."""

@@ -1,10 +1,11 @@
-"""Bringing open letters in line with a policy or a group that changed, and new letters of held groups with their group.
+"""Apply a changed policy or group hold to existing letters.
 
-A pass is a row that is written with the change; whoever steps it goes on where the last one ended.
+The transaction that makes the change also creates a `PolicyUpdateJob`. The job stores a cursor, so any worker can
+continue it.
 """
 
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from uuid import UUID
@@ -13,115 +14,122 @@ from django.db import transaction
 from django.db.models import F
 
 from deadletters.core import wakeups
-from deadletters.models import PolicyUpdateJob
+from deadletters.models import DeadLetter, Disposition, PolicyUpdateJob
 from deadletters.policies import decisions, queries
 from deadletters.policies.decisions import Candidate, LetterDecision
-from deadletters.policies.rules import Decision, Disposition, Policy, decide, next_check_time, policy_for
+from deadletters.policies.rules import Decision, Policy, decide
 from queues.store.controls import database_now
 
 BATCH_ROWS = 1_000
-"""Letters that one transaction looks at."""
-LATELY = timedelta(minutes=15)
-"""New letters of held groups are looked for among those that died since."""
-HELD_GROUPS = 1_000
+"""Letters per transaction."""
+NEW_LETTER_WINDOW = timedelta(minutes=15)
+"""How far back to search for new letters in held groups."""
+MAX_HELD_GROUPS = 1_000
+
+
+@dataclass(frozen=True, kw_only=True)
+class ScanResult:
+    """The number of letters checked, and whether the time ran out before the scan was complete."""
+
+    scanned: int
+    has_more: bool
 
 
 def enqueue_policy_update(cause: str, reason: int | None) -> None:
-    """Ask for a pass over the open letters of a policy; to be called in the transaction that changes it."""
+    """Create a job for a policy's open letters. Call this in the transaction that changes the policy."""
     PolicyUpdateJob.objects.create(cause=cause, failure_reason=reason)
     wakeups.wake_scheduler()
 
 
 def enqueue_group_update(group_id: UUID) -> None:
-    """Ask for a pass over the open letters of a group, and begin with it; call it in the transaction of the change."""
-    asked = PolicyUpdateJob.objects.create(group_id=group_id)
-    _go_on(PolicyUpdateJob.objects.get(pk=asked.pk))
+    """Create a job for a group's letters and run its first batch. Call this in the transaction of the change."""
+    _process_batch(PolicyUpdateJob.objects.create(group_id=group_id))
     wakeups.wake_scheduler()
 
 
-@dataclass(frozen=True, kw_only=True)
-class ScanResult:
-    """How many letters were looked at, and whether the time was up before all were."""
-
-    looked_at: int
-    more: bool
-
-
 def process_updates(*, seconds: float) -> ScanResult:
-    """Hold what died lately in held groups, then go on with passes, for about so long."""
-    until = time.monotonic() + seconds
-    looked_at = 0
-    for one in (_hold_new_letters, _step_once):
-        while (batch := one()) is not None:
-            looked_at += batch
-            if time.monotonic() >= until:
-                return ScanResult(looked_at=looked_at, more=True)
-    return ScanResult(looked_at=looked_at, more=False)
+    """Hold new letters in held groups, then work on the pending jobs, for about `seconds`."""
+    deadline = time.monotonic() + seconds
+    scanned = 0
+    while count := _apply_to_unlocked(
+        queries.find_new_in_held_groups(within=NEW_LETTER_WINDOW, max_groups=MAX_HELD_GROUPS, limit=BATCH_ROWS)
+    ):
+        scanned += count
+        if time.monotonic() >= deadline:
+            return ScanResult(scanned=scanned, has_more=True)
+
+    # Group jobs come first, because a hold is more urgent than a new cooldown.
+    jobs = PolicyUpdateJob.objects.select_for_update(skip_locked=True).order_by(
+        F("group_id").asc(nulls_last=True), "id"
+    )
+    deferred: set[int] = set()
+    while True:
+        with transaction.atomic():
+            job = jobs.exclude(pk__in=deferred).first()
+            if job is None:
+                return ScanResult(scanned=scanned, has_more=False)
+            count, is_complete = _process_batch(job)
+        scanned += count
+        if not is_complete:
+            deferred.add(job.pk)
+        if time.monotonic() >= deadline:
+            return ScanResult(scanned=scanned, has_more=True)
+
+
+def _process_batch(job: PolicyUpdateJob) -> tuple[int, bool]:
+    """Process a job's next batch. Return the number of letters checked, and False if some were locked."""
+    if job.group_id and (stale := queries.find_stale_group_holds(job.group_id, BATCH_ROWS)):
+        count = _apply_to_unlocked(stale)
+        return count, count == len(stale)
+
+    after = (job.cursor_at, job.cursor_id) if job.cursor_at and job.cursor_id else None
+    if job.group_id:
+        batch = queries.scan_by_group(job.group_id, after=after, limit=BATCH_ROWS)
+    else:
+        batch = queries.scan_by_cause(job.cause or "", job.failure_reason, after=after, limit=BATCH_ROWS)
+    if batch.cursor is None:
+        job.delete()
+        return 0, True
+    count = _apply_to_unlocked(batch.ids)
+    if count < len(batch.ids):
+        return count, False  # The cursor stays, so the batch is repeated later.
+    job.cursor_at, job.cursor_id = batch.cursor
+    job.save(update_fields=["cursor_at", "cursor_id"])
+    return count, True
 
 
 @transaction.atomic
-def _hold_new_letters() -> int | None:
-    """Hold what died lately in groups that are held; None: nothing did."""
-    found = queries.new_in_held_groups(within=LATELY, groups=HELD_GROUPS, limit=BATCH_ROWS)
-    return apply_policies(found) if found else None
-
-
-@transaction.atomic
-def _step_once() -> int | None:
-    """Look at one batch of a pass, those of groups first; None: there is no pass, or others are at all of them."""
-    waiting = PolicyUpdateJob.objects.select_for_update(skip_locked=True)
-    found = waiting.order_by(F("group_id").asc(nulls_last=True), "id").first()
-    return None if found is None else _go_on(found)
-
-
-def _go_on(found: PolicyUpdateJob) -> int:
-    if found.group_id is not None and (left := queries.held_after_their_group(found.group_id, BATCH_ROWS)):
-        return apply_policies(left)
-    part = _part_of(found)
-    if part.last is None:
-        PolicyUpdateJob.objects.filter(pk=found.pk).delete()
-        return 0
-    cursor_at, cursor_id = part.last
-    PolicyUpdateJob.objects.filter(pk=found.pk).update(cursor_at=cursor_at, cursor_id=cursor_id)
-    return apply_policies(part.ids)
-
-
-def _part_of(found: PolicyUpdateJob) -> queries.Part:
-    after = (found.cursor_at, found.cursor_id) if found.cursor_at and found.cursor_id else None
-    if found.group_id is not None:
-        return queries.not_ended_of(found.group_id, after=after, limit=BATCH_ROWS)
-    return queries.open_of(found.cause or "", found.failure_reason, after=after, limit=BATCH_ROWS)
+def _apply_to_unlocked(ids: Sequence[UUID]) -> int:
+    unlocked = DeadLetter.objects.filter(pk__in=ids).select_for_update(skip_locked=True)
+    return apply_policies(list(unlocked.values_list("pk", flat=True)))
 
 
 def apply_policies(ids: Sequence[UUID]) -> int:
-    """Bring letters in line with their groups and policies as they are now; return how many were looked at.
+    """Update letters to match the current policies and group holds, and return the number checked.
 
-    What a person decided about a letter itself stays. Locks the letters for the caller's transaction.
+    An operator's decision on an individual letter is preserved. Locks the letters until the transaction ends.
     """
     if not ids:
         return 0
-    decisions.lock(ids)
-    policies, now = decisions.policies(), database_now()
-    decided = (aligned(letter, policies, now) for letter in decisions.load_candidates(ids))
-    decisions.save_decisions([one for one in decided if one is not None])
+    locked = list(DeadLetter.objects.filter(pk__in=ids).order_by("pk").select_for_update().values_list("pk", flat=True))
+    policies, now = decisions.load_policies(), database_now()
+    updates = (_get_update(letter, letter.find_policy(policies), now) for letter in decisions.load_candidates(locked))
+    decisions.save_decisions([update for update in updates if update is not None])
     return len(ids)
 
 
-def aligned(letter: Candidate, policies: Iterable[Policy], now: datetime) -> LetterDecision | None:
-    """Return what is to be written of a letter so that it is as its group and policy have it; None: nothing."""
-    policy = policy_for(letter.cause, letter.reason, policies)
-    next_at = next_check_time(letter.facts, policy, died_at=letter.died_at, spread=letter.spread, now=now)
-    decision = decide(replace(letter.facts, next_recovery_at=next_at), policy, now=now)
+def _get_update(letter: Candidate, policy: Policy, now: datetime) -> LetterDecision | None:
+    """Return the decision to save, or None if the letter is up to date."""
+    check_at = letter.next_check_time(policy, now)
+    decision = decide(replace(letter.state, next_recovery_at=check_at), policy, now=now)
     match decision:
         case Decision.DUE | Decision.WAIT:
-            is_so = letter.facts.next_recovery_at == next_at or letter.facts.disposition != Disposition.NONE
-            return None if is_so else LetterDecision(letter=letter, decision=decision, next_recovery_at=next_at)
-        case Decision.NEVER:
-            is_so = letter.facts.next_recovery_at is None
-            return None if is_so else LetterDecision(letter=letter, decision=decision)
-        case Decision.GROUP_RELEASE:
-            return LetterDecision(
-                letter=letter, decision=decision, next_recovery_at=next_at if policy.automatic else None
-            )
+            if letter.state.next_recovery_at == check_at or letter.state.disposition != Disposition.NONE:
+                return None
+            return LetterDecision(letter=letter, decision=decision, next_recovery_at=check_at)
+        case Decision.NEVER if letter.state.next_recovery_at is None:
+            return None
+        case Decision.GROUP_RELEASE if policy.automatic:
+            return LetterDecision(letter=letter, decision=decision, next_recovery_at=check_at)
         case _:
             return LetterDecision(letter=letter, decision=decision)

@@ -1,155 +1,121 @@
-"""Builds that were deployed, and their replays: what may be mended by a new build gets one free attempt on it.
+"""Register deployed builds and replay dead letters on new ones.
 
-A build is new to its service when no process of the service has reported it before; a restart and a return to an
-older build are nothing new. The first build of a service ships nothing: it is only registered, unless letters wait
-that died on another one. For each group with something to replay one run begins, its canary first, each group some
-seconds after the one before. What the older build's workers still kill while it is replaced is looked at once more
-when they are gone; a group is replayed on a build once.
+A new build may have fixed an error, so each eligible group gets one *replay* run on it, with a canary. A restart or
+a rollback is not a new build. During a rolling deployment the old workers can still dead-letter messages, so the
+groups are checked once more when those workers are gone. `sql/replays.sql` defines which letters are eligible.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+import json
+from collections.abc import Sequence
 from datetime import timedelta
-from typing import Any
 from uuid import UUID
 
 import structlog
 from django.core.exceptions import ValidationError
-from django.db import transaction
-from django.db.models import F
-from django.db.models.functions import Coalesce, Now
-from django.utils import timezone
+from django.db import connection, transaction
+from django.db.models.functions import Now
 
 from deadletters.audit.log import Actor
 from deadletters.core.exceptions import error_message
 from deadletters.filters.selection import Replay
 from deadletters.groups import refingerprint
 from deadletters.models import Generation, RecoveryRun, RunKind
-from deadletters.recovery import services
+from deadletters.recovery import missing_handlers, services
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import replays
 from queues import heartbeat
-from queues.store.workers import Build
+from queues.store.controls import database_now
 
 log = structlog.get_logger(__name__)
 
-PAGE_GROUPS = 200
-"""Groups that one transaction looks at."""
-
-FIXED_GROUPS = 200
-"""Groups marked fixed in a build that runs already, whose replays one check begins."""
-
+GROUPS_PER_TRANSACTION = 200
 STAGGER_SECONDS = 5.0
+"""Interval between the starts of a build's replay runs."""
 MAX_STAGGER_SECONDS = 3600.0
-"""How long after the one before the next group starts, and how long after the first one any does."""
-
-MAX_BUILD = 200
-"""Characters of a build's and a service's name."""
+MAX_NAME_LENGTH = 200
 
 
 def check() -> int:
-    """Register the builds of the live processes and go on with their replays; return how many runs began.
+    """Register the builds of live workers and start the recoveries that they make possible.
 
-    Any number of processes may check at once, and each may die at any point: the next check goes on.
+    Safe to call concurrently. If a check is interrupted, the next one continues its work.
+
+    Returns:
+        The number of runs started.
     """
-    live = register_all(heartbeat.get_live_builds())
-    refingerprint.update_groups()  # a group is not there before its first death is folded
-    begun = sum(_replay(generation_id, live) for generation_id in replays.due(live))
-    builds = Generation.objects.filter(pk__in=live).order_by("build").values_list("build", flat=True).distinct()
-    return begun + sum(_replay_fixed(build) for build in builds)
-
-
-def register_all(builds: Iterable[Build]) -> Sequence[int]:
-    """Register builds and return their ids; one without a name is logged as an error and left out."""
-    known: list[Mapping[str, Any]] = []
-    for build in builds:
+    live_ids = []
+    for build in heartbeat.get_live_builds():
         try:
-            known.append(_checked(build))
-        except ValidationError as exc:
-            log.error("build_not_registered", service=build.service, error=error_message(exc))
-    return replays.register(known) if known else []
-
-
-def register(*, service: str, build: str, types: Sequence[str], perspectives: Sequence[str] = ()) -> int:
-    """Register one build, or note that it is still there, and return its id; raises ValidationError."""
-    reported = Build(service=service, name=build, types=types, perspectives=perspectives)
-    (generation_id,) = replays.register([_checked(reported)])
-    return generation_id
-
-
-def _checked(build: Build) -> Mapping[str, Any]:
-    if not build.name or not build.name.strip():
-        raise ValidationError(
-            f"The build of service {build.service[:MAX_BUILD]!r} has no name: it sets no GENERATION.",
-            code="invalid_build",
-        )
-    for name, text in (("its own name", build.service), ("the name", build.name)):
-        if not 1 <= len(text) <= MAX_BUILD:
-            raise ValidationError(
-                f"The build of service {build.service[:MAX_BUILD]!r} cannot be kept: {name} must have 1 to {MAX_BUILD} characters.",
-                code="invalid_build",
+            live_ids.append(
+                register(service=build.service, build=build.name, types=build.types, perspectives=build.perspectives)
             )
-    return {
-        "service": build.service,
-        "build": build.name,
-        "types": list(build.types),
-        "perspectives": list(build.perspectives),
-    }
+        except ValidationError as error:
+            log.error("build_not_registered", service=build.service, error=error_message(error))
+    refingerprint.update_groups()  # Creates the groups of new letters.
+
+    started = sum(_replay_build(generation_id, live_ids) for generation_id in replays.builds_to_replay(live_ids))
+    # A group can be marked as fixed in a build that has already been replayed.
+    for name in Generation.objects.filter(pk__in=live_ids).order_by("build").values_list("build", flat=True).distinct():
+        with transaction.atomic():
+            started += _start_replays(replays.fixed_groups_to_replay(name, GROUPS_PER_TRANSACTION), name)
+    if missing_handlers.start_recovery():
+        started += 1
+    return started
 
 
-def _replay(generation_id: int, live: Sequence[int]) -> int:
-    """Begin the runs of a build, page by page; return how many. Somebody else at work at it: none."""
-    begun, after = 0, replays.FIRST
+def register(*, service: str, build: str | None, types: Sequence[str], perspectives: Sequence[str] = ()) -> int:
+    """Create or refresh the `Generation` row of a build, and return its id.
+
+    Raises:
+        ValidationError: The service or build name is missing or too long.
+    """
+    if not build or not build.strip():
+        raise ValidationError(f"Service {service!r} reports no build name. Set GENERATION.", code="required")
+    if not service or max(len(service), len(build)) > MAX_NAME_LENGTH:
+        raise ValidationError(f"Service and build names must have 1 to {MAX_NAME_LENGTH} characters.", code="length")
+    row = {"service": service, "build": build, "types": list(types), "perspectives": list(perspectives)}
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT id FROM deadletters_register_generations(%s)", [json.dumps([row])])
+        return int(cursor.fetchone()[0])
+
+
+def _replay_build(generation_id: int, live_ids: Sequence[int]) -> int:
+    """Start a build's replay runs, unless another process is doing so. Return the number started."""
+    queryset = Generation.objects.filter(pk=generation_id)
+    started = 0
+    cursor: UUID | None = None
     while True:
         with transaction.atomic():
-            row = Generation.objects.select_for_update(skip_locked=True).filter(pk=generation_id).first()
-            if row is None or generation_id not in replays.due(live):
-                return begun
-            page = replays.groups_to_replay(row.build, after, PAGE_GROUPS)
-            begun += _begin_all(page.group_ids, row.build)
-            _note(row, has_begun=bool(page.group_ids), has_ended=page.last is None)
-        if page.last is None:
-            return begun
-        after = page.last
+            generation = queryset.select_for_update(skip_locked=True).first()
+            if generation is None or generation_id not in replays.builds_to_replay(live_ids):
+                return started
+            group_ids, cursor = replays.groups_to_replay(generation.build, cursor, GROUPS_PER_TRANSACTION)
+            started += _start_replays(group_ids, generation.build)
+            if group_ids:
+                queryset.filter(replay_begun_at=None).update(replay_begun_at=Now())
+            if cursor is None:
+                queryset.update(replay_ended_at=Now())
+                log.info("build_replayed", service=generation.service, build=generation.build)
+                return started
 
 
-def _note(row: Generation, *, has_begun: bool, has_ended: bool) -> None:
-    noted: dict[str, Any] = {}
-    if has_begun:
-        noted["replay_begun_at"] = Coalesce(F("replay_begun_at"), Now())
-    if has_ended:
-        noted["replay_ended_at"] = Now()
-        log.info("build_replayed", service=row.service, build=row.build)
-    if noted:
-        Generation.objects.filter(pk=row.pk).update(**noted)
-
-
-def _replay_fixed(build: str) -> int:
-    """Begin the runs of groups that were marked fixed in a build after it was replayed."""
-    with transaction.atomic():
-        return _begin_all(replays.fixed_groups_to_replay(build, FIXED_GROUPS), build)
-
-
-def _begin_all(group_ids: Sequence[UUID], build: str) -> int:
-    """Begin a run for each group, unless somebody did; return how many began."""
+def _start_replays(group_ids: Sequence[UUID], build: str) -> int:
     if not group_ids:
         return 0
-    number = RecoveryRun.objects.filter(kind=RunKind.REPLAY, generation=build).count()
-    begun = 0
+    existing = RecoveryRun.objects.filter(kind=RunKind.REPLAY, generation=build).count()
+    now = database_now()
+    started = 0
     for group_id in group_ids:
-        begun += _begin(group_id, build, number + begun)
-    return begun
-
-
-def _begin(group_id: UUID, build: str, number: int) -> bool:
-    """Begin one run, so much later the more groups of the build began before it."""
-    wait = timedelta(seconds=min(number * STAGGER_SECONDS, MAX_STAGGER_SECONDS))
-    run_id = services.start_automatic(
-        kind=RunKind.REPLAY,
-        scope=Replay(group_id=group_id, build=build),
-        plan=Plan(),
-        by=Actor(name=f"build {build}"),
-        group_id=group_id,
-        generation=build,
-        starts_at=timezone.now() + wait,
-    )
-    return run_id is not None
+        delay = min((existing + started) * STAGGER_SECONDS, MAX_STAGGER_SECONDS)
+        run_id = services.start_automatic(
+            kind=RunKind.REPLAY,
+            scope=Replay(group_id=group_id, build=build),
+            plan=Plan(),
+            by=Actor(name=f"build {build}"),
+            group_id=group_id,
+            generation=build,
+            starts_at=now + timedelta(seconds=delay),
+        )
+        if run_id is not None:
+            started += 1
+    return started

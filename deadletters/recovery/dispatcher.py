@@ -1,11 +1,12 @@
-"""The stepper: takes open runs on, a small transaction at a time, so that any worker goes on where one was killed.
+"""Advance recovery runs, one short transaction (a *step*) at a time.
 
-A run is locked while it is stepped, before any letter. Everything that it knows is in its row and its items.
+All state is in the run and its items, so any worker can continue after a crash. A step locks the run before any
+of its letters.
 """
 
 import time
-from dataclasses import dataclass
-from datetime import timedelta
+from dataclasses import dataclass, field
+from datetime import datetime
 from uuid import UUID
 
 import structlog
@@ -15,186 +16,186 @@ from django.db.models import F, Q, QuerySet
 from django.db.models.functions import Now
 from django.utils import translation
 
-from deadletters.core import wakeups as steps
 from deadletters.core.exceptions import error_message
-from deadletters.models import RecoveryRun, RunState
-from deadletters.recovery import store as writing
+from deadletters.core.wakeups import wake_dispatcher_after
+from deadletters.models import ItemState, RecoveryRun, RunState
+from deadletters.models.reasons import StopReason
+from deadletters.recovery import store
 from deadletters.recovery.plan import Plan
-from deadletters.recovery.snapshot import freeze
-from deadletters.recovery.standings import Counts, Standing
+from deadletters.recovery.queries import runs
+from deadletters.recovery.snapshot import take_snapshot
 from queues import wakeups
 from queues.store.controls import database_now
 
 log = structlog.get_logger(__name__)
 
 MAX_ITEMS_PER_STEP = 1_000
-"""Letters that one transaction sends."""
-PACE_SECONDS = 0.5
-"""The shortest wait for what a rate allows next; less than the second for which that is saved up."""
+MIN_WAKEUP_SECONDS = 0.5
+"""Shortest interval between the steps of a rate-limited run. The token bucket holds one second, so none are lost."""
+COUNT_CACHE_SECONDS = 1.0
+
+
+@dataclass(kw_only=True)
+class ItemCounts:
+    """A run's item counts, cached briefly so that a large run is not recounted for every step.
+
+    Attributes:
+        in_flight: Sent items without an outcome, excluding the delayed ones.
+        delayed: Sent items whose handler raised `Delay`. Other items replace them in their batch.
+        completed: Sent items with an outcome, including the failed ones.
+        run_timestamp: The run's `dispatched_at` after our last step. It differs if another process has taken a step.
+    """
+
+    waiting: int
+    in_flight: int
+    delayed: int
+    completed: int
+    failed: int
+    run_timestamp: datetime | None = None
+    counted_at: float = field(default_factory=time.monotonic)
+
+    @classmethod
+    def load(cls, run: RecoveryRun) -> "ItemCounts":
+        totals = runs.count_items(run.pk)
+        delayed = run.items.filter(state=ItemState.SENT, delayed_until__isnull=False).count()
+        failed = totals[ItemState.FAILED_AGAIN] + totals[ItemState.FAILED_DIFFERENTLY] + totals[ItemState.NO_ANSWER]
+        return cls(
+            waiting=totals[ItemState.WAITING],
+            in_flight=totals[ItemState.SENT] - delayed,
+            delayed=delayed,
+            completed=failed + totals[ItemState.RECOVERED],
+            failed=failed,
+        )
+
+    def is_current(self, run: RecoveryRun) -> bool:
+        return self.run_timestamp == run.dispatched_at and time.monotonic() - self.counted_at < COUNT_CACHE_SECONDS
+
+    def capacity(self, plan: Plan, batch: int) -> int:
+        """Return how many more items the in-flight limit and the current batch allow."""
+        capacity = plan.in_flight - self.in_flight
+        limit = plan.cumulative_limit(batch)
+        return capacity if limit is None else min(capacity, limit - self.in_flight - self.completed)
+
+
+CountCache = dict[UUID, ItemCounts]
 
 
 def dispatch_runs(seconds: float) -> bool:
-    """Step the open runs in turn until nothing can be done now, or the time is up; return whether there was more.
-
-    Runs that another process steps are passed over.
-    """
-    until = time.monotonic() + seconds
+    """Advance the due runs in turn until all are idle. Return True if `seconds` passed first."""
+    deadline = time.monotonic() + seconds
     idle: set[UUID] = set()
-    counts = Counts()
-    while time.monotonic() < until:
-        stepped = _step_next(idle, counts)
-        if stepped is None:
+    cache: CountCache = {}
+    while time.monotonic() < deadline:
+        if not _dispatch_next(idle, cache):
             return False
-        if not stepped.did_something:
-            idle.add(stepped.run_id)
     return True
 
 
 def dispatch_run(run_id: UUID) -> None:
-    """Step one run once, in the caller's transaction, unless another process does."""
-    run = _open_runs().filter(pk=run_id).first()
-    if run is not None:
-        _step(run, Counts())
+    """Take one step of a run in the caller's transaction, unless another process has locked the run."""
+    if run := _lock_due_runs().filter(pk=run_id).first():
+        _step(run, {})
 
 
-@dataclass(frozen=True, kw_only=True)
-class _Stepped:
-    run_id: UUID
-    did_something: bool
-
-
-@transaction.atomic
-def _step_next(idle: set[UUID], counts: Counts) -> _Stepped | None:
-    """Step the run whose last step is the longest ago; None = there is none to step."""
-    waiting = _open_runs().exclude(pk__in=idle).order_by(F("dispatched_at").asc(nulls_first=True), "run_id")
-    run = waiting.first()
-    if run is None:
-        return None
-    did_something = _step_alone(run, counts)
-    dispatched_at = database_now()
-    RecoveryRun.objects.filter(pk=run.pk).update(dispatched_at=dispatched_at)
-    counts.stamp(run.run_id, dispatched_at)
-    return _Stepped(run_id=run.run_id, did_something=did_something)
-
-
-def _step_alone(run: RecoveryRun, counts: Counts) -> bool:
-    """Step a run; where that fails nothing of it is kept, the other runs go on, and it is tried again later."""
-    try:
-        with transaction.atomic():
-            return _step(run, counts)
-    except Exception as exc:
-        counts.forget(run.run_id)
-        log.exception("recovery_run_not_stepped", run_id=str(run.run_id), error=str(exc)[:200])
-        return False
-
-
-def _open_runs() -> QuerySet[RecoveryRun]:
+def _lock_due_runs() -> QuerySet[RecoveryRun]:
     is_due = Q(state__in=[RunState.FREEZING, RunState.RUNNING]) | Q(state=RunState.READY, starts_at__lte=Now())
     return RecoveryRun.objects.select_for_update(skip_locked=True).filter(is_due)
 
 
-def _step(run: RecoveryRun, counts: Counts) -> bool:
-    """Do the next thing for a run; return whether there was one."""
-    if run.stop_reason:
-        return _go_on_stopping(run)
-    if run.state == RunState.FREEZING:
-        return freeze(run)
-    try:
-        with translation.override(None):  # what is wrong with it is stored
-            plan = Plan.from_json(run.plan)
-    except ValidationError as exc:
-        writing.change(run.run_id, stop_reason=f"stopped: its plan is not understood: {error_message(exc)}")
-        return True
-    if run.state == RunState.READY:
-        writing.mark_canaries(run.run_id, plan.canary)
-        writing.change(run.run_id, state=RunState.RUNNING, started_at=Now())
-        return True
-    return _go_on(run, plan, counts)
-
-
-def _go_on_stopping(run: RecoveryRun) -> bool:
-    if not writing.skip_waiting(run.run_id, f"not sent: {run.stop_reason}"):
-        writing.end(run.run_id, RunState.STOPPED, run.stop_reason)
-    return True
-
-
-def _go_on(run: RecoveryRun, plan: Plan, counts: Counts) -> bool:
-    """Send on what is known of the run for a second; whatever else there is to decide is decided by a count."""
-    known = counts.known(run)
-    if known is not None and _room(run, plan, known) > 0 and known.waiting > 0:
-        return _send(run, plan, known, counts)
-    standing = counts.count(run)
-    is_canary = _is_canary(run, plan)
-    counts_alone = is_canary and standing.is_answered and (standing.sent >= plan.canary or not standing.waiting)
-    if plan.stops(failed=standing.failed, answered=standing.answered, is_canary=counts_alone):
-        return _stop(run, standing, is_canary=is_canary)
-    if not standing.waiting:
-        return standing.in_flight == 0 and _finish(run)
-    limit = plan.limit_of_wave(run.wave)
-    if limit is not None and standing.sent >= limit:
-        return standing.is_answered and _next_wave(run)
-    return _send(run, plan, standing, counts)
-
-
-def _is_canary(run: RecoveryRun, plan: Plan) -> bool:
-    return plan.canary > 0 and run.wave == 0
-
-
-def _room(run: RecoveryRun, plan: Plan, standing: Standing) -> int:
-    """Return how many more letters may be out."""
-    room = plan.in_flight - (standing.in_flight - standing.delayed)
-    limit = plan.limit_of_wave(run.wave)
-    return room if limit is None else min(room, limit - standing.sent)
-
-
-def _stop(run: RecoveryRun, standing: Standing, *, is_canary: bool) -> bool:
-    what = "canaries" if is_canary else "answers"
-    why = f"stopped itself: {standing.failed:,} of {standing.answered:,} {what} were failures"
-    writing.change(run.run_id, stop_reason=why)
-    log.warning("recovery_run_stopped", run_id=str(run.run_id), why=why)
-    return True
-
-
-def _finish(run: RecoveryRun) -> bool:
-    writing.end(run.run_id, RunState.FINISHED, "")
-    log.info("recovery_run_finished", run_id=str(run.run_id))
-    return True
-
-
-def _next_wave(run: RecoveryRun) -> bool:
-    writing.change(run.run_id, wave=F("wave") + 1)
-    return True
-
-
-def _send(run: RecoveryRun, plan: Plan, standing: Standing, counts: Counts) -> bool:
-    """Send as many letters as there is room, and as the rate allows; wake their drainers."""
-    tokens = _tokens(run, plan)
-    at_most = min(_room(run, plan, standing), MAX_ITEMS_PER_STEP, int(tokens) if plan.rate else MAX_ITEMS_PER_STEP)
-    if at_most < 1:
+@transaction.atomic
+def _dispatch_next(idle: set[UUID], cache: CountCache) -> bool:
+    """Step the run that has waited longest, and add it to `idle` if it had no work. Return False if there is none."""
+    run = _lock_due_runs().exclude(pk__in=idle).order_by(F("dispatched_at").asc(nulls_first=True), "run_id").first()
+    if run is None:
         return False
-    sent = writing.send(
-        run,
-        at_most,
-        deadline=timedelta(seconds=plan.deadline_seconds),
-        include_held=plan.include_held,
-        as_canary=_is_canary(run, plan),
-    )
-    count = sum(number for source, number in sent.items() if source)
-    counts.note(run, standing, sent=count, skipped=sent.get("", 0))
+    try:
+        with transaction.atomic():
+            progressed = _step(run, cache)
+    except Exception as error:  # One broken run must not stop the others. The next task retries it.
+        log.exception("recovery_step_failed", run_id=str(run.pk), error=str(error)[:200])
+        progressed = False
+    now = database_now()
+    RecoveryRun.objects.filter(pk=run.pk).update(dispatched_at=now)
+    if not progressed:
+        idle.add(run.pk)
+    elif run.pk in cache:
+        cache[run.pk].run_timestamp = now
+    return True
+
+
+def _step(run: RecoveryRun, cache: CountCache) -> bool:
+    """Take the next step of a locked run. Return False if the run has to wait."""
+    if run.stop_reason:
+        store.withdraw_blocked_items(run.pk)
+        if not store.skip_waiting_items(run.pk):
+            store.end_run(run.pk, RunState.STOPPED)
+        return True
+    if run.state == RunState.FREEZING:
+        take_snapshot(run)
+        return True
+    with translation.override("en"):  # The error is stored, so it must not depend on the current user's language.
+        try:
+            plan = Plan.from_json(run.plan)
+        except ValidationError as error:
+            store.set_stop_reason(run.pk, StopReason.INVALID_PLAN, error=error_message(error))
+            return True
+    if run.state == RunState.READY:
+        store.mark_canaries(run.pk, plan.canary)
+        store.update_run(run.pk, state=RunState.RUNNING, started_at=Now())
+        return True
+    return _step_running(run, plan, cache)
+
+
+def _step_running(run: RecoveryRun, plan: Plan, cache: CountCache) -> bool:
+    # Cached counts miss recent outcomes and so understate the capacity. They are safe for sending, but nothing else.
+    counts = cache.get(run.pk)
+    if counts and counts.is_current(run) and counts.waiting > 0 and counts.capacity(plan, run.wave) > 0:
+        return _send(run, plan, counts)
+
+    store.withdraw_blocked_items(run.pk)
+    counts = cache[run.pk] = ItemCounts.load(run)
+    limit = plan.cumulative_limit(run.wave)
+    batch_complete = not counts.in_flight and (not counts.waiting or (limit is not None and counts.completed >= limit))
+    is_canary = plan.is_canary_batch(run.wave)
+
+    if plan.should_stop(failed=counts.failed, completed=counts.completed, is_canary=is_canary and batch_complete):
+        reason = StopReason.CANARY_FAILED if is_canary else StopReason.TOO_MANY_FAILURES
+        store.set_stop_reason(run.pk, reason, failed=counts.failed, completed=counts.completed)
+        log.warning("recovery_run_stopped", run_id=str(run.pk), reason=reason.value, failed=counts.failed)
+        return True
+    if not counts.waiting:
+        if counts.in_flight or counts.delayed:
+            return False
+        store.end_run(run.pk, RunState.FINISHED)
+        log.info("recovery_run_finished", run_id=str(run.pk))
+        return True
+    if batch_complete:
+        store.update_run(run.pk, wave=F("wave") + 1)
+        return True
+    return _send(run, plan, counts)
+
+
+def _send(run: RecoveryRun, plan: Plan, counts: ItemCounts) -> bool:
+    """Send as many items as the plan allows. Return True if any were sent or skipped."""
+    tokens = _available_tokens(run, plan.rate) if plan.rate else MAX_ITEMS_PER_STEP
+    limit = min(counts.capacity(plan, run.wave), int(tokens), MAX_ITEMS_PER_STEP)
+    if limit < 1:
+        return False
+    sent_by_source, skipped = store.send_items(run, plan, limit)
+    sent = sum(sent_by_source.values())
+    counts.waiting -= sent + skipped
+    counts.in_flight += sent
     if plan.rate:
-        RecoveryRun.objects.filter(pk=run.pk).update(rate_tokens=tokens - count, rate_refilled_at=database_now())
-        if sent:
-            steps.wake_dispatcher_after(max(1 / plan.rate, PACE_SECONDS))
-    for source in filter(None, sent):
+        RecoveryRun.objects.filter(pk=run.pk).update(rate_tokens=tokens - sent, rate_refilled_at=database_now())
+        wake_dispatcher_after(max(1 / plan.rate, MIN_WAKEUP_SECONDS))
+    for source in sent_by_source:
         wakeups.wake(source)
-    return bool(sent)
+    return bool(sent or skipped)
 
 
-def _tokens(run: RecoveryRun, plan: Plan) -> float:
-    """Return how many letters the rate allows now: what a second brings at most, and one at once."""
-    if plan.rate is None:
-        return 0.0
+def _available_tokens(run: RecoveryRun, rate: float) -> float:
+    """Return the level of the run's token bucket, which starts at one and holds up to one second of `rate`."""
     if run.rate_refilled_at is None:
         return 1.0
-    elapsed = (database_now() - run.rate_refilled_at).total_seconds()
-    return min(run.rate_tokens + max(elapsed, 0.0) * plan.rate, max(plan.rate, 1.0))
+    elapsed = max((database_now() - run.rate_refilled_at).total_seconds(), 0.0)
+    return min(run.rate_tokens + elapsed * rate, max(rate, 1.0))

@@ -1,69 +1,48 @@
-"""How far a recovery run is: in words, in numbers that add up, and as a meter that the server draws."""
+"""Display a run's progress: a summary, a time estimate and the geometry of an SVG meter."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
+from django.utils.text import capfirst
 from django.utils.translation import gettext as _
-from django.utils.translation import gettext_noop, ngettext
+from django.utils.translation import gettext_noop
 
-from deadletters.core.labels import format_time_unit, get_label
-from deadletters.core.stored import retold
-
-ENDS = ("recovered", "failed_again", "failed_differently", "no_answer", "skipped")
-"""States in which a letter of a run has ended, in the order in which a meter shows them."""
-DISPLAY_ORDER = (*ENDS, "sent", "waiting")
+from deadletters.core.labels import format_time_unit
+from deadletters.models import ItemState, RunState
 
 STATE_LABELS = {
     "recovered": gettext_noop("recovered"),
     "failed_again": gettext_noop("failed again"),
     "failed_differently": gettext_noop("failed differently"),
-    "no_answer": gettext_noop("no answer"),
+    "no_answer": gettext_noop("timed out"),
     "skipped": gettext_noop("skipped"),
-    "sent": gettext_noop("sent, no answer yet"),
+    "sent": gettext_noop("in flight"),
     "waiting": gettext_noop("not sent yet"),
 }
-ENDED = ("stopped", "finished")
-_LEAST = 3
-"""Units that a part of a meter takes at least: one letter of 100,000 that failed must be seen."""
+"""Labels of the item states for use after a number, as in "3 timed out"."""
+DISPLAY_ORDER = tuple(STATE_LABELS)
 
-
-@dataclass(frozen=True, kw_only=True)
-class MeterSegment:
-    """A part of a meter; `x` and `width` are in SVG's notation. `has_room`: for a mark inside it."""
-
-    key: str
-    name: str
-    count: int
-    x: str
-    width: str
-    middle: str
-    has_room: bool
-
-
-@dataclass(frozen=True, kw_only=True)
-class Meter:
-    """The states of a run's letters side by side, `width` x `height` units; no part of it is empty."""
-
-    width: int
-    height: int
-    parts: Sequence[MeterSegment]
-    total: int
-    summary: str
+MIN_SEGMENT_WIDTH = 3
+"""In SVG units. Keeps one failure in 100,000 visible."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Progress:
-    """What is known of a run: its state, its present wave (0 = the canary) and its letters by state.
+    """The progress of a run.
 
-    canary: letters that go first, as far as there are so many. The state "starting": a run that a person started and
-    that waits for its time, or for a worker. stop_reason: of one that ends, or has ended before its end.
+    Attributes:
+        state: A `RunState`, or "starting" for a started run that waits for its start time or for a worker.
+        counts: The number of items in each `ItemState`.
+        batch: The current batch, counted from 0.
+        canary: The plan's canary size.
+        stop_message: The translated stop reason, if any.
     """
 
     state: str
     counts: Mapping[str, int]
-    wave: int = 0
+    batch: int = 0
     canary: int = 0
-    stop_reason: str = ""
+    stop_message: str = ""
 
     @property
     def total(self) -> int:
@@ -71,133 +50,139 @@ class Progress:
 
     @property
     def waiting(self) -> int:
-        return self.counts.get("waiting", 0)
+        return self.counts.get(ItemState.WAITING, 0)
 
     @property
-    def unanswered(self) -> int:
-        return self.counts.get("sent", 0)
+    def in_flight(self) -> int:
+        return self.counts.get(ItemState.SENT, 0)
 
     @property
     def ended(self) -> int:
-        return sum(self.counts.get(state, 0) for state in ENDS)
+        """Items in a final state."""
+        return self.total - self.waiting - self.in_flight
 
     @property
-    def answered(self) -> int:
-        """How many were sent and have a verdict, an overdue answer among them."""
-        return self.ended - self.counts.get("skipped", 0)
+    def completed(self) -> int:
+        """Items that were recovered, failed or timed out."""
+        return self.ended - self.counts.get(ItemState.SKIPPED, 0)
 
     @property
     def failed(self) -> int:
-        return self.counts.get("failed_again", 0) + self.counts.get("failed_differently", 0)
+        return self.counts.get(ItemState.FAILED_AGAIN, 0) + self.counts.get(ItemState.FAILED_DIFFERENTLY, 0)
 
     @property
-    def is_moving(self) -> bool:
-        """Whether something may change by itself, or by another person."""
-        return self.state in ("freezing", "starting", "running", "paused") or self.unanswered > 0
+    def is_active(self) -> bool:
+        """True if the counts can still change, so a page should poll."""
+        return self.state not in (RunState.READY, RunState.STOPPED, RunState.FINISHED) or self.in_flight > 0
 
-    def words(self) -> str:
-        """Say where the run is, in a sentence."""
-        if self.state == "freezing":
-            return _("Collecting its letters")
-        if self.state == "ready":
-            return _("Waits for its start: %(waiting)s not sent yet") % {"waiting": f"{self.waiting:,}"}
+    def describe(self) -> str:
+        """Return a translated one-line summary."""
+        if self.state == RunState.FREEZING:
+            return _("Selecting letters")
+        if self.state == RunState.READY:
+            return _("Ready to start: %(count)s not sent yet") % {"count": f"{self.waiting:,}"}
         if self.state == "starting":
-            return _("Starts: %(waiting)s not sent yet") % {"waiting": f"{self.waiting:,}"}
-        if self.state in ENDED:
-            return self._end()
-        if self.stop_reason:
-            return _("Ends, %(why)s") % {"why": retold(self.stop_reason)} + self._kept()
-        said = self._wave()
-        return _("Paused. %(said)s") % {"said": said} if self.state == "paused" else said
-
-    def _kept(self) -> str:
-        if not self.waiting:
-            return ""
-        return ": " + ngettext("%(n)s not sent stays dead", "%(n)s not sent stay dead", self.waiting) % {
-            "n": f"{self.waiting:,}"
-        }
-
-    def _wave(self) -> str:
-        if self.wave == 0 and self.canary:
-            most = min(self.canary, self.total - self.counts.get("skipped", 0))
-            return _("Canary: %(answered)s of %(most)s answered") % {
-                "answered": f"{self.answered:,}",
-                "most": f"{most:,}",
+            return _("Starting: %(count)s not sent yet") % {"count": f"{self.waiting:,}"}
+        if self.stop_message or self.state in (RunState.STOPPED, RunState.FINISHED):
+            return self._describe_end()
+        if self.canary and self.batch == 0:
+            size = min(self.canary, self.total - self.counts.get(ItemState.SKIPPED, 0))
+            text = _("Canary: %(count)s of %(total)s completed") % {
+                "count": f"{self.completed:,}",
+                "total": f"{size:,}",
             }
-        handed = _("%(n)s of %(total)s done or under way") % {
-            "n": f"{self.total - self.waiting:,}",
-            "total": f"{self.total:,}",
-        }
-        return _("Wave %(wave)s: %(handed)s") % {"wave": f"{self.wave:,}", "handed": handed} if self.canary else handed
+        else:
+            text = _("%(count)s of %(total)s dispatched") % {
+                "count": f"{self.total - self.waiting:,}",
+                "total": f"{self.total:,}",
+            }
+            if self.canary:
+                text = _("Batch %(number)s: %(progress)s") % {"number": f"{self.batch:,}", "progress": text}
+        return _("Paused. %(progress)s") % {"progress": text} if self.state == RunState.PAUSED else text
 
-    def _end(self) -> str:
-        said = self._ended()
-        waits = ". " + _("%(n)s still without an answer") % {"n": f"{self.unanswered:,}"} if self.unanswered else ""
-        return f"{said[:1].upper()}{said[1:].rstrip('.')}{waits}"
-
-    def _ended(self) -> str:
-        if self.stop_reason.lower().startswith("stopped"):
-            return retold(self.stop_reason)
-        if self.stop_reason:
-            return f"{get_label(self.state)}: {retold(self.stop_reason)}"
-        if self.state == "stopped":
-            return get_label(self.state)
-        return _("finished: %(recovered)s of %(total)s recovered") % {
-            "recovered": f"{self.counts.get('recovered', 0):,}",
-            "total": f"{self.total:,}",
-        }
+    def _describe_end(self) -> str:
+        if self.stop_message:
+            sentences = [capfirst(self.stop_message.rstrip("."))]
+        elif self.state == RunState.STOPPED:
+            sentences = [_("Stopped")]
+        else:
+            numbers = {"count": f"{self.counts.get(ItemState.RECOVERED, 0):,}", "total": f"{self.total:,}"}
+            sentences = [_("Finished: %(count)s of %(total)s recovered") % numbers]
+        if self.waiting:
+            sentences.append(_("%(count)s will not be sent") % {"count": f"{self.waiting:,}"})
+        if self.in_flight:
+            sentences.append(_("%(count)s still in flight") % {"count": f"{self.in_flight:,}"})
+        return ". ".join(sentences)
 
     def seconds_left(self, *, rate: float | None, elapsed: float) -> float | None:
-        """Return about how long the rest takes at the plan's rate, or as fast as until now; None = nobody knows."""
-        rest = self.waiting + self.unanswered
-        if self.state != "running" or not rest or (self.wave == 0 and self.canary):
+        """Estimate the remaining time from the rate limit or the speed so far, whichever is slower.
+
+        Returns None if there is no basis for an estimate.
+        """
+        remaining = self.waiting + self.in_flight
+        if self.state != RunState.RUNNING or not remaining or (self.canary and self.batch == 0):
             return None
-        if elapsed <= 0 or not self.answered:
-            return self.waiting / rate if rate else None
-        so_far = rest * elapsed / self.answered
-        return max(so_far, self.waiting / rate) if rate else so_far
+        estimates = [self.waiting / rate] if rate else []
+        if elapsed > 0 and self.completed:
+            estimates.append(remaining * elapsed / self.completed)
+        return max(estimates, default=None)
+
+
+@dataclass(frozen=True, kw_only=True)
+class MeterSegment:
+    """The segment for one item state. Coordinates are strings so that templates do not localise them."""
+
+    state: str
+    label: str
+    count: int
+    x: str
+    width: str
+    icon_x: str
+    fits_icon: bool
+
+
+@dataclass(frozen=True, kw_only=True)
+class Meter:
+    """A stacked bar of a run's items. `summary` is its text alternative."""
+
+    width: int
+    height: int
+    segments: Sequence[MeterSegment]
+    total: int
+    summary: str
 
 
 def meter(counts: Mapping[str, int], *, width: int, height: int) -> Meter:
-    """Draw the states of a run's letters; those that are few are drawn wider than they are."""
-    present = [(key, counts[key]) for key in DISPLAY_ORDER if counts.get(key)]
-    total = sum(count for _key, count in present)
-    parts: list[MeterSegment] = []
-    at = 0.0
-    for (key, count), size in zip(present, _widths([count for _key, count in present], width), strict=True):
-        parts.append(
+    """Lay out a meter for item counts by state. Narrow segments are widened at the expense of the others."""
+    counts = {state: counts[state] for state in DISPLAY_ORDER if counts.get(state)}
+    total = sum(counts.values())
+    narrow = {state for state, count in counts.items() if count * width < MIN_SEGMENT_WIDTH * total}
+    remaining_width = width - MIN_SEGMENT_WIDTH * len(narrow)
+    remaining_count = total - sum(counts[state] for state in narrow)
+
+    segments = []
+    x = 0.0
+    for state, count in counts.items():
+        size = MIN_SEGMENT_WIDTH if state in narrow else count * remaining_width / remaining_count
+        segments.append(
             MeterSegment(
-                key=key,
-                name=_(STATE_LABELS[key]),
+                state=state,
+                label=_(STATE_LABELS[state]),
                 count=count,
-                x=f"{at:.1f}",
-                width=f"{max(size - 1, 1):.1f}",
-                middle=f"{at + size / 2 - height * 0.3:.1f}",
-                has_room=size > 1.5 * height,
+                x=f"{x:.1f}",
+                width=f"{max(size - 1, 1):.1f}",  # Leaves a gap of one unit.
+                icon_x=f"{x + size / 2 - height * 0.3:.1f}",
+                fits_icon=size > 1.5 * height,
             )
         )
-        at += size
-    summary = ", ".join(f"{part.count:,} {part.name}" for part in parts) or _("no letters")
-    return Meter(width=width, height=height, parts=parts, total=total, summary=summary)
-
-
-def _widths(counts: Sequence[int], width: int) -> Sequence[float]:
-    """Share a width out by count, each at least _LEAST; what the small ones take is missing from the others."""
-    total = sum(counts)
-    if not total:
-        return []
-    is_small = [count * width < _LEAST * total for count in counts]
-    rest = width - _LEAST * sum(is_small)
-    large = sum(count for count, small in zip(counts, is_small, strict=True) if not small)
-    return [_LEAST if small else count * rest / large for count, small in zip(counts, is_small, strict=True)]
-
-
-_STEPS = ((86_400, "d"), (3_600, "h"), (60, "min"))
+        x += size
+    summary = ", ".join(f"{segment.count:,} {segment.label}" for segment in segments) or _("no letters")
+    return Meter(width=width, height=height, segments=segments, total=total, summary=summary)
 
 
 def format_duration(seconds: float) -> str:
-    """Say a time in its largest fitting unit."""
-    for size, unit in _STEPS:
-        if seconds >= 2 * size or (unit == "min" and seconds >= size):
-            return format_time_unit(f"{seconds / size:,.0f}", unit)
+    """Format a duration in a single unit, such as "90 min" or "3 d"."""
+    for unit, unit_seconds, minimum in (("d", 86_400, 2), ("h", 3_600, 2), ("min", 60, 1)):
+        if seconds >= minimum * unit_seconds:
+            return format_time_unit(f"{seconds / unit_seconds:,.0f}", unit)
     return format_time_unit(f"{seconds:,.0f}", "s")

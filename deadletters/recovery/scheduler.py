@@ -1,6 +1,6 @@
-"""The schedule: what is due is looked at in scans, and what its policy recovers goes into a run.
+"""Start recovery runs for the letters that are due under their policies.
 
-All state is in the rows, so that any worker may scan, and two that scan at once do no harm.
+All state is in the database, so any worker can scan, and concurrent scans are safe.
 """
 
 import time
@@ -10,52 +10,56 @@ from datetime import datetime, timedelta
 from uuid import UUID
 
 import structlog
-from django.db import transaction
+from django.db import connection, transaction
+from django.db.models import Q
 from django.utils.translation import gettext as _
 
 from deadletters.audit.log import Actor
 from deadletters.filters.selection import Letters
-from deadletters.models import RecoveryRun, RunKind
+from deadletters.models import (
+    DeadLetter,
+    Disposition,
+    ItemState,
+    RecoveryItem,
+    RecoveryRun,
+    RunKind,
+    RunState,
+)
 from deadletters.policies import decisions
 from deadletters.policies.apply import ScanResult
 from deadletters.policies.decisions import Candidate, LetterDecision
-from deadletters.policies.rules import (
-    BREAKER_SCANS,
-    FRESH_TIME,
-    Decision,
-    Disposition,
-    Policy,
-    Scan,
-    decide,
-    next_check_time,
-    policy_for,
-    suspended_until,
-)
+from deadletters.policies.rules import BREAKER_SCANS, BREAKER_WINDOW, Decision, Scan, decide, suspended_until
 from deadletters.recovery import services
 from deadletters.recovery.plan import Plan
-from deadletters.recovery.schedule import latest_scans
 from queues.store.controls import database_now
 
 log = structlog.get_logger(__name__)
 
 SCAN_ROWS = 500
-"""Letters that one transaction looks at, and the most that one of the schedule's runs has."""
-SCAN_TIME = timedelta(seconds=45)
-"""How long what is recovered counts as one scan, by however many tasks."""
-GIVEN_TIME = timedelta(minutes=30)
-"""When a letter that a run is to recover is looked at again, should that not have happened."""
-AFTER_SUSPENSION = timedelta(minutes=10)
-"""The time over which what became due during a suspension is spread after it."""
-PLAN = Plan(in_flight=1_000).without_stops()
-SCHEDULE = Actor(name="schedule")
+"""Letters per transaction, and therefore per run."""
+SCAN_WINDOW = timedelta(seconds=45)
+"""Tasks that start within this window count as one scan for the circuit breaker."""
+RECENT_FAILURE_AGE = timedelta(minutes=5)
+"""The circuit breaker never counts an older letter as a recent failure."""
+RECHECK_DELAY = timedelta(minutes=30)
+"""A letter assigned to a run becomes due again after this delay, in case the run skips it."""
+RESUME_JITTER = timedelta(minutes=10)
+"""Letters postponed by a suspension are spread over this period after it."""
+PLAN = Plan(canary=0, ramp=0, stop_failures=None)
+"""A scheduled run mixes unrelated errors, so one letter's failure says nothing about the others."""
+
+# The runs of one scan have the same `starts_at`.
+_RECENT_SCANS_SQL = """
+SELECT starts_at, sum(jsonb_array_length(scope -> 'letters')), sum(fresh_count)
+  FROM deadletters_recovery_runs
+ WHERE kind = 'schedule' AND fresh_count IS NOT NULL AND created_at > %s AND starts_at < %s
+ GROUP BY starts_at ORDER BY starts_at DESC LIMIT %s
+"""
 
 
 @dataclass(frozen=True, kw_only=True)
 class SchedulerStatus:
-    """Whether the schedule recovers letters by itself; suspended until a time when they go round in a circle.
-
-    `scans`: the latest that recovered something, the latest first. A person's recoveries are never suspended.
-    """
+    """The state of the circuit breaker: the end of the suspension, if any, and the latest scans, newest first."""
 
     until: datetime | None
     scans: Sequence[Scan]
@@ -64,116 +68,125 @@ class SchedulerStatus:
     def is_suspended(self) -> bool:
         return self.until is not None
 
-    def words(self) -> str:
-        """Say it in words."""
+    def describe(self) -> str:
+        """Return a translated summary."""
         if self.until is None:
-            return _("The schedule recovers what is due.")
+            return _("Scheduled recovery is active.")
         return _(
-            "The schedule is suspended until %(until)s UTC: at least half of the letters of its last"
-            " %(scans)s scans had died since the scan before. People recover as usual."
-        ) % {"until": f"{self.until:%Y-%m-%d %H:%M}", "scans": BREAKER_SCANS}
+            "Scheduled recovery is suspended until %(until)s UTC because letters keep failing right after they are"
+            " recovered. Manual recovery is not affected."
+        ) % {"until": f"{self.until:%Y-%m-%d %H:%M}"}
 
 
 def get_status(now: datetime | None = None) -> SchedulerStatus:
-    """Return whether the schedule recovers anything by itself at a time, by default the database's."""
-    at = now or database_now()
-    scans = latest_scans(before=at)
-    return SchedulerStatus(until=suspended_until(scans, now=at), scans=scans)
+    """Return the state of the circuit breaker at `now`, which defaults to the database time."""
+    now = now or database_now()
+    with connection.cursor() as cursor:
+        cursor.execute(_RECENT_SCANS_SQL, [now - 2 * BREAKER_WINDOW, now, BREAKER_SCANS])
+        scans = [Scan(started_at=start, letters=letters, recent=recent) for start, letters, recent in cursor.fetchall()]
+    return SchedulerStatus(until=suspended_until(scans, now=now), scans=scans)
 
 
 def recover_due(*, seconds: float) -> ScanResult:
-    """Scan until nothing is due, for about so long at most."""
-    began_at, until = _began_at(database_now()), time.monotonic() + seconds
-    looked_at = 0
-    while batch := _scan(began_at):
-        looked_at += batch
-        if batch < SCAN_ROWS:
-            break
-        if time.monotonic() >= until:
-            return ScanResult(looked_at=looked_at, more=True)
-    return ScanResult(looked_at=looked_at, more=False)
-
-
-def _began_at(now: datetime) -> datetime:
-    """Return when the present scan began: a task that goes on, and a second beat, belong to the one under way."""
-    latest = latest_scans(before=now)
-    return latest[0].began_at if latest and now - latest[0].began_at < SCAN_TIME else now
+    """Process due letters until none are left or about `seconds` have passed."""
+    deadline = time.monotonic() + seconds
+    scan_start = database_now()
+    previous = get_status(scan_start).scans
+    if previous and scan_start - previous[0].started_at < SCAN_WINDOW:
+        scan_start = previous[0].started_at
+    scanned = 0
+    while True:
+        count = _process_batch(scan_start)
+        scanned += count
+        if count < SCAN_ROWS or time.monotonic() >= deadline:
+            return ScanResult(scanned=scanned, has_more=count == SCAN_ROWS)
 
 
 @transaction.atomic
-def _scan(began_at: datetime) -> int:
-    """Look at what is due the longest, and have recovered what is to be; 0 also when another scan is at it.
-
-    Each letter leaves the range of what is due: by its recovery, its end or a later time.
-    """
-    if not decisions.take_turn():
+def _process_batch(scan_start: datetime) -> int:
+    """Process the most overdue letters and return their number. None stays due, so none can starve later ones."""
+    if not try_lock():
         return 0
     now = database_now()
-    due = decisions.lock_due(SCAN_ROWS, now)
-    if not due:
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT deadletters_due_letters(%s, %s)", [SCAN_ROWS, now])
+        due_ids = [letter_id for (letter_id,) in cursor.fetchall()]
+    if not due_ids:
         return 0
-    waiting = decisions.in_runs(due)
-    decisions.put_off(sorted(waiting), now + GIVEN_TIME)
-    policies = decisions.policies()
-    decided = [
-        _decided(letter, policies, now) for letter in decisions.load_candidates([i for i in due if i not in waiting])
-    ]
-    asked_for = [one.letter for one in decided if _is_asked_for(one)]
-    by_policy = [one.letter for one in decided if one.decision is Decision.DUE and not _is_asked_for(one)]
-    decisions.save_decisions([one for one in decided if one.decision is not Decision.DUE])
-    if asked_for:
-        _begin(asked_for, began_at, now, reason="A person asked for it: retry now")
-    _recover_by_policy(by_policy, began_at, now)
-    return len(due)
+
+    policies = decisions.load_policies()
+    updates, requested, by_policy = [], [], []
+    for letter in decisions.load_candidates(postpone_letters_in_runs(due_ids, now)):
+        policy = letter.find_policy(policies)
+        decision = decide(letter.state, policy, now=now)
+        if decision is not Decision.DUE:
+            recheck = decision is Decision.WAIT or (decision is Decision.GROUP_RELEASE and policy.automatic)
+            check_at = letter.next_check_time(policy, now) if recheck else None
+            updates.append(LetterDecision(letter=letter, decision=decision, next_recovery_at=check_at))
+        elif letter.state.disposition == Disposition.RETRY_NOW:
+            requested.append(letter.dead_letter_id)
+        else:
+            by_policy.append(letter)
+
+    decisions.save_decisions(updates)
+    if requested:  # An operator's request bypasses the circuit breaker.
+        start_run(requested, scan_start, reason="Retry requested by an operator")
+    if by_policy:
+        _recover_unless_suspended(by_policy, scan_start)
+    return len(due_ids)
 
 
-def _decided(letter: Candidate, policies: Sequence[Policy], now: datetime) -> LetterDecision:
-    policy = policy_for(letter.cause, letter.reason, policies)
-    decision = decide(letter.facts, policy, now=now)
-    looked_at_again = decision is Decision.WAIT or (decision is Decision.GROUP_RELEASE and policy.automatic)
-    next_at = next_check_time(letter.facts, policy, died_at=letter.died_at, spread=letter.spread, now=now)
-    return LetterDecision(letter=letter, decision=decision, next_recovery_at=next_at if looked_at_again else None)
-
-
-def _is_asked_for(one: LetterDecision) -> bool:
-    return one.decision is Decision.DUE and one.letter.facts.disposition == Disposition.RETRY_NOW
-
-
-def _recover_by_policy(letters: Sequence[Candidate], began_at: datetime, now: datetime) -> None:
-    if not letters:
+def _recover_unless_suspended(letters: Sequence[Candidate], scan_start: datetime) -> None:
+    status = get_status(scan_start)
+    if until := status.until:
+        log.warning("schedule_suspended", until=until.isoformat(), letters=len(letters))
+        decisions.save_decisions(
+            [
+                LetterDecision(
+                    letter=letter, decision=Decision.WAIT, next_recovery_at=until + RESUME_JITTER * letter.jitter
+                )
+                for letter in letters
+            ]
+        )
         return
-    present = get_status(began_at)
-    if present.until is not None:
-        log.warning("schedule_suspended", until=present.until.isoformat(), letters=len(letters))
-        _put_off_until_after(present.until, letters)
-        return
-    run_id = _begin(letters, began_at, now)
-    RecoveryRun.objects.filter(pk=run_id).update(fresh_count=_fresh(letters, present.scans, began_at))
+    recent = 0
+    if status.scans:
+        since = max(status.scans[0].started_at, scan_start - RECENT_FAILURE_AGE)
+        recent = sum(letter.dead_lettered_at > since for letter in letters)
+    run_id = start_run([letter.dead_letter_id for letter in letters], scan_start)
+    RecoveryRun.objects.filter(pk=run_id).update(fresh_count=recent)
 
 
-def _put_off_until_after(until: datetime, letters: Sequence[Candidate]) -> None:
-    decisions.save_decisions(
-        [
-            LetterDecision(letter=each, decision=Decision.WAIT, next_recovery_at=until + AFTER_SUSPENSION * each.spread)
-            for each in letters
-        ]
+def try_lock() -> bool:
+    """Take the scheduler's advisory lock until the transaction ends. Return False if another process has it."""
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT pg_try_advisory_xact_lock(hashtext('deadletters.recover_due'))")
+        return bool(cursor.fetchone()[0])
+
+
+def postpone_letters_in_runs(ids: Sequence[UUID], now: datetime) -> list[UUID]:
+    """Postpone the letters that already wait in an active run, and return the others. The caller locks the letters."""
+    # A manual run that is only prepared may never be started, so it does not count.
+    is_active = Q(run__state__in=[RunState.RUNNING, RunState.PAUSED]) | Q(
+        run__state=RunState.READY, run__kind__in=[RunKind.SCHEDULE, RunKind.REPLAY]
     )
+    items = RecoveryItem.objects.filter(is_active, dead_letter_id__in=ids, state=ItemState.WAITING)
+    in_runs = set(items.values_list("dead_letter_id", flat=True))
+    DeadLetter.objects.filter(pk__in=in_runs).update(next_recovery_at=now + RECHECK_DELAY)
+    return [letter_id for letter_id in ids if letter_id not in in_runs]
 
 
-def _fresh(letters: Sequence[Candidate], scans: Sequence[Scan], began_at: datetime) -> int:
-    """Return how many letters died since the scan before; none of the first scan's."""
-    if not scans:
-        return 0
-    since = max(scans[0].began_at, began_at - FRESH_TIME)
-    return sum(each.died_at > since for each in letters)
-
-
-def _begin(letters: Sequence[Candidate], began_at: datetime, now: datetime, reason: str = "") -> UUID:
-    ids = [each.dead_letter_id for each in letters]
-    decisions.put_off(ids, now + GIVEN_TIME)
+def start_run(ids: Sequence[UUID], starts_at: datetime, *, reason: str = "") -> UUID:
+    """Start a scheduled run for letters that the caller has locked, and return its id."""
+    DeadLetter.objects.filter(pk__in=ids).update(next_recovery_at=database_now() + RECHECK_DELAY)
     run_id = services.start_automatic(
-        kind=RunKind.SCHEDULE, scope=Letters(ids=ids), plan=PLAN, by=SCHEDULE, starts_at=began_at, reason=reason
+        kind=RunKind.SCHEDULE,
+        scope=Letters(ids=ids),
+        plan=PLAN,
+        by=Actor(name="schedule"),
+        starts_at=starts_at,
+        reason=reason,
     )
-    assert run_id is not None  # only of a replay there can be one already
-    log.info("schedule_recovers", run_id=str(run_id), letters=len(ids))
+    assert run_id is not None  # Only replays can be duplicates.
+    log.info("scheduled_run_started", run_id=str(run_id), letters=len(ids))
     return run_id

@@ -1,12 +1,15 @@
-"""What people do with recovery runs: one door for pages, admin and commands; and the door of the machine.
+"""Recovery run services, used by views, the admin, the CLI and the scheduler.
 
-Each call checks the permission, changes the run and writes one operator action, in one transaction.
+A function that takes a `user` checks the recover permission, changes the run and writes an audit entry in one
+transaction. It raises `PermissionDenied`, `RecoveryRun.DoesNotExist`, or a `ValidationError` for the field "state"
+if the run's state does not allow the action.
 """
 
 from datetime import datetime
 from typing import Any
 from uuid import UUID
 
+from django.core.exceptions import ValidationError
 from django.db import IntegrityError, transaction
 from django.db.models.functions import Now
 from django.utils import timezone, translation
@@ -17,54 +20,40 @@ from deadletters.audit import log
 from deadletters.audit.log import Actor, authorize
 from deadletters.core import permissions, wakeups
 from deadletters.core.exceptions import StaleChange, field_error
-from deadletters.core.labels import get_label
-from deadletters.core.stored import retold
 from deadletters.filters.selection import Letters, Matching, Scope
 from deadletters.letters.queries import listing
-from deadletters.models import ItemState, RecoveryRun, RunKind, RunState
-from deadletters.recovery import store as writing
+from deadletters.models import RecoveryRun, RunKind, RunState
+from deadletters.models.reasons import StopReason
+from deadletters.recovery import store
 from deadletters.recovery.dispatcher import dispatch_run
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import preview, runs
 from queues.core.text import make_storable
 
 CONFIRM_ABOVE = 100
-"""Letters above which their number must be said to start a run."""
-
+"""Starting a larger run requires the user to confirm the number of letters."""
 MAX_INLINE_SNAPSHOT = 1_000
-"""Letters that are collected in the request; more of them by a worker."""
-
-MAX_REASON = 1_000
-
-OPEN = (RunState.FREEZING, RunState.READY, RunState.RUNNING, RunState.PAUSED)
+"""The snapshot of a larger run is taken by a worker instead of during the request."""
+MAX_REASON_LENGTH = 1_000
 
 
 @transaction.atomic
 def prepare(*, user: Any, scope: Scope, reason: str = "", group_id: UUID | None = None) -> UUID:
-    """Begin a run that collects its letters and then waits for its start; return its id. A small one is ready at once.
-
-    Raises PermissionDenied, ValidationError.
-    """
-    by = authorize(user, permissions.RECOVER)
-    run = _make(kind=RunKind.PERSON, scope=scope, plan=Plan(), by=by, reason=reason, group_id=group_id or _group(scope))
+    """Create a run that selects its letters and then waits for `start`. Return its id."""
+    actor = authorize(user, permissions.RECOVER)
+    is_small = isinstance(scope, Letters)
+    if isinstance(scope, Matching):
+        group_id = group_id or scope.filters.group_id
+        is_small = listing.count(scope.filters, MAX_INLINE_SNAPSHOT, now=timezone.now()) <= MAX_INLINE_SNAPSHOT
+    run = _create_run(scope, Plan(), actor, reason, kind=RunKind.PERSON, group_id=group_id)
     log.record(
-        actor=by, action="run_prepare", run_id=run.run_id, group_id=run.group_id, after=scope.as_json(), reason=reason
+        actor=actor, action="run_prepare", run_id=run.pk, group_id=group_id, after=scope.as_json(), reason=reason
     )
-    if _is_small(scope):
-        dispatch_run(run.run_id)
+    if is_small:
+        dispatch_run(run.pk)
     else:
         wakeups.wake_dispatcher()
     return run.run_id
-
-
-def _group(scope: Scope) -> UUID | None:
-    return scope.filters.group_id if isinstance(scope, Matching) else None
-
-
-def _is_small(scope: Scope) -> bool:
-    if isinstance(scope, Matching):
-        return listing.count(scope.filters, MAX_INLINE_SNAPSHOT, now=timezone.now()) <= MAX_INLINE_SNAPSHOT
-    return isinstance(scope, Letters)
 
 
 def start_automatic(
@@ -78,15 +67,15 @@ def start_automatic(
     starts_at: datetime | None = None,
     reason: str = "",
 ) -> UUID | None:
-    """Begin a run of the machine, which goes on by itself; return its id, None = that replay was begun before."""
+    """Create a run that needs no confirmation. Return its id, or None if the group has a replay on this build."""
     try:
         with transaction.atomic():
-            run = _make(
+            run = _create_run(
+                scope,
+                plan,
+                by,
+                reason,
                 kind=kind,
-                scope=scope,
-                plan=plan,
-                by=by,
-                reason=reason,
                 group_id=group_id,
                 generation=generation,
                 starts_at=starts_at or Now(),
@@ -97,122 +86,105 @@ def start_automatic(
     return run.run_id
 
 
-def _make(*, kind: RunKind, scope: Scope, plan: Plan, by: Actor, reason: str, **columns: Any) -> RecoveryRun:
-    with translation.override(None):
-        scope_label = scope.describe()
-    return RecoveryRun.objects.create(
-        run_id=uuid7(),
-        kind=kind,
-        scope=scope.as_json(),
-        scope_label=scope_label,
-        plan=plan.as_json(),
-        actor=by.name,
-        actor_id=by.id,
-        reason=make_storable(reason)[:MAX_REASON],
-        **columns,
-    )
-
-
 @transaction.atomic
 def start(
     *, user: Any, run_id: UUID, plan: Plan, reason: str = "", count: int | None = None, row_version: int | None = None
 ) -> None:
-    """Start a run that waits for it, now or at the plan's time.
+    """Start a prepared run, immediately or at `plan.starts_at`.
 
-    count: how many letters the person thinks will be sent; asked for above CONFIRM_ABOVE. row_version: of the run as it
-    was seen. Raises PermissionDenied, RecoveryRun.DoesNotExist, ValidationError in another state, StaleChange.
+    `count` is the number of letters that the user expects to send, and is required above `CONFIRM_ABOVE`.
+
+    Raises:
+        ValidationError: `count` is missing or wrong.
+        StaleChange: `row_version` is given and the run has changed since that version.
     """
-    by, run = _locked(user, run_id)
-    _refuse(run, RunState.READY)
-    if run.starts_at is not None:
-        raise field_error("state", _("has been started already"))
+    actor, run = _authorize_and_lock(user, run_id)
+    if run.state != RunState.READY or run.starts_at is not None:
+        raise _state_error(_("The run is not ready, or has already been started."), "not_ready")
     if row_version not in (None, run.row_version):
         raise StaleChange
-    to_send = runs.count_waiting(run_id)
-    if count is not None and count != to_send:
-        raise field_error(
-            "count", _("must be the number of letters to send, %(to_send)s") % {"to_send": f"{to_send:,}"}
-        )
-    if count is None and to_send > CONFIRM_ABOVE:
-        raise field_error("count", _("must be given for more than %(most)s letters") % {"most": CONFIRM_ABOVE})
-    reason = make_storable(reason)[:MAX_REASON] or run.reason
-    writing.change(run_id, plan=plan.as_json(), starts_at=plan.starts_at or Now(), reason=reason)
-    _note(by, run, "run_start", {"plan": plan.as_json(), "letters": to_send, **_to_skip(run_id, plan)}, reason)
+    waiting = runs.count_waiting(run_id)
+    if count is not None and count != waiting:
+        raise field_error("count", _("must be the number of letters to send, %(count)s") % {"count": f"{waiting:,}"})
+    if count is None and waiting > CONFIRM_ABOVE:
+        raise field_error("count", _("must be given for more than %(limit)s letters") % {"limit": CONFIRM_ABOVE})
 
-
-def _to_skip(run_id: UUID, plan: Plan) -> dict[str, int]:
-    """Return for the record how many letters would be skipped as they are now, unless they are too many to look at."""
-    if preview.is_cut(run_id):
-        return {}
-    found = preview.unsendable(run_id)
-    n = found.changed + (0 if plan.include_held else found.held)
-    return {"to_skip": n} if n else {}
+    reason = make_storable(reason)[:MAX_REASON_LENGTH] or run.reason
+    store.update_run(run_id, plan=plan.as_json(), starts_at=plan.starts_at or Now(), reason=reason)
+    details = {"plan": plan.as_json(), "letters": waiting}
+    if not preview.is_truncated(run_id):
+        unsendable = preview.count_unsendable(run_id)
+        if to_skip := unsendable.changed + (0 if plan.include_held else unsendable.held):
+            details["to_skip"] = to_skip
+    _audit_and_wake(actor, run, "run_start", details, reason)
 
 
 @transaction.atomic
 def pause(*, user: Any, run_id: UUID, reason: str = "") -> None:
-    """Send nothing more until the run is resumed; what is out is still answered. Errors as of `start`."""
-    by, run = _locked(user, run_id)
+    """Stop sending until the run is resumed. Letters in flight still complete."""
+    actor, run = _authorize_and_lock(user, run_id)
     if run.state != RunState.RUNNING and not (run.state == RunState.READY and run.starts_at):
-        _refuse(run, RunState.RUNNING)
-    _refuse_stopping(run)
-    writing.change(run_id, state=RunState.PAUSED)
-    _note(by, run, "run_pause", {"state": RunState.PAUSED}, reason)
+        raise _state_error(_("The run is not running."), "not_running")
+    store.update_run(run_id, state=RunState.PAUSED)
+    _audit_and_wake(actor, run, "run_pause", {"state": RunState.PAUSED}, reason)
 
 
 @transaction.atomic
 def resume(*, user: Any, run_id: UUID, reason: str = "") -> None:
-    """Go on with a paused run. Errors as of `start`."""
-    by, run = _locked(user, run_id)
-    _refuse(run, RunState.PAUSED)
-    _refuse_stopping(run)
+    """Continue a paused run."""
+    actor, run = _authorize_and_lock(user, run_id)
+    if run.state != RunState.PAUSED:
+        raise _state_error(_("The run is not paused."), "not_paused")
     state = RunState.RUNNING if run.started_at else RunState.READY
-    writing.change(run_id, state=state, rate_tokens=0, rate_refilled_at=Now() if run.started_at else None)
-    _note(by, run, "run_resume", {"state": state}, reason)
+    store.update_run(run_id, state=state, rate_tokens=0, rate_refilled_at=Now() if run.started_at else None)
+    _audit_and_wake(actor, run, "run_resume", {"state": state}, reason)
 
 
 @transaction.atomic
 def stop(*, user: Any, run_id: UUID, reason: str = "") -> None:
-    """Send nothing more, for good: what is not sent stays dead and ends as skipped; what is out is still answered.
-
-    Also undoes a run that has not begun. Errors as of `start`.
-    """
-    by, run = _locked(user, run_id)
-    if run.state not in OPEN:
-        raise field_error("state", _("is %(state)s already") % {"state": get_label(run.state)})
-    _refuse_stopping(run)
-    unsent = run.items.filter(state=ItemState.WAITING).count()
-    writing.change(run_id, state=RunState.RUNNING, stop_reason=f"stopped by {by.name}")
-    _note(by, run, "run_stop", {"not_sent": unsent}, reason)
-    for _step in range(2 if unsent <= writing.SKIPPED_AT_ONCE else 0):
-        dispatch_run(run_id)
+    """End a run, started or not. Unsent letters are skipped, and letters in flight still complete."""
+    actor, run = _authorize_and_lock(user, run_id)
+    unsent = runs.count_waiting(run_id)
+    store.set_stop_reason(run_id, StopReason.BY_USER, user=actor.name)
+    if unsent <= store.SKIP_BATCH_SIZE:
+        store.skip_waiting_items(run_id)
+        store.end_run(run_id, RunState.STOPPED)
+    else:
+        store.update_run(run_id, state=RunState.RUNNING)  # The dispatcher skips the items in batches.
+    _audit_and_wake(actor, run, "run_stop", {"not_sent": unsent}, reason)
 
 
-def _locked(user: Any, run_id: UUID) -> tuple[Actor, RecoveryRun]:
-    by = authorize(user, permissions.RECOVER)
-    run = RecoveryRun.objects.select_for_update().filter(pk=run_id).first()
-    if run is None:
-        raise RecoveryRun.DoesNotExist(str(run_id))
-    return by, run
+def _create_run(scope: Scope, plan: Plan, actor: Actor, reason: str, **fields: Any) -> RecoveryRun:
+    with translation.override("en"):  # Stored text must not depend on the current user's language.
+        description = scope.describe()
+    return RecoveryRun.objects.create(
+        run_id=uuid7(),
+        scope=scope.as_json(),
+        scope_label=description,
+        plan=plan.as_json(),
+        actor=actor.name,
+        actor_id=actor.id,
+        reason=make_storable(reason)[:MAX_REASON_LENGTH],
+        **fields,
+    )
 
 
-def _refuse(run: RecoveryRun, wanted: RunState) -> None:
-    if run.state != wanted:
-        raise field_error(
-            "state",
-            _("is %(state)s; this needs it to be %(wanted)s")
-            % {"state": get_label(run.state), "wanted": get_label(wanted)},
-        )
+def _authorize_and_lock(user: Any, run_id: UUID) -> tuple[Actor, RecoveryRun]:
+    """Check the permission and lock a run that is neither stopping nor ended."""
+    actor = authorize(user, permissions.RECOVER)
+    run = RecoveryRun.objects.select_for_update().get(pk=run_id)
+    if run.stop_reason or run.state in (RunState.STOPPED, RunState.FINISHED):
+        raise _state_error(_("The run has already finished or been stopped."), "ended")
+    return actor, run
 
 
-def _refuse_stopping(run: RecoveryRun) -> None:
-    if run.stop_reason:
-        raise field_error("state", _("is being %(stopped)s") % {"stopped": retold(run.stop_reason)})
+def _state_error(message: str, code: str) -> ValidationError:
+    return ValidationError({"state": ValidationError(message, code=code)})
 
 
-def _note(by: Actor, run: RecoveryRun, action: str, after: dict[str, Any], reason: str) -> None:
+def _audit_and_wake(actor: Actor, run: RecoveryRun, action: str, after: dict[str, Any], reason: str) -> None:
     before = {"state": run.state}
     log.record(
-        actor=by, action=action, run_id=run.run_id, group_id=run.group_id, before=before, after=after, reason=reason
+        actor=actor, action=action, run_id=run.pk, group_id=run.group_id, before=before, after=after, reason=reason
     )
     wakeups.wake_dispatcher()

@@ -1,125 +1,121 @@
-"""The scope of a run, frozen: its letters as items, before anything is sent."""
+"""Resolve a run's scope to a fixed list of items, before anything is sent."""
 
 from collections.abc import Sequence
 from uuid import UUID
 
 from django.core.exceptions import ValidationError
 from django.db import DatabaseError, connection, transaction
-from django.db.models import QuerySet
+from django.db.models import Count, QuerySet
 from django.db.models.functions import Now
 from django.utils import timezone, translation
 
-from deadletters.core import timeouts
 from deadletters.core.exceptions import error_message
-from deadletters.filters.selection import MAX_SELECTED, Letters, Matching, Replay, Scope, parse_scope
+from deadletters.core.timeouts import is_timeout, statement_timeout
+from deadletters.filters.selection import Letters, Matching, Replay, Scope, parse_scope
 from deadletters.letters.queries import listing
 from deadletters.models import DeadLetter, RecoveryRun, RunState
-from deadletters.recovery import store as writing
-from deadletters.recovery.queries.replays import replayable
+from deadletters.models.reasons import StopReason
+from deadletters.recovery import store
+from deadletters.recovery.queries.replays import replayable_letters
 
 MAX_ITEMS = 1_000_000
-"""Letters that one run may bring back."""
+TIMEOUT_SECONDS = 120
+MAX_FINGERPRINTS = 100
+"""Fingerprints stored on a run without a group, so that group pages can find the run."""
 
-FREEZE_SECONDS = 120
-
-# An item's id is that of its run with its place, so that neighbours lie side by side in each index.
-_FREEZE = """
+# An item's id is a hash of the run id followed by the item's number, which keeps a run's index entries adjacent.
+_INSERT_ITEMS_SQL = """
 WITH letters AS MATERIALIZED (
-    SELECT l.dead_letter_id, l.stream_id, l.cycle, l.row_version, l.recovery_status AS status, l.error_fingerprint,
-           l.error_fingerprint_version, l.dead_lettered_at, deadletters_stream_position(l) AS position
+    SELECT l.dead_letter_id, l.stream_id, l.cycle, l.row_version, l.error_fingerprint, l.error_fingerprint_version,
+           l.dead_lettered_at, deadletters_stream_position(l) AS queue_position,
+           CASE l.recovery_status WHEN 1 THEN 'recovering' WHEN 3 THEN 'recovered' WHEN 4 THEN 'given_up' END
+               AS skip_reason
       FROM wh_dead_letters l
-     WHERE l.superseded_by IS NULL AND l.dead_letter_id IN ({chosen})
+     WHERE l.superseded_by IS NULL AND l.dead_letter_id IN ({selection})
      LIMIT %s
-), placed AS (
-    SELECT l.*, l.status IN (0, 2) AS is_dead,
-           row_number() OVER (ORDER BY l.position, l.dead_lettered_at, l.dead_letter_id) AS place
-      FROM letters l
+), numbered AS (
+    SELECT *, row_number() OVER (ORDER BY queue_position, dead_lettered_at, dead_letter_id) AS number FROM letters
 )
-INSERT INTO deadletters_recovery_items (item_id, run_id, dead_letter_id, place, stream_id, state, is_next, cycle, row_version,
-                            fingerprint, fingerprint_version, ended_at, why)
-SELECT (left(md5(r.id::text), 20) || lpad(to_hex(l.place), 12, '0'))::uuid, r.id, l.dead_letter_id, l.place,
-       l.stream_id,
-       CASE WHEN l.is_dead THEN 'waiting' ELSE 'skipped' END,
-       l.stream_id IS NULL OR row_number() OVER (PARTITION BY l.stream_id, l.is_dead ORDER BY l.place) = 1,
-       l.cycle, l.row_version, l.error_fingerprint, l.error_fingerprint_version,
-       CASE WHEN NOT l.is_dead THEN now() END,
-       CASE WHEN NOT l.is_dead THEN deadletters_skip_reason(
-            (ARRAY['recovering', NULL, 'recovered', 'given_up'])[l.status],
-            (SELECT d FROM wh_dead_letters d WHERE d.dead_letter_id = l.dead_letter_id)) ELSE '' END
-  FROM placed l CROSS JOIN (SELECT %s::uuid AS id) r
- ORDER BY l.place
+INSERT INTO deadletters_recovery_items (
+       item_id, run_id, dead_letter_id, place, stream_id, cycle, row_version, fingerprint, fingerprint_version,
+       state, ended_at, reason, reason_params)
+SELECT (left(md5(run.id::text), 20) || lpad(to_hex(l.number), 12, '0'))::uuid, run.id, l.dead_letter_id, l.number,
+       l.stream_id, l.cycle, l.row_version, l.error_fingerprint, l.error_fingerprint_version,
+       CASE WHEN l.skip_reason IS NULL THEN 'waiting' ELSE 'skipped' END,
+       CASE WHEN l.skip_reason IS NOT NULL THEN now() END, coalesce(l.skip_reason, ''),
+       CASE WHEN l.skip_reason IN ('recovering', 'recovered') THEN deadletters_recovered_by(l.dead_letter_id) END
+  FROM numbered l CROSS JOIN (SELECT %s::uuid AS id) run
+ ORDER BY l.number
 """
 
-_MISSING = """
-INSERT INTO deadletters_recovery_items (item_id, run_id, dead_letter_id, place, state, cycle, row_version, ended_at, why)
-SELECT gen_random_uuid(), r.run_id, p.id, %s + row_number() OVER (ORDER BY p.id), 'skipped', 0, 0, now(),
-       deadletters_skip_reason(CASE WHEN l.dead_letter_id IS NULL THEN 'gone' ELSE 'superseded' END, l)
-  FROM deadletters_recovery_runs r
- CROSS JOIN (SELECT DISTINCT unnest(%s::uuid[]) AS id) p
-  LEFT JOIN wh_dead_letters l ON l.dead_letter_id = p.id
- WHERE r.run_id = %s
-   AND NOT EXISTS (SELECT FROM deadletters_recovery_items i WHERE i.run_id = r.run_id AND i.dead_letter_id = p.id)
+# Letters that were selected by id but have been deleted or superseded are reported as skipped.
+_INSERT_MISSING_SQL = """
+INSERT INTO deadletters_recovery_items (
+       item_id, run_id, dead_letter_id, place, state, cycle, row_version, ended_at, reason)
+SELECT gen_random_uuid(), %(run)s, selected.id, %(offset)s + row_number() OVER (ORDER BY selected.id), 'skipped', 0, 0,
+       now(), CASE WHEN l.dead_letter_id IS NULL THEN 'gone' ELSE 'superseded' END
+  FROM (SELECT DISTINCT unnest(%(ids)s::uuid[]) AS id) selected
+  LEFT JOIN wh_dead_letters l ON l.dead_letter_id = selected.id
+ WHERE NOT EXISTS (SELECT FROM deadletters_recovery_items i WHERE i.run_id = %(run)s AND i.dead_letter_id = selected.id)
 """
 
 
-@translation.override(None)
-def freeze(run: RecoveryRun) -> bool:
-    """Write the items of a run that the caller has locked, in one statement: what matches at one moment.
+def take_snapshot(run: RecoveryRun) -> None:
+    """Create the items of a locked run, in queue order, and mark the run ready. Takes no locks on letters.
 
-    Letters of one stream are placed in its order. A letter that is not dead any more, or was given up, is skipped at
-    once. A run that comes to nothing or to more than MAX_ITEMS ends, and says so. Takes no lock on letters.
+    If the scope is invalid, empty, too large or too slow to query, the run ends with a stop reason instead.
     """
-    try:
-        with transaction.atomic(), timeouts.statement_timeout(FREEZE_SECONDS):
-            scope = parse_scope(run.scope)
-            count = _insert(run.run_id, _chosen(scope))
-            count += _insert_missing(run.run_id, scope.ids) if isinstance(scope, Letters) else 0
-    except (ValidationError, ValueError) as exc:
-        writing.end(run.run_id, RunState.STOPPED, f"its scope is not understood: {error_message(exc)}")
-    except DatabaseError as exc:
-        if not timeouts.is_timeout(exc):
-            raise
-        writing.end(run.run_id, RunState.STOPPED, f"its letters were not found within {FREEZE_SECONDS} s")
-    else:
-        _note(run, count)
-    return True
+    with translation.override("en"):  # The error is stored, so it must not depend on the current user's language.
+        try:
+            with transaction.atomic(), statement_timeout(TIMEOUT_SECONDS):
+                count = _insert_items(run.pk, parse_scope(run.scope))
+        except (ValidationError, ValueError) as error:
+            _end(run, RunState.STOPPED, StopReason.INVALID_SCOPE, error=error_message(error))
+            return
+        except DatabaseError as error:
+            if not is_timeout(error):
+                raise
+            _end(run, RunState.STOPPED, StopReason.SNAPSHOT_TIMEOUT, seconds=TIMEOUT_SECONDS)
+            return
 
-
-def _note(run: RecoveryRun, count: int) -> None:
     if count > MAX_ITEMS:
         run.items.all().delete()
-        writing.end(run.run_id, RunState.STOPPED, f"more than {MAX_ITEMS:,} letters match: narrow it down")
+        _end(run, RunState.STOPPED, StopReason.TOO_MANY_LETTERS, limit=MAX_ITEMS)
     elif count == 0:
-        writing.end(run.run_id, RunState.FINISHED, "no letter matches")
+        _end(run, RunState.FINISHED, StopReason.NO_MATCHES)
     else:
-        faults = [] if run.group_id else writing.faults(run.run_id)
-        writing.change(run.run_id, state=RunState.READY, snapshot_at=Now(), snapshot_size=count, fingerprints=faults)
+        counts = run.items.exclude(fingerprint=None).values("fingerprint").annotate(count=Count("*"))
+        most_common = counts.order_by("-count", "fingerprint")[:MAX_FINGERPRINTS]
+        fingerprints = [] if run.group_id else [row["fingerprint"] for row in most_common]
+        store.update_run(
+            run.pk, state=RunState.READY, snapshot_at=Now(), snapshot_size=count, fingerprints=fingerprints
+        )
 
 
-def _insert(run_id: UUID, parts: Sequence[QuerySet[DeadLetter]]) -> int:
-    """Insert the items in the caller's transaction; return how many, at most MAX_ITEMS + 1."""
-    chosen = [part.values("dead_letter_id").order_by().query.sql_with_params() for part in parts]
-    statement = _FREEZE.format(chosen=" UNION ALL ".join(f"({sql})" for sql, _ in chosen))
-    arguments = [argument for _, of_part in chosen for argument in of_part]
+def _end(run: RecoveryRun, state: RunState, reason: StopReason, **params: object) -> None:
+    store.set_stop_reason(run.pk, reason, **params)
+    store.end_run(run.pk, state)
+
+
+def _insert_items(run_id: UUID, scope: Scope) -> int:
+    """Insert up to `MAX_ITEMS` + 1 items and return their number."""
+    queries = [queryset.values("pk").order_by().query.sql_with_params() for queryset in _get_querysets(scope)]
+    selection = " UNION ALL ".join(f"({sql})" for sql, _ in queries)
+    params = [param for _, query_params in queries for param in query_params]
     with connection.cursor() as cursor:
-        cursor.execute(statement, [*arguments, MAX_ITEMS + 1, run_id])
+        cursor.execute(_INSERT_ITEMS_SQL.format(selection=selection), [*params, MAX_ITEMS + 1, run_id])
         count: int = cursor.rowcount
-        return count
+        if isinstance(scope, Letters):
+            cursor.execute(_INSERT_MISSING_SQL, {"run": run_id, "offset": count, "ids": list(scope.ids)})
+            count += cursor.rowcount
+    return count
 
 
-def _insert_missing(run_id: UUID, ids: Sequence[UUID]) -> int:
-    """Account for picked letters that are not there any more, or whose place another took: they end as skipped."""
-    with connection.cursor() as cursor:
-        cursor.execute(_MISSING, [MAX_SELECTED, list(ids), run_id])
-        count: int = cursor.rowcount
-        return count
-
-
-def _chosen(scope: Scope) -> Sequence[QuerySet[DeadLetter]]:
+def _get_querysets(scope: Scope) -> Sequence[QuerySet[DeadLetter]]:
     match scope:
         case Letters(ids=ids):
-            return [DeadLetter.objects.filter(dead_letter_id__in=ids)]
+            return [DeadLetter.objects.filter(pk__in=ids)]
         case Matching(filters=filters):
             return listing.select_for_action(filters, now=timezone.now())
         case Replay(group_id=group_id, build=build):
-            return [replayable(group_id, build)]
+            return [replayable_letters(group_id, build)]

@@ -1,6 +1,5 @@
-"""Writes of recovery runs and their items."""
+"""Write recovery runs and their items. The caller must have locked the run."""
 
-from collections.abc import Mapping, Sequence
 from datetime import timedelta
 from typing import Any
 from uuid import UUID
@@ -10,93 +9,78 @@ from django.db.models import F
 from django.db.models.functions import Now
 
 from deadletters.models import ItemState, RecoveryItem, RecoveryRun, RunKind, RunState
+from deadletters.models.reasons import ItemReason, StopReason
+from deadletters.recovery.plan import Plan
 
-SKIPPED_AT_ONCE = 5_000
-"""Letters that one transaction ends without sending them."""
+SKIP_BATCH_SIZE = 5_000
 
-_CANARIES = """
+_MARK_CANARIES_SQL = """
+WITH waiting AS (
+    SELECT item_id, dead_letter_id, place,
+           stream_id IS NULL OR row_number() OVER (PARTITION BY stream_id ORDER BY place) = 1 AS is_first
+      FROM deadletters_recovery_items WHERE run_id = %s AND state = 'waiting'
+), ranked AS (
+    SELECT i.item_id, row_number() OVER (
+           PARTITION BY l.message_type, l.destination, l.perspective_name ORDER BY i.place DESC) AS rank
+      FROM waiting i
+     CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters d WHERE d.dead_letter_id = i.dead_letter_id LIMIT 1) l
+     WHERE i.is_first
+)
 UPDATE deadletters_recovery_items SET is_canary = true
- WHERE item_id = ANY (ARRAY(
-       SELECT s.item_id FROM (
-           SELECT i.item_id, row_number() OVER (PARTITION BY l.message_type, l.destination, l.perspective_name
-                                                ORDER BY i.place DESC) AS turn
-             FROM deadletters_recovery_items i
-            CROSS JOIN LATERAL (
-                  SELECT d.message_type, d.destination, d.perspective_name FROM wh_dead_letters d
-                   WHERE d.dead_letter_id = i.dead_letter_id LIMIT 1) l
-            WHERE i.run_id = %s AND i.state = 'waiting' AND i.is_next) s
-        ORDER BY s.turn, s.item_id LIMIT %s))
+ WHERE item_id = ANY (ARRAY(SELECT item_id FROM ranked ORDER BY rank, item_id LIMIT %s))
 """
 
 
-FAULTS = 100
-"""Fingerprints that a run is known by."""
-
-_FAULTS = """
-SELECT fingerprint FROM deadletters_recovery_items WHERE run_id = %s AND fingerprint IS NOT NULL
- GROUP BY fingerprint ORDER BY count(*) DESC, fingerprint LIMIT %s
-"""
+def update_run(run_id: UUID, **fields: Any) -> None:
+    """Update a run and increment its `row_version`."""
+    RecoveryRun.objects.filter(pk=run_id).update(**fields, row_version=F("row_version") + 1)
 
 
-def faults(run_id: UUID) -> Sequence[str]:
-    """Return the fingerprints that most letters of a run have."""
-    with connection.cursor() as cursor:
-        cursor.execute(_FAULTS, [run_id, FAULTS])
-        return [fingerprint for (fingerprint,) in cursor.fetchall()]
+def set_stop_reason(run_id: UUID, reason: StopReason, **params: object) -> None:
+    """Record why a run stops. The dispatcher then skips its waiting items and ends it."""
+    update_run(run_id, stop_reason=reason, stop_params=params)
 
 
-def change(run_id: UUID, **columns: Any) -> None:
-    """Change a run that the caller has locked; its version moves."""
-    RecoveryRun.objects.filter(pk=run_id).update(**columns, row_version=F("row_version") + 1)
-
-
-def end(run_id: UUID, state: RunState, why: str) -> None:
-    """End a run; `why` is empty for one that came to its end."""
-    change(run_id, state=state, stop_reason=why, finished_at=Now())
+def end_run(run_id: UUID, state: RunState) -> None:
+    """Put a run in a final state. Items in flight can still get their outcome."""
+    update_run(run_id, state=state, finished_at=Now())
 
 
 def mark_canaries(run_id: UUID, count: int) -> None:
-    """Choose the letters that go first: the newest of each type and destination in turn, heads of their streams."""
+    """Choose the items to send first: the newest of each type and target, but only the first item of a stream."""
     if count:
         with connection.cursor() as cursor:
-            cursor.execute(_CANARIES, [run_id, count])
+            cursor.execute(_MARK_CANARIES_SQL, [run_id, count])
 
 
-def send(
-    run: RecoveryRun, limit: int, *, deadline: timedelta, include_held: bool, as_canary: bool
-) -> Mapping[str, int]:
-    """Send the next letters of a run; return how many by source, '' = those that were skipped."""
-    waiting = RecoveryItem.objects.filter(run=run, state=ItemState.WAITING, is_next=True)
-    items = list(waiting.order_by("-is_canary", "place").values_list("item_id", flat=True)[:limit])
-    if not items:
-        return {}
-    if as_canary:
-        RecoveryItem.objects.filter(pk__in=items, is_canary=False).update(is_canary=True)
+def send_items(run: RecoveryRun, plan: Plan, limit: int) -> tuple[dict[str, int], int]:
+    """Send the next `limit` items. Return the number sent to each source, and the number skipped.
+
+    Several letters of a stream can be in flight together. They return to their original positions, so the queue
+    keeps them in order.
+    """
+    waiting = run.items.filter(state=ItemState.WAITING).order_by("-is_canary", "place")
+    item_ids = list(waiting.values_list("pk", flat=True)[:limit])
+    if plan.is_canary_batch(run.wave):
+        RecoveryItem.objects.filter(pk__in=item_ids, is_canary=False).update(is_canary=True)
     build = run.generation if run.kind == RunKind.REPLAY else None
-    arguments: list[Any] = [items, run.actor, run.kind, build, deadline, include_held]
+    timeout = timedelta(seconds=plan.deadline_seconds)
+    params: list[Any] = [item_ids, run.actor, run.kind, build, timeout, plan.include_held]
     with connection.cursor() as cursor:
-        cursor.execute("SELECT * FROM deadletters_send_recovery_items(%s, %s, %s, %s, %s, %s)", arguments)
-        return dict(cursor.fetchall())
+        cursor.execute("SELECT * FROM deadletters_send_recovery_items(%s, %s, %s, %s, %s, %s)", params)
+        counts = dict(cursor.fetchall())
+    skipped = counts.pop(None, 0)
+    return counts, skipped
 
 
-def skip_waiting(run_id: UUID, why: str) -> int:
-    """End up to SKIPPED_AT_ONCE letters of a run that were not sent; return how many."""
+def skip_waiting_items(run_id: UUID) -> int:
+    """Skip up to `SKIP_BATCH_SIZE` unsent items of a stopping run, and return their number."""
     waiting = RecoveryItem.objects.filter(run=run_id, state=ItemState.WAITING).order_by("place")
-    items = waiting.values("item_id")[:SKIPPED_AT_ONCE]
-    return RecoveryItem.objects.filter(pk__in=items).update(state=ItemState.SKIPPED, why=why, ended_at=Now())
+    batch = RecoveryItem.objects.filter(pk__in=waiting.values("pk")[:SKIP_BATCH_SIZE])
+    return batch.update(state=ItemState.SKIPPED, reason=ItemReason.RUN_STOPPED, ended_at=Now())
 
 
-def end_overdue(limit: int) -> int:
-    """Say of letters whose time for an answer is over that there was none; return how many."""
-    return _call("deadletters_end_overdue_items(%s)", limit)
-
-
-def hold_lost(limit: int, grace: timedelta) -> int:
-    """Hold recovering letters whose message is nowhere since `grace`; return how many."""
-    return _call("deadletters_hold_lost_letters(%s, %s)", limit, grace)
-
-
-def _call(function: str, *arguments: Any) -> int:
+def withdraw_blocked_items(run_id: UUID) -> None:
+    """Take back sent items that cannot run because an earlier letter failed again and blocks their stream."""
     with connection.cursor() as cursor:
-        cursor.execute(f"SELECT {function}", arguments)
-        return int(cursor.fetchone()[0])
+        cursor.execute("SELECT deadletters_withdraw_blocked_items(%s, %s)", [SKIP_BATCH_SIZE, run_id])

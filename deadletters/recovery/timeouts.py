@@ -1,41 +1,38 @@
-"""Recoveries that got no answer in time, or never will."""
+"""End recoveries that have no outcome, so that no letter stays in Recovering for ever. See `sql/timeouts.sql`."""
 
-from collections.abc import Callable
 from datetime import timedelta
 
-from django.db import transaction
+from django.db import connection, transaction
 
 from deadletters.core import wakeups
-from deadletters.recovery import store
 
-GRACE = timedelta(minutes=5)
-"""How long a recovering letter may be without a message before it is held: a writer may not have committed yet."""
+LOST_AFTER = timedelta(minutes=5)
+"""How long a recovering letter may have no queued message. An external writer may not have committed yet."""
+UNCLAIMED_AFTER = timedelta(hours=1)
+"""How long a recovered message may wait for a drainer. In a run, this counts from the item's own timeout."""
 
-SWEPT_AT_ONCE = 1_000
-MOST = 100_000
-"""Recoveries that one sweep looks after; others are left to the next."""
+BATCH_ROWS = 1_000
+MAX_BATCHES = 100
+
+_SWEEPS = (
+    # The dispatcher does this for running runs, but not for paused or stopped ones.
+    "SELECT deadletters_withdraw_blocked_items(%(limit)s)",
+    "SELECT deadletters_end_overdue_items(%(limit)s)",
+    "SELECT deadletters_time_out_unclaimed(%(limit)s, %(unclaimed_after)s)",
+    "SELECT deadletters_hold_lost_letters(%(limit)s, %(lost_after)s)",
+)
 
 
 def sweep() -> int:
-    """End items whose deadline has passed, and hold letters whose message is nowhere; return how many there were."""
-    swept = 0
-    for work in (_end_overdue, _hold_lost):
-        while swept < MOST and (count := _once(work)):
-            swept += count
-    return swept
-
-
-def _end_overdue() -> int:
-    return store.end_overdue(SWEPT_AT_ONCE)
-
-
-def _hold_lost() -> int:
-    return store.hold_lost(SWEPT_AT_ONCE, GRACE)
-
-
-@transaction.atomic
-def _once(work: Callable[[], int]) -> int:
-    count = work()
-    if count:
-        wakeups.wake_dispatcher()
-    return count
+    """End blocked, overdue, unclaimed and lost recoveries, and return their number."""
+    total = 0
+    for sql in _SWEEPS:
+        for _ in range(MAX_BATCHES):
+            with transaction.atomic(), connection.cursor() as cursor:
+                cursor.execute(sql, {"limit": BATCH_ROWS, "unclaimed_after": UNCLAIMED_AFTER, "lost_after": LOST_AFTER})
+                (count,) = cursor.fetchone()
+                if not count:
+                    break
+                wakeups.wake_dispatcher()
+            total += count
+    return total

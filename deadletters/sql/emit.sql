@@ -1,27 +1,60 @@
--- Puts the rows that letters hold back into {{work}}, ready to run in their next cycle, at their old places.
+-- Inserts the messages of dead letters into {{work}}, at their original positions and in a new delivery cycle.
 --
--- p_letters: letters that the caller has locked; p_items: the item of each in a recovery run, or NULL.
--- p_message_ids: the id that each row gets; p_original_ids: the one that it had before its payload was edited, or NULL.
--- p_generation: the only build that may run them, NULL = any. Returns the letters whose row was written: of another
--- one a row with one of its keys waits already, and nothing is changed. A letter without a source row (of an adopted
--- database) gets the columns' defaults and a new place at the end.
-CREATE FUNCTION deadletters_emit_{{work}}(
-    p_letters uuid[], p_items uuid[], p_message_ids uuid[], p_original_ids uuid[], p_generation text, p_now timestamptz
-) RETURNS SETOF uuid LANGUAGE sql AS $$
+-- A letter without a source_row (written by another system) gets the column defaults and a new position.
+-- A canary gets a single attempt, so that its run learns the outcome without waiting for retries.
+--
+-- p_messages: array of {dead_letter_id, item_id, message_id, original_id, source}. Other sources are ignored.
+--     original_id is the message id before the payload was edited. The caller has locked the letters.
+-- p_generation: the only build that may handle the messages, or NULL for any.
+-- Returns the ids of the letters inserted. A letter is omitted if its message is already queued.
+CREATE FUNCTION deadletters_emit_{{work}}(p_messages jsonb, p_generation text, p_now timestamptz)
+RETURNS SETOF uuid LANGUAGE sql AS $$
     INSERT INTO {{work}} AS w (
            {{restored}}, {{id}}, {{body}}, envelope_raw, envelope_bytes, stream_id, position, cycle,
            scheduled_for, dead_letter_id, recovery_item_id, only_generation, failure_reason)
     SELECT {{restored_values}}, s.message_id, {{body_values}}, {{restore_raw}}, l.envelope_bytes,
            nullif(r.stream_id, '00000000-0000-0000-0000-000000000000'),
            coalesce(r.position, nextval(pg_get_serial_sequence('{{work}}', 'position'))), l.cycle + 1,
-           p_now, l.dead_letter_id, s.item_id, p_generation, 99
-      FROM unnest(p_letters, p_items, p_message_ids, p_original_ids)
-           AS s(dead_letter_id, item_id, message_id, original_id)
-     CROSS JOIN LATERAL (
-           SELECT * FROM wh_dead_letters d WHERE d.dead_letter_id = s.dead_letter_id LIMIT 1) l
+           p_now, l.dead_letter_id, s.item_id, p_generation, 99  -- FailureReason.UNKNOWN
+      FROM jsonb_to_recordset(p_messages)
+           AS s(dead_letter_id uuid, item_id uuid, message_id uuid, original_id uuid, source text)
+     CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters d WHERE d.dead_letter_id = s.dead_letter_id LIMIT 1) l
+      LEFT JOIN LATERAL (SELECT * FROM deadletters_recovery_items i WHERE i.item_id = s.item_id LIMIT 1) item ON true
      CROSS JOIN LATERAL jsonb_populate_record(
-           NULL::{{work}}, jsonb_build_object({{defaults}}, 'stream_id', l.stream_id) || coalesce(l.source_row, '{}')) r
-     ORDER BY r.position
+           NULL::{{work}},
+           jsonb_build_object({{defaults}}, 'stream_id', l.stream_id) || coalesce(l.source_row, '{}')
+           || CASE WHEN item.is_canary THEN '{"max_attempts": 1}' ELSE '{}' END::jsonb) r
+     WHERE s.source = '{{work}}'
+     ORDER BY r.position, item.place
         ON CONFLICT DO NOTHING
     RETURNING w.dead_letter_id
 $$;
+
+-- The reverse of deadletters_emit_{{work}}: deletes requeued messages, unless a drainer has leased them.
+--
+-- p_letters: letters that the caller has locked.
+-- Returns the ids of the letters whose message was deleted.
+-- Locks: streams, then messages, skipping locked ones.
+CREATE FUNCTION deadletters_withdraw_{{work}}(p_letters uuid[], p_now timestamptz) RETURNS uuid[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    v_withdrawn uuid[];
+BEGIN
+    WITH idle AS (
+        SELECT w.{{id}} FROM {{work}} w
+         WHERE w.dead_letter_id = ANY (p_letters) AND w.processed_at IS NULL AND (w.lease_expiry > p_now) IS NOT TRUE
+           AND (NOT EXISTS (SELECT FROM wh_streams s WHERE s.queue = {{queue}} AND s.stream_id = w.stream_id)
+                OR EXISTS (SELECT FROM wh_streams s WHERE s.queue = {{queue}} AND s.stream_id = w.stream_id
+                              AND (s.lease_expiry > p_now) IS NOT TRUE FOR UPDATE SKIP LOCKED))
+           FOR UPDATE SKIP LOCKED
+    ), deleted AS (
+        DELETE FROM {{work}} w USING idle WHERE w.{{id}} = idle.{{id}} RETURNING w.dead_letter_id
+    )
+    SELECT array_agg(dead_letter_id) INTO v_withdrawn FROM deleted;
+    IF v_withdrawn IS NOT NULL THEN
+        -- Cancels the counts made by the insert and delete triggers.
+        INSERT INTO queues_counter_deltas (source, returned, removed)
+        VALUES ('{{work}}', -cardinality(v_withdrawn), -cardinality(v_withdrawn));
+    END IF;
+    RETURN coalesce(v_withdrawn, '{}');
+END $$;

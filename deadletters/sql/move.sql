@@ -48,7 +48,10 @@ BEGIN
                   coalesce(nullif(m.failure_detail, 'null'::jsonb), CASE WHEN m.with_stored THEN w.failure_detail END)
                       AS given_detail,
                   coalesce(m.cause, 'operator') AS cause, coalesce(m.attempts, w.attempts) AS given_attempts,
-                  m.last_reported_error, m.fingerprint, m.fingerprint_version, coalesce(m.holds, {{holds}}) AS holds,
+                  m.last_reported_error, m.fingerprint, m.fingerprint_version,
+                  -- By default, a message taken from a blocked stream blocks it too.
+                  coalesce(m.holds, {{holds}} OR (SELECT s.held_by FROM wh_streams s
+                           WHERE s.queue = {{queue}} AND s.stream_id = w.stream_id) IS NOT NULL) AS holds,
                   coalesce(m.is_automatic, false) AS is_automatic, m.max_recoveries, m.cooldown_seconds,
                   CASE m.then WHEN 'give_up' THEN 4 ELSE 2 END AS spent_status, m.again_id, m.spent
     ), counted AS (
@@ -87,7 +90,10 @@ BEGIN
                delays_when_dlq = g.delays, cycle = g.cycle, dead_lettered_at = p_now, dead_lettered_by = p_instance_id,
                generation = p_generation, error_fingerprint = g.fingerprint,
                error_fingerprint_version = g.fingerprint_version, fingerprint_checked_at = NULL,
-               source_row = {{snapshot}}, deaths = l.deaths + 1, row_version = l.row_version + 1, recovered_at = NULL,
+               -- A canary was limited to one attempt; the letter keeps the message's own limit.
+               source_row = {{snapshot}} || CASE WHEN g.recovery_item_id IS NULL THEN '{}'
+                   ELSE jsonb_build_object('max_attempts', l.source_row -> 'max_attempts') END,
+               deaths = l.deaths + 1, row_version = l.row_version + 1, recovered_at = NULL,
                recovery_attempts = g.spent,
                recovery_status = CASE l.operator_disposition WHEN 1 THEN 0 WHEN 2 THEN 2 WHEN 3 THEN 4
                    ELSE CASE WHEN g.is_automatic AND g.spent >= g.max_recoveries THEN g.spent_status ELSE 0 END END,
@@ -214,7 +220,7 @@ DECLARE
     v_given_up jsonb;
     v_again jsonb;
 BEGIN
-    SELECT array_agg(m.source_id), array_agg(m.dead_letter_id), bool_or(coalesce(m.holds, {{holds}}))
+    SELECT array_agg(m.source_id), array_agg(m.dead_letter_id), bool_or(m.holds IS NOT FALSE)
       INTO v_sources, v_given, v_holds
       FROM jsonb_to_recordset(p_moves) AS m(source_id uuid, dead_letter_id uuid, holds boolean);
     v_letters := ARRAY(
@@ -260,7 +266,7 @@ BEGIN
         PERFORM 1 FROM jsonb_to_recordset(p_moves) AS m(source_id uuid, holds boolean)
            JOIN {{work}} w ON w.{{id}} = m.source_id AND w.{{id}} = ANY (v_sources)
            JOIN wh_streams s ON s.queue = {{queue}} AND s.stream_id = w.stream_id
-          WHERE coalesce(m.holds, {{holds}})
+          WHERE coalesce(m.holds, {{holds}} OR s.held_by IS NOT NULL)
           ORDER BY s.queue, s.stream_id
             FOR UPDATE OF s;
     END IF;

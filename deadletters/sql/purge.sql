@@ -19,11 +19,12 @@ BEGIN
     PERFORM 1 FROM wh_dead_letters l WHERE l.dead_letter_id = ANY (p_dead_letters) ORDER BY l.dead_letter_id FOR UPDATE;
 
     SELECT coalesce(jsonb_agg(jsonb_build_object(
-               'queue', s.queue, 'stream_id', s.stream_id, 'held_by', s.held_by) ORDER BY s.queue, s.stream_id), '[]')
+               'queue', s.queue, 'stream_id', s.stream_id, 'held_by', l.dead_letter_id) ORDER BY s.queue, s.stream_id), '[]')
       INTO v_held
       FROM wh_dead_letters l
       JOIN wh_streams s ON s.queue = concat_ws(':', l.source_table, l.perspective_name) AND s.stream_id = l.stream_id
-           AND s.held_by = l.dead_letter_id
+           AND (s.held_by = l.dead_letter_id
+                OR EXISTS (SELECT FROM queues_stream_blocks b WHERE b.dead_letter_id = l.dead_letter_id))
      WHERE l.dead_letter_id = ANY (p_dead_letters) AND l.recovery_status <> 1;
 
     WITH kept AS (

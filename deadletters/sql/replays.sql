@@ -1,13 +1,18 @@
--- What a new build may try once more.
-
--- The letters of a group that get one free attempt on a build, whatever is left of their automatic recoveries.
+-- Register builds, and select the letters to replay on a new build.
 --
--- Open or held by their policy; not decided about by a person, but for "retry now"; not quiet, unless until this build;
--- never tried on this build, nor dead on it; of a type or perspective that one of its services registered. Of outbox
--- messages no handler tells the service: theirs is the one whose builds they died on, any where nobody registered that.
--- The cause must be one that the schedule recovers, but in a group that a person marked fixed in this very build. A
--- group that is held, quiet, or fixed in another build has none. Reads only; may be used inside of other statements.
--- The status is added to, so that no plan reads all open letters for one group, whatever is known of the tables.
+-- recovery_status: 0 open, 1 recovering, 2 held, 3 recovered, 4 given up.
+-- operator_disposition: 0 none, 1 retry now, 2 hold, 3 give up.
+
+-- Returns the letters of a group that are eligible for a replay on a build. A replay does not count against the policy.
+--
+--   * The group is not held, muted or marked as fixed in another build.
+--   * The letter is open or held by its policy, and is not muted.
+--   * The letter has been neither replayed nor dead-lettered on this build.
+--   * Its policy is automatic, or its group is marked as fixed in this build.
+--   * The build handles its type or perspective. An outbox letter has no handler, so it belongs to the service whose
+--     build dead-lettered it, or to any service if that build is unknown.
+--
+-- "recovery_status + 0" stops the planner from scanning all open letters instead of the group's. Takes no locks.
 CREATE FUNCTION deadletters_replayable_letters(p_group uuid, p_build text, p_now timestamptz) RETURNS SETOF uuid
 LANGUAGE sql STABLE AS $$
     SELECT l.dead_letter_id
@@ -41,8 +46,8 @@ LANGUAGE sql STABLE AS $$
                   ELSE b.types @> ARRAY[l.message_type] END)
 $$;
 
--- Up to p_limit groups after one in the order of their ids; of each whether a build has something to replay of it and
--- has not begun to. No row = there is no group after it. Not compiled: that takes longer than all the reading.
+-- Returns the next p_limit groups after p_after in id order. is_due: the group has replayable letters and no replay run
+-- on this build. JIT is off because compiling takes longer than the query.
 CREATE FUNCTION deadletters_groups_to_replay(p_build text, p_after uuid, p_limit integer, p_now timestamptz DEFAULT clock_timestamp())
 RETURNS TABLE (group_id uuid, is_due boolean) LANGUAGE sql STABLE SET jit = off AS $$
     SELECT g.group_id,
@@ -53,8 +58,7 @@ RETURNS TABLE (group_id uuid, is_due boolean) LANGUAGE sql STABLE SET jit = off 
      ORDER BY g.group_id
 $$;
 
--- Up to p_limit groups that a person marked fixed in a build which runs already, and of which it has still to replay
--- something.
+-- Returns up to p_limit groups that are marked as fixed in a build and still need a replay on it.
 CREATE FUNCTION deadletters_fixed_groups_to_replay(p_build text, p_limit integer, p_now timestamptz DEFAULT clock_timestamp())
 RETURNS SETOF uuid LANGUAGE sql STABLE SET jit = off AS $$
     SELECT g.group_id
@@ -67,23 +71,22 @@ RETURNS SETOF uuid LANGUAGE sql STABLE SET jit = off AS $$
      LIMIT p_limit
 $$;
 
--- Registers builds that live processes report, or notes that they are still there.
+-- Creates or refreshes builds. A service's first build needs no replay, unless there are letters from other builds.
 --
--- p_builds: array of objects {service, build, types, perspectives}. The first build of a service ships nothing, so that
--- it has no replay, unless a letter that waits died on another build: then there was one before that nobody
--- registered. Returns the ids of the builds. Locks their rows in the order of service and build.
+-- p_builds: array of {service, build, types, perspectives}.
+-- Returns their ids. Locks: the builds, ordered by service and name.
 CREATE FUNCTION deadletters_register_generations(p_builds jsonb, p_now timestamptz DEFAULT clock_timestamp())
 RETURNS TABLE (id bigint) LANGUAGE sql AS $$
-    INSERT INTO deadletters_generations AS k (service, build, types, perspectives, first_seen_at, last_seen_at, 
+    INSERT INTO deadletters_generations AS k (service, build, types, perspectives, first_seen_at, last_seen_at,
                                   replay_ended_at)
-    SELECT b.service, b.build, b.types, b.perspectives, p_now, p_now, s.nothing_at
+    SELECT b.service, b.build, b.types, b.perspectives, p_now, p_now, s.replay_ended_at
       FROM jsonb_to_recordset(p_builds) AS b(service text, build text, types text[], perspectives text[])
      CROSS JOIN LATERAL (
            SELECT CASE WHEN EXISTS (SELECT FROM deadletters_generations o WHERE o.service = b.service) THEN NULL
                        WHEN EXISTS (SELECT FROM wh_dead_letters l
                                      WHERE l.recovery_status IN (0, 2) AND l.superseded_by IS NULL
                                        AND l.generation <> b.build) THEN NULL
-                       ELSE p_now END AS nothing_at) s
+                       ELSE p_now END AS replay_ended_at) s
      ORDER BY b.service, b.build
     ON CONFLICT (service, build) DO UPDATE
        SET last_seen_at = greatest(k.last_seen_at, excluded.last_seen_at),
@@ -92,8 +95,8 @@ RETURNS TABLE (id bigint) LANGUAGE sql AS $$
     RETURNING k.id
 $$;
 
--- Of these builds those that have something to replay, the first seen first: a replay that has not ended, or older
--- builds of the service that went away since it ended. Messages may have died on those meanwhile.
+-- Returns the builds among p_ids (the live ones) whose groups need to be scanned, oldest first. Either the scan is
+-- unfinished, or an older build kept running after the scan and has now stopped.
 CREATE FUNCTION deadletters_generations_to_replay(p_ids bigint[]) RETURNS TABLE (id bigint)
 LANGUAGE sql STABLE AS $$
     SELECT k.id

@@ -24,7 +24,6 @@ from deadletters.conf import conf
 from deadletters.core import dates
 from deadletters.core.labels import display_name, format_time_unit, get_label, group_title, letter_count
 from deadletters.core.sparklines import Sparkline, build_sparkline
-from deadletters.core.stored import retold
 from deadletters.filters import SOURCES, STATUSES, reason_name
 from deadletters.filters.base import ListFilter
 from deadletters.models import DeadLetter, FailureGroup, GroupState, RecoveryStatus
@@ -134,7 +133,6 @@ register.filter(display_name)
 register.filter(group_title)
 register.filter(letter_count)
 register.filter("label", stringfilter(get_label))
-register.filter("retold", stringfilter(retold))
 register.filter("translated", stringfilter(_))
 
 

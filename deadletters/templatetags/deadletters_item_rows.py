@@ -8,7 +8,6 @@ from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
 
 from deadletters.core.labels import display_name
-from deadletters.core.stored import retold
 from deadletters.models import DeadLetter, ItemState, RecoveryItem
 from deadletters.templatetags.deadletters import masked, object_url, relative_time, without_module
 from deadletters.templatetags.deadletters_queues import when
@@ -50,7 +49,7 @@ def item_row(
     item: RecoveryItem, letter: DeadLetter | None, trouble: object, labels: Mapping[str, str], now: datetime
 ) -> SafeString:
     """Draw the row of a letter in a run; `trouble`: why it is not known which letters are still there."""
-    why = retold(masked(item.why)) or ("" if letter or trouble else labels["purged"])
+    why = masked(item.reason_message) or ("" if letter or trouble else labels["purged"])
     is_put_off = item.delayed_until and item.state == ItemState.SENT
     line = masked(letter.error_line) if letter else ""
     return fill(

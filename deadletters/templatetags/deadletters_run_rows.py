@@ -8,7 +8,6 @@ from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
 
 from deadletters.core.labels import display_name
-from deadletters.core.stored import retold
 from deadletters.models import RecoveryRun, RunKind
 from deadletters.recovery.queries.runs import RunRow
 from deadletters.templatetags.deadletters import icon, masked, object_url, relative_time, thousands
@@ -66,5 +65,5 @@ def run_row(row: RunRow, labels: Mapping[str, str], now: datetime) -> SafeString
 def _why(run: RecoveryRun) -> SafeString | str:
     """Say why a run ended before its end, else why a person began it."""
     if run.stop_reason:
-        return fill('<span class="error-line">{}</span>', retold(masked(run.stop_reason)))
-    return fill('<span class="note-line">{}{}</span>', icon("note"), retold(masked(run.reason))) if run.reason else ""
+        return fill('<span class="error-line">{}</span>', masked(run.stop_message))
+    return fill('<span class="note-line">{}{}</span>', icon("note"), masked(run.reason)) if run.reason else ""

@@ -13,7 +13,6 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_noop
 
 from deadletters.core.labels import MAX_NAME, display_name, group_title, letter_count
-from deadletters.core.stored import retold
 from deadletters.filters.selection import fingerprint_in
 from deadletters.models import FailureGroup, RecoveryRun, RunKind
 from deadletters.recovery.preview import Preview
@@ -103,10 +102,13 @@ def meter_drawn(drawn: Meter, small: object = False) -> SafeString:
     """Render a meter; a small one has its marks in words below it."""
     sprite = static("deadletters/img/icons.svg")
     marks = [
-        fill(_MARK, part.middle, sprite, ICONS[part.key]) if part.has_room and not small else "" for part in drawn.parts
+        fill(_MARK, part.icon_x, sprite, ICONS[part.state]) if part.fits_icon and not small else ""
+        for part in drawn.segments
     ]
-    parts = ((part.key, part.x, part.width, drawn.height, mark) for part, mark in zip(drawn.parts, marks, strict=True))
-    words = ((part.key, icon(ICONS[part.key]), thousands(part.count), part.name) for part in drawn.parts)
+    parts = (
+        (part.state, part.x, part.width, drawn.height, mark) for part, mark in zip(drawn.segments, marks, strict=True)
+    )
+    words = ((part.state, icon(ICONS[part.state]), thousands(part.count), part.label) for part in drawn.segments)
     return fill(
         _METER,
         width=drawn.width,
@@ -128,7 +130,7 @@ def took(run: RecoveryRun, now: datetime) -> str:
 @register.filter
 def run_title(run: RecoveryRun, group: FailureGroup | None) -> str:
     """Say what a run is asked to bring back, with the title of its group where that is known, else its id."""
-    words = retold(masked(run.scope_label))
+    words = masked(run.scope_label)
     if not group:
         return escape_controls(truncate(words, MAX_NAME))
     title = f"“{shorten(group_title(group), MAX_TITLE)}”"
@@ -175,7 +177,7 @@ def sendable(waiting: int, found: Preview | None) -> Sequence[Sendable]:
     """Return what would be sent of the waiting letters; "up to" all where not all of them were looked at."""
     if not waiting:
         return [_some_of(0, 0)]
-    if not found or found.unsendable is None or found.looked_at is not None:
+    if not found or found.unsendable is None or found.scan_limit is not None:
         return [Sendable(n=waiting, words=_("Recover up to %(all)s") % {"all": letter_count(waiting)})]
     with_held = max(waiting - found.unsendable.changed, 0)
     without_held = max(with_held - found.unsendable.held, 0)

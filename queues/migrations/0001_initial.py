@@ -708,4 +708,17 @@ class Migration(migrations.Migration):
                 ],
             },
         ),
+        migrations.CreateModel(
+            name="StreamBlock",
+            fields=[
+                ("dead_letter_id", models.UUIDField(primary_key=True, serialize=False)),
+                ("queue", models.TextField()),
+                ("stream_id", models.UUIDField()),
+                ("position", models.BigIntegerField()),
+            ],
+            options={
+                "db_table": "queues_stream_blocks",
+                "indexes": [models.Index(fields=["queue", "stream_id", "position"], name="queues_stream_blocks_order")],
+            },
+        ),
     ]

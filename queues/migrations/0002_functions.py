@@ -10,6 +10,7 @@ FILES = [
     "counters.sql",
     "work_table.sql",
     "streams.sql",
+    "stream_blocks.sql",
     "claim.sql",
     "outcomes.sql",
     "events.sql",

@@ -15,7 +15,7 @@ from queues.models.events import (
 )
 from queues.models.messages import InboxMessage, MessageRow, OutboxMessage, PerspectiveEvent, Source, WorkRow
 from queues.models.records import DeliveryLogEntry, SeenMessage, ServiceInstance
-from queues.models.streams import Arrival, Stream
+from queues.models.streams import Arrival, Stream, StreamBlock
 
 __all__ = [
     "Arrival",
@@ -39,5 +39,6 @@ __all__ = [
     "SourcePause",
     "StoredEvent",
     "Stream",
+    "StreamBlock",
     "WorkRow",
 ]

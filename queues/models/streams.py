@@ -13,7 +13,7 @@ class Stream(models.Model):
 
     Attributes:
         due_at: When the first message may run.
-        held_by: The dead letter that blocks the stream. Later messages wait until it is recovered or given up.
+        held_by: The earliest dead letter that blocks the stream; see `StreamBlock`.
         version: Incremented when messages arrive, so that a stream is not deleted just as it is refilled.
     """
 
@@ -46,6 +46,19 @@ class Stream(models.Model):
             # For listing blocked streams.
             models.Index(name="wh_streams_held", fields=["queue", "stream_id"], condition=Q(held_by__isnull=False)),
         ]
+
+
+class StreamBlock(models.Model):
+    """A dead letter that blocks its stream. Messages after `position` wait until it is recovered or given up."""
+
+    dead_letter_id = models.UUIDField(primary_key=True)
+    queue = models.TextField()
+    stream_id = models.UUIDField()
+    position = models.BigIntegerField()
+
+    class Meta:
+        db_table = "queues_stream_blocks"
+        indexes = [models.Index(name="queues_stream_blocks_order", fields=["queue", "stream_id", "position"])]
 
 
 class Arrival(models.Model):

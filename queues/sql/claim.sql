@@ -68,16 +68,16 @@ BEGIN
     ), heads AS (
         SELECT s.stream_id, s.version, s.held_by, greatest(
                h.scheduled_for, b.until,
-               CASE WHEN h.only_generation IS NOT NULL THEN clock_timestamp() + interval '5 seconds' END) AS due_at
+               CASE WHEN h.only_generation <> coalesce((
+                         SELECT i.metadata ->> 'generation' FROM wh_service_instances i
+                          WHERE i.instance_id = s.instance_id), '')
+                    THEN clock_timestamp() + interval '5 seconds' END) AS due_at
           FROM wh_streams s
           LEFT JOIN LATERAL (
                (SELECT w.scheduled_for, w.only_generation, {{lane}} AS lane FROM {{work}} w
-                 WHERE s.held_by IS NULL AND w.stream_id = s.stream_id AND w.processed_at IS NULL{{in_queue}}
-                 ORDER BY w.position LIMIT 1)
-               UNION ALL
-               (SELECT w.scheduled_for, w.only_generation, {{lane}} FROM {{work}} w
-                 WHERE w.dead_letter_id = s.held_by AND w.stream_id = s.stream_id AND w.processed_at IS NULL{{in_queue}}
-                 LIMIT 1)) h ON true
+                 WHERE w.stream_id = s.stream_id AND w.processed_at IS NULL{{in_queue}}
+                   AND w.position <= (SELECT queues_last_runnable_{{work}}(p_queue, s.stream_id, s.held_by))
+                 ORDER BY w.position LIMIT 1)) h ON true
           LEFT JOIN blocked b ON b.lane = h.lane
          WHERE s.queue = p_queue AND s.stream_id = ANY (v_held)
     ), emptied AS (
@@ -246,16 +246,11 @@ BEGIN
                                       w.scheduled_for <= p_now AND {{lane}} <> ALL (v_blocked)
                                       AND (w.only_generation IS NULL OR w.only_generation = p_generation) AS may_run
                                  FROM {{work}} w
-                                WHERE s.held_by IS NULL AND w.stream_id = s.stream_id AND w.processed_at IS NULL{{in_queue}}
+                                WHERE w.stream_id = s.stream_id AND w.processed_at IS NULL{{in_queue}}
+                                  AND w.position <= (SELECT queues_last_runnable_{{work}}(p_queue, s.stream_id, s.held_by))
                                 ORDER BY w.position
                                 LIMIT p_per_stream) f
                        WINDOW w AS (ORDER BY f.position)
-                       UNION ALL
-                       SELECT w.{{id}}, {{lane}}, 1,
-                              w.scheduled_for <= p_now AND {{lane}} <> ALL (v_blocked)
-                              AND (w.only_generation IS NULL OR w.only_generation = p_generation)
-                         FROM {{work}} w
-                        WHERE w.dead_letter_id = s.held_by AND w.stream_id = s.stream_id AND w.processed_at IS NULL{{in_queue}}
                  ) r
                  WHERE r.due
             ) c

@@ -1,91 +1,115 @@
--- Order, leases and holds of streams, for every queue.
+-- Admit, block and unblock streams.
+--
+-- Each dead letter that blocks a stream has a row in queues_stream_blocks, and wh_streams.held_by names the earliest.
+-- A stream's blocks change only while its wh_streams row is locked.
 
+-- Leaves room for lease updates within the same page.
 ALTER TABLE wh_streams SET (fillfactor = 50);
 
--- When what is stopped or held is due: not before somebody says so. A time that every reader knows.
+-- The due time of stopped messages and blocked streams. Not 'infinity', which many clients cannot represent.
 CREATE FUNCTION queues_never() RETURNS timestamptz LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
     SELECT timestamptz '9000-01-01 00:00:00+00'
 $$;
 
--- Turns up to p_limit arrivals of a queue into stream rows; the longest waiting first. A held stream is not woken,
--- unless by the row of the letter that holds it.
+-- Creates or wakes the streams of the oldest p_limit arrivals. A new message does not wake a stream that waits for
+-- a dead letter; a recovered message does.
 --
--- Returns the number of arrivals eaten. Locks: arrivals (others are skipped), then stream rows in stream_id
--- order. An admission that finds its stream leased waits for that lease's transaction, not for the lease.
+-- Returns the number of arrivals consumed.
+-- Locks: arrivals (skipping locked ones), then streams in id order.
 CREATE FUNCTION queues_admit_arrivals(p_queue text, p_limit integer, p_now timestamptz DEFAULT clock_timestamp())
 RETURNS integer LANGUAGE plpgsql AS $$
 DECLARE
     v_streams uuid[];
-    v_returned uuid[];
-    v_eaten integer;
+    v_recovering_streams uuid[];
+    v_count integer;
 BEGIN
-    WITH picked AS (
+    WITH oldest AS (
         SELECT id FROM wh_arrivals WHERE queue = p_queue ORDER BY id LIMIT p_limit FOR UPDATE SKIP LOCKED
-    ), eaten AS (
-        DELETE FROM wh_arrivals a USING picked p WHERE a.id = p.id RETURNING a.stream_id, a.dead_letter_id
+    ), consumed AS (
+        DELETE FROM wh_arrivals a USING oldest o WHERE a.id = o.id RETURNING a.stream_id, a.dead_letter_id
     )
-    SELECT array_agg(DISTINCT stream_id ORDER BY stream_id), coalesce(array_agg(dead_letter_id), '{}'), count(*)
-      INTO v_streams, v_returned, v_eaten FROM eaten;
+    SELECT array_agg(DISTINCT stream_id), array_agg(stream_id) FILTER (WHERE dead_letter_id IS NOT NULL), count(*)
+      INTO v_streams, v_recovering_streams, v_count FROM consumed;
 
-    INSERT INTO wh_streams (queue, stream_id, due_at)
-    SELECT p_queue, s, p_now FROM unnest(v_streams) AS s ORDER BY s
+    INSERT INTO wh_streams AS s (queue, stream_id, due_at)
+    SELECT p_queue, id, p_now FROM unnest(v_streams) AS id ORDER BY id
     ON CONFLICT (queue, stream_id) DO UPDATE
-       SET version = wh_streams.version + 1,
-           due_at = CASE WHEN wh_streams.held_by IS NULL OR wh_streams.held_by = ANY (v_returned)
-                         THEN least(wh_streams.due_at, excluded.due_at) ELSE wh_streams.due_at END;
-    RETURN v_eaten;
+       SET version = s.version + 1,
+           due_at = CASE WHEN s.held_by IS NULL OR s.due_at < queues_never() OR s.stream_id = ANY (v_recovering_streams)
+                         THEN least(s.due_at, p_now) ELSE s.due_at END;
+    RETURN v_count;
 END $$;
 
--- Lets streams run again that dead letters hold: each while that letter holds it.
+-- Blocks streams at the positions of dead-lettered messages. Earlier messages can still run.
 --
--- p_streams: array of objects {queue, stream_id, held_by}. Returns how many were held so. Locks stream rows in order.
+-- p_streams: array of {queue, stream_id, held_by, position}, where held_by is the letter's id.
+-- p_token: the caller's lease. Any other lease on these streams is revoked, because it may cover later messages.
+-- Locks: streams in key order.
+CREATE FUNCTION queues_block_streams(p_streams jsonb, p_token uuid) RETURNS void LANGUAGE sql AS $$
+    INSERT INTO wh_streams AS s (queue, stream_id, due_at)
+    SELECT n.queue, n.stream_id, clock_timestamp()
+      FROM jsonb_to_recordset(p_streams) AS n(queue text, stream_id uuid)
+     GROUP BY 1, 2 ORDER BY 1, 2
+    ON CONFLICT (queue, stream_id) DO UPDATE SET lease_token = NULL, lease_expiry = NULL, instance_id = NULL
+     WHERE s.lease_token IS DISTINCT FROM p_token;
+
+    INSERT INTO queues_stream_blocks (dead_letter_id, queue, stream_id, position)
+    SELECT * FROM jsonb_to_recordset(p_streams) AS n(held_by uuid, queue text, stream_id uuid, "position" bigint)
+    ON CONFLICT (dead_letter_id) DO UPDATE SET position = excluded.position;
+
+    UPDATE wh_streams s
+       SET held_by = (SELECT b.dead_letter_id FROM queues_stream_blocks b
+                       WHERE b.queue = s.queue AND b.stream_id = s.stream_id ORDER BY b.position LIMIT 1)
+      FROM jsonb_to_recordset(p_streams) AS n(queue text, stream_id uuid)
+     WHERE s.queue = n.queue AND s.stream_id = n.stream_id;
+$$;
+
+-- Removes the blocks of letters that were recovered, given up or purged. A stream stays blocked by its other letters.
+--
+-- p_streams: array of {queue, stream_id, held_by}, where held_by is the letter's id.
+-- Returns the number of blocks removed.
+-- Locks: blocked streams in key order.
 CREATE FUNCTION queues_unblock_streams(p_streams jsonb, p_now timestamptz DEFAULT clock_timestamp()) RETURNS integer
-LANGUAGE plpgsql AS $$
+LANGUAGE plpgsql SET plan_cache_mode = auto SET enable_seqscan = off AS $$
 DECLARE
-    v_gone integer;
+    v_block record;
+    v_first_letter uuid;
+    v_count integer := 0;
 BEGIN
-    WITH held AS (
-        SELECT s.queue, s.stream_id
-          FROM jsonb_to_recordset(p_streams) AS h(queue text, stream_id uuid, held_by uuid)
-          JOIN wh_streams s ON s.queue = h.queue AND s.stream_id = h.stream_id AND s.held_by = h.held_by
-         ORDER BY s.queue, s.stream_id
-           FOR UPDATE OF s
-    )
-    UPDATE wh_streams s SET held_by = NULL, due_at = p_now, version = s.version + 1
-      FROM held h WHERE s.queue = h.queue AND s.stream_id = h.stream_id;
-    GET DIAGNOSTICS v_gone = ROW_COUNT;
-    RETURN v_gone;
+    FOR v_block IN
+        SELECT * FROM jsonb_to_recordset(p_streams) AS r(queue text, stream_id uuid, held_by uuid) ORDER BY 1, 2
+    LOOP
+        SELECT s.held_by INTO v_first_letter FROM wh_streams s
+         WHERE s.queue = v_block.queue AND s.stream_id = v_block.stream_id AND s.held_by IS NOT NULL FOR UPDATE;
+        CONTINUE WHEN NOT FOUND;
+        DELETE FROM queues_stream_blocks b WHERE b.dead_letter_id = v_block.held_by;
+        CONTINUE WHEN NOT FOUND AND v_first_letter <> v_block.held_by;
+        UPDATE wh_streams s
+           SET held_by = (SELECT b.dead_letter_id FROM queues_stream_blocks b
+                           WHERE b.queue = s.queue AND b.stream_id = s.stream_id ORDER BY b.position LIMIT 1),
+               due_at = p_now, version = s.version + 1
+         WHERE s.queue = v_block.queue AND s.stream_id = v_block.stream_id;
+        v_count := v_count + 1;
+    END LOOP;
+    RETURN v_count;
 END $$;
 
--- Lets one stream run again, whichever letter holds it; false = it is not held.
+-- Removes all blocks of one stream. Returns false if the stream was not blocked. Locks the stream.
 CREATE FUNCTION queues_unblock_stream(p_queue text, p_stream_id uuid, p_now timestamptz DEFAULT clock_timestamp())
 RETURNS boolean LANGUAGE plpgsql AS $$
 BEGIN
     UPDATE wh_streams s SET held_by = NULL, due_at = p_now, version = s.version + 1
      WHERE s.queue = p_queue AND s.stream_id = p_stream_id AND s.held_by IS NOT NULL;
-    RETURN FOUND;
+    IF NOT FOUND THEN
+        RETURN false;
+    END IF;
+    DELETE FROM queues_stream_blocks b WHERE b.queue = p_queue AND b.stream_id = p_stream_id;
+    RETURN true;
 END $$;
 
--- Lets dead letters hold their streams: nothing of one runs but the letter's own message, until that succeeds or the
--- stream is let go. A stream that is held already stays with the letter that holds it, whose message may be due.
+-- Half-opens the outbox circuits that are due for a probe, reserving each for the caller for p_lease.
 --
--- p_streams: array of objects {queue, stream_id, held_by}. p_token: the caller's claim; any other claim of such a
--- stream is lost, since it may have messages behind the dead one. Locks stream rows in order.
-CREATE FUNCTION queues_block_streams(p_streams jsonb, p_token uuid) RETURNS void LANGUAGE sql AS $$
-    INSERT INTO wh_streams AS s (queue, stream_id, due_at, held_by)
-    SELECT DISTINCT ON (h.queue, h.stream_id) h.queue, h.stream_id, queues_never(), h.held_by
-      FROM jsonb_to_recordset(p_streams) AS h(queue text, stream_id uuid, held_by uuid, "position" bigint)
-     ORDER BY h.queue, h.stream_id, h.position
-    ON CONFLICT (queue, stream_id) DO UPDATE
-       SET held_by = coalesce(s.held_by, excluded.held_by),
-           due_at = CASE WHEN s.held_by <> excluded.held_by THEN s.due_at ELSE queues_never() END,
-           lease_token = CASE WHEN s.lease_token = p_token THEN s.lease_token END,
-           lease_expiry = CASE WHEN s.lease_token = p_token THEN s.lease_expiry END,
-           instance_id = CASE WHEN s.lease_token = p_token THEN s.instance_id END
-$$;
-
--- Gives the caller the trial of each destination whose circuit is not closed and whose time has come: nobody else
--- tries it during p_lease. Only the outbox has destinations. Locks circuits, and skips those that others hold.
+-- Returns the destination names. Locks: circuits (skipping locked ones).
 CREATE FUNCTION queues_probe_circuits(p_source text, p_lease interval, p_now timestamptz) RETURNS text[]
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -102,12 +126,12 @@ BEGIN
                   AND (p.until IS NULL OR p.until > p_now))
          ORDER BY d.id
            FOR UPDATE SKIP LOCKED
-    ), tried AS (
+    ), reserved AS (
         UPDATE queues_circuits d
            SET state = 'half_open', retry_at = p_now + p_lease, changed_at = p_now
           FROM due WHERE d.id = due.id
         RETURNING d.name
     )
-    SELECT coalesce(array_agg(name), '{}') INTO v_names FROM tried;
+    SELECT coalesce(array_agg(name), '{}') INTO v_names FROM reserved;
     RETURN v_names;
 END $$;

@@ -1,12 +1,13 @@
 """What the tests of recovery runs share: letters of one type, a handler that can be mended, a run taken to its end."""
 
+from collections import Counter
 from collections.abc import Callable
 from typing import Any
 from uuid import UUID
 
 from deadletters.filters import LetterFilter
 from deadletters.filters.selection import Matching, Scope
-from deadletters.models import DeadLetter, RecoveryRun, RunState
+from deadletters.models import DeadLetter, RecoveryItem, RecoveryRun, RunState
 from deadletters.recovery import services
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
@@ -80,3 +81,8 @@ def run_to_completion(run_id: UUID) -> RecoveryRun:
 def item_counts(run_id: UUID) -> dict[str, int]:
     """Return the run's letters by state, without the states of none."""
     return {state: count for state, count in reading.count_items(run_id).items() if count}
+
+
+def reason_counts(run_id: UUID) -> Counter[str]:
+    """Count a run's items by reason code."""
+    return Counter(RecoveryItem.objects.filter(run=run_id).exclude(reason="").values_list("reason", flat=True))

@@ -19,7 +19,7 @@ def create_due_letter(**fields: Any) -> DeadLetter:
 
 
 def scan() -> int:
-    return scheduler.recover_due(seconds=60).looked_at
+    return scheduler.recover_due(seconds=60).scanned
 
 
 def scheduled_letter_ids() -> list[set[Any]]:

@@ -11,7 +11,6 @@ from django.utils.translation import gettext_lazy
 
 from deadletters.audit.descriptions import describe
 from deadletters.core.labels import get_label
-from deadletters.core.stored import retold
 from deadletters.models import DeadLetter, Occurrence, OperatorAction, RecoveryItem, RecoveryOutcome, RecoveryRun
 from queues.models import DeliveryLogEntry
 
@@ -131,7 +130,7 @@ def for_run(run: RecoveryRun) -> Timeline:
     actions = list(OperatorAction.objects.filter(run_id=run.pk).order_by("-at", "-id")[: MAX_EVENTS + 1])
     events = list(_build_action_events(actions[:MAX_EVENTS]))
     if run.finished_at is not None:
-        events.insert(0, Event(at=run.finished_at, kind="action", title=_("Ended"), text=retold(run.stop_reason)))
+        events.insert(0, Event(at=run.finished_at, kind="action", title=_("Ended"), text=run.stop_message))
     return Timeline(events=events, truncated=len(actions) > MAX_EVENTS)
 
 

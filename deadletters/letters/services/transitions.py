@@ -21,6 +21,7 @@ class RecoverResult(StrEnum):
     CONFLICT = "conflict"  # The message is already queued, or another letter has its id.
     UNSUPPORTED = "unsupported"  # There is no queue for the letter's source.
     BROKEN = "broken"  # The stored row cannot be inserted into its queue.
+    LOCKED = "locked"  # Another transaction holds a lock that the recovery needs.
 
     # The letter changed after the user loaded it.
     FAILED_AGAIN = "failed_again"

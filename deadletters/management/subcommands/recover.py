@@ -104,15 +104,19 @@ def _format_preview(run: RecoveryRun, plan: Plan) -> Iterator[str]:
     count = run.snapshot_size or 0
     yield f"{run.scope_label}: {count:,} letter{pluralize(count)} in run {run.run_id}"
     for breakdown in (preview.sources, preview.types, preview.targets):
-        if breakdown is not None and breakdown.shares:
-            shares = ", ".join(f"{share.name} {share.n:,}" for share in breakdown.shares)
-            others = f" and {breakdown.others:,} in {breakdown.other_names:,} others" if breakdown.others else ""
+        if breakdown is not None and breakdown.rows:
+            shares = ", ".join(f"{name} {count:,}" for name, count in breakdown.rows)
+            others = (
+                f" and {breakdown.other_letters:,} in {breakdown.other_values:,} others"
+                if breakdown.other_letters
+                else ""
+            )
             yield f"  {breakdown.title}: {shares}{others}"
     if preview.ages is not None:
-        yield "  Age: " + ", ".join(f"{age.n:,} {age.name}" for age in preview.ages.ages if age.n)
-    if preview.streams is not None and preview.streams.streams:
-        yield f"  Streams: {preview.streams.streams:,}, each recovered in order"
+        yield "  Age: " + ", ".join(f"{count:,} {label}" for label, count in preview.ages.buckets if count)
+    if preview.streams is not None and preview.streams.count:
+        yield f"  Streams: {preview.streams.count:,}, each recovered in order"
     for risk in preview.risks:
-        affected = "count unknown" if risk.n is None else f"{risk.n:,}"
-        yield f"  Warning: {risk.title} ({affected}). {risk.meaning}"
-    yield f"  Plan: {plan.words()}"
+        affected = "count unknown" if risk.count is None else f"{risk.count:,}"
+        yield f"  Warning: {risk.title} ({affected}). {risk.description}"
+    yield f"  Plan: {plan.describe()}"

@@ -21,8 +21,8 @@ def handle_run_scheduled(context: Context) -> int:
     authorize(context.user, permissions.RECOVER)
     seconds = context.options.seconds
     results = {
-        "policy_updates": apply.process_updates(seconds=seconds),
-        "scanned": scheduler.recover_due(seconds=seconds),
+        "policy_updates": apply.process_updates(seconds=seconds).scanned,
+        "scanned": scheduler.recover_due(seconds=seconds).scanned,
         "replays": builds.check(),
         "has_more": dispatcher.dispatch_runs(seconds),
         "timed_out": timeouts.sweep(),

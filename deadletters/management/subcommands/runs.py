@@ -97,12 +97,13 @@ def handle_items(context: Context) -> int:
         result = {
             "dead_letter_id": str(item.dead_letter_id),
             "state": item.state,
-            "reason": item.why,
+            "reason": item.reason,
+            "reason_message": item.reason_message,
             "is_canary": item.is_canary,
             "stream_id": item.stream_id and str(item.stream_id),
             **_serialize_times(item, "sent_at", "deadline_at", "delayed_until", "ended_at"),
         }
-        context.write_result(result, f"{item.dead_letter_id}  {item.state:<18}  {item.why}".rstrip())
+        context.write_result(result, f"{item.dead_letter_id}  {item.state:<18}  {item.reason_message}".rstrip())
     return SUCCESS
 
 
@@ -132,7 +133,7 @@ def describe_progress(run: RecoveryRun, totals: Mapping[str, int]) -> str:
     state = "starting" if run.state == RunState.READY and run.starts_at else run.state
     plan = runs.get_plan(run)
     canary = plan.canary if plan else 0
-    return Progress(state=state, counts=totals, wave=run.wave, canary=canary, stop_reason=run.stop_reason).words()
+    return Progress(state=state, counts=totals, batch=run.wave, canary=canary, stop_message=run.stop_message).describe()
 
 
 def _iter_rows(get_page: Callable[[FilterT], CursorPage[RowT]], filters: FilterT) -> Iterator[RowT]:
@@ -165,6 +166,7 @@ def _serialize_run(run: RecoveryRun, totals: Mapping[str, int]) -> dict[str, Any
         "letters": run.snapshot_size,
         "totals": dict(totals),
         "stop_reason": run.stop_reason,
+        "stop_message": run.stop_message,
         "plan": run.plan,
         "group_id": run.group_id and str(run.group_id),
         "build": run.generation,

@@ -1,0 +1,1 @@
+"""Read-only queries for recovery runs."""

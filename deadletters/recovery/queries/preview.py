@@ -1,189 +1,142 @@
-"""Reads of what a frozen run would send: its letters by type, place, age and stream, and which would not go.
-
-Each read looks at MAX_ITEMS of the run's letters at most, in its order, by its index, and is a region of its own, which
-takes PART_SECONDS at most.
-"""
+"""Aggregates over the first `MAX_ITEMS` waiting letters of a run."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from datetime import datetime
-from itertools import pairwise
+from datetime import datetime, timedelta
 from typing import Any
 from uuid import UUID
 
 from django.db import connection
 from django.utils.translation import gettext as _
-from django.utils.translation import gettext_noop
 
 from deadletters.letters.queries import listing
 from deadletters.models import DeadLetter, ItemState, RecoveryItem
 
 MAX_ITEMS = 100_000
-"""Letters of a run that a preview looks at."""
-PART_SECONDS = 3
-"""Seconds that one part of a preview may take."""
-MAX_KINDS = 1_000
-"""Different (source, type, target) of a run that are told apart."""
-SAMPLES = 5
-SAMPLED_FROM = 500
-"""First letters of a run out of which the samples are chosen."""
+MAX_TYPE_COUNTS = 1_000
+SAMPLE_SIZE = 5
+SAMPLE_POOL_SIZE = 500
 
-ITEMS = """
+ITEMS_CTE = """
 WITH items AS MATERIALIZED (
-    SELECT i.dead_letter_id, i.place, i.stream_id, i.cycle, i.row_version
-      FROM deadletters_recovery_items i WHERE i.run_id = %(run)s AND i.state = 'waiting' ORDER BY i.place LIMIT %(cap)s)
+    SELECT dead_letter_id, place, stream_id, cycle, row_version FROM deadletters_recovery_items
+     WHERE run_id = %(run)s AND state = 'waiting' ORDER BY place LIMIT %(max_items)s)
 """
-"""The letters that a run would send; `parameters` fills it."""
 
 
-@dataclass(frozen=True, kw_only=True)
-class Kind:
-    """How many letters of a run are of a source, of a type, for a target: a destination, a perspective or none."""
+@dataclass(frozen=True)
+class TypeCount:
+    """The number of letters with one source, message type and target (a destination, a perspective or "")."""
 
     source: str
     type: str
     target: str
-    n: int
+    count: int
 
 
-@dataclass(frozen=True, kw_only=True)
-class Age:
-    """How many letters died not longer ago than `name` says, and longer than the one before it says."""
+@dataclass(frozen=True)
+class AgeSummary:
+    """A histogram of letter ages as (label, count) pairs, and the range of `dead_lettered_at`."""
 
-    name: str
-    n: int
-
-
-@dataclass(frozen=True, kw_only=True)
-class Ages:
-    """Letters by age; the times of the oldest and of the newest death, None without letters."""
-
-    ages: Sequence[Age]
+    buckets: Sequence[tuple[str, int]]
     oldest: datetime | None
     newest: datetime | None
 
 
-@dataclass(frozen=True, kw_only=True)
-class Streams:
-    """How many streams the letters are of, and how many letters are of none; the biggest stream and its letters."""
+@dataclass(frozen=True)
+class StreamSummary:
+    """The number of streams, the number of letters without a stream, and the stream with the most letters."""
 
-    streams: int
-    without: int
-    biggest: UUID | None
-    biggest_n: int
+    count: int
+    letters_without_stream: int
+    largest_id: UUID | None
+    largest_size: int
 
 
-@dataclass(frozen=True, kw_only=True)
+@dataclass(frozen=True)
 class Unsendable:
-    """How many of the waiting letters would be skipped: changed since they were frozen, or held by a person."""
+    """The number of letters that would be skipped because they changed after the snapshot, or are on hold."""
 
     changed: int
     held: int
 
 
-def parameters(run_id: UUID) -> dict[str, Any]:
-    return {"run": run_id, "cap": MAX_ITEMS}
-
-
-def rows(sql: str, run_id: UUID, **more: Any) -> Sequence[tuple[Any, ...]]:
-    """Return the rows of a statement that begins with ITEMS."""
+def query_items(sql: str, run_id: UUID, **params: Any) -> Sequence[tuple[Any, ...]]:
+    """Run a query that reads from the `items` CTE, and return its rows."""
     with connection.cursor() as cursor:
-        cursor.execute(ITEMS + sql, {**parameters(run_id), **more})
+        cursor.execute(ITEMS_CTE + sql, {"run": run_id, "max_items": MAX_ITEMS, **params})
         return list(cursor.fetchall())
 
 
-def is_cut(run_id: UUID) -> bool:
-    """Say whether more letters wait than a preview looks at."""
+def is_truncated(run_id: UUID) -> bool:
+    """Return True if the run has more than `MAX_ITEMS` waiting letters."""
     waiting = RecoveryItem.objects.filter(run=run_id, state=ItemState.WAITING).order_by("place")
-    return waiting.values("place")[MAX_ITEMS : MAX_ITEMS + 1].exists()
+    return waiting[MAX_ITEMS : MAX_ITEMS + 1].exists()
 
 
-def kinds(run_id: UUID) -> Sequence[Kind]:
-    """Return the letters by source, type and target, most letters first; MAX_KINDS + 1 at most."""
-    found = rows(
-        """
+def count_by_type(run_id: UUID) -> Sequence[TypeCount]:
+    """Count letters by source, type and target, largest count first."""
+    sql = """
         SELECT l.source_table, left(l.message_type, 500), left(coalesce(l.destination, l.perspective_name, ''), 500),
                count(*)
-          FROM items i JOIN wh_dead_letters l ON l.dead_letter_id = i.dead_letter_id
-         GROUP BY 1, 2, 3 ORDER BY 4 DESC, 1, 2, 3 LIMIT %(kinds)s
-        """,
-        run_id,
-        kinds=MAX_KINDS + 1,
+          FROM items JOIN wh_dead_letters l USING (dead_letter_id)
+         GROUP BY 1, 2, 3 ORDER BY 4 DESC, 1, 2, 3 LIMIT %(limit)s
+    """
+    return [TypeCount(*row) for row in query_items(sql, run_id, limit=MAX_TYPE_COUNTS)]
+
+
+def summarize_ages(run_id: UUID, now: datetime) -> AgeSummary:
+    """Count letters by the time since they were dead-lettered."""
+    labels = [_("1 hour"), _("1 day"), _("7 days"), _("30 days"), _("longer")]
+    bounds = [timedelta(hours=1), timedelta(days=1), timedelta(days=7), timedelta(days=30)]
+    sql = """
+        SELECT width_bucket(%(now)s - l.dead_lettered_at, %(bounds)s::interval[]), count(*),
+               min(l.dead_lettered_at), max(l.dead_lettered_at)
+          FROM items JOIN wh_dead_letters l USING (dead_letter_id) GROUP BY 1
+    """
+    rows = query_items(sql, run_id, now=now, bounds=bounds)
+    counts = {bucket: count for bucket, count, _oldest, _newest in rows}
+    times = [time for _bucket, _count, oldest, newest in rows for time in (oldest, newest)]
+    return AgeSummary(
+        buckets=[(label, counts.get(bucket, 0)) for bucket, label in enumerate(labels)],
+        oldest=min(times, default=None),
+        newest=max(times, default=None),
     )
-    return [Kind(source=source, type=kind, target=target, n=n) for source, kind, target, n in found]
 
 
-_AGES = (
-    (gettext_noop("1 hour"), 3_600),
-    (gettext_noop("1 day"), 86_400),
-    (gettext_noop("7 days"), 604_800),
-    (gettext_noop("30 days"), 2_592_000),
-)
-"""Ages with the seconds up to which they go; what is older is "longer"."""
+def summarize_streams(run_id: UUID) -> StreamSummary:
+    """Count the streams that the letters belong to."""
+    sql = """
+        SELECT count(stream_id), coalesce(sum(size) FILTER (WHERE stream_id IS NULL), 0)::bigint,
+               (array_agg(stream_id ORDER BY size DESC, stream_id) FILTER (WHERE stream_id IS NOT NULL))[1],
+               coalesce(max(size) FILTER (WHERE stream_id IS NOT NULL), 0)
+          FROM (SELECT stream_id, count(*) AS size FROM items GROUP BY 1) streams
+    """
+    return StreamSummary(*query_items(sql, run_id)[0])
 
 
-def ages(run_id: UUID, now: datetime) -> Ages:
-    """Return the letters by how long ago they died."""
-    limits = [-(10**12), *(limit for _, limit in _AGES)]
-    counted = ", ".join(f"count(*) FILTER (WHERE age > {low} AND age <= {high})" for low, high in pairwise(limits))
-    ((oldest, newest, more, *numbers),) = rows(
-        f"""
-        SELECT min(at), max(at), count(*) FILTER (WHERE age > {_AGES[-1][1]}), {counted}
-          FROM (SELECT l.dead_lettered_at AS at, extract(epoch FROM %(now)s - l.dead_lettered_at) AS age
-                  FROM items i JOIN wh_dead_letters l ON l.dead_letter_id = i.dead_letter_id) a
-        """,  # noqa: S608 - numbers of this module
-        run_id,
-        now=now,
-    )
-    told = [Age(name=_(name), n=n) for (name, _limit), n in zip(_AGES, numbers, strict=True)]
-    return Ages(ages=[*told, Age(name=_("longer"), n=more)], oldest=oldest, newest=newest)
-
-
-def streams(run_id: UUID) -> Streams:
-    """Return how many streams the letters are of."""
-    ((number, without, biggest, biggest_n),) = rows(
-        """
-        SELECT count(*) FILTER (WHERE stream_id IS NOT NULL),
-               coalesce(sum(n) FILTER (WHERE stream_id IS NULL), 0)::bigint,
-               (array_agg(stream_id ORDER BY n DESC, stream_id) FILTER (WHERE stream_id IS NOT NULL))[1],
-               coalesce(max(n) FILTER (WHERE stream_id IS NOT NULL), 0)
-          FROM (SELECT stream_id, count(*) AS n FROM items GROUP BY 1) s
-        """,
-        run_id,
-    )
-    return Streams(streams=number, without=without, biggest=biggest, biggest_n=biggest_n)
-
-
-def unsendable(run_id: UUID) -> Unsendable:
-    """Return how many of the letters that wait would not be sent as they are now."""
-    ((changed, held),) = rows(
-        """
+def count_unsendable(run_id: UUID) -> Unsendable:
+    """Count the letters that would be skipped if the run started now."""
+    sql = """
         SELECT count(*) FILTER (WHERE is_changed), count(*) FILTER (WHERE NOT is_changed AND is_held)
           FROM (SELECT (l.cycle, l.row_version) IS DISTINCT FROM (i.cycle, i.row_version) AS is_changed,
                        l.operator_disposition = 2 AS is_held
-                  FROM items i LEFT JOIN wh_dead_letters l ON l.dead_letter_id = i.dead_letter_id) c
-        """,
-        run_id,
-    )
-    return Unsendable(changed=changed, held=held)
+                  FROM items i LEFT JOIN wh_dead_letters l USING (dead_letter_id)) letters
+    """
+    return Unsendable(*query_items(sql, run_id)[0])
 
 
-def samples(run_id: UUID) -> Sequence[DeadLetter]:
-    """Return SAMPLES letters of as many different types and targets as there are, in the order of the run."""
-    found = rows(
-        """
+def get_samples(run_id: UUID) -> Sequence[DeadLetter]:
+    """Return `SAMPLE_SIZE` letters that cover as many types and targets as possible."""
+    sql = """
         SELECT dead_letter_id
-          FROM (SELECT i.dead_letter_id, i.place, row_number() OVER (
-                       PARTITION BY l.source_table, l.message_type, l.destination, l.perspective_name ORDER BY i.place
-                       ) AS nth
-                  FROM (SELECT * FROM items ORDER BY place LIMIT %(first)s) i
-                  JOIN wh_dead_letters l ON l.dead_letter_id = i.dead_letter_id) s
-         ORDER BY nth, place LIMIT %(samples)s
-        """,
-        run_id,
-        first=SAMPLED_FROM,
-        samples=SAMPLES,
-    )
-    ids = [letter_id for (letter_id,) in found]
-    known = listing.get_summaries(ids)
-    return [known[letter_id] for letter_id in ids if letter_id in known]
+          FROM (SELECT * FROM items ORDER BY place LIMIT %(pool_size)s) i
+          JOIN wh_dead_letters l USING (dead_letter_id)
+         ORDER BY row_number() OVER (
+                  PARTITION BY l.source_table, l.message_type, l.destination, l.perspective_name ORDER BY i.place),
+                  i.place
+         LIMIT %(limit)s
+    """
+    ids = [letter_id for (letter_id,) in query_items(sql, run_id, pool_size=SAMPLE_POOL_SIZE, limit=SAMPLE_SIZE)]
+    letters = listing.get_summaries(ids)
+    return [letters[letter_id] for letter_id in ids if letter_id in letters]

@@ -188,5 +188,6 @@ def recovery_words(recovery: services.RecoverResponse) -> str:
         )
         % {"by": by, "at": at},
         RecoverResult.UNSUPPORTED: _("Letters of this source cannot be recovered here."),
-        RecoverResult.BROKEN: _("Its row cannot be restored as it is stored. Nothing was changed."),
+        RecoverResult.BROKEN: _("The database rejected the message. Nothing was changed."),
+        RecoverResult.LOCKED: _("Another transaction has locked the message. Try again later."),
     }[recovery.result]

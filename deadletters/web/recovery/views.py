@@ -104,8 +104,8 @@ def run(request: HttpRequest, run_id: UUID) -> HttpResponse:
         return _items_refused(request, found, error_message(exc))
     if not wants_fragment(request):
         return _page(request, found, filters=filters)
-    is_moving = _progress(found, runs.count_items(run_id)).is_moving
-    shown = {"run": found, "now": timezone.now(), "renews": is_moving, **_items(found, filters)}
+    is_active = _progress(found, runs.count_items(run_id)).is_active
+    shown = {"run": found, "now": timezone.now(), "renews": is_active, **_items(found, filters)}
     response = _render(request, "_items.html", shown)
     if _is_poll(request, "items"):
         return response
@@ -240,7 +240,7 @@ def _version(request: HttpRequest) -> int | None:
 def _page(request: HttpRequest, found: RecoveryRun, *, status: int = 200, **more: Any) -> HttpResponse:
     filters = more.get("filters") or ItemFilter()
     context = _context(request, found)
-    context |= {"renews": context["progress"].is_moving, **_items(found, filters), **more}
+    context |= {"renews": context["progress"].is_active, **_items(found, filters), **more}
     context["newcomers"] = runs.count_new_matches(found) if found.snapshot_at else 0
     context |= _whys(found)
     if context["stage"] == "wizard" and "preview" not in more and (found.snapshot_size or 0) <= INLINE:
@@ -284,9 +284,9 @@ def _progress(found: RecoveryRun, counts: Mapping[str, int], plan: Plan | None =
     return Progress(
         state="starting" if found.state == RunState.READY and found.starts_at else found.state,
         counts=counts,
-        wave=found.wave,
+        batch=found.wave,
         canary=plan.canary if plan else 0,
-        stop_reason=found.stop_reason,
+        stop_message=found.stop_message,
     )
 
 
@@ -317,7 +317,7 @@ def _faulty(shown: Preview) -> Mapping[str, FailureGroup]:
 
 def _awaited(found: RecoveryRun, progress: Progress) -> str:
     """Return the build that a replay's letters wait for, since no live worker runs it; empty when nothing waits so."""
-    if found.kind != RunKind.REPLAY or not found.generation or not progress.waiting + progress.unanswered:
+    if found.kind != RunKind.REPLAY or not found.generation or not progress.waiting + progress.in_flight:
         return ""
     is_live = any(build.name == found.generation for build in heartbeat.get_live_builds())
     return "" if is_live else found.generation

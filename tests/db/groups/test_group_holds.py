@@ -195,9 +195,9 @@ def test_batched_scan_handles_equal_timestamps():
     letters = {create_letter(dead_lettered_at=timestamp).pk for _ in range(5)}
     scanned, last = [], None
 
-    while (batch := queries.open_of("attempts_exhausted", None, after=last, limit=2)).last is not None:
+    while (batch := queries.scan_by_cause("attempts_exhausted", None, after=last, limit=2)).cursor is not None:
         scanned += batch.ids
-        last = batch.last
+        last = batch.cursor
 
     assert len(scanned) == 5
     assert set(scanned) == letters

@@ -93,7 +93,7 @@ def test_a_run_that_waits_for_an_edit_skips_the_letter(lea):
 
     first_and_second(lambda: edit(letter, '{"v": 2}', lea), lambda: transaction.atomic(dispatch_run)(run_id))
 
-    assert RecoveryItem.objects.values_list("state", "why").get() == ("skipped", "changed since frozen")
+    assert RecoveryItem.objects.values_list("state", "reason").get() == ("skipped", "changed")
 
 
 def test_an_edit_after_a_recovery_is_refused(lea):
@@ -112,6 +112,6 @@ def test_what_is_edited_after_it_was_frozen_is_skipped_by_the_run(lea):
     for _ in range(5):
         dispatch_run(run_id)
 
-    assert RecoveryItem.objects.values_list("state", "why").get() == ("skipped", "changed since frozen")
+    assert RecoveryItem.objects.values_list("state", "reason").get() == ("skipped", "changed")
     letter.refresh_from_db()
     assert letter.recovery_status == RecoveryStatus.PENDING

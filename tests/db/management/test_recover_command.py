@@ -135,7 +135,7 @@ def test_failed_canary_stops_run(fail_messages, flaky):
     result = run("recover", "--everything", "--canary=2", "--yes", "--wait", "--json")
     (summary,) = parse_json_lines(result)
     assert (result.code, summary["state"]) == (1, "stopped")
-    assert "2 of 2" in summary["stop_reason"]
+    assert "2 of 2" in summary["stop_message"]
     assert summary["totals"]["skipped"] == 4
 
 
@@ -227,7 +227,7 @@ def test_pause_resume_and_stop(fail_messages):
     assert run("runs", "pause", run_id).code == 2
     assert parse_json_lines(run("runs", "resume", run_id, "--json"))[0]["state"] == "running"
     (summary,) = parse_json_lines(run("runs", "stop", run_id, "--json"))
-    assert SystemUser().get_username() in summary["stop_reason"]
+    assert SystemUser().get_username() in summary["stop_message"]
     assert RecoveryItem.objects.filter(state="waiting").count() == 0
     reasons = dict(OperatorAction.objects.values_list("action", "reason"))
     assert reasons["run_pause"] == "lunch"

@@ -4,13 +4,11 @@ import itertools
 
 import pytest
 
-from deadletters.models import DeadLetter
+from deadletters.models import DeadLetter, ExhaustedAction, RecoveryStatus
 from deadletters.policies.rules import (
     DEFAULT_POLICIES,
     Decision,
-    ExhaustedAction,
-    LetterFacts,
-    Status,
+    LetterState,
     cooldown_after,
     decide,
     policy_for,
@@ -33,10 +31,10 @@ def move(source_id, cause, reason, sql):
 
 
 def expected_status(policy, *, attempts, disposition=0):
-    after = status_after_dead_lettering(Status.RECOVERING, disposition)
-    facts = LetterFacts(status=after, disposition=disposition, recovery_attempts=attempts, next_recovery_at=None)
-    decided = decide(facts, policy, now=None) if after is Status.PENDING else None
-    return {Decision.HOLD: Status.HELD, Decision.GIVE_UP: Status.PERMANENTLY_FAILED}.get(decided, after)
+    after = status_after_dead_lettering(RecoveryStatus.RECOVERING, disposition)
+    facts = LetterState(status=after, disposition=disposition, recovery_attempts=attempts, next_recovery_at=None)
+    decided = decide(facts, policy, now=None) if after is RecoveryStatus.PENDING else None
+    return {Decision.HOLD: RecoveryStatus.HELD, Decision.GIVE_UP: RecoveryStatus.PERMANENTLY_FAILED}.get(decided, after)
 
 
 def assert_as_told(letter, policy, *, attempts, disposition=0):
@@ -44,11 +42,11 @@ def assert_as_told(letter, policy, *, attempts, disposition=0):
     assert letter.recovery_status == status, policy.name
     if disposition == 1:
         assert letter.next_recovery_at == letter.dead_lettered_at
-    elif disposition or status != Status.PENDING or not policy.automatic:
+    elif disposition or status != RecoveryStatus.PENDING or not policy.automatic:
         assert letter.next_recovery_at is None, policy.name
     else:
         waits = letter.next_recovery_at - letter.dead_lettered_at
-        bounds = [cooldown_after(policy, attempts, spread=spread) for spread in (0, 0.999999)]
+        bounds = [cooldown_after(policy, attempts, jitter=jitter) for jitter in (0, 0.999999)]
         assert bounds[0] <= waits <= bounds[1], policy.name
 
 
@@ -106,7 +104,7 @@ def test_a_letter_without_a_policy_is_left_to_people(sql):
 
     letter = move(insert_row("wh_inbox"), Cause.ATTEMPTS_EXHAUSTED, FailureReason.UNKNOWN, sql)
 
-    assert (letter.recovery_status, letter.next_recovery_at) == (Status.PENDING, None)
+    assert (letter.recovery_status, letter.next_recovery_at) == (RecoveryStatus.PENDING, None)
 
 
 def test_a_letter_that_its_policy_gives_up_lets_its_stream_go(sql):
@@ -118,7 +116,7 @@ def test_a_letter_that_its_policy_gives_up_lets_its_stream_go(sql):
 
     move_with_sql(DeadLetter.objects.get().source_id)
 
-    assert DeadLetter.objects.get().recovery_status == Status.PERMANENTLY_FAILED
+    assert DeadLetter.objects.get().recovery_status == RecoveryStatus.PERMANENTLY_FAILED
     assert sql("SELECT held_by FROM wh_streams") == [{"held_by": None}]
 
 

@@ -31,10 +31,10 @@ def test_what_an_administrator_edits_is_the_policy_from_then_on(sql: Any) -> Non
 @pytest.mark.parametrize("policy", DEFAULT_POLICIES, ids=lambda policy: policy.name)
 def test_a_cooldown_is_the_same_in_the_database_and_in_words(policy: Any, sql: Any) -> None:
     seconds = policy.cooldown.total_seconds()
-    for attempts, spread in ((0, 0.0), (1, 0.5), (3, 0.25), (10**9, 0.75)):
-        (row,) = sql("SELECT deadletters_cooldown_after(%s, %s, %s) AS wait", int(seconds), attempts, spread)
+    for attempts, jitter in ((0, 0.0), (1, 0.5), (3, 0.25), (10**9, 0.75)):
+        (row,) = sql("SELECT deadletters_cooldown_after(%s, %s, %s) AS wait", int(seconds), attempts, jitter)
 
-        assert abs(row["wait"] - cooldown_after(policy, attempts, spread=spread)) <= timedelta(microseconds=1)
+        assert abs(row["wait"] - cooldown_after(policy, attempts, jitter=jitter)) <= timedelta(microseconds=1)
 
 
 def test_a_cooldown_is_spread_between_half_and_all_of_it(sql: Any) -> None:

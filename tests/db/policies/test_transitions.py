@@ -6,8 +6,8 @@ from datetime import timedelta
 import pytest
 from django.utils import timezone
 
-from deadletters.models import DeadLetter
-from deadletters.policies.rules import TRANSITIONS, Disposition, Event, Status, next_disposition, next_status
+from deadletters.models import DeadLetter, Disposition, RecoveryStatus
+from deadletters.policies.rules import TRANSITIONS, Event, next_disposition, next_status
 from tests.support.factories import create_letter
 from tests.support.rows import PRIMARY_KEYS, insert_row
 
@@ -16,8 +16,12 @@ pytestmark = pytest.mark.django_db
 DISPOSED = {Event.RETRY_NOW: 1, Event.HOLD: 2, Event.RELEASE: 0, Event.GIVE_UP: 3, Event.REOPEN: 0}
 SHARED = {
     # One disposition, two words for it: what is given up is reopened, anything else is released.
-    (Status.PERMANENTLY_FAILED, Event.RELEASE): Event.REOPEN,
-    **{(status, Event.REOPEN): Event.RELEASE for status in Status if status != Status.PERMANENTLY_FAILED},
+    (RecoveryStatus.PERMANENTLY_FAILED, Event.RELEASE): Event.REOPEN,
+    **{
+        (status, Event.REOPEN): Event.RELEASE
+        for status in RecoveryStatus
+        if status != RecoveryStatus.PERMANENTLY_FAILED
+    },
 }
 
 
@@ -56,12 +60,12 @@ def happens(sql):
         return bool(sql("SELECT * FROM deadletters_write_recovery_decisions(%s)", json.dumps([decision])))
 
     does = dict.fromkeys(DISPOSED, disposed) | dict.fromkeys((Event.POLICY_HOLD, Event.POLICY_GIVE_UP), by_policy)
-    does |= {Event.SENT: sent, Event.HANDLED: handled, Event.DIED: died, Event.NO_ANSWER: unanswered}
+    does |= {Event.SENT: sent, Event.HANDLED: handled, Event.DEAD_LETTERED: died, Event.TIMED_OUT: unanswered}
     return lambda letter, event: does[event](letter, event)
 
 
 @pytest.mark.parametrize("event", Event)
-@pytest.mark.parametrize("status", Status)
+@pytest.mark.parametrize("status", RecoveryStatus)
 def test_an_event_leads_where_the_table_says_and_an_illegal_one_changes_nothing(status, event, happens):
     letter = create_letter(status=status, dead_lettered_at=timezone.now() - timedelta(days=1))
     before = DeadLetter.objects.filter(pk=letter.pk).values().get()

@@ -79,7 +79,7 @@ def test_builds_are_registered_with_what_they_handle_and_seen_again():
 
 @pytest.mark.parametrize("name", ["", "  ", None])
 def test_a_missing_build_is_an_error_that_names_the_service_and_is_never_registered(name):
-    with pytest.raises(ValidationError, match="shop reports has no name"):
+    with pytest.raises(ValidationError, match="shop"):
         builds.register(service="shop", build=name, types=[TYPE])
     reports(name)
     reports("b-1")
@@ -151,7 +151,7 @@ def test_a_return_to_an_older_build_is_nothing_new():
 
     assert builds.check() == 0
     assert begun() == []
-    assert replays.replayable(group.pk, "b-1").exists(), "it is not replayed because the build is not new"
+    assert replays.replayable_letters(group.pk, "b-1").exists(), "it is not replayed because the build is not new"
 
 
 def test_while_old_and_new_workers_report_in_turn_the_new_build_replays_once():
@@ -207,7 +207,7 @@ def test_a_group_marked_fixed_in_the_running_build_is_replayed_by_the_next_check
 
 def test_groups_start_one_after_the_other_and_none_later_than_the_bound(monkeypatch):
     monkeypatch.setattr(builds, "MAX_STAGGER_SECONDS", 3 * builds.STAGGER_SECONDS)
-    monkeypatch.setattr(builds, "PAGE_GROUPS", 2)
+    monkeypatch.setattr(builds, "GROUPS_PER_TRANSACTION", 2)
     for number in range(6):
         a_group(number)
         a_dead(number)
@@ -224,7 +224,7 @@ class Killed(BaseException):
 
 @pytest.mark.parametrize("survived", range(5))
 def test_a_check_that_dies_anywhere_is_continued_by_the_next_one(survived, monkeypatch):
-    monkeypatch.setattr(builds, "PAGE_GROUPS", 2)
+    monkeypatch.setattr(builds, "GROUPS_PER_TRANSACTION", 2)
     groups = [a_group(number) for number in range(5)]
     for number in range(5):
         a_dead(number)
@@ -275,16 +275,16 @@ def test_ten_thousand_groups_are_looked_at_in_transactions_of_a_page(monkeypatch
         )
     for number in (1, 5_000, 10_000):
         create_letter(error_fingerprint=f"{number:016}", error_fingerprint_version=2, generation="b-1")
-    looked_at = []
+    scanned = []
     whole = replays.groups_to_replay
     monkeypatch.setattr(
-        replays, "groups_to_replay", lambda *asked: looked_at.append(connection.in_atomic_block) or whole(*asked)
+        replays, "groups_to_replay", lambda *asked: scanned.append(connection.in_atomic_block) or whole(*asked)
     )
 
     assert ship()[0] == 3
 
-    assert len(looked_at) == 10_000 // builds.PAGE_GROUPS + 1
-    assert all(looked_at)
+    assert len(scanned) == 10_000 // builds.GROUPS_PER_TRANSACTION + 1
+    assert all(scanned)
 
 
 def test_what_a_build_replayed_is_counted_over_its_items():

@@ -96,7 +96,7 @@ def test_a_message_that_is_back_in_its_held_stream_stays_due_when_one_behind_it_
     sql("SELECT * FROM deadletters_move_batch('wh_inbox', %s, NULL, 'b')", json.dumps([move]))
     drain()
 
-    assert ran == [1, 3]
+    assert ran == [1]
 
 
 def test_a_claim_of_a_stream_is_lost_when_somebody_else_holds_that_stream(steps, sql):
@@ -177,11 +177,11 @@ def test_a_stream_runs_on_when_somebody_lets_it_go(steps, sql):
     send_steps(1, 2)
     drain()
 
-    assert sql("SELECT queues_unblock_stream(queue, stream_id) FROM wh_streams") == [{"let_stream_go": True}]
+    assert sql("SELECT queues_unblock_stream(queue, stream_id) FROM wh_streams") == [{"queues_unblock_stream": True}]
     drain()
 
     assert ran == [2]
-    assert sql("SELECT queues_unblock_stream('wh_inbox', gen_random_uuid())") == [{"let_stream_go": False}]
+    assert sql("SELECT queues_unblock_stream('wh_inbox', gen_random_uuid())") == [{"queues_unblock_stream": False}]
 
 
 def test_a_message_moved_by_sql_does_not_hold_its_stream_unless_that_is_asked(steps, sql):

@@ -75,14 +75,14 @@ def test_letters_are_counted_by_source_type_target_age_and_stream():
 
     found = build_preview(run.pk)
 
-    assert {share.name: share.n for share in found.sources.shares} == {
+    assert dict(found.sources.rows) == {
         "wh_inbox": 2,
         "wh_outbox": 1,
         "wh_perspective_events": 1,
     }
-    assert (found.types.shares[0].name, found.types.shares[0].n) == ("a.A", 2)
-    assert {share.name: share.n for share in found.targets.shares} == {"bank": 1, "totals": 1}
-    assert {age.name: age.n for age in found.ages.ages} == {
+    assert found.types.rows[0] == ("a.A", 2)
+    assert dict(found.targets.rows) == {"bank": 1, "totals": 1}
+    assert dict(found.ages.buckets) == {
         "1 hour": 1,
         "1 day": 1,
         "7 days": 1,
@@ -90,9 +90,9 @@ def test_letters_are_counted_by_source_type_target_age_and_stream():
         "longer": 1,
     }
     assert (found.ages.oldest, found.ages.newest) == (letters[2].dead_lettered_at, letters[0].dead_lettered_at)
-    assert (found.streams.streams, found.streams.without) == (1, 1)
-    assert (found.streams.biggest, found.streams.biggest_n) == (STREAM, 3)
-    assert found.looked_at is None
+    assert (found.streams.count, found.streams.letters_without_stream) == (1, 1)
+    assert (found.streams.largest_id, found.streams.largest_size) == (STREAM, 3)
+    assert found.scan_limit is None
 
 
 def test_a_breakdown_tells_the_first_names_and_how_many_others_there_are():
@@ -100,7 +100,7 @@ def test_a_breakdown_tells_the_first_names_and_how_many_others_there_are():
 
     types = build_preview(run.pk).types
 
-    assert (len(types.shares), types.others, types.other_names) == (8, 2, 2)
+    assert (len(types.rows), types.other_letters, types.other_values) == (8, 2, 2)
 
 
 def test_the_samples_are_of_as_many_types_and_targets_as_there_are():
@@ -135,7 +135,7 @@ def test_a_message_that_was_handled_before_is_told(source):
     log(failed, "failure")
     log(other, source="wh_perspective_events")
 
-    assert risk_of(create_run([done, failed, other]), "handled_before").n == 1
+    assert risk_of(create_run([done, failed, other]), "handled_before").count == 1
 
 
 def test_a_message_that_was_published_or_received_before_is_told():
@@ -144,7 +144,7 @@ def test_a_message_that_was_published_or_received_before_is_told():
     received, unknown = create_letter(source_table="broker"), create_letter(source_table="broker")
     SeenMessage.objects.create(message_id=received.source_id)
 
-    assert risk_of(create_run([published, pending, received, unknown]), "handled_before").n == 2
+    assert risk_of(create_run([published, pending, received, unknown]), "handled_before").count == 2
 
 
 @pytest.mark.parametrize(("version", "n"), [(3, None), (4, 1)])
@@ -155,14 +155,14 @@ def test_an_event_that_its_perspective_has_gone_past_is_told(version, n):
 
     risk = risk_of(run, "overtaken")
 
-    assert (risk.n if risk else None) == n
+    assert (risk.count if risk else None) == n
 
 
 def test_a_message_whose_later_ones_were_recovered_is_told():
     letters = [create_letter(stream_id=STREAM, source_row={"position": place}) for place in (1, 2, 4)]
     create_letter(stream_id=STREAM, source_row={"position": 3}, status=RecoveryStatus.RECOVERED)
 
-    assert risk_of(create_run(letters), "overtaken").n == 2
+    assert risk_of(create_run(letters), "overtaken").count == 2
 
 
 def test_a_fault_that_is_happening_now_is_told_with_its_fingerprint():
@@ -173,20 +173,20 @@ def test_a_fault_that_is_happening_now_is_told_with_its_fingerprint():
     create_letter(**known, dead_lettered_at=timezone.now() - timedelta(minutes=1))
 
     risk = risk_of(run, "failing_now")
-    assert (risk.n, list(risk.names)) == (2, ["a" * 16])
+    assert (risk.count, list(risk.names)) == (2, ["a" * 16])
 
 
 def test_no_worker_alive_is_told_and_then_what_the_living_do_not_handle():
     run = create_run(
         [create_letter(message_type="a.A"), create_letter(message_type="b.B"), an_event(), an_event("other")]
     )
-    assert risk_of(run, "no_worker").n == 4
+    assert risk_of(run, "no_worker").count == 4
 
     a_worker("a.A", perspectives=["totals"])
 
     assert risk_of(run, "no_worker") is None
     risk = risk_of(run, "unhandled")
-    assert (risk.n, set(risk.names)) == (2, {"b.B", "other"})
+    assert (risk.count, set(risk.names)) == (2, {"b.B", "other"})
 
 
 def test_what_is_paused_or_down_is_told():
@@ -207,10 +207,10 @@ def test_what_is_paused_or_down_is_told():
     Destination.objects.create(name="bank", state="open", opened_at=now, retry_at=now)
     Destination.objects.create(name="post")
 
-    paused, down = risk_of(run, "paused"), risk_of(run, "down")
+    paused, down = risk_of(run, "paused"), risk_of(run, "unreachable")
 
-    assert (paused.n, set(paused.names)) == (3, {"a.A", "totals"})
-    assert (down.n, list(down.names)) == (1, ["bank"])
+    assert (paused.count, set(paused.names)) == (3, {"a.A", "totals"})
+    assert (down.count, list(down.names)) == (1, ["bank"])
 
 
 def test_a_stream_that_waits_behind_a_letter_outside_the_run_is_told():
@@ -218,8 +218,8 @@ def test_a_stream_that_waits_behind_a_letter_outside_the_run_is_told():
     for queue, letter in (("wh_inbox", holder), ("wh_perspective_events:totals", alone)):
         Stream.objects.create(queue=queue, stream_id=STREAM, due_at=timezone.now(), held_by=letter.pk)
 
-    assert risk_of(create_run([behind, alone]), "behind_another").n == 1
-    assert risk_of(create_run([holder, behind, alone]), "behind_another") is None
+    assert risk_of(create_run([behind, alone]), "stream_blocked").count == 1
+    assert risk_of(create_run([holder, behind, alone]), "stream_blocked") is None
 
 
 def test_more_letters_than_are_looked_at_are_said_so(monkeypatch):
@@ -228,20 +228,22 @@ def test_more_letters_than_are_looked_at_are_said_so(monkeypatch):
 
     found = build_preview(run.pk)
 
-    assert found.looked_at == 2
-    assert sum(share.n for share in found.types.shares) == 2
+    assert found.scan_limit == 2
+    assert sum(count for _, count in found.types.rows) == 2
 
 
 def test_a_part_that_takes_too_long_is_missing_and_the_rest_is_there(monkeypatch):
     run = create_run([create_letter()])
-    monkeypatch.setattr(previews, "PART_SECONDS", 0.05)
-    monkeypatch.setattr(previews, "streams", lambda run_id: previews.rows("SELECT pg_sleep(60)", run_id))
+    monkeypatch.setattr("deadletters.recovery.preview.SECTION_TIMEOUT_SECONDS", 0.5)
+    monkeypatch.setattr(
+        previews, "summarize_streams", lambda run_id: previews.query_items("SELECT pg_sleep(60)", run_id)
+    )
 
     found = build_preview(run.pk)
 
     assert found.streams is None
     assert found.is_incomplete
-    assert found.types.shares[0].n == 1
+    assert found.types.rows[0][1] == 1
     with connection.cursor() as cursor:
         cursor.execute("SHOW statement_timeout")
         assert cursor.fetchone() == ("0",)
@@ -249,20 +251,22 @@ def test_a_part_that_takes_too_long_is_missing_and_the_rest_is_there(monkeypatch
 
 def test_a_part_that_the_database_refuses_is_missing_too_and_the_log_says_why(monkeypatch):
     run = create_run([create_letter()])
-    monkeypatch.setattr(previews, "ages", lambda run_id, now: previews.rows("SELECT 'x'::uuid", run_id))
+    monkeypatch.setattr(
+        previews, "summarize_ages", lambda run_id, now: previews.query_items("SELECT 'x'::uuid", run_id)
+    )
 
     with capture_logs() as logged:
         found = build_preview(run.pk)
 
     assert found.ages is None
-    assert found.types.shares[0].n == 1
+    assert found.types.rows[0][1] == 1
     assert [(line["event"], line["sqlstate"]) for line in logged] == [("region_not_read", "22P02")]
 
 
 def test_a_run_without_letters_has_an_empty_preview():
     found = build_preview(create_run(state=RunState.READY).pk)
 
-    assert (found.types.shares, found.streams.streams, found.ages.oldest, found.samples) == ([], 0, None, [])
+    assert (found.types.rows, found.streams.count, found.ages.oldest, found.samples) == ([], 0, None, [])
     assert [risk.key for risk in found.risks] == ["no_worker"]
 
 
@@ -271,8 +275,8 @@ def test_the_letters_are_read_by_their_indexes():
     with connection.cursor() as cursor:
         cursor.execute("SET LOCAL enable_seqscan = off")
         cursor.execute(
-            "EXPLAIN " + previews.ITEMS + "SELECT 1 FROM items JOIN wh_dead_letters USING (dead_letter_id)",
-            previews.parameters(run.pk),
+            "EXPLAIN " + previews.ITEMS_CTE + "SELECT 1 FROM items JOIN wh_dead_letters USING (dead_letter_id)",
+            {"run": run.pk, "max_items": previews.MAX_ITEMS},
         )
         plan = "\n".join(line for (line,) in cursor.fetchall())
 

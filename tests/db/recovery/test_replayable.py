@@ -32,8 +32,8 @@ def a_dead(**fields) -> DeadLetter:
 
 
 def is_replayed(group: FailureGroup, build: str = NEW) -> bool:
-    by_group = set(replays.groups_to_replay(build, replays.FIRST, 100).group_ids)
-    chosen = replays.replayable(group.group_id, build).exists()
+    by_group = replays.groups_to_replay(build, None, 100)[0]
+    chosen = replays.replayable_letters(group.group_id, build).exists()
     assert chosen == (group.group_id in by_group)
     return chosen
 
@@ -41,7 +41,7 @@ def is_replayed(group: FailureGroup, build: str = NEW) -> bool:
 def test_an_open_letter_that_died_on_the_old_build_is_tried_once_more(group):
     letter = a_dead()
 
-    assert list(replays.replayable(group.group_id, NEW)) == [letter]
+    assert list(replays.replayable_letters(group.group_id, NEW)) == [letter]
     assert is_replayed(group)
 
 
@@ -120,7 +120,7 @@ def test_what_a_person_said_of_the_group_decides_and_a_fix_takes_causes_that_no_
     FailureGroup.objects.filter(pk=group.pk).update(**fields)
     by_cause = {a_dead(cause=cause).pk: cause for cause in ("attempts_exhausted", "terminal")}
 
-    chosen = {by_cause[pk] for pk in replays.replayable(group.group_id, NEW).values_list("pk", flat=True)}
+    chosen = {by_cause[pk] for pk in replays.replayable_letters(group.group_id, NEW).values_list("pk", flat=True)}
 
     assert chosen == {name for name, is_in in (("attempts_exhausted", transient), ("terminal", terminal)) if is_in}
 
@@ -136,7 +136,7 @@ def test_a_policy_that_an_administrator_made_not_automatic_keeps_its_letters(gro
 def test_a_group_that_nobody_has_and_a_build_that_nobody_reported_have_nothing(group):
     a_dead()
 
-    assert not replays.replayable(uuid4(), NEW).exists()
+    assert not replays.replayable_letters(uuid4(), NEW).exists()
     assert not is_replayed(group, "build-9")
 
 
@@ -145,11 +145,10 @@ def test_groups_are_looked_at_in_pages_and_the_last_page_says_so(group):
     for number in range(4):
         other = FailureGroup.objects.create(group_id=uuid4())
         GroupFingerprint.objects.create(fingerprint=f"{number:016}", version=2, group=other)
-    pages, after = [], replays.FIRST
-    while after is not None:
-        page = replays.groups_to_replay(NEW, after, 2)
-        pages.append(page)
-        after = page.last
 
-    assert [len(page.group_ids) for page in pages].count(1) == 1
-    assert len(pages) == 3
+    first, cursor = replays.groups_to_replay(NEW, None, 2)
+    second, cursor = replays.groups_to_replay(NEW, cursor, 2)
+    third, cursor = replays.groups_to_replay(NEW, cursor, 2)
+
+    assert [*first, *second, *third] == [group.pk]
+    assert cursor is None

@@ -20,6 +20,7 @@ from tests.support.runs import (
     dead_letter_messages,
     drain_inbox,
     item_counts,
+    reason_counts,
     run_to_completion,
     start_run,
 )
@@ -37,7 +38,7 @@ def test_a_letter_whose_row_cannot_be_restored_does_not_keep_the_others(shop, ol
     run_to_completion(run_id)
 
     assert item_counts(run_id) == {"recovered": 3, "skipped": 1}
-    assert reading.count_reasons(run_id) == [("skipped", "its row cannot be restored as it is stored", 1)]
+    assert reason_counts(run_id) == {"broken": 1}
     assert recover(dead_letter_id=letter.pk, user=olga).result is RecoverResult.BROKEN
     assert DeadLetter.objects.get(pk=letter.pk).recovery_status == 0
 
@@ -65,10 +66,7 @@ def test_picked_letters_that_are_not_there_any_more_are_accounted_for(shop, olga
 
     assert reading.get_run(run_id).snapshot_size == 4
     assert item_counts(run_id) == {"waiting": 2, "skipped": 2}
-    assert {why for _, why, _ in reading.count_reasons(run_id)} == {
-        "the letter is gone",
-        "another letter took its place",
-    }
+    assert reason_counts(run_id) == {"gone": 1, "superseded": 1}
 
 
 @pytest.mark.parametrize(

@@ -10,6 +10,7 @@ from django.test.utils import CaptureQueriesContext
 from deadletters.filters import Cursor, ItemFilter, RunFilter
 from deadletters.letters.queries import detail
 from deadletters.models import FailureGroup, GroupFingerprint, ItemState, RecoveryItem, RecoveryRun, RunKind, RunState
+from deadletters.models.reasons import ItemReason
 from deadletters.recovery.queries import runs
 from tests.support.factories import NOON, create_letter, create_run
 
@@ -117,19 +118,20 @@ def test_the_letters_of_one_state_are_shown_alone():
 
 def test_why_letters_ended_is_counted():
     run = create_run([create_letter() for _ in range(4)], states=[ItemState.SKIPPED] * 3)
-    RecoveryItem.objects.filter(place__in=[0, 1]).update(why="changed since frozen")
-    RecoveryItem.objects.filter(place=2).update(why="is held by a person")
+    RecoveryItem.objects.filter(place__in=[0, 1]).update(reason="changed")
+    RecoveryItem.objects.filter(place=2).update(reason="held")
 
-    assert runs.count_reasons(run.pk) == [("skipped", "changed since frozen", 2), ("skipped", "is held by a person", 1)]
+    assert runs.count_reasons(run.pk) == [
+        ("skipped", ItemReason.CHANGED.label, 2),
+        ("skipped", ItemReason.HELD.label, 1),
+    ]
 
 
 def test_when_somebody_else_recovered_each_makes_no_reasons_of_one():
     run = create_run([create_letter() for _ in range(3)], states=[ItemState.SKIPPED] * 3)
-    for item in RecoveryItem.objects.all():
-        item.why = f"was recovered already by vera at 2026-01-01 00:00:0{item.place} UTC"
-        item.save(update_fields=["why"])
+    RecoveryItem.objects.update(reason="recovered", reason_params={"user": "vera"})
 
-    assert runs.count_reasons(run.pk) == [("skipped", "was recovered already by vera", 3)]
+    assert runs.count_reasons(run.pk) == [("skipped", ItemReason.RECOVERED.label % {"user": "vera"}, 3)]
 
 
 def test_letters_of_the_run_that_died_again_are_no_newcomers():
@@ -195,7 +197,7 @@ def test_runs_on_letters_of_a_group_that_are_of_no_group_are_found_by_their_faul
         cursor.execute("SELECT gin_clean_pending_list('deadletters_runs_fingerprints')")  # as vacuum does
         cursor.execute("ANALYZE deadletters_recovery_runs")
         limits = {"runs": runs.MAX_GROUP_RUNS, "items": runs.MAX_SCANNED_ITEMS, "fingerprints": 50, "group": group.pk}
-        cursor.execute("EXPLAIN " + runs._OF_GROUP, limits)
+        cursor.execute("EXPLAIN " + runs._GROUP_RUNS_SQL, limits)
         plan = "\n".join(line for (line,) in cursor.fetchall())
 
     assert "deadletters_runs_fingerprints" in plan

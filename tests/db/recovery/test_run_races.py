@@ -53,8 +53,9 @@ def test_fifty_people_who_recover_one_group_send_each_letter_once(shop):
         together.update(item_counts(run_id))
     assert together == {"recovered": 12, "skipped": 12 * (PEOPLE - 1)}
     assert sorted(shop.ran) == list(range(12))
-    whys = set(RecoveryItem.objects.filter(state="skipped").values_list("why", flat=True))
-    assert all(why.startswith(("is being recovered already by person-", "was recovered already by")) for why in whys)
+    skipped = RecoveryItem.objects.filter(state="skipped")
+    assert {item.reason for item in skipped} <= {"recovering", "recovered"}
+    assert all(item.reason_params["user"].startswith("person-") for item in skipped)
 
 
 def test_two_steppers_at_once_send_each_letter_of_a_run_once(shop, olga):
@@ -76,7 +77,7 @@ def test_a_run_that_is_stopped_while_it_sends_leaves_what_was_sent_and_nothing_m
     dead_letter_messages(20)
     run_id = start_run(olga, plan=Plan(canary=0, in_flight=5))
     is_sending, may_go_on = threading.Event(), threading.Event()
-    send = writing.send
+    send = writing.send_items
 
     def slowly(*args, **named):
         sent = send(*args, **named)
@@ -84,7 +85,7 @@ def test_a_run_that_is_stopped_while_it_sends_leaves_what_was_sent_and_nothing_m
         assert may_go_on.wait(20)
         return sent
 
-    monkeypatch.setattr(writing, "send", slowly)
+    monkeypatch.setattr(writing, "send_items", slowly)
 
     def stop():
         assert is_sending.wait(20)
@@ -142,8 +143,8 @@ def test_a_mover_in_sql_beside_a_run_and_its_drainer_leaves_one_verdict_for_each
     assert sum(found.values()) == 40
     assert set(found) <= {"recovered", "failed_again", "failed_differently"}
     assert not InboxMessage.objects.exists()
-    answered = Occurrence.objects.exclude(verdict=None).values_list("verdict", flat=True)
-    assert Counter(answered) == Counter(found)
+    completed = Occurrence.objects.exclude(verdict=None).values_list("verdict", flat=True)
+    assert Counter(completed) == Counter(found)
     assert DeadLetter.objects.filter(recovery_status=3).count() == found["recovered"]
 
 

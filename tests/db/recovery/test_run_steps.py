@@ -1,5 +1,6 @@
 """What a stepper does with runs: what it collects, how fast it sends, and what keeps it from none of them."""
 
+import json
 from uuid import uuid4
 
 import pytest
@@ -18,11 +19,10 @@ from deadletters.models import (
     RunKind,
     RunState,
 )
-from deadletters.recovery import dispatcher, services, snapshot, standings
-from deadletters.recovery.dispatcher import dispatch_runs
+from deadletters.recovery import dispatcher, services, snapshot
+from deadletters.recovery.dispatcher import ItemCounts, dispatch_runs
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import runs as reading
-from deadletters.recovery.standings import Counts
 from tests.support.runs import (
     ALL_LETTERS,
     SINGLE_BATCH,
@@ -84,10 +84,10 @@ def test_a_single_recovery_and_a_run_send_a_message_once(shop, olga):
 @pytest.mark.parametrize(
     ("column", "value", "said"),
     [
-        ("scope", {"everything": True}, "its scope is not understood: This is no scope of a run."),
-        ("scope", {"letters": ["no id"]}, "its scope is not understood: This is no scope of a run: an id is none."),
-        ("scope", {"filter": {"colour": "red"}}, "its scope is not understood: Unknown filter “colour”"),
-        ("plan", {"canary": "five"}, "stopped: its plan is not understood: Canary must be a whole number."),
+        ("scope", {"everything": True}, "invalid_scope"),
+        ("scope", {"letters": ["no id"]}, "invalid_scope"),
+        ("scope", {"filter": {"colour": "red"}}, "invalid_scope"),
+        ("plan", {"canary": "five"}, "invalid_plan"),
     ],
 )
 def test_a_run_that_nobody_understands_ends_and_says_why(shop, olga, column, value, said):
@@ -100,7 +100,7 @@ def test_a_run_that_nobody_understands_ends_and_says_why(shop, olga, column, val
 
     run = reading.get_run(run_id)
     assert run.state == RunState.STOPPED
-    assert run.stop_reason.startswith(said)
+    assert run.stop_reason == said
 
 
 def test_a_run_that_cannot_be_stepped_does_not_keep_the_others(shop, olga, monkeypatch):
@@ -108,14 +108,14 @@ def test_a_run_that_cannot_be_stepped_does_not_keep_the_others(shop, olga, monke
     broken, other = [services.prepare(user=olga, scope=ALL_LETTERS) for _ in range(2)]
     for run_id in (broken, other):
         services.start(user=olga, run_id=run_id, plan=SINGLE_BATCH)
-    go_on = dispatcher._go_on
+    go_on = dispatcher._step_running
 
     def fail(run, plan, counts):
         if run.run_id == broken:
             raise RuntimeError("not today")
         return go_on(run, plan, counts)
 
-    monkeypatch.setattr(dispatcher, "_go_on", fail)
+    monkeypatch.setattr(dispatcher, "_step_running", fail)
     dispatch_runs(5)
     assert item_counts(other) == {"sent": 1}
     assert reading.get_run(broken).state == RunState.RUNNING
@@ -129,12 +129,12 @@ def test_a_run_that_cannot_be_stepped_does_not_keep_the_others(shop, olga, monke
 
 def test_a_scope_that_takes_too_long_to_collect_ends_the_run(shop, olga, monkeypatch):
     dead_letter_messages(1)
-    monkeypatch.setattr(snapshot, "FREEZE_SECONDS", 0.05)
-    slow = snapshot._FREEZE.replace("WITH letters", "WITH slow AS (SELECT pg_sleep(20)), letters", 1)
-    monkeypatch.setattr(snapshot, "_FREEZE", slow.replace("FROM placed l", "FROM slow, placed l"))
+    monkeypatch.setattr(snapshot, "TIMEOUT_SECONDS", 0.05)
+    slow = snapshot._INSERT_ITEMS_SQL.replace("WITH letters", "WITH slow AS (SELECT pg_sleep(20)), letters", 1)
+    monkeypatch.setattr(snapshot, "_INSERT_ITEMS_SQL", slow.replace("FROM numbered l", "FROM slow, numbered l"))
     run_id = services.prepare(user=olga, scope=ALL_LETTERS)
 
-    assert reading.get_run(run_id).stop_reason == "its letters were not found within 0.05 s"
+    assert reading.get_run(run_id).stop_reason == "snapshot_timeout"
     assert not RecoveryItem.objects.exists()
 
 
@@ -143,7 +143,7 @@ def test_more_letters_than_a_run_may_have_are_refused_whole(shop, olga, monkeypa
     monkeypatch.setattr(snapshot, "MAX_ITEMS", 2)
     run_id = services.prepare(user=olga, scope=ALL_LETTERS)
 
-    assert reading.get_run(run_id).stop_reason == "more than 2 letters match: narrow it down"
+    assert reading.get_run(run_id).stop_reason == "too_many_letters"
     assert not RecoveryItem.objects.exists()
 
 
@@ -158,17 +158,18 @@ def test_a_group_of_several_fingerprints_is_one_run_in_the_order_of_its_streams(
     run_id = services.prepare(user=olga, scope=Matching(filters=LetterFilter(group=str(group.pk))))
 
     items = RecoveryItem.objects.filter(run=run_id).order_by("place")
-    assert [(item.place, item.is_next) for item in items] == [(1, True), (2, False), (3, False), (4, False)]
+    rows = [json.loads(DeadLetter.objects.get(pk=item.dead_letter_id).envelope) for item in items]
+    assert [row["event_data"] for row in rows] == [0, 1, 2, 3]
 
 
 def test_a_run_is_not_counted_for_each_batch_that_it_sends(shop, olga, monkeypatch):
     dead_letter_messages(12)
     start_run(olga)
     monkeypatch.setattr(dispatcher, "STEP_ITEMS", 2)
-    monkeypatch.setattr(standings, "FRESH_SECONDS", 1000)
+    monkeypatch.setattr(dispatcher, "COUNT_CACHE_SECONDS", 1000)
     counted = []
-    count = Counts.count
-    monkeypatch.setattr(Counts, "count", lambda counts, run: counted.append(1) or count(counts, run))
+    load = ItemCounts.load
+    monkeypatch.setattr(ItemCounts, "load", lambda run: counted.append(1) or load(run))
 
     dispatch_runs(60)
 
@@ -180,10 +181,10 @@ def test_what_another_stepper_sent_is_counted_before_more_is_sent(shop, olga, mo
     dead_letter_messages(6)
     run_id = start_run(olga, plan=Plan(canary=0, in_flight=4))
     monkeypatch.setattr(dispatcher, "STEP_ITEMS", 2)
-    monkeypatch.setattr(standings, "FRESH_SECONDS", 1000)
-    mine, others = Counts(), Counts()
+    monkeypatch.setattr(dispatcher, "COUNT_CACHE_SECONDS", 1000)
+    mine, others = {}, {}
 
     for counts in (mine, mine, others, mine, others):
-        dispatcher._step_next(set(), counts)
+        dispatcher._dispatch_next(set(), counts)
 
     assert item_counts(run_id) == {"sent": 4, "waiting": 2}

@@ -210,5 +210,5 @@ def test_an_event_that_was_applied_already_is_skipped(handlers, olga, sql):
     drain("wh_perspective_events", seconds=None)
 
     assert item_counts(run_id) == {"skipped": 1}
-    assert item().why == ALREADY_APPLIED
+    assert item().reason == ALREADY_APPLIED
     assert DeadLetter.objects.get().recovery_status == 2

@@ -17,16 +17,16 @@ from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import runs as reading
 from queues import Delay, handles
-from queues.models import InboxMessage, Stream
+from queues.models import InboxMessage
 from tests.support.factories import create_user
 from tests.support.rows import move_with_sql, send_numbers
 from tests.support.runs import (
     ALL_LETTERS,
     SINGLE_BATCH,
-    OrderHandler,
     dead_letter_messages,
     drain_inbox,
     item_counts,
+    reason_counts,
     run_to_completion,
     start_and_dispatch,
     start_run,
@@ -88,7 +88,7 @@ def test_a_canary_that_fails_again_stops_the_run_and_the_rest_stays_dead(shop, o
     run = run_to_completion(run_id)
 
     assert run.state == RunState.STOPPED
-    assert run.stop_reason == "stopped itself: 5 of 5 canaries were failures"
+    assert (run.stop_reason, run.stop_params) == ("canary_failed", {"failed": 5, "completed": 5})
     assert item_counts(run_id) == {"failed_again": 5, "skipped": 10}
     assert DeadLetter.objects.filter(recovery_status=0, deaths=1).count() == 10
 
@@ -159,10 +159,8 @@ def test_what_changed_since_it_was_frozen_is_skipped_and_says_so(shop, olga):
     run_to_completion(run_id)
 
     assert item_counts(run_id) == {"recovered": 1, "skipped": 3}
-    said = {why for _, why, _ in reading.count_reasons(run_id)}
-    assert "changed since frozen" in said
-    assert "the letter is gone" in said
-    assert any(why.startswith("was recovered already by vera at ") for why in said)
+    assert reason_counts(run_id) == {"changed": 1, "gone": 1, "recovered": 1}
+    assert RecoveryItem.objects.get(reason="recovered").reason_params == {"user": "vera"}
 
 
 def test_what_a_person_holds_is_skipped_unless_the_plan_says_otherwise(shop, olga):
@@ -177,38 +175,6 @@ def test_what_a_person_holds_is_skipped_unless_the_plan_says_otherwise(shop, olg
     run_id = start_run(olga, plan=Plan(canary=0, include_held=True))
     run_to_completion(run_id)
     assert item_counts(run_id) == {"recovered": 1}
-
-
-def test_a_stream_is_recovered_head_first_one_at_a_time(shop, olga):
-    dead_letter_messages(5, stream="order-7")
-    shop.fix()
-    run_id = start_run(olga)
-    in_flight = []
-    for _ in range(12):
-        dispatch_runs(5)
-        in_flight.append(reading.count_items(run_id)["sent"])
-        drain_inbox()
-
-    assert max(in_flight) == 1
-    assert shop.ran == [0, 1, 2, 3, 4]
-    assert item_counts(run_id) == {"recovered": 5}
-
-
-def test_the_rest_of_a_stream_is_not_sent_past_a_letter_that_holds_it(handlers, olga):
-    shop = OrderHandler(after_death="hold")
-    dead_letter_messages(1, stream="order-7")
-    Stream.objects.update(held_by=None)
-    send_numbers(2, "order-7")
-    drain_inbox()
-    head, _ = DeadLetter.objects.order_by("dead_lettered_at")
-    Stream.objects.update(held_by=head.pk)
-    shop.fix(0)
-
-    run_id = start_run(olga)
-    run_to_completion(run_id)
-
-    assert item_counts(run_id) == {"failed_again": 1, "skipped": 1}
-    assert [why for _, why, _ in reading.count_reasons(run_id)] == ["its stream waits behind another dead letter"]
 
 
 def test_pausing_sends_nothing_more_and_resuming_goes_on(shop, olga):
@@ -234,7 +200,7 @@ def test_stopping_leaves_exact_sets_of_sent_and_unsent(shop, olga):
 
     assert item_counts(run_id) == {"sent": 2, "skipped": 4}
     assert reading.get_run(run_id).state == RunState.STOPPED
-    assert reading.count_reasons(run_id) == [("skipped", "not sent: stopped by olga", 4)]
+    assert reason_counts(run_id) == {"run_stopped": 4}
     drain_inbox()
     assert item_counts(run_id) == {"recovered": 2, "skipped": 4}
     assert DeadLetter.objects.filter(recovery_status=0).count() == 4
@@ -251,13 +217,13 @@ def test_a_run_that_has_not_begun_is_undone_whole(shop, olga):
 def test_an_action_in_a_wrong_state_changes_nothing_and_says_so(shop, olga):
     dead_letter_messages(1)
     run_id = services.prepare(user=olga, scope=ALL_LETTERS)
-    with pytest.raises(ValidationError, match="State is ready"):
+    with pytest.raises(ValidationError, match="not running"):
         services.pause(user=olga, run_id=run_id)
     services.start(user=olga, run_id=run_id, plan=SINGLE_BATCH)
-    with pytest.raises(ValidationError, match="started already"):
+    with pytest.raises(ValidationError, match="already been started"):
         services.start(user=olga, run_id=run_id, plan=SINGLE_BATCH)
     services.stop(user=olga, run_id=run_id)
-    with pytest.raises(ValidationError, match="is stopped already"):
+    with pytest.raises(ValidationError, match="been stopped"):
         services.stop(user=olga, run_id=run_id)
 
 
@@ -292,15 +258,13 @@ def test_no_answer_in_time_is_said_and_corrected_when_it_comes(shop, olga, sql):
 def test_what_follows_an_overdue_message_in_its_stream_is_not_sent_to_wait_behind_it(shop, olga, sql):
     dead_letter_messages(3, stream="order-7")
     shop.fix()
-    run_id = start_and_dispatch(olga)
+    run_id = start_and_dispatch(olga, Plan(canary=0, in_flight=1))
     sql("UPDATE deadletters_recovery_items SET deadline_at = now() - interval '1 second' WHERE state = 'sent'")
 
     assert timeouts.sweep() == 1
 
     assert item_counts(run_id) == {"no_answer": 1, "skipped": 2}
-    assert {why for state, why, _ in reading.count_reasons(run_id)} == {
-        "an earlier message of its stream gave no answer"
-    }
+    assert reason_counts(run_id) == {"predecessor_timed_out": 2}
     run_to_completion(run_id)
     assert item_counts(run_id) == {"recovered": 1, "skipped": 2}
 

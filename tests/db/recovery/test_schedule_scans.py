@@ -52,7 +52,7 @@ def test_a_scan_of_more_than_its_rows_goes_on_and_is_bounded_by_its_time(monkeyp
     monkeypatch.setattr(scheduler, "SCAN_ROWS", 2)
     letters = [create_due_letter() for _ in range(5)]
 
-    assert scheduler.recover_due(seconds=0) == apply.ScanResult(looked_at=2, more=True)
+    assert scheduler.recover_due(seconds=0) == apply.ScanResult(scanned=2, has_more=True)
     assert scan() == 3
 
     assert [len(each) for each in scheduled_letter_ids()] == [2, 2, 1]
@@ -90,7 +90,7 @@ def test_a_letter_that_somebody_has_locked_does_not_hold_the_scan_up():
         return run_concurrently(scan)[0]
 
     with transaction.atomic():
-        decisions.lock([locked.pk])
+        DeadLetter.objects.select_for_update().get(pk=locked.pk)
         assert scan_while_it_is_locked() == 1
 
     assert scheduled_letter_ids() == [id_set(free)]

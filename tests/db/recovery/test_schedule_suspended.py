@@ -49,7 +49,7 @@ def test_three_scans_of_letters_that_died_since_the_one_before_suspend_the_sched
     state = scheduler.get_status()
 
     assert state.is_suspended is is_suspended
-    assert ("is suspended until" in state.words()) is is_suspended
+    assert ("is suspended until" in state.describe()) is is_suspended
 
 
 def test_a_suspended_schedule_puts_off_what_is_due_until_it_is_over_but_for_what_a_person_asked_for(ann):

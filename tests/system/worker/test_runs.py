@@ -77,7 +77,7 @@ def test_a_run_that_stops_itself_is_stopped_whoever_is_killed(shop: Shop, point:
 
     found = item_counts(run_id)
     assert found == {"failed_differently": 2, "skipped": GOOD - 2}
-    assert reading.get_run(run_id).stop_reason == "stopped itself: 2 of 2 canaries were failures"
+    assert reading.get_run(run_id).stop_reason == "canary_failed"
 
 
 def test_letters_are_collected_once_though_the_collector_is_killed(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:

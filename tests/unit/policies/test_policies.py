@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from deadletters.models import letters
+from deadletters.models import Disposition, ExhaustedAction, RecoveryStatus
 from deadletters.policies.rules import (
     BUILD_CHECK_INTERVAL,
     DEFAULT_POLICIES,
@@ -16,13 +16,10 @@ from deadletters.policies.rules import (
     NO_POLICY,
     TRANSITIONS,
     Decision,
-    Disposition,
     Event,
-    ExhaustedAction,
-    LetterFacts,
+    LetterState,
     Policy,
     Scan,
-    Status,
     cooldown_after,
     decide,
     next_check_time,
@@ -36,7 +33,7 @@ from queues.core.outcomes import Cause, FailureReason
 
 NOW = datetime(2026, 1, 31, 3, tzinfo=UTC)
 LATER, EARLIER = NOW + timedelta(hours=1), NOW - timedelta(hours=1)
-STATUSES, DISPOSITIONS, EVENTS = st.sampled_from(Status), st.sampled_from(Disposition), st.sampled_from(Event)
+STATUSES, DISPOSITIONS, EVENTS = st.sampled_from(RecoveryStatus), st.sampled_from(Disposition), st.sampled_from(Event)
 BY_PERSON = frozenset({Event.RETRY_NOW, Event.HOLD, Event.RELEASE, Event.GIVE_UP, Event.REOPEN})
 POLICY = Policy(
     name="p",
@@ -48,14 +45,9 @@ POLICY = Policy(
 )
 
 
-def facts(**known: Any) -> LetterFacts:
-    pending = {"status": Status.PENDING, "disposition": Disposition.NONE, "recovery_attempts": 0}
-    return LetterFacts(**pending | {"next_recovery_at": EARLIER} | known)
-
-
-def test_the_words_have_the_numbers_of_the_tables() -> None:
-    assert {one.name: one.value for one in Status} == {one.name: one.value for one in letters.RecoveryStatus}
-    assert {one.name: one.value for one in Disposition} == {one.name: one.value for one in letters.Disposition}
+def facts(**known: Any) -> LetterState:
+    pending = {"status": RecoveryStatus.PENDING, "disposition": Disposition.NONE, "recovery_attempts": 0}
+    return LetterState(**pending | {"next_recovery_at": EARLIER} | known)
 
 
 @pytest.mark.parametrize(
@@ -63,8 +55,8 @@ def test_the_words_have_the_numbers_of_the_tables() -> None:
     [
         (Event.SENT, (1, None, 1, None, None)),
         (Event.HANDLED, (3, 3, 3, 3, 3)),
-        (Event.DIED, (0, 0, 0, 0, 0)),
-        (Event.NO_ANSWER, (None, 2, None, None, None)),
+        (Event.DEAD_LETTERED, (0, 0, 0, 0, 0)),
+        (Event.TIMED_OUT, (None, 2, None, None, None)),
         (Event.RETRY_NOW, (0, 1, 0, None, None)),
         (Event.HOLD, (2, 1, 2, None, None)),
         (Event.RELEASE, (0, 1, 0, None, None)),
@@ -80,35 +72,37 @@ def test_each_event_is_allowed_where_the_rules_say(event: Event, follows: tuple[
 
 @given(EVENTS)
 def test_an_action_of_a_person_on_a_letter_in_flight_leaves_its_status(event: Event) -> None:
-    after = next_status(Status.RECOVERING, event)
+    after = next_status(RecoveryStatus.RECOVERING, event)
 
-    assert event not in BY_PERSON or after in (None, Status.RECOVERING)
+    assert event not in BY_PERSON or after in (None, RecoveryStatus.RECOVERING)
 
 
 @given(st.lists(EVENTS, max_size=20))
 def test_a_recovered_letter_stays_so_until_its_message_dies_again(events: list[Event]) -> None:
-    status = Status.RECOVERED
+    status = RecoveryStatus.RECOVERED
     for event in events:
         status = next_status(status, event) or status
-        if event is Event.DIED:
+        if event is Event.DEAD_LETTERED:
             break
-        assert status is Status.RECOVERED
+        assert status is RecoveryStatus.RECOVERED
 
 
 @given(st.lists(EVENTS, max_size=20))
 def test_only_a_person_or_its_message_opens_a_letter_that_was_given_up(events: list[Event]) -> None:
-    status: Status = Status.PERMANENTLY_FAILED
+    status: RecoveryStatus = RecoveryStatus.PERMANENTLY_FAILED
     for event in events:
         follows = next_status(status, event)
         status = status if follows is None else follows
-        if event in (Event.REOPEN, Event.HANDLED, Event.DIED):
+        if event in (Event.REOPEN, Event.HANDLED, Event.DEAD_LETTERED):
             break
-        assert status is Status.PERMANENTLY_FAILED
+        assert status is RecoveryStatus.PERMANENTLY_FAILED
 
 
 def test_only_a_send_puts_a_letter_in_flight() -> None:
     into = {
-        event for (status, event), after in TRANSITIONS.items() if after is Status.RECOVERING and status is not after
+        event
+        for (status, event), after in TRANSITIONS.items()
+        if after is RecoveryStatus.RECOVERING and status is not after
     }
 
     assert into == {Event.SENT}
@@ -141,15 +135,15 @@ def test_an_action_of_a_person_is_kept_as_its_decision(event: Event, disposition
 
 
 @given(STATUSES)
-def test_what_a_person_decided_in_flight_holds_after_the_next_death(status: Status) -> None:
-    assert status_after_dead_lettering(status, Disposition.HOLD_INDEFINITELY) is Status.HELD
-    assert status_after_dead_lettering(status, Disposition.MARK_PERMANENTLY_FAILED) is Status.PERMANENTLY_FAILED
+def test_what_a_person_decided_in_flight_holds_after_the_next_death(status: RecoveryStatus) -> None:
+    assert status_after_dead_lettering(status, Disposition.HOLD_INDEFINITELY) is RecoveryStatus.HELD
+    assert status_after_dead_lettering(status, Disposition.MARK_PERMANENTLY_FAILED) is RecoveryStatus.PERMANENTLY_FAILED
 
 
 @pytest.mark.parametrize("disposition", [Disposition.NONE, Disposition.RETRY_NOW])
-@pytest.mark.parametrize("status", Status)
+@pytest.mark.parametrize("status", RecoveryStatus)
 def test_a_new_death_opens_the_letter_unless_a_person_closed_it(disposition: int, status: int) -> None:
-    assert status_after_dead_lettering(status, disposition) == Status.PENDING
+    assert status_after_dead_lettering(status, disposition) == RecoveryStatus.PENDING
 
 
 # Reason to recoveries, cooldown in minutes and end, of letters whose budget is spent.
@@ -214,15 +208,15 @@ def test_default_policies_are_one_for_each_cause_and_reason() -> None:
 
 @pytest.mark.parametrize(("recovered", "hours"), [(0, 1), (1, 2), (2, 4), (4, 16), (5, 24), (10**9, 24)])
 def test_the_cooldown_doubles_with_each_recovery_up_to_a_day(recovered: int, hours: int) -> None:
-    assert cooldown_after(POLICY, recovered, spread=0) == timedelta(hours=hours) / 2
-    assert cooldown_after(POLICY, recovered, spread=0.5) == timedelta(hours=hours) * 0.75
+    assert cooldown_after(POLICY, recovered, jitter=0) == timedelta(hours=hours) / 2
+    assert cooldown_after(POLICY, recovered, jitter=0.5) == timedelta(hours=hours) * 0.75
 
 
 @given(st.integers(0, 10**6), st.floats(0, 1, exclude_max=True), st.sampled_from(DEFAULT_POLICIES))
-def test_the_cooldown_lies_between_half_and_all_of_its_step(recovered: int, spread: float, policy: Policy) -> None:
+def test_the_cooldown_lies_between_half_and_all_of_its_step(recovered: int, jitter: float, policy: Policy) -> None:
     step = min(policy.cooldown * 2 ** min(recovered, 20), MAX_COOLDOWN)
 
-    assert step / 2 <= cooldown_after(policy, recovered, spread=spread) <= step
+    assert step / 2 <= cooldown_after(policy, recovered, jitter=jitter) <= step
 
 
 @pytest.mark.parametrize(
@@ -251,8 +245,8 @@ def test_the_cooldown_lies_between_half_and_all_of_its_step(recovered: int, spre
         ({"disposition": 3, "status": 2}, "give_up"),
         ({"disposition": 1, "status": 4}, "never"),
         ({"disposition": 1, "status": 1}, "never"),
-        ({"recovery_attempts": 2, "is_opened": True}, "never"),
-        ({"is_opened": True}, "due"),
+        ({"recovery_attempts": 2, "is_reopened": True}, "never"),
+        ({"is_reopened": True}, "due"),
         ({"is_group_held": True}, "group_hold"),
         ({"is_group_held": True, "status": 1}, "group_hold"),
         ({"is_group_held": True, "status": 2}, "group_hold"),
@@ -282,11 +276,11 @@ def test_a_decision_follows_the_person_then_the_policy(known: dict[str, Any], de
     ],
 )
 def test_a_letter_is_looked_at_after_its_cooldown_and_its_quiet_time(known: dict[str, Any], look: datetime) -> None:
-    assert next_check_time(facts(**known), POLICY, died_at=EARLIER, spread=0, now=NOW) == look
+    assert next_check_time(facts(**known), POLICY, dead_lettered_at=EARLIER, jitter=0, now=NOW) == look
 
 
-def scans(*minutes_ago: float, letters: int = 2, fresh: int = 2) -> list[Scan]:
-    return [Scan(began_at=NOW - timedelta(minutes=ago), letters=letters, fresh=fresh) for ago in minutes_ago]
+def scans(*minutes_ago: float, letters: int = 2, recent: int = 2) -> list[Scan]:
+    return [Scan(started_at=NOW - timedelta(minutes=ago), letters=letters, recent=recent) for ago in minutes_ago]
 
 
 @pytest.mark.parametrize(
@@ -298,11 +292,11 @@ def scans(*minutes_ago: float, letters: int = 2, fresh: int = 2) -> list[Scan]:
         (scans(1, 2), None),
         (scans(1, 2, 62), None),
         (scans(1, 2, 61), 59),
-        (scans(1, 2, 3, fresh=1), 59),
-        (scans(1, 2, 3, letters=3, fresh=1), None),
-        ([*scans(1, 2), *scans(3, fresh=0)], None),
-        ([*scans(1, 2, 3), *scans(4, fresh=0)], 59),
-        (scans(1, 2, 3, letters=0, fresh=0), None),
+        (scans(1, 2, 3, recent=1), 59),
+        (scans(1, 2, 3, letters=3, recent=1), None),
+        ([*scans(1, 2), *scans(3, recent=0)], None),
+        ([*scans(1, 2, 3), *scans(4, recent=0)], 59),
+        (scans(1, 2, 3, letters=0, recent=0), None),
         ([], None),
     ],
 )
@@ -338,9 +332,14 @@ WHEN = st.none() | st.sampled_from([EARLIER, NOW, LATER])
     policy=st.sampled_from((*DEFAULT_POLICIES, NO_POLICY)),
 )
 def test_every_decision_is_an_allowed_transition(
-    status: Status, disposition: Disposition, attempts: int, at: datetime | None, quiet: datetime | None, policy: Policy
+    status: RecoveryStatus,
+    disposition: Disposition,
+    attempts: int,
+    at: datetime | None,
+    quiet: datetime | None,
+    policy: Policy,
 ) -> None:
-    letter = LetterFacts(
+    letter = LetterState(
         status=status, disposition=disposition, recovery_attempts=attempts, next_recovery_at=at, muted_until=quiet
     )
     decision = decide(letter, policy, now=NOW)

@@ -21,15 +21,15 @@ from deadletters.recovery.plan import Plan
     ],
 )
 def test_each_wave_is_so_many_times_the_one_before(plan: Plan, limits: list[int | None]) -> None:
-    assert [plan.limit_of_wave(wave) for wave in range(4)] == limits
+    assert [plan.cumulative_limit(wave) for wave in range(4)] == limits
 
 
 def test_waves_without_end_stay_numbers() -> None:
-    assert Plan(canary=1_000, ramp=1_000).limit_of_wave(100_000) == 10**15
+    assert Plan(canary=1_000, ramp=1_000).cumulative_limit(100_000) == 10**15
 
 
 @pytest.mark.parametrize(
-    ("failed", "answered", "is_canary", "stops"),
+    ("failed", "completed", "is_canary", "stops"),
     [
         (0, 0, True, False),
         (0, 5, True, False),
@@ -41,14 +41,14 @@ def test_waves_without_end_stay_numbers() -> None:
     ],
 )
 def test_a_canary_stops_at_the_share_alone_and_the_rest_at_a_number_too(
-    failed: int, answered: int, is_canary: bool, stops: bool
+    failed: int, completed: int, is_canary: bool, stops: bool
 ) -> None:
-    assert Plan().stops(failed=failed, answered=answered, is_canary=is_canary) is stops
+    assert Plan().should_stop(failed=failed, completed=completed, is_canary=is_canary) is stops
 
 
 def test_a_plan_without_a_stop_rule_never_stops() -> None:
     plan = Plan(stop_failures=None)
-    assert not any(plan.stops(failed=1000, answered=1000, is_canary=canary) for canary in (True, False))
+    assert not any(plan.should_stop(failed=1000, completed=1000, is_canary=canary) for canary in (True, False))
 
 
 @pytest.mark.parametrize(
@@ -97,4 +97,4 @@ plans = st.builds(
 @given(plans)
 def test_a_plan_is_read_back_as_it_was_written(plan: Plan) -> None:
     assert Plan.from_json(plan.as_json()) == plan
-    assert plan.words()
+    assert plan.describe()

@@ -11,7 +11,6 @@ from django.test import override_settings
 from django.utils import translation
 
 from deadletters.core.labels import get_label
-from deadletters.core.stored import retold
 from deadletters.filters import (
     CAUSES,
     GROUP_SORTS,
@@ -24,6 +23,7 @@ from deadletters.filters import (
 from deadletters.filters.audit import TARGETS
 from deadletters.groups import rollup
 from deadletters.models import FailureGroup, GroupState, ItemState, RecoveryStatus, RunKind, RunState
+from deadletters.models.reasons import ItemReason, StopReason, format_reason
 from deadletters.recovery.dispatcher import dispatch_run
 from queues import wakeups
 from queues.core.outcomes import FailureReason
@@ -218,18 +218,14 @@ def test_stored_and_exported_text_is_not_translated(superuser_client):
         assert text in dump_tables()
 
 
-def test_each_reason_for_which_the_database_skips_a_letter_is_translated():
-    with connection.cursor() as cursor:
-        cursor.execute("SELECT prosrc FROM pg_proc WHERE proname = 'deadletters_skip_reason'")
-        reasons = re.findall("THEN '([^']+)'", cursor.fetchone()[0])
-
-    assert reasons
-    assert [why for why in reasons if re.search("[a-z]", retold(f"not sent: {why}"))] == []
+@pytest.mark.parametrize("choices", [ItemReason, StopReason])
+def test_run_reasons_are_translated(choices):
+    assert [code for code in choices.values if re.search("[a-z]", format_reason(choices, code, None))] == []
 
 
 def test_unknown_codes_are_not_translated():
     assert all(WIDE.search(get_label(reason.name.lower())) for reason in FailureReason)
-    assert (get_label("Owner"), retold("Owner")) == ("Owner", "Owner")
+    assert get_label("Owner") == "Owner"
 
 
 def test_language_does_not_leak_between_requests(superuser_client):

@@ -1,0 +1,53 @@
+"""Reasons why a recovery run stopped or an item was skipped.
+
+Rows store a code and its parameters. The label is translated and formatted for display.
+"""
+
+from collections import defaultdict
+
+from django.db import models
+from django.utils.translation import gettext_lazy as _
+
+
+class StopReason(models.TextChoices):
+    """Why a run ended without sending all of its letters."""
+
+    BY_USER = "by_user", _("stopped by %(user)s")
+    CANARY_FAILED = "canary_failed", _("stopped automatically: %(failed)s of %(completed)s canaries failed")
+    TOO_MANY_FAILURES = "too_many_failures", _("stopped automatically: %(failed)s of %(completed)s letters failed")
+    INVALID_PLAN = "invalid_plan", _("invalid plan: %(error)s")
+    INVALID_SCOPE = "invalid_scope", _("invalid selection: %(error)s")
+    SNAPSHOT_TIMEOUT = "snapshot_timeout", _("selecting the letters took longer than %(seconds)s seconds")
+    TOO_MANY_LETTERS = "too_many_letters", _("more than %(limit)s letters match; use a narrower filter")
+    NO_MATCHES = "no_matches", _("no letters match")
+
+
+class ItemReason(models.TextChoices):
+    """Why an item was skipped or timed out. Most codes are written by `sql/recover.sql` and `sql/runs.sql`."""
+
+    RUN_STOPPED = "run_stopped", _("not sent because the run was stopped")
+    RECOVERING = "recovering", _("already being recovered by %(user)s")
+    RECOVERED = "recovered", _("already recovered by %(user)s")
+    GIVEN_UP = "given_up", _("given up")
+    CHANGED = "changed", _("changed after it was selected")
+    HELD = "held", _("on hold")
+    MUTED = "muted", _("muted")
+    LOCKED = "locked", _("locked by another transaction")
+    STREAM_BLOCKED = "stream_blocked", _("an earlier dead letter blocks its stream")
+    CONFLICT = "conflict", _("a message with the same ID is already queued")
+    SUPERSEDED = "superseded", _("superseded by another letter")
+    UNSUPPORTED = "unsupported", _("its source is not supported")
+    BROKEN = "broken", _("the database rejected the message (SQLSTATE %(sqlstate)s)")
+    GONE = "gone", _("the letter was deleted")
+    PREDECESSOR_TIMED_OUT = "predecessor_timed_out", _("an earlier message in its stream timed out")
+    MESSAGE_LOST = "message_lost", _("the message is no longer in its queue")
+
+
+def format_reason(choices: type[models.TextChoices], code: str, params: object) -> str:
+    """Return the translated label with its parameters. An unknown code is returned unchanged."""
+    if code not in choices.values:
+        return code
+    values: defaultdict[str, object] = defaultdict(lambda: "?")
+    if isinstance(params, dict):
+        values.update({name: f"{value:,}" if isinstance(value, int) else value for name, value in params.items()})
+    return str(choices(code).label) % values

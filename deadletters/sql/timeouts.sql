@@ -1,0 +1,158 @@
+-- End recoveries that are blocked, overdue, unclaimed or lost. Locked rows are left for the next call.
+--
+-- recovery_status: 0 open, 1 recovering, 2 held, 3 recovered, 4 given up.
+-- operator_disposition: 0 none, 1 retry now, 2 hold, 3 give up.
+
+-- Returns a letter's requeued message, from whichever queue has it.
+CREATE FUNCTION deadletters_queued_message(p_letter uuid) RETURNS TABLE (attempts integer, scheduled_for timestamptz)
+LANGUAGE sql STABLE AS $$
+    SELECT attempts, scheduled_for FROM wh_inbox WHERE dead_letter_id = p_letter AND processed_at IS NULL
+    UNION ALL
+    SELECT attempts, scheduled_for FROM wh_outbox WHERE dead_letter_id = p_letter AND processed_at IS NULL
+    UNION ALL
+    SELECT attempts, scheduled_for FROM wh_perspective_events WHERE dead_letter_id = p_letter AND processed_at IS NULL
+$$;
+
+-- Deletes the unleased messages of locked letters from all queues, and returns the ids of those letters.
+CREATE FUNCTION deadletters_withdraw(p_letters uuid[], p_now timestamptz) RETURNS uuid[] LANGUAGE sql STRICT AS $$
+    SELECT deadletters_withdraw_wh_inbox(p_letters, p_now) || deadletters_withdraw_wh_outbox(p_letters, p_now)
+           || deadletters_withdraw_wh_perspective_events(p_letters, p_now)
+$$;
+
+-- Takes back up to p_limit sent items that wait behind an unresolved letter, usually one that has just failed again.
+-- The items are skipped, and the recovery does not count against their letters.
+--
+-- p_run: the run to check, or NULL for all. Returns the number of items.
+-- Locks: letters, streams, messages, then occurrences and items.
+CREATE FUNCTION deadletters_withdraw_blocked_items(
+    p_limit integer, p_run uuid DEFAULT NULL, p_now timestamptz DEFAULT clock_timestamp()
+) RETURNS integer LANGUAGE plpgsql SET plan_cache_mode = force_custom_plan SET jit = off AS $$
+DECLARE
+    v_streams uuid[];
+    v_letters uuid[];
+BEGIN
+    -- A cheap check first, because the dispatcher calls this function often.
+    v_streams := ARRAY(
+        SELECT s.stream_id FROM wh_streams s
+         WHERE s.held_by IS NOT NULL
+           AND s.stream_id IN (SELECT i.stream_id FROM deadletters_recovery_items i
+                                WHERE i.state = 'sent' AND (p_run IS NULL OR i.run_id = p_run))
+           AND (SELECT l.recovery_status FROM wh_dead_letters l WHERE l.dead_letter_id = s.held_by) IS DISTINCT FROM 1);
+    IF cardinality(v_streams) = 0 THEN
+        RETURN 0;
+    END IF;
+    v_letters := deadletters_withdraw(ARRAY(
+        SELECT l.dead_letter_id FROM wh_dead_letters l
+         WHERE l.dead_letter_id = ANY (ARRAY(
+               SELECT i.dead_letter_id FROM deadletters_recovery_items i
+                WHERE i.state = 'sent' AND (p_run IS NULL OR i.run_id = p_run) AND i.stream_id = ANY (v_streams)))
+           AND l.recovery_status = 1 AND EXISTS (SELECT FROM deadletters_blocking_letter(l))
+         LIMIT p_limit FOR UPDATE SKIP LOCKED), p_now);
+
+    UPDATE wh_dead_letters l
+       SET recovery_status = CASE l.operator_disposition WHEN 2 THEN 2 WHEN 3 THEN 4 ELSE 0 END,
+           -- The scheduler then applies the letter's policy again.
+           next_recovery_at = CASE WHEN l.operator_disposition IN (0, 1) THEN p_now + interval '30 minutes' END,
+           recoveries_total = l.recoveries_total - 1,
+           recovery_attempts = greatest(l.recovery_attempts - (r.kind = 'schedule')::integer, 0),
+           retried_on_generations = array_remove(l.retried_on_generations, r.generation),
+           current_item_id = NULL, row_version = l.row_version + 1
+      FROM deadletters_recovery_items i JOIN deadletters_recovery_runs r USING (run_id)
+     WHERE l.dead_letter_id = ANY (v_letters) AND i.item_id = l.current_item_id;
+    PERFORM deadletters_unblock_stream(l) FROM wh_dead_letters l
+     WHERE l.dead_letter_id = ANY (v_letters) AND l.recovery_status = 4;
+    UPDATE deadletters_occurrences SET recovery_sent_at = NULL, recovery_actor = NULL, recovery_item_id = NULL
+     WHERE id = ANY (deadletters_latest_occurrences(v_letters)) AND verdict IS NULL;
+    UPDATE deadletters_recovery_items
+       SET state = 'skipped', reason = 'stream_blocked', sent_at = NULL, delayed_until = NULL, ended_at = p_now
+     WHERE dead_letter_id = ANY (v_letters) AND state = 'sent';
+    RETURN cardinality(v_letters);
+END $$;
+
+-- Records a timeout on the latest occurrence and the sent item of each locked letter.
+CREATE FUNCTION deadletters_record_timeouts(p_letters uuid[], p_reason text, p_now timestamptz) RETURNS void
+LANGUAGE sql AS $$
+    UPDATE deadletters_occurrences SET verdict = 'no_answer', recovery_ended_at = p_now
+     WHERE id = ANY (deadletters_latest_occurrences(p_letters)) AND recovery_sent_at IS NOT NULL AND verdict IS NULL;
+    UPDATE deadletters_recovery_items SET state = 'no_answer', reason = p_reason, ended_at = p_now, delayed_until = NULL
+     WHERE dead_letter_id = ANY (p_letters) AND state = 'sent';
+$$;
+
+-- Times out up to p_limit items that are past their deadline, and skips the unsent items of the same streams.
+-- The messages stay queued, no longer restricted to one build, and a late outcome is still recorded.
+--
+-- Returns the number of items timed out. Locks: letters, then messages, then items and occurrences.
+CREATE FUNCTION deadletters_end_overdue_items(p_limit integer, p_now timestamptz DEFAULT clock_timestamp())
+RETURNS integer LANGUAGE plpgsql AS $$
+DECLARE
+    v_letters uuid[] := ARRAY(
+        SELECT i.dead_letter_id FROM deadletters_recovery_items i
+         WHERE i.state = 'sent' AND i.deadline_at <= p_now
+           AND (EXISTS (SELECT FROM wh_dead_letters l WHERE l.dead_letter_id = i.dead_letter_id FOR UPDATE SKIP LOCKED)
+                OR NOT EXISTS (SELECT FROM wh_dead_letters l WHERE l.dead_letter_id = i.dead_letter_id))
+         LIMIT p_limit FOR UPDATE SKIP LOCKED);
+BEGIN
+    IF cardinality(v_letters) = 0 THEN
+        RETURN 0;
+    END IF;
+    UPDATE wh_inbox SET only_generation = NULL
+     WHERE dead_letter_id = ANY (v_letters) AND processed_at IS NULL AND only_generation IS NOT NULL;
+    UPDATE wh_outbox SET only_generation = NULL
+     WHERE dead_letter_id = ANY (v_letters) AND processed_at IS NULL AND only_generation IS NOT NULL;
+    UPDATE wh_perspective_events SET only_generation = NULL
+     WHERE dead_letter_id = ANY (v_letters) AND processed_at IS NULL AND only_generation IS NOT NULL;
+    UPDATE deadletters_recovery_items i SET state = 'skipped', ended_at = p_now, reason = 'predecessor_timed_out'
+     WHERE i.state = 'waiting' AND i.stream_id IS NOT NULL AND (i.run_id, i.stream_id) IN (
+           SELECT overdue.run_id, overdue.stream_id FROM deadletters_recovery_items overdue
+            WHERE overdue.dead_letter_id = ANY (v_letters) AND overdue.state = 'sent');
+    PERFORM deadletters_record_timeouts(v_letters, '', p_now);
+    RETURN cardinality(v_letters);
+END $$;
+
+-- Ends the recovery of locked letters that have no queued message. They are held for an operator, or given up if
+-- an operator asked for that. Returns their number.
+CREATE FUNCTION deadletters_hold_timed_out(p_letters uuid[], p_now timestamptz) RETURNS integer LANGUAGE sql AS $$
+    UPDATE wh_dead_letters
+       SET recovery_status = CASE operator_disposition WHEN 3 THEN 4 ELSE 2 END, row_version = row_version + 1
+     WHERE dead_letter_id = ANY (p_letters);
+    SELECT deadletters_unblock_stream(l) FROM wh_dead_letters l
+     WHERE l.dead_letter_id = ANY (p_letters) AND l.recovery_status = 4;
+    SELECT deadletters_record_timeouts(p_letters, 'message_lost', p_now);
+    SELECT cardinality(p_letters);
+$$;
+
+-- Times out up to p_limit recoveries whose message has waited longer than p_timeout for a drainer. The message is
+-- removed from its queue, so the held letter can safely be edited, recovered or given up. In a run, p_timeout
+-- starts when the item times out.
+--
+-- Returns the number of letters. Locks: letters, streams, messages, then occurrences.
+CREATE FUNCTION deadletters_time_out_unclaimed(
+    p_limit integer, p_timeout interval, p_now timestamptz DEFAULT clock_timestamp()
+) RETURNS integer LANGUAGE plpgsql AS $$
+DECLARE
+    v_cutoff timestamptz := p_now - p_timeout;
+    v_letters uuid[] := ARRAY(
+        SELECT l.dead_letter_id FROM wh_dead_letters l
+         WHERE l.recovery_status = 1 AND l.superseded_by IS NULL AND l.last_recovery_at < v_cutoff
+           -- A retry or a delay restarts the timeout.
+           AND EXISTS (SELECT FROM deadletters_queued_message(l.dead_letter_id) m
+                        WHERE m.attempts = 0 OR m.scheduled_for < v_cutoff)
+           AND NOT EXISTS (SELECT FROM deadletters_recovery_items i
+                            WHERE i.item_id = l.current_item_id AND (i.state = 'sent' OR i.ended_at >= v_cutoff))
+         LIMIT p_limit FOR UPDATE SKIP LOCKED);
+BEGIN
+    RETURN deadletters_hold_timed_out(deadletters_withdraw(v_letters, p_now), p_now);
+END $$;
+
+-- Times out up to p_limit recoveries that are older than p_grace and whose message has disappeared from its queue.
+--
+-- Returns the number of letters. Locks: letters, streams, then occurrences and items.
+CREATE FUNCTION deadletters_hold_lost_letters(
+    p_limit integer, p_grace interval, p_now timestamptz DEFAULT clock_timestamp()
+) RETURNS integer LANGUAGE sql AS $$
+    SELECT deadletters_hold_timed_out(ARRAY(
+        SELECT l.dead_letter_id FROM wh_dead_letters l
+         WHERE l.recovery_status = 1 AND l.superseded_by IS NULL AND l.last_recovery_at < p_now - p_grace
+           AND NOT EXISTS (SELECT FROM deadletters_queued_message(l.dead_letter_id))
+         LIMIT p_limit FOR UPDATE SKIP LOCKED), p_now)
+$$;
