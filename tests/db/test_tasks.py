@@ -1,4 +1,4 @@
-"""The tasks of the dead letters, and the rows that are made once."""
+"""Celery tasks, and the periodic tasks and policies that `migrate` creates."""
 
 import json
 from datetime import timedelta
@@ -20,7 +20,7 @@ from tests.support.factories import create_letter
 pytestmark = pytest.mark.django_db
 
 
-def test_the_fold_task_makes_the_groups_and_leaves_no_change_waiting():
+def test_roll_up_creates_groups():
     create_letter()
 
     tasks.roll_up_counts()
@@ -30,7 +30,7 @@ def test_the_fold_task_makes_the_groups_and_leaves_no_change_waiting():
     assert not GroupDelta.objects.exists()
 
 
-def test_keeping_house_fingerprints_anew_and_forgets_old_trends():
+def test_periodic_tasks_upgrade_fingerprints_and_delete_old_trends():
     letter = create_letter(error="ValueError: order 17")
     create_letter(dead_lettered_at=timezone.now() - timedelta(days=91))
     tasks.roll_up_counts()
@@ -43,7 +43,7 @@ def test_keeping_house_fingerprints_anew_and_forgets_old_trends():
     assert not GroupHour.objects.filter(hour__lt=timezone.now() - timedelta(days=90)).exists()
 
 
-def test_a_group_that_nobody_touched_for_a_day_is_no_longer_new():
+def test_cleanup_marks_old_groups_as_ongoing():
     create_letter(dead_lettered_at=timezone.now() - timedelta(days=2))
     create_letter(error="Other: x", dead_lettered_at=timezone.now())
     tasks.roll_up_counts()
@@ -53,7 +53,7 @@ def test_a_group_that_nobody_touched_for_a_day_is_no_longer_new():
     assert sorted(FailureGroup.objects.values_list("state", flat=True)) == ["new", "ongoing"]
 
 
-def test_every_beat_row_names_a_task_that_the_worker_knows_and_a_queue_that_it_listens_to():
+def test_periodic_tasks_use_registered_tasks_and_queues():
     app.loader.import_default_modules()
     rows = PeriodicTask.objects.exclude(name="celery.backend_cleanup")
 
@@ -64,7 +64,7 @@ def test_every_beat_row_names_a_task_that_the_worker_knows_and_a_queue_that_it_l
         assert isinstance(json.loads(row.args), list)
 
 
-def test_policies_are_made_once_and_what_an_administrator_edits_stays():
+def test_migrate_preserves_edited_defaults():
     assert RecoveryPolicy.objects.count() == len(DEFAULT_POLICIES)
     RecoveryPolicy.objects.filter(cause="terminal").update(max_recoveries=7)
     RecoveryPolicy.objects.filter(cause="no_handler").delete()
@@ -77,7 +77,7 @@ def test_policies_are_made_once_and_what_an_administrator_edits_stays():
     assert not PeriodicTask.objects.get(task="deadletters.roll_up_counts").enabled
 
 
-def test_a_tick_that_was_missed_for_hours_is_caught_up_once():
+def test_missed_schedule_runs_once():
     row = PeriodicTask.objects.get(task="deadletters.recover_due")
     row.last_run_at = timezone.now() - timedelta(hours=3)
     entry = ModelEntry(row, app=app)
@@ -86,7 +86,7 @@ def test_a_tick_that_was_missed_for_hours_is_caught_up_once():
     assert not next(entry).is_due().is_due
 
 
-def test_two_beats_that_both_ask_recover_each_letter_once():
+def test_duplicate_task_recovers_each_letter_once():
     letter = create_letter(next_recovery_at=timezone.now())
 
     tasks.recover_due()
@@ -96,25 +96,25 @@ def test_two_beats_that_both_ask_recover_each_letter_once():
     assert run.scope == {"letters": [str(letter.pk)]}
 
 
-def test_a_recovery_that_has_more_to_do_asks_for_itself(monkeypatch, configure):
-    asked_for = []
-    monkeypatch.setattr(tasks.wakeups, "send", asked_for.append)
+def test_task_requeues_itself_while_work_remains(monkeypatch, configure):
+    wakeups = []
+    monkeypatch.setattr(tasks.wakeups, "send", wakeups.append)
     monkeypatch.setattr(scheduler, "SCAN_ROWS", 1)
     configure(DRAIN_SECONDS=0.000_001)
     letters = [create_letter(next_recovery_at=timezone.now()) for _ in range(2)]
 
     tasks.recover_due()
-    assert [wakeup.task for wakeup in asked_for] == ["deadletters.recover_due"]
+    assert [wakeup.task for wakeup in wakeups] == ["deadletters.recover_due"]
     tasks.recover_due()
     tasks.recover_due()
 
     assert RecoveryRun.objects.count() == len(letters)
-    assert len(asked_for) == 2
+    assert len(wakeups) == 2
 
 
-def test_the_readme_names_each_task_that_must_be_asked_for_where_no_beat_row_is():
+def test_readme_lists_the_periodic_tasks():
     readme = (Path(__file__).parents[2] / "README.md").read_text()
-    ours = {row.task for row in PeriodicTask.objects.filter(task__startswith="deadletters.")}
+    task_names = {row.task for row in PeriodicTask.objects.filter(task__startswith="deadletters.")}
 
-    assert len(ours) == 6
-    assert [task for task in ours if f"`{task}`" not in readme] == []
+    assert len(task_names) == 6
+    assert [task for task in task_names if f"`{task}`" not in readme] == []

@@ -1,4 +1,4 @@
-"""What the tests of recovery runs share: letters of one type, a handler that can be mended, a run taken to its end."""
+"""Helpers that create dead letters and drive recovery runs."""
 
 from collections import Counter
 from collections.abc import Callable
@@ -11,7 +11,7 @@ from deadletters.models import DeadLetter, RecoveryItem, RecoveryRun, RunState
 from deadletters.recovery import services
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
-from deadletters.recovery.queries import runs as reading
+from deadletters.recovery.queries import runs
 from queues.core.registry import handles
 from queues.drainer import drain
 from tests.support.rows import send_numbers
@@ -21,23 +21,23 @@ SINGLE_BATCH = Plan(canary=0, ramp=0, stop_failures=None)
 
 
 class OrderHandler:
-    """A handler of test.N that fails for some payloads, at first for all; it notes what it ran."""
+    """A handler for test.N that records its payloads and fails until `fix` is called."""
 
     def __init__(self, **options: Any) -> None:
         self.fails: Callable[[Any], bool] = lambda payload: True
         self.error: type[Exception] = ValueError
-        self.ran: list[Any] = []
+        self.payloads: list[Any] = []
         handles("test.N", max_attempts=1, **options)(self.handle)
 
     def handle(self, message: Any) -> None:
-        self.ran.append(message.payload)
+        self.payloads.append(message.payload)
         if self.fails(message.payload):
             raise self.error("no such order")
 
-    def fix(self, *but: Any) -> None:
-        """Let the handler succeed from now on, but for some payloads; forget what it ran."""
-        self.fails = lambda payload: payload in but
-        self.ran.clear()
+    def fix(self, *still_failing: Any) -> None:
+        """Succeed from now on, except for the given payloads, and clear the recorded payloads."""
+        self.fails = lambda payload: payload in still_failing
+        self.payloads.clear()
 
 
 def drain_inbox() -> None:
@@ -45,7 +45,7 @@ def drain_inbox() -> None:
 
 
 def dead_letter_messages(count: int, stream: str | None = None) -> None:
-    """Let so many messages die."""
+    """Send messages and drain them into the dead letters."""
     before = DeadLetter.objects.count()
     send_numbers(count, stream)
     drain_inbox()
@@ -56,31 +56,31 @@ def start_run(user: Any, scope: Scope = ALL_LETTERS, plan: Plan = SINGLE_BATCH) 
     """Prepare and start a run."""
     run_id = services.prepare(user=user, scope=scope)
     dispatch_runs(5)
-    services.start(user=user, run_id=run_id, plan=plan, count=reading.count_waiting(run_id))
+    services.start(user=user, run_id=run_id, plan=plan, count=runs.count_waiting(run_id))
     return run_id
 
 
 def start_and_dispatch(user: Any, plan: Plan = SINGLE_BATCH) -> UUID:
-    """Begin a run and let it send what it may."""
+    """Start a run and send its first batch."""
     run_id = start_run(user, plan=plan)
     dispatch_runs(5)
     return run_id
 
 
 def run_to_completion(run_id: UUID) -> RecoveryRun:
-    """Step and drain in turn until the run has ended and everything is answered."""
+    """Alternate between dispatching and draining until the run has ended and no item is in flight."""
     for _ in range(100):
         dispatch_runs(5)
         drain_inbox()
-        run = reading.get_run(run_id)
-        if run.state in (RunState.FINISHED, RunState.STOPPED) and not reading.count_items(run_id)["sent"]:
+        run = runs.get_run(run_id)
+        if run.state in (RunState.FINISHED, RunState.STOPPED) and not runs.count_items(run_id)["sent"]:
             return run
     raise AssertionError("the run does not end")
 
 
 def item_counts(run_id: UUID) -> dict[str, int]:
-    """Return the run's letters by state, without the states of none."""
-    return {state: count for state, count in reading.count_items(run_id).items() if count}
+    """Count a run's items by state, omitting zeros."""
+    return {state: count for state, count in runs.count_items(run_id).items() if count}
 
 
 def reason_counts(run_id: UUID) -> Counter[str]:

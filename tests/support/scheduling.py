@@ -1,4 +1,4 @@
-"""What the tests of the schedule share: letters that are due, a scan, and the runs that came of it."""
+"""Helpers for testing the recovery scheduler."""
 
 from datetime import timedelta
 from typing import Any
@@ -9,13 +9,15 @@ from deadletters.models import DeadLetter, RecoveryRun, RunKind
 from deadletters.recovery import scheduler
 from tests.support.factories import create_letter
 
-AGO = timedelta(hours=2)
+LETTER_AGE = timedelta(hours=2)
 
 
 def create_due_letter(**fields: Any) -> DeadLetter:
-    """Make a letter of a policy that recovers it once; its time came a minute ago."""
+    """Create a letter that became due a minute ago, under a policy that allows one recovery."""
     now = timezone.now()
-    return create_letter(**{"dead_lettered_at": now - AGO, "next_recovery_at": now - timedelta(minutes=1), **fields})
+    return create_letter(
+        **{"dead_lettered_at": now - LETTER_AGE, "next_recovery_at": now - timedelta(minutes=1), **fields}
+    )
 
 
 def scan() -> int:
@@ -23,9 +25,9 @@ def scan() -> int:
 
 
 def scheduled_letter_ids() -> list[set[Any]]:
-    """Return the letters of each of the schedule's runs, in order."""
-    found = RecoveryRun.objects.filter(kind=RunKind.SCHEDULE).order_by("created_at", "run_id")
-    return [set(run.scope["letters"]) for run in found]
+    """Return the letter ids of each scheduled run, oldest run first."""
+    runs = RecoveryRun.objects.filter(kind=RunKind.SCHEDULE).order_by("created_at", "run_id")
+    return [set(run.scope["letters"]) for run in runs]
 
 
 def id_set(*letters: DeadLetter) -> set[str]:

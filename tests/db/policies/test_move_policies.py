@@ -1,10 +1,10 @@
-"""What the move makes of a letter by its policy: the same as the tables of `words/policies` say."""
+"""`move_to_dead_letters` applies policies in the same way as `policies.rules`."""
 
 import itertools
 
 import pytest
 
-from deadletters.models import DeadLetter, ExhaustedAction, RecoveryStatus
+from deadletters.models import DeadLetter, Disposition, ExhaustedAction, RecoveryStatus
 from deadletters.policies.rules import (
     DEFAULT_POLICIES,
     Decision,
@@ -30,14 +30,16 @@ def move(source_id, cause, reason, sql):
     return DeadLetter.objects.get(pk=row["id"])
 
 
-def expected_status(policy, *, attempts, disposition=0):
+def expected_status(policy, *, attempts, disposition=Disposition.NONE):
     after = status_after_dead_lettering(RecoveryStatus.RECOVERING, disposition)
-    facts = LetterState(status=after, disposition=disposition, recovery_attempts=attempts, next_recovery_at=None)
-    decided = decide(facts, policy, now=None) if after is RecoveryStatus.PENDING else None
-    return {Decision.HOLD: RecoveryStatus.HELD, Decision.GIVE_UP: RecoveryStatus.PERMANENTLY_FAILED}.get(decided, after)
+    state = LetterState(status=after, disposition=disposition, recovery_attempts=attempts, next_recovery_at=None)
+    decision = decide(state, policy, now=None) if after is RecoveryStatus.PENDING else None
+    return {Decision.HOLD: RecoveryStatus.HELD, Decision.GIVE_UP: RecoveryStatus.PERMANENTLY_FAILED}.get(
+        decision, after
+    )
 
 
-def assert_as_told(letter, policy, *, attempts, disposition=0):
+def assert_follows_policy(letter, policy, *, attempts, disposition=Disposition.NONE):
     status = expected_status(policy, attempts=attempts, disposition=disposition)
     assert letter.recovery_status == status, policy.name
     if disposition == 1:
@@ -45,22 +47,22 @@ def assert_as_told(letter, policy, *, attempts, disposition=0):
     elif disposition or status != RecoveryStatus.PENDING or not policy.automatic:
         assert letter.next_recovery_at is None, policy.name
     else:
-        waits = letter.next_recovery_at - letter.dead_lettered_at
+        cooldown = letter.next_recovery_at - letter.dead_lettered_at
         bounds = [cooldown_after(policy, attempts, jitter=jitter) for jitter in (0, 0.999999)]
-        assert bounds[0] <= waits <= bounds[1], policy.name
+        assert bounds[0] <= cooldown <= bounds[1], policy.name
 
 
 @pytest.mark.parametrize("cause", Cause)
-def test_a_first_death_of_every_cause_and_reason_waits_as_its_policy_says(cause, sql):
+def test_first_failure_follows_the_policy(cause, sql):
     for reason in FailureReason:
         letter = move(insert_row("wh_inbox"), cause, reason, sql)
 
-        assert_as_told(letter, policy_for(cause, reason, DEFAULT_POLICIES), attempts=0)
+        assert_follows_policy(letter, policy_for(cause, reason, DEFAULT_POLICIES), attempts=0)
 
 
 @pytest.mark.parametrize("disposition", range(4))
 @pytest.mark.parametrize("then", ExhaustedAction)
-def test_a_second_death_follows_the_person_then_the_budget_then_the_cooldown(then, disposition, sql):
+def test_repeated_failure_follows_disposition_then_policy(then, disposition, sql):
     sql(
         "UPDATE deadletters_recovery_policies SET max_recoveries = 2, \"then\" = %s WHERE cause = 'attempts_exhausted'",
         then,
@@ -83,23 +85,23 @@ def test_a_second_death_follows_the_person_then_the_budget_then_the_cooldown(the
             letter.pk,
         )
 
-        again = move(letter.source_id, Cause.ATTEMPTS_EXHAUSTED, FailureReason.UNKNOWN, sql)
+        reopened = move(letter.source_id, Cause.ATTEMPTS_EXHAUSTED, FailureReason.UNKNOWN, sql)
 
-        told = policy_for(Cause.ATTEMPTS_EXHAUSTED, FailureReason.UNKNOWN, DEFAULT_POLICIES)
-        policy = type(told)(
+        default = policy_for(Cause.ATTEMPTS_EXHAUSTED, FailureReason.UNKNOWN, DEFAULT_POLICIES)
+        policy = type(default)(
             name="edited",
-            cause=told.cause,
+            cause=default.cause,
             reason=None,
             max_recoveries=2,
-            cooldown=told.cooldown,
+            cooldown=default.cooldown,
             then=then,
             automatic=is_automatic,
         )
-        assert again.recovery_attempts == attempts
-        assert_as_told(again, policy, attempts=attempts, disposition=disposition)
+        assert reopened.recovery_attempts == attempts
+        assert_follows_policy(reopened, policy, attempts=attempts, disposition=disposition)
 
 
-def test_a_letter_without_a_policy_is_left_to_people(sql):
+def test_letter_without_a_policy_stays_open(sql):
     sql("DELETE FROM deadletters_recovery_policies")
 
     letter = move(insert_row("wh_inbox"), Cause.ATTEMPTS_EXHAUSTED, FailureReason.UNKNOWN, sql)
@@ -107,7 +109,7 @@ def test_a_letter_without_a_policy_is_left_to_people(sql):
     assert (letter.recovery_status, letter.next_recovery_at) == (RecoveryStatus.PENDING, None)
 
 
-def test_a_letter_that_its_policy_gives_up_lets_its_stream_go(sql):
+def test_giving_up_by_policy_unblocks_the_stream(sql):
     letter_id = move_with_sql(insert_row("wh_inbox"))
     sql("SELECT recover_dead_letter(%s, 'ann')", letter_id)
     sql("SELECT queues_admit_arrivals('wh_inbox', 10)")
@@ -120,7 +122,7 @@ def test_a_letter_that_its_policy_gives_up_lets_its_stream_go(sql):
     assert sql("SELECT held_by FROM wh_streams") == [{"held_by": None}]
 
 
-def test_the_wait_is_never_past_a_day_however_often_it_was_recovered(sql):
+def test_cooldown_is_capped_at_one_day(sql):
     sql("UPDATE deadletters_recovery_policies SET max_recoveries = 1000")
     letter_id = move_with_sql(insert_row("wh_inbox"))
     sql("SELECT recover_dead_letter(%s, 'ann')", letter_id)

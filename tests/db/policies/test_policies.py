@@ -1,4 +1,4 @@
-"""Policies: the database's rule and the words' are the same."""
+"""The SQL policy functions agree with `policies.rules`."""
 
 from datetime import timedelta
 from typing import Any
@@ -13,14 +13,14 @@ pytestmark = pytest.mark.django_db
 
 
 @pytest.mark.parametrize("cause", [*Cause, None, "", "of_the_future"])
-def test_a_cause_and_any_reason_have_one_policy_in_the_database_and_in_words(cause: str | None, sql: Any) -> None:
+def test_policy_lookup_matches_python(cause: str | None, sql: Any) -> None:
     for reason in (*FailureReason, 77):
         (row,) = sql("SELECT (deadletters_get_policy(%s, %s)).name", cause, reason)
 
         assert (row["name"] or "none") == policy_for(cause, reason, DEFAULT_POLICIES).name
 
 
-def test_what_an_administrator_edits_is_the_policy_from_then_on(sql: Any) -> None:
+def test_lookup_uses_edited_policies(sql: Any) -> None:
     RecoveryPolicy.objects.filter(cause="attempts_exhausted", failure_reason=8).update(name="edited")
     RecoveryPolicy.objects.filter(cause="no_handler").delete()
 
@@ -29,7 +29,7 @@ def test_what_an_administrator_edits_is_the_policy_from_then_on(sql: Any) -> Non
 
 
 @pytest.mark.parametrize("policy", DEFAULT_POLICIES, ids=lambda policy: policy.name)
-def test_a_cooldown_is_the_same_in_the_database_and_in_words(policy: Any, sql: Any) -> None:
+def test_cooldown_matches_python(policy: Any, sql: Any) -> None:
     seconds = policy.cooldown.total_seconds()
     for attempts, jitter in ((0, 0.0), (1, 0.5), (3, 0.25), (10**9, 0.75)):
         (row,) = sql("SELECT deadletters_cooldown_after(%s, %s, %s) AS wait", int(seconds), attempts, jitter)
@@ -37,7 +37,7 @@ def test_a_cooldown_is_the_same_in_the_database_and_in_words(policy: Any, sql: A
         assert abs(row["wait"] - cooldown_after(policy, attempts, jitter=jitter)) <= timedelta(microseconds=1)
 
 
-def test_a_cooldown_is_spread_between_half_and_all_of_it(sql: Any) -> None:
+def test_cooldown_has_jitter(sql: Any) -> None:
     waits = {
         row["wait"] for row in sql("SELECT deadletters_cooldown_after(600, 1) AS wait FROM generate_series(1, 200)")
     }

@@ -1,4 +1,4 @@
-"""Reads of runs: what the list, the page of a run and the page of a letter are made of."""
+"""Queries for the run list and the run detail page."""
 
 from datetime import timedelta
 from uuid import uuid4
@@ -19,7 +19,7 @@ pytestmark = pytest.mark.django_db
 STATES = [ItemState.RECOVERED, ItemState.FAILED_AGAIN, ItemState.SENT, ItemState.SKIPPED]
 
 
-def test_runs_are_listed_newest_first_with_their_letters_by_state():
+def test_runs_are_listed_newest_first_with_totals():
     old, new = create_run([create_letter()]), create_run([create_letter() for _ in range(5)], states=STATES)
 
     page = runs.list_runs(RunFilter())
@@ -37,8 +37,8 @@ def test_runs_are_listed_newest_first_with_their_letters_by_state():
     assert page.next is None
 
 
-def test_the_pages_of_the_list_show_every_run_once_at_equal_times_too():
-    made = {create_run(created_at=NOON).pk for _ in range(30)}
+def test_pagination_handles_equal_timestamps():
+    created = {create_run(created_at=NOON).pk for _ in range(30)}
     seen, filters = [], RunFilter(size=25)
 
     while filters is not None:
@@ -47,7 +47,7 @@ def test_the_pages_of_the_list_show_every_run_once_at_equal_times_too():
         filters = RunFilter(size=25, after=page.next) if page.next else None
 
     assert len(seen) == 30
-    assert set(seen) == made
+    assert set(seen) == created
 
 
 @pytest.mark.parametrize(
@@ -60,30 +60,30 @@ def test_the_pages_of_the_list_show_every_run_once_at_equal_times_too():
     ],
     ids=["state", "kind", "actor", "group"],
 )
-def test_a_filter_leaves_the_others_out(filters):
-    wanted = {"state": RunState.PAUSED, "kind": RunKind.REPLAY, "actor": "vera", "group": filters.group_id}
-    named = {("group_id" if name == "group" else name): wanted[name] for name, _ in filters.terms.items()}
-    found = create_run(**named)
+def test_run_filters(filters):
+    values = {"state": RunState.PAUSED, "kind": RunKind.REPLAY, "actor": "vera", "group": filters.group_id}
+    fields = {("group_id" if name == "group" else name): values[name] for name, _ in filters.terms.items()}
+    matching = create_run(**fields)
     create_run(group_id=uuid4())
 
-    assert [row.run.pk for row in runs.list_runs(filters).rows] == [found.pk]
+    assert [row.run.pk for row in runs.list_runs(filters).rows] == [matching.pk]
 
 
-def test_a_list_costs_the_same_however_many_runs_it_shows():
-    def cost():
+def test_list_query_count_is_constant():
+    def count_queries():
         with CaptureQueriesContext(connection) as queries:
             runs.list_runs(RunFilter())
         return len(queries)
 
     create_run([create_letter()])
-    before = cost()
+    before = count_queries()
     for _ in range(5):
         create_run([create_letter()])
 
-    assert cost() == before == 3
+    assert count_queries() == before == 3
 
 
-def test_the_letters_of_a_run_are_shown_in_its_order_whatever_their_state():
+def test_items_are_listed_in_queue_order():
     letters = [create_letter() for _ in range(30)]
     run = create_run(letters, states=STATES)
     create_run(letters)
@@ -91,32 +91,32 @@ def test_the_letters_of_a_run_are_shown_in_its_order_whatever_their_state():
     first = runs.list_items(run.pk, ItemFilter(size=25))
     second = runs.list_items(run.pk, ItemFilter(size=25, after=first.next))
 
-    shown = [item.dead_letter_id for item in (*first.rows, *second.rows)]
-    assert shown == [letter.pk for letter in letters]
+    listed = [item.dead_letter_id for item in (*first.rows, *second.rows)]
+    assert listed == [letter.pk for letter in letters]
     assert second.next is None
 
 
-def test_what_failed_comes_first_for_a_person_and_no_letter_is_lost_between_pages():
+def test_failures_first_order_is_stable_across_pages():
     run = create_run([create_letter() for _ in range(60)], states=[ItemState.WAITING] * 55 + STATES)
-    shown, after = [], None
-    while not shown or after:
+    listed, after = [], None
+    while not listed or after:
         page = runs.list_items(run.pk, ItemFilter(size=25, after=after), failures_first=True)
-        shown, after = [*shown, *page.rows], page.next
+        listed, after = [*listed, *page.rows], page.next
 
-    assert [item.state for item in shown[:2]] == ["failed_again", "sent"]
-    assert [(item.state, item.place) for item in shown] == sorted(
+    assert [item.state for item in listed[:2]] == ["failed_again", "sent"]
+    assert [(item.state, item.place) for item in listed] == sorted(
         ((item.state, item.place) for item in run.items.all()),
         key=lambda key: (runs.FAILURES_FIRST.index(key[0]), key[1]),
     )
 
 
-def test_the_letters_of_one_state_are_shown_alone():
+def test_items_can_be_filtered_by_state():
     run = create_run([create_letter() for _ in range(6)], states=STATES)
 
     assert [item.place for item in runs.list_items(run.pk, ItemFilter(state="failed_again")).rows] == [1]
 
 
-def test_why_letters_ended_is_counted():
+def test_reasons_are_counted():
     run = create_run([create_letter() for _ in range(4)], states=[ItemState.SKIPPED] * 3)
     RecoveryItem.objects.filter(place__in=[0, 1]).update(reason="changed")
     RecoveryItem.objects.filter(place=2).update(reason="held")
@@ -127,21 +127,21 @@ def test_why_letters_ended_is_counted():
     ]
 
 
-def test_when_somebody_else_recovered_each_makes_no_reasons_of_one():
+def test_reasons_with_equal_parameters_are_merged():
     run = create_run([create_letter() for _ in range(3)], states=[ItemState.SKIPPED] * 3)
     RecoveryItem.objects.update(reason="recovered", reason_params={"user": "vera"})
 
     assert runs.count_reasons(run.pk) == [("skipped", ItemReason.RECOVERED.label % {"user": "vera"}, 3)]
 
 
-def test_letters_of_the_run_that_died_again_are_no_newcomers():
+def test_new_matches_exclude_letters_of_the_run():
     letters = [create_letter(message_type="a.A") for _ in range(3)]
     run = create_run(letters[:2], scope={"filter": {"type": "a.A"}}, snapshot_at=NOON - timedelta(days=1))
 
     assert runs.count_new_matches(run) == 1
 
 
-def test_the_runs_of_a_letter_are_known_newest_first():
+def test_runs_of_a_letter_are_listed_newest_first():
     letter = create_letter()
     first, second = create_run([letter, create_letter()]), create_run([letter])
 
@@ -149,7 +149,7 @@ def test_the_runs_of_a_letter_are_known_newest_first():
     assert detail.get_records(create_letter()).items == []
 
 
-def test_there_is_no_such_run():
+def test_missing_run_raises():
     with pytest.raises(RecoveryRun.DoesNotExist):
         runs.get_run(uuid4())
 
@@ -165,32 +165,34 @@ def test_there_is_no_such_run():
         (lambda run: runs.list_items(run.pk, ItemFilter(state="sent")), "deadletters_items_state"),
         (lambda run: runs.count_items(run.pk), "deadletters_items_state"),
     ],
-    ids=["list", "a later page", "of a group", "letters", "what failed first", "of a state", "totals"],
+    ids=["list", "a later page", "of a group", "letters", "failures first", "of a state", "totals"],
 )
-def test_reads_use_their_indexes(read, index):
+def test_queries_use_indexes(run_query, index):
     run = create_run([create_letter() for _ in range(3)])
     with connection.cursor() as cursor:
-        for way in ("seqscan", "bitmapscan", "sort"):
-            cursor.execute(f"SET LOCAL enable_{way} = off")
+        for method in ("seqscan", "bitmapscan", "sort"):
+            cursor.execute(f"SET LOCAL enable_{method} = off")
 
     with CaptureQueriesContext(connection) as queries:
-        read(run)
+        run_query(run)
 
-    assert any(index in plan_of(query["sql"]) for query in queries)
+    assert any(index in explain(query["sql"]) for query in queries)
 
 
-def plan_of(sql):
+def explain(sql):
     with connection.cursor() as cursor:
         cursor.execute(f"EXPLAIN {sql}")
         return "\n".join(line for (line,) in cursor.fetchall())
 
 
-def test_runs_on_letters_of_a_group_that_are_of_no_group_are_found_by_their_faults():
+@pytest.mark.slow
+def test_group_runs_use_the_fingerprint_index():
     group = FailureGroup.objects.create(group_id=uuid4(), title="Torn")
     GroupFingerprint.objects.create(fingerprint="0" * 16, version=2, group=group)
     with connection.cursor() as cursor:
         cursor.execute(
-            "INSERT INTO deadletters_recovery_runs (run_id, kind, state, scope, plan, actor, created_at, finished_at, fingerprints)"
+            "INSERT INTO deadletters_recovery_runs (run_id, kind, state, scope, plan, actor,"
+            " created_at, finished_at, fingerprints)"
             " SELECT gen_random_uuid(), 'schedule', 'finished', '{}', '{}', 'schedule', now() - n * interval '1 min',"
             "        now(), ARRAY[lpad(to_hex(n), 16, '0')] FROM generate_series(1, 20000) n"
         )

@@ -1,4 +1,4 @@
-"""The small print of runs: when a canary speaks, who takes the place of a letter put off, what is taken and let go."""
+"""Canary batches, build restrictions and superseded letters in runs."""
 
 from datetime import timedelta
 from uuid import uuid4
@@ -12,16 +12,16 @@ from deadletters.models import DeadLetter, RecoveryItem, RunKind, RunState
 from deadletters.recovery import services, timeouts
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
-from deadletters.recovery.queries import runs as reading
+from deadletters.recovery.queries import runs
 from queues import Delay, handles
 from queues.models import InboxMessage
-from tests.support import runs as driving
 from tests.support.rows import move_with_sql
 from tests.support.runs import (
     ALL_LETTERS,
     SINGLE_BATCH,
     OrderHandler,
     dead_letter_messages,
+    drain_inbox,
     item_counts,
     run_to_completion,
     start_and_dispatch,
@@ -30,18 +30,18 @@ from tests.support.runs import (
 pytestmark = pytest.mark.django_db(transaction=True)
 
 
-def test_a_canary_is_judged_when_all_of_it_has_answered_and_not_by_its_first_failure(handlers, olga):
+def test_canary_is_judged_after_all_outcomes(handlers, olga):
     shop = OrderHandler()
     dead_letter_messages(10)
     run_id = start_and_dispatch(olga, Plan(canary=4, ramp=0, stop_share=0.5))
     first = InboxMessage.objects.first()
     others = InboxMessage.objects.exclude(pk=first.pk)
     others.update(scheduled_for=timezone.now() + timedelta(hours=1))
-    driving.drain_inbox()
+    drain_inbox()
     dispatch_runs(5)
 
     assert item_counts(run_id) == {"failed_again": 1, "sent": 3, "waiting": 6}
-    assert (reading.get_run(run_id).state, reading.get_run(run_id).stop_reason) == (RunState.RUNNING, "")
+    assert (runs.get_run(run_id).state, runs.get_run(run_id).stop_reason) == (RunState.RUNNING, "")
 
     shop.fix()
     others.update(scheduled_for=timezone.now())
@@ -49,7 +49,7 @@ def test_a_canary_is_judged_when_all_of_it_has_answered_and_not_by_its_first_fai
     assert item_counts(run_id) == {"failed_again": 1, "recovered": 9}
 
 
-def test_another_letter_takes_the_place_of_a_canary_put_off_before_the_rest_goes(handlers, olga):
+def test_delayed_canary_is_replaced(handlers, olga):
     outcomes = [ValueError("no")] * 10 + [Delay(timedelta(hours=5))]
 
     @handles("test.N", max_attempts=1)
@@ -59,19 +59,19 @@ def test_another_letter_takes_the_place_of_a_canary_put_off_before_the_rest_goes
 
     dead_letter_messages(10)
     run_id = start_and_dispatch(olga, Plan(canary=2, ramp=0))
-    driving.drain_inbox()
+    drain_inbox()
     assert item_counts(run_id) == {"recovered": 1, "sent": 1, "waiting": 8}
 
     dispatch_runs(5)
 
     assert item_counts(run_id) == {"recovered": 1, "sent": 2, "waiting": 7}
     assert RecoveryItem.objects.filter(run=run_id, is_canary=True).count() == 3
-    driving.drain_inbox()
+    drain_inbox()
     dispatch_runs(5)
     assert item_counts(run_id) == {"recovered": 2, "sent": 8}
 
 
-def test_a_row_that_waits_for_a_build_may_run_on_any_once_its_answer_is_overdue(work, sql):
+def test_timeout_lifts_the_build_restriction(work, sql):
     work_id = work.put(1)
     letter_id = move_with_sql(work_id, source=work.source)
     run_id = services.start_automatic(
@@ -91,13 +91,13 @@ def test_a_row_that_waits_for_a_build_may_run_on_any_once_its_answer_is_overdue(
 
     assert work.row(work_id)["only_generation"] is None
     assert item_counts(run_id) == {"no_answer": 1}
-    work.make_all_due()  # a stream whose head waits for a build is looked at again in a moment
+    work.make_all_due()  # The stream was postponed while it waited for the build.
     work.drain()
     assert (work.payloads, item_counts(run_id)) == ([1], {"recovered": 1})
 
 
-@pytest.mark.parametrize(("by", "frozen"), [("filter", {"waiting": 2}), ("ids", {"waiting": 2, "skipped": 1})])
-def test_a_letter_whose_place_another_took_is_none_that_a_run_will_send(handlers, olga, by, frozen):
+@pytest.mark.parametrize(("by", "expected"), [("filter", {"waiting": 2}), ("ids", {"waiting": 2, "skipped": 1})])
+def test_superseded_letter_is_not_sent(handlers, olga, by, expected):
     OrderHandler()
     dead_letter_messages(3)
     ids = list(DeadLetter.objects.order_by("dead_letter_id").values_list("pk", flat=True))
@@ -106,6 +106,6 @@ def test_a_letter_whose_place_another_took_is_none_that_a_run_will_send(handlers
 
     run_id = services.prepare(user=olga, scope=scopes[by])
 
-    assert item_counts(run_id) == frozen
+    assert item_counts(run_id) == expected
     assert set(RecoveryItem.objects.filter(state="waiting").values_list("dead_letter_id", flat=True)) == set(ids[1:])
-    assert reading.count_waiting(run_id) == 2
+    assert runs.count_waiting(run_id) == 2

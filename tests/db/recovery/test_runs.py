@@ -1,4 +1,4 @@
-"""Recovery runs on the real engine: frozen scopes, waves, stops, and a verdict for every letter."""
+"""Recovery runs from start to finish: batches, stop rules, controls and timeouts."""
 
 from datetime import timedelta
 
@@ -8,14 +8,16 @@ from django.core.exceptions import ValidationError
 from deadletters.letters.services import recover
 from deadletters.models import (
     DeadLetter,
+    Disposition,
     Occurrence,
     RecoveryItem,
+    RecoveryStatus,
     RunState,
 )
 from deadletters.recovery import services, timeouts
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
-from deadletters.recovery.queries import runs as reading
+from deadletters.recovery.queries import runs
 from queues import Delay, handles
 from queues.models import InboxMessage
 from tests.support.factories import create_user
@@ -35,7 +37,7 @@ from tests.support.runs import (
 pytestmark = pytest.mark.django_db(transaction=True)
 
 
-def test_every_letter_of_a_run_has_a_verdict_and_they_sum_up(shop, olga):
+def test_every_letter_gets_an_outcome(shop, olga):
     dead_letter_messages(20)
     shop.fix(3, 7)
 
@@ -44,11 +46,11 @@ def test_every_letter_of_a_run_has_a_verdict_and_they_sum_up(shop, olga):
 
     assert run.state == RunState.FINISHED
     assert item_counts(run_id) == {"recovered": 18, "failed_again": 2}
-    assert DeadLetter.objects.filter(recovery_status=3).count() == 18
+    assert DeadLetter.objects.filter(recovery_status=RecoveryStatus.RECOVERED).count() == 18
     assert run.snapshot_size == 20
 
 
-def test_a_death_of_another_kind_is_failed_differently(shop, olga):
+def test_different_error_is_failed_differently(shop, olga):
     dead_letter_messages(3)
     shop.error = KeyError
 
@@ -58,16 +60,16 @@ def test_a_death_of_another_kind_is_failed_differently(shop, olga):
     assert item_counts(run_id) == {"failed_differently": 3}
 
 
-def test_recover_all_of_a_broken_handler_tries_each_letter_once(shop, olga):
+def test_broken_handler_gets_each_letter_once(shop, olga):
     dead_letter_messages(20)
     run_id = start_run(olga)
     run_to_completion(run_id)
 
     assert item_counts(run_id) == {"failed_again": 20}
-    assert DeadLetter.objects.filter(recovery_status=0, deaths=2, recoveries_total=1).count() == 20
+    assert DeadLetter.objects.filter(recovery_status=RecoveryStatus.PENDING, deaths=2, recoveries_total=1).count() == 20
 
 
-def test_newcomers_are_counted_apart_and_never_swallowed(shop, olga):
+def test_new_matches_are_counted_but_not_sent(shop, olga):
     dead_letter_messages(5)
     run_id = start_run(olga)
     send_numbers(2)
@@ -77,11 +79,11 @@ def test_newcomers_are_counted_apart_and_never_swallowed(shop, olga):
     run_to_completion(run_id)
 
     assert item_counts(run_id) == {"recovered": 5}
-    assert reading.count_new_matches(reading.get_run(run_id)) == 2
-    assert DeadLetter.objects.filter(recovery_status=0).count() == 2
+    assert runs.count_new_matches(runs.get_run(run_id)) == 2
+    assert DeadLetter.objects.filter(recovery_status=RecoveryStatus.PENDING).count() == 2
 
 
-def test_a_canary_that_fails_again_stops_the_run_and_the_rest_stays_dead(shop, olga):
+def test_failed_canary_stops_the_run(shop, olga):
     dead_letter_messages(15)
     run_id = start_run(olga, plan=Plan(canary=5))
 
@@ -90,24 +92,24 @@ def test_a_canary_that_fails_again_stops_the_run_and_the_rest_stays_dead(shop, o
     assert run.state == RunState.STOPPED
     assert (run.stop_reason, run.stop_params) == ("canary_failed", {"failed": 5, "completed": 5})
     assert item_counts(run_id) == {"failed_again": 5, "skipped": 10}
-    assert DeadLetter.objects.filter(recovery_status=0, deaths=1).count() == 10
+    assert DeadLetter.objects.filter(recovery_status=RecoveryStatus.PENDING, deaths=1).count() == 10
 
 
-def test_after_a_good_canary_each_wave_is_larger_than_the_one_before(shop, olga):
+def test_batches_grow_after_the_canary(shop, olga):
     dead_letter_messages(30)
     shop.fix()
     run_id = start_run(olga, plan=Plan(canary=2, ramp=3))
     sizes = []
     for _ in range(12):
         dispatch_runs(5)
-        sizes.append(reading.count_items(run_id)["sent"])
+        sizes.append(runs.count_items(run_id)["sent"])
         drain_inbox()
 
     assert [size for size in sizes if size] == [2, 6, 18, 4]
     assert item_counts(run_id) == {"recovered": 30}
 
 
-def test_a_later_wave_stops_at_a_number_of_failures_and_a_share(shop, olga):
+def test_failures_in_a_later_batch_stop_the_run(shop, olga):
     dead_letter_messages(40)
     shop.fix(*range(30))
     run_id = start_run(olga, plan=Plan(canary=3, ramp=3, stop_failures=4))
@@ -115,37 +117,37 @@ def test_a_later_wave_stops_at_a_number_of_failures_and_a_share(shop, olga):
     run = run_to_completion(run_id)
 
     assert run.state == RunState.STOPPED
-    found = item_counts(run_id)
-    assert found["failed_again"] >= 4
-    assert found["skipped"] > 0
-    assert sum(found.values()) == 40
+    counts = item_counts(run_id)
+    assert counts["failed_again"] >= 4
+    assert counts["skipped"] > 0
+    assert sum(counts.values()) == 40
 
 
-def test_a_canary_that_is_put_off_is_replaced_and_its_deadline_moves(handlers, olga):
-    mended = []
+def test_delay_extends_the_item_deadline(handlers, olga):
+    fixed = []
 
     @handles("test.N", max_attempts=1)
     def handle(message):
-        if not mended:
+        if not fixed:
             raise ValueError("no")
         if message.payload >= 8:
             raise Delay(timedelta(hours=5))
 
     dead_letter_messages(10)
-    mended.append(True)
+    fixed.append(True)
     run_id = start_run(olga, plan=Plan(canary=2, ramp=0))
     for _ in range(8):
         dispatch_runs(5)
         drain_inbox()
 
     assert item_counts(run_id) == {"recovered": 8, "sent": 2}
-    put_off = RecoveryItem.objects.filter(run=run_id, state="sent")
-    assert {item.deadline_at - item.delayed_until for item in put_off} == {timedelta(seconds=3600)}
-    assert put_off.filter(is_canary=True).count() == 2
-    assert reading.get_run(run_id).state == RunState.RUNNING
+    delayed = RecoveryItem.objects.filter(run=run_id, state="sent")
+    assert {item.deadline_at - item.delayed_until for item in delayed} == {timedelta(seconds=3600)}
+    assert delayed.filter(is_canary=True).count() == 2
+    assert runs.get_run(run_id).state == RunState.RUNNING
 
 
-def test_what_changed_since_it_was_frozen_is_skipped_and_says_so(shop, olga):
+def test_letters_changed_after_the_snapshot_are_skipped(shop, olga):
     dead_letter_messages(4)
     shop.fix()
     run_id = services.prepare(user=olga, scope=ALL_LETTERS)
@@ -163,10 +165,12 @@ def test_what_changed_since_it_was_frozen_is_skipped_and_says_so(shop, olga):
     assert RecoveryItem.objects.get(reason="recovered").reason_params == {"user": "vera"}
 
 
-def test_what_a_person_holds_is_skipped_unless_the_plan_says_otherwise(shop, olga):
+def test_held_letters_are_skipped_unless_included(shop, olga):
     dead_letter_messages(2)
     shop.fix()
-    DeadLetter.objects.filter(pk=DeadLetter.objects.first().pk).update(operator_disposition=2, recovery_status=2)
+    DeadLetter.objects.filter(pk=DeadLetter.objects.first().pk).update(
+        operator_disposition=Disposition.HOLD_INDEFINITELY, recovery_status=RecoveryStatus.HELD
+    )
 
     run_id = start_run(olga)
     run_to_completion(run_id)
@@ -177,7 +181,7 @@ def test_what_a_person_holds_is_skipped_unless_the_plan_says_otherwise(shop, olg
     assert item_counts(run_id) == {"recovered": 1}
 
 
-def test_pausing_sends_nothing_more_and_resuming_goes_on(shop, olga):
+def test_pause_and_resume(shop, olga):
     dead_letter_messages(6)
     shop.fix()
     run_id = start_and_dispatch(olga, Plan(canary=2, ramp=0, in_flight=2))
@@ -192,29 +196,29 @@ def test_pausing_sends_nothing_more_and_resuming_goes_on(shop, olga):
     assert item_counts(run_id) == {"recovered": 6}
 
 
-def test_stopping_leaves_exact_sets_of_sent_and_unsent(shop, olga):
+def test_stop_skips_only_unsent_letters(shop, olga):
     dead_letter_messages(6)
     shop.fix()
     run_id = start_and_dispatch(olga, Plan(canary=0, in_flight=2))
     services.stop(user=olga, run_id=run_id)
 
     assert item_counts(run_id) == {"sent": 2, "skipped": 4}
-    assert reading.get_run(run_id).state == RunState.STOPPED
+    assert runs.get_run(run_id).state == RunState.STOPPED
     assert reason_counts(run_id) == {"run_stopped": 4}
     drain_inbox()
     assert item_counts(run_id) == {"recovered": 2, "skipped": 4}
-    assert DeadLetter.objects.filter(recovery_status=0).count() == 4
+    assert DeadLetter.objects.filter(recovery_status=RecoveryStatus.PENDING).count() == 4
 
 
-def test_a_run_that_has_not_begun_is_undone_whole(shop, olga):
+def test_stop_before_dispatch_skips_all_letters(shop, olga):
     dead_letter_messages(3)
     run_id = start_run(olga)
     services.stop(user=olga, run_id=run_id)
     assert item_counts(run_id) == {"skipped": 3}
-    assert DeadLetter.objects.filter(recovery_status=0).count() == 3
+    assert DeadLetter.objects.filter(recovery_status=RecoveryStatus.PENDING).count() == 3
 
 
-def test_an_action_in_a_wrong_state_changes_nothing_and_says_so(shop, olga):
+def test_action_in_the_wrong_state_is_rejected(shop, olga):
     dead_letter_messages(1)
     run_id = services.prepare(user=olga, scope=ALL_LETTERS)
     with pytest.raises(ValidationError, match="not running"):
@@ -227,7 +231,7 @@ def test_an_action_in_a_wrong_state_changes_nothing_and_says_so(shop, olga):
         services.stop(user=olga, run_id=run_id)
 
 
-def test_above_a_hundred_the_number_is_said(shop, olga):
+def test_large_run_requires_the_count(shop, olga):
     send_numbers(101)
     for message_id in InboxMessage.objects.values_list("pk", flat=True):
         move_with_sql(message_id)
@@ -235,11 +239,11 @@ def test_above_a_hundred_the_number_is_said(shop, olga):
     for count in (None, 100):
         with pytest.raises(ValidationError):
             services.start(user=olga, run_id=run_id, plan=SINGLE_BATCH, count=count)
-    assert reading.get_run(run_id).starts_at is None
+    assert runs.get_run(run_id).starts_at is None
     services.start(user=olga, run_id=run_id, plan=SINGLE_BATCH, count=101)
 
 
-def test_no_answer_in_time_is_said_and_corrected_when_it_comes(shop, olga, sql):
+def test_late_outcome_replaces_a_timeout(shop, olga, sql):
     dead_letter_messages(2)
     shop.fix(1)
     run_id = start_and_dispatch(olga, Plan(canary=0, deadline_seconds=1))
@@ -247,7 +251,7 @@ def test_no_answer_in_time_is_said_and_corrected_when_it_comes(shop, olga, sql):
 
     assert timeouts.sweep() == 2
     assert item_counts(run_id) == {"no_answer": 2}
-    assert DeadLetter.objects.filter(recovery_status=1).count() == 2
+    assert DeadLetter.objects.filter(recovery_status=RecoveryStatus.RECOVERING).count() == 2
     assert set(Occurrence.objects.values_list("verdict", flat=True)) == {"no_answer"}
 
     drain_inbox()
@@ -255,7 +259,7 @@ def test_no_answer_in_time_is_said_and_corrected_when_it_comes(shop, olga, sql):
     assert set(Occurrence.objects.values_list("verdict", flat=True)) == {"recovered", "failed_again", None}
 
 
-def test_what_follows_an_overdue_message_in_its_stream_is_not_sent_to_wait_behind_it(shop, olga, sql):
+def test_timeout_skips_the_rest_of_the_stream(shop, olga, sql):
     dead_letter_messages(3, stream="order-7")
     shop.fix()
     run_id = start_and_dispatch(olga, Plan(canary=0, in_flight=1))
@@ -269,7 +273,7 @@ def test_what_follows_an_overdue_message_in_its_stream_is_not_sent_to_wait_behin
     assert item_counts(run_id) == {"recovered": 1, "skipped": 2}
 
 
-def test_a_letter_whose_message_is_nowhere_got_no_answer_and_is_held(shop, olga, sql):
+def test_letter_with_a_lost_message_is_held(shop, olga, sql):
     dead_letter_messages(1)
     run_id = start_and_dispatch(olga)
     sql("DELETE FROM wh_inbox")
@@ -279,5 +283,5 @@ def test_a_letter_whose_message_is_nowhere_got_no_answer_and_is_held(shop, olga,
     assert timeouts.sweep() == 1
     assert item_counts(run_id) == {"no_answer": 1}
     letter = DeadLetter.objects.get()
-    assert letter.recovery_status == 2
+    assert letter.recovery_status == RecoveryStatus.HELD
     assert letter.occurrences.get().verdict == "no_answer"

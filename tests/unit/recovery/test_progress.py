@@ -1,4 +1,4 @@
-"""How far a run is, without a database."""
+"""Progress summaries, meters and run filters."""
 
 import re
 
@@ -13,33 +13,36 @@ from deadletters.recovery.progress import STATE_LABELS, Progress, format_duratio
 COUNTS = st.dictionaries(st.sampled_from(list(ITEM_STATES)), st.integers(0, 10**6))
 
 
-def test_every_state_of_an_item_has_a_name_and_a_place_in_the_meter() -> None:
+def test_every_item_state_has_a_label_and_a_segment() -> None:
     assert set(STATE_LABELS) == set(ITEM_STATES)
     assert len(meter(dict.fromkeys(ITEM_STATES, 1), width=100, height=10).segments) == len(ITEM_STATES)
 
 
 @given(COUNTS)
-def test_a_meter_shows_every_state_that_is_there_within_its_width(counts: dict[str, int]) -> None:
-    drawn = meter(counts, width=200, height=12)
+def test_meter_segments_fit_its_width(counts: dict[str, int]) -> None:
+    result = meter(counts, width=200, height=12)
 
-    assert {part.state: part.count for part in drawn.segments} == {key: n for key, n in counts.items() if n}
-    assert drawn.total == sum(counts.values())
-    assert all(float(part.width) >= 1 for part in drawn.segments)
-    assert all(float(part.x) + float(part.width) <= 200.1 for part in drawn.segments)
-    assert all(f"{part.count:,} {part.label}" in drawn.summary for part in drawn.segments)
+    assert {segment.state: segment.count for segment in result.segments} == {key: n for key, n in counts.items() if n}
+    assert result.total == sum(counts.values())
+    assert all(float(segment.width) >= 1 for segment in result.segments)
+    assert all(float(segment.x) + float(segment.width) <= 200.1 for segment in result.segments)
+    assert all(f"{segment.count:,} {segment.label}" in result.summary for segment in result.segments)
 
 
 @given(COUNTS)
-def test_the_numbers_of_a_run_add_up(counts: dict[str, int]) -> None:
+def test_counts_add_up(counts: dict[str, int]) -> None:
     progress = Progress(state="running", counts=counts)
 
     assert progress.waiting + progress.in_flight + progress.ended == progress.total == sum(counts.values())
 
 
-def test_one_failure_of_a_hundred_thousand_is_seen() -> None:
-    drawn = meter({"recovered": 99_999, "failed_again": 1}, width=600, height=20)
+def test_rare_state_gets_a_visible_segment() -> None:
+    result = meter({"recovered": 99_999, "failed_again": 1}, width=600, height=20)
 
-    assert [(part.state, part.width) for part in drawn.segments] == [("recovered", "596.0"), ("failed_again", "2.0")]
+    assert [(segment.state, segment.width) for segment in result.segments] == [
+        ("recovered", "596.0"),
+        ("failed_again", "2.0"),
+    ]
 
 
 @pytest.mark.parametrize(
@@ -62,7 +65,7 @@ def test_summary_shows_the_counts_for_each_state(progress: Progress, numbers: li
     assert [int(number) for number in re.findall("[0-9]+", progress.describe())] == numbers
 
 
-def test_the_rest_takes_what_the_rate_says_and_longer_where_answers_are_slower() -> None:
+def test_estimate_uses_the_slower_rate() -> None:
     counts = {"waiting": 100, "recovered": 50}
 
     assert Progress(state="running", counts=counts).seconds_left(rate=10, elapsed=0) == 10
@@ -74,33 +77,33 @@ def test_the_rest_takes_what_the_rate_says_and_longer_where_answers_are_slower()
 
 
 @pytest.mark.parametrize(
-    ("seconds", "words"),
+    ("seconds", "expected"),
     [(0.2, "0 s"), (59, "59 s"), (90, "2 min"), (7199, "120 min"), (86_400, "24 h"), (1e6, "12 d")],
 )
-def test_a_span_is_said_in_one_unit(seconds: float, words: str) -> None:
-    assert format_duration(seconds) == words
+def test_duration_uses_a_single_unit(seconds: float, expected: str) -> None:
+    assert format_duration(seconds) == expected
 
 
-def test_runs_are_filtered_by_state_kind_person_and_group() -> None:
+def test_run_filter_parsing() -> None:
     group = "0192f0c0-2222-7000-8000-00000000bbbb"
     filters = RunFilter.parse({"state": "running", "kind": "person", "actor": "olga", "group": group})
 
     assert [chip.name for chip in filters.chips()] == list(filters.terms)
     assert str(filters.group_id) == group
-    for wrong in ({"state": "gone"}, {"kind": "cat"}, {"group": "x"}, {"after": "x"}, {"owner": "olga"}):
+    for invalid in ({"state": "gone"}, {"kind": "cat"}, {"group": "x"}, {"after": "x"}, {"owner": "olga"}):
         with pytest.raises(ValidationError):
-            RunFilter.parse(wrong)
+            RunFilter.parse(invalid)
 
 
 @given(st.integers(-(2**62), 2**62))
-def test_a_page_of_a_run_begins_after_a_place(place: int) -> None:
-    filters = ItemFilter.parse({"state": "failed_again", "after": str(ItemCursor(position=place))})
+def test_item_cursor_round_trip(position: int) -> None:
+    filters = ItemFilter.parse({"state": "failed_again", "after": str(ItemCursor(position=position))})
 
-    assert filters.after == ItemCursor(position=place)
+    assert filters.after == ItemCursor(position=position)
     assert [chip.name for chip in filters.chips()] == list(filters.terms)
 
 
 @pytest.mark.parametrize("parameters", [{"state": "gone"}, {"after": "x"}, {"after": "9" * 19}, {"after": "٣"}])
-def test_a_page_of_a_run_that_cannot_be_is_refused(parameters: dict[str, str]) -> None:
+def test_invalid_item_filter_is_rejected(parameters: dict[str, str]) -> None:
     with pytest.raises(ValidationError):
         ItemFilter.parse(parameters)

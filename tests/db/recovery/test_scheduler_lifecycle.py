@@ -1,4 +1,4 @@
-"""A message that dies again and again under the schedule, until its policy ends it or it is handled."""
+"""Repeated scheduled recoveries, until the handler succeeds or the policy is exhausted."""
 
 from datetime import timedelta
 from typing import Any
@@ -7,7 +7,7 @@ import pytest
 from django.utils import timezone
 
 from deadletters.letters import services
-from deadletters.models import DeadLetter, RecoveryItem, RecoveryPolicy, RecoveryRun
+from deadletters.models import DeadLetter, RecoveryItem, RecoveryPolicy, RecoveryRun, RecoveryStatus
 from deadletters.recovery.dispatcher import dispatch_runs
 from queues import Terminal
 from queues.core.registry import handles
@@ -20,7 +20,7 @@ pytestmark = pytest.mark.django_db
 
 @pytest.fixture
 def broken(handlers: Any) -> dict[str, Any]:
-    """A handler that fails, with the error of the test's choice, until it is mended."""
+    """Register a handler that raises the "raises" entry of the returned dict, unless it is None."""
     error: dict[str, Any] = {"raises": ValueError("no such order")}
 
     @handles("test.N", max_attempts=1)
@@ -31,68 +31,68 @@ def broken(handlers: Any) -> dict[str, Any]:
     return error
 
 
-def work() -> DeadLetter:
-    """Scan, step and drain once, and return the letter."""
+def run_scheduler() -> DeadLetter:
+    """Scan, dispatch and drain once, and return the letter."""
     scan()
     dispatch_runs(30)
     drain("wh_inbox", seconds=None)
     return DeadLetter.objects.get()
 
 
-def cooled_down() -> None:
-    """Let the letter's time be come."""
+def end_cooldown() -> None:
+    """Make the letter due."""
     DeadLetter.objects.update(next_recovery_at=timezone.now() - timedelta(seconds=1))
 
 
-def waits(letter: DeadLetter) -> float:
-    """Return the hours from a letter's death to its next recovery."""
+def cooldown_hours(letter: DeadLetter) -> float:
+    """Return the hours between the dead-lettering and the next recovery."""
     return (letter.next_recovery_at - letter.dead_lettered_at) / timedelta(hours=1)
 
 
 @pytest.mark.parametrize(("then", "status"), [("hold", 2), ("give_up", 4)])
-def test_a_message_that_dies_again_waits_twice_as_long_each_time_until_its_policy_ends_it(broken, then, status):
-    mine = RecoveryPolicy.objects.filter(cause="attempts_exhausted", failure_reason=5)
-    mine.update(max_recoveries=2, cooldown_seconds=3600, then=then)
+def test_cooldown_doubles_until_the_policy_is_exhausted(broken, then, status):
+    policy = RecoveryPolicy.objects.filter(cause="attempts_exhausted", failure_reason=5)
+    policy.update(max_recoveries=2, cooldown_seconds=3600, then=then)
     send_numbers(1)
     drain("wh_inbox", seconds=None)
     letter = DeadLetter.objects.get()
 
-    assert work().deaths == 1, "it is not due before its cooldown is over"
-    for spent in (0, 1):
+    assert run_scheduler().deaths == 1, "it is not due before its cooldown is over"
+    for recoveries in (0, 1):
         letter.refresh_from_db()
-        assert (letter.recovery_status, letter.recovery_attempts) == (0, spent)
-        assert 2**spent / 2 <= waits(letter) <= 2**spent
-        cooled_down()
-        letter = work()
+        assert (letter.recovery_status, letter.recovery_attempts) == (0, recoveries)
+        assert 2**recoveries / 2 <= cooldown_hours(letter) <= 2**recoveries
+        end_cooldown()
+        letter = run_scheduler()
 
     assert (letter.deaths, letter.recovery_attempts, letter.recovery_status) == (3, 2, status)
     assert letter.next_recovery_at is None
     assert RecoveryRun.objects.count() == 2
-    verdicts = letter.occurrences.order_by("number").values_list("verdict", flat=True)
-    assert list(verdicts) == ["failed_again", "failed_again", None]
+    outcomes = letter.occurrences.order_by("number").values_list("verdict", flat=True)
+    assert list(outcomes) == ["failed_again", "failed_again", None]
 
 
-def test_a_mended_handler_ends_it_as_recovered(broken):
+def test_letter_is_recovered_after_a_fix(broken):
     send_numbers(1)
     drain("wh_inbox", seconds=None)
-    cooled_down()
+    end_cooldown()
     broken["raises"] = None
 
-    assert work().recovery_status == 3
+    assert run_scheduler().recovery_status == RecoveryStatus.RECOVERED
     assert RecoveryItem.objects.get().state == "recovered"
 
 
-def test_what_can_never_succeed_is_never_due(broken):
+def test_terminal_failure_is_never_due(broken):
     broken["raises"] = Terminal("the card was declined")
     send_numbers(1)
     drain("wh_inbox", seconds=None)
 
-    letter = work()
+    letter = run_scheduler()
 
     assert (letter.cause, letter.recovery_status, letter.next_recovery_at) == ("terminal", 0, None)
 
 
-def test_a_person_s_recovery_costs_no_automatic_one(broken, ann):
+def test_manual_recovery_does_not_count_against_the_policy(broken, ann):
     send_numbers(1)
     drain("wh_inbox", seconds=None)
     services.recover(dead_letter_id=DeadLetter.objects.get().pk, user=ann)

@@ -1,4 +1,4 @@
-"""Scans of the schedule: bounded, beside each other and beside what changes meanwhile."""
+"""Limits and concurrency of scheduler scans."""
 
 from datetime import UTC, datetime, timedelta
 from uuid import uuid4
@@ -9,7 +9,7 @@ from django.utils import timezone
 
 from deadletters import tasks
 from deadletters.groups import rollup
-from deadletters.models import DeadLetter, FailureGroup
+from deadletters.models import DeadLetter, Disposition, FailureGroup, RecoveryStatus
 from deadletters.policies import apply, decisions
 from deadletters.policies.rules import MAX_CHECK_TIME
 from deadletters.recovery import scheduler
@@ -19,14 +19,15 @@ from tests.support.scheduling import create_due_letter, id_set, refreshed, scan,
 pytestmark = pytest.mark.django_db
 
 
-def test_600_letters_that_are_not_to_be_recovered_do_not_keep_one_behind_them_waiting():
-    blocked = [
+@pytest.mark.slow
+def test_ineligible_letters_do_not_starve_later_ones():
+    ineligible = [
         create_due_letter(cause="terminal", next_recovery_at=timezone.now() - timedelta(days=1)) for _ in range(200)
     ]
-    DeadLetter.objects.filter(pk__in=[each.pk for each in blocked[:100]]).update(
+    DeadLetter.objects.filter(pk__in=[entry.pk for entry in ineligible[:100]]).update(
         cause="attempts_exhausted", muted_until=timezone.now() + timedelta(days=9)
     )
-    copy_often(blocked, times=3)
+    multiply_letters(ineligible, times=3)
     letter = create_due_letter()
 
     assert DeadLetter.objects.filter(next_recovery_at__lt=timezone.now()).count() == 601
@@ -36,8 +37,8 @@ def test_600_letters_that_are_not_to_be_recovered_do_not_keep_one_behind_them_wa
     assert not DeadLetter.objects.filter(next_recovery_at__lt=timezone.now()).exists()
 
 
-def copy_often(letters: list[DeadLetter], *, times: int) -> None:
-    """Make so many letters of each, itself among them."""
+def multiply_letters(letters: list[DeadLetter], *, times: int) -> None:
+    """Copy each letter until there are `times` of it."""
     rows = DeadLetter.objects.filter(pk__in=[letter.pk for letter in letters])
     copies = []
     for row in rows:
@@ -48,42 +49,42 @@ def copy_often(letters: list[DeadLetter], *, times: int) -> None:
     DeadLetter.objects.bulk_create(copies)
 
 
-def test_a_scan_of_more_than_its_rows_goes_on_and_is_bounded_by_its_time(monkeypatch):
+def test_scan_stops_at_its_time_limit(monkeypatch):
     monkeypatch.setattr(scheduler, "SCAN_ROWS", 2)
     letters = [create_due_letter() for _ in range(5)]
 
     assert scheduler.recover_due(seconds=0) == apply.ScanResult(scanned=2, has_more=True)
     assert scan() == 3
 
-    assert [len(each) for each in scheduled_letter_ids()] == [2, 2, 1]
+    assert [len(entry) for entry in scheduled_letter_ids()] == [2, 2, 1]
     assert set.union(*scheduled_letter_ids()) == id_set(*letters)
 
 
-def test_a_letter_that_changed_since_it_was_looked_at_is_left_alone():
+def test_decision_on_a_changed_letter_is_discarded():
     letter = create_due_letter(cause="terminal")
-    (looked,) = decisions.load_candidates([letter.pk])
+    (candidate,) = decisions.load_candidates([letter.pk])
     DeadLetter.objects.update(row_version=7)
 
-    written = decisions.save_decisions([decisions.LetterDecision(letter=looked, decision=decisions.Decision.NEVER)])
+    saved = decisions.save_decisions([decisions.LetterDecision(letter=candidate, decision=decisions.Decision.NEVER)])
 
-    assert written == {}
+    assert saved == {}
     assert refreshed(letter).next_recovery_at is not None
 
 
 @pytest.mark.django_db(transaction=True)
-def test_two_scans_at_once_put_each_letter_into_one_run():
+def test_concurrent_scans_schedule_each_letter_once():
     letters = [create_due_letter() for _ in range(40)]
 
     run_concurrently(scan, scan)
     scan()
 
-    found = scheduled_letter_ids()
-    assert sum(map(len, found)) == 40
-    assert set.union(*found) == id_set(*letters)
+    batches = scheduled_letter_ids()
+    assert sum(map(len, batches)) == 40
+    assert set.union(*batches) == id_set(*letters)
 
 
 @pytest.mark.django_db(transaction=True)
-def test_a_letter_that_somebody_has_locked_does_not_hold_the_scan_up():
+def test_scan_skips_a_locked_letter():
     locked, free = create_due_letter(), create_due_letter()
 
     def scan_while_it_is_locked() -> int:
@@ -97,22 +98,24 @@ def test_a_letter_that_somebody_has_locked_does_not_hold_the_scan_up():
     assert scan() == 1
 
 
-def test_the_task_brings_letters_in_line_and_recovers_what_is_due(ann):
+def test_task_applies_group_holds_before_recovering(ann):
     held, free = create_due_letter(), create_due_letter(error="KeyError: other")
     rollup.roll_up()
     group = FailureGroup.objects.get(sample_letter_id=held.pk)
-    FailureGroup.objects.filter(pk=group.pk).update(operator_disposition=2, held_at=timezone.now())
+    FailureGroup.objects.filter(pk=group.pk).update(
+        operator_disposition=Disposition.HOLD_INDEFINITELY, held_at=timezone.now()
+    )
     apply.PolicyUpdateJob.objects.create(group_id=group.pk)
 
     tasks.recover_due()
     tasks.recover_due()
 
-    assert refreshed(held).recovery_status == 2
+    assert refreshed(held).recovery_status == RecoveryStatus.HELD
     assert scheduled_letter_ids() == [id_set(free)]
 
 
-def test_a_letter_of_a_mover_whose_clock_is_wrong_stops_no_scan():
-    odd = create_due_letter(
+def test_far_future_timestamp_does_not_fail_the_scan():
+    from_the_future = create_due_letter(
         dead_lettered_at=datetime(9998, 12, 31, 23, tzinfo=UTC), muted_until=timezone.now() + timedelta(days=1)
     )
     letter = create_due_letter()
@@ -120,4 +123,4 @@ def test_a_letter_of_a_mover_whose_clock_is_wrong_stops_no_scan():
     assert scan() == 2
 
     assert scheduled_letter_ids() == [id_set(letter)]
-    assert refreshed(odd).next_recovery_at == MAX_CHECK_TIME
+    assert refreshed(from_the_future).next_recovery_at == MAX_CHECK_TIME

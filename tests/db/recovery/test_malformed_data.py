@@ -1,4 +1,4 @@
-"""Runs over letters and rows that somebody wrote by hand: each letter has its end, and no run keeps another."""
+"""Recovery runs with malformed letters, plans and comments."""
 
 import json
 from datetime import timedelta
@@ -9,10 +9,10 @@ from django.db import IntegrityError, transaction
 from deadletters.filters.selection import Letters
 from deadletters.letters.services import recover
 from deadletters.letters.services.transitions import RecoverResult
-from deadletters.models import DeadLetter, OperatorAction, RecoveryItem, RecoveryRun
+from deadletters.models import DeadLetter, OperatorAction, RecoveryItem, RecoveryRun, RecoveryStatus
 from deadletters.recovery import services
 from deadletters.recovery.dispatcher import dispatch_runs
-from deadletters.recovery.queries import runs as reading
+from deadletters.recovery.queries import runs
 from queues import Delay, handles
 from tests.support.runs import (
     ALL_LETTERS,
@@ -29,7 +29,7 @@ pytestmark = pytest.mark.django_db(transaction=True)
 
 
 @pytest.mark.parametrize("stored", ['"text"', '{"status": "high"}', '{"cycle": 7, "max_attempts": 0}', "[]", "7"])
-def test_a_letter_whose_row_cannot_be_restored_does_not_keep_the_others(shop, olga, sql, stored):
+def test_unrestorable_letter_is_skipped(shop, olga, sql, stored):
     dead_letter_messages(4)
     shop.fix()
     letter = DeadLetter.objects.first()
@@ -40,11 +40,11 @@ def test_a_letter_whose_row_cannot_be_restored_does_not_keep_the_others(shop, ol
     assert item_counts(run_id) == {"recovered": 3, "skipped": 1}
     assert reason_counts(run_id) == {"broken": 1}
     assert recover(dead_letter_id=letter.pk, user=olga).result is RecoverResult.BROKEN
-    assert DeadLetter.objects.get(pk=letter.pk).recovery_status == 0
+    assert DeadLetter.objects.get(pk=letter.pk).recovery_status == RecoveryStatus.PENDING
 
 
 @pytest.mark.parametrize("position", ["abc", 1.5, None, [1], "9" * 40])
-def test_a_place_that_nobody_understands_is_no_place(shop, olga, sql, position):
+def test_malformed_position_sorts_last(shop, olga, sql, position):
     dead_letter_messages(3)
     letter = DeadLetter.objects.first()
     row = json.loads(letter.source_row) | {"position": position}
@@ -52,11 +52,11 @@ def test_a_place_that_nobody_understands_is_no_place(shop, olga, sql, position):
 
     run_id = services.prepare(user=olga, scope=ALL_LETTERS)
 
-    assert reading.get_run(run_id).snapshot_size == 3
+    assert runs.get_run(run_id).snapshot_size == 3
     assert RecoveryItem.objects.get(run=run_id, dead_letter_id=letter.pk).place == 3
 
 
-def test_picked_letters_that_are_not_there_any_more_are_accounted_for(shop, olga, sql):
+def test_missing_selected_letters_are_reported(shop, olga, sql):
     dead_letter_messages(4)
     ids = list(DeadLetter.objects.order_by("dead_lettered_at").values_list("pk", flat=True))
     sql("DELETE FROM wh_dead_letters WHERE dead_letter_id = %s", ids[0])
@@ -64,7 +64,7 @@ def test_picked_letters_that_are_not_there_any_more_are_accounted_for(shop, olga
 
     run_id = services.prepare(user=olga, scope=Letters(ids=ids))
 
-    assert reading.get_run(run_id).snapshot_size == 4
+    assert runs.get_run(run_id).snapshot_size == 4
     assert item_counts(run_id) == {"waiting": 2, "skipped": 2}
     assert reason_counts(run_id) == {"gone": 1, "superseded": 1}
 
@@ -80,7 +80,7 @@ def test_picked_letters_that_are_not_there_any_more_are_accounted_for(shop, olga
         "scope = 'null'",
     ],
 )
-def test_a_run_cannot_be_written_that_no_reader_understands(shop, olga, sql, change):
+def test_constraints_reject_a_malformed_run(shop, olga, sql, change):
     dead_letter_messages(1)
     services.prepare(user=olga, scope=ALL_LETTERS)
 
@@ -88,17 +88,17 @@ def test_a_run_cannot_be_written_that_no_reader_understands(shop, olga, sql, cha
         sql(f"UPDATE deadletters_recovery_runs SET {change}")
 
 
-def test_a_plan_that_nobody_understands_keeps_no_message_from_being_put_off(handlers, olga):
-    mended = []
+def test_delay_uses_default_timeout_if_plan_is_invalid(handlers, olga):
+    fixed = []
 
     @handles("test.N", max_attempts=1)
     def handle(message):
-        if not mended:
+        if not fixed:
             raise ValueError("no")
         raise Delay(timedelta(hours=3))
 
     dead_letter_messages(1)
-    mended.append(True)
+    fixed.append(True)
     run_id = start_run(olga)
     dispatch_runs(5)
     RecoveryRun.objects.update(plan={"deadline_seconds": "soon"})
@@ -109,12 +109,12 @@ def test_a_plan_that_nobody_understands_keeps_no_message_from_being_put_off(hand
     assert item.deadline_at - item.delayed_until == timedelta(hours=1)
 
 
-def test_a_reason_that_the_database_cannot_hold_is_made_visible(shop, olga):
+def test_unstorable_reason_is_escaped(shop, olga):
     dead_letter_messages(1)
     run_id = services.prepare(user=olga, scope=ALL_LETTERS, reason="a\x00b \ud800")
     services.start(user=olga, run_id=run_id, plan=SINGLE_BATCH, reason="c\x00d")
     services.stop(user=olga, run_id=run_id, reason="e\x00f")
 
     assert RecoveryRun.objects.get().reason == "c\\x00d"
-    said = OperatorAction.objects.filter(run_id=run_id).order_by("id").values_list("action", "reason")
-    assert list(said) == [("run_prepare", "a\\x00b \\ud800"), ("run_start", "c\\x00d"), ("run_stop", "e\\x00f")]
+    entries = OperatorAction.objects.filter(run_id=run_id).order_by("id").values_list("action", "reason")
+    assert list(entries) == [("run_prepare", "a\\x00b \\ud800"), ("run_start", "c\\x00d"), ("run_stop", "e\\x00f")]

@@ -1,4 +1,4 @@
-"""The plan of a recovery run: its waves, when it stops itself, and what it cannot be."""
+"""Batch sizes, the stop rule and validation of a recovery plan."""
 
 from datetime import UTC, datetime
 
@@ -20,11 +20,11 @@ from deadletters.recovery.plan import Plan
         (Plan(canary=0, ramp=4), [None, None, None, None]),
     ],
 )
-def test_each_wave_is_so_many_times_the_one_before(plan: Plan, limits: list[int | None]) -> None:
-    assert [plan.cumulative_limit(wave) for wave in range(4)] == limits
+def test_batches_grow_by_the_ramp_factor(plan: Plan, limits: list[int | None]) -> None:
+    assert [plan.cumulative_limit(batch) for batch in range(4)] == limits
 
 
-def test_waves_without_end_stay_numbers() -> None:
+def test_batch_limit_does_not_overflow() -> None:
     assert Plan(canary=1_000, ramp=1_000).cumulative_limit(100_000) == 10**15
 
 
@@ -40,13 +40,11 @@ def test_waves_without_end_stay_numbers() -> None:
         (10, 51, False, False),
     ],
 )
-def test_a_canary_stops_at_the_share_alone_and_the_rest_at_a_number_too(
-    failed: int, completed: int, is_canary: bool, stops: bool
-) -> None:
+def test_stop_rule(failed: int, completed: int, is_canary: bool, stops: bool) -> None:
     assert Plan().should_stop(failed=failed, completed=completed, is_canary=is_canary) is stops
 
 
-def test_a_plan_without_a_stop_rule_never_stops() -> None:
+def test_plan_without_a_stop_rule_never_stops() -> None:
     plan = Plan(stop_failures=None)
     assert not any(plan.should_stop(failed=1000, completed=1000, is_canary=canary) for canary in (True, False))
 
@@ -74,10 +72,10 @@ def test_a_plan_without_a_stop_rule_never_stops() -> None:
         ("colour", "red"),
     ],
 )
-def test_what_a_plan_cannot_be_is_refused_by_name(field: str, value: object) -> None:
-    with pytest.raises(ValidationError) as refused:
+def test_invalid_value_is_reported_by_field(field: str, value: object) -> None:
+    with pytest.raises(ValidationError) as raised:
         Plan.from_json({field: value})
-    assert error_field(refused.value) == field
+    assert error_field(raised.value) == field
 
 
 plans = st.builds(
@@ -95,6 +93,10 @@ plans = st.builds(
 
 
 @given(plans)
-def test_a_plan_is_read_back_as_it_was_written(plan: Plan) -> None:
+def test_json_round_trip(plan: Plan) -> None:
     assert Plan.from_json(plan.as_json()) == plan
     assert plan.describe()
+
+
+def test_constant_batches_never_stall() -> None:
+    assert Plan(canary=5, ramp=1).cumulative_limit(99) == 500

@@ -1,4 +1,4 @@
-"""Each letter of a run gets one verdict, whatever becomes of it meanwhile."""
+"""Each item of a run gets exactly one outcome."""
 
 import json
 from datetime import timedelta
@@ -10,7 +10,7 @@ from django.db import OperationalError
 from deadletters.filters import LetterFilter
 from deadletters.filters.selection import Matching
 from deadletters.letters.services import change_letter
-from deadletters.models import DeadLetter, Occurrence, RecoveryItem
+from deadletters.models import DeadLetter, Disposition, Occurrence, RecoveryItem, RecoveryStatus
 from deadletters.recovery import timeouts
 from deadletters.recovery.dispatcher import dispatch_runs
 from queues import Delay, Terminal, append_event, handles, projects
@@ -31,16 +31,16 @@ from tests.support.runs import (
 pytestmark = pytest.mark.django_db(transaction=True)
 
 
-def item():
+def get_item():
     return RecoveryItem.objects.get()
 
 
 @pytest.mark.parametrize("outcome", ["recovered", "failed_again"])
-def test_the_answer_of_a_letter_that_was_deleted_meanwhile_is_still_written(shop, olga, sql, outcome):
+def test_outcome_is_recorded_for_a_deleted_letter(shop, olga, sql, outcome):
     dead_letter_messages(1)
     shop.fix(*([0] if outcome == "failed_again" else []))
     run_id = start_and_dispatch(olga)
-    letter_id = item().dead_letter_id
+    letter_id = get_item().dead_letter_id
     sql("DELETE FROM deadletters_occurrences")
     sql("DELETE FROM wh_dead_letters")
 
@@ -50,7 +50,7 @@ def test_the_answer_of_a_letter_that_was_deleted_meanwhile_is_still_written(shop
     assert list(DeadLetter.objects.values_list("pk", flat=True)) == ([] if outcome == "recovered" else [letter_id])
 
 
-def test_a_released_run_is_no_verdict(handlers, olga):
+def test_retry_is_not_an_outcome(handlers, olga):
     outcomes = [ValueError("no"), OperationalError(), None]
 
     class Deadlock(Exception):
@@ -75,14 +75,12 @@ def test_a_released_run_is_no_verdict(handlers, olga):
 
 
 @pytest.mark.parametrize(("disposition", "status"), [(0, 0), (2, 2), (3, 4)])
-def test_a_persons_decision_in_flight_takes_effect_with_the_next_death_and_keeps_the_verdict(
-    shop, olga, disposition, status
-):
+def test_disposition_set_in_flight_does_not_change_the_outcome(shop, olga, disposition, status):
     dead_letter_messages(1)
     run_id = start_and_dispatch(olga)
     letter = DeadLetter.objects.get()
     change_letter(dead_letter_id=letter.pk, user=olga, changes={"operator_disposition": disposition})
-    assert DeadLetter.objects.get().recovery_status == 1
+    assert DeadLetter.objects.get().recovery_status == RecoveryStatus.RECOVERING
 
     drain_inbox()
 
@@ -90,11 +88,15 @@ def test_a_persons_decision_in_flight_takes_effect_with_the_next_death_and_keeps
     assert DeadLetter.objects.get().recovery_status == status
 
 
-def test_success_is_a_fact_whatever_a_person_decided(shop, olga):
+def test_success_overrides_giving_up(shop, olga):
     dead_letter_messages(1)
     shop.fix()
     run_id = start_and_dispatch(olga)
-    change_letter(dead_letter_id=DeadLetter.objects.get().pk, user=olga, changes={"operator_disposition": 3})
+    change_letter(
+        dead_letter_id=DeadLetter.objects.get().pk,
+        user=olga,
+        changes={"operator_disposition": Disposition.MARK_PERMANENTLY_FAILED},
+    )
 
     drain_inbox()
 
@@ -103,20 +105,20 @@ def test_success_is_a_fact_whatever_a_person_decided(shop, olga):
     assert item_counts(run_id) == {"recovered": 1}
 
 
-def test_a_message_that_an_operator_moves_out_again_failed_differently(shop, olga):
+def test_manual_move_is_failed_differently(shop, olga):
     dead_letter_messages(1)
     run_id = start_and_dispatch(olga)
-    move_with_sql(item().dead_letter_id and InboxMessage.objects.get().pk)
+    move_with_sql(get_item().dead_letter_id and InboxMessage.objects.get().pk)
     assert item_counts(run_id) == {"failed_differently": 1}
     assert DeadLetter.objects.get().deaths == 2
 
 
-def test_another_cause_is_failed_differently_even_with_the_same_words(handlers, olga):
-    kinds = [ValueError("no"), Terminal("ValueError: no")]
+def test_different_cause_is_failed_differently(handlers, olga):
+    exceptions = [ValueError("no"), Terminal("ValueError: no")]
 
     @handles("test.N", max_attempts=1)
     def handle(message):
-        raise kinds.pop(0)
+        raise exceptions.pop(0)
 
     dead_letter_messages(1)
     run_id = start_run(olga)
@@ -124,7 +126,7 @@ def test_another_cause_is_failed_differently_even_with_the_same_words(handlers, 
     assert item_counts(run_id) == {"failed_differently": 1}
 
 
-def test_a_message_that_nobody_handles_any_more_failed_differently(shop, handlers, olga, sql):
+def test_missing_handler_is_failed_differently(shop, handlers, olga, sql):
     dead_letter_messages(1)
     run_id = start_and_dispatch(olga)
     handlers._handlers.clear()
@@ -134,12 +136,12 @@ def test_a_message_that_nobody_handles_any_more_failed_differently(shop, handler
     assert DeadLetter.objects.get().cause == "no_handler"
 
 
-def test_a_delay_past_its_cap_is_a_verdict(handlers, olga):
-    kinds = [ValueError("no"), Delay(timedelta(0)), Delay(timedelta(0))]
+def test_exceeding_the_delay_cap_is_an_outcome(handlers, olga):
+    exceptions = [ValueError("no"), Delay(timedelta(0)), Delay(timedelta(0))]
 
     @handles("test.N", max_attempts=1, max_delays=1)
     def handle(message):
-        raise kinds.pop(0)
+        raise exceptions.pop(0)
 
     dead_letter_messages(1)
     run_id = start_and_dispatch(olga)
@@ -150,12 +152,12 @@ def test_a_delay_past_its_cap_is_a_verdict(handlers, olga):
     assert DeadLetter.objects.get().cause == "delay_cap"
 
 
-def test_a_letter_that_is_put_off_for_a_day_is_not_overdue_before(handlers, olga, sql):
-    kinds = [ValueError("no"), Delay(timedelta(days=1)), None]
+def test_delayed_item_does_not_time_out(handlers, olga, sql):
+    exceptions = [ValueError("no"), Delay(timedelta(days=1)), None]
 
     @handles("test.N", max_attempts=1)
     def handle(message):
-        if (raised := kinds.pop(0)) is not None:
+        if (raised := exceptions.pop(0)) is not None:
             raise raised
 
     dead_letter_messages(1)
@@ -170,14 +172,14 @@ def test_a_letter_that_is_put_off_for_a_day_is_not_overdue_before(handlers, olga
     sql("UPDATE wh_inbox SET scheduled_for = now()")
     drain_inbox()
     assert item_counts(run_id) == {"recovered": 1}
-    assert item().delayed_until is None
+    assert get_item().delayed_until is None
 
 
-def test_an_answer_is_given_once_and_a_later_death_of_the_message_is_another_matter(shop, olga):
+def test_later_failure_does_not_change_an_outcome(shop, olga):
     dead_letter_messages(1)
     run_id = start_run(olga)
     run_to_completion(run_id)
-    ended_at = item().ended_at
+    ended_at = get_item().ended_at
     shop.error = KeyError
     second = start_run(olga)
     run_to_completion(second)
@@ -187,7 +189,7 @@ def test_an_answer_is_given_once_and_a_later_death_of_the_message_is_another_mat
     assert RecoveryItem.objects.get(run=run_id).ended_at == ended_at
 
 
-def test_an_event_that_was_applied_already_is_skipped(handlers, olga, sql):
+def test_already_applied_event_is_skipped(handlers, olga, sql):
     fails = [True]
 
     @projects("totals", "test.Happened", max_attempts=1)
@@ -210,5 +212,5 @@ def test_an_event_that_was_applied_already_is_skipped(handlers, olga, sql):
     drain("wh_perspective_events", seconds=None)
 
     assert item_counts(run_id) == {"skipped": 1}
-    assert item().reason == ALREADY_APPLIED
-    assert DeadLetter.objects.get().recovery_status == 2
+    assert get_item().reason == ALREADY_APPLIED
+    assert DeadLetter.objects.get().recovery_status == RecoveryStatus.HELD

@@ -1,4 +1,4 @@
-"""Letters that go round in a circle: the schedule suspends itself, and for what."""
+"""The circuit breaker that suspends the scheduler when letters fail in a loop."""
 
 from datetime import timedelta
 from uuid import uuid4
@@ -8,7 +8,7 @@ from django.db.models import F
 from django.utils import timezone
 
 from deadletters.letters import services
-from deadletters.models import DeadLetter, RecoveryPolicy, RecoveryRun
+from deadletters.models import DeadLetter, Disposition, RecoveryPolicy, RecoveryRun
 from deadletters.recovery import scheduler
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
@@ -19,13 +19,21 @@ from tests.support.scheduling import create_due_letter, id_set, refreshed, scan,
 pytestmark = pytest.mark.django_db
 
 
-def ran(minutes_ago: float, letters: int, fresh_count: int | None) -> RecoveryRun:
-    """Make a run that a scan of so many minutes ago began."""
-    at = timezone.now() - timedelta(minutes=minutes_ago)
+def create_past_scan(minutes_ago: float, letters: int, fresh_count: int | None) -> RecoveryRun:
+    """Create the run of an earlier scan."""
+    timestamp = timezone.now() - timedelta(minutes=minutes_ago)
     return RecoveryRun.objects.create(
-        run_id=uuid4(), kind="schedule", state="finished", scope={"letters": [str(uuid4()) for _ in range(letters)]},
-        plan=Plan().as_json(), actor="schedule", created_at=at, starts_at=at, finished_at=at, fresh_count=fresh_count,
-    )  # fmt: skip
+        run_id=uuid4(),
+        kind="schedule",
+        state="finished",
+        scope={"letters": [str(uuid4()) for _ in range(letters)]},
+        plan=Plan().as_json(),
+        actor="schedule",
+        created_at=timestamp,
+        starts_at=timestamp,
+        finished_at=timestamp,
+        fresh_count=fresh_count,
+    )
 
 
 @pytest.mark.parametrize(
@@ -40,35 +48,35 @@ def ran(minutes_ago: float, letters: int, fresh_count: int | None) -> RecoveryRu
         ([(1, 2, None), (2, 2, 2), (3, 2, 2), (4, 2, 2)], True),
         ([(1, 500, 0), (2, 500, 0), (3, 500, 0)], False),
     ],
-    ids=["fresh", "two", "an old one between", "within an hour", "further apart", "over", "a person's", "backlog"],
+    ids=["fresh", "two", "an old one between", "within an hour", "further apart", "expired", "retry now", "backlog"],
 )
-def test_three_scans_of_letters_that_died_since_the_one_before_suspend_the_schedule(scans, is_suspended):
-    for scan_of in scans:
-        ran(*scan_of)
+def test_three_scans_of_recent_failures_suspend_the_scheduler(scans, is_suspended):
+    for scan_args in scans:
+        create_past_scan(*scan_args)
 
-    state = scheduler.get_status()
+    status = scheduler.get_status()
 
-    assert state.is_suspended is is_suspended
-    assert ("is suspended until" in state.describe()) is is_suspended
+    assert status.is_suspended is is_suspended
+    assert ("is suspended until" in status.describe()) is is_suspended
 
 
-def test_a_suspended_schedule_puts_off_what_is_due_until_it_is_over_but_for_what_a_person_asked_for(ann):
+def test_suspension_postpones_only_automatic_recoveries(ann):
     for minutes in (1, 2, 3):
-        ran(minutes, 1, 1)
-    automatic, asked_for = create_due_letter(), create_due_letter(operator_disposition=1)
+        create_past_scan(minutes, 1, 1)
+    automatic, requested = create_due_letter(), create_due_letter(operator_disposition=Disposition.RETRY_NOW)
     until = scheduler.get_status().until
 
     assert scan() == 2
     assert scan() == 0
 
-    assert scheduled_letter_ids()[3:] == [id_set(asked_for)]
+    assert scheduled_letter_ids()[3:] == [id_set(requested)]
     assert until <= refreshed(automatic).next_recovery_at <= until + timedelta(minutes=10)
     assert (automatic.recovery_status, automatic.recovery_attempts) == (0, 0)
     assert services.recover(dead_letter_id=automatic.pk, user=ann).is_sent
 
 
-def test_runs_of_one_scan_count_once_by_however_many_tasks(monkeypatch):
-    ran(9, 1, 0)
+def test_consecutive_tasks_count_as_one_scan(monkeypatch):
+    create_past_scan(9, 1, 0)
     monkeypatch.setattr(scheduler, "SCAN_ROWS", 1)
     for _ in range(4):
         create_due_letter(dead_lettered_at=timezone.now() - timedelta(minutes=1), failure_reason=5)
@@ -81,14 +89,14 @@ def test_runs_of_one_scan_count_once_by_however_many_tasks(monkeypatch):
     assert not scheduler.get_status().is_suspended
 
 
-def a_minute_passes() -> None:
-    """Let whatever happened have happened a minute earlier."""
+def advance_one_minute() -> None:
+    """Move all timestamps one minute into the past."""
     minute = timedelta(minutes=1)
     RecoveryRun.objects.update(starts_at=F("starts_at") - minute, created_at=F("created_at") - minute)
     DeadLetter.objects.update(dead_lettered_at=F("dead_lettered_at") - minute)
 
 
-def test_letters_that_die_again_as_soon_as_they_are_recovered_suspend_the_schedule(handlers):
+def test_failure_loop_suspends_the_scheduler(handlers):
     @handles("test.N", max_attempts=1)
     def handle(message):
         raise ValueError("no such order")
@@ -98,7 +106,7 @@ def test_letters_that_die_again_as_soon_as_they_are_recovered_suspend_the_schedu
     old = create_due_letter(next_recovery_at=timezone.now() + timedelta(days=1))
 
     for _ in range(8):
-        a_minute_passes()
+        advance_one_minute()
         DeadLetter.objects.exclude(pk=old.pk).update(next_recovery_at=timezone.now())
         scan()
         dispatch_runs(30)

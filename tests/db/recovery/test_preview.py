@@ -1,4 +1,4 @@
-"""What a frozen run would do, counted from its letters, and what speaks against it."""
+"""The counts and risks in the preview of a prepared run."""
 
 from datetime import timedelta
 from uuid import UUID, uuid4
@@ -10,7 +10,7 @@ from structlog.testing import capture_logs
 
 from deadletters.models import Disposition, ItemState, RecoveryStatus, RunState
 from deadletters.recovery.preview import build_preview
-from deadletters.recovery.queries import preview as previews
+from deadletters.recovery.queries import preview as queries
 from queues.models import (
     Destination,
     PerspectiveCursor,
@@ -28,11 +28,11 @@ STREAM = UUID(int=9)
 EVENT = UUID(int=5)
 
 
-def risk_of(run, key):
+def get_risk(run, key):
     return next((risk for risk in build_preview(run.pk).risks if risk.key == key), None)
 
 
-def a_worker(*types, perspectives=()):
+def create_worker(*types, perspectives=()):
     ServiceInstance.objects.create(
         instance_id=uuid4(),
         service_name="shop",
@@ -42,7 +42,7 @@ def a_worker(*types, perspectives=()):
     )
 
 
-def log(letter, outcome="success", source=None):
+def log_delivery(letter, outcome="success", source=None):
     with connection.cursor() as cursor:
         cursor.execute(
             "INSERT INTO delivery_log (source, message_id, attempt, outcome) VALUES (%s, %s, 1, %s)",
@@ -50,7 +50,7 @@ def log(letter, outcome="success", source=None):
         )
 
 
-def an_event(perspective="totals", **fields):
+def create_event_letter(perspective="totals", **fields):
     return create_letter(
         source_table="wh_perspective_events",
         message_type="shop.OrderPlaced",
@@ -61,41 +61,41 @@ def an_event(perspective="totals", **fields):
     )
 
 
-def test_letters_are_counted_by_source_type_target_age_and_stream():
+def test_preview_counts_waiting_letters():
     now = timezone.now()
     letters = [
         create_letter(message_type="a.A", stream_id=STREAM, dead_lettered_at=now - timedelta(minutes=5)),
         create_letter(message_type="a.A", stream_id=STREAM, dead_lettered_at=now - timedelta(hours=5)),
         create_letter(source_table="wh_outbox", destination="bank", dead_lettered_at=now - timedelta(days=90)),
-        an_event(dead_lettered_at=now - timedelta(days=3)),
+        create_event_letter(dead_lettered_at=now - timedelta(days=3)),
     ]
     run = create_run(
         [*letters, create_letter(message_type="not.Sent")], states=[ItemState.WAITING] * 4 + [ItemState.SKIPPED]
     )
 
-    found = build_preview(run.pk)
+    preview = build_preview(run.pk)
 
-    assert dict(found.sources.rows) == {
+    assert dict(preview.sources.rows) == {
         "wh_inbox": 2,
         "wh_outbox": 1,
         "wh_perspective_events": 1,
     }
-    assert found.types.rows[0] == ("a.A", 2)
-    assert dict(found.targets.rows) == {"bank": 1, "totals": 1}
-    assert dict(found.ages.buckets) == {
+    assert preview.types.rows[0] == ("a.A", 2)
+    assert dict(preview.targets.rows) == {"bank": 1, "totals": 1}
+    assert dict(preview.ages.buckets) == {
         "1 hour": 1,
         "1 day": 1,
         "7 days": 1,
         "30 days": 0,
         "longer": 1,
     }
-    assert (found.ages.oldest, found.ages.newest) == (letters[2].dead_lettered_at, letters[0].dead_lettered_at)
-    assert (found.streams.count, found.streams.letters_without_stream) == (1, 1)
-    assert (found.streams.largest_id, found.streams.largest_size) == (STREAM, 3)
-    assert found.scan_limit is None
+    assert (preview.ages.oldest, preview.ages.newest) == (letters[2].dead_lettered_at, letters[0].dead_lettered_at)
+    assert (preview.streams.count, preview.streams.letters_without_stream) == (1, 1)
+    assert (preview.streams.largest_id, preview.streams.largest_size) == (STREAM, 3)
+    assert preview.scan_limit is None
 
 
-def test_a_breakdown_tells_the_first_names_and_how_many_others_there_are():
+def test_breakdown_summarizes_rare_values():
     run = create_run([create_letter(message_type=f"type.Number{n}") for n in range(10)])
 
     types = build_preview(run.pk).types
@@ -103,93 +103,100 @@ def test_a_breakdown_tells_the_first_names_and_how_many_others_there_are():
     assert (len(types.rows), types.other_letters, types.other_values) == (8, 2, 2)
 
 
-def test_the_samples_are_of_as_many_types_and_targets_as_there_are():
-    many = [create_letter(message_type="a.A") for _ in range(6)]
+def test_samples_cover_types_and_targets():
+    same_type = [create_letter(message_type="a.A") for _ in range(6)]
     run = create_run(
-        [*many, create_letter(message_type="b.B"), create_letter(source_table="wh_outbox", destination="bank")]
+        [*same_type, create_letter(message_type="b.B"), create_letter(source_table="wh_outbox", destination="bank")]
     )
 
     sampled = build_preview(run.pk).samples
 
     assert len(sampled) == 5
     assert [letter.message_type for letter in sampled[:3]] == ["a.A", "b.B", "shop.PlaceOrder"]
-    assert sampled[0].pk == many[0].pk
+    assert sampled[0].pk == same_type[0].pk
 
 
-def test_what_changed_since_the_freeze_and_what_a_person_holds_is_told_apart():
+def test_changed_and_held_letters_are_counted_separately():
     held = create_letter(status=RecoveryStatus.HELD, operator_disposition=Disposition.HOLD_INDEFINITELY)
-    changed, gone, fine = create_letter(), create_letter(), create_letter()
-    run = create_run([held, changed, gone, fine])
+    changed, gone, unchanged = create_letter(), create_letter(), create_letter()
+    run = create_run([held, changed, gone, unchanged])
     type(changed).objects.filter(pk=changed.pk).update(row_version=7)
     gone.delete()
 
-    found = build_preview(run.pk).unsendable
+    preview = build_preview(run.pk).unsendable
 
-    assert (found.changed, found.held) == (2, 1)
+    assert (preview.changed, preview.held) == (2, 1)
 
 
 @pytest.mark.parametrize("source", ["wh_inbox", "wh_outbox"])
-def test_a_message_that_was_handled_before_is_told(source):
+def test_risk_already_handled(source):
     done, failed, other = (create_letter(source_table=source) for _ in range(3))
-    log(done)
-    log(failed, "failure")
-    log(other, source="wh_perspective_events")
+    log_delivery(done)
+    log_delivery(failed, "failure")
+    log_delivery(other, source="wh_perspective_events")
 
-    assert risk_of(create_run([done, failed, other]), "handled_before").count == 1
+    assert get_risk(create_run([done, failed, other]), "handled_before").count == 1
 
 
-def test_a_message_that_was_published_or_received_before_is_told():
+def test_risk_already_published_or_received():
     published = create_letter(source_table="wh_outbox", source_row={"published_at": "2026-01-01T00:00:00+00:00"})
     pending = create_letter(source_table="wh_outbox", source_row={"published_at": None})
     received, unknown = create_letter(source_table="broker"), create_letter(source_table="broker")
     SeenMessage.objects.create(message_id=received.source_id)
 
-    assert risk_of(create_run([published, pending, received, unknown]), "handled_before").count == 2
+    assert get_risk(create_run([published, pending, received, unknown]), "handled_before").count == 2
 
 
 @pytest.mark.parametrize(("version", "n"), [(3, None), (4, 1)])
-def test_an_event_that_its_perspective_has_gone_past_is_told(version, n):
+def test_risk_event_behind_cursor(version, n):
     store_event(EVENT)
     PerspectiveCursor.objects.create(stream_id=STREAM, perspective_name="totals", version=version)
-    run = create_run([an_event(), an_event("others")])
+    run = create_run([create_event_letter(), create_event_letter("others")])
 
-    risk = risk_of(run, "overtaken")
+    risk = get_risk(run, "overtaken")
 
     assert (risk.count if risk else None) == n
 
 
-def test_a_message_whose_later_ones_were_recovered_is_told():
-    letters = [create_letter(stream_id=STREAM, source_row={"position": place}) for place in (1, 2, 4)]
+def test_risk_later_message_recovered():
+    letters = [create_letter(stream_id=STREAM, source_row={"position": position}) for position in (1, 2, 4)]
     create_letter(stream_id=STREAM, source_row={"position": 3}, status=RecoveryStatus.RECOVERED)
 
-    assert risk_of(create_run(letters), "overtaken").count == 2
+    assert get_risk(create_run(letters), "overtaken").count == 2
 
 
-def test_a_fault_that_is_happening_now_is_told_with_its_fingerprint():
-    known = {"error_fingerprint": "a" * 16, "error_fingerprint_version": 2}
-    run = create_run([create_letter(**known), create_letter(**known), create_letter(error_fingerprint="b" * 16)])
-    assert risk_of(run, "failing_now") is None
+def test_risk_error_still_occurring():
+    fingerprint = {"error_fingerprint": "a" * 16, "error_fingerprint_version": 2}
+    run = create_run(
+        [create_letter(**fingerprint), create_letter(**fingerprint), create_letter(error_fingerprint="b" * 16)]
+    )
+    assert get_risk(run, "failing_now") is None
 
-    create_letter(**known, dead_lettered_at=timezone.now() - timedelta(minutes=1))
+    create_letter(**fingerprint, dead_lettered_at=timezone.now() - timedelta(minutes=1))
 
-    risk = risk_of(run, "failing_now")
+    risk = get_risk(run, "failing_now")
     assert (risk.count, list(risk.names)) == (2, ["a" * 16])
 
 
-def test_no_worker_alive_is_told_and_then_what_the_living_do_not_handle():
+def test_risk_no_worker_or_handler():
     run = create_run(
-        [create_letter(message_type="a.A"), create_letter(message_type="b.B"), an_event(), an_event("other")]
+        [
+            create_letter(message_type="a.A"),
+            create_letter(message_type="b.B"),
+            create_event_letter(),
+            create_event_letter("other"),
+        ]
     )
-    assert risk_of(run, "no_worker").count == 4
+    assert get_risk(run, "no_worker").count == 4
 
-    a_worker("a.A", perspectives=["totals"])
+    create_worker("a.A", perspectives=["totals"])
 
-    assert risk_of(run, "no_worker") is None
-    risk = risk_of(run, "unhandled")
+    assert get_risk(run, "no_worker") is None
+    risk = get_risk(run, "unhandled")
     assert (risk.count, set(risk.names)) == (2, {"b.B", "other"})
 
 
-def test_what_is_paused_or_down_is_told():
+def test_risk_paused_or_unreachable():
     run = create_run(
         [
             create_letter(message_type="a.A"),
@@ -197,7 +204,7 @@ def test_what_is_paused_or_down_is_told():
             create_letter(message_type="b.B"),
             create_letter(source_table="wh_outbox", destination="bank"),
             create_letter(source_table="wh_outbox", destination="post"),
-            an_event(),
+            create_event_letter(),
         ]
     )
     now = timezone.now()
@@ -207,76 +214,72 @@ def test_what_is_paused_or_down_is_told():
     Destination.objects.create(name="bank", state="open", opened_at=now, retry_at=now)
     Destination.objects.create(name="post")
 
-    paused, down = risk_of(run, "paused"), risk_of(run, "unreachable")
+    paused, unreachable = get_risk(run, "paused"), get_risk(run, "unreachable")
 
     assert (paused.count, set(paused.names)) == (3, {"a.A", "totals"})
-    assert (down.count, list(down.names)) == (1, ["bank"])
+    assert (unreachable.count, list(unreachable.names)) == (1, ["bank"])
 
 
-def test_a_stream_that_waits_behind_a_letter_outside_the_run_is_told():
-    holder, behind, alone = create_letter(stream_id=STREAM), create_letter(stream_id=STREAM), an_event()
-    for queue, letter in (("wh_inbox", holder), ("wh_perspective_events:totals", alone)):
+def test_risk_stream_blocked_outside_the_run():
+    blocker, follower, alone = create_letter(stream_id=STREAM), create_letter(stream_id=STREAM), create_event_letter()
+    for queue, letter in (("wh_inbox", blocker), ("wh_perspective_events:totals", alone)):
         Stream.objects.create(queue=queue, stream_id=STREAM, due_at=timezone.now(), held_by=letter.pk)
 
-    assert risk_of(create_run([behind, alone]), "stream_blocked").count == 1
-    assert risk_of(create_run([holder, behind, alone]), "stream_blocked") is None
+    assert get_risk(create_run([follower, alone]), "stream_blocked").count == 1
+    assert get_risk(create_run([blocker, follower, alone]), "stream_blocked") is None
 
 
-def test_more_letters_than_are_looked_at_are_said_so(monkeypatch):
-    monkeypatch.setattr(previews, "MAX_ITEMS", 2)
+def test_preview_reports_its_scan_limit(monkeypatch):
+    monkeypatch.setattr(queries, "MAX_ITEMS", 2)
     run = create_run([create_letter() for _ in range(3)])
 
-    found = build_preview(run.pk)
+    preview = build_preview(run.pk)
 
-    assert found.scan_limit == 2
-    assert sum(count for _, count in found.types.rows) == 2
+    assert preview.scan_limit == 2
+    assert sum(count for _, count in preview.types.rows) == 2
 
 
-def test_a_part_that_takes_too_long_is_missing_and_the_rest_is_there(monkeypatch):
+def test_slow_section_is_omitted(monkeypatch):
     run = create_run([create_letter()])
     monkeypatch.setattr("deadletters.recovery.preview.SECTION_TIMEOUT_SECONDS", 0.5)
-    monkeypatch.setattr(
-        previews, "summarize_streams", lambda run_id: previews.query_items("SELECT pg_sleep(60)", run_id)
-    )
+    monkeypatch.setattr(queries, "summarize_streams", lambda run_id: queries.query_items("SELECT pg_sleep(60)", run_id))
 
-    found = build_preview(run.pk)
+    preview = build_preview(run.pk)
 
-    assert found.streams is None
-    assert found.is_incomplete
-    assert found.types.rows[0][1] == 1
+    assert preview.streams is None
+    assert preview.is_incomplete
+    assert preview.types.rows[0][1] == 1
     with connection.cursor() as cursor:
         cursor.execute("SHOW statement_timeout")
         assert cursor.fetchone() == ("0",)
 
 
-def test_a_part_that_the_database_refuses_is_missing_too_and_the_log_says_why(monkeypatch):
+def test_failed_section_is_omitted_and_logged(monkeypatch):
     run = create_run([create_letter()])
-    monkeypatch.setattr(
-        previews, "summarize_ages", lambda run_id, now: previews.query_items("SELECT 'x'::uuid", run_id)
-    )
+    monkeypatch.setattr(queries, "summarize_ages", lambda run_id, now: queries.query_items("SELECT 'x'::uuid", run_id))
 
     with capture_logs() as logged:
-        found = build_preview(run.pk)
+        preview = build_preview(run.pk)
 
-    assert found.ages is None
-    assert found.types.rows[0][1] == 1
+    assert preview.ages is None
+    assert preview.types.rows[0][1] == 1
     assert [(line["event"], line["sqlstate"]) for line in logged] == [("region_not_read", "22P02")]
 
 
-def test_a_run_without_letters_has_an_empty_preview():
-    found = build_preview(create_run(state=RunState.READY).pk)
+def test_empty_run_has_an_empty_preview():
+    preview = build_preview(create_run(state=RunState.READY).pk)
 
-    assert (found.types.rows, found.streams.count, found.ages.oldest, found.samples) == ([], 0, None, [])
-    assert [risk.key for risk in found.risks] == ["no_worker"]
+    assert (preview.types.rows, preview.streams.count, preview.ages.oldest, preview.samples) == ([], 0, None, [])
+    assert [risk.key for risk in preview.risks] == ["no_worker"]
 
 
-def test_the_letters_are_read_by_their_indexes():
+def test_preview_uses_indexes():
     run = create_run([create_letter() for _ in range(3)])
     with connection.cursor() as cursor:
         cursor.execute("SET LOCAL enable_seqscan = off")
         cursor.execute(
-            "EXPLAIN " + previews.ITEMS_CTE + "SELECT 1 FROM items JOIN wh_dead_letters USING (dead_letter_id)",
-            {"run": run.pk, "max_items": previews.MAX_ITEMS},
+            "EXPLAIN " + queries.ITEMS_CTE + "SELECT 1 FROM items JOIN wh_dead_letters USING (dead_letter_id)",
+            {"run": run.pk, "max_items": queries.MAX_ITEMS},
         )
         plan = "\n".join(line for (line,) in cursor.fetchall())
 

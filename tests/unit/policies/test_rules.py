@@ -1,4 +1,4 @@
-"""What may become of a dead letter, and when the schedule recovers it."""
+"""Status transitions, default policies, decisions and the circuit breaker."""
 
 from datetime import UTC, datetime, timedelta
 from typing import Any
@@ -34,7 +34,7 @@ from queues.core.outcomes import Cause, FailureReason
 NOW = datetime(2026, 1, 31, 3, tzinfo=UTC)
 LATER, EARLIER = NOW + timedelta(hours=1), NOW - timedelta(hours=1)
 STATUSES, DISPOSITIONS, EVENTS = st.sampled_from(RecoveryStatus), st.sampled_from(Disposition), st.sampled_from(Event)
-BY_PERSON = frozenset({Event.RETRY_NOW, Event.HOLD, Event.RELEASE, Event.GIVE_UP, Event.REOPEN})
+OPERATOR_ACTIONS = frozenset({Event.RETRY_NOW, Event.HOLD, Event.RELEASE, Event.GIVE_UP, Event.REOPEN})
 POLICY = Policy(
     name="p",
     cause="attempts_exhausted",
@@ -45,13 +45,13 @@ POLICY = Policy(
 )
 
 
-def facts(**known: Any) -> LetterState:
+def make_state(**fields: Any) -> LetterState:
     pending = {"status": RecoveryStatus.PENDING, "disposition": Disposition.NONE, "recovery_attempts": 0}
-    return LetterState(**pending | {"next_recovery_at": EARLIER} | known)
+    return LetterState(**pending | {"next_recovery_at": EARLIER} | fields)
 
 
 @pytest.mark.parametrize(
-    ("event", "follows"),  # by status: pending, recovering, held, recovered, permanently failed
+    ("event", "expected"),  # by status: pending, recovering, held, recovered, permanently failed
     [
         (Event.SENT, (1, None, 1, None, None)),
         (Event.HANDLED, (3, 3, 3, 3, 3)),
@@ -66,19 +66,19 @@ def facts(**known: Any) -> LetterState:
         (Event.POLICY_GIVE_UP, (4, None, None, None, None)),
     ],
 )
-def test_each_event_is_allowed_where_the_rules_say(event: Event, follows: tuple[int | None, ...]) -> None:
-    assert tuple(next_status(status, event) for status in range(5)) == follows
+def test_transitions(event: Event, expected: tuple[int | None, ...]) -> None:
+    assert tuple(next_status(status, event) for status in range(5)) == expected
 
 
 @given(EVENTS)
-def test_an_action_of_a_person_on_a_letter_in_flight_leaves_its_status(event: Event) -> None:
+def test_operator_actions_do_not_change_a_recovering_status(event: Event) -> None:
     after = next_status(RecoveryStatus.RECOVERING, event)
 
-    assert event not in BY_PERSON or after in (None, RecoveryStatus.RECOVERING)
+    assert event not in OPERATOR_ACTIONS or after in (None, RecoveryStatus.RECOVERING)
 
 
 @given(st.lists(EVENTS, max_size=20))
-def test_a_recovered_letter_stays_so_until_its_message_dies_again(events: list[Event]) -> None:
+def test_only_dead_lettering_reopens_a_recovered_letter(events: list[Event]) -> None:
     status = RecoveryStatus.RECOVERED
     for event in events:
         status = next_status(status, event) or status
@@ -88,31 +88,31 @@ def test_a_recovered_letter_stays_so_until_its_message_dies_again(events: list[E
 
 
 @given(st.lists(EVENTS, max_size=20))
-def test_only_a_person_or_its_message_opens_a_letter_that_was_given_up(events: list[Event]) -> None:
+def test_policies_cannot_reopen_a_given_up_letter(events: list[Event]) -> None:
     status: RecoveryStatus = RecoveryStatus.PERMANENTLY_FAILED
     for event in events:
-        follows = next_status(status, event)
-        status = status if follows is None else follows
+        expected = next_status(status, event)
+        status = status if expected is None else expected
         if event in (Event.REOPEN, Event.HANDLED, Event.DEAD_LETTERED):
             break
         assert status is RecoveryStatus.PERMANENTLY_FAILED
 
 
-def test_only_a_send_puts_a_letter_in_flight() -> None:
-    into = {
+def test_only_sending_starts_a_recovery() -> None:
+    events = {
         event
         for (status, event), after in TRANSITIONS.items()
         if after is RecoveryStatus.RECOVERING and status is not after
     }
 
-    assert into == {Event.SENT}
+    assert events == {Event.SENT}
 
 
 @given(DISPOSITIONS, EVENTS)
-def test_only_a_person_decides_and_only_a_send_uses_up_retry_now(disposition: Disposition, event: Event) -> None:
+def test_automatic_events_only_clear_retry_now(disposition: Disposition, event: Event) -> None:
     after = next_disposition(disposition, event)
 
-    if event in BY_PERSON:
+    if event in OPERATOR_ACTIONS:
         assert after is next_disposition(Disposition.NONE, event)
     elif event is Event.SENT:
         assert after is (Disposition.NONE if disposition is Disposition.RETRY_NOW else disposition)
@@ -130,24 +130,24 @@ def test_only_a_person_decides_and_only_a_send_uses_up_retry_now(disposition: Di
         (Event.REOPEN, Disposition.NONE),
     ],
 )
-def test_an_action_of_a_person_is_kept_as_its_decision(event: Event, disposition: Disposition) -> None:
+def test_operator_action_sets_the_disposition(event: Event, disposition: Disposition) -> None:
     assert next_disposition(Disposition.HOLD_INDEFINITELY, event) is disposition
 
 
 @given(STATUSES)
-def test_what_a_person_decided_in_flight_holds_after_the_next_death(status: RecoveryStatus) -> None:
+def test_disposition_applies_after_dead_lettering(status: RecoveryStatus) -> None:
     assert status_after_dead_lettering(status, Disposition.HOLD_INDEFINITELY) is RecoveryStatus.HELD
     assert status_after_dead_lettering(status, Disposition.MARK_PERMANENTLY_FAILED) is RecoveryStatus.PERMANENTLY_FAILED
 
 
 @pytest.mark.parametrize("disposition", [Disposition.NONE, Disposition.RETRY_NOW])
 @pytest.mark.parametrize("status", RecoveryStatus)
-def test_a_new_death_opens_the_letter_unless_a_person_closed_it(disposition: int, status: int) -> None:
+def test_dead_lettering_opens_the_letter_by_default(disposition: int, status: int) -> None:
     assert status_after_dead_lettering(status, disposition) == RecoveryStatus.PENDING
 
 
-# Reason to recoveries, cooldown in minutes and end, of letters whose budget is spent.
-MATRIX = {
+# Failure reason: (recoveries, cooldown in minutes, final action).
+EXHAUSTED_POLICIES = {
     FailureReason.THROTTLED: (3, 30, "give_up"),
     FailureReason.TRANSPORT_EXCEPTION: (3, 60, "give_up"),
     FailureReason.LEASE_EXPIRED: (5, 0, "give_up"),
@@ -162,20 +162,20 @@ MATRIX = {
 
 
 @pytest.mark.parametrize("reason", FailureReason)
-def test_a_spent_budget_has_the_policy_of_its_reason(reason: FailureReason) -> None:
+def test_exhausted_attempts_use_the_policy_of_the_reason(reason: FailureReason) -> None:
     policy = policy_for("attempts_exhausted", reason, DEFAULT_POLICIES)
 
-    found = (policy.max_recoveries, policy.cooldown.total_seconds() / 60, str(policy.then))
-    assert found == MATRIX.get(reason, (1, 60, "hold"))
+    actual = (policy.max_recoveries, policy.cooldown.total_seconds() / 60, str(policy.then))
+    assert actual == EXHAUSTED_POLICIES.get(reason, (1, 60, "hold"))
     assert policy.automatic
 
 
 @pytest.mark.parametrize("reason", FailureReason)
 @pytest.mark.parametrize("cause", ["terminal", "no_handler", "unreadable", "delay_cap", "worker_lost", "operator"])
-def test_the_schedule_never_recovers_these_causes_whatever_the_reason(cause: str, reason: FailureReason) -> None:
+def test_manual_causes_are_never_scheduled(cause: str, reason: FailureReason) -> None:
     policy = policy_for(cause, reason, DEFAULT_POLICIES)
 
-    assert decide(facts(), policy, now=NOW) is Decision.NEVER
+    assert decide(make_state(), policy, now=NOW) is Decision.NEVER
 
 
 def test_every_cause_has_a_policy() -> None:
@@ -183,44 +183,48 @@ def test_every_cause_has_a_policy() -> None:
     assert policy_for("attempts_exhausted", 77, DEFAULT_POLICIES).name == "any other reason"
 
 
-def test_an_imported_letter_has_the_policy_of_a_broker_s_dead_letter() -> None:
-    imported, spent = (policy_for(cause, 17, DEFAULT_POLICIES) for cause in ("imported", "attempts_exhausted"))
+def test_imported_and_broker_letters_have_equal_policies() -> None:
+    imported, exhausted = (policy_for(cause, 17, DEFAULT_POLICIES) for cause in ("imported", "attempts_exhausted"))
 
     assert (imported.max_recoveries, imported.cooldown, imported.then) == (3, timedelta(hours=1), ExhaustedAction.HOLD)
-    assert (spent.max_recoveries, spent.cooldown, spent.then) == (3, timedelta(hours=1), ExhaustedAction.HOLD)
+    assert (exhausted.max_recoveries, exhausted.cooldown, exhausted.then) == (
+        3,
+        timedelta(hours=1),
+        ExhaustedAction.HOLD,
+    )
 
 
-def test_a_letter_without_a_cause_spent_its_budget_unless_its_lease_expired() -> None:
+def test_missing_cause_is_inferred_from_the_reason() -> None:
     assert policy_for(None, 8, DEFAULT_POLICIES).name == "throttled"
     assert policy_for(None, 6, DEFAULT_POLICIES).name == "worker lost"
 
 
-def test_a_cause_that_nobody_made_a_policy_for_is_left_alone() -> None:
+def test_unknown_cause_has_no_policy() -> None:
     assert policy_for("of_the_future", 8, DEFAULT_POLICIES) is NO_POLICY
     assert policy_for("terminal", 8, ()) is NO_POLICY
 
 
-def test_default_policies_are_one_for_each_cause_and_reason() -> None:
+def test_default_policies_are_unique() -> None:
     keys = [(policy.cause, policy.reason) for policy in DEFAULT_POLICIES]
 
     assert len(keys) == len(set(keys))
 
 
 @pytest.mark.parametrize(("recovered", "hours"), [(0, 1), (1, 2), (2, 4), (4, 16), (5, 24), (10**9, 24)])
-def test_the_cooldown_doubles_with_each_recovery_up_to_a_day(recovered: int, hours: int) -> None:
+def test_cooldown_doubles_up_to_one_day(recovered: int, hours: int) -> None:
     assert cooldown_after(POLICY, recovered, jitter=0) == timedelta(hours=hours) / 2
     assert cooldown_after(POLICY, recovered, jitter=0.5) == timedelta(hours=hours) * 0.75
 
 
 @given(st.integers(0, 10**6), st.floats(0, 1, exclude_max=True), st.sampled_from(DEFAULT_POLICIES))
-def test_the_cooldown_lies_between_half_and_all_of_its_step(recovered: int, jitter: float, policy: Policy) -> None:
+def test_jitter_stays_within_bounds(recovered: int, jitter: float, policy: Policy) -> None:
     step = min(policy.cooldown * 2 ** min(recovered, 20), MAX_COOLDOWN)
 
     assert step / 2 <= cooldown_after(policy, recovered, jitter=jitter) <= step
 
 
 @pytest.mark.parametrize(
-    ("known", "decision"),
+    ("fields", "decision"),
     [
         ({}, "due"),
         ({"next_recovery_at": NOW}, "due"),
@@ -233,38 +237,64 @@ def test_the_cooldown_lies_between_half_and_all_of_its_step(recovered: int, jitt
         ({"recovery_attempts": 2}, "hold"),
         ({"recovery_attempts": 2, "next_recovery_at": LATER}, "hold"),
         ({"recovery_attempts": 2, "muted_until": LATER}, "wait"),
-        ({"status": 1}, "never"),
-        ({"status": 2}, "never"),
-        ({"status": 3}, "never"),
-        ({"status": 4}, "never"),
-        ({"disposition": 1, "next_recovery_at": LATER, "muted_until": LATER, "recovery_attempts": 9}, "due"),
-        ({"disposition": 1, "status": 2}, "due"),
-        ({"disposition": 2}, "hold"),
-        ({"disposition": 2, "status": 2}, "never"),
-        ({"disposition": 3}, "give_up"),
-        ({"disposition": 3, "status": 2}, "give_up"),
-        ({"disposition": 1, "status": 4}, "never"),
-        ({"disposition": 1, "status": 1}, "never"),
+        ({"status": RecoveryStatus.RECOVERING}, "never"),
+        ({"status": RecoveryStatus.HELD}, "never"),
+        ({"status": RecoveryStatus.RECOVERED}, "never"),
+        ({"status": RecoveryStatus.PERMANENTLY_FAILED}, "never"),
+        (
+            {
+                "disposition": Disposition.RETRY_NOW,
+                "next_recovery_at": LATER,
+                "muted_until": LATER,
+                "recovery_attempts": 9,
+            },
+            "due",
+        ),
+        ({"disposition": Disposition.RETRY_NOW, "status": RecoveryStatus.HELD}, "due"),
+        ({"disposition": Disposition.HOLD_INDEFINITELY}, "hold"),
+        ({"disposition": Disposition.HOLD_INDEFINITELY, "status": RecoveryStatus.HELD}, "never"),
+        ({"disposition": Disposition.MARK_PERMANENTLY_FAILED}, "give_up"),
+        ({"disposition": Disposition.MARK_PERMANENTLY_FAILED, "status": RecoveryStatus.HELD}, "give_up"),
+        ({"disposition": Disposition.RETRY_NOW, "status": RecoveryStatus.PERMANENTLY_FAILED}, "never"),
+        ({"disposition": Disposition.RETRY_NOW, "status": RecoveryStatus.RECOVERING}, "never"),
         ({"recovery_attempts": 2, "is_reopened": True}, "never"),
         ({"is_reopened": True}, "due"),
         ({"is_group_held": True}, "group_hold"),
-        ({"is_group_held": True, "status": 1}, "group_hold"),
-        ({"is_group_held": True, "status": 2}, "group_hold"),
-        ({"is_group_held": True, "status": 3}, "never"),
-        ({"is_group_held": True, "status": 4}, "never"),
-        ({"is_group_held": True, "disposition": 1}, "due"),
-        ({"is_group_held": True, "disposition": 3}, "give_up"),
-        ({"is_held_by_group": True, "is_group_held": True, "disposition": 2, "status": 2}, "never"),
-        ({"is_held_by_group": True, "disposition": 2, "status": 2}, "group_release"),
-        ({"is_held_by_group": True, "disposition": 2, "status": 1}, "group_release"),
+        ({"is_group_held": True, "status": RecoveryStatus.RECOVERING}, "group_hold"),
+        ({"is_group_held": True, "status": RecoveryStatus.HELD}, "group_hold"),
+        ({"is_group_held": True, "status": RecoveryStatus.RECOVERED}, "never"),
+        ({"is_group_held": True, "status": RecoveryStatus.PERMANENTLY_FAILED}, "never"),
+        ({"is_group_held": True, "disposition": Disposition.RETRY_NOW}, "due"),
+        ({"is_group_held": True, "disposition": Disposition.MARK_PERMANENTLY_FAILED}, "give_up"),
+        (
+            {
+                "is_held_by_group": True,
+                "is_group_held": True,
+                "disposition": Disposition.HOLD_INDEFINITELY,
+                "status": RecoveryStatus.HELD,
+            },
+            "never",
+        ),
+        (
+            {"is_held_by_group": True, "disposition": Disposition.HOLD_INDEFINITELY, "status": RecoveryStatus.HELD},
+            "group_release",
+        ),
+        (
+            {
+                "is_held_by_group": True,
+                "disposition": Disposition.HOLD_INDEFINITELY,
+                "status": RecoveryStatus.RECOVERING,
+            },
+            "group_release",
+        ),
     ],
 )
-def test_a_decision_follows_the_person_then_the_policy(known: dict[str, Any], decision: str) -> None:
-    assert decide(facts(**known), POLICY, now=NOW) == decision
+def test_decide(fields: dict[str, Any], decision: str) -> None:
+    assert decide(make_state(**fields), POLICY, now=NOW) == decision
 
 
 @pytest.mark.parametrize(
-    ("known", "look"),
+    ("fields", "expected"),
     [
         ({}, EARLIER + timedelta(minutes=30)),
         ({"recovery_attempts": 1}, EARLIER + timedelta(hours=1)),
@@ -275,8 +305,8 @@ def test_a_decision_follows_the_person_then_the_policy(known: dict[str, Any], de
         ({"awaits_generation": True, "muted_until": NOW + timedelta(days=1)}, NOW + timedelta(days=1)),
     ],
 )
-def test_a_letter_is_looked_at_after_its_cooldown_and_its_quiet_time(known: dict[str, Any], look: datetime) -> None:
-    assert next_check_time(facts(**known), POLICY, dead_lettered_at=EARLIER, jitter=0, now=NOW) == look
+def test_next_check_follows_cooldown_and_mute(fields: dict[str, Any], expected: datetime) -> None:
+    assert next_check_time(make_state(**fields), POLICY, dead_lettered_at=EARLIER, jitter=0, now=NOW) == expected
 
 
 def scans(*minutes_ago: float, letters: int = 2, recent: int = 2) -> list[Scan]:
@@ -300,52 +330,54 @@ def scans(*minutes_ago: float, letters: int = 2, recent: int = 2) -> list[Scan]:
         ([], None),
     ],
 )
-def test_the_schedule_is_suspended_for_an_hour_after_the_last_of_three_fresh_scans_within_one(
-    latest: list[Scan], minutes: int | None
-) -> None:
+def test_circuit_breaker(latest: list[Scan], minutes: int | None) -> None:
     until = None if minutes is None else NOW + timedelta(minutes=minutes)
 
     assert suspended_until(latest, now=NOW) == until
 
 
-def test_a_person_s_retry_now_wins_over_a_policy_that_never_recovers() -> None:
-    assert decide(facts(disposition=1), NO_POLICY, now=NOW) is Decision.DUE
+def test_retry_now_overrides_a_manual_policy() -> None:
+    assert decide(make_state(disposition=Disposition.RETRY_NOW), NO_POLICY, now=NOW) is Decision.DUE
 
 
-def test_a_policy_without_recoveries_ends_at_once_as_it_says() -> None:
+def test_exhausted_policy_applies_its_final_action() -> None:
     throttled = policy_for("attempts_exhausted", 8, DEFAULT_POLICIES)
     invalid = policy_for("attempts_exhausted", 4, DEFAULT_POLICIES)
 
-    assert decide(facts(recovery_attempts=3), throttled, now=NOW) is Decision.GIVE_UP
-    assert decide(facts(next_recovery_at=None), invalid, now=NOW) is Decision.HOLD
+    assert decide(make_state(recovery_attempts=3), throttled, now=NOW) is Decision.GIVE_UP
+    assert decide(make_state(next_recovery_at=None), invalid, now=NOW) is Decision.HOLD
 
 
-WHEN = st.none() | st.sampled_from([EARLIER, NOW, LATER])
+TIMES = st.none() | st.sampled_from([EARLIER, NOW, LATER])
 
 
 @given(
     status=STATUSES,
     disposition=DISPOSITIONS,
     attempts=st.integers(0, 5),
-    at=WHEN,
-    quiet=WHEN,
+    due_at=TIMES,
+    muted_until=TIMES,
     policy=st.sampled_from((*DEFAULT_POLICIES, NO_POLICY)),
 )
 def test_every_decision_is_an_allowed_transition(
     status: RecoveryStatus,
     disposition: Disposition,
     attempts: int,
-    at: datetime | None,
-    quiet: datetime | None,
+    due_at: datetime | None,
+    muted_until: datetime | None,
     policy: Policy,
 ) -> None:
     letter = LetterState(
-        status=status, disposition=disposition, recovery_attempts=attempts, next_recovery_at=at, muted_until=quiet
+        status=status,
+        disposition=disposition,
+        recovery_attempts=attempts,
+        next_recovery_at=due_at,
+        muted_until=muted_until,
     )
     decision = decide(letter, policy, now=NOW)
 
-    does = {Decision.DUE: Event.SENT, Decision.HOLD: Event.HOLD, Decision.GIVE_UP: Event.GIVE_UP}
-    if decision in does:
-        assert next_status(status, does[decision]) is not None
+    events_by_decision = {Decision.DUE: Event.SENT, Decision.HOLD: Event.HOLD, Decision.GIVE_UP: Event.GIVE_UP}
+    if decision in events_by_decision:
+        assert next_status(status, events_by_decision[decision]) is not None
     if disposition is Disposition.HOLD_INDEFINITELY:
         assert decision in (Decision.HOLD, Decision.NEVER)

@@ -1,4 +1,4 @@
-"""Recovery of one dead letter: sent once, judged by the handler's success."""
+"""Recovering a single dead letter."""
 
 from uuid import uuid4
 
@@ -17,27 +17,27 @@ from tests.support.locking import run_concurrently
 
 @pytest.fixture
 def flaky(handlers):
-    """Register a handler that dies until `works` is set, and return its switch and its runs."""
-    state = {"works": False, "runs": []}
+    """Register a handler that fails until `works` is set. Return a dict with that flag and the calls."""
+    state = {"works": False, "calls": []}
 
     @handles("test.Flaky", max_attempts=1)
     def handler(message):
-        state["runs"].append(message.meta)
+        state["calls"].append(message.meta)
         if not state["works"]:
-            raise Terminal(f"death {len(state['runs'])}")
+            raise Terminal(f"failure {len(state['calls'])}")
 
     return state
 
 
-def die():
+def dead_letter_message():
     send("test.Flaky", {"order_id": "42"}, stream="order-42")
     drain()
     return DeadLetter.objects.get()
 
 
 @pytest.mark.django_db
-def test_recovered_means_handled_not_sent(flaky):
-    letter = die()
+def test_letter_is_recovered_only_after_the_handler_succeeds(flaky):
+    letter = dead_letter_message()
     flaky["works"] = True
 
     assert recover(letter.dead_letter_id, "ann") is RecoverResult.SENT
@@ -49,41 +49,41 @@ def test_recovered_means_handled_not_sent(flaky):
     letter.refresh_from_db()
     assert letter.recovery_status == RecoveryStatus.RECOVERED
     assert letter.recovered_at is not None
-    death = Occurrence.objects.get()
-    assert (death.recovery_actor, death.verdict) == ("ann", "recovered")
+    occurrence = Occurrence.objects.get()
+    assert (occurrence.recovery_actor, occurrence.verdict) == ("ann", "recovered")
 
 
 @pytest.mark.django_db
-def test_a_recovered_message_starts_a_new_life_with_attempts_zero(flaky):
-    letter = die()
+def test_recovery_starts_a_new_cycle(flaky):
+    letter = dead_letter_message()
     recover(letter.dead_letter_id, "ann")
     drain()
 
-    meta = flaky["runs"][-1]
+    meta = flaky["calls"][-1]
     assert (meta.attempts, meta.cycle, meta.dead_letter_id) == (1, 2, letter.dead_letter_id)
 
 
 @pytest.mark.django_db
-def test_a_second_death_reopens_the_same_letter_and_keeps_the_first(flaky):
-    letter = die()
+def test_second_failure_reopens_the_letter(flaky):
+    letter = dead_letter_message()
     recover(letter.dead_letter_id, "ann")
     drain()
 
-    again = DeadLetter.objects.get()
-    assert again.dead_letter_id == letter.dead_letter_id
-    assert (again.deaths, again.recovery_status, again.cycle) == (2, RecoveryStatus.PENDING, 2)
-    assert again.first_dead_lettered_at == letter.first_dead_lettered_at
+    reopened = DeadLetter.objects.get()
+    assert reopened.dead_letter_id == letter.dead_letter_id
+    assert (reopened.deaths, reopened.recovery_status, reopened.cycle) == (2, RecoveryStatus.PENDING, 2)
+    assert reopened.first_dead_lettered_at == letter.first_dead_lettered_at
     first, second = Occurrence.objects.order_by("number")
-    assert "death 1" in first.error_text
+    assert "failure 1" in first.error_text
     assert first.verdict == "failed_again"
-    assert "death 2" in second.error_text
+    assert "failure 2" in second.error_text
     assert second.verdict is None
 
 
 @pytest.mark.django_db
-def test_runs_under_recovery_are_logged_even_when_they_succeed(flaky, settings):
+def test_recovery_is_logged_even_when_logging_is_off(flaky, settings):
     settings.QUEUES = {**settings.QUEUES, "DELIVERY_LOG": "off"}
-    letter = die()
+    letter = dead_letter_message()
     flaky["works"] = True
     recover(letter.dead_letter_id, "ann")
     drain()
@@ -92,8 +92,8 @@ def test_runs_under_recovery_are_logged_even_when_they_succeed(flaky, settings):
 
 
 @pytest.mark.django_db
-def test_a_letter_that_is_recovering_recovered_or_unknown_is_not_sent_again(flaky):
-    letter = die()
+def test_letter_is_not_sent_twice(flaky):
+    letter = dead_letter_message()
     flaky["works"] = True
 
     assert recover(letter.dead_letter_id, "ann") is RecoverResult.SENT
@@ -105,8 +105,8 @@ def test_a_letter_that_is_recovering_recovered_or_unknown_is_not_sent_again(flak
 
 
 @pytest.mark.django_db
-def test_a_waiting_message_with_the_same_id_is_a_conflict_and_changes_nothing(flaky, sql):
-    letter = die()
+def test_queued_message_with_the_same_id_is_a_conflict(flaky, sql):
+    letter = dead_letter_message()
     sql("INSERT INTO wh_inbox (message_id, message_type, event_data) VALUES (%s, 'other', '{}')", letter.source_id)
 
     assert recover(letter.dead_letter_id, "ann") is RecoverResult.CONFLICT
@@ -117,8 +117,8 @@ def test_a_waiting_message_with_the_same_id_is_a_conflict_and_changes_nothing(fl
 
 
 @pytest.mark.django_db
-def test_the_same_id_dead_again_reopens_its_letter_even_without_a_recovery(flaky, sql):
-    letter = die()
+def test_resent_message_reopens_its_letter(flaky, sql):
+    letter = dead_letter_message()
     sql("INSERT INTO wh_inbox (message_id, message_type, event_data) VALUES (%s, 'test.Flaky', '{}')", letter.source_id)
     drain()
 
@@ -126,9 +126,9 @@ def test_the_same_id_dead_again_reopens_its_letter_even_without_a_recovery(flaky
 
 
 @pytest.mark.django_db
-def test_a_letter_of_an_adopted_database_without_a_source_row_is_recovered(handlers, sql):
-    seen = []
-    handles("old.Type")(lambda message: seen.append(message.payload))
+def test_letter_without_a_source_row_is_recovered(handlers, sql):
+    payloads = []
+    handles("old.Type")(lambda message: payloads.append(message.payload))
     sql(
         "INSERT INTO wh_dead_letters (dead_letter_id, source_table, source_id, message_type, envelope, failure_reason,"
         " attempts_when_dlq, generation) VALUES (gen_random_uuid(), 'wh_inbox', gen_random_uuid(), 'old.Type',"
@@ -139,28 +139,28 @@ def test_a_letter_of_an_adopted_database_without_a_source_row_is_recovered(handl
     assert recover(letter.dead_letter_id, "ann") is RecoverResult.SENT
     drain()
 
-    assert seen == [{"a": 1}]
+    assert payloads == [{"a": 1}]
     letter.refresh_from_db()
     assert letter.recovery_status == RecoveryStatus.RECOVERED
 
 
 @pytest.mark.django_db(transaction=True)
-def test_two_people_recovering_at_once_make_one_run_of_the_handler(flaky):
-    letter = die()
+def test_concurrent_recoveries_call_the_handler_once(flaky):
+    letter = dead_letter_message()
     flaky["works"] = True
-    flaky["runs"].clear()
+    flaky["calls"].clear()
 
-    answers = run_concurrently(
+    results = run_concurrently(
         *(lambda name=name: transaction.atomic(recover)(letter.dead_letter_id, name) for name in ("ann", "bob"))
     )
     drain()
 
-    assert sorted(answers) == [RecoverResult.RECOVERING, RecoverResult.SENT]
-    assert len(flaky["runs"]) == 1
+    assert sorted(results) == [RecoverResult.RECOVERING, RecoverResult.SENT]
+    assert len(flaky["calls"]) == 1
 
 
 @pytest.mark.django_db
-def test_a_recovered_message_takes_its_old_place_in_its_stream(handlers):
+def test_recovered_message_keeps_its_stream_position(handlers):
     order, broken = [], {"yes": True}
 
     @handles("test.Step")
@@ -184,8 +184,8 @@ def test_a_recovered_message_takes_its_old_place_in_its_stream(handlers):
     ("disposition", "status"),
     [(2, RecoveryStatus.HELD), (3, RecoveryStatus.PERMANENTLY_FAILED), (0, RecoveryStatus.PENDING)],
 )
-def test_what_a_person_decided_of_a_message_in_flight_wins_when_it_dies_again(flaky, disposition, status):
-    letter = die()
+def test_disposition_set_in_flight_applies_after_a_failure(flaky, disposition, status):
+    letter = dead_letter_message()
     recover(letter.dead_letter_id, "ann")
     set_disposition(letter.dead_letter_id, disposition)
     drain()
@@ -195,8 +195,8 @@ def test_what_a_person_decided_of_a_message_in_flight_wins_when_it_dies_again(fl
 
 
 @pytest.mark.django_db
-def test_a_handled_message_is_recovered_whatever_a_person_decided_meanwhile(flaky):
-    letter = die()
+def test_success_overrides_a_hold(flaky):
+    letter = dead_letter_message()
     flaky["works"] = True
     recover(letter.dead_letter_id, "ann")
     set_disposition(letter.dead_letter_id, 2)
@@ -207,7 +207,7 @@ def test_a_handled_message_is_recovered_whatever_a_person_decided_meanwhile(flak
 
 
 @pytest.mark.django_db
-def test_a_superseded_letter_is_not_settled(sql):
+def test_superseded_letter_is_not_settled(sql):
     letter = create_letter(status=RecoveryStatus.RECOVERING, superseded_by=uuid4())
 
     assert sql("SELECT deadletters_settle_recovered(%s) AS n", [letter.pk]) == [{"n": 0}]
@@ -223,7 +223,7 @@ def test_a_superseded_letter_is_not_settled(sql):
         (RuntimeError("x"), FailureReason.MAX_ATTEMPTS_EXCEEDED),
     ],
 )
-def test_the_classified_reason_crosses_and_not_always_the_spent_budget(handlers, error, reason):
+def test_letter_stores_the_classified_reason(handlers, error, reason):
     @handles("test.Fails", max_attempts=1)
     def fails(message):
         raise error
@@ -248,7 +248,7 @@ def test_the_classified_reason_crosses_and_not_always_the_spent_budget(handlers,
         ("superseded_by = gen_random_uuid()", False),
     ],
 )
-def test_what_the_schedule_looks_at(change, is_due, sql):
+def test_due_letters_query(change, is_due, sql):
     create_letter()
     sql("UPDATE wh_dead_letters SET next_recovery_at = now() - interval '1 second'")
     if change:

@@ -1,4 +1,4 @@
-"""The schedule on real rows: what is due goes into one run, what is not leaves the range of what is due."""
+"""Which letters the scheduler recovers, postpones, holds or gives up."""
 
 from datetime import timedelta
 from uuid import uuid4
@@ -9,7 +9,17 @@ from django.utils import timezone
 from deadletters.filters.selection import Letters
 from deadletters.groups import rollup
 from deadletters.letters import services
-from deadletters.models import DeadLetter, FailureGroup, Generation, RecoveryItem, RecoveryPolicy, RecoveryRun, RunState
+from deadletters.models import (
+    DeadLetter,
+    Disposition,
+    FailureGroup,
+    Generation,
+    RecoveryItem,
+    RecoveryPolicy,
+    RecoveryRun,
+    RecoveryStatus,
+    RunState,
+)
 from deadletters.recovery import services as runs
 from deadletters.recovery.dispatcher import dispatch_runs
 from queues.core.registry import handles
@@ -20,7 +30,7 @@ from tests.support.scheduling import create_due_letter, id_set, refreshed, scan,
 pytestmark = pytest.mark.django_db
 
 
-def test_what_is_due_goes_into_one_run_that_is_sent(handlers):
+def test_due_letters_are_recovered_in_one_run(handlers):
     @handles("test.N")
     def handle(message): ...
 
@@ -42,14 +52,14 @@ def test_what_is_due_goes_into_one_run_that_is_sent(handlers):
     [
         {"next_recovery_at": None},
         {"next_recovery_at": timezone.now() + timedelta(hours=1)},
-        {"status": 2},
-        {"status": 4},
-        {"status": 1},
-        {"status": 3},
+        {"status": RecoveryStatus.HELD},
+        {"status": RecoveryStatus.PERMANENTLY_FAILED},
+        {"status": RecoveryStatus.RECOVERING},
+        {"status": RecoveryStatus.RECOVERED},
     ],
     ids=["unscheduled", "later", "held", "given up", "in flight", "recovered"],
 )
-def test_what_is_not_due_is_not_even_looked_at(fields):
+def test_letters_that_are_not_due_are_not_scanned(fields):
     create_due_letter(**fields)
 
     assert scan() == 0
@@ -62,20 +72,20 @@ def test_what_is_not_due_is_not_even_looked_at(fields):
         ({"failure_reason": 4}, 2, 0),
         ({"failure_reason": 8, "recovery_attempts": 3}, 4, 0),
         ({"recovery_attempts": 1}, 2, 0),
-        ({"operator_disposition": 2}, 2, 2),
-        ({"operator_disposition": 3}, 4, 3),
+        ({"operator_disposition": Disposition.HOLD_INDEFINITELY}, 2, 2),
+        ({"operator_disposition": Disposition.MARK_PERMANENTLY_FAILED}, 4, 3),
         ({"cause": "terminal"}, 0, 0),
         ({"cause": "of_the_future"}, 0, 0),
         ({"source_table": "other_queue"}, 0, 0),
-        ({"source_table": "other_queue", "operator_disposition": 1}, 0, 1),
+        ({"source_table": "other_queue", "operator_disposition": Disposition.RETRY_NOW}, 0, 1),
         ({"cause": None, "failure_reason": 6}, 0, 0),
     ],
     ids=[
         "not valid",
-        "throttled, spent",
-        "any, spent",
-        "person's hold",
-        "person's end",
+        "throttled, exhausted",
+        "any, exhausted",
+        "operator hold",
+        "operator gave up",
         "never",
         "unknown",
         "foreign",
@@ -83,7 +93,7 @@ def test_what_is_not_due_is_not_even_looked_at(fields):
         "lost",
     ],
 )
-def test_what_is_due_but_not_to_be_recovered_ends_as_its_policy_or_a_person_says(fields, status, disposition):
+def test_unrecoverable_letter_leaves_the_schedule(fields, status, disposition):
     letter = create_due_letter(**fields)
 
     assert scan() == 1
@@ -94,7 +104,7 @@ def test_what_is_due_but_not_to_be_recovered_ends_as_its_policy_or_a_person_says
     assert letter.next_recovery_at is None
 
 
-def test_a_letter_of_an_adopted_database_without_a_cause_has_its_reason_s_policy():
+def test_letter_without_a_cause_uses_its_reason():
     letter = create_due_letter(cause=None, failure_reason=8)
     DeadLetter.objects.filter(pk=letter.pk).update(cause=None)
 
@@ -103,7 +113,7 @@ def test_a_letter_of_an_adopted_database_without_a_cause_has_its_reason_s_policy
     assert scheduled_letter_ids() == [id_set(letter)]
 
 
-def test_a_policy_edited_since_the_death_decides():
+def test_current_policy_is_used():
     letter = create_due_letter(recovery_attempts=1)
     RecoveryPolicy.objects.filter(cause="attempts_exhausted", failure_reason=None).update(max_recoveries=2)
 
@@ -113,24 +123,24 @@ def test_a_policy_edited_since_the_death_decides():
 
 
 @pytest.mark.parametrize("fields", [{"cause": "terminal"}, {"recovery_attempts": 9}, {"failure_reason": 4}])
-def test_retry_now_goes_at_once_whatever_the_policy_says_and_costs_no_automatic_recovery(ann, fields):
+def test_retry_now_bypasses_the_policy(ann, fields):
     letter = create_due_letter(next_recovery_at=None, **fields)
-    services.change_letter(dead_letter_id=letter.pk, user=ann, changes={"operator_disposition": 1})
+    services.change_letter(dead_letter_id=letter.pk, user=ann, changes={"operator_disposition": Disposition.RETRY_NOW})
 
     scan()
     dispatch_runs(30)
 
     assert scheduled_letter_ids() == [id_set(letter)]
-    assert refreshed(letter).recovery_status == 1
+    assert refreshed(letter).recovery_status == RecoveryStatus.RECOVERING
     assert (letter.operator_disposition, letter.recovery_attempts) == (0, fields.get("recovery_attempts", 0))
 
 
-@pytest.mark.parametrize("of", ["letter", "group"])
-def test_what_is_quiet_until_a_time_is_looked_at_again_then(of):
+@pytest.mark.parametrize("target", ["letter", "group"])
+def test_muted_letter_is_postponed(target):
     until = timezone.now() + timedelta(days=3)
-    letter = create_due_letter(muted_until=until if of == "letter" else None)
+    letter = create_due_letter(muted_until=until if target == "letter" else None)
     rollup.roll_up()
-    if of == "group":
+    if target == "group":
         FailureGroup.objects.update(muted_until=until)
 
     scan()
@@ -139,13 +149,13 @@ def test_what_is_quiet_until_a_time_is_looked_at_again_then(of):
     assert refreshed(letter).next_recovery_at == until
 
 
-@pytest.mark.parametrize("of", ["letter", "group", "fix"])
-def test_what_waits_for_a_build_waits_until_a_worker_reports_it(of):
-    letter = create_due_letter(muted_until_generation="build-9" if of == "letter" else None)
+@pytest.mark.parametrize("target", ["letter", "group", "fix"])
+def test_letter_waits_for_its_build(target):
+    letter = create_due_letter(muted_until_generation="build-9" if target == "letter" else None)
     rollup.roll_up()
-    if of == "group":
+    if target == "group":
         FailureGroup.objects.update(muted_until_generation="build-9")
-    if of == "fix":
+    if target == "fix":
         FailureGroup.objects.update(state="fixed", fixed_in_generation="build-9")
 
     scan()
@@ -159,10 +169,10 @@ def test_what_waits_for_a_build_waits_until_a_worker_reports_it(of):
     assert scheduled_letter_ids() == [id_set(letter)]
 
 
-def test_a_letter_whose_group_was_held_meanwhile_is_held_and_not_sent():
+def test_letter_inherits_a_group_hold():
     letter = create_due_letter()
     rollup.roll_up()
-    FailureGroup.objects.update(operator_disposition=2, held_at=timezone.now())
+    FailureGroup.objects.update(operator_disposition=Disposition.HOLD_INDEFINITELY, held_at=timezone.now())
 
     scan()
 
@@ -170,7 +180,7 @@ def test_a_letter_whose_group_was_held_meanwhile_is_held_and_not_sent():
     assert (refreshed(letter).recovery_status, letter.held_by_group) == (2, FailureGroup.objects.get().pk)
 
 
-def test_a_letter_that_waits_in_a_person_s_run_is_left_to_that(ann):
+def test_letter_in_an_active_run_is_postponed(ann):
     letter = create_due_letter()
     run_id = runs.prepare(user=ann, scope=Letters(ids=[letter.pk]))
     RecoveryRun.objects.filter(pk=run_id).update(state=RunState.PAUSED, starts_at=timezone.now())
@@ -181,7 +191,7 @@ def test_a_letter_that_waits_in_a_person_s_run_is_left_to_that(ann):
     assert refreshed(letter).next_recovery_at > timezone.now() + timedelta(minutes=20)
 
 
-def test_a_run_that_waits_for_its_start_holds_the_schedule_up_from_nothing(ann):
+def test_unstarted_run_does_not_postpone_a_letter(ann):
     letter = create_due_letter()
     runs.prepare(user=ann, scope=Letters(ids=[letter.pk]))
 
@@ -190,7 +200,7 @@ def test_a_run_that_waits_for_its_start_holds_the_schedule_up_from_nothing(ann):
     assert scheduled_letter_ids() == [id_set(letter)]
 
 
-def test_what_a_run_of_the_schedule_could_not_send_is_looked_at_again_later():
+def test_skipped_letter_is_checked_again_later():
     letter = create_due_letter()
     insert_row("wh_inbox", message_id=letter.source_id)
 
@@ -204,7 +214,7 @@ def test_what_a_run_of_the_schedule_could_not_send_is_looked_at_again_later():
     assert letter.recovery_attempts == 0
 
 
-def test_a_policy_s_end_lets_the_stream_run_on_that_waits_behind_the_letter(sql):
+def test_giving_up_unblocks_the_stream(sql):
     stream = uuid4()
     letter = create_due_letter(failure_reason=8, recovery_attempts=3, stream_id=stream)
     sql(
@@ -215,5 +225,5 @@ def test_a_policy_s_end_lets_the_stream_run_on_that_waits_behind_the_letter(sql)
 
     scan()
 
-    assert refreshed(letter).recovery_status == 4
+    assert refreshed(letter).recovery_status == RecoveryStatus.PERMANENTLY_FAILED
     assert sql("SELECT held_by FROM wh_streams") == [{"held_by": None}]

@@ -1,0 +1,170 @@
+"""Which letters are eligible for a replay on a new build."""
+
+from datetime import timedelta
+from uuid import uuid4
+
+import pytest
+from django.utils import timezone
+
+from deadletters.models import (
+    DeadLetter,
+    Disposition,
+    FailureGroup,
+    Generation,
+    GroupFingerprint,
+    RecoveryPolicy,
+    RecoveryStatus,
+)
+from deadletters.recovery.queries import replays
+from tests.support.factories import create_letter
+
+pytestmark = pytest.mark.django_db
+
+TYPE = "shop.PlaceOrder"
+OLD, NEW = "build-1", "build-2"
+FINGERPRINT = "00000000000000aa"
+
+
+@pytest.fixture
+def group() -> FailureGroup:
+    """Create a group, and register an old and a new build."""
+    group = FailureGroup.objects.create(group_id=uuid4(), title="ValueError")
+    GroupFingerprint.objects.create(fingerprint=FINGERPRINT, version=2, group=group)
+    Generation.objects.create(service="shop", build=OLD, types=[TYPE], perspectives=["totals"])
+    Generation.objects.create(service="shop", build=NEW, types=[TYPE], perspectives=["totals"])
+    return group
+
+
+def create_group_letter(**fields) -> DeadLetter:
+    return create_letter(
+        **{"error_fingerprint": FINGERPRINT, "error_fingerprint_version": 2, "generation": OLD, **fields}
+    )
+
+
+def is_replayed(group: FailureGroup, build: str = NEW) -> bool:
+    by_group = replays.groups_to_replay(build, None, 100)[0]
+    eligible = replays.replayable_letters(group.group_id, build).exists()
+    assert eligible == (group.group_id in by_group)
+    return eligible
+
+
+def test_open_letter_from_an_old_build_is_eligible(group):
+    letter = create_group_letter()
+
+    assert list(replays.replayable_letters(group.group_id, NEW)) == [letter]
+    assert is_replayed(group)
+
+
+LATER, BEFORE = timezone.now() + timedelta(days=1), timezone.now() - timedelta(days=1)
+LETTERS = {
+    "held by its policy": ({"status": RecoveryStatus.HELD}, True),
+    "held by an operator": (
+        {"status": RecoveryStatus.HELD, "operator_disposition": Disposition.HOLD_INDEFINITELY},
+        False,
+    ),
+    "hold pending": ({"operator_disposition": Disposition.HOLD_INDEFINITELY}, False),
+    "to be retried now": ({"operator_disposition": Disposition.RETRY_NOW}, True),
+    "being recovered": ({"status": RecoveryStatus.RECOVERING}, False),
+    "recovered": ({"status": RecoveryStatus.RECOVERED}, False),
+    "given up": (
+        {"status": RecoveryStatus.PERMANENTLY_FAILED, "operator_disposition": Disposition.MARK_PERMANENTLY_FAILED},
+        False,
+    ),
+    "given up by its policy": ({"status": RecoveryStatus.PERMANENTLY_FAILED}, False),
+    "tried on this build": ({"retried_on_generations": [NEW]}, False),
+    "tried on another build": ({"retried_on_generations": [OLD, "build-0"]}, True),
+    "failed on this build": ({"generation": NEW}, False),
+    "without any automatic recovery left": ({"recovery_attempts": 99}, True),
+    "muted": ({"muted_until": LATER}, False),
+    "mute expired": ({"muted_until": BEFORE}, True),
+    "muted until another build": ({"muted_until_generation": "build-3"}, False),
+    "muted until this build": ({"muted_until_generation": NEW}, True),
+    "muted until no build": ({"muted_until_generation": ""}, True),
+    "type that the build does not handle": ({"message_type": "shop.Other"}, False),
+    "perspective event": ({"source_table": "wh_perspective_events", "perspective_name": "totals"}, True),
+    "unknown perspective": ({"source_table": "wh_perspective_events", "perspective_name": "search"}, False),
+    "outbox": ({"source_table": "wh_outbox", "message_type": "shop.Any"}, True),
+    "broker": ({"source_table": "broker"}, True),
+    "terminal": ({"cause": "terminal"}, False),
+    "lost worker": ({"cause": "worker_lost"}, False),
+    "no cause": ({"cause": None}, True),
+    "no cause, lease expired": ({"cause": None, "failure_reason": 6}, False),
+}
+
+
+@pytest.mark.parametrize(("fields", "expected"), LETTERS.values(), ids=LETTERS.keys())
+def test_eligibility_by_letter_state(group, fields, expected):
+    create_group_letter(**fields)
+
+    assert is_replayed(group) is expected
+
+
+def test_earlier_failure_on_the_same_build_is_ineligible(group):
+    letter = create_group_letter(deaths=2)
+    letter.occurrences.filter(number=1).update(generation=NEW)
+
+    assert not is_replayed(group)
+
+
+def test_outbox_letter_belongs_to_its_own_service(group):
+    Generation.objects.create(service="bank", build="bank-7")
+    create_group_letter(source_table="wh_outbox", generation="bank-7")
+    assert not is_replayed(group)
+
+    Generation.objects.create(service="bank", build=NEW)
+    assert is_replayed(group)
+
+
+GROUPS = {
+    "fixed in this build": ({"state": "fixed", "fixed_in_generation": NEW}, True, True),
+    "fixed in another build": ({"state": "fixed", "fixed_in_generation": "build-3"}, False, False),
+    "regressed after a fix": ({"state": "regressed", "fixed_in_generation": NEW}, True, False),
+    "held": ({"state": "held"}, False, False),
+    "held by disposition": ({"operator_disposition": Disposition.HOLD_INDEFINITELY, "held_at": BEFORE}, False, False),
+    "muted": ({"muted_until": LATER}, False, False),
+    "muted until another build": ({"muted_until_generation": "build-3"}, False, False),
+    "muted until this build": ({"muted_until_generation": NEW}, True, False),
+    "muted until a higher count": ({"muted_until_count": 3}, False, False),
+    "muted until the current count": ({"muted_until_count": 2}, True, False),
+}
+
+
+@pytest.mark.parametrize(("fields", "transient", "terminal"), GROUPS.values(), ids=GROUPS.keys())
+def test_eligibility_by_group_state(group, fields, transient, terminal):
+    FailureGroup.objects.filter(pk=group.pk).update(**fields)
+    by_cause = {create_group_letter(cause=cause).pk: cause for cause in ("attempts_exhausted", "terminal")}
+
+    eligible = {by_cause[pk] for pk in replays.replayable_letters(group.group_id, NEW).values_list("pk", flat=True)}
+
+    assert eligible == {
+        name for name, is_expected in (("attempts_exhausted", transient), ("terminal", terminal)) if is_expected
+    }
+
+
+def test_letter_with_a_manual_policy_is_ineligible(group):
+    create_group_letter()
+    assert is_replayed(group)
+
+    RecoveryPolicy.objects.filter(cause="attempts_exhausted").update(is_automatic=False)
+    assert not is_replayed(group)
+
+
+def test_unknown_group_or_build_has_no_letters(group):
+    create_group_letter()
+
+    assert not replays.replayable_letters(uuid4(), NEW).exists()
+    assert not is_replayed(group, "build-9")
+
+
+def test_groups_are_paginated(group):
+    create_group_letter()
+    for number in range(4):
+        other = FailureGroup.objects.create(group_id=uuid4())
+        GroupFingerprint.objects.create(fingerprint=f"{number:016}", version=2, group=other)
+
+    first, cursor = replays.groups_to_replay(NEW, None, 2)
+    second, cursor = replays.groups_to_replay(NEW, cursor, 2)
+    third, cursor = replays.groups_to_replay(NEW, cursor, 2)
+
+    assert [*first, *second, *third] == [group.pk]
+    assert cursor is None
