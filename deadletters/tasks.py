@@ -1,6 +1,9 @@
 """Celery tasks. All state is in the database, so each task is safe to repeat or interrupt."""
 
+from typing import Any
+
 from celery import shared_task
+from django.dispatch import receiver
 
 from deadletters.core.wakeups import DISPATCHER, SCHEDULER
 from deadletters.groups import refingerprint, rollup
@@ -8,6 +11,7 @@ from deadletters.policies import apply
 from deadletters.recovery import builds, dispatcher, scheduler, timeouts
 from queues import wakeups
 from queues.conf import conf
+from queues.tasks import worker_busy
 
 
 @shared_task(name="deadletters.roll_up_counts", ignore_result=True)
@@ -48,3 +52,11 @@ def recover_due() -> None:
     recovered = scheduler.recover_due(seconds=conf().drain_seconds)
     if updated.has_more or recovered.has_more:
         wakeups.send(SCHEDULER)
+
+
+@receiver(worker_busy)
+def work_beside_drain(*, celery_queues: set[str], **_: Any) -> None:
+    """Keep recovery runs and the dashboard's counts moving while slow handlers occupy every worker process."""
+    if DISPATCHER.queue in celery_queues:
+        dispatcher.dispatch_runs(seconds=1)
+        roll_up_counts.run()

@@ -33,8 +33,8 @@ def create_periodic_tasks() -> None:
     interval, inbox_queue = conf().poll_interval_seconds, CELERY_QUEUES[INBOX]
     for source, queue in CELERY_QUEUES.items():
         create_periodic_task(f"queues: poll {queue}", DRAIN_TASK, seconds=interval, args=[source], queue=queue)
-    create_periodic_task("queues: roll up counters", "queues.fold_counters", seconds=interval, queue=inbox_queue)
-    create_periodic_task("queues: cleanup", "queues.keep_house", seconds=3600, queue=inbox_queue)
+    create_periodic_task("queues: roll up counters", "queues.roll_up_counters", seconds=interval, queue=inbox_queue)
+    create_periodic_task("queues: cleanup", "queues.cleanup", seconds=3600, queue=inbox_queue)
 
 
 def create_periodic_task(name: str, task: str, *, seconds: float, queue: str, args: Sequence[str] = ()) -> None:

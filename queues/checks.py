@@ -40,7 +40,7 @@ def check_schedule(**_: Any) -> list[CheckMessage]:
         'Add "django_celery_beat" to INSTALLED_APPS, migrate, and run Celery beat with its DatabaseScheduler.'
         f" To use another scheduler, run {DRAIN_TASK} for each source ({routes})"
         f" every {conf().poll_interval_seconds:g} seconds. On the {CELERY_QUEUES[INBOX]} queue,"
-        " run queues.fold_counters at the same interval and queues.keep_house hourly."
+        " run queues.roll_up_counters at the same interval and queues.cleanup hourly."
         ' Then add "queues.W002" to SILENCED_SYSTEM_CHECKS.'
     )
     return [checks.Warning(message, hint=hint, id="queues.W002")]

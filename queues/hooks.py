@@ -17,20 +17,22 @@ from queues.models import DeadLetterSubscription
 
 
 def parse_dead_letter(message: Message) -> DeadLetter:
-    """Convert a hook message to the argument of its hook. The original payload is loaded on first access.
+    """Convert a hook message to the argument of its hook.
 
     Raises:
         PayloadUnreadable: The message does not describe a dead letter.
     """
-    return parse_hook_message(message, read=_read_body, limits=conf().payload_limits())
 
+    def get_body(_dead_letter_id: UUID) -> StoredBody:
+        if body is None:
+            raise DeadLetterPurged
+        return body
 
-def _read_body(dead_letter_id: UUID) -> StoredBody:
+    letter = parse_hook_message(message, read=get_body, limits=conf().payload_limits())
+    # The body is loaded in advance, because an async hook cannot query the database from a property.
     store = dead_letter_store()
-    body = store.read(dead_letter_id) if store else None
-    if body is None:
-        raise DeadLetterPurged
-    return body
+    body = store.read(letter.id) if store else None
+    return letter
 
 
 def wake() -> None:

@@ -14,9 +14,9 @@ from deadletters.core import permissions
 from deadletters.core.exceptions import AlreadyPaused, field_error
 from deadletters.letters.services import changes
 from queues import wakeups
-from queues.core.sources import PERSPECTIVES, SOURCES, Queue
+from queues.core.sources import SOURCES
 from queues.core.text import make_storable
-from queues.models import CircuitState, Destination, PauseKind, PerspectiveSubscription, Source, SourcePause
+from queues.models import CircuitState, Destination, PauseKind, Source, SourcePause
 from queues.store import controls
 
 KINDS: Mapping[str, Sequence[str]] = {
@@ -94,7 +94,6 @@ def resume(*, pause_id: int, user: Any, reason: str = "") -> SourcePause:
     actor = authorize(user, permissions.TRIAGE)
     source_pause = SourcePause.objects.select_for_update().get(pk=pause_id)
     SourcePause.objects.filter(pk=pause_id).delete()
-    controls.reschedule_streams(_get_affected_queues(source_pause))
     log.record(actor=actor, action="resume", before=describe(source_pause), reason=_clean_reason(reason))
     wakeups.wake(source_pause.source)
     return source_pause
@@ -113,7 +112,6 @@ def try_destination(*, name: str, user: Any, reason: str = "") -> bool:
     if destination.state == CircuitState.CLOSED:
         return False
     Destination.objects.filter(pk=destination.pk).update(retry_at=Now(), changed_at=Now())
-    controls.reschedule_streams([Source.OUTBOX], destination.retry_at)
     before = {"destination": name, "retry_at": destination.retry_at and destination.retry_at.isoformat()}
     log.record(
         actor=actor, action="try_destination", before=before, after={"destination": name}, reason=_clean_reason(reason)
@@ -161,13 +159,3 @@ def _check_until(until: datetime | None) -> None:
 
 def _clean_reason(reason: str) -> str:
     return " ".join(make_storable(reason).split())[:MAX_REASON_LENGTH]
-
-
-def _get_affected_queues(source_pause: SourcePause) -> list[str]:
-    """Return the names of the queues that a pause covers."""
-    if source_pause.source != PERSPECTIVES:
-        return [source_pause.source]
-    if source_pause.kind == PauseKind.TYPE:
-        return [Queue(source=PERSPECTIVES, perspective=source_pause.value).name]
-    perspectives = PerspectiveSubscription.objects.values_list("perspective_name", flat=True).distinct()
-    return [Queue(source=PERSPECTIVES, perspective=name).name for name in perspectives[:MAX_PERSPECTIVES]]

@@ -34,6 +34,8 @@ _WHY = {
     "delayed": gettext_noop("as its handler asked"),
     "failure": gettext_noop("after a failure"),
     "worker_lost": gettext_noop("after a lost worker"),
+    "unconfirmed": gettext_noop("unconfirmed"),
+    "late": gettext_noop("finished after its lease was lost"),
     "released": gettext_noop("given back, not counted"),
 }
 _CIRCUITS = {

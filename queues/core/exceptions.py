@@ -34,19 +34,8 @@ class HandlerConflict(QueuesError):
         self.name, self.first, self.second = name, first, second
 
 
-class Unhandled(QueuesError):
-    """This process has no handler for the message."""
-
-
 class DeadLetterPurged(QueuesError):
     """The dead letter has been purged."""
-
-
-class EventMissing(QueuesError):
-    """The event is not in the event store."""
-
-    def __init__(self, event_id: object) -> None:
-        super().__init__(f"The event {event_id} is not in the event store.")
 
 
 class NoRoute(QueuesError):
@@ -116,5 +105,16 @@ class InvalidSetting(QueuesError):
         self.name, self.value, self.expected = name, value, expected
 
 
-class ClaimLost(QueuesError):
+class LeaseLost(QueuesError):
     """The lease was lost: another drainer or an operator has taken over the message."""
+
+
+class TimeLimitExceeded(QueuesError):
+    """A handler did not finish within its time limit."""
+
+    def __init__(self, seconds: float) -> None:
+        super().__init__(f"The handler did not finish within its time limit of {seconds:g} seconds.")
+
+
+class TransactionMisuse(QueuesError):
+    """A handler ended the drainer's transaction, or left one of its own open."""

@@ -1,9 +1,11 @@
-"""What a handler may say by what it raises, and what that comes to under a budget."""
+"""Decide what follows an attempt, from the exception that the handler raised and the retry limits."""
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
 from enum import IntEnum, StrEnum
+from itertools import product
 
 from queues.core.exceptions import InvalidSetting
 from queues.core.failures.chain import WrapperError, walk
@@ -11,14 +13,14 @@ from queues.core.introspect import safe_isinstance
 from queues.core.text import safe_str
 
 MAX_WAIT = timedelta(days=36_525)
-"""A hundred years: the longest wait asked for that is kept, since a database's times end."""
+"""The longest delay, 100 years. Longer ones are shortened so that the due time stays a valid timestamp."""
 
 NO_LIMIT = -1
-"""`max_attempts` and `max_delays` of a stored message without a limit; NULL there means unset."""
+"""In the `max_attempts` and `max_delays` columns, this means no limit. NULL means that the default applies."""
 
 
 class FailureReason(IntEnum):
-    """Why a message failed, as the source system numbers it."""
+    """Why a message failed. The numbers are those of Whizbang, whose tables the `wh_*` tables mirror."""
 
     NONE = 0
     TRANSPORT_NOT_READY = 1
@@ -55,7 +57,7 @@ class Cause(StrEnum):
 
 
 class OutcomeKind(StrEnum):
-    """What the delivery log says of one event of a message."""
+    """The outcome of a delivery log entry."""
 
     SUCCESS = "success"
     FAILURE = "failure"
@@ -63,6 +65,11 @@ class OutcomeKind(StrEnum):
     DELAYED = "delayed"
     WORKER_LOST = "worker_lost"
     RELEASED = "released"
+    """The attempt does not count towards the limit, for example because the destination was unreachable."""
+    UNCONFIRMED = "unconfirmed"
+    """The attempt may have taken effect, but that could not be confirmed or recorded. It counts as failed."""
+    LATE = "late"
+    """The attempt finished after its lease was lost, so its result was discarded."""
 
 
 @dataclass(frozen=True)
@@ -73,9 +80,10 @@ class Skipped:
 
 
 class Terminal(WrapperError):
-    """Raised by a handler: the message can never succeed. Takes the cause, or a sentence.
+    """Raise this from a handler to dead-letter the message without further attempts.
 
-    A cause that is an exception counts with its subjects, detail and class, also under `raise Terminal(x) from y`.
+    Args:
+        cause: An error message, or an exception whose class, subjects and details are stored with the dead letter.
     """
 
     def __init__(self, cause: BaseException | str) -> None:
@@ -88,27 +96,29 @@ class Terminal(WrapperError):
 
 
 class Delay(Exception):
-    """Raised by a handler: not yet, run me again after `by` (a number: seconds). No failure, burns no attempt.
+    """Raise this from a handler to run the message again later. It counts towards `max_delays`, not `max_attempts`.
 
-    `by` is kept between nothing (the next poll) and MAX_WAIT.
+    Args:
+        by: A timedelta or a number of seconds. It is clamped to between zero and 100 years.
+        reason: Shown in the delivery log.
     """
 
     def __init__(self, by: timedelta | float, reason: str = "") -> None:
-        asked = by if isinstance(by, timedelta) else timedelta(seconds=max(min(by, MAX_WAIT.total_seconds()), 0))
-        self.by = max(min(asked, MAX_WAIT), timedelta(0))
-        super().__init__(reason or f"asked to run again after {self.by}")
+        requested = by if isinstance(by, timedelta) else timedelta(seconds=max(min(by, MAX_WAIT.total_seconds()), 0))
+        self.by = max(min(requested, MAX_WAIT), timedelta(0))
+        super().__init__(reason or f"Delayed by {self.by}")
 
 
 @dataclass(frozen=True, kw_only=True)
 class Classification:
-    """A classifier's word on one exception."""
+    """A classifier's result. A permanent error is dead-lettered without further attempts."""
 
     permanent: bool
     reason: FailureReason
 
 
 Classifier = Callable[[BaseException], Classification | None]
-"""Looks at one exception, not at its chain; None = it does not know this one."""
+"""Classifies one exception, ignoring its causes. Returns None if it does not recognise the exception."""
 
 
 class ErrorAction(StrEnum):
@@ -119,121 +129,98 @@ class ErrorAction(StrEnum):
 
 @dataclass(frozen=True, kw_only=True)
 class ErrorHandling:
-    """How a raised exception is to be taken, before any budget."""
+    """The action that an exception calls for, before the retry limits are applied."""
 
-    verdict: ErrorAction
+    action: ErrorAction
     reason: FailureReason = FailureReason.UNKNOWN
     delay: timedelta | None = None
 
 
-def classify_error(exc: BaseException, classifiers: Sequence[Classifier]) -> ErrorHandling:
-    """Walk the whole chain: a Delay anywhere wins, then a Terminal, then the first classification, then retry.
+def classify_error(error: BaseException, classifiers: Sequence[Classifier]) -> ErrorHandling:
+    """Choose the action for an exception and its chain of causes.
 
-    Classifiers are asked about the outermost exception first; one that raises does not know.
+    A `Delay` anywhere in the chain takes precedence, then a `Terminal`, then the first classification, starting from
+    the outermost exception. Anything else is retried.
     """
-    chain = list(walk(exc))
-    for node in chain:
-        if safe_isinstance(node, Delay):
-            return ErrorHandling(verdict=ErrorAction.DELAY, delay=node.by)
-    known = _classify(chain, classifiers)
-    terminal = any(safe_isinstance(node, Terminal) for node in chain) or (known is not None and known.permanent)
-    reason = known.reason if known else FailureReason.UNKNOWN
-    return ErrorHandling(verdict=ErrorAction.TERMINAL if terminal else ErrorAction.RETRY, reason=reason)
+    chain = list(walk(error))
+    for exception in chain:
+        if safe_isinstance(exception, Delay):
+            return ErrorHandling(action=ErrorAction.DELAY, delay=exception.by)
 
-
-def _classify(chain: Sequence[BaseException], classifiers: Sequence[Classifier]) -> Classification | None:
-    found = (_ask(classify, node) for node in chain for classify in classifiers)
-    return next((classification for classification in found if classification is not None), None)
-
-
-def _ask(classify: Classifier, node: BaseException) -> Classification | None:
-    try:
-        word = classify(node)
-    except Exception:  # a classifier's fault must not keep the failure itself from being recorded
-        return None
-    return word if safe_isinstance(word, Classification) else None
+    is_terminal = any(safe_isinstance(exception, Terminal) for exception in chain)
+    reason = FailureReason.UNKNOWN
+    for exception, classifier in product(chain, classifiers):
+        # A broken classifier must not prevent the failure from being recorded.
+        with suppress(Exception):
+            classification = classifier(exception)
+            if safe_isinstance(classification, Classification):
+                is_terminal, reason = is_terminal or classification.permanent, classification.reason
+                break
+    return ErrorHandling(action=ErrorAction.TERMINAL if is_terminal else ErrorAction.RETRY, reason=reason)
 
 
 @dataclass(frozen=True, kw_only=True)
 class RetryLimits:
-    """How many failing runs and how many delays a message may have; None = no limit."""
+    """The number of failed attempts and of delays that a message is allowed. None means no limit."""
 
     max_attempts: int | None
     max_delays: int | None
 
     def __post_init__(self) -> None:
-        _check_cap("MAX_ATTEMPTS", self.max_attempts, least=1)
-        _check_cap("MAX_DELAYS", self.max_delays, least=0)
+        for name, value, minimum in (("MAX_ATTEMPTS", self.max_attempts, 1), ("MAX_DELAYS", self.max_delays, 0)):
+            if value is not None and (isinstance(value, bool) or not isinstance(value, int) or value < minimum):
+                raise InvalidSetting(name, value, f"an integer of at least {minimum}, or None for no limit")
 
     def clamped(
         self, row_max_attempts: int | None, row_max_delays: int | None, floor: int | None, ceiling: int | None
     ) -> "RetryLimits":
-        """Return the budget of one message: its own caps where set (-1 = no limit), attempts within the bounds."""
-        if row_max_attempts is row_max_delays is floor is ceiling is None:
-            return self  # as for most messages
-        return RetryLimits(
-            max_attempts=_within(_own(row_max_attempts, self.max_attempts), floor, ceiling),
-            max_delays=_own(row_max_delays, self.max_delays),
-        )
-
-
-def _check_cap(name: str, cap: object, *, least: int) -> None:
-    if cap is None:
-        return
-    if isinstance(cap, bool) or not isinstance(cap, int) or cap < least:
-        raise InvalidSetting(name, cap, f"a whole number from {least}, or None for no limit")
-
-
-def _own(stored: int | None, default: int | None) -> int | None:
-    if stored is None:
-        return default
-    return None if stored == NO_LIMIT else stored
-
-
-def _within(attempts: int | None, floor: int | None, ceiling: int | None) -> int | None:
-    if attempts is None:
-        return ceiling
-    raised = attempts if floor is None else max(attempts, floor)
-    return raised if ceiling is None else min(raised, ceiling)
+        """Override these limits with those stored on a message, and keep the attempts between floor and ceiling."""
+        max_attempts, max_delays = self.max_attempts, self.max_delays
+        if row_max_attempts is not None:
+            max_attempts = None if row_max_attempts == NO_LIMIT else row_max_attempts
+        if row_max_delays is not None:
+            max_delays = None if row_max_delays == NO_LIMIT else row_max_delays
+        if floor is not None and max_attempts is not None:
+            max_attempts = max(max_attempts, floor)
+        if ceiling is not None:
+            max_attempts = ceiling if max_attempts is None else min(max_attempts, ceiling)
+        return RetryLimits(max_attempts=max_attempts, max_delays=max_delays)
 
 
 def attempts_used(attempts: int, delays: int, releases: int) -> int:
-    """Return how much of the budget is used: runs that were neither delays nor given back."""
+    """Return the attempts that count towards `max_attempts`, given the three counters of a message's row."""
     return attempts - delays - releases
 
 
-def is_exhausted(used_runs: int, budget: RetryLimits) -> bool:
-    return budget.max_attempts is not None and used_runs >= budget.max_attempts
+def is_exhausted(used: int, limits: RetryLimits) -> bool:
+    return limits.max_attempts is not None and used >= limits.max_attempts
 
 
-def are_delays_exhausted(delays: int, budget: RetryLimits) -> bool:
-    return budget.max_delays is not None and delays >= budget.max_delays
+def are_delays_exhausted(delays: int, limits: RetryLimits) -> bool:
+    return limits.max_delays is not None and delays >= limits.max_delays
 
 
 @dataclass(frozen=True, kw_only=True)
 class Decision:
-    """What comes of a run: its outcome, and the cause when it was the message's last."""
+    """The outcome of an attempt that raised. `cause` is set if the message must be dead-lettered."""
 
     kind: OutcomeKind
-    dead: Cause | None
+    cause: Cause | None
     reason: FailureReason
     delay: timedelta | None = None
 
 
-def decide(ruling: ErrorHandling, *, attempts: int, delays: int, releases: int, budget: RetryLimits) -> Decision:
-    """Apply the budget to a ruling; `attempts` counts this run, `delays` those before it."""
-    if ruling.verdict is ErrorAction.DELAY:
-        return _delayed(ruling, delays, budget)
-    if ruling.verdict is ErrorAction.TERMINAL:
-        return Decision(kind=OutcomeKind.TERMINAL, dead=Cause.TERMINAL, reason=ruling.reason)
-    if not is_exhausted(attempts_used(attempts, delays, releases), budget):
-        return Decision(kind=OutcomeKind.FAILURE, dead=None, reason=ruling.reason)
-    unclassified = ruling.reason is FailureReason.UNKNOWN
-    reason = FailureReason.MAX_ATTEMPTS_EXCEEDED if unclassified else ruling.reason
-    return Decision(kind=OutcomeKind.FAILURE, dead=Cause.ATTEMPTS_EXHAUSTED, reason=reason)
-
-
-def _delayed(ruling: ErrorHandling, delays: int, budget: RetryLimits) -> Decision:
-    if are_delays_exhausted(delays, budget):
-        return Decision(kind=OutcomeKind.FAILURE, dead=Cause.DELAY_CAP, reason=ruling.reason)
-    return Decision(kind=OutcomeKind.DELAYED, dead=None, reason=ruling.reason, delay=ruling.delay)
+def decide(handling: ErrorHandling, *, attempts: int, delays: int, releases: int, limits: RetryLimits) -> Decision:
+    """Apply the retry limits. `attempts` includes the current attempt; `delays` and `releases` do not."""
+    reason = handling.reason
+    if handling.action is ErrorAction.DELAY:
+        if are_delays_exhausted(delays, limits):
+            return Decision(kind=OutcomeKind.FAILURE, cause=Cause.DELAY_CAP, reason=reason)
+        return Decision(kind=OutcomeKind.DELAYED, cause=None, reason=reason, delay=handling.delay)
+    if handling.action is ErrorAction.TERMINAL:
+        return Decision(kind=OutcomeKind.TERMINAL, cause=Cause.TERMINAL, reason=reason)
+    if not is_exhausted(attempts_used(attempts, delays, releases), limits):
+        return Decision(kind=OutcomeKind.FAILURE, cause=None, reason=reason)
+    if reason is FailureReason.UNKNOWN:
+        reason = FailureReason.MAX_ATTEMPTS_EXCEEDED
+    return Decision(kind=OutcomeKind.FAILURE, cause=Cause.ATTEMPTS_EXHAUSTED, reason=reason)

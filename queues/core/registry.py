@@ -1,4 +1,4 @@
-"""Handlers and the registry in which each message type has one."""
+"""The decorators that register handlers, projections and dead-letter hooks, and the registry behind them."""
 
 import inspect
 from collections.abc import Callable, Iterator
@@ -14,63 +14,70 @@ from queues.core.hooks import MAX_HOOKED_TYPE_LENGTH, DeadLetter, get_hook_type
 from queues.core.messages import MAX_NAME_LENGTH, Message
 from queues.core.outcomes import RetryLimits
 
+MAX_PERSPECTIVE_LENGTH = 100
+MAX_CONCURRENCY = 1000
+
 
 class Unset(Enum):
-    """Marks a cap that is not given, since None means no limit."""
+    """The default of a limit that falls back to the settings. None cannot be used, because it means no limit."""
 
     UNSET = "unset"
 
 
-MAX_PERSPECTIVE = 100
-
 UNSET = Unset.UNSET
-Cap = int | None | Unset
+Limit = int | None | Unset
+HandlerFunction = TypeVar("HandlerFunction", bound=Callable[[Message], object])
+HookFunction = TypeVar("HookFunction", bound=Callable[[DeadLetter], object])
 
 
 class AfterDeath(StrEnum):
-    """What the messages do that wait in a stream behind one that was dead-lettered."""
+    """Whether a stream continues or is blocked after one of its messages is dead-lettered."""
 
     CONTINUE = "continue"
     HOLD = "hold"
 
 
-F = TypeVar("F", bound=Callable[[Message], object])
-R = TypeVar("R", bound=Callable[[DeadLetter], object])
-
-
 @dataclass(frozen=True, kw_only=True)
 class Handler:
-    """What runs for a message type, and within which bounds. `hook_for`: it gets dead letters of this type instead."""
+    """A registered function and the options of `handles`. For a dead-letter hook, `hook_for` is the watched type."""
 
     type: str
     function: Callable[[Any], object]
-    max_attempts: Cap = UNSET
-    max_delays: Cap = UNSET
+    max_attempts: Limit = UNSET
+    max_delays: Limit = UNSET
     time_limit: timedelta | None = None
     atomic: bool = True
+    batch_commit: bool = False
+    concurrency: int = 1
     after_death: AfterDeath = AfterDeath.CONTINUE
     hook_for: str | None = None
 
     def __post_init__(self) -> None:
-        if not isinstance(self.type, str) or not 1 <= len(self.type) <= MAX_NAME_LENGTH:
-            raise InvalidSetting("type", self.type, f"text of 1 to {MAX_NAME_LENGTH} characters")
-        self.budget(RetryLimits(max_attempts=None, max_delays=None))
+        _check_name("type", self.type, MAX_NAME_LENGTH)
+        if inspect.isgeneratorfunction(self.function) or inspect.isasyncgenfunction(self.function):
+            raise InvalidSetting("handler", self.name, "a function or coroutine function, not a generator")
+        self.get_retry_limits(RetryLimits(max_attempts=None, max_delays=None))  # Validates the limits.
         if self.time_limit is not None and self.time_limit <= timedelta(0):
             raise InvalidSetting("time_limit", self.time_limit, "more than 0 seconds")
+        if type(self.concurrency) is not int or not 1 <= self.concurrency <= MAX_CONCURRENCY:
+            raise InvalidSetting("concurrency", self.concurrency, f"an integer from 1 to {MAX_CONCURRENCY}")
+        if self.batch_commit and not self.atomic:
+            raise InvalidSetting("batch_commit", self.batch_commit, "False when atomic is False")
 
     @property
     def name(self) -> str:
-        named = self.function if hasattr(self.function, "__qualname__") else type(self.function)
-        return f"{named.__module__}.{named.__qualname__}"
+        """The function's dotted path."""
+        target = self.function if hasattr(self.function, "__qualname__") else type(self.function)
+        return f"{target.__module__}.{target.__qualname__}"
 
     @property
-    def place(self) -> tuple[str, int | None]:
-        """Where the function stands, which is the same for one that is registered again."""
+    def location(self) -> tuple[str, int | None]:
+        """The function's name and line number, which stay the same when its module is imported again."""
         code = getattr(inspect.unwrap(self.function), "__code__", None)
         return self.name, getattr(code, "co_firstlineno", None)
 
-    def budget(self, default: RetryLimits) -> RetryLimits:
-        """Return the handler's caps over the source's."""
+    def get_retry_limits(self, default: RetryLimits) -> RetryLimits:
+        """Return the handler's limits, taking those that it does not set from `default`."""
         return RetryLimits(
             max_attempts=default.max_attempts if isinstance(self.max_attempts, Unset) else self.max_attempts,
             max_delays=default.max_delays if isinstance(self.max_delays, Unset) else self.max_delays,
@@ -79,11 +86,7 @@ class Handler:
 
 @dataclass(frozen=True, kw_only=True)
 class Projection:
-    """What applies events to a perspective: the events' types, and a handler whose type is the perspective's name.
-
-    An event that was passed over is applied out of order when the projection is `commutative`; else `rewind` empties
-    the projection of a stream, and its events are applied anew.
-    """
+    """A function registered with `projects`. The type of its handler is the perspective's name."""
 
     handler: Handler
     event_types: tuple[str, ...]
@@ -91,14 +94,11 @@ class Projection:
     rewind: Callable[[UUID], object] | None = None
 
     def __post_init__(self) -> None:
-        name = self.perspective
-        if len(name) > MAX_PERSPECTIVE or "\x00" in name:
-            raise InvalidSetting("perspective", name, f"text of 1 to {MAX_PERSPECTIVE} characters")
+        _check_name("perspective", self.perspective, MAX_PERSPECTIVE_LENGTH)
         if not self.event_types:
             raise InvalidSetting("event types", self.event_types, "at least one type")
         for event_type in self.event_types:
-            if not isinstance(event_type, str) or not 1 <= len(event_type) <= MAX_NAME_LENGTH:
-                raise InvalidSetting("event type", event_type, f"text of 1 to {MAX_NAME_LENGTH} characters")
+            _check_name("event type", event_type, MAX_NAME_LENGTH)
 
     @property
     def perspective(self) -> str:
@@ -106,17 +106,17 @@ class Projection:
 
 
 class Registry:
-    """One handler for each type and one projection for each perspective; a second one is an error at start."""
+    """Holds one handler per message type and one projection per perspective."""
 
     def __init__(self) -> None:
         self._handlers: dict[str, Handler] = {}
         self._projections: dict[str, Projection] = {}
 
     def add(self, handler: Handler) -> None:
-        """Register a handler; raises HandlerConflict when another function has the type."""
-        present = self._handlers.get(handler.type)
-        if present is not None and present.place != handler.place:
-            raise HandlerConflict(handler.type, present.name, handler.name)
+        """Register a handler. Raises HandlerConflict if another function handles the type."""
+        existing = self._handlers.get(handler.type)
+        if existing is not None and existing.location != handler.location:
+            raise HandlerConflict(handler.type, existing.name, handler.name)
         self._handlers[handler.type] = handler
 
     def get(self, message_type: str) -> Handler | None:
@@ -126,15 +126,15 @@ class Registry:
         return tuple(sorted(self._handlers))
 
     def hooked_types(self) -> tuple[str, ...]:
-        """Return the types whose deaths somebody reacts to."""
-        return tuple(sorted(known.hook_for for known in self._handlers.values() if known.hook_for is not None))
+        """Return the message types that have a dead-letter hook."""
+        return tuple(sorted(handler.hook_for for handler in self._handlers.values() if handler.hook_for is not None))
 
     def add_projection(self, projection: Projection) -> None:
-        """Register a projection; raises HandlerConflict when another function has the perspective."""
+        """Register a projection. Raises HandlerConflict if another function projects the perspective."""
         name, handler = projection.perspective, projection.handler
-        present = self._projections.get(name)
-        if present is not None and present.handler.place != handler.place:
-            raise HandlerConflict(name, present.handler.name, handler.name, verb="project")
+        existing = self._projections.get(name)
+        if existing is not None and existing.handler.location != handler.location:
+            raise HandlerConflict(name, existing.handler.name, handler.name, verb="project")
         self._projections[name] = projection
 
     def projection(self, perspective: str) -> Projection | None:
@@ -145,12 +145,12 @@ class Registry:
 
     @contextmanager
     def temporary(self) -> Iterator["Registry"]:
-        """Let a block register what it likes, and restore the registry after it."""
-        kept = dict(self._handlers), dict(self._projections)
+        """Undo all registrations that are made inside the block. For tests."""
+        saved = dict(self._handlers), dict(self._projections)
         try:
             yield self
         finally:
-            self._handlers, self._projections = kept
+            self._handlers, self._projections = saved
 
 
 registry = Registry()
@@ -159,29 +159,51 @@ registry = Registry()
 def handles(
     message_type: str,
     *,
-    max_attempts: Cap = UNSET,
-    max_delays: Cap = UNSET,
+    max_attempts: Limit = UNSET,
+    max_delays: Limit = UNSET,
     time_limit: float | None = None,
     atomic: bool = True,
+    batch_commit: bool = False,
+    concurrency: int = 1,
     after_death: str = AfterDeath.CONTINUE,
-) -> Callable[[F], F]:
-    """Register the decorated function for a message type and return it unchanged.
+) -> Callable[[HandlerFunction], HandlerFunction]:
+    """Register a function or coroutine function as the handler of a message type.
 
-    max_attempts: failing runs before the message is dead-lettered, None = no limit; 0 is refused. time_limit:
-    seconds, past which the process ends itself. atomic=False: the handler runs outside any transaction.
-    after_death: "continue", or "hold": a stream waits behind its dead message until that succeeds, is given up or
-    the stream is let go.
+    The handler receives a `Message`. It succeeds by returning and fails by raising. It runs on a worker thread, and
+    handlers of different types may run at the same time.
+
+    Args:
+        message_type: The type that was passed to `send`.
+        max_attempts: Failed attempts after which the message is dead-lettered. None means no limit. The default is
+            the MAX_ATTEMPTS setting.
+        max_delays: How often the handler may raise `Delay`. None means no limit. The default is MAX_DELAYS.
+        time_limit: Seconds per attempt. The default is TIME_LIMIT_SECONDS. An overdue async handler is cancelled. An
+            overdue sync handler cannot be, so its process exits.
+        atomic: Run the handler in a transaction that also deletes the message, so that its writes to the default
+            database happen exactly once. If False, it runs in autocommit mode and must be idempotent.
+        batch_commit: Let up to COMMIT_BATCH_SIZE messages share a transaction, each in a savepoint. This is faster,
+            but locks are held until the batch commits, and the handler must never commit on its own.
+        concurrency: How many messages of the type one process may run at once. Messages of one stream still run one
+            at a time. Atomic handlers are also limited by MAX_CONNECTIONS.
+        after_death: What a stream does after one of its messages is dead-lettered. With "continue", later messages
+            run. With "hold", they wait until the dead letter is resolved or the stream is unblocked.
+
+    Raises:
+        InvalidSetting: An argument is invalid, or the function is a generator.
+        HandlerConflict: The type already has another handler.
     """
 
-    def register(function: F) -> F:
+    def register(function: HandlerFunction) -> HandlerFunction:
         handler = Handler(
             type=message_type,
             function=function,
             max_attempts=max_attempts,
             max_delays=max_delays,
-            time_limit=_limit(time_limit),
+            time_limit=_to_timedelta(time_limit),
             atomic=atomic,
-            after_death=_policy(after_death),
+            batch_commit=batch_commit,
+            concurrency=concurrency,
+            after_death=_parse_after_death(after_death),
         )
         registry.add(handler)
         return function
@@ -189,43 +211,32 @@ def handles(
     return register
 
 
-def _limit(seconds: float | None) -> timedelta | None:
-    return None if seconds is None else timedelta(seconds=seconds)
-
-
-def _policy(name: str) -> AfterDeath:
-    try:
-        return AfterDeath(name)
-    except ValueError:
-        raise InvalidSetting("after_death", name, "continue or hold") from None
-
-
 def on_dead_letter(
     message_type: str,
     *,
-    max_attempts: Cap = UNSET,
-    max_delays: Cap = UNSET,
+    max_attempts: Limit = UNSET,
+    max_delays: Limit = UNSET,
     time_limit: float | None = None,
     atomic: bool = True,
-) -> Callable[[R], R]:
-    """Register the decorated function as the one that reacts to deaths of messages of a type; it is returned unchanged.
+    concurrency: int = 1,
+) -> Callable[[HookFunction], HookFunction]:
+    """Register a hook that receives a `DeadLetter` each time a message of a type is dead-lettered.
 
-    It gets a `DeadLetter` for each death, whoever moved the message. The reaction is an ordinary message of the
-    inbox, of the type "dead_letter:" and the dead one's, stored in the transaction of the move; it has no stream. The
-    other arguments are those of `handles`. A reaction that dies is a dead letter, to which nothing reacts unless
-    somebody registers for its type.
+    The transaction that moves the message also stores an inbox message of the type `dead_letter:<message_type>`, and
+    the hook handles that message. It is therefore retried, and can be dead-lettered, like any other handler. The
+    arguments and errors are those of `handles`.
     """
-    if not isinstance(message_type, str) or not 1 <= len(message_type) <= MAX_HOOKED_TYPE_LENGTH:
-        raise InvalidSetting("type", message_type, f"text of 1 to {MAX_HOOKED_TYPE_LENGTH} characters")
+    _check_name("type", message_type, MAX_HOOKED_TYPE_LENGTH)
 
-    def register(function: R) -> R:
+    def register(function: HookFunction) -> HookFunction:
         handler = Handler(
             type=get_hook_type(message_type),
             function=function,
             max_attempts=max_attempts,
             max_delays=max_delays,
-            time_limit=_limit(time_limit),
+            time_limit=_to_timedelta(time_limit),
             atomic=atomic,
+            concurrency=concurrency,
             hook_for=message_type,
         )
         registry.add(handler)
@@ -237,33 +248,59 @@ def on_dead_letter(
 def projects(
     perspective: str,
     *event_types: str,
-    max_attempts: Cap = UNSET,
-    max_delays: Cap = UNSET,
+    max_attempts: Limit = UNSET,
+    max_delays: Limit = UNSET,
     time_limit: float | None = None,
+    batch_commit: bool = False,
+    concurrency: int = 1,
     after_death: str = AfterDeath.HOLD,
     commutative: bool = False,
     rewind: Callable[[UUID], object] | None = None,
-) -> Callable[[F], F]:
-    """Register the decorated function as the one that applies events of these types to a perspective.
+) -> Callable[[HandlerFunction], HandlerFunction]:
+    """Register a function that applies events to a perspective (a projection, or read model).
 
-    It gets each event as a message of the event's type, in the order of the stream's versions; what it writes
-    commits together with the perspective's cursor. The other arguments are those of `handles`, but a stream is held
-    behind its dead event unless after_death says "continue". Then that event is passed over, and when it is recovered
-    a `commutative` projection applies it out of order; one with `rewind`, a function of the stream's id that empties
-    the projection of the stream, has all events up to the cursor applied anew, in one transaction; others refuse it.
+    The function receives each event as a `Message`, in version order within its stream. Its writes commit together
+    with the perspective's cursor. Arguments that are not listed here, and the errors, are those of `handles`.
+
+    Args:
+        perspective: The perspective's name.
+        event_types: The types of event to apply.
+        after_death: By default, a dead-lettered event blocks its stream. With "continue", later events are applied,
+            and recovering the event requires `commutative` or `rewind`.
+        commutative: Events may be applied in any order.
+        rewind: A function that takes a stream ID and deletes the perspective's data for that stream. It is called
+            before the stream's events are applied again, by a recovery or a rebuild.
     """
 
-    def register(function: F) -> F:
+    def register(function: HandlerFunction) -> HandlerFunction:
         handler = Handler(
             type=perspective,
             function=function,
             max_attempts=max_attempts,
             max_delays=max_delays,
-            time_limit=_limit(time_limit),
-            after_death=_policy(after_death),
+            time_limit=_to_timedelta(time_limit),
+            batch_commit=batch_commit,
+            concurrency=concurrency,
+            after_death=_parse_after_death(after_death),
         )
         projection = Projection(handler=handler, event_types=event_types, commutative=commutative, rewind=rewind)
         registry.add_projection(projection)
         return function
 
     return register
+
+
+def _check_name(label: str, value: object, max_length: int) -> None:
+    if not isinstance(value, str) or not 1 <= len(value) <= max_length or "\x00" in value:
+        raise InvalidSetting(label, value, f"a string of 1 to {max_length} characters")
+
+
+def _to_timedelta(seconds: float | None) -> timedelta | None:
+    return None if seconds is None else timedelta(seconds=seconds)
+
+
+def _parse_after_death(value: str) -> AfterDeath:
+    try:
+        return AfterDeath(value)
+    except ValueError:
+        raise InvalidSetting("after_death", value, '"continue" or "hold"') from None

@@ -1,5 +1,8 @@
-"""The drainer: claims batches, runs handlers, records what came of them."""
+"""The drainer claims due messages, executes their handlers and records the results.
 
-from queues.drainer.drain import Report, drain
+Start reading at `loop`, which calls `claim`, `execute` and `record` in that order.
+"""
 
-__all__ = ["Report", "drain"]
+from queues.drainer.loop import Report, drain, drain_inline
+
+__all__ = ["Report", "drain", "drain_inline"]

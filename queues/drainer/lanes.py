@@ -1,53 +1,77 @@
-"""Which lanes of a queue are due: asked once a second, since a claim need not."""
+"""Lanes: the message types, destinations and perspectives that a drainer schedules independently of each other."""
 
-import time
+from collections import deque
+from concurrent.futures import Future
 from dataclasses import dataclass, field
+from datetime import timedelta
+from typing import TYPE_CHECKING
 
-from queues.core.registry import registry
-from queues.core.sources import INBOX, Queue
-from queues.store import claims
+from queues.conf import conf
+from queues.core.registry import Handler
+from queues.core.sources import Queue
+from queues.store.claims import ClaimedMessage, ClaimKind
 
-AT_MOST = 1000
-"""Lanes looked at in one turn; with more of them each turn begins where the last one ended."""
-UNKNOWN_AT_MOST = 20
-"""Message types without a handler here that are claimed from in one turn: thousands must not crowd out the others."""
-FOR_SECONDS = 1.0
+if TYPE_CHECKING:
+    from queues.drainer.claim import Job
+
+PREFETCH_SECONDS = 0.2
+"""A lane claims no more than it expects to start within this time. The rest is left to other drainers."""
 
 
-@dataclass
-class Lanes:
-    """The due lanes of one queue as they were a moment ago.
+@dataclass(eq=False)
+class Lane:
+    """The state of one lane during a drain.
 
-    `marks`: where claims begin in them, once a drain has lasted. What comes to lie before a mark (it commits late, is
-    given back, or its lease lapses) is found with the next one, and before the drain says that nothing is due.
+    Attributes:
+        handler: None if no worker handles the lane, in which case its overdue messages are dead-lettered.
+        due: The kinds of claim that the last poll found work for. They take turns.
+        ready: Claimed jobs that no worker thread has taken yet.
+        workers: The threads that are executing jobs of this lane.
+        seconds_per_message: A moving average of recent deliveries, or None before the first.
+        last_claimed: The next claim starts after this row, which skips the index entries of deleted rows.
     """
 
     queue: Queue
-    marks: str | None = None
-    _due: list[str] = field(default_factory=list)
-    _asked_at: float | None = None
-    _after: str | None = None
+    name: str
+    handler: Handler | None
+    due: deque[ClaimKind] = field(default_factory=deque)
+    ready: deque["Job"] = field(default_factory=deque)
+    workers: set[Future[object]] = field(default_factory=set)
+    seconds_per_message: float | None = None
+    last_claimed: ClaimedMessage | None = None
 
-    def due(self) -> list[str]:
-        """Return the lanes, asking again when the answer is old."""
-        if self._asked_at is None:
-            self._ask()
-        elif time.monotonic() - self._asked_at > FOR_SECONDS:
-            self._ask()
-            self.marks = claims.low_water(self.queue, self._due)
-        return self._due
+    @property
+    def concurrency(self) -> int:
+        return self.handler.concurrency if self.handler else 1
 
-    def renewed(self) -> bool:
-        """Ask again and forget the marks; say whether a claim may find something new."""
-        before, marks, self.marks = self._due, self.marks, None
-        self._ask()
-        return self._due != before or marks is not None
+    @property
+    def is_atomic(self) -> bool:
+        """True if each of the lane's workers needs a database connection the whole time."""
+        return self.handler is None or self.handler.atomic
 
-    def _ask(self) -> None:
-        known = claims.due_among(self.queue, registry.types()) if self.queue.source == INBOX else []
-        seen = claims.lanes(self.queue, after=self._after, limit=AT_MOST)
-        others = [lane for lane, is_due in seen if is_due and lane not in known]
-        taken = others[:UNKNOWN_AT_MOST] if self.queue.source == INBOX else others
-        self._after = taken[-1] if taken != others else seen[-1][0] if len(seen) == AT_MOST else None
-        self._due = [*known, *taken]
-        self._asked_at = time.monotonic()
+    @property
+    def min_overdue(self) -> timedelta:
+        """How long a message must have been due before it is claimed."""
+        return timedelta(seconds=0 if self.handler else conf().unhandled_grace_seconds)
+
+    @property
+    def prefetch_per_worker(self) -> int:
+        """The number of messages that one worker is expected to finish within PREFETCH_SECONDS."""
+        return int(PREFETCH_SECONDS / self.seconds_per_message) if self.seconds_per_message else 0
+
+    @property
+    def is_slow(self) -> bool:
+        return self.seconds_per_message is not None and self.seconds_per_message > PREFETCH_SECONDS
+
+    def observe(self, seconds_per_message: float) -> None:
+        """Update the moving average with the duration of a finished job."""
+        previous = self.seconds_per_message or seconds_per_message
+        self.seconds_per_message = 0.75 * previous + 0.25 * seconds_per_message
+
+    def get_claim_limit(self, idle_workers: int) -> int:
+        """Return how many messages to claim now, given the number of workers that could be started."""
+        target = idle_workers + (len(self.workers) + idle_workers) * self.prefetch_per_worker
+        target = min(target, 2 * conf().claim_batch)
+        waiting = sum(len(job.deliveries) for job in self.ready.copy())
+        # Refilling at the halfway point keeps the workers busy with few claims.
+        return min(target - waiting, conf().claim_batch) if waiting <= target // 2 else 0

@@ -667,6 +667,7 @@ class Migration(migrations.Migration):
                 ("queue", models.TextField()),
                 ("stream_id", models.UUIDField()),
                 ("due_at", models.DateTimeField()),
+                ("lane", models.TextField(null=True)),
                 ("lease_token", models.UUIDField(null=True)),
                 ("lease_expiry", models.DateTimeField(null=True)),
                 ("instance_id", models.UUIDField(null=True)),
@@ -677,7 +678,9 @@ class Migration(migrations.Migration):
                 "db_table": "wh_streams",
                 "indexes": [
                     models.Index(
-                        condition=models.Q(("version__gt", 0)), fields=["queue", "due_at"], name="wh_streams_due"
+                        condition=models.Q(("version__gt", 0)),
+                        fields=["queue", "lane", "due_at"],
+                        name="wh_streams_due",
                     ),
                     models.Index(
                         condition=models.Q(("held_by__isnull", False)),

@@ -11,12 +11,12 @@ FILES = [
     "work_table.sql",
     "streams.sql",
     "stream_blocks.sql",
+    "stream_lanes.sql",
     "claim.sql",
     "outcomes.sql",
     "events.sql",
     "controls.sql",
     "stats.sql",
-    "pauses.sql",
     "circuits.sql",
 ]
 

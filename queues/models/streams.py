@@ -21,6 +21,8 @@ class Stream(models.Model):
     queue = models.TextField()
     stream_id = models.UUIDField()
     due_at = models.DateTimeField()
+    # The lane of the next message, or NULL until a drainer has looked it up.
+    lane = models.TextField(null=True)
     lease_token = models.UUIDField(null=True)
     lease_expiry = models.DateTimeField(null=True)
     instance_id = models.UUIDField(null=True)
@@ -42,7 +44,7 @@ class Stream(models.Model):
         indexes = [
             # For claiming due streams, oldest first. `version > 0` is always true: only queries that repeat it can use
             # this index, which stops the planner from choosing it for single-stream lookups.
-            models.Index(name="wh_streams_due", fields=["queue", "due_at"], condition=Q(version__gt=0)),
+            models.Index(name="wh_streams_due", fields=["queue", "lane", "due_at"], condition=Q(version__gt=0)),
             # For listing blocked streams.
             models.Index(name="wh_streams_held", fields=["queue", "stream_id"], condition=Q(held_by__isnull=False)),
         ]

@@ -5,8 +5,7 @@
 -- circuit. An open one is tried again after p_base, p_base * p_factor, ... at most p_cap, or after what was asked for,
 -- at most a day. Failures noted while it is open say nothing new; a trial that failed (half open) opens it for longer.
 -- Returns the circuits whose state changed. A destination that works and whose circuit is closed is only read.
--- Streams that were put off until a trial would be over are looked at again once it has succeeded.
--- Locks: circuits in order of name, then those streams.
+-- Locks: circuits in order of name.
 CREATE FUNCTION queues_update_circuits(
     p_notes jsonb, p_failures integer, p_base interval, p_factor double precision, p_cap interval,
     p_now timestamptz DEFAULT clock_timestamp()
@@ -17,7 +16,6 @@ DECLARE
         SELECT n.name FROM jsonb_to_recordset(p_notes) AS n(name varchar, failures integer) WHERE n.failures = 0);
     v_fails varchar[] := ARRAY(
         SELECT n.name FROM jsonb_to_recordset(p_notes) AS n(name varchar, failures integer) WHERE n.failures > 0);
-    v_put_off_until timestamptz;
 BEGIN
     INSERT INTO queues_circuits (name)
     SELECT f FROM unnest(v_fails) AS f ORDER BY f
@@ -25,8 +23,6 @@ BEGIN
     PERFORM 1 FROM queues_circuits d
      WHERE d.name = ANY (v_fails) OR d.name = ANY (v_works) AND (d.state <> 'closed' OR d.failures > 0)
      ORDER BY d.name FOR UPDATE;
-    SELECT greatest(max(d.retry_at), p_now + interval '1 second') INTO v_put_off_until
-      FROM queues_circuits d WHERE d.name = ANY (v_works) AND d.state <> 'closed' HAVING count(*) > 0;
 
     RETURN QUERY
     WITH worked AS (
@@ -37,9 +33,6 @@ BEGIN
         RETURNING d.name, d.state, d.retry_at, o.state AS was
     )
     SELECT w.name, w.state, w.retry_at FROM worked w WHERE w.was <> 'closed';
-    IF v_put_off_until IS NOT NULL THEN
-        PERFORM queues_recheck_streams('{wh_outbox}', v_put_off_until, 10000, p_now);
-    END IF;
 
     RETURN QUERY
     WITH counted AS (

@@ -1,334 +1,321 @@
--- Lanes of {{work}} that cannot be claimed from, and until when that need not be asked again.
-CREATE FUNCTION queues_unavailable_lanes_{{work}}(p_now timestamptz) RETURNS TABLE (lane text, until timestamptz)
-LANGUAGE sql STABLE AS $$
-    SELECT p.value, least(p.until, p_now + interval '30 seconds')
-      FROM queues_pauses p
-     WHERE p.source = '{{work}}' AND p.kind <> 'source' AND (p.until IS NULL OR p.until > p_now)
-    UNION ALL
-    SELECT d.name, greatest(d.retry_at, p_now + interval '1 second')
-      FROM queues_circuits d
-     WHERE '{{work}}' = 'wh_outbox' AND d.state <> 'closed'
-$$;
-
--- Says whether a row without a stream is due in a lane.
+-- Finding, claiming, renewing and releasing messages of {{work}}.
 --
--- A lane is a range of one index, compared and ordered by all its columns, so that no other index fits: one by due
--- time alone would be read through the rows of every other lane.
-CREATE FUNCTION queues_is_lane_due_{{work}}(p_lane text, p_now timestamptz DEFAULT clock_timestamp()) RETURNS boolean
-LANGUAGE sql STABLE AS $$
-    SELECT coalesce((
-        SELECT true FROM {{work}} w
-         WHERE w.stream_id IS NULL AND w.processed_at IS NULL
-           AND ({{lane}}, w.scheduled_for) >= (p_lane, '-infinity') AND ({{lane}}, w.scheduled_for) <= (p_lane, p_now)
-         ORDER BY {{lane}}, w.scheduled_for, w.position LIMIT 1), false)
-$$;
+-- A drainer claims from one lane at a time. In this table, the lane is {{lanes}}. A message with a stream is
+-- leased through its wh_streams row, which keeps the stream in order. An unordered message is leased on its own row.
+--
+-- Common arguments: p_queue is the queue's name in wh_streams, and p_token identifies the lease.
+-- Lock order: dead letters, circuits, streams by ID, messages.
+--
+-- Lanes are compared as row ranges, such as (lane, scheduled_for) >= (...). Only the lane index fits such a condition.
+-- With outdated statistics, the planner could otherwise choose an index that reads the rows of every lane.
 
--- Lanes in which rows without a stream wait, in order from p_after on (NULL = the first), p_limit at most; `is_due`:
--- one of the rows is. One step in the index for each lane, however many rows wait in it.
-CREATE FUNCTION queues_due_lanes_{{work}}(p_after text, p_limit integer, p_now timestamptz DEFAULT clock_timestamp())
-RETURNS TABLE (lane text, is_due boolean) LANGUAGE sql STABLE AS $$
-    WITH RECURSIVE lanes AS (
-        (SELECT {{lane}}::text AS lane, 1 AS number FROM {{work}} w
-          WHERE w.stream_id IS NULL AND w.processed_at IS NULL AND {{lane}} >= coalesce(p_after, '')
-          ORDER BY {{lane}} LIMIT 1)
-        UNION ALL
-        SELECT n.lane, l.number + 1 FROM lanes l CROSS JOIN LATERAL (
-               SELECT {{lane}}::text AS lane FROM {{work}} w
-                WHERE w.stream_id IS NULL AND w.processed_at IS NULL AND {{lane}} > l.lane
-                ORDER BY {{lane}} LIMIT 1) n
-         WHERE l.number < p_limit
-    )
-    SELECT l.lane, queues_is_lane_due_{{work}}(l.lane, p_now)
-      FROM lanes l
-     ORDER BY l.lane
-$$;
+-- The columns that a claim returns. Bodies are loaded separately.
+CREATE VIEW queues_claimed_{{work}} AS
+SELECT w.{{id}} AS message_id, w.position, w.stream_id, {{type}} AS message_type, {{lane}} AS lane,
+       w.scheduled_for, w.attempts, w.delays, w.releases, w.cycle, w.suspect,
+       coalesce(w.failure_reason, 99) AS failure_reason, w.max_attempts, w.max_delays, w.dead_letter_id,
+       {{bytes}} AS body_bytes, w.started_at IS NOT NULL AS was_started
+  FROM {{work}} w;
 
--- Lets go of streams held under p_token: an empty one is deleted, another is due when its first row is, and a held
--- one when the row of the letter that holds it is. One whose first row may not run now (paused, a circuit, for
--- another build) is looked at again after a while, lest it crowd the others out of each claim.
--- Locks: stream rows in stream_id order. The rows are read after the lock, by a second snapshot.
-CREATE FUNCTION queues_release_streams_{{work}}(p_queue text, p_token uuid, p_streams uuid[]) RETURNS void
-LANGUAGE plpgsql{{planned}} AS $$
-DECLARE
-    v_held uuid[];
+-- Ends the lease on streams that the caller has locked, and copies the lane and due time of their next message.
+-- An empty stream is deleted unless it is blocked. A later message creates it again through its arrival.
+--
+-- p_generation: if given, a stream whose next message is reserved for another build is postponed, so that it does not
+-- stay ahead of the streams that this build can run.
+CREATE FUNCTION queues_reschedule_streams_{{work}}(p_queue text, p_streams uuid[], p_generation text DEFAULT NULL)
+RETURNS void LANGUAGE plpgsql{{planned}} AS $$
 BEGIN
     IF cardinality(p_streams) = 0 THEN
         RETURN;
     END IF;
-    SELECT array_agg(h.stream_id) INTO v_held FROM (
-        SELECT s.stream_id FROM wh_streams s
-         WHERE s.queue = p_queue AND s.stream_id = ANY (p_streams) AND s.lease_token = p_token
-         ORDER BY s.stream_id FOR UPDATE
-    ) h;
-    IF v_held IS NULL THEN
-        RETURN;
-    END IF;
-    WITH blocked AS MATERIALIZED (
-        SELECT b.lane, max(b.until) AS until FROM queues_unavailable_lanes_{{work}}(clock_timestamp()) b GROUP BY b.lane
-    ), heads AS (
-        SELECT s.stream_id, s.version, s.held_by, greatest(
-               h.scheduled_for, b.until,
-               CASE WHEN h.only_generation <> coalesce((
-                         SELECT i.metadata ->> 'generation' FROM wh_service_instances i
-                          WHERE i.instance_id = s.instance_id), '')
-                    THEN clock_timestamp() + interval '5 seconds' END) AS due_at
+    WITH heads AS (
+        SELECT s.stream_id, h.lane, h.due_at, h.lane IS NULL AND s.held_by IS NULL AS is_finished
           FROM wh_streams s
           LEFT JOIN LATERAL (
-               (SELECT w.scheduled_for, w.only_generation, {{lane}} AS lane FROM {{work}} w
-                 WHERE w.stream_id = s.stream_id AND w.processed_at IS NULL{{in_queue}}
-                   AND w.position <= (SELECT queues_last_runnable_{{work}}(p_queue, s.stream_id, s.held_by))
-                 ORDER BY w.position LIMIT 1)) h ON true
-          LEFT JOIN blocked b ON b.lane = h.lane
-         WHERE s.queue = p_queue AND s.stream_id = ANY (v_held)
-    ), emptied AS (
+               SELECT {{lane}} AS lane,
+                      CASE WHEN w.only_generation <> p_generation THEN clock_timestamp() + interval '5 seconds'
+                           ELSE w.scheduled_for END AS due_at
+                 FROM {{work}} w
+                WHERE w.stream_id = s.stream_id AND w.processed_at IS NULL{{in_queue}}
+                  AND w.position <= (SELECT queues_last_runnable_{{work}}(p_queue, s.stream_id, s.held_by))
+                ORDER BY w.position
+                LIMIT 1) h ON true
+         WHERE s.queue = p_queue AND s.stream_id = ANY (p_streams)
+    ), deleted AS (
         DELETE FROM wh_streams s USING heads h
-         WHERE s.queue = p_queue AND s.stream_id = ANY (v_held) AND s.stream_id = h.stream_id AND h.due_at IS NULL AND h.held_by IS NULL
-           AND s.version = h.version
+         WHERE s.queue = p_queue AND s.stream_id = ANY (p_streams) AND s.stream_id = h.stream_id AND h.is_finished
     )
     UPDATE wh_streams s
-       SET lease_token = NULL, lease_expiry = NULL, instance_id = NULL, due_at = coalesce(h.due_at, queues_never())
+       SET lease_token = NULL, lease_expiry = NULL, instance_id = NULL,
+           lane = h.lane, due_at = coalesce(h.due_at, queues_never())
       FROM heads h
-     WHERE s.queue = p_queue AND s.stream_id = ANY (v_held) AND s.stream_id = h.stream_id AND (h.due_at IS NOT NULL OR h.held_by IS NOT NULL);
+     WHERE s.queue = p_queue AND s.stream_id = ANY (p_streams) AND s.stream_id = h.stream_id AND NOT h.is_finished;
 END $$;
 
--- Gives back what of a batch was not run: nothing is counted. Rows that are gone or taken over are left alone.
+-- Creates stream rows for up to p_limit arrivals, and assigns up to p_limit due streams without a lane to the lane of
+-- their next message. Returns true if either limit was reached. Locks: arrivals, then streams.
+CREATE FUNCTION queues_admit_streams_{{work}}(p_queue text, p_limit integer) RETURNS boolean
+LANGUAGE plpgsql{{planned}} AS $$
+DECLARE
+    v_now timestamptz := clock_timestamp();
+    v_arrivals integer := 0;
+    v_streams uuid[];
+BEGIN
+    IF EXISTS (SELECT FROM wh_arrivals WHERE queue = p_queue) THEN
+        v_arrivals := queues_admit_arrivals(p_queue, p_limit, v_now);
+    END IF;
+    v_streams := ARRAY(
+        SELECT s.stream_id FROM wh_streams s
+         WHERE s.queue = p_queue AND s.lane IS NULL AND s.due_at <= v_now AND s.version > 0 AND s.lease_token IS NULL
+         ORDER BY s.lane, s.due_at
+         LIMIT p_limit
+           FOR UPDATE SKIP LOCKED);
+    PERFORM queues_reschedule_streams_{{work}}(p_queue, v_streams);
+    RETURN v_arrivals = p_limit OR cardinality(v_streams) = p_limit;
+END $$;
+
+-- Returns up to p_limit lanes that contain messages, in order, starting at p_start. Takes one index lookup per lane,
+-- however many messages it contains. Locks nothing.
+CREATE FUNCTION queues_list_lanes_{{work}}(p_queue text, p_start text, p_limit integer) RETURNS SETOF text
+LANGUAGE sql STABLE{{planned}} AS $$
+    WITH RECURSIVE unordered(lane) AS (
+        (SELECT {{lane}}::text FROM {{work}} w
+          WHERE w.stream_id IS NULL AND w.processed_at IS NULL AND {{lane}} >= p_start
+          ORDER BY {{lane}} LIMIT 1)
+        UNION ALL
+        SELECT following.lane FROM unordered previous CROSS JOIN LATERAL (
+               SELECT {{lane}}::text AS lane FROM {{work}} w
+                WHERE w.stream_id IS NULL AND w.processed_at IS NULL AND {{lane}} > previous.lane
+                ORDER BY {{lane}} LIMIT 1) following
+    ), streams(lane) AS (
+        (SELECT s.lane FROM wh_streams s
+          WHERE s.queue = p_queue AND s.version > 0 AND s.lane >= p_start
+          ORDER BY s.lane LIMIT 1)
+        UNION ALL
+        SELECT following.lane FROM streams previous CROSS JOIN LATERAL (
+               SELECT s.lane FROM wh_streams s
+                WHERE s.queue = p_queue AND s.version > 0 AND s.lane > previous.lane
+                ORDER BY s.lane LIMIT 1) following
+    )
+    (SELECT lane FROM unordered LIMIT p_limit) UNION (SELECT lane FROM streams LIMIT p_limit)
+    ORDER BY lane LIMIT p_limit
+$$;
+
+-- Returns a row (lane, 'streams' or 'unordered') for each of p_lanes that has unclaimed work of that kind, due for at
+-- least p_overdue. Locks nothing.
+CREATE FUNCTION queues_due_lanes_{{work}}(p_queue text, p_lanes text[], p_overdue interval)
+RETURNS TABLE (lane text, kind text) LANGUAGE plpgsql{{planned}} AS $$
+DECLARE
+    v_now timestamptz := clock_timestamp();
+BEGIN
+    RETURN QUERY
+    SELECT l.name, due.kind FROM unnest(p_lanes) AS l(name) CROSS JOIN LATERAL (
+        (SELECT 'streams' AS kind FROM wh_streams s
+          WHERE s.queue = p_queue AND s.lane = l.name AND s.due_at <= v_now - p_overdue AND s.version > 0
+            AND (s.lease_expiry IS NULL OR s.lease_expiry <= v_now)
+          ORDER BY s.due_at LIMIT 1)
+        UNION ALL
+        (SELECT 'unordered' FROM {{work}} w
+          WHERE {{has_free}} AND w.stream_id IS NULL AND w.processed_at IS NULL
+            AND ({{lane}}, w.scheduled_for) >= (l.name, '-infinity')
+            AND ({{lane}}, w.scheduled_for) <= (l.name, v_now - p_overdue)
+            AND (w.lease_expiry IS NULL OR w.lease_expiry <= v_now)
+          ORDER BY {{lane}}, w.scheduled_for, w.position LIMIT 1)) due;
+END $$;
+
+-- Returns how many of p_limit messages may be claimed from a lane: none while it is paused or its circuit is open, and
+-- one if it is time to probe the circuit. No other drainer then probes it for p_lease. Locks: the circuit.
+CREATE FUNCTION queues_claim_limit_{{work}}(p_lane text, p_limit integer, p_lease interval) RETURNS integer
+LANGUAGE plpgsql AS $$
+DECLARE
+    v_now timestamptz := clock_timestamp();
+BEGIN
+    IF EXISTS (
+        SELECT FROM queues_pauses p
+         WHERE p.source = '{{work}}' AND (p.kind = 'source' OR p.value = p_lane) AND (p.until IS NULL OR p.until > v_now)
+    ) THEN
+        RETURN 0;
+    END IF;
+    IF '{{work}}' <> 'wh_outbox' OR NOT EXISTS (SELECT FROM queues_circuits WHERE name = p_lane AND state <> 'closed') THEN
+        RETURN p_limit;
+    END IF;
+    UPDATE queues_circuits SET state = 'half_open', retry_at = v_now + p_lease, changed_at = v_now
+     WHERE id = (SELECT id FROM queues_circuits
+                  WHERE name = p_lane AND state <> 'closed' AND retry_at <= v_now
+                    FOR UPDATE SKIP LOCKED);
+    RETURN FOUND::integer;
+END $$;
+
+-- Counts the attempts of messages whose lease expired. Their drainer is gone, and its crash journal was not read.
+--
+-- If the start was recorded, the message was running alone and its attempt is already counted. It is marked with
+-- reason 6 (lease expired). Any other message may or may not have been running. It becomes a suspect and gets one
+-- provisional attempt, which only counts towards its limit if it later crashes while running alone.
+CREATE FUNCTION queues_count_expired_{{work}}(p_messages uuid[]) RETURNS void LANGUAGE sql STRICT{{planned}} AS $$
+    UPDATE {{work}} w
+       SET attempts = w.attempts + (w.started_at IS NULL AND NOT w.suspect)::integer,
+           suspect = w.started_at IS NULL,
+           failure_reason = CASE WHEN w.started_at IS NULL THEN w.failure_reason ELSE 6 END
+     WHERE w.{{id}} = ANY (p_messages)
+$$;
+
+-- Claims up to p_limit unordered messages of a lane for p_lease, and returns them, oldest first.
+--
+-- p_generation: the drainer's build. Messages that are reserved for another build are left.
+-- p_overdue: how long a message must have been due.
+-- p_after_due, p_after_position: start after this message. Until the next vacuum, the index entries of a drained
+-- backlog all lie before it.
+-- Locks: the circuit, then messages. Locked rows are skipped.
+CREATE FUNCTION queues_claim_unordered_{{work}}(
+    p_queue text, p_lane text, p_instance uuid, p_token uuid, p_limit integer, p_lease interval, p_generation text,
+    p_overdue interval, p_after_due timestamptz DEFAULT '-infinity', p_after_position bigint DEFAULT 0
+) RETURNS SETOF queues_claimed_{{work}} LANGUAGE plpgsql{{planned}} AS $$
+DECLARE
+    v_now timestamptz := clock_timestamp();
+    v_limit integer := queues_claim_limit_{{work}}(p_lane, p_limit, p_lease);
+    v_messages uuid[];
+    v_expired uuid[];
+BEGIN
+    SELECT array_agg(due.message_id), array_agg(due.message_id) FILTER (WHERE due.is_expired)
+      INTO v_messages, v_expired
+      FROM (SELECT w.{{id}} AS message_id, w.lease_token IS NOT NULL AS is_expired
+              FROM {{work}} w
+             WHERE w.stream_id IS NULL AND w.processed_at IS NULL
+               AND ({{lane}}, w.scheduled_for, w.position) > (p_lane, p_after_due, p_after_position)
+               AND ({{lane}}, w.scheduled_for) <= (p_lane, v_now - p_overdue)
+               AND (w.lease_expiry IS NULL OR w.lease_expiry <= v_now)
+               AND (w.only_generation IS NULL OR w.only_generation = p_generation)
+             ORDER BY {{lane}}, w.scheduled_for, w.position
+             LIMIT v_limit
+               FOR UPDATE SKIP LOCKED) due;
+    IF v_messages IS NULL THEN
+        RETURN;
+    END IF;
+
+    PERFORM queues_count_expired_{{work}}(v_expired);
+    -- The subquery hides the array from the planner, which would otherwise estimate each element separately.
+    RETURN QUERY
+    SELECT * FROM queues_claimed_{{work}} c
+     WHERE c.message_id = ANY ((SELECT v_messages)::uuid[])
+     ORDER BY c.scheduled_for, c.position;
+    UPDATE {{work}} w
+       SET lease_token = p_token, lease_expiry = v_now + p_lease, instance_id = p_instance, started_at = NULL
+     WHERE w.{{id}} = ANY ((SELECT v_messages)::uuid[]);
+END $$;
+
+-- Claims streams whose next message is in a lane, and returns up to p_limit of their messages in position order. Each
+-- stream contributes up to p_per_stream consecutive messages of the lane. The other arguments are as above.
+--
+-- One statement locks the streams and the next reads their messages. With a single snapshot, a message that commits in
+-- between, or one that is recovered with its old position, could be overtaken.
+-- Locks: the circuit, then streams. Locked rows are skipped.
+CREATE FUNCTION queues_claim_streams_{{work}}(
+    p_queue text, p_lane text, p_instance uuid, p_token uuid, p_limit integer, p_lease interval, p_generation text,
+    p_overdue interval, p_per_stream integer
+) RETURNS SETOF queues_claimed_{{work}} LANGUAGE plpgsql{{planned}} AS $$
+DECLARE
+    v_now timestamptz := clock_timestamp();
+    v_limit integer := queues_claim_limit_{{work}}(p_lane, p_limit, p_lease);
+    v_examined integer := 0;
+    v_candidates uuid[];
+    v_streams uuid[];
+    v_messages uuid[];
+    v_expired uuid[];
+BEGIN
+    WHILE v_messages IS NULL LOOP
+        v_candidates := ARRAY(
+            SELECT s.stream_id FROM wh_streams s
+             WHERE s.queue = p_queue AND s.lane = p_lane AND s.due_at <= v_now - p_overdue AND s.version > 0
+               AND (s.lease_expiry IS NULL OR s.lease_expiry <= v_now)
+             ORDER BY s.due_at
+             LIMIT v_limit
+               FOR UPDATE SKIP LOCKED);
+        IF cardinality(v_candidates) = 0 OR v_examined >= 1000 THEN
+            RETURN;
+        END IF;
+        v_examined := v_examined + cardinality(v_candidates);
+
+        -- A message that cannot run also stops those behind it. Under an expired lease, the message that can have been
+        -- running is the first one.
+        SELECT array_agg(m.message_id), array_agg(DISTINCT s.stream_id),
+               array_agg(m.message_id) FILTER (WHERE s.lease_token IS NOT NULL AND m.number = 1)
+          INTO v_messages, v_streams, v_expired
+          FROM wh_streams s CROSS JOIN LATERAL (
+               SELECT head.message_id, row_number() OVER earlier AS number, bool_and(head.can_run) OVER earlier AS can_run
+                 FROM (SELECT w.{{id}} AS message_id, w.position,
+                              {{lane}} = p_lane AND w.scheduled_for <= v_now - p_overdue
+                              AND (w.only_generation IS NULL OR w.only_generation = p_generation) AS can_run
+                         FROM {{work}} w
+                        WHERE w.stream_id = s.stream_id AND w.processed_at IS NULL{{in_queue}}
+                          AND w.position <= (SELECT queues_last_runnable_{{work}}(p_queue, s.stream_id, s.held_by))
+                        ORDER BY w.position
+                        LIMIT least(p_per_stream, v_limit / cardinality(v_candidates))) head
+               WINDOW earlier AS (ORDER BY head.position)) m
+         WHERE s.queue = p_queue AND s.stream_id = ANY ((SELECT v_candidates)::uuid[]) AND m.can_run;
+
+        PERFORM queues_reschedule_streams_{{work}}(
+            p_queue, ARRAY(SELECT unnest(v_candidates) EXCEPT SELECT unnest(v_streams)), p_generation);
+    END LOOP;
+
+    UPDATE wh_streams s SET lease_token = p_token, lease_expiry = v_now + p_lease, instance_id = p_instance
+     WHERE s.queue = p_queue AND s.stream_id = ANY ((SELECT v_streams)::uuid[]);
+    PERFORM queues_count_expired_{{work}}(v_expired);
+    RETURN QUERY
+    SELECT * FROM queues_claimed_{{work}} c WHERE c.message_id = ANY ((SELECT v_messages)::uuid[]) ORDER BY c.position;
+    UPDATE {{work}} w SET started_at = NULL
+     WHERE w.{{id}} = ANY ((SELECT v_messages)::uuid[]) AND w.started_at IS NOT NULL;
+END $$;
+
+-- Returns those of p_messages that are held under the lease, directly or through their stream. Locks nothing.
+CREATE FUNCTION queues_leased_messages_{{work}}(p_queue text, p_token uuid, p_messages uuid[])
+RETURNS SETOF queues_claimed_{{work}} LANGUAGE sql STABLE AS $$
+    SELECT c.* FROM queues_claimed_{{work}} c
+      JOIN {{work}} w ON w.{{id}} = c.message_id
+      LEFT JOIN wh_streams s ON s.queue = p_queue AND s.stream_id = c.stream_id
+     WHERE c.message_id = ANY (p_messages) AND p_token IN (w.lease_token, s.lease_token)
+     ORDER BY c.position
+$$;
+
+-- Locks those of p_streams that are held under the lease, in ID order, and returns them.
+CREATE FUNCTION queues_lock_streams_{{work}}(p_queue text, p_token uuid, p_streams uuid[]) RETURNS uuid[]
+LANGUAGE sql{{planned}} AS $$
+    SELECT ARRAY(
+        SELECT s.stream_id FROM wh_streams s
+         WHERE s.queue = p_queue AND s.stream_id = ANY (p_streams) AND s.lease_token = p_token
+         ORDER BY s.stream_id
+           FOR UPDATE)
+$$;
+
+-- Releases messages and streams without counting an attempt. Those that are no longer held are left unchanged.
+-- Locks: streams, then messages.
 CREATE FUNCTION queues_release_{{work}}(p_queue text, p_token uuid, p_messages uuid[], p_streams uuid[]) RETURNS void
 LANGUAGE plpgsql{{planned}} AS $$
 BEGIN
-    PERFORM queues_release_streams_{{work}}(p_queue, p_token, p_streams);
-    UPDATE {{work}} w SET lease_token = NULL, lease_expiry = NULL, instance_id = NULL, started_at = NULL
+    PERFORM queues_reschedule_streams_{{work}}(p_queue, queues_lock_streams_{{work}}(p_queue, p_token, p_streams));
+    UPDATE {{work}} w
+       SET lease_token = NULL, lease_expiry = NULL, instance_id = NULL, started_at = NULL
      WHERE w.{{id}} = ANY (p_messages) AND w.lease_token = p_token;
 END $$;
 
--- Says whether every message and stream is still held under p_token, and locks them: streams by id, then rows
--- by position. False = the claim is lost; the caller rolls its whole group back.
-CREATE FUNCTION queues_fence_{{work}}(p_queue text, p_token uuid, p_messages uuid[], p_streams uuid[]) RETURNS boolean
-LANGUAGE plpgsql{{planned}} AS $$
-DECLARE
-    v_streams integer;
-    v_rows integer;
-BEGIN
-    SELECT count(*) INTO v_streams FROM (
-        SELECT 1 FROM wh_streams s
-         WHERE s.queue = p_queue AND s.stream_id = ANY (p_streams) AND s.lease_token = p_token
-         ORDER BY s.stream_id FOR UPDATE) held;
-    SELECT count(*) INTO v_rows FROM (
-        SELECT 1 FROM {{work}} w
-         WHERE w.{{id}} = ANY (p_messages) AND (w.stream_id = ANY (p_streams) OR w.lease_token = p_token)
-         ORDER BY w.position FOR UPDATE) held;
-    RETURN v_streams = cardinality(p_streams) AND v_rows = cardinality(p_messages);
-END $$;
-
--- Extends the leases held under p_token to p_lease from now. Rows that a recording holds are skipped: they
--- need no lease any more. Returns how many leases were extended.
+-- Extends the lease to p_lease from now, and returns the number of streams and messages renewed. Locked rows are
+-- skipped: their result is being recorded.
 CREATE FUNCTION queues_renew_{{work}}(p_queue text, p_token uuid, p_messages uuid[], p_streams uuid[], p_lease interval)
 RETURNS integer LANGUAGE plpgsql{{planned}} AS $$
 DECLARE
     v_streams integer;
-    v_rows integer;
+    v_messages integer;
 BEGIN
     UPDATE wh_streams s SET lease_expiry = clock_timestamp() + p_lease
      WHERE s.queue = p_queue AND s.stream_id IN (
-           SELECT h.stream_id FROM wh_streams h
-            WHERE h.queue = p_queue AND h.stream_id = ANY (p_streams) AND h.lease_token = p_token
+           SELECT leased.stream_id FROM wh_streams leased
+            WHERE leased.queue = p_queue AND leased.stream_id = ANY (p_streams) AND leased.lease_token = p_token
               FOR UPDATE SKIP LOCKED);
     GET DIAGNOSTICS v_streams = ROW_COUNT;
     UPDATE {{work}} w SET lease_expiry = clock_timestamp() + p_lease
      WHERE w.{{id}} IN (
-           SELECT h.{{id}} FROM {{work}} h
-            WHERE h.{{id}} = ANY (p_messages) AND h.lease_token = p_token
+           SELECT leased.{{id}} FROM {{work}} leased
+            WHERE leased.{{id}} = ANY (p_messages) AND leased.lease_token = p_token
               FOR UPDATE SKIP LOCKED);
-    GET DIAGNOSTICS v_rows = ROW_COUNT;
-    RETURN v_streams + v_rows;
-END $$;
-
--- The low-water marks of lanes, as {lane: [due time, position]} of the first row without a stream that nobody holds.
---
--- An index keeps the entries of deleted rows until a vacuum, and in a backlog they all lie before that row: a claim that
--- begins at the mark does not walk through them. A lane in which nothing is due has none. Locks nothing.
-CREATE FUNCTION queues_low_water_{{work}}(p_lanes text[], p_now timestamptz DEFAULT clock_timestamp()) RETURNS jsonb
-LANGUAGE sql STABLE{{planned}} AS $$
-    SELECT jsonb_object_agg(l.lane, jsonb_build_array(f.scheduled_for, f.position))
-      FROM unnest(p_lanes) AS l(lane) CROSS JOIN LATERAL (
-           SELECT w.scheduled_for, w.position FROM {{work}} w
-            WHERE w.stream_id IS NULL AND w.processed_at IS NULL
-              AND ({{lane}}, w.scheduled_for) >= (l.lane, '-infinity') AND ({{lane}}, w.scheduled_for) <= (l.lane, p_now)
-              AND (w.lease_expiry IS NULL OR w.lease_expiry <= p_now)
-            ORDER BY {{lane}}, w.scheduled_for, w.position LIMIT 1) f
-$$;
-
--- Claims a batch of {{work}}: streams first, then rows without a stream. Two snapshots in one round trip: a
--- stream is leased by one statement and read by the next, so that a row which commits in between, or is
--- re-emitted with an old position, is seen in its place.
---
--- p_queue: name in wh_streams. p_token: fresh, one for the whole batch. p_limit: rows at most. p_per_stream:
--- rows of one stream at most. p_generation: the claimer's build; rows for another one stay, with NULL those for any. p_lanes: lanes of rows
--- without a stream to claim from, NULL = the due ones. p_now: defaults to the database clock; no other decides.
--- p_low_water: marks of queues_low_water_{{work}}; rows without a stream that lie before them are not seen.
--- Returns ids and small columns, never bodies. `lapsed`: the row was under a lease that ran out;
--- `was_started`: it ran alone then, with its start recorded, so its charge is already in `attempts`.
--- A row of a lapsed lease without a recorded start gets one provisional charge and becomes a suspect, unless a
--- recorded start in its stream explains the loss. One with a recorded start is lost (reason 6) until its next report,
--- since this claim may be given back, and is no suspect any more: its charges count.
--- A lane is what can be stopped and what has its fair share: {{lanes}}. Nothing of a paused source or lane is
--- claimed; a destination whose circuit is not closed is tried with one row when its time has come.
--- No row = nothing is due. One row of NULLs = due streams were looked at, none of which may run now, and there may be
--- more of them: the caller claims again. Locks: circuits, stream rows, then rows; all skip what others hold.
-CREATE FUNCTION queues_claim_{{work}}(
-    p_queue text, p_instance uuid, p_token uuid, p_limit integer, p_per_stream integer, p_lease interval,
-    p_generation text DEFAULT NULL, p_lanes text[] DEFAULT NULL, p_now timestamptz DEFAULT clock_timestamp(),
-    p_low_water jsonb DEFAULT NULL
-) RETURNS TABLE (
-    message_id uuid, "position" bigint, stream_id uuid, message_type varchar, attempts integer, delays integer,
-    releases integer, cycle integer, suspect boolean, failure_reason integer, max_attempts integer, max_delays integer,
-    dead_letter_id uuid, body_bytes integer, lapsed boolean, was_started boolean
-) LANGUAGE plpgsql{{planned}} AS $$
-#variable_conflict use_column
-DECLARE
-    v_trying text[] := '{}';
-    v_tried text[];
-    v_blocked text[];
-    v_lanes text[] := '{}';
-    v_from text[];
-    v_streams uuid[];
-    v_holders uuid[];
-    v_kept uuid[];
-    v_lapsed uuid[];
-    v_rows uuid[];
-    v_free tid[];
-    v_started uuid[];
-    v_explained uuid[];
-    v_charged uuid[];
-    v_left integer := p_limit;
-    v_quota integer;
-    v_claimed integer;
-BEGIN
-    IF EXISTS (
-        SELECT FROM queues_pauses p
-         WHERE p.source = '{{work}}' AND (p.until IS NULL OR p.until > p_now)
-           AND (p.kind = 'source' OR p_queue = '{{work}}:' || p.value)
-    ) THEN
-        RETURN;
-    END IF;
-    v_trying := queues_probe_circuits('{{work}}', p_lease, p_now);
-    v_blocked := ARRAY(SELECT b.lane FROM queues_unavailable_lanes_{{work}}(p_now) b WHERE b.lane <> ALL (v_trying));
-    IF {{has_free}} THEN
-        v_lanes := coalesce(p_lanes, ARRAY(SELECT l.lane FROM queues_due_lanes_{{work}}(NULL, 1000, p_now) l WHERE l.is_due));
-        v_lanes := ARRAY(SELECT l FROM unnest(v_lanes) AS l
-                          WHERE l <> ALL (v_blocked) AND l <> ALL (v_trying) ORDER BY random());
-    END IF;
-
-    SELECT array_agg(d.stream_id), array_agg(d.held_by), array_agg(d.stream_id) FILTER (WHERE d.lapsed)
-      INTO v_streams, v_holders, v_lapsed FROM (
-        SELECT s.stream_id, s.held_by, s.lease_token IS NOT NULL AS lapsed
-          FROM wh_streams s
-         WHERE s.queue = p_queue AND s.due_at <= p_now AND (s.lease_expiry IS NULL OR s.lease_expiry <= p_now)
-           AND s.version > 0
-         ORDER BY s.due_at
-         LIMIT (p_limit + 1) / 2
-           FOR UPDATE SKIP LOCKED) d;
-    IF v_streams IS NOT NULL THEN  -- each statement is planned anew, which takes long for none
-        UPDATE wh_streams s
-           SET lease_token = p_token, lease_expiry = p_now + p_lease, instance_id = p_instance
-         WHERE s.queue = p_queue AND s.stream_id = ANY ((SELECT v_streams)::uuid[]);
-
-        -- The first due rows of each stream, heads before followers; a row that may not run holds those behind it. Of a
-        -- held stream only the row of the letter that holds it. Half of the batch is left to rows without a stream when
-        -- there are any, and a destination on trial gets one row.
-        SELECT array_agg(o.message_id), coalesce(array_agg(o.lane) FILTER (WHERE o.lane = ANY (v_trying)), '{}')
-          INTO v_rows, v_tried FROM (
-            SELECT c.message_id, c.lane FROM (
-                SELECT r.message_id, r.lane, r.rank, row_number() OVER (PARTITION BY r.lane ORDER BY r.rank) AS in_lane
-                  FROM unnest(v_streams, v_holders) AS s(stream_id, held_by)
-                 CROSS JOIN LATERAL (
-                       SELECT f.message_id, f.lane, row_number() OVER w AS rank, bool_and(f.may_run) OVER w AS due
-                         FROM (SELECT w.{{id}} AS message_id, w.position, {{lane}} AS lane,
-                                      w.scheduled_for <= p_now AND {{lane}} <> ALL (v_blocked)
-                                      AND (w.only_generation IS NULL OR w.only_generation = p_generation) AS may_run
-                                 FROM {{work}} w
-                                WHERE w.stream_id = s.stream_id AND w.processed_at IS NULL{{in_queue}}
-                                  AND w.position <= (SELECT queues_last_runnable_{{work}}(p_queue, s.stream_id, s.held_by))
-                                ORDER BY w.position
-                                LIMIT p_per_stream) f
-                       WINDOW w AS (ORDER BY f.position)
-                 ) r
-                 WHERE r.due
-            ) c
-            WHERE c.in_lane = 1 OR c.lane <> ALL (v_trying)
-            ORDER BY c.rank
-            LIMIT CASE WHEN cardinality(v_lanes) > 0 THEN (p_limit + 1) / 2 ELSE p_limit END
-        ) o;
-
-        -- Streams of which nothing may run, and empty ones, are let go at once.
-        v_kept := ARRAY(SELECT w.stream_id FROM {{work}} w WHERE w.{{id}} = ANY ((SELECT v_rows)::uuid[]));
-        PERFORM queues_release_streams_{{work}}(p_queue, p_token, ARRAY(SELECT s FROM unnest(v_streams) AS s WHERE s <> ALL (v_kept)));
-
-        IF v_lapsed IS NOT NULL THEN
-            SELECT array_agg(w.{{id}}), array_agg(w.stream_id) INTO v_started, v_explained
-              FROM {{work}} w
-             WHERE w.{{id}} = ANY (v_rows) AND (w.stream_id = ANY (v_lapsed)) IS TRUE AND w.started_at IS NOT NULL;
-            v_charged := ARRAY(
-                SELECT w.{{id}} FROM {{work}} w
-                 WHERE w.{{id}} = ANY (v_rows) AND (w.stream_id = ANY (v_lapsed)) IS TRUE
-                   AND (w.started_at IS NOT NULL OR (w.stream_id = ANY (v_explained)) IS NOT TRUE));
-            UPDATE {{work}} w
-               SET attempts = w.attempts + CASE WHEN w.started_at IS NULL AND NOT w.suspect THEN 1 ELSE 0 END,
-                   suspect = w.started_at IS NULL, started_at = NULL,
-                   failure_reason = CASE WHEN w.started_at IS NULL THEN w.failure_reason ELSE 6 END
-             WHERE w.{{id}} = ANY (v_charged);
-        END IF;
-        RETURN QUERY
-        SELECT w.{{id}}, w.position, w.stream_id, {{type}}, w.attempts, w.delays, w.releases, w.cycle, w.suspect,
-               coalesce(w.failure_reason, 99), w.max_attempts, w.max_delays, w.dead_letter_id, {{bytes}},
-               coalesce(w.{{id}} = ANY (v_charged), false), coalesce(w.{{id}} = ANY (v_started), false)
-          FROM {{work}} w
-         WHERE w.{{id}} = ANY ((SELECT v_rows)::uuid[]);
-    END IF;
-
-    -- Rows without a stream: one of each destination on trial, then each lane its share, then whoever has more.
-    v_left := p_limit - coalesce(cardinality(v_rows), 0);
-    FOR v_round IN 0..2 LOOP
-        EXIT WHEN v_left <= 0;
-        v_from := CASE WHEN v_round > 0 THEN v_lanes
-                       ELSE ARRAY(SELECT t FROM unnest(v_trying) AS t WHERE t <> ALL (coalesce(v_tried, '{}'))) END;
-        CONTINUE WHEN cardinality(v_from) = 0;
-        v_quota := CASE v_round WHEN 0 THEN 1 WHEN 1 THEN greatest(v_left / cardinality(v_from), 1) ELSE v_left END;
-        SELECT array_agg(f.place), array_agg(f.message_id) FILTER (WHERE f.lapsed),
-               array_agg(f.message_id) FILTER (WHERE f.started)
-          INTO v_free, v_lapsed, v_started
-          FROM (SELECT f.* FROM unnest(v_from) AS l(lane) CROSS JOIN LATERAL (
-                       SELECT w.ctid AS place, w.{{id}} AS message_id, w.lease_token IS NOT NULL AS lapsed,
-                              w.started_at IS NOT NULL AS started
-                         FROM {{work}} w
-                        WHERE w.stream_id IS NULL AND w.processed_at IS NULL
-                          AND ({{lane}}, w.scheduled_for, w.position) >= (
-                              l.lane, coalesce((p_low_water -> l.lane ->> 0)::timestamptz, '-infinity'),
-                              coalesce((p_low_water -> l.lane ->> 1)::bigint, -9223372036854775808))
-                          AND ({{lane}}, w.scheduled_for) <= (l.lane, p_now)
-                          AND (w.lease_expiry IS NULL OR w.lease_expiry <= p_now)
-                          AND (w.only_generation IS NULL OR w.only_generation = p_generation)
-                        ORDER BY {{lane}}, w.scheduled_for, w.position
-                        LIMIT v_quota
-                          FOR UPDATE SKIP LOCKED) f
-                 LIMIT v_left) f;
-        RETURN QUERY
-        UPDATE {{work}} w
-           SET lease_token = p_token, lease_expiry = p_now + p_lease, instance_id = p_instance,
-               attempts = w.attempts
-                          + CASE WHEN w.lease_token IS NOT NULL AND w.started_at IS NULL AND NOT w.suspect THEN 1 ELSE 0 END,
-               suspect = CASE WHEN w.lease_token IS NOT NULL THEN w.started_at IS NULL ELSE w.suspect END,
-               failure_reason = CASE WHEN w.lease_token IS NOT NULL AND w.started_at IS NOT NULL THEN 6
-                                     ELSE w.failure_reason END,
-               started_at = NULL
-         WHERE w.ctid = ANY (v_free)  -- being locked, they stay in their places until here
-        RETURNING w.{{id}}, w.position, w.stream_id, {{type}}, w.attempts, w.delays, w.releases, w.cycle, w.suspect,
-                  coalesce(w.failure_reason, 99), w.max_attempts, w.max_delays, w.dead_letter_id, {{bytes}},
-                  coalesce(w.{{id}} = ANY (v_lapsed), false), coalesce(w.{{id}} = ANY (v_started), false);
-        GET DIAGNOSTICS v_claimed = ROW_COUNT;
-        v_left := v_left - v_claimed;
-        EXIT WHEN v_round = 1 AND cardinality(v_from) = 1;
-    END LOOP;
-    IF v_left = p_limit AND v_streams IS NOT NULL THEN
-        RETURN NEXT;
-    END IF;
+    GET DIAGNOSTICS v_messages = ROW_COUNT;
+    RETURN v_streams + v_messages;
 END $$;

@@ -18,7 +18,7 @@ CREATE TABLE delivery_log (
     generation text NOT NULL DEFAULT '',
     CONSTRAINT delivery_log_pkey PRIMARY KEY (id, logged_at),
     CONSTRAINT delivery_log_outcome_known CHECK (
-        outcome IN ('success', 'failure', 'terminal', 'delayed', 'worker_lost', 'released')
+        outcome IN ('success', 'failure', 'terminal', 'delayed', 'worker_lost', 'released', 'unconfirmed', 'late')
     ),
     CONSTRAINT delivery_log_duration_not_negative CHECK (duration_ms >= 0)
 ) PARTITION BY RANGE (logged_at);

@@ -1,70 +1,78 @@
--- Records the outcomes of a group of {{work}} that are not deaths.
+-- Recording the start and the result of an attempt on {{work}}. Dead-lettering is done by the dead-letter store.
+
+-- Deletes successful messages and schedules others for another attempt.
 --
--- p_done: messages that succeeded; their rows are deleted, and streams that were held for one of them run again.
--- p_changes: array of objects {message_id, attempts, delays, releases, due_in_ms, error, failure_detail,
--- failure_reason, failed}: the counts are absolute;
--- due_in_ms counts from the database clock; without `failed` the last failure is kept, but no loss: this run reported.
--- p_token: the claim under which a row without a stream is held. p_streams: those that the caller has fenced in this
--- transaction; their rows are held with them. Only rows that are held are written; without a token all are.
--- Returns the number of rows written: fewer than were given = the claim is lost, and the caller rolls all of it back.
+-- p_succeeded: the messages to delete. A recovered message stops blocking its stream.
+-- p_retries: an array of objects with the columns listed below. The counters are absolute, and due_in_ms counts from
+-- the database clock. Unless `failed` is true, the stored error is kept.
+-- p_token: the lease of unordered messages. If NULL, leases are not checked.
+-- p_streams: the streams whose lease the caller has verified and locked in this transaction.
+-- Returns the number of messages written. If that is too few, the lease was lost and the caller must roll back.
+-- Locks: messages.
 CREATE FUNCTION queues_record_{{work}}(
-    p_done uuid[], p_changes jsonb, p_token uuid DEFAULT NULL, p_streams uuid[] DEFAULT NULL
+    p_succeeded uuid[], p_retries jsonb, p_token uuid DEFAULT NULL, p_streams uuid[] DEFAULT NULL
 ) RETURNS integer LANGUAGE plpgsql{{planned}} AS $$
 DECLARE
-    v_done integer := 0;
-    v_changed integer := 0;
-    v_held jsonb;
-    v_staying uuid[];
+    v_deleted integer := 0;
+    v_updated integer := 0;
+    v_blocks jsonb;
+    v_retried uuid[];
 BEGIN
-    IF cardinality(p_done) > 0 THEN
-        WITH done AS (
+    IF cardinality(p_succeeded) > 0 THEN
+        WITH deleted AS (
             DELETE FROM {{work}} w
-             WHERE w.{{id}} = ANY ((SELECT p_done)::uuid[])
+             WHERE w.{{id}} = ANY ((SELECT p_succeeded)::uuid[])
                AND (p_token IS NULL OR w.lease_token = p_token OR w.stream_id = ANY (p_streams))
             RETURNING CASE WHEN w.dead_letter_id IS NOT NULL AND w.stream_id IS NOT NULL THEN
                       jsonb_build_object('queue', {{queue}}, 'stream_id', w.stream_id, 'held_by', w.dead_letter_id)
-                      END AS held
+                      END AS block
         )
-        SELECT count(*), jsonb_agg(d.held) FILTER (WHERE d.held IS NOT NULL) INTO v_done, v_held FROM done d;
+        SELECT count(*), jsonb_agg(d.block) FILTER (WHERE d.block IS NOT NULL) INTO v_deleted, v_blocks FROM deleted d;
     END IF;
-    IF v_held IS NOT NULL THEN
-        PERFORM queues_unblock_streams(v_held);
+    IF v_blocks IS NOT NULL THEN
+        PERFORM queues_unblock_streams(v_blocks);
     END IF;
-    IF v_done > 0 THEN
-        INSERT INTO queues_counter_deltas (source, succeeded, removed) VALUES ('{{work}}', v_done, -v_done);
+    IF v_deleted > 0 THEN
+        -- The delete trigger has counted these rows as removed.
+        INSERT INTO queues_counter_deltas (source, succeeded, removed) VALUES ('{{work}}', v_deleted, -v_deleted);
     END IF;
-    IF p_changes = '[]' THEN
-        RETURN v_done;
+    IF p_retries = '[]' THEN
+        RETURN v_deleted;
     END IF;
-    v_staying := ARRAY(SELECT c.message_id FROM jsonb_to_recordset(p_changes) AS c(message_id uuid));
+
+    v_retried := ARRAY(SELECT r.message_id FROM jsonb_to_recordset(p_retries) AS r(message_id uuid));
     UPDATE {{work}} w
-       SET attempts = c.attempts, delays = c.delays, releases = c.releases, suspect = false,
-           scheduled_for = clock_timestamp() + c.due_in_ms * interval '1 millisecond',
-           error = CASE WHEN c.failed THEN c.error ELSE w.error END,
-           failure_detail = CASE WHEN c.failed THEN nullif(c.failure_detail, 'null'::jsonb) ELSE w.failure_detail END,
-           failure_reason = CASE WHEN c.failed THEN c.failure_reason
-                                 WHEN w.failure_reason = 6 THEN 99 ELSE w.failure_reason END,
+       SET attempts = r.attempts, delays = r.delays, releases = r.releases, suspect = r.suspect IS TRUE,
+           scheduled_for = clock_timestamp() + r.due_in_ms * interval '1 millisecond',
+           error = CASE WHEN r.failed THEN r.error ELSE w.error END,
+           failure_detail = CASE WHEN r.failed THEN nullif(r.failure_detail, 'null'::jsonb) ELSE w.failure_detail END,
+           -- Reason 6 (lease expired) marks a lost worker. It lasts until the next result.
+           failure_reason = CASE WHEN r.failed OR 6 IN (r.failure_reason, w.failure_reason) THEN r.failure_reason
+                                 ELSE w.failure_reason END,
            lease_token = NULL, lease_expiry = NULL, instance_id = NULL, started_at = NULL
-      FROM jsonb_to_recordset(p_changes) AS c(message_id uuid, attempts integer, delays integer, releases integer,
-           due_in_ms bigint, error text, failure_detail jsonb, failure_reason integer, failed boolean)
-     WHERE w.{{id}} = ANY ((SELECT v_staying)::uuid[]) AND w.{{id}} = c.message_id
+      FROM jsonb_to_recordset(p_retries) AS r(
+           message_id uuid, attempts integer, delays integer, releases integer, suspect boolean, due_in_ms bigint,
+           failed boolean, error text, failure_detail jsonb, failure_reason integer)
+     WHERE w.{{id}} = ANY ((SELECT v_retried)::uuid[]) AND w.{{id}} = r.message_id
        AND (p_token IS NULL OR w.lease_token = p_token OR w.stream_id = ANY (p_streams));
-    GET DIAGNOSTICS v_changed = ROW_COUNT;
-    RETURN v_done + v_changed;
+    GET DIAGNOSTICS v_updated = ROW_COUNT;
+    RETURN v_deleted + v_updated;
 END $$;
 
--- Records, under the claim, that one message starts alone: the run is charged before its handler runs.
--- Returns whether the claim was still held. Locks: the stream, so that nobody who revokes its claim meanwhile misses
--- the charge that he gives back; then the row.
-CREATE FUNCTION queues_start_{{work}}(p_queue text, p_token uuid, p_message uuid) RETURNS boolean LANGUAGE plpgsql{{planned}} AS $$
+-- Counts an attempt before its handler is called. Used for messages that run alone after a crash.
+--
+-- Returns false if the lease was lost. Locks: the stream, so that an operator who revokes its lease sees the attempt
+-- and can refund it; then the message.
+CREATE FUNCTION queues_start_{{work}}(p_queue text, p_token uuid, p_message uuid) RETURNS boolean
+LANGUAGE plpgsql{{planned}} AS $$
 DECLARE
-    v_stream_held boolean;
+    v_has_stream_lease boolean;
 BEGIN
     PERFORM 1 FROM {{work}} w JOIN wh_streams s ON s.queue = p_queue AND s.stream_id = w.stream_id
       WHERE w.{{id}} = p_message AND s.lease_token = p_token
         FOR SHARE OF s;
-    v_stream_held := FOUND;
+    v_has_stream_lease := FOUND;
     UPDATE {{work}} w SET attempts = w.attempts + 1, started_at = clock_timestamp()
-     WHERE w.{{id}} = p_message AND (v_stream_held OR w.lease_token = p_token);
+     WHERE w.{{id}} = p_message AND (v_has_stream_lease OR w.lease_token = p_token);
     RETURN FOUND;
 END $$;

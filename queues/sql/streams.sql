@@ -106,32 +106,3 @@ BEGIN
     DELETE FROM queues_stream_blocks b WHERE b.queue = p_queue AND b.stream_id = p_stream_id;
     RETURN true;
 END $$;
-
--- Half-opens the outbox circuits that are due for a probe, reserving each for the caller for p_lease.
---
--- Returns the destination names. Locks: circuits (skipping locked ones).
-CREATE FUNCTION queues_probe_circuits(p_source text, p_lease interval, p_now timestamptz) RETURNS text[]
-LANGUAGE plpgsql AS $$
-DECLARE
-    v_names text[];
-BEGIN
-    IF p_source <> 'wh_outbox' THEN
-        RETURN '{}';
-    END IF;
-    WITH due AS (
-        SELECT d.id FROM queues_circuits d
-         WHERE d.state <> 'closed' AND d.retry_at <= p_now AND NOT EXISTS (
-               SELECT FROM queues_pauses p
-                WHERE p.source = 'wh_outbox' AND p.kind = 'destination' AND p.value = d.name
-                  AND (p.until IS NULL OR p.until > p_now))
-         ORDER BY d.id
-           FOR UPDATE SKIP LOCKED
-    ), reserved AS (
-        UPDATE queues_circuits d
-           SET state = 'half_open', retry_at = p_now + p_lease, changed_at = p_now
-          FROM due WHERE d.id = due.id
-        RETURNING d.name
-    )
-    SELECT coalesce(array_agg(name), '{}') INTO v_names FROM reserved;
-    RETURN v_names;
-END $$;

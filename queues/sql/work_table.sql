@@ -33,12 +33,14 @@ CREATE TRIGGER queues_after_insert_{{work}} AFTER INSERT ON {{work}}
 
 -- On delete: updates the counters. A stream sleeps until its first message is due, so deleting a delayed message
 -- records an arrival that makes drainers check the stream again. The next trigger does so when a due time is advanced.
-CREATE FUNCTION queues_after_delete_{{work}}() RETURNS trigger LANGUAGE plpgsql AS $$
+CREATE FUNCTION queues_after_delete_{{work}}() RETURNS trigger LANGUAGE plpgsql SET enable_seqscan = off SET jit = off AS $$
 BEGIN
     INSERT INTO queues_counter_deltas (source, removed) SELECT '{{work}}', count(*) FROM deleted HAVING count(*) > 0;
     INSERT INTO wh_arrivals (queue, stream_id)
     SELECT DISTINCT {{queue}}, w.stream_id FROM deleted w
-     WHERE w.stream_id IS NOT NULL AND w.scheduled_for > clock_timestamp();
+     WHERE w.stream_id IS NOT NULL AND (w.scheduled_for > clock_timestamp() OR (
+           -- Not deleted by a drainer, so the stream's next message may now be in another lane.
+           SELECT s.lease_token IS NULL FROM wh_streams s WHERE s.queue = {{queue}} AND s.stream_id = w.stream_id));
     RETURN NULL;
 END $$;
 CREATE TRIGGER queues_after_delete_{{work}} AFTER DELETE ON {{work}}

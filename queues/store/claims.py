@@ -1,31 +1,52 @@
-"""Claims of work rows: lease, fence, renew, release. Every function is one statement of `sql/claim.sql`."""
+"""Find, claim, renew and release messages. The SQL and its lock order are in `sql/claim.sql` and `sql/outcomes.sql`.
 
-from collections.abc import Iterable, Sequence
+Table and function names are built from `Queue.source`, which is one of three constants.
+"""
+
+# ruff: noqa: S608
+
+import json
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
-from datetime import timedelta
-from functools import partial
-from operator import attrgetter
+from datetime import datetime, timedelta
+from enum import StrEnum
 from typing import Any, NamedTuple
 from uuid import UUID
 
 from django.db import connection
 
-from queues.core.sources import PERSPECTIVES, Queue
+from queues.conf import conf
+from queues.core.exceptions import LeaseLost
+from queues.core.outcomes import FailureReason
+from queues.core.sources import Queue
 from queues.sql import WORK_TABLES
 from queues.store.arrays import uuid_array
 
+ADMISSION_BATCH_SIZE = 1000
+LANE_PAGE_SIZE = 1000
 
-class Claimed(NamedTuple):
-    """One claimed row without its body; a tuple of the columns that a claim returns, since each message makes one.
 
-    `attempts` is as stored. `suspect` rows run alone; `was_started`: this row's process was lost while it ran
-    alone, and its charge is in `attempts` already.
+class ClaimKind(StrEnum):
+    """Messages of a stream are leased through their `wh_streams` row. Unordered messages are leased individually."""
+
+    STREAMS = "streams"
+    UNORDERED = "unordered"
+
+
+class ClaimedMessage(NamedTuple):
+    """A message's row without its body.
+
+    Attributes:
+        suspect: The message may have caused a crash, and `attempts` includes one provisional attempt for it.
+        was_started: `attempts` includes an attempt whose start was recorded but whose result was not.
     """
 
     message_id: UUID
     position: int
     stream_id: UUID | None
     message_type: str
+    lane: str
+    scheduled_for: datetime
     attempts: int
     delays: int
     releases: int
@@ -36,158 +57,133 @@ class Claimed(NamedTuple):
     max_delays: int | None
     dead_letter_id: UUID | None
     body_bytes: int
-    lapsed: bool
     was_started: bool
 
+    @property
+    def lost_worker(self) -> bool:
+        """True if the process exited during the last attempt, while nothing else was running in it."""
+        return self.failure_reason == FailureReason.LEASE_EXPIRED
 
-_claimed = partial(tuple.__new__, Claimed)  # `_make` without a call in Python
-
-
-def admit(queue: Queue, limit: int) -> int:
-    """Turn up to `limit` arrivals into stream rows; return how many were eaten."""
-    return int(_value("SELECT queues_admit_arrivals(%s, %s)", [queue.name, limit]) or 0)
-
-
-def claim(
-    queue: Queue,
-    *,
-    instance_id: UUID,
-    token: UUID,
-    limit: int,
-    per_stream: int,
-    lease: timedelta,
-    generation: str | None = None,
-    lanes: Sequence[str] | None = None,
-    marks: str | None = None,
-) -> list[Claimed] | None:
-    """Claim up to `limit` due rows under `token`, in position order; empty = nothing is due.
-
-    None = streams that are due were looked at and may not run now; there may be others behind them: claim again.
-    generation: the claimer's build; None = only rows for any build. lanes: of the rows without a stream those to
-    claim from; None = all that are due. marks: of `low_water`; what lies before them is not seen.
-    """
-    known = None if lanes is None else list(lanes)
-    arguments: list[Any] = [queue.name, instance_id, token, limit, per_stream, lease, generation, known, marks]
-    with connection.cursor() as cursor:
-        cursor.execute(
-            f"SELECT * FROM queues_claim_{queue.source}(%s, %s, %s, %s, %s, %s, %s, %s, p_low_water => %s)",  # noqa: S608 - a known source
-            arguments,
-        )
-        rows = cursor.fetchall()
-        if rows and rows[0][0] is None:
-            return None
-        return sorted(map(_claimed, rows), key=attrgetter("position"))
+    @property
+    def may_have_crashed(self) -> bool:
+        return self.suspect or self.lost_worker
 
 
-def lanes(queue: Queue, *, after: str | None, limit: int) -> list[tuple[str, bool]]:
-    """Return lanes in which rows without a stream wait, in order from `after` on, and whether one of each is due."""
-    if queue.source == PERSPECTIVES:
-        return []
-    with connection.cursor() as cursor:
-        cursor.execute(f"SELECT lane, is_due FROM queues_due_lanes_{queue.source}(%s, %s)", [after, limit])  # noqa: S608
-        return list(cursor.fetchall())
+def admit_streams(queue: Queue) -> bool:
+    """Make a batch of new and changed streams claimable. Return True if there may be more."""
+    return bool(_fetch(f"SELECT queues_admit_streams_{queue.source}(%s, %s)", queue.name, ADMISSION_BATCH_SIZE)[0][0])
 
 
-def due_among(queue: Queue, lanes: Sequence[str]) -> list[str]:
-    """Return those of the lanes in which a row without a stream is due."""
-    with connection.cursor() as cursor:
-        statement = f"SELECT l FROM unnest(%s::text[]) AS l WHERE queues_is_lane_due_{queue.source}(l)"  # noqa: S608
-        cursor.execute(statement, [list(lanes)])
-        return [lane for (lane,) in cursor.fetchall()]
+_next_lane_page: dict[Queue, str] = {}
 
 
-def low_water(queue: Queue, lanes: Sequence[str]) -> str | None:
-    """Return where in each of the lanes a claim would begin now, as JSON for `claim`; None = nothing is due."""
-    marks = _value(f"SELECT queues_low_water_{queue.source}(%s)::text", [list(lanes)]) if lanes else None
-    return None if marks is None else str(marks)
+def list_lanes(queue: Queue) -> list[str]:
+    """Return up to LANE_PAGE_SIZE lanes that contain messages. If there are more, each call returns the next page."""
+    start = _next_lane_page.pop(queue, "")
+    rows = _fetch(f"SELECT * FROM queues_list_lanes_{queue.source}(%s, %s, %s)", queue.name, start, LANE_PAGE_SIZE)
+    if len(rows) == LANE_PAGE_SIZE:
+        _next_lane_page[queue] = rows[-1][0]
+    return [lane for (lane,) in rows]
 
 
-def _present(source: str) -> str:
-    """Return the columns of a `Claimed` as a row `w` has them now."""
-    names = WORK_TABLES[source]
-    return (
-        f"w.{names['id']} AS message_id, w.position, w.stream_id, {names['type']} AS message_type, w.attempts, "
-        "w.delays, w.releases, w.cycle, w.suspect, coalesce(w.failure_reason, 99) AS failure_reason, w.max_attempts, "
-        "w.max_delays, w.dead_letter_id, 0 AS body_bytes, false AS lapsed, w.started_at IS NOT NULL AS was_started"
-    )
+def find_due_lanes(
+    queue: Queue, lanes: Sequence[str], *, min_overdue: timedelta = timedelta(0)
+) -> dict[str, list[ClaimKind]]:
+    """Return the lanes that have unclaimed messages due for at least `min_overdue`, with the kinds of claim to try."""
+    due: dict[str, list[ClaimKind]] = {}
+    if lanes:
+        statement = f"SELECT * FROM queues_due_lanes_{queue.source}(%s, %s, %s)"
+        for lane, kind in _fetch(statement, queue.name, list(lanes), min_overdue):
+            due.setdefault(lane, []).append(ClaimKind(kind))
+    return due
 
 
-def read(source: str, message_ids: Sequence[UUID]) -> list[Claimed]:
-    """Return rows as they are now, in position order; `was_started` says that one runs alone at present."""
-    work_id = WORK_TABLES[source]["id"]
-    with connection.cursor() as cursor:
-        cursor.execute(
-            f"SELECT {_present(source)} FROM {source} w WHERE w.{work_id} = ANY (%s) ORDER BY w.position",  # noqa: S608
-            [list(message_ids)],
-        )
-        return list(map(Claimed._make, cursor.fetchall()))
-
-
-def held_under(queue: Queue, token: UUID, message_ids: Sequence[UUID]) -> list[Claimed]:
-    """Return those of the rows that are still held under the token."""
-    work_id = WORK_TABLES[queue.source]["id"]
-    with connection.cursor() as cursor:
-        cursor.execute(
-            f"SELECT {_present(queue.source)} FROM {queue.source} w LEFT JOIN wh_streams s "  # noqa: S608
-            "ON s.queue = %s AND s.stream_id = w.stream_id "
-            f"WHERE w.{work_id} = ANY (%s) AND %s IN (w.lease_token, s.lease_token) ORDER BY w.position",
-            [queue.name, list(message_ids), token],
-        )
-        return list(map(Claimed._make, cursor.fetchall()))
-
-
-@dataclass(frozen=True, kw_only=True)
-class Held:
-    """What a drain holds under one token: free rows by id, others through their streams."""
+@dataclass(frozen=True)
+class Lease:
+    """The exclusive, expiring right to deliver some messages of a queue. Every write repeats the token."""
 
     queue: Queue
     token: UUID
-    messages: tuple[UUID, ...]
-    streams: tuple[UUID, ...]
 
-    @classmethod
-    def of(cls, queue: Queue, token: UUID, rows: Iterable[Claimed]) -> "Held":
-        """Return the part of a claim that these rows are."""
-        rows = tuple(rows)
-        streams = {row.stream_id for row in rows if row.stream_id is not None}
-        messages = tuple(map(attrgetter("message_id"), rows))
-        return cls(queue=queue, token=token, messages=messages, streams=tuple(sorted(streams, key=attrgetter("int"))))
+    def claim(
+        self,
+        lane: str,
+        kind: ClaimKind,
+        *,
+        instance_id: UUID,
+        limit: int,
+        per_stream: int,
+        min_overdue: timedelta = timedelta(0),
+        after: ClaimedMessage | None = None,
+    ) -> list[ClaimedMessage]:
+        """Claim up to `limit` due messages of a lane for LEASE_SECONDS, and return them in delivery order.
 
-    def is_held(self) -> bool:
-        """Lock what is held; False = at least one part of the claim is lost."""
-        return bool(_value(f"SELECT queues_fence_{self.queue.source}(%s, %s, %s, %s)", self._arguments))
+        Args:
+            per_stream: The maximum number of consecutive messages of one stream.
+            min_overdue: Only claim messages that have been due for this long.
+            after: Only claim unordered messages that were due after this one.
+        """
+        params: list[Any] = [self.queue.name, lane, instance_id, self.token, limit, conf().lease]
+        params += [conf().generation, min_overdue]
+        if kind is ClaimKind.STREAMS:
+            params += [per_stream]
+        elif after:
+            params += [after.scheduled_for, after.position]
+        placeholders = ", ".join(["%s"] * len(params))
+        rows = _fetch(f"SELECT * FROM queues_claim_{kind}_{self.queue.source}({placeholders})", *params)
+        return [ClaimedMessage(*row) for row in rows]
 
-    def renew(self, lease: timedelta) -> int:
-        """Extend the leases; return how many."""
-        return int(_value(f"SELECT queues_renew_{self.queue.source}(%s, %s, %s, %s, %s)", [*self._arguments, lease]))
+    def get_messages(self, message_ids: Collection[UUID]) -> list[ClaimedMessage]:
+        """Return the current rows of those messages that are still held under this lease."""
+        statement = f"SELECT * FROM queues_leased_messages_{self.queue.source}(%s, %s, %s)"
+        return [ClaimedMessage(*row) for row in _fetch(statement, self.queue.name, self.token, uuid_array(message_ids))]
 
-    def release(self) -> None:
-        """Give everything back that is still held; nothing is counted."""
-        if self.messages or self.streams:
-            _value(f"SELECT queues_release_{self.queue.source}(%s, %s, %s, %s)", self._arguments)
+    def record_start(self, message_id: UUID) -> None:
+        """Count an attempt before the handler is called. Raises LeaseLost."""
+        if not self._call("start", message_id):
+            raise LeaseLost
 
-    @property
-    def _arguments(self) -> list[Any]:
-        return [self.queue.name, self.token, uuid_array(self.messages), uuid_array(self.streams)]
+    def lock_streams(self, stream_ids: Collection[UUID]) -> None:
+        """Lock streams until the end of the transaction. Raises LeaseLost unless all are held under this lease."""
+        if stream_ids and len(self._call("lock_streams", uuid_array(stream_ids))) != len(stream_ids):
+            raise LeaseLost
+
+    def record(self, *, succeeded: list[UUID], retries: list[dict[str, Any]], stream_ids: Collection[UUID]) -> None:
+        """Delete successful messages and update those that will be retried. Their streams must be locked.
+
+        Raises:
+            LeaseLost: At least one message is no longer held. The caller must roll back.
+        """
+        if expected := len(succeeded) + len(retries):
+            statement = f"SELECT queues_record_{self.queue.source}(%s, %s, %s, %s)"
+            rows = _fetch(statement, uuid_array(succeeded), json.dumps(retries), self.token, uuid_array(stream_ids))
+            if rows[0][0] != expected:
+                raise LeaseLost
+
+    def renew(self, rows: Collection[ClaimedMessage]) -> int:
+        """Extend the lease on messages by LEASE_SECONDS. Return the number of messages and streams renewed."""
+        message_ids = uuid_array(row.message_id for row in rows)
+        stream_ids = uuid_array({row.stream_id for row in rows if row.stream_id})
+        return int(self._call("renew", message_ids, stream_ids, conf().lease))
+
+    def release(self, message_ids: Collection[UUID], stream_ids: Collection[UUID]) -> None:
+        """Make messages and streams claimable again without counting an attempt. Ignores those no longer held."""
+        if message_ids or stream_ids:
+            self._call("release", uuid_array(message_ids), uuid_array(stream_ids))
+
+    def release_all(self) -> None:
+        """Release everything held under this lease. Scans the table, because lease tokens are not indexed."""
+        source = self.queue.source
+        messages = _fetch(f"SELECT {WORK_TABLES[source]['id']} FROM {source} WHERE lease_token = %s", self.token)
+        streams = _fetch("SELECT stream_id FROM wh_streams WHERE lease_token = %s", self.token)
+        self.release([row[0] for row in messages], [row[0] for row in streams])
+
+    def _call(self, function: str, *params: Any) -> Any:
+        statement = f"SELECT queues_{function}_{self.queue.source}(%s, %s{', %s' * len(params)})"
+        return _fetch(statement, self.queue.name, self.token, *params)[0][0]
 
 
-def found_under(queue: Queue, token: UUID) -> Held:
-    """Search for what is held under the token: reads the whole table, for a claim that nobody could note."""
-    work_id = WORK_TABLES[queue.source]["id"]
+def _fetch(statement: str, *params: Any) -> list[tuple[Any, ...]]:
     with connection.cursor() as cursor:
-        cursor.execute(f"SELECT {work_id} FROM {queue.source} WHERE lease_token = %s", [token])  # noqa: S608
-        messages = tuple(row[0] for row in cursor.fetchall())
-        cursor.execute("SELECT stream_id FROM wh_streams WHERE queue = %s AND lease_token = %s", [queue.name, token])
-        streams = tuple(sorted(row[0] for row in cursor.fetchall()))
-    return Held(queue=queue, token=token, messages=messages, streams=streams)
-
-
-def start(queue: Queue, *, token: UUID, message_id: UUID) -> bool:
-    """Charge a run that starts alone, before its handler; False = the claim is lost."""
-    return bool(_value(f"SELECT queues_start_{queue.source}(%s, %s, %s)", [queue.name, token, message_id]))
-
-
-def _value(statement: str, arguments: Sequence[Any]) -> Any:
-    with connection.cursor() as cursor:
-        cursor.execute(statement, arguments)
-        return cursor.fetchone()[0]
+        cursor.execute(statement, params)
+        return list(cursor.fetchall())

@@ -10,9 +10,6 @@ from django.db import connection
 
 from queues.core.sources import STOPPED_UNTIL
 
-MAX_RESCHEDULED_STREAMS = 10_000
-"""Streams made due per call. Any others become due on their own within 30 seconds."""
-
 
 class StopResult(StrEnum):
     """The result of `stop`. REVOKED means that the message was stopped and a drainer's lease was revoked."""
@@ -57,12 +54,6 @@ def lock_message_stream(source: str, message_id: UUID) -> None:
 def unblock_stream(queue: str, stream_id: UUID) -> bool:
     """Unblock a stream that a dead letter blocks. Return False if it is not blocked."""
     return bool(_fetch_value("SELECT queues_unblock_stream(%s, %s)", [queue, stream_id]))
-
-
-def reschedule_streams(queues: Sequence[str], until: datetime | None = None) -> int:
-    """Make streams due that a pause or an open circuit deferred to no later than `until`. Return their number."""
-    params = [list(queues), until, MAX_RESCHEDULED_STREAMS]
-    return int(_fetch_value("SELECT queues_recheck_streams(%s, %s, %s)", params))
 
 
 def database_now() -> datetime:

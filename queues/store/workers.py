@@ -1,30 +1,16 @@
-"""Rows of `wh_service_instances`: what a process says about itself. Only the database clock tells how old it is."""
+"""Read and write `wh_service_instances`. All ages are measured on the database clock."""
 
 import json
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 from uuid import UUID
 
-from django.db import connection, transaction
-
-IDLE: Mapping[str, Any] = {"draining": None, "message": None}
+from django.db import connection
 
 
-@dataclass(frozen=True, kw_only=True)
-class Process:
-    """Who says it."""
-
-    instance_id: UUID
-    service: str
-    host: str
-    process_id: int
-
-
-@dataclass(frozen=True, kw_only=True)
-class Running:
-    """A message that has been running for so many seconds."""
+class RunningMessage(NamedTuple):
+    """A message whose handler has been running for `seconds`."""
 
     message_id: UUID
     message_type: str
@@ -32,55 +18,48 @@ class Running:
     seconds: float
 
 
-def say(process: Process, said: Mapping[str, Any], *, running: Running | None = None, ticked: bool = False) -> None:
-    """Make the process's row or merge what it says into its metadata, in one statement; both are a heartbeat.
+_SAVE_HEARTBEAT = """
+INSERT INTO wh_service_instances AS i (instance_id, service_name, host_name, process_id, metadata)
+VALUES (%s, %s, %s, %s, %s::jsonb || jsonb_build_object(
+    'ticked_at', clock_timestamp(),
+    'message', %s::jsonb || jsonb_build_object('started_at', clock_timestamp() - %s * interval '1 second')))
+ON CONFLICT (instance_id) DO UPDATE
+   SET last_heartbeat_at = clock_timestamp(), metadata = coalesce(i.metadata, '{}') || excluded.metadata
+"""
 
-    running: becomes `message`, with the time at which it started. ticked: sets `ticked_at` to now.
-    """
-    parts = ["%s::jsonb"]
-    values: list[Any] = [json.dumps(said)]
-    if running is not None:
-        parts.append(
-            "jsonb_build_object('message', %s::jsonb || jsonb_build_object("
-            "'started_at', clock_timestamp() - %s * interval '1 second'))"
-        )
-        values += [json.dumps(_message(running)), running.seconds]
-    if ticked:
-        parts.append("jsonb_build_object('ticked_at', clock_timestamp())")
-    merged = " || ".join(parts)
+
+def save_heartbeat(
+    *,
+    instance_id: UUID,
+    service: str,
+    host: str,
+    process_id: int,
+    metadata: Mapping[str, Any],
+    running: RunningMessage | None,
+) -> None:
+    """Create or update a process's row. `queues.heartbeat` documents the metadata."""
+    message, seconds = None, 0.0
+    if running:
+        message = json.dumps({"id": str(running.message_id), "type": running.message_type, "attempt": running.attempt})
+        seconds = running.seconds
     with connection.cursor() as cursor:
         cursor.execute(
-            "INSERT INTO wh_service_instances AS i (instance_id, service_name, host_name, process_id, metadata) "  # noqa: S608
-            f"VALUES (%s, %s, %s, %s, %s::jsonb || {merged}) ON CONFLICT (instance_id) DO UPDATE "
-            f"SET last_heartbeat_at = clock_timestamp(), metadata = coalesce(i.metadata, '{{}}') || {merged}",
-            [
-                process.instance_id,
-                process.service,
-                process.host,
-                process.process_id,
-                json.dumps(IDLE),
-                *values,
-                *values,
-            ],
+            _SAVE_HEARTBEAT, [instance_id, service, host, process_id, json.dumps(metadata), message, seconds]
         )
 
 
-def _message(running: Running) -> dict[str, Any]:
-    return {"id": str(running.message_id), "type": running.message_type, "attempt": running.attempt}
-
-
-def bury(instance_id: UUID) -> None:
-    """Say for a process that is known to be gone that it does nothing; no heartbeat."""
+def mark_idle(instance_id: UUID) -> None:
+    """Record that a crashed process is no longer running anything, without renewing its heartbeat."""
     with connection.cursor() as cursor:
         cursor.execute(
             "UPDATE wh_service_instances SET metadata = metadata || %s::jsonb WHERE instance_id = %s",
-            [json.dumps(IDLE), instance_id],
+            [json.dumps({"draining": None, "message": None}), instance_id],
         )
 
 
 @dataclass(frozen=True, kw_only=True)
 class Build:
-    """What live processes of one service and build handle, together; `name` None: one reports none."""
+    """The handlers of all live workers of one service and build. `name` is None if they report no build."""
 
     service: str
     name: str | None
@@ -114,26 +93,11 @@ SELECT service, name, coalesce(array_agg(DISTINCT type) FILTER (WHERE type IS NO
 """
 
 
-def builds(silent_seconds: float) -> Sequence[Build]:
-    """Return the builds of processes whose last heartbeat is younger."""
+def get_builds(max_age_seconds: float) -> Sequence[Build]:
+    """Return the builds of processes that sent a heartbeat within `max_age_seconds`."""
     with connection.cursor() as cursor:
-        cursor.execute(_BUILDS, [silent_seconds])
+        cursor.execute(_BUILDS, [max_age_seconds])
         return [
             Build(service=service, name=name, types=types, perspectives=perspectives)
             for service, name, types, perspectives in cursor.fetchall()
         ]
-
-
-@contextmanager
-def impatient() -> Iterator[None]:
-    """Wait for no lock longer than a second within the block, a transaction."""
-    with transaction.atomic():
-        with connection.cursor() as cursor:
-            cursor.execute("SET LOCAL lock_timeout = '1s'")
-        yield
-
-
-def lock_places(source: str) -> None:
-    """Wait for one's turn to count and take places of the source; the lock ends with the transaction."""
-    with connection.cursor() as cursor:
-        cursor.execute("SELECT pg_advisory_xact_lock(hashtext('queues.drain'), hashtext(%s))", [source])

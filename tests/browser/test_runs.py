@@ -7,7 +7,7 @@ from deadletters.groups import rollup
 from deadletters.models import DeadLetter, FailureGroup, RecoveryRun, RecoveryStatus
 from deadletters.recovery.dispatcher import dispatch_runs
 from queues.core.registry import handles
-from queues.drainer import drain
+from queues.testing import drain
 from tests.support.browser import sign_in
 from tests.support.rows import send_numbers
 
@@ -30,7 +30,7 @@ def shop(handlers):
 @pytest.mark.parametrize("script", [True, False], ids=["with script", "without script"])
 def test_a_group_is_recovered_canary_first_and_every_letter_is_verified(open_page, shop, script):
     send_numbers(5)
-    drain("wh_inbox", seconds=None)
+    drain("wh_inbox")
     rollup.roll_up()
     shop["broken"] = False
     page = open_page(java_script_enabled=script)
@@ -58,7 +58,7 @@ def test_a_group_is_recovered_canary_first_and_every_letter_is_verified(open_pag
     expect(page.locator("#run")).to_contain_text("Canary: 0 of 2 answered")
     expect(page.get_by_role("button", name="Stop: 3 letters not sent stay dead")).to_be_visible()
     for _ in range(4):
-        drain("wh_inbox", seconds=None)
+        drain("wh_inbox")
         dispatch_runs(5)
     reread(page, script)
     expect(page.locator("#run")).to_contain_text("Finished: 5 of 5 recovered")
@@ -81,7 +81,7 @@ def reread(page, script):
 @pytest.mark.slow
 def test_letters_are_picked_with_the_shift_key_and_counted(open_page, shop):
     send_numbers(4)
-    drain("wh_inbox", seconds=None)
+    drain("wh_inbox")
     page = open_page()
     sign_in(page, "olga", "/letters/")
 

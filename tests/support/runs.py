@@ -13,7 +13,7 @@ from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import runs
 from queues.core.registry import handles
-from queues.drainer import drain
+from queues.testing import drain
 from tests.support.rows import send_numbers
 
 ALL_LETTERS = Matching(filters=LetterFilter(type="test.N"))
@@ -41,7 +41,7 @@ class OrderHandler:
 
 
 def drain_inbox() -> None:
-    drain("wh_inbox", seconds=None)
+    drain("wh_inbox")
 
 
 def dead_letter_messages(count: int, stream: str | None = None) -> None:

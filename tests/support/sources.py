@@ -22,6 +22,7 @@ from queues.store import claims
 from queues.testing import drain
 from queues.transports.base import OutgoingMessage
 from queues.transports.inbox import InboxTransport
+from tests.support.claims import claim_messages
 from tests.support.rows import PRIMARY_KEYS
 
 TYPE = "test.Work"
@@ -112,20 +113,14 @@ class SourceDriver:
         entries = DeliveryLogEntry.objects.filter(source=self.source).order_by("id")
         return list(entries.values_list("attempt", "outcome"))
 
-    def claim(self, limit: int = 100, per_stream: int = 50) -> tuple[list[claims.Claimed], claims.Held]:
+    def claim(self, limit: int = 100, per_stream: int = 50) -> tuple[list[claims.ClaimedMessage], claims.Lease]:
         """Claim as a drainer of another process does."""
-        claims.admit(self.queue, 1000)
-        token, instance = uuid4(), uuid4()
-        found = claims.claim(
-            self.queue, instance_id=instance, token=token, limit=limit, per_stream=per_stream, lease=LEASE
-        )
-        rows = found or []
-        return rows, claims.Held.of(self.queue, token, rows)
+        return claim_messages(self.queue, limit=limit, per_stream=per_stream)
 
-    def start_and_crash(self) -> claims.Claimed:
+    def start_and_crash(self) -> claims.ClaimedMessage:
         """Simulate a drainer that starts the first due message and crashes."""
-        rows, held = self.claim(limit=1)
-        assert claims.start(self.queue, token=held.token, message_id=rows[0].message_id)
+        rows, lease = self.claim(limit=1)
+        lease.record_start(rows[0].message_id)
         self.expire_leases()
         return rows[0]
 

@@ -27,6 +27,8 @@ OUTCOME_LABELS = {
     "terminal": gettext_lazy("Failed permanently"),
     "delayed": gettext_lazy("Delayed"),
     "worker_lost": gettext_lazy("Worker lost"),
+    "unconfirmed": gettext_lazy("Unconfirmed"),
+    "late": gettext_lazy("Finished after its lease was lost"),
     "released": gettext_lazy("Released, not counted"),
 }
 

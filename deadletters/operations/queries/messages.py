@@ -269,8 +269,7 @@ def get_handler(source: str, name: str) -> Handler | None:
 
 def _get_retry_limits(source: str, name: str, row: Any) -> RetryLimits:
     """Return the limits that a drainer running this build would apply to the message."""
-    base, handler = conf().budget(source), get_handler(source, name)
-    return conf().clamped(source, handler.budget(base) if handler else base, row.max_attempts, row.max_delays)
+    return conf().get_retry_limits(source, get_handler(source, name), row.max_attempts, row.max_delays)
 
 
 def _get_last_outcomes(rows: Sequence[Any]) -> dict[UUID, str]:

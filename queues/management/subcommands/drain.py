@@ -1,105 +1,80 @@
-"""`manage.py queues drain inbox|outbox|perspectives|all`: a drainer in the foreground."""
+"""`manage.py queues drain`: run a drainer in the foreground, without Celery."""
 
 import signal
 import threading
 from argparse import ArgumentParser
-from collections import Counter, defaultdict
-from collections.abc import Sequence
+from collections import Counter
 from typing import Any
 
 import structlog
 from django.core.management.base import BaseCommand
-from django.db import InterfaceError, OperationalError, connection
+from django.db import Error, connection
 
 from queues.conf import conf
 from queues.core.outcomes import OutcomeKind
-from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES
+from queues.core.sources import SHORT_NAMES
 from queues.drainer import drain
-from queues.store import counters, partitions
+from queues.drainer.threads import close_threads
+from queues.store import partitions
 from queues.transports.kombu import close_all
 
 log = structlog.get_logger(__name__)
 
-ENDING = (signal.SIGINT, signal.SIGTERM)
-LONGEST_PAUSE_SECONDS = 60.0
-
-SOURCES = {
-    "all": (PERSPECTIVES, OUTBOX, INBOX),
-    "inbox": (INBOX,),
-    "outbox": (OUTBOX,),
-    "perspectives": (PERSPECTIVES,),
-}
+STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)
+MAX_RECONNECT_SECONDS = 30
 
 
 class Command(BaseCommand):
-    help = "Run due messages here until a signal ends it; with --until-empty, until nothing is due."
+    help = (
+        "Deliver messages until interrupted. The first SIGINT or SIGTERM lets running handlers finish; a second one"
+        " stops the process at once. Exits with status 75 if a handler is stuck, so run it under a supervisor."
+    )
 
     def add_arguments(self, parser: ArgumentParser) -> None:
-        parser.add_argument("source", choices=sorted(SOURCES))
-        parser.add_argument("--until-empty", action="store_true", help="end when nothing is due")
+        parser.add_argument("source", choices=["all", *SHORT_NAMES.values()])
+        parser.add_argument("--until-empty", action="store_true", help="Exit when no message is due.")
 
     def handle(self, *args: Any, **options: Any) -> None:
-        """Drain; a first SIGINT or SIGTERM lets the running message finish and gives the rest back, a second one kills.
+        sources = [source for source, name in SHORT_NAMES.items() if options["source"] in ("all", name)]
+        counts: dict[str, Counter[OutcomeKind]] = {source: Counter() for source in sources}
+        stop = threading.Event()
 
-        Without --until-empty a database that is away is waited for, with a growing pause of at most a minute.
-        """
-        partitions.create_upcoming(conf().delivery_log_months_ahead)
-        self.stop = _stop_on_signal()
-        self.counts: defaultdict[str, Counter[OutcomeKind]] = defaultdict(Counter)
+        def request_stop(*_: object) -> None:
+            stop.set()
+            for number in STOP_SIGNALS:
+                signal.signal(number, signal.SIG_DFL)
+
+        previous_handlers = {number: signal.signal(number, request_stop) for number in STOP_SIGNALS}
+        has_partitions = False
+        retry_seconds = 1
         try:
-            self._run(SOURCES[options["source"]], is_patient=not options["until_empty"])
+            while not stop.is_set():
+                try:
+                    if not has_partitions:
+                        partitions.create_upcoming(conf().delivery_log_months_ahead)
+                        has_partitions = True
+                        connection.close()  # The drainer's threads have their own connections.
+                    report = drain(*sources, should_stop=stop.is_set)
+                except Error as error:
+                    if options["until_empty"]:
+                        raise
+                    connection.close()
+                    log.warning("database_unavailable", retry_seconds=retry_seconds, error=str(error)[:200])
+                    stop.wait(retry_seconds)
+                    retry_seconds = min(2 * retry_seconds, MAX_RECONNECT_SECONDS)
+                    continue
+                retry_seconds = 1
+                for source in sources:
+                    counts[source] += report.by_source[source]
+                if options["until_empty"]:
+                    break
+                stop.wait(conf().poll_interval_seconds)
         finally:
+            close_threads()
             close_all()
-        self._summarise(SOURCES[options["source"]])
+            for number, handler in previous_handlers.items():
+                signal.signal(number, handler)
 
-    def _run(self, sources: Sequence[str], *, is_patient: bool) -> None:
-        """Drain the sources in turn until asked to stop, or, if impatient, until nothing is due."""
-        failures = 0
-        while not self.stop.is_set():
-            try:
-                handled = sum(self._drain(source) for source in sources)
-            except (OperationalError, InterfaceError) as exc:
-                if not is_patient:
-                    raise
-                failures += 1
-                self._wait_for_database(exc, failures)
-                continue
-            failures = 0
-            if not handled and not is_patient:
-                break
-            if not handled:
-                self.stop.wait(conf().poll_interval_seconds)
-
-    def _drain(self, source: str) -> int:
-        """Drain a source until nothing is due or it is the others' turn; return the number of messages."""
-        report = drain(source, seconds=conf().drain_seconds, stopping=self.stop.is_set)
-        self.counts[source].update(report.counts)
-        if report.messages:
-            counters.roll_up(limit=counters.ROLL_UP_BATCH_SIZE)
-        return report.messages
-
-    def _wait_for_database(self, exc: Exception, failures: int) -> None:
-        pause = min(2.0 ** (failures - 1), LONGEST_PAUSE_SECONDS)
-        log.warning("database_away", pause_seconds=pause, error=str(exc)[:200])
-        connection.close()
-        self.stop.wait(pause)
-
-    def _summarise(self, sources: Sequence[str]) -> None:
-        for source in sources:
-            counts = self.counts[source]
-            kinds = ", ".join(f"{kind} {count}" for kind, count in sorted(counts.items()))
-            self.stdout.write(f"{source}: {counts.total()} messages" + (f" ({kinds})" if kinds else ""))
-
-
-def _stop_on_signal() -> threading.Event:
-    """Return an event that the first SIGINT or SIGTERM sets; the next one has its usual effect."""
-    stop = threading.Event()
-
-    def ask(*_: object) -> None:
-        stop.set()
-        for number in ENDING:
-            signal.signal(number, signal.SIG_DFL)
-
-    for number in ENDING:
-        signal.signal(number, ask)
-    return stop
+        for source, outcomes in counts.items():
+            details = ", ".join(f"{kind} {count}" for kind, count in sorted(outcomes.items()))
+            self.stdout.write(f"{source}: {outcomes.total()} messages" + (f" ({details})" if details else ""))

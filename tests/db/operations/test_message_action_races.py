@@ -2,8 +2,6 @@
 
 import random
 import threading
-from datetime import timedelta
-from uuid import uuid4
 
 import pytest
 from django.core.exceptions import ObjectDoesNotExist
@@ -12,10 +10,12 @@ from django.db import connection, transaction
 from deadletters.models import DeadLetter
 from deadletters.operations import services
 from queues import handles, send, wakeups
+from queues.core.exceptions import LeaseLost
 from queues.core.sources import Queue
 from queues.models import InboxMessage, Stream
-from queues.store import claims, controls
+from queues.store import controls
 from queues.testing import drain
+from tests.support.claims import claim_messages
 from tests.support.locking import run_concurrently, wait_for_lock_waiter
 
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -59,18 +59,9 @@ def drain_repeatedly():
 
 def test_start_racing_with_stop_counts_no_attempt(olga, sql, inbox_row):
     """The stop cannot see the uncommitted start, so the start must notice that its lease was revoked."""
-    token, queue = uuid4(), Queue(source="wh_inbox")
     head = send("t.Race", 1, stream="s").message_id
     follower = send("t.Race", 2, stream="s").message_id
-    claims.admit(queue, 10)
-    claims.claim(
-        queue,
-        instance_id=uuid4(),
-        token=token,
-        limit=10,
-        per_stream=10,
-        lease=timedelta(minutes=1),
-    )
+    _, lease = claim_messages(Queue(source="wh_inbox"))
     stopping = threading.Event()
 
     def stop():
@@ -82,9 +73,10 @@ def test_start_racing_with_stop_counts_no_attempt(olga, sql, inbox_row):
 
     def start():
         assert stopping.wait(20)
-        return claims.start(queue, token=token, message_id=head)
+        with pytest.raises(LeaseLost):
+            lease.record_start(head)
 
-    assert run_concurrently(stop, start) == [controls.StopResult.REVOKED, False]
+    assert run_concurrently(stop, start) == [controls.StopResult.REVOKED, None]
     assert (inbox_row(head)["attempts"], inbox_row(head)["started_at"]) == (0, None)
 
 

@@ -134,15 +134,16 @@ def test_huge_failure_has_bounded_size_in_every_table():
 
 @pytest.mark.slow
 def test_dead_lettering_a_huge_failure_is_atomic(monkeypatch):
-    from queues.drainer import recording
+    from queues.drainer import record
 
-    def fail(*_):
-        raise RuntimeError("after the move, before the commit")
+    def fail(results):
+        if results:
+            raise RuntimeError("after the move, before the commit")
 
     register_failing_handler(make_huge_error, max_attempts=1)
     send(roundtrip.TYPE, {})
     with monkeypatch.context() as broken:
-        broken.setattr(recording, "_log", fail)
+        broken.setattr(record, "write_log", fail)
         with pytest.raises(RuntimeError, match="after the move"), transaction.atomic():
             drain()
     assert not DeadLetter.objects.exists()

@@ -9,9 +9,9 @@ import pytest
 
 from deadletters.models import DeadLetter
 from queues import Subject, attributed, handles, on_dead_letter, send
-from queues.drainer import drain
 from queues.hooks import subscribe
 from queues.models import InboxMessage
+from queues.testing import drain
 from tests.support.rows import move_with_sql
 
 pytestmark = pytest.mark.django_db
@@ -111,7 +111,7 @@ def queue(sql, handlers):
 def dead_letter_batch(batch, about=(), **detail):
     """Send a failing message for a batch and drain the inbox, which also runs the hook."""
     send(TYPE, {"batch_id": batch, "about": about, "detail": detail})
-    drain("wh_inbox", seconds=None)
+    drain("wh_inbox")
 
 
 def capture_wakeups(monkeypatch):
@@ -153,7 +153,7 @@ def test_payload_batch_fails_without_recorded_error(queue, error):
     queue.add("b1", requests=["r1"])
 
     move_with_sql(send(TYPE, {"batch_id": "b1"}).message_id, error=error)
-    drain("wh_inbox", seconds=None)
+    drain("wh_inbox")
 
     assert queue.states() == {"b1": "failed"}
     assert [(row["label"], row["error"]) for row in queue.log()] == [("unattributed", error)]
@@ -246,7 +246,7 @@ def test_error_at_any_step_rolls_back_the_whole_hook(queue, step, monkeypatch, m
     woken = []
     monkeypatch.setattr(f"{__name__}.send", lambda kind, payload: woken.append(payload["batch_id"]))
     make_all_due()
-    drain("wh_inbox", seconds=None)
+    drain("wh_inbox")
     assert queue.states() == {"b1": "failed", "b2": "running"}
     assert ([row["request"] for row in queue.log()], woken) == (["r1"], ["b2"])
 
@@ -256,7 +256,7 @@ def test_malformed_payload_dead_letters_the_hook_message(queue, payload, make_al
     queue.add("b1", requests=["r1"])
     move_with_sql(send(TYPE, payload).message_id)
     for _ in range(3):
-        drain("wh_inbox", seconds=None)
+        drain("wh_inbox")
         make_all_due()
 
     assert queue.states() == {"b1": "running"}
@@ -271,7 +271,7 @@ def test_each_occurrence_is_reconciled(queue, sql):
     sql("UPDATE requests SET state = 'queued'")
 
     sql("SELECT recover_dead_letter(%s, 'ann')", DeadLetter.objects.get().pk)
-    drain("wh_inbox", seconds=None)
+    drain("wh_inbox")
 
     assert (queue.states(), queue.states("requests")) == ({"b1": "failed"}, {"r1": "error"})
     assert len(queue.log()) == 2

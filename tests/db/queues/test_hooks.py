@@ -9,11 +9,11 @@ from django.db import transaction
 from deadletters.models import DeadLetter
 from queues import DeadLetter as HookArgument
 from queues import Delay, Subject, Terminal, append_event, attributed, handles, on_dead_letter, projects, publish, send
-from queues.drainer import drain
 from queues.hooks import subscribe
 from queues.models import DeadLetterSubscription, InboxMessage
 from queues.perspectives import subscribe as subscribe_perspectives
 from queues.receiving import store_batch
+from queues.testing import drain
 from queues.transports.incoming import IncomingMessage
 from tests.support.rows import move_with_sql
 
@@ -45,7 +45,7 @@ def test_hook_receives_failure_and_message(received):
             raise ValueError("no such branch")
 
     sent = send(TYPE, {"cents": 1200}, headers={"tenant": "7"}, stream="order-1")
-    drain("wh_inbox", seconds=None)
+    drain("wh_inbox")
 
     (letter,) = received
     assert isinstance(letter, HookArgument)
@@ -68,7 +68,7 @@ def test_hook_receives_failure_and_message(received):
 @pytest.mark.parametrize(("error", "failure"), [(None, None), ("", "")])
 def test_missing_failure_differs_from_empty_failure(received, error, failure):
     move_with_sql(send(TYPE, {}).message_id, error=error)
-    drain("wh_inbox", seconds=None)
+    drain("wh_inbox")
 
     actual = received[0].failure
     assert (actual if actual is None else actual.message) == failure
@@ -94,7 +94,7 @@ def test_hook_runs_once_per_occurrence(received, sql):
     assert sql("SELECT deadletters_enqueue_hooks(ARRAY[%s::uuid]) AS n", letter_id) == [{"n": 0}]
     sql("SELECT recover_dead_letter(%s, 'me')", letter_id)
     move_with_sql(DeadLetter.objects.get().source_id)
-    drain("wh_inbox", seconds=None)
+    drain("wh_inbox")
 
     assert [(letter.id, letter.deaths) for letter in received] == [(letter_id, 1), (letter_id, 2)]
 
@@ -106,9 +106,9 @@ def test_hook_runs_for_perspective_and_outbox_letters(received, handlers, config
     subscribe_perspectives()
     append_event("order-1", TYPE, {"n": 1})
     publish(TYPE, {"n": 2}, destination="nowhere")
-    drain("wh_perspective_events", seconds=None)
-    drain("wh_outbox", seconds=None)
-    drain("wh_inbox", seconds=None)
+    drain("wh_perspective_events")
+    drain("wh_outbox")
+    drain("wh_inbox")
 
     actual = {letter.source: (letter.perspective, letter.payload) for letter in received}
     assert actual == {"wh_perspective_events": ("totals", {"n": 1}), "wh_outbox": (None, {"n": 2})}
@@ -126,7 +126,7 @@ def test_hook_runs_for_rejected_broker_message(received):
         tag=1,
     )
     store_batch([incoming], "shop.orders")
-    drain("wh_inbox", seconds=None)
+    drain("wh_inbox")
 
     assert [(letter.source, letter.cause) for letter in received] == [("broker", "unreadable")]
 
@@ -146,7 +146,7 @@ def test_failed_hook_does_not_trigger_itself(handlers):
 
     subscribe()
     move_with_sql(send(TYPE, {}).message_id)
-    drain("wh_inbox", seconds=None)
+    drain("wh_inbox")
 
     types = sorted(DeadLetter.objects.values_list("message_type", flat=True))
     assert types == ["dead_letter:" + TYPE, TYPE]
@@ -160,7 +160,7 @@ def test_hook_can_subscribe_to_failed_hooks(handlers):
     on_dead_letter("dead_letter:" + TYPE)(letters.append)
     subscribe()
     move_with_sql(send(TYPE, {}).message_id)
-    drain("wh_inbox", seconds=None)
+    drain("wh_inbox")
 
     assert [letter.type for letter in letters] == ["dead_letter:" + TYPE]
     assert letters[0].failure.message.startswith("ZeroDivisionError")
@@ -180,9 +180,9 @@ def test_hook_supports_delay_terminal_and_attribution(handlers, make_all_due, sq
 
     subscribe()
     move_with_sql(send(TYPE, {}).message_id)
-    drain("wh_inbox", seconds=None)
+    drain("wh_inbox")
     make_all_due()
-    drain("wh_inbox", seconds=None)
+    drain("wh_inbox")
 
     assert calls == [(1, 0), (2, 1)]
     letter = DeadLetter.objects.get(message_type="dead_letter:" + TYPE)
@@ -206,7 +206,7 @@ MALFORMED_DETAILS = {
 @pytest.mark.parametrize("detail", MALFORMED_DETAILS.values(), ids=MALFORMED_DETAILS.keys())
 def test_hook_runs_despite_malformed_failure_detail(received, detail):
     move_with_sql(send(TYPE, {}).message_id, error="boom\nat line 3", failure_detail=detail)
-    drain("wh_inbox", seconds=None)
+    drain("wh_inbox")
 
     assert received[0].failure.message == "boom"
     assert DeadLetter.objects.count() == 1
@@ -216,7 +216,7 @@ def test_hook_runs_despite_malformed_failure_detail(received, detail):
 def test_valid_parts_of_malformed_detail_are_preserved(received):
     for name in ("incomplete subjects", "too deep"):
         move_with_sql(send(TYPE, {}).message_id, failure_detail=MALFORMED_DETAILS[name])
-        drain("wh_inbox", seconds=None)
+        drain("wh_inbox")
 
     assert received[0].failure.subjects == (Subject("order", "42"),)
     assert received[0].failure.detail == {"a": None}
@@ -228,7 +228,7 @@ def test_unreadable_payload_raises_only_on_access(received, sql):
     register_failing_handler(lambda message: AssertionError("never runs"))
     send(TYPE, {})
     sql('UPDATE wh_inbox SET envelope_raw = \'\\x00ff\', metadata = \'{"headers": {"a": "b"}}\'')
-    drain("wh_inbox", seconds=None)
+    drain("wh_inbox")
 
     (letter,) = received
     assert (letter.cause, letter.headers) == ("unreadable", {"a": "b"})
@@ -240,7 +240,7 @@ def test_unreadable_payload_raises_only_on_access(received, sql):
 def test_payload_of_purged_letter_raises(received):
     letter_id = move_with_sql(send(TYPE, {}).message_id)
     DeadLetter.objects.get(pk=letter_id).delete()
-    drain("wh_inbox", seconds=None)
+    drain("wh_inbox")
 
     with pytest.raises(Exception, match="not there any more"):
         _ = received[0].payload
@@ -250,7 +250,7 @@ def test_payload_of_purged_letter_raises(received):
 def test_malformed_hook_message_is_dead_lettered(received):
     for payload in (None, {}, {"dead_letter_id": "x"}, {"dead_letter_id": str(uuid.uuid4())}):
         send("dead_letter:" + TYPE, payload)
-    drain("wh_inbox", seconds=None)
+    drain("wh_inbox")
 
     assert received == []
     assert set(DeadLetter.objects.values_list("cause", flat=True)) == {"unreadable"}
@@ -261,7 +261,7 @@ def test_drain_adds_subscriptions_and_keeps_existing_ones(handlers):
     on_dead_letter("test.New")(print)
     DeadLetterSubscription.objects.create(message_type="test.Old")
 
-    drain("wh_inbox", seconds=None)
+    drain("wh_inbox")
 
     assert {"test.New", "test.Old"} <= set(DeadLetterSubscription.objects.values_list("message_type", flat=True))
 
@@ -272,6 +272,6 @@ def test_dead_lettering_wakes_the_inbox(received, monkeypatch):
     send(TYPE, {})
     woken = []
     monkeypatch.setattr("queues.wakeups.send", woken.append)
-    drain("wh_inbox", seconds=None)
+    drain("wh_inbox")
 
     assert [wakeup.args for wakeup in woken] == [("wh_inbox",)]

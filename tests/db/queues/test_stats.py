@@ -19,6 +19,7 @@ from queues.perspectives import subscribe
 from queues.stats import StateCounts
 from queues.store import claims
 from queues.testing import drain
+from tests.support.claims import claim_messages
 
 pytestmark = pytest.mark.django_db
 
@@ -51,7 +52,7 @@ def test_rows_are_counted_by_state(work, sql):
     sql(f"UPDATE {table} SET scheduled_for = now() + interval '1 hour' WHERE {key} = %s", delayed)
     sql(f"UPDATE {table} SET scheduled_for = %s WHERE {key} = %s", STOPPED_UNTIL, stopped)
     sql(f"UPDATE {table} SET processed_at = now() WHERE {key} = %s", processed)
-    claims.admit(work.queue, 1000)
+    claims.admit_streams(work.queue)
     letter, stream = sql(f"SELECT dead_letter_id, stream_id FROM {table} WHERE {key} = %s", recovered)[0].values()
     Stream.objects.filter(queue=work.queue.name, stream_id=stream).update(held_by=letter)
 
@@ -76,7 +77,7 @@ def test_leased_messages_are_in_flight(work):
     _, held = work.claim()
 
     assert source_stats(work.source).states == StateCounts(in_flight=2, waiting=2)
-    held.release()
+    held.release_all()
     assert source_stats(work.source).states == StateCounts(waiting=4)
 
 
@@ -126,8 +127,7 @@ def test_stream_lease_affects_only_its_perspective(handlers, sql):
     append_event("a", "test.Happened", 1)
     append_event("a", "test.Happened", 2)
     queue = Queue(source=PERSPECTIVES, perspective="two")
-    claims.admit(queue, 10)
-    claims.claim(queue, instance_id=uuid4(), token=uuid4(), limit=9, per_stream=9, lease=timedelta(seconds=30))
+    claim_messages(queue)
     assert source_stats(PERSPECTIVES).states == StateCounts(in_flight=1, waiting=3)
 
     sql("UPDATE wh_perspective_events SET scheduled_for = %s WHERE perspective_name = 'one'", STOPPED_UNTIL)
@@ -138,7 +138,7 @@ def test_blocked_takes_precedence_over_delayed_but_not_stopped(work, sql):
     stopped, delayed = work.put("stopped", stream="s"), work.put("delayed", stream="s")
     sql(f"UPDATE {work.source} SET scheduled_for = %s WHERE {work.key} = %s", STOPPED_UNTIL, stopped)
     make_due(work, sql, delayed, -3600)
-    claims.admit(work.queue, 1000)
+    claims.admit_streams(work.queue)
     Stream.objects.filter(queue=work.queue.name).update(held_by=uuid4())
 
     assert source_stats(work.source).states == StateCounts(stopped=1, held=1)
@@ -148,7 +148,7 @@ def test_only_recovered_message_of_blocked_stream_is_in_flight(work):
     letter = uuid4()
     work.put("behind", stream="s")
     work.put("returned", stream="s", dead_letter_id=letter)
-    claims.admit(work.queue, 1000)
+    claims.admit_streams(work.queue)
     Stream.objects.filter(queue=work.queue.name).update(held_by=letter)
 
     assert source_stats(work.source).states == StateCounts(waiting=1, held=1)

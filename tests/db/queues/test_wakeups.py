@@ -8,7 +8,7 @@ from django.db import transaction
 from kombu.exceptions import OperationalError
 
 from queues import send, wakeups
-from queues.conf import Conf
+from queues.conf import QueueSettings
 from queues.core.exceptions import InvalidSetting
 from queues.core.sources import INBOX, OUTBOX
 from queues.models import InboxMessage
@@ -143,4 +143,4 @@ def test_unreachable_broker_is_not_retried_before_the_next_poll(configure, monke
 
 def test_negative_debounce_interval_is_rejected():
     with pytest.raises(InvalidSetting, match="WAKEUP_DEBOUNCE_MS"):
-        Conf(wakeup_debounce_ms=-1)
+        QueueSettings(wakeup_debounce_ms=-1)

@@ -16,7 +16,7 @@ from queues import handles, heartbeat
 from queues.conf import conf
 from queues.core.registry import registry
 from queues.models import ServiceInstance
-from queues.store import workers
+from tests.support.claims import report_worker
 from tests.support.factories import create_letter, create_run
 from tests.support.locking import run_concurrently
 
@@ -27,9 +27,7 @@ TYPE = "shop.PlaceOrder"
 
 def report_build(build, *, service="shop", types=(TYPE,)):
     """Record a worker's heartbeat and return its instance id."""
-    process = workers.Process(instance_id=uuid4(), service=service, host="h", process_id=1)
-    workers.say(process, {"generation": build, "types": list(types), "perspectives": {}})
-    return process.instance_id
+    return report_worker(service, generation=build, types=list(types), perspectives={})
 
 
 def expire_workers(*instances):
@@ -305,7 +303,7 @@ def test_build_summary_counts_replay_items():
 
 def test_current_process_reports_its_build(handlers):
     handles("test.Mine")(lambda message: None)
-    heartbeat.tick()
+    heartbeat.beat()
     builds.check()
 
     generation = Generation.objects.get(build=conf().generation)

@@ -18,8 +18,8 @@ from deadletters.models import (
 from deadletters.recovery import builds
 from deadletters.recovery.dispatcher import dispatch_runs
 from queues import Terminal, handles, heartbeat
-from queues.drainer import drain
 from queues.models import InboxMessage
+from queues.testing import drain
 from tests.support.rows import send_numbers
 
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -34,7 +34,7 @@ def deploy(configure, monkeypatch):
 
     def switch_build(build: str) -> int:
         configure(GENERATION=build)
-        heartbeat.tick()
+        heartbeat.beat()
         return builds.check()
 
     switch_build(OLD)
@@ -56,7 +56,7 @@ def errors(handlers):
 
 
 def drain_inbox():
-    drain("wh_inbox", seconds=None)
+    drain("wh_inbox")
 
 
 def dead_letter_messages(count):

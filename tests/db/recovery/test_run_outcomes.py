@@ -15,9 +15,9 @@ from deadletters.recovery import timeouts
 from deadletters.recovery.dispatcher import dispatch_runs
 from queues import Delay, Terminal, append_event, handles, projects
 from queues.core.dead_letters import ALREADY_APPLIED
-from queues.drainer import drain
 from queues.models import InboxMessage, PerspectiveCursor
 from queues.perspectives import subscribe
+from queues.testing import drain
 from tests.support.rows import move_with_sql
 from tests.support.runs import (
     dead_letter_messages,
@@ -199,7 +199,7 @@ def test_already_applied_event_is_skipped(handlers, olga, sql):
 
     subscribe()
     append_event("s", "test.Happened", 1)
-    drain("wh_perspective_events", seconds=None)
+    drain("wh_perspective_events")
     letter = DeadLetter.objects.get()
     event_id = UUID(json.loads(letter.source_row)["event_id"])
     PerspectiveCursor.objects.update_or_create(
@@ -209,7 +209,7 @@ def test_already_applied_event_is_skipped(handlers, olga, sql):
 
     run_id = start_run(olga, scope=Matching(filters=LetterFilter(perspective="totals")))
     dispatch_runs(5)
-    drain("wh_perspective_events", seconds=None)
+    drain("wh_perspective_events")
 
     assert item_counts(run_id) == {"skipped": 1}
     assert get_item().reason == ALREADY_APPLIED

@@ -23,7 +23,7 @@ from deadletters.models import (
 from deadletters.recovery import services as runs
 from deadletters.recovery.dispatcher import dispatch_runs
 from queues.core.registry import handles
-from queues.drainer import drain
+from queues.testing import drain
 from tests.support.rows import insert_row
 from tests.support.scheduling import create_due_letter, id_set, refreshed, scan, scheduled_letter_ids
 
@@ -38,7 +38,7 @@ def test_due_letters_are_recovered_in_one_run(handlers):
 
     assert scan() == 3
     dispatch_runs(30)
-    drain("wh_inbox", seconds=None)
+    drain("wh_inbox")
 
     assert scheduled_letter_ids() == [id_set(*letters)]
     run = RecoveryRun.objects.get()

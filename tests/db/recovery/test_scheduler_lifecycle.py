@@ -11,7 +11,7 @@ from deadletters.models import DeadLetter, RecoveryItem, RecoveryPolicy, Recover
 from deadletters.recovery.dispatcher import dispatch_runs
 from queues import Terminal
 from queues.core.registry import handles
-from queues.drainer import drain
+from queues.testing import drain
 from tests.support.rows import send_numbers
 from tests.support.scheduling import scan
 
@@ -35,7 +35,7 @@ def run_scheduler() -> DeadLetter:
     """Scan, dispatch and drain once, and return the letter."""
     scan()
     dispatch_runs(30)
-    drain("wh_inbox", seconds=None)
+    drain("wh_inbox")
     return DeadLetter.objects.get()
 
 
@@ -54,7 +54,7 @@ def test_cooldown_doubles_until_the_policy_is_exhausted(broken, then, status):
     policy = RecoveryPolicy.objects.filter(cause="attempts_exhausted", failure_reason=5)
     policy.update(max_recoveries=2, cooldown_seconds=3600, then=then)
     send_numbers(1)
-    drain("wh_inbox", seconds=None)
+    drain("wh_inbox")
     letter = DeadLetter.objects.get()
 
     assert run_scheduler().deaths == 1, "it is not due before its cooldown is over"
@@ -74,7 +74,7 @@ def test_cooldown_doubles_until_the_policy_is_exhausted(broken, then, status):
 
 def test_letter_is_recovered_after_a_fix(broken):
     send_numbers(1)
-    drain("wh_inbox", seconds=None)
+    drain("wh_inbox")
     end_cooldown()
     broken["raises"] = None
 
@@ -85,7 +85,7 @@ def test_letter_is_recovered_after_a_fix(broken):
 def test_terminal_failure_is_never_due(broken):
     broken["raises"] = Terminal("the card was declined")
     send_numbers(1)
-    drain("wh_inbox", seconds=None)
+    drain("wh_inbox")
 
     letter = run_scheduler()
 
@@ -94,9 +94,9 @@ def test_terminal_failure_is_never_due(broken):
 
 def test_manual_recovery_does_not_count_against_the_policy(broken, ann):
     send_numbers(1)
-    drain("wh_inbox", seconds=None)
+    drain("wh_inbox")
     services.recover(dead_letter_id=DeadLetter.objects.get().pk, user=ann)
-    drain("wh_inbox", seconds=None)
+    drain("wh_inbox")
 
     letter = DeadLetter.objects.get()
 

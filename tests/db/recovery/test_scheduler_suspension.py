@@ -13,7 +13,7 @@ from deadletters.recovery import scheduler
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
 from queues.core.registry import handles
-from queues.drainer import drain
+from queues.testing import drain
 from tests.support.scheduling import create_due_letter, id_set, refreshed, scan, scheduled_letter_ids
 
 pytestmark = pytest.mark.django_db
@@ -110,7 +110,7 @@ def test_failure_loop_suspends_the_scheduler(handlers):
         DeadLetter.objects.exclude(pk=old.pk).update(next_recovery_at=timezone.now())
         scan()
         dispatch_runs(30)
-        drain("wh_inbox", seconds=None)
+        drain("wh_inbox")
 
     assert [run.fresh_count for run in RecoveryRun.objects.order_by("created_at")] == [0, 1, 1, 1]
     assert scheduler.get_status().is_suspended

@@ -1,8 +1,6 @@
 """Edge cases of stream blocking. See `test_stream_blocking_sources` for the basic behaviour."""
 
 import json
-from datetime import timedelta
-from uuid import uuid4
 
 import pytest
 
@@ -12,11 +10,10 @@ from queues import Terminal, handles, publish, send
 from queues.core.sources import INBOX, OUTBOX, Queue
 from queues.models import InboxMessage, OutboxMessage, Stream
 from queues.store import claims
-from queues.store.claims import Held
 from queues.testing import drain
+from tests.support.claims import claim_messages
 
 pytestmark = pytest.mark.django_db
-LEASE = timedelta(seconds=30)
 
 
 @pytest.fixture
@@ -53,7 +50,7 @@ def test_new_message_does_not_wake_blocked_stream(steps, sql):
     send_steps(1)
     drain()
     send_steps(2)
-    claims.admit(Queue.named(INBOX), 10)
+    claims.admit_streams(Queue.named(INBOX))
 
     assert sql("SELECT due_at = queues_never() AS waits FROM wh_streams") == [{"waits": True}]
 
@@ -75,7 +72,7 @@ def test_recovered_message_runs_when_a_later_one_is_dead_lettered(steps, sql):
     drain()
     failing.clear()
     recover(DeadLetter.objects.get().dead_letter_id, "ann")
-    claims.admit(Queue.named(INBOX), 10)
+    claims.admit_streams(Queue.named(INBOX))
     follower = InboxMessage.objects.filter(dead_letter_id=None).earliest("position").message_id
     move = {"source_id": str(follower), "failure_reason": 99, "cause": "operator", "holds": True}
     sql("SELECT * FROM deadletters_move_batch('wh_inbox', %s, NULL, 'b')", json.dumps([move]))
@@ -87,14 +84,12 @@ def test_recovered_message_runs_when_a_later_one_is_dead_lettered(steps, sql):
 def test_blocking_revokes_other_leases(steps, sql):
     """Otherwise a claimed message after the dead letter would still run."""
     send_steps(2, 3)
-    claims.admit(Queue.named(INBOX), 10)
-    rows = claims.claim(
-        Queue.named(INBOX), instance_id=uuid4(), token=(token := uuid4()), limit=9, per_stream=9, lease=LEASE
-    )
+    claims.admit_streams(Queue.named(INBOX))
+    rows, lease = claim_messages(Queue.named(INBOX))
     move = {"source_id": str(rows[0].message_id), "failure_reason": 99, "cause": "operator", "holds": True}
     sql("SELECT * FROM deadletters_move_batch('wh_inbox', %s, NULL, 'b', NULL, true)", json.dumps([move]))
 
-    assert not Held.of(Queue.named(INBOX), token, rows[1:]).is_held()
+    assert not lease.get_messages([row.message_id for row in rows[1:]])
     assert drain().messages == 0
 
 

@@ -46,7 +46,7 @@ def test_later_messages_wait_while_other_streams_run(work, letter):
     assert [(row["attempts"], row["releases"], row["lease_token"]) for row in work.rows()] == [(0, 0, None)] * 2
     assert Stream.objects.get().held_by == letter.pk
     work.put("new message", stream="s")
-    claims.admit(work.queue, 100)
+    claims.admit_streams(work.queue)
     assert Stream.objects.get().due_at.year == 9000, "a new message does not wake the stream"
     assert work.claim()[0] == []
     assert DeliveryLogEntry.objects.count() == 1

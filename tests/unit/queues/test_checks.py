@@ -31,8 +31,8 @@ def test_missing_scheduler_warning_lists_the_tasks_to_schedule(without_beat):
         *CELERY_QUEUES,
         *CELERY_QUEUES.values(),
         f"{conf().poll_interval_seconds:g} seconds",
-        "queues.keep_house",
-        "queues.fold_counters",
+        "queues.cleanup",
+        "queues.roll_up_counters",
     ]
     assert [name for name in [*required, "SILENCED_SYSTEM_CHECKS"] if name not in warning.hint] == []
 

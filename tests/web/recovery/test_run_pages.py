@@ -13,7 +13,7 @@ from django.utils import timezone
 from deadletters.groups import rollup
 from deadletters.models import DeadLetter, Disposition, FailureGroup, GroupAlias, ItemState, RunKind, RunState
 from deadletters.recovery.queries import runs
-from queues.store import workers
+from tests.support.claims import report_worker
 from tests.support.factories import NOON, create_letter, create_run
 from tests.support.html import HTMX, normalized_html
 from tests.support.shell import parse_json_lines
@@ -49,8 +49,7 @@ def a_replay(letters=(), *, group_id=None, build="winter", **fields):
 
 
 def reports(build):
-    process = workers.Process(instance_id=uuid4(), service="shop", host="here", process_id=1)
-    workers.say(process, {"generation": build, "types": [], "perspectives": {}})
+    report_worker("shop", generation=build, types=[], perspectives={})
 
 
 # --- its letters

@@ -1,11 +1,12 @@
-"""Fraud checks. Simulates a remote scoring model with periodic outages."""
+"""Fraud checks, as a concurrent async handler. Simulates a remote scoring model with periodic outages."""
 
+import asyncio
 from datetime import date
 from typing import Any
 
 from deadletters.standalone.demo.handlers.common import get_stream, get_subjects
 from deadletters.standalone.demo.outages import is_down
-from queues import Message, Terminal, attributed, handles, send
+from queues import Message, Terminal, asend, attributed, handles
 
 
 class FraudSuspected(Exception):
@@ -20,19 +21,20 @@ class ModelUnavailable(Exception):
     status_code = 503
 
 
-@handles("shop.CheckFraud", max_attempts=2)
-def check_fraud(message: Message) -> None:
+@handles("shop.CheckFraud", max_attempts=2, concurrency=5)
+async def check_fraud(message: Message) -> None:
     """Score an order, then request payment."""
     order = message.payload
     with attributed(*get_subjects(order), cents=order["cents"]):
-        _call_model(order, message.meta.attempts)
+        await _call_model(order, message.meta.attempts)
         if _get_score(order) > 90:
             raise Terminal(FraudSuspected(f"score 97 for order {order['order_id']}"))
         _parse_birthday(order)
-    send("shop.ChargeCard", order, stream=get_stream(order))
+    await asend("shop.ChargeCard", order, stream=get_stream(order))
 
 
-def _call_model(order: dict[str, Any], attempt: int) -> None:
+async def _call_model(order: dict[str, Any], attempt: int) -> None:
+    await asyncio.sleep(0.005)  # Stands in for an HTTP request.
     needs_check = order["order_id"].endswith(("3", "6"))  # the others are known customers
     if (needs_check and is_down("fraud model")) or (order["scenario"] == "flaky model" and attempt == 1):
         raise ModelUnavailable("POST https://fraud.example/score?api_key=sk-live-9f3 returned 503")

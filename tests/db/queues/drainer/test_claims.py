@@ -22,7 +22,7 @@ LEASE = timedelta(seconds=30)
 
 
 def claim(limit=100, per_stream=50):
-    claims.admit(INBOX, 1000)
+    claims.admit_streams(INBOX)
     token = uuid.uuid4()
     rows = claims.claim(INBOX, instance_id=uuid.uuid4(), token=token, limit=limit, per_stream=per_stream, lease=LEASE)
     return rows, claims.Held.of(INBOX, token, rows)

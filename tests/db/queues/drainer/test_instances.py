@@ -7,12 +7,12 @@ from uuid import uuid4
 import pytest
 from django.db import DatabaseError, connection
 from django.utils import timezone
+from queues.drainer.drain import _ALONE
 
 from queues import NewMessage, handles, heartbeat, send, send_many, tasks, testing
 from queues.conf import conf
 from queues.core.sources import INBOX
 from queues.drainer import drain
-from queues.drainer.drain import _ALONE
 from queues.models import InboxMessage, ServiceInstance
 from queues.store import workers
 from tests.support.locking import run_concurrently
@@ -219,7 +219,7 @@ def test_a_buried_process_holds_no_place_and_its_types_count_until_its_silence_i
 @pytest.mark.django_db
 def test_a_heartbeat_does_not_wait_for_the_transaction_in_which_somebody_drains():
     """A host's test drains inside its transaction, which then waits for the end of the drain's heartbeat."""
-    heartbeat.tick()  # holds the row until the test ends
+    heartbeat.beat()  # holds the row until the test ends
     caught = []
 
     def beat():

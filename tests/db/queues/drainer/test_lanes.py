@@ -86,7 +86,7 @@ def test_a_claim_is_full_though_it_is_smaller_than_the_number_of_types():
 def test_streams_leave_half_of_a_claim_to_messages_without_one():
     send_many([NewMessage(type="test.S", payload=n, stream=f"s{n % 10}") for n in range(200)])
     send_many([NewMessage(type="test.Free", payload=n) for n in range(200)])
-    claims.admit(Queue.named(INBOX), 1000)
+    claims.admit_streams(Queue.named(INBOX))
 
     assert types(claim(limit=40)) == ["test.Free"] * 20 + ["test.S"] * 20
 
@@ -94,7 +94,7 @@ def test_streams_leave_half_of_a_claim_to_messages_without_one():
 def test_streams_get_the_whole_claim_when_nothing_else_is_due():
     send_many([NewMessage(type="test.S", payload=n, stream=f"s{n % 10}") for n in range(200)])
     send("test.Free", 0, delay=timedelta(hours=1))
-    claims.admit(Queue.named(INBOX), 1000)
+    claims.admit_streams(Queue.named(INBOX))
 
     assert types(claim(limit=40)) == ["test.S"] * 40
 
@@ -102,7 +102,7 @@ def test_streams_get_the_whole_claim_when_nothing_else_is_due():
 def test_a_long_stream_leaves_the_others_their_heads():
     send_many([NewMessage(type="test.S", payload=n, stream="long") for n in range(100)])
     send_many([NewMessage(type="test.S", payload=n, stream=f"s{n}") for n in range(9)])
-    claims.admit(Queue.named(INBOX), 1000)
+    claims.admit_streams(Queue.named(INBOX))
 
     assert len({row.stream_id for row in claim(limit=20)}) == 10
 
@@ -136,7 +136,7 @@ def test_a_row_for_another_build_stays_and_its_own_build_takes_it(sql):
     head = send("test.S", 0, stream="s").message_id
     send("test.S", 1, stream="s")
     sql("UPDATE wh_inbox SET only_generation = 'two' WHERE message_id IN (%s, %s)", other, head)
-    claims.admit(Queue.named(INBOX), 10)
+    claims.admit_streams(Queue.named(INBOX))
 
     assert [row.message_id for row in claim(generation="one")] == [mine]
     sql("UPDATE wh_streams SET due_at = now()")
@@ -147,7 +147,7 @@ def test_a_row_for_another_build_stays_and_its_own_build_takes_it(sql):
 def test_a_stream_whose_head_is_for_another_build_leaves_its_place_in_the_claims_to_others(work, sql, is_held):
     letter = uuid.uuid4() if is_held else None
     work.put("other build", stream="s", only_generation="two", dead_letter_id=letter)
-    claims.admit(work.queue, 10)
+    claims.admit_streams(work.queue)
     Stream.objects.update(held_by=letter)
     mine = work.put("mine", stream="later")
 
@@ -277,7 +277,7 @@ def test_nothing_for_a_destination_whose_circuit_is_open_is_claimed():
     publish("test.A", 1, destination="there")
     publish("test.A", 2, destination="there", stream="s")
     here = publish("test.A", 3, destination="here").message_id
-    claims.admit(Queue.named(OUTBOX), 10)
+    claims.admit_streams(Queue.named(OUTBOX))
 
     assert [row.message_id for row in claim(OUTBOX)] == [here]
     (stream,) = Stream.objects.all()
@@ -298,7 +298,7 @@ def test_a_circuit_is_tried_with_the_head_of_one_stream_alone():
     for n in range(6):
         publish("test.A", n, destination="there", stream=f"s{n % 2}")
     publish("test.A", 9, destination="there")
-    claims.admit(Queue.named(OUTBOX), 10)
+    claims.admit_streams(Queue.named(OUTBOX))
 
     assert len(claim(OUTBOX)) == 1
 
@@ -336,12 +336,12 @@ def test_a_stream_whose_delayed_head_is_deleted_or_made_due_by_hand_is_looked_at
     for head, stream in zip(heads, streams, strict=True):
         sql(add, head, stream, "1 day")
         sql(add, uuid.uuid4(), stream, "-1 s")
-    claims.admit(Queue.named(queue), 100)
+    claims.admit_streams(Queue.named(queue))
     assert not claim(queue, limit=10)
 
     sql(f"DELETE FROM {source} WHERE {work_id} = %s", heads[0])
     sql(f"UPDATE {source} SET scheduled_for = now() WHERE {work_id} = %s", heads[1])
-    claims.admit(Queue.named(queue), 100)
+    claims.admit_streams(Queue.named(queue))
 
     assert {row.stream_id for row in claim(queue, limit=10)} == set(streams[:2])
 

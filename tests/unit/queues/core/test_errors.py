@@ -1,18 +1,18 @@
 import pytest
 
 from queues.core.exceptions import (
-    ClaimLost,
     HandlerConflict,
     InvalidMessage,
     InvalidSetting,
+    LeaseLost,
     PayloadUnreadable,
     QueuesError,
 )
 
 
 def test_an_error_says_its_docstring_unless_told_more() -> None:
-    assert str(ClaimLost()) == ClaimLost.__doc__
-    assert str(ClaimLost("row 7")) == "row 7"
+    assert str(LeaseLost()) == LeaseLost.__doc__
+    assert str(LeaseLost("row 7")) == "row 7"
 
 
 @pytest.mark.parametrize("error", [InvalidMessage("why"), PayloadUnreadable("why")])
@@ -31,4 +31,4 @@ def test_a_conflict_names_both_handlers_and_the_type() -> None:
 
 
 def test_every_error_is_an_error_of_the_queues() -> None:
-    assert all(issubclass(kind, QueuesError) for kind in (ClaimLost, HandlerConflict, InvalidMessage, InvalidSetting))
+    assert all(issubclass(kind, QueuesError) for kind in (LeaseLost, HandlerConflict, InvalidMessage, InvalidSetting))

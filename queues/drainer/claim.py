@@ -1,0 +1,121 @@
+"""Step 1: claim due messages of a lane and divide them into jobs."""
+
+import math
+import time
+from collections import defaultdict
+from dataclasses import dataclass, field
+from functools import cache, partial
+from pathlib import Path
+from uuid import uuid4
+
+import structlog
+from django.db import Error, connection
+
+from queues import heartbeat
+from queues.conf import conf
+from queues.drainer import record
+from queues.drainer.crash_journal import ClaimJournal
+from queues.drainer.delivery import Delivery, Result
+from queues.drainer.lanes import Lane
+from queues.store.bodies import load_bodies
+from queues.store.claims import ClaimKind, Lease
+
+log = structlog.get_logger(__name__)
+
+
+@dataclass(eq=False)
+class Claim:
+    """The messages that were claimed under one lease.
+
+    Attributes:
+        start_by: The `time.monotonic()` value after which messages that have not started are released.
+        jobs: The jobs whose messages have not all been recorded or released yet.
+    """
+
+    lane: Lane
+    lease: Lease
+    journal: ClaimJournal
+    start_by: float
+    jobs: set["Job"] = field(default_factory=set)
+
+
+@dataclass(slots=True, eq=False)
+class Job:
+    """Messages that one worker thread executes in order: a single message, part of a stream, or a commit batch.
+
+    Attributes:
+        run_alone: Nothing else may run in the process meanwhile, because the message may have caused a crash.
+        recorded: Results that the worker has saved.
+        unacknowledged: The success of a non-atomic handler, which the drain loop saves together with others.
+    """
+
+    claim: Claim
+    deliveries: list[Delivery]
+    run_alone: bool = False
+    recorded: list[Result] = field(default_factory=list)
+    unacknowledged: Result | None = None
+
+
+def claim_jobs(lane: Lane, kind: ClaimKind, *, limit: int, per_stream: int, journal_directory: Path) -> list[Job]:
+    """Claim up to `limit` messages under a new lease. Return their jobs, oldest first."""
+    lease = Lease(lane.queue, uuid4())
+    journal = ClaimJournal(journal_directory, lease)
+    rows = lease.claim(
+        lane.name,
+        kind,
+        instance_id=heartbeat.get_instance().id,
+        limit=limit,
+        per_stream=per_stream,
+        min_overdue=lane.min_overdue,
+        after=lane.last_claimed,
+    )
+    if kind is ClaimKind.UNORDERED:
+        lane.last_claimed = rows[-1] if len(rows) == limit else None
+    if not rows:
+        journal.delete()
+        return []
+    journal.add_messages(rows)
+
+    # Large bodies are loaded one at a time, when their message starts, to bound memory.
+    max_bytes = conf().claim_bytes // conf().claim_batch
+    try:
+        bodies = load_bodies(lane.queue.source, [row.message_id for row in rows if row.body_bytes <= max_bytes])
+    except Error as error:
+        if not connection.is_usable():
+            raise
+        # Loading them separately confines the error to the message that causes it.
+        log.warning("bodies_not_prefetched", queue=lane.queue.name, error=str(error)[:200])
+        bodies = {}
+
+    get_limits = cache(partial(conf().get_retry_limits, lane.queue.source, lane.handler))
+    deliveries = []
+    for index, row in enumerate(rows):
+        limits = get_limits(row.max_attempts, row.max_delays)
+        deliveries.append(Delivery(lease, row, lane.handler, limits, index, bodies.get(row.position)))
+    # The loss of an exhausted message's worker is logged when the message is dead-lettered.
+    record.write_log([each.worker_lost() for each in deliveries if each.row.was_started and not each.is_exhausted])
+
+    claim = Claim(lane, lease, journal, start_by=time.monotonic() + conf().release_unstarted_seconds)
+    jobs = _divide(claim, deliveries)
+    claim.jobs.update(jobs)
+    return jobs
+
+
+def _divide(claim: Claim, deliveries: list[Delivery]) -> list[Job]:
+    """Create one job per stream or unordered message, or per commit batch if the handler uses `batch_commit`."""
+    sequences: dict[object, list[Delivery]] = defaultdict(list)
+    for delivery in deliveries:
+        sequences[delivery.row.stream_id or delivery.index].append(delivery)
+
+    batch_size = 1
+    if claim.lane.handler and claim.lane.handler.batch_commit:
+        batch_size = min(conf().commit_batch_size, math.ceil(len(deliveries) / claim.lane.concurrency))
+
+    jobs: list[Job] = []
+    for sequence in sequences.values():
+        run_alone = any(delivery.row.may_have_crashed for delivery in sequence)
+        if jobs and not (run_alone or jobs[-1].run_alone) and len(jobs[-1].deliveries) + len(sequence) <= batch_size:
+            jobs[-1].deliveries += sequence
+        else:
+            jobs.append(Job(claim, sequence, run_alone))
+    return jobs

@@ -1,0 +1,128 @@
+"""Local files that record which messages a drainer is running, so that a crash is attributed correctly.
+
+In the database, a running message and one that is merely claimed look the same. Recording every start there would
+cost a commit per message. A memory-mapped byte costs almost nothing and also survives SIGKILL.
+
+Each drain locks its own directory under JOURNAL_DIR. The kernel releases the lock when the process exits, so an
+unlocked directory belongs to a crashed drainer. It holds one file per claim, named after the lease token, with three
+lines: the queue name, the claimed messages, and one `State` character per message.
+"""
+
+import fcntl
+import json
+import mmap
+import os
+import shutil
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from enum import IntEnum
+from pathlib import Path
+from uuid import UUID, uuid4
+
+from queues.core.sources import Queue
+from queues.store.claims import ClaimedMessage, Lease
+
+
+class State(IntEnum):
+    """How far a claimed message has got."""
+
+    IDLE = ord(".")
+    """Not started, or already recorded in the database."""
+    RUNNING = ord("R")
+    SUCCEEDED = ord("S")
+    """A non-atomic handler has returned, and the message has yet to be acknowledged."""
+    UNCOMMITTED = ord("U")
+    """A `batch_commit` handler has returned, and its batch has yet to be committed."""
+    TIMED_OUT = ord("T")
+
+
+class ClaimJournal:
+    """The file of one claim. It is created before the claim, so that the lease token is never lost."""
+
+    def __init__(self, directory: Path, lease: Lease) -> None:
+        self.path = directory / str(lease.token)
+        self.path.write_text(json.dumps(lease.queue.name) + "\n")
+
+    def add_messages(self, rows: Sequence[ClaimedMessage]) -> None:
+        """Write the claimed messages, all in the IDLE state."""
+        claimed = [[row.message_id.hex, row.stream_id.hex if row.stream_id else None, row.attempts] for row in rows]
+        with self.path.open("a+b") as file:
+            file.write(json.dumps(claimed).encode() + b"\n" + bytes([State.IDLE]) * len(rows))
+            file.flush()
+            self._contents = mmap.mmap(file.fileno(), 0)
+        self._states_offset = len(self._contents) - len(rows)
+
+    def set_state(self, index: int, state: State) -> None:
+        """Set the state of the message at `index` in the claim. Safe to call from any thread."""
+        self._contents[self._states_offset + index] = state
+
+    def delete(self) -> None:
+        """Delete the file once every message has been recorded or released."""
+        self.path.unlink(missing_ok=True)
+
+
+@contextmanager
+def open_journal(root: Path, instance_id: UUID) -> Iterator[Path]:
+    """Create and lock the directory of a drain. If the block raises, leave it for crash recovery."""
+    root.mkdir(mode=0o700, parents=True, exist_ok=True)
+    # The directory gets its final name only when it is locked. Otherwise it could be mistaken for an abandoned one.
+    temporary = root / f"{instance_id}_{uuid4().hex}"
+    temporary.mkdir()
+    descriptor = os.open(temporary, os.O_RDONLY)
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX)
+        directory = temporary.rename(temporary.with_suffix(".journal"))
+        yield directory
+        shutil.rmtree(directory)
+    finally:
+        os.close(descriptor)
+
+
+def iter_abandoned(root: Path) -> Iterator[tuple[UUID, Path]]:
+    """Yield the instance ID and directory of each crashed drain, locked until the next iteration."""
+    for directory in sorted(root.glob("*_*.journal")):
+        try:
+            descriptor = os.open(directory, os.O_RDONLY)
+        except FileNotFoundError:
+            continue
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            if directory.exists():
+                yield UUID(directory.name.partition("_")[0]), directory
+        except BlockingIOError:
+            continue
+        finally:
+            os.close(descriptor)
+
+
+@dataclass(frozen=True)
+class JournalEntry:
+    """A claim read from the journal. `states` is empty if the process died before it had written the messages."""
+
+    lease: Lease
+    states: dict[UUID, State]
+    stream_ids: set[UUID]
+    attempts: dict[UUID, int]
+    """The attempts of each message at the time of the claim."""
+
+
+def read_entries(directory: Path) -> list[JournalEntry]:
+    """Return the claims in a drain's directory."""
+    entries = []
+    for path in sorted(directory.iterdir()):
+        *complete_lines, states = path.read_bytes().split(b"\n")
+        if not complete_lines:
+            continue
+        claimed = json.loads(complete_lines[1]) if len(complete_lines) > 1 else []
+        entries.append(
+            JournalEntry(
+                lease=Lease(Queue.named(json.loads(complete_lines[0])), UUID(path.name)),
+                states={
+                    UUID(message_id): State(state) for (message_id, *_), state in zip(claimed, states, strict=False)
+                },
+                stream_ids={UUID(stream_id) for _, stream_id, _ in claimed if stream_id},
+                attempts={UUID(message_id): attempts for message_id, _, attempts in claimed},
+            )
+        )
+    return entries

@@ -1,0 +1,85 @@
+"""Record the messages that a crashed drainer on this host had claimed, without waiting for their leases to expire.
+
+If the journal is lost with the host, the next claim after the lease expires treats the messages as suspects instead.
+"""
+
+import shutil
+import time
+from collections import Counter
+from datetime import timedelta
+from pathlib import Path
+
+import structlog
+
+from queues.conf import conf
+from queues.core.exceptions import TimeLimitExceeded
+from queues.core.outcomes import OutcomeKind
+from queues.drainer import dispatch, record
+from queues.drainer.crash_journal import State, iter_abandoned, read_entries
+from queues.drainer.delivery import Delivery, Result
+from queues.store import workers
+from queues.store.bodies import load_bodies
+
+log = structlog.get_logger(__name__)
+
+
+def recover_crashed_drains() -> None:
+    """Process and delete every abandoned journal. A journal that fails is logged and kept for the next drain."""
+    for instance_id, directory in iter_abandoned(conf().journal_dir):
+        try:
+            recover_journal(directory)
+            workers.mark_idle(instance_id)
+        except Exception:
+            log.exception("crash_recovery_failed", journal=directory.name)
+        else:
+            shutil.rmtree(directory)
+            log.warning("crashed_drain_recovered", instance_id=str(instance_id))
+
+
+def recover_journal(directory: Path) -> None:
+    """Record the started messages of a journal and release the others.
+
+    This can be repeated after an interruption: it only changes messages that are still held under their lease.
+    """
+    entries = read_entries(directory)
+    state_counts = Counter(state for entry in entries for state in entry.states.values())
+    for entry in entries:
+        lease = entry.lease
+        if not entry.states:
+            lease.release_all()
+            continue
+        started = [message_id for message_id, state in entry.states.items() if state is not State.IDLE]
+        for row in lease.get_messages(started):
+            handler = dispatch.get_handler(lease.queue, row.lane)
+            limits = conf().get_retry_limits(lease.queue.source, handler, row.max_attempts, row.max_delays)
+            delivery = Delivery(lease, row, handler, limits)
+            # A stream's lease outlives the result of one message, so the attempt number identifies a repetition.
+            if row.attempts - row.was_started == entry.attempts[row.message_id]:
+                record.save([_get_result(delivery, entry.states[row.message_id], state_counts)])
+        lease.release(list(entry.states), entry.stream_ids)
+
+
+def _get_result(delivery: Delivery, state: State, state_counts: Counter[State]) -> Result:
+    """Decide the outcome of a started message from its own state and those of the whole process."""
+    row = delivery.row
+    # A start that was recorded in the database is already included in the row's attempts.
+    attempt = row.attempts if row.was_started else row.attempts + 1
+    delivery.row = row._replace(attempts=attempt - 1)
+
+    if state is State.SUCCEEDED:
+        return Result(delivery, OutcomeKind.SUCCESS, attempt)
+    if state is State.TIMED_OUT:
+        time_limit = dispatch.get_time_limit(delivery.handler)
+        delivery.started_at = time.time() - time_limit
+        return delivery.failed(TimeLimitExceeded(time_limit))
+    if state is State.UNCOMMITTED or state_counts[State.TIMED_OUT]:
+        # Another message ended the process.
+        return Result(delivery, OutcomeKind.RELEASED, attempt)
+    if state_counts[State.RUNNING] > 1:
+        # Any of them could have caused the crash. The attempt only counts if the message crashes again, alone.
+        return Result(delivery, OutcomeKind.WORKER_LOST, attempt, delay=timedelta(0), suspect=True)
+
+    delivery.row = row._replace(attempts=attempt, suspect=False)
+    if delivery.is_exhausted:
+        delivery.body = load_bodies(delivery.lease.queue.source, [row.message_id]).get(row.position)
+    return delivery.worker_lost()

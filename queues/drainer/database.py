@@ -1,0 +1,133 @@
+"""Database connections of handlers: a bounded pool, and a clean session for every message."""
+
+from contextlib import suppress
+from typing import Any
+
+import psycopg
+from django.conf import settings
+from django.db import DEFAULT_DB_ALIAS, Error, connections, reset_queries
+
+from queues.conf import conf
+from queues.core.exceptions import TransactionMisuse
+from queues.core.outcomes import Terminal
+
+_BUILD_RESET_SQL = """
+SELECT format('RESET ALL; SET role = %L', current_setting('role'))
+       || coalesce('; SELECT ' || string_agg(format('set_config(%L, %L, false)', name, setting), ', '), '')
+  FROM pg_settings
+ WHERE source = 'session' AND NOT starts_with(name, 'transaction_')
+"""
+_MARK_TRANSACTION = "SET LOCAL queues.in_delivery = 'on'"
+
+
+def build_reset_sql() -> str:
+    """Return SQL that restores the current connection's role and parameters, such as the time zone set by Django."""
+    with connections[DEFAULT_DB_ALIAS].cursor() as cursor:
+        cursor.execute(_BUILD_RESET_SQL)
+        return str(cursor.fetchone()[0])
+
+
+def create_connection(*, pooled: bool) -> Any:
+    """Return a new, unopened Django connection to the default database.
+
+    Pooled connections share Django's connection pool. If the project configures that pool, its options apply.
+    Otherwise the pool holds MAX_CONNECTIONS connections, less one for the drain loop.
+    """
+    connection = connections.create_connection(DEFAULT_DB_ALIAS).copy()
+    options = connection.settings_dict["OPTIONS"]
+    if not pooled:
+        options.pop("pool", None)
+    elif not options.get("pool"):
+        connection.settings_dict.update(CONN_MAX_AGE=0, CONN_HEALTH_CHECKS=True)
+        options["pool"] = {
+            "min_size": 0,
+            "max_size": conf().max_connections - 1,
+            "max_idle": 30,
+            "timeout": conf().time_limit_seconds,
+        }
+    return connection
+
+
+class Session:
+    """The default database connection of the current thread, as the drainer lends it to handlers.
+
+    Args:
+        reset_sql: The result of `build_reset_sql`.
+        pooled: Use a pooled connection. If False, use the thread's existing connection and leave it open.
+    """
+
+    def __init__(self, reset_sql: str, *, pooled: bool) -> None:
+        self.reset_sql = reset_sql
+        self.pooled = pooled
+        if pooled and not connections[DEFAULT_DB_ALIAS].settings_dict["OPTIONS"].get("pool"):
+            connections[DEFAULT_DB_ALIAS] = create_connection(pooled=True)
+        self.connection = connections[DEFAULT_DB_ALIAS]
+        self.other_connections = [other for other in connections.all() if other is not self.connection]
+        self.is_nested = self.connection.in_atomic_block
+        """True if the drain runs inside its caller's transaction, as it does in a TestCase."""
+
+    def mark_transaction(self) -> None:
+        """Mark the current transaction, so that `check_transaction` notices if a handler ends it."""
+        with self.connection.cursor() as cursor:
+            cursor.execute(_MARK_TRANSACTION)
+
+    def check_transaction(self, *, is_shared: bool) -> None:
+        """Verify that an atomic handler left its transaction intact, and undo its SET statements.
+
+        Raises:
+            TransactionMisuse: The handler closed the connection.
+            Terminal: The handler committed or rolled back. A retry could repeat writes that are already committed.
+            django.db.Error: The transaction is aborted, or it violates a deferred constraint.
+        """
+        if self.connection.connection is None or self.connection.connection.closed:
+            raise TransactionMisuse("The handler closed the database connection. Register it with atomic=False.")
+        statements = ["SELECT pg_catalog.current_setting('queues.in_delivery', true)"]
+        if is_shared or self.is_nested:
+            statements += [self.reset_sql, _MARK_TRANSACTION]
+        else:
+            # Deferred triggers must still see the handler's SET LOCAL values.
+            statements += ["SET CONSTRAINTS ALL IMMEDIATE", self.reset_sql]
+        with self.connection.cursor() as cursor:
+            cursor.execute("; ".join(statements))
+            if cursor.fetchone()[0] != "on":
+                raise Terminal(TransactionMisuse("The handler ended its transaction. Register it with atomic=False."))
+
+    def check_no_transaction(self) -> None:
+        """Raise TransactionMisuse if a handler left a transaction open, so that its writes are not committed."""
+        if not self.is_nested and _in_transaction(self.connection):
+            raise TransactionMisuse("The handler left a transaction open.")
+
+    def clean_up(self) -> None:
+        """Do what Django does at the end of a request, and reset the session before the connection is reused."""
+        connection = self.connection
+        if not self.is_nested and _in_transaction(connection):
+            # Django cannot leave an atomic block from outside, so the connection object is replaced.
+            if connection.connection is not None:
+                connection.connection.close()
+            connection.close()
+            self.connection = connections[DEFAULT_DB_ALIAS] = create_connection(pooled=self.pooled)
+        elif connection.connection is not None:
+            discard = "; CLOSE ALL; DISCARD TEMP; SELECT pg_advisory_unlock_all()" if self.pooled else ""
+            try:
+                connection.connection.execute(self.reset_sql + discard)
+            except psycopg.Error:
+                connection.connection.close()
+            if self.pooled or connection.connection.closed:
+                connection.close()
+        if self.pooled:
+            if settings.DEBUG:
+                reset_queries()
+            self.close_old_connections()
+
+    def close_old_connections(self) -> None:
+        """Apply CONN_MAX_AGE and CONN_HEALTH_CHECKS to the project's other databases."""
+        for connection in self.other_connections:
+            with suppress(Error):
+                connection.close_if_unusable_or_obsolete()
+
+
+def _in_transaction(connection: Any) -> bool:
+    raw = connection.connection
+    if raw is None or raw.closed:
+        return bool(connection.in_atomic_block)
+    return not raw.autocommit or raw.info.transaction_status != psycopg.pq.TransactionStatus.IDLE

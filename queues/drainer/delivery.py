@@ -1,0 +1,147 @@
+"""A claimed message on its way through the drainer, and the result of delivering it."""
+
+import time
+from dataclasses import dataclass
+from datetime import timedelta
+from fnmatch import fnmatchcase
+
+from queues.conf import classifiers, conf
+from queues.core.exceptions import NotReady, PublishUnconfirmed, TimeLimitExceeded
+from queues.core.failures.failure import Failure, attribution
+from queues.core.outcomes import (
+    Cause,
+    FailureReason,
+    OutcomeKind,
+    RetryLimits,
+    attempts_used,
+    classify_error,
+    decide,
+    is_exhausted,
+)
+from queues.core.registry import AfterDeath, Handler
+from queues.core.sources import OUTBOX, PERSPECTIVES
+from queues.store.bodies import Body
+from queues.store.claims import ClaimedMessage, Lease
+
+WORKER_LOST_MESSAGE = "The worker process exited while it was handling this message."
+
+
+@dataclass(slots=True, eq=False)
+class Delivery:
+    """One claimed message, with the handler and the retry limits that apply to it.
+
+    Attributes:
+        row: The message's row at the time of the claim.
+        handler: None if this process has no handler for the message.
+        index: The message's position in its claim and in the crash journal.
+        body: None until the body has been loaded.
+        started_at: When the handler was called, in seconds since the epoch, or None if it was not called.
+        deadline: While user code is running, the `time.monotonic()` value by which it must return.
+    """
+
+    lease: Lease
+    row: ClaimedMessage
+    handler: Handler | None
+    limits: RetryLimits
+    index: int = 0
+    body: Body | None = None
+    started_at: float | None = None
+    deadline: float | None = None
+
+    @property
+    def releases(self) -> int:
+        """Attempts that do not count towards the limit, including a suspect's provisional attempt."""
+        return self.row.releases + self.row.suspect
+
+    @property
+    def is_exhausted(self) -> bool:
+        """True if the message had used all its attempts before this claim."""
+        return is_exhausted(attempts_used(self.row.attempts, self.row.delays, self.releases), self.limits)
+
+    @property
+    def blocks_stream(self) -> bool:
+        """True if later messages of the stream must wait once this one is dead-lettered."""
+        source = self.lease.queue.source
+        if self.row.stream_id is None:
+            return False
+        if source == OUTBOX:
+            return any(fnmatchcase(self.row.message_type, pattern) for pattern in conf().hold_outbox_types)
+        if self.handler is None:
+            return source == PERSPECTIVES
+        return self.handler.after_death is AfterDeath.HOLD
+
+    def result(self, kind: OutcomeKind) -> "Result":
+        """Return a result that counts the handler call, if there was one."""
+        if self.started_at is None:
+            return Result(self, kind, self.row.attempts)
+        return Result(self, kind, self.row.attempts + 1, round((time.time() - self.started_at) * 1000))
+
+    def failed(self, error: BaseException) -> "Result":
+        """Return the result of an attempt that raised `error`: a retry, a delay or a dead letter."""
+        is_publish = self.lease.queue.source == OUTBOX
+        if is_publish and isinstance(error, NotReady):
+            return self.released(max(error.wait, timedelta(seconds=conf().backoff_base_seconds)))
+        attempts = self.row.attempts + 1
+        decision = decide(
+            classify_error(error, classifiers()),
+            attempts=attempts,
+            delays=self.row.delays,
+            releases=self.releases,
+            limits=self.limits,
+        )
+        is_unconfirmed = is_publish and isinstance(error, PublishUnconfirmed)
+        result = self.result(OutcomeKind.UNCONFIRMED if is_unconfirmed else decision.kind)
+        result.attempts = attempts
+        result.cause, result.reason, result.delay = decision.cause, decision.reason, decision.delay
+        result.failure = attribution(error)
+        if type(error) is TimeLimitExceeded:
+            result.timeout = f"{self.row.message_type}: {error}"
+        return result
+
+    def released(self, delay: timedelta = timedelta(0)) -> "Result":
+        """Return a result that retries the message after `delay` without using one of its attempts."""
+        result = self.result(OutcomeKind.RELEASED)
+        result.delay = delay
+        return result
+
+    def worker_lost(self) -> "Result":
+        """Return the result of an attempt that ended with its process. `row.attempts` must already include it."""
+        result = Result(self, OutcomeKind.WORKER_LOST, self.row.attempts, reason=FailureReason.LEASE_EXPIRED)
+        if self.is_exhausted:
+            result.cause, result.failure = Cause.WORKER_LOST, Failure(message=WORKER_LOST_MESSAGE)
+            result.last_error = self.body.error if self.body else None
+        return result
+
+
+@dataclass(slots=True)
+class Result:
+    """The outcome of a delivery, ready to be recorded.
+
+    Attributes:
+        attempts: The new value of the row's `attempts` column.
+        cause: Why the message is dead-lettered, or None if it is not.
+        failure: The error to store. None keeps the error of an earlier attempt.
+        last_error: For a lost worker, the last error that an earlier attempt reported.
+        delay: Time until the next attempt. None selects the configured backoff.
+        skip_reason: Set if a projection skipped the event instead of applying it.
+        suspect: The message was one of several that were running when a process crashed.
+        timeout: The error message, if the attempt exceeded its time limit.
+    """
+
+    delivery: Delivery
+    kind: OutcomeKind
+    attempts: int
+    duration_ms: int | None = None
+    cause: Cause | None = None
+    reason: FailureReason = FailureReason.UNKNOWN
+    failure: Failure | None = None
+    last_error: str | None = None
+    delay: timedelta | None = None
+    skip_reason: str | None = None
+    suspect: bool = False
+    timeout: str | None = None
+
+    @property
+    def lets_stream_continue(self) -> bool:
+        """True if the next message of the stream may run once this result is recorded."""
+        return self.kind is OutcomeKind.SUCCESS or (self.cause is not None and not self.delivery.blocks_stream)

@@ -1,0 +1,173 @@
+"""What differs between the inbox, the outbox and perspectives: their lanes, their handlers and the calls to make."""
+
+import json
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from datetime import timedelta
+from functools import partial
+
+from queues import heartbeat, hooks, outbox, perspectives
+from queues.conf import conf
+from queues.core.calling import call
+from queues.core.exceptions import PayloadUnreadable
+from queues.core.failures.failure import Failure
+from queues.core.messages import Message, MessageMeta
+from queues.core.outcomes import Cause, FailureReason, OutcomeKind
+from queues.core.payloads import decode_payload, read_metadata
+from queues.core.registry import Handler, registry
+from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES, Queue
+from queues.drainer.delivery import Delivery, Result
+from queues.store import claims
+from queues.store.bodies import Body, load_bodies
+from queues.store.claims import ClaimedMessage, ClaimKind
+from queues.transports.base import OutgoingMessage
+
+MAX_UNHANDLED_LANES = 20
+"""Unhandled types that are dead-lettered per poll, so that thousands of them cannot crowd out other work."""
+
+
+def get_queues(source: str) -> list[Queue]:
+    """Return the queues of a source that this process drains. Each registered perspective is a queue."""
+    if source == PERSPECTIVES:
+        return [Queue(source, projection.perspective) for projection in registry.projections()]
+    return [Queue(source)]
+
+
+def get_lane_names(queue: Queue) -> Sequence[str]:
+    """Return the lanes of a queue that this process can deliver."""
+    if queue.perspective:
+        return [queue.perspective]
+    return registry.types() if queue.source == INBOX else claims.list_lanes(queue)
+
+
+def find_unhandled_lanes(queue: Queue) -> dict[str, list[ClaimKind]]:
+    """Return inbox types that have waited for UNHANDLED_GRACE_SECONDS while no worker had a handler for them."""
+    unknown = [name for name in claims.list_lanes(queue) if registry.get(name) is None]
+    if not unknown:
+        return {}
+    unhandled = sorted(set(unknown) - heartbeat.get_handled_types())
+    overdue = claims.find_due_lanes(queue, unhandled, min_overdue=timedelta(seconds=conf().unhandled_grace_seconds))
+    return dict(list(overdue.items())[:MAX_UNHANDLED_LANES])
+
+
+def get_handler(queue: Queue, lane: str) -> Handler | None:
+    """Return this process's handler for a lane. The handler of an outbox destination publishes the message."""
+    if queue.source == OUTBOX:
+        return Handler(type="publish", function=outbox.deliver, atomic=outbox.is_atomic(lane))
+    if queue.source == PERSPECTIVES:
+        projection = registry.projection(lane)
+        return projection.handler if projection else None
+    return registry.get(lane)
+
+
+def get_time_limit(handler: Handler | None) -> float:
+    """Return a handler's time limit in seconds."""
+    return handler.time_limit.total_seconds() if handler and handler.time_limit else conf().time_limit_seconds
+
+
+def prepare(delivery: Delivery) -> Callable[[], object] | Result:
+    """Return the call that delivers a message, or its result if the handler must not be called."""
+    row, handler, queue = delivery.row, delivery.handler, delivery.lease.queue
+    body = delivery.body = delivery.body or load_bodies(queue.source, [row.message_id]).get(row.position)
+    if body is None:  # An operator has removed the message.
+        return delivery.released()
+    if delivery.is_exhausted:
+        return delivery.worker_lost() if row.lost_worker else _exhausted(delivery, body)
+    if handler is None:
+        return _reject(delivery, Cause.NO_HANDLER, f"No worker handles messages of type {row.message_type}.")
+
+    try:
+        if queue.source == OUTBOX:
+            return partial(handler.function, _build_outgoing_message(row, body))
+        if queue.perspective:
+            return _prepare_event(delivery, queue.perspective, body)
+        message = _build_message(delivery, body)
+        return partial(call, handler.function, hooks.parse_dead_letter(message) if handler.hook_for else message)
+    except PayloadUnreadable as error:
+        return _reject(delivery, Cause.UNREADABLE, f"The payload cannot be read: {error}")
+
+
+def _prepare_event(delivery: Delivery, perspective: str, body: Body) -> Callable[[], object] | Result:
+    event_type = body.message_type
+    if event_type is None:
+        return _reject(delivery, Cause.UNREADABLE, f"The event {body.event_id} is not in the event store.")
+    projection = registry.projection(perspective)
+    if projection and event_type in projection.event_types:
+        return partial(perspectives.apply, projection, _build_message(delivery, body))
+    # Another build has subscribed the perspective to this type, as happens during a rolling deploy.
+    is_recent = body.waited.total_seconds() < conf().unhandled_grace_seconds
+    if is_recent or event_type in heartbeat.get_handled_types(perspective):
+        return delivery.released(timedelta(seconds=conf().poll_interval_seconds))
+    error = f"No worker applies events of type {event_type} to the perspective {perspective}."
+    return _reject(delivery, Cause.NO_HANDLER, error)
+
+
+def _reject(delivery: Delivery, cause: Cause, error: str) -> Result:
+    """Return a result that dead-letters the message without an attempt."""
+    result = delivery.result(OutcomeKind.TERMINAL)
+    result.cause, result.failure = cause, Failure(message=error)
+    if cause is Cause.UNREADABLE:
+        result.reason = FailureReason.SERIALIZATION_ERROR
+    return result
+
+
+def _exhausted(delivery: Delivery, body: Body) -> Result:
+    """Dead-letter a message with its stored error. Its limit was lowered, or an earlier move failed."""
+    result = delivery.result(OutcomeKind.FAILURE)
+    result.cause, result.reason = Cause.ATTEMPTS_EXHAUSTED, FailureReason.MAX_ATTEMPTS_EXCEEDED
+    if delivery.row.failure_reason in set(FailureReason) - {FailureReason.UNKNOWN}:
+        result.reason = FailureReason(delivery.row.failure_reason)
+
+    detail = None
+    with suppress(ValueError, RecursionError):  # Any SQL client may have written this column.
+        detail = json.loads(body.failure_detail or "null")
+    if not isinstance(detail, dict):
+        detail = None
+    if body.error is not None or detail is not None:
+        result.failure = Failure.from_stored(body.error, detail)
+    return result
+
+
+def _build_message(delivery: Delivery, body: Body) -> Message:
+    row, limits = delivery.row, conf().payload_limits()
+    metadata = read_metadata(body.metadata, limits.max_depth)
+    return Message(
+        id=body.event_id or row.message_id,
+        type=body.message_type or row.message_type,
+        payload=decode_payload(body.event_data, body.envelope_raw, limits=limits),
+        headers=metadata.get("headers") or {},
+        raw=body.envelope_raw,
+        meta=MessageMeta(
+            attempts=row.attempts + 1,
+            delays=row.delays,
+            cycle=row.cycle,
+            source=delivery.lease.queue.source,
+            position=row.position,
+            stream=metadata.get("stream"),
+            stream_id=row.stream_id,
+            sent_at=body.sent_at,
+            max_attempts=delivery.limits.max_attempts,
+            dead_letter_id=row.dead_letter_id,
+            version=body.version,
+        ),
+    )
+
+
+def _build_outgoing_message(row: ClaimedMessage, body: Body) -> OutgoingMessage:
+    # The stored bytes are published unchanged. Decoding only verifies that a consumer can read them.
+    decode_payload(body.event_data, body.envelope_raw, limits=conf().payload_limits())
+    return OutgoingMessage(
+        message_id=row.message_id,
+        message_type=row.message_type,
+        destination=body.destination,
+        event_data=body.event_data,
+        envelope_raw=body.envelope_raw,
+        envelope_bytes=row.body_bytes,
+        metadata=read_metadata(body.metadata, conf().max_payload_depth),
+        stream_id=row.stream_id,
+        scope=body.scope,
+        is_event=body.is_event,
+        flags=body.flags,
+        sent_at=body.sent_at,
+        waited=body.waited,
+    )

@@ -1,0 +1,194 @@
+"""Step 2: execute the jobs of a lane on a worker thread."""
+
+import time
+from collections import deque
+from collections.abc import Callable
+from contextlib import nullcontext
+from contextvars import copy_context
+from uuid import UUID
+
+import structlog
+from django.db import transaction
+
+from queues.conf import conf
+from queues.core import calling
+from queues.core.exceptions import LeaseLost, TimeLimitExceeded
+from queues.core.outcomes import OutcomeKind, Skipped
+from queues.drainer import dispatch, record
+from queues.drainer.claim import Job
+from queues.drainer.crash_journal import State
+from queues.drainer.database import Session
+from queues.drainer.delivery import Delivery, Result
+
+log = structlog.get_logger(__name__)
+
+
+class JobRunner:
+    """Executes the messages of one job in order. The drain loop releases those that are not started.
+
+    Errors of handlers become results. A database error that prevents recording a result is raised, and crash recovery
+    then records the message from its journal state.
+    """
+
+    def __init__(self, job: Job, session: Session, should_stop: Callable[[], bool]) -> None:
+        self.job = job
+        self.session = session
+        self.should_stop = should_stop
+        self.journal = job.claim.journal
+        self.handler = job.claim.lane.handler
+        self.time_limit = dispatch.get_time_limit(self.handler)
+        self.pending = deque(job.deliveries)
+        self.stopped_streams: set[UUID] = set()
+
+    def run(self) -> None:
+        while delivery := self.next_delivery():
+            try:
+                # The journal would be lost with the host. A start in the database counts the attempt even then.
+                if delivery.row.may_have_crashed and not delivery.is_exhausted:
+                    self.journal.set_state(delivery.index, State.RUNNING)
+                    delivery.lease.record_start(delivery.row.message_id)
+                if self.job.claim.lane.is_atomic:
+                    self.run_atomic(delivery)
+                else:
+                    self.run_non_atomic(delivery)
+            except LeaseLost:
+                log.warning("lease_lost", message_id=str(delivery.row.message_id))
+                self.journal.set_state(delivery.index, State.IDLE)
+                return
+            finally:
+                self.session.clean_up()
+
+    def next_delivery(self, *, first_attempt_only: bool = False) -> Delivery | None:
+        """Take the next message that may start, or return None."""
+        while self.pending and self.pending[0].row.stream_id in self.stopped_streams:
+            self.pending.popleft()
+        if not self.pending or self.should_stop() or (first_attempt_only and self.pending[0].row.attempts):
+            return None
+        # The first message of a claim is exempt from the deadline, so that an overloaded drainer still makes progress.
+        is_exempt = self.pending[0].index == 0 or self.pending[0].row.may_have_crashed
+        return self.pending.popleft() if is_exempt or time.monotonic() < self.job.claim.start_by else None
+
+    def run_non_atomic(self, delivery: Delivery) -> None:
+        """Call the handler in autocommit mode, then record the result."""
+        try:
+            result = self.call_handler(delivery)
+            self.session.check_no_transaction()
+        except BaseException as error:  # SystemExit from a handler is a failure like any other.
+            result = delivery.failed(error)
+        if result.kind is OutcomeKind.SUCCESS:
+            self.journal.set_state(delivery.index, State.SUCCEEDED)
+            # Within a stream, a message is acknowledged before the next one starts. Otherwise a crash could repeat
+            # an earlier message after a later one.
+            if not self.pending:
+                self.job.unacknowledged = result
+                return
+        self.save([result])
+
+    def run_atomic(self, first: Delivery) -> None:
+        """Call the handler and delete the message in one transaction.
+
+        With `batch_commit`, further messages join the transaction, each in a savepoint, until one fails or the batch is
+        full. Only first attempts share a transaction, so a message is rolled back for another's sake at most once.
+        """
+        is_shared = self.handler is not None and self.handler.batch_commit and not first.row.attempts
+        successes: list[Result] = []
+        failures: list[Result] = []
+        committed = False
+
+        def after_commit() -> None:
+            nonlocal committed
+            committed = True
+            first.deadline = time.monotonic() + self.time_limit  # Limits the handler's own on_commit() callbacks.
+
+        try:
+            with transaction.atomic():
+                if not self.session.is_nested:
+                    transaction.on_commit(after_commit)
+                self.session.mark_transaction()
+                commit_by = time.monotonic() + conf().commit_batch_ms / 1000
+                delivery: Delivery | None = first
+                while delivery:
+                    result = self.call_in_transaction(delivery, is_shared=is_shared)
+                    if result.kind is not OutcomeKind.SUCCESS:
+                        failures.append(result)
+                        break
+                    successes.append(result)
+                    if not is_shared:
+                        break
+                    self.journal.set_state(delivery.index, State.UNCOMMITTED)
+                    has_room = len(successes) < conf().commit_batch_size and time.monotonic() < commit_by
+                    delivery = self.next_delivery(first_attempt_only=True) if has_room else None
+                if successes:
+                    record.write(successes)
+                else:
+                    transaction.set_rollback(True)
+            self.session.check_no_transaction()
+        except BaseException as error:
+            if committed:
+                log.exception("on_commit_callback_failed", message_id=str(first.row.message_id))
+            elif not successes and not failures:
+                raise  # The transaction could not be started, so no attempt was made.
+            elif len(successes) + len(failures) > 1:
+                # The error cannot be attributed. Each message is retried in a transaction of its own.
+                log.warning("commit_batch_rolled_back", messages=len(successes), error=str(error)[:200])
+                successes, failures = [], [result.delivery.released() for result in successes + failures]
+            elif successes:
+                successes, failures = [], [first.failed(error)]
+        finally:
+            first.deadline = None
+        self.finish(successes)
+        if failures:
+            self.save(failures)
+
+    def call_in_transaction(self, delivery: Delivery, *, is_shared: bool) -> Result:
+        try:
+            with transaction.atomic() if is_shared else nullcontext():
+                result = self.call_handler(delivery)
+                if result.kind is OutcomeKind.SUCCESS:
+                    self.session.check_transaction(is_shared=is_shared)
+        except BaseException as error:  # SystemExit from a handler is a failure like any other.
+            return delivery.failed(error)
+        return result
+
+    def call_handler(self, delivery: Delivery) -> Result:
+        """Call the handler within its time limit, unless the outcome is certain without it. Raises what it raises."""
+        self.journal.set_state(delivery.index, State.RUNNING)
+        call = dispatch.prepare(delivery)
+        delivery.body = None  # The claim may stay in memory for much longer than this message runs.
+        if isinstance(call, Result):
+            return call
+
+        delivery.started_at = time.time()
+        delivery.deadline = deadline = time.monotonic() + self.time_limit
+        # Context variables that the handler sets, such as the active language, must not reach the next message.
+        context = copy_context()
+        context.run(calling.deadline.set, deadline)
+        try:
+            returned = context.run(call)
+        except TimeoutError as error:
+            if time.monotonic() >= deadline:
+                raise TimeLimitExceeded(self.time_limit) from error
+            raise
+        finally:
+            delivery.deadline = None
+        if time.monotonic() >= deadline:
+            raise TimeLimitExceeded(self.time_limit)
+
+        result = delivery.result(OutcomeKind.SUCCESS)
+        if isinstance(returned, Skipped):
+            result.skip_reason = returned.reason
+        return result
+
+    def save(self, results: list[Result]) -> None:
+        """Record results in a new transaction, on a connection that no handler has changed."""
+        self.session.clean_up()
+        self.finish(record.save(results))
+
+    def finish(self, results: list[Result]) -> None:
+        """Update the journal and the job after results have been committed."""
+        self.job.recorded += results
+        for result in results:
+            self.journal.set_state(result.delivery.index, State.IDLE)
+            stream_id = result.delivery.row.stream_id
+            if stream_id is not None and not result.lets_stream_continue:
+                self.stopped_streams.add(stream_id)

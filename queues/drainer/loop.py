@@ -1,0 +1,449 @@
+"""The drain loop: poll for due lanes, claim their messages, start worker threads, and collect finished jobs."""
+
+import math
+import threading
+import time
+from collections import Counter, defaultdict, deque
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future, wait
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
+
+import structlog
+from django.db import Error, connection
+
+from queues import circuits, heartbeat, hooks, perspectives
+from queues.conf import conf
+from queues.core.outcomes import OutcomeKind
+from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES, SOURCES, Queue
+from queues.drainer import dispatch, record, watchdog
+from queues.drainer.claim import Claim, Job, claim_jobs
+from queues.drainer.crash_journal import open_journal
+from queues.drainer.crash_recovery import recover_crashed_drains
+from queues.drainer.database import Session, build_reset_sql
+from queues.drainer.execute import JobRunner
+from queues.drainer.lanes import Lane
+from queues.drainer.threads import Threads, get_threads
+from queues.store import claims, counters
+from queues.store.workers import RunningMessage
+
+log = structlog.get_logger(__name__)
+
+STEP_SECONDS = 0.025
+"""The longest wait between two iterations of the loop, and so between two batches of acknowledgements."""
+POLL_SECONDS = 0.1
+"""How often a busy drainer looks for other lanes with due messages."""
+MAX_PARALLEL_DESTINATIONS = 16
+
+
+@dataclass
+class Report:
+    """The results of a drain.
+
+    Attributes:
+        by_source: The number of results of each kind, by source.
+        more: The drain was stopped, so more messages may be due.
+        timeouts: The error messages of attempts that exceeded their time limit.
+    """
+
+    by_source: dict[str, Counter[OutcomeKind]] = field(default_factory=lambda: defaultdict(Counter))
+    more: bool = False
+    timeouts: list[str] = field(default_factory=list)
+
+    @property
+    def counts(self) -> Counter[OutcomeKind]:
+        return sum(self.by_source.values(), Counter())
+
+    @property
+    def messages(self) -> int:
+        return self.counts.total()
+
+
+def drain(
+    *sources: str,
+    seconds: float | None = None,
+    should_stop: Callable[[], bool] = lambda: False,
+    on_backlog: Callable[[str], object] = lambda _source: None,
+    while_busy: Callable[[], object] | None = None,
+) -> Report:
+    """Deliver messages on worker threads until none is due. Exits the process if a handler is stuck.
+
+    Args:
+        sources: The source tables to drain. The first is polled first.
+        seconds: Stop claiming after this time. None means no limit.
+        should_stop: Once it returns True, running handlers finish and the other claimed messages are released.
+        on_backlog: Called with a source, at most once a second, if more of it is due than this process can start.
+        while_busy: Called on a worker thread about once a second, starting one second into the drain.
+
+    Raises:
+        ValueError: A source is unknown.
+        django.db.Error: The database is unavailable. The next drain records or releases the claimed messages.
+    """
+    threads = get_threads()
+
+    def run() -> Report:
+        try:
+            threads.connect()
+            _prepare(sources)
+            with open_journal(conf().journal_dir, heartbeat.get_instance().id) as directory:
+                return ThreadedDrain(sources, directory, should_stop, threads, seconds, on_backlog, while_busy).run()
+        except Error:
+            threads.disconnect()
+            raise
+        finally:
+            watchdog.arm_backstop([])
+
+    return threads.drain_loop.submit(run).result()
+
+
+def drain_inline(*sources: str, should_stop: Callable[[], bool] = lambda: False) -> Report:
+    """Deliver due messages one at a time, on the caller's thread and connection. Never exits the process.
+
+    This is meant for tests: it works inside a transaction, but it neither renews leases nor interrupts sync handlers.
+    """
+    _prepare(sources)
+    heartbeat.beat()
+    session = Session(build_reset_sql(), pooled=False)
+    with open_journal(conf().journal_dir, heartbeat.get_instance().id) as directory:
+        state = Drain(sources, directory, should_stop)
+        made_progress = True
+        while made_progress and not should_stop():
+            made_progress = False
+            for queue in state.queues:
+                made_progress |= state.poll(queue, full=True)
+            for lane in state.lanes.values():
+                for job in state.claim(lane, limit=conf().claim_batch, per_stream=conf().claim_per_stream):
+                    JobRunner(job, session, should_stop).run()
+                    state.finished.append(job)
+                    made_progress = True
+                state.collect()
+    state.report.more = made_progress
+    return state.report
+
+
+def _prepare(sources: Sequence[str]) -> None:
+    if unknown := set(sources) - set(SOURCES):
+        raise ValueError(f"Unknown source {unknown.pop()!r}. Choose from {', '.join(SOURCES)}.")
+    recover_crashed_drains()
+    if PERSPECTIVES in sources:
+        perspectives.subscribe()
+    if INBOX in sources:
+        hooks.subscribe()
+
+
+class Drain:
+    """The lanes and claims of one drain, and the database operations on them."""
+
+    def __init__(self, sources: Sequence[str], journal_directory: Path, should_stop: Callable[[], bool]) -> None:
+        self.queues = [queue for source in sources for queue in dispatch.get_queues(source)]
+        self.journal_directory = journal_directory
+        self.should_stop = should_stop
+        self.lanes: dict[tuple[Queue, str], Lane] = {}
+        self.claims: set[Claim] = set()
+        self.finished: deque[Job] = deque()
+        self.report = Report()
+
+    def poll(self, queue: Queue, *, full: bool) -> bool:
+        """Find the lanes of a queue that have due messages. Return True if new streams remain to be admitted.
+
+        A full poll also finds message types that no worker handles, and makes each lane look at its oldest rows again.
+        """
+        has_more = claims.admit_streams(queue)
+        due = claims.find_due_lanes(queue, dispatch.get_lane_names(queue))
+        if full and queue.source == INBOX:
+            due |= dispatch.find_unhandled_lanes(queue)
+        for name, kinds in due.items():
+            if (queue, name) not in self.lanes:
+                self.lanes[queue, name] = Lane(queue, name, dispatch.get_handler(queue, name))
+            lane = self.lanes[queue, name]
+            lane.due.extendleft([kind for kind in kinds if kind not in lane.due])
+            if full:
+                lane.last_claimed = None
+        return has_more
+
+    def claim(self, lane: Lane, *, limit: int, per_stream: int) -> list[Job]:
+        """Claim up to `limit` messages of a lane, alternating between streams and unordered messages."""
+        while lane.due:
+            kind = lane.due.popleft()
+            jobs = claim_jobs(lane, kind, limit=limit, per_stream=per_stream, journal_directory=self.journal_directory)
+            if jobs:
+                lane.due.append(kind)
+                self.claims.add(jobs[0].claim)
+                return jobs
+        return []
+
+    def collect(self) -> None:
+        """Acknowledge the successes of finished jobs, and release their streams and unstarted messages."""
+        jobs_by_claim = defaultdict(list)
+        for _ in range(len(self.finished)):
+            job = self.finished.popleft()
+            jobs_by_claim[job.claim].append(job)
+        circuits.write()
+
+        for claim, jobs in jobs_by_claim.items():
+            results = record.save([job.unacknowledged for job in jobs if job.unacknowledged])
+            results += [result for job in jobs for result in job.recorded]
+            self.report.by_source[claim.lease.queue.source].update(result.kind for result in results)
+            self.report.timeouts += [result.timeout for result in results if result.timeout]
+
+            deliveries = {delivery for job in jobs for delivery in job.deliveries}
+            unstarted = deliveries - {result.delivery for result in results}
+            stream_ids = {delivery.row.stream_id for delivery in deliveries if delivery.row.stream_id}
+            claim.lease.release([delivery.row.message_id for delivery in unstarted], stream_ids)
+            if unstarted:
+                claim.lane.last_claimed = None
+            if stream_ids and claims.ClaimKind.STREAMS not in claim.lane.due:
+                claim.lane.due.append(claims.ClaimKind.STREAMS)
+
+            claim.jobs.difference_update(jobs)
+            if not claim.jobs:
+                claim.journal.delete()
+                self.claims.remove(claim)
+
+
+class Timer:
+    """Becomes due at a fixed interval, for the first time after `first` seconds (by default, one interval)."""
+
+    def __init__(self, interval: float, *, first: float | None = None) -> None:
+        self.interval = interval
+        self.due_at = time.monotonic() + (interval if first is None else first)
+
+    def is_due(self) -> bool:
+        """Return True and restart the timer if it is due."""
+        if time.monotonic() < self.due_at:
+            return False
+        self.due_at = time.monotonic() + self.interval
+        return True
+
+
+class ThreadedDrain(Drain):
+    """A drain that executes each lane on its own worker threads.
+
+    Only `work` runs on those threads. It takes jobs from `Lane.ready` and appends them to `finished`.
+    """
+
+    def __init__(
+        self,
+        sources: Sequence[str],
+        journal_directory: Path,
+        should_stop: Callable[[], bool],
+        threads: Threads,
+        seconds: float | None,
+        on_backlog: Callable[[str], object],
+        while_busy: Callable[[], object] | None,
+    ) -> None:
+        super().__init__(sources, journal_directory, should_stop)
+        self.threads = threads
+        self.on_backlog = on_backlog
+        self.while_busy = while_busy
+        self.busy_call: Future[object] | None = None
+        self.ends_at = math.inf if seconds is None else time.monotonic() + seconds
+        self.claims_at_end: set[Claim] | None = None
+        self.worker_exited = threading.Event()
+        self.isolated_job: Job | None = None
+        """A job that is running alone, or waiting for the other workers to finish so that it can."""
+        self.error: BaseException | None = None
+        self.exit_at: float | None = None
+        """While a handler is overdue, the time at which the process exits even if others are still running."""
+        self.poll_timer = Timer(POLL_SECONDS)
+        self.full_poll_timer = Timer(1)
+        self.backlog_timer = Timer(1, first=POLL_SECONDS)
+        self.watchdog_timer = Timer(0.25)
+        self.status_timer = Timer(1)
+        self.maintenance_timer = Timer(conf().poll_interval_seconds)
+        self.renewal_timer = Timer(conf().renewal_seconds)
+
+    @property
+    def worker_count(self) -> int:
+        return sum(len(lane.workers) for lane in self.lanes.values())
+
+    def is_stopping(self) -> bool:
+        return self.error is not None or self.exit_at is not None or self.should_stop()
+
+    def run(self) -> Report:
+        # A wake-up is usually for the first queue. Start on it before spending time on the others.
+        queues_to_poll = self.queues[:1]
+        is_full_poll = False
+        while True:
+            self.worker_exited.clear()
+            try:
+                self.reap_workers()
+                self.enforce_time_limits()
+                self.renew_leases()
+                self.release_waiting_jobs()
+                self.collect()
+
+                is_idle = not self.claims and not self.worker_count
+                if is_idle and (self.is_stopping() or time.monotonic() >= self.ends_at):
+                    self.report.more = True
+                    break
+                if not queues_to_poll:
+                    is_exhausted = is_idle and not any(lane.due for lane in self.lanes.values())
+                    is_full_poll = is_exhausted or self.full_poll_timer.is_due()
+                    queues_to_poll = self.queues if is_full_poll or self.poll_timer.is_due() else []
+                queues_to_poll = [queue for queue in queues_to_poll if self.poll(queue, full=is_full_poll)]
+                self.schedule()
+                if is_idle and is_full_poll and not queues_to_poll and not self.claims:
+                    break
+                self.run_periodic_work()
+            except Exception as error:
+                self.fail(error)
+            if self.worker_count:
+                self.worker_exited.wait(1 if self.error else STEP_SECONDS)
+            elif self.error:
+                break
+
+        if self.error:
+            raise self.error
+        if self.busy_call:
+            wait([self.busy_call], timeout=conf().shutdown_grace_seconds)
+        heartbeat.beat()
+        if self.report.messages:
+            counters.roll_up(limit=counters.ROLL_UP_BATCH_SIZE)
+            log.info("drained", **{str(kind): count for kind, count in self.report.counts.items()})
+        return self.report
+
+    def fail(self, error: BaseException) -> None:
+        """Stop claiming. The loop keeps renewing leases until the running handlers finish, then raises the error."""
+        self.error = self.error or error
+        connection.close()
+        try:
+            connection.ensure_connection()
+        except Error:
+            self.threads.disconnect()  # Wakes the workers that are waiting for a pooled connection.
+
+    def schedule(self) -> None:
+        """Claim messages for every lane that can start them soon, and start workers for them."""
+        if self.isolated_job and self.isolated_job not in self.isolated_job.claim.jobs:
+            self.isolated_job = None
+        if time.monotonic() >= self.ends_at and self.claims_at_end is None:
+            self.claims_at_end = set(self.claims)
+
+        for key, lane in list(self.lanes.items()):
+            if self.isolated_job or self.is_stopping():
+                break
+            if not lane.due and not lane.ready:
+                continue
+            idle_workers = self.count_idle_workers(lane)
+            if self.may_claim(lane) and (limit := lane.get_claim_limit(idle_workers)):
+                per_stream = min(lane.prefetch_per_worker + 1, conf().claim_per_stream)
+                for job in self.claim(lane, limit=limit, per_stream=per_stream):
+                    if not job.run_alone:
+                        lane.ready.append(job)
+                    elif self.isolated_job is None:
+                        self.isolated_job = job
+                    else:
+                        self.finished.append(job)
+                watchdog.arm_backstop(self.claims)
+                self.lanes[key] = self.lanes.pop(key)  # The other lanes go first next time.
+            for _ in range(min(idle_workers, len(lane.ready))):
+                self.start_worker(lane, lane.ready)
+
+        if self.isolated_job and not self.worker_count and not self.error:
+            self.start_worker(self.isolated_job.claim.lane, deque([self.isolated_job]))
+
+    def may_claim(self, lane: Lane) -> bool:
+        if self.claims_at_end is None:
+            return True
+        # The time is up. As long as a slow handler keeps the process occupied anyway, quick lanes are still served.
+        return not lane.is_slow and not self.claims.isdisjoint(self.claims_at_end)
+
+    def count_idle_workers(self, lane: Lane) -> int:
+        """Return how many more workers the lane's concurrency and the process's limits allow."""
+        available = lane.concurrency - len(lane.workers)
+        if lane.is_atomic:
+            in_use = 1 + sum(len(other.workers) for other in self.lanes.values() if other.is_atomic)
+            free = conf().max_connections - in_use
+            # The last connection only goes to a lane that has none, so that one lane cannot starve the others.
+            available = min(available, max(free - 1, 0 if lane.workers else min(free, 1)))
+        if lane.queue.source == OUTBOX:
+            publishing = sum(len(other.workers) for other in self.lanes.values() if other.queue.source == OUTBOX)
+            available = min(available, MAX_PARALLEL_DESTINATIONS - publishing)
+        return max(available, 0)
+
+    def start_worker(self, lane: Lane, jobs: deque[Job]) -> None:
+        worker = self.threads.start_worker(partial(self.work, lane, jobs))
+        worker.add_done_callback(lambda _: self.worker_exited.set())
+        lane.workers.add(worker)
+
+    def work(self, lane: Lane, jobs: deque[Job]) -> None:
+        """Execute jobs until none is ready. Runs on a worker thread."""
+        session = Session(self.threads.reset_sql, pooled=True)
+        session.close_old_connections()
+        # A worker ends now and then, so that a lane that is waiting for a connection gets its turn.
+        turn = Timer(1)
+        while not turn.is_due():
+            try:
+                job = jobs.popleft()
+            except IndexError:
+                return
+            started = time.monotonic()
+            JobRunner(job, session, self.is_stopping).run()
+            if delivered := len(job.recorded) + (job.unacknowledged is not None):
+                lane.observe((time.monotonic() - started) / delivered)
+            self.finished.append(job)
+
+    def reap_workers(self) -> None:
+        for lane in self.lanes.values():
+            for worker in [worker for worker in lane.workers if worker.done()]:
+                lane.workers.remove(worker)
+                if error := worker.exception():
+                    self.fail(error)
+
+    def release_waiting_jobs(self) -> None:
+        """Hand jobs that cannot start in time to `collect`, which releases them to other drainers."""
+        cutoff = math.inf if self.is_stopping() else time.monotonic()
+        for lane in {claim.lane for claim in self.claims if claim.start_by < cutoff}:
+            with suppress(IndexError):  # A worker may take the last job at any moment.
+                while lane.ready[0].claim.start_by < cutoff:
+                    self.finished.append(lane.ready.popleft())
+                    lane.seconds_per_message = None  # The estimate was wrong, so stop prefetching.
+
+    def renew_leases(self) -> None:
+        if self.renewal_timer.is_due():
+            for claim in self.claims:
+                claim.lease.renew([delivery.row for job in claim.jobs for delivery in job.deliveries])
+
+    def enforce_time_limits(self) -> None:
+        """While a handler is overdue, stop claiming. Exit when the others have finished or their grace period ends."""
+        if not self.watchdog_timer.is_due():
+            return
+        watchdog.arm_backstop(self.claims)
+        overdue = watchdog.find_overdue(self.claims)
+        if not overdue:
+            self.exit_at = None
+            return
+        self.exit_at = self.exit_at or time.monotonic() + conf().shutdown_grace_seconds
+        if self.worker_count <= len(overdue) or time.monotonic() >= self.exit_at:
+            watchdog.exit_process(overdue, self.journal_directory, running_alone=self.worker_count == 1)
+
+    def run_periodic_work(self) -> None:
+        """Wake other drainers if there is a backlog, do maintenance, send the heartbeat and call `while_busy`."""
+        if self.backlog_timer.is_due():
+            for source in {lane.queue.source for lane in self.lanes.values() if lane.due}:
+                self.on_backlog(source)
+        if self.maintenance_timer.is_due():
+            recover_crashed_drains()
+            counters.roll_up(limit=counters.ROLL_UP_BATCH_SIZE)
+        if self.status_timer.is_due() and self.claims:
+            oldest = min(self.claims, key=lambda claim: claim.start_by)
+            running = [each for job in oldest.jobs for each in job.deliveries if each.deadline and each.started_at]
+            longest = min(running, key=lambda delivery: delivery.started_at or 0, default=None)
+            message = None
+            if longest and longest.started_at and (seconds := time.time() - longest.started_at) > 1:
+                row = longest.row
+                message = RunningMessage(row.message_id, row.message_type, row.attempts + 1, seconds)
+            heartbeat.beat(draining=oldest.lease.queue.source, running=message)
+            if self.while_busy and (self.busy_call is None or self.busy_call.done()):
+                self.busy_call = self.threads.start_worker(partial(self.call_with_connection, self.while_busy))
+
+    def call_with_connection(self, function: Callable[[], object]) -> None:
+        session = Session(self.threads.reset_sql, pooled=True)
+        try:
+            function()
+        except Exception:
+            log.exception("periodic_work_failed")
+        finally:
+            session.clean_up()

@@ -1,0 +1,216 @@
+"""Step 3: record results. A message is deleted, scheduled for another attempt, or moved to the dead letters."""
+
+import json
+import random
+from collections.abc import Sequence
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+from typing import Any
+
+import psycopg
+import structlog
+from django.db import Error, connection, transaction
+
+from queues import heartbeat, hooks
+from queues.conf import conf, dead_letter_store
+from queues.core.backoff import backoff
+from queues.core.dead_letters import DeadLetterStore, FailedMessage, RecoveryAttempt
+from queues.core.exceptions import LeaseLost
+from queues.core.failures.failure import Failure
+from queues.core.outcomes import OutcomeKind, attempts_used
+from queues.drainer.delivery import Result
+
+log = structlog.get_logger(__name__)
+
+
+def write(results: Sequence[Result]) -> None:
+    """Write results of one lease in the current transaction. Locks dead letters, then streams, then messages.
+
+    Raises:
+        LeaseLost: A message is no longer held under the lease. The caller must roll back.
+    """
+    lease = results[0].delivery.lease
+    rows = [result.delivery.row for result in results]
+    store = dead_letter_store()
+    if store and (letter_ids := sorted(row.dead_letter_id for row in rows if row.dead_letter_id)):
+        store.lock(letter_ids)
+    stream_ids = {row.stream_id for row in rows if row.stream_id}
+    lease.lock_streams(stream_ids)
+
+    succeeded, retries, recovery_attempts = [], [], []
+    for result, row in zip(results, rows, strict=True):
+        if result.kind is OutcomeKind.SUCCESS:
+            succeeded.append(row.message_id)
+        elif result.cause and store:
+            _move_to_dead_letters(store, result)
+        else:
+            result.cause = None  # Without a store, an exhausted message stays in its queue.
+            retries.append(_build_retry(result))
+        if row.dead_letter_id and result.kind in (OutcomeKind.SUCCESS, OutcomeKind.DELAYED):
+            recovery_attempts.append(
+                RecoveryAttempt(
+                    dead_letter_id=row.dead_letter_id,
+                    outcome=result.kind,
+                    due_in=result.delay,
+                    skip_reason=result.skip_reason,
+                )
+            )
+    lease.record(succeeded=succeeded, retries=retries, stream_ids=stream_ids)
+    write_log(results)
+    if store and recovery_attempts:
+        store.settle(recovery_attempts)
+
+
+def save(results: list[Result]) -> list[Result]:
+    """Write results of one lease in their own transaction. A result that is rejected does not affect the others.
+
+    Returns:
+        The results as they were recorded: LATE if the lease was lost, UNCONFIRMED if a successful message could not be
+        deleted, and without a cause if a message could not be dead-lettered.
+
+    Raises:
+        django.db.Error: The database is unavailable, or it rejects even the update that schedules a retry.
+    """
+    if not results:
+        return []
+    try:
+        with transaction.atomic():
+            write(results)
+    except Exception as error:
+        if connection.connection is None or _is_connection_error(error):
+            raise
+        if len(results) > 1:
+            return [saved for result in results for saved in save([result])]
+        (result,) = results
+        message_id = str(result.delivery.row.message_id)
+        if isinstance(error, LeaseLost):
+            log.warning("lease_lost", message_id=message_id, outcome=str(result.kind))
+            failure = result.failure or Failure(message=str(error))
+            late = replace(result, kind=OutcomeKind.LATE, cause=None, failure=failure)
+            write_log([late])
+            return [late]
+        if result.kind is OutcomeKind.SUCCESS:
+            log.exception("acknowledgement_failed", message_id=message_id)
+            return save([replace(result.delivery.failed(error), kind=OutcomeKind.UNCONFIRMED)])
+        if result.cause:
+            log.exception("dead_letter_move_failed", message_id=message_id)
+            return save([replace(result, cause=None)])
+        raise
+    return results
+
+
+def _is_connection_error(error: Exception) -> bool:
+    """Return True if the connection was lost, so that the error says nothing about the result."""
+    cause = error.__cause__
+    return isinstance(cause, psycopg.OperationalError) and (cause.sqlstate or "08").startswith(("08", "57P"))
+
+
+def _move_to_dead_letters(store: DeadLetterStore, result: Result) -> None:
+    """Dead-letter a message. If the database rejects its error, store a shorter one rather than keep the message."""
+    assert result.cause is not None
+    delivery = result.delivery
+    message = FailedMessage(
+        source=delivery.lease.queue.source,
+        source_id=delivery.row.message_id,
+        cause=result.cause,
+        reason=result.reason,
+        failure=result.failure,
+        last_reported=result.last_error,
+        attempts=result.attempts,
+        instance_id=heartbeat.get_instance().id,
+        generation=conf().generation,
+        lease_token=delivery.lease.token,
+        holds=delivery.blocks_stream,
+    )
+    fallbacks = [
+        result.failure and Failure(message=result.failure.message),
+        Failure(message="The failure could not be recorded."),
+    ]
+    while True:
+        try:
+            with transaction.atomic():
+                dead_letter_id = store.move([message]).get(message.source_id)
+            break
+        except Error as error:
+            if not fallbacks or _is_connection_error(error):
+                raise
+            log.warning("dead_letter_error_shortened", source=message.source, error=str(error)[:200])
+            message = replace(message, failure=fallbacks.pop(0), last_reported=None)
+    if dead_letter_id is None:
+        raise LeaseLost
+    hooks.wake()
+    log.info(
+        "dead_lettered",
+        source=message.source,
+        message_id=str(message.source_id),
+        dead_letter_id=str(dead_letter_id),
+        cause=str(message.cause),
+        attempt=message.attempts,
+    )
+
+
+def _build_retry(result: Result) -> dict[str, Any]:
+    """Return the new column values of a message that stays in its queue, as `sql/outcomes.sql` expects them."""
+    row = result.delivery.row
+    delays = row.delays + (result.kind is OutcomeKind.DELAYED)
+    releases = result.delivery.releases
+    if result.kind is OutcomeKind.RELEASED:
+        releases += result.attempts - row.attempts
+    delay = result.delay
+    if delay is None:
+        delay = backoff(
+            attempts_used(result.attempts, delays, releases),
+            base=timedelta(seconds=conf().backoff_base_seconds),
+            factor=conf().backoff_factor,
+            cap=timedelta(seconds=conf().backoff_max_seconds),
+            spread=random.random(),  # noqa: S311 - jitter, not security
+        )
+    failure = None if result.kind is OutcomeKind.DELAYED else result.failure
+    return {
+        "message_id": str(row.message_id),
+        "attempts": result.attempts,
+        "delays": delays,
+        "releases": releases,
+        "suspect": result.suspect,
+        "due_in_ms": round(delay / timedelta(milliseconds=1)),
+        "failed": failure is not None,
+        "error": failure.text if failure else None,
+        "failure_detail": failure.structure() if failure else None,
+        "failure_reason": int(result.reason),
+    }
+
+
+def write_log(results: Sequence[Result]) -> None:
+    """Append results of one source to the delivery log, as DELIVERY_LOG selects. A failed insert is only reported."""
+    if not results:
+        return
+    source = results[0].delivery.lease.queue.source
+    mode = conf().log_mode(source)
+    entries = []
+    for result in results:
+        row, started_at, failure = result.delivery.row, result.delivery.started_at, result.failure
+        is_selected = mode == "all" or (mode == "failures" and result.kind is not OutcomeKind.SUCCESS)
+        if not is_selected and row.dead_letter_id is None:
+            continue
+        if result.attempts == row.attempts and result.kind not in (OutcomeKind.TERMINAL, OutcomeKind.WORKER_LOST):
+            continue  # No attempt was made.
+        entries.append(
+            {
+                "source": source,
+                "message_id": str(row.message_id),
+                "cycle": row.cycle,
+                "attempt": result.attempts,
+                "outcome": str(result.kind),
+                "failure_message": failure.message if failure else None,
+                "failure_detail": failure.structure() if failure else None,
+                "started_at": datetime.fromtimestamp(started_at, UTC).isoformat() if started_at else None,
+                "duration_ms": result.duration_ms,
+                "worker": str(heartbeat.get_instance().id),
+                "generation": conf().generation,
+            }
+        )
+    if entries:
+        with connection.cursor() as cursor:
+            cursor.execute("SELECT queues_append_delivery_log(%s)", [json.dumps(entries)])
+            if cursor.fetchone()[0] < 0:
+                log.error("delivery_log_not_written", source=source, entries=len(entries))

@@ -1,0 +1,94 @@
+"""The threads of a draining process. They outlive a drain, so that connections and async clients can be reused."""
+
+import asyncio
+import os
+import threading
+from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
+
+from asgiref.sync import sync_to_async
+from django.db import DEFAULT_DB_ALIAS, connection, connections
+
+from queues.core.registry import MAX_CONCURRENCY
+from queues.drainer import database
+
+
+class Threads:
+    """One thread for the drain loop, one for the event loop, and worker threads that are started on demand."""
+
+    def __init__(self) -> None:
+        # Celery closes the connections of its own thread after every task, so the drain loop runs on another one.
+        # Having only one such thread also makes the drains of a process take turns.
+        self.drain_loop = ThreadPoolExecutor(1, "queues-drain")
+        self._workers = ThreadPoolExecutor(2 * MAX_CONCURRENCY, "queues-worker")
+        self._event_loop = asyncio.new_event_loop()
+        self._event_thread = threading.Thread(target=self._run_event_loop, name="queues-async", daemon=True)
+        self._event_thread.start()
+        self._is_closing = False
+        self.reset_sql = ""
+
+    def _run_event_loop(self) -> None:
+        while True:
+            # A task that raises one of these exceptions interrupts the loop. Its handler fails, but the others go on.
+            with suppress(SystemExit, KeyboardInterrupt):
+                self._event_loop.run_forever()
+            if self._is_closing:
+                return
+
+    def start_worker(self, function: Callable[[], object]) -> Future[object]:
+        """Run `function` on a worker thread.
+
+        The thread is started through `sync_to_async`, like a synchronous view under ASGI. `async_to_sync` then runs
+        all async handlers on the one event loop, so they can share clients, and sends ORM calls back to the worker.
+        """
+        coroutine = sync_to_async(function, thread_sensitive=False, executor=self._workers)()
+        return asyncio.run_coroutine_threadsafe(coroutine, self._event_loop)
+
+    def is_event_loop_blocked(self) -> bool:
+        """Return True if an async handler is making a blocking call. Waits for up to a second."""
+        responded = threading.Event()
+        self._event_loop.call_soon_threadsafe(responded.set)
+        return not responded.wait(1)
+
+    def connect(self) -> None:
+        """Give the drain loop's thread a working connection. Raises django.db.Error if that fails."""
+        if connection.connection is not None and not connection.is_usable():
+            self.disconnect()
+        if connection.connection is None:
+            connections[DEFAULT_DB_ALIAS] = database.create_connection(pooled=False)
+            self.reset_sql = database.build_reset_sql()
+
+    def disconnect(self) -> None:
+        """Close this thread's connection and the pool. After a restart or a failover, all of them are stale."""
+        connection.close()
+        database.create_connection(pooled=True).close_pool()
+
+    def close(self) -> None:
+        """Close the connections and stop the threads. No drain may be running."""
+        self.drain_loop.submit(self.disconnect).result()
+        self.drain_loop.shutdown()
+        self._workers.shutdown()
+        self._is_closing = True
+        self._event_loop.call_soon_threadsafe(self._event_loop.stop)
+        self._event_thread.join()
+        self._event_loop.close()
+
+
+_lock = threading.Lock()
+_threads_by_process: dict[int, Threads] = {}
+
+
+def get_threads() -> Threads:
+    """Return the threads of this process, starting them on first use and again after a fork."""
+    with _lock:
+        if os.getpid() not in _threads_by_process:
+            _threads_by_process[os.getpid()] = Threads()
+        return _threads_by_process[os.getpid()]
+
+
+def close_threads() -> None:
+    """Stop the threads of this process, if it has any. The next drain starts new ones."""
+    with _lock:
+        if threads := _threads_by_process.pop(os.getpid(), None):
+            threads.close()

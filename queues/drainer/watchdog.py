@@ -1,0 +1,65 @@
+"""Enforce time limits on handlers that cannot be cancelled. Python cannot stop a thread, so the process exits."""
+
+import faulthandler
+import os
+import time
+from collections.abc import Iterable
+from pathlib import Path
+from typing import NoReturn
+
+import structlog
+
+from queues.conf import conf
+from queues.drainer import dispatch
+from queues.drainer.claim import Claim
+from queues.drainer.crash_journal import State
+from queues.drainer.crash_recovery import recover_journal
+from queues.drainer.delivery import Delivery
+from queues.drainer.threads import get_threads
+
+log = structlog.get_logger(__name__)
+
+CANCELLATION_SECONDS = 2.0
+"""The time that a cancelled async handler gets to clean up before it counts as stuck."""
+STDERR = 2
+
+
+def find_overdue(claims: Iterable[Claim]) -> list[tuple[Claim, Delivery]]:
+    """Return the deliveries that are still running after their time limit."""
+    cutoff = time.monotonic() - CANCELLATION_SECONDS
+    return [
+        (claim, delivery)
+        for claim in claims
+        for job in claim.jobs
+        for delivery in job.deliveries
+        if (deadline := delivery.deadline) is not None and deadline < cutoff
+    ]
+
+
+def exit_process(overdue: list[tuple[Claim, Delivery]], journal_directory: Path, *, running_alone: bool) -> NoReturn:
+    """Record the overdue attempts as failed, release all other messages, and exit with status EX_TEMPFAIL."""
+    try:
+        log.error("time_limit_exceeded", message_ids=[str(delivery.row.message_id) for _, delivery in overdue])
+        faulthandler.dump_traceback(STDERR)
+        # A blocking call in one async handler delays all of them. That is treated as a crash: each is retried alone.
+        if running_alone or not get_threads().is_event_loop_blocked():
+            for claim, delivery in overdue:
+                claim.journal.set_state(delivery.index, State.TIMED_OUT)
+        # The next drain on this host would do the same, but a container may be restarted without its files.
+        recover_journal(journal_directory)
+    finally:
+        os._exit(os.EX_TEMPFAIL)
+
+
+def arm_backstop(claims: Iterable[Claim]) -> None:
+    """Exit the process unless this is called again in time.
+
+    C code that holds the GIL, such as a runaway regular expression, also stops the drain loop. The timer of
+    `faulthandler` does not need the GIL.
+    """
+    time_limits = [dispatch.get_time_limit(claim.lane.handler) for claim in claims]
+    if time_limits:
+        seconds = max(time_limits) + 2 * CANCELLATION_SECONDS + conf().shutdown_grace_seconds
+        faulthandler.dump_traceback_later(seconds, exit=True, file=STDERR)
+    else:
+        faulthandler.cancel_dump_traceback_later()

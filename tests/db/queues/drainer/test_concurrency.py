@@ -1,0 +1,154 @@
+"""Concurrent handlers: limits, stream order and fairness between lanes."""
+
+import asyncio
+import threading
+from collections import defaultdict
+
+import pytest
+
+from deadletters.models import DeadLetter
+from queues import NewMessage, handles, publish, send, send_many
+from queues.models import InboxMessage, Stream
+from tests.support.rows import send_numbers
+from tests.support.threads import TIMEOUT, drain_threaded
+
+pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("handlers")]
+
+
+@pytest.mark.parametrize("atomic", [True, False])
+def test_sync_handlers_reach_but_do_not_exceed_their_concurrency(atomic):
+    barrier, slots = threading.Barrier(5, timeout=TIMEOUT), threading.Semaphore(5)
+
+    @handles("test.N", concurrency=5, atomic=atomic)
+    def handler(message):
+        assert slots.acquire(blocking=False)
+        barrier.wait()
+        slots.release()
+
+    send_numbers(20)
+
+    assert drain_threaded().counts == {"success": 20}
+
+
+@pytest.mark.parametrize(("atomic", "concurrency"), [(True, 5), (False, 50)])
+def test_async_handlers_run_concurrently_on_one_event_loop(atomic, concurrency):
+    barrier = asyncio.Barrier(concurrency)
+
+    @handles("test.N", concurrency=concurrency, atomic=atomic, time_limit=TIMEOUT)
+    async def handler(message):
+        await barrier.wait()
+
+    send_numbers(2 * concurrency)
+
+    assert drain_threaded().counts == {"success": 2 * concurrency}
+
+
+@pytest.mark.parametrize("atomic", [True, False])
+def test_max_connections_bounds_concurrent_handlers(configure, sql, atomic):
+    configure(MAX_CONNECTIONS=4)
+    backends = set()
+
+    @handles("test.N", concurrency=20, atomic=atomic)
+    def handler(message):
+        backends.add(sql("SELECT pg_backend_pid() AS pid, pg_sleep(0.01)")[0]["pid"])
+
+    send_numbers(40)
+
+    assert drain_threaded().counts == {"success": 40}
+    assert len(backends) <= 3
+
+
+@pytest.mark.parametrize("options", [{}, {"atomic": False}, {"batch_commit": True}])
+def test_streams_of_mixed_types_keep_their_order_and_attempt_limits(configure, options):
+    configure(BACKOFF_BASE_SECONDS=0.0001)
+    calls = defaultdict(list)
+
+    def handler(message):
+        calls[message.meta.stream].append(message.payload)
+        if message.payload == 4:
+            raise ValueError
+
+    for name in ("test.0", "test.1"):
+        handles(name, concurrency=4, max_attempts=2, **options)(handler)
+    send_many([NewMessage(type=f"test.{n // 3 % 2}", payload=n, stream=name) for n in range(9) for name in "abcdef"])
+    drain_threaded()
+
+    assert calls == {name: [0, 1, 2, 3, 4, 4, 5, 6, 7, 8] for name in "abcdef"}
+    assert DeadLetter.objects.count() == 6
+    assert not Stream.objects.exists()
+
+
+@pytest.mark.parametrize("seconds", [None, 0.5])
+@pytest.mark.parametrize("use_streams", [True, False])
+def test_slow_type_does_not_starve_other_types_or_the_outbox(configure, use_streams, seconds):
+    configure(ROUTES={"here": "inbox"}, MAX_CONNECTIONS=4)
+    delivered = threading.Event()
+    handles("test.Quick")(lambda message: delivered.set())
+
+    @handles("test.Slow", concurrency=10)
+    def slow(message):
+        assert delivered.wait(TIMEOUT)
+
+    send_many([NewMessage(type="test.Slow", payload=n, stream=str(n) if use_streams else None) for n in range(12)])
+    report = drain_threaded(seconds=seconds, while_busy=lambda: publish("test.Quick", 0, destination="here"))
+
+    assert set(report.counts) == {"success"}
+    assert delivered.is_set()
+
+
+def test_slow_handler_leaves_its_backlog_to_other_drainers():
+    backlog_reported = threading.Event()
+    claimed = []
+
+    @handles("test.N")
+    def handler(message):
+        assert backlog_reported.wait(TIMEOUT)
+        claimed.append(InboxMessage.objects.exclude(lease_token=None).count())
+
+    send_numbers(5)
+    send("test.HandledElsewhere", 0)
+    drain_threaded(on_backlog=lambda source: backlog_reported.set())
+
+    assert claimed[0] == 1
+
+
+def test_prefetched_messages_are_released_when_a_handler_turns_slow(configure):
+    configure(RELEASE_UNSTARTED_SECONDS=0.3)
+    released = threading.Event()
+
+    @handles("test.N", atomic=False)
+    def handler(message):
+        assert message.payload != 3 or released.wait(TIMEOUT)
+
+    def check_leases():
+        if InboxMessage.objects.exclude(lease_token=None).count() == 1:
+            released.set()
+
+    send_numbers(20)
+
+    assert drain_threaded(while_busy=check_leases).counts == {"success": 20}
+
+
+def test_row_locks_of_one_message_are_released_before_the_next(sql):
+    locks = []
+
+    @handles("test.N", concurrency=2)
+    def handler(message):
+        sql("SELECT pg_advisory_xact_lock(%s)", message.payload * 7 % 5)
+        locks.append(len(sql("SELECT 1 FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid()")))
+
+    send_numbers(40)
+
+    assert drain_threaded().counts == {"success": 40}
+    assert set(locks) == {1}
+
+
+def test_stop_request_finishes_the_running_message_and_releases_the_rest():
+    stop = threading.Event()
+    handles("test.N")(lambda message: message.payload == 3 and stop.set())
+    send_numbers(10)
+
+    report = drain_threaded(should_stop=stop.is_set)
+
+    assert (report.counts, report.more) == ({"success": 4}, True)
+    assert list(InboxMessage.objects.values_list("attempts", "lease_token")) == [(0, None)] * 6

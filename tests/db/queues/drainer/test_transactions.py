@@ -1,0 +1,206 @@
+"""Whatever a handler does to its transaction or session, other messages are unaffected."""
+
+from contextlib import suppress
+from contextvars import ContextVar
+
+import pytest
+from django.db import IntegrityError, close_old_connections, connection, transaction
+
+from deadletters.models import DeadLetter
+from queues import handles, testing
+from queues.models import DeliveryLogEntry, InboxMessage
+from tests.support.rows import send_numbers
+from tests.support.threads import drain_threaded
+
+pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("handlers")]
+all_modes = pytest.mark.parametrize("options", [{}, {"batch_commit": True}, {"atomic": False}], ids=str)
+
+
+def execute(statement, *params):
+    with connection.cursor() as cursor:
+        cursor.execute(statement, params or None)
+        return cursor.fetchone() if cursor.description else None
+
+
+def write(payload):
+    execute("INSERT INTO test_effects (payload) VALUES (%s)", str(payload))
+
+
+def get_log():
+    return list(DeliveryLogEntry.objects.order_by("id").values_list("attempt", "outcome"))
+
+
+@all_modes
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "/* comment */ SET LOCAL app.tenant = 'a'",
+        "SELECT set_config('app.tenant', 'a', false)",
+        "SET search_path = nowhere; SET TIME ZONE 'Asia/Tokyo'; SET default_transaction_read_only = on",
+        "SET ROLE pg_database_owner",
+    ],
+)
+def test_session_changes_reach_neither_the_next_message_nor_the_drainer(options, statement):
+    query = (
+        "SELECT coalesce(current_setting('app.tenant', true), ''), current_setting('search_path'),"
+        " current_setting('TimeZone'), current_user"
+    )
+    seen = set()
+
+    @handles("test.N", **options)
+    def handler(message):
+        seen.add(execute(query))
+        execute(statement)
+        if message.payload == 3:
+            raise ValueError
+
+    send_numbers(8)
+
+    assert drain_threaded().counts == {"success": 7, "failure": 1}
+    assert seen == {execute(query)}
+
+
+def test_context_variables_do_not_reach_the_next_message():
+    tenant = ContextVar("tenant", default=None)
+    seen = []
+    handles("test.N")(lambda message: (seen.append(tenant.get()), tenant.set("a")))
+    send_numbers(4, stream="s")
+    drain_threaded()
+
+    assert seen == [None] * 4
+
+
+@pytest.mark.parametrize(
+    "misuse",
+    [
+        pytest.param(lambda: connection.connection.commit(), id="commit"),
+        pytest.param(lambda: connection.connection.rollback(), id="rollback"),
+        pytest.param(lambda: execute("ROLLBACK; BEGIN"), id="new transaction"),
+        pytest.param(lambda: transaction.set_rollback(True), id="set_rollback"),
+        pytest.param(lambda: transaction.atomic().__enter__(), id="open atomic block"),
+        pytest.param(lambda: execute("SELECT pg_terminate_backend(pg_backend_pid())"), id="terminate"),
+        close_old_connections,
+    ],
+)
+def test_handler_that_breaks_its_transaction_fails_alone(effects, configure, misuse):
+    configure(MAX_CONNECTIONS=2)
+    calls = []
+
+    @handles("test.N", max_attempts=1)
+    def handler(message):
+        calls.append(message.payload)
+        write(message.payload)
+        if message.payload == 2:
+            misuse()
+
+    send_numbers(5, stream="s")
+    drain_threaded()
+
+    assert calls == [0, 1, 2, 3, 4]
+    assert [payload for payload in effects() if payload != "2"] == ["0", "1", "3", "4"]
+    assert DeadLetter.objects.count() == 1
+
+
+@all_modes
+def test_handler_can_catch_the_violation_of_a_deferrable_constraint(effects, options):
+    execute("ALTER TABLE test_effects ADD UNIQUE (payload) DEFERRABLE INITIALLY IMMEDIATE")
+
+    @handles("test.N", **options)
+    def handler(message):
+        with suppress(IntegrityError), transaction.atomic():
+            write("same")
+
+    send_numbers(5)
+
+    assert drain_threaded().counts == {"success": 5}
+    assert effects() == ["same"]
+
+
+def test_handler_can_choose_its_isolation_level():
+    handles("test.N")(lambda message: execute("SET TRANSACTION ISOLATION LEVEL SERIALIZABLE"))
+    send_numbers(1)
+
+    assert drain_threaded().counts == {"success": 1}
+
+
+@pytest.mark.parametrize("sqlstate", ["40001", "40P01"])
+def test_serialization_failures_and_deadlocks_count_as_attempts(configure, sqlstate):
+    configure(BACKOFF_BASE_SECONDS=0.0001)
+    statement = f"DO $$ BEGIN RAISE EXCEPTION 'conflict' USING ERRCODE = '{sqlstate}'; END $$"
+    handles("test.N", max_attempts=3)(lambda message: execute(statement))
+    send_numbers(1)
+    drain_threaded()
+
+    assert get_log() == [(1, "failure"), (2, "failure"), (3, "failure")]
+    assert "conflict" in DeadLetter.objects.get().error_text
+
+
+@pytest.mark.parametrize(("batch_commit", "transactions"), [(False, 6), (True, 2)])
+def test_only_batch_commit_shares_transactions(configure, batch_commit, transactions):
+    configure(COMMIT_BATCH_SIZE=3, COMMIT_BATCH_MS=60_000)
+    seen = set()
+    handles("test.N", batch_commit=batch_commit)(lambda message: seen.add(execute("SELECT txid_current()")))
+    send_numbers(6)
+    testing.drain()
+
+    assert len(seen) == transactions
+
+
+def test_failure_in_a_commit_batch_rolls_back_only_its_own_writes_and_callbacks(effects):
+    callbacks = []
+
+    @handles("test.N", batch_commit=True)
+    def handler(message):
+        write(message.payload)
+        transaction.on_commit(lambda: callbacks.append(str(message.payload)))
+        execute("SELECT 1 / %s", message.payload - 2)
+
+    send_numbers(5)
+
+    assert testing.drain().counts == {"success": 4, "failure": 1}
+    assert effects() == callbacks == ["0", "1", "3", "4"]
+
+
+def test_messages_of_a_failed_commit_batch_are_retried_separately(effects, configure):
+    configure(COMMIT_BATCH_MS=60_000)
+    execute("ALTER TABLE test_effects ADD UNIQUE (payload) DEFERRABLE INITIALLY DEFERRED")
+    write(1)
+    handles("test.N", batch_commit=True, max_attempts=1)(lambda message: write(message.payload))
+    send_numbers(3, stream="s")
+    testing.drain()
+
+    assert effects() == ["1", "0", "2"]
+    assert get_log() == [(1, "released")] * 3 + [(2, "failure")]
+
+
+def test_rejected_acknowledgement_affects_only_its_message(configure, make_all_due):
+    calls = []
+    handles("test.N", atomic=False, max_attempts=2)(lambda message: calls.append(message.payload))
+    send_numbers(5)
+    execute(
+        "CREATE FUNCTION test_reject() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE 'rejected'; END $$;"
+        "CREATE TRIGGER test_reject BEFORE DELETE ON wh_inbox FOR EACH ROW WHEN (OLD.event_data = '2')"
+        " EXECUTE FUNCTION test_reject()"
+    )
+    try:
+        for _ in range(4):
+            testing.drain()
+            make_all_due()
+    finally:
+        execute("DROP FUNCTION test_reject CASCADE")
+
+    assert calls == [0, 1, 2, 3, 4, 2]
+    assert get_log() == [(1, "unconfirmed"), (2, "unconfirmed")]
+    assert "rejected" in InboxMessage.objects.get().error
+
+
+def test_result_after_a_lost_lease_is_logged_as_late():
+    @handles("test.N", atomic=False)
+    def handler(message):
+        execute("UPDATE wh_inbox SET lease_token = gen_random_uuid()")
+
+    send_numbers(1)
+    drain_threaded()
+
+    assert get_log() == [(1, "late")]
+    assert InboxMessage.objects.exists()

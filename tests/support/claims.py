@@ -1,0 +1,29 @@
+"""Act as a drainer in another process: claim messages and send heartbeats."""
+
+from typing import Any
+from uuid import UUID, uuid4
+
+from queues.core.sources import Queue
+from queues.store import claims, workers
+from queues.store.claims import ClaimedMessage, Lease
+
+
+def claim_messages(queue: Queue, *, limit: int = 100, per_stream: int = 50) -> tuple[list[ClaimedMessage], Lease]:
+    """Claim due messages of all lanes under one lease. Return them in position order, with the lease."""
+    claims.admit_streams(queue)
+    lease = Lease(queue, uuid4())
+    rows: list[ClaimedMessage] = []
+    for lane, kinds in claims.find_due_lanes(queue, claims.list_lanes(queue)).items():
+        for kind in kinds:
+            if len(rows) < limit:
+                rows += lease.claim(lane, kind, instance_id=uuid4(), limit=limit - len(rows), per_stream=per_stream)
+    return sorted(rows, key=lambda row: row.position), lease
+
+
+def report_worker(service: str, **metadata: Any) -> UUID:
+    """Send the heartbeat of a new worker, and return its instance ID."""
+    instance_id = uuid4()
+    workers.save_heartbeat(
+        instance_id=instance_id, service=service, host="host", process_id=1, metadata=metadata, running=None
+    )
+    return instance_id
