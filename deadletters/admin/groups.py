@@ -1,6 +1,5 @@
 """Admins for failure groups, their aliases and their pending count deltas."""
 
-from collections import Counter
 from datetime import timedelta
 from typing import Any
 
@@ -122,24 +121,19 @@ class FailureGroupAdmin(TriageAdmin):
 
     @admin.display(description="letters")
     def counts_table(self, group: FailureGroup) -> str:
-        status_counts = counts.of_fingerprints(self._get_fingerprints(group))
-        letters: Counter[tuple[str, int]] = Counter()
-        for count in status_counts:
-            letters[count.source, count.status] += count.n
+        by_source = counts.count_by_group([group.pk])[group.pk].by_source
         rows = [
             (dict(Source.choices).get(source, source), RecoveryStatus(status).label, total)
-            for (source, status), total in sorted(letters.items())
+            for source, by_status in by_source.items()
+            for status, total in by_status.items()
         ]
         return table(("source", "recovery status", "letters"), rows)
 
     @admin.display(description="failures in the last two days")
     def trend_table(self, group: FailureGroup) -> str:
-        buckets = counts.deaths_since(self._get_fingerprints(group), timezone.now() - TREND_WINDOW)
-        rows = [(bucket.hour, bucket.generation, bucket.n) for bucket in reversed(buckets)]
+        buckets = counts.get_hourly_counts([group.pk], timezone.now() - TREND_WINDOW)[group.pk]
+        rows = list(reversed(buckets))
         return table(("hour", "build", "failures"), rows[:MAX_RELATED_ROWS])
-
-    def _get_fingerprints(self, group: FailureGroup) -> list[counts.FingerprintKey]:
-        return list(group.fingerprints.values_list("fingerprint", "version")[:MAX_RELATED_ROWS])
 
 
 @admin.register(GroupAlias)

@@ -28,6 +28,8 @@ ACTIONS = {
     "recover": (gettext_lazy("Recover"), gettext_lazy("Sent the message back to its queue")),
     "triage": (gettext_lazy("Triage"), gettext_lazy("Changed triage fields")),
     "triage_many": (gettext_lazy("Bulk triage"), gettext_lazy("Applied “%(verb)s” to %(scope)s")),
+    "merge_groups": (gettext_lazy("Merge groups"), gettext_lazy("Merged other groups into this group")),
+    "unmerge_group": (gettext_lazy("Unmerge group"), gettext_lazy("Restored a merged group")),
     "note": (gettext_lazy("Note"), gettext_lazy("Added a note")),
     "edit": (gettext_lazy("Edit payload"), gettext_lazy("Edited the payload")),
     "restore": (gettext_lazy("Restore payload"), gettext_lazy("Restored version %(restored)s of the payload")),

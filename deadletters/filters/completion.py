@@ -7,7 +7,8 @@ from django.core.exceptions import ValidationError
 
 from deadletters.filters.search import KEYS, SEARCH_FIELDS, format_term, tokenize
 
-_LAST_TOKEN = re.compile(r"(?:(?P<key>[a-z_]{1,40}):)?(?:\"(?P<quoted>[^\"]*)|(?P<bare>[^\s\"]*))$")
+# Starting only at a token boundary or a quote keeps the search linear.
+_LAST_TOKEN = re.compile(r'(?:(?<![^\s"])|(?="))(?:(?P<key>[a-z_]{1,40}):)?(?:"(?P<quoted>[^"]*)|(?P<bare>[^\s"]*))$')
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -16,8 +16,7 @@ from django.db.models.fields.json import KT
 from django.db.models.functions import Now
 
 from deadletters.groups import regrouping, rollup
-from deadletters.groups.queries.counts import FingerprintKey
-from deadletters.groups.queries.lookup import MAX_FINGERPRINTS
+from deadletters.groups.queries.lookup import MAX_FINGERPRINTS, FingerprintKey
 from deadletters.models import DeadLetter, FailureGroup, GroupAlias, GroupFingerprint, Occurrence
 from deadletters.parsing.fingerprints import CUSTOM_KEY, SQL_VERSION, compute_fingerprint
 from deadletters.policies import apply

@@ -1,4 +1,4 @@
-"""The triage of a group."""
+"""Triage a failure group. Used by the dashboard, the admin and the CLI."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -10,83 +10,91 @@ from django.db.models.functions import Now
 from django.utils.translation import gettext as _
 
 from deadletters.audit import log
-from deadletters.audit.log import authorize
 from deadletters.core import permissions
 from deadletters.core.exceptions import StaleChange, field_error
-from deadletters.letters.services import changes as values
-from deadletters.letters.services.changes import ChangeSet, Cleaner, compare
+from deadletters.letters.services.changes import (
+    MAX_BUILD,
+    MAX_OWNER,
+    MAX_RUNBOOK,
+    MAX_TICKET,
+    ChangeSet,
+    Cleaner,
+    add_derived_change,
+    clean_group_disposition,
+    clean_group_state,
+    compare,
+    count_cleaner,
+    datetime_cleaner,
+    link_cleaner,
+    text_cleaner,
+)
 from deadletters.models import Disposition, FailureGroup, GroupState
 from deadletters.policies import apply
 
 CHANGEABLE: Mapping[str, Cleaner] = {
-    "owner": values.text_cleaner("owner", values.MAX_OWNER),
-    "state": values.clean_group_state,
-    "fixed_in_generation": values.text_cleaner("fixed_in_generation", values.MAX_BUILD),
-    "operator_disposition": values.clean_group_disposition,
-    "muted_until": values.datetime_cleaner("muted_until"),
-    "muted_until_generation": values.text_cleaner("muted_until_generation", values.MAX_BUILD),
-    "muted_until_count": values.count_cleaner("muted_until_count"),
-    "ticket": values.link_cleaner("ticket", values.MAX_TICKET),
-    "runbook": values.link_cleaner("runbook", values.MAX_RUNBOOK),
+    "owner": text_cleaner("owner", MAX_OWNER),
+    "state": clean_group_state,
+    "fixed_in_generation": text_cleaner("fixed_in_generation", MAX_BUILD),
+    "operator_disposition": clean_group_disposition,
+    "muted_until": datetime_cleaner("muted_until"),
+    "muted_until_generation": text_cleaner("muted_until_generation", MAX_BUILD),
+    "muted_until_count": count_cleaner("muted_until_count"),
+    "ticket": link_cleaner("ticket", MAX_TICKET),
+    "runbook": link_cleaner("runbook", MAX_RUNBOOK),
 }
 
-PASSED_ON = {"operator_disposition", "muted_until", "muted_until_generation"}
-"""What a group's letters take over."""
+INHERITED_FIELDS = {"operator_disposition", "muted_until", "muted_until_generation"}
+"""Changes to these fields are applied to the group's letters."""
 
 
 @transaction.atomic
 def change_group(
     *, group_id: UUID, user: Any, changes: Mapping[str, object], reason: str = "", row_version: int | None = None
 ) -> ChangeSet:
-    """Change triage columns of a group (see CHANGEABLE); nothing is written when nothing differs.
+    """Update a group's triage fields, and return the changes. Nothing is written if no value differs.
 
-    row_version: the version that the person saw. A new group that is worked on is ongoing from then on, a held one is
-    held. A hold and a quiet time are passed on to the group's letters: some at once, all of many within ticks.
-    Raises PermissionDenied, FailureGroup.DoesNotExist, ValidationError, StaleChange.
+    Unless `changes` sets the state, a new group becomes ongoing, and holding or releasing a group sets its state.
+    Holds and mutes reach the first batch of letters immediately and the rest in the background.
+
+    Args:
+        group_id: The group to change.
+        user: Needs the triage permission.
+        changes: New values for fields in `CHANGEABLE`.
+        reason: A comment for the audit log.
+        row_version: The version that the user saw, or None to skip the check.
+
+    Raises:
+        PermissionDenied: The user may not triage.
+        FailureGroup.DoesNotExist: The group is unknown or has been merged.
+        StaleChange: The group has changed since the user saw it.
+        ValidationError: A field cannot be changed or its value is invalid.
     """
-    by = authorize(user, permissions.TRIAGE)
-    group = FailureGroup.objects.select_for_update(no_key=True).filter(pk=group_id).first()
-    if group is None:
-        raise FailureGroup.DoesNotExist(str(group_id))
+    actor = log.authorize(user, permissions.TRIAGE)
+    group = FailureGroup.objects.select_for_update(no_key=True).get(pk=group_id)
     if row_version not in (None, group.row_version):
         raise StaleChange
-    changed = _with_hold(group, changes, compare(group, _with_state(group, changes), CHANGEABLE))
-    _refuse_unnamed_fix(group, changed)
-    if changed:
-        _write(group_id, changed)
-        before, after = changed.as_json()
-        log.record(actor=by, action="triage", group_id=group_id, before=before, after=after, reason=reason)
-    return changed
-
-
-def _write(group_id: UUID, changed: ChangeSet) -> None:
-    stamp: dict[str, Any] = {"state_at": Now()} if "state" in changed.after else {}
-    if "operator_disposition" in changed.after:
-        stamp["held_at"] = Now() if changed.after["operator_disposition"] else None
-    FailureGroup.objects.filter(pk=group_id).update(**changed.after, **stamp, row_version=F("row_version") + 1)
-    if PASSED_ON & set(changed.after):
-        apply.enqueue_group_update(group_id)
-
-
-def _with_hold(group: FailureGroup, changes: Mapping[str, object], changed: ChangeSet) -> ChangeSet:
-    """A group that is held is in that state, and ongoing after it, unless the person chose another."""
-    if "operator_disposition" not in changed.after or "state" in changes:
+    changed = compare(group, changes, CHANGEABLE)
+    if not changed:
         return changed
-    if changed.after["operator_disposition"] == Disposition.HOLD_INDEFINITELY:
-        return values.add_derived_change(changed, group, "state", GroupState.HELD.value)
-    if group.state == GroupState.HELD:
-        return values.add_derived_change(changed, group, "state", GroupState.ONGOING.value)
+
+    disposition = changed.after.get("operator_disposition")
+    if "state" not in changes:
+        if disposition == Disposition.HOLD_INDEFINITELY:
+            changed = add_derived_change(changed, group, "state", GroupState.HELD.value)
+        elif group.state == GroupState.NEW or (group.state == GroupState.HELD and disposition == Disposition.NONE):
+            changed = add_derived_change(changed, group, "state", GroupState.ONGOING.value)
+    is_fixed = changed.after.get("state", group.state) == GroupState.FIXED
+    if is_fixed and not changed.after.get("fixed_in_generation", group.fixed_in_generation):
+        raise field_error("fixed_in_generation", _("must name the build in which it is fixed"), code="required")
+
+    values = {**changed.after, "row_version": F("row_version") + 1}
+    if "state" in changed.after:
+        values["state_at"] = Now()
+    if disposition is not None:
+        values["held_at"] = Now() if disposition == Disposition.HOLD_INDEFINITELY else None
+    FailureGroup.objects.filter(pk=group_id).update(**values)
+    if INHERITED_FIELDS.intersection(changed.after):
+        apply.enqueue_group_update(group_id)
+    before, after = changed.as_json()
+    log.record(actor=actor, action="triage", group_id=group_id, before=before, after=after, reason=reason)
     return changed
-
-
-def _with_state(group: FailureGroup, changes: Mapping[str, object]) -> Mapping[str, object]:
-    """A new group that somebody works on is no longer new."""
-    if group.state != GroupState.NEW or "state" in changes or not compare(group, changes, CHANGEABLE):
-        return changes
-    return {**changes, "state": GroupState.ONGOING}
-
-
-def _refuse_unnamed_fix(group: FailureGroup, changed: ChangeSet) -> None:
-    state = changed.after.get("state", group.state)
-    if state == GroupState.FIXED and not changed.after.get("fixed_in_generation", group.fixed_in_generation):
-        raise field_error("fixed_in_generation", _("must name the build in which it is fixed"))

@@ -30,7 +30,7 @@ MAX_ERROR_LINE_LENGTH = 300
 SAMPLE_SIZE = 500
 COMMON_MATCHES = 5
 
-GROUP_FIELDS = ("title", "template", "place", "message_type", "sample_line", "ticket")
+GROUP_FIELDS = ("title", "template", "place", "message_type", "sample_line", "sample_message", "ticket")
 
 
 class EqualsAny(Func):
@@ -153,8 +153,9 @@ def _index_groups() -> int:
     pending = FailureGroup.objects.filter(search_text=None).select_for_update(skip_locked=True, no_key=True)
     groups = list(pending[:BATCH_SIZE])
     for group in groups:
+        group.sample_message = mask_text(group.sample_message)  # The masking rules may have changed.
         group.search_text = "\n".join(mask_text(getattr(group, field) or "") for field in GROUP_FIELDS).lower()
-    return FailureGroup.objects.bulk_update(groups, ["search_text"])
+    return FailureGroup.objects.bulk_update(groups, ["sample_message", "search_text"])
 
 
 @transaction.atomic

@@ -1,106 +1,74 @@
-"""Values that a search may name, out of small tables and the newest rows; never a whole table of letters."""
+"""Suggest values for search filters, from small tables, indexes and samples of the newest letters."""
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 
-from django.db import connection
-
+from deadletters.core.db import fetch_all
 from deadletters.filters import SOURCES
-from deadletters.models import DeadLetter, FailureGroup, Generation, SubjectCount
+from deadletters.models import DeadLetter, FailureGroup, Generation, RecoveryStatus, SubjectCount
 from queues.core.redaction import mask_text
 from queues.models import Destination, PerspectiveSubscription
 
-SAMPLED = 1_000
-"""Newest rows of a table that are looked at."""
-MAX_SKIPS = 500
-"""Values that are looked at of a column with an index, in their order."""
+SAMPLE_SIZE = 1_000
+MAX_DISTINCT_VALUES = 500
 MAX_VALUES = 12
-"""Values that are suggested at once."""
-MAX_VALUE = 200
-"""Characters from which on a value is not suggested: an index may have cut it there."""
+INDEXED_LENGTH = 200
+"""Characters that the type and owner indexes store. A value this long may be truncated and is not suggested."""
 
-# Each value is looked up behind the one before it, by an index that begins with it.
-_SKIP = """
-WITH RECURSIVE found(value, n) AS (
-    (SELECT {value}, 1 FROM wh_dead_letters l WHERE l.superseded_by IS NULL AND {condition} ORDER BY 1 LIMIT 1)
+# A loose index scan: one lookup per distinct value.
+_DISTINCT_VALUES = """
+WITH RECURSIVE scan (value) AS (
+    (SELECT left({column}, {length}) FROM wh_dead_letters
+      WHERE superseded_by IS NULL AND {column} IS NOT NULL ORDER BY 1 LIMIT 1)
     UNION ALL
-    SELECT (SELECT {value} FROM wh_dead_letters l
-             WHERE l.superseded_by IS NULL AND {condition} AND {value} > f.value ORDER BY 1 LIMIT 1), f.n + 1
-      FROM found f WHERE f.value IS NOT NULL AND f.n < %s
+    SELECT (SELECT left({column}, {length}) FROM wh_dead_letters
+             WHERE superseded_by IS NULL AND {column} IS NOT NULL AND left({column}, {length}) > scan.value
+             ORDER BY 1 LIMIT 1)
+      FROM scan WHERE scan.value IS NOT NULL
 )
-SELECT value FROM found WHERE value IS NOT NULL
+SELECT value FROM scan WHERE value IS NOT NULL LIMIT %s
 """
 
-NEWEST = ("-dead_lettered_at", "-dead_letter_id")
+
+def suggest_values(key: str, term: str) -> Sequence[str]:
+    """Return suggestions for the filter parameter `key`, or an empty list if it has none."""
+    letters = DeadLetter.objects.current().newest_first()
+    values: Iterable[str | None] = []
+    match key:
+        case "type":
+            values = _get_distinct_values("message_type")
+        case "owner":
+            groups = FailureGroup.objects.exclude(owner=None).order_by("-last_seen_at", "-group_id")
+            values = [*groups.values_list("owner", flat=True)[:SAMPLE_SIZE], *_get_distinct_values("owner")]
+        case "generation":
+            values = Generation.objects.order_by("-first_seen_at").values_list("build", flat=True)[:SAMPLE_SIZE]
+        case "destination":
+            values = [
+                *Destination.objects.order_by("name").values_list("name", flat=True)[:SAMPLE_SIZE],
+                *letters.values_list("destination", flat=True)[:SAMPLE_SIZE],
+            ]
+        case "perspective":
+            subscriptions = PerspectiveSubscription.objects.order_by("perspective_name")
+            values = subscriptions.values_list("perspective_name", flat=True)[:SAMPLE_SIZE]
+        case "source":
+            # The built-in sources are fixed choices of the filter, so only external ones are added here.
+            tables = letters.values_list("source_table", flat=True)[:SAMPLE_SIZE]
+            values = [table for table in tables if table not in SOURCES.values()]
+        case "subject":
+            subjects = SubjectCount.objects.filter(recovery_status=RecoveryStatus.PENDING, n__gt=0).order_by("-n")
+            values = [f"{subject_type}:" for subject_type in subjects.values_list("type", flat=True)[:SAMPLE_SIZE]]
+    return rank_matches(values, term)
 
 
-def suggest_values(key: str, typed: str) -> Sequence[str]:
-    """Return values of a filter that hold what is typed, those that begin with it first; none that holds a secret."""
-    read = _READS.get(key)
-    return rank_matches(read(), typed) if read else []
-
-
-def rank_matches(values: Iterable[str | None], typed: str) -> Sequence[str]:
-    """Return which values hold what is typed, each once: those that begin with it first, else as they come."""
-    wanted = typed.casefold()
-    found = [value for value in dict.fromkeys(values) if value and wanted in value.casefold() and _is_fit(value)]
-    return sorted(found, key=lambda value: not value.casefold().startswith(wanted))[:MAX_VALUES]
-
-
-def _is_fit(value: str) -> bool:
-    return len(value) < MAX_VALUE and value.isprintable() and mask_text(value) == value
-
-
-def _types() -> Iterable[str | None]:
-    return _by_skipping("left(l.message_type, 200)", "true")
-
-
-def _owners() -> Iterable[str | None]:
-    owned = FailureGroup.objects.exclude(owner=None).order_by("-last_seen_at", "-group_id")
-    of_groups = owned.values_list("owner", flat=True)[:SAMPLED]
-    return [*of_groups, *_by_skipping("left(l.owner, 200)", "l.owner IS NOT NULL")]
-
-
-def _by_skipping(value: str, condition: str) -> Iterable[str | None]:
-    """Return the values of an indexed expression in order, at most MAX_SKIPS, with one look into the index for each."""
-    with connection.cursor() as cursor:
-        cursor.execute(_SKIP.format(value=value, condition=condition), [MAX_SKIPS])
-        return [found for (found,) in cursor.fetchall()]
-
-
-def _builds() -> Iterable[str | None]:
-    return Generation.objects.order_by("-first_seen_at").values_list("build", flat=True)[:SAMPLED]
-
-
-def _destinations() -> Iterable[str | None]:
-    of_letters = DeadLetter.objects.filter(superseded_by=None).order_by(*NEWEST)
-    return [
-        *Destination.objects.order_by("name").values_list("name", flat=True)[:SAMPLED],
-        *of_letters.values_list("destination", flat=True)[:SAMPLED],
+def rank_matches(values: Iterable[str | None], term: str) -> Sequence[str]:
+    """Return up to `MAX_VALUES` distinct values that contain `term` and no secret, prefix matches first."""
+    term = term.casefold()
+    matches = [value for value in dict.fromkeys(values) if value and term in value.casefold()]
+    safe = [
+        value for value in matches if len(value) < INDEXED_LENGTH and value.isprintable() and mask_text(value) == value
     ]
+    return sorted(safe, key=lambda value: not value.casefold().startswith(term))[:MAX_VALUES]
 
 
-def _perspectives() -> Iterable[str | None]:
-    subscribed = PerspectiveSubscription.objects.order_by("perspective_name")
-    return subscribed.values_list("perspective_name", flat=True)[:SAMPLED]
-
-
-def _sources() -> Iterable[str | None]:
-    """Return what other programs call their sources, as the newest letters name them."""
-    newest = DeadLetter.objects.filter(superseded_by=None).order_by(*NEWEST)
-    return (name for name in newest.values_list("source_table", flat=True)[:SAMPLED] if name not in SOURCES.values())
-
-
-def _subject_types() -> Iterable[str | None]:
-    most = SubjectCount.objects.filter(recovery_status=0, n__gt=0).order_by("recovery_status", "-n")
-    return [f"{kind}:" for kind in most.values_list("type", flat=True)[:SAMPLED]]
-
-
-_READS: Mapping[str, Callable[[], Iterable[str | None]]] = {
-    "type": _types,
-    "owner": _owners,
-    "generation": _builds,
-    "destination": _destinations,
-    "perspective": _perspectives,
-    "source": _sources,
-    "subject": _subject_types,
-}
+def _get_distinct_values(column: str) -> list[str]:
+    sql = _DISTINCT_VALUES.format(column=column, length=INDEXED_LENGTH)
+    return [value for (value,) in fetch_all(sql, [MAX_DISTINCT_VALUES])]

@@ -1,20 +1,28 @@
-"""Reads of the overview: what is broken, how much of it, since when. Numbers are counters, or end at COUNT_CAP."""
+"""Queries for the overview page. Numbers come from stored counts, or stop at `COUNT_CAP` + 1."""
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any
-from uuid import UUID
 
-from django.db import connection
+from django.db.models import Count, Q
 
 from deadletters.audit import queries
 from deadletters.core import visits
-from deadletters.filters import OTHER_SOURCES, SOURCES, SubjectFilter
-from deadletters.groups.queries import lookup
+from deadletters.core.db import fetch_all
+from deadletters.filters import OTHER_SOURCES, SOURCES, CursorPage, SubjectFilter
+from deadletters.groups.queries import group_rows, listing, lookup
 from deadletters.letters.queries.listing import COUNT_CAP
-from deadletters.models import FailureGroup, OperatorAction, RecoveryRun, RecoveryStatus, RunState
+from deadletters.models import (
+    DeadLetter,
+    FailureGroup,
+    GroupState,
+    OperatorAction,
+    RecoveryRun,
+    RecoveryStatus,
+    RunState,
+)
 from deadletters.recovery.queries import replays, runs
 from deadletters.reports import subjects
 from queues import heartbeat
@@ -27,7 +35,7 @@ AGES: Mapping[str, timedelta] = {
     "3d": 72 * HOUR,
     "7d": 168 * HOUR,
 }
-"""The ages of the matrix, as filters write them."""
+"""The columns of the age matrix, keyed by the value of the `since` filter."""
 
 ALWAYS_SHOWN = ("inbox", "outbox", "perspectives")
 TOP_GROUPS = 8
@@ -55,88 +63,50 @@ SELECT t.source_table, t.recovery_status, t.n, t.changed_at,
   FROM totals t
 """
 
-_OPEN = "wh_dead_letters l WHERE l.recovery_status = 0 AND l.superseded_by IS NULL"
-_OF_AGE = """l.dead_lettered_at < (%(ages)s::timestamptz[])[c.age]
+_OPEN_LETTERS = "wh_dead_letters l WHERE l.recovery_status = 0 AND l.superseded_by IS NULL"
+_IN_AGE_BAND = """l.dead_lettered_at < (%(ages)s::timestamptz[])[c.age]
                        AND l.dead_lettered_at >= (%(ages)s::timestamptz[])[c.age + 1] LIMIT %(cap)s - c.n"""
+# Finds the reasons with a loose index scan, then counts one age band at a time until the cap is reached, so that
+# each letter is read only once per row.
 _MATRIX = f"""
 WITH RECURSIVE reasons AS (
-    (SELECT l.failure_reason AS reason FROM {_OPEN} ORDER BY l.failure_reason LIMIT 1)
+    (SELECT l.failure_reason AS reason FROM {_OPEN_LETTERS} ORDER BY l.failure_reason LIMIT 1)
     UNION ALL
-    SELECT (SELECT l.failure_reason FROM {_OPEN} AND l.failure_reason > r.reason ORDER BY l.failure_reason LIMIT 1)
+    SELECT (SELECT l.failure_reason FROM {_OPEN_LETTERS} AND l.failure_reason > r.reason ORDER BY 1 LIMIT 1)
       FROM reasons r WHERE r.reason IS NOT NULL
-), shown AS (
+), first_reasons AS (
     SELECT reason FROM reasons WHERE reason IS NOT NULL LIMIT %(reasons)s
 ), counted AS (
-    SELECT NULL::int AS reason, 1 AS age, 0::bigint AS n UNION ALL SELECT reason, 1, 0 FROM shown
+    SELECT NULL::int AS reason, 1 AS age, 0::bigint AS n UNION ALL SELECT reason, 1, 0 FROM first_reasons
     UNION ALL
     SELECT c.reason, c.age + 1, c.n + CASE WHEN c.reason IS NULL THEN
-               (SELECT count(*) FROM (SELECT FROM {_OPEN} AND {_OF_AGE}) l)
+               (SELECT count(*) FROM (SELECT FROM {_OPEN_LETTERS} AND {_IN_AGE_BAND}) l)
            ELSE
-               (SELECT count(*) FROM (SELECT FROM {_OPEN} AND l.failure_reason = c.reason AND {_OF_AGE}) l)
+               (SELECT count(*) FROM (SELECT FROM {_OPEN_LETTERS} AND l.failure_reason = c.reason AND {_IN_AGE_BAND}) l)
            END
       FROM counted c WHERE c.age < cardinality(%(ages)s::timestamptz[]))
 SELECT c.reason, array_agg(CASE WHEN c.reason IS NULL AND c.age = cardinality(%(ages)s::timestamptz[]) THEN (
               SELECT coalesce(sum(t.n), 0)::bigint
                 FROM (SELECT n FROM deadletters_source_counts WHERE recovery_status = 0
-                      UNION ALL SELECT n FROM deadletters_group_deltas WHERE recovery_status = 0) t) ELSE c.n END ORDER BY c.age)
+                      UNION ALL SELECT n FROM deadletters_group_deltas WHERE recovery_status = 0) t)
+           ELSE c.n END ORDER BY c.age)
   FROM counted c WHERE c.age > 1 GROUP BY 1 ORDER BY 1 NULLS LAST
-"""  # noqa: S608 - nothing of anybody's is in it
-"""Age by age, the youngest first, up to the cap: each letter is counted once, by an index alone."""
-
-_GROUPS = """
-WITH waiting AS MATERIALIZED (
-    SELECT f.group_id, sum(d.n)::bigint AS n
-      FROM deadletters_group_deltas d JOIN deadletters_group_fingerprints f ON f.fingerprint = d.fingerprint AND f.version = d.version
-     WHERE d.recovery_status = 0
-     GROUP BY 1
-), known AS (
-    (SELECT g.group_id, g.open_letters AS open FROM deadletters_failure_groups g
-      WHERE g.open_letters > 0 AND NOT EXISTS (SELECT FROM waiting w WHERE w.group_id = g.group_id)
-      ORDER BY g.open_letters DESC, g.group_id DESC LIMIT %(shown)s)
-    UNION ALL
-    SELECT g.group_id, g.open_letters + w.n FROM waiting w JOIN deadletters_failure_groups g ON g.group_id = w.group_id
-), top AS (
-    SELECT k.group_id, k.open FROM known k WHERE k.open > 0 ORDER BY k.open DESC, k.group_id DESC LIMIT %(shown)s)
-SELECT g.group_id, g.title, g.template, g.place, g.message_type, g.sample_line, g.first_seen_at, g.last_seen_at,
-       g.state, g.state_at, g.owner, g.muted_until, g.muted_until_generation, g.muted_until_count, g.ticket, t.open
-  FROM top t JOIN deadletters_failure_groups g ON g.group_id = t.group_id
- ORDER BY t.open DESC, t.group_id DESC
-"""
-"""The first ones by an index, and all whose number changes when it is folded."""
-
-_TRENDS = """
-SELECT f.group_id, h.hour, sum(h.deaths)::bigint
-  FROM deadletters_group_fingerprints f
- CROSS JOIN LATERAL (
-       SELECT g.hour, g.deaths FROM deadletters_group_hours g
-        WHERE g.fingerprint = f.fingerprint AND g.version = f.version AND g.hour >= %(since)s
-       UNION ALL
-       SELECT d.hour, d.deaths FROM deadletters_group_deltas d
-        WHERE d.fingerprint = f.fingerprint AND d.version = f.version AND d.hour >= %(since)s) h
- WHERE f.group_id = ANY (%(groups)s)
- GROUP BY 1, 2
-"""
-
-_SHIFT = """
-SELECT (SELECT count(*) FROM (SELECT FROM wh_dead_letters l
-         WHERE l.superseded_by IS NULL AND l.dead_lettered_at >= %(since)s LIMIT %(cap)s) c),
-       count(*), count(*) FILTER (WHERE g.first_seen_at > %(since)s),
-       count(*) FILTER (WHERE g.state = 'regressed' AND g.state_at > %(since)s)
-  FROM (SELECT first_seen_at, state, state_at FROM deadletters_failure_groups
-         WHERE last_seen_at >= %(since)s LIMIT %(cap)s) g
-"""
+"""  # noqa: S608 - built from constants
 
 
 @dataclass(frozen=True, kw_only=True)
 class SourceRow:
-    """Letters of one source by recovery status, exactly; `again`: of the open ones those that died again.
+    """The letters from one source.
 
-    `name` as filters write it, empty for all sources; `again` is at most COUNT_CAP + 1.
+    Attributes:
+        name: The value of the `source` filter, or "" for all sources.
+        by_status: Exact counts by recovery status.
+        failed_again: Open letters that failed again after a recovery.
     """
 
     name: str
     by_status: Mapping[int, int]
-    again: int
+    failed_again: int
 
     @property
     def open(self) -> int:
@@ -145,40 +115,40 @@ class SourceRow:
 
 @dataclass(frozen=True, kw_only=True)
 class SourceSummary:
-    """The sources and their sum. `quiet_since`: since when nothing is open, None = something is or never was."""
+    """A row per source, and their sum. `clear_since` is when the last open letter was closed, if none is open."""
 
-    lines: Sequence[SourceRow]
+    rows: Sequence[SourceRow]
     all: SourceRow
-    quiet_since: datetime | None
+    clear_since: datetime | None
 
     @property
-    def is_quiet(self) -> bool:
+    def is_clear(self) -> bool:
         return not self.all.open
 
 
 @dataclass(frozen=True, kw_only=True)
 class ReasonRow:
-    """Open letters of one reason, None = of all, by AGES and at the end all.
+    """Open letters with one reason, or with any if `reason` is None.
 
-    Each number is at most COUNT_CAP + 1, but for the last one of all reasons, which is counted elsewhere.
+    `counts` has a cumulative entry for each of `AGES`, then one for any age. Only the grand total is never capped.
     """
 
     reason: int | None
-    numbers: Sequence[int]
+    counts: Sequence[int]
 
 
 @dataclass(frozen=True, kw_only=True)
 class AgeMatrix:
-    """Open letters by reason and age, the most frequent reason first; `is_cut`: there may be more reasons."""
+    """Open letters by reason and age, most common reason first. If `truncated`, there may be more reasons."""
 
-    lines: Sequence[ReasonRow]
+    rows: Sequence[ReasonRow]
     all: ReasonRow
-    is_cut: bool
+    truncated: bool
 
 
 @dataclass(frozen=True, kw_only=True)
 class TopGroup:
-    """One of the groups with most open letters. `hours`: deaths in each of the last 24 hours, the present one last."""
+    """A group with its number of open letters and its failures in each of the last 24 hours, oldest first."""
 
     group: FailureGroup
     open: int
@@ -188,7 +158,7 @@ class TopGroup:
 
 @dataclass(frozen=True, kw_only=True)
 class ChangesSinceVisit:
-    """What happened since a visit; each number is at most COUNT_CAP + 1."""
+    """The letters that failed since a visit, their groups, and how many of those groups are new or regressed."""
 
     since: datetime
     letters: int
@@ -198,117 +168,106 @@ class ChangesSinceVisit:
 
 
 @dataclass(frozen=True, kw_only=True)
-class UnfinishedRuns:
-    """The newest runs that are not at their end, with how many there are, at most COUNT_CAP + 1."""
-
-    rows: Sequence[runs.RunRow]
-    total: int
-
-
-@dataclass(frozen=True, kw_only=True)
 class Build:
-    """One of the last builds; `is_live`: a process runs it."""
+    """A recent build with the results of its replays. `is_live` means that a worker is running it."""
 
     replayed: replays.ReplaySummary
     is_live: bool
 
 
 def get_source_summary() -> SourceSummary:
-    """Return how many letters come from each source, those that are always shown first."""
-    by_name: dict[str, Counter[int]] = {name: Counter() for name in ALWAYS_SHOWN}
-    again: Counter[str] = Counter()
-    names, changes = {table: name for name, table in SOURCES.items()}, []
-    for table, status, n, changed_at, died_again in _rows(_SOURCES, [COUNT_CAP + 1]):
+    """Count letters by source. Sources other than `ALWAYS_SHOWN` appear only if they have letters."""
+    names = {table: name for name, table in SOURCES.items()}
+    counts: dict[str, Counter[int]] = {name: Counter() for name in ALWAYS_SHOWN}
+    failed_again: Counter[str] = Counter()
+    open_changed_at = []
+    for table, status, count, changed_at, failed_again_count in fetch_all(_SOURCES, [COUNT_CAP + 1]):
         name = names.get(table, OTHER_SOURCES)
-        by_name.setdefault(name, Counter())[status] += n
-        again[name] += died_again
-        changes += [changed_at] if status == RecoveryStatus.PENDING else []
-    lines = [SourceRow(name=name, by_status=numbers, again=again[name]) for name, numbers in by_name.items()]
-    together = SourceRow(name="", by_status=sum(by_name.values(), Counter()), again=again.total())
-    return SourceSummary(
-        lines=[line for line in lines if line.name in ALWAYS_SHOWN or any(line.by_status.values())],
-        all=together,
-        quiet_since=None if together.open else max(changes, default=None),
-    )
+        counts.setdefault(name, Counter())[status] += count
+        failed_again[name] += failed_again_count
+        if status == RecoveryStatus.PENDING:
+            open_changed_at.append(changed_at)
+    rows = [
+        SourceRow(name=name, by_status=by_status, failed_again=failed_again[name])
+        for name, by_status in counts.items()
+        if name in ALWAYS_SHOWN or by_status.total()
+    ]
+    total = SourceRow(name="", by_status=sum(counts.values(), Counter()), failed_again=failed_again.total())
+    return SourceSummary(rows=rows, all=total, clear_since=None if total.open else max(open_changed_at, default=None))
 
 
 def get_age_matrix(*, now: datetime) -> AgeMatrix:
-    """Return the open letters by reason and age; an age counts as the list's "since" does."""
-    ages = ["infinity", *(now - span for span in AGES.values()), "-infinity"]
-    found = _rows(_MATRIX, {"ages": [str(age) for age in ages], "cap": COUNT_CAP + 1, "reasons": MAX_REASONS})
-    *lines, all_reasons = [ReasonRow(reason=reason, numbers=numbers) for reason, numbers in found]
-    lines.sort(key=lambda line: (-line.numbers[-1], line.reason))
-    return AgeMatrix(lines=lines, all=all_reasons, is_cut=len(lines) == MAX_REASONS)
+    """Count open letters by reason and maximum age."""
+    boundaries = ["infinity", *(str(now - age) for age in AGES.values()), "-infinity"]
+    records = fetch_all(_MATRIX, {"ages": boundaries, "cap": COUNT_CAP + 1, "reasons": MAX_REASONS})
+    *rows, total = [ReasonRow(reason=reason, counts=counts) for reason, counts in records]
+    rows.sort(key=lambda row: (-row.counts[-1], row.reason))
+    return AgeMatrix(rows=rows, all=total, truncated=len(rows) == MAX_REASONS)
 
 
 def get_top_groups(since: datetime | None, *, now: datetime) -> Sequence[TopGroup]:
-    """Return the groups with most open letters; new ones are those that appeared or came back after `since`."""
-    found: Any = FailureGroup.objects.raw(_GROUPS, {"shown": TOP_GROUPS})
-    top = list(found)
-    this_hour = now.replace(minute=0, second=0, microsecond=0)
-    hours = [this_hour - back * HOUR for back in range(23, -1, -1)]
-    trends = _trends([group.group_id for group in top], hours[0])
+    """Return the groups with the most open letters. A group is new if it appeared or regressed after `since`."""
+    open_counts = {
+        entry.id: entry.count for entry in listing.rank_by_count("open", TOP_GROUPS, now=now) if entry.count > 0
+    }
+    groups = FailureGroup.objects.in_bulk(open_counts)
+    trends = group_rows.get_trends(list(groups), group_rows.get_trend_hours(now))
     return [
         TopGroup(
-            group=group,
-            open=group.open,
-            hours=[trends.get((group.group_id, hour), 0) for hour in hours],
-            is_new=visits.is_new(group, since),
+            group=groups[group_id],
+            open=count,
+            hours=[sum(by_build.values()) for by_build in trends[group_id]],
+            is_new=visits.is_new(groups[group_id], since),
         )
-        for group in top
+        for group_id, count in open_counts.items()
+        if group_id in groups
     ]
-
-
-def _trends(group_ids: Sequence[UUID], since: datetime) -> Mapping[tuple[UUID, datetime], int]:
-    found = _rows(_TRENDS, {"groups": list(group_ids), "since": since})
-    return {(group_id, hour): n for group_id, hour, n in found}
 
 
 def get_changes_since(since: datetime | None) -> ChangesSinceVisit | None:
-    """Return what happened since a visit; None when there was none."""
+    """Summarize the failures since the user's previous visit, or return None on the first visit."""
     if since is None:
         return None
-    ((letters, seen, new, regressed),) = _rows(_SHIFT, {"since": since, "cap": COUNT_CAP + 1})
-    return ChangesSinceVisit(since=since, letters=letters, groups=seen, new=new, regressed=regressed)
+    letters = DeadLetter.objects.current().filter(dead_lettered_at__gte=since)[: COUNT_CAP + 1].count()
+    group_counts = FailureGroup.objects.filter(last_seen_at__gte=since)[: COUNT_CAP + 1].aggregate(
+        groups=Count("pk"),
+        new=Count("pk", filter=Q(first_seen_at__gt=since)),
+        regressed=Count("pk", filter=Q(state=GroupState.REGRESSED, state_at__gt=since)),
+    )
+    return ChangesSinceVisit(since=since, letters=letters, **group_counts)
 
 
 def get_actions_by_others(since: datetime | None, user: Any) -> Sequence[queries.AuditEntry]:
-    """Return the last things that others did since a visit, the newest first."""
+    """Return other users' audit entries since the previous visit, newest first."""
     if since is None:
         return []
-    done = OperatorAction.objects.filter(at__gte=since).exclude(actor_id=str(user.pk))
-    return queries.get_latest(done, LAST_ACTIONS)
+    actions = OperatorAction.objects.filter(at__gte=since).exclude(actor_id=str(user.pk))
+    return queries.get_latest(actions, LAST_ACTIONS)
 
 
 def get_top_subjects() -> Sequence[subjects.SubjectRow]:
-    """Return the subjects that most open letters are about."""
+    """Return the subjects with the most open letters."""
     return subjects.get_page(SubjectFilter(size=25)).rows[:TOP_SUBJECTS]
 
 
-def get_unfinished_runs() -> UnfinishedRuns:
-    """Return the runs that go on or will, without drafts, which nobody has started."""
+def get_unfinished_runs() -> CursorPage[runs.RunRow]:
+    """Return the newest active or scheduled runs and their total. Drafts are excluded."""
     states = [RunState.FREEZING, RunState.READY, RunState.RUNNING, RunState.PAUSED]
     unfinished = RecoveryRun.objects.filter(state__in=states).exclude(state=RunState.READY, starts_at=None)
-    shown = list(unfinished.defer("scope").order_by("-created_at", "-run_id")[:UNFINISHED_RUNS])
-    totals = runs.count_items_by_run([run.run_id for run in shown])
-    known = lookup.get_groups_by_id(run.group_id for run in shown if run.group_id)
+    newest = list(unfinished.defer("scope").order_by("-created_at", "-run_id")[:UNFINISHED_RUNS])
+    totals = runs.count_items_by_run([run.run_id for run in newest])
+    groups = lookup.get_groups_by_id(run.group_id for run in newest if run.group_id)
     rows = [
-        runs.RunRow(run=run, totals=totals[run.run_id], group=known.get(run.group_id) if run.group_id else None)
-        for run in shown
+        runs.RunRow(run=run, totals=totals[run.run_id], group=groups.get(run.group_id) if run.group_id else None)
+        for run in newest
     ]
-    return UnfinishedRuns(rows=rows, total=unfinished.values("pk")[: COUNT_CAP + 1].count())
+    return CursorPage(rows=rows, total=unfinished.values("pk")[: COUNT_CAP + 1].count())
 
 
 def get_latest_builds() -> Sequence[Build]:
-    """Return the last builds, the newest first, with what each replayed and whether it is live."""
+    """Return the most recent builds, newest first."""
     live = {(build.service, build.name) for build in heartbeat.get_live_builds()}
     return [
         Build(replayed=row, is_live=(row.generation.service, row.generation.build) in live)
         for row in replays.summarize_recent_builds(LAST_BUILDS)
     ]
-
-
-def _rows(sql: str, parameters: Any) -> Sequence[tuple[Any, ...]]:
-    with connection.cursor() as cursor:
-        cursor.execute(sql, parameters)
-        return list(cursor.fetchall())

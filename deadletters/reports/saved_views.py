@@ -1,21 +1,21 @@
-"""Filters of the list that people keep under a name, for themselves or for everybody.
+"""Saved views: named letter filters, private or shared.
 
-Each change writes one operator action in its transaction.
+Every function needs the view permission, and sharing needs the triage permission; otherwise `PermissionDenied` is
+raised. Only its owner can change a view. Each change is audited in the same transaction.
 """
 
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
-from urllib.parse import parse_qsl
 
-from django.core.exceptions import PermissionDenied, ValidationError
+from django.core.exceptions import ValidationError
 from django.db import IntegrityError, transaction
-from django.db.models import Q
+from django.db.models import Q, QuerySet
+from django.http import QueryDict
 from django.utils import translation
 from django.utils.translation import gettext as _
 
 from deadletters.audit import log
-from deadletters.audit.log import authorize
 from deadletters.core import permissions
 from deadletters.core.exceptions import error_message
 from deadletters.filters import LetterFilter
@@ -25,18 +25,17 @@ from queues.core.text import make_storable
 
 PAGE = "letters"
 MAX_VIEWS = 50
-"""Views that one person keeps."""
-MAX_NAME = 60
-"""Characters of a view's name."""
-MAX_QUERY = 2_000
-"""Characters of a view's query string."""
+"""The most views that one user can own."""
 MAX_LISTED = 100
-"""Views, one's own and others' shared ones, that a page shows."""
+
+# Lengths in characters.
+MAX_NAME = 60
+MAX_QUERY = 2_000
 
 
 @dataclass(frozen=True, kw_only=True)
 class SavedViewRow:
-    """A view as a person sees it. `filters`: None where its query is not understood any more, which `error` tells."""
+    """A saved view as shown to one user. If its query is no longer valid, `filters` is None and `error` explains."""
 
     id: int
     name: str
@@ -49,155 +48,115 @@ class SavedViewRow:
 
 
 def list_views(user: Any) -> Sequence[SavedViewRow]:
-    """Return a person's own views and those that others share, by name, their own first."""
-    _require(user, permissions.VIEW)
-    found = SavedView.objects.filter(_seen_by(user), page=PAGE).order_by("name", "id")[:MAX_LISTED]
-    return sorted((_view(row, user) for row in found), key=lambda view: not view.is_own)
+    """Return the user's own views and then the shared ones, each sorted by name."""
+    views = _get_visible_views(user).order_by("name", "id")[:MAX_LISTED]
+    return sorted((_build_row(view, user) for view in views), key=lambda row: not row.is_own)
 
 
 def get_view(view_id: int, user: Any) -> SavedViewRow:
-    """Return one view that the person sees; raises SavedView.DoesNotExist."""
-    _require(user, permissions.VIEW)
-    row = SavedView.objects.filter(_seen_by(user), page=PAGE, pk=view_id).first()
-    if row is None:
-        raise SavedView.DoesNotExist(str(view_id))
-    return _view(row, user)
+    """Return an own or shared view. Raises `SavedView.DoesNotExist`."""
+    return _build_row(_get_visible_views(user).get(pk=view_id), user)
 
 
 @transaction.atomic
 def create_view(*, user: Any, name: str, query: str, is_shared: bool) -> SavedViewRow:
-    """Keep a filter under a name. Raises PermissionDenied, ValidationError."""
-    by = authorize(user, permissions.TRIAGE if is_shared else permissions.VIEW)
-    kept = _name(name)
-    filters = _filters(query)
-    own = SavedView.objects.filter(owner_id=str(user.pk), page=PAGE)
-    if own.count() >= MAX_VIEWS:
-        raise ValidationError(
-            _("You keep %(most)s views already; remove one first.") % {"most": MAX_VIEWS}, code="invalid_view"
-        )
-    row = SavedView(
-        owner_id=str(user.pk),
-        owner=user.get_username(),
-        page=PAGE,
-        name=kept,
-        query=_bounded(filters.query(size="")),
-        is_shared=is_shared,
-    )
-    _write(row, kept)
-    log.record(actor=by, action="save_view", after=_kept(row))
-    return _view(row, user)
+    """Save a query string of the letter list under a name.
+
+    Raises:
+        ValidationError: The query is invalid; or, with the code "invalid_view", the name is invalid or taken, or
+            the user has too many views.
+    """
+    actor = log.authorize(user, permissions.TRIAGE if is_shared else permissions.VIEW)
+    if SavedView.objects.filter(owner_id=str(user.pk), page=PAGE).count() >= MAX_VIEWS:
+        message = _("You can save at most %(limit)s views. Delete one first.") % {"limit": MAX_VIEWS}
+        raise ValidationError(message, code="invalid_view")
+    view = SavedView(owner_id=str(user.pk), owner=user.get_username(), page=PAGE, is_shared=is_shared)
+    _clean_and_save(view, name, query)
+    log.record(actor=actor, action="save_view", after=_get_audited_values(view))
+    return _build_row(view, user)
 
 
 @transaction.atomic
 def update_view(*, view_id: int, user: Any, name: str, is_shared: bool, query: str | None = None) -> SavedViewRow:
-    """Rename one's own view, share it or not, or give it another query; the query stays where none is given.
+    """Update one of the user's views. If `query` is None, the query is left unchanged.
 
-    Raises PermissionDenied, SavedView.DoesNotExist, ValidationError.
+    Raises:
+        SavedView.DoesNotExist: The user owns no such view.
+        ValidationError: The name or query is invalid.
     """
-    row = _own(view_id, user)
-    if is_shared and not row.is_shared:
-        _require(user, permissions.TRIAGE)
-    before = _kept(row)
-    row.name, row.is_shared = _name(name), is_shared
-    if query is not None:
-        row.query = _bounded(_filters(query).query(size=""))
-    _write(row, row.name)
-    if _kept(row) != before:
-        log.record(actor=authorize(user, permissions.VIEW), action="change_view", before=before, after=_kept(row))
-    return _view(row, user)
+    actor = log.authorize(user, permissions.VIEW)
+    view = SavedView.objects.select_for_update().get(pk=view_id, page=PAGE, owner_id=str(user.pk))
+    if is_shared and not view.is_shared:
+        log.authorize(user, permissions.TRIAGE)
+    before = _get_audited_values(view)
+    view.is_shared = is_shared
+    _clean_and_save(view, name, query)
+    if (after := _get_audited_values(view)) != before:
+        log.record(actor=actor, action="change_view", before=before, after=after)
+    return _build_row(view, user)
 
 
 @transaction.atomic
 def delete_view(*, view_id: int, user: Any) -> None:
-    """Remove one's own view. Raises PermissionDenied, SavedView.DoesNotExist."""
-    row = _own(view_id, user)
-    log.record(actor=authorize(user, permissions.VIEW), action="remove_view", before=_kept(row))
-    row.delete()
+    """Delete one of the user's views. Raises `SavedView.DoesNotExist`."""
+    actor = log.authorize(user, permissions.VIEW)
+    view = SavedView.objects.select_for_update().get(pk=view_id, page=PAGE, owner_id=str(user.pk))
+    log.record(actor=actor, action="remove_view", before=_get_audited_values(view))
+    view.delete()
+
+
+def _get_visible_views(user: Any) -> QuerySet[SavedView]:
+    log.authorize(user, permissions.VIEW)
+    return SavedView.objects.filter(Q(owner_id=str(user.pk)) | Q(is_shared=True), page=PAGE)
+
+
+def _clean_and_save(view: SavedView, name: str, query: str | None) -> None:
+    view.name = " ".join(make_storable(name).split())
+    if not view.name:
+        raise ValidationError(_("A view needs a name."), code="invalid_view")
+    if len(view.name) > MAX_NAME:
+        message = _("The name can have at most %(limit)s characters.") % {"limit": MAX_NAME}
+        raise ValidationError(message, code="invalid_view")
+    if query is not None:
+        view.query = _parse_query(query).query(size="")
+        if len(view.query) > MAX_QUERY:
+            raise ValidationError(_("This filter is too long to save."), code="max_length")
+    try:
+        view.save()
+    except IntegrityError as exc:
+        message = _("You already have a view named “%(name)s”.") % {"name": view.name}
+        raise ValidationError(message, code="invalid_view") from exc
+
+
+def _parse_query(query: str) -> LetterFilter:
+    """Parse a query string, ignoring its pagination parameters."""
+    params = QueryDict(query, mutable=True)
+    params.pop("after", None)
+    params.pop("size", None)
+    return LetterFilter.parse(params)
 
 
 @translation.override(None)
-def _kept(row: SavedView) -> dict[str, Any]:
-    """Return what the audit says of a view; its filter in words."""
-    filters = _view_of(row.query)
-    return {
-        "view": row.name,
-        "filter": mask_text(filters.describe() if filters else row.query),
-        "shared": row.is_shared,
-    }
-
-
-def _view_of(query: str) -> LetterFilter | None:
+def _get_audited_values(view: SavedView) -> dict[str, Any]:
     try:
-        return _filters(query)
+        description = _parse_query(view.query).describe()
     except ValidationError:
-        return None
+        description = view.query
+    return {"view": view.name, "filter": mask_text(description), "shared": view.is_shared}
 
 
-def _own(view_id: int, user: Any) -> SavedView:
-    _require(user, permissions.VIEW)
-    row = SavedView.objects.select_for_update().filter(pk=view_id, page=PAGE, owner_id=str(user.pk)).first()
-    if row is None:
-        raise SavedView.DoesNotExist(str(view_id))
-    return row
-
-
-def _write(row: SavedView, name: str) -> None:
+def _build_row(view: SavedView, user: Any) -> SavedViewRow:
     try:
-        with transaction.atomic():
-            row.save()
-    except IntegrityError as exc:
-        raise ValidationError(
-            _("You keep a view named “%(name)s” already.") % {"name": name}, code="invalid_view"
-        ) from exc
-
-
-def _view(row: SavedView, user: Any) -> SavedViewRow:
-    error, filters = "", None
-    try:
-        filters = _filters(row.query)
+        filters, error = _parse_query(view.query), ""
     except ValidationError as exc:
-        error = error_message(exc)
+        filters, error = None, error_message(exc)
     return SavedViewRow(
-        id=row.pk,
-        name=row.name,
-        query=row.query,
-        owner=row.owner,
-        is_shared=row.is_shared,
-        is_own=row.owner_id == str(user.pk),
+        id=view.pk,
+        name=view.name,
+        query=view.query,
+        owner=view.owner,
+        is_shared=view.is_shared,
+        is_own=view.owner_id == str(user.pk),
         filters=filters,
         error=error,
     )
-
-
-def _filters(query: str) -> LetterFilter:
-    given = parse_qsl(query)
-    if len(dict(given)) != len(given):
-        raise ValidationError(_("A filter is given twice; once is enough."))
-    return LetterFilter.parse({name: value for name, value in given if name not in ("after", "size")})
-
-
-def _name(name: str) -> str:
-    kept = " ".join(make_storable(name).split())
-    if not kept:
-        raise ValidationError(_("A view needs a name."), code="invalid_view")
-    if len(kept) > MAX_NAME:
-        raise ValidationError(
-            _("A name has at most %(most)s characters; this one has %(n)s.") % {"most": MAX_NAME, "n": len(kept)},
-            code="invalid_view",
-        )
-    return kept
-
-
-def _bounded(query: str) -> str:
-    if len(query) > MAX_QUERY:
-        raise ValidationError(_("This filter is too long to be kept."))
-    return query
-
-
-def _seen_by(user: Any) -> Q:
-    return Q(owner_id=str(user.pk)) | Q(is_shared=True)
-
-
-def _require(user: Any, permission: str) -> None:
-    if not user.is_authenticated or not user.has_perm(permission):
-        raise PermissionDenied(permission)

@@ -147,9 +147,9 @@ def _template(group: FailureGroup) -> SafeString:
 
 
 def _type(row: GroupRow) -> str:
-    goes_to = f" → {display_name(row.goes_to)}" if row.goes_to else ""
+    destination = f" → {display_name(row.destination)}" if row.destination else ""
     place = f" · {display_name(row.group.place)}" if row.group.place else ""
-    return f"{display_name(row.group.message_type)}{goes_to}{place}"
+    return f"{display_name(row.group.message_type)}{destination}{place}"
 
 
 def _streams(row: GroupRow) -> SafeString:
@@ -167,8 +167,8 @@ _AGAIN = """
 
 def _letters(row: GroupRow, opens: SafeString, labels: Mapping[str, str]) -> SafeString:
     again = _EMPTY
-    if row.again:
-        n = "1,000+" if row.is_again_capped else thousands(row.again)
+    if row.failed_again:
+        n = "1,000+" if row.is_failed_again_capped else thousands(row.failed_again)
         again = fill(_AGAIN, labels["letters"], opens, n, labels["again"])
     n_open, total = thousands(row.open), thousands(row.total)
     return fill(_LETTERS, labels["letters"], opens, n_open, labels["of"], total, again, _held(row, labels))
@@ -181,7 +181,7 @@ def _held(row: GroupRow, labels: Mapping[str, str]) -> SafeString:
 
 def _trend(row: GroupRow, labels: Mapping[str, str], now: datetime) -> SafeString:
     bars, again = bars_of(row, now), _EMPTY
-    if row.again_hours:
+    if row.failed_again_hours:
         chart, mark = again_bars(row, now), icon("group-regressed")
         said = '<span class="again-trend">{} {}{}</span>'
         again = fill(said, drawn(chart, labels["again"]), mark, thousands(chart.total))
@@ -220,8 +220,8 @@ _RECOVER = """<form method="post" action="{}">{}<input type="hidden" name="scope
 def _acts(row: GroupRow, opens: SafeString, words: GroupWords) -> SafeString:
     """Draw the way to the run of the group that is under way, else to one of its open letters."""
     labels = words.labels
-    if row.running:
-        return render_to_string("deadletters/groups/_running.html", {"running": row.running, "labels": labels})
+    if row.active_run:
+        return render_to_string("deadletters/groups/_running.html", {"running": row.active_run, "labels": labels})
     if not (row.open and words.may_recover):
         return _EMPTY
     said, n = labels["nothing_yet"], thousands(row.open)

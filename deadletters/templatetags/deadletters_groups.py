@@ -99,7 +99,7 @@ def bars_of(row: GroupRow, now: datetime) -> Sparkline:
 def again_bars(row: GroupRow, now: datetime) -> Sparkline:
     """Draw when a group's open letters died again after a recovery, in the last hours."""
     return build_sparkline(
-        [{"": n} if n else {} for n in row.again_hours], width=96, height=10, ends_at=start_of_hour(now)
+        [{"": n} if n else {} for n in row.failed_again_hours], width=96, height=10, ends_at=start_of_hour(now)
     )
 
 

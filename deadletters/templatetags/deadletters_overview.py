@@ -55,7 +55,7 @@ def source_row(line: SourceRow, letters: str) -> SafeString:
 
 def _source_cell(line: SourceRow, column: str, letters: str) -> SafeString:
     is_again = column == "again"
-    number = line.again if is_again else line.by_status.get(STATUSES[column], 0)
+    number = line.failed_again if is_again else line.by_status.get(STATUSES[column], 0)
     if not number:
         return fill(_NOTHING, "")
     said = up_to_cap(number) if is_again else f"{number:,}"
@@ -74,7 +74,7 @@ def age_row(line: ReasonRow, letters: str) -> SafeString:
     """Draw a reason's numbers by age, each with its list, the larger the darker; `letters`: the address of lists."""
     is_all = line.reason is None
     cells = []
-    for age, number in zip((*AGES, ""), line.numbers, strict=True):
+    for age, number in zip((*AGES, ""), line.counts, strict=True):
         heat = "" if is_all else f" heat-{next((4 - at for at, least in enumerate(_HEATS) if number >= least), 0)}"
         said = f"{number:,}" if is_all and not age else up_to_cap(number)
         query = _age_query(line.reason, age)

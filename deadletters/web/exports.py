@@ -13,7 +13,7 @@ from deadletters.core.exceptions import error_message
 from deadletters.filters import AuditFilter
 from deadletters.models import DeadLetter
 from deadletters.reports import export_audit, export_letters
-from deadletters.reports.export_letters import ExportFormat
+from deadletters.reports.export_formats import ExportFormat
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.http import stream_with_timeout
 from deadletters.web.common.params import allow_params
@@ -31,11 +31,11 @@ def letter_list(request: HttpRequest, extension: str) -> HttpResponseBase:
     now = timezone.now()
     try:
         export = export_letters.export_letters(
-            filters=filters_of(request), form=ExportFormat(extension), user=request.user, now=now
+            filters=filters_of(request), file_format=ExportFormat(extension), user=request.user, now=now
         )
     except ValidationError as exc:
         return HttpResponse(error_message(exc), status=400, content_type=PLAIN_TEXT)
-    response = StreamingHttpResponse(stream_with_timeout(export.lines), content_type=CONTENT_TYPES[extension])
+    response = StreamingHttpResponse(stream_with_timeout(export), content_type=CONTENT_TYPES[extension])
     return _as_attachment(response, f"dead-letters-{now:%Y%m%d-%H%M%S}.{extension}")
 
 
@@ -46,11 +46,11 @@ def audit_log(request: HttpRequest, extension: str) -> HttpResponseBase:
     now = timezone.now()
     try:
         export = export_audit.export_actions(
-            filters=AuditFilter.parse(request.GET), form=ExportFormat(extension), user=request.user, now=now
+            filters=AuditFilter.parse(request.GET), file_format=ExportFormat(extension), user=request.user, now=now
         )
     except ValidationError as exc:
         return HttpResponse(error_message(exc), status=400, content_type=PLAIN_TEXT)
-    response = StreamingHttpResponse(stream_with_timeout(export.lines), content_type=CONTENT_TYPES[extension])
+    response = StreamingHttpResponse(stream_with_timeout(export), content_type=CONTENT_TYPES[extension])
     return _as_attachment(response, f"audit-{now:%Y%m%d-%H%M%S}.{extension}")
 
 
@@ -79,7 +79,7 @@ def payload(request: HttpRequest, dead_letter_id: UUID) -> HttpResponseBase:
         return whole(request, dead_letter_id, status=422, download_error=error_message(exc))
     # Bytes stored as received can be anything. Only a payload rendered by PostgreSQL is known to be JSON.
     content_type, extension = ("application/octet-stream", "bin") if stored.is_exact else ("application/json", "json")
-    response = StreamingHttpResponse(stream_with_timeout(stored.pieces()), content_type=content_type)
+    response = StreamingHttpResponse(stream_with_timeout(stored.iter_bytes()), content_type=content_type)
     response["Content-Length"] = str(stored.size)
     return _as_attachment(response, f"payload-{dead_letter_id}.{extension}")
 

@@ -63,7 +63,7 @@ def subject(request: HttpRequest) -> HttpResponse:
     filters = _list_of(kind, identity)
     counted = subject_detail.count_by_status(kind, identity)
     known = sum((counted).values())
-    found = subject_detail.get_letter_page(kind, identity, after, known=known)
+    found = subject_detail.get_letter_page(kind, identity, after, total=known)
     shown = found.rows
     told = subject_detail.get_timeline(shown)
     streams = subject_detail.get_streams(shown)

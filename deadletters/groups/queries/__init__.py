@@ -1,0 +1,1 @@
+"""Read-only queries for the group pages. Their cost does not depend on the number of letters."""

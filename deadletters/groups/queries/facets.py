@@ -1,317 +1,262 @@
-"""Dead letters put together by what they have in common: a type, a reason, a destination, a stream, a build, a subject.
+"""Count letters by message type, reason, destination, stream, build or subject.
 
-Nothing counts them by these, so that a million letters are never looked through: types and reasons are stepped through
-by their indexes and counted among the newest of each, subjects have counts of their own, the rest is counted in the
-newest letters of all. What a number does not reach is said.
+Only subjects have stored counts. The other facets are counted in a bounded sample, and the page reports the bound.
 """
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
-from datetime import UTC, datetime
+from datetime import datetime
+from functools import cached_property
 from hashlib import md5
 from typing import Any
 from uuid import UUID
 
 from django.core.exceptions import ValidationError
-from django.db import connection
 
-from deadletters.filters import CountCursor, Cursor, GroupFilter, LetterFilter, reason_name
+from deadletters.core.db import fetch_all
+from deadletters.filters import CountCursor, Cursor, CursorPage, GroupFilter, LetterFilter, reason_name
 from deadletters.groups.queries import counts
+from deadletters.models import RecoveryStatus
 from deadletters.models.letters import TYPE_PREFIX
-from queues.core.redaction import mask_text
+from queues.core.redaction import mask_subject, mask_text
 
-NEWEST = 10_000
-"""How many of the newest letters are put together by what no index finds."""
-OF_EACH = 500
-"""How many of the newest letters of each type, and of each reason, are counted."""
-STEPPED = 2_000
-"""How many types, and reasons, are known by their newest letter."""
-RANKED = 100
-"""How many of them, those that died last, are counted and put in order by number."""
-SUBJECTS = 3_000
-"""How many subjects, those with most open letters, are put in order."""
-
-OPEN = 0
-
-_Place = tuple[datetime | int, UUID]
-"""Where a value stands in an order: its time or its number, then its key."""
+SCAN_LIMIT = 10_000
+"""The number of newest letters that are counted for a facet without an index."""
+COUNT_CAP = 500
+"""The number of newest letters that are counted for each type or reason."""
+MAX_VALUES = 2_000
+"""The number of distinct types or reasons that are read."""
+MAX_RANKED_VALUES = 100
+"""The number of most recently seen types or reasons that can be sorted by count."""
+MAX_SUBJECTS = 3_000
+"""The number of subjects that are sorted, starting with those that have the most open letters."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class FacetCount:
-    """Letters that have one thing in common.
+    """The letters that share one value of a facet.
 
-    `value`: what, as filters write it, "" = they have none. `filters`: exactly these letters, None where the list's
-    filter cannot name them. `is_capped`: there are more than were counted. `subject`: its type and id, if it is one.
+    Attributes:
+        facet: The name of the facet, as in `GroupFilter.by`.
+        value: The value in filter syntax, or "" for letters without one.
+        key: A hash of the value, which breaks ties in the sort order.
+        is_capped: There are more letters than `total`.
+        subject: The (type, ID) pair, for the subject facet.
     """
 
+    facet: str
     value: str
-    filters: LetterFilter | None
-    open: int
-    total: int
-    newest_at: datetime | None
-    oldest_at: datetime | None
+    key: UUID
+    newest_at: datetime
+    oldest_at: datetime | None = None
+    open: int = 0
+    total: int = 0
     is_capped: bool = False
     subject: tuple[str, str] | None = None
 
+    @cached_property
+    def filters(self) -> LetterFilter | None:
+        """The filter for exactly these letters, or None if there is none or its URL would reveal a secret."""
+        if not self.value or self.value != self.value.strip() or mask_text(self.value) != self.value:
+            return None
+        if self.facet == "type" and len(self.value) >= TYPE_PREFIX:
+            return None
+        if self.subject and (":" in self.subject[0] or mask_subject(*self.subject) != self.subject[1]):
+            return None
+        try:
+            return LetterFilter.parse({"generation" if self.facet == "build" else self.facet: self.value})
+        except ValidationError:
+            return None
+
 
 @dataclass(frozen=True, kw_only=True)
-class Tallies:
-    """A page of the values in their order.
+class FacetPage(CursorPage[FacetCount]):
+    """A page of facet values. Each limit, including `scan_limit`, is None unless it was reached.
 
-    `looked_at`: only in so many of the newest letters was counted, None = in all; `of_each`: in so many of each value.
-    `among`: only so many values were put in order, those that died last or that most open letters are about.
+    Attributes:
+        count_cap: The most letters that were counted for one value.
+        value_limit: The most values that were sorted.
     """
 
-    rows: Sequence[FacetCount]
-    next: Cursor | CountCursor | None = None
-    looked_at: int | None = None
-    of_each: int | None = None
-    among: int | None = None
+    count_cap: int | None = None
+    value_limit: int | None = None
 
 
-@dataclass(frozen=True, kw_only=True)
-class _Found:
-    """One value as it was read; the filter of its letters is made only of those that are shown."""
+# The indexed expression and its SQL type.
+_INDEXED_FACETS = {"type": (f"left(l.message_type, {TYPE_PREFIX})", "text"), "reason": ("l.failure_reason", "int")}
+_SAMPLED_FACETS = {"destination": "destination", "stream": "stream_id", "build": "generation"}
 
-    value: str
-    key: UUID
-    open: int
-    total: int
-    newest_at: datetime | None
-    oldest_at: datetime | None = None
-    subject: tuple[str, str] | None = None
-
-
-@dataclass(frozen=True, kw_only=True)
-class _Read:
-    """The values of a page and one more, in their order; the numbers as of Tallies, also where that was enough."""
-
-    found: Sequence[_Found]
-    looked_at: int | None = None
-    of_each: int | None = None
-    among: int | None = None
-
-
-def get_facet_page(filters: GroupFilter) -> Tallies:
-    """Return a page of letters by what the filter names, those whose value contains its text, in its order."""
-    read = _READ[filters.by](filters)
-    shown = read.found[: filters.size]
-    said = [each for each in shown if _says(each.value, filters.q)]
-    exact = _exactly(said) if filters.by == "subject" else said
-    rows = [_tally(filters.by, each, cap=read.of_each) for each in exact]
-    return Tallies(
-        rows=rows,
-        next=_cursor(shown[-1], filters) if len(read.found) > filters.size else None,
-        looked_at=read.looked_at,
-        of_each=read.of_each if any(row.is_capped for row in rows) else None,
-        among=read.among,
-    )
-
-
-def _says(value: str, text: str) -> bool:
-    """Say whether a value contains a text as it is shown: what is masked is not found."""
-    return not text or text.lower() in mask_text(value).lower()
-
-
-_LONG_AGO = datetime(1, 1, 2, tzinfo=UTC)
-_PLACES: Mapping[str, Callable[[_Found], _Place]] = {
-    "last_seen": lambda each: (each.newest_at or _LONG_AGO, each.key),
-    "open": lambda each: (each.open, each.key),
-    "total": lambda each: (each.total, each.key),
-}
-
-
-def _cursor(last: _Found, filters: GroupFilter) -> Cursor | CountCursor:
-    at, key = _PLACES[filters.sort](last)
-    return Cursor(at=at, id=key) if isinstance(at, datetime) else CountCursor(count=at, id=key)
-
-
-def _after(filters: GroupFilter) -> _Place | None:
-    match filters.after:
-        case Cursor(at=at, id=key):
-            return at, key
-        case CountCursor(count=n, id=key):
-            return n, key
-    return None
-
-
-def _page(found: Iterable[_Found], filters: GroupFilter) -> Sequence[_Found]:
-    """Put values in order and return those of the page, and one more."""
-    place_of: Callable[[_Found], Any] = _PLACES[filters.sort]
-    after: Any = _after(filters)
-    said = (each for each in found if _says(each.value, filters.q))
-    later = (each for each in said if after is None or place_of(each) < after)
-    return sorted(later, key=place_of, reverse=True)[: filters.size + 1]
-
-
-_VALUE = {"type": f"left(l.message_type, {TYPE_PREFIX})", "reason": "l.failure_reason"}
-_ARRAY = {"type": "text[]", "reason": "int[]"}
-
-_STEPS = """
-WITH RECURSIVE steps AS (
-    (SELECT {value} AS value FROM wh_dead_letters l WHERE l.superseded_by IS NULL ORDER BY {value} LIMIT 1)
+# A loose index scan: one lookup per distinct value.
+_DISTINCT_VALUES = """
+WITH RECURSIVE scan AS (
+    (SELECT {expression} AS value FROM wh_dead_letters l WHERE l.superseded_by IS NULL ORDER BY 1 LIMIT 1)
     UNION ALL
-    SELECT (SELECT {value} FROM wh_dead_letters l
-             WHERE l.superseded_by IS NULL AND {value} > s.value ORDER BY {value} LIMIT 1)
-      FROM steps s WHERE s.value IS NOT NULL
-), known AS (SELECT s.value FROM steps s WHERE s.value IS NOT NULL LIMIT %(values)s)
-SELECT k.value, 0, 0, n.dead_lettered_at, NULL
-  FROM known k
+    SELECT (SELECT {expression} FROM wh_dead_letters l
+             WHERE l.superseded_by IS NULL AND {expression} > scan.value ORDER BY 1 LIMIT 1)
+      FROM scan WHERE scan.value IS NOT NULL
+)
+SELECT v.value, newest.dead_lettered_at
+  FROM (SELECT value FROM scan WHERE value IS NOT NULL LIMIT %s) v
  CROSS JOIN LATERAL (
-       SELECT l.dead_lettered_at FROM wh_dead_letters l WHERE {value} = k.value AND l.superseded_by IS NULL
-        ORDER BY l.dead_lettered_at DESC, l.dead_letter_id DESC LIMIT 1) n
+       SELECT l.dead_lettered_at FROM wh_dead_letters l WHERE {expression} = v.value AND l.superseded_by IS NULL
+        ORDER BY l.dead_lettered_at DESC, l.dead_letter_id DESC LIMIT 1) newest
+ ORDER BY 2 DESC
 """
-"""The values of an index, found by stepping through it, each with its newest letter."""
 
-_COUNTS = """
-SELECT k.value, n.open, n.total, n.newest_at, o.dead_lettered_at
-  FROM unnest(%(values)s::{array}) k (value)
+_COUNT_VALUES = """
+SELECT v.value, counts.open, counts.total, oldest.dead_lettered_at
+  FROM unnest(%s::{sql_type}[]) v (value)
  CROSS JOIN LATERAL (
-       SELECT count(*) FILTER (WHERE e.recovery_status = 0) AS open, count(*) AS total,
-              max(e.dead_lettered_at) AS newest_at
-         FROM (SELECT l.recovery_status, l.dead_lettered_at FROM wh_dead_letters l
-                WHERE {value} = k.value AND l.superseded_by IS NULL
-                ORDER BY l.dead_lettered_at DESC, l.dead_letter_id DESC LIMIT %(of_each)s) e) n
+       SELECT count(*) FILTER (WHERE recovery_status = 0) AS open, count(*) AS total
+         FROM (SELECT l.recovery_status FROM wh_dead_letters l WHERE {expression} = v.value AND l.superseded_by IS NULL
+                ORDER BY l.dead_lettered_at DESC, l.dead_letter_id DESC LIMIT %s) sample) counts
  CROSS JOIN LATERAL (
-       SELECT l.dead_lettered_at FROM wh_dead_letters l
-        WHERE {value} = k.value AND l.superseded_by IS NULL
-        ORDER BY l.dead_lettered_at, l.dead_letter_id LIMIT 1) o
+       SELECT l.dead_lettered_at FROM wh_dead_letters l WHERE {expression} = v.value AND l.superseded_by IS NULL
+        ORDER BY l.dead_lettered_at, l.dead_letter_id LIMIT 1) oldest
 """
 
-
-def _stepped(filters: GroupFilter) -> _Read:
-    """Order by time before anything is counted; by number only those that died last, for each has to be counted."""
-    rows = _rows(_STEPS.format(value=_VALUE[filters.by]), values=STEPPED + 1)
-    last = sorted(rows[:STEPPED], key=lambda row: row[3], reverse=True)
-    if filters.sort != "last_seen":
-        counted = _counted(filters.by, [value for value, *_ in last[:RANKED]])
-        return _Read(found=_page(counted, filters), of_each=OF_EACH, among=RANKED if len(last) > RANKED else None)
-    raw = {_text(filters.by, row[0]): row[0] for row in last}
-    shown = _page((_found(filters.by, row) for row in last), filters)
-    counted = _counted(filters.by, [raw[each.value] for each in shown])
-    return _Read(found=_page(counted, filters), of_each=OF_EACH, among=STEPPED if len(rows) > STEPPED else None)
-
-
-def _counted(by: str, values: Sequence[Any]) -> Sequence[_Found]:
-    sql = _COUNTS.format(value=_VALUE[by], array=_ARRAY[by])
-    return [_found(by, row) for row in _rows(sql, values=list(values), of_each=OF_EACH + 1)]
-
-
-_COLUMN = {"destination": "l.destination", "stream": "l.stream_id", "build": "l.generation"}
-
-_NEWEST = """
-WITH newest AS MATERIALIZED (
-    SELECT coalesce({column}::text, '') AS value, l.recovery_status, l.dead_lettered_at FROM wh_dead_letters l
-     WHERE l.superseded_by IS NULL ORDER BY l.dead_lettered_at DESC, l.dead_letter_id DESC LIMIT %(newest)s
-), known AS (
-    SELECT n.value, count(*) FILTER (WHERE n.recovery_status = 0) AS open, count(*) AS total,
-           max(n.dead_lettered_at) AS last_seen, min(n.dead_lettered_at) AS oldest, md5(n.value)::uuid AS key
-      FROM newest n WHERE %(q)s = '' OR strpos(lower(n.value), %(q)s) > 0
-     GROUP BY n.value)
-SELECT k.value, k.open, k.total, k.last_seen, k.oldest, (SELECT count(*) FROM newest)
-  FROM known k
- WHERE %(at)s::{kind} IS NULL OR (k.{sort}, k.key) < (%(at)s::{kind}, %(key)s::uuid)
- ORDER BY k.{sort} DESC, k.key DESC LIMIT %(limit)s
+_COUNT_SAMPLE = """
+SELECT *, sum(total) OVER () AS scanned
+  FROM (SELECT value, md5(value)::uuid AS key, count(*) FILTER (WHERE recovery_status = 0) AS open, count(*) AS total,
+               max(dead_lettered_at) AS last_seen, min(dead_lettered_at)
+          FROM (SELECT coalesce({column}::text, '') AS value, recovery_status, dead_lettered_at FROM wh_dead_letters
+                 WHERE superseded_by IS NULL ORDER BY dead_lettered_at DESC, dead_letter_id DESC LIMIT %s) sample
+         GROUP BY value) counts
 """
-_KIND = {"last_seen": "timestamptz", "open": "bigint", "total": "bigint"}
 
-
-def _in_newest(filters: GroupFilter) -> _Read:
-    sql = _NEWEST.format(column=_COLUMN[filters.by], sort=filters.sort, kind=_KIND[filters.sort])
-    rows = _rows(sql, newest=NEWEST, **_wanted(filters))
-    is_cut = bool(rows) and rows[0][5] >= NEWEST
-    return _Read(found=[_found(filters.by, row[:5]) for row in rows], looked_at=NEWEST if is_cut else None)
-
-
-_SUBJECTS = """
-WITH most AS MATERIALIZED (
-    SELECT c.subject_key AS key, c.type, c.id, c.n AS open, c.last_seen_at AS last_seen FROM deadletters_subject_counts c
-     WHERE c.recovery_status = 0 AND c.n > 0 ORDER BY c.n DESC LIMIT %(most)s
-), known AS (
-    SELECT m.*, {total} AS total FROM most m
-     WHERE %(q)s = '' OR strpos(lower(m.type || ':' || m.id), %(q)s) > 0)
-SELECT k.key, k.type, k.id, k.open, k.total, k.last_seen, (SELECT count(*) FROM most)
-  FROM known k
- WHERE %(at)s::{kind} IS NULL OR (k.{sort}, k.key) < (%(at)s::{kind}, %(key)s::uuid)
- ORDER BY k.{sort} DESC, k.key DESC LIMIT %(limit)s
+_TOP_SUBJECTS = """
+SELECT c.subject_key AS key, c.type, c.id, c.n AS open, {total} AS total, c.last_seen_at AS last_seen, count(*) OVER ()
+  FROM (SELECT * FROM deadletters_subject_counts WHERE recovery_status = 0 AND n > 0 ORDER BY n DESC LIMIT %s) c
 """
-_OF_ALL_STATES = "(SELECT sum(s.n)::bigint FROM deadletters_subject_counts s WHERE s.subject_key = m.key)"
+_SUBJECT_TOTAL = "(SELECT sum(s.n)::bigint FROM deadletters_subject_counts s WHERE s.subject_key = c.subject_key)"
 
 
-def _of_subjects(filters: GroupFilter) -> _Read:
-    """Take the subjects that most open letters are about, in order as far as their counts are folded."""
-    total = _OF_ALL_STATES if filters.sort == "total" else "0::bigint"
-    sql = _SUBJECTS.format(sort=filters.sort, kind=_KIND[filters.sort], total=total)
-    rows = _rows(sql, most=SUBJECTS + 1, **_wanted(filters))
-    found = [
-        _Found(value=f"{of}:{name}", subject=(of, name), key=key, open=n, total=total, newest_at=seen_at)
-        for key, of, name, n, total, seen_at, _ in rows
+def get_facet_page(filters: GroupFilter) -> FacetPage:
+    """Return one page of the facet `filters.by`, limited to values whose masked text contains `filters.q`."""
+    if filters.by == "subject":
+        return _get_subject_page(filters)
+    if filters.by in _INDEXED_FACETS:
+        return _get_indexed_page(filters)
+    return _get_sampled_page(filters)
+
+
+def _get_indexed_page(filters: GroupFilter) -> FacetPage:
+    expression, sql_type = _INDEXED_FACETS[filters.by]
+    values = fetch_all(_DISTINCT_VALUES.format(expression=expression), [MAX_VALUES + 1])
+    value_limit = MAX_VALUES if filters.sort == "last_seen" else MAX_RANKED_VALUES
+    candidates = {}
+    for value, newest_at in values[:value_limit]:
+        text = reason_name(value) if filters.by == "reason" else value
+        key = UUID(md5(text.encode(), usedforsecurity=False).hexdigest())
+        candidates[value] = FacetCount(facet=filters.by, value=text, key=key, newest_at=newest_at)
+    if filters.sort == "last_seen":
+        # This order does not depend on the counts, so only one page needs to be counted.
+        keys = {row.key for row in _select_rows(candidates.values(), filters)}
+        candidates = {value: row for value, row in candidates.items() if row.key in keys}
+
+    sql = _COUNT_VALUES.format(expression=expression, sql_type=sql_type)
+    rows = [
+        replace(
+            candidates[value],
+            open=open_count,
+            total=min(total, COUNT_CAP),
+            is_capped=total > COUNT_CAP,
+            oldest_at=oldest_at,
+        )
+        for value, open_count, total, oldest_at in fetch_all(sql, [list(candidates), COUNT_CAP + 1])
     ]
-    return _Read(found=found, among=SUBJECTS if rows and rows[0][6] > SUBJECTS else None)
-
-
-def _exactly(found: Sequence[_Found]) -> Sequence[_Found]:
-    """Return subjects with their numbers, those that are not folded among them."""
-    numbers = counts.count_by_subject(each.key for each in found)
-    known = [(each, numbers.get(each.key, {})) for each in found]
-    return [replace(each, open=n.get(OPEN, 0), total=sum(n.values())) for each, n in known]
-
-
-def _wanted(filters: GroupFilter) -> dict[str, Any]:
-    at, key = _after(filters) or (None, None)
-    return {"q": filters.q.lower(), "at": at, "key": key, "limit": filters.size + 1}
-
-
-def _rows(sql: str, **parameters: Any) -> Sequence[tuple[Any, ...]]:
-    with connection.cursor() as cursor:
-        cursor.execute(sql, parameters)
-        return list(cursor.fetchall())
-
-
-_READ: Mapping[str, Callable[[GroupFilter], _Read]] = {
-    "type": _stepped,
-    "reason": _stepped,
-    "destination": _in_newest,
-    "subject": _of_subjects,
-    "stream": _in_newest,
-    "build": _in_newest,
-}
-_NAMED = {"build": "generation"}
-"""What the list's filter calls a grouping, where that is another word."""
-
-
-def _tally(by: str, found: _Found, *, cap: int | None) -> FacetCount:
-    return FacetCount(
-        value=found.value,
-        filters=_filter(by, found),
-        open=found.open,
-        total=found.total if cap is None else min(found.total, cap),
-        newest_at=found.newest_at,
-        oldest_at=found.oldest_at,
-        is_capped=cap is not None and found.total > cap,
-        subject=found.subject,
+    page = _paginate(rows, filters)
+    return replace(
+        page,
+        count_cap=COUNT_CAP if any(row.is_capped for row in page.rows) else None,
+        value_limit=value_limit if len(values) > value_limit else None,
     )
 
 
-def _filter(by: str, found: _Found) -> LetterFilter | None:
-    """Return the filter that finds exactly the letters with a value; None: none does, or one would tell a secret."""
-    value = found.value
-    is_cut = (by == "type" and len(value) >= TYPE_PREFIX) or (found.subject is not None and ":" in found.subject[0])
-    if not value or is_cut or value != value.strip() or mask_text(value) != value:
-        return None
-    try:
-        return LetterFilter.parse({_NAMED.get(by, by): value})
-    except ValidationError:
-        return None
+def _get_sampled_page(filters: GroupFilter) -> FacetPage:
+    records, scanned = _fetch_candidates(_COUNT_SAMPLE.format(column=_SAMPLED_FACETS[filters.by]), SCAN_LIMIT, filters)
+    rows = [
+        FacetCount(
+            facet=filters.by, value=value, key=key, open=open_count, total=total, newest_at=newest, oldest_at=oldest
+        )
+        for value, key, open_count, total, newest, oldest in records
+    ]
+    page = _paginate(rows, filters)
+    return replace(page, truncated=True, scan_limit=SCAN_LIMIT) if scanned >= SCAN_LIMIT else page
 
 
-def _found(by: str, row: Sequence[Any]) -> _Found:
-    value, open_, total, newest_at, oldest_at = row
-    text = _text(by, value)
-    key = UUID(md5(text.encode(), usedforsecurity=False).hexdigest())
-    return _Found(value=text, key=key, open=open_, total=total, newest_at=newest_at, oldest_at=oldest_at)
+def _get_subject_page(filters: GroupFilter) -> FacetPage:
+    """Sort subjects by their rolled-up counts, then load exact counts for the page."""
+    sql = _TOP_SUBJECTS.format(total=_SUBJECT_TOTAL if filters.sort == "total" else "0")
+    records, scanned = _fetch_candidates(sql, MAX_SUBJECTS + 1, filters)
+    candidates = [
+        FacetCount(
+            facet="subject",
+            value=f"{subject_type}:{subject_id}",
+            subject=(subject_type, subject_id),
+            key=key,
+            open=open_count,
+            total=total,
+            newest_at=newest,
+        )
+        for key, subject_type, subject_id, open_count, total, newest in records
+    ]
+    page = _paginate(candidates, filters)
+    exact_counts = counts.count_by_subject(row.key for row in page.rows)
+    rows = []
+    for row in page.rows:
+        by_status = exact_counts.get(row.key, {})
+        rows.append(replace(row, open=by_status.get(RecoveryStatus.PENDING, 0), total=sum(by_status.values())))
+    return replace(page, rows=rows, value_limit=MAX_SUBJECTS if scanned > MAX_SUBJECTS else None)
 
 
-def _text(by: str, value: Any) -> str:
-    return reason_name(value) if by == "reason" else str(value)
+def _fetch_candidates(sql: str, scan_limit: int, filters: GroupFilter) -> tuple[list[tuple[Any, ...]], int]:
+    """Run a facet query whose last column is the number of rows scanned. Return the other columns and that number.
+
+    A search fetches every value, because it must compare masked text: even the length of a page filtered in SQL
+    would reveal whether a secret matched.
+    """
+    params: list[Any] = [scan_limit]
+    if not filters.q:
+        after = _get_cursor_position(filters)
+        condition = f"({filters.sort}, key) < (%s, %s)" if after else "true"
+        order = f"{filters.sort} DESC, key DESC"
+        sql = f"SELECT * FROM ({sql}) facet WHERE {condition} ORDER BY {order} LIMIT %s"  # noqa: S608 - a validated choice
+        params += [*(after or ()), filters.size + 1]
+    records = fetch_all(sql, params)
+    return [record[:-1] for record in records], records[0][-1] if records else 0
+
+
+def _paginate(rows: Iterable[FacetCount], filters: GroupFilter) -> FacetPage:
+    selected = _select_rows(rows, filters)
+    if len(selected) <= filters.size:
+        return FacetPage(rows=selected)
+    rank, key = _get_position(selected[filters.size - 1], filters.sort)
+    cursor = Cursor(at=rank, id=key) if filters.sort == "last_seen" else CountCursor(count=rank, id=key)
+    return FacetPage(rows=selected[: filters.size], next=cursor)
+
+
+def _select_rows(rows: Iterable[FacetCount], filters: GroupFilter) -> Sequence[FacetCount]:
+    """Return the matching rows after the cursor in order: one page, plus one row if there are more."""
+    if term := filters.q.lower():
+        # Masking is slow, so the original is checked first.
+        rows = (row for row in rows if term in row.value.lower() and term in _mask_value(row).lower())
+    if after := _get_cursor_position(filters):
+        rows = (row for row in rows if _get_position(row, filters.sort) < after)
+    return sorted(rows, key=lambda row: _get_position(row, filters.sort), reverse=True)[: filters.size + 1]
+
+
+def _mask_value(row: FacetCount) -> str:
+    return f"{mask_text(row.subject[0])}:{mask_subject(*row.subject)}" if row.subject else mask_text(row.value)
+
+
+def _get_position(row: FacetCount, sort: str) -> tuple[Any, UUID]:
+    return {"last_seen": row.newest_at, "open": row.open, "total": row.total}[sort], row.key
+
+
+def _get_cursor_position(filters: GroupFilter) -> tuple[Any, UUID] | None:
+    if isinstance(filters.after, Cursor):
+        return filters.after.at, filters.after.id
+    if isinstance(filters.after, CountCursor):
+        return filters.after.count, filters.after.id
+    return None

@@ -1,8 +1,6 @@
-"""What the ids in a filter stand for: a page says the name of a fault, not its id."""
+"""Resolve the IDs in a filter, so that pages can show names instead."""
 
-from collections.abc import Callable, Mapping
-from typing import Any
-from uuid import UUID
+from collections.abc import Mapping
 
 from deadletters.filters import ListFilter, parse_uuid
 from deadletters.groups.queries import lookup
@@ -12,23 +10,15 @@ FilterObject = FailureGroup | RecoveryRun | DeadLetter
 
 
 def get_filter_objects(filters: ListFilter) -> Mapping[str, FilterObject]:
-    """Return what the filter names by an id, by name of the filter, one statement for each; unknown ids are missing."""
-    wanted = {name: value for name, value in filters.terms.items() if name in _FIND}
-    found = {name: _FIND[name](value) for name, value in wanted.items()}
-    return {name: one for name, one in found.items() if one is not None}
-
-
-def _by_id(get: Callable[[UUID], Any]) -> Callable[[str], Any]:
-    def find(value: str) -> Any:
-        identity = parse_uuid(value)
-        return None if identity is None else get(identity)
-
-    return find
-
-
-_FIND: Mapping[str, Callable[[str], FilterObject | None]] = {
-    "group": _by_id(lambda group_id: lookup.get_groups_by_id([group_id]).get(group_id)),
-    "fingerprint": lookup.get_by_fingerprint,
-    "run": _by_id(lambda run_id: RecoveryRun.objects.defer("scope").filter(pk=run_id).first()),
-    "letter": _by_id(lambda letter_id: DeadLetter.objects.only("message_type").filter(pk=letter_id).first()),
-}
+    """Return the objects that a filter refers to, by parameter name. Unknown IDs are omitted."""
+    terms = filters.terms
+    objects: dict[str, FilterObject | None] = {}
+    if fingerprint := terms.get("fingerprint"):
+        objects["fingerprint"] = lookup.get_by_fingerprint(fingerprint)
+    if group_id := parse_uuid(terms.get("group", "")):
+        objects["group"] = lookup.get_groups_by_id([group_id]).get(group_id)
+    if run_id := parse_uuid(terms.get("run", "")):
+        objects["run"] = RecoveryRun.objects.defer("scope").filter(pk=run_id).first()
+    if letter_id := parse_uuid(terms.get("letter", "")):
+        objects["letter"] = DeadLetter.objects.only("message_type").filter(pk=letter_id).first()
+    return {name: obj for name, obj in objects.items() if obj is not None}

@@ -1,33 +1,32 @@
-"""What a row of the list of failure groups shows beside the group itself, for a page of them at once."""
+"""Build the rows of the group list with a fixed number of queries."""
 
-import json
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from datetime import datetime, timedelta
-from typing import Any
+from datetime import UTC, datetime, timedelta
 from uuid import UUID
 
-from django.db import connection
+from django.db.models import Count, Q
 
 from deadletters.core import visits
+from deadletters.core.db import fetch_all
 from deadletters.groups.queries import counts
-from deadletters.models import FailureGroup, RecoveryStatus
+from deadletters.models import FailureGroup, RecoveryItem, RecoveryRun, RecoveryStatus, RunState
+from queues.core.redaction import mask_text
 
-HOURS = 24
 HOUR = timedelta(hours=1)
-LOOKED_AT = 100
-"""How many of a fingerprint's oldest letters are asked whether they are open."""
+TREND_HOURS = 24
+NOTE_LENGTH = 120
+OLDEST_SCAN_LIMIT = 100
+"""The number of a fingerprint's oldest letters that are searched for an open one."""
 STREAM_SAMPLE_SIZE = 20
-"""How many of a group's newest letters are asked for their streams; each is read for itself."""
-AGAIN_CAP = 1_000
-"""Up to which number the letters that died again are counted."""
-MAX_FINGERPRINTS = 50
+"""The number of a group's newest letters whose streams are counted."""
+FAILED_AGAIN_CAP = 1_000
 
 
 @dataclass(frozen=True, kw_only=True)
 class OldestOpen:
-    """When a group's oldest open letter died; not `is_exact`: no earlier than that, the letters before are not open."""
+    """When a group's oldest open letter failed. Unless `is_exact`, the scan stopped early and `at` is a lower bound."""
 
     at: datetime
     is_exact: bool
@@ -35,7 +34,7 @@ class OldestOpen:
 
 @dataclass(frozen=True, kw_only=True)
 class ActiveRun:
-    """A recovery run of the group that is under way, with its letters by state."""
+    """An unfinished recovery run of a group. `totals` counts its letters by `ItemState`."""
 
     run_id: UUID
     state: str
@@ -44,11 +43,17 @@ class ActiveRun:
 
 @dataclass(frozen=True, kw_only=True)
 class GroupRow:
-    """One row of the list.
+    """A row of the group list.
 
-    `hours`: deaths by build in each of the last 24 hours, the present one last. `again`: open letters that died
-    again after a recovery, at most AGAIN_CAP + 1; `again_hours`: those that did in each of these hours, empty = none.
-    `goes_to`: the perspective or destination of the sample. `streams`: those of the SAMPLED newest letters.
+    Attributes:
+        note: The masked beginning of the newest note.
+        by_status: Letter counts by recovery status.
+        hours: Failures by build for each of the last `TREND_HOURS` hours, oldest first.
+        is_unread: The group appeared or regressed after the user's previous visit.
+        failed_again: Open letters that failed again after a recovery, up to `FAILED_AGAIN_CAP` + 1.
+        failed_again_hours: Those letters for each hour of the trend, or empty if there are none in that period.
+        destination: The perspective or destination of the sample letter.
+        streams: Distinct streams among `STREAM_SAMPLE_SIZE` of the newest letters.
     """
 
     group: FailureGroup
@@ -57,11 +62,11 @@ class GroupRow:
     hours: Sequence[Mapping[str, int]]
     is_unread: bool
     oldest: OldestOpen | None = None
-    again: int = 0
-    again_hours: Sequence[int] = ()
-    goes_to: str = ""
+    failed_again: int = 0
+    failed_again_hours: Sequence[int] = ()
+    destination: str = ""
     streams: int = 0
-    running: ActiveRun | None = None
+    active_run: ActiveRun | None = None
 
     @property
     def open(self) -> int:
@@ -72,123 +77,123 @@ class GroupRow:
         return sum(self.by_status.values())
 
     @property
-    def is_again_capped(self) -> bool:
-        return self.again > AGAIN_CAP
+    def is_failed_again_capped(self) -> bool:
+        return self.failed_again > FAILED_AGAIN_CAP
 
 
-_FACTS = """
-SELECT g.group_id, coalesce(s.perspective_name, s.destination, ''), o.open_at, o.known_at, o.again, o.again_hours::text,
-       (SELECT count(DISTINCT e.stream_id)
-          FROM (SELECT n.stream_id FROM deadletters_group_fingerprints f
-                 CROSS JOIN LATERAL (
-                       SELECT b.stream_id FROM wh_dead_letters b
-                        WHERE b.error_fingerprint = f.fingerprint AND b.error_fingerprint_version = f.version
-                          AND b.superseded_by IS NULL
-                        ORDER BY b.dead_lettered_at DESC, b.dead_letter_id DESC LIMIT %(sampled)s) n
-                 WHERE f.group_id = g.group_id ORDER BY f.version DESC, f.fingerprint LIMIT %(sampled)s) e),
-       r.run_id, r.state, r.totals::text
+_FINGERPRINT_LETTERS = """wh_dead_letters
+    WHERE error_fingerprint = f.fingerprint AND error_fingerprint_version = f.version AND superseded_by IS NULL"""
+
+_LETTER_SAMPLES = f"""
+SELECT g.group_id, coalesce(sample.perspective_name, sample.destination, ''), streams.n, oldest.open_at, oldest.bound
   FROM deadletters_failure_groups g
-  LEFT JOIN wh_dead_letters s ON s.dead_letter_id = g.sample_letter_id
+  LEFT JOIN wh_dead_letters sample ON sample.dead_letter_id = g.sample_letter_id
  CROSS JOIN LATERAL (
-       SELECT min(l.open_at) AS open_at, min(coalesce(l.open_at, l.looked_to)) AS known_at,
-              coalesce(sum(a.n), 0)::int AS again, jsonb_agg(h.hours) FILTER (WHERE h.hours IS NOT NULL) AS again_hours
-         FROM (SELECT f.fingerprint, f.version FROM deadletters_group_fingerprints f WHERE f.group_id = g.group_id
-                ORDER BY f.version DESC, f.fingerprint LIMIT %(fingerprints)s) f
+       SELECT count(DISTINCT stream_id) AS n
+         FROM (SELECT l.stream_id FROM deadletters_group_fingerprints f
+                CROSS JOIN LATERAL (
+                      SELECT stream_id FROM {_FINGERPRINT_LETTERS}
+                       ORDER BY dead_lettered_at DESC, dead_letter_id DESC LIMIT %(sample_size)s) l
+                WHERE f.group_id = g.group_id
+                ORDER BY f.version DESC, f.fingerprint LIMIT %(sample_size)s) newest) streams
+ CROSS JOIN LATERAL (
+       SELECT min(scan.open_at) AS open_at, min(coalesce(scan.open_at, scan.stopped_at)) AS bound
+         FROM deadletters_group_fingerprints f
         CROSS JOIN LATERAL (
-              SELECT min(e.dead_lettered_at) FILTER (WHERE e.recovery_status = 0) AS open_at,
-                     CASE WHEN count(*) = %(looked_at)s THEN max(e.dead_lettered_at) END AS looked_to
-                FROM (SELECT b.dead_lettered_at, b.recovery_status FROM wh_dead_letters b
-                       WHERE b.error_fingerprint = f.fingerprint AND b.error_fingerprint_version = f.version
-                         AND b.superseded_by IS NULL
-                       ORDER BY b.dead_lettered_at, b.dead_letter_id LIMIT %(looked_at)s) e) l
-        CROSS JOIN LATERAL (
-              SELECT count(*) AS n
-                FROM (SELECT FROM wh_dead_letters b
-                       WHERE b.error_fingerprint = f.fingerprint AND b.error_fingerprint_version = f.version
-                         AND b.superseded_by IS NULL AND b.deaths > 1 AND b.recovery_status = 0
-                       LIMIT %(again)s) d) a
-        CROSS JOIN LATERAL (
-              SELECT jsonb_object_agg(d.hour, d.n) FILTER (WHERE d.hour < %(n_hours)s) AS hours
-                FROM (SELECT floor(extract(epoch FROM e.dead_lettered_at - %(since)s) / 3600)::int AS hour,
-                             count(*) AS n
-                        FROM (SELECT b.dead_lettered_at FROM wh_dead_letters b
-                               WHERE a.n > 0 AND b.dead_lettered_at >= %(since)s
-                                 AND b.error_fingerprint = f.fingerprint AND b.error_fingerprint_version = f.version
-                                 AND b.superseded_by IS NULL AND b.deaths > 1 AND b.recovery_status = 0
-                               ORDER BY b.dead_lettered_at DESC, b.dead_letter_id DESC LIMIT %(again)s) e
-                       GROUP BY 1) d) h) o
-  LEFT JOIN (
-       SELECT DISTINCT ON (n.group_id) n.group_id, n.run_id, n.state,
-              (SELECT jsonb_object_agg(i.state, i.n)
-                 FROM (SELECT state, count(*) AS n FROM deadletters_recovery_items WHERE run_id = n.run_id GROUP BY 1) i) AS totals
-         FROM deadletters_recovery_runs n
-        WHERE n.group_id = ANY (%(groups)s)
-          AND (n.state IN ('running', 'paused') OR n.state IN ('freezing', 'ready') AND n.starts_at IS NOT NULL)
-        ORDER BY n.group_id, n.created_at DESC) r ON r.group_id = g.group_id
- WHERE g.group_id = ANY (%(groups)s)
-"""
-"""What is looked up row by row: bounded for each, by an index for each."""
+              SELECT min(dead_lettered_at) FILTER (WHERE recovery_status = 0) AS open_at,
+                     CASE WHEN count(*) = %(scan_limit)s THEN max(dead_lettered_at) END AS stopped_at
+                FROM (SELECT dead_lettered_at, recovery_status FROM {_FINGERPRINT_LETTERS}
+                       ORDER BY dead_lettered_at, dead_letter_id LIMIT %(scan_limit)s) l) scan
+        WHERE f.group_id = g.group_id) oldest
+ WHERE g.group_id = ANY (%(group_ids)s)
+"""  # noqa: S608 - built from constants
+
+# Letters that failed before the trend starts are counted under a NULL hour.
+_FAILED_AGAIN = f"""
+SELECT f.group_id, CASE WHEN l.dead_lettered_at >= %(since)s THEN date_trunc('hour', l.dead_lettered_at, 'UTC') END,
+       count(*)
+  FROM deadletters_group_fingerprints f
+ CROSS JOIN LATERAL (
+       SELECT dead_lettered_at FROM {_FINGERPRINT_LETTERS} AND deaths > 1 AND recovery_status = 0
+        ORDER BY dead_lettered_at DESC, dead_letter_id DESC LIMIT %(limit)s) l
+ WHERE f.group_id = ANY (%(group_ids)s)
+ GROUP BY 1, 2
+"""  # noqa: S608 - built from constants
 
 
 def build_rows(groups: Sequence[FailureGroup], *, now: datetime, seen: datetime | None) -> Sequence[GroupRow]:
-    """Return the rows of these groups; `seen`: when the person looked before, None = nothing is new to them."""
-    this_hour = now.replace(minute=0, second=0, microsecond=0)
-    since = this_hour - (HOURS - 1) * HOUR
-    ids = [group.group_id for group in groups]
-    numbers, facts = counts.of_groups(ids, since), _facts(ids, since)
-    return [
-        GroupRow(
-            group=group,
-            note=getattr(group, "newest_note", None) or "",
-            by_status=numbers.letters[group.group_id],
-            hours=_each_hour(numbers.deaths[group.group_id]),
-            is_unread=visits.is_new(group, seen),
-            **facts.get(group.group_id, {}),
+    """Return a row for each group.
+
+    Args:
+        groups: Groups from `lookup.get_groups_with_notes`.
+        now: The end of the trend.
+        seen: The time of the user's previous visit. If None, no group is unread.
+    """
+    group_ids = [group.pk for group in groups]
+    hours = get_trend_hours(now)
+    letter_counts = counts.count_by_group(group_ids)
+    trends = get_trends(group_ids, hours)
+    active_runs = _get_active_runs(group_ids)
+    params = {
+        "group_ids": group_ids,
+        "sample_size": STREAM_SAMPLE_SIZE,
+        "scan_limit": OLDEST_SCAN_LIMIT,
+        "since": hours[0],
+        "limit": FAILED_AGAIN_CAP + 1,
+    }
+    samples = {group_id: values for group_id, *values in fetch_all(_LETTER_SAMPLES, params)}
+    failed_again: defaultdict[UUID, Counter[datetime | None]] = defaultdict(Counter)
+    for group_id, hour, count in fetch_all(_FAILED_AGAIN, params):
+        failed_again[group_id][hour] = count
+
+    rows = []
+    for group in groups:
+        # A group has no sample if it was merged a moment ago.
+        destination, streams, open_at, lower_bound = samples.get(group.pk, ("", 0, None, None))
+        failed_again_hours = [failed_again[group.pk][hour] for hour in hours]
+        rows.append(
+            GroupRow(
+                group=group,
+                note=mask_text(getattr(group, "newest_note", None) or "")[:NOTE_LENGTH],
+                by_status=letter_counts[group.pk].by_status,
+                hours=trends[group.pk],
+                is_unread=visits.is_new(group, seen),
+                oldest=OldestOpen(at=lower_bound, is_exact=lower_bound == open_at) if lower_bound else None,
+                failed_again=min(failed_again[group.pk].total(), FAILED_AGAIN_CAP + 1),
+                failed_again_hours=failed_again_hours if any(failed_again_hours) else [],
+                destination=destination,
+                streams=streams,
+                active_run=active_runs.get(group.pk),
+            )
         )
-        for group in groups
-    ]
+    return rows
 
 
-def _each_hour(deaths: Mapping[int, Mapping[str, int]]) -> Sequence[Mapping[str, int]]:
-    return [deaths.get(hour, {}) for hour in range(HOURS)]
+def get_trend_hours(now: datetime) -> list[datetime]:
+    """Return the start of each of the last `TREND_HOURS` hours in UTC, ending with the current hour."""
+    current_hour = now.astimezone(UTC).replace(minute=0, second=0, microsecond=0)
+    return [current_hour - age * HOUR for age in reversed(range(TREND_HOURS))]
 
 
-def _facts(group_ids: Sequence[UUID], since: datetime) -> Mapping[UUID, Mapping[str, Any]]:
-    limits = {
-        "fingerprints": MAX_FINGERPRINTS,
-        "looked_at": LOOKED_AT,
-        "again": AGAIN_CAP + 1,
-        "sampled": STREAM_SAMPLE_SIZE,
-    }
-    with connection.cursor() as cursor:
-        cursor.execute(_FACTS, {"groups": list(group_ids), "since": since, "n_hours": HOURS, **limits})
-        return {group_id: _fact(*fields) for group_id, *fields in cursor.fetchall()}
+def get_trends(group_ids: Sequence[UUID], hours: Sequence[datetime]) -> Mapping[UUID, Sequence[Mapping[str, int]]]:
+    """Return each group's failures by build for each of the given hours."""
+    trends = {}
+    for group_id, hourly_counts in counts.get_hourly_counts(group_ids, hours[0]).items():
+        by_hour: defaultdict[datetime, dict[str, int]] = defaultdict(dict)
+        for hour, generation, failures in hourly_counts:
+            by_hour[hour][generation] = failures
+        trends[group_id] = [by_hour[hour] for hour in hours]
+    return trends
 
 
-def _fact(
-    goes_to: str,
-    open_at: datetime | None,
-    known_at: datetime | None,
-    again: int,
-    again_hours: str | None,
-    streams: int,
-    run_id: UUID | None,
-    state: str,
-    totals: str | None,
-) -> Mapping[str, Any]:
-    return {
-        "goes_to": goes_to,
-        "streams": streams,
-        "oldest": None if known_at is None else OldestOpen(at=known_at, is_exact=known_at == open_at),
-        "again": min(again, AGAIN_CAP + 1),
-        "again_hours": _by_hour(json.loads(again_hours or "[]")),
-        "running": None if run_id is None else ActiveRun(run_id=run_id, state=state, totals=json.loads(totals or "{}")),
-    }
-
-
-def _by_hour(counted: Sequence[Mapping[str, int]]) -> Sequence[int]:
-    """Put the counts of several fingerprints together, by hour; empty where nothing died again in these hours."""
-    hours: Counter[int] = Counter()
-    for counts_of_one in counted:
-        hours.update({int(hour): n for hour, n in counts_of_one.items()})
-    return [hours[hour] for hour in range(HOURS)] if hours else []
+def _get_active_runs(group_ids: Sequence[UUID]) -> Mapping[UUID | None, ActiveRun]:
+    """Return the newest started or scheduled run of each group that has one."""
+    started = Q(state__in=[RunState.RUNNING, RunState.PAUSED])
+    scheduled = Q(state__in=[RunState.FREEZING, RunState.READY], starts_at__isnull=False)
+    runs = RecoveryRun.objects.filter(started | scheduled, group_id__in=group_ids).only("group_id", "state")
+    newest = list(runs.order_by("group_id", "-created_at").distinct("group_id"))
+    totals: defaultdict[UUID, dict[str, int]] = defaultdict(dict)
+    items = RecoveryItem.objects.filter(run__in=newest).values_list("run_id", "state").annotate(count=Count("*"))
+    for run_id, state, count in items:
+        totals[run_id][state] = count
+    return {run.group_id: ActiveRun(run_id=run.pk, state=run.state, totals=totals[run.pk]) for run in newest}

@@ -1,128 +1,95 @@
-"""Reads of one failure group, and of some by their ids."""
+"""Look up failure groups by ID or fingerprint, and load their related records."""
 
-from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
 from datetime import datetime
 from uuid import UUID
 
-from django.db.models import F, OuterRef, Q, Subquery
-from django.db.models.functions import Left, Now
+from django.db.models import OuterRef, Subquery, UUIDField, Value
+from django.db.models.functions import Coalesce, Left, Now
 
 from deadletters.groups.queries import counts
-from deadletters.groups.queries.counts import FingerprintKey
-from deadletters.models import (
-    DeadLetter,
-    FailureGroup,
-    GroupAlias,
-    GroupFingerprint,
-    GroupState,
-    Note,
-)
+from deadletters.models import DeadLetter, FailureGroup, GroupAlias, GroupFingerprint, GroupState, Note
 
-NOTE_CHARACTERS = 120
+FingerprintKey = tuple[str, int]
+"""A fingerprint and its version."""
+
 MAX_FINGERPRINTS = 50
-
-
-@dataclass(frozen=True, kw_only=True)
-class SourceCount:
-    """How many letters of a group come from a source, by recovery status; what is 0 is missing."""
-
-    source: str
-    by_status: Mapping[int, int]
-
-    @property
-    def total(self) -> int:
-        return sum(self.by_status.values())
-
-
-@dataclass(frozen=True, kw_only=True)
-class Counts:
-    """A group's letters: by source, and all of them."""
-
-    sources: Sequence[SourceCount]
-    all: SourceCount
+"""The most fingerprints that a group can have. Listing a group's letters takes one index scan for each."""
+MAX_NOTES = 100
+MAX_ERROR_LENGTH = 70_000
+"""Characters of the sample error that are loaded, which is more than a page shows."""
 
 
 def get_group(group_id: UUID) -> FailureGroup:
-    """Return a group, or the one that it was merged into; raises FailureGroup.DoesNotExist."""
-    found = FailureGroup.objects.filter(Q(pk=group_id) | Q(aliases__alias=group_id)).first()
-    if found is None:
-        raise FailureGroup.DoesNotExist(str(group_id))
-    return found
-
-
-def get_by_fingerprint(fingerprint: str, version: int | None = None) -> FailureGroup | None:
-    """Return the group of a fingerprint, in its newest version unless one is given; None while it is not folded."""
-    known = GroupFingerprint.objects.filter(fingerprint=fingerprint).select_related("group")
-    if version is not None:
-        known = known.filter(version=version)
-    found = known.order_by("-version").first()
-    return found.group if found else None
-
-
-def get_groups_by_fingerprint(fingerprints: Iterable[str]) -> Mapping[str, FailureGroup]:
-    """Return the groups of fingerprints, each in its newest version; one that is not folded is missing."""
-    known = GroupFingerprint.objects.filter(fingerprint__in=list(fingerprints)).select_related("group")
-    return {each.fingerprint: each.group for each in known.order_by("version")}
+    """Return a group, or the group that it was merged into. Raises `FailureGroup.DoesNotExist`."""
+    merged_into = GroupAlias.objects.filter(alias=group_id).values("group")
+    return FailureGroup.objects.get(pk=Coalesce(Subquery(merged_into), Value(group_id), output_field=UUIDField()))
 
 
 def get_groups_by_id(group_ids: Iterable[UUID]) -> Mapping[UUID, FailureGroup]:
-    """Return groups by the ids that they are asked for by, those of merged ones too; an unknown one is missing."""
-    wanted = set(group_ids)
-    found = FailureGroup.objects.in_bulk(wanted)
-    merged = GroupAlias.objects.filter(alias__in=wanted - set(found)).select_related("group")
-    return {**found, **{each.alias: each.group for each in merged}}
+    """Map IDs to groups, following merges. Unknown IDs are omitted."""
+    requested = set(group_ids)
+    groups = FailureGroup.objects.in_bulk(requested)
+    aliases = GroupAlias.objects.filter(alias__in=requested - set(groups)).select_related("group")
+    return groups | {alias.pk: alias.group for alias in aliases}
 
 
-def of_letter(letter: DeadLetter) -> FailureGroup | None:
-    """Return the group of a letter; None while it is not folded."""
-    if letter.error_fingerprint is None:
-        return None
-    return get_by_fingerprint(letter.error_fingerprint, letter.error_fingerprint_version or 1)
+def get_by_fingerprint(fingerprint: str, version: int | None = None) -> FailureGroup | None:
+    """Return a fingerprint's group, or None before the roll-up has created it. `version` defaults to the highest."""
+    rows = GroupFingerprint.objects.filter(fingerprint=fingerprint).select_related("group")
+    if version is not None:
+        rows = rows.filter(version=version)
+    row = rows.order_by("-version").first()
+    return row.group if row else None
 
 
-def others_of(letter: DeadLetter) -> int:
-    """Return how many other letters have the letter's fingerprint."""
-    if letter.error_fingerprint is None:
-        return 0
-    same = counts.of_fingerprints([(letter.error_fingerprint, letter.error_fingerprint_version or 1)])
-    return max(sum(count.n for count in same) - 1, 0)
-
-
-def fingerprints_of(group: FailureGroup) -> Sequence[FingerprintKey]:
-    known = group.fingerprints.order_by("-version", "fingerprint").values_list("fingerprint", "version")
-    return list(known[:MAX_FINGERPRINTS])
-
-
-def counts_of(fingerprints: Sequence[FingerprintKey]) -> Counts:
-    """Return how many letters have one of the fingerprints, exactly."""
-    by_source: dict[str, Counter[int]] = {}
-    for count in counts.of_fingerprints(fingerprints):
-        by_source.setdefault(count.source, Counter())[count.status] += count.n
-    together: Counter[int] = sum(by_source.values(), Counter())
-    sources = [SourceCount(source=source, by_status=dict(found)) for source, found in sorted(by_source.items())]
-    return Counts(sources=sources, all=SourceCount(source="", by_status=dict(together)))
-
-
-def count_by_status(group: FailureGroup) -> Mapping[int, int]:
-    """Return how many letters a group has in each recovery status; what is 0 is missing."""
-    return counts_of(fingerprints_of(group)).all.by_status
-
-
-def notes_of(group: FailureGroup) -> Sequence[Note]:
-    return list(group.notes.order_by("-written_at", "-id")[:100])
+def get_groups_by_fingerprint(fingerprints: Iterable[str]) -> Mapping[str, FailureGroup]:
+    """Map fingerprints to groups, preferring the highest version. Fingerprints without a group are omitted."""
+    rows = GroupFingerprint.objects.filter(fingerprint__in=list(fingerprints)).select_related("group")
+    return {row.fingerprint: row.group for row in rows.order_by("version")}
 
 
 def get_groups_with_notes(group_ids: Sequence[UUID]) -> Sequence[FailureGroup]:
-    """Return groups in this order, with the beginning of their newest notes, for rows of a list."""
-    newest = Note.objects.filter(group=OuterRef("pk")).order_by("-written_at", "-id")
-    said = Subquery(newest.values(said=Left(F("text"), NOTE_CHARACTERS))[:1])
-    known = FailureGroup.objects.annotate(newest_note=said).in_bulk(group_ids)
-    return [known[group_id] for group_id in group_ids if group_id in known]
+    """Return groups in the given order, each annotated with the text of its `newest_note`."""
+    notes = Note.objects.filter(group=OuterRef("pk")).order_by("-written_at", "-id")
+    groups = FailureGroup.objects.annotate(newest_note=Subquery(notes.values("text")[:1])).in_bulk(group_ids)
+    return [groups[group_id] for group_id in group_ids if group_id in groups]
+
+
+def get_fingerprints(group: FailureGroup) -> Sequence[FingerprintKey]:
+    """Return a group's fingerprints, highest version first."""
+    keys = group.fingerprints.order_by("-version", "fingerprint").values_list("fingerprint", "version")
+    return list(keys[:MAX_FINGERPRINTS])
+
+
+def get_sample_letter(group: FailureGroup) -> DeadLetter | None:
+    """Return the letter from which the group's title was taken, or None if it has been purged."""
+    letters = DeadLetter.objects.filter(pk__in=[group.sample_letter_id]).only(
+        "message_type", "cause", "dead_lettered_at"
+    )
+    letter = letters.annotate(error_prefix=Left("error_text", MAX_ERROR_LENGTH)).first()
+    if letter:
+        letter.error_text = letter.error_prefix
+    return letter
+
+
+def get_notes(group: FailureGroup) -> Sequence[Note]:
+    """Return a group's notes, newest first."""
+    return list(group.notes.order_by("-written_at", "-id")[:MAX_NOTES])
+
+
+def count_by_status(group: FailureGroup) -> Mapping[int, int]:
+    """Return a group's non-zero letter counts by recovery status."""
+    return counts.count_by_group([group.pk])[group.pk].by_status
+
+
+def count_similar_letters(letter: DeadLetter) -> int:
+    """Return the number of other letters with the same fingerprint."""
+    total = counts.count_by_fingerprint(letter.error_fingerprint or "", letter.error_fingerprint_version or 1)
+    return max(total - 1, 0)
 
 
 def count_new(since: datetime, cap: int) -> int:
-    """Return how many groups appeared or came back after a time and wait for their triage, at most `cap` + 1."""
-    untouched = FailureGroup.objects.filter(state__in=[GroupState.NEW, GroupState.REGRESSED])
-    return untouched.filter(state_at__gt=since, state_at__lte=Now())[: cap + 1].count()
+    """Count the untriaged groups that appeared or regressed after `since`, up to `cap` + 1."""
+    untriaged = FailureGroup.objects.filter(state__in=[GroupState.NEW, GroupState.REGRESSED])
+    return untriaged.filter(state_at__gt=since, state_at__lte=Now())[: cap + 1].count()

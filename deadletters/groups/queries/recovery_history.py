@@ -1,76 +1,89 @@
-"""What recoveries of a fault came to, by how they were done: what worked last time."""
+"""Success rates of a group's past recoveries, by how they were started."""
 
+from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from datetime import datetime
 
 from django.utils.translation import ngettext
 
-ANSWERS = ("recovered", "failed_again", "failed_differently", "no_answer")
-"""How a letter that was sent can end."""
+from deadletters.models import DeadLetter, ItemState, Occurrence, RunKind
+
+SINGLE = "single"
+"""The kind of a recovery that was not part of a run."""
+MAX_SINGLE_RECOVERIES = 1_000
+
+_COMPLETED = (ItemState.RECOVERED, ItemState.FAILED_AGAIN, ItemState.FAILED_DIFFERENTLY, ItemState.NO_ANSWER)
 
 
 @dataclass(frozen=True, kw_only=True)
 class PastRecovery:
-    """One recovery: its verb (a key of NAMES), its letters by how they ended, who began it and when."""
+    """A run or a single recovery. `kind` is a `RunKind` or `SINGLE`, and `totals` counts letters by `ItemState`."""
 
-    verb: str
-    by: str
-    at: datetime
-    ends: Mapping[str, int] = field(default_factory=dict)
-
-    @property
-    def answered(self) -> int:
-        return sum(self.ends.get(end, 0) for end in ANSWERS)
+    kind: str
+    actor: str
+    started_at: datetime
+    totals: Mapping[str, int]
 
     @property
-    def recovered(self) -> int:
-        return self.ends.get("recovered", 0)
+    def completed(self) -> int:
+        """The number of letters that were sent and have an outcome."""
+        return sum(self.totals.get(state, 0) for state in _COMPLETED)
 
 
 @dataclass(frozen=True, kw_only=True)
 class RecoverySummary:
-    """What one verb came to: how often it was tried, how many answered letters were handled, by whom last."""
+    """The totals of `count` recoveries of one kind. `completed` and `recovered` are numbers of letters."""
 
-    verb: str
-    times: int
-    answered: int
+    kind: str
+    count: int
+    completed: int
     recovered: int
-    by: str
-    at: datetime
+    latest: PastRecovery
 
     @property
-    def name(self) -> str:
-        return {
-            "person": ngettext("run by a person", "runs by people", self.times),
-            "schedule": ngettext("run by the schedule", "runs by the schedule", self.times),
-            "replay": ngettext("run for a new build", "runs for a new build", self.times),
-            "single": ngettext("letter sent alone", "letters sent one by one", self.times),
-        }[self.verb]
+    def label(self) -> str:
+        labels: dict[str, str] = {
+            RunKind.PERSON: ngettext("manual run", "manual runs", self.count),
+            RunKind.SCHEDULE: ngettext("scheduled run", "scheduled runs", self.count),
+            RunKind.REPLAY: ngettext("run for a new build", "runs for a new build", self.count),
+            SINGLE: ngettext("single recovery", "single recoveries", self.count),
+        }
+        return labels[self.kind]
 
     @property
-    def share(self) -> int:
-        """Percent that were handled, rounded down: 100 only where all were."""
-        return self.recovered * 100 // self.answered
+    def success_rate(self) -> int:
+        """The percentage recovered. It is rounded down, so 100 means every letter."""
+        return self.recovered * 100 // self.completed
 
 
-def summarize_recoveries(tries: Iterable[PastRecovery]) -> Sequence[RecoverySummary]:
-    """Put tries together by verb, the one that handled the largest share first; a try without an answer is left out."""
-    by_verb: dict[str, list[PastRecovery]] = {}
-    for each in tries:
-        if each.answered:
-            by_verb.setdefault(each.verb, []).append(each)
-    found = [_result(verb, done) for verb, done in by_verb.items()]
-    return sorted(found, key=lambda each: (-each.recovered / each.answered, -each.recovered, each.verb))
-
-
-def _result(verb: str, done: Sequence[PastRecovery]) -> RecoverySummary:
-    last = max(done, key=lambda each: each.at)
-    return RecoverySummary(
-        verb=verb,
-        times=len(done),
-        answered=sum(each.answered for each in done),
-        recovered=sum(each.recovered for each in done),
-        by=last.by,
-        at=last.at,
+def get_single_recoveries(letters: Sequence[DeadLetter]) -> list[PastRecovery]:
+    """Return the latest recoveries of these letters that were not part of a run."""
+    occurrences = Occurrence.objects.filter(dead_letter__in=letters, recovery_item_id=None).exclude(
+        recovery_sent_at=None
     )
+    rows = occurrences.order_by("-recovery_sent_at").values_list("recovery_actor", "recovery_sent_at", "verdict")
+    return [
+        PastRecovery(kind=SINGLE, actor=actor or "", started_at=sent_at, totals={outcome: 1})
+        for actor, sent_at, outcome in rows[:MAX_SINGLE_RECOVERIES]
+        if sent_at and outcome
+    ]
+
+
+def summarize_recoveries(recoveries: Iterable[PastRecovery]) -> Sequence[RecoverySummary]:
+    """Summarize recoveries by kind, most successful first. Recoveries without any outcome are ignored."""
+    by_kind = defaultdict(list)
+    for recovery in recoveries:
+        if recovery.completed:
+            by_kind[recovery.kind].append(recovery)
+    summaries = [
+        RecoverySummary(
+            kind=kind,
+            count=len(history),
+            completed=sum(recovery.completed for recovery in history),
+            recovered=sum(recovery.totals.get(ItemState.RECOVERED, 0) for recovery in history),
+            latest=max(history, key=lambda recovery: recovery.started_at),
+        )
+        for kind, history in by_kind.items()
+    ]
+    return sorted(summaries, key=lambda row: (-row.recovered / row.completed, -row.recovered, row.kind))

@@ -1,6 +1,6 @@
-"""When a group's letters died, by hour or by day, with the builds that came out meanwhile."""
+"""Charts of failures over time, by build, with a marker for each deploy."""
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
@@ -9,8 +9,7 @@ from django.utils.translation import gettext_noop
 
 from deadletters.core.charts import DAY, HOUR, Axis, BarChart, Bucket, Mark, build_bar_chart
 from deadletters.groups.queries import counts
-from deadletters.groups.queries.counts import FingerprintKey
-from deadletters.models import Generation
+from deadletters.models import FailureGroup, Generation
 
 WIDTH, HEIGHT = 720, 180
 MAX_MARKS = 12
@@ -18,7 +17,7 @@ MAX_MARKS = 12
 
 @dataclass(frozen=True, kw_only=True)
 class Span:
-    """How far a trend goes back, and in which steps."""
+    """A time range that users can select: `steps` bars, each covering `step`."""
 
     name: str
     label: str
@@ -26,7 +25,7 @@ class Span:
     steps: int
 
     def axis(self, now: datetime) -> Axis:
-        """Return the steps that end with the present one: hours as they are counted, in UTC, or days, in this zone."""
+        """Return the axis that ends now. Hours align with the stored UTC counts, and days with the active zone."""
         hour = timezone.localtime(now.astimezone(UTC).replace(minute=0, second=0, microsecond=0))
         last = hour.replace(hour=0, minute=0) if self.step == DAY else hour
         return Axis(start=last - (self.steps - 1) * self.step, step=self.step, steps=self.steps)
@@ -43,33 +42,26 @@ SPANS: Mapping[str, Span] = {
 
 
 def choose_span(name: str, last_seen_at: datetime, *, now: datetime) -> Span:
-    """Return the span of a name; for one that is not known the shortest that shows the last death."""
+    """Return the named span, or else the shortest one that includes `last_seen_at`."""
     spans = list(SPANS.values())
-    reaching = (span for span in spans if span.axis(now).start <= last_seen_at)
-    return SPANS.get(name) or next(reaching, spans[-1])
+    covering = (span for span in spans if span.axis(now).start <= last_seen_at)
+    return SPANS.get(name) or next(covering, spans[-1])
 
 
-def of_fingerprints(fingerprints: Sequence[FingerprintKey], span: Span, *, now: datetime) -> BarChart:
-    """Return the chart of deaths by build."""
+def get_group_trend(group: FailureGroup, span: Span, *, now: datetime) -> BarChart:
+    """Return the chart of one group."""
     axis = span.axis(now)
-    deaths = counts.deaths_since(fingerprints, axis.start)
-    buckets = [Bucket(at=death.hour, counts={death.generation or "–": death.n}) for death in deaths]
-    return build_bar_chart(buckets, axis, width=WIDTH, height=HEIGHT, marks=_builds_since(axis.start))
-
-
-def chart(deaths: Iterable[Bucket], axis: Axis, marks: Iterable[Mark]) -> BarChart:
-    """Return the chart of deaths that were read."""
-    return build_bar_chart(deaths, axis, width=WIDTH, height=HEIGHT, marks=marks)
+    return _build_chart(counts.get_hourly_counts([group.pk], axis.start)[group.pk], axis)
 
 
 def get_overall_trend(span: Span, *, now: datetime) -> BarChart:
-    """Return the chart of all deaths by build."""
+    """Return the chart of all groups combined."""
     axis = span.axis(now)
-    deaths = counts.all_deaths_since(axis.start)
-    buckets = [Bucket(at=hour, counts={generation or "–": n}) for hour, generation, n in deaths]
-    return chart(buckets, axis, _builds_since(axis.start))
+    return _build_chart(counts.get_hourly_totals(axis.start), axis)
 
 
-def _builds_since(since: datetime) -> Sequence[Mark]:
-    builds = Generation.objects.filter(first_seen_at__gte=since).order_by("-first_seen_at")[:MAX_MARKS]
-    return [Mark(at=generation.first_seen_at, label=generation.build) for generation in builds]
+def _build_chart(hourly_counts: Sequence[counts.HourlyCount], axis: Axis) -> BarChart:
+    buckets = [Bucket(at=hour, counts={generation or "–": failures}) for hour, generation, failures in hourly_counts]
+    deploys = Generation.objects.filter(first_seen_at__gte=axis.start).order_by("-first_seen_at")[:MAX_MARKS]
+    marks = [Mark(at=deploy.first_seen_at, label=deploy.build) for deploy in deploys]
+    return build_bar_chart(buckets, axis, width=WIDTH, height=HEIGHT, marks=marks)

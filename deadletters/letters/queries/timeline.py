@@ -11,7 +11,15 @@ from django.utils.translation import gettext_lazy
 
 from deadletters.audit.descriptions import describe
 from deadletters.core.labels import get_label
-from deadletters.models import DeadLetter, Occurrence, OperatorAction, RecoveryItem, RecoveryOutcome, RecoveryRun
+from deadletters.models import (
+    DeadLetter,
+    GroupAlias,
+    Occurrence,
+    OperatorAction,
+    RecoveryItem,
+    RecoveryOutcome,
+    RecoveryRun,
+)
 from queues.models import DeliveryLogEntry
 
 PAGE_SIZE = 30
@@ -112,12 +120,13 @@ def for_message(message_id: UUID) -> Timeline:
 
 def for_group(group_id: UUID) -> Timeline:
     """Return a group's operator actions, except notes, which its page lists separately."""
-    actions = OperatorAction.objects.filter(group_id=group_id).exclude(action="note").order_by("-at", "-id")
-    return from_group_actions(list(actions[: MAX_EVENTS + 1]))
-
-
-def from_group_actions(actions: Sequence[OperatorAction]) -> Timeline:
-    """Build a timeline from up to MAX_EVENTS + 1 actions on a group and its runs, given newest first."""
+    merged_ids = GroupAlias.objects.filter(group=group_id).values_list("alias", flat=True)
+    queryset = (
+        OperatorAction.objects.filter(group_id__in=[group_id, *merged_ids])
+        .exclude(action="note")
+        .order_by("-at", "-id")
+    )
+    actions = list(queryset[: MAX_EVENTS + 1])
     events = []
     for action in actions[:MAX_EVENTS]:
         title = describe(action)

@@ -39,7 +39,7 @@ def handle_list(context: Context) -> int:
     rows = iter(export_letters.list_letters(filters=filters, user=context.user, limit=limit + 1, now=now))
     cursor = None
     for row in islice(rows, limit):
-        cursor = Cursor(at=datetime.fromisoformat(row["died_at"]), id=UUID(row["dead_letter_id"]))
+        cursor = Cursor(at=datetime.fromisoformat(row["dead_lettered_at"]), id=UUID(row["dead_letter_id"]))
         error = "(no error recorded)" if row["error"] is None else row["error"] or "(empty error)"
         line = f"{cursor.id}  {cursor.at:%Y-%m-%d %H:%M:%S}  {row['status']:<10}  {row['type']}  {error}"
         context.write_result(row, line)

@@ -11,11 +11,18 @@ from django.utils.translation import gettext as _
 
 from deadletters.core import permissions
 from deadletters.filters import LetterFilter
-from deadletters.groups.queries import detail, recent, trends
+from deadletters.groups.queries import lookup, recent, trends
+from deadletters.groups.queries.counts import count_by_group
 from deadletters.groups.queries.recent import RecentLetters
-from deadletters.groups.queries.recovery_history import PastRecovery, RecoverySummary, summarize_recoveries
+from deadletters.groups.queries.recovery_history import (
+    PastRecovery,
+    RecoverySummary,
+    get_single_recoveries,
+    summarize_recoveries,
+)
 from deadletters.letters import services
 from deadletters.letters.queries import counts, timeline
+from deadletters.letters.queries.rows import with_subjects
 from deadletters.letters.services.changes import SETTABLE_STATES
 from deadletters.models import FailureGroup, GroupState, RecoveryStatus
 from deadletters.recovery.queries import runs
@@ -53,25 +60,24 @@ def context(request: HttpRequest, found: FailureGroup) -> dict[str, Any]:
     """Return all that the page shows."""
     now = timezone.now()
     span = trends.choose_span(request.GET.get("trend", ""), found.last_seen_at, now=now)
-    numbers = detail.numbers(found, span, now=now)
-    sample = detail.sample(found)
+    letter_counts = count_by_group([found.pk])[found.pk]
     newest = recent.get_recent_letters(found.group_id)
     worked = _worked(found, newest)
-    records = detail.records(found)
-    kept = records
-    by_status = numbers.counts.all.by_status
+    notes = lookup.get_notes(found)
+    by_status = letter_counts.by_status
     return {
-        **triage_context(request, found, timeline_of=kept.timeline if kept else None),
-        **notes_context(request, found, notes=kept.notes if kept else ()),
-        "numbers": numbers,
+        **triage_context(request, found, timeline_of=timeline.for_group(found.pk)),
+        **notes_context(request, found, notes=notes),
+        "counts": letter_counts,
+        "trend": trends.get_group_trend(found, span, now=now),
         **status_context(by_status),
         "recoverable": counts.sum_statuses(by_status),
-        "sample": sample,
+        "sample_letter": lookup.get_sample_letter(found),
+        "fingerprints": lookup.get_fingerprints(found),
         "newest": newest,
         "worked": worked,
-        "records": records,
-        "last_notes": kept.notes[:LAST_NOTES] if kept else (),
-        "shown": newest.rows[:NEWEST],
+        "last_notes": notes[:LAST_NOTES],
+        "shown": with_subjects(newest.letters[:NEWEST]),
         "span": span,
         "spans": tuple(trends.SPANS.values()),
         "filters": LetterFilter(group=str(found.group_id)),
@@ -82,14 +88,13 @@ def context(request: HttpRequest, found: FailureGroup) -> dict[str, Any]:
     }
 
 
-def _worked(found: FailureGroup, newest: RecentLetters | None) -> Worked:
+def _worked(found: FailureGroup, newest: RecentLetters) -> Worked:
     rows = runs.list_group_runs(found.group_id)
-    tries = [PastRecovery(verb=row.run.kind, by=row.run.actor, at=row.run.created_at, ends=row.totals) for row in rows]
-    singles = [] if newest is None else newest.singles
-    tries += [
-        PastRecovery(verb="single", by=one.actor, at=one.sent_at, ends={one.verdict: 1} if one.verdict else {})
-        for one in singles
+    tries = [
+        PastRecovery(kind=row.run.kind, actor=row.run.actor, started_at=row.run.created_at, totals=row.totals)
+        for row in rows
     ]
+    tries += get_single_recoveries(newest.letters)
     return Worked(
         runs=[replace(row, group=found if row.run.group_id else None) for row in rows[:RUNS]],
         results=summarize_recoveries(tries),

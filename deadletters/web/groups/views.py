@@ -81,7 +81,7 @@ def _groups(request: HttpRequest, filters: GroupFilter) -> Mapping[str, Any]:
         "page": page,
         "sorts": tuple(GROUP_SORTS),
         "nothing_ever": page is not None and not page.rows and filters.is_empty and not filters.after,
-        "suggestions": page.suggestions if page else listing.Suggestions(),
+        "suggestions": listing.get_suggestions(),
     }
 
 
@@ -171,7 +171,7 @@ def add_note(request: HttpRequest, group_id: UUID) -> HttpResponse:
         wrong = {"note_error": error_message(exc), "note_text": text}
     status = 422 if wrong else 200
     if wants_fragment(request):
-        context = {**notes_context(request, found, notes=lookup.notes_of(found)), **wrong}
+        context = {**notes_context(request, found, notes=lookup.get_notes(found)), **wrong}
         return render(request, "deadletters/components/notes.html", context, status=status)
     if wrong:
         return _page(request, found, status=status, **wrong)

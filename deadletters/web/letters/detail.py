@@ -138,7 +138,7 @@ def _of_parts(letter: DeadLetter, parts: LetterRecords, before: datetime | None)
 def _around(request: HttpRequest, letter: DeadLetter, parts: LetterRecords, now: datetime) -> dict[str, Any]:
     subject, filters = next(iter(parts.subjects), None), _list_of(request)
     found = {
-        "others": lookup.others_of(letter),
+        "others": lookup.count_similar_letters(letter),
         "stream": streams.get_stream_context(letter),
         "similar": related.get_similar(letter, subject),
     }

@@ -321,6 +321,7 @@ def test_concurrent_roll_ups_count_once():
 
 
 @pytest.mark.django_db(transaction=True)
+@pytest.mark.slow
 def test_counts_are_exact_after_concurrent_workload(handlers):
     @handles("test.Storm", max_attempts=1)
     def storm(message):

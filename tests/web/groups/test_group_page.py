@@ -106,7 +106,7 @@ def test_what_it_touches_is_counted_in_its_newest_letters(page):
 
 
 def test_of_a_large_group_it_is_said_that_only_the_newest_were_looked_at(page, monkeypatch):
-    monkeypatch.setattr(recent, "SAMPLE", 2)
+    monkeypatch.setattr(recent, "SAMPLE_SIZE", 2)
     group = a_group(3, stream_id=STREAM.format(1))
 
     content = page.get(address(group)).content.decode()

@@ -98,7 +98,7 @@ def test_the_oldest_open_letter_is_found_past_those_that_are_not_open():
 
 
 def test_behind_many_that_are_not_open_it_is_said_that_it_is_younger(monkeypatch, page):
-    monkeypatch.setattr(group_rows, "LOOKED_AT", 3)
+    monkeypatch.setattr(group_rows, "OLDEST_SCAN_LIMIT", 3)
     now = timezone.now()
     for hours, status in ((9, 3), (8, 3), (7, 3), (6, 0)):
         create_letter(error="shop.Torn: x", status=status, dead_lettered_at=now - timedelta(hours=hours))
@@ -120,8 +120,8 @@ def test_the_hours_in_which_open_letters_died_again_are_drawn_beside_the_deaths(
     rollup.roll_up()
 
     (row,) = group_rows.build_rows(lookup.get_groups_with_notes([group.pk]), now=now, seen=None)
-    assert row.again_hours == [0] * 18 + [1] + [0] * 4 + [2]
-    assert row.again == 4
+    assert row.failed_again_hours == [0] * 18 + [1] + [0] * 4 + [2]
+    assert row.failed_again == 4
     content = page.get("/groups/").content.decode()
     assert 'class="sparkbars of-again"' in content
     assert 'aria-label="failed again: peak 2' in content
@@ -131,10 +131,10 @@ def test_open_letters_that_died_again_are_counted_and_the_cap_is_said(monkeypatc
     group = a_group(2, deaths=3)
     create_letter(error=f"shop.{group.title}: gone", deaths=2, status=3)
     create_letter(error=f"shop.{group.title}: gone")
-    assert row_of(group).again == 2
+    assert row_of(group).failed_again == 2
 
-    monkeypatch.setattr(group_rows, "AGAIN_CAP", 1)
-    assert row_of(group).is_again_capped
+    monkeypatch.setattr(group_rows, "FAILED_AGAIN_CAP", 1)
+    assert row_of(group).is_failed_again_capped
     content = page.get("/groups/").content.decode()
     assert f"status=open&amp;group={group.pk}&amp;again=yes" in content
     assert "1,000+ failed again" in content
@@ -195,7 +195,7 @@ def test_a_run_under_way_takes_the_place_of_the_action(page):
                 starts_at=timezone.now(), started_at=timezone.now())  # fmt: skip
 
     row = row_of(group)
-    assert (row.running.run_id, row.running.totals) == (run.pk, {"recovered": 1, "waiting": 2})
+    assert (row.active_run.run_id, row.active_run.totals) == (run.pk, {"recovered": 1, "waiting": 2})
     content = page.get("/groups/").content.decode()
     assert "View run" in content
     assert "Recover 3…" not in content

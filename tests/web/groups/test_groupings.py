@@ -109,7 +109,7 @@ def test_the_order_is_what_was_chosen(page):
 
 
 def test_a_count_that_was_cut_says_so_and_names_no_number_to_recover(page, monkeypatch):
-    monkeypatch.setattr(facets, "OF_EACH", 2)
+    monkeypatch.setattr(facets, "COUNT_CAP", 2)
     for _ in range(3):
         create_letter(message_type="many")
     create_letter(message_type="few")
@@ -123,7 +123,7 @@ def test_a_count_that_was_cut_says_so_and_names_no_number_to_recover(page, monke
 
 
 def test_only_the_newest_letters_are_counted_where_no_index_helps_and_that_is_said(page, monkeypatch):
-    monkeypatch.setattr(facets, "NEWEST", 2)
+    monkeypatch.setattr(facets, "SCAN_LIMIT", 2)
     now = timezone.now()
     for hours, build in ((3, "old"), (2, "new"), (1, "new")):
         create_letter(generation=build, dead_lettered_at=now - timedelta(hours=hours))
@@ -181,7 +181,7 @@ def test_a_text_is_looked_for_on_all_pages(page):
 
 
 def test_by_number_only_the_types_that_died_last_are_put_in_order_and_that_is_said(page, monkeypatch):
-    monkeypatch.setattr(facets, "RANKED", 2)
+    monkeypatch.setattr(facets, "MAX_RANKED_VALUES", 2)
     many_values(4)
 
     content = page.get("/groups/", {"by": "type", "sort": "total"}).content.decode()
@@ -191,7 +191,7 @@ def test_by_number_only_the_types_that_died_last_are_put_in_order_and_that_is_sa
 
 
 def test_of_more_subjects_than_are_put_in_order_it_is_said_how_many(page, monkeypatch):
-    monkeypatch.setattr(facets, "SUBJECTS", 2)
+    monkeypatch.setattr(facets, "MAX_SUBJECTS", 2)
     many_values(4)
 
     assert "Of the 2 with most open letters." in page.get("/groups/", {"by": "subject"}).content.decode()

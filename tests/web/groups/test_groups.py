@@ -137,9 +137,9 @@ def test_one_group_shows_sample_counts_letters_subjects_builds_and_audit(page, o
 
     response = page.get(get_url("group_detail", group))
     content = response.content.decode()
-    counts = response.context["numbers"].counts
-    assert counts.all.by_status == {0: 1, 2: 1}
-    assert [source.source for source in counts.sources] == ["wh_inbox", "wh_outbox"]
+    counts = response.context["counts"]
+    assert counts.by_status == {0: 1, 2: 1}
+    assert list(counts.by_source) == ["wh_inbox", "wh_outbox"]
     assert "/srv/shop/pay.py" in content
     assert [(subject.id, subject.n) for subject in response.context["newest"].subjects] == [("7", 2), ("1", 1)]
     assert len(response.context["shown"]) == 2
@@ -156,7 +156,7 @@ def test_a_trend_counts_every_death_once(page, asked, bars):
     create_letter(dead_lettered_at=timezone.now())
     rollup.roll_up()
 
-    chart = page.get(get_url("group_detail", get_letter_group(letter)), asked).context["numbers"].trend
+    chart = page.get(get_url("group_detail", get_letter_group(letter)), asked).context["trend"]
     assert (len(chart.bars), chart.total) == (bars, 2)
 
 
@@ -201,7 +201,7 @@ def test_a_group_of_several_fingerprints_lists_their_letters_in_one_order(page):
     shown = [row.letter.pk for row in [*first.rows, *rest.rows]]
     assert shown == [letter.pk for letter in letters]
     assert response.context["counted"].value.n == 60
-    assert page.get(get_url("group_detail", one)).context["numbers"].counts.all.total == 60
+    assert page.get(get_url("group_detail", one)).context["counts"].total == 60
 
 
 HOSTILE = ("<img src=x onerror=alert(1)>", "</textarea></title><script>alert(1)</script>", "javascript:alert(1)//\"'")

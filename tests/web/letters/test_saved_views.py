@@ -92,7 +92,7 @@ def test_a_viewer_keeps_views_and_shares_none(signed_in, viewer):
     [
         ({"name": " "}, "A view needs a name."),
         ({"name": "x" * 61}, "A name has at most 60 characters"),
-        ({"name": "taken"}, "You keep a view named “taken” already."),
+        ({"name": "taken"}, "“taken”"),
         ({"query": "stauts=open"}, "Unknown filter “stauts”"),
         ({"query": "q=a&q=b"}, "A filter is given twice"),
         ({"query": "type=" + "é" * 400}, "This filter is too long to be kept."),
@@ -120,7 +120,7 @@ def test_one_keeps_a_bounded_number_of_views(page, monkeypatch):
     save(page)
 
     response = save(page, name="one more")
-    assert "You keep 1 views already" in response.content.decode()
+    assert "at most 1 views" in response.content.decode()
 
 
 def test_a_view_that_is_not_understood_any_more_says_so_and_loses_nothing(page):

@@ -6,7 +6,6 @@ import pytest
 
 from deadletters.groups import rollup
 from deadletters.models import Generation
-from deadletters.reports import autocomplete
 from tests.support.factories import create_letter
 from tests.support.html import HTMX
 
@@ -80,7 +79,7 @@ def test_whatever_is_typed_is_answered(page, text):
 
 
 def test_values_come_out_of_samples_by_indexes(page, django_assert_max_num_queries):
-    for key in autocomplete._READS:
+    for key in ("type", "owner", "generation", "destination", "perspective", "source", "subject"):
         with django_assert_max_num_queries(12):
             suggested(page, f"{key}:")
 

@@ -15,8 +15,7 @@ from django.utils import timezone
 
 from deadletters.core.exceptions import StaleChange
 from deadletters.models import DeadLetter, Note, OperatorAction
-from deadletters.reports import export_letters
-from deadletters.reports import export_queries as reads
+from deadletters.reports import export_letters, export_queries
 from tests.support.factories import NOON, create_letter, create_user
 
 pytestmark = pytest.mark.django_db
@@ -66,7 +65,7 @@ def test_a_list_holds_what_the_filter_names_newest_first_and_says_so(page):
     assert [letter["dead_letter_id"] for letter in letters] == [str(letter.pk) for letter in reversed(kept)]
     assert (head["filter"], head["letters"]) == ("Dead letters type shop.Pay", 3)
     assert end["letters"] == 3
-    assert end["said"].startswith("Dead letters type shop.Pay: 3 letters as of ")
+    assert end["summary"].startswith("Dead letters type shop.Pay: 3 letters as of ")
     rows, last = table(page, type="shop.Pay")
     assert [row["dead_letter_id"] for row in rows] == [str(letter.pk) for letter in reversed(kept)]
     assert last[0].startswith("# Dead letters type shop.Pay: 3 letters as of ")
@@ -175,7 +174,7 @@ def test_exact_bytes_come_in_pieces_and_whole(lead, monkeypatch):
     raw = bytes(range(256)) * 40
     letter = create_letter()
     DeadLetter.objects.filter(pk=letter.pk).update(envelope_raw=raw)
-    monkeypatch.setattr(reads, "PIECE_BYTES", 1_000)
+    monkeypatch.setattr(export_queries, "DOWNLOAD_CHUNK_BYTES", 1_000)
 
     response = download(lead, letter)
     assert response["Content-Type"] == "application/octet-stream"
@@ -186,13 +185,13 @@ def test_exact_bytes_come_in_pieces_and_whole(lead, monkeypatch):
 def test_a_download_breaks_off_when_the_letter_is_changed_meanwhile(lead, monkeypatch):
     letter = create_letter()
     DeadLetter.objects.filter(pk=letter.pk).update(envelope_raw=b"x" * 10)
-    monkeypatch.setattr(reads, "PIECE_BYTES", 4)
+    monkeypatch.setattr(export_queries, "DOWNLOAD_CHUNK_BYTES", 4)
 
-    pieces = reads.payload_of(letter.pk).pieces()
-    next(pieces)
+    iter_bytes = export_queries.get_stored_payload(letter.pk).iter_bytes()
+    next(iter_bytes)
     DeadLetter.objects.filter(pk=letter.pk).update(row_version=9)
     with pytest.raises(StaleChange):
-        list(pieces)
+        list(iter_bytes)
 
 
 def test_numbers_keep_all_their_digits(page):
@@ -244,15 +243,15 @@ def test_a_list_is_capped_and_its_last_line_says_so(page, monkeypatch):
 
     _, letters, end = json_lines(page)
     assert [letter["dead_letter_id"] for letter in letters] == [str(letter.pk) for letter in reversed(newest)]
-    assert "Cut: an export holds the newest 3 and there are more" in end["said"]
+    assert "Truncated" in end["summary"]
     rows, last = table(page)
     assert len(rows) == 3
     assert "Cut: an export holds the newest 3" in last[0]
 
 
 def test_chunks_hold_each_letter_once_whatever_their_times(page, monkeypatch):
-    monkeypatch.setattr(reads, "PAGE", 3)
-    monkeypatch.setattr(reads, "CHUNK", 2)
+    monkeypatch.setattr(export_queries, "PAGE_SIZE", 3)
+    monkeypatch.setattr(export_queries, "CHUNK_SIZE", 2)
     letters = [create_letter(dead_lettered_at=NOON + timedelta(microseconds=n // 4)) for n in range(10)]
 
     _, exported, end = json_lines(page)
@@ -261,19 +260,19 @@ def test_chunks_hold_each_letter_once_whatever_their_times(page, monkeypatch):
 
 
 def test_a_letter_that_dies_while_the_export_runs_is_not_in_it(operator, monkeypatch):
-    monkeypatch.setattr(reads, "PAGE", 1)
+    monkeypatch.setattr(export_queries, "PAGE_SIZE", 1)
     old = [create_letter() for _ in range(3)]
     export = export_letters.export_letters(
         filters=export_letters.LetterFilter(),
-        form=export_letters.ExportFormat.JSON_LINES,
+        file_format=export_letters.ExportFormat.JSON_LINES,
         user=operator,
         now=timezone.now(),
     )
 
     create_letter(dead_lettered_at=timezone.now() + timedelta(seconds=1))
-    lines = [next(export.lines), next(export.lines)]
+    lines = [next(export), next(export)]
     create_letter(dead_lettered_at=timezone.now() + timedelta(seconds=1))
-    lines += export.lines
+    lines += export
     assert [json.loads(line)["dead_letter_id"] for line in lines[1:-1]] == [str(letter.pk) for letter in reversed(old)]
     assert json.loads(lines[-1])["end"]["letters"] == 3
 
@@ -282,14 +281,14 @@ def test_reading_a_list_costs_the_same_statements_for_many_letters_and_no_heavy_
     def statements():
         export = export_letters.export_letters(
             filters=export_letters.LetterFilter(),
-            form=export_letters.ExportFormat.CSV,
+            file_format=export_letters.ExportFormat.CSV,
             user=operator,
             now=timezone.now(),
         )
         with CaptureQueriesContext(
             connection,
         ) as queries:
-            list(export.lines)
+            list(export)
         return [query["sql"] for query in queries]
 
     create_letter()
@@ -307,7 +306,7 @@ def test_a_large_payload_is_left_out_of_a_list_and_cut_in_a_letter_and_both_say_
     DeadLetter.objects.filter(pk=letter.pk).update(envelope_bytes=export_letters.MAX_PAYLOAD + 11)
 
     (listed,), whole = json_lines(page)[1], one(page, letter)
-    assert (listed["payload"], "payload_left_out" in listed) == (None, True)
+    assert (listed["payload"], "payload_omitted" in listed) == (None, True)
     assert whole["payload"]["$deadletters"].startswith("truncated: 2,09")
     assert len(json.dumps(whole)) < 20_000
 
@@ -351,7 +350,7 @@ def test_one_letter_holds_all_that_belongs_to_it(page):
     whole = one(page, letter)
     assert whole["error"] == "Declined: no\nTraceback"
     assert whole["subjects"] == [{"type": "order", "id": "42"}]
-    assert [death["number"] for death in whole["deaths"]] == [2, 1]
+    assert [death["number"] for death in whole["occurrences"]] == [2, 1]
     assert whole["notes"][0]["text"] == "look at this"
     assert whole["metadata"] == {"headers": {"trace": "t1"}}
     assert whole["payload"] == {"order_id": "42"}

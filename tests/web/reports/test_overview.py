@@ -73,9 +73,9 @@ def test_the_matrix_counts_what_is_as_old_as_its_column_and_no_older(page, at_no
     a_bit_of_everything(at_noon)
 
     matrix = get_section_value(page, "matrix")
-    of_reason = {line.reason: list(line.numbers) for line in matrix.lines}
+    of_reason = {line.reason: list(line.counts) for line in matrix.rows}
     assert of_reason[4] == [2, 5, 8, 11, 14, 15]
-    assert matrix.all.numbers[-1] == 15 + 1 + 1 + 1
+    assert matrix.all.counts[-1] == 15 + 1 + 1 + 1
 
 
 def test_a_number_ends_where_counting_does(page, at_noon, monkeypatch):
@@ -95,7 +95,7 @@ def test_a_reason_that_nobody_named_is_a_line_that_leads_to_its_letters(page, nu
     create_letter(failure_reason=number)
 
     assert page.get(OVERVIEW).status_code == 200
-    assert [line.reason for line in get_section_value(page, "matrix").lines] == [number]
+    assert [line.reason for line in get_section_value(page, "matrix").rows] == [number]
     assert len(page.get(f"/letters/?reason={number}").context["page"].rows) == 1
 
 
@@ -105,8 +105,8 @@ def test_more_reasons_than_are_shown_are_in_the_sum_and_said(page, monkeypatch):
         create_letter(failure_reason=reason)
 
     response = get_section(page, "matrix")
-    assert len(response.context["part"]["value"].lines) == 3
-    assert response.context["part"]["value"].all.numbers[-1] == 5
+    assert len(response.context["part"]["value"].rows) == 3
+    assert response.context["part"]["value"].all.counts[-1] == 5
     assert "There are more reasons" in response.content.decode()
 
 
@@ -123,8 +123,8 @@ def test_nothing_open_is_green_and_says_since_when(page):
     rollup.roll_up()
     response = page.get(OVERVIEW)
     sources = response.context["parts"]["sources"]["value"]
-    assert sources.is_quiet
-    assert closed <= sources.quiet_since <= timezone.now()
+    assert sources.is_clear
+    assert closed <= sources.clear_since <= timezone.now()
     assert "The last open letter was closed" in response.content.decode()
 
 
@@ -132,13 +132,13 @@ def test_what_opens_and_closes_between_two_folds_moves_since_when_nothing_is_ope
     letter = create_letter()
     DeadLetter.objects.update(recovery_status=2)
     rollup.roll_up()
-    queries_since = queries.get_source_summary().quiet_since
+    queries_since = queries.get_source_summary().clear_since
 
     DeadLetter.objects.filter(pk=letter.pk).update(recovery_status=0)
     DeadLetter.objects.filter(pk=letter.pk).update(recovery_status=2)
-    assert queries.get_source_summary().quiet_since > queries_since, "not folded yet"
+    assert queries.get_source_summary().clear_since > queries_since, "not folded yet"
     rollup.roll_up()
-    assert queries.get_source_summary().quiet_since > queries_since
+    assert queries.get_source_summary().clear_since > queries_since
 
 
 def test_the_top_groups_are_those_with_most_open_letters_with_their_trend(page):

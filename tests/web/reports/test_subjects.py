@@ -100,8 +100,8 @@ def test_of_a_subject_of_many_letters_the_pages_are_the_same_whatever_way_they_a
         return [row.letter.pk for row in [*first.rows, *rest.rows]]
 
     by_key = shown()
-    monkeypatch.setattr(queries, "MANY", 1)
-    monkeypatch.setattr(queries, "WALKED", walked)
+    monkeypatch.setattr(queries, "LARGE_SUBJECT", 1)
+    monkeypatch.setattr(queries, "SCAN_LIMIT", walked)
     assert shown() == by_key
     assert set(by_key) == {letter.pk for letter in made}
 

@@ -1,0 +1,87 @@
+"""Stream records as JSON Lines or CSV."""
+
+import csv
+import io
+import re
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from datetime import UTC, datetime
+from enum import StrEnum
+from typing import Any
+
+from deadletters.parsing.masked_json import RawJSON, dump_json
+from queues.core.text import escape_controls
+
+# Depending on its locale, a spreadsheet splits cells at semicolons or tabs. It then ignores our quoting, so a formula
+# can also start after one of those or after a line break. Some locales accept the full-width operators too.
+# See https://owasp.org/www-community/attacks/CSV_Injection.
+_FORMULA_START = re.compile(r'^(?=[\t\r])|(?:^|(?<=[;\t\r\n]))(?=[ "]*[=+\-@\uff1d\uff0b\uff0d\uff20])')
+
+
+class ExportFormat(StrEnum):
+    """The file format of a list export. The value is the file extension."""
+
+    JSON_LINES = "jsonl"
+    CSV = "csv"
+
+
+def stream_export(
+    chunks: Iterable[Sequence[Mapping[str, Any]]],
+    file_format: ExportFormat,
+    *,
+    noun: str,
+    description: str,
+    started_at: datetime,
+    total: int,
+    limit: int,
+    scan_limit: int | None,
+) -> Iterator[str]:
+    """Yield an export piece by piece. The last line is a summary, so a file without one is incomplete.
+
+    Args:
+        chunks: Batches of masked records. For CSV, all records must have the same keys.
+        file_format: JSON Lines starts with a line of metadata, and CSV with the column names.
+        noun: The plural name of the records.
+        description: The masked description of the filter.
+        started_at: When the export was requested.
+        total: The number of matching records, up to `limit` + 1.
+        limit: The most records that an export contains.
+        scan_limit: The number of records searched, if the search did not cover all of them.
+    """
+    is_csv = file_format is ExportFormat.CSV
+    if not is_csv:
+        yield dump_json({"export": {"filter": description, "started_at": format_time(started_at), noun: total}}) + "\n"
+    count = 0
+    for records in chunks:
+        if is_csv:
+            header = [records[0].keys()] if records and count == 0 else []
+            yield format_csv([*header, *(record.values() for record in records)])
+        else:
+            yield "".join(dump_json(record) + "\n" for record in records)
+        count += len(records)
+
+    summary = f"{description}: {count:,} {noun} as of {started_at.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC."
+    if total > limit:
+        summary += f" Truncated to the newest {limit:,}. Narrow the filter to export the rest."
+    if scan_limit is not None:
+        summary += f" Only the newest {scan_limit:,} were searched."
+    yield format_csv([[f"# {summary}"]]) if is_csv else dump_json({"end": {noun: count, "summary": summary}}) + "\n"
+
+
+def format_csv(rows: Iterable[Iterable[Any]]) -> str:
+    """Return CSV lines in which an apostrophe precedes any text that a spreadsheet could evaluate."""
+    output = io.StringIO()
+    csv.writer(output).writerows(map(_format_cell, row) for row in rows)
+    return output.getvalue()
+
+
+def _format_cell(value: Any) -> Any:
+    if isinstance(value, RawJSON):
+        value = value.text
+    elif isinstance(value, list):
+        value = "\n".join(value)
+    return _FORMULA_START.sub("'", escape_controls(value)) if isinstance(value, str) else value
+
+
+def format_time(timestamp: datetime | None) -> str | None:
+    """Return an optional timestamp in ISO 8601 format, in UTC."""
+    return None if timestamp is None else timestamp.astimezone(UTC).isoformat()
