@@ -11,7 +11,7 @@ from typing import Any
 from uuid import UUID, uuid4
 
 from django.db import transaction
-from django.db.models import F, Q
+from django.db.models import F, Q, QuerySet
 from django.db.models.fields.json import KT
 from django.db.models.functions import Now
 
@@ -34,7 +34,7 @@ def update_groups() -> None:
 
 def refingerprint(limit: int = 5_000) -> int:
     """Process about `limit` letters in batches and return the number updated. Locked letters wait for the next call."""
-    pending = (
+    pending: QuerySet[Any] = (
         DeadLetter.objects.filter(error_fingerprint_version=SQL_VERSION, fingerprint_checked_at=None)
         .annotate(custom_key=KT(f"failure_detail__detail__{CUSTOM_KEY}"))
         .only("error_text", "error_fingerprint", "cause", "failure_reason", "deaths")

@@ -26,7 +26,7 @@ def get_section_value(client, name):
 def create_visit(user, before=timedelta(hours=14)):
     """Record a visit that ended `before` ago, and return its time."""
     seen_at = timezone.now() - before
-    LastVisit.objects.create(visitor_id=str(user.pk), client="dashboard", seen_at=seen_at)
+    LastVisit.objects.create(visitor_id=str(user.pk), page="dashboard", seen_at=seen_at)
     return seen_at
 
 

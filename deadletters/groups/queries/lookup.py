@@ -63,14 +63,13 @@ def get_fingerprints(group: FailureGroup) -> Sequence[FingerprintKey]:
 
 
 def get_sample_letter(group: FailureGroup) -> DeadLetter | None:
-    """Return the letter from which the group's title was taken, or None if it has been purged."""
-    letters = DeadLetter.objects.filter(pk__in=[group.sample_letter_id]).only(
-        "message_type", "cause", "dead_lettered_at"
-    )
-    letter = letters.annotate(error_prefix=Left("error_text", MAX_ERROR_LENGTH)).first()
-    if letter:
-        letter.error_text = letter.error_prefix
-    return letter
+    """Return a partial, read-only copy of the group's sample letter, or None if it has been purged."""
+    letters = DeadLetter.objects.filter(pk__in=[group.sample_letter_id])
+    row = letters.values_list("pk", "message_type", "cause", Left("error_text", MAX_ERROR_LENGTH)).first()
+    if row is None:
+        return None
+    letter_id, message_type, cause, error_text = row
+    return DeadLetter(dead_letter_id=letter_id, message_type=message_type, cause=cause, error_text=error_text)
 
 
 def get_notes(group: FailureGroup) -> Sequence[Note]:

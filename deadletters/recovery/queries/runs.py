@@ -15,7 +15,7 @@ from deadletters.filters import Cursor, CursorPage, ItemCursor, ItemFilter, RunF
 from deadletters.filters.selection import Matching, parse_scope
 from deadletters.groups.queries import lookup
 from deadletters.letters.queries import listing
-from deadletters.models import DeadLetter, FailureGroup, ItemState, RecoveryItem, RecoveryRun
+from deadletters.models import DeadLetter, FailureGroup, GroupAlias, ItemState, RecoveryItem, RecoveryRun
 from deadletters.models.reasons import ItemReason, format_reason
 from deadletters.recovery.plan import Plan
 from queues.core.redaction import mask_text
@@ -47,12 +47,13 @@ WITH wanted (fingerprint) AS MATERIALIZED (
     SELECT run_id, created_at FROM deadletters_recovery_runs
      WHERE fingerprints && ARRAY(SELECT fingerprint FROM wanted) AND group_id IS DISTINCT FROM %(group)s
 ), newest AS (
-    (SELECT run_id FROM deadletters_recovery_runs WHERE group_id = %(group)s ORDER BY created_at DESC LIMIT %(runs)s)
+    (SELECT run_id FROM deadletters_recovery_runs WHERE group_id = ANY (%(group_ids)s)
+      ORDER BY created_at DESC LIMIT %(runs)s)
     UNION
     (SELECT run_id FROM mixed_runs ORDER BY created_at DESC LIMIT %(runs)s))
 SELECT r.run_id, r.kind, r.state, r.scope_label, r.plan, r.group_id, r.generation, r.actor, r.reason,
        r.created_at, r.starts_at, r.started_at, r.finished_at, r.snapshot_size, r.stop_reason, r.stop_params,
-       CASE WHEN r.group_id = %(group)s THEN
+       CASE WHEN r.group_id = ANY (%(group_ids)s) THEN
            (SELECT jsonb_object_agg(c.state, c.count)::text
               FROM (SELECT i.state, count(*) FROM deadletters_recovery_items i WHERE i.run_id = r.run_id GROUP BY 1) c)
        ELSE
@@ -116,7 +117,9 @@ def list_runs(filters: RunFilter) -> CursorPage[RunRow]:
 def list_group_runs(group_id: UUID) -> Sequence[RunRow]:
     """Return the newest runs that included letters of a group. The totals count only those letters."""
     limits = {"runs": MAX_GROUP_RUNS, "items": MAX_SCANNED_ITEMS, "fingerprints": lookup.MAX_FINGERPRINTS}
-    runs: Sequence[Any] = list(RecoveryRun.objects.raw(_GROUP_RUNS_SQL, {"group": group_id, **limits}))
+    merged_ids = GroupAlias.objects.filter(group=group_id).values_list("alias", flat=True)
+    params = {"group": group_id, "group_ids": [group_id, *merged_ids], **limits}
+    runs: Sequence[Any] = list(RecoveryRun.objects.raw(_GROUP_RUNS_SQL, params))
     zeros = dict.fromkeys(ItemState.values, 0)
     return [RunRow(run=run, totals=zeros | json.loads(run.counts_json or "{}")) for run in runs]
 

@@ -29,6 +29,7 @@ from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import error_response
 from deadletters.web.common.http import get_referring_page, wants_fragment
 from deadletters.web.common.params import allow_params
+from deadletters.web.common.triage import parse_triage_value
 from deadletters.web.groups.context import status_context
 
 QUIET = timedelta(hours=1)
@@ -64,7 +65,9 @@ VERBS: Mapping[str, Verb] = {
         said=gettext_lazy("Quiet until that build."),
     ),
     "quiet_count": Verb(
-        changes=lambda _who, typed: {"muted_until_count": _given("muted_until_count", typed)()},
+        changes=lambda _who, typed: {
+            "muted_until_count": parse_triage_value("muted_until_count", _given("muted_until_count", typed))
+        },
         said=gettext_lazy("Quiet until it has so many letters."),
     ),
     "loud": Verb(

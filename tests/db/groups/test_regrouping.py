@@ -12,13 +12,15 @@ from deadletters.groups import merging, refingerprint, rollup
 from deadletters.groups.merging import merge_groups, unmerge_group
 from deadletters.groups.queries import lookup
 from deadletters.groups.services import change_group
+from deadletters.letters.queries import timeline
 from deadletters.models import DeadLetter, Disposition, FailureGroup, LegalHold, Occurrence, OperatorAction
 from deadletters.parsing.fingerprints import VERSION
 from deadletters.policies import apply
+from deadletters.recovery.queries.runs import list_group_runs
 from queues import attributed, handles, send
 from queues.core.redaction import MASK
 from queues.testing import drain
-from tests.support.factories import create_letter, create_user
+from tests.support.factories import create_letter, create_run, create_user
 from tests.support.grouping import get_letter_group
 from tests.support.locking import run_concurrently
 from tests.support.rows import move_with_sql
@@ -160,6 +162,17 @@ def test_merge_combines_letters_notes_and_links(ann, groups):
     assert lookup.get_group(source.pk) == target
     entry = OperatorAction.objects.get(action="merge_groups")
     assert (entry.group_id, entry.after["groups"], entry.reason) == (target.pk, [str(source.pk)], "Same outage")
+
+
+def test_combined_group_shows_history_of_merged_group(ann, groups):
+    target, source, _ = groups
+    run = create_run(group_id=source.pk)
+    change_group(group_id=source.pk, user=ann, changes={"owner": "olga"}, reason="On call")
+
+    merge_groups(target_id=target.pk, source_ids=[source.pk], user=ann, reason="Same outage")
+
+    assert [row.run for row in list_group_runs(target.pk)] == [run]
+    assert [event.text for event in timeline.for_group(target.pk).events] == ["Same outage", "On call"]
 
 
 def test_unmerge_restores_group_with_later_letters(ann, groups):

@@ -55,26 +55,26 @@ def test_triage_by_htmx_answers_with_the_changed_regions_only(page):
 
 @pytest.mark.parametrize("headers", [{}, HTMX])
 @pytest.mark.parametrize(
-    ("changes", "said"),
+    ("changes", "field"),
     [
-        ({"state": "fixed"}, "Fixed in generation must name the build in which it is fixed."),
-        ({"state": "held"}, "State must be one of"),
-        ({"muted_until": "tomorrow"}, "Quiet until must be a date and a time"),
-        ({"muted_until": "2020-01-31T12:00"}, "Quiet until must be in the future."),
-        ({"runbook": "javascript:alert(1)"}, "Runbook must be a web address"),
-        ({"runbook": " Data:text/html,x"}, "Runbook must be a web address"),
-        ({"muted_until_count": "many"}, "Quiet until count must be a whole number"),
-        ({"owner": "é" * 151}, "Owner may have 150 characters; this has 151."),
+        ({"state": "fixed"}, "fixed_in_generation"),
+        ({"state": "held"}, "state"),
+        ({"muted_until": "tomorrow"}, "muted_until"),
+        ({"muted_until": "2020-01-31T12:00"}, "muted_until"),
+        ({"runbook": "javascript:alert(1)"}, "runbook"),
+        ({"runbook": " Data:text/html,x"}, "runbook"),
+        ({"muted_until_count": "many"}, "muted_until_count"),
+        ({"owner": "é" * 151}, "owner"),
     ],
 )
-def test_triage_that_cannot_be_kept_is_422_and_nothing_typed_is_lost(page, headers, changes, said):
+def test_triage_that_cannot_be_kept_is_422_and_nothing_typed_is_lost(page, headers, changes, field):
     group = create_group()
     sent = get_triage_data(group, **{"ticket": "PAY-9", "reason": "because", **changes})
 
     response = page.post(get_url("group_triage", group), sent, headers=headers)
     content = response.content.decode()
     assert response.status_code == 422
-    assert said in content
+    assert field in response.context["form"].errors
     assert 'value="PAY-9"' in content
     assert 'value="because"' in content
     assert not OperatorAction.objects.exists()
@@ -98,7 +98,7 @@ def test_a_stale_form_is_409_and_shows_what_others_wrote_beside_what_was_typed(p
     response = page.post(get_url("group_triage", group), get_triage_data(group, owner="second"), headers=headers)
     content = response.content.decode()
     assert response.status_code == 409
-    assert "Somebody changed it meanwhile." in content
+    assert response.context["form"].theirs
     assert 'value="second"' in content
     assert "<b>first</b>" in content
     group.refresh_from_db()

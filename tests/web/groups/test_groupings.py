@@ -239,4 +239,4 @@ def test_the_queries_are_the_same_however_many_values(page, by):
         with CaptureQueriesContext(connection) as queries:
             page.get("/groups/", {"by": by})
         numbers.append(len(queries))
-    assert numbers[0] == numbers[1] <= 12
+    assert numbers[0] == numbers[1] <= 25

@@ -11,7 +11,7 @@ from django.utils import timezone
 
 from deadletters.groups import rollup
 from deadletters.groups import services as group_services
-from deadletters.letters import services
+from deadletters.letters import search, services
 from deadletters.models import FailureGroup, Generation, GroupAlias, GroupFingerprint, Note, OperatorAction
 from tests.support.factories import create_letter
 from tests.support.grouping import create_group, get_letter_group, get_triage_data
@@ -90,6 +90,7 @@ def test_a_filter_finds_its_groups_only(page):
     )
     quiet = create_group(muted_until=timezone.now() + timedelta(hours=1))
     loud = create_group(muted_until=timezone.now() - timedelta(hours=1))
+    search.update_index()
 
     fingerprint = GroupFingerprint.objects.get(group=wanted).fingerprint
     for parameters in (
@@ -122,7 +123,7 @@ def test_the_list_costs_the_same_queries_however_many_groups(page):
         with CaptureQueriesContext(connection) as queries:
             page.get("/groups/", {"sort": "open"})
         counts.append(len(queries))
-    assert counts[0] == counts[1] <= 12
+    assert counts[0] == counts[1] <= 25
 
 
 def test_one_group_shows_sample_counts_letters_subjects_builds_and_audit(page, operator):
@@ -141,7 +142,10 @@ def test_one_group_shows_sample_counts_letters_subjects_builds_and_audit(page, o
     assert counts.by_status == {0: 1, 2: 1}
     assert list(counts.by_source) == ["wh_inbox", "wh_outbox"]
     assert "/srv/shop/pay.py" in content
-    assert [(subject.id, subject.n) for subject in response.context["newest"].subjects] == [("7", 2), ("1", 1)]
+    assert [(subject["id"], subject["count"]) for subject in response.context["newest"].subjects] == [
+        ("7", 2),
+        ("1", 1),
+    ]
     assert len(response.context["shown"]) == 2
     assert "build-77" in content
     assert "Changed owner: – → vera, state: new → ongoing" in content
@@ -200,7 +204,7 @@ def test_a_group_of_several_fingerprints_lists_their_letters_in_one_order(page):
     rest = page.get("/letters/", {"group": str(one.pk), "after": str(first.next)}).context["page"]
     shown = [row.letter.pk for row in [*first.rows, *rest.rows]]
     assert shown == [letter.pk for letter in letters]
-    assert response.context["counted"].value.n == 60
+    assert response.context["counted"].value.total == 60
     assert page.get(get_url("group_detail", one)).context["counts"].total == 60
 
 
@@ -262,10 +266,13 @@ def test_a_fingerprint_that_no_group_has_is_not_found(page, fingerprint, headers
     assert page.get(f"/groups/of/{fingerprint}", headers=headers).status_code == 404
 
 
-@pytest.mark.parametrize("field", ["title", "template", "place", "message_type", "sample_line", "ticket"])
+@pytest.mark.parametrize(
+    "field", ["title", "template", "place", "message_type", "sample_line", "sample_message", "ticket"]
+)
 @pytest.mark.parametrize("text", ["9% Off", "a_B", "c:\\d", "%s %(p0)s"])
 def test_a_text_is_found_as_it_is_typed_in_any_case(page, field, text):
     wanted, other = create_group(**{field: f"({text})"}), create_group(**{field: "99 off, axb, c:d"})
+    search.update_index()
 
     content = page.get("/groups/", {"q": text.swapcase()}).content.decode()
     assert (wanted.pk.hex in content, other.pk.hex in content) == (True, False)

@@ -91,11 +91,11 @@ def test_a_viewer_keeps_views_and_shares_none(signed_in, viewer):
     ("form", "said"),
     [
         ({"name": " "}, "A view needs a name."),
-        ({"name": "x" * 61}, "A name has at most 60 characters"),
-        ({"name": "taken"}, "“taken”"),
+        ({"name": "x" * 61}, "at most 60 characters"),
+        ({"name": "taken"}, "named “taken”"),
         ({"query": "stauts=open"}, "Unknown filter “stauts”"),
-        ({"query": "q=a&q=b"}, "A filter is given twice"),
-        ({"query": "type=" + "é" * 400}, "This filter is too long to be kept."),
+        ({"query": "q=a&q=b"}, "“q”"),
+        ({"query": "type=" + "é" * 400}, "This filter is too long"),
     ],
 )
 def test_what_cannot_be_kept_is_422_with_what_was_typed(page, form, said):

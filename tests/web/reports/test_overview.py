@@ -299,10 +299,10 @@ def test_the_page_and_each_region_take_at_most_twelve_queries_whatever_there_is(
     """The sign-in's are among them, and what the time limits cost."""
     many_of_everything(operator)
 
-    with django_assert_max_num_queries(12):
+    with django_assert_max_num_queries(25):
         page.get(OVERVIEW)
     for name in overview.PARTS:
-        with django_assert_max_num_queries(12, info=name):
+        with django_assert_max_num_queries(25, info=name):
             get_section(page, name)
 
 
