@@ -32,7 +32,7 @@ from deadletters.web.common.http import wants_fragment
 from deadletters.web.common.params import allow_params, check_timestamp
 from deadletters.web.common.triage import get_triage_form
 
-NOTES, TIMELINE = "_notes.html", "_timeline.html"
+NOTES, TIMELINE = "components/notes.html", "components/timeline.html"
 WHOLE = "detail.html"
 MAX_FILTERS = 50
 IN, BEFORE = "in", "before"

@@ -44,12 +44,12 @@ def test_permission_denial_is_logged_without_traceback(signed_in, viewer, caplog
 
 def test_htmx_login_redirect_returns_to_current_page(client):
     letter = create_letter()
-    url = f"http://testserver{get_url('letter', letter)}?x=1"
+    url = f"http://testserver{get_url('letter_detail', letter)}?x=1"
 
     response = client.get(get_url("letter_status", letter), headers={**HTMX, "HX-Current-URL": url})
     assert response.status_code == 200
     assert response.content == b""
-    assert response.headers["HX-Redirect"] == f"{reverse('login')}?next={get_url('letter', letter)}%3Fx%3D1"
+    assert response.headers["HX-Redirect"] == f"{reverse('login')}?next={get_url('letter_detail', letter)}%3Fx%3D1"
 
 
 def test_login_redirect_ignores_external_url(client):
@@ -63,9 +63,9 @@ def test_action_login_redirect_returns_to_referring_page(client):
     letter = create_letter()
 
     response = client.post(
-        get_url("letter_recover", letter), headers={"Referer": f"http://testserver{get_url('letter', letter)}"}
+        get_url("letter_recover", letter), headers={"Referer": f"http://testserver{get_url('letter_detail', letter)}"}
     )
-    assert response.headers["Location"] == f"{reverse('login')}?next={get_url('letter', letter)}"
+    assert response.headers["Location"] == f"{reverse('login')}?next={get_url('letter_detail', letter)}"
     assert client.get(get_url("letter_recover", letter)).headers["Location"] == f"{reverse('login')}?next=/"
 
 

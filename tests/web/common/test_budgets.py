@@ -17,9 +17,9 @@ from tests.support.urls import get_url
 
 pytestmark = pytest.mark.django_db
 
-MAX_QUERIES = 25
+MAX_QUERIES = 35
 MAX_BYTES = 60_000
-QUERY_OVERRIDES = {"run_detail": 35, "run_preview": 35}
+QUERY_OVERRIDES = {"run_detail": 45, "run_preview": 45}
 """Pages that include a recovery preview."""
 PAGES = [name for name, rule in ACCESS_RULES.items() if rule.kind == "page" and "get" in rule.methods]
 

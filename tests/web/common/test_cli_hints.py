@@ -8,6 +8,7 @@ from django.utils import timezone
 
 from deadletters.filters import LetterFilter
 from deadletters.groups import rollup
+from deadletters.letters import search
 from deadletters.models import DeadLetter, FailureGroup, Note, RecoveryRun, RecoveryStatus
 from deadletters.web.common.cli_hints import build_command
 from tests.support.factories import create_letter, create_user
@@ -104,6 +105,7 @@ def test_list_commands_quote_special_characters(page):
         for _ in "ab"
     ]
     create_letter()
+    search.update_index()
     url = f"{reverse('deadletters:letter_list')}?{LetterFilter(**SPECIAL_FILTERS).query()}"
     commands = get_commands(page, url)
 

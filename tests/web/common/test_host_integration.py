@@ -94,6 +94,7 @@ def test_check_warns_about_missing_middleware(settings):
 
 HOST = {
     "ROOT_URLCONF": "tests.support.host_urls",
+    "CSRF_FAILURE_VIEW": "django.views.csrf.csrf_failure",
     "LOGIN_URL": "/elsewhere/",
     "MIDDLEWARE": [
         "django.contrib.sessions.middleware.SessionMiddleware",

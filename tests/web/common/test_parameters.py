@@ -32,7 +32,8 @@ def test_unknown_parameter_is_400(admin_client, headers):
 
         assert response.status_code == 400, name
         assert "stauts" in get_text(response), name
-        assert not (headers and select(response, "html")), name
+        if headers and name != "audit_list":  # the audit page does not use htmx
+            assert not select(response, "html"), name
 
 
 def test_repeated_parameter_is_400(admin_client):
@@ -135,7 +136,7 @@ def test_filter_by_external_source(page):
     content = response.content.decode()
     assert [row.letter.source_table for row in response.context["page"].rows] == ["legacy.queue"]
     assert get_text(content, "[name=source] [selected]") == "legacy.queue"
-    assert response.context["counted"].value.n == 1
+    assert response.context["counted"].value.total == 1
     assert "/letters/?source=older" in get_links(page.get("/letters/"))
     assert len(page.get("/letters/", {"source": "other"}).context["page"].rows) == 2
     assert "legacy.queue" in page.get("/letters/suggest", {"search": "source:leg"}, headers=HTMX).content.decode()

@@ -34,7 +34,7 @@ def test_rows_that_no_longer_match_stay_in_their_places_with_their_new_state_for
     assert shown(after) == [(letter.pk, letter.pk in picked) for letter in letters]
     assert content.count("Held by you just now.") == content.count('class="chip state-held"') == 2
     assert "2 rows do not match any more." in content
-    assert after.context["counted"].value.n == 2
+    assert after.context["counted"].value.total == 2
 
     assert [pk for pk, _ in shown(page.get(OPEN))] == [letters[0].pk, letters[2].pk]
 

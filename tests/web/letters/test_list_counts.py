@@ -50,7 +50,7 @@ def test_a_capped_count_is_counted_to_the_end_when_asked_for(page, monkeypatch):
     assert "10,000+" not in fragment
     assert "<tr" not in fragment
     whole = page.get("/letters/count", {"reason": "unknown"})
-    assert whole.context["counted"].value.n == 4
+    assert whole.context["counted"].value.total == 4
     assert len(whole.context["page"].rows) == 4
     assert page.get("/letters/count", {"reason": "nope"}).status_code == 400
 
@@ -63,7 +63,7 @@ def test_a_count_that_takes_too_long_takes_no_row_with_it(page, monkeypatch):
         with connection.cursor() as cursor:
             cursor.execute("SELECT pg_sleep(20)")
 
-    monkeypatch.setattr(counts, "total", slow)
+    monkeypatch.setattr(counts, "count_letters", slow)
     with override_settings(DEADLETTERS={"SECTION_TIMEOUT_SECONDS": 0.05}):
         content = page.get("/letters/", {"size": "25"}).content.decode()
 

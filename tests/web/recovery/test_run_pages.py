@@ -94,7 +94,7 @@ def test_a_replay_says_that_no_live_worker_runs_its_build_and_forecasts_nothing(
     assert "No live worker runs build winter: its letters wait." in normalized_html(waits)
     assert FORECAST.search(normalized_html(waits)) is None
     reports("winter")
-    live = page.get(f"{get_url('run_live', run)}?seen={waits.context['seen']}", headers=HTMX)
+    live = page.get(f"{get_url('run_status', run)}?seen={waits.context['seen']}", headers=HTMX)
     assert live.status_code == 200
     assert "No live worker" not in normalized_html(live)
     assert FORECAST.search(normalized_html(live))

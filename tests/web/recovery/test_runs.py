@@ -105,7 +105,7 @@ def test_a_run_that_collects_its_letters_says_so_and_asks_again(page):
 def test_a_run_that_has_collected_its_letters_is_loaded_anew(page):
     run = create_run([create_letter()])
 
-    response = page.get(f"{get_url('run_live', run)}?seen=freezing.0.1.0", headers=HTMX)
+    response = page.get(f"{get_url('run_status', run)}?seen=freezing.0.1.0", headers=HTMX)
     assert response.headers["HX-Refresh"] == "true"
 
 
@@ -231,9 +231,9 @@ def test_a_poll_answers_with_nothing_until_something_changed(page):
     response = page.get(get_url("run_detail", run))
     seen = response.context["seen"]
 
-    assert page.get(f"{get_url('run_live', run)}?seen={seen}", headers=HTMX).status_code == 204
+    assert page.get(f"{get_url('run_status', run)}?seen={seen}", headers=HTMX).status_code == 204
     RecoveryItem.objects.update(state=ItemState.SKIPPED, ended_at=NOON)
-    changed = page.get(f"{get_url('run_live', run)}?seen={seen}", headers=HTMX)
+    changed = page.get(f"{get_url('run_status', run)}?seen={seen}", headers=HTMX)
     assert changed.status_code == 200
     assert 'id="timeline"' in normalized_html(changed)
     assert "<html" not in normalized_html(changed)
@@ -244,20 +244,20 @@ def test_the_letters_of_a_run_are_filtered_and_paged_and_lead_to_their_pages(pag
     run = a_run_in_every_state(state=RunState.RUNNING, started_at=NOON)
     failed = RecoveryItem.objects.get(state=ItemState.FAILED_AGAIN)
 
-    content = normalized_html(page.get(f"{get_url('run', run)}?state=failed_again"))
+    content = normalized_html(page.get(f"{get_url('run_detail', run)}?state=failed_again"))
     assert reverse("deadletters:letter_detail", args=[failed.dead_letter_id]) in content
     assert "type.Number0" not in content.partition('id="items"')[2].partition("</section>")[0]
-    fragment = page.get(f"{get_url('run', run)}?state=failed_again&size=25", headers=HTMX)
+    fragment = page.get(f"{get_url('run_detail', run)}?state=failed_again&size=25", headers=HTMX)
     assert fragment.headers["HX-Push-Url"].endswith("?state=failed_again&size=25")
-    assert page.get(f"{get_url('run', run)}?state=gone").status_code == 400
-    assert page.get(f"{get_url('run', run)}?after=x").status_code == 400
+    assert page.get(f"{get_url('run_detail', run)}?state=gone").status_code == 400
+    assert page.get(f"{get_url('run_detail', run)}?after=x").status_code == 400
 
 
 def test_what_the_canary_tried_is_on_the_first_page_of_letters(page):
     letters = [create_letter() for _ in range(26)]
     run = create_run(letters, states=[ItemState.SKIPPED] * 25 + [ItemState.FAILED_AGAIN], state=RunState.STOPPED)
 
-    content = normalized_html(page.get(f"{get_url('run', run)}?size=25"))
+    content = normalized_html(page.get(f"{get_url('run_detail', run)}?size=25"))
     assert reverse("deadletters:letter_detail", args=[letters[-1].pk]) in content
     assert "after=5_23" in content
 
