@@ -4,37 +4,26 @@ from django.utils.text import capfirst
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_noop, ngettext
 
-from deadletters.models import FailureGroup
+from deadletters.models import FailureGroup, GroupState, ItemState, RecoveryOutcome, RunKind, RunState
 from queues.core.redaction import mask_and_truncate, mask_text
 from queues.core.text import escape_controls
 
-_KNOWN = {
-    # States of letters, groups, runs and their items
+_CHOICE_LABELS = {
+    choice.value: choice.label
+    for choices in (GroupState, RunState, RunKind, ItemState, RecoveryOutcome)
+    for choice in choices
+}
+
+# Codes that are not model choices, spelled with spaces. They are listed here so that makemessages finds them.
+_OTHER_CODES = {
+    # Statuses in filters
     gettext_noop("open"),
     gettext_noop("recovering"),
     gettext_noop("held"),
-    gettext_noop("recovered"),
     gettext_noop("given up"),
-    gettext_noop("new"),
-    gettext_noop("ongoing"),
-    gettext_noop("regressed"),
-    gettext_noop("fixed"),
-    gettext_noop("fixed in a build"),
-    gettext_noop("resolved"),
+    gettext_noop("muted"),
     gettext_noop("quiet"),
-    gettext_noop("freezing"),
-    gettext_noop("ready"),
-    gettext_noop("running"),
-    gettext_noop("paused"),
-    gettext_noop("stopped"),
-    gettext_noop("finished"),
-    gettext_noop("waiting"),
-    gettext_noop("sent"),
-    gettext_noop("failed again"),
-    gettext_noop("failed differently"),
-    gettext_noop("skipped"),
-    gettext_noop("no answer"),
-    # Decisions, and why a letter was left alone
+    # Dispositions, and reasons for skipping a letter
     gettext_noop("none"),
     gettext_noop("retry now"),
     gettext_noop("hold"),
@@ -47,21 +36,17 @@ _KNOWN = {
     gettext_noop("conflict"),
     gettext_noop("unsupported"),
     gettext_noop("broken"),
-    gettext_noop("died again"),
     gettext_noop("edited"),
     gettext_noop("decided"),
-    # Choices of filters
+    # Other filter values
     gettext_noop("inbox"),
     gettext_noop("outbox"),
     gettext_noop("perspectives"),
     gettext_noop("broker"),
     gettext_noop("other"),
-    gettext_noop("person"),
-    gettext_noop("schedule"),
-    gettext_noop("replay"),
     gettext_noop("yes"),
     # Causes
-    gettext_noop("budget spent"),
+    gettext_noop("attempts exhausted"),
     gettext_noop("terminal"),
     gettext_noop("delay cap"),
     gettext_noop("worker lost"),
@@ -88,35 +73,9 @@ _KNOWN = {
     gettext_noop("broker dead letter"),
     gettext_noop("poison redelivery loop"),
     gettext_noop("unknown"),
-    # Actions in the audit
-    gettext_noop("recover"),
-    gettext_noop("triage"),
-    gettext_noop("triage many"),
+    # Field names
+    gettext_noop("action"),
     gettext_noop("note"),
-    gettext_noop("edit"),
-    gettext_noop("restore"),
-    gettext_noop("purge"),
-    gettext_noop("reveal"),
-    gettext_noop("export"),
-    gettext_noop("download payload"),
-    gettext_noop("run prepare"),
-    gettext_noop("run start"),
-    gettext_noop("run pause"),
-    gettext_noop("run resume"),
-    gettext_noop("run stop"),
-    gettext_noop("run discard"),
-    gettext_noop("run now"),
-    gettext_noop("stop"),
-    gettext_noop("dead letter"),
-    gettext_noop("pause"),
-    gettext_noop("change pause"),
-    gettext_noop("resume"),
-    gettext_noop("let stream go"),
-    gettext_noop("try destination"),
-    gettext_noop("save view"),
-    gettext_noop("change view"),
-    gettext_noop("remove view"),
-    # Fields of forms and filters
     gettext_noop("decision"),
     gettext_noop("field"),
     gettext_noop("fixed in generation"),
@@ -124,14 +83,13 @@ _KNOWN = {
     gettext_noop("letters"),
     gettext_noop("operator disposition"),
     gettext_noop("payload"),
-    gettext_noop("quiet until"),
-    gettext_noop("quiet until generation"),
-    gettext_noop("quiet until count"),
+    gettext_noop("muted until"),
+    gettext_noop("muted until generation"),
+    gettext_noop("muted until count"),
     gettext_noop("source"),
     gettext_noop("state"),
     gettext_noop("until"),
     gettext_noop("value"),
-    gettext_noop("verb"),
     gettext_noop("what"),
     gettext_noop("reason"),
     gettext_noop("owner"),
@@ -154,7 +112,6 @@ _KNOWN = {
     gettext_noop("disposition"),
     gettext_noop("target"),
     gettext_noop("order"),
-    gettext_noop("order of these"),
     gettext_noop("grouping"),
     gettext_noop("type"),
     gettext_noop("letter"),
@@ -162,13 +119,12 @@ _KNOWN = {
     gettext_noop("run"),
     gettext_noop("message"),
     gettext_noop("stream"),
-    # What else an action notes
+    # Keys in audit entries
     gettext_noop("actions"),
     gettext_noop("attempts"),
     gettext_noop("bytes"),
     gettext_noop("deaths"),
     gettext_noop("destination"),
-    gettext_noop("died at"),
     gettext_noop("filter"),
     gettext_noop("form"),
     gettext_noop("held by"),
@@ -201,9 +157,11 @@ _TIME_UNITS = {
 
 
 def get_label(name: str) -> str:
-    """Return the label for a code such as "lease_expired". Codes from other systems are not translated."""
+    """Return the lower-case label for a code such as "lease_expired". Codes from other systems are not translated."""
+    if name in _CHOICE_LABELS:
+        return str(_CHOICE_LABELS[name]).lower()
     label = name.replace("_", " ")
-    return _(label) if label in _KNOWN else label
+    return _(label) if label in _OTHER_CODES else label
 
 
 def get_title(name: str) -> str:

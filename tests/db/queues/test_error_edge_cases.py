@@ -190,7 +190,7 @@ def test_markup_in_message_type_is_escaped(text):
     assert filter_matches([letter], type=text)
 
 
-@pytest.mark.parametrize("name", ["export_letter", "payload", "jsonl", "csv"])
+@pytest.mark.parametrize("name", ["letter_export", "payload_download", "jsonl", "csv"])
 def test_downloads_are_never_served_as_html(name):
     register_failing_handler(lambda: Terminal(HOSTILE[1]))
     send(roundtrip.TYPE, {HOSTILE[1]: HOSTILE[1]})
@@ -198,7 +198,9 @@ def test_downloads_are_never_served_as_html(name):
 
     url = f"/letters/export.{name}" if name in ("jsonl", "csv") else reverse(f"deadletters:{name}", args=[letter.pk])
     request, data = (
-        (logged_in_client().post, {"reason": HOSTILE[1]}) if name == "payload" else (logged_in_client().get, {})
+        (logged_in_client().post, {"reason": HOSTILE[1]})
+        if name == "payload_download"
+        else (logged_in_client().get, {})
     )
     response = request(url, data, headers={"User-Agent": HOSTILE[1], **HTMX})
     assert not response["Content-Type"].startswith(("text/html", "application/xhtml", "image/svg"))

@@ -267,7 +267,7 @@ def test_any_exception_produces_a_recoverable_letter(build_exception, subject_ty
         assert letter.error_text
         assert letter.error_line
         assert len(letter.error_text) < 50_000
-        for url_name in ("letter_detail", "export_letter"):
+        for url_name in ("letter_detail", "letter_export"):
             assert logged_in_client().get(reverse(f"deadletters:{url_name}", args=[letter.pk])).status_code == 200
         assert fix_and_recover(letter, handler)
 

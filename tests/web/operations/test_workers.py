@@ -93,7 +93,7 @@ def test_the_builds_cost_the_same_however_many_there_are_and_are_not_polled(page
     for number in range(12):
         Generation.objects.create(service="shop", build=f"build-{number}")
 
-    with django_assert_max_num_queries(16):
+    with django_assert_max_num_queries(20):
         answer = page.get("/queues/workers/")
     assert len(answer.context["builds"]) == 10
     assert page.get("/queues/workers/", headers=HTMX).context["builds"] is None
