@@ -1,1 +1,1 @@
-"""The words of the queues: pure values and rules, without ORM, clock or I/O."""
+"""Value types and rules shared by the rest of `queues`. Nothing here accesses the database or the network."""

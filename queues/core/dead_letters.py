@@ -1,4 +1,4 @@
-"""The boundary to whatever keeps dead letters: a drainer calls it inside its own transaction."""
+"""The interface between the queues and the application that stores dead letters."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -16,10 +16,17 @@ ALREADY_APPLIED = "The perspective has already applied this event."
 
 @dataclass(frozen=True, kw_only=True)
 class FailedMessage:
-    """One message to move. `failure` None: no reason was ever recorded, which is not an empty one.
+    """A claimed message that is about to be dead-lettered.
 
-    `last_reported`: the last failure reported by an earlier run, beside a lost worker's. `holds`: its stream waits
-    behind it.
+    Attributes:
+        source: The table that holds the message.
+        source_id: The message's primary key in that table.
+        failure: The error, or None if none was recorded.
+        last_reported: After a worker crash, the error text of the last attempt that reported one.
+        instance_id: The worker that dead-letters the message.
+        generation: That worker's build.
+        lease_token: The message is moved only if it still has this lease.
+        holds: Block the message's stream until the dead letter is resolved.
     """
 
     source: str
@@ -37,9 +44,11 @@ class FailedMessage:
 
 @dataclass(frozen=True, kw_only=True)
 class RecoveryAttempt:
-    """What a recovered message's run came to; `due_in` is set for a delay.
+    """The result of one attempt to handle a message that is being recovered.
 
-    `skip_reason` is set when the message was removed from its queue without calling its handler.
+    Attributes:
+        due_in: The time until the next attempt, if the handler raised `Delay`.
+        skip_reason: Set if the message was removed from its queue without calling its handler.
     """
 
     dead_letter_id: UUID
@@ -50,9 +59,12 @@ class RecoveryAttempt:
 
 @dataclass(frozen=True, kw_only=True)
 class RejectedMessage:
-    """One message of a broker's queue that no inbox can take: its exact bytes, what is shown of them, and why.
+    """A message from a broker that cannot be stored in the inbox.
 
-    `shown` and `metadata` are JSON.
+    Attributes:
+        body: The original bytes.
+        event_data: A placeholder with a preview of the body, as JSON text.
+        metadata: The headers and the stream name, as JSON text.
     """
 
     message_id: UUID
@@ -68,29 +80,29 @@ class RejectedMessage:
 
 
 class DeadLetterStore(Protocol):
-    """Named by the setting DEAD_LETTER_STORE. Every method runs in the caller's transaction."""
+    """The class named by the DEAD_LETTER_STORE setting. Every method runs in the caller's transaction."""
 
     def lock(self, dead_letter_ids: Sequence[UUID]) -> None:
-        """Lock these letters, in order of id: letters come first in the lock order."""
+        """Lock dead letters in id order. To avoid deadlocks, call this before locking messages or streams."""
 
-    def move(self, deaths: Sequence[FailedMessage]) -> Mapping[UUID, UUID]:
-        """Move messages of one source and claim; return source id to letter id of those that were moved."""
+    def move(self, messages: Sequence[FailedMessage]) -> Mapping[UUID, UUID]:
+        """Dead-letter messages that share a source and a lease. Return `{source id: letter id}` for those moved."""
         ...
 
-    def settle(self, settlements: Sequence[RecoveryAttempt]) -> None:
-        """Write the verdicts of recovered messages."""
+    def settle(self, attempts: Sequence[RecoveryAttempt]) -> None:
+        """Update dead letters with the results of their recovery attempts."""
 
     def dead_events(self, perspective: str, stream_id: UUID) -> set[UUID]:
-        """Return the stream's events that died in the perspective and have not been applied since."""
+        """Return the ids of the stream's events that the perspective dead-lettered and has not applied since."""
         ...
 
     def is_dead(self, source: str, source_ids: Sequence[UUID]) -> set[UUID]:
-        """Return which of these messages have a letter that is not recovered."""
+        """Return the subset of `source_ids` that have an unrecovered dead letter."""
         ...
 
     def read(self, dead_letter_id: UUID) -> StoredBody | None:
-        """Return the body of the letter's message as it is kept now; None = there is no such letter (any more)."""
+        """Return a dead letter's current body, including edits, or None if the letter does not exist."""
         ...
 
-    def keep(self, unreceivable: Sequence[RejectedMessage]) -> None:
-        """Keep messages of a broker that never got into a queue of ours; one whose letter there is changes nothing."""
+    def keep(self, messages: Sequence[RejectedMessage]) -> None:
+        """Create dead letters for rejected broker messages, skipping those that already have one."""

@@ -1,4 +1,4 @@
-"""Reactions to deaths: what a handler registered by `on_dead_letter` gets."""
+"""The `DeadLetter` that is passed to `@on_dead_letter` hooks, and the inbox message that carries it."""
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
@@ -18,7 +18,7 @@ MAX_HOOKED_TYPE_LENGTH = MAX_NAME_LENGTH - len(PREFIX)
 
 @dataclass(frozen=True, kw_only=True)
 class StoredBody:
-    """The body that a dead letter keeps of its message, as text and exact bytes; nothing is parsed yet."""
+    """The unparsed payload and metadata of a dead letter."""
 
     event_data: str
     metadata: str
@@ -27,11 +27,18 @@ class StoredBody:
 
 @dataclass(frozen=True, kw_only=True)
 class DeadLetter:
-    """A message that its queue gave up on, as it was at the death that is reacted to.
+    """A snapshot of a dead letter, taken when the message was dead-lettered.
 
-    `failure` None: no reason was recorded, which is not an empty one. `cause` and `reason` are values of Cause and
-    FailureReason, or what another writer made of them. `deaths`: the number of this death, from 1. `meta` is the
-    reaction's own: its attempts and delays.
+    Attributes:
+        source: The table that the message came from, or "broker".
+        cause: Usually a `Cause` value. Programs that dead-letter through SQL may use others.
+        reason: Usually a `FailureReason` value.
+        attempts: The number of attempts made on the original message.
+        deaths: How many times the message has been dead-lettered, including this time.
+        generation: The build that dead-lettered the message.
+        failure: The error, or None if none was recorded.
+        meta: Delivery information about the hook call itself, not the original message.
+        read: Loads the body for `payload` and `headers`.
     """
 
     id: UUID
@@ -51,77 +58,82 @@ class DeadLetter:
     limits: PayloadLimits = field(repr=False, compare=False)
 
     @cached_property
-    def _content(self) -> StoredBody:
+    def _body(self) -> StoredBody:
         return self.read()
 
     @cached_property
     def payload(self) -> Any:
-        """The message's payload, read from the letter on first use; an edit meanwhile shows.
+        """The message's payload. It is loaded on first access, so it includes edits made since the snapshot.
 
-        Raises LetterGone, and PayloadUnreadable where the message died of that.
+        Raises:
+            DeadLetterPurged: The letter no longer exists.
+            PayloadUnreadable: The payload is not valid JSON.
         """
-        content = self._content
-        return decode_payload(content.event_data, content.envelope_raw, limits=self.limits)
+        body = self._body
+        return decode_payload(body.event_data, body.envelope_raw, limits=self.limits)
 
     @cached_property
     def headers(self) -> Mapping[str, str]:
-        """The message's headers, read with its payload. Raises LetterGone."""
-        return read_metadata(self._content.metadata, self.limits.max_depth).get("headers") or {}
+        """The message's headers, loaded together with `payload`."""
+        return read_metadata(self._body.metadata, self.limits.max_depth).get("headers") or {}
 
 
 def get_hook_type(message_type: str) -> str:
-    """Return the type of the messages that tell of deaths of this type."""
+    """Return the type of the inbox messages that trigger the hook for `message_type`."""
     return PREFIX + message_type
 
 
 def parse_hook_message(message: Message, *, read: Callable[[UUID], StoredBody], limits: PayloadLimits) -> DeadLetter:
-    """Read the letter off the message that tells of its death; raises PayloadUnreadable when it tells of none."""
-    told = message.payload
-    if not isinstance(told, dict):
-        raise PayloadUnreadable("it tells of no dead letter")
-    letter_id = _id(told, "dead_letter_id")
+    """Build a `DeadLetter` from a hook message. `read` loads a letter's body by id.
+
+    Raises:
+        PayloadUnreadable: The message does not describe a dead letter.
+    """
+    data = message.payload
+    if not isinstance(data, dict):
+        raise PayloadUnreadable("the payload of a hook message must be an object")
+    letter_id = _require_uuid(data, "dead_letter_id")
     return DeadLetter(
         id=letter_id,
-        source=_text(told, "source"),
-        message_id=_id(told, "message_id"),
-        type=_text(told, "type"),
-        perspective=told.get("perspective"),
-        stream_id=as_uuid(told.get("stream_id")),
-        cause=told.get("cause"),
-        reason=_whole(told, "reason"),
-        attempts=_whole(told, "attempts"),
-        deaths=_whole(told, "deaths"),
-        generation=_text(told, "generation"),
-        failure=_failure(told.get("failure")),
+        source=_require_str(data, "source"),
+        message_id=_require_uuid(data, "message_id"),
+        type=_require_str(data, "type"),
+        perspective=data.get("perspective"),
+        stream_id=as_uuid(data.get("stream_id")),
+        cause=data.get("cause"),
+        reason=_require_int(data, "reason"),
+        attempts=_require_int(data, "attempts"),
+        deaths=_require_int(data, "deaths"),
+        generation=_require_str(data, "generation"),
+        failure=_parse_failure(data.get("failure")),
         meta=message.meta,
         read=lambda: read(letter_id),
         limits=limits,
     )
 
 
-def _id(told: Mapping[str, Any], name: str) -> UUID:
-    found = as_uuid(told.get(name))
-    if found is None:
+def _require_uuid(data: Mapping[str, Any], name: str) -> UUID:
+    value = as_uuid(data.get(name))
+    if value is None:
         raise PayloadUnreadable(f'"{name}" is not a UUID')
-    return found
+    return value
 
 
-def _text(told: Mapping[str, Any], name: str) -> str:
-    if not isinstance(told.get(name), str):
+def _require_str(data: Mapping[str, Any], name: str) -> str:
+    if not isinstance(data.get(name), str):
         raise PayloadUnreadable(f'"{name}" is not text')
-    return safe_str(told[name])
+    return safe_str(data[name])
 
 
-def _whole(told: Mapping[str, Any], name: str) -> int:
-    found = told.get(name)
-    if not isinstance(found, int) or isinstance(found, bool):
-        raise PayloadUnreadable(f'"{name}" is not a whole number')
-    return found
+def _require_int(data: Mapping[str, Any], name: str) -> int:
+    value = data.get(name)
+    if not isinstance(value, int) or isinstance(value, bool):
+        raise PayloadUnreadable(f'"{name}" is not an integer')
+    return value
 
 
-def _failure(told: Any) -> Failure | None:
-    """Return the failure as it was recorded; what is malformed in it is left out."""
-    if not isinstance(told, dict):
+def _parse_failure(data: Any) -> Failure | None:
+    if not isinstance(data, dict):
         return None
-    text = told.get("text")
-    return Failure.from_stored(text if isinstance(text, str) else None, told)
+    text = data.get("text")
+    return Failure.from_stored(text if isinstance(text, str) else None, data)

@@ -1,41 +1,42 @@
-"""Looking at objects of others: whatever their classes do, looking never raises.
+"""Introspection helpers that never raise, for objects supplied by handlers.
 
-Not by isinstance, which asks an object for its `__class__`.
+A failure must be recorded even if its exception has broken properties or a broken metaclass.
 """
 
 from typing import Any, TypeGuard, TypeVar
 
 T = TypeVar("T")
-_NAME = type.__dict__["__name__"]
+_NAME_DESCRIPTOR = type.__dict__["__name__"]
 
 
-def safe_getattr(holder: object, name: str) -> Any:
-    """Return an attribute, or None where there is none or reading it raises."""
+def safe_getattr(obj: object, name: str) -> Any:
+    """Return an attribute, or None if it is missing or accessing it raises."""
     try:
-        return getattr(holder, name, None)
-    except Exception:  # a property may raise anything
+        return getattr(obj, name, None)
+    except Exception:
         return None
 
 
-def safe_isinstance(value: object, kind: type[T]) -> TypeGuard[T]:
-    return issubclass(type(value), kind)
+def safe_isinstance(value: object, cls: type[T]) -> TypeGuard[T]:
+    """Like `isinstance`, but without reading `value.__class__`, which can be a property that raises."""
+    return issubclass(type(value), cls)
 
 
 def as_plain_str(value: object) -> str | None:
-    """Return the text that a str, an enum's member or another subclass holds, whatever it says; None for the rest."""
+    """Return the content of a `str` or `str` subclass, ignoring a custom `__str__`. Return None for other types."""
     return str.__str__(value) if safe_isinstance(value, str) else None
 
 
 def class_name(value: object) -> str:
-    """Return the name of the value's class."""
-    name: str = _NAME.__get__(type(value))
+    """Return the name of the value's class, bypassing its metaclass."""
+    name: str = _NAME_DESCRIPTOR.__get__(type(value))
     return name
 
 
-def qualified_name(kind: type) -> str:
-    """Return "module.Name" of a class, without the module when the class does not name one."""
+def qualified_name(cls: type) -> str:
+    """Return "module.Name" for a class, or just "Name" if it has no valid module."""
     module, name = (
-        as_plain_str(safe_getattr(kind, "__module__")),
-        as_plain_str(safe_getattr(kind, "__qualname__")) or "?",
+        as_plain_str(safe_getattr(cls, "__module__")),
+        as_plain_str(safe_getattr(cls, "__qualname__")) or "?",
     )
     return f"{module}.{name}" if module else name

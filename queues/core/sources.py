@@ -1,24 +1,21 @@
-"""Where messages wait: the sources, and the queues of each."""
+"""Names of the sources, which are the tables that hold waiting messages, and of the queues within them."""
 
 from datetime import UTC, datetime
 from typing import NamedTuple
 
 INBOX, OUTBOX, PERSPECTIVES = "wh_inbox", "wh_outbox", "wh_perspective_events"
 BROKER = "broker"
-"""Of dead letters that no inbox could take: where they came from."""
+"""The source of dead letters that were rejected on receipt from a broker, before they reached the inbox."""
 SOURCES = (INBOX, OUTBOX, PERSPECTIVES)
 
 STOPPED_UNTIL = datetime(9000, 1, 1, tzinfo=UTC)
-"""When a message is due that an operator stopped: it waits until one starts it again."""
+"""The due time of a message that an operator has stopped."""
 SHORT_NAMES = {INBOX: "inbox", OUTBOX: "outbox", PERSPECTIVES: "perspectives"}
-"""What settings and commands call them."""
+"""The names of the sources in settings and on the command line."""
 
 
 class Queue(NamedTuple):
-    """What is claimed from: a source, or one perspective of the events. Streams have their order within it.
-
-    A tuple, since each message looks something up by it.
-    """
+    """The inbox, the outbox or the events of one perspective. Stream order is guaranteed within a queue."""
 
     source: str
     perspective: str | None = None
@@ -30,11 +27,11 @@ class Queue(NamedTuple):
 
     @property
     def is_known(self) -> bool:
-        """Whether something is claimed from a queue of this name; another program may have written any."""
+        """True if drainers can claim from this queue. Rows inserted with SQL can have any queue name."""
         return self.source in SOURCES and (self.source == PERSPECTIVES) == bool(self.perspective)
 
     @classmethod
     def named(cls, name: str) -> "Queue":
-        """Return the queue of a name."""
+        """Parse a queue name. This is the inverse of `name`."""
         source, colon, perspective = name.partition(":")
         return cls(source=source, perspective=perspective if colon else None)

@@ -1,4 +1,4 @@
-"""What the tests of failures raise: one plain exception, and some that nobody expects; the subjects of them."""
+"""Exceptions, including deliberately broken ones, and subjects for tests of failure recording."""
 
 from collections.abc import Iterator, Mapping
 
@@ -10,26 +10,26 @@ ORDER, QUEUE, TENANT = Subject("order", "42"), Subject("queue", "q"), Subject("t
 class CardDeclined(Exception): ...
 
 
-class Mute(Exception):
+class Unprintable(Exception):
     def __str__(self) -> str:
         raise ZeroDivisionError("no")
 
     __repr__ = __str__
 
 
-class Bottomless(Exception):
+class RecursiveStr(Exception):
     def __str__(self) -> str:
         return str(self)
 
 
-class Hidden(Exception):
-    """Raises for every attribute, also for those that Python gives it."""
+class BrokenGetattribute(Exception):
+    """Raises on every attribute access, including `__traceback__` and `__dict__`."""
 
     def __getattribute__(self, name: str) -> object:
         raise RuntimeError(name)
 
 
-class Broken(Mapping[str, int]):
+class BrokenMapping(Mapping[str, int]):
     """A collection that raises."""
 
     def __getitem__(self, key: str) -> int:
@@ -43,7 +43,7 @@ class Broken(Mapping[str, int]):
 
 
 def raised(exc: BaseException, *, cause: BaseException | None = None) -> BaseException:
-    """Raise it and return what was caught: with a traceback."""
+    """Raise and catch `exc`, so that it has a traceback."""
     try:
         raise exc from cause
     except BaseException as caught:

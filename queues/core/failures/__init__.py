@@ -1,0 +1,1 @@
+"""Classify a handler's exception and convert it to a `Failure` that can be stored."""

@@ -1,4 +1,4 @@
-"""The exceptions behind an exception, outermost first."""
+"""Traverse an exception's causes, contexts and exception groups."""
 
 from collections.abc import Iterator
 from typing import Any
@@ -9,29 +9,29 @@ MAX_NODES = 10_000
 
 
 class WrapperError(Exception):
-    """An exception that was given another one, whatever a later `from` says about its cause."""
+    """An exception that wraps another. Unlike `__cause__`, the link is not overwritten by `raise ... from`."""
 
     carried: BaseException | None = None
 
 
 def walk(exc: BaseException) -> Iterator[BaseException]:
-    """Yield the exception, its causes, its contexts unless suppressed, and every leaf of a group; each once.
+    """Yield `exc` and every exception chained to it, depth first, each once and at most MAX_NODES in total.
 
-    At most MAX_NODES are visited; a cycle ends where it began.
+    As in a traceback, `__context__` is followed only if there is no cause and it was not suppressed with `from None`.
     """
     seen: set[int] = set()
-    waiting = [exc]
-    while waiting and len(seen) < MAX_NODES:
-        node = waiting.pop()
+    stack = [exc]
+    while stack and len(seen) < MAX_NODES:
+        node = stack.pop()
         if id(node) in seen:
             continue
         seen.add(id(node))
         yield node
-        waiting.extend(reversed(_behind(node)))
+        stack.extend(reversed(_get_linked(node)))
 
 
-def _behind(node: BaseException) -> list[BaseException]:
-    leaves = safe_getattr(node, "exceptions") if safe_isinstance(node, BaseExceptionGroup) else ()
+def _get_linked(node: BaseException) -> list[BaseException]:
+    members = safe_getattr(node, "exceptions") if safe_isinstance(node, BaseExceptionGroup) else ()
     carried = node.carried if safe_isinstance(node, WrapperError) else None
     cause = safe_getattr(node, "__cause__")
     context = (
@@ -39,5 +39,5 @@ def _behind(node: BaseException) -> list[BaseException]:
         if cause is not None or safe_getattr(node, "__suppress_context__") is True
         else safe_getattr(node, "__context__")
     )
-    behind: list[Any] = [*(leaves if safe_isinstance(leaves, tuple) else ()), carried, cause, context]
-    return [exc for exc in behind if safe_isinstance(exc, BaseException)]  # a class may say anything of itself
+    linked: list[Any] = [*(members if safe_isinstance(members, tuple) else ()), carried, cause, context]
+    return [exc for exc in linked if safe_isinstance(exc, BaseException)]  # A subclass can override these attributes.

@@ -1,6 +1,7 @@
-"""Classifiers asked by default. None of them calls a failure permanent: only the domain knows that.
+"""The default classifiers, which map exceptions from common libraries to a `FailureReason`.
 
-Libraries are known by the names of their classes, so that none has to be installed or imported.
+They never mark a failure as permanent; only application code can decide that. Exceptions are matched by class name, so
+the libraries need not be installed.
 """
 
 import errno
@@ -22,7 +23,7 @@ _BY_SQLSTATE = {
     "22": FailureReason.VALIDATION_ERROR,
     "23": FailureReason.VALIDATION_ERROR,
 }
-"""A SQLSTATE, or its class: the first two characters."""
+"""Keyed by SQLSTATE or by its two-character class. See "Error Codes" in the PostgreSQL manual."""
 
 _BY_STATUS = {
     400: FailureReason.VALIDATION_ERROR,
@@ -62,11 +63,11 @@ _CLASSES: Mapping[FailureReason | None, str] = {
         kombu.SerializationError kombu.SerializerNotInstalled
         rest_framework.ParseError msgspec.MsgspecError httpx.DecodingError google.DecodeError
     """,
-    None: "urllib.HTTPError",  # an URLError, but what it says is its status
+    None: "urllib.HTTPError",  # A subclass of URLError that `by_status` classifies instead.
 }
-"""Classes as package.Name: the modules inside a package move between its versions."""
+"""Class names in the form "package.Name". Submodules are omitted because they change between versions."""
 
-_AWAY = {FailureReason.TRANSPORT_NOT_READY, FailureReason.TRANSPORT_EXCEPTION, FailureReason.THROTTLED}
+_UNAVAILABLE_REASONS = {FailureReason.TRANSPORT_NOT_READY, FailureReason.TRANSPORT_EXCEPTION, FailureReason.THROTTLED}
 _BY_CLASS = {name: reason for reason, names in _CLASSES.items() for name in names.split()}
 _DJANGO_CONNECTION = {"django.db.utils.OperationalError", "django.db.utils.InterfaceError"}
 
@@ -76,51 +77,51 @@ def by_sqlstate(exc: BaseException) -> Classification | None:
     sqlstate = get_sqlstate(exc)
     if sqlstate is None:
         return None
-    return _retried(_BY_SQLSTATE.get(sqlstate) or _BY_SQLSTATE.get(sqlstate[:2]))
+    return _retryable(_BY_SQLSTATE.get(sqlstate) or _BY_SQLSTATE.get(sqlstate[:2]))
 
 
 def by_class(exc: BaseException) -> Classification | None:
-    """Classify by the nearest of the exception's classes that is known."""
-    for kind in type(exc).__mro__:
-        name = _short(kind)
+    """Classify an exception by its class or its nearest listed base class."""
+    for cls in type(exc).__mro__:
+        name = _get_short_name(cls)
         if name in _BY_CLASS:
-            return _retried(_BY_CLASS[name])
+            return _retryable(_BY_CLASS[name])
     return None
 
 
 def is_unavailable(exc: BaseException) -> bool:
-    """Say whether the exception's class means that another side is out of reach, or takes nothing now."""
-    known = by_class(exc)
-    return known is not None and known.reason in _AWAY
+    """Return True if the exception's class indicates that a remote service is unreachable or overloaded."""
+    classification = by_class(exc)
+    return classification is not None and classification.reason in _UNAVAILABLE_REASONS
 
 
 def by_connection(exc: BaseException) -> Classification | None:
-    """Classify what has no class of its own: an unreachable network, and a database that Django could not reach.
+    """Classify unreachable networks by errno, and connection errors that Django raises itself.
 
-    A Django error that wraps a driver's says nothing here: the driver's is looked at itself.
+    A Django error that wraps a driver's error is skipped, because the driver's error is more specific.
     """
-    down = safe_isinstance(exc, OSError) and safe_getattr(exc, "errno") in _NETWORK_DOWN
-    alone = qualified_name(type(exc)) in _DJANGO_CONNECTION and safe_getattr(exc, "__cause__") is None
-    return _retried(FailureReason.TRANSPORT_EXCEPTION) if down or alone else None
+    is_network_down = safe_isinstance(exc, OSError) and safe_getattr(exc, "errno") in _NETWORK_DOWN
+    is_raised_by_django = qualified_name(type(exc)) in _DJANGO_CONNECTION and safe_getattr(exc, "__cause__") is None
+    return _retryable(FailureReason.TRANSPORT_EXCEPTION) if is_network_down or is_raised_by_django else None
 
 
 def by_status(exc: BaseException) -> Classification | None:
-    """Classify by the status of an HTTP response; what is left of 4xx is for the domain to judge."""
+    """Classify an HTTP error by its status. Most 4xx statuses depend on the application and stay unclassified."""
     status = get_http_status(exc)
     if status is None:
         return None
     default = FailureReason.TRANSPORT_EXCEPTION if status >= 500 else None
-    return _retried(_BY_STATUS.get(status, default))
+    return _retryable(_BY_STATUS.get(status, default))
 
 
-def _retried(reason: FailureReason | None) -> Classification | None:
+def _retryable(reason: FailureReason | None) -> Classification | None:
     return None if reason is None else Classification(permanent=False, reason=reason)
 
 
-def _short(kind: type) -> str:
-    module, _, name = qualified_name(kind).rpartition(".")
+def _get_short_name(cls: type) -> str:
+    module, _, name = qualified_name(cls).rpartition(".")
     return f"{module.partition('.')[0].lstrip('_')}.{name}"
 
 
-# A class before a status: a parse error that answers 400 is one of serialisation.
+# The class is checked before the status, so that a parse error with status 400 counts as a serialization error.
 DEFAULT_CLASSIFIERS: tuple[Classifier, ...] = (by_sqlstate, by_class, by_connection, by_status)

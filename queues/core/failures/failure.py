@@ -1,5 +1,10 @@
-"""What crosses the dead-letter boundary: a message, the subjects it is about, and detail."""
+"""Attach business context to exceptions, and convert an exception to a `Failure` that can be stored.
 
+The context is stored on the exception object, not in global or thread-local state, so concurrent threads and asyncio
+tasks do not affect each other. An exception instance that is raised repeatedly accumulates context.
+"""
+
+from asyncio import CancelledError
 from collections.abc import Iterator, Mapping
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
@@ -8,19 +13,19 @@ from types import TracebackType
 from typing import Any, TypeVar
 
 from queues.core.failures.chain import walk
-from queues.core.failures.json_safe import SizeLimit, plain_pairs
-from queues.core.failures.tracebacks import HEADER, TraceBounds, format_chain, format_summary
+from queues.core.failures.json_safe import SizeLimit, pairs_to_json_safe
+from queues.core.failures.tracebacks import HEADER, format_chain, format_summary
 from queues.core.introspect import safe_isinstance
 from queues.core.text import excerpt, excerpt_ends, safe_str
 
-_OWN_DICT = BaseException.__dict__["__dict__"]
+_DICT_DESCRIPTOR = BaseException.__dict__["__dict__"]
 E = TypeVar("E", bound=BaseException | None)
-_LAYERS = "__deadletters_attribution__"
+_CONTEXT_ATTRIBUTE = "__deadletters_attribution__"
 
 
 @dataclass(frozen=True)
 class Subject:
-    """An entity that a failure is about; the domain chooses the types."""
+    """A business entity that a failure concerns, such as `Subject("order", "42")`. Both parts become strings."""
 
     type: str
     id: str
@@ -33,7 +38,20 @@ class Subject:
 
 @dataclass(frozen=True, kw_only=True)
 class FailureLimits:
-    """How much of a failure is kept: characters of each text, numbers of each list."""
+    """Limits on the size of a stored failure.
+
+    Attributes:
+        message: Characters in the error message.
+        trace: Characters in the whole traceback.
+        frames: Stack frames per exception.
+        causes: Exceptions in the traceback.
+        cause: Characters in the message of each exception in the traceback.
+        subjects: Number of subjects.
+        subject: Characters in a subject's type or id.
+        detail: Approximate characters in the detail.
+        detail_items: Items per collection in the detail.
+        detail_depth: Levels of nesting in the detail.
+    """
 
     message: int = 8_000
     trace: int = 32_000
@@ -52,7 +70,7 @@ DEFAULT_LIMITS = FailureLimits()
 
 @dataclass(frozen=True, kw_only=True)
 class Failure:
-    """Why a run failed. Without subjects and detail it is unattributed, which is not "nothing was to blame"."""
+    """The record of a failed attempt: its error message, traceback, subjects and diagnostic detail."""
 
     message: str
     trace: str = ""
@@ -61,14 +79,17 @@ class Failure:
 
     @property
     def text(self) -> str:
-        """Message and traceback, as the `error` column keeps them."""
+        """The message followed by the traceback, as stored in the `error` column."""
         return f"{self.message}\n{self.trace}" if self.trace else self.message
 
     def structure(self) -> dict[str, Any] | None:
-        """Return {"subjects": [{"type", "id"}], "detail": {…}} without empty halves; None when unattributed."""
+        """Return the value of the `failure_detail` column, or None if there are no subjects and no detail.
+
+        The shape is `{"subjects": [{"type": ..., "id": ...}], "detail": {...}}`, with empty keys omitted.
+        """
         subjects = [{"type": subject.type, "id": subject.id} for subject in self.subjects]
-        halves = {"subjects": subjects, "detail": dict(self.detail)}
-        return {name: half for name, half in halves.items() if half} or None
+        parts = {"subjects": subjects, "detail": dict(self.detail)}
+        return {name: part for name, part in parts.items() if part} or None
 
     def ids(self, subject_type: str) -> tuple[str, ...]:
         """Return the ids of the subjects of one type, in order."""
@@ -76,21 +97,21 @@ class Failure:
 
     @classmethod
     def from_stored(cls, text: str | None, structure: Mapping[str, Any] | None) -> "Failure":
-        """Read back what was stored; a malformed structure makes a message-only failure.
+        """Rebuild a failure from `text` and `structure()`, ignoring malformed parts of the structure.
 
-        The trace begins at the first line that says so; without one the first line is the message.
+        The message ends at the first Python traceback header or, if there is none, after the first line.
         """
-        whole = text or ""
-        message, marked, rest = whole.partition(f"\n{HEADER}\n")
-        trace = f"{HEADER}\n{rest}" if marked else ""
-        if not marked:
-            message, _, trace = whole.partition("\n")
-        halves = structure if isinstance(structure, Mapping) else {}
-        stored = halves.get("detail")
+        full_text = text or ""
+        message, header, rest = full_text.partition(f"\n{HEADER}\n")
+        trace = f"{HEADER}\n{rest}" if header else ""
+        if not header:
+            message, _, trace = full_text.partition("\n")
+        parts = structure if isinstance(structure, Mapping) else {}
+        stored = parts.get("detail")
         return cls(
             message=message,
             trace=trace,
-            subjects=tuple(_read_subjects(halves.get("subjects"))),
+            subjects=tuple(_read_subjects(parts.get("subjects"))),
             detail=stored if isinstance(stored, Mapping) else {},
         )
 
@@ -102,82 +123,91 @@ def _read_subjects(stored: Any) -> Iterator[Subject]:
 
 
 @dataclass(frozen=True)
-class _Layer:
+class _Context:
+    """The context from one call to `attribute`, `detail` or `attributed`."""
+
     subjects: tuple[Subject, ...]
     detail: Mapping[Any, Any]
 
 
 def attribute(exc: E, *subjects: Subject) -> E:
-    """Attach subjects to an exception and return it; type, text and classification stay as they are."""
-    return _attach(exc, _Layer(_as_subjects(subjects), {}))
+    """Attach subjects to an exception and return it: `raise attribute(exc, Subject("order", "42"))`."""
+    return _attach(exc, _Context(_as_subjects(subjects), {}))
 
 
 def detail(exc: E, mapping: Mapping[str, Any]) -> E:
-    """Attach detail to an exception and return it."""
-    return _attach(exc, _Layer((), _as_detail(mapping)))
+    """Attach diagnostic values to an exception and return it. Values that are not JSON are stored as strings."""
+    try:
+        values = dict(mapping)
+    except Exception:  # Raising here would hide the original error.
+        values = {"detail": mapping}
+    return _attach(exc, _Context((), values))
 
 
-def attributed(*subjects: Subject, **given: Any) -> AbstractContextManager[None, None]:
-    """Attach subjects and detail to any exception that leaves the block."""
-    return _Attributed(_Layer(_as_subjects(subjects), given))
+def attributed(*subjects: Subject, **values: Any) -> AbstractContextManager[None, None]:
+    """Return a context manager that attaches subjects and detail to any exception raised in its block.
+
+    Example:
+        with attributed(Subject("order", order.pk), gateway="acme"):
+            charge(order)
+    """
+    return _Attributed(_Context(_as_subjects(subjects), values))
 
 
 class _Attributed(AbstractContextManager[None, None]):
-    def __init__(self, layer: _Layer) -> None:
-        self._layer = layer
+    """A class rather than `@contextmanager`, which assigns `__traceback__` and so fails on frozen exceptions."""
 
-    def __exit__(self, kind: type[BaseException] | None, exc: BaseException | None, tb: TracebackType | None) -> None:
-        if isinstance(exc, Exception):
-            _attach(exc, self._layer)
+    def __init__(self, context: _Context) -> None:
+        self._context = context
 
-
-def _as_subjects(given: tuple[Any, ...]) -> tuple[Subject, ...]:
-    """Take anything: a diagnostic must not turn one failure into another. A subject without a type is unknown."""
-    return tuple(one if safe_isinstance(one, Subject) else Subject("", one) for one in given)
-
-
-def _as_detail(given: Any) -> Mapping[Any, Any]:
-    try:
-        return dict(given)
-    except Exception:  # not a mapping, or one that raises
-        return {"detail": given}
+    def __exit__(
+        self, exc_type: type[BaseException] | None, exc: BaseException | None, tb: TracebackType | None
+    ) -> None:
+        # A timeout cancels an async handler, and the CancelledError becomes the cause of the TimeoutError.
+        if isinstance(exc, Exception | CancelledError):
+            _attach(exc, self._context)
 
 
-def _attach(exc: E, layer: _Layer) -> E:
+def _as_subjects(values: tuple[Any, ...]) -> tuple[Subject, ...]:
+    """Convert stray values to subjects with an empty type, because raising here would hide the original error."""
+    return tuple(value if safe_isinstance(value, Subject) else Subject("", value) for value in values)
+
+
+def _attach(exc: E, context: _Context) -> E:
     if exc is not None:
-        _own_dict(exc)[_LAYERS] = (*_own_dict(exc).get(_LAYERS, ()), layer)
+        _get_instance_dict(exc).setdefault(_CONTEXT_ATTRIBUTE, []).append(context)
     return exc
 
 
-def _own_dict(exc: BaseException) -> dict[str, Any]:
-    """Return what an exception's attributes are kept in: a class may refuse setattr, or hide `__dict__` itself."""
-    own: dict[str, Any] = _OWN_DICT.__get__(exc)
-    return own
+def _get_instance_dict(exc: BaseException) -> dict[str, Any]:
+    """Return the exception's `__dict__`, even if its class is frozen or overrides attribute access."""
+    attributes: dict[str, Any] = _DICT_DESCRIPTOR.__get__(exc)
+    return attributes
 
 
-def attribution(exc: BaseException, bounds: FailureLimits = DEFAULT_LIMITS) -> Failure:
-    """Read the failure off an exception: its text and trace, and what all layers of its chain attached.
+def attribution(exc: BaseException, limits: FailureLimits = DEFAULT_LIMITS) -> Failure:
+    """Convert an exception to a `Failure`, merging the context attached anywhere in its chain.
 
-    Subjects come outermost first without exact duplicates; of a detail key the outermost layer wins. All parts
-    are bounded, and storable whatever they hold.
+    Subjects are listed outermost first, without duplicates. For a repeated detail key, the outermost value wins.
+    Every part is escaped and truncated, so the result can always be stored.
     """
-    layers = [layer for node in walk(exc) for layer in reversed(_own_dict(node).get(_LAYERS, ()))]
-    unique = dict.fromkeys(subject for layer in layers for subject in layer.subjects)
-    trace = format_chain(exc, TraceBounds(causes=bounds.causes, frames=bounds.frames, text=bounds.cause))
-    return Failure(
-        message=excerpt(format_summary(exc), bounds.message),
-        trace=excerpt_ends(trace, bounds.trace),
-        subjects=tuple(_bounded_subject(subject, bounds) for subject in islice(unique, bounds.subjects)),
-        detail=_detail(layers, len(unique), bounds),
+    contexts = [
+        context for node in walk(exc) for context in reversed(_get_instance_dict(node).get(_CONTEXT_ATTRIBUTE, ()))
+    ]
+    subjects = dict.fromkeys(subject for context in contexts for subject in context.subjects)
+    merged_detail = pairs_to_json_safe(
+        chain.from_iterable(context.detail.items() for context in contexts),
+        SizeLimit(characters=limits.detail, items=limits.detail_items, depth=limits.detail_depth),
     )
-
-
-def _bounded_subject(subject: Subject, bounds: FailureLimits) -> Subject:
-    return Subject(*(excerpt(part, bounds.subject) for part in (subject.type, subject.id)))
-
-
-def _detail(layers: list[_Layer], subjects: int, bounds: FailureLimits) -> dict[str, Any]:
-    room = SizeLimit(characters=bounds.detail, items=bounds.detail_items, depth=bounds.detail_depth)
-    pairs = chain.from_iterable(layer.detail.items() for layer in layers)
-    kept = plain_pairs(pairs, room)
-    return kept if subjects <= bounds.subjects else {**kept, "… subjects": f"cut, {subjects:,} in all"}
+    if len(subjects) > limits.subjects:
+        merged_detail["… subjects"] = f"cut, {len(subjects):,} in all"
+    trace = format_chain(exc, max_exceptions=limits.causes, max_frames=limits.frames, max_summary_length=limits.cause)
+    return Failure(
+        message=excerpt(format_summary(exc), limits.message),
+        trace=excerpt_ends(trace, limits.trace),
+        subjects=tuple(
+            Subject(excerpt(subject.type, limits.subject), excerpt(subject.id, limits.subject))
+            for subject in islice(subjects, limits.subjects)
+        ),
+        detail=merged_detail,
+    )

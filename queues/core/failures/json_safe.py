@@ -1,4 +1,4 @@
-"""Any Python value as JSON that PostgreSQL takes, bounded."""
+"""Convert arbitrary Python values to size-limited JSON for diagnostics. The conversion is lossy and never raises."""
 
 import math
 from collections.abc import Iterable, Mapping
@@ -6,97 +6,105 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Any
 
-from queues.core.text import excerpt, safe_str, unprintable
+from queues.core.text import excerpt, safe_str, truncation_marker, unprintable
 
-CUT = "… (cut)"
+OMITTED = "… (cut)"
 _MAX_BITS = 3_300
-"""About 1,000 digits; Python refuses to write or read numbers of more than 4,300."""
+"""About 1,000 digits, well below Python's limit of 4,300 for converting an integer to a string."""
 _NODE_COST = 8
+"""The characters deducted for every value, so that many empty values also exhaust the limit."""
 
 
 @dataclass(kw_only=True)
 class SizeLimit:
-    """How much may still be kept: characters in all, items of each collection, levels."""
+    """The limits of one conversion.
+
+    Attributes:
+        characters: The approximate output size that remains. The conversion decreases it.
+        items: The maximum length of each collection.
+        depth: The maximum nesting depth.
+    """
 
     characters: int
     items: int
     depth: int
 
     def take(self, text: str) -> str:
-        kept = excerpt(text, max(self.characters, 0))
-        self.characters -= len(kept)
-        return kept
+        """Escape `text`, truncate it to the remaining size and deduct its length."""
+        result = excerpt(text, max(self.characters, 0))
+        self.characters -= len(result)
+        return result
 
 
-def to_json_safe(value: Any, room: SizeLimit) -> Any:
-    """Return the value as JSON: NaN as a text that says so, what is no JSON as its text, what is cut says so."""
-    return _guarded(value, room, room.depth)
+def to_json_safe(value: Any, limit: SizeLimit) -> Any:
+    """Return a JSON value that PostgreSQL accepts. Unsupported values become strings, and truncation is marked."""
+    return _convert_or_describe(value, limit, limit.depth)
 
 
-def _guarded(value: Any, room: SizeLimit, depth: int) -> Any:
+def _convert_or_describe(value: Any, limit: SizeLimit, depth: int) -> Any:
     try:
-        return _plain(value, room, depth)
-    except Exception as exc:  # a collection of the caller's may raise anything
-        return room.take(unprintable(value, exc))
+        return _convert(value, limit, depth)
+    except Exception as exc:  # Iterating over a custom collection can raise.
+        return limit.take(unprintable(value, exc))
 
 
-def plain_pairs(pairs: Iterable[tuple[Any, Any]], room: SizeLimit) -> dict[str, Any]:
-    """Return pairs as a JSON object whose first value of a key stays."""
-    kept: dict[str, Any] = {}
+def pairs_to_json_safe(pairs: Iterable[tuple[Any, Any]], limit: SizeLimit) -> dict[str, Any]:
+    """Convert (key, value) pairs to a JSON object. If a key is repeated, its first value wins."""
+    result: dict[str, Any] = {}
     for key, value in pairs:
-        if room.characters <= 0:
-            return {**kept, "…": "cut"}
-        name = room.take(safe_str(key))
-        if name not in kept:
-            kept[name] = to_json_safe(value, room)
-    return kept
+        if limit.characters <= 0:
+            return {**result, "…": "cut"}
+        name = limit.take(safe_str(key))
+        if name not in result:
+            result[name] = to_json_safe(value, limit)
+    return result
 
 
-def _plain(value: Any, room: SizeLimit, depth: int) -> Any:
-    room.characters -= _NODE_COST
+def _convert(value: Any, limit: SizeLimit, depth: int) -> Any:
+    limit.characters -= _NODE_COST
     if value is None or isinstance(value, bool):
         return value
     if isinstance(value, int):
-        return _number(value, room)
+        return _convert_int(value, limit)
     if isinstance(value, float):
         return value if math.isfinite(value) else f"{value} (no JSON number)"
     if isinstance(value, str):
-        return room.take(value)
-    if depth <= 0 or room.characters <= 0:
-        return CUT
+        return limit.take(value)
+    if depth <= 0 or limit.characters <= 0:
+        return OMITTED
     if isinstance(value, Mapping):
-        return _mapping(value, room, depth - 1)
+        return _convert_mapping(value, limit, depth - 1)
     if isinstance(value, list | tuple | set | frozenset):
-        return _items(value, room, depth - 1)
-    return room.take(safe_str(value))
+        return _convert_collection(value, limit, depth - 1)
+    return limit.take(safe_str(value))
 
 
-def _number(value: int, room: SizeLimit) -> int | str:
+def _convert_int(value: int, limit: SizeLimit) -> int | str:
     if value.bit_length() > _MAX_BITS:
         return f"{value.bit_length():,}-bit number"
-    room.characters -= value.bit_length() // 3
+    limit.characters -= value.bit_length() // 3
     return value
 
 
-def _mapping(value: Mapping[Any, Any], room: SizeLimit, depth: int) -> dict[str, Any]:
-    kept: dict[str, Any] = {}
-    for key, inner in islice(value.items(), room.items):
-        if room.characters <= 0:
+def _convert_mapping(value: Mapping[Any, Any], limit: SizeLimit, depth: int) -> dict[str, Any]:
+    result: dict[str, Any] = {}
+    for key, item in islice(value.items(), limit.items):
+        if limit.characters <= 0:
             break
-        kept[room.take(safe_str(key))] = _guarded(inner, room, depth)
+        result[limit.take(safe_str(key))] = _convert_or_describe(item, limit, depth)
     else:
-        if len(value) <= room.items:
-            return kept
-    return {**kept, "…": f"cut, {len(value):,} keys"}
+        if len(value) <= limit.items:
+            return result
+    return {**result, "…": f"cut, {len(value):,} keys"}
 
 
-def _items(value: Any, room: SizeLimit, depth: int) -> list[Any]:
-    kept: list[Any] = []
-    for inner in islice(value, room.items):
-        if room.characters <= 0:
+def _convert_collection(value: Any, limit: SizeLimit, depth: int) -> list[Any]:
+    result: list[Any] = []
+    for item in islice(value, limit.items):
+        if limit.characters <= 0:
             break
-        kept.append(_guarded(inner, room, depth))
+        result.append(_convert_or_describe(item, limit, depth))
     else:
-        if len(value) <= room.items:
-            return kept
-    return [*kept, f"… (cut, {len(value):,} items)"]
+        if len(value) <= limit.items:
+            return result
+    return [*result, truncation_marker(len(value), "items")]

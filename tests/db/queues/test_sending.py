@@ -1,46 +1,65 @@
-"""Sending in a transaction, waking on commit, and the helpers for tests of handlers."""
+"""Sending messages from sync and async code, and the `queues.testing` helpers."""
+
+import asyncio
+import json
+from contextlib import suppress
+from decimal import Decimal
 
 import pytest
+from asgiref.sync import async_to_sync
 from django.db import transaction
 
-from queues import InvalidMessage, NewMessage, handles, send, send_many, testing
+from queues import (
+    InvalidMessage,
+    NewMessage,
+    PayloadEncoder,
+    append_event,
+    apublish,
+    asend,
+    handles,
+    publish,
+    send,
+    send_many,
+    testing,
+)
+from queues.core.exceptions import InvalidSetting
 from queues.core.outcomes import OutcomeKind
-from queues.models import InboxMessage
+from queues.models import InboxMessage, OutboxMessage, StoredEvent
 
 
 @pytest.fixture
-def woken(monkeypatch):
+def wakeups(monkeypatch):
     sent = []
     monkeypatch.setattr("queues.wakeups.send", sent.append)
     return sent
 
 
 @pytest.mark.django_db(transaction=True)
-def test_a_transaction_wakes_once_when_it_commits_however_much_it_sent(woken):
+def test_commit_sends_one_wakeup(wakeups):
     with transaction.atomic():
         send("test.A", 1)
         send_many([NewMessage(type="test.A", payload=n) for n in range(3)])
-        assert woken == []
+        assert wakeups == []
 
-    assert [wakeup.task for wakeup in woken] == ["queues.drain"]
-    assert woken[0].queue == "inbox"
+    assert [wakeup.task for wakeup in wakeups] == ["queues.drain"]
+    assert wakeups[0].queue == "inbox"
 
 
 @pytest.mark.django_db(transaction=True)
-def test_a_rollback_stores_nothing_and_wakes_nobody(woken):
-    def fails():
+def test_rollback_discards_message_and_wakeup(wakeups):
+    def send_and_fail():
         send("test.A", 1)
         raise ZeroDivisionError
 
     with pytest.raises(ZeroDivisionError):
-        transaction.atomic(fails)()
+        transaction.atomic(send_and_fail)()
 
-    assert woken == []
+    assert wakeups == []
     assert not InboxMessage.objects.exists()
 
 
 @pytest.mark.django_db
-def test_one_bad_message_of_many_stores_none(woken):
+def test_send_many_stores_nothing_if_one_message_is_invalid(wakeups):
     with pytest.raises(InvalidMessage):
         send_many([NewMessage(type="test.A", payload=1), NewMessage(type="", payload=1)])
 
@@ -51,22 +70,22 @@ def test_one_bad_message_of_many_stores_none(woken):
 @pytest.mark.parametrize(
     "payload", [{"a": "b\x00c"}, {"\x00": 1}, "\ud800", {"n": 1970670598291982291}, [1.5, None, True, "é"]]
 )
-def test_a_handler_gets_back_what_was_sent(handlers, payload):
-    got = []
-    handles("test.Exact")(lambda message: got.append(message.payload))
+def test_handler_receives_exact_payload(handlers, payload):
+    payloads = []
+    handles("test.Exact")(lambda message: payloads.append(message.payload))
     send("test.Exact", payload)
     testing.drain()
 
-    assert got == [payload]
+    assert payloads == [payload]
 
 
-def test_a_handler_runs_on_a_payload_without_a_database(handlers):
+def test_run_calls_handler_without_database(handlers):
     handles("test.Echo")(lambda message: (message.payload, message.meta.attempts, dict(message.headers)))
 
     assert testing.run("test.Echo", {"a": (1, 2)}, attempts=3, headers={"h": "v"}) == ({"a": [1, 2]}, 3, {"h": "v"})
 
 
-def test_what_a_handler_raises_is_raised_to_its_test(handlers):
+def test_run_propagates_exceptions(handlers):
     def broken(message):
         raise KeyError("order_id")
 
@@ -78,8 +97,51 @@ def test_what_a_handler_raises_is_raised_to_its_test(handlers):
 
 
 @pytest.mark.django_db
-def test_draining_in_a_test_says_what_came_of_the_messages(handlers):
+def test_drain_reports_outcome_counts(handlers):
     handles("test.Fine")(lambda message: None)
     send("test.Fine", {})
 
     assert testing.drain().counts == {OutcomeKind.SUCCESS: 1}
+
+
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.parametrize("commit", [True, False])
+def test_async_functions_join_the_calling_transaction(wakeups, commit):
+    async def handler():
+        await asend("test.A", 1, stream="order-1")
+        # A child task must use the same database connection as its parent.
+        await asyncio.create_task(apublish("test.A", 1, destination="orders"))
+        if not commit:
+            raise ZeroDivisionError
+
+    with suppress(ZeroDivisionError), transaction.atomic():
+        async_to_sync(handler)()
+
+    assert InboxMessage.objects.exists() is commit
+    assert OutboxMessage.objects.exists() is commit
+    assert bool(wakeups) is commit
+
+
+class SetEncoder(PayloadEncoder):
+    def default(self, o):
+        return sorted(o) if isinstance(o, set) else super().default(o)
+
+
+@pytest.mark.django_db
+def test_json_encoder_setting_applies_to_every_source(configure):
+    configure(JSON_ENCODER=f"{__name__}.SetEncoder")
+    payload = {"prices": {Decimal("1.10")}}
+    send("test.A", payload)
+    publish("test.A", payload, destination="orders")
+    append_event("order-1", "test.A", payload)
+
+    for model in (InboxMessage, OutboxMessage, StoredEvent):
+        assert json.loads(model.objects.get().event_data) == {"prices": ["1.10"]}
+
+
+@pytest.mark.parametrize("path", ["missing.Encoder", "json.JSONDecoder", None])
+def test_invalid_json_encoder_is_reported(settings, path):
+    settings.QUEUES = {**settings.QUEUES, "JSON_ENCODER": path}
+
+    with pytest.raises(InvalidSetting, match="JSON_ENCODER"):
+        send("test.A", 1)

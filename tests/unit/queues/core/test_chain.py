@@ -1,9 +1,11 @@
+"""Traversing chains of exceptions."""
+
 from queues.core.failures.chain import MAX_NODES, walk
 
 
-def caught(raise_it: object) -> BaseException:
+def catch(function: object) -> BaseException:
     try:
-        raise_it()  # type: ignore[operator]
+        function()  # type: ignore[operator]
     except BaseException as exc:
         return exc
     raise AssertionError("nothing was raised")
@@ -16,30 +18,30 @@ def test_walk_follows_causes_outermost_first() -> None:
         except KeyError as exc:
             raise ValueError("outer") from exc
 
-    assert [type(node) for node in walk(caught(fail))] == [ValueError, KeyError]
+    assert [type(node) for node in walk(catch(fail))] == [ValueError, KeyError]
 
 
-def test_walk_follows_the_implicit_context() -> None:
+def test_walk_follows_implicit_context() -> None:
     def fail() -> None:
         try:
             raise KeyError("first")
         except KeyError:
             raise ValueError("while handling")  # noqa: B904
 
-    assert [type(node) for node in walk(caught(fail))] == [ValueError, KeyError]
+    assert [type(node) for node in walk(catch(fail))] == [ValueError, KeyError]
 
 
-def test_walk_stops_at_a_suppressed_context() -> None:
+def test_walk_stops_at_suppressed_context() -> None:
     def fail() -> None:
         try:
             raise KeyError("hidden")
         except KeyError:
             raise ValueError("alone") from None
 
-    assert [type(node) for node in walk(caught(fail))] == [ValueError]
+    assert [type(node) for node in walk(catch(fail))] == [ValueError]
 
 
-def test_walk_prefers_the_explicit_cause_to_the_context() -> None:
+def test_walk_prefers_cause_to_context() -> None:
     outer, cause, context = ValueError(), KeyError(), OSError()
     outer.__context__ = context
     outer.__cause__ = cause
@@ -47,17 +49,17 @@ def test_walk_prefers_the_explicit_cause_to_the_context() -> None:
     assert list(walk(outer)) == [outer, cause]
 
 
-def test_walk_visits_every_leaf_of_nested_groups_and_what_is_behind_each() -> None:
-    behind = OSError()
+def test_walk_visits_nested_groups_depth_first() -> None:
+    cause = OSError()
     first, second, third = KeyError(), ValueError(), TypeError()
-    second.__cause__ = behind
+    second.__cause__ = cause
     inner = ExceptionGroup("inner", [second, third])
     group = ExceptionGroup("outer", [first, inner])
 
-    assert list(walk(group)) == [group, first, inner, second, behind, third]
+    assert list(walk(group)) == [group, first, inner, second, cause, third]
 
 
-def test_walk_visits_the_leaves_of_a_group_that_is_a_cause() -> None:
+def test_walk_visits_group_in_cause() -> None:
     leaf = KeyError()
     outer = RuntimeError()
     outer.__cause__ = ExceptionGroup("g", [leaf])
@@ -65,14 +67,14 @@ def test_walk_visits_the_leaves_of_a_group_that_is_a_cause() -> None:
     assert leaf in list(walk(outer))
 
 
-def test_walk_ends_in_a_cycle() -> None:
+def test_walk_terminates_on_cycle() -> None:
     first, second = KeyError(), ValueError()
     first.__cause__, second.__cause__ = second, first
 
     assert list(walk(first)) == [first, second]
 
 
-def test_walk_yields_a_shared_exception_once() -> None:
+def test_walk_yields_shared_exception_once() -> None:
     shared = OSError()
     first, second = KeyError(), ValueError()
     first.__cause__ = second.__cause__ = shared
@@ -80,7 +82,7 @@ def test_walk_yields_a_shared_exception_once() -> None:
     assert list(walk(ExceptionGroup("g", [first, second]))).count(shared) == 1
 
 
-def test_walk_is_bounded() -> None:
+def test_walk_is_limited_to_max_nodes() -> None:
     group = ExceptionGroup("many", [KeyError(number) for number in range(MAX_NODES + 5)])
 
     assert sum(1 for _ in walk(group)) == MAX_NODES

@@ -1,3 +1,5 @@
+"""The failure reasons that the default classifiers assign."""
+
 import errno
 import json
 import pickle
@@ -22,7 +24,7 @@ from django.core.exceptions import ValidationError
 from queues.core.failures.classifiers import DEFAULT_CLASSIFIERS
 from queues.core.outcomes import ErrorAction, ErrorHandling, FailureReason, classify_error
 
-NONE = FailureReason.UNKNOWN
+UNKNOWN = FailureReason.UNKNOWN
 TRANSPORT = FailureReason.TRANSPORT_EXCEPTION
 NOT_READY = FailureReason.TRANSPORT_NOT_READY
 THROTTLED = FailureReason.THROTTLED
@@ -30,25 +32,25 @@ VALIDATION = FailureReason.VALIDATION_ERROR
 SERIALISATION = FailureReason.SERIALIZATION_ERROR
 
 
-def ruled(exc: BaseException) -> ErrorHandling:
+def classify_with_defaults(exc: BaseException) -> ErrorHandling:
     return classify_error(exc, DEFAULT_CLASSIFIERS)
 
 
-def reason_of(exc: BaseException) -> FailureReason:
-    ruling = ruled(exc)
-    assert ruling.verdict is ErrorAction.RETRY, "only the domain knows what is permanent"
-    return ruling.reason
+def get_reason(exc: BaseException) -> FailureReason:
+    handling = classify_with_defaults(exc)
+    assert handling.verdict is ErrorAction.RETRY, "default classifiers never mark a failure as permanent"
+    return handling.reason
 
 
-def alike(module: str, *names: str, base: type[Exception] = Exception) -> type[Any]:
-    """Return a class that looks like a library's, below others of that library; the last name is the class."""
+def fake_class(module: str, *names: str, base: type[Exception] = Exception) -> type[Any]:
+    """Imitate a library's exception hierarchy. Each name subclasses the previous one; the last is returned."""
     kind = base
     for name in names:
         kind = type(name, (kind,), {"__module__": module})
     return kind
 
 
-def caught(fail: Callable[[], object]) -> Exception:
+def catch(fail: Callable[[], object]) -> Exception:
     try:
         fail()
     except Exception as exc:
@@ -72,7 +74,7 @@ class DatabaseError(Exception):
         ("57P01", TRANSPORT),
         ("57P03", NOT_READY),
         ("25006", NOT_READY),
-        ("25P02", NONE),
+        ("25P02", UNKNOWN),
         ("58030", TRANSPORT),
         ("40001", THROTTLED),
         ("40P01", THROTTLED),
@@ -80,15 +82,15 @@ class DatabaseError(Exception):
         ("53300", THROTTLED),
         ("22003", VALIDATION),
         ("23505", VALIDATION),
-        ("42P01", NONE),
-        ("", NONE),
-        ("08", NONE),
-        (None, NONE),
-        (7, NONE),
+        ("42P01", UNKNOWN),
+        ("", UNKNOWN),
+        ("08", UNKNOWN),
+        (None, UNKNOWN),
+        (7, UNKNOWN),
     ],
 )
-def test_a_database_error_has_the_reason_of_its_sqlstate(sqlstate: object, reason: FailureReason) -> None:
-    assert reason_of(DatabaseError(sqlstate)) is reason
+def test_reason_by_sqlstate(sqlstate: object, reason: FailureReason) -> None:
+    assert get_reason(DatabaseError(sqlstate)) is reason
 
 
 @pytest.mark.parametrize(
@@ -96,24 +98,24 @@ def test_a_database_error_has_the_reason_of_its_sqlstate(sqlstate: object, reaso
     [
         (psycopg.errors.DeadlockDetected("deadlock"), THROTTLED),
         (psycopg.errors.UniqueViolation("duplicate"), VALIDATION),
-        (psycopg.errors.UndefinedTable("no such table"), NONE),
+        (psycopg.errors.UndefinedTable("no such table"), UNKNOWN),
         (psycopg.errors.AdminShutdown("terminated"), TRANSPORT),
         (psycopg.errors.ConnectionTimeout("timeout"), TRANSPORT),
         (psycopg.OperationalError("connection refused"), TRANSPORT),
         (psycopg.InterfaceError("the connection is closed"), TRANSPORT),
-        (psycopg.ProgrammingError("no results to fetch"), NONE),
+        (psycopg.ProgrammingError("no results to fetch"), UNKNOWN),
     ],
     ids=lambda value: type(value).__name__,
 )
-def test_an_error_of_psycopg_is_known_with_a_sqlstate_and_without(exc: Exception, reason: FailureReason) -> None:
-    assert reason_of(exc) is reason
+def test_psycopg_errors(exc: Exception, reason: FailureReason) -> None:
+    assert get_reason(exc) is reason
 
 
-def test_the_code_of_psycopg2_is_a_sqlstate_too() -> None:
-    exc = alike("psycopg2.errors", "UniqueViolation")()
+def test_psycopg2_pgcode_is_read_as_sqlstate() -> None:
+    exc = fake_class("psycopg2.errors", "UniqueViolation")()
     exc.pgcode = "23505"
 
-    assert reason_of(exc) is VALIDATION
+    assert get_reason(exc) is VALIDATION
 
 
 def wrapped(wrapper: type[Exception], cause: Exception) -> Exception:
@@ -128,20 +130,24 @@ def wrapped(wrapper: type[Exception], cause: Exception) -> Exception:
         (psycopg.errors.DeadlockDetected(), THROTTLED),
         (psycopg.errors.InvalidPassword(), TRANSPORT),
         (psycopg.OperationalError("connection refused"), TRANSPORT),
-        (ValueError("what psycopg would never raise"), NONE),
+        (ValueError("what psycopg would never raise"), UNKNOWN),
     ],
     ids=lambda value: type(value).__name__,
 )
-def test_an_error_that_django_wrapped_has_the_reason_of_what_it_wraps(cause: Exception, reason: FailureReason) -> None:
-    assert reason_of(wrapped(django.db.OperationalError, cause)) is reason
+def test_django_wrapper_uses_reason_of_driver_error(cause: Exception, reason: FailureReason) -> None:
+    assert get_reason(wrapped(django.db.OperationalError, cause)) is reason
 
 
 @pytest.mark.parametrize(
     ("kind", "reason"),
-    [(django.db.OperationalError, TRANSPORT), (django.db.InterfaceError, TRANSPORT), (django.db.DatabaseError, NONE)],
+    [
+        (django.db.OperationalError, TRANSPORT),
+        (django.db.InterfaceError, TRANSPORT),
+        (django.db.DatabaseError, UNKNOWN),
+    ],
 )
-def test_an_error_that_django_raised_itself_is_of_its_connection(kind: type[Exception], reason: FailureReason) -> None:
-    assert reason_of(kind("connection already closed")) is reason
+def test_django_errors_without_cause(kind: type[Exception], reason: FailureReason) -> None:
+    assert get_reason(kind("connection already closed")) is reason
 
 
 # --- networks and brokers
@@ -157,8 +163,8 @@ def test_an_error_that_django_raised_itself_is_of_its_connection(kind: type[Exce
         (gaierror("Name or service not known"), TRANSPORT),
         (ssl.SSLError("handshake"), TRANSPORT),
         (OSError(errno.EHOSTUNREACH, "No route to host"), TRANSPORT),
-        (OSError(errno.ENOSPC, "No space left on device"), NONE),
-        (FileNotFoundError(errno.ENOENT, "No such file"), NONE),
+        (OSError(errno.ENOSPC, "No space left on device"), UNKNOWN),
+        (FileNotFoundError(errno.ENOENT, "No such file"), UNKNOWN),
         (RemoteDisconnected(""), TRANSPORT),
         (BadStatusLine("x"), TRANSPORT),
         (IncompleteRead(b""), TRANSPORT),
@@ -173,31 +179,32 @@ def test_an_error_that_django_raised_itself_is_of_its_connection(kind: type[Exce
         (redis.exceptions.TimeoutError("slow"), TRANSPORT),
         (redis.exceptions.ReadOnlyError("a replica"), TRANSPORT),
         (redis.exceptions.OutOfMemoryError("maxmemory"), THROTTLED),
-        (redis.exceptions.ResponseError("WRONGTYPE"), NONE),
-        (alike("valkey.exceptions", "ConnectionError")(), TRANSPORT),
-        (alike("httpx", "TransportError", "ConnectTimeout")(), TRANSPORT),
-        (alike("httpx._exceptions", "TransportError", "ReadError")(), TRANSPORT),
-        (alike("requests.exceptions", "RequestException", "ConnectionError", base=OSError)(), TRANSPORT),
-        (alike("requests.exceptions", "RequestException", "Timeout", "ReadTimeout", base=OSError)(), TRANSPORT),
-        (alike("requests.exceptions", "RequestException", base=OSError)(), NONE),
-        (alike("urllib3.exceptions", "HTTPError", "MaxRetryError")(), TRANSPORT),
-        (alike("aiohttp.client_exceptions", "ClientConnectionError", "ServerDisconnectedError")(), TRANSPORT),
-        (alike("shop.errors", "TransportError")(), NONE),
-        (alike("shop.errors", "ConnectionError")(), NONE),
+        (redis.exceptions.ResponseError("WRONGTYPE"), UNKNOWN),
+        (fake_class("valkey.exceptions", "ConnectionError")(), TRANSPORT),
+        (fake_class("httpx", "TransportError", "ConnectTimeout")(), TRANSPORT),
+        (fake_class("httpx._exceptions", "TransportError", "ReadError")(), TRANSPORT),
+        (fake_class("requests.exceptions", "RequestException", "ConnectionError", base=OSError)(), TRANSPORT),
+        (fake_class("requests.exceptions", "RequestException", "Timeout", "ReadTimeout", base=OSError)(), TRANSPORT),
+        (fake_class("requests.exceptions", "RequestException", base=OSError)(), UNKNOWN),
+        (fake_class("urllib3.exceptions", "HTTPError", "MaxRetryError")(), TRANSPORT),
+        (fake_class("aiohttp.client_exceptions", "ClientConnectionError", "ServerDisconnectedError")(), TRANSPORT),
+        (fake_class("shop.errors", "TransportError")(), UNKNOWN),
+        (fake_class("shop.errors", "ConnectionError")(), UNKNOWN),
     ],
     ids=lambda value: f"{type(value).__module__}.{type(value).__name__}",
 )
-def test_what_a_network_or_a_broker_raises_is_of_the_transport(exc: Exception, reason: FailureReason) -> None:
-    assert reason_of(exc) is reason
+def test_network_and_broker_errors(exc: Exception, reason: FailureReason) -> None:
+    assert get_reason(exc) is reason
 
 
 # --- the status of a response
 
 
 BY_STATUS = [
-    (400, VALIDATION), (401, NONE), (404, NONE), (408, TRANSPORT), (409, NONE), (422, VALIDATION), (429, THROTTLED),
-    (499, NONE), (500, TRANSPORT), (502, TRANSPORT), (503, THROTTLED), (504, TRANSPORT), (599, TRANSPORT),
-    (200, NONE), (302, NONE), (600, NONE), (-503, NONE), (True, NONE), ("503", NONE), (None, NONE),
+    (400, VALIDATION), (401, UNKNOWN), (404, UNKNOWN), (408, TRANSPORT), (409, UNKNOWN), (422, VALIDATION),
+    (429, THROTTLED),
+    (499, UNKNOWN), (500, TRANSPORT), (502, TRANSPORT), (503, THROTTLED), (504, TRANSPORT), (599, TRANSPORT),
+    (200, UNKNOWN), (302, UNKNOWN), (600, UNKNOWN), (-503, UNKNOWN), (True, UNKNOWN), ("503", UNKNOWN), (None, UNKNOWN),
 ]  # fmt: skip
 
 
@@ -211,102 +218,98 @@ def with_response(kind: type[Exception], **attributes: object) -> Exception:
 @pytest.mark.parametrize(
     "build",
     [
-        lambda status: with_response(alike("httpx", "HTTPStatusError"), status_code=status),
-        lambda status: with_response(alike("requests.exceptions", "HTTPError", base=OSError), status_code=status),
-        lambda status: with_response(alike("shop.client", "UpstreamFailed"), status=status),
+        lambda status: with_response(fake_class("httpx", "HTTPStatusError"), status_code=status),
+        lambda status: with_response(fake_class("requests.exceptions", "HTTPError", base=OSError), status_code=status),
+        lambda status: with_response(fake_class("shop.client", "UpstreamFailed"), status=status),
     ],
     ids=["httpx", "requests", "status"],
 )
-def test_a_response_has_the_reason_of_its_status(
-    build: Callable[[object], Exception], status: object, reason: FailureReason
-) -> None:
-    assert reason_of(build(status)) is reason
+def test_reason_by_response_status(build: Callable[[object], Exception], status: object, reason: FailureReason) -> None:
+    assert get_reason(build(status)) is reason
 
 
 @pytest.mark.parametrize(("name", "kind"), [("status", "aiohttp.ClientResponseError"), ("status_code", "openai.Error")])
-def test_a_status_may_be_the_exceptions_own(name: str, kind: str) -> None:
+def test_status_attribute_on_exception(name: str, kind: str) -> None:
     module, _, qualname = kind.partition(".")
-    exc = alike(module, qualname)()
+    exc = fake_class(module, qualname)()
     setattr(exc, name, HTTPStatus.TOO_MANY_REQUESTS)
 
-    assert reason_of(exc) is THROTTLED
+    assert get_reason(exc) is THROTTLED
 
 
-@pytest.mark.parametrize(("status", "reason"), [(404, NONE), (429, THROTTLED), (502, TRANSPORT)])
-def test_an_answer_to_urllib_has_the_reason_of_its_status_although_it_is_an_url_error(
-    status: int, reason: FailureReason
-) -> None:
+@pytest.mark.parametrize(("status", "reason"), [(404, UNKNOWN), (429, THROTTLED), (502, TRANSPORT)])
+def test_urllib_http_error_is_classified_by_status(status: int, reason: FailureReason) -> None:
     with urllib.error.HTTPError("http://shop/", status, "answer", Message(), None) as exc:
-        assert reason_of(exc) is reason
+        assert get_reason(exc) is reason
 
 
-def test_a_code_of_the_domain_is_no_status() -> None:
-    exc: Any = alike("shop.errors", "CardDeclined")()
+def test_numeric_code_is_not_an_http_status() -> None:
+    exc: Any = fake_class("shop.errors", "CardDeclined")()
     exc.code = 503
 
-    assert reason_of(exc) is NONE
+    assert get_reason(exc) is UNKNOWN
 
 
 # --- data
 
 
 def json_error() -> Exception:
-    return caught(lambda: json.loads("{"))
+    return catch(lambda: json.loads("{"))
 
 
 @pytest.mark.parametrize(
     ("exc", "reason"),
     [
         (ValidationError("required"), VALIDATION),
-        (alike("pydantic_core._pydantic_core", "ValidationError", base=ValueError)(), VALIDATION),
-        (alike("pydantic.error_wrappers", "ValidationError", base=ValueError)(), VALIDATION),
-        (alike("jsonschema.exceptions", "ValidationError")(), VALIDATION),
-        (alike("marshmallow.exceptions", "ValidationError")(), VALIDATION),
-        (alike("rest_framework.exceptions", "APIException", "ValidationError")(), VALIDATION),
+        (fake_class("pydantic_core._pydantic_core", "ValidationError", base=ValueError)(), VALIDATION),
+        (fake_class("pydantic.error_wrappers", "ValidationError", base=ValueError)(), VALIDATION),
+        (fake_class("jsonschema.exceptions", "ValidationError")(), VALIDATION),
+        (fake_class("marshmallow.exceptions", "ValidationError")(), VALIDATION),
+        (fake_class("rest_framework.exceptions", "APIException", "ValidationError")(), VALIDATION),
         (UnicodeDecodeError("utf-8", b"\xff", 0, 1, "bad"), SERIALISATION),
         ("\ud800", SERIALISATION),
         (json_error(), SERIALISATION),
-        (alike("requests.exceptions", "JSONDecodeError", base=type(json_error()))("no", "x", 0), SERIALISATION),
+        (fake_class("requests.exceptions", "JSONDecodeError", base=type(json_error()))("no", "x", 0), SERIALISATION),
         (pickle.UnpicklingError("truncated"), SERIALISATION),
         (pickle.PicklingError("a lambda"), SERIALISATION),
         (kombu.exceptions.EncodeError(), SERIALISATION),
         (kombu.exceptions.DecodeError(), SERIALISATION),
         (kombu.exceptions.ContentDisallowed("pickle"), SERIALISATION),
-        (ValueError("domain"), NONE),
-        (KeyError("order"), NONE),
-        (Exception(), NONE),
+        (ValueError("domain"), UNKNOWN),
+        (KeyError("order"), UNKNOWN),
+        (Exception(), UNKNOWN),
     ],
     ids=lambda value: f"{type(value).__module__}.{type(value).__name__}",
 )
-def test_what_is_wrong_with_data_is_validation_or_serialisation(exc: Any, reason: FailureReason) -> None:
-    failure = caught(lambda: exc.encode()) if isinstance(exc, str) else exc
+def test_validation_and_serialization_errors(exc: Any, reason: FailureReason) -> None:
+    failure = catch(lambda: exc.encode()) if isinstance(exc, str) else exc
 
-    assert reason_of(failure) is reason
+    assert get_reason(failure) is reason
 
 
-def test_a_parse_error_that_answers_400_is_one_of_serialisation() -> None:
-    exc = alike("rest_framework.exceptions", "APIException", "ParseError")()
+def test_class_takes_precedence_over_status() -> None:
+    exc = fake_class("rest_framework.exceptions", "APIException", "ParseError")()
     exc.status_code = 400
 
-    assert reason_of(exc) is SERIALISATION
+    assert get_reason(exc) is SERIALISATION
 
 
-# --- all of them
+# --- every classifier
 
 
-class Sly(Exception):
+class BrokenAttributes(Exception):
     def __getattribute__(self, name: str) -> Any:
         raise RuntimeError(name)
 
 
 @pytest.mark.parametrize("classify", DEFAULT_CLASSIFIERS, ids=lambda classify: classify.__name__)
-def test_a_classifier_does_not_know_what_it_cannot_read(classify: Any) -> None:
-    assert classify(Sly()) is None
-    assert ruled(Sly()) == ErrorHandling(verdict=ErrorAction.RETRY)
+def test_broken_exception_is_unclassified(classify: Any) -> None:
+    assert classify(BrokenAttributes()) is None
+    assert classify_with_defaults(BrokenAttributes()) == ErrorHandling(verdict=ErrorAction.RETRY)
 
 
 @pytest.mark.parametrize("classify", DEFAULT_CLASSIFIERS, ids=lambda classify: classify.__name__)
-def test_a_classifier_looks_at_one_exception_and_not_behind_it(classify: Any) -> None:
+def test_classifier_ignores_chained_exceptions(classify: Any) -> None:
     outer = RuntimeError()
     outer.__cause__ = psycopg.errors.DeadlockDetected()
     outer.__context__ = with_response(TimeoutError, status_code=503)

@@ -1,3 +1,5 @@
+"""Extracting error codes from exceptions, and showing them in the summary line."""
+
 import urllib.error
 from email.message import Message
 from enum import StrEnum
@@ -17,7 +19,7 @@ from queues.core.outcomes import Terminal
 
 
 class Declined(Exception):
-    """With whatever attributes it is given."""
+    """An exception with arbitrary attributes."""
 
     def __init__(self, text: str = "", **attributes: object) -> None:
         super().__init__(text)
@@ -28,10 +30,10 @@ class Codes(StrEnum):
     EXPIRED = "expired_card"
 
     def __str__(self) -> str:
-        return "what it says in a list"
+        return "Expired card"
 
 
-def answered(status: object) -> SimpleNamespace:
+def build_response(status: object) -> SimpleNamespace:
     return SimpleNamespace(status_code=status)
 
 
@@ -43,9 +45,9 @@ def answered(status: object) -> SimpleNamespace:
         ({"sqlstate": "2350"}, None),
         ({"sqlstate": "23505\n"}, None),
         ({"sqlstate": 23505}, None),
-        ({"response": answered(503)}, "HTTP 503"),
-        ({"response": answered(HTTPStatus.NOT_FOUND)}, "HTTP 404"),
-        ({"response": answered(200)}, None),
+        ({"response": build_response(503)}, "HTTP 503"),
+        ({"response": build_response(HTTPStatus.NOT_FOUND)}, "HTTP 404"),
+        ({"response": build_response(200)}, None),
         ({"response": SimpleNamespace(status=502)}, "HTTP 502"),
         ({"response": {"status_code": 503}}, None),
         ({"code": "card_declined"}, "card_declined"),
@@ -63,12 +65,12 @@ def answered(status: object) -> SimpleNamespace:
         ({"code": "é"}, None),
         ({"code": ""}, None),
         ({"errno": 111}, None),
-        ({"sqlstate": "23505", "response": answered(503), "code": "x"}, "23505"),
-        ({"response": answered(503), "code": "x"}, "HTTP 503"),
+        ({"sqlstate": "23505", "response": build_response(503), "code": "x"}, "23505"),
+        ({"response": build_response(503), "code": "x"}, "HTTP 503"),
         ({"sqlstate": None, "response": None, "code": "x"}, "x"),
     ],
 )
-def test_the_code_is_the_sqlstate_the_status_or_a_short_name(attributes: dict[str, object], code: str | None) -> None:
+def test_get_error_code(attributes: dict[str, object], code: str | None) -> None:
     assert get_error_code(Declined(**attributes)) == code
 
 
@@ -89,42 +91,42 @@ def test_the_code_is_the_sqlstate_the_status_or_a_short_name(attributes: dict[st
         ),
     ],
 )
-def test_the_code_stands_between_the_type_and_the_text(exc: Exception, text: str) -> None:
-    said = format_summary(exc)
+def test_summary_has_code_between_type_and_message(exc: Exception, text: str) -> None:
+    summary = format_summary(exc)
 
-    assert said.removeprefix(f"{__name__}.") == text
-    assert attribution(exc).message == said
+    assert summary.removeprefix(f"{__name__}.") == text
+    assert attribution(exc).message == summary
 
 
-def test_an_error_that_django_wrapped_has_the_code_of_what_it_wraps() -> None:
+def test_django_wrapper_uses_code_of_driver_error() -> None:
     exc = django.db.IntegrityError("duplicate")
     exc.__cause__ = psycopg.errors.UniqueViolation("duplicate")
 
     assert format_summary(exc) == "django.db.utils.IntegrityError [23505]: duplicate"
 
 
-def test_an_error_of_the_domain_does_not_borrow_the_code_of_its_cause() -> None:
+def test_other_exceptions_do_not_inherit_code_of_cause() -> None:
     exc = Declined("no")
     exc.__cause__ = psycopg.errors.UniqueViolation("duplicate")
 
     assert get_error_code(exc) is None
 
 
-def test_an_answer_to_urllib_has_its_status() -> None:
+def test_urllib_http_error_has_status_code() -> None:
     with urllib.error.HTTPError("http://shop/", 503, "busy", Message(), None) as exc:
         assert format_summary(exc) == "urllib.error.HTTPError [HTTP 503]: HTTP Error 503: busy"
 
 
 @pytest.mark.parametrize("size", [9_000, 6_000_000])
-def test_the_type_and_the_code_survive_a_text_that_is_cut(size: int) -> None:
+def test_truncation_preserves_type_and_code(size: int) -> None:
     failure = attribution(Declined("x" * size, code="card_declined"))
 
     assert failure.message.startswith(f"{__name__}.Declined [card_declined]: xxx")
     assert len(failure.message) < 8_100
 
 
-class Sly(Exception):
-    """Raises for every attribute that may hold a code, and for what stands behind it."""
+class BrokenProperties(Exception):
+    """Raises on access to its cause and to every attribute that may hold a code."""
 
     @property
     def _raising(self) -> Any:
@@ -133,7 +135,7 @@ class Sly(Exception):
     sqlstate = pgcode = response = status = status_code = code = __cause__ = _raising  # type: ignore[assignment]
 
 
-class SlyResponse:
+class BrokenResponse:
     @property
     def status_code(self) -> int:
         raise RuntimeError("the stream was not read")
@@ -149,21 +151,21 @@ class Anything:
 @pytest.mark.parametrize(
     ("exc", "code"),
     [
-        (Sly("no"), None),
-        (Declined(response=SlyResponse()), None),
-        (Declined(response=SlyResponse(), code="x"), "x"),
+        (BrokenProperties("no"), None),
+        (Declined(response=BrokenResponse()), None),
+        (Declined(response=BrokenResponse(), code="x"), "x"),
         (Declined(response=Anything(), code=Anything(), sqlstate=Anything()), None),
     ],
 )
-def test_reading_a_code_never_raises(exc: Exception, code: str | None) -> None:
+def test_get_error_code_never_raises(exc: Exception, code: str | None) -> None:
     assert get_error_code(exc) == code
 
 
-def test_an_exception_whose_attributes_all_raise_still_says_its_type_and_text() -> None:
-    assert format_summary(Sly("no")) == f"{__name__}.Sly: no"
+def test_summary_of_exception_with_broken_properties() -> None:
+    assert format_summary(BrokenProperties("no")) == f"{__name__}.BrokenProperties: no"
 
 
-def test_what_only_carries_itself_still_has_a_text() -> None:
+def test_summary_of_wrapper_that_wraps_itself() -> None:
     loop = Terminal("no")
     loop.carried = loop
 

@@ -1,4 +1,4 @@
-"""Any graph of exceptions is recorded, whatever its classes do: bounded, and so that a database takes it."""
+"""Property tests: any graph of exceptions can be recorded and classified, however broken their classes are."""
 
 import json
 from collections.abc import Callable
@@ -11,19 +11,19 @@ from hypothesis import strategies as st
 from queues.core.failures.classifiers import DEFAULT_CLASSIFIERS
 from queues.core.failures.failure import Failure, FailureLimits, Subject, attribute, attributed, attribution, detail
 from queues.core.outcomes import Delay, ErrorAction, Terminal, classify_error
-from tests.support.raising import Bottomless, Hidden, Mute
+from tests.support.raising import BrokenGetattribute, RecursiveStr, Unprintable
 from tests.support.storable import is_storable, texts_in
 
-# --- exceptions that nobody expects
+# --- broken exception classes
 
 
-class Wrong(Exception):
+class NonStringStr(Exception):
     def __str__(self) -> Any:
         return 7
 
 
-class Sly(Exception):
-    """Has properties that raise where something is looked for."""
+class BrokenProperties(Exception):
+    """Raises on access to every attribute that failure recording reads."""
 
     @property
     def _raising(self) -> Any:
@@ -33,8 +33,8 @@ class Sly(Exception):
     __cause__ = __context__ = __traceback__ = __dict__ = __class__ = _raising  # type: ignore[assignment]
 
 
-class Liar(Exception):
-    """Says of itself what cannot be."""
+class WrongAttributeTypes(Exception):
+    """Has standard attributes of the wrong type."""
 
     __module__ = 7  # type: ignore[assignment]
     __cause__ = "a text"  # type: ignore[assignment]
@@ -51,32 +51,32 @@ class Frozen(Exception):
     code: str = "x\x00"
 
 
-class Nameless(type):
-    """Makes classes that say nothing of themselves."""
+class BrokenMetaclass(type):
+    """Makes every attribute access on a class raise."""
 
     def __getattribute__(cls, name: str) -> Any:
         raise RuntimeError(name)
 
 
-class MuteMeta(Mute, metaclass=Nameless):
+class UnprintableBrokenClass(Unprintable, metaclass=BrokenMetaclass):
     pass
 
 
-class Meta(Exception, metaclass=Nameless):
+class BrokenClass(Exception, metaclass=BrokenMetaclass):
     pass
 
 
-class Group(ExceptionGroup[Exception]):
+class BrokenGroup(ExceptionGroup[Exception]):
     @property
     def exceptions(self) -> Any:
         raise RuntimeError("no leaves")
 
 
-class Numbered(ExceptionGroup[Exception]):
+class NonIterableGroup(ExceptionGroup[Exception]):
     exceptions = 7  # type: ignore[assignment]
 
 
-class Compared(Exception):
+class BrokenComparison(Exception):
     def __eq__(self, other: object) -> bool:
         raise RuntimeError("no")
 
@@ -93,36 +93,49 @@ def cycle() -> list[Any]:
     return value
 
 
-# Drawn as words and numbers, and built afterwards: Hypothesis itself stumbles over what is built.
+# Strategies generate descriptions rather than objects, because the broken objects would crash Hypothesis itself.
 
-KINDS: dict[str, Callable[[str], BaseException]] = {
+EXCEPTION_FACTORIES: dict[str, Callable[[str], BaseException]] = {
     kind.__name__: kind
-    for kind in (ValueError, KeyError, Mute, Bottomless, Wrong, Hidden, Sly, Liar, Slotted, Frozen, Compared, Terminal)
+    for kind in (
+        ValueError,
+        KeyError,
+        Unprintable,
+        RecursiveStr,
+        NonStringStr,
+        BrokenGetattribute,
+        BrokenProperties,
+        WrongAttributeTypes,
+        Slotted,
+        Frozen,
+        BrokenComparison,
+        Terminal,
+    )
 }
-KINDS |= {
-    "Meta": Meta,
-    "MuteMeta": MuteMeta,
+EXCEPTION_FACTORIES |= {
+    "BrokenClass": BrokenClass,
+    "UnprintableBrokenClass": UnprintableBrokenClass,
     "Delay": lambda text: Delay(1, text),
     "OSError": lambda text: OSError(13, text),
     "UnicodeDecodeError": lambda text: UnicodeDecodeError("utf-8", b"\xff", 0, 1, text),
     "SystemExit": SystemExit,
-    "Group": lambda text: Group(text, [ValueError(text)]),
-    "Numbered": lambda text: Numbered(text, [ValueError(text)]),
+    "BrokenGroup": lambda text: BrokenGroup(text, [ValueError(text)]),
+    "NonIterableGroup": lambda text: NonIterableGroup(text, [ValueError(text)]),
     "Named": lambda text: type(f"Named {text[:50]!a}", (Exception,), {})(text),
-    "Terminal of Hidden": lambda text: Terminal(Hidden(text)),
+    "Terminal of BrokenGetattribute": lambda text: Terminal(BrokenGetattribute(text)),
 }
-THINGS: dict[str, Callable[[str], Any]] = KINDS | {
+VALUE_FACTORIES: dict[str, Callable[[str], Any]] = EXCEPTION_FACTORIES | {
     "digits": lambda _: 10**5_000,
-    "class": lambda _: Meta,
+    "class": lambda _: BrokenClass,
     "object": lambda _: object(),
     "cycle": lambda _: cycle(),
 }
 LONG = {"long": "x" * 10_000, "nuls": "\x00" * 3_000}
 TEXTS = st.sampled_from(["", "text", "a\x00b", "\ud800", "\x1b[31m", "line\nline", "'" * 9, "💥", *LONG])
-LEAF = st.tuples(st.sampled_from(sorted(KINDS)), TEXTS)
+LEAF = st.tuples(st.sampled_from(sorted(EXCEPTION_FACTORIES)), TEXTS)
 PLAIN = TEXTS | st.integers() | st.floats() | st.none() | st.binary(max_size=9)
 VALUE = st.recursive(
-    PLAIN | st.tuples(st.sampled_from(sorted(THINGS)), TEXTS),
+    PLAIN | st.tuples(st.sampled_from(sorted(VALUE_FACTORIES)), TEXTS),
     lambda inner: st.lists(inner, max_size=4) | st.dictionaries(TEXTS | st.integers(), inner, max_size=4),
     max_leaves=8,
 )
@@ -131,8 +144,8 @@ ATTACHED = st.tuples(st.integers(0, 9), st.lists(st.tuples(VALUE, VALUE), max_si
 
 
 @dataclass(frozen=True, kw_only=True)
-class Plan:
-    """Exceptions that stand behind each other in any way, also in circles and in groups."""
+class ExceptionGraph:
+    """A description of exceptions linked by causes, contexts and groups. Integers are indexes of nodes."""
 
     leaves: list[tuple[str, str]]
     groups: list[list[int]]
@@ -142,21 +155,23 @@ class Plan:
     is_raised: bool
 
     def build(self) -> BaseException:
-        nodes = [built(leaf) for leaf in self.leaves]
+        nodes = [build_value(leaf) for leaf in self.leaves]
         for members in self.groups:
             nodes.append(BaseExceptionGroup("several", [nodes[number % len(nodes)] for number in members]))
         for name, outer, inner in self.edges:
             BaseException.__dict__[name].__set__(nodes[outer % len(nodes)], nodes[inner % len(nodes)])
-        for number, subjects, given_detail in self.attached:
+        for number, subjects, values in self.attached:
             node = nodes[number % len(nodes)]
-            attribute(node, *(Subject(built(kind), built(name)) for kind, name in subjects), built(given_detail))
-            detail(node, built(given_detail))
+            attribute(
+                node, *(Subject(build_value(kind), build_value(name)) for kind, name in subjects), build_value(values)
+            )
+            detail(node, build_value(values))
         outermost = nodes[self.outermost % len(nodes)]
         return raised(outermost) if self.is_raised else outermost
 
 
-PLANS = st.builds(
-    Plan,
+GRAPHS = st.builds(
+    ExceptionGraph,
     leaves=st.lists(LEAF, min_size=1, max_size=6),
     groups=st.lists(st.lists(st.integers(0, 9), min_size=1, max_size=4), max_size=2),
     edges=st.lists(EDGE, max_size=6),
@@ -166,17 +181,17 @@ PLANS = st.builds(
 )
 
 
-def built(value: Any) -> Any:
-    """Return the value that is meant by what was drawn: a tuple stands for what it names."""
+def build_value(value: Any) -> Any:
+    """Build the value that Hypothesis described. A tuple is a factory name and its argument."""
     match value:
         case tuple():
-            return THINGS[value[0]](built(value[1]))
+            return VALUE_FACTORIES[value[0]](build_value(value[1]))
         case str():
             return LONG.get(value, value)
         case list():
-            return [built(inner) for inner in value]
+            return [build_value(inner) for inner in value]
         case dict():
-            return {built(key): built(inner) for key, inner in value.items()}
+            return {build_value(key): build_value(inner) for key, inner in value.items()}
         case _:
             return value
 
@@ -189,35 +204,35 @@ def raised(exc: BaseException) -> BaseException:
         return caught
 
 
-TIGHT = FailureLimits(
+SMALL_LIMITS = FailureLimits(
     message=200, trace=1_000, frames=3, causes=3, cause=100, subjects=3, subject=20, detail=300, detail_items=4
 )
 
 
-@given(PLANS, st.sampled_from([TIGHT, FailureLimits()]))
+@given(GRAPHS, st.sampled_from([SMALL_LIMITS, FailureLimits()]))
 @settings(max_examples=60)
-def test_any_exceptions_are_recorded_bounded_and_storable(plan: Plan, bounds: FailureLimits) -> None:
-    failure = attribution(plan.build(), bounds)
+def test_any_exception_graph_is_storable_and_within_limits(graph: ExceptionGraph, limits: FailureLimits) -> None:
+    failure = attribution(graph.build(), limits)
 
     structure = failure.structure()
     stored = json.dumps(structure, allow_nan=False)
     assert is_storable(failure.text)
     assert all(is_storable(text) for text in texts_in(structure))
     assert failure.message
-    assert len(failure.text) <= bounds.message + bounds.trace + 200
-    assert len(failure.subjects) <= bounds.subjects
-    assert len(json.dumps(structure, ensure_ascii=False)) <= 2 * bounds.detail + bounds.subjects * (
-        2 * bounds.subject + 150
+    assert len(failure.text) <= limits.message + limits.trace + 200
+    assert len(failure.subjects) <= limits.subjects
+    assert len(json.dumps(structure, ensure_ascii=False)) <= 2 * limits.detail + limits.subjects * (
+        2 * limits.subject + 150
     )
     assert Failure.from_stored(failure.text, json.loads(stored)).structure() == structure
 
 
-@given(PLANS)
+@given(GRAPHS)
 @settings(max_examples=60)
-def test_any_exceptions_get_a_ruling_and_none_is_permanent_without_being_asked_for(plan: Plan) -> None:
-    exc = plan.build()
+def test_any_exception_graph_is_classified_deterministically(graph: ExceptionGraph) -> None:
+    exc = graph.build()
 
-    ruling = classify_error(exc, DEFAULT_CLASSIFIERS)
+    handling = classify_error(exc, DEFAULT_CLASSIFIERS)
 
-    assert ruling == classify_error(exc, DEFAULT_CLASSIFIERS)
-    assert (ruling.delay is not None) == (ruling.verdict is ErrorAction.DELAY)
+    assert handling == classify_error(exc, DEFAULT_CLASSIFIERS)
+    assert (handling.delay is not None) == (handling.verdict is ErrorAction.DELAY)

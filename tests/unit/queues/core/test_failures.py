@@ -1,7 +1,10 @@
-"""What is attached to an exception, and the failure that is read back from it or from what is stored."""
+"""Attaching context to exceptions, and converting exceptions to and from `Failure`."""
 
+import asyncio
 import json
+import threading
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -14,40 +17,40 @@ from hypothesis import strategies as st
 from queues.core.failures.classifiers import DEFAULT_CLASSIFIERS
 from queues.core.failures.failure import Failure, Subject, attribute, attributed, attribution, detail
 from queues.core.outcomes import Delay, ErrorAction, ErrorHandling, FailureReason, Terminal, classify_error
-from tests.support.raising import ORDER, QUEUE, TENANT, Broken, CardDeclined, Hidden, raised
+from tests.support.raising import ORDER, QUEUE, TENANT, BrokenGetattribute, BrokenMapping, CardDeclined, raised
 
 
 @pytest.mark.parametrize("attach", [lambda exc: attribute(exc, ORDER), lambda exc: detail(exc, {"code": 7})])
-def test_attaching_returns_the_same_exception_and_leaves_type_and_text(attach: Callable[[Any], Any]) -> None:
+def test_attaching_context_returns_same_exception(attach: Callable[[Any], Any]) -> None:
     exc = CardDeclined("do not honour")
 
     assert attach(exc) is exc
     assert (type(exc), str(exc), exc.args) == (CardDeclined, "do not honour", ("do not honour",))
 
 
-def test_attaching_to_nothing_gives_nothing() -> None:
+def test_attaching_to_none_returns_none() -> None:
     assert attribute(None, ORDER) is None
     assert detail(None, {"code": 7}) is None
 
 
-def test_attributed_marks_what_leaves_the_block_and_lets_it_through_unchanged() -> None:
+def test_attributed_attaches_context_and_reraises() -> None:
     exc = CardDeclined()
 
-    with pytest.raises(CardDeclined) as info, attributed(ORDER, code=7):
+    with pytest.raises(CardDeclined) as excinfo, attributed(ORDER, code=7):
         raise exc
 
-    assert info.value is exc
+    assert excinfo.value is exc
     assert attribution(exc).structure() == {"subjects": [{"type": "order", "id": "42"}], "detail": {"code": 7}}
 
 
-def test_attributed_leaves_alone_what_does_not_fail() -> None:
+def test_attributed_does_nothing_on_success() -> None:
     with attributed(ORDER):
         done = True
 
     assert done
 
 
-def test_attributed_does_not_mark_a_shutdown() -> None:
+def test_attributed_ignores_keyboard_interrupt() -> None:
     stop = KeyboardInterrupt()
 
     with pytest.raises(KeyboardInterrupt), attributed(ORDER):
@@ -61,24 +64,26 @@ class FrozenError(Exception):
     code: int
 
 
-@pytest.mark.parametrize("given_detail", [{"code": 7}, [("code", 7)]])
-def test_an_exception_that_hides_its_attributes_is_attributed_all_the_same(given_detail: Any) -> None:
-    exc = detail(attribute(Hidden("no"), ORDER), given_detail)
+@pytest.mark.parametrize("values", [{"code": 7}, [("code", 7)]])
+def test_exception_with_broken_getattribute_accepts_context(values: Any) -> None:
+    exc = detail(attribute(BrokenGetattribute("no"), ORDER), values)
 
     failure = attribution(raised(exc))
 
     assert (failure.subjects, failure.detail) == ((ORDER,), {"code": 7})
-    assert failure.message.endswith("Hidden: no")
+    assert failure.message.endswith("BrokenGetattribute: no")
 
 
-def test_what_is_no_mapping_is_kept_as_detail_all_the_same() -> None:
-    careless: Any = 42
+def test_non_mapping_detail_is_wrapped() -> None:
+    invalid: Any = 42
 
-    assert attribution(detail(CardDeclined(), careless)).detail == {"detail": 42}
-    assert attribution(detail(CardDeclined(), Broken())).detail == {"detail": "<unprintable Broken: RuntimeError>"}
+    assert attribution(detail(CardDeclined(), invalid)).detail == {"detail": 42}
+    assert attribution(detail(CardDeclined(), BrokenMapping())).detail == {
+        "detail": "<unprintable BrokenMapping: RuntimeError>"
+    }
 
 
-def test_an_exception_that_refuses_attributes_is_attributed_all_the_same() -> None:
+def test_frozen_exception_accepts_context() -> None:
     exc = FrozenError(7)
 
     with pytest.raises(FrozenError), attributed(ORDER):
@@ -87,26 +92,26 @@ def test_an_exception_that_refuses_attributes_is_attributed_all_the_same() -> No
     assert attribution(exc).subjects == (ORDER,)
 
 
-def test_what_is_no_subject_is_taken_as_one_of_unknown_type() -> None:
-    careless: Any = 42
+def test_stray_value_becomes_subject_without_type() -> None:
+    invalid: Any = 42
 
-    assert attribution(attribute(CardDeclined(), careless)).subjects == (Subject("", "42"),)
+    assert attribution(attribute(CardDeclined(), invalid)).subjects == (Subject("", "42"),)
 
 
-def test_a_subject_is_text_whatever_it_is_given() -> None:
+def test_subject_id_is_converted_to_string() -> None:
     number: Any = 42
 
     assert Subject("order", number) == ORDER
 
 
-def test_a_plain_exception_is_a_message_only_failure() -> None:
+def test_plain_exception_has_no_context() -> None:
     failure = attribution(raised(ValueError("no")))
 
     assert (failure.message, failure.subjects, failure.detail) == ("ValueError: no", (), {})
     assert failure.structure() is None
 
 
-def test_the_merge_takes_subjects_outermost_first_and_detail_from_the_outermost_layer() -> None:
+def test_outer_exception_context_takes_precedence() -> None:
     inner = detail(attribute(CardDeclined("inner"), ORDER), {"stage": "charge", "shared": "inner"})
     outer = raised(RuntimeError("outer"), cause=inner)
     detail(attribute(outer, QUEUE, ORDER), {"shared": "outer"})
@@ -118,7 +123,7 @@ def test_the_merge_takes_subjects_outermost_first_and_detail_from_the_outermost_
     assert failure.message == "RuntimeError: outer"
 
 
-def test_of_layers_on_one_exception_the_last_attached_is_the_outermost() -> None:
+def test_outer_block_context_takes_precedence() -> None:
     exc = CardDeclined()
     with pytest.raises(CardDeclined), attributed(TENANT, shared="outer"), attributed(ORDER, QUEUE, shared="inner"):
         raise exc
@@ -141,23 +146,23 @@ def while_handling(outer: Exception, inner: Exception, *, suppress: bool = False
         raised(RuntimeError(), cause=ExceptionGroup("g", [attribute(CardDeclined(), ORDER)])),
     ],
 )
-def test_subjects_are_found_behind_causes_contexts_and_nested_groups(exc: BaseException) -> None:
+def test_subjects_are_collected_from_whole_chain(exc: BaseException) -> None:
     assert attribution(exc).subjects == (ORDER,)
 
 
-def test_subjects_behind_from_none_are_not_taken() -> None:
+def test_suppressed_context_contributes_no_subjects() -> None:
     exc = while_handling(RuntimeError(), attribute(CardDeclined(), ORDER), suppress=True)
 
     assert attribution(exc).subjects == ()
 
 
-def test_subjects_of_all_leaves_come_in_the_order_of_the_group() -> None:
+def test_group_subjects_keep_member_order() -> None:
     group = ExceptionGroup("g", [attribute(ValueError(), QUEUE), attribute(KeyError(), ORDER, QUEUE)])
 
     assert attribution(attribute(group, TENANT)).subjects == (TENANT, QUEUE, ORDER)
 
 
-def test_a_cycle_of_causes_is_read_once() -> None:
+def test_cyclic_chain_is_read_once() -> None:
     first, second = attribute(KeyError("a"), ORDER), attribute(ValueError("b"), QUEUE)
     first.__cause__, second.__cause__ = second, first
 
@@ -165,7 +170,7 @@ def test_a_cycle_of_causes_is_read_once() -> None:
 
 
 @given(st.lists(st.lists(st.sampled_from([ORDER, QUEUE, TENANT]), max_size=4), max_size=5))
-def test_subjects_are_unique_and_in_order_of_first_appearance(layers: list[list[Subject]]) -> None:
+def test_subjects_are_deduplicated_in_order(layers: list[list[Subject]]) -> None:
     exc = CardDeclined()
     for layer in reversed(layers):
         attribute(exc, *layer)
@@ -184,11 +189,11 @@ def test_subjects_are_unique_and_in_order_of_first_appearance(layers: list[list[
         (json.JSONDecodeError("no", "x", 0), "json.decoder.JSONDecodeError: no: line 1 column 1 (char 0)"),
     ],
 )
-def test_the_message_reads_as_in_a_traceback(exc: Exception, message: str) -> None:
+def test_message_matches_traceback_format(exc: Exception, message: str) -> None:
     assert attribution(exc).message == message
 
 
-def test_the_trace_names_every_exception_of_the_chain_and_where_it_was_raised() -> None:
+def test_traceback_includes_every_cause() -> None:
     failure = attribution(
         raised(RuntimeError("outer"), cause=raised(ValueError("inner"), cause=KeyError("never raised")))
     )
@@ -201,11 +206,11 @@ def test_the_trace_names_every_exception_of_the_chain_and_where_it_was_raised() 
     assert last == "KeyError: 'never raised'"
 
 
-def test_an_exception_that_was_never_raised_has_no_trace() -> None:
+def test_unraised_exception_has_no_traceback() -> None:
     assert attribution(ValueError("no")).text == "ValueError: no"
 
 
-def test_an_attributed_deadlock_is_still_one_to_those_that_look_for_it() -> None:
+def test_context_does_not_change_classification() -> None:
     exc = attribute(psycopg.errors.DeadlockDetected("deadlock"), ORDER)
     outer = raised(django.db.OperationalError("deadlock"), cause=detail(exc, {"stage": "charge"}))
 
@@ -228,16 +233,14 @@ def test_an_attributed_deadlock_is_still_one_to_those_that_look_for_it() -> None
         (ExceptionGroup("g", [ValueError(), Terminal("no")]), ErrorAction.TERMINAL),
     ],
 )
-def test_what_stands_around_an_attributed_exception_decides_and_loses_no_subject(
-    wrapper: Exception, verdict: ErrorAction
-) -> None:
+def test_wrapper_exception_preserves_subjects(wrapper: Exception, verdict: ErrorAction) -> None:
     exc = raised(wrapper, cause=attribute(CardDeclined(), ORDER))
 
     assert classify_error(exc, ()).verdict is verdict
     assert attribution(exc).subjects == (ORDER,)
 
 
-def test_a_failure_reads_back_from_what_is_stored() -> None:
+def test_failure_survives_storage() -> None:
     exc = detail(attribute(raised(ValueError("two\nlines")), ORDER, QUEUE), {"nested": {"list": [1, 2.5, None, True]}})
     failure = attribution(exc)
 
@@ -246,13 +249,13 @@ def test_a_failure_reads_back_from_what_is_stored() -> None:
     assert Failure.from_stored(failure.text, structure) == failure
 
 
-def test_a_structure_alone_reads_back_as_everything_but_the_message() -> None:
+def test_from_stored_accepts_missing_text() -> None:
     failure = Failure(message="no", subjects=(ORDER, QUEUE), detail={"stage": "charge", "nested": {"list": [1]}})
 
     assert Failure.from_stored(None, failure.structure()) == replace(failure, message="")
 
 
-def test_the_structure_never_holds_the_message() -> None:
+def test_structure_excludes_message() -> None:
     failure = Failure(message="the message", subjects=(ORDER,))
 
     assert failure.structure() == {"subjects": [{"type": "order", "id": "42"}]}
@@ -262,20 +265,62 @@ def test_the_structure_never_holds_the_message() -> None:
     "structure",
     [None, {}, [], "text", 7, {"subjects": 7, "detail": "x"}, {"subjects": [7, {"type": "a"}, None], "detail": [1]}],
 )
-def test_a_malformed_structure_reads_as_message_only(structure: Any) -> None:
+def test_malformed_structure_is_ignored(structure: Any) -> None:
     assert Failure.from_stored("ValueError: no", structure) == Failure(message="ValueError: no")
 
 
-def test_a_text_of_another_system_reads_as_its_first_line_and_the_rest() -> None:
+def test_non_python_traceback_is_split_after_first_line() -> None:
     failure = Failure.from_stored("System.Exception: no\n   at Shop.Charge()", None)
 
     assert (failure.message, failure.trace) == ("System.Exception: no", "   at Shop.Charge()")
     assert Failure.from_stored(None, None) == Failure(message="")
 
 
-def test_ids_are_those_of_one_type_in_order() -> None:
+def test_ids_filters_by_subject_type() -> None:
     failure = Failure(message="", subjects=(ORDER, QUEUE, Subject("order", "7")))
 
     assert failure.ids("order") == ("42", "7")
     assert failure.ids("tenant") == ()
     assert Failure(message="nothing recorded").ids("order") == ()
+
+
+def test_threads_do_not_share_context() -> None:
+    barrier = threading.Barrier(3, timeout=30)
+
+    def fail(order_id: str) -> None:
+        with attributed(Subject("order", order_id)):
+            barrier.wait()
+            raise detail(CardDeclined(), {order_id: True})
+
+    with ThreadPoolExecutor(3) as executor:
+        futures = {order_id: executor.submit(fail, order_id) for order_id in "abc"}
+
+    for order_id, future in futures.items():
+        failure = attribution(future.exception())
+        assert (failure.ids("order"), failure.detail) == ((order_id,), {order_id: True})
+
+
+def test_asyncio_tasks_do_not_share_context() -> None:
+    barrier = asyncio.Barrier(3)
+
+    async def fail(order_id: str) -> None:
+        with attributed(Subject("order", order_id)):
+            await barrier.wait()
+            raise CardDeclined
+
+    async def run_all() -> list[Any]:
+        return await asyncio.gather(*map(fail, "abc"), return_exceptions=True)
+
+    assert [attribution(exc).ids("order") for exc in asyncio.run(run_all())] == [("a",), ("b",), ("c",)]
+
+
+def test_context_survives_asyncio_timeout() -> None:
+    async def hang() -> None:
+        async with asyncio.timeout(0):
+            with attributed(ORDER):
+                await asyncio.Event().wait()
+
+    with pytest.raises(TimeoutError) as excinfo:
+        asyncio.run(hang())
+
+    assert attribution(excinfo.value).subjects == (ORDER,)

@@ -1,3 +1,5 @@
+"""Validating new messages, and parsing the native and CloudEvents line formats."""
+
 import base64
 import json
 from datetime import timedelta
@@ -24,16 +26,16 @@ def event(**members: Any) -> bytes:
     return json.dumps({"specversion": "1.0", "type": "shop.placed", "id": "e-1", "source": "/shop", **members}).encode()
 
 
-def received(message: NewMessage) -> Any:
+def round_trip_payload(message: NewMessage) -> Any:
     encoded = message.encode(LIMITS)
     return decode_payload(encoded.json, encoded.raw, limits=LIMITS)
 
 
-# --- what can be sent
+# --- validation
 
 
 @pytest.mark.parametrize(
-    "parts",
+    "fields",
     [
         {},
         {"type": "x" * 500},
@@ -46,12 +48,12 @@ def received(message: NewMessage) -> Any:
         {"max_attempts": 1, "max_delays": 0},
     ],
 )
-def test_a_message_that_can_be_stored_is_let_through(parts: dict[str, Any]) -> None:
-    validate(NewMessage(**{"type": "shop.Place", **parts}))
+def test_valid_message_is_accepted(fields: dict[str, Any]) -> None:
+    validate(NewMessage(**{"type": "shop.Place", **fields}))
 
 
 @pytest.mark.parametrize(
-    ("parts", "reason"),
+    ("fields", "reason"),
     [
         ({"type": ""}, "the type must be text of 1 to 500 characters"),
         ({"type": "x" * 501}, "the type must be"),
@@ -79,37 +81,37 @@ def test_a_message_that_can_be_stored_is_let_through(parts: dict[str, Any]) -> N
         ({"max_delays": -2}, "max_delays must be an integer of at least 0"),
     ],
 )
-def test_a_message_that_cannot_be_stored_is_refused_with_the_reason(parts: dict[str, Any], reason: str) -> None:
+def test_invalid_message_is_rejected(fields: dict[str, Any], reason: str) -> None:
     with pytest.raises(InvalidMessage, match=reason):
-        validate(NewMessage(**{"type": "shop.Place", **parts}))
+        validate(NewMessage(**{"type": "shop.Place", **fields}))
 
 
 # --- streams
 
 
-def test_a_stream_named_by_a_uuid_is_that_uuid() -> None:
+def test_uuid_stream_is_its_own_id() -> None:
     assert stream_uuid(ID) == stream_uuid(str(ID)) == stream_uuid(str(ID).upper()) == ID
     assert stream_uuid(None) is None
 
 
 @given(st.text("ab-é", min_size=1, max_size=4), st.text("ab-é", min_size=1, max_size=4))
-def test_streams_of_two_names_are_two_and_of_one_name_are_one(first: str, second: str) -> None:
+def test_stream_ids_are_equal_only_for_equal_names(first: str, second: str) -> None:
     assert (stream_uuid(first) == stream_uuid(second)) == (first == second)
 
 
-def test_a_stream_name_keeps_its_id_for_ever() -> None:
+def test_stream_id_is_stable() -> None:
     assert stream_uuid("order-42") == UUID("f6d6a56c-cbf3-5e15-a9cb-7ba41e494dfc")
 
 
 @pytest.mark.parametrize("name", [ID.hex, f"{{{ID}}}", f"urn:uuid:{ID}", "0-190b5a000007000800000000000-00-042"])
-def test_what_is_not_written_as_a_uuid_is_a_name(name: str) -> None:
+def test_non_canonical_uuid_is_treated_as_name(name: str) -> None:
     assert stream_uuid(name) != ID
 
 
-# --- our own lines
+# --- the native format
 
 
-def test_a_line_of_our_own_form_gives_all_its_parts() -> None:
+def test_native_line_with_all_options() -> None:
     message = parse_line(
         line(id=str(ID), headers={"h": "v"}, stream="s", delay_seconds=1.5, max_attempts=3, max_delays=-1),
         limits=LIMITS,
@@ -128,11 +130,11 @@ def test_a_line_of_our_own_form_gives_all_its_parts() -> None:
     )
 
 
-def test_a_line_may_be_spaced_and_end_in_a_line_feed() -> None:
+def test_whitespace_in_line_is_ignored() -> None:
     assert parse_line(b' { "type" : "a" , "payload" : null } \r\n', limits=LIMITS) == NewMessage(type="a", raw=b"null")
 
 
-def test_an_option_that_is_null_is_not_given() -> None:
+def test_null_option_uses_default() -> None:
     options = dict.fromkeys(("id", "headers", "stream", "delay_seconds", "max_attempts", "max_delays"))
 
     assert parse_line(line(**options), limits=LIMITS) == parse_line(line(), limits=LIMITS)
@@ -142,7 +144,7 @@ def test_an_option_that_is_null_is_not_given() -> None:
     "payload",
     [rb'{"a\u0000b":1}', b'{"a":1,"a":2}', b"1" * 5_000, b"0.12345678901234567890123", b"1e400", b'{ "b":1,  "a":2 }'],
 )
-def test_a_line_keeps_the_exact_bytes_of_its_payload(payload: bytes) -> None:
+def test_line_preserves_payload_bytes(payload: bytes) -> None:
     message = parse_line(b'{"payload": %s, "type": "a"}' % payload, limits=LIMITS)
 
     encoded = message.encode(LIMITS)
@@ -180,7 +182,7 @@ def test_a_line_keeps_the_exact_bytes_of_its_payload(payload: bytes) -> None:
         (line(max_delays=1.5), "max_delays must be"),
     ],
 )
-def test_a_bad_line_is_refused_with_the_reason(text: bytes, reason: str) -> None:
+def test_invalid_line_is_rejected(text: bytes, reason: str) -> None:
     with pytest.raises(InvalidMessage, match=reason):
         parse_line(text, limits=LIMITS)
 
@@ -188,7 +190,7 @@ def test_a_bad_line_is_refused_with_the_reason(text: bytes, reason: str) -> None
 # --- CloudEvents
 
 
-def test_a_cloud_event_gives_its_data_stream_and_attributes_as_headers() -> None:
+def test_cloud_event_attributes_become_headers() -> None:
     text = event(
         data={"order": 42}, partitionkey="order-42", time="2026-01-01T00:00:00Z", tries=3, extra=True, subject=None
     )
@@ -204,11 +206,11 @@ def test_a_cloud_event_gives_its_data_stream_and_attributes_as_headers() -> None
     }
 
 
-def test_a_cloud_event_keeps_its_id_if_it_is_a_uuid() -> None:
+def test_cloud_event_uuid_is_preserved() -> None:
     assert parse_line(event(id=str(ID)), limits=LIMITS).id == ID
 
 
-def test_other_cloud_event_ids_are_one_per_source_and_id() -> None:
+def test_cloud_event_id_is_hashed_with_source() -> None:
     def message_id(source: str, event_id: str) -> UUID | None:
         return parse_line(event(source=source, id=event_id), limits=LIMITS).id
 
@@ -217,16 +219,16 @@ def test_other_cloud_event_ids_are_one_per_source_and_id() -> None:
     assert len(ids) == 4
 
 
-def test_binary_data_of_a_cloud_event_is_taken_as_the_exact_json_bytes() -> None:
+def test_base64_data_preserves_bytes() -> None:
     raw = b'{"a":1,"a":2}'
     message = parse_line(event(data_base64=base64.b64encode(raw).decode()), limits=LIMITS)
 
     assert message.encode(LIMITS).raw == raw
-    assert received(message) == {"a": 2}
+    assert round_trip_payload(message) == {"a": 2}
 
 
-def test_a_cloud_event_without_data_has_a_null_payload() -> None:
-    assert received(parse_line(event(), limits=LIMITS)) is None
+def test_cloud_event_without_data_has_null_payload() -> None:
+    assert round_trip_payload(parse_line(event(), limits=LIMITS)) is None
 
 
 @pytest.mark.parametrize(
@@ -245,26 +247,25 @@ def test_a_cloud_event_without_data_has_a_null_payload() -> None:
         (event(time="\x00"), 'the header "ce-time" must be text'),
     ],
 )
-def test_a_bad_cloud_event_is_refused_with_the_reason(text: bytes, reason: str) -> None:
+def test_invalid_cloud_event_is_rejected(text: bytes, reason: str) -> None:
     with pytest.raises(InvalidMessage, match=reason):
         parse_line(text, limits=LIMITS)
 
 
-def test_binary_data_that_is_no_json_cannot_be_sent() -> None:
+def test_non_json_base64_data_is_rejected() -> None:
     message = parse_line(event(data_base64=base64.b64encode(b"\xff\xd8").decode()), limits=LIMITS)
 
     with pytest.raises(InvalidMessage, match="not UTF-8 at byte 0"):
         message.encode(LIMITS)
 
 
-def test_a_huge_number_among_the_attributes_of_a_cloud_event_is_a_reason_or_a_header() -> None:
+def test_long_integer_attribute_becomes_header() -> None:
     text = event()[:-1] + b', "big": ' + b"1" * 5_000 + b"}"
 
     assert parse_line(text, limits=LIMITS).headers["ce-big"] == "1" * 5_000
 
 
-def taken_or_refused(text: bytes) -> str:
-    """Return the type of the message, or the reason why it is none."""
+def get_type_or_error(text: bytes) -> str:
     try:
         return parse_line(text, limits=LIMITS).type
     except InvalidMessage as exc:
@@ -272,17 +273,17 @@ def taken_or_refused(text: bytes) -> str:
 
 
 @given(st.binary(max_size=60))
-def test_any_bytes_are_a_message_or_refused_with_a_reason(text: bytes) -> None:
-    assert taken_or_refused(text)
+def test_arbitrary_bytes_raise_only_invalid_message(text: bytes) -> None:
+    assert get_type_or_error(text)
 
 
-JUNK = st.one_of(
+ANY_VALUE = st.one_of(
     st.none(), st.booleans(), st.integers(), st.floats(), st.text("1a\x00\ud800", max_size=5), st.lists(st.integers())
 )
 KEYS = ["type", "payload", "id", "headers", "stream", "delay_seconds", "max_attempts", "max_delays", "specversion",
         "source", "data", "data_base64", "partitionkey", "other"]  # fmt: skip
 
 
-@given(st.dictionaries(st.sampled_from(KEYS), JUNK))
-def test_any_members_are_a_message_or_refused_with_a_reason(members: dict[str, Any]) -> None:
-    assert taken_or_refused(json.dumps(members).encode())
+@given(st.dictionaries(st.sampled_from(KEYS), ANY_VALUE))
+def test_arbitrary_object_raises_only_invalid_message(members: dict[str, Any]) -> None:
+    assert get_type_or_error(json.dumps(members).encode())

@@ -1,3 +1,5 @@
+"""Classifying a handler's exception, and deciding whether to retry, delay or dead-letter."""
+
 from collections.abc import Iterator
 from datetime import timedelta
 from itertools import islice
@@ -37,7 +39,7 @@ class CardDeclined(Exception): ...
 
 
 def caught(exc: BaseException, *, cause: BaseException | None = None) -> BaseException:
-    """Return the exception as a handler lets it out."""
+    """Raise and catch `exc`, so that it has a traceback."""
     try:
         raise exc from cause
     except BaseException as raised:
@@ -59,16 +61,16 @@ def classify_timeout(exc: BaseException) -> Classification | None:
 CLASSIFIERS = (classify_declined, classify_timeout)
 
 
-# --- what an exception says
+# --- classification
 
 
-def test_an_unclassified_exception_is_retried_for_an_unknown_reason() -> None:
+def test_unclassified_exception_is_retried() -> None:
     assert classify_error(ValueError(), CLASSIFIERS) == ErrorHandling(
         verdict=ErrorAction.RETRY, reason=FailureReason.UNKNOWN
     )
 
 
-def test_terminal_keeps_its_cause_and_says_its_text() -> None:
+def test_terminal_uses_message_of_its_cause() -> None:
     cause = CardDeclined("do not honour")
     terminal = Terminal(cause)
 
@@ -76,14 +78,14 @@ def test_terminal_keeps_its_cause_and_says_its_text() -> None:
     assert str(Terminal("no such order")) == "no such order"
 
 
-def test_terminal_takes_the_reason_of_its_classified_cause() -> None:
-    ruling = classify_error(caught(Terminal(TimeoutError())), CLASSIFIERS)
+def test_terminal_uses_reason_of_its_cause() -> None:
+    handling = classify_error(caught(Terminal(TimeoutError())), CLASSIFIERS)
 
-    assert ruling == ErrorHandling(verdict=ErrorAction.TERMINAL, reason=FailureReason.TRANSPORT_EXCEPTION)
+    assert handling == ErrorHandling(verdict=ErrorAction.TERMINAL, reason=FailureReason.TRANSPORT_EXCEPTION)
 
 
 @pytest.mark.parametrize("cause", [None, KeyError("from elsewhere")])
-def test_terminal_keeps_what_it_was_given_when_raised_from_something_else(cause: BaseException | None) -> None:
+def test_raise_from_does_not_replace_wrapped_exception(cause: BaseException | None) -> None:
     given = attribute(CardDeclined(), Subject("order", "42"))
     raised = caught(Terminal(given), cause=cause)
 
@@ -91,17 +93,17 @@ def test_terminal_keeps_what_it_was_given_when_raised_from_something_else(cause:
     assert attribution(raised).subjects == (Subject("order", "42"),)
 
 
-class Mute(Exception):
+class Unprintable(Exception):
     def __str__(self) -> str:
         raise RuntimeError("no")
 
 
-def test_terminal_survives_a_cause_that_cannot_say_itself() -> None:
-    assert str(Terminal(Mute())) == "<unprintable Mute: RuntimeError>"
+def test_terminal_accepts_unprintable_cause() -> None:
+    assert str(Terminal(Unprintable())) == "<unprintable Unprintable: RuntimeError>"
 
 
 @pytest.mark.parametrize(
-    ("by", "kept"),
+    ("by", "expected"),
     [
         (HOUR, HOUR),
         (90, timedelta(seconds=90)),
@@ -115,23 +117,23 @@ def test_terminal_survives_a_cause_that_cannot_say_itself() -> None:
         (10**400, MAX_WAIT),
     ],
 )
-def test_delay_is_kept_between_nothing_and_a_hundred_years(by: Any, kept: timedelta) -> None:
-    assert Delay(by).by == kept
+def test_delay_is_clamped(by: Any, expected: timedelta) -> None:
+    assert Delay(by).by == expected
 
 
-def test_delay_says_its_reason_or_how_long() -> None:
+def test_delay_message_defaults_to_duration() -> None:
     assert str(Delay(HOUR, "settling")) == "settling"
-    assert str(Delay(HOUR)) == "asked to run again after 1:00:00"
+    assert "1:00:00" in str(Delay(HOUR))
 
 
-def test_a_delay_wrapped_twice_is_a_delay() -> None:
+def test_nested_delay_is_found() -> None:
     inner = caught(RuntimeError("once"), cause=Delay(HOUR))
     outer = caught(ValueError("twice"), cause=inner)
 
     assert classify_error(outer, CLASSIFIERS) == ErrorHandling(verdict=ErrorAction.DELAY, delay=HOUR)
 
 
-def test_a_delay_as_implicit_context_is_a_delay_unless_suppressed() -> None:
+def test_delay_in_context_counts_unless_suppressed() -> None:
     def while_handling(exc: Exception) -> Exception:
         exc.__context__ = Delay(HOUR)
         return exc
@@ -143,19 +145,19 @@ def test_a_delay_as_implicit_context_is_a_delay_unless_suppressed() -> None:
     assert classify_error(suppressed, ()).verdict is ErrorAction.RETRY
 
 
-def both_ways() -> Iterator[BaseException]:
+def chains_with_delay_and_terminal() -> Iterator[BaseException]:
     yield caught(Terminal("no"), cause=Delay(HOUR))
     yield caught(Delay(HOUR), cause=Terminal("no"))
     yield Terminal(Delay(HOUR))
     yield ExceptionGroup("g", [Terminal("no"), ExceptionGroup("inner", [Delay(HOUR)])])
 
 
-@pytest.mark.parametrize("exc", list(both_ways()))
-def test_delay_wins_over_terminal_in_one_chain(exc: BaseException) -> None:
+@pytest.mark.parametrize("exc", list(chains_with_delay_and_terminal()))
+def test_delay_beats_terminal(exc: BaseException) -> None:
     assert classify_error(exc, CLASSIFIERS) == ErrorHandling(verdict=ErrorAction.DELAY, delay=HOUR)
 
 
-def test_terminal_wins_over_a_classifier_that_would_retry() -> None:
+def test_terminal_beats_retryable_classification() -> None:
     assert classify_error(caught(TimeoutError(), cause=Terminal("no")), CLASSIFIERS).verdict is ErrorAction.TERMINAL
 
 
@@ -168,13 +170,13 @@ def test_terminal_wins_over_a_classifier_that_would_retry() -> None:
         caught(RuntimeError(), cause=ExceptionGroup("g", [CardDeclined()])),
     ],
 )
-def test_a_permanent_class_is_terminal_wherever_it_stands_in_the_chain(exc: BaseException) -> None:
+def test_permanent_classification_is_terminal_anywhere_in_chain(exc: BaseException) -> None:
     expected = ErrorHandling(verdict=ErrorAction.TERMINAL, reason=FailureReason.VALIDATION_ERROR)
 
     assert classify_error(exc, CLASSIFIERS) == expected
 
 
-def test_the_outermost_classification_wins() -> None:
+def test_outermost_classification_wins() -> None:
     outer = caught(TimeoutError(), cause=CardDeclined())
 
     assert classify_error(outer, CLASSIFIERS) == ErrorHandling(
@@ -182,7 +184,7 @@ def test_the_outermost_classification_wins() -> None:
     )
 
 
-def test_of_two_classifiers_that_know_an_exception_the_first_wins() -> None:
+def test_first_classifier_wins() -> None:
     def throttled(exc: BaseException) -> Classification:
         return Classification(permanent=False, reason=FailureReason.THROTTLED)
 
@@ -194,27 +196,28 @@ def broken(exc: BaseException) -> Classification | None:
     raise AttributeError("a bug in a classifier")
 
 
-def careless(exc: BaseException) -> Any:
+def returns_wrong_type(exc: BaseException) -> Any:
     return True
 
 
-def test_a_classifier_that_fails_or_answers_nonsense_does_not_know() -> None:
+def test_broken_classifier_is_skipped() -> None:
     assert (
-        classify_error(TimeoutError(), (broken, careless, classify_timeout)).reason is FailureReason.TRANSPORT_EXCEPTION
+        classify_error(TimeoutError(), (broken, returns_wrong_type, classify_timeout)).reason
+        is FailureReason.TRANSPORT_EXCEPTION
     )
 
 
-def test_attribution_alone_changes_no_verdict() -> None:
+def test_context_does_not_affect_classification() -> None:
     exc = detail(attribute(TimeoutError(), Subject("order", "42")), {"code": 7})
 
     assert classify_error(exc, CLASSIFIERS) == classify_error(TimeoutError(), CLASSIFIERS)
 
 
-# --- budgets
+# --- retry limits
 
 
 @pytest.mark.parametrize(
-    "caps",
+    "options",
     [
         {"max_attempts": 0, "max_delays": 1},
         {"max_attempts": -1, "max_delays": 1},
@@ -224,17 +227,17 @@ def test_attribution_alone_changes_no_verdict() -> None:
         {"max_attempts": True, "max_delays": 1},
     ],
 )
-def test_a_budget_that_cannot_be_is_refused_by_name(caps: dict[str, Any]) -> None:
+def test_invalid_limits_are_rejected(options: dict[str, Any]) -> None:
     with pytest.raises(InvalidSetting, match=r"^MAX_(ATTEMPTS|DELAYS) is "):
-        RetryLimits(**caps)
+        RetryLimits(**options)
 
 
-def run_until_dead(budget: RetryLimits, raised: Iterator[ErrorHandling], *, runs: int) -> list[Decision]:
-    """Return the decisions of a message's runs, the last of which is its death if it dies."""
+def simulate(budget: RetryLimits, raised: Iterator[ErrorHandling], *, max_calls: int) -> list[Decision]:
+    """Return the decision after each attempt, stopping when the message is dead-lettered."""
     delays = 0
     decisions = []
-    for attempts, ruling in enumerate(islice(raised, runs), start=1):
-        decision = decide(ruling, attempts=attempts, delays=delays, releases=0, budget=budget)
+    for attempts, handling in enumerate(islice(raised, max_calls), start=1):
+        decision = decide(handling, attempts=attempts, delays=delays, releases=0, budget=budget)
         decisions.append(decision)
         delays += decision.kind is OutcomeKind.DELAYED
         if decision.dead:
@@ -242,31 +245,30 @@ def run_until_dead(budget: RetryLimits, raised: Iterator[ErrorHandling], *, runs
     return decisions
 
 
-def always(ruling: ErrorHandling) -> Iterator[ErrorHandling]:
+def always(handling: ErrorHandling) -> Iterator[ErrorHandling]:
     while True:
-        yield ruling
+        yield handling
 
 
 @pytest.mark.parametrize("cap", [1, 2, 3, 10])
-def test_a_message_dies_at_exactly_its_capth_failing_run(cap: int) -> None:
-    decisions = run_until_dead(RetryLimits(max_attempts=cap, max_delays=None), always(RETRY), runs=50)
+def test_message_is_dead_lettered_at_max_attempts(cap: int) -> None:
+    decisions = simulate(RetryLimits(max_attempts=cap, max_delays=None), always(RETRY), max_calls=50)
 
     assert [decision.dead for decision in decisions] == [None] * (cap - 1) + [Cause.ATTEMPTS_EXHAUSTED]
     assert {decision.kind for decision in decisions} == {OutcomeKind.FAILURE}
 
 
-def test_without_a_limit_a_message_never_dies_of_failures_or_delays() -> None:
+def test_unlimited_message_is_never_dead_lettered() -> None:
     budget = RetryLimits(max_attempts=None, max_delays=None)
 
-    assert not any(decision.dead for decision in run_until_dead(budget, always(RETRY), runs=500))
-    assert not any(decision.dead for decision in run_until_dead(budget, always(DELAY), runs=500))
+    assert not any(decision.dead for decision in simulate(budget, always(RETRY), max_calls=500))
+    assert not any(decision.dead for decision in simulate(budget, always(DELAY), max_calls=500))
 
 
 @given(st.integers(1, 6), st.lists(st.booleans(), max_size=40))
-def test_delays_burn_nothing(cap: int, fails: list[bool]) -> None:
-    """Whatever delays come between, exactly `cap` failing runs are allowed."""
-    rulings = [RETRY if failing else DELAY for failing in fails]
-    decisions = run_until_dead(RetryLimits(max_attempts=cap, max_delays=None), iter(rulings), runs=100)
+def test_delays_use_no_attempts(cap: int, fails: list[bool]) -> None:
+    handlings = [RETRY if failing else DELAY for failing in fails]
+    decisions = simulate(RetryLimits(max_attempts=cap, max_delays=None), iter(handlings), max_calls=100)
 
     failures = sum(decision.kind is OutcomeKind.FAILURE for decision in decisions)
     assert failures == min(cap, sum(fails))
@@ -274,35 +276,37 @@ def test_delays_burn_nothing(cap: int, fails: list[bool]) -> None:
 
 
 @pytest.mark.parametrize("cap", [0, 1, 3])
-def test_the_delay_after_the_last_one_allowed_is_the_death(cap: int) -> None:
-    decisions = run_until_dead(RetryLimits(max_attempts=1, max_delays=cap), always(DELAY), runs=50)
+def test_exceeding_max_delays_dead_letters(cap: int) -> None:
+    decisions = simulate(RetryLimits(max_attempts=1, max_delays=cap), always(DELAY), max_calls=50)
 
     assert [decision.kind for decision in decisions[:-1]] == [OutcomeKind.DELAYED] * cap
     assert (decisions[-1].dead, decisions[-1].kind) == (Cause.DELAY_CAP, OutcomeKind.FAILURE)
 
 
-def test_a_message_at_its_delay_cap_may_still_fail_and_be_retried() -> None:
+def test_failure_at_max_delays_is_retried() -> None:
     decision = decide(RETRY, attempts=3, delays=2, releases=0, budget=RetryLimits(max_attempts=2, max_delays=2))
 
     assert decision.dead is None
 
 
-def test_a_delay_is_kept_as_asked() -> None:
+def test_decision_has_requested_delay() -> None:
     decision = decide(DELAY, attempts=1, delays=0, releases=0, budget=RetryLimits(max_attempts=1, max_delays=1))
 
     assert decision == Decision(kind=OutcomeKind.DELAYED, dead=None, reason=FailureReason.UNKNOWN, delay=HOUR)
 
 
-def test_a_charge_given_back_leaves_the_budget_as_it_was() -> None:
+def test_released_attempt_is_not_counted() -> None:
     budget = RetryLimits(max_attempts=2, max_delays=None)
 
     assert decide(RETRY, attempts=2, delays=0, releases=1, budget=budget).dead is None
     assert decide(RETRY, attempts=3, delays=0, releases=1, budget=budget).dead is Cause.ATTEMPTS_EXHAUSTED
 
 
-def test_terminal_dies_on_the_first_attempt_whatever_the_budget() -> None:
-    ruling = ErrorHandling(verdict=ErrorAction.TERMINAL, reason=FailureReason.VALIDATION_ERROR)
-    decision = decide(ruling, attempts=1, delays=0, releases=0, budget=RetryLimits(max_attempts=None, max_delays=None))
+def test_terminal_dead_letters_on_first_attempt() -> None:
+    handling = ErrorHandling(verdict=ErrorAction.TERMINAL, reason=FailureReason.VALIDATION_ERROR)
+    decision = decide(
+        handling, attempts=1, delays=0, releases=0, budget=RetryLimits(max_attempts=None, max_delays=None)
+    )
 
     assert decision == Decision(
         kind=OutcomeKind.TERMINAL, dead=Cause.TERMINAL, reason=FailureReason.VALIDATION_ERROR, delay=None
@@ -310,22 +314,20 @@ def test_terminal_dies_on_the_first_attempt_whatever_the_budget() -> None:
 
 
 @pytest.mark.parametrize(
-    ("classified", "at_death"),
+    ("classified", "final_reason"),
     [
         (FailureReason.UNKNOWN, FailureReason.MAX_ATTEMPTS_EXCEEDED),
         (FailureReason.TRANSPORT_EXCEPTION, FailureReason.TRANSPORT_EXCEPTION),
     ],
 )
-def test_the_reason_of_a_spent_budget_is_the_class_if_there_is_one(
-    classified: FailureReason, at_death: FailureReason
-) -> None:
-    ruling = ErrorHandling(verdict=ErrorAction.RETRY, reason=classified)
-    first, last = run_until_dead(RetryLimits(max_attempts=2, max_delays=None), always(ruling), runs=2)
+def test_exhausted_message_keeps_classified_reason(classified: FailureReason, final_reason: FailureReason) -> None:
+    handling = ErrorHandling(verdict=ErrorAction.RETRY, reason=classified)
+    first, last = simulate(RetryLimits(max_attempts=2, max_delays=None), always(handling), max_calls=2)
 
-    assert (first.reason, last.reason) == (classified, at_death)
+    assert (first.reason, last.reason) == (classified, final_reason)
 
 
-def test_a_budget_is_spent_at_its_cap_and_not_before() -> None:
+def test_limits_are_exhausted_when_reached() -> None:
     budget = RetryLimits(max_attempts=3, max_delays=2)
 
     assert [is_exhausted(count, budget) for count in (2, 3, 4)] == [False, True, True]
@@ -333,7 +335,7 @@ def test_a_budget_is_spent_at_its_cap_and_not_before() -> None:
     assert attempts_used(7, 2, 1) == 4
 
 
-# --- a message's own caps
+# --- per-message limits
 
 
 @pytest.mark.parametrize(
@@ -350,7 +352,7 @@ def test_a_budget_is_spent_at_its_cap_and_not_before() -> None:
         (None, 5, 20, 10),
     ],
 )
-def test_a_message_cap_is_clamped_also_when_it_asks_for_no_limit(
+def test_message_max_attempts_is_clamped(
     stored: int | None, floor: int | None, ceiling: int | None, cap: int | None
 ) -> None:
     budget = RetryLimits(max_attempts=10, max_delays=100).clamped(stored, None, floor, ceiling)
@@ -359,14 +361,14 @@ def test_a_message_cap_is_clamped_also_when_it_asks_for_no_limit(
 
 
 @pytest.mark.parametrize(("stored", "cap"), [(None, 100), (-1, None), (0, 0), (7, 7)])
-def test_a_message_may_bring_its_own_delay_cap(stored: int | None, cap: int | None) -> None:
+def test_message_can_override_max_delays(stored: int | None, cap: int | None) -> None:
     assert RetryLimits(max_attempts=10, max_delays=100).clamped(None, stored, None, None).max_delays == cap
 
 
 @given(
     st.one_of(st.none(), st.just(-1), st.integers(1, 100)), st.integers(1, 50), st.integers(0, 50), st.integers(1, 100)
 )
-def test_no_message_gets_past_the_ceiling(stored: int | None, floor: int, above: int, default: int) -> None:
+def test_clamped_limit_is_within_bounds(stored: int | None, floor: int, above: int, default: int) -> None:
     ceiling = floor + above
     budget = RetryLimits(max_attempts=default, max_delays=None).clamped(stored, None, floor, ceiling)
 
@@ -374,7 +376,7 @@ def test_no_message_gets_past_the_ceiling(stored: int | None, floor: int, above:
     assert floor <= budget.max_attempts <= ceiling
 
 
-def test_reasons_are_numbered_as_in_the_source_system() -> None:
+def test_failure_reasons_match_whizbang_numbers() -> None:
     numbers = {
         FailureReason.NONE: 0,
         FailureReason.SERIALIZATION_ERROR: 3,

@@ -177,7 +177,8 @@ def test_mask_text_preserves_closing_parenthesis() -> None:
     assert mask_text(f"charge(token='{SECRET}') failed") == f"charge(token={MASK}) failed"
 
 
-PATHOLOGICAL = ["a", "a_", "password ", 'password="', "://", "://a:", "token  ", "eyJaaaaaaaa.", "\\", "password=[", "['", "<a",
+PATHOLOGICAL = ["a", "a_", "password ", 'password="', "://", "://a:", "token  ", "eyJaaaaaaaa.", "\\", "password=[",
+        "['", "<a",
         "<a:", "<token ", "<token>a", 'cookie:="', "-----BEGIN PRIVATE KEY-----", "token::", 'password=\\"', "secret]",
         "authorization: basic =", "bearer  ", "\n", "password={'a':", "••••••", "aA", "eyJ-", "-", " ", "Key (",
         "Key (a)=(", "('token", "name=token value=[", "value=", "://a:1", "token=a("]  # fmt: skip

@@ -1,3 +1,5 @@
+"""Queue names."""
+
 import pytest
 
 from queues.core.sources import SOURCES, Queue
@@ -11,9 +13,9 @@ from queues.core.sources import SOURCES, Queue
         Queue(source="wh_perspective_events", perspective="a:b:"),
     ],
 )
-def test_a_queue_is_read_back_from_its_name(queue: Queue) -> None:
+def test_queue_name_round_trips(queue: Queue) -> None:
     assert Queue.named(queue.name) == queue
 
 
-def test_a_perspective_has_a_queue_of_its_own() -> None:
+def test_queue_name_includes_perspective() -> None:
     assert Queue(source="wh_perspective_events", perspective="a").name == "wh_perspective_events:a"

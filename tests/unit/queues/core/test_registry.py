@@ -1,3 +1,5 @@
+"""Registering handlers, projections and dead-letter hooks."""
+
 from collections.abc import Iterator
 from datetime import timedelta
 from functools import partial, wraps
@@ -19,12 +21,12 @@ def second(message: Message) -> None: ...
 
 
 @pytest.fixture(autouse=True)
-def scratch() -> Iterator[Registry]:
+def temporary_registry() -> Iterator[Registry]:
     with registry.temporary() as open_registry:
         yield open_registry
 
 
-def test_handles_registers_the_function_and_returns_it_unchanged() -> None:
+def test_handles_registers_function() -> None:
     returned = handles("shop.Place", max_attempts=3, max_delays=None, time_limit=2.5, atomic=False)(first)
 
     assert returned is first
@@ -38,7 +40,7 @@ def test_handles_registers_the_function_and_returns_it_unchanged() -> None:
     )
 
 
-def test_a_second_function_for_a_type_is_refused_and_the_first_stays() -> None:
+def test_second_handler_for_type_is_rejected() -> None:
     handles("shop.Place")(first)
 
     with pytest.raises(HandlerConflict, match=r"shop\.Place"):
@@ -49,41 +51,41 @@ def test_a_second_function_for_a_type_is_refused_and_the_first_stays() -> None:
     assert handler.function is first
 
 
-def test_the_same_function_may_be_registered_again() -> None:
+def test_same_function_can_be_registered_twice() -> None:
     handles("shop.Place")(first)
     handles("shop.Place")(first)
 
     assert "shop.Place" in registry.types()
 
 
-def made_here() -> Any:
+def build_handler() -> Any:
     def handle(message: Message) -> None: ...
 
     return handle
 
 
-def made_there() -> Any:
+def build_namesake() -> Any:
     def handle(message: Message) -> None: ...
 
-    handle.__qualname__ = made_here().__qualname__
+    handle.__qualname__ = build_handler().__qualname__
     return handle
 
 
-def test_a_module_imported_again_registers_its_handler_again() -> None:
-    handles("shop.Place")(made_here())
-    handles("shop.Place")(made_here())
+def test_reimported_handler_is_not_a_conflict() -> None:
+    handles("shop.Place")(build_handler())
+    handles("shop.Place")(build_handler())
 
     assert "shop.Place" in registry.types()
 
 
-def test_two_functions_of_one_name_are_still_two_handlers() -> None:
-    handles("shop.Place")(made_here())
+def test_different_functions_with_same_name_conflict() -> None:
+    handles("shop.Place")(build_handler())
 
     with pytest.raises(HandlerConflict):
-        handles("shop.Place")(made_there())
+        handles("shop.Place")(build_namesake())
 
 
-def test_two_functions_of_one_name_behind_one_decorator_are_still_two_handlers() -> None:
+def test_decorated_functions_with_same_name_conflict() -> None:
     def decorated(function: Any) -> Any:
         @wraps(function)
         def wrapper(message: Message) -> object:
@@ -91,37 +93,37 @@ def test_two_functions_of_one_name_behind_one_decorator_are_still_two_handlers()
 
         return wrapper
 
-    handles("shop.Place")(decorated(made_here()))
+    handles("shop.Place")(decorated(build_handler()))
 
     with pytest.raises(HandlerConflict):
-        handles("shop.Place")(decorated(made_there()))
+        handles("shop.Place")(decorated(build_namesake()))
 
 
-def test_a_handler_is_named_by_module_and_qualified_name() -> None:
+def test_handler_name_is_dotted_path() -> None:
     handler = Handler(type="a", function=first)
 
     assert handler.name == f"{first.__module__}.first"
 
 
-def test_a_handler_without_a_name_of_its_own_is_named_by_its_class() -> None:
+def test_callable_object_is_named_after_its_class() -> None:
     assert Handler(type="a", function=partial(first)).name == "functools.partial"
 
 
-@pytest.mark.parametrize("caps", [{"max_attempts": 0}, {"max_attempts": -1}, {"max_delays": -1}, {"time_limit": 0}])
-def test_a_cap_that_cannot_be_is_refused_at_registration(caps: dict[str, Any]) -> None:
+@pytest.mark.parametrize("options", [{"max_attempts": 0}, {"max_attempts": -1}, {"max_delays": -1}, {"time_limit": 0}])
+def test_invalid_limit_is_rejected(options: dict[str, Any]) -> None:
     with pytest.raises(InvalidSetting):
-        handles("shop.Place", **caps)(first)
+        handles("shop.Place", **options)(first)
 
     assert registry.get("shop.Place") is None
 
 
 @pytest.mark.parametrize("message_type", ["", "x" * 501, first])
-def test_a_type_that_no_message_can_have_is_refused_at_registration(message_type: Any) -> None:
+def test_invalid_type_is_rejected(message_type: Any) -> None:
     with pytest.raises(InvalidSetting, match="type"):
         handles(message_type)(first)
 
 
-def test_a_handler_keeps_the_source_caps_that_it_does_not_set() -> None:
+def test_unset_limits_use_source_defaults() -> None:
     default = RetryLimits(max_attempts=10, max_delays=100)
 
     assert Handler(type="a", function=first).budget(default) == default
@@ -133,22 +135,22 @@ def test_a_handler_keeps_the_source_caps_that_it_does_not_set() -> None:
     )
 
 
-def test_an_unknown_type_has_no_handler() -> None:
+def test_unknown_type_has_no_handler() -> None:
     assert registry.get("nobody.Knows") is None
 
 
-def test_scratch_forgets_what_was_registered_in_it() -> None:
-    own = Registry()
-    own.add(Handler(type="kept", function=first))
+def test_temporary_discards_handlers() -> None:
+    local_registry = Registry()
+    local_registry.add(Handler(type="kept", function=first))
 
-    with own.temporary():
-        own.add(Handler(type="gone", function=second))
-        assert own.types() == ("gone", "kept")
+    with local_registry.temporary():
+        local_registry.add(Handler(type="gone", function=second))
+        assert local_registry.types() == ("gone", "kept")
 
-    assert own.types() == ("kept",)
+    assert local_registry.types() == ("kept",)
 
 
-def test_projects_registers_the_function_for_its_perspective_and_returns_it_unchanged() -> None:
+def test_projects_registers_function() -> None:
     returned = projects("test_totals", "shop.Placed", "shop.Paid", max_attempts=3, time_limit=2.5)(first)
 
     assert returned is first
@@ -160,7 +162,7 @@ def test_projects_registers_the_function_for_its_perspective_and_returns_it_unch
     assert expected in registry.projections()
 
 
-def test_a_second_function_for_a_perspective_is_refused_even_for_other_events() -> None:
+def test_second_projection_for_perspective_is_rejected() -> None:
     projects("test_totals", "shop.Placed")(first)
 
     with pytest.raises(HandlerConflict, match="both project test_totals"):
@@ -171,36 +173,38 @@ def test_a_second_function_for_a_perspective_is_refused_even_for_other_events() 
     assert projection.handler.function is first
 
 
-def test_one_function_may_project_two_perspectives_and_handle_a_type() -> None:
+def test_function_can_have_several_registrations() -> None:
     for perspective in ("test_totals", "search"):
         projects(perspective, "shop.Placed")(first)
     handles("shop.Placed")(first)
 
-    assert [known.perspective for known in registry.projections() if known.handler.function is first] == [
+    assert [
+        projection.perspective for projection in registry.projections() if projection.handler.function is first
+    ] == [
         "search",
         "test_totals",
     ]
 
 
 @pytest.mark.parametrize("name", ["", "x" * 101, "a\x00b", 7])
-def test_a_perspective_that_no_row_can_name_is_refused(name: Any) -> None:
+def test_invalid_perspective_name_is_rejected(name: Any) -> None:
     with pytest.raises(InvalidSetting):
         projects(name, "shop.Placed")(first)
 
 
 @pytest.mark.parametrize("types", [(), ("",), ("x" * 501,), ("shop.Placed", first)])
-def test_event_types_that_no_event_can_have_are_refused(types: tuple[Any, ...]) -> None:
+def test_invalid_event_types_are_rejected(types: tuple[Any, ...]) -> None:
     with pytest.raises(InvalidSetting, match="event type"):
         projects("test_totals", *types)(first)
 
 
-def test_scratch_forgets_projections_too() -> None:
-    own = Registry()
+def test_temporary_discards_projections() -> None:
+    local_registry = Registry()
 
-    with own.temporary():
-        own.add_projection(Projection(handler=Handler(type="gone", function=first), event_types=("a",)))
+    with local_registry.temporary():
+        local_registry.add_projection(Projection(handler=Handler(type="gone", function=first), event_types=("a",)))
 
-    assert own.projections() == ()
+    assert local_registry.projections() == ()
 
 
 def reconcile(letter: DeadLetter) -> None: ...
@@ -209,18 +213,18 @@ def reconcile(letter: DeadLetter) -> None: ...
 def reconcile_too(letter: DeadLetter) -> None: ...
 
 
-def test_a_second_reaction_to_a_type_is_refused_and_the_first_stays(scratch: Registry) -> None:
+def test_second_hook_for_type_is_rejected(temporary_registry: Registry) -> None:
     assert on_dead_letter("test.Pay")(reconcile) is reconcile
     with pytest.raises(HandlerConflict, match=r"dead_letter:test\.Pay"):
         on_dead_letter("test.Pay")(reconcile_too)
 
-    handler = scratch.get("dead_letter:test.Pay")
+    handler = temporary_registry.get("dead_letter:test.Pay")
     assert handler is not None
     assert handler.function is reconcile
-    assert "test.Pay" in scratch.hooked_types()
+    assert "test.Pay" in temporary_registry.hooked_types()
 
 
 @pytest.mark.parametrize("message_type", ["", "x" * 489, None])
-def test_a_reaction_to_a_type_that_no_message_can_tell_of_is_refused(message_type: Any) -> None:
+def test_invalid_hook_type_is_rejected(message_type: Any) -> None:
     with pytest.raises(InvalidSetting, match="type"):
         on_dead_letter(message_type)

@@ -1,4 +1,4 @@
-"""Whatever is raised and attached, a failure is bounded, says what is cut, and can be stored."""
+"""Every part of a failure is escaped and truncated so that it can be stored."""
 
 import json
 from collections.abc import Callable
@@ -10,11 +10,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from queues.core.failures.failure import DEFAULT_LIMITS, FailureLimits, Subject, attribute, attribution, detail
-from tests.support.raising import ORDER, QUEUE, Bottomless, Broken, CardDeclined, Mute, raised
+from tests.support.raising import ORDER, QUEUE, BrokenMapping, CardDeclined, RecursiveStr, Unprintable, raised
 from tests.support.storable import is_failure_storable
 
 
-def test_nul_and_terminal_codes_are_made_visible_everywhere() -> None:
+def test_control_characters_are_escaped() -> None:
     exc = attribute(raised(ValueError("bad \x00\x01\x1b[31mred\ud800")), Subject("or\x00der", "4\x002\udfff"))
     failure = attribution(detail(exc, {"a\x00b": "c\x00d", "list": ["\ud800"]}))
 
@@ -24,15 +24,15 @@ def test_nul_and_terminal_codes_are_made_visible_everywhere() -> None:
     assert is_failure_storable(failure)
 
 
-@pytest.mark.parametrize("exc", [Mute(), Bottomless()])
-def test_an_exception_that_cannot_say_itself_is_recorded(exc: Exception) -> None:
+@pytest.mark.parametrize("exc", [Unprintable(), RecursiveStr()])
+def test_unprintable_exception_is_recorded(exc: Exception) -> None:
     failure = attribution(detail(raised(exc), {"it": exc}))
 
     assert f"<unprintable {type(exc).__name__}: " in failure.message
     assert f"<unprintable {type(exc).__name__}: " in str(failure.detail["it"])
 
 
-def test_a_message_of_six_million_characters_is_cut_and_says_so() -> None:
+def test_long_message_is_truncated() -> None:
     failure = attribution(raised(ValueError("x" * 6_000_000)))
 
     assert failure.message.endswith("… (cut, 6,000,012 characters)")
@@ -40,15 +40,15 @@ def test_a_message_of_six_million_characters_is_cut_and_says_so() -> None:
     assert len(failure.trace) < DEFAULT_LIMITS.trace
 
 
-def chain_of(links: int) -> BaseException:
+def build_chain(links: int) -> BaseException:
     exc: BaseException = ValueError("the root")
     for number in range(links):
         exc = raised(RuntimeError(f"link {number} " + "y" * 10_000), cause=exc)
     return exc
 
 
-def test_a_chain_of_three_hundred_links_is_cut_and_says_so() -> None:
-    failure = attribution(attribute(chain_of(300), ORDER))
+def test_long_chain_is_truncated() -> None:
+    failure = attribution(attribute(build_chain(300), ORDER))
 
     assert "RuntimeError: link 299" in failure.trace
     assert failure.trace.count("\nRuntimeError: link ") == 20
@@ -56,7 +56,7 @@ def test_a_chain_of_three_hundred_links_is_cut_and_says_so() -> None:
     assert len(failure.trace) < DEFAULT_LIMITS.trace + 100
 
 
-def test_subjects_at_the_root_of_a_long_chain_are_kept() -> None:
+def test_subjects_survive_chain_truncation() -> None:
     root = attribute(ValueError(), ORDER)
     exc: BaseException = root
     for _ in range(300):
@@ -65,25 +65,27 @@ def test_subjects_at_the_root_of_a_long_chain_are_kept() -> None:
     assert attribution(exc).subjects == (ORDER,)
 
 
-def recursed(depth: int) -> BaseException:
+def build_recursion_error(depth: int) -> BaseException:
     """Return an exception whose traceback looks like a recursion of that depth, ending where it was raised."""
     exc = raised(RecursionError("too deep"))
     assert exc.__traceback__ is not None
-    here, trace = exc.__traceback__, exc.__traceback__
-    for number in range(depth):  # on two lines in turn: equal ones would be folded
-        trace = TracebackType(trace, here.tb_frame, here.tb_lasti, recursed.__code__.co_firstlineno + number % 2)
+    innermost, trace = exc.__traceback__, exc.__traceback__
+    for number in range(depth):  # Alternate lines, because Python collapses repeated frames.
+        trace = TracebackType(
+            trace, innermost.tb_frame, innermost.tb_lasti, build_recursion_error.__code__.co_firstlineno + number % 2
+        )
     return exc.with_traceback(trace)
 
 
-def test_a_traceback_of_twenty_thousand_frames_keeps_where_it_was_raised() -> None:
-    trace = attribution(recursed(20_000)).trace
+def test_long_traceback_keeps_innermost_frame() -> None:
+    trace = attribution(build_recursion_error(20_000)).trace
 
     assert "… (cut, 20,001 frames)" in trace
     assert "raise exc from cause" in trace
     assert len(trace) < DEFAULT_LIMITS.trace
 
 
-def test_fifty_thousand_subjects_are_cut_and_say_so() -> None:
+def test_subject_list_is_truncated() -> None:
     exc = attribute(CardDeclined(), *(Subject("order", str(number)) for number in range(50_000)))
     failure = attribution(exc)
 
@@ -91,7 +93,7 @@ def test_fifty_thousand_subjects_are_cut_and_say_so() -> None:
     assert failure.detail == {"… subjects": "cut, 50,000 in all"}
 
 
-def test_exactly_as_many_subjects_as_are_kept_are_not_cut() -> None:
+def test_subject_limit_is_inclusive() -> None:
     failure = attribution(
         attribute(CardDeclined(), *(Subject("order", str(n)) for n in range(DEFAULT_LIMITS.subjects)))
     )
@@ -99,17 +101,17 @@ def test_exactly_as_many_subjects_as_are_kept_are_not_cut() -> None:
     assert (len(failure.subjects), failure.detail) == (DEFAULT_LIMITS.subjects, {})
 
 
-def test_a_long_subject_is_cut_and_says_so() -> None:
+def test_long_subject_is_truncated() -> None:
     (subject,) = attribution(attribute(CardDeclined(), Subject("order", "4" * 9_000))).subjects
 
     assert subject.id.endswith("… (cut, 9,000 characters)")
     assert len(subject.id) < 600
 
 
-def nested(depth: int, kind: Callable[[Any], Any]) -> Any:
+def nested(depth: int, wrap: Callable[[Any], Any]) -> Any:
     value: Any = "bottom"
     for _ in range(depth):
-        value = kind(value)
+        value = wrap(value)
     return value
 
 
@@ -120,7 +122,7 @@ def cyclic() -> list[Any]:
 
 
 @pytest.mark.parametrize(
-    "given_detail",
+    "values",
     [
         {"text": "x" * 12_000_000},
         {"bytes": b"\x00" * 3_000_000},
@@ -138,8 +140,8 @@ def cyclic() -> list[Any]:
     ],
     ids=lambda value: next(iter(value))[:12],
 )
-def test_detail_of_any_size_is_bounded_storable_and_says_what_is_cut(given_detail: dict[str, Any]) -> None:
-    failure = attribution(detail(CardDeclined(), given_detail))
+def test_large_detail_is_truncated(values: dict[str, Any]) -> None:
+    failure = attribution(detail(CardDeclined(), values))
 
     stored = json.dumps(failure.structure(), ensure_ascii=False)
     assert len(stored) < 2 * DEFAULT_LIMITS.detail
@@ -147,10 +149,10 @@ def test_detail_of_any_size_is_bounded_storable_and_says_what_is_cut(given_detai
     assert is_failure_storable(failure)
 
 
-def test_not_a_number_is_text_and_the_rest_of_the_detail_is_intact() -> None:
-    given_detail = {"ratio": float("nan"), "max": float("inf"), "min": float("-inf"), "code": 7, "share": 0.5}
+def test_non_finite_floats_become_strings() -> None:
+    values = {"ratio": float("nan"), "max": float("inf"), "min": float("-inf"), "code": 7, "share": 0.5}
 
-    assert attribution(detail(CardDeclined(), given_detail)).detail == {
+    assert attribution(detail(CardDeclined(), values)).detail == {
         "ratio": "nan (no JSON number)",
         "max": "inf (no JSON number)",
         "min": "-inf (no JSON number)",
@@ -159,44 +161,46 @@ def test_not_a_number_is_text_and_the_rest_of_the_detail_is_intact() -> None:
     }
 
 
-def test_numbers_in_detail_keep_their_digits() -> None:
-    given_detail = {"id": 1970670598291982291, "edge": 9007199254740993, "long": int("7" * 900)}
-    failure = attribution(detail(CardDeclined(), given_detail))
+def test_integers_keep_all_digits() -> None:
+    values = {"id": 1970670598291982291, "edge": 9007199254740993, "long": int("7" * 900)}
+    failure = attribution(detail(CardDeclined(), values))
 
-    assert json.loads(json.dumps(failure.structure()))["detail"] == given_detail
+    assert json.loads(json.dumps(failure.structure()))["detail"] == values
 
 
-def test_what_is_no_json_is_kept_as_its_text() -> None:
-    given_detail: dict[Any, Any] = {"type": ValueError, "set": {1}, "tuple": (1, 2), 7: "seven"}
+def test_non_json_detail_is_converted() -> None:
+    values: dict[Any, Any] = {"type": ValueError, "set": {1}, "tuple": (1, 2), 7: "seven"}
 
-    assert attribution(detail(CardDeclined(), given_detail)).detail == {
+    assert attribution(detail(CardDeclined(), values)).detail == {
         "type": "<class 'ValueError'>", "set": [1], "tuple": [1, 2], "7": "seven",
     }  # fmt: skip
 
 
-def test_a_collection_that_raises_takes_nothing_with_it() -> None:
-    given_detail = {"list": [1, Broken(), {"in": Broken()}], "code": 7}
+def test_broken_collection_does_not_affect_other_detail() -> None:
+    values = {"list": [1, BrokenMapping(), {"in": BrokenMapping()}], "code": 7}
 
-    assert attribution(detail(CardDeclined(), given_detail)).detail == {
-        "list": [1, "<unprintable Broken: RuntimeError>", {"in": "<unprintable Broken: RuntimeError>"}],
+    assert attribution(detail(CardDeclined(), values)).detail == {
+        "list": [1, "<unprintable BrokenMapping: RuntimeError>", {"in": "<unprintable BrokenMapping: RuntimeError>"}],
         "code": 7,
     }
 
 
-POISON = st.text("ab\x00\x1b\ud800é", max_size=12)
-JUNK = st.recursive(
-    st.one_of(st.none(), st.integers(), st.floats(), st.binary(max_size=20), POISON),
-    lambda inner: st.lists(inner, max_size=5) | st.dictionaries(st.one_of(POISON, st.integers()), inner, max_size=5),
+UNSAFE_TEXT = st.text("ab\x00\x1b\ud800é", max_size=12)
+ANY_VALUE = st.recursive(
+    st.one_of(st.none(), st.integers(), st.floats(), st.binary(max_size=20), UNSAFE_TEXT),
+    lambda inner: (
+        st.lists(inner, max_size=5) | st.dictionaries(st.one_of(UNSAFE_TEXT, st.integers()), inner, max_size=5)
+    ),
     max_leaves=8,
 )
 
 
-@given(st.dictionaries(POISON, JUNK, max_size=5), POISON)
-def test_whatever_is_attached_the_failure_is_storable_and_bounded(given_detail: dict[str, Any], text: str) -> None:
-    tight = FailureLimits(message=50, trace=300, subjects=2, subject=10, detail=200, detail_items=3, detail_depth=3)
-    exc = detail(attribute(raised(ValueError(text)), Subject(text, text), ORDER, QUEUE), given_detail)
+@given(st.dictionaries(UNSAFE_TEXT, ANY_VALUE, max_size=5), UNSAFE_TEXT)
+def test_arbitrary_context_is_storable(values: dict[str, Any], text: str) -> None:
+    limits = FailureLimits(message=50, trace=300, subjects=2, subject=10, detail=200, detail_items=3, detail_depth=3)
+    exc = detail(attribute(raised(ValueError(text)), Subject(text, text), ORDER, QUEUE), values)
 
-    failure = attribution(exc, tight)
+    failure = attribution(exc, limits)
 
     assert is_failure_storable(failure)
     assert len(failure.subjects) <= 2
