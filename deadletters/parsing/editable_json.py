@@ -17,7 +17,7 @@ from django.utils.translation import ngettext
 from deadletters.core.exceptions import field_error
 from deadletters.parsing.masked_json import MAX_DEPTH, RawJSON
 from queues.core.payloads import exceeds_depth
-from queues.core.redaction import MASK, is_secret, mask_text
+from queues.core.redaction import MASK, find_secret_keys, is_secret_item, mask_text
 
 MAX_DIFF_LINES = 2_000
 MAX_COMPARED_LINES = 5_000
@@ -119,9 +119,11 @@ def mask_secrets(document: Any) -> tuple[Any, dict[int, Secret]]:
             secrets[number] = Secret(placeholder=placeholder, value=value, masked_by_key=has_secret_key)
             return placeholder
         if isinstance(value, JSONObject):
-            secret_keys = _find_secret_keys(value)
+            secret_keys = find_secret_keys(value)
             return JSONObject((key, visit(child, has_secret_key=key in secret_keys)) for key, child in value)
-        return [visit(child) for child in value] if isinstance(value, list) else value
+        if isinstance(value, list):
+            return [visit(child, has_secret_key=is_secret_item(value, index)) for index, child in enumerate(value)]
+        return value
 
     return visit(document), secrets
 
@@ -136,14 +138,15 @@ def restore_secrets(document: Any, secrets: dict[int, Secret]) -> Any:
 
     def visit(value: Any, path: tuple[str, ...], *, under_secret_key: bool) -> Any:
         if isinstance(value, JSONObject):
-            secret_keys = _find_secret_keys(value)
+            # Pages use the last of duplicate keys, so an overridden "name" must not count as masking the value.
+            secret_keys = find_secret_keys(dict(value).items())
             return JSONObject(
                 (key, visit(child, (*path, f".{key}"), under_secret_key=under_secret_key or key in secret_keys))
                 for key, child in value
             )
         if isinstance(value, list):
             return [
-                visit(child, (*path, f"[{index}]"), under_secret_key=under_secret_key)
+                visit(child, (*path, f"[{index}]"), under_secret_key=under_secret_key or is_secret_item(value, index))
                 for index, child in enumerate(value)
             ]
         if not isinstance(value, str) or MASK not in value:
@@ -169,15 +172,13 @@ def mask_new_secrets(value: Any, *, has_secret_key: bool = False) -> Any:
     if has_secret_key and not (isinstance(value, str) and _NUMBERED_MASK.fullmatch(value)):
         return _("%(mask)s (new)") % {"mask": MASK}
     if isinstance(value, JSONObject):
-        secret_keys = _find_secret_keys(value)
+        secret_keys = find_secret_keys(value)
         return JSONObject((key, mask_new_secrets(child, has_secret_key=key in secret_keys)) for key, child in value)
     if isinstance(value, list):
-        return [mask_new_secrets(child) for child in value]
+        return [
+            mask_new_secrets(child, has_secret_key=is_secret_item(value, index)) for index, child in enumerate(value)
+        ]
     return mask_text(value) if isinstance(value, str) and MASK not in value else value
-
-
-def _find_secret_keys(members: JSONObject) -> set[str]:
-    return {key for key, _value in members if is_secret(key)}
 
 
 def strip_mask_numbers(text: str) -> str:

@@ -8,7 +8,7 @@ from django.utils.translation import gettext as _
 from deadletters.core.exceptions import field_error
 from deadletters.parsing.masked_json import MAX_DEPTH, RawJSON, dump_json
 from queues.core.payloads import measure_depth
-from queues.core.redaction import is_secret, mask_text
+from queues.core.redaction import find_secret_keys, is_secret_item, mask_text
 
 MAX_POINTER = 500
 """The maximum length of a pointer, in characters."""
@@ -39,9 +39,10 @@ def get_masked_value(text: str, pointer: str) -> str:
     for token in pointer.split("/")[1:]:
         key = token.replace("~1", "/").replace("~0", "~")
         if isinstance(value, dict) and key in value:
-            under_secret_key = under_secret_key or is_secret(key)
+            under_secret_key = under_secret_key or key in find_secret_keys(value.items())
             value = value[key]
         elif isinstance(value, list) and re.fullmatch("[0-9]{1,9}", key) and int(key) < len(value):
+            under_secret_key = under_secret_key or is_secret_item(value, int(key))
             value = value[int(key)]
         else:
             raise field_error("field", _("does not exist"), code="not_found")

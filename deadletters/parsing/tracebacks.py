@@ -45,7 +45,6 @@ _HEADING_KINDS = (PartKind.SEPARATOR, PartKind.HEADER)
 _SEPARATORS = {
     "The above exception was the direct cause of the following exception:": Relation.CAUSE,
     "During handling of the above exception, another exception occurred:": Relation.CONTEXT,
-    "Behind it:": Relation.INNER,
     "Caused by:": Relation.INNER,
 }
 

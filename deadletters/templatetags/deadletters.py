@@ -30,7 +30,7 @@ from deadletters.models import DeadLetter, FailureGroup, GroupState, RecoverySta
 from deadletters.operations.queries.detail import MessageDetail
 from deadletters.parsing.tracebacks import ChainedException, Relation, split_traceback
 from deadletters.templatetags import trees
-from queues.core.redaction import mask_and_truncate, mask_text
+from queues.core.redaction import mask_and_truncate, mask_subject, mask_text
 from queues.core.text import escape_controls
 from queues.models import Source
 
@@ -330,9 +330,10 @@ def subject_query(subject_type: str, object_id: str, after: object = "") -> str:
 
 @register.simple_tag
 def subject_link(subject_type: str, object_id: str) -> SafeString:
-    """Render a subject as a link to its page."""
-    label = format_html("<span>{}</span> {}", display_name(subject_type), display_name(object_id))
-    if len(subject_type) + len(object_id) > MAX_LINKED_SUBJECT_LENGTH:
+    """Render a subject as a link to its page. A masked subject is not linked, because the URL contains its id."""
+    masked_id = mask_subject(subject_type, object_id)
+    label = format_html("<span>{}</span> {}", display_name(subject_type), display_name(masked_id))
+    if masked_id != object_id or len(subject_type) + len(object_id) > MAX_LINKED_SUBJECT_LENGTH:
         return format_html('<span class="subject">{}</span>', label)
     url = f"{reverse('deadletters:subject_detail')}?{subject_query(subject_type, object_id)}"
     return format_html('<a class="subject" href="{}">{}</a>', url, label)

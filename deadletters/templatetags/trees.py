@@ -12,7 +12,7 @@ from deadletters.parsing.masked_json import mask_json_prefix
 from deadletters.parsing.pointers import MAX_POINTER, join_pointer
 from deadletters.templatetags.markup import fill, fill_each
 from queues.core.payloads import measure_depth
-from queues.core.redaction import MASK, is_secret, mask_text
+from queues.core.redaction import MASK, find_secret_keys, is_secret_item, mask_and_truncate, mask_text
 from queues.core.text import safe_str, truncate
 
 MAX_CHARACTERS = 256 * 1024
@@ -63,7 +63,8 @@ def draw(text: str, key: str | None = None) -> Drawn:
 def headers(metadata: str) -> Sequence[tuple[str, str]]:
     """Return the headers in a message's metadata, secrets masked."""
     pairs = list(_headers(metadata).items())[:MAX_CHILDREN]
-    return [(name, MASK if is_secret(name) else mask_text(safe_str(given))) for name, given in pairs]
+    secret_keys = find_secret_keys(pairs)
+    return [(name, MASK if name in secret_keys else mask_text(safe_str(given))) for name, given in pairs]
 
 
 def masked_headers(metadata: str) -> Sequence[str]:
@@ -113,10 +114,11 @@ class _Tree:
         return fill("{}{}", label, _leaf(value))
 
     def _members(self, value: dict[str, Any], depth: int, place: str) -> Iterator[SafeString]:
+        secret_keys = find_secret_keys(value.items())
         for name, child in value.items():
             label = fill('<span class="key">{}</span>: ', truncate(name, 200))
             here = join_pointer(place, name)
-            if is_secret(name):
+            if name in secret_keys:
                 self._note(here)
                 yield fill("{}{}", label, _mask())
             else:
@@ -124,7 +126,12 @@ class _Tree:
 
     def _items(self, value: list[Any], depth: int, place: str) -> Iterator[SafeString]:
         for at, child in enumerate(value):
-            yield self.node(child, depth, fill('<span class="index">{}</span> ', at), f"{place}/{at}")
+            label = fill('<span class="index">{}</span> ', at)
+            if is_secret_item(value, at):
+                self._note(f"{place}/{at}")
+                yield fill("{}{}", label, _mask())
+            else:
+                yield self.node(child, depth, label, f"{place}/{at}")
 
     def _note(self, place: str) -> None:
         if len(self.masked) < MAX_MASKED and len(place) <= MAX_POINTER:
@@ -157,6 +164,6 @@ def _leaf(value: Any) -> SafeString:
     if isinstance(value, Digits):
         return fill('<span class="number">{}</span>', truncate(value, MAX_TEXT))
     if isinstance(value, str):
-        shown = json.dumps(mask_text(truncate(value, MAX_TEXT)), ensure_ascii=False)
+        shown = json.dumps(mask_and_truncate(value, MAX_TEXT), ensure_ascii=False)
         return fill('<span class="string">{}</span>', shown)
     return fill('<span class="word">{}</span>', json.dumps(value))

@@ -14,7 +14,7 @@ from django.template.loader import render_to_string
 from django.utils.safestring import SafeString
 
 from queues.admin.changelist import BoundedChangeList, CappedPaginator
-from queues.core.redaction import mask, mask_text
+from queues.core.redaction import mask, mask_and_truncate, mask_text
 from queues.core.text import truncate
 
 MAX_TEXT = 4_000
@@ -123,7 +123,7 @@ def masked(name: str, label: str = "", *, limit: int = MAX_TEXT) -> Any:
     @admin.display(description=label or name.replace("_", " "))
     def column(row: Any) -> str:
         text = getattr(row, name)
-        return EMPTY if text is None else mask_text(truncate(text, limit))
+        return EMPTY if text is None else mask_and_truncate(text, limit)
 
     return column
 

@@ -8,8 +8,7 @@ from django.db.models.functions import Cast
 from django.http import HttpRequest
 
 from queues.admin.base import MAX_LINE, MAX_TEXT, ReadOnlyAdmin, masked, table
-from queues.core.redaction import mask_text
-from queues.core.text import truncate
+from queues.core.redaction import mask_and_truncate
 from queues.models import (
     Arrival,
     CounterDelta,
@@ -33,7 +32,7 @@ def cursor_table(rows: QuerySet[PerspectiveCursor]) -> str:
     cursors = rows.order_by("stream_id", "perspective_name").values_list(*columns)[:MAX_CURSORS]
     return table(
         ("perspective", "version", "last event", "at", "error"),
-        [(*rest, mask_text(truncate(error or "", MAX_LINE))) for *rest, error in cursors],
+        [(*rest, mask_and_truncate(error or "", MAX_LINE)) for *rest, error in cursors],
     )
 
 
@@ -89,7 +88,7 @@ class ServiceInstanceAdmin(ReadOnlyAdmin):
     def masked_metadata(self, instance: ServiceInstance) -> str:
         """Read the metadata as text, because another program may store JSON nested too deeply for Python."""
         metadata = ServiceInstance.objects.filter(pk=instance.pk).values_list(Cast("metadata", TextField()), flat=True)
-        return mask_text(truncate(metadata.first() or "", MAX_TEXT))
+        return mask_and_truncate(metadata.first() or "", MAX_TEXT)
 
 
 @admin.register(Arrival)

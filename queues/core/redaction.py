@@ -144,9 +144,9 @@ def find_secret_keys(items: Collection[tuple[Any, Any]], keys: Collection[str] =
     }
 
 
-def is_secret_pair(items: Sequence[Any], keys: Collection[str] = DEFAULT_KEYS) -> bool:
-    """Return True for an array such as `["Authorization", "x"]`, whose second item must be masked."""
-    return len(items) == 2 and _is_secret_name(items[0], keys)
+def is_secret_item(items: Sequence[Any], index: int, keys: Collection[str] = DEFAULT_KEYS) -> bool:
+    """Return True if `items[index]` is the value in a name-value pair such as `["Authorization", "x"]`."""
+    return index == 1 and len(items) == 2 and _is_secret_name(items[0], keys)
 
 
 def _is_secret_name(value: object, keys: Collection[str]) -> bool:
@@ -161,7 +161,7 @@ def mask(value: Any, keys: Collection[str] = DEFAULT_KEYS, _depth: int = MAX_DEP
         secret_keys = find_secret_keys(value.items(), keys)
         return {key: MASK if key in secret_keys else mask(item, keys, _depth - 1) for key, item in value.items()}
     if isinstance(value, list | tuple):
-        return [value[0], MASK] if is_secret_pair(value, keys) else [mask(item, keys, _depth - 1) for item in value]
+        return [value[0], MASK] if is_secret_item(value, 1, keys) else [mask(item, keys, _depth - 1) for item in value]
     return mask_text(value) if isinstance(value, str) else value
 
 

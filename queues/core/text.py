@@ -25,7 +25,7 @@ def escape_controls(text: str) -> str:
 
 def truncation_marker(total: int, unit: str = "characters") -> str:
     """Return the marker that ends a truncated text or list. Error fingerprinting parses this format."""
-    return f"… (cut, {total:,} {unit})"
+    return f"… (truncated, {total:,} {unit})"
 
 
 def truncate(text: str, limit: int) -> str:

@@ -13,7 +13,7 @@ MAX_FRAMES = 10
 _HEADER = re.compile(r"(?:Exception Group )?Traceback \(most recent call last\):")
 _FRAME = re.compile(r'\s+File "(?P<file>[^"]*)", line \d+, in (?P<function>.+)')
 _GROUP_MARGIN = re.compile(r"^ +[|+] ")
-_INNER_FOLLOWS = re.compile(r"(?:Behind it|Caused by):$| *\+(?:-\+)?-{4,} \d+ -{4}")
+_INNER_FOLLOWS = re.compile(r"Caused by:$| *\+(?:-\+)?-{4,} \d+ -{4}")
 _OUTER_FOLLOWS = ("The above exception was the direct cause of", "During handling of the above exception")
 _TRUNCATED_MIDDLE = re.compile(r"… \((?:cut|truncated), [\d,]+ characters\) …")
 

@@ -200,7 +200,7 @@ def attribution(exc: BaseException, limits: FailureLimits = DEFAULT_LIMITS) -> F
         SizeLimit(characters=limits.detail, items=limits.detail_items, depth=limits.detail_depth),
     )
     if len(subjects) > limits.subjects:
-        merged_detail["… subjects"] = f"cut, {len(subjects):,} in all"
+        merged_detail["… subjects"] = f"truncated, {len(subjects):,} in all"
     trace = format_chain(exc, max_exceptions=limits.causes, max_frames=limits.frames, max_summary_length=limits.cause)
     return Failure(
         message=excerpt(format_summary(exc), limits.message),

@@ -8,7 +8,7 @@ from typing import Any
 
 from queues.core.text import excerpt, safe_str, truncation_marker, unprintable
 
-OMITTED = "… (cut)"
+OMITTED = "… (truncated)"
 _MAX_BITS = 3_300
 """About 1,000 digits, well below Python's limit of 4,300 for converting an integer to a string."""
 _NODE_COST = 8
@@ -53,7 +53,7 @@ def pairs_to_json_safe(pairs: Iterable[tuple[Any, Any]], limit: SizeLimit) -> di
     result: dict[str, Any] = {}
     for key, value in pairs:
         if limit.characters <= 0:
-            return {**result, "…": "cut"}
+            return {**result, "…": "truncated"}
         name = limit.take(safe_str(key))
         if name not in result:
             result[name] = to_json_safe(value, limit)
@@ -67,7 +67,7 @@ def _convert(value: Any, limit: SizeLimit, depth: int) -> Any:
     if isinstance(value, int):
         return _convert_int(value, limit)
     if isinstance(value, float):
-        return value if math.isfinite(value) else f"{value} (no JSON number)"
+        return value if math.isfinite(value) else f"{value} (not a JSON number)"
     if isinstance(value, str):
         return limit.take(value)
     if depth <= 0 or limit.characters <= 0:
@@ -95,7 +95,7 @@ def _convert_mapping(value: Mapping[Any, Any], limit: SizeLimit, depth: int) -> 
     else:
         if len(value) <= limit.items:
             return result
-    return {**result, "…": f"cut, {len(value):,} keys"}
+    return {**result, "…": f"truncated, {len(value):,} keys"}
 
 
 def _convert_collection(value: Any, limit: SizeLimit, depth: int) -> list[Any]:

@@ -53,7 +53,7 @@ def format_chain(exc: BaseException, *, max_exceptions: int, max_frames: int, ma
         parts.append(f"{HEADER}\n{stack}{summary}" if stack else summary)
     if len(chain) > max_exceptions:
         parts.append(truncation_marker(len(chain), "exceptions in all"))
-    return "\n\nBehind it:\n".join(parts)
+    return "\n\nCaused by:\n".join(parts)
 
 
 def _get_notes(exc: BaseException) -> list[str]:

@@ -135,8 +135,8 @@ def test_what_a_page_cuts_says_so_and_how_long_it_was():
     letter = create_letter(error="x" * 200_000, last_reported="y" * 200_000, payload=json.dumps({"a": "z" * 50_000}))
 
     page = render_all_views(letter)["page"]
-    assert page.count("(cut, 200,000 characters)") == 2
-    assert "(cut, 50,000 characters)" in page
+    assert page.count("(truncated, 200,000 characters)") == 2
+    assert "(truncated, 50,000 characters)" in page
 
 
 # --- secrets

@@ -100,14 +100,14 @@ def test_huge_failure_is_truncated():
     assert (letter.attempts_when_dlq, letter.cause) == (2, "attempts_exhausted")
     assert not InboxMessage.objects.exists()
     error = letter.error_text
-    assert "(cut, 6,000,0" in error
+    assert "(truncated, 6,000,0" in error
     assert "frames)" in error
-    assert "… (cut, 301 exceptions" in error
+    assert "… (truncated, 301 exceptions" in error
     assert len(error) <= DEFAULT_LIMITS.message + DEFAULT_LIMITS.trace + 200
     assert letter.subjects.count() == DEFAULT_LIMITS.subjects
     stored_detail = letter.failure_detail["detail"]
-    assert stored_detail["… subjects"] == "cut, 50,000 in all"
-    assert "(cut, 6,000,000 characters)" in stored_detail["blob"]
+    assert stored_detail["… subjects"] == "truncated, 50,000 in all"
+    assert "(truncated, 6,000,000 characters)" in stored_detail["blob"]
     assert fix_and_recover(letter, handler)
 
 
@@ -226,7 +226,7 @@ def test_long_error_and_subjects_are_truncated(text):
     letter = drain_until_dead_lettered(2)
     assert (text[: DEFAULT_LIMITS.message - 100] if len(text) > DEFAULT_LIMITS.message else text) in letter.error_text
     assert len(letter.error_line) <= 300
-    marker = f"… (cut, {len(text):,} characters)"
+    marker = f"… (truncated, {len(text):,} characters)"
     first, second = letter.subjects.order_by("position")
     assert (first.id, second.type) == (text[: DEFAULT_LIMITS.subject] + marker,) * 2
     assert marker not in letter.error_text.partition("\n")[0] or len(text) > DEFAULT_LIMITS.message - 20

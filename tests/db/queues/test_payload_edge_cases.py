@@ -101,15 +101,15 @@ def test_non_finite_numbers_in_detail_become_text():
     letter = drain_until_dead_lettered(2)
     assert letter.attempts_when_dlq == 2
     assert letter.failure_detail["detail"] == {
-        "ratio": "nan (no JSON number)",
-        "max": "inf (no JSON number)",
-        "min": "-inf (no JSON number)",
+        "ratio": "nan (not a JSON number)",
+        "max": "inf (not a JSON number)",
+        "min": "-inf (not a JSON number)",
         "fine": 1.5,
-        "deep": ["nan (no JSON number)", {"ok": 1}],
+        "deep": ["nan (not a JSON number)", {"ok": 1}],
     }
     views = render_all_views(letter)
-    assert "nan (no JSON number)" in views["page"]
-    assert "-inf (no JSON number)" in views["export"]
+    assert "nan (not a JSON number)" in views["page"]
+    assert "-inf (not a JSON number)" in views["export"]
 
 
 @pytest.mark.parametrize("number", [math.nan, math.inf, -math.inf])
@@ -246,8 +246,8 @@ def test_deep_failure_detail_is_truncated():
 
     letter = drain_until_dead_lettered()
     assert letter.failure_detail["detail"]["flat"] == 1
-    assert "… (cut)" in json.dumps(letter.failure_detail, ensure_ascii=False)
-    assert "… (cut)" in render_all_views(letter)["page"]
+    assert "… (truncated)" in json.dumps(letter.failure_detail, ensure_ascii=False)
+    assert "… (truncated)" in render_all_views(letter)["page"]
     assert DeliveryLogEntry.objects.get().failure_detail == letter.failure_detail
 
 

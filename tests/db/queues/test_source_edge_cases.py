@@ -116,12 +116,12 @@ def test_non_finite_numbers_in_detail_become_text(case, register_failing):
     letter = drain_and_check_letter(case)
     assert letter.attempts_when_dlq == MAX_ATTEMPTS
     assert letter.failure_detail["detail"] == {
-        "ratio": "nan (no JSON number)",
-        "max": "inf (no JSON number)",
-        "min": "-inf (no JSON number)",
+        "ratio": "nan (not a JSON number)",
+        "max": "inf (not a JSON number)",
+        "min": "-inf (not a JSON number)",
         "fine": 1.5,
     }
-    assert "-inf (no JSON number)" in render_all_views(letter)["export"]
+    assert "-inf (not a JSON number)" in render_all_views(letter)["export"]
     assert fix_and_recover(letter, handler)
 
 
@@ -218,7 +218,7 @@ def test_deep_failure_detail_is_truncated(case, register_failing):
 
     letter = drain_and_check_letter(case)
     assert letter.failure_detail["detail"]["flat"] == 1
-    assert "… (cut)" in render_all_views(letter)["page"]
+    assert "… (truncated)" in render_all_views(letter)["page"]
     assert fix_and_recover(letter, handler)
 
 
@@ -254,10 +254,10 @@ def test_huge_failure_is_truncated(case, register_failing):
 
     letter = drain_and_check_letter(case)
     assert (letter.cause, letter.attempts_when_dlq) == ("attempts_exhausted", MAX_ATTEMPTS)
-    assert "(cut, 6,000,0" in letter.error_text
+    assert "(truncated, 6,000,0" in letter.error_text
     assert "frames)" in letter.error_text
     assert letter.subjects.count() == DEFAULT_LIMITS.subjects
-    assert "(cut, 6,000,000 characters)" in letter.failure_detail["detail"]["blob"]
+    assert "(truncated, 6,000,000 characters)" in letter.failure_detail["detail"]["blob"]
     size = stored_bytes(
         "SELECT octet_length(error_text) + octet_length(failure_detail::text) + octet_length(source_row::text)"
         "  FROM wh_dead_letters"
@@ -277,7 +277,7 @@ def test_long_error_and_subjects_are_truncated(case, register_failing, text):
 
     letter = drain_and_check_letter(case)
     assert (text[: DEFAULT_LIMITS.message - 100] if len(text) > DEFAULT_LIMITS.message else text) in letter.error_text
-    marker = f"… (cut, {len(text):,} characters)"
+    marker = f"… (truncated, {len(text):,} characters)"
     first, second = letter.subjects.order_by("position")
     assert (first.id, second.type) == (text[: DEFAULT_LIMITS.subject] + marker,) * 2
     assert fix_and_recover(letter, handler)

@@ -50,7 +50,7 @@ def test_frames_of_our_own_code_are_open_where_a_setting_says_so(page, settings)
 
 
 def test_what_stands_behind_a_failure_is_a_step_of_its_own(page):
-    content = shown(page, create_letter(error=f"{TRACE}\n\nBehind it:\nConnectionError: refused \x1b[31m"))
+    content = shown(page, create_letter(error=f"{TRACE}\n\nCaused by:\nConnectionError: refused \x1b[31m"))
 
     trace = content.partition('<div class="trace"')[2].partition("</div>")[0]
     assert "Caused by</p>" in trace
@@ -91,7 +91,7 @@ def test_numbers_are_shown_with_all_their_digits(page):
 
 
 def test_a_number_of_five_thousand_digits_is_shown_cut_and_says_so(page):
-    assert "(cut, 5,000 characters)" in shown(page, create_letter(payload="9" * 5_000))
+    assert "(truncated, 5,000 characters)" in shown(page, create_letter(payload="9" * 5_000))
 
 
 def test_secrets_are_masked_at_any_depth(page):

@@ -54,7 +54,7 @@ def test_nested_non_finite_floats_in_detail_become_strings() -> None:
     stored_detail = json.loads(json.dumps(failure.structure(), allow_nan=False))["detail"]
     marked = [stored_detail["ratio"], stored_detail["max"], stored_detail["min"], stored_detail["in"]["list"][0]]
     assert [text.partition(" ")[0] for text in marked] == ["nan", "inf", "-inf", "nan"]
-    assert all(text.endswith(" (no JSON number)") for text in marked)
+    assert all(text.endswith(" (not a JSON number)") for text in marked)
     assert (stored_detail["order"], stored_detail["in"]["list"][1]) == (42, 1.5)
 
 
@@ -113,7 +113,7 @@ def test_deeply_nested_detail_is_truncated() -> None:
     stored_detail = attribution(detail(raised(ValueError()), {"deep": deep, "order": 42})).detail
 
     assert stored_detail["order"] == 42
-    assert "… (cut)" in json.dumps(stored_detail, ensure_ascii=False)
+    assert "… (truncated)" in json.dumps(stored_detail, ensure_ascii=False)
     assert "bottom" not in json.dumps(stored_detail)
 
 
@@ -162,13 +162,13 @@ def test_every_part_of_huge_failure_is_truncated() -> None:
 
     failure = attribution(exc)
 
-    assert failure.message.endswith("… (cut, 6,000,012 characters)")
-    assert "… (cut, 20,001 frames)" in failure.trace
-    assert failure.trace.endswith("… (cut, 302 exceptions in all)")
+    assert failure.message.endswith("… (truncated, 6,000,012 characters)")
+    assert "… (truncated, 20,001 frames)" in failure.trace
+    assert failure.trace.endswith("… (truncated, 302 exceptions in all)")
     assert len(failure.subjects) == DEFAULT_LIMITS.subjects
-    assert failure.detail["… subjects"] == "cut, 50,000 in all"
+    assert failure.detail["… subjects"] == "truncated, 50,000 in all"
     assert failure.detail["order"] == 42
-    assert failure.detail["body"].endswith("… (cut, 12,000,000 characters)")
+    assert failure.detail["body"].endswith("… (truncated, 12,000,000 characters)")
     assert len(failure.text) < DEFAULT_LIMITS.message + DEFAULT_LIMITS.trace + 200
     assert len(json.dumps(failure.structure())) < 2 * DEFAULT_LIMITS.detail
 
@@ -179,4 +179,4 @@ def test_longest_subjects_stay_within_size_limit() -> None:
 
     structure = json.dumps(failure.structure(), ensure_ascii=False)
     assert len(structure) < DEFAULT_LIMITS.subjects * (2 * (DEFAULT_LIMITS.subject + 50) + 50)
-    assert all(subject.id.endswith("… (cut, 9,000 characters)") for subject in failure.subjects)
+    assert all(subject.id.endswith("… (truncated, 9,000 characters)") for subject in failure.subjects)

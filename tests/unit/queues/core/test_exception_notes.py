@@ -39,7 +39,7 @@ def test_notes_are_truncated() -> None:
 
     assert "note 19" in many
     assert "note 20" not in many
-    assert "… (cut, 30 notes)" in many
+    assert "… (truncated, 30 notes)" in many
     assert len(long) < DEFAULT_LIMITS.trace
 
 

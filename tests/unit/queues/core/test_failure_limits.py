@@ -35,7 +35,7 @@ def test_unprintable_exception_is_recorded(exc: Exception) -> None:
 def test_long_message_is_truncated() -> None:
     failure = attribution(raised(ValueError("x" * 6_000_000)))
 
-    assert failure.message.endswith("… (cut, 6,000,012 characters)")
+    assert failure.message.endswith("… (truncated, 6,000,012 characters)")
     assert len(failure.message) < DEFAULT_LIMITS.message + 100
     assert len(failure.trace) < DEFAULT_LIMITS.trace
 
@@ -52,7 +52,7 @@ def test_long_chain_is_truncated() -> None:
 
     assert "RuntimeError: link 299" in failure.trace
     assert failure.trace.count("\nRuntimeError: link ") == 20
-    assert failure.trace.endswith("… (cut, 301 exceptions in all)")
+    assert failure.trace.endswith("… (truncated, 301 exceptions in all)")
     assert len(failure.trace) < DEFAULT_LIMITS.trace + 100
 
 
@@ -80,7 +80,7 @@ def build_recursion_error(depth: int) -> BaseException:
 def test_long_traceback_keeps_innermost_frame() -> None:
     trace = attribution(build_recursion_error(20_000)).trace
 
-    assert "… (cut, 20,001 frames)" in trace
+    assert "… (truncated, 20,001 frames)" in trace
     assert "raise exc from cause" in trace
     assert len(trace) < DEFAULT_LIMITS.trace
 
@@ -90,7 +90,7 @@ def test_subject_list_is_truncated() -> None:
     failure = attribution(exc)
 
     assert failure.subjects == tuple(Subject("order", str(number)) for number in range(DEFAULT_LIMITS.subjects))
-    assert failure.detail == {"… subjects": "cut, 50,000 in all"}
+    assert failure.detail == {"… subjects": "truncated, 50,000 in all"}
 
 
 def test_subject_limit_is_inclusive() -> None:
@@ -104,7 +104,7 @@ def test_subject_limit_is_inclusive() -> None:
 def test_long_subject_is_truncated() -> None:
     (subject,) = attribution(attribute(CardDeclined(), Subject("order", "4" * 9_000))).subjects
 
-    assert subject.id.endswith("… (cut, 9,000 characters)")
+    assert subject.id.endswith("… (truncated, 9,000 characters)")
     assert len(subject.id) < 600
 
 
@@ -145,7 +145,7 @@ def test_large_detail_is_truncated(values: dict[str, Any]) -> None:
 
     stored = json.dumps(failure.structure(), ensure_ascii=False)
     assert len(stored) < 2 * DEFAULT_LIMITS.detail
-    assert any(mark in stored for mark in ("cut", "-bit number"))
+    assert any(mark in stored for mark in ("truncated", "-bit number"))
     assert is_failure_storable(failure)
 
 
@@ -153,9 +153,9 @@ def test_non_finite_floats_become_strings() -> None:
     values = {"ratio": float("nan"), "max": float("inf"), "min": float("-inf"), "code": 7, "share": 0.5}
 
     assert attribution(detail(CardDeclined(), values)).detail == {
-        "ratio": "nan (no JSON number)",
-        "max": "inf (no JSON number)",
-        "min": "-inf (no JSON number)",
+        "ratio": "nan (not a JSON number)",
+        "max": "inf (not a JSON number)",
+        "min": "-inf (not a JSON number)",
         "code": 7,
         "share": 0.5,
     }

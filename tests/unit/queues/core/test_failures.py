@@ -198,7 +198,7 @@ def test_traceback_includes_every_cause() -> None:
         raised(RuntimeError("outer"), cause=raised(ValueError("inner"), cause=KeyError("never raised")))
     )
 
-    outer, inner, last = failure.trace.split("\n\nBehind it:\n")
+    outer, inner, last = failure.trace.split("\n\nCaused by:\n")
     assert outer.startswith("Traceback (most recent call last):\n  File ")
     assert "raising.py" in outer
     assert outer.endswith("\nRuntimeError: outer")

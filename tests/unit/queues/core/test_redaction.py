@@ -88,7 +88,7 @@ def test_mask_accepts_custom_keys() -> None:
         f'{{"password": "a \\" {SECRET}", "order": 42}}',
         f"{{'api_key': '{SECRET}'}}",
         f'{{\\"api_key\\": \\"{SECRET}\\"}}',
-        f'{{"password": "{SECRET}… (cut, 9,000 characters)',
+        f'{{"password": "{SECRET}… (truncated, 9,000 characters)',
         f"Cookie: theme=dark; session={SECRET}",
         f"Set-Cookie: {SECRET}; Path=/",
         f'Cookie: theme="dark"; session="{SECRET}"',
@@ -114,7 +114,7 @@ def test_mask_accepts_custom_keys() -> None:
         f"<api_key>{SECRET}</api_key>",
         f"https://{SECRET}{SECRET}@github.example/shop.git",
         f"-----BEGIN RSA PRIVATE KEY-----\nMII\n{SECRET}\n-----END RSA PRIVATE KEY-----",
-        f"-----BEGIN PRIVATE KEY-----\\n{SECRET}… (cut, 9,000 characters)",
+        f"-----BEGIN PRIVATE KEY-----\\n{SECRET}… (truncated, 9,000 characters)",
         f"got eyJhbGciOiJIUzI1NiJ9.{SECRET}eyJzdWIiOiI0MiJ9.abc back",
         f"x-eyJhbGciOiJIUzI1NiJ9.{SECRET}.abc",
         f"{{'password': b'{SECRET}'}}",
@@ -131,8 +131,8 @@ def test_mask_accepts_custom_keys() -> None:
         f"Subject(type='api_key', id='{SECRET}')",
         f"[(b'x-api-key', b'{SECRET}')]",
         f"postgres://shop:{SECRET}",
-        f"postgres://shop:{SECRET}… (cut, 9,000 characters)",
-        f"<password>{SECRET}… (cut, 9,000 characters)",
+        f"postgres://shop:{SECRET}… (truncated, 9,000 characters)",
+        f"<password>{SECRET}… (truncated, 9,000 characters)",
     ],
 )
 def test_mask_text_hides_secret(text: str) -> None:

@@ -33,7 +33,7 @@ def test_escape_controls_escapes_bidirectional_overrides() -> None:
 
 
 def test_truncate_reports_original_length() -> None:
-    assert truncate("x" * 6_000_000, 3) == "xxx… (cut, 6,000,000 characters)"
+    assert truncate("x" * 6_000_000, 3) == "xxx… (truncated, 6,000,000 characters)"
     assert truncate("xxx", 3) == "xxx"
 
 
@@ -42,18 +42,18 @@ def test_excerpt_is_storable_and_within_limit(text: str, limit: int) -> None:
     result = excerpt(text, limit)
 
     assert is_storable(result)
-    assert result == escape_controls(text) or result.endswith(f"… (cut, {len(text):,} characters)")
-    assert len(result.partition("… (cut, ")[0]) <= max(limit, 0)
+    assert result == escape_controls(text) or result.endswith(f"… (truncated, {len(text):,} characters)")
+    assert len(result.partition("… (truncated, ")[0]) <= max(limit, 0)
 
 
 def test_excerpt_limit_applies_after_escaping() -> None:
-    assert excerpt("\x00" * 10, 10) == "\\x00\\x00\\x… (cut, 10 characters)"
+    assert excerpt("\x00" * 10, 10) == "\\x00\\x00\\x… (truncated, 10 characters)"
 
 
 def test_excerpt_ends_keeps_head_and_tail() -> None:
     result = excerpt_ends("h" * 500 + "t" * 500, 10)
 
-    assert result == "hhhhh\n… (cut, 1,000 characters) …\nttttt"
+    assert result == "hhhhh\n… (truncated, 1,000 characters) …\nttttt"
 
 
 @given(ANY_TEXT, st.integers(2, 20))
@@ -61,7 +61,7 @@ def test_excerpt_ends_is_storable_and_within_limit(text: str, limit: int) -> Non
     result = excerpt_ends(text, limit)
 
     assert is_storable(result)
-    assert len(result) <= limit + len(f"\n… (cut, {len(text):,} characters) …\n")
+    assert len(result) <= limit + len(f"\n… (truncated, {len(text):,} characters) …\n")
 
 
 class Unprintable:
