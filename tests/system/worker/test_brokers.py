@@ -379,6 +379,7 @@ def test_lost_replies_are_limited_by_max_attempts(route, settings, short_timeout
 
     assert [message.get_type() for message in route.peek()].count("test.Lost") == 3
     assert "PublishUnconfirmed" in DeadLetter.objects.get().error_text
+    assert list(DeliveryLogEntry.objects.values_list("outcome", flat=True)) == ["unconfirmed"] * 3
     assert not OutboxMessage.objects.exists()
 
 

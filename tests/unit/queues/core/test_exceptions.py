@@ -3,10 +3,10 @@
 import pytest
 
 from queues.core.exceptions import (
-    LeaseLost,
     HandlerConflict,
     InvalidMessage,
     InvalidSetting,
+    LeaseLost,
     PayloadUnreadable,
     QueuesError,
 )
