@@ -30,7 +30,7 @@ def delete_expired() -> int:
         if not page:
             break
         ids = [message_id for _, message_id in page]
-        dead_ids = store.is_dead(INBOX, ids) | store.is_dead(BROKER, ids) if store else set()
+        dead_ids = store.find_unrecovered(INBOX, ids) | store.find_unrecovered(BROKER, ids) if store else set()
         deleted += SeenMessage.objects.filter(~is_queued, pk__in=set(ids) - dead_ids).delete()[0]
         seen_at, last_id = page[-1]
         remaining = expired.filter(first_seen_at__gte=seen_at).exclude(first_seen_at=seen_at, pk__lte=last_id)

@@ -162,7 +162,7 @@ def replay_event(projection: Projection, event: StoredEvent) -> None:
 def get_dead_event_ids(perspective: str, stream_id: UUID) -> set[UUID]:
     """Return the stream's events that were dead-lettered for this perspective and have not been applied since."""
     store = dead_letter_store()
-    return store.dead_events(perspective, stream_id) if store else set()
+    return store.find_dead_events(perspective, stream_id) if store else set()
 
 
 def subscribe() -> None:

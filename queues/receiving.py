@@ -155,7 +155,7 @@ def _store_rejected(rejected: Sequence[RejectedMessage]) -> int:
     if not new_messages:
         return 0
     if store := dead_letter_store():
-        store.keep(new_messages)
+        store.add_rejected(new_messages)
         hooks.wake()
     else:
         rows = [

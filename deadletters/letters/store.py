@@ -88,7 +88,7 @@ class Store:
         if updated_items:
             wakeups.wake_dispatcher()
 
-    def dead_events(self, perspective: str, stream_id: UUID) -> set[UUID]:
+    def find_dead_events(self, perspective: str, stream_id: UUID) -> set[UUID]:
         """Return the ids of the stream's dead-lettered events that the perspective has still not applied."""
         letters = (
             DeadLetter.objects.unrecovered()
@@ -107,7 +107,7 @@ class Store:
         event_data, metadata, raw = row
         return StoredBody(event_data=event_data, metadata=metadata, envelope_raw=None if raw is None else bytes(raw))
 
-    def keep(self, messages: Sequence[RejectedMessage]) -> None:
+    def add_rejected(self, messages: Sequence[RejectedMessage]) -> None:
         """Store broker messages that the inbox rejected. A message that already has a letter is ignored."""
         if not messages:
             return
@@ -118,7 +118,7 @@ class Store:
                 [letters, [message.body for message in messages], messages[0].instance_id, messages[0].generation],
             )
 
-    def is_dead(self, source: str, source_ids: Sequence[UUID]) -> set[UUID]:
+    def find_unrecovered(self, source: str, source_ids: Sequence[UUID]) -> set[UUID]:
         """Return the message ids that have an unrecovered letter, including ids replaced by a payload edit."""
         letters = DeadLetter.objects.unrecovered().filter(source_table=source)
         current_ids = letters.filter(source_id__in=source_ids).values_list("source_id", flat=True)
@@ -170,7 +170,7 @@ def _serialize_failed(message: FailedMessage) -> dict[str, Any]:
         "cause": str(message.cause),
         "last_reported_error": message.last_reported,
         "attempts": message.attempts,
-        "holds": message.holds,
+        "holds": message.blocks_stream,
         "fingerprint": fingerprint.value,
         "fingerprint_version": fingerprint.version,
     }

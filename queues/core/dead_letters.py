@@ -26,7 +26,7 @@ class FailedMessage:
         instance_id: The worker that dead-letters the message.
         generation: That worker's build.
         lease_token: The message is moved only if it still has this lease.
-        holds: Block the message's stream until the dead letter is resolved.
+        blocks_stream: Block the message's stream until the dead letter is resolved.
     """
 
     source: str
@@ -39,7 +39,7 @@ class FailedMessage:
     instance_id: UUID
     generation: str
     lease_token: UUID
-    holds: bool = False
+    blocks_stream: bool = False
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -92,11 +92,11 @@ class DeadLetterStore(Protocol):
     def settle(self, attempts: Sequence[RecoveryAttempt]) -> None:
         """Update dead letters with the results of their recovery attempts."""
 
-    def dead_events(self, perspective: str, stream_id: UUID) -> set[UUID]:
+    def find_dead_events(self, perspective: str, stream_id: UUID) -> set[UUID]:
         """Return the ids of the stream's events that the perspective dead-lettered and has not applied since."""
         ...
 
-    def is_dead(self, source: str, source_ids: Sequence[UUID]) -> set[UUID]:
+    def find_unrecovered(self, source: str, source_ids: Sequence[UUID]) -> set[UUID]:
         """Return the subset of `source_ids` that have an unrecovered dead letter."""
         ...
 
@@ -104,5 +104,5 @@ class DeadLetterStore(Protocol):
         """Return a dead letter's current body, including edits, or None if the letter does not exist."""
         ...
 
-    def keep(self, messages: Sequence[RejectedMessage]) -> None:
+    def add_rejected(self, messages: Sequence[RejectedMessage]) -> None:
         """Create dead letters for rejected broker messages, skipping those that already have one."""

@@ -89,7 +89,7 @@ class Terminal(WrapperError):
     def __init__(self, cause: BaseException | str) -> None:
         super().__init__(cause)
         if safe_isinstance(cause, BaseException):
-            self.__cause__ = self.carried = cause
+            self.__cause__ = self.wrapped = cause
 
     def __str__(self) -> str:
         return safe_str(self.args[0])

@@ -120,7 +120,7 @@ def _move_to_dead_letters(store: DeadLetterStore, result: Result) -> None:
         instance_id=heartbeat.get_instance().id,
         generation=conf().generation,
         lease_token=delivery.lease.token,
-        holds=delivery.blocks_stream,
+        blocks_stream=delivery.blocks_stream,
     )
     fallbacks = [
         result.failure and Failure(message=result.failure.message),

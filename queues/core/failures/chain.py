@@ -11,7 +11,7 @@ MAX_NODES = 10_000
 class WrapperError(Exception):
     """An exception that wraps another. Unlike `__cause__`, the link is not overwritten by `raise ... from`."""
 
-    carried: BaseException | None = None
+    wrapped: BaseException | None = None
 
 
 def walk(exc: BaseException) -> Iterator[BaseException]:
@@ -32,12 +32,12 @@ def walk(exc: BaseException) -> Iterator[BaseException]:
 
 def _get_linked(node: BaseException) -> list[BaseException]:
     members = safe_getattr(node, "exceptions") if safe_isinstance(node, BaseExceptionGroup) else ()
-    carried = node.carried if safe_isinstance(node, WrapperError) else None
+    wrapped = node.wrapped if safe_isinstance(node, WrapperError) else None
     cause = safe_getattr(node, "__cause__")
     context = (
         None
         if cause is not None or safe_getattr(node, "__suppress_context__") is True
         else safe_getattr(node, "__context__")
     )
-    linked: list[Any] = [*(members if safe_isinstance(members, tuple) else ()), carried, cause, context]
+    linked: list[Any] = [*(members if safe_isinstance(members, tuple) else ()), wrapped, cause, context]
     return [exc for exc in linked if safe_isinstance(exc, BaseException)]  # A subclass can override these attributes.

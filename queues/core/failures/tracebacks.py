@@ -35,9 +35,9 @@ def format_summary(exc: BaseException) -> str:
 
 def _unwrap(exc: BaseException) -> BaseException:
     for _ in range(MAX_WRAPPERS):
-        if not safe_isinstance(exc, WrapperError) or exc.carried is None:
+        if not safe_isinstance(exc, WrapperError) or exc.wrapped is None:
             break
-        exc = exc.carried
+        exc = exc.wrapped
     return exc
 
 

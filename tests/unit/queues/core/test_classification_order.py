@@ -47,10 +47,10 @@ def test_first_classification_of_outermost_exception_wins(chain: list[Results]) 
 
     first = next((result for results in chain for result in results if result is not None), None)
     if first is None:
-        assert handling == ErrorHandling(verdict=ErrorAction.RETRY, reason=FailureReason.UNKNOWN)
+        assert handling == ErrorHandling(action=ErrorAction.RETRY, reason=FailureReason.UNKNOWN)
     else:
-        verdict = ErrorAction.TERMINAL if first.permanent else ErrorAction.RETRY
-        assert handling == ErrorHandling(verdict=verdict, reason=first.reason)
+        action = ErrorAction.TERMINAL if first.permanent else ErrorAction.RETRY
+        assert handling == ErrorHandling(action=action, reason=first.reason)
 
 
 def throttled(exc: BaseException) -> Classification:
@@ -64,9 +64,9 @@ def test_delay_beats_terminal_beats_classifiers(kinds: list[str]) -> None:
     handling = classify_error(link_causes([factories[kind]() for kind in kinds]), [throttled])
 
     if "delay" in kinds:
-        assert handling.verdict is ErrorAction.DELAY
+        assert handling.action is ErrorAction.DELAY
     else:
-        assert handling.verdict is (ErrorAction.TERMINAL if "terminal" in kinds else ErrorAction.RETRY)
+        assert handling.action is (ErrorAction.TERMINAL if "terminal" in kinds else ErrorAction.RETRY)
         assert handling.reason is FailureReason.THROTTLED
 
 

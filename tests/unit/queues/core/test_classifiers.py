@@ -38,7 +38,7 @@ def classify_with_defaults(exc: BaseException) -> ErrorHandling:
 
 def get_reason(exc: BaseException) -> FailureReason:
     handling = classify_with_defaults(exc)
-    assert handling.verdict is ErrorAction.RETRY, "default classifiers never mark a failure as permanent"
+    assert handling.action is ErrorAction.RETRY, "default classifiers never mark a failure as permanent"
     return handling.reason
 
 
@@ -305,7 +305,7 @@ class BrokenAttributes(Exception):
 @pytest.mark.parametrize("classify", DEFAULT_CLASSIFIERS, ids=lambda classify: classify.__name__)
 def test_broken_exception_is_unclassified(classify: Any) -> None:
     assert classify(BrokenAttributes()) is None
-    assert classify_with_defaults(BrokenAttributes()) == ErrorHandling(verdict=ErrorAction.RETRY)
+    assert classify_with_defaults(BrokenAttributes()) == ErrorHandling(action=ErrorAction.RETRY)
 
 
 @pytest.mark.parametrize("classify", DEFAULT_CLASSIFIERS, ids=lambda classify: classify.__name__)

@@ -167,6 +167,6 @@ def test_summary_of_exception_with_broken_properties() -> None:
 
 def test_summary_of_wrapper_that_wraps_itself() -> None:
     loop = Terminal("no")
-    loop.carried = loop
+    loop.wrapped = loop
 
     assert format_summary(loop) == "Terminal: no"

@@ -235,4 +235,4 @@ def test_any_exception_graph_is_classified_deterministically(graph: ExceptionGra
     handling = classify_error(exc, DEFAULT_CLASSIFIERS)
 
     assert handling == classify_error(exc, DEFAULT_CLASSIFIERS)
-    assert (handling.delay is not None) == (handling.verdict is ErrorAction.DELAY)
+    assert (handling.delay is not None) == (handling.action is ErrorAction.DELAY)

@@ -216,7 +216,7 @@ def test_context_does_not_change_classification() -> None:
 
     assert isinstance(outer.__cause__, psycopg.errors.DeadlockDetected)
     assert classify_error(outer, DEFAULT_CLASSIFIERS) == ErrorHandling(
-        verdict=ErrorAction.RETRY, reason=FailureReason.THROTTLED
+        action=ErrorAction.RETRY, reason=FailureReason.THROTTLED
     )
     assert attribution(outer).structure() == {
         "subjects": [{"type": "order", "id": "42"}],
@@ -225,7 +225,7 @@ def test_context_does_not_change_classification() -> None:
 
 
 @pytest.mark.parametrize(
-    ("wrapper", "verdict"),
+    ("wrapper", "action"),
     [
         (Terminal("no"), ErrorAction.TERMINAL),
         (Delay(7), ErrorAction.DELAY),
@@ -233,10 +233,10 @@ def test_context_does_not_change_classification() -> None:
         (ExceptionGroup("g", [ValueError(), Terminal("no")]), ErrorAction.TERMINAL),
     ],
 )
-def test_wrapper_exception_preserves_subjects(wrapper: Exception, verdict: ErrorAction) -> None:
+def test_wrapper_exception_preserves_subjects(wrapper: Exception, action: ErrorAction) -> None:
     exc = raised(wrapper, cause=attribute(CardDeclined(), ORDER))
 
-    assert classify_error(exc, ()).verdict is verdict
+    assert classify_error(exc, ()).action is action
     assert attribution(exc).subjects == (ORDER,)
 
 

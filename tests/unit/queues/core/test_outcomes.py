@@ -31,8 +31,8 @@ from queues.core.outcomes import (
 )
 
 HOUR = timedelta(hours=1)
-RETRY = ErrorHandling(verdict=ErrorAction.RETRY)
-DELAY = ErrorHandling(verdict=ErrorAction.DELAY, delay=HOUR)
+RETRY = ErrorHandling(action=ErrorAction.RETRY)
+DELAY = ErrorHandling(action=ErrorAction.DELAY, delay=HOUR)
 
 
 class CardDeclined(Exception): ...
@@ -66,7 +66,7 @@ CLASSIFIERS = (classify_declined, classify_timeout)
 
 def test_unclassified_exception_is_retried() -> None:
     assert classify_error(ValueError(), CLASSIFIERS) == ErrorHandling(
-        verdict=ErrorAction.RETRY, reason=FailureReason.UNKNOWN
+        action=ErrorAction.RETRY, reason=FailureReason.UNKNOWN
     )
 
 
@@ -81,7 +81,7 @@ def test_terminal_uses_message_of_its_cause() -> None:
 def test_terminal_uses_reason_of_its_cause() -> None:
     handling = classify_error(caught(Terminal(TimeoutError())), CLASSIFIERS)
 
-    assert handling == ErrorHandling(verdict=ErrorAction.TERMINAL, reason=FailureReason.TRANSPORT_EXCEPTION)
+    assert handling == ErrorHandling(action=ErrorAction.TERMINAL, reason=FailureReason.TRANSPORT_EXCEPTION)
 
 
 @pytest.mark.parametrize("cause", [None, KeyError("from elsewhere")])
@@ -130,7 +130,7 @@ def test_nested_delay_is_found() -> None:
     inner = caught(RuntimeError("once"), cause=Delay(HOUR))
     outer = caught(ValueError("twice"), cause=inner)
 
-    assert classify_error(outer, CLASSIFIERS) == ErrorHandling(verdict=ErrorAction.DELAY, delay=HOUR)
+    assert classify_error(outer, CLASSIFIERS) == ErrorHandling(action=ErrorAction.DELAY, delay=HOUR)
 
 
 def test_delay_in_context_counts_unless_suppressed() -> None:
@@ -141,8 +141,8 @@ def test_delay_in_context_counts_unless_suppressed() -> None:
     suppressed = while_handling(ValueError())
     suppressed.__suppress_context__ = True
 
-    assert classify_error(while_handling(ValueError()), ()).verdict is ErrorAction.DELAY
-    assert classify_error(suppressed, ()).verdict is ErrorAction.RETRY
+    assert classify_error(while_handling(ValueError()), ()).action is ErrorAction.DELAY
+    assert classify_error(suppressed, ()).action is ErrorAction.RETRY
 
 
 def chains_with_delay_and_terminal() -> Iterator[BaseException]:
@@ -154,11 +154,11 @@ def chains_with_delay_and_terminal() -> Iterator[BaseException]:
 
 @pytest.mark.parametrize("exc", list(chains_with_delay_and_terminal()))
 def test_delay_beats_terminal(exc: BaseException) -> None:
-    assert classify_error(exc, CLASSIFIERS) == ErrorHandling(verdict=ErrorAction.DELAY, delay=HOUR)
+    assert classify_error(exc, CLASSIFIERS) == ErrorHandling(action=ErrorAction.DELAY, delay=HOUR)
 
 
 def test_terminal_beats_retryable_classification() -> None:
-    assert classify_error(caught(TimeoutError(), cause=Terminal("no")), CLASSIFIERS).verdict is ErrorAction.TERMINAL
+    assert classify_error(caught(TimeoutError(), cause=Terminal("no")), CLASSIFIERS).action is ErrorAction.TERMINAL
 
 
 @pytest.mark.parametrize(
@@ -171,7 +171,7 @@ def test_terminal_beats_retryable_classification() -> None:
     ],
 )
 def test_permanent_classification_is_terminal_anywhere_in_chain(exc: BaseException) -> None:
-    expected = ErrorHandling(verdict=ErrorAction.TERMINAL, reason=FailureReason.VALIDATION_ERROR)
+    expected = ErrorHandling(action=ErrorAction.TERMINAL, reason=FailureReason.VALIDATION_ERROR)
 
     assert classify_error(exc, CLASSIFIERS) == expected
 
@@ -180,7 +180,7 @@ def test_outermost_classification_wins() -> None:
     outer = caught(TimeoutError(), cause=CardDeclined())
 
     assert classify_error(outer, CLASSIFIERS) == ErrorHandling(
-        verdict=ErrorAction.RETRY, reason=FailureReason.TRANSPORT_EXCEPTION
+        action=ErrorAction.RETRY, reason=FailureReason.TRANSPORT_EXCEPTION
     )
 
 
@@ -232,15 +232,15 @@ def test_invalid_limits_are_rejected(options: dict[str, Any]) -> None:
         RetryLimits(**options)
 
 
-def simulate(budget: RetryLimits, raised: Iterator[ErrorHandling], *, max_calls: int) -> list[Decision]:
+def simulate(limits: RetryLimits, raised: Iterator[ErrorHandling], *, max_calls: int) -> list[Decision]:
     """Return the decision after each attempt, stopping when the message is dead-lettered."""
     delays = 0
     decisions = []
     for attempts, handling in enumerate(islice(raised, max_calls), start=1):
-        decision = decide(handling, attempts=attempts, delays=delays, releases=0, budget=budget)
+        decision = decide(handling, attempts=attempts, delays=delays, releases=0, limits=limits)
         decisions.append(decision)
         delays += decision.kind is OutcomeKind.DELAYED
-        if decision.dead:
+        if decision.cause:
             break
     return decisions
 
@@ -254,15 +254,15 @@ def always(handling: ErrorHandling) -> Iterator[ErrorHandling]:
 def test_message_is_dead_lettered_at_max_attempts(cap: int) -> None:
     decisions = simulate(RetryLimits(max_attempts=cap, max_delays=None), always(RETRY), max_calls=50)
 
-    assert [decision.dead for decision in decisions] == [None] * (cap - 1) + [Cause.ATTEMPTS_EXHAUSTED]
+    assert [decision.cause for decision in decisions] == [None] * (cap - 1) + [Cause.ATTEMPTS_EXHAUSTED]
     assert {decision.kind for decision in decisions} == {OutcomeKind.FAILURE}
 
 
 def test_unlimited_message_is_never_dead_lettered() -> None:
-    budget = RetryLimits(max_attempts=None, max_delays=None)
+    limits = RetryLimits(max_attempts=None, max_delays=None)
 
-    assert not any(decision.dead for decision in simulate(budget, always(RETRY), max_calls=500))
-    assert not any(decision.dead for decision in simulate(budget, always(DELAY), max_calls=500))
+    assert not any(decision.cause for decision in simulate(limits, always(RETRY), max_calls=500))
+    assert not any(decision.cause for decision in simulate(limits, always(DELAY), max_calls=500))
 
 
 @given(st.integers(1, 6), st.lists(st.booleans(), max_size=40))
@@ -272,7 +272,7 @@ def test_delays_use_no_attempts(cap: int, fails: list[bool]) -> None:
 
     failures = sum(decision.kind is OutcomeKind.FAILURE for decision in decisions)
     assert failures == min(cap, sum(fails))
-    assert bool(decisions and decisions[-1].dead) == (sum(fails) >= cap)
+    assert bool(decisions and decisions[-1].cause) == (sum(fails) >= cap)
 
 
 @pytest.mark.parametrize("cap", [0, 1, 3])
@@ -280,36 +280,36 @@ def test_exceeding_max_delays_dead_letters(cap: int) -> None:
     decisions = simulate(RetryLimits(max_attempts=1, max_delays=cap), always(DELAY), max_calls=50)
 
     assert [decision.kind for decision in decisions[:-1]] == [OutcomeKind.DELAYED] * cap
-    assert (decisions[-1].dead, decisions[-1].kind) == (Cause.DELAY_CAP, OutcomeKind.FAILURE)
+    assert (decisions[-1].cause, decisions[-1].kind) == (Cause.DELAY_CAP, OutcomeKind.FAILURE)
 
 
 def test_failure_at_max_delays_is_retried() -> None:
-    decision = decide(RETRY, attempts=3, delays=2, releases=0, budget=RetryLimits(max_attempts=2, max_delays=2))
+    decision = decide(RETRY, attempts=3, delays=2, releases=0, limits=RetryLimits(max_attempts=2, max_delays=2))
 
-    assert decision.dead is None
+    assert decision.cause is None
 
 
 def test_decision_has_requested_delay() -> None:
-    decision = decide(DELAY, attempts=1, delays=0, releases=0, budget=RetryLimits(max_attempts=1, max_delays=1))
+    decision = decide(DELAY, attempts=1, delays=0, releases=0, limits=RetryLimits(max_attempts=1, max_delays=1))
 
-    assert decision == Decision(kind=OutcomeKind.DELAYED, dead=None, reason=FailureReason.UNKNOWN, delay=HOUR)
+    assert decision == Decision(kind=OutcomeKind.DELAYED, cause=None, reason=FailureReason.UNKNOWN, delay=HOUR)
 
 
 def test_released_attempt_is_not_counted() -> None:
-    budget = RetryLimits(max_attempts=2, max_delays=None)
+    limits = RetryLimits(max_attempts=2, max_delays=None)
 
-    assert decide(RETRY, attempts=2, delays=0, releases=1, budget=budget).dead is None
-    assert decide(RETRY, attempts=3, delays=0, releases=1, budget=budget).dead is Cause.ATTEMPTS_EXHAUSTED
+    assert decide(RETRY, attempts=2, delays=0, releases=1, limits=limits).cause is None
+    assert decide(RETRY, attempts=3, delays=0, releases=1, limits=limits).cause is Cause.ATTEMPTS_EXHAUSTED
 
 
 def test_terminal_dead_letters_on_first_attempt() -> None:
-    handling = ErrorHandling(verdict=ErrorAction.TERMINAL, reason=FailureReason.VALIDATION_ERROR)
+    handling = ErrorHandling(action=ErrorAction.TERMINAL, reason=FailureReason.VALIDATION_ERROR)
     decision = decide(
-        handling, attempts=1, delays=0, releases=0, budget=RetryLimits(max_attempts=None, max_delays=None)
+        handling, attempts=1, delays=0, releases=0, limits=RetryLimits(max_attempts=None, max_delays=None)
     )
 
     assert decision == Decision(
-        kind=OutcomeKind.TERMINAL, dead=Cause.TERMINAL, reason=FailureReason.VALIDATION_ERROR, delay=None
+        kind=OutcomeKind.TERMINAL, cause=Cause.TERMINAL, reason=FailureReason.VALIDATION_ERROR, delay=None
     )
 
 
@@ -321,17 +321,17 @@ def test_terminal_dead_letters_on_first_attempt() -> None:
     ],
 )
 def test_exhausted_message_keeps_classified_reason(classified: FailureReason, final_reason: FailureReason) -> None:
-    handling = ErrorHandling(verdict=ErrorAction.RETRY, reason=classified)
+    handling = ErrorHandling(action=ErrorAction.RETRY, reason=classified)
     first, last = simulate(RetryLimits(max_attempts=2, max_delays=None), always(handling), max_calls=2)
 
     assert (first.reason, last.reason) == (classified, final_reason)
 
 
 def test_limits_are_exhausted_when_reached() -> None:
-    budget = RetryLimits(max_attempts=3, max_delays=2)
+    limits = RetryLimits(max_attempts=3, max_delays=2)
 
-    assert [is_exhausted(count, budget) for count in (2, 3, 4)] == [False, True, True]
-    assert [are_delays_exhausted(count, budget) for count in (1, 2, 3)] == [False, True, True]
+    assert [is_exhausted(count, limits) for count in (2, 3, 4)] == [False, True, True]
+    assert [are_delays_exhausted(count, limits) for count in (1, 2, 3)] == [False, True, True]
     assert attempts_used(7, 2, 1) == 4
 
 
@@ -355,9 +355,9 @@ def test_limits_are_exhausted_when_reached() -> None:
 def test_message_max_attempts_is_clamped(
     stored: int | None, floor: int | None, ceiling: int | None, cap: int | None
 ) -> None:
-    budget = RetryLimits(max_attempts=10, max_delays=100).clamped(stored, None, floor, ceiling)
+    limits = RetryLimits(max_attempts=10, max_delays=100).clamped(stored, None, floor, ceiling)
 
-    assert budget == RetryLimits(max_attempts=cap, max_delays=100)
+    assert limits == RetryLimits(max_attempts=cap, max_delays=100)
 
 
 @pytest.mark.parametrize(("stored", "cap"), [(None, 100), (-1, None), (0, 0), (7, 7)])
@@ -370,10 +370,10 @@ def test_message_can_override_max_delays(stored: int | None, cap: int | None) ->
 )
 def test_clamped_limit_is_within_bounds(stored: int | None, floor: int, above: int, default: int) -> None:
     ceiling = floor + above
-    budget = RetryLimits(max_attempts=default, max_delays=None).clamped(stored, None, floor, ceiling)
+    limits = RetryLimits(max_attempts=default, max_delays=None).clamped(stored, None, floor, ceiling)
 
-    assert budget.max_attempts is not None
-    assert floor <= budget.max_attempts <= ceiling
+    assert limits.max_attempts is not None
+    assert floor <= limits.max_attempts <= ceiling
 
 
 def test_failure_reasons_match_whizbang_numbers() -> None:

@@ -126,11 +126,11 @@ def test_invalid_type_is_rejected(message_type: Any) -> None:
 def test_unset_limits_use_source_defaults() -> None:
     default = RetryLimits(max_attempts=10, max_delays=100)
 
-    assert Handler(type="a", function=first).budget(default) == default
-    assert Handler(type="a", function=first, max_attempts=2).budget(default) == RetryLimits(
+    assert Handler(type="a", function=first).get_retry_limits(default) == default
+    assert Handler(type="a", function=first, max_attempts=2).get_retry_limits(default) == RetryLimits(
         max_attempts=2, max_delays=100
     )
-    assert Handler(type="a", function=first, max_attempts=None, max_delays=0).budget(default) == RetryLimits(
+    assert Handler(type="a", function=first, max_attempts=None, max_delays=0).get_retry_limits(default) == RetryLimits(
         max_attempts=None, max_delays=0
     )
 

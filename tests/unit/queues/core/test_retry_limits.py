@@ -28,8 +28,8 @@ from queues.core.outcomes import (
 )
 
 HOUR = timedelta(hours=1)
-FAIL, TERMINAL = ErrorHandling(verdict=ErrorAction.RETRY), ErrorHandling(verdict=ErrorAction.TERMINAL)
-DELAY = ErrorHandling(verdict=ErrorAction.DELAY, delay=HOUR)
+FAIL, TERMINAL = ErrorHandling(action=ErrorAction.RETRY), ErrorHandling(action=ErrorAction.TERMINAL)
+DELAY = ErrorHandling(action=ErrorAction.DELAY, delay=HOUR)
 CRASH, RELEASE = "crash", "release"
 Attempt = ErrorHandling | str
 
@@ -38,12 +38,12 @@ Attempt = ErrorHandling | str
 class SimulatedMessage:
     """The counters of one message. An attempt is counted when it starts, so a crash uses one too."""
 
-    budget: RetryLimits
+    limits: RetryLimits
     attempts: int = 0
     delays: int = 0
     releases: int = 0
     failures: int = 0
-    dead: Cause | None = None
+    cause: Cause | None = None
     decisions: list[Decision] = field(default_factory=list)
 
     @property
@@ -52,8 +52,8 @@ class SimulatedMessage:
 
     def claim(self) -> None:
         """Dead-letter the message if it has no attempts left, which means that its last attempt crashed."""
-        if is_exhausted(self.used, self.budget):
-            self.dead = Cause.WORKER_LOST
+        if is_exhausted(self.used, self.limits):
+            self.cause = Cause.WORKER_LOST
 
     def attempt(self, attempt: Attempt) -> None:
         self.attempts += 1
@@ -66,25 +66,25 @@ class SimulatedMessage:
 
     def _report(self, handling: ErrorHandling) -> None:
         decision = decide(
-            handling, attempts=self.attempts, delays=self.delays, releases=self.releases, budget=self.budget
+            handling, attempts=self.attempts, delays=self.delays, releases=self.releases, limits=self.limits
         )
         self.decisions.append(decision)
         self.delays += decision.kind is OutcomeKind.DELAYED
         self.failures += handling is FAIL
-        self.dead = decision.dead
+        self.cause = decision.cause
 
     def wait(self) -> timedelta:
         """Return the back-off after the last attempt, without jitter."""
         return backoff(self.used, base=timedelta(seconds=5), factor=2, cap=timedelta(seconds=300), spread=1)
 
 
-def simulate(budget: RetryLimits, sequence: Iterable[Attempt]) -> SimulatedMessage:
-    message = SimulatedMessage(budget=budget)
+def simulate(limits: RetryLimits, sequence: Iterable[Attempt]) -> SimulatedMessage:
+    message = SimulatedMessage(limits=limits)
     for attempt in sequence:
         message.claim()
-        if message.dead is None:
+        if message.cause is None:
             message.attempt(attempt)
-        if message.dead is not None:
+        if message.cause is not None:
             return message
     message.claim()
     return message
@@ -121,7 +121,7 @@ def test_cause_matches_counters(attempts: int | None, delays: int | None, sequen
     message = simulate(build_limits(attempts, delays), sequence)
 
     exhausted = attempts is not None and message.failures == attempts
-    match message.dead:
+    match message.cause:
         case Cause.ATTEMPTS_EXHAUSTED | Cause.WORKER_LOST:
             assert exhausted
         case Cause.DELAY_CAP:
@@ -129,7 +129,7 @@ def test_cause_matches_counters(attempts: int | None, delays: int | None, sequen
         case Cause.TERMINAL:
             assert message.decisions[-1].kind is OutcomeKind.TERMINAL
         case _:
-            assert message.dead is None
+            assert message.cause is None
             assert not exhausted
 
 
@@ -139,7 +139,7 @@ def test_delays_and_releases_do_not_affect_outcome(attempts: int | None, sequenc
 
     message, without = simulate(build_limits(attempts, None), sequence), simulate(build_limits(attempts, None), counted)
 
-    assert (message.dead, message.used, message.failures) == (without.dead, without.used, without.failures)
+    assert (message.cause, message.used, message.failures) == (without.cause, without.used, without.failures)
 
 
 # --- limits
@@ -156,55 +156,55 @@ def test_attempt_count_equals_max_attempts(cap: int, attempt: Attempt) -> None:
 def test_failures_and_crashes_share_one_limit() -> None:
     assert simulate(build_limits(10), [FAIL, CRASH] * 5).attempts == 10
     assert simulate(build_limits(10), [CRASH, FAIL] * 20).attempts == 10
-    assert simulate(build_limits(10), [FAIL, CRASH] * 4).dead is None
+    assert simulate(build_limits(10), [FAIL, CRASH] * 4).cause is None
 
 
 def test_crash_on_last_attempt_is_worker_lost() -> None:
     message = simulate(build_limits(3), [FAIL, FAIL, CRASH, FAIL])
 
-    assert (message.dead, message.attempts, len(message.decisions)) == (Cause.WORKER_LOST, 3, 2)
+    assert (message.cause, message.attempts, len(message.decisions)) == (Cause.WORKER_LOST, 3, 2)
 
 
 def test_crash_on_earlier_attempt_is_retried() -> None:
     message = simulate(build_limits(3), [FAIL, CRASH, FAIL])
 
-    assert (message.dead, message.attempts) == (Cause.ATTEMPTS_EXHAUSTED, 3)
+    assert (message.cause, message.attempts) == (Cause.ATTEMPTS_EXHAUSTED, 3)
 
 
 def test_crash_does_not_count_as_delay() -> None:
     before = [DELAY, DELAY, CRASH]
 
-    assert simulate(build_limits(3, 2), before).dead is None
-    assert simulate(build_limits(3, 2), [*before, FAIL]).dead is None
-    assert simulate(build_limits(3, 2), [*before, DELAY]).dead is Cause.DELAY_CAP
-    assert simulate(build_limits(1, 2), before).dead is Cause.WORKER_LOST
+    assert simulate(build_limits(3, 2), before).cause is None
+    assert simulate(build_limits(3, 2), [*before, FAIL]).cause is None
+    assert simulate(build_limits(3, 2), [*before, DELAY]).cause is Cause.DELAY_CAP
+    assert simulate(build_limits(1, 2), before).cause is Cause.WORKER_LOST
 
 
 def test_lowered_limit_prevents_further_attempts() -> None:
     message = simulate(build_limits(5), [FAIL] * 3)
-    message.budget = build_limits(2)
+    message.limits = build_limits(2)
     message.claim()
 
-    assert (message.dead, message.attempts) == (Cause.WORKER_LOST, 3)
+    assert (message.cause, message.attempts) == (Cause.WORKER_LOST, 3)
 
 
 @pytest.mark.parametrize(("override", "expected"), [(1, 2), (2, 2), (3, 3), (6, 6), (9, 6), (-1, 6), (None, 4)])
 def test_message_limit_applies_to_failures_and_crashes(override: int | None, expected: int) -> None:
-    budget = build_limits(4).clamped(override, None, 2, 6)
+    limits = build_limits(4).clamped(override, None, 2, 6)
 
-    assert [simulate(budget, [attempt] * 20).attempts for attempt in (FAIL, CRASH)] == [expected, expected]
+    assert [simulate(limits, [attempt] * 20).attempts for attempt in (FAIL, CRASH)] == [expected, expected]
 
 
 def test_max_delays_distinguishes_unset_unlimited_and_zero() -> None:
     unset, no_limit, zero = (build_limits(1, 5).clamped(None, override, None, None) for override in (None, -1, 0))
 
-    assert [len(simulate(budget, [DELAY] * 20).decisions) for budget in (unset, no_limit, zero)] == [6, 20, 1]
+    assert [len(simulate(limits, [DELAY] * 20).decisions) for limits in (unset, no_limit, zero)] == [6, 20, 1]
 
 
 def test_attempt_overrides_do_not_affect_max_delays() -> None:
     message = simulate(build_limits(3, 5).clamped(None, 0, 2, 9), [DELAY])
 
-    assert (message.dead, message.delays, message.used) == (Cause.DELAY_CAP, 0, 1)
+    assert (message.cause, message.delays, message.used) == (Cause.DELAY_CAP, 0, 1)
 
 
 # --- delays and back-off
@@ -213,32 +213,32 @@ def test_attempt_overrides_do_not_affect_max_delays() -> None:
 def test_exceeding_max_delays_dead_letters() -> None:
     message = simulate(build_limits(3, 4), [DELAY] * 5)
 
-    assert (message.dead, message.delays, message.attempts) == (Cause.DELAY_CAP, 4, 5)
+    assert (message.cause, message.delays, message.attempts) == (Cause.DELAY_CAP, 4, 5)
     assert message.decisions[-1].delay is None
 
 
 def test_first_failure_after_delays_uses_base_backoff() -> None:
     message = simulate(build_limits(3), [*[DELAY] * 30, FAIL])
 
-    assert (message.used, message.dead, message.wait()) == (1, None, timedelta(seconds=5))
+    assert (message.used, message.cause, message.wait()) == (1, None, timedelta(seconds=5))
 
 
 def test_delays_between_failures_do_not_affect_backoff() -> None:
     waits = []
-    message = SimulatedMessage(budget=build_limits(4))
+    message = SimulatedMessage(limits=build_limits(4))
     for attempt in (FAIL, DELAY, DELAY, FAIL, DELAY, FAIL):
         message.attempt(attempt)
         waits += [message.wait().total_seconds()] if attempt is FAIL else []
 
     assert waits == [5, 10, 20]
-    assert simulate(build_limits(3), [FAIL, DELAY, DELAY, FAIL, DELAY, FAIL]).dead is Cause.ATTEMPTS_EXHAUSTED
+    assert simulate(build_limits(3), [FAIL, DELAY, DELAY, FAIL, DELAY, FAIL]).cause is Cause.ATTEMPTS_EXHAUSTED
 
 
 @pytest.mark.parametrize("by", [timedelta(0), 0, 0.0, -1, timedelta(days=-3)])
 def test_non_positive_delay_is_due_immediately(by: timedelta | float) -> None:
-    decision = decide(classify_error(Delay(by), ()), attempts=1, delays=0, releases=0, budget=build_limits(1, 1))
+    decision = decide(classify_error(Delay(by), ()), attempts=1, delays=0, releases=0, limits=build_limits(1, 1))
 
-    assert (decision.kind, decision.delay, decision.dead) == (OutcomeKind.DELAYED, timedelta(0), None)
+    assert (decision.kind, decision.delay, decision.cause) == (OutcomeKind.DELAYED, timedelta(0), None)
 
 
 def test_delay_ignores_classified_cause() -> None:
@@ -247,7 +247,7 @@ def test_delay_ignores_classified_cause() -> None:
     except Delay as exc:
         handling = classify_error(exc, DEFAULT_CLASSIFIERS)
 
-    assert handling == ErrorHandling(verdict=ErrorAction.DELAY, reason=FailureReason.UNKNOWN, delay=HOUR)
+    assert handling == ErrorHandling(action=ErrorAction.DELAY, reason=FailureReason.UNKNOWN, delay=HOUR)
 
 
 @given(st.one_of(st.timedeltas(), st.floats(allow_nan=False), st.integers()))
@@ -306,7 +306,7 @@ def test_declined_card_is_dead_lettered_immediately() -> None:
     exc = get_charge_error("declined")
     message = simulate(build_limits(3), [classify_error(exc, DEFAULT_CLASSIFIERS)] * 5)
 
-    assert (message.dead, message.attempts) == (Cause.TERMINAL, 1)
+    assert (message.cause, message.attempts) == (Cause.TERMINAL, 1)
     assert attribution(exc).message.endswith("CardDeclined: do not honour")
     assert attribution(exc).subjects == (ORDER,)
 
@@ -314,12 +314,12 @@ def test_declined_card_is_dead_lettered_immediately() -> None:
 def test_gateway_outage_exhausts_attempts() -> None:
     message = simulate(build_limits(3), [classify_error(get_charge_error("gateway-down"), DEFAULT_CLASSIFIERS)] * 5)
 
-    assert (message.dead, message.attempts) == (Cause.ATTEMPTS_EXHAUSTED, 3)
+    assert (message.cause, message.attempts) == (Cause.ATTEMPTS_EXHAUSTED, 3)
     assert {decision.reason for decision in message.decisions} == {FailureReason.TRANSPORT_EXCEPTION}
 
 
 def test_pending_settlement_uses_no_attempts() -> None:
     message = simulate(build_limits(1), [classify_error(get_charge_error("settles-later"), DEFAULT_CLASSIFIERS)] * 3)
 
-    assert (message.dead, message.used, message.delays) == (None, 0, 3)
+    assert (message.cause, message.used, message.delays) == (None, 0, 3)
     assert {decision.delay for decision in message.decisions} == {HOUR}
