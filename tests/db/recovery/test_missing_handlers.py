@@ -9,6 +9,7 @@ from deadletters.groups import rollup
 from deadletters.models import DeadLetter, Disposition, FailureGroup, RecoveryStatus
 from deadletters.recovery import builds, missing_handlers
 from deadletters.recovery.dispatcher import dispatch_runs
+from queues import heartbeat
 from queues.core.sources import INBOX, PERSPECTIVES, Queue
 from queues.models import ServiceInstance
 from tests.support.rows import move_with_sql
@@ -26,7 +27,7 @@ def source(request, handlers, monkeypatch):
     """A source with one `no_handler` letter, and a worker that has since reported the handler."""
     driver = create_driver(request.param, monkeypatch)
     move_with_sql(driver.put(), source=driver.source, cause="no_handler")
-    driver.drain()
+    heartbeat.beat()
     ServiceInstance.objects.update(last_heartbeat_at=timezone.now())
     return driver
 

@@ -5,7 +5,6 @@ from datetime import timedelta
 from uuid import UUID
 
 import pytest
-from django.db import OperationalError
 
 from deadletters.filters import LetterFilter
 from deadletters.filters.selection import Matching
@@ -51,14 +50,9 @@ def test_outcome_is_recorded_for_a_deleted_letter(shop, olga, sql, outcome):
 
 
 def test_retry_is_not_an_outcome(handlers, olga):
-    outcomes = [ValueError("no"), OperationalError(), None]
+    outcomes = [Terminal("no"), ValueError("not yet"), None]
 
-    class Deadlock(Exception):
-        sqlstate = "40P01"
-
-    outcomes[1].__cause__ = Deadlock()
-
-    @handles("test.N", max_attempts=1)
+    @handles("test.N", max_attempts=2)
     def handle(message):
         if (raised := outcomes.pop(0)) is not None:
             raise raised
@@ -126,7 +120,8 @@ def test_different_cause_is_failed_differently(handlers, olga):
     assert item_counts(run_id) == {"failed_differently": 1}
 
 
-def test_missing_handler_is_failed_differently(shop, handlers, olga, sql):
+def test_missing_handler_is_failed_differently(shop, handlers, olga, sql, configure):
+    configure(UNHANDLED_GRACE_SECONDS=0)
     dead_letter_messages(1)
     run_id = start_and_dispatch(olga)
     handlers._handlers.clear()
