@@ -68,8 +68,9 @@ class Plan:
         """Parse the output of `as_json`. Missing keys get their defaults; unknown keys raise `ValidationError`."""
         if unknown := set(values) - {field.name for field in fields(cls)}:
             raise field_error(min(unknown), _("is not a plan option"))
+        raw_start = values.get("starts_at")
         try:
-            starts_at = datetime.fromisoformat(str(values["starts_at"])) if values.get("starts_at") else None
+            starts_at = None if raw_start in (None, "") else datetime.fromisoformat(str(raw_start))
         except ValueError:
             raise field_error("starts_at", _("must be a time such as 2026-01-31T12:00+00:00")) from None
         return cls(**{**values, "starts_at": starts_at})

@@ -18,11 +18,13 @@ from deadletters.models import FailureGroup, RecoveryRun, RunKind
 from deadletters.recovery.preview import Preview
 from deadletters.recovery.progress import STATE_LABELS, Meter, format_duration
 from deadletters.recovery.progress import meter as draw_meter
+from deadletters.recovery.queries.runs import describe_scope
 from deadletters.templatetags.deadletters import icon, masked, shorten, thousands
 from deadletters.templatetags.markup import fill, fill_each
 from queues.core.text import escape_controls, truncate
 
 register = template.Library()
+register.filter(describe_scope)
 
 MAX_TITLE = 120
 """Characters of a group's title inside other words."""
@@ -130,7 +132,7 @@ def took(run: RecoveryRun, now: datetime) -> str:
 @register.filter
 def run_title(run: RecoveryRun, group: FailureGroup | None) -> str:
     """Say what a run is asked to bring back, with the title of its group where that is known, else its id."""
-    words = masked(run.scope_label)
+    words = masked(describe_scope(run))
     if not group:
         return escape_controls(truncate(words, MAX_NAME))
     title = f"“{shorten(group_title(group), MAX_TITLE)}”"

@@ -37,8 +37,8 @@ def test_a_group_is_recovered_canary_first_and_every_letter_is_verified(open_pag
     sign_in(page, "olga", f"/groups/{FailureGroup.objects.get().pk}/")
 
     page.get_by_role("button", name="Recover the group").click()
-    expect(page.locator("#run")).to_contain_text("Waits for its start: 5 not sent yet")
-    expect(page.locator("#preview")).to_contain_text("This fault is happening right now")
+    expect(page.locator("#run")).to_contain_text("Ready to start: 5 not sent yet")
+    expect(page.locator("#preview")).to_contain_text("This error is still occurring")
     page.get_by_label("First, as a canary").fill("two")
     page.get_by_role("button", name="Recover 5 letters").click()
     expect(page.locator("#error-canary")).to_contain_text("must be a whole number")
@@ -55,7 +55,7 @@ def test_a_group_is_recovered_canary_first_and_every_letter_is_verified(open_pag
 
     dispatch_runs(5)
     reread(page, script)
-    expect(page.locator("#run")).to_contain_text("Canary: 0 of 2 answered")
+    expect(page.locator("#run")).to_contain_text("Canary: 0 of 2 completed")
     expect(page.get_by_role("button", name="Stop: 3 letters not sent stay dead")).to_be_visible()
     for _ in range(4):
         drain("wh_inbox")

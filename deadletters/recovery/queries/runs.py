@@ -9,7 +9,7 @@ from uuid import UUID
 
 from django.core.exceptions import ValidationError
 from django.db.models import Count, Exists, OuterRef, Q
-from django.utils import timezone
+from django.utils import timezone, translation
 
 from deadletters.filters import Cursor, CursorPage, ItemCursor, ItemFilter, RunFilter
 from deadletters.filters.selection import Matching, parse_scope
@@ -51,7 +51,7 @@ WITH wanted (fingerprint) AS MATERIALIZED (
       ORDER BY created_at DESC LIMIT %(runs)s)
     UNION
     (SELECT run_id FROM mixed_runs ORDER BY created_at DESC LIMIT %(runs)s))
-SELECT r.run_id, r.kind, r.state, r.scope_label, r.plan, r.group_id, r.generation, r.actor, r.reason,
+SELECT r.run_id, r.kind, r.state, r.scope, r.scope_label, r.plan, r.group_id, r.generation, r.actor, r.reason,
        r.created_at, r.starts_at, r.started_at, r.finished_at, r.snapshot_size, r.stop_reason, r.stop_params,
        CASE WHEN r.group_id = ANY (%(group_ids)s) THEN
            (SELECT jsonb_object_agg(c.state, c.count)::text
@@ -97,7 +97,7 @@ def list_runs(filters: RunFilter) -> CursorPage[RunRow]:
     """Return a page of runs, newest first. The total is at most `COUNT_CAP` + 1."""
     lookups = {name: getattr(filters, name) for name in ("state", "kind", "actor", "group_id", "generation")}
     matching = RecoveryRun.objects.filter(**{name: value for name, value in lookups.items() if value})
-    queryset = matching.defer("scope", "fingerprints").order_by("-created_at", "-run_id")
+    queryset = matching.defer("fingerprints").order_by("-created_at", "-run_id")
     if after := filters.after:
         queryset = queryset.filter(Q(created_at__lt=after.at) | Q(run_id__lt=after.id), created_at__lte=after.at)
     fetched = list(queryset[: filters.size + 1])
@@ -135,6 +135,16 @@ def get_plan(run: RecoveryRun) -> Plan | None:
         return Plan.from_json(run.plan)
     except ValidationError:
         return None
+
+
+def describe_scope(run: RecoveryRun) -> str:
+    """Describe a run's scope in the active language. `scope_label` is the stored English description."""
+    if (translation.get_language() or "en").startswith("en"):
+        return run.scope_label
+    try:
+        return parse_scope(run.scope).describe()
+    except ValidationError:
+        return run.scope_label
 
 
 def list_items(run_id: UUID, filters: ItemFilter, *, failures_first: bool = False) -> CursorPage[RecoveryItem]:

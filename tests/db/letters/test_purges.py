@@ -171,7 +171,7 @@ def test_what_is_purged_after_it_was_frozen_is_skipped_by_the_run_and_its_report
 
     items = RecoveryItem.objects.filter(run=run_id).values_list("dead_letter_id", "state")
     assert dict(items) == {letters[0].pk: "skipped", letters[1].pk: "sent"}
-    assert "gone" in RecoveryItem.objects.get(state="skipped").why
+    assert "gone" in RecoveryItem.objects.get(state="skipped").reason
 
 
 def test_each_letter_of_a_batch_is_answered_for(lea):

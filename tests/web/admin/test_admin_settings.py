@@ -302,7 +302,7 @@ def test_policy_deletion_is_simulated_and_applied(staff_client):
     staff_client.post(admin_url(RecoveryPolicy, "delete", policy.pk), {"post": "yes"})
 
     assert confirmation.context["simulation"].as_json()["counts"] == last_action().after["letters"]["counts"]
-    assert last_action().after["letters"]["counts"] == {"left": 1}
+    assert last_action().after["letters"]["counts"] == {"manual": 1}
     apply.process_updates(seconds=60)
     letter.refresh_from_db()
     assert letter.next_recovery_at is None

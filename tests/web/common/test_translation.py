@@ -141,7 +141,7 @@ def create_varied_pages():
         yield get_url("group_detail", group)
     for state, kind in zip(RunState, cycle([RunKind.PERSON, RunKind.SCHEDULE])):
         states = list(ItemState) if state == RunState.RUNNING else []
-        why = "stopped by olga" if state == RunState.STOPPED else ""
+        why = StopReason.BY_USER if state == RunState.STOPPED else ""
         yield get_url(
             "run_detail", create_run(letters, states=states, state=state, kind=kind, stop_reason=why, plan={"rate": 2})
         )

@@ -119,7 +119,7 @@ def test_everything_is_recovered_only_where_that_is_said(page):
 
 def test_letters_that_are_many_are_not_frozen_in_the_request(page, monkeypatch, django_capture_on_commit_callbacks):
     """R4: the request that asks for 100,000 letters writes one row, and a worker collects them."""
-    monkeypatch.setattr(service, "FROZEN_AT_ONCE", 2)
+    monkeypatch.setattr(service, "MAX_INLINE_SNAPSHOT", 2)
     for _ in range(3):
         create_letter()
 
@@ -129,7 +129,7 @@ def test_letters_that_are_many_are_not_frozen_in_the_request(page, monkeypatch, 
     assert run.state == RunState.FREEZING
     assert not RecoveryItem.objects.exists()
     content = normalized_html(page.get(get_url("run_detail", run)))
-    assert "Collecting its letters" in content
+    assert "Selecting letters" in content
     assert "every 2s" in content
     dispatch_runs(5)
     run.refresh_from_db()
@@ -149,7 +149,7 @@ def test_letters_are_sent_in_the_waves_of_the_plan_and_never_all_at_once(page):
     assert DeadLetter.objects.filter(recovery_status=RecoveryStatus.RECOVERING).count() == 2
     assert len(letters) == 8
     content = normalized_html(page.get(get_url("run_detail", run)))
-    assert "Canary: 0 of 2 answered" in content
+    assert "Canary: 0 of 2 completed" in content
     assert "Stop: 6 letters not sent stay dead" in content
 
 
@@ -172,7 +172,7 @@ def test_a_filter_that_nothing_matches_any_more_ends_at_once_and_says_so(page):
     run = prepared(page, matching("type=shop.PlaceOrder"))
 
     assert run.state == RunState.FINISHED
-    assert "Finished: no letter matches" in normalized_html(page.get(get_url("run_detail", run)))
+    assert "No letters match" in normalized_html(page.get(get_url("run_detail", run)))
 
 
 # --- the start
@@ -218,7 +218,7 @@ def test_a_start_keeps_the_plan_that_was_typed_and_says_who_started(page, django
     }
     assert woken == ["deadletters.dispatch_runs"]
     content = normalized_html(page.get(get_url("run_detail", run)))
-    assert "Starts: 3 not sent yet" in content
+    assert "Starting: 3 not sent yet" in content
     assert "Started the run, 3 letters, canary of 1" in content
     assert "the bank is back" in content
 
@@ -298,7 +298,7 @@ def test_two_runs_of_the_same_letters_send_each_once(page):
     states = {run.pk: set(run.items.values_list("state", flat=True)) for run in runs}
     assert sorted(states.values(), key=sorted) == [{ItemState.SENT}, {ItemState.SKIPPED}]
     skipped = next(run for run in runs if states[run.pk] == {ItemState.SKIPPED})
-    assert "is being recovered already by olga at" in normalized_html(page.get(get_url("run_detail", skipped)))
+    assert "already being recovered by olga" in normalized_html(page.get(get_url("run_detail", skipped)))
 
 
 def test_a_form_that_is_out_of_date_starts_nothing_and_keeps_what_was_typed(page):
@@ -326,20 +326,23 @@ def test_a_run_is_paused_resumed_and_stopped_with_what_is_sent_and_unsent_told(p
     dispatch_runs(5)
 
     assert change(page, run, "pause").status_code == 302
-    assert "Paused. Canary: 0 of 1 answered" in normalized_html(page.get(get_url("run_detail", run)))
-    assert "Canary: 0 of 1 answered" in normalized_html(change(page, run, "resume", headers=HTMX))
+    assert "Paused. Canary: 0 of 1 completed" in normalized_html(page.get(get_url("run_detail", run)))
+    assert "Canary: 0 of 1 completed" in normalized_html(change(page, run, "resume", headers=HTMX))
     stopped = normalized_html(change(page, run, "stop", headers=HTMX))
     assert "<html" not in stopped
     assert "Stopped by olga. 1 still without an answer" in stopped
-    assert "2</b> not sent: stopped by olga" in stopped
+    assert "2</b> not sent because the run was stopped" in stopped
 
     states = sorted(RecoveryItem.objects.values_list("state", flat=True))
     assert states == [ItemState.SENT, ItemState.SKIPPED, ItemState.SKIPPED]
-    assert set(RecoveryItem.objects.filter(state=ItemState.SKIPPED).values_list("why", flat=True)) == {
-        "not sent: stopped by olga"
-    }
+    assert set(RecoveryItem.objects.filter(state=ItemState.SKIPPED).values_list("reason", flat=True)) == {"run_stopped"}
     content = normalized_html(page.get(get_url("run_detail", run)))
-    for said in ("Paused the run", "Resumed the run", "Stopped the run, 2 not sent", "not sent: stopped by olga"):
+    for said in (
+        "Paused the run",
+        "Resumed the run",
+        "Stopped the run, 2 not sent",
+        "not sent because the run was stopped",
+    ):
         assert said in content
 
 

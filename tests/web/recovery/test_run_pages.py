@@ -227,8 +227,8 @@ def test_failures_are_told_by_their_most_frequent_error_lines_with_secrets_maske
 
 def test_failures_are_those_of_the_letters_sent_last_and_of_few_kinds(monkeypatch):
     run = create_run([create_letter(error=f"E{n}: x") for n in range(6)], states=[AGAIN, DIFFERENTLY] * 3)
-    monkeypatch.setattr(runs, "FAILED_SAMPLE", 4)
-    monkeypatch.setattr(runs, "MAX_FAULTS", 3)
+    monkeypatch.setattr(runs, "ERROR_SAMPLE_SIZE", 4)
+    monkeypatch.setattr(runs, "MAX_ERRORS", 3)
 
     assert [line for _, line, _ in runs.count_errors(run.pk)] == ["E2: x", "E4: x", "E3: x"]
     DeadLetter.objects.all().delete()
@@ -263,7 +263,7 @@ def test_a_plan_that_nobody_understands_hides_no_run(page, plan):
     fine = create_run([create_letter()], plan={"canary": 2}, state=RunState.RUNNING, started_at=NOON)
 
     assert "It is not understood: another version wrote it." in normalized_html(page.get(get_url("run_detail", odd)))
-    assert "2 first" in normalized_html(page.get(get_url("run_detail", fine)))
+    assert "canary of 2" in normalized_html(page.get(get_url("run_detail", fine)))
     assert page.get("/runs/").status_code == 200
     listed = shell("runs", "list", "--json")
     assert listed.code == 0
@@ -291,7 +291,9 @@ def test_a_run_that_is_discarded_says_that_nothing_was_sent(page):
 
 
 def test_the_timeline_says_that_a_run_stopped_itself(page):
-    why = "stopped itself: 3 of 3 canaries were failures"
-    run = create_run([create_letter()], state=RunState.STOPPED, stop_reason=why, finished_at=NOON)
+    params = {"failed": 3, "completed": 3}
+    run = create_run(
+        [create_letter()], state=RunState.STOPPED, stop_reason="canary_failed", stop_params=params, finished_at=NOON
+    )
 
-    assert f'<p>Ended</p><p class="text">{why}</p>' in page.get(get_url("run_detail", run)).content.decode()
+    assert page.get(get_url("run_detail", run)).context["timeline"].events[0].text == run.stop_message

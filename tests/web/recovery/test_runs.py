@@ -38,7 +38,7 @@ def test_the_list_says_when_the_schedule_is_suspended(page):
         at = now - timedelta(minutes=minutes)
         create_run([create_letter()], kind=RunKind.SCHEDULE, created_at=at, starts_at=at, fresh_count=1)
 
-    assert "The schedule is suspended until" in normalized_html(page.get("/runs/"))
+    assert "Scheduled recovery is suspended until" in normalized_html(page.get("/runs/"))
 
 
 def test_the_list_shows_who_recovers_what_and_what_became_of_it(page):
@@ -48,7 +48,7 @@ def test_the_list_shows_who_recovers_what_and_what_became_of_it(page):
     assert "7 selected letters" in content
     assert "by a person: vera" in content
     assert "the bank is back" in content
-    assert 'aria-label="1 recovered, 1 failed again, 1 failed differently, 1 no answer, 1 skipped,' in content
+    assert 'aria-label="1 recovered, 1 failed again, 1 failed differently, 1 timed out, 1 skipped,' in content
 
 
 def test_the_list_is_filtered_in_the_address_and_refuses_what_is_not_a_filter(page):
@@ -95,7 +95,7 @@ def test_a_run_that_collects_its_letters_says_so_and_asks_again(page):
     run = create_run(state=RunState.FREEZING)
 
     content = normalized_html(page.get(get_url("run_detail", run)))
-    assert "Collecting its letters" in content
+    assert "Selecting letters" in content
     assert "Nothing is sent before you have seen it and started it." in content
     assert "every 2s" in content
     assert "start" not in [form for form in content.split('action="') if "start" in form]
@@ -122,14 +122,14 @@ def test_the_button_says_how_many_would_go_and_who_holds_the_others(page):
 def test_a_ready_run_shows_what_would_be_sent_and_a_plan_filled_as_usual(page):
     letters = [create_letter(message_type="billing.ChargeCard", error="CardDeclined: no") for _ in range(3)]
     run = create_run([*letters, create_letter()], states=[ItemState.SKIPPED])
-    RecoveryItem.objects.filter(place=0).update(why="already recovered")
+    RecoveryItem.objects.filter(place=0).update(reason="recovered")
 
     response = page.get(get_url("run_detail", run))
     content = normalized_html(response)
-    assert "Waits for its start: 3 not sent yet" in content
+    assert "Ready to start: 3 not sent yet" in content
     assert "and they are this share of the answers (%)" in content
     assert "already recovered" in content
-    assert "No worker is alive" in content
+    assert "No worker is running" in content
     assert "CardDeclined: no" in content
     assert "Recover 3 letters" in content
     assert f"runs start {run.pk} --count=3" in content
@@ -156,12 +156,12 @@ def test_the_preview_of_a_large_run_comes_after_the_page_or_by_a_link(page, monk
     content = normalized_html(page.get(get_url("run_detail", run)))
     assert f'hx-get="{get_url("run_preview", run)}" hx-trigger="load"' in content
     assert f'href="{get_url("run_preview", run)}"' in content
-    assert "No worker is alive" not in content
+    assert "No worker is running" not in content
     fragment = normalized_html(page.get(get_url("run_preview", run), headers=HTMX))
-    assert "No worker is alive" in fragment
+    assert "No worker is running" in fragment
     assert "<html" not in fragment
     whole = normalized_html(page.get(get_url("run_preview", run)))
-    assert "No worker is alive" in whole
+    assert "No worker is running" in whole
     assert "<html" in whole
 
 
@@ -180,13 +180,13 @@ def test_a_running_run_shows_every_state_in_numbers_and_names_what_stays_when_st
     run = a_run_in_every_state(state=RunState.RUNNING, started_at=timezone.now(), wave=1, plan={"canary": 2})
 
     content = normalized_html(page.get(get_url("run_detail", run)))
-    assert "Wave 1: 6 of 7 done or under way" in content
+    assert "Batch 1: 6 of 7 dispatched" in content
     for state in EVERY_STATE:
         assert f"?state={state}#items" in content
     assert "Stop: 1 letter not sent stays dead" in content
     assert "Pause" in content
     assert "every 2s" in content
-    assert "2 first, then waves 4 times as large" in content
+    assert "canary of 2, batch growth factor 4" in content
 
 
 @pytest.mark.parametrize(
@@ -207,23 +207,23 @@ def test_a_run_offers_what_its_state_allows(page, state, buttons):
 
 
 def test_a_run_that_is_being_stopped_is_not_stopped_again(page):
-    run = create_run([create_letter()], state=RunState.RUNNING, started_at=NOON, stop_reason="stopped by vera")
+    run = create_run(
+        [create_letter()], state=RunState.RUNNING, started_at=NOON, stop_reason="by_user", stop_params={"user": "vera"}
+    )
 
     content = normalized_html(page.get(get_url("run_detail", run)))
-    assert "Ends, stopped by vera: 1 not sent stays dead" in content
+    assert "Stopped by vera. 1 will not be sent" in content
     assert 'value="stop"' not in content
 
 
 def test_an_ended_run_is_polled_only_while_something_is_unanswered(page):
     done = create_run([create_letter()], states=[ItemState.RECOVERED], state=RunState.FINISHED)
-    waits = create_run(
-        [create_letter()], states=[ItemState.SENT], state=RunState.STOPPED, stop_reason="4 of 5 answered failed"
-    )
+    waits = create_run([create_letter()], states=[ItemState.SENT], state=RunState.STOPPED, stop_reason="by_user")
 
     assert "every" not in normalized_html(page.get(get_url("run_detail", done)))
     content = normalized_html(page.get(get_url("run_detail", waits)))
     assert "every 2s" in content
-    assert "Stopped: 4 of 5 answered failed. 1 still without an answer" in content
+    assert "1 still in flight" in content
 
 
 def test_a_poll_answers_with_nothing_until_something_changed(page):
@@ -265,13 +265,13 @@ def test_what_the_canary_tried_is_on_the_first_page_of_letters(page):
 def test_why_a_letter_waits_or_ended_is_shown_with_what_is_left_of_a_purged_one(page):
     letters = [create_letter(), create_letter(), create_letter()]
     run = create_run(letters, states=[ItemState.SKIPPED, ItemState.SENT, ItemState.SENT], state=RunState.RUNNING)
-    RecoveryItem.objects.filter(place=0).update(why="changed since frozen")
+    RecoveryItem.objects.filter(place=0).update(reason="changed")
     RecoveryItem.objects.filter(place=1).update(delayed_until=timezone.now() + timedelta(hours=2, minutes=1))
     gone = letters[2].pk
     letters[2].delete()
 
     content = normalized_html(page.get(get_url("run_detail", run)))
-    assert "changed since frozen" in content
+    assert "changed after it was selected" in content
     assert "its handler put it off:" in content
     assert "in 2 h" in content
     assert "the letter was purged" in content
