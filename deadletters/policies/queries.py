@@ -100,6 +100,7 @@ def find_stale_group_holds(group_id: UUID, limit: int) -> Sequence[UUID]:
 
 def find_new_in_held_groups(*, within: timedelta, max_groups: int, limit: int) -> Sequence[UUID]:
     """Return recent letters that have not yet inherited the hold of their group."""
+    params: dict[str, Any] = {"within": within, "max_groups": max_groups, "limit": limit}
     with connection.cursor() as cursor:
-        cursor.execute(_NEW_IN_HELD_GROUPS_SQL, {"within": within, "max_groups": max_groups, "limit": limit})
+        cursor.execute(_NEW_IN_HELD_GROUPS_SQL, params)
         return [letter_id for (letter_id,) in cursor.fetchall()]

@@ -4,6 +4,7 @@ This covers messages that were sent before their workers were deployed, or while
 """
 
 from datetime import timedelta
+from typing import Any
 from uuid import UUID
 
 from django.db import connection, transaction
@@ -25,10 +26,9 @@ def start_recovery() -> UUID | None:
     if not scheduler.try_lock():
         return None
     worker_timeout = timedelta(seconds=conf().instance_timeout_seconds)
+    params: list[Any] = [worker_timeout, MAX_RECOVERIES, BATCH_ROWS]
     with statement_timeout(QUERY_TIMEOUT_SECONDS), connection.cursor() as cursor:
-        cursor.execute(
-            "SELECT deadletters_lock_newly_handled(%s, %s, %s)", [worker_timeout, MAX_RECOVERIES, BATCH_ROWS]
-        )
+        cursor.execute("SELECT deadletters_lock_newly_handled(%s, %s, %s)", params)
         ids = [letter_id for (letter_id,) in cursor.fetchall()]
     now = database_now()
     ids = scheduler.postpone_letters_in_runs(ids, now)

@@ -1,6 +1,7 @@
 """End recoveries that have no outcome, so that no letter stays in Recovering for ever. See `sql/timeouts.sql`."""
 
 from datetime import timedelta
+from typing import Any
 
 from django.db import connection, transaction
 
@@ -25,11 +26,12 @@ _SWEEPS = (
 
 def sweep() -> int:
     """End blocked, overdue, unclaimed and lost recoveries, and return their number."""
+    params: dict[str, Any] = {"limit": BATCH_ROWS, "unclaimed_after": UNCLAIMED_AFTER, "lost_after": LOST_AFTER}
     total = 0
     for sql in _SWEEPS:
         for _ in range(MAX_BATCHES):
             with transaction.atomic(), connection.cursor() as cursor:
-                cursor.execute(sql, {"limit": BATCH_ROWS, "unclaimed_after": UNCLAIMED_AFTER, "lost_after": LOST_AFTER})
+                cursor.execute(sql, params)
                 (count,) = cursor.fetchone()
                 if not count:
                     break

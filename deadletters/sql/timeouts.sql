@@ -136,7 +136,7 @@ DECLARE
          WHERE l.recovery_status = 1 AND l.superseded_by IS NULL AND l.last_recovery_at < v_cutoff
            -- A retry or a delay restarts the timeout.
            AND EXISTS (SELECT FROM deadletters_queued_message(l.dead_letter_id) m
-                        WHERE m.attempts = 0 OR m.scheduled_for < v_cutoff)
+                        WHERE m.scheduled_for <= CASE m.attempts WHEN 0 THEN p_now ELSE v_cutoff END)
            AND NOT EXISTS (SELECT FROM deadletters_recovery_items i
                             WHERE i.item_id = l.current_item_id AND (i.state = 'sent' OR i.ended_at >= v_cutoff))
          LIMIT p_limit FOR UPDATE SKIP LOCKED);

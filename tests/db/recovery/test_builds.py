@@ -220,7 +220,7 @@ class Killed(BaseException):
     pass
 
 
-@pytest.mark.parametrize("survived", range(5))
+@pytest.mark.parametrize("calls_before_crash", range(5))
 def test_interrupted_check_is_resumed(calls_before_crash, monkeypatch):
     monkeypatch.setattr(builds, "GROUPS_PER_TRANSACTION", 2)
     groups = [create_group(number) for number in range(5)]

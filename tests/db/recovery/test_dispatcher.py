@@ -165,7 +165,7 @@ def test_stream_order_spans_fingerprints(shop, olga):
 def test_item_counts_are_cached_between_steps(shop, olga, monkeypatch):
     dead_letter_messages(12)
     start_run(olga)
-    monkeypatch.setattr(dispatcher, "STEP_ITEMS", 2)
+    monkeypatch.setattr(dispatcher, "MAX_ITEMS_PER_STEP", 2)
     monkeypatch.setattr(dispatcher, "COUNT_CACHE_SECONDS", 1000)
     loads = []
     load = ItemCounts.load
@@ -180,7 +180,7 @@ def test_item_counts_are_cached_between_steps(shop, olga, monkeypatch):
 def test_another_dispatcher_invalidates_cached_counts(shop, olga, monkeypatch):
     dead_letter_messages(6)
     run_id = start_run(olga, plan=Plan(canary=0, in_flight=4))
-    monkeypatch.setattr(dispatcher, "STEP_ITEMS", 2)
+    monkeypatch.setattr(dispatcher, "MAX_ITEMS_PER_STEP", 2)
     monkeypatch.setattr(dispatcher, "COUNT_CACHE_SECONDS", 1000)
     first_cache, second_cache = {}, {}
 

@@ -155,7 +155,7 @@ def test_missing_run_raises():
 
 
 @pytest.mark.parametrize(
-    ("read", "index"),
+    ("run_query", "index"),
     [
         (lambda run: runs.list_runs(RunFilter()), "deadletters_runs_newest"),
         (lambda run: runs.list_runs(RunFilter(after=Cursor(at=NOON, id=run.pk))), "deadletters_runs_newest"),

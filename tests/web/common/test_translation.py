@@ -214,7 +214,7 @@ def test_stored_and_exported_text_is_not_translated(superuser_client):
     exported = "".join(superuser_client.get(get_url(name)).getvalue().decode() for name in EXPORTS)
 
     assert not WIDE.search(dump_tables() + exported)
-    for text in ("Dead letters (Status: Open)", "This is no scope of a run.", "Canary must be a whole number"):
+    for text in ("Dead letters (Status: Open)", "The stored selection is invalid.", "Canary must be a whole number"):
         assert text in dump_tables()
 
 

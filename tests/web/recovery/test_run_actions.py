@@ -97,7 +97,7 @@ def test_a_run_of_a_group_is_known_on_its_page(page):
         ({"scope": "picked", "letter": ["x", ""]}, "at least one"),
         (matching(""), "Add a filter"),
         (matching("colour=red"), "Unknown filter “colour”"),
-        (matching("type=a&type=b"), "given twice"),
+        (matching("type=a&type=b"), "given more than once"),
         (matching("status=gone"), "“gone”"),
     ],
 )

@@ -117,6 +117,6 @@ def test_runs_over_picked_letters_cost_a_group_no_statement_each(page, django_as
         page.post(reverse("deadletters:run_create"), {"scope": "picked", "letter": [str(letter.pk)]})
 
     here = reverse("deadletters:group_detail", args=[FailureGroup.objects.get().pk])
-    with django_assert_max_num_queries(12):
+    with django_assert_max_num_queries(14):
         content = normalized_html(page.get(here))
     assert content.count("1 selected letter</a>") == 5

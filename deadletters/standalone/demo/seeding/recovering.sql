@@ -6,15 +6,16 @@ SELECT count(*)
                             + (1 + 23 * pg_temp.uniform(n, %(salt)s + 8)) * interval '1 hour' AS due_at) d
   JOIN wh_dead_letters l ON l.dead_letter_id = pg_temp.letter_id(n, %(count)s, %(salt)s, %(until)s, %(span)s)
  CROSS JOIN LATERAL (
-       SELECT ARRAY[l.dead_letter_id], ARRAY[NULL::uuid], ARRAY[l.source_id], ARRAY[l.original_id])
-       AS a(letters, items, ids, originals)
+       SELECT jsonb_build_array(jsonb_build_object(
+              'dead_letter_id', l.dead_letter_id, 'message_id', l.source_id, 'original_id', l.original_id,
+              'source', CASE l.source_table WHEN 'broker' THEN 'wh_inbox' ELSE l.source_table END))) AS a(messages)
  CROSS JOIN LATERAL (
-       SELECT deadletters_emit_wh_outbox(a.letters, a.items, a.ids, a.originals, NULL, d.due_at)
+       SELECT deadletters_emit_wh_outbox(a.messages, NULL, d.due_at)
         WHERE l.source_table = 'wh_outbox'
        UNION ALL
-       SELECT deadletters_emit_wh_perspective_events(a.letters, a.items, a.ids, a.originals, NULL, d.due_at)
+       SELECT deadletters_emit_wh_perspective_events(a.messages, NULL, d.due_at)
         WHERE l.source_table = 'wh_perspective_events'
        UNION ALL
-       SELECT deadletters_emit_wh_inbox(a.letters, a.items, a.ids, a.originals, NULL, d.due_at)
+       SELECT deadletters_emit_wh_inbox(a.messages, NULL, d.due_at)
         WHERE l.source_table NOT IN ('wh_outbox', 'wh_perspective_events')) e
  WHERE l.recovery_status = 1 AND pg_temp.uniform(n, %(salt)s + 2) BETWEEN 0.62 AND 0.625
