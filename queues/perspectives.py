@@ -142,6 +142,7 @@ def replay_event(projection: Projection, event: StoredEvent) -> None:
         type=event.event_type,
         payload=decode_payload(event.event_data, raw_payload, limits=conf().payload_limits()),
         headers=metadata.get("headers") or {},
+        raw=raw_payload,
         meta=MessageMeta(
             attempts=1,
             delays=0,

@@ -1,5 +1,6 @@
 """Exact statistics for the inbox, the outbox and the perspective queues."""
 
+from collections.abc import Mapping
 from dataclasses import astuple, dataclass, fields
 from datetime import datetime
 
@@ -73,7 +74,7 @@ class Stats:
         return all(source.adds_up for source in self.sources)
 
 
-def get_depths() -> dict[str, int]:
+def get_depths() -> Mapping[str, int]:
     """Return the number of messages in each source. Reads the counters, so a backlog does not slow it down."""
     return {source: counters.depth for source, counters in get_counters().items()}
 

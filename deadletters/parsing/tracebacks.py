@@ -12,7 +12,10 @@ from itertools import groupby
 
 _GROUP_MARGIN = re.compile(r"^ *(?:[|+] ?)+")
 _FRAME = re.compile(r'\s*File "(?P<file>[^"]+)", line \d+')
-_LIBRARY_PATH = re.compile(r"site-packages|dist-packages|[\\/]lib\d*[\\/]python\d|^<|[\\/]queues[\\/]drainer[\\/]")
+_LIBRARY_PATH = re.compile(
+    r"site-packages|dist-packages|[\\/]lib\d*[\\/]python\d|^<"
+    r"|[\\/]queues[\\/](?:drainer[\\/]|perspectives\.py|core[\\/]calling\.py)"
+)
 _HEADER = re.compile(r"(?:Exception Group )?Traceback \(most recent call last\):$")
 _REPEATED_FRAME = re.compile(r"\s*\[Previous line repeated \d+ more times?\]$")
 _GROUP_MEMBER = re.compile(r"\+(?:-\+)?-{10,} (?:\d+|\.\.\.) -{10,}$")

@@ -1,9 +1,8 @@
 """`manage.py queues SUBCOMMAND`: one command name, so that ours cannot collide with a host project's."""
 
-from argparse import ArgumentParser
 from typing import Any
 
-from django.core.management.base import BaseCommand
+from django.core.management.base import BaseCommand, CommandParser
 
 from queues.management.subcommands import drain, rebuild, receive, send, stats
 
@@ -19,7 +18,7 @@ SUBCOMMANDS: dict[str, type[BaseCommand]] = {
 class Command(BaseCommand):
     help = "Process, send, receive and inspect queued messages, and rebuild perspectives."
 
-    def add_arguments(self, parser: ArgumentParser) -> None:
+    def add_arguments(self, parser: CommandParser) -> None:
         subparsers = parser.add_subparsers(dest="subcommand", required=True)
         for name, command in SUBCOMMANDS.items():
             command().add_arguments(subparsers.add_parser(name, help=command.help, description=command.help))
