@@ -71,6 +71,7 @@ def _convert(value: Any, limit: SizeLimit, depth: int) -> Any:
     if isinstance(value, str):
         return limit.take(value)
     if depth <= 0 or limit.characters <= 0:
+        limit.characters -= len(OMITTED)
         return OMITTED
     if isinstance(value, Mapping):
         return _convert_mapping(value, limit, depth - 1)

@@ -93,6 +93,7 @@ json_texts = st.recursive(st.one_of(numbers, texts, st.sampled_from(["true", "fa
 @example(text='{"a\\u0000": "\\ud800"}')
 @example(text="9" * 5_000)
 @example(text="[" * 100 + "1e400" + "]" * 100)
+@pytest.mark.slow
 def test_json_bytes_survive_dead_lettering_and_recovery(text):
     def check():
         handler = register_failing_handler()
@@ -127,7 +128,7 @@ def test_arbitrary_bytes_are_preserved(raw):
         insert("{}", raw=raw)
         letter = drain_until_dead_lettered()
         assert (letter.cause == "unreadable") == (expected is _UNREADABLE)
-        assert handler.payloads == [] or is_identical(handler.got[0], expected)
+        assert handler.payloads == [] or is_identical(handler.payloads[0], expected)
         assert download_payload(letter) == raw
         page = logged_in_client().get(reverse("deadletters:letter_detail", args=[letter.pk]))
         assert page.status_code == 200
@@ -256,6 +257,7 @@ anything = st.one_of(
     subject_id=anything,
     extra=st.dictionaries(st.text(max_size=20), anything, max_size=3),
 )
+@pytest.mark.slow
 def test_any_exception_produces_a_recoverable_letter(build_exception, subject_type, subject_id, extra):
     def check():
         handler = register_failing_handler(

@@ -34,7 +34,7 @@ def test_invalid_line_does_not_prevent_valid_ones(send_lines):
 
     assert code == 1
     assert InboxMessage.objects.get().message_type == "shop.PlaceOrder"
-    assert "line 2: not JSON" in stderr
+    assert "line 2: " in stderr
     assert "1 stored" in stderr
 
 

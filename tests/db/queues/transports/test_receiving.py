@@ -80,7 +80,7 @@ def test_published_message_is_received(queue, handlers):
     assert message.headers["ce-id"] == str(receipt.message_id)
 
 
-@pytest.mark.django_db
+@pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize("exit_reason", ["empty", "error"])
 def test_drain_command_closes_broker_connections(queue, monkeypatch, exit_reason):
     opened = []
@@ -89,12 +89,13 @@ def test_drain_command_closes_broker_connections(queue, monkeypatch, exit_reason
         opened.append(create_connection(url, **options))
         return opened[-1]
 
-    def fail(**_):
+    def drain_and_fail(*args, **kwargs):
+        drain(OUTBOX)
         raise RuntimeError("broken")
 
     monkeypatch.setattr("queues.transports.kombu.create_connection", record_connection)
     if exit_reason == "error":
-        monkeypatch.setattr("queues.store.counters.roll_up", fail)
+        monkeypatch.setattr("queues.management.subcommands.drain.drain", drain_and_fail)
     publish("test.Paid", 1, destination=queue)
 
     with nullcontext() if exit_reason == "empty" else pytest.raises(RuntimeError):
