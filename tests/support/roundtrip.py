@@ -14,6 +14,7 @@ from django.db import connection
 from django.test import Client
 from django.urls import reverse
 
+from deadletters.letters.search import update_index
 from deadletters.models import DeadLetter, Occurrence, RecoveryStatus
 from queues import Terminal, append_event, handles, projects, publish, send
 from queues.conf import conf
@@ -248,6 +249,7 @@ def download_payload(letter: DeadLetter) -> bytes:
 
 def filter_matches(letters: Sequence[DeadLetter], **filters: str) -> bool:
     """Return True if the filtered list contains exactly these letters."""
+    update_index()
     response = logged_in_client("Viewers").get("/letters/", filters)
     assert response.status_code == 200
     return {row.letter.pk for row in response.context["page"].rows} == {letter.pk for letter in letters}

@@ -59,7 +59,7 @@ def test_a_payload_of_1_mib_stays_readable_json():
     send_many([NewMessage(type=roundtrip.TYPE, raw=text.encode())])
 
     assert len(text) == MIB == conf().offload_payload_bytes
-    assert InboxMessage.objects.get().envelope_raw is None
+    assert json.loads(InboxMessage.objects.get().event_data) == json.loads(text)
 
 
 def test_a_payload_over_64_mib_is_refused_by_every_sender_with_its_size():

@@ -250,7 +250,8 @@ def test_oversized_type_or_stream_is_rejected(text):
 
 
 @pytest.mark.parametrize("text", [random_text(500, 3), "🦊" * 500], ids=["characters", "emoji"])
-def test_longest_type_and_stream_are_supported(text):
+def test_longest_type_and_stream_are_supported(text, configure):
+    configure(UNHANDLED_GRACE_SECONDS=0)
     send(text, {}, stream=text)
 
     letter = drain_until_dead_lettered()

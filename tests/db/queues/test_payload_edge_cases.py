@@ -57,7 +57,7 @@ def test_escaped_backslash_before_u0000_is_ordinary_text(sender):
     sender(text)
 
     letter = drain_until_dead_lettered(3)
-    assert letter.envelope_raw is None
+    assert PLACEHOLDER_KEY not in letter.envelope
     assert handler.payloads == [{"note": "a\\u0000b"}] * 3
     assert download_payload(letter) == text.encode()
     assert "not the exact bytes" not in render_all_views(letter)["page"]

@@ -11,6 +11,7 @@ from deadletters.models import DeadLetter, Occurrence
 from queues import Subject, append_event, attribute, detail, projects, publish
 from queues.core.failures.failure import DEFAULT_LIMITS
 from queues.core.messages import stream_uuid
+from queues.core.payloads import PLACEHOLDER_KEY
 from queues.core.sources import OUTBOX, PERSPECTIVES
 from queues.models import DeliveryLogEntry, OutboxMessage, PerspectiveEvent
 from queues.perspectives import subscribe
@@ -101,11 +102,11 @@ def test_escaped_backslash_before_u0000_is_ordinary_text(case, register_failing,
     getattr(case, sender)(text)
 
     letter = drain_and_check_letter(case)
-    assert letter.envelope_raw is None
+    assert PLACEHOLDER_KEY not in letter.envelope
     assert "not the exact bytes" not in render_all_views(letter)["page"]
     assert fix_and_recover(letter, handler)
     assert handler.payloads == [{"note": "a\\u0000b"}] * (MAX_ATTEMPTS + 1)
-    assert sent_bytes(handler, letter) == {text.encode()}
+    assert [json.loads(body) for body in sent_bytes(handler, letter)] == [json.loads(text)]
 
 
 def test_non_finite_numbers_in_detail_become_text(case, register_failing):
