@@ -237,10 +237,10 @@ def test_interrupted_check_is_resumed(calls_before_crash, monkeypatch):
             raise Killed
         return original(**kwargs)
 
-    monkeypatch.setattr(services, "begin", crash)
+    monkeypatch.setattr(services, "start_automatic", crash)
     with pytest.raises(Killed):
         builds.check()
-    monkeypatch.setattr(services, "begin", original)
+    monkeypatch.setattr(services, "start_automatic", original)
 
     assert builds.check() == 5 - calls_before_crash // 2 * 2, "only the interrupted page is rolled back"
     assert started_replays() == sorted((group.pk, "b-2") for group in groups)

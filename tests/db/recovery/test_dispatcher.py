@@ -153,7 +153,7 @@ def test_stream_order_spans_fingerprints(shop, olga):
     for n, letter in enumerate(DeadLetter.objects.all()):
         DeadLetter.objects.filter(pk=letter.pk).update(error_fingerprint=f"{n % 2:016}")
     for n in range(2):
-        GroupFingerprint.objects.create(fingerprint=f"{n:016}", version=2, group=group)
+        GroupFingerprint.objects.create(fingerprint=f"{n:016}", version=letter.error_fingerprint_version, group=group)
 
     run_id = services.prepare(user=olga, scope=Matching(filters=LetterFilter(group=str(group.pk))))
 

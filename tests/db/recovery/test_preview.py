@@ -147,7 +147,7 @@ def test_risk_already_published_or_received():
     assert get_risk(create_run([published, pending, received, unknown]), "handled_before").count == 2
 
 
-@pytest.mark.parametrize(("version", "n"), [(3, None), (4, 1)])
+@pytest.mark.parametrize(("version", "n"), [(1, None), (2, 1)])
 def test_risk_event_behind_cursor(version, n):
     store_event(EVENT)
     PerspectiveCursor.objects.create(stream_id=STREAM, perspective_name="totals", version=version)
@@ -263,7 +263,7 @@ def test_failed_section_is_omitted_and_logged(monkeypatch):
 
     assert preview.ages is None
     assert preview.types.rows[0][1] == 1
-    assert [(line["event"], line["sqlstate"]) for line in logged] == [("region_not_read", "22P02")]
+    assert [(line["event"], line["sqlstate"]) for line in logged] == [("section_failed", "22P02")]
 
 
 def test_empty_run_has_an_empty_preview():

@@ -199,7 +199,7 @@ def test_group_runs_use_the_fingerprint_index():
         cursor.execute("SELECT gin_clean_pending_list('deadletters_runs_fingerprints')")  # as vacuum does
         cursor.execute("ANALYZE deadletters_recovery_runs")
         limits = {"runs": runs.MAX_GROUP_RUNS, "items": runs.MAX_SCANNED_ITEMS, "fingerprints": 50, "group": group.pk}
-        cursor.execute("EXPLAIN " + runs._GROUP_RUNS_SQL, limits)
+        cursor.execute("EXPLAIN " + runs._GROUP_RUNS_SQL, limits | {"group_ids": [group.pk]})
         plan = "\n".join(line for (line,) in cursor.fetchall())
 
     assert "deadletters_runs_fingerprints" in plan

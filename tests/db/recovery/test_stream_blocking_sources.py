@@ -57,7 +57,7 @@ def test_only_the_recovered_message_is_claimed(work, letter):
 
     rows, lease = work.claim()
     assert [(row.message_id, row.dead_letter_id) for row in rows] == [(letter.source_id, letter.pk)]
-    lease.release()
+    lease.release_all()
     assert [row.message_id for row in work.claim()[0]] == [letter.source_id]
 
 

@@ -330,7 +330,7 @@ def test_a_run_is_paused_resumed_and_stopped_with_what_is_sent_and_unsent_told(p
     assert "Canary: 0 of 1 completed" in normalized_html(change(page, run, "resume", headers=HTMX))
     stopped = normalized_html(change(page, run, "stop", headers=HTMX))
     assert "<html" not in stopped
-    assert "Stopped by olga. 1 still without an answer" in stopped
+    assert "Stopped by olga. 1 still in flight" in stopped
     assert "2</b> not sent because the run was stopped" in stopped
 
     states = sorted(RecoveryItem.objects.values_list("state", flat=True))

@@ -268,7 +268,7 @@ def test_a_plan_that_nobody_understands_hides_no_run(page, plan):
     listed = shell("runs", "list", "--json")
     assert listed.code == 0
     assert {told["run_id"] for told in parse_json_lines(listed)} == {str(odd.pk), str(fine.pk)}
-    assert "0 of 1 done or under way" in shell("runs", "list").out
+    assert "0 of 1 dispatched" in shell("runs", "list").out
 
 
 @pytest.mark.parametrize(

@@ -1,6 +1,8 @@
 """Recovery runs on the pages of others: the list, a letter, a group and the admin lead to them and offer new ones."""
 
 import pytest
+from django.db import connection
+from django.test.utils import CaptureQueriesContext
 from django.urls import reverse
 
 from deadletters.groups import rollup
@@ -113,10 +115,13 @@ def test_a_run_of_one_group_is_known_by_it_and_any_other_by_the_faults_of_its_le
 def test_runs_over_picked_letters_cost_a_group_no_statement_each(page, django_assert_max_num_queries):
     letters = [create_letter(error="CardDeclined: no funds") for _ in range(5)]
     rollup.roll_up()
+    here = reverse("deadletters:group_detail", args=[FailureGroup.objects.get().pk])
+    with CaptureQueriesContext(connection) as queries:
+        page.get(here)
+    baseline = len(queries)
     for letter in letters:
         page.post(reverse("deadletters:run_create"), {"scope": "picked", "letter": [str(letter.pk)]})
 
-    here = reverse("deadletters:group_detail", args=[FailureGroup.objects.get().pk])
-    with django_assert_max_num_queries(14):
+    with django_assert_max_num_queries(baseline):
         content = normalized_html(page.get(here))
     assert content.count("1 selected letter</a>") == 5
