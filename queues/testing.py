@@ -94,7 +94,7 @@ def run_hook(
     cause: Cause = Cause.ATTEMPTS_EXHAUSTED,
     reason: FailureReason = FailureReason.UNKNOWN,
     headers: Mapping[str, str] | None = None,
-    deaths: int = 1,
+    occurrence_count: int = 1,
     attempts: int = 1,
     delays: int = 0,
 ) -> object:
@@ -117,7 +117,7 @@ def run_hook(
         "generation": conf().generation,
         "cause": str(cause),
         "reason": int(reason),
-        "deaths": deaths,
+        "occurrence_count": occurrence_count,
         "failure": None if failure is None else {"text": failure.text, **(failure.structure() or {})},
     }
     message = _build_message(handler, INBOX, handler.type, notification, attempts=attempts, delays=delays)

@@ -150,7 +150,15 @@ class GroupDeltaAdmin(ReadOnlyAdmin):
 
     search_fields = ("id",)
     ordering = ("-id",)
-    list_display = ("id", "fingerprint", "source_table", "recovery_status", "operator_disposition", "n", "deaths")
+    list_display = (
+        "id",
+        "fingerprint",
+        "source_table",
+        "recovery_status",
+        "operator_disposition",
+        "n",
+        "occurrence_count",
+    )
 
 
 @admin.register(SubjectDelta)

@@ -63,13 +63,14 @@ class DeadLetterAdmin(TriageAdmin):
     list_filter = ("recovery_status", ReasonFilter)
     list_display = (
         "dead_letter_id", masked("message_type"), "recovery_status", "dead_lettered_at",
-        masked("error_line", "error", limit=MAX_LINE), reason_label, "operator_disposition", "owner", "deaths",
+        masked("error_line", "error", limit=MAX_LINE), reason_label, "operator_disposition", "owner",
+        "occurrence_count",
     )  # fmt: skip
     triage_fields = ("owner", "operator_disposition", "muted_until", "muted_until_generation")
     readonly_fieldsets = {
         "Failure": (
             cause_label, reason_label, masked("error_line", "error"), "error_fingerprint", "error_fingerprint_version",
-            "attempts_when_dlq", "delays_when_dlq", "deaths", "dead_lettered_at", "first_dead_lettered_at",
+            "attempts_when_dlq", "delays_when_dlq", "occurrence_count", "dead_lettered_at", "first_dead_lettered_at",
             "dead_lettered_by", masked("generation"),
         ),
         "Message": (
@@ -120,7 +121,7 @@ class DeadLetterAdmin(TriageAdmin):
             "cause",
             "attempts",
             "generation",
-            "verdict",
+            "outcome",
             "recovery_ended_at",
         )
         occurrences = letter.occurrences.order_by("-number").values_list(*columns)[:MAX_RELATED_ROWS]
@@ -154,10 +155,10 @@ class OccurrenceAdmin(ReadOnlyAdmin):
     search_fields = ("dead_letter",)
     ordering = ("-id",)
     list_display = (
-        "id", "dead_letter_id", "number", cause_label, reason_label, "attempts", "verdict", "dead_lettered_at",
+        "id", "dead_letter_id", "number", cause_label, reason_label, "attempts", "outcome", "dead_lettered_at",
     )  # fmt: skip
     detail_fields = (
         letter_link, "number", "dead_lettered_at", "dead_lettered_by", "generation", "cycle", cause_label, reason_label,
         masked("error_text"), masked("last_reported_error"), "error_fingerprint", "error_fingerprint_version",
-        "attempts", "delays", "recovery_item_id", "recovery_sent_at", "recovery_actor", "verdict", "recovery_ended_at",
+        "attempts", "delays", "recovery_item_id", "recovery_sent_at", "recovery_actor", "outcome", "recovery_ended_at",
     )  # fmt: skip

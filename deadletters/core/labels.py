@@ -123,7 +123,7 @@ _OTHER_CODES = {
     gettext_noop("actions"),
     gettext_noop("attempts"),
     gettext_noop("bytes"),
-    gettext_noop("deaths"),
+    gettext_noop("occurrence count"),
     gettext_noop("destination"),
     gettext_noop("filter"),
     gettext_noop("form"),

@@ -34,7 +34,7 @@ ITEM_STATES = {
     "failed_again": _("Failed again"),
     "failed_differently": _("Failed differently"),
     "skipped": _("Skipped"),
-    "no_answer": _("Timed out"),
+    "timed_out": _("Timed out"),
 }
 
 

@@ -37,7 +37,7 @@ def refingerprint(limit: int = 5_000) -> int:
     pending: QuerySet[Any] = (
         DeadLetter.objects.filter(error_fingerprint_version=SQL_VERSION, fingerprint_checked_at=None)
         .annotate(custom_key=KT(f"failure_detail__detail__{CUSTOM_KEY}"))
-        .only("error_text", "error_fingerprint", "cause", "failure_reason", "deaths")
+        .only("error_text", "error_fingerprint", "cause", "failure_reason", "occurrence_count")
         .order_by("pk")
     )
     updated = 0
@@ -68,12 +68,12 @@ def _move_letters(letters: Sequence[DeadLetter], old_value: str, new_key: Finger
     # Skip a letter that has been dead-lettered again since it was read: it has a different error text.
     unchanged = Q()
     for letter in letters:
-        unchanged |= Q(pk=letter.pk, deaths=letter.deaths)
+        unchanged |= Q(pk=letter.pk, occurrence_count=letter.occurrence_count)
     old_letters = DeadLetter.objects.filter(error_fingerprint=old_value, error_fingerprint_version=SQL_VERSION)
     letter_ids = list(old_letters.filter(unchanged).select_for_update(skip_locked=True).values_list("pk", flat=True))
     values = {"error_fingerprint": new_key[0], "error_fingerprint_version": new_key[1]}
     DeadLetter.objects.filter(pk__in=letter_ids).update(**values, fingerprint_checked_at=Now())
-    Occurrence.objects.filter(dead_letter__in=letter_ids, number=F("dead_letter__deaths")).update(**values)
+    Occurrence.objects.filter(dead_letter__in=letter_ids, number=F("dead_letter__occurrence_count")).update(**values)
 
     if source and target:
         regrouping.transfer_letter_holds(DeadLetter.objects.filter(pk__in=letter_ids, held_by_group=source.pk), target)

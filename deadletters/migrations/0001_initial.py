@@ -91,7 +91,7 @@ class Migration(migrations.Migration):
                     models.SmallIntegerField(choices=[(0, "None"), (1, "Retry now"), (2, "Hold"), (3, "Give up")]),
                 ),
                 ("n", models.IntegerField()),
-                ("deaths", models.IntegerField(db_default=0)),
+                ("occurrence_count", models.IntegerField(db_default=0)),
                 ("hour", models.DateTimeField(null=True)),
                 ("generation", models.TextField(db_default="")),
                 ("seen_at", models.DateTimeField(null=True)),
@@ -111,7 +111,7 @@ class Migration(migrations.Migration):
                 ),
                 ("hour", models.DateTimeField()),
                 ("generation", models.TextField()),
-                ("deaths", models.IntegerField(db_default=0)),
+                ("occurrence_count", models.IntegerField(db_default=0)),
             ],
             options={
                 "db_table": "deadletters_hourly_totals",
@@ -244,7 +244,7 @@ class Migration(migrations.Migration):
                 ("error_line", models.TextField(null=True)),
                 ("delays_when_dlq", models.IntegerField(null=True)),
                 ("cycle", models.IntegerField(db_default=1)),
-                ("deaths", models.IntegerField(db_default=1)),
+                ("occurrence_count", models.IntegerField(db_default=1)),
                 ("first_dead_lettered_at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
                 ("owner", models.TextField(null=True)),
                 ("muted_until", models.DateTimeField(null=True)),
@@ -295,7 +295,9 @@ class Migration(migrations.Migration):
                         name="wh_dead_letters_open_by_reason",
                     ),
                     models.Index(
-                        condition=models.Q(("deaths__gt", 1), ("recovery_status", 0), ("superseded_by", None)),
+                        condition=models.Q(
+                            ("occurrence_count__gt", 1), ("recovery_status", 0), ("superseded_by", None)
+                        ),
                         fields=["source_table", "-dead_lettered_at", "-dead_letter_id"],
                         name="wh_dead_letters_failed_again",
                     ),
@@ -314,7 +316,7 @@ class Migration(migrations.Migration):
                         name="wh_dead_letters_by_owner",
                     ),
                     models.Index(
-                        condition=models.Q(("deaths__gt", 1), ("superseded_by", None)),
+                        condition=models.Q(("occurrence_count__gt", 1), ("superseded_by", None)),
                         fields=["-dead_lettered_at", "-dead_letter_id"],
                         name="wh_dead_letters_again_newest",
                     ),
@@ -335,7 +337,9 @@ class Migration(migrations.Migration):
                         name="wh_dead_letters_by_group",
                     ),
                     models.Index(
-                        condition=models.Q(("deaths__gt", 1), ("recovery_status", 0), ("superseded_by", None)),
+                        condition=models.Q(
+                            ("occurrence_count__gt", 1), ("recovery_status", 0), ("superseded_by", None)
+                        ),
                         fields=[
                             "error_fingerprint",
                             "error_fingerprint_version",
@@ -394,7 +398,8 @@ class Migration(migrations.Migration):
                         name="wh_dead_letters_disposition_valid",
                     ),
                     models.CheckConstraint(
-                        condition=models.Q(("deaths__gte", 1)), name="wh_dead_letters_deaths_positive"
+                        condition=models.Q(("occurrence_count__gte", 1)),
+                        name="wh_dead_letters_occurrence_count_positive",
                     ),
                     models.CheckConstraint(
                         condition=models.Q(
@@ -557,7 +562,7 @@ class Migration(migrations.Migration):
                 ("version", models.SmallIntegerField()),
                 ("hour", models.DateTimeField()),
                 ("generation", models.TextField()),
-                ("deaths", models.IntegerField(db_default=0)),
+                ("occurrence_count", models.IntegerField(db_default=0)),
             ],
             options={
                 "db_table": "deadletters_group_hours",
@@ -1225,13 +1230,13 @@ class Migration(migrations.Migration):
                 ("recovery_sent_at", models.DateTimeField(null=True)),
                 ("recovery_actor", models.TextField(null=True)),
                 (
-                    "verdict",
+                    "outcome",
                     models.TextField(
                         choices=[
                             ("recovered", "Recovered"),
                             ("failed_again", "Failed again"),
                             ("failed_differently", "Failed differently"),
-                            ("no_answer", "No answer"),
+                            ("timed_out", "Timed out"),
                             ("skipped", "Skipped"),
                         ],
                         null=True,
@@ -1256,15 +1261,15 @@ class Migration(migrations.Migration):
                     models.UniqueConstraint(fields=("dead_letter", "number"), name="deadletters_occurrences_numbered"),
                     models.CheckConstraint(
                         condition=models.Q(
-                            models.Q(("recovery_ended_at", None), ("verdict", None)),
+                            models.Q(("outcome", None), ("recovery_ended_at", None)),
                             models.Q(
+                                ("outcome__isnull", False),
                                 ("recovery_ended_at__isnull", False),
                                 ("recovery_sent_at__isnull", False),
-                                ("verdict__isnull", False),
                             ),
                             _connector="OR",
                         ),
-                        name="deadletters_occurrences_verdict_follows_recovery",
+                        name="deadletters_occurrences_outcome_follows_recovery",
                     ),
                     models.CheckConstraint(
                         condition=models.Q(
@@ -1294,7 +1299,7 @@ class Migration(migrations.Migration):
                             ("failed_again", "Failed again"),
                             ("failed_differently", "Failed differently"),
                             ("skipped", "Skipped"),
-                            ("no_answer", "No answer"),
+                            ("timed_out", "Timed out"),
                         ],
                         db_default="waiting",
                     ),
@@ -1357,7 +1362,7 @@ class Migration(migrations.Migration):
                                     "failed_again",
                                     "failed_differently",
                                     "skipped",
-                                    "no_answer",
+                                    "timed_out",
                                 ],
                             )
                         ),

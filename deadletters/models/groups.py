@@ -173,7 +173,7 @@ class SourceCount(models.Model):
 class GroupDelta(models.Model):
     """A pending change to the counters.
 
-    `deaths` is the number of dead-letterings in `hour` on `generation`. It is 0 for a change of status.
+    `occurrence_count` is the number of dead-letterings in `hour` on `generation`. It is 0 for a change of status.
     """
 
     id = models.BigAutoField(primary_key=True)
@@ -183,7 +183,7 @@ class GroupDelta(models.Model):
     recovery_status = models.SmallIntegerField(choices=RecoveryStatus)
     operator_disposition = models.SmallIntegerField(choices=Disposition)
     n = models.IntegerField()
-    deaths = models.IntegerField(db_default=0)
+    occurrence_count = models.IntegerField(db_default=0)
     hour = models.DateTimeField(null=True)
     generation = models.TextField(db_default="")
     seen_at = models.DateTimeField(null=True)
@@ -200,7 +200,7 @@ class GroupHour(models.Model):
     version = models.SmallIntegerField()
     hour = models.DateTimeField()
     generation = models.TextField()
-    deaths = models.IntegerField(db_default=0)
+    occurrence_count = models.IntegerField(db_default=0)
 
     class Meta:
         db_table = "deadletters_group_hours"
@@ -216,7 +216,7 @@ class HourlyTotal(models.Model):
     pk = models.CompositePrimaryKey("hour", "generation")
     hour = models.DateTimeField()
     generation = models.TextField()
-    deaths = models.IntegerField(db_default=0)
+    occurrence_count = models.IntegerField(db_default=0)
 
     class Meta:
         db_table = "deadletters_hourly_totals"

@@ -106,7 +106,7 @@ class DeadLetter(models.Model):
     error_line = models.TextField(null=True)
     delays_when_dlq = models.IntegerField(null=True)
     cycle = models.IntegerField(db_default=1)
-    deaths = models.IntegerField(db_default=1)
+    occurrence_count = models.IntegerField(db_default=1)
     first_dead_lettered_at = models.DateTimeField(db_default=Now())
     owner = models.TextField(null=True)
     muted_until = models.DateTimeField(null=True)
@@ -152,7 +152,9 @@ class DeadLetter(models.Model):
             models.CheckConstraint(
                 name="wh_dead_letters_disposition_valid", condition=Q(operator_disposition__range=(0, 3))
             ),
-            models.CheckConstraint(name="wh_dead_letters_deaths_positive", condition=Q(deaths__gte=1)),
+            models.CheckConstraint(
+                name="wh_dead_letters_occurrence_count_positive", condition=Q(occurrence_count__gte=1)
+            ),
             models.CheckConstraint(
                 name="wh_dead_letters_timestamps_in_range",
                 condition=timestamps_in_range(
@@ -193,7 +195,7 @@ class DeadLetter(models.Model):
             models.Index(
                 name="wh_dead_letters_failed_again",
                 fields=["source_table", "-dead_lettered_at", "-dead_letter_id"],
-                condition=Q(recovery_status=0, deaths__gt=1, superseded_by=None),
+                condition=Q(recovery_status=0, occurrence_count__gt=1, superseded_by=None),
             ),
             models.Index(
                 Left("message_type", TYPE_PREFIX),
@@ -212,7 +214,7 @@ class DeadLetter(models.Model):
             models.Index(
                 name="wh_dead_letters_again_newest",
                 fields=["-dead_lettered_at", "-dead_letter_id"],
-                condition=Q(deaths__gt=1, superseded_by=None),
+                condition=Q(occurrence_count__gt=1, superseded_by=None),
             ),
             models.Index(
                 name="wh_dead_letters_by_stream",
@@ -230,7 +232,7 @@ class DeadLetter(models.Model):
             models.Index(
                 name="wh_dead_letters_again_in_group",
                 fields=["error_fingerprint", "error_fingerprint_version", "-dead_lettered_at", "-dead_letter_id"],
-                condition=Q(deaths__gt=1, recovery_status=RecoveryStatus.PENDING, superseded_by=None),
+                condition=Q(occurrence_count__gt=1, recovery_status=RecoveryStatus.PENDING, superseded_by=None),
             ),
             # For recovering letters when their handler appears.
             models.Index(
@@ -305,7 +307,7 @@ class RecoveryOutcome(models.TextChoices):
     RECOVERED = "recovered", gettext_lazy("Recovered")
     FAILED_AGAIN = "failed_again", gettext_lazy("Failed again")
     FAILED_DIFFERENTLY = "failed_differently", gettext_lazy("Failed differently")
-    NO_ANSWER = "no_answer", gettext_lazy("No answer")
+    TIMED_OUT = "timed_out", gettext_lazy("Timed out")
     SKIPPED = "skipped", gettext_lazy("Skipped")
 
 
@@ -336,7 +338,7 @@ class Occurrence(models.Model):
     recovery_item_id = models.UUIDField(null=True)
     recovery_sent_at = models.DateTimeField(null=True)
     recovery_actor = models.TextField(null=True)
-    verdict = models.TextField(choices=RecoveryOutcome, null=True)
+    outcome = models.TextField(choices=RecoveryOutcome, null=True)
     skip_reason = models.TextField(null=True)
     recovery_ended_at = models.DateTimeField(null=True)
 
@@ -345,9 +347,9 @@ class Occurrence(models.Model):
         constraints = [
             models.UniqueConstraint(name="deadletters_occurrences_numbered", fields=["dead_letter", "number"]),
             models.CheckConstraint(
-                name="deadletters_occurrences_verdict_follows_recovery",
-                condition=Q(verdict=None, recovery_ended_at=None)
-                | Q(verdict__isnull=False, recovery_ended_at__isnull=False, recovery_sent_at__isnull=False),
+                name="deadletters_occurrences_outcome_follows_recovery",
+                condition=Q(outcome=None, recovery_ended_at=None)
+                | Q(outcome__isnull=False, recovery_ended_at__isnull=False, recovery_sent_at__isnull=False),
             ),
             models.CheckConstraint(
                 name="deadletters_occurrences_timestamps_in_range",

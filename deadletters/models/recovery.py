@@ -232,7 +232,7 @@ class ItemState(models.TextChoices):
     FAILED_AGAIN = "failed_again", gettext_lazy("Failed again")
     FAILED_DIFFERENTLY = "failed_differently", gettext_lazy("Failed differently")
     SKIPPED = "skipped", gettext_lazy("Skipped")
-    NO_ANSWER = "no_answer", gettext_lazy("No answer")
+    TIMED_OUT = "timed_out", gettext_lazy("Timed out")
 
 
 class RecoveryItem(models.Model):

@@ -58,7 +58,7 @@ class ItemCounts:
     def load(cls, run: RecoveryRun) -> "ItemCounts":
         totals = runs.count_items(run.pk)
         delayed = run.items.filter(state=ItemState.SENT, delayed_until__isnull=False).count()
-        failed = totals[ItemState.FAILED_AGAIN] + totals[ItemState.FAILED_DIFFERENTLY] + totals[ItemState.NO_ANSWER]
+        failed = totals[ItemState.FAILED_AGAIN] + totals[ItemState.FAILED_DIFFERENTLY] + totals[ItemState.TIMED_OUT]
         return cls(
             waiting=totals[ItemState.WAITING],
             in_flight=totals[ItemState.SENT] - delayed,

@@ -14,7 +14,7 @@ STATE_LABELS = {
     "recovered": gettext_noop("recovered"),
     "failed_again": gettext_noop("failed again"),
     "failed_differently": gettext_noop("failed differently"),
-    "no_answer": gettext_noop("timed out"),
+    "timed_out": gettext_noop("timed out"),
     "skipped": gettext_noop("skipped"),
     "sent": gettext_noop("in flight"),
     "waiting": gettext_noop("not sent yet"),

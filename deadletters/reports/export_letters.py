@@ -118,7 +118,7 @@ def _serialize_common(letter: DeadLetter) -> dict[str, Any]:
         "cause": letter.cause,
         "attempts": letter.attempts_when_dlq,
         "delays": letter.delays_when_dlq,
-        "times_dead_lettered": letter.deaths,
+        "times_dead_lettered": letter.occurrence_count,
         "recoveries": letter.recoveries_total,
         "dead_lettered_at": format_time(letter.dead_lettered_at),
         "first_dead_lettered_at": format_time(letter.first_dead_lettered_at),
@@ -183,7 +183,7 @@ def _serialize_occurrence(occurrence: Occurrence) -> dict[str, Any]:
         "delays": occurrence.delays,
         "recovery_sent_at": format_time(occurrence.recovery_sent_at),
         "recovery_by": occurrence.recovery_actor,
-        "recovery_outcome": occurrence.verdict,
+        "recovery_outcome": occurrence.outcome,
         "skip_reason": occurrence.skip_reason,
         "recovery_ended_at": format_time(occurrence.recovery_ended_at),
     }

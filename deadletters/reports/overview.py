@@ -56,7 +56,7 @@ SELECT t.source_table, t.recovery_status, t.n, t.changed_at,
        CASE WHEN t.recovery_status = 0 AND t.n > 0 THEN
            (SELECT count(*) FROM (
                 SELECT FROM wh_dead_letters l
-                 WHERE l.source_table = t.source_table AND l.recovery_status = 0 AND l.deaths > 1
+                 WHERE l.source_table = t.source_table AND l.recovery_status = 0 AND l.occurrence_count > 1
                    AND l.superseded_by IS NULL
                  LIMIT %s) a)
        ELSE 0 END

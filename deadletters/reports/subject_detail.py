@@ -147,7 +147,7 @@ def get_timeline(rows: Sequence[LetterRow]) -> Timeline:
         add(letter_id, occurrence.dead_lettered_at, "death", summary, text=error)
         if occurrence.recovery_sent_at:
             add(letter_id, occurrence.recovery_sent_at, "sent", _("recovery sent"), by=occurrence.recovery_actor or "")
-        if occurrence.recovery_ended_at and occurrence.verdict == RecoveryOutcome.RECOVERED:
+        if occurrence.recovery_ended_at and occurrence.outcome == RecoveryOutcome.RECOVERED:
             add(letter_id, occurrence.recovery_ended_at, "recovered", _("recovered"))
     for note in Note.objects.filter(dead_letter__in=message_types).order_by("-written_at", "-id")[: MAX_EVENTS + 1]:
         add(note.dead_letter_id, note.written_at, "note", _("note"), text=note.text, by=note.author)

@@ -33,7 +33,7 @@ BEGIN
     ), died AS (
         INSERT INTO deadletters_occurrences (dead_letter_id, number, dead_lettered_at, dead_lettered_by, generation, cycle,
                cause, failure_reason, error_text, error_fingerprint, error_fingerprint_version, attempts, delays)
-        SELECT l.dead_letter_id, l.deaths, p_now, p_instance_id, p_generation, l.cycle, l.cause, l.failure_reason,
+        SELECT l.dead_letter_id, l.occurrence_count, p_now, p_instance_id, p_generation, l.cycle, l.cause, l.failure_reason,
                l.error_text, l.error_fingerprint, l.error_fingerprint_version, 0, 0
           FROM letters l
     )

@@ -21,7 +21,7 @@ ALTER TABLE deadletters_hourly_totals SET (fillfactor = 50);
 
 CREATE FUNCTION deadletters_count_inserted() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
-    INSERT INTO deadletters_group_deltas (fingerprint, version, source_table, recovery_status, operator_disposition, n, deaths,
+    INSERT INTO deadletters_group_deltas (fingerprint, version, source_table, recovery_status, operator_disposition, n, occurrence_count,
                               hour, generation, seen_at)
     SELECT w.error_fingerprint, w.error_fingerprint_version, w.source_table, w.recovery_status,
            w.operator_disposition, count(*), count(*), date_trunc('hour', w.dead_lettered_at, 'UTC'),
@@ -45,8 +45,8 @@ BEGIN
         RETURN NULL;
     END IF;
     WITH changed AS (
-        SELECT w.dead_letter_id, w.dead_lettered_at, w.generation, w.deaths > o.deaths AS failed_again,
-               w.deaths = o.deaths AND (w.error_fingerprint, w.error_fingerprint_version)
+        SELECT w.dead_letter_id, w.dead_lettered_at, w.generation, w.occurrence_count > o.occurrence_count AS failed_again,
+               w.occurrence_count = o.occurrence_count AND (w.error_fingerprint, w.error_fingerprint_version)
                    <> (o.error_fingerprint, o.error_fingerprint_version) AS refingerprinted,
                o.error_fingerprint AS old_fingerprint, o.error_fingerprint_version AS old_version,
                o.source_table AS old_source, o.recovery_status AS old_status,
@@ -55,13 +55,13 @@ BEGIN
                w.operator_disposition, w.superseded_by IS NULL AS is_current
           FROM old_rows o JOIN new_rows w ON w.dead_letter_id = o.dead_letter_id
          WHERE (o.error_fingerprint, o.error_fingerprint_version, o.source_table, o.recovery_status,
-                o.operator_disposition, o.deaths, o.superseded_by IS NULL)
+                o.operator_disposition, o.occurrence_count, o.superseded_by IS NULL)
                IS DISTINCT FROM
                (w.error_fingerprint, w.error_fingerprint_version, w.source_table, w.recovery_status,
-                w.operator_disposition, w.deaths, w.superseded_by IS NULL)
+                w.operator_disposition, w.occurrence_count, w.superseded_by IS NULL)
     ), adjustments AS (
         SELECT c.old_fingerprint AS fingerprint, c.old_version AS version, c.old_source AS source_table,
-               c.old_status AS recovery_status, c.old_disposition AS operator_disposition, -1 AS n, 0 AS deaths,
+               c.old_status AS recovery_status, c.old_disposition AS operator_disposition, -1 AS n, 0 AS occurrence_count,
                NULL::timestamptz AS hour, '' AS generation, NULL::timestamptz AS seen_at
           FROM changed c WHERE c.was_current
         UNION ALL
@@ -79,12 +79,12 @@ BEGIN
           FROM changed c WHERE c.was_current AND c.refingerprinted
     ), insert_group_deltas AS (
         INSERT INTO deadletters_group_deltas (fingerprint, version, source_table, recovery_status, operator_disposition, n,
-                                  deaths, hour, generation, seen_at)
-        SELECT fingerprint, version, source_table, recovery_status, operator_disposition, sum(n), sum(deaths), hour,
+                                  occurrence_count, hour, generation, seen_at)
+        SELECT fingerprint, version, source_table, recovery_status, operator_disposition, sum(n), sum(occurrence_count), hour,
                generation, max(seen_at)
           FROM adjustments
          GROUP BY 1, 2, 3, 4, 5, 8, 9
-        HAVING sum(n) <> 0 OR sum(deaths) <> 0
+        HAVING sum(n) <> 0 OR sum(occurrence_count) <> 0
     )
     INSERT INTO deadletters_subject_deltas (subject_key, subject_type, subject_id, recovery_status, n, seen_at)
     SELECT s.subject_key, min(s.type), min(s.id), v.status, sum(v.n), max(c.dead_lettered_at)
@@ -184,18 +184,18 @@ BEGIN
         ON CONFLICT (source_table, recovery_status, operator_disposition)
         DO UPDATE SET n = c.n + excluded.n, changed_at = statement_timestamp()
     ), update_hourly_totals AS (
-        INSERT INTO deadletters_hourly_totals AS h (hour, generation, deaths)
-        SELECT hour, generation, sum(deaths)
-          FROM deltas WHERE deaths <> 0 GROUP BY 1, 2 HAVING sum(deaths) <> 0 ORDER BY 1, 2
-        ON CONFLICT (hour, generation) DO UPDATE SET deaths = h.deaths + excluded.deaths
+        INSERT INTO deadletters_hourly_totals AS h (hour, generation, occurrence_count)
+        SELECT hour, generation, sum(occurrence_count)
+          FROM deltas WHERE occurrence_count <> 0 GROUP BY 1, 2 HAVING sum(occurrence_count) <> 0 ORDER BY 1, 2
+        ON CONFLICT (hour, generation) DO UPDATE SET occurrence_count = h.occurrence_count + excluded.occurrence_count
     ), update_group_hours AS (
-        INSERT INTO deadletters_group_hours AS h (fingerprint, version, hour, generation, deaths)
-        SELECT fingerprint, version, hour, generation, sum(deaths)
-          FROM deltas WHERE deaths <> 0 GROUP BY 1, 2, 3, 4 ORDER BY 1, 2, 3, 4
-        ON CONFLICT (fingerprint, version, hour, generation) DO UPDATE SET deaths = h.deaths + excluded.deaths
+        INSERT INTO deadletters_group_hours AS h (fingerprint, version, hour, generation, occurrence_count)
+        SELECT fingerprint, version, hour, generation, sum(occurrence_count)
+          FROM deltas WHERE occurrence_count <> 0 GROUP BY 1, 2, 3, 4 ORDER BY 1, 2, 3, 4
+        ON CONFLICT (fingerprint, version, hour, generation) DO UPDATE SET occurrence_count = h.occurrence_count + excluded.occurrence_count
     ), per_fingerprint AS (
         SELECT fingerprint, version, min(seen_at) AS first, max(seen_at) AS last,
-               jsonb_object_agg(generation, seen_at ORDER BY seen_at) FILTER (WHERE deaths > 0) AS last_seen_by_build,
+               jsonb_object_agg(generation, seen_at ORDER BY seen_at) FILTER (WHERE occurrence_count > 0) AS last_seen_by_build,
                count(*) AS changes
           FROM deltas GROUP BY 1, 2
     )

@@ -93,7 +93,7 @@ BEGIN
                -- A canary was limited to one attempt; the letter keeps the message's own limit.
                source_row = {{snapshot}} || CASE WHEN g.recovery_item_id IS NULL THEN '{}'
                    ELSE jsonb_build_object('max_attempts', l.source_row -> 'max_attempts') END,
-               deaths = l.deaths + 1, row_version = l.row_version + 1, recovered_at = NULL,
+               occurrence_count = l.occurrence_count + 1, row_version = l.row_version + 1, recovered_at = NULL,
                recovery_attempts = g.spent,
                recovery_status = CASE l.operator_disposition WHEN 1 THEN 0 WHEN 2 THEN 2 WHEN 3 THEN 4
                    ELSE CASE WHEN g.is_automatic AND g.spent >= g.max_recoveries THEN g.spent_status ELSE 0 END END,
@@ -103,10 +103,10 @@ BEGIN
                    THEN p_now + deadletters_cooldown_after(g.cooldown_seconds, g.spent) END
           FROM gone g{{from_event}}
          WHERE l.dead_letter_id = ANY (p_letters) AND l.dead_letter_id = g.again_id
-        RETURNING l.dead_letter_id, l.source_id, l.deaths, l.error_fingerprint, l.error_fingerprint_version,
+        RETURNING l.dead_letter_id, l.source_id, l.occurrence_count, l.error_fingerprint, l.error_fingerprint_version,
                   l.recovery_status, l.message_type
     ), letters AS (
-        SELECT f.dead_letter_id, f.source_id, 1 AS deaths, f.error_fingerprint, f.error_fingerprint_version,
+        SELECT f.dead_letter_id, f.source_id, 1 AS occurrence_count, f.error_fingerprint, f.error_fingerprint_version,
                f.recovery_status, f.message_type
           FROM first f
         UNION ALL
@@ -115,7 +115,7 @@ BEGIN
         INSERT INTO deadletters_occurrences (dead_letter_id, number, dead_lettered_at, dead_lettered_by, generation, cycle,
                cause, failure_reason, error_text, last_reported_error, failure_detail, error_fingerprint,
                error_fingerprint_version, attempts, delays)
-        SELECT l.dead_letter_id, l.deaths, p_now, p_instance_id, p_generation, g.cycle, g.cause, g.given_reason,
+        SELECT l.dead_letter_id, l.occurrence_count, p_now, p_instance_id, p_generation, g.cycle, g.cause, g.given_reason,
                g.given_error, g.last_reported_error, g.given_detail, l.error_fingerprint,
                l.error_fingerprint_version, g.given_attempts, g.delays
           FROM letters l JOIN gone g ON g.{{id}} = l.source_id
@@ -136,7 +136,7 @@ BEGIN
         RETURNING s.dead_letter_id, s.type, s.id, s.subject_key
     ), of_groups AS (
         INSERT INTO deadletters_group_deltas (fingerprint, version, source_table, recovery_status, operator_disposition, n,
-                                  deaths, hour, generation, seen_at)
+                                  occurrence_count, hour, generation, seen_at)
         SELECT f.error_fingerprint, f.error_fingerprint_version, '{{work}}', f.recovery_status, 0, count(*), count(*),
                date_trunc('hour', p_now, 'UTC'), left(p_generation, 200), p_now
           FROM first f
@@ -155,9 +155,9 @@ BEGIN
                          AND l.recovery_status <> 4),
            jsonb_agg(jsonb_build_object('queue', {{queue}}, 'stream_id', w.stream_id, 'held_by', l.dead_letter_id))
                FILTER (WHERE w.stream_id IS NOT NULL AND l.recovery_status = 4),
-           jsonb_agg(jsonb_build_object('dead_letter_id', l.dead_letter_id, 'deaths', l.deaths,
+           jsonb_agg(jsonb_build_object('dead_letter_id', l.dead_letter_id, 'occurrence_count', l.occurrence_count,
                                         'item_id', w.recovery_item_id))
-               FILTER (WHERE l.deaths > 1 OR w.recovery_item_id IS NOT NULL),
+               FILTER (WHERE l.occurrence_count > 1 OR w.recovery_item_id IS NOT NULL),
            count(*) <> (SELECT count(*) FROM gone)
       INTO moved, now_in, types, held, given_up, again, v_lost
       FROM letters l JOIN gone w ON w.{{id}} = l.source_id;
@@ -186,7 +186,7 @@ END $$;
 
 -- Moves rows of {{work}} to the dead letters, all in the caller's transaction: the row goes, its snapshot, its
 -- death, its subjects and the changes of the counts come, all in one statement. A row that was re-emitted from a letter,
--- or whose id is dead already, re-opens that letter, and whoever sent it gets a verdict: `deadletters_record_failed_recoveries`.
+-- or whose id is dead already, re-opens that letter, and whoever sent it gets a outcome: `deadletters_record_failed_recoveries`.
 --
 -- p_moves: array of objects {dead_letter_id, source_id, failure_reason, error_text, failure_detail, cause,
 -- last_reported_error, attempts, fingerprint, fingerprint_version, with_stored, holds}; `attempts` is absolute and

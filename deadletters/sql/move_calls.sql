@@ -22,16 +22,16 @@ $$;
 
 -- Writes the subjects of letters that died again: at most 1,000 of each, each once.
 --
--- p_again: array of objects {dead_letter_id, deaths}. The subjects of an earlier death go, unless nothing was recorded
+-- p_again: array of objects {dead_letter_id, occurrence_count}. The subjects of an earlier death go, unless nothing was recorded
 -- of this one: the message is still about them. A first death (1) is passed over. Each letter is looked up by its key,
 -- whatever the planner knows of the tables.
 CREATE FUNCTION deadletters_write_subjects(p_again jsonb) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     v_reopened uuid[] := ARRAY(
-        SELECT m.dead_letter_id FROM jsonb_to_recordset(p_again) AS m(dead_letter_id uuid, deaths integer)
+        SELECT m.dead_letter_id FROM jsonb_to_recordset(p_again) AS m(dead_letter_id uuid, occurrence_count integer)
          CROSS JOIN LATERAL (
                SELECT l.failure_detail FROM wh_dead_letters l WHERE l.dead_letter_id = m.dead_letter_id LIMIT 1) l
-         WHERE m.deaths > 1 AND jsonb_path_exists(l.failure_detail, '$.subjects[*]'));
+         WHERE m.occurrence_count > 1 AND jsonb_path_exists(l.failure_detail, '$.subjects[*]'));
 BEGIN
     IF cardinality(v_reopened) = 0 THEN
         RETURN;
@@ -53,11 +53,11 @@ BEGIN
      GROUP BY k.dead_letter_id, k.key;
 END $$;
 
--- Writes the verdicts of recoveries whose messages died again: on the death before, and on the run's item.
+-- Writes the outcomes of recoveries whose messages died again: on the death before, and on the run's item.
 --
--- p_again: array of objects {dead_letter_id, deaths, item_id}; item_id: the item that sent the message, if any. An item
--- whose letter was removed meanwhile is judged by the fingerprint that it was frozen with. "No answer" is no verdict,
--- and corrected. Locks deaths and items; the caller has the letters.
+-- p_again: array of objects {dead_letter_id, occurrence_count, item_id}; item_id: the item that sent the message, if any. An item
+-- whose letter was removed meanwhile is judged by the fingerprint that it was frozen with. "Timed out" is no outcome,
+-- and corrected. Locks occurrence_count and items; the caller has the letters.
 CREATE FUNCTION deadletters_record_failed_recoveries(p_again jsonb, p_now timestamptz) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     v_ends jsonb;
@@ -70,28 +70,28 @@ BEGIN
                                                        n.error_fingerprint_version) END
                THEN 'failed_again' ELSE 'failed_differently' END))
       INTO v_ends
-      FROM jsonb_to_recordset(p_again) AS m(dead_letter_id uuid, deaths integer, item_id uuid)
+      FROM jsonb_to_recordset(p_again) AS m(dead_letter_id uuid, occurrence_count integer, item_id uuid)
      CROSS JOIN LATERAL (SELECT * FROM deadletters_recovery_items i WHERE i.item_id = m.item_id LIMIT 1) i
      CROSS JOIN LATERAL (
            SELECT * FROM deadletters_occurrences e
-            WHERE e.dead_letter_id = m.dead_letter_id AND e.number = m.deaths LIMIT 1) n
+            WHERE e.dead_letter_id = m.dead_letter_id AND e.number = m.occurrence_count LIMIT 1) n
       LEFT JOIN LATERAL (
            SELECT * FROM deadletters_occurrences e
-            WHERE e.dead_letter_id = m.dead_letter_id AND e.number = m.deaths - 1 LIMIT 1) b ON true;
+            WHERE e.dead_letter_id = m.dead_letter_id AND e.number = m.occurrence_count - 1 LIMIT 1) b ON true;
 
     UPDATE deadletters_occurrences e
-       SET verdict = v.verdict, recovery_ended_at = p_now
+       SET outcome = v.outcome, recovery_ended_at = p_now
       FROM (SELECT b.id, CASE WHEN deadletters_failed_again(b, n.cause, n.error_text, n.error_fingerprint,
                                                             n.error_fingerprint_version)
-                              THEN 'failed_again' ELSE 'failed_differently' END AS verdict
-              FROM jsonb_to_recordset(p_again) AS m(dead_letter_id uuid, deaths integer)
+                              THEN 'failed_again' ELSE 'failed_differently' END AS outcome
+              FROM jsonb_to_recordset(p_again) AS m(dead_letter_id uuid, occurrence_count integer)
              CROSS JOIN LATERAL (
                    SELECT * FROM deadletters_occurrences e
-                    WHERE e.dead_letter_id = m.dead_letter_id AND e.number = m.deaths - 1 LIMIT 1) b
+                    WHERE e.dead_letter_id = m.dead_letter_id AND e.number = m.occurrence_count - 1 LIMIT 1) b
              CROSS JOIN LATERAL (
                    SELECT * FROM deadletters_occurrences e
-                    WHERE e.dead_letter_id = m.dead_letter_id AND e.number = m.deaths LIMIT 1) n
-             WHERE b.recovery_sent_at IS NOT NULL AND coalesce(b.verdict, 'no_answer') = 'no_answer') v
+                    WHERE e.dead_letter_id = m.dead_letter_id AND e.number = m.occurrence_count LIMIT 1) n
+             WHERE b.recovery_sent_at IS NOT NULL AND coalesce(b.outcome, 'timed_out') = 'timed_out') v
      WHERE e.id = v.id;
     IF v_ends IS NOT NULL THEN
         PERFORM deadletters_end_recovery_items(v_ends, p_now);

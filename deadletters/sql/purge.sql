@@ -1,4 +1,4 @@
--- Removes letters for good, with their deaths, subjects, payloads, notes and what people typed about them without
+-- Removes letters for good, with their occurrence_count, subjects, payloads, notes and what people typed about them without
 -- sending it; the audit stays, and so does what the deduplication knows of their ids: housekeeping forgets it when
 -- it is old.
 --

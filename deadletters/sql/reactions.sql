@@ -1,8 +1,8 @@
--- Tells of deaths: for each letter whose type somebody reacts to one message of the type `dead_letter:` and its own
+-- Tells of occurrence_count: for each letter whose type somebody reacts to one message of the type `dead_letter:` and its own
 -- goes into the inbox, in the caller's transaction.
 --
 -- Its id comes from the letter and the number of the death, so that each death is told once. Payload: {dead_letter_id,
--- source, message_id, type, perspective, stream_id, cause, reason, attempts, deaths, generation, failure}; failure is
+-- source, message_id, type, perspective, stream_id, cause, reason, attempts, occurrence_count, generation, failure}; failure is
 -- null when nothing was recorded, else {text, subjects, detail}: text is the error as it is stored, subjects and
 -- detail are absent in an unattributed one. What another writer's failure has too much of for a message is left out,
 -- and the detail says so. The dead message's own body stays in the letter. Returns how many were told.
@@ -11,7 +11,7 @@ DECLARE
     v_told integer;
 BEGIN
     INSERT INTO wh_inbox (message_id, message_type, event_data, metadata, envelope_bytes)
-    SELECT md5('death ' || l.deaths || ' of ' || l.dead_letter_id)::uuid, 'dead_letter:' || l.message_type, t.told,
+    SELECT md5('death ' || l.occurrence_count || ' of ' || l.dead_letter_id)::uuid, 'dead_letter:' || l.message_type, t.told,
            '{}', octet_length(t.told::text)
       FROM unnest(p_letters) AS p(id)
      CROSS JOIN LATERAL (
@@ -20,7 +20,7 @@ BEGIN
      CROSS JOIN LATERAL (SELECT jsonb_build_object(
                'dead_letter_id', l.dead_letter_id, 'source', l.source_table, 'message_id', l.source_id,
                'type', l.message_type, 'perspective', l.perspective_name, 'stream_id', l.stream_id,
-               'cause', l.cause, 'reason', l.failure_reason, 'attempts', l.attempts_when_dlq, 'deaths', l.deaths,
+               'cause', l.cause, 'reason', l.failure_reason, 'attempts', l.attempts_when_dlq, 'occurrence_count', l.occurrence_count,
                'generation', l.generation,
                'failure', deadletters_hook_failure(l.error_text, l.failure_detail)) AS told) t
      ORDER BY l.dead_letter_id

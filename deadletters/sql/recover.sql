@@ -100,7 +100,7 @@ BEGIN
       FROM jsonb_to_recordset(v_eligible) AS e(dead_letter_id uuid, item_id uuid, message_id uuid, original_id uuid)
      WHERE l.dead_letter_id = ANY (v_sent) AND l.dead_letter_id = e.dead_letter_id;
     UPDATE deadletters_occurrences o
-       SET recovery_sent_at = p_now, recovery_actor = p_actor, verdict = NULL, recovery_ended_at = NULL,
+       SET recovery_sent_at = p_now, recovery_actor = p_actor, outcome = NULL, recovery_ended_at = NULL,
            skip_reason = NULL,
            recovery_item_id = (SELECT l.current_item_id FROM wh_dead_letters l WHERE l.dead_letter_id = o.dead_letter_id)
      WHERE o.id = ANY (deadletters_latest_occurrences(v_sent));
@@ -206,16 +206,16 @@ BEGIN
                next_recovery_at = NULL, row_version = l.row_version + 1
          -- "IS TRUE" hides the condition from the planner, which might prefer a partial index to the primary key.
          WHERE l.dead_letter_id = v_letter AND (l.superseded_by IS NULL) IS TRUE
-        RETURNING l.current_item_id, l.deaths INTO v_item, v_number;
+        RETURNING l.current_item_id, l.occurrence_count INTO v_item, v_number;
         UPDATE deadletters_occurrences o
-           SET verdict = CASE WHEN v_skip_reason IS NULL THEN 'recovered' ELSE 'skipped' END,
+           SET outcome = CASE WHEN v_skip_reason IS NULL THEN 'recovered' ELSE 'skipped' END,
                skip_reason = v_skip_reason, recovery_ended_at = p_now
          WHERE o.dead_letter_id = v_letter AND o.number = v_number
-           AND o.recovery_sent_at IS NOT NULL AND (o.verdict IS NULL OR o.verdict = 'no_answer');
+           AND o.recovery_sent_at IS NOT NULL AND (o.outcome IS NULL OR o.outcome = 'timed_out');
         UPDATE deadletters_recovery_items i
            SET state = CASE WHEN v_skip_reason IS NULL THEN 'recovered' ELSE 'skipped' END,
                reason = coalesce(v_skip_reason, ''), ended_at = p_now, delayed_until = NULL
-         WHERE i.dead_letter_id = v_letter AND (i.state = 'sent' OR i.state = 'no_answer' AND i.item_id = v_item) IS TRUE;
+         WHERE i.dead_letter_id = v_letter AND (i.state = 'sent' OR i.state = 'timed_out' AND i.item_id = v_item) IS TRUE;
         v_count := v_count + FOUND::integer;
     END LOOP;
     RETURN v_count;

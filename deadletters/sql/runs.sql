@@ -13,7 +13,7 @@ DECLARE
 BEGIN
     UPDATE deadletters_recovery_items i
        SET state = v_states ->> i.item_id::text, reason = '', ended_at = p_now, delayed_until = NULL
-     WHERE i.item_id = ANY (ARRAY(SELECT jsonb_object_keys(v_states)::uuid)) AND i.state IN ('sent', 'no_answer');
+     WHERE i.item_id = ANY (ARRAY(SELECT jsonb_object_keys(v_states)::uuid)) AND i.state IN ('sent', 'timed_out');
 END $$;
 
 -- Returns the reason parameters for a letter that someone else has recovered: {"user": name}.

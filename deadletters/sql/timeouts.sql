@@ -62,7 +62,7 @@ BEGIN
     PERFORM deadletters_unblock_stream(l) FROM wh_dead_letters l
      WHERE l.dead_letter_id = ANY (v_letters) AND l.recovery_status = 4;
     UPDATE deadletters_occurrences SET recovery_sent_at = NULL, recovery_actor = NULL, recovery_item_id = NULL
-     WHERE id = ANY (deadletters_latest_occurrences(v_letters)) AND verdict IS NULL;
+     WHERE id = ANY (deadletters_latest_occurrences(v_letters)) AND outcome IS NULL;
     UPDATE deadletters_recovery_items
        SET state = 'skipped', reason = 'stream_blocked', sent_at = NULL, delayed_until = NULL, ended_at = p_now
      WHERE dead_letter_id = ANY (v_letters) AND state = 'sent';
@@ -72,9 +72,9 @@ END $$;
 -- Records a timeout on the latest occurrence and the sent item of each locked letter.
 CREATE FUNCTION deadletters_record_timeouts(p_letters uuid[], p_reason text, p_now timestamptz) RETURNS void
 LANGUAGE sql AS $$
-    UPDATE deadletters_occurrences SET verdict = 'no_answer', recovery_ended_at = p_now
-     WHERE id = ANY (deadletters_latest_occurrences(p_letters)) AND recovery_sent_at IS NOT NULL AND verdict IS NULL;
-    UPDATE deadletters_recovery_items SET state = 'no_answer', reason = p_reason, ended_at = p_now, delayed_until = NULL
+    UPDATE deadletters_occurrences SET outcome = 'timed_out', recovery_ended_at = p_now
+     WHERE id = ANY (deadletters_latest_occurrences(p_letters)) AND recovery_sent_at IS NOT NULL AND outcome IS NULL;
+    UPDATE deadletters_recovery_items SET state = 'timed_out', reason = p_reason, ended_at = p_now, delayed_until = NULL
      WHERE dead_letter_id = ANY (p_letters) AND state = 'sent';
 $$;
 

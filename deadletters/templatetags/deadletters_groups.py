@@ -90,7 +90,7 @@ def is_all_recovered(by_status: Mapping[int, int]) -> bool:
 
 
 def bars_of(row: GroupRow, now: datetime) -> Sparkline:
-    """Draw a group's deaths of the last hours by build, the present hour last."""
+    """Draw a group's occurrence_count of the last hours by build, the present hour last."""
     names = {build: display_name(build) or "–" for build in set().union(*row.hours)}
     named = [{names[build]: n for build, n in counts.items()} if counts else counts for counts in row.hours]
     return build_sparkline(named, width=96, height=26, ends_at=start_of_hour(now))
@@ -104,7 +104,7 @@ def again_bars(row: GroupRow, now: datetime) -> Sparkline:
 
 
 def drawn(bars: Sparkline, of: str = "") -> SafeString:
-    """Render a small chart; `of`: what it counts, where that is not all deaths."""
+    """Render a small chart; `of`: what it counts, where that is not all occurrence_count."""
     layers = "".join([f'<path class="series-{layer.index}" d="{layer.path}"/>' for layer in bars.layers])
     return fill(
         _CHART,

@@ -278,11 +278,11 @@ def _owner(letter: DeadLetter, words: RowWords) -> SafeString:
 
 def _attempts(letter: DeadLetter) -> SafeString:
     """Say how often a letter's message ran and died; in amber once it died again, in red once it died often."""
-    if letter.deaths < 2:
+    if letter.occurrence_count < 2:
         return SafeString(letter.attempts_when_dlq)
-    kind, mark = "often" if letter.deaths >= DIED_OFTEN else "again", icon("group-regressed")
+    kind, mark = "often" if letter.occurrence_count >= DIED_OFTEN else "again", icon("group-regressed")
     chip = '{} <span class="chip deaths-{}">{}{}</span>'
-    return fill(chip, letter.attempts_when_dlq, kind, mark, _("died %(n)s×") % {"n": f"{letter.deaths:,}"})
+    return fill(chip, letter.attempts_when_dlq, kind, mark, _("died %(n)s×") % {"n": f"{letter.occurrence_count:,}"})
 
 
 _ACTS = """<td class="acts"><form method="post" action="{act}" hx-post="{act}" hx-target="closest tr"
@@ -301,7 +301,7 @@ def _acts(letter: DeadLetter, kind: str, words: RowWords) -> SafeString:
         _ACTS,
         act=words.act.replace(_NONE, str(letter.dead_letter_id)),
         token=words.token,
-        death=letter.deaths,
+        death=letter.occurrence_count,
         version=letter.edited_version or 1,
         status=letter.recovery_status,
         decided=get_decision_token(letter),

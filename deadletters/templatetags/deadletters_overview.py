@@ -141,5 +141,5 @@ def ages() -> Sequence[str]:
 
 @register.simple_tag
 def spans() -> Sequence[trends.Span]:
-    """Return how far back the chart of deaths may go."""
+    """Return how far back the chart of occurrence_count may go."""
     return tuple(trends.SPANS.values())

@@ -36,7 +36,7 @@ ICONS = {
     "recovered": "state-recovered",
     "failed_again": "group-regressed",
     "failed_differently": "state-given-up",
-    "no_answer": "clock",
+    "timed_out": "clock",
     "skipped": "skip",
     "sent": "state-recovering",
     "waiting": "arrow",

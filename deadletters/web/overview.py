@@ -76,7 +76,11 @@ FIRST: Mapping[str, Part] = {
 LATER: Mapping[str, Part] = {
     part.name: part
     for part in (
-        Part(name="deaths", title=_("Deaths"), read=lambda asked: trends.get_overall_trend(asked.span, now=asked.now)),
+        Part(
+            name="deaths",
+            title=_("Deaths"),
+            read=lambda asked: trends.get_overall_trend(asked.span, now=asked.now),
+        ),
         Part(name="queues", title=_("Queues"), read=lambda asked: depth.summarize_sources(now=asked.now)),
         Part(name="runs", title=_("Running recoveries"), read=lambda _: queries.get_unfinished_runs()),
         Part(name="subjects", title=_("Top subjects"), read=lambda _: queries.get_top_subjects()),

@@ -34,7 +34,7 @@ class DeadLetter:
         cause: Usually a `Cause` value. Programs that dead-letter through SQL may use others.
         reason: Usually a `FailureReason` value.
         attempts: The number of attempts made on the original message.
-        deaths: How many times the message has been dead-lettered, including this time.
+        occurrence_count: How many times the message has been dead-lettered, including this time.
         generation: The build that dead-lettered the message.
         failure: The error, or None if none was recorded.
         meta: Delivery information about the hook call itself, not the original message.
@@ -50,7 +50,7 @@ class DeadLetter:
     cause: str | None
     reason: int
     attempts: int
-    deaths: int
+    occurrence_count: int
     generation: str
     failure: Failure | None
     meta: MessageMeta
@@ -103,7 +103,7 @@ def parse_hook_message(message: Message, *, read: Callable[[UUID], StoredBody], 
         cause=data.get("cause"),
         reason=_require_int(data, "reason"),
         attempts=_require_int(data, "attempts"),
-        deaths=_require_int(data, "deaths"),
+        occurrence_count=_require_int(data, "occurrence_count"),
         generation=_require_str(data, "generation"),
         failure=_parse_failure(data.get("failure")),
         meta=message.meta,

@@ -1,4 +1,4 @@
--- What a move of rows without streams writes, by a hand that knows them: all first deaths, nobody else's, in bounds.
+-- What a move of rows without streams writes, by a hand that knows them: all first occurrence_count, nobody else's, in bounds.
 WITH moves AS (
     SELECT * FROM jsonb_to_recordset(%s::jsonb) AS m(
            dead_letter_id uuid, source_id uuid, failure_reason integer, error_text text, failure_detail jsonb,
@@ -38,7 +38,7 @@ WITH moves AS (
     INSERT INTO deadletters_subject_deltas (subject_key, subject_type, subject_id, recovery_status, n, seen_at)
     SELECT subject_key, min(type), min(id), 0, count(*), now() FROM subjects GROUP BY subject_key
 ), of_groups AS (
-    INSERT INTO deadletters_group_deltas (fingerprint, version, source_table, recovery_status, operator_disposition, n, deaths,
+    INSERT INTO deadletters_group_deltas (fingerprint, version, source_table, recovery_status, operator_disposition, n, occurrence_count,
                               hour, generation, seen_at)
     SELECT fingerprint, fingerprint_version, 'wh_inbox', 0, 0, count(*), count(*), date_trunc('hour', now()),
            'build-1', now()

@@ -176,7 +176,7 @@ def test_a_poll_says_since_when_it_is_stale_and_is_right_again_after_a_restart(o
     expect(page.locator("#live-note.stale")).to_contain_text("Not up to date since")
     expect(page.locator(".toast")).to_have_count(0)
     page.unroute("**/live*")
-    DeadLetter.objects.update(recovery_status=RecoveryStatus.PENDING, deaths=2, row_version=5)
+    DeadLetter.objects.update(recovery_status=RecoveryStatus.PENDING, occurrence_count=2, row_version=5)
     expect(page.locator("#state")).to_contain_text("the last recovery failed again")
     expect(page.locator("#live-note")).to_have_text("")
 

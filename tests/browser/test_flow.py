@@ -19,7 +19,7 @@ pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("
 def handle(letter):
     """Write what a drainer writes when the handler has handled the message."""
     InboxMessage.objects.filter(message_id=letter.source_id).delete()
-    Occurrence.objects.filter(dead_letter=letter).update(verdict="recovered", recovery_ended_at=timezone.now())
+    Occurrence.objects.filter(dead_letter=letter).update(outcome="recovered", recovery_ended_at=timezone.now())
     DeadLetter.objects.filter(pk=letter.pk).update(
         recovery_status=RecoveryStatus.RECOVERED, recovered_at=timezone.now(), row_version=9
     )
@@ -205,6 +205,6 @@ def test_a_letter_that_dies_again_while_watched_says_so_and_can_be_recovered_aga
     sign_in(page, "olga", f"/letters/{letter.pk}/")
     expect(page.locator("#state")).to_contain_text("Recovering")
 
-    DeadLetter.objects.update(recovery_status=RecoveryStatus.PENDING, deaths=2, row_version=5)
+    DeadLetter.objects.update(recovery_status=RecoveryStatus.PENDING, occurrence_count=2, row_version=5)
     expect(page.locator("#state")).to_contain_text("the last recovery failed again")
     expect(page.get_by_role("button", name="Recover")).to_be_enabled()

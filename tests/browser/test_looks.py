@@ -39,7 +39,7 @@ def ugly():
         metadata=f'{{"headers": {{"{LONG}": "{LONG}"}}}}',
         subjects=[(LONG, LONG), ("order", "42")],
         generation=LONG,
-        deaths=3,
+        occurrence_count=3,
     )
     Note.objects.create(dead_letter=letter, text=LONG, author=LONG[:150])
     rollup.roll_up()

@@ -26,7 +26,7 @@ def some_letters():
             message_type="billing.ChargeCard", error="shop.CardDeclined: no funds", failure_reason=4,
             dead_lettered_at=now - timedelta(hours=20 * number), subjects=[("order", str(number))],
         )  # fmt: skip
-    create_letter(source_table="wh_outbox", error="shop.Timeout: late", deaths=2, dead_lettered_at=now)
+    create_letter(source_table="wh_outbox", error="shop.Timeout: late", occurrence_count=2, dead_lettered_at=now)
     Generation.objects.create(service="shop", build="build-7")
     rollup.roll_up()
 
@@ -57,9 +57,9 @@ def test_what_is_not_with_the_page_loads_itself(open_page):
 
     expect(page.locator("#builds")).to_contain_text("build-7")
     expect(page.locator("#subjects")).to_contain_text("order")
-    expect(page.locator("#deaths svg.chart")).to_be_visible()
+    expect(page.locator("#occurrence_count svg.chart")).to_be_visible()
     page.get_by_role("link", name="7 days").click()
-    expect(page.locator("#deaths")).to_contain_text("6 in 7 d")
+    expect(page.locator("#occurrence_count")).to_contain_text("6 in 7 d")
     expect(page.get_by_role("link", name="7 days")).to_have_attribute("aria-current", "true")
     expect(page).to_have_url(re.compile(r"/$"))
 
@@ -70,10 +70,10 @@ def test_without_script_each_region_is_a_link_away(open_page):
     page = open_page(java_script_enabled=False)
     sign_in(page, "olga", "/")
 
-    page.locator("#deaths a").click()
-    expect(page.locator("#deaths svg.chart")).to_be_visible()
+    page.locator("#occurrence_count a").click()
+    expect(page.locator("#occurrence_count svg.chart")).to_be_visible()
     page.get_by_role("link", name="7 days").click()
-    expect(page.locator("#deaths")).to_contain_text("6 in 7 d")
+    expect(page.locator("#occurrence_count")).to_contain_text("6 in 7 d")
 
 
 def asleep(_asked):

@@ -1,4 +1,4 @@
-"""How an operator brings a group's letters back, in a real browser: a canary, its verdict, then the others."""
+"""How an operator brings a group's letters back, in a real browser: a canary, its outcome, then the others."""
 
 import pytest
 from playwright.sync_api import expect

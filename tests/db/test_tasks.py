@@ -34,7 +34,7 @@ def test_periodic_tasks_upgrade_fingerprints_and_delete_old_trends():
     letter = create_letter(error="ValueError: order 17")
     create_letter(dead_lettered_at=timezone.now() - timedelta(days=91))
     tasks.roll_up_counts()
-    assert GroupHour.objects.exclude(deaths=0).count() == 2
+    assert GroupHour.objects.exclude(occurrence_count=0).count() == 2
 
     tasks.cleanup()
 

@@ -60,7 +60,7 @@ def create_letter(
         "attempts_when_dlq": 3,
         "delays_when_dlq": 0,
         "generation": "build-1",
-        "deaths": 1,
+        "occurrence_count": 1,
         **fields,
     }
     if status == RecoveryStatus.RECOVERED:
@@ -98,12 +98,12 @@ def _store_bodies(letter_id: UUID, payload: str, metadata: str) -> None:
 
 def _add_occurrences(letter: DeadLetter, last_reported: str | None, actor: str) -> None:
     was_sent = letter.last_recovery_at is not None
-    for number in range(1, letter.deaths + 1):
-        is_latest = number == letter.deaths
+    for number in range(1, letter.occurrence_count + 1):
+        is_latest = number == letter.occurrence_count
         Occurrence.objects.create(
             dead_letter=letter,
             number=number,
-            dead_lettered_at=letter.dead_lettered_at - timedelta(hours=letter.deaths - number),
+            dead_lettered_at=letter.dead_lettered_at - timedelta(hours=letter.occurrence_count - number),
             generation=letter.generation,
             cause=letter.cause or "operator",
             failure_reason=letter.failure_reason,
@@ -112,7 +112,7 @@ def _add_occurrences(letter: DeadLetter, last_reported: str | None, actor: str) 
             attempts=letter.attempts_when_dlq,
             recovery_sent_at=letter.last_recovery_at if is_latest and was_sent else None,
             recovery_actor=actor if is_latest and was_sent else None,
-            verdict="recovered" if is_latest and letter.recovered_at else None,
+            outcome="recovered" if is_latest and letter.recovered_at else None,
             recovery_ended_at=letter.recovered_at if is_latest else None,
         )
 

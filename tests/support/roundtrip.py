@@ -202,7 +202,7 @@ def fix_and_recover(letter: DeadLetter, handler: FailingHandler) -> bool:
     drain(letter.source_table)
     letter.refresh_from_db(fields=["recovery_status"])
     occurrence = Occurrence.objects.filter(dead_letter=letter).latest("number")
-    return letter.recovery_status == RecoveryStatus.RECOVERED and occurrence.verdict == "recovered"
+    return letter.recovery_status == RecoveryStatus.RECOVERED and occurrence.outcome == "recovered"
 
 
 def post_recover(letter: DeadLetter) -> None:

@@ -92,13 +92,13 @@ def get_hourly_counts(group_ids: Sequence[UUID], since: datetime) -> Mapping[UUI
     rows = fetch_all(
         """
         WITH fingerprints AS (SELECT * FROM deadletters_group_fingerprints WHERE group_id = ANY (%s))
-        SELECT f.group_id, h.hour, h.generation, sum(h.deaths)::bigint
-          FROM (SELECT fingerprint, version, hour, generation, deaths FROM deadletters_group_hours
+        SELECT f.group_id, h.hour, h.generation, sum(h.occurrence_count)::bigint
+          FROM (SELECT fingerprint, version, hour, generation, occurrence_count FROM deadletters_group_hours
                 UNION ALL
-                SELECT fingerprint, version, hour, generation, deaths FROM deadletters_group_deltas) h
+                SELECT fingerprint, version, hour, generation, occurrence_count FROM deadletters_group_deltas) h
           JOIN fingerprints f USING (fingerprint, version)
          WHERE h.fingerprint = ANY (ARRAY(SELECT fingerprint FROM fingerprints)) AND h.hour >= %s
-         GROUP BY 1, 2, 3 HAVING sum(h.deaths) > 0 ORDER BY 2, 3
+         GROUP BY 1, 2, 3 HAVING sum(h.occurrence_count) > 0 ORDER BY 2, 3
         """,
         [list(group_ids), since],
     )
@@ -112,12 +112,12 @@ def get_hourly_totals(since: datetime) -> Sequence[HourlyCount]:
     """Return the hourly counts of all groups combined, oldest first."""
     rows = fetch_all(
         """
-        SELECT hour, generation, sum(deaths)::bigint
-          FROM (SELECT hour, generation, deaths FROM deadletters_hourly_totals
+        SELECT hour, generation, sum(occurrence_count)::bigint
+          FROM (SELECT hour, generation, occurrence_count FROM deadletters_hourly_totals
                 UNION ALL
-                SELECT hour, generation, deaths FROM deadletters_group_deltas) h
+                SELECT hour, generation, occurrence_count FROM deadletters_group_deltas) h
          WHERE hour >= %s
-         GROUP BY 1, 2 HAVING sum(deaths) > 0 ORDER BY 1, 2
+         GROUP BY 1, 2 HAVING sum(occurrence_count) > 0 ORDER BY 1, 2
         """,
         [since],
     )

@@ -114,7 +114,7 @@ SELECT f.group_id, CASE WHEN l.dead_lettered_at >= %(since)s THEN date_trunc('ho
        count(*)
   FROM deadletters_group_fingerprints f
  CROSS JOIN LATERAL (
-       SELECT dead_lettered_at FROM {_FINGERPRINT_LETTERS} AND deaths > 1 AND recovery_status = 0
+       SELECT dead_lettered_at FROM {_FINGERPRINT_LETTERS} AND occurrence_count > 1 AND recovery_status = 0
         ORDER BY dead_lettered_at DESC, dead_letter_id DESC LIMIT %(limit)s) l
  WHERE f.group_id = ANY (%(group_ids)s)
  GROUP BY 1, 2

@@ -32,9 +32,9 @@ _COUNT_SORTS = {
     "total": ("g.letters", "SELECT fingerprint, version, n FROM deadletters_group_deltas"),
     "rate": (
         "0::bigint",
-        """SELECT fingerprint, version, deaths AS n FROM deadletters_group_hours WHERE hour >= %(since)s
+        """SELECT fingerprint, version, occurrence_count AS n FROM deadletters_group_hours WHERE hour >= %(since)s
            UNION ALL
-           SELECT fingerprint, version, deaths FROM deadletters_group_deltas WHERE hour >= %(since)s""",
+           SELECT fingerprint, version, occurrence_count FROM deadletters_group_deltas WHERE hour >= %(since)s""",
     ),
 }
 

@@ -13,7 +13,7 @@ SINGLE = "single"
 """The kind of a recovery that was not part of a run."""
 MAX_SINGLE_RECOVERIES = 1_000
 
-_COMPLETED = (ItemState.RECOVERED, ItemState.FAILED_AGAIN, ItemState.FAILED_DIFFERENTLY, ItemState.NO_ANSWER)
+_COMPLETED = (ItemState.RECOVERED, ItemState.FAILED_AGAIN, ItemState.FAILED_DIFFERENTLY, ItemState.TIMED_OUT)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -62,7 +62,7 @@ def get_single_recoveries(letters: Sequence[DeadLetter]) -> list[PastRecovery]:
     occurrences = Occurrence.objects.filter(dead_letter__in=letters, recovery_item_id=None).exclude(
         recovery_sent_at=None
     )
-    rows = occurrences.order_by("-recovery_sent_at").values_list("recovery_actor", "recovery_sent_at", "verdict")
+    rows = occurrences.order_by("-recovery_sent_at").values_list("recovery_actor", "recovery_sent_at", "outcome")
     return [
         PastRecovery(kind=SINGLE, actor=actor or "", started_at=sent_at, totals={outcome: 1})
         for actor, sent_at, outcome in rows[:MAX_SINGLE_RECOVERIES]

@@ -245,7 +245,7 @@ def _apply_indexed_filters(filters: LetterFilter, now: datetime) -> Sequence[Que
     if filters.is_other_source:
         letters = letters.exclude(source_table__in=list(SOURCES.values()))
     if filters.again:
-        letters = letters.filter(deaths__gt=1)
+        letters = letters.filter(occurrence_count__gt=1)
     if filters.type:
         letters = letters.alias(type_prefix=Left("message_type", TYPE_PREFIX)).filter(
             type_prefix=filters.type[:TYPE_PREFIX]

@@ -17,7 +17,7 @@ LIST_FIELDS = (
     "cause",
     "error_line",
     "attempts_when_dlq",
-    "deaths",
+    "occurrence_count",
     "recovery_status",
     "operator_disposition",
     "decided_at",

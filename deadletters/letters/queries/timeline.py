@@ -172,7 +172,7 @@ def _build_occurrence_events(occurrence: Occurrence, run_id: UUID | None) -> Ite
     error_line = (occurrence.error_text or "").partition("\n")[0]
     yield Event(at=occurrence.dead_lettered_at, kind="death", title=title, text=error_line)
 
-    outcome = occurrence.verdict
+    outcome = occurrence.outcome
     if outcome == RecoveryOutcome.RECOVERED and occurrence.recovery_ended_at:
         yield Event(at=occurrence.recovery_ended_at, kind="recovered", title=_("Recovered: the handler succeeded"))
     if occurrence.recovery_sent_at:

@@ -32,7 +32,15 @@ SKIP_REASONS = {
 }
 """Messages for the outcomes of `deadletters_purge` in `sql/purge.sql`."""
 
-_FIELDS = ("source_table", "source_id", "message_type", "deaths", "dead_lettered_at", "recovery_status", "row_version")
+_FIELDS = (
+    "source_table",
+    "source_id",
+    "message_type",
+    "occurrence_count",
+    "dead_lettered_at",
+    "recovery_status",
+    "row_version",
+)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -94,7 +102,7 @@ def purge_letters(
                 "source": letter.source_table,
                 "message_id": str(letter.source_id),
                 "type": letter.message_type[:500],
-                "times_dead_lettered": letter.deaths,
+                "times_dead_lettered": letter.occurrence_count,
                 "dead_lettered_at": letter.dead_lettered_at.isoformat(),
                 "recovery_status": letter.recovery_status,
             },

@@ -86,7 +86,7 @@ def recover(
     actor = authorize(user, permissions.RECOVER)
     letter = DeadLetter.objects.locked().only(*LIST_FIELDS).get(pk=dead_letter_id)
     result: RecoverResult | None
-    if occurrence not in (None, letter.deaths):
+    if occurrence not in (None, letter.occurrence_count):
         result = RecoverResult.FAILED_AGAIN
     elif version not in (None, letter.edited_version or 1):
         result = RecoverResult.EDITED

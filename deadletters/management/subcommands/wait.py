@@ -58,7 +58,7 @@ def wait_for_letter(context: Context, letter_id: UUID) -> int:
             break
     result = {"dead_letter_id": str(letter_id), "outcome": outcome}
     line = f"{letter_id}  {outcome.replace('_', ' ')}"
-    skipped = letter.occurrences.filter(number=letter.deaths, verdict=RecoveryOutcome.SKIPPED)
+    skipped = letter.occurrences.filter(number=letter.occurrence_count, outcome=RecoveryOutcome.SKIPPED)
     if reason := skipped.values_list("skip_reason", flat=True).first():
         result |= {"outcome": "skipped", "reason": reason}
         line = f"{letter_id}  skipped: {reason}"

@@ -31,7 +31,7 @@ MAX_SCANNED_ITEMS = 2_000
 FAILURES_FIRST = (
     ItemState.FAILED_AGAIN,
     ItemState.FAILED_DIFFERENTLY,
-    ItemState.NO_ANSWER,
+    ItemState.TIMED_OUT,
     ItemState.SENT,
     ItemState.RECOVERED,
     ItemState.SKIPPED,

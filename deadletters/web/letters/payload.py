@@ -183,7 +183,7 @@ def _save(request: HttpRequest, shown: EditContext, draft: Draft) -> HttpRespons
         return _form(request, replace(shown, errors={error_field(exc): error_message(exc)}), status=422)
     if request.POST.get("step") == "recover":
         recovery = services.recover(
-            dead_letter_id=letter.dead_letter_id, user=request.user, occurrence=letter.deaths, version=number
+            dead_letter_id=letter.dead_letter_id, user=request.user, occurrence=letter.occurrence_count, version=number
         )
         sent = _("It was sent.") if recovery.is_sent else _("It was not sent: somebody was first.")
         messages.success(request, _("Saved as version %(n)s.") % {"n": number} + " " + sent)

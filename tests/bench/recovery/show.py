@@ -103,7 +103,7 @@ class Show:
         self.told["totals"] = found
         self._expect("the sum of its letters", sum(found.values()), self.count)
         self._expect("letters changed since the freeze", found.get("skipped"), SKIPPED)
-        self._expect("letters that gave no answer", found.get("no_answer"), self.count // letters.SILENT_SHARE)
+        self._expect("letters that gave no answer", found.get("timed_out"), self.count // letters.SILENT_SHARE)
         if not again - 50 <= found.get("failed_again", 0) <= again:
             self.faults.append(f"failed again: {found.get('failed_again')} of {again}")
         ((effects, distinct),) = _execute("SELECT count(*), count(DISTINCT (type, number)) FROM show_effects")

@@ -79,7 +79,7 @@ def _of_deaths(sent: Sequence[Sent], found: Findings) -> Iterator[str]:
     for (_, cause), n in found.dead.items():
         causes[cause] += n
     if causes.keys() - {"unreadable", "attempts_exhausted", "worker_lost"}:
-        yield f"deaths of other causes: {dict(causes)}"
+        yield f"occurrence_count of other causes: {dict(causes)}"
     if causes["unreadable"] != must[UNREADABLE]:
         yield f"{causes['unreadable']} unreadable ones are dead, not {must[UNREADABLE]}"
     if causes["attempts_exhausted"] + causes["worker_lost"] != must[FAILING] + must[KILLER]:

@@ -53,7 +53,7 @@ class Soak:
             "messages": self.count,
             "drained_in_seconds": round(seconds, 1),
             "kills": self.workers.kills,
-            "deaths": self.workers.deaths,
+            "occurrence_count": self.workers.occurrence_count,
             **found.as_json(),
             "faults": [*wrong, *faults(sent, found)],
         }

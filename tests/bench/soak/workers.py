@@ -28,7 +28,7 @@ class Workers:
     folder: Path
     environment: Mapping[str, str] = field(default_factory=dict)
     kills: int = 0
-    deaths: int = 0
+    occurrence_count: int = 0
     """Workers that ended without being killed from outside: a message took them along."""
     _running: list[tuple[Sequence[str], subprocess.Popen[bytes]]] = field(default_factory=list)
 
@@ -39,7 +39,7 @@ class Workers:
         """Start again what has ended, as a supervisor does."""
         for place, (command, process) in enumerate(self._running):
             if process.poll() is not None:
-                self.deaths += 1
+                self.occurrence_count += 1
                 self._running[place] = command, self._start(command)
 
     def kill_one(self) -> None:

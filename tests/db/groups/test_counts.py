@@ -59,7 +59,7 @@ SOURCES_RECOUNTED = """
     SELECT source_table, recovery_status, operator_disposition, count(*)
       FROM wh_dead_letters WHERE superseded_by IS NULL GROUP BY 1, 2, 3
 """
-HOURLY_TOTALS = "SELECT hour, generation, sum(deaths) FROM {} GROUP BY 1, 2"
+HOURLY_TOTALS = "SELECT hour, generation, sum(occurrence_count) FROM {} GROUP BY 1, 2"
 
 
 def assert_exact():
@@ -153,7 +153,7 @@ def test_batch_with_one_fingerprint_appends_one_delta():
     with connection.cursor() as cursor:
         cursor.execute(f"SELECT deadletters_move_batch('wh_inbox', jsonb_build_array({moves}), NULL, 'g')")
 
-    assert [(delta.n, delta.deaths) for delta in GroupDelta.objects.all()] == [(20, 20)]
+    assert [(delta.n, delta.occurrence_count) for delta in GroupDelta.objects.all()] == [(20, 20)]
 
 
 @pytest.mark.django_db
@@ -197,7 +197,7 @@ def test_trend_counts_every_occurrence(handlers):
     drain()
     rollup.roll_up()
 
-    assert sum(GroupHour.objects.values_list("deaths", flat=True)) == 3
+    assert sum(GroupHour.objects.values_list("occurrence_count", flat=True)) == 3
 
 
 @pytest.mark.django_db
@@ -241,7 +241,7 @@ def test_refingerprinted_letter_moves_to_new_trend(sql):
     sql("UPDATE wh_dead_letters SET error_fingerprint = 'new' WHERE dead_letter_id = %s", letter.pk)
     rollup.roll_up()
 
-    trends = dict(GroupHour.objects.values_list("fingerprint", "deaths"))
+    trends = dict(GroupHour.objects.values_list("fingerprint", "occurrence_count"))
     assert trends == {letter.error_fingerprint: 1, "new": 1}
     assert FailureGroup.objects.get(fingerprints__fingerprint="new").first_seen_at == letter.dead_lettered_at
 

@@ -120,7 +120,7 @@ def test_a_foreign_text_of_2_mb_keeps_every_page_small(column):
         {"metadata": json.dumps({"headers": {"h": "x" * 250_000}})},
         {"subjects": [("order", "x" * 2_000_000)]},
         {"subjects": [(f"t{n}", "x" * 500) for n in range(3_000)]},
-        {"deaths": 300},
+        {"occurrence_count": 300},
     ],
     ids=lambda given: f"{next(iter(given))} {len(str(given)):,}",
 )  # fmt: skip

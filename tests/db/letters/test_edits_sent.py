@@ -64,12 +64,12 @@ def test_an_edited_message_that_dies_again_keeps_its_id_and_its_letter(picky, le
     drain()
 
     letter = DeadLetter.objects.get()
-    assert (letter.deaths, letter.original_id, letter.edited_version) == (2, original, 2)
+    assert (letter.occurrence_count, letter.original_id, letter.edited_version) == (2, original, 2)
     once_more = letter.source_id
     recover(letter.pk, "ann")
     drain()
     letter.refresh_from_db()
-    assert (letter.deaths, letter.source_id, letter.original_id) == (3, once_more, original)
+    assert (letter.occurrence_count, letter.source_id, letter.original_id) == (3, once_more, original)
 
 
 def test_an_edit_that_is_undone_is_sent_under_the_id_of_the_original(picky, lea, sql):

@@ -1,4 +1,4 @@
-"""Letters whose message dies again: their budget, their verdict, their subjects, and never another message's."""
+"""Letters whose message dies again: their budget, their outcome, their subjects, and never another message's."""
 
 import json
 import threading
@@ -58,20 +58,20 @@ def test_the_first_death_on_a_new_build_starts_the_budget_anew_and_only_once():
 
 
 @pytest.mark.parametrize(
-    ("second", "verdict"),
+    ("second", "outcome"),
     [
         ({"error": "Boom: order 18"}, "failed_again"),
         ({"error": "Other: order 18"}, "failed_differently"),
         ({"error": "Boom: order 17", "cause": "terminal"}, "failed_differently"),
     ],
 )
-def test_a_second_death_is_the_same_fault_only_if_fingerprint_and_cause_agree(second, verdict):
+def test_a_second_death_is_the_same_fault_only_if_fingerprint_and_cause_agree(second, outcome):
     letter_id = move_with_sql(insert_row("wh_inbox"), error="Boom: order 17")
     recover(letter_id, "ann")
 
     move_with_sql(DeadLetter.objects.get().source_id, **second)
 
-    assert Occurrence.objects.get(number=1).verdict == verdict
+    assert Occurrence.objects.get(number=1).outcome == outcome
 
 
 def test_a_message_that_could_not_be_run_again_failed_differently():
@@ -80,7 +80,7 @@ def test_a_message_that_could_not_be_run_again_failed_differently():
 
     move_with_sql(DeadLetter.objects.get().source_id, error="no handler", cause="no_handler")
 
-    assert Occurrence.objects.get(number=1).verdict == "failed_differently"
+    assert Occurrence.objects.get(number=1).outcome == "failed_differently"
 
 
 def test_versions_of_fingerprints_are_compared_at_one_version():
@@ -91,7 +91,7 @@ def test_versions_of_fingerprints_are_compared_at_one_version():
     store_death(source_id, Failure(message="Boom: order 18"))
 
     assert DeadLetter.objects.get().error_fingerprint_version == 3
-    assert Occurrence.objects.get(number=1).verdict == "failed_again"
+    assert Occurrence.objects.get(number=1).outcome == "failed_again"
 
 
 def store_death(source_id, failure, **changes):
@@ -139,7 +139,7 @@ def test_a_letter_id_that_another_message_has_is_not_used_again():
     other_id = move_by_hand_to(letter_id, second)
 
     assert other_id not in (None, letter_id)
-    assert set(DeadLetter.objects.values_list("dead_letter_id", "source_id", "deaths")) == {
+    assert set(DeadLetter.objects.values_list("dead_letter_id", "source_id", "occurrence_count")) == {
         (letter_id, first, 1),
         (other_id, second, 1),
     }
@@ -192,7 +192,7 @@ def test_a_row_of_a_superseded_letter_overwrites_no_letter(sql):
 
     assert letter_id not in (old, survivor)
     assert DeadLetter.objects.get(pk=letter_id).source_id == source_id
-    assert DeadLetter.objects.filter(deaths=1).count() == 3
+    assert DeadLetter.objects.filter(occurrence_count=1).count() == 3
 
 
 def test_a_row_whose_letter_is_gone_makes_a_letter_under_that_id():

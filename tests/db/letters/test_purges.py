@@ -45,7 +45,10 @@ def purge(user, *letters, **named):
 
 
 def test_a_letter_goes_with_all_that_belongs_to_it_and_leaves_its_audit(lea):
-    letter, other = create_letter(subjects=[("order", "42")], deaths=2), create_letter(subjects=[("order", "43")])
+    letter, other = (
+        create_letter(subjects=[("order", "42")], occurrence_count=2),
+        create_letter(subjects=[("order", "43")]),
+    )
     services.add_note(text="look", user=lea, dead_letter_id=letter.pk)
     services.edit_payload(user=lea, dead_letter_id=letter.pk, text="{}", reason="why not", row_version=1)
 

@@ -328,5 +328,5 @@ def test_concurrent_dead_letter_calls_create_one_letter(olga):
 
     results = run_concurrently(move, move)
     assert sorted(outcome is None for outcome in results) == [False, True]
-    assert DeadLetter.objects.get().deaths == 1
+    assert DeadLetter.objects.get().occurrence_count == 1
     assert OperatorAction.objects.count() == 1

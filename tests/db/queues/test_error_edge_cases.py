@@ -68,7 +68,7 @@ def test_control_characters_in_error_are_escaped():
     logged_in_client().post(reverse("deadletters:letter_recover", args=[letter.pk]))
     drain_until_dead_lettered(2)
     first, second = Occurrence.objects.order_by("number")
-    assert (first.error_fingerprint, first.verdict) == (second.error_fingerprint, "failed_again")
+    assert (first.error_fingerprint, first.outcome) == (second.error_fingerprint, "failed_again")
     assert len({compute_fingerprint(message, cause="", reason=99).value for *_, message in log}) == 1
     assert fix_and_recover(letter, handler)
 

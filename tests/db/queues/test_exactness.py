@@ -138,7 +138,7 @@ def test_arbitrary_bytes_are_preserved(raw):
         else:
             logged_in_client().post(reverse("deadletters:letter_recover", args=[letter.pk]))
             again = drain_until_dead_lettered()
-            assert (again.pk, again.deaths, bytes(again.envelope_raw)) == (letter.pk, 2, raw)
+            assert (again.pk, again.occurrence_count, bytes(again.envelope_raw)) == (letter.pk, 2, raw)
 
     run_isolated(check)
 

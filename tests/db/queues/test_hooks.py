@@ -50,7 +50,7 @@ def test_hook_receives_failure_and_message(received):
     (letter,) = received
     assert isinstance(letter, HookArgument)
     assert (letter.id, letter.message_id) == (DeadLetter.objects.get().pk, sent.message_id)
-    assert (letter.source, letter.type, letter.attempts, letter.deaths) == ("wh_inbox", TYPE, 1, 1)
+    assert (letter.source, letter.type, letter.attempts, letter.occurrence_count) == ("wh_inbox", TYPE, 1, 1)
     assert (letter.cause, letter.reason, letter.generation) == (
         "attempts_exhausted",
         5,
@@ -96,7 +96,7 @@ def test_hook_runs_once_per_occurrence(received, sql):
     move_with_sql(DeadLetter.objects.get().source_id)
     drain("wh_inbox")
 
-    assert [(letter.id, letter.deaths) for letter in received] == [(letter_id, 1), (letter_id, 2)]
+    assert [(letter.id, letter.occurrence_count) for letter in received] == [(letter_id, 1), (letter_id, 2)]
 
 
 @pytest.mark.django_db

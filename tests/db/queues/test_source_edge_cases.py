@@ -142,7 +142,7 @@ def test_invalid_json_is_never_delivered(case, register_failing, raw):
     post_recover(letter)
     drain(case.source)
     letter.refresh_from_db()
-    assert (letter.cause, letter.deaths, letter.recovery_status) == ("unreadable", 2, 0)
+    assert (letter.cause, letter.occurrence_count, letter.recovery_status) == ("unreadable", 2, 0)
     assert download_payload(letter) == raw
     assert sorted(map(str, handler.payloads)) == ["{'behind': 1}", "{'beside': 1}"]
     assert case.source != OUTBOX or raw not in handler.sent
@@ -245,7 +245,7 @@ def test_control_characters_in_error_are_escaped(case, register_failing):
     post_recover(letter)
     drain_until_dead_lettered(MAX_ATTEMPTS, case.source)
     first, second = Occurrence.objects.order_by("number")
-    assert (first.error_fingerprint, first.verdict) == (second.error_fingerprint, "failed_again")
+    assert (first.error_fingerprint, first.outcome) == (second.error_fingerprint, "failed_again")
     assert fix_and_recover(letter, handler)
 
 

@@ -100,7 +100,7 @@ def test_eligibility_by_letter_state(group, fields, expected):
 
 
 def test_earlier_failure_on_the_same_build_is_ineligible(group):
-    letter = create_group_letter(deaths=2)
+    letter = create_group_letter(occurrence_count=2)
     letter.occurrences.filter(number=1).update(generation=NEW)
 
     assert not is_replayed(group)

@@ -95,10 +95,10 @@ def test_restart_does_not_repeat_a_failed_replay(errors, deploy):
     complete_runs()
     errors["all"] = RuntimeError("another error")
     letter = DeadLetter.objects.get()
-    assert (letter.generation, letter.deaths) == (NEW, 2)
+    assert (letter.generation, letter.occurrence_count) == (NEW, 2)
 
     assert [deploy(NEW) for _ in range(3)] == [0, 0, 0]
-    assert DeadLetter.objects.get().deaths == 2
+    assert DeadLetter.objects.get().occurrence_count == 2
 
 
 def test_build_without_live_workers_is_not_replayed(errors, deploy):
@@ -159,7 +159,7 @@ def test_failed_replay_does_not_reset_recovery_attempts(errors, deploy):
     complete_runs()
 
     letter = DeadLetter.objects.get()
-    assert (letter.generation, letter.deaths, letter.recovery_attempts) == (NEW, 2, 1)
+    assert (letter.generation, letter.occurrence_count, letter.recovery_attempts) == (NEW, 2, 1)
 
 
 def test_operator_hold_survives_deployments(errors, deploy):
@@ -211,7 +211,7 @@ def test_failed_canary_marks_the_group_regressed(errors, deploy):
     rollup.roll_up()
 
     assert RecoveryRun.objects.get().state == RunState.STOPPED
-    failure_counts = sorted(DeadLetter.objects.values_list("deaths", flat=True))
+    failure_counts = sorted(DeadLetter.objects.values_list("occurrence_count", flat=True))
     assert failure_counts == [1] * 15 + [2] * 5
     assert letter_statuses() == [RecoveryStatus.PENDING] * 20
     assert FailureGroup.objects.get().state == "regressed"

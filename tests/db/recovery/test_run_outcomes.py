@@ -61,7 +61,7 @@ def test_retry_is_not_an_outcome(handlers, olga):
     run_id = start_and_dispatch(olga)
     drain_inbox()
     assert item_counts(run_id) == {"sent": 1}
-    assert Occurrence.objects.get().verdict is None
+    assert Occurrence.objects.get().outcome is None
 
     InboxMessage.objects.update(scheduled_for="2000-01-01T00:00Z")
     drain_inbox()
@@ -104,7 +104,7 @@ def test_manual_move_is_failed_differently(shop, olga):
     run_id = start_and_dispatch(olga)
     move_with_sql(get_item().dead_letter_id and InboxMessage.objects.get().pk)
     assert item_counts(run_id) == {"failed_differently": 1}
-    assert DeadLetter.objects.get().deaths == 2
+    assert DeadLetter.objects.get().occurrence_count == 2
 
 
 def test_different_cause_is_failed_differently(handlers, olga):

@@ -32,7 +32,7 @@ def test_runs_are_listed_newest_first_with_totals():
         "skipped": 1,
         "waiting": 1,
         "failed_differently": 0,
-        "no_answer": 0,
+        "timed_out": 0,
     }
     assert page.next is None
 

@@ -144,7 +144,7 @@ def test_sql_moves_during_a_run_leave_one_outcome_per_letter(shop, olga):
     assert sum(counts.values()) == 40
     assert set(counts) <= {"recovered", "failed_again", "failed_differently"}
     assert not InboxMessage.objects.exists()
-    outcomes = Occurrence.objects.exclude(verdict=None).values_list("verdict", flat=True)
+    outcomes = Occurrence.objects.exclude(outcome=None).values_list("outcome", flat=True)
     assert Counter(outcomes) == Counter(counts)
     assert DeadLetter.objects.filter(recovery_status=RecoveryStatus.RECOVERED).count() == counts["recovered"]
 

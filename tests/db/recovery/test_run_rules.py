@@ -90,7 +90,7 @@ def test_timeout_lifts_the_build_restriction(work, sql):
     assert timeouts.sweep() == 1
 
     assert work.row(work_id)["only_generation"] is None
-    assert item_counts(run_id) == {"no_answer": 1}
+    assert item_counts(run_id) == {"timed_out": 1}
     work.make_all_due()  # The stream was postponed while it waited for the build.
     work.drain()
     assert (work.payloads, item_counts(run_id)) == ([1], {"recovered": 1})

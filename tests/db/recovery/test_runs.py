@@ -66,7 +66,12 @@ def test_broken_handler_gets_each_letter_once(shop, olga):
     run_to_completion(run_id)
 
     assert item_counts(run_id) == {"failed_again": 20}
-    assert DeadLetter.objects.filter(recovery_status=RecoveryStatus.PENDING, deaths=2, recoveries_total=1).count() == 20
+    assert (
+        DeadLetter.objects.filter(
+            recovery_status=RecoveryStatus.PENDING, occurrence_count=2, recoveries_total=1
+        ).count()
+        == 20
+    )
 
 
 def test_new_matches_are_counted_but_not_sent(shop, olga):
@@ -92,7 +97,7 @@ def test_failed_canary_stops_the_run(shop, olga):
     assert run.state == RunState.STOPPED
     assert (run.stop_reason, run.stop_params) == ("canary_failed", {"failed": 5, "completed": 5})
     assert item_counts(run_id) == {"failed_again": 5, "skipped": 10}
-    assert DeadLetter.objects.filter(recovery_status=RecoveryStatus.PENDING, deaths=1).count() == 10
+    assert DeadLetter.objects.filter(recovery_status=RecoveryStatus.PENDING, occurrence_count=1).count() == 10
 
 
 def test_batches_grow_after_the_canary(shop, olga):
@@ -250,13 +255,13 @@ def test_late_outcome_replaces_a_timeout(shop, olga, sql):
     sql("UPDATE deadletters_recovery_items SET deadline_at = now() - interval '1 second'")
 
     assert timeouts.sweep() == 2
-    assert item_counts(run_id) == {"no_answer": 2}
+    assert item_counts(run_id) == {"timed_out": 2}
     assert DeadLetter.objects.filter(recovery_status=RecoveryStatus.RECOVERING).count() == 2
-    assert set(Occurrence.objects.values_list("verdict", flat=True)) == {"no_answer"}
+    assert set(Occurrence.objects.values_list("outcome", flat=True)) == {"timed_out"}
 
     drain_inbox()
     assert item_counts(run_id) == {"recovered": 1, "failed_again": 1}
-    assert set(Occurrence.objects.values_list("verdict", flat=True)) == {"recovered", "failed_again", None}
+    assert set(Occurrence.objects.values_list("outcome", flat=True)) == {"recovered", "failed_again", None}
 
 
 def test_timeout_skips_the_rest_of_the_stream(shop, olga, sql):
@@ -267,7 +272,7 @@ def test_timeout_skips_the_rest_of_the_stream(shop, olga, sql):
 
     assert timeouts.sweep() == 1
 
-    assert item_counts(run_id) == {"no_answer": 1, "skipped": 2}
+    assert item_counts(run_id) == {"timed_out": 1, "skipped": 2}
     assert reason_counts(run_id) == {"predecessor_timed_out": 2}
     run_to_completion(run_id)
     assert item_counts(run_id) == {"recovered": 1, "skipped": 2}
@@ -281,7 +286,7 @@ def test_letter_with_a_lost_message_is_held(shop, olga, sql):
     sql("UPDATE wh_dead_letters SET last_recovery_at = last_recovery_at - interval '6 minutes'")
 
     assert timeouts.sweep() == 1
-    assert item_counts(run_id) == {"no_answer": 1}
+    assert item_counts(run_id) == {"timed_out": 1}
     letter = DeadLetter.objects.get()
     assert letter.recovery_status == RecoveryStatus.HELD
-    assert letter.occurrences.get().verdict == "no_answer"
+    assert letter.occurrences.get().outcome == "timed_out"

@@ -57,7 +57,7 @@ def test_cooldown_doubles_until_the_policy_is_exhausted(broken, then, status):
     drain("wh_inbox")
     letter = DeadLetter.objects.get()
 
-    assert run_scheduler().deaths == 1, "it is not due before its cooldown is over"
+    assert run_scheduler().occurrence_count == 1, "it is not due before its cooldown is over"
     for recoveries in (0, 1):
         letter.refresh_from_db()
         assert (letter.recovery_status, letter.recovery_attempts) == (0, recoveries)
@@ -65,10 +65,10 @@ def test_cooldown_doubles_until_the_policy_is_exhausted(broken, then, status):
         end_cooldown()
         letter = run_scheduler()
 
-    assert (letter.deaths, letter.recovery_attempts, letter.recovery_status) == (3, 2, status)
+    assert (letter.occurrence_count, letter.recovery_attempts, letter.recovery_status) == (3, 2, status)
     assert letter.next_recovery_at is None
     assert RecoveryRun.objects.count() == 2
-    outcomes = letter.occurrences.order_by("number").values_list("verdict", flat=True)
+    outcomes = letter.occurrences.order_by("number").values_list("outcome", flat=True)
     assert list(outcomes) == ["failed_again", "failed_again", None]
 
 
@@ -100,5 +100,5 @@ def test_manual_recovery_does_not_count_against_the_policy(broken, ann):
 
     letter = DeadLetter.objects.get()
 
-    assert (letter.deaths, letter.recovery_attempts, letter.recovery_status) == (2, 0, 0)
+    assert (letter.occurrence_count, letter.recovery_attempts, letter.recovery_status) == (2, 0, 0)
     assert letter.next_recovery_at is not None

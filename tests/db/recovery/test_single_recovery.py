@@ -50,7 +50,7 @@ def test_letter_is_recovered_only_after_the_handler_succeeds(flaky):
     assert letter.recovery_status == RecoveryStatus.RECOVERED
     assert letter.recovered_at is not None
     occurrence = Occurrence.objects.get()
-    assert (occurrence.recovery_actor, occurrence.verdict) == ("ann", "recovered")
+    assert (occurrence.recovery_actor, occurrence.outcome) == ("ann", "recovered")
 
 
 @pytest.mark.django_db
@@ -71,13 +71,13 @@ def test_second_failure_reopens_the_letter(flaky):
 
     reopened = DeadLetter.objects.get()
     assert reopened.dead_letter_id == letter.dead_letter_id
-    assert (reopened.deaths, reopened.recovery_status, reopened.cycle) == (2, RecoveryStatus.PENDING, 2)
+    assert (reopened.occurrence_count, reopened.recovery_status, reopened.cycle) == (2, RecoveryStatus.PENDING, 2)
     assert reopened.first_dead_lettered_at == letter.first_dead_lettered_at
     first, second = Occurrence.objects.order_by("number")
     assert "failure 1" in first.error_text
-    assert first.verdict == "failed_again"
+    assert first.outcome == "failed_again"
     assert "failure 2" in second.error_text
-    assert second.verdict is None
+    assert second.outcome is None
 
 
 @pytest.mark.django_db
@@ -122,7 +122,7 @@ def test_resent_message_reopens_its_letter(flaky, sql):
     sql("INSERT INTO wh_inbox (message_id, message_type, event_data) VALUES (%s, 'test.Flaky', '{}')", letter.source_id)
     drain()
 
-    assert DeadLetter.objects.get().deaths == 2
+    assert DeadLetter.objects.get().occurrence_count == 2
 
 
 @pytest.mark.django_db
@@ -191,7 +191,7 @@ def test_disposition_set_in_flight_applies_after_a_failure(flaky, disposition, s
     drain()
 
     letter.refresh_from_db()
-    assert (letter.recovery_status, letter.deaths, letter.operator_disposition) == (status, 2, disposition)
+    assert (letter.recovery_status, letter.occurrence_count, letter.operator_disposition) == (status, 2, disposition)
 
 
 @pytest.mark.django_db

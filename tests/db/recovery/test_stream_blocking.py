@@ -101,7 +101,7 @@ def test_stream_is_unblocked_only_by_a_successful_recovery(steps):
     drain()
     assert handled == []
     letter = DeadLetter.objects.get()
-    assert (letter.deaths, Stream.objects.get().held_by) == (2, letter.dead_letter_id)
+    assert (letter.occurrence_count, Stream.objects.get().held_by) == (2, letter.dead_letter_id)
 
     failing.clear()
     recover(letter.dead_letter_id, "ann")
@@ -138,7 +138,7 @@ def test_repeated_failure_does_not_undo_a_manual_unblock(steps, sql):
     drain()
 
     assert handled == [2, 3]
-    assert DeadLetter.objects.get().deaths == 2
+    assert DeadLetter.objects.get().occurrence_count == 2
 
 
 def test_unblock_reports_whether_the_stream_was_blocked(steps, sql):

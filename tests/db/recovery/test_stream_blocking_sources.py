@@ -76,7 +76,7 @@ def test_unsuccessful_recovery_keeps_the_block(work, letter):
     recover(letter.pk, "ann")
     work.drain()
     letter.refresh_from_db()
-    assert (letter.deaths, Stream.objects.get().held_by) == (2, letter.pk)
+    assert (letter.occurrence_count, Stream.objects.get().held_by) == (2, letter.pk)
 
     outcomes = iter([Delay(60), ValueError("again")])
 

@@ -59,7 +59,7 @@ def test_undrained_single_recovery_times_out(work):
     assert timeouts.sweep() == 1
 
     assert (DeadLetter.objects.get().recovery_status, work.rows()) == (RecoveryStatus.HELD, [])
-    assert Occurrence.objects.get().verdict == RecoveryOutcome.NO_ANSWER
+    assert Occurrence.objects.get().outcome == RecoveryOutcome.TIMED_OUT
     recover(letter_id, "ann")
     work.drain()
     assert DeadLetter.objects.get().recovery_status == RecoveryStatus.RECOVERED

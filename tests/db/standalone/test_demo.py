@@ -7,13 +7,13 @@ from itertools import islice
 from typing import Any
 
 import pytest
-from deadletters.standalone.demo.orders import SCENARIOS, generate_orders
 from django.db import connection
 
 from deadletters.models import DeadLetter, RecoveryStatus
 from deadletters.standalone.demo import outages
 from deadletters.standalone.demo.handlers import pictures
 from deadletters.standalone.demo.models import CustomerBalance, FailedOrder, OrderTotal
+from deadletters.standalone.demo.orders import SCENARIOS, generate_orders
 from queues import send
 from queues.testing import drain
 
@@ -148,7 +148,7 @@ def test_recovery_succeeds_only_after_fixed_release(set_time: Callable[[float], 
     process_orders([build_order("discount invoice")])
     (letter,) = get_letters()
     recover(letter)
-    assert DeadLetter.objects.get(pk=letter.pk).deaths == 2
+    assert DeadLetter.objects.get(pk=letter.pk).occurrence_count == 2
 
     set_time(NO_OUTAGE)
     recover(letter)

@@ -69,7 +69,7 @@ def test_letters_cover_every_choice() -> None:
     assert distinct_values("cause") == {str(cause) for cause in Cause}
     assert distinct_values("failure_reason") == {int(reason) for reason in FailureReason}
     assert distinct_values("source_table") == set(Source.values)
-    assert distinct_values("deaths") == {1, 2, 3, 4, 5}
+    assert distinct_values("occurrence_count") == {1, 2, 3, 4, 5}
 
 
 @pytest.mark.slow
@@ -186,9 +186,9 @@ def test_last_occurrence_matches_letter() -> None:
     seed()
 
     assert fetch_all(
-        "SELECT count(*) FROM wh_dead_letters l WHERE l.deaths <> (SELECT count(*) FROM deadletters_occurrences d"
+        "SELECT count(*) FROM wh_dead_letters l WHERE l.occurrence_count <> (SELECT count(*) FROM deadletters_occurrences d"
         " WHERE d.dead_letter_id = l.dead_letter_id) OR NOT EXISTS (SELECT FROM deadletters_occurrences d"
-        " WHERE d.dead_letter_id = l.dead_letter_id AND d.number = l.deaths"
+        " WHERE d.dead_letter_id = l.dead_letter_id AND d.number = l.occurrence_count"
         " AND d.dead_lettered_at = l.dead_lettered_at AND d.error_text IS NOT DISTINCT FROM l.error_text)"
     ) == [(0,)]
 

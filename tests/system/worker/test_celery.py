@@ -223,6 +223,6 @@ def test_a_run_whose_workers_are_all_killed_is_taken_on_by_the_next(island):
     left = dict(island.execute(STATES))
     island.start_worker()
 
-    eventually(lambda: island.execute(STATES) == [("recovered", 60)], "each letter has its verdict")
+    eventually(lambda: island.execute(STATES) == [("recovered", 60)], "each letter has its outcome")
     assert left != {"recovered": 60}
     assert island.effects_of(payloads) == sorted(payloads)

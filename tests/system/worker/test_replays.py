@@ -25,7 +25,7 @@ def drains(shop: Shop, build: str) -> None:
 
 
 def test_a_replayed_message_waits_for_a_worker_of_the_new_build(shop: Shop) -> None:
-    """An old worker that took it would spoil the verdict: the fault is mended only in the new one."""
+    """An old worker that took it would spoil the outcome: the fault is mended only in the new one."""
     drains(shop, OLD)
     builds.check()
     replayed, held = (move_with_sql(send("test.Good", payload).message_id) for payload in ("replayed", "held"))
@@ -60,7 +60,7 @@ def test_a_replay_that_dies_again_on_the_new_build_is_not_replayed_on_it_once_mo
     drains(shop, NEW)
     dispatch_runs(seconds=5)
     letter = DeadLetter.objects.get()
-    assert (letter.recovery_status, letter.generation, letter.deaths) == (0, NEW, 2)
+    assert (letter.recovery_status, letter.generation, letter.occurrence_count) == (0, NEW, 2)
     assert [item.state for item in RecoveryItem.objects.all()] == ["failed_differently"]
 
     drains(shop, NEW)

@@ -24,7 +24,7 @@ pytestmark = pytest.mark.django_db(transaction=True)
 
 GOOD = 12
 SAME_BUILD = json.dumps({"GENERATION": "build-1"})
-"""On another one than that of their deaths the letters would be replayed, too."""
+"""On another one than that of their occurrence_count the letters would be replayed, too."""
 PLAN = Plan(canary=2, ramp=0, in_flight=5, stop_failures=None)
 
 

@@ -33,7 +33,7 @@ def test_mixed_messages_add_up_and_have_each_effect_once_though_workers_are_kill
     result = soak.run(soak.every_messages(300))
 
     assert result["faults"] == []
-    assert (result["kills"] >= 3, result["deaths"] >= 3) == (True, True)
+    assert (result["kills"] >= 3, result["occurrence_count"] >= 3) == (True, True)
     assert len(result["killer_starts"]) == 3
     assert result["effects"] == result["distinct"] > 1_700
     assert result["stats"]["adds_up"]

@@ -13,7 +13,7 @@ def make_recovery(kind="person", actor="olga", hours=0, **totals):
 
 def test_highest_success_rate_comes_first():
     summaries = summarize_recoveries(
-        [make_recovery("schedule", recovered=1, no_answer=1), make_recovery("person", recovered=9, failed_again=1)]
+        [make_recovery("schedule", recovered=1, timed_out=1), make_recovery("person", recovered=9, failed_again=1)]
     )
 
     assert [(summary.kind, summary.success_rate) for summary in summaries] == [("person", 90), ("schedule", 50)]

@@ -5,9 +5,9 @@ import uuid
 from pathlib import Path
 
 import pytest
+from queues.runfile import Noted, RunFile, orphan
 
 from queues.core.sources import Queue
-from queues.runfile import Noted, RunFile, orphan
 from queues.store.claims import Held
 
 LONGEST = Queue(source="wh_perspective_events", perspective="\N{GRINNING FACE}" * 100)

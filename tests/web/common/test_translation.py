@@ -115,7 +115,7 @@ def create_varied_letters():
             source_table=source,
             operator_disposition=disposition,
             failure_reason=n,
-            deaths=n % 3 + 1,
+            occurrence_count=n % 3 + 1,
             generation=f"build-{n}",
             message_type="δ" * (n + 1),
             subjects=[("order", "42")],

@@ -46,7 +46,7 @@ def test_it_says_by_verb_what_worked_how_often_and_who_was_last(page):
     create_run(
         letters[4:6], states=["recovered", "failed_again"], actor="vera", created_at=now - timedelta(days=1), **done
     )
-    create_run(letters[6:9], states=["failed_again", "failed_differently", "no_answer"], actor="schedule",
+    create_run(letters[6:9], states=["failed_again", "failed_differently", "timed_out"], actor="schedule",
           kind=RunKind.SCHEDULE, **done)  # fmt: skip
     create_run(letters[9:], states=[ItemState.SKIPPED], kind=RunKind.REPLAY, generation="build-9", **done)
 
@@ -58,7 +58,7 @@ def test_it_says_by_verb_what_worked_how_often_and_who_was_last(page):
     assert "2 runs by people, last by" in content
 
 
-def test_letters_that_were_sent_one_by_one_count_by_their_verdicts(page):
+def test_letters_that_were_sent_one_by_one_count_by_their_outcomes(page):
     create_letter(error="shop.Torn: x", status=3, actor="olga", dead_lettered_at=timezone.now())
     create_letter(error="shop.Torn: x", status=1, actor="vera", dead_lettered_at=timezone.now())
     group = a_group(1)

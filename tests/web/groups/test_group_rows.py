@@ -115,8 +115,8 @@ def test_the_hours_in_which_open_letters_died_again_are_drawn_beside_the_deaths(
     error = f"shop.{group.title}: gone"
     for hours, n in ((0, 2), (5, 1), (30, 1)):
         for _ in range(n):
-            create_letter(error=error, deaths=2, dead_lettered_at=now - timedelta(hours=hours))
-    create_letter(error=error, deaths=2, status=2, dead_lettered_at=now)
+            create_letter(error=error, occurrence_count=2, dead_lettered_at=now - timedelta(hours=hours))
+    create_letter(error=error, occurrence_count=2, status=2, dead_lettered_at=now)
     rollup.roll_up()
 
     (row,) = group_rows.build_rows(lookup.get_groups_with_notes([group.pk]), now=now, seen=None)
@@ -128,8 +128,8 @@ def test_the_hours_in_which_open_letters_died_again_are_drawn_beside_the_deaths(
 
 
 def test_open_letters_that_died_again_are_counted_and_the_cap_is_said(monkeypatch, page):
-    group = a_group(2, deaths=3)
-    create_letter(error=f"shop.{group.title}: gone", deaths=2, status=3)
+    group = a_group(2, occurrence_count=3)
+    create_letter(error=f"shop.{group.title}: gone", occurrence_count=2, status=3)
     create_letter(error=f"shop.{group.title}: gone")
     assert row_of(group).failed_again == 2
 

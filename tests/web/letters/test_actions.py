@@ -213,7 +213,7 @@ def test_a_recovery_that_fails_leaves_no_action(operator, monkeypatch):
 
 @pytest.mark.parametrize("headers", [{}, HTMX])
 def test_the_same_request_that_arrives_again_after_another_death_recovers_nothing(page, headers):
-    letter = create_letter(deaths=2)
+    letter = create_letter(occurrence_count=2)
 
     answer = page.post(get_url("letter_recover", letter), {"death": "1"}, headers=headers)
 
@@ -225,7 +225,7 @@ def test_the_same_request_that_arrives_again_after_another_death_recovers_nothin
 
 
 def test_the_recover_form_says_which_death_it_is_about(page):
-    letter = create_letter(deaths=2)
+    letter = create_letter(occurrence_count=2)
 
     assert '<input type="hidden" name="death" value="2">' in page.get(get_url("letter_detail", letter)).content.decode()
     assert page.post(get_url("letter_recover", letter), {"death": "2"}).status_code == 302

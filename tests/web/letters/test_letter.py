@@ -161,7 +161,9 @@ def test_a_payload_of_an_adopted_database_is_shown_whole(page):
 
 def test_the_timeline_tells_everything_in_order(page):
     died_at = timezone.now()  # the delivery log has partitions for the present only
-    letter = create_letter(deaths=2, status=RecoveryStatus.RECOVERED, dead_lettered_at=died_at, error="second death")
+    letter = create_letter(
+        occurrence_count=2, status=RecoveryStatus.RECOVERED, dead_lettered_at=died_at, error="second death"
+    )
     Note.objects.create(
         dead_letter=letter, text="called the bank", author="olga", written_at=died_at + timedelta(minutes=5)
     )
@@ -246,7 +248,7 @@ def test_the_poll_without_htmx_is_the_page(page):
 
 
 def test_the_number_of_queries_is_bounded_and_the_exact_bytes_are_not_read(page):
-    letter = create_letter(deaths=3, subjects=[("order", str(n)) for n in range(20)], stream_id=uuid4())
+    letter = create_letter(occurrence_count=3, subjects=[("order", str(n)) for n in range(20)], stream_id=uuid4())
     old = create_letter(source_id=letter.source_id, superseded_by=letter.pk)
     for number in (1, 2):
         DeadLetterPayload.objects.create(

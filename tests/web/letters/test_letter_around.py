@@ -288,13 +288,13 @@ def test_older_events_come_as_a_fragment_and_as_a_page(page):
         assert page.get(address(letter), {"before": odd}).status_code == 400
 
 
-def test_a_recovery_tells_its_verdict_and_leads_to_its_run(page):
-    letter = create_letter(deaths=2)
+def test_a_recovery_tells_its_outcome_and_leads_to_its_run(page):
+    letter = create_letter(occurrence_count=2)
     item = create_run([letter]).items.get()
     Occurrence.objects.filter(dead_letter=letter, number=1).update(
         recovery_sent_at=NOON,
         recovery_actor="olga",
-        verdict="failed_again",
+        outcome="failed_again",
         recovery_ended_at=NOON,
         recovery_item_id=item.pk,
     )

@@ -71,7 +71,9 @@ def test_superseded_letters_are_not_listed(page):
 
 def test_a_row_says_what_it_is_in_words(page):
     create_letter(
-        status=RecoveryStatus.RECOVERING, deaths=2, subjects=[("order", "42"), ("customer", "7"), ("sku", "x")]
+        status=RecoveryStatus.RECOVERING,
+        occurrence_count=2,
+        subjects=[("order", "42"), ("customer", "7"), ("sku", "x")],
     )
     create_letter(error=None, status=RecoveryStatus.PERMANENTLY_FAILED)
     create_letter(error="")

@@ -52,7 +52,7 @@ def test_since_counts_back_from_now(page):
 
 
 def test_letters_that_died_again_and_those_of_other_sources_and_reasons_are_found(page):
-    again = create_letter(deaths=2)
+    again = create_letter(occurrence_count=2)
     foreign = create_letter(source_table="their_outbox", failure_reason=4711)
     create_letter()
 
@@ -226,7 +226,7 @@ def test_each_part_of_the_filter_is_a_chip_with_a_link_without_it(page):
 
 
 def test_letters_that_died_again_and_what_one_owns_are_lists(page):
-    again = create_letter(deaths=2)
+    again = create_letter(occurrence_count=2)
     mine = create_letter(owner="olga")
     create_letter(owner="olga the other")
 

@@ -32,7 +32,7 @@ def press(page, shown, letter, verb):
     raise AssertionError(f"no button {verb} of {letter.pk}")
 
 
-def test_a_recovered_row_stays_recovering_and_watches_for_its_verdict(page):
+def test_a_recovered_row_stays_recovering_and_watches_for_its_outcome(page):
     letter = create_letter(message_type="the.Row")
 
     response = act(page, letter, "recover")
@@ -211,8 +211,8 @@ def test_a_row_offers_what_may_be_done_by_whom(page, signed_in, viewer):
         ({"status": RecoveryStatus.HELD, "operator_disposition": Disposition.HOLD_INDEFINITELY}, "by a person"),
         ({"status": RecoveryStatus.RECOVERING, "operator_disposition": 3}, "then give up"),
         ({"status": RecoveryStatus.PENDING, "operator_disposition": 1}, "retry now"),
-        ({"deaths": 2}, "died 2×"),
-        ({"deaths": 3}, "died 3×"),
+        ({"occurrence_count": 2}, "died 2×"),
+        ({"occurrence_count": 3}, "died 3×"),
         ({"owner": "vera"}, "vera"),
         ({"source_table": "wh_perspective_events", "perspective_name": "order totals"}, "order totals"),
     ],

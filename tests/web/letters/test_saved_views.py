@@ -27,7 +27,7 @@ USUAL = ["All", "Open", "Held", "Recovering", "Failed again", "Mine"]
 
 def test_everybody_has_the_usual_views_and_mine_is_what_one_owns(page):
     mine = create_letter(owner="olga")
-    create_letter(deaths=2)
+    create_letter(occurrence_count=2)
 
     assert names(page) == USUAL
     shown = page.get(f"/letters/?{tabs(page).tabs[-1].query}").context["page"]

@@ -141,7 +141,7 @@ def test_why_is_asked_only_of_letters_that_ended(page):
     assert "No letter has said why it ended." in normalized_html(page.get(get_url("run_detail", ended)))
 
 
-def test_a_letter_that_was_never_sent_has_no_answer(page):
+def test_a_letter_that_was_never_sent_has_timed_out(page):
     run = create_run([create_letter()], states=[ItemState.SKIPPED], state=RunState.FINISHED)
     sent = create_run([create_letter()], states=[ItemState.RECOVERED], state=RunState.FINISHED)
 

@@ -20,7 +20,7 @@ EVERY_STATE = [
     ItemState.FAILED_AGAIN,
     ItemState.FAILED_DIFFERENTLY,
     ItemState.SKIPPED,
-    ItemState.NO_ANSWER,
+    ItemState.TIMED_OUT,
     ItemState.SENT,
     ItemState.WAITING,
 ]

@@ -14,7 +14,7 @@ from tests.support.urls import get_url
 pytestmark = pytest.mark.django_db
 
 
-def test_a_letter_says_in_which_runs_it_was_and_with_what_verdict(page):
+def test_a_letter_says_in_which_runs_it_was_and_with_what_outcome(page):
     letter = create_letter()
     run = create_run(
         [letter], states=[ItemState.FAILED_AGAIN], scope_label="the night's letters", state=RunState.FINISHED

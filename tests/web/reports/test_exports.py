@@ -343,7 +343,10 @@ def test_a_missing_letter_is_not_found(lead):
 
 def test_one_letter_holds_all_that_belongs_to_it(page):
     letter = create_letter(
-        metadata='{"headers": {"trace": "t1"}}', subjects=[("order", "42")], deaths=2, error="Declined: no\nTraceback"
+        metadata='{"headers": {"trace": "t1"}}',
+        subjects=[("order", "42")],
+        occurrence_count=2,
+        error="Declined: no\nTraceback",
     )
     Note.objects.create(dead_letter=letter, text="look at this", author="olga")
 

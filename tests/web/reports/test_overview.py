@@ -52,8 +52,8 @@ def a_bit_of_everything(now):
             create_letter(dead_lettered_at=now - span + timedelta(microseconds=beside), failure_reason=4)
     for number, status in enumerate(RecoveryStatus.values):
         create_letter(status=status, source_table="wh_outbox", failure_reason=99, dead_lettered_at=now)
-        create_letter(status=status, source_table="their_queue", failure_reason=4711, deaths=number + 1)
-    create_letter(deaths=2, source_table="broker")
+        create_letter(status=status, source_table="their_queue", failure_reason=4711, occurrence_count=number + 1)
+    create_letter(occurrence_count=2, source_table="broker")
 
 
 def test_every_number_leads_to_a_list_of_as_many_letters(page, at_noon):
@@ -82,7 +82,7 @@ def test_a_number_ends_where_counting_does(page, at_noon, monkeypatch):
     monkeypatch.setattr(queries, "COUNT_CAP", 2)
     monkeypatch.setattr("deadletters.templatetags.deadletters_overview.COUNT_CAP", 2)
     for _ in range(4):
-        create_letter(dead_lettered_at=at_noon, deaths=2)
+        create_letter(dead_lettered_at=at_noon, occurrence_count=2)
 
     said = dict(figures(page.get(OVERVIEW)))
     assert said["/letters/?status=open&since=1h"] == "2+"
@@ -224,7 +224,7 @@ def test_the_chart_shows_all_deaths_with_the_builds_and_the_numbers(page):
     assert '<th scope="row">' in content
     week = get_section(page, "deaths", trend="7d").content.decode()
     assert "4 in 7 d" in week
-    assert "deaths?trend=7d" in week, "it renews itself as it is"
+    assert "occurrence_count?trend=7d" in week, "it renews itself as it is"
 
 
 def test_subjects_are_those_of_most_open_letters(page):
@@ -280,7 +280,7 @@ def many_of_everything(operator):
     for n in range(12):
         letter = create_letter(
             error=f"shop.E{chr(97 + n)}: x", subjects=[("order", str(n))], failure_reason=200 + n,
-            dead_lettered_at=timezone.now(), source_table=("wh_inbox", "wh_outbox", "their_queue")[n % 3], deaths=2,
+            dead_lettered_at=timezone.now(), source_table=("wh_inbox", "wh_outbox", "their_queue")[n % 3], occurrence_count=2,
         )  # fmt: skip
         rollup.roll_up()
         group = FailureGroup.objects.get(

@@ -125,9 +125,11 @@ def test_it_shows_what_waits_in_the_streams_of_its_letters_and_what_holds_them(p
 
 
 def test_its_timeline_holds_deaths_recoveries_notes_and_decisions_newest_first(page, operator):
-    letter = create_letter(subjects=[("order", "1")], deaths=2, error="password=hunter2", message_type="shop.Pay")
+    letter = create_letter(
+        subjects=[("order", "1")], occurrence_count=2, error="password=hunter2", message_type="shop.Pay"
+    )
     create_letter(subjects=[("order", "1")], status=3, message_type="shop.Ship")
-    create_letter(subjects=[("order", "2")], deaths=9)
+    create_letter(subjects=[("order", "2")], occurrence_count=9)
     services.add_note(text="ask <Marta>", user=operator, dead_letter_id=letter.pk)
     services.change_letter(dead_letter_id=letter.pk, user=operator, changes={"owner": "vera"}, reason="she knows")
 
@@ -180,7 +182,7 @@ def test_holding_all_of_it_asks_about_exactly_its_open_letters_first(page):
 
 def test_one_subject_costs_at_most_twelve_queries_and_60_kilobytes(page, operator):
     for _ in range(60):
-        letter = create_letter(subjects=[("order", "1"), *((f"k{n}", "x" * 300) for n in range(12))], deaths=4,
+        letter = create_letter(subjects=[("order", "1"), *((f"k{n}", "x" * 300) for n in range(12))], occurrence_count=4,
                           stream_id=uuid4(), message_type=f"shop.{uuid4()}" * 4, error=f"{uuid4()} " * 40)  # fmt: skip
         services.add_note(text=f"{uuid4()} " * 40, user=operator, dead_letter_id=letter.pk)
 

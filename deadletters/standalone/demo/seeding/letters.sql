@@ -77,7 +77,7 @@ WITH random_values AS MATERIALIZED (
     INSERT INTO wh_dead_letters (
            dead_letter_id, source_table, source_id, stream_id, message_type, destination, perspective_name, envelope,
            metadata, envelope_raw, envelope_bytes, failure_reason, error_text, error_line, failure_detail, cause,
-           attempts_when_dlq, delays_when_dlq, cycle, deaths, dead_lettered_at, first_dead_lettered_at,
+           attempts_when_dlq, delays_when_dlq, cycle, occurrence_count, dead_lettered_at, first_dead_lettered_at,
            dead_lettered_by, generation, error_fingerprint, error_fingerprint_version, recovery_status,
            operator_disposition, operator_actor, operator_notes, owner, muted_until, recovery_attempts,
            recoveries_total, last_recovery_at, next_recovery_at, recovered_at, source_row)
@@ -110,7 +110,7 @@ WITH random_values AS MATERIALIZED (
     INSERT INTO deadletters_occurrences (
            dead_letter_id, number, dead_lettered_at, dead_lettered_by, generation, cycle, cause, failure_reason,
            error_text, failure_detail, error_fingerprint, error_fingerprint_version, attempts, delays,
-           recovery_sent_at, recovery_actor, verdict, recovery_ended_at)
+           recovery_sent_at, recovery_actor, outcome, recovery_ended_at)
     SELECT w.dead_letter_id, k.number, w.failed_at - (w.failures - k.number) * w.failure_gap, w.worker, w.generation,
            k.number, coalesce(o.cause, w.cause), coalesce(o.failure_reason, w.failure_reason),
            CASE WHEN o.number IS NULL THEN w.error_text ELSE replace(o.error_text, '{n}', w.order_number) END,
@@ -120,7 +120,7 @@ WITH random_values AS MATERIALIZED (
            CASE WHEN NOT k.is_latest THEN w.failed_at - (w.failures - k.number - 0.6) * w.failure_gap
                 WHEN w.status IN (1, 3) THEN w.sent_at END,
            CASE WHEN NOT k.is_latest OR w.status IN (1, 3) THEN w.actor END,
-           CASE WHEN NOT k.is_latest THEN CASE WHEN mod(w.n, 11) = 0 THEN 'no_answer'
+           CASE WHEN NOT k.is_latest THEN CASE WHEN mod(w.n, 11) = 0 THEN 'timed_out'
                                                WHEN mod(w.n, 8) = 0 THEN 'failed_differently' ELSE 'failed_again' END
                 WHEN w.status = 3 THEN 'recovered' END,
            CASE WHEN NOT k.is_latest THEN w.failed_at - (w.failures - k.number - 1) * w.failure_gap

@@ -240,7 +240,7 @@ def test_a_message_that_succeeds_leaves_no_row_and_no_failure(work):
 def test_a_message_whose_move_fails_is_neither_completed_nor_run_through_and_is_moved_later(
     work, configure, monkeypatch
 ):
-    def broken(self, deaths):
+    def broken(self, occurrence_count):
         raise RuntimeError("the store is away")
 
     configure(MAX_ATTEMPTS=2)

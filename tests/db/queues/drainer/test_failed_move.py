@@ -28,7 +28,7 @@ def dying(handlers):
 def test_a_message_whose_move_fails_stays_with_its_failure_and_is_moved_later(
     dying, monkeypatch, inbox_row, make_all_due, error
 ):
-    def fail(self, deaths):
+    def fail(self, occurrence_count):
         raise error
 
     message_id = send("test.Dies", {}).message_id
@@ -69,7 +69,7 @@ def test_neighbours_of_a_failed_move_are_committed_once(dying, handlers, monkeyp
     sql("CREATE TABLE test_done (n int)")
     handles("test.Fine")(lambda message: sql("INSERT INTO test_done VALUES (%s)", message.payload))
 
-    def fail(self, deaths):
+    def fail(self, occurrence_count):
         raise DatabaseError("disk full")
 
     monkeypatch.setattr(Store, "move", fail)

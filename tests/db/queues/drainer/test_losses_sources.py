@@ -3,14 +3,14 @@
 from uuid import uuid4
 
 import pytest
+from queues.drainer.losses import sweep
+from queues.runfile import RunFile
 
 from deadletters.models import DeadLetter
 from queues import Delay, Terminal
 from queues.core.outcomes import Cause, FailureReason
 from queues.core.sources import Queue
-from queues.drainer.losses import sweep
 from queues.models import DeliveryLogEntry
-from queues.runfile import RunFile
 from queues.store.claims import Held
 from tests.support.sources import always_fail, attempt_counters
 

@@ -57,7 +57,12 @@ def test_r5_a_letter_recovered_for_a_handler_that_is_still_gone_is_dead_again_un
     work.drain()
 
     letter = DeadLetter.objects.get()
-    assert (letter.deaths, letter.cause, letter.recovery_status, letter.attempts_when_dlq) == (2, "no_handler", 0, 0)
+    assert (letter.occurrence_count, letter.cause, letter.recovery_status, letter.attempts_when_dlq) == (
+        2,
+        "no_handler",
+        0,
+        0,
+    )
     assert work.calls == []
 
 

@@ -54,7 +54,7 @@ def test_overtaken_event_is_skipped_with_a_reason(project):
     letter.refresh_from_db()
     assert (letter.recovery_status, letter.recovered_at) == (RecoveryStatus.HELD, None)
     occurrence = letter.occurrences.get()
-    assert occurrence.verdict == "skipped"
+    assert occurrence.outcome == "skipped"
     assert "version 3" in occurrence.skip_reason
     assert applied_versions(state) == [2, 3]
 
