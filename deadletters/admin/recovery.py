@@ -28,7 +28,7 @@ class RecoveryRunAdmin(ReadOnlyAdmin):
         "run_id", "kind", "state", masked("scope_label", "scope"), masked_json("scope", "scope (JSON)"),
         masked_json("plan"), group_link, "generation", "actor", masked("reason"),
         "approved_by", "created_at", "starts_at",
-        "snapshot_at", "snapshot_size", "fresh_count", "started_at", "finished_at", "wave",
+        "snapshot_at", "snapshot_size", "fresh_count", "started_at", "finished_at", "batch",
         masked("stop_message", "stop reason"),
         "dispatched_at",
     )  # fmt: skip
@@ -40,7 +40,7 @@ class RecoveryItemAdmin(ReadOnlyAdmin):
     ordering = ("-item_id",)
     list_display = ("item_id", "run_id", "dead_letter_id", "state", "is_canary", "sent_at", "ended_at")
     detail_fields = (
-        "item_id", run_link, letter_link, "place", "stream_id", "state", "is_canary", "cycle",
+        "item_id", run_link, letter_link, "position", "stream_id", "state", "is_canary", "cycle",
         "row_version", "fingerprint", "fingerprint_version", "sent_at", "deadline_at", "delayed_until", "ended_at",
         masked("reason_message", "reason"),
     )  # fmt: skip

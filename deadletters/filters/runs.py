@@ -15,7 +15,7 @@ from deadletters.filters.fields import (
 from deadletters.filters.pagination import Cursor, ItemCursor
 
 RUN_STATES = {
-    "freezing": _("Preparing"),
+    "preparing": _("Preparing"),
     "ready": _("Ready"),
     "running": _("Running"),
     "paused": _("Paused"),
@@ -23,7 +23,7 @@ RUN_STATES = {
     "finished": _("Finished"),
 }
 RUN_KINDS = {
-    "person": _("Manual"),
+    "manual": _("Manual"),
     "schedule": _("Scheduled"),
     "replay": _("Replay on a new build"),
 }

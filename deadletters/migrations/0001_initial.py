@@ -726,8 +726,7 @@ class Migration(migrations.Migration):
                 ("cursor_id", models.UUIDField(null=True)),
             ],
             options={
-                "verbose_name": "recovery pass",
-                "verbose_name_plural": "recovery passes",
+                "verbose_name": "policy update job",
                 "db_table": "deadletters_policy_update_jobs",
                 "constraints": [
                     models.CheckConstraint(
@@ -801,12 +800,7 @@ class Migration(migrations.Migration):
                 ("is_automatic", models.BooleanField(db_default=True)),
                 ("max_recoveries", models.PositiveIntegerField(db_default=0)),
                 ("cooldown_seconds", models.PositiveIntegerField(db_default=3600)),
-                (
-                    "then",
-                    models.TextField(
-                        choices=[("hold", "Hold it for a person"), ("give_up", "Give it up")], db_default="hold"
-                    ),
-                ),
+                ("then", models.TextField(choices=[("hold", "Hold"), ("give_up", "Give up")], db_default="hold")),
             ],
             options={
                 "verbose_name": "recovery policy",
@@ -832,26 +826,28 @@ class Migration(migrations.Migration):
                 (
                     "kind",
                     models.TextField(
-                        choices=[("person", "A person"), ("schedule", "The schedule"), ("replay", "A new build")]
+                        choices=[("manual", "Manual"), ("schedule", "Scheduled"), ("replay", "Build replay")]
                     ),
                 ),
                 (
                     "state",
                     models.TextField(
                         choices=[
-                            ("freezing", "Collecting its letters"),
-                            ("ready", "Waits for its start"),
+                            ("preparing", "Preparing"),
+                            ("ready", "Ready"),
                             ("running", "Running"),
                             ("paused", "Paused"),
                             ("stopped", "Stopped"),
                             ("finished", "Finished"),
                         ],
-                        db_default="freezing",
+                        db_default="preparing",
                     ),
                 ),
                 ("scope", models.JSONField()),
                 ("scope_label", models.TextField(db_default="")),
                 ("plan", models.JSONField()),
+                ("patch", models.TextField(db_default="")),
+                ("patched_by", models.TextField(db_default="")),
                 ("group_id", models.UUIDField(null=True)),
                 ("generation", models.TextField(null=True)),
                 ("actor", models.TextField()),
@@ -874,7 +870,7 @@ class Migration(migrations.Migration):
                 ),
                 ("started_at", models.DateTimeField(null=True)),
                 ("finished_at", models.DateTimeField(null=True)),
-                ("wave", models.IntegerField(db_default=0)),
+                ("batch", models.IntegerField(db_default=0)),
                 ("rate_tokens", models.FloatField(db_default=0)),
                 ("rate_refilled_at", models.DateTimeField(null=True)),
                 ("stop_reason", models.TextField(db_default="")),
@@ -889,12 +885,12 @@ class Migration(migrations.Migration):
                 "indexes": [
                     models.Index(fields=["-created_at", "-run_id"], name="deadletters_runs_newest"),
                     models.Index(
-                        condition=models.Q(("state__in", ["freezing", "ready", "running"])),
+                        condition=models.Q(("state__in", ["preparing", "ready", "running"])),
                         fields=["starts_at", "run_id"],
                         name="deadletters_runs_active",
                     ),
                     models.Index(
-                        condition=models.Q(("state__in", ["freezing", "ready", "running", "paused"])),
+                        condition=models.Q(("state__in", ["preparing", "ready", "running", "paused"])),
                         fields=["-created_at", "-run_id"],
                         name="deadletters_runs_unfinished",
                     ),
@@ -927,8 +923,8 @@ class Migration(migrations.Migration):
                     ),
                     models.CheckConstraint(
                         condition=models.Q(
-                            ("kind__in", ["person", "schedule", "replay"]),
-                            ("state__in", ["freezing", "ready", "running", "paused", "stopped", "finished"]),
+                            ("kind__in", ["manual", "schedule", "replay"]),
+                            ("state__in", ["preparing", "ready", "running", "paused", "stopped", "finished"]),
                         ),
                         name="deadletters_recovery_runs_state_and_kind_valid",
                     ),
@@ -1287,7 +1283,7 @@ class Migration(migrations.Migration):
             fields=[
                 ("item_id", models.UUIDField(primary_key=True, serialize=False)),
                 ("dead_letter_id", models.UUIDField()),
-                ("place", models.BigIntegerField()),
+                ("position", models.BigIntegerField()),
                 ("stream_id", models.UUIDField(null=True)),
                 (
                     "state",
@@ -1329,15 +1325,15 @@ class Migration(migrations.Migration):
                 "verbose_name": "recovery item",
                 "db_table": "deadletters_recovery_items",
                 "indexes": [
-                    models.Index(fields=["run", "state", "place"], name="deadletters_items_state"),
+                    models.Index(fields=["run", "state", "position"], name="deadletters_items_state"),
                     models.Index(
                         condition=models.Q(("state", "waiting")),
-                        fields=["run", "-is_canary", "place"],
+                        fields=["run", "-is_canary", "position"],
                         name="deadletters_items_next",
                     ),
                     models.Index(
                         condition=models.Q(("state", "waiting"), ("stream_id__isnull", False)),
-                        fields=["run", "stream_id", "place"],
+                        fields=["run", "stream_id", "position"],
                         name="deadletters_items_stream",
                     ),
                     models.Index(

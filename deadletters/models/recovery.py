@@ -17,8 +17,8 @@ from queues.models.fields import timestamps_in_range
 class ExhaustedAction(models.TextChoices):
     """The action to take when a letter has used all its automatic recoveries."""
 
-    HOLD = "hold", gettext_lazy("Hold it for a person")
-    GIVE_UP = "give_up", gettext_lazy("Give it up")
+    HOLD = "hold", gettext_lazy("Hold")
+    GIVE_UP = "give_up", gettext_lazy("Give up")
 
 
 class RecoveryPolicy(models.Model):
@@ -72,8 +72,7 @@ class PolicyUpdateJob(models.Model):
 
     class Meta:
         db_table = "deadletters_policy_update_jobs"
-        verbose_name = "recovery pass"
-        verbose_name_plural = "recovery passes"
+        verbose_name = "policy update job"
         constraints = [
             models.CheckConstraint(
                 name="deadletters_policy_update_jobs_one_target",
@@ -90,16 +89,16 @@ class PolicyUpdateJob(models.Model):
 class RunKind(models.TextChoices):
     """The trigger of a recovery run."""
 
-    PERSON = "person", gettext_lazy("A person")
-    SCHEDULE = "schedule", gettext_lazy("The schedule")
-    REPLAY = "replay", gettext_lazy("A new build")
+    MANUAL = "manual", gettext_lazy("Manual")
+    SCHEDULE = "schedule", gettext_lazy("Scheduled")
+    REPLAY = "replay", gettext_lazy("Build replay")
 
 
 class RunState(models.TextChoices):
     """The state of a recovery run."""
 
-    FREEZING = "freezing", gettext_lazy("Collecting its letters")
-    READY = "ready", gettext_lazy("Waits for its start")
+    PREPARING = "preparing", gettext_lazy("Preparing")
+    READY = "ready", gettext_lazy("Ready")
     RUNNING = "running", gettext_lazy("Running")
     PAUSED = "paused", gettext_lazy("Paused")
     STOPPED = "stopped", gettext_lazy("Stopped")
@@ -117,6 +116,8 @@ class RecoveryRun(models.Model):
     Attributes:
         scope: The requested filter or list of letter ids. `scope_label` describes it.
         plan: Canary size, batch growth, rate limit, stop rule and timing. See `deadletters.recovery.plan`.
+        patch: A JSON Patch that is applied to each letter as it is sent. Stored as text to keep numbers exact.
+        batch: The current batch, counted from 0.
         fingerprints: The most frequent fingerprints, if the run is not limited to one group.
         rate_tokens: The balance of the rate limiter's token bucket at `rate_refilled_at`.
         fresh_count: For a scheduled run, the number of letters that failed since the previous scan.
@@ -125,10 +126,12 @@ class RecoveryRun(models.Model):
 
     run_id = models.UUIDField(primary_key=True)
     kind = models.TextField(choices=RunKind)
-    state = models.TextField(choices=RunState, db_default=RunState.FREEZING)
+    state = models.TextField(choices=RunState, db_default=RunState.PREPARING)
     scope = models.JSONField()
     scope_label = models.TextField(db_default="")
     plan = models.JSONField()
+    patch = models.TextField(db_default="")
+    patched_by = models.TextField(db_default="")
     group_id = models.UUIDField(null=True)
     generation = models.TextField(null=True)
     actor = models.TextField()
@@ -142,7 +145,7 @@ class RecoveryRun(models.Model):
     fingerprints = ArrayField(models.TextField(), db_default=models.Value([], ArrayField(models.TextField())))
     started_at = models.DateTimeField(null=True)
     finished_at = models.DateTimeField(null=True)
-    wave = models.IntegerField(db_default=0)
+    batch = models.IntegerField(db_default=0)
     rate_tokens = models.FloatField(db_default=0)
     rate_refilled_at = models.DateTimeField(null=True)
     stop_reason = models.TextField(db_default="")  # A StopReason code.
@@ -196,13 +199,13 @@ class RecoveryRun(models.Model):
             models.Index(
                 name="deadletters_runs_active",
                 fields=["starts_at", "run_id"],
-                condition=Q(state__in=[RunState.FREEZING, RunState.READY, RunState.RUNNING]),
+                condition=Q(state__in=[RunState.PREPARING, RunState.READY, RunState.RUNNING]),
             ),
             # For the overview.
             models.Index(
                 name="deadletters_runs_unfinished",
                 fields=["-created_at", "-run_id"],
-                condition=Q(state__in=[RunState.FREEZING, RunState.READY, RunState.RUNNING, RunState.PAUSED]),
+                condition=Q(state__in=[RunState.PREPARING, RunState.READY, RunState.RUNNING, RunState.PAUSED]),
             ),
             # For the recovery history of a group, including runs that covered several groups.
             models.Index(name="deadletters_runs_group", fields=["group_id", "-created_at"]),
@@ -242,6 +245,7 @@ class RecoveryItem(models.Model):
     the run's report survives a purge.
 
     Attributes:
+        position: The order in which the items are sent, after the canaries.
         is_canary: The letter is in the trial batch that is sent first.
         reason: An `ItemReason` code. `reason_params` holds the parameters of its label.
         delayed_until: Set if the handler postponed the message with `Delay`.
@@ -250,7 +254,7 @@ class RecoveryItem(models.Model):
     item_id = models.UUIDField(primary_key=True)
     run = models.ForeignKey(RecoveryRun, models.CASCADE, db_index=False, related_name="items")
     dead_letter_id = models.UUIDField()
-    place = models.BigIntegerField()
+    position = models.BigIntegerField()
     stream_id = models.UUIDField(null=True)
     state = models.TextField(choices=ItemState, db_default=ItemState.WAITING)
     is_canary = models.BooleanField(db_default=False)
@@ -291,17 +295,17 @@ class RecoveryItem(models.Model):
         ]
         indexes = [
             # For the totals and the item list of a run.
-            models.Index(name="deadletters_items_state", fields=["run", "state", "place"]),
+            models.Index(name="deadletters_items_state", fields=["run", "state", "position"]),
             # For the dispatcher, which sends canaries first.
             models.Index(
                 name="deadletters_items_next",
-                fields=["run", "-is_canary", "place"],
+                fields=["run", "-is_canary", "position"],
                 condition=Q(state=ItemState.WAITING),
             ),
             # For skipping the rest of a stream after a timeout.
             models.Index(
                 name="deadletters_items_stream",
-                fields=["run", "stream_id", "place"],
+                fields=["run", "stream_id", "position"],
                 condition=Q(state=ItemState.WAITING, stream_id__isnull=False),
             ),
             # For timing out items that have no outcome.

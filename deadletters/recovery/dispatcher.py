@@ -98,7 +98,7 @@ def dispatch_run(run_id: UUID) -> None:
 
 
 def _lock_due_runs() -> QuerySet[RecoveryRun]:
-    is_due = Q(state__in=[RunState.FREEZING, RunState.RUNNING]) | Q(state=RunState.READY, starts_at__lte=Now())
+    is_due = Q(state__in=[RunState.PREPARING, RunState.RUNNING]) | Q(state=RunState.READY, starts_at__lte=Now())
     return RecoveryRun.objects.select_for_update(skip_locked=True).filter(is_due)
 
 
@@ -130,7 +130,7 @@ def _step(run: RecoveryRun, cache: CountCache) -> bool:
         if not store.skip_waiting_items(run.pk):
             store.end_run(run.pk, RunState.STOPPED)
         return True
-    if run.state == RunState.FREEZING:
+    if run.state == RunState.PREPARING:
         take_snapshot(run)
         return True
     with translation.override("en"):  # The error is stored, so it must not depend on the current user's language.
@@ -149,14 +149,14 @@ def _step(run: RecoveryRun, cache: CountCache) -> bool:
 def _step_running(run: RecoveryRun, plan: Plan, cache: CountCache) -> bool:
     # Cached counts miss recent outcomes and so understate the capacity. They are safe for sending, but nothing else.
     counts = cache.get(run.pk)
-    if counts and counts.is_current(run) and counts.waiting > 0 and counts.capacity(plan, run.wave) > 0:
+    if counts and counts.is_current(run) and counts.waiting > 0 and counts.capacity(plan, run.batch) > 0:
         return _send(run, plan, counts)
 
     store.withdraw_blocked_items(run.pk)
     counts = cache[run.pk] = ItemCounts.load(run)
-    limit = plan.cumulative_limit(run.wave)
+    limit = plan.cumulative_limit(run.batch)
     batch_complete = not counts.in_flight and (not counts.waiting or (limit is not None and counts.completed >= limit))
-    is_canary = plan.is_canary_batch(run.wave)
+    is_canary = plan.is_canary_batch(run.batch)
 
     if plan.should_stop(failed=counts.failed, completed=counts.completed, is_canary=is_canary and batch_complete):
         reason = StopReason.CANARY_FAILED if is_canary else StopReason.TOO_MANY_FAILURES
@@ -170,7 +170,7 @@ def _step_running(run: RecoveryRun, plan: Plan, cache: CountCache) -> bool:
         log.info("recovery_run_finished", run_id=str(run.pk))
         return True
     if batch_complete:
-        store.update_run(run.pk, wave=F("wave") + 1)
+        store.update_run(run.pk, batch=F("batch") + 1)
         return True
     return _send(run, plan, counts)
 
@@ -178,7 +178,7 @@ def _step_running(run: RecoveryRun, plan: Plan, cache: CountCache) -> bool:
 def _send(run: RecoveryRun, plan: Plan, counts: ItemCounts) -> bool:
     """Send as many items as the plan allows. Return True if any were sent or skipped."""
     tokens = _available_tokens(run, plan.rate) if plan.rate else MAX_ITEMS_PER_STEP
-    limit = min(counts.capacity(plan, run.wave), int(tokens), MAX_ITEMS_PER_STEP)
+    limit = min(counts.capacity(plan, run.batch), int(tokens), MAX_ITEMS_PER_STEP)
     if limit < 1:
         return False
     sent_by_source, skipped = store.send_items(run, plan, limit)

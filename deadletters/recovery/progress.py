@@ -77,7 +77,7 @@ class Progress:
 
     def describe(self) -> str:
         """Return a translated one-line summary."""
-        if self.state == RunState.FREEZING:
+        if self.state == RunState.PREPARING:
             return _("Selecting letters")
         if self.state == RunState.READY:
             return _("Ready to start: %(count)s not sent yet") % {"count": f"{self.waiting:,}"}

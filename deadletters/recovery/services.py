@@ -45,7 +45,7 @@ def prepare(*, user: Any, scope: Scope, reason: str = "", group_id: UUID | None 
     if isinstance(scope, Matching):
         group_id = group_id or scope.filters.group_id
         is_small = listing.count(scope.filters, MAX_INLINE_SNAPSHOT, now=timezone.now()) <= MAX_INLINE_SNAPSHOT
-    run = _create_run(scope, Plan(), actor, reason, kind=RunKind.PERSON, group_id=group_id)
+    run = _create_run(scope, Plan(), actor, reason, kind=RunKind.MANUAL, group_id=group_id)
     log.record(
         actor=actor, action="run_prepare", run_id=run.pk, group_id=group_id, after=scope.as_json(), reason=reason
     )

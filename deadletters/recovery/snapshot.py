@@ -37,7 +37,7 @@ WITH letters AS MATERIALIZED (
     SELECT *, row_number() OVER (ORDER BY queue_position, dead_lettered_at, dead_letter_id) AS number FROM letters
 )
 INSERT INTO deadletters_recovery_items (
-       item_id, run_id, dead_letter_id, place, stream_id, cycle, row_version, fingerprint, fingerprint_version,
+       item_id, run_id, dead_letter_id, position, stream_id, cycle, row_version, fingerprint, fingerprint_version,
        state, ended_at, reason, reason_params)
 SELECT (left(md5(run.id::text), 20) || lpad(to_hex(l.number), 12, '0'))::uuid, run.id, l.dead_letter_id, l.number,
        l.stream_id, l.cycle, l.row_version, l.error_fingerprint, l.error_fingerprint_version,
@@ -51,7 +51,7 @@ SELECT (left(md5(run.id::text), 20) || lpad(to_hex(l.number), 12, '0'))::uuid, r
 # Letters that were selected by id but have been deleted or superseded are reported as skipped.
 _INSERT_MISSING_SQL = """
 INSERT INTO deadletters_recovery_items (
-       item_id, run_id, dead_letter_id, place, state, cycle, row_version, ended_at, reason)
+       item_id, run_id, dead_letter_id, position, state, cycle, row_version, ended_at, reason)
 SELECT gen_random_uuid(), %(run)s, selected.id, %(offset)s + row_number() OVER (ORDER BY selected.id), 'skipped', 0, 0,
        now(), CASE WHEN l.dead_letter_id IS NULL THEN 'gone' ELSE 'superseded' END
   FROM (SELECT DISTINCT unnest(%(ids)s::uuid[]) AS id) selected

@@ -16,12 +16,12 @@ SKIP_BATCH_SIZE = 5_000
 
 _MARK_CANARIES_SQL = """
 WITH waiting AS (
-    SELECT item_id, dead_letter_id, place,
-           stream_id IS NULL OR row_number() OVER (PARTITION BY stream_id ORDER BY place) = 1 AS is_first
+    SELECT item_id, dead_letter_id, position,
+           stream_id IS NULL OR row_number() OVER (PARTITION BY stream_id ORDER BY position) = 1 AS is_first
       FROM deadletters_recovery_items WHERE run_id = %s AND state = 'waiting'
 ), ranked AS (
     SELECT i.item_id, row_number() OVER (
-           PARTITION BY l.message_type, l.destination, l.perspective_name ORDER BY i.place DESC) AS rank
+           PARTITION BY l.message_type, l.destination, l.perspective_name ORDER BY i.position DESC) AS rank
       FROM waiting i
      CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters d WHERE d.dead_letter_id = i.dead_letter_id LIMIT 1) l
      WHERE i.is_first
@@ -59,9 +59,9 @@ def send_items(run: RecoveryRun, plan: Plan, limit: int) -> tuple[dict[str, int]
     Several letters of a stream can be in flight together. They return to their original positions, so the queue
     keeps them in order.
     """
-    waiting = run.items.filter(state=ItemState.WAITING).order_by("-is_canary", "place")
+    waiting = run.items.filter(state=ItemState.WAITING).order_by("-is_canary", "position")
     item_ids = list(waiting.values_list("pk", flat=True)[:limit])
-    if plan.is_canary_batch(run.wave):
+    if plan.is_canary_batch(run.batch):
         RecoveryItem.objects.filter(pk__in=item_ids, is_canary=False).update(is_canary=True)
     build = run.generation if run.kind == RunKind.REPLAY else None
     timeout = timedelta(seconds=plan.deadline_seconds)
@@ -75,7 +75,7 @@ def send_items(run: RecoveryRun, plan: Plan, limit: int) -> tuple[dict[str, int]
 
 def skip_waiting_items(run_id: UUID) -> int:
     """Skip up to `SKIP_BATCH_SIZE` unsent items of a stopping run, and return their number."""
-    waiting = RecoveryItem.objects.filter(run=run_id, state=ItemState.WAITING).order_by("place")
+    waiting = RecoveryItem.objects.filter(run=run_id, state=ItemState.WAITING).order_by("position")
     batch = RecoveryItem.objects.filter(pk__in=waiting.values("pk")[:SKIP_BATCH_SIZE])
     return batch.update(state=ItemState.SKIPPED, reason=ItemReason.RUN_STOPPED, ended_at=Now())
 

@@ -252,7 +252,7 @@ def get_top_subjects() -> Sequence[subjects.SubjectRow]:
 
 def get_unfinished_runs() -> CursorPage[runs.RunRow]:
     """Return the newest active or scheduled runs and their total. Drafts are excluded."""
-    states = [RunState.FREEZING, RunState.READY, RunState.RUNNING, RunState.PAUSED]
+    states = [RunState.PREPARING, RunState.READY, RunState.RUNNING, RunState.PAUSED]
     unfinished = RecoveryRun.objects.filter(state__in=states).exclude(state=RunState.READY, starts_at=None)
     newest = list(unfinished.defer("scope").order_by("-created_at", "-run_id")[:UNFINISHED_RUNS])
     totals = runs.count_items_by_run([run.run_id for run in newest])

@@ -25,7 +25,7 @@ RETURNS SETOF uuid LANGUAGE sql AS $$
            jsonb_build_object({{defaults}}, 'stream_id', l.stream_id) || coalesce(l.source_row, '{}')
            || CASE WHEN item.is_canary THEN '{"max_attempts": 1}' ELSE '{}' END::jsonb) r
      WHERE s.source = '{{work}}'
-     ORDER BY r.position, item.place
+     ORDER BY r.position, item.position
         ON CONFLICT DO NOTHING
     RETURNING w.dead_letter_id
 $$;

@@ -45,9 +45,9 @@ BEGIN
                WHEN l.recovery_status = 3 THEN 'recovered'
                WHEN l.recovery_status = 4 THEN 'given_up'
                WHEN r.cycle <> l.cycle OR r.row_version <> l.row_version THEN 'changed'
-               WHEN l.operator_disposition IN (2, 3) AND (p_kind <> 'person' OR r.include_held IS NOT TRUE) THEN 'held'
+               WHEN l.operator_disposition IN (2, 3) AND (p_kind <> 'manual' OR r.include_held IS NOT TRUE) THEN 'held'
                WHEN l.recovery_status = 2 AND p_kind = 'schedule' THEN 'held'
-               WHEN l.muted_until > p_now AND p_kind <> 'person' AND l.operator_disposition <> 1 THEN 'muted'
+               WHEN l.muted_until > p_now AND p_kind <> 'manual' AND l.operator_disposition <> 1 THEN 'muted'
                WHEN l.source_table NOT IN ('wh_inbox', 'broker', 'wh_outbox', 'wh_perspective_events')
                    THEN 'unsupported'
                WHEN r.item_id IS NOT NULL AND l.stream_id IS NOT NULL AND EXISTS (
@@ -133,7 +133,7 @@ END $$;
 -- Returns one row per request. outcome is 'sent' or an ItemReason (models/reasons.py); error_code is a SQLSTATE.
 -- Locks: letters in id order, then the new messages, then occurrences.
 CREATE FUNCTION deadletters_recover_batch(
-    p_requests jsonb, p_actor text, p_kind text DEFAULT 'person', p_generation text DEFAULT NULL,
+    p_requests jsonb, p_actor text, p_kind text DEFAULT 'manual', p_generation text DEFAULT NULL,
     p_now timestamptz DEFAULT clock_timestamp()
 ) RETURNS TABLE (dead_letter_id uuid, item_id uuid, source text, outcome text, error_code text)
 LANGUAGE plpgsql SET lock_timeout = '2s' AS $$
@@ -178,7 +178,7 @@ CREATE FUNCTION recover_dead_letter(
     SELECT nullif(r.outcome, 'gone')
       FROM deadletters_recover_batch(
            jsonb_build_array(jsonb_build_object('dead_letter_id', p_dead_letter_id, 'include_held', true)), p_actor,
-           CASE WHEN p_scheduled THEN 'schedule' ELSE 'person' END, NULL, p_now) r
+           CASE WHEN p_scheduled THEN 'schedule' ELSE 'manual' END, NULL, p_now) r
 $$;
 
 -- Marks letters and their run items as recovered. Called in the transaction that records the handler's success.

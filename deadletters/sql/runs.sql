@@ -37,7 +37,7 @@ DECLARE
     v_requests jsonb := (
         SELECT jsonb_agg(jsonb_build_object(
                    'dead_letter_id', i.dead_letter_id, 'item_id', i.item_id, 'cycle', i.cycle,
-                   'row_version', i.row_version, 'include_held', p_include_held) ORDER BY i.place)
+                   'row_version', i.row_version, 'include_held', p_include_held) ORDER BY i.position)
           FROM unnest(p_items) AS requested(id)
          CROSS JOIN LATERAL (SELECT * FROM deadletters_recovery_items i WHERE i.item_id = requested.id LIMIT 1) i
          WHERE i.state = 'waiting');

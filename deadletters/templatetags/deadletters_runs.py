@@ -42,7 +42,7 @@ ICONS = {
     "waiting": "arrow",
 }
 _RUN_STATES = {
-    "freezing": ("state-recovering", "state-recovering", gettext_noop("Collecting")),
+    "preparing": ("state-recovering", "state-recovering", gettext_noop("Collecting")),
     "ready": ("clock", "state-open", gettext_noop("Waits")),
     "running": ("state-recovering", "state-recovering", gettext_noop("Running")),
     "paused": ("pause", "state-held", gettext_noop("Paused")),
@@ -50,7 +50,7 @@ _RUN_STATES = {
     "finished": ("state-recovered", "state-recovered", gettext_noop("Finished")),
 }
 _KINDS = {
-    RunKind.PERSON: gettext_noop("by a person"),
+    RunKind.MANUAL: gettext_noop("by a person"),
     RunKind.SCHEDULE: gettext_noop("by the schedule"),
     RunKind.REPLAY: gettext_noop("for a new build"),
 }

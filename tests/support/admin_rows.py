@@ -87,9 +87,9 @@ def create_admin_rows() -> dict[type[Model], Any]:
     execute_sql("UPDATE deadletters_occurrences SET failure_detail = %s::jsonb", DEEP_JSON)
     DeadLetterPayload.objects.create(dead_letter=letter, version=1, envelope={}, message_id=letter.source_id)
     group = create_group(letter)
-    run = RecoveryRun.objects.create(run_id=uuid4(), kind="person", scope={"token": SECRET}, plan={}, actor="olga")
+    run = RecoveryRun.objects.create(run_id=uuid4(), kind="manual", scope={"token": SECRET}, plan={}, actor="olga")
     item = RecoveryItem.objects.create(
-        item_id=uuid4(), run=run, dead_letter_id=letter.pk, place=1, cycle=1, row_version=1
+        item_id=uuid4(), run=run, dead_letter_id=letter.pk, position=1, cycle=1, row_version=1
     )
     action = record(actor=Actor(name="olga"), action="triage", dead_letter_id=letter.pk, after={"password": SECRET})
     return {

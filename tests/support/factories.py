@@ -131,7 +131,7 @@ def create_run(letters: Sequence[DeadLetter] = (), *, states: Sequence[ItemState
     """Create a recovery run with one item per letter. Items beyond the end of `states` are waiting."""
     created_at = fields.pop("created_at", NOON + timedelta(minutes=next(_minutes)))
     values = {
-        "kind": RunKind.PERSON,
+        "kind": RunKind.MANUAL,
         "state": RunState.READY,
         "scope": {"letters": [str(letter.pk) for letter in letters]},
         "scope_label": f"{len(letters)} selected letters",
@@ -143,16 +143,16 @@ def create_run(letters: Sequence[DeadLetter] = (), *, states: Sequence[ItemState
     }
     if values["state"] in (RunState.FINISHED, RunState.STOPPED):
         values.setdefault("finished_at", created_at + timedelta(minutes=5))
-    if values["state"] == RunState.FREEZING:
+    if values["state"] == RunState.PREPARING:
         values |= {"snapshot_at": None, "snapshot_size": None}
     run = RecoveryRun.objects.create(run_id=uuid4(), created_at=created_at, **values)
-    for place, letter in enumerate(letters):
-        create_run_item(run, letter, place, states[place] if place < len(states) else ItemState.WAITING)
+    for position, letter in enumerate(letters):
+        create_run_item(run, letter, position, states[position] if position < len(states) else ItemState.WAITING)
     return RecoveryRun.objects.get(pk=run.pk)
 
 
 def create_run_item(
-    run: RecoveryRun, letter: DeadLetter, place: int, state: ItemState = ItemState.WAITING, **fields: Any
+    run: RecoveryRun, letter: DeadLetter, position: int, state: ItemState = ItemState.WAITING, **fields: Any
 ) -> RecoveryItem:
     """Add a letter to a run, with timestamps that match the item's state."""
     was_sent = state not in (ItemState.WAITING, ItemState.SKIPPED)
@@ -166,5 +166,5 @@ def create_run_item(
         **fields,
     }
     return RecoveryItem.objects.create(
-        item_id=uuid4(), run=run, dead_letter_id=letter.pk, place=place, state=state, **values
+        item_id=uuid4(), run=run, dead_letter_id=letter.pk, position=position, state=state, **values
     )

@@ -189,7 +189,7 @@ def get_trends(group_ids: Sequence[UUID], hours: Sequence[datetime]) -> Mapping[
 def _get_active_runs(group_ids: Sequence[UUID]) -> Mapping[UUID | None, ActiveRun]:
     """Return the newest started or scheduled run of each group that has one."""
     started = Q(state__in=[RunState.RUNNING, RunState.PAUSED])
-    scheduled = Q(state__in=[RunState.FREEZING, RunState.READY], starts_at__isnull=False)
+    scheduled = Q(state__in=[RunState.PREPARING, RunState.READY], starts_at__isnull=False)
     runs = RecoveryRun.objects.filter(started | scheduled, group_id__in=group_ids).only("group_id", "state")
     newest = list(runs.order_by("group_id", "-created_at").distinct("group_id"))
     totals: defaultdict[UUID, dict[str, int]] = defaultdict(dict)

@@ -44,7 +44,7 @@ class RecoverySummary:
     @property
     def label(self) -> str:
         labels: dict[str, str] = {
-            RunKind.PERSON: ngettext("manual run", "manual runs", self.count),
+            RunKind.MANUAL: ngettext("manual run", "manual runs", self.count),
             RunKind.SCHEDULE: ngettext("scheduled run", "scheduled runs", self.count),
             RunKind.REPLAY: ngettext("run for a new build", "runs for a new build", self.count),
             SINGLE: ngettext("single recovery", "single recoveries", self.count),

@@ -133,7 +133,9 @@ def describe_progress(run: RecoveryRun, totals: Mapping[str, int]) -> str:
     state = "starting" if run.state == RunState.READY and run.starts_at else run.state
     plan = runs.get_plan(run)
     canary = plan.canary if plan else 0
-    return Progress(state=state, counts=totals, batch=run.wave, canary=canary, stop_message=run.stop_message).describe()
+    return Progress(
+        state=state, counts=totals, batch=run.batch, canary=canary, stop_message=run.stop_message
+    ).describe()
 
 
 def _iter_rows(get_page: Callable[[FilterT], CursorPage[RowT]], filters: FilterT) -> Iterator[RowT]:

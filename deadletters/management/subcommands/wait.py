@@ -22,11 +22,11 @@ def wait_for_snapshot(context: Context, run_id: UUID) -> RecoveryRun:
     """Return the run once its letters are selected. Selects them here unless a worker is already doing so."""
     run = runs.get_run(run_id)
     for _ in _poll(context, SNAPSHOT_TIMEOUT_SECONDS):
-        if run.state == RunState.FREEZING:
+        if run.state == RunState.PREPARING:
             with transaction.atomic():
                 dispatch_run(run_id)
             run = runs.get_run(run_id)
-        if run.state != RunState.FREEZING:
+        if run.state != RunState.PREPARING:
             break
     return run
 

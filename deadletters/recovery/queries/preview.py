@@ -19,8 +19,8 @@ SAMPLE_POOL_SIZE = 500
 
 ITEMS_CTE = """
 WITH items AS MATERIALIZED (
-    SELECT dead_letter_id, place, stream_id, cycle, row_version FROM deadletters_recovery_items
-     WHERE run_id = %(run)s AND state = 'waiting' ORDER BY place LIMIT %(max_items)s)
+    SELECT dead_letter_id, position, stream_id, cycle, row_version FROM deadletters_recovery_items
+     WHERE run_id = %(run)s AND state = 'waiting' ORDER BY position LIMIT %(max_items)s)
 """
 
 
@@ -70,7 +70,7 @@ def query_items(sql: str, run_id: UUID, **params: Any) -> Sequence[tuple[Any, ..
 
 def is_truncated(run_id: UUID) -> bool:
     """Return True if the run has more than `MAX_ITEMS` waiting letters."""
-    waiting = RecoveryItem.objects.filter(run=run_id, state=ItemState.WAITING).order_by("place")
+    waiting = RecoveryItem.objects.filter(run=run_id, state=ItemState.WAITING).order_by("position")
     return waiting[MAX_ITEMS : MAX_ITEMS + 1].exists()
 
 
@@ -130,11 +130,11 @@ def get_samples(run_id: UUID) -> Sequence[DeadLetter]:
     """Return `SAMPLE_SIZE` letters that cover as many types and targets as possible."""
     sql = """
         SELECT dead_letter_id
-          FROM (SELECT * FROM items ORDER BY place LIMIT %(pool_size)s) i
+          FROM (SELECT * FROM items ORDER BY position LIMIT %(pool_size)s) i
           JOIN wh_dead_letters l USING (dead_letter_id)
          ORDER BY row_number() OVER (
-                  PARTITION BY l.source_table, l.message_type, l.destination, l.perspective_name ORDER BY i.place),
-                  i.place
+                  PARTITION BY l.source_table, l.message_type, l.destination, l.perspective_name ORDER BY i.position),
+                  i.position
          LIMIT %(limit)s
     """
     ids = [letter_id for (letter_id,) in query_items(sql, run_id, pool_size=SAMPLE_POOL_SIZE, limit=SAMPLE_SIZE)]

@@ -77,10 +77,10 @@ SELECT i.*
  CROSS JOIN LATERAL (
        SELECT * FROM deadletters_recovery_items
         WHERE run_id = %(run)s AND state = s.state
-          AND place > CASE WHEN s.rank = %(after_rank)s THEN %(after_position)s ELSE -1 END
-        ORDER BY place LIMIT %(limit)s) i
+          AND position > CASE WHEN s.rank = %(after_rank)s THEN %(after_position)s ELSE -1 END
+        ORDER BY position LIMIT %(limit)s) i
  WHERE s.rank >= %(after_rank)s
- ORDER BY s.rank, i.place LIMIT %(limit)s
+ ORDER BY s.rank, i.position LIMIT %(limit)s
 """
 
 
@@ -164,7 +164,7 @@ def list_items(run_id: UUID, filters: ItemFilter, *, failures_first: bool = Fals
     if len(items) <= filters.size:
         return CursorPage(rows=items)
     last = items[filters.size - 1]
-    return CursorPage(rows=items[: filters.size], next=ItemCursor(position=last.place, rank=ranks[last.state]))
+    return CursorPage(rows=items[: filters.size], next=ItemCursor(position=last.position, rank=ranks[last.state]))
 
 
 def count_waiting(run_id: UUID) -> int:
@@ -198,11 +198,13 @@ def count_reasons(run_id: UUID) -> Sequence[tuple[str, str, int]]:
 
 def count_errors(run_id: UUID) -> Sequence[tuple[str, str, int]]:
     """Return (state, masked error line, count) for the last `ERROR_SAMPLE_SIZE` failed items, most frequent first."""
-    items = RecoveryItem.objects.filter(run=run_id).order_by("-place").values_list("dead_letter_id", "state", "place")
+    items = (
+        RecoveryItem.objects.filter(run=run_id).order_by("-position").values_list("dead_letter_id", "state", "position")
+    )
     # One subquery per state, so that each reads the index in order.
     again = items.filter(state=ItemState.FAILED_AGAIN)[:ERROR_SAMPLE_SIZE]
     differently = items.filter(state=ItemState.FAILED_DIFFERENTLY)[:ERROR_SAMPLE_SIZE]
-    sample = again.union(differently, all=True).order_by("-place")[:ERROR_SAMPLE_SIZE]
+    sample = again.union(differently, all=True).order_by("-position")[:ERROR_SAMPLE_SIZE]
     states = {letter_id: state for letter_id, state, _ in sample}
     letters = DeadLetter.objects.filter(pk__in=list(states)).exclude(error_line=None)
     errors = sorted((states[pk], mask_text(line or "")) for pk, line in letters.values_list("pk", "error_line"))

@@ -139,7 +139,7 @@ def live(request: HttpRequest, run_id: UUID) -> HttpResponse:
     seen = request.GET.get("seen", "")
     if seen == context["seen"]:
         return HttpResponse(status=204)
-    if seen.partition(".")[0] == RunState.FREEZING and context["stage"] != "freezing":
+    if seen.partition(".")[0] == RunState.PREPARING and context["stage"] != "preparing":
         return HttpResponseClientRefresh()  # another page from now on: what it would do, and how it is started
     return _live(request, context)
 
@@ -272,7 +272,7 @@ def _context(request: HttpRequest, found: RecoveryRun) -> dict[str, Any]:
         "timeline": told,
         "timeline_title": _("What was done"),
         "audited": f"run={found.run_id}",
-        "seen": ".".join(map(str, (found.state, found.wave, found.row_version, int(bool(awaited)), *counts.values()))),
+        "seen": ".".join(map(str, (found.state, found.batch, found.row_version, int(bool(awaited)), *counts.values()))),
         "again": _again(found),
         "commands": cli_hints.for_run(request, found),
         "may_recover": request.user.has_perm(permissions.RECOVER),
@@ -284,7 +284,7 @@ def _progress(found: RecoveryRun, counts: Mapping[str, int], plan: Plan | None =
     return Progress(
         state="starting" if found.state == RunState.READY and found.starts_at else found.state,
         counts=counts,
-        batch=found.wave,
+        batch=found.batch,
         canary=plan.canary if plan else 0,
         stop_message=found.stop_message,
     )
@@ -299,8 +299,8 @@ def _group(found: RecoveryRun) -> FailureGroup | None:
 
 
 def _stage(found: RecoveryRun) -> str:
-    if found.state == RunState.FREEZING:
-        return "freezing"
+    if found.state == RunState.PREPARING:
+        return "preparing"
     return "wizard" if found.state == RunState.READY and found.starts_at is None else "progress"
 
 

@@ -90,7 +90,7 @@ class Show:
         _, run = self._command("recover", "--everything", "--yes", *plan)
         _execute(
             "UPDATE wh_dead_letters SET owner = 'olga', row_version = row_version + 1 WHERE dead_letter_id IN"
-            " (SELECT dead_letter_id FROM deadletters_recovery_items WHERE run_id = %s ORDER BY place DESC LIMIT %s)",
+            " (SELECT dead_letter_id FROM deadletters_recovery_items WHERE run_id = %s ORDER BY position DESC LIMIT %s)",
             run["run_id"],
             SKIPPED,
         )

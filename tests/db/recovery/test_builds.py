@@ -292,7 +292,7 @@ def test_build_summary_counts_replay_items():
     builds.register(service="shop", build="b-2", types=[TYPE])
     create_run(letters[:2], kind="replay", generation="b-2", group_id=uuid4(), states=["recovered", "failed_again"])
     create_run(letters[2:], kind="replay", generation="b-2", group_id=uuid4(), states=["recovered"])
-    create_run(letters[2:], kind="person", generation="b-2", states=["skipped"])
+    create_run(letters[2:], kind="manual", generation="b-2", states=["skipped"])
 
     new, old = replays.summarize_recent_builds()
 

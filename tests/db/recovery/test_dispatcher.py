@@ -93,7 +93,7 @@ def test_single_recovery_of_a_sent_item_is_rejected(shop, olga):
 def test_invalid_run_stops_with_a_reason(shop, olga, column, value, reason):
     dead_letter_messages(1)
     run_id = start_run(olga)
-    state = RunState.FREEZING if column == "scope" else RunState.RUNNING
+    state = RunState.PREPARING if column == "scope" else RunState.RUNNING
     RecoveryRun.objects.filter(pk=run_id).update(**{column: value, "state": state})
 
     dispatch_runs(5)
@@ -157,7 +157,7 @@ def test_stream_order_spans_fingerprints(shop, olga):
 
     run_id = services.prepare(user=olga, scope=Matching(filters=LetterFilter(group=str(group.pk))))
 
-    items = RecoveryItem.objects.filter(run=run_id).order_by("place")
+    items = RecoveryItem.objects.filter(run=run_id).order_by("position")
     rows = [json.loads(DeadLetter.objects.get(pk=item.dead_letter_id).envelope) for item in items]
     assert [row["event_data"] for row in rows] == [0, 1, 2, 3]
 

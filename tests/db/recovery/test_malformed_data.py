@@ -53,7 +53,7 @@ def test_malformed_position_sorts_last(shop, olga, sql, position):
     run_id = services.prepare(user=olga, scope=ALL_LETTERS)
 
     assert runs.get_run(run_id).snapshot_size == 3
-    assert RecoveryItem.objects.get(run=run_id, dead_letter_id=letter.pk).place == 3
+    assert RecoveryItem.objects.get(run=run_id, dead_letter_id=letter.pk).position == 3
 
 
 def test_missing_selected_letters_are_reported(shop, olga, sql):

@@ -104,8 +104,8 @@ def test_failures_first_order_is_stable_across_pages():
         listed, after = [*listed, *page.rows], page.next
 
     assert [item.state for item in listed[:2]] == ["failed_again", "sent"]
-    assert [(item.state, item.place) for item in listed] == sorted(
-        ((item.state, item.place) for item in run.items.all()),
+    assert [(item.state, item.position) for item in listed] == sorted(
+        ((item.state, item.position) for item in run.items.all()),
         key=lambda key: (runs.FAILURES_FIRST.index(key[0]), key[1]),
     )
 
@@ -113,13 +113,13 @@ def test_failures_first_order_is_stable_across_pages():
 def test_items_can_be_filtered_by_state():
     run = create_run([create_letter() for _ in range(6)], states=STATES)
 
-    assert [item.place for item in runs.list_items(run.pk, ItemFilter(state="failed_again")).rows] == [1]
+    assert [item.position for item in runs.list_items(run.pk, ItemFilter(state="failed_again")).rows] == [1]
 
 
 def test_reasons_are_counted():
     run = create_run([create_letter() for _ in range(4)], states=[ItemState.SKIPPED] * 3)
-    RecoveryItem.objects.filter(place__in=[0, 1]).update(reason="changed")
-    RecoveryItem.objects.filter(place=2).update(reason="held")
+    RecoveryItem.objects.filter(position__in=[0, 1]).update(reason="changed")
+    RecoveryItem.objects.filter(position=2).update(reason="held")
 
     assert runs.count_reasons(run.pk) == [
         ("skipped", ItemReason.CHANGED.label, 2),

@@ -204,7 +204,7 @@ RECOVER_ALL = (
 )
 STATES = """
 SELECT state, count(*) FROM deadletters_recovery_items
- WHERE run_id = (SELECT run_id FROM deadletters_recovery_runs WHERE kind = 'person' ORDER BY created_at DESC LIMIT 1) GROUP BY 1
+ WHERE run_id = (SELECT run_id FROM deadletters_recovery_runs WHERE kind = 'manual' ORDER BY created_at DESC LIMIT 1) GROUP BY 1
 """
 BUILD = "SELECT metadata ->> 'generation' FROM wh_service_instances WHERE metadata ? 'generation' LIMIT 1"
 

@@ -7,16 +7,16 @@ from deadletters.groups.queries.recovery_history import PastRecovery, summarize_
 NOON = datetime(2026, 1, 15, 12, tzinfo=UTC)
 
 
-def make_recovery(kind="person", actor="olga", hours=0, **totals):
+def make_recovery(kind="manual", actor="olga", hours=0, **totals):
     return PastRecovery(kind=kind, actor=actor, started_at=NOON + timedelta(hours=hours), totals=totals)
 
 
 def test_highest_success_rate_comes_first():
     summaries = summarize_recoveries(
-        [make_recovery("schedule", recovered=1, timed_out=1), make_recovery("person", recovered=9, failed_again=1)]
+        [make_recovery("schedule", recovered=1, timed_out=1), make_recovery("manual", recovered=9, failed_again=1)]
     )
 
-    assert [(summary.kind, summary.success_rate) for summary in summaries] == [("person", 90), ("schedule", 50)]
+    assert [(summary.kind, summary.success_rate) for summary in summaries] == [("manual", 90), ("schedule", 50)]
 
 
 def test_only_completed_letters_count():

@@ -48,7 +48,7 @@ def test_rare_state_gets_a_visible_segment() -> None:
 @pytest.mark.parametrize(
     ("progress", "numbers"),
     [
-        (Progress(state="freezing", counts={"waiting": 1200}), []),
+        (Progress(state="preparing", counts={"waiting": 1200}), []),
         (Progress(state="ready", counts={"waiting": 7, "skipped": 2}), [7]),
         (Progress(state="starting", counts={"waiting": 7}), [7]),
         (Progress(state="running", canary=5, counts={"waiting": 9, "sent": 2, "recovered": 3}), [3, 5]),
@@ -86,7 +86,7 @@ def test_duration_uses_a_single_unit(seconds: float, expected: str) -> None:
 
 def test_run_filter_parsing() -> None:
     group = "0192f0c0-2222-7000-8000-00000000bbbb"
-    filters = RunFilter.parse({"state": "running", "kind": "person", "actor": "olga", "group": group})
+    filters = RunFilter.parse({"state": "running", "kind": "manual", "actor": "olga", "group": group})
 
     assert [chip.name for chip in filters.chips()] == list(filters.terms)
     assert str(filters.group_id) == group

@@ -52,8 +52,8 @@ BULK_INSERTS = {
     OperatorAction: "(at, actor, action, dead_letter_id)"
     " SELECT now() - n * interval '1 s', 'a', 'b', gen_random_uuid()",
     RecoveryRun: "(run_id, kind, scope, plan, actor, created_at)"
-    " SELECT gen_random_uuid(), 'person', '{}', '{}', 'olga', now() - n * interval '1 s'",
-    RecoveryItem: "(item_id, run_id, dead_letter_id, place, cycle, row_version)"
+    " SELECT gen_random_uuid(), 'manual', '{}', '{}', 'olga', now() - n * interval '1 s'",
+    RecoveryItem: "(item_id, run_id, dead_letter_id, position, cycle, row_version)"
     " SELECT gen_random_uuid(), (ARRAY(SELECT run_id FROM deadletters_recovery_runs))[n], gen_random_uuid(), n, 1, 1",
     InboxMessage: "(message_id, message_type, event_data, stream_id)"
     " SELECT gen_random_uuid(), 't', '{}', gen_random_uuid()",

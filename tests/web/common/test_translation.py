@@ -139,7 +139,7 @@ def create_varied_pages():
     for group, state in zip(FailureGroup.objects.all(), GroupState, strict=False):
         FailureGroup.objects.filter(pk=group.pk).update(state=state, fixed_in_generation="build-2", **mute)
         yield get_url("group_detail", group)
-    for state, kind in zip(RunState, cycle([RunKind.PERSON, RunKind.SCHEDULE])):
+    for state, kind in zip(RunState, cycle([RunKind.MANUAL, RunKind.SCHEDULE])):
         states = list(ItemState) if state == RunState.RUNNING else []
         why = StopReason.BY_USER if state == RunState.STOPPED else ""
         yield get_url(
@@ -206,7 +206,7 @@ def test_actions_translate_responses_but_not_stored_data(superuser_client):
 
 def test_stored_and_exported_text_is_not_translated(superuser_client):
     letter, matching = create_letter(), {"scope": "matching", "filter": "status=open"}
-    dispatch_run(create_run(state=RunState.FREEZING, scope={}).pk)
+    dispatch_run(create_run(state=RunState.PREPARING, scope={}).pk)
     dispatch_run(create_run([letter], state=RunState.RUNNING, plan={"canary": -1}).pk)
     superuser_client.post(get_url("run_create"), matching)
     confirm(superuser_client, request_confirmation(superuser_client, **matching))

@@ -52,7 +52,7 @@ def test_it_says_by_verb_what_worked_how_often_and_who_was_last(page):
 
     response = page.get(address(group))
     found = [(r.kind, r.count, r.success_rate, r.completed, r.latest.actor) for r in response.context["worked"].results]
-    assert found == [("person", 2, 83, 6, "vera"), ("schedule", 1, 0, 3, "schedule")]
+    assert found == [("manual", 2, 83, 6, "vera"), ("schedule", 1, 0, 3, "schedule")]
     content = response.content.decode()
     assert "<b>83 %</b> of 6 letters handled" in content
     assert "2 runs by people, last by" in content
@@ -79,7 +79,7 @@ def test_the_letters_of_a_run_are_not_told_twice(page):
     run = create_run([letter], states=[ItemState.RECOVERED], state=RunState.FINISHED, group_id=group.pk)
     letter.occurrences.update(recovery_item_id=run.items.get().pk)
 
-    assert [r.kind for r in page.get(address(group)).context["worked"].results] == ["person"]
+    assert [r.kind for r in page.get(address(group)).context["worked"].results] == ["manual"]
 
 
 def test_the_runbook_and_the_last_notes_stand_beside_what_worked(page, operator):

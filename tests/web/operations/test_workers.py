@@ -74,7 +74,7 @@ def test_the_last_builds_are_shown_with_what_each_replayed_and_lead_to_its_runs(
     letters = [create_letter() for _ in range(3)]
     replay = {"kind": "replay", "generation": "build-2 & more", "state": "finished"}
     create_run(letters, group_id=uuid4(), states=["recovered", "recovered", "failed_again"], **replay)
-    create_run(letters[:1], kind="person", generation="build-1")
+    create_run(letters[:1], kind="manual", generation="build-1")
 
     answer = page.get("/queues/workers/")
     new, old = answer.context["builds"]

@@ -126,7 +126,7 @@ def test_letters_that_are_many_are_not_frozen_in_the_request(page, monkeypatch, 
     with django_capture_on_commit_callbacks(execute=True):
         run = prepared(page, matching("type=shop.PlaceOrder"))
 
-    assert run.state == RunState.FREEZING
+    assert run.state == RunState.PREPARING
     assert not RecoveryItem.objects.exists()
     content = normalized_html(page.get(get_url("run_detail", run)))
     assert "Selecting letters" in content
@@ -370,7 +370,7 @@ def test_a_run_that_was_not_started_is_discarded_and_its_letters_stay(page):
 
 
 def test_a_run_that_is_still_collecting_is_discarded(page):
-    run = create_run(state=RunState.FREEZING, scope={"filter": {"type": "shop.PlaceOrder"}})
+    run = create_run(state=RunState.PREPARING, scope={"filter": {"type": "shop.PlaceOrder"}})
     create_letter()
 
     change(page, run, "stop")

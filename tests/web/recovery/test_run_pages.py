@@ -87,7 +87,7 @@ def test_letters_of_a_run_renew_themselves_until_nothing_can_change(page, state,
 
 
 def test_a_replay_says_that_no_live_worker_runs_its_build_and_forecasts_nothing(page):
-    run = a_replay([create_letter(), create_letter()], states=[ItemState.RECOVERED], wave=1)
+    run = a_replay([create_letter(), create_letter()], states=[ItemState.RECOVERED], batch=1)
     reports("autumn")
 
     waits = page.get(get_url("run_detail", run))
@@ -100,7 +100,7 @@ def test_a_replay_says_that_no_live_worker_runs_its_build_and_forecasts_nothing(
     assert FORECAST.search(normalized_html(live))
 
 
-@pytest.mark.parametrize("fields", [{"states": [ItemState.RECOVERED]}, {"kind": RunKind.PERSON}])
+@pytest.mark.parametrize("fields", [{"states": [ItemState.RECOVERED]}, {"kind": RunKind.MANUAL}])
 def test_no_build_is_missed_by_letters_that_wait_for_none(page, fields):
     run = a_replay([create_letter()], **fields)
 

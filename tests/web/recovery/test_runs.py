@@ -92,7 +92,7 @@ def test_the_list_costs_the_same_however_many_runs_it_shows(page):
 
 
 def test_a_run_that_collects_its_letters_says_so_and_asks_again(page):
-    run = create_run(state=RunState.FREEZING)
+    run = create_run(state=RunState.PREPARING)
 
     content = normalized_html(page.get(get_url("run_detail", run)))
     assert "Selecting letters" in content
@@ -105,7 +105,7 @@ def test_a_run_that_collects_its_letters_says_so_and_asks_again(page):
 def test_a_run_that_has_collected_its_letters_is_loaded_anew(page):
     run = create_run([create_letter()])
 
-    response = page.get(f"{get_url('run_status', run)}?seen=freezing.0.1.0", headers=HTMX)
+    response = page.get(f"{get_url('run_status', run)}?seen=preparing.0.1.0", headers=HTMX)
     assert response.headers["HX-Refresh"] == "true"
 
 
@@ -122,7 +122,7 @@ def test_the_button_says_how_many_would_go_and_who_holds_the_others(page):
 def test_a_ready_run_shows_what_would_be_sent_and_a_plan_filled_as_usual(page):
     letters = [create_letter(message_type="billing.ChargeCard", error="CardDeclined: no") for _ in range(3)]
     run = create_run([*letters, create_letter()], states=[ItemState.SKIPPED])
-    RecoveryItem.objects.filter(place=0).update(reason="recovered")
+    RecoveryItem.objects.filter(position=0).update(reason="recovered")
 
     response = page.get(get_url("run_detail", run))
     content = normalized_html(response)
@@ -177,7 +177,7 @@ def test_letters_that_came_since_are_offered_and_not_swallowed(page):
 
 
 def test_a_running_run_shows_every_state_in_numbers_and_names_what_stays_when_stopped(page):
-    run = a_run_in_every_state(state=RunState.RUNNING, started_at=timezone.now(), wave=1, plan={"canary": 2})
+    run = a_run_in_every_state(state=RunState.RUNNING, started_at=timezone.now(), batch=1, plan={"canary": 2})
 
     content = normalized_html(page.get(get_url("run_detail", run)))
     assert "Batch 1: 6 of 7 dispatched" in content
@@ -265,8 +265,8 @@ def test_what_the_canary_tried_is_on_the_first_page_of_letters(page):
 def test_why_a_letter_waits_or_ended_is_shown_with_what_is_left_of_a_purged_one(page):
     letters = [create_letter(), create_letter(), create_letter()]
     run = create_run(letters, states=[ItemState.SKIPPED, ItemState.SENT, ItemState.SENT], state=RunState.RUNNING)
-    RecoveryItem.objects.filter(place=0).update(reason="changed")
-    RecoveryItem.objects.filter(place=1).update(delayed_until=timezone.now() + timedelta(hours=2, minutes=1))
+    RecoveryItem.objects.filter(position=0).update(reason="changed")
+    RecoveryItem.objects.filter(position=1).update(delayed_until=timezone.now() + timedelta(hours=2, minutes=1))
     gone = letters[2].pk
     letters[2].delete()
 
