@@ -22,7 +22,7 @@ from django.utils.translation import gettext_lazy, ngettext
 
 from deadletters.conf import conf
 from deadletters.core import dates
-from deadletters.core.labels import display_name, format_time_unit, get_label, group_title, letter_count
+from deadletters.core.labels import display_name, format_time_unit, get_label, get_title, group_title, letter_count
 from deadletters.core.sparklines import Sparkline, build_sparkline
 from deadletters.filters import SOURCES, STATUSES, reason_name
 from deadletters.filters.base import ListFilter
@@ -30,6 +30,7 @@ from deadletters.models import DeadLetter, FailureGroup, GroupState, RecoverySta
 from deadletters.operations.queries.detail import MessageDetail
 from deadletters.parsing.tracebacks import ChainedException, Relation, split_traceback
 from deadletters.templatetags import trees
+from queues.core.outcomes import FailureReason
 from queues.core.redaction import mask_and_truncate, mask_subject, mask_text
 from queues.core.text import escape_controls
 from queues.models import Source
@@ -60,6 +61,16 @@ _CAUSE_LABELS = {
     "unreadable": gettext_lazy("The payload could not be decoded."),
     "imported": gettext_lazy("Imported from a broker's dead-letter queue."),
     "operator": gettext_lazy("An operator dead-lettered the message manually."),
+}
+_SHORT_CAUSE_LABELS = {
+    "attempts_exhausted": gettext_lazy("Retries exhausted"),
+    "terminal": gettext_lazy("Permanent failure"),
+    "delay_cap": gettext_lazy("Delayed too often"),
+    "worker_lost": gettext_lazy("Worker lost"),
+    "no_handler": gettext_lazy("No handler"),
+    "unreadable": gettext_lazy("Unreadable payload"),
+    "imported": gettext_lazy("Imported from a broker"),
+    "operator": gettext_lazy("Moved by an operator"),
 }
 
 
@@ -127,6 +138,14 @@ def icon(name: str) -> SafeString:
 def reason_code(number: int) -> str:
     """Return the filter value for a numeric failure reason."""
     return reason_name(number)
+
+
+@register.filter
+def failure_label(letter: DeadLetter) -> str:
+    """Return a short reason for a failure: the handler's classification, or else why the queue stopped retrying."""
+    if letter.failure_reason not in (FailureReason.NONE, FailureReason.UNKNOWN):
+        return get_title(reason_name(letter.failure_reason))
+    return str(_SHORT_CAUSE_LABELS.get(letter.cause or "", _("No reason recorded")))
 
 
 register.filter(display_name)

@@ -30,10 +30,10 @@ function updateSelection() {
   const count = selectedBoxes().length;
   if (count < checkboxes().length || !count) setAllMatching(false); // clearing any row ends "all matching"
   const text = isAllMatching() ? bulkForm().dataset.all : count || "";
-  for (const counter of document.querySelectorAll("[data-picked]")) {
+  for (const counter of document.querySelectorAll("[data-picked], [data-selected-count]")) {
     if (counter.textContent !== String(text)) counter.textContent = text;
   }
-  for (const box of document.querySelectorAll("[data-pick-all]")) {
+  for (const box of document.querySelectorAll("[data-pick-all], [data-select-all]")) {
     box.checked = count > 0 && count === checkboxes().length;
     box.indeterminate = count > 0 && count < checkboxes().length;
   }
@@ -71,7 +71,7 @@ document.addEventListener("click", (event) => {
 });
 
 document.addEventListener("change", (event) => {
-  if (event.target.matches("[data-pick-all]")) setAllBoxes(event.target.checked);
+  if (event.target.matches("[data-pick-all], [data-select-all]")) setAllBoxes(event.target.checked);
 });
 
 const currentFilter = () => document.getElementById("results")?.dataset.filter;
