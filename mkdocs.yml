@@ -1,0 +1,70 @@
+site_name: Deadletters
+site_description: A dashboard for failed messages, and the PostgreSQL queues behind it.
+site_dir: build/site
+strict: true
+
+validation:
+  omitted_files: warn
+  absolute_links: warn
+  unrecognized_links: warn
+  anchors: warn
+
+theme:
+  name: material
+  font: false
+  features: [navigation.sections, content.code.copy]
+  palette:
+    - {media: "(prefers-color-scheme: light)", scheme: default, primary: indigo}
+    - {media: "(prefers-color-scheme: dark)", scheme: slate, primary: indigo}
+
+markdown_extensions:
+  - admonition
+  - pymdownx.highlight
+  - pymdownx.superfences
+  - toc: {permalink: true}
+
+plugins:
+  - search
+  - mkdocstrings:
+      handlers:
+        python:
+          options:
+            heading_level: 3
+            show_root_heading: true
+            show_root_full_path: false
+            show_source: false
+            separate_signature: true
+            show_signature_annotations: true
+            docstring_options: {warn_missing_types: false}
+
+nav:
+  - index.md
+  - tutorial.md
+  - Operator guide:
+      - operator-guide/triage.md
+      - operator-guide/recovery.md
+      - operator-guide/automatic-recovery.md
+      - operator-guide/queues.md
+      - operator-guide/permissions.md
+  - How-to guides:
+      - Write code:
+          - how-to/handlers.md
+          - how-to/concurrency.md
+          - how-to/send.md
+          - how-to/outbox.md
+          - how-to/perspectives.md
+          - how-to/hooks.md
+          - how-to/testing.md
+      - Run in production:
+          - how-to/workers.md
+          - how-to/translate.md
+  - Reference:
+      - reference/api.md
+      - reference/settings.md
+      - reference/commands.md
+      - reference/sql.md
+      - reference/glossary.md
+  - Explanation:
+      - architecture.md
+      - performance.md
+  - upgrading.md

@@ -1,0 +1,59 @@
+"""The reference documentation matches the code, and its SQL examples run."""
+
+import re
+from dataclasses import fields
+from pathlib import Path
+
+import pytest
+from django.db import connection
+
+import queues
+from deadletters.conf import Conf
+from deadletters.models import DeadLetter
+from queues.conf import QueueSettings
+
+ROOT = Path(__file__).parents[2]
+REFERENCE = ROOT / "docs" / "reference"
+
+
+def get_documented_settings(heading: str) -> set[str]:
+    """Return the names in the first column of the tables under a heading of the settings reference."""
+    section = (REFERENCE / "settings.md").read_text().partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
+    first_cells = re.findall(r"^\| (`.*?) \|", section, re.MULTILINE)
+    return set(re.findall(r"`([A-Z_]+)`", " ".join(first_cells)))
+
+
+@pytest.mark.parametrize(("heading", "settings_class"), [("`QUEUES`", QueueSettings), ("`DEADLETTERS`", Conf)])
+def test_every_setting_is_documented(heading: str, settings_class: type) -> None:
+    assert get_documented_settings(heading) == {field.name.upper() for field in fields(settings_class)}
+
+
+def test_every_environment_variable_is_documented() -> None:
+    source = "\n".join(path.read_text() for path in (ROOT / "deadletters").rglob("*.py"))
+
+    assert get_documented_settings("Environment variables") == set(re.findall(r'\benv\.\w+\(\s*"([A-Z_]+)"', source))
+
+
+def test_every_public_name_is_documented() -> None:
+    documented = re.findall(r"^::: queues\.(\w+)$", (REFERENCE / "api.md").read_text(), re.MULTILINE)
+
+    assert sorted(documented) == sorted(queues.__all__)
+
+
+def test_documented_make_targets_exist() -> None:
+    targets = set(re.findall(r"^([\w-]+):", (ROOT / "Makefile").read_text(), re.MULTILINE))
+    text = "\n".join(path.read_text() for path in [*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])
+    documented = set(re.findall(r"(?:^|`)make ([a-z-]+)", text, re.MULTILINE))
+
+    assert {"run", "test"} <= documented <= targets
+
+
+@pytest.mark.django_db
+def test_sql_examples_send_and_dead_letter_a_message() -> None:
+    with connection.cursor() as cursor:
+        for statement in re.findall(r"```sql\n(.*?)```", (REFERENCE / "sql.md").read_text(), re.DOTALL):
+            cursor.execute(statement)
+
+    letter = DeadLetter.objects.get()
+    assert (letter.message_type, letter.error_text) == ("shop.CalculateTax", "Connection refused")
+    assert letter.failure_detail == {"subjects": [{"type": "order", "id": "1042"}]}
