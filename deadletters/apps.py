@@ -10,14 +10,7 @@ class DeadLettersConfig(AppConfig):
     default_auto_field = "django.db.models.BigAutoField"
 
     def ready(self) -> None:
-        from deadletters import (
-            bootstrap,
-            checks,  # noqa: F401 - registers the checks
-        )
+        from deadletters import bootstrap, checks, tasks  # noqa: F401 - registers checks and tasks
 
-        for receiver in (
-            bootstrap.create_auth_groups,
-            bootstrap.create_default_policies,
-            bootstrap.create_periodic_tasks,
-        ):
-            post_migrate.connect(receiver, sender=self)
+        post_migrate.connect(bootstrap.create_auth_groups, sender=self)
+        post_migrate.connect(bootstrap.create_default_policies, sender=self)

@@ -1,4 +1,4 @@
-"""`post_migrate` receivers that create the default auth groups, recovery policies and periodic tasks.
+"""`post_migrate` receivers that create the default auth groups and recovery policies.
 
 Existing rows are never modified, so changes made by an administrator are preserved.
 """
@@ -10,12 +10,7 @@ from django.apps import apps as global_apps
 from django.apps.registry import Apps
 
 from deadletters.core.permissions import GROUPS
-from deadletters.core.wakeups import DISPATCHER, SCHEDULER
 from deadletters.policies.rules import DEFAULT_POLICIES
-from queues.bootstrap import create_periodic_task
-from queues.conf import conf
-
-CLEANUP_INTERVAL_SECONDS = 300
 
 
 def create_auth_groups(app_config: AppConfig, using: str, **_: Any) -> None:
@@ -62,25 +57,4 @@ def create_default_policies(using: str, apps: Apps = global_apps, **_: Any) -> N
             for policy in DEFAULT_POLICIES
         ],
         ignore_conflicts=True,  # migrate may run concurrently
-    )
-
-
-def create_periodic_tasks(**_: Any) -> None:
-    """Create the missing Celery beat entries."""
-    create_periodic_task(
-        "dead letters: roll up counts",
-        "deadletters.roll_up_counts",
-        seconds=conf().poll_interval_seconds,
-        queue="recovery",
-    )
-    create_periodic_task(
-        "dead letters: dispatch runs", DISPATCHER.task, seconds=conf().poll_interval_seconds, queue=DISPATCHER.queue
-    )
-    create_periodic_task("dead letters: recover due letters", SCHEDULER.task, seconds=60, queue=SCHEDULER.queue)
-    create_periodic_task("dead letters: check builds", "deadletters.check_builds", seconds=15, queue=DISPATCHER.queue)
-    create_periodic_task(
-        "dead letters: sweep recoveries", "deadletters.sweep_recoveries", seconds=60, queue=DISPATCHER.queue
-    )
-    create_periodic_task(
-        "dead letters: cleanup", "deadletters.cleanup", seconds=CLEANUP_INTERVAL_SECONDS, queue="recovery"
     )

@@ -11,7 +11,20 @@ from deadletters.policies import apply
 from deadletters.recovery import builds, dispatcher, scheduler, timeouts
 from queues import wakeups
 from queues.conf import conf
+from queues.schedule import PERIODIC_TASKS, PeriodicTask
 from queues.tasks import worker_busy
+
+PERIODIC_TASKS.extend(
+    PeriodicTask(name=f"dead letters: {name}", task=task, queue=DISPATCHER.queue, seconds=seconds)
+    for name, task, seconds in [  # None stands for POLL_INTERVAL_SECONDS.
+        ("roll up counts", "deadletters.roll_up_counts", None),
+        ("dispatch runs", DISPATCHER.task, None),
+        ("recover due letters", SCHEDULER.task, 60),
+        ("check builds", "deadletters.check_builds", 15),
+        ("sweep recoveries", "deadletters.sweep_recoveries", 60),
+        ("cleanup", "deadletters.cleanup", 300),
+    ]
+)
 
 
 @shared_task(name="deadletters.roll_up_counts", ignore_result=True)

@@ -1,5 +1,6 @@
 """App configuration."""
 
+from celery.signals import beat_init
 from django.apps import AppConfig
 from django.db.models.signals import post_migrate, pre_migrate
 from django.utils.module_loading import autodiscover_modules
@@ -11,10 +12,11 @@ class QueuesConfig(AppConfig):
     default_auto_field = "django.db.models.BigAutoField"
 
     def ready(self) -> None:
-        from queues import bootstrap, checks, legacy  # noqa: F401 - importing checks registers them
+        from queues import bootstrap, checks, legacy, schedule, tasks  # noqa: F401 - registers checks and tasks
         from queues.conf import conf
 
         conf()  # Invalid settings fail at start-up rather than at the first message.
         autodiscover_modules("handlers")
         pre_migrate.connect(legacy.reject_legacy_database, sender=self)
         post_migrate.connect(bootstrap.after_migrate, sender=self)
+        beat_init.connect(schedule.add_to_beat)

@@ -60,17 +60,15 @@ MIDDLEWARE = [
     "django.contrib.auth.middleware.AuthenticationMiddleware",
     "django.contrib.messages.middleware.MessageMiddleware",
     "django.middleware.clickjacking.XFrameOptionsMiddleware",
-    "django_htmx.middleware.HtmxMiddleware",
 ]
 
 ROOT_URLCONF = "deadletters.standalone.urls"
 WSGI_APPLICATION = "deadletters.standalone.wsgi.application"
 
-SOURCE_TEMPLATES = BASE_DIR / "templates"
 TEMPLATES = [
     {
         "BACKEND": "django.template.backends.django.DjangoTemplates",
-        "DIRS": [SOURCE_TEMPLATES] if SOURCE_TEMPLATES.is_dir() else [],
+        "DIRS": [PACKAGE_DIR / "standalone" / "templates"],
         "APP_DIRS": True,
         "OPTIONS": {
             "context_processors": [
@@ -129,10 +127,8 @@ TIME_ZONE = "UTC"
 LANGUAGE_CODE = "en"
 USE_I18N = False  # No translations are shipped, and lookups cost about 10% of rendering time.
 
-SOURCE_STATIC = BASE_DIR / "static"
 STATIC_URL = "static/"
 STATIC_ROOT = DATA_DIR / "static"
-STATICFILES_DIRS = [SOURCE_STATIC] if SOURCE_STATIC.is_dir() else []
 STORAGES = {
     "default": {"BACKEND": "django.core.files.storage.FileSystemStorage"},
     "staticfiles": {"BACKEND": "deadletters.standalone.staticfiles.ModuleStorage"},

@@ -2,7 +2,6 @@
 
 import json
 from datetime import timedelta
-from pathlib import Path
 
 import pytest
 from django.core.management import call_command
@@ -110,11 +109,3 @@ def test_task_requeues_itself_while_work_remains(monkeypatch, configure):
 
     assert RecoveryRun.objects.count() == len(letters)
     assert len(wakeups) == 2
-
-
-def test_readme_lists_the_periodic_tasks():
-    readme = (Path(__file__).parents[2] / "README.md").read_text()
-    task_names = {row.task for row in PeriodicTask.objects.filter(task__startswith="deadletters.")}
-
-    assert len(task_names) == 6
-    assert [task for task in task_names if f"`{task}`" not in readme] == []

@@ -1,28 +1,60 @@
-"""The decorator that guards every dashboard view."""
+"""The decorators that guard every dashboard view."""
 
 from collections.abc import Callable
 from functools import wraps
 from http import HTTPStatus
 from typing import Concatenate, ParamSpec
+from urllib.parse import urlsplit
 
 import structlog
 from django.contrib.auth.views import redirect_to_login
 from django.core.exceptions import PermissionDenied
 from django.db import DatabaseError
 from django.http import Http404, HttpRequest, HttpResponse, HttpResponseBase
+from django.templatetags.static import static
 from django.utils import timezone
 from django.utils.cache import add_never_cache_headers, patch_vary_headers
 from django_htmx.http import HttpResponseClientRedirect
+from django_htmx.middleware import HtmxDetails
 
 from deadletters.conf import conf
 from deadletters.core.timeouts import is_timeout, statement_timeout
 from deadletters.web.common import errors
-from deadletters.web.common.http import PAGE_URL_NAMES, get_referring_page, get_viewer_timezone, wants_fragment
+from deadletters.web.common.http import (
+    PAGE_URL_NAMES,
+    get_login_url,
+    get_referring_page,
+    get_viewer_timezone,
+    wants_fragment,
+)
 
 log = structlog.get_logger(__name__)
 
 P = ParamSpec("P")
 View = Callable[Concatenate[HttpRequest, P], HttpResponseBase]
+
+CONTENT_SECURITY_POLICY = (
+    "default-src 'none'; script-src {assets}; style-src {assets}; img-src {assets}; font-src {assets}; "
+    "connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
+)
+
+
+def dashboard_page(view: View[P]) -> View[P]:
+    """Set `request.htmx` and send a Content Security Policy, so that a host project needs no extra middleware.
+
+    Django's and django-csp's middleware both keep a header that is already set.
+    """
+
+    @wraps(view)
+    def wrapper(request: HttpRequest, /, *args: P.args, **kwargs: P.kwargs) -> HttpResponseBase:
+        request.htmx = HtmxDetails(request)  # type: ignore[attr-defined]
+        response = view(request, *args, **kwargs)
+        static_host = urlsplit(static("deadletters/img/favicon.svg")).netloc  # Empty unless a CDN serves the files.
+        assets = f"'self' {static_host}".strip()
+        response.setdefault("Content-Security-Policy", CONTENT_SECURITY_POLICY.format(assets=assets))
+        return response
+
+    return wrapper
 
 
 def require_permission(*permissions: str) -> Callable[[View[P]], View[P]]:
@@ -34,6 +66,7 @@ def require_permission(*permissions: str) -> Callable[[View[P]], View[P]]:
     """
 
     def decorator(view: View[P]) -> View[P]:
+        @dashboard_page
         @wraps(view)
         def wrapper(request: HttpRequest, /, *args: P.args, **kwargs: P.kwargs) -> HttpResponseBase:
             seconds = conf().page_timeout_seconds
@@ -66,9 +99,10 @@ def require_permission(*permissions: str) -> Callable[[View[P]], View[P]]:
 
 def _login_redirect(request: HttpRequest) -> HttpResponse:
     """Redirect to the login page, with `next` pointing to a page rather than to an action or a fragment."""
+    login_url = get_login_url()
     if wants_fragment(request):
-        return HttpResponseClientRedirect(redirect_to_login(get_referring_page(request)).url)
+        return HttpResponseClientRedirect(redirect_to_login(get_referring_page(request), login_url).url)
     if request.resolver_match and request.resolver_match.url_name in PAGE_URL_NAMES:
         url = request.get_full_path()
-        return redirect_to_login(get_referring_page(request, url) if request.method == "POST" else url)
-    return redirect_to_login(get_referring_page(request))
+        return redirect_to_login(get_referring_page(request, url) if request.method == "POST" else url, login_url)
+    return redirect_to_login(get_referring_page(request), login_url)

@@ -1,16 +1,19 @@
 """Request and response helpers shared by the views."""
 
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from datetime import UTC, tzinfo
 from functools import cache
 from typing import TypeVar
 from urllib.parse import urlsplit
 from zoneinfo import ZoneInfo, available_timezones
 
+from django.conf import global_settings, settings
 from django.http import HttpRequest
 from django.shortcuts import resolve_url
-from django.urls import Resolver404, ResolverMatch, resolve
+from django.urls import NoReverseMatch, Resolver404, ResolverMatch, is_valid_path, resolve, reverse
 from django.utils.http import url_has_allowed_host_and_scheme
+from django_htmx.middleware import HtmxDetails
 
 from deadletters.conf import conf
 from deadletters.core.timeouts import statement_timeout
@@ -50,8 +53,16 @@ _timezone_names = cache(available_timezones)  # the function scans the file syst
 
 def wants_fragment(request: HttpRequest) -> bool:
     """Return True for an htmx request, unless it restores a whole page from the browser history."""
-    htmx = getattr(request, "htmx", None)  # the middleware is optional in a host project
+    htmx = HtmxDetails(request)
     return bool(htmx and not htmx.history_restore_request)
+
+
+def get_login_url() -> str:
+    """Return LOGIN_URL, or the admin's login page if the project has neither set nor routed a login page."""
+    if settings.LOGIN_URL == global_settings.LOGIN_URL and not is_valid_path(global_settings.LOGIN_URL):
+        with suppress(NoReverseMatch):
+            return reverse("admin:login")
+    return resolve_url(settings.LOGIN_URL)
 
 
 def get_viewer_timezone(request: HttpRequest) -> tzinfo:

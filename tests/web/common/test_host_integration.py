@@ -13,7 +13,6 @@ from django.urls import reverse
 from django.urls.converters import get_converters
 
 from deadletters.bootstrap import create_auth_groups
-from deadletters.checks import check_middleware
 from deadletters.core.permissions import GROUPS
 from deadletters.web import health
 from tests.support.factories import create_letter
@@ -78,18 +77,6 @@ def test_migrate_only_creates_missing_groups():
     create_auth_groups(apps.get_app_config("deadletters"), using="default")
     assert not Group.objects.get(name="Deadletters Viewers").permissions.exists()
     assert Group.objects.get(name="Deadletters Leads").permissions.count() == len(GROUPS["Deadletters Leads"])
-
-
-def test_check_warns_about_missing_middleware(settings):
-    assert check_middleware() == []
-
-    settings.MIDDLEWARE = []
-    assert [warning.id for warning in check_middleware()] == ["deadletters.W001", "deadletters.W002"]
-    settings.MIDDLEWARE = [
-        "django_htmx.middleware.HtmxMiddleware",
-        "django.middleware.csp.ContentSecurityPolicyMiddleware",
-    ]
-    assert check_middleware() == []
 
 
 HOST = {
