@@ -1155,6 +1155,7 @@ class Migration(migrations.Migration):
             name="Note",
             fields=[
                 ("id", models.BigAutoField(primary_key=True, serialize=False)),
+                ("subject_key", models.UUIDField(null=True)),
                 ("text", models.TextField()),
                 ("author", models.TextField()),
                 ("written_at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
@@ -1188,6 +1189,11 @@ class Migration(migrations.Migration):
                         fields=["group", "written_at"],
                         name="deadletters_notes_group",
                     ),
+                    models.Index(
+                        condition=models.Q(("subject_key__isnull", False)),
+                        fields=["subject_key", "written_at"],
+                        name="deadletters_notes_subject",
+                    ),
                 ],
                 "constraints": [
                     models.CheckConstraint(
@@ -1195,8 +1201,9 @@ class Migration(migrations.Migration):
                     ),
                     models.CheckConstraint(
                         condition=models.Q(
-                            models.Q(("dead_letter__isnull", False), ("group", None)),
-                            models.Q(("dead_letter", None), ("group__isnull", False)),
+                            models.Q(("dead_letter__isnull", False), ("group", None), ("subject_key", None)),
+                            models.Q(("dead_letter", None), ("group__isnull", False), ("subject_key", None)),
+                            models.Q(("dead_letter", None), ("group", None), ("subject_key__isnull", False)),
                             _connector="OR",
                         ),
                         name="deadletters_notes_one_target",

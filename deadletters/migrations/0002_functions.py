@@ -13,7 +13,7 @@ FILES = [
     "policies.sql",
     "move.sql",
     "move_calls.sql",
-    "reactions.sql",
+    "hooks.sql",
     "broker.sql",
     "emit.sql",
     "recover.sql",

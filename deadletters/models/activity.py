@@ -12,11 +12,15 @@ NAME_PREFIX = 200
 
 
 class Note(models.Model):
-    """An immutable note on a dead letter or a failure group."""
+    """An immutable note on a dead letter, a failure group or a subject.
+
+    A subject is identified by `DeadLetterSubject.subject_key`. Its notes are deleted when its last letter is purged.
+    """
 
     id = models.BigAutoField(primary_key=True)
     dead_letter = models.ForeignKey(DeadLetter, models.CASCADE, db_index=False, null=True, related_name="notes")
     group = models.ForeignKey(FailureGroup, models.CASCADE, db_index=False, null=True, related_name="notes")
+    subject_key = models.UUIDField(null=True)
     text = models.TextField()
     author = models.TextField()
     written_at = models.DateTimeField(db_default=Now())
@@ -27,13 +31,20 @@ class Note(models.Model):
             models.CheckConstraint(name="deadletters_notes_text_not_empty", condition=~Q(text="")),
             models.CheckConstraint(
                 name="deadletters_notes_one_target",
-                condition=Q(dead_letter__isnull=False, group=None) | Q(dead_letter=None, group__isnull=False),
+                condition=Q(dead_letter__isnull=False, group=None, subject_key=None)
+                | Q(dead_letter=None, group__isnull=False, subject_key=None)
+                | Q(dead_letter=None, group=None, subject_key__isnull=False),
             ),
         ]
         indexes = [
             models.Index(name="deadletters_notes_letter", fields=["dead_letter", "written_at"]),
             models.Index(
                 name="deadletters_notes_group", fields=["group", "written_at"], condition=Q(group__isnull=False)
+            ),
+            models.Index(
+                name="deadletters_notes_subject",
+                fields=["subject_key", "written_at"],
+                condition=Q(subject_key__isnull=False),
             ),
         ]
 

@@ -35,12 +35,12 @@ class PartKind(StrEnum):
     """The role of consecutive lines in a traceback."""
 
     MESSAGE = "message"
-    IN_APP = "own"
+    IN_APP = "in-app"
     LIBRARY = "library"
     TEXT = "text"
     HEADER = "header"
     REPEATED = "repeated"  # A copy of the message at the top of the text.
-    SEPARATOR = "link"  # The line between two chained exceptions.
+    SEPARATOR = "separator"  # The line between two chained exceptions.
 
 
 _FRAME_KINDS = (PartKind.IN_APP, PartKind.LIBRARY)

@@ -1,12 +1,15 @@
--- Puts an edited payload into a letter, and keeps the one it replaces: version 1 is the original, kept at the first edit.
+-- Saves a new payload version and makes it the letter's current payload. The first edit saves the original as version 1.
 --
--- p_event_data, p_raw, p_bytes: the new payload as it is stored, its exact bytes where JSON cannot hold them, and how
--- many it has. With p_version they are those of that version, exactly. p_row_version: what the editor has seen.
--- A content that an earlier version had goes under that version's message id, any other under a new one; the letter
--- takes the id when it is sent.
--- outcome: '' when it was done, with the version that the letter holds now; else why nothing was changed: 'gone',
--- 'stale' (not that row version), 'recovering', 'recovered', 'given_up', 'superseded', 'immutable_event' (of a perspective:
--- what happened is not edited), 'unknown_version', 'too_many_versions' (it has p_limit versions). Locks the letter.
+-- A payload that equals an earlier version reuses that version's message id. Any other payload gets a new id, which the
+-- letter adopts when it is recovered.
+--
+-- Arguments: p_row_version is the letter version that the editor saw. p_event_data, p_raw and p_bytes are the new JSON,
+--   its exact bytes if jsonb cannot represent them, and its size. If p_version is not NULL, that version is copied
+--   instead. p_limit is the maximum number of versions.
+-- Returns: an empty outcome and the new version number. If nothing was changed, the outcome is the reason: 'gone',
+--   'superseded', 'recovering', 'recovered', 'given_up', 'immutable_event', 'stale', 'too_many_versions' or
+--   'unknown_version'.
+-- Locks: the letter.
 CREATE FUNCTION deadletters_edit_payload(
     p_dead_letter_id uuid, p_row_version integer, p_event_data jsonb, p_raw bytea, p_bytes integer, p_version integer,
     p_editor text, p_reason text, p_limit integer, p_now timestamptz DEFAULT clock_timestamp(),
@@ -52,7 +55,7 @@ BEGIN
             RETURN;
         END IF;
     END IF;
-    -- Text, since as jsonb 1.0 and 1 are the same.
+    -- Compare as text, because jsonb treats 1.0 and 1 as equal.
     v_new.message_id := coalesce(
         (SELECT p.message_id FROM deadletters_payload_versions p
           WHERE p.dead_letter_id = p_dead_letter_id AND p.envelope::text = v_new.envelope::text

@@ -1,8 +1,9 @@
--- Policy lookup and cooldowns. These mirror policy_for and cooldown_after in policies/rules.py.
+-- Policy lookup and cooldowns. These mirror policy_for and cooldown_after in policies/rules.py. They take no locks.
 
 -- Returns the policy for the cause and reason, else the policy for the cause alone, else NULL.
 -- A missing cause is inferred from the reason: 6 is an expired lease.
-CREATE FUNCTION deadletters_get_policy(p_cause text, p_reason integer) RETURNS deadletters_recovery_policies LANGUAGE sql STABLE AS $$
+CREATE FUNCTION deadletters_get_policy(p_cause text, p_reason integer) RETURNS deadletters_recovery_policies
+LANGUAGE sql STABLE AS $$
     SELECT p.*
       FROM deadletters_recovery_policies p
      WHERE p.cause = coalesce(nullif(p_cause, ''), CASE p_reason WHEN 6 THEN 'worker_lost' ELSE 'attempts_exhausted' END)

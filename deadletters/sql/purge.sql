@@ -1,33 +1,35 @@
--- Removes letters for good, with their occurrence_count, subjects, payloads, notes and what people typed about them without
--- sending it; the audit stays, and so does what the deduplication knows of their ids: housekeeping forgets it when
--- it is old.
+-- Permanently deletes letters with their occurrences, subjects, payload versions and notes. The notes on a subject are
+-- deleted with its last letter. Audit entries are kept, and deduplication records expire on their own schedule.
 --
--- p_let_go: the streams that wait behind them run on; without it such a letter is left alone.
--- Returns for each id what became of it: 'purged'; 'recovering' (its message is out); 'legal_hold' (a legal hold on it, its
--- group or a subject of it); 'blocks_stream'; 'gone'.
--- Locks: the legal holds against new ones, letters in id order, then streams, then the rest.
+-- Arguments: p_dead_letters are the letter ids. With p_unblock_streams, a letter that blocks a stream is purged and the
+--   stream is unblocked; otherwise that letter is skipped.
+-- Returns: one row per id. The outcome is 'purged', or the reason for skipping the letter: 'recovering', 'legal_hold'
+--   (on the letter, its group or one of its subjects), 'blocks_stream' or 'gone'.
+-- Locks, in order: deadletters_legal_holds (so that no hold is added meanwhile), the letters by id, their streams,
+--   their dependent rows, the notes on their subjects by id.
 CREATE FUNCTION deadletters_purge(
-    p_dead_letters uuid[], p_let_go boolean DEFAULT false, p_now timestamptz DEFAULT clock_timestamp()
+    p_dead_letters uuid[], p_unblock_streams boolean DEFAULT false, p_now timestamptz DEFAULT clock_timestamp()
 ) RETURNS TABLE (dead_letter_id uuid, outcome text) LANGUAGE plpgsql AS $$
 #variable_conflict use_column
 DECLARE
     v_purged uuid[];
     v_outcomes jsonb;
-    v_held jsonb;
+    v_blocks jsonb;
+    v_subject_keys uuid[];
 BEGIN
     LOCK TABLE deadletters_legal_holds IN SHARE MODE;
     PERFORM 1 FROM wh_dead_letters l WHERE l.dead_letter_id = ANY (p_dead_letters) ORDER BY l.dead_letter_id FOR UPDATE;
 
     SELECT coalesce(jsonb_agg(jsonb_build_object(
                'queue', s.queue, 'stream_id', s.stream_id, 'held_by', l.dead_letter_id) ORDER BY s.queue, s.stream_id), '[]')
-      INTO v_held
+      INTO v_blocks
       FROM wh_dead_letters l
       JOIN wh_streams s ON s.queue = concat_ws(':', l.source_table, l.perspective_name) AND s.stream_id = l.stream_id
            AND (s.held_by = l.dead_letter_id
                 OR EXISTS (SELECT FROM queues_stream_blocks b WHERE b.dead_letter_id = l.dead_letter_id))
      WHERE l.dead_letter_id = ANY (p_dead_letters) AND l.recovery_status <> 1;
 
-    WITH kept AS (
+    WITH on_legal_hold AS (
         SELECT l.dead_letter_id FROM wh_dead_letters l JOIN deadletters_legal_holds h ON h.dead_letter_id = l.dead_letter_id
          WHERE l.dead_letter_id = ANY (p_dead_letters) AND h.lifted_at IS NULL
         UNION
@@ -45,23 +47,30 @@ BEGIN
                WHEN l.dead_letter_id IS NULL THEN 'gone'
                WHEN l.recovery_status = 1 THEN 'recovering'
                WHEN k.dead_letter_id IS NOT NULL THEN 'legal_hold'
-               WHEN w.id IS NOT NULL AND NOT p_let_go THEN 'blocks_stream'
+               WHEN w.id IS NOT NULL AND NOT p_unblock_streams THEN 'blocks_stream'
                ELSE 'purged' END)
       INTO v_outcomes
       FROM (SELECT DISTINCT unnest(p_dead_letters) AS id) d
       LEFT JOIN wh_dead_letters l ON l.dead_letter_id = d.id
-      LEFT JOIN kept k ON k.dead_letter_id = d.id
-      LEFT JOIN (SELECT DISTINCT (h ->> 'held_by')::uuid AS id FROM jsonb_array_elements(v_held) AS h) w ON w.id = d.id;
+      LEFT JOIN on_legal_hold k ON k.dead_letter_id = d.id
+      LEFT JOIN (SELECT DISTINCT (h ->> 'held_by')::uuid AS id FROM jsonb_array_elements(v_blocks) AS h) w ON w.id = d.id;
     v_purged := ARRAY(SELECT o.key::uuid FROM jsonb_each_text(coalesce(v_outcomes, '{}')) AS o
                        WHERE o.value = 'purged' ORDER BY o.key::uuid);
 
     PERFORM queues_unblock_streams(
-        (SELECT jsonb_agg(h) FROM jsonb_array_elements(v_held) AS h WHERE (h ->> 'held_by')::uuid = ANY (v_purged)),
+        (SELECT jsonb_agg(h) FROM jsonb_array_elements(v_blocks) AS h WHERE (h ->> 'held_by')::uuid = ANY (v_purged)),
         p_now);
-    DELETE FROM deadletters_subjects s WHERE s.dead_letter_id = ANY (v_purged);
+    WITH deleted AS (DELETE FROM deadletters_subjects s WHERE s.dead_letter_id = ANY (v_purged) RETURNING s.subject_key)
+    SELECT array_agg(DISTINCT d.subject_key) INTO v_subject_keys FROM deleted d;
     DELETE FROM deadletters_notes n WHERE n.dead_letter_id = ANY (v_purged);
     DELETE FROM deadletters_payload_versions p WHERE p.dead_letter_id = ANY (v_purged);
     DELETE FROM deadletters_occurrences e WHERE e.dead_letter_id = ANY (v_purged);
     DELETE FROM wh_dead_letters l WHERE l.dead_letter_id = ANY (v_purged);
+
+    -- If two transactions purge a subject's last letters, the lock makes the second see that none is left.
+    PERFORM 1 FROM deadletters_notes n WHERE n.subject_key = ANY (v_subject_keys) ORDER BY n.id FOR UPDATE;
+    DELETE FROM deadletters_notes n
+     WHERE n.subject_key = ANY (v_subject_keys)
+       AND NOT EXISTS (SELECT FROM deadletters_subjects s WHERE s.subject_key = n.subject_key);
     RETURN QUERY SELECT o.key::uuid, o.value FROM jsonb_each_text(coalesce(v_outcomes, '{}')) AS o;
 END $$;

@@ -1,17 +1,17 @@
--- Lets the stream run again that waits behind a letter; false = none does. Locks the stream.
+-- Removes a letter's block on its stream. Returns false if it had none. Locks: the stream. The caller locks the letter.
 CREATE FUNCTION deadletters_unblock_stream(p_letter wh_dead_letters) RETURNS boolean LANGUAGE sql AS $$
     SELECT queues_unblock_streams(jsonb_build_array(jsonb_build_object(
         'queue', concat_ws(':', p_letter.source_table, p_letter.perspective_name),
         'stream_id', p_letter.stream_id, 'held_by', p_letter.dead_letter_id))) > 0
 $$;
 
--- A person's disposition of one letter, and the recovery status that follows: hold (2) holds it, give up (3) closes
--- it, none (0) and retry now (1) open it again, the latter due at once. A letter in flight keeps its status: the
--- disposition takes effect when its message dies again.
+-- Sets an operator's disposition and the recovery status that follows from it. Mirrors TRANSITIONS in policies/rules.py.
 --
--- Returns '' when it was done; 'recovered', 'superseded' or 'given up' when such a letter is left alone: one that was
--- given up is only opened again. NULL without a letter. The same rules as a table: `words/policies`.
--- A stream that waits behind a letter which is given up runs on. Locks the letter, then the stream.
+-- Arguments: p_disposition is 0 (open the letter), 1 (open it and retry now), 2 (hold it) or 3 (give it up and unblock
+--   its stream). A recovering letter keeps its status; the disposition applies if its message fails again.
+-- Returns: '' on success, or NULL if there is no such letter. 'recovered', 'superseded' or 'given up' means that nothing
+--   was changed. A letter that was given up must be reopened before it can be held or retried.
+-- Locks, in order: the letter, its stream.
 CREATE FUNCTION deadletters_set_disposition(
     p_dead_letter_id uuid, p_disposition integer, p_now timestamptz DEFAULT clock_timestamp()
 ) RETURNS text LANGUAGE plpgsql AS $$

@@ -27,9 +27,7 @@ from deadletters.core.sparklines import Sparkline, build_sparkline
 from deadletters.filters import SOURCES, STATUSES, reason_name
 from deadletters.filters.base import ListFilter
 from deadletters.models import DeadLetter, FailureGroup, GroupState, RecoveryStatus
-from deadletters.operations.queries.detail import MessageDetail
 from deadletters.parsing.tracebacks import ChainedException, Relation, split_traceback
-from deadletters.templatetags import trees
 from queues.core.outcomes import FailureReason
 from queues.core.redaction import mask_and_truncate, mask_subject, mask_text
 from queues.core.text import escape_controls
@@ -205,42 +203,6 @@ _RELATION_LABELS = {
 def relation_label(relation: Relation) -> str:
     """Return the heading that links an exception to the previous one in its chain."""
     return str(_RELATION_LABELS[relation])
-
-
-@register.simple_tag
-def payload_tree(letter: DeadLetter) -> trees.Drawn:
-    """Return the payload rendered as a tree, with the JSON pointers of its masked values."""
-    return trees.draw(letter.envelope, "event_data")
-
-
-@register.simple_tag
-def metadata_tree(letter: DeadLetter | MessageDetail) -> SafeString:
-    """Render the metadata, including headers, as a masked tree."""
-    return trees.render(letter.metadata)
-
-
-@register.simple_tag
-def detail_tree(failure_json: str) -> SafeString:
-    """Render the `detail` key of a structured failure as a masked tree."""
-    return trees.render(failure_json, "detail")
-
-
-@register.filter
-def has_detail(failure_json: str | None) -> bool:
-    """Return True if a structured failure has a `detail` key."""
-    return '"detail":' in (failure_json or "")
-
-
-@register.filter
-def masked_header_pointers(letter: DeadLetter) -> Sequence[str]:
-    """Return the JSON pointers of the headers that contain masked values."""
-    return trees.masked_headers(letter.metadata)
-
-
-@register.filter
-def masked_headers(letter: DeadLetter | MessageDetail) -> Sequence[tuple[str, str]]:
-    """Return the message's headers, masked."""
-    return trees.headers(letter.metadata)
 
 
 @register.simple_tag

@@ -11,7 +11,6 @@ from deadletters.core.labels import format_time_unit
 from deadletters.filters import SOURCES
 from deadletters.operations.queries.depth import Depth
 from deadletters.operations.queries.messages import COUNT_CAP, QueuedMessage
-from deadletters.templatetags import trees
 from deadletters.templatetags.deadletters import ago, format_age, icon
 from deadletters.templatetags.markup import fill
 from queues.core.sources import STOPPED_UNTIL
@@ -142,9 +141,3 @@ def tiles(depth: Depth) -> list[dict[str, str]]:
 def _part(number: int, *, is_capped: bool) -> str:
     """Write how many are in a state; of which none was among those that were counted, nothing is known."""
     return f"{number:,}{'+' if is_capped else ''}" if number or not is_capped else "?"
-
-
-@register.simple_tag
-def json_tree(text: str) -> SafeString:
-    """Render a JSON text as a tree, masked."""
-    return trees.render(text)

@@ -6,7 +6,7 @@ Each service checks the permission, makes the change and writes the audit entry 
 from deadletters.letters.services.bulk import BulkAction, BulkResult, bulk_triage
 from deadletters.letters.services.changes import ChangeSet
 from deadletters.letters.services.edit import edit_payload, restore_payload
-from deadletters.letters.services.notes import MAX_NOTE, add_note
+from deadletters.letters.services.notes import MAX_NOTE, add_note, add_subject_note
 from deadletters.letters.services.purge import PurgeResult, purge_letters
 from deadletters.letters.services.reveal import RevealedValue, read_revealed_value, reveal_value
 from deadletters.letters.services.triage import (
@@ -26,6 +26,7 @@ __all__ = [
     "RecoverResponse",
     "RevealedValue",
     "add_note",
+    "add_subject_note",
     "bulk_triage",
     "change_letter",
     "edit_payload",

@@ -1,4 +1,4 @@
-"""Notes on letters and groups."""
+"""Notes on letters, groups and subjects."""
 
 from datetime import timedelta
 from typing import Any
@@ -13,7 +13,8 @@ from django.utils.translation import gettext as _
 from deadletters.audit import log
 from deadletters.audit.log import Actor, authorize
 from deadletters.core import permissions
-from deadletters.models import DeadLetter, FailureGroup, Note
+from deadletters.letters.queries.listing import get_subject_key
+from deadletters.models import DeadLetter, DeadLetterSubject, FailureGroup, Note
 from queues.core.text import make_storable
 
 MAX_NOTE = 4_000
@@ -48,6 +49,31 @@ def add_note(*, text: str, user: Any, dead_letter_id: UUID | None = None, group_
     return note
 
 
+@transaction.atomic
+def add_subject_note(*, subject_type: str, subject_id: str, text: str, user: Any) -> Note:
+    """Add a note to a subject. A repeated submission returns the existing note.
+
+    Raises:
+        PermissionDenied: The user may not triage.
+        ValidationError: The text is blank or too long, or the subject has no letters.
+    """
+    actor = authorize(user, permissions.TRIAGE)
+    text = clean_note(text)
+    key = get_subject_key(subject_type, subject_id)
+    # The lock delays a purge of the subject's last letter until the note is visible to it. It also makes the second
+    # of two concurrent submissions see the first.
+    links = DeadLetterSubject.objects.filter(subject_key=key).order_by("dead_letter_id")
+    if links.select_for_update().only("subject_key").first() is None:
+        raise ValidationError(_("This subject has no dead letters, so it cannot have notes."), code="no_letters")
+
+    if duplicate := find_duplicates(text, actor).filter(subject_key=key).first():
+        return duplicate
+    note = Note.objects.create(subject_key=key, text=text, author=actor.name)
+    # Audit entries cannot be purged, so they must not contain the subject's id.
+    log.record(actor=actor, action="subject_note", after={"note_id": note.pk, "subject_type": subject_type[:200]})
+    return note
+
+
 def clean_note(text: str) -> str:
     """Normalise a note for storage. Raise `ValidationError` if it is blank or too long."""
     text = make_storable(text.replace("\r\n", "\n").strip())
@@ -60,7 +86,9 @@ def clean_note(text: str) -> str:
 
 
 def find_duplicates(text: str, actor: Actor) -> QuerySet[Note]:
-    """Return recent notes with this text that are still the actor's latest on their letter or group."""
-    same_target = Q(dead_letter=OuterRef("dead_letter")) | Q(group=OuterRef("group"))
+    """Return recent notes with this text that are still the actor's latest on their target."""
+    same_target = (
+        Q(dead_letter=OuterRef("dead_letter")) | Q(group=OuterRef("group")) | Q(subject_key=OuterRef("subject_key"))
+    )
     later = Note.objects.filter(same_target, author=actor.name, pk__gt=OuterRef("pk"))
     return Note.objects.filter(~Exists(later), author=actor.name, text=text, written_at__gt=Now() - RESUBMIT_WINDOW)

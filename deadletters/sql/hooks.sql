@@ -1,0 +1,46 @@
+-- Queues an inbox message of type `dead_letter:<message type>` for each letter whose type has a dead-letter hook.
+--
+-- The message id is derived from the letter id and its occurrence number, so each occurrence is queued once. The payload
+-- is {dead_letter_id, source, message_id, type, perspective, stream_id, cause, reason, attempts, occurrence_count,
+-- generation, failure}. It does not include the failed message's body, which stays in the letter.
+--
+-- Arguments: p_letters are the letter ids.
+-- Returns: the number of messages queued.
+-- Locks: only the inserted rows, in letter id order. The caller has locked the letters.
+CREATE FUNCTION deadletters_enqueue_hooks(p_letters uuid[]) RETURNS integer LANGUAGE plpgsql AS $$
+DECLARE
+    v_queued integer;
+BEGIN
+    INSERT INTO wh_inbox (message_id, message_type, event_data, metadata, envelope_bytes)
+    SELECT md5('occurrence ' || l.occurrence_count || ' of ' || l.dead_letter_id)::uuid, 'dead_letter:' || l.message_type,
+           t.payload, '{}', octet_length(t.payload::text)
+      FROM unnest(p_letters) AS p(id)
+     CROSS JOIN LATERAL (
+           SELECT * FROM wh_dead_letters l WHERE l.dead_letter_id = p.id LIMIT 1) l
+      JOIN queues_dead_letter_subscriptions s ON s.message_type = l.message_type
+     CROSS JOIN LATERAL (SELECT jsonb_build_object(
+               'dead_letter_id', l.dead_letter_id, 'source', l.source_table, 'message_id', l.source_id,
+               'type', l.message_type, 'perspective', l.perspective_name, 'stream_id', l.stream_id,
+               'cause', l.cause, 'reason', l.failure_reason, 'attempts', l.attempts_when_dlq,
+               'occurrence_count', l.occurrence_count, 'generation', l.generation,
+               'failure', deadletters_hook_failure(l.error_text, l.failure_detail)) AS payload) t
+     ORDER BY l.dead_letter_id
+    ON CONFLICT (message_id) DO NOTHING;
+    GET DIAGNOSTICS v_queued = ROW_COUNT;
+    RETURN v_queued;
+END $$;
+
+-- Returns the `failure` of a hook payload: {text, subjects, detail}, or NULL if no error was recorded. `subjects` and
+-- `detail` are optional. Other SQL clients can store failures that a handler could not decode, so the text is truncated
+-- to 50,000 characters, and a structure that is too large, too deep or has huge numbers is replaced by a notice.
+CREATE FUNCTION deadletters_hook_failure(p_text text, p_detail jsonb) RETURNS jsonb
+LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
+    SELECT CASE WHEN p_text IS NULL AND p_detail IS NULL THEN NULL
+                ELSE CASE
+                    WHEN p_detail IS NULL OR jsonb_typeof(p_detail) <> 'object' THEN '{}'
+                    WHEN octet_length(p_detail::text) > 500000 OR jsonb_path_exists(p_detail, '$.**{40}')
+                      OR jsonb_path_exists(p_detail, '$.** ? (@ > 1e1000 || @ < -1e1000)')
+                    THEN '{"detail": {"… detail": "omitted: too large or too deeply nested; see the dead letter"}}'
+                    ELSE p_detail
+                END || jsonb_build_object('text', left(p_text, 50000)) END
+$$;
