@@ -18,14 +18,18 @@ SCENARIOS = (
 """The failures that handlers simulate. They are drawn without replacement, so that each appears soon."""
 
 FAILURES_PER_FIVE_ORDERS = 2
+FIRST_ORDER_NUMBER = 100_000
 
-NAMES = (
-    *("ada", "björk", "chidi", "dolores", "emre", "fatou", "grace", "haruki", "iñaki", "joão", "عائشة", "李雷"),
-    *("<b>robert</b>", "<img src=x onerror=alert(1)>", "o'neil", "👩‍🚀 sally", "\u202ekcirtap"),
+NAMES = ("ada", "björk", "chidi", "dolores", "emre", "fatou", "grace", "haruki", "iñaki", "joão", "o'neil", "李雷")
+ADDRESSES = (
+    {"street": "Bahnhofstrasse 12", "city": "Zürich", "country": "CH"},
+    {"street": "Rue de l'Église 7", "city": "Lausanne", "country": "CH"},
+    {"street": "Marktgasse 40", "city": "Bern", "country": "CH"},
+    {"street": "Storgata 21", "city": "Oslo", "country": "NO"},
+    {"street": "Strandkaien 3", "city": "Bergen", "country": "NO"},
+    {"street": "銀座 4-6-16", "city": "Tokyo", "country": "JP"},
 )
-STREETS = ("1 Harbour Street", "Rue de l'Église 7", "北京路 12", "Straße des 17. Juni 135")
 SKUS = ("mug", "teapot", "lamp", "chair", "desk", "notebook", "ink")
-COUNTRIES = ("CH", "CH", "NO", "JP")
 
 
 def generate_orders(seed: int) -> Iterator[dict[str, Any]]:
@@ -35,21 +39,25 @@ def generate_orders(seed: int) -> Iterator[dict[str, Any]]:
     for number in count(1):
         if not scenarios:
             scenarios = random.sample(SCENARIOS, len(SCENARIOS))
-        yield _build_order(random, number, scenarios.pop() if number % 5 < FAILURES_PER_FIVE_ORDERS else "success")
+        yield build_order(
+            random, FIRST_ORDER_NUMBER + number, scenarios.pop() if number % 5 < FAILURES_PER_FIVE_ORDERS else "success"
+        )
 
 
-def _build_order(random: Random, number: int, scenario: str) -> dict[str, Any]:
+def build_order(random: Random, number: int, scenario: str, country: str | None = None) -> dict[str, Any]:
+    """Return the payload of an order with a random customer and random lines, optionally in a given country."""
     name = random.choice(NAMES)
+    addresses = [address for address in ADDRESSES if country in (None, address["country"])]
     lines = [
         {"sku": random.choice(SKUS), "quantity": random.randint(1, 4), "cents": random.randint(199, 24_999)}
         for _ in range(random.randint(1, 3))
     ]
     return {
-        "order_id": str(100_000 + number),
+        "order_id": str(number),
         "customer": f"{name}-{random.randint(1, 60)}",
         "email": f"customer-{number}@mail.example",
         "card_number": "4242 4242 4242 4242",
-        "address": {"street": random.choice(STREETS), "city": "Zürich", "country": random.choice(COUNTRIES)},
+        "address": dict(random.choice(addresses)),
         "warehouse": random.choice(("north", "south")),
         "lines": lines,
         "scenario": scenario,

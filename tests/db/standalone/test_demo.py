@@ -30,7 +30,7 @@ class Killed(BaseException):
 
 
 @pytest.fixture(autouse=True)
-def set_time(monkeypatch: pytest.MonkeyPatch) -> Callable[[float], None]:
+def set_time(monkeypatch: pytest.MonkeyPatch, configure: Callable[..., None]) -> Callable[[float], None]:
     """Return a function that sets the outage clock. Also disables the demo's real sleeps and kills."""
 
     def set_clock(now: float) -> None:
@@ -41,6 +41,7 @@ def set_time(monkeypatch: pytest.MonkeyPatch) -> Callable[[float], None]:
         raise Killed("killed")
 
     set_clock(NO_OUTAGE)
+    configure(UNHANDLED_GRACE_SECONDS=0)
     monkeypatch.setattr(pictures, "SLOW_SECONDS", 0)
     monkeypatch.setattr(pictures.os, "kill", kill)
     return set_clock

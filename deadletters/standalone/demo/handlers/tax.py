@@ -1,4 +1,4 @@
-"""Tax. Simulates missing rates, invalid amounts and infinite recursion."""
+"""Tax. Simulates missing and expired rates, invalid amounts and infinite recursion."""
 
 from decimal import Decimal
 from typing import Any
@@ -14,6 +14,10 @@ class RateUnknown(LookupError):
     """No tax rate is known."""
 
 
+class RateExpired(Exception):
+    """The cached tax rate is past its end date."""
+
+
 @handles("shop.CalculateTax", max_attempts=2)
 def calculate_tax(message: Message) -> None:
     """Calculate the tax of an order, and have its invoice printed."""
@@ -21,6 +25,7 @@ def calculate_tax(message: Message) -> None:
     country = order["address"]["country"]
     with attributed(*get_subjects(order), Subject("country", country)):
         rate = _get_rate("AQ" if order["scenario"] == "no tax rate" else country)
+        _check_validity(order)
         tax = _parse_amount(order) * rate / 100
         if order["scenario"] == "circular regions":
             _find_root_region("zürich")
@@ -32,6 +37,11 @@ def _get_rate(country: str) -> Decimal:
         return RATES[country]
     except KeyError as exc:
         raise RateUnknown(f"no rate for {country}") from exc
+
+
+def _check_validity(order: dict[str, Any]) -> None:
+    if order["scenario"] == "expired tax rate":
+        raise RateExpired(f"the cached VAT rate for order {order['order_id']} is no longer valid")
 
 
 def _parse_amount(order: dict[str, Any]) -> Decimal:

@@ -23,7 +23,7 @@ class Command(BaseCommand):
     help = "Send demo orders until interrupted."
 
     def add_arguments(self, parser: ArgumentParser) -> None:
-        parser.add_argument("--rate", type=float, default=10, help="approximate messages per second")
+        parser.add_argument("--rate", type=float, default=2, help="approximate messages per second")
         parser.add_argument("--seed", type=int, default=None, help="random seed, for reproducible orders")
         parser.add_argument("--orders", type=int, default=None, help="stop after this many orders")
 

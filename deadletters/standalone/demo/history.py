@@ -1,0 +1,355 @@
+"""A week of history for the demo: incidents, deployments, notes and finished recovery runs.
+
+The errors come from the demo's real handlers. The letters are dead-lettered and recovered by the same SQL functions
+as in production, which accept the current time as an argument.
+"""
+
+import json
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from random import Random
+from typing import Any
+from uuid import UUID, uuid4
+
+from django.db import connection, transaction
+from django.db.models.functions import Now
+
+from deadletters.filters.letters import LetterFilter
+from deadletters.filters.selection import Matching
+from deadletters.groups.refingerprint import update_groups
+from deadletters.letters.search import update_index
+from deadletters.models import (
+    DeadLetter,
+    FailureGroup,
+    Generation,
+    GroupState,
+    Note,
+    OperatorAction,
+    RecoveryItem,
+    RecoveryRun,
+    RecoveryStatus,
+    RunKind,
+    RunState,
+)
+from deadletters.parsing.fingerprints import compute_fingerprint
+from deadletters.recovery.plan import Plan
+from deadletters.standalone.demo.handlers.common import get_stream
+from deadletters.standalone.demo.orders import build_order
+from queues import attribution, send, testing
+from queues.conf import classifiers, conf
+from queues.core.outcomes import Cause, ErrorAction, FailureReason, OutcomeKind, classify_error
+from queues.core.registry import registry
+from queues.core.sources import INBOX
+from queues.models import DeliveryLogEntry, InboxMessage
+from queues.store.controls import database_now
+
+WEEK = timedelta(days=7)
+FIRST_ORDER_NUMBER = 1_000
+
+EARLIER_BUILDS = {
+    "2026.9.0": timedelta(days=9),
+    "2026.9.1": timedelta(days=4, hours=7),
+    "2026.9.2": timedelta(days=4),
+    "2026.10.0": timedelta(days=1, hours=20),
+}
+"""The time since each build was deployed."""
+CURRENT_BUILD_AGE = timedelta(minutes=45)
+
+
+@dataclass(frozen=True, kw_only=True)
+class Incident:
+    """A series of failures with one cause.
+
+    Attributes:
+        scenario: The order scenario that makes the handler fail.
+        age: The time since the first failure.
+        is_transient: The cause is gone, so the letters succeed when they are recovered.
+        country: The only affected country, if any.
+        recovered_after: The time from the last failure to the recovery run, if there was one.
+        failed_again: The number of letters that failed in that run.
+    """
+
+    message_type: str
+    scenario: str
+    count: int
+    age: timedelta = WEEK
+    duration: timedelta = WEEK - timedelta(hours=2)
+    is_transient: bool = False
+    country: str | None = None
+    owner: str | None = None
+    ticket: str | None = None
+    note: str = ""
+    recovered_after: timedelta | None = None
+    failed_again: int = 0
+
+
+INCIDENTS = (
+    Incident(
+        message_type="shop.ChargeCard",
+        scenario="gateway timeout",
+        count=110,
+        age=timedelta(days=6, hours=3),
+        duration=timedelta(hours=3),
+        is_transient=True,
+        owner="olga",
+        ticket="SHOP-388",
+        note="The payment provider confirmed an outage. Charges use an idempotency key, so recovery is safe.",
+        recovered_after=timedelta(minutes=35),
+    ),
+    Incident(
+        message_type="shop.CalculateTax",
+        scenario="bad tax amount",
+        count=90,
+        age=timedelta(days=4, hours=7),
+        duration=timedelta(hours=6, minutes=50),
+        is_transient=True,
+        owner="tomasz",
+        ticket="SHOP-402",
+        note="Build 2026.9.1 formats amounts before it calculates the tax. Fixed in 2026.9.2.",
+        recovered_after=timedelta(minutes=25),
+    ),
+    Incident(
+        message_type="shop.ShipOrder",
+        scenario="carrier throttles",
+        count=64,
+        age=timedelta(days=2, hours=9),
+        duration=timedelta(hours=5),
+        is_transient=True,
+        owner="mei",
+        note="The sale exceeded our quota with the carrier. They have raised it to 600 requests a minute.",
+        recovered_after=timedelta(hours=2),
+        failed_again=6,
+    ),
+    Incident(
+        message_type="shop.SendReceipt",
+        scenario="old template",
+        count=26,
+        age=timedelta(days=1, hours=19),
+        duration=timedelta(days=1, hours=17),
+        is_transient=True,
+        owner="amara",
+        ticket="SHOP-412",
+        note="The receipt template still used {title}. It has been corrected, so these can be recovered.",
+    ),
+    Incident(
+        message_type="shop.CalculateTax",
+        scenario="expired tax rate",
+        count=72,
+        age=CURRENT_BUILD_AGE - timedelta(minutes=2),
+        duration=CURRENT_BUILD_AGE - timedelta(minutes=3),
+        is_transient=True,
+        country="NO",
+    ),
+    Incident(
+        message_type="shop.ChargeCard",
+        scenario="declined",
+        count=38,
+        owner="support",
+        note="Support asks these customers for another card. Do not recover without their confirmation.",
+    ),
+    Incident(message_type="shop.SendReceipt", scenario="mail refused", count=17),
+    Incident(message_type="shop.ReserveStock", scenario="out of stock", count=14, is_transient=True),
+    Incident(message_type="shop.ShipOrder", scenario="no address", count=9, owner="mei", ticket="SHOP-371"),
+    Incident(message_type="shop.DeclareGoods", scenario="no tariff", count=5, country="JP"),
+)
+
+
+@transaction.atomic
+def create_history() -> int:
+    """Create the history and return the number of letters. Does nothing if the database already has letters."""
+    if DeadLetter.objects.exists():
+        return 0
+    now = database_now()
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT queues_create_log_partitions(1, %s)", [now - WEEK])
+    for build, age in {**EARLIER_BUILDS, conf().generation: CURRENT_BUILD_AGE}.items():
+        Generation.objects.update_or_create(
+            service=conf().service,
+            build=build,
+            defaults={"first_seen_at": now - age, "last_seen_at": now - age, "replay_ended_at": now - age},
+        )
+
+    random = Random(1)  # noqa: S311 - sample data
+    for incident in INCIDENTS:
+        failures = list(_generate_failures(incident, random, now))
+        letter_ids = []
+        for order, failed_at in failures:
+            payload = {**order, "scenario": "success"} if incident.is_transient else order
+            receipt = send(incident.message_type, payload, stream=get_stream(order))
+            InboxMessage.objects.filter(pk=receipt.message_id).update(received_at=failed_at - timedelta(minutes=1))
+            letter_ids.append(_dead_letter(receipt.message_id, incident, order, failed_at, now))
+        update_groups()
+
+        fingerprint = DeadLetter.objects.get(pk=letter_ids[0]).error_fingerprint
+        group = FailureGroup.objects.get(fingerprints__fingerprint=fingerprint)
+        _triage(group, incident, now)
+        if incident.recovered_after:
+            _recover(group, incident, letter_ids, [order for order, _ in failures], now)
+
+    # Otherwise the schedule would recover most of the history as soon as the demo starts.
+    scheduled = DeadLetter.objects.filter(recovery_status=RecoveryStatus.PENDING, next_recovery_at__isnull=False)
+    scheduled.update(next_recovery_at=Now() + timedelta(hours=6))
+    update_groups()
+    update_index()
+    return DeadLetter.objects.count()
+
+
+def _generate_failures(incident: Incident, random: Random, now: datetime) -> Iterator[tuple[dict[str, Any], datetime]]:
+    """Yield orders with their failure times, oldest first. Order numbers grow with time, as in a real shop."""
+    for fraction in sorted(random.random() for _ in range(incident.count)):
+        failed_at = now - incident.age + incident.duration * fraction
+        number = FIRST_ORDER_NUMBER + int((failed_at - (now - WEEK)).total_seconds() / 7)
+        order = build_order(random, number, incident.scenario, incident.country)
+        order["cents"] = sum(line["quantity"] * line["cents"] for line in order["lines"])
+        if incident.message_type == "shop.ShipOrder":
+            order["warehouse"] = "south"  # The north warehouse has outages, which would cause another error.
+        yield order, failed_at
+
+
+def _dead_letter(
+    message_id: UUID, incident: Incident, order: dict[str, Any], failed_at: datetime, now: datetime, cycle: int = 1
+) -> UUID:
+    """Run the handler to get its error, log the attempts and dead-letter the message. Return the letter's id."""
+    try:
+        testing.run(incident.message_type, order)
+    except Exception as exc:
+        traceback = exc.__traceback__
+        while traceback and ".handlers." not in traceback.tb_frame.f_globals["__name__"]:
+            traceback = traceback.tb_next
+        error = exc.with_traceback(traceback)
+    else:
+        raise ValueError(f"The scenario {incident.scenario!r} does not fail in {incident.message_type}.")
+
+    failure, handling = attribution(error), classify_error(error, classifiers())
+    is_terminal = handling.action is ErrorAction.TERMINAL
+    cause = Cause.TERMINAL if is_terminal else Cause.ATTEMPTS_EXHAUSTED
+    reason = handling.reason
+    if reason is FailureReason.UNKNOWN and not is_terminal:
+        reason = FailureReason.MAX_ATTEMPTS_EXCEEDED
+    max_attempts = conf().get_retry_limits(INBOX, registry.get(incident.message_type)).max_attempts or 1
+    attempts = 1 if is_terminal else max_attempts
+    build = conf().generation
+    if now - failed_at > CURRENT_BUILD_AGE:
+        build = [name for name, age in EARLIER_BUILDS.items() if now - age <= failed_at][-1]
+
+    DeliveryLogEntry.objects.bulk_create(
+        DeliveryLogEntry(
+            logged_at=failed_at - timedelta(seconds=5 * (attempts - attempt)),
+            source=INBOX,
+            message_id=message_id,
+            cycle=cycle,
+            attempt=attempt,
+            outcome=OutcomeKind.TERMINAL if is_terminal else OutcomeKind.FAILURE,
+            failure_message=failure.message,
+            duration_ms=12,
+            generation=build,
+        )
+        for attempt in range(1, attempts + 1)
+    )
+    fingerprint = compute_fingerprint(failure.text, cause=cause, reason=reason)
+    move = {
+        "dead_letter_id": str(uuid4()),
+        "source_id": str(message_id),
+        "failure_reason": reason,
+        "error_text": failure.text,
+        "failure_detail": failure.structure(),
+        "cause": cause,
+        "attempts": attempts,
+        "fingerprint": fingerprint.value,
+        "fingerprint_version": fingerprint.version,
+    }
+    with connection.cursor() as cursor:
+        cursor.execute(
+            "SELECT dead_letter_id FROM deadletters_move_batch(%s, %s, NULL, %s, p_now => %s)",
+            [INBOX, json.dumps([move]), build, failed_at],
+        )
+        letter_id: UUID = cursor.fetchone()[0]
+    return letter_id
+
+
+def _triage(group: FailureGroup, incident: Incident, now: datetime) -> None:
+    """Give the group its owner, ticket and note, as an operator would have during the incident."""
+    triaged_at = now - incident.age + incident.duration / 2
+    if incident.age > timedelta(days=1):
+        FailureGroup.objects.filter(pk=group.pk).update(state=GroupState.ONGOING, state_at=triaged_at)
+    if not incident.owner:
+        return
+    changes = {"owner": incident.owner, "ticket": incident.ticket}
+    FailureGroup.objects.filter(pk=group.pk).update(**changes)
+    OperatorAction.objects.create(
+        at=triaged_at,
+        actor=incident.owner,
+        action="triage",
+        group_id=group.pk,
+        before=dict.fromkeys(changes),
+        after=changes,
+    )
+    if incident.note:
+        written_at = now - incident.age + incident.duration + timedelta(minutes=10)
+        Note.objects.create(group=group, text=incident.note, author=incident.owner, written_at=written_at)
+
+
+def _recover(
+    group: FailureGroup,
+    incident: Incident,
+    letter_ids: Sequence[UUID],
+    orders: Sequence[dict[str, Any]],
+    now: datetime,
+) -> None:
+    """Record a finished recovery run of the incident's letters."""
+    started_at = now - incident.age + incident.duration + (incident.recovered_after or timedelta(0))
+    finished_at = started_at + timedelta(seconds=40)
+    plan = Plan()
+    scope = Matching(filters=LetterFilter.parse({"group": str(group.pk)}))
+    run = RecoveryRun.objects.create(
+        run_id=uuid4(),
+        kind=RunKind.MANUAL,
+        state=RunState.FINISHED,
+        scope=scope.as_json(),
+        scope_label=scope.describe(),
+        plan=plan.as_json(),
+        group_id=group.pk,
+        actor=incident.owner or "",
+        snapshot_size=len(letter_ids),
+        **dict.fromkeys(["created_at", "snapshot_at", "starts_at", "started_at"], started_at),
+        finished_at=finished_at,
+    )
+    OperatorAction.objects.create(
+        at=started_at,
+        actor=run.actor,
+        action="run_start",
+        run_id=run.pk,
+        group_id=group.pk,
+        after={"plan": run.plan, "letters": len(letter_ids)},
+    )
+    letters = DeadLetter.objects.in_bulk(letter_ids)
+    items = RecoveryItem.objects.bulk_create(
+        RecoveryItem(
+            item_id=uuid4(),
+            run=run,
+            dead_letter_id=letter_id,
+            position=position,
+            is_canary=position < plan.canary,
+            cycle=letters[letter_id].cycle,
+            row_version=letters[letter_id].row_version,
+            fingerprint=letters[letter_id].error_fingerprint,
+            fingerprint_version=letters[letter_id].error_fingerprint_version,
+        )
+        for position, letter_id in enumerate(letter_ids)
+    )
+
+    recovered_count = len(letter_ids) - incident.failed_again
+    with connection.cursor() as cursor:
+        cursor.execute(
+            "SELECT deadletters_send_recovery_items(%s, %s, %s, NULL, interval '1 hour', false, %s)",
+            [[item.pk for item in items], run.actor, run.kind, started_at],
+        )
+        cursor.execute("DELETE FROM wh_inbox WHERE dead_letter_id = ANY (%s)", [letter_ids[:recovered_count]])
+        cursor.execute(
+            "SELECT deadletters_settle_recovered(%s, p_now => %s)", [letter_ids[:recovered_count], finished_at]
+        )
+    for letter_id, order in zip(letter_ids[recovered_count:], orders[recovered_count:], strict=True):
+        _dead_letter(letters[letter_id].source_id, incident, order, finished_at, now, cycle=2)
+    if not incident.failed_again:
+        FailureGroup.objects.filter(pk=group.pk).update(state=GroupState.RESOLVED, state_at=finished_at)

@@ -1,0 +1,32 @@
+"""The demo's week of history."""
+
+from datetime import timedelta
+
+import pytest
+from django.db.models import Max, Min
+
+from deadletters.letters import services
+from deadletters.models import DeadLetter, FailureGroup, ItemState, RecoveryItem, RecoveryRun, RecoveryStatus, RunState
+from deadletters.standalone.demo.history import INCIDENTS, create_history
+from queues.models import InboxMessage
+from queues.testing import drain
+
+pytestmark = pytest.mark.django_db
+
+
+def test_history_spans_a_week_and_can_be_recovered(ann) -> None:
+    assert create_history() == sum(incident.count for incident in INCIDENTS)
+
+    span = DeadLetter.objects.aggregate(first=Min("dead_lettered_at"), last=Max("dead_lettered_at"))
+    assert timedelta(days=6) < span["last"] - span["first"] < timedelta(days=7)
+    assert FailureGroup.objects.count() == len(INCIDENTS)
+    assert set(RecoveryRun.objects.values_list("state", flat=True)) == {RunState.FINISHED}
+    assert set(RecoveryItem.objects.values_list("state", flat=True)) == {ItemState.RECOVERED, ItemState.FAILED_AGAIN}
+    assert not InboxMessage.objects.filter(message_type__startswith="shop.").exists()
+    assert create_history() == 0
+
+    letter = DeadLetter.objects.filter(error_line__contains="RateExpired").latest("dead_lettered_at")
+    services.recover(dead_letter_id=letter.pk, user=ann)
+    drain()
+    letter.refresh_from_db()
+    assert letter.recovery_status == RecoveryStatus.RECOVERED
