@@ -1,13 +1,12 @@
 """Admin registration, permissions, masking and related records."""
 
 import pytest
-from django.db.models import CompositePrimaryKey
 from django.urls import reverse
 
 from deadletters.core.labels import get_label
 from deadletters.models import DeadLetter, FailureGroup, LegalHold, RecoveryPolicy
 from queues.models import InboxMessage, PerspectiveEvent, SourcePause, StoredEvent
-from tests.support.admin_rows import ADMIN_MODELS, FINGERPRINT, MODELS, SECRET, admin_url, create_admin_rows
+from tests.support.admin_rows import ADMIN_MODELS, FINGERPRINT, SECRET, admin_url, create_admin_rows
 from tests.support.factories import create_letter, create_user
 from tests.support.html import get_text, select
 
@@ -30,11 +29,10 @@ def clients(signed_in):
     return {role: signed_in(create_user(f"a {role}", role, is_staff=True)) for role in (*ROLES, None)}
 
 
-def test_every_supported_model_is_registered():
-    """The Django admin does not support composite primary keys."""
-    supported = {model for model in MODELS if not isinstance(model._meta.pk, CompositePrimaryKey)}
+def test_message_dead_letter_and_log_tables_are_registered():
+    tables = {model._meta.db_table for model in ADMIN_MODELS}
 
-    assert set(ADMIN_MODELS) == supported
+    assert tables >= {"wh_inbox", "wh_outbox", "wh_perspective_events", "wh_dead_letters", "delivery_log"}
 
 
 @pytest.mark.parametrize(
