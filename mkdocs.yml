@@ -43,6 +43,7 @@ nav:
   - Operator guide:
       - operator-guide/triage.md
       - operator-guide/recovery.md
+      - operator-guide/bulk-edit.md
       - operator-guide/automatic-recovery.md
       - operator-guide/queues.md
       - operator-guide/permissions.md

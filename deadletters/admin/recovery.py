@@ -17,7 +17,7 @@ from queues.admin.base import MAX_LINE, masked, masked_json
 class RecoveryRunAdmin(ReadOnlyAdmin):
     """Read-only. Runs are started, paused and stopped in the dashboard."""
 
-    deferred_fields = ("scope", "plan")
+    deferred_fields = ("scope", "plan", "patch")
     search_fields = ("run_id", "group_id")
     ordering = ("-created_at", "-run_id")
     list_display = (
@@ -27,7 +27,7 @@ class RecoveryRunAdmin(ReadOnlyAdmin):
     detail_fields = (
         "run_id", "kind", "state", masked("scope_label", "scope"), masked_json("scope", "scope (JSON)"),
         masked_json("plan"), group_link, "generation", "actor", masked("reason"),
-        "approved_by", "created_at", "starts_at",
+        "approved_by", "patched_by", "created_at", "starts_at",
         "snapshot_at", "snapshot_size", "fresh_count", "started_at", "finished_at", "batch",
         masked("stop_message", "stop reason"),
         "dispatched_at",

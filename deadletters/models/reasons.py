@@ -42,6 +42,16 @@ class ItemReason(models.TextChoices):
     PREDECESSOR_TIMED_OUT = "predecessor_timed_out", _("an earlier message in its stream timed out")
     MESSAGE_LOST = "message_lost", _("the message is no longer in its queue")
 
+    # Runs with a JSON Patch.
+    PATCH_PATH_MISSING = "patch_path_missing", _("the path of patch operation %(number)s does not exist")
+    PATCH_TEST_FAILED = "patch_test_failed", _("the test in patch operation %(number)s failed")
+    PATCH_EXPOSES_SECRET = "patch_exposes_secret", _("the patch would copy, test or unmask a masked value")
+    PATCH_NOT_JSON = "patch_not_json", _("the payload is not valid JSON")
+    PATCH_DUPLICATE_KEYS = "patch_duplicate_keys", _("the payload has duplicate keys")
+    PATCH_TOO_LARGE = "patch_too_large", _("the payload is too large or too deeply nested to patch")
+    IMMUTABLE_EVENT = "immutable_event", _("stored events cannot be edited")
+    TOO_MANY_VERSIONS = "too_many_versions", _("the payload has reached the maximum number of versions")
+
 
 def format_reason(choices: type[models.TextChoices], code: str, params: object) -> str:
     """Return the translated label with its parameters. An unknown code is returned unchanged."""

@@ -116,7 +116,8 @@ class RecoveryRun(models.Model):
     Attributes:
         scope: The requested filter or list of letter ids. `scope_label` describes it.
         plan: Canary size, batch growth, rate limit, stop rule and timing. See `deadletters.recovery.plan`.
-        patch: A JSON Patch that is applied to each letter as it is sent. Stored as text to keep numbers exact.
+        patch: A JSON Patch that is applied to each letter as it is sent, and cleared when the run ends. Stored as
+            text to keep numbers exact.
         batch: The current batch, counted from 0.
         fingerprints: The most frequent fingerprints, if the run is not limited to one group.
         rate_tokens: The balance of the rate limiter's token bucket at `rate_refilled_at`.
@@ -219,6 +220,15 @@ class RecoveryRun(models.Model):
 
     def get_absolute_url(self) -> str:
         return reverse("deadletters:run_detail", args=[self.pk])
+
+    @property
+    def awaits_start(self) -> bool:
+        """True if the letters have been selected and no user has started the run yet."""
+        return self.state == RunState.READY and self.starts_at is None
+
+    @property
+    def has_ended(self) -> bool:
+        return self.state in (RunState.STOPPED, RunState.FINISHED)
 
     @property
     def stop_message(self) -> str:

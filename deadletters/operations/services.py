@@ -109,7 +109,7 @@ def unblock_stream(*, queue: str, stream_id: UUID, held_by: UUID, user: Any, rea
     before = {"queue": queue, "stream_id": str(stream_id), "held_by": str(held_by)}
     log.record(
         actor=actor,
-        action="let_stream_go",
+        action="unblock_stream",
         dead_letter_id=held_by,
         before=before,
         after={},

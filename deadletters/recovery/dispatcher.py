@@ -20,7 +20,8 @@ from deadletters.core.exceptions import error_message
 from deadletters.core.wakeups import wake_dispatcher_after
 from deadletters.models import ItemState, RecoveryRun, RunState
 from deadletters.models.reasons import StopReason
-from deadletters.recovery import store
+from deadletters.parsing.patches import Patch
+from deadletters.recovery import patching, store
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import runs
 from deadletters.recovery.snapshot import take_snapshot
@@ -136,6 +137,8 @@ def _step(run: RecoveryRun, cache: CountCache) -> bool:
     with translation.override("en"):  # The error is stored, so it must not depend on the current user's language.
         try:
             plan = Plan.from_json(run.plan)
+            if run.patch:
+                Patch(run.patch)  # Validates it.
         except ValidationError as error:
             store.set_stop_reason(run.pk, StopReason.INVALID_PLAN, error=error_message(error))
             return True
@@ -181,7 +184,8 @@ def _send(run: RecoveryRun, plan: Plan, counts: ItemCounts) -> bool:
     limit = min(counts.capacity(plan, run.batch), int(tokens), MAX_ITEMS_PER_STEP)
     if limit < 1:
         return False
-    sent_by_source, skipped = store.send_items(run, plan, limit)
+    send_items = patching.send_items if run.patch else store.send_items
+    sent_by_source, skipped = send_items(run, plan, limit)
     sent = sum(sent_by_source.values())
     counts.waiting -= sent + skipped
     counts.in_flight += sent

@@ -11,7 +11,6 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_noop
 
 from deadletters.core.sections import load_section
-from deadletters.models import DeadLetter
 from deadletters.recovery.queries import preview as queries
 from deadletters.recovery.queries import risks
 from deadletters.recovery.queries.preview import AgeSummary, StreamSummary, TypeCount, Unsendable
@@ -90,7 +89,6 @@ class Preview:
     ages: AgeSummary | None
     streams: StreamSummary | None
     unsendable: Unsendable | None
-    samples: Sequence[DeadLetter] | None
     risks: Sequence[Risk]
     scan_limit: int | None
     now: datetime
@@ -101,7 +99,7 @@ class Preview:
 
     @property
     def is_incomplete(self) -> bool:
-        return None in (self.types, self.ages, self.streams, self.unsendable, self.samples)
+        return None in (self.types, self.ages, self.streams, self.unsendable)
 
 
 def build_preview(run_id: UUID) -> Preview:
@@ -115,7 +113,6 @@ def build_preview(run_id: UUID) -> Preview:
         ages=_load(queries.summarize_ages, run_id, now),
         streams=_load(queries.summarize_streams, run_id),
         unsendable=_load(queries.count_unsendable, run_id),
-        samples=_load(queries.get_samples, run_id),
         risks=list(_find_risks(run_id, type_counts or (), now)),
         scan_limit=queries.MAX_ITEMS if _load(queries.is_truncated, run_id) else None,
         now=now,

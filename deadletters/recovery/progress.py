@@ -2,13 +2,14 @@
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from typing import Self
 
 from django.utils.text import capfirst
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_noop
 
 from deadletters.core.labels import format_time_unit
-from deadletters.models import ItemState, RunState
+from deadletters.models import ItemState, RecoveryRun, RunState
 
 STATE_LABELS = {
     "recovered": gettext_noop("recovered"),
@@ -43,6 +44,11 @@ class Progress:
     batch: int = 0
     canary: int = 0
     stop_message: str = ""
+
+    @classmethod
+    def for_run(cls, run: RecoveryRun, counts: Mapping[str, int], *, canary: int) -> Self:
+        state = "starting" if run.state == RunState.READY and run.starts_at else run.state
+        return cls(state=state, counts=counts, batch=run.batch, canary=canary, stop_message=run.stop_message)
 
     @property
     def total(self) -> int:
@@ -137,8 +143,6 @@ class MeterSegment:
     count: int
     x: str
     width: str
-    icon_x: str
-    fits_icon: bool
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -171,8 +175,6 @@ def meter(counts: Mapping[str, int], *, width: int, height: int) -> Meter:
                 count=count,
                 x=f"{x:.1f}",
                 width=f"{max(size - 1, 1):.1f}",  # Leaves a gap of one unit.
-                icon_x=f"{x + size / 2 - height * 0.3:.1f}",
-                fits_icon=size > 1.5 * height,
             )
         )
         x += size

@@ -24,6 +24,7 @@ from deadletters.filters.selection import Letters, Matching, Scope
 from deadletters.letters.queries import listing
 from deadletters.models import RecoveryRun, RunKind, RunState
 from deadletters.models.reasons import StopReason
+from deadletters.parsing.patches import Patch
 from deadletters.recovery import store
 from deadletters.recovery.dispatcher import dispatch_run
 from deadletters.recovery.plan import Plan
@@ -87,22 +88,39 @@ def start_automatic(
 
 
 @transaction.atomic
+def set_patch(*, user: Any, run_id: UUID, patch: Patch | None, row_version: int | None = None) -> None:
+    """Set or remove the JSON Patch that a prepared run applies to each letter. No letter is edited yet.
+
+    Also requires the permission to edit payloads. Raises `StaleChange` as `start` does.
+    """
+    authorize(user, permissions.EDIT_PAYLOAD)
+    actor, run = _lock_unstarted(user, run_id, row_version)
+    store.update_run(run_id, patch=patch.text if patch else "", patched_by=actor.name if patch else "")
+    log.record(
+        actor=actor,
+        action="run_patch" if patch else "run_remove_patch",
+        run_id=run_id,
+        group_id=run.group_id,
+        after={"operations": patch.describe()} if patch else None,
+    )
+
+
+@transaction.atomic
 def start(
     *, user: Any, run_id: UUID, plan: Plan, reason: str = "", count: int | None = None, row_version: int | None = None
 ) -> None:
     """Start a prepared run, immediately or at `plan.starts_at`.
 
     `count` is the number of letters that the user expects to send, and is required above `CONFIRM_ABOVE`.
+    A run with a patch also requires the permission to edit payloads.
 
     Raises:
         ValidationError: `count` is missing or wrong.
         StaleChange: `row_version` is given and the run has changed since that version.
     """
-    actor, run = _authorize_and_lock(user, run_id)
-    if run.state != RunState.READY or run.starts_at is not None:
-        raise _state_error(_("The run is not ready, or has already been started."), "not_ready")
-    if row_version not in (None, run.row_version):
-        raise StaleChange
+    actor, run = _lock_unstarted(user, run_id, row_version)
+    if run.patch:
+        authorize(user, permissions.EDIT_PAYLOAD)
     waiting = runs.count_waiting(run_id)
     if count is not None and count != waiting:
         raise field_error("count", _("must be the number of letters to send, %(count)s") % {"count": f"{waiting:,}"})
@@ -173,8 +191,17 @@ def _authorize_and_lock(user: Any, run_id: UUID) -> tuple[Actor, RecoveryRun]:
     """Check the permission and lock a run that is neither stopping nor ended."""
     actor = authorize(user, permissions.RECOVER)
     run = RecoveryRun.objects.select_for_update().get(pk=run_id)
-    if run.stop_reason or run.state in (RunState.STOPPED, RunState.FINISHED):
+    if run.stop_reason or run.has_ended:
         raise _state_error(_("The run has already finished or been stopped."), "ended")
+    return actor, run
+
+
+def _lock_unstarted(user: Any, run_id: UUID, row_version: int | None) -> tuple[Actor, RecoveryRun]:
+    actor, run = _authorize_and_lock(user, run_id)
+    if not run.awaits_start:
+        raise _state_error(_("The run is not ready, or has already been started."), "not_ready")
+    if row_version not in (None, run.row_version):
+        raise StaleChange
     return actor, run
 
 

@@ -43,7 +43,8 @@ def set_stop_reason(run_id: UUID, reason: StopReason, **params: object) -> None:
 
 def end_run(run_id: UUID, state: RunState) -> None:
     """Put a run in a final state. Items in flight can still get their outcome."""
-    update_run(run_id, state=state, finished_at=Now())
+    # The patch may contain personal data or secrets, which must not outlive a purge of the letters.
+    update_run(run_id, state=state, finished_at=Now(), patch="")
 
 
 def mark_canaries(run_id: UUID, count: int) -> None:
@@ -60,7 +61,11 @@ def send_items(run: RecoveryRun, plan: Plan, limit: int) -> tuple[dict[str, int]
     keeps them in order.
     """
     waiting = run.items.filter(state=ItemState.WAITING).order_by("-is_canary", "position")
-    item_ids = list(waiting.values_list("pk", flat=True)[:limit])
+    return send_batch(run, plan, list(waiting.values_list("pk", flat=True)[:limit]))
+
+
+def send_batch(run: RecoveryRun, plan: Plan, item_ids: list[UUID]) -> tuple[dict[str, int], int]:
+    """Send the given waiting items. The result is that of `send_items`."""
     if plan.is_canary_batch(run.batch):
         RecoveryItem.objects.filter(pk__in=item_ids, is_canary=False).update(is_canary=True)
     build = run.generation if run.kind == RunKind.REPLAY else None

@@ -1,6 +1,6 @@
 """Read a letter's current payload and its earlier versions. Nothing returned here is masked."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any
 from uuid import UUID
 
@@ -12,6 +12,7 @@ from deadletters.letters.queries.payload_search import StoredBytes
 from deadletters.models import DeadLetter, DeadLetterPayload
 
 MAX_LISTED = 50
+PAYLOADS_PER_QUERY = 25
 
 # Other SQL clients may store the payload as the whole envelope.
 _PAYLOAD_JSON = Cast(Coalesce(KeyTransform("event_data", "envelope"), "envelope"), TextField())
@@ -42,9 +43,20 @@ def get_size(dead_letter_id: UUID, version: int | None = None) -> int:
 
 def get_first_bytes(dead_letter_id: UUID, length: int) -> bytes:
     """Return the start of the current payload, or raise `DeadLetter.DoesNotExist`."""
+    return bytes(DeadLetter.objects.values_list(_first_bytes(length), flat=True).get(pk=dead_letter_id))
+
+
+def iter_first_bytes(dead_letter_ids: Sequence[UUID], length: int) -> Iterator[tuple[UUID, str, bytes]]:
+    """Yield (id, source table, start of the current payload) for each letter that exists, fetching a few at a time."""
+    letters = DeadLetter.objects.values_list("pk", "source_table", _first_bytes(length)).order_by("dead_lettered_at")
+    for start in range(0, len(dead_letter_ids), PAYLOADS_PER_QUERY):
+        for letter_id, source, payload in letters.filter(pk__in=dead_letter_ids[start : start + PAYLOADS_PER_QUERY]):
+            yield letter_id, source, bytes(payload)
+
+
+def _first_bytes(length: int) -> Substr:
     encoded = Func(_PAYLOAD_JSON, Value("UTF8"), function="convert_to", output_field=BinaryField())
-    prefix = Substr(Coalesce("envelope_raw", encoded), 1, length, output_field=BinaryField())
-    return bytes(DeadLetter.objects.values_list(prefix, flat=True).get(pk=dead_letter_id))
+    return Substr(Coalesce("envelope_raw", encoded), 1, length, output_field=BinaryField())
 
 
 def _select(dead_letter_id: UUID, version: int | None) -> QuerySet[Any]:

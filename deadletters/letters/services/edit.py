@@ -125,7 +125,7 @@ def edit_payload(*, user: Any, dead_letter_id: UUID, text: str, reason: str, row
     reason = clean_reason(reason)
     draft = get_draft(dead_letter_id=dead_letter_id, user=user)
     _value, payload = _validate_edit(dead_letter_id, draft, text, row_version)
-    return _save_version(dead_letter_id, actor, reason, row_version, payload=payload)
+    return save_version(dead_letter_id, actor, reason, row_version, payload=payload)
 
 
 @transaction.atomic
@@ -135,7 +135,7 @@ def restore_payload(*, user: Any, dead_letter_id: UUID, version: int, reason: st
     Raises `DeadLetterPayload.DoesNotExist` for an unknown version, in addition to the errors of `edit_payload`.
     """
     actor = authorize(user, permissions.EDIT_PAYLOAD)
-    return _save_version(dead_letter_id, actor, clean_reason(reason), row_version, restore=version)
+    return save_version(dead_letter_id, actor, clean_reason(reason), row_version, restore=version)
 
 
 def compare(*, dead_letter_id: UUID, version: int, with_version: int, user: Any, max_bytes: int) -> Sequence[DiffLine]:
@@ -203,7 +203,7 @@ def _validate_edit(dead_letter_id: UUID, draft: Draft, text: str, row_version: i
         ) from error
 
 
-def _save_version(
+def save_version(
     dead_letter_id: UUID,
     actor: Actor,
     reason: str,
@@ -212,7 +212,7 @@ def _save_version(
     payload: EncodedPayload | None = None,
     restore: int | None = None,
 ) -> int:
-    """Store and audit either a new `payload` or a copy of version `restore`."""
+    """Store and audit either a new `payload` or a copy of version `restore`. The caller checks the permission."""
     sizes = DeadLetter.objects.filter(pk=dead_letter_id).values_list("envelope_bytes", flat=True)
     old_size = sizes.select_for_update().get()
     content = (payload.json, payload.raw, payload.size) if payload else (None, None, None)

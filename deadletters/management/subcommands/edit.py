@@ -53,18 +53,19 @@ def handle_edit(context: Context) -> int:
 
 
 def edit_from_file(context: Context, letter_id: UUID, path: str, row_version: int) -> int:
-    """Replace a payload with the contents of a file, or of stdin for "-", and return the new payload version.
+    """Replace a payload with the contents of a file, and return the new payload version. See `read_file`."""
+    text = read_file(path)
+    return edit_payload(
+        dead_letter_id=letter_id, user=context.user, row_version=row_version, text=text, reason=context.options.comment
+    )
 
-    Raises:
-        UsageError: The file is unreadable or not UTF-8.
-    """
+
+def read_file(path: str) -> str:
+    """Return the contents of a file, or of stdin for "-". Raises `UsageError` if it is unreadable or not UTF-8."""
     try:
         content = sys.stdin.buffer.read() if path == "-" else Path(path).read_bytes()
-        text = content.decode("utf-8")
+        return content.decode("utf-8")
     except OSError as exc:
         raise UsageError(f"{path}: {exc.strerror}") from exc
     except UnicodeDecodeError as exc:
         raise UsageError(f"{path}: invalid UTF-8 at byte {exc.start:,}") from exc
-    return edit_payload(
-        dead_letter_id=letter_id, user=context.user, row_version=row_version, text=text, reason=context.options.comment
-    )

@@ -6,13 +6,16 @@ from typing import Any
 from uuid import UUID
 
 from django.core.management.base import CommandError
+from django.db import transaction
 from django.template.defaultfilters import pluralize
 
+from deadletters.audit.log import authorize
+from deadletters.core import permissions
 from deadletters.filters.selection import Letters, Matching, Scope
 from deadletters.letters.services import recover
 from deadletters.letters.services.edit import get_draft
 from deadletters.management.subcommands.base import FAILURE, SUCCESS, Context, UsageError, add_subcommand
-from deadletters.management.subcommands.edit import edit_from_file
+from deadletters.management.subcommands.edit import edit_from_file, read_file
 from deadletters.management.subcommands.options import (
     add_comment_option,
     add_plan_options,
@@ -23,7 +26,8 @@ from deadletters.management.subcommands.options import (
 from deadletters.management.subcommands.runs import write_run
 from deadletters.management.subcommands.wait import wait_for_letter, wait_for_run, wait_for_snapshot
 from deadletters.models import RecoveryRun, RunState
-from deadletters.recovery import services
+from deadletters.parsing.patches import Patch
+from deadletters.recovery import patching, services
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.preview import build_preview
 from deadletters.recovery.queries import runs
@@ -34,6 +38,10 @@ def register(subparsers: Any) -> None:
     parser.add_argument(
         "--edited-file", metavar="FILE", help="first replace the payload of a single letter; - reads standard input"
     )
+    parser.add_argument(
+        "--patch-file", metavar="FILE", help="apply a JSON Patch to each letter as it is sent; - reads standard input"
+    )
+    parser.add_argument("--dry-run", action="store_true", help="print the preview and discard the run")
     parser.add_argument("--wait", action="store_true", help="wait, and exit with 0 only if every letter is recovered")
     parser.add_argument(
         "--timeout", type=float, default=86_400, metavar="SECONDS", help="time limit for --wait (default: one day)"
@@ -47,10 +55,11 @@ def handle_recover(context: Context) -> int:
     """Recover the selection. Without `--wait`, success only means that the letter was sent or the run started."""
     filters = get_selection_filter(context.options)
     ids = list(dict.fromkeys(context.options.ids))
-    if len(ids) == 1:
+    needs_run = context.options.patch_file or context.options.dry_run
+    if len(ids) == 1 and not needs_run:
         return _recover_letter(context, ids[0])
     if context.options.edited_file:
-        raise UsageError("--edited-file requires exactly one letter ID.")
+        raise UsageError("--edited-file requires exactly one letter ID, and neither --patch-file nor --dry-run.")
     return _recover_as_run(context, Letters(ids=ids) if filters is None else Matching(filters=filters))
 
 
@@ -74,7 +83,11 @@ def _recover_letter(context: Context, letter_id: UUID) -> int:
 def _recover_as_run(context: Context, scope: Scope) -> int:
     options = context.options
     plan = get_plan(options)
-    if not options.yes and not sys.stdin.isatty():  # Fail before creating a run that nobody can confirm.
+    patch = Patch(read_file(options.patch_file)) if options.patch_file else None
+    # Fail before creating a run that could not be started.
+    if patch:
+        authorize(context.user, permissions.EDIT_PAYLOAD)
+    if not (options.yes or options.dry_run or sys.stdin.isatty()):
         raise UsageError(f"{scope.describe()}: pass --yes to confirm the recovery.")
 
     run_id = services.prepare(user=context.user, scope=scope, reason=options.comment)
@@ -84,15 +97,23 @@ def _recover_as_run(context: Context, scope: Scope) -> int:
         return FAILURE
 
     context.write_message("\n".join(_format_preview(run, plan)))
+    if patch:
+        context.write_message("\n".join(_format_dry_run(patching.dry_run(run, patch))))
+    if options.dry_run:
+        services.stop(user=context.user, run_id=run_id, reason="dry run")
+        return SUCCESS
     try:
         context.confirm("Recover these letters?")
     except CommandError:
         services.stop(user=context.user, run_id=run_id, reason="not confirmed")
         raise
 
-    services.start(
-        user=context.user, run_id=run_id, plan=plan, reason=options.comment, count=runs.count_waiting(run_id)
-    )
+    with transaction.atomic():
+        if patch:
+            services.set_patch(user=context.user, run_id=run_id, patch=patch)
+        services.start(
+            user=context.user, run_id=run_id, plan=plan, reason=options.comment, count=runs.count_waiting(run_id)
+        )
     if options.wait:
         return wait_for_run(context, run_id)
     write_run(context, run_id)
@@ -120,3 +141,13 @@ def _format_preview(run: RecoveryRun, plan: Plan) -> Iterator[str]:
         affected = "count unknown" if risk.count is None else f"{risk.count:,}"
         yield f"  Warning: {risk.title} ({affected}). {risk.description}"
     yield f"  Plan: {plan.describe()}"
+
+
+def _format_dry_run(result: patching.DryRun) -> Iterator[str]:
+    yield f"  Patch, tried on {result.checked:,}: {result.changed:,} changed, {result.unchanged:,} unchanged"
+    for reason, count in result.skipped:
+        yield f"    {count:,} skipped: {reason}"
+    for letter_id, lines in result.diffs:
+        yield f"--- {letter_id}"
+        for line in lines:
+            yield {"added": "+", "removed": "-", "same": " "}.get(line.kind, "") + line.text

@@ -22,7 +22,7 @@ from deadletters.management.subcommands.options import (
     get_limit,
     get_plan,
 )
-from deadletters.models import RecoveryRun, RunState
+from deadletters.models import RecoveryRun
 from deadletters.recovery import services
 from deadletters.recovery.progress import DISPLAY_ORDER, STATE_LABELS, Progress
 from deadletters.recovery.queries import runs
@@ -130,12 +130,8 @@ def write_run(context: Context, run_id: UUID) -> None:
 
 def describe_progress(run: RecoveryRun, totals: Mapping[str, int]) -> str:
     """Return a one-line summary of a run, given its item counts by state."""
-    state = "starting" if run.state == RunState.READY and run.starts_at else run.state
     plan = runs.get_plan(run)
-    canary = plan.canary if plan else 0
-    return Progress(
-        state=state, counts=totals, batch=run.batch, canary=canary, stop_message=run.stop_message
-    ).describe()
+    return Progress.for_run(run, totals, canary=plan.canary if plan else 0).describe()
 
 
 def _iter_rows(get_page: Callable[[FilterT], CursorPage[RowT]], filters: FilterT) -> Iterator[RowT]:

@@ -9,13 +9,10 @@ from uuid import UUID
 from django.db import connection
 from django.utils.translation import gettext as _
 
-from deadletters.letters.queries import listing
-from deadletters.models import DeadLetter, ItemState, RecoveryItem
+from deadletters.models import ItemState, RecoveryItem
 
 MAX_ITEMS = 100_000
 MAX_TYPE_COUNTS = 1_000
-SAMPLE_SIZE = 5
-SAMPLE_POOL_SIZE = 500
 
 ITEMS_CTE = """
 WITH items AS MATERIALIZED (
@@ -124,19 +121,3 @@ def count_unsendable(run_id: UUID) -> Unsendable:
                   FROM items i LEFT JOIN wh_dead_letters l USING (dead_letter_id)) letters
     """
     return Unsendable(*query_items(sql, run_id)[0])
-
-
-def get_samples(run_id: UUID) -> Sequence[DeadLetter]:
-    """Return `SAMPLE_SIZE` letters that cover as many types and targets as possible."""
-    sql = """
-        SELECT dead_letter_id
-          FROM (SELECT * FROM items ORDER BY position LIMIT %(pool_size)s) i
-          JOIN wh_dead_letters l USING (dead_letter_id)
-         ORDER BY row_number() OVER (
-                  PARTITION BY l.source_table, l.message_type, l.destination, l.perspective_name ORDER BY i.position),
-                  i.position
-         LIMIT %(limit)s
-    """
-    ids = [letter_id for (letter_id,) in query_items(sql, run_id, pool_size=SAMPLE_POOL_SIZE, limit=SAMPLE_SIZE)]
-    letters = listing.get_summaries(ids)
-    return [letters[letter_id] for letter_id in ids if letter_id in letters]

@@ -97,7 +97,7 @@ def list_runs(filters: RunFilter) -> CursorPage[RunRow]:
     """Return a page of runs, newest first. The total is at most `COUNT_CAP` + 1."""
     lookups = {name: getattr(filters, name) for name in ("state", "kind", "actor", "group_id", "generation")}
     matching = RecoveryRun.objects.filter(**{name: value for name, value in lookups.items() if value})
-    queryset = matching.defer("fingerprints").order_by("-created_at", "-run_id")
+    queryset = matching.defer("fingerprints", "patch").order_by("-created_at", "-run_id")
     if after := filters.after:
         queryset = queryset.filter(Q(created_at__lt=after.at) | Q(run_id__lt=after.id), created_at__lte=after.at)
     fetched = list(queryset[: filters.size + 1])

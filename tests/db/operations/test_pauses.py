@@ -170,7 +170,7 @@ def test_unblock_requires_the_current_blocking_letter(olga, woken):
     assert services.unblock_stream(**params, held_by=UUID(int=5), reason="give it up")
     stream = Stream.objects.get()
     assert (stream.held_by, stream.due_at <= timezone.now()) == (None, True)
-    assert (last_action().action, last_action().dead_letter_id) == ("let_stream_go", UUID(int=5))
+    assert (last_action().action, last_action().dead_letter_id) == ("unblock_stream", UUID(int=5))
     assert not services.unblock_stream(**params, held_by=UUID(int=5))
     assert OperatorAction.objects.count() == 1
     assert woken == ["wh_inbox"]

@@ -103,19 +103,6 @@ def test_breakdown_summarizes_rare_values():
     assert (len(types.rows), types.other_letters, types.other_values) == (8, 2, 2)
 
 
-def test_samples_cover_types_and_targets():
-    same_type = [create_letter(message_type="a.A") for _ in range(6)]
-    run = create_run(
-        [*same_type, create_letter(message_type="b.B"), create_letter(source_table="wh_outbox", destination="bank")]
-    )
-
-    sampled = build_preview(run.pk).samples
-
-    assert len(sampled) == 5
-    assert [letter.message_type for letter in sampled[:3]] == ["a.A", "b.B", "shop.PlaceOrder"]
-    assert sampled[0].pk == same_type[0].pk
-
-
 def test_changed_and_held_letters_are_counted_separately():
     held = create_letter(status=RecoveryStatus.HELD, operator_disposition=Disposition.HOLD_INDEFINITELY)
     changed, gone, unchanged = create_letter(), create_letter(), create_letter()
@@ -269,7 +256,7 @@ def test_failed_section_is_omitted_and_logged(monkeypatch):
 def test_empty_run_has_an_empty_preview():
     preview = build_preview(create_run(state=RunState.READY).pk)
 
-    assert (preview.types.rows, preview.streams.count, preview.ages.oldest, preview.samples) == ([], 0, None, [])
+    assert (preview.types.rows, preview.streams.count, preview.ages.oldest) == ([], 0, None)
     assert [risk.key for risk in preview.risks] == ["no_worker"]
 
 

@@ -1,0 +1,172 @@
+"""Edit the letters of a run with its JSON Patch.
+
+A letter is edited in the transaction that sends it, so the letters that a run never sends stay as they are.
+"""
+
+import time
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import dataclass
+from uuid import UUID, uuid4
+
+from django.core.exceptions import ValidationError
+from django.db import DatabaseError, DataError, IntegrityError, transaction
+from django.db.models import F
+from django.db.models.functions import Now
+
+from deadletters.audit.log import Actor
+from deadletters.core.timeouts import is_timeout, statement_timeout
+from deadletters.letters.queries import versions
+from deadletters.letters.services import edit
+from deadletters.models import DeadLetter, DeadLetterPayload, ItemState, RecoveryItem, RecoveryRun
+from deadletters.models.reasons import ItemReason, format_reason
+from deadletters.parsing.editable_json import DiffLine
+from deadletters.parsing.patches import MAX_PAYLOAD_BYTES, Patch, PatchMismatch, PatchResult
+from deadletters.recovery import store
+from deadletters.recovery.plan import Plan
+from queues.conf import conf
+from queues.core.exceptions import InvalidMessage
+from queues.core.payloads import EncodedPayload, encode_bytes
+from queues.models import Source
+
+MAX_ITEMS_PER_STEP = 20
+"""Each letter uses up to three subtransactions, and PostgreSQL slows down above 64 in one transaction."""
+LOCK_TIMEOUT_SECONDS = 2
+DRY_RUN_LETTERS = 100
+DRY_RUN_SECONDS = 2
+DRY_RUN_DIFFS = 3
+
+
+@dataclass(frozen=True, kw_only=True)
+class DryRun:
+    """The effect of a patch on the first `checked` waiting letters of a run.
+
+    Attributes:
+        operations: The result of `Patch.describe`.
+        unchanged: Letters that already have the patched content. They are sent without an edit.
+        skipped: (translated reason, count) for the letters that the patch does not fit.
+        diffs: (letter id, masked diff) for the first few changed letters.
+    """
+
+    operations: Sequence[str]
+    checked: int
+    changed: int
+    unchanged: int
+    skipped: Sequence[tuple[str, int]]
+    diffs: Sequence[tuple[UUID, Sequence[DiffLine]]]
+
+
+def dry_run(run: RecoveryRun, patch: Patch) -> DryRun:
+    """Try a patch on up to `DRY_RUN_LETTERS` letters, or as many as fit into `DRY_RUN_SECONDS`. Changes nothing."""
+    waiting = run.items.filter(state=ItemState.WAITING).order_by("position")
+    letter_ids = list(waiting.values_list("dead_letter_id", flat=True)[:DRY_RUN_LETTERS])
+    payloads = versions.iter_first_bytes(letter_ids, MAX_PAYLOAD_BYTES + 1)
+    deadline = time.monotonic() + DRY_RUN_SECONDS
+    changed = unchanged = 0
+    skipped: Counter[str] = Counter()
+    diffs: list[tuple[UUID, Sequence[DiffLine]]] = []
+    for letter_id, source, payload in payloads:
+        try:
+            result, _encoded = _apply(patch, source, payload)
+        except PatchMismatch as error:
+            skipped[format_reason(ItemReason, error.reason, error.params)] += 1
+        else:
+            if result.is_changed:
+                changed += 1
+                if len(diffs) < DRY_RUN_DIFFS:
+                    diffs.append((letter_id, result.diff()))
+            else:
+                unchanged += 1
+        if time.monotonic() > deadline:
+            break
+    return DryRun(
+        operations=patch.describe(),
+        checked=changed + unchanged + skipped.total(),
+        changed=changed,
+        unchanged=unchanged,
+        skipped=skipped.most_common(),
+        diffs=diffs,
+    )
+
+
+def send_items(run: RecoveryRun, plan: Plan, limit: int) -> tuple[dict[str, int], int]:
+    """Edit and send up to `limit` items of a locked run. The result is that of `store.send_items`.
+
+    A stream has one letter in flight at a time. If that letter fails again, its successors have not been edited.
+    """
+    patch = Patch(run.patch)
+    busy_streams = run.items.filter(state=ItemState.SENT, stream_id__isnull=False).values("stream_id")
+    waiting = run.items.filter(state=ItemState.WAITING).exclude(stream_id__in=busy_streams)
+    first_by_stream: dict[UUID, RecoveryItem] = {}
+    for item in waiting.order_by("-is_canary", "position")[: min(limit, MAX_ITEMS_PER_STEP)]:
+        first_by_stream.setdefault(item.stream_id or item.pk, item)
+    items = list(first_by_stream.values())
+    letters = _lock_letters([item.dead_letter_id for item in items])
+
+    sent: Counter[str] = Counter()
+    for item in items:
+        try:
+            with transaction.atomic():
+                sent.update(_edit_and_send(run, plan, patch, item, letters.get(item.dead_letter_id)))
+        except PatchMismatch as error:
+            _skip(item, error.reason, error.params)
+        except (DataError, IntegrityError) as error:
+            _skip(item, ItemReason.BROKEN, {"sqlstate": getattr(error.__cause__, "sqlstate", None)})
+    return sent, len(items) - sent.total()
+
+
+def _lock_letters(letter_ids: Sequence[UUID]) -> dict[UUID, DeadLetter]:
+    """Lock letters in id order, omitting any that another transaction keeps locked."""
+    letters = DeadLetter.objects.filter(pk__in=letter_ids).only("source_table", "cycle", "row_version").order_by("pk")
+    try:
+        with statement_timeout(LOCK_TIMEOUT_SECONDS):
+            return {letter.pk: letter for letter in letters.select_for_update()}
+    except DatabaseError as error:
+        if not is_timeout(error):
+            raise
+    return {letter.pk: letter for letter in letters.select_for_update(skip_locked=True)}
+
+
+def _edit_and_send(
+    run: RecoveryRun, plan: Plan, patch: Patch, item: RecoveryItem, letter: DeadLetter | None
+) -> dict[str, int]:
+    """Edit and send one letter. Raises `PatchMismatch` if it was not sent, so that the caller rolls back the edit."""
+    if letter is None:
+        exists = DeadLetter.objects.filter(pk=item.dead_letter_id).exists()
+        raise PatchMismatch(ItemReason.LOCKED if exists else ItemReason.GONE)
+
+    # A letter that changed after the snapshot is rejected below, with a more specific reason.
+    if (letter.cycle, letter.row_version) == (item.cycle, item.row_version):
+        payload = versions.get_first_bytes(letter.pk, MAX_PAYLOAD_BYTES + 1)
+        result, encoded = _apply(patch, letter.source_table, payload)
+        if result.is_changed:
+            actor, reason = Actor(name=run.patched_by), f"JSON Patch of recovery run {run.pk}"
+            try:
+                version = edit.save_version(letter.pk, actor, reason, letter.row_version, payload=encoded)
+            except ValidationError as error:
+                raise PatchMismatch(ItemReason(error.error_dict["payload"][0].code)) from error
+            # An edit reuses the message id of an identical version, which would confirm a correctly guessed secret.
+            DeadLetterPayload.objects.filter(dead_letter=letter, version=version).update(message_id=uuid4())
+            RecoveryItem.objects.filter(pk=item.pk).update(row_version=F("row_version") + 1)
+
+    sent, skipped = store.send_batch(run, plan, [item.pk])
+    if skipped:
+        item.refresh_from_db()
+        raise PatchMismatch(ItemReason(item.reason), **(item.reason_params or {}))
+    return sent
+
+
+def _apply(patch: Patch, source: str, payload: bytes) -> tuple[PatchResult, EncodedPayload]:
+    if source == Source.PERSPECTIVE:
+        raise PatchMismatch(ItemReason.IMMUTABLE_EVENT)
+    result = patch.apply(payload)
+    try:
+        return result, encode_bytes(result.text.encode(), limits=conf().payload_limits())
+    except InvalidMessage as error:
+        raise PatchMismatch(ItemReason.PATCH_TOO_LARGE) from error
+
+
+def _skip(item: RecoveryItem, reason: ItemReason, params: dict[str, object]) -> None:
+    RecoveryItem.objects.filter(pk=item.pk).update(
+        state=ItemState.SKIPPED, reason=reason, reason_params=params, ended_at=Now()
+    )
