@@ -18,7 +18,7 @@ from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.http import stream_with_timeout
 from deadletters.web.common.params import allow_params
 from deadletters.web.letters.detail import no_such_letter, whole
-from deadletters.web.letters.listing import filters_of
+from deadletters.web.letters.listing import parse_filters
 
 PLAIN_TEXT = "text/plain; charset=utf-8"
 CONTENT_TYPES = {"jsonl": "application/x-ndjson; charset=utf-8", "csv": "text/csv; charset=utf-8"}
@@ -31,7 +31,7 @@ def letter_list(request: HttpRequest, extension: str) -> HttpResponseBase:
     now = timezone.now()
     try:
         export = export_letters.export_letters(
-            filters=filters_of(request), file_format=ExportFormat(extension), user=request.user, now=now
+            filters=parse_filters(request.GET), file_format=ExportFormat(extension), user=request.user, now=now
         )
     except ValidationError as exc:
         return HttpResponse(error_message(exc), status=400, content_type=PLAIN_TEXT)

@@ -49,7 +49,6 @@ ACCESS_RULES = {
     "overview_section": page(),
     "letter_list": page(),
     "letter_new_count": fragment(),
-    "letter_selected_rows": fragment(),
     "letter_count": fragment(),
     "letter_list_export": download(),
     "letter_export": download(),

@@ -51,11 +51,12 @@ def edit_request(page, letter):
 
 
 def bulk_request(page, letter):
-    context = page.post(
-        "/letters/many", {"verb": "hold", "scope": "picked", "letter": [str(letter.pk)]}, follow=True
-    ).context
-    data = {"verb": "hold", "scope": "picked", "letter": [str(letter.pk)], "count": "1"}
-    return "/letters/many/do", {**data, "requested_at": context["requested_at"]}
+    confirmation = page.post(get_url("bulk_confirm"), {"action": "hold", "scope": "selected", "letter": letter.pk})
+    return get_url("bulk_apply"), get_form_data(confirmation, "#bulk-confirm")
+
+
+def row_request(_page, letter):
+    return get_url("letter_row_action"), {"action": "hold", "row_version": letter.row_version}
 
 
 def run_request(name, /, **data):
@@ -92,7 +93,7 @@ REQUEST_BUILDERS = {
     "letter_add_note": letter_request("letter_add_note", text="called the bank"),
     "letter_triage": letter_request("letter_triage", owner="vera"),
     "letter_set_status": letter_request("letter_set_status", decision="hold", status="0"),
-    "letter_row_action": letter_request("letter_row_action", verb="hold", status="0"),
+    "letter_row_action": row_request,
     "letter_reveal": letter_request("letter_reveal", field="bytes", reason="the bank asks"),
     "payload_download": letter_request("payload_download", reason="the bank asks"),
     "payload_edit": edit_request,
@@ -102,7 +103,7 @@ REQUEST_BUILDERS = {
     "group_triage": group_request("group_triage", owner="vera"),
     "group_add_note": group_request("group_add_note", text="called the bank"),
     "group_action": group_request("group_action", action="assign_me"),
-    "run_create": lambda _page, letter: ("/runs/prepare", {"scope": "picked", "letter": [str(letter.pk)]}),
+    "run_create": lambda _page, letter: ("/runs/prepare", {"scope": "selected", "letter": [str(letter.pk)]}),
     "run_start": run_request("run_start", canary="0"),
     "run_action": run_pause_request,
     "pause_create": lambda _page, _letter: ("/queues/pause", {"what": "inbox", "reason": "deploying"}),

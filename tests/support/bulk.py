@@ -1,25 +1,13 @@
 """Submit the two steps of a bulk action."""
 
-from deadletters.models import DeadLetter
+from tests.support.html import get_form_data
+from tests.support.urls import get_url
 
 
-def request_confirmation(client, verb="hold", **data):
-    return client.post("/letters/many", {"verb": verb, **data}, follow=True)
+def request_confirmation(client, action="hold", **data):
+    return client.post(get_url("bulk_confirm"), {"action": action, **data})
 
 
 def confirm(client, confirmation, **data):
-    """Submit the confirmation page, with `data` added to its hidden fields."""
-    chosen, order = confirmation.context["chosen"], confirmation.context["order"]
-    hidden = {
-        "verb": order.name,
-        "scope": chosen.kind,
-        "filter": chosen.filter,
-        "letter": [str(pk) for pk in chosen.ids] if chosen.kind == "picked" else [],
-        "count": str(confirmation.context["n"]),
-        "requested_at": confirmation.context["requested_at"],
-    }
-    return client.post("/letters/many/do", {**hidden, **data})
-
-
-def statuses():
-    return sorted(DeadLetter.objects.values_list("recovery_status", flat=True))
+    """Submit the confirmation page, with `data` entered in its fields."""
+    return client.post(get_url("bulk_apply"), {**get_form_data(confirmation, "#bulk-confirm"), **data})

@@ -1,8 +1,19 @@
-"""How the tests of the list read it."""
+"""Read the letter list as a user sees it."""
+
+from uuid import UUID
+
+from django.test import Client
+
+from tests.support.html import Markup, select
 
 
-def found(page, **parameters):
-    """Return the ids on the page that the parameters name."""
-    response = page.get("/letters/", parameters)
-    assert response.status_code == 200, response.content.decode()
-    return [row.letter.pk for row in response.context["page"].rows]
+def get_row_ids(markup: Markup) -> list[UUID]:
+    """Return the ids of the letters in a table, in display order."""
+    return [UUID(row["id"].removeprefix("row-")) for row in select(markup, ".letter-table tbody tr")]
+
+
+def list_ids(client: Client, **params: str) -> list[UUID]:
+    """Return the ids on the page that the parameters select. Without parameters, these are the open letters."""
+    response = client.get("/letters/", params)
+    assert response.status_code == 200
+    return get_row_ids(response)

@@ -49,34 +49,24 @@ class LetterPage(CursorPage[LetterRow]):
 
     Attributes:
         newest: The cursor to pass to `count_newer` when polling for new letters.
-        retained_ids: Letters that are shown although they no longer match.
         querysets: The matching letters on all pages, for counting.
         is_indexing: True if this is a text search and some letters are not searchable yet.
     """
 
     newest: Cursor | None
-    retained_ids: Collection[UUID] = ()
     querysets: Sequence[QuerySet[DeadLetter]] = ()
     is_indexing: bool = False
 
-    @property
-    def matching(self) -> Sequence[LetterRow]:
-        return [row for row in self.rows if row.letter.pk not in self.retained_ids]
 
-
-def get_page(filters: LetterFilter, *, now: datetime, retain: Collection[UUID] = ()) -> LetterPage:
+def get_page(filters: LetterFilter, *, now: datetime) -> LetterPage:
     """Return one page of matching letters, newest first.
 
     Args:
         filters: The filter, including the cursor and page size.
         now: The reference time for relative dates such as "24h".
-        retain: Letters to show even if they do not match, typically because the user has just changed them.
     """
     querysets, truncated = _scan(_apply_indexed_filters(filters, now), filters)
-    matches = _fetch(querysets, filters.after, filters.size + 1)
-    unmatched_ids = set(retain) - {letter.pk for letter in matches}
-    retained = _fetch([DeadLetter.objects.current().filter(pk__in=unmatched_ids)], filters.after, filters.size + 1)
-    letters = sorted([*matches, *retained], key=lambda letter: (letter.dead_lettered_at, letter.pk), reverse=True)
+    letters = _fetch(querysets, filters.after, filters.size + 1)
     rows = with_subjects(letters[: filters.size])
 
     # Using a future-dated letter as the newest would hide every arrival until that date.
@@ -87,7 +77,6 @@ def get_page(filters: LetterFilter, *, now: datetime, retain: Collection[UUID] =
         newest=next(cursors, Cursor(at=now, id=_MAX_UUID)) if rows else None,
         truncated=truncated,
         scan_limit=get_scan_limit(filters),
-        retained_ids=unmatched_ids & {row.letter.pk for row in rows},
         querysets=querysets,
         is_indexing=is_waiting_for_index(filters),
     )
@@ -101,12 +90,6 @@ def get_rows(filters: LetterFilter, limit: int, *, now: datetime) -> Sequence[Le
 def get_cursor(row: LetterRow) -> Cursor:
     """Return the cursor that continues the list after this row."""
     return Cursor(at=row.letter.dead_lettered_at, id=row.letter.pk)
-
-
-def get_ids_on_page(filters: LetterFilter, dead_letter_ids: Iterable[UUID]) -> Sequence[UUID]:
-    """Return the ids that would fit on the filter's page if exactly these letters matched."""
-    letters = DeadLetter.objects.current().filter(older_than(filters.after), pk__in=list(dead_letter_ids))
-    return list(letters.newest_first().values_list("pk", flat=True)[: filters.size])
 
 
 def get_querysets(filters: LetterFilter, now: datetime) -> Sequence[QuerySet[DeadLetter]]:
@@ -166,13 +149,6 @@ def count_capped(querysets: Sequence[QuerySet[DeadLetter]], cap: int = COUNT_CAP
     # Ordering makes the planner use an index scan, which stops early. A bitmap scan would find every match first.
     first, *others = (letters.order_by(*ORDER).values("pk")[: cap + 1] for letters in querysets)
     return (first.union(*others, all=True)[: cap + 1] if others else first).count()
-
-
-def count_by_state(dead_letter_ids: Iterable[UUID]) -> Mapping[tuple[int, int], int]:
-    """Count the given letters by (recovery status, disposition)."""
-    letters = DeadLetter.objects.current().filter(pk__in=list(dead_letter_ids))
-    states = letters.values_list("recovery_status", "operator_disposition").annotate(total=Count("pk"))
-    return {(status, disposition): total for status, disposition, total in states}
 
 
 def get_summaries(dead_letter_ids: Iterable[UUID]) -> Mapping[UUID, DeadLetter]:

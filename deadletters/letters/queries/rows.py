@@ -61,11 +61,7 @@ def get_row(dead_letter_id: UUID) -> LetterRow:
     return with_subjects([DeadLetter.objects.current().only(*LIST_FIELDS).get(pk=dead_letter_id)])[0]
 
 
-def get_rows(dead_letter_ids: Iterable[UUID]) -> Sequence[LetterRow]:
-    """Return rows in no particular order, omitting purged and superseded letters."""
-    return with_subjects(list(DeadLetter.objects.current().filter(pk__in=list(dead_letter_ids)).only(*LIST_FIELDS)))
-
-
-def get_statuses(dead_letter_ids: Iterable[UUID]) -> Mapping[UUID, int]:
-    """Return recovery statuses by letter id, omitting purged and superseded letters."""
-    return dict(DeadLetter.objects.current().filter(pk__in=list(dead_letter_ids)).values_list("pk", "recovery_status"))
+def get_newest_rows(dead_letter_ids: Iterable[UUID], limit: int) -> Sequence[LetterRow]:
+    """Return rows for the newest of the given letters, omitting purged and superseded ones."""
+    letters = DeadLetter.objects.current().filter(pk__in=list(dead_letter_ids)).newest_first()
+    return with_subjects(list(letters.only(*LIST_FIELDS)[:limit]))

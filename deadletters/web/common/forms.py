@@ -77,16 +77,17 @@ class ActionForm(forms.Form):
         for name, errors in error.update_error_dict({}).items():
             self.add_error(name if name in self.fields else None, ValidationError(errors))
 
-    def add_conflict(self, changes: Sequence[FieldChange] = (), **current: object) -> None:
+    def add_conflict(self, changes: Sequence[FieldChange] = (), *, message: str = "", **current: object) -> None:
         """Reject the submission because its target changed, keeping the user's input.
 
         Args:
             changes: The differences to show.
+            message: Replaces the default explanation.
             current: New values for hidden fields, such as `row_version`, so that the user can submit again after
                 reviewing the changes.
         """
-        message = _("This item changed after you loaded the page. Nothing was saved. Review it and try again.")
-        self.add_error(None, ValidationError(message, code="conflict"))
+        default = _("This item changed after you loaded the page. Nothing was saved. Review it and try again.")
+        self.add_error(None, ValidationError(message or default, code="conflict"))
         self.changes = changes
         data: Any = copy(self.data)  # request.POST is immutable
         for name, value in current.items():

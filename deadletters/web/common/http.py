@@ -17,6 +17,7 @@ from django_htmx.middleware import HtmxDetails
 
 from deadletters.conf import conf
 from deadletters.core.timeouts import statement_timeout
+from deadletters.filters import LetterFilter
 
 T = TypeVar("T")
 
@@ -84,6 +85,12 @@ def get_referring_page(request: HttpRequest, default: str = "deadletters:overvie
     if match and match.url_name not in PAGE_URL_NAMES:
         return resolve_url(default)
     return f"{parts.path}?{parts.query}" if parts.query else parts.path
+
+
+def get_list_url(filters: LetterFilter, **changes: str) -> str:
+    """Return the URL of the letter list for a filter. See `ListFilter.query()` for `changes`."""
+    # Without a query string, the list would show only open letters.
+    return f"{resolve_url('deadletters:letter_list')}?{filters.query(**changes) or 'status='}"
 
 
 def get_parent_page(request: HttpRequest) -> str:

@@ -10,7 +10,7 @@ from deadletters.filters import LetterFilter, parse_uuid
 from deadletters.filters.selection import Letters, Matching
 
 # Values of the `scope` field.
-SELECTED = "picked"
+SELECTED = "selected"
 MATCHING = "matching"
 EVERYTHING = "everything"
 

@@ -1,4 +1,4 @@
-"""What a search that is being typed may go on with."""
+"""Suggestions for the search bar and for owner fields."""
 
 from collections.abc import Sequence
 
@@ -8,7 +8,6 @@ from django.utils.translation import gettext as _
 from django.views.decorators.http import require_safe
 
 from deadletters.core import permissions
-from deadletters.core.labels import get_label
 from deadletters.core.users import list_assignees
 from deadletters.filters import MAX_SEARCH, NOBODY
 from deadletters.filters.completion import PartialToken, Suggestion, get_last_token, suggest_keys, suggest_value
@@ -23,41 +22,33 @@ from deadletters.web.common.params import allow_params
 @require_safe
 @allow_params("search")
 def suggest(request: HttpRequest) -> HttpResponse:
-    """Return the keys or the values that the last word of a search may become; none where nothing fits."""
+    """Return filter keys or values that complete the last token of a search."""
     if not wants_fragment(request):
         return redirect("deadletters:letter_list")
-    text = request.GET.get("search", "")[:MAX_SEARCH].replace("\x00", "")
-    typed = get_last_token(text)
-    found = _values(request, typed) if typed.key else suggest_keys(text, typed)
-    return render(request, "deadletters/letters/_suggestions.html", {"typed": typed, "found": found})
+    search = request.GET.get("search", "")[:MAX_SEARCH].replace("\x00", "")
+    token = get_last_token(search)
+    suggestions = _suggest_values(token, request.user.get_username()) if token.key else suggest_keys(search, token)
+    return render(request, "deadletters/letters/_suggestions.html", {"suggestions": suggestions})
 
 
 @require_permission(permissions.TRIAGE)
 @require_safe
 @allow_params()
 def user_options(request: HttpRequest) -> HttpResponse:
-    """Return who may be an owner, for a field that is being filled in."""
+    """Return the users to whom letters can be assigned, as options for a datalist."""
     if not wants_fragment(request):
         return redirect("deadletters:letter_list")
-    found = list_assignees()
-    return render(request, "deadletters/components/user_options.html", {"people": found})
+    return render(request, "deadletters/components/user_options.html", {"usernames": list_assignees()})
 
 
-def _values(request: HttpRequest, typed: PartialToken) -> Sequence[Suggestion]:
-    known = autocomplete.rank_matches(_known(request, typed.key), typed.text)
-    stored = autocomplete.suggest_values(typed.key, typed.text)
-    values = list(dict.fromkeys([*known, *(stored)]))[: autocomplete.MAX_VALUES * 2]
-    return [suggest_value(typed.key, value, _told(request, typed.key, value)) for value in values]
-
-
-def _known(request: HttpRequest, key: str) -> Sequence[str]:
-    own = [request.user.get_username()] if key == "owner" else []
-    return [*own, *SEARCH_FIELDS[key].suggestions]
-
-
-def _told(request: HttpRequest, key: str, value: str) -> str:
-    if key == "owner":
-        return {NOBODY: _("nobody"), request.user.get_username(): _("you")}.get(value, "")
-    if key in ("since", "until"):
-        return _("ago")
-    return get_label(value) if "_" in value and value in SEARCH_FIELDS[key].suggestions else ""
+def _suggest_values(token: PartialToken, username: str) -> Sequence[Suggestion]:
+    """Suggest the key's fixed values first, then values from stored letters."""
+    field = SEARCH_FIELDS[token.key]
+    descriptions = {username: _("You"), NOBODY: _("Unassigned")} if token.key == "owner" else {}
+    if token.key in ("since", "until"):
+        descriptions = {value: field.display(value) for value in field.suggestions}
+    fixed = autocomplete.rank_matches(list(dict.fromkeys([*descriptions, *field.suggestions])), token.text)
+    values = list(dict.fromkeys([*fixed, *autocomplete.suggest_values(token.key, token.text)]))
+    return [
+        suggest_value(token.key, value, descriptions.get(value, "")) for value in values[: autocomplete.MAX_VALUES * 2]
+    ]

@@ -1,265 +1,260 @@
-"""The triage of many letters: what would be done to how many, and doing it."""
+"""Bulk triage: a confirmation page that shows the selected letters, and the view that applies the action."""
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
-from datetime import datetime
-from typing import Any
-from uuid import UUID
+from collections.abc import Sequence
+from hashlib import sha256
+from http import HTTPStatus
+from typing import Any, NamedTuple
 
+from django import forms
 from django.contrib import messages
 from django.core.exceptions import ValidationError
 from django.http import HttpRequest, HttpResponse, QueryDict
 from django.shortcuts import redirect, render
+from django.template.loader import render_to_string
 from django.urls import reverse
 from django.utils import timezone, translation
-from django.utils.html import format_html, format_html_join
-from django.utils.translation import gettext as _
-from django.utils.translation import gettext_lazy, ngettext
+from django.utils.translation import gettext_lazy as _
 from django.views.decorators.http import require_http_methods, require_POST
 
 from deadletters.core import permissions
-from deadletters.core.exceptions import (
-    error_message,
-)
-from deadletters.core.labels import letter_count
-from deadletters.filters import AuditFilter, LetterFilter
-from deadletters.filters.selection import Letters, Matching
-from deadletters.groups.queries import filter_objects
+from deadletters.core.exceptions import error_message
+from deadletters.filters import AuditFilter
+from deadletters.filters.selection import Matching
+from deadletters.groups.queries.filter_objects import get_filter_objects
 from deadletters.letters import services
-from deadletters.letters.queries import listing
+from deadletters.letters.queries.rows import get_newest_rows
 from deadletters.letters.services import bulk
-from deadletters.web.common import session
+from deadletters.letters.services.changes import MAX_OWNER
+from deadletters.models import DeadLetter
 from deadletters.web.common.decorators import require_permission
+from deadletters.web.common.errors import ERROR_TEMPLATE, error_response
+from deadletters.web.common.forms import ActionForm, FieldChange, ReasonField
+from deadletters.web.common.http import get_list_url
 from deadletters.web.common.params import allow_params
-from deadletters.web.common.selection import EVERYTHING, MATCHING, SELECTED, parse_list_filter, parse_selection
-from deadletters.web.common.triage import get_owner_warning, get_reason
+from deadletters.web.common.selection import SELECTED, parse_list_filter, parse_selection
+from deadletters.web.common.triage import get_owner_warning
 from queues.store.controls import database_now
 
+SAMPLE_SIZE = 5
 MAX_UNDO_LETTERS = 50
 """The most letters that an undo link covers. Their ids have to fit in its URL."""
 
-NAMES: Mapping[str, Any] = {
-    "hold": gettext_lazy("Hold"),
-    "release": gettext_lazy("Release"),
-    "give_up": gettext_lazy("Give up"),
-    "reopen": gettext_lazy("Reopen"),
-    "assign": gettext_lazy("Assign"),
-    "note": gettext_lazy("Write a note on"),
+
+class ActionText(NamedTuple):
+    """The wording of a bulk action. `label` and `result` are followed by a number of letters."""
+
+    label: Any
+    result: Any
+    consequence: Any
+
+
+ACTION_TEXTS = {
+    "hold": ActionText(_("Hold"), _("Held"), _("Held letters are not retried automatically until they are released.")),
+    "release": ActionText(_("Release"), _("Released"), _("Released letters follow their recovery policy again.")),
+    "give_up": ActionText(
+        _("Give up"), _("Gave up"), _("The letters are closed, and streams that they block continue without them.")
+    ),
+    "reopen": ActionText(_("Reopen"), _("Reopened"), _("Reopened letters can be recovered again.")),
+    "assign": ActionText(_("Assign"), _("Assigned"), _("The new owner replaces any current owner.")),
+    "note": ActionText(_("Add a note to"), _("Added a note to"), _("Notes cannot be edited or deleted.")),
 }
-RECOVER = gettext_lazy("Recover")
-DONE: Mapping[str, Any] = {
-    "hold": gettext_lazy("Held"),
-    "release": gettext_lazy("Released"),
-    "give_up": gettext_lazy("Given up"),
-    "reopen": gettext_lazy("Opened again"),
-    "assign": gettext_lazy("Assigned"),
-    "note": gettext_lazy("Wrote the note on"),
-}
-STAYED: Mapping[str, Any] = {
-    "hold": gettext_lazy("Held by you just now."),
-    "release": gettext_lazy("Released by you just now."),
-    "give_up": gettext_lazy("Given up by you just now."),
-    "reopen": gettext_lazy("Opened again by you just now."),
-    "assign": gettext_lazy("Assigned by you just now."),
-    "note": gettext_lazy("You wrote a note on it just now."),
-}
-OPPOSITES = {"hold": "release", "release": "hold", "give_up": "reopen", "reopen": "give_up"}
-CONSEQUENCES: Mapping[str, Any] = {
-    "hold": gettext_lazy("Nothing is sent by the schedule or by a new build until somebody releases them."),
-    "release": gettext_lazy("They are open again, and the schedule recovers them as their policies say."),
-    "give_up": gettext_lazy("They are closed and never recovered; streams that wait behind them go on without them."),
-    "reopen": gettext_lazy("They are open again, and may be recovered."),
-    "assign": gettext_lazy("Their owner changes; an empty owner is nobody."),
-    "note": gettext_lazy("Each of them gets the note; notes are never removed."),
-}
+UNDO_ACTIONS = {"hold": "release", "release": "hold", "give_up": "reopen", "reopen": "give_up"}
 
 
-@dataclass(frozen=True, kw_only=True)
-class Chosen:
-    """The letters that a form is about, as they are now; `page`: the page of the list on which it stands."""
+class SelectionForm(forms.Form):
+    """An action and the letters to apply it to. The confirmation page submits these values again in hidden fields.
 
-    scope: Letters | Matching
-    ids: Sequence[UUID]
-    page: LetterFilter
+    After validation, `selection` is the scope as submitted, `ids` are its letters and `list_filter` is the list page
+    from which it came. A filter only selects letters that failed before `requested_at`.
+    """
 
-    @property
-    def filter(self) -> str:
-        """The page as a query string."""
-        return self.page.query(after=str(self.page.after or ""))
+    action = forms.ChoiceField(
+        choices={name: text.label for name, text in ACTION_TEXTS.items()}, widget=forms.HiddenInput
+    )
+    scope = forms.CharField(required=False, widget=forms.HiddenInput)
+    filter = forms.CharField(required=False, widget=forms.HiddenInput)
+    letter = forms.Field(required=False, widget=forms.MultipleHiddenInput)
+    requested_at = forms.DateTimeField(widget=forms.HiddenInput)
 
-    @property
-    def kind(self) -> str:
-        if isinstance(self.scope, Letters):
-            return SELECTED
-        return EVERYTHING if self.scope.filters.is_empty else MATCHING
+    def __init__(self, data: QueryDict) -> None:
+        super().__init__(data, auto_id=False)
+        self.params = data
+
+    def clean(self) -> None:
+        if self.errors:
+            raise ValidationError(_("The request is incomplete. Reload the list and try again."), code="invalid")
+        self.list_filter = parse_list_filter(self.params)
+        self.selection = scope = parse_selection(self.params)
+        now = database_now()
+        if isinstance(scope, Matching):
+            scope = Matching(filters=scope.filters.frozen_at(min(self.cleaned_data["requested_at"], now)))
+        self.ids = bulk.resolve_selection(scope, now=now)
+
+
+class ConfirmationForm(ActionForm):
+    """The inputs of a bulk action. Its hidden fields record the state of the letters that the user reviewed."""
+
+    digest = forms.CharField(widget=forms.HiddenInput)
+    count = forms.IntegerField(widget=forms.HiddenInput)
+    owner = forms.CharField(
+        label=_("Owner"),
+        help_text=_("Leave empty to unassign."),
+        max_length=MAX_OWNER,
+        required=False,
+        widget=forms.TextInput(attrs={"list": "assignees"}),
+    )
+    text = forms.CharField(label=_("Note"), max_length=services.MAX_NOTE, widget=forms.Textarea(attrs={"rows": 3}))
+    reason = ReasonField()
+    typed_count = forms.CharField(widget=forms.TextInput(attrs={"inputmode": "numeric", "autocomplete": "off"}))
+
+    def __init__(self, data: QueryDict | None = None, *, action: str, letters: Sequence[DeadLetter]) -> None:
+        states = Counter((letter.recovery_status, letter.operator_disposition) for letter in letters)
+        self.applicable = bulk.count_applicable(states, action)
+        super().__init__(data, initial={"digest": _get_digest(letters, action), "count": self.applicable})
+        if action != "assign":
+            del self.fields["owner"]
+        del self.fields["reason" if action == "note" else "text"]
+        if self.applicable > bulk.CONFIRM_ABOVE:
+            self.fields["typed_count"].label = _("Type %(count)s to confirm") % {"count": self.applicable}
+        else:
+            del self.fields["typed_count"]
+
+    def clean_typed_count(self) -> None:
+        if self.cleaned_data["typed_count"].replace(",", "") != str(self.applicable):
+            raise ValidationError(_("Enter the number of letters."), code="invalid")
+
+    def clean(self) -> None:
+        if self.cleaned_data.get("digest") != self.initial["digest"]:
+            before = self.cleaned_data.get("count")
+            changes = [FieldChange(str(_("Letters affected")), before, self.applicable)]
+            self.add_conflict(
+                changes if before != self.applicable else [],
+                message=str(_("Some letters changed or failed again. Nothing was saved. Review them and try again.")),
+                **self.initial,
+            )
 
 
 @require_permission(permissions.TRIAGE)
-@allow_params("verb", "filter", "letters")
+@allow_params("action", "filter", "letters")
 @require_http_methods(["GET", "HEAD", "POST"])
 def confirm(request: HttpRequest) -> HttpResponse:
-    """Show the confirmation page for a bulk action. The selection travels on in hidden fields.
-
-    The list posts its selection here. Undo links use GET, with dot-separated ids in `letters`.
-    """
-    data = (request.POST if request.method == "POST" else request.GET).copy()
-    if request.method != "POST":
-        if "letters" not in data:
-            return redirect("deadletters:letter_list")
+    """Show the confirmation page. Lists post their selection here; undo links pass dot-separated ids in `letters`."""
+    if request.method == "POST":
+        data = request.POST.copy()
+    elif "letters" in request.GET:
+        data = request.GET.copy()
         data["scope"] = SELECTED
         data.setlist("letter", request.GET["letters"].split("."))
-    data.setdefault("requested_at", database_now().isoformat())
-    try:
-        return _confirm(request, data, _chosen(data))
-    except ValidationError as exc:
-        return _refused(request, error_message(exc))
+    else:
+        return redirect("deadletters:letter_list")
+    data["requested_at"] = database_now().isoformat()
+    selection = SelectionForm(data)
+    if not selection.is_valid():
+        return _invalid_selection(request, selection)
+    letters = _get_letters(selection)
+    form = ConfirmationForm(action=selection.cleaned_data["action"], letters=letters)
+    return _render_confirmation(request, selection, form, letters)
 
 
 @require_permission(permissions.TRIAGE)
 @require_POST
 def apply(request: HttpRequest) -> HttpResponse:
-    """Do it, and lead back to the list; 422 with what is wrong in the form, 409 when other letters match by now."""
-    typed = request.POST
-    try:
-        chosen = _chosen(typed)
-        _order(typed)
-    except ValidationError as exc:
-        return _refused(request, error_message(exc))
-    try:
-        if typed.get("count") != str(len(chosen.ids)):
-            return _confirm(request, typed, chosen, status=409)
-        if wrong := _not_confirmed(typed, len(chosen.ids)):
-            return _confirm(request, typed, chosen, status=422, errors={"typed": wrong})
-        with translation.override(None):
-            scope_label = chosen.scope.describe()
-        done = services.bulk_triage(user=request.user, ids=chosen.ids, action=_order(typed), description=scope_label)
-    except ValidationError as exc:
-        return _confirm(request, typed, chosen, status=422, errors={"value": error_message(exc)})
-    return _back(request, chosen, done)
+    """Apply a confirmed action and return to the list. The status is 409 if the letters changed, 422 for bad input."""
+    selection = SelectionForm(request.POST)
+    if not selection.is_valid():
+        return _invalid_selection(request, selection)
+    name = selection.cleaned_data["action"]
+    # The locks keep the letters unchanged between the comparison and the update.
+    letters = _get_letters(selection, lock=True)
+    form = ConfirmationForm(request.POST, action=name, letters=letters)
+    if not form.is_valid():
+        return _render_confirmation(request, selection, form, letters)
 
-
-def _back(request: HttpRequest, chosen: Chosen, done: services.BulkResult) -> HttpResponse:
-    """Lead back to the page of the list, on which the letters stay for one look; if there are more, to the audit."""
-    here = reverse("deadletters:letter_list")
-    address = f"{here}?{chosen.filter}" if chosen.filter else here
-    stayed = listing.get_ids_on_page(chosen.page, done.ids)
-    order = _order(request.POST)
-    links = [(_audited(request, done), _("Each of them, in the audit"))] if done.count > len(stayed) else []
-    links += _opposite(order.name, chosen, done)
-    words = format_html("{}{}", said(order.name, done, len(chosen.ids)), format_html_join("", _LINK, links))
-    (messages.success if done.count else messages.warning)(request, words)
-    if order.name == "assign" and (doubt := get_owner_warning(order.value.strip())):
-        messages.warning(request, doubt)
-    session.set_recently_changed(request, stayed, url=address, message=str(STAYED[order.name]))
-    return redirect(address)
-
-
-_LINK = ' <a href="{}">{}</a>'
-
-
-def _opposite(verb: str, chosen: Chosen, done: services.BulkResult) -> Sequence[tuple[str, str]]:
-    """Offer the opposite for exactly the letters that were changed, if they are not too many to be named."""
-    if verb not in OPPOSITES or not 0 < done.count <= MAX_UNDO_LETTERS:
-        return []
-    query = {"verb": OPPOSITES[verb], "filter": chosen.filter, "letters": ".".join(pk.hex for pk in done.ids)}
-    return [(reverse("deadletters:bulk_confirm", query=query), f"{NAMES[OPPOSITES[verb]]} {letter_count(done.count)}…")]
-
-
-def _audited(request: HttpRequest, done: services.BulkResult) -> str:
-    """Return the address of what the person has done since it began: an action for each of the letters."""
-    since = done.started_at.isoformat() if done.started_at else ""
-    action = "note" if _order(request.POST).name == "note" else "triage"
-    mine = AuditFilter(actor=request.user.get_username(), action=action, since=since)
-    return f"{reverse('deadletters:audit_list')}?{mine.query()}"
-
-
-def said(verb: str, done: services.BulkResult, asked: int) -> str:
-    """Say what was done to how many letters, and why how many were left alone."""
-    counts = {"done": DONE[verb], "n": f"{done.count:,}", "asked": f"{asked:,}"}
-    text = ngettext("%(done)s %(n)s of %(asked)s letter.", "%(done)s %(n)s of %(asked)s letters.", asked) % counts
-    if not done.skipped:
-        return text
-    whys = ", ".join(
-        f"{n:,} " + _(why) for why, n in sorted(done.skipped.items(), key=lambda each: (-each[1], each[0]))
+    owner = form.cleaned_data.get("owner", "")
+    action = services.BulkAction(
+        name=name, value=form.cleaned_data.get("text", owner), reason=form.cleaned_data.get("reason", "")
     )
-    return f"{text} " + _("Left alone: %(whys)s.") % {"whys": whys}
-
-
-def _chosen(typed: QueryDict) -> Chosen:
-    """Find the letters; those of a filter are those that were there when it was asked first."""
-    scope, now = parse_selection(typed), timezone.now()
-    at = _moment(typed) or now
-    found = scope.filters.frozen_at(at) if isinstance(scope, Matching) else None
-    ids = bulk.resolve_selection(Matching(filters=found) if found else scope, now=now)
-    if not ids:
-        raise ValidationError(_("No letter matches that is not recovered."), code="invalid_selection")
-    return Chosen(scope=scope, ids=ids, page=parse_list_filter(typed))
-
-
-def _moment(typed: QueryDict) -> datetime | None:
-    """Return when it was asked first, never later than now; None when the form does not say."""
+    with translation.override(None):
+        description = selection.selection.describe()
     try:
-        return min(datetime.fromisoformat(typed.get("requested_at", "")), timezone.now())
-    except (ValueError, TypeError):
-        return None
+        result = services.bulk_triage(user=request.user, ids=selection.ids, action=action, description=description)
+    except ValidationError as exc:
+        form.add_service_error(exc)
+        return _render_confirmation(request, selection, form, letters)
+
+    _add_result_message(request, selection, result)
+    if warning := get_owner_warning(owner):
+        messages.warning(request, warning)
+    return redirect(_get_return_url(selection))
 
 
-def _not_confirmed(given: QueryDict, n: int) -> str:
-    """Say what is wrong with the number that was typed; empty where it is right, or none is needed."""
-    typed = "".join(given.get("typed", "").replace(",", "").split())
-    if n <= bulk.CONFIRM_ABOVE or typed == str(n):
-        return ""
-    return _("Type how many letters they are: %(n)s.") % {"n": f"{n:,}"}
+def _get_letters(selection: SelectionForm, *, lock: bool = False) -> Sequence[DeadLetter]:
+    letters = DeadLetter.objects.current().filter(pk__in=selection.ids).order_by("pk")
+    fields = ("recovery_status", "operator_disposition", "occurrence_count", "decided_at", "owner")
+    return list((letters.locked() if lock else letters).only(*fields))
 
 
-def _order(typed: QueryDict) -> services.BulkAction:
-    verb = typed.get("verb", "")
-    if verb not in bulk.ACTIONS:
-        raise ValidationError(_("There is no such action."), code="invalid_selection")
-    return services.BulkAction(
-        name=verb, value=typed.get("value", ""), reason=get_reason(typed), previewed_at=_moment(typed)
-    )
+def _get_digest(letters: Sequence[DeadLetter], action: str) -> str:
+    """Hash the values on which the user based the action. Unrelated changes must not cause a conflict."""
+    if action in bulk.DECISIONS:
+        fields = ["pk", "recovery_status", "operator_disposition", "occurrence_count", "decided_at"]
+    else:
+        fields = ["pk", "owner"] if action == "assign" else ["pk"]
+    values = [str(getattr(letter, field)) for letter in letters for field in fields]
+    return sha256(repr(values).encode()).hexdigest()
 
 
-def _confirm(
-    request: HttpRequest,
-    typed: QueryDict,
-    chosen: Chosen,
-    *,
-    status: int = 200,
-    errors: Mapping[str, str] | None = None,
+def _get_return_url(selection: SelectionForm) -> str:
+    return get_list_url(selection.list_filter, after=str(selection.list_filter.after or ""))
+
+
+def _render_confirmation(
+    request: HttpRequest, selection: SelectionForm, form: ConfirmationForm, letters: Sequence[DeadLetter]
 ) -> HttpResponse:
-    order, n = _order(typed), len(chosen.ids)
-    states = listing.count_by_state(chosen.ids)
-    able = bulk.count_applicable(states, order.name)
+    action = selection.cleaned_data["action"]
+    filters = selection.selection.filters if isinstance(selection.selection, Matching) else None
     context = {
-        "chosen": chosen,
-        "order": order,
-        "n": n,
-        "name": NAMES[order.name],
-        "consequence": CONSEQUENCES[order.name],
-        "named": filter_objects.get_filter_objects(chosen.scope.filters)
-        if isinstance(chosen.scope, Matching)
-        else None,
-        "able": able,
-        "left": n - able,
-        "statuses": _by_status(states),
-        "requested_at": (_moment(typed) or timezone.now()).isoformat(),
-        "must_type": n > bulk.CONFIRM_ABOVE,
-        "is_other_number": status == 409,
-        "errors": errors or {},
-        "max_note": services.MAX_NOTE,
+        "selection": selection,
+        "form": form,
+        "action": action,
+        "text": ACTION_TEXTS[action],
+        "matching": filters,
+        "filter_objects": get_filter_objects(filters) if filters else None,
+        "total": len(letters),
+        "skipped": len(letters) - form.applicable,
+        "statuses": dict(Counter(letter.recovery_status for letter in letters)),
+        "rows": get_newest_rows(selection.ids, SAMPLE_SIZE),
+        "now": timezone.now(),
+        "cancel_url": _get_return_url(selection),
     }
-    return render(request, "deadletters/letters/many.html", context, status=status)
+    return render(request, "deadletters/letters/bulk_confirm.html", context, status=form.status_code)
 
 
-def _by_status(states: Mapping[tuple[int, int], int]) -> Mapping[int, int]:
-    counted: Counter[int] = Counter()
-    for (status, _disposition), n in states.items():
-        counted[status] += n
-    return counted
+def _add_result_message(request: HttpRequest, selection: SelectionForm, result: services.BulkResult) -> None:
+    action = selection.cleaned_data["action"]
+    context = {"text": ACTION_TEXTS[action], "result": result, "skipped": Counter(result.skipped).most_common()}
+    if result.count and result.started_at:
+        entries = AuditFilter(
+            actor=request.user.get_username(),
+            action="note" if action == "note" else "triage",
+            since=result.started_at.isoformat(),
+        )
+        context["audit_url"] = f"{reverse('deadletters:audit_list')}?{entries.query()}"
+    if action in UNDO_ACTIONS and 0 < result.count <= MAX_UNDO_LETTERS:
+        query = {
+            "action": UNDO_ACTIONS[action],
+            "filter": selection.cleaned_data["filter"],
+            "letters": ".".join(letter_id.hex for letter_id in result.ids),
+        }
+        context["undo_url"] = reverse("deadletters:bulk_confirm", query=query)
+        context["undo_label"] = ACTION_TEXTS[UNDO_ACTIONS[action]].label
+    html = render_to_string("deadletters/letters/_bulk_message.html", context)
+    messages.add_message(request, messages.SUCCESS if result.count else messages.WARNING, html)
 
 
-def _refused(request: HttpRequest, why: str, *, status: int = 422) -> HttpResponse:
-    return render(request, "deadletters/letters/refused.html", {"error": why}, status=status)
+def _invalid_selection(request: HttpRequest, selection: SelectionForm) -> HttpResponse:
+    message = error_message(ValidationError(selection.non_field_errors().as_data()))
+    return error_response(
+        request, ERROR_TEMPLATE, message, status=HTTPStatus.UNPROCESSABLE_ENTITY, title=_("Nothing was changed")
+    )

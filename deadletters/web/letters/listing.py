@@ -1,237 +1,137 @@
 """The list of dead letters."""
 
-from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
 from typing import Any
-from urllib.parse import parse_qsl, urlsplit
 
 from django.core.exceptions import ValidationError
-from django.http import HttpRequest, HttpResponse
+from django.http import HttpRequest, HttpResponse, QueryDict
 from django.shortcuts import redirect, render
-from django.urls import reverse
 from django.utils import timezone
 from django.utils.translation import gettext as _
 from django.views.decorators.http import require_safe
-from django_htmx.http import push_url
 
 from deadletters.core import permissions
 from deadletters.core.exceptions import error_message
-from deadletters.core.sections import Section, load_section
-from deadletters.filters import (
-    AGAIN,
-    CAUSES,
-    DISPOSITIONS,
-    MAX_SEARCH,
-    SIZES,
-    SOURCES,
-    STATUSES,
-    LetterFilter,
-    format_search,
-    parse_search,
-)
+from deadletters.core.sections import load_section
+from deadletters.filters import MAX_SEARCH, SIZES, SOURCES, LetterFilter, format_search, parse_search
 from deadletters.filters.letters import OTHER_SOURCES
-from deadletters.groups.queries import filter_objects
-from deadletters.letters.queries import counts, listing
-from deadletters.letters.queries.counts import LetterCount
+from deadletters.filters.search import SEARCH_FIELDS
+from deadletters.groups.queries.filter_objects import get_filter_objects
+from deadletters.letters.queries import counts, listing, payload_search
 from deadletters.models import DeadLetter
 from deadletters.web.common import cli_hints
 from deadletters.web.common.decorators import require_permission
-from deadletters.web.common.http import wants_fragment
-from deadletters.web.common.params import reject_repeated_filters
-from deadletters.web.common.session import NO_CHANGES, RecentlyChanged, pop_recently_changed
-from deadletters.web.letters.saved_views import Tabs, read_views, tabs_of
-from queues.core.outcomes import FailureReason
+from deadletters.web.common.errors import invalid_request
+from deadletters.web.common.http import get_list_url, wants_fragment
+from deadletters.web.letters.saved_views import get_views_context
 
-CHOICES: Mapping[str, Any] = {
-    "statuses": tuple(STATUSES),
-    "sources": (*SOURCES, OTHER_SOURCES),
-    "sizes": SIZES,
-    "reasons": tuple(reason.name.lower() for reason in FailureReason),
-    "causes": tuple(CAUSES),
-    "dispositions": tuple(DISPOSITIONS),
-    "agains": tuple(AGAIN),
-    "max_search": MAX_SEARCH,
-}
-"""What the form offers."""
-
-RARE = (
-    *("owner", "cause", "disposition", "again", "generation", "destination", "perspective"),
-    *("stream", "group", "payload"),
-)
-
-
-@dataclass(frozen=True, kw_only=True)
-class Asked:
-    """What the address asks for; `error` where it is not understood.
-
-    `typed` fills the form and `search` the box, with what was given even if it was not understood.
-    """
-
-    filters: LetterFilter = field(default_factory=LetterFilter)
-    typed: Mapping[str, Any]
-    search: str
-    error: str = ""
+DEFAULT_FILTER = LetterFilter(status="open")
+"""Applies when the URL has no query string. `?status=` lists every letter."""
 
 
 @require_permission(permissions.VIEW)
 @require_safe
 def letter_list(request: HttpRequest) -> HttpResponse:
-    """Show a page of the list; 400 with the reason for a filter that is not understood.
+    """Show a page of letters, or status 400 with the errors of an invalid filter.
 
-    A search leads to the address of the filter that it is: each filter has one.
+    The `search` parameter adds its terms to the other parameters, and redirects to the URL of the combined filter.
     """
-    asked = _asked(request)
-    if asked.error:
-        return _listed(request, {"page": None, "filters": asked.filters}, asked, status=400)
-    if "search" in request.GET and not wants_fragment(request):
-        return redirect(_address(request, asked.filters))
-    stay = NO_CHANGES if wants_fragment(request) else pop_recently_changed(request)
-    response = _listed(request, _page(request, asked, stay), asked)
-    return push_url(response, _address(request, asked.filters))
+    params = request.GET.copy()
+    search = " ".join(params.pop("search", []))
+    try:
+        filters = parse_filters(params) if request.GET else DEFAULT_FILTER
+    except ValidationError as exc:
+        # Invalid terms cannot be shown as chips, so they move to the search input, where the user can correct them.
+        return _render_list(request, LetterFilter(), search=f"{format_search(params.dict())} {search}", error=exc)
+    if "search" not in request.GET:
+        return _render_list(request, filters)
+    try:
+        return redirect(get_list_url(_add_search(filters, search)))
+    except ValidationError as exc:
+        return _render_list(request, filters, search=search, error=exc)
 
 
 @require_permission(permissions.VIEW)
 @require_safe
 def new_count(request: HttpRequest) -> HttpResponse:
-    """Say how many letters died since the page was made; its rows stay where they are."""
+    """Count the matching letters that are newer than the `after` cursor. The list polls this."""
     try:
-        filters = filters_of(request)
+        filters = parse_filters(request.GET)
     except ValidationError as exc:
-        return HttpResponse(error_message(exc), status=400, content_type="text/plain")
+        return invalid_request(request, error_message(exc))
     if not wants_fragment(request):
-        return redirect(f"{reverse('deadletters:letter_list')}?{filters.query()}")
-    now = timezone.now()
-    context = {"filters": filters, "count": listing.count_newer(filters, filters.after, now=now), "now": now}
-    return _render(request, "_newer.html", context)
+        return redirect(get_list_url(filters))
+    context = {"filters": filters, "count": listing.count_newer(filters, filters.after, now=timezone.now())}
+    return render(request, "deadletters/letters/_new_letters.html", context)
 
 
 @require_permission(permissions.VIEW)
 @require_safe
-def count(request: HttpRequest) -> HttpResponse:
-    """Count to the end what the list counts up to a cap; without htmx the whole list with that count."""
-    asked = _asked(request)
-    if asked.error:
-        return _listed(request, {"page": None, "filters": asked.filters}, asked, status=400)
-    filters = asked.filters
-    section = load_section("letters_count", lambda: counts.count_letters(filters, now=timezone.now(), exactly=True))
-    if wants_fragment(request):
-        return _render(request, "_count.html", {"filters": filters, "counted": section})
-    return _listed(request, {**_page(request, asked), "counted": section}, asked)
-
-
-def _asked(request: HttpRequest) -> Asked:
-    given = request.GET.dict()
-    if "search" not in given:
-        try:
-            filters = filters_of(request)
-        except ValidationError as exc:
-            return Asked(typed=given, search=format_search(given), error=error_message(exc))
-        return Asked(filters=filters, typed=vars(filters), search=format_search(filters.terms))
-    search = given["search"]
+def exact_count(request: HttpRequest) -> HttpResponse:
+    """Count the matching letters without the usual cap. Without htmx, show the list with that count."""
     try:
-        reject_repeated_filters(request)
-        layout = LetterFilter.parse({name: value for name, value in given.items() if name == "size"})
-        if others := sorted(set(given) - {"search", "size"}):
-            raise ValidationError(
-                _("A search is the whole filter; “%(others)s” cannot stand beside it.") % {"others": others[0][:40]}
-            )
-        filters = _of_known_source(replace(parse_search(search), size=layout.size))
+        filters = parse_filters(request.GET)
     except ValidationError as exc:
-        return Asked(typed={}, search=search[:MAX_SEARCH], error=error_message(exc))
-    return Asked(filters=filters, typed=vars(filters), search=format_search(filters.terms))
+        return invalid_request(request, error_message(exc))
+    if not wants_fragment(request):
+        return _render_list(request, filters, count_exactly=True)
+    count = load_section("letters_count", lambda: counts.count_letters(filters, now=timezone.now(), exactly=True))
+    return render(request, "deadletters/letters/_count.html", {"filters": filters, "count": count})
 
 
-def _of_known_source(filters: LetterFilter) -> LetterFilter:
-    """Return the filter; raises ValidationError where it names a source that no letter ever had: it is misspelt."""
-    source = filters.source
-    if source and source not in CHOICES["sources"] and not counts.has_source(source):
-        raise ValidationError(
-            _("No letter comes from “%(source)s”; known are %(known)s.")
-            % {"source": source, "known": ", ".join(CHOICES["sources"])}
-        )
+def parse_filters(params: QueryDict) -> LetterFilter:
+    """Parse the list's query string. Raises ValidationError, also for a source from which no letter has ever come."""
+    filters = LetterFilter.parse(params)
+    built_in = (*SOURCES, OTHER_SOURCES)
+    if filters.source and filters.source not in built_in and not counts.has_source(filters.source):
+        message = _("Unknown source “%(source)s”. Try one of %(sources)s.")
+        raise ValidationError(message, code="invalid", params={"source": filters.source, "sources": ", ".join(built_in)})
     return filters
 
 
-def _page(request: HttpRequest, asked: Asked, stay: RecentlyChanged = NO_CHANGES) -> dict[str, Any]:
-    """Read the page, its count and what is above it.
+def _add_search(filters: LetterFilter, search: str) -> LetterFilter:
+    """Add a search's terms to a filter, replacing terms with the same key. Raises ValidationError."""
+    added = parse_search(search)
+    # A pasted ID should find its letter whatever the list was showing.
+    base = LetterFilter(size=filters.size) if added.exact_id else filters
+    return parse_filters(QueryDict(base.query(**added.terms)))
 
-    `stay`: letters whose rows stay on it for one look.
-    """
-    now, filters = timezone.now(), asked.filters
-    rows: listing.LetterPage = listing.get_page(filters, now=now, retain=stay.ids)
-    names = filter_objects.get_filter_objects(filters)
-    page = rows
-    parts = page.querysets if page else ()
-    counted = _whole(rows, filters) or load_section(
-        "letters_count", lambda: counts.count_letters(filters, now=now, querysets=parts)
-    )
-    is_empty = page is not None and not page.rows
-    saved = read_views(request) if _renews_form(request, asked) else None
-    any_letter = DeadLetter.objects.current().exists() if is_empty else True
-    return {
+
+def _render_list(
+    request: HttpRequest,
+    filters: LetterFilter,
+    *,
+    search: str = "",
+    error: ValidationError | None = None,
+    count_exactly: bool = False,
+) -> HttpResponse:
+    context: dict[str, Any] = {
         "filters": filters,
-        "page": page,
-        "stay": stay,
-        "named": names,
-        "counted": counted,
+        "filter_objects": get_filter_objects(filters),
+        "search": search.strip()[:MAX_SEARCH],
+        "max_search": MAX_SEARCH,
+        "search_fields": SEARCH_FIELDS,
+        "error": error,
+        **get_views_context(request, filters),
+    }
+    if error:
+        return render(request, "deadletters/letters/list.html", context, status=400)
+
+    now = timezone.now()
+    page = listing.get_page(filters, now=now)
+
+    def count_letters() -> counts.LetterCount:
+        if page.next is None and filters.after is None:
+            return counts.count_rows(page.rows)
+        return counts.count_letters(filters, now=now, exactly=count_exactly, querysets=page.querysets)
+
+    context |= {
         "now": now,
-        "saved": saved,
-        "nothing_ever": any_letter is False,
+        "page": page,
+        "count": load_section("letters_count", count_letters),
+        "has_letters": bool(page.rows) or DeadLetter.objects.current().exists(),
+        "page_sizes": SIZES,
+        "max_payload_bytes": payload_search.MAX_BYTES,
+        "max_payload_characters": payload_search.MAX_CHARACTERS,
+        "commands": cli_hints.for_list(request, filters),
     }
-
-
-def _whole(rows: listing.LetterPage, filters: LetterFilter) -> Section[LetterCount] | None:
-    """Count the rows of a first page that has no second one; None where there may be more."""
-    if rows is None or rows.next is not None or filters.after is not None:
-        return None
-    return Section(name="letters_count", value=counts.count_rows(rows.matching))
-
-
-def _listed(request: HttpRequest, shown: dict[str, Any], asked: Asked, *, status: int = 200) -> HttpResponse:
-    """Render the list: the whole page, or its results, with the form where that has to follow."""
-    is_fragment, renews_form = wants_fragment(request), _renews_form(request, asked)
-    context = {
-        **CHOICES,
-        **shown,
-        "typed": asked.typed,
-        "search": asked.search,
-        "error": asked.error,
-        "is_rare": any(asked.typed.get(name) for name in RARE),
-        "renews_form": is_fragment and renews_form,
-        "views": _tabs(request, shown, asked) if renews_form else None,
-        "commands": cli_hints.for_list(request, asked.filters),
-    }
-    return _render(request, "_results.html" if is_fragment else "list.html", context, status=status)
-
-
-def _tabs(request: HttpRequest, shown: Mapping[str, Any], asked: Asked) -> Tabs:
-    saved = shown.get("saved")
-    if saved is None:
-        saved = read_views(request)
-    return tabs_of(request, asked.filters, saved)
-
-
-def _renews_form(request: HttpRequest, asked: Asked) -> bool:
-    return not wants_fragment(request) or not _is_same_filter(request, asked)
-
-
-def _is_same_filter(request: HttpRequest, asked: Asked) -> bool:
-    """Say whether the page is filtered so already: then what somebody is typing into its form is left alone."""
-    if "search" in request.GET or asked.error:
-        return False
-    here = dict(parse_qsl(urlsplit(request.headers.get("HX-Current-URL", "")).query))
-    return {name: value for name, value in here.items() if name not in ("after", "size")} == asked.filters.terms
-
-
-def _address(request: HttpRequest, filters: LetterFilter) -> str:
-    here = filters.query(after=str(filters.after or ""))
-    return f"{request.path}?{here}" if here else request.path
-
-
-def filters_of(request: HttpRequest) -> LetterFilter:
-    """Return the filter in the address; raises ValidationError, also for one that is given twice."""
-    return _of_known_source(LetterFilter.parse(request.GET))
-
-
-def _render(request: HttpRequest, template: str, context: dict[str, Any], *, status: int = 200) -> HttpResponse:
-    return render(request, f"deadletters/letters/{template}", context, status=status)
+    return render(request, "deadletters/letters/list.html", context)

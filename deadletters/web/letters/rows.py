@@ -1,152 +1,127 @@
-"""One row of the list: what may be done to its letter in place, and the row as it is then."""
+"""Actions on a single row of the letter list."""
 
-import re
-from contextlib import suppress
-from typing import Any
-from urllib.parse import parse_qsl, urlsplit
+from http import HTTPStatus
 from uuid import UUID
 
+from django import forms
 from django.contrib import messages
 from django.core.exceptions import PermissionDenied, ValidationError
-from django.http import HttpRequest, HttpResponse
-from django.shortcuts import redirect, render
-from django.urls import reverse
+from django.http import Http404, HttpRequest, HttpResponse, QueryDict
+from django.shortcuts import get_object_or_404, redirect, render
+from django.template.loader import render_to_string
 from django.utils import timezone
-from django.utils.html import format_html
-from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
+from django.utils.translation import gettext_lazy
 from django.views.decorators.http import require_POST, require_safe
 
 from deadletters.core import permissions
-from deadletters.core.exceptions import StaleChange, error_message
-from deadletters.core.labels import display_name
-from deadletters.filters import SIZES, LetterFilter
+from deadletters.core.exceptions import error_message
+from deadletters.filters import LetterFilter
 from deadletters.letters import services
-from deadletters.letters.queries import listing
-from deadletters.letters.queries import rows as letterrows
-from deadletters.models import DeadLetter
-from deadletters.web.common import session
+from deadletters.letters.queries.rows import LIST_FIELDS, LetterRow, get_row
+from deadletters.letters.services.bulk import DECISIONS
+from deadletters.letters.services.transitions import RecoverResult
+from deadletters.models import DeadLetter, Disposition
+from deadletters.policies.rules import next_disposition
 from deadletters.web.common.decorators import require_permission
-from deadletters.web.common.errors import error_response
+from deadletters.web.common.errors import invalid_request
+from deadletters.web.common.forms import VersionedActionForm
 from deadletters.web.common.http import get_referring_page, wants_fragment
 from deadletters.web.common.params import allow_params
-from deadletters.web.letters.actions import DECISIONS, DONE, changed_words, has_changed, recovery_words, what_was_seen
 
-_PICK = re.compile(r"[0-9a-f]{32}[0-4]")
-"""A picked letter in an address: its id, and the state in which it was seen."""
+SUCCESS_MESSAGES = {
+    "recover": gettext_lazy("Sent back to its queue."),
+    "hold": gettext_lazy("Put on hold."),
+    "release": gettext_lazy("Released."),
+    "give_up": gettext_lazy("Given up."),
+    "reopen": gettext_lazy("Reopened."),
+}
+RECOVER_ERRORS = {
+    RecoverResult.CONFLICT: gettext_lazy("Not sent: a message with the same ID is already queued."),
+    RecoverResult.UNSUPPORTED: gettext_lazy("Not sent: letters from this source cannot be recovered here."),
+    RecoverResult.BROKEN: gettext_lazy("Not sent: the database rejected the message."),
+    RecoverResult.LOCKED: gettext_lazy("Not sent: another transaction has locked the message. Try again."),
+}
+
+
+class RowActionForm(VersionedActionForm):
+    action = forms.ChoiceField(choices=SUCCESS_MESSAGES)
 
 
 @require_permission(permissions.RECOVER, permissions.TRIAGE)
 @require_POST
 def row_action(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
-    """Recover or decide about a letter from its row; 409 with the row as it is when somebody was first."""
-    verb = request.POST.get("verb", "")
-    if not request.user.has_perm(permissions.RECOVER if verb == "recover" else permissions.TRIAGE):
-        raise PermissionDenied(verb)
-    if verb != "recover" and verb not in DECISIONS:
-        return HttpResponse(_("There is no such action."), status=400, content_type="text/plain")
-    try:
-        is_done, said = (_recover if verb == "recover" else _decide)(request, dead_letter_id)
-    except DeadLetter.DoesNotExist:
-        return _gone(request)
+    """Recover a letter or change its status. If it has changed since the row was rendered, the status is 409."""
+    form = RowActionForm(request.POST)
+    if not form.is_valid():
+        return invalid_request(request, _("The action is invalid. Reload the page and try again."))
+    action = form.cleaned_data["action"]
+    if not request.user.has_perm(permissions.RECOVER if action == "recover" else permissions.TRIAGE):
+        raise PermissionDenied
+
+    letter = get_object_or_404(DeadLetter.objects.current().locked().only(*LIST_FIELDS), pk=dead_letter_id)
+    if letter.row_version == form.cleaned_data["row_version"]:
+        error = _apply_action(request, letter, action)
+    else:
+        error = _("This letter changed after you loaded the page. Nothing was saved. Review it and try again.")
+    message = error or str(SUCCESS_MESSAGES[action])
+
     if wants_fragment(request):
-        return _row(request, dead_letter_id, said=said, went_wrong=not is_done, status=200 if is_done else 409)
-    (messages.success if is_done else messages.error)(request, _linked(dead_letter_id, said))
-    address = get_referring_page(request)
-    session.set_recently_changed(request, [dead_letter_id], url=address, message=said, is_error=not is_done)
-    return redirect(address)
-
-
-def _linked(dead_letter_id: UUID, said: str) -> SafeString:
-    """Say what was done to a letter with a link to it: a list has many, and may not show it any more."""
-    found = listing.get_summaries([dead_letter_id]).get(dead_letter_id)
-    kind = display_name(found.message_type)[:80] if found else _("The letter")
-    return format_html(
-        '<a href="{}">{}</a>: {}', reverse("deadletters:letter_detail", args=[dead_letter_id]), kind, said
-    )
+        return _render_row(request, get_row(letter.pk), message=message, is_error=bool(error))
+    # The letter may no longer match the list's filter, so the message links to it.
+    html = render_to_string("deadletters/letters/_row_message.html", {"letter": letter, "message": message})
+    messages.add_message(request, messages.ERROR if error else messages.SUCCESS, html)
+    return redirect(get_referring_page(request))
 
 
 @require_permission(permissions.VIEW)
 @require_safe
-@allow_params("seen")
-def row(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
-    """Return the row of a letter that is recovering, once it differs from the one that was seen."""
+@allow_params("row_version")
+def poll_row(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
+    """Return a letter's row, or status 204 if it still has `row_version`. Recovering rows poll this."""
     if not wants_fragment(request):
         return redirect("deadletters:letter_detail", dead_letter_id)
-    return _row(request, dead_letter_id, seen=request.GET.get("seen", ""))
-
-
-def _wrong_picks(given: str) -> str:
-    is_right = given.count(".") < max(SIZES) and all(map(_PICK.fullmatch, given.split(".")))
-    return "" if is_right else _("names at most %(most)s letters, each with its state") % {"most": max(SIZES)}
-
-
-@require_permission(permissions.VIEW)
-@require_safe
-@allow_params(seen=_wrong_picks)
-def selected_rows(request: HttpRequest) -> HttpResponse:
-    """Return the rows of picked letters that are in another state than the one that was seen, or gone."""
-    if not wants_fragment(request):
-        return redirect("deadletters:letter_list")
-    seen = {UUID(pick[:32]): int(pick[32:]) for pick in request.GET.get("seen", "").split(".") if pick}
-    statuses = letterrows.get_statuses(seen)
-    others = [letter_id for letter_id, status in seen.items() if statuses.get(letter_id) != status]
-    if not others:
-        return HttpResponse()
-    rows = letterrows.get_rows(others)
-    gone = set(others) - {row.letter.dead_letter_id for row in rows}
-    context = {**_in_list(request), "apart": True, "rows": rows, "gone": gone}
-    return render(request, "deadletters/letters/_picked.html", context)
-
-
-def _recover(request: HttpRequest, dead_letter_id: UUID) -> tuple[bool, str]:
-    recovery = services.recover(dead_letter_id=dead_letter_id, user=request.user, **what_was_seen(request))
-    return recovery.is_sent, recovery_words(recovery)
-
-
-def _decide(request: HttpRequest, dead_letter_id: UUID) -> tuple[bool, str]:
-    verb = request.POST["verb"]
-    letter = letterrows.get_row(dead_letter_id).letter
     try:
-        if has_changed(request, letter):
-            raise StaleChange
+        row = get_row(dead_letter_id)
+    except DeadLetter.DoesNotExist:
+        raise Http404 from None
+    if request.GET.get("row_version") == str(row.letter.row_version):
+        return HttpResponse(status=HTTPStatus.NO_CONTENT)
+    return _render_row(request, row)
+
+
+def _apply_action(request: HttpRequest, letter: DeadLetter, action: str) -> str:
+    """Call the action's service. Return an error message, or "" on success."""
+    if action == "recover":
+        response = services.recover(dead_letter_id=letter.pk, user=request.user)
+        default = _("Not sent: only open and held letters can be recovered.")
+        return "" if response.is_sent else str(RECOVER_ERRORS.get(response.result, default))
+    disposition = next_disposition(Disposition.NONE, DECISIONS[action])
+    try:
         services.change_letter(
-            dead_letter_id=dead_letter_id,
-            user=request.user,
-            changes={"operator_disposition": DECISIONS[verb].value},
-            row_version=letter.row_version,
+            dead_letter_id=letter.pk, user=request.user, changes={"operator_disposition": disposition.value}
         )
     except ValidationError as exc:
-        return False, error_message(exc)
-    except StaleChange:
-        return False, changed_words(request, dead_letter_id)
-    return True, str(DONE[verb])
+        return error_message(exc)
+    return ""
 
 
-def _row(request: HttpRequest, dead_letter_id: UUID, *, status: int = 200, **more: Any) -> HttpResponse:
-    """Render a row as the list does: with its pick and its actions, and with what was said."""
+def _render_row(request: HttpRequest, row: LetterRow, *, message: str = "", is_error: bool = False) -> HttpResponse:
     try:
-        found = letterrows.get_row(dead_letter_id)
-    except DeadLetter.DoesNotExist:
-        return _gone(request)
-    if more.get("seen") == str(found.letter.row_version):
-        return HttpResponse(status=204)
-    context = {**_in_list(request), "row": found, **more}
-    return render(request, "deadletters/letters/_one_row.html", context, status=status)
-
-
-def _in_list(request: HttpRequest) -> dict[str, Any]:
-    """Return what rows of the list have in common."""
-    shown = {"picking": True, "acting": True, "watched": True}
-    return {"filters": _filters_here(request), "now": timezone.now(), **shown}
-
-
-def _filters_here(request: HttpRequest) -> LetterFilter:
-    """Return the filter of the list that the row is on, so that its links go on with it."""
-    with suppress(ValidationError):
-        return LetterFilter.parse(dict(parse_qsl(urlsplit(get_referring_page(request)).query)))
-    return LetterFilter()
-
-
-def _gone(request: HttpRequest) -> HttpResponse:
-    return error_response(request, "deadletters/letters/missing.html", _("There is no such dead letter."))
+        filters = LetterFilter.parse(QueryDict(get_referring_page(request).partition("?")[2]))
+    except ValidationError:
+        filters = LetterFilter()
+    can_select = request.user.has_perm(permissions.RECOVER) or request.user.has_perm(permissions.TRIAGE)
+    context = {
+        "row": row,
+        "letter": row.letter,
+        "now": timezone.now(),
+        "filters": filters,
+        "list_query": filters.query(),
+        "selection_form": "selection" if can_select else "",
+        "show_actions": True,
+        "row_message": message,
+        "is_error": is_error,
+    }
+    status = HTTPStatus.CONFLICT if is_error else HTTPStatus.OK
+    return render(request, "deadletters/letters/_row.html", context, status=status)

@@ -45,7 +45,7 @@ function accept(option) {
   const input = searchInput();
   const before = input.value.slice(0, input.selectionStart);
   const after = input.value.slice(input.selectionStart);
-  const separator = "whole" in option.dataset && !after.startsWith(" ") ? " " : "";
+  const separator = "complete" in option.dataset && !after.startsWith(" ") ? " " : "";
   const completed = before.replace(LAST_WORD, "") + option.dataset.text + separator;
   input.value = completed + after;
   input.setSelectionRange(completed.length, completed.length);
@@ -74,9 +74,11 @@ document.addEventListener("keydown", (event) => {
   if (KEY_HANDLERS[event.key]?.()) event.preventDefault();
 }, { capture: true });
 
-document.addEventListener("input", (event) => {
-  if (event.target === searchInput()) closed = false;
-});
+for (const type of ["input", "focusin"]) {
+  document.addEventListener(type, (event) => {
+    if (event.target === searchInput()) closed = false;
+  });
+}
 
 document.addEventListener("pointerdown", (event) => {
   const option = event.target.closest?.("#suggestions [role=option]");
@@ -92,8 +94,7 @@ document.addEventListener("focusout", (event) => {
 // Send only the text before the caret.
 document.addEventListener("htmx:configRequest", (event) => {
   if (event.detail.elt !== searchInput()) return;
-  event.detail.parameters.set?.("search", searchInput().value.slice(0, searchInput().selectionStart));
-  if (!event.detail.parameters.set) event.detail.parameters.search = searchInput().value.slice(0, searchInput().selectionStart);
+  event.detail.parameters.search = searchInput().value.slice(0, searchInput().selectionStart);
 });
 
 document.addEventListener("htmx:afterSwap", () => {

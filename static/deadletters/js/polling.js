@@ -36,7 +36,7 @@ function isInUse(section) {
   return (
     (contains(section, document.activeElement) && document.activeElement.matches(CONTROLS)) ||
     (!selection.isCollapsed && contains(section, selection.anchorNode)) ||
-    section.querySelector("input.pick:checked, details:is(.menu, .popover)[open], .current, [data-opened][open]") !== null ||
+    section.querySelector("[data-select-row]:checked, details:is(.menu, .popover)[open], .current, [data-opened][open]") !== null ||
     [...section.querySelectorAll(CONTROLS)].some(isEdited) ||
     (section.dataset.poll === "rest" && contains(section, document.activeElement))
   );

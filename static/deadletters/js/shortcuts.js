@@ -1,7 +1,7 @@
 // Keyboard shortcuts. An action's shortcut only focuses its control; Enter activates it. Shortcuts are off while the
 // user types in a field.
 
-import { selectedBoxes, clearSelection } from "./selection.js";
+import { ROW_CHECKBOX, selectedBoxes, clearSelection } from "./selection.js";
 import { isPoll } from "./polling.js";
 import { currentRow, moveCurrentRow, rows } from "./rows.js";
 
@@ -17,9 +17,9 @@ const PAGE_CONTROLS = {
 // The equivalent controls inside a list row.
 const ROW_CONTROLS = {
   a: "[data-key~=a]",
-  r: "[data-key~=r], [name=verb][value=recover], [data-recover]",
+  r: "[data-key~=r], [data-row-key=r], [data-recover]",
   n: "[data-key~=n]",
-  h: "[data-key~=h], [name=verb][value=hold], [name=verb][value=release]",
+  h: "[data-key~=h], [data-row-key=h]",
 };
 
 const isCollapsed = (element) => element.closest("details:not([open])") !== null;
@@ -27,7 +27,7 @@ const isUsable = (element) => !element.disabled && !element.closest("dialog") &&
 
 function pageControl(key) {
   const candidates = [...document.querySelectorAll(PAGE_CONTROLS[key])].filter(isUsable);
-  const isBulkControl = (element) => selectedBoxes().length > 0 && element.closest("#pick") !== null;
+  const isBulkControl = (element) => selectedBoxes().length > 0 && element.form === selectedBoxes()[0].form;
   return candidates.find(isBulkControl) ?? candidates.find((element) => element.matches(`[data-key~=${key}]`)) ?? candidates[0];
 }
 
@@ -70,7 +70,7 @@ function step(direction) {
   else adjacentLink(direction)?.click();
 }
 
-const rowCheckbox = () => currentRow()?.querySelector("input.pick") ?? rows()[0]?.querySelector("input.pick");
+const rowCheckbox = () => currentRow()?.querySelector(ROW_CHECKBOX) ?? rows()[0]?.querySelector(ROW_CHECKBOX);
 const searchInput = () => document.querySelector("[data-search]");
 
 const SHORTCUTS = {

@@ -29,7 +29,7 @@ def is_sanitized(reason):
 def test_nul_in_run_creation_reason(page):
     letter = create_letter()
 
-    response = page.post("/runs/prepare", {"scope": "picked", "letter": [str(letter.pk)], "reason": TEXT_WITH_NUL})
+    response = page.post("/runs/prepare", {"scope": "selected", "letter": [str(letter.pk)], "reason": TEXT_WITH_NUL})
     assert response.status_code == 302
     assert is_sanitized(RecoveryRun.objects.get().reason)
     assert is_sanitized(get_audit_reason("run_prepare"))

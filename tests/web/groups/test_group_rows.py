@@ -208,7 +208,7 @@ def test_giving_up_asks_about_exactly_the_open_ones_first(page):
     given = unescape(content.partition('name="filter" value="')[2].partition('"')[0])
 
     asked = page.post(
-        reverse("deadletters:bulk_confirm"), {"scope": "matching", "filter": given, "verb": "give_up"}, follow=True
+        reverse("deadletters:bulk_confirm"), {"scope": "matching", "filter": given, "action": "give_up"}, follow=True
     )
     assert (asked.status_code, asked.context["n"]) == (200, 3)
     assert DeadLetter.objects.filter(recovery_status=0).count() == 3

@@ -27,7 +27,7 @@ def test_rows_that_no_longer_match_stay_in_their_places_with_their_new_state_for
     picked = [letters[1].pk, letters[3].pk]
 
     done = confirm(
-        page, request_confirmation(page, scope="picked", letter=[str(pk) for pk in picked], filter="status=open")
+        page, request_confirmation(page, scope="selected", letter=[str(pk) for pk in picked], filter="status=open")
     )
     after = page.get(done.headers["Location"])
     content = after.content.decode()
@@ -59,7 +59,7 @@ def test_a_later_page_of_the_list_is_the_same_page_after_it(page):
     assert held_out in second.content.decode()
 
     filters = f"status=open&size=25&after={place}"
-    done = confirm(page, request_confirmation(page, scope="picked", letter=[str(pk) for pk in before], filter=filters))
+    done = confirm(page, request_confirmation(page, scope="selected", letter=[str(pk) for pk in before], filter=filters))
     assert [pk for pk, _ in shown(page.get(done.headers["Location"]))] == before
     assert before == [letter.pk for letter in letters[25:50]]
 
@@ -67,7 +67,7 @@ def test_a_later_page_of_the_list_is_the_same_page_after_it(page):
 def test_what_is_kept_is_of_one_page_of_the_list_only(page):
     letter = create_letter()
 
-    confirm(page, request_confirmation(page, scope="picked", letter=[str(letter.pk)], filter="status=open"))
+    confirm(page, request_confirmation(page, scope="selected", letter=[str(letter.pk)], filter="status=open"))
     assert shown(page.get(f"{OPEN}&type=shop.PlaceOrder")) == []
     assert shown(page.get(OPEN)) == []
 
@@ -118,7 +118,7 @@ def test_of_more_letters_than_a_page_shows_each_is_found_in_the_audit(page):
     assert {row.action.dead_letter_id for row in audited.rows} == set(DeadLetter.objects.values_list("pk", flat=True))
 
     few = confirm(
-        page, request_confirmation(page, "release", scope="picked", letter=[str(DeadLetter.objects.first().pk)])
+        page, request_confirmation(page, "release", scope="selected", letter=[str(DeadLetter.objects.first().pk)])
     )
     assert "Each of them" not in page.get(few.headers["Location"]).content.decode()
 

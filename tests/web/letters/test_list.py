@@ -1,169 +1,218 @@
-"""The list: newest first, whole with equal times, and what its rows say."""
+"""The letter list: order, pagination, rows and counts."""
 
-import re
 from datetime import timedelta
 
 import pytest
 from django.db import connection
 from django.test.utils import CaptureQueriesContext
+from django.utils import timezone
 
-from deadletters.models import RecoveryStatus
+from deadletters.letters.queries import counts, listing
+from deadletters.models import Disposition, RecoveryStatus
 from deadletters.templatetags.deadletters import without_module
 from tests.support.factories import NOON, create_letter
-from tests.support.html import HTMX
-from tests.support.listing import found
+from tests.support.html import HTMX, get_links, get_text, select, select_one
+from tests.support.listing import get_row_ids, list_ids
 
 pytestmark = pytest.mark.django_db
 
 
-def walk(page, **parameters):
-    """Return the ids of all pages, following "Older"."""
-    ids, after = [], ""
-    while True:
-        response = page.get("/letters/", {**parameters, "after": after})
-        shown = response.context["page"]
-        ids += [row.letter.pk for row in shown.rows]
-        if shown.next is None:
-            return ids
-        after = str(shown.next)
-
-
-def test_the_newest_come_first(page):
+def test_newest_letter_is_first(page):
     old, new = create_letter(dead_lettered_at=NOON), create_letter(dead_lettered_at=NOON + timedelta(seconds=1))
 
-    assert found(page) == [new.pk, old.pk]
+    assert list_ids(page) == [new.pk, old.pk]
 
 
-def test_pages_lose_and_repeat_nothing_with_equal_times_and_microseconds(page):
-    at = NOON.replace(microsecond=123_456)
-    times = [at] * 30 + [at + timedelta(microseconds=1)] * 15 + [at - timedelta(microseconds=1)] * 15
-    made = {create_letter(dead_lettered_at=moment).pk for moment in times}
+def test_default_filter_is_open_and_can_be_removed(page):
+    held, pending = create_letter(status=RecoveryStatus.HELD), create_letter()
 
-    walked = walk(page, size="25")
-    assert len(walked) == 60
-    assert set(walked) == made
+    response = page.get("/letters/")
+    (remove_url,) = get_links(response, "[data-filter=status] a")
 
-
-def test_pages_stay_whole_while_new_letters_arrive(page):
-    first = [create_letter(dead_lettered_at=NOON + timedelta(seconds=n)).pk for n in range(30)]
-    shown = page.get("/letters/", {"size": "25"}).context["page"]
-    create_letter(dead_lettered_at=NOON + timedelta(hours=1))
-
-    rest = found(page, size="25", after=str(shown.next))
-    assert [row.letter.pk for row in shown.rows] + rest == first[::-1]
+    assert get_row_ids(response) == [pending.pk]
+    assert get_row_ids(page.get(remove_url)) == [pending.pk, held.pk]
 
 
-def test_the_empty_list_says_which_kind_of_empty_it_is(page):
-    assert "Nothing has died." in page.get("/letters/").content.decode()
+def test_superseded_letters_are_hidden(page):
+    current = create_letter()
+    create_letter(source_id=current.source_id, superseded_by=current.pk)
 
-    create_letter()
-    content = page.get("/letters/", {"q": "unheard of"}).content.decode()
-    assert "No dead letter matches." in content
-    assert "Clear the filter" in content
+    assert list_ids(page) == [current.pk]
 
 
-def test_superseded_letters_are_not_listed(page):
-    survivor = create_letter()
-    create_letter(source_id=survivor.source_id, superseded_by=survivor.pk)
+def test_pages_cover_each_letter_once_despite_equal_times_and_new_arrivals(page):
+    times = [NOON] * 30 + [NOON + timedelta(microseconds=1)] * 11 + [NOON - timedelta(microseconds=1)] * 11
+    expected = [create_letter(dead_lettered_at=time).pk for time in times]
 
-    assert found(page) == [survivor.pk]
+    ids, urls = [], ["/letters/?size=25"]
+    while urls:
+        response = page.get(urls[0])
+        ids += get_row_ids(response)
+        urls = get_links(response, "a[rel=next]")
+        create_letter(dead_lettered_at=NOON + timedelta(hours=1))
+
+    assert sorted(ids) == sorted(expected)
 
 
-def test_a_row_says_what_it_is_in_words(page):
-    create_letter(
-        status=RecoveryStatus.RECOVERING,
+def test_empty_result_offers_a_wider_search(page):
+    assert not get_links(page.get("/letters/"), ".empty-state a")
+    create_letter(status=RecoveryStatus.HELD)
+
+    links = get_links(page.get("/letters/?status=open&q=order"), ".empty-state a")
+
+    assert links == ["/letters/?q=order", "/letters/?status=open&payload=order"]
+
+
+def test_row_summarises_the_letter(page):
+    letter = create_letter(
+        error="shop.errors.CardDeclined: " + "x" * 200,
+        source_table="wh_outbox",
+        destination="topic/eu",
+        owner="vera",
         occurrence_count=2,
         subjects=[("order", "42"), ("customer", "7"), ("sku", "x")],
     )
-    create_letter(error=None, status=RecoveryStatus.PERMANENTLY_FAILED)
-    create_letter(error="")
 
-    content = page.get("/letters/").content.decode()
-    for said in ("Recovering", "died 2×", "+2", "Given up", "no reason recorded", "empty reason", "Inbox"):
-        assert said in content
+    row = select_one(page.get("/letters/"), "tbody tr")
+
+    assert get_text(row, ".letter-error") == "CardDeclined: " + "x" * 200
+    assert get_links(row, ".letter-error") == [f"{letter.get_absolute_url()}?in=status%3Dopen"]
+    assert get_text(row, ".letter-subject") == "order 42 +2"
+    assert "topic/eu" in get_text(row, ".letter-details")
+    assert "vera" in get_text(row, ".letter-status")
+    assert "2" in get_text(row, ".letter-repeated")
 
 
-def test_secrets_in_an_error_line_are_masked(page):
-    create_letter(error="HTTPError: https://user:hunter2@pay.example/ said no, token=abcdef123")
+@pytest.mark.parametrize(
+    ("reason", "cause", "label"),
+    [(99, "terminal", "Permanent failure"), (4, "terminal", "Validation error"), (0, None, "No reason recorded")],
+)
+def test_unclassified_reason_falls_back_to_the_cause(page, reason, cause, label):
+    create_letter(failure_reason=reason, cause=cause)
 
-    content = page.get("/letters/").content.decode()
+    assert get_text(page.get("/letters/"), ".letter-reason") == label
+
+
+@pytest.mark.parametrize("error", [None, ""])
+def test_row_without_an_error_still_has_a_link(page, error):
+    create_letter(error=error)
+
+    assert get_text(page.get("/letters/"), "a.letter-error")
+
+
+def test_row_shows_a_decision_that_waits_for_the_recovery(page):
+    create_letter(status=RecoveryStatus.RECOVERING, operator_disposition=Disposition.HOLD_INDEFINITELY)
+
+    assert "Hold" in get_text(page.get("/letters/?status="), ".letter-note")
+
+
+def test_secrets_in_errors_are_masked(page):
+    create_letter(error="HTTPError: https://user:hunter2@pay.example/ returned 401, token=abcdef123")
+
+    content = page.get("/letters/").text
+
+    assert "pay.example" in content
     assert "hunter2" not in content
     assert "abcdef123" not in content
 
 
-def test_the_number_of_queries_does_not_depend_on_the_rows(page):
-    counts = []
-    for _ in range(2):
-        for _ in range(12):
-            create_letter(subjects=[("order", "1"), ("order", "2")])
-        page.get("/letters/")
-        with CaptureQueriesContext(
-            connection,
-        ) as queries:
-            page.get("/letters/")
-        counts.append(len(queries))
-    assert counts[0] == counts[1]
-    assert counts[0] <= 11
-
-
-def test_the_list_reads_no_heavy_column(page):
-    create_letter()
-
-    with CaptureQueriesContext(connection) as queries:
-        page.get("/letters/", {"q": "no such", "subject": "order:42"})
-        page.get("/letters/")
-    read = " ".join(query["sql"] for query in queries)
-    for column in ("envelope", "error_text", "metadata", "source_row", "failure_detail"):
-        assert f'"{column}"' not in read
-
-
-def test_what_a_row_says_are_links_that_narrow_the_list(page):
-    create_letter(failure_reason=4, source_table="wh_outbox", destination="topic/eu", owner="vera")
-
-    content = page.get("/letters/", {"q": "no such", "size": "25"}).content.decode()
-    for link in ("reason=validation_error&amp;q=no+such", "source=outbox&amp;q=no+such", "owner=vera&amp;q=no+such"):
-        assert f'href="/letters/?{link}&amp;size=25"' in content
-    assert "topic/eu" in content
-
-
-def test_htmx_gets_the_results_only_and_a_history_restore_the_page(page):
-    create_letter()
-
-    fragment = page.get("/letters/", headers=HTMX).content.decode()
-    assert "<html" not in fragment
-    assert 'id="results"' in fragment
-    restored = page.get("/letters/", headers={**HTMX, "HX-History-Restore-Request": "true"}).content.decode()
-    assert "<html" in restored
-
-
-def test_a_row_shows_the_errors_type_without_its_module_and_the_whole_line_on_hover(page):
-    create_letter(error="shop.errors.CardDeclined: 51")
-
-    shown = page.get("/letters/").content.decode()
-
-    assert ">CardDeclined: 51<" in shown
-    assert 'title="shop.errors.CardDeclined: 51"' in shown
-
-
 @pytest.mark.parametrize(
-    ("line", "short"),
+    ("line", "expected"),
     [
         ("psycopg.errors.UniqueViolation [23505]: dup", "UniqueViolation [23505]: dup"),
-        ("shop.errors.CardDeclined: no", "CardDeclined: no"),
         ("shop.errors.CardDeclined", "CardDeclined"),
         ("ValueError: a.B: c", "ValueError: a.B: c"),
         ("see shop.Errors: no type", "see shop.Errors: no type"),
     ],
 )
-def test_an_error_line_is_shown_without_the_module_of_its_type(line, short):
-    assert without_module(line) == short
+def test_module_is_stripped_only_from_a_leading_exception_type(line, expected):
+    assert without_module(line) == expected
 
 
-@pytest.mark.parametrize(
-    "here",
-    ["/letters/?status=held", "/groups/?state=new", "/subjects/?type=order", "/runs/?actor=olga", "/audit/?actor=olga"],
-)
-def test_a_part_of_a_list_brings_the_title_that_its_page_has(page, here):
-    title = re.search("<title>.*</title>", page.get(here).content.decode())[0]
+def test_query_count_does_not_grow_with_rows(page):
+    query_counts = []
+    for _ in range(2):
+        for _ in range(5):
+            create_letter(subjects=[("order", "1"), ("order", "2")], owner="vera")
+        with CaptureQueriesContext(connection) as queries:
+            page.get("/letters/")
+        query_counts.append(len(queries))
 
-    assert page.get(here, headers=HTMX).content.decode().count(title) == 1
+    assert query_counts[0] == query_counts[1]
+
+
+def test_large_columns_are_not_loaded(page):
+    create_letter()
+
+    with CaptureQueriesContext(connection) as queries:
+        page.get("/letters/", {"q": "no such", "subject": "order:42"})
+        page.get("/letters/")
+
+    sql = " ".join(query["sql"] for query in queries)
+    for column in ("envelope", "error_text", "metadata", "source_row", "failure_detail"):
+        assert f'"{column}"' not in sql
+
+
+@pytest.fixture
+def two_pages(monkeypatch):
+    """Create more letters than fit on a page of 25, or than the list counts."""
+    monkeypatch.setattr(listing, "COUNT_CAP", 2)
+    for _ in range(26):
+        create_letter()
+
+
+@pytest.mark.usefixtures("two_pages")
+def test_capped_count_links_to_the_exact_count(page):
+    response = page.get("/letters/", {"reason": "unknown", "size": "25"})
+    (url,) = get_links(response, "#count a")
+
+    assert "+" in get_text(response, "#count")
+    assert get_text(page.get(url, headers=HTMX)) == "26 letters"
+    assert get_text(page.get(url), "#count") == "26 letters"
+
+
+@pytest.mark.usefixtures("two_pages")
+def test_status_count_is_never_capped(page):
+    assert get_text(page.get("/letters/", {"status": "open", "size": "25"}), "#count") == "26 letters"
+
+
+@pytest.mark.usefixtures("two_pages")
+def test_rows_are_shown_when_counting_times_out(page, monkeypatch, settings):
+    monkeypatch.setattr(counts, "count_letters", lambda *_, **__: connection.cursor().execute("SELECT pg_sleep(20)"))
+    settings.DEADLETTERS = {"SECTION_TIMEOUT_SECONDS": 0.05}
+
+    response = page.get("/letters/", {"size": "25"})
+
+    assert len(get_row_ids(response)) == 25
+    assert get_links(response, "#count a")
+    assert get_text(response, "#recover-all button") == "Recover all matching"
+
+
+def test_recover_button_counts_only_open_and_held_letters(page):
+    for status in RecoveryStatus:
+        create_letter(status=status)
+
+    assert get_text(page.get("/letters/?status="), "#recover-all button") == "Recover 2 letters"
+    assert not select(page.get("/letters/?status=recovered"), "#recover-all")
+
+
+def test_poll_counts_new_letters_that_match_the_filter(page):
+    create_letter(dead_lettered_at=NOON)
+    poll_url = select_one(page.get("/letters/"), "#new-letters")["hx-get"]
+    assert not get_text(page.get(poll_url, headers=HTMX))
+
+    for status in (RecoveryStatus.PENDING, RecoveryStatus.PENDING, RecoveryStatus.HELD):
+        create_letter(dead_lettered_at=NOON + timedelta(seconds=1), status=status)
+
+    assert "2" in get_text(page.get(poll_url, headers=HTMX), "a")
+
+
+@pytest.mark.parametrize("days", [[3000], [3000, -1]], ids=["alone", "with an older letter"])
+def test_future_dated_letter_does_not_hide_new_letters(page, days):
+    for offset in days:
+        create_letter(dead_lettered_at=timezone.now() + timedelta(days=offset))
+    poll_url = select_one(page.get("/letters/"), "#new-letters")["hx-get"]
+
+    create_letter(dead_lettered_at=timezone.now())
+
+    assert page.get(poll_url, headers=HTMX).context["count"] == 1

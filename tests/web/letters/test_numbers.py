@@ -112,7 +112,7 @@ def test_the_last_button_names_both_numbers_where_some_are_left_alone(page, verb
     create_letter(status=RecoveryStatus.HELD, operator_disposition=2)
 
     ids = [str(pk) for pk in listing.DeadLetter.objects.values_list("pk", flat=True)]
-    asked = request_confirmation(page, verb, scope="picked", letter=ids)
+    asked = request_confirmation(page, verb, scope="selected", letter=ids)
     assert said in button(asked, said)
     done = confirm(page, asked, value="so it is")
     assert asked.context["able"] == int(page.get(done.headers["Location"]).content.decode().count("row-said"))
@@ -121,7 +121,7 @@ def test_the_last_button_names_both_numbers_where_some_are_left_alone(page, verb
 def test_a_verb_that_changes_nothing_cannot_be_confirmed(page):
     letter = create_letter(status=RecoveryStatus.RECOVERED)
 
-    asked = request_confirmation(page, "give_up", scope="picked", letter=[str(letter.pk)])
+    asked = request_confirmation(page, "give_up", scope="selected", letter=[str(letter.pk)])
     assert "disabled" in button(asked, "0 of 1 letter")
 
 

@@ -58,9 +58,9 @@ def test_the_name_of_an_account_is_not_doubted(page, group):
 def test_an_owner_of_many_letters_is_doubted_too(page, group):
     letter = DeadLetter.objects.get()
     asked = page.post(
-        get_url("bulk_confirm"), {"verb": "assign", "scope": "picked", "letter": str(letter.pk)}, follow=True
+        get_url("bulk_confirm"), {"action": "assign", "scope": "selected", "letter": str(letter.pk)}, follow=True
     )
-    form = {"verb": "assign", "scope": "picked", "letter": str(letter.pk), "count": "1", "value": "ogla"}
+    form = {"verb": "assign", "scope": "selected", "letter": str(letter.pk), "count": "1", "value": "ogla"}
 
     done = page.post(get_url("bulk_apply"), {**form, "requested_at": asked.context["requested_at"]}, follow=True)
 

@@ -1,181 +1,149 @@
-"""Saved views: filters under a name, one's own or for everybody, and never lost when they are not understood."""
+"""Built-in and saved views of the letter list."""
 
 import pytest
 
-from deadletters.audit.descriptions import describe
 from deadletters.models import OperatorAction, SavedView
 from deadletters.reports import saved_views
 from tests.support.factories import create_letter, create_user
+from tests.support.html import get_form_data, get_invalid_fields, get_links, get_text, select
+from tests.support.listing import get_row_ids
+from tests.support.urls import get_url
 
 pytestmark = pytest.mark.django_db
 
-
-def save(page, name="Night", query="status=open&q=boom", **form):
-    return page.post("/letters/views", {"name": name, "query": query, **form})
+SAVE_FORM = "form[action='/letters/views']"
 
 
-def tabs(page, query=""):
-    return page.get(f"/letters/?{query}").context["views"]
+def save(client, name="Night", query="status=open&q=boom", **data):
+    return client.post(get_url("saved_view_create"), {"name": name, "query": query, **data})
 
 
-def names(page, query=""):
-    return [tab.name for tab in tabs(page, query).tabs]
+def get_menu(client):
+    """Return the URLs in the Views menu by label."""
+    return {get_text(link): link["href"] for link in select(client.get("/letters/"), "#views a")}
 
 
-USUAL = ["All", "Open", "Held", "Recovering", "Failed again", "Mine"]
-
-
-def test_everybody_has_the_usual_views_and_mine_is_what_one_owns(page):
+def test_built_in_view_lists_the_users_letters(page):
     mine = create_letter(owner="olga")
-    create_letter(occurrence_count=2)
+    create_letter(owner="vera")
 
-    assert names(page) == USUAL
-    shown = page.get(f"/letters/?{tabs(page).tabs[-1].query}").context["page"]
-    assert [row.letter.pk for row in shown.rows] == [mine.pk]
-    assert len(page.get(f"/letters/?{tabs(page).tabs[-2].query}").context["page"].rows) == 1
+    assert get_row_ids(page.get(get_menu(page)["Assigned to me"])) == [mine.pk]
 
 
-def test_the_view_that_the_list_shows_is_marked(page):
-    content = page.get("/letters/?status=held&size=25").content.decode()
-
-    assert 'href="/letters/?status=held" aria-current="page">Held' in content
-    assert content.count('aria-current="page">') - content.count("url_name") >= 1
+def test_current_view_is_marked(page):
+    assert get_text(page.get("/letters/?status=held&size=25"), "#views [aria-current]") == "Held"
 
 
-def test_a_view_is_saved_renamed_and_removed_from_the_list(page):
-    assert save(page, query="q=boom&status=open&size=25").headers["Location"] == "/letters/?status=open&q=boom"
-    view = SavedView.objects.get()
-    assert (view.name, view.query, view.owner, view.is_shared) == ("Night", "status=open&q=boom", "olga", False)
-    assert names(page) == [*USUAL, "Night"]
-    assert tabs(page, "status=open&q=boom").own.name == "Night"
+def test_list_saves_its_filter_without_the_page_size(page):
+    data = get_form_data(page.get("/letters/?q=boom&status=open&size=25"), SAVE_FORM)
 
-    page.post(f"/letters/views/{view.pk}/change", {"name": "Day"})
-    assert names(page)[-1] == "Day"
-    assert SavedView.objects.get().query == "status=open&q=boom"
-    page.post(f"/letters/views/{view.pk}/change", {"verb": "remove"})
-    assert names(page) == USUAL
+    response = page.post(get_url("saved_view_create"), {**data, "name": "Night"})
+
+    assert response.url == get_menu(page)["Night"] == "/letters/?status=open&q=boom"
+    assert not SavedView.objects.get().is_shared
 
 
-def test_what_has_a_tab_is_not_offered_to_be_saved(page):
+def test_existing_views_cannot_be_saved_again(page):
     save(page)
 
-    offered = [tabs(page, query).may_save for query in ("", "status=open", "status=open&q=boom", "q=other")]
-    assert offered == [False, False, False, True]
+    for query in ("", "status=", "status=open&q=boom"):
+        assert not select(page.get(f"/letters/?{query}"), SAVE_FORM), query
 
 
-def test_others_see_what_is_shared_and_change_nothing_of_it(page, signed_in):
-    save(page, name="for all", shared="yes")
-    save(page, name="for me", query="q=me")
-    vera = signed_in(create_user("vera", "Operators"))
-    shared, own = SavedView.objects.get(is_shared=True), SavedView.objects.get(is_shared=False)
+def test_owner_renames_a_view(page):
+    (edit_url,) = get_links(page.get(save(page).url), "a[href^='/letters/views/']")
 
-    assert names(vera) == [*USUAL, "for all"]
-    for form in ({"name": "taken"}, {"verb": "remove"}):
-        assert vera.post(f"/letters/views/{shared.pk}/change", form).status_code == 404
-    assert vera.get(f"/letters/views/{own.pk}").status_code == 404
-    assert vera.get(f"/letters/views/{shared.pk}").status_code == 200
-    assert {view.name for view in SavedView.objects.all()} == {"for all", "for me"}
+    page.post(get_url("saved_view_update"), {**get_form_data(page.get(edit_url)), "name": "Day"})
+
+    assert SavedView.objects.values_list("name", "query").get() == ("Day", "status=open&q=boom")
 
 
-def test_a_viewer_keeps_views_and_shares_none(signed_in, viewer):
-    browser = signed_in(viewer)
+def test_owner_deletes_a_view(page):
+    save(page)
 
-    assert save(browser).status_code == 302
-    assert save(browser, name="more", shared="yes").status_code == 403
-    view = SavedView.objects.get()
-    assert browser.post(f"/letters/views/{view.pk}/change", {"name": "x", "shared": "yes"}).status_code == 403
-    assert not SavedView.objects.filter(is_shared=True).exists()
+    page.post(get_url("saved_view_update"), {"delete": ""})
+
+    assert not SavedView.objects.exists()
+
+
+def test_other_users_can_only_read_shared_views(page, signed_in):
+    save(page, name="Shared", is_shared="on")
+    save(page, name="Private", query="q=private")
+    shared, private = SavedView.objects.order_by("id")
+    other = signed_in(create_user("vera", "Operators"))
+
+    assert "/letters/?status=open&q=boom" in get_menu(other).values()
+    assert "Private" not in get_menu(other)
+    assert other.get(get_url("saved_view_detail", shared)).status_code == 200
+    assert other.get(get_url("saved_view_detail", private)).status_code == 404
+    for data in ({"name": "Mine"}, {"delete": ""}):
+        assert other.post(get_url("saved_view_update", shared), data).status_code == 404
+
+
+def test_viewer_can_save_but_not_share(signed_in, viewer):
+    client = signed_in(viewer)
+
+    assert save(client).status_code == 302
+    assert save(client, name="Other", is_shared="on").status_code == 403
+    assert client.post(get_url("saved_view_update"), {"name": "Night", "is_shared": "on"}).status_code == 403
 
 
 @pytest.mark.parametrize(
-    ("form", "said"),
-    [
-        ({"name": " "}, "A view needs a name."),
-        ({"name": "x" * 61}, "at most 60 characters"),
-        ({"name": "taken"}, "named “taken”"),
-        ({"query": "stauts=open"}, "Unknown filter “stauts”"),
-        ({"query": "q=a&q=b"}, "“q”"),
-        ({"query": "type=" + "é" * 400}, "This filter is too long"),
-    ],
+    ("field", "value"),
+    [("name", " "), ("name", "x" * 61), ("name", "Taken"), ("query", "stauts=open"), ("query", "type=" + "é" * 400)],
 )
-def test_what_cannot_be_kept_is_422_with_what_was_typed(page, form, said):
-    save(page, name="taken")
+def test_invalid_input_is_kept_with_a_field_error(page, field, value):
+    save(page, name="Taken")
 
-    response = save(page, **{"name": "typed", **form})
-    assert response.status_code == 422
-    content = response.content.decode()
-    assert content.count(said) == 1
-    assert f'value="{form.get("name", "typed")}"' in content
+    response = save(page, **{field: value})
+
+    assert (response.status_code, get_invalid_fields(response)) == (422, {field})
+    assert get_form_data(response)[field] == [value]
     assert SavedView.objects.count() == 1
 
 
-def test_two_people_may_use_one_name(page, signed_in):
+def test_two_users_can_use_the_same_name(page, signed_in):
     save(page)
 
     assert save(signed_in(create_user("vera", "Operators"))).status_code == 302
 
 
-def test_one_keeps_a_bounded_number_of_views(page, monkeypatch):
+def test_number_of_views_is_limited(page, monkeypatch):
     monkeypatch.setattr(saved_views, "MAX_VIEWS", 1)
     save(page)
 
-    response = save(page, name="one more")
-    assert "at most 1 views" in response.content.decode()
+    assert save(page, name="Second").status_code == 422
 
 
-def test_a_view_that_is_not_understood_any_more_says_so_and_loses_nothing(page):
+def test_view_with_an_outdated_filter_can_be_repaired(page):
     save(page)
     SavedView.objects.update(query="colour=red&q=boom")
-    view = SavedView.objects.get()
 
-    content = page.get("/letters/").content.decode()
-    assert f'href="/letters/views/{view.pk}"' in content
-    shown = page.get(f"/letters/views/{view.pk}").content.decode()
-    assert "Its filter is not understood any more." in shown
-    assert "Unknown filter “colour”" in shown
-    assert 'value="colour=red&amp;q=boom"' in shown
-    wrong = page.post(f"/letters/views/{view.pk}/change", {"name": "Night", "query": "colour=red"})
-    assert wrong.status_code == 422
-    assert SavedView.objects.get().query == "colour=red&q=boom"
-    mended = page.post(f"/letters/views/{view.pk}/change", {"name": "Night", "query": "q=boom"})
-    assert mended.headers["Location"] == "/letters/?q=boom"
+    response = page.get(get_menu(page)["Night Invalid filter"])
+
+    assert "colour" in get_text(response, "[role=alert]")
+    assert get_form_data(response)["query"] == ["colour=red&q=boom"]
+    assert page.post(get_url("saved_view_update"), {"name": "Night", "query": "q=boom"}).url == "/letters/?q=boom"
 
 
-def test_markup_in_a_name_is_only_text(page):
-    save(page, name="<b>x</b>", query="q=%3Ci%3E")
-
-    content = page.get("/letters/?q=%3Ci%3E").content.decode()
-    assert "&lt;b&gt;x&lt;/b&gt;" in content
-    assert "<b>x</b>" not in content
+def test_name_is_escaped(page):
+    assert "<b>x</b>" in get_text(page.get(save(page, name="<b>x</b>").url), "h1")
 
 
-def test_what_is_done_to_a_view_is_written_down_and_what_changes_nothing_is_not(page):
-    save(page)
-    view = SavedView.objects.get()
-    change = f"/letters/views/{view.pk}/change"
-    for form in ({"name": "Night"}, {"name": "Day"}, {"name": "Day", "shared": "yes"}, {"name": "Day"}):
-        page.post(change, form)
-    page.post(change, {"verb": "remove"})
-    assert page.post(change, {"name": "Gone"}).status_code == 404
+def test_only_actual_changes_are_audited(page):
+    save(page, query="q=a")
+    for data in ({"name": "Night"}, {"name": "Day"}, {"delete": ""}):
+        page.post(get_url("saved_view_update"), {"query": "q=a", **data})
 
-    actions = list(OperatorAction.objects.order_by("id"))
-    assert [describe(action) for action in actions] == [
-        "Saved the view “Night”",
-        "Changed the view “Day”",
-        "Shared the view “Day”",
-        "Unshared the view “Day”",
-        "Removed the view “Day”",
-    ]
-    assert {action.actor for action in actions} == {"olga"}
-    assert (actions[1].before["view"], actions[1].after["view"]) == ("Night", "Day")
-    assert "boom" in actions[0].after["filter"]
+    actions = OperatorAction.objects.order_by("id").values_list("action", flat=True)
+    assert list(actions) == ["save_view", "change_view", "remove_view"]
 
 
-def test_a_view_that_cannot_be_written_down_is_not_saved(page, monkeypatch):
-    def broken(**_):
-        raise RuntimeError("no room")
+def test_view_is_not_saved_if_auditing_fails(page, monkeypatch):
+    def fail(**_):
+        raise RuntimeError
 
-    monkeypatch.setattr("deadletters.audit.log.record", broken)
+    monkeypatch.setattr("deadletters.audit.log.record", fail)
     with pytest.raises(RuntimeError):
         save(page)
 

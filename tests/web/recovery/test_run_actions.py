@@ -71,7 +71,7 @@ def test_picked_letters_become_a_run_of_them(page):
     picked = [create_letter(), create_letter()]
     create_letter()
 
-    run = prepared(page, {"scope": "picked", "letter": [str(letter.pk) for letter in picked]})
+    run = prepared(page, {"scope": "selected", "letter": [str(letter.pk) for letter in picked]})
 
     assert set(RecoveryItem.objects.values_list("dead_letter_id", flat=True)) == {letter.pk for letter in picked}
     assert run.scope_label == "2 selected letters"
@@ -93,8 +93,8 @@ def test_a_run_of_a_group_is_known_on_its_page(page):
     [
         ({}, "Choose either the selected letters"),
         ({"scope": "all"}, "Choose either the selected letters"),
-        ({"scope": "picked"}, "at least one"),
-        ({"scope": "picked", "letter": ["x", ""]}, "at least one"),
+        ({"scope": "selected"}, "at least one"),
+        ({"scope": "selected", "letter": ["x", ""]}, "at least one"),
         (matching(""), "Add a filter"),
         (matching("colour=red"), "Unknown filter “colour”"),
         (matching("type=a&type=b"), "given more than once"),

@@ -83,7 +83,7 @@ def test_what_worked_counts_the_letters_of_the_group_in_runs_that_were_not_of_it
     group = FailureGroup.objects.get(title="CardDeclined")
     ids = [str(letter.pk) for letter in (*mine, other)]
 
-    picked = page.post(reverse("deadletters:run_create"), {"scope": "picked", "letter": ids}).headers["Location"]
+    picked = page.post(reverse("deadletters:run_create"), {"scope": "selected", "letter": ids}).headers["Location"]
     items = RecoveryItem.objects.filter(dead_letter_id__in=ids)
     items.update(state=ItemState.RECOVERED)
     items.filter(dead_letter_id=mine[0].pk).update(state=ItemState.FAILED_AGAIN)
@@ -120,7 +120,7 @@ def test_runs_over_picked_letters_cost_a_group_no_statement_each(page, django_as
         page.get(here)
     baseline = len(queries)
     for letter in letters:
-        page.post(reverse("deadletters:run_create"), {"scope": "picked", "letter": [str(letter.pk)]})
+        page.post(reverse("deadletters:run_create"), {"scope": "selected", "letter": [str(letter.pk)]})
 
     with django_assert_max_num_queries(baseline):
         content = normalized_html(page.get(here))

@@ -175,7 +175,7 @@ def test_holding_all_of_it_asks_about_exactly_its_open_letters_first(page):
     assert "Hold all about it: 2 open…" in response.content.decode()
     given = response.context["filters"].query(status="open")
     asked = page.post(
-        reverse("deadletters:bulk_confirm"), {"scope": "matching", "filter": given, "verb": "hold"}, follow=True
+        reverse("deadletters:bulk_confirm"), {"scope": "matching", "filter": given, "action": "hold"}, follow=True
     )
     assert (asked.status_code, asked.context["n"]) == (200, 2)
 

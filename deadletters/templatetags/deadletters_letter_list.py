@@ -1,0 +1,78 @@
+"""Template tags for the letter list and its rows."""
+
+from collections.abc import Sequence
+
+from django import template
+from django.utils.translation import gettext as _
+
+from deadletters.core.labels import letter_count
+from deadletters.filters import LetterFilter
+from deadletters.letters.queries.counts import RECOVERABLE_STATUSES, LetterCount
+from deadletters.letters.queries.listing import COUNT_CAP
+from deadletters.models import DeadLetter, Disposition, RecoveryStatus
+from deadletters.policies.rules import available_actions
+from deadletters.web.common.http import get_list_url
+
+register = template.Library()
+
+
+@register.simple_tag
+def list_url(filters: LetterFilter, **changes: object) -> str:
+    """Return the URL of the letter list, with some of the filter's parameters replaced."""
+    return get_list_url(filters, **{name: str(value) for name, value in changes.items()})
+
+
+@register.simple_tag
+def list_url_without(filters: LetterFilter, name: str) -> str:
+    """Return the URL of the letter list without one of the filter's terms."""
+    return get_list_url(filters, **{name: ""})
+
+
+@register.filter
+def total_label(count: LetterCount | None) -> str:
+    """Return "1,200", or "10,000+" if counting stopped early. Returns "" if counting failed."""
+    if count is None:
+        return ""
+    return f"{COUNT_CAP:,}+" if count.is_capped else f"{count.total:,}"
+
+
+@register.filter
+def may_have_recoverable(count: LetterCount | None) -> bool:
+    """Return False only if a complete count found no open or held letter."""
+    return count is None or count.is_capped or count.recoverable > 0
+
+
+@register.filter
+def recover_all_label(count: LetterCount | None) -> str:
+    """Return the label of the button that recovers all matches. It contains a number only if that number is exact."""
+    if count is None or count.is_capped or not count.is_recoverable_exact:
+        return _("Recover all matching")
+    return _("Recover %(letters)s") % {"letters": letter_count(count.recoverable)}
+
+
+@register.filter
+def is_recoverable(letter: DeadLetter) -> bool:
+    return letter.recovery_status in RECOVERABLE_STATUSES
+
+
+@register.filter
+def is_recovering(letter: DeadLetter) -> bool:
+    return letter.recovery_status == RecoveryStatus.RECOVERING
+
+
+@register.filter
+def status_actions(letter: DeadLetter) -> Sequence[str]:
+    """Return the names of the status changes that apply to a letter."""
+    return available_actions(letter.recovery_status, letter.operator_disposition)
+
+
+@register.filter
+def status_note(letter: DeadLetter) -> str:
+    """Describe an operator's decision that the status alone does not show. Returns "" if there is none."""
+    if letter.recovery_status == RecoveryStatus.HELD and letter.held_by_group:
+        return _("With its group")
+    if is_recovering(letter) and letter.operator_disposition == Disposition.HOLD_INDEFINITELY:
+        return _("Hold if it fails")
+    if is_recovering(letter) and letter.operator_disposition == Disposition.MARK_PERMANENTLY_FAILED:
+        return _("Give up if it fails")
+    return ""
