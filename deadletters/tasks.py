@@ -7,12 +7,16 @@ from django.dispatch import receiver
 
 from deadletters.core.wakeups import DISPATCHER, SCHEDULER
 from deadletters.groups import refingerprint, rollup
+from deadletters.letters import search
 from deadletters.policies import apply
 from deadletters.recovery import builds, dispatcher, scheduler, timeouts
 from queues import wakeups
 from queues.conf import conf
 from queues.schedule import PERIODIC_TASKS, PeriodicTask
 from queues.tasks import worker_busy
+
+INDEX_SECONDS = 3
+"""Indexing time per task. It is below the default poll interval, so a large backlog does not pile up tasks."""
 
 PERIODIC_TASKS.extend(
     PeriodicTask(name=f"dead letters: {name}", task=task, queue=DISPATCHER.queue, seconds=seconds)
@@ -29,8 +33,9 @@ PERIODIC_TASKS.extend(
 
 @shared_task(name="deadletters.roll_up_counts", ignore_result=True)
 def roll_up_counts() -> None:
-    """Assign new letters to groups, and roll up the group and subject counts."""
+    """Assign new letters to groups, roll up the group and subject counts, and update the search index."""
     refingerprint.update_groups()
+    search.update_index(INDEX_SECONDS)
 
 
 @shared_task(name="deadletters.cleanup", ignore_result=True)

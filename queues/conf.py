@@ -1,6 +1,7 @@
 """The `QUEUES` setting. Each key is the upper-case name of a field of `QueueSettings`."""
 
 import os
+import re
 import tempfile
 from collections.abc import Mapping
 from dataclasses import dataclass, field, fields
@@ -22,7 +23,7 @@ from queues.core.exceptions import InvalidSetting
 from queues.core.failures.classifiers import DEFAULT_CLASSIFIERS
 from queues.core.outcomes import Classifier, RetryLimits
 from queues.core.payloads import PayloadLimits
-from queues.core.redaction import mask
+from queues.core.redaction import mask, normalize_key
 from queues.core.registry import Handler
 from queues.core.sources import SHORT_NAMES
 
@@ -133,6 +134,11 @@ class QueueSettings:
     deduplication_days: int | None = 30
     """How long a sender's message ID is remembered, or None for ever. Queued and dead-lettered IDs never expire."""
 
+    mask_keys: tuple[str, ...] = ()
+    """Field names whose values are masked, in addition to the built-in names such as "password"."""
+    mask_patterns: tuple[str, ...] = ()
+    """Regular expressions whose matches are masked in error texts and string values."""
+
     delivery_log: str | Mapping[str, str] = "failures"
     """The attempts to log, for all sources or per source: "off", "failures" or "all". Recoveries are always logged."""
     delivery_log_months_ahead: int = 3
@@ -145,6 +151,7 @@ class QueueSettings:
             raise InvalidSetting("GENERATION", self.generation, "a non-empty build name")
         if isinstance(self.hold_outbox_types, str) or not all(isinstance(t, str) for t in self.hold_outbox_types):
             raise InvalidSetting("HOLD_OUTBOX_TYPES", self.hold_outbox_types, "a list of types or patterns")
+        _check_masking(self.mask_keys, self.mask_patterns)
         _check_routes(self.routes)
 
         for name in (each.name for each in fields(self) if each.type in (int, float)):
@@ -241,6 +248,17 @@ def _check_routes(routes: object) -> None:
         if (url := options.get("url")) and urlsplit(url).scheme not in BROKER_SCHEMES:
             expected = f"a URL that starts with {', '.join(f'{scheme}://' for scheme in BROKER_SCHEMES)}"
             raise InvalidSetting(f"ROUTES[{destination!r}]", mask({"url": url}), expected)
+
+
+def _check_masking(keys: object, patterns: object) -> None:
+    if not isinstance(keys, list | tuple) or not all(isinstance(key, str) and normalize_key(key) for key in keys):
+        raise InvalidSetting("MASK_KEYS", keys, "a list of field names")
+    try:
+        is_valid = isinstance(patterns, list | tuple) and not any(re.search(pattern, "") for pattern in patterns)
+    except (re.error, TypeError):
+        is_valid = False
+    if not is_valid:
+        raise InvalidSetting("MASK_PATTERNS", patterns, "a list of regular expressions that do not match empty text")
 
 
 def _check_integer(name: str, value: object, minimum: int, maximum: int) -> None:

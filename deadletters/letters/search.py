@@ -30,7 +30,8 @@ MAX_ERROR_LINE_LENGTH = 300
 SAMPLE_SIZE = 500
 COMMON_MATCHES = 5
 
-GROUP_FIELDS = ("title", "template", "place", "message_type", "sample_line", "sample_message", "ticket")
+# `sample_line` is left out because SQL truncates it before it can be masked.
+GROUP_FIELDS = ("title", "template", "place", "message_type", "sample_message", "ticket")
 
 
 class EqualsAny(Func):

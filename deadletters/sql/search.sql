@@ -41,12 +41,13 @@ END $$;
 CREATE TRIGGER deadletters_delete_search_entries AFTER DELETE ON wh_dead_letters
     REFERENCING OLD TABLE AS old_letters FOR EACH STATEMENT EXECUTE FUNCTION deadletters_delete_search_entries();
 
--- The column list matches GROUP_FIELDS in `deadletters.letters.search`.
+-- The columns are GROUP_FIELDS in `deadletters.letters.search`, except `sample_message`: indexing writes that column,
+-- and otherwise it only changes together with `title`.
 CREATE FUNCTION deadletters_reset_group_search() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     NEW.search_text := NULL;
     RETURN NEW;
 END $$;
 CREATE TRIGGER deadletters_reset_group_search
-    BEFORE UPDATE OF title, template, place, message_type, sample_line, ticket ON deadletters_failure_groups
+    BEFORE UPDATE OF title, template, place, message_type, ticket ON deadletters_failure_groups
     FOR EACH ROW EXECUTE FUNCTION deadletters_reset_group_search();

@@ -2,12 +2,15 @@
 
 Masking is a heuristic based on field names and well-known formats. It runs on untrusted input, so every pattern must
 take linear time: quantifiers are possessive or bounded, and an unterminated value is consumed instead of rescanned.
+The MASK_KEYS and MASK_PATTERNS settings add to the built-in rules.
 """
 
 import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import lru_cache
 from typing import Any
+
+from django.conf import settings
 
 from queues.core.text import truncation_marker
 
@@ -31,10 +34,8 @@ MAX_DEPTH = 200
 
 _MIN_SUFFIX_LENGTH = 6
 """Keys of this length also match at the end of a word: `adminpassword` is a secret, but `span` is not a `pan`."""
-_TEXT_KEYS = DEFAULT_KEYS - {"auth", "pin"}
-"""The keys searched for in free text. The excluded ones occur in prose, as in "auth: connection refused"."""
-_TEXT_KEY_FRAGMENTS = {max(key.split("_"), key=len) for key in _TEXT_KEYS}
-"""A text that contains none of these substrings contains no key, so the slower patterns can be skipped."""
+_PROSE_KEYS = frozenset({"auth", "pin"})
+"""Keys that are not searched for in free text, because they occur in prose, as in "auth: connection refused"."""
 _NAME_FIELDS = ("name", "key", "field", "header", "type")
 _VALUE_FIELDS = ("value", "values", "id")
 """In an object such as {"name": "password", "value": "x"}, a name field decides whether the value fields are secret."""
@@ -52,12 +53,6 @@ _CAMEL_CASE_BOUNDARY = re.compile(r"(?<=[a-z0-9])(?=[A-Z])|(?<=[A-Z])(?=[A-Z][a-
 _WORD_SEPARATOR = re.compile(r"[\W_]+")
 
 # Building blocks of the patterns below.
-_KEY = rf"""
-    (?: (?: {_any_of(key for key in _TEXT_KEYS if len(key) >= _MIN_SUFFIX_LENGTH)} )s?
-      | (?: (?<![a-z0-9]) | (?-i: {_CAMEL_CASE_BOUNDARY.pattern} ) )
-        (?: {_any_of(key for key in _TEXT_KEYS if len(key) < _MIN_SUFFIX_LENGTH)} )
-    ) \d{{0,3}}
-"""
 _QUOTE = r"""\\{0,8}["']"""  # Backslashes precede the quotes of JSON that is nested in a JSON string.
 _STRING = r"""(?: "(?:[^"\\\n]++|\\.)*+"? | '(?:[^'\\\n]++|\\.)*+'? | \\{1,8}"[^"\n]*+"? | \\{1,8}'[^'\n]*+'? )"""
 _DELIMITERS = r"""\s,;&"'<>{}\])"""
@@ -83,9 +78,6 @@ _HTTP_HEADER = re.compile(
     """,
     _FLAGS,
 )
-_ASSIGNMENT = re.compile(rf"( {_KEY} {_ASSIGN} ) {_VALUE}", _FLAGS)
-_TUPLE = re.compile(rf"( [\[(] \s*+ b?{_QUOTE} [\w.-]*? {_KEY} {_QUOTE} , \s*+ ) (?: b?{_STRING} | \d++ )", _FLAGS)
-_XML_ELEMENT = re.compile(rf"( < (?:[\w.-]++:)? [\w.-]*? {_KEY} (?:\s[^<>]*+)? > ) [^<…]++ (?= </ | … )", _FLAGS)
 _BEARER_TOKEN = re.compile(r"\b(bearer\s)\s*+[\w.~+/=-]{6,}", re.IGNORECASE)
 _URL_CREDENTIALS = re.compile(
     r"""
@@ -119,49 +111,79 @@ _NAME_OR_VALUE_FIELD = re.compile(
 _FIELD_VALUE = re.compile(_VALUE, _FLAGS)
 
 
-def is_secret(key: str, keys: Collection[str] = DEFAULT_KEYS) -> bool:
-    """Return True if a field name ends in one of `keys`, ignoring case, separators and trailing digits."""
+class _Rules:
+    """The patterns that depend on the settings."""
+
+    def __init__(self, extra_keys: Iterable[str], extra_patterns: Iterable[str]) -> None:
+        keys = DEFAULT_KEYS | {normalize_key(key) for key in extra_keys}
+        self.whole_words = tuple(f"_{key}" for key in keys)
+        suffixes = (key.replace("_", "").removesuffix("s") for key in keys)
+        self.suffixes = tuple(suffix for suffix in suffixes if len(suffix) >= _MIN_SUFFIX_LENGTH)
+
+        text_keys = keys - _PROSE_KEYS
+        # A text without any of these substrings contains no key, so the slower patterns can be skipped.
+        self.fragments = {max(key.split("_"), key=len) for key in text_keys}
+        any_key = rf"""
+            (?: (?: {_any_of(key for key in text_keys if len(key) >= _MIN_SUFFIX_LENGTH)} )s?
+              | (?: (?<![a-z0-9]) | (?-i: {_CAMEL_CASE_BOUNDARY.pattern} ) )
+                (?: {_any_of(key for key in text_keys if len(key) < _MIN_SUFFIX_LENGTH)} )
+            ) \d{{0,3}}
+        """
+        assignment = rf"( {any_key} {_ASSIGN} ) {_VALUE}"
+        pair = rf"( [\[(] \s*+ b?{_QUOTE} [\w.-]*? {any_key} {_QUOTE} , \s*+ ) (?: b?{_STRING} | \d++ )"
+        xml_element = rf"( < (?:[\w.-]++:)? [\w.-]*? {any_key} (?:\s[^<>]*+)? > ) [^<…]++ (?= </ | … )"
+        self.key_patterns = [re.compile(pattern, _FLAGS) for pattern in (assignment, pair, xml_element)]
+        self.extra_patterns = [re.compile(pattern) for pattern in extra_patterns]
+
+
+_compile_rules = lru_cache(maxsize=8)(_Rules)
+
+
+def _get_rules() -> _Rules:
+    # `queues.conf` validates these settings. It cannot be used here, because it masks its own error messages.
+    options = getattr(settings, "QUEUES", {}) if settings.configured else {}
+    return _compile_rules(tuple(options.get("MASK_KEYS", ())), tuple(options.get("MASK_PATTERNS", ())))
+
+
+def normalize_key(key: str) -> str:
+    """Convert a field name to snake case, without trailing digits."""
     name = _WORD_SEPARATOR.sub("_", _CAMEL_CASE_BOUNDARY.sub("_", key)).lower()
-    name = name.strip("_").rstrip("0123456789").rstrip("_")
-    whole_words, suffixes = _get_endings(frozenset(keys))
-    return f"_{name}".endswith(whole_words) or name.replace("_", "").removesuffix("s").endswith(suffixes)
+    return name.strip("_").rstrip("0123456789").rstrip("_")
 
 
-@lru_cache(maxsize=8)
-def _get_endings(keys: frozenset[str]) -> tuple[tuple[str, ...], tuple[str, ...]]:
-    suffixes = (key.replace("_", "").removesuffix("s") for key in keys)
-    return tuple(f"_{key}" for key in keys), tuple(suffix for suffix in suffixes if len(suffix) >= _MIN_SUFFIX_LENGTH)
+def is_secret(key: str) -> bool:
+    """Return True if a field name ends in a secret key, ignoring case, separators and trailing digits."""
+    name, rules = normalize_key(key), _get_rules()
+    return f"_{name}".endswith(rules.whole_words) or name.replace("_", "").removesuffix("s").endswith(rules.suffixes)
 
 
-def find_secret_keys(items: Collection[tuple[Any, Any]], keys: Collection[str] = DEFAULT_KEYS) -> set[Any]:
+def find_secret_keys(items: Collection[tuple[Any, Any]]) -> set[Any]:
     """Given the (key, value) items of an object, return the keys whose values must be masked.
 
     Unlike `is_secret`, this also finds "value" in `{"name": "password", "value": "x"}`.
     """
-    has_secret_name = any(str(key).lower() in _NAME_FIELDS and _is_secret_name(value, keys) for key, value in items)
-    return {
-        key for key, _ in items if is_secret(str(key), keys) or (has_secret_name and str(key).lower() in _VALUE_FIELDS)
-    }
+    has_secret_name = any(str(key).lower() in _NAME_FIELDS and _is_secret_name(value) for key, value in items)
+    return {key for key, _ in items if is_secret(str(key)) or (has_secret_name and str(key).lower() in _VALUE_FIELDS)}
 
 
-def is_secret_item(items: Sequence[Any], index: int, keys: Collection[str] = DEFAULT_KEYS) -> bool:
+def is_secret_item(items: Sequence[Any], index: int) -> bool:
     """Return True if `items[index]` is the value in a name-value pair such as `["Authorization", "x"]`."""
-    return index == 1 and len(items) == 2 and _is_secret_name(items[0], keys)
+    return index == 1 and len(items) == 2 and _is_secret_name(items[0])
 
 
-def _is_secret_name(value: object, keys: Collection[str]) -> bool:
-    return isinstance(value, str) and bool(re.fullmatch(r"[\w.\[\]-]{1,100}", value)) and is_secret(value, keys)
+def _is_secret_name(value: object) -> bool:
+    return isinstance(value, str) and bool(re.fullmatch(r"[\w.\[\]-]{1,100}", value)) and is_secret(value)
 
 
-def mask(value: Any, keys: Collection[str] = DEFAULT_KEYS, _depth: int = MAX_DEPTH) -> Any:
+def mask(value: Any, _depth: int = MAX_DEPTH) -> Any:
     """Return a copy of a JSON value in which secret fields, and secrets inside strings, are masked."""
     if _depth <= 0:
         return MASK
     if isinstance(value, Mapping):
-        secret_keys = find_secret_keys(value.items(), keys)
-        return {key: MASK if key in secret_keys else mask(item, keys, _depth - 1) for key, item in value.items()}
+        secret_keys = find_secret_keys(value.items())
+        return {key: MASK if key in secret_keys else mask(item, _depth - 1) for key, item in value.items()}
     if isinstance(value, list | tuple):
-        return [value[0], MASK] if is_secret_item(value, 1, keys) else [mask(item, keys, _depth - 1) for item in value]
+        return [value[0], MASK] if is_secret_item(value, 1) else [mask(item, _depth - 1) for item in value]
     return mask_text(value) if isinstance(value, str) else value
 
 
@@ -180,12 +202,13 @@ def mask_and_truncate(text: str, limit: int) -> str:
 
 def mask_text(text: str) -> str:
     """Mask private keys, tokens, cookies, credentials in URLs and the values of secret fields in free text."""
+    rules = _get_rules()
     keep_prefix = rf"\1{MASK}"
     lowercase = text.lower()
     # re.IGNORECASE equates some non-ASCII letters with ASCII ones, which str.lower() does not.
-    may_have_key = not text.isascii() or any(fragment in lowercase for fragment in _TEXT_KEY_FRAGMENTS)
+    may_have_key = not text.isascii() or any(fragment in lowercase for fragment in rules.fragments)
     if may_have_key:
-        for pattern in (_PRIVATE_KEY, _HTTP_HEADER, _ASSIGNMENT, _TUPLE, _XML_ELEMENT):
+        for pattern in (_PRIVATE_KEY, _HTTP_HEADER, *rules.key_patterns):
             text = pattern.sub(keep_prefix, text)
         text = _mask_named_values(text)
     if ")=(" in text:
@@ -196,6 +219,8 @@ def mask_text(text: str) -> str:
         text = _JSON_WEB_TOKEN.sub(lambda match: MASK if match["claims"] else match[0], text)
     if "://" in text:
         text = _URL_CREDENTIALS.sub(keep_prefix, text)
+    for pattern in rules.extra_patterns:
+        text = pattern.sub(MASK, text)
     return text
 
 

@@ -7,14 +7,14 @@ A filter yields a list of disjoint querysets. There is usually one, but a group 
 PostgreSQL can read each in index order instead of sorting the whole group.
 """
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from uuid import UUID
 
 from django.core.exceptions import ValidationError
 from django.db import connection
-from django.db.models import Count, Q, QuerySet, UUIDField, Value
+from django.db.models import Q, QuerySet, UUIDField, Value
 from django.db.models.functions import Coalesce, Left
 from django.utils.translation import gettext as _
 

@@ -39,8 +39,6 @@ ACTIONS = (*DECISIONS, "assign", "note")
 
 # Reasons for skipping a letter. They are translated when displayed.
 UNCHANGED = gettext_noop("already up to date")
-DECISION_CONFLICT = gettext_noop("changed by another user")
-OWNER_CONFLICT = gettext_noop("assigned by another user")
 WRONG_STATUS: Mapping[int, str] = {
     RecoveryStatus.PENDING: "open",
     RecoveryStatus.RECOVERING: "recovering",
@@ -53,7 +51,6 @@ _FIELDS = (
     "recovery_status",
     "operator_disposition",
     "owner",
-    "decided_at",
     "source_table",
     "perspective_name",
     "stream_id",
@@ -71,13 +68,11 @@ class BulkAction:
         name: One of ACTIONS.
         value: The owner for "assign", or the text for "note".
         reason: An optional comment for the audit log.
-        previewed_at: When the user saw the selection. Later decisions and assignments are not overwritten.
     """
 
     name: str
     value: str = ""
     reason: str = ""
-    previewed_at: datetime | None = None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -149,11 +144,11 @@ def bulk_triage(*, user: Any, ids: Iterable[UUID], action: BulkAction, descripti
                 started_at = log.record(actor=actor, action="triage_many", after=request, reason=reason).at
             letters = list(DeadLetter.objects.current().filter(pk__in=batch).locked().only(*_FIELDS))
             if action.name == "assign":
-                changes, batch_skipped = _assign(letters, owner, action.previewed_at)
+                changes, batch_skipped = _assign(letters, owner)
             elif action.name == "note":
                 changes, batch_skipped = _add_notes(letters, note, actor)
             else:
-                changes, batch_skipped = _decide(letters, DECISIONS[action.name], action.previewed_at)
+                changes, batch_skipped = _decide(letters, DECISIONS[action.name])
             OperatorAction.objects.bulk_create(
                 OperatorAction(
                     actor=actor.name,
@@ -178,14 +173,12 @@ def _get_skip_reason(status: int, disposition: int, event: Event) -> str:
     return UNCHANGED if (new_status, next_disposition(Disposition.NONE, event)) == (status, disposition) else ""
 
 
-def _decide(letters: Sequence[DeadLetter], event: Event, previewed_at: datetime | None) -> _BatchResult:
+def _decide(letters: Sequence[DeadLetter], event: Event) -> _BatchResult:
     skipped = Counter[str]()
     eligible = []
     for letter in letters:
         if reason := _get_skip_reason(letter.recovery_status, letter.operator_disposition, event):
             skipped[reason] += 1
-        elif previewed_at and letter.decided_at and letter.decided_at > previewed_at:
-            skipped[DECISION_CONFLICT] += 1
         else:
             eligible.append(letter)
 
@@ -210,22 +203,14 @@ def _decide(letters: Sequence[DeadLetter], event: Event, previewed_at: datetime 
     return changes, skipped
 
 
-def _assign(letters: Sequence[DeadLetter], owner: object, previewed_at: datetime | None) -> _BatchResult:
+def _assign(letters: Sequence[DeadLetter], owner: object) -> _BatchResult:
     old_owners = {letter.pk: letter.owner for letter in letters if (letter.owner or None) != owner}
-    conflicts = set()
-    if previewed_at:
-        # Only the audit log records when a letter was assigned.
-        entries = OperatorAction.objects.filter(
-            dead_letter_id__in=old_owners, at__gt=previewed_at, after__has_key="owner"
-        )
-        conflicts = set(entries.values_list("dead_letter_id", flat=True))
     changes = {
         letter_id: ChangeSet(before={"owner": old_owner}, after={"owner": owner})
         for letter_id, old_owner in old_owners.items()
-        if letter_id not in conflicts
     }
     DeadLetter.objects.filter(pk__in=changes).update(owner=owner, row_version=F("row_version") + 1)
-    return changes, Counter({UNCHANGED: len(letters) - len(old_owners), OWNER_CONFLICT: len(conflicts)})
+    return changes, Counter({UNCHANGED: len(letters) - len(old_owners)})
 
 
 def _add_notes(letters: Sequence[DeadLetter], text: str, actor: Actor) -> _BatchResult:

@@ -5,7 +5,6 @@ from datetime import UTC, datetime
 from functools import wraps
 from typing import ParamSpec
 
-from django.core.exceptions import ValidationError
 from django.http import HttpRequest, HttpResponseBase
 from django.utils.translation import gettext as _
 
@@ -72,11 +71,3 @@ def check_timestamp(value: str) -> str:
     except (ValueError, OverflowError):
         return problem
     return "" if timestamp.tzinfo else problem
-
-
-def reject_repeated_filters(request: HttpRequest) -> None:
-    """Raise ValidationError if the query string has several values for one name."""
-    for name, values in request.GET.lists():
-        if len(values) > 1:
-            message = _("The filter “%(name)s” is given %(count)s times.")
-            raise ValidationError(message % {"name": name[:MAX_QUOTED_LENGTH], "count": len(values)})

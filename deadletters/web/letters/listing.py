@@ -84,7 +84,9 @@ def parse_filters(params: QueryDict) -> LetterFilter:
     built_in = (*SOURCES, OTHER_SOURCES)
     if filters.source and filters.source not in built_in and not counts.has_source(filters.source):
         message = _("Unknown source “%(source)s”. Try one of %(sources)s.")
-        raise ValidationError(message, code="invalid", params={"source": filters.source, "sources": ", ".join(built_in)})
+        raise ValidationError(
+            message, code="invalid", params={"source": filters.source, "sources": ", ".join(built_in)}
+        )
     return filters
 
 

@@ -51,7 +51,7 @@ const formsWithAction = (path) => postForms().filter((form) => actionPath(form) 
 const fieldsNamed = (form, name) => [...form.elements].filter((field) => field.name === name && field.matches(DRAFT_FIELDS));
 const isCheckable = (field) => field.type === "checkbox" || field.type === "radio";
 // Payload editors carry data-no-draft, because a purge cannot reach the browser's storage.
-const shouldSave = (field) => field.name && field.matches(DRAFT_FIELDS) && !field.matches(".pick, [data-draft], [data-no-draft], .bulk-scope *");
+const shouldSave = (field) => field.name && field.matches(DRAFT_FIELDS) && !field.matches("[data-select-row], [data-draft], [data-no-draft]");
 
 function serializeField(form, field) {
   const path = actionPath(form);

@@ -159,7 +159,11 @@ def test_group_chips_show_the_masked_title(page):
     group = FailureGroup.objects.get()
     alias = GroupAlias.objects.create(alias=uuid4(), group=group).alias
 
-    for name, value in [("group", group.pk), ("group", alias), ("fingerprint", GroupFingerprint.objects.get().fingerprint)]:
+    for name, value in [
+        ("group", group.pk),
+        ("group", alias),
+        ("fingerprint", GroupFingerprint.objects.get().fingerprint),
+    ]:
         response = page.get("/letters/", {name: value})
         assert "CardDeclined" in get_text(response, f"[data-filter={name}]")
         assert "hunter2" not in response.text

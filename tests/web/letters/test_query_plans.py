@@ -1,4 +1,4 @@
-"""The hot reads of the list use their indexes."""
+"""The most frequent queries use their indexes."""
 
 from datetime import timedelta
 
@@ -34,15 +34,15 @@ SELECT dead_letter_id, 0, 'order', dead_letter_id::text, deadletters_subject_key
 
 
 @pytest.fixture
-def many():
-    """Six thousand letters of fifty types, one in a hundred of them open."""
+def letters():
+    """Create 6,000 letters of 50 types, of which 1% are open."""
     with connection.cursor() as cursor:
         cursor.execute(FILL, [NOON, NOON])
         cursor.execute(SUBJECTS)
         cursor.execute("ANALYZE wh_dead_letters, deadletters_subjects")
 
 
-def plan(filters):
+def explain_page(filters):
     (matching,) = listing.get_querysets(filters, timezone.now())
     ordered = matching.filter(listing.older_than(filters.after)).order_by(*listing.ORDER)
     return ordered.only(*LIST_FIELDS)[:51].explain()
@@ -61,14 +61,14 @@ def plan(filters):
     ],
     ids=["newest", "a later page", "state", "reason", "type", "subject", "id"],
 )
-def test_a_page_is_read_by_its_index_and_not_sorted_whole(many, filters, index):
-    chosen = plan(filters)
+def test_page_query_uses_an_index(letters, filters, index):
+    plan = explain_page(filters)
 
-    assert index in chosen
-    assert "Seq Scan on wh_dead_letters" not in chosen
+    assert index in plan
+    assert "Seq Scan on wh_dead_letters" not in plan
 
 
-def plan_of(sql):
+def explain(sql):
     """Return the plan of captured SQL."""
     with connection.cursor() as cursor:
         cursor.execute(f"EXPLAIN {sql}")
@@ -76,8 +76,8 @@ def plan_of(sql):
 
 
 @pytest.fixture
-def grouped(many):
-    """The six thousand letters in ninety groups, and a subject that three hundred of them are about."""
+def grouped(letters):
+    """Spread the letters over 90 groups, and give about 300 of them a common subject."""
     with connection.cursor() as cursor:
         cursor.execute("UPDATE wh_dead_letters SET error_fingerprint = lpad(failure_reason || '', 16, '0')", [])
         cursor.execute(
@@ -87,23 +87,24 @@ def grouped(many):
         )
         rollup.roll_up()
         cursor.execute(
-            "ANALYZE wh_dead_letters, deadletters_subjects, deadletters_subject_counts, deadletters_group_counts, deadletters_group_hours"
+            "ANALYZE wh_dead_letters, deadletters_subjects, deadletters_subject_counts, deadletters_group_counts,"
+            " deadletters_group_hours"
         )
-        # These tables are small, and the plan is a near thing: what is asked is whether an index can.
-        for way in ("seqscan", "bitmapscan", "sort"):
-            cursor.execute(f"SET LOCAL enable_{way} = off")
+        # The tables are too small for the planner to prefer an index, so only check that it can use one.
+        for method in ("seqscan", "bitmapscan", "sort"):
+            cursor.execute(f"SET LOCAL enable_{method} = off")
 
 
-def test_the_letters_of_a_group_are_read_by_its_index(grouped):
+def test_group_page_query_needs_no_sort(grouped):
     group = FailureGroup.objects.first()
 
-    chosen = plan(LetterFilter(group=str(group.pk)))
-    assert "wh_dead_letters_by_group" in chosen
-    assert "Sort" not in chosen
+    plan = explain_page(LetterFilter(group=str(group.pk)))
+    assert "wh_dead_letters_by_group" in plan
+    assert "Sort" not in plan
 
 
 @pytest.mark.parametrize(
-    ("read", "index"),
+    ("run_query", "index"),
     [
         (
             lambda: recent.get_recent_letters(FailureGroup.objects.values_list("pk", flat=True)[0]),
@@ -115,15 +116,15 @@ def test_the_letters_of_a_group_are_read_by_its_index(grouped):
         (subjects.get_top_subjects_by_type, "deadletters_subjects_top_type"),
         (lambda: counts.count_by_subject([listing.get_subject_key("customer", "7")]), "subject_counts_pkey"),
     ],
-    ids=["letters of a group", "letters about a subject", "subjects", "subjects of a type", "types", "counts"],
+    ids=["letters of a group", "letters of a subject", "subjects", "subjects of a type", "types", "counts"],
 )
-def test_groups_and_subjects_are_read_by_their_indexes(grouped, read, index):
+def test_group_and_subject_queries_use_an_index(grouped, run_query, index):
     with CaptureQueriesContext(connection) as queries:
-        read()
+        run_query()
 
     plans = [
-        plan_of(query["sql"]) for query in queries if not query["sql"].startswith("SELECT deadletters_subject_key")
+        explain(query["sql"]) for query in queries if not query["sql"].startswith("SELECT deadletters_subject_key")
     ]
-    assert any(index in chosen for chosen in plans)
-    assert not any("Seq Scan on wh_dead_letters" in chosen for chosen in plans)
-    assert not any("Seq Scan on deadletters_subject_counts" in chosen for chosen in plans)
+    assert any(index in plan for plan in plans)
+    assert not any("Seq Scan on wh_dead_letters" in plan for plan in plans)
+    assert not any("Seq Scan on deadletters_subject_counts" in plan for plan in plans)

@@ -108,7 +108,7 @@ def test_reindex_applies_new_masking_rules(page, settings):
     assert list_ids(page, q="778899") == list_ids(page, q="ACCT-123456") == [letter.pk]
     settings.QUEUES = {**settings.QUEUES, "MASK_KEYS": ["tax_id"], "MASK_PATTERNS": [r"ACCT-\d{6}"]}
 
-    call_command("dead_letters", "reindex", "--user", create_user("lea", "Leads").username)
+    call_command("dead_letters", "reindex", "--as", create_user("lea", "Leads").username)
 
     assert list_ids(page, q="778899") == list_ids(page, q="ACCT-123456") == []
     assert get_text(page.get("/letters/?q=rejected"), ".letter-error") == f"rejected tax_id={MASK} for {MASK}"

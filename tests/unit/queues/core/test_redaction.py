@@ -7,6 +7,8 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
+from queues.conf import QueueSettings
+from queues.core.exceptions import InvalidSetting
 from queues.core.redaction import MASK, MAX_DEPTH, is_secret, mask, mask_and_truncate, mask_subject, mask_text
 from queues.core.text import truncate
 
@@ -67,8 +69,26 @@ def test_mask_hides_values_beyond_max_depth(deeper: Callable[[Any], Any]) -> Non
     assert SECRET not in str(mask(value))
 
 
-def test_mask_accepts_custom_keys() -> None:
-    assert mask({"shoe_size": 43, "password": "x"}, keys={"shoe_size"}) == {"shoe_size": MASK, "password": "x"}
+def test_configured_keys_extend_the_built_in_keys(settings) -> None:
+    settings.QUEUES = {**settings.QUEUES, "MASK_KEYS": ["shoeSize"]}
+
+    assert mask({"shoe_size": 43, "password": "x", "size": 1}) == {"shoe_size": MASK, "password": MASK, "size": 1}
+    assert mask_text("invalid Shoe-Size: 43") == f"invalid Shoe-Size: {MASK}"
+
+
+def test_configured_patterns_are_masked_in_strings(settings) -> None:
+    settings.QUEUES = {**settings.QUEUES, "MASK_PATTERNS": [r"ACCT-\d{6}"]}
+
+    assert mask({"note": "close ACCT-123456 now"}) == {"note": f"close {MASK} now"}
+
+
+@pytest.mark.parametrize(
+    "options",
+    [{"mask_keys": "tax_id"}, {"mask_keys": ["42"]}, {"mask_patterns": ["("]}, {"mask_patterns": ["a*"]}],
+)
+def test_invalid_masking_settings_are_rejected(options: dict[str, Any]) -> None:
+    with pytest.raises(InvalidSetting):
+        QueueSettings(**options)
 
 
 @pytest.mark.parametrize(
