@@ -56,6 +56,9 @@ nav:
           - how-to/perspectives.md
           - how-to/hooks.md
           - how-to/testing.md
+      - Connect existing systems:
+          - how-to/subject-rules.md
+          - how-to/receipts.md
       - Run in production:
           - how-to/workers.md
           - how-to/translate.md
@@ -63,6 +66,7 @@ nav:
       - reference/api.md
       - reference/settings.md
       - reference/commands.md
+      - reference/connectors.md
       - reference/sql.md
       - reference/glossary.md
   - Explanation:

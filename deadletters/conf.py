@@ -1,18 +1,21 @@
 """The `DEADLETTERS` setting, with defaults and validation."""
 
-from collections.abc import Sequence
-from dataclasses import dataclass, fields
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, fields
 from functools import cache
 from typing import Any
 
+import jmespath
 from django.conf import settings
 from django.core.signals import setting_changed
+from jmespath.exceptions import JMESPathError
 
 from queues.core.exceptions import InvalidSetting
 
 MAX_SECTION_TIMEOUT_SECONDS = 60
 MAX_PAGE_TIMEOUT_SECONDS = 600
 MAX_PATHS = 100
+MAX_OBSERVATION_SECONDS = 24 * 3600
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -28,7 +31,20 @@ class Conf:
     page_timeout_seconds: float = 10
     """The statement timeout for all other queries of a dashboard request. Exceeding it returns 503."""
 
+    connectors: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
+    """`{name: {"BACKEND": dotted path, "OPTIONS": {...}}}`. The entries are validated by `connectors.registry`."""
+
+    subject_rules: Sequence[Mapping[str, str]] = ()
+    """`{"subject": type, "id": JMESPath expression}`, optionally limited by `type` and `source` patterns."""
+
+    observation_seconds: float = 120
+    """How long a run waits for redelivered canaries to fail again, if their consumer does not confirm them."""
+
     def __post_init__(self) -> None:
+        _check_seconds("OBSERVATION_SECONDS", self.observation_seconds, MAX_OBSERVATION_SECONDS)
+        _check_subject_rules(self.subject_rules)
+        if not isinstance(self.connectors, Mapping):
+            raise InvalidSetting("CONNECTORS", type(self.connectors), "a dictionary of connectors by name")
         _check_seconds("SECTION_TIMEOUT_SECONDS", self.section_timeout_seconds, MAX_SECTION_TIMEOUT_SECONDS)
         _check_seconds("PAGE_TIMEOUT_SECONDS", self.page_timeout_seconds, MAX_PAGE_TIMEOUT_SECONDS)
         paths = self.in_app_paths
@@ -39,6 +55,23 @@ class Conf:
 def _check_seconds(name: str, value: object, maximum: int) -> None:
     if isinstance(value, bool) or not isinstance(value, int | float) or not 0 < value <= maximum:
         raise InvalidSetting(name, value, f"a number of seconds, more than 0 and at most {maximum}")
+
+
+def _check_subject_rules(rules: object) -> None:
+    if not isinstance(rules, list | tuple):
+        raise InvalidSetting("SUBJECT_RULES", rules, "a list of rules")
+    for index, rule in enumerate(rules):
+        name = f"SUBJECT_RULES[{index}]"
+        if not (
+            isinstance(rule, Mapping)
+            and {"subject", "id"} <= rule.keys() <= {"subject", "id", "type", "source"}
+            and all(isinstance(value, str) and value for value in rule.values())
+        ):
+            raise InvalidSetting(name, rule, 'a dictionary of strings: "subject", "id" and optionally "type", "source"')
+        try:
+            jmespath.compile(rule["id"])
+        except JMESPathError as error:
+            raise InvalidSetting(f'{name}["id"]', rule["id"], f"a JMESPath expression: {error}") from error
 
 
 def _is_path(value: object) -> bool:

@@ -1,10 +1,14 @@
 """Celery tasks. All state is in the database, so each task is safe to repeat or interrupt."""
 
+from contextlib import suppress
 from typing import Any
 
 from celery import shared_task
 from django.dispatch import receiver
 
+from deadletters.connectors import ConnectorError, importer
+from deadletters.connectors.importer import IMPORT_INTERVAL_SECONDS
+from deadletters.connectors.registry import get_connector, get_connectors
 from deadletters.core.wakeups import DISPATCHER, SCHEDULER
 from deadletters.groups import refingerprint, rollup
 from deadletters.letters import search
@@ -25,6 +29,7 @@ PERIODIC_TASKS.extend(
         ("dispatch runs", DISPATCHER.task, None),
         ("recover due letters", SCHEDULER.task, 60),
         ("check builds", "deadletters.check_builds", 15),
+        ("import letters", "deadletters.import_letters", IMPORT_INTERVAL_SECONDS),
         ("sweep recoveries", "deadletters.sweep_recoveries", 60),
         ("cleanup", "deadletters.cleanup", 300),
     ]
@@ -70,6 +75,18 @@ def recover_due() -> None:
     recovered = scheduler.recover_due(seconds=conf().drain_seconds)
     if updated.has_more or recovered.has_more:
         wakeups.send(SCHEDULER)
+
+
+@shared_task(name="deadletters.import_letters", ignore_result=True)
+def import_letters(name: str | None = None) -> None:
+    """Import from one connector until the next import is due. Without a name, queue an import for each."""
+    if name is None:
+        for connector in get_connectors().values():
+            if connector.polls:
+                import_letters.apply_async([connector.name], queue="recovery", expires=IMPORT_INTERVAL_SECONDS)
+        return
+    with suppress(ConnectorError):  # The importer has logged it and saved it for the Sources page.
+        importer.run_import(get_connector(name), seconds=IMPORT_INTERVAL_SECONDS)
 
 
 @receiver(worker_busy)

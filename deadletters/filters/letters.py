@@ -29,7 +29,7 @@ from deadletters.filters.pagination import Cursor
 from queues.core.outcomes import Cause, FailureReason
 
 # These map the values used in URLs and searches to the values stored in `wh_dead_letters`.
-STATUSES = {"open": 0, "recovering": 1, "held": 2, "recovered": 3, "given_up": 4}
+STATUSES = {"open": 0, "recovering": 1, "held": 2, "recovered": 3, "given_up": 4, "redelivered": 5}
 DISPOSITIONS = {"none": 0, "retry_now": 1, "hold": 2, "give_up": 3}
 SOURCES = {"inbox": "wh_inbox", "outbox": "wh_outbox", "perspectives": "wh_perspective_events", "broker": "broker"}
 CAUSES = {cause.value: cause for cause in Cause}

@@ -31,6 +31,7 @@ ITEM_STATES = {
     "waiting": _("Waiting"),
     "sent": _("Sent"),
     "recovered": _("Recovered"),
+    "redelivered": _("Redelivered (unconfirmed)"),
     "failed_again": _("Failed again"),
     "failed_differently": _("Failed differently"),
     "skipped": _("Skipped"),

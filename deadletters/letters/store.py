@@ -2,6 +2,8 @@
 
 import json
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
 from datetime import timedelta
 from typing import Any
 from uuid import UUID
@@ -10,14 +12,21 @@ from django.db import connection
 from django.db.models.fields.json import KT
 from uuid_utils.compat import uuid7
 
+from deadletters.connectors.registry import get_connectors
+from deadletters.connectors.subjects import add_subjects, has_subject_rules
+from deadletters.connectors.transport import ConnectorTransport
 from deadletters.core import wakeups
 from deadletters.models import DeadLetter
 from deadletters.parsing.fingerprints import CUSTOM_KEY, compute_fingerprint
+from queues import outbox
 from queues.conf import conf
 from queues.core.dead_letters import ALREADY_APPLIED, FailedMessage, RecoveryAttempt, RejectedMessage
+from queues.core.exceptions import PayloadUnreadable
 from queues.core.hooks import StoredBody
 from queues.core.outcomes import Cause, FailureReason, OutcomeKind
-from queues.core.sources import PERSPECTIVES
+from queues.core.payloads import read_metadata
+from queues.core.sources import OUTBOX, PERSPECTIVES, SHORT_NAMES
+from queues.store.bodies import load_bodies
 
 _BODY_SQL = """
 SELECT coalesce((letter.envelope -> 'event_data')::text, 'null'), letter.metadata::text, letter.envelope_raw
@@ -49,7 +58,7 @@ class Store:
         first = messages[0]
         if not first.source or not first.generation:
             raise ValueError("A failed message must have a source and a generation.")
-        moves = [_serialize_failed(message) for message in messages]
+        moves = [_serialize_failed(_apply_subject_rules(message)) for message in messages]
         with connection.cursor() as cursor:
             cursor.execute(
                 "SELECT * FROM deadletters_move_batch(%s, %s, %s, %s, %s)",
@@ -64,7 +73,9 @@ class Store:
 
     def settle(self, attempts: Sequence[RecoveryAttempt]) -> None:
         """Record successful, skipped and delayed recovery attempts. A delayed letter stays in recovery."""
-        completed = [attempt for attempt in attempts if attempt.outcome is OutcomeKind.SUCCESS]
+        succeeded = [attempt for attempt in attempts if attempt.outcome is OutcomeKind.SUCCESS]
+        awaits_receipt = _find_forwarded([attempt.dead_letter_id for attempt in succeeded if attempt.source == OUTBOX])
+        completed = [attempt for attempt in succeeded if attempt.dead_letter_id not in awaits_receipt]
         skip_reasons = {
             str(attempt.dead_letter_id): attempt.skip_reason for attempt in completed if attempt.skip_reason
         }
@@ -82,11 +93,20 @@ class Store:
                 letter_ids = [attempt.dead_letter_id for attempt in completed]
                 cursor.execute("SELECT deadletters_settle_recovered(%s, %s)", [letter_ids, json.dumps(skip_reasons)])
                 updated_items += cursor.fetchone()[0]
+            for attempt in succeeded:
+                if attempt.dead_letter_id in awaits_receipt:
+                    params = [attempt.dead_letter_id, attempt.cycle, awaits_receipt[attempt.dead_letter_id]]
+                    cursor.execute("SELECT deadletters_settle_redelivered(%s, %s, %s)", params)
+                    updated_items += cursor.fetchone()[0]
             if delays:
                 cursor.execute("SELECT deadletters_settle_delayed(%s)", [json.dumps(delays)])
                 updated_items += cursor.fetchone()[0]
         if updated_items:
             wakeups.wake_dispatcher()
+
+    def get_connector_transport(self) -> ConnectorTransport:
+        """Return the transport that redelivers imported letters."""
+        return ConnectorTransport()
 
     def find_dead_events(self, perspective: str, stream_id: UUID) -> set[UUID]:
         """Return the ids of the stream's dead-lettered events that the perspective has still not applied."""
@@ -155,6 +175,38 @@ def move_manually(source: str, source_id: UUID, *, reason: int | None, error: st
         )
         row = cursor.fetchone()
         return None if row is None else row[0]
+
+
+def _find_forwarded(letter_ids: Sequence[UUID]) -> dict[UUID, bool]:
+    """Return the published letters that went to another system, and whether a receipt is expected for each."""
+    if not letter_ids:
+        return {}
+    connectors = get_connectors()
+    letters = DeadLetter.objects.filter(pk__in=letter_ids).values_list("pk", "source_table", "destination")
+    return {
+        letter_id: source in connectors and connectors[source].sends_receipts
+        for letter_id, source, destination in letters
+        if source != OUTBOX or not outbox.is_atomic(destination)
+    }
+
+
+def _apply_subject_rules(message: FailedMessage) -> FailedMessage:
+    if not has_subject_rules() or message.failure is None:
+        return message
+    body = next(iter(load_bodies(message.source, [message.source_id]).values()), None)
+    if body is None:
+        return message
+    headers = None
+    with suppress(PayloadUnreadable):
+        headers = read_metadata(body.metadata, conf().max_payload_depth).get("headers")
+    failure = add_subjects(
+        message.failure,
+        source=SHORT_NAMES[message.source],
+        message_type=body.message_type or "",
+        body=body.event_data.encode() if body.envelope_raw is None else bytes(body.envelope_raw),
+        variables={"headers": headers},
+    )
+    return replace(message, failure=failure)
 
 
 def _serialize_failed(message: FailedMessage) -> dict[str, Any]:

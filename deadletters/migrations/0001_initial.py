@@ -18,6 +18,22 @@ class Migration(migrations.Migration):
 
     operations = [
         migrations.CreateModel(
+            name="ConnectorState",
+            fields=[
+                ("name", models.CharField(max_length=50, primary_key=True, serialize=False)),
+                ("cursor", models.JSONField(null=True)),
+                ("last_import_at", models.DateTimeField(null=True)),
+                ("last_message_at", models.DateTimeField(null=True)),
+                ("imported_count", models.BigIntegerField(db_default=0)),
+                ("last_error", models.TextField(db_default="")),
+                ("last_error_at", models.DateTimeField(null=True)),
+            ],
+            options={
+                "db_table": "deadletters_connector_states",
+                "default_permissions": (),
+            },
+        ),
+        migrations.CreateModel(
             name="GroupCount",
             fields=[
                 (
@@ -50,7 +66,14 @@ class Migration(migrations.Migration):
                 (
                     "recovery_status",
                     models.SmallIntegerField(
-                        choices=[(0, "Open"), (1, "Recovering"), (2, "Held"), (3, "Recovered"), (4, "Given up")]
+                        choices=[
+                            (0, "Open"),
+                            (1, "Recovering"),
+                            (2, "Held"),
+                            (3, "Recovered"),
+                            (4, "Given up"),
+                            (5, "Redelivered (unconfirmed)"),
+                        ]
                     ),
                 ),
                 (
@@ -83,7 +106,14 @@ class Migration(migrations.Migration):
                 (
                     "recovery_status",
                     models.SmallIntegerField(
-                        choices=[(0, "Open"), (1, "Recovering"), (2, "Held"), (3, "Recovered"), (4, "Given up")]
+                        choices=[
+                            (0, "Open"),
+                            (1, "Recovering"),
+                            (2, "Held"),
+                            (3, "Recovered"),
+                            (4, "Given up"),
+                            (5, "Redelivered (unconfirmed)"),
+                        ]
                     ),
                 ),
                 (
@@ -146,7 +176,14 @@ class Migration(migrations.Migration):
                 (
                     "recovery_status",
                     models.SmallIntegerField(
-                        choices=[(0, "Open"), (1, "Recovering"), (2, "Held"), (3, "Recovered"), (4, "Given up")]
+                        choices=[
+                            (0, "Open"),
+                            (1, "Recovering"),
+                            (2, "Held"),
+                            (3, "Recovered"),
+                            (4, "Given up"),
+                            (5, "Redelivered (unconfirmed)"),
+                        ]
                     ),
                 ),
                 (
@@ -170,7 +207,14 @@ class Migration(migrations.Migration):
                 (
                     "recovery_status",
                     models.SmallIntegerField(
-                        choices=[(0, "Open"), (1, "Recovering"), (2, "Held"), (3, "Recovered"), (4, "Given up")]
+                        choices=[
+                            (0, "Open"),
+                            (1, "Recovering"),
+                            (2, "Held"),
+                            (3, "Recovered"),
+                            (4, "Given up"),
+                            (5, "Redelivered (unconfirmed)"),
+                        ]
                     ),
                 ),
                 ("n", models.IntegerField()),
@@ -210,7 +254,14 @@ class Migration(migrations.Migration):
                 (
                     "recovery_status",
                     models.IntegerField(
-                        choices=[(0, "Open"), (1, "Recovering"), (2, "Held"), (3, "Recovered"), (4, "Given up")],
+                        choices=[
+                            (0, "Open"),
+                            (1, "Recovering"),
+                            (2, "Held"),
+                            (3, "Recovered"),
+                            (4, "Given up"),
+                            (5, "Redelivered (unconfirmed)"),
+                        ],
                         db_default=0,
                     ),
                 ),
@@ -262,6 +313,8 @@ class Migration(migrations.Migration):
                 ("held_by_group", models.UUIDField(null=True)),
                 ("decided_at", models.DateTimeField(null=True)),
                 ("given_up_at", models.DateTimeField(editable=False, null=True)),
+                ("origin", models.JSONField(editable=False, null=True)),
+                ("redelivered_at", models.DateTimeField(editable=False, null=True)),
             ],
             options={
                 "verbose_name": "dead letter",
@@ -391,7 +444,7 @@ class Migration(migrations.Migration):
                         name="wh_dead_letters_recovered_has_time",
                     ),
                     models.CheckConstraint(
-                        condition=models.Q(("recovery_status__range", (0, 4))), name="wh_dead_letters_status_valid"
+                        condition=models.Q(("recovery_status__range", (0, 5))), name="wh_dead_letters_status_valid"
                     ),
                     models.CheckConstraint(
                         condition=models.Q(("operator_disposition__range", (0, 3))),
@@ -1003,7 +1056,14 @@ class Migration(migrations.Migration):
                 (
                     "recovery_status",
                     models.SmallIntegerField(
-                        choices=[(0, "Open"), (1, "Recovering"), (2, "Held"), (3, "Recovered"), (4, "Given up")]
+                        choices=[
+                            (0, "Open"),
+                            (1, "Recovering"),
+                            (2, "Held"),
+                            (3, "Recovered"),
+                            (4, "Given up"),
+                            (5, "Redelivered (unconfirmed)"),
+                        ]
                     ),
                 ),
                 ("type", models.TextField()),
@@ -1237,6 +1297,7 @@ class Migration(migrations.Migration):
                     models.TextField(
                         choices=[
                             ("recovered", "Recovered"),
+                            ("redelivered", "Redelivered (unconfirmed)"),
                             ("failed_again", "Failed again"),
                             ("failed_differently", "Failed differently"),
                             ("timed_out", "Timed out"),
@@ -1247,6 +1308,7 @@ class Migration(migrations.Migration):
                 ),
                 ("skip_reason", models.TextField(null=True)),
                 ("recovery_ended_at", models.DateTimeField(null=True)),
+                ("import_key", models.UUIDField(editable=False, null=True)),
                 (
                     "dead_letter",
                     models.ForeignKey(
@@ -1299,6 +1361,7 @@ class Migration(migrations.Migration):
                             ("waiting", "Waiting"),
                             ("sent", "Sent"),
                             ("recovered", "Recovered"),
+                            ("redelivered", "Redelivered (unconfirmed)"),
                             ("failed_again", "Failed again"),
                             ("failed_differently", "Failed differently"),
                             ("skipped", "Skipped"),
@@ -1362,6 +1425,7 @@ class Migration(migrations.Migration):
                                     "waiting",
                                     "sent",
                                     "recovered",
+                                    "redelivered",
                                     "failed_again",
                                     "failed_differently",
                                     "skipped",

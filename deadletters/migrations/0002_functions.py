@@ -15,6 +15,7 @@ FILES = [
     "move_calls.sql",
     "hooks.sql",
     "broker.sql",
+    "connectors.sql",
     "emit.sql",
     "recover.sql",
     "triage.sql",

@@ -1,6 +1,7 @@
 """Models of the deadletters app."""
 
 from deadletters.models.activity import LastVisit, LegalHold, Note, OperatorAction, SavedView
+from deadletters.models.connectors import ConnectorState
 from deadletters.models.groups import (
     FailureGroup,
     GroupAlias,
@@ -35,6 +36,7 @@ from deadletters.models.search import LetterSearchEntry
 from deadletters.models.subjects import DeadLetterSubject, SubjectCount, SubjectDelta
 
 __all__ = [
+    "ConnectorState",
     "DeadLetter",
     "DeadLetterPayload",
     "DeadLetterSubject",

@@ -7,7 +7,7 @@ from django.db import models
 from django.db.models import F, Q
 from django.db.models.functions import Left, Now
 from django.urls import reverse
-from django.utils.translation import gettext_lazy
+from django.utils.translation import gettext, gettext_lazy
 
 from queues.models import Source
 from queues.models.fields import JSONTextField, timestamps_in_range
@@ -19,13 +19,18 @@ OWNER_PREFIX = 200
 
 
 class RecoveryStatus(models.IntegerChoices):
-    """The recovery state of a dead letter. `RECOVERED` means that its message was processed successfully."""
+    """The recovery state of a dead letter.
+
+    `RECOVERED` means that its message was processed successfully. `REDELIVERED` means only that another system
+    accepted the message: its consumer has neither confirmed it nor failed again.
+    """
 
     PENDING = 0, gettext_lazy("Open")
     RECOVERING = 1, gettext_lazy("Recovering")
     HELD = 2, gettext_lazy("Held")
     RECOVERED = 3, gettext_lazy("Recovered")
     PERMANENTLY_FAILED = 4, gettext_lazy("Given up")
+    REDELIVERED = 5, gettext_lazy("Redelivered (unconfirmed)")
 
 
 class Disposition(models.IntegerChoices):
@@ -72,6 +77,9 @@ class DeadLetter(models.Model):
         edited_version: The current `DeadLetterPayload.version`, or None if the payload was never edited.
         held_by_group: The group from which the letter inherited its hold.
         decided_at: When an operator last set a disposition on this letter directly.
+        origin: Set if a connector imported the letter; `source_table` is then the connector's name. Its optional keys
+            are `label`, `identity`, `digest`, `imported_from`, `unrecoverable_reason`, `warnings` and `is_read_only`.
+        redelivered_at: When another system accepted the message of the latest recovery.
     """
 
     dead_letter_id = models.UUIDField(primary_key=True)
@@ -124,6 +132,8 @@ class DeadLetter(models.Model):
     held_by_group = models.UUIDField(null=True)
     decided_at = models.DateTimeField(null=True)
     given_up_at = models.DateTimeField(null=True, editable=False)  # Set by a trigger when the status changes.
+    origin = models.JSONField(null=True, editable=False)
+    redelivered_at = models.DateTimeField(null=True, editable=False)
 
     objects = DeadLetterQuerySet.as_manager()
 
@@ -148,7 +158,7 @@ class DeadLetter(models.Model):
                 name="wh_dead_letters_recovered_has_time",
                 condition=~Q(recovery_status=RecoveryStatus.RECOVERED) | Q(recovered_at__isnull=False),
             ),
-            models.CheckConstraint(name="wh_dead_letters_status_valid", condition=Q(recovery_status__range=(0, 4))),
+            models.CheckConstraint(name="wh_dead_letters_status_valid", condition=Q(recovery_status__range=(0, 5))),
             models.CheckConstraint(
                 name="wh_dead_letters_disposition_valid", condition=Q(operator_disposition__range=(0, 3))
             ),
@@ -272,6 +282,13 @@ class DeadLetter(models.Model):
     def get_absolute_url(self) -> str:
         return reverse("deadletters:letter_detail", args=[self.pk])
 
+    @property
+    def unrecoverable_reason(self) -> str:
+        """Why an imported letter cannot be recovered, or an empty string if it can. Not masked."""
+        if self.origin is None or self.destination is not None:
+            return ""
+        return self.origin.get("unrecoverable_reason") or gettext("Its source did not record a destination.")
+
 
 class DeadLetterPayload(models.Model):
     """A version of a letter's payload. The original is saved as version 1 on the first edit.
@@ -305,6 +322,7 @@ class RecoveryOutcome(models.TextChoices):
     """How a recovery ended."""
 
     RECOVERED = "recovered", gettext_lazy("Recovered")
+    REDELIVERED = "redelivered", gettext_lazy("Redelivered (unconfirmed)")
     FAILED_AGAIN = "failed_again", gettext_lazy("Failed again")
     FAILED_DIFFERENTLY = "failed_differently", gettext_lazy("Failed differently")
     TIMED_OUT = "timed_out", gettext_lazy("Timed out")
@@ -315,6 +333,9 @@ class Occurrence(models.Model):
     """One dead-lettering of a message, and the outcome of the recovery that followed it.
 
     A letter shows only its latest failure. Occurrences, numbered from 1, preserve the history.
+
+    Attributes:
+        import_key: For an imported failure, the hash by which a repeated import recognises it.
     """
 
     id = models.BigAutoField(primary_key=True)
@@ -341,6 +362,7 @@ class Occurrence(models.Model):
     outcome = models.TextField(choices=RecoveryOutcome, null=True)
     skip_reason = models.TextField(null=True)
     recovery_ended_at = models.DateTimeField(null=True)
+    import_key = models.UUIDField(null=True, editable=False)
 
     class Meta:
         db_table = "deadletters_occurrences"

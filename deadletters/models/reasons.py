@@ -15,6 +15,7 @@ class StopReason(models.TextChoices):
     BY_USER = "by_user", _("stopped by %(user)s")
     CANARY_FAILED = "canary_failed", _("stopped automatically: %(failed)s of %(completed)s canaries failed")
     TOO_MANY_FAILURES = "too_many_failures", _("stopped automatically: %(failed)s of %(completed)s letters failed")
+    CANARY_UNOBSERVED = "canary_unobserved", _("stopped automatically: %(connector)s could not check the canaries")
     INVALID_PLAN = "invalid_plan", _("invalid plan: %(error)s")
     INVALID_SCOPE = "invalid_scope", _("invalid selection: %(error)s")
     SNAPSHOT_TIMEOUT = "snapshot_timeout", _("selecting the letters took longer than %(seconds)s seconds")
@@ -28,6 +29,7 @@ class ItemReason(models.TextChoices):
     RUN_STOPPED = "run_stopped", _("not sent because the run was stopped")
     RECOVERING = "recovering", _("already being recovered by %(user)s")
     RECOVERED = "recovered", _("already recovered by %(user)s")
+    REDELIVERED = "redelivered", _("already redelivered")
     GIVEN_UP = "given_up", _("given up")
     CHANGED = "changed", _("changed after it was selected")
     HELD = "held", _("on hold")
@@ -37,10 +39,12 @@ class ItemReason(models.TextChoices):
     CONFLICT = "conflict", _("a message with the same ID is already queued")
     SUPERSEDED = "superseded", _("superseded by another letter")
     UNSUPPORTED = "unsupported", _("its source is not supported")
+    NO_DESTINATION = "no_destination", _("it has no destination")
     BROKEN = "broken", _("the database rejected the message (SQLSTATE %(sqlstate)s)")
     GONE = "gone", _("the letter was deleted")
     PREDECESSOR_TIMED_OUT = "predecessor_timed_out", _("an earlier message in its stream timed out")
     MESSAGE_LOST = "message_lost", _("the message is no longer in its queue")
+    NO_RECEIPT = "no_receipt", _("the message was redelivered, but its consumer sent no receipt")
 
     # Runs with a JSON Patch.
     PATCH_PATH_MISSING = "patch_path_missing", _("the path of patch operation %(number)s does not exist")

@@ -237,11 +237,12 @@ class RecoveryRun(models.Model):
 
 
 class ItemState(models.TextChoices):
-    """The state of one letter in a run. All states except `WAITING` and `SENT` are final."""
+    """The state of one letter in a run. A late outcome can replace `REDELIVERED` and `TIMED_OUT`."""
 
     WAITING = "waiting", gettext_lazy("Waiting")
     SENT = "sent", gettext_lazy("Sent")
     RECOVERED = "recovered", gettext_lazy("Recovered")
+    REDELIVERED = "redelivered", gettext_lazy("Redelivered (unconfirmed)")
     FAILED_AGAIN = "failed_again", gettext_lazy("Failed again")
     FAILED_DIFFERENTLY = "failed_differently", gettext_lazy("Failed differently")
     SKIPPED = "skipped", gettext_lazy("Skipped")

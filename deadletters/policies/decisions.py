@@ -79,7 +79,7 @@ SELECT l.dead_letter_id, l.row_version, l.cause, l.failure_reason, l.dead_letter
                  AND coalesce(l.decided_at < greatest(g.held_at, l.dead_lettered_at), true) END AS is_group_held,
        l.held_by_group IS NOT NULL AS is_held_by_group,
        coalesce(l.decided_at > l.dead_lettered_at, false) AS is_reopened,
-       l.source_table = ANY (%s) AS has_known_source
+       CASE WHEN l.origin IS NULL THEN l.source_table = ANY (%s) ELSE l.destination IS NOT NULL END AS has_known_source
   FROM wh_dead_letters l
   LEFT JOIN deadletters_group_fingerprints f
          ON f.fingerprint = l.error_fingerprint AND f.version = l.error_fingerprint_version

@@ -64,6 +64,8 @@ TRANSITIONS: Mapping[tuple[RecoveryStatus, Event], RecoveryStatus] = {
     # An operator can confirm a policy's decision to give up.
     (RecoveryStatus.PERMANENTLY_FAILED, Event.GIVE_UP): RecoveryStatus.PERMANENTLY_FAILED,
     (RecoveryStatus.PERMANENTLY_FAILED, Event.REOPEN): RecoveryStatus.PENDING,
+    # An operator who knows that a redelivered message was lost can reopen its letter and recover it again.
+    (RecoveryStatus.REDELIVERED, Event.REOPEN): RecoveryStatus.PENDING,
     (RecoveryStatus.PENDING, Event.POLICY_HOLD): RecoveryStatus.HELD,
     (RecoveryStatus.PENDING, Event.POLICY_GIVE_UP): RecoveryStatus.PERMANENTLY_FAILED,
 }
@@ -91,6 +93,7 @@ def available_actions(status: int, disposition: int) -> Sequence[Event]:
         RecoveryStatus.RECOVERING: while_recovering,
         RecoveryStatus.HELD: [Event.RELEASE, Event.GIVE_UP],
         RecoveryStatus.PERMANENTLY_FAILED: [Event.REOPEN],
+        RecoveryStatus.REDELIVERED: [Event.REOPEN],
     }.get(RecoveryStatus(status), [])
 
 
@@ -156,7 +159,8 @@ DEFAULT_POLICIES: tuple[Policy, ...] = (
     # A message that crashed one worker would crash the next.
     Policy(name="worker lost", cause=Cause.WORKER_LOST, automatic=False),
     Policy(name="dead-lettered manually", cause=Cause.OPERATOR, automatic=False),
-    Policy(name="imported from a broker", cause=Cause.IMPORTED, max_recoveries=3, cooldown=timedelta(hours=1)),
+    # Configuring a connector must not resend another system's messages unless someone asks for that.
+    Policy(name="imported", cause=Cause.IMPORTED, max_recoveries=3, cooldown=timedelta(hours=1), automatic=False),
     *(
         Policy(
             name=name,

@@ -6,19 +6,21 @@ of its letters.
 
 import time
 from dataclasses import dataclass, field
-from datetime import datetime
+from datetime import datetime, timedelta
 from uuid import UUID
 
 import structlog
 from django.core.exceptions import ValidationError
 from django.db import transaction
-from django.db.models import F, Q, QuerySet
+from django.db.models import F, Max, Q, QuerySet
 from django.db.models.functions import Now
 from django.utils import translation
 
+from deadletters.conf import conf
+from deadletters.connectors.registry import get_connectors
 from deadletters.core.exceptions import error_message
 from deadletters.core.wakeups import wake_dispatcher_after
-from deadletters.models import ItemState, RecoveryRun, RunState
+from deadletters.models import ConnectorState, DeadLetter, ItemState, RecoveryRun, RunState
 from deadletters.models.reasons import StopReason
 from deadletters.parsing.patches import Patch
 from deadletters.recovery import patching, store
@@ -64,7 +66,7 @@ class ItemCounts:
             waiting=totals[ItemState.WAITING],
             in_flight=totals[ItemState.SENT] - delayed,
             delayed=delayed,
-            completed=failed + totals[ItemState.RECOVERED],
+            completed=failed + totals[ItemState.RECOVERED] + totals[ItemState.REDELIVERED],
             failed=failed,
         )
 
@@ -173,9 +175,35 @@ def _step_running(run: RecoveryRun, plan: Plan, cache: CountCache) -> bool:
         log.info("recovery_run_finished", run_id=str(run.pk))
         return True
     if batch_complete:
+        # Recount afterwards, because the import that ends the observation may have just brought a canary back.
+        if is_canary and not (_finish_observation(run, plan) and ItemCounts.load(run).failed == counts.failed):
+            return False
         store.update_run(run.pk, batch=F("batch") + 1)
         return True
     return _send(run, plan, counts)
+
+
+def _finish_observation(run: RecoveryRun, plan: Plan) -> bool:
+    """Return True once unconfirmed canaries have had time to fail again, and their connectors have checked for that.
+
+    Stops the run if a connector has still not completed an import after the plan's timeout.
+    """
+    canaries = run.items.filter(state=ItemState.REDELIVERED)
+    redelivered_at = canaries.aggregate(latest=Max("ended_at"))["latest"]
+    if redelivered_at is None:
+        return True
+    observed_until = redelivered_at + timedelta(seconds=conf().observation_seconds)
+    now = database_now()
+    if now < observed_until:
+        return False
+    sources = DeadLetter.objects.filter(pk__in=canaries.values("dead_letter_id")).values_list("source_table", flat=True)
+    connectors = get_connectors()
+    polled = {source for source in sources if source in connectors and connectors[source].polls}
+    imported = ConnectorState.objects.filter(last_import_at__gte=observed_until).values_list("name", flat=True)
+    unobserved = polled - set(imported)
+    if unobserved and now > observed_until + timedelta(seconds=plan.deadline_seconds):
+        store.set_stop_reason(run.pk, StopReason.CANARY_UNOBSERVED, connector=min(unobserved))
+    return not unobserved
 
 
 def _send(run: RecoveryRun, plan: Plan, counts: ItemCounts) -> bool:

@@ -13,6 +13,7 @@ from deadletters.models import ItemState, RecoveryRun, RunState
 
 STATE_LABELS = {
     "recovered": gettext_noop("recovered"),
+    "redelivered": gettext_noop("redelivered (unconfirmed)"),
     "failed_again": gettext_noop("failed again"),
     "failed_differently": gettext_noop("failed differently"),
     "timed_out": gettext_noop("timed out"),
@@ -69,7 +70,7 @@ class Progress:
 
     @property
     def completed(self) -> int:
-        """Items that were recovered, failed or timed out."""
+        """Items that were recovered, redelivered, failed or timed out."""
         return self.ended - self.counts.get(ItemState.SKIPPED, 0)
 
     @property
@@ -97,6 +98,8 @@ class Progress:
                 "count": f"{self.completed:,}",
                 "total": f"{size:,}",
             }
+            if self.counts.get(ItemState.REDELIVERED) and self.waiting and not self.in_flight:
+                text = _("%(progress)s. Waiting to see whether they fail again") % {"progress": text}
         else:
             text = _("%(count)s of %(total)s dispatched") % {
                 "count": f"{self.total - self.waiting:,}",
@@ -114,6 +117,8 @@ class Progress:
         else:
             numbers = {"count": f"{self.counts.get(ItemState.RECOVERED, 0):,}", "total": f"{self.total:,}"}
             sentences = [_("Finished: %(count)s of %(total)s recovered") % numbers]
+        if redelivered := self.counts.get(ItemState.REDELIVERED):
+            sentences.append(_("%(count)s redelivered (unconfirmed)") % {"count": f"{redelivered:,}"})
         if self.waiting:
             sentences.append(_("%(count)s will not be sent") % {"count": f"{self.waiting:,}"})
         if self.in_flight:

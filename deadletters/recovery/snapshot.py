@@ -28,8 +28,10 @@ _INSERT_ITEMS_SQL = """
 WITH letters AS MATERIALIZED (
     SELECT l.dead_letter_id, l.stream_id, l.cycle, l.row_version, l.error_fingerprint, l.error_fingerprint_version,
            l.dead_lettered_at, deadletters_stream_position(l) AS queue_position,
-           CASE l.recovery_status WHEN 1 THEN 'recovering' WHEN 3 THEN 'recovered' WHEN 4 THEN 'given_up' END
-               AS skip_reason
+           CASE l.recovery_status WHEN 1 THEN 'recovering' WHEN 3 THEN 'recovered' WHEN 4 THEN 'given_up'
+                WHEN 5 THEN 'redelivered'
+                ELSE CASE WHEN l.origin IS NOT NULL AND l.destination IS NULL THEN 'no_destination' END
+           END AS skip_reason
       FROM wh_dead_letters l
      WHERE l.superseded_by IS NULL AND l.dead_letter_id IN ({selection})
      LIMIT %s

@@ -10,7 +10,7 @@ from deadletters.core import wakeups
 LOST_AFTER = timedelta(minutes=5)
 """How long a recovering letter may have no queued message. An external writer may not have committed yet."""
 UNCLAIMED_AFTER = timedelta(hours=1)
-"""How long a recovered message may wait for a drainer. In a run, this counts from the item's own timeout."""
+"""How long a recovered message may wait for a drainer or a receipt. A run has its own timeout, which comes first."""
 
 BATCH_ROWS = 1_000
 MAX_BATCHES = 100
@@ -18,6 +18,7 @@ MAX_BATCHES = 100
 _SWEEPS = (
     # The dispatcher does this for running runs, but not for paused or stopped ones.
     "SELECT deadletters_withdraw_blocked_items(%(limit)s)",
+    "SELECT deadletters_time_out_receipts(%(limit)s, %(unclaimed_after)s)",
     "SELECT deadletters_end_overdue_items(%(limit)s)",
     "SELECT deadletters_time_out_unclaimed(%(limit)s, %(unclaimed_after)s)",
     "SELECT deadletters_hold_lost_letters(%(limit)s, %(lost_after)s)",

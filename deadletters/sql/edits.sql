@@ -27,6 +27,8 @@ BEGIN
         WHEN v_letter.recovery_status = 1 THEN 'recovering'
         WHEN v_letter.recovery_status = 3 THEN 'recovered'
         WHEN v_letter.recovery_status = 4 THEN 'given_up'
+        WHEN v_letter.recovery_status = 5 THEN 'redelivered'
+        WHEN v_letter.origin ? 'is_read_only' THEN 'read_only_source'
         WHEN v_letter.source_table = 'wh_perspective_events' THEN 'immutable_event'
         WHEN v_letter.row_version <> p_row_version THEN 'stale'
         WHEN coalesce(v_letter.edited_version, 1) >= p_limit THEN 'too_many_versions'

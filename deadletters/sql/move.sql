@@ -81,18 +81,25 @@ BEGIN
                   l.message_type
     ), again AS (
         UPDATE wh_dead_letters l
-           SET source_table = '{{work}}', source_id = g.{{id}}, stream_id = g.stream_id,
-               message_type = {{message_type}}, destination = {{destination}},
-               perspective_name = {{perspective_name}}, envelope = {{envelope}}, metadata = {{metadata}},
-               envelope_raw = {{envelope_raw}}, envelope_bytes = g.envelope_bytes, failure_reason = g.given_reason,
+           -- The outbox row of an imported letter only refers to it, so the letter keeps its message.
+           SET (source_table, source_id, stream_id, message_type, destination, perspective_name, envelope, metadata,
+                envelope_raw, envelope_bytes) = (
+                   SELECT '{{work}}', g.{{id}}, g.stream_id, {{message_type}}, {{destination}}, {{perspective_name}},
+                          {{envelope}}, {{metadata}}, {{envelope_raw}}, g.envelope_bytes
+                    WHERE l.origin IS NULL
+                   UNION ALL
+                   SELECT l.source_table, l.source_id, l.stream_id, l.message_type, l.destination, l.perspective_name,
+                          l.envelope, l.metadata, l.envelope_raw, l.envelope_bytes
+                    WHERE l.origin IS NOT NULL),
+               failure_reason = g.given_reason,
                error_text = g.given_error, error_line = deadletters_error_line(g.given_error),
                failure_detail = g.given_detail, cause = g.cause, attempts_when_dlq = g.given_attempts,
                delays_when_dlq = g.delays, cycle = g.cycle, dead_lettered_at = p_now, dead_lettered_by = p_instance_id,
                generation = p_generation, error_fingerprint = g.fingerprint,
                error_fingerprint_version = g.fingerprint_version, fingerprint_checked_at = NULL,
                -- A canary was limited to one attempt; the letter keeps the message's own limit.
-               source_row = {{snapshot}} || CASE WHEN g.recovery_item_id IS NULL THEN '{}'
-                   ELSE jsonb_build_object('max_attempts', l.source_row -> 'max_attempts') END,
+               source_row = CASE WHEN l.origin IS NULL THEN {{snapshot}} || CASE WHEN g.recovery_item_id IS NULL
+                   THEN '{}' ELSE jsonb_build_object('max_attempts', l.source_row -> 'max_attempts') END END,
                occurrence_count = l.occurrence_count + 1, row_version = l.row_version + 1, recovered_at = NULL,
                recovery_attempts = g.spent,
                recovery_status = CASE l.operator_disposition WHEN 1 THEN 0 WHEN 2 THEN 2 WHEN 3 THEN 4
@@ -103,7 +110,7 @@ BEGIN
                    THEN p_now + deadletters_cooldown_after(g.cooldown_seconds, g.spent) END
           FROM gone g{{from_event}}
          WHERE l.dead_letter_id = ANY (p_letters) AND l.dead_letter_id = g.again_id
-        RETURNING l.dead_letter_id, l.source_id, l.occurrence_count, l.error_fingerprint, l.error_fingerprint_version,
+        RETURNING l.dead_letter_id, g.{{id}}, l.occurrence_count, l.error_fingerprint, l.error_fingerprint_version,
                   l.recovery_status, l.message_type
     ), letters AS (
         SELECT f.dead_letter_id, f.source_id, 1 AS occurrence_count, f.error_fingerprint, f.error_fingerprint_version,

@@ -91,7 +91,7 @@ BEGIN
              CROSS JOIN LATERAL (
                    SELECT * FROM deadletters_occurrences e
                     WHERE e.dead_letter_id = m.dead_letter_id AND e.number = m.occurrence_count LIMIT 1) n
-             WHERE b.recovery_sent_at IS NOT NULL AND coalesce(b.outcome, 'timed_out') = 'timed_out') v
+             WHERE b.recovery_sent_at IS NOT NULL AND coalesce(b.outcome, 'timed_out') IN ('timed_out', 'redelivered')) v
      WHERE e.id = v.id;
     IF v_ends IS NOT NULL THEN
         PERFORM deadletters_end_recovery_items(v_ends, p_now);

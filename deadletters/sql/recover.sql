@@ -1,6 +1,6 @@
 -- Requeue dead letters and record successful recoveries.
 --
--- recovery_status: 0 open, 1 recovering, 2 held, 3 recovered, 4 given up.
+-- recovery_status: 0 open, 1 recovering, 2 held, 3 recovered, 4 given up, 5 redelivered.
 -- operator_disposition: 0 none, 1 retry now, 2 hold, 3 give up.
 -- "LATERAL (... LIMIT 1)" forces a lookup by key, which the planner may not choose while statistics are out of date.
 
@@ -37,17 +37,20 @@ BEGIN
     WITH checked AS MATERIALIZED (
         SELECT r.dead_letter_id, r.item_id, coalesce(edit.message_id, l.source_id) AS message_id,
                CASE WHEN edit.message_id IS NULL THEN l.original_id ELSE edit.original_id END AS original_id,
-               CASE l.source_table WHEN 'broker' THEN 'wh_inbox' ELSE l.source_table END AS source,
+               CASE WHEN l.origin IS NOT NULL THEN 'connector'
+                    WHEN l.source_table = 'broker' THEN 'wh_inbox' ELSE l.source_table END AS source,
                CASE
                WHEN l.dead_letter_id IS NULL THEN 'gone'
                WHEN l.superseded_by IS NOT NULL THEN 'superseded'
                WHEN l.recovery_status = 1 THEN 'recovering'
                WHEN l.recovery_status = 3 THEN 'recovered'
                WHEN l.recovery_status = 4 THEN 'given_up'
+               WHEN l.recovery_status = 5 THEN 'redelivered'
                WHEN r.cycle <> l.cycle OR r.row_version <> l.row_version THEN 'changed'
                WHEN l.operator_disposition IN (2, 3) AND (p_kind <> 'manual' OR r.include_held IS NOT TRUE) THEN 'held'
                WHEN l.recovery_status = 2 AND p_kind = 'schedule' THEN 'held'
                WHEN l.muted_until > p_now AND p_kind <> 'manual' AND l.operator_disposition <> 1 THEN 'muted'
+               WHEN l.origin IS NOT NULL THEN CASE WHEN l.destination IS NULL THEN 'no_destination' END
                WHEN l.source_table NOT IN ('wh_inbox', 'broker', 'wh_outbox', 'wh_perspective_events')
                    THEN 'unsupported'
                WHEN r.item_id IS NOT NULL AND l.stream_id IS NOT NULL AND EXISTS (
@@ -69,7 +72,8 @@ BEGIN
                  JOIN deadletters_payload_versions original
                    ON original.dead_letter_id = v.dead_letter_id AND original.version = 1
                 WHERE v.dead_letter_id = l.dead_letter_id AND v.version = l.edited_version LIMIT 1) edit
-               ON l.edited_version IS NOT NULL
+               -- An imported letter keeps its source id, by which later failures find it.
+               ON l.edited_version IS NOT NULL AND l.origin IS NULL
     )
     SELECT jsonb_agg(c), jsonb_agg(c) FILTER (WHERE c.rejection IS NULL),
            array_agg(DISTINCT c.source) FILTER (WHERE c.rejection IS NULL)
@@ -88,11 +92,14 @@ BEGIN
     IF 'wh_perspective_events' = ANY (v_sources) THEN
         v_sent := v_sent || ARRAY(SELECT deadletters_emit_wh_perspective_events(v_eligible, p_generation, p_now));
     END IF;
+    IF 'connector' = ANY (v_sources) THEN
+        v_sent := v_sent || ARRAY(SELECT deadletters_emit_redeliveries(v_eligible, p_now));
+    END IF;
 
     UPDATE wh_dead_letters l
        SET recovery_status = 1, recoveries_total = l.recoveries_total + 1, last_recovery_at = p_now,
            recovery_attempts = l.recovery_attempts + (p_kind = 'schedule' AND l.operator_disposition <> 1)::integer,
-           next_recovery_at = NULL, row_version = l.row_version + 1,
+           next_recovery_at = NULL, redelivered_at = NULL, row_version = l.row_version + 1,
            current_item_id = e.item_id, source_id = e.message_id, original_id = e.original_id,
            retried_on_generations = CASE WHEN p_kind = 'replay' AND NOT l.retried_on_generations @> ARRAY[p_generation]
                THEN l.retried_on_generations || p_generation ELSE l.retried_on_generations END,
@@ -106,7 +113,7 @@ BEGIN
      WHERE o.id = ANY (deadletters_latest_occurrences(v_sent));
 
     RETURN QUERY
-    SELECT c.dead_letter_id, c.item_id, c.source,
+    SELECT c.dead_letter_id, c.item_id, CASE c.source WHEN 'connector' THEN 'wh_outbox' ELSE c.source END,
            coalesce(c.rejection, CASE WHEN c.dead_letter_id = ANY (v_sent) THEN 'sent' ELSE 'conflict' END)
       FROM jsonb_to_recordset(v_checked) AS c(dead_letter_id uuid, item_id uuid, source text, rejection text);
 END $$;
@@ -181,7 +188,7 @@ CREATE FUNCTION recover_dead_letter(
            CASE WHEN p_scheduled THEN 'schedule' ELSE 'manual' END, NULL, p_now) r
 $$;
 
--- Marks letters and their run items as recovered. Called in the transaction that records the handler's success.
+-- Marks letters and their run items as recovered. Called in the transaction that records a success or a receipt.
 --
 -- p_skip_reasons: {letter id: reason} for messages whose handler was not called. These are not recovered: the
 --     reason is recorded, and the letter is held for review (or given up, if an operator asked for that).
@@ -211,11 +218,12 @@ BEGIN
            SET outcome = CASE WHEN v_skip_reason IS NULL THEN 'recovered' ELSE 'skipped' END,
                skip_reason = v_skip_reason, recovery_ended_at = p_now
          WHERE o.dead_letter_id = v_letter AND o.number = v_number
-           AND o.recovery_sent_at IS NOT NULL AND (o.outcome IS NULL OR o.outcome = 'timed_out');
+           AND o.recovery_sent_at IS NOT NULL AND (o.outcome IS NULL OR o.outcome IN ('timed_out', 'redelivered'));
         UPDATE deadletters_recovery_items i
            SET state = CASE WHEN v_skip_reason IS NULL THEN 'recovered' ELSE 'skipped' END,
                reason = coalesce(v_skip_reason, ''), ended_at = p_now, delayed_until = NULL
-         WHERE i.dead_letter_id = v_letter AND (i.state = 'sent' OR i.state = 'timed_out' AND i.item_id = v_item) IS TRUE;
+         WHERE i.dead_letter_id = v_letter
+           AND (i.state = 'sent' OR i.state IN ('timed_out', 'redelivered') AND i.item_id = v_item) IS TRUE;
         v_count := v_count + FOUND::integer;
     END LOOP;
     RETURN v_count;

@@ -10,7 +10,8 @@
 --   * The letter has been neither replayed nor dead-lettered on this build.
 --   * Its policy is automatic, or its group is marked as fixed in this build.
 --   * The build handles its type or perspective. An outbox letter has no handler, so it belongs to the service whose
---     build dead-lettered it, or to any service if that build is unknown.
+--     build dead-lettered it, or to any service if that build is unknown. An imported letter is replayed only if its
+--     group is marked as fixed in this build.
 --
 -- "recovery_status + 0" stops the planner from scanning all open letters instead of the group's. Takes no locks.
 CREATE FUNCTION deadletters_replayable_letters(p_group uuid, p_build text, p_now timestamptz) RETURNS SETOF uuid
@@ -38,9 +39,10 @@ LANGUAGE sql STABLE AS $$
        AND EXISTS (
            SELECT FROM deadletters_generations b
             WHERE b.build = p_build
-              AND CASE l.source_table
-                  WHEN 'wh_perspective_events' THEN b.perspectives @> ARRAY[l.perspective_name]
-                  WHEN 'wh_outbox' THEN
+              AND CASE
+                  WHEN l.origin IS NOT NULL THEN g.state = 'fixed' AND l.destination IS NOT NULL
+                  WHEN l.source_table = 'wh_perspective_events' THEN b.perspectives @> ARRAY[l.perspective_name]
+                  WHEN l.source_table = 'wh_outbox' THEN
                       NOT EXISTS (SELECT FROM deadletters_generations o WHERE o.build = l.generation)
                       OR EXISTS (SELECT FROM deadletters_generations o WHERE o.build = l.generation AND o.service = b.service)
                   ELSE b.types @> ARRAY[l.message_type] END)

@@ -2,7 +2,7 @@
 --
 -- "LATERAL (... LIMIT 1)" forces a lookup by key, which the planner may not choose while statistics are out of date.
 
--- Records the outcomes of sent items. An item ends only once, except that a late outcome replaces a timeout.
+-- Records the outcomes of sent items. A late outcome replaces only a timeout or an unconfirmed redelivery.
 --
 -- p_outcomes: array of {item_id, state}.
 -- Locks: the items. The caller has locked their letters.
@@ -13,7 +13,8 @@ DECLARE
 BEGIN
     UPDATE deadletters_recovery_items i
        SET state = v_states ->> i.item_id::text, reason = '', ended_at = p_now, delayed_until = NULL
-     WHERE i.item_id = ANY (ARRAY(SELECT jsonb_object_keys(v_states)::uuid)) AND i.state IN ('sent', 'timed_out');
+     WHERE i.item_id = ANY (ARRAY(SELECT jsonb_object_keys(v_states)::uuid))
+       AND i.state IN ('sent', 'timed_out', 'redelivered');
 END $$;
 
 -- Returns the reason parameters for a letter that someone else has recovered: {"user": name}.

@@ -111,13 +111,14 @@ END $$;
 
 -- Ends the recovery of locked letters that have no queued message. They are held for an operator, or given up if
 -- an operator asked for that. Returns their number.
-CREATE FUNCTION deadletters_hold_timed_out(p_letters uuid[], p_now timestamptz) RETURNS integer LANGUAGE sql AS $$
+CREATE FUNCTION deadletters_hold_timed_out(p_letters uuid[], p_now timestamptz, p_reason text DEFAULT 'message_lost')
+RETURNS integer LANGUAGE sql AS $$
     UPDATE wh_dead_letters
        SET recovery_status = CASE operator_disposition WHEN 3 THEN 4 ELSE 2 END, row_version = row_version + 1
      WHERE dead_letter_id = ANY (p_letters);
     SELECT deadletters_unblock_stream(l) FROM wh_dead_letters l
      WHERE l.dead_letter_id = ANY (p_letters) AND l.recovery_status = 4;
-    SELECT deadletters_record_timeouts(p_letters, 'message_lost', p_now);
+    SELECT deadletters_record_timeouts(p_letters, p_reason, p_now);
     SELECT cardinality(p_letters);
 $$;
 
@@ -153,6 +154,21 @@ CREATE FUNCTION deadletters_hold_lost_letters(
     SELECT deadletters_hold_timed_out(ARRAY(
         SELECT l.dead_letter_id FROM wh_dead_letters l
          WHERE l.recovery_status = 1 AND l.superseded_by IS NULL AND l.last_recovery_at < p_now - p_grace
-           AND NOT EXISTS (SELECT FROM deadletters_queued_message(l.dead_letter_id))
+           AND l.redelivered_at IS NULL AND NOT EXISTS (SELECT FROM deadletters_queued_message(l.dead_letter_id))
          LIMIT p_limit FOR UPDATE SKIP LOCKED), p_now)
+$$;
+
+-- Times out up to p_limit redelivered letters whose receipt has not arrived within p_timeout or, in a run, before
+-- the deadline of their item. A late receipt is still recorded.
+--
+-- Returns the number of letters. Locks: letters, streams, then occurrences and items.
+CREATE FUNCTION deadletters_time_out_receipts(
+    p_limit integer, p_timeout interval, p_now timestamptz DEFAULT clock_timestamp()
+) RETURNS integer LANGUAGE sql AS $$
+    SELECT deadletters_hold_timed_out(ARRAY(
+        SELECT l.dead_letter_id FROM wh_dead_letters l
+         WHERE l.recovery_status = 1 AND l.superseded_by IS NULL AND l.redelivered_at IS NOT NULL
+           AND coalesce((SELECT i.deadline_at FROM deadletters_recovery_items i WHERE i.item_id = l.current_item_id),
+                        l.redelivered_at + p_timeout) <= p_now
+         LIMIT p_limit FOR UPDATE SKIP LOCKED), p_now, 'no_receipt')
 $$;

@@ -25,6 +25,8 @@ BEGIN
         RETURN 'superseded';
     ELSIF v_letter.recovery_status = 3 THEN
         RETURN 'recovered';
+    ELSIF v_letter.recovery_status = 5 AND p_disposition <> 0 THEN
+        RETURN 'redelivered';
     ELSIF v_letter.recovery_status = 4 AND p_disposition IN (1, 2) THEN
         RETURN 'given up';
     END IF;

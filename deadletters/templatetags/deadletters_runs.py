@@ -34,6 +34,7 @@ MAX_CHIP = 60
 
 ICONS = {
     "recovered": "state-recovered",
+    "redelivered": "state-redelivered",
     "failed_again": "group-regressed",
     "failed_differently": "state-given-up",
     "timed_out": "clock",

@@ -3,12 +3,15 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import Protocol
+from typing import Any, Protocol
 from uuid import UUID
 
 from queues.core.failures.failure import Failure
 from queues.core.hooks import StoredBody
 from queues.core.outcomes import Cause, FailureReason, OutcomeKind
+
+CONNECTOR_PREFIX = "connector:"
+"""Outbox destinations with this prefix are reserved for redelivering letters that came from other systems."""
 
 ALREADY_APPLIED = "The perspective has already applied this event."
 """The skip reason that tells the store an event is part of its perspective, although its letter is not recovered."""
@@ -47,11 +50,15 @@ class RecoveryAttempt:
     """The result of one attempt to handle a message that is being recovered.
 
     Attributes:
+        source: The table that the message was claimed from.
+        cycle: The message's delivery cycle.
         due_in: The time until the next attempt, if the handler raised `Delay`.
         skip_reason: Set if the message was removed from its queue without calling its handler.
     """
 
     dead_letter_id: UUID
+    source: str
+    cycle: int
     outcome: OutcomeKind
     due_in: timedelta | None
     skip_reason: str | None = None
@@ -91,6 +98,9 @@ class DeadLetterStore(Protocol):
 
     def settle(self, attempts: Sequence[RecoveryAttempt]) -> None:
         """Update dead letters with the results of their recovery attempts."""
+
+    def get_connector_transport(self) -> Any:
+        """Return the `Transport` for outbox destinations that start with `CONNECTOR_PREFIX`."""
 
     def find_dead_events(self, perspective: str, stream_id: UUID) -> set[UUID]:
         """Return the ids of the stream's events that the perspective dead-lettered and has not applied since."""

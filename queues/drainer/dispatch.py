@@ -16,6 +16,7 @@ from queues.core.outcomes import Cause, FailureReason, OutcomeKind
 from queues.core.payloads import decode_payload, read_metadata
 from queues.core.registry import Handler, registry
 from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES, Queue
+from queues.core.tokens import RecoveryToken
 from queues.drainer.delivery import Delivery, Result
 from queues.store import claims
 from queues.store.bodies import Body, load_bodies
@@ -170,4 +171,5 @@ def _build_outgoing_message(row: ClaimedMessage, body: Body) -> OutgoingMessage:
         flags=body.flags,
         sent_at=body.sent_at,
         waited=body.waited,
+        recovery_token=RecoveryToken(row.dead_letter_id, row.cycle) if row.dead_letter_id else None,
     )

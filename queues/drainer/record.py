@@ -50,6 +50,8 @@ def write(results: Sequence[Result]) -> None:
             recovery_attempts.append(
                 RecoveryAttempt(
                     dead_letter_id=row.dead_letter_id,
+                    source=lease.queue.source,
+                    cycle=row.cycle,
                     outcome=result.kind,
                     due_in=result.delay,
                     skip_reason=result.skip_reason,

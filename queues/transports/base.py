@@ -6,6 +6,8 @@ from datetime import datetime, timedelta
 from typing import Any, ClassVar, Protocol
 from uuid import UUID
 
+from queues.core.tokens import RecoveryToken
+
 
 @dataclass(frozen=True, kw_only=True)
 class OutgoingMessage:
@@ -17,6 +19,7 @@ class OutgoingMessage:
         envelope_bytes: The size of the payload in bytes.
         metadata: `{"headers": {...}, "stream": "name"}`. Both keys are optional.
         waited: The time since the message was created or its destination's circuit opened, whichever is later.
+        recovery_token: Set if the message is the recovery of a dead letter. A consumer can confirm it with the token.
     """
 
     message_id: UUID
@@ -32,6 +35,7 @@ class OutgoingMessage:
     flags: int | None
     sent_at: datetime
     waited: timedelta
+    recovery_token: RecoveryToken | None = None
 
 
 class Transport(Protocol):

@@ -4,6 +4,7 @@ import json
 from collections.abc import Mapping
 
 from queues.conf import conf
+from queues.core.tokens import TOKEN_HEADER
 from queues.transports.base import OutgoingMessage
 
 CONTENT_TYPE = "application/json"
@@ -26,5 +27,7 @@ def build_headers(message: OutgoingMessage) -> dict[str, str]:
     headers |= {"ce-specversion": "1.0", "ce-id": str(message.message_id), "ce-type": message.message_type}
     if message.metadata.get("stream") or message.stream_id:
         headers["ce-partitionkey"] = message.metadata.get("stream") or str(message.stream_id)
+    if message.recovery_token:
+        headers[TOKEN_HEADER] = str(message.recovery_token)
     # Rows inserted with SQL can have any JSON value as a header.
     return {name: value if isinstance(value, str) else json.dumps(value) for name, value in headers.items()}

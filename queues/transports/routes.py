@@ -4,7 +4,8 @@ from fnmatch import fnmatchcase
 
 from django.utils.module_loading import import_string
 
-from queues.conf import TRANSPORTS, conf, parse_route
+from queues.conf import TRANSPORTS, conf, dead_letter_store, parse_route
+from queues.core.dead_letters import CONNECTOR_PREFIX
 from queues.core.exceptions import NoRoute
 from queues.transports.base import Transport
 
@@ -17,6 +18,9 @@ def get_transport(destination: str | None) -> Transport:
     """
     if destination is None:
         raise NoRoute(None)
+    if destination.startswith(CONNECTOR_PREFIX) and (store := dead_letter_store()):
+        connector_transport: Transport = store.get_connector_transport()
+        return connector_transport
     routes = conf().routes
     route = routes.get(destination)
     if route is None:

@@ -114,7 +114,10 @@ def select_for_action(
     querysets = [_apply_scan_filters(letters, filters) for letters in _apply_indexed_filters(filters, now)]
     if filters.status or include_recovered:
         return querysets
-    return [letters.exclude(recovery_status=RecoveryStatus.RECOVERED) for letters in querysets]
+    return [
+        letters.exclude(recovery_status__in=[RecoveryStatus.RECOVERED, RecoveryStatus.REDELIVERED])
+        for letters in querysets
+    ]
 
 
 def get_adjacent_querysets(filters: LetterFilter, cursor: Cursor, *, now: datetime) -> Sequence[QuerySet[DeadLetter]]:

@@ -174,10 +174,12 @@ def _build_occurrence_events(occurrence: Occurrence, run_id: UUID | None) -> Ite
 
     outcome = occurrence.outcome
     if outcome == RecoveryOutcome.RECOVERED and occurrence.recovery_ended_at:
-        yield Event(at=occurrence.recovery_ended_at, kind="recovered", title=_("Recovered: the handler succeeded"))
+        yield Event(at=occurrence.recovery_ended_at, kind="recovered", title=_("Recovered: the message was processed"))
+    if outcome == RecoveryOutcome.REDELIVERED and occurrence.recovery_ended_at:
+        yield Event(at=occurrence.recovery_ended_at, kind="sent", title=str(RecoveryOutcome.REDELIVERED.label))
     if occurrence.recovery_sent_at:
         title = _("Recovery sent")
-        if outcome and outcome != RecoveryOutcome.RECOVERED:
+        if outcome and outcome not in (RecoveryOutcome.RECOVERED, RecoveryOutcome.REDELIVERED):
             title += f", {get_label(outcome)}"
         yield Event(
             at=occurrence.recovery_sent_at,

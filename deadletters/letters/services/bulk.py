@@ -45,6 +45,7 @@ WRONG_STATUS: Mapping[int, str] = {
     RecoveryStatus.HELD: "held",
     RecoveryStatus.RECOVERED: "recovered",
     RecoveryStatus.PERMANENTLY_FAILED: "given up",
+    RecoveryStatus.REDELIVERED: "redelivered",
 }
 
 _FIELDS = (

@@ -35,6 +35,8 @@ _RESTRICTIONS = {
     "recovered": gettext_noop("cannot be edited: the letter is recovered"),
     "given_up": gettext_noop("cannot be edited: the letter is given up; reopen it first"),
     "superseded": gettext_noop("cannot be edited: a later dead letter has replaced this one"),
+    "redelivered": gettext_noop("cannot be edited: the letter was redelivered"),
+    "read_only_source": gettext_noop("cannot be edited: its source can only recover the original message"),
     "immutable_event": gettext_noop("cannot be edited: stored events are immutable"),
     "too_many_versions": gettext_noop("has reached the maximum number of versions"),
 }
@@ -42,6 +44,7 @@ _STATUS_RESTRICTIONS: Mapping[int, str] = {
     RecoveryStatus.RECOVERING: "recovering",
     RecoveryStatus.RECOVERED: "recovered",
     RecoveryStatus.PERMANENTLY_FAILED: "given_up",
+    RecoveryStatus.REDELIVERED: "redelivered",
 }
 
 
@@ -162,6 +165,8 @@ def _get_restriction_code(letter: DeadLetter) -> str | None:
         return "superseded"
     if letter.source_table == Source.PERSPECTIVE:
         return "immutable_event"
+    if letter.origin and letter.origin.get("is_read_only"):
+        return "read_only_source"
     return _STATUS_RESTRICTIONS.get(letter.recovery_status)
 
 
@@ -181,7 +186,7 @@ def _load_masked(dead_letter_id: UUID, version: int | None, max_bytes: int) -> t
 
 def _validate_edit(dead_letter_id: UUID, draft: Draft, text: str, row_version: int) -> tuple[Any, EncodedPayload]:
     """Return the submitted JSON value, and the payload to store with its secrets restored."""
-    letter = DeadLetter.objects.only("source_table", "recovery_status", "superseded_by", "row_version").get(
+    letter = DeadLetter.objects.only("source_table", "origin", "recovery_status", "superseded_by", "row_version").get(
         pk=dead_letter_id
     )
     if code := _get_restriction_code(letter):

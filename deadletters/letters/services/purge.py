@@ -134,6 +134,7 @@ def select_for_purge(filters: LetterFilter) -> Sequence[QuerySet[DeadLetter]]:
     resolved_at = Case(
         When(recovery_status=RecoveryStatus.RECOVERED, then="recovered_at"),
         When(recovery_status=RecoveryStatus.PERMANENTLY_FAILED, then="given_up_at"),
+        When(recovery_status=RecoveryStatus.REDELIVERED, then="redelivered_at"),
     )
     return [
         letters.alias(age_from=Greatest("dead_lettered_at", resolved_at)).filter(age_from__lt=until)

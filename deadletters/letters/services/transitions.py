@@ -16,10 +16,12 @@ class RecoverResult(StrEnum):
     SENT = "sent"
     RECOVERING = "recovering"
     RECOVERED = "recovered"
+    REDELIVERED = "redelivered"
     GIVEN_UP = "given_up"
     SUPERSEDED = "superseded"
     CONFLICT = "conflict"  # The message is already queued, or another letter has its id.
     UNSUPPORTED = "unsupported"  # There is no queue for the letter's source.
+    NO_DESTINATION = "no_destination"  # See `DeadLetter.unrecoverable_reason`.
     BROKEN = "broken"  # The stored row cannot be inserted into its queue.
     LOCKED = "locked"  # Another transaction holds a lock that the recovery needs.
 

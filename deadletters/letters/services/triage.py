@@ -100,7 +100,10 @@ def recover(
     log.record(actor=actor, action="recover", dead_letter_id=letter.pk, after={"outcome": str(result)}, reason=reason)
     if result is not RecoverResult.SENT:
         return _describe_conflict(letter, result)
-    wakeups.wake(Source.INBOX if letter.source_table == Source.BROKER else letter.source_table)
+    source = (
+        letter.source_table if letter.source_table in Source.values else Source.OUTBOX
+    )  # Connectors use the outbox.
+    wakeups.wake(Source.INBOX if source == Source.BROKER else source)
     return RecoverResponse(result=result)
 
 
@@ -133,8 +136,12 @@ def change_letter(
     updates = dict(change_set.after)
     disposition = updates.pop("operator_disposition", None)
 
-    # A letter that a policy held or gave up has no disposition, so reopening it changes only its status.
-    is_closed = letter.recovery_status in (RecoveryStatus.HELD, RecoveryStatus.PERMANENTLY_FAILED)
+    # A letter that a policy held or gave up, or that was redelivered, has no disposition. Only its status changes.
+    is_closed = letter.recovery_status in (
+        RecoveryStatus.HELD,
+        RecoveryStatus.PERMANENTLY_FAILED,
+        RecoveryStatus.REDELIVERED,
+    )
     if is_closed and letter.operator_disposition == changes.get("operator_disposition") == Disposition.NONE:
         disposition = Disposition.NONE
         change_set = add_derived_change(change_set, letter, "recovery_status", RecoveryStatus.PENDING.value)

@@ -17,6 +17,8 @@ from deadletters.recovery.queries import runs
 POLL_SECONDS = 1.0
 SNAPSHOT_TIMEOUT_SECONDS = 600
 
+_OUTCOMES: dict[int, str] = {RecoveryStatus.RECOVERED: "recovered", RecoveryStatus.REDELIVERED: "redelivered"}
+
 
 def wait_for_snapshot(context: Context, run_id: UUID) -> RecoveryRun:
     """Return the run once its letters are selected. Selects them here unless a worker is already doing so."""
@@ -54,7 +56,7 @@ def wait_for_letter(context: Context, letter_id: UUID) -> int:
         letter = get_letter(letter_id)
         status = letter.recovery_status
         if status != RecoveryStatus.RECOVERING:
-            outcome = "recovered" if status == RecoveryStatus.RECOVERED else "failed"
+            outcome = _OUTCOMES.get(status, "failed")
             break
     result = {"dead_letter_id": str(letter_id), "outcome": outcome}
     line = f"{letter_id}  {outcome.replace('_', ' ')}"

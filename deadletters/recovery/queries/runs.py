@@ -33,6 +33,7 @@ FAILURES_FIRST = (
     ItemState.FAILED_DIFFERENTLY,
     ItemState.TIMED_OUT,
     ItemState.SENT,
+    ItemState.REDELIVERED,
     ItemState.RECOVERED,
     ItemState.SKIPPED,
     ItemState.WAITING,

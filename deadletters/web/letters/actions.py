@@ -188,6 +188,8 @@ def recovery_words(recovery: services.RecoverResponse) -> str:
         )
         % {"by": by, "at": at},
         RecoverResult.UNSUPPORTED: _("Letters of this source cannot be recovered here."),
+        RecoverResult.REDELIVERED: _("Already redelivered by %(by)s at %(at)s.") % {"by": by, "at": at},
+        RecoverResult.NO_DESTINATION: _("This letter cannot be recovered because it has no destination."),
         RecoverResult.BROKEN: _("The database rejected the message. Nothing was changed."),
         RecoverResult.LOCKED: _("Another transaction has locked the message. Try again later."),
     }[recovery.result]

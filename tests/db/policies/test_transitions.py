@@ -17,10 +17,11 @@ DISPOSITIONS = {Event.RETRY_NOW: 1, Event.HOLD: 2, Event.RELEASE: 0, Event.GIVE_
 EQUIVALENT_EVENTS = {
     # Release and reopen set the same disposition; the status determines which one it is.
     (RecoveryStatus.PERMANENTLY_FAILED, Event.RELEASE): Event.REOPEN,
+    (RecoveryStatus.REDELIVERED, Event.RELEASE): Event.REOPEN,
     **{
         (status, Event.REOPEN): Event.RELEASE
         for status in RecoveryStatus
-        if status != RecoveryStatus.PERMANENTLY_FAILED
+        if status not in (RecoveryStatus.PERMANENTLY_FAILED, RecoveryStatus.REDELIVERED)
     },
 }
 

@@ -1,0 +1,157 @@
+"""The interface that a connector implements. It can be imported before Django is set up."""
+
+from collections.abc import Callable, Generator, Mapping, Sequence
+from dataclasses import dataclass, field
+from datetime import datetime
+from typing import Any, ClassVar
+from uuid import UUID
+
+from queues.core.failures.failure import Failure
+from queues.core.outcomes import FailureReason
+from queues.core.tokens import TOKEN_HEADER
+
+__all__ = ["TOKEN_HEADER", "Batch", "Connector", "ConnectorError", "ImportedMessage", "Redelivery"]
+
+
+class ConnectorError(Exception):
+    """The source cannot be used. The message is shown to operators, so it should say what to check."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class ImportedMessage:
+    """One failure of a message in another system.
+
+    Attributes:
+        body: The exact bytes. A JSON body can also be searched and edited.
+        type: The message type or task name.
+        destination: Where `Connector.redeliver` sends the message, usually a queue name. If it is None, the letter
+            cannot be recovered, and `unrecoverable_reason` should say why.
+        identity: The source's own id for the message, such as a task id. A later failure with the same identity and
+            body reopens the letter. Never derive it from the content. Without it, every import creates a letter.
+        token: The value of `Redelivery.token`, if the message carries one.
+        failure_id: Distinguishes failures that have the same identity and token. A failure that matches an earlier one
+            in all three is ignored, which makes it safe to import a batch twice.
+        is_first_fetch: The source knows that it has not handed out this failure before, so it is never ignored.
+        headers: Values can be strings, bytes, numbers, booleans, None, datetimes, lists and dictionaries. Their types
+            are preserved.
+        properties: Any other values that redelivery needs. They are stored like headers.
+        failure: The error, with any subjects and detail.
+        failed_at: An aware datetime. Defaults to the time of the import.
+        attempts: How many times the source tried the message, or 0 if that is unknown.
+        build: The version of the application that failed, if known.
+        stream: Messages with the same stream name are redelivered in the order in which they failed.
+        imported_from: Where the message was found, such as the name of a dead-letter queue. For display only.
+        warnings: Sentences that an operator should read before recovering the letter.
+        variables: Extra names for subject rules, such as a task's `args` and `kwargs`. They are not stored.
+    """
+
+    body: bytes
+    type: str
+    destination: str | None
+    unrecoverable_reason: str = ""
+    identity: str | None = None
+    token: str | None = None
+    failure_id: str = ""
+    is_first_fetch: bool = False
+    headers: Mapping[str, Any] = field(default_factory=dict)
+    properties: Mapping[str, Any] = field(default_factory=dict)
+    failure: Failure | None = None
+    reason: int = FailureReason.BROKER_DEAD_LETTER
+    failed_at: datetime | None = None
+    attempts: int = 0
+    build: str = ""
+    stream: str | None = None
+    imported_from: str = ""
+    warnings: Sequence[str] = ()
+    variables: Mapping[str, Any] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, kw_only=True)
+class Batch:
+    """Messages and receipts that are stored in one transaction.
+
+    Attributes:
+        receipts: The tokens of redelivered messages that their consumer has processed successfully.
+        cursor: A JSON value that is saved in the same transaction and passed to the next `Connector.fetch`.
+        acknowledge: Removes the batch from the source. It is called only after the transaction has committed.
+    """
+
+    messages: Sequence[ImportedMessage] = ()
+    receipts: Sequence[str] = ()
+    cursor: Any = None
+    acknowledge: Callable[[], object] | None = None
+
+
+@dataclass(frozen=True, kw_only=True)
+class Redelivery:
+    """A letter to send back to its source. Most attributes have the values of its `ImportedMessage`.
+
+    Attributes:
+        id: Identifies this recovery. It stays the same if sending is retried.
+        token: Send it with the message if the source allows that, normally in the `TOKEN_HEADER` header.
+        body: The original bytes, or the edited payload.
+        is_edited: The body was edited, so a consumer must not discard the message as a duplicate of the original.
+    """
+
+    id: UUID
+    token: str
+    type: str
+    destination: str
+    identity: str | None
+    body: bytes
+    headers: Mapping[str, Any]
+    properties: Mapping[str, Any]
+    is_edited: bool
+
+
+class Connector:
+    """The base class of connectors. A subclass takes its OPTIONS as keyword arguments.
+
+    Each process creates one instance when it starts, so the constructor must not connect to anything. It raises
+    `ValueError` for an invalid option. The methods can be called from several threads and processes at once.
+
+    Attributes:
+        name: The key in the CONNECTORS setting. It is the source of the connector's letters.
+        label: The name of the other system, for display.
+        polls: Whether the periodic task and `dead_letters import` call `fetch`.
+        supports_edits: Whether `redeliver` can send an edited body.
+        sends_receipts: Whether consumers confirm every success. If so, a redelivered letter stays in Recovering until
+            its receipt arrives or times out. Otherwise it becomes Redelivered (unconfirmed) immediately.
+    """
+
+    label: ClassVar[str] = ""
+    polls: ClassVar[bool] = True
+    supports_edits: ClassVar[bool] = True
+    sends_receipts: bool = False
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+
+    def fetch(self, cursor: Any) -> Generator[Batch, None, None]:
+        """Yield batches of failed messages, and return when there are no more. Do not wait for new ones.
+
+        The caller can close the generator after any batch. Unacknowledged messages must then stay in the source.
+
+        Args:
+            cursor: The last `Batch.cursor` that was saved, or None.
+
+        Raises:
+            ConnectorError: The source is unreachable or misconfigured.
+        """
+        raise NotImplementedError
+
+    def count_pending(self, cursor: Any) -> int | None:  # noqa: ARG002
+        """Estimate how many messages `fetch` would yield, for the progress bar. Return None if that is unknown."""
+        return None
+
+    def redeliver(self, message: Redelivery) -> None:
+        """Send a message to its destination once, and return only after the source has accepted it.
+
+        An exception other than `NotReady` counts as a failed attempt. After three, the letter is reopened with it.
+
+        Raises:
+            queues.core.exceptions.NotReady: The source is unavailable and certainly does not have the message.
+            queues.core.exceptions.PublishUnconfirmed: The message was sent, but no confirmation arrived.
+            queues.Terminal: Another attempt cannot succeed.
+        """
+        raise NotImplementedError

@@ -1,0 +1,63 @@
+"""Create the connectors that the CONNECTORS setting describes."""
+
+import re
+from collections.abc import Mapping
+from functools import cache
+from typing import Any
+
+from django.core.exceptions import ImproperlyConfigured
+from django.core.signals import setting_changed
+from django.utils.module_loading import import_string
+
+from deadletters.conf import conf
+from deadletters.connectors.base import Connector, ConnectorError
+from queues.core.redaction import mask_text
+from queues.core.sources import BROKER, SHORT_NAMES
+
+_NAME = re.compile(r"[a-z][a-z0-9_-]{0,49}")
+_RESERVED_NAMES = {*SHORT_NAMES, *SHORT_NAMES.values(), BROKER, "other"}
+_KEYS = {"BACKEND", "OPTIONS", "RECEIPTS"}
+
+
+@cache
+def get_connectors() -> Mapping[str, Connector]:
+    """Return the configured connectors by name. Raises ImproperlyConfigured for an invalid entry."""
+    return {name: _create_connector(name, config) for name, config in conf().connectors.items()}
+
+
+def get_connector(name: str) -> Connector:
+    """Return a connector. Raises ConnectorError if none has that name."""
+    try:
+        return get_connectors()[name]
+    except KeyError:
+        known = ", ".join(get_connectors()) or "none"
+        raise ConnectorError(f'No connector named "{name}" is configured. Configured connectors: {known}.') from None
+
+
+def _create_connector(name: str, config: Any) -> Connector:
+    setting = f'DEADLETTERS["CONNECTORS"][{name!r}]'
+    if not isinstance(name, str) or not _NAME.fullmatch(name) or name in _RESERVED_NAMES:
+        raise ImproperlyConfigured(
+            f"{setting}: a name has up to 50 lower-case letters, digits, hyphens and underscores, starts with a "
+            f"letter, and is not one of {', '.join(sorted(_RESERVED_NAMES))}."
+        )
+    if not isinstance(config, Mapping) or "BACKEND" not in config or config.keys() - _KEYS:
+        raise ImproperlyConfigured(f"{setting} must have a BACKEND, and can have OPTIONS and RECEIPTS.")
+    if not isinstance(config.get("RECEIPTS", False), bool):
+        raise ImproperlyConfigured(f"{setting}: RECEIPTS must be True or False.")
+    try:
+        connector = import_string(str(config["BACKEND"]))(name, **config.get("OPTIONS", {}))
+    except (ImportError, TypeError, ValueError) as error:
+        raise ImproperlyConfigured(f"{setting}: {mask_text(str(error))}") from error
+    if not isinstance(connector, Connector):
+        raise ImproperlyConfigured(f"{setting}: BACKEND must be a subclass of deadletters.connectors.Connector.")
+    connector.sends_receipts = config.get("RECEIPTS", connector.sends_receipts)
+    return connector
+
+
+def _clear_cache(*, setting: str, **_: Any) -> None:
+    if setting == "DEADLETTERS":
+        get_connectors.cache_clear()
+
+
+setting_changed.connect(_clear_cache)

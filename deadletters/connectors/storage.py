@@ -1,0 +1,254 @@
+"""Turn imported messages into dead letters. See `sql/connectors.sql`."""
+
+import json
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime
+from enum import StrEnum
+from hashlib import sha256
+from typing import Any, NamedTuple
+from uuid import UUID, uuid5
+
+from django.db import connection, transaction
+from django.db.models import F
+from django.db.models.functions import Now
+from uuid_utils.compat import uuid7
+
+from deadletters.connectors import typed_json
+from deadletters.connectors.base import Connector, ImportedMessage
+from deadletters.connectors.subjects import add_subjects
+from deadletters.core import wakeups
+from deadletters.models import ConnectorState
+from deadletters.parsing.fingerprints import CUSTOM_KEY, compute_fingerprint
+from queues import hooks
+from queues.conf import conf
+from queues.core.exceptions import InvalidMessage
+from queues.core.failures.failure import DEFAULT_LIMITS, Failure, Subject
+from queues.core.failures.json_safe import SizeLimit, to_json_safe
+from queues.core.messages import MAX_NAME_LENGTH, as_uuid
+from queues.core.outcomes import Cause
+from queues.core.payloads import build_placeholder, encode_bytes
+from queues.core.text import excerpt, excerpt_ends
+from queues.core.tokens import RecoveryToken
+from queues.store.arrays import uuid_array
+
+_NAMESPACE = UUID("6c1d3b0e-52f4-4f0a-9b57-0d8a4c7e21f3")
+_MAX_INTEGER = 2**31 - 1
+_MIN_TIME = datetime(1970, 1, 1, tzinfo=UTC)
+_MAX_NOTICE_LENGTH = 1_000
+
+_FIND_LETTERS_SQL = """
+SELECT l.dead_letter_id, l.source_table, l.source_id, l.destination, l.origin ->> 'identity', l.origin ->> 'digest',
+       encode(sha256(coalesce(l.envelope_raw, convert_to((l.envelope -> 'event_data')::text, 'UTF8'))), 'hex'),
+       ARRAY(SELECT o.import_key FROM deadletters_occurrences o WHERE o.dead_letter_id = l.dead_letter_id)
+  FROM wh_dead_letters l
+ WHERE l.dead_letter_id = ANY (%s::uuid[] || ARRAY(SELECT deadletters_find_imported_letters(%s, %s::uuid[])))
+   AND (l.superseded_by IS NULL) IS TRUE
+ ORDER BY l.dead_letter_id
+   FOR UPDATE OF l
+"""
+
+
+class ImportOutcome(StrEnum):
+    CREATED = "created"
+    REOPENED = "reopened"
+    DUPLICATE = "duplicate"
+
+
+class StoredMessage(NamedTuple):
+    """The letter that holds an imported message, and the effect that the import had on it."""
+
+    dead_letter_id: UUID
+    outcome: ImportOutcome
+
+
+class _Letter(NamedTuple):
+    """An existing letter. `digest` is the hash of its imported body, and `current_digest` includes any edit."""
+
+    id: UUID
+    source: str
+    source_id: UUID
+    destination: str | None
+    identity: str | None
+    digest: str | None
+    current_digest: str
+    import_keys: list[UUID | None]
+
+
+@dataclass(frozen=True)
+class _Entry:
+    """A message with the keys that can match it to a letter.
+
+    Attributes:
+        source_ids: The id for its letter, and an alternative in case a different body already has that identity.
+    """
+
+    index: int
+    message: ImportedMessage
+    identity: str | None
+    digest: str
+    source_ids: tuple[UUID, UUID]
+    token: RecoveryToken | None
+    import_key: UUID
+
+    @classmethod
+    def build(cls, index: int, message: ImportedMessage) -> "_Entry":
+        # json.dumps() escapes characters that neither uuid5() nor PostgreSQL accepts.
+        identity = json.dumps(message.identity)[1:-1] if message.identity else None
+        digest = sha256(message.body).hexdigest()
+        source_id = as_uuid(identity) or (uuid5(_NAMESPACE, identity) if identity else uuid7())
+        import_key = uuid5(_NAMESPACE, json.dumps([message.identity, message.token, message.failure_id], default=str))
+        token = RecoveryToken.parse(message.token)
+        return cls(index, message, identity, digest, (source_id, uuid5(source_id, digest)), token, import_key)
+
+    def is_redelivery_of(self, letter: _Letter) -> bool:
+        """Check a token match, because some frameworks copy headers to the messages that a consumer sends."""
+        if self.identity and self.identity == letter.identity:
+            return True
+        is_outbox_letter = letter.digest is None
+        has_same_destination = is_outbox_letter or self.message.destination in (None, letter.destination)
+        return self.digest == letter.current_digest and has_same_destination
+
+
+@transaction.atomic
+def store_messages(connector: Connector, messages: Sequence[ImportedMessage]) -> list[StoredMessage]:
+    """Create or reopen the letters of imported messages, and return one result for each message, in order.
+
+    Any content can be stored: an unreadable body is kept as bytes, and overlong error text is truncated.
+    Locks: an advisory lock for the connector, then letters in id order, then the connector's state.
+    """
+    if not messages:
+        return []
+    results: dict[int, StoredMessage] = {}
+    pending = [_Entry.build(index, message) for index, message in enumerate(messages)]
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT pg_advisory_xact_lock(hashtext('deadletters_import'), hashtext(%s))", [connector.name])
+    while pending:  # Each pass stores at least the first entry.
+        pending = _store_distinct(connector, pending, results)
+
+    counts = Counter(result.outcome for result in results.values())
+    if stored := len(messages) - counts[ImportOutcome.DUPLICATE]:
+        ConnectorState.objects.bulk_create([ConnectorState(name=connector.name)], ignore_conflicts=True)
+        ConnectorState.objects.filter(name=connector.name).update(
+            imported_count=F("imported_count") + stored, last_message_at=Now()
+        )
+        hooks.wake()
+    if counts[ImportOutcome.REOPENED]:
+        wakeups.wake_dispatcher()
+    return [results[index] for index in range(len(messages))]
+
+
+def _store_distinct(connector: Connector, entries: list[_Entry], results: dict[int, StoredMessage]) -> list[_Entry]:
+    """Store one entry per letter and add it to `results`. Return the other entries, for the next pass."""
+    token_ids = [entry.token.dead_letter_id for entry in entries if entry.token]
+    source_ids = [source_id for entry in entries if entry.identity for source_id in entry.source_ids]
+    with connection.cursor() as cursor:
+        cursor.execute(_FIND_LETTERS_SQL, [uuid_array(token_ids), connector.name, uuid_array(source_ids)])
+        letters = [_Letter(*row) for row in cursor.fetchall()]
+    by_id = {letter.id: letter for letter in letters}
+    by_source_id = {letter.source_id: letter for letter in letters if letter.source == connector.name}
+
+    rows, bodies, deferred = [], [], []
+    changed: set[UUID] = set()
+    for entry in entries:
+        letter = by_id.get(entry.token.dead_letter_id) if entry.token else None
+        token = entry.token if letter and entry.is_redelivery_of(letter) else None
+        source_id = entry.source_ids[0]
+        if token is None:
+            # A producer can reuse an id. Reopening its letter would then discard one of the two bodies.
+            if source_id in by_source_id and by_source_id[source_id].digest != entry.digest:
+                source_id = entry.source_ids[1]
+            letter = by_source_id.get(source_id)
+
+        key = letter.id if letter else source_id
+        if letter and entry.import_key in letter.import_keys and not entry.message.is_first_fetch:
+            results[entry.index] = StoredMessage(letter.id, ImportOutcome.DUPLICATE)
+        elif key in changed:
+            deferred.append(entry)
+        else:
+            changed.add(key)
+            result = results[entry.index] = (
+                StoredMessage(letter.id, ImportOutcome.REOPENED)
+                if letter
+                else StoredMessage(uuid7(), ImportOutcome.CREATED)
+            )
+            keys = {"dead_letter_id": result.dead_letter_id, "source_id": source_id, "import_key": entry.import_key}
+            rows.append(
+                {**keys, "is_new": not letter, "token_cycle": token and token.cycle, **_serialize(connector, entry)}
+            )
+            bodies.append(entry.message.body)
+    if rows:
+        with connection.cursor() as cursor:
+            cursor.execute(
+                "SELECT deadletters_import(%s, %s, %s::bytea[])",
+                [connector.name, json.dumps(rows, default=str), bodies],
+            )
+    return deferred
+
+
+def _serialize(connector: Connector, entry: _Entry) -> dict[str, Any]:
+    message = entry.message
+    try:
+        event_data = encode_bytes(message.body, limits=conf().payload_limits()).json
+    except InvalidMessage:
+        event_data = build_placeholder(message.body)
+    metadata = {"headers": typed_json.encode(message.headers), "properties": typed_json.encode(message.properties)}
+    failure = add_subjects(
+        message.failure or Failure(message=""),
+        source=connector.name,
+        message_type=message.type,
+        body=message.body,
+        variables={**metadata, **message.variables},
+    )
+    failure = _limit_failure(failure)
+    text = failure.text if message.failure else None
+    fingerprint = compute_fingerprint(
+        text, cause=Cause.IMPORTED, reason=message.reason, custom_key=failure.detail.get(CUSTOM_KEY)
+    )
+
+    destination = message.destination or None
+    unrecoverable_reason = message.unrecoverable_reason
+    if destination and destination != excerpt(destination, _MAX_NOTICE_LENGTH):
+        destination, unrecoverable_reason = None, "The name of its destination is too long or has control characters."
+    origin = {
+        "label": connector.label,
+        "identity": entry.identity,
+        "digest": entry.digest,
+        "imported_from": excerpt(message.imported_from, _MAX_NOTICE_LENGTH),
+        "unrecoverable_reason": excerpt(unrecoverable_reason, _MAX_NOTICE_LENGTH),
+        "warnings": [excerpt(warning, _MAX_NOTICE_LENGTH) for warning in message.warnings],
+        "is_read_only": not connector.supports_edits,
+    }
+    return {
+        "message_type": excerpt(message.type, MAX_NAME_LENGTH - 100) or "unknown",
+        "destination": destination,
+        "stream_id": uuid5(_NAMESPACE, json.dumps([connector.name, message.stream])) if message.stream else None,
+        "event_data": event_data,
+        "metadata": metadata,
+        "origin": {key: value for key, value in origin.items() if value},
+        "failure_reason": int(message.reason),
+        "error_text": text,
+        "failure_detail": failure.structure(),
+        "failed_at": message.failed_at.isoformat() if message.failed_at and message.failed_at > _MIN_TIME else None,
+        "attempts": min(max(message.attempts, 0), _MAX_INTEGER),
+        "generation": excerpt(message.build, 150),
+        "fingerprint": fingerprint.value,
+        "fingerprint_version": fingerprint.version,
+    }
+
+
+def _limit_failure(failure: Failure) -> Failure:
+    """Escape and truncate a failure from another system, as `attribution` does for our own exceptions."""
+    limits = DEFAULT_LIMITS
+    detail_limit = SizeLimit(characters=limits.detail, items=limits.detail_items, depth=limits.detail_depth)
+    return replace(
+        failure,
+        message=excerpt(failure.message, limits.message),
+        trace=excerpt_ends(failure.trace, limits.trace),
+        subjects=tuple(
+            Subject(excerpt(subject.type, limits.subject), excerpt(subject.id, limits.subject))
+            for subject in failure.subjects[: limits.subjects]
+        ),
+        detail=to_json_safe(failure.detail, detail_limit) if failure.detail else {},
+    )

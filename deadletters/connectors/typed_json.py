@@ -1,0 +1,72 @@
+"""Store headers and properties as jsonb without losing their types.
+
+A value that jsonb cannot hold becomes an object with one key that names its type, such as `{"$decimal": "1.50"}`.
+Text stays readable wherever possible, so that secrets in it are masked like any others.
+"""
+
+from base64 import b64decode, b64encode
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from datetime import datetime
+from decimal import Decimal
+from typing import Any
+
+from queues.core.messages import is_storable_text
+from queues.core.text import make_storable, safe_str
+
+MAX_DEPTH = 30
+"""Values that are nested more deeply, and values of unsupported types, are stored as strings."""
+
+_DECODERS: Mapping[str, Callable[[Any], Any]] = {
+    "$bytes": str.encode,
+    "$base64": b64decode,
+    "$text": lambda text: text.encode("ascii").decode("unicode_escape"),
+    "$float": float,
+    "$decimal": Decimal,
+    "$datetime": datetime.fromisoformat,
+    "$pairs": lambda pairs: {decode(key): decode(value) for key, value in pairs},
+}
+
+
+def encode(value: Any, depth: int = MAX_DEPTH) -> Any:
+    """Return a JSON value that PostgreSQL can store and `decode` can restore."""
+    match value:
+        case None | bool() | int():
+            return value
+        case str():
+            return value if is_storable_text(value) else {"$text": value.encode("unicode_escape").decode("ascii")}
+        case bytes() | bytearray():
+            with suppress(UnicodeDecodeError):
+                if is_storable_text(text := value.decode()):
+                    return {"$bytes": text}
+            return {"$base64": b64encode(value).decode()}
+        case float():
+            # jsonb has no NaN or infinity, and would return 1e+20 as an integer.
+            return value if value and repr(value).lstrip("-").replace(".", "").isdigit() else {"$float": repr(value)}
+        case Decimal():
+            return {"$decimal": str(value)}
+        case datetime():
+            return {"$datetime": value.isoformat()}
+        case list() | tuple() if depth:
+            return [encode(item, depth - 1) for item in value]
+        case Mapping() if depth:
+            if all(map(is_storable_text, value)) and not _is_tagged(value):
+                return {key: encode(item, depth - 1) for key, item in value.items()}
+            return {"$pairs": [[encode(key, 0), encode(item, depth - 1)] for key, item in value.items()]}
+    return make_storable(safe_str(value))
+
+
+def decode(value: Any) -> Any:
+    """Return the original of a value that `encode` returned."""
+    if isinstance(value, list):
+        return [decode(item) for item in value]
+    if not isinstance(value, dict):
+        return value
+    if _is_tagged(value):
+        ((tag, content),) = value.items()
+        return _DECODERS[tag](content)
+    return {key: decode(item) for key, item in value.items()}
+
+
+def _is_tagged(value: Mapping[Any, Any]) -> bool:
+    return len(value) == 1 and next(iter(value)) in _DECODERS

@@ -1,0 +1,35 @@
+"""The import state of connectors."""
+
+from django.db import models
+
+
+class ConnectorState(models.Model):
+    """The progress and health of a connector's imports. The row is created by the first import.
+
+    Attributes:
+        name: The key in the CONNECTORS setting.
+        cursor: The connector's position in its source, if it keeps one.
+        last_import_at: When an import last ended without an error, even if it found nothing.
+        last_message_at: When a failure was last stored.
+        imported_count: The number of failures stored, excluding duplicates.
+        last_error: The masked error of the last failed import.
+    """
+
+    name = models.CharField(max_length=50, primary_key=True)
+    cursor = models.JSONField(null=True)
+    last_import_at = models.DateTimeField(null=True)
+    last_message_at = models.DateTimeField(null=True)
+    imported_count = models.BigIntegerField(db_default=0)
+    last_error = models.TextField(db_default="")
+    last_error_at = models.DateTimeField(null=True)
+
+    class Meta:
+        db_table = "deadletters_connector_states"
+        default_permissions = ()
+
+    @property
+    def is_failing(self) -> bool:
+        """True if the latest import failed."""
+        if self.last_error_at is None:
+            return False
+        return self.last_import_at is None or self.last_error_at > self.last_import_at

@@ -1,0 +1,203 @@
+"""Storing imported messages, and matching later failures to their letters."""
+
+from datetime import UTC, datetime, timedelta
+from uuid import uuid4
+
+import pytest
+from django.core.exceptions import ImproperlyConfigured
+from django.utils import timezone
+
+from deadletters.connectors import ConnectorError
+from deadletters.connectors.importer import run_import
+from deadletters.connectors.storage import store_messages
+from deadletters.groups.refingerprint import update_groups
+from deadletters.models import (
+    ConnectorState,
+    DeadLetter,
+    FailureGroup,
+    RecoveryPolicy,
+    SourceCount,
+    SubjectCount,
+)
+from queues import Subject, handles, on_dead_letter, send
+from queues.core.exceptions import InvalidSetting
+from queues.core.failures.failure import Failure
+from queues.hooks import subscribe
+from queues.testing import drain
+from tests.support.connectors import build_message, configure_memory_connector, recover_and_drain
+
+
+def get_subjects(letter):
+    return list(letter.subjects.order_by("position").values_list("type", "id"))
+
+
+def test_imported_letters_are_grouped_and_counted(memory):
+    failure = Failure(message="ValueError: no such order", subjects=(Subject("order", "42"),))
+    memory.failed += [build_message(failure=failure), build_message(failure=failure)]
+
+    run_import(memory)
+    update_groups()
+
+    assert FailureGroup.objects.get().open_letters == 2
+    assert list(SourceCount.objects.values_list("source_table", "n")) == [("memory", 2)]
+    assert SubjectCount.objects.get().n == 2
+    assert ConnectorState.objects.get().imported_count == 2
+
+
+def test_identical_messages_without_an_identity_get_a_letter_each(memory):
+    store_messages(memory, [build_message()] * 3)
+
+    assert DeadLetter.objects.count() == 3
+
+
+def test_a_repeated_import_changes_nothing(memory):
+    message = build_message(identity="a")
+
+    results = store_messages(memory, [message, message]) + store_messages(memory, [message])
+
+    assert [result.outcome for result in results] == ["created", "duplicate", "duplicate"]
+    assert DeadLetter.objects.get().occurrence_count == 1
+
+
+@pytest.mark.parametrize("difference", [{"failure_id": "2"}, {"is_first_fetch": True}])
+def test_another_failure_with_the_same_identity_reopens_the_letter(memory, difference):
+    store_messages(memory, [build_message(identity="a"), build_message(identity="a", **difference)])
+
+    assert DeadLetter.objects.get().occurrences.count() == 2
+
+
+def test_a_reused_identity_does_not_discard_a_different_body(memory):
+    messages = [build_message(identity="a", body=body) for body in (b"1", b"2", b"3")]
+
+    store_messages(memory, messages)
+    store_messages(memory, messages)
+
+    assert sorted(bytes(letter.envelope_raw) for letter in DeadLetter.objects.all()) == [b"1", b"2", b"3"]
+
+
+def test_an_identity_that_is_a_uuid_becomes_the_message_id(memory):
+    identity = uuid4()
+
+    assert memory.add(identity=str(identity)).source_id == identity
+
+
+@pytest.mark.parametrize("difference", [{"body": b"other"}, {"destination": "billing"}])
+def test_a_token_copied_to_another_message_does_not_reopen_the_letter(memory, ann, difference):
+    letter = recover_and_drain(memory.add(), ann)
+
+    memory.fail_again(memory.redelivered[0], **difference)
+
+    letter.refresh_from_db()
+    assert (DeadLetter.objects.count(), letter.occurrence_count) == (2, 1)
+
+
+def test_hostile_content_is_stored(memory):
+    text = "\x00\ud800" * 50_000
+    failure = Failure(message=text, trace=text, subjects=(Subject(text, text),), detail={text: float("nan")})
+    fields = dict.fromkeys(["type", "identity", "token", "failure_id", "build", "stream", "imported_from"], text)
+
+    letter = memory.add(
+        body=b"[" * 10_000,
+        failure=failure,
+        headers={text: text},
+        warnings=[text],
+        destination=text,
+        attempts=10**20,
+        failed_at=datetime.min.replace(tzinfo=UTC),
+        **fields,
+    )
+
+    assert bytes(letter.envelope_raw) == b"[" * 10_000
+    assert letter.unrecoverable_reason
+
+
+def test_the_failure_time_comes_from_the_source_but_is_never_in_the_future(memory):
+    yesterday = timezone.now() - timedelta(days=1)
+
+    assert memory.add(failed_at=yesterday).dead_lettered_at == yesterday
+    assert memory.add(failed_at=yesterday + timedelta(days=9)).dead_lettered_at <= timezone.now()
+
+
+def test_imported_letters_are_scheduled_only_if_their_policy_is_made_automatic(memory):
+    assert memory.add().next_recovery_at is None
+
+    RecoveryPolicy.objects.filter(cause="imported").update(is_automatic=True)
+
+    assert memory.add().next_recovery_at > timezone.now()
+    assert memory.add(destination=None).next_recovery_at is None
+
+
+def test_hooks_run_for_imported_letters(memory, handlers):
+    payloads = []
+    on_dead_letter("test.N")(lambda letter: payloads.append(letter.payload))
+    subscribe()
+
+    memory.add()
+    drain()
+
+    assert payloads == [{"order_id": 42}]
+
+
+def test_an_import_error_is_saved_masked_until_the_next_success(memory):
+    memory.error = OSError("cannot reach amqp://shop:hunter2@broker")
+    with pytest.raises(ConnectorError):
+        run_import(memory)
+
+    state = ConnectorState.objects.get()
+    assert state.is_failing
+    assert "broker" in state.last_error
+    assert "hunter2" not in state.last_error
+
+    memory.error = None
+    run_import(memory)
+    assert not ConnectorState.objects.get().is_failing
+
+
+def test_an_import_stops_at_its_time_limit(memory):
+    memory.failed += [build_message()] * 2
+
+    assert run_import(memory, seconds=0).has_more
+    assert len(memory.failed) == DeadLetter.objects.count() == 1
+
+
+def test_subject_rules_read_the_body_headers_and_variables(db, settings):
+    rules = [
+        {"subject": "order", "id": "body.order_id"},
+        {"subject": "tenant", "id": 'headers."x-tenant"', "type": "test.*", "source": "memory"},
+        {"subject": "sku", "id": "kwargs.lines[].sku"},
+        {"subject": "fails", "id": "length(body.order_id)"},
+        {"subject": "not_an_id", "id": "body"},
+        {"subject": "other_type", "id": "body.order_id", "type": "billing.*"},
+        {"subject": "other_source", "id": "body.order_id", "source": "inbox"},
+    ]
+    memory = configure_memory_connector(settings, SUBJECT_RULES=rules)
+
+    letter = memory.add(headers={"x-tenant": "acme"}, variables={"kwargs": {"lines": [{"sku": "a"}, {"sku": "b"}]}})
+
+    assert get_subjects(letter) == [("order", "42"), ("tenant", "acme"), ("sku", "a"), ("sku", "b")]
+    assert get_subjects(memory.add(body=b"\xff")) == []
+
+
+def test_subject_rules_apply_to_inbox_messages(db, settings, handlers):
+    rules = [{"subject": "order", "id": "body.id", "source": "inbox"}, {"subject": "tenant", "id": "headers.tenant"}]
+    settings.DEADLETTERS = {"SUBJECT_RULES": rules}
+    handles("test.N", max_attempts=1)(lambda message: 1 / 0)
+
+    send("test.N", {"id": 7}, headers={"tenant": "acme"})
+    drain()
+
+    assert get_subjects(DeadLetter.objects.get()) == [("order", "7"), ("tenant", "acme")]
+
+
+@pytest.mark.parametrize("rule", [{"subject": "order"}, {"subject": "order", "id": "body.["}, "body.id"])
+def test_an_invalid_subject_rule_is_rejected(settings, rule):
+    with pytest.raises(InvalidSetting, match="SUBJECT_RULES"):
+        configure_memory_connector(settings, SUBJECT_RULES=[rule])
+
+
+@pytest.mark.parametrize(
+    "config", [{"BACKEND": "no.Such"}, {"BACKEND": "builtins.str"}, {"OPTIONS": {"typo": 1}}, {"URL": "x"}]
+)
+def test_an_invalid_connector_is_rejected(settings, config):
+    with pytest.raises(ImproperlyConfigured, match="memory"):
+        configure_memory_connector(settings, config)

@@ -1,0 +1,72 @@
+"""A connector whose source is a list in memory, for testing everything that connectors share."""
+
+from collections.abc import Generator
+from dataclasses import replace
+from typing import Any
+
+from deadletters.connectors import Batch, Connector, ImportedMessage, Redelivery
+from deadletters.connectors.importer import run_import
+from deadletters.connectors.registry import get_connector
+from deadletters.connectors.storage import store_messages
+from deadletters.letters import services
+from deadletters.models import DeadLetter
+from queues.core.failures.failure import Failure
+from queues.testing import drain
+
+
+class MemoryConnector(Connector):
+    """Imports `failed` and redelivers to `redelivered`. While `error` is set, both raise it."""
+
+    label = "Memory"
+
+    def __init__(self, name: str) -> None:
+        super().__init__(name)
+        self.failed: list[ImportedMessage] = []
+        self.redelivered: list[Redelivery] = []
+        self.error: Exception | None = None
+
+    def fetch(self, cursor: Any) -> Generator[Batch, None, None]:
+        if self.error:
+            raise self.error
+        while self.failed:
+            yield Batch(messages=self.failed[:1], acknowledge=lambda: self.failed.pop(0))
+
+    def redeliver(self, message: Redelivery) -> None:
+        if self.error:
+            raise self.error
+        self.redelivered.append(message)
+
+    def add(self, **fields: Any) -> DeadLetter:
+        """Import one message and return its letter."""
+        (stored,) = store_messages(self, [build_message(**fields)])
+        return DeadLetter.objects.get(pk=stored.dead_letter_id)
+
+    def fail_again(self, redelivery: Redelivery, **fields: Any) -> None:
+        """Import a redelivered message as its consumer would dead-letter it."""
+        self.failed.append(replace(build_message(body=redelivery.body, token=redelivery.token), **fields))
+        run_import(self)
+
+
+def configure_memory_connector(settings: Any, config: dict[str, Any] | None = None, **other: Any) -> MemoryConnector:
+    """Configure a connector named "memory". `other` are further keys of the DEADLETTERS setting."""
+    connectors = {"memory": {"BACKEND": "tests.support.connectors.MemoryConnector", **(config or {})}}
+    settings.DEADLETTERS = {**getattr(settings, "DEADLETTERS", {}), "CONNECTORS": connectors, **other}
+    return get_connector("memory")
+
+
+def build_message(**fields: Any) -> ImportedMessage:
+    defaults = {
+        "body": b'{"order_id": 42}',
+        "type": "test.N",
+        "destination": "orders",
+        "failure": Failure(message="ValueError: no such order"),
+    }
+    return ImportedMessage(**(defaults | fields))
+
+
+def recover_and_drain(letter: DeadLetter, user: Any) -> DeadLetter:
+    """Recover a letter, drain the outbox and return the refreshed letter."""
+    assert services.recover(dead_letter_id=letter.pk, user=user).is_sent
+    drain("wh_outbox")
+    letter.refresh_from_db()
+    return letter
