@@ -44,7 +44,7 @@ def _default_journal_dir() -> Path:
     """Return a directory per user and database, so that projects on one host do not read each other's journals."""
     database = settings.DATABASES["default"]
     name = ":".join(str(database.get(key, "")) for key in ("HOST", "PORT", "NAME"))
-    return Path(tempfile.gettempdir()) / f"deadletters-{os.getuid()}" / sha256(name.encode()).hexdigest()[:16]
+    return Path(tempfile.gettempdir()) / f"deadletters-{os.getuid()}-{sha256(name.encode()).hexdigest()[:16]}"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -159,6 +159,9 @@ class QueueSettings:
             allows_zero = name in ("wakeup_debounce_ms", "unhandled_grace_seconds", "delivery_log_months_ahead")
             if not isinstance(value, int | float) or not (value >= 0 if allows_zero else value > 0):
                 raise InvalidSetting(name.upper(), value, "0 or more" if allows_zero else "more than 0")
+        if self.renewal_seconds >= self.lease_seconds:
+            expected = f"less than LEASE_SECONDS ({self.lease_seconds})"
+            raise InvalidSetting("RENEWAL_SECONDS", self.renewal_seconds, expected)
         _check_integer("MAX_CONNECTIONS", self.max_connections, 2, 10_000)
         _check_integer("DELIVERY_LOG_MONTHS_AHEAD", self.delivery_log_months_ahead, 0, 120)
         for name in ("delivery_log_retention_days", "deduplication_days"):

@@ -21,7 +21,7 @@ from queues.models import StoredEvent
 from queues.store import events
 
 MAX_VERSION = 2**31 - 1
-REbuild_row_DELAY = timedelta(seconds=5)
+REBUILD_DELAY = timedelta(seconds=5)
 """How long an event is delayed when its stream is being rebuilt."""
 
 
@@ -96,7 +96,7 @@ def apply(projection: Projection, message: Message) -> Skipped | None:
     assert version is not None
     # Waiting for the rebuild instead would use up the projection's time limit.
     if not events.try_lock_for_apply(perspective, stream_id):
-        raise Delay(REbuild_row_DELAY, "The stream is being rebuilt.")
+        raise Delay(REBUILD_DELAY, "The stream is being rebuilt.")
     cursor_version = events.get_cursor_version(perspective, stream_id)
 
     if version > cursor_version:

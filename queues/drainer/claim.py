@@ -29,6 +29,7 @@ class Claim:
 
     Attributes:
         start_by: The `time.monotonic()` value after which messages that have not started are released.
+        renew_at: The `time.monotonic()` value at which the lease is next renewed.
         jobs: The jobs whose messages have not all been recorded or released yet.
     """
 
@@ -36,6 +37,7 @@ class Claim:
     lease: Lease
     journal: ClaimJournal
     start_by: float
+    renew_at: float
     jobs: set["Job"] = field(default_factory=set)
 
 
@@ -95,7 +97,8 @@ def claim_jobs(lane: Lane, kind: ClaimKind, *, limit: int, per_stream: int, jour
     # The loss of an exhausted message's worker is logged when the message is dead-lettered.
     record.write_log([each.worker_lost() for each in deliveries if each.row.was_started and not each.is_exhausted])
 
-    claim = Claim(lane, lease, journal, start_by=time.monotonic() + conf().release_unstarted_seconds)
+    now = time.monotonic()
+    claim = Claim(lane, lease, journal, now + conf().release_unstarted_seconds, now + conf().renewal_seconds)
     jobs = _divide(claim, deliveries)
     claim.jobs.update(jobs)
     return jobs

@@ -88,7 +88,8 @@ def iter_abandoned(root: Path) -> Iterator[tuple[UUID, Path]]:
             continue
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            if directory.exists():
+            # A journal can acknowledge messages, so one that another user has written is not trusted.
+            if directory.exists() and os.fstat(descriptor).st_uid == os.geteuid():
                 yield UUID(directory.name.partition("_")[0]), directory
         except BlockingIOError:
             continue
@@ -98,7 +99,7 @@ def iter_abandoned(root: Path) -> Iterator[tuple[UUID, Path]]:
 
 @dataclass(frozen=True)
 class JournalEntry:
-    """A claim read from the journal. `states` is empty if the process died before it had written the messages."""
+    """A claim read from the journal. `states` is empty if the process exited before it had written the messages."""
 
     lease: Lease
     states: dict[UUID, State]

@@ -13,7 +13,7 @@ import structlog
 
 from queues.conf import conf
 from queues.core.exceptions import TimeLimitExceeded
-from queues.core.outcomes import OutcomeKind
+from queues.core.outcomes import OutcomeKind, RetryLimits
 from queues.drainer import dispatch, record
 from queues.drainer.crash_journal import State, iter_abandoned, read_entries
 from queues.drainer.delivery import Delivery, Result
@@ -21,6 +21,9 @@ from queues.store import workers
 from queues.store.bodies import load_bodies
 
 log = structlog.get_logger(__name__)
+
+MAX_JOURNAL_AGE_SECONDS = 3600
+"""A journal that cannot be processed is discarded at this age. Its messages are recovered when their leases expire."""
 
 
 def recover_crashed_drains() -> None:
@@ -31,6 +34,8 @@ def recover_crashed_drains() -> None:
             workers.mark_idle(instance_id)
         except Exception:
             log.exception("crash_recovery_failed", journal=directory.name)
+            if time.time() - directory.stat().st_mtime > MAX_JOURNAL_AGE_SECONDS:
+                shutil.rmtree(directory)
         else:
             shutil.rmtree(directory)
             log.warning("crashed_drain_recovered", instance_id=str(instance_id))
@@ -52,6 +57,9 @@ def recover_journal(directory: Path) -> None:
         for row in lease.get_messages(started):
             handler = dispatch.get_handler(lease.queue, row.lane)
             limits = conf().get_retry_limits(lease.queue.source, handler, row.max_attempts, row.max_delays)
+            if handler is None:
+                # The drainer belonged to another service or build. Its next claim applies the handler's own limits.
+                limits = RetryLimits(max_attempts=None, max_delays=None)
             delivery = Delivery(lease, row, handler, limits)
             # A stream's lease outlives the result of one message, so the attempt number identifies a repetition.
             if row.attempts - row.was_started == entry.attempts[row.message_id]:

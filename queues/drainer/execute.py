@@ -78,8 +78,8 @@ class JobRunner:
         if result.kind is OutcomeKind.SUCCESS:
             self.journal.set_state(delivery.index, State.SUCCEEDED)
             # Within a stream, a message is acknowledged before the next one starts. Otherwise a crash could repeat
-            # an earlier message after a later one.
-            if not self.pending:
+            # an earlier message after a later one. A recorded start must also be cleared before another message runs.
+            if not self.pending and not self.job.run_alone:
                 self.job.unacknowledged = result
                 return
         self.save([result])

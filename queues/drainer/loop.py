@@ -221,7 +221,7 @@ class Timer:
 class ThreadedDrain(Drain):
     """A drain that executes each lane on its own worker threads.
 
-    Only `work` runs on those threads. It takes jobs from `Lane.ready` and appends them to `finished`.
+    Only `work` and `work_alone` run on those threads. They take jobs from a deque and append them to `finished`.
     """
 
     def __init__(
@@ -242,8 +242,9 @@ class ThreadedDrain(Drain):
         self.ends_at = math.inf if seconds is None else time.monotonic() + seconds
         self.claims_at_end: set[Claim] | None = None
         self.worker_exited = threading.Event()
-        self.isolated_job: Job | None = None
-        """A job that is running alone, or waiting for the other workers to finish so that it can."""
+        self.isolated_jobs: list[Job] = []
+        """Jobs that must run alone, and are waiting for the other workers to finish."""
+        self.isolated_worker: Future[object] | None = None
         self.error: BaseException | None = None
         self.exit_at: float | None = None
         """While a handler is overdue, the time at which the process exits even if others are still running."""
@@ -253,7 +254,6 @@ class ThreadedDrain(Drain):
         self.watchdog_timer = Timer(0.25)
         self.status_timer = Timer(1)
         self.maintenance_timer = Timer(conf().poll_interval_seconds)
-        self.renewal_timer = Timer(conf().renewal_seconds)
 
     @property
     def worker_count(self) -> int:
@@ -316,13 +316,13 @@ class ThreadedDrain(Drain):
 
     def schedule(self) -> None:
         """Claim messages for every lane that can start them soon, and start workers for them."""
-        if self.isolated_job and self.isolated_job not in self.isolated_job.claim.jobs:
-            self.isolated_job = None
+        if self.isolated_worker and not self.isolated_worker.done():
+            return
         if time.monotonic() >= self.ends_at and self.claims_at_end is None:
             self.claims_at_end = set(self.claims)
 
         for key, lane in list(self.lanes.items()):
-            if self.isolated_job or self.is_stopping():
+            if self.isolated_jobs or self.is_stopping():
                 break
             if not lane.due and not lane.ready:
                 continue
@@ -330,19 +330,16 @@ class ThreadedDrain(Drain):
             if self.may_claim(lane) and (limit := lane.get_claim_limit(idle_workers)):
                 per_stream = min(lane.prefetch_per_worker + 1, conf().claim_per_stream)
                 for job in self.claim(lane, limit=limit, per_stream=per_stream):
-                    if not job.run_alone:
-                        lane.ready.append(job)
-                    elif self.isolated_job is None:
-                        self.isolated_job = job
-                    else:
-                        self.finished.append(job)
+                    (self.isolated_jobs if job.run_alone else lane.ready).append(job)
                 watchdog.arm_backstop(self.claims)
                 self.lanes[key] = self.lanes.pop(key)  # The other lanes go first next time.
             for _ in range(min(idle_workers, len(lane.ready))):
-                self.start_worker(lane, lane.ready)
+                self.start_worker(lane, partial(self.work, lane, lane.ready))
 
-        if self.isolated_job and not self.worker_count and not self.error:
-            self.start_worker(self.isolated_job.claim.lane, deque([self.isolated_job]))
+        if self.isolated_jobs and not self.worker_count and not self.error:
+            lane, jobs = self.isolated_jobs[0].claim.lane, deque(self.isolated_jobs)
+            self.isolated_jobs = []
+            self.isolated_worker = self.start_worker(lane, partial(self.work_alone, lane, jobs))
 
     def may_claim(self, lane: Lane) -> bool:
         if self.claims_at_end is None:
@@ -363,10 +360,11 @@ class ThreadedDrain(Drain):
             available = min(available, MAX_PARALLEL_DESTINATIONS - publishing)
         return max(available, 0)
 
-    def start_worker(self, lane: Lane, jobs: deque[Job]) -> None:
-        worker = self.threads.start_worker(partial(self.work, lane, jobs))
+    def start_worker(self, lane: Lane, function: Callable[[], None]) -> Future[object]:
+        worker = self.threads.start_worker(function)
         worker.add_done_callback(lambda _: self.worker_exited.set())
         lane.workers.add(worker)
+        return worker
 
     def work(self, lane: Lane, jobs: deque[Job]) -> None:
         """Execute jobs until none is ready. Runs on a worker thread."""
@@ -385,6 +383,11 @@ class ThreadedDrain(Drain):
                 lane.observe((time.monotonic() - started) / delivered)
             self.finished.append(job)
 
+    def work_alone(self, lane: Lane, jobs: deque[Job]) -> None:
+        """Execute jobs for one turn, and release the rest so that other lanes and drainers are not held up."""
+        self.work(lane, jobs)
+        self.finished.extend(jobs)
+
     def reap_workers(self) -> None:
         for lane in self.lanes.values():
             for worker in [worker for worker in lane.workers if worker.done()]:
@@ -402,9 +405,12 @@ class ThreadedDrain(Drain):
                     lane.seconds_per_message = None  # The estimate was wrong, so stop prefetching.
 
     def renew_leases(self) -> None:
-        if self.renewal_timer.is_due():
-            for claim in self.claims:
+        # A renewal updates the leased rows, which would abort a handler that uses REPEATABLE READ or SERIALIZABLE.
+        # Timing each claim separately spares the handlers that finish within RENEWAL_SECONDS.
+        for claim in self.claims:
+            if time.monotonic() >= claim.renew_at:
                 claim.lease.renew([delivery.row for job in claim.jobs for delivery in job.deliveries])
+                claim.renew_at = time.monotonic() + conf().renewal_seconds
 
     def enforce_time_limits(self) -> None:
         """While a handler is overdue, stop claiming. Exit when the others have finished or their grace period ends."""

@@ -24,7 +24,7 @@ _MESSAGE_PLACEHOLDERS = {
     "type": "w.message_type",
     "bytes": "coalesce(w.envelope_bytes, pg_column_size(w.event_data))",
     "in_queue": "",
-    "has_free": "true",
+    "has_unordered": "true",
     "fillfactor": "42",
 }
 WORK_TABLES: Mapping[str, Mapping[str, str]] = {
@@ -48,7 +48,7 @@ WORK_TABLES: Mapping[str, Mapping[str, str]] = {
         "in_queue": " AND w.perspective_name = substr(p_queue, length('wh_perspective_events:') + 1)",
         "lane": "w.perspective_name",
         "lanes": "the perspective",
-        "has_free": "false",
+        "has_unordered": "false",
         "fillfactor": "50",
         "id": "event_work_id",
         "type": "w.perspective_name",
@@ -63,7 +63,7 @@ WORK_TABLES: Mapping[str, Mapping[str, str]] = {
 - `queue`: the row's queue name in `wh_streams`.
 - `in_queue`: an extra condition that restricts rows to the queue `p_queue`.
 - `lane`: the unit of pausing and fair scheduling. `lanes` describes it in SQL comments.
-- `has_free`: whether the table can contain rows without a stream.
+- `has_unordered`: whether the table can contain rows without a stream.
 - `fillfactor`: leaves room to claim every row of a page in place. A lease adds 40 bytes to a row.
 """
 

@@ -116,7 +116,7 @@ BEGIN
           ORDER BY s.due_at LIMIT 1)
         UNION ALL
         (SELECT 'unordered' FROM {{work}} w
-          WHERE {{has_free}} AND w.stream_id IS NULL AND w.processed_at IS NULL
+          WHERE {{has_unordered}} AND w.stream_id IS NULL AND w.processed_at IS NULL
             AND ({{lane}}, w.scheduled_for) >= (l.name, '-infinity')
             AND ({{lane}}, w.scheduled_for) <= (l.name, v_now - p_overdue)
             AND (w.lease_expiry IS NULL OR w.lease_expiry <= v_now)

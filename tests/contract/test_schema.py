@@ -10,7 +10,9 @@ from django.db.migrations.recorder import MigrationRecorder
 
 from deadletters.audit.log import Actor, record
 from deadletters.sql import SNAPSHOT_COLUMNS
+from queues.core.sources import Queue
 from queues.sql import WORK_TABLES
+from tests.support.claims import claim_messages
 
 ROOT = Path(__file__).parents[2]
 SQL_FILES = sorted((*ROOT.glob("queues/sql/*.sql"), *ROOT.glob("deadletters/sql/*.sql")))
@@ -117,28 +119,9 @@ def test_snapshot_covers_every_column(table):
 
 
 @pytest.mark.django_db
-def test_claim_uses_heap_only_updates():
-    rows_before = 200
-    with connection.cursor() as cursor:
-        cursor.execute(
-            "INSERT INTO wh_inbox (message_id, message_type, event_data)"
-            " SELECT gen_random_uuid(), 't', '{}' FROM generate_series(1, %s)",
-            [rows_before],
-        )
-        cursor.execute(
-            "SELECT count(*) FROM queues_claim_wh_inbox('wh_inbox', gen_random_uuid(), gen_random_uuid(), 500, 50,"
-            " '30 s')"
-        )
-        assert cursor.fetchone() == (rows_before,)
-        cursor.execute("SELECT pg_stat_get_xact_tuples_hot_updated('wh_inbox'::regclass)")
-        (in_place,) = cursor.fetchone()
-    assert in_place > 0.75 * rows_before
-
-
-@pytest.mark.django_db
 @pytest.mark.parametrize("table", ["wh_inbox", "wh_outbox"])
 @pytest.mark.parametrize("size", [0, 200, 1_000])
-def test_claim_does_not_move_rows_between_pages(table, size):
+def test_claim_uses_heap_only_updates(table, size):
     with connection.cursor() as cursor:
         cursor.execute(f"TRUNCATE {table}")
         cursor.execute(
@@ -149,10 +132,10 @@ def test_claim_does_not_move_rows_between_pages(table, size):
     pages = f"SELECT (ctid::text::point)[0] FROM {table} ORDER BY position"
     before = fetch_all(pages)
 
-    claimed = fetch_all(
-        f"SELECT cycle FROM queues_claim_{table}(%s, gen_random_uuid(), gen_random_uuid(), 500, 50, '30 s')", table
-    )
+    claimed, _ = claim_messages(Queue(table), limit=500)
+
     assert (len(claimed), fetch_all(pages)) == (200, before)
+    assert fetch_all("SELECT pg_stat_get_xact_tuples_hot_updated(%s::regclass)", table)[0][0] >= 200
 
 
 @pytest.mark.django_db

@@ -2,7 +2,6 @@
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from datetime import timedelta
 from functools import partial
 from typing import Any
 from uuid import UUID, uuid4
@@ -28,7 +27,6 @@ from tests.support.rows import PRIMARY_KEYS
 TYPE = "test.Work"
 PERSPECTIVE = "test.totals"
 DESTINATION = "test.orders"
-LEASE = timedelta(seconds=30)
 QUEUES = (Queue(source=INBOX), Queue(source=OUTBOX), Queue(source=PERSPECTIVES, perspective=PERSPECTIVE))
 
 
@@ -50,7 +48,7 @@ class SourceDriver:
     """Queues messages in one source and records their calls. Set `side_effect` to control each call."""
 
     queue: Queue
-    side_effect: Callable[[Call], object] = lambda run: None
+    side_effect: Callable[[Call], object] = lambda call: None
     calls: list[Call] = field(default_factory=list)
 
     @property
@@ -60,13 +58,13 @@ class SourceDriver:
     @property
     def payloads(self) -> list[Any]:
         """The payload of each call, in order."""
-        return [run.payload for run in self.calls]
+        return [call.payload for call in self.calls]
 
-    def run(self, payload: Any, stream_id: UUID | None, message: Message | None = None) -> None:
-        number = 1 + sum(run.payload == payload for run in self.calls)
-        run = Call(payload=payload, stream_id=stream_id, number=number, message=message)
-        self.calls.append(run)
-        self.side_effect(run)
+    def record_call(self, payload: Any, stream_id: UUID | None, message: Message | None = None) -> None:
+        number = 1 + sum(call.payload == payload for call in self.calls)
+        call = Call(payload=payload, stream_id=stream_id, number=number, message=message)
+        self.calls.append(call)
+        self.side_effect(call)
 
     def put(self, payload: Any = 0, *, stream: str | None = None, **columns: Any) -> UUID:
         """Queue a message through the public API, override `columns` in its row, and return the row id.
@@ -143,8 +141,8 @@ class SourceDriver:
             cursor.execute(statement, arguments)
 
 
-def always_fail(run: Call) -> None:
-    raise ValueError(f"run {run.number}")
+def always_fail(call: Call) -> None:
+    raise ValueError(f"attempt {call.number}")
 
 
 def attempt_counters(row: dict[str, Any]) -> tuple[int, int, bool]:
@@ -182,7 +180,7 @@ def create_driver(queue: Queue, patch: pytest.MonkeyPatch, **options: Any) -> So
         return work
     register = handles if queue.source == INBOX else partial(projects, PERSPECTIVE)
     register(TYPE, **{"after_death": "continue", **options})(
-        lambda message: work.run(message.payload, message.meta.stream_id, message)
+        lambda message: work.record_call(message.payload, message.meta.stream_id, message)
     )
     subscribe()
     return work
@@ -190,4 +188,4 @@ def create_driver(queue: Queue, patch: pytest.MonkeyPatch, **options: Any) -> So
 
 def _record_publish(work: SourceDriver, message: OutgoingMessage) -> None:
     payload = decode_payload(message.event_data, message.envelope_raw, limits=conf().payload_limits())
-    work.run(payload, message.stream_id)
+    work.record_call(payload, message.stream_id)

@@ -1,20 +1,15 @@
-"""What a host's tests get from `queues.testing`, without a database."""
+"""The helpers of `queues.testing` that need no database."""
 
 import pytest
 
 from queues import Failure, Subject, Terminal, handles, on_dead_letter, projects
 from queues.core.messages import stream_uuid
-from queues.core.registry import registry
 from queues.testing import NoHandler, apply, run, run_hook
 
-
-@pytest.fixture(autouse=True)
-def scratch():
-    with registry.temporary():
-        yield
+pytestmark = pytest.mark.usefixtures("handlers")
 
 
-def test_run_hands_a_handler_its_payload_as_a_drainer_would_and_returns_what_it_returns():
+def test_run_passes_the_message_and_returns_the_result():
     handles("test.Echo", max_attempts=4)(lambda message: (message.payload, message.headers, message.meta))
 
     payload, headers, meta = run("test.Echo", {"n": 1.50}, headers={"a": "b"}, attempts=3, delays=1)
@@ -23,7 +18,7 @@ def test_run_hands_a_handler_its_payload_as_a_drainer_would_and_returns_what_it_
     assert (meta.attempts, meta.delays, meta.max_attempts, meta.source) == (3, 1, 4, "wh_inbox")
 
 
-def test_run_raises_what_the_handler_raises():
+def test_run_propagates_exceptions():
     @handles("test.Fail")
     def fail(message):
         raise Terminal("no")
@@ -32,7 +27,7 @@ def test_run_raises_what_the_handler_raises():
         run("test.Fail", None)
 
 
-def test_apply_hands_a_projection_an_event_of_a_stream_and_a_version():
+def test_apply_passes_the_stream_and_version():
     projects("totals", "test.Added")(lambda message: (message.type, message.payload, message.meta))
 
     name, data, meta = apply("totals", "test.Added", [1], stream="order-7", version=5)
@@ -41,20 +36,20 @@ def test_apply_hands_a_projection_an_event_of_a_stream_and_a_version():
     assert (meta.stream_id, meta.version, meta.source) == (stream_uuid("order-7"), 5, "wh_perspective_events")
 
 
-@pytest.mark.parametrize("asked", [("elsewhere", "test.Added"), ("totals", "test.Other")])
-def test_apply_refuses_an_event_that_no_projection_applies(asked):
+@pytest.mark.parametrize("arguments", [("elsewhere", "test.Added"), ("totals", "test.Other")])
+def test_apply_rejects_an_event_without_a_projection(arguments):
     projects("totals", "test.Added")(lambda message: None)
 
     with pytest.raises(NoHandler):
-        apply(*asked, None)
+        apply(*arguments, None)
 
 
-def test_run_refuses_a_type_without_a_handler():
+def test_run_rejects_a_type_without_a_handler():
     with pytest.raises(NoHandler):
         run("test.Nobody", None)
 
 
-def test_react_hands_over_a_dead_letter_with_its_payload_and_failure():
+def test_run_hook_passes_the_payload_and_failure():
     on_dead_letter("test.Pay")(lambda letter: letter)
 
     failure = Failure(message="no", subjects=(Subject("order", "42"),), detail={"a": 1})
@@ -66,7 +61,7 @@ def test_react_hands_over_a_dead_letter_with_its_payload_and_failure():
 
 
 @pytest.mark.parametrize("call", [lambda: run_hook("test.Nobody", {}), lambda: run("dead_letter:test.Pay", {})])
-def test_what_nothing_reacts_to_and_a_reaction_run_as_a_handler_are_refused(call):
+def test_hook_is_only_run_for_its_own_type(call):
     on_dead_letter("test.Pay")(lambda letter: letter)
 
     with pytest.raises(NoHandler):

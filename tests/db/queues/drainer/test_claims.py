@@ -1,285 +1,288 @@
-"""Claims, order and charges: engine.md sections 1 and 2 on a real inbox."""
+"""Leases, pauses, circuits and the cost of a claim."""
 
-import threading
-import uuid
 from datetime import timedelta
+from uuid import uuid4
 
 import pytest
-from django.db import connection, transaction
+from django.db import IntegrityError
+from django.db.models.functions import Now
 
-from deadletters.models import DeadLetter
-from queues import NewMessage, handles, send, send_many
-from queues.core.outcomes import Cause, FailureReason
-from queues.core.sources import Queue
-from queues.models import InboxMessage
+from queues import NewMessage, append_event, handles, projects, publish, send, send_many
+from queues.core.exceptions import LeaseLost
+from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES, Queue
+from queues.models import CircuitState, Destination, PauseKind, SourcePause, Stream
+from queues.perspectives import subscribe
 from queues.store import claims
+from queues.store.claims import ClaimKind, Lease
 from queues.testing import drain
-from tests.support.locking import run_concurrently
-from tests.support.rows import send_numbers
+from tests.support.claims import claim_messages
+from tests.support.sources import DESTINATION, PERSPECTIVE, TYPE, attempt_counters
 
-INBOX = Queue(source="wh_inbox")
-LEASE = timedelta(seconds=30)
+pytestmark = pytest.mark.django_db
+with_and_without_stream = pytest.mark.parametrize("stream", [None, "s"])
 
+INSERT_BACKLOG = """
+INSERT INTO wh_inbox (message_id, message_type, event_data)
+SELECT gen_random_uuid(), 'test.Backlog', '1' FROM generate_series(1, 2000)
+"""
+INDEX_ENTRIES_READ = """
+SELECT sum(pg_stat_get_xact_tuples_returned(indexrelid)) + pg_stat_get_xact_tuples_returned('wh_inbox'::regclass) AS n
+  FROM pg_index WHERE indrelid = 'wh_inbox'::regclass
+"""
 
-def claim(limit=100, per_stream=50):
-    claims.admit_streams(INBOX)
-    token = uuid.uuid4()
-    rows = claims.claim(INBOX, instance_id=uuid.uuid4(), token=token, limit=limit, per_stream=per_stream, lease=LEASE)
-    return rows, claims.Held.of(INBOX, token, rows)
 
+def get_ids(rows):
+    return [row.message_id for row in rows]
 
-def numbers(rows):
-    by_id = {row.message_id: row for row in rows}
-    found = InboxMessage.objects.filter(message_id__in=by_id).order_by("position")
-    return [int(message.event_data) for message in found]
 
+def pause(source, kind, value=""):
+    return SourcePause.objects.create(source=source, kind=kind, value=value, paused_by="ann")
 
-@pytest.mark.django_db
-def test_a_claim_takes_a_streams_first_rows_in_order_and_nobody_else_gets_the_rest():
-    send_numbers(5, stream="s")
 
-    first, _ = claim(per_stream=3)
-    second, _ = claim()
+def open_circuit(retry_in):
+    Destination.objects.create(name="bank", state=CircuitState.OPEN, opened_at=Now(), retry_at=Now() + retry_in)
 
-    assert numbers(first) == [0, 1, 2]
-    assert second == []
 
+@with_and_without_stream
+def test_claim_is_exclusive_until_its_lease_expires(work, stream):
+    message_ids = [work.put(number, stream=stream) for number in range(3)]
 
-@pytest.mark.django_db
-def test_a_row_that_is_not_due_holds_those_behind_it_in_its_stream():
-    send("test.N", 0, stream="s", delay=timedelta(hours=1))
-    send("test.N", 1, stream="s")
-    send("test.N", 2, stream="other")
+    assert get_ids(work.claim()[0]) == message_ids
+    assert work.claim()[0] == []
+    work.expire_leases()
+    assert get_ids(work.claim()[0]) == message_ids
 
-    rows, _ = claim()
 
-    assert numbers(rows) == [2]
+def test_released_messages_are_due_at_once_and_use_no_attempt(work):
+    message_ids = [work.put(stream="s"), work.put(stream="s"), work.put(attempts=4)]
+    work.claim()[1].release_all()
 
+    rows, _ = work.claim()
 
-@pytest.mark.django_db
-def test_a_released_claim_counts_nothing_and_is_claimed_again_at_once():
-    send_numbers(2, stream="s")
-    send_numbers(2)
-    _, held = claim()
-    held.release()
+    assert get_ids(rows) == message_ids
+    assert [(row.attempts, row.releases, row.suspect) for row in rows] == [(0, 0, False)] * 2 + [(4, 0, False)]
 
-    rows, _ = claim()
 
-    assert len(rows) == 4
-    assert {(row.attempts, row.suspect, row.lapsed) for row in rows} == {(0, False, False)}
+@with_and_without_stream
+def test_lost_lease_cannot_change_its_message(work, stream):
+    message_id = work.put(stream=stream)
+    (row,), lost = work.claim()
+    stream_ids = {row.stream_id} - {None}
+    work.expire_leases()
+    _, current = work.claim()
 
+    lost.release([message_id], stream_ids)
+    assert lost.renew([row]) == 0
+    with pytest.raises(LeaseLost):
+        lost.record_start(message_id)
+    with pytest.raises(LeaseLost):
+        lost.lock_streams(stream_ids) if stream_ids else lost.record(succeeded=[message_id], retries=[], stream_ids=[])
 
-@pytest.mark.django_db
-def test_an_empty_stream_row_is_deleted_and_comes_back_with_its_next_message(sql):
-    send_numbers(1, stream="s")
-    handled = []
-    from queues.core.registry import registry
+    assert get_ids(current.get_messages([message_id])) == [message_id]
+    assert attempt_counters(work.row(message_id)) == (1, 0, True)
 
-    with registry.temporary():
-        handles("test.N")(lambda message: handled.append(message.payload))
-        drain()
-        assert sql("SELECT * FROM wh_streams") == []
-        send_numbers(1, stream="s")
-        drain()
 
-    assert handled == [0, 0]
+@with_and_without_stream
+def test_renewal_prevents_a_takeover(work, stream):
+    work.put(stream=stream)
+    rows, lease = work.claim()
+    work.expire_leases()
 
+    assert lease.renew(rows) == 1
+    assert work.claim()[0] == []
 
-@pytest.mark.django_db
-def test_a_lost_token_fails_the_fence_and_an_unbroken_one_holds(expire_leases):
-    send_numbers(2, stream="s")
-    send_numbers(2)
-    _, old = claim()
-    assert old.is_held()
 
-    expire_leases()
-    assert old.is_held()
-    _, new = claim()
+def test_long_stream_shares_a_claim_with_other_streams(work):
+    for number in range(12):
+        work.put(number, stream="long")
+    others = {work.put(stream=name) for name in "abc"}
 
-    assert not old.is_held()
-    assert new.is_held()
-    assert old.renew(LEASE) == 0
+    assert others < set(get_ids(work.claim(limit=8)[0]))
 
 
-@pytest.mark.django_db
-def test_a_lapsed_lease_without_a_recorded_start_is_one_provisional_charge(expire_leases):
-    send_numbers(1)
-    claim()
-    expire_leases()
-    (once,), _ = claim()
-    expire_leases()
-    (twice,), _ = claim()
+def test_backlog_of_one_type_does_not_delay_other_types_or_streams(inbox, configure):
+    configure(CLAIM_BATCH=2)
+    handles("test.Other")(lambda message: inbox.record_call("other type", None))
+    for number in range(10):
+        inbox.put(number)
+    inbox.put("stream", stream="s")
+    send("test.Other", 0)
+    inbox.drain()
 
-    assert (once.attempts, once.suspect, once.was_started) == (1, True, False)
-    assert (twice.attempts, twice.suspect) == (1, True)
+    assert {"other type", "stream"} < set(inbox.payloads[:6])
 
 
-@pytest.mark.django_db
-def test_a_provisional_charge_is_given_back_with_the_next_report(handlers, expire_leases, inbox_row):
-    @handles("test.N", max_attempts=2)
-    def fail(message):
-        raise ValueError
-
-    message_id = send("test.N", 1).message_id
-    claim()
-    expire_leases()
-    drain()
-
-    row = inbox_row(message_id)
-    assert (row["attempts"], row["releases"], row["suspect"]) == (2, 1, False)
-    assert not DeadLetter.objects.exists()
-
-
-@pytest.mark.django_db
-def test_provisional_charges_alone_never_kill_a_message(handlers, expire_leases):
-    ran = []
-    handles("test.N", max_attempts=1)(lambda message: ran.append(1))
-    send("test.N", 1)
-    for _ in range(4):
-        claim()
-        expire_leases()
-    drain()
-
-    assert ran == [1]
-    assert not DeadLetter.objects.exists()
-
-
-@pytest.mark.django_db
-def test_a_start_that_never_reported_is_charged_and_the_last_one_kills_as_worker_lost(
-    handlers, expire_leases, make_all_due
-):
-    @handles("test.N", max_attempts=2)
-    def fail(message):
-        raise ValueError("the one that reported")
-
-    message_id = send("test.N", 1).message_id
-    drain()
-    make_all_due()
-    (row,), held = claim()
-    assert claims.start(INBOX, token=held.token, message_id=row.message_id)
-    expire_leases()
-    drain()
-
-    letter = DeadLetter.objects.get(source_id=message_id)
-    assert (letter.cause, letter.failure_reason) == (Cause.WORKER_LOST, FailureReason.LEASE_EXPIRED)
-    assert letter.error_text == "exceeded retry limit"
-    assert letter.attempts_when_dlq == 2
-    assert "the one that reported" in letter.occurrences.get().last_reported_error
-
-
-@pytest.mark.django_db
-def test_a_recorded_start_in_a_stream_explains_the_loss_of_its_followers(expire_leases):
-    send_numbers(2, stream="s")
-    (head, _), held = claim()
-    claims.start(INBOX, token=held.token, message_id=head.message_id)
-    expire_leases()
-
-    (head, follower), _ = claim()
-
-    assert (head.attempts, head.was_started) == (1, True)
-    assert (follower.attempts, follower.suspect) == (0, False)
-
-
-@pytest.mark.django_db
-def test_a_start_under_a_lost_token_is_refused(expire_leases):
-    send_numbers(1)
-    (row,), old = claim()
-    expire_leases()
-    claim()
-
-    assert not claims.start(INBOX, token=old.token, message_id=row.message_id)
-
-
-@pytest.mark.django_db
-def test_a_failing_head_keeps_its_stream_waiting_and_not_the_others(handlers, make_all_due):
-    order = []
-
-    @handles("test.Step")
-    def step(message):
-        order.append((message.meta.stream, message.payload))
-        if message.payload == 0 and message.meta.attempts == 1 and message.meta.stream == "a":
-            raise ValueError
-
-    for stream in "ab":
-        for n in range(2):
-            send("test.Step", n, stream=stream)
-    drain()
-    make_all_due()
-    drain()
-
-    assert [n for stream, n in order if stream == "a"] == [0, 0, 1]
-    assert order.index(("b", 1)) < order.index(("a", 1))
-
-
-@pytest.mark.django_db
-def test_a_dead_head_lets_its_stream_go_on(handlers):
-    order = []
-
-    @handles("test.Step", max_attempts=1)
-    def step(message):
-        order.append(message.payload)
-        if message.payload == 0:
-            raise ValueError
-
-    send_many([NewMessage(type="test.Step", payload=n, stream="s") for n in range(3)])
-    drain()
-
-    assert order == [0, 1, 2]
-    assert DeadLetter.objects.count() == 1
-
-
-@pytest.mark.django_db(transaction=True)
-def test_a_row_that_commits_late_is_run_and_in_its_place(handlers):
-    """Position 1 commits after position 2 has run: nothing is skipped for being lower."""
-    order = []
-    handles("test.N")(lambda message: order.append(message.payload))
-    inserted, may_commit = threading.Event(), threading.Event()
-
-    def slow_sender():
-        try:
-            with transaction.atomic():
-                send("test.N", "late")
-                send("test.N", "late in stream", stream="s")
-                inserted.set()
-                assert may_commit.wait(10)
-        finally:
-            connection.close()
-
-    thread = threading.Thread(target=slow_sender)
-    thread.start()
-    assert inserted.wait(10)
-    send("test.N", "early in stream", stream="s")
-    drain()
-    may_commit.set()
-    thread.join(10)
-    drain()
-
-    assert order[0] == "early in stream"
-    assert sorted(order[1:]) == ["late", "late in stream"]
-
-
-@pytest.mark.django_db(transaction=True)
-def test_two_drainers_on_one_inbox_run_each_message_once(sql):
-    """Two claimers at a barrier, again and again, over free rows and streams."""
-    send_numbers(300)
-    for stream in range(20):
-        send_numbers(10, stream=f"s{stream}")
-    got = []
-
-    def drainer():
-        while True:
-            rows, held = claim(limit=40, per_stream=5)
-            if not rows:
-                return
-            with transaction.atomic():
-                assert held.is_held()
-                got.extend(row.message_id for row in rows)
-                InboxMessage.objects.filter(message_id__in=held.messages).delete()
-            held.release()
-
-    run_concurrently(drainer, drainer)
-
-    assert sorted(map(str, got)) == sorted(set(map(str, got)))
-    assert len(got) + InboxMessage.objects.count() == 500
-    drained, _ = claim(limit=500)
-    assert len(drained) == InboxMessage.objects.count()
+def test_message_sent_during_a_drain_is_delivered_by_it(inbox):
+    handles("test.First")(lambda message: inbox.put("second"))
+    send("test.First", 0)
+    inbox.drain()
+
+    assert inbox.payloads == ["second"]
+
+
+@with_and_without_stream
+def test_message_reserved_for_a_build_waits_for_that_build(work, configure, stream):
+    configure(GENERATION="old", CLAIM_BATCH=1)
+    work.put("reserved", stream=stream, only_generation="new")
+    work.put("next", stream=stream)
+    work.put("unrelated", stream="other")
+    work.drain()
+    assert sorted(work.payloads) == (["unrelated"] if stream else ["next", "unrelated"])
+
+    configure(GENERATION="new")
+    work.calls.clear()
+    work.drain_repeatedly(1)
+    assert work.payloads == (["reserved", "next"] if stream else ["reserved"])
+
+
+@pytest.mark.parametrize("scope", ["source", "lane"])
+def test_pause_stops_claims_until_it_expires(work, scope):
+    kind, lane = {
+        INBOX: (PauseKind.TYPE, TYPE),
+        OUTBOX: (PauseKind.DESTINATION, DESTINATION),
+        PERSPECTIVES: (PauseKind.TYPE, PERSPECTIVE),
+    }[work.source]
+    pause(work.source, *((kind, lane) if scope == "lane" else (PauseKind.SOURCE,)))
+    work.put()
+    work.put(stream="s")
+    work.drain()
+    assert [(row["attempts"], row["lease_token"]) for row in work.rows()] == [(0, None)] * 2
+
+    SourcePause.objects.update(until=Now() - timedelta(seconds=1))
+    assert work.drain().counts == {"success": 2}
+
+
+def test_paused_type_stops_its_streams_but_no_others(inbox):
+    handles("test.Paused")(lambda message: inbox.record_call("paused", None))
+    paused = pause(INBOX, PauseKind.TYPE, "test.Paused")
+    inbox.put("before", stream="s")
+    send("test.Paused", 0, stream="s")
+    inbox.put("after", stream="s")
+    inbox.put("unrelated", stream="other")
+    inbox.drain()
+    assert inbox.payloads == ["before", "unrelated"]
+
+    paused.delete()
+    inbox.drain()
+    assert inbox.payloads[2:] == ["paused", "after"]
+
+
+def test_paused_perspective_does_not_stop_others(handlers):
+    applied = []
+    for name in ("one", "two"):
+        projects(name, TYPE)(lambda message, name=name: applied.append(name))
+    subscribe()
+    append_event("s", TYPE, 0)
+    pause(PERSPECTIVES, PauseKind.TYPE, "one")
+    drain(PERSPECTIVES)
+
+    assert applied == ["two"]
+
+
+def test_open_circuit_stops_only_its_destination():
+    open_circuit(retry_in=timedelta(hours=1))
+    publish(TYPE, 0, destination="bank")
+    publish(TYPE, 0, destination="bank", stream="s")
+    other = publish(TYPE, 0, destination="warehouse").message_id
+
+    assert get_ids(claim_messages(Queue(OUTBOX))[0]) == [other]
+
+
+@pytest.mark.parametrize("streams", [[None, None], ["a", "a", "b", None]])
+def test_due_circuit_lets_one_drainer_claim_one_message(streams):
+    open_circuit(retry_in=timedelta(seconds=-1))
+    for stream in streams:
+        publish(TYPE, 0, destination="bank", stream=stream)
+
+    assert [len(claim_messages(Queue(OUTBOX))[0]) for _ in range(2)] == [1, 0]
+    assert Destination.objects.get().state == CircuitState.HALF_OPEN
+
+
+def test_circuit_of_a_paused_destination_is_not_probed():
+    open_circuit(retry_in=timedelta(seconds=-1))
+    pause(OUTBOX, PauseKind.DESTINATION, "bank")
+    publish(TYPE, 0, destination="bank")
+
+    assert claim_messages(Queue(OUTBOX))[0] == []
+    assert Destination.objects.get().state == CircuitState.OPEN
+
+
+def test_outbox_row_without_a_destination_is_claimed(sql):
+    sql("INSERT INTO wh_outbox (message_id, message_type, event_data) VALUES (gen_random_uuid(), 'test.N', '1')")
+
+    assert len(claim_messages(Queue(OUTBOX))[0]) == 1
+
+
+@pytest.mark.parametrize("change", ["DELETE FROM {}", "UPDATE {} SET scheduled_for = now()"])
+def test_stream_resumes_when_its_delayed_message_is_changed_with_sql(work, sql, change):
+    delayed = work.put("delayed", stream="s", scheduled_for="3000-01-01")
+    work.put("next", stream="s")
+    assert work.drain().messages == 0
+
+    sql(f"{change.format(work.source)} WHERE {work.key} = %s", delayed)
+    work.drain()
+
+    assert work.rows() == []
+    assert not Stream.objects.exists()
+
+
+def test_lanes_are_listed_in_pages(monkeypatch):
+    monkeypatch.setattr(claims, "LANE_PAGE_SIZE", 3)
+    send_many([NewMessage(type=name, payload=0, stream=name if name in "bd" else None) for name in "aabcd"])
+    claims.admit_streams(Queue(INBOX))
+
+    assert [claims.list_lanes(Queue(INBOX)) for _ in range(2)] == [["a", "b", "c"], ["c", "d"]]
+
+
+def test_claim_does_not_read_the_backlog_of_a_paused_type(sql):
+    sql(INSERT_BACKLOG)
+    sql("ANALYZE wh_inbox")
+    pause(INBOX, PauseKind.TYPE, "test.Backlog")
+    message_id = send(TYPE, 0).message_id
+    before = sql(INDEX_ENTRIES_READ)[0]["n"]
+
+    assert get_ids(claim_messages(Queue(INBOX))[0]) == [message_id]
+    assert sql(INDEX_ENTRIES_READ)[0]["n"] - before < 200
+
+
+def test_claim_skips_the_index_entries_of_drained_messages(sql):
+    def claim(**options):
+        lease = Lease(Queue(INBOX), uuid4())
+        return lease.claim("test.Backlog", ClaimKind.UNORDERED, instance_id=uuid4(), per_stream=1, **options)
+
+    sql(INSERT_BACKLOG)
+    drained = claim(limit=1990)
+    sql("DELETE FROM wh_inbox WHERE lease_token IS NOT NULL")
+    before = sql(INDEX_ENTRIES_READ)[0]["n"]
+
+    assert len(claim(limit=10, after=drained[-1])) == 10
+    assert sql(INDEX_ENTRIES_READ)[0]["n"] - before < 500
+
+
+def test_message_due_before_the_previous_claim_is_not_left_behind(inbox, configure):
+    configure(CLAIM_BATCH=1)
+    inbox.side_effect = lambda call: call.payload == 0 and inbox.put("backdated", scheduled_for="2000-01-01")
+    inbox.put(0)
+    inbox.drain()
+
+    assert inbox.payloads == [0, "backdated"]
+
+
+def test_unknown_source_is_rejected():
+    with pytest.raises(ValueError, match="wh_nothing"):
+        drain("wh_nothing")
+
+
+@pytest.mark.parametrize(
+    "values",
+    [
+        "queues_pauses (source, kind, paused_by, until) VALUES ('wh_inbox', 'source', 'ann', 'infinity')",
+        "queues_circuits (name, state, opened_at, retry_at) VALUES ('bank', 'open', now(), 'infinity')",
+        "queues_circuits (name, state, opened_at, retry_at) VALUES ('bank', 'ajar', now(), now())",
+        "wh_streams (queue, stream_id, due_at) VALUES ('wh_inbox', gen_random_uuid(), '-infinity')",
+        "wh_inbox (message_id, message_type, event_data, lease_expiry) VALUES (gen_random_uuid(), 't', '1', 'infinity')",
+    ],
+)
+def test_database_rejects_values_that_drainers_cannot_read(sql, values):
+    with pytest.raises(IntegrityError, match=r"timestamps_in_range|state_valid"):
+        sql(f"INSERT INTO {values}")

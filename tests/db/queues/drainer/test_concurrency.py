@@ -2,13 +2,17 @@
 
 import asyncio
 import threading
-from collections import defaultdict
+from collections import Counter, defaultdict
 
 import pytest
 
 from deadletters.models import DeadLetter
 from queues import NewMessage, handles, publish, send, send_many
+from queues.core.sources import INBOX, SOURCES, Queue
+from queues.drainer import drain
 from queues.models import InboxMessage, Stream
+from tests.support.claims import claim_messages
+from tests.support.locking import run_concurrently
 from tests.support.rows import send_numbers
 from tests.support.threads import TIMEOUT, drain_threaded
 
@@ -152,3 +156,40 @@ def test_stop_request_finishes_the_running_message_and_releases_the_rest():
 
     assert (report.counts, report.more) == ({"success": 4}, True)
     assert list(InboxMessage.objects.values_list("attempts", "lease_token")) == [(0, None)] * 6
+
+
+@pytest.mark.parametrize("atomic", [True, False])
+def test_suspects_of_a_crash_run_alone(expire_leases, atomic):
+    running, overlaps = {}, []
+
+    async def handler(message):
+        running[message.id] = message.type
+        if len(running) > 1 and "test.N" in running.values():
+            overlaps.append(list(running.values()))
+        await asyncio.sleep(0.005)
+        del running[message.id]
+
+    for name in ("test.N", "test.Other"):
+        handles(name, concurrency=5, atomic=atomic)(handler)
+    send_numbers(10)
+    claim_messages(Queue(INBOX))
+    expire_leases()
+    send_many([NewMessage(type="test.Other", payload=n) for n in range(20)])
+
+    assert drain_threaded().counts == {"success": 30}
+    assert overlaps == []
+
+
+def test_drains_of_one_process_take_turns():
+    slot = threading.Semaphore(1)
+
+    @handles("test.N")
+    def handler(message):
+        assert slot.acquire(blocking=False)
+        InboxMessage.objects.count()
+        slot.release()
+
+    send_numbers(30)
+    reports = run_concurrently(*[lambda: drain(*SOURCES)] * 3)
+
+    assert sum((report.counts for report in [*reports, drain_threaded()]), Counter()) == {"success": 30}

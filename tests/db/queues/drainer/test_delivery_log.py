@@ -1,4 +1,4 @@
-"""What the delivery log keeps of each source, by its mode."""
+"""The attempts that the delivery log records in each mode."""
 
 import pytest
 
@@ -6,96 +6,49 @@ from deadletters.letters.services.transitions import recover
 from deadletters.models import DeadLetter
 from queues import Delay, Terminal
 from queues.core.sources import SHORT_NAMES
-from queues.models import DeliveryLogEntry
+from tests.support.sources import always_fail
 
 pytestmark = pytest.mark.django_db
 
-EVENTS = {
-    "off": [],
-    "failures": ["delayed", "failure", "terminal"],
-    "all": ["delayed", "failure", "success", "terminal"],
-}
+ERRORS = {"delayed": Delay(3600), "failure": ValueError(), "terminal": Terminal("declined")}
+OUTCOMES = {"off": [], "failures": [*ERRORS, "worker_lost"], "all": [*ERRORS, "worker_lost", "success"]}
 
 
-def logged(source):
-    return sorted(DeliveryLogEntry.objects.filter(source=source).values_list("outcome", flat=True))
+@pytest.mark.parametrize("mode", OUTCOMES)
+def test_mode_of_the_source_selects_the_outcomes(work, configure, mode):
+    other_modes = dict.fromkeys(SHORT_NAMES.values(), "all" if mode == "off" else "off")
+    configure(DELIVERY_LOG=other_modes | {SHORT_NAMES[work.source]: mode})
 
+    def raise_error(call):
+        if call.payload in ERRORS:
+            raise ERRORS[call.payload].with_traceback(None)
 
-def by_payload(run):
-    if run.payload == "delayed" and run.number == 1:
-        raise Delay(3600)
-    if run.payload == "terminal":
-        raise Terminal("no")
-    if run.payload == "failure" and run.number == 1:
-        raise ValueError
-
-
-def mode_of(mode, source):
-    """Return a setting that gives the source this mode, and the others another one."""
-    others = "all" if mode == "off" else "off"
-    return dict.fromkeys(SHORT_NAMES.values(), others) | {SHORT_NAMES[source]: mode}
-
-
-@pytest.mark.parametrize("each_its_own", [False, True])
-@pytest.mark.parametrize("mode", EVENTS)
-def test_each_mode_keeps_its_events(work, configure, mode, each_its_own):
-    configure(DELIVERY_LOG=mode_of(mode, work.source) if each_its_own else mode)
-    work.side_effect = by_payload
-    for payload in ("delayed", "failure", "terminal", "success"):
-        work.put(payload)
-    work.drain_repeatedly(1)
-    first_runs = logged(work.source)
-    work.drain_repeatedly(1)
-
-    assert first_runs == EVENTS[mode]
-    successes = ["success"] * 2 if mode == "all" else []
-    assert logged(work.source) == sorted([*EVENTS[mode], *successes])
-
-
-@pytest.mark.parametrize("mode", EVENTS)
-def test_a_message_under_recovery_is_logged_in_every_mode(work, configure, mode):
-    configure(DELIVERY_LOG=mode, MAX_ATTEMPTS=1)
-
-    def fail_in_the_first_life(run):
-        if run.number == 1:
-            raise ValueError
-
-    work.side_effect = fail_in_the_first_life
-    work.put()
-    work.drain_repeatedly(1)
-    recover(DeadLetter.objects.get().pk, actor="olga")
-    work.drain_repeatedly(1)
-
-    entries = DeliveryLogEntry.objects.filter(source=work.source).order_by("id")
-    assert list(entries.values_list("cycle", "outcome"))[-1] == (2, "success")
-    assert len(entries) == (1 if mode == "off" else 2)
-
-
-@pytest.mark.parametrize(
-    ("mode", "events"), [("off", []), ("failures", ["worker_lost"]), ("all", ["success", "worker_lost"])]
-)
-def test_a_lost_run_is_logged_unless_the_log_is_off(work, configure, mode, events):
-    configure(DELIVERY_LOG=mode)
-    work.put()
+    work.side_effect = raise_error
+    work.put("succeeds after a crash")
     work.start_and_crash()
-    work.drain_repeatedly(1)
+    for outcome in ERRORS:
+        work.put(outcome)
+    work.drain()
 
-    assert work.rows() == []
-    assert logged(work.source) == events
+    assert sorted(outcome for _, outcome in work.logged()) == sorted(OUTCOMES[mode])
 
 
-def test_a_lost_run_under_recovery_is_logged_also_when_the_log_is_off(work, configure):
+def test_recovery_is_logged_even_if_the_log_is_off(work, configure):
     configure(DELIVERY_LOG="off", MAX_ATTEMPTS=2)
-
-    def terminal_at_first(run):
-        if run.number == 1:
-            raise Terminal("no")
-
-    work.side_effect = terminal_at_first
+    work.side_effect = lambda call: call.number > 2 or always_fail(call)
     work.put()
-    work.drain_repeatedly(1)
+    work.drain_repeatedly(2)
     recover(DeadLetter.objects.get().pk, actor="olga")
     work.start_and_crash()
-    work.drain_repeatedly(1)
+    work.drain()
 
-    assert logged(work.source) == ["success", "worker_lost"]
+    assert work.logged() == [(1, "worker_lost"), (2, "success")]
+
+
+def test_result_is_recorded_even_if_the_log_cannot_be_written(inbox, sql):
+    sql("DROP TABLE delivery_log CASCADE")
+    inbox.side_effect = always_fail
+    message_id = inbox.put()
+    inbox.drain()
+
+    assert inbox.row(message_id)["attempts"] == 1

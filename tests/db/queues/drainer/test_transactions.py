@@ -3,12 +3,14 @@
 from contextlib import suppress
 from contextvars import ContextVar
 
+import psycopg
 import pytest
-from django.db import IntegrityError, close_old_connections, connection, transaction
+from django.db import DataError, IntegrityError, close_old_connections, connection, transaction
 
 from deadletters.models import DeadLetter
 from queues import handles, testing
 from queues.models import DeliveryLogEntry, InboxMessage
+from tests.support.locking import run_concurrently
 from tests.support.rows import send_numbers
 from tests.support.threads import drain_threaded
 
@@ -24,6 +26,11 @@ def execute(statement, *params):
 
 def write(payload):
     execute("INSERT INTO test_effects (payload) VALUES (%s)", str(payload))
+
+
+def swallow_error(execute_statement):
+    with suppress(DataError, psycopg.DataError):
+        execute_statement("SELECT 1 / 0")
 
 
 def get_log():
@@ -77,6 +84,8 @@ def test_context_variables_do_not_reach_the_next_message():
         pytest.param(lambda: connection.connection.rollback(), id="rollback"),
         pytest.param(lambda: execute("ROLLBACK; BEGIN"), id="new transaction"),
         pytest.param(lambda: transaction.set_rollback(True), id="set_rollback"),
+        pytest.param(lambda: swallow_error(execute), id="swallowed error"),
+        pytest.param(lambda: swallow_error(connection.connection.execute), id="swallowed driver error"),
         pytest.param(lambda: transaction.atomic().__enter__(), id="open atomic block"),
         pytest.param(lambda: execute("SELECT pg_terminate_backend(pg_backend_pid())"), id="terminate"),
         close_old_connections,
@@ -173,21 +182,14 @@ def test_messages_of_a_failed_commit_batch_are_retried_separately(effects, confi
     assert get_log() == [(1, "released")] * 3 + [(2, "failure")]
 
 
-def test_rejected_acknowledgement_affects_only_its_message(configure, make_all_due):
+def test_rejected_acknowledgement_affects_only_its_message(trigger, make_all_due):
     calls = []
     handles("test.N", atomic=False, max_attempts=2)(lambda message: calls.append(message.payload))
     send_numbers(5)
-    execute(
-        "CREATE FUNCTION test_reject() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE 'rejected'; END $$;"
-        "CREATE TRIGGER test_reject BEFORE DELETE ON wh_inbox FOR EACH ROW WHEN (OLD.event_data = '2')"
-        " EXECUTE FUNCTION test_reject()"
-    )
-    try:
+    with trigger("BEFORE DELETE ON wh_inbox FOR EACH ROW WHEN (OLD.event_data = '2')"):
         for _ in range(4):
             testing.drain()
             make_all_due()
-    finally:
-        execute("DROP FUNCTION test_reject CASCADE")
 
     assert calls == [0, 1, 2, 3, 4, 2]
     assert get_log() == [(1, "unconfirmed"), (2, "unconfirmed")]
@@ -204,3 +206,86 @@ def test_result_after_a_lost_lease_is_logged_as_late():
 
     assert get_log() == [(1, "late")]
     assert InboxMessage.objects.exists()
+
+
+def test_writes_after_a_lost_lease_are_rolled_back(work, effects):
+    def write_and_lose_lease(call):
+        write(call.payload)
+        run_concurrently(lambda: (work.expire_leases(), work.claim()))
+
+    work.side_effect = write_and_lose_lease
+    work.put()
+    drain_threaded()
+
+    assert (effects(), len(work.rows()), get_log()) == ([], 1, [(1, "late")])
+
+
+def test_failure_rolls_back_only_its_own_writes_and_callbacks(work, effects):
+    callbacks = []
+
+    def write_and_fail(call):
+        write(call.payload)
+        transaction.on_commit(lambda: callbacks.append(str(call.payload)))
+        execute("SELECT 1 / %s", call.payload - 1)
+
+    work.side_effect = write_and_fail
+    for number in range(3):
+        work.put(number)
+
+    assert drain_threaded().counts == {"success": 2, "failure": 1}
+    assert sorted(effects()) == sorted(callbacks) == ["0", "2"]
+
+
+def test_writes_are_rolled_back_if_the_message_cannot_be_deleted(work, effects, trigger):
+    work.side_effect = lambda call: write(call.payload)
+    work.put()
+    with trigger(f"BEFORE DELETE ON {work.source} FOR EACH ROW"):
+        drain_threaded()
+
+    assert (effects(), get_log()) == ([], [(1, "failure")])
+
+
+def test_deferred_constraint_fails_only_its_message(effects):
+    execute("ALTER TABLE test_effects ADD UNIQUE (payload) DEFERRABLE INITIALLY DEFERRED")
+    write(1)
+    handles("test.N")(lambda message: write(message.payload))
+    send_numbers(3)
+
+    assert drain_threaded().counts == {"success": 2, "failure": 1}
+    assert effects() == ["1", "0", "2"]
+
+
+def test_failing_commit_callback_does_not_repeat_the_handler():
+    handles("test.N")(lambda message: transaction.on_commit(lambda: 1 / message.payload))
+    send_numbers(2)
+
+    assert drain_threaded().counts == {"success": 2}
+    assert not InboxMessage.objects.exists()
+
+
+@pytest.mark.parametrize(
+    "misuse",
+    [
+        pytest.param(lambda: execute("BEGIN"), id="BEGIN"),
+        pytest.param(lambda: transaction.atomic().__enter__(), id="open atomic block"),
+        pytest.param(lambda: connection.set_autocommit(False), id="autocommit"),
+    ],
+)
+def test_non_atomic_handler_that_leaves_a_transaction_open_fails_alone(effects, misuse):
+    @handles("test.N", atomic=False)
+    def handler(message):
+        if message.payload == 0:
+            misuse()
+        write(message.payload)
+
+    send_numbers(2)
+
+    assert drain_threaded().counts == {"success": 1, "failure": 1}
+    assert effects() == ["1"]
+
+
+def test_non_atomic_handler_can_close_its_connection():
+    handles("test.N", atomic=False)(lambda message: (execute("SELECT 1"), connection.close()))
+    send_numbers(2)
+
+    assert drain_threaded().counts == {"success": 2}

@@ -1,0 +1,247 @@
+"""Attributing a crash to a message, from the crash journal or, if that is lost, from an expired lease."""
+
+import os
+from contextlib import contextmanager, suppress
+from uuid import uuid4
+
+import pytest
+
+from deadletters.models import DeadLetter
+from queues import Delay, send
+from queues.core.outcomes import Cause, FailureReason
+from queues.drainer.crash_journal import ClaimJournal, State, open_journal
+from queues.drainer.crash_recovery import recover_crashed_drains, recover_journal
+from tests.support.sources import always_fail, attempt_counters
+
+pytestmark = pytest.mark.django_db
+
+
+@pytest.fixture(autouse=True)
+def journal_dir(configure, tmp_path):
+    configure(JOURNAL_DIR=tmp_path)
+    return tmp_path
+
+
+@pytest.fixture
+def running_drain(journal_dir):
+    """Return a context manager that claims all due messages and journals their states. The drain crashes on exit."""
+
+    @contextmanager
+    def start(driver, *states):
+        with suppress(SystemExit), open_journal(journal_dir, uuid4()) as directory:
+            rows, lease = driver.claim()
+            journal = ClaimJournal(directory, lease)
+            if states:
+                journal.add_messages(rows)
+            for index, state in enumerate(states):
+                journal.set_state(index, state)
+            yield directory
+            raise SystemExit
+
+    return start
+
+
+@pytest.fixture
+def crash(running_drain):
+    """Return a function that leaves the journal of a crashed drain, and returns its directory."""
+
+    def leave_journal(driver, *states):
+        with running_drain(driver, *states) as directory:
+            return directory
+
+    return leave_journal
+
+
+def get_counters(driver):
+    return [attempt_counters(row) for row in driver.rows()]
+
+
+def test_crash_counts_only_for_the_running_message(work, crash, journal_dir):
+    for stream in (None, "s", "s"):
+        work.put(stream=stream)
+    crash(work, State.IDLE, State.RUNNING, State.IDLE)
+    recover_crashed_drains()
+
+    assert get_counters(work) == [(0, 0, False), (1, 0, False), (0, 0, False)]
+    assert work.logged() == [(1, "worker_lost")]
+    assert list(journal_dir.iterdir()) == []
+    work.make_all_due()
+    assert len(work.claim()[0]) == 3
+
+
+def test_crash_on_the_last_attempt_keeps_the_previous_error(work, crash):
+    work.side_effect = always_fail
+    work.put(max_attempts=2)
+    work.drain()
+    work.make_all_due()
+    crash(work, State.RUNNING)
+    work.drain()
+
+    letter = DeadLetter.objects.get()
+    assert (letter.cause, letter.attempts_when_dlq, len(work.calls)) == (Cause.WORKER_LOST, 2, 1)
+    assert letter.occurrences.get().last_reported_error.startswith("ValueError: attempt 1")
+
+
+def test_messages_that_crashed_together_are_retried_without_using_an_attempt(work, crash):
+    for number in range(2):
+        work.put(number, max_attempts=1)
+    crash(work, State.RUNNING, State.RUNNING)
+
+    assert work.drain().counts == {"success": 2}
+    assert work.logged() == [(1, "worker_lost")] * 2
+
+
+def test_suspect_that_crashes_alone_is_dead_lettered(inbox, crash):
+    guilty, innocent = (inbox.put(number, max_attempts=1) for number in range(2))
+    crash(inbox, State.RUNNING, State.RUNNING)
+    recover_crashed_drains()
+    crash(inbox, State.RUNNING, State.IDLE)
+    recover_crashed_drains()
+
+    assert DeadLetter.objects.get().source_id == guilty
+    assert [row["message_id"] for row in inbox.rows()] == [innocent]
+
+
+def test_unacknowledged_success_is_not_repeated(work, crash):
+    work.put()
+    crash(work, State.SUCCEEDED)
+    work.drain()
+
+    assert (work.calls, work.rows()) == ([], [])
+
+
+@pytest.mark.parametrize(
+    ("culprit", "other"), [(State.TIMED_OUT, State.RUNNING), (State.RUNNING, State.UNCOMMITTED)], ids=["timeout", "batch"]
+)
+def test_attempt_interrupted_by_another_message_is_refunded(inbox, crash, culprit, other):
+    guilty, _ = (inbox.put(number, max_attempts=1) for number in range(2))
+    crash(inbox, culprit, other)
+    recover_crashed_drains()
+
+    assert DeadLetter.objects.get().source_id == guilty
+    assert get_counters(inbox) == [(1, 1, False)]
+
+
+def test_crash_before_the_messages_are_journaled_releases_them(work, crash):
+    work.put()
+    work.put(stream="s")
+    crash(work)
+
+    assert work.drain().counts == {"success": 2}
+    assert work.logged() == []
+
+
+def test_repeated_recovery_counts_an_attempt_once(work, crash):
+    work.put(stream="s")
+    recover_journal(crash(work, State.RUNNING))
+    recover_crashed_drains()
+
+    assert get_counters(work) == [(1, 0, False)]
+
+
+def test_journal_of_a_running_drain_is_left_alone(inbox, running_drain):
+    inbox.put()
+    with running_drain(inbox, State.SUCCEEDED):
+        inbox.drain()
+
+        assert (inbox.calls, len(inbox.rows())) == ([], 1)
+
+
+def test_journal_of_another_user_is_not_trusted(inbox, crash, monkeypatch):
+    inbox.put()
+    crash(inbox, State.SUCCEEDED)
+    monkeypatch.setattr(os, "geteuid", lambda: 54321)
+    recover_crashed_drains()
+
+    assert len(inbox.rows()) == 1
+
+
+def test_process_without_the_handler_does_not_apply_default_limits(inbox, crash, configure):
+    configure(MAX_ATTEMPTS=1)
+    send("test.HandledByAnotherService", 0)
+    crash(inbox, State.RUNNING)
+    recover_crashed_drains()
+
+    assert get_counters(inbox) == [(1, 0, False)]
+
+
+def test_corrupt_journal_does_not_stop_draining_and_is_eventually_discarded(inbox, crash):
+    directory = crash(inbox)
+    (directory / str(uuid4())).write_bytes(b"\0\0\n")
+    inbox.put()
+    assert inbox.drain().counts == {"success": 1}
+    assert directory.exists()
+
+    os.utime(directory, (0, 0))
+    recover_crashed_drains()
+    assert not directory.exists()
+
+
+def test_expired_leases_alone_never_use_an_attempt(work):
+    work.side_effect = always_fail
+    work.put(max_attempts=2)
+    for _ in range(4):
+        work.claim()
+        work.expire_leases()
+    work.drain()
+
+    assert get_counters(work) == [(2, 1, False)]
+    work.drain_repeatedly(1)
+    assert len(work.calls) == 2
+    assert DeadLetter.objects.get().cause == Cause.ATTEMPTS_EXHAUSTED
+
+
+@pytest.mark.parametrize("limit", [1, 3])
+def test_recorded_starts_use_attempts_when_their_lease_expires(work, limit):
+    work.put(max_attempts=limit)
+    for _ in range(limit):
+        work.start_and_crash()
+    work.drain()
+
+    letter = DeadLetter.objects.get()
+    assert (letter.cause, letter.failure_reason) == (Cause.WORKER_LOST, FailureReason.LEASE_EXPIRED)
+    assert (work.calls, letter.attempts_when_dlq) == ([], limit)
+    assert letter.occurrences.get().last_reported_error is None
+
+
+def test_expired_stream_lease_counts_only_for_the_first_message(work):
+    for _ in range(2):
+        work.put(stream="s")
+    work.claim()
+    work.expire_leases()
+    work.claim()
+
+    assert get_counters(work) == [(1, 0, True), (0, 0, False)]
+
+
+def test_crash_is_remembered_when_the_next_claim_is_released(work):
+    work.put(max_attempts=1)
+    work.start_and_crash()
+    work.claim()[1].release_all()
+    work.drain()
+
+    assert DeadLetter.objects.get().cause == Cause.WORKER_LOST
+
+
+def test_expired_lease_after_a_crash_does_not_use_the_last_attempt(work):
+    work.put(max_attempts=2)
+    work.start_and_crash()
+    for _ in range(2):
+        work.claim()
+        work.expire_leases()
+
+    assert work.drain().counts == {"success": 1}
+
+
+def test_crash_is_forgotten_after_the_next_result(inbox, configure):
+    def delay(call):
+        raise Delay(60)
+
+    inbox.side_effect = delay
+    inbox.put()
+    inbox.start_and_crash()
+    inbox.drain()
+    configure(MAX_ATTEMPTS=1)
+    inbox.drain_repeatedly(1)
+
+    assert DeadLetter.objects.get().cause == Cause.ATTEMPTS_EXHAUSTED

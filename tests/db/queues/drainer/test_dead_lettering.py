@@ -1,0 +1,143 @@
+"""Messages that cannot be delivered, and dead letters that cannot be stored."""
+
+from datetime import timedelta
+
+import pytest
+from django.db.models.functions import Now
+
+from deadletters.letters.services.transitions import recover
+from deadletters.models import DeadLetter, RecoveryStatus
+from queues import NewMessage, Subject, Terminal, attribute, handles, send, send_many
+from queues.core.outcomes import Cause
+from queues.core.sources import PERSPECTIVES
+from queues.models import InboxMessage, ServiceInstance
+from queues.store.bodies import load_bodies
+from tests.support.claims import report_worker
+from tests.support.sources import always_fail
+
+pytestmark = pytest.mark.django_db
+
+
+def decline(call):
+    raise attribute(Terminal("x" * 500 + " declined"), Subject("order", "42"))
+
+
+def exceed_grace_period():
+    InboxMessage.objects.update(scheduled_for=Now() - timedelta(days=1))
+
+
+def test_message_stays_queued_until_its_dead_letter_can_be_stored(work, trigger):
+    work.side_effect = lambda call: call.payload == "good" or always_fail(call)
+    message_id = work.put("bad", max_attempts=2)
+    work.put("good")
+    with trigger("BEFORE INSERT ON wh_dead_letters FOR EACH ROW"):
+        work.drain_repeatedly(3)
+
+    (row,) = work.rows()
+    assert (row[work.key], row["attempts"], row["lease_token"]) == (message_id, 2, None)
+    work.drain_repeatedly(1)
+    assert sorted(work.payloads) == ["bad", "bad", "good"]
+    assert DeadLetter.objects.get().error_line == "ValueError: attempt 2"
+
+
+@pytest.mark.parametrize(("max_length", "ending"), [(600, "declined"), (50, "could not be recorded.")])
+def test_error_that_the_database_rejects_is_shortened(inbox, sql, max_length, ending):
+    sql(f"ALTER TABLE wh_dead_letters ADD CHECK (length(error_text) < {max_length} AND failure_detail IS NULL)")
+    inbox.side_effect = decline
+    inbox.put()
+    inbox.drain()
+
+    assert DeadLetter.objects.get().error_text.endswith(ending)
+
+
+def test_exhausted_message_stays_queued_without_a_store(inbox, configure):
+    configure(DEAD_LETTER_STORE=None)
+    inbox.side_effect = always_fail
+    inbox.put(max_attempts=1)
+    inbox.drain_repeatedly(3)
+
+    assert len(inbox.calls) == len(inbox.rows()) == 1
+
+
+@pytest.mark.parametrize("stream", [None, "s"])
+def test_unreadable_payloads_that_fill_a_claim_are_dead_lettered_without_an_attempt(work, configure, sql, stream):
+    configure(CLAIM_BATCH=2)
+    for _ in range(3):
+        work.put(stream=stream)
+    table = "wh_event_store" if work.source == PERSPECTIVES else work.source
+    sql(f"UPDATE {table} SET envelope_raw = %s", b"\xff")
+    work.put("readable", stream=stream)
+    work.drain()
+
+    assert work.payloads == ["readable"]
+    assert list(DeadLetter.objects.values_list("cause", "attempts_when_dlq")) == [(Cause.UNREADABLE, 0)] * 3
+
+
+def test_large_bodies_are_loaded_one_at_a_time(work, configure, monkeypatch):
+    configure(CLAIM_BYTES=1000, CLAIM_BATCH=10)
+    prefetched = []
+
+    def record_prefetch(source, message_ids):
+        prefetched.extend(message_ids)
+        return load_bodies(source, message_ids)
+
+    monkeypatch.setattr("queues.drainer.claim.load_bodies", record_prefetch)
+    small, _ = work.put("small"), work.put("x" * 500)
+    work.drain()
+
+    assert prefetched == [small]
+    assert sorted(work.payloads) == ["small", "x" * 500]
+
+
+@pytest.mark.parametrize("stream", [None, "s"])
+def test_unknown_type_waits_for_its_handler(inbox, stream):
+    send("test.New", 0, stream=stream)
+    assert inbox.drain().messages == 0
+
+    handles("test.New")(lambda message: None)
+    assert inbox.drain().counts == {"success": 1}
+
+
+def test_unknown_type_is_dead_lettered_after_the_grace_period(inbox):
+    message_id = send("test.Removed", 0, stream="s").message_id
+    inbox.put("next", stream="s")
+    exceed_grace_period()
+    inbox.drain()
+
+    letter = DeadLetter.objects.get()
+    assert (letter.source_id, letter.cause, letter.attempts_when_dlq) == (message_id, Cause.NO_HANDLER, 0)
+    assert "test.Removed" in letter.error_text
+    assert inbox.payloads == ["next"]
+
+
+def test_type_of_another_service_waits_until_that_service_has_been_gone_for_the_grace_period(inbox):
+    other = ServiceInstance.objects.filter(pk=report_worker("billing", types=["test.Billing"]))
+    send("test.Billing", 0)
+    exceed_grace_period()
+
+    other.update(last_heartbeat_at=Now() - timedelta(minutes=30))
+    assert inbox.drain().messages == 0
+    other.update(last_heartbeat_at=Now() - timedelta(minutes=90))
+    assert inbox.drain().counts == {"terminal": 1}
+
+
+def test_recovered_letter_is_dead_lettered_again_if_it_still_has_no_handler(inbox, configure):
+    configure(UNHANDLED_GRACE_SECONDS=0)
+    send("test.Removed", 0)
+    inbox.drain()
+    recover(DeadLetter.objects.get().pk, "ann")
+    inbox.drain()
+
+    letter = DeadLetter.objects.get()
+    assert (letter.occurrence_count, letter.recovery_status) == (2, RecoveryStatus.PENDING)
+
+
+def test_many_unknown_types_do_not_delay_known_ones(inbox):
+    send_many([NewMessage(type=f"a.{number}", payload=0) for number in range(30)])
+    letters_at_call = []
+    inbox.side_effect = lambda call: letters_at_call.append(DeadLetter.objects.count())
+    inbox.put()
+    exceed_grace_period()
+    inbox.drain()
+
+    assert (letters_at_call, DeadLetter.objects.count()) == ([0], 30)

@@ -1,0 +1,55 @@
+"""What workers report in `wh_service_instances`."""
+
+import threading
+from datetime import timedelta
+
+import pytest
+from django.db.models.functions import Now
+
+from queues import heartbeat
+from queues.conf import conf
+from queues.models import ServiceInstance
+from tests.support.claims import report_worker
+from tests.support.sources import TYPE
+from tests.support.threads import TIMEOUT, drain_threaded
+
+
+@pytest.mark.django_db(transaction=True)
+def test_idle_drain_reports_its_build_and_types(inbox):
+    drain_threaded()
+
+    metadata = ServiceInstance.objects.get(pk=heartbeat.get_instance().id).metadata
+    assert (metadata["generation"], metadata["draining"], metadata["message"]) == (conf().generation, None, None)
+    assert TYPE in metadata["types"]
+    assert metadata["ticked_at"]
+
+
+@pytest.mark.django_db(transaction=True)
+def test_slow_message_is_reported_while_it_runs(inbox):
+    reported, reports = threading.Event(), []
+
+    def read_heartbeat():
+        if message := ServiceInstance.objects.get().metadata["message"]:
+            reports.append((message["id"], message["type"], message["attempt"]))
+            reported.set()
+
+    inbox.side_effect = lambda call: reported.wait(TIMEOUT)
+    message_id = inbox.put()
+    drain_threaded(while_busy=read_heartbeat)
+
+    assert reports[0] == (str(message_id), TYPE, 1)
+    assert ServiceInstance.objects.get().metadata["message"] is None
+
+
+@pytest.mark.django_db
+def test_live_builds_combine_their_workers_and_tolerate_malformed_reports():
+    report_worker("shop", generation="2", types=["B", "A"], perspectives={"totals": ["E"]})
+    report_worker("shop", generation="2", types=["C"])
+    report_worker("shop", generation="1", types=[])
+    report_worker("shop", generation={"a": 1}, types="A", perspectives=[1])
+    stopped = report_worker("shop", generation="0", types=["Z"])
+    ServiceInstance.objects.filter(pk=stopped).update(last_heartbeat_at=Now() - timedelta(hours=1))
+
+    builds = {build.name: (build.types, build.perspectives) for build in heartbeat.get_live_builds()}
+
+    assert builds == {"2": (["A", "B", "C"], ["totals"]), "1": ([], []), None: ([], [])}
