@@ -111,7 +111,9 @@ def test_unacknowledged_success_is_not_repeated(work, crash):
 
 
 @pytest.mark.parametrize(
-    ("culprit", "other"), [(State.TIMED_OUT, State.RUNNING), (State.RUNNING, State.UNCOMMITTED)], ids=["timeout", "batch"]
+    ("culprit", "other"),
+    [(State.TIMED_OUT, State.RUNNING), (State.RUNNING, State.UNCOMMITTED)],
+    ids=["timeout", "batch"],
 )
 def test_attempt_interrupted_by_another_message_is_refunded(inbox, crash, culprit, other):
     guilty, _ = (inbox.put(number, max_attempts=1) for number in range(2))
