@@ -4,6 +4,8 @@ from typing import Any
 
 from django.apps import apps as global_apps
 from django.apps.registry import Apps
+from django.db import connection
+from django.db.migrations.recorder import MigrationRecorder
 
 from queues import hooks, perspectives, schedule
 from queues.conf import conf
@@ -15,6 +17,8 @@ def after_migrate(*, apps: Apps = global_apps, **_: Any) -> None:
     try:
         apps.get_model("queues", "DeliveryLogEntry")
     except LookupError:
+        return
+    if ("queues", "0002_functions") not in MigrationRecorder(connection).applied_migrations():
         return
     partitions.create_upcoming(conf().delivery_log_months_ahead)
     schedule.create_database_entries()

@@ -5,8 +5,8 @@
 DO $$
 BEGIN
     CREATE EXTENSION IF NOT EXISTS pg_trgm;
-    CREATE INDEX deadletters_search_trigrams ON deadletters_search_entries USING gin (text gin_trgm_ops)
-     WHERE text IS NOT NULL;
+    CREATE INDEX IF NOT EXISTS deadletters_search_trigrams ON deadletters_search_entries
+     USING gin (text gin_trgm_ops) WHERE text IS NOT NULL;
 EXCEPTION WHEN insufficient_privilege OR feature_not_supported OR undefined_file OR undefined_object THEN
     RAISE WARNING 'pg_trgm is not available, so dead letter search will not use an index: %', SQLERRM;
 END $$;

@@ -185,7 +185,7 @@ def _build_occurrence_events(occurrence: Occurrence, run_id: UUID | None) -> Ite
             at=occurrence.recovery_sent_at,
             kind="sent",
             title=title,
-            text=occurrence.skip_reason or "",
+            text=occurrence.skip_reason or "" if outcome == RecoveryOutcome.SKIPPED else "",
             by=occurrence.recovery_actor or "",
             run=run_id,
         )

@@ -180,7 +180,8 @@ def test_markup_is_escaped_in_every_view(text):
 
 @pytest.mark.parametrize("text", HOSTILE)
 @pytest.mark.slow
-def test_markup_in_message_type_is_escaped(text):
+def test_markup_in_message_type_is_escaped(text, configure):
+    configure(UNHANDLED_GRACE_SECONDS=0)
     send(text, {})
 
     letter = drain_until_dead_lettered()

@@ -9,6 +9,7 @@ from django.db import transaction
 from deadletters.models import DeadLetter
 from queues import DeadLetter as HookArgument
 from queues import Delay, Subject, Terminal, append_event, attributed, handles, on_dead_letter, projects, publish, send
+from queues.core.exceptions import DeadLetterPurged
 from queues.hooks import subscribe
 from queues.models import DeadLetterSubscription, InboxMessage
 from queues.perspectives import subscribe as subscribe_perspectives
@@ -242,7 +243,7 @@ def test_payload_of_purged_letter_raises(received):
     DeadLetter.objects.get(pk=letter_id).delete()
     drain("wh_inbox")
 
-    with pytest.raises(Exception, match="not there any more"):
+    with pytest.raises(DeadLetterPurged):
         _ = received[0].payload
 
 

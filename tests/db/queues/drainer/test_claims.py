@@ -280,7 +280,7 @@ def test_unknown_source_is_rejected():
         "queues_circuits (name, state, opened_at, retry_at) VALUES ('bank', 'open', now(), 'infinity')",
         "queues_circuits (name, state, opened_at, retry_at) VALUES ('bank', 'ajar', now(), now())",
         "wh_streams (queue, stream_id, due_at) VALUES ('wh_inbox', gen_random_uuid(), '-infinity')",
-        "wh_inbox (message_id, message_type, event_data, lease_expiry) VALUES (gen_random_uuid(), 't', '1', 'infinity')",
+        "wh_inbox (message_id, message_type, event_data, lease_expiry) SELECT gen_random_uuid(), 't', '1', 'infinity'",
     ],
 )
 def test_database_rejects_values_that_drainers_cannot_read(sql, values):

@@ -1,17 +1,16 @@
 """Perspectives apply each event once, in stream order."""
 
-from datetime import timedelta
-
 import pytest
-from django.db import connection
 
 from deadletters.models import DeadLetter
 from queues import append_event, projects
 from queues.core.messages import stream_uuid
 from queues.core.outcomes import OutcomeKind
+from queues.core.sources import Queue
 from queues.models import PerspectiveCursor, PerspectiveEvent
 from queues.perspectives import subscribe
 from queues.testing import drain
+from tests.support.claims import claim_messages
 from tests.support.projecting import PERSPECTIVES, UNREPRESENTABLE, applied_versions, committed_versions, get_cursor
 
 pytestmark = pytest.mark.django_db
@@ -153,14 +152,7 @@ def test_long_unicode_perspective_name_works(project):
 def test_stream_leases_are_per_perspective(project, sql):
     totals, search = project("totals"), project("search")
     append_event("a", "test.Happened", 1)
-    with connection.cursor() as cursor:
-        cursor.execute("SELECT queues_admit_arrivals('wh_perspective_events:totals', 10)")
-        cursor.execute(
-            "SELECT message_id FROM queues_claim_wh_perspective_events("
-            "'wh_perspective_events:totals', gen_random_uuid(), gen_random_uuid(), 10, 10, %s)",
-            [timedelta(hours=1)],
-        )
-        assert len(cursor.fetchall()) == 1
+    assert len(claim_messages(Queue(PERSPECTIVES, "totals"))[0]) == 1
     drain(PERSPECTIVES)
 
     assert (applied_versions(totals), applied_versions(search)) == ([], [1])

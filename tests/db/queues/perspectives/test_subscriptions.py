@@ -80,7 +80,7 @@ def test_unknown_event_type_waits_for_a_worker_that_applies_it(project, sql):
     assert PerspectiveEvent.objects.get().attempts == 0
 
     ServiceInstance.objects.update(last_heartbeat_at="2020-01-01T00:00:00Z")
-    sql("UPDATE wh_perspective_events SET scheduled_for = now() - interval '1 second'")
+    sql("UPDATE wh_perspective_events SET scheduled_for = now(), created_at = now() - interval '1 day'")
     sql("UPDATE wh_streams SET due_at = now() - interval '1 second'")
     drain(PERSPECTIVES)
     letter = DeadLetter.objects.get()
