@@ -221,7 +221,7 @@ def test_valid_parts_of_malformed_detail_are_preserved(received):
 
     assert received[0].failure.subjects == (Subject("order", "42"),)
     assert received[0].failure.detail == {"a": None}
-    assert "left out" in received[1].failure.detail["… detail"]
+    assert "omitted" in received[1].failure.detail["… detail"]
 
 
 @pytest.mark.django_db
