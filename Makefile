@@ -45,7 +45,7 @@ recovery: $(INSTALLED)
 	@$(SERVICES) $(PY) -m tests.bench.recovery $(ARGS)
 
 clean:
-	rm -rf .venv .venv-newest build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis
+	rm -rf .venv .venv-newest .venv-peers build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
 $(INSTALLED): requirements.lock pyproject.toml

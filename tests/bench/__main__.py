@@ -1,82 +1,48 @@
-"""What things cost: `make bench`, or `make bench ONLY=name`. Makes a database of its own and drops it again."""
+"""Run benchmarks in a temporary database: `make bench`, or `make bench ONLY="name name"`.
 
-import argparse
-import os
-import sys
-from collections.abc import Callable, Iterator
-from dataclasses import replace
-from functools import partial
+To add a benchmark, write a function that takes a `harness.Bench` and list it below. `inbox.py` has short examples.
+"""
 
-import django
-from django.db import connection
+import platform
+from argparse import ArgumentParser
 
-from tests.bench import machine
-from tests.bench.harness import Bench, run
+from django.utils.module_loading import import_string
+
+from tests.bench.harness import Bench, execute, temporary_project
+
+DEFAULT = {
+    "inbox_io": "tests.bench.inbox.inbox_io",
+    "inbox_burst": "tests.bench.inbox.inbox_burst",
+    "inbox_write": "tests.bench.inbox.inbox_write",
+    "inbox_noop": "tests.bench.inbox.inbox_noop",
+    "latency": "tests.bench.inbox.latency",
+    "recover_stream": "tests.bench.inbox.recover_stream",
+}
+ON_REQUEST = {
+    "moves": "tests.bench.moves.moves",
+    "runs": "tests.bench.runs.runs",
+    "pages": "tests.bench.pages.pages",
+}
+BENCHMARKS = DEFAULT | ON_REQUEST
 
 
 def main() -> None:
-    """Run the benches; each result is a line of JSON."""
-    os.environ["DJANGO_SETTINGS_MODULE"] = "tests.settings"
-    django.setup()
-    benches = _benches()
-    asked = _asked(sorted(benches))
-    patience = machine.Patience(asked.patience)
-    creation = connection.creation
-    given = connection.settings_dict["NAME"]
-    creation.create_test_db(verbosity=0, autoclobber=True, serialize=False)
-    machine.say(_server())
-    try:
-        for name in asked.only or benches:
-            for bench in benches[name]():
-                repeats = min(asked.repeats or bench.repeats, bench.repeats)
-                for result in run(replace(bench, repeats=repeats), patience=patience):
-                    sys.stdout.write(f"{result.line()}\n")
-                    sys.stdout.flush()
-    finally:
-        creation.destroy_test_db(given, verbosity=0)
+    parser = ArgumentParser(prog="python -m tests.bench", description="Run benchmarks in a temporary database.")
+    parser.add_argument("names", nargs="*", help=f"default: {', '.join(DEFAULT)}; also: {', '.join(ON_REQUEST)}")
+    parser.add_argument("--repeats", type=int, default=3, help="measurements per case (default: 3)")
+    parser.add_argument("--scale", type=float, default=1, help="multiplies the amount of work (default: 1)")
+    parser.add_argument("--letters", type=int, default=1_000_000, help="letters for pages and runs (default: 1000000)")
+    options = parser.parse_args()
+    if unknown := set(options.names) - set(BENCHMARKS):
+        parser.error(f"unknown benchmark: {', '.join(sorted(unknown))}")
 
-
-def _server() -> str:
-    """Return what of the server's settings decides how long a commit takes."""
-    said = []
-    with connection.cursor() as cursor:
-        for name in ("server_version", "fsync", "synchronous_commit", "full_page_writes"):
-            cursor.execute(f"SHOW {name}")
-            said.append(f"{name} {cursor.fetchone()[0]}")
-    return ", ".join(said)
-
-
-def _benches() -> dict[str, Callable[[], Iterator[Bench]]]:
-    from tests.bench import moves, pages, runs  # they need Django's models
-    from tests.bench.throughput import backlog, benches
-
-    scale = benches.Scale()
-    return {
-        "inbox_noop": partial(benches.inbox_noop, scale),
-        "inbox_write": partial(benches.inbox_write, scale),
-        "outbox_redis": partial(benches.outbox_redis, scale),
-        "perspective_apply": partial(benches.perspective_apply, scale),
-        "two_workers": partial(benches.two_workers, scale),
-        "one_worker_cores": partial(benches.one_worker_cores, scale),
-        "drain_backlog": partial(backlog.drain_backlog, scale),
-        "move_many": moves.many,
-        "move_one": moves.one,
-        "run_freeze": runs.freeze,
-        "run_dispatch": runs.dispatch,
-        "recovery_due": runs.due,
-        "pages_1m": pages.pages_1m,
-        "admin_rival": pages.admin_rival,
-    }
-
-
-def _asked(names: list[str]) -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="bench", description="Measure what things cost.")
-    parser.add_argument("only", nargs="*", choices=[[], *names], help="one of these; all without")
-    parser.add_argument(
-        "--patience", type=float, default=30, metavar="SECONDS", help="wait so long for an idle machine; 0: do not"
-    )
-    parser.add_argument("--repeats", type=int, metavar="N", help="at most; some benches have one")
-    return parser.parse_args()
+    bench = Bench(repeats=options.repeats, scale=options.scale, letters=options.letters)
+    with temporary_project("tests.bench.settings"):
+        ((version, fsync),) = execute("SELECT current_setting('server_version'), current_setting('fsync')")
+        print(f"Python {platform.python_version()}, PostgreSQL {version}, fsync {fsync}")
+        for name in options.names or DEFAULT:
+            print(f"\n{name}", flush=True)
+            import_string(BENCHMARKS[name])(bench)
 
 
 if __name__ == "__main__":

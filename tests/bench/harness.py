@@ -1,92 +1,100 @@
-"""Measures one thing against others, turn by turn, on a machine that is idle otherwise."""
+"""Measurement and reporting, and the temporary project in which benchmarks run."""
 
-import json
-from collections.abc import Callable, Iterator, Mapping
-from dataclasses import asdict, dataclass, field
+import math
+import os
+import signal
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
 from statistics import median
+from typing import Any, NamedTuple
+from urllib.parse import urlsplit
 
-from tests.bench import machine
+import django
+from django.db import connection
 
-REPEATS = 9
-REDONE = 5
-"""A bench redoes so many disturbed repeats at most."""
 
-Measure = Callable[[], float]
-"""Prepares, measures once, and returns the value."""
+class Sample(NamedTuple):
+    """One measurement, with the peak memory of the largest worker process if there was one."""
+
+    value: float
+    memory_mb: float | None = None
 
 
 @dataclass(frozen=True, kw_only=True)
 class Bench:
-    """One thing to measure, and what it is measured against.
+    """The command-line options, and the methods with which a benchmark measures and reports."""
 
-    `unit`: that of what the measures return; `n`: rows, items or messages of one call; `cores`: as many as a repeat
-    keeps busy itself, on both sides of the database's socket; `is_warm`: its first time is like any other, or it
-    brings its own.
-    """
-
-    name: str
-    unit: str
-    n: int
-    ours: Measure
-    others: Mapping[str, Measure] = field(default_factory=dict)
-    repeats: int = REPEATS
-    cores: float = 1.5
-    is_warm: bool = False
-
-
-@dataclass(frozen=True, kw_only=True)
-class Result:
-    """One line of output; `ratio`: the median of ours / the other's, of repeats that ran side by side."""
-
-    name: str
-    median: float
-    unit: str
-    n: int
     repeats: int
-    against: str | None
-    ratio: float | None
+    scale: float
+    letters: int
 
-    def line(self) -> str:
-        """Return the result as a line of JSON."""
-        return json.dumps(asdict(self))
+    def size(self, full_size: int) -> int:
+        """Return an amount of work, adjusted by `--scale`."""
+        return max(round(full_size * self.scale), 4)
 
+    def measure(self, unit: str, cases: Mapping[str, Callable[[], Sample]]) -> dict[str, float]:
+        """Measure and report the cases, and return their medians by name.
 
-def run(bench: Bench, *, patience: machine.Patience) -> Iterator[Result]:
-    """Measure, and yield a result for each other side, or one without."""
-    sides = {"": bench.ours, **bench.others}
-    for measure in () if bench.is_warm else sides.values():
-        measure()  # plans, caches and files of the first time are nobody's
-    rounds: list[dict[str, float]] = []
-    redone = 0
-    while len(rounds) < bench.repeats:
-        values, is_disturbed = _round(bench, sides, backwards=bool(len(rounds) % 2), patience=patience)
-        if is_disturbed and redone < REDONE and patience.left:
-            redone += 1
-            continue
-        rounds.append(values)
-    ours = median(values[""] for values in rounds)
-    for name in bench.others or [None]:
-        ratio = None if name is None else round(median(values[""] / values[name] for values in rounds), 3)
-        yield Result(
-            name=bench.name,
-            median=round(ours, 4 if ours < 100 else 0),
-            unit=bench.unit,
-            n=bench.n,
-            repeats=len(rounds),
-            against=name,
-            ratio=ratio,
-        )
+        The cases take turns, so that a change in the machine's speed affects all of them.
+        """
+        rounds = [{name: case() for name, case in cases.items()} for _ in range(self.repeats)]
+        return {name: self.report(name, unit, [samples[name] for samples in rounds]) for name in cases}
+
+    def report(self, name: str, unit: str, samples: Sequence[Sample]) -> float:
+        """Print the median, range and peak memory of samples. Return the median."""
+        values = [sample.value for sample in samples]
+        line = f"  {name:<34}{median(values):>10,.1f} {unit}"
+        if len(values) > 1:
+            line += f" ({min(values):,.1f} to {max(values):,.1f})"
+        if memory_mb := max(sample.memory_mb or 0 for sample in samples):
+            line += f", {memory_mb:.0f} MB"
+        print(line, flush=True)
+        return median(values)
+
+    def check(self, name: str, ratio: float, *, at_least: float = 0, at_most: float = math.inf) -> None:
+        """Print a ratio and whether it meets its target. A miss does not change the exit status."""
+        target = f"at least {at_least:g}" if at_least else f"at most {at_most:g}"
+        verdict = "met" if at_least <= ratio <= at_most else "MISSED"
+        print(f"  {name:<34}{ratio:>10,.2f} x, target {target}: {verdict}", flush=True)
 
 
-def _round(
-    bench: Bench, sides: Mapping[str, Measure], *, backwards: bool, patience: machine.Patience
-) -> tuple[dict[str, float], bool]:
-    if not patience.wait():
-        machine.say(f"{bench.name}: the machine is not idle; measured all the same.")
-    order = list(sides.items())
-    before = machine.read()
-    values = {name: measure() for name, measure in (reversed(order) if backwards else order)}
-    cores = machine.read().cores_since(before)
-    if cores > bench.cores:
-        machine.say(f"{bench.name}: disturbed, {cores:.1f} cores were busy.")
-    return values, cores > bench.cores
+@contextmanager
+def temporary_project(settings_module: str) -> Iterator[None]:
+    """Set up Django with a new database and a scratch directory, BENCH_DIR. Child processes inherit both."""
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))  # Unwind, so that workers are stopped.
+    with tempfile.TemporaryDirectory(prefix="deadletters-bench-") as directory:
+        os.environ.update(DJANGO_SETTINGS_MODULE=settings_module, BENCH_DIR=directory)
+        django.setup()
+        name = connection.settings_dict["TEST"]["NAME"] = f"deadletters_bench_{os.getpid()}"
+        original_name = connection.settings_dict["NAME"]
+        connection.creation.create_test_db(verbosity=0, autoclobber=True, serialize=False)
+        url = urlsplit(os.environ["DATABASE_URL"])
+        os.environ["DATABASE_URL"] = f"{url.scheme}://{url.netloc}/{name}?{url.query}"
+        try:
+            yield
+        finally:
+            connection.creation.destroy_test_db(original_name, verbosity=0)
+
+
+def execute(sql: str, *params: Any) -> list[tuple[Any, ...]]:
+    """Execute a statement and return its rows, if any."""
+    with connection.cursor() as cursor:
+        cursor.execute(sql, params or None)
+        return cursor.fetchall() if cursor.description else []
+
+
+def report_errors(errors: list[str]) -> None:
+    """Print the errors of a correctness run and exit, with status 1 if there are any."""
+    print(*errors, "FAILED" if errors else "OK", sep="\n")
+    sys.exit(bool(errors))
+
+
+def timed(function: Callable[[], object]) -> float:
+    """Call a function and return the elapsed seconds."""
+    started = time.monotonic()
+    function()
+    return time.monotonic() - started

@@ -1,0 +1,42 @@
+"""The handlers of the inbox benchmarks."""
+
+from queues import handles
+from tests.bench import work
+
+
+@handles("bench.noop", atomic=False)
+def noop(message):
+    work.noop(message.payload)
+
+
+@handles("bench.wait", atomic=False, concurrency=work.IO_CONCURRENCY)
+def wait(message):
+    work.wait(message.payload)
+
+
+@handles("bench.wait_async", atomic=False, concurrency=work.IO_CONCURRENCY)
+async def wait_async(message):
+    await work.wait_async(message.payload)
+
+
+@handles("bench.slow")
+def slow(message):
+    work.slow(message.payload)
+
+
+@handles("bench.ping")
+def ping(message):
+    work.noop(message.payload)
+
+
+@handles("bench.write")
+@handles("bench.write_batch", batch_commit=True)
+def write(message):
+    work.write(message.payload)
+
+
+@handles("bench.write_on_recovery", max_attempts=1)
+def write_on_recovery(message):
+    if message.meta.dead_letter_id is None:
+        raise ValueError("This message only succeeds when it is recovered.")
+    work.write(message.payload)

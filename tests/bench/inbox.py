@@ -1,0 +1,230 @@
+"""Benchmarks of real worker processes. `docs/performance.md` describes the method and the targets."""
+
+import re
+import time
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from statistics import median, quantiles
+
+from django.contrib.auth.models import User
+from django.db import transaction
+
+from deadletters.filters import LetterFilter
+from deadletters.filters.selection import Matching
+from deadletters.models import DeadLetter, RecoveryRun, RecoveryStatus, RunState
+from deadletters.recovery import services
+from deadletters.recovery.plan import Plan
+from queues import NewMessage, send, send_many
+from tests.bench import peers, tasks, work
+from tests.bench.harness import Bench, Sample, execute
+from tests.bench.models import Effect
+from tests.bench.workers import MANAGE, Command, Workers, celery_worker
+
+PING_INTERVAL_SECONDS = 0.15
+"""Longer than WAKEUP_DEBOUNCE_MS, so that each message finds the worker idle and sends its own wake-up."""
+
+
+def inbox_io(bench: Bench) -> None:
+    """Handlers that wait for 50 ms, 50 at a time in one process."""
+    count = bench.size(4_000)
+    rates = bench.measure(
+        "messages/s",
+        {
+            "sync": partial(drain_inbox, "bench.wait", count),
+            "async": partial(drain_inbox, "bench.wait_async", count),
+            "PgQueuer": partial(drain_pgqueuer, "wait", count),
+        },
+    )
+    for name in ("sync", "async"):
+        bench.check(f"{name} / PgQueuer", rates[name] / rates["PgQueuer"], at_least=0.9)
+
+
+def inbox_burst(bench: Bench) -> None:
+    """Slow messages that are committed together, for an idle Celery worker with four processes."""
+    count, processes = bench.size(24), 4
+
+    def burst() -> Sample:
+        work.clear_marks()
+        send_many([NewMessage(type="bench.slow", payload=work.build_payload(n, mark=True)) for n in range(count)])
+        started = time.monotonic()
+        workers.wait_until(partial(is_empty, "wh_inbox"), interval=0.05)
+        return Sample(time.monotonic() - started, get_peak_memory())
+
+    reset()
+    with Workers(celery_worker(processes=processes)) as workers:
+        wait_until_ready(workers)
+        seconds = bench.measure("s", {"burst": burst})
+    bench.check("burst / ideal", seconds["burst"] / (count * work.SLOW_SECONDS / processes), at_most=1.25)
+
+
+def inbox_write(bench: Bench) -> None:
+    """One ORM insert per message, one message at a time in one process."""
+    count = bench.size(2_000)
+
+    def verified(drain: Callable[[], Sample]) -> Sample:
+        sample = drain()
+        assert sorted(Effect.objects.values_list("number", flat=True)) == list(range(count))
+        return sample
+
+    def drain_procrastinate() -> Sample:
+        reset()
+        command = peers.get_command("procrastinate_worker", count)
+        return measure_drain(command, count, partial(is_empty, "procrastinate_jobs"))
+
+    def drain_celery(pool: str) -> Sample:
+        reset()
+        command = peers.get_command("celery_worker", pool, count)
+        return measure_drain(command, count, lambda: Effect.objects.count() == count)
+
+    cases = {
+        "default": partial(drain_inbox, "bench.write", count),
+        "batch_commit": partial(drain_inbox, "bench.write_batch", count),
+        "procrastinate": drain_procrastinate,
+        "Celery prefork": partial(drain_celery, "prefork"),
+        "Celery solo": partial(drain_celery, "solo"),
+    }
+    rates = bench.measure("messages/s", {name: partial(verified, drain) for name, drain in cases.items()})
+    for peer in ("procrastinate", "Celery prefork", "Celery solo"):
+        bench.check(f"default / {peer}", rates["default"] / rates[peer], at_least=1)
+    bench.check("batch_commit / default", rates["batch_commit"] / rates["default"], at_least=2)
+
+
+def inbox_noop(bench: Bench) -> None:
+    """A non-atomic handler that does nothing, which leaves only the queue's overhead."""
+    count = bench.size(20_000)
+    cases = {"default": partial(drain_inbox, "bench.noop", count), "PgQueuer": partial(drain_pgqueuer, "noop", count)}
+    rates = bench.measure("messages/s", cases)
+    bench.check("default / PgQueuer", rates["default"] / rates["PgQueuer"], at_least=1)
+
+
+def latency(bench: Bench) -> None:
+    """The time from a commit to the start of the handler, on a Celery worker with two processes."""
+    count = bench.size(100)
+
+    def send_message(payload: work.Payload) -> None:
+        send("bench.ping", payload)
+
+    def send_task(payload: work.Payload) -> None:
+        transaction.on_commit(partial(tasks.ping.delay, payload))
+
+    def measure_p95(name: str, enqueue: Callable[[work.Payload], None]) -> float:
+        work.clear_marks()
+        committed_at = []
+        for number in range(count):
+            with transaction.atomic():
+                # The first callback runs straight after the commit, before anything is published.
+                transaction.on_commit(lambda: committed_at.append(time.monotonic()))
+                enqueue(work.build_payload(number, mark=True))
+            time.sleep(PING_INTERVAL_SECONDS)
+        workers.wait_until(lambda: len(work.read_marks()) == count)
+        delays = [(mark.time - committed_at[mark.number]) * 1_000 for mark in work.read_marks()]
+        p95 = quantiles(delays, n=20, method="inclusive")[-1]
+        bench.report(f"{name}, median", "ms", [Sample(median(delays))])
+        return bench.report(f"{name}, p95", "ms", [Sample(p95, get_peak_memory())])
+
+    reset()
+    with Workers(celery_worker(processes=2)) as workers:
+        wait_until_ready(workers)
+        baseline = measure_p95("plain Celery task", send_task)
+        idle = measure_p95("idle", send_message)
+        send_many([NewMessage(type="bench.slow", payload=work.build_payload(n)) for n in range(1_000)])
+        time.sleep(work.SLOW_SECONDS)  # Lets the backlog occupy both processes.
+        measure_p95("beside a slow backlog", send_message)
+    bench.check("idle p95 / Celery p95", idle / baseline, at_most=3)
+
+
+def recover_stream(bench: Bench) -> None:
+    """Recover the letters of one stream with the default plan, against delivering that stream normally."""
+    count = bench.size(1_000)
+    user, _ = User.objects.get_or_create(username="bench", is_superuser=True)
+
+    def finish(started: float) -> Sample:
+        workers.wait_until(lambda: len(work.read_marks()) == 2)
+        workers.wait_until(partial(is_empty, "wh_inbox"))
+        seconds = time.monotonic() - started
+        assert list(Effect.objects.order_by("pk").values_list("number", flat=True)) == list(range(count))
+        return Sample(count / seconds, get_peak_memory())
+
+    def deliver() -> Sample:
+        reset()
+        send_backlog("bench.write", count, stream="orders")
+        return finish(time.monotonic())
+
+    def recover() -> Sample:
+        reset()
+        send_backlog("bench.write_on_recovery", count, stream="orders")
+        workers.wait_until(partial(is_empty, "wh_inbox"), interval=0.1)
+        scope = Matching(filters=LetterFilter(type="bench.write_on_recovery", status="open"))
+        run = RecoveryRun.objects.filter(pk=services.prepare(user=user, scope=scope))
+        workers.wait_until(run.filter(state=RunState.READY).exists)
+        services.start(user=user, run_id=run.get().pk, plan=Plan(), count=count)
+        sample = finish(time.monotonic())
+        assert not DeadLetter.objects.filter(message_type="bench.write_on_recovery").exclude(
+            recovery_status=RecoveryStatus.RECOVERED
+        )
+        return sample
+
+    reset()
+    with Workers(celery_worker(processes=2)) as workers:
+        wait_until_ready(workers)
+        rates = bench.measure("messages/s", {"delivery": deliver, "recovery": recover})
+    bench.check("recovery / delivery", rates["recovery"] / rates["delivery"], at_least=0.25)
+
+
+def reset() -> None:
+    """Delete the messages, effects and marks of the previous measurement."""
+    execute("DELETE FROM wh_inbox")
+    execute("VACUUM wh_inbox")
+    execute("TRUNCATE bench_effect")
+    work.clear_marks()
+
+
+@transaction.atomic
+def send_backlog(message_type: str, count: int, *, stream: str | None = None) -> None:
+    for payloads in work.build_backlog(count):
+        send_many([NewMessage(type=message_type, payload=payload, stream=stream) for payload in payloads])
+
+
+def drain_inbox(message_type: str, count: int) -> Sample:
+    reset()
+    send_backlog(message_type, count)
+    execute("VACUUM ANALYZE wh_inbox")
+    return measure_drain((*MANAGE, "queues", "drain", "inbox"), count, partial(is_empty, "wh_inbox"))
+
+
+def drain_pgqueuer(entrypoint: str, count: int) -> Sample:
+    reset()
+    command = peers.get_command("pgqueuer_worker", entrypoint, count)
+    return measure_drain(command, count, partial(is_empty, "pgqueuer"))
+
+
+def measure_drain(command: Command, count: int, is_done: Callable[[], bool]) -> Sample:
+    """Start a worker on a backlog. Return its rate from the first handler call until `is_done` returns True."""
+    with Workers(command) as workers:
+        # Polling the database would compete with the worker, so it starts only when the last message has.
+        workers.wait_until(lambda: len(work.read_marks()) == 2)
+        workers.wait_until(is_done, interval=0.005)
+        return Sample(count / (time.monotonic() - work.read_marks()[0].time), get_peak_memory())
+
+
+def wait_until_ready(workers: Workers) -> None:
+    """Wait until a Celery worker has started and has delivered a few messages."""
+    work.clear_marks()
+    tasks.ping.delay(work.build_payload(0, mark=True))
+    workers.wait_until(work.read_marks)
+    for number in range(5):
+        send("bench.ping", work.build_payload(number))
+        workers.wait_until(partial(is_empty, "wh_inbox"))
+        time.sleep(PING_INTERVAL_SECONDS)
+
+
+def is_empty(table: str) -> bool:
+    return not execute(f"SELECT 1 FROM {table} LIMIT 1")
+
+
+def get_peak_memory() -> float | None:
+    """Return the peak resident megabytes of the largest process that wrote a mark, or None without Linux's /proc."""
+    paths = {Path(f"/proc/{mark.process_id}/status") for mark in work.read_marks()}
+    peaks = [re.findall(r"VmHWM:\s+(\d+) kB", path.read_text())[0] for path in paths if path.exists()]
+    return max((int(kibibytes) * 1024 / 1e6 for kibibytes in peaks), default=None)

@@ -1,0 +1,8 @@
+from django.db import models
+
+
+class Effect(models.Model):
+    """A row that a handler writes. The primary key gives the order of the writes."""
+
+    number = models.IntegerField()
+    stream = models.TextField(null=True)

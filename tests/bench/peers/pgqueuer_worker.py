@@ -1,0 +1,48 @@
+"""Enqueue COUNT jobs for ENTRYPOINT and run a PgQueuer worker, with asyncpg and uvloop, its fastest configuration."""
+
+import asyncio
+import json
+import os
+import sys
+
+import asyncpg
+import uvloop
+from pgqueuer import PgQueuer
+from pgqueuer.db import AsyncpgPoolDriver
+from pgqueuer.queries import Queries
+
+from tests.bench import work
+
+BATCH_SIZES = {"noop": 500, "wait": work.IO_CONCURRENCY}
+
+
+async def main(entrypoint: str, count: int) -> None:
+    async with asyncpg.create_pool(os.environ["DATABASE_URL"], min_size=4, max_size=10) as pool:
+        driver = AsyncpgPoolDriver(pool)
+        queries = Queries(driver)
+        if not await pool.fetchval("SELECT to_regclass('pgqueuer')"):
+            await queries.install()
+        await pool.execute("TRUNCATE pgqueuer, pgqueuer_log")
+        for payloads in work.build_backlog(count):
+            bodies = [json.dumps(payload).encode() for payload in payloads]
+            await queries.enqueue([entrypoint] * len(bodies), bodies, [0] * len(bodies))
+        await pool.execute("VACUUM ANALYZE pgqueuer")
+
+        worker = PgQueuer(driver)
+        # A semaphore lets PgQueuer prefetch jobs, as our drainer does. Its `concurrency_limit` would not.
+        slots = asyncio.Semaphore(work.IO_CONCURRENCY)
+
+        @worker.entrypoint("noop")
+        async def noop(job):
+            work.noop(json.loads(job.payload))
+
+        @worker.entrypoint("wait")
+        async def wait(job):
+            async with slots:
+                await work.wait_async(json.loads(job.payload))
+
+        await worker.run(batch_size=BATCH_SIZES[entrypoint])
+
+
+if __name__ == "__main__":
+    uvloop.run(main(sys.argv[1], int(sys.argv[2])))

@@ -1,0 +1,19 @@
+"""The stand-alone settings, with the benchmarks' app. `harness.temporary_project` sets BENCH_DIR."""
+
+import os
+from pathlib import Path
+
+from deadletters.standalone import settings as standalone
+from deadletters.standalone.settings import *  # noqa: F403
+
+BENCH_DIR = Path(os.environ["BENCH_DIR"])
+
+INSTALLED_APPS = ["tests.bench", *standalone.INSTALLED_APPS]
+QUEUES = {**standalone.QUEUES, "JOURNAL_DIR": BENCH_DIR / "journal"}
+LOGGING = {**standalone.LOGGING, "root": {"handlers": ["console"], "level": "WARNING"}}
+STATIC_ROOT = BENCH_DIR
+STORAGES = {**standalone.STORAGES, "staticfiles": {"BACKEND": "django.contrib.staticfiles.storage.StaticFilesStorage"}}
+
+# The broker may be shared with other processes. A key prefix keeps the wake-ups separate.
+if standalone.CELERY_BROKER_URL.startswith("redis"):
+    CELERY_BROKER_TRANSPORT_OPTIONS = {**standalone.CELERY_BROKER_TRANSPORT_OPTIONS, "global_keyprefix": BENCH_DIR.name}
