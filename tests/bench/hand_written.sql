@@ -1,4 +1,5 @@
--- What a move of rows without streams writes, by a hand that knows them: all first occurrence_count, nobody else's, in bounds.
+-- The baseline for moves. It writes the letters, occurrences, subjects and counter deltas, but takes no locks and
+-- ignores leases, streams, earlier letters, recovery policies, size limits and the search index.
 WITH moves AS (
     SELECT * FROM jsonb_to_recordset(%s::jsonb) AS m(
            dead_letter_id uuid, source_id uuid, failure_reason integer, error_text text, failure_detail jsonb,

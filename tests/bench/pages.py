@@ -1,24 +1,25 @@
-"""What the pages cost with 1,000,000 dead letters in 10,000 groups, and what an admin list costs with as many rows.
+"""The dashboard's response times with many letters, against the Django admin over as many django-celery-results rows.
 
-Times are those of the server: a request through all middleware to the last byte, in this process, one at a time.
+A time covers one request through all middleware, using Django's test client.
 """
 
-import gc
-import time
-from collections.abc import Callable, Iterator, Mapping
+import json
+import subprocess
+import sys
+from collections.abc import Iterator
 from datetime import timedelta
-from functools import cache
-from statistics import median, quantiles
+from functools import partial
 from urllib.parse import urlencode
 
+from bs4 import BeautifulSoup
 from django.contrib.auth.models import User
 from django.core.management import call_command
-from django.db import connection
 from django.test import Client
 from django.urls import reverse
 from django.utils import timezone
 
 from deadletters.filters.pagination import Cursor
+from deadletters.letters.search import update_index
 from deadletters.models import (
     DeadLetter,
     DeadLetterSubject,
@@ -28,157 +29,111 @@ from deadletters.models import (
     RecoveryRun,
     RunState,
 )
-from deadletters.web.overview import LATER
-from tests.bench import machine
-from tests.bench.harness import Bench
-from tests.bench.rivals import ADMIN_LIST, rival
-from tests.support.factories import create_run
+from tests.bench import peers
+from tests.bench.harness import Bench, Sample, execute, timed
+from tests.bench.workers import ROOT
+from tests.support.factories import create_letter, create_run
 
-LETTERS, GROUPS = 1_000_000, 10_000
-REQUESTS = 40
-WARM_UP = 3
-"""Requests before those that count: plans, caches and templates of the first time are nobody's."""
-RUNS, OF_A_RUN, ACTIONS = 100, 60, 5_000
-DEEP = 0.9
-"""How much of all letters comes before a deep page."""
-NONE = "zzznothing"
-HOUR = timedelta(hours=1)
+RARE_TEXT = "quartzwombat"
+REQUESTS_PER_REPEAT = 5
 
 
-def pages_1m() -> Iterator[Bench]:
-    """Yield a bench for each page: milliseconds of the slowest twentieth of its requests."""
-    for name, address in _addresses().items():
-        yield Bench(name=f"pages_1m_{name}", unit="ms", n=REQUESTS, ours=_slow(address), repeats=3, is_warm=True)
-
-
-def admin_rival() -> Iterator[Bench]:
-    """Yield the benches against Django's admin list over the results of django-celery-results."""
-    addresses = _addresses()
-    with rival(ADMIN_LIST, rows=LETTERS) as admin:
-        for name, ours, theirs in [
-            ("first", "letters", ""),
-            ("search", "text_none", f"?q={NONE}"),
-            ("deep", "letters_deep", "?p=9000"),
-        ]:
-            yield Bench(
-                name=f"admin_rival_{name}",
-                unit="ms",
-                n=1,
-                ours=_usual(addresses[ours]),
-                others={"django-celery-results": admin.measure(theirs)},
-                repeats=5,
-            )
-
-
-@cache
-def _reader() -> Client:
-    """Return the browser of somebody who may do everything, before a full database."""
-    machine.say(f"writing {LETTERS:,} letters")
-    call_command("flush", interactive=False, verbosity=0)  # what benches before this one have left
-    call_command("seed_dead_letters", count=LETTERS, groups=GROUPS, verbosity=0)
-    _write_work()
-    with connection.cursor() as cursor:
-        cursor.execute("VACUUM ANALYZE")
-    gc.collect()
-    gc.freeze()  # as the web server does; a page has no part in what wrote the letters
+def pages(bench: Bench) -> None:
+    oldest = seed(bench.letters)
     client = Client(headers={"host": "localhost"})
-    client.force_login(User.objects.create_superuser("bench"))
-    return client
+    client.force_login(User.objects.create_superuser("reader"))
+    urls = get_urls()
+    assert str(oldest.pk) in client.get(urls["search, oldest letter"], follow=True).text
+
+    def measure(name: str, url: str, **headers: str) -> float:
+        get = partial(client.get, url, headers=headers, follow=True)
+        assert get().status_code == 200, url  # Also warms the caches.
+        return bench.report(name, "ms", [Sample(timed(get) * 1_000) for _ in range(requests)])
+
+    requests = bench.repeats * REQUESTS_PER_REPEAT
+    times = {}
+    for name, url in urls.items():
+        times[name] = measure(name, url)
+        for section_url in find_lazy_sections(client.get(url, follow=True).text):
+            section = f"{name}: {section_url.partition('?')[0].rstrip('/').rpartition('/')[2]}"
+            times[section] = measure(section, section_url, hx_request="true")
+
+    command = peers.get_command("admin_list", bench.letters, RARE_TEXT, bench.repeats)
+    admin_times = json.loads(subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, check=True).stdout)
+    for name, milliseconds in admin_times.items():
+        admin = bench.report(f"admin {name}", "ms", [Sample(value) for value in milliseconds])
+        bench.check("admin / dashboard", admin / times[name], at_least=10)
+    # Common attributes analyse samples of payloads. They load separately and are exempt from the target.
+    slowest = max((name for name in times if "attributes" not in name), key=times.get)
+    bench.check(f"{slowest} / list", times[slowest] / times["list"], at_most=3)
 
 
-def _write_work() -> None:
-    """Write runs and what people did, more than a page of each."""
-    now = timezone.now()
-    letters = list(DeadLetter.objects.filter(superseded_by=None).order_by("-dead_lettered_at")[:OF_A_RUN])
-    for n in range(RUNS):
-        of_run = letters if n == 0 else letters[n % OF_A_RUN :][:3]
-        create_run(
-            of_run, states=[ItemState.RECOVERED] * len(of_run), state=RunState.FINISHED, created_at=now - HOUR * n
-        )
+def seed(count: int) -> DeadLetter:
+    """Create letters, runs and audit entries. Return the oldest letter, the only one that contains RARE_TEXT."""
+    call_command("flush", interactive=False, verbosity=0)
+    call_command("seed_dead_letters", count=count, groups=max(count // 100, 100), stdout=sys.stderr)
+    newest_first = DeadLetter.objects.current().newest_first()
+    failed_at = newest_first.last().dead_lettered_at - timedelta(days=1)
+    oldest = create_letter(error=f"ValueError: unknown product {RARE_TEXT}", dead_lettered_at=failed_at)
+
+    now, letters = timezone.now(), list(newest_first[:60])
+    for number in range(100):
+        items = letters if number == 0 else letters[number % len(letters) :][:3]
+        states = [ItemState.RECOVERED] * len(items)
+        create_run(items, states=states, state=RunState.FINISHED, created_at=now - timedelta(hours=number))
     OperatorAction.objects.bulk_create(
         OperatorAction(
-            actor=f"person {n % 9}",
+            actor=f"operator-{number % 9}",
             action="triage",
-            dead_letter_id=letters[n % OF_A_RUN].pk,
-            at=now - HOUR * n / 60,
+            dead_letter_id=letters[number % len(letters)].pk,
+            at=now - timedelta(minutes=number),
             before={"owner": None},
-            after={"owner": f"person {n % 7}"},
-            reason="The bank is told.",
+            after={"owner": f"operator-{number % 7}"},
+            reason="Reported to the bank.",
         )
-        for n in range(ACTIONS)
+        for number in range(5_000)
     )
+    print(f"Built the search index in {timed(partial(update_index, seconds=7_200)):.1f} s", file=sys.stderr)
+    execute("VACUUM ANALYZE")
+    return oldest
 
 
-@cache
-def _addresses() -> Mapping[str, str]:
-    """Return the addresses by name; those of lists once without, and once with each filter."""
-    _reader()
-    letter = DeadLetter.objects.filter(superseded_by=None).order_by("-dead_lettered_at")[1_000]
+def get_urls() -> dict[str, str]:
+    def url(name: str, *args: object, **query: object) -> str:
+        return f"{reverse(f'deadletters:{name}', args=args)}?{urlencode(query)}"
+
+    letters = DeadLetter.objects.current().newest_first()
+    letter, deep_letter = letters[100], letters[letters.count() * 9 // 10]
     group = FailureGroup.objects.order_by("-last_seen_at")[10]
-    subject = DeadLetterSubject.objects.filter(dead_letter=letter.pk).first() or DeadLetterSubject.objects.all()[0]
-    listed = {"letters": {}, "letters_deep": {"after": _deep()}, **_filters(letter, group, subject)}
+    subject = DeadLetterSubject.objects.filter(dead_letter__in=letters[100:200], type="order").first()
     return {
-        **{name: f"{reverse('deadletters:letter_list')}?{urlencode(values)}" for name, values in listed.items()},
-        "overview": reverse("deadletters:overview"),
-        **{f"overview_{name}": reverse("deadletters:overview_section", args=[name]) for name in LATER},
-        "groups": reverse("deadletters:group_list"),
-        "groups_open": f"{reverse('deadletters:group_list')}?sort=open",
-        "groups_text": f"{reverse('deadletters:group_list')}?q=timeout",
-        "groups_by_type": f"{reverse('deadletters:group_list')}?by=type",
-        "group": reverse("deadletters:group_detail", args=[group.pk]),
-        "subjects": reverse("deadletters:subject_list"),
-        "subject": f"{reverse('deadletters:subject_detail')}?{urlencode({'type': subject.type, 'id': subject.id})}",
-        "letter": reverse("deadletters:letter_detail", args=[letter.pk]),
-        "audit": reverse("deadletters:audit_list"),
-        "runs": reverse("deadletters:run_list"),
-        "run": reverse("deadletters:run_detail", args=[RecoveryRun.objects.order_by("-created_at")[0].pk]),
-        "queues": reverse("deadletters:queue_overview"),
+        "list": url("letter_list"),
+        "list, deep page": url("letter_list", after=Cursor(at=deep_letter.dead_lettered_at, id=deep_letter.pk)),
+        "list, held": url("letter_list", status="held"),
+        "list, type": url("letter_list", type=letter.message_type),
+        "list, reason": url("letter_list", reason="transport_exception"),
+        "list, source": url("letter_list", source="outbox"),
+        "list, last day": url("letter_list", since="24h"),
+        "list, group": url("letter_list", group=group.pk),
+        "list, subject": url("letter_list", subject=f"{subject.type}:{subject.id}"),
+        "search, oldest letter": url("letter_list", q=RARE_TEXT),
+        "search, common text": url("letter_list", q="timeout"),
+        "search, ID": url("letter_list", q=letter.pk),
+        "overview": url("overview"),
+        "groups": url("group_list"),
+        "groups, search": url("group_list", q="timeout"),
+        "group": url("group_detail", group.pk),
+        "letter": url("letter_detail", letter.pk),
+        "subjects": url("subject_list"),
+        "subject": url("subject_detail", type=subject.type, id=subject.id),
+        "runs": url("run_list"),
+        "run": url("run_detail", RecoveryRun.objects.latest("created_at").pk),
+        "queues": url("queue_overview"),
+        "audit log": url("audit_list"),
     }
 
 
-def _filters(letter: DeadLetter, group: FailureGroup, subject: DeadLetterSubject) -> Mapping[str, Mapping[str, str]]:
-    return {
-        "open": {"status": "open"},
-        "held": {"status": "held"},
-        "type": {"type": letter.message_type},
-        "reason": {"reason": "transport_exception"},
-        "reason_open": {"reason": "transport_exception", "status": "open"},
-        "source": {"source": "outbox"},
-        "day": {"since": "24h"},
-        "type_day": {"type": letter.message_type, "since": "24h"},
-        "of_group": {"group": str(group.pk)},
-        "of_subject": {"subject": f"{subject.type}:{subject.id}"},
-        "text": {"q": "timeout"},
-        "text_rare": {"q": str(letter.pk)},
-        "text_none": {"q": NONE},
-        "text_type": {"q": NONE, "type": letter.message_type},
-    }
-
-
-def _deep() -> str:
-    """Return where a page deep in the list begins, as its links say it."""
-    newest_first = DeadLetter.objects.filter(superseded_by=None).order_by("-dead_lettered_at", "-dead_letter_id")
-    letter = newest_first[int(newest_first.count() * DEEP)]
-    return str(Cursor(at=letter.dead_lettered_at, id=letter.pk))
-
-
-def _slow(address: str) -> Callable[[], float]:
-    return lambda: quantiles(_times(address, REQUESTS), n=20)[-1]
-
-
-def _usual(address: str) -> Callable[[], float]:
-    return lambda: median(_times(address, 5))
-
-
-def _times(address: str, requests: int) -> list[float]:
-    client = _reader()
-    for _ in range(WARM_UP):
-        client.get(address)
-    times = []
-    for _ in range(requests):
-        started = time.perf_counter()
-        response = client.get(address)
-        times.append((time.perf_counter() - started) * 1_000)
-        if response.status_code != 200:
-            raise RuntimeError(f"{address}: {response.status_code}")
-    return times
+def find_lazy_sections(html: str) -> Iterator[str]:
+    """Yield the URLs that htmx requests as soon as the page has loaded."""
+    for element in BeautifulSoup(html, "html.parser").select("[hx-get][hx-trigger*=load]"):
+        yield element["hx-get"]

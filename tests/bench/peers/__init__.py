@@ -37,9 +37,9 @@ def install() -> Path:
     return python
 
 
-def set_up_django() -> None:
+def set_up_django(settings_module: str = "settings") -> None:
     """Replace the project's settings, which a peer's process inherits, with the peers' own."""
     import django
 
-    os.environ["DJANGO_SETTINGS_MODULE"] = f"{__name__}.settings"
+    os.environ["DJANGO_SETTINGS_MODULE"] = f"{__name__}.{settings_module}"
     django.setup()

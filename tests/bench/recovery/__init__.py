@@ -1,1 +1,1 @@
-"""Recovery on many letters with real workers, shown from the command line: `make recovery`."""
+"""Recover many dead letters with real Celery workers, and check the outcome of each."""

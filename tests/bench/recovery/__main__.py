@@ -1,36 +1,21 @@
-"""Shows a recovery of many letters, all of it by `manage.py dead_letters` and real Celery workers: `make recovery`.
+"""`make recovery`: recover dead letters in a temporary database while workers are killed."""
 
-A run whose canary stops it, since the handler is still broken; the same once it works, its workers all killed in the
-middle, to the end; then a new build, which replays one group and leaves alone what a person holds. Wants an empty
-database, and migrates it. Prints one JSON line and OK or FAILED.
-"""
-
-import json
-import os
-import sys
-import tempfile
 from argparse import ArgumentParser
-from pathlib import Path
 
-import django
-from django.core.management import call_command
+from tests.bench.harness import report_errors, temporary_project
 
 
 def main() -> None:
     parser = ArgumentParser(prog="python -m tests.bench.recovery", description=__doc__)
-    parser.add_argument("--count", type=int, default=100_000, help="letters")
+    parser.add_argument("--count", type=int, default=100_000, help="number of letters, from 1000 (default: 100000)")
     options = parser.parse_args()
-    with tempfile.TemporaryDirectory(prefix="deadletters-recovery-") as folder:
-        os.environ |= {"DJANGO_SETTINGS_MODULE": "tests.bench.recovery.settings", "SHOW_FOLDER": folder}
-        os.environ["SHOW_MENDED"] = str(Path(folder) / "mended")
-        django.setup()
-        call_command("migrate", verbosity=0)
-        from tests.bench.recovery.show import Show
+    if options.count < 1_000:
+        parser.error("--count must be at least 1000")
 
-        result = Show(count=options.count, folder=Path(folder)).run()
-    print(json.dumps(result))  # noqa: T201 - this is its output
-    print("FAILED" if result["faults"] else "OK")  # noqa: T201
-    sys.exit(bool(result["faults"]))
+    with temporary_project("tests.bench.recovery.settings"):
+        from tests.bench.recovery.scenario import run
+
+        report_errors(run(options.count))
 
 
 if __name__ == "__main__":

@@ -1,38 +1,30 @@
-"""Handlers that are broken until somebody mends them; each payload is its number, from 0."""
+"""Handlers that fail until the file FIX exists. A payload holds the outcome that its recovery should then have."""
 
-import os
-from pathlib import Path
+from django.conf import settings
 
-from django.db import connection
-
+from deadletters.models import ItemState
 from queues import handles
-from tests.bench.recovery.letters import LATER, ORDER, SILENT, fails_again, fails_differently
+from tests.bench.models import Effect
+from tests.bench.modes import register_in_all_modes
 
-MENDED = "SHOW_MENDED"
-"""Environment variable with the path of a file; while it is there the handlers work."""
-
-
-def _run(message):
-    number = message.payload
-    if fails_differently(number) and _is_mended():
-        raise KeyError(number)
-    if fails_again(number) or not _is_mended():
-        raise ValueError("the tax service does not know the country")
-    _effect(message)
+FIX = settings.BENCH_DIR / "fixed"
+PAUSED_TYPE, REPLAYED_TYPE, HELD_TYPE = "recovery.paused", "recovery.replayed", "recovery.held"
 
 
-def _is_mended():
-    return Path(os.environ[MENDED]).exists()
+@handles(PAUSED_TYPE)
+@handles(REPLAYED_TYPE)
+def handle(message):
+    if not FIX.exists() or message.payload["outcome"] == ItemState.FAILED_AGAIN:
+        raise ValueError(f"The tax service rejected {message.type}.")
+    if message.payload["outcome"] == ItemState.FAILED_DIFFERENTLY:
+        raise KeyError("country")
+    Effect.objects.create(number=message.payload["number"], stream=message.meta.stream_id)
 
 
-def _effect(message):
-    with connection.cursor() as cursor:
-        cursor.execute(
-            "INSERT INTO show_effects (type, number, stream) VALUES (%s, %s, %s)",
-            [message.type, message.payload, message.meta.stream_id],
-        )
+@handles(HELD_TYPE)
+def handle_in_own_group(message):
+    if message.payload["outcome"] == ItemState.FAILED_AGAIN:
+        raise LookupError(f"No rate for {message.type}.")
 
 
-for _type in (ORDER, SILENT):
-    handles(_type, max_attempts=1)(_run)
-handles(LATER, max_attempts=1)(_effect)
+register_in_all_modes("recovery", handle)

@@ -1,17 +1,15 @@
-"""Settings of the show's processes."""
+"""Settings of the recovery test."""
 
 import os
-from pathlib import Path
 
-from tests.settings import *  # noqa: F403
-from tests.settings import INSTALLED_APPS as PRODUCT_APPS
-from tests.settings import QUEUES as TEST_QUEUES
+from tests.bench import settings as bench
+from tests.bench.settings import *  # noqa: F403
 
-INSTALLED_APPS = ["tests.bench.recovery.apps.ShowConfig", *PRODUCT_APPS]
-LOG_LEVEL = "WARNING"
+INSTALLED_APPS = ["tests.bench.recovery", *bench.INSTALLED_APPS]
 QUEUES = {
-    **TEST_QUEUES,
-    "JOURNAL_DIR": Path(os.environ["SHOW_FOLDER"]) / "run",
-    "GENERATION": os.environ.get("SHOW_BUILD", "build-1"),
+    **bench.QUEUES,
+    "GENERATION": os.environ.get("RECOVERY_BUILD", "build-1"),
+    "MAX_ATTEMPTS": 2,
+    "BACKOFF_BASE_SECONDS": 0.1,
     "POLL_INTERVAL_SECONDS": 1,
 }

@@ -1,1 +1,1 @@
-"""Mixed messages, drained by workers of which one is killed again and again: everything must add up at the end."""
+"""Deliver a mixed workload while workers are killed, then check that every message is accounted for."""

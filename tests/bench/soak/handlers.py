@@ -1,32 +1,30 @@
-"""What becomes of the soak's messages: payload `[kind, number, stream]` says it."""
-
 import os
 import signal
-from pathlib import Path
 
-from django.db import connection
+from django.conf import settings
 
-from queues import Delay, handles, projects
-from tests.bench.soak.messages import DELAYED, EVENT, FAILING, KILLER, PERSPECTIVE, TYPES
+from queues import Delay, projects
+from tests.bench.models import Effect
+from tests.bench.modes import MODES, is_atomic, register_in_all_modes
+from tests.bench.soak.workload import EVENT_TYPE, PERSPECTIVE, Behaviour
 
 
-def _run(message):
-    kind, number, stream = message.payload
-    if kind == FAILING:
-        raise ValueError("it fails, however often it is tried")
-    if kind == DELAYED and not message.meta.delays:
+def handle(message):
+    number, behaviour = message.payload["number"], message.payload["behaviour"]
+    is_delayed = behaviour == Behaviour.DELAY_ONCE and not message.meta.delays
+    will_succeed = not is_delayed and behaviour not in (Behaviour.FAIL, Behaviour.CRASH)
+    # Atomic handlers also write before they fail, which tests the rollback.
+    if will_succeed or is_atomic(message.payload["mode"]):
+        Effect.objects.create(number=number, stream=message.payload["stream"])
+    if is_delayed:
         raise Delay(0.2)
-    with connection.cursor() as cursor:
-        cursor.execute(
-            "INSERT INTO soak_effects (source, stream, number) VALUES (%s, %s, %s)",
-            [message.meta.source, stream, number],
-        )
-    if kind == KILLER:
-        with (Path(os.environ["SOAK_FOLDER"]) / "starts").open("a") as file:
+    if behaviour == Behaviour.FAIL:
+        raise ValueError("This message always fails.")
+    if behaviour == Behaviour.CRASH:
+        with (settings.BENCH_DIR / "crashes").open("a") as file:
             file.write(f"{number}\n")
         os.kill(os.getpid(), signal.SIGKILL)
 
 
-for _type in TYPES:
-    handles(_type)(_run)
-projects(PERSPECTIVE, EVENT, after_death="continue")(_run)
+register_in_all_modes("soak", handle)
+projects(PERSPECTIVE, EVENT_TYPE, after_death="continue", **MODES["concurrent"])(handle)

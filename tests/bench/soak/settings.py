@@ -1,18 +1,14 @@
-"""Settings of the soak's processes: short waits, so that what fails is dead before the end."""
+"""Settings of the soak test. Short waits let failing messages reach the dead letters quickly."""
 
 import os
-from pathlib import Path
 
-from tests.settings import *  # noqa: F403
-from tests.settings import INSTALLED_APPS as PRODUCT_APPS
-from tests.settings import QUEUES as TEST_QUEUES
+from tests.bench import settings as bench
+from tests.bench.settings import *  # noqa: F403
 
-INSTALLED_APPS = ["tests.bench.soak.apps.SoakConfig", *PRODUCT_APPS]
-LOG_LEVEL = "WARNING"
-BROKER = os.environ.get("SOAK_BROKER", "")
+INSTALLED_APPS = ["tests.bench.soak", *bench.INSTALLED_APPS]
+BROKER = os.environ["SOAK_BROKER"]
 QUEUES = {
-    **TEST_QUEUES,
-    "JOURNAL_DIR": Path(os.environ["SOAK_FOLDER"]) / "run",
+    **bench.QUEUES,
     "ROUTES": {"soak.*": {"transport": "kombu", "url": BROKER} if BROKER else "inbox"},
     "MAX_ATTEMPTS": 3,
     "BACKOFF_BASE_SECONDS": 0.1,

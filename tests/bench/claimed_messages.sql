@@ -1,4 +1,4 @@
--- Rows of the inbox with bodies of 2 KB as orders have them, claimed under a token by an instance.
+-- Inserts claimed inbox messages with 2 KB payloads. Parameters: count, lease token, instance ID.
 INSERT INTO wh_inbox (message_id, message_type, event_data, metadata, envelope_bytes, attempts, lease_token,
                       lease_expiry, instance_id, started_at)
 SELECT gen_random_uuid(), 'bench.ChargeCard',
