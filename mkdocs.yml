@@ -42,6 +42,7 @@ nav:
   - tutorial.md
   - Operator guide:
       - operator-guide/triage.md
+      - operator-guide/search.md
       - operator-guide/recovery.md
       - operator-guide/bulk-edit.md
       - operator-guide/automatic-recovery.md
