@@ -1,4 +1,4 @@
-"""A real Chromium against a real server, with every violation of the policy and every script error noted."""
+"""Fixtures that drive Chromium against a live server. Any script error or CSP violation fails the test."""
 
 import os
 import shutil
@@ -13,11 +13,11 @@ from playwright.sync_api import Browser, BrowserContext, Page, expect, sync_play
 
 from tests.support.factories import create_user
 
-# The same engine without a window around it, whose address bar is two more pages to load in each test.
+# The headless shell opens pages faster than the full browser.
 CHROMIUM = shutil.which("chromium-headless-shell") or shutil.which("chromium") or "/usr/bin/chromium"
 FLAGS = ["--disable-dev-shm-usage", "--disable-gpu", "--disable-background-networking"]
 WAIT_MS = 15_000
-PROVOKED = (
+NETWORK_ERRORS = (
     "Failed to load resource: the server responded with",
     "Failed to load resource: net::ERR_",
     "Response Status Error Code",
@@ -27,12 +27,12 @@ PROVOKED = (
 )
 
 expect.set_options(timeout=WAIT_MS)
-WSGIRequestHandler.disable_nagle_algorithm = True  # head and body are written apart: each answer would wait 40 ms
+WSGIRequestHandler.disable_nagle_algorithm = True  # otherwise each response waits 40 ms for a delayed ACK
 
 
 @pytest.fixture(scope="session", autouse=True)
-def _orm_in_the_thread_of_playwright() -> Iterator[None]:
-    """Playwright runs an event loop in the test's thread, in which Django would refuse the database."""
+def _allow_orm_in_event_loop() -> Iterator[None]:
+    """Allow ORM calls although Playwright runs an event loop in the test's thread."""
     before = os.environ.get("DJANGO_ALLOW_ASYNC_UNSAFE")
     os.environ["DJANGO_ALLOW_ASYNC_UNSAFE"] = "true"
     yield
@@ -42,43 +42,43 @@ def _orm_in_the_thread_of_playwright() -> Iterator[None]:
 
 @pytest.fixture(scope="session")
 def chromium() -> Iterator[Browser]:
-    """The system's Chromium; without one these tests are skipped, but not in CI."""
+    """Launch the system's Chromium. If it is missing, tests are skipped locally and fail in CI."""
     if not os.access(CHROMIUM, os.X_OK):
         if os.environ.get("CI", "").lower() in ("1", "true"):
-            pytest.fail("no Chromium, and CI needs one")
-        pytest.skip("no Chromium")
+            pytest.fail("Chromium is required in CI")
+        pytest.skip("Chromium is not installed")
     with sync_playwright() as playwright:
         browser = playwright.chromium.launch(executable_path=CHROMIUM, args=FLAGS)
         yield browser
         browser.close()
-        connections.close_all()  # Django has others inside an event loop, which nobody could close after it
+        connections.close_all()  # connections opened inside the event loop are unreachable after it ends
 
 
 @pytest.fixture
 def open_page(chromium: Browser, live_server) -> Iterator[Callable[..., Page]]:
-    """Open a page in a fresh browser; after the test nothing may have gone wrong in any of them."""
+    """Return a function that opens a page in a new browser context. It takes the options of `new_context()`."""
     contexts: list[BrowserContext] = []
-    wrong: list[str] = []
+    errors: list[str] = []
 
     def new_page(**options) -> Page:
         context = chromium.new_context(base_url=live_server.url, **options)
         context.set_default_timeout(WAIT_MS)
         contexts.append(context)
         page = context.new_page()
-        page.on("pageerror", lambda error: wrong.append(f"script: {error}"))
-        page.on("console", lambda message: wrong.append(message.text) if _is_wrong(message) else None)
+        page.on("pageerror", lambda error: errors.append(f"script: {error}"))
+        page.on("console", lambda message: errors.append(message.text) if _is_unexpected_error(message) else None)
         return page
 
     with override_settings(DEBUG=False):
         yield new_page
     for context in contexts:
         context.close()
-    assert wrong == []
+    assert errors == []
 
 
-def _is_wrong(message) -> bool:
-    """Say whether a console message is a fault; a status or no answer is what a test provokes and looks at itself."""
-    return message.type == "error" and not message.text.startswith(PROVOKED)
+def _is_unexpected_error(message) -> bool:
+    """Return True for console errors, except network errors, which tests cause deliberately."""
+    return message.type == "error" and not message.text.startswith(NETWORK_ERRORS)
 
 
 @pytest.fixture

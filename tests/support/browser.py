@@ -1,11 +1,23 @@
 """Steps shared by the Playwright tests."""
 
+from axe_playwright_python.sync_playwright import Axe
 from django.conf import settings
 from django.contrib.auth.models import User
 from django.test import Client
-from playwright.sync_api import Page, expect
+from playwright.sync_api import Page
 
 from tests.support.factories import PASSWORD
+
+PHONE = {"width": 390, "height": 844}
+AXE_OPTIONS = {
+    "runOnly": ["wcag2a", "wcag2aa", "wcag21a", "wcag21aa", "wcag22aa", "best-practice"],
+    "resultTypes": ["violations"],
+}
+FIND_OVERFLOW = """
+    document.documentElement.scrollWidth <= innerWidth ? [] : [...document.querySelectorAll("body *")]
+        .filter((element) => element.checkVisibility() && element.getBoundingClientRect().right > innerWidth + 1)
+        .map((element) => `${element.tagName}.${element.getAttribute("class")}`)
+"""
 
 
 def sign_in(page: Page, username: str, url: str = "/letters/") -> None:
@@ -17,18 +29,24 @@ def sign_in(page: Page, username: str, url: str = "/letters/") -> None:
     page.goto(url)
 
 
-def open_hold_confirmation(page: Page, username: str) -> None:
-    """Sign in, select the first open letter and open the confirmation page for holding it."""
-    sign_in(page, username, "/letters/?status=open")
-    page.locator("input.pick").first.check()
-    page.locator("form.bulk").get_by_role("button", name="Hold").click()
-    expect(page.get_by_role("heading", level=1)).to_contain_text("Hold 1 letter")
-
-
-def sign_in_with_form(page: Page, username: str, url: str = "/letters/") -> None:
-    """Open `url` and submit the login form that it redirects to."""
-    page.goto(url)
-    page.get_by_label("User name").fill(username)
+def submit_login_form(page: Page, username: str) -> None:
+    """Wait for the login page, sign in, and wait for the redirect."""
+    page.get_by_label("Username").fill(username)
     page.get_by_label("Password").fill(PASSWORD)
     page.get_by_role("button", name="Sign in").click()
-    page.wait_for_url(lambda current: "/accounts/login/" not in current)
+    page.wait_for_url(lambda url: "/accounts/login/" not in url)
+
+
+def find_accessibility_problems(page: Page) -> list[str]:
+    """Return one line for each element that violates WCAG 2.2 AA or axe's best practices."""
+    violations = Axe().run(page, options=AXE_OPTIONS).response["violations"]
+    return [
+        f"{page.url}: {rule['id']}: {node['html'][:160]} ({node['failureSummary']})"
+        for rule in violations
+        for node in rule["nodes"]
+    ]
+
+
+def find_overflow(page: Page) -> list[str]:
+    """Return the elements that make the page scroll horizontally."""
+    return [f"{page.url}: {element} overflows" for element in page.evaluate(FIND_OVERFLOW)[:5]]

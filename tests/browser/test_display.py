@@ -1,0 +1,81 @@
+"""Times, themes, copying and printing."""
+
+import pytest
+from django.utils import timezone
+from playwright.sync_api import expect
+
+from deadletters.models import RecoveryStatus
+from tests.support.browser import sign_in
+from tests.support.factories import NOON, create_letter
+
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("operator")]
+
+BACKGROUND = "getComputedStyle(document.documentElement).backgroundColor"
+
+
+def test_times_use_the_browsers_time_zone(open_page):
+    create_letter(dead_lettered_at=NOON)
+    page = open_page(timezone_id="Asia/Tokyo", locale="en-GB")
+    sign_in(page, "olga")
+
+    assert "21:00:00 (Asia/Tokyo)" in page.locator("[data-row] time").get_attribute("title")
+    page.goto("/letters/?since=2026-01-15T12:00Z")
+    expect(page.locator("[data-filter=since]")).to_contain_text("21:00")
+
+
+def test_relative_times_advance(open_page):
+    create_letter(dead_lettered_at=timezone.now())
+    page = open_page()
+    page.clock.install()
+    sign_in(page, "olga")
+
+    page.clock.fast_forward("03:30:00")
+
+    expect(page.locator("[data-row] time")).to_have_text("3 h ago")
+
+
+def test_chosen_theme_overrides_the_system_theme_after_a_reload(open_page):
+    page = open_page(color_scheme="dark")
+    page.goto("/accounts/login/")
+    dark = page.evaluate(BACKGROUND)
+
+    page.get_by_role("button", name="Theme: system").click()
+    page.reload()
+
+    expect(page.get_by_role("button", name="Theme: light")).to_be_visible()
+    assert page.evaluate(BACKGROUND) != dark
+
+
+def test_reduced_motion_stops_animations(open_page):
+    create_letter(status=RecoveryStatus.RECOVERING)
+    page = open_page()
+    sign_in(page, "olga", "/letters/?status=recovering")
+    assert page.evaluate("document.getAnimations().length") > 0
+
+    page.emulate_media(reduced_motion="reduce")
+
+    assert page.evaluate("document.getAnimations().length") == 0
+
+
+def test_copying_works_without_the_clipboard_api(open_page):
+    create_letter()
+    page = open_page()
+    page.add_init_script("Object.defineProperty(navigator, 'clipboard', {value: undefined})")  # as without HTTPS
+    sign_in(page, "olga")
+    page.evaluate("document.addEventListener('copy', () => { window.copied = document.activeElement.value })")
+
+    page.get_by_text("Command line").click()
+    page.get_by_role("button", name="Copy the command").first.click()
+
+    expect(page.locator(".toast")).to_be_visible()
+    assert page.evaluate("window.copied") == page.locator(".commands code").first.inner_text()
+
+
+def test_printed_letter_has_its_content_and_no_controls(open_page):
+    page = open_page()
+    sign_in(page, "olga", create_letter(error="KeyError: postcode").get_absolute_url())
+
+    page.emulate_media(media="print")
+
+    expect(page.locator("button:visible, form:visible")).to_have_count(0)
+    expect(page.get_by_text("postcode").first).to_be_visible()
