@@ -3,7 +3,7 @@
 
 import { strings } from "./strings.js";
 
-const statusNote = document.getElementById("live-note");
+const statusNote = document.getElementById("poll-status");
 const updatedAt = new Map(); // section key -> time of the last successful poll
 const paused = new Set();
 const stale = new Set();
