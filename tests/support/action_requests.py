@@ -34,7 +34,7 @@ def group_request(name, /, **data):
 
 
 def message_request(name, /, **data):
-    return lambda _page, _letter: (get_url(name), {"reason": "it loops", **data})
+    return lambda _page, _letter: (get_url(name), {"reason": "it loops", "version": "1.False", **data})
 
 
 def restore_request(_page, _letter):
@@ -75,12 +75,12 @@ def run_pause_request(page, letter):
 def stream_request(_page, letter):
     stream = uuid4()
     Stream.objects.create(queue="wh_inbox", stream_id=stream, due_at=NOON, held_by=letter.pk)
-    return "/queues/streams/let-go", {"queue": "wh_inbox", "stream": str(stream), "letter": str(letter.pk)}
+    return "/queues/streams/unblock", {"queue": "wh_inbox", "stream": str(stream), "letter": str(letter.pk)}
 
 
 def destination_request(_page, _letter):
     Destination.objects.create(name="bank", state="open", failures=4, opened_at=NOON, retry_at=NOON)
-    return "/queues/destinations/try", {"name": "bank"}
+    return "/queues/destinations/retry", {"name": "bank"}
 
 
 def view_request(page, _letter):
@@ -105,8 +105,9 @@ REQUEST_BUILDERS = {
     "group_action": group_request("group_action", action="assign_me"),
     "run_create": lambda _page, letter: ("/runs/prepare", {"scope": "selected", "letter": [str(letter.pk)]}),
     "run_start": run_request("run_start", canary="0"),
+    "run_patch": run_request("run_patch", patch='[{"op": "remove", "path": "/a"}]', step="save"),
     "run_action": run_pause_request,
-    "pause_create": lambda _page, _letter: ("/queues/pause", {"what": "inbox", "reason": "deploying"}),
+    "pause_create": lambda _page, _letter: ("/queues/pause", {"scope": "inbox", "reason": "deploying"}),
     "pause_delete": message_request("pause_delete"),
     "stream_unblock": stream_request,
     "destination_retry": destination_request,

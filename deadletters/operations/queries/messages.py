@@ -99,6 +99,7 @@ class QueuedMessage:
     is_down: bool
     due_at: datetime
     position: int
+    cycle: int
     sent_at: datetime
     started_at: datetime | None
     attempt: int
@@ -119,6 +120,11 @@ class QueuedMessage:
     @property
     def is_stopped(self) -> bool:
         return self.due_at >= STOPPED_UNTIL
+
+    @property
+    def version(self) -> str:
+        """A token that changes when the message is stopped, restarted or recovered, but not when it is retried."""
+        return f"{self.cycle}.{self.is_stopped}"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -242,6 +248,7 @@ def build_messages(source: str, rows: Sequence[Any], now: datetime) -> list[Queu
                 is_down=lane in unreachable,
                 due_at=row.scheduled_for,
                 position=row.position,
+                cycle=row.cycle,
                 sent_at=row.received_at if source == Source.INBOX else row.created_at,
                 started_at=row.started_at if in_flight else None,
                 attempt=max(attempt, 1),

@@ -39,6 +39,7 @@ PAGE_URL_NAMES = {
     "run_list",
     "run_detail",
     "run_preview",
+    "run_patch",
     "audit_list",
     "queue_overview",
     "message_list",

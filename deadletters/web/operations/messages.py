@@ -1,45 +1,35 @@
-"""The messages of one source that are alive, one of them, and what may be done to it."""
+"""Pages and actions for the messages that are still in a queue.
 
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
-from datetime import datetime
+The `source` argument of each view is a short name such as "inbox".
+"""
+
+from collections.abc import Callable, Mapping
 from hashlib import sha256
+from http import HTTPStatus
 from typing import Any
 from uuid import UUID
 
-from django.contrib.messages import success
+from django.contrib import messages
 from django.core.exceptions import ObjectDoesNotExist, ValidationError
 from django.http import HttpRequest, HttpResponse
 from django.shortcuts import redirect, render
-from django.urls import reverse
 from django.utils import timezone
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 from django.views.decorators.http import require_POST, require_safe
-from django_htmx.http import HttpResponseClientRedirect, push_url, retarget
 
 from deadletters.core import permissions
-from deadletters.core.exceptions import error_message
-from deadletters.filters import (
-    LIVE_STATES,
-    SIZES,
-    SOURCES,
-    InboxFilter,
-    LiveFilter,
-    OutboxFilter,
-    PerspectiveFilter,
-)
-from deadletters.letters import services
+from deadletters.filters import SOURCES, InboxFilter, LiveFilter, OutboxFilter, PerspectiveFilter
 from deadletters.letters.queries import timeline
-from deadletters.letters.queries.timeline import Timeline
-from deadletters.operations import services as queue_services
-from deadletters.operations.queries import detail
-from deadletters.operations.queries import messages as live
-from deadletters.operations.queries.detail import MessageDetail
+from deadletters.operations import services
+from deadletters.operations.queries.detail import find_letter_id, get_message
+from deadletters.operations.queries.messages import get_page
 from deadletters.web.common.decorators import require_permission
+from deadletters.web.common.forms import FieldChange
 from deadletters.web.common.http import wants_fragment
+from deadletters.web.common.lists import bind_filter_form, render_list
 from deadletters.web.common.params import allow_params
-from deadletters.web.common.triage import get_reason
+from deadletters.web.operations.forms import DeadLetterForm, MessageActionForm
 from queues.store.controls import RunNowResult, StopResult
 
 FILTERS: Mapping[str, type[LiveFilter]] = {
@@ -47,227 +37,137 @@ FILTERS: Mapping[str, type[LiveFilter]] = {
     "outbox": OutboxFilter,
     "perspectives": PerspectiveFilter,
 }
-STOP_POLLING = 286
+FORMS = {"run_now": MessageActionForm, "stop": MessageActionForm, "dead_letter": DeadLetterForm}
 
-SAID: Mapping[RunNowResult | StopResult, tuple[int, Any]] = {
-    RunNowResult.DUE: (200, gettext_lazy("It is due now.")),
-    RunNowResult.WAITING: (200, gettext_lazy("It was due already; drainers are woken.")),
-    RunNowResult.IN_FLIGHT: (409, gettext_lazy("It runs at this moment. Nothing was changed.")),
-    StopResult.STOPPED: (200, gettext_lazy("Stopped. It waits until somebody runs it.")),
-    StopResult.REVOKED: (
-        200,
-        gettext_lazy("Stopped. It was claimed: what runs of it now is undone and not counted."),
-    ),
-    StopResult.ALREADY: (409, gettext_lazy("It was stopped already. Nothing was changed.")),
+SUCCESS_MESSAGES: Mapping[object, Any] = {
+    RunNowResult.DUE: gettext_lazy("The message is due now."),
+    RunNowResult.WAITING: gettext_lazy("The message was already due. The workers have been notified."),
+    StopResult.STOPPED: gettext_lazy("Stopped the message. It waits until you choose Run now."),
+    StopResult.REVOKED: gettext_lazy("Stopped the message. Its current attempt is cancelled and does not count."),
 }
-"""What is answered to what became of a message, and with which status."""
-
-
-@dataclass(frozen=True, kw_only=True)
-class ListContext:
-    """What the list page shows; `error` instead of a page when the filter cannot be understood.
-
-    `short` names the source in addresses.
-    """
-
-    short: str
-    source: str
-    filters: LiveFilter
-    page: live.MessagePage | None
-    rows: Sequence[live.QueuedMessage] = ()
-    typed: Mapping[str, Any]
-    now: datetime
-    error: str = ""
-    states: Any = tuple(LIVE_STATES.items())
-    sizes: Any = SIZES
+CONFLICT_MESSAGES: Mapping[object, Any] = {
+    RunNowResult.IN_FLIGHT: gettext_lazy("A worker is already handling the message. Nothing was changed."),
+    StopResult.ALREADY: gettext_lazy("The message was already stopped. Nothing was changed."),
+}
 
 
 @require_permission(permissions.VIEW)
 @require_safe
 def message_list(request: HttpRequest, source: str) -> HttpResponse:
-    """Show a page of the source's messages; 400 with the reason for a filter that is not understood."""
-    template = "_results.html" if wants_fragment(request) else "list.html"
-    table = SOURCES[source]
-    try:
-        filters = FILTERS[source].parse(request.GET)
-    except ValidationError as exc:
-        wrong = ListContext(
-            short=source,
-            source=table,
-            filters=FILTERS[source](),
-            page=None,
-            typed=request.GET.dict(),
-            now=timezone.now(),
-            error=error_message(exc),
-        )
-        return _render(request, template, vars(wrong), status=400)
-    context = ListContext(short=source, source=table, filters=filters, typed=vars(filters), **_page_of(table, filters))
-    response = _render(request, template, vars(context))
-    if _is_poll(request):
-        return response
-    here = filters.query(after=str(filters.after or ""))
-    return push_url(response, f"{request.path}?{here}" if here else request.path)
-
-
-def _page_of(table: str, filters: LiveFilter) -> dict[str, Any]:
-    page = live.get_page(table, filters)
-    return {"page": page, "rows": page.rows, "now": page.now}
-
-
-def _is_poll(request: HttpRequest) -> bool:
-    """Say whether the list renews itself: no step that a person took, so none for the browser's history."""
-    return wants_fragment(request) and request.htmx.trigger == "results"  # type: ignore[attr-defined]
+    """List a source's messages, earliest due first."""
+    context = bind_filter_form(request, FILTERS[source]) | {"source": source, "table": SOURCES[source]}
+    if filters := context.get("filters"):
+        page = get_page(SOURCES[source], filters)
+        context |= {"page": page, "now": page.now}
+    template = "_message_list.html" if wants_fragment(request) else "message_list.html"
+    return render_list(request, f"deadletters/operations/{template}", context)
 
 
 @require_permission(permissions.VIEW)
 @require_safe
 @allow_params()
-def message(request: HttpRequest, source: str, message_id: UUID) -> HttpResponse:
-    """Show one message; 404 with what became of it when it is alive no more."""
-    return _page(request, source, message_id)
-
-
-@require_permission(permissions.VIEW)
-@require_safe
-@allow_params("seen")
-def message_state(request: HttpRequest, source: str, message_id: UUID) -> HttpResponse:
-    """Return what changes by itself on a message's page; the polling ends when the message is gone."""
-    if not wants_fragment(request):
-        return redirect("deadletters:message_detail", source, message_id)
-    try:
-        context = _context(request, source, detail.get_message(SOURCES[source], message_id))
-    except ObjectDoesNotExist:
-        return _gone(request, source, message_id, status=STOP_POLLING)
-    if request.GET.get("seen") == context["seen"]:
-        return HttpResponse(status=204)
-    return _render(request, "_live.html", context)
+def detail(request: HttpRequest, source: str, message_id: UUID) -> HttpResponse:
+    """Show a message. A poll sends the version that it has, and gets 204 if that is current."""
+    return _render_message(request, source, message_id)
 
 
 @require_permission(permissions.RECOVER)
 @require_POST
 def run_now(request: HttpRequest, source: str, message_id: UUID) -> HttpResponse:
-    """Make a message due now; 409 with its fresh state when it runs already."""
-    return _acted(request, source, message_id, queue_services.run_now)
+    """Make a delayed or stopped message due."""
+    return _apply(request, source, message_id, "run_now", services.run_now)
 
 
 @require_permission(permissions.TRIAGE)
 @require_POST
 def stop(request: HttpRequest, source: str, message_id: UUID) -> HttpResponse:
-    """Park a message until somebody runs it; a run of it is undone when it reports."""
-    return _acted(request, source, message_id, queue_services.stop)
+    """Keep a message waiting until a user runs it."""
+    return _apply(request, source, message_id, "stop", services.stop)
 
 
 @require_permission(permissions.TRIAGE)
 @require_POST
 def dead_letter(request: HttpRequest, source: str, message_id: UUID) -> HttpResponse:
-    """Dead-letter a message and show the letter; 422 without a reason, 409 when it is gone."""
-    try:
-        letter_id = queue_services.dead_letter(
-            source=SOURCES[source], message_id=message_id, user=request.user, reason=request.POST.get("reason", "")
-        )
-    except ObjectDoesNotExist:
-        return _gone(request, source, message_id, status=409)
-    except ValidationError as exc:
-        return _unreasoned(request, source, message_id, error_message(exc))
-    success(request, _("It is a dead letter now."))
-    address = reverse("deadletters:letter_detail", args=[letter_id])
-    return HttpResponseClientRedirect(address) if wants_fragment(request) else redirect(address)
+    """Dead-letter a message and redirect to its letter."""
+    return _apply(request, source, message_id, "dead_letter", services.dead_letter)
 
 
-def _unreasoned(request: HttpRequest, source: str, message_id: UUID, error: str) -> HttpResponse:
-    """Answer a dead-lettering without a reason with its form; 409 when the message is gone."""
-    wrong = {"reason_error": error, "reason": request.POST.get("reason", "")}
-    if not wants_fragment(request):
-        return _page(request, source, message_id, status=422, **wrong)
-    try:
-        found = detail.get_message(SOURCES[source], message_id)
-    except ObjectDoesNotExist:
-        return _gone(request, source, message_id, status=409)
-    context = {**_about(request, source, message_id), "live": found.message, **wrong}
-    return retarget(_render(request, "_act.html", context, status=422), "#act")
-
-
-def _acted(
-    request: HttpRequest, source: str, message_id: UUID, act: Callable[..., RunNowResult | StopResult]
+def _apply(
+    request: HttpRequest, source: str, message_id: UUID, action: str, service: Callable[..., object]
 ) -> HttpResponse:
-    """Do it, and answer with the message as it is now; 409 when it is gone."""
+    """Call a service. Answer 409 if the message has left the queue, or has been stopped, restarted or recovered."""
+    form = FORMS[action](request.POST, auto_id=f"{action}_%s")
     try:
-        became = act(source=SOURCES[source], message_id=message_id, user=request.user, reason=get_reason(request.POST))
-        status, said = SAID[became]
+        message = get_message(SOURCES[source], message_id).message
+        if form.is_valid() and form.cleaned_data["version"] != message.version:
+            state = _("Stopped") if message.is_stopped else _("Queued again")
+            form.add_conflict([FieldChange(_("State"), None, state)], version=message.version)
+        if form.is_valid():
+            reason = form.cleaned_data["reason"]
+            result = service(source=SOURCES[source], message_id=message_id, user=request.user, reason=reason)
+            if isinstance(result, UUID):
+                messages.success(request, _("Dead-lettered the message."))
+                return redirect("deadletters:letter_detail", result)
+            if result not in CONFLICT_MESSAGES:
+                messages.success(request, SUCCESS_MESSAGES[result])
+                return redirect("deadletters:message_detail", source, message_id)
+            form.add_conflict(message=CONFLICT_MESSAGES[result])
     except ObjectDoesNotExist:
-        return _gone(request, source, message_id, status=409)
-    if wants_fragment(request):
-        try:
-            context = _context(request, source, detail.get_message(SOURCES[source], message_id))
-        except ObjectDoesNotExist:  # it ran meanwhile
-            return _gone(request, source, message_id, status=status)
-        return _render(request, "_live.html", {**context, "said": said, "is_done": status == 200}, status=status)
-    if status != 200:
-        return _page(request, source, message_id, status=status, said=said, reason=get_reason(request.POST))
-    success(request, said)
-    return redirect("deadletters:message_detail", source, message_id)
+        return _render_message(request, source, message_id, status=HTTPStatus.CONFLICT)
+    except ValidationError as error:
+        form.add_service_error(error)
+    return _render_message(request, source, message_id, {action: form}, status=form.status_code)
 
 
-def _page(request: HttpRequest, source: str, message_id: UUID, *, status: int = 200, **more: Any) -> HttpResponse:
-    try:
-        context = _context(request, source, detail.get_message(SOURCES[source], message_id))
-    except ObjectDoesNotExist:
-        return _gone(request, source, message_id, status=404 if status == 200 else status)
-    return _render(request, "message.html", {**context, **more}, status=status)
-
-
-def _gone(request: HttpRequest, source: str, message_id: UUID, *, status: int) -> HttpResponse:
-    """Say what became of a message that is alive no more, as far as anything is known."""
-    told = timeline.for_message(message_id)
-    letter = detail.find_letter_id(SOURCES[source], message_id)
-    context = {
-        **_about(request, source, message_id),
-        **_told(source, message_id, told),
-        "letter_id": letter,
-        "was_handled": told is not None and any(event.kind == "success" for event in told.events),
-    }
-    return _render(request, "_gone.html" if wants_fragment(request) else "gone.html", context, status=status)
-
-
-def _about(request: HttpRequest, source: str, message_id: UUID) -> dict[str, Any]:
-    return {
-        "short": source,
-        "source": SOURCES[source],
+def _render_message(
+    request: HttpRequest,
+    source: str,
+    message_id: UUID,
+    bound_forms: Mapping[str, MessageActionForm] | None = None,
+    *,
+    status: HTTPStatus = HTTPStatus.OK,
+) -> HttpResponse:
+    """Render a queued message, or what is known about a message that has left the queue."""
+    is_poll = wants_fragment(request) and "X-Version" in request.headers
+    history = timeline.for_message(message_id)
+    context: dict[str, Any] = {
+        "source": source,
+        "table": SOURCES[source],
         "message_id": message_id,
-        "audited": f"message={message_id}",
-        "may_recover": request.user.has_perm(permissions.RECOVER),
-        "may_triage": request.user.has_perm(permissions.TRIAGE),
-        "max_reason": services.MAX_NOTE,
-        "now": timezone.now(),
+        "timeline": history,
+        "audit_query": f"message={message_id}",
     }
-
-
-def _context(request: HttpRequest, source: str, found: MessageDetail) -> dict[str, Any]:
-    told = timeline.for_message(found.message.id)
-    return {
-        **_about(request, source, found.message.id),
-        **_told(source, found.message.id, told),
-        "detail": found,
-        "live": found.message,
-        "seen": _seen(found, len(told.events)),
-        "now": found.now,
-    }
-
-
-def _told(source: str, message_id: UUID, told: Timeline) -> dict[str, Any]:
-    return {
-        "timeline": told,
-        "timeline_title": _("Timeline"),
-        "retry": reverse("deadletters:message_detail", args=[source, message_id]),
-    }
-
-
-def _seen(found: MessageDetail, events: int) -> str:
-    """Return what the page was made of that changes by itself; the lease moves on while nothing happens."""
-    one = found.message
-    parts = (one.state, one.due_at, one.attempt, one.delays, one.worker_id, one.held_by, one.is_behind, one.pause)
-    return sha256(repr((*parts, found.error, events)).encode()).hexdigest()[:16]
-
-
-def _render(request: HttpRequest, template: str, context: dict[str, Any], *, status: int = 200) -> HttpResponse:
+    try:
+        details = get_message(SOURCES[source], message_id)
+    except ObjectDoesNotExist:
+        context |= {
+            "letter_id": find_letter_id(SOURCES[source], message_id),
+            "was_handled": any(event.kind == "success" for event in history.events),
+            "is_conflict": request.method == "POST",
+            "now": timezone.now(),
+        }
+        if request.method == "POST":
+            status = HTTPStatus.CONFLICT
+        elif not is_poll:
+            status = HTTPStatus.NOT_FOUND
+    else:
+        message = details.message
+        # The lease expiry is left out, because it is renewed while nothing else changes.
+        progress = (message.state, message.due_at, message.attempt, message.delays, details.error, len(history.events))
+        obstacles = (message.worker_id, message.held_by, message.is_behind, message.is_down, message.pause)
+        version = sha256(repr((progress, obstacles)).encode()).hexdigest()[:16]
+        if is_poll and request.headers["X-Version"] == version:
+            return HttpResponse(status=HTTPStatus.NO_CONTENT)
+        initial = {"version": message.version}
+        forms = {action: form_class(initial=initial, auto_id=f"{action}_%s") for action, form_class in FORMS.items()}
+        context |= {
+            "detail": details,
+            "message": message,
+            "version": version,
+            "forms": {**forms, **(bound_forms or {})},
+            "can_recover": request.user.has_perm(permissions.RECOVER),
+            "can_triage": request.user.has_perm(permissions.TRIAGE),
+            "now": details.now,
+        }
+    template = "_message.html" if is_poll else "message.html"
     return render(request, f"deadletters/operations/{template}", context, status=status)

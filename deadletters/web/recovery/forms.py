@@ -1,118 +1,145 @@
-"""The form of a run's plan: what a person types, read or refused field by field."""
+"""Forms that start a recovery run and set its patch."""
 
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
-from datetime import datetime
-from math import isfinite
+from dataclasses import replace
 from typing import Any
 
-from django.core.exceptions import ValidationError
-from django.http import QueryDict
-from django.utils.translation import gettext as _
+from django import forms
+from django.utils.translation import gettext_lazy as _
 
-from deadletters.core.exceptions import error_field, error_message, field_error
+from deadletters.parsing.patches import Patch
+from deadletters.recovery import plan
 from deadletters.recovery.plan import Plan
-from deadletters.web.common.triage import format_local_datetime, parse_local_datetime
+from deadletters.web.common.forms import LocalDateTimeField, ReasonField, VersionedActionForm
 
-_FIELD_OF = {"deadline_seconds": "deadline_minutes", "stop_share": "stop_percent"}
-"""Parts of a plan that are typed in another unit."""
+TYPE_COUNT_ABOVE = 10_000
+"""To start a larger run, the user has to type its number of letters."""
+
+PRESETS = {
+    "standard": Plan(),
+    "careful": Plan(canary=1, ramp=2, rate=5, in_flight=50, stop_failures=3, stop_share=0.1),
+    "fast": Plan(ramp=0, in_flight=10_000),
+}
+PRESET_LABELS = {"standard": _("Standard"), "careful": _("Careful"), "fast": _("Fast")}
+PRESET_DESCRIPTIONS = {
+    "standard": _("Try 5 letters first, then send growing batches. Stop if too many fail."),
+    "careful": _("Try 1 letter first, then send at most 5 per second. Stop sooner if letters fail."),
+    "fast": _("Try 5 letters first, then send all the others. Stop if too many fail."),
+}
 
 
-@dataclass(frozen=True, kw_only=True)
-class PlanForm:
-    """The form as it is shown: texts by field, and what is wrong with one."""
+class StartForm(VersionedActionForm):
+    """A preset, and advanced fields that override it unless they are blank."""
 
-    values: Mapping[str, str]
-    errors: Mapping[str, str] = field(default_factory=dict)
+    preset = forms.ChoiceField(
+        label=_("Pace"), choices=PRESET_LABELS, initial="standard", required=False, widget=forms.RadioSelect
+    )
+    include_held = forms.BooleanField(label=_("Include letters that are on hold"), required=False)
+    count = forms.IntegerField(widget=forms.HiddenInput, required=False)
+    reason = ReasonField()
+
+    canary = forms.IntegerField(
+        label=_("Canary size"),
+        help_text=_("Letters to try first. 0 for no canary."),
+        min_value=0,
+        max_value=plan.MAX_CANARY,
+        required=False,
+    )
+    ramp = forms.FloatField(
+        label=_("Batch growth factor"),
+        help_text=_("0 sends the rest in one batch."),
+        min_value=0,
+        max_value=plan.MAX_RAMP,
+        required=False,
+    )
+    rate = forms.FloatField(
+        label=_("Letters per second"),
+        help_text=_("0 for no limit."),
+        min_value=0,
+        max_value=plan.MAX_RATE,
+        required=False,
+    )
+    in_flight = forms.IntegerField(
+        label=_("Maximum in flight"),
+        help_text=_("Letters awaiting an outcome."),
+        min_value=1,
+        max_value=plan.MAX_IN_FLIGHT,
+        required=False,
+    )
+    stop_failures = forms.IntegerField(
+        label=_("Stop after failures"), help_text=_("0 never stops the run."), min_value=0, required=False
+    )
+    stop_percent = forms.FloatField(
+        label=_("Stop at failure rate (%)"),
+        help_text=_("Both limits must be reached."),
+        min_value=0.01,
+        max_value=100,
+        required=False,
+    )
+    deadline_minutes = forms.IntegerField(
+        label=_("Timeout (minutes)"),
+        help_text=_("For each letter."),
+        min_value=1,
+        max_value=plan.MAX_DEADLINE_SECONDS // 60,
+        required=False,
+    )
+    starts_at = LocalDateTimeField(label=_("Start at"), required=False)
+
+    ADVANCED = ("canary", "ramp", "rate", "in_flight", "stop_failures", "stop_percent", "deadline_minutes", "starts_at")
+
+    def __init__(self, *args: Any, letter_count: int, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self.fields["count"].initial = letter_count
+        if letter_count > TYPE_COUNT_ABOVE:
+            label = _("Type %(count)s to confirm the number of letters") % {"count": letter_count}
+            self.fields["count"] = forms.IntegerField(label=label)
+
+    @property
+    def presets(self) -> list[tuple[Any, Any]]:
+        """(radio button, description) for each preset."""
+        return [(radio, PRESET_DESCRIPTIONS[radio.data["value"]]) for radio in self["preset"]]
+
+    @property
+    def advanced_fields(self) -> list[forms.BoundField]:
+        return [self[name] for name in self.ADVANCED]
+
+    @property
+    def uses_advanced(self) -> bool:
+        return any(self.data.get(name) for name in self.ADVANCED)
+
+    def get_plan(self) -> Plan:
+        """Return the plan of a valid form. Raises `ValidationError` for a value that `Plan` rejects."""
+        overrides = {name: value for name in self.ADVANCED if (value := self.cleaned_data[name]) is not None}
+        for name in ("rate", "stop_failures"):
+            if overrides.get(name) == 0:
+                overrides[name] = None
+        if "stop_percent" in overrides:
+            overrides["stop_share"] = overrides.pop("stop_percent") / 100
+        if "deadline_minutes" in overrides:
+            overrides["deadline_seconds"] = overrides.pop("deadline_minutes") * 60
+        preset = PRESETS[self.cleaned_data["preset"] or "standard"]
+        return replace(preset, include_held=self.cleaned_data["include_held"], **overrides)
 
 
-def form_of(plan: Plan) -> PlanForm:
-    """Return the form that a plan fills."""
-    return PlanForm(
-        values={
-            "canary": str(plan.canary),
-            "ramp": f"{plan.ramp:g}",
-            "rate": "" if plan.rate is None else f"{plan.rate:g}",
-            "in_flight": str(plan.in_flight),
-            "stop_failures": "" if plan.stop_failures is None else str(plan.stop_failures),
-            "stop_percent": f"{plan.stop_share * 100:g}",
-            "deadline_minutes": f"{plan.deadline_seconds / 60:g}",
-            "starts_at": "" if plan.starts_at is None else format_local_datetime(plan.starts_at),
-            "include_held": "yes" if plan.include_held else "",
-            "reason": "",
-            "count": "",
-        }
+class RunActionForm(forms.Form):
+    """The Pause, Resume, Stop and Discard buttons."""
+
+    action = forms.ChoiceField(choices=[(name, name) for name in ("pause", "resume", "stop", "discard")])
+    reason = ReasonField()
+
+
+class PatchForm(VersionedActionForm):
+    """A JSON Patch for the letters of a run. It is cleaned to a `Patch`, or to None for the Remove button."""
+
+    patch = forms.CharField(
+        label=_("JSON Patch"),
+        help_text=_("An array of add, remove, replace, move, copy and test operations (RFC 6902)."),
+        widget=forms.Textarea(attrs={"rows": 10, "spellcheck": "false", "class": "patch-input"}),
     )
 
-
-def refused(typed: QueryDict, wrong: ValidationError | None = None) -> PlanForm:
-    """Return the form as it was sent, with what is wrong."""
-    values = {name: typed.get(name, "")[:1_000] for name in form_of(Plan()).values}
-    errors = {_FIELD_OF.get(error_field(wrong), error_field(wrong)): error_message(wrong)} if wrong else {}
-    return PlanForm(values=values, errors=errors)
-
-
-def plan_of(typed: QueryDict) -> Plan:
-    """Read a plan; a field that is not there is as usual. Raises ValidationError with the field."""
-    usual = form_of(Plan()).values
-    text = {name: typed.get(name, value).strip() for name, value in usual.items()}
-    return Plan(
-        canary=_whole("canary", text["canary"] or "0"),
-        ramp=_number("ramp", text["ramp"] or "0"),
-        rate=_optional(_number, "rate", text["rate"]),
-        in_flight=_whole("in_flight", text["in_flight"]),
-        stop_failures=_optional(_whole, "stop_failures", text["stop_failures"]),
-        stop_share=_percent("stop_percent", text["stop_percent"]),
-        deadline_seconds=_seconds("deadline_minutes", text["deadline_minutes"]),
-        include_held=typed.get("include_held", "") == "yes",
-        starts_at=_moment("starts_at", text["starts_at"]),
-    )
-
-
-def count_of(typed: QueryDict) -> int | None:
-    """Read the number of letters that was typed to confirm, with or without commas; None without one."""
-    text = "".join(typed.get("count", "").replace(",", "").split())
-    return _whole("count", text) if text else None
-
-
-def _whole(name: str, text: str) -> int:
-    if not (text.isascii() and text.isdigit() and len(text) <= 10):
-        raise field_error(name, _("must be a whole number"))
-    return int(text)
-
-
-def _number(name: str, text: str) -> float:
-    try:
-        number = float(text) if text.isascii() and "_" not in text else float("nan")
-    except ValueError:
-        number = float("nan")
-    if not isfinite(number):
-        raise field_error(name, _("must be a number"))
-    return number
-
-
-def _optional(read: Callable[[str, str], Any], name: str, text: str) -> Any:
-    return read(name, text) if text else None
-
-
-def _percent(name: str, text: str) -> float:
-    percent = _number(name, text)
-    if not 0 < percent <= 100:
-        raise field_error(name, _("must be more than 0 and at most 100"))
-    return percent / 100
-
-
-def _seconds(name: str, text: str) -> int:
-    minutes = _number(name, text)
-    if not 1 / 60 <= minutes <= 7 * 24 * 60:
-        raise field_error(
-            name, _("must be at most %(most)s, which are 7 days, and more than 0") % {"most": f"{7 * 24 * 60:,}"}
-        )
-    return round(minutes * 60)
-
-
-def _moment(name: str, text: str) -> datetime | None:
-    try:
-        return parse_local_datetime(name, text)
-    except ValidationError as exc:
-        raise ValidationError({name: exc.messages}) from exc
+    def clean_patch(self) -> Patch | None:
+        if self.data.get("step") == "remove":
+            return None
+        try:
+            return Patch(self.cleaned_data["patch"])
+        except forms.ValidationError as error:
+            raise forms.ValidationError(error.messages) from error

@@ -102,7 +102,7 @@ def test_pages_work_in_minimal_host(operator):
     for url in ("/triage/letters/", f"/triage/letters/{letter.pk}/", "/triage/queues/", "/triage/queues/inbox/"):
         assert client.get(url).status_code == 200
     assert client.post(f"/triage/letters/{letter.pk}/notes", {"text": "x"}).status_code == 302
-    assert client.post("/triage/queues/pause", {"what": "inbox"}).status_code == 302
+    assert client.post("/triage/queues/pause", {"scope": "inbox"}).status_code == 302
 
 
 def test_links_follow_the_url_prefix(operator):

@@ -1,0 +1,32 @@
+"""Filter forms for simple lists. Render them with `deadletters/components/filter_bar.html`."""
+
+from http import HTTPStatus
+from typing import Any
+
+from django import forms
+from django.core.exceptions import ValidationError
+from django.http import HttpRequest, HttpResponse
+from django.shortcuts import render
+
+from deadletters.core.exceptions import error_message
+from deadletters.filters.base import FilterForm, ListFilter
+
+
+def bind_filter_form(request: HttpRequest, filter_class: type[ListFilter], *hidden: str) -> dict[str, Any]:
+    """Return the context of a filter bar: `filter_form`, and either `filters` or `filter_error`.
+
+    The parameters named in `hidden` are kept when the form is submitted, but have no visible field.
+    """
+    form = FilterForm(filter_class, request.GET)
+    for name in ("size", "after", *hidden):
+        form.fields[name].widget = forms.HiddenInput()
+    try:
+        return {"filter_form": form, "filters": form.get_filter()}
+    except ValidationError as error:
+        return {"filter_form": form, "filter_error": error_message(error)}
+
+
+def render_list(request: HttpRequest, template: str, context: dict[str, Any]) -> HttpResponse:
+    """Render a list, with status 400 if its filter is invalid."""
+    status = HTTPStatus.BAD_REQUEST if "filter_error" in context else HTTPStatus.OK
+    return render(request, template, context, status=status)
