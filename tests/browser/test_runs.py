@@ -1,99 +1,71 @@
-"""How an operator brings a group's letters back, in a real browser: a canary, its outcome, then the others."""
+"""Recovery runs in a real browser, with and without JavaScript."""
+
+import re
 
 import pytest
+from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import expect
 
 from deadletters.groups import rollup
-from deadletters.models import DeadLetter, FailureGroup, RecoveryRun, RecoveryStatus
+from deadletters.models import DeadLetter, RecoveryRun, RecoveryStatus
 from deadletters.recovery.dispatcher import dispatch_runs
-from queues.core.registry import handles
-from queues.testing import drain
+from queues import send
 from tests.support.browser import sign_in
-from tests.support.rows import send_numbers
+from tests.support.runs import OrderHandler, dead_letter_messages, drain_inbox, run_to_completion
 
-pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("operator")]
-
-
-@pytest.fixture
-def shop(handlers):
-    """A handler that refuses everything until it is mended."""
-    state = {"broken": True}
-
-    @handles("test.N", max_attempts=1)
-    def handle(message):
-        if state["broken"]:
-            raise ValueError("no such order")
-
-    return state
+pytestmark = pytest.mark.django_db(transaction=True)
 
 
-@pytest.mark.parametrize("script", [True, False], ids=["with script", "without script"])
-def test_a_group_is_recovered_canary_first_and_every_letter_is_verified(open_page, shop, script):
-    send_numbers(5)
-    drain("wh_inbox")
+@pytest.mark.parametrize("javascript", [True, pytest.param(False, marks=pytest.mark.slow)])
+def test_group_is_recovered_in_three_clicks_from_the_overview(open_page, operator, handlers, javascript):
+    handler = OrderHandler()
+    dead_letter_messages(8)
     rollup.roll_up()
-    shop["broken"] = False
-    page = open_page(java_script_enabled=script)
-    sign_in(page, "olga", f"/groups/{FailureGroup.objects.get().pk}/")
+    handler.fix()
+    page = open_page(java_script_enabled=javascript)
+    sign_in(page, "olga", "/")
 
-    page.get_by_role("button", name="Recover the group").click()
-    expect(page.locator("#run")).to_contain_text("Ready to start: 5 not sent yet")
-    expect(page.locator("#preview")).to_contain_text("This error is still occurring")
-    page.get_by_label("First, as a canary").fill("two")
-    page.get_by_role("button", name="Recover 5 letters").click()
-    expect(page.locator("#error-canary")).to_contain_text("must be a whole number")
-    expect(page.get_by_label("First, as a canary")).to_have_value("two")
-    if script:
-        page.get_by_label("First, as a canary").fill("9")
-        expect(page.get_by_role("button", name="Recover 5 letters, canary of 5")).to_be_visible()
-    page.get_by_label("First, as a canary").fill("2")
-    page.get_by_label("Reason, for the record").fill("the shop is mended")
-    if script:
-        expect(page.get_by_role("button", name="Recover 5 letters, canary of 2")).to_be_visible()
-    page.get_by_role("button", name="Recover 5 letters").click()
-    expect(page.locator("#timeline")).to_contain_text("Started the run, 5 letters, canary of 2")
+    page.get_by_role("link", name=re.compile("ValueError|no such order")).first.click()
+    page.wait_for_url("**/groups/*/")
+    page.get_by_role("button", name="Recover").first.click()
+    expect(page.locator("[data-warning=failing_now]")).to_be_visible()
+    page.get_by_role("button", name="Recover 8 letters").click()
 
+    expect(page.locator("#progress")).to_be_visible()
     dispatch_runs(5)
-    reread(page, script)
-    expect(page.locator("#run")).to_contain_text("Canary: 0 of 2 completed")
-    expect(page.get_by_role("button", name="Stop: 3 letters not sent stay dead")).to_be_visible()
-    for _ in range(4):
-        drain("wh_inbox")
-        dispatch_runs(5)
-    reread(page, script)
-    expect(page.locator("#run")).to_contain_text("Finished: 5 of 5 recovered")
+    if not javascript:
+        page.get_by_role("link", name="Refresh").click()
+    expect(page.locator("#items .outcome-sent")).to_have_count(5)
+
+    run_to_completion(RecoveryRun.objects.get().pk)
+    if not javascript:
+        page.get_by_role("link", name="Refresh").click()
+    expect(page.locator("#items .outcome-recovered")).to_have_count(8)
     expect(page.locator("#run[hx-trigger]")).to_have_count(0)
-
-    assert RecoveryRun.objects.get().reason == "the shop is mended"
     assert set(DeadLetter.objects.values_list("recovery_status", flat=True)) == {RecoveryStatus.RECOVERED}
-    page.goto(f"/groups/{FailureGroup.objects.get().pk}/")
-    expect(page.locator("main")).to_contain_text("100 % of 5 letters handled")
-    page.get_by_role("button", name="Mark as resolved").click()
-    expect(page.locator("#group-head .group-resolved")).to_be_visible()
-
-
-def reread(page, script):
-    """Look again, as a browser without script must; with it the page does so by itself."""
-    if not script:
-        page.reload()
 
 
 @pytest.mark.slow
-def test_letters_are_picked_with_the_shift_key_and_counted(open_page, shop):
-    send_numbers(4)
-    drain("wh_inbox")
+def test_letters_are_patched_after_a_preview(open_page, lead, handlers):
+    handler = OrderHandler()
+    send("test.N", {"zip": 1})
+    drain_inbox()
+    handler.fix()
     page = open_page()
-    sign_in(page, "olga", "/letters/")
+    sign_in(page, "lea", "/letters/")
+    page.locator("tbody [name=letter]").check()
+    page.locator("button[formaction$='/runs/prepare'], form[action$='/runs/prepare'] button").first.click()
 
-    boxes = page.locator("input.pick")
-    boxes.nth(0).check()
-    boxes.nth(2).click(modifiers=["Shift"])
-    expect(page.get_by_role("button", name="Recover 3…")).to_be_visible()
-    page.get_by_label("Pick all on this page").check()
-    expect(page.locator(".bulk-count")).to_contain_text("4 picked")
-    page.locator("#main").focus()
-    for key in "jjjjx":
-        page.keyboard.press(key)
-    page.get_by_role("button", name="Recover 3…").click()
-    expect(page.get_by_role("heading", level=1)).to_have_text("3 selected letters")
-    assert RecoveryRun.objects.get().snapshot_size == 3
+    page.get_by_role("link", name="Edit payloads").click()
+    page.get_by_label("JSON Patch").fill('[{"op": "move", "from": "/zip", "path": "/postcode"}]')
+    page.get_by_role("button", name="Preview").click()
+    expect(page.locator("#dry-run ins")).to_contain_text("postcode")
+    assert Axe().run(page).violations_count == 0
+    page.get_by_role("button", name="Save patch").click()
+    page.get_by_text("Advanced").click()
+    assert Axe().run(page).violations_count == 0
+    page.get_by_role("button", name="Recover 1 letter").click()
+    expect(page.locator("#progress")).to_be_visible()
+
+    run_to_completion(RecoveryRun.objects.get().pk)
+    assert handler.payloads == [{"postcode": 1}]

@@ -1,198 +1,312 @@
-"""The queues as a whole: what waits in each source and for what, and destinations that are down."""
+"""The queue summary, pauses, blocked streams, destinations and workers."""
 
+from datetime import UTC, datetime
 from uuid import UUID, uuid4
 
 import pytest
+from django.db import connection
+from django.urls import reverse
 
-from deadletters.operations.queries import depth
-from queues.core.sources import STOPPED_UNTIL
-from queues.models import Destination, InboxMessage, SourcePause, Stream
-from queues.stats import get_stats
-from tests.support.factories import create_letter, create_user
-from tests.support.html import HTMX
+from deadletters.models import Generation, OperatorAction
+from deadletters.operations.queries import depth, pauses, streams
+from queues.models import Destination, SourcePause, Stream
+from tests.support.factories import create_letter, create_run
+from tests.support.html import HTMX, get_form_data, get_invalid_fields, get_links, get_text, select, select_one
+from tests.support.queued import (
+    block_stream,
+    create_message,
+    create_messages_in_every_state,
+    create_pause,
+    create_worker,
+    from_now,
+)
 from tests.support.rows import insert_row
-from tests.support.waiting import a_worker, at, lease
+from tests.support.urls import get_url
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("woken")]
 
-
-@pytest.fixture
-def of_each_state(db):
-    """Write messages of the inbox in each state; return id by what they are."""
-    letter = create_letter(stream_id=UUID(int=2))
-    Stream.objects.create(queue="wh_inbox", stream_id=UUID(int=1), due_at=at(minutes=-1), **lease())
-    Stream.objects.create(queue="wh_inbox", stream_id=UUID(int=2), due_at=at(), held_by=letter.pk)
-    SourcePause.objects.create(source="wh_inbox", kind="type", value="paused.Type", paused_by="lea")
-    free, led, held = ({"stream_id": stream} for stream in (None, UUID(int=1), UUID(int=2)))
-    rows = {
-        "in_flight": {**free, "scheduled_for": at(minutes=-9), **lease()},
-        "leads": {**led, "scheduled_for": at(minutes=-8)},
-        "follows": {**led, "scheduled_for": at(minutes=-7)},
-        "returned": {**held, "scheduled_for": at(minutes=-5), "dead_letter_id": letter.pk},
-        "held": {**held, "scheduled_for": at(minutes=-6)},
-        "held_and_of_another": {**held, "scheduled_for": at(minutes=-5), "dead_letter_id": uuid4()},
-        "held_and_delayed": {**held, "scheduled_for": at(hours=1)},
-        "paused": {**free, "message_type": "paused.Type", "scheduled_for": at(minutes=-4)},
-        "lapsed": {**free, "scheduled_for": at(minutes=-3), **lease(), "lease_expiry": at(seconds=-1)},
-        "delayed": {**free, "scheduled_for": at(hours=1)},
-        "held_and_stopped": {**held, "scheduled_for": STOPPED_UNTIL},
-    }
-    return {name: insert_row("wh_inbox", **columns) for name, columns in rows.items()}
+PAGES = ["/queues/", "/queues/inbox/", "/queues/streams/", "/queues/destinations/", "/queues/workers/"]
 
 
-def test_the_overview_counts_each_message_once_by_what_it_waits_for(page, of_each_state):
-    inbox, outbox, _ = page.get("/queues/").context["cards"]
-
-    assert inbox.depth.value.counts == {
-        "waiting": 3,
-        "in_flight": 2,
-        "delayed": 1,
-        "held": 3,
-        "paused": 1,
-        "stopped": 1,
-    }
-    assert (inbox.total, inbox.depth.value.blocked_streams, inbox.depth.value.capped) == (11, 1, set())
-    assert (outbox.total, sum(outbox.depth.value.counts.values()), outbox.depth.value.oldest_due_at) == (0, 0, None)
+def create_unreachable(name="bank", **fields):
+    return Destination.objects.create(name=name, state="open", opened_at=from_now(), retry_at=from_now(hours=1), **fields)
 
 
-def test_all_sources_take_few_statements_whatever_they_hold(
-    signed_in, of_each_state, monkeypatch, django_assert_max_num_queries
-):
-    page = signed_in(create_user("rita", is_superuser=True))
+@pytest.mark.parametrize("url", PAGES)
+def test_poll_returns_only_its_section(page, url):
+    section = select_one(page.get(url), "main [data-poll]")
+
+    response = page.get(section["hx-get"], headers=HTMX)
+
+    assert select(response, f"#{section['id']}[data-poll]")
+    assert not select(response, "main")
+
+
+@pytest.mark.parametrize("url", PAGES[1:])
+def test_empty_list_has_an_empty_state(page, url):
+    assert select(page.get(url), ".empty-state")
+
+
+def test_viewer_is_offered_no_actions(signed_in, viewer):
+    message_id = create_messages_in_every_state()["delayed"][0]
+    create_unreachable()
+    client = signed_in(viewer)
+
+    for url in (*PAGES, get_url("message_detail", "inbox", message_id)):
+        assert not select(client.get(url), "main form[method=post]"), url
+
+
+def test_each_count_links_to_that_many_messages(page):
+    create_messages_in_every_state()
+
+    response = page.get("/queues/")
+
+    links = select(response, "#queue-inbox .queue-states a")
+    counts = [int(get_text(link, "b")) for link in links]
+    assert counts == [page.get(link["href"]).context["page"].total for link in links]
+    assert sum(counts) == int(get_text(response, "#queue-inbox .queue-total b")) == 11
+
+
+def test_partial_counts_are_marked_and_the_total_stays_exact(page, monkeypatch):
     monkeypatch.setattr(depth, "SCAN_LIMIT", 2)
+    for _ in range(4):
+        create_message(scheduled_for=from_now(hours=-1))
 
-    with django_assert_max_num_queries(50):
-        response = page.get("/queues/")
-    assert response.context["unhandled"].value
+    card = select_one(page.get("/queues/"), "#queue-inbox")
 
-
-def test_the_tiles_add_up_and_each_leads_to_as_many_messages(page, of_each_state):
-    inbox = page.get("/queues/").context["cards"][0]
-
-    assert {
-        state: page.get(f"/queues/inbox/?state={state}").context["page"].total for state in inbox.depth.value.counts
-    } == dict(inbox.depth.value.counts)
-    assert inbox.total == sum(inbox.depth.value.counts.values())
+    assert [get_text(card, f"[href$={state}] b") for state in ("waiting", "paused", "delayed")] == ["2+", "?", "0"]
+    assert get_text(card, ".queue-total b") == "4"
 
 
-def test_a_message_is_counted_as_the_statistics_count_it(page, of_each_state):
-    inbox, counted = dict(page.get("/queues/").context["cards"][0].depth.value.counts), get_stats().sources[0].states
+def test_summary_warns_until_a_worker_handles_the_due_messages(page):
+    create_message(scheduled_for=from_now(minutes=-1))
+    assert select(page.get("/queues/"), "#no-workers")
 
-    inbox["waiting"] += inbox.pop("paused")
-    assert inbox == {state: getattr(counted, state) for state in inbox}
+    create_worker()
+    assert "by.Hand" in get_text(page.get("/queues/"), "#unhandled")
 
-
-def test_the_oldest_is_the_first_that_really_waits_for_a_worker(page, of_each_state):
-    inbox = page.get("/queues/").context["cards"][0]
-
-    assert inbox.depth.value.oldest_due_at == InboxMessage.objects.get(pk=of_each_state["returned"]).scheduled_for
-    InboxMessage.objects.filter(pk__in=[of_each_state["returned"], of_each_state["lapsed"]]).delete()
-    assert "What waits stands behind something else." in page.get("/queues/").content.decode()
+    create_worker(metadata={"types": ["by.Hand"]})
+    assert not select(page.get("/queues/"), "#no-workers, #unhandled")
 
 
-def test_what_waits_for_a_destination_that_is_down_waits_for_no_worker(page):
-    insert_row("wh_outbox", stream_id=None, destination="bank", scheduled_for=at(hours=-2))
-    Destination.objects.create(name="bank", state="open", opened_at=at(), retry_at=at(minutes=5))
+@pytest.mark.parametrize(
+    ("scope", "value", "stored"),
+    [
+        ("inbox", "", ("wh_inbox", "source", "")),
+        ("inbox_type", " shop.PlaceOrder ", ("wh_inbox", "type", "shop.PlaceOrder")),
+        ("destination", "bank", ("wh_outbox", "destination", "bank")),
+        ("perspective", "totals", ("wh_perspective_events", "type", "totals")),
+    ],
+)
+def test_pause_and_resume(page, woken, scope, value, stored):
+    response = page.post(get_url("pause_create"), {"scope": scope, "value": value, "reason": "<outage>"}, follow=True)
 
-    outbox = page.get("/queues/").context["cards"][1]
-    assert (outbox.depth.value.counts["waiting"], outbox.depth.value.oldest_due_at) == (1, None)
+    assert SourcePause.objects.values_list("source", "kind", "value").get() == stored
+    row = select_one(response, ".queue-pause")
+    assert all(text in get_text(row) for text in ("olga", "<outage>", stored[2]))
 
-
-def test_counts_end_where_looking_does_and_say_so(page, monkeypatch):
-    monkeypatch.setattr(depth, "SCAN_LIMIT", 2)
-    for number in range(4):
-        insert_row("wh_inbox", stream_id=None, scheduled_for=at(hours=-number), **(lease() if number > 1 else {}))
-    insert_row("wh_inbox", stream_id=None, scheduled_for=STOPPED_UNTIL)
-
-    answer = page.get("/queues/")
-    inbox = answer.context["cards"][0]
-    assert (inbox.total, inbox.depth.value.counts["in_flight"], inbox.depth.value.counts["stopped"]) == (5, 2, 1)
-    assert inbox.depth.value.capped == {"waiting", "in_flight", "held", "paused"}
-    content = answer.content.decode()
-    assert ">2+</a>" in content
-    assert "Of the 2 that are due first none waits for a worker." in content
+    assert page.post(select_one(row, "form")["action"]).status_code == 302
+    assert not SourcePause.objects.exists()
+    assert woken == [stored[0]]
 
 
-def test_a_leased_stream_is_in_flight_with_its_first_message_in_each_perspective(page):
-    for name in ("totals", "totals", "other"):
-        insert_row("wh_perspective_events", stream_id=UUID(int=1), perspective_name=name, event_id=uuid4())
-    Stream.objects.create(queue="wh_perspective_events:totals", stream_id=UUID(int=1), due_at=at(), **lease())
+def test_pause_expiry_is_read_in_the_viewer_time_zone(page):
+    page.post(get_url("pause_create"), {"scope": "inbox", "until": "2099-01-01T12:00", "zone": "Asia/Tokyo"})
 
-    perspectives = page.get("/queues/").context["cards"][2]
-    assert (perspectives.depth.value.counts["in_flight"], perspectives.depth.value.counts["waiting"]) == (1, 2)
+    assert SourcePause.objects.get().until == datetime(2099, 1, 1, 3, tzinfo=UTC)
 
 
-def test_no_live_worker_is_the_first_thing_that_is_said(page):
-    assert "No worker is alive." in page.get("/queues/").content.decode()
+@pytest.mark.parametrize(
+    ("data", "field"),
+    [
+        ({"scope": "inbox", "value": "x"}, "value"),
+        ({"scope": "inbox_type"}, "value"),
+        ({"scope": "inbox_type", "value": "\x00"}, "value"),
+        ({"scope": "inbox_type", "value": "x" * 501}, "value"),
+        ({"scope": "everything"}, "scope"),
+        ({}, "scope"),
+        ({"scope": "inbox", "until": "soon"}, "until"),
+        ({"scope": "inbox", "until": "2001-01-01T00:00"}, "until"),
+    ],
+)
+def test_invalid_pause_keeps_the_input(page, data, field):
+    response = page.post(get_url("pause_create"), {"reason": "typed", **data})
 
-    a_worker(metadata={"types": ["by.Hand"]})
-    content = page.get("/queues/").content.decode()
-    assert "No worker is alive." not in content
-    assert "No live worker handles" not in content
+    assert (response.status_code, get_invalid_fields(response)) == (422, {field})
+    assert get_form_data(response, "#pause [open] form")["reason"] == ["typed"]
+    assert not SourcePause.objects.exists()
 
 
-@pytest.mark.parametrize("paused", [{"kind": "type", "value": "by.Hand"}, {"kind": "source"}])
-def test_a_paused_type_needs_no_worker(page, paused):
-    a_worker()
-    insert_row("wh_inbox", scheduled_for=at(minutes=-1))
-    insert_row("wh_perspective_events", scheduled_for=at(minutes=-1))
-    assert page.get("/queues/workers/").context["unhandled"] == ["by.Hand", "totals"]
+def test_second_pause_conflicts(page):
+    create_pause()
 
-    made = SourcePause.objects.create(source="wh_inbox", paused_by="lea", **paused)
-    assert page.get("/queues/workers/").context["unhandled"] == ["totals"]
-    SourcePause.objects.filter(pk=made.pk).update(until=at(minutes=-1))
-    assert page.get("/queues/workers/").context["unhandled"] == ["by.Hand", "totals"]
+    response = page.post(get_url("pause_create"), {"scope": "inbox"})
+
+    assert response.status_code == 409
+    assert "lea" in get_text(response, ".queue-pause")
+    assert not OperatorAction.objects.exists()
 
 
-@pytest.mark.parametrize("headers", [{}, HTMX])
-def test_a_destination_that_is_down_is_shown_and_tried_now(page, woken, headers):
-    Destination.objects.create(
-        name="bank", state="open", failures=4, opened_at=at(), retry_at=at(minutes=5), last_error="password=hunter2"
-    )
-    Destination.objects.create(name="mail")
-    content = page.get("/queues/destinations/").content.decode()
-    assert content.index("bank") < content.index("mail")
-    assert "hunter2" not in content
-    assert "bank" in page.get("/queues/").content.decode()
+def test_second_resume_conflicts(page):
+    url = get_url("pause_delete", create_pause())
 
-    tried = page.post("/queues/destinations/try", {"name": "bank"}, headers=headers)
-    assert tried.status_code == (200 if headers else 302)
-    assert Destination.objects.get(name="bank").retry_at <= at()
+    assert [page.post(url).status_code for _ in range(2)] == [302, 409]
+    assert OperatorAction.objects.count() == 1
+
+
+def test_expired_pause_is_not_listed(page):
+    create_pause("t.Expired", until=from_now(hours=-1))
+
+    assert not select(page.get("/queues/"), ".queue-pause")
+
+
+def test_staff_get_a_link_to_the_pauses_that_are_not_listed(page, admin_client, monkeypatch):
+    monkeypatch.setattr(pauses, "MAX_LISTED", 2)
+    for n in range(3):
+        create_pause(f"t.{n}")
+
+    response = page.get("/queues/")
+
+    assert (len(select(response, ".queue-pause")), get_links(response, "#pauses a")) == (2, [])
+    assert get_links(admin_client.get("/queues/"), "#pauses a") == [reverse("admin:queues_sourcepause_changelist")]
+
+
+@pytest.mark.parametrize(("cap", "waiting"), [(100, "3"), (2, "2+")])
+def test_blocked_stream_shows_its_letter_and_waiting_messages(page, monkeypatch, cap, waiting):
+    monkeypatch.setattr(streams, "COUNT_CAP", cap)
+    letter = block_stream()
+    for source in ("wh_inbox", "wh_inbox", "wh_inbox", "wh_outbox"):
+        insert_row(source, stream_id=letter.stream_id)
+
+    row = select_one(page.get("/queues/streams/"), "tbody tr")
+
+    assert get_links(row) == [letter.get_absolute_url(), f"/queues/inbox/?stream={letter.stream_id}"]
+    assert get_text(row, "[data-label=Waiting]") == waiting
+
+
+def test_blocked_streams_are_paginated(page):
+    for number in range(30):
+        block_stream(number, queue="wh_inbox" if number % 2 else "wh_perspective_events:totals")
+
+    first = page.get("/queues/streams/?size=25")
+    second = page.get(get_links(first, "a[rel=next]")[0])
+
+    assert len({*get_links(first, "a.cell-title"), *get_links(second, "a.cell-title")}) == 30
+    assert not select(second, "a[rel=next]")
+    assert page.get("/queues/streams/?after=nonsense").status_code == 400
+
+
+def test_unblock_applies_only_to_the_letter_that_was_shown(page):
+    block_stream()
+    url, data = get_url("stream_unblock"), get_form_data(page.get("/queues/streams/"), "tbody form")
+
+    assert page.post(url, data | {"letter": uuid4()}).status_code == 409
+    assert [page.post(url, data).status_code for _ in range(2)] == [302, 409]
+    assert Stream.objects.get().held_by is None
+    assert OperatorAction.objects.get().action == "unblock_stream"
+
+
+@pytest.mark.parametrize("queue", ["their_queue", "wh_perspective_events", "wh_inbox:x", ""])
+def test_stream_of_an_unknown_queue_and_a_deleted_letter_can_be_unblocked(page, woken, queue):
+    Stream.objects.create(queue=queue, stream_id=UUID(int=1), due_at=from_now(), held_by=UUID(int=8))
+    response = page.get("/queues/streams/")
+    assert not get_links(response, "tbody a")
+
+    page.post(get_url("stream_unblock"), get_form_data(response, "tbody form"))
+
+    assert (Stream.objects.get().held_by, woken) == (None, [])
+
+
+@pytest.mark.parametrize(
+    ("name", "data"),
+    [
+        ("stream_unblock", {}),
+        ("stream_unblock", {"stream": "x", "letter": UUID(int=1)}),
+        ("stream_unblock", {"queue": "\x00", "stream": UUID(int=1), "letter": UUID(int=1)}),
+        ("destination_retry", {"name": "\x00"}),
+    ],
+)
+def test_malformed_hidden_fields_are_400(page, name, data):
+    assert page.post(get_url(name), data).status_code == 400
+
+
+def test_unreachable_destination_is_listed_first_with_a_masked_error(page):
+    create_unreachable("bank", last_error="password=hunter2")
+    Destination.objects.create(name="archive")
+
+    response = page.get("/queues/destinations/")
+
+    assert [get_text(link) for link in select(response, "a.cell-title")] == ["bank", "archive"]
+    assert b"hunter2" not in response.content
+    assert "bank" in get_text(page.get("/queues/"), "#unreachable")
+
+
+def test_retry_makes_a_destination_due(page, woken):
+    create_unreachable()
+
+    assert page.post(get_url("destination_retry"), {"name": "bank"}).status_code == 302
+    assert Destination.objects.get().retry_at <= from_now()
     assert woken == ["wh_outbox"]
-    for name, said in (("mail", "It is up."), ("elsewhere", "There is no such destination.")):
-        refused = page.post("/queues/destinations/try", {"name": name}, headers=headers)
-        assert refused.status_code == 409
-        assert said in refused.content.decode()
 
 
-@pytest.mark.parametrize("name", ["\x00", "x" * 5_000])
-def test_names_that_nothing_can_have_are_409(page, name):
-    let_go = {"queue": name, "stream": str(UUID(int=1)), "letter": str(UUID(int=1))}
+@pytest.mark.parametrize("name", ["reachable", "unknown"])
+def test_retry_conflicts_unless_the_destination_is_unreachable(page, name):
+    Destination.objects.create(name="reachable")
 
-    assert page.post("/queues/destinations/try", {"name": name}).status_code == 409
-    assert page.post("/queues/streams/let-go", let_go).status_code == 409
-    assert page.post("/queues/pause", {"what": "inbox_type", "value": name}).status_code == 422
-    reason = {"what": "inbox", "reason": name}
-    assert page.post("/queues/pause", reason).status_code == 302
+    assert page.post(get_url("destination_retry"), {"name": name}).status_code == 409
 
 
-@pytest.mark.parametrize("address", ["/queues/", "/queues/workers/", "/queues/destinations/", "/queues/streams/"])
-def test_a_fragment_is_a_part_of_its_page(page, address):
-    whole, part = page.get(address).content.decode(), page.get(address, headers=HTMX).content.decode()
+def test_workers_show_their_health_build_and_current_message(page):
+    running = {"id": str(uuid4()), "type": "shop.PlaceOrder", "attempt": 3, "started_at": from_now().isoformat()}
+    create_worker(metadata={"generation": "build-9", "message": running})
+    create_worker(host_name="host-b", last_heartbeat_at=from_now(minutes=-5), metadata={"types": ["by.Hand"]})
+    create_message(scheduled_for=from_now(minutes=-1))
 
-    assert "<html" in whole
-    assert part.lstrip().startswith("<section")
-    assert "<html" not in part
+    response = page.get("/queues/workers/")
+
+    alive, silent = select(response, "#workers tbody tr")
+    assert (bool(select(alive, ".health-good")), bool(select(silent, ".health-good"))) == (True, False)
+    assert all(text in get_text(alive) for text in ("build-9", "shop.PlaceOrder"))
+    assert "by.Hand" in get_text(response, "#unhandled")
 
 
-def test_an_empty_system_says_that_all_is_well(page):
-    said = {
-        "/queues/streams/": "No stream is held.",
-        "/queues/destinations/": "Every destination is up.",
-        "/queues/workers/": "No worker has reported in.",
-        "/queues/inbox/": "Nothing waits here.",
-    }
+@pytest.mark.parametrize(
+    "metadata",
+    [
+        "null",
+        "[]",
+        "3",
+        '{"types": "x", "message": "y", "perspectives": [1], "ticked_at": "never"}',
+        '{"message": {"type": "t"}}',
+        pytest.param('{"types": ' + "[" * 3000 + "]" * 3000 + "}", id="deep"),
+    ],
+)
+def test_worker_with_unexpected_metadata_is_listed(page, metadata):
+    create_worker()
+    with connection.cursor() as cursor:
+        cursor.execute("UPDATE wh_service_instances SET metadata = %s::jsonb", [metadata])
 
-    for address, words in said.items():
-        assert words in page.get(address).content.decode()
-    assert not InboxMessage.objects.exists()
+    assert "host-a" in get_text(page.get("/queues/workers/"), "#workers")
+
+
+def test_build_links_to_its_replays(page):
+    for build in ("build-1", "build-2 & more"):
+        Generation.objects.create(service="shop", build=build)
+    letters = [create_letter()]
+    replay = create_run(letters, kind="replay", generation="build-2 & more", group_id=uuid4(), states=["recovered"])
+    create_run(letters, kind="manual", generation="build-1")
+
+    (link,) = get_links(page.get("/queues/workers/"), "#builds a")
+
+    assert get_links(page.get(link), "a.cell-title") == [replay.get_absolute_url()]
+
+
+def test_builds_are_bounded_and_not_polled(page, django_assert_max_num_queries):
+    for number in range(12):
+        Generation.objects.create(service="shop", build=f"build-{number}")
+
+    with django_assert_max_num_queries(20):
+        response = page.get("/queues/workers/")
+
+    assert len(select(response, "#builds tbody tr")) == 10
+    assert page.get("/queues/workers/", headers=HTMX).context["builds"] is None

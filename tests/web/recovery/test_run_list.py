@@ -1,0 +1,95 @@
+"""The list of recovery runs."""
+
+from datetime import timedelta
+from uuid import uuid4
+
+import pytest
+from django.db import connection
+from django.test.utils import CaptureQueriesContext
+from django.utils import timezone
+
+from deadletters.groups import rollup
+from deadletters.models import FailureGroup, GroupAlias, ItemState, RunKind, RunState
+from tests.support.factories import NOON, create_letter, create_run
+from tests.support.html import HTMX, get_form_data, get_links, get_text, select, select_one
+
+pytestmark = pytest.mark.django_db
+
+
+def test_row_shows_user_reason_and_every_outcome(page):
+    letters = [create_letter() for _ in ItemState]
+    create_run(letters, states=list(ItemState), state=RunState.RUNNING, started_at=NOON, reason="fixed", actor="vera")
+
+    row = select_one(page.get("/runs/"), "[data-row]")
+
+    assert all(text in get_text(row) for text in ("vera", "fixed"))
+    assert {rect["class"][0] for rect in select(row, "[role=img] rect")} == {f"outcome-{state}" for state in ItemState}
+
+
+def test_filter_form_selects_runs(page):
+    create_run(state=RunState.FINISHED)
+    wanted = create_run(kind=RunKind.REPLAY, state=RunState.PAUSED)
+    form = get_form_data(page.get("/runs/"), "main [role=search]")
+
+    response = page.get("/runs/", form | {"state": "paused", "kind": "replay"})
+
+    assert get_links(response, "a.cell-title") == [wanted.get_absolute_url()]
+
+
+def test_poll_keeps_the_filter(page):
+    create_run(state=RunState.FINISHED)
+    url = select_one(page.get("/runs/?state=ready"), "#results")["hx-get"]
+    wanted = create_run()
+
+    response = page.get(url, headers=HTMX)
+
+    assert get_links(response) == [wanted.get_absolute_url()]
+
+
+@pytest.mark.parametrize("query", ["state=gone", "colour=red", "group=x"])
+def test_invalid_filter_is_400(page, query):
+    response = page.get(f"/runs/?{query}")
+
+    assert (response.status_code, len(select(response, "main [role=alert]"))) == (400, 1)
+
+
+@pytest.mark.parametrize("query", ["", "actor=nobody"])
+def test_empty_list_has_an_empty_state(page, query):
+    assert select(page.get(f"/runs/?{query}"), ".empty-state")
+
+
+def test_suspended_schedule_is_reported(page):
+    assert not select(page.get("/runs/"), "#results .notice")
+    for minutes in (1, 2, 3):
+        started = timezone.now() - timedelta(minutes=minutes)
+        create_run([create_letter()], kind=RunKind.SCHEDULE, created_at=started, starts_at=started, fresh_count=1)
+
+    assert select(page.get("/runs/"), "#results .notice")
+
+
+def test_title_names_the_group_even_after_a_merge(page):
+    create_letter(error="CardDeclined: no funds")
+    rollup.roll_up()
+    group = FailureGroup.objects.get()
+    merged_id, unknown_id = GroupAlias.objects.create(alias=uuid4(), group=group, merged_by="vera").alias, uuid4()
+
+    for group_id, name in ((group.pk, "CardDeclined"), (merged_id, "CardDeclined"), (unknown_id, str(unknown_id))):
+        run = create_run(group_id=group_id, scope_label=f"Replay of group {group_id}")
+
+        assert name in get_text(page.get("/runs/"), f"a[href='{run.get_absolute_url()}']")
+        assert name in get_text(page.get(run.get_absolute_url()), "h1")
+
+
+def test_query_count_does_not_grow_with_runs(page, django_assert_num_queries):
+    letter = create_letter()
+    rollup.roll_up()
+    group_id = FailureGroup.objects.get().pk
+    create_run([letter], group_id=group_id)
+    with CaptureQueriesContext(connection) as queries:
+        page.get("/runs/")
+    expected = len(queries)
+    for _ in range(5):
+        create_run([letter], group_id=group_id)
+
+    with django_assert_num_queries(expected):
+        page.get("/runs/")

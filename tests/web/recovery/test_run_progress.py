@@ -1,0 +1,240 @@
+"""The page of a started run: progress, outcomes and controls."""
+
+import json
+from datetime import timedelta
+from uuid import uuid4
+
+import pytest
+from django.db import connection
+from django.test.utils import CaptureQueriesContext
+from django.urls import reverse
+from django.utils import timezone
+
+from deadletters.models import DeadLetter, ItemState, OperatorAction, RecoveryRun, RunKind, RunState
+from deadletters.recovery.queries import runs
+from tests.support import shell
+from tests.support.claims import report_worker
+from tests.support.factories import NOON, create_letter, create_run
+from tests.support.html import HTMX, get_form_data, get_links, get_text, select, select_one
+from tests.support.urls import get_url
+
+pytestmark = pytest.mark.django_db
+
+AGAIN, DIFFERENTLY = ItemState.FAILED_AGAIN, ItemState.FAILED_DIFFERENTLY
+
+
+def create_started(*states, letters=None, state=RunState.RUNNING, **fields):
+    letters = letters or [create_letter() for _ in states]
+    return create_run(letters, states=states, state=state, starts_at=NOON, started_at=NOON, **fields)
+
+
+def poll(page, response):
+    """Send the request that htmx would send for a page."""
+    section = select_one(response, "#run")
+    return page.get(section["hx-get"], headers=HTMX | json.loads(section["hx-headers"]))
+
+
+def test_each_outcome_links_to_its_letters(page):
+    run = create_started(*ItemState)
+
+    links = get_links(page.get(run.get_absolute_url()), ".outcome-counts a")
+
+    assert len(links) == len(ItemState)
+    for link in links:
+        item = run.items.get(state=link.partition("state=")[2])
+        assert get_links(page.get(link), "#items a.cell-title") == [get_url("letter_detail", item.dead_letter_id)]
+
+
+def test_failures_are_listed_first_and_pages_poll_their_own_url(page):
+    run = create_started(*[ItemState.SKIPPED] * 25, AGAIN)
+
+    first = page.get(run.get_absolute_url(), {"size": 25})
+    (next_url,) = get_links(first, "a[rel=next]")
+    second = page.get(next_url)
+
+    assert select(first, "tbody tr:first-child .outcome-failed_again")
+    assert (len(select(second, "tbody tr")), select_one(second, "#run")["hx-get"]) == (1, next_url)
+
+
+@pytest.mark.parametrize("query", ["state=gone", "after=x", "colour=red"])
+def test_invalid_item_filter_is_400(page, query):
+    assert page.get(f"{create_started().get_absolute_url()}?{query}").status_code == 400
+
+
+def test_items_show_reason_delay_and_deletion(page):
+    run = create_started(ItemState.SENT, ItemState.SENT, ItemState.SKIPPED)
+    delayed, deleted, skipped = run.items.order_by("position")
+    run.items.filter(pk=delayed.pk).update(delayed_until=NOON + timedelta(days=1))
+    run.items.filter(pk=skipped.pk).update(reason="changed")
+    DeadLetter.objects.filter(pk=deleted.dead_letter_id).delete()
+
+    rows = select(page.get(run.get_absolute_url()), "#items tbody tr")
+
+    assert select_one(rows[0], ".cell-note time")["datetime"] == (NOON + timedelta(days=1)).isoformat()
+    assert (get_links(rows[1]), str(deleted.dead_letter_id) in get_text(rows[1])) == ([], True)
+    assert "changed" in get_text(rows[2], ".cell-note").lower()
+
+
+def test_failures_are_counted_by_masked_error(page):
+    errors = ["KeyError: 'a'", "KeyError: 'a'", "Error: password=hunter2", "Error: password=swordfish", "Other", "Fine"]
+    letters = [create_letter(error=error) for error in [*errors, None]]
+    run = create_started(AGAIN, AGAIN, AGAIN, AGAIN, DIFFERENTLY, ItemState.RECOVERED, AGAIN, letters=letters)
+
+    rows = select(page.get(run.get_absolute_url()), "#reasons li")
+
+    assert [(get_text(row, "b"), get_text(row, "code")) for row in rows] == [
+        ("2", "Error: password=••••••"),
+        ("2", "KeyError: 'a'"),
+        ("1", "Other"),
+    ]
+
+
+def test_error_counts_cover_a_bounded_sample(monkeypatch):
+    run = create_started(*[AGAIN, DIFFERENTLY] * 3, letters=[create_letter(error=f"E{n}") for n in range(6)])
+    monkeypatch.setattr(runs, "ERROR_SAMPLE_SIZE", 4)
+    monkeypatch.setattr(runs, "MAX_ERRORS", 3)
+
+    assert [line for _state, line, _count in runs.count_errors(run.pk)] == ["E2", "E4", "E3"]
+
+
+def test_poll_answers_only_after_a_change_and_ends_with_the_last_outcome(page):
+    run = create_started(ItemState.SENT, state=RunState.STOPPED, stop_reason="by_user")
+    response = page.get(run.get_absolute_url())
+    assert poll(page, response).status_code == 204
+
+    run.items.update(state=ItemState.RECOVERED)
+
+    assert select(poll(page, response), "#run:not([hx-trigger], main *) .outcome-recovered")
+
+
+def test_replay_warns_while_no_worker_runs_its_build(page):
+    run = create_started(ItemState.RECOVERED, ItemState.WAITING, kind=RunKind.REPLAY, generation="winter", batch=1)
+    report_worker("shop", generation="autumn", types=[], perspectives={})
+    waiting = page.get(run.get_absolute_url())
+    assert "winter" in get_text(waiting, "#missing-build")
+    assert not get_text(waiting, "[role=status] .quiet")
+
+    report_worker("shop", generation="winter", types=[], perspectives={})
+    running = poll(page, waiting)
+
+    assert not select(running, "#missing-build")
+    assert "left" in get_text(running, "[role=status] .quiet")
+
+
+def test_ended_run_shows_its_duration_and_stop_reason(page):
+    stop = {"stop_reason": "canary_failed", "stop_params": {"failed": 3, "completed": 4}}
+    run = create_started(AGAIN, state=RunState.STOPPED, finished_at=NOON + timedelta(seconds=11), **stop)
+
+    response = page.get(run.get_absolute_url())
+
+    assert all(text in get_text(response, "#progress [role=status]") for text in ("3 of 4", "11 s"))
+    assert "3 of 4" in get_text(response, "#timeline")
+
+
+def test_later_matches_can_be_recovered_in_a_new_run(page):
+    scope = {"filter": {"type": "shop.PlaceOrder"}}
+    run = create_started(ItemState.SKIPPED, state=RunState.FINISHED, scope=scope)
+    later = create_letter(dead_lettered_at=timezone.now())
+
+    page.post(get_url("run_create"), get_form_data(page.get(run.get_absolute_url()), "#new-matches form"))
+
+    assert RecoveryRun.objects.get(items__dead_letter_id=later.pk).scope == scope
+
+
+@pytest.mark.parametrize(
+    ("fields", "actions"),
+    [
+        ({"state": RunState.RUNNING}, {"pause", "stop"}),
+        ({"state": RunState.PAUSED}, {"resume", "stop"}),
+        ({"state": RunState.RUNNING, "stop_reason": "by_user"}, set()),
+        ({"state": RunState.STOPPED}, set()),
+        ({"state": RunState.FINISHED}, set()),
+    ],
+    ids=str,
+)
+def test_buttons_depend_on_the_state(page, fields, actions):
+    response = page.get(create_started(ItemState.WAITING, **fields).get_absolute_url())
+
+    assert {button["value"] for button in select(response, "#progress button")} == actions
+
+
+def test_pause_resume_and_stop(page):
+    run = create_started(ItemState.SENT, ItemState.WAITING)
+
+    for action, state in (("pause", "paused"), ("resume", "running"), ("stop", "stopped")):
+        response = page.post(get_url("run_action", run), {"action": action}, follow=True)
+        assert select(response, f"#progress .run-{state}")
+
+    assert set(run.items.values_list("state", "reason")) == {("sent", ""), ("skipped", "run_stopped")}
+    assert [get_text(name) for name in select(response, "#timeline b")] == ["olga"] * 3
+
+
+@pytest.mark.parametrize("action", ["pause", "resume", "stop"])
+def test_action_on_an_ended_run_conflicts_and_shows_its_state(page, action):
+    run = create_started(ItemState.RECOVERED, state=RunState.FINISHED)
+
+    response = page.post(get_url("run_action", run), {"action": action})
+
+    assert response.status_code == 409
+    assert len(select(response, ".conflict, #progress .run-finished")) == 2
+    assert not OperatorAction.objects.exists()
+
+
+@pytest.mark.parametrize("data", [{}, {"action": "explode"}])
+def test_unknown_action_is_400(page, data):
+    assert page.post(get_url("run_action", create_started()), data).status_code == 400
+
+
+@pytest.mark.parametrize("name", ["run_detail", "run_preview"])
+def test_unknown_run_is_404(page, name):
+    assert page.get(get_url(name, uuid4())).status_code == 404
+
+
+@pytest.mark.parametrize("state", [RunState.READY, RunState.PAUSED])
+def test_secrets_are_masked_and_markup_is_escaped(page, state):
+    text = "<marquee> password=hunter2"
+    letter = create_letter(message_type="<marquee>", error=text)
+    run = create_run([letter], state=state, scope_label=text, actor="<marquee>", reason=text)
+
+    for url in ("/runs/", run.get_absolute_url()):
+        response = page.get(url)
+        assert b"hunter2" not in response.content
+        assert not select(response, "marquee")
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"scope": {"filter": {"colour": "red"}}},
+        {"scope": {"filter": [1]}},
+        {"scope": {"letters": ["x"]}},
+        {"scope": {"replay": {"group": 5, "build": "b"}}},
+        {"plan": {"colour": "red"}},
+        {"plan": {"canary": "5"}},
+        {"plan": {"starts_at": []}},
+    ],
+    ids=str,
+)
+def test_run_with_an_invalid_scope_or_plan_can_be_viewed(page, fields):
+    for run in (create_run([create_letter()], **fields), create_started(ItemState.WAITING, **fields)):
+        assert page.get(run.get_absolute_url()).status_code == 200
+        assert shell.run("runs", "show", run.pk).code == 0
+    assert len(select(page.get("/runs/"), "[data-row]")) == 2
+    assert len(shell.parse_json_lines(shell.run("runs", "list", "--json"))) == 2
+
+
+def test_query_count_does_not_grow_with_letters(page, django_assert_num_queries):
+    small, large = create_started(AGAIN), create_started(*[AGAIN] * 9)
+    with CaptureQueriesContext(connection) as queries:
+        page.get(small.get_absolute_url())
+
+    with django_assert_num_queries(len(queries)):
+        page.get(large.get_absolute_url())
+
+
+def test_admin_links_to_the_run_page(admin_client):
+    run = create_started()
+
+    response = admin_client.get(reverse("admin:deadletters_recoveryrun_change", args=[run.pk]))
+
+    assert run.get_absolute_url() in get_links(response)
