@@ -54,6 +54,7 @@ class ItemReason(models.TextChoices):
     PATCH_DUPLICATE_KEYS = "patch_duplicate_keys", _("the payload has duplicate keys")
     PATCH_TOO_LARGE = "patch_too_large", _("the payload is too large or too deeply nested to patch")
     IMMUTABLE_EVENT = "immutable_event", _("stored events cannot be edited")
+    READ_ONLY_SOURCE = "read_only_source", _("its source can only recover the original message")
     TOO_MANY_VERSIONS = "too_many_versions", _("the payload has reached the maximum number of versions")
 
 

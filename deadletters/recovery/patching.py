@@ -65,16 +65,16 @@ def dry_run(run: RecoveryRun, patch: Patch) -> DryRun:
     changed = unchanged = 0
     skipped: Counter[str] = Counter()
     diffs: list[tuple[UUID, Sequence[DiffLine]]] = []
-    for letter_id, source, payload in payloads:
+    for letter, payload in payloads:
         try:
-            result, _encoded = _apply(patch, source, payload)
+            result, _encoded = _apply(patch, letter, payload)
         except PatchMismatch as error:
             skipped[format_reason(ItemReason, error.reason, error.params)] += 1
         else:
             if result.is_changed:
                 changed += 1
                 if len(diffs) < DRY_RUN_DIFFS:
-                    diffs.append((letter_id, result.diff()))
+                    diffs.append((letter.pk, result.diff()))
             else:
                 unchanged += 1
         if time.monotonic() > deadline:
@@ -117,7 +117,8 @@ def send_items(run: RecoveryRun, plan: Plan, limit: int) -> tuple[dict[str, int]
 
 def _lock_letters(letter_ids: Sequence[UUID]) -> dict[UUID, DeadLetter]:
     """Lock letters in id order, omitting any that another transaction keeps locked."""
-    letters = DeadLetter.objects.filter(pk__in=letter_ids).only("source_table", "cycle", "row_version").order_by("pk")
+    fields = ("source_table", "origin", "cycle", "row_version")
+    letters = DeadLetter.objects.filter(pk__in=letter_ids).only(*fields).order_by("pk")
     try:
         with statement_timeout(LOCK_TIMEOUT_SECONDS):
             return {letter.pk: letter for letter in letters.select_for_update()}
@@ -138,7 +139,7 @@ def _edit_and_send(
     # A letter that changed after the snapshot is rejected below, with a more specific reason.
     if (letter.cycle, letter.row_version) == (item.cycle, item.row_version):
         payload = versions.get_first_bytes(letter.pk, MAX_PAYLOAD_BYTES + 1)
-        result, encoded = _apply(patch, letter.source_table, payload)
+        result, encoded = _apply(patch, letter, payload)
         if result.is_changed:
             actor, reason = Actor(name=run.patched_by), f"JSON Patch of recovery run {run.pk}"
             try:
@@ -156,9 +157,11 @@ def _edit_and_send(
     return sent
 
 
-def _apply(patch: Patch, source: str, payload: bytes) -> tuple[PatchResult, EncodedPayload]:
-    if source == Source.PERSPECTIVE:
+def _apply(patch: Patch, letter: DeadLetter, payload: bytes) -> tuple[PatchResult, EncodedPayload]:
+    if letter.source_table == Source.PERSPECTIVE:
         raise PatchMismatch(ItemReason.IMMUTABLE_EVENT)
+    if letter.origin and letter.origin.get("is_read_only"):
+        raise PatchMismatch(ItemReason.READ_ONLY_SOURCE)
     result = patch.apply(payload)
     try:
         return result, encode_bytes(result.text.encode(), limits=conf().payload_limits())

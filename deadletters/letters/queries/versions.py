@@ -46,12 +46,13 @@ def get_first_bytes(dead_letter_id: UUID, length: int) -> bytes:
     return bytes(DeadLetter.objects.values_list(_first_bytes(length), flat=True).get(pk=dead_letter_id))
 
 
-def iter_first_bytes(dead_letter_ids: Sequence[UUID], length: int) -> Iterator[tuple[UUID, str, bytes]]:
-    """Yield (id, source table, start of the current payload) for each letter that exists, fetching a few at a time."""
-    letters = DeadLetter.objects.values_list("pk", "source_table", _first_bytes(length)).order_by("dead_lettered_at")
+def iter_first_bytes(dead_letter_ids: Sequence[UUID], length: int) -> Iterator[tuple[DeadLetter, bytes]]:
+    """Yield each letter that exists with the start of its payload. Only the letter's source and origin are loaded."""
+    letters = DeadLetter.objects.only("source_table", "origin").annotate(payload=_first_bytes(length))
     for start in range(0, len(dead_letter_ids), PAYLOADS_PER_QUERY):
-        for letter_id, source, payload in letters.filter(pk__in=dead_letter_ids[start : start + PAYLOADS_PER_QUERY]):
-            yield letter_id, source, bytes(payload)
+        batch = letters.filter(pk__in=dead_letter_ids[start : start + PAYLOADS_PER_QUERY])
+        for letter in batch.order_by("dead_lettered_at"):
+            yield letter, bytes(letter.payload)
 
 
 def _first_bytes(length: int) -> Substr:

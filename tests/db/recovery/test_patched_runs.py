@@ -86,11 +86,12 @@ def test_queued_message_has_the_exact_digits(lead):
 def test_letter_that_does_not_fit_is_skipped_with_the_reason(lead, handler):
     dead_letter({"zip": 1}, {"city": "Bonn"})
     create_letter(message_type="test.N", source_table="wh_perspective_events", perspective_name="totals")
+    create_letter(message_type="test.N", payload='{"zip": 2}', origin={"is_read_only": True}, destination="orders")
 
     run = run_to_completion(start_patched(lead))
 
-    assert item_counts(run.pk) == {"recovered": 1, "skipped": 2}
-    assert reason_counts(run.pk) == {"patch_path_missing": 1, "immutable_event": 1}
+    assert item_counts(run.pk) == {"recovered": 1, "skipped": 3}
+    assert reason_counts(run.pk) == {"patch_path_missing": 1, "immutable_event": 1, "read_only_source": 1}
     assert count_edited() == 1
 
 
