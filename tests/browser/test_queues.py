@@ -98,7 +98,7 @@ def test_list_does_not_refresh_while_a_row_is_current(open_page):
     send("shop.Pack", 2)
 
     page.clock.fast_forward(5_000)
-    expect(page.locator("#live-note")).not_to_be_empty()
+    expect(page.locator("#poll-status")).not_to_be_empty()
     expect(page.locator("[data-row]")).to_have_count(1)
 
     page.evaluate("document.querySelector('tr.current').classList.remove('current'); document.activeElement.blur()")

@@ -3,14 +3,13 @@
 import re
 
 import pytest
-from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import expect
 
 from deadletters.groups import rollup
 from deadletters.models import DeadLetter, RecoveryRun, RecoveryStatus
 from deadletters.recovery.dispatcher import dispatch_runs
 from queues import send
-from tests.support.browser import sign_in
+from tests.support.browser import find_accessibility_problems, sign_in
 from tests.support.runs import OrderHandler, dead_letter_messages, drain_inbox, run_to_completion
 
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -54,16 +53,16 @@ def test_letters_are_patched_after_a_preview(open_page, lead, handlers):
     page = open_page()
     sign_in(page, "lea", "/letters/")
     page.locator("tbody [name=letter]").check()
-    page.locator("button[formaction$='/runs/prepare'], form[action$='/runs/prepare'] button").first.click()
+    page.locator("button[formaction$='/runs/prepare']").first.click()
 
     page.get_by_role("link", name="Edit payloads").click()
     page.get_by_label("JSON Patch").fill('[{"op": "move", "from": "/zip", "path": "/postcode"}]')
     page.get_by_role("button", name="Preview").click()
     expect(page.locator("#dry-run ins")).to_contain_text("postcode")
-    assert Axe().run(page).violations_count == 0
+    assert find_accessibility_problems(page) == []
     page.get_by_role("button", name="Save patch").click()
     page.get_by_text("Advanced").click()
-    assert Axe().run(page).violations_count == 0
+    assert find_accessibility_problems(page) == []
     page.get_by_role("button", name="Recover 1 letter").click()
     expect(page.locator("#progress")).to_be_visible()
 

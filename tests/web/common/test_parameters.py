@@ -85,7 +85,6 @@ def test_invalid_value_is_400_and_names_the_parameter(admin_client, name, query)
         "/groups/of/0123456789abcdef",
         f"/runs/{MISSING_ID}/",
         f"/runs/{MISSING_ID}/preview",
-        f"/runs/{MISSING_ID}/live",
     ],
 )
 def test_missing_object_is_plain_text_for_htmx(admin_client, url):

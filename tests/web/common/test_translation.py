@@ -35,9 +35,9 @@ from tests.support.changes import TABLES
 from tests.support.factories import create_letter, create_run, create_user
 from tests.support.html import HTMX
 from tests.support.pseudolanguage import MARKUP, WIDE, TextExtractor
+from tests.support.queued import block_stream, create_message, create_worker, from_now, lease_columns
 from tests.support.rows import insert_row
 from tests.support.urls import SECRET, get_patterns, get_url
-from tests.support.waiting import a_held_stream, a_message, a_worker, at, lease
 
 pytestmark = [
     pytest.mark.django_db,
@@ -119,8 +119,8 @@ def create_varied_letters():
             generation=f"build-{n}",
             message_type="δ" * (n + 1),
             subjects=[("order", "42")],
-            dead_lettered_at=at(seconds=-(7**n)),
-            muted_until=at(days=n - 4),
+            dead_lettered_at=from_now(seconds=-(7**n)),
+            muted_until=from_now(days=n - 4),
         )
         for n, (cause, status, source, disposition) in enumerate(kinds)
     ]
@@ -145,11 +145,13 @@ def create_varied_pages():
         yield get_url(
             "run_detail", create_run(letters, states=states, state=state, kind=kind, stop_reason=why, plan={"rate": 2})
         )
-    for columns in (lease(), {"scheduled_for": at(minutes=90)}, {"stream_id": a_held_stream().stream_id}):
-        yield get_url("message_detail", "inbox", a_message(**columns))
-    a_worker(metadata={"generation": "build-1", "draining": "wh_inbox"})
+    for columns in (lease_columns(), {"scheduled_for": from_now(minutes=90)}, {"stream_id": block_stream().stream_id}):
+        yield get_url("message_detail", "inbox", create_message(**columns))
+    create_worker(metadata={"generation": "build-1", "draining": "wh_inbox"})
     insert_row("wh_outbox")
-    Destination.objects.create(name="bank", state="open", failures=4, opened_at=at(hours=-1), retry_at=at(minutes=5))
+    Destination.objects.create(
+        name="bank", state="open", failures=4, opened_at=from_now(hours=-1), retry_at=from_now(minutes=5)
+    )
     SourcePause.objects.create(source="wh_outbox", kind="destination", value="bank", paused_by="lea")
     yield from (get_url(name) for name in get_patterns() if name not in ("healthz", "readyz", *EXPORTS))
 

@@ -178,7 +178,9 @@ def test_message_in_flight_shows_attempt_worker_and_build(page, handlers):
     assert {"2 / 4", "build-9"} <= {get_text(value) for value in select(response, "#facts dd")}
 
 
-@pytest.mark.parametrize(("error", "explanation"), [(Delay(3600), "handler"), (ValueError(), "failure"), (None, "sender")])
+@pytest.mark.parametrize(
+    ("error", "explanation"), [(Delay(3600), "handler"), (ValueError(), "failure"), (None, "sender")]
+)
 def test_delayed_message_explains_the_delay(page, handlers, error, explanation):
     @handles("t.T")
     def fail(message):

@@ -29,7 +29,9 @@ PAGES = ["/queues/", "/queues/inbox/", "/queues/streams/", "/queues/destinations
 
 
 def create_unreachable(name="bank", **fields):
-    return Destination.objects.create(name=name, state="open", opened_at=from_now(), retry_at=from_now(hours=1), **fields)
+    return Destination.objects.create(
+        name=name, state="open", opened_at=from_now(), retry_at=from_now(hours=1), **fields
+    )
 
 
 @pytest.mark.parametrize("url", PAGES)
