@@ -50,16 +50,17 @@ urlpatterns = [
     path("letters/<uuid:dead_letter_id>/", detail.detail, name="letter_detail"),
     path("letters/<uuid:dead_letter_id>/row", rows.poll_row, name="letter_row"),
     path("letters/<uuid:dead_letter_id>/act", rows.row_action, name="letter_row_action"),
-    path("letters/<uuid:dead_letter_id>/live", detail.live, name="letter_status"),
+    path("letters/<uuid:dead_letter_id>/live", detail.poll, name="letter_status"),
     path("letters/<uuid:dead_letter_id>/recover", letter_actions.recover, name="letter_recover"),
     path("letters/<uuid:dead_letter_id>/notes", letter_actions.add_note, name="letter_add_note"),
-    path("letters/<uuid:dead_letter_id>/triage", letter_actions.triage_letter, name="letter_triage"),
+    path("letters/<uuid:dead_letter_id>/assign", letter_actions.assign, name="letter_assign"),
+    path("letters/<uuid:dead_letter_id>/mute", letter_actions.mute, name="letter_mute"),
     path("letters/<uuid:dead_letter_id>/reveal", reveal.reveal, name="letter_reveal"),
     path("letters/<uuid:dead_letter_id>/edit", payload.edit, name="payload_edit"),
     path("letters/<uuid:dead_letter_id>/versions/<int:number>", payload.version, name="payload_version"),
     path("letters/<uuid:dead_letter_id>/versions/<int:number>/restore", payload.restore, name="payload_restore"),
     path("letters/<uuid:dead_letter_id>/purge", payload.purge, name="letter_purge"),
-    path("letters/<uuid:dead_letter_id>/decide", letter_actions.decide, name="letter_set_status"),
+    path("letters/<uuid:dead_letter_id>/decide", letter_actions.set_status, name="letter_set_status"),
     # Failure groups
     path("groups/", groups.group_list, name="group_list"),
     path("groups/rows", groups.rows, name="group_rows"),
@@ -72,6 +73,7 @@ urlpatterns = [
     # Subjects
     path("subjects/", subjects.subject_list, name="subject_list"),
     path("subject/", subjects.subject, name="subject_detail"),
+    path("subject/notes", subjects.add_note, name="subject_add_note"),
     # Recovery runs
     path("runs/", runs.run_list, name="run_list"),
     path("runs/prepare", runs.create, name="run_create"),

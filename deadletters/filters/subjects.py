@@ -18,7 +18,7 @@ class SubjectFilter(ListFilter):
 
     after: CountCursor | None = None
     type: str = term(TextField(label=_("Type"), max_length=MAX_NAME))
-    q: str = term(TextField(label=_("ID starts with")))
+    q: str = term(TextField(label=_("Search")))
 
     title = _("Subjects")
     unfiltered_title = _("All subjects")

@@ -1,23 +1,35 @@
-"""Queries for the page of one subject: its letters, their history and their streams."""
+"""Queries for the page of one subject: a summary, its notes, its letters, their history and their streams."""
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 from uuid import UUID
 
+from django.db.models import Count, Min
+from django.db.models.fields.json import KT
 from django.db.models.functions import Greatest, Left
 from django.utils.translation import gettext as _
 
 from deadletters.audit.descriptions import describe
 from deadletters.filters import Cursor, CursorPage
 from deadletters.groups.queries import counts
+from deadletters.letters.queries.detail import MAX_NOTES, get_stream_name
 from deadletters.letters.queries.listing import get_cursor, get_subject_key
 from deadletters.letters.queries.rows import LIST_FIELDS, LetterRow, with_subjects
 from deadletters.letters.queries.timeline import Event, Timeline
 from deadletters.letters.search import mask_first_line
-from deadletters.models import DeadLetter, Note, Occurrence, OperatorAction, RecoveryOutcome
+from deadletters.models import (
+    DeadLetter,
+    DeadLetterSubject,
+    GroupFingerprint,
+    Note,
+    Occurrence,
+    OperatorAction,
+    RecoveryOutcome,
+    RecoveryStatus,
+)
 from queues.core.sources import Queue
 from queues.models import Source, Stream
 from queues.store.controls import count_stream_messages
@@ -26,6 +38,10 @@ PAGE_SIZE = 50
 LARGE_SUBJECT = 2_000
 """Above this many letters, scanning the newest `SCAN_LIMIT` letters is tried before sorting all of the subject's."""
 SCAN_LIMIT = 20_000
+SUMMARY_LETTERS = 1_000
+"""The summary covers at most this many of a subject's letters: those with the highest, time-ordered ids."""
+MAX_ERRORS = 5
+MAX_RELATED = 12
 MAX_EVENTS = 100
 MAX_STREAMS = 20
 WAITING_CAP = 100
@@ -59,6 +75,7 @@ class SubjectStream:
     """A stream that contains some of a subject's letters.
 
     Attributes:
+        name: The name that the sender gave to the stream, if any. It is not masked.
         letters: The number of those letters.
         waiting: The number of messages queued in the stream, up to `WAITING_CAP` + 1.
         held_by: The letter that blocks the stream, if any.
@@ -66,6 +83,7 @@ class SubjectStream:
 
     queue: Queue
     stream_id: UUID
+    name: str | None
     letters: int
     waiting: int
     held_by: UUID | None
@@ -73,6 +91,100 @@ class SubjectStream:
     @property
     def is_capped(self) -> bool:
         return self.waiting > WAITING_CAP
+
+
+@dataclass(frozen=True, kw_only=True)
+class SubjectError:
+    """A subject's letters in one failure group. `group_id` is None until the roll-up has created the group.
+
+    Attributes:
+        latest: The letter that failed last.
+        message: The masked first line of its error.
+    """
+
+    group_id: UUID | None
+    latest: DeadLetter
+    message: str
+    open: int
+    total: int
+
+
+@dataclass(frozen=True, kw_only=True)
+class SubjectSummary:
+    """The most frequent errors of a subject, open ones first, and the subjects that share its letters.
+
+    Attributes:
+        more_errors: The number of distinct errors that are not listed.
+        related: Dictionaries with a subject's `subject_type` and unmasked `subject_id`, and its shared `letters`.
+        sample_size: The number of letters summarized, at most `SUMMARY_LETTERS`.
+    """
+
+    errors: Sequence[SubjectError]
+    more_errors: int
+    related: Sequence[Mapping[str, Any]]
+    sample_size: int
+
+
+def get_summary(subject_type: str, subject_id: str) -> SubjectSummary:
+    """Summarize a subject's letters by error and by their other subjects."""
+    key = get_subject_key(subject_type, subject_id)
+    links = DeadLetterSubject.objects.filter(subject_key=key).order_by("-dead_letter_id")
+    letter_ids = list(links.values_list("dead_letter_id", flat=True)[:SUMMARY_LETTERS])
+    sample = (
+        DeadLetter.objects.current()
+        .filter(pk__in=letter_ids)
+        .order_by()
+        .values_list(
+            "dead_lettered_at", "pk", "error_fingerprint", "error_fingerprint_version", "recovery_status", named=True
+        )
+    )
+    letters = sorted(sample, reverse=True)
+    fingerprints = GroupFingerprint.objects.filter(fingerprint__in={letter.error_fingerprint for letter in letters})
+    group_ids: dict[object, UUID] = {(row.fingerprint, row.version): row.group_id for row in fingerprints}
+
+    by_error = defaultdict(list)
+    for letter in letters:
+        fingerprint = (letter.error_fingerprint, letter.error_fingerprint_version)
+        by_error[group_ids.get(fingerprint, fingerprint)].append(letter)
+    open_counts = {
+        error: sum(letter.recovery_status == RecoveryStatus.PENDING for letter in members)
+        for error, members in by_error.items()
+    }
+    top = sorted(by_error, key=lambda error: (-open_counts[error], -len(by_error[error])))[:MAX_ERRORS]
+    latest_letters = (
+        DeadLetter.objects.only("message_type", "dead_lettered_at")
+        .annotate(error_prefix=Left("error_text", MASKED_ERROR_LENGTH))
+        .in_bulk([by_error[error][0].pk for error in top])
+    )
+    errors = [
+        SubjectError(
+            group_id=error if isinstance(error, UUID) else None,
+            latest=latest,
+            message=mask_first_line(latest.error_prefix or "")[:SHOWN_ERROR_LENGTH],
+            open=open_counts[error],
+            total=len(by_error[error]),
+        )
+        for error in top
+        if (latest := latest_letters.get(by_error[error][0].pk))
+    ]
+    related = (
+        DeadLetterSubject.objects.filter(dead_letter_id__in=[letter.pk for letter in letters])
+        .exclude(subject_key=key)
+        .values("subject_key")
+        .annotate(subject_type=Min("type"), subject_id=Min("id"), letters=Count("dead_letter_id", distinct=True))
+        .order_by("-letters", "subject_type", "subject_key")
+    )
+    return SubjectSummary(
+        errors=errors,
+        more_errors=len(by_error) - len(top),
+        related=list(related[:MAX_RELATED]),
+        sample_size=len(letters),
+    )
+
+
+def get_notes(subject_key: UUID) -> Sequence[Note]:
+    """Return the latest notes on the subject itself, newest first."""
+    return list(Note.objects.filter(subject_key=subject_key).order_by("-written_at", "-id")[:MAX_NOTES])
 
 
 def count_by_status(subject_type: str, subject_id: str) -> Mapping[int, int]:
@@ -113,10 +225,14 @@ def get_streams(rows: Sequence[LetterRow]) -> Sequence[SubjectStream]:
         queue__in={queue.name for queue, _stream_id in top}, stream_id__in={stream_id for _queue, stream_id in top}
     )
     blockers = {(stream.queue, stream.stream_id): stream.held_by for stream in streams}
+    letter_ids = {row.letter.stream_id: row.letter.pk for row in rows if row.letter.stream_id}
+    named = DeadLetter.objects.filter(pk__in=letter_ids.values()).only("stream_id")
+    names = {letter.stream_id: get_stream_name(letter) for letter in named.annotate(stream_name=KT("metadata__stream"))}
     return [
         SubjectStream(
             queue=queue,
             stream_id=stream_id,
+            name=names.get(stream_id),
             letters=count,
             waiting=waiting.get((queue.name, stream_id), 0),
             held_by=blockers.get((queue.name, stream_id)),
@@ -131,7 +247,7 @@ def get_timeline(rows: Sequence[LetterRow]) -> Timeline:
     events = []
 
     def add(letter_id: Any, at: datetime, kind: str, summary: str, *, text: str = "", by: str = "") -> None:
-        title = f"{message_types[letter_id]}: {summary}" if summary else message_types[letter_id]
+        title = f"{message_types[letter_id]}: {summary}"
         events.append(Event(at=at, kind=kind, title=title, text=text, by=by, letter=letter_id))
 
     occurrences = (
@@ -142,9 +258,9 @@ def get_timeline(rows: Sequence[LetterRow]) -> Timeline:
     )
     for occurrence in occurrences[: MAX_EVENTS + 1]:
         letter_id = occurrence.dead_letter_id
-        summary = _("failure %(number)s") % {"number": occurrence.number} if occurrence.number > 1 else ""
+        summary = _("dead-lettered again") if occurrence.number > 1 else _("dead-lettered")
         error = mask_first_line(occurrence.error_prefix or "")[:SHOWN_ERROR_LENGTH]
-        add(letter_id, occurrence.dead_lettered_at, "death", summary, text=error)
+        add(letter_id, occurrence.dead_lettered_at, "dead-lettered", summary, text=error)
         if occurrence.recovery_sent_at:
             add(letter_id, occurrence.recovery_sent_at, "sent", _("recovery sent"), by=occurrence.recovery_actor or "")
         if occurrence.recovery_ended_at and occurrence.outcome == RecoveryOutcome.RECOVERED:

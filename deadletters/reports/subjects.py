@@ -3,9 +3,10 @@
 Lists are sorted by the rolled-up number of open letters. The counts in each row are exact.
 """
 
+import re
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 from uuid import UUID
 
@@ -15,6 +16,7 @@ from deadletters.core.db import fetch_all
 from deadletters.filters import CountCursor, CursorPage, SubjectFilter
 from deadletters.groups.queries import counts
 from deadletters.models import RecoveryStatus, SubjectCount
+from queues.core.redaction import mask_subject
 
 SCAN_LIMIT = 20_000
 """The number of subjects searched for an ID prefix, starting with those that have the most open letters."""
@@ -22,6 +24,8 @@ TYPE_PREFIX = 100
 """Characters of a subject type that are indexed."""
 MAX_TYPES = 50
 SUBJECTS_PER_TYPE = 5
+
+_TYPE_AND_ID = re.compile(r"(?P<type>[^\s:#]+)(?:[\s:#]+(?P<id>.*))?", re.DOTALL)
 
 # A loose index scan: one lookup per distinct type.
 _WITH_TYPES = """
@@ -32,6 +36,11 @@ WITH RECURSIVE types (type) AS (
              WHERE c.n > 0 AND left(c.type, %(prefix)s) > t.type ORDER BY 1 LIMIT 1)
       FROM types t WHERE t.type IS NOT NULL
 )
+"""
+
+_MATCHING_TYPE = """
+SELECT type FROM (SELECT type FROM types LIMIT %(max_types)s) t
+ WHERE lower(type) = lower(%(type)s) ORDER BY type = %(type)s DESC, type LIMIT 1
 """
 
 _TOP_BY_TYPE = """
@@ -103,14 +112,18 @@ def get_top_subjects_by_type() -> Sequence[TopSubjects]:
 def get_page(filters: SubjectFilter) -> CursorPage[SubjectRow]:
     """Return the subjects that match a type and an ID prefix, most open letters first.
 
-    A subject whose whole ID matches comes first, even if it has no open letters.
+    A subject whose whole ID matches comes first, even if it has no open letters. Without a type filter, the search
+    term may start with a type, as in "order 1042" or "order:1042".
     """
+    exact = _find_exact(filters)
+    if (split := _split_search(filters)) != filters:
+        filters = split
+        exact += _find_exact(filters)
     subjects = SubjectCount.objects.filter(recovery_status=RecoveryStatus.PENDING, n__gt=0)
     if filters.type:
         subjects = subjects.alias(type_prefix=Left("type", TYPE_PREFIX))
         subjects = subjects.filter(type_prefix=filters.type[:TYPE_PREFIX], type=filters.type)
     after = filters.after
-    exact = []
     if filters.q:
         params = {
             "type": filters.type,
@@ -118,13 +131,10 @@ def get_page(filters: SubjectFilter) -> CursorPage[SubjectRow]:
             "after_count": after.count if after else None,
             "after_key": after.id if after else None,
             "prefix": TYPE_PREFIX,
-            "max_types": MAX_TYPES,
             "scan_limit": SCAN_LIMIT,
             "limit": filters.size + 1,
         }
         matches = fetch_all(_PREFIX_MATCHES, params)
-        if not after:
-            exact = fetch_all(_WITH_TYPES + _EXACT_CANDIDATES, params)
     else:
         if after:
             subjects = subjects.filter(n__lte=after.count).exclude(n=after.count, subject_key__lte=after.id)
@@ -135,12 +145,32 @@ def get_page(filters: SubjectFilter) -> CursorPage[SubjectRow]:
     if len(matches) > filters.size:
         key, _, _, count = matches[filters.size - 1]
         cursor = CountCursor(count=count, id=key)
+    by_key = {subject[0]: subject for subject in exact + matches[: filters.size]}
     return CursorPage(
-        rows=[row for row in _build_rows(exact + matches[: filters.size]) if row.total],
+        rows=[row for row in _build_rows(list(by_key.values())) if row.total],
         next=cursor,
         truncated=bool(filters.q) and subjects[SCAN_LIMIT:].exists(),
         scan_limit=SCAN_LIMIT,
     )
+
+
+def _split_search(filters: SubjectFilter) -> SubjectFilter:
+    """Move the search term's first word to the type filter if it names a known type, ignoring case."""
+    match = _TYPE_AND_ID.fullmatch(filters.q)
+    if filters.type or not match:
+        return filters
+    params = {"type": match["type"], "prefix": TYPE_PREFIX, "max_types": MAX_TYPES}
+    types = fetch_all(_WITH_TYPES + _MATCHING_TYPE, params)
+    return replace(filters, type=types[0][0], q=match["id"] or "") if types else filters
+
+
+def _find_exact(filters: SubjectFilter) -> list[tuple[Any, ...]]:
+    """Return (key, type, ID) for the subjects that could have the search term as their ID. Secret IDs never match."""
+    if not filters.q or filters.after:
+        return []
+    params = {"type": filters.type, "term": filters.q, "prefix": TYPE_PREFIX, "max_types": MAX_TYPES}
+    candidates = fetch_all(_WITH_TYPES + _EXACT_CANDIDATES, params)
+    return [candidate for candidate in candidates if mask_subject(candidate[1], filters.q) == filters.q]
 
 
 def _build_rows(subjects: Sequence[tuple[Any, ...]]) -> Sequence[SubjectRow]:

@@ -17,8 +17,9 @@ from deadletters.reports.export_formats import ExportFormat
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.http import stream_with_timeout
 from deadletters.web.common.params import allow_params
-from deadletters.web.letters.detail import no_such_letter, whole
 from deadletters.web.letters.listing import parse_filters
+from deadletters.web.letters.action_forms import DownloadForm
+from deadletters.web.letters.detail import get_letter_or_404, render_letter
 
 PLAIN_TEXT = "text/plain; charset=utf-8"
 CONTENT_TYPES = {"jsonl": "application/x-ndjson; charset=utf-8", "csv": "text/csv; charset=utf-8"}
@@ -70,13 +71,11 @@ def letter(request: HttpRequest, dead_letter_id: UUID) -> HttpResponseBase:
 @require_POST
 def payload(request: HttpRequest, dead_letter_id: UUID) -> HttpResponseBase:
     """Download an unmasked payload. Without a reason, show the letter again with status 422."""
-    reason = request.POST.get("reason", "")
-    try:
-        stored = export_letters.export_payload(dead_letter_id=dead_letter_id, user=request.user, reason=reason)
-    except DeadLetter.DoesNotExist:
-        return no_such_letter(request)
-    except ValidationError as exc:
-        return whole(request, dead_letter_id, status=422, download_error=error_message(exc))
+    dead_letter = get_letter_or_404(dead_letter_id, lock=True)
+    form = DownloadForm(request.POST)
+    if not form.is_valid():
+        return render_letter(request, dead_letter, status=form.status_code, download_form=form)
+    stored = export_letters.export_payload(dead_letter_id=dead_letter.pk, user=request.user, **form.cleaned_data)
     # Bytes stored as received can be anything. Only a payload rendered by PostgreSQL is known to be JSON.
     content_type, extension = ("application/octet-stream", "bin") if stored.is_exact else ("application/json", "json")
     response = StreamingHttpResponse(stream_with_timeout(stored.iter_bytes()), content_type=content_type)

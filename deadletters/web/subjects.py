@@ -1,107 +1,156 @@
-"""What dead letters are about: the subjects by type, and one subject."""
+"""The list of subjects, and the page of one subject.
 
+A subject's type and id are query parameters, because a path cannot hold arbitrary text such as "..".
+"""
+
+from http import HTTPStatus
 from typing import Any
+from urllib.parse import urlencode
 
+from django import forms
+from django.contrib import messages
 from django.core.exceptions import ValidationError
-from django.http import HttpRequest, HttpResponse
-from django.shortcuts import render
+from django.http import Http404, HttpRequest, HttpResponse
+from django.shortcuts import redirect, render
+from django.urls import reverse
 from django.utils import timezone
 from django.utils.translation import gettext as _
-from django.views.decorators.http import require_safe
+from django.views.decorators.http import require_POST, require_safe
 from django_htmx.http import push_url
 
 from deadletters.core import permissions
 from deadletters.core.exceptions import error_message
-from deadletters.filters import SIZES, Cursor, LetterFilter, SubjectFilter
+from deadletters.filters import Cursor, LetterFilter, SubjectFilter
+from deadletters.letters import services
 from deadletters.letters.queries import counts
+from deadletters.letters.queries.listing import get_subject_key
 from deadletters.models import RecoveryStatus
 from deadletters.reports import subject_detail, subjects
 from deadletters.web.common import cli_hints
 from deadletters.web.common.decorators import require_permission
-from deadletters.web.common.errors import error_response
+from deadletters.web.common.errors import invalid_request
 from deadletters.web.common.http import wants_fragment
 from deadletters.web.common.params import allow_params
+from queues.core.redaction import mask_subject
 
-MISSING = "deadletters/subjects/missing.html"
-MAX_NAME = 1_000
-"""Characters of a subject's type and of its id."""
+MAX_NAME_LENGTH = 1_000
+
+
+class SubjectParams(forms.Form):
+    """The query parameters that identify a subject."""
+
+    type = forms.CharField(max_length=MAX_NAME_LENGTH, strip=False)
+    id = forms.CharField(max_length=MAX_NAME_LENGTH, strip=False, required=False)
 
 
 @require_permission(permissions.VIEW)
 @require_safe
 def subject_list(request: HttpRequest) -> HttpResponse:
-    """Show each type's first subjects, or a page of those that the filter names; 400 when it is not understood."""
-    template = "_results.html" if wants_fragment(request) else "list.html"
+    """Show the most affected subjects of each type, or a page of search results."""
+    template = f"deadletters/subjects/{'_results.html' if wants_fragment(request) else 'list.html'}"
     try:
         filters = SubjectFilter.parse(request.GET)
     except ValidationError as exc:
-        wrong = {"filters": SubjectFilter(), "typed": request.GET.dict(), "error": error_message(exc), "sizes": SIZES}
-        return _render(request, template, wrong, status=400)
-    context: dict[str, Any] = {"filters": filters, "typed": vars(filters), "sizes": SIZES}
+        return render(request, template, {"filters": SubjectFilter(), "error": error_message(exc)}, status=400)
+    context: dict[str, Any] = {"filters": filters}
     if filters.is_empty and not filters.after:
-        results: Any = subjects.get_top_subjects_by_type()
-        context |= {"types": results}
+        context["types"] = subjects.get_top_subjects_by_type()
     else:
-        results = subjects.get_page(filters)
-        context |= {"page": results}
-    here = filters.query(after=str(filters.after or ""))
-    return push_url(_render(request, template, context), f"{request.path}?{here}" if here else request.path)
+        context["page"] = subjects.get_page(filters)
+    query = filters.query(after=str(filters.after or ""))
+    return push_url(render(request, template, context), f"{request.path}?{query}" if query else request.path)
 
 
 @require_permission(permissions.VIEW)
 @require_safe
 @allow_params("type", "id", "after")
 def subject(request: HttpRequest) -> HttpResponse:
-    """Show one subject. Type and id stand in the query, which keeps every character; a path would not."""
-    kind, identity = request.GET.get("type", ""), request.GET.get("id", "")
-    if not kind or not _is_name(kind) or not _is_name(identity):
-        return error_response(request, MISSING, _("A subject has a type and an id."))
+    """Show a subject's errors, related subjects, notes, letters and history."""
+    subject_type, subject_id = _get_subject_or_404(request)
     try:
         after = Cursor.parse(request.GET["after"]) if request.GET.get("after") else None
     except ValidationError as exc:
-        return error_response(request, MISSING, error_message(exc), status=400, error=error_message(exc))
-    filters = _list_of(kind, identity)
-    counted = subject_detail.count_by_status(kind, identity)
-    known = sum((counted).values())
-    found = subject_detail.get_letter_page(kind, identity, after, total=known)
-    shown = found.rows
-    told = subject_detail.get_timeline(shown)
-    streams = subject_detail.get_streams(shown)
-    numbers = counted
-    context = {
-        "subject": {"type": kind, "id": identity},
-        "counted": counted,
-        "found": found,
-        "told": told,
-        "streams": streams,
-        "after": after,
+        return invalid_request(request, error_message(exc))
+    return render(request, "deadletters/subjects/detail.html", _get_context(request, subject_type, subject_id, after))
+
+
+@require_permission(permissions.TRIAGE)
+@require_POST
+def add_note(request: HttpRequest) -> HttpResponse:
+    """Add a note to a subject. Returns 422 with the text if it is invalid."""
+    subject_type, subject_id = _get_subject_or_404(request)
+    text = request.POST.get("text", "")
+    status, errors = HTTPStatus.OK, {}
+    try:
+        services.add_subject_note(subject_type=subject_type, subject_id=subject_id, text=text, user=request.user)
+    except ValidationError as exc:
+        status, errors = HTTPStatus.UNPROCESSABLE_ENTITY, {"note_error": error_message(exc), "note_text": text}
+    if wants_fragment(request):
+        context = _get_notes_context(request, subject_type, subject_id) | errors
+        return render(request, "deadletters/components/notes.html", context, status=status)
+    if errors:
+        context = _get_context(request, subject_type, subject_id) | errors
+        return render(request, "deadletters/subjects/detail.html", context, status=status)
+    messages.success(request, _("Note added."))
+    return redirect(_build_url("subject_detail", subject_type, subject_id))
+
+
+def _get_subject_or_404(request: HttpRequest) -> tuple[str, str]:
+    params = SubjectParams(request.GET)
+    if not params.is_valid():
+        raise Http404
+    subject_type, subject_id = params.cleaned_data["type"], params.cleaned_data["id"]
+    # A page for a secret id would display the id and confirm a correct guess.
+    if mask_subject(subject_type, subject_id) != subject_id:
+        raise Http404
+    return subject_type, subject_id
+
+
+def _get_context(
+    request: HttpRequest, subject_type: str, subject_id: str, after: Cursor | None = None
+) -> dict[str, Any]:
+    by_status = subject_detail.count_by_status(subject_type, subject_id)
+    total = sum(by_status.values())
+    page = subject_detail.get_letter_page(subject_type, subject_id, after, total=total)
+    filters = _get_letter_filter(subject_type, subject_id)
+    return {
+        **_get_notes_context(request, subject_type, subject_id),
+        "subject_type": subject_type,
+        "subject_id": subject_id,
+        "subject_url": _build_url("subject_detail", subject_type, subject_id),
+        "by_status": by_status,
+        "total": total,
+        "open_count": by_status.get(RecoveryStatus.PENDING, 0),
+        "recoverable": counts.sum_statuses(by_status).recoverable,
+        "summary": subject_detail.get_summary(subject_type, subject_id),
+        "page": page,
+        "timeline": subject_detail.get_timeline(page.rows),
+        "streams": subject_detail.get_streams(page.rows),
         "filters": filters,
-        "now": timezone.now(),
-        "opens": numbers.get(RecoveryStatus.PENDING, 0),
-        "recoverable": counts.sum_statuses(numbers),
-        "total": sum(numbers.values()),
         "commands": cli_hints.for_list(request, filters) if filters else (),
-        "retry": request.get_full_path(),
     }
-    return _render(request, "subject.html", context)
 
 
-def _is_name(text: str) -> bool:
+def _get_notes_context(request: HttpRequest, subject_type: str, subject_id: str) -> dict[str, Any]:
+    key = get_subject_key(subject_type, subject_id)
+    return {
+        "notes": subject_detail.get_notes(key),
+        "note_url": _build_url("subject_add_note", subject_type, subject_id),
+        "note_key": key,
+        "max_note": services.MAX_NOTE,
+        "may_triage": request.user.has_perm(permissions.TRIAGE),
+        "now": timezone.now(),
+    }
+
+
+def _get_letter_filter(subject_type: str, subject_id: str) -> LetterFilter | None:
+    """Return the filter for a subject's letters, or None if the filter syntax cannot express this subject."""
     try:
-        text.encode()
-    except UnicodeEncodeError:
-        return False
-    return len(text) <= MAX_NAME and "\x00" not in text
-
-
-def _list_of(kind: str, identity: str) -> LetterFilter | None:
-    """Return the filter of the letters about a subject; None for one that the list's filter cannot name."""
-    try:
-        filters = LetterFilter.parse({"subject": f"{kind}:{identity}"})
+        filters = LetterFilter.parse({"subject": f"{subject_type}:{subject_id}"})
     except ValidationError:
         return None
-    return filters if filters.subject_pair == (kind, identity) else None
+    return filters if filters.subject_pair == (subject_type, subject_id) else None
 
 
-def _render(request: HttpRequest, template: str, context: dict[str, Any], *, status: int = 200) -> HttpResponse:
-    return render(request, f"deadletters/subjects/{template}", context, status=status)
+def _build_url(name: str, subject_type: str, subject_id: str) -> str:
+    return f"{reverse(f'deadletters:{name}')}?{urlencode({'type': subject_type, 'id': subject_id})}"

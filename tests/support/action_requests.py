@@ -5,10 +5,9 @@
 
 from uuid import uuid4
 
-from django.urls import reverse
-
 from deadletters.groups import rollup
 from deadletters.models import DeadLetter, FailureGroup, OperatorAction, RecoveryRun, SavedView
+from deadletters.web.letters.action_forms import sign_snapshot
 from queues.models import Destination, Stream
 from tests.support.factories import NOON, create_letter, create_run
 from tests.support.html import get_form_data
@@ -19,9 +18,8 @@ EXPORTS = ("letter_list_export", "letter_export", "audit_export")
 
 
 def letter_request(name, /, **data):
-    def build(page, letter):
-        context = page.get(reverse("deadletters:letter_detail", args=[letter.pk])).context
-        return get_url(name), {"seen": context["form_seen"], "row_version": letter.row_version, **data}
+    def build(_page, letter):
+        return get_url(name), {"snapshot": sign_snapshot(letter), **data}
 
     return build
 
@@ -39,15 +37,15 @@ def message_request(name, /, **data):
 
 def restore_request(_page, _letter):
     url = get_url("payload_restore")
-    return url, {"reason": "it was right", "row_version": DeadLetter.objects.get().row_version}
+    return url, {"reason": "it was right", "snapshot": sign_snapshot(DeadLetter.objects.get())}
 
 
 def edit_request(page, letter):
-    url, data = get_url("payload_edit"), {"text": '{"city": "Bonn"}', "reason": "the city"}
+    url, data = get_url("payload_edit"), {"payload": '{"city": "Bonn"}', "reason": "the city"}
     previewed = page.post(
-        url, {**get_form_data(page.get(url), "main form:has([name=text])"), **data, "step": "preview"}, follow=True
+        url, {**get_form_data(page.get(url), "main form:has([name=payload])"), **data, "step": "preview"}, follow=True
     )
-    return url, {**get_form_data(previewed, "main form:has([name=text])"), **data, "step": "save"}
+    return url, {**get_form_data(previewed, "main form:has([name=payload])"), **data, "step": "save"}
 
 
 def bulk_request(page, letter):
@@ -91,9 +89,11 @@ def view_request(page, _letter):
 REQUEST_BUILDERS = {
     "letter_recover": letter_request("letter_recover"),
     "letter_add_note": letter_request("letter_add_note", text="called the bank"),
-    "letter_triage": letter_request("letter_triage", owner="vera"),
-    "letter_set_status": letter_request("letter_set_status", decision="hold", status="0"),
     "letter_row_action": row_request,
+    "letter_assign": letter_request("letter_assign", owner="vera"),
+    "letter_mute": letter_request("letter_mute", muted_until_generation="build-9"),
+    "subject_add_note": letter_request("subject_add_note", text="refunded"),
+    "letter_set_status": letter_request("letter_set_status", decision="hold"),
     "letter_reveal": letter_request("letter_reveal", field="bytes", reason="the bank asks"),
     "payload_download": letter_request("payload_download", reason="the bank asks"),
     "payload_edit": edit_request,
@@ -125,7 +125,7 @@ DOWNLOADS = {"payload_download", "letter_reveal"}
 
 def prepare_request(page, name):
     """Create the rows that an endpoint needs. Return `(url, data)` and the number of audit entries so far."""
-    letter = create_letter()
+    letter = create_letter(subjects=[("order", "42")])
     rollup.roll_up()
     url_and_data = REQUEST_BUILDERS[name](page, letter)
     return url_and_data, OperatorAction.objects.count()

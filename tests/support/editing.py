@@ -1,4 +1,4 @@
-"""What the tests of edits share: an edit and a restore of a letter as it is, and its payload."""
+"""Edit, restore and read a letter's current payload."""
 
 import json
 
@@ -6,16 +6,16 @@ from deadletters.letters import services
 from deadletters.models import DeadLetter
 
 
-def edit(letter, text, user, **named):
+def edit(letter, text, user, **overrides):
     letter.refresh_from_db()
-    given = {"reason": "the house number was missing", "row_version": letter.row_version, **named}
-    return services.edit_payload(user=user, dead_letter_id=letter.pk, text=text, **given)
+    kwargs = {"reason": "the house number was missing", "row_version": letter.row_version, **overrides}
+    return services.edit_payload(user=user, dead_letter_id=letter.pk, text=text, **kwargs)
 
 
 def restore(letter, version, user):
     letter.refresh_from_db()
-    given = {"reason": "it was right", "row_version": letter.row_version}
-    return services.restore_payload(user=user, dead_letter_id=letter.pk, version=version, **given)
+    kwargs = {"reason": "it was right", "row_version": letter.row_version}
+    return services.restore_payload(user=user, dead_letter_id=letter.pk, version=version, **kwargs)
 
 
 def payload_of(letter):

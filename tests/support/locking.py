@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from typing import Any
 
 import psycopg
-from django.db import connection
+from django.db import connection, transaction
 
 
 def open_connection() -> psycopg.Connection:
@@ -59,3 +59,21 @@ def wait_for_lock_waiter() -> None:
         with connection.cursor() as cursor:
             cursor.execute(query)
             (count,) = cursor.fetchone()
+
+
+def run_in_lock_order(first, second):
+    """Run `first` in a transaction that commits only once `second` is waiting for its lock."""
+    has_begun = threading.Event()
+
+    def lead():
+        with transaction.atomic():
+            result = first()
+            has_begun.set()
+            wait_for_lock_waiter()
+        return result
+
+    def follow():
+        assert has_begun.wait(20)
+        return second()
+
+    return run_concurrently(lead, follow)

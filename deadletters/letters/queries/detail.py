@@ -5,9 +5,11 @@ from dataclasses import dataclass
 from uuid import UUID
 
 from django.db.models import TextField
-from django.db.models.functions import Cast
+from django.db.models.fields.json import KT
+from django.db.models.functions import Cast, Left
 
 from deadletters.letters.queries.versions import get_versions
+from deadletters.letters.search import mask_first_line
 from deadletters.models import (
     DeadLetter,
     DeadLetterPayload,
@@ -17,11 +19,14 @@ from deadletters.models import (
     Occurrence,
     RecoveryItem,
 )
+from queues.core.messages import as_uuid, stream_uuid
 
 MAX_OCCURRENCES = 50
 MAX_NOTES = 100
 MAX_SUBJECTS = 200
 MAX_RUNS = 20
+MAX_ERROR_PREFIX = 4_000
+"""Characters of an error that are masked to find its first line."""
 MAX_REDIRECTS = 10
 """Maximum number of `superseded_by` links to follow."""
 
@@ -31,22 +36,25 @@ class LetterRecords:
     """The records shown on a letter's page. `group` is None until the roll-up has created it."""
 
     occurrences: Sequence[Occurrence] = ()
-    notes: Sequence[Note] = ()
     subjects: Sequence[DeadLetterSubject] = ()
     versions: Sequence[DeadLetterPayload] = ()
     items: Sequence[RecoveryItem] = ()
     group: FailureGroup | None = None
 
 
-def get_letter(dead_letter_id: UUID) -> DeadLetter:
+def get_letter(dead_letter_id: UUID, *, lock: bool = False) -> DeadLetter:
     """Return a letter, or the letter that superseded it. The raw payload bytes and source row are deferred.
+
+    With `lock`, the letter is locked until the transaction ends.
 
     Raises:
         DeadLetter.DoesNotExist: There is no such letter.
     """
     letters = DeadLetter.objects.defer("envelope_raw", "source_row", "failure_detail").annotate(
-        failure_detail_json=Cast("failure_detail", TextField())
+        failure_detail_json=Cast("failure_detail", TextField()), stream_name=KT("metadata__stream")
     )
+    if lock:
+        letters = letters.select_for_update()
     for _ in range(MAX_REDIRECTS + 1):
         letter = letters.get(pk=dead_letter_id)
         if letter.superseded_by is None:
@@ -63,6 +71,22 @@ def get_failure_json(letter: DeadLetter) -> str | None:
     return getattr(letter, "failure_detail_json", None)
 
 
+def get_stream_name(letter: DeadLetter) -> str | None:
+    """Return the name that the sender gave to the stream of a letter, or None. It is not masked.
+
+    Senders store the name in the message's metadata, from where it must have been annotated as `stream_name`, as
+    `get_letter` does. It is used only if it hashes to the letter's stream id.
+    """
+    name = getattr(letter, "stream_name", None)
+    return name if name and not as_uuid(name) and stream_uuid(name) == letter.stream_id else None
+
+
+def get_error_line(letter: DeadLetter, occurrence: int) -> str:
+    """Return the masked first line of the error of one of the letter's occurrences, or "" if there is none."""
+    errors = letter.occurrences.filter(number=occurrence).values_list(Left("error_text", MAX_ERROR_PREFIX), flat=True)
+    return mask_first_line(errors.first() or "")
+
+
 def get_records(letter: DeadLetter) -> LetterRecords:
     """Load the related records for a letter's page, with one bounded query per kind."""
     items = RecoveryItem.objects.filter(dead_letter_id=letter.pk).select_related("run").defer("run__scope")
@@ -72,7 +96,6 @@ def get_records(letter: DeadLetter) -> LetterRecords:
     )
     return LetterRecords(
         occurrences=get_occurrences(letter),
-        notes=get_notes(letter),
         subjects=get_subjects(letter),
         versions=get_versions(letter),
         items=list(items.order_by("-run__created_at")[:MAX_RUNS]),

@@ -27,7 +27,7 @@ class StreamEntry:
     """A message or event. `letter` is set if it is dead-lettered, and `message` if it is still queued."""
 
     position: int
-    state: Literal["dead", "waiting", "applied"]
+    state: Literal["dead-lettered", "waiting", "applied"]
     type: str
     at: datetime | None
     letter: UUID | None = None
@@ -54,12 +54,10 @@ class StreamContext:
     applied_later: int = 0
 
     @property
-    def before(self) -> Sequence[StreamEntry]:
-        return [entry for entry in self.entries if entry.position < (self.position or 0)][-NEIGHBOURS:]
-
-    @property
-    def after(self) -> Sequence[StreamEntry]:
-        return [entry for entry in self.entries if entry.position > (self.position or 0)][:NEIGHBOURS]
+    def nearby(self) -> Sequence[StreamEntry]:
+        """The letter's own entry and up to NEIGHBOURS entries on each side."""
+        earlier = sum(entry.position < (self.position or 0) for entry in self.entries)
+        return self.entries[max(earlier - NEIGHBOURS, 0) : earlier + NEIGHBOURS + 1]
 
 
 def get_stream_context(letter: DeadLetter) -> StreamContext | None:
@@ -162,7 +160,7 @@ def _build_letter_entries(positions: dict[DeadLetter, int]) -> list[StreamEntry]
     return [
         StreamEntry(
             position=position,
-            state="dead",
+            state="dead-lettered",
             type=letter.message_type,
             at=letter.dead_lettered_at,
             letter=letter.pk,

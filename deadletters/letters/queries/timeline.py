@@ -1,8 +1,9 @@
 """Build activity timelines for letters, queued messages, groups and recovery runs."""
 
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
+from itertools import groupby
 from uuid import UUID
 
 from django.db.models import DateTimeField, ExpressionWrapper, F, OuterRef, Q
@@ -11,6 +12,8 @@ from django.utils.translation import gettext_lazy
 
 from deadletters.audit.descriptions import describe
 from deadletters.core.labels import get_label
+from deadletters.letters.queries.detail import MAX_ERROR_PREFIX
+from deadletters.letters.search import mask_first_line
 from deadletters.models import (
     DeadLetter,
     GroupAlias,
@@ -22,8 +25,8 @@ from deadletters.models import (
 )
 from queues.models import DeliveryLogEntry
 
-PAGE_SIZE = 30
-"""Events per page of a letter's timeline."""
+PAGE_SIZE = 50
+"""Events per page of a letter's timeline, before repeated attempts are collapsed."""
 MAX_EVENTS = 100
 """Events of each kind in the other timelines, which are not paginated."""
 MAX_LOG_DELAY = timedelta(minutes=1)
@@ -53,6 +56,7 @@ class Event:
         by: The name of the acting user, if any.
         letter: The letter id, in timelines that cover several letters.
         run: The id of the recovery run responsible, if any.
+        attempts: The delivery log entries behind the event, newest first.
     """
 
     at: datetime
@@ -62,6 +66,7 @@ class Event:
     by: str = ""
     letter: UUID | None = None
     run: UUID | None = None
+    attempts: Sequence[DeliveryLogEntry] = ()
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -103,10 +108,17 @@ def for_letter(letter: DeadLetter, before: datetime | None = None) -> Timeline:
     events += _build_action_events(actions.exclude(action="note").order_by("-at", "-id")[:MAX_EVENTS])
 
     events = _sort_events(event for event in events if before is None or event.at < before)
-    if len(events) <= PAGE_SIZE:
-        return Timeline(events=events)
-    oldest = events[PAGE_SIZE - 1].at
-    return Timeline(events=[event for event in events if event.at >= oldest], truncated=True, older_than=oldest)
+    older_than = events[PAGE_SIZE - 1].at if len(events) > PAGE_SIZE else None
+    page = _collapse_attempts(event for event in events if older_than is None or event.at >= older_than)
+
+    # The page shows the current error at the top, so an error is repeated here only where it changes.
+    previous_error = _first_line(letter.error_text)
+    for index, event in enumerate(page):
+        if event.text and (event.attempts or event.kind == "dead-lettered"):
+            if _first_line(event.text) == previous_error:
+                page[index] = replace(event, text="")
+            previous_error = _first_line(event.text)
+    return Timeline(events=page, truncated=older_than is not None, older_than=older_than)
 
 
 def for_message(message_id: UUID) -> Timeline:
@@ -115,7 +127,7 @@ def for_message(message_id: UUID) -> Timeline:
     attempts = list(log.order_by("-logged_at", "-id")[: MAX_EVENTS + 1])
     actions = OperatorAction.objects.filter(message_id=message_id).order_by("-at", "-id")[:MAX_EVENTS]
     events = [*map(_build_attempt_event, attempts[:MAX_EVENTS]), *_build_action_events(actions)]
-    return Timeline(events=_sort_events(events), truncated=len(attempts) > MAX_EVENTS)
+    return Timeline(events=_collapse_attempts(_sort_events(events)), truncated=len(attempts) > MAX_EVENTS)
 
 
 def for_group(group_id: UUID) -> Timeline:
@@ -147,7 +159,37 @@ def for_run(run: RecoveryRun) -> Timeline:
 
 def _sort_events(events: Iterable[Event]) -> list[Event]:
     # A dead-lettering can share its timestamp with the attempt that caused it, but counts as later.
-    return sorted(events, key=lambda event: (event.at, event.kind == "death"), reverse=True)
+    return sorted(events, key=lambda event: (event.at, event.kind == "dead-lettered"), reverse=True)
+
+
+def _collapse_attempts(events: Iterable[Event]) -> list[Event]:
+    """Merge consecutive attempts that have the same outcome, error, cycle and build."""
+
+    def get_key(event: Event) -> object:
+        if not event.attempts:
+            return object()
+        return event.kind, event.text, event.attempts[0].cycle, event.attempts[0].generation
+
+    collapsed = []
+    for _key, run in groupby(events, get_key):
+        newest, *repeats = run
+        if repeats:
+            attempts = [event.attempts[0] for event in (newest, *repeats)]
+            values = {"outcome": OUTCOME_LABELS.get(newest.kind, newest.kind), "count": len(attempts)}
+            numbers = [entry.attempt for entry in attempts]
+            parts = [
+                _("%(outcome)s %(count)s times") % values,
+                _("attempts %(first)s–%(last)s") % {"first": min(numbers), "last": max(numbers)},
+            ]
+            if build := attempts[0].generation:
+                parts.append(_("build %(build)s") % {"build": build})
+            newest = replace(newest, title=" · ".join(parts), attempts=attempts)
+        collapsed.append(newest)
+    return collapsed
+
+
+def _first_line(error: str | None) -> str:
+    return mask_first_line((error or "")[:MAX_ERROR_PREFIX])
 
 
 def _build_attempt_event(entry: DeliveryLogEntry) -> Event:
@@ -161,7 +203,9 @@ def _build_attempt_event(entry: DeliveryLogEntry) -> Event:
     parts = [outcome, attempt % {"attempt": entry.attempt, "cycle": entry.cycle}]
     if entry.generation:
         parts.append(_("build %(build)s") % {"build": entry.generation})
-    return Event(at=ended_at, kind=entry.outcome, title=" · ".join(parts), text=entry.failure_message or "")
+    return Event(
+        at=ended_at, kind=entry.outcome, title=" · ".join(parts), text=entry.failure_message or "", attempts=[entry]
+    )
 
 
 def _build_occurrence_events(occurrence: Occurrence, run_id: UUID | None) -> Iterator[Event]:
@@ -169,8 +213,8 @@ def _build_occurrence_events(occurrence: Occurrence, run_id: UUID | None) -> Ite
     if occurrence.number > 1:
         title = _("Dead-lettered again (occurrence %(number)s)") % {"number": occurrence.number}
     title += " · " + _("build %(build)s") % {"build": occurrence.generation or "–"}
-    error_line = (occurrence.error_text or "").partition("\n")[0]
-    yield Event(at=occurrence.dead_lettered_at, kind="death", title=title, text=error_line)
+    error_line = _first_line(occurrence.error_text)
+    yield Event(at=occurrence.dead_lettered_at, kind="dead-lettered", title=title, text=error_line)
 
     outcome = occurrence.outcome
     if outcome == RecoveryOutcome.RECOVERED and occurrence.recovery_ended_at:

@@ -65,6 +65,7 @@ def recover(
     reason: str = "",
     occurrence: int | None = None,
     version: int | None = None,
+    status: int | None = None,
     decision_token: str | None = None,
 ) -> RecoverResponse:
     """Send a letter's message back to its queue. Rejected requests are audited too.
@@ -77,6 +78,7 @@ def recover(
         reason: An optional comment for the audit log.
         occurrence: How many times the message had been dead-lettered.
         version: The payload version, which is 1 for an unedited letter.
+        status: The recovery status.
         decision_token: The value of `get_decision_token`.
 
     Raises:
@@ -85,12 +87,16 @@ def recover(
     """
     actor = authorize(user, permissions.RECOVER)
     letter = DeadLetter.objects.locked().only(*LIST_FIELDS).get(pk=dead_letter_id)
+    is_decided = status not in (None, letter.recovery_status) or decision_token not in (
+        None,
+        get_decision_token(letter),
+    )
     result: RecoverResult | None
     if occurrence not in (None, letter.occurrence_count):
         result = RecoverResult.FAILED_AGAIN
     elif version not in (None, letter.edited_version or 1):
         result = RecoverResult.EDITED
-    elif letter.recovery_status in RECOVERABLE_STATUSES and decision_token not in (None, get_decision_token(letter)):
+    elif letter.recovery_status in RECOVERABLE_STATUSES and is_decided:
         result = RecoverResult.DECIDED
     else:
         result = transitions.recover(letter.pk, actor.name)

@@ -1,195 +1,164 @@
-"""What may be done to one dead letter."""
+"""Actions on a letter's page: recover, change the status, assign, mute and add a note."""
 
-from functools import partial
-from typing import Any
+from http import HTTPStatus
 from uuid import UUID
 
 from django.contrib import messages
 from django.core.exceptions import ValidationError
 from django.http import HttpRequest, HttpResponse
+from django.shortcuts import render
 from django.utils.timezone import get_current_timezone
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 from django.views.decorators.http import require_POST
 
 from deadletters.core import dates, permissions
-from deadletters.core.exceptions import StaleChange, error_message
+from deadletters.core.exceptions import error_message
 from deadletters.letters import services
-from deadletters.letters.queries.detail import get_letter
 from deadletters.letters.services.transitions import RecoverResult
-from deadletters.models import DeadLetter, Disposition
+from deadletters.models import DeadLetter, RecoveryStatus
+from deadletters.policies.rules import available_actions
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.http import wants_fragment
-from deadletters.web.common.triage import get_reason, submit_triage_form
-from deadletters.web.letters.detail import FIELDS, NOTES, WHOLE, back_to, form_seen, fragment, no_such_letter, whole
+from deadletters.web.common.triage import get_owner_warning
+from deadletters.web.letters.action_forms import AssignForm, MuteForm, RecoverForm, StatusForm
+from deadletters.web.letters.detail import get_letter_or_404, get_notes_context, redirect_to_letter, render_letter
 
-DECISIONS = {
-    "hold": Disposition.HOLD_INDEFINITELY,
-    "release": Disposition.NONE,
-    "give_up": Disposition.MARK_PERMANENTLY_FAILED,
-    "reopen": Disposition.NONE,
+STATUS_MESSAGES = {
+    "hold": gettext_lazy("Letter held."),
+    "release": gettext_lazy("Letter released."),
+    "give_up": gettext_lazy("Letter given up."),
+    "reopen": gettext_lazy("Letter reopened."),
 }
-DONE = {
-    "hold": gettext_lazy("Held by you just now."),
-    "release": gettext_lazy("Released by you just now."),
-    "give_up": gettext_lazy("Given up by you just now."),
-    "reopen": gettext_lazy("Opened again by you just now."),
+RECOVER_MESSAGES = {
+    RecoverResult.SENT: gettext_lazy("Sent back to its queue. The letter is recovered when its handler succeeds."),
+    RecoverResult.RECOVERING: gettext_lazy("Not sent: %(by)s already started a recovery at %(at)s."),
+    RecoverResult.RECOVERED: gettext_lazy("Not sent: %(by)s already recovered this letter at %(at)s."),
+    RecoverResult.GIVEN_UP: gettext_lazy("Not sent: the letter was given up. Reopen it first."),
+    RecoverResult.CONFLICT: gettext_lazy("Not sent: a message with the same ID is already in the queue."),
+    RecoverResult.SUPERSEDED: gettext_lazy("Not sent: a later dead letter has replaced this one."),
+    RecoverResult.FAILED_AGAIN: gettext_lazy("Not sent: the message failed again after you loaded the page."),
+    RecoverResult.EDITED: gettext_lazy("Not sent: the payload was edited after you loaded the page."),
+    RecoverResult.DECIDED: gettext_lazy("Not sent: the letter's status changed after you loaded the page."),
+    RecoverResult.UNSUPPORTED: gettext_lazy("Not sent: letters from this source cannot be recovered here."),
+    RecoverResult.REDELIVERED: gettext_lazy("Not sent: %(by)s already redelivered this letter at %(at)s."),
+    RecoverResult.NO_DESTINATION: gettext_lazy("Not sent: the letter has no destination."),
+    RecoverResult.BROKEN: gettext_lazy("Not sent: the database rejected the message."),
+    RecoverResult.LOCKED: gettext_lazy("Not sent: another transaction has locked the message. Try again later."),
 }
 
 
 @require_permission(permissions.RECOVER)
 @require_POST
 def recover(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
-    """Recover one letter; 409 with its fresh state when somebody was first."""
-    try:
-        recovery = services.recover(dead_letter_id=dead_letter_id, user=request.user, **what_was_seen(request))
-    except DeadLetter.DoesNotExist:
-        return no_such_letter(request)
-    said = recovery_words(recovery)
-    status = 200 if recovery.is_sent else 409
-    if wants_fragment(request):
-        return fragment(request, dead_letter_id, "_live.html", status=status, said=said)
-    if not recovery.is_sent:
-        return whole(request, dead_letter_id, status=status, said=said)
-    messages.success(request, said)
-    return back_to(request, dead_letter_id)
+    """Send a letter back to its queue, or return 409 with the reason and any changes."""
+    letter = get_letter_or_404(dead_letter_id, lock=True)
+    form = RecoverForm(letter, request.POST)
+    if form.is_valid():
+        # The service compares the snapshot, so that rejected requests are audited too.
+        snapshot = form.cleaned_data["snapshot"]
+        response = services.recover(
+            dead_letter_id=dead_letter_id,
+            user=request.user,
+            occurrence=snapshot["occurrence"],
+            version=snapshot["version"],
+            status=snapshot["status"],
+            decision_token=snapshot["decision"],
+        )
+        if response.is_sent:
+            return _succeed(request, letter, describe_recovery(response))
+        form.changes = form.get_changes()
+        form.add_error(None, ValidationError(describe_recovery(response), code="conflict"))
+    return render_letter(request, letter, status=form.status_code, rejected_form=form)
 
 
-def what_was_seen(request: HttpRequest) -> dict[str, Any]:
-    """Return the death, the payload and the decision that the form was about; None = it does not say."""
-    given = {name: request.POST.get(name, "") for name in ("death", "version")}
-    is_number = {name: text.isascii() and text.isdigit() and len(text) < 10 for name, text in given.items()}
-    numbers = {name: int(text) if is_number[name] else None for name, text in given.items()}
-    return {
-        "occurrence": numbers["death"],
-        "version": numbers["version"],
-        "decision_token": request.POST.get("decided"),
-    }
+@require_permission(permissions.TRIAGE)
+@require_POST
+def set_status(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
+    """Hold, release, give up or reopen a letter."""
+    letter = get_letter_or_404(dead_letter_id, lock=True)
+    form = StatusForm(letter, request.POST)
+    if _save(request, form):
+        message = str(STATUS_MESSAGES[form.cleaned_data["decision"]])
+        if letter.recovery_status == RecoveryStatus.RECOVERING:
+            message = _("Saved. The decision applies if the message fails again.")
+        return _succeed(request, letter, message)
+    # Only Give up has a visible form. Other errors are shown above the actions.
+    can_give_up = "give_up" in available_actions(letter.recovery_status, letter.operator_disposition)
+    if can_give_up and request.POST.get("decision") == "give_up":
+        return render_letter(request, letter, status=form.status_code, give_up_form=form)
+    return render_letter(request, letter, status=form.status_code, rejected_form=form)
 
 
-def has_changed(request: HttpRequest, letter: DeadLetter) -> bool:
-    """Say whether a letter is in another state than a form was about, or somebody has decided about it since."""
-    seen = request.POST.get("decided", services.get_decision_token(letter))
-    return request.POST.get("status") != str(letter.recovery_status) or seen != services.get_decision_token(letter)
+@require_permission(permissions.TRIAGE)
+@require_POST
+def assign(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
+    """Set or clear a letter's owner."""
+    letter = get_letter_or_404(dead_letter_id, lock=True)
+    form = AssignForm(letter, request.POST)
+    if not _save(request, form):
+        return render_letter(request, letter, status=form.status_code, assign_form=form)
+    owner = form.cleaned_data["owner"]
+    message = _("Letter assigned.") if owner else _("Letter unassigned.")
+    return _succeed(request, letter, f"{message} {get_owner_warning(owner)}".strip())
 
 
-def changed_words(request: HttpRequest, dead_letter_id: UUID) -> str:
-    """Say that a letter is another than a form was about: by whom and since when, where somebody was first."""
-    said = _("It has changed meanwhile. Nothing was done.")
-    first = services.find_conflict(dead_letter_id, request.POST.get("decided"))
-    if first is None:
-        return said
-    return recovery_words(first) if first.result is RecoverResult.DECIDED else f"{said} {recovery_words(first)}"
+@require_permission(permissions.TRIAGE)
+@require_POST
+def mute(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
+    """Mute or unmute a letter."""
+    letter = get_letter_or_404(dead_letter_id, lock=True)
+    form = MuteForm(letter, request.POST)
+    if not _save(request, form):
+        return render_letter(request, letter, status=form.status_code, mute_form=form)
+    is_muted = any(form.get_updates().values())
+    return _succeed(request, letter, _("Letter muted.") if is_muted else _("The letter is not muted."))
 
 
 @require_permission(permissions.TRIAGE)
 @require_POST
 def add_note(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
-    """Write a note; 422 with what was typed when it cannot be kept."""
+    """Add a note. Notes change nothing on the letter, so they are accepted in any state."""
+    letter = get_letter_or_404(dead_letter_id, lock=True)
     text = request.POST.get("text", "")
+    status, errors = HTTPStatus.OK, {}
     try:
-        services.add_note(dead_letter_id=dead_letter_id, text=text, user=request.user)
-    except DeadLetter.DoesNotExist:
-        return no_such_letter(request)
+        services.add_note(dead_letter_id=letter.pk, text=text, user=request.user)
     except ValidationError as exc:
-        wrong = {"note_error": error_message(exc), "note_text": text}
-        if wants_fragment(request):
-            return fragment(request, dead_letter_id, NOTES, status=422, **wrong)
-        return whole(request, dead_letter_id, status=422, **wrong)
+        status, errors = HTTPStatus.UNPROCESSABLE_ENTITY, {"note_error": error_message(exc), "note_text": text}
     if wants_fragment(request):
-        return fragment(request, dead_letter_id, NOTES)
-    messages.success(request, _("The note is written."))
-    return back_to(request, dead_letter_id)
+        context = get_notes_context(request, letter) | errors
+        return render(request, "deadletters/components/notes.html", context, status=status)
+    if errors:
+        return render_letter(request, letter, status=status, **errors)
+    return _succeed(request, letter, _("Note added."))
 
 
-@require_permission(permissions.TRIAGE)
-@require_POST
-def triage_letter(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
-    """Save the triage form: 422 with what was typed when it cannot be kept, 409 when somebody was first."""
+def describe_recovery(response: services.RecoverResponse) -> str:
+    """Return the message for the result of a recovery request."""
+    at = dates.format_with_utc(response.at, get_current_timezone()) if response.at else _("an unknown time")
+    return str(RECOVER_MESSAGES[response.result]) % {"by": response.by or _("another user"), "at": at}
+
+
+def _save(request: HttpRequest, form: StatusForm | AssignForm | MuteForm) -> bool:
+    """Apply a form's updates to its letter. Return False, with errors on the form, if they were rejected."""
+    if not form.is_valid_and_current():
+        return False
     try:
-        letter = get_letter(dead_letter_id)
-        answer = submit_triage_form(
-            request,
-            letter,
-            FIELDS,
-            change=partial(services.change_letter, dead_letter_id=letter.pk, row_version=letter.row_version),
-            reload=partial(get_letter, dead_letter_id),
-            is_stale=request.POST.get("seen") != form_seen(letter),
-        )
-    except DeadLetter.DoesNotExist:
-        return no_such_letter(request)
-    if answer.form:
-        template = "_triage.html" if wants_fragment(request) else WHOLE
-        return fragment(request, letter.dead_letter_id, template, status=answer.status, **answer.error_context)
-    if wants_fragment(request):
-        return fragment(request, letter.dead_letter_id, "_triaged.html", **answer.success_context)
-    answer.add_messages(request)
-    return back_to(request, letter.dead_letter_id)
-
-
-@require_permission(permissions.TRIAGE)
-@require_POST
-def decide(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
-    """Hold, release, give up or reopen one letter; 409 with its fresh state when it is in another one by now."""
-    decision = DECISIONS.get(request.POST.get("decision", ""))
-    if decision is None:
-        return HttpResponse(_("There is no such decision."), status=400, content_type="text/plain")
-    try:
-        letter = get_letter(dead_letter_id)
-        if has_changed(request, letter):
-            raise StaleChange
-        changes = {"operator_disposition": decision.value}
         services.change_letter(
-            dead_letter_id=letter.dead_letter_id,
+            dead_letter_id=form.letter.pk,
             user=request.user,
-            changes=changes,
-            reason=get_reason(request.POST),
-            row_version=letter.row_version,
+            changes=form.get_updates(),
+            reason=form.cleaned_data.get("reason", ""),
+            row_version=form.letter.row_version,
         )
-    except DeadLetter.DoesNotExist:
-        return no_such_letter(request)
     except ValidationError as exc:
-        return _decided(request, dead_letter_id, 409, error_message(exc))
-    except StaleChange:
-        return _decided(request, dead_letter_id, 409, changed_words(request, dead_letter_id))
-    return _decided(request, letter.dead_letter_id, 200, str(DONE[request.POST["decision"]]))
+        form.add_service_error(exc)
+    return not form.errors
 
 
-def _decided(request: HttpRequest, dead_letter_id: UUID, status: int, said: str) -> HttpResponse:
+def _succeed(request: HttpRequest, letter: DeadLetter, message: str) -> HttpResponse:
     if wants_fragment(request):
-        return fragment(request, dead_letter_id, "_live.html", status=status, said=said)
-    if status != 200:
-        return whole(request, dead_letter_id, status=status, said=said)
-    messages.success(request, said)
-    return back_to(request, dead_letter_id)
-
-
-def recovery_words(recovery: services.RecoverResponse) -> str:
-    """Say what became of a request to recover."""
-    by = recovery.by or _("somebody")
-    at = (
-        dates.format_with_utc(recovery.at, get_current_timezone(), "%Y-%m-%d %H:%M:%S")
-        if recovery.at
-        else _("an unknown time")
-    )
-    return {
-        RecoverResult.SENT: _("Sent back to its queue. It counts as recovered once its handler has handled it."),
-        RecoverResult.RECOVERING: _("Already recovering, by %(by)s at %(at)s.") % {"by": by, "at": at},
-        RecoverResult.RECOVERED: _("Already recovered by %(by)s at %(at)s.") % {"by": by, "at": at},
-        RecoverResult.GIVEN_UP: _("It was given up; it is not recovered again."),
-        RecoverResult.CONFLICT: _("A message with the same id waits in the queue already. Nothing was changed."),
-        RecoverResult.SUPERSEDED: _("A later dead letter has taken its place. Nothing was changed."),
-        RecoverResult.FAILED_AGAIN: _(
-            "It has died again since this page was read. Look at the new failure; nothing was changed."
-        ),
-        RecoverResult.EDITED: _("Its payload was edited since this page was read. Look at it; nothing was changed."),
-        RecoverResult.DECIDED: _(
-            "Since this page was read, %(by)s has decided about it, at %(at)s. Nothing was changed."
-        )
-        % {"by": by, "at": at},
-        RecoverResult.UNSUPPORTED: _("Letters of this source cannot be recovered here."),
-        RecoverResult.REDELIVERED: _("Already redelivered by %(by)s at %(at)s.") % {"by": by, "at": at},
-        RecoverResult.NO_DESTINATION: _("This letter cannot be recovered because it has no destination."),
-        RecoverResult.BROKEN: _("The database rejected the message. Nothing was changed."),
-        RecoverResult.LOCKED: _("Another transaction has locked the message. Try again later."),
-    }[recovery.result]
+        return render_letter(request, get_letter_or_404(letter.pk), result_message=message)
+    messages.success(request, message)
+    return redirect_to_letter(request, letter.pk)

@@ -1,14 +1,12 @@
-"""The page of one dead letter, and the parts of it that change."""
+"""The page of one dead letter."""
 
-from collections.abc import Sequence
-from datetime import UTC, datetime
-from hashlib import sha256
+from datetime import datetime
 from typing import Any
 from urllib.parse import parse_qsl, urlencode
 from uuid import UUID
 
 from django.core.exceptions import ValidationError
-from django.http import HttpRequest, HttpResponse
+from django.http import Http404, HttpRequest, HttpResponse
 from django.shortcuts import redirect, render
 from django.urls import reverse
 from django.utils import timezone
@@ -17,204 +15,183 @@ from django.views.decorators.http import require_safe
 
 from deadletters.core import permissions
 from deadletters.core.exceptions import error_message
+from deadletters.core.labels import display_name
 from deadletters.filters import LetterFilter
 from deadletters.groups.queries import filter_objects, lookup
 from deadletters.letters import services
+from deadletters.letters.queries import detail as queries
 from deadletters.letters.queries import related, streams, timeline
-from deadletters.letters.queries.detail import LetterRecords, get_failure_json, get_letter, get_records
-from deadletters.letters.services import edit
+from deadletters.letters.queries.counts import RECOVERABLE_STATUSES
+from deadletters.letters.search import mask_first_line
+from deadletters.letters.services.edit import get_edit_restriction
 from deadletters.models import DeadLetter
+from deadletters.parsing.json_display import FormattedJSON, format_json, get_masked_headers
 from deadletters.policies.rules import available_actions
+from deadletters.recovery.queries.next_retry import get_next_retry
 from deadletters.web.common import cli_hints
 from deadletters.web.common.decorators import require_permission
-from deadletters.web.common.errors import error_response
 from deadletters.web.common.http import wants_fragment
 from deadletters.web.common.params import allow_params, check_timestamp
-from deadletters.web.common.triage import get_triage_form
+from deadletters.web.letters.action_forms import (
+    AssignForm,
+    DownloadForm,
+    MuteForm,
+    RevealForm,
+    StatusForm,
+    sign_snapshot,
+)
 
-NOTES, TIMELINE = "components/notes.html", "components/timeline.html"
-WHOLE = "detail.html"
+LIST_PARAM = "in"
+"""The query parameter that holds the query string of the list from which the letter was opened."""
 MAX_FILTERS = 50
-IN, BEFORE = "in", "before"
-"""Names in the address: the list from which the letter was opened, and before when its timeline is shown."""
-
-FIELDS = ("owner", "muted_until", "muted_until_generation")
 
 
-def _wrong_list(given: str) -> str:
+def _check_list(query: str) -> str:
     try:
-        _read_list(given)
+        _parse_list(query)
     except ValidationError as exc:
-        return _("names a list that is not understood: %(why)s") % {"why": error_message(exc).rstrip(".")}
+        return _("contains an invalid filter: %(error)s") % {"error": error_message(exc).rstrip(".")}
     return ""
 
 
 @require_permission(permissions.VIEW)
 @require_safe
-@allow_params(**{IN: _wrong_list, BEFORE: check_timestamp})
+@allow_params(before=check_timestamp, **{LIST_PARAM: _check_list})
 def detail(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
-    """Show one dead letter; by htmx an older part of its timeline."""
-    if wants_fragment(request) and BEFORE in request.GET:
-        return fragment(request, dead_letter_id, TIMELINE)
-    return whole(request, dead_letter_id)
+    """Show a letter. `before` selects an older page of its timeline, which htmx can request on its own."""
+    letter = get_letter_or_404(dead_letter_id)
+    before = datetime.fromisoformat(request.GET["before"]) if request.GET.get("before") else None
+    is_timeline = wants_fragment(request) and "before" in request.GET
+    template = "deadletters/letters/_timeline.html" if is_timeline else "deadletters/letters/detail.html"
+    return render(request, template, _get_context(request, letter, before))
 
 
 @require_permission(permissions.VIEW)
 @require_safe
-@allow_params("seen", **{IN: _wrong_list})
-def live(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
-    """Return what changes by itself while a letter is recovering: its state and its timeline."""
+@allow_params("seen", **{LIST_PARAM: _check_list})
+def poll(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
+    """Refresh the page of a recovering letter. Returns 204 while `seen` is still its poll token."""
     if not wants_fragment(request):
         return redirect("deadletters:letter_detail", dead_letter_id)
-    context = _context_of(request, dead_letter_id)
-    if context is None:
-        return no_such_letter(request)
-    if request.GET.get("seen") == context["seen"]:
+    letter = get_letter_or_404(dead_letter_id)
+    if request.GET.get("seen") == _get_poll_token(letter, timeline.for_letter(letter)):
         return HttpResponse(status=204)
-    return _render(request, "_live.html", context)
+    return render_letter(request, letter)
 
 
-def whole(request: HttpRequest, dead_letter_id: UUID, *, status: int = 200, **more: Any) -> HttpResponse:
-    return fragment(request, dead_letter_id, WHOLE, status=status, **more)
-
-
-def fragment(
-    request: HttpRequest, dead_letter_id: UUID, template: str, *, status: int = 200, **more: Any
-) -> HttpResponse:
-    context = _context_of(request, dead_letter_id, is_whole=template == WHOLE)
-    if context is None:
-        return no_such_letter(request)
-    return _render(request, template, {**context, **more}, status=status)
-
-
-def _context_of(request: HttpRequest, dead_letter_id: UUID, *, is_whole: bool = False) -> dict[str, Any] | None:
-    """Return what the page shows; None = there is no such letter."""
+def get_letter_or_404(dead_letter_id: UUID, *, lock: bool = False) -> DeadLetter:
+    """Return a letter or its replacement. With `lock`, it cannot change until the request ends."""
     try:
-        letter = get_letter(dead_letter_id)
-    except DeadLetter.DoesNotExist:
-        return None
-    return _context(request, letter, is_whole=is_whole)
+        return queries.get_letter(dead_letter_id, lock=lock)
+    except DeadLetter.DoesNotExist as exc:
+        raise Http404 from exc
 
 
-def _context(request: HttpRequest, letter: DeadLetter, *, is_whole: bool) -> dict[str, Any]:
-    """Return what the page shows; stream, similar ones and neighbours in the list for the whole page only."""
-    before, now = _older_than(request), timezone.now()
-    parts = get_records(letter)
-    around = _around(request, letter, parts, now) if is_whole else {}
+def render_letter(request: HttpRequest, letter: DeadLetter, *, status: int = 200, **extra: Any) -> HttpResponse:
+    """Render the letter's page. htmx gets every section except the notes, where the user may be typing."""
+    template = "_refresh.html" if wants_fragment(request) else "detail.html"
+    return render(request, f"deadletters/letters/{template}", _get_context(request, letter) | extra, status=status)
+
+
+def redirect_to_letter(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
+    """Redirect to a letter, keeping its position in the list from which it was opened."""
+    return redirect(reverse("deadletters:letter_detail", args=[dead_letter_id]) + get_list_query(request))
+
+
+def get_list_query(request: HttpRequest) -> str:
+    """Return "?in=…" for the list from which the letter was opened, or "" if there is none."""
+    filters = _get_list_filter(request)
+    return "" if filters is None else f"?{urlencode({LIST_PARAM: filters.query()})}"
+
+
+def get_notes_context(request: HttpRequest, letter: DeadLetter) -> dict[str, Any]:
+    """Return the context of `components/notes.html`."""
     return {
-        "letter": letter,
-        **_of_parts(letter, parts, before),
-        **around,
-        **_for_person(request, letter),
-        "inside": inside(request),
-        "failure_detail": get_failure_json(letter),
-        "timeline_title": _("Timeline"),
-        "audited": f"letter={letter.dead_letter_id}",
-        "form": get_triage_form(letter, FIELDS),
-        "form_seen": form_seen(letter),
-        "now": now,
+        "notes": queries.get_notes(letter),
+        "note_url": reverse("deadletters:letter_add_note", args=[letter.pk]) + get_list_query(request),
+        "note_key": letter.pk,
+        "max_note": services.MAX_NOTE,
+        "may_triage": request.user.has_perm(permissions.TRIAGE),
+        "now": timezone.now(),
     }
 
 
-def _of_parts(letter: DeadLetter, parts: LetterRecords, before: datetime | None) -> dict[str, Any]:
-    told = timeline.for_letter(letter, before)
-    return {
-        "deaths": parts.occurrences,
-        "latest": parts.occurrences[0] if parts.occurrences else None,
-        "builds": list(
-            dict.fromkeys([*(death.generation for death in parts.occurrences), *letter.retried_on_generations])
+def get_reveal_choices(letter: DeadLetter, payload: FormattedJSON) -> list[tuple[str, str]]:
+    """Return the choices of `RevealForm.field`."""
+    return [
+        *((f"payload:{pointer}", display_name(pointer or "/")) for pointer in payload.masked_pointers),
+        *(
+            (f"header:{pointer}", _("Header %(name)s") % {"name": display_name(pointer.removeprefix("/"))})
+            for pointer in get_masked_headers(letter.metadata)
         ),
-        "versions": parts.versions,
-        "group": parts.group,
-        "notes": parts.notes,
-        "subjects": parts.subjects,
-        "items": parts.items,
-        "timeline": told,
-        "is_old": before is not None,
-        "seen": f"{letter.row_version}.{len(told.events)}",
-    }
+        ("bytes", _("The first 4,096 bytes of the raw payload")),
+    ]
 
 
-def _around(request: HttpRequest, letter: DeadLetter, parts: LetterRecords, now: datetime) -> dict[str, Any]:
-    subject, filters = next(iter(parts.subjects), None), _list_of(request)
-    found = {
-        "others": lookup.count_similar_letters(letter),
+def _get_context(request: HttpRequest, letter: DeadLetter, before: datetime | None = None) -> dict[str, Any]:
+    now = timezone.now()
+    records = queries.get_records(letter)
+    history = timeline.for_letter(letter, before)
+    decisions = available_actions(letter.recovery_status, letter.operator_disposition)
+    payload = format_json(letter.envelope, "event_data")
+    headline = mask_first_line((letter.error_text or "")[: queries.MAX_ERROR_PREFIX])
+    builds = [*(occurrence.generation for occurrence in records.occurrences), *letter.retried_on_generations]
+    muted_until = letter.muted_until if letter.muted_until and letter.muted_until > now else None
+    context = {
+        **get_notes_context(request, letter),
+        "letter": letter,
+        "records": records,
+        "latest": next(iter(records.occurrences), None),
+        "headline": headline,
+        "is_one_line_error": "\n" not in (letter.error_text or "").strip(),
+        "failure_json": queries.get_failure_json(letter),
+        "payload": payload,
+        "builds": list(dict.fromkeys(filter(None, [letter.generation, *builds]))),
+        "next_retry": get_next_retry(letter, now=now),
         "stream": streams.get_stream_context(letter),
-        "similar": related.get_similar(letter, subject),
-    }
-    if filters is None:
-        return found
-    steps = related.get_adjacent(letter, filters, now=now)
-    names = filter_objects.get_filter_objects(filters)
-    return {**found, "steps": steps, "list": filters, "named": names}
-
-
-def _for_person(request: HttpRequest, letter: DeadLetter) -> dict[str, Any]:
-    user, decisions = request.user, _decisions(letter)
-    return {
+        "stream_name": queries.get_stream_name(letter),
+        "group_others": lookup.count_similar_letters(letter),
+        "similar": related.get_similar(letter, next(iter(records.subjects), None)),
+        "timeline": history,
+        "is_older_page": before is not None,
+        "poll_token": _get_poll_token(letter, history),
+        "list_query": get_list_query(request),
         "commands": cli_hints.for_letter(request, letter, decisions),
         "decisions": decisions,
-        "may_edit": user.has_perm(permissions.EDIT_PAYLOAD) and not edit.get_edit_restriction(letter),
-        "may_recover": user.has_perm(permissions.RECOVER),
-        "may_triage": user.has_perm(permissions.TRIAGE),
-        "may_reveal": user.has_perm(permissions.REVEAL),
-        "note_url": reverse("deadletters:letter_add_note", args=[letter.dead_letter_id]) + inside(request),
-        "note_key": letter.dead_letter_id,
-        "max_note": services.MAX_NOTE,
+        "is_recoverable": letter.recovery_status in RECOVERABLE_STATUSES,
+        "is_editable": not get_edit_restriction(letter),
+        "snapshot": sign_snapshot(letter),
+        "assign_form": AssignForm(letter, initial={"owner": letter.owner or request.user.get_username()}),
+        "mute_form": MuteForm(
+            letter, initial={"muted_until": muted_until, "muted_until_generation": letter.muted_until_generation}
+        ),
+        "give_up_form": StatusForm(letter, initial={"decision": "give_up"}),
+        "reveal_form": RevealForm(choices=get_reveal_choices(letter, payload)),
+        "download_form": DownloadForm(),
     }
+    if (filters := _get_list_filter(request)) is not None:
+        context["list_filter"] = filters
+        context["filter_objects"] = filter_objects.get_filter_objects(filters)
+        context["adjacent"] = related.get_adjacent(letter, filters, now=now)
+    return context
 
 
-def _list_of(request: HttpRequest) -> LetterFilter | None:
-    """Return the list from which the letter was opened; None for one that was opened without, or cannot be read."""
-    given = request.GET.get(IN)
+def _get_poll_token(letter: DeadLetter, history: timeline.Timeline) -> str:
+    newest = history.events[0].at.timestamp() if history.events else 0
+    return f"{letter.row_version}-{newest}"
+
+
+def _get_list_filter(request: HttpRequest) -> LetterFilter | None:
+    # An invalid list must not prevent an action, so only the GET views reject it.
     try:
-        return None if given is None else _read_list(given)
+        return _parse_list(request.GET[LIST_PARAM]) if LIST_PARAM in request.GET else None
     except ValidationError:
         return None
 
 
-def _read_list(given: str) -> LetterFilter:
+def _parse_list(query: str) -> LetterFilter:
     try:
-        pairs = parse_qsl(given, strict_parsing=True, max_num_fields=MAX_FILTERS) if given else []
+        pairs = parse_qsl(query, strict_parsing=True, max_num_fields=MAX_FILTERS) if query else []
     except ValueError as exc:
-        raise ValidationError(_("It is no list of filters.")) from exc
+        raise ValidationError(_("It is not a query string."), code="invalid") from exc
     return LetterFilter.parse(dict(pairs))
-
-
-def inside(request: HttpRequest) -> str:
-    """Return the query string that keeps the list from which the letter was opened."""
-    filters = _list_of(request)
-    return "" if filters is None else f"?{urlencode({IN: filters.query()})}"
-
-
-def _older_than(request: HttpRequest) -> datetime | None:
-    """Return before when the timeline is asked for; None for its beginning, and for what is no time."""
-    try:
-        before = datetime.fromisoformat(request.GET.get(BEFORE, ""))
-        return before.astimezone(UTC) if before.tzinfo else None
-    except (ValueError, OverflowError):
-        return None
-
-
-def back_to(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
-    """Lead back to a letter in the list from which it was opened."""
-    return redirect(reverse("deadletters:letter_detail", args=[dead_letter_id]) + inside(request))
-
-
-def _decisions(letter: DeadLetter) -> Sequence[str]:
-    return available_actions(letter.recovery_status, letter.operator_disposition)
-
-
-def no_such_letter(request: HttpRequest) -> HttpResponse:
-    return error_response(request, "deadletters/letters/missing.html", _("There is no such dead letter."))
-
-
-def _render(request: HttpRequest, template: str, context: dict[str, Any], *, status: int = 200) -> HttpResponse:
-    folder = "deadletters" if template in (NOTES, TIMELINE) else "deadletters/letters"
-    return render(request, f"{folder}/{template}", context, status=status)
-
-
-def form_seen(letter: DeadLetter) -> str:
-    """Return what the triage form was filled with: only another person's change makes it out of date."""
-    values = get_triage_form(letter, FIELDS).values
-    return sha256("\x1f".join(values.values()).encode()).hexdigest()[:16]

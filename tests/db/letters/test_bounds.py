@@ -1,4 +1,4 @@
-"""Every bound cuts, says so, and keeps what must be kept."""
+"""Size limits and secret masking, from sending a message to displaying its letter."""
 
 import io
 import json
@@ -36,10 +36,7 @@ MIB = 1024 * 1024
 DASHBOARD = ("list", "list fragment", "page", "live fragment")
 
 
-# --- payloads
-
-
-def test_a_payload_over_1_mib_is_kept_as_bytes_behind_a_marked_stub_and_handled_whole():
+def test_payload_over_1_mib_is_offloaded_and_delivered_whole():
     handler = register_failing_handler()
     big = {"text": "x" * MIB, "id": 1970670598291982291}
     send(roundtrip.TYPE, big)
@@ -54,7 +51,7 @@ def test_a_payload_over_1_mib_is_kept_as_bytes_behind_a_marked_stub_and_handled_
     assert handler.payloads == [big, big]
 
 
-def test_a_payload_of_1_mib_stays_readable_json():
+def test_payload_of_1_mib_is_stored_as_json():
     text = json.dumps({"text": "x" * (MIB - len('{"text":""}'))}, separators=(",", ":"))
     send_many([NewMessage(type=roundtrip.TYPE, raw=text.encode())])
 
@@ -62,7 +59,8 @@ def test_a_payload_of_1_mib_stays_readable_json():
     assert json.loads(InboxMessage.objects.get().event_data) == json.loads(text)
 
 
-def test_a_payload_over_64_mib_is_refused_by_every_sender_with_its_size():
+@pytest.mark.slow
+def test_payload_over_64_mib_is_rejected_by_every_sender():
     too_long = b'"' + b"x" * (64 * MIB - 1) + b'"'
     assert len(too_long) == conf().max_payload_bytes + 1
 
@@ -75,42 +73,40 @@ def test_a_payload_over_64_mib_is_refused_by_every_sender_with_its_size():
     assert not InboxMessage.objects.exists()
 
 
-def test_pages_of_a_letter_with_a_large_payload_are_small_and_do_not_read_its_bytes():
+def test_pages_do_not_load_an_offloaded_payload():
     register_failing_handler()
     send(roundtrip.TYPE, {"text": "x" * 10 * MIB})
     letter = drain_until_dead_lettered()
     reader = logged_in_client("Viewers")
-    addresses = [
+    urls = [
         reverse(f"deadletters:{name}", args=[letter.pk]) for name in ("letter_detail", "letter_status", "letter_export")
     ]
 
-    with CaptureQueriesContext(
-        connection,
-    ) as queries:
-        answers = [reader.get(address) for address in [*addresses, "/letters/", "/letters/export.jsonl"]]
-        sizes = [len(answer.getvalue() if answer.streaming else answer.content) for answer in answers]
+    with CaptureQueriesContext(connection) as queries:
+        responses = [reader.get(url) for url in [*urls, "/letters/", "/letters/export.jsonl"]]
+        sizes = [len(response.getvalue() if response.streaming else response.content) for response in responses]
     assert max(sizes) < 100_000
     read = [query["sql"] for query in queries if "envelope_raw" in query["sql"]]
     assert all('"envelope_raw" IS NOT NULL' in sql for sql in read)
-    assert "only the bytes are kept" in answers[0].content.decode()
+    assert "only the bytes are kept" in responses[0].text
 
 
-# --- what a writer in another language may have left: no bound of ours was asked
-
-
+# Other SQL clients are not subject to the senders' limits.
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "column",
     ["error", "last_reported", "message_type", "destination", "generation", "owner", "cause", "perspective_name"],
 )
-def test_a_foreign_text_of_2_mb_keeps_every_page_small(column):
+def test_huge_text_column_keeps_pages_small(column):
     letter = create_letter(**{column: "ab cd " * 350_000})
 
-    shown = render_all_views(letter)
-    assert {name: len(shown[name]) for name in DASHBOARD if len(shown[name]) > MAX_PAGE} == {}
+    views = render_all_views(letter)
+    assert {name: len(views[name]) for name in DASHBOARD if len(views[name]) > MAX_PAGE} == {}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
-    "given",
+    "fields",
     [
         {"payload": json.dumps({"text": "x" * 2_000_000})},
         {"payload": json.dumps({"list": list(range(300_000))})},
@@ -122,24 +118,22 @@ def test_a_foreign_text_of_2_mb_keeps_every_page_small(column):
         {"subjects": [(f"t{n}", "x" * 500) for n in range(3_000)]},
         {"occurrence_count": 300},
     ],
-    ids=lambda given: f"{next(iter(given))} {len(str(given)):,}",
+    ids=lambda fields: f"{next(iter(fields))} {len(str(fields)):,}",
 )  # fmt: skip
-def test_foreign_structures_of_any_size_keep_every_page_small(given):
-    letter = create_letter(**given)
+def test_huge_structure_keeps_pages_small(fields):
+    letter = create_letter(**fields)
 
-    shown = render_all_views(letter)
-    assert {name: len(shown[name]) for name in DASHBOARD if len(shown[name]) > MAX_PAGE} == {}
+    views = render_all_views(letter)
+    assert {name: len(views[name]) for name in DASHBOARD if len(views[name]) > MAX_PAGE} == {}
 
 
-def test_what_a_page_cuts_says_so_and_how_long_it_was():
+def test_truncated_text_shows_its_original_length():
     letter = create_letter(error="x" * 200_000, last_reported="y" * 200_000, payload=json.dumps({"a": "z" * 50_000}))
 
     page = render_all_views(letter)["page"]
     assert page.count("(truncated, 200,000 characters)") == 2
     assert "(truncated, 50,000 characters)" in page
 
-
-# --- secrets
 
 SECRETS = {
     "password": "hunter2-password",
@@ -148,11 +142,11 @@ SECRETS = {
     "card": "4111111111111111",
     "cookie": "hunter2-cookie",
 }
-SAID = (
+SECRET_TEXT = (
     f"password={SECRETS['password']} Authorization: Bearer {SECRETS['bearer']} "
     f"amqp://app:{SECRETS['url']}@mq:5672/ card_number={SECRETS['card']}\nCookie: sid={SECRETS['cookie']}"
 )
-HELD = {
+SECRET_FIELDS = {
     "password": SECRETS["password"],
     "nested": [{"card_number": int(SECRETS["card"])}, f"Bearer {SECRETS['bearer']}"],
     "dsn": f"postgresql://app:{SECRETS['url']}@db/x",
@@ -167,43 +161,46 @@ HEADERS = {
 }
 
 
-def leaks(text):
+def find_leaks(text):
     return [name for name, secret in SECRETS.items() if secret in text]
 
 
 @pytest.fixture
-def telling():
-    """A letter of a message and a failure that tell every secret, and the handler that it died of."""
+def secret_letter():
+    """A letter whose payload, headers, error and note contain every secret, and its handler."""
     handler = register_failing_handler(
-        lambda: detail(attribute(Terminal(f"refused: {SAID}"), Subject("order", "42")), {**HELD, "said": SAID})
+        lambda: detail(
+            attribute(Terminal(f"refused: {SECRET_TEXT}"), Subject("order", "42")),
+            {**SECRET_FIELDS, "text": SECRET_TEXT},
+        )
     )
-    send(roundtrip.TYPE, {**HELD, "said": SAID}, headers=HEADERS)
+    send(roundtrip.TYPE, {**SECRET_FIELDS, "text": SECRET_TEXT}, headers=HEADERS)
     letter = drain_until_dead_lettered()
-    Note.objects.create(dead_letter=letter, text=SAID, author="olga")
+    Note.objects.create(dead_letter=letter, text=SECRET_TEXT, author="olga")
     return letter, handler
 
 
-def test_secrets_are_masked_on_every_page_fragment_export_and_admin_page(telling):
-    letter, _ = telling
+def test_secrets_are_masked_in_every_view(secret_letter):
+    letter, _ = secret_letter
 
-    shown = render_all_views(letter)
-    shown["admin note"] = logged_in_client(admin=True).get("/admin/deadletters/note/").content.decode()
-    shown["admin death"] = _admin("deadletters_occurrence", letter.occurrences.get().pk)
-    shown["admin log entry"] = _admin("queues_deliverylogentry", DeliveryLogEntry.objects.latest("id").pk)
-    assert {name: leaks(content) for name, content in shown.items() if leaks(content)} == {}
-    assert "••••" in shown["page"]
+    views = render_all_views(letter)
+    views["admin note"] = logged_in_client(admin=True).get("/admin/deadletters/note/").content.decode()
+    views["admin occurrence"] = get_admin_page("deadletters_occurrence", letter.occurrences.get().pk)
+    views["admin log entry"] = get_admin_page("queues_deliverylogentry", DeliveryLogEntry.objects.latest("id").pk)
+    assert {name: find_leaks(content) for name, content in views.items() if find_leaks(content)} == {}
+    assert "••••" in views["page"]
 
 
-def test_secrets_reach_the_handler_and_the_download_unmasked(telling):
-    letter, handler = telling
+def test_handler_and_download_get_the_real_secrets(secret_letter):
+    letter, handler = secret_letter
 
-    assert leaks(download_payload(letter).decode()) == list(SECRETS)
+    assert find_leaks(download_payload(letter).decode()) == list(SECRETS)
     assert fix_and_recover(letter, handler)
-    assert handler.payloads[-1] == {**HELD, "said": SAID}
+    assert handler.payloads[-1] == {**SECRET_FIELDS, "text": SECRET_TEXT}
 
 
-def test_secrets_are_masked_in_the_live_fragment_after_a_second_death(telling):
-    letter, _ = telling
+def test_secrets_are_masked_in_the_poll_after_a_second_failure(secret_letter):
+    letter, _ = secret_letter
     logged_in_client().post(reverse("deadletters:letter_recover", args=[letter.pk]))
     drain()
 
@@ -213,38 +210,38 @@ def test_secrets_are_masked_in_the_live_fragment_after_a_second_death(telling):
         .content.decode()
     )
     assert "refused" in live
-    assert leaks(live) == []
+    assert find_leaks(live) == []
 
 
-def test_secrets_are_not_in_logs_or_in_what_commands_say(telling, caplog, capfd, monkeypatch):
+def test_secrets_are_not_in_logs_or_command_output(secret_letter, caplog, capfd, monkeypatch):
     monkeypatch.setattr("signal.signal", lambda *_: None)
     caplog.set_level(logging.DEBUG)
-    insert(json.dumps(HELD))
-    insert("{}", raw=json.dumps(SAID).encode()[:-1])
-    said = io.StringIO()
-    call_command("queues", "drain", "inbox", "--until-empty", stdout=said, stderr=said)
-    line = json.dumps({"type": roundtrip.TYPE, "payload": HELD, "headers": HEADERS, "unknown": SAID})
+    insert(json.dumps(SECRET_FIELDS))
+    insert("{}", raw=json.dumps(SECRET_TEXT).encode()[:-1])
+    output = io.StringIO()
+    call_command("queues", "drain", "inbox", "--until-empty", stdout=output, stderr=output)
+    line = json.dumps({"type": roundtrip.TYPE, "payload": SECRET_FIELDS, "headers": HEADERS, "unknown": SECRET_TEXT})
     with pytest.raises(SystemExit):
         roundtrip.send_lines(line.encode())
 
     out, err = capfd.readouterr()
     assert DeadLetter.objects.count() == 3
     assert "dead_lettered" in caplog.text + out + err
-    assert leaks(caplog.text + out + err + said.getvalue()) == []
+    assert find_leaks(caplog.text + out + err + output.getvalue()) == []
 
 
-def test_secrets_are_not_in_the_audit(telling):
-    letter, _ = telling
-    logged_in_client().get("/letters/", {"q": SAID[:200]})
-    logged_in_client().get("/letters/export.csv", {"q": SAID[:200]})
+def test_secrets_are_not_in_the_audit_log(secret_letter):
+    letter, _ = secret_letter
+    logged_in_client().get("/letters/", {"q": SECRET_TEXT[:200]})
+    logged_in_client().get("/letters/export.csv", {"q": SECRET_TEXT[:200]})
     logged_in_client().get(reverse("deadletters:letter_export", args=[letter.pk]))
 
-    told = json.dumps(list(OperatorAction.objects.values_list("action", "after", "reason")))
-    assert "export" in told
-    assert leaks(told) == []
+    entries = json.dumps(list(OperatorAction.objects.values_list("action", "after", "reason")))
+    assert "export" in entries
+    assert find_leaks(entries) == []
 
 
-def _admin(model, key):
-    answer = logged_in_client(admin=True).get(reverse(f"admin:{model}_change", args=[key]))
-    assert answer.status_code == 200
-    return answer.content.decode()
+def get_admin_page(model, key):
+    response = logged_in_client(admin=True).get(reverse(f"admin:{model}_change", args=[key]))
+    assert response.status_code == 200
+    return response.content.decode()

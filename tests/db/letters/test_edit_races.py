@@ -1,7 +1,6 @@
-"""Edits beside each other, beside recoveries and beside runs: who comes second is told, and nothing is lost."""
+"""Payload edits that race with other edits, recoveries and runs."""
 
 import json
-import threading
 
 import pytest
 from django.core.exceptions import ValidationError
@@ -16,13 +15,13 @@ from deadletters.recovery.dispatcher import dispatch_run
 from deadletters.recovery.plan import Plan
 from tests.support.editing import edit
 from tests.support.factories import create_letter
-from tests.support.locking import run_concurrently, wait_for_lock_waiter
+from tests.support.locking import run_concurrently, run_in_lock_order
 
 pytestmark = pytest.mark.django_db
 
 
 @pytest.mark.django_db(transaction=True)
-def test_of_two_edits_at_once_one_is_stale(lea):
+def test_one_of_two_concurrent_edits_is_stale(lea):
     letter = create_letter()
 
     def attempt(text):
@@ -31,35 +30,17 @@ def test_of_two_edits_at_once_one_is_stale(lea):
         except StaleChange:
             return "stale"
 
-    answers = run_concurrently(lambda: attempt('{"a": 1}'), lambda: attempt('{"a": 2}'))
+    results = run_concurrently(lambda: attempt('{"a": 1}'), lambda: attempt('{"a": 2}'))
 
-    assert sorted(map(str, answers)) == ["2", "stale"]
+    assert sorted(map(str, results)) == ["2", "stale"]
     assert DeadLetterPayload.objects.count() == 2
 
 
-def first_and_second(first, second):
-    """Let the first begin its transaction, the second wait for its lock, and only then the first commit."""
-    has_begun = threading.Event()
-
-    def lead():
-        with transaction.atomic():
-            done = first()
-            has_begun.set()
-            wait_for_lock_waiter()
-        return done
-
-    def follow():
-        assert has_begun.wait(20)
-        return second()
-
-    return run_concurrently(lead, follow)
-
-
 @pytest.mark.django_db(transaction=True)
-def test_a_recovery_that_waits_for_an_edit_sends_what_was_edited(lea, sql):
+def test_recovery_waiting_for_an_edit_sends_the_new_payload(lea, sql):
     letter = create_letter(payload='{"v": 1}')
 
-    edited, sent = first_and_second(
+    edited, sent = run_in_lock_order(
         lambda: edit(letter, '{"v": 2}', lea), lambda: transaction.atomic(recover)(letter.pk, "ann")
     )
 
@@ -70,14 +51,14 @@ def test_a_recovery_that_waits_for_an_edit_sends_what_was_edited(lea, sql):
 
 
 @pytest.mark.django_db(transaction=True)
-def test_an_edit_that_waits_for_a_recovery_is_refused_and_changes_nothing(lea, sql):
+def test_edit_waiting_for_a_recovery_is_rejected(lea, sql):
     letter = create_letter(payload='{"v": 1}')
 
     def attempt():
         with pytest.raises(ValidationError, match="recovering"):
             edit(letter, '{"v": 2}', lea)
 
-    sent, _ = first_and_second(lambda: recover(letter.pk, "ann"), attempt)
+    sent, _ = run_in_lock_order(lambda: recover(letter.pk, "ann"), attempt)
 
     assert sent is RecoverResult.SENT
     assert [json.loads(row["body"]) for row in sql("SELECT event_data::text AS body FROM wh_inbox")] == [{"v": 1}]
@@ -85,18 +66,18 @@ def test_an_edit_that_waits_for_a_recovery_is_refused_and_changes_nothing(lea, s
 
 
 @pytest.mark.django_db(transaction=True)
-def test_a_run_that_waits_for_an_edit_skips_the_letter(lea):
+def test_run_waiting_for_an_edit_skips_the_letter(lea):
     letter = create_letter()
     run_id = services.prepare(user=lea, scope=Letters(ids=[letter.pk]))
     services.start(user=lea, run_id=run_id, plan=Plan())
     transaction.atomic(dispatch_run)(run_id)
 
-    first_and_second(lambda: edit(letter, '{"v": 2}', lea), lambda: transaction.atomic(dispatch_run)(run_id))
+    run_in_lock_order(lambda: edit(letter, '{"v": 2}', lea), lambda: transaction.atomic(dispatch_run)(run_id))
 
     assert RecoveryItem.objects.values_list("state", "reason").get() == ("skipped", "changed")
 
 
-def test_an_edit_after_a_recovery_is_refused(lea):
+def test_edit_during_a_recovery_is_rejected(lea):
     letter = create_letter()
     recover(letter.pk, "ann")
 
@@ -104,7 +85,7 @@ def test_an_edit_after_a_recovery_is_refused(lea):
         edit(letter, "{}", lea)
 
 
-def test_what_is_edited_after_it_was_frozen_is_skipped_by_the_run(lea):
+def test_run_skips_a_letter_edited_after_its_snapshot(lea):
     letter = create_letter()
     run_id = services.prepare(user=lea, scope=Letters(ids=[letter.pk]))
     edit(letter, '{"order": 43}', lea)

@@ -1,5 +1,6 @@
-"""The move to the dead letters, by SQL alone and by two at once."""
+"""The SQL function `move_to_dead_letters`, including concurrent calls."""
 
+import json
 import uuid
 
 import psycopg
@@ -15,7 +16,7 @@ from tests.system.worker.conftest import database_url
 
 
 @pytest.mark.django_db
-def test_the_seven_arguments_of_the_source_move_a_row_written_by_hand(sql):
+def test_seven_argument_call_moves_a_row_inserted_by_sql(sql):
     message_id, letter_id = uuid.uuid4(), uuid.uuid4()
     sql(
         "INSERT INTO wh_inbox (message_id, message_type, event_data, attempts)"
@@ -38,13 +39,13 @@ def test_the_seven_arguments_of_the_source_move_a_row_written_by_hand(sql):
 
 
 @pytest.mark.django_db
-def test_a_row_that_is_gone_moves_to_null_and_writes_nothing():
+def test_missing_row_returns_null():
     assert move_with_sql(uuid.uuid4()) is None
     assert not DeadLetter.objects.exists()
 
 
 @pytest.mark.django_db
-def test_an_unknown_source_table_raises_and_changes_nothing():
+def test_unknown_source_table_raises():
     message_id = send("test.Any", {}).message_id
 
     with pytest.raises(DatabaseError, match="unknown source table 'wh_nowhere'"), transaction.atomic():
@@ -54,7 +55,7 @@ def test_an_unknown_source_table_raises_and_changes_nothing():
 
 
 @pytest.mark.django_db
-def test_a_missing_error_text_stays_null_and_an_empty_one_stays_empty():
+def test_null_and_empty_errors_are_preserved():
     missing, empty = (send("test.Any", {}).message_id for _ in range(2))
     move_with_sql(missing, error=None)
     move_with_sql(empty, error="")
@@ -64,7 +65,7 @@ def test_a_missing_error_text_stays_null_and_an_empty_one_stays_empty():
 
 
 @pytest.mark.django_db
-def test_a_row_under_a_live_lease_of_another_instance_is_moved_only_by_force(sql):
+def test_row_leased_by_another_instance_is_moved_only_by_force(sql):
     message_id = send("test.Any", {}).message_id
     sql(
         "UPDATE wh_inbox SET lease_token = gen_random_uuid(), lease_expiry = now() + interval '1 minute',"
@@ -76,31 +77,30 @@ def test_a_row_under_a_live_lease_of_another_instance_is_moved_only_by_force(sql
 
 
 @pytest.mark.django_db(transaction=True)
-def test_two_movers_of_one_row_make_one_letter_and_the_loser_gets_null():
+def test_concurrent_moves_create_one_letter():
     message_id = send("test.Any", {}).message_id
 
-    answers = run_concurrently(*[lambda: transaction.atomic(move_with_sql)(message_id)] * 2)
+    results = run_concurrently(*[lambda: transaction.atomic(move_with_sql)(message_id)] * 2)
 
     letter = DeadLetter.objects.get()
-    assert sorted(answers, key=str) == sorted([letter.dead_letter_id, None], key=str)
+    assert sorted(results, key=str) == sorted([letter.dead_letter_id, None], key=str)
     assert Occurrence.objects.count() == 1
 
 
 @transaction.atomic
-def within_50_ms(action):
+def run_with_short_timeout(action):
     with connection.cursor() as cursor:
         cursor.execute("SET LOCAL statement_timeout = 50")
     action()
 
 
 @pytest.mark.django_db(transaction=True)
-def test_a_move_that_is_cancelled_while_its_row_is_locked_leaves_the_row_and_no_letter():
-    """The delete waits for a lock until the statement's time is up: never both, never neither."""
+def test_cancelled_move_keeps_the_row():
     message_id = send("test.Any", {}).message_id
     with psycopg.connect(database_url()) as other:
         other.execute("SELECT 1 FROM wh_inbox FOR UPDATE")
         with pytest.raises(OperationalError, match="statement timeout"):
-            within_50_ms(lambda: move_with_sql(message_id))
+            run_with_short_timeout(lambda: move_with_sql(message_id))
         other.rollback()
 
     assert InboxMessage.objects.count() == 1
@@ -110,12 +110,11 @@ def test_a_move_that_is_cancelled_while_its_row_is_locked_leaves_the_row_and_no_
 
 
 @pytest.mark.django_db
-def test_a_batch_is_moved_whole_and_says_which_rows_were_gone(sql):
+def test_batch_returns_only_the_moved_rows(sql):
     ids = [receipt.message_id for receipt in send_many([NewMessage(type="test.Any", payload=n) for n in range(3)])]
     moves = [
         {"dead_letter_id": str(uuid.uuid4()), "source_id": str(i), "failure_reason": 2} for i in [*ids, uuid.uuid4()]
     ]
-    import json
 
     moved = sql("SELECT * FROM deadletters_move_batch('wh_inbox', %s, %s, 'g')", json.dumps(moves), INSTANCE_ID)
 
@@ -124,8 +123,8 @@ def test_a_batch_is_moved_whole_and_says_which_rows_were_gone(sql):
 
 
 @pytest.mark.django_db
-def test_the_letter_rebuilds_the_row_completely(sql):
-    """Every column of the row comes back, but for what a new cycle resets."""
+def test_recovery_restores_every_column(sql):
+    """Only the columns that a new delivery cycle resets may differ."""
     message_id = send("test.Any", {"n": 12345678901234567890.5, "text": "é\u2028"}, stream="order-7").message_id
     sql(
         "UPDATE wh_inbox SET scope = '{\"tenant\": 3}', is_event = true, flags = 5, priority = 100,"
@@ -153,12 +152,12 @@ def test_the_letter_rebuilds_the_row_completely(sql):
         "suspect": False,
     }
     assert {name: after[name] for name in reset} == reset
-    kept = {name for name in before if name not in {*reset, "scheduled_for"}}
-    assert {name: after[name] for name in kept} == {name: before[name] for name in kept}
+    preserved = {name for name in before if name not in {*reset, "scheduled_for"}}
+    assert {name: after[name] for name in preserved} == {name: before[name] for name in preserved}
 
 
 @pytest.mark.django_db
-def test_a_payload_of_json_null_survives_death_and_recovery(sql):
+def test_json_null_payload_survives_move_and_recovery(sql):
     message_id = send("test.Any", None).message_id
     letter_id = move_with_sql(message_id)
 

@@ -1,4 +1,4 @@
-"""Letters whose message dies again: their budget, their outcome, their subjects, and never another message's."""
+"""Messages that are dead-lettered again after a recovery."""
 
 import json
 import threading
@@ -20,7 +20,7 @@ from tests.support.rows import INSTANCE_ID, get_only_row, insert_row, move_with_
 pytestmark = pytest.mark.django_db
 
 
-def die_again(letter_id, *, generation="build-1", error="boom"):
+def fail_again(letter_id, *, generation="build-1", error="boom"):
     (source_id,) = DeadLetter.objects.filter(pk=letter_id).values_list("source_id", flat=True)
     with connection.cursor() as cursor:
         cursor.execute(
@@ -29,32 +29,32 @@ def die_again(letter_id, *, generation="build-1", error="boom"):
         )
 
 
-def scheduled_recovery(letter_id):
+def recover_as_scheduler(letter_id):
     with connection.cursor() as cursor:
         cursor.execute("SELECT recover_dead_letter(%s, 'schedule', p_scheduled => true)", [letter_id])
 
 
-def test_the_budget_of_automatic_recoveries_counts_those_of_the_schedule_exactly():
+def test_only_scheduled_recoveries_count_towards_the_limit():
     letter_id = move_with_sql(insert_row("wh_inbox"))
-    for spent in (1, 2, 3):
-        scheduled_recovery(letter_id)
-        die_again(letter_id)
-        assert DeadLetter.objects.get().recovery_attempts == spent
+    for count in (1, 2, 3):
+        recover_as_scheduler(letter_id)
+        fail_again(letter_id)
+        assert DeadLetter.objects.get().recovery_attempts == count
 
     recover(letter_id, "ann")
-    die_again(letter_id)
-    assert DeadLetter.objects.get().recovery_attempts == 3, "a person's recovery does not count"
+    fail_again(letter_id)
+    assert DeadLetter.objects.get().recovery_attempts == 3, "a manual recovery does not count"
 
 
-def test_the_first_death_on_a_new_build_starts_the_budget_anew_and_only_once():
+def test_first_failure_on_a_new_build_resets_the_limit():
     letter_id = move_with_sql(insert_row("wh_inbox"))
-    scheduled_recovery(letter_id)
-    die_again(letter_id, generation="build-2")
+    recover_as_scheduler(letter_id)
+    fail_again(letter_id, generation="build-2")
     assert DeadLetter.objects.get().recovery_attempts == 0
 
-    scheduled_recovery(letter_id)
-    die_again(letter_id, generation="build-1")
-    assert DeadLetter.objects.get().recovery_attempts == 1, "a rollback is not new"
+    recover_as_scheduler(letter_id)
+    fail_again(letter_id, generation="build-1")
+    assert DeadLetter.objects.get().recovery_attempts == 1, "a rollback is not a new build"
 
 
 @pytest.mark.parametrize(
@@ -65,7 +65,7 @@ def test_the_first_death_on_a_new_build_starts_the_budget_anew_and_only_once():
         ({"error": "Boom: order 17", "cause": "terminal"}, "failed_differently"),
     ],
 )
-def test_a_second_death_is_the_same_fault_only_if_fingerprint_and_cause_agree(second, outcome):
+def test_outcome_compares_fingerprint_and_cause(second, outcome):
     letter_id = move_with_sql(insert_row("wh_inbox"), error="Boom: order 17")
     recover(letter_id, "ann")
 
@@ -74,7 +74,7 @@ def test_a_second_death_is_the_same_fault_only_if_fingerprint_and_cause_agree(se
     assert Occurrence.objects.get(number=1).outcome == outcome
 
 
-def test_a_message_that_could_not_be_run_again_failed_differently():
+def test_missing_handler_counts_as_a_different_failure():
     letter_id = move_with_sql(insert_row("wh_inbox"), error="no handler", cause="no_handler")
     recover(letter_id, "ann")
 
@@ -83,18 +83,18 @@ def test_a_message_that_could_not_be_run_again_failed_differently():
     assert Occurrence.objects.get(number=1).outcome == "failed_differently"
 
 
-def test_versions_of_fingerprints_are_compared_at_one_version():
+def test_fingerprints_are_compared_at_the_same_version():
     letter_id = move_with_sql(insert_row("wh_inbox"), error="Boom: order 17")
     recover(letter_id, "ann")
     source_id = DeadLetter.objects.get().source_id
 
-    store_death(source_id, Failure(message="Boom: order 18"))
+    move_with_store(source_id, Failure(message="Boom: order 18"))
 
     assert DeadLetter.objects.get().error_fingerprint_version == 3
     assert Occurrence.objects.get(number=1).outcome == "failed_again"
 
 
-def store_death(source_id, failure, **changes):
+def move_with_store(source_id, failure, **changes):
     token = uuid.uuid4()
     with connection.cursor() as cursor:
         cursor.execute(
@@ -102,7 +102,7 @@ def store_death(source_id, failure, **changes):
             " WHERE message_id = %s",
             [token, INSTANCE_ID, source_id],
         )
-    death = {
+    fields = {
         "source": "wh_inbox",
         "source_id": source_id,
         "cause": Cause.ATTEMPTS_EXHAUSTED,
@@ -115,28 +115,28 @@ def store_death(source_id, failure, **changes):
         "lease_token": token,
         **changes,
     }
-    return Store().move([FailedMessage(**death)])
+    return Store().move([FailedMessage(**fields)])
 
 
-def test_the_store_moves_and_returns_the_letter_and_nothing_for_a_row_that_is_gone():
+def test_store_omits_a_message_that_is_gone():
     source_id = insert_row("wh_inbox")
 
-    assert store_death(source_id, Failure(message="x")) == {source_id: DeadLetter.objects.get().pk}
-    assert store_death(source_id, Failure(message="x")) == {}
+    assert move_with_store(source_id, Failure(message="x")) == {source_id: DeadLetter.objects.get().pk}
+    assert move_with_store(source_id, Failure(message="x")) == {}
 
 
 @pytest.mark.parametrize("missing", ["source", "generation"])
-def test_the_store_refuses_a_death_without_a_source_or_a_build(missing):
-    with pytest.raises(ValueError, match="names its source and its generation"):
-        store_death(insert_row("wh_inbox"), Failure(message="x"), **{missing: ""})
+def test_store_requires_a_source_and_a_generation(missing):
+    with pytest.raises(ValueError, match="source and a generation"):
+        move_with_store(insert_row("wh_inbox"), Failure(message="x"), **{missing: ""})
     assert not DeadLetter.objects.exists()
 
 
-def test_a_letter_id_that_another_message_has_is_not_used_again():
+def test_letter_id_of_another_message_is_not_reused():
     first, second = insert_row("wh_inbox"), insert_row("wh_inbox")
     letter_id = move_with_sql(first)
 
-    other_id = move_by_hand_to(letter_id, second)
+    other_id = move_to_letter_id(letter_id, second)
 
     assert other_id not in (None, letter_id)
     assert set(DeadLetter.objects.values_list("dead_letter_id", "source_id", "occurrence_count")) == {
@@ -145,32 +145,32 @@ def test_a_letter_id_that_another_message_has_is_not_used_again():
     }
 
 
-def move_by_hand_to(letter_id, source_id):
+def move_to_letter_id(letter_id, source_id):
     with connection.cursor() as cursor:
         cursor.execute("SELECT move_to_dead_letters(%s, 'wh_inbox', %s, 2, 'boom', NULL, 'b')", [letter_id, source_id])
         return cursor.fetchone()[0]
 
 
 @pytest.mark.django_db(transaction=True)
-def test_two_movers_with_one_new_letter_id_lose_no_message(sql):
+def test_concurrent_moves_with_the_same_letter_id_lose_no_message(sql):
     letter_id, messages = uuid.uuid4(), [insert_row("wh_inbox"), insert_row("wh_inbox")]
-    locked, leave = threading.Event(), threading.Event()
+    locked, may_commit = threading.Event(), threading.Event()
 
     def first():
         with closing(connection), transaction.atomic():
-            move_by_hand_to(letter_id, messages[0])
+            move_to_letter_id(letter_id, messages[0])
             locked.set()
-            assert leave.wait(20)
+            assert may_commit.wait(20)
 
     thread = threading.Thread(target=first)
     thread.start()
     assert locked.wait(20)
-    second = threading.Thread(target=refused_move, args=(letter_id, messages[1]))
+    second = threading.Thread(target=expect_rejected_move, args=(letter_id, messages[1]))
     second.start()
     try:
         wait_for_lock_waiter()
     finally:
-        leave.set()
+        may_commit.set()
     thread.join(20)
     second.join(20)
 
@@ -178,43 +178,43 @@ def test_two_movers_with_one_new_letter_id_lose_no_message(sql):
     assert get_only_row("wh_inbox")["message_id"] == messages[1]
 
 
-def refused_move(letter_id, source_id):
+def expect_rejected_move(letter_id, source_id):
     with closing(connection), pytest.raises(IntegrityError, match="wh_dead_letters_pkey"), transaction.atomic():
-        move_by_hand_to(letter_id, source_id)
+        move_to_letter_id(letter_id, source_id)
 
 
-def test_a_row_of_a_superseded_letter_overwrites_no_letter(sql):
-    old, survivor = (move_with_sql(insert_row("wh_inbox")) for _ in range(2))
-    sql("UPDATE wh_dead_letters SET superseded_by = %s WHERE dead_letter_id = %s", survivor, old)
+def test_message_of_a_superseded_letter_gets_a_new_letter(sql):
+    old, replacement = (move_with_sql(insert_row("wh_inbox")) for _ in range(2))
+    sql("UPDATE wh_dead_letters SET superseded_by = %s WHERE dead_letter_id = %s", replacement, old)
     source_id = insert_row("wh_inbox", dead_letter_id=old)
 
     letter_id = move_with_sql(source_id)
 
-    assert letter_id not in (old, survivor)
+    assert letter_id not in (old, replacement)
     assert DeadLetter.objects.get(pk=letter_id).source_id == source_id
     assert DeadLetter.objects.filter(occurrence_count=1).count() == 3
 
 
-def test_a_row_whose_letter_is_gone_makes_a_letter_under_that_id():
+def test_message_of_a_purged_letter_reuses_its_id():
     gone = uuid.uuid4()
 
     assert move_with_sql(insert_row("wh_inbox", dead_letter_id=gone)) == gone
 
 
-def test_a_death_that_recorded_no_subject_leaves_the_letter_with_those_it_had(sql):
-    structure = json.dumps({"subjects": [{"type": "order", "id": "42"}]})
-    letter_id = move_with_sql(insert_row("wh_inbox", failure_detail=structure))
+def test_subjects_come_from_the_latest_failure_that_has_any(sql):
+    detail = json.dumps({"subjects": [{"type": "order", "id": "42"}]})
+    letter_id = move_with_sql(insert_row("wh_inbox", failure_detail=detail))
     recover(letter_id, "ann")
     move_with_sql(DeadLetter.objects.get().source_id, cause="no_handler")
     assert [subject.id for subject in DeadLetterSubject.objects.all()] == ["42"]
 
     recover(letter_id, "ann")
-    sql("UPDATE wh_inbox SET failure_detail = %s", structure.replace("42", "43"))
+    sql("UPDATE wh_inbox SET failure_detail = %s", detail.replace("42", "43"))
     move_with_sql(DeadLetter.objects.get().source_id)
     assert [subject.id for subject in DeadLetterSubject.objects.all()] == ["43"]
 
 
-def test_a_second_death_is_not_due_by_the_first_ones_date(sql):
+def test_new_failure_clears_the_previous_retry_time(sql):
     letter_id = move_with_sql(insert_row("wh_inbox"), cause="operator")
     recover(letter_id, "ann")
     sql("UPDATE wh_dead_letters SET next_recovery_at = now()")

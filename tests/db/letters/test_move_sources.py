@@ -1,4 +1,4 @@
-"""The move and the recovery of each source: what is kept, what comes back, what a foreign mover may leave out."""
+"""Moving and recovering the rows of each source table."""
 
 import json
 import uuid
@@ -23,7 +23,7 @@ pytestmark = pytest.mark.django_db
 
 
 @pytest.mark.parametrize("source", SOURCES)
-def test_the_seven_arguments_move_a_row_of_each_source(source, sql):
+def test_seven_argument_call_moves_a_row(source, sql):
     source_id = insert_row(source)
 
     letter_id = move_with_sql(source_id, source=source, error="boom")
@@ -34,11 +34,11 @@ def test_the_seven_arguments_move_a_row_of_each_source(source, sql):
     assert (letter.failure_reason, letter.error_text, letter.attempts_when_dlq) == (2, "boom", 7)
     assert (letter.generation, letter.dead_lettered_by) == ("build-1", INSTANCE_ID)
     assert (letter.recovery_status, letter.recovery_attempts) == (0, 0)
-    assert letter.next_recovery_at > letter.dead_lettered_at, "a spent budget is recovered by the schedule"
+    assert letter.next_recovery_at > letter.dead_lettered_at, "an automatic recovery is scheduled"
     assert sql(f"SELECT count(*) AS n FROM {source}") == [{"n": 0}]
 
 
-def test_each_source_keeps_what_is_its_own():
+def test_source_specific_columns_are_preserved():
     store_event()
     for source in SOURCES:
         move_with_sql(insert_row(source), source=source)
@@ -48,12 +48,12 @@ def test_each_source_keeps_what_is_its_own():
     assert (outbox.message_type, outbox.destination, outbox.perspective_name) == ("by.Hand", "bank", None)
     assert (perspective.destination, perspective.perspective_name) == (None, "totals")
     assert [json.loads(letter.envelope) for letter in (inbox, outbox)] == [BODY, BODY]
-    own = {"event_id": str(uuid.UUID(int=5)), "perspective_name": "totals"}
-    assert json.loads(perspective.envelope) == {**own, **BODY}
+    identifiers = {"event_id": str(uuid.UUID(int=5)), "perspective_name": "totals"}
+    assert json.loads(perspective.envelope) == {**identifiers, **BODY}
     assert (perspective.message_type, bytes(perspective.envelope_raw)) == ("shop.OrderPlaced", b'{"a": 1}')
 
 
-def test_a_perspective_whose_event_is_gone_dies_with_the_type_of_the_source():
+def test_perspective_row_without_its_event_gets_a_generic_type():
     move_with_sql(insert_row("wh_perspective_events"), source="wh_perspective_events")
 
     letter = DeadLetter.objects.get()
@@ -63,7 +63,7 @@ def test_a_perspective_whose_event_is_gone_dies_with_the_type_of_the_source():
 
 @pytest.mark.parametrize("source", SOURCES)
 @pytest.mark.parametrize(
-    ("stored", "given", "kept"),
+    ("stored", "error", "expected"),
     [
         (
             "System.Boom: down\n   at A.B()",
@@ -77,22 +77,22 @@ def test_a_perspective_whose_event_is_gone_dies_with_the_type_of_the_source():
         (None, None, None),
     ],
 )
-def test_a_stored_error_is_kept_behind_the_movers_text(source, stored, given, kept):
-    move_with_sql(insert_row(source, error=stored), source=source, error=given)
+def test_stored_error_is_appended_to_the_callers_text(source, stored, error, expected):
+    move_with_sql(insert_row(source, error=stored), source=source, error=error)
 
-    assert DeadLetter.objects.get().error_text == kept
+    assert DeadLetter.objects.get().error_text == expected
 
 
 @pytest.mark.parametrize("source", SOURCES)
-def test_subjects_that_a_row_has_stored_cross_with_the_seven_arguments(source):
-    structure = {"subjects": [{"type": "order", "id": "42"}, {"type": "order", "id": "42"}], "detail": {"n": 1}}
-    move_with_sql(insert_row(source, failure_detail=json.dumps(structure)), source=source)
+def test_stored_subjects_are_copied_to_the_letter(source):
+    detail = {"subjects": [{"type": "order", "id": "42"}, {"type": "order", "id": "42"}], "detail": {"n": 1}}
+    move_with_sql(insert_row(source, failure_detail=json.dumps(detail)), source=source)
 
     assert [(s.type, s.id) for s in DeadLetterSubject.objects.all()] == [("order", "42")]
-    assert DeadLetter.objects.get().failure_detail == structure
+    assert DeadLetter.objects.get().failure_detail == detail
 
 
-def test_a_malformed_structure_is_kept_and_is_about_nothing():
+def test_malformed_subjects_are_ignored():
     move_with_sql(insert_row("wh_inbox", failure_detail='{"subjects": [1, {"type": "a"}, "x"]}'))
     move_with_sql(insert_row("wh_inbox", failure_detail='{"subjects": 5}'))
 
@@ -101,8 +101,8 @@ def test_a_malformed_structure_is_kept_and_is_about_nothing():
 
 
 @pytest.mark.parametrize("source", SOURCES)
-def test_what_is_recovered_is_the_whole_row(source):
-    """Every column comes back, but for what a new cycle resets."""
+def test_recovery_restores_every_column(source):
+    """Only the columns that a new delivery cycle resets may differ."""
     insert_row(
         source,
         partition_number=9,
@@ -127,27 +127,27 @@ def test_what_is_recovered_is_the_whole_row(source):
     reset = {"attempts": 0, "delays": 0, "releases": 0, "error": None, "failure_detail": None, "failure_reason": 99}
     reset |= {"cycle": 2, "dead_letter_id": letter_id, "suspect": False, "only_generation": None}
     assert {name: after[name] for name in reset} == reset
-    kept = set(before) - {*reset, "scheduled_for"}
-    assert {name: after[name] for name in kept} == {name: before[name] for name in kept}
+    expected = set(before) - {*reset, "scheduled_for"}
+    assert {name: after[name] for name in expected} == {name: before[name] for name in expected}
 
 
 @pytest.mark.parametrize("source", SOURCES[:2])
-def test_an_all_zero_stream_comes_back_as_none_and_a_real_one_stays(source):
+def test_nil_stream_id_is_recovered_as_null(source):
     zero = move_with_sql(insert_row(source, stream_id=uuid.UUID(int=0)), source=source)
     recover(zero, "ann")
     assert get_only_row(source)["stream_id"] is None
 
 
-def test_a_perspective_row_that_waits_already_is_a_conflict_on_either_key(sql):
+def test_already_queued_perspective_event_is_a_conflict(sql):
     source = "wh_perspective_events"
     letter_id = move_with_sql(insert_row(source), source=source)
-    insert_row(source)  # another id, the same stream, perspective and event
+    insert_row(source)  # A different id for the same stream, perspective and event.
 
     assert recover(letter_id, "ann") is RecoverResult.CONFLICT
     assert DeadLetter.objects.get().recovery_status == 0
 
 
-def test_a_letter_that_a_broker_gave_up_on_is_recovered_into_the_inbox(sql):
+def test_broker_letter_is_recovered_into_the_inbox(sql):
     sql(
         "INSERT INTO wh_dead_letters (dead_letter_id, source_table, source_id, message_type, destination, envelope,"
         " failure_reason, attempts_when_dlq, generation) VALUES (gen_random_uuid(), 'broker', gen_random_uuid(),"
@@ -158,10 +158,9 @@ def test_a_letter_that_a_broker_gave_up_on_is_recovered_into_the_inbox(sql):
     assert (get_only_row("wh_inbox")["message_type"], get_only_row("wh_inbox")["cycle"]) == ("shop.Wire", 2)
 
 
-def test_a_move_that_fails_half_way_leaves_the_row_and_no_letter(sql):
-    """The row goes and the letter comes in one transaction: a fault between them undoes both."""
+def test_failed_move_keeps_the_row(sql):
     source_id = insert_row("wh_inbox")
-    sql("ALTER TABLE deadletters_occurrences ADD CONSTRAINT refuse CHECK (error_text <> 'boom')")
+    sql("ALTER TABLE deadletters_occurrences ADD CONSTRAINT reject_boom CHECK (error_text <> 'boom')")
 
     with pytest.raises(IntegrityError), transaction.atomic():
         move_with_sql(source_id, error="boom")
@@ -170,14 +169,14 @@ def test_a_move_that_fails_half_way_leaves_the_row_and_no_letter(sql):
     assert not DeadLetter.objects.exists()
 
 
-def test_at_most_a_thousand_subjects_are_kept_of_a_movers_own(sql):
-    structure = {"subjects": [{"type": "order", "id": str(n)} for n in range(1_200)]}
-    move_with_sql(insert_row("wh_inbox", failure_detail=json.dumps(structure)))
+def test_at_most_1000_subjects_are_stored(sql):
+    detail = {"subjects": [{"type": "order", "id": str(n)} for n in range(1_200)]}
+    move_with_sql(insert_row("wh_inbox", failure_detail=json.dumps(detail)))
 
     assert DeadLetterSubject.objects.count() == 1_000
 
 
-def test_a_mover_moves_what_its_own_instance_holds(sql):
+def test_caller_can_move_a_row_that_it_has_leased(sql):
     mine, others = insert_row("wh_inbox", stream_id=None), insert_row("wh_inbox", stream_id=None)
     lease = "lease_token = gen_random_uuid(), lease_expiry = now() + interval '1 min', instance_id = %s"
     sql(f"UPDATE wh_inbox SET {lease} WHERE message_id = %s", INSTANCE_ID, mine)
@@ -187,7 +186,7 @@ def test_a_mover_moves_what_its_own_instance_holds(sql):
     assert move_with_sql(others) is None
 
 
-def test_a_mover_moves_a_row_of_a_stream_that_its_own_instance_holds(sql):
+def test_caller_can_move_a_row_whose_stream_it_has_leased(sql):
     source_id = insert_row("wh_inbox")
     sql("SELECT queues_admit_arrivals('wh_inbox', 10)")
     lease = "lease_token = gen_random_uuid(), lease_expiry = now() + interval '1 min', instance_id = %s"
@@ -200,7 +199,7 @@ def test_a_mover_moves_a_row_of_a_stream_that_its_own_instance_holds(sql):
 
 @pytest.mark.parametrize("time", ["infinity", "-infinity", "0001-01-01 BC", "9999-12-31"])
 @pytest.mark.parametrize("column", ["dead_lettered_at", "next_recovery_at", "muted_until"])
-def test_a_time_that_no_reader_knows_is_refused(time, column, sql):
+def test_out_of_range_timestamp_is_rejected(time, column, sql):
     move_with_sql(insert_row("wh_inbox"))
 
     with pytest.raises(IntegrityError, match="timestamps_in_range"), transaction.atomic():

@@ -1,5 +1,6 @@
-"""Triage through its one door: permission, transition, change and audit together."""
+"""The triage services: permissions, status transitions and audit entries."""
 
+import uuid
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -17,18 +18,18 @@ from tests.support.factories import create_letter, create_user
 
 pytestmark = pytest.mark.django_db
 
-SOON = datetime(2027, 1, 1, tzinfo=UTC)
+FUTURE = datetime(2099, 1, 1, tzinfo=UTC)
 LETTER_CHANGES = {
     "owner": "ann",
     "operator_disposition": 2,
-    "muted_until": SOON,
+    "muted_until": FUTURE,
     "muted_until_generation": "build-9",
 }
 GROUP_CHANGES = {
     "owner": "ann",
     "state": "resolved",
     "fixed_in_generation": "build-9",
-    "muted_until": SOON,
+    "muted_until": FUTURE,
     "muted_until_generation": "build-9",
     "muted_until_count": 100,
     "ticket": "OPS-1",
@@ -44,7 +45,7 @@ def group(db):
 
 
 @pytest.mark.parametrize("column", LETTER_CHANGES)
-def test_each_triage_column_of_a_letter_is_changed_and_audited(ann, column):
+def test_letter_field_is_changed_and_audited(ann, column):
     letter = create_letter()
 
     changed = services.change_letter(
@@ -60,7 +61,7 @@ def test_each_triage_column_of_a_letter_is_changed_and_audited(ann, column):
 
 
 @pytest.mark.parametrize("column", GROUP_CHANGES)
-def test_each_triage_column_of_a_group_is_changed_and_audited(ann, group, column):
+def test_group_field_is_changed_and_audited(ann, group, column):
     group_services.change_group(group_id=group.pk, user=ann, changes={column: GROUP_CHANGES[column]})
 
     group.refresh_from_db()
@@ -69,7 +70,7 @@ def test_each_triage_column_of_a_group_is_changed_and_audited(ann, group, column
     assert (action.group_id, action.after[column] is not None) == (group.pk, True)
 
 
-def test_a_change_that_changes_nothing_writes_nothing(ann, group):
+def test_unchanged_value_writes_nothing(ann, group):
     assert not group_services.change_group(group_id=group.pk, user=ann, changes={"owner": "  "})
 
     group.refresh_from_db()
@@ -77,7 +78,7 @@ def test_a_change_that_changes_nothing_writes_nothing(ann, group):
     assert not OperatorAction.objects.exists()
 
 
-def test_a_new_group_that_somebody_works_on_is_ongoing(ann, group):
+def test_triage_makes_a_new_group_ongoing(ann, group):
     group_services.change_group(group_id=group.pk, user=ann, changes={"owner": "ann"})
 
     group.refresh_from_db()
@@ -85,7 +86,7 @@ def test_a_new_group_that_somebody_works_on_is_ongoing(ann, group):
 
 
 @pytest.mark.parametrize("name", ["vic", "sam", None])
-def test_nobody_without_the_permission_changes_anything(group, name):
+def test_triage_requires_permission(group, name):
     user = AnonymousUser() if name is None else create_user(name, "Viewers" if name == "vic" else None)
     letter = DeadLetter.objects.get()
 
@@ -98,7 +99,7 @@ def test_nobody_without_the_permission_changes_anything(group, name):
     assert not OperatorAction.objects.exists()
 
 
-def test_a_change_of_what_somebody_changed_meanwhile_is_refused(ann, group):
+def test_stale_change_is_rejected(ann, group):
     letter = DeadLetter.objects.get()
     group_services.change_group(group_id=group.pk, user=ann, changes={"owner": "bob"}, row_version=1)
     services.change_letter(dead_letter_id=letter.pk, user=ann, changes={"owner": "bob"}, row_version=1)
@@ -117,7 +118,7 @@ def test_a_change_of_what_somebody_changed_meanwhile_is_refused(ann, group):
         {"state": "regressed"},
         {"state": "nonsense"},
         {"state": "fixed"},
-        {"muted_until": datetime(2027, 1, 1)},  # noqa: DTZ001 - a time without a zone is what is refused
+        {"muted_until": datetime(2027, 1, 1)},  # noqa: DTZ001 - naive on purpose
         {"muted_until": "tomorrow"},
         {"muted_until_count": 0},
         {"muted_until_count": True},
@@ -125,7 +126,7 @@ def test_a_change_of_what_somebody_changed_meanwhile_is_refused(ann, group):
         {"row_version": 7},
     ],
 )
-def test_a_bad_change_says_which_column_and_changes_nothing(ann, group, changes):
+def test_invalid_change_names_its_field(ann, group, changes):
     with pytest.raises(ValidationError) as caught:
         group_services.change_group(group_id=group.pk, user=ann, changes=changes)
 
@@ -134,16 +135,14 @@ def test_a_bad_change_says_which_column_and_changes_nothing(ann, group, changes)
     assert not OperatorAction.objects.exists()
 
 
-def test_a_fix_that_names_its_build_is_taken(ann, group):
+def test_group_can_be_fixed_in_a_named_build(ann, group):
     group_services.change_group(
         group_id=group.pk, user=ann, changes={"state": "fixed", "fixed_in_generation": "build-9"}
     )
     assert FailureGroup.objects.get().state == "fixed"
 
 
-def test_letters_and_groups_that_are_not_there_say_so(ann):
-    import uuid
-
+def test_unknown_letter_or_group_raises_does_not_exist(ann):
     with pytest.raises(DeadLetter.DoesNotExist):
         services.change_letter(dead_letter_id=uuid.uuid4(), user=ann, changes={"owner": "x"})
     with pytest.raises(FailureGroup.DoesNotExist):
@@ -152,7 +151,7 @@ def test_letters_and_groups_that_are_not_there_say_so(ann):
         services.add_note(group_id=uuid.uuid4(), user=ann, text="x")
 
 
-def test_a_note_on_a_group_is_kept_with_its_author_and_audited(ann, group):
+def test_group_note_is_stored_and_audited(ann, group):
     note = services.add_note(group_id=group.pk, user=ann, text=" the bank again ")
 
     assert (note.text, note.author, note.group_id, note.dead_letter_id) == ("the bank again", "ann", group.pk, None)
@@ -164,21 +163,21 @@ EVENTS = {0: (Event.RELEASE, Event.REOPEN), 1: (Event.RETRY_NOW,), 2: (Event.HOL
 
 @pytest.mark.parametrize("status", RecoveryStatus)
 @pytest.mark.parametrize("disposition", EVENTS)
-def test_the_database_changes_the_status_as_the_table_of_transitions_says(status, disposition):
+def test_sql_agrees_with_the_transition_table(status, disposition):
     letter = create_letter(status=status)
     following = [next_status(status, event) for event in EVENTS[disposition]]
     expected = next((status for status in following if status is not None), status)
 
-    refused = set_disposition(letter.pk, disposition)
+    rejection = set_disposition(letter.pk, disposition)
 
     letter.refresh_from_db()
     assert letter.recovery_status == expected
     allowed = any(status is not None for status in following) or disposition == 0 or expected == disposition + 1
-    assert bool(refused) == (status == RecoveryStatus.RECOVERED or not allowed)
-    assert letter.operator_disposition == (0 if refused else disposition)
+    assert bool(rejection) == (status == RecoveryStatus.RECOVERED or not allowed)
+    assert letter.operator_disposition == (0 if rejection else disposition)
 
 
-def test_what_a_person_decides_of_a_letter_in_flight_waits_for_its_next_death(ann):
+def test_disposition_does_not_interrupt_a_recovery(ann):
     letter = create_letter(status=RecoveryStatus.RECOVERING)
 
     services.change_letter(dead_letter_id=letter.pk, user=ann, changes={"operator_disposition": 3})
@@ -187,7 +186,7 @@ def test_what_a_person_decides_of_a_letter_in_flight_waits_for_its_next_death(an
     assert (letter.recovery_status, letter.operator_disposition) == (RecoveryStatus.RECOVERING, 3)
 
 
-def test_a_recovered_letter_cannot_be_held_and_the_refusal_changes_nothing(ann):
+def test_rejected_disposition_rolls_back_other_changes(ann):
     letter = create_letter(status=RecoveryStatus.RECOVERED)
 
     with pytest.raises(ValidationError, match="the letter is recovered"):
@@ -198,25 +197,25 @@ def test_a_recovered_letter_cannot_be_held_and_the_refusal_changes_nothing(ann):
     assert not OperatorAction.objects.exists()
 
 
-def test_a_note_that_is_sent_again_is_the_one_that_was_written(ann):
+def test_resubmitted_note_is_not_duplicated(ann):
     letter, other = create_letter(), create_letter()
     first = services.add_note(dead_letter_id=letter.pk, user=ann, text="look at the bank")
 
     assert services.add_note(dead_letter_id=letter.pk, user=ann, text=" look at the bank\r\n") == first
     assert services.add_note(dead_letter_id=other.pk, user=ann, text="look at the bank") != first
-    order = services.BulkAction(name="note", value="look at the bank")
-    done = services.bulk_triage(user=ann, ids=[letter.pk, create_letter().pk], action=order, description="two")
-    assert (done.n, done.left) == (1, {"so already": 1})
+    action = services.BulkAction(name="note", value="look at the bank")
+    result = services.bulk_triage(user=ann, ids=[letter.pk, create_letter().pk], action=action, description="two")
+    assert (result.count, sum(result.skipped.values())) == (1, 1)
     assert OperatorAction.objects.filter(action="note").count() == Note.objects.count() == 3
 
     Note.objects.filter(pk=first.pk).update(written_at=first.written_at - timedelta(hours=2))
     assert services.add_note(dead_letter_id=letter.pk, user=ann, text="look at the bank") != first
 
 
-def test_a_text_that_is_written_anew_is_a_note_of_its_own(ann, group):
-    for one in ({"dead_letter_id": create_letter().pk}, {"group_id": group.pk}):
-        first, other, again = (services.add_note(**one, user=ann, text=text) for text in ("same", "other", "same"))
+def test_repeated_text_is_a_new_note_after_another_note_or_a_delay(ann, group):
+    for target in ({"dead_letter_id": create_letter().pk}, {"group_id": group.pk}):
+        first, other, again = (services.add_note(**target, user=ann, text=text) for text in ("same", "other", "same"))
         assert len({first.pk, other.pk, again.pk}) == 3
 
         Note.objects.filter(pk=again.pk).update(written_at=again.written_at - timedelta(minutes=3))
-        assert services.add_note(**one, user=ann, text="same") != again
+        assert services.add_note(**target, user=ann, text="same") != again

@@ -13,6 +13,7 @@ from deadletters.models import DeadLetter, FailureGroup, Note, RecoveryRun, Reco
 from deadletters.web.common.cli_hints import build_command
 from tests.support.factories import create_letter, create_user
 from tests.support.html import select
+from tests.support.letter_page import submit
 from tests.support.shell import parse_json_lines, run
 
 pytestmark = pytest.mark.django_db
@@ -52,10 +53,7 @@ def test_status_command_matches_its_button(page, subcommand):
     if subcommand == "recover":
         page.post(reverse("deadletters:letter_recover", args=[by_page.pk]))
     else:
-        page.post(
-            reverse("deadletters:letter_set_status", args=[by_page.pk]),
-            {"decision": subcommand.replace("-", "_"), "status": "0"},
-        )
+        submit(page, "letter_set_status", by_page, decision=subcommand.replace("-", "_"))
 
     assert run(*find_command(commands, subcommand)).code == 0
     for letter in (by_page, by_command):

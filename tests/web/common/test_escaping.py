@@ -11,6 +11,7 @@ from deadletters.models import DeadLetter, FailureGroup, Note, OperatorAction, R
 from queues.models import DeliveryLogEntry
 from tests.support.factories import create_letter, create_user
 from tests.support.html import HTMX
+from tests.support.letter_page import submit
 
 pytestmark = pytest.mark.django_db
 
@@ -95,7 +96,7 @@ def test_group_and_subject_pages_escape_untrusted_text(page, text):
         page.get("/groups/", {"state": text}),
         page.post(reverse("deadletters:group_triage", args=[group]), data),
         page.get(reverse("deadletters:group_detail", args=[group])),
-        page.post(reverse("deadletters:letter_triage", args=[letter.pk]), data, headers=HTMX),
+        submit(page, "letter_assign", letter, headers=HTMX, owner=text[:100]),
         page.post(reverse("deadletters:letter_set_status", args=[letter.pk]), {"decision": text}, headers=HTMX),
         page.get("/subjects/", {"q": text[:200]}),
         page.get(reverse("deadletters:subject_detail"), {"type": text, "id": text}),

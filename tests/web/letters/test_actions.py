@@ -1,204 +1,92 @@
-"""What operators do: recover one letter, write a note; with htmx, without, and too late."""
+"""Actions on a letter's page, with and without htmx."""
 
+from datetime import UTC, datetime
 from uuid import uuid4
 
 import pytest
-from django.core.exceptions import PermissionDenied, ValidationError
-from django.urls import reverse
+from django.core.exceptions import PermissionDenied
 
 from deadletters.letters import services
-from deadletters.models import DeadLetter, Note, OperatorAction, RecoveryStatus
+from deadletters.models import DeadLetter, Disposition, Note, OperatorAction, RecoveryStatus
 from queues import handles, wakeups
 from queues.models import InboxMessage
 from queues.testing import drain
 from tests.support.factories import create_letter
-from tests.support.html import HTMX
+from tests.support.html import HTMX, get_form_data, get_invalid_fields, get_text, select
+from tests.support.letter_page import submit
 from tests.support.urls import get_url
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("woken")]
+
+with_and_without_htmx = pytest.mark.parametrize("headers", [{}, HTMX], ids=["page", "htmx"])
 
 
-@pytest.fixture(autouse=True)
-def woken(monkeypatch):
-    """Note the sources whose drainers would be woken."""
-    sources = []
-    monkeypatch.setattr(wakeups, "send", lambda wakeup: sources.extend(wakeup.args))
-    return sources
+def test_recover_queues_the_message(page, woken):
+    letter = create_letter()
+    data = get_form_data(page.get(letter.get_absolute_url()), "form[action$='/recover']")
 
+    response = page.post(get_url("letter_recover", letter), data)
 
-def test_recover_puts_the_message_back_and_says_it_is_not_recovered_yet(
-    page, woken, django_capture_on_commit_callbacks
-):
-    letter = create_letter(payload='{"order_id": "42"}')
-
-    with django_capture_on_commit_callbacks(execute=True):
-        response = page.post(get_url("letter_recover", letter))
-    assert response.headers["Location"] == get_url("letter_detail", letter)
+    assert response.url == letter.get_absolute_url()
     assert InboxMessage.objects.get().message_id == letter.source_id
     assert woken == ["wh_inbox"]
-    action = OperatorAction.objects.get()
-    assert (action.actor, action.action, action.after) == ("olga", "recover", {"outcome": "sent"})
-    content = page.get(get_url("letter_detail", letter)).content.decode()
-    assert "It counts as recovered once its handler has handled it." in content
-    assert "waiting for its handler" in content
-
-
-def test_recover_by_htmx_answers_with_the_changed_regions_only(page):
-    content = page.post(get_url("letter_recover", create_letter()), headers=HTMX).content.decode()
-
-    assert "<html" not in content
-    assert "Recovering" in content
-    assert 'id="timeline"' in content
-    assert "hx-swap-oob" in content
-
-
-@pytest.mark.parametrize("headers", [{}, HTMX])
-def test_the_second_of_two_people_reads_who_was_first_and_when(page, headers, woken):
-    letter = create_letter(status=RecoveryStatus.RECOVERING, actor="vera")
-
-    response = page.post(get_url("letter_recover", letter), headers=headers)
-    assert response.status_code == 409
-    content = response.content.decode()
-    assert f"Already recovering, by vera at {letter.last_recovery_at:%Y-%m-%d %H:%M:%S} UTC." in content
-    assert "Recovering" in content
-    assert ("<html" in content) == (headers == {})
-    assert not InboxMessage.objects.exists()
-    assert OperatorAction.objects.get().after == {"outcome": "recovering"}
-    assert woken == []
-
-
-def test_a_resubmitted_recover_of_a_recovered_letter_says_so_and_runs_nothing(page):
-    letter = create_letter(status=RecoveryStatus.RECOVERED, actor="<b>vera</b>")
-
-    response = page.post(get_url("letter_recover", letter))
-    assert response.status_code == 409
-    assert "Already recovered by &lt;b&gt;vera&lt;/b&gt; at" in response.content.decode()
-    assert not InboxMessage.objects.exists()
-
-
-@pytest.mark.parametrize("headers", [{}, HTMX])
-def test_the_same_request_that_arrives_again_after_the_success_says_who_was_first_and_sends_nothing(
-    page, handlers, headers
-):
-    ran = []
-    handles("test.Order")(lambda message: ran.append(message.payload))
-    letter = create_letter(message_type="test.Order", payload="42")
-    assert page.post(get_url("letter_recover", letter), {"death": "1"}).status_code == 302
-    drain()
-    letter.refresh_from_db()
-    assert (ran, letter.recovery_status) == ([42], RecoveryStatus.RECOVERED)
-
-    again = page.post(get_url("letter_recover", letter), {"death": "1"}, headers=headers)
-
-    assert again.status_code == 409
-    said = f"Already recovered by olga at {letter.last_recovery_at:%Y-%m-%d %H:%M:%S} UTC"
-    assert said in again.content.decode()
-    assert list(OperatorAction.objects.order_by("at", "pk").values_list("actor", "after__outcome")) == [
-        ("olga", "sent"),
-        ("olga", "recovered"),
+    assert list(OperatorAction.objects.values_list("actor", "action", "after")) == [
+        ("olga", "recover", {"outcome": "sent"})
     ]
+
+
+def test_htmx_action_refreshes_everything_but_the_notes(page):
+    response = submit(page, "letter_recover", create_letter(), headers=HTMX)
+
+    assert select(response, "#state .state-recovering")
+    assert {part["id"] for part in select(response, "[hx-swap-oob]")} == {"letter-contents", "details", "timeline"}
+    assert not select(response, "html, #notes")
+
+
+@with_and_without_htmx
+@pytest.mark.parametrize("status", [RecoveryStatus.RECOVERING, RecoveryStatus.RECOVERED])
+def test_second_recover_names_the_first_user(page, headers, status):
+    response = submit(page, "letter_recover", create_letter(status=status, actor="<b>vera</b>"), headers=headers)
+
+    assert response.status_code == 409
+    assert "<b>vera</b>" in get_text(response, ".conflict")
+    assert not InboxMessage.objects.exists()
+    assert OperatorAction.objects.get().after == {"outcome": status.name.lower()}
+
+
+def test_resubmitted_recover_does_not_run_the_handler_again(page, handlers):
+    payloads = []
+    handles("test.Order")(lambda message: payloads.append(message.payload))
+    letter = create_letter(message_type="test.Order", payload="42")
+    submit(page, "letter_recover", letter)
     drain()
-    assert ran == [42]
-    assert not InboxMessage.objects.filter(processed_at=None).exists()
-    assert DeadLetter.objects.get().recoveries_total == 1
+
+    assert submit(page, "letter_recover", letter).status_code == 409
+    drain()
+    assert payloads == [42]
 
 
 @pytest.mark.parametrize(
-    ("fields", "said"),
-    [
-        ({"status": RecoveryStatus.PERMANENTLY_FAILED}, "It was given up"),
-        ({"source_table": "elsewhere"}, "cannot be recovered here"),
-        ({"superseded_by": uuid4()}, "There is no such dead letter"),
-    ],
+    ("fields", "outcome"),
+    [({"status": RecoveryStatus.PERMANENTLY_FAILED}, "given_up"), ({"source_table": "elsewhere"}, "unsupported")],
 )
-def test_what_cannot_be_recovered_says_why(page, fields, said):
-    response = page.post(get_url("letter_recover", create_letter(**fields)))
-
-    assert response.status_code in (404, 409)
-    assert said in response.content.decode()
+def test_unrecoverable_letter_is_409(page, fields, outcome):
+    assert submit(page, "letter_recover", create_letter(**fields)).status_code == 409
+    assert OperatorAction.objects.get().after == {"outcome": outcome}
     assert not InboxMessage.objects.exists()
 
 
-def test_an_id_that_waits_already_is_a_conflict_and_changes_nothing(page):
+def test_recover_of_an_already_queued_id_is_409(page):
     letter = create_letter()
-    page.post(get_url("letter_recover", letter))
+    submit(page, "letter_recover", letter)
     DeadLetter.objects.update(recovery_status=RecoveryStatus.PENDING)
 
-    response = page.post(get_url("letter_recover", letter))
-    assert response.status_code == 409
-    assert "waits in the queue already" in response.content.decode()
+    assert submit(page, "letter_recover", letter).status_code == 409
     assert InboxMessage.objects.count() == 1
     assert DeadLetter.objects.get().recovery_status == RecoveryStatus.PENDING
 
 
-@pytest.mark.parametrize("name", ["letter_recover", "letter_add_note"])
-@pytest.mark.parametrize("headers", [{}, HTMX])
-def test_an_unknown_letter_is_404_and_leaves_no_trace(page, name, headers):
-    response = page.post(reverse(f"deadletters:{name}", args=[uuid4()]), {"text": "x"}, headers=headers)
-
-    assert response.status_code == 404
-    assert not OperatorAction.objects.exists()
-
-
-def test_a_note_is_kept_with_author_and_shown_at_once(page):
-    letter = create_letter()
-
-    fragment = page.post(
-        get_url("letter_add_note", letter), {"text": " first\r\nsecond "}, headers=HTMX
-    ).content.decode()
-    assert "first\nsecond" in fragment
-    assert "<html" not in fragment
-    note = Note.objects.get()
-    assert (note.text, note.author) == ("first\nsecond", "olga")
-    assert OperatorAction.objects.get().after == {"note_id": note.pk}
-    assert page.post(get_url("letter_add_note", letter), {"text": "plain"}).headers["Location"] == get_url(
-        "letter_detail", letter
-    )
-    assert "The note is written." in page.get(get_url("letter_detail", letter)).content.decode()
-
-
-@pytest.mark.parametrize("headers", [{}, HTMX])
-@pytest.mark.parametrize(
-    ("text", "said"),
-    [("  \n ", "A note needs some text."), ("é" * 4_001, "A note may have 4,000 characters; this one has 4,001.")],
-)
-def test_a_note_that_cannot_be_kept_is_422_and_nothing_typed_is_lost(page, headers, text, said):
-    response = page.post(get_url("letter_add_note", create_letter()), {"text": text}, headers=headers)
-
-    assert response.status_code == 422
-    assert said in response.content.decode()
-    assert text in response.content.decode()
-    assert not Note.objects.exists()
-    assert not OperatorAction.objects.exists()
-
-
-def test_a_nul_in_a_note_is_made_visible(page):
-    page.post(get_url("letter_add_note", create_letter()), {"text": "a\x00b"})
-
-    assert Note.objects.get().text == "a\\x00b"
-
-
-def test_the_services_refuse_by_themselves(viewer, stranger):
-    letter = create_letter()
-
-    for user in (viewer, stranger):
-        with pytest.raises(PermissionDenied):
-            services.recover(dead_letter_id=letter.pk, user=user)
-        with pytest.raises(PermissionDenied):
-            services.add_note(dead_letter_id=letter.pk, text="x", user=user)
-    assert not OperatorAction.objects.exists()
-
-
-def test_the_services_say_what_is_wrong(operator):
-    with pytest.raises(DeadLetter.DoesNotExist):
-        services.recover(dead_letter_id=uuid4(), user=operator)
-    with pytest.raises(DeadLetter.DoesNotExist):
-        services.add_note(dead_letter_id=uuid4(), text="x", user=operator)
-    with pytest.raises(ValidationError):
-        services.add_note(dead_letter_id=create_letter().pk, text="", user=operator)
-
-
-def test_a_recovery_that_fails_leaves_no_action(operator, monkeypatch):
+def test_failed_recover_is_rolled_back(operator, monkeypatch):
     def fail(source):
         raise RuntimeError(source)
 
@@ -211,21 +99,155 @@ def test_a_recovery_that_fails_leaves_no_action(operator, monkeypatch):
     assert DeadLetter.objects.get().recovery_status == RecoveryStatus.PENDING
 
 
-@pytest.mark.parametrize("headers", [{}, HTMX])
-def test_the_same_request_that_arrives_again_after_another_death_recovers_nothing(page, headers):
-    letter = create_letter(occurrence_count=2)
+@pytest.mark.parametrize(
+    ("before", "decision", "after", "disposition"),
+    [
+        (RecoveryStatus.PENDING, "hold", RecoveryStatus.HELD, 2),
+        (RecoveryStatus.PENDING, "give_up", RecoveryStatus.PERMANENTLY_FAILED, 3),
+        (RecoveryStatus.HELD, "release", RecoveryStatus.PENDING, 0),
+        (RecoveryStatus.HELD, "give_up", RecoveryStatus.PERMANENTLY_FAILED, 3),
+        (RecoveryStatus.PERMANENTLY_FAILED, "reopen", RecoveryStatus.PENDING, 0),
+        (RecoveryStatus.RECOVERING, "hold", RecoveryStatus.RECOVERING, 2),
+    ],
+)
+@pytest.mark.parametrize("set_by", ["operator", "policy"])
+def test_status_change(page, before, decision, after, disposition, set_by):
+    dispositions = {RecoveryStatus.HELD: 2, RecoveryStatus.PERMANENTLY_FAILED: 3} if set_by == "operator" else {}
+    letter = create_letter(status=before, operator_disposition=dispositions.get(before, 0))
+    data = get_form_data(page.get(letter.get_absolute_url()), f"form:has([name=decision][value={decision}])")
 
-    answer = page.post(get_url("letter_recover", letter), {"death": "1"}, headers=headers)
+    response = page.post(get_url("letter_set_status", letter), {**data, "decision": decision})
 
-    assert answer.status_code == 409
-    assert "died again since this page was read" in answer.content.decode()
+    assert response.url == letter.get_absolute_url()
     letter.refresh_from_db()
-    assert (letter.recovery_status, letter.recoveries_total) == (0, 0)
-    assert OperatorAction.objects.get().after == {"outcome": "failed_again"}
+    assert (letter.recovery_status, letter.operator_disposition) == (after, disposition)
+    assert OperatorAction.objects.get().action == "triage"
 
 
-def test_the_recover_form_says_which_death_it_is_about(page):
-    letter = create_letter(occurrence_count=2)
+def test_give_up_records_its_reason(page):
+    submit(page, "letter_set_status", create_letter(), decision="give_up", reason="order cancelled")
 
-    assert '<input type="hidden" name="death" value="2">' in page.get(get_url("letter_detail", letter)).content.decode()
-    assert page.post(get_url("letter_recover", letter), {"death": "2"}).status_code == 302
+    assert OperatorAction.objects.get().reason == "order cancelled"
+
+
+def test_recovered_letter_offers_and_accepts_no_status_change(page):
+    letter = create_letter(status=RecoveryStatus.RECOVERED)
+
+    response = submit(page, "letter_set_status", letter, decision="give_up")
+
+    assert response.status_code == 422
+    assert not select(response, "[name=decision]")
+    assert not OperatorAction.objects.exists()
+
+
+@pytest.mark.parametrize("data", [{"decision": "explode"}, {"snapshot": ""}, {"snapshot": "forged"}])
+def test_malformed_status_form_is_422(page, data):
+    response = submit(page, "letter_set_status", create_letter(), **{"decision": "hold", **data})
+
+    assert response.status_code == 422
+    assert select(response, "#state [role=alert]")
+    assert DeadLetter.objects.get().operator_disposition == Disposition.NONE
+
+
+def test_assign_proposes_the_current_user(page):
+    letter = create_letter()
+    data = get_form_data(page.get(letter.get_absolute_url()), "form[action$='/assign']")
+
+    assert get_text(page.post(get_url("letter_assign", letter), data, follow=True), "[data-owner]") == "olga"
+
+
+def test_assign_to_an_unknown_name_suggests_a_user(page):
+    response = submit(page, "letter_assign", create_letter(), headers=HTMX, owner="ogla")
+
+    assert "olga" in get_text(response, ".letter-result")
+    assert DeadLetter.objects.get().owner == "ogla"
+
+
+def test_empty_owner_unassigns(page):
+    submit(page, "letter_assign", create_letter(owner="vera"), owner="")
+
+    assert DeadLetter.objects.get().owner is None
+
+
+def test_mute_time_is_entered_and_shown_in_the_viewers_time_zone(page):
+    letter = create_letter()
+    page.cookies["deadletters_zone"] = "Asia/Tokyo"
+
+    response = submit(page, "letter_mute", letter, headers=HTMX, muted_until="2099-01-31T12:00")
+
+    assert DeadLetter.objects.get().muted_until == datetime(2099, 1, 31, 3, tzinfo=UTC)
+    assert get_form_data(response, "form:has([name=muted_until])")["muted_until"] == ["2099-01-31T12:00"]
+    assert "2099-01-31 12:00" in get_text(response, "[data-muted]")
+
+
+def test_unmute_clears_both_conditions(page):
+    letter = create_letter(muted_until=datetime(2099, 1, 1, tzinfo=UTC), muted_until_generation="build-9")
+
+    page.post(get_url("letter_mute", letter), get_form_data(page.get(letter.get_absolute_url()), "[data-unmute]"))
+
+    assert DeadLetter.objects.values_list("muted_until", "muted_until_generation").get() == (None, None)
+
+
+@with_and_without_htmx
+@pytest.mark.parametrize("until", ["soon", "2020-01-01T00:00"])
+def test_invalid_mute_keeps_the_input(page, headers, until):
+    response = submit(page, "letter_mute", create_letter(), headers=headers, muted_until=until, reason="known bug")
+
+    assert response.status_code == 422
+    assert get_invalid_fields(response) == {"muted_until"}
+    assert get_form_data(response, "details[open] form")["reason"] == ["known bug"]
+    assert not OperatorAction.objects.exists()
+
+
+def test_note_is_stored_audited_and_shown(page):
+    response = page.post(get_url("letter_add_note", create_letter()), {"text": " first\r\nsecond "}, headers=HTMX)
+
+    note = Note.objects.get()
+    assert (note.text, note.author) == ("first\nsecond", "olga")
+    assert OperatorAction.objects.get().after == {"note_id": note.pk}
+    assert get_text(response, "#notes .text") == "first second"
+
+
+@with_and_without_htmx
+@pytest.mark.parametrize("text", ["  ", "é" * 4_001], ids=["blank", "too long"])
+def test_invalid_note_keeps_the_input(page, headers, text):
+    response = page.post(get_url("letter_add_note", create_letter()), {"text": text}, headers=headers)
+
+    assert response.status_code == 422
+    assert get_invalid_fields(response) == {"text"}
+    assert get_form_data(response, "#notes form")["text"] == [text]
+    assert not Note.objects.exists()
+
+
+def test_nul_in_a_note_is_escaped(page):
+    page.post(get_url("letter_add_note", create_letter()), {"text": "a\x00b"})
+
+    assert Note.objects.get().text == "a\\x00b"
+
+
+@pytest.mark.parametrize(
+    "name", ["letter_recover", "letter_set_status", "letter_assign", "letter_mute", "letter_add_note"]
+)
+def test_action_on_an_unknown_letter_is_404(page, name):
+    assert page.post(get_url(name, uuid4()), {"text": "x"}).status_code == 404
+    assert not OperatorAction.objects.exists()
+
+
+def test_viewer_is_offered_no_actions(signed_in, viewer):
+    assert not select(signed_in(viewer).get(create_letter().get_absolute_url()), "main form")
+
+
+def test_services_check_permissions(viewer):
+    letter = create_letter()
+
+    with pytest.raises(PermissionDenied):
+        services.recover(dead_letter_id=letter.pk, user=viewer)
+    with pytest.raises(PermissionDenied):
+        services.add_note(dead_letter_id=letter.pk, text="x", user=viewer)
+
+
+def test_services_reject_an_unknown_letter(operator):
+    with pytest.raises(DeadLetter.DoesNotExist):
+        services.recover(dead_letter_id=uuid4(), user=operator)
+    with pytest.raises(DeadLetter.DoesNotExist):
+        services.add_note(dead_letter_id=uuid4(), text="x", user=operator)

@@ -1,4 +1,4 @@
-"""Letters of the source `broker`, which never were in a queue: they are shown and recovered like the others."""
+"""Broker messages that never reached the inbox are shown and recovered like other letters."""
 
 import threading
 import uuid
@@ -18,9 +18,9 @@ URL = "memory://"
 
 @pytest.fixture
 def letter():
-    """Return the letter of a message that is no JSON, received from a broker in this process."""
+    """The letter of a message that is not JSON, received from an in-memory broker."""
     queue = f"q-{uuid.uuid4()}"
-    received(queue)  # declares it
+    receive_all(queue)  # Declares the queue.
     headers = {"ce-type": "test.Paid", "authorization": "Bearer hunter2"}
     with Connection(URL) as broker:
         Producer(broker.channel(), Exchange(queue), auto_declare=False).publish(
@@ -30,15 +30,15 @@ def letter():
             content_type="application/json",
             content_encoding="binary",
         )
-    received(queue)
+    receive_all(queue)
     return DeadLetter.objects.get()
 
 
-def received(queue):
+def receive_all(queue):
     receive(queue, url=URL, stop=threading.Event(), until_empty=True, declare=True)
 
 
-def test_the_page_shows_where_it_came_from_why_it_died_and_its_bytes(page, letter):
+def test_page_shows_the_queue_error_and_body(page, letter):
     content = page.get(reverse("deadletters:letter_detail", args=[letter.pk])).content.decode()
 
     assert "Broker" in content
@@ -48,16 +48,16 @@ def test_the_page_shows_where_it_came_from_why_it_died_and_its_bytes(page, lette
     assert "hunter2" not in content
 
 
-def test_the_list_shows_it_under_its_source(page, letter):
+def test_list_filters_by_broker_source(page, letter):
     content = page.get(reverse("deadletters:letter_list"), {"source": "broker"}).content.decode()
 
     assert "test.Paid" in content
 
 
-def test_recover_sends_it_to_the_inbox(page, letter):
+def test_recover_sends_the_message_to_the_inbox(page, letter):
     response = page.post(reverse("deadletters:letter_recover", args=[letter.pk]))
 
-    assert response.status_code in (200, 302)
+    assert response.status_code == 302
     letter.refresh_from_db()
     assert letter.recovery_status == RecoveryStatus.RECOVERING
     assert InboxMessage.objects.get(dead_letter_id=letter.pk).message_id == letter.source_id

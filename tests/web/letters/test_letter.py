@@ -1,4 +1,4 @@
-"""The page of one dead letter: why it died, what it was about, what happened, and what it holds."""
+"""The page of one letter: its error, payload, next retry and polling."""
 
 import json
 from datetime import timedelta
@@ -7,258 +7,274 @@ from uuid import uuid4
 import pytest
 from django.db import connection
 from django.test.utils import CaptureQueriesContext
-from django.urls import reverse
 from django.utils import timezone
 
-from deadletters.models import DeadLetter, DeadLetterPayload, Note, OperatorAction, RecoveryStatus
-from queues.models import DeliveryLogEntry
+from deadletters.groups import rollup
+from deadletters.models import DeadLetter, Disposition, FailureGroup, RecoveryStatus, RunState
+from deadletters.parsing import json_display
+from queues.core.outcomes import FailureReason
 from tests.support.factories import NOON, create_letter, create_run
-from tests.support.html import HTMX
+from tests.support.html import HTMX, get_text, select, select_one
+from tests.support.urls import get_url
 
 pytestmark = pytest.mark.django_db
 
-TRACE = """shop.errors.Declined: no funds
+TRACEBACK = """shop.errors.Declined: no funds
 Traceback (most recent call last):
-  File "/srv/venv/lib/python3.11/site-packages/queues/drainer/runs.py", line 9, in run
+  File "/srv/venv/lib/python3.11/site-packages/gateway/client.py", line 9, in run
     handler(message)
   File "/srv/shop/handlers.py", line 41, in charge
-    gateway.charge()
+    raise Declined("<b>no funds</b>")
 shop.errors.Declined: no funds"""
 
 
-def shown(page, letter):
-    response = page.get(reverse("deadletters:letter_detail", args=[letter.pk]))
+def open_letter(page, letter):
+    response = page.get(letter.get_absolute_url())
     assert response.status_code == 200
-    return response.content.decode()
+    return response
 
 
-def test_it_says_why_with_library_frames_folded(page):
-    content = shown(page, create_letter(error=TRACE, cause="terminal"))
-
-    assert "The handler reported a permanent failure." in content
-    assert "1 library frame\n" in content
-    folded = content.partition('<details class="library">')[2].partition("</details>")[0]
-    assert "site-packages" in folded
-    assert "/srv/shop/handlers.py" not in folded
-    assert "/srv/shop/handlers.py" in content
+def get_payload_text(response):
+    return select_one(response, "#payload > pre").get_text()
 
 
-def test_frames_of_our_own_code_are_open_where_a_setting_says_so(page, settings):
-    settings.DEADLETTERS = {"IN_APP_PATHS": ["/srv/venv/lib/python3.11/site-packages/queues/"]}
-
-    assert "library frame" not in shown(page, create_letter(error=TRACE))
+def test_header_shows_the_error(page):
+    assert get_text(open_letter(page, create_letter(error=TRACEBACK)), ".letter-headline") == "Declined: no funds"
 
 
-def test_what_stands_behind_a_failure_is_a_step_of_its_own(page):
-    content = shown(page, create_letter(error=f"{TRACE}\n\nCaused by:\nConnectionError: refused \x1b[31m"))
+def test_library_frames_are_collapsed(page):
+    response = open_letter(page, create_letter(error=TRACEBACK))
 
-    trace = content.partition('<div class="trace"')[2].partition("</div>")[0]
-    assert "Caused by</p>" in trace
-    assert trace.count("shop.errors.Declined: no funds<") == 1
-    assert "ConnectionError: refused \\x1b[31m" in trace
+    assert "gateway/client.py" in get_text(response, ".trace details:not([open])")
+    assert "/srv/shop/handlers.py" in get_text(response, ".trace > .in-app")
 
 
-def test_no_reason_and_an_empty_reason_look_different(page):
-    assert "No error text was recorded." in shown(page, create_letter(error=None))
-    assert "The recorded error text is empty." in shown(page, create_letter(error=""))
+def test_in_app_paths_expand_library_frames(page, settings):
+    settings.DEADLETTERS = {"IN_APP_PATHS": ["/srv/venv/lib/python3.11/site-packages/gateway/"]}
+
+    assert not select(open_letter(page, create_letter(error=TRACEBACK)), ".trace details")
 
 
-def test_the_last_reported_error_stands_beside_a_lost_worker(page):
-    content = shown(
-        page, create_letter(error="exceeded retry limit", cause="worker_lost", last_reported="OSError: disk")
-    )
-
-    assert "exceeded retry limit" in content
-    assert "Last reported by an earlier run" in content
-    assert "OSError: disk" in content
+@pytest.mark.parametrize(
+    ("error", "function"),
+    [(TRACEBACK, "charge"), ("java.lang.Error: no\n\tat shop.Card.charge(Card.java:41)", "shop.Card.charge")],
+)
+def test_frames_are_highlighted(page, error, function):
+    assert get_text(open_letter(page, create_letter(error=error)), ".trace .token-nf") == function
 
 
-def test_subjects_lead_to_their_pages_with_their_letters(page):
-    letter = create_letter(subjects=[("order", "4 2&x=#/é"), ("customer", "7")])
-
-    content = shown(page, letter)
-    link = content.partition('<a class="subject" href="')[2].partition('"')[0].replace("&amp;", "&")
-    assert [row.letter.pk for row in page.get(link).context["found"].rows] == [letter.pk]
-    assert "Unattributed" in shown(page, create_letter())
+def test_highlighted_source_lines_are_escaped(page):
+    assert 'raise Declined("<b>no funds</b>")' in get_text(open_letter(page, create_letter(error=TRACEBACK)), ".trace")
 
 
-def test_numbers_are_shown_with_all_their_digits(page):
-    numbers = ["12345678901234567890123", "0.1000000000000000055511151231257827", "1.10", "123456789012345678.90"]
+def test_chained_exception_is_shown_separately(page):
+    response = open_letter(page, create_letter(error=f"{TRACEBACK}\n\nCaused by:\nConnectionError: refused \x1b[31m"))
 
-    content = shown(page, create_letter(payload=json.dumps({"n": "@"}).replace('"@"', f"[{', '.join(numbers)}]")))
-    for number in numbers:
-        assert f">{number}<" in content
+    assert [get_text(message) for message in select(response, ".trace .message")] == [
+        "shop.errors.Declined: no funds",
+        "ConnectionError: refused \\x1b[31m",
+    ]
 
 
-def test_a_number_of_five_thousand_digits_is_shown_cut_and_says_so(page):
-    assert "(truncated, 5,000 characters)" in shown(page, create_letter(payload="9" * 5_000))
+def test_missing_and_empty_errors_look_different(page):
+    missing, empty = (get_text(open_letter(page, create_letter(error=text)), ".letter-headline") for text in (None, ""))
+
+    assert missing != empty
+
+
+def test_last_reported_error_is_shown_for_a_lost_worker(page):
+    letter = create_letter(error="exceeded retry limit", cause="worker_lost", last_reported="OSError: disk")
+
+    assert "OSError: disk" in get_text(open_letter(page, letter), "#error")
+
+
+def test_sections_without_content_are_omitted(page):
+    cards = select(open_letter(page, create_letter(stream_id=uuid4())), ".card")
+
+    assert [card["id"] for card in cards] == ["payload", "details", "notes", "timeline"]
+
+
+def test_payload_is_highlighted_json(page):
+    payload = {"lines": [{"sku": "a", "gift": True}, [], {}], "note": None}
+    response = open_letter(page, create_letter(payload=json.dumps(payload)))
+
+    assert json.loads(get_payload_text(response)) == payload
+    assert '"sku"' in [get_text(key) for key in select(response, "#payload .token-nt")]
+
+
+def test_numbers_keep_all_their_digits(page):
+    numbers = ["12345678901234567890123", "0.1000000000000000055511151231257827", "1.10"]
+    response = open_letter(page, create_letter(payload=f"[{', '.join(numbers)}]"))
+
+    assert json.loads(get_payload_text(response), parse_int=str, parse_float=str) == numbers
+
+
+def test_very_long_number_is_truncated(page):
+    assert "5,000" in get_payload_text(open_letter(page, create_letter(payload="9" * 5_000)))
 
 
 def test_secrets_are_masked_at_any_depth(page):
     payload = {
         "token": "hidden-1",
-        "lines": [{"card": {"card_number": 4242424242424242, "ok": "visible"}}],
+        "lines": [{"card": {"card_number": 4242424242424242, "ok": "visible-value"}}],
         "credentials": {"user": "hidden-2"},
         "url": "https://u:hidden-3@shop.example/",
     }
-    metadata = {"headers": {"Authorization": "Basic hidden-4", "x-trace": "visible-header"}}
-
-    content = shown(
-        page, create_letter(payload=json.dumps(payload), metadata=json.dumps(metadata), error="token=hidden-5")
+    headers = {"Authorization": "Basic hidden-4", "x-trace": "visible-header", "x-nested": {"password": "hidden-5"}}
+    letter = create_letter(
+        payload=json.dumps(payload),
+        metadata=json.dumps({"headers": headers}),
+        error="token=hidden-6",
+        destination="https://u:hidden-7@crm.example/",
     )
-    assert "hidden-" not in content
-    assert "4242424242424242" not in content
-    assert "visible" in content
-    assert "visible-header" in content
+
+    response = open_letter(page, letter)
+
+    assert "hidden-" not in response.text
+    assert "4242424242424242" not in response.text
+    assert "visible-value" in get_payload_text(response)
+    assert "visible-header" in get_text(response, "#headers")
 
 
-@pytest.mark.parametrize("depth", [61, 1_500, 5_000])
-def test_a_payload_that_is_too_deep_is_shown_as_cut_text(page, depth):
-    content = shown(page, create_letter(payload="[" * depth + "]" * depth))
-
-    assert "Too large to show as a tree" in content
-    assert "[[[[[" in content
+@pytest.mark.parametrize("depth", [61, 5_000])
+def test_deeply_nested_payload_is_shown_unformatted(page, depth):
+    assert "[[[[[" in get_payload_text(open_letter(page, create_letter(payload="[" * depth + "]" * depth)))
 
 
-def test_a_payload_that_is_too_large_is_cut_and_its_secrets_are_masked(page):
-    payload = {
-        "a": {"token": "hidden-1"},
-        "credentials": {"user": "hidden-2"},
-        "the_longest_key_is_last": "x" * 300_000,
-    }
+def test_large_payload_is_truncated_and_masked(page):
+    payload = {"a": {"token": "hidden-1"}, "credentials": {"user": "hidden-2"}, "the_longest_key": "x" * 300_000}
 
-    content = shown(page, create_letter(payload=json.dumps(payload)))
-    assert "Too large to show as a tree" in content
-    assert "hidden-" not in content
-    assert len(content) < 200_000
+    response = open_letter(page, create_letter(payload=json.dumps(payload)))
+
+    assert select(response, "#payload [data-truncated]")
+    assert "hidden-" not in response.text
+    assert len(response.text) < 200_000
 
 
-def test_a_wide_payload_makes_a_bounded_page(page):
-    payload = json.dumps([[1] * 400] * 100)
+def test_wide_payload_is_truncated(page):
+    response = open_letter(page, create_letter(payload=json.dumps([[1] * 400] * 100)))
 
-    content = shown(page, create_letter(payload=payload))
-    assert "more</span>" in content
-    assert len(content) < 1_000_000
+    assert select(response, "#payload [data-truncated]")
+    assert len(get_payload_text(response).splitlines()) == json_display.MAX_LINES
 
 
-def test_a_failure_detail_deeper_than_python_parses_does_not_break_the_page(page):
+def test_failure_detail_too_deep_for_python_is_shown(page):
     letter = create_letter()
     with connection.cursor() as cursor:
-        deep = '{"detail": ' + "[" * 3_000 + "]" * 3_000 + "}"
-        cursor.execute("UPDATE wh_dead_letters SET failure_detail = %s::jsonb", [deep])
-        cursor.execute("UPDATE deadletters_occurrences SET failure_detail = %s::jsonb", [deep])
+        detail = '{"detail": ' + "[" * 3_000 + "]" * 3_000 + "}"
+        cursor.execute("UPDATE wh_dead_letters SET failure_detail = %s::jsonb", [detail])
+        cursor.execute("UPDATE deadletters_occurrences SET failure_detail = %s::jsonb", [detail])
 
-    assert "Too large to show as a tree" in shown(page, letter)
-    assert page.get("/letters/").status_code == 200
+    assert "[[[[[" in get_text(open_letter(page, letter), "#error")
 
 
-def test_a_payload_of_an_adopted_database_is_shown_whole(page):
+def test_envelope_without_event_data_is_shown_whole(page):
     letter = create_letter()
     DeadLetter.objects.update(envelope={"MessageId": "abc"})
 
-    assert "MessageId" in shown(page, letter)
+    assert json.loads(get_payload_text(open_letter(page, letter))) == {"MessageId": "abc"}
 
 
-def test_the_timeline_tells_everything_in_order(page):
-    died_at = timezone.now()  # the delivery log has partitions for the present only
-    letter = create_letter(
-        occurrence_count=2, status=RecoveryStatus.RECOVERED, dead_lettered_at=died_at, error="second death"
-    )
-    Note.objects.create(
-        dead_letter=letter, text="called the bank", author="olga", written_at=died_at + timedelta(minutes=5)
-    )
-    OperatorAction.objects.create(
-        actor="vera", action="recover", dead_letter_id=letter.pk, after={"outcome": "recovering"}, at=died_at
-    )
-    for attempt, outcome in ((1, "failure"), (2, "terminal")):
-        DeliveryLogEntry.objects.create(
-            source="wh_inbox",
-            message_id=letter.source_id,
-            attempt=attempt,
-            outcome=outcome,
-            failure_message=f"run {attempt}",
-            duration_ms=5,
-            started_at=died_at - timedelta(seconds=3 - attempt),
-            logged_at=died_at + timedelta(milliseconds=20),
-        )
-
-    titles = [
-        event.title
-        for event in page.get(reverse("deadletters:letter_detail", args=[letter.pk])).context["timeline"].events
-    ]
-    assert titles == [
-        "Note",
-        "Recovered: the handler has handled it",
-        "Recovery sent",
-        "Dead-lettered again (death 2) · build build-1",
-        "Tried to recover: recovering",
-        "Failed for good after 5 ms · attempt 2",
-        "Failed after 5 ms · attempt 1",
-        "Dead-lettered · build build-1",
-    ]
+@pytest.mark.parametrize(
+    ("fields", "state"),
+    [
+        ({"next_recovery_at": NOON}, "due"),
+        ({"next_recovery_at": NOON, "muted_until_generation": "build-9"}, "awaits_build"),
+        ({"next_recovery_at": NOON, "recovery_attempts": 1}, "exhausted"),
+        ({"status": RecoveryStatus.HELD, "recovery_attempts": 1}, "exhausted"),
+        ({"status": RecoveryStatus.HELD, "operator_disposition": Disposition.HOLD_INDEFINITELY}, "held"),
+        ({"status": RecoveryStatus.PERMANENTLY_FAILED}, "given_up"),
+        ({"cause": "terminal"}, "manual"),
+        ({"cause": "terminal", "operator_disposition": Disposition.RETRY_NOW}, "due"),
+        ({"failure_reason": FailureReason.VALIDATION_ERROR}, "manual"),
+        ({"cause": "no_handler"}, "awaits_handler"),
+        ({"source_table": "elsewhere"}, "unsupported"),
+    ],
+)
+def test_next_retry_is_explained(page, fields, state):
+    assert select_one(open_letter(page, create_letter(**fields)), "[data-retry]")["data-retry"] == state
 
 
-def test_a_superseded_letter_leads_to_its_survivor(page):
-    survivor = create_letter(message_type="the.Survivor")
-    old = create_letter(source_id=survivor.source_id, superseded_by=survivor.pk)
+@pytest.mark.parametrize("field", ["next_recovery_at", "muted_until"])
+def test_scheduled_retry_shows_its_time(page, field):
+    due_at = timezone.now() + timedelta(hours=3)
+    letter = create_letter(**{"next_recovery_at": NOON, field: due_at})
 
-    assert "the.Survivor" in shown(page, old)
+    assert select_one(open_letter(page, letter), "[data-retry] time")["datetime"] == due_at.isoformat()
 
 
-def test_letters_that_supersede_each_other_are_not_followed_for_ever(page):
-    one, two = create_letter(), create_letter()
-    DeadLetter.objects.filter(pk=one.pk).update(superseded_by=two.pk)
-    DeadLetter.objects.filter(pk=two.pk).update(superseded_by=one.pk)
+def test_held_group_prevents_the_next_retry(page):
+    letter = create_letter(next_recovery_at=NOON)
+    rollup.roll_up()
+    FailureGroup.objects.update(operator_disposition=Disposition.HOLD_INDEFINITELY, held_at=NOON)
 
-    assert page.get(reverse("deadletters:letter_detail", args=[one.pk])).status_code == 404
+    assert select(open_letter(page, letter), "[data-retry=group_held]")
+
+
+def test_letter_waiting_in_a_run_links_to_it(page):
+    letter = create_letter()
+    run = create_run([letter], state=RunState.RUNNING, started_at=NOON)
+
+    response = open_letter(page, letter)
+
+    assert select(response, "[data-retry=in_run]")
+    assert select_one(response, "#runs a")["href"] == get_url("run_detail", run)
+
+
+def test_superseded_letter_shows_its_replacement(page):
+    current = create_letter(message_type="shop.Current")
+    old = create_letter(source_id=current.source_id, superseded_by=current.pk)
+
+    assert get_text(open_letter(page, old), "h1") == "shop.Current"
+
+
+def test_cycle_of_superseded_letters_is_404(page):
+    first, second = create_letter(), create_letter()
+    DeadLetter.objects.filter(pk=first.pk).update(superseded_by=second.pk)
+    DeadLetter.objects.filter(pk=second.pk).update(superseded_by=first.pk)
+
+    assert page.get(first.get_absolute_url()).status_code == 404
 
 
 @pytest.mark.parametrize("headers", [{}, HTMX])
-def test_a_letter_that_is_not_there_is_404(page, headers):
-    response = page.get(reverse("deadletters:letter_status", args=[uuid4()]), headers=headers, follow=True)
-
-    assert response.status_code == 404
-    assert "There is no such dead letter." in response.content.decode()
-    assert page.get("/letters/not-an-id/").status_code == 404
+def test_unknown_letter_is_404(page, headers):
+    assert page.get(get_url("letter_status", uuid4()), headers=headers, follow=True).status_code == 404
 
 
-def test_only_a_recovering_letter_polls(page):
-    for status in RecoveryStatus:
-        content = shown(page, create_letter(status=status))
-        assert ("every 2s" in content) == (status == RecoveryStatus.RECOVERING)
+@pytest.mark.parametrize("status", RecoveryStatus)
+def test_only_a_recovering_letter_polls(page, status):
+    polls = select(open_letter(page, create_letter(status=status)), "[data-poll]")
+
+    assert bool(polls) == (status == RecoveryStatus.RECOVERING)
 
 
-def test_a_poll_swaps_nothing_until_something_happened(page):
-    letter = create_letter(status=RecoveryStatus.RECOVERING)
-    address = shown(page, letter).partition('hx-get="')[2].partition('"')[0]
+def test_poll_returns_nothing_while_the_letter_is_unchanged(page):
+    url = select_one(open_letter(page, create_letter(status=RecoveryStatus.RECOVERING)), "[data-poll]")["hx-get"]
 
-    assert page.get(address, headers=HTMX).status_code == 204
-    DeadLetter.objects.update(recovery_status=3, recovered_at=NOON, row_version=2)
-    changed = page.get(address, headers=HTMX)
-    assert changed.status_code == 200
-    assert "Recovered" in changed.content.decode()
-    assert "every 2s" not in changed.content.decode()
+    assert page.get(url, headers=HTMX).status_code == 204
 
 
-def test_the_poll_without_htmx_is_the_page(page):
-    letter = create_letter()
+def test_poll_shows_the_new_error_with_the_new_actions(page):
+    url = select_one(open_letter(page, create_letter(status=RecoveryStatus.RECOVERING)), "[data-poll]")["hx-get"]
+    DeadLetter.objects.update(recovery_status=0, error_text=TRACEBACK, occurrence_count=2, row_version=2)
 
-    response = page.get(reverse("deadletters:letter_status", args=[letter.pk]))
-    assert response.headers["Location"] == reverse("deadletters:letter_detail", args=[letter.pk])
+    response = page.get(url, headers=HTMX)
+
+    assert "no funds" in get_text(response, "#state")
+    assert "no funds" in get_text(response, "#letter-contents[hx-swap-oob]")
+    assert not select(response, "[data-poll], #notes")
 
 
-def test_the_number_of_queries_is_bounded_and_the_exact_bytes_are_not_read(page):
-    letter = create_letter(occurrence_count=3, subjects=[("order", str(n)) for n in range(20)], stream_id=uuid4())
-    old = create_letter(source_id=letter.source_id, superseded_by=letter.pk)
-    for number in (1, 2):
-        DeadLetterPayload.objects.create(
-            dead_letter=letter, version=number, envelope={}, message_id=uuid4(), edited_by="vera"
-        )
-    DeadLetter.objects.filter(pk=letter.pk).update(edited_version=2, source_row={"position": 7})
-    create_run([letter])
-    address = reverse("deadletters:letter_detail", args=[old.pk])
+def test_query_count_does_not_grow_with_related_rows(page):
+    counts = []
+    for size in (1, 8):
+        subjects = [("order", str(number)) for number in range(size)]
+        letter = create_letter(occurrence_count=size, subjects=subjects, stream_id=uuid4())
+        for _ in range(size):
+            create_run([letter, create_letter(subjects=subjects)])
+        with CaptureQueriesContext(connection) as queries:
+            assert page.get(letter.get_absolute_url(), {"in": "status=open"}).status_code == 200
+        counts.append(len(queries))
 
-    with CaptureQueriesContext(connection) as queries:
-        assert page.get(address, {"in": "status=open&q=Value"}).status_code == 200
-    assert len(queries) <= 35
-    assert not any('"envelope_raw"' in query["sql"] or '"source_row"' in query["sql"] for query in queries)
+    assert counts[0] == counts[1]
+    assert not any('"envelope_raw"' in query["sql"] for query in queries)

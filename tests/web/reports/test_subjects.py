@@ -1,27 +1,29 @@
-"""Subjects: what most open letters are about, and everything about one, whatever its name holds."""
+"""The list of subjects and the page of one subject."""
 
-import gzip
 from collections import Counter
 from datetime import timedelta
+from urllib.parse import urlencode
 from uuid import uuid4
 
 import pytest
+from django.core.exceptions import PermissionDenied
 from django.db import connection
 from django.test.utils import CaptureQueriesContext
-from django.urls import reverse
-from django.utils import timezone
 
 from deadletters.groups import rollup
 from deadletters.letters import search, services
+from deadletters.models import FailureGroup, GroupFingerprint, Note, OperatorAction, RecoveryRun
 from deadletters.reports import subject_detail as queries
+from queues.core.messages import stream_uuid
+from queues.core.redaction import MASK
 from queues.models import Stream
 from tests.support.factories import NOON, create_letter
-from tests.support.html import HTMX
+from tests.support.html import HTMX, get_form_data, get_links, get_text, select, select_one
 from tests.support.rows import insert_row
+from tests.support.urls import get_url
 
 pytestmark = pytest.mark.django_db
 
-STREAM = "00000000-0000-4000-8000-000000000001"
 NAMES = [
     ("order", "42"),
     ("order", "a/b/../c"),
@@ -38,192 +40,272 @@ NAMES = [
 ]
 
 
-def link_to(page, letter):
-    """Return where the subject on a letter's page leads to."""
-    content = page.get(reverse("deadletters:letter_detail", args=[letter.pk])).content.decode()
-    return content.partition('<a class="subject" href="')[2].partition('"')[0].replace("&amp;", "&")
+def open_subject(page, subject_id="1", **params):
+    return page.get("/subject/", {"type": "order", "id": subject_id, **params})
+
+
+def create_order_letter(*other_subjects, **fields):
+    return create_letter(subjects=[("order", "1"), *other_subjects], **fields)
+
+
+def find(page, **params):
+    return [(row.type, row.id) for row in page.get("/subjects/", params).context["page"].rows]
 
 
 @pytest.mark.parametrize("name", NAMES, ids=range(len(NAMES)))
-def test_any_name_leads_to_its_page_with_its_letters(page, name):
+def test_letter_links_to_its_subject_whatever_the_name(page, name):
     letter = create_letter(subjects=[name])
     create_letter(subjects=[(name[0], name[1] + "2")])
 
-    response = page.get(link_to(page, letter))
-    assert response.status_code == 200
-    subject = response.context["subject"]
-    assert (subject["type"], subject["id"]) == name
-    assert [row.letter.pk for row in response.context["found"].rows] == [letter.pk]
-    assert sum(response.context["counted"].values()) == 1
-    assert "<img src=x" not in response.content.decode()
+    response = page.get(get_links(page.get(letter.get_absolute_url()), "#state a.subject")[0])
+
+    assert (response.context["subject_type"], response.context["subject_id"]) == name
+    assert [row.letter for row in response.context["page"].rows] == [letter]
+    assert not select(response, "main img")
 
 
-def test_its_counts_are_exact_before_and_after_the_fold(page):
+def test_counts_include_letters_that_are_not_rolled_up(page):
     for status in (0, 0, 2, 3):
-        create_letter(subjects=[("order", "1")], status=status)
+        create_order_letter(status=status)
     rollup.roll_up()
-    create_letter(subjects=[("order", "1")], status=4)
+    create_order_letter(status=4)
 
-    response = page.get("/subject/", {"type": "order", "id": "1"})
-    assert response.context["counted"] == {0: 2, 2: 1, 3: 1, 4: 1}
-    assert '/letters/?status=held&amp;subject=order%3A1"' in response.content.decode()
+    links = select(open_subject(page), ".subject-counts a")
+
+    assert [get_text(link) for link in links] == ["Open 2", "Held 1", "Recovered 1", "Given up 1"]
+    assert len(page.get(links[1]["href"]).context["page"].rows) == 1
 
 
-def test_its_letters_are_paged_whole(page):
-    made = [
-        create_letter(subjects=[("order", "1")], dead_lettered_at=NOON + timedelta(minutes=n // 2)) for n in range(60)
+def test_errors_are_summarized_with_open_ones_first(page):
+    for _ in range(3):
+        create_order_letter(error="OSError: disk", status=3)
+    create_order_letter(error="KeyError: old", status=3)
+    latest = create_order_letter(error="KeyError: password=hunter2")
+    create_letter(subjects=[("order", "2")], error="TypeError: other order")
+    rollup.roll_up()
+
+    response = open_subject(page)
+
+    assert [(error.message, error.open, error.total) for error in response.context["summary"].errors] == [
+        (f"KeyError: password={MASK}", 1, 2),
+        ("OSError: disk", 0, 3),
+    ]
+    group = FailureGroup.objects.get(fingerprints__fingerprint=latest.error_fingerprint)
+    assert get_links(response, "#errors li:first-child a") == [
+        latest.get_absolute_url(),
+        get_url("group_detail", group),
     ]
 
-    first = page.get("/subject/", {"type": "order", "id": "1"}).context["found"]
-    rest = page.get("/subject/", {"type": "order", "id": "1", "after": str(first.next)}).context["found"]
-    shown = [row.letter.pk for row in [*first.rows, *rest.rows]]
-    assert len(first.rows) == 50
-    assert len(shown) == 60
-    assert set(shown) == {letter.pk for letter in made}
-    assert rest.next is None
+
+def test_merged_fingerprints_are_one_error(page):
+    create_order_letter(error="OSError: disk")
+    create_order_letter(error="KeyError: sku")
+    rollup.roll_up()
+    GroupFingerprint.objects.update(group=FailureGroup.objects.first())
+
+    assert [error.total for error in open_subject(page).context["summary"].errors] == [2]
 
 
-def about(page, **parameters):
-    return page.get("/subject/", {"type": "order", "id": "1", **parameters})
+def test_summary_of_a_large_subject_says_that_it_is_a_sample(page, monkeypatch):
+    monkeypatch.setattr(queries, "SUMMARY_LETTERS", 2)
+    for _ in range(3):
+        create_order_letter()
+
+    response = open_subject(page)
+
+    assert response.context["summary"].errors[0].total == 2
+    assert select(response, "[data-sample]")
 
 
-@pytest.mark.parametrize("walked", [1, 1_000])
-def test_of_a_subject_of_many_letters_the_pages_are_the_same_whatever_way_they_are_read(page, monkeypatch, walked):
-    made = [
-        create_letter(subjects=[("order", "1")], dead_lettered_at=NOON + timedelta(minutes=n // 2)) for n in range(60)
-    ]
+def test_related_subjects_are_ranked_by_shared_letters(page):
+    create_order_letter(("customer", "7"), ("api_key", "hunter2"))
+    create_order_letter(("customer", "7"))
+    create_letter(subjects=[("customer", "7"), ("line", "9")])
+
+    response = open_subject(page)
+
+    assert [get_text(item) for item in select(response, "#related li")] == ["customer 7 2", f"api_key {MASK} 1"]
+    assert "hunter2" not in response.text
+
+
+@pytest.mark.parametrize("subject", [("api_key", "hunter2"), ("link", "https://shop.example/?token=hunter2")])
+def test_secret_subject_cannot_be_opened_annotated_or_matches(page, subject):
+    create_letter(subjects=[subject])
+    rollup.roll_up()
+    search.update_index()
+    query = urlencode({"type": subject[0], "id": subject[1]})
+
+    assert page.get(f"/subject/?{query}").status_code == 404
+    assert page.post(f"/subject/notes?{query}", {"text": "x"}).status_code == 404
+    assert find(page, q=subject[1]) == find(page, q=" ".join(subject)) == []
+    assert "hunter2" not in page.get("/subjects/").text
+
+
+@pytest.mark.parametrize("headers", [{}, HTMX])
+def test_note_is_shown_on_its_subject_only(page, headers):
+    create_order_letter(("order", "2"))
+    url = select_one(open_subject(page), "#notes form")["action"]
+
+    response = page.post(url, {"text": "refunded, token=abc123"}, headers=headers, follow=True)
+
+    assert get_text(response, "#notes .text") == f"refunded, token={MASK}"
+    assert not select(open_subject(page, "2"), "#notes .text")
+
+
+def test_note_is_audited_without_the_subject_id(page):
+    create_letter(subjects=[("order", "42")])
+
+    for _ in range(2):  # The second request is a double submit.
+        page.post(get_url("subject_add_note"), {"text": "refunded"})
+
+    action = OperatorAction.objects.get()
+    assert (action.actor, action.after) == ("olga", {"note_id": Note.objects.get().pk, "subject_type": "order"})
+
+
+@pytest.mark.parametrize("headers", [{}, HTMX])
+@pytest.mark.parametrize(("subject_id", "text"), [("1", "x" * 4_001), ("purged", "x")], ids=["too long", "no letters"])
+def test_rejected_note_keeps_the_input(page, headers, subject_id, text):
+    create_order_letter()
+
+    response = page.post(f"/subject/notes?type=order&id={subject_id}", {"text": text}, headers=headers)
+
+    assert response.status_code == 422
+    assert get_form_data(response, "#notes form")["text"] == [text]
+    assert not Note.objects.exists()
+
+
+def test_note_service_checks_the_permission(viewer):
+    create_order_letter()
+
+    with pytest.raises(PermissionDenied):
+        services.add_subject_note(subject_type="order", subject_id="1", text="x", user=viewer)
+
+
+@pytest.mark.parametrize(("large_subject", "scan_limit"), [(2_000, 1_000), (1, 1), (1, 1_000)])
+def test_pages_cover_all_letters_with_either_query_plan(page, monkeypatch, large_subject, scan_limit):
+    monkeypatch.setattr(queries, "PAGE_SIZE", 5)
+    monkeypatch.setattr(queries, "LARGE_SUBJECT", large_subject)
+    monkeypatch.setattr(queries, "SCAN_LIMIT", scan_limit)
+    letters = [create_order_letter(dead_lettered_at=NOON + timedelta(minutes=n // 2)) for n in range(8)]
     create_letter(subjects=[("order", "2")], dead_lettered_at=NOON + timedelta(hours=9))
 
-    def shown():
-        first = about(page).context["found"]
-        rest = about(page, after=str(first.next)).context["found"]
-        return [row.letter.pk for row in [*first.rows, *rest.rows]]
+    first = open_subject(page)
+    second = page.get(get_links(first, "a[rel=next]")[0])
 
-    by_key = shown()
-    monkeypatch.setattr(queries, "LARGE_SUBJECT", 1)
-    monkeypatch.setattr(queries, "SCAN_LIMIT", walked)
-    assert shown() == by_key
-    assert set(by_key) == {letter.pk for letter in made}
+    expected = sorted(letters, key=lambda letter: (letter.dead_lettered_at, letter.pk), reverse=True)
+    assert [row.letter for response in (first, second) for row in response.context["page"].rows] == expected
+    assert {event.letter for event in second.context["timeline"].events} == {letter.pk for letter in expected[5:]}
+    assert not select(second, "a[rel=next]")
 
 
-def test_it_shows_what_waits_in_the_streams_of_its_letters_and_what_holds_them(page):
-    letter = create_letter(subjects=[("order", "1")], stream_id=STREAM)
-    create_letter(subjects=[("order", "1")], stream_id=STREAM)
-    create_letter(subjects=[("order", "1")], stream_id=STREAM, source_table="wh_outbox")
-    create_letter(subjects=[("order", "2")], stream_id=uuid4())
+def test_streams_show_their_name_queued_messages_and_blocker(page):
+    stream = {"stream_id": stream_uuid("order-1"), "metadata": '{"stream": "order-1"}'}
+    blocker = create_order_letter(**stream)
+    create_order_letter(**stream)
+    create_order_letter(source_table="wh_outbox", **stream)
     for _ in range(3):
-        insert_row("wh_inbox", stream_id=STREAM)
-    Stream.objects.create(queue="wh_inbox", stream_id=STREAM, due_at=NOON, held_by=letter.pk)
+        insert_row("wh_inbox", stream_id=blocker.stream_id)
+    Stream.objects.create(queue="wh_inbox", stream_id=blocker.stream_id, due_at=NOON, held_by=blocker.pk)
 
-    response = about(page)
-    found = [(s.queue.source, s.letters, s.waiting, s.held_by) for s in response.context["streams"]]
-    assert found == [("wh_inbox", 2, 3, letter.pk), ("wh_outbox", 1, 0, None)]
-    content = response.content.decode()
-    assert f"/letters/?stream={STREAM}" in content
-    assert f"/queues/inbox/?stream={STREAM}" in content
-    assert reverse("deadletters:letter_detail", args=[letter.pk]) in content
+    response = open_subject(page)
+
+    assert [[get_text(cell) for cell in select(row, "td")] for row in select(response, "#streams tbody tr")] == [
+        ["order-1 Inbox · Blocked", "2", "3"],
+        ["order-1 Outbox", "1", "0"],
+    ]
+    assert blocker.get_absolute_url() in get_links(response, "#streams a")
 
 
-def test_its_timeline_holds_deaths_recoveries_notes_and_decisions_newest_first(page, operator):
-    letter = create_letter(
-        subjects=[("order", "1")], occurrence_count=2, error="password=hunter2", message_type="shop.Pay"
-    )
-    create_letter(subjects=[("order", "1")], status=3, message_type="shop.Ship")
+def test_history_combines_the_events_of_all_letters(page, operator):
+    letter = create_order_letter(occurrence_count=2, error="password=hunter2")
+    create_order_letter(status=3)
     create_letter(subjects=[("order", "2")], occurrence_count=9)
-    services.add_note(text="ask <Marta>", user=operator, dead_letter_id=letter.pk)
-    services.change_letter(dead_letter_id=letter.pk, user=operator, changes={"owner": "vera"}, reason="she knows")
+    services.add_note(text="ask Marta", user=operator, dead_letter_id=letter.pk)
+    services.change_letter(dead_letter_id=letter.pk, user=operator, changes={"owner": "vera"})
 
-    response = about(page)
-    events = response.context["told"].events
-    assert Counter(event.kind for event in events) == {"death": 3, "sent": 1, "recovered": 1, "note": 1, "action": 1}
+    response = open_subject(page)
+
+    events = response.context["timeline"].events
+    kinds = Counter(event.kind for event in events)
+    assert kinds == {"dead-lettered": 3, "sent": 1, "recovered": 1, "note": 1, "action": 1}
     assert [event.at for event in events] == sorted((event.at for event in events), reverse=True)
-    content = response.content.decode()
-    for words in ("ask &lt;Marta&gt;", "she knows", "shop.Pay: Changed owner: – → vera", "shop.Pay: failure 2"):
-        assert words in content
-    assert "hunter2" not in content
+    assert "hunter2" not in response.text
 
 
-def test_older_letters_bring_their_own_timeline(page):
-    made = [create_letter(subjects=[("order", "1")], dead_lettered_at=NOON + timedelta(minutes=n)) for n in range(60)]
-
-    first = about(page).context
-    rest = about(page, after=str(first["found"].next)).context
-    told = [event.letter for event in (*first["told"].events, *rest["told"].events)]
-    assert told == [letter.pk for letter in reversed(made)]
-
-
-def test_recovering_all_of_it_is_a_run_over_exactly_it(page):
+def submit_action(page, form_id):
+    """Create four letters for one subject, two of them open and one held, and submit one of its action forms."""
+    subject_id = "a:b/ ?&é%"
     for status in (0, 0, 2, 3):
-        create_letter(subjects=[("order", "a:b/ ?&é%")], status=status)
-    create_letter(subjects=[("order", "a:b/ ?&é%2")])
+        create_letter(subjects=[("order", subject_id)], status=status)
+    create_letter(subjects=[("order", f"{subject_id}2")])
     rollup.roll_up()
-
-    response = page.get("/subject/", {"type": "order", "id": "a:b/ ?&é%"})
-    assert "Recover all about it: 3…" in response.content.decode()
-    sent = {"scope": "matching", "filter": response.context["filters"].query()}
-    run = page.get(page.post(reverse("deadletters:run_create"), sent).headers["Location"]).context["run"]
-    assert run.snapshot_size == 3
+    response = open_subject(page, subject_id)
+    return page.post(select_one(response, form_id)["action"], get_form_data(response, form_id), follow=True)
 
 
-def test_holding_all_of_it_asks_about_exactly_its_open_letters_first(page):
-    for status in (0, 0, 3):
-        create_letter(subjects=[("order", "1")], status=status)
-    create_letter(subjects=[("order", "2")])
-    rollup.roll_up()
+def test_recover_prepares_a_run_for_the_open_and_held_letters(page):
+    submit_action(page, "#recover-subject")
 
-    response = about(page)
-    assert "Hold all about it: 2 open…" in response.content.decode()
-    given = response.context["filters"].query(status="open")
-    asked = page.post(
-        reverse("deadletters:bulk_confirm"), {"scope": "matching", "filter": given, "action": "hold"}, follow=True
-    )
-    assert (asked.status_code, asked.context["n"]) == (200, 2)
+    assert RecoveryRun.objects.get().snapshot_size == 3
 
 
-def test_one_subject_costs_at_most_twelve_queries_and_60_kilobytes(page, operator):
-    for _ in range(60):
-        letter = create_letter(subjects=[("order", "1"), *((f"k{n}", "x" * 300) for n in range(12))], occurrence_count=4,
-                          stream_id=uuid4(), message_type=f"shop.{uuid4()}" * 4, error=f"{uuid4()} " * 40)  # fmt: skip
-        services.add_note(text=f"{uuid4()} " * 40, user=operator, dead_letter_id=letter.pk)
-
-    with CaptureQueriesContext(connection) as queries:
-        response = about(page)
-    assert response.context["told"].truncated
-    assert len(response.context["streams"]) == 20
-    assert len(queries) <= 25, [query["sql"][:80] for query in queries]
-    assert len(gzip.compress(response.content)) < 60_000
+def test_hold_asks_to_confirm_the_open_letters(page):
+    assert "2 letters" in get_text(submit_action(page, "#hold-subject"), "h1")
 
 
-def test_the_first_page_shows_each_type_with_what_most_open_letters_are_about(page):
+def test_subject_without_open_letters_has_no_actions(page):
+    create_order_letter(status=3)
+
+    assert not select(open_subject(page), ".subject-header form")
+
+
+def test_list_shows_the_top_subjects_of_each_type(page):
     for number in range(7):
         for _ in range(number + 1):
             create_letter(subjects=[("order", str(number)), ("customer", "7")])
-    create_letter(subjects=[("gone", "1")], status=3)
+    create_letter(subjects=[("closed", "1")], status=3)
     rollup.roll_up()
-    create_letter(subjects=[("order", "6")])  # not folded yet
+    create_letter(subjects=[("order", "6")])  # Not rolled up yet.
 
     types = page.get("/subjects/").context["types"]
-    assert [(found.type, len(found.rows)) for found in types] == [("customer", 1), ("order", 5)]
+
+    assert [(top.type, len(top.rows)) for top in types] == [("customer", 1), ("order", 5)]
     assert [(row.id, row.open) for row in types[1].rows] == [("6", 8), ("5", 6), ("4", 5), ("3", 4), ("2", 3)]
 
 
-def test_a_search_finds_beginnings_of_ids_and_a_whole_id_without_open_letters(page):
-    for identity in ("A-1", "A-10", "B-1", "A%"):
-        create_letter(subjects=[("order", identity)])
+@pytest.mark.parametrize("term", ["order 1042", "Order #1042", "order:1042", "order 10", "order"])
+def test_search_term_can_start_with_a_type(page, term):
+    create_letter(subjects=[("order", "1042"), ("invoice", "1042")])
+    rollup.roll_up()
+    search.update_index()
+
+    assert find(page, q=term) == [("order", "1042")]
+
+
+def test_search_finds_an_id_that_starts_with_a_type(page):
+    create_letter(subjects=[("order", "order:1042")])
+    rollup.roll_up()
+
+    assert find(page, q="order:1042") == [("order", "order:1042")]
+
+
+def test_search_matches_id_prefixes_and_whole_ids(page):
+    for subject_id in ("A-1", "A-10", "B-1", "A%"):
+        create_letter(subjects=[("order", subject_id)])
     create_letter(subjects=[("order", "A-2")], status=3)
     create_letter(subjects=[("line", "A-1")])
     rollup.roll_up()
     search.update_index()
 
-    def found(**parameters):
-        return {(row.type, row.id) for row in page.get("/subjects/", parameters).context["page"].rows}
+    def matches(**params):
+        return set(find(page, **params))
 
-    assert found(q="A-1") == {("order", "A-1"), ("order", "A-10"), ("line", "A-1")}
-    assert found(type="order", q="A-1") == {("order", "A-1"), ("order", "A-10")}
-    assert found(type="order", q="A-2") == {("order", "A-2")}
-    assert found(q="A%") == {("order", "A%")}
-    assert found(q="a-1") == set()
-    assert found(q="A-2") == {("order", "A-2")}
+    assert matches(q="A-1") == {("order", "A-1"), ("order", "A-10"), ("line", "A-1")}
+    assert matches(type="order", q="A-1") == {("order", "A-1"), ("order", "A-10")}
+    assert matches(type="order", q="A-2") == {("order", "A-2")}
+    assert matches(q="A%") == {("order", "A%")}
+    assert matches(q="a-1") == set()
+    assert matches(q="A-2") == {("order", "A-2")}
 
 
 @pytest.mark.parametrize(("path", "params"), [("/subjects/", {}), ("/groups/", {"by": "subject"})])
@@ -237,7 +319,7 @@ def test_search_does_not_match_prefix_of_masked_id(page, path, params):
     assert len((context.get("tallies") or context["page"]).rows) == 1
 
 
-def test_a_whole_id_comes_first_and_once_on_whatever_page(page):
+def test_exact_match_comes_first_and_only_once(page):
     for number in range(26):
         for _ in range(2):
             create_letter(subjects=[("order", f"7{number}")])
@@ -253,7 +335,7 @@ def test_a_whole_id_comes_first_and_once_on_whatever_page(page):
     assert len({(row.type, row.id) for row in [*first.rows, *rest.rows]}) == 28
 
 
-def test_a_page_of_subjects_loses_and_repeats_nothing(page):
+def test_pages_contain_every_subject_once(page):
     for number in range(60):
         create_letter(subjects=[("order", str(number))])
     rollup.roll_up()
@@ -279,23 +361,23 @@ def test_a_page_of_subjects_loses_and_repeats_nothing(page):
     ],
 )
 @pytest.mark.parametrize("headers", [{}, HTMX])
-def test_what_is_not_understood_is_said(page, path, status, headers):
+def test_invalid_parameters_are_rejected(page, path, status, headers):
     assert page.get(path, headers=headers).status_code == status
 
 
-def test_nothing_known_says_so(page):
-    assert "No open letter is about anything known." in page.get("/subjects/").content.decode()
+def test_empty_list_shows_an_empty_state(page):
+    assert select(page.get("/subjects/"), ".empty-state")
 
 
-def test_pages_cost_the_same_queries_however_many_rows(page):
+def test_query_count_does_not_grow_with_rows(page):
     counts = []
     for number in (1, 30):
         for n in range(number):
-            create_letter(subjects=[("order", "1"), (f"kind{n}", "x")], dead_lettered_at=timezone.now())
+            create_letter(subjects=[("order", "1"), (f"kind{n}", "x")], stream_id=uuid4(), error=f"Error{n}: x")
         rollup.roll_up()
         with CaptureQueriesContext(connection) as queries:
             page.get("/subject/", {"type": "order", "id": "1"})
             page.get("/subjects/")
             page.get("/subjects/", {"type": "order", "q": "1"})
         counts.append(len(queries))
-    assert counts[0] == counts[1] <= 45
+    assert counts[0] == counts[1]

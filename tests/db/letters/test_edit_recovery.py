@@ -1,4 +1,4 @@
-"""What is sent after an edit: under which id, with which bytes, and whose story it stays."""
+"""The message id and bytes that are sent when an edited letter is recovered."""
 
 import json
 from uuid import uuid4
@@ -7,7 +7,7 @@ import pytest
 from django.utils import timezone
 
 from deadletters.filters import LetterFilter
-from deadletters.letters.queries import detail, listing, timeline
+from deadletters.letters.queries import listing, timeline
 from deadletters.letters.queries.detail import get_letter
 from deadletters.letters.services.transitions import RecoverResult, recover
 from deadletters.models import DeadLetter, DeadLetterPayload, RecoveryStatus
@@ -20,27 +20,27 @@ pytestmark = pytest.mark.django_db
 
 
 @pytest.fixture
-def picky(handlers):
-    """Register a handler that refuses any order but 43, and return the messages that it has seen."""
-    seen = []
+def received(handlers):
+    """Register a handler that rejects every order except 43, and return the messages that it receives."""
+    messages = []
 
-    @handles("test.Picky", max_attempts=1)
+    @handles("test.Order", max_attempts=1)
     def handler(message):
-        seen.append(message)
+        messages.append(message)
         if message.payload["order"] != 43:
             raise Terminal("no such order")
 
-    return seen
+    return messages
 
 
-def died(message_id=None):
-    send("test.Picky", {"order": 42}, stream="s", message_id=message_id)
+def dead_letter_order(message_id=None):
+    send("test.Order", {"order": 42}, stream="s", message_id=message_id)
     drain()
     return DeadLetter.objects.get()
 
 
-def test_an_edited_message_is_sent_under_a_new_id_that_knows_its_original(picky, lea, inbox_row):
-    letter = died()
+def test_edited_message_gets_a_new_id_and_records_the_original(received, lea, inbox_row):
+    letter = dead_letter_order()
     original = letter.source_id
     edit(letter, '{"order": 43}', lea)
     new = DeadLetterPayload.objects.get(version=2).message_id
@@ -53,11 +53,11 @@ def test_an_edited_message_is_sent_under_a_new_id_that_knows_its_original(picky,
 
     letter.refresh_from_db()
     assert (letter.recovery_status, letter.source_id, letter.original_id) == (RecoveryStatus.RECOVERED, new, original)
-    assert picky[-1].payload == {"order": 43}
+    assert received[-1].payload == {"order": 43}
 
 
-def test_an_edited_message_that_dies_again_keeps_its_id_and_its_letter(picky, lea):
-    letter = died()
+def test_edited_message_that_fails_again_keeps_its_id_and_letter(received, lea):
+    letter = dead_letter_order()
     original = letter.source_id
     edit(letter, '{"order": 44}', lea)
     recover(letter.pk, "ann")
@@ -65,15 +65,15 @@ def test_an_edited_message_that_dies_again_keeps_its_id_and_its_letter(picky, le
 
     letter = DeadLetter.objects.get()
     assert (letter.occurrence_count, letter.original_id, letter.edited_version) == (2, original, 2)
-    once_more = letter.source_id
+    edited_id = letter.source_id
     recover(letter.pk, "ann")
     drain()
     letter.refresh_from_db()
-    assert (letter.occurrence_count, letter.source_id, letter.original_id) == (3, once_more, original)
+    assert (letter.occurrence_count, letter.source_id, letter.original_id) == (3, edited_id, original)
 
 
-def test_an_edit_that_is_undone_is_sent_under_the_id_of_the_original(picky, lea, sql):
-    letter = died()
+def test_restored_original_is_sent_under_the_original_id(received, lea, sql):
+    letter = dead_letter_order()
     original = letter.source_id
     edit(letter, '{"order": 44}', lea)
     recover(letter.pk, "ann")
@@ -88,8 +88,8 @@ def test_an_edit_that_is_undone_is_sent_under_the_id_of_the_original(picky, lea,
     assert (letter.source_id, letter.original_id) == (original, None)
 
 
-def test_an_unedited_message_keeps_its_id(picky):
-    letter = died()
+def test_unedited_message_keeps_its_id(received):
+    letter = dead_letter_order()
     recover(letter.pk, "ann")
     drain()
 
@@ -97,21 +97,21 @@ def test_an_unedited_message_keeps_its_id(picky):
     assert (again.source_id, again.original_id) == (letter.source_id, None)
 
 
-def test_an_id_that_was_edited_away_is_still_told_when_it_comes_again(picky, lea, sql, configure):
+def test_original_id_is_still_deduplicated_after_an_edit(received, lea, sql, configure):
     configure(DEDUPLICATION_DAYS=1)
-    chosen = uuid4()
-    letter = died(chosen)
+    message_id = uuid4()
+    letter = dead_letter_order(message_id)
     edit(letter, '{"order": 44}', lea)
     recover(letter.pk, "ann")
     drain()
     sql("UPDATE wh_message_deduplication SET first_seen_at = now() - interval '2 days'")
 
     assert deduplication.delete_expired() == 0
-    assert not send("test.Picky", {"order": 42}, message_id=chosen).is_new
+    assert not send("test.Order", {"order": 42}, message_id=message_id).is_new
 
 
-def test_an_id_that_is_dead_under_another_letter_is_a_conflict_and_changes_nothing(picky, lea):
-    letter = died()
+def test_id_used_by_another_letter_is_a_conflict(received, lea):
+    letter = dead_letter_order()
     original = letter.source_id
     edit(letter, '{"order": 44}', lea)
     recover(letter.pk, "ann")
@@ -124,7 +124,7 @@ def test_an_id_that_is_dead_under_another_letter_is_a_conflict_and_changes_nothi
     assert (letter.recovery_status, letter.original_id) == (RecoveryStatus.PENDING, original)
 
 
-def test_an_outbox_message_that_was_edited_goes_out_under_its_new_id(lea, sql):
+def test_edited_outbox_message_is_published_under_its_new_id(lea, sql):
     letter = create_letter(source_table="wh_outbox", destination="shop.eu")
     edit(letter, '{"order": 43}', lea)
     recover(letter.pk, "ann")
@@ -136,39 +136,48 @@ def test_an_outbox_message_that_was_edited_goes_out_under_its_new_id(lea, sql):
 
 
 def test_exact_bytes_of_an_edit_reach_the_handler(handlers, lea):
-    seen = []
-    handles("test.Taken")(lambda message: seen.append(message.payload))
+    messages = []
+    handles("test.Taken")(lambda message: messages.append(message.payload))
     letter = create_letter(message_type="test.Taken")
     edit(letter, '{"a": "\\u0000", "n": 123456789012345678901234567890}', lea)
     recover(letter.pk, "ann")
     drain()
 
-    assert seen == [{"a": "\x00", "n": 123456789012345678901234567890}]
+    assert messages == [{"a": "\x00", "n": 123456789012345678901234567890}]
 
 
-def test_bytes_that_no_inbox_takes_are_handled_once_they_are_edited(handlers, lea, sql):
-    seen = []
-    handles("test.Taken")(lambda message: seen.append(message.payload))
+def test_unreadable_broker_message_is_handled_after_an_edit(handlers, lea, sql):
+    messages = []
+    handles("test.Taken")(lambda message: messages.append(message.payload))
     letter = create_letter(source_table="broker", cause="unreadable", message_type="test.Taken")
     set_raw(sql, letter, b"\xff\xfe")
     edit(letter, '{"order": 43}', lea)
     recover(letter.pk, "ann")
     drain()
 
-    assert seen == [{"order": 43}]
+    assert messages == [{"order": 43}]
     assert DeadLetter.objects.get().recovery_status == RecoveryStatus.RECOVERED
 
 
-def test_both_ids_find_the_letter_and_its_whole_story(picky, lea):
-    letter = died()
+def test_both_ids_find_the_letter(received, lea):
+    letter = dead_letter_order()
     original = letter.source_id
     edit(letter, '{"order": 44}', lea)
     recover(letter.pk, "ann")
     drain()
     letter.refresh_from_db()
 
-    for wanted in (original, letter.source_id):
-        rows = listing.get_page(LetterFilter(q=str(wanted)), now=timezone.now()).rows
+    for message_id in (original, letter.source_id):
+        rows = listing.get_page(LetterFilter(q=str(message_id)), now=timezone.now()).rows
         assert [row.letter.pk for row in rows] == [letter.pk]
-    told = timeline.for_letter(detail.get_records(get_letter(letter.pk)).history)
-    assert len([event for event in told.events if event.kind == "terminal"]) == 2
+
+
+def test_timeline_includes_the_attempts_under_both_ids(received, lea):
+    letter = dead_letter_order()
+    edit(letter, '{"order": 44}', lea)
+    recover(letter.pk, "ann")
+    drain()
+
+    events = timeline.for_letter(get_letter(letter.pk)).events
+
+    assert len([event for event in events if event.kind == "terminal"]) == 2
