@@ -303,20 +303,13 @@ def decision_label(name: str) -> str:
 
 
 @register.simple_tag
-def subject_query(subject_type: str, object_id: str, after: object = "") -> str:
-    """Return the query string of a subject's page."""
-    page = {"after": str(after)} if after else {}
-    return urlencode({"type": subject_type, "id": object_id, **page})
-
-
-@register.simple_tag
 def subject_link(subject_type: str, object_id: str) -> SafeString:
     """Render a subject as a link to its page. A masked subject is not linked, because the URL contains its id."""
     masked_id = mask_subject(subject_type, object_id)
     label = format_html("<span>{}</span> {}", display_name(subject_type), display_name(masked_id))
     if masked_id != object_id or len(subject_type) + len(object_id) > MAX_LINKED_SUBJECT_LENGTH:
         return format_html('<span class="subject">{}</span>', label)
-    url = f"{reverse('deadletters:subject_detail')}?{subject_query(subject_type, object_id)}"
+    url = f"{reverse('deadletters:subject_detail')}?{urlencode({'type': subject_type, 'id': object_id})}"
     return format_html('<a class="subject" href="{}">{}</a>', url, label)
 
 

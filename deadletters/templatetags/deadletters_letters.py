@@ -5,8 +5,6 @@ from django.utils.translation import gettext as _
 
 from deadletters.letters.queries.counts import LetterCount
 from deadletters.letters.queries.listing import COUNT_CAP
-from deadletters.letters.services import get_decision_token
-from deadletters.models import DeadLetter
 
 register = template.Library()
 
@@ -27,9 +25,3 @@ def sendable_n(total: LetterCount) -> str:
     return (
         f"{total.recoverable:,}" if total.is_recoverable_exact else _("up to %(n)s") % {"n": f"{total.recoverable:,}"}
     )
-
-
-@register.filter
-def decision_seen(letter: DeadLetter) -> str:
-    """Return what was decided about a letter as a form carries it, so that no newer decision is overridden."""
-    return get_decision_token(letter)

@@ -17,9 +17,9 @@ from deadletters.reports.export_formats import ExportFormat
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.http import stream_with_timeout
 from deadletters.web.common.params import allow_params
-from deadletters.web.letters.listing import parse_filters
 from deadletters.web.letters.action_forms import DownloadForm
 from deadletters.web.letters.detail import get_letter_or_404, render_letter
+from deadletters.web.letters.listing import parse_filters
 
 PLAIN_TEXT = "text/plain; charset=utf-8"
 CONTENT_TYPES = {"jsonl": "application/x-ndjson; charset=utf-8", "csv": "text/csv; charset=utf-8"}

@@ -41,11 +41,11 @@ class NextRetry:
 
 
 def get_next_retry(letter: DeadLetter, *, now: datetime) -> NextRetry | None:
-    """Return what the scheduler will do with a letter, or None if it is recovering or recovered.
+    """Return what the scheduler will do with a letter, or None if it has already been sent.
 
     The conditions follow `policies.rules.decide`. Replays on a new build are not predicted.
     """
-    if letter.recovery_status in (RecoveryStatus.RECOVERING, RecoveryStatus.RECOVERED):
+    if letter.recovery_status in (RecoveryStatus.RECOVERING, RecoveryStatus.RECOVERED, RecoveryStatus.REDELIVERED):
         return None
     candidate = next(iter(decisions.load_candidates([letter.pk])), None)
     if candidate is None:  # Purged or superseded after the letter was loaded.
