@@ -240,7 +240,7 @@ def submit_action(page, form_id):
     create_letter(subjects=[("order", f"{subject_id}2")])
     rollup.roll_up()
     response = open_subject(page, subject_id)
-    return page.post(select_one(response, form_id)["action"], get_form_data(response, form_id), follow=True)
+    return page.post(select_one(response, form_id)["action"], get_form_data(response, form_id))
 
 
 def test_recover_prepares_a_run_for_the_open_and_held_letters(page):
