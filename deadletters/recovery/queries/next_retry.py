@@ -63,8 +63,9 @@ def get_next_retry(letter: DeadLetter, *, now: datetime) -> NextRetry | None:
     elif current.is_group_held:
         state = RetryState.GROUP_HELD
     elif current.status == RecoveryStatus.HELD:
-        is_held_by_policy = current.disposition == Disposition.NONE and current.recovery_attempts and is_exhausted
-        state = RetryState.EXHAUSTED if is_held_by_policy else RetryState.HELD
+        state = RetryState.HELD
+        if current.disposition == Disposition.NONE and policy.automatic and is_exhausted:  # Held by the policy.
+            state = RetryState.EXHAUSTED if policy.max_recoveries else RetryState.MANUAL
     elif not current.has_known_source:
         state = RetryState.UNSUPPORTED
     elif current.disposition == Disposition.RETRY_NOW:

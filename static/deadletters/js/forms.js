@@ -9,3 +9,10 @@ document.addEventListener("submit", (event) => {
 addEventListener("pageshow", () => {
   for (const form of document.querySelectorAll("[data-once]")) delete form.dataset.sent;
 });
+
+// Popovers share a name, so only one can be open. htmx inserts a rejected form before it removes the submitted one,
+// and the browser would close the new popover with its errors.
+document.addEventListener("htmx:beforeSwap", ({ detail }) => {
+  if (!detail.shouldSwap) return;
+  for (const popover of detail.target.querySelectorAll("details.popover[open]")) popover.removeAttribute("name");
+});

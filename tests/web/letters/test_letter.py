@@ -187,6 +187,7 @@ def test_envelope_without_event_data_is_shown_whole(page):
         ({"cause": "terminal"}, "manual"),
         ({"cause": "terminal", "operator_disposition": Disposition.RETRY_NOW}, "due"),
         ({"failure_reason": FailureReason.VALIDATION_ERROR}, "manual"),
+        ({"failure_reason": FailureReason.VALIDATION_ERROR, "status": RecoveryStatus.HELD}, "manual"),
         ({"cause": "no_handler"}, "awaits_handler"),
         ({"source_table": "elsewhere"}, "unsupported"),
     ],
