@@ -43,6 +43,8 @@ nav:
   - Operator guide:
       - operator-guide/triage.md
       - operator-guide/search.md
+      - operator-guide/groups.md
+      - operator-guide/common-attributes.md
       - operator-guide/recovery.md
       - operator-guide/bulk-edit.md
       - operator-guide/automatic-recovery.md

@@ -3,9 +3,9 @@
 from django.urls import path, re_path, register_converter
 from django.urls.converters import StringConverter
 
-from deadletters.web import audit, exports, health, overview, subjects
-from deadletters.web.groups import actions as group_actions
-from deadletters.web.groups import views as groups
+from deadletters.web import audit, common_attributes, exports, health, overview, subjects
+from deadletters.web.groups import detail as group_detail
+from deadletters.web.groups import listing as group_listing
 from deadletters.web.letters import actions as letter_actions
 from deadletters.web.letters import autocomplete, bulk, detail, listing, payload, reveal, rows, saved_views
 from deadletters.web.operations import messages
@@ -22,7 +22,7 @@ class SourceConverter(StringConverter):
 class SectionConverter(StringConverter):
     """Matches the name of an overview section."""
 
-    regex = "|".join(overview.PARTS)
+    regex = "|".join(overview.SECTIONS)
 
 
 register_converter(SourceConverter, "deadletters_source")
@@ -61,15 +61,17 @@ urlpatterns = [
     path("letters/<uuid:dead_letter_id>/versions/<int:number>/restore", payload.restore, name="payload_restore"),
     path("letters/<uuid:dead_letter_id>/purge", payload.purge, name="letter_purge"),
     path("letters/<uuid:dead_letter_id>/decide", letter_actions.set_status, name="letter_set_status"),
+    # Common attributes
+    path("letters/attributes", common_attributes.common_attributes, name="common_attributes"),
     # Failure groups
-    path("groups/", groups.group_list, name="group_list"),
-    path("groups/rows", groups.rows, name="group_rows"),
-    path("groups/<uuid:group_id>/", groups.group, name="group_detail"),
-    path("groups/<uuid:group_id>/triage", groups.triage_group, name="group_triage"),
-    path("groups/<uuid:group_id>/menu", group_actions.menu, name="group_menu"),
-    path("groups/<uuid:group_id>/act", group_actions.group_action, name="group_action"),
-    path("groups/<uuid:group_id>/notes", groups.add_note, name="group_add_note"),
-    path("groups/of/<str:fingerprint>", groups.by_fingerprint, name="group_by_fingerprint"),
+    path("groups/", group_listing.group_list, name="group_list"),
+    path("groups/rows", group_listing.refresh_rows, name="group_rows"),
+    path("groups/triage", group_listing.bulk_triage, name="group_bulk_triage"),
+    path("groups/merge", group_listing.merge, name="group_merge"),
+    path("groups/<uuid:group_id>/", group_detail.group_detail, name="group_detail"),
+    path("groups/<uuid:group_id>/triage", group_detail.triage, name="group_triage"),
+    path("groups/<uuid:group_id>/notes", group_detail.add_note, name="group_add_note"),
+    path("groups/of/<str:fingerprint>", group_detail.by_fingerprint, name="group_by_fingerprint"),
     # Subjects
     path("subjects/", subjects.subject_list, name="subject_list"),
     path("subject/", subjects.subject, name="subject_detail"),

@@ -1,6 +1,7 @@
 """Layout of the stacked bar charts rendered by `components/chart.html`.
 
-Coordinates are SVG units, with y pointing down. They are strings because templates would localize numbers.
+Horizontal coordinates are percentages, so a chart fills any width without scaling its labels. Vertical coordinates are
+pixels from the top. Both are strings because templates would localize numbers.
 """
 
 from collections import Counter
@@ -14,19 +15,18 @@ from django.utils.translation import gettext as _
 from deadletters.core import dates
 from deadletters.core.labels import format_time_unit
 
-HOUR, DAY = timedelta(hours=1), timedelta(days=1)
+MINUTE, HOUR, DAY = timedelta(minutes=1), timedelta(hours=1), timedelta(days=1)
 
 MAX_SERIES = 5
 """The number of series shown separately. Smaller series are merged into OTHERS."""
 OTHERS = "others"
 
-# Space around the bars for the axis labels, in SVG units.
-MARGIN_LEFT = 40
+# Space above and below the bars for the axis labels, in pixels.
 MARGIN_BOTTOM = 18
 MARGIN_TOP = 8
 
 _MAX_Y_TICKS = 4
-_MAX_X_TICKS = 8
+_MAX_X_TICKS = 7
 _TICK_INTERVALS = (
     *(timedelta(minutes=minutes) for minutes in (1, 5, 10, 15, 30)),
     *(timedelta(hours=hours) for hours in (1, 2, 3, 6, 12)),
@@ -115,15 +115,12 @@ class MarkLine:
 class BarChart:
     """A laid-out chart.
 
-    `left`, `top`, `right` and `bottom` bound the plot area. `series` holds the legend labels by `Segment.index`, `zone`
-    is the abbreviated time zone of the x axis, and `summary` is the text alternative.
+    `top` and `bottom` bound the plot area. `series` holds the legend labels by `Segment.index`, `zone` is the
+    abbreviated time zone of the x axis, and `summary` is the text alternative.
     """
 
-    width: int
     height: int
-    left: str
     top: str
-    right: str
     bottom: str
     bars: Sequence[Bar]
     series: Sequence[str]
@@ -141,7 +138,6 @@ class _Scale:
     """Converts times and counts to coordinates. `top_count` is the value of the highest y tick."""
 
     axis: Axis
-    width: int
     height: int
     top_count: int
 
@@ -150,30 +146,25 @@ class _Scale:
         return self.height - MARGIN_BOTTOM
 
     def x(self, at: datetime) -> float:
-        return MARGIN_LEFT + (self.width - MARGIN_LEFT) * (self.axis.offset(at) / self.axis.span)
+        return 100 * (self.axis.offset(at) / self.axis.span)
 
     def bar_height(self, number: int) -> float:
         """Return the height of a bar. Any non-zero count is at least one unit high."""
         return max(_fraction(number, self.top_count) * (self.bottom - MARGIN_TOP), 1.0 if number else 0.0)
 
 
-def build_bar_chart(
-    buckets: Iterable[Bucket], axis: Axis, *, width: int, height: int, marks: Iterable[Mark] = ()
-) -> BarChart:
+def build_bar_chart(buckets: Iterable[Bucket], axis: Axis, *, height: int, marks: Iterable[Mark] = ()) -> BarChart:
     """Lay out a chart. Buckets in the same interval are summed; buckets and marks outside the axis are ignored."""
-    series, merged = limit_series(_sum_by_step(buckets, axis), MAX_SERIES)
+    series, merged = _limit_series(_sum_by_step(buckets, axis), MAX_SERIES)
     totals = [sum(counts.values()) for counts in merged]
     y_ticks = _get_y_values(max(totals, default=0))
-    scale = _Scale(axis=axis, width=width, height=height, top_count=y_ticks[-1])
+    scale = _Scale(axis=axis, height=height, top_count=y_ticks[-1])
     return BarChart(
-        width=width,
         height=height,
-        left=_format_number(MARGIN_LEFT),
         top=_format_number(MARGIN_TOP),
-        right=_format_number(width),
         bottom=_format_number(scale.bottom),
         bars=[_build_bar(step_index, counts, series, scale) for step_index, counts in enumerate(merged)],
-        series=[get_series_label(name) for name in series],
+        series=[_get_series_label(name) for name in series],
         y_ticks=[
             Tick(
                 position=_format_number(scale.bottom - _fraction(n, y_ticks[-1]) * (scale.bottom - MARGIN_TOP)),
@@ -186,7 +177,7 @@ def build_bar_chart(
         zone=f"{axis.start:%Z}",
         peak=max(totals, default=0),
         total=sum(totals),
-        summary=summarize(totals, axis),
+        summary=_summarize(totals, axis),
     )
 
 
@@ -199,7 +190,7 @@ def _sum_by_step(buckets: Iterable[Bucket], axis: Axis) -> Sequence[Counter[str]
     return by_step
 
 
-def limit_series(steps: Sequence[Mapping[str, int]], limit: int) -> tuple[list[str], list[Counter[str]]]:
+def _limit_series(steps: Sequence[Mapping[str, int]], limit: int) -> tuple[list[str], list[Counter[str]]]:
     """Keep the `limit` largest series and merge the rest into OTHERS. Counts below 1 are dropped.
 
     Returns:
@@ -220,7 +211,7 @@ def limit_series(steps: Sequence[Mapping[str, int]], limit: int) -> tuple[list[s
     return names, merged
 
 
-def get_series_label(name: str) -> str:
+def _get_series_label(name: str) -> str:
     """Return the display name of a series."""
     return _("others") if name == OTHERS else name
 
@@ -228,8 +219,8 @@ def get_series_label(name: str) -> str:
 def _build_bar(step_index: int, counts: Counter[str], series: Sequence[str], scale: _Scale) -> Bar:
     at, total = scale.axis.at(step_index), counts.total()
     left, right = scale.x(at), scale.x(scale.axis.at(step_index + 1))
-    gap = min(1.0, (right - left) / 4)
-    visible = [(index, get_series_label(name), counts[name]) for index, name in enumerate(series) if counts[name]]
+    gap = (right - left) / 6
+    visible = [(index, _get_series_label(name), counts[name]) for index, name in enumerate(series) if counts[name]]
     heights = [
         _fraction(subtotal, total) * scale.bar_height(total)
         for subtotal in accumulate((n for *_, n in visible), initial=0)
@@ -298,14 +289,14 @@ def _get_tick_interval(axis: Axis) -> timedelta:
     return next(candidates, max(axis.span, axis.step))
 
 
-def summarize(totals: Sequence[int], axis: Axis) -> str:
-    """Return the text alternative for a chart, such as "peak 120 at 03:00 UTC, 340 in 24 h"."""
+def _summarize(totals: Sequence[int], axis: Axis) -> str:
+    """Return the text alternative for a chart, such as "340 in 24 h, peak 120 at 03:00 UTC"."""
     span = _format_span(axis.span)
     peak = max(totals, default=0)
     if not peak:
         return _("none in %(span)s") % {"span": span}
     at = _format_time(axis.at(totals.index(peak)), axis)
-    return _("peak %(peak)s at %(at)s, %(total)s in %(span)s") % {
+    return _("%(total)s in %(span)s, peak %(peak)s at %(at)s") % {
         "peak": f"{peak:,}",
         "at": at,
         "total": f"{sum(totals):,}",

@@ -24,7 +24,7 @@ GROUP_STATES = {
     "held": _("Held"),
     "fixed": _("Fixed in a build"),
     "resolved": _("Resolved"),
-    "quiet": _("Muted"),
+    "muted": _("Muted"),
 }
 GROUP_SORTS = {
     "last_seen": _("Last seen"),
@@ -34,7 +34,7 @@ GROUP_SORTS = {
     "rate": _("Recent failures"),
 }
 GROUPED_BY = {
-    "fault": _("error"),
+    "error": _("error"),
     "type": _("message type"),
     "reason": _("failure reason"),
     "destination": _("destination"),
@@ -61,7 +61,7 @@ class GroupFilter(ListFilter):
     owner: str = term(OwnerField(label=_("Owner")))
     type: str = term(TextField(label=_("Type"), max_length=MAX_NAME))
     q: str = term(TextField(label=_("Text")))
-    by: str = option(ChoiceField(GROUPED_BY, label=_("Group by")), default="fault")
+    by: str = option(ChoiceField(GROUPED_BY, label=_("Group by")), default="error")
     sort: str = option(ChoiceField(GROUP_SORTS, label=_("Sort by")), default="last_seen")
 
     title = _("Groups")
@@ -94,7 +94,7 @@ class GroupFilter(ListFilter):
     @property
     def is_by_error(self) -> bool:
         """True if the list shows failure groups rather than facets."""
-        return self.by == "fault"
+        return self.by == "error"
 
     @property
     def is_unowned(self) -> bool:

@@ -121,11 +121,24 @@ class LetterFilter(TimeRangeFilter):
     )
     generation: str = term(TextField(label=_("Build"), help_text=_("Build on which the message failed")))
     payload: str = term(TextField(label=_("Payload"), help_text=_("Text in a recent payload"), min_length=3))
+    attribute: str = term(
+        PatternField(
+            r"!(payload|header)[.\[][^=]+|(payload|header)[.\[=].+",
+            label=_("Attribute"),
+            help_text=_("Field of a recent payload, such as payload.country=CH"),
+            error_messages={"invalid": _("Enter payload.field=value, header.name=value or !payload.field.")},
+        )
+    )
     q: str = term(TextField(label=_("Text"), help_text=_("Error text or an ID")))
 
     title = _("Dead letters")
     unfiltered_title = _("All dead letters")
     aliases = {"state": "status", "build": "generation", "decision": "disposition"}
+
+    @property
+    def reads_payloads(self) -> bool:
+        """True if the filter has to load payloads, which limits it to the newest letters."""
+        return bool(self.payload or self.attribute)
 
     @property
     def reason_number(self) -> int | None:

@@ -24,8 +24,6 @@ from deadletters.groups.queries.lookup import MAX_FINGERPRINTS
 from deadletters.models import DeadLetter, FailureGroup, GroupAlias, GroupFingerprint, GroupState
 from deadletters.policies import apply
 
-_CLOSED_STATES = (GroupState.FIXED, GroupState.RESOLVED)
-
 
 @transaction.atomic
 def merge_groups(
@@ -83,7 +81,7 @@ def merge_groups(
         source.aliases.update(group=target)
         target.first_seen_at = min(target.first_seen_at, source.first_seen_at)
         target.last_seen_at = max(target.last_seen_at, source.last_seen_at)
-        if target.state in _CLOSED_STATES and source.state not in _CLOSED_STATES:
+        if target.is_closed and not source.is_closed:
             target.state, target.state_at = GroupState.ONGOING, timezone.now()
         regrouping.inherit_triage(source, target)
         source.delete()
@@ -162,6 +160,14 @@ def unmerge_group(*, group_id: UUID, user: Any, reason: str = "", row_version: i
     apply.enqueue_group_update(group_id)
     log.record(actor=actor, action="unmerge_group", group_id=combined.pk, after={"group": str(group_id)}, reason=reason)
     return group
+
+
+def get_merged_groups(group: FailureGroup) -> list[FailureGroup]:
+    """Return the groups that `unmerge_group` can restore from `group`, as they were when merged. Do not save them."""
+    aliases = group.aliases.filter(snapshot__isnull=False).order_by("-merged_at")[:MAX_FINGERPRINTS]
+    snapshots: Any = aliases.values_list("snapshot", flat=True)
+    restored = (serializers.deserialize("json", snapshot["group"], ignorenonexistent=True) for snapshot in snapshots)
+    return [next(objects).object for objects in restored]
 
 
 def _get_audited_values(group: FailureGroup) -> dict[str, Any]:

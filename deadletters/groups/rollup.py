@@ -5,8 +5,8 @@ from datetime import timedelta
 from django.db import connection, transaction
 from django.db.models.functions import Now
 
-from deadletters.models import DeadLetter, FailureGroup, GroupHour, GroupState, HourlyTotal
-from deadletters.parsing.fingerprints import SQL_VERSION, compute_fingerprint
+from deadletters.models import DeadLetter, FailureGroup, GroupHour, GroupState, HourlyTotal, MinuteTotal
+from deadletters.parsing.fingerprints import MAX_TITLE_LENGTH, SQL_VERSION, compute_fingerprint
 from queues.core.outcomes import FailureReason
 from queues.core.redaction import mask_text
 
@@ -14,6 +14,7 @@ DELTA_BATCH_SIZE = 20_000
 DESCRIBE_BATCH_SIZE = 200
 MAX_SAMPLE_LENGTH = 500
 TREND_RETENTION = timedelta(days=90)
+MINUTE_RETENTION = timedelta(hours=2)
 NEW_GROUP_PERIOD = timedelta(hours=24)
 
 
@@ -58,7 +59,9 @@ def describe_group(group: FailureGroup) -> None:
     purged_sample = (group.sample_line, "", FailureReason.UNKNOWN)
     text, cause, reason = sample.values_list("error_text", "cause", "failure_reason").first() or purged_sample
     error = compute_fingerprint(text and mask_text(text), cause=cause or "", reason=reason)
-    group.title = error.title
+    # An error without an exception type is titled with a real message, which is easier to read than its pattern.
+    is_pattern = error.message and error.title == error.pattern[:MAX_TITLE_LENGTH]
+    group.title = error.message[:MAX_TITLE_LENGTH] if is_pattern else error.title
     group.template = error.pattern
     group.place = error.location
     group.sample_message = error.message[:MAX_SAMPLE_LENGTH]
@@ -69,5 +72,6 @@ def cleanup() -> None:
     """Delete expired trend data, and mark groups as ongoing once they are older than `NEW_GROUP_PERIOD`."""
     for model in (GroupHour, HourlyTotal):
         model.objects.filter(hour__lt=Now() - TREND_RETENTION).delete()
+    MinuteTotal.objects.filter(minute__lt=Now() - MINUTE_RETENTION).delete()
     groups = FailureGroup.objects.filter(state=GroupState.NEW, first_seen_at__lt=Now() - NEW_GROUP_PERIOD)
     groups.update(state=GroupState.ONGOING, state_at=Now())

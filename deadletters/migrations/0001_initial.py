@@ -122,7 +122,7 @@ class Migration(migrations.Migration):
                 ),
                 ("n", models.IntegerField()),
                 ("occurrence_count", models.IntegerField(db_default=0)),
-                ("hour", models.DateTimeField(null=True)),
+                ("minute", models.DateTimeField(null=True)),
                 ("generation", models.TextField(db_default="")),
                 ("seen_at", models.DateTimeField(null=True)),
             ],
@@ -145,6 +145,23 @@ class Migration(migrations.Migration):
             ],
             options={
                 "db_table": "deadletters_hourly_totals",
+            },
+        ),
+        migrations.CreateModel(
+            name="MinuteTotal",
+            fields=[
+                (
+                    "pk",
+                    models.CompositePrimaryKey(
+                        "minute", "generation", blank=True, editable=False, primary_key=True, serialize=False
+                    ),
+                ),
+                ("minute", models.DateTimeField()),
+                ("generation", models.TextField()),
+                ("occurrence_count", models.IntegerField(db_default=0)),
+            ],
+            options={
+                "db_table": "deadletters_minute_totals",
             },
         ),
         migrations.CreateModel(
@@ -1322,6 +1339,14 @@ class Migration(migrations.Migration):
             ],
             options={
                 "db_table": "deadletters_occurrences",
+                "indexes": [
+                    models.Index(
+                        condition=models.Q(("recovery_ended_at__isnull", False)),
+                        fields=["-recovery_ended_at"],
+                        include=("outcome",),
+                        name="deadletters_occurrences_ended",
+                    )
+                ],
                 "constraints": [
                     models.UniqueConstraint(fields=("dead_letter", "number"), name="deadletters_occurrences_numbered"),
                     models.CheckConstraint(

@@ -11,6 +11,7 @@ from deadletters.models.groups import (
     GroupHour,
     GroupState,
     HourlyTotal,
+    MinuteTotal,
     SourceCount,
 )
 from deadletters.models.letters import (
@@ -55,6 +56,7 @@ __all__ = [
     "LastVisit",
     "LegalHold",
     "LetterSearchEntry",
+    "MinuteTotal",
     "Note",
     "Occurrence",
     "OperatorAction",

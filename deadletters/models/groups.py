@@ -5,6 +5,8 @@ Triggers append deltas instead of updating shared counter rows, so concurrent fa
 these models `version` is the version of the fingerprint algorithm and `n` is a number of letters.
 """
 
+from datetime import datetime
+
 from django.db import models
 from django.db.models import Q
 from django.db.models.functions import Now
@@ -32,7 +34,8 @@ class FailureGroup(models.Model):
     The roll-up task creates a group when it first sees a fingerprint.
 
     Attributes:
-        title: Empty until the roll-up task has read a sample letter.
+        title: The exception type, or the masked message if the error has no type. Empty until the roll-up task has
+            read a sample letter.
         template: The error message with its variable parts replaced by placeholders.
         place: Where in the code the error was raised.
         letters: The letter count excluding pending deltas. Used for sorting, as is `open_letters`.
@@ -102,6 +105,23 @@ class FailureGroup(models.Model):
 
     def get_absolute_url(self) -> str:
         return reverse("deadletters:group_detail", args=[self.pk])
+
+    @property
+    def is_held(self) -> bool:
+        return self.operator_disposition == Disposition.HOLD_INDEFINITELY
+
+    @property
+    def is_closed(self) -> bool:
+        """True if the group is resolved, or marked as fixed in a build."""
+        return self.state in (GroupState.FIXED, GroupState.RESOLVED)
+
+    def is_muted(self, now: datetime) -> bool:
+        """Return True if any of the group's mute conditions still applies."""
+        return bool(
+            (self.muted_until and self.muted_until > now)
+            or self.muted_until_generation
+            or (self.muted_until_count and self.muted_until_count > self.letters)
+        )
 
 
 class GroupFingerprint(models.Model):
@@ -173,7 +193,7 @@ class SourceCount(models.Model):
 class GroupDelta(models.Model):
     """A pending change to the counters.
 
-    `occurrence_count` is the number of dead-letterings in `hour` on `generation`. It is 0 for a change of status.
+    `occurrence_count` is the number of dead-letterings in `minute` on `generation`. It is 0 for a change of status.
     """
 
     id = models.BigAutoField(primary_key=True)
@@ -184,7 +204,7 @@ class GroupDelta(models.Model):
     operator_disposition = models.SmallIntegerField(choices=Disposition)
     n = models.IntegerField()
     occurrence_count = models.IntegerField(db_default=0)
-    hour = models.DateTimeField(null=True)
+    minute = models.DateTimeField(null=True)
     generation = models.TextField(db_default="")
     seen_at = models.DateTimeField(null=True)
 
@@ -220,3 +240,15 @@ class HourlyTotal(models.Model):
 
     class Meta:
         db_table = "deadletters_hourly_totals"
+
+
+class MinuteTotal(models.Model):
+    """The number of dead-letterings by minute and generation, for the overview. Only the last two hours are kept."""
+
+    pk = models.CompositePrimaryKey("minute", "generation")
+    minute = models.DateTimeField()
+    generation = models.TextField()
+    occurrence_count = models.IntegerField(db_default=0)
+
+    class Meta:
+        db_table = "deadletters_minute_totals"

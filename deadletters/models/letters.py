@@ -195,7 +195,7 @@ class DeadLetter(models.Model):
                 fields=["failure_reason", "-dead_lettered_at", "-dead_letter_id"],
                 condition=Q(superseded_by=None),
             ),
-            # For the overview's counts of open letters by reason and age.
+            # For open letters with a given reason.
             models.Index(
                 name="wh_dead_letters_open_by_reason",
                 fields=["failure_reason", "-dead_lettered_at", "-dead_letter_id"],
@@ -376,5 +376,14 @@ class Occurrence(models.Model):
             models.CheckConstraint(
                 name="deadletters_occurrences_timestamps_in_range",
                 condition=timestamps_in_range("dead_lettered_at", "recovery_sent_at", "recovery_ended_at"),
+            ),
+        ]
+        indexes = [
+            # For the recovery success rate on the overview.
+            models.Index(
+                name="deadletters_occurrences_ended",
+                fields=["-recovery_ended_at"],
+                include=["outcome"],
+                condition=Q(recovery_ended_at__isnull=False),
             ),
         ]

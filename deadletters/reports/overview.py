@@ -1,24 +1,25 @@
-"""Queries for the overview page. Numbers come from stored counts, or stop at `COUNT_CAP` + 1."""
+"""Queries for the overview page. Numbers come from the rolled-up counters or from bounded index scans."""
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any
 
-from django.db.models import Count, Q
+from django.db.models import Count, Max, Q
 
 from deadletters.audit import queries
-from deadletters.core import visits
 from deadletters.core.db import fetch_all
-from deadletters.filters import OTHER_SOURCES, SOURCES, CursorPage, SubjectFilter
-from deadletters.groups.queries import group_rows, listing, lookup
+from deadletters.filters import CursorPage, SubjectFilter
+from deadletters.groups.queries import counts, group_rows, listing, lookup, trends
 from deadletters.letters.queries.listing import COUNT_CAP
 from deadletters.models import (
     DeadLetter,
     FailureGroup,
     GroupState,
+    Occurrence,
     OperatorAction,
+    RecoveryOutcome,
     RecoveryRun,
     RecoveryStatus,
     RunState,
@@ -26,143 +27,65 @@ from deadletters.models import (
 from deadletters.recovery.queries import replays, runs
 from deadletters.reports import subjects
 from queues import heartbeat
+from queues.conf import conf as queues_conf
+from queues.models import ServiceInstance
 
-HOUR = timedelta(hours=1)
-AGES: Mapping[str, timedelta] = {
-    "1h": HOUR,
-    "3h": 3 * HOUR,
-    "24h": 24 * HOUR,
-    "3d": 72 * HOUR,
-    "7d": 168 * HOUR,
-}
-"""The columns of the age matrix, keyed by the value of the `since` filter."""
-
-ALWAYS_SHOWN = ("inbox", "outbox", "perspectives")
 TOP_GROUPS = 8
-TOP_SUBJECTS = 8
+RANKED_GROUPS = 200
+"""The number of groups with the most open letters from which the top groups are chosen."""
+TOP_SUBJECTS = 5
 UNFINISHED_RUNS = 5
 LAST_BUILDS = 3
 LAST_ACTIONS = 10
-MAX_REASONS = 30
+RECOVERY_PERIOD = timedelta(days=7)
+RECOVERY_SAMPLE_SIZE = 1_000
 
-_SOURCES = """
-WITH totals AS (
-    SELECT source_table, recovery_status, sum(n)::bigint AS n, max(changed_at) AS changed_at
-      FROM (SELECT source_table, recovery_status, n, changed_at FROM deadletters_source_counts
-            UNION ALL
-            SELECT source_table, recovery_status, n, statement_timestamp() FROM deadletters_group_deltas WHERE n <> 0) c
-     GROUP BY 1, 2)
-SELECT t.source_table, t.recovery_status, t.n, t.changed_at,
-       CASE WHEN t.recovery_status = 0 AND t.n > 0 THEN
-           (SELECT count(*) FROM (
-                SELECT FROM wh_dead_letters l
-                 WHERE l.source_table = t.source_table AND l.recovery_status = 0 AND l.occurrence_count > 1
-                   AND l.superseded_by IS NULL
-                 LIMIT %s) a)
-       ELSE 0 END
-  FROM totals t
+_COUNT_BY_STATUS = """
+SELECT recovery_status, sum(n)::bigint
+  FROM (SELECT recovery_status, n FROM deadletters_source_counts
+        UNION ALL
+        SELECT recovery_status, n FROM deadletters_group_deltas) c
+ GROUP BY 1
 """
 
-_OPEN_LETTERS = "wh_dead_letters l WHERE l.recovery_status = 0 AND l.superseded_by IS NULL"
-_IN_AGE_BAND = """l.dead_lettered_at < (%(ages)s::timestamptz[])[c.age]
-                       AND l.dead_lettered_at >= (%(ages)s::timestamptz[])[c.age + 1] LIMIT %(cap)s - c.n"""
-# Finds the reasons with a loose index scan, then counts one age band at a time until the cap is reached, so that
-# each letter is read only once per row.
-_MATRIX = f"""
-WITH RECURSIVE reasons AS (
-    (SELECT l.failure_reason AS reason FROM {_OPEN_LETTERS} ORDER BY l.failure_reason LIMIT 1)
-    UNION ALL
-    SELECT (SELECT l.failure_reason FROM {_OPEN_LETTERS} AND l.failure_reason > r.reason ORDER BY 1 LIMIT 1)
-      FROM reasons r WHERE r.reason IS NOT NULL
-), first_reasons AS (
-    SELECT reason FROM reasons WHERE reason IS NOT NULL LIMIT %(reasons)s
-), counted AS (
-    SELECT NULL::int AS reason, 1 AS age, 0::bigint AS n UNION ALL SELECT reason, 1, 0 FROM first_reasons
-    UNION ALL
-    SELECT c.reason, c.age + 1, c.n + CASE WHEN c.reason IS NULL THEN
-               (SELECT count(*) FROM (SELECT FROM {_OPEN_LETTERS} AND {_IN_AGE_BAND}) l)
-           ELSE
-               (SELECT count(*) FROM (SELECT FROM {_OPEN_LETTERS} AND l.failure_reason = c.reason AND {_IN_AGE_BAND}) l)
-           END
-      FROM counted c WHERE c.age < cardinality(%(ages)s::timestamptz[]))
-SELECT c.reason, array_agg(CASE WHEN c.reason IS NULL AND c.age = cardinality(%(ages)s::timestamptz[]) THEN (
-              SELECT coalesce(sum(t.n), 0)::bigint
-                FROM (SELECT n FROM deadletters_source_counts WHERE recovery_status = 0
-                      UNION ALL SELECT n FROM deadletters_group_deltas WHERE recovery_status = 0) t)
-           ELSE c.n END ORDER BY c.age)
-  FROM counted c WHERE c.age > 1 GROUP BY 1 ORDER BY 1 NULLS LAST
-"""  # noqa: S608 - built from constants
-
 
 @dataclass(frozen=True, kw_only=True)
-class SourceRow:
-    """The letters from one source.
+class Summary:
+    """The headline figures.
 
     Attributes:
-        name: The value of the `source` filter, or "" for all sources.
-        by_status: Exact counts by recovery status.
-        failed_again: Open letters that failed again after a recovery.
+        last_hour: Dead-letterings in the current minute and the 59 before it, which start at `last_hour_start`.
+        oldest: The open letter that has waited longest since it last failed.
+        completed: Recoveries with a known result, among the newest `RECOVERY_SAMPLE_SIZE` within `RECOVERY_PERIOD`.
+        recovered: How many of those succeeded.
+        is_rate_sampled: The sample size was reached, so the rate covers only part of the period.
+        workers: Workers whose last heartbeat is within INSTANCE_TIMEOUT_SECONDS.
+        last_heartbeat_at: The newest heartbeat of any worker.
     """
 
-    name: str
-    by_status: Mapping[int, int]
-    failed_again: int
-
-    @property
-    def open(self) -> int:
-        return self.by_status.get(RecoveryStatus.PENDING, 0)
-
-
-@dataclass(frozen=True, kw_only=True)
-class SourceSummary:
-    """A row per source, and their sum. `clear_since` is when the last open letter was closed, if none is open."""
-
-    rows: Sequence[SourceRow]
-    all: SourceRow
-    clear_since: datetime | None
-
-    @property
-    def is_clear(self) -> bool:
-        return not self.all.open
-
-
-@dataclass(frozen=True, kw_only=True)
-class ReasonRow:
-    """Open letters with one reason, or with any if `reason` is None.
-
-    `counts` has a cumulative entry for each of `AGES`, then one for any age. Only the grand total is never capped.
-    """
-
-    reason: int | None
-    counts: Sequence[int]
-
-
-@dataclass(frozen=True, kw_only=True)
-class AgeMatrix:
-    """Open letters by reason and age, most common reason first. If `truncated`, there may be more reasons."""
-
-    rows: Sequence[ReasonRow]
-    all: ReasonRow
-    truncated: bool
-
-
-@dataclass(frozen=True, kw_only=True)
-class TopGroup:
-    """A group with its number of open letters and its failures in each of the last 24 hours, oldest first."""
-
-    group: FailureGroup
     open: int
-    hours: Sequence[int]
-    is_new: bool
+    held: int
+    recovering: int
+    last_hour: int
+    last_hour_start: datetime
+    oldest: DeadLetter | None
+    completed: int
+    recovered: int
+    is_rate_sampled: bool
+    workers: int
+    last_heartbeat_at: datetime | None
+
+    @property
+    def success_rate(self) -> int | None:
+        """The percentage recovered. It is rounded down, so 100 means every letter."""
+        return self.recovered * 100 // self.completed if self.completed else None
 
 
 @dataclass(frozen=True, kw_only=True)
 class ChangesSinceVisit:
-    """The letters that failed since a visit, their groups, and how many of those groups are new or regressed."""
+    """The number of letters that failed since a visit, and of groups that appeared or regressed."""
 
-    since: datetime
     letters: int
-    groups: int
     new: int
     regressed: int
 
@@ -175,72 +98,58 @@ class Build:
     is_live: bool
 
 
-def get_source_summary() -> SourceSummary:
-    """Count letters by source. Sources other than `ALWAYS_SHOWN` appear only if they have letters."""
-    names = {table: name for name, table in SOURCES.items()}
-    counts: dict[str, Counter[int]] = {name: Counter() for name in ALWAYS_SHOWN}
-    failed_again: Counter[str] = Counter()
-    open_changed_at = []
-    for table, status, count, changed_at, failed_again_count in fetch_all(_SOURCES, [COUNT_CAP + 1]):
-        name = names.get(table, OTHER_SOURCES)
-        counts.setdefault(name, Counter())[status] += count
-        failed_again[name] += failed_again_count
-        if status == RecoveryStatus.PENDING:
-            open_changed_at.append(changed_at)
-    rows = [
-        SourceRow(name=name, by_status=by_status, failed_again=failed_again[name])
-        for name, by_status in counts.items()
-        if name in ALWAYS_SHOWN or by_status.total()
-    ]
-    total = SourceRow(name="", by_status=sum(counts.values(), Counter()), failed_again=failed_again.total())
-    return SourceSummary(rows=rows, all=total, clear_since=None if total.open else max(open_changed_at, default=None))
+def get_summary(*, now: datetime) -> Summary:
+    """Return the headline figures."""
+    by_status = Counter[int](dict(fetch_all(_COUNT_BY_STATUS, [])))
+    last_hour_start = trends.LAST_HOUR.axis(now).start
+    open_letters = DeadLetter.objects.current().filter(recovery_status=RecoveryStatus.PENDING)
+    ended = Occurrence.objects.filter(recovery_ended_at__gte=now - RECOVERY_PERIOD).order_by("-recovery_ended_at")
+    outcomes = Counter(ended.values_list("outcome", flat=True)[:RECOVERY_SAMPLE_SIZE])
+    # Skipped letters were not sent, and nobody knows whether redelivered ones succeeded.
+    without_result = outcomes[RecoveryOutcome.SKIPPED] + outcomes[RecoveryOutcome.REDELIVERED]
+    alive = Q(last_heartbeat_at__gt=now - timedelta(seconds=queues_conf().instance_timeout_seconds))
+    workers = ServiceInstance.objects.aggregate(alive=Count("pk", filter=alive), newest=Max("last_heartbeat_at"))
+    return Summary(
+        open=by_status[RecoveryStatus.PENDING],
+        held=by_status[RecoveryStatus.HELD],
+        recovering=by_status[RecoveryStatus.RECOVERING],
+        last_hour=sum(count.failures for count in counts.get_minute_totals(last_hour_start)),
+        last_hour_start=last_hour_start,
+        oldest=open_letters.only("dead_lettered_at", "message_type").order_by("dead_lettered_at", "pk").first(),
+        completed=outcomes.total() - without_result,
+        is_rate_sampled=outcomes.total() == RECOVERY_SAMPLE_SIZE,
+        recovered=outcomes[RecoveryOutcome.RECOVERED],
+        workers=workers["alive"],
+        last_heartbeat_at=workers["newest"],
+    )
 
 
-def get_age_matrix(*, now: datetime) -> AgeMatrix:
-    """Count open letters by reason and maximum age."""
-    boundaries = ["infinity", *(str(now - age) for age in AGES.values()), "-infinity"]
-    records = fetch_all(_MATRIX, {"ages": boundaries, "cap": COUNT_CAP + 1, "reasons": MAX_REASONS})
-    *rows, total = [ReasonRow(reason=reason, counts=counts) for reason, counts in records]
-    rows.sort(key=lambda row: (-row.counts[-1], row.reason))
-    return AgeMatrix(rows=rows, all=total, truncated=len(rows) == MAX_REASONS)
+def get_last_failure_time(*, now: datetime) -> datetime:
+    """Return when the newest letter failed, or `now` if there is none."""
+    return DeadLetter.objects.current().newest_first().values_list("dead_lettered_at", flat=True).first() or now
 
 
-def get_top_groups(since: datetime | None, *, now: datetime) -> Sequence[TopGroup]:
-    """Return the groups with the most open letters. A group is new if it appeared or regressed after `since`."""
-    open_counts = {
-        entry.id: entry.count for entry in listing.rank_by_count("open", TOP_GROUPS, now=now) if entry.count > 0
-    }
-    groups = FailureGroup.objects.in_bulk(open_counts)
-    trends = group_rows.get_trends(list(groups), group_rows.get_trend_hours(now))
-    return [
-        TopGroup(
-            group=groups[group_id],
-            open=count,
-            hours=[sum(by_build.values()) for by_build in trends[group_id]],
-            is_new=visits.is_new(groups[group_id], since),
-        )
-        for group_id, count in open_counts.items()
-        if group_id in groups
-    ]
+def get_top_groups(since: datetime | None, *, now: datetime) -> Sequence[group_rows.GroupRow]:
+    """Return the unmuted groups with the most open letters. `since` is the time of the user's previous visit."""
+    ranked_ids = [entry.id for entry in listing.rank_by_count("open", RANKED_GROUPS, now=now) if entry.count > 0]
+    mute_fields = ("muted_until", "muted_until_generation", "muted_until_count", "letters")
+    ranked = FailureGroup.objects.only(*mute_fields).in_bulk(ranked_ids)
+    top_ids = [pk for pk in ranked_ids if pk in ranked and not ranked[pk].is_muted(now)][:TOP_GROUPS]
+    return group_rows.build_rows(lookup.get_groups_with_notes(top_ids), now=now, seen=since)
 
 
-def get_changes_since(since: datetime | None) -> ChangesSinceVisit | None:
-    """Summarize the failures since the user's previous visit, or return None on the first visit."""
-    if since is None:
-        return None
-    letters = DeadLetter.objects.current().filter(dead_lettered_at__gte=since)[: COUNT_CAP + 1].count()
+def get_changes_since(since: datetime) -> ChangesSinceVisit:
+    """Summarize the failures since the user's previous visit. The counts stop at `COUNT_CAP` + 1."""
+    letters = DeadLetter.objects.current().filter(dead_lettered_at__gte=since).newest_first().values("pk")
     group_counts = FailureGroup.objects.filter(last_seen_at__gte=since)[: COUNT_CAP + 1].aggregate(
-        groups=Count("pk"),
         new=Count("pk", filter=Q(first_seen_at__gt=since)),
         regressed=Count("pk", filter=Q(state=GroupState.REGRESSED, state_at__gt=since)),
     )
-    return ChangesSinceVisit(since=since, letters=letters, **group_counts)
+    return ChangesSinceVisit(letters=letters[: COUNT_CAP + 1].count(), **group_counts)
 
 
-def get_actions_by_others(since: datetime | None, user: Any) -> Sequence[queries.AuditEntry]:
+def get_actions_by_others(since: datetime, user: Any) -> Sequence[queries.AuditEntry]:
     """Return other users' audit entries since the previous visit, newest first."""
-    if since is None:
-        return []
     actions = OperatorAction.objects.filter(at__gte=since).exclude(actor_id=str(user.pk))
     return queries.get_latest(actions, LAST_ACTIONS)
 

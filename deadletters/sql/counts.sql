@@ -21,10 +21,10 @@ ALTER TABLE deadletters_hourly_totals SET (fillfactor = 50);
 
 CREATE FUNCTION deadletters_count_inserted() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
-    INSERT INTO deadletters_group_deltas (fingerprint, version, source_table, recovery_status, operator_disposition, n, occurrence_count,
-                              hour, generation, seen_at)
+    INSERT INTO deadletters_group_deltas (fingerprint, version, source_table, recovery_status, operator_disposition, n,
+                                          occurrence_count, minute, generation, seen_at)
     SELECT w.error_fingerprint, w.error_fingerprint_version, w.source_table, w.recovery_status,
-           w.operator_disposition, count(*), count(*), date_trunc('hour', w.dead_lettered_at, 'UTC'),
+           w.operator_disposition, count(*), count(*), date_trunc('minute', w.dead_lettered_at, 'UTC'),
            left(w.generation, 200), max(w.dead_lettered_at)
       FROM new_rows w
      WHERE w.superseded_by IS NULL
@@ -62,7 +62,7 @@ BEGIN
     ), adjustments AS (
         SELECT c.old_fingerprint AS fingerprint, c.old_version AS version, c.old_source AS source_table,
                c.old_status AS recovery_status, c.old_disposition AS operator_disposition, -1 AS n, 0 AS occurrence_count,
-               NULL::timestamptz AS hour, '' AS generation, NULL::timestamptz AS seen_at
+               NULL::timestamptz AS minute, '' AS generation, NULL::timestamptz AS seen_at
           FROM changed c WHERE c.was_current
         UNION ALL
         SELECT c.error_fingerprint, c.error_fingerprint_version, c.source_table, c.recovery_status,
@@ -70,18 +70,18 @@ BEGIN
           FROM changed c WHERE c.is_current
         UNION ALL
         SELECT c.error_fingerprint, c.error_fingerprint_version, c.source_table, c.recovery_status,
-               c.operator_disposition, 0, 1, date_trunc('hour', c.dead_lettered_at, 'UTC'), left(c.generation, 200),
+               c.operator_disposition, 0, 1, date_trunc('minute', c.dead_lettered_at, 'UTC'), left(c.generation, 200),
                c.dead_lettered_at
           FROM changed c WHERE c.is_current AND (c.failed_again OR c.refingerprinted)
         UNION ALL
         SELECT c.old_fingerprint, c.old_version, c.old_source, c.old_status, c.old_disposition, 0, -1,
-               date_trunc('hour', c.dead_lettered_at, 'UTC'), left(c.generation, 200), NULL
+               date_trunc('minute', c.dead_lettered_at, 'UTC'), left(c.generation, 200), NULL
           FROM changed c WHERE c.was_current AND c.refingerprinted
     ), insert_group_deltas AS (
         INSERT INTO deadletters_group_deltas (fingerprint, version, source_table, recovery_status, operator_disposition, n,
-                                  occurrence_count, hour, generation, seen_at)
-        SELECT fingerprint, version, source_table, recovery_status, operator_disposition, sum(n), sum(occurrence_count), hour,
-               generation, max(seen_at)
+                                              occurrence_count, minute, generation, seen_at)
+        SELECT fingerprint, version, source_table, recovery_status, operator_disposition, sum(n), sum(occurrence_count),
+               minute, generation, max(seen_at)
           FROM adjustments
          GROUP BY 1, 2, 3, 4, 5, 8, 9
         HAVING sum(n) <> 0 OR sum(occurrence_count) <> 0
@@ -168,7 +168,9 @@ BEGIN
         RETURN 0;
     END IF;
     WITH deltas AS (
-        DELETE FROM deadletters_group_deltas WHERE id IN (SELECT id FROM deadletters_group_deltas ORDER BY id LIMIT p_limit) RETURNING *
+        DELETE FROM deadletters_group_deltas
+         WHERE id IN (SELECT id FROM deadletters_group_deltas ORDER BY id LIMIT p_limit)
+        RETURNING *, date_trunc('hour', minute, 'UTC') AS hour
     ), update_counts AS (
         INSERT INTO deadletters_group_counts AS c (fingerprint, version, source_table, recovery_status, operator_disposition, n)
         SELECT fingerprint, version, source_table, recovery_status, operator_disposition, sum(n)
@@ -188,6 +190,12 @@ BEGIN
         SELECT hour, generation, sum(occurrence_count)
           FROM deltas WHERE occurrence_count <> 0 GROUP BY 1, 2 HAVING sum(occurrence_count) <> 0 ORDER BY 1, 2
         ON CONFLICT (hour, generation) DO UPDATE SET occurrence_count = h.occurrence_count + excluded.occurrence_count
+    ), update_minute_totals AS (
+        INSERT INTO deadletters_minute_totals AS m (minute, generation, occurrence_count)
+        SELECT minute, generation, sum(occurrence_count)
+          FROM deltas WHERE minute >= now() - interval '2 hours'
+         GROUP BY 1, 2 HAVING sum(occurrence_count) <> 0 ORDER BY 1, 2
+        ON CONFLICT (minute, generation) DO UPDATE SET occurrence_count = m.occurrence_count + excluded.occurrence_count
     ), update_group_hours AS (
         INSERT INTO deadletters_group_hours AS h (fingerprint, version, hour, generation, occurrence_count)
         SELECT fingerprint, version, hour, generation, sum(occurrence_count)

@@ -143,9 +143,9 @@ BEGIN
         RETURNING s.dead_letter_id, s.type, s.id, s.subject_key
     ), of_groups AS (
         INSERT INTO deadletters_group_deltas (fingerprint, version, source_table, recovery_status, operator_disposition, n,
-                                  occurrence_count, hour, generation, seen_at)
+                                  occurrence_count, minute, generation, seen_at)
         SELECT f.error_fingerprint, f.error_fingerprint_version, '{{work}}', f.recovery_status, 0, count(*), count(*),
-               date_trunc('hour', p_now, 'UTC'), left(p_generation, 200), p_now
+               date_trunc('minute', p_now, 'UTC'), left(p_generation, 200), p_now
           FROM first f
          GROUP BY 1, 2, 4
     ), of_subjects AS (

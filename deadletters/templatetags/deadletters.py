@@ -16,14 +16,13 @@ from django.urls import reverse
 from django.utils.html import format_html
 from django.utils.safestring import SafeString
 from django.utils.text import Truncator
-from django.utils.timezone import get_current_timezone, localtime
+from django.utils.timezone import get_current_timezone
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 
 from deadletters.conf import conf
 from deadletters.core import dates
 from deadletters.core.labels import display_name, format_time_unit, get_label, get_title, group_title, letter_count
-from deadletters.core.sparklines import Sparkline, build_sparkline
 from deadletters.filters import SOURCES, STATUSES, reason_name
 from deadletters.filters.base import ListFilter
 from deadletters.models import DeadLetter, FailureGroup, GroupState, RecoveryStatus
@@ -233,17 +232,6 @@ def mute_label(row: DeadLetter | FailureGroup, now: datetime) -> str:
     return ", ".join(conditions)
 
 
-@register.simple_tag
-def sparkline(hours: Sequence[int], now: datetime) -> Sparkline:
-    """Lay out hourly counts, ending with the current hour, for `components/sparkline.html`."""
-    return build_sparkline([{"": count} for count in hours], width=96, height=24, ends_at=start_of_hour(now))
-
-
-def start_of_hour(now: datetime) -> datetime:
-    """Return the start of the current hourly bucket, in the viewer's time zone."""
-    return localtime(now.replace(minute=0, second=0, microsecond=0))
-
-
 def object_url(name: str, object_id: UUID) -> str:
     """Reverse a dashboard URL that takes a single id."""
     return reverse(f"deadletters:{name}", args=[object_id])
@@ -271,21 +259,6 @@ def capped(number: int) -> str:
 def thousands(number: int) -> str:
     """Format a count with thousands separators."""
     return f"{number:,}"
-
-
-_SORT_LABELS = {
-    "last_seen": gettext_lazy("last seen"),
-    "first_seen": gettext_lazy("newest"),
-    "open": gettext_lazy("most open"),
-    "total": gettext_lazy("most letters"),
-    "rate": gettext_lazy("highest recent rate"),
-}
-
-
-@register.filter
-def sort_label(name: str) -> str:
-    """Return the label of a group sort order."""
-    return str(_SORT_LABELS.get(name, name))
 
 
 _DECISION_LABELS = {

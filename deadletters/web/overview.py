@@ -1,136 +1,100 @@
-"""The overview: what is broken, what it touches, what is being done about it. Each region is read by itself."""
+"""The overview page. Each section is loaded and refreshed separately, so a slow query affects only its own section."""
 
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from collections.abc import Callable
 from datetime import datetime
-from functools import cached_property, partial
-from typing import Any
+from typing import Any, NamedTuple
 
 from django.http import HttpRequest, HttpResponse
 from django.shortcuts import render
-from django.urls import reverse
 from django.utils import timezone
-from django.utils.functional import Promise
-from django.utils.translation import gettext_lazy as _
+from django.utils.translation import gettext_noop
 from django.views.decorators.http import require_safe
 
 from deadletters.core import permissions, visits
-from deadletters.core.sections import Section, SectionError, load_section
-from deadletters.core.visits import record_visit
+from deadletters.core.sections import load_section
 from deadletters.groups.queries import trends
+from deadletters.models import DeadLetter
 from deadletters.operations.queries import depth
 from deadletters.reports import overview as queries
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.http import wants_fragment
 from deadletters.web.common.params import allow_params, one_of
 
-SHORTEST = next(iter(trends.SPANS))
+
+class SectionDefinition(NamedTuple):
+    """A section's title, and the function that loads its data from the request and the current time."""
+
+    title: str
+    load: Callable[[HttpRequest, datetime], Any]
 
 
-class Asked:
-    """What the regions are read for: a person, at a time."""
-
-    def __init__(self, request: HttpRequest, now: datetime, **known: Any) -> None:
-        self.user, self.now = request.user, now
-        self.span = trends.SPANS.get(request.GET.get("trend", ""), trends.SPANS[SHORTEST])
-        vars(self).update(known)
-
-    @cached_property
-    def since(self) -> datetime | None:
-        """When the person's visit before this one ended."""
-        return visits.get_previous_visit(self.user)
+def _load_chart(request: HttpRequest, now: datetime) -> dict[str, Any]:
+    spans = trends.OVERALL_SPANS
+    span = trends.choose_span(spans, request.GET.get("trend", ""), queries.get_last_failure_time(now=now), now=now)
+    return {"spans": spans, "span": span, "chart": trends.get_overall_trend(span, now=now)}
 
 
-@dataclass(frozen=True, kw_only=True)
-class Part:
-    """A region of the overview: what it is called and how it is read."""
-
-    name: str
-    title: str | Promise
-    read: Callable[[Asked], Any]
-
-    @property
-    def template(self) -> str:
-        return f"deadletters/overview/_{self.name}.html"
-
-    @property
-    def address(self) -> str:
-        return reverse("deadletters:overview_section", args=[self.name])
+def _load_groups(request: HttpRequest, now: datetime) -> Any:
+    return queries.get_top_groups(visits.get_previous_visit(request.user), now=now)
 
 
-FIRST: Mapping[str, Part] = {
-    part.name: part
-    for part in (
-        Part(name="shift", title=_("Since your last visit"), read=lambda asked: queries.get_changes_since(asked.since)),
-        Part(name="sources", title=_("Sources"), read=lambda _: queries.get_source_summary()),
-        Part(
-            name="matrix", title=_("Open by reason and age"), read=lambda asked: queries.get_age_matrix(now=asked.now)
-        ),
-        Part(
-            name="groups", title=_("Top groups"), read=lambda asked: queries.get_top_groups(asked.since, now=asked.now)
-        ),
-    )
+def _load_activity(request: HttpRequest, _now: datetime) -> dict[str, Any]:
+    since = visits.get_previous_visit(request.user)
+    if since is None:
+        return {}
+    actions = queries.get_actions_by_others(since, request.user)
+    return {"since": since, "changes": queries.get_changes_since(since), "actions": actions}
+
+
+SECTIONS = {
+    "summary": SectionDefinition(gettext_noop("Summary"), lambda _request, now: queries.get_summary(now=now)),
+    "failures": SectionDefinition(gettext_noop("Failures"), _load_chart),
+    "groups": SectionDefinition(gettext_noop("Needs attention"), _load_groups),
+    "activity": SectionDefinition(gettext_noop("Since your last visit"), _load_activity),
+    "runs": SectionDefinition(gettext_noop("Active recovery runs"), lambda *_: queries.get_unfinished_runs()),
+    "queues": SectionDefinition(gettext_noop("Queues"), lambda _request, now: depth.summarize_sources(now=now)),
+    "subjects": SectionDefinition(gettext_noop("Most affected subjects"), lambda *_: queries.get_top_subjects()),
+    "builds": SectionDefinition(gettext_noop("Latest builds"), lambda *_: queries.get_latest_builds()),
 }
-"""What comes with the page."""
+"""The sections by name. Each is rendered by `overview/_<name>.html`."""
 
-LATER: Mapping[str, Part] = {
-    part.name: part
-    for part in (
-        Part(
-            name="deaths",
-            title=_("Deaths"),
-            read=lambda asked: trends.get_overall_trend(asked.span, now=asked.now),
-        ),
-        Part(name="queues", title=_("Queues"), read=lambda asked: depth.summarize_sources(now=asked.now)),
-        Part(name="runs", title=_("Running recoveries"), read=lambda _: queries.get_unfinished_runs()),
-        Part(name="subjects", title=_("Top subjects"), read=lambda _: queries.get_top_subjects()),
-        Part(name="builds", title=_("Last builds"), read=lambda _: queries.get_latest_builds()),
-        Part(
-            name="others",
-            title=_("What others did since"),
-            read=lambda asked: queries.get_actions_by_others(asked.since, asked.user),
-        ),
-    )
-}
-"""What is asked for when the page is there: one request each, so that none waits for another."""
+INLINE_SECTIONS = ("summary", "failures", "groups")
+"""The sections that are sent with the page. The browser requests the others afterwards."""
 
-PARTS = {**FIRST, **LATER}
+_allow_trend = allow_params(trend=one_of(span.name for span in trends.OVERALL_SPANS))
 
 
 @require_permission(permissions.VIEW)
 @require_safe
-@allow_params(trend=one_of(trends.SPANS))
+@_allow_trend
 def overview(request: HttpRequest) -> HttpResponse:
-    """Show the overview; that somebody looks is noted."""
-    visit = record_visit(str(request.user.pk))
-    asked = Asked(request, timezone.now(), since=visit.previous_at)
-    found = {name: load_section(name, partial(part.read, asked)) for name, part in FIRST.items()}
-    if not visit.is_known:
-        found["shift"] = Section(name="shift", value=None, error=SectionError.TIMEOUT)
-    shown = {name: _shown(part, found.get(name), asked) for name, part in PARTS.items()}
-    return render(request, "deadletters/overview/overview.html", {"parts": shown, "asked": asked, "now": asked.now})
+    """Show the overview, or setup instructions if there are no dead letters, and record the visit."""
+    visit = visits.record_visit(str(request.user.pk))
+    now = timezone.now()
+    has_letters = load_section("has_letters", DeadLetter.objects.exists)
+    is_empty = has_letters.value is False
+    inline = ("summary",) if is_empty else INLINE_SECTIONS
+    sections = {name: _get_section_context(request, name, now, load=name in inline) for name in SECTIONS}
+    context = {"sections": sections, "is_empty": is_empty, "previous_visit": visit.previous_at, "now": now}
+    return render(request, "deadletters/overview/overview.html", context)
 
 
 @require_permission(permissions.VIEW)
 @require_safe
-@allow_params(trend=one_of(trends.SPANS))
+@_allow_trend
 def section(request: HttpRequest, name: str) -> HttpResponse:
-    """Show one region: alone for htmx, else as a page."""
-    part, asked = PARTS[name], Asked(request, timezone.now())
-    shown = _shown(part, load_section(name, partial(part.read, asked)), asked)
-    template = "_region.html" if wants_fragment(request) else "region.html"
-    context = {"part": shown, "asked": asked, "now": asked.now}
+    """Show one section: as a fragment for htmx, otherwise as a page."""
+    now = timezone.now()
+    template = "_section.html" if wants_fragment(request) else "section.html"
+    context = {"section": _get_section_context(request, name, now, load=True), "now": now}
     return render(request, f"deadletters/overview/{template}", context)
 
 
-def _shown(part: Part, found: Section[Any] | None, asked: Asked) -> Mapping[str, Any]:
-    """Return what the template of a region needs; `found` is None for one that is not read yet."""
-    is_trend = part.name == "deaths" and asked.span.name != SHORTEST
+def _get_section_context(request: HttpRequest, name: str, now: datetime, *, load: bool) -> dict[str, Any]:
+    definition = SECTIONS[name]
     return {
-        "name": part.name,
-        "title": part.title,
-        "template": part.template,
-        "address": f"{part.address}?trend={asked.span.name}" if is_trend else part.address,
-        "region": found,
-        "value": found.value if found else None,
+        "name": name,
+        "title": definition.title,
+        "template": f"deadletters/overview/_{name}.html",
+        "result": load_section(name, lambda: definition.load(request, now)) if load else None,
     }

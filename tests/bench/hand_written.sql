@@ -40,8 +40,8 @@ WITH moves AS (
     SELECT subject_key, min(type), min(id), 0, count(*), now() FROM subjects GROUP BY subject_key
 ), of_groups AS (
     INSERT INTO deadletters_group_deltas (fingerprint, version, source_table, recovery_status, operator_disposition, n, occurrence_count,
-                              hour, generation, seen_at)
-    SELECT fingerprint, fingerprint_version, 'wh_inbox', 0, 0, count(*), count(*), date_trunc('hour', now()),
+                              minute, generation, seen_at)
+    SELECT fingerprint, fingerprint_version, 'wh_inbox', 0, 0, count(*), count(*), date_trunc('minute', now()),
            'build-1', now()
       FROM gone GROUP BY fingerprint, fingerprint_version
 )

@@ -10,7 +10,7 @@ from deadletters.models import DeadLetter, FailureGroup, OperatorAction, Recover
 from deadletters.web.letters.action_forms import sign_snapshot
 from queues.models import Destination, Stream
 from tests.support.factories import NOON, create_letter, create_run
-from tests.support.html import get_form_data
+from tests.support.html import get_form_data, select_one
 from tests.support.urls import get_url
 
 EXPORTS = ("letter_list_export", "letter_export", "audit_export")
@@ -29,6 +29,18 @@ def group_request(name, /, **data):
         return get_url(name), {"row_version": FailureGroup.objects.get().row_version, **data}
 
     return build
+
+
+def group_bulk_request(page, _letter):
+    selection = select_one(page.get(get_url("group_list")), "[name=groups]")["value"]
+    return get_url("group_bulk_triage"), {"action": "assign", "groups": selection}
+
+
+def group_merge_request(page, _letter):
+    create_letter(error="KeyError: 'country'")
+    rollup.roll_up()
+    url = f"{get_url('group_merge')}?ids={''.join(group.pk.hex for group in FailureGroup.objects.all())}"
+    return url, get_form_data(page.get(url))
 
 
 def message_request(name, /, **data):
@@ -100,10 +112,11 @@ REQUEST_BUILDERS = {
     "payload_restore": restore_request,
     "letter_purge": letter_request("letter_purge", reason="asked to"),
     "bulk_apply": bulk_request,
-    "group_triage": group_request("group_triage", owner="vera"),
+    "group_triage": group_request("group_triage", action="assign", owner="vera"),
     "group_add_note": group_request("group_add_note", text="called the bank"),
-    "group_action": group_request("group_action", action="assign_me"),
     "run_create": lambda _page, letter: ("/runs/prepare", {"scope": "selected", "letter": [str(letter.pk)]}),
+    "group_bulk_triage": group_bulk_request,
+    "group_merge": group_merge_request,
     "run_start": run_request("run_start", canary="0"),
     "run_patch": run_request("run_patch", patch='[{"op": "remove", "path": "/a"}]', step="save"),
     "run_action": run_pause_request,

@@ -7,17 +7,24 @@ from django.utils import timezone
 from deadletters.groups import rollup
 from deadletters.models import FailureGroup
 from tests.support.factories import create_letter
+from tests.support.html import get_form_data, select
 
 
-def create_group(**fields):
-    """Create a group that has one letter and the given field values."""
-    name = f"Fault{uuid4().hex[:6].translate(str.maketrans('0123456789', 'ghijklmnop'))}"
-    letter = create_letter(error=f"shop.{name}: gone", dead_lettered_at=timezone.now())
+def create_group(letter_count=1, **fields):
+    """Create a group that has a unique error, some open letters and the given field values."""
+    name = f"Error{uuid4().hex[:6].translate(str.maketrans('0123456789', 'ghijklmnop'))}"
+    for _ in range(letter_count):
+        letter = create_letter(error=f"shop.{name}: gone", dead_lettered_at=timezone.now())
     rollup.roll_up()
     group = get_letter_group(letter)
     FailureGroup.objects.filter(pk=group.pk).update(**fields)
     group.refresh_from_db()
     return group
+
+
+def add_letter(group, **fields):
+    """Add a letter to a group from `create_group`, without rolling it up."""
+    return create_letter(error=group.sample_line, **{"dead_lettered_at": timezone.now(), **fields})
 
 
 def get_letter_group(letter):
@@ -26,8 +33,19 @@ def get_letter_group(letter):
     return FailureGroup.objects.get(fingerprints__fingerprint=letter.error_fingerprint)
 
 
-def get_triage_data(group, **changes):
-    """Return the POST data of the group's triage form."""
-    names = ("owner", "state", "fixed_in_generation", "muted_until_generation", "ticket", "runbook")
-    values = {name: getattr(group, name) or "" for name in names}
-    return {**values, "muted_until": "", "muted_until_count": "", "row_version": group.row_version, **changes}
+def get_action_data(response, action, **changes):
+    """Return the POST data of one action form on a group page."""
+    return get_form_data(response, f"form:has([type=hidden][name=action][value={action}])") | changes
+
+
+def submit_action(client, group, action, **changes):
+    """Open a group's page and submit one of its action forms. Return the response, and refresh `group`."""
+    url = group.get_absolute_url()
+    response = client.post(f"{url}triage", get_action_data(client.get(url), action, **changes))
+    group.refresh_from_db()
+    return response
+
+
+def get_row_titles(response):
+    """Return the titles in a table of groups."""
+    return [link.get_text(strip=True) for link in select(response, ".group-title")]

@@ -5,22 +5,22 @@ from datetime import timedelta
 from django.urls import reverse
 from django.utils import timezone
 
-from deadletters.models import (
-    LastVisit,
-)
+from deadletters.models import LastVisit
 from tests.support.html import HTMX
 
 OVERVIEW = "/"
 
 
 def get_section(client, name, **parameters):
+    """Request one section as htmx does."""
     response = client.get(reverse("deadletters:overview_section", args=[name]), parameters, headers=HTMX)
     assert response.status_code == 200
     return response
 
 
-def get_section_value(client, name):
-    return get_section(client, name).context["part"]["value"]
+def get_section_value(client, name, **parameters):
+    """Return the data that a section was rendered from."""
+    return get_section(client, name, **parameters).context["section"]["result"].value
 
 
 def create_visit(user, before=timedelta(hours=14)):
@@ -30,8 +30,8 @@ def create_visit(user, before=timedelta(hours=14)):
     return seen_at
 
 
-def get_list_total(client, url):
+def count_listed_letters(client, url):
+    """Return the number of letters on a page of the letter list."""
     response = client.get(url)
-    assert response.status_code == 200, response.content.decode()
-    total = response.context["counted"].value
-    return "10,000+" if total.is_capped else f"{total.total:,}"
+    assert response.status_code == 200
+    return len(response.context["page"].rows)

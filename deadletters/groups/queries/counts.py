@@ -29,10 +29,10 @@ class LetterCounts:
         return sum(self.by_status.values())
 
 
-class HourlyCount(NamedTuple):
-    """The number of dead-letterings in one hour on one build."""
+class FailureCount(NamedTuple):
+    """The number of dead-letterings on one build, in the hour or minute that starts at `at`."""
 
-    hour: datetime
+    at: datetime
     generation: str
     failures: int
 
@@ -87,7 +87,7 @@ def count_by_subject(keys: Iterable[UUID]) -> Mapping[UUID, Mapping[int, int]]:
     return dict(counts)
 
 
-def get_hourly_counts(group_ids: Sequence[UUID], since: datetime) -> Mapping[UUID, Sequence[HourlyCount]]:
+def get_hourly_counts(group_ids: Sequence[UUID], since: datetime) -> Mapping[UUID, Sequence[FailureCount]]:
     """Return the hourly counts of each group, oldest first."""
     rows = fetch_all(
         """
@@ -95,30 +95,47 @@ def get_hourly_counts(group_ids: Sequence[UUID], since: datetime) -> Mapping[UUI
         SELECT f.group_id, h.hour, h.generation, sum(h.occurrence_count)::bigint
           FROM (SELECT fingerprint, version, hour, generation, occurrence_count FROM deadletters_group_hours
                 UNION ALL
-                SELECT fingerprint, version, hour, generation, occurrence_count FROM deadletters_group_deltas) h
+                SELECT fingerprint, version, date_trunc('hour', minute, 'UTC'), generation, occurrence_count
+                  FROM deadletters_group_deltas) h
           JOIN fingerprints f USING (fingerprint, version)
          WHERE h.fingerprint = ANY (ARRAY(SELECT fingerprint FROM fingerprints)) AND h.hour >= %s
          GROUP BY 1, 2, 3 HAVING sum(h.occurrence_count) > 0 ORDER BY 2, 3
         """,
         [list(group_ids), since],
     )
-    counts: dict[UUID, list[HourlyCount]] = {group_id: [] for group_id in group_ids}
+    counts: dict[UUID, list[FailureCount]] = {group_id: [] for group_id in group_ids}
     for group_id, *values in rows:
-        counts[group_id].append(HourlyCount(*values))
+        counts[group_id].append(FailureCount(*values))
     return counts
 
 
-def get_hourly_totals(since: datetime) -> Sequence[HourlyCount]:
+def get_hourly_totals(since: datetime) -> Sequence[FailureCount]:
     """Return the hourly counts of all groups combined, oldest first."""
     rows = fetch_all(
         """
         SELECT hour, generation, sum(occurrence_count)::bigint
           FROM (SELECT hour, generation, occurrence_count FROM deadletters_hourly_totals
                 UNION ALL
-                SELECT hour, generation, occurrence_count FROM deadletters_group_deltas) h
+                SELECT date_trunc('hour', minute, 'UTC'), generation, occurrence_count FROM deadletters_group_deltas) h
          WHERE hour >= %s
          GROUP BY 1, 2 HAVING sum(occurrence_count) > 0 ORDER BY 1, 2
         """,
         [since],
     )
-    return [HourlyCount(*row) for row in rows]
+    return [FailureCount(*row) for row in rows]
+
+
+def get_minute_totals(since: datetime) -> Sequence[FailureCount]:
+    """Return the counts by minute of all groups combined, oldest first. Only the last two hours are stored."""
+    rows = fetch_all(
+        """
+        SELECT minute, generation, sum(occurrence_count)::bigint
+          FROM (SELECT minute, generation, occurrence_count FROM deadletters_minute_totals
+                UNION ALL
+                SELECT minute, generation, occurrence_count FROM deadletters_group_deltas) m
+         WHERE minute >= %s
+         GROUP BY 1, 2 HAVING sum(occurrence_count) > 0 ORDER BY 1, 2
+        """,
+        [since],
+    )
+    return [FailureCount(*row) for row in rows]

@@ -5,7 +5,7 @@ from datetime import datetime, timedelta
 from typing import Any
 from uuid import UUID
 
-from django.db.models import Q, QuerySet
+from django.db.models import F, Q, QuerySet
 
 from deadletters.core.db import fetch_all
 from deadletters.filters import CountCursor, Cursor, CursorPage, GroupFilter
@@ -34,7 +34,7 @@ _COUNT_SORTS = {
         "0::bigint",
         """SELECT fingerprint, version, occurrence_count AS n FROM deadletters_group_hours WHERE hour >= %(since)s
            UNION ALL
-           SELECT fingerprint, version, occurrence_count FROM deadletters_group_deltas WHERE hour >= %(since)s""",
+           SELECT fingerprint, version, occurrence_count FROM deadletters_group_deltas WHERE minute >= %(since)s""",
     ),
 }
 
@@ -122,20 +122,20 @@ def rank_by_count(
 
 
 def get_suggestions() -> Mapping[str, Sequence[str]]:
-    """Return the message "types" and "owners" of recent groups, except types that contain a secret."""
+    """Return the message "types" and "owners" of recent groups, except those that contain a secret."""
     rows = FailureGroup.objects.order_by("-last_seen_at").values_list("message_type", "owner")[:SUGGESTION_SAMPLE_SIZE]
-    types = {message_type for message_type, _ in rows if message_type}
+    values = {"types": {message_type for message_type, _ in rows}, "owners": {owner for _, owner in rows}}
     return {
-        "types": sorted(name for name in types if mask_text(name) == name)[:MAX_SUGGESTIONS],
-        "owners": sorted({owner for _, owner in rows if owner})[:MAX_SUGGESTIONS],
+        key: sorted(name for name in names if name and mask_text(name) == name)[:MAX_SUGGESTIONS]
+        for key, names in values.items()
     }
 
 
 def _filter_groups(filters: GroupFilter, now: datetime) -> QuerySet[FailureGroup]:
     groups = FailureGroup.objects.all()
-    if filters.state == "quiet":
+    if filters.state == "muted":
         groups = groups.filter(
-            Q(muted_until__gt=now) | Q(muted_until_generation__isnull=False) | Q(muted_until_count__isnull=False)
+            Q(muted_until__gt=now) | Q(muted_until_generation__isnull=False) | Q(muted_until_count__gt=F("letters"))
         )
     elif filters.state:
         groups = groups.filter(state=filters.state)

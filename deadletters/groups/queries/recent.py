@@ -14,7 +14,7 @@ from deadletters.models import DeadLetter, DeadLetterSubject
 
 SAMPLE_SIZE = 200
 MAX_SUBJECTS_PER_LETTER = 20
-TOP_VALUES = 10
+TOP_VALUES = 6
 
 # One index scan per fingerprint, so that a large group is never sorted.
 _NEWEST_LETTERS = f"""
@@ -35,13 +35,12 @@ class RecentLetters:
 
     Attributes:
         letters: Up to `SAMPLE_SIZE` letters, newest first.
-        streams: (value, letter count) pairs, most common first. `destinations` and `builds` have the same shape.
+        destinations: (value, letter count) pairs, most common first. `builds` has the same shape.
         stream_count: The number of distinct streams in the sample.
         subjects: Dictionaries with the keys "type", "id" and "count", most common first.
     """
 
     letters: Sequence[DeadLetter]
-    streams: Sequence[tuple[str, int]]
     stream_count: int
     destinations: Sequence[tuple[str, int]]
     builds: Sequence[tuple[str, int]]
@@ -55,16 +54,11 @@ class RecentLetters:
     def truncated(self) -> bool:
         return self.sample_size >= SAMPLE_SIZE
 
-    @property
-    def more_streams(self) -> int:
-        return self.stream_count - len(self.streams)
-
 
 def get_recent_letters(group_id: UUID) -> RecentLetters:
     """Load and summarize the newest letters of a group."""
     params = {"group_id": group_id, "max_fingerprints": MAX_FINGERPRINTS, "limit": SAMPLE_SIZE}
     letters = list(DeadLetter.objects.raw(_NEWEST_LETTERS, params))
-    streams = Counter(str(letter.stream_id) for letter in letters if letter.stream_id)
     destinations = Counter(filter(None, (letter.perspective_name or letter.destination for letter in letters)))
     subjects = (
         DeadLetterSubject.objects.filter(dead_letter__in=letters, position__lte=MAX_SUBJECTS_PER_LETTER)
@@ -74,8 +68,7 @@ def get_recent_letters(group_id: UUID) -> RecentLetters:
     )
     return RecentLetters(
         letters=letters,
-        streams=streams.most_common(TOP_VALUES),
-        stream_count=len(streams),
+        stream_count=len({letter.stream_id for letter in letters if letter.stream_id}),
         destinations=destinations.most_common(TOP_VALUES),
         builds=Counter(letter.generation for letter in letters if letter.generation).most_common(TOP_VALUES),
         subjects=list(subjects[:TOP_VALUES]),

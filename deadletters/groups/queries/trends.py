@@ -1,17 +1,17 @@
 """Charts of failures over time, by build, with a marker for each deploy."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
 from django.utils import timezone
 from django.utils.translation import gettext_noop
 
-from deadletters.core.charts import DAY, HOUR, Axis, BarChart, Bucket, Mark, build_bar_chart
+from deadletters.core.charts import DAY, HOUR, MINUTE, Axis, BarChart, Bucket, Mark, build_bar_chart
 from deadletters.groups.queries import counts
 from deadletters.models import FailureGroup, Generation
 
-WIDTH, HEIGHT = 720, 180
+HEIGHT = 150
 MAX_MARKS = 12
 
 
@@ -25,31 +25,35 @@ class Span:
     steps: int
 
     def axis(self, now: datetime) -> Axis:
-        """Return the axis that ends now. Hours align with the stored UTC counts, and days with the active zone."""
-        hour = timezone.localtime(now.astimezone(UTC).replace(minute=0, second=0, microsecond=0))
-        last = hour.replace(hour=0, minute=0) if self.step == DAY else hour
+        """Return the axis that ends now. Days align with the active time zone, shorter steps with the UTC counters."""
+        last = now.astimezone(UTC).replace(second=0, microsecond=0)
+        if self.step != MINUTE:
+            last = last.replace(minute=0)
+        last = timezone.localtime(last)
+        if self.step == DAY:
+            last = last.replace(hour=0, minute=0)
         return Axis(start=last - (self.steps - 1) * self.step, step=self.step, steps=self.steps)
 
 
-SPANS: Mapping[str, Span] = {
-    span.name: span
-    for span in (
-        Span(name="24h", label=gettext_noop("24 hours"), step=HOUR, steps=24),
-        Span(name="7d", label=gettext_noop("7 days"), step=HOUR, steps=7 * 24),
-        Span(name="30d", label=gettext_noop("30 days"), step=DAY, steps=30),
-    )
-}
+LAST_HOUR = Span(name="1h", label=gettext_noop("1 hour"), step=MINUTE, steps=60)
+GROUP_SPANS = (
+    Span(name="24h", label=gettext_noop("24 hours"), step=HOUR, steps=24),
+    Span(name="7d", label=gettext_noop("7 days"), step=HOUR, steps=7 * 24),
+    Span(name="30d", label=gettext_noop("30 days"), step=DAY, steps=30),
+)
+OVERALL_SPANS = (LAST_HOUR, *GROUP_SPANS)
+"""Counts by minute are stored only for all groups combined."""
 
 
-def choose_span(name: str, last_seen_at: datetime, *, now: datetime) -> Span:
+def choose_span(spans: Sequence[Span], name: str, last_seen_at: datetime, *, now: datetime) -> Span:
     """Return the named span, or else the shortest one that includes `last_seen_at`."""
-    spans = list(SPANS.values())
-    covering = (span for span in spans if span.axis(now).start <= last_seen_at)
-    return SPANS.get(name) or next(covering, spans[-1])
+    named = [span for span in spans if span.name == name]
+    covering = [span for span in spans if span.axis(now).start <= last_seen_at]
+    return (named or covering or spans[-1:])[0]
 
 
 def get_group_trend(group: FailureGroup, span: Span, *, now: datetime) -> BarChart:
-    """Return the chart of one group."""
+    """Return the chart of one group, for one of `GROUP_SPANS`."""
     axis = span.axis(now)
     return _build_chart(counts.get_hourly_counts([group.pk], axis.start)[group.pk], axis)
 
@@ -57,11 +61,12 @@ def get_group_trend(group: FailureGroup, span: Span, *, now: datetime) -> BarCha
 def get_overall_trend(span: Span, *, now: datetime) -> BarChart:
     """Return the chart of all groups combined."""
     axis = span.axis(now)
-    return _build_chart(counts.get_hourly_totals(axis.start), axis)
+    get_totals = counts.get_minute_totals if span.step == MINUTE else counts.get_hourly_totals
+    return _build_chart(get_totals(axis.start), axis)
 
 
-def _build_chart(hourly_counts: Sequence[counts.HourlyCount], axis: Axis) -> BarChart:
-    buckets = [Bucket(at=hour, counts={generation or "–": failures}) for hour, generation, failures in hourly_counts]
+def _build_chart(failure_counts: Sequence[counts.FailureCount], axis: Axis) -> BarChart:
+    buckets = [Bucket(at=at, counts={generation or "–": failures}) for at, generation, failures in failure_counts]
     deploys = Generation.objects.filter(first_seen_at__gte=axis.start).order_by("-first_seen_at")[:MAX_MARKS]
     marks = [Mark(at=deploy.first_seen_at, label=deploy.build) for deploy in deploys]
-    return build_bar_chart(buckets, axis, width=WIDTH, height=HEIGHT, marks=marks)
+    return build_bar_chart(buckets, axis, height=HEIGHT, marks=marks)

@@ -20,7 +20,7 @@ from django.utils.translation import gettext as _
 
 from deadletters.filters import SOURCES, STATUSES, Cursor, CursorPage, LetterFilter
 from deadletters.letters import search
-from deadletters.letters.queries import payload_search
+from deadletters.letters.queries import attributes, payload_search
 from deadletters.letters.queries.rows import LIST_FIELDS, LetterRow, with_subjects
 from deadletters.models import DeadLetter, DeadLetterSubject, GroupAlias, GroupFingerprint, RecoveryStatus
 from deadletters.models.letters import OWNER_PREFIX, TYPE_PREFIX
@@ -108,7 +108,7 @@ def select_for_action(
     Raises:
         ValidationError: The filter searches more payloads than can be scanned.
     """
-    if filters.payload and is_scan_truncated(filters, now):
+    if filters.reads_payloads and is_scan_truncated(filters, now):
         message = _("Only the newest %(limit)s payloads can be searched. Narrow the filter.")
         raise ValidationError(message % {"limit": f"{payload_search.SCAN_LIMIT:,}"}, code="too_many_payloads")
     querysets = [_apply_scan_filters(letters, filters) for letters in _apply_indexed_filters(filters, now)]
@@ -122,7 +122,7 @@ def select_for_action(
 
 def get_adjacent_querysets(filters: LetterFilter, cursor: Cursor, *, now: datetime) -> Sequence[QuerySet[DeadLetter]]:
     """Return querysets of the matching letters on either side of the cursor, each ordered nearest first."""
-    limit = payload_search.SCAN_LIMIT if filters.payload else ADJACENT_SCAN_LIMIT
+    limit = payload_search.SCAN_LIMIT if filters.reads_payloads else ADJACENT_SCAN_LIMIT
     directions = [(newer_than(cursor), ("dead_lettered_at", "dead_letter_id")), (older_than(cursor), ORDER)]
     querysets = []
     for letters in _apply_indexed_filters(filters, now):
@@ -168,7 +168,7 @@ def get_subject_key(subject_type: str, subject_id: str) -> UUID:
 
 def requires_scan(filters: LetterFilter) -> bool:
     """Return True if the filter has a condition that no index supports."""
-    if filters.payload:
+    if filters.reads_payloads:
         return True
     if filters.exact_id is not None:
         return False
@@ -188,7 +188,7 @@ def is_waiting_for_index(filters: LetterFilter) -> bool:
 
 def get_scan_limit(filters: LetterFilter) -> int:
     """Return the number of letters that are checked if the filter requires a scan."""
-    if filters.payload:
+    if filters.reads_payloads:
         return payload_search.SCAN_LIMIT
     indexed = ("type", "reason", "status", "source", "again", "owner", "subject", "stream", "group", "fingerprint")
     return FILTERED_SCAN_LIMIT if any(getattr(filters, name) for name in indexed) else SCAN_LIMIT
@@ -259,8 +259,11 @@ def _apply_indexed_filters(filters: LetterFilter, now: datetime) -> Sequence[Que
 
 
 def _apply_scan_filters(letters: QuerySet[DeadLetter], filters: LetterFilter) -> QuerySet[DeadLetter]:
+    candidates = letters
     if filters.payload:
-        letters = letters.filter(pk__in=payload_search.find_ids(letters, filters.payload))
+        letters = letters.filter(pk__in=payload_search.find_ids(candidates, filters.payload))
+    if filters.attribute:
+        letters = letters.filter(pk__in=attributes.find_ids(candidates, filters.attribute))
     if filters.q and not search.can_use_index(filters.q):
         letters = search.filter_letters(letters, filters.q)
     return letters.filter(_get_unindexed_condition(filters))

@@ -270,17 +270,3 @@ def test_letter_page_links_to_holding_group(ann, client):
     response = client.get(f"/letters/{letter.pk}/")
 
     assert any("group" in link.text for link in select(response, f'a[href="/groups/{group.pk}/"]'))
-
-
-def test_group_page_holds_and_releases(ann, client):
-    letter = create_recent_letter()
-    group = roll_up_group(letter)
-    client.force_login(ann)
-    page = f"/groups/{group.pk}/"
-
-    for decision, state in (("2", (2, 2)), ("0", (0, 0))):
-        version = FailureGroup.objects.get().row_version
-        client.post(f"{page}triage", {"operator_disposition": decision, "row_version": version})
-        assert get_state(letter) == state
-        is_selected = bool(select(client.get(page), 'option[value="2"][selected]'))
-        assert is_selected is (decision == "2")

@@ -12,7 +12,6 @@ from deadletters.core.charts import (
     DAY,
     HOUR,
     MARGIN_BOTTOM,
-    MARGIN_LEFT,
     MARGIN_TOP,
     MAX_SERIES,
     OTHERS,
@@ -32,7 +31,7 @@ COUNTS = st.integers(0, 10**18) | st.integers(0, 5)
 def make_chart(*counts: dict[str, int], axis: Axis = TODAY, marks: tuple[Mark, ...] = ()) -> BarChart:
     """Build a chart with one bucket per interval."""
     buckets = [Bucket(at=axis.at(index), counts=step_counts) for index, step_counts in enumerate(counts)]
-    return build_bar_chart(buckets, axis, width=640, height=200, marks=marks)
+    return build_bar_chart(buckets, axis, height=200, marks=marks)
 
 
 def test_segments_are_stacked_in_their_interval() -> None:
@@ -40,7 +39,7 @@ def test_segments_are_stacked_in_their_interval() -> None:
 
     assert chart.series == ["a", "b"]
     third = chart.bars[2]
-    assert (third.x, third.width) == ("90", "24")
+    assert (third.x, third.width) == ("8.33", "3.47")
     assert [
         (segment.series, segment.index, segment.count, segment.y, segment.height) for segment in third.segments
     ] == [
@@ -56,17 +55,17 @@ def test_segments_are_stacked_in_their_interval() -> None:
 def test_summary_gives_peak_and_total() -> None:
     chart = make_chart({}, {}, {}, {"a": 120}, {"a": 100, "b": 20}, {"b": 100})
 
-    assert chart.summary == "peak 120 at 03:00 UTC, 340 in 24 h"
+    assert chart.summary == "340 in 24 h, peak 120 at 03:00 UTC"
     assert (chart.peak, chart.total) == (120, 340)
 
 
 @pytest.mark.parametrize(
     ("step", "steps", "summary"),
     [
-        (timedelta(minutes=5), 6, "peak 1,234 at 00:00 UTC, 1,234 in 30 min"),
-        (HOUR, 48, "peak 1,234 at 2026-01-31 00:00 UTC, 1,234 in 2 d"),
-        (HOUR, 36, "peak 1,234 at 2026-01-31 00:00 UTC, 1,234 in 36 h"),
-        (DAY, 7, "peak 1,234 at 2026-01-31, 1,234 in 7 d"),
+        (timedelta(minutes=5), 6, "1,234 in 30 min, peak 1,234 at 00:00 UTC"),
+        (HOUR, 48, "1,234 in 2 d, peak 1,234 at 2026-01-31 00:00 UTC"),
+        (HOUR, 36, "1,234 in 36 h, peak 1,234 at 2026-01-31 00:00 UTC"),
+        (DAY, 7, "1,234 in 7 d, peak 1,234 at 2026-01-31"),
     ],
 )
 def test_summary_units_follow_axis_length(step: timedelta, steps: int, summary: str) -> None:
@@ -77,7 +76,7 @@ def test_labels_use_axis_time_zone() -> None:
     india = MIDNIGHT.astimezone(timezone(timedelta(hours=5, minutes=30)))
     chart = make_chart({"a": 1}, axis=Axis(start=india, step=HOUR, steps=24), marks=(Mark(at=india, label="g1"),))
 
-    assert chart.summary == "peak 1 at 05:30 (00:00 UTC), 1 in 24 h"
+    assert chart.summary == "1 in 24 h, peak 1 at 05:30 (00:00 UTC)"
     assert chart.x_ticks[0].label == "06:30"
     assert chart.marks[0].label == "g1, 2026-01-31 05:30 (00:00 UTC)"
 
@@ -88,13 +87,12 @@ def test_data_outside_the_axis_is_ignored() -> None:
     chart = build_bar_chart(
         [Bucket(at=at, counts={"a": 1, "b": -5}) for at in times],
         TODAY,
-        width=640,
         height=200,
         marks=[Mark(at=at, label="g") for at in times],
     )
 
     assert (chart.total, chart.bars[0].total, chart.series) == (2, 2, ["a"])
-    assert [mark.x for mark in chart.marks] == ["40", "64.58"]
+    assert [mark.x for mark in chart.marks] == ["0", "4.1"]
 
 
 def test_marks_are_positioned_and_sorted() -> None:
@@ -102,8 +100,8 @@ def test_marks_are_positioned_and_sorted() -> None:
     chart = make_chart(marks=(Mark(at=noon, label="a"), Mark(at=MIDNIGHT, label="b")))
 
     assert [(mark.x, mark.label) for mark in chart.marks] == [
-        ("40", "b, 2026-01-31 00:00 UTC"),
-        ("340", "a, 2026-01-31 12:00 UTC"),
+        ("0", "b, 2026-01-31 00:00 UTC"),
+        ("50", "a, 2026-01-31 12:00 UTC"),
     ]
 
 
@@ -144,7 +142,7 @@ def test_y_ticks_are_round_and_cover_the_peak(peak: int, labels: list[str]) -> N
 @pytest.mark.parametrize(
     ("axis", "labels"),
     [
-        (TODAY, ["00:00", "03:00", "06:00", "09:00", "12:00", "15:00", "18:00", "21:00"]),
+        (TODAY, ["00:00", "06:00", "12:00", "18:00"]),
         (Axis(start=MIDNIGHT + 22 * HOUR, step=HOUR, steps=3), ["22:00", "23:00", "00:00"]),
         (Axis(start=MIDNIGHT + 5 * HOUR, step=HOUR, steps=96), ["02-01", "02-02", "02-03", "02-04"]),
         (Axis(start=MIDNIGHT, step=DAY, steps=3), ["01-31", "02-01", "02-02"]),
@@ -175,12 +173,12 @@ BUCKETS = st.lists(
 )
 
 
-@given(BUCKETS, st.sampled_from([timedelta(minutes=1), HOUR, DAY]), st.integers(0, 300), st.integers(100, 900))
-def test_coordinates_stay_within_bounds(buckets: list[Bucket], step: timedelta, steps: int, width: int) -> None:
-    chart = build_bar_chart(buckets, Axis(start=MIDNIGHT, step=step, steps=steps), width=width, height=120)
+@given(BUCKETS, st.sampled_from([timedelta(minutes=1), HOUR, DAY]), st.integers(0, 300))
+def test_coordinates_stay_within_bounds(buckets: list[Bucket], step: timedelta, steps: int) -> None:
+    chart = build_bar_chart(buckets, Axis(start=MIDNIGHT, step=step, steps=steps), height=120)
 
     for bar in chart.bars:
-        assert MARGIN_LEFT <= float(bar.x) <= float(bar.x) + float(bar.width) <= width + 0.02
+        assert 0 <= float(bar.x) <= float(bar.x) + float(bar.width) <= 100.02
         assert sum(segment.count for segment in bar.segments) == bar.total
         for segment in bar.segments:
             assert NUMBER.fullmatch(segment.y)

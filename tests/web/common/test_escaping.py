@@ -94,7 +94,7 @@ def test_group_and_subject_pages_escape_untrusted_text(page, text):
         page.get("/groups/"),
         page.get("/groups/", {"q": text[:200], "owner": text[:200]}),
         page.get("/groups/", {"state": text}),
-        page.post(reverse("deadletters:group_triage", args=[group]), data),
+        page.post(reverse("deadletters:group_triage", args=[group]), {**data, "action": "assign"}),
         page.get(reverse("deadletters:group_detail", args=[group])),
         submit(page, "letter_assign", letter, headers=HTMX, owner=text[:100]),
         page.post(reverse("deadletters:letter_set_status", args=[letter.pk]), {"decision": text}, headers=HTMX),

@@ -81,7 +81,6 @@ def test_invalid_value_is_400_and_names_the_parameter(admin_client, name, query)
         f"/letters/{MISSING_ID}/edit",
         f"/letters/{MISSING_ID}/versions/1",
         f"/groups/{MISSING_ID}/",
-        f"/groups/{MISSING_ID}/menu",
         "/groups/of/0123456789abcdef",
         f"/runs/{MISSING_ID}/",
         f"/runs/{MISSING_ID}/preview",
@@ -99,7 +98,7 @@ def test_missing_object_is_plain_text_for_htmx(admin_client, url):
 
 
 def test_action_on_missing_group_is_404_page(page):
-    response = page.post(f"/groups/{uuid4()}/act", {"action": "hold"})
+    response = page.post(f"/groups/{uuid4()}/triage", {"action": "hold"})
 
     assert response.status_code == 404
     assert select(response, "h1")

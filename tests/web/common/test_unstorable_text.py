@@ -3,9 +3,9 @@
 import pytest
 from django.urls import reverse
 
-from deadletters.groups import rollup
 from deadletters.models import FailureGroup, OperatorAction, RecoveryRun, RunState
 from tests.support.factories import NOON, create_letter, create_run
+from tests.support.grouping import create_group, submit_action
 
 pytestmark = pytest.mark.django_db
 
@@ -56,21 +56,7 @@ def test_nul_in_run_action_reason(page, action, state):
 
 
 def test_nul_in_group_triage_fields(page):
-    create_letter()
-    rollup.roll_up()
-    group = FailureGroup.objects.get()
+    response = submit_action(page, create_group(), "links", ticket=TEXT_WITH_NUL)
 
-    response = page.post(
-        reverse("deadletters:group_triage", args=[group.pk]),
-        {
-            "ticket": TEXT_WITH_NUL,
-            "owner": TEXT_WITH_NUL,
-            "reason": TEXT_WITH_NUL,
-            "row_version": str(group.row_version),
-        },
-    )
-    assert response.status_code == 302
-    group.refresh_from_db()
-    assert is_sanitized(group.ticket)
-    assert is_sanitized(group.owner)
-    assert [is_sanitized(action.reason) for action in OperatorAction.objects.filter(group_id=group.pk)] == [True]
+    assert response.status_code == 422
+    assert FailureGroup.objects.get().ticket is None

@@ -27,7 +27,7 @@ def test_get_on_action_is_405_with_working_link(admin_client):
         ("run_action", "run_detail"),
         ("stream_unblock", "blocked_stream_list"),
         ("pause_delete", "queue_overview"),
-        ("group_action", "group_detail"),
+        ("group_triage", "group_detail"),
         ("message_stop", "message_detail"),
         ("saved_view_create", "letter_list"),
     ],

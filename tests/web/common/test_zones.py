@@ -8,7 +8,7 @@ from django.utils import timezone
 from deadletters.groups import rollup
 from deadletters.models import FailureGroup
 from tests.support.factories import create_letter
-from tests.support.html import HTMX, get_text, select
+from tests.support.html import get_text, select
 from tests.support.urls import get_url
 
 pytestmark = pytest.mark.django_db
@@ -23,8 +23,8 @@ def group():
 
 def save(page, group, **data):
     group.refresh_from_db()
-    form = {"row_version": str(group.row_version), **data}
-    content = page.post(get_url("group_triage", group), form, headers=HTMX).content.decode()
+    form = {"action": "mute", "condition": "muted_until", "row_version": str(group.row_version), **data}
+    content = page.post(get_url("group_triage", group), form, follow=True).content.decode()
     group.refresh_from_db()
     return content
 
@@ -45,7 +45,6 @@ def test_datetime_input_uses_cookie_zone(page, group, zone, effective_zone, hour
     content = save(page, group, muted_until="2030-01-31T12:00")
     assert group.muted_until.hour == hour
     assert label in content
-    assert select(content, "input[value='2030-01-31T12:00']")
 
 
 def test_submitted_zone_overrides_cookie(page, group):

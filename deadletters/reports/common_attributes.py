@@ -1,0 +1,227 @@
+"""Find the payload fields, headers, subjects and builds that set some letters apart from other letters.
+
+Successful messages are deleted from their queue, so the baseline is always other dead letters. The method is described
+for users in `docs/operator-guide/common-attributes.md`.
+"""
+
+from collections import Counter
+from collections.abc import Collection, Iterable, Sequence
+from dataclasses import dataclass, replace
+from datetime import datetime
+from math import comb
+from uuid import UUID
+
+from django.db.models import QuerySet
+
+from deadletters.filters import LetterFilter
+from deadletters.letters.queries import listing
+from deadletters.letters.queries.attributes import get_attributes
+from deadletters.models import DeadLetter, DeadLetterSubject
+from deadletters.parsing.attributes import MAX_ATTRIBUTE_LENGTH, MISSING
+from queues.core.redaction import mask_subject, mask_text
+
+SAMPLE_SIZE = 200
+MIN_SAMPLE_SIZE = 5
+MIN_BASELINE_SIZE = 10
+SCAN_LIMIT = 2_000
+"""The number of newest letters from which a sample or a baseline is drawn."""
+MAX_SUBJECTS_PER_LETTER = 20
+MAX_FINDINGS = 5
+
+SIGNIFICANCE = 0.001
+"""The highest probability that unrelated data yields any finding."""
+MIN_EFFECT = 0.2
+"""The smallest `Finding.effect` that is reported."""
+MIN_SHARED = 0.9
+"""The share of the sample that must have a value for it to be listed without a baseline."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Finding:
+    """An attribute that `count` of `total` sampled letters have, against `baseline_count` of `baseline_total`."""
+
+    attribute: str
+    count: int
+    total: int
+    baseline_count: int = 0
+    baseline_total: int = 0
+
+    @property
+    def field(self) -> str:
+        return self.attribute.removeprefix(MISSING).partition("=")[0]
+
+    @property
+    def value(self) -> str:
+        """The field's value, or "" if the attribute is about the field being present or missing."""
+        return self.attribute.partition("=")[2]
+
+    @property
+    def is_missing(self) -> bool:
+        return self.attribute.startswith(MISSING)
+
+    @property
+    def share(self) -> float:
+        return self.count / self.total
+
+    @property
+    def baseline_share(self) -> float:
+        return self.baseline_count / self.baseline_total
+
+    @property
+    def effect(self) -> float:
+        """The difference between the shares. It is halved for builds, which differ between any two periods."""
+        return (self.share - self.baseline_share) / (2 if self.field == "build" else 1)
+
+    @property
+    def terms(self) -> dict[str, str]:
+        """The `LetterFilter` parameter that selects the letters with this attribute."""
+        name = {"build": "generation", "subject": "subject"}.get(self.field)
+        return {name: self.value} if name else {"attribute": self.attribute}
+
+    def get_p_value(self) -> float:
+        """Return the probability of a count this high by chance (Fisher's exact test, one-sided)."""
+        letters, matches = self.total + self.baseline_total, self.count + self.baseline_count
+        outcomes = range(self.count, min(self.total, matches) + 1)
+        ways = sum(comb(matches, count) * comb(letters - matches, self.total - count) for count in outcomes)
+        return ways / comb(letters, self.total)
+
+
+@dataclass(frozen=True, kw_only=True)
+class Report:
+    """The result of comparing a sample of letters with a baseline.
+
+    Attributes:
+        message_type: The type of the sampled letters, which is the most common one among the matches.
+        has_other_types: Letters of other types matched too, and were left out.
+        skipped: Letters that were left out of the sample because they are too large.
+        is_same_type: The baseline has the type of the sample. Otherwise it has any other type.
+        findings: Significant differences, largest first.
+        shared: Values that nearly all sampled letters have, in fields that the baseline lacks. They were not tested.
+    """
+
+    message_type: str = ""
+    has_other_types: bool = False
+    sample_size: int = 0
+    skipped: int = 0
+    baseline_size: int = 0
+    is_same_type: bool = False
+    findings: Sequence[Finding] = ()
+    shared: Sequence[Finding] = ()
+
+    @property
+    def is_too_small(self) -> bool:
+        return self.sample_size < MIN_SAMPLE_SIZE
+
+
+def get_report(filters: LetterFilter, *, now: datetime) -> Report:
+    """Compare the newest letters that match a filter with the newest letters that do not."""
+    querysets = listing.get_querysets(filters, now)
+    matches = _get_newest(querysets)
+    if not matches:
+        return Report()
+    # Types have different fields, so comparing a mixture would mostly find differences between the types.
+    types = Counter(message_type for _, message_type in matches)
+    ((message_type, _),) = types.most_common(1)
+    sample_ids = [pk for pk, letter_type in matches if letter_type == message_type][:SAMPLE_SIZE]
+    sample = _load_attributes(sample_ids)
+    report = Report(
+        message_type=message_type,
+        has_other_types=len(types) > 1,
+        sample_size=len(sample),
+        skipped=len(sample_ids) - len(sample),
+    )
+    if report.is_too_small:
+        return report
+
+    # Letters that differ only in their status, such as a group's recovered letters, failed for the same reason.
+    if filters.status and len(filters.terms) > 1:
+        querysets = listing.get_querysets(replace(filters, status=""), now)
+    same_type = _get_newest(listing.get_querysets(LetterFilter(type=message_type), now))
+    candidates = [pk for pk, letter_type in same_type if letter_type == message_type]
+    baseline = _load_attributes(_exclude(candidates, querysets))
+    is_same_type = len(baseline) >= MIN_BASELINE_SIZE
+    if not is_same_type:
+        newest = _get_newest([DeadLetter.objects.current()])
+        candidates = [pk for pk, letter_type in newest if letter_type != message_type]
+        baseline = _load_attributes(_exclude(candidates, querysets))
+        baseline = baseline if len(baseline) >= MIN_BASELINE_SIZE else []
+
+    findings, shared = compare(sample, baseline, is_same_type=is_same_type)
+    # Every match has the attributes that the filter itself selects.
+    findings, shared = (
+        [finding for finding in group if not finding.terms.items() <= filters.terms.items()][:MAX_FINDINGS]
+        for group in (findings, shared)
+    )
+    return replace(report, baseline_size=len(baseline), is_same_type=is_same_type, findings=findings, shared=shared)
+
+
+def compare(
+    sample: Sequence[Collection[str]], baseline: Sequence[Collection[str]], *, is_same_type: bool
+) -> tuple[list[Finding], list[Finding]]:
+    """Return the significant findings and the untested shared values, both ranked.
+
+    Args:
+        sample: The attributes of each letter under investigation.
+        baseline: The attributes of each letter to compare with.
+        is_same_type: If False, the letters are not expected to have the same fields. A value is then compared only
+            with the baseline letters that have its field.
+    """
+    counts, baseline_counts = (Counter(name for letter in group for name in letter) for group in (sample, baseline))
+    if is_same_type:
+        for field in [name for name in baseline_counts if "=" not in name and name not in ("build", "subject")]:
+            counts[MISSING + field] = len(sample) - counts[field]
+            baseline_counts[MISSING + field] = len(baseline) - baseline_counts[field]
+
+    tested, shared = [], []
+    for attribute, count in counts.items():
+        field, is_value, _value = attribute.partition("=")
+        if not is_value and (not is_same_type or field in ("build", "subject")):
+            continue
+        baseline_total = len(baseline) if is_same_type else baseline_counts[field]
+        finding = Finding(attribute=attribute, count=count, total=len(sample))
+        if baseline_total < MIN_BASELINE_SIZE:
+            if finding.share >= MIN_SHARED:
+                shared.append(finding)
+        elif count + baseline_counts[attribute] >= MIN_SAMPLE_SIZE:
+            tested.append(replace(finding, baseline_count=baseline_counts[attribute], baseline_total=baseline_total))
+
+    # Bonferroni correction: among hundreds of attributes, some differ by chance.
+    threshold = SIGNIFICANCE / max(len(tested), 1)
+    findings = [finding for finding in tested if finding.effect >= MIN_EFFECT and finding.get_p_value() < threshold]
+    # On a tie, a value says more than its field's presence, and a missing object more than its missing members.
+    findings.sort(key=lambda row: (-row.effect, not row.value, len(row.field), row.attribute))
+    shared.sort(key=lambda row: (-row.count, row.field == "build", row.attribute))
+    return findings, shared
+
+
+def _get_newest(querysets: Sequence[QuerySet[DeadLetter]]) -> list[tuple[UUID, str]]:
+    """Return the ID and type of the newest `SCAN_LIMIT` letters in disjoint querysets."""
+    columns = ("dead_letter_id", "message_type", "dead_lettered_at")
+    first, *others = (letters.order_by(*listing.ORDER).values_list(*columns)[:SCAN_LIMIT] for letters in querysets)
+    rows = first.union(*others, all=True).order_by(*listing.ORDER)[:SCAN_LIMIT] if others else first
+    return [(pk, message_type) for pk, message_type, _failed_at in rows]
+
+
+def _exclude(letter_ids: Sequence[UUID], querysets: Iterable[QuerySet[DeadLetter]]) -> list[UUID]:
+    """Return the first `SAMPLE_SIZE` IDs that are in none of the querysets."""
+    first, *others = (letters.filter(pk__in=letter_ids).values_list("pk", flat=True) for letters in querysets)
+    excluded = set(first.union(*others, all=True) if others else first)
+    return [pk for pk in letter_ids if pk not in excluded][:SAMPLE_SIZE]
+
+
+def _load_attributes(letter_ids: Sequence[UUID]) -> list[set[str]]:
+    """Return the attributes of each letter, with its build and subjects unless they are masked."""
+    letters = DeadLetter.objects.filter(pk__in=letter_ids)
+    by_letter = dict(get_attributes(letters))
+    values = [(pk, "build", build) for pk, build in letters.values_list("pk", "generation")]
+    subjects = DeadLetterSubject.objects.filter(dead_letter__in=letter_ids, position__lte=MAX_SUBJECTS_PER_LETTER)
+    values += [
+        (pk, "subject", f"{subject_type}:{subject_id}")
+        for pk, subject_type, subject_id in subjects.values_list("dead_letter_id", "type", "id")
+        if ":" not in subject_type and mask_subject(subject_type, subject_id) == subject_id
+    ]
+    for pk, field, value in values:
+        fits_filter = 0 < len(value) <= MAX_ATTRIBUTE_LENGTH and value == value.strip()
+        if pk in by_letter and fits_filter and mask_text(value) == value:
+            by_letter[pk] |= {field, f"{field}={value}"}
+    return list(by_letter.values())

@@ -1,0 +1,187 @@
+"""The page of one failure group, and the actions on it."""
+
+from http import HTTPStatus
+from typing import Any
+from uuid import UUID
+
+from django.contrib import messages
+from django.core.exceptions import ObjectDoesNotExist, ValidationError
+from django.http import Http404, HttpRequest, HttpResponse
+from django.shortcuts import redirect, render
+from django.urls import reverse
+from django.utils import timezone
+from django.utils.translation import gettext as _
+from django.views.decorators.http import require_POST, require_safe
+
+from deadletters.core import permissions
+from deadletters.core.exceptions import StaleChange, error_message
+from deadletters.filters import LetterFilter
+from deadletters.groups.queries import group_rows, lookup, recent, recovery_history, trends
+from deadletters.letters import services
+from deadletters.letters.queries import timeline
+from deadletters.letters.queries.rows import with_subjects
+from deadletters.models import FailureGroup
+from deadletters.recovery.queries.runs import list_group_runs
+from deadletters.web.common import cli_hints
+from deadletters.web.common.decorators import require_permission
+from deadletters.web.common.errors import invalid_request
+from deadletters.web.common.http import wants_fragment
+from deadletters.web.common.params import allow_params, one_of
+from deadletters.web.groups.forms import ACTION_FORMS, GroupActionForm
+
+MAX_LETTERS = 10
+MAX_RUNS = 5
+
+
+@require_permission(permissions.VIEW)
+@require_safe
+@allow_params(trend=one_of(span.name for span in trends.GROUP_SPANS))
+def group_detail(request: HttpRequest, group_id: UUID) -> HttpResponse:
+    """Show a group, or only its header when htmx polls. The ID of a merged group redirects to the combined group."""
+    group = _get_group_or_404(group_id)
+    if wants_fragment(request):
+        return render(request, "deadletters/groups/_header.html", _get_header_context(request, group))
+    return _render_page(request, group) if group.pk == group_id else redirect(group)
+
+
+@require_permission(permissions.VIEW)
+@require_safe
+@allow_params()
+def by_fingerprint(_request: HttpRequest, fingerprint: str) -> HttpResponse:
+    """Redirect to the group that has a fingerprint."""
+    group = lookup.get_by_fingerprint(fingerprint.lower()) if "\x00" not in fingerprint else None
+    if group is None:
+        raise Http404
+    return redirect(group)
+
+
+@require_permission(permissions.TRIAGE)
+@require_POST
+def triage(request: HttpRequest, group_id: UUID) -> HttpResponse:
+    """Apply one of `ACTION_FORMS`. On invalid input (422) or a conflict (409), show the page with the form open."""
+    group = _get_group_or_404(group_id)
+    form_class = ACTION_FORMS.get(request.POST.get("action", ""))
+    if form_class is None:
+        return invalid_request(request, _("Unknown action. Reload the page and try again."))
+    form = form_class(request.POST, group=group, user=request.user)
+    is_valid = form.is_valid()
+    # Row versions of different groups cannot be compared, so a group that has been merged is always a conflict.
+    if group.pk != group_id or form.cleaned_data.get("row_version") not in (None, group.row_version):
+        form.reject_as_stale(group)
+    elif is_valid:
+        try:
+            is_changed = form.save()
+        except (StaleChange, ObjectDoesNotExist):
+            group = _get_group_or_404(group_id)
+            form.reject_as_stale(group)
+        except ValidationError as error:
+            form.add_service_error(error)
+        else:
+            if is_changed:
+                messages.success(request, form.success_message)
+            else:
+                messages.info(request, _("Nothing was changed."))
+            return redirect(group)
+    return _render_page(request, group, form, status=form.status_code)
+
+
+@require_permission(permissions.TRIAGE)
+@require_POST
+def add_note(request: HttpRequest, group_id: UUID) -> HttpResponse:
+    """Add a note to a group. Invalid text is shown again with its error (422)."""
+    group = _get_group_or_404(group_id)
+    text = request.POST.get("text", "")
+    errors = {}
+    try:
+        services.add_note(group_id=group.pk, text=text, user=request.user)
+    except FailureGroup.DoesNotExist:
+        errors = {"note_error": _("The group has just been merged. Submit the note again."), "note_text": text}
+    except ValidationError as error:
+        errors = {"note_error": error_message(error), "note_text": text}
+    status = HTTPStatus.UNPROCESSABLE_ENTITY if errors else HTTPStatus.OK
+    if wants_fragment(request):
+        context = _get_notes_context(request, group) | errors
+        return render(request, "deadletters/components/notes.html", context, status=status)
+    if errors:
+        return _render_page(request, group, status=status, **errors)
+    messages.success(request, _("Note added."))
+    return redirect(group)
+
+
+def _get_group_or_404(group_id: UUID) -> FailureGroup:
+    try:
+        return lookup.get_group(group_id)
+    except FailureGroup.DoesNotExist as error:
+        raise Http404 from error
+
+
+def _get_header_context(
+    request: HttpRequest, group: FailureGroup, rejected_form: GroupActionForm | None = None
+) -> dict[str, Any]:
+    now = timezone.now()
+    (row,) = group_rows.build_rows([group], now=now)
+    forms: dict[str, GroupActionForm] = {}
+    if request.user.has_perm(permissions.TRIAGE):
+        names = (
+            "assign",
+            "unmute" if group.is_muted(now) else "mute",
+            "release" if group.is_held else "hold",
+            "reopen" if group.is_closed else "resolve",
+            "links",
+            "unmerge",
+        )
+        forms = {name: ACTION_FORMS[name](group=group, user=request.user) for name in names}
+        if "resolve" in forms:
+            forms["resolve"].initial["open_count"] = row.open
+        if rejected_form:
+            forms[rejected_form.name] = rejected_form
+    return {"group": group, "row": row, "forms": forms, "filters": LetterFilter(group=str(group.pk)), "now": now}
+
+
+def _get_notes_context(request: HttpRequest, group: FailureGroup) -> dict[str, Any]:
+    return {
+        "notes": lookup.get_notes(group),
+        "note_url": reverse("deadletters:group_add_note", args=[group.pk]),
+        "note_key": group.pk,
+        "may_triage": request.user.has_perm(permissions.TRIAGE),
+        "max_note": services.MAX_NOTE,
+        "now": timezone.now(),
+    }
+
+
+def _render_page(
+    request: HttpRequest,
+    group: FailureGroup,
+    rejected_form: GroupActionForm | None = None,
+    *,
+    status: int = HTTPStatus.OK,
+    **extra_context: Any,
+) -> HttpResponse:
+    now = timezone.now()
+    span = trends.choose_span(trends.GROUP_SPANS, request.GET.get("trend", ""), group.last_seen_at, now=now)
+    newest = recent.get_recent_letters(group.pk)
+    runs = list_group_runs(group.pk)
+    recoveries = [
+        recovery_history.PastRecovery(
+            kind=row.run.kind, actor=row.run.actor, started_at=row.run.created_at, totals=row.totals
+        )
+        for row in runs
+    ]
+    recoveries += recovery_history.get_single_recoveries(newest.letters)
+    context = {
+        **_get_header_context(request, group, rejected_form),
+        **_get_notes_context(request, group),
+        "sample_letter": lookup.get_sample_letter(group),
+        "fingerprints": lookup.get_fingerprints(group),
+        "spans": trends.GROUP_SPANS,
+        "span": span,
+        "chart": trends.get_group_trend(group, span, now=now),
+        "newest": newest,
+        "letter_rows": with_subjects(newest.letters[:MAX_LETTERS]),
+        "runs": runs[:MAX_RUNS],
+        "recovery_summaries": recovery_history.summarize_recoveries(recoveries),
+        "timeline": timeline.for_group(group.pk),
+        "commands": cli_hints.for_group(request, group),
+        **extra_context,
+    }
+    return render(request, "deadletters/groups/detail.html", context, status=status)

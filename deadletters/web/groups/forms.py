@@ -1,0 +1,326 @@
+"""Forms for triaging and merging failure groups."""
+
+from collections.abc import Mapping, Sequence
+from datetime import timedelta
+from typing import Any, ClassVar, NamedTuple
+from uuid import UUID
+
+from django import forms
+from django.core.exceptions import ValidationError
+from django.utils import timezone
+from django.utils.text import Truncator
+from django.utils.translation import gettext_lazy as _
+
+from deadletters.core import dates
+from deadletters.core.exceptions import StaleChange
+from deadletters.core.labels import group_title
+from deadletters.filters import SIZES
+from deadletters.groups import merging, services
+from deadletters.groups.queries import lookup
+from deadletters.letters.services.changes import MAX_BUILD, MAX_COUNT, MAX_OWNER, MAX_RUNBOOK, MAX_TICKET
+from deadletters.models import Disposition, FailureGroup, GroupState, RecoveryStatus
+from deadletters.web.common.forms import ActionForm, FieldChange, LocalDateTimeField, ReasonField, VersionedActionForm
+from queues.core.redaction import mask_text
+
+UNMUTED: Mapping[str, object] = {"muted_until": None, "muted_until_generation": None, "muted_until_count": None}
+MUTE_DURATIONS = {"1h": timedelta(hours=1), "24h": timedelta(hours=24), "7d": timedelta(days=7)}
+
+_FIELD_LABELS = {
+    "state": _("State"),
+    "is_held": _("Held"),
+    "owner": _("Owner"),
+    "muted_until": _("Muted until"),
+    "muted_until_generation": _("Muted until build"),
+    "muted_until_count": _("Muted until letter count"),
+    "fixed_in_generation": _("Fixed in build"),
+    "ticket": _("Ticket"),
+    "runbook": _("Runbook"),
+}
+
+
+def describe_triage(group: FailureGroup) -> dict[str, str]:
+    """Return the non-empty triage fields of a group as masked text, by field name."""
+    values = {name: getattr(group, name) for name in _FIELD_LABELS} | {
+        "state": group.get_state_display(),
+        "is_held": group.is_held and _("Yes"),
+        "muted_until": group.muted_until and dates.format_with_utc(group.muted_until, timezone.get_current_timezone()),
+    }
+    return {name: mask_text(str(value)) for name, value in values.items() if value}
+
+
+def describe_group(group: FailureGroup) -> str:
+    """Return a group's title and sample message, masked, for use in a list of choices."""
+    title, message = group_title(group), mask_text(group.sample_message)
+    return Truncator(message if message.startswith(title) else f"{title}: {message}".removesuffix(": ")).chars(160)
+
+
+class GroupActionForm(VersionedActionForm):
+    """An action on the group page.
+
+    The hidden `seen` field holds the triage fields that the page showed. It is used only to explain a conflict.
+    """
+
+    name: ClassVar[str]
+    success_message: ClassVar[Any]
+
+    action = forms.CharField(widget=forms.HiddenInput)
+    seen = forms.JSONField(widget=forms.HiddenInput, required=False)
+
+    def __init__(self, data: Any = None, *, group: FailureGroup, user: Any) -> None:
+        initial = {"action": self.name, "row_version": group.row_version, "seen": describe_triage(group)}
+        super().__init__(data, initial=initial)
+        self.group, self.user = group, user
+
+    def get_changes(self) -> Mapping[str, object]:
+        """Return the new values of the group's fields."""
+        raise NotImplementedError
+
+    def save(self) -> bool:
+        """Apply the action, and return False if it changed nothing. Raises the errors of the service."""
+        changes = services.change_group(
+            group_id=self.group.pk,
+            user=self.user,
+            changes=self.get_changes(),
+            reason=self.cleaned_data.get("reason", ""),
+            row_version=self.cleaned_data["row_version"],
+        )
+        return bool(changes)
+
+    def reject_as_stale(self, group: FailureGroup) -> None:
+        """Report how `group`, the current row, differs from what the user saw, and allow a second submission."""
+        seen, current = self.cleaned_data.get("seen"), describe_triage(group)
+        changes = [
+            FieldChange(str(label), seen.get(name, ""), current.get(name, ""))
+            for name, label in _FIELD_LABELS.items()
+            if isinstance(seen, dict) and seen.get(name) != current.get(name)
+        ]
+        self.add_conflict(changes, row_version=group.row_version, seen=self.fields["seen"].prepare_value(current))
+
+
+class AssignForm(GroupActionForm):
+    name = "assign"
+    success_message = _("Owner updated.")
+
+    owner = forms.CharField(
+        label=_("Owner"),
+        help_text=_("Leave empty to unassign the group."),
+        max_length=MAX_OWNER,
+        required=False,
+        widget=forms.TextInput(attrs={"list": "group-owners", "autocomplete": "off"}),
+    )
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self.fields["owner"].initial = self.user.get_username()
+
+    def get_changes(self) -> Mapping[str, object]:
+        return {"owner": self.cleaned_data["owner"]}
+
+
+class MuteForm(GroupActionForm):
+    name = "mute"
+    success_message = _("Group muted.")
+
+    condition = forms.ChoiceField(
+        label=_("Mute"),
+        help_text=_("A muted group is not retried automatically and is hidden from the overview."),
+        choices={
+            "1h": _("For 1 hour"),
+            "24h": _("For 24 hours"),
+            "7d": _("For 7 days"),
+            "muted_until": _("Until a date"),
+            "muted_until_generation": _("Until a build is deployed"),
+            "muted_until_count": _("Until it has more letters"),
+        },
+    )
+    muted_until = LocalDateTimeField(label=_("Date"), required=False)
+    muted_until_generation = forms.CharField(label=_("Build"), max_length=MAX_BUILD, required=False)
+    muted_until_count = forms.IntegerField(label=_("Total letters"), min_value=1, max_value=MAX_COUNT, required=False)
+
+    def clean(self) -> None:
+        condition = self.cleaned_data.get("condition")
+        if condition in self.fields and condition not in self.errors:
+            value = self.cleaned_data[condition]
+            if not value:
+                self.add_error(condition, self.fields[condition].error_messages["required"])
+            elif condition == "muted_until_count" and value <= self.group.letters:
+                message = _("Enter a number above %(count)s, the current total.") % {"count": self.group.letters}
+                self.add_error(condition, message)
+
+    def get_changes(self) -> Mapping[str, object]:
+        condition = self.cleaned_data["condition"]
+        if condition in MUTE_DURATIONS:
+            return {**UNMUTED, "muted_until": timezone.now().replace(microsecond=0) + MUTE_DURATIONS[condition]}
+        return {**UNMUTED, condition: self.cleaned_data[condition]}
+
+
+class UnmuteForm(GroupActionForm):
+    name = "unmute"
+    success_message = _("Group unmuted.")
+
+    def get_changes(self) -> Mapping[str, object]:
+        return UNMUTED
+
+
+class HoldForm(GroupActionForm):
+    name = "hold"
+    success_message = _("Group held. Its open letters and any new ones will be held within seconds.")
+
+    reason = ReasonField(help_text=_("Holds the group's open letters and any new ones until you release the group."))
+
+    def get_changes(self) -> Mapping[str, object]:
+        return {"operator_disposition": Disposition.HOLD_INDEFINITELY.value}
+
+
+class ReleaseForm(GroupActionForm):
+    name = "release"
+    success_message = _("Group released. Its letters will be reopened within seconds.")
+
+    def get_changes(self) -> Mapping[str, object]:
+        return {"operator_disposition": Disposition.NONE.value}
+
+
+class ResolveForm(GroupActionForm):
+    """A new failure does not change a group's row version, so this form also checks the number of open letters."""
+
+    name = "resolve"
+    success_message = _("Group resolved. It will be marked as regressed if the error occurs again.")
+
+    open_count = forms.IntegerField(widget=forms.HiddenInput, min_value=0)
+    fixed_in_generation = forms.CharField(
+        label=_("Fixed in build (optional)"),
+        help_text=_("Open letters are retried when this build is deployed. Without a build, they stay open."),
+        max_length=MAX_BUILD,
+        required=False,
+    )
+
+    def get_changes(self) -> Mapping[str, object]:
+        build = self.cleaned_data["fixed_in_generation"]
+        return {"state": (GroupState.FIXED if build else GroupState.RESOLVED).value, "fixed_in_generation": build}
+
+    def save(self) -> bool:
+        # A group that is fixed in a later build is expected to keep failing until then.
+        if not self.cleaned_data["fixed_in_generation"] and count_open(self.group) > self.cleaned_data["open_count"]:
+            raise StaleChange
+        return super().save()
+
+    def reject_as_stale(self, group: FailureGroup) -> None:
+        super().reject_as_stale(group)
+        seen, current = self.cleaned_data.get("open_count"), count_open(group)
+        if seen != current:
+            self.changes = [*self.changes, FieldChange(str(_("Open letters")), seen, current)]
+            self.data = {**dict(self.data.items()), "open_count": str(current)}
+
+
+class ReopenForm(GroupActionForm):
+    name = "reopen"
+    success_message = _("Group reopened.")
+
+    def get_changes(self) -> Mapping[str, object]:
+        return {"state": GroupState.ONGOING.value, "fixed_in_generation": None}
+
+
+class LinksForm(GroupActionForm):
+    name = "links"
+    success_message = _("Links saved.")
+
+    ticket = forms.CharField(label=_("Ticket"), help_text=_("A URL or an ID."), max_length=MAX_TICKET, required=False)
+    runbook = forms.CharField(label=_("Runbook"), help_text=_("A URL."), max_length=MAX_RUNBOOK, required=False)
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        for name in ("ticket", "runbook"):
+            self.fields[name].initial = mask_text(getattr(self.group, name) or "")
+            self.fields[name].show_hidden_initial = True
+
+    def get_changes(self) -> Mapping[str, object]:
+        # Saving only the fields that the user edited keeps a masked link intact, and keeps another user's edit when
+        # the form is submitted again after a conflict.
+        return {name: self.cleaned_data[name] for name in ("ticket", "runbook") if name in self.changed_data}
+
+
+class UnmergeForm(GroupActionForm):
+    name = "unmerge"
+    success_message = _("Group unmerged.")
+
+    merged_id = forms.TypedChoiceField(label=_("Restore as a separate group"), coerce=UUID, widget=forms.RadioSelect)
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self.merged_groups = merging.get_merged_groups(self.group)
+        field: Any = self.fields["merged_id"]
+        field.choices = [(group.pk, describe_group(group)) for group in self.merged_groups]
+
+    def save(self) -> bool:
+        data = self.cleaned_data
+        merging.unmerge_group(group_id=data["merged_id"], user=self.user, row_version=data["row_version"])
+        return True
+
+
+ACTION_FORMS = {form.name: form for form in GroupActionForm.__subclasses__()}
+
+
+def count_open(group: FailureGroup) -> int:
+    """Return the exact number of open letters in a group."""
+    return lookup.count_by_status(group).get(RecoveryStatus.PENDING, 0)
+
+
+class SeenGroup(NamedTuple):
+    """A group as a list showed it."""
+
+    id: UUID
+    row_version: int
+    open_count: int
+
+
+class SeenGroupsField(forms.Field):
+    """Several groups, each submitted as "<id>:<row version>:<open letters>". Cleans to a list of `SeenGroup`."""
+
+    widget = forms.MultipleHiddenInput
+    default_error_messages = {"required": _("Select at least one group."), "invalid": _("The selection is invalid.")}
+
+    def to_python(self, value: Any) -> Sequence[SeenGroup]:
+        try:
+            parts = [text.split(":") for text in value or ()]
+            groups = {UUID(pk): SeenGroup(UUID(pk), int(version), int(count)) for pk, version, count in parts}
+        except ValueError as error:
+            raise ValidationError(self.error_messages["invalid"], code="invalid") from error
+        if len(groups) > max(SIZES):
+            raise ValidationError(self.error_messages["invalid"], code="invalid")
+        return sorted(groups.values())  # Groups are locked in the order of their IDs.
+
+
+class BulkTriageForm(ActionForm):
+    """An action on the groups that are selected in the list."""
+
+    groups = SeenGroupsField()
+    action = forms.ChoiceField(choices={name: name for name in ("assign", "mute", "hold", "resolve", "merge")})
+
+    def get_changes(self, user: Any) -> Mapping[str, object]:
+        """Return the new values of the groups' fields. Not available for "merge"."""
+        changes: dict[str, Mapping[str, object]] = {
+            "assign": {"owner": user.get_username()},
+            "mute": {**UNMUTED, "muted_until": timezone.now().replace(microsecond=0) + MUTE_DURATIONS["1h"]},
+            "hold": {"operator_disposition": Disposition.HOLD_INDEFINITELY.value},
+            "resolve": {"state": GroupState.RESOLVED.value, "fixed_in_generation": None},
+        }
+        return changes[self.cleaned_data["action"]]
+
+
+class MergeForm(ActionForm):
+    """Merges the selected groups into the one that the user chooses."""
+
+    groups = SeenGroupsField()
+    target = forms.TypedChoiceField(
+        label=_("Group to keep"),
+        help_text=_("It keeps its title and receives the letters and notes of the others."),
+        coerce=UUID,
+        widget=forms.RadioSelect,
+    )
+    reason = ReasonField()
+
+    def __init__(self, data: Any = None, *, groups: Sequence[FailureGroup]) -> None:
+        seen = [f"{group.pk}:{group.row_version}:{group.open_letters}" for group in groups]
+        super().__init__(data, initial={"groups": seen, "target": groups[0].pk if groups else None})
+        field: Any = self.fields["target"]
+        field.choices = [(group.pk, describe_group(group)) for group in groups]

@@ -1,0 +1,174 @@
+"""The group list, and the actions on the groups that are selected in it."""
+
+import re
+from datetime import datetime
+from http import HTTPStatus
+from typing import Any
+from urllib.parse import urlencode
+from uuid import UUID
+
+from django.contrib import messages
+from django.core.exceptions import ValidationError
+from django.db import transaction
+from django.http import HttpRequest, HttpResponse
+from django.shortcuts import redirect, render
+from django.urls import reverse
+from django.utils import timezone
+from django.utils.translation import gettext as _
+from django.utils.translation import ngettext
+from django.views.decorators.http import require_http_methods, require_POST, require_safe
+from django_htmx.http import push_url
+
+from deadletters.core import permissions, visits
+from deadletters.core.exceptions import StaleChange, error_message
+from deadletters.filters import FACET_SORTS, GROUP_SORTS, GROUP_STATES, GROUPED_BY, SIZES, GroupFilter
+from deadletters.groups import merging, services
+from deadletters.groups.queries import counts, facets, group_rows, listing, lookup
+from deadletters.models import FailureGroup, RecoveryStatus
+from deadletters.web.common.decorators import require_permission
+from deadletters.web.common.errors import error_response
+from deadletters.web.common.http import get_referring_page, wants_fragment
+from deadletters.web.common.params import allow_params, check_timestamp
+from deadletters.web.groups.forms import BulkTriageForm, MergeForm, SeenGroup
+
+NEW_GROUPS_CAP = 100
+
+_HEX_ID = re.compile("[0-9a-f]{32}")
+
+
+@require_permission(permissions.VIEW)
+@require_safe
+def group_list(request: HttpRequest) -> HttpResponse:
+    """Show a page of groups, or of letter counts by another attribute. An invalid filter gets a 400 response."""
+    is_fragment = wants_fragment(request)
+    template = "deadletters/groups/_results.html" if is_fragment else "deadletters/groups/list.html"
+    now = timezone.now()
+    context: dict[str, Any] = {"now": now, "states": GROUP_STATES, "groupings": GROUPED_BY, "sorts": GROUP_SORTS}
+    try:
+        filters = GroupFilter.parse(request.GET)
+    except ValidationError as error:
+        context |= {"filters": GroupFilter(), "values": request.GET.dict(), "error": error_message(error)}
+        return render(request, template, context, status=HTTPStatus.BAD_REQUEST)
+
+    context |= {"filters": filters, "values": vars(filters)}
+    if not filters.is_by_error:
+        context["page"] = facets.get_facet_page(filters)
+        context["sorts"] = {name: GROUP_SORTS[name] for name in FACET_SORTS}
+    elif is_fragment:
+        context["page"] = listing.get_page(filters, now=now, seen=visits.get_previous_visit(request.user))
+    else:
+        context["page"] = listing.get_page(filters, now=now, seen=visits.record_visit(str(request.user.pk)).previous_at)
+        context["suggestions"] = listing.get_suggestions()
+    query = filters.query(after=str(filters.after or ""))
+    return push_url(render(request, template, context), f"{request.path}?{query}" if query else request.path)
+
+
+def _check_ids(value: str) -> str:
+    """Accept the concatenated hexadecimal IDs of at most one page of groups."""
+    rest, count = _HEX_ID.subn("", value)
+    return _("must be the IDs of the groups on one page") if rest or count > max(SIZES) else ""
+
+
+@require_permission(permissions.VIEW)
+@require_safe
+@allow_params(ids=_check_ids, since=check_timestamp)
+def refresh_rows(request: HttpRequest) -> HttpResponse:
+    """Return the current rows of a page in their old order, and the number of groups that appeared after `since`."""
+    if not wants_fragment(request):
+        return redirect("deadletters:group_list")
+    now, since = timezone.now(), request.GET.get("since")
+    groups = lookup.get_groups_with_notes([UUID(text) for text in _HEX_ID.findall(request.GET.get("ids", ""))])
+    context = {
+        "rows": group_rows.build_rows(groups, now=now, seen=visits.get_previous_visit(request.user)),
+        "new_count": lookup.count_new(datetime.fromisoformat(since), NEW_GROUPS_CAP) if since else 0,
+        "cap": NEW_GROUPS_CAP,
+        "now": now,
+    }
+    return render(request, "deadletters/groups/_refreshed_rows.html", context)
+
+
+@require_permission(permissions.TRIAGE)
+@require_POST
+def bulk_triage(request: HttpRequest) -> HttpResponse:
+    """Apply one action to all selected groups, or to none of them (409) if any has changed."""
+    back_url = get_referring_page(request, "deadletters:group_list")
+    form = BulkTriageForm(request.POST)
+    if not form.is_valid():
+        message = " ".join(error for errors in form.errors.values() for error in map(str, errors))
+        return _reject(request, message, HTTPStatus.UNPROCESSABLE_ENTITY, back_url=back_url)
+    selection, action = form.cleaned_data["groups"], form.cleaned_data["action"]
+    if action == "merge":
+        query = urlencode({"ids": "".join(seen.id.hex for seen in selection)})
+        return redirect(f"{reverse('deadletters:group_merge')}?{query}")
+
+    changes, changed = form.get_changes(request.user), 0
+    try:
+        if action == "resolve" and _find_stale(selection, check_open=True):
+            raise StaleChange
+        with transaction.atomic():
+            for seen in selection:
+                changed += bool(
+                    services.change_group(
+                        group_id=seen.id, user=request.user, changes=changes, row_version=seen.row_version
+                    )
+                )
+    except (StaleChange, FailureGroup.DoesNotExist):
+        return _reject_stale(request, _find_stale(selection, check_open=action == "resolve"), back_url)
+    message = ngettext("%(count)s group updated.", "%(count)s groups updated.", changed)
+    messages.success(request, message % {"count": changed})
+    return redirect(back_url)
+
+
+@require_permission(permissions.TRIAGE)
+@require_http_methods(["GET", "HEAD", "POST"])
+@allow_params(ids=_check_ids)
+def merge(request: HttpRequest) -> HttpResponse:
+    """Ask which of the groups in `ids` to keep, then merge the others into it."""
+    group_ids = [UUID(text) for text in _HEX_ID.findall(request.GET.get("ids", ""))]
+    groups = list(FailureGroup.objects.filter(pk__in=group_ids).order_by("-letters", "pk"))
+    form = MergeForm(request.POST if request.method == "POST" else None, groups=groups)
+    is_valid = form.is_valid()
+    selection = form.cleaned_data.get("groups", []) if form.is_bound else []
+    try:
+        if _find_stale(selection):
+            raise StaleChange
+        if is_valid:
+            target = merging.merge_groups(
+                target_id=form.cleaned_data["target"],
+                source_ids=[seen.id for seen in selection],
+                user=request.user,
+                reason=form.cleaned_data["reason"],
+                row_versions={seen.id: seen.row_version for seen in selection},
+            )
+            messages.success(request, _("Groups merged. Use Unmerge to separate them again."))
+            return redirect(target)
+    except (StaleChange, FailureGroup.DoesNotExist):
+        return _reject_stale(request, _find_stale(selection), request.get_full_path())
+    except ValidationError as error:
+        form.add_service_error(error)
+    return render(request, "deadletters/groups/merge.html", {"form": form, "groups": groups}, status=form.status_code)
+
+
+def _find_stale(selection: list[SeenGroup], *, check_open: bool = False) -> list[UUID]:
+    """Return the groups that were changed or merged. With `check_open`, also those that have more open letters."""
+    group_ids = [seen.id for seen in selection]
+    versions = dict(FailureGroup.objects.filter(pk__in=group_ids).values_list("pk", "row_version"))
+    letter_counts = counts.count_by_group(group_ids) if check_open else {}
+    return [
+        seen.id
+        for seen in selection
+        if versions.get(seen.id) != seen.row_version
+        or (check_open and letter_counts[seen.id].by_status.get(RecoveryStatus.PENDING, 0) > seen.open_count)
+    ]
+
+
+def _reject_stale(request: HttpRequest, group_ids: list[UUID], back_url: str) -> HttpResponse:
+    now = timezone.now()
+    current_ids = {group.pk for group in lookup.get_groups_by_id(group_ids).values()}  # Follows merges.
+    rows = group_rows.build_rows(lookup.get_groups_with_notes(sorted(current_ids)), now=now)
+    message = _("These groups changed after you loaded the page. Review them and try again.")
+    return _reject(request, message, HTTPStatus.CONFLICT, back_url=back_url, rows=rows, now=now)
+
+
+def _reject(request: HttpRequest, message: str, status: int, **context: Any) -> HttpResponse:
+    return error_response(request, "deadletters/groups/rejected.html", message, status=status, **context)
