@@ -12,6 +12,7 @@ from uuid_utils.compat import uuid7
 
 from queues import wakeups
 from queues.conf import conf, get_json_encoder
+from queues.core import tracing
 from queues.core.messages import NewMessage, stream_uuid, validate
 from queues.core.sources import INBOX
 from queues.store.messages import MessageRow, insert
@@ -107,8 +108,8 @@ def build_row(message: NewMessage, *, keep_bytes: bool = False) -> MessageRow:
     validate(message)
     encoded = message.encode(conf().payload_limits(), encoder=get_json_encoder(), keep_bytes=keep_bytes)
     metadata: dict[str, Any] = {}
-    if message.headers:
-        metadata["headers"] = dict(message.headers)
+    if headers := {**tracing.get_trace_headers(), **message.headers}:
+        metadata["headers"] = headers
     if message.stream is not None:
         metadata["stream"] = str(message.stream)
     return MessageRow(

@@ -8,6 +8,7 @@ from functools import partial
 
 from queues import heartbeat, hooks, outbox, perspectives
 from queues.conf import conf
+from queues.core import tracing
 from queues.core.calling import call
 from queues.core.exceptions import PayloadUnreadable
 from queues.core.failures.failure import Failure
@@ -83,7 +84,8 @@ def prepare(delivery: Delivery) -> Callable[[], object] | Result:
         if queue.perspective:
             return _prepare_event(delivery, queue.perspective, body)
         message = _build_message(delivery, body)
-        return partial(call, handler.function, hooks.parse_dead_letter(message) if handler.hook_for else message)
+        argument = hooks.parse_dead_letter(message) if handler.hook_for else message
+        return _with_tracing(partial(call, handler.function, argument), message)
     except PayloadUnreadable as error:
         return _reject(delivery, Cause.UNREADABLE, f"The payload cannot be read: {error}")
 
@@ -94,13 +96,30 @@ def _prepare_event(delivery: Delivery, perspective: str, body: Body) -> Callable
         return _reject(delivery, Cause.UNREADABLE, f"The event {body.event_id} is not in the event store.")
     projection = registry.projection(perspective)
     if projection and event_type in projection.event_types:
-        return partial(perspectives.apply, projection, _build_message(delivery, body))
+        event = _build_message(delivery, body)
+        return _with_tracing(partial(perspectives.apply, projection, event), event)
     # Another build has subscribed the perspective to this type, as happens during a rolling deploy.
     is_recent = body.waited.total_seconds() < conf().unhandled_grace_seconds
     if is_recent or event_type in heartbeat.get_handled_types(perspective):
         return delivery.released(timedelta(seconds=conf().poll_interval_seconds))
     error = f"No worker applies events of type {event_type} to the perspective {perspective}."
     return _reject(delivery, Cause.NO_HANDLER, error)
+
+
+def _with_tracing(function: Callable[[], object], message: Message) -> Callable[[], object]:
+    if not tracing.is_enabled():
+        return function
+    attributes: dict[str, str | int] = {
+        "messaging.system": "deadletters",
+        "messaging.operation.type": "process",
+        "messaging.destination.name": message.type,
+        "messaging.message.id": str(message.id),
+        "deadletters.attempt": message.meta.attempts,
+    }
+    if message.meta.dead_letter_id:
+        attributes["deadletters.dead_letter_id"] = str(message.meta.dead_letter_id)
+    name = f"process {message.type}"
+    return partial(tracing.call_in_span, function, name=name, headers=message.headers, attributes=attributes)
 
 
 def _reject(delivery: Delivery, cause: Cause, error: str) -> Result:

@@ -1,0 +1,56 @@
+"""Carry OpenTelemetry trace context from the sender of a message to its handler.
+
+The context travels in the message's headers, which retries, the outbox and recovery all preserve. Nothing is traced
+unless `opentelemetry-api` is installed and the project has set a tracer provider.
+"""
+
+from collections.abc import Callable, Mapping
+from importlib.util import find_spec
+
+from queues.core.introspect import qualified_name
+from queues.core.outcomes import Delay
+
+IS_INSTALLED = bool(find_spec("opentelemetry") and find_spec("opentelemetry.trace"))
+if IS_INSTALLED:
+    from opentelemetry import context, propagate, trace
+
+
+def is_enabled() -> bool:
+    """Return True if the project has set a tracer provider."""
+    return IS_INSTALLED and not isinstance(trace.get_tracer_provider(), trace.ProxyTracerProvider)
+
+
+def get_trace_headers() -> dict[str, str]:
+    """Return the headers, such as `traceparent`, that identify the current span. Empty outside a trace."""
+    headers: dict[str, str] = {}
+    if is_enabled():
+        propagate.inject(headers)
+    return headers
+
+
+def call_in_span(
+    function: Callable[[], object], *, name: str, headers: Mapping[str, object], attributes: Mapping[str, str | int]
+) -> object:
+    """Call a handler in a consumer span that continues the trace in `headers`, or starts a new one.
+
+    The span records only the type of an exception, because its message may contain secrets.
+    """
+    carrier = {key: value for key, value in headers.items() if isinstance(value, str)}
+    token = context.attach(propagate.extract(carrier, context.Context()))
+    try:
+        with trace.get_tracer("deadletters").start_as_current_span(
+            name,
+            kind=trace.SpanKind.CONSUMER,
+            attributes=attributes,
+            record_exception=False,
+            set_status_on_exception=False,
+        ) as span:
+            try:
+                return function()
+            except Exception as error:
+                span.set_attribute("error.type", qualified_name(type(error)))
+                if not isinstance(error, Delay):
+                    span.set_status(trace.StatusCode.ERROR)
+                raise
+    finally:
+        context.detach(token)
