@@ -64,6 +64,8 @@ nav:
           - how-to/receipts.md
       - Run in production:
           - how-to/workers.md
+          - how-to/metrics.md
+          - how-to/retention.md
           - how-to/translate.md
   - Reference:
       - reference/api.md

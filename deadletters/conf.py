@@ -11,10 +11,14 @@ from django.core.signals import setting_changed
 from jmespath.exceptions import JMESPathError
 
 from queues.core.exceptions import InvalidSetting
+from queues.core.redaction import MASK
 
 MAX_SECTION_TIMEOUT_SECONDS = 60
 MAX_PAGE_TIMEOUT_SECONDS = 600
 MAX_PATHS = 100
+MAX_RETENTION_DAYS = 36_500
+MIN_TOKEN_LENGTH = 16
+CLOSED_STATUSES = ("recovered", "redelivered", "given_up")
 MAX_OBSERVATION_SECONDS = 24 * 3600
 
 
@@ -40,7 +44,19 @@ class Conf:
     observation_seconds: float = 120
     """How long a run waits for redelivered canaries to fail again, if their consumer does not confirm them."""
 
+    retention_days: Mapping[str, int] = field(default_factory=dict)
+    """Days to keep closed letters, for any of CLOSED_STATUSES. A status that is not listed is kept."""
+
+    retention_storage: str | None = None
+    """The key in STORAGES of the storage for archives. Without one, expired letters are not archived."""
+
+    metrics_token: str = field(default="", repr=False)
+    """The bearer token for the metrics endpoint. Without one, only signed-in users can read it."""
+
     def __post_init__(self) -> None:
+        _check_retention(self.retention_days, self.retention_storage)
+        if not isinstance(self.metrics_token, str) or 0 < len(self.metrics_token) < MIN_TOKEN_LENGTH:
+            raise InvalidSetting("METRICS_TOKEN", MASK, f"a string of at least {MIN_TOKEN_LENGTH} characters")
         _check_seconds("OBSERVATION_SECONDS", self.observation_seconds, MAX_OBSERVATION_SECONDS)
         _check_subject_rules(self.subject_rules)
         if not isinstance(self.connectors, Mapping):
@@ -55,6 +71,18 @@ class Conf:
 def _check_seconds(name: str, value: object, maximum: int) -> None:
     if isinstance(value, bool) or not isinstance(value, int | float) or not 0 < value <= maximum:
         raise InvalidSetting(name, value, f"a number of seconds, more than 0 and at most {maximum}")
+
+
+def _check_retention(periods: object, storage: object) -> None:
+    if not (
+        isinstance(periods, Mapping)
+        and periods.keys() <= set(CLOSED_STATUSES)
+        and all(type(days) is int and 1 <= days <= MAX_RETENTION_DAYS for days in periods.values())
+    ):
+        expected = f"a mapping of {', '.join(CLOSED_STATUSES)} to a number of days from 1 to {MAX_RETENTION_DAYS:,}"
+        raise InvalidSetting("RETENTION_DAYS", periods, expected)
+    if storage not in [None, *settings.STORAGES]:
+        raise InvalidSetting("RETENTION_STORAGE", storage, "a key of the STORAGES setting")
 
 
 def _check_subject_rules(rules: object) -> None:

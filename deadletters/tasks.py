@@ -12,6 +12,7 @@ from deadletters.connectors.registry import get_connector, get_connectors
 from deadletters.core.wakeups import DISPATCHER, SCHEDULER
 from deadletters.groups import refingerprint, rollup
 from deadletters.letters import search
+from deadletters.letters.services import retention
 from deadletters.policies import apply
 from deadletters.recovery import builds, dispatcher, scheduler, timeouts
 from queues import wakeups
@@ -31,6 +32,7 @@ PERIODIC_TASKS.extend(
         ("check builds", "deadletters.check_builds", 15),
         ("import letters", "deadletters.import_letters", IMPORT_INTERVAL_SECONDS),
         ("sweep recoveries", "deadletters.sweep_recoveries", 60),
+        ("apply retention", "deadletters.apply_retention", 60),
         ("cleanup", "deadletters.cleanup", 300),
     ]
 )
@@ -47,6 +49,12 @@ def roll_up_counts() -> None:
 def cleanup() -> None:
     """Delete old trend data and age the state of new groups."""
     rollup.cleanup()
+
+
+@shared_task(name="deadletters.apply_retention", ignore_result=True)
+def apply_retention() -> int:
+    """Delete expired letters for a few seconds, and return their number. The next call continues a backlog."""
+    return sum(count for _status, count in retention.delete_expired(seconds=conf().drain_seconds))
 
 
 @shared_task(name=DISPATCHER.task, acks_late=True, ignore_result=True)

@@ -35,6 +35,8 @@ ACTIONS = {
     "edit": (gettext_lazy("Edit payload"), gettext_lazy("Edited the payload")),
     "restore": (gettext_lazy("Restore payload"), gettext_lazy("Restored version %(restored)s of the payload")),
     "purge": (gettext_lazy("Purge"), gettext_lazy("Purged the letter")),
+    "retention": (gettext_lazy("Retention"), gettext_lazy("Deleted %(letters)s expired letter(s)")),
+    "unarchive": (gettext_lazy("Unarchive"), gettext_lazy("Restored the letter from an archive")),
     "reveal": (gettext_lazy("Reveal"), gettext_lazy("Revealed %(field)s")),
     "export": (gettext_lazy("Export"), gettext_lazy("Exported the letter as %(form)s")),
     "download_payload": (gettext_lazy("Download payload"), gettext_lazy("Downloaded the unmasked payload")),

@@ -21,6 +21,7 @@ FILES = [
     "triage.sql",
     "edits.sql",
     "purge.sql",
+    "archive.sql",
     "search.sql",
     "replays.sql",
     "schedule.sql",

@@ -1,3 +1,17 @@
+-- The letters under a legal hold, on the letter itself, its group or one of its subjects. A letter can appear repeatedly.
+CREATE VIEW deadletters_legally_held AS
+    SELECT h.dead_letter_id FROM deadletters_legal_holds h WHERE h.lifted_at IS NULL AND h.dead_letter_id IS NOT NULL
+    UNION ALL
+    SELECT l.dead_letter_id FROM wh_dead_letters l
+      JOIN deadletters_group_fingerprints f ON f.fingerprint = l.error_fingerprint AND f.version = l.error_fingerprint_version
+      LEFT JOIN deadletters_group_aliases a ON a.group_id = f.group_id
+      JOIN deadletters_legal_holds h ON h.group_id IN (f.group_id, a.alias)
+     WHERE h.lifted_at IS NULL
+    UNION ALL
+    SELECT s.dead_letter_id FROM deadletters_subjects s
+      JOIN deadletters_legal_holds h ON h.subject_type = s.type AND h.subject_id = s.id
+     WHERE h.lifted_at IS NULL;
+
 -- Permanently deletes letters with their occurrences, subjects, payload versions and notes. The notes on a subject are
 -- deleted with its last letter. Audit entries are kept, and deduplication records expire on their own schedule.
 --
@@ -30,18 +44,7 @@ BEGIN
      WHERE l.dead_letter_id = ANY (p_dead_letters) AND l.recovery_status <> 1;
 
     WITH on_legal_hold AS (
-        SELECT l.dead_letter_id FROM wh_dead_letters l JOIN deadletters_legal_holds h ON h.dead_letter_id = l.dead_letter_id
-         WHERE l.dead_letter_id = ANY (p_dead_letters) AND h.lifted_at IS NULL
-        UNION
-        SELECT l.dead_letter_id FROM wh_dead_letters l
-          JOIN deadletters_group_fingerprints f ON f.fingerprint = l.error_fingerprint AND f.version = l.error_fingerprint_version
-          LEFT JOIN deadletters_group_aliases a ON a.group_id = f.group_id
-          JOIN deadletters_legal_holds h ON h.group_id IN (f.group_id, a.alias)
-         WHERE l.dead_letter_id = ANY (p_dead_letters) AND h.lifted_at IS NULL
-        UNION
-        SELECT s.dead_letter_id FROM deadletters_subjects s
-          JOIN deadletters_legal_holds h ON h.subject_type = s.type AND h.subject_id = s.id
-         WHERE s.dead_letter_id = ANY (p_dead_letters) AND h.lifted_at IS NULL
+        SELECT DISTINCT h.dead_letter_id FROM deadletters_legally_held h WHERE h.dead_letter_id = ANY (p_dead_letters)
     )
     SELECT jsonb_object_agg(d.id, CASE
                WHEN l.dead_letter_id IS NULL THEN 'gone'

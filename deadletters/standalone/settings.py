@@ -129,7 +129,7 @@ USE_I18N = False  # No translations are shipped, and lookups cost about 10% of r
 
 STATIC_URL = "static/"
 STATIC_ROOT = DATA_DIR / "static"
-STORAGES = {
+STORAGES: dict[str, dict[str, object]] = {
     "default": {"BACKEND": "django.core.files.storage.FileSystemStorage"},
     "staticfiles": {"BACKEND": "deadletters.standalone.staticfiles.ModuleStorage"},
 }
@@ -166,7 +166,20 @@ QUEUES = {
     "ROUTES": {"shop.warehouse": "inbox"},  # Used by the demo shop.
 }
 
+ARCHIVE_DIR = env.text("DEADLETTERS_ARCHIVE_DIR")
+if ARCHIVE_DIR:
+    STORAGES["archive"] = {
+        "BACKEND": "django.core.files.storage.FileSystemStorage",
+        "OPTIONS": {"location": ARCHIVE_DIR, "file_permissions_mode": 0o600},
+    }
+
 DEADLETTERS = {
+    "RETENTION_DAYS": {
+        status: int(days) if days.isdecimal() else days  # The system check reports an invalid value.
+        for status, _, days in (period.partition("=") for period in env.comma_list("DEADLETTERS_RETENTION_DAYS", []))
+    },
+    "RETENTION_STORAGE": "archive" if ARCHIVE_DIR else None,
+    "METRICS_TOKEN": env.text("DEADLETTERS_METRICS_TOKEN"),
     "IN_APP_PATHS": env.comma_list("DEADLETTERS_IN_APP_PATHS", []),
     "SECTION_TIMEOUT_SECONDS": env.number("DEADLETTERS_SECTION_TIMEOUT_SECONDS", default=2, minimum=1, maximum=60),
     "PAGE_TIMEOUT_SECONDS": env.number("DEADLETTERS_PAGE_TIMEOUT_SECONDS", default=10, minimum=1, maximum=600),

@@ -48,7 +48,9 @@ def expect_error(page, string_name):
 def test_full_page_responses_are_reported_instead_of_swapped_in(page):
     errors = {200: "unexpected", 400: "invalid", 403: "forbidden", 409: "conflict", 500: "failed", 504: "timeout"}
     statuses = iter(errors)
-    page.route("**/notes", lambda route: route.fulfill(status=next(statuses), content_type="text/html", body=PROXY_PAGE))
+    page.route(
+        "**/notes", lambda route: route.fulfill(status=next(statuses), content_type="text/html", body=PROXY_PAGE)
+    )
 
     for string_name in errors.values():
         submit_note(page)

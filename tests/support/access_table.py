@@ -110,5 +110,5 @@ ACCESS_RULES = {
     "audit_export": download(),
 }
 
-PUBLIC_URLS = {"healthz", "readyz"}
+PUBLIC_URLS = {"healthz", "readyz", "metrics"}
 """URLs that need no login."""

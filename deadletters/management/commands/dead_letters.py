@@ -10,10 +10,20 @@ from django.core.management.base import BaseCommand, CommandError
 from django.db import OperationalError
 
 from deadletters.core.exceptions import DeadLettersError, StaleChange, error_message
-from deadletters.management.subcommands import edit, purge, recover, reindex, run_scheduled, runs, show, triage
+from deadletters.management.subcommands import (
+    edit,
+    purge,
+    recover,
+    reindex,
+    retention,
+    run_scheduled,
+    runs,
+    show,
+    triage,
+)
 from deadletters.management.subcommands.base import FAILURE, SUCCESS, Context, UsageError
 
-SUBCOMMAND_MODULES = (show, recover, runs, triage, edit, purge, reindex, run_scheduled)
+SUBCOMMAND_MODULES = (show, recover, runs, triage, edit, purge, retention, reindex, run_scheduled)
 
 
 class Command(BaseCommand):

@@ -1,0 +1,133 @@
+"""Delete closed letters after their retention period, optionally archiving them first, and restore archives.
+
+An archive is a gzip-compressed JSON Lines file. Each line has one letter, as `{table name: [rows]}`, including its
+unmasked payload. PostgreSQL writes and parses the lines, so numbers and bytes are preserved exactly.
+"""
+
+import gzip
+import time
+import zlib
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from datetime import timedelta
+from itertools import accumulate
+from typing import IO, Any
+from uuid import UUID
+
+from django.core.exceptions import ValidationError
+from django.core.files.base import ContentFile
+from django.core.files.storage import storages
+from django.db import DataError, IntegrityError, transaction
+from django.db.models import BooleanField, Exists, OuterRef, Q, QuerySet
+from django.db.models.expressions import RawSQL
+from django.db.models.functions import Greatest
+from uuid_utils.compat import uuid7
+
+from deadletters.audit import log
+from deadletters.conf import conf
+from deadletters.core import permissions
+from deadletters.core.db import fetch_all
+from deadletters.filters import STATUSES
+from deadletters.models import DeadLetter, Disposition, OperatorAction
+from queues.store.controls import database_now
+
+ACTOR = log.Actor(name="retention")
+BATCH_SIZE = 500
+BATCH_BYTES = 16 * 1024 * 1024
+"""A batch ends once its payloads exceed this size, because its archive is built in memory."""
+
+_IS_LEGALLY_HELD = RawSQL(
+    "EXISTS (SELECT FROM deadletters_legally_held h WHERE h.dead_letter_id = wh_dead_letters.dead_letter_id)",
+    [],
+    output_field=BooleanField(),
+)
+
+
+def get_expired_letters() -> Mapping[str, QuerySet[DeadLetter]]:
+    """Return the letters that retention may delete, by the status names in RETENTION_DAYS.
+
+    The period starts when a letter was closed, or when it was restored from an archive, on the database clock.
+    """
+    now = database_now()
+    expired = {}
+    for status, days in conf().retention_days.items():
+        cutoff = now - timedelta(days=days)
+        restored = OperatorAction.objects.filter(dead_letter_id=OuterRef("pk"), action="unarchive", at__gte=cutoff)
+        expired[status] = (
+            DeadLetter.objects.current()
+            .alias(closed_at=Greatest("dead_lettered_at", "recovered_at", "redelivered_at", "given_up_at"))
+            .filter(recovery_status=STATUSES[status], dead_lettered_at__lt=cutoff, closed_at__lt=cutoff)
+            .exclude(operator_disposition=Disposition.HOLD_INDEFINITELY)
+            .exclude(Exists(restored))
+            .exclude(_IS_LEGALLY_HELD)
+        )
+    return expired
+
+
+def delete_expired(*, seconds: float, actor: log.Actor = ACTOR) -> Iterator[tuple[str, int]]:
+    """Delete expired letters, oldest first, and yield the status and size of each batch after it commits.
+
+    The statuses take turns, and no batch starts after `seconds`. If an archive cannot be saved, the storage's error is
+    raised and the batch is not deleted.
+    """
+    deadline = time.monotonic() + seconds
+    expired = get_expired_letters()
+    pending = dict(expired)
+    while pending and time.monotonic() < deadline:
+        status = next(iter(pending))
+        letters = pending.pop(status)
+        with transaction.atomic():
+            locked = letters.order_by("dead_lettered_at", "pk").select_for_update(skip_locked=True)
+            rows = list(locked.values_list("dead_lettered_at", "pk", "envelope_bytes")[:BATCH_SIZE])
+            if not rows:
+                continue
+            bytes_before = accumulate((size or 0 for _at, _pk, size in rows[:-1]), initial=0)
+            rows = [row for row, total in zip(rows, bytes_before, strict=True) if total < BATCH_BYTES]
+            count = _archive_and_delete([pk for _at, pk, _size in rows], status, actor)
+        last_at, last_id, _size = rows[-1]
+        is_later = Q(dead_lettered_at__gt=last_at) | Q(pk__gt=last_id)
+        pending[status] = expired[status].filter(is_later, dead_lettered_at__gte=last_at)
+        yield status, count
+
+
+def _archive_and_delete(letter_ids: Sequence[UUID], status: str, actor: log.Actor) -> int:
+    """Delete locked letters. The archive is saved before the commit, so a crash can only duplicate it."""
+    alias = conf().retention_storage
+    lines = dict(fetch_all("SELECT * FROM deadletters_archive_letters(%s)", [letter_ids])) if alias else {}
+    outcomes = fetch_all("SELECT dead_letter_id, outcome FROM deadletters_purge(%s)", [letter_ids])
+    deleted = [letter_id for letter_id, outcome in outcomes if outcome == "purged"]
+    if not deleted:
+        return 0
+    details: dict[str, Any] = {"status": status, "letters": len(deleted)}
+    if alias:
+        content = gzip.compress("".join(f"{lines[letter_id]}\n" for letter_id in deleted).encode(), compresslevel=6)
+        name = f"deadletters/{database_now():%Y/%m/%d}/{status}-{uuid7()}.jsonl.gz"
+        details["archive"] = storages[alias].save(name, ContentFile(content))
+    log.record(actor=actor, action="retention", after=details)
+    return len(deleted)
+
+
+@transaction.atomic
+def restore_archive(file: IO[bytes], *, user: Any, reason: str = "") -> Counter[str]:
+    """Restore the letters of an archive, with their history. Letters whose message already has a letter are skipped.
+
+    Returns:
+        The numbers of letters under the keys "restored" and "skipped".
+
+    Raises:
+        PermissionDenied: The user may not purge, which is also the permission to undo a deletion.
+        ValidationError: The file is not an archive. Nothing is restored.
+    """
+    actor = log.authorize(user, permissions.PURGE)
+    counts = Counter(restored=0, skipped=0)
+    try:
+        with gzip.open(file, "rt", encoding="utf-8", newline="\n") as lines:
+            for line in lines:
+                ((letter_id,),) = fetch_all("SELECT deadletters_restore_letter(%s)", [line])
+                if letter_id:
+                    log.record(actor=actor, action="unarchive", dead_letter_id=letter_id, reason=reason)
+                counts["restored" if letter_id else "skipped"] += 1
+    except (gzip.BadGzipFile, zlib.error, EOFError, UnicodeError, DataError, IntegrityError) as error:
+        message = f"The file is not a valid archive at letter {counts.total() + 1} ({type(error).__name__})."
+        raise ValidationError(message, code="invalid_archive") from error
+    return counts

@@ -1,0 +1,61 @@
+"""The `apply-retention` and `unarchive` subcommands."""
+
+from collections import Counter
+from pathlib import Path
+from typing import Any
+
+from django.core.management.base import CommandError
+from tqdm import tqdm
+
+from deadletters.audit.log import authorize
+from deadletters.conf import conf
+from deadletters.core import permissions
+from deadletters.letters.services import retention
+from deadletters.management.subcommands.base import FAILURE, SUCCESS, Context, UsageError, add_subcommand
+
+
+def register(subparsers: Any) -> None:
+    description = "delete the letters that are older than RETENTION_DAYS allows"
+    parser = add_subcommand(subparsers, "apply-retention", handle_apply_retention, description)
+    parser.add_argument("--dry-run", action="store_true", help="only count the letters")
+    parser.add_argument("--seconds", type=float, default=3600, help="time limit (default: %(default)s)")
+
+    parser = add_subcommand(subparsers, "unarchive", handle_unarchive, "restore letters from retention archives")
+    parser.add_argument("files", metavar="FILE", nargs="+", type=Path, help="a .jsonl.gz archive")
+    parser.add_argument("--comment", default="", help="comment for the audit log")
+
+
+def handle_apply_retention(context: Context) -> int:
+    actor = authorize(context.user, permissions.PURGE)
+    if not conf().retention_days:
+        raise UsageError("Retention is off. Set RETENTION_DAYS to turn it on.")
+    expired = {status: letters.count() for status, letters in retention.get_expired_letters().items()}
+    if context.options.dry_run:
+        context.write_result({"expired": expired}, f"Would delete: {_format_counts(expired)}.")
+        return SUCCESS
+
+    deleted = Counter(dict.fromkeys(expired, 0))
+    with tqdm(total=sum(expired.values()), unit="letter", disable=None) as progress:
+        for status, count in retention.delete_expired(seconds=context.options.seconds, actor=actor):
+            deleted[status] += count
+            progress.update(count)
+    context.write_result({"deleted": dict(deleted)}, f"Deleted: {_format_counts(deleted)}.")
+    if any(letters.exists() for letters in retention.get_expired_letters().values()):
+        context.write_message("Some expired letters remain, because they were in use or the time limit was reached.")
+        return FAILURE
+    return SUCCESS
+
+
+def handle_unarchive(context: Context) -> int:
+    for path in context.options.files:
+        try:
+            with path.open("rb") as file:
+                counts = retention.restore_archive(file, user=context.user, reason=context.options.comment)
+        except OSError as error:
+            raise CommandError(f"{path}: {error.strerror}") from error
+        context.write_result({"file": str(path), **counts}, f"{path}: {_format_counts(counts)}.")
+    return SUCCESS
+
+
+def _format_counts(counts: dict[str, int]) -> str:
+    return ", ".join(f"{count:,} {name.replace('_', ' ')}" for name, count in counts.items())

@@ -1,0 +1,111 @@
+"""Prometheus metrics. They are read from the database, so every web process reports the same values.
+
+Label values come from fixed sets and from the settings, never from messages, so the number of series is bounded.
+"""
+
+from collections import Counter
+from collections.abc import Iterator
+from datetime import datetime, timedelta
+
+from django.db.models import Count
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
+from prometheus_client.registry import Collector
+
+from deadletters.conf import conf
+from deadletters.core.db import fetch_all
+from deadletters.filters import SOURCES, STATUSES
+from deadletters.models import ConnectorState, DeadLetter, RecoveryRun, RecoveryStatus, RunState
+from deadletters.operations.queries.depth import get_depth
+from queues.conf import conf as queues_conf
+from queues.core.sources import SHORT_NAMES
+from queues.models import Destination, ServiceInstance
+from queues.store.controls import database_now
+from queues.store.counters import get_counters
+
+_LETTER_COUNTS_SQL = """
+SELECT source_table, recovery_status, sum(n)::bigint
+  FROM (SELECT source_table, recovery_status, n FROM deadletters_source_counts
+        UNION ALL
+        SELECT source_table, recovery_status, n FROM deadletters_group_deltas) counts
+ GROUP BY 1, 2
+"""
+_ACTIVE_RUN_STATES = [state for state in RunState if state not in (RunState.STOPPED, RunState.FINISHED)]
+
+
+class DatabaseCollector(Collector):
+    """Collects every metric in `docs/how-to/metrics.md`, without scanning the letters."""
+
+    def collect(self) -> Iterator[Metric]:
+        now = database_now()
+        yield from _collect_letters(now)
+        yield from _collect_queues(now)
+        yield from _collect_connectors()
+
+
+def _collect_letters(now: datetime) -> Iterator[Metric]:
+    source_names = {table: name for name, table in SOURCES.items()} | {name: name for name in conf().connectors}
+    counts = Counter[tuple[str, int]]()
+    for source, status, count in fetch_all(_LETTER_COUNTS_SQL, []):
+        counts[source_names.get(source, "other"), status] += count
+    letters = GaugeMetricFamily("deadletters_letters", "Dead letters.", labels=["source", "status"])
+    for source in [*source_names.values(), "other"]:
+        for status_name, status in STATUSES.items():
+            letters.add_metric([source, status_name], counts[source, status])
+    yield letters
+
+    open_letters = DeadLetter.objects.current().filter(recovery_status=RecoveryStatus.PENDING)
+    oldest = open_letters.order_by("dead_lettered_at").values_list("dead_lettered_at", flat=True).first()
+    yield GaugeMetricFamily(
+        "deadletters_oldest_open_letter_age_seconds", "Age of the oldest open letter.", _get_age(oldest, now)
+    )
+
+    active_runs = RecoveryRun.objects.filter(state__in=_ACTIVE_RUN_STATES)
+    run_counts = dict(active_runs.values_list("state").annotate(count=Count("*")))
+    runs = GaugeMetricFamily("deadletters_recovery_runs", "Recovery runs that have not ended.", labels=["state"])
+    for state in _ACTIVE_RUN_STATES:
+        runs.add_metric([state.value], run_counts.get(state, 0))
+    yield runs
+
+
+def _collect_queues(now: datetime) -> Iterator[Metric]:
+    depth = GaugeMetricFamily("deadletters_queue_depth", "Messages in a queue.", labels=["source"])
+    wait = GaugeMetricFamily(
+        "deadletters_queue_wait_seconds", "How long the oldest due message has waited for a worker.", labels=["source"]
+    )
+    messages = CounterMetricFamily(
+        "deadletters_queue_messages", "Messages that entered or left a queue.", labels=["source", "event"]
+    )
+    for source, counters in get_counters().items():
+        name = SHORT_NAMES[source]
+        depth.add_metric([name], counters.depth)
+        oldest = get_depth(source, now=now, due_only=True).oldest_due_at if counters.depth else None
+        wait.add_metric([name], _get_age(oldest, now))
+        messages.add_metric([name, "sent"], counters.sent)
+        messages.add_metric([name, "succeeded"], counters.succeeded)
+        messages.add_metric([name, "dead_lettered"], counters.died)
+    yield from (depth, wait, messages)
+
+    live_since = now - timedelta(seconds=queues_conf().instance_timeout_seconds)
+    workers = ServiceInstance.objects.filter(last_heartbeat_at__gt=live_since).count()
+    yield GaugeMetricFamily("deadletters_workers", "Worker processes with a recent heartbeat.", workers)
+    unreachable = Destination.objects.exclude(state="closed").count()
+    yield GaugeMetricFamily("deadletters_open_circuits", "Outbox destinations that are unreachable.", unreachable)
+
+
+def _collect_connectors() -> Iterator[Metric]:
+    imported = CounterMetricFamily("deadletters_connector_imports", "Failures imported.", labels=["connector"])
+    failing = GaugeMetricFamily("deadletters_connector_failing", "1 if the last import failed.", labels=["connector"])
+    last_import = GaugeMetricFamily(
+        "deadletters_connector_last_import_timestamp_seconds",
+        "Time of the last import.",
+        labels=["connector"],
+    )
+    for state in ConnectorState.objects.filter(name__in=list(conf().connectors)):
+        imported.add_metric([state.name], state.imported_count)
+        failing.add_metric([state.name], state.is_failing)
+        last_import.add_metric([state.name], state.last_import_at.timestamp() if state.last_import_at else 0)
+    yield from (imported, failing, last_import)
+
+
+def _get_age(timestamp: datetime | None, now: datetime) -> float:
+    return max((now - timestamp).total_seconds(), 0) if timestamp else 0

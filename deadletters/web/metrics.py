@@ -1,0 +1,28 @@
+"""The endpoint that Prometheus scrapes."""
+
+from http import HTTPStatus
+
+from django.contrib.auth.decorators import login_not_required
+from django.http import HttpRequest, HttpResponse
+from django.utils.crypto import constant_time_compare
+from django.views.decorators.cache import never_cache
+from django.views.decorators.http import require_safe
+from prometheus_client import CONTENT_TYPE_LATEST, generate_latest
+
+from deadletters.conf import conf
+from deadletters.core import permissions
+from deadletters.core.timeouts import statement_timeout
+from deadletters.reports.metrics import DatabaseCollector
+
+
+@login_not_required
+@never_cache
+@require_safe
+def metrics(request: HttpRequest) -> HttpResponse:
+    """Return the metrics to a client with the bearer token METRICS_TOKEN, or to a user with the view permission."""
+    token = conf().metrics_token
+    has_token = token and constant_time_compare(request.headers.get("Authorization", ""), f"Bearer {token}")
+    if not has_token and not request.user.has_perm(permissions.VIEW):
+        return HttpResponse(status=HTTPStatus.UNAUTHORIZED, headers={"WWW-Authenticate": "Bearer"})
+    with statement_timeout(conf().page_timeout_seconds):
+        return HttpResponse(generate_latest(DatabaseCollector()), content_type=CONTENT_TYPE_LATEST)

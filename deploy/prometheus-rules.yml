@@ -1,0 +1,38 @@
+# Example alerting rules for the metrics at /metrics. Adjust the thresholds to your traffic.
+groups:
+  - name: deadletters
+    rules:
+      - alert: DeadlettersManyFailures
+        expr: max by (source) (increase(deadletters_queue_messages_total{event="dead_lettered"}[15m])) > 100
+        labels: {severity: page}
+        annotations:
+          summary: More than 100 messages from the {{ $labels.source }} were dead-lettered in 15 minutes.
+      - alert: DeadlettersOldLetter
+        expr: max(deadletters_oldest_open_letter_age_seconds) > 3 * 86400
+        labels: {severity: ticket}
+        annotations:
+          summary: A dead letter has been open for more than three days.
+      - alert: DeadlettersNoWorkers
+        expr: max(deadletters_workers) == 0
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: No worker has sent a heartbeat. Check the workers and Celery beat.
+      - alert: DeadlettersQueueBacklog
+        expr: max by (source) (deadletters_queue_wait_seconds) > 600
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: Messages in the {{ $labels.source }} have waited for a worker for more than ten minutes.
+      - alert: DeadlettersDestinationUnreachable
+        expr: max(deadletters_open_circuits) > 0
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: An outbox destination has been unreachable for 15 minutes.
+      - alert: DeadlettersConnectorSilent
+        expr: time() - max by (connector) (deadletters_connector_last_import_timestamp_seconds) > 900
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: The connector {{ $labels.connector }} has not completed an import for 15 minutes.

@@ -1,0 +1,191 @@
+"""Retention deletes only closed, expired letters, and its archives can be restored exactly."""
+
+import gzip
+import json
+from datetime import timedelta
+from io import BytesIO, StringIO
+
+import pytest
+from django.core.exceptions import PermissionDenied, ValidationError
+from django.core.management import CommandError, call_command
+from django.utils import timezone
+
+from deadletters import tasks
+from deadletters.conf import conf
+from deadletters.groups import rollup
+from deadletters.letters.services import retention
+from deadletters.models import (
+    DeadLetter,
+    DeadLetterPayload,
+    Disposition,
+    FailureGroup,
+    LegalHold,
+    Note,
+    OperatorAction,
+    RecoveryStatus,
+)
+from queues.core.exceptions import InvalidSetting
+from tests.support.factories import create_letter
+
+pytestmark = pytest.mark.django_db
+
+PERIODS = {"recovered": 30, "redelivered": 30, "given_up": 90}
+ARCHIVED_TABLES = (
+    "wh_dead_letters",
+    "deadletters_occurrences",
+    "deadletters_payload_versions",
+    "deadletters_subjects",
+    "deadletters_notes",
+)
+
+
+@pytest.fixture(autouse=True)
+def periods(settings):
+    settings.DEADLETTERS = {"RETENTION_DAYS": PERIODS}
+
+
+@pytest.fixture
+def archive_dir(settings, tmp_path):
+    storage = {"BACKEND": "django.core.files.storage.FileSystemStorage", "OPTIONS": {"location": tmp_path / "archive"}}
+    settings.STORAGES = {**settings.STORAGES, "archive": storage}
+    settings.DEADLETTERS = {"RETENTION_DAYS": PERIODS, "RETENTION_STORAGE": "archive"}
+    return tmp_path / "archive"
+
+
+def create_old_letter(status=RecoveryStatus.RECOVERED, *, closed_days_ago=100, **fields):
+    letter = create_letter(status=status, dead_lettered_at=timezone.now() - timedelta(days=400), **fields)
+    column = {
+        RecoveryStatus.RECOVERED: "recovered_at",
+        RecoveryStatus.REDELIVERED: "redelivered_at",
+        RecoveryStatus.PERMANENTLY_FAILED: "given_up_at",
+    }.get(status)
+    if column:
+        DeadLetter.objects.filter(pk=letter.pk).update(**{column: timezone.now() - timedelta(days=closed_days_ago)})
+    return letter
+
+
+def run_command(*arguments):
+    output = StringIO()
+    call_command("dead_letters", *arguments, "--json", stdout=output)
+    return json.loads(output.getvalue())
+
+
+def test_nothing_is_deleted_until_retention_is_configured(settings):
+    settings.DEADLETTERS = {}
+    create_old_letter()
+
+    assert tasks.apply_retention() == 0
+    with pytest.raises(CommandError, match="RETENTION_DAYS"):
+        run_command("apply-retention")
+
+
+def test_only_closed_statuses_expire():
+    for status in RecoveryStatus:
+        create_old_letter(status)
+
+    assert tasks.apply_retention() == 3
+    remaining = set(DeadLetter.objects.values_list("recovery_status", flat=True))
+    assert remaining == {RecoveryStatus.PENDING, RecoveryStatus.RECOVERING, RecoveryStatus.HELD}
+
+
+def test_each_period_starts_when_the_letter_was_closed():
+    create_old_letter(closed_days_ago=31)
+    kept = {
+        create_old_letter(closed_days_ago=29),
+        create_old_letter(RecoveryStatus.REDELIVERED, closed_days_ago=29),
+        create_old_letter(RecoveryStatus.PERMANENTLY_FAILED, closed_days_ago=89),
+    }
+
+    tasks.apply_retention()
+
+    assert set(DeadLetter.objects.all()) == kept
+
+
+def test_held_and_legally_held_letters_are_kept():
+    held = create_old_letter(RecoveryStatus.REDELIVERED, operator_disposition=Disposition.HOLD_INDEFINITELY)
+    by_letter, by_subject = create_old_letter(), create_old_letter(subjects=[("order", "7")])
+    by_group = create_old_letter(error_fingerprint="0123456789abcdef")
+    lifted = create_old_letter()
+    rollup.roll_up()
+    hold = {"reason": "Lawsuit", "placed_by": "lea"}
+    LegalHold.objects.create(dead_letter_id=by_letter.pk, **hold)
+    LegalHold.objects.create(subject_type="order", subject_id="7", **hold)
+    LegalHold.objects.create(group_id=FailureGroup.objects.get(fingerprints__fingerprint="0123456789abcdef").pk, **hold)
+    LegalHold.objects.create(dead_letter_id=lifted.pk, lifted_by="lea", lifted_at=timezone.now(), **hold)
+
+    assert run_command("apply-retention")["deleted"]["recovered"] == 1
+    assert set(DeadLetter.objects.all()) == {held, by_letter, by_subject, by_group}
+
+
+def test_dry_run_counts_without_deleting():
+    create_old_letter()
+
+    assert run_command("apply-retention", "--dry-run") == {"expired": {"recovered": 1, "redelivered": 0, "given_up": 0}}
+    assert DeadLetter.objects.count() == 1
+    assert not OperatorAction.objects.filter(action="retention").exists()
+
+
+def test_batches_are_limited_by_size_and_audited():
+    for _ in range(3):
+        create_old_letter(envelope_bytes=retention.BATCH_BYTES // 2)
+
+    assert list(retention.delete_expired(seconds=60)) == [("recovered", 2), ("recovered", 1)]
+    entries = OperatorAction.objects.filter(action="retention").order_by("id")
+    assert [entry.after["letters"] for entry in entries] == [2, 1]
+
+
+def test_archive_restores_every_row_exactly(archive_dir, sql):
+    def dump():
+        query = "SELECT (to_jsonb(t) - {})::text AS row FROM {} t ORDER BY 1"
+        return [sql(query.format("''" if "subjects" in table else "'id'", table)) for table in ARCHIVED_TABLES]
+
+    payload = '{"amount": 0.10000000000000000001, "text": "a\\nb \u2028"}'
+    letter = create_old_letter(payload=payload, envelope_raw=b"\x00\xff", subjects=[("order", "7")])
+    create_old_letter(metadata="null", subjects=[("order", "7")])
+    DeadLetterPayload.objects.create(dead_letter=letter, version=1, envelope="{}", message_id=letter.source_id)
+    Note.objects.create(dead_letter=letter, text="On the letter", author="ann")
+    Note.objects.create(subject_key=letter.subjects.get().subject_key, text="On the order", author="ann")
+    before = dump()
+
+    assert tasks.apply_retention() == 2
+    assert not any(dump())
+    path = str(archive_dir / OperatorAction.objects.get(action="retention").after["archive"])
+
+    assert run_command("unarchive", path) == {"file": path, "restored": 2, "skipped": 0}
+    assert run_command("unarchive", path)["skipped"] == 2
+    assert dump() == before
+    assert tasks.apply_retention() == 0, "The retention period starts again."
+
+
+def test_storage_error_deletes_nothing(archive_dir):
+    archive_dir.write_text("A file where the directory should be.")
+    create_old_letter()
+
+    with pytest.raises(NotADirectoryError):
+        tasks.apply_retention()
+
+    assert DeadLetter.objects.count() == 1
+
+
+@pytest.mark.parametrize("content", [b"text", gzip.compress(b"{}\n"), gzip.compress(b"[\n"), gzip.compress(b"{}")[:-9]])
+def test_invalid_archive_is_rejected(lea, content):
+    with pytest.raises(ValidationError) as raised:
+        retention.restore_archive(BytesIO(content), user=lea)
+
+    assert raised.value.code == "invalid_archive"
+
+
+def test_restoring_needs_the_purge_permission(ann):
+    with pytest.raises(PermissionDenied):
+        retention.restore_archive(BytesIO(gzip.compress(b"")), user=ann)
+
+
+@pytest.mark.parametrize(
+    "values",
+    [{"RETENTION_DAYS": {"open": 30}}, {"RETENTION_DAYS": {"recovered": 0}}, {"RETENTION_STORAGE": "missing"}],
+)
+def test_invalid_settings_are_rejected(settings, values):
+    settings.DEADLETTERS = values
+
+    with pytest.raises(InvalidSetting, match="RETENTION"):
+        conf()

@@ -1,0 +1,85 @@
+"""The Prometheus endpoint: access, values and documentation."""
+
+import re
+from datetime import timedelta
+from pathlib import Path
+
+import pytest
+from django.urls import reverse
+from django.utils import timezone
+from prometheus_client.parser import text_string_to_metric_families
+
+from deadletters.models import ConnectorState, RecoveryStatus
+from queues import send
+from tests.support.factories import create_letter
+
+pytestmark = pytest.mark.django_db
+
+ROOT = Path(__file__).parents[3]
+URL = reverse("deadletters:metrics")
+TOKEN = "a-token-for-prometheus"
+
+
+@pytest.fixture(autouse=True)
+def token(settings):
+    settings.DEADLETTERS = {"METRICS_TOKEN": TOKEN, "CONNECTORS": {"billing": {}}}
+
+
+def scrape(client):
+    """Return the samples as {(name, *label values in alphabetical order of the labels): value}."""
+    response = client.get(URL, headers={"Authorization": f"Bearer {TOKEN}"})
+    assert response.status_code == 200
+    families = text_string_to_metric_families(response.text)
+    samples = [sample for family in families for sample in family.samples]
+    return {(sample.name, *(value for _, value in sorted(sample.labels.items()))): sample.value for sample in samples}
+
+
+@pytest.mark.parametrize("authorization", ["", "Bearer ", "Bearer wrong", TOKEN, "Bearer é"])
+def test_wrong_token_is_rejected(client, authorization):
+    response = client.get(URL, headers={"Authorization": authorization})
+
+    assert (response.status_code, response.content) == (401, b"")
+
+
+def test_without_a_token_only_viewers_have_access(settings, client, signed_in, viewer, stranger):
+    settings.DEADLETTERS = {}
+
+    assert client.get(URL, headers={"Authorization": "Bearer "}).status_code == 401
+    assert signed_in(stranger).get(URL).status_code == 401
+    assert signed_in(viewer).get(URL).status_code == 200
+
+
+def test_values_reflect_letters_queues_and_connectors(client):
+    create_letter(dead_lettered_at=timezone.now() - timedelta(hours=2))
+    create_letter(status=RecoveryStatus.HELD, dead_lettered_at=timezone.now() - timedelta(days=2))
+    send("shop.Pay", {})
+    ConnectorState.objects.create(name="billing", imported_count=7, last_error_at=timezone.now())
+
+    samples = scrape(client)
+
+    assert samples["deadletters_letters", "inbox", "open"] == samples["deadletters_letters", "inbox", "held"] == 1
+    assert samples["deadletters_oldest_open_letter_age_seconds",] // 3600 in (1, 2)
+    assert samples["deadletters_queue_depth", "inbox"] == 1
+    assert samples["deadletters_queue_messages_total", "sent", "inbox"] == 1
+    assert samples["deadletters_workers",] == 0
+    assert samples["deadletters_connector_imports_total", "billing"] == 7
+    assert samples["deadletters_connector_failing", "billing"] == 1
+
+
+def test_data_adds_no_series(client):
+    before = scrape(client)
+    create_letter(source_table="some_other_table", message_type="shop.Unusual")
+    ConnectorState.objects.create(name="removed")
+
+    after = scrape(client)
+
+    assert after.keys() == before.keys()
+    assert after["deadletters_letters", "other", "open"] == 1
+
+
+def test_documentation_and_example_rules_name_real_metrics(client):
+    ConnectorState.objects.create(name="billing")
+    names = {name for name, *_labels in scrape(client)}
+
+    assert set(re.findall(r"^\| `(deadletters_\w+)`", (ROOT / "docs/how-to/metrics.md").read_text(), re.M)) == names
+    assert set(re.findall(r"deadletters_\w+", (ROOT / "deploy/prometheus-rules.yml").read_text())) <= names
