@@ -76,5 +76,6 @@ nav:
       - reference/glossary.md
   - Explanation:
       - architecture.md
+      - guarantees.md
       - performance.md
   - upgrading.md

@@ -55,7 +55,7 @@ BEGIN
                   coalesce(m.is_automatic, false) AS is_automatic, m.max_recoveries, m.cooldown_seconds,
                   CASE m.then WHEN 'give_up' THEN 4 ELSE 2 END AS spent_status, m.again_id, m.spent
     ), counted AS (
-        INSERT INTO queues_counter_deltas (source, died, removed)
+        INSERT INTO queues_counter_deltas (source, dead_lettered, removed)
         SELECT '{{work}}', count(*), -count(*) FROM gone HAVING count(*) > 0
     ), first AS (
         INSERT INTO wh_dead_letters AS l (

@@ -102,14 +102,14 @@ class ArrivalAdmin(ReadOnlyAdmin):
 class CounterTotalAdmin(ReadOnlyAdmin):
     search_fields = ("source",)
     ordering = ("source",)
-    list_display = ("source", "sent", "returned", "succeeded", "died", "removed")
+    list_display = ("source", "sent", "returned", "succeeded", "dead_lettered", "removed")
 
 
 @admin.register(CounterDelta)
 class CounterDeltaAdmin(ReadOnlyAdmin):
     search_fields = ("id",)
     ordering = ("-id",)
-    list_display = ("id", "source", "sent", "returned", "succeeded", "died", "removed")
+    list_display = ("id", "source", "sent", "returned", "succeeded", "dead_lettered", "removed")
 
 
 @admin.register(Destination)

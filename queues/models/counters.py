@@ -19,7 +19,7 @@ class Counters(models.Model):
     sent = models.BigIntegerField(db_default=0)
     returned = models.BigIntegerField(db_default=0)
     succeeded = models.BigIntegerField(db_default=0)
-    died = models.BigIntegerField(db_default=0)
+    dead_lettered = models.BigIntegerField(db_default=0)
     removed = models.BigIntegerField(db_default=0)
 
     class Meta:

@@ -3,7 +3,7 @@
 -- Writers append to queues_counter_deltas in their own transaction, so they never contend for a counter row. A
 -- periodic roll-up moves the deltas to queues_counter_totals, and readers sum both. In every snapshot, per source:
 --
---   sent + returned = rows in the table + succeeded + died + removed
+--   sent + returned = rows in the table + succeeded + dead_lettered + removed
 --
 -- A trigger counts every deleted row as removed. Functions that complete or dead-letter a message add a second delta
 -- that moves the count to the right column.
@@ -36,17 +36,17 @@ BEGIN
         SELECT id FROM queues_counter_deltas ORDER BY id LIMIT p_limit FOR UPDATE SKIP LOCKED
     ), deleted AS (
         DELETE FROM queues_counter_deltas d USING batch p WHERE d.id = p.id
-        RETURNING d.source, d.sent, d.returned, d.succeeded, d.died, d.removed
+        RETURNING d.source, d.sent, d.returned, d.succeeded, d.dead_lettered, d.removed
     ), summed AS (
-        SELECT source, sum(sent) AS sent, sum(returned) AS returned, sum(succeeded) AS succeeded, sum(died) AS died,
-               sum(removed) AS removed, count(*) AS deltas
+        SELECT source, sum(sent) AS sent, sum(returned) AS returned, sum(succeeded) AS succeeded,
+               sum(dead_lettered) AS dead_lettered, sum(removed) AS removed, count(*) AS deltas
           FROM deleted GROUP BY source
     ), added AS (
-        INSERT INTO queues_counter_totals AS t (source, sent, returned, succeeded, died, removed)
-        SELECT source, sent, returned, succeeded, died, removed FROM summed ORDER BY source
+        INSERT INTO queues_counter_totals AS t (source, sent, returned, succeeded, dead_lettered, removed)
+        SELECT source, sent, returned, succeeded, dead_lettered, removed FROM summed ORDER BY source
         ON CONFLICT (source) DO UPDATE
            SET sent = t.sent + excluded.sent, returned = t.returned + excluded.returned,
-               succeeded = t.succeeded + excluded.succeeded, died = t.died + excluded.died,
+               succeeded = t.succeeded + excluded.succeeded, dead_lettered = t.dead_lettered + excluded.dead_lettered,
                removed = t.removed + excluded.removed
     )
     SELECT coalesce(sum(deltas), 0) INTO v_processed FROM summed;
@@ -55,12 +55,12 @@ END $$;
 
 -- Returns totals plus pending deltas for each source that has had a message. Takes no row locks.
 CREATE FUNCTION queues_source_counters() RETURNS TABLE (
-    source text, sent bigint, returned bigint, succeeded bigint, died bigint, removed bigint
+    source text, sent bigint, returned bigint, succeeded bigint, dead_lettered bigint, removed bigint
 ) LANGUAGE sql STABLE AS $$
-    SELECT f.source, sum(f.sent)::bigint, sum(f.returned)::bigint, sum(f.succeeded)::bigint, sum(f.died)::bigint,
-           sum(f.removed)::bigint
-      FROM (SELECT t.source, t.sent, t.returned, t.succeeded, t.died, t.removed FROM queues_counter_totals t
+    SELECT f.source, sum(f.sent)::bigint, sum(f.returned)::bigint, sum(f.succeeded)::bigint,
+           sum(f.dead_lettered)::bigint, sum(f.removed)::bigint
+      FROM (SELECT t.source, t.sent, t.returned, t.succeeded, t.dead_lettered, t.removed FROM queues_counter_totals t
             UNION ALL
-            SELECT d.source, d.sent, d.returned, d.succeeded, d.died, d.removed FROM queues_counter_deltas d) f
+            SELECT d.source, d.sent, d.returned, d.succeeded, d.dead_lettered, d.removed FROM queues_counter_deltas d) f
      GROUP BY f.source
 $$;

@@ -19,35 +19,33 @@ class Counters:
         sent: New messages.
         returned: Dead letters that a recovery queued again.
         succeeded: Messages that were processed.
-        died: Messages that were dead-lettered.
+        dead_lettered: Messages that were dead-lettered.
         removed: Messages deleted in any other way, such as a manual DELETE.
     """
 
     sent: int = 0
     returned: int = 0
     succeeded: int = 0
-    died: int = 0
+    dead_lettered: int = 0
     removed: int = 0
 
     @property
     def depth(self) -> int:
         """The number of messages in the source now."""
-        return self.sent + self.returned - self.succeeded - self.died - self.removed
+        return self.sent + self.returned - self.succeeded - self.dead_lettered - self.removed
 
     @property
     def dead(self) -> int:
         """Dead-lettered messages that have not been queued again. Negative if imported letters were recovered."""
-        return self.died - self.returned
+        return self.dead_lettered - self.returned
 
 
 def get_counters() -> Mapping[str, Counters]:
     """Return the exact counters of each source, including deltas that have not been rolled up."""
     with connection.cursor() as cursor:
-        cursor.execute("SELECT source, sent, returned, succeeded, died, removed FROM queues_source_counters()")
-        counters = {
-            source: Counters(sent=sent, returned=returned, succeeded=succeeded, died=died, removed=removed)
-            for source, sent, returned, succeeded, died, removed in cursor.fetchall()
-        }
+        cursor.execute("SELECT * FROM queues_source_counters()")
+        names = [column.name for column in cursor.description[1:]]
+        counters = {source: Counters(**dict(zip(names, values, strict=True))) for source, *values in cursor.fetchall()}
     return {source: counters.get(source, Counters()) for source in SOURCES}
 
 

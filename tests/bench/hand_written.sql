@@ -45,4 +45,4 @@ WITH moves AS (
            'build-1', now()
       FROM gone GROUP BY fingerprint, fingerprint_version
 )
-INSERT INTO queues_counter_deltas (source, died) SELECT 'wh_inbox', count(*) FROM gone
+INSERT INTO queues_counter_deltas (source, dead_lettered) SELECT 'wh_inbox', count(*) FROM gone

@@ -9,10 +9,10 @@ from deadletters.groups import rollup
 from deadletters.models import DeadLetter, OperatorAction, RecoveryRun, RecoveryStatus, RunState
 from deadletters.standalone.demo import outages
 from tests.support.browser import find_accessibility_problems, sign_in
-from tests.system.worker.conftest import forge, shop
+from tests.system.worker.conftest import fork_server, shop
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("operator")]
-__all__ = ["forge", "shop"]
+__all__ = ["fork_server", "shop"]
 
 ERROR = "WarehouseUnreachable"
 

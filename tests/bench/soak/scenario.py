@@ -38,7 +38,7 @@ def run(options: Namespace) -> list[str]:
 
     errors, kills, started = [], 0, time.monotonic()
     with Workers(*commands) as workers:
-        while (done := sum(source.succeeded + source.died for source in get_counters().values())) < total:
+        while (done := sum(source.succeeded + source.dead_lettered for source in get_counters().values())) < total:
             if time.monotonic() - started > options.timeout:
                 errors.append(f"Only {done:,} of {total:,} deliveries finished within {options.timeout:g} seconds.")
                 break
@@ -92,6 +92,6 @@ def check_counters(messages: Sequence[SoakMessage]) -> Iterator[str]:
     sent, counters = count_deliveries(messages), get_counters()
     for source in SOURCES:
         letters = DeadLetter.objects.filter(source_table=source).count()
-        expected = Counters(sent=sent[source], succeeded=sent[source] - letters, died=letters)
+        expected = Counters(sent=sent[source], succeeded=sent[source] - letters, dead_lettered=letters)
         if counters[source] != expected:
             yield f"{source}: {counters[source]}, expected {expected}"

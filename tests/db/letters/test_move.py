@@ -12,7 +12,7 @@ from queues import NewMessage, send, send_many
 from queues.models import InboxMessage
 from tests.support.locking import run_concurrently
 from tests.support.rows import INSTANCE_ID, move_with_sql
-from tests.system.worker.conftest import database_url
+from tests.support.workers import database_url
 
 
 @pytest.mark.django_db

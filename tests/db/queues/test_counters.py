@@ -51,11 +51,11 @@ def test_every_inbox_insert_and_delete_is_counted(handlers, sql):
     move_with_sql(InboxMessage.objects.get().pk)
     recover(DeadLetter.objects.filter(message_type="test.Bad").first().pk, actor="olga")
 
-    assert get_counters()[INBOX] == Counters(sent=12, returned=1, succeeded=5, died=4, removed=3)
+    assert get_counters()[INBOX] == Counters(sent=12, returned=1, succeeded=5, dead_lettered=4, removed=3)
     assert get_counters()[INBOX].dead == 3
     assert_counters_match_rows()
     drain()
-    assert get_counters()[INBOX] == Counters(sent=12, returned=1, succeeded=5, died=5, removed=3)
+    assert get_counters()[INBOX] == Counters(sent=12, returned=1, succeeded=5, dead_lettered=5, removed=3)
     assert_counters_match_rows()
 
 
@@ -76,8 +76,8 @@ def test_sources_are_counted_separately(handlers):
 
     assert get_counters() == {
         INBOX: Counters(),
-        OUTBOX: Counters(sent=2, died=1),
-        PERSPECTIVES: Counters(sent=2, succeeded=1, died=1),
+        OUTBOX: Counters(sent=2, dead_lettered=1),
+        PERSPECTIVES: Counters(sent=2, succeeded=1, dead_lettered=1),
     }
     assert_counters_match_rows()
 
@@ -230,8 +230,9 @@ def test_roll_up_skips_locked_deltas(sql):
 
 SNAPSHOT_SQL = """
 SELECT (SELECT coalesce(sum(n), 0)::integer
-          FROM (SELECT source, sent + returned - succeeded - died - removed AS n FROM queues_counter_totals
-                UNION ALL SELECT source, sent + returned - succeeded - died - removed FROM queues_counter_deltas) f
+          FROM (SELECT source, sent + returned - succeeded - dead_lettered - removed AS n FROM queues_counter_totals
+                UNION ALL SELECT source, sent + returned - succeeded - dead_lettered - removed
+                  FROM queues_counter_deltas) f
          WHERE source = 'wh_inbox'),
        (SELECT count(*) FROM wh_inbox)
 """

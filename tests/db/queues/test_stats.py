@@ -194,8 +194,8 @@ def test_counters_balance_after_recovery(handlers, capsys):
     recover(DeadLetter.objects.first().pk, actor="olga")
 
     metrics = run_json_command(capsys)["sources"]["inbox"]
-    assert {name: metrics[name] for name in ("sent", "returned", "died", "dead", "waiting", "depth")} == {
-        "sent": 3, "returned": 1, "died": 3, "dead": 2, "waiting": 1, "depth": 1,
+    assert {name: metrics[name] for name in ("sent", "returned", "dead_lettered", "dead", "waiting", "depth")} == {
+        "sent": 3, "returned": 1, "dead_lettered": 3, "dead": 2, "waiting": 1, "depth": 1,
     }  # fmt: skip
     assert metrics["adds_up"] is True
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from kombu import Connection
 
-from tests.system.worker.conftest import eventually
+from tests.support.workers import eventually
 
 
 def find_start_script() -> Path | None:

@@ -31,8 +31,8 @@ from queues.testing import drain
 from queues.transports.consumers import open_consumer
 from queues.transports.kombu import KombuTransport, close_all
 from tests.support.brokers import build_outgoing, drop_replies
+from tests.support.workers import eventually
 from tests.system.worker import rabbitmq
-from tests.system.worker.conftest import eventually
 
 
 @dataclass(frozen=True, kw_only=True)

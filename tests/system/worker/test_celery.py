@@ -1,228 +1,244 @@
-"""A real Celery worker and beat on a real broker."""
+"""A real Celery worker and beat, with crashes and restarts of the worker, the broker and the database."""
 
 import signal
 
 import pytest
 
-from tests.system.worker.conftest import DEADLINE, eventually
-from tests.system.worker.island import named, nothing_is_claimed
+from deadletters.models import RecoveryStatus
+from queues.core.outcomes import Cause
+from tests.support.workers import TIMEOUT, eventually
+from tests.system.worker.cluster import PROCESSES, start_cluster, unique_payloads
 
-pytestmark = pytest.mark.usefixtures("celery_stays")
-
-PUBLISH_AND_APPEND = """
-from queues import append_event, publish
-publish("test.Good", {published!r}, destination="here")
-append_event({appended!r}, "test.Added", {appended!r})
-"""
-WAKE_OFTEN = """
-from queues import wakeups
-for _ in range(20):
-    wakeups.send_wakeup("wh_inbox")
-"""
-
-
-SEND_GATE_AND_REST = """
-from queues import NewMessage, send_many
-send_many([
-    NewMessage(type="test.Gate", payload={gate!r}),
-    *(NewMessage(type="test.Good", payload=payload) for payload in {free!r}),
-    *(NewMessage(type="test.Good", payload=payload, stream={gate!r}) for payload in {streamed!r}),
-])
-"""
-RECOVER_SLOWLY = """
+DEAD_LETTER_AND_RECOVER = """
 from django.core.management import call_command
 from django.db import transaction
 from queues import send
-from tests.support.rows import move_by_hand
+from tests.support.rows import move_with_sql
 with transaction.atomic():
-    letters = []
-    for payload in {payloads!r}:
-        letters.append(str(move_by_hand(send("test.Good", payload).message_id, cause="terminal")))
-call_command("dead_letters", "recover", *letters, "--canary=0", "--rate=1", "--yes")
+    letters = [str(move_with_sql(send("test.Good", each).message_id, cause="terminal")) for each in {payloads!r}]
+call_command("dead_letters", "recover", *letters, "--canary=0", "--rate={rate}", "--yes")
 """
 
 
-def test_a_run_with_a_rate_goes_on_without_any_tick(island):
-    payloads = named(4)
-    with island.without_ticks():
-        island.python(RECOVER_SLOWLY.format(payloads=payloads))
-
-        island.eventually_all_have_their_effect(payloads)
+@pytest.fixture(scope="module")
+def shared_cluster(tmp_path_factory):
+    with start_cluster(tmp_path_factory.mktemp("cluster")) as cluster:
+        yield cluster
 
 
-def test_a_sent_message_is_handled_by_its_wakeup_without_any_tick(island):
-    payloads = named(1)
-    with island.without_ticks():
-        island.send("test.Good", *payloads)
-
-        island.eventually_all_have_their_effect(payloads)
-
-
-def test_a_published_message_and_an_appended_event_are_handled_by_their_wakeups(island):
-    appended, published = payloads = named(2)
-    with island.without_ticks():
-        island.python(PUBLISH_AND_APPEND.format(published=published, appended=appended))
-
-        island.eventually_all_have_their_effect(payloads)
+@pytest.fixture
+def cluster(shared_cluster):
+    """The cluster, with the gate closed and a running worker."""
+    shared_cluster.gate.unlink(missing_ok=True)
+    if shared_cluster.worker.poll() is not None:
+        shared_cluster.start_worker()
+    yield shared_cluster
+    shared_cluster.gate.touch()
 
 
-def test_a_tick_finds_what_no_wakeup_was_sent_for(island):
-    (payload,) = payloads = named(1)
+def start_at_gate(cluster, message_type="test.Gate", **options):
+    """Send a message, wait until its handler is waiting at the gate, and return its payload."""
+    (payload,) = unique_payloads(1)
+    cluster.send(message_type, payload, **options)
+    eventually(lambda: payload in cluster.starts(), "the handler starts")
+    return payload
 
-    island.execute(
-        "INSERT INTO wh_inbox (message_id, message_type, event_data, metadata, handler_name)"
-        " VALUES (gen_random_uuid(), 'test.Good', to_jsonb(%s::text), '{}', '')",
-        payload,
+
+def kill_broker(cluster):
+    cluster.servers.valkey.process.kill()
+    cluster.servers.valkey.process.wait()
+
+
+def restart_database(cluster):
+    cluster.servers.postgres.stop()
+    cluster.servers.postgres.start()
+
+
+def crash_database(cluster):
+    cluster.servers.postgres.process.send_signal(signal.SIGQUIT)
+    cluster.servers.postgres.process.wait()
+    cluster.servers.postgres.start()
+
+
+def test_wakeups_deliver_every_source_without_beat(cluster):
+    sent, published, appended = payloads = unique_payloads(3)
+    with cluster.beat_paused():
+        cluster.run_python(
+            f"import queues; queues.send('test.Async', {sent!r});"
+            f" queues.publish('test.Good', {published!r}, destination='here');"
+            f" queues.append_event({appended!r}, 'test.Added', {appended!r})"
+        )
+        cluster.assert_handled_once(payloads)
+
+
+def test_poll_finds_a_message_without_a_wakeup(cluster):
+    payloads = unique_payloads(1)
+    cluster.execute(
+        "INSERT INTO wh_inbox (message_id, message_type, event_data)"
+        " VALUES (gen_random_uuid(), 'test.Good', to_jsonb(%s::text))",
+        *payloads,
     )
 
-    island.eventually_all_have_their_effect(payloads)
+    cluster.assert_handled_once(payloads)
 
 
-def test_a_wakeup_that_comes_many_times_does_no_harm(island):
-    payloads = named(200)
-    island.send("test.Good", *payloads[:100])
-    island.send("test.Good", *payloads[100:], stream=payloads[0])
+def test_burst_of_slow_messages_occupies_every_process(cluster):
+    payloads = unique_payloads(3 * PROCESSES)
+    with cluster.beat_paused():
+        cluster.send("test.Gate", *payloads)
+        eventually(lambda: len(set(payloads) & set(cluster.starts())) == PROCESSES, "every process is busy")
 
-    island.python(WAKE_OFTEN)
-
-    island.eventually_all_have_their_effect(payloads)
-
-
-def test_two_beats_do_no_harm(island):
-    second = island.start_beat()
-    log = len(island.processes) - 1
-    eventually(lambda: island.log(log).count("queues.drain") > 2, "both beats tick")
-    payloads = named(100)
-
-    island.send("test.Good", *payloads)
-
-    island.eventually_all_have_their_effect(payloads)
-    second.kill()
+        assert sum(token is not None for _, token in cluster.get_queued(payloads)) == PROCESSES
+        cluster.gate.touch()
+        cluster.assert_handled_once(payloads)
 
 
-def test_a_killed_pool_process_is_replaced_and_the_others_work_goes_on(island):
-    (killer,) = named(1)
-    island.send("test.Kill", killer, max_attempts=1)
-    eventually(lambda: killer in island.starts("test.Kill"), "the killer starts")
-    payloads = named(1)
+@pytest.mark.slow
+def test_other_work_continues_while_slow_messages_occupy_every_process(cluster):
+    slow, (published, *recovered) = unique_payloads(PROCESSES), unique_payloads(3)
+    cluster.send("test.Gate", *slow)
+    eventually(lambda: set(slow) <= set(cluster.starts()), "every process is busy")
 
-    island.send("test.Good", *payloads)
+    cluster.run_python(f"import queues; queues.publish('test.Good', {published!r}, destination='here')")
+    cluster.run_python(DEAD_LETTER_AND_RECOVER.format(payloads=recovered, rate=1))
 
-    island.eventually_all_have_their_effect(payloads)
-
-
-def test_a_killer_that_takes_every_pool_process_does_not_keep_the_next_drain_from_starting(island):
-    """The dead are swept before the living are counted: their rows still say that they drain."""
-    killers = named(3)
-    island.send("test.Kill", *killers, max_attempts=1)
-    eventually(lambda: set(killers) <= set(island.starts("test.Kill")), "each killer starts")
-    payloads = named(1)
-
-    island.send("test.Good", *payloads)
-
-    island.eventually_all_have_their_effect(payloads)
-    eventually(lambda: island.waiting(killers) == 0, "each killer has died")
-    assert sorted(start for start in island.starts("test.Kill") if start in killers) == killers
+    cluster.assert_handled_once([published, *recovered])
+    cluster.gate.touch()
+    cluster.assert_handled_once(slow)
 
 
-def test_a_message_that_runs_long_is_seen_with_its_process(island):
-    (payload,) = payloads = named(1)
-    island.send("test.Gate", payload)
+def test_crash_dead_letters_only_the_message_that_caused_it(cluster):
+    guilty, *innocent = unique_payloads(4)
+    cluster.send("test.CrashTogether", guilty, *innocent)
 
-    def shown():
-        return island.execute(
-            "SELECT metadata->'message'->>'type', metadata->>'draining', metadata ? 'ticked_at'"
-            " FROM wh_service_instances WHERE metadata->'message' <> 'null'"
-        )
-
-    eventually(shown, "the message is shown")
-    assert shown() == [("test.Gate", "wh_inbox", True)]
-    island.gate.touch()
-    island.eventually_all_have_their_effect(payloads)
-    eventually(lambda: not shown(), "nothing is shown any more")
+    assert cluster.wait_for_dead_letter(guilty)[0] == Cause.WORKER_LOST
+    cluster.assert_handled_once(innocent)
 
 
-@pytest.mark.parametrize("pool", ["prefork", "solo", "threads"])
-def test_a_worker_asked_to_end_finishes_its_message_gives_back_the_rest_and_loses_nothing(island, pool):
-    gate, *rest = payloads = named(40)
-    with island.without_ticks():
-        if pool != "prefork":
-            start_other_pool(island, pool)
-        island.python(SEND_GATE_AND_REST.format(gate=gate, free=rest[:20], streamed=rest[20:]))
-        eventually(lambda: gate in island.starts("test.Gate"), "the handler runs")
+def test_process_with_an_overdue_sync_handler_is_replaced(cluster):
+    overdue, later = unique_payloads(2)
+    cluster.send("test.Hang", overdue, stream=overdue)
+    cluster.send("test.Good", later, stream=overdue)
 
-        island.worker.send_signal(signal.SIGTERM)
-        eventually(lambda: "Warm shutdown" in island.log(island.worker_log), "the worker knows")
-        island.gate.touch()
-
-        assert island.worker.wait(DEADLINE) == 0
-        done = island.effects_of(payloads)  # a tick that was under way may have let a second drain run some
-        assert gate in done
-        assert nothing_is_claimed(island)
-        left = sorted(set(rest) - set(done))
-        assert left
-        given_back = island.execute(
-            "SELECT DISTINCT attempts, releases FROM wh_inbox WHERE event_data #>> '{}' = ANY (%s)", left
-        )
-        assert given_back == [(0, 0)]
-    island.start_worker()
-
-    island.eventually_all_have_their_effect(payloads)
+    assert "TimeLimitExceeded" in cluster.wait_for_dead_letter(overdue)[1]
+    cluster.assert_handled_once([later])
+    assert cluster.get_effects([overdue]) == []
 
 
-def start_other_pool(island, pool):
-    """Replace the worker by one that finds no old ticks to wade through."""
-    island.end_worker()
-    with island.broker() as broker:
+def test_draining_resumes_after_a_broker_restart(cluster):
+    running = start_at_gate(cluster)
+    during, after = unique_payloads(2)
+    kill_broker(cluster)
+    try:
+        cluster.gate.touch()
+        cluster.assert_handled_once([running])
+        cluster.send("test.Good", during)
+    finally:
+        cluster.servers.valkey.start()
+
+    cluster.send("test.Good", after)
+
+    def supervise_until_handled():
+        # With unacknowledged tasks, kombu's Redis transport fails to close the lost connection and the worker exits.
+        if cluster.worker.poll() is not None:
+            cluster.start_worker()
+        return cluster.get_effects([during, after]) == [during, after]
+
+    eventually(supervise_until_handled, "draining resumes")
+
+
+@pytest.mark.slow
+def test_draining_continues_after_the_broker_loses_its_data(cluster):
+    payloads = unique_payloads(3)
+    with cluster.connect_to_broker() as broker:
         broker.flushall()
-    island.start_worker(pool)
+    cluster.send("test.Good", *payloads)
+
+    cluster.assert_handled_once(payloads)
 
 
-LOGS_MONTHS = """
-SELECT c.relname FROM pg_inherits i JOIN pg_class c ON c.oid = i.inhrelid
- WHERE i.inhparent = 'delivery_log'::regclass AND c.relkind = 'r' ORDER BY c.relname
-"""
+@pytest.mark.slow
+@pytest.mark.parametrize("message_type", ["test.Gate", "test.GateNonAtomic"])
+def test_handler_that_outlives_its_database_is_retried(cluster, message_type):
+    payload = start_at_gate(cluster, message_type)
+    cluster.servers.postgres.stop()
+    try:
+        failed_tasks = cluster.log(cluster.worker).count("raised unexpected")
+        cluster.gate.touch()
+        eventually(lambda: cluster.log(cluster.worker).count("raised unexpected") > failed_tasks, "a drain fails")
+    finally:
+        cluster.servers.postgres.start()
+
+    cluster.assert_handled_once([payload])
+    assert cluster.starts().count(payload) <= 2
 
 
-def test_a_worker_that_starts_makes_the_months_of_the_delivery_log_that_are_missing(island):
-    island.end_worker()
-    months = island.execute(LOGS_MONTHS)
-    island.execute(f"DROP TABLE {months[-1][0]}")
+@pytest.mark.slow
+@pytest.mark.parametrize("interrupt", [restart_database, crash_database])
+def test_database_restart_neither_loses_nor_repeats_writes(cluster, interrupt):
+    payloads = unique_payloads(600)
+    cluster.send("test.Async", *payloads[:300])
+    cluster.send("test.Sync", *payloads[300:], stream=payloads[0])
+    eventually(lambda: cluster.get_effects(payloads[300:]), "the stream is being drained")
 
-    island.start_worker()
+    interrupt(cluster)
 
-    eventually(lambda: island.execute(LOGS_MONTHS) == months, "the month is made")
-
-
-MOVE_ALL = """
-SELECT move_to_dead_letters(gen_random_uuid(), 'wh_inbox', message_id, 2, 'out of reach', gen_random_uuid(), %s)
-  FROM wh_inbox WHERE message_type = 'test.Good'
-"""
-RECOVER_ALL = (
-    *("recover", "--all", "--type", "test.Good", "--status", "open", "--yes"),
-    *("--canary", "2", "--ramp", "0", "--in-flight", "5"),
-)
-STATES = """
-SELECT state, count(*) FROM deadletters_recovery_items
- WHERE run_id = (SELECT run_id FROM deadletters_recovery_runs WHERE kind = 'manual' ORDER BY created_at DESC LIMIT 1) GROUP BY 1
-"""
-BUILD = "SELECT metadata ->> 'generation' FROM wh_service_instances WHERE metadata ? 'generation' LIMIT 1"
+    cluster.assert_handled_once(payloads)
 
 
-def test_a_run_whose_workers_are_all_killed_is_taken_on_by_the_next(island):
-    payloads = named(60)
-    ((build,),) = eventually(lambda: island.execute(BUILD), "a worker has said which build it is")
-    island.end_worker()
-    island.send("test.Good", *payloads)
-    island.execute(MOVE_ALL, build)
-    assert island.run("dead_letters", *RECOVER_ALL).wait() == 0, island.log()
+@pytest.mark.slow
+@pytest.mark.parametrize("pool", ["prefork", "solo", "threads"])
+def test_warm_shutdown_finishes_the_running_message_and_releases_the_rest(cluster, pool):
+    running, *waiting = payloads = unique_payloads(5)
+    with cluster.beat_paused():
+        if pool != "prefork":
+            cluster.kill_worker()
+            cluster.start_worker(pool)
+        cluster.send("test.Gate", *payloads, stream=running)
+        eventually(lambda: running in cluster.starts(), "the handler starts")
 
-    island.start_worker()
-    eventually(lambda: len(island.effects_of(payloads)) >= 7, "the run is under way")
-    island.kill_worker()
-    left = dict(island.execute(STATES))
-    island.start_worker()
+        cluster.worker.send_signal(signal.SIGTERM)
+        eventually(lambda: "Warm shutdown" in cluster.log(cluster.worker), "the worker starts to shut down")
+        cluster.gate.touch()
 
-    eventually(lambda: island.execute(STATES) == [("recovered", 60)], "each letter has its outcome")
-    assert left != {"recovered": 60}
-    assert island.effects_of(payloads) == sorted(payloads)
+        assert cluster.worker.wait(TIMEOUT) == 0
+        assert cluster.get_effects(payloads) == [running]
+        assert cluster.get_queued(waiting) == [(0, None)] * 4
+        assert cluster.execute("SELECT * FROM wh_streams WHERE lease_token IS NOT NULL") == []
+    cluster.start_worker()
+    cluster.assert_handled_once(payloads)
+
+
+@pytest.mark.slow
+def test_rate_limited_run_continues_without_beat(cluster):
+    payloads = unique_payloads(3)
+    with cluster.beat_paused():
+        cluster.run_python(DEAD_LETTER_AND_RECOVER.format(payloads=payloads, rate=1))
+        cluster.assert_handled_once(payloads)
+
+
+@pytest.mark.slow
+def test_run_continues_after_the_whole_worker_is_killed(cluster):
+    payloads = unique_payloads(40)
+    cluster.run_python(DEAD_LETTER_AND_RECOVER.format(payloads=payloads, rate=5))
+    eventually(lambda: cluster.get_effects(payloads), "the run has started")
+
+    cluster.kill_worker()
+    assert cluster.get_effects(payloads) != payloads
+    cluster.start_worker()
+
+    cluster.assert_handled_once(payloads)
+    statement = "SELECT DISTINCT recovery_status FROM wh_dead_letters WHERE envelope ->> 'event_data' = ANY (%s)"
+    assert cluster.execute(statement, payloads) == [(RecoveryStatus.RECOVERED,)]
+
+
+@pytest.mark.slow
+def test_starting_worker_creates_missing_log_partitions(cluster):
+    query = "SELECT inhrelid::regclass::text FROM pg_inherits WHERE inhparent = 'delivery_log'::regclass ORDER BY 1"
+    cluster.kill_worker()
+    partitions = cluster.execute(query)
+    cluster.execute(f"DROP TABLE {partitions[-1][0]}")
+
+    cluster.start_worker()
+
+    eventually(lambda: cluster.execute(query) == partitions, "the partition is created")

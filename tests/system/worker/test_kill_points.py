@@ -1,153 +1,145 @@
-"""A drainer killed at each point between claim and commit: only what was running is charged, each effect is once."""
+"""Drainers that are killed at each point between claim and acknowledgement."""
 
+import shutil
 import signal
+from collections import Counter
 
 import pytest
-from django.db import connection
 
 from deadletters.models import DeadLetter
 from queues import NewMessage, append_event, publish, send, send_many
-from queues.models import DeliveryLogEntry, InboxMessage, ServiceInstance
-from tests.system.worker.conftest import subscribe_the_shop
-from tests.system.worker.shop.faults import VICTIM
+from queues.core.outcomes import Cause
+from queues.models import DeliveryLogEntry, InboxMessage, PerspectiveEvent, ServiceInstance, Stream
+from queues.stats import get_stats
+from tests.support.workers import expire_leases
+from tests.system.worker.shop.kill_points import DRAINER_POINTS
 
-STREAM = ["1", VICTIM, "3"]
-PAYLOADS = ["0", *STREAM, "4", "5"]
-STREAMS = [None, "s", "s", "s", None, "t"]
-INBOX, OUTBOX, PERSPECTIVES = "inbox", "outbox", "perspectives"
-TABLES = {INBOX: "wh_inbox", OUTBOX: "wh_outbox", PERSPECTIVES: "wh_perspective_events"}
-
-NOBODY = None
-POINTS = {
-    "after_claim": NOBODY,
-    "after_note": NOBODY,
-    "before_handler": VICTIM,
-    "in_handler": VICTIM,
-    "after_effect": VICTIM,
-    "after_handler": "0",
-    "after_run": NOBODY,
-    "before_record": NOBODY,
-    "after_fence": NOBODY,
-    "after_record": NOBODY,
-    "before_commit": NOBODY,
-    "after_commit": NOBODY,
-    "before_release": NOBODY,
-    "after_release": NOBODY,
-    "before_close": NOBODY,
-}
-"""Each point, and the message that is charged for a death there."""
-
-SWEEPS = ["before_charge", "after_charge", "before_sweep_release"]
-"""Points at which the next drainer dies while it settles the first one's death."""
-
-OF_PUBLISHING = {"in_handler": "in_publish", "after_effect": "after_publish"}
+KILLED = -signal.SIGKILL
+ATOMIC_TYPES = ["test.Sync", "test.Async", "test.SyncBatch"]
+NON_ATOMIC_TYPES = ["test.SyncNonAtomic", "test.AsyncNonAtomic"]
 
 
-def store(source):
-    """Store the messages; return the ids of their rows by payload."""
-    if source == INBOX:
-        new = [NewMessage(type="test.Good", payload=p, stream=s) for p, s in zip(PAYLOADS, STREAMS, strict=True)]
-        receipts = send_many(new)
-    elif source == OUTBOX:
-        both = zip(PAYLOADS, STREAMS, strict=True)
-        receipts = [publish("test.Good", p, destination="here", stream=s) for p, s in both]
-    else:
-        subscribe_the_shop()
-        for payload, stream in zip(PAYLOADS, STREAMS, strict=True):
-            append_event(stream or "a", "test.Added", payload)
-        with connection.cursor() as cursor:
-            cursor.execute("SELECT event_work_id FROM wh_perspective_events ORDER BY position")
-            return dict(zip(PAYLOADS, [row[0] for row in cursor.fetchall()], strict=True))
-    return {payload: receipt.message_id for payload, receipt in zip(PAYLOADS, receipts, strict=True)}
+def slow_except(values, *quick):
+    return [pytest.param(value, marks=[] if value in quick else pytest.mark.slow) for value in values]
 
 
-def effects(shop, source):
-    """Return what the source's messages left, in the order in which they left it."""
-    if source == OUTBOX:
-        return [row.event_data for row in InboxMessage.objects.order_by("position")]
-    with connection.cursor() as cursor:
-        cursor.execute("SELECT payload FROM test_effects ORDER BY ctid")
-        return [row[0] for row in cursor.fetchall()]
+def get_log():
+    return list(DeliveryLogEntry.objects.order_by("id").values_list("message_id", "attempt", "outcome"))
 
 
-def charged(ids):
-    """Return who was charged with what, and check that whoever else was logged had merely been claimed."""
-    payload_of = {message_id: payload for payload, message_id in ids.items()}
-    released = DeliveryLogEntry.objects.filter(outcome="released")
-    assert set(released.values_list("attempt", flat=True)) <= {0}
-    entries = DeliveryLogEntry.objects.exclude(outcome="released").order_by("id")
-    return [(payload_of[entry.message_id], entry.outcome, entry.attempt) for entry in entries]
+def assert_queues_are_empty(shop):
+    stats = get_stats()
+    assert stats.adds_up
+    assert [(source.counters.depth, source.counters.removed) for source in stats.sources] == [(0, 0)] * 3
+    assert not Stream.objects.exists()
+    assert list(shop.journal_dir.iterdir()) == []
 
 
-def assert_all_ended_well(shop, source):
-    left = [payload.strip('"') for payload in effects(shop, source)]
-    assert sorted(left) == sorted(PAYLOADS)
-    assert [payload for payload in left if payload in STREAM] == STREAM
-    assert nothing_is_left(source)
-    assert not DeadLetter.objects.exists()
-    assert list((shop.folder / "run").iterdir()) == []
+class Mix:
+    """Messages for concurrent sync and async handlers of every mode, the outbox and a perspective.
+
+    A payload is `<stream>/<number>/<type>`. The streams mix all inbox types.
+    """
+
+    def __init__(self):
+        self.ids = {}
+        for number in range(15):
+            message_type = (ATOMIC_TYPES + NON_ATOMIC_TYPES)[number // 3]
+            for stream in ("", "a", "b"):
+                payload = f"{stream}/{number:02}/{message_type}"
+                self.ids[payload] = send(message_type, payload, stream=stream or None).message_id
+        for number in range(4):
+            payload = f"out/{number}/test.Async"
+            self.ids[payload] = publish("test.Async", payload, destination="here", stream="out").message_id
+            for stream in ("x", "y"):
+                payload = f"{stream}/{number}/test.Added"
+                event_id = append_event(stream, "test.Added", payload).event_id
+                self.ids[payload] = PerspectiveEvent.objects.get(event_id=event_id).pk
+        self.declined = send("test.Terminal", "declined", stream="a").message_id
+
+    def assert_balanced(self, shop):
+        effects = shop.effects()
+        assert set(effects) == set(self.ids)
+        repeated = [payload for payload, count in Counter(effects).items() if count > 1]
+        assert [payload for payload in repeated if not payload.endswith("NonAtomic")] == []
+        for stream in ("a", "b", "out", "x", "y"):
+            in_stream = [payload for payload in effects if payload.startswith(f"{stream}/")]
+            assert in_stream == sorted(in_stream)
+        assert list(DeadLetter.objects.values_list("source_id", "cause")) == [(self.declined, Cause.TERMINAL)]
+        assert_queues_are_empty(shop)
+
+
+@pytest.mark.parametrize("point", slow_except([*DRAINER_POINTS, "after_write"], "after_write", "before_commit"))
+def test_concurrent_handlers_lose_nothing_and_repeat_no_atomic_write(shop, point):
+    mix = Mix()
+
+    statuses = shop.drain_to_the_end("all", TEST_KILL_AT=f"{point}:7,{point}:3,{point}:5")
+
+    assert statuses == [KILLED] * 3 + [0], shop.log()
+    mix.assert_balanced(shop)
     assert not ServiceInstance.objects.exclude(metadata__draining=None).exists()
+    logged, starts = Counter(message_id for message_id, *_ in get_log()), Counter(shop.starts())
+    uncounted = [payload for payload, message_id in mix.ids.items() if starts[payload] > logged[message_id] + 1]
+    assert uncounted == []
 
 
-def nothing_is_left(source):
-    with connection.cursor() as cursor:
-        cursor.execute(
-            f"SELECT (SELECT count(*) FROM {TABLES[source]}) + (SELECT count(*) FROM wh_streams WHERE queue LIKE %s)",
-            [f"{TABLES[source]}%"],
-        )
-        return cursor.fetchone()[0] == 0
+@pytest.mark.parametrize("point", slow_except(["after_claim", "after_write", "after_commit"], "after_write"))
+def test_concurrent_handlers_balance_when_the_journal_is_lost_too(shop, point):
+    mix = Mix()
+    for _ in range(3):
+        assert shop.drainer("all", TEST_KILL_AT=f"{point}:7,{point}:3,{point}:5").wait() == KILLED, shop.log()
+        shutil.rmtree(shop.journal_dir)
+        expire_leases()
+
+    assert shop.drainer("all").wait() == 0, shop.log()
+    mix.assert_balanced(shop)
 
 
-@pytest.mark.parametrize("source", TABLES)
-@pytest.mark.parametrize("point", POINTS)
-def test_a_drainer_killed_anywhere_loses_nothing_doubles_nothing_and_charges_only_what_ran(shop, source, point):
-    ids = store(source)
-    kill_at = OF_PUBLISHING.get(point, point) if source == OUTBOX else point
+@pytest.mark.slow
+def test_competing_drainers_balance_when_they_are_killed(shop):
+    mix = Mix()
+    drainers = [shop.drainer("all", TEST_KILL_AT=f"after_write:{number}") for number in (5, 10, 20)]
 
-    codes = shop.drain_to_the_end(source, TEST_KILL_AT=kill_at)
-
-    assert codes == [-signal.SIGKILL, 0]
-    assert_all_ended_well(shop, source)
-    guilty = POINTS[point]
-    assert charged(ids) == ([] if guilty is NOBODY else [(guilty, "worker_lost", 1)])
+    assert KILLED in [drainer.wait() for drainer in drainers]
+    assert shop.drainer("all").wait() == 0, shop.log()
+    mix.assert_balanced(shop)
 
 
-@pytest.mark.parametrize("source", TABLES)
-@pytest.mark.parametrize("point", ["in_handler", "before_record", "after_commit"])
-def test_a_drainer_killed_while_it_claims_ahead_charges_nobody_whom_it_had_only_claimed(shop, source, point):
-    ids = store(source)
-    kill_at = OF_PUBLISHING.get(point, point) if source == OUTBOX else point
+@pytest.mark.parametrize("point", slow_except(DRAINER_POINTS, "after_journal", "before_record"))
+def test_attempt_is_counted_only_for_the_message_that_was_running(shop, point):
+    first, *_ = send_many([NewMessage(type="test.Good", payload=name, stream="s") for name in "abc"])
 
-    codes = shop.drain_to_the_end(source, TEST_KILL_AT=kill_at, TEST_QUEUES='{"CLAIM_BATCH": 1}')
+    assert shop.drain_to_the_end(TEST_KILL_AT=point) == [KILLED, 0]
 
-    assert codes == [-signal.SIGKILL, 0]
-    assert_all_ended_well(shop, source)
-    assert charged(ids) == ([(VICTIM, "worker_lost", 1)] if point == "in_handler" else [])
+    was_running = point in ("before_handler", "after_handler", "before_record", "before_commit")
+    assert get_log() == ([(first.message_id, 1, "worker_lost")] if was_running else [])
+    assert shop.effects() == ["a", "b", "c"]
 
 
-@pytest.mark.parametrize("source", TABLES)
-@pytest.mark.parametrize("point", SWEEPS)
-def test_a_drainer_killed_while_it_settles_another_ones_death_charges_no_second_time(shop, source, point):
-    ids = store(source)
+@pytest.mark.parametrize("point", slow_except(["before_commit", "after_save", "after_journal_recovery"], "after_save"))
+def test_kill_during_crash_recovery_counts_the_attempt_once(shop, point):
+    message_id = send("test.Good", "a", stream="s").message_id
 
-    codes = shop.drain_to_the_end(source, TEST_KILL_AT=f"before_handler,{point}")
+    assert shop.drain_to_the_end(TEST_KILL_AT=f"after_write,{point}") == [KILLED, KILLED, 0]
 
-    assert codes == [-signal.SIGKILL, -signal.SIGKILL, 0]
-    assert_all_ended_well(shop, source)
-    assert charged(ids) == [(VICTIM, "worker_lost", 1)]
+    assert get_log() == [(message_id, 1, "worker_lost")]
+    assert shop.effects() == ["a"]
+    assert_queues_are_empty(shop)
 
 
-@pytest.mark.parametrize("point", ["after_start", "before_record", "after_move", "after_record", "before_commit"])
-def test_a_last_run_that_is_killed_before_its_commit_is_the_death_of_its_message_alone(shop, point):
-    ids = {p: send("test.Good", p, stream="s", max_attempts=1 if p == VICTIM else None).message_id for p in STREAM}
-    if point == "after_move":
-        send("test.Terminal", "terminal")
+def test_non_atomic_success_is_not_repeated_if_the_acknowledgement_is_interrupted(shop):
+    send("test.AsyncNonAtomic", "a")
 
-    codes = shop.drain_to_the_end(TEST_KILL_AT=point)
+    assert shop.drain_to_the_end(TEST_KILL_AT="before_commit") == [KILLED, 0]
 
-    assert codes == [-signal.SIGKILL, 0]
-    assert nothing_is_left(INBOX)
-    if point == "after_start":
-        letter = DeadLetter.objects.get()
-        assert (letter.source_id, letter.attempts_when_dlq) == (ids[VICTIM], 1)
-        assert shop.effects() == ["1", "3"]
+    assert shop.starts() == ["a"]
+    assert not InboxMessage.objects.exists()
+
+
+def test_kill_while_dead_lettering_stores_one_letter(shop):
+    send("test.Terminal", "a")
+
+    assert shop.drain_to_the_end(TEST_KILL_AT="after_move") == [KILLED, 0]
+
+    assert (DeadLetter.objects.get().cause, shop.effects()) == (Cause.TERMINAL, [])
+    assert_queues_are_empty(shop)

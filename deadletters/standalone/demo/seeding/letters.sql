@@ -139,7 +139,7 @@ WITH random_values AS MATERIALIZED (
      ORDER BY w.dead_letter_id, k.key, a.position
 ), counters AS (
     -- Keep the queue counters consistent with the letters. Broker letters are recovered through the inbox.
-    INSERT INTO queues_counter_deltas (source, sent, returned, succeeded, died)
+    INSERT INTO queues_counter_deltas (source, sent, returned, succeeded, dead_lettered)
     SELECT w.source_table, count(*), sum(w.failures - 1) + count(*) FILTER (WHERE w.status = 3),
            count(*) FILTER (WHERE w.status = 3), sum(w.failures)
       FROM samples w WHERE w.source_table <> 'broker' GROUP BY w.source_table

@@ -1,118 +1,126 @@
-"""Handlers that the worker tests drive: each writes a line for a start, and a row for its effect."""
+"""Handlers for the worker tests. Each logs its call to a file, and writes a `test_effects` row as its effect."""
 
+import asyncio
 import os
 import re
 import signal
 import time
 from pathlib import Path
 
+from asgiref.sync import sync_to_async
 from django.db import connection
 
 from queues import Terminal, handles, projects
 
 
-def _started(message):
-    with Path(os.environ["TEST_STARTS"]).open("a") as file:
+def get_path(name):
+    return Path(os.environ["TEST_DIR"], name)
+
+
+def log_start(message):
+    with get_path("starts").open("a") as file:
         file.write(f"{message.type} {message.payload}\n")
 
 
-def _effect(message):
+def write(message):
     with connection.cursor() as cursor:
-        cursor.execute(
-            "INSERT INTO test_effects (message_id, payload) VALUES (%s, %s)", [message.id, str(message.payload)]
-        )
+        statement = "INSERT INTO test_effects (message_id, payload) VALUES (%s, %s)"
+        cursor.execute(statement, [message.id, str(message.payload)])
 
 
-def _wait_at_the_gate():
-    while not Path(os.environ["TEST_GATE"]).exists():
-        time.sleep(0.01)
-
-
-@handles("test.Good")
-def good(message):
-    _started(message)
-    _effect(message)
-
-
-@handles("test.Kill", max_attempts=3)
-def kill(message):
-    _started(message)
-    _effect(message)
-    os.kill(os.getpid(), signal.SIGKILL)
-
-
-@handles("test.Hang", max_attempts=1, time_limit=1)
-def hang(message):
-    _started(message)
-    while True:
+def wait_for_gate():
+    while not get_path("gate").exists():
         time.sleep(0.05)
 
 
-@handles("test.Stuck", max_attempts=1)
-def stuck(message):
-    """Match an expression that takes for ever, in C code that lets no other thread run."""
-    _started(message)
-    re.match(r"(a+)+$", "a" * 60 + "b")
-
-
-@handles("test.FailKill", max_attempts=2)
-def fail_then_kill(message):
-    """Report a failure, and take the process the next time."""
-    _started(message)
-    if message.meta.attempts == 1:
-        raise ValueError("the reported failure")
+def crash():
     os.kill(os.getpid(), signal.SIGKILL)
 
 
-@handles("test.Hungry", max_attempts=3)
-def hungry(message):
-    """Ask for more memory than there is."""
-    _started(message)
-    bytearray(1 << 62)
+@handles("test.Good")
+def succeed(message):
+    log_start(message)
+    write(message)
 
 
-@handles("test.Cut", max_attempts=2)
-def cut(message):
-    _started(message)
-    with connection.cursor() as cursor:
-        cursor.execute("SELECT pg_terminate_backend(pg_backend_pid())")
+@handles("test.Sync", concurrency=4)
+@handles("test.SyncBatch", concurrency=2, batch_commit=True)
+@handles("test.SyncNonAtomic", concurrency=4, atomic=False)
+def succeed_concurrently(message):
+    log_start(message)
+    time.sleep(0.003)
+    write(message)
+
+
+@handles("test.Async", concurrency=4)
+@handles("test.AsyncNonAtomic", concurrency=4, atomic=False)
+async def succeed_asynchronously(message):
+    log_start(message)
+    await asyncio.sleep(0.003)
+    await sync_to_async(write)(message)
+
+
+@projects("test_totals", "test.Added", concurrency=2)
+def apply(message):
+    log_start(message)
+    if message.payload == "gate":
+        wait_for_gate()
+    write(message)
 
 
 @handles("test.Gate")
-def gate(message):
-    """Wait until the test opens the gate; then leave the effect."""
-    _started(message)
-    _wait_at_the_gate()
-    _effect(message)
+@handles("test.GateNonAtomic", atomic=False)
+def succeed_after_gate(message):
+    log_start(message)
+    wait_for_gate()
+    write(message)
 
 
-@handles("test.Plain", max_attempts=2, atomic=False)
-def plain(message):
-    _started(message)
-    assert not connection.in_atomic_block
-    _effect(message)
-
-
-@handles("test.PlainGate", atomic=False)
-def plain_gate(message):
-    """Wait outside any transaction until the test opens the gate; then leave the effect."""
-    _started(message)
-    _wait_at_the_gate()
-    _effect(message)
-
-
-@projects("test_totals", "test.Added", "test.GateAdded", "test.KillAdded", max_attempts=2, after_death="continue")
-def add(message):
-    _started(message)
-    _effect(message)
-    if message.type == "test.GateAdded":
-        _wait_at_the_gate()
-    if message.type == "test.KillAdded":
-        os.kill(os.getpid(), signal.SIGKILL)
+@handles("test.Sleep")
+def succeed_slowly(message):
+    log_start(message)
+    time.sleep(5)
+    write(message)
 
 
 @handles("test.Terminal")
-def terminal(message):
-    _started(message)
-    _effect(message)
+def decline(message):
+    succeed(message)
     raise Terminal("declined")
+
+
+@handles("test.Crash", max_attempts=3)
+def write_and_crash(message):
+    succeed(message)
+    crash()
+
+
+@handles("test.CrashTogether", concurrency=4, max_attempts=1)
+async def crash_beside_others(message):
+    """The payload that ends in "0" crashes. On the first attempt, it waits until three others are running."""
+    log_start(message)
+    is_first_attempt = message.meta.attempts == 1
+    if message.payload.endswith("0"):
+        while is_first_attempt and get_path("starts").read_text().count(f" {message.payload[:-1]}") < 4:
+            await asyncio.sleep(0.05)
+        crash()
+    await asyncio.sleep(3600 if is_first_attempt else 0.2)
+    await sync_to_async(write)(message)
+
+
+@handles("test.Hang", max_attempts=1, time_limit=0.5)
+def hang(message):
+    succeed(message)
+    time.sleep(3600)
+
+
+@handles("test.BlockEventLoop", max_attempts=1, time_limit=0.5)
+async def block_event_loop(message):
+    log_start(message)
+    time.sleep(3600)
+
+
+@handles("test.HoldGil", max_attempts=1, time_limit=0.5)
+def hold_gil(message):
+    log_start(message)
+    re.match(r"(a+)+$", "a" * 60 + "b")

@@ -1,0 +1,191 @@
+"""Run real worker processes of the sample project in `tests/system/worker/shop`."""
+
+import json
+import os
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote
+
+from django.db import connection
+
+from queues.core.sources import SOURCES
+
+ROOT = Path(__file__).parents[2]
+TIMEOUT = 90
+"""Seconds to wait for another process. Only a failing test reaches it."""
+
+CREATE_EFFECTS_TABLE = "CREATE TABLE test_effects (n bigserial, message_id uuid, payload text)"
+
+
+def eventually(condition: Callable[[], Any], description: str) -> Any:
+    """Poll until `condition` returns a true value, and return that value."""
+    deadline = time.monotonic() + TIMEOUT
+    while not (value := condition()):
+        assert time.monotonic() < deadline, f"Timed out waiting until {description}"
+        time.sleep(0.05)
+    return value
+
+
+def database_url() -> str:
+    """Return the URL of the test database."""
+    database = connection.settings_dict
+    user, password, name = (quote(str(database[part]), safe="") for part in ("USER", "PASSWORD", "NAME"))
+    host = database["HOST"] or database["OPTIONS"].get("host", "")
+    if host.startswith("/"):
+        return f"postgresql://{user}:{password}@/{name}?host={quote(host, safe='')}"
+    return f"postgresql://{user}:{password}@{host}:{database['PORT'] or 5432}/{name}"
+
+
+@dataclass(frozen=True)
+class ForkedProcess:
+    """A child of the fork server, with the interface of `Popen`. Its ID and exit status are in files beside its log."""
+
+    log: Path
+
+    @property
+    def pid(self) -> int:
+        path = self.log.with_suffix(".pid")
+        eventually(path.exists, "the process is forked")
+        return int(path.read_text())
+
+    def poll(self) -> int | None:
+        path = self.log.with_suffix(".exit")
+        return int(path.read_text()) if path.exists() else None
+
+    def wait(self, timeout: float | None = None) -> int | None:
+        eventually(lambda: self.poll() is not None, "the process exits")
+        return self.poll()
+
+    def send_signal(self, number: int) -> None:
+        if self.poll() is None:
+            with suppress(ProcessLookupError):
+                os.kill(self.pid, number)
+
+    def kill(self) -> None:
+        self.send_signal(signal.SIGKILL)
+
+
+@dataclass(frozen=True)
+class ForkServer:
+    """The process of `tests.system.worker.fork_server`, and the environment that it was started with."""
+
+    process: subprocess.Popen[bytes]
+    environment: dict[str, str]
+
+
+@contextmanager
+def start_fork_server(directory: Path, **overrides: str) -> Iterator[ForkServer]:
+    environment = {
+        **os.environ,
+        "DJANGO_SETTINGS_MODULE": "tests.system.worker.settings",
+        "PYTHONPATH": str(ROOT),
+        "TEST_DIR": str(directory),
+        **overrides,
+    }
+    command = [sys.executable, "-m", "tests.system.worker.fork_server"]
+    with subprocess.Popen(command, env=environment, cwd=ROOT, stdin=subprocess.PIPE) as process:
+        yield ForkServer(process, environment)
+    assert process.returncode == 0
+
+
+@dataclass
+class Shop:
+    """Starts processes of the sample project, and reads the calls and writes of its handlers.
+
+    Attributes:
+        directory: Holds the logs, the crash journal and the files that the handlers use.
+        settings: Overrides of the QUEUES setting for new processes.
+    """
+
+    directory: Path
+    fork_server: ForkServer
+    settings: dict[str, Any] = field(default_factory=dict)
+    processes: list[Any] = field(default_factory=list)
+
+    @property
+    def gate(self) -> Path:
+        """The handlers that wait at the gate continue when this file exists."""
+        return self.directory / "gate"
+
+    @property
+    def journal_dir(self) -> Path:
+        return self.directory / "journal"
+
+    def run(self, *argv: str, **environment: str) -> ForkedProcess:
+        """Start a management command. `fork_server` lists the variables that `environment` may contain."""
+        process = ForkedProcess(self._get_log_path(len(self.processes)))
+        request = {"argv": argv, "environment": self._get_environment() | environment, "log": str(process.log)}
+        stdin = self.fork_server.process.stdin
+        assert stdin is not None
+        stdin.write(json.dumps(request).encode() + b"\n")
+        stdin.flush()
+        self.processes.append(process)
+        return process
+
+    def start(self, *arguments: str) -> subprocess.Popen[bytes]:
+        """Start a new Python interpreter, in its own process group."""
+        with self._get_log_path(len(self.processes)).open("wb") as log:
+            process = subprocess.Popen(
+                [sys.executable, *arguments],
+                env=self.fork_server.environment | self._get_environment(),
+                cwd=ROOT,
+                stdout=log,
+                stderr=log,
+                process_group=0,
+            )
+        self.processes.append(process)
+        return process
+
+    def drainer(self, source: str = "inbox", **environment: str) -> ForkedProcess:
+        """Start a drainer that exits when no message is due."""
+        return self.run("queues", "drain", source, "--until-empty", **environment)
+
+    def drain_to_the_end(self, source: str = "inbox", **environment: str) -> list[int | None]:
+        """Restart a drainer, as a supervisor would, until it exits normally. Return the exit statuses."""
+        statuses: list[int | None] = []
+        while 0 not in statuses and len(statuses) <= 10:
+            statuses.append(self.drainer(source, **environment).wait())
+        return statuses
+
+    def starts(self, message_type: str | None = None) -> list[str]:
+        """Return the payload of every handler call, or of those for one type, in order."""
+        path = self.directory / "starts"
+        calls = [line.split(" ", 1) for line in path.read_text().splitlines()] if path.exists() else []
+        return [payload for name, payload in calls if message_type in (None, name)]
+
+    def effects(self) -> list[str]:
+        """Return the payloads that handlers have committed, in order."""
+        with connection.cursor() as cursor:
+            cursor.execute("SELECT payload FROM test_effects ORDER BY n")
+            return [payload for (payload,) in cursor.fetchall()]
+
+    def log(self, process: Any = None) -> str:
+        """Return the output of a process, by default the latest."""
+        path = self._get_log_path(self.processes.index(process or self.processes[-1]))
+        return path.read_text() if path.exists() else ""
+
+    def close(self) -> None:
+        """Kill the processes that are still running."""
+        for process in self.processes:
+            process.kill()
+            process.wait()
+
+    def _get_log_path(self, index: int) -> Path:
+        return self.directory / f"{index:03}.log"
+
+    def _get_environment(self) -> dict[str, str]:
+        return {"TEST_DIR": str(self.directory), "TEST_QUEUES": json.dumps(self.settings)}
+
+
+def expire_leases() -> None:
+    """Expire the leases of all sources."""
+    with connection.cursor() as cursor:
+        for table in (*SOURCES, "wh_streams"):
+            cursor.execute(f"UPDATE {table} SET lease_expiry = now() - interval '1 s' WHERE lease_token IS NOT NULL")
