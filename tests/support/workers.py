@@ -18,7 +18,7 @@ from django.db import connection
 from queues.core.sources import SOURCES
 
 ROOT = Path(__file__).parents[2]
-TIMEOUT = 90
+TIMEOUT = 180
 """Seconds to wait for another process. Only a failing test reaches it."""
 
 CREATE_EFFECTS_TABLE = "CREATE TABLE test_effects (n bigserial, message_id uuid, payload text)"
