@@ -1,7 +1,7 @@
 """Django app configuration."""
 
 from django.apps import AppConfig
-from django.db.models.signals import post_migrate
+from django.db.models.signals import post_migrate, pre_migrate
 
 
 class DeadLettersConfig(AppConfig):
@@ -11,6 +11,9 @@ class DeadLettersConfig(AppConfig):
 
     def ready(self) -> None:
         from deadletters import bootstrap, checks, tasks  # noqa: F401 - registers checks and tasks
+        from deadletters.models import DeadLetter, DeadLetterSubject
+        from queues import fixtures, migrating
 
-        post_migrate.connect(bootstrap.create_auth_groups, sender=self)
-        post_migrate.connect(bootstrap.create_default_policies, sender=self)
+        pre_migrate.connect(migrating.before_migrate, sender=self)
+        post_migrate.connect(bootstrap.after_migrate, sender=self)
+        fixtures.suspend_triggers("deadletters.counted", DeadLetter, DeadLetterSubject)

@@ -1,4 +1,4 @@
-"""`post_migrate` receivers that create the default auth groups and recovery policies.
+"""Create the default auth groups and recovery policies after `migrate`.
 
 Existing rows are never modified, so changes made by an administrator are preserved.
 """
@@ -11,9 +11,17 @@ from django.apps.registry import Apps
 
 from deadletters.core.permissions import GROUPS
 from deadletters.policies.rules import DEFAULT_POLICIES
+from queues.migrating import is_installed
 
 
-def create_auth_groups(app_config: AppConfig, using: str, **_: Any) -> None:
+def after_migrate(app_config: AppConfig, using: str, apps: Apps = global_apps, **_: Any) -> None:
+    """Handle `post_migrate`."""
+    if is_installed("deadletters", using):
+        create_auth_groups(app_config, using)
+        create_default_policies(using, apps)
+
+
+def create_auth_groups(app_config: AppConfig, using: str) -> None:
     """Create the missing auth groups with their permissions.
 
     The permissions are created first, because Django's own receiver may run later, depending on INSTALLED_APPS.
@@ -34,12 +42,9 @@ def create_auth_groups(app_config: AppConfig, using: str, **_: Any) -> None:
             group.permissions.set([by_name[name] for name in permissions if name in by_name])
 
 
-def create_default_policies(using: str, apps: Apps = global_apps, **_: Any) -> None:
+def create_default_policies(using: str, apps: Apps = global_apps) -> None:
     """Create the default recovery policies if the database has no policy at all."""
-    try:
-        policy_model = apps.get_model("deadletters", "RecoveryPolicy")
-    except LookupError:  # the app was migrated to zero
-        return
+    policy_model = apps.get_model("deadletters", "RecoveryPolicy")
     policies = policy_model.objects.using(using)
     if policies.exists():
         return

@@ -1,11 +1,34 @@
 """System checks for the dashboard."""
 
 from typing import Any
+from urllib.parse import urlsplit
 
+from django.apps import apps
+from django.conf import settings
+from django.contrib.auth import get_user_model
+from django.core import checks
 from django.core.checks import CheckMessage, register
+from django.template import TemplateDoesNotExist, engines
+from django.template.backends.django import DjangoTemplates
+from django.urls import NoReverseMatch, get_script_prefix, is_valid_path, reverse
+from django.utils.module_loading import import_string
 
 from deadletters.conf import conf
 from deadletters.connectors.registry import get_connectors
+from deadletters.web.common.http import get_login_url
+
+REQUIRED_APPS = ("django.contrib.auth", "django.contrib.messages", "django.contrib.postgres", "django_htmx")
+REQUIRED_MIDDLEWARE = (
+    "django.contrib.sessions.middleware.SessionMiddleware",
+    "django.middleware.csrf.CsrfViewMiddleware",
+    "django.contrib.auth.middleware.AuthenticationMiddleware",
+    "django.contrib.messages.middleware.MessageMiddleware",
+)
+REQUIRED_CONTEXT_PROCESSORS = (
+    "django.template.context_processors.request",
+    "django.contrib.auth.context_processors.auth",
+    "django.contrib.messages.context_processors.messages",
+)
 
 
 @register()
@@ -14,3 +37,71 @@ def check_settings(**_: Any) -> list[CheckMessage]:
     conf()
     get_connectors()
     return []
+
+
+@register()
+def check_apps(**_: Any) -> list[CheckMessage]:
+    """Check the installed apps and the user model."""
+    messages: list[CheckMessage] = [
+        checks.Error(f"The dashboard needs {name}.", hint="Add it to INSTALLED_APPS.", id="deadletters.E001")
+        for name in REQUIRED_APPS
+        if not apps.is_installed(name)
+    ]
+    if not all(hasattr(get_user_model(), name) for name in ("has_perm", "groups", "user_permissions")):
+        message = "The user model does not support Django's permissions and groups."
+        hint = "Add django.contrib.auth.models.PermissionsMixin to its base classes."
+        messages.append(checks.Error(message, hint=hint, id="deadletters.E002"))
+    return messages
+
+
+@register(checks.Tags.urls)
+def check_pages(**_: Any) -> list[CheckMessage]:
+    """Check the middleware, templates and login page, unless this process does not serve the dashboard."""
+    try:
+        if not getattr(settings, "ROOT_URLCONF", None) or not reverse("deadletters:overview"):
+            return []
+    except NoReverseMatch:
+        hint = 'Add path("dead-letters/", include("deadletters.urls")) to urlpatterns, outside any namespace.'
+        return [checks.Warning("The dashboard's URLs are not included.", hint=hint, id="deadletters.W001")]
+    return [*_check_middleware(), *_check_templates(), *_check_login_url()]
+
+
+def _check_middleware() -> list[CheckMessage]:
+    classes = [middleware for middleware in map(import_string, settings.MIDDLEWARE) if isinstance(middleware, type)]
+    return [
+        checks.Error(
+            f"The dashboard needs {name}.", hint="Add it or a subclass to MIDDLEWARE.", id="deadletters.E003"
+        )
+        for name in REQUIRED_MIDDLEWARE
+        if not any(issubclass(middleware, import_string(name)) for middleware in classes)
+    ]
+
+
+def _check_templates() -> list[CheckMessage]:
+    for backend in engines.all():
+        if not isinstance(backend, DjangoTemplates):
+            continue
+        try:
+            backend.get_template("deadletters/errors/error.html")
+        except TemplateDoesNotExist:
+            continue
+        hint = 'Add it to OPTIONS["context_processors"] in TEMPLATES.'
+        return [
+            checks.Error(f"The dashboard needs {name}.", hint=hint, id="deadletters.E005")
+            for name in REQUIRED_CONTEXT_PROCESSORS
+            if name not in backend.engine.context_processors
+        ]
+    hint = 'Add a DjangoTemplates backend with "APP_DIRS": True, or the app_directories loader, to TEMPLATES.'
+    return [checks.Error("The dashboard's templates cannot be found.", hint=hint, id="deadletters.E004")]
+
+
+def _check_login_url() -> list[CheckMessage]:
+    try:
+        url = urlsplit(get_login_url())
+        if url.netloc or is_valid_path("/" + url.path.removeprefix(get_script_prefix()).lstrip("/")):
+            return []
+    except NoReverseMatch:
+        pass
+    message = f"LOGIN_URL ({settings.LOGIN_URL}) matches no URL pattern, so users cannot sign in to the dashboard."
+    hint = 'Set it to your login page. "admin:login" works for staff users.'
+    return [checks.Warning(message, hint=hint, id="deadletters.W002")]

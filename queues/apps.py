@@ -12,11 +12,12 @@ class QueuesConfig(AppConfig):
     default_auto_field = "django.db.models.BigAutoField"
 
     def ready(self) -> None:
-        from queues import bootstrap, checks, legacy, schedule, tasks  # noqa: F401 - registers checks and tasks
+        from queues import bootstrap, checks, fixtures, migrating, schedule, tasks  # noqa: F401 - imports register
         from queues.conf import conf
 
         conf()  # Invalid settings fail at start-up rather than at the first message.
         autodiscover_modules("handlers")
-        pre_migrate.connect(legacy.reject_legacy_database, sender=self)
+        pre_migrate.connect(migrating.before_migrate, sender=self)
         post_migrate.connect(bootstrap.after_migrate, sender=self)
         beat_init.connect(schedule.add_to_beat)
+        fixtures.connect_receivers()

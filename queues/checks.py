@@ -2,22 +2,94 @@
 
 from typing import Any
 
+from celery import current_app
+from django.conf import settings
 from django.core import checks
 from django.core.checks import CheckMessage, register
+from django.db import DEFAULT_DB_ALIAS, connection, router
+from psycopg import IsolationLevel
 
 from queues.conf import conf, dead_letter_store
+from queues.models import InboxMessage
+from queues.schedule import PERIODIC_TASKS
+
+MIN_POSTGRESQL_VERSION = 15
 
 
 @register()
 def check_dead_letter_store(**_: Any) -> list[CheckMessage]:
     """Check that a dead letter store is configured. Without one, failing messages are retried indefinitely."""
+    hint = 'Set QUEUES["DEAD_LETTER_STORE"] = "deadletters.letters.store.Store".'
     if conf().dead_letter_store is None:
-        hint = 'Set QUEUES["DEAD_LETTER_STORE"] = "deadletters.letters.store.Store".'
-        return [
-            checks.Warning("No dead letter store is set: nothing is ever dead-lettered.", hint=hint, id="queues.W001")
-        ]
+        message = "No dead letter store is set, so failed messages stay in their queue."
+        return [checks.Warning(message, hint=hint, id="queues.W001")]
     try:
         dead_letter_store()
     except ImportError as exc:
-        return [checks.Error(f"The dead letter store cannot be imported: {exc}", id="queues.E001")]
+        return [checks.Error(f"The dead letter store cannot be imported: {exc}", hint=hint, id="queues.E001")]
     return []
+
+
+@register()
+def check_time_zones(**_: Any) -> list[CheckMessage]:
+    """Check that datetimes are aware, because they are compared with the database's clock."""
+    if settings.USE_TZ:
+        return []
+    return [checks.Error("Deadletters needs time zone support.", hint="Set USE_TZ = True.", id="queues.E002")]
+
+
+@register()
+def check_database_settings(**_: Any) -> list[CheckMessage]:
+    """Check the settings of the default database, without connecting to it."""
+    if connection.vendor != "postgresql":
+        # Not an error, because a project may run its own tests on SQLite.
+        message = "The default database is not PostgreSQL, so the queues and the dashboard are unavailable."
+        hint = "Use PostgreSQL. In settings for tests that do not use Deadletters, silence this check."
+        return [checks.Warning(message, hint=hint, id="queues.W002")]
+
+    messages: list[CheckMessage] = []
+    if {router.db_for_read(InboxMessage), router.db_for_write(InboxMessage)} != {DEFAULT_DB_ALIAS}:
+        message = "A database router sends the queues' queries to a database other than the default one."
+        hint = 'Return "default" from db_for_read() and db_for_write() for the apps "queues" and "deadletters".'
+        messages.append(checks.Error(message, hint=hint, id="queues.E003"))
+    options = connection.settings_dict["OPTIONS"]
+    if options.get("isolation_level", IsolationLevel.READ_COMMITTED) != IsolationLevel.READ_COMMITTED:
+        message = "Concurrent workers cause serialization failures at isolation levels above READ COMMITTED."
+        hint = 'Remove "isolation_level" from the OPTIONS of the default database.'
+        messages.append(checks.Warning(message, hint=hint, id="queues.W003"))
+    if options.get("server_side_binding"):
+        message = "Deadletters does not support server-side parameter binding."
+        hint = 'Remove "server_side_binding" from the OPTIONS of the default database.'
+        messages.append(checks.Warning(message, hint=hint, id="queues.W004"))
+    return messages
+
+
+@register(checks.Tags.database)
+def check_database_version(databases: list[str] | None = None, **_: Any) -> list[CheckMessage]:
+    """Check the server's version. Django runs this before `migrate`."""
+    if DEFAULT_DB_ALIAS not in (databases or ()) or connection.vendor != "postgresql":
+        return []
+    if connection.get_database_version() >= (MIN_POSTGRESQL_VERSION,):
+        return []
+    message = f"Deadletters needs PostgreSQL {MIN_POSTGRESQL_VERSION} or later."
+    return [checks.Error(message, hint="Upgrade the server of the default database.", id="queues.E004")]
+
+
+@register()
+def check_celery(**_: Any) -> list[CheckMessage]:
+    """Check that wake-ups and periodic tasks can reach a worker."""
+    celery = current_app.conf
+    messages: list[CheckMessage] = []
+    if not (celery.broker_url or celery.broker_write_url):
+        message = "Celery has no broker URL, so new messages cannot wake a worker."
+        hint = (
+            "Set CELERY_BROKER_URL, and import your Celery app in the project's __init__.py. "
+            "If you use `manage.py queues drain` instead of Celery, silence this check."
+        )
+        messages.append(checks.Warning(message, hint=hint, id="queues.W005"))
+    declared = {getattr(queue, "name", queue) for queue in celery.task_queues or ()}  # Queue objects or a dictionary.
+    missing = sorted({task.queue for task in PERIODIC_TASKS} - declared)
+    if missing and not celery.task_create_missing_queues:
+        message = f"Celery's task_create_missing_queues is off, and these queues are not declared: {missing}."
+        messages.append(checks.Error(message, hint="Add them to CELERY_TASK_QUEUES.", id="queues.E005"))
+    return messages

@@ -6,6 +6,8 @@ import shutil
 import tempfile
 from pathlib import Path
 
+os.environ["DEADLETTERS_DEMO"] = "on"  # The demo has tests too.
+
 from deadletters.standalone import settings as standalone
 from deadletters.standalone.settings import *  # noqa: F403
 from deadletters.standalone.settings import QUEUES as STANDALONE_QUEUES

@@ -4,25 +4,23 @@ import argparse
 import signal
 import sys
 from collections.abc import Sequence
+from importlib.util import find_spec
 from pathlib import Path
 from types import FrameType
 from typing import NoReturn
 
 from deadletters.standalone.embedded.exceptions import PATH_ERRNOS, StartupError, path_error
-from deadletters.standalone.run import run
-from deadletters.standalone.with_services import run_with_services
 
-RUN_HELP = "start the database, broker, web server, Celery worker, Celery beat and demo"
-SERVICES_HELP = "run a command while PostgreSQL and Valkey are running"
+EXTRA_MODULES = ("csp", "django_celery_beat", "environ", "granian", "whitenoise")
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run a subcommand and return its exit code."""
-    options = _build_parser().parse_args(arguments)
+    options = _parse_arguments(list(sys.argv[1:] if arguments is None else arguments))
     signal.signal(signal.SIGTERM, _exit_on_signal)
-    signal.signal(signal.SIGINT, signal.default_int_handler)  # a shell's background jobs start with it ignored
+    signal.signal(signal.SIGINT, signal.default_int_handler)  # A shell's background jobs start with it ignored.
     try:
-        return run() if options.command == "run" else run_with_services(options.argv, is_durable=options.durable)
+        return _run_subcommand(options)
     except StartupError as exc:
         sys.stderr.write(f"{exc}\n")
         return 1
@@ -35,21 +33,64 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return 130
 
 
+def _run_subcommand(options: argparse.Namespace) -> int:
+    if not all(map(find_spec, EXTRA_MODULES)):
+        raise StartupError("This command needs the `standalone` extra. In the repository: pip install '.[standalone]'")
+    from deadletters.standalone import commands, run, with_services
+
+    match options.command:
+        case "run":
+            return run.run()
+        case "services":
+            return with_services.run_with_services(options.argv, is_durable=options.durable)
+        case "web":
+            commands.web(bind=options.bind, port=options.port, workers=options.workers)
+        case "worker":
+            commands.worker(options.forwarded)
+        case "beat":
+            commands.beat(options.forwarded)
+        case "migrate":
+            commands.migrate()
+        case "manage":
+            commands.manage(options.forwarded)
+    return 0
+
+
 def _exit_on_signal(signum: int, _frame: FrameType | None) -> NoReturn:
     """Raise SystemExit so that `finally` blocks stop the child processes."""
     raise SystemExit(128 + signum)
 
 
-def _build_parser() -> argparse.ArgumentParser:
+def _parse_arguments(arguments: list[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="deadletters", description="A dashboard for dead letters.")
     commands = parser.add_subparsers(dest="command", required=True)
-    commands.add_parser("run", help=RUN_HELP)
+    commands.add_parser("run", help="start the database, broker, web server, worker, beat and demo on this machine")
+    commands.add_parser("migrate", help="create or upgrade the database schema")
+
+    web = commands.add_parser("web", help="serve the dashboard")
+    web.add_argument("--bind", metavar="ADDRESS", help="IP address (default: DEADLETTERS_BIND or 127.0.0.1)")
+    web.add_argument("--port", type=int, help="port (default: DEADLETTERS_PORT or 8300)")
+    web.add_argument("--workers", type=int, default=1, help="number of processes (default: %(default)s)")
+
+    forwarding = {
+        "worker": "run a Celery worker; options are passed to `celery worker`",
+        "beat": "send the periodic tasks; options are passed to `celery beat`",
+        "manage": "run a Django management command, such as `createsuperuser`",
+    }
+    for name, description in forwarding.items():
+        commands.add_parser(name, help=description)
+
     services = commands.add_parser(
-        "services", help=SERVICES_HELP, usage="deadletters services [--durable] -- COMMAND..."
+        "services",
+        help="run a command while PostgreSQL and Valkey are running",
+        usage="deadletters services [--durable] -- COMMAND...",
     )
     services.add_argument("--durable", action="store_true", help="enable fsync even for a temporary database")
     services.add_argument("argv", nargs="+", metavar="COMMAND")
-    return parser
+
+    if arguments and arguments[0] in forwarding:
+        return argparse.Namespace(command=arguments[0], forwarded=arguments[1:])
+    return parser.parse_args(arguments)
 
 
 if __name__ == "__main__":

@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import Any
 
 from celery import Celery
-from celery.signals import worker_ready
+from celery.signals import setup_logging, worker_ready
 
 READY_FILE_ENV = "_DEADLETTERS_READY_FILE"
 """Names a file that the worker creates once it accepts tasks. The launcher waits for that file."""
@@ -14,6 +14,12 @@ os.environ.setdefault("DJANGO_SETTINGS_MODULE", "deadletters.standalone.settings
 app = Celery("deadletters")
 app.config_from_object("django.conf:settings", namespace="CELERY")
 app.autodiscover_tasks()
+
+
+@setup_logging.connect  # type: ignore[untyped-decorator]
+def use_django_logging(**_: Any) -> None:
+    """Keep Django's LOGGING instead of Celery's own formats, and log the output of `print()` too."""
+    app.log.redirect_stdouts("INFO")
 
 
 @worker_ready.connect  # type: ignore[untyped-decorator]

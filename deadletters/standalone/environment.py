@@ -1,5 +1,9 @@
 """Read settings from environment variables."""
 
+import json
+import os
+import sys
+from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -46,6 +50,16 @@ class Environment(environ.FileAwareEnv):  # type: ignore[misc]
         """Return a comma-separated list."""
         return [item.strip() for item in self.text(var).split(",") if item.strip()] or default
 
+    def json_object(self, var: str) -> dict[str, Any]:
+        """Return a JSON object, or an empty one if the variable is unset. Errors never quote the value."""
+        try:
+            value = json.loads(self.text(var) or "{}")
+        except ValueError as exc:
+            raise SystemExit(f"{var}: invalid JSON ({exc}).") from None
+        if not isinstance(value, dict):
+            raise SystemExit(f"{var}: the value must be a JSON object.")
+        return value
+
     def choice(self, var: str, *, default: str, choices: tuple[str, ...]) -> str:
         """Return one of `choices`, matched case-insensitively."""
         value = self.text(var) or default
@@ -77,6 +91,18 @@ def get_external_broker_url() -> str:
     return env.service_url("CELERY_BROKER_URL", schemes=BROKER_SCHEMES)
 
 
+def is_demo_enabled() -> bool:
+    """Return DEADLETTERS_DEMO, which is on by default only if both servers are embedded."""
+    return env.flag("DEADLETTERS_DEMO", default=not (get_external_database_url() or get_external_broker_url()))
+
+
+def use_settings() -> None:
+    """Select the settings module for this process and its children. It may be in the current directory."""
+    os.environ["DJANGO_SETTINGS_MODULE"] = env.text("DEADLETTERS_SETTINGS") or "deadletters.standalone.settings"
+    if str(Path.cwd()) not in sys.path:
+        sys.path.append(str(Path.cwd()))
+
+
 def database_settings(url: str) -> dict[str, Any]:
     """Convert a PostgreSQL URL to a DATABASES entry. Query parameters such as sslmode become OPTIONS."""
     try:
@@ -87,4 +113,9 @@ def database_settings(url: str) -> dict[str, Any]:
     config["HOST"] = options.pop("host", config["HOST"])  # Only `?host=` preserves the case of a socket path.
     if not config["NAME"]:
         raise SystemExit("DATABASE_URL: the database name is missing.")
-    return config | {"CONN_HEALTH_CHECKS": True, "CONN_MAX_AGE": config.get("CONN_MAX_AGE", 60)}
+    options.setdefault("connect_timeout", 10)
+    return config | {
+        "CONN_HEALTH_CHECKS": True,
+        "CONN_MAX_AGE": config.get("CONN_MAX_AGE", 60),
+        "DISABLE_SERVER_SIDE_CURSORS": True,  # They do not work with PgBouncer's transaction pooling.
+    }

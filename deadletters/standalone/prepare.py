@@ -1,30 +1,35 @@
 """Migrate the database, create the admin user and collect static files.
 
-The launcher runs this module as a subprocess and parses its last line of output as JSON.
+`deadletters run` runs this module as a subprocess. Its last line of output is the admin's password, as JSON.
 """
 
+import fcntl
 import hashlib
 import json
-import os
 import secrets
 import sys
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
 import django
+from django.apps import apps
 from django.conf import settings
 from django.contrib.auth.hashers import check_password
 from django.contrib.staticfiles.finders import get_finders
-from django.core.management import CommandError, call_command, get_commands
+from django.core.management import CommandError, call_command
 from django.db import OperationalError, connection
+from django.db.models.signals import pre_migrate
 from kombu.exceptions import OperationalError as BrokerError
+from psycopg.errors import LockNotAvailable
 
 from deadletters.standalone.celery import app
 from deadletters.standalone.embedded.exceptions import StartupError
 from deadletters.standalone.embedded.paths import write_private
+from deadletters.standalone.environment import use_settings
+from queues.migrating import limit_lock_waits
 
 ADMIN_USERNAME = "admin"
 ADVISORY_LOCK = 0x6465_6164_6C74_7273
@@ -34,22 +39,45 @@ BROKER_TIMEOUT_SECONDS = 10
 
 def main() -> int:
     """Run every set-up step and return the exit code."""
-    os.environ.setdefault("DJANGO_SETTINGS_MODULE", "deadletters.standalone.settings")
+    use_settings()
     django.setup()
     try:
+        migrate()
         with _migration_lock():
-            call_command("migrate", interactive=False, verbosity=1)
             password = ensure_admin_user(settings.DATA_DIR / "login")
         collect_static(Path(settings.STATIC_ROOT))
         _check_broker()
-    except (StartupError, CommandError) as exc:
+    except StartupError as exc:
         sys.stderr.write(f"{exc}\n")
         return 1
-    except OperationalError as exc:
-        sys.stderr.write(f"Cannot use the database at DATABASE_URL: {str(exc).strip().splitlines()[0]}\n")
-        return 1
-    sys.stdout.write(json.dumps({"password": password, "has_demo": "demo_shop" in get_commands()}) + "\n")
+    sys.stdout.write(json.dumps(password) + "\n")
     return 0
+
+
+def migrate() -> None:
+    """Apply the migrations of every app, one host at a time and with a lock timeout.
+
+    Raises:
+        StartupError: A check failed, the database is unusable, or a lock was not granted in time.
+    """
+    pre_migrate.connect(_limit_all_lock_waits, sender=apps.get_app_config("queues"))
+    try:
+        with _migration_lock():
+            call_command("migrate", interactive=False, skip_checks=False)
+    except CommandError as exc:
+        raise StartupError(str(exc)) from exc
+    except OperationalError as exc:
+        if isinstance(exc.__cause__, LockNotAvailable):
+            raise StartupError(
+                "A migration timed out waiting for a lock and was rolled back. Run it again when the database is less "
+                "busy, or look for a long transaction in pg_stat_activity."
+            ) from exc
+        raise StartupError(f"Cannot use the database at DATABASE_URL: {str(exc).strip().splitlines()[0]}") from exc
+
+
+def _limit_all_lock_waits(plan: Any, **_: Any) -> None:
+    for migration, _is_backwards in plan:
+        limit_lock_waits(migration)
 
 
 def ensure_admin_user(login_file: Path) -> str | None:
@@ -68,13 +96,16 @@ def ensure_admin_user(login_file: Path) -> str | None:
 
 
 def collect_static(root: Path) -> None:
-    """Hash and compress the static files when one of them has changed."""
-    stamp, digest = root.with_name("static.stamp"), _static_digest()
-    if stamp.exists() and stamp.read_text() == digest and root.is_dir():
-        return
-    stamp.unlink(missing_ok=True)
-    call_command("collectstatic", interactive=False, clear=root.is_dir(), verbosity=0)
-    stamp.write_text(digest)
+    """Hash and compress the static files if one of them has changed. Concurrent callers take turns."""
+    root.parent.mkdir(parents=True, exist_ok=True)
+    with root.with_name("static.stamp").open("a+") as stamp:
+        fcntl.flock(stamp, fcntl.LOCK_EX)
+        stamp.seek(0)
+        digest = _static_digest()
+        if stamp.read() != digest or not root.is_dir():
+            stamp.truncate(0)
+            call_command("collectstatic", interactive=False, clear=root.is_dir(), verbosity=0)
+            stamp.write(digest)
 
 
 def _check_broker() -> None:
@@ -90,23 +121,24 @@ def _check_broker() -> None:
 def _migration_lock() -> Iterator[None]:
     """Hold an advisory lock so that two hosts do not migrate at the same time.
 
-    The lock is polled. A blocking call would hold a snapshot, and deadlock with CREATE INDEX CONCURRENTLY.
+    The lock belongs to a transaction on a second connection, because PgBouncer cannot keep a session's locks. It is
+    polled, because a blocking call would hold a snapshot and deadlock with CREATE INDEX CONCURRENTLY.
     """
     deadline = time.monotonic() + LOCK_TIMEOUT_SECONDS
-    with connection.cursor() as cursor:
-        while not _try_lock(cursor):
-            if time.monotonic() > deadline:
-                raise StartupError("Timed out waiting for another process to finish migrating the database.")
-            time.sleep(0.2)
-        try:
-            yield
-        finally:
-            cursor.execute("SELECT pg_advisory_unlock(%s)", [ADVISORY_LOCK])
-
-
-def _try_lock(cursor: Any) -> bool:
-    cursor.execute("SELECT pg_try_advisory_lock(%s)", [ADVISORY_LOCK])
-    return bool(cursor.fetchone()[0])
+    with closing(connection.copy()) as holder:
+        holder.set_autocommit(False)
+        with holder.cursor() as cursor:
+            while True:
+                cursor.execute("SET LOCAL idle_in_transaction_session_timeout = 0")
+                cursor.execute("SELECT pg_try_advisory_xact_lock(%s)", [ADVISORY_LOCK])
+                if cursor.fetchone()[0]:
+                    break
+                holder.rollback()  # Return the server connection to PgBouncer's pool.
+                if time.monotonic() > deadline:
+                    raise StartupError("Timed out waiting for another process to finish migrating the database.")
+                time.sleep(0.2)
+        yield
+        holder.rollback()
 
 
 def _read_password(login_file: Path) -> str | None:

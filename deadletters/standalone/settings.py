@@ -3,6 +3,7 @@
 If DATABASE_URL or CELERY_BROKER_URL is unset, the embedded PostgreSQL or Valkey is used.
 """
 
+import logging
 from datetime import timedelta
 from pathlib import Path
 
@@ -16,6 +17,7 @@ from deadletters.standalone.environment import (
     env,
     get_external_broker_url,
     get_external_database_url,
+    is_demo_enabled,
 )
 
 PACKAGE_DIR = Path(__file__).resolve().parent.parent
@@ -33,11 +35,13 @@ DEBUG = env.flag("DEADLETTERS_DEBUG", default=False)
 ALLOWED_HOSTS = env.comma_list("DEADLETTERS_ALLOWED_HOSTS", ["127.0.0.1", "localhost", "[::1]"])
 CSRF_TRUSTED_ORIGINS = env.comma_list("DEADLETTERS_TRUSTED_ORIGINS", [])
 GENERATION = env.text("DEADLETTERS_GENERATION") or embedded.source_revision(BASE_DIR)
+DEMO = is_demo_enabled()
 
 INSTALLED_APPS = [
+    *env.comma_list("DEADLETTERS_APPS", []),
     "queues",
     "deadletters",
-    "deadletters.standalone.demo",
+    *(["deadletters.standalone.demo"] if DEMO else []),
     "django_celery_beat",
     "django_htmx",
     "csp",
@@ -51,6 +55,7 @@ INSTALLED_APPS = [
 ]
 
 MIDDLEWARE = [
+    "deadletters.web.health.HealthCheckMiddleware",
     "django.middleware.security.SecurityMiddleware",
     "whitenoise.middleware.WhiteNoiseMiddleware",
     "csp.middleware.CSPMiddleware",
@@ -92,7 +97,6 @@ CELERY_TASK_TIME_LIMIT = DRAIN_SECONDS + HANDLER_SECONDS + 10
 CELERY_TASK_SERIALIZER = "json"
 CELERY_ACCEPT_CONTENT = ["json"]
 CELERY_WORKER_PREFETCH_MULTIPLIER = 1
-CELERY_WORKER_HIJACK_ROOT_LOGGER = False
 CELERY_WORKER_CANCEL_LONG_RUNNING_TASKS_ON_CONNECTION_LOSS = False  # Leases make it safe to finish a drain.
 CELERY_BROKER_CONNECTION_RETRY_ON_STARTUP = True
 CELERY_BROKER_CONNECTION_MAX_RETRIES = None
@@ -163,7 +167,8 @@ QUEUES = {
     "DRAIN_SECONDS": DRAIN_SECONDS,
     "TIME_LIMIT_SECONDS": HANDLER_SECONDS,
     "SERVICE": env.text("DEADLETTERS_SERVICE", "deadletters"),
-    "ROUTES": {"shop.warehouse": "inbox"},  # Used by the demo shop.
+    "ROUTES": ({"shop.warehouse": "inbox"} if DEMO else {}) | env.json_object("DEADLETTERS_ROUTES"),
+    **env.json_object("DEADLETTERS_QUEUES"),
 }
 
 ARCHIVE_DIR = env.text("DEADLETTERS_ARCHIVE_DIR")
@@ -188,23 +193,36 @@ DEADLETTERS = {
 LOG_LEVEL = env.choice(
     "DEADLETTERS_LOG_LEVEL", default="INFO", choices=("DEBUG", "INFO", "WARNING", "ERROR", "CRITICAL")
 )
+# Records from structlog and from the standard library (Django, Celery, Granian, warnings) share one format.
+LOG_PROCESSORS: list[structlog.typing.Processor] = [
+    structlog.contextvars.merge_contextvars,
+    structlog.stdlib.add_log_level,
+    structlog.stdlib.add_logger_name,
+    structlog.processors.TimeStamper(fmt="iso", utc=True),
+    structlog.processors.format_exc_info,
+]
 structlog.configure(
-    processors=[
-        structlog.contextvars.merge_contextvars,
-        structlog.processors.add_log_level,
-        structlog.processors.TimeStamper(fmt="iso", utc=True),
-        structlog.processors.format_exc_info,
-        structlog.processors.JSONRenderer()
-        if env.flag("DEADLETTERS_JSON_LOGS", default=False)
-        else structlog.dev.ConsoleRenderer(colors=False),
-    ],
+    processors=[*LOG_PROCESSORS, structlog.stdlib.ProcessorFormatter.wrap_for_formatter],
     logger_factory=structlog.stdlib.LoggerFactory(),
     cache_logger_on_first_use=True,
 )
+logging.captureWarnings(True)
 LOGGING = {
     "version": 1,
     "disable_existing_loggers": False,
-    "formatters": {"plain": {"format": "%(message)s"}},
-    "handlers": {"console": {"class": "logging.StreamHandler", "formatter": "plain"}},
+    "formatters": {
+        "structlog": {
+            "()": structlog.stdlib.ProcessorFormatter,
+            "foreign_pre_chain": LOG_PROCESSORS,
+            "processor": structlog.processors.JSONRenderer()
+            if env.flag("DEADLETTERS_JSON_LOGS", default=False)
+            else structlog.dev.ConsoleRenderer(colors=False),
+        },
+    },
+    "handlers": {
+        # Celery replaces sys.stderr with an object that logs.
+        "console": {"class": "logging.StreamHandler", "formatter": "structlog", "stream": "ext://sys.__stderr__"},
+    },
+    "loggers": {"django": {"handlers": []}},  # Django's own handler would repeat each record when DEBUG is on.
     "root": {"handlers": ["console"], "level": LOG_LEVEL},
 }

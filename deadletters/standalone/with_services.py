@@ -12,7 +12,7 @@ from deadletters.standalone.embedded import processes
 from deadletters.standalone.embedded.exceptions import StartupError
 from deadletters.standalone.embedded.paths import DataPaths, data_dir
 from deadletters.standalone.embedded.services import create_services, lock_data_dir, temporary_data_dir
-from deadletters.standalone.environment import env, get_external_broker_url, get_external_database_url
+from deadletters.standalone.environment import env, get_external_broker_url, get_external_database_url, is_demo_enabled
 
 SETTINGS = "deadletters.standalone.settings"
 
@@ -39,7 +39,8 @@ def run_with_services(argv: Sequence[str], *, is_durable: bool = False) -> int:
         )
         try:
             services.start()
-            return _run(argv, services.environment | {"DEADLETTERS_DATA_DIR": str(data)}, services.bin_dir)
+            variables = {"DEADLETTERS_DATA_DIR": str(data), "DEADLETTERS_DEMO": "on" if is_demo_enabled() else "off"}
+            return _run(argv, services.environment | variables, services.bin_dir)
         finally:
             services.stop()
 
@@ -50,7 +51,7 @@ def _run(argv: Sequence[str], environment: dict[str, str], bin_dir: Path | None)
         del environment["DJANGO_SETTINGS_MODULE"]  # Set by our Celery app; let the command choose.
     if bin_dir is not None:
         path = environment.get("PATH", os.defpath)
-        environment["PATH"] = f"{path}{os.pathsep}{bin_dir}"  # The system's psql and pg_dump take precedence.
+        environment["PATH"] = f"{path}{os.pathsep}{bin_dir}"  # Provides psql and pg_dump if the system has none.
     try:
         preexec_fn = processes.signal_on_parent_exit(signal.SIGTERM)
         process = subprocess.Popen(argv, env=environment, preexec_fn=preexec_fn)

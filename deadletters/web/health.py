@@ -1,17 +1,25 @@
 """Liveness and readiness probes. They require no login."""
 
-from django.db import Error, connection
+from collections.abc import Callable
+
+from django.contrib.auth.decorators import login_not_required
+from django.db import Error, connection, transaction
 from django.db.migrations.executor import MigrationExecutor
-from django.http import HttpRequest, JsonResponse
+from django.http import HttpRequest, HttpResponseBase, JsonResponse
+from django.urls import reverse
 from django.views.decorators.http import require_safe
 
 
+@login_not_required
+@transaction.non_atomic_requests
 @require_safe
 def healthz(_request: HttpRequest) -> JsonResponse:
     """Return 200 while the process can serve requests."""
     return JsonResponse({"status": "ok"})
 
 
+@login_not_required
+@transaction.non_atomic_requests
 @require_safe
 def readyz(_request: HttpRequest) -> JsonResponse:
     """Return 200 if the database is reachable and migrated. Otherwise return 503 and name the problem in `missing`."""
@@ -22,3 +30,19 @@ def readyz(_request: HttpRequest) -> JsonResponse:
         missing = ["database"]
     status = {"status": "waiting", "missing": missing} if missing else {"status": "ok"}
     return JsonResponse(status, status=503 if missing else 200)
+
+
+class HealthCheckMiddleware:
+    """Answer the probes before Django validates the Host header or redirects to HTTPS.
+
+    Load balancers and Kubernetes call a server by its IP address over plain HTTP. This must be the first middleware.
+    """
+
+    def __init__(self, get_response: Callable[[HttpRequest], HttpResponseBase]) -> None:
+        self.get_response = get_response
+
+    def __call__(self, request: HttpRequest) -> HttpResponseBase:
+        for name, view in (("healthz", healthz), ("readyz", readyz)):
+            if request.path.endswith(name) and request.path == reverse(f"deadletters:{name}"):
+                return view(request)
+        return self.get_response(request)

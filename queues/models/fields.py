@@ -3,8 +3,9 @@
 from typing import Any
 
 from django.db.backends.base.base import BaseDatabaseWrapper
-from django.db.models import JSONField, Q
+from django.db.models import JSONField, Q, Value
 from django.db.models.expressions import Expression
+from django.db.models.functions import Cast
 
 
 class JSONTextField(JSONField):
@@ -15,6 +16,10 @@ class JSONTextField(JSONField):
 
     def from_db_value(self, value: Any, _expression: Expression, _connection: BaseDatabaseWrapper) -> Any:
         return value
+
+    def to_python(self, value: Any) -> Any:
+        """Let PostgreSQL parse the text that `dumpdata` wrote. JSONField would save it as a JSON string."""
+        return Cast(Value(value), JSONField()) if isinstance(value, str) else value
 
 
 TIMESTAMP_RANGE = ("1900-01-01T00:00:00Z", "9998-12-31T23:59:59.999999Z")

@@ -7,8 +7,11 @@ The three work tables (inbox, outbox and perspective events) need nearly identic
 import re
 from collections.abc import Mapping
 from pathlib import Path
+from typing import Any
 
+from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 from django.db.migrations import RunSQL
+from django.db.migrations.state import ProjectState
 
 SQL_DIR = Path(__file__).parent
 
@@ -68,6 +71,18 @@ WORK_TABLES: Mapping[str, Mapping[str, str]] = {
 """
 
 
+class RunPostgreSQL(RunSQL):
+    """RunSQL that does nothing on other databases, so that a host project can run its own tests on SQLite."""
+
+    def database_forwards(self, app_label: str, schema_editor: Any, from_state: Any, to_state: Any) -> None:
+        if schema_editor.connection.vendor == "postgresql":
+            super().database_forwards(app_label, schema_editor, from_state, to_state)
+
+    def database_backwards(self, app_label: str, schema_editor: Any, from_state: Any, to_state: Any) -> None:
+        if schema_editor.connection.vendor == "postgresql":
+            super().database_backwards(app_label, schema_editor, from_state, to_state)
+
+
 def load_sql(path: Path, tables: Mapping[str, Mapping[str, str]] = WORK_TABLES) -> RunSQL:
     """Return a reversible migration operation that runs a SQL file.
 
@@ -78,7 +93,7 @@ def load_sql(path: Path, tables: Mapping[str, Mapping[str, str]] = WORK_TABLES) 
     template = path.read_text(encoding="utf-8")
     contexts = list(tables.values()) if "{{work}}" in template else [{}]
     sql = "\n".join(render_sql(template, context) for context in contexts)
-    return RunSQL(sql, reverse_sql=build_reverse_sql(sql))
+    return RunPostgreSQL(sql, reverse_sql=build_reverse_sql(sql))
 
 
 def render_sql(template: str, context: Mapping[str, str]) -> str:

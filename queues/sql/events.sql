@@ -28,7 +28,9 @@ BEGIN
     RETURN NULL;
 END $$;
 CREATE TRIGGER queues_enqueue_perspective_events AFTER INSERT ON wh_event_store
-    REFERENCING NEW TABLE AS appended FOR EACH STATEMENT EXECUTE FUNCTION queues_enqueue_perspective_events();
+    REFERENCING NEW TABLE AS appended FOR EACH STATEMENT
+    WHEN (current_setting('queues.loading', true) IS DISTINCT FROM 'on')  -- See fixtures.py.
+    EXECUTE FUNCTION queues_enqueue_perspective_events();
 
 -- Appends one event to a stream.
 --

@@ -25,7 +25,8 @@ BEGIN
     INSERT INTO wh_arrivals (queue, stream_id, dead_letter_id)
     SELECT DISTINCT {{queue}}, w.stream_id, w.dead_letter_id FROM inserted w WHERE w.stream_id IS NOT NULL;
     INSERT INTO queues_counter_deltas (source, sent, returned)
-    SELECT '{{work}}', count(*) - count(w.dead_letter_id), count(w.dead_letter_id) FROM inserted w HAVING count(*) > 0;
+    SELECT '{{work}}', count(*) - count(w.dead_letter_id), count(w.dead_letter_id) FROM inserted w
+    HAVING count(*) > 0 AND current_setting('queues.loading', true) IS DISTINCT FROM 'on';  -- See fixtures.py.
     RETURN NULL;
 END $$;
 CREATE TRIGGER queues_after_insert_{{work}} AFTER INSERT ON {{work}}

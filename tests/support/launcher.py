@@ -1,5 +1,6 @@
 """Helpers for tests that run the `deadletters` command."""
 
+import socket
 import subprocess
 import time
 from collections.abc import Callable
@@ -14,3 +15,8 @@ def wait_until(condition: Callable[[], object], description: str) -> None:
     while not condition():
         assert time.monotonic() < deadline, f"Timed out waiting until {description}"
         time.sleep(0.02)
+
+
+def get_free_port() -> int:
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        return server.getsockname()[1]

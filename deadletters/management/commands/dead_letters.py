@@ -13,6 +13,7 @@ from deadletters.core.exceptions import DeadLettersError, StaleChange, error_mes
 from deadletters.management.subcommands import (
     edit,
     purge,
+    recount,
     recover,
     reindex,
     retention,
@@ -23,7 +24,7 @@ from deadletters.management.subcommands import (
 )
 from deadletters.management.subcommands.base import FAILURE, SUCCESS, Context, UsageError
 
-SUBCOMMAND_MODULES = (show, recover, runs, triage, edit, purge, retention, reindex, run_scheduled)
+SUBCOMMAND_MODULES = (show, recover, runs, triage, edit, purge, retention, reindex, recount, run_scheduled)
 
 
 class Command(BaseCommand):

@@ -1,4 +1,4 @@
-"""Run PostgreSQL and Valkey from their wheels, with all state in one data directory.
+"""Run PostgreSQL and Valkey as child processes, with all state in one data directory.
 
 Importing this package starts nothing. The exported functions work whether or not the servers are running.
 """

@@ -1,11 +1,12 @@
 """The location and layout of the data directory, and the secrets stored in it."""
 
+import fcntl
 import hashlib
 import os
 import secrets
 import sys
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from stat import S_ISDIR
@@ -13,7 +14,8 @@ from stat import S_ISDIR
 from deadletters.standalone.embedded.exceptions import StartupError, path_error
 
 SYSTEM_DATA_DIR = Path("/var/lib/deadletters")
-MAX_SOCKET_PATH_BYTES = 107
+SYSTEM_CACHE_DIR = Path("/var/cache/deadletters")
+MAX_SOCKET_PATH_BYTES = 103  # The limit on macOS. Linux allows 107.
 LONGEST_SOCKET_NAME = ".s.PGSQL.5432.lock"
 
 
@@ -23,13 +25,38 @@ def data_dir(configured: str) -> Path:
         return Path(configured).expanduser().resolve()
     if os.geteuid() == 0:
         return SYSTEM_DATA_DIR
-    try:
-        home = Path.home()
-    except RuntimeError as exc:
-        raise StartupError("This user has no home directory. Set DEADLETTERS_DATA_DIR.") from exc
+    home = _get_home("DEADLETTERS_DATA_DIR")
     if sys.platform == "darwin":
         return home / "Library" / "Application Support" / "deadletters"
     return Path(os.environ.get("XDG_DATA_HOME") or home / ".local" / "share") / "deadletters"
+
+
+def cache_dir() -> Path:
+    """Return the directory for downloaded server programs. Creates nothing."""
+    if configured := os.environ.get("DEADLETTERS_CACHE_DIR"):
+        return Path(configured).expanduser().resolve()
+    if os.geteuid() == 0:
+        return SYSTEM_CACHE_DIR
+    return Path(os.environ.get("XDG_CACHE_HOME") or _get_home("DEADLETTERS_CACHE_DIR") / ".cache") / "deadletters"
+
+
+@contextmanager
+def lock_cache_dir() -> Iterator[None]:
+    """Create the cache directory and lock it. The holder's downloads have a timeout, which bounds the wait."""
+    directory = cache_dir()
+    if not directory.exists():
+        directory.mkdir(parents=True, exist_ok=True)
+        directory.chmod(0o755)  # The servers may run as another user.
+    with os.fdopen(os.open(directory / "lock", os.O_RDWR | os.O_CREAT, 0o600)) as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
+
+
+def _get_home(variable: str) -> Path:
+    try:
+        return Path.home()
+    except RuntimeError as exc:
+        raise StartupError(f"This user has no home directory. Set {variable}.") from exc
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -57,10 +84,6 @@ class DataPaths:
     @property
     def valkey(self) -> Path:
         return self.data / "valkey"
-
-    @property
-    def bin_dir(self) -> Path:
-        return self.data / "programs"
 
     @property
     def sockets(self) -> Path:

@@ -5,6 +5,7 @@ import secrets
 import shutil
 import signal
 import subprocess
+import sys
 import time
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -15,7 +16,8 @@ from psycopg import sql
 from psycopg.conninfo import make_conninfo
 
 from deadletters.standalone.embedded import processes
-from deadletters.standalone.embedded.binaries import ServerUser, find_postgres_bin_dir
+from deadletters.standalone.embedded.account import ServerUser
+from deadletters.standalone.embedded.binaries import POSTGRES, Program, find_program
 from deadletters.standalone.embedded.exceptions import StartupError, path_error
 from deadletters.standalone.embedded.logs import server_error, tail
 from deadletters.standalone.embedded.paths import DataPaths, ensure_private_dir, get_or_create_secret
@@ -47,11 +49,23 @@ class Postgres:
     paths: DataPaths
     server_user: ServerUser | None
     durable: bool = True
-    bin_dir: Path = field(init=False)
+    program: Program = field(init=False)
     process: subprocess.Popen[bytes] | None = field(default=None, init=False)
 
     def __post_init__(self) -> None:
-        self.bin_dir = find_postgres_bin_dir(self.paths, self.server_user)
+        version_file = self.paths.postgres / "PG_VERSION"
+        if not version_file.exists():
+            self.program = find_program([POSTGRES], _get_requested_version(), self.server_user)
+            return
+        version = int(version_file.read_text())
+        try:
+            self.program = find_program([POSTGRES], version, self.server_user)
+        except StartupError as exc:
+            raise StartupError(f"The data in {self.paths.postgres} needs PostgreSQL {version}. {exc}") from exc
+
+    @property
+    def bin_dir(self) -> Path:
+        return self.program.path.parent
 
     @property
     def log(self) -> Path:
@@ -59,7 +73,6 @@ class Postgres:
 
     def start(self) -> None:
         """Start the server and wait until the application's database is usable."""
-        self._check_version()
         self._clean_up_previous_server()
         if not self.paths.postgres.exists():
             self._create_cluster()
@@ -79,16 +92,6 @@ class Postgres:
         with psycopg.connect(database_url(self.paths.data), connect_timeout=5) as connection:
             cursor = connection.execute("SELECT 1 FROM pg_database WHERE datname = %s", [LEGACY_DATABASE])
             return cursor.fetchone() is not None
-
-    def _check_version(self) -> None:
-        """Raise StartupError if the data was written by another major version."""
-        with suppress(FileNotFoundError):
-            data_version = (self.paths.postgres / "PG_VERSION").read_text().strip()
-            command = [str(self.bin_dir / "postgres"), "-V"]
-            output = subprocess.run(command, capture_output=True, text=True, check=True).stdout
-            server_version = output.split()[2].split(".")[0]
-            if data_version != server_version:
-                raise StartupError(_describe_version_mismatch(self.paths, data_version, server_version))
 
     def _clean_up_previous_server(self) -> None:
         """Stop an orphaned server and remove its pid file and sockets.
@@ -129,7 +132,11 @@ class Postgres:
         )
         command = [self.bin_dir / "initdb", "-D", staging, "-U", SUPERUSER, f"--pwfile={password_file}"]
         command += ["--auth=scram-sha-256", "--encoding=UTF8", "--locale=C"]
-        command += ["--locale-provider=builtin", "--builtin-locale=C.UTF-8"]
+        # Sort by code point, but recognise the case of non-ASCII letters.
+        if self.program.version >= 17:
+            command += ["--locale-provider=builtin", "--builtin-locale=C.UTF-8"]
+        else:
+            command += ["--lc-ctype=en_US.UTF-8" if sys.platform == "darwin" else "--lc-ctype=C.UTF-8"]
         if not self.durable:
             command += ["--no-sync"]
         result = subprocess.run(command, cwd=staging, capture_output=True, text=True, check=False, **user_options)  # type: ignore[call-overload]
@@ -216,9 +223,11 @@ def _quote_path(directory: Path) -> str:
     return '"' + str(directory).replace('"', '""') + '"'
 
 
-def _describe_version_mismatch(paths: DataPaths, data_version: str, server_version: str) -> str:
-    return (
-        f"{paths.postgres} was created by PostgreSQL {data_version}, but the server is version {server_version}. "
-        f"Using PostgreSQL {data_version}, run `pg_dump -Fc {DATABASE} > dump`, move the directory aside, "
-        f"then run `deadletters services -- sh -c 'pg_restore -d \"$DATABASE_URL\" dump'`."
-    )
+def _get_requested_version() -> int | None:
+    """Return the major version for a new data directory, if the user chose one."""
+    value = os.environ.get("DEADLETTERS_POSTGRES_VERSION", "").strip()
+    if value and not (value.isdecimal() and int(value) >= POSTGRES.min_version):
+        raise StartupError(
+            f"DEADLETTERS_POSTGRES_VERSION: {value!r} is not a major version from {POSTGRES.min_version}."
+        )
+    return int(value) if value else None

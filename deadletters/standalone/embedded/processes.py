@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import IO
 
 from deadletters.standalone.embedded import watchdog
-from deadletters.standalone.embedded.binaries import ServerUser
+from deadletters.standalone.embedded.account import ServerUser
 
 PR_SET_PDEATHSIG = 1
 POLL_SECONDS = 0.02

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from deadletters.standalone.embedded import processes
-from deadletters.standalone.embedded.binaries import get_server_user
+from deadletters.standalone.embedded.account import get_server_user
 from deadletters.standalone.embedded.exceptions import StartupError, path_error
 from deadletters.standalone.embedded.paths import DataPaths, ensure_private_dir, make_data_dir
 from deadletters.standalone.embedded.postgres import Postgres
@@ -104,7 +104,7 @@ def create_services(paths: DataPaths, *, database: bool, broker: bool, durable: 
     """
     for pid in processes.find_orphans(paths.data):
         processes.stop_pid(pid, ORPHAN_STOP_SIGNALS)
-    server_user = get_server_user(paths)
+    server_user = get_server_user(paths) if database or broker else None
     owner = (server_user.uid, server_user.gid) if server_user else None
     if server_user is not None and not server_user.can_enter(paths.data):
         raise StartupError(

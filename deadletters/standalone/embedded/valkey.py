@@ -1,4 +1,4 @@
-"""Start and stop the embedded Valkey server, which is Celery's broker."""
+"""Start and stop the embedded Valkey (or Redis) server, which is Celery's broker."""
 
 import signal
 import subprocess
@@ -11,10 +11,11 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from deadletters.standalone.embedded import processes
-from deadletters.standalone.embedded.binaries import ServerUser, find_valkey_binary
+from deadletters.standalone.embedded.account import ServerUser
+from deadletters.standalone.embedded.binaries import REDIS, VALKEY, Program, find_program
 from deadletters.standalone.embedded.exceptions import StartupError
 from deadletters.standalone.embedded.logs import server_error, tail
-from deadletters.standalone.embedded.paths import DataPaths
+from deadletters.standalone.embedded.paths import DataPaths, write_private
 
 START_TIMEOUT_SECONDS = 30.0
 STOP_SIGNALS: processes.StopSignals = ((signal.SIGTERM, 10), (signal.SIGKILL, 5))
@@ -35,11 +36,19 @@ class Valkey:
 
     paths: DataPaths
     server_user: ServerUser | None
-    binary: Path = field(init=False)
+    program: Program = field(init=False)
     process: subprocess.Popen[bytes] | None = field(default=None, init=False)
 
     def __post_init__(self) -> None:
-        self.binary = find_valkey_binary(self.paths, self.server_user)
+        """Choose the program that wrote the existing data, because the file formats differ between versions."""
+        version_file = self.paths.data / "broker-version"
+        if not any(self.paths.valkey.iterdir()):
+            self.program = find_program([VALKEY, REDIS], None, self.server_user)
+            write_private(version_file, f"{self.program.package.name} {self.program.version}")
+            return
+        # Data directories without the file were always created by Valkey 9.
+        name, version = (version_file.read_text() if version_file.exists() else "Valkey 9").split()
+        self.program = find_program([REDIS if name == REDIS.name else VALKEY], int(version), self.server_user)
 
     @property
     def log(self) -> Path:
@@ -85,7 +94,13 @@ class Valkey:
             client.close()
 
     def command(self) -> processes.Command:
-        argv: list[str | Path] = [self.binary, "--dir", self.paths.valkey, "--unixsocket", self.paths.valkey_socket]
+        argv: list[str | Path] = [
+            self.program.path,
+            "--dir",
+            self.paths.valkey,
+            "--unixsocket",
+            self.paths.valkey_socket,
+        ]
         for name, value in SETTINGS.items():
             argv += [f"--{name}", value]
         return processes.Command(

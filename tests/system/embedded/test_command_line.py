@@ -17,6 +17,7 @@ from pathlib import Path
 import pytest
 
 from deadletters.standalone.embedded import processes
+from deadletters.standalone.embedded.paths import cache_dir
 from tests.support.launcher import TIMEOUT_SECONDS, Starter, wait_until
 
 BANNER = re.compile(r"(http://127\.0\.0\.1:(\d+)/)  user: (\S+)  password: (\S+)")
@@ -149,6 +150,8 @@ def test_run_reports_port_in_use(start: Starter) -> None:
     [
         ("DEADLETTERS_PORT", "no"),
         ("DEADLETTERS_DEMO", "maybe"),
+        ("DEADLETTERS_BIND", "everywhere"),
+        ("DEADLETTERS_POSTGRES_VERSION", "9"),
         ("DATABASE_URL", "mysql://h/d"),
         ("CELERY_BROKER_URL", "ftp://h"),
         ("DEADLETTERS_DATA_DIR", "/dev/null/data"),
@@ -209,6 +212,7 @@ def test_run_survives_crashes_and_stops_cleanly(start: Starter, shared_tmp: Path
     wait_until(lambda: not [*processes.find_orphans(data), *server_pids(data)], "everything stops")
 
 
+@pytest.mark.slow
 def test_run_starts_and_preserves_legacy_database(start: Starter) -> None:
     def psql(*commands: str) -> str:
         options = [f"--command={command}" for command in commands]
@@ -217,7 +221,7 @@ def test_run_starts_and_preserves_legacy_database(start: Starter) -> None:
     psql("CREATE DATABASE deadletters", r"\connect deadletters", "CREATE TABLE wh_inbox AS SELECT 42")
 
     process = start("run", DEADLETTERS_DEMO="off")
-    assert "'deadletters'" in process.stdout.readline()
+    assert "'deadletters'" in next(line for line in process.stdout if not line.startswith("Using "))
     url, _, user, password = wait_for_banner(process).groups()
     assert can_sign_in(url, user, password)
     process.terminate()
@@ -245,11 +249,14 @@ def test_servers_run_as_current_unprivileged_user(shared_tmp: Path) -> None:
     code = (
         "import os, sys, runpy\n"
         "import deadletters.standalone.__main__ as command\n"
+        "import deadletters.standalone.run, deadletters.standalone.with_services\n"
+        "command.EXTRA_MODULES = ()\n"
         "import encodings.idna, psycopg, redis, psycopg._conninfo_attempts\n"
         "os.setgroups([]); os.setgid(65534); os.setuid(65534)\n"
         "sys.exit(command.main(['services', '--', 'sh', '-c', 'id -u; stat -c %u \"$DEADLETTERS_DATA_DIR\"/*']))"
     )
     environment = os.environ | {"DEADLETTERS_DATA_DIR": str(shared_tmp / "data"), "HOME": str(shared_tmp)}
+    environment["DEADLETTERS_CACHE_DIR"] = str(cache_dir())
 
     result = subprocess.run([sys.executable, "-c", code], env=environment, cwd="/", capture_output=True, text=True)
 

@@ -15,7 +15,7 @@ import psycopg
 import pytest
 import redis
 
-from deadletters.standalone.embedded import binaries, processes
+from deadletters.standalone.embedded import processes
 from deadletters.standalone.embedded.exceptions import StartupError
 from deadletters.standalone.embedded.paths import DataPaths
 from deadletters.standalone.embedded.services import Services, create_services, lock_data_dir
@@ -138,16 +138,6 @@ def test_data_directory_lock_is_exclusive(shared_tmp: Path) -> None:
 
 
 @pytest.mark.slow
-def test_other_major_version_is_rejected(shared_tmp: Path) -> None:
-    with running(shared_tmp / "data"):
-        pass
-    (shared_tmp / "data" / "postgres" / "PG_VERSION").write_text("15\n")
-
-    with pytest.raises(StartupError, match=r"PostgreSQL 15.*pg_dump.*pg_restore"), running(shared_tmp / "data"):
-        pass
-
-
-@pytest.mark.slow
 def test_incomplete_cluster_is_recreated(shared_tmp: Path) -> None:
     (shared_tmp / "data" / "postgres.new").mkdir(parents=True)
     (shared_tmp / "data" / "postgres.new" / "PG_VERSION").write_text("18\n")
@@ -204,12 +194,16 @@ def test_valkey_is_persistent_without_eviction(shared_tmp: Path) -> None:
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="requires root")
 @pytest.mark.slow
-def test_root_runs_servers_as_another_user(shared_tmp: Path) -> None:
+def test_root_runs_servers_as_dedicated_account(shared_tmp: Path) -> None:
+    with running(shared_tmp / "data") as services:
+        write_sample(services)
+    subprocess.run(["chown", "-R", "nobody", services.paths.postgres, services.paths.valkey], check=True)
+
     with running(shared_tmp / "data") as services:
         pids = [server.process.pid for server in services.servers() if server.process]
-        owners = {Path(f"/proc/{pid}").stat().st_uid for pid in pids}
-
-    assert 0 not in owners
+        assert {Path(f"/proc/{pid}").owner() for pid in pids} == {"deadletters"}
+        assert {path.owner() for path in services.paths.postgres.iterdir()} == {"deadletters"}
+        assert_sample_exists(services)
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="requires root")
@@ -218,27 +212,6 @@ def test_inaccessible_data_directory_is_rejected(shared_tmp: Path) -> None:
 
     with pytest.raises(StartupError, match="cannot enter"), running(shared_tmp / "closed" / "data"):
         pass
-
-
-@pytest.mark.skipif(os.geteuid() != 0, reason="requires root")
-@pytest.mark.slow
-def test_inaccessible_binaries_are_copied_once(shared_tmp: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    data = shared_tmp / "data"
-
-    def can_enter(server_user: binaries.ServerUser, directory: Path) -> bool:
-        return directory.is_relative_to(data)
-
-    monkeypatch.setattr(binaries.ServerUser, "can_enter", can_enter)
-    with running(data) as services:
-        assert services.bin_dir is not None
-        assert services.bin_dir.is_relative_to(data / "programs")
-        inode = services.bin_dir.stat().st_ino
-        psql = [services.bin_dir / "psql", services.environment["DATABASE_URL"], "-Atc", "SELECT 1"]
-        assert subprocess.check_output(psql, text=True) == "1\n"  # Needs the copied shared libraries.
-
-    with running(data) as restarted:
-        assert restarted.bin_dir is not None
-        assert restarted.bin_dir.stat().st_ino == inode
 
 
 def test_symlinked_socket_directory_is_rejected(shared_tmp: Path) -> None:

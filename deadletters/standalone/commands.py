@@ -1,0 +1,105 @@
+"""The processes of a deployment: `deadletters web`, `worker`, `beat`, `migrate` and `manage`."""
+
+import ipaddress
+import os
+import socket
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+
+import django
+from django.conf import settings
+from django.core.management import execute_from_command_line
+from granian import Granian
+from granian.constants import Interfaces
+
+from deadletters.standalone import prepare
+from deadletters.standalone.embedded.exceptions import StartupError
+from deadletters.standalone.environment import env, use_settings
+
+DEFAULT_PORT = 8300
+WEB_THREADS = 8
+QUEUES = "inbox,outbox,perspective,recovery"
+
+
+def web(*, bind: str | None, port: int | None, workers: int) -> None:
+    """Serve the dashboard until SIGINT or SIGTERM. The server starts even if the database is down."""
+    _require("DATABASE_URL", "CELERY_BROKER_URL", "DEADLETTERS_SECRET_KEY")
+    address = get_bind_address(bind)
+    port = port or env.number("DEADLETTERS_PORT", default=DEFAULT_PORT, minimum=1, maximum=65535)
+    check_port(address, port)
+    use_settings()
+    django.setup()
+    prepare.collect_static(Path(settings.STATIC_ROOT))
+    Granian(
+        "deadletters.standalone.wsgi:application",
+        address=address,
+        port=port,
+        interface=Interfaces.WSGI,
+        workers=workers,
+        blocking_threads=WEB_THREADS,
+        websockets=False,
+        respawn_failed_workers=True,
+        workers_kill_timeout=30,
+        log_dictconfig={"loggers": {}, **settings.LOGGING},
+    ).serve()
+
+
+def worker(arguments: Sequence[str]) -> None:
+    """Run a Celery worker. It consumes every queue unless `arguments` contains `--queues`."""
+    _require("DATABASE_URL", "CELERY_BROKER_URL")
+    defaults = ["--queues", QUEUES, "--hostname", f"worker-{os.getpid()}@%h", "--without-mingle", "--without-gossip"]
+    _exec_celery("worker", *defaults, *arguments)
+
+
+def beat(arguments: Sequence[str]) -> None:
+    """Run Celery beat."""
+    _require("DATABASE_URL", "CELERY_BROKER_URL")
+    _exec_celery("beat", *arguments)
+
+
+def migrate() -> None:
+    """Apply the migrations. Several hosts may do this at once."""
+    _require("DATABASE_URL", "CELERY_BROKER_URL")
+    use_settings()
+    django.setup()
+    prepare.migrate()
+
+
+def manage(arguments: Sequence[str]) -> None:
+    """Run a management command. Without DATABASE_URL, it uses the database of a running `deadletters run`."""
+    use_settings()
+    execute_from_command_line(["deadletters manage", *arguments])
+
+
+def get_bind_address(option: str | None = None) -> str:
+    """Return the IP address to listen on: `option`, DEADLETTERS_BIND or the loopback address."""
+    address = option or env.text("DEADLETTERS_BIND") or "127.0.0.1"
+    try:
+        return str(ipaddress.ip_address(address))
+    except ValueError:
+        name = "--bind" if option else "DEADLETTERS_BIND"
+        raise StartupError(f"{name}: {address!r} is not an IP address, such as 0.0.0.0 or ::1.") from None
+
+
+def check_port(address: str, port: int) -> None:
+    """Raise StartupError if the port is unavailable. Granian would share it with another server without a warning."""
+    try:
+        socket.create_server((address, port), family=socket.AF_INET6 if ":" in address else socket.AF_INET).close()
+    except (OSError, OverflowError) as exc:
+        reason = os.strerror(exc.errno).lower() if isinstance(exc, OSError) and exc.errno else exc
+        raise StartupError(
+            f"Cannot listen on {address} port {port} ({reason}): change DEADLETTERS_PORT or DEADLETTERS_BIND."
+        ) from None
+
+
+def _require(*variables: str) -> None:
+    if missing := [name for name in variables if not env.text(name)]:
+        raise StartupError(f"Set {' and '.join(missing)}, or use `deadletters run` to run everything on this machine.")
+
+
+def _exec_celery(*arguments: str) -> None:
+    """Replace this process with Celery, which then receives signals directly. `--quiet` omits the banner."""
+    use_settings()
+    command = [sys.executable, "-m", "celery", "--quiet", "--app", "deadletters.standalone", *arguments]
+    os.execv(sys.executable, command)  # noqa: S606

@@ -1,0 +1,73 @@
+"""The system account that runs the servers when the launcher is root, because PostgreSQL refuses to run as root."""
+
+import os
+import pwd
+import shutil
+import subprocess
+import sys
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from deadletters.standalone.embedded.exceptions import StartupError
+from deadletters.standalone.embedded.paths import DataPaths, lock_cache_dir
+
+ACCOUNT = "deadletters"
+NOBODY = 65534
+
+
+@dataclass(frozen=True, kw_only=True)
+class ServerUser:
+    """An unprivileged user."""
+
+    uid: int
+    gid: int
+
+    def can_enter(self, directory: Path) -> bool:
+        """Return True if this user can traverse the directory and all its parents."""
+        return all(self._can_traverse(path) for path in (directory, *directory.parents))
+
+    def _can_traverse(self, directory: Path) -> bool:
+        stat = directory.stat()
+        if stat.st_uid == self.uid:
+            return bool(stat.st_mode & 0o100)
+        return bool(stat.st_mode & (0o010 if stat.st_gid == self.gid else 0o001))
+
+
+def get_server_user(paths: DataPaths) -> ServerUser | None:
+    """Return the user that should run the servers, or None for the current user.
+
+    Root uses the owner of the existing data, or else the `deadletters` account, which it creates if necessary. Data
+    that belongs to `nobody` is handed over to that account, because unrelated services also run as `nobody`.
+
+    Raises:
+        StartupError: The account does not exist and cannot be created.
+    """
+    if os.geteuid() != 0:
+        return None
+    for directory in (paths.postgres, paths.data):
+        if directory.exists() and (stat := directory.stat()).st_uid not in (0, NOBODY):
+            return ServerUser(uid=stat.st_uid, gid=stat.st_gid)
+    account = _get_or_create_account()
+    for directory in (paths.postgres, paths.valkey, paths.sockets):
+        if directory.exists() and directory.lstat().st_uid == NOBODY:
+            subprocess.run(["chown", "-RPh", f"{account.pw_uid}:{account.pw_gid}", directory], check=True)  # noqa: S607
+    return ServerUser(uid=account.pw_uid, gid=account.pw_gid)
+
+
+def _get_or_create_account() -> pwd.struct_passwd:
+    with suppress(KeyError):
+        return pwd.getpwnam(ACCOUNT)
+    with lock_cache_dir():
+        if useradd := shutil.which("useradd") or shutil.which("/usr/sbin/useradd"):
+            options = ["--system", "--user-group", "--no-create-home", "--home-dir", "/nonexistent"]
+            result = subprocess.run([useradd, *options, "--shell", "/bin/false", ACCOUNT], capture_output=True)
+            if result.returncode == 0:
+                sys.stderr.write(f"Created the system account {ACCOUNT!r} to run PostgreSQL and Valkey.\n")
+    try:
+        return pwd.getpwnam(ACCOUNT)
+    except KeyError:
+        raise StartupError(
+            f"The servers cannot run as root, and the account {ACCOUNT!r} could not be created. "
+            "Create it, or run this command as an ordinary user."
+        ) from None

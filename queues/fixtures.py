@@ -1,0 +1,39 @@
+"""Support for `loaddata`. A dump contains the counters and queued events, so triggers must not create them again."""
+
+from typing import Any
+
+from django.db import connections
+from django.db.models import Model
+from django.db.models.signals import post_save, pre_save
+
+from queues.models import InboxMessage, OutboxMessage, PerspectiveEvent, StoredEvent, WorkRow
+
+
+def connect_receivers() -> None:
+    """Prepare the queue tables for `loaddata`."""
+    for model in (InboxMessage, OutboxMessage, PerspectiveEvent):
+        post_save.connect(_advance_position, sender=model)
+    suspend_triggers("queues.loading", InboxMessage, OutboxMessage, PerspectiveEvent, StoredEvent)
+
+
+def suspend_triggers(parameter: str, *models: type[Model]) -> None:
+    """Set a PostgreSQL parameter to 'on' while a fixture row is saved. The tables' triggers check that parameter."""
+
+    def toggle(*, signal: object, raw: bool, using: str, **_: Any) -> None:
+        if raw:
+            with connections[using].cursor() as cursor:
+                cursor.execute("SELECT set_config(%s, %s, true)", [parameter, "on" if signal is pre_save else "off"])
+
+    for model in models:
+        pre_save.connect(toggle, sender=model, weak=False)
+        post_save.connect(toggle, sender=model, weak=False)
+
+
+def _advance_position(*, instance: WorkRow, raw: bool, using: str, **_: Any) -> None:
+    """Order new messages after the loaded ones. `loaddata` only resets the sequences of primary keys."""
+    if raw:
+        with connections[using].cursor() as cursor:
+            cursor.execute(
+                "SELECT setval(name, greatest(nextval(name), %s)) FROM pg_get_serial_sequence(%s, 'position') name",
+                [instance.position, instance._meta.db_table],
+            )

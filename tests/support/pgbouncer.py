@@ -1,0 +1,61 @@
+"""A temporary PgBouncer in transaction mode, in front of the test server."""
+
+import os
+import shutil
+import socket
+import subprocess
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+from django.conf import settings
+
+from tests.support.launcher import get_free_port, wait_until
+
+CONFIG = """
+[databases]
+* = host={HOST} port={PORT} user={USER} password={PASSWORD}
+
+[pgbouncer]
+listen_addr = 127.0.0.1
+listen_port = {listen_port}
+unix_socket_dir =
+auth_type = any
+pool_mode = transaction
+default_pool_size = 10
+log_connections = 0
+log_disconnections = 0
+; Move clients between server connections as often as possible, so that reliance on session state fails.
+server_round_robin = 1
+min_pool_size = 4
+"""
+
+
+@contextmanager
+def run_pgbouncer() -> Iterator[int]:
+    """Yield the port on 127.0.0.1. It accepts any user name. Skips the test if PgBouncer is missing, except in CI."""
+    program = shutil.which("pgbouncer") or shutil.which("/usr/sbin/pgbouncer")
+    if program is None:
+        assert "CI" not in os.environ, "CI requires pgbouncer"
+        pytest.skip("pgbouncer is not installed")
+    database, port = settings.DATABASES["default"], get_free_port()
+    with tempfile.NamedTemporaryFile("w", suffix=".ini") as config:
+        config.write(CONFIG.format_map(database | {"PORT": database["PORT"] or 5432, "listen_port": port}))
+        config.flush()
+        command = [program, config.name]
+        if os.geteuid() == 0:  # PgBouncer refuses to run as root, and needs access to the server's socket.
+            is_socket = database["HOST"].startswith("/")
+            command += ["--user", Path(database["HOST"]).owner() if is_socket else "nobody"]
+        with subprocess.Popen(command) as process:
+            try:
+                wait_until(lambda: _is_listening(port), "PgBouncer listens")
+                yield port
+            finally:
+                process.kill()
+
+
+def _is_listening(port: int) -> bool:
+    with socket.socket() as client:
+        return client.connect_ex(("127.0.0.1", port)) == 0

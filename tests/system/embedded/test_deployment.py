@@ -1,0 +1,169 @@
+"""The commands of `deploy/compose.yaml`, run as separate processes behind PgBouncer."""
+
+import json
+import re
+import shutil
+import subprocess
+import sys
+import urllib.request
+from contextlib import contextmanager
+
+import psycopg
+import pytest
+import yaml
+
+from deadletters.standalone.embedded.paths import DataPaths, make_data_dir
+from deadletters.standalone.embedded.services import create_services
+from tests.support.host_project import ROOT, create_database, get_conninfo
+from tests.support.launcher import TIMEOUT_SECONDS, get_free_port, wait_until
+from tests.support.pgbouncer import run_pgbouncer
+
+SERVICES = yaml.safe_load((ROOT / "deploy" / "compose.yaml").read_text())["services"]
+IMAGE_ENVIRONMENT = dict(re.findall(r"^ENV (DEADLETTERS_\w+)=(.*)", (ROOT / "deploy" / "Dockerfile").read_text(), re.M))
+
+# The demo shop also handles shop.ChargeCard, so this would conflict if the demo were installed.
+HANDLERS = """
+from pathlib import Path
+from django.db import connection
+from queues import Terminal, handles
+
+@handles("shop.ChargeCard", concurrency=4)
+def charge(message):
+    print("charging")
+    if message.payload == 0 and not Path("fixed").exists():
+        raise Terminal(ValueError("declined"))
+    with connection.cursor() as cursor:
+        cursor.execute("INSERT INTO charges VALUES (%s)", [message.payload])
+"""
+PUBLISH = """
+from queues import publish
+for number in range(50):
+    publish("shop.ChargeCard", number, destination="billing", stream=f"order-{number % 7}")
+"""
+
+
+@contextmanager
+def run_broker(directory):
+    services = create_services(DataPaths(data=make_data_dir(directory)), database=False, broker=True)
+    try:
+        services.start()
+        yield services.environment["CELERY_BROKER_URL"]
+    finally:
+        services.stop()
+
+
+@pytest.fixture
+def deployment(shared_tmp, monkeypatch):
+    """Set the variables of the image and the Compose file, and yield a direct connection to the empty database."""
+    (shared_tmp / "billing").mkdir()
+    (shared_tmp / "billing" / "handlers.py").write_text(HANDLERS)
+    monkeypatch.chdir(shared_tmp)
+    with (
+        create_database() as database,
+        run_pgbouncer() as port,
+        run_broker(shared_tmp / "broker") as broker_url,
+        psycopg.connect(get_conninfo(database), autocommit=True) as connection,
+    ):
+        variables = {
+            "DATABASE_URL": f"postgresql://app@127.0.0.1:{port}/{database}",
+            "CELERY_BROKER_URL": broker_url,
+            "DEADLETTERS_SECRET_KEY": "test" * 16,
+        }
+        assert variables.keys() == SERVICES["web"]["environment"].keys()
+        variables |= {
+            "DEADLETTERS_BIND": "127.0.0.1",
+            "DEADLETTERS_HTTPS": "on",
+            "DEADLETTERS_APPS": "billing",
+            "DEADLETTERS_ROUTES": '{"billing": "inbox"}',
+            "DEADLETTERS_QUEUES": '{"POLL_INTERVAL_SECONDS": 2}',
+        }
+        for name, value in (IMAGE_ENVIRONMENT | variables).items():
+            monkeypatch.setenv(name, value)
+        yield connection
+
+
+def finish(process):
+    output = process.communicate(timeout=3 * TIMEOUT_SECONDS)[0]
+    assert process.returncode == 0, output
+    return output
+
+
+@pytest.mark.slow
+def test_separate_processes_recover_a_letter_behind_pgbouncer(deployment, start, shared_tmp):
+    def query(statement):
+        return deployment.execute(statement).fetchall()
+
+    for migration in [start(*SERVICES["migrate"]["command"]) for _ in range(2)]:
+        finish(migration)
+    assert query("SELECT tablename FROM pg_tables WHERE tablename LIKE 'demo%'") == []
+    deployment.execute("CREATE TABLE charges (number integer)")
+
+    port = str(get_free_port())
+    processes = {name: start(*SERVICES[name]["command"], DEADLETTERS_PORT=port) for name in ("web", "worker", "beat")}
+    finish(start("manage", "shell", "-c", PUBLISH))
+    wait_until(lambda: query("SELECT 1 FROM deadletters_failure_groups"), "the failure is grouped")
+    (shared_tmp / "fixed").touch()
+    [(letter_id,)] = query("SELECT dead_letter_id FROM wh_dead_letters")
+    finish(start("manage", "dead_letters", "recover", str(letter_id), "--wait"))
+    wait_until(lambda: not query("SELECT 1 FROM wh_inbox UNION SELECT 1 FROM wh_outbox"), "the queues are empty")
+    assert query("SELECT number FROM charges ORDER BY 1") == [(number,) for number in range(50)]
+
+    healthcheck = [sys.executable, "-c", SERVICES["web"]["healthcheck"]["test"][-1].replace("8300", port)]
+    wait_until(lambda: subprocess.run(healthcheck, capture_output=True).returncode == 0, "the web server is ready")
+    page = urllib.request.Request(f"http://127.0.0.1:{port}/accounts/login/", headers={"X-Forwarded-Proto": "https"})
+    with urllib.request.urlopen(page) as response:
+        assert response.status == 200
+
+    for process in processes.values():
+        process.terminate()
+    lines = {name: finish(process).splitlines() for name, process in processes.items()}
+    # Celery writes this notice from a signal handler to stdout. The log is on stderr.
+    lines["worker"] = [line for line in lines["worker"] if line and not line.startswith("worker: Warm shutdown")]
+    events = {name: [json.loads(line)["event"] for line in lines[name]] for name in lines}
+    assert all(events.values())
+    assert "charging" in events["worker"]
+
+
+@pytest.mark.slow
+def test_migrate_gives_up_waiting_for_a_lock(deployment, start):
+    finish(start("manage", "migrate", "contenttypes", "0001"))
+
+    with deployment.transaction():
+        deployment.execute("SELECT FROM django_content_type")
+        blocked = start("migrate")
+        output = blocked.communicate(timeout=TIMEOUT_SECONDS)[0]
+
+    assert blocked.returncode == 1
+    assert "lock" in output
+    assert "Traceback" not in output
+
+
+@pytest.mark.parametrize("command", ["web", "worker", "beat", "migrate"])
+def test_commands_name_the_missing_variable(start, command):
+    process = start(command, CELERY_BROKER_URL="memory://")
+
+    output = process.communicate(timeout=TIMEOUT_SECONDS)[0]
+
+    assert (process.returncode, output.count("\n")) == (1, 1)
+    assert "DATABASE_URL" in output
+
+
+def test_missing_extra_is_reported_before_any_change(shared_tmp):
+    code = "import runpy, sys; sys.modules['environ'] = None; runpy.run_module('deadletters.standalone', None, '__main__')"
+    environment = {"DEADLETTERS_DATA_DIR": str(shared_tmp / "data")}
+
+    result = subprocess.run([sys.executable, "-c", code, "run"], env=environment, capture_output=True, text=True)
+
+    assert (result.returncode, result.stderr.count("\n")) == (1, 1)
+    assert "[standalone]" in result.stderr
+    assert not (shared_tmp / "data").exists()
+
+
+@pytest.mark.skipif(not shutil.which("docker-compose"), reason="docker-compose is not installed")
+def test_compose_file_is_valid(tmp_path):
+    shutil.copy(ROOT / "deploy" / "compose.yaml", tmp_path)
+    (tmp_path / ".env").write_text("POSTGRES_PASSWORD=secret\nDEADLETTERS_SECRET_KEY=key\n")
+
+    output = subprocess.check_output(["docker-compose", "config", "--format", "json"], cwd=tmp_path)
+
+    assert ":secret@postgres/" in json.loads(output)["services"]["worker"]["environment"]["DATABASE_URL"]

@@ -1,0 +1,244 @@
+"""Installing Deadletters leaves a project's own pages, tests, tasks and data working."""
+
+import psycopg
+import pytest
+
+from tests.support.host_project import get_conninfo
+from tests.support.launcher import get_free_port, wait_until
+
+SQLITE = 'DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}}'
+HOST_TESTS = """
+import pytest
+
+@pytest.mark.django_db(transaction=True)
+def test_admin(admin_client, admin_user):
+    assert admin_client.get("/admin/").status_code == 200
+    admin_user.delete()
+"""
+
+
+@pytest.mark.parametrize(
+    ("settings", "options"),
+    [
+        pytest.param(SQLITE, [], id="sqlite"),
+        pytest.param(SQLITE, ["--nomigrations"], id="sqlite-nomigrations", marks=pytest.mark.slow),
+        pytest.param("", ["--nomigrations"], id="postgresql-nomigrations", marks=pytest.mark.slow),
+    ],
+)
+def test_unrelated_host_tests_run(new_host, settings, options):
+    new_host.append("mysite/settings.py", settings)
+    new_host.append("test_site.py", HOST_TESTS)
+    new_host.environment["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
+
+    result = new_host.run("-m", "pytest", "-p", "pytest_django.plugin", *options)
+
+    assert "1 passed" in result.stdout
+
+
+@pytest.mark.slow
+def test_dashboard_works_with_custom_user_model_and_strict_settings(new_host):
+    new_host.append(
+        "shop/models.py",
+        """
+        import uuid
+        from django.contrib.auth.models import AbstractBaseUser, PermissionsMixin
+        from django.db import models
+
+        class User(AbstractBaseUser, PermissionsMixin):
+            id = models.UUIDField(primary_key=True, default=uuid.uuid4)
+            email = models.TextField(unique=True)
+            USERNAME_FIELD = "email"
+            is_active = models.BooleanField(default=True)
+            is_staff = models.BooleanField(default=False)
+        """,
+    )
+    new_host.append(
+        "mysite/settings.py",
+        """
+        AUTH_USER_MODEL = "shop.User"
+        DATABASES["default"]["ATOMIC_REQUESTS"] = True
+        MIDDLEWARE += ["django.contrib.auth.middleware.LoginRequiredMiddleware"]
+        STATIC_URL = "https://cdn.example/static/"
+        TIME_ZONE = "Asia/Kolkata"
+        """,
+    )
+    new_host.manage("makemigrations", "shop")
+    new_host.manage("migrate")
+
+    result = new_host.evaluate("""
+        from django.test import Client
+
+        client = sign_in()
+        pages = ["", "letters/", "groups/", "subjects/", "runs/", "queues/", "queues/inbox/", "audit/", "people"]
+        result = {
+            "statuses": {page: client.get(f"/dead-letters/{page}").status_code for page in pages},
+            "policy": client.get("/dead-letters/")["Content-Security-Policy"],
+            "probe": Client().get("/dead-letters/readyz").status_code,
+        }
+    """)
+
+    assert set(result["statuses"].values()) == {200}, result["statuses"]
+    assert "script-src 'self' cdn.example;" in result["policy"]
+    assert result["probe"] == 200
+
+
+@pytest.mark.slow
+def test_migrate_keeps_the_hosts_groups_and_schedules(new_host):
+    new_host.append("mysite/settings.py", 'INSTALLED_APPS += ["django_celery_beat"]')
+    new_host.evaluate("""
+        from django.contrib.auth.models import Group
+        from django.core.management import call_command
+        from django_celery_beat.models import IntervalSchedule
+
+        call_command("migrate", "auth")
+        call_command("migrate", "django_celery_beat")
+        Group.objects.create(name="Operators")
+        IntervalSchedule.objects.bulk_create(IntervalSchedule(every=60, period="seconds") for _ in range(2))
+        call_command("migrate")
+    """)
+
+    granted = new_host.query("SELECT DISTINCT name FROM auth_group g JOIN auth_group_permissions ON group_id = g.id")
+    assert ("Deadletters Operators",) in granted
+    assert ("Operators",) not in granted
+    assert new_host.query("SELECT 1 FROM django_celery_beat_periodictask WHERE task = 'deadletters.recover_due'")
+
+
+@pytest.mark.slow
+def test_migrate_rejects_conflicting_tables_before_any_change(new_host):
+    new_host.query("CREATE TABLE wh_dead_letters (id integer)")
+
+    result = new_host.manage("migrate", check=False)
+
+    assert (result.returncode, result.stderr.count("\n")) == (1, 1)
+    assert "wh_dead_letters" in result.stderr
+    assert new_host.query("SELECT tablename FROM pg_tables WHERE schemaname = 'public'") == [("wh_dead_letters",)]
+
+
+@pytest.mark.slow
+def test_migration_gives_up_waiting_for_a_lock(host):
+    with psycopg.connect(get_conninfo(host.database)) as reader:
+        reader.execute("SELECT FROM wh_dead_letters")
+
+        result = host.manage("migrate", "deadletters", "zero", check=False)
+
+    assert "LockNotAvailable" in result.stderr
+    assert host.query("SELECT count(*) FROM django_migrations WHERE app = 'deadletters'") == [(2,)]
+
+
+@pytest.mark.slow
+def test_host_time_limit_applies_only_to_its_own_tasks(host):
+    host.append("mysite/settings.py", "CELERY_TASK_SOFT_TIME_LIMIT = 1\nCELERY_TASK_TIME_LIMIT = 30")
+    host.append(
+        "shop/handlers.py",
+        """
+        import time
+        from celery import shared_task
+        from celery.exceptions import SoftTimeLimitExceeded
+        from django.db import connection
+        from queues import handles
+
+        def record(name):
+            connection.cursor().execute("INSERT INTO events VALUES (%s)", [name])
+
+        @handles("shop.Export", time_limit=60, max_attempts=1)
+        def export(message):
+            time.sleep(3)
+            record("handler finished")
+
+        @shared_task
+        def report():
+            try:
+                time.sleep(20)
+            except SoftTimeLimitExceeded:
+                record("task interrupted")
+        """,
+    )
+    host.query("CREATE TABLE events (name text)")
+    host.evaluate("""
+        from queues import send
+        from shop.handlers import report
+
+        send("shop.Export", {})
+        report.apply_async(queue="inbox")
+    """)
+
+    host.start_worker_and_beat()
+
+    wait_until(lambda: len(host.query("TABLE events")) == 2, "the handler and the task have run")
+    assert sorted(host.query("TABLE events")) == [("handler finished",), ("task interrupted",)]
+
+
+@pytest.mark.slow
+def test_send_does_not_wait_for_an_unresponsive_broker(host):
+    port = get_free_port()
+    host.append("mysite/settings.py", f'CELERY_BROKER_URL = "redis://127.0.0.1:{port}"')
+
+    # The broker accepts the connection only after send() has returned, and never answers.
+    host.evaluate(f"""
+        import socket
+        from queues import send
+
+        with socket.create_server(("127.0.0.1", {port})) as broker:
+            send("shop.Export", {{}})
+            broker.accept()
+    """)
+
+    assert host.query("SELECT count(*) FROM wh_inbox") == [(1,)]
+
+
+@pytest.mark.slow
+def test_dumpdata_flush_and_loaddata_restore_the_same_state(host):
+    host.append(
+        "shop/handlers.py",
+        """
+        from queues import Subject, Terminal, attributed, handles, projects
+
+        @handles("shop.ChargeCard")
+        def charge(message):
+            with attributed(Subject("order", "42")):
+                raise Terminal(ValueError("declined"))
+
+        @projects("totals", "shop.OrderPlaced")
+        def total(message):
+            pass
+        """,
+    )
+    host.evaluate("""
+        from django.core.management import call_command
+        from deadletters.tasks import roll_up_counts
+        from queues import append_event, send
+
+        for is_rolled_up in (True, False):
+            send("shop.ChargeCard", {"amount": 1})
+            append_event("order-42", "shop.OrderPlaced", {"amount": 1})
+            call_command("queues", "drain", "all" if is_rolled_up else "inbox", "--until-empty")
+            if is_rolled_up:
+                roll_up_counts()
+        send("shop.Ship", {"order": 42}, stream="order-42")
+    """)
+
+    def read_state():
+        return [
+            host.query(f"{statement} ORDER BY 1, 2")
+            for statement in (
+                "SELECT * FROM deadletters_group_totals",
+                "SELECT id, n FROM deadletters_subject_counts UNION ALL SELECT subject_id, n FROM deadletters_subject_deltas",
+                "SELECT * FROM queues_source_counters()",
+                "SELECT dead_letter_id, envelope, metadata FROM wh_dead_letters",
+                "SELECT message_id, event_data, position FROM wh_inbox",
+                "SELECT event_work_id, event_id FROM wh_perspective_events",
+            )
+        ]
+
+    before = read_state()
+    host.evaluate("""
+        from django.core.management import call_command
+
+        call_command("dumpdata", output="dump.json", natural_foreign=True, exclude=["auth", "contenttypes"])
+        call_command("flush", interactive=False)
+        call_command("loaddata", "dump.json")
+    """)
+
+    assert all(before)
+    assert read_state() == before
+    assert host.query("SELECT nextval(pg_get_serial_sequence('wh_inbox', 'position')) > max(position) FROM wh_inbox") == [(True,)]
