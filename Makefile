@@ -3,28 +3,35 @@
 #   run       Start the dashboard, a worker and the demo.
 #   test      Run the fast tests, which cover every feature. Pass pytest options in ARGS.
 #   test-all  Also run the slow fault, broker and browser tests.
-#   lint      Check formatting, types, import layers, settings and migrations.
+#   lint      Check formatting, types, import layers, settings, migrations and the documentation.
 #   bench     Run the benchmarks, or one of them with ONLY=name.
 #   soak      Process 200,000 messages while killing workers.
 #   recovery  Recover 100,000 dead letters.
 #   clean     Delete the virtual environments and caches, but not the data directory.
+#
+#   system-packages  As root on Debian, install the programs that some tests need, such as Chromium and RabbitMQ.
 .DEFAULT_GOAL := run
-.PHONY: run test test-all lint bench soak recovery clean
+.PHONY: run test test-all lint bench soak recovery clean system-packages
 
-PYTHONS = python3 python3.13 python3.12 python3.11
+PYTHONS = python3 python3.14 python3.13 python3.12 python3.11
 PY = .venv/bin/python
 SERVICES = $(PY) -m deadletters.standalone services --
 PYTEST = $(SERVICES) $(PY) -m pytest -n 2 --dist worksteal
-INSTALLED = .venv/.installed
+PIP = $(PY) -m pip install -q --disable-pip-version-check
+RUNNABLE = .venv/.installed-run
+INSTALLED = .venv/.installed-dev
 
-run: $(INSTALLED)
+run: $(RUNNABLE)
 	@$(PY) -m deadletters.standalone run
 
 test: $(INSTALLED)
-	@$(PYTEST) -m "not slow" $(ARGS)
+	@$(PYTEST) -m "not slow" $(ARGS); status=$$?; tests/system-packages.sh; exit $$status
 
 test-all: $(INSTALLED)
-	@$(PYTEST) $(ARGS)
+	@$(PYTEST) $(ARGS); status=$$?; tests/system-packages.sh; exit $$status
+
+system-packages:
+	@tests/system-packages.sh install
 
 lint: $(INSTALLED)
 	$(PY) -m ruff format --check .
@@ -34,6 +41,7 @@ lint: $(INSTALLED)
 	$(SERVICES) $(PY) -m mypy
 	DEADLETTERS_HTTPS=on $(SERVICES) $(PY) manage.py check --deploy --fail-level WARNING
 	$(SERVICES) $(PY) manage.py makemigrations --check --dry-run
+	$(PY) -m mkdocs build --strict
 
 bench: $(INSTALLED)
 	@$(PY) -m deadletters.standalone services --durable -- $(PY) -m tests.bench $(ONLY) $(ARGS)
@@ -45,18 +53,23 @@ recovery: $(INSTALLED)
 	@$(SERVICES) $(PY) -m tests.bench.recovery $(ARGS)
 
 clean:
-	rm -rf .venv .venv-newest .venv-peers build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis
+	rm -rf .venv .venv-* build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
-$(INSTALLED): requirements.lock pyproject.toml
+$(RUNNABLE): requirements-run.lock pyproject.toml
 	@for python in $(PYTHONS); do \
-	  if "$$python" -c 'import sys; sys.exit(not (3, 11) <= sys.version_info < (3, 14))' 2>/dev/null; then found="$$python"; break; fi; \
+	  if "$$python" -c 'import sys; sys.exit(not (3, 11) <= sys.version_info < (3, 15))' 2>/dev/null; then found="$$python"; break; fi; \
 	done; \
-	if [ -z "$$found" ]; then echo "Python 3.11, 3.12 or 3.13 is required. Tried: $(PYTHONS)." >&2; exit 1; fi; \
+	if [ -z "$$found" ]; then echo "Python 3.11 to 3.14 is required. Tried: $(PYTHONS)." >&2; exit 1; fi; \
 	"$$found" -m venv --clear .venv >/dev/null 2>&1 || \
 	  { "$$found" -m venv --clear --without-pip .venv && "$$found" -m pip --python $(PY) install -q pip; } || \
 	  { echo "Cannot create .venv: $$found needs ensurepip or pip (Debian: apt-get install python3-venv)." >&2; exit 1; }
 	@echo "Installing into .venv (once) ..."
-	@$(PY) -m pip install -q --disable-pip-version-check --require-hashes -r requirements.lock
-	@$(PY) -m pip install -q --disable-pip-version-check --no-deps --no-build-isolation --no-index -e .
-	@touch $(INSTALLED)
+	@$(PIP) --require-hashes -r requirements-run.lock
+	@$(PIP) --no-deps --no-build-isolation --no-index -e .
+	@touch $@
+
+$(INSTALLED): $(RUNNABLE) requirements.lock
+	@echo "Installing the development tools (once) ..."
+	@$(PIP) --require-hashes -r requirements.lock
+	@touch $@

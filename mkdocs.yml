@@ -63,14 +63,20 @@ nav:
           - how-to/subject-rules.md
           - how-to/receipts.md
       - Run in production:
+          - how-to/install.md
+          - how-to/deploy.md
           - how-to/workers.md
           - how-to/metrics.md
           - how-to/retention.md
+          - how-to/scale.md
+          - how-to/backup.md
+          - how-to/upgrade.md
           - how-to/translate.md
   - Reference:
       - reference/api.md
       - reference/settings.md
       - reference/commands.md
+      - reference/checks.md
       - reference/connectors.md
       - reference/sql.md
       - reference/glossary.md

@@ -69,9 +69,7 @@ def check_pages(**_: Any) -> list[CheckMessage]:
 def _check_middleware() -> list[CheckMessage]:
     classes = [middleware for middleware in map(import_string, settings.MIDDLEWARE) if isinstance(middleware, type)]
     return [
-        checks.Error(
-            f"The dashboard needs {name}.", hint="Add it or a subclass to MIDDLEWARE.", id="deadletters.E003"
-        )
+        checks.Error(f"The dashboard needs {name}.", hint="Add it or a subclass to MIDDLEWARE.", id="deadletters.E003")
         for name in REQUIRED_MIDDLEWARE
         if not any(issubclass(middleware, import_string(name)) for middleware in classes)
     ]

@@ -31,6 +31,7 @@ class Migration(migrations.Migration):
             options={
                 "db_table": "deadletters_connector_states",
                 "default_permissions": (),
+                "required_db_vendor": "postgresql",
             },
         ),
         migrations.CreateModel(
@@ -84,6 +85,7 @@ class Migration(migrations.Migration):
             ],
             options={
                 "db_table": "deadletters_group_counts",
+                "required_db_vendor": "postgresql",
             },
         ),
         migrations.CreateModel(
@@ -128,6 +130,7 @@ class Migration(migrations.Migration):
             ],
             options={
                 "db_table": "deadletters_group_deltas",
+                "required_db_vendor": "postgresql",
             },
         ),
         migrations.CreateModel(
@@ -145,6 +148,7 @@ class Migration(migrations.Migration):
             ],
             options={
                 "db_table": "deadletters_hourly_totals",
+                "required_db_vendor": "postgresql",
             },
         ),
         migrations.CreateModel(
@@ -162,6 +166,7 @@ class Migration(migrations.Migration):
             ],
             options={
                 "db_table": "deadletters_minute_totals",
+                "required_db_vendor": "postgresql",
             },
         ),
         migrations.CreateModel(
@@ -212,6 +217,7 @@ class Migration(migrations.Migration):
             ],
             options={
                 "db_table": "deadletters_source_counts",
+                "required_db_vendor": "postgresql",
             },
         ),
         migrations.CreateModel(
@@ -239,6 +245,7 @@ class Migration(migrations.Migration):
             ],
             options={
                 "db_table": "deadletters_subject_deltas",
+                "required_db_vendor": "postgresql",
             },
         ),
         migrations.CreateModel(
@@ -343,6 +350,7 @@ class Migration(migrations.Migration):
                     ("reveal", "Can reveal masked values"),
                     ("purge", "Can purge dead letters"),
                 ],
+                "required_db_vendor": "postgresql",
                 "indexes": [
                     models.Index(
                         condition=models.Q(("superseded_by", None)),
@@ -536,6 +544,7 @@ class Migration(migrations.Migration):
             options={
                 "verbose_name": "failure group",
                 "db_table": "deadletters_failure_groups",
+                "required_db_vendor": "postgresql",
                 "indexes": [
                     models.Index(fields=["-last_seen_at", "-group_id"], name="deadletters_groups_last_seen"),
                     models.Index(fields=["-open_letters", "-group_id"], name="deadletters_groups_most_open"),
@@ -606,6 +615,7 @@ class Migration(migrations.Migration):
             ],
             options={
                 "db_table": "deadletters_generations",
+                "required_db_vendor": "postgresql",
                 "indexes": [models.Index(fields=["-first_seen_at"], name="deadletters_generations_newest")],
                 "constraints": [
                     models.UniqueConstraint(fields=("service", "build"), name="deadletters_generations_unique")
@@ -636,6 +646,7 @@ class Migration(migrations.Migration):
             ],
             options={
                 "db_table": "deadletters_group_hours",
+                "required_db_vendor": "postgresql",
                 "indexes": [models.Index(fields=["hour"], name="deadletters_group_hours_hour")],
             },
         ),
@@ -651,6 +662,7 @@ class Migration(migrations.Migration):
             options={
                 "verbose_name": "last visit",
                 "db_table": "deadletters_last_visits",
+                "required_db_vendor": "postgresql",
                 "constraints": [
                     models.UniqueConstraint(fields=("visitor_id", "page"), name="deadletters_last_visits_unique")
                 ],
@@ -673,6 +685,7 @@ class Migration(migrations.Migration):
             options={
                 "verbose_name": "legal hold",
                 "db_table": "deadletters_legal_holds",
+                "required_db_vendor": "postgresql",
                 "indexes": [
                     models.Index(
                         condition=models.Q(("lifted_at", None)),
@@ -725,6 +738,7 @@ class Migration(migrations.Migration):
             options={
                 "verbose_name_plural": "letter search entries",
                 "db_table": "deadletters_search_entries",
+                "required_db_vendor": "postgresql",
                 "indexes": [
                     models.Index(
                         condition=models.Q(("text", None)), fields=["dead_letter_id"], name="deadletters_search_pending"
@@ -751,6 +765,7 @@ class Migration(migrations.Migration):
             options={
                 "verbose_name": "operator action",
                 "db_table": "deadletters_operator_actions",
+                "required_db_vendor": "postgresql",
                 "indexes": [
                     models.Index(fields=["dead_letter_id", "at"], name="deadletters_audit_letter"),
                     models.Index(
@@ -798,6 +813,7 @@ class Migration(migrations.Migration):
             options={
                 "verbose_name": "policy update job",
                 "db_table": "deadletters_policy_update_jobs",
+                "required_db_vendor": "postgresql",
                 "constraints": [
                     models.CheckConstraint(
                         condition=models.Q(
@@ -876,6 +892,7 @@ class Migration(migrations.Migration):
                 "verbose_name": "recovery policy",
                 "verbose_name_plural": "recovery policies",
                 "db_table": "deadletters_recovery_policies",
+                "required_db_vendor": "postgresql",
                 "constraints": [
                     models.UniqueConstraint(
                         fields=("cause", "failure_reason"),
@@ -952,6 +969,7 @@ class Migration(migrations.Migration):
             options={
                 "verbose_name": "recovery run",
                 "db_table": "deadletters_recovery_runs",
+                "required_db_vendor": "postgresql",
                 "indexes": [
                     models.Index(fields=["-created_at", "-run_id"], name="deadletters_runs_newest"),
                     models.Index(
@@ -1048,6 +1066,7 @@ class Migration(migrations.Migration):
             options={
                 "verbose_name": "saved view",
                 "db_table": "deadletters_saved_views",
+                "required_db_vendor": "postgresql",
                 "indexes": [
                     models.Index(
                         condition=models.Q(("is_shared", True)),
@@ -1091,6 +1110,7 @@ class Migration(migrations.Migration):
             ],
             options={
                 "db_table": "deadletters_subject_counts",
+                "required_db_vendor": "postgresql",
                 "indexes": [
                     models.Index(
                         condition=models.Q(("masked_id", None)),
@@ -1141,6 +1161,7 @@ class Migration(migrations.Migration):
             ],
             options={
                 "db_table": "deadletters_payload_versions",
+                "required_db_vendor": "postgresql",
                 "constraints": [
                     models.CheckConstraint(
                         condition=models.Q(("version", 1), ("edited_by__isnull", False), _connector="OR"),
@@ -1175,6 +1196,7 @@ class Migration(migrations.Migration):
             ],
             options={
                 "db_table": "deadletters_subjects",
+                "required_db_vendor": "postgresql",
                 "indexes": [models.Index(fields=["subject_key", "dead_letter"], name="deadletters_subjects_key")],
             },
         ),
@@ -1199,6 +1221,7 @@ class Migration(migrations.Migration):
                 "verbose_name": "group alias",
                 "verbose_name_plural": "group aliases",
                 "db_table": "deadletters_group_aliases",
+                "required_db_vendor": "postgresql",
                 "indexes": [models.Index(fields=["group"], name="deadletters_aliases_group")],
             },
         ),
@@ -1225,6 +1248,7 @@ class Migration(migrations.Migration):
             ],
             options={
                 "db_table": "deadletters_group_fingerprints",
+                "required_db_vendor": "postgresql",
                 "indexes": [models.Index(fields=["group"], name="deadletters_fingerprints_group")],
             },
         ),
@@ -1259,6 +1283,7 @@ class Migration(migrations.Migration):
             ],
             options={
                 "db_table": "deadletters_notes",
+                "required_db_vendor": "postgresql",
                 "indexes": [
                     models.Index(fields=["dead_letter", "written_at"], name="deadletters_notes_letter"),
                     models.Index(
@@ -1339,6 +1364,7 @@ class Migration(migrations.Migration):
             ],
             options={
                 "db_table": "deadletters_occurrences",
+                "required_db_vendor": "postgresql",
                 "indexes": [
                     models.Index(
                         condition=models.Q(("recovery_ended_at__isnull", False)),
@@ -1419,6 +1445,7 @@ class Migration(migrations.Migration):
             options={
                 "verbose_name": "recovery item",
                 "db_table": "deadletters_recovery_items",
+                "required_db_vendor": "postgresql",
                 "indexes": [
                     models.Index(fields=["run", "state", "position"], name="deadletters_items_state"),
                     models.Index(

@@ -27,6 +27,7 @@ class Note(models.Model):
 
     class Meta:
         db_table = "deadletters_notes"
+        required_db_vendor = "postgresql"
         constraints = [
             models.CheckConstraint(name="deadletters_notes_text_not_empty", condition=~Q(text="")),
             models.CheckConstraint(
@@ -70,6 +71,7 @@ class OperatorAction(models.Model):
 
     class Meta:
         db_table = "deadletters_operator_actions"
+        required_db_vendor = "postgresql"
         verbose_name = "operator action"
         indexes = [
             # For the history of a letter, group, run or queued message.
@@ -104,6 +106,7 @@ class LegalHold(models.Model):
 
     class Meta:
         db_table = "deadletters_legal_holds"
+        required_db_vendor = "postgresql"
         verbose_name = "legal hold"
         constraints = [
             models.CheckConstraint(
@@ -139,6 +142,7 @@ class SavedView(models.Model):
 
     class Meta:
         db_table = "deadletters_saved_views"
+        required_db_vendor = "postgresql"
         verbose_name = "saved view"
         constraints = [
             models.UniqueConstraint(name="deadletters_saved_views_unique", fields=["owner_id", "page", "name"]),
@@ -163,6 +167,7 @@ class LastVisit(models.Model):
 
     class Meta:
         db_table = "deadletters_last_visits"
+        required_db_vendor = "postgresql"
         verbose_name = "last visit"
         constraints = [
             models.UniqueConstraint(name="deadletters_last_visits_unique", fields=["visitor_id", "page"]),

@@ -25,6 +25,7 @@ class ConnectorState(models.Model):
 
     class Meta:
         db_table = "deadletters_connector_states"
+        required_db_vendor = "postgresql"
         default_permissions = ()
 
     @property

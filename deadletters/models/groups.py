@@ -73,6 +73,7 @@ class FailureGroup(models.Model):
 
     class Meta:
         db_table = "deadletters_failure_groups"
+        required_db_vendor = "postgresql"
         verbose_name = "failure group"
         constraints = [
             models.CheckConstraint(
@@ -134,6 +135,7 @@ class GroupFingerprint(models.Model):
 
     class Meta:
         db_table = "deadletters_group_fingerprints"
+        required_db_vendor = "postgresql"
         indexes = [
             models.Index(name="deadletters_fingerprints_group", fields=["group"]),
         ]
@@ -151,6 +153,7 @@ class GroupAlias(models.Model):
 
     class Meta:
         db_table = "deadletters_group_aliases"
+        required_db_vendor = "postgresql"
         verbose_name = "group alias"
         verbose_name_plural = "group aliases"
         indexes = [
@@ -171,6 +174,7 @@ class GroupCount(models.Model):
 
     class Meta:
         db_table = "deadletters_group_counts"
+        required_db_vendor = "postgresql"
 
 
 class SourceCount(models.Model):
@@ -188,6 +192,7 @@ class SourceCount(models.Model):
 
     class Meta:
         db_table = "deadletters_source_counts"
+        required_db_vendor = "postgresql"
 
 
 class GroupDelta(models.Model):
@@ -210,6 +215,7 @@ class GroupDelta(models.Model):
 
     class Meta:
         db_table = "deadletters_group_deltas"
+        required_db_vendor = "postgresql"
 
 
 class GroupHour(models.Model):
@@ -224,6 +230,7 @@ class GroupHour(models.Model):
 
     class Meta:
         db_table = "deadletters_group_hours"
+        required_db_vendor = "postgresql"
         indexes = [
             # For deleting expired rows.
             models.Index(name="deadletters_group_hours_hour", fields=["hour"]),
@@ -240,6 +247,7 @@ class HourlyTotal(models.Model):
 
     class Meta:
         db_table = "deadletters_hourly_totals"
+        required_db_vendor = "postgresql"
 
 
 class MinuteTotal(models.Model):
@@ -252,3 +260,4 @@ class MinuteTotal(models.Model):
 
     class Meta:
         db_table = "deadletters_minute_totals"
+        required_db_vendor = "postgresql"

@@ -139,6 +139,7 @@ class DeadLetter(models.Model):
 
     class Meta:
         db_table = "wh_dead_letters"
+        required_db_vendor = "postgresql"
         verbose_name = "dead letter"
         permissions = [
             ("triage", "Can write notes and triage dead letters"),
@@ -310,6 +311,7 @@ class DeadLetterPayload(models.Model):
 
     class Meta:
         db_table = "deadletters_payload_versions"
+        required_db_vendor = "postgresql"
         constraints = [
             models.CheckConstraint(
                 name="deadletters_payload_versions_edits_have_an_editor",
@@ -366,6 +368,7 @@ class Occurrence(models.Model):
 
     class Meta:
         db_table = "deadletters_occurrences"
+        required_db_vendor = "postgresql"
         constraints = [
             models.UniqueConstraint(name="deadletters_occurrences_numbered", fields=["dead_letter", "number"]),
             models.CheckConstraint(

@@ -40,6 +40,7 @@ class RecoveryPolicy(models.Model):
 
     class Meta:
         db_table = "deadletters_recovery_policies"
+        required_db_vendor = "postgresql"
         verbose_name = "recovery policy"
         verbose_name_plural = "recovery policies"
         constraints = [
@@ -72,6 +73,7 @@ class PolicyUpdateJob(models.Model):
 
     class Meta:
         db_table = "deadletters_policy_update_jobs"
+        required_db_vendor = "postgresql"
         verbose_name = "policy update job"
         constraints = [
             models.CheckConstraint(
@@ -157,6 +159,7 @@ class RecoveryRun(models.Model):
 
     class Meta:
         db_table = "deadletters_recovery_runs"
+        required_db_vendor = "postgresql"
         verbose_name = "recovery run"
         constraints = [
             models.CheckConstraint(
@@ -282,6 +285,7 @@ class RecoveryItem(models.Model):
 
     class Meta:
         db_table = "deadletters_recovery_items"
+        required_db_vendor = "postgresql"
         verbose_name = "recovery item"
         constraints = [
             # Also used to list the runs that included a letter.
@@ -348,6 +352,7 @@ class Generation(models.Model):
 
     class Meta:
         db_table = "deadletters_generations"
+        required_db_vendor = "postgresql"
         constraints = [
             models.UniqueConstraint(name="deadletters_generations_unique", fields=["service", "build"]),
         ]

@@ -15,6 +15,7 @@ class LetterSearchEntry(models.Model):
 
     class Meta:
         db_table = "deadletters_search_entries"
+        required_db_vendor = "postgresql"
         verbose_name_plural = "letter search entries"
         indexes = [
             models.Index(name="deadletters_search_pending", fields=["dead_letter_id"], condition=models.Q(text=None))

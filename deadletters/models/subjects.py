@@ -24,6 +24,7 @@ class DeadLetterSubject(models.Model):
 
     class Meta:
         db_table = "deadletters_subjects"
+        required_db_vendor = "postgresql"
         indexes = [
             # For finding the letters of a subject.
             models.Index(name="deadletters_subjects_key", fields=["subject_key", "dead_letter"]),
@@ -44,6 +45,7 @@ class SubjectCount(models.Model):
 
     class Meta:
         db_table = "deadletters_subject_counts"
+        required_db_vendor = "postgresql"
         indexes = [
             models.Index(name="deadletters_subjects_unindexed", fields=["subject_key"], condition=Q(masked_id=None)),
             # For ranking subjects by letter count, overall and within a type.
@@ -71,3 +73,4 @@ class SubjectDelta(models.Model):
 
     class Meta:
         db_table = "deadletters_subject_deltas"
+        required_db_vendor = "postgresql"

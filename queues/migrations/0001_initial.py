@@ -23,6 +23,7 @@ class Migration(migrations.Migration):
             ],
             options={
                 "db_table": "wh_arrivals",
+                "required_db_vendor": "postgresql",
             },
         ),
         migrations.CreateModel(
@@ -38,6 +39,7 @@ class Migration(migrations.Migration):
             ],
             options={
                 "db_table": "queues_counter_deltas",
+                "required_db_vendor": "postgresql",
             },
         ),
         migrations.CreateModel(
@@ -54,6 +56,7 @@ class Migration(migrations.Migration):
             ],
             options={
                 "db_table": "queues_pending_rebuilds",
+                "required_db_vendor": "postgresql",
             },
         ),
         migrations.CreateModel(
@@ -81,6 +84,7 @@ class Migration(migrations.Migration):
             ],
             options={
                 "db_table": "wh_perspective_cursors",
+                "required_db_vendor": "postgresql",
             },
         ),
         migrations.CreateModel(
@@ -96,6 +100,7 @@ class Migration(migrations.Migration):
             ],
             options={
                 "db_table": "queues_counter_totals",
+                "required_db_vendor": "postgresql",
                 "constraints": [models.UniqueConstraint(fields=("source",), name="queues_counter_totals_unique")],
             },
         ),
@@ -109,6 +114,7 @@ class Migration(migrations.Migration):
             options={
                 "verbose_name": "dead letter subscription",
                 "db_table": "queues_dead_letter_subscriptions",
+                "required_db_vendor": "postgresql",
                 "constraints": [
                     models.UniqueConstraint(fields=("message_type",), name="queues_dead_letter_subscriptions_unique")
                 ],
@@ -135,6 +141,7 @@ class Migration(migrations.Migration):
                 "verbose_name": "delivery log entry",
                 "verbose_name_plural": "delivery log",
                 "db_table": "delivery_log",
+                "required_db_vendor": "postgresql",
                 "indexes": [models.Index(fields=["message_id", "logged_at"], name="delivery_log_message")],
             },
         ),
@@ -162,6 +169,7 @@ class Migration(migrations.Migration):
             ],
             options={
                 "db_table": "queues_circuits",
+                "required_db_vendor": "postgresql",
                 "constraints": [
                     models.UniqueConstraint(fields=("name",), name="queues_circuits_unique"),
                     models.CheckConstraint(
@@ -232,6 +240,7 @@ class Migration(migrations.Migration):
             options={
                 "verbose_name": "inbox message",
                 "db_table": "wh_inbox",
+                "required_db_vendor": "postgresql",
                 "indexes": [
                     models.Index(
                         condition=models.Q(("cycle__gt", 0), ("processed_at", None)),
@@ -337,6 +346,7 @@ class Migration(migrations.Migration):
             options={
                 "verbose_name": "outbox message",
                 "db_table": "wh_outbox",
+                "required_db_vendor": "postgresql",
                 "indexes": [
                     models.Index(
                         condition=models.Q(("cycle__gt", 0), ("processed_at", None)),
@@ -436,6 +446,7 @@ class Migration(migrations.Migration):
             options={
                 "verbose_name": "perspective event",
                 "db_table": "wh_perspective_events",
+                "required_db_vendor": "postgresql",
                 "indexes": [
                     models.Index(
                         condition=models.Q(("cycle__gt", 0), ("processed_at", None)),
@@ -504,6 +515,7 @@ class Migration(migrations.Migration):
             options={
                 "verbose_name": "perspective subscription",
                 "db_table": "queues_perspective_subscriptions",
+                "required_db_vendor": "postgresql",
                 "constraints": [
                     models.UniqueConstraint(
                         fields=("event_type", "perspective_name"), name="queues_perspective_subscriptions_unique"
@@ -520,6 +532,7 @@ class Migration(migrations.Migration):
             ],
             options={
                 "db_table": "wh_message_deduplication",
+                "required_db_vendor": "postgresql",
                 "indexes": [models.Index(fields=["first_seen_at", "message_id"], name="wh_deduplication_age")],
             },
         ),
@@ -536,6 +549,7 @@ class Migration(migrations.Migration):
             ],
             options={
                 "db_table": "wh_service_instances",
+                "required_db_vendor": "postgresql",
                 "indexes": [models.Index(fields=["last_heartbeat_at"], name="wh_instances_heartbeat")],
                 "constraints": [
                     models.CheckConstraint(
@@ -582,6 +596,7 @@ class Migration(migrations.Migration):
             options={
                 "verbose_name": "pause",
                 "db_table": "queues_pauses",
+                "required_db_vendor": "postgresql",
                 "constraints": [
                     models.UniqueConstraint(fields=("source", "kind", "value"), name="queues_pauses_unique"),
                     models.CheckConstraint(
@@ -638,6 +653,7 @@ class Migration(migrations.Migration):
             options={
                 "verbose_name": "event",
                 "db_table": "wh_event_store",
+                "required_db_vendor": "postgresql",
                 "constraints": [
                     models.UniqueConstraint(fields=("stream_id", "version"), name="wh_event_store_stream_version"),
                     models.UniqueConstraint(
@@ -676,6 +692,7 @@ class Migration(migrations.Migration):
             ],
             options={
                 "db_table": "wh_streams",
+                "required_db_vendor": "postgresql",
                 "indexes": [
                     models.Index(
                         condition=models.Q(("version__gt", 0)),
@@ -721,6 +738,7 @@ class Migration(migrations.Migration):
             ],
             options={
                 "db_table": "queues_stream_blocks",
+                "required_db_vendor": "postgresql",
                 "indexes": [models.Index(fields=["queue", "stream_id", "position"], name="queues_stream_blocks_order")],
             },
         ),

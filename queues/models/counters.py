@@ -34,6 +34,7 @@ class CounterDelta(Counters):
 
     class Meta:
         db_table = "queues_counter_deltas"
+        required_db_vendor = "postgresql"
 
 
 class CounterTotal(Counters):
@@ -44,6 +45,7 @@ class CounterTotal(Counters):
 
     class Meta:
         db_table = "queues_counter_totals"
+        required_db_vendor = "postgresql"
         constraints = [
             models.UniqueConstraint(name="queues_counter_totals_unique", fields=["source"]),
         ]

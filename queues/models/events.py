@@ -30,6 +30,7 @@ class StoredEvent(models.Model):
 
     class Meta:
         db_table = "wh_event_store"
+        required_db_vendor = "postgresql"
         verbose_name = "event"
         constraints = [
             # Enforces optimistic concurrency on append, and returns a stream's events in order.
@@ -62,6 +63,7 @@ class PerspectiveCursor(models.Model):
 
     class Meta:
         db_table = "wh_perspective_cursors"
+        required_db_vendor = "postgresql"
 
 
 class PerspectiveSubscription(models.Model):
@@ -78,6 +80,7 @@ class PerspectiveSubscription(models.Model):
 
     class Meta:
         db_table = "queues_perspective_subscriptions"
+        required_db_vendor = "postgresql"
         verbose_name = "perspective subscription"
         constraints = [
             # Also used to find the subscribers when an event is appended.
@@ -99,6 +102,7 @@ class DeadLetterSubscription(models.Model):
 
     class Meta:
         db_table = "queues_dead_letter_subscriptions"
+        required_db_vendor = "postgresql"
         verbose_name = "dead letter subscription"
         constraints = [
             models.UniqueConstraint(name="queues_dead_letter_subscriptions_unique", fields=["message_type"]),
@@ -114,3 +118,4 @@ class PendingRebuild(models.Model):
 
     class Meta:
         db_table = "queues_pending_rebuilds"
+        required_db_vendor = "postgresql"

@@ -147,6 +147,7 @@ class InboxMessage(MessageRow):
 
     class Meta:
         db_table = "wh_inbox"
+        required_db_vendor = "postgresql"
         verbose_name = "inbox message"
         constraints = work_constraints("wh_inbox", "received_at", "chain_emitted_at")
         indexes = message_indexes("wh_inbox", "message_type")
@@ -162,6 +163,7 @@ class OutboxMessage(MessageRow):
 
     class Meta:
         db_table = "wh_outbox"
+        required_db_vendor = "postgresql"
         verbose_name = "outbox message"
         constraints = work_constraints("wh_outbox", "created_at", "published_at")
         indexes = message_indexes("wh_outbox", Coalesce("destination", models.Value("")))
@@ -181,6 +183,7 @@ class PerspectiveEvent(WorkRow):
 
     class Meta:
         db_table = "wh_perspective_events"
+        required_db_vendor = "postgresql"
         verbose_name = "perspective event"
         constraints = [
             *work_constraints("wh_perspective_events", "created_at", "claimed_at"),

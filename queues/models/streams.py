@@ -31,6 +31,7 @@ class Stream(models.Model):
 
     class Meta:
         db_table = "wh_streams"
+        required_db_vendor = "postgresql"
         constraints = [
             models.CheckConstraint(
                 name="wh_streams_timestamps_in_range", condition=timestamps_in_range("due_at", "lease_expiry")
@@ -60,6 +61,7 @@ class StreamBlock(models.Model):
 
     class Meta:
         db_table = "queues_stream_blocks"
+        required_db_vendor = "postgresql"
         indexes = [models.Index(name="queues_stream_blocks_order", fields=["queue", "stream_id", "position"])]
 
 
@@ -76,3 +78,4 @@ class Arrival(models.Model):
 
     class Meta:
         db_table = "wh_arrivals"
+        required_db_vendor = "postgresql"

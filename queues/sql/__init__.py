@@ -9,9 +9,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 from django.db.migrations import RunSQL
-from django.db.migrations.state import ProjectState
 
 SQL_DIR = Path(__file__).parent
 

@@ -60,7 +60,8 @@ def test_wheel_works_in_new_django_project(wheel: Path, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("filename", "extra_names"), [("requirements.lock", ["standalone", "dev"]), ("requirements-run.lock", ["standalone"])]
+    ("filename", "extra_names"),
+    [("requirements.lock", ["standalone", "dev"]), ("requirements-run.lock", ["standalone"])],
 )
 def test_lock_pins_every_dependency_with_hashes(filename: str, extra_names: list[str]) -> None:
     lock = (ROOT / filename).read_text()

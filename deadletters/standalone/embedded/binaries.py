@@ -189,9 +189,7 @@ def _download_wheel(package: Package, version: int) -> str | None:
         f"downloading the third-party wheel {package.wheel}, pinned by hash, to {target}.\n"
     )
     entries = re.split(r"\n(?=\w)", WHEELS_LOCK.read_text())
-    (requirement,) = (
-        entry for entry in entries if entry.startswith(package.wheel)
-    )
+    (requirement,) = (entry for entry in entries if entry.startswith(package.wheel))
     with tempfile.NamedTemporaryFile("w") as file:
         file.write(requirement)
         file.flush()

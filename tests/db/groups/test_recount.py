@@ -8,7 +8,7 @@ from django.core.management import call_command
 from django.db.models import F
 
 from deadletters.groups.rollup import roll_up
-from deadletters.models import DeadLetterSubject, FailureGroup, GroupDelta, SubjectCount, SubjectDelta
+from deadletters.models import FailureGroup, GroupDelta, SubjectCount, SubjectDelta
 from queues import send
 from queues.models import CounterDelta
 from tests.support.factories import create_letter

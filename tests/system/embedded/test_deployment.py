@@ -149,7 +149,7 @@ def test_commands_name_the_missing_variable(start, command):
 
 
 def test_missing_extra_is_reported_before_any_change(shared_tmp):
-    code = "import runpy, sys; sys.modules['environ'] = None; runpy.run_module('deadletters.standalone', None, '__main__')"
+    code = "import sys; sys.modules['environ'] = None; from deadletters.standalone.__main__ import main; exit(main())"
     environment = {"DEADLETTERS_DATA_DIR": str(shared_tmp / "data")}
 
     result = subprocess.run([sys.executable, "-c", code, "run"], env=environment, capture_output=True, text=True)

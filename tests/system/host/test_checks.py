@@ -6,8 +6,6 @@ from django.core.checks import run_checks
 from django.db import connection
 from psycopg import IsolationLevel
 
-from deadletters.standalone.celery import app
-
 urlpatterns = []
 
 

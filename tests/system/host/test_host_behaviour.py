@@ -222,7 +222,8 @@ def test_dumpdata_flush_and_loaddata_restore_the_same_state(host):
             host.query(f"{statement} ORDER BY 1, 2")
             for statement in (
                 "SELECT * FROM deadletters_group_totals",
-                "SELECT id, n FROM deadletters_subject_counts UNION ALL SELECT subject_id, n FROM deadletters_subject_deltas",
+                "SELECT id, n FROM deadletters_subject_counts",
+                "SELECT subject_id, n FROM deadletters_subject_deltas",
                 "SELECT * FROM queues_source_counters()",
                 "SELECT dead_letter_id, envelope, metadata FROM wh_dead_letters",
                 "SELECT message_id, event_data, position FROM wh_inbox",
@@ -241,4 +242,5 @@ def test_dumpdata_flush_and_loaddata_restore_the_same_state(host):
 
     assert all(before)
     assert read_state() == before
-    assert host.query("SELECT nextval(pg_get_serial_sequence('wh_inbox', 'position')) > max(position) FROM wh_inbox") == [(True,)]
+    [(next_position,)] = host.query("SELECT nextval(pg_get_serial_sequence('wh_inbox', 'position'))")
+    assert host.query("SELECT position < %s FROM wh_inbox", [next_position]) == [(True,)]
