@@ -35,7 +35,6 @@ def test_configured_project_passes():
         ("ROOT_URLCONF", __name__, "deadletters.W001"),
         ("LOGIN_URL", "missing_name", "deadletters.W002"),
         ("LOGIN_URL", "/missing/", "deadletters.W002"),
-        ("AUTH_USER_MODEL", "auth.Group", "deadletters.E002"),
         ("MIDDLEWARE", [], "deadletters.E003"),
         ("TEMPLATES", [], "deadletters.E004"),
         (
@@ -62,19 +61,30 @@ def test_unsupported_database_option_is_reported(monkeypatch, name, value, check
 
 
 @pytest.mark.slow
-def test_missing_app_broker_and_postgresql_are_reported(new_host):
+def test_unsuitable_project_is_reported(new_host):
+    new_host.append(
+        "shop/models.py",
+        """
+        from django.contrib.auth.base_user import AbstractBaseUser
+
+        class User(AbstractBaseUser):
+            USERNAME_FIELD = "id"
+        """,
+    )
     new_host.append(
         "mysite/settings.py",
         """
         INSTALLED_APPS.remove("django_htmx")
         DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}}
         del CELERY_BROKER_URL
+        AUTH_USER_MODEL = "shop.User"
         """,
     )
 
     output = new_host.manage("check", check=False).stderr
 
-    assert [name for name in ("deadletters.E001", "queues.W002", "queues.W005") if name not in output] == []
+    expected = ["deadletters.E001", "deadletters.E002", "queues.W002", "queues.W005"]
+    assert [name for name in expected if name not in output] == []
 
 
 def test_every_model_is_skipped_on_other_databases():

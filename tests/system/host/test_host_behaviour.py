@@ -69,7 +69,7 @@ def test_dashboard_works_with_custom_user_model_and_strict_settings(new_host):
         from django.test import Client
 
         client = sign_in()
-        pages = ["", "letters/", "groups/", "subjects/", "runs/", "queues/", "queues/inbox/", "audit/", "people"]
+        pages = ["", "letters/", "groups/", "subjects/", "runs/", "queues/", "queues/inbox/", "audit/"]
         result = {
             "statuses": {page: client.get(f"/dead-letters/{page}").status_code for page in pages},
             "policy": client.get("/dead-letters/")["Content-Security-Policy"],

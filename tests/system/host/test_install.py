@@ -18,7 +18,7 @@ def test_documented_settings_serve_the_dashboard(host):
             "checks": [message.id for message in run_checks(databases=["default"])],
             "statuses": [page.status_code, login.status_code],
             "policies": [response.get("Content-Security-Policy") for response in (page, login)],
-            "fragment": client.get("/dead-letters/letters/", headers={"HX-Request": "true"}).content.decode(),
+            "htmx_login": Client().get("/dead-letters/", headers={"HX-Request": "true"}).get("HX-Redirect"),
             "script": finders.find("deadletters/js/app.js"),
         }
     """)
@@ -27,7 +27,7 @@ def test_documented_settings_serve_the_dashboard(host):
     assert result["statuses"] == [200, 200]
     assert "script-src 'self';" in result["policies"][0]
     assert result["policies"][1] is None  # The login page belongs to the host.
-    assert "<html" not in result["fragment"]
+    assert result["htmx_login"].startswith("/admin/login/")
     assert result["script"]
 
 
