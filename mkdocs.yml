@@ -60,6 +60,10 @@ nav:
           - how-to/hooks.md
           - how-to/testing.md
       - Connect existing systems:
+          - how-to/rabbitmq.md
+          - how-to/sqs.md
+          - how-to/whizbang.md
+          - how-to/import-file.md
           - how-to/subject-rules.md
           - how-to/receipts.md
       - Run in production:

@@ -3,7 +3,7 @@
 from django.urls import path, re_path, register_converter
 from django.urls.converters import StringConverter
 
-from deadletters.web import audit, common_attributes, exports, health, metrics, overview, subjects
+from deadletters.web import audit, common_attributes, exports, health, metrics, overview, sources, subjects
 from deadletters.web.groups import detail as group_detail
 from deadletters.web.groups import listing as group_listing
 from deadletters.web.letters import actions as letter_actions
@@ -102,6 +102,8 @@ urlpatterns = [
         messages.dead_letter,
         name="message_dead_letter",
     ),
+    # Connectors
+    path("sources/", sources.source_list, name="source_list"),
     # Audit log
     path("audit/", audit.action_list, name="audit_list"),
     re_path(r"^audit/export\.(?P<extension>jsonl|csv)$", exports.audit_log, name="audit_export"),

@@ -37,6 +37,7 @@ ACTIONS = {
     "purge": (gettext_lazy("Purge"), gettext_lazy("Purged the letter")),
     "retention": (gettext_lazy("Retention"), gettext_lazy("Deleted %(letters)s expired letter(s)")),
     "unarchive": (gettext_lazy("Unarchive"), gettext_lazy("Restored the letter from an archive")),
+    "import": (gettext_lazy("Import"), gettext_lazy("Started an import from %(source)s")),
     "reveal": (gettext_lazy("Reveal"), gettext_lazy("Revealed %(field)s")),
     "export": (gettext_lazy("Export"), gettext_lazy("Exported the letter as %(form)s")),
     "download_payload": (gettext_lazy("Download payload"), gettext_lazy("Downloaded the unmasked payload")),

@@ -155,3 +155,6 @@ class Connector:
             queues.Terminal: Another attempt cannot succeed.
         """
         raise NotImplementedError
+
+    def close(self) -> None:
+        """Close any idle connections. The connector can still be used afterwards."""

@@ -17,6 +17,7 @@ from deadletters.connectors.storage import ImportOutcome, store_messages
 from deadletters.models import ConnectorState
 from queues.core.redaction import mask_and_truncate
 from queues.core.text import escape_controls
+from queues.store.controls import database_now
 
 log = structlog.get_logger(__name__)
 
@@ -48,6 +49,10 @@ def run_import(
     deadline = None if seconds is None else time.monotonic() + seconds
     result = ImportResult()
     try:
+        # This write fails before anything is fetched if the database is read-only. Some brokers discard a message
+        # that has been fetched too often without being acknowledged.
+        started_at = database_now()
+        _update_state(connector, started_at=started_at)
         with closing(connector.fetch(get_cursor(connector))) as batches:
             for batch in batches:
                 result.counts += store_batch(connector, batch)
@@ -58,7 +63,7 @@ def run_import(
                 if deadline is not None and time.monotonic() >= deadline:
                     result.has_more = True
                     break
-        _update_state(connector, last_import_at=Now())
+        _update_state(connector, last_import_at=Now(), **({} if result.has_more else {"caught_up_at": started_at}))
     except Exception as error:
         is_expected = isinstance(error, ConnectorError)
         text = str(error) if is_expected else f"{type(error).__name__}: {error}"

@@ -15,7 +15,7 @@ from queues.core.redaction import mask_text
 from queues.core.sources import BROKER, SHORT_NAMES
 
 _NAME = re.compile(r"[a-z][a-z0-9_-]{0,49}")
-_RESERVED_NAMES = {*SHORT_NAMES, *SHORT_NAMES.values(), BROKER, "other"}
+_RESERVED_NAMES = {*SHORT_NAMES, *SHORT_NAMES.values(), BROKER, "other", "file"}
 _KEYS = {"BACKEND", "OPTIONS", "RECEIPTS"}
 
 

@@ -22,6 +22,8 @@ class Migration(migrations.Migration):
             fields=[
                 ("name", models.CharField(max_length=50, primary_key=True, serialize=False)),
                 ("cursor", models.JSONField(null=True)),
+                ("started_at", models.DateTimeField(null=True)),
+                ("caught_up_at", models.DateTimeField(null=True)),
                 ("last_import_at", models.DateTimeField(null=True)),
                 ("last_message_at", models.DateTimeField(null=True)),
                 ("imported_count", models.BigIntegerField(db_default=0)),

@@ -9,6 +9,8 @@ class ConnectorState(models.Model):
     Attributes:
         name: The key in the CONNECTORS setting.
         cursor: The connector's position in its source, if it keeps one.
+        started_at: When the latest import began.
+        caught_up_at: Every failure that was in the source at this time has been imported.
         last_import_at: When an import last ended without an error, even if it found nothing.
         last_message_at: When a failure was last stored.
         imported_count: The number of failures stored, excluding duplicates.
@@ -17,6 +19,8 @@ class ConnectorState(models.Model):
 
     name = models.CharField(max_length=50, primary_key=True)
     cursor = models.JSONField(null=True)
+    started_at = models.DateTimeField(null=True)
+    caught_up_at = models.DateTimeField(null=True)
     last_import_at = models.DateTimeField(null=True)
     last_message_at = models.DateTimeField(null=True)
     imported_count = models.BigIntegerField(db_default=0)

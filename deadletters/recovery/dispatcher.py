@@ -199,7 +199,7 @@ def _finish_observation(run: RecoveryRun, plan: Plan) -> bool:
     sources = DeadLetter.objects.filter(pk__in=canaries.values("dead_letter_id")).values_list("source_table", flat=True)
     connectors = get_connectors()
     polled = {source for source in sources if source in connectors and connectors[source].polls}
-    imported = ConnectorState.objects.filter(last_import_at__gte=observed_until).values_list("name", flat=True)
+    imported = ConnectorState.objects.filter(caught_up_at__gte=observed_until).values_list("name", flat=True)
     unobserved = polled - set(imported)
     if unobserved and now > observed_until + timedelta(seconds=plan.deadline_seconds):
         store.set_stop_reason(run.pk, StopReason.CANARY_UNOBSERVED, connector=min(unobserved))

@@ -11,6 +11,7 @@ import structlog
 from csp.constants import NONE, SELF
 
 from deadletters.standalone import embedded
+from deadletters.standalone.config_file import read_config_file
 from deadletters.standalone.embedded.exceptions import StartupError
 from deadletters.standalone.environment import (
     database_settings,
@@ -188,6 +189,7 @@ DEADLETTERS = {
     "IN_APP_PATHS": env.comma_list("DEADLETTERS_IN_APP_PATHS", []),
     "SECTION_TIMEOUT_SECONDS": env.number("DEADLETTERS_SECTION_TIMEOUT_SECONDS", default=2, minimum=1, maximum=60),
     "PAGE_TIMEOUT_SECONDS": env.number("DEADLETTERS_PAGE_TIMEOUT_SECONDS", default=10, minimum=1, maximum=600),
+    **read_config_file(),
 }
 
 LOG_LEVEL = env.choice(

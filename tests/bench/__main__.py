@@ -20,6 +20,7 @@ DEFAULT = {
 }
 ON_REQUEST = {
     "moves": "tests.bench.moves.moves",
+    "rabbitmq_import": "tests.bench.imports.rabbitmq_import",
     "runs": "tests.bench.runs.runs",
     "pages": "tests.bench.pages.pages",
 }

@@ -101,6 +101,7 @@ ACCESS_RULES = {
     "destination_list": page(),
     "destination_retry": page_action(permissions.TRIAGE),
     "worker_list": page(),
+    "source_list": page(),
     "message_list": page(),
     "message_detail": page(),
     "message_run_now": page_action(permissions.RECOVER),

@@ -8,10 +8,14 @@ from deadletters.connectors import Batch, Connector, ImportedMessage, Redelivery
 from deadletters.connectors.importer import run_import
 from deadletters.connectors.registry import get_connector
 from deadletters.connectors.storage import store_messages
+from deadletters.filters import LetterFilter
+from deadletters.filters.selection import Matching
 from deadletters.letters import services
 from deadletters.models import DeadLetter
+from deadletters.recovery.dispatcher import dispatch_runs
 from queues.core.failures.failure import Failure
 from queues.testing import drain
+from tests.support.runs import SINGLE_BATCH, start_run
 
 
 class MemoryConnector(Connector):
@@ -70,3 +74,15 @@ def recover_and_drain(letter: DeadLetter, user: Any) -> DeadLetter:
     drain("wh_outbox")
     letter.refresh_from_db()
     return letter
+
+
+def import_from_source() -> list[DeadLetter]:
+    """Run the import of the connector "source", and return all letters, oldest first."""
+    run_import(get_connector("source"))
+    return list(DeadLetter.objects.order_by("pk"))
+
+
+def recover_all(user: Any) -> None:
+    """Send every open letter to the outbox, in one recovery run."""
+    start_run(user, Matching(filters=LetterFilter(status="open")), replace(SINGLE_BATCH, in_flight=100_000))
+    dispatch_runs(120)

@@ -12,6 +12,7 @@ from django.db import OperationalError
 from deadletters.core.exceptions import DeadLettersError, StaleChange, error_message
 from deadletters.management.subcommands import (
     edit,
+    import_letters,
     purge,
     recount,
     recover,
@@ -24,7 +25,19 @@ from deadletters.management.subcommands import (
 )
 from deadletters.management.subcommands.base import FAILURE, SUCCESS, Context, UsageError
 
-SUBCOMMAND_MODULES = (show, recover, runs, triage, edit, purge, retention, reindex, recount, run_scheduled)
+SUBCOMMAND_MODULES = (
+    show,
+    recover,
+    runs,
+    triage,
+    edit,
+    purge,
+    import_letters,
+    retention,
+    reindex,
+    recount,
+    run_scheduled,
+)
 
 
 class Command(BaseCommand):

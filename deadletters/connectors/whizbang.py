@@ -1,0 +1,171 @@
+"""Import the dead letters of a Whizbang database, and recover them with Whizbang's own function."""
+
+import json
+from collections.abc import Generator, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from typing import Any
+from uuid import UUID
+
+import psycopg
+from psycopg.conninfo import conninfo_to_dict
+from psycopg.rows import dict_row
+from psycopg.sql import Identifier
+
+from deadletters.connectors.base import Batch, Connector, ConnectorError, ImportedMessage, Redelivery
+from queues.conf import conf
+from queues.core.exceptions import NotReady, PublishUnconfirmed
+from queues.core.failures.failure import Failure
+from queues.core.outcomes import Terminal
+
+BATCH_SIZE = 200
+STATEMENT_TIMEOUT = "30s"
+
+_HELD, _RECOVERED, _PERMANENTLY_FAILED = 2, 3, 4  # Whizbang's DeadLetterRecoveryStatus.
+_XID_RANGE = 2**31
+"""How far apart two 32-bit transaction ids can be and still be compared."""
+
+# Rows can commit in a different order from their timestamps and ids, so the cursor is a transaction id: every row that
+# an earlier pass could not see was written by a transaction at or after that pass's snapshot xmin.
+_NEW_ROWS = """
+  FROM wh_dead_letters
+ WHERE recovered_at IS NULL AND dead_letter_id > %(after)s
+   AND (%(xmin)s::text IS NULL OR age(xmin) <= age(xid(%(xmin)s::text::xid8)))
+"""
+_BATCH_SQL = f"""
+SELECT dead_letter_id, source_table, source_id, stream_id, message_type, destination, perspective_name,
+       coalesce(envelope -> 'event_data', envelope)::text AS body, metadata::text, failure_reason, error_text,
+       attempts_when_dlq, recovery_status, generation,
+       CASE WHEN dead_lettered_at BETWEEN 'epoch' AND now() THEN dead_lettered_at END AS failed_at
+{_NEW_ROWS}
+ ORDER BY dead_letter_id LIMIT {BATCH_SIZE}
+"""
+
+
+class WhizbangConnector(Connector):
+    """Reads `wh_dead_letters` in Whizbang's database. Importing changes nothing there.
+
+    Args:
+        url: The database, as a PostgreSQL URL or connection string.
+        schema: The schema that holds Whizbang's tables and functions.
+        release_held: Also recover letters that Whizbang has held or marked as permanently failed.
+    """
+
+    label = "Whizbang"
+    supports_edits = False
+
+    def __init__(self, name: str, *, url: str, schema: str = "public", release_held: bool = False) -> None:
+        super().__init__(name)
+        try:
+            conninfo_to_dict(url)
+        except psycopg.ProgrammingError:
+            raise ValueError("url must be a PostgreSQL URL or connection string.") from None
+        if not isinstance(schema, str) or not isinstance(release_held, bool):
+            raise ValueError("schema must be a string, and release_held must be true or false.")  # noqa: TRY004
+        self.url, self.schema, self.release_held = url, schema, release_held
+
+    def count_pending(self, cursor: Any) -> int:
+        with self._describe_errors(), self._connect() as connection:
+            params = self._start_pass(connection, cursor)
+            return int(connection.execute(f"SELECT count(*) {_NEW_ROWS}", params).fetchall()[0]["count"])
+
+    def fetch(self, cursor: Any) -> Generator[Batch, None, None]:
+        with self._describe_errors(), self._connect() as connection:
+            position = self._start_pass(connection, cursor)
+            while True:
+                self._prepare_transaction(connection)
+                rows = connection.execute(_BATCH_SQL, position).fetchall()
+                connection.rollback()
+                if not rows:
+                    break
+                position = {**position, "after": str(rows[-1]["dead_letter_id"])}
+                yield Batch(messages=[self._convert(row) for row in rows], cursor=position)
+        yield Batch(cursor={"xmin": position["next_xmin"]})
+
+    def _start_pass(self, connection: psycopg.Connection[Any], cursor: Any) -> dict[str, Any]:
+        """Return the position of an unfinished pass through the table, or the start of a new one."""
+        self._prepare_transaction(connection)
+        (row,) = connection.execute(
+            "SELECT pg_snapshot_xmin(pg_current_snapshot())::text::bigint AS xmin,"
+            "       to_regclass('deadletters_occurrences') IS NOT NULL AS is_ours"
+        )
+        if row["is_ours"]:
+            raise ConnectorError(f'The schema "{self.schema}" belongs to Deadletters, not to Whizbang.')
+        position = {"xmin": None, "after": str(UUID(int=0)), "next_xmin": row["xmin"], **(cursor or {})}
+        # After a restore or a very long pause, the saved ids mean nothing. Reading everything again is safe.
+        if any(xid and not 0 <= row["xmin"] - xid < _XID_RANGE for xid in (position["xmin"], position["next_xmin"])):
+            return self._start_pass(connection, None)
+        return position
+
+    def _convert(self, row: Mapping[str, Any]) -> ImportedMessage:
+        metadata: Any = row["metadata"]
+        with suppress(ValueError, RecursionError):
+            metadata = json.loads(metadata)
+        # Whizbang recovers a broker letter into the inbox, so it fails again from there.
+        table = "wh_inbox" if row["source_table"] == "broker" else row["source_table"]
+        is_refused = row["recovery_status"] in (_HELD, _PERMANENTLY_FAILED) and not self.release_held
+        properties = ("dead_letter_id", "source_table", "source_id", "stream_id", "destination", "perspective_name")
+        return ImportedMessage(
+            body=row["body"].encode(),
+            type=row["message_type"],
+            destination=table,
+            identity=f"{table}/{row['source_id']}",
+            failure_id=str(row["dead_letter_id"]),  # Whizbang inserts a new row for each failure.
+            headers=metadata if isinstance(metadata, dict) else {"metadata": metadata},
+            properties={name: str(row[name]) for name in properties if row[name] is not None},
+            failure=None if row["error_text"] is None else Failure.from_stored(row["error_text"], None),
+            reason=row["failure_reason"],
+            failed_at=row["failed_at"],
+            attempts=row["attempts_when_dlq"],
+            build=row["generation"],
+            stream=str(row["stream_id"]) if row["stream_id"] and row["stream_id"].int else None,
+            imported_from=f"{self.schema}.wh_dead_letters",
+            warnings=["Whizbang had held or given up this letter. Release it there first."] if is_refused else [],
+        )
+
+    def redeliver(self, message: Redelivery) -> None:
+        letter_id = message.properties.get("dead_letter_id")
+        try:
+            connection = self._connect()
+        except psycopg.OperationalError as error:
+            raise NotReady(f"Whizbang's database cannot be reached: {error}") from error
+        try:
+            with connection:
+                self._prepare_transaction(connection)
+                row = connection.execute(
+                    "SELECT recovery_status FROM wh_dead_letters WHERE dead_letter_id = %s::uuid FOR UPDATE",
+                    [letter_id],
+                ).fetchone()
+                if row is None:
+                    raise Terminal("The letter is no longer in Whizbang's database.")
+                if row["recovery_status"] == _RECOVERED:
+                    return  # An earlier attempt, or Whizbang itself, has already queued the message.
+                if row["recovery_status"] in (_HELD, _PERMANENTLY_FAILED):
+                    if not self.release_held:
+                        raise Terminal("Whizbang holds the letter. Release it there, or set the release_held option.")
+                    connection.execute("SELECT schedule_next_dead_letter_attempt(%s::uuid, now())", [letter_id])
+                (result,) = connection.execute("SELECT recover_dead_letter(%s::uuid) AS is_queued", [letter_id])
+                if not result["is_queued"]:
+                    raise Terminal("Whizbang's recover_dead_letter() refused the letter.")
+        except psycopg.OperationalError as error:
+            raise PublishUnconfirmed(f"Whizbang's database did not confirm the recovery: {error}") from error
+
+    def _connect(self) -> psycopg.Connection[Any]:
+        timeout = max(round(conf().transport_timeout_seconds), 2)
+        return psycopg.connect(self.url, connect_timeout=timeout, row_factory=dict_row, prepare_threshold=None)
+
+    def _prepare_transaction(self, connection: psycopg.Connection[Any]) -> None:
+        """Apply settings to the current transaction only, which also works behind PgBouncer."""
+        connection.execute(
+            "SELECT set_config('search_path', %s, true), set_config('statement_timeout', %s, true)",
+            [Identifier(self.schema).as_string(connection), STATEMENT_TIMEOUT],
+        )
+
+    @contextmanager
+    def _describe_errors(self) -> Iterator[None]:
+        try:
+            yield
+        except psycopg.errors.UndefinedTable as error:
+            message = f'There is no table wh_dead_letters in the schema "{self.schema}". Check the url and schema.'
+            raise ConnectorError(message) from error
+        except psycopg.Error as error:
+            raise ConnectorError(f"Whizbang's database cannot be read: {error}") from error

@@ -1,0 +1,18 @@
+"""The Sources page."""
+
+from django.http import HttpRequest, HttpResponse
+from django.shortcuts import render
+from django.utils import timezone
+from django.views.decorators.http import require_safe
+
+from deadletters.core import permissions
+from deadletters.reports.sources import get_sources
+from deadletters.web.common.decorators import require_permission
+
+
+@require_permission(permissions.VIEW)
+@require_safe
+def source_list(request: HttpRequest) -> HttpResponse:
+    """Show each connector's state, last import and last error."""
+    now = timezone.now()
+    return render(request, "deadletters/sources/list.html", {"sources": get_sources(now), "now": now})

@@ -1,0 +1,123 @@
+"""`dead_letters import`, JSON Lines files and the periodic task."""
+
+import json
+
+import pytest
+from celery import current_app
+
+from deadletters import tasks
+from deadletters.connectors import ConnectorError
+from deadletters.models import ConnectorState, DeadLetter, OperatorAction
+from tests.support import shell
+from tests.support.connectors import build_message, recover_and_drain
+from tests.support.factories import create_user
+
+pytestmark = pytest.mark.django_db
+
+
+@pytest.fixture
+def write_file(tmp_path):
+    def write(*lines):
+        (tmp_path / "failed.jsonl").write_text("\n".join(lines))
+        return tmp_path / "failed.jsonl"
+
+    return write
+
+
+def test_the_command_imports_from_every_connector_and_is_audited(memory):
+    memory.failed += [build_message(identity="a")] * 2
+
+    result = shell.run("import", "--json")
+
+    assert shell.parse_json_lines(result) == [{"source": "memory", "created": 1, "reopened": 0, "duplicate": 1}]
+    assert OperatorAction.objects.get().action == "import"
+
+
+def test_the_command_rejects_an_unknown_connector(memory):
+    assert shell.run("import", "typo").code == 2
+
+
+def test_a_viewer_may_not_import(memory):
+    create_user("vera", "Viewers")
+    memory.failed.append(build_message())
+
+    assert shell.run("import", "--as", "vera").code == 1
+    assert not DeadLetter.objects.exists()
+
+
+def test_a_file_is_imported_with_exact_bodies(write_file):
+    details = {"error": "ValueError: x", "failed_at": "2020-01-02T03:04:05Z", "subjects": [{"type": "order", "id": 7}]}
+    path = write_file(
+        '{"type": "a", "payload": {"z": 1,  "a": 1.50}}',
+        "",
+        '{"type": "b", "body_base64": "/wA="}',
+        json.dumps({"type": "c", "body": "<xml/>", "destination": "orders", **details}),
+    )
+
+    assert shell.run("import", "--file", path).code == 0
+
+    letters = list(DeadLetter.objects.order_by("message_type"))
+    assert [bytes(letter.envelope_raw) for letter in letters] == [b'{"z": 1,  "a": 1.50}', b"\xff\x00", b"<xml/>"]
+    assert (letters[2].error_text, letters[2].dead_lettered_at.year) == ("ValueError: x", 2020)
+    assert letters[2].subjects.get().id == "7"
+    assert all(letter.unrecoverable_reason for letter in letters)
+
+
+def test_identical_lines_stay_separate_but_a_file_is_imported_only_once(write_file):
+    path = write_file(*['{"type": "a", "payload": null}'] * 2)
+
+    shell.run("import", "--file", path)
+    shell.run("import", "--file", path)
+
+    assert list(DeadLetter.objects.values_list("occurrence_count", flat=True)) == [1, 1]
+
+
+def test_letters_from_a_file_are_recovered_through_the_named_connector(memory, write_file, ann):
+    shell.run("import", "memory", "--file", write_file('{"type": "a", "body": "x", "destination": "orders"}'))
+
+    recover_and_drain(DeadLetter.objects.get(), ann)
+
+    assert [(message.body, message.destination) for message in memory.redelivered] == [(b"x", "orders")]
+
+
+def test_a_file_with_invalid_lines_imports_nothing_and_lists_them(write_file):
+    invalid_lines = [
+        "{",
+        "[]",
+        '{"type": "a"}',
+        '{"type": 1, "body": ""}',
+        '{"type": "a", "body": "", "typo": 1}',
+        '{"type": "a", "body": "\\ud800"}',
+        '{"type": "a", "body_base64": "!"}',
+        '{"type": "a", "body": "", "failed_at": "2020-01-02"}',
+        '{"type": "a", "body": "", "subjects": ["order"]}',
+    ]
+
+    result = shell.run("import", "--file", write_file(*invalid_lines, '{"type": "a", "body": ""}'))
+
+    assert (result.code, result.err.count("Line ")) == (1, len(invalid_lines))
+    assert not DeadLetter.objects.exists()
+
+
+def test_a_missing_file_is_an_error(tmp_path):
+    assert shell.run("import", "--file", tmp_path / "missing").code == 1
+
+
+def test_the_periodic_task_queues_an_import_for_each_connector(memory):
+    with current_app.connection_for_read() as broker, broker.SimpleQueue("recovery") as queue:
+        queue.clear()
+        tasks.import_letters.run()
+        message = queue.get(timeout=30)
+        message.ack()
+
+    assert (message.headers["task"], message.payload[0]) == (tasks.import_letters.name, ["memory"])
+
+
+def test_the_task_imports_and_saves_errors_instead_of_raising(memory):
+    memory.failed.append(build_message())
+    tasks.import_letters.run("memory")
+    memory.error = ConnectorError("no such queue")
+    tasks.import_letters.run("memory")
+
+    assert DeadLetter.objects.count() == 1
+    assert ConnectorState.objects.get().last_error == "no such queue"

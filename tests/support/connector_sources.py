@@ -1,0 +1,244 @@
+"""The other systems that connectors talk to, behind one interface for the contract tests."""
+
+import json
+from collections.abc import Mapping, Sequence
+from typing import Any, Protocol
+from uuid import UUID, uuid4
+
+import boto3
+import psycopg
+from amqp import Message
+from kombu import Connection
+from psycopg.rows import dict_row
+from psycopg.types.json import Jsonb
+
+from tests.support.whizbang import SCHEMA_SQL
+from tests.support.workers import eventually
+
+
+class Source(Protocol):
+    """A system with one work queue, whose failures a connector imports.
+
+    Attributes:
+        config: The connector's entry in the CONNECTORS setting.
+        invalid_options: Overrides of its OPTIONS with which an import must fail, such as a missing queue.
+    """
+
+    config: dict[str, Any]
+    invalid_options: Sequence[Mapping[str, Any]]
+
+    def add_failures(self, count: int) -> list[bytes]:
+        """Make `count` messages with different ids fail in the system's own way, and return their bodies."""
+
+    def count_unacknowledged(self) -> int:
+        """Return the number of failures that the system still expects to be imported."""
+
+    def take_redelivered(self) -> list[bytes]:
+        """Remove the messages from the work queue, as a successful consumer would, and return their bodies."""
+
+    def fail_redelivered(self) -> None:
+        """Make the messages in the work queue fail again."""
+
+
+class RabbitMQSource:
+    """A work queue with a dead-letter queue, and a sibling queue on the same fanout exchange."""
+
+    def __init__(self, url: str, queue_type: str = "classic") -> None:
+        self.queue = f"orders-{uuid4().hex[:8]}"
+        self.dead_letter_queue, self.sibling_queue = f"{self.queue}.dlq", f"{self.queue}.sibling"
+        self.connection = Connection(url, transport_options={"confirm_publish": False})
+        self.channel = self.connection.channel()
+        self.channel.auto_decode = False
+        arguments = {"x-queue-type": queue_type}
+        routing = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": self.dead_letter_queue}
+        self.declare(self.dead_letter_queue, arguments)
+        self.declare(self.queue, arguments | routing)
+        self.declare(self.sibling_queue, {})
+        self.channel.exchange_declare(self.queue, "fanout")
+        self.channel.queue_bind(self.queue, self.queue)
+        options = {"url": url, "queues": [self.dead_letter_queue]}
+        self.config = {"BACKEND": "deadletters.connectors.rabbitmq.RabbitMQConnector", "OPTIONS": options}
+        self.invalid_options = [
+            {"queues": ["missing"]},
+            {"url": url.replace(":guest@", ":hunter2@")},
+            {"url": f"{url.rstrip('/')}/missing"},
+            {"url": "amqp://guest:hunter2@127.0.0.1:1//"},
+        ]
+
+    def declare(self, queue: str, arguments: Mapping[str, Any]) -> None:
+        self.channel.queue_declare(queue, durable=True, auto_delete=False, arguments=arguments)
+
+    def count(self, queue: str) -> int:
+        return self.channel.queue_declare(queue, passive=True).message_count
+
+    def add_failures(self, count: int) -> list[bytes]:
+        # Every other body is binary. The JSON has spacing and key order that jsonb would not preserve.
+        bodies = [b"\xff\x00%d" % n if n % 2 else b'{"z": %d,  "a": 1.50}' % n for n in range(count)]
+        self.reject([Message(body, message_id=str(uuid4())) for body in bodies])
+        return bodies
+
+    def reject(self, messages: Sequence[Message]) -> None:
+        """Publish messages to the work queue and reject them."""
+        for message in messages:
+            self.channel.basic_publish(message, exchange=self.queue)
+        eventually(lambda: self.count(self.queue) == len(messages), "the messages are queued")
+        self.fail_redelivered()
+
+    def fail_redelivered(self) -> None:
+        expected = self.count(self.dead_letter_queue) + len(self.consume(self.queue, reject=True))
+        eventually(lambda: self.count(self.dead_letter_queue) == expected, "the messages are dead-lettered")
+
+    def count_unacknowledged(self) -> int:
+        return self.count(self.dead_letter_queue)
+
+    def take_redelivered(self) -> list[bytes]:
+        return [message.body or b"" for message in self.consume(self.queue)]
+
+    def consume(self, queue: str, *, reject: bool = False) -> list[Message]:
+        """Remove and return the messages that a queue has now."""
+        messages: list[Message] = []
+        count = self.count(queue)
+        tag = self.channel.basic_consume(queue, callback=messages.append)
+        while len(messages) < count:
+            self.connection.drain_events(timeout=60)
+        self.channel.basic_cancel(tag)
+        for message in messages:
+            if reject:
+                self.channel.basic_reject(message.delivery_tag, requeue=False)
+            else:
+                self.channel.basic_ack(message.delivery_tag)
+        return messages
+
+    def close(self) -> None:
+        for queue in (self.queue, self.dead_letter_queue, self.sibling_queue):
+            self.channel.queue_delete(queue)
+        self.connection.release()
+
+
+class SQSSource:
+    """A queue on moto's server, whose messages move to a dead-letter queue after one receive."""
+
+    def __init__(self, endpoint_url: str, *, fifo: bool = False) -> None:
+        credentials = {"aws_access_key_id": "test", "aws_secret_access_key": "hunter2", "region_name": "eu-west-1"}
+        client_options = {"endpoint_url": endpoint_url, **credentials}
+        self.client = boto3.client("sqs", **client_options)
+        self.fifo = fifo
+        name, suffix = f"orders-{uuid4().hex[:8]}", ".fifo" if fifo else ""
+        self.queue, self.dead_letter_queue = f"{name}{suffix}", f"{name}-dlq{suffix}"
+        attributes = {"FifoQueue": "true"} if fifo else {}
+        self.dead_letter_url = self.client.create_queue(QueueName=self.dead_letter_queue, Attributes=attributes)[
+            "QueueUrl"
+        ]
+        self.url = self.create_source_queue(self.queue)
+        options = {"queues": [self.dead_letter_queue], "visibility_timeout": 2, "client": client_options}
+        self.config = {"BACKEND": "deadletters.connectors.sqs.SQSConnector", "OPTIONS": options}
+        self.invalid_options = [
+            {"queues": ["missing"]},
+            {"client": {**client_options, "endpoint_url": "http://127.0.0.1:1"}},
+        ]
+
+    def create_source_queue(self, name: str) -> str:
+        arn = self._get_attributes(self.dead_letter_url)["QueueArn"]
+        attributes = {"RedrivePolicy": json.dumps({"deadLetterTargetArn": arn, "maxReceiveCount": 1})}
+        attributes |= {"FifoQueue": "true"} if self.fifo else {}
+        return self.client.create_queue(QueueName=name, Attributes=attributes)["QueueUrl"]
+
+    def add_failures(self, count: int, **request: Any) -> list[bytes]:
+        bodies = [f'{{"z": {n},  "a": "é"}}' for n in range(count)]
+        for body in bodies:
+            ordering = {"MessageGroupId": "g", "MessageDeduplicationId": uuid4().hex} if self.fifo else {}
+            self.client.send_message(QueueUrl=self.url, MessageBody=body, **ordering, **request)
+        self.fail_redelivered()
+        return [body.encode() for body in bodies]
+
+    def fail_redelivered(self) -> None:
+        def receive_without_deleting() -> bool:
+            self.client.receive_message(QueueUrl=self.url, MaxNumberOfMessages=10, VisibilityTimeout=0)
+            return not self._count(self.url)
+
+        eventually(receive_without_deleting, "the messages are dead-lettered")
+
+    def count_unacknowledged(self) -> int:
+        return self._count(self.dead_letter_url)
+
+    def take_redelivered(self) -> list[bytes]:
+        return [message["Body"].encode() for message in self.consume()]
+
+    def consume(self) -> list[dict[str, Any]]:
+        """Remove and return the messages of the work queue."""
+        request = {"MaxNumberOfMessages": 10, "MessageAttributeNames": ["All"], "MessageSystemAttributeNames": ["All"]}
+        messages = []
+        while batch := self.client.receive_message(QueueUrl=self.url, **request).get("Messages"):
+            messages += batch
+            for message in batch:
+                self.client.delete_message(QueueUrl=self.url, ReceiptHandle=message["ReceiptHandle"])
+        return messages
+
+    def close(self) -> None:
+        self.client.close()
+
+    def _get_attributes(self, url: str) -> dict[str, str]:
+        return self.client.get_queue_attributes(QueueUrl=url, AttributeNames=["All"])["Attributes"]
+
+    def _count(self, url: str) -> int:
+        attributes = self._get_attributes(url)
+        return int(attributes["ApproximateNumberOfMessages"]) + int(attributes["ApproximateNumberOfMessagesNotVisible"])
+
+
+class WhizbangSource:
+    """A schema with Whizbang's dead-letter table and recovery functions."""
+
+    def __init__(self, url: str) -> None:
+        self.url, self.schema = url, f"Whizbang {uuid4().hex[:8]}"
+        self.connection = self.connect(autocommit=True)
+        self.connection.execute(f'CREATE SCHEMA "{self.schema}"')
+        self.connection.execute(SCHEMA_SQL)
+        options = {"url": url, "schema": self.schema}
+        self.config = {"BACKEND": "deadletters.connectors.whizbang.WhizbangConnector", "OPTIONS": options}
+        self.invalid_options = [
+            {"schema": "missing"},
+            {"schema": "public"},  # Our own tables.
+            {"url": "postgresql://shop:hunter2@127.0.0.1:1/shop"},
+        ]
+
+    def connect(self, **options: Any) -> psycopg.Connection[Any]:
+        connection = psycopg.connect(self.url, row_factory=dict_row, **options)
+        connection.execute(f'SET search_path = "{self.schema}"')
+        return connection
+
+    def insert(self, connection: psycopg.Connection[Any] | None = None, **columns: Any) -> UUID:
+        """Insert a dead letter and return its id."""
+        values = {
+            "dead_letter_id": uuid4(),
+            "source_table": "wh_inbox",
+            "source_id": uuid4(),
+            "message_type": "Shop.ChargeCard",
+            "envelope": Jsonb({"event_data": {}, "metadata": {}}),
+            "failure_reason": 5,
+            "error_text": "System.TimeoutException: slow\n   at Shop.Payments.Charge()",
+            "attempts_when_dlq": 11,
+            "generation": "1.4.0",
+        } | columns
+        sql = f"INSERT INTO wh_dead_letters ({', '.join(values)}) VALUES ({', '.join(['%s'] * len(values))})"
+        (connection or self.connection).execute(sql, list(values.values()))
+        return values["dead_letter_id"]
+
+    def add_failures(self, count: int) -> list[bytes]:
+        for number in range(count):
+            self.insert(envelope=Jsonb({"event_data": {"z": number}, "metadata": {}}))
+        return [b'{"z": %d}' % number for number in range(count)]
+
+    def fail_redelivered(self) -> None:
+        for row in self.connection.execute("DELETE FROM work_rows RETURNING *").fetchall():
+            self.insert(source_table=row["source_table"], source_id=row["id"], envelope=Jsonb(row["envelope"]))
+
+    def count_unacknowledged(self) -> int:
+        return 0  # The connector keeps its position in our database.
+
+    def take_redelivered(self) -> list[bytes]:
+        rows = self.connection.execute("DELETE FROM work_rows RETURNING (envelope -> 'event_data')::text AS body")
+        return [row["body"].encode() for row in rows]
+
+    def close(self) -> None:
+        self.connection.execute(f'DROP SCHEMA "{self.schema}" CASCADE')
+        self.connection.close()

@@ -1,0 +1,104 @@
+"""Real servers for the connector tests. Each fixture that returns a source also configures its connector."""
+
+import os
+import socket
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import closing, suppress
+from typing import Any
+
+import pytest
+from django.contrib.auth.models import User
+
+from deadletters.connectors import Connector
+from deadletters.connectors.registry import get_connector
+from queues import circuits
+from tests.support.connector_sources import RabbitMQSource, Source, SQSSource, WhizbangSource
+from tests.support.factories import create_user
+from tests.support.workers import database_url, eventually
+from tests.system.worker import rabbitmq
+
+
+@pytest.fixture(scope="session")
+def rabbitmq_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    script = rabbitmq.find_start_script()
+    if script is None:
+        assert "CI" not in os.environ, "CI requires rabbitmq-server"
+        pytest.skip("rabbitmq-server is not installed")
+    with closing(rabbitmq.Node(tmp_path_factory.mktemp("rabbitmq"), script)) as node:
+        node.start()
+        yield node.url
+
+
+@pytest.fixture(scope="session")
+def sqs_url() -> Iterator[str]:
+    """Start moto's server."""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        port = listener.getsockname()[1]
+
+    def accepts_connections() -> bool:
+        with suppress(OSError), socket.create_connection(("127.0.0.1", port)):
+            return True
+        return False
+
+    command = [sys.executable, "-m", "moto.server", "--host", "127.0.0.1", "--port", str(port)]
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as server:
+        try:
+            eventually(accepts_connections, "moto accepts connections")
+            yield f"http://127.0.0.1:{port}"
+        finally:
+            server.kill()
+
+
+@pytest.fixture
+def connect(transactional_db: None, settings: Any) -> Iterator[Callable[..., Connector]]:
+    """Return a function that configures the connector "source" for a source, optionally overriding its options."""
+    connectors = []
+
+    def configure(source: Source, **options: Any) -> Connector:
+        config = {**source.config, "OPTIONS": {**source.config.get("OPTIONS", {}), **options}}
+        settings.DEADLETTERS = {**settings.DEADLETTERS, "CONNECTORS": {"source": config}}
+        connectors.append(get_connector("source"))
+        return connectors[-1]
+
+    yield configure
+    for connector in connectors:
+        connector.close()
+    circuits.reset()
+
+
+@pytest.fixture
+def lea(transactional_db: None) -> User:
+    return create_user("lea", "Leads")
+
+
+def _use(source: Any, connect: Callable[..., Connector]) -> Iterator[Any]:
+    with closing(source):
+        connect(source)
+        yield source
+
+
+@pytest.fixture
+def rabbit(rabbitmq_url: str, connect: Any) -> Iterator[RabbitMQSource]:
+    yield from _use(RabbitMQSource(rabbitmq_url), connect)
+
+
+@pytest.fixture
+def rabbit_quorum(rabbitmq_url: str, connect: Any) -> Iterator[RabbitMQSource]:
+    yield from _use(RabbitMQSource(rabbitmq_url, "quorum"), connect)
+
+
+@pytest.fixture
+def sqs(sqs_url: str, connect: Any) -> Iterator[SQSSource]:
+    yield from _use(SQSSource(sqs_url), connect)
+
+
+@pytest.fixture
+def sqs_fifo(sqs_url: str, connect: Any) -> Iterator[SQSSource]:
+    yield from _use(SQSSource(sqs_url, fifo=True), connect)
+
+
+@pytest.fixture
+def whizbang(connect: Any) -> Iterator[WhizbangSource]:
+    yield from _use(WhizbangSource(database_url()), connect)

@@ -1,0 +1,53 @@
+"""Configuring connectors in the stand-alone product."""
+
+import pytest
+
+from deadletters.conf import conf
+from deadletters.connectors.registry import get_connector
+from deadletters.standalone.config_file import read_config_file
+
+CONFIG = """
+[connectors.orders]
+backend = "deadletters.connectors.rabbitmq.RabbitMQConnector"
+receipts = true
+options = { url = "amqp://shop:${TEST_PASSWORD}@broker//", queues = ["orders.dlq"] }
+
+[[subject_rules]]
+subject = "order"
+id = "body.order_id"
+"""
+
+
+@pytest.fixture
+def config_file(tmp_path, monkeypatch):
+    monkeypatch.setenv("DEADLETTERS_CONFIG", str(tmp_path / "deadletters.toml"))
+    return tmp_path / "deadletters.toml"
+
+
+def test_the_file_configures_connectors_and_subject_rules(config_file, monkeypatch, settings):
+    config_file.write_text(CONFIG)
+    monkeypatch.setenv("TEST_PASSWORD", "hunter2")
+
+    settings.DEADLETTERS = read_config_file()
+
+    connector = get_connector("orders")
+    assert (connector.url, connector.sends_receipts) == ("amqp://shop:hunter2@broker//", True)
+    assert conf().subject_rules == [{"subject": "order", "id": "body.order_id"}]
+
+
+@pytest.mark.parametrize(
+    ("content", "problem"),
+    [
+        (None, "No such file"),
+        ("[", "cannot read"),
+        (CONFIG, "TEST_PASSWORD"),
+        ("typo = 1", "typo"),
+        ("connectors = 1", "table"),
+    ],
+)
+def test_an_unusable_file_stops_the_start_with_the_reason(config_file, content, problem):
+    if content:
+        config_file.write_text(content)
+
+    with pytest.raises(SystemExit, match=problem):
+        read_config_file()
