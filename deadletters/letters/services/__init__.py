@@ -8,7 +8,7 @@ from deadletters.letters.services.changes import ChangeSet
 from deadletters.letters.services.edit import edit_payload, restore_payload
 from deadletters.letters.services.notes import MAX_NOTE, add_note, add_subject_note
 from deadletters.letters.services.purge import PurgeResult, purge_letters
-from deadletters.letters.services.reveal import RevealedValue, read_revealed_value, reveal_value
+from deadletters.letters.services.reveal import RevealedValue, reveal_value
 from deadletters.letters.services.triage import (
     RecoverResponse,
     change_letter,
@@ -33,7 +33,6 @@ __all__ = [
     "find_conflict",
     "get_decision_token",
     "purge_letters",
-    "read_revealed_value",
     "recover",
     "restore_payload",
     "reveal_value",

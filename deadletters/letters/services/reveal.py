@@ -57,12 +57,6 @@ def reveal_value(*, dead_letter_id: UUID, user: Any, field: str, reason: str) ->
     return value
 
 
-def read_revealed_value(*, dead_letter_id: UUID, user: Any, field: str) -> RevealedValue:
-    """Read a value again after a redirect. The caller must ensure that `reveal_value` has just audited it."""
-    authorize(user, permissions.REVEAL)
-    return _read_value(get_letter(dead_letter_id), field)
-
-
 def _read_value(letter: DeadLetter, field: str) -> RevealedValue:
     if field == "bytes":
         data = versions.get_first_bytes(letter.pk, HEXDUMP_BYTES)
