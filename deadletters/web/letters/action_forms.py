@@ -155,6 +155,11 @@ class MuteForm(LetterForm):
     )
     reason = ReasonField()
 
+    def clean(self) -> None:
+        is_muted = self.letter.muted_until or self.letter.muted_until_generation
+        if not self.errors and not is_muted and not any(self.get_updates().values()):
+            self.add_error("muted_until", ValidationError(_("Enter a time or a build."), code="required"))
+
     def get_updates(self) -> Mapping[str, object]:
         return {name: self.cleaned_data[name] for name in ("muted_until", "muted_until_generation")}
 

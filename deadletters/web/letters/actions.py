@@ -112,7 +112,7 @@ def mute(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     if not _save(request, form):
         return render_letter(request, letter, status=form.status_code, mute_form=form)
     is_muted = any(form.get_updates().values())
-    return _succeed(request, letter, _("Letter muted.") if is_muted else _("The letter is not muted."))
+    return _succeed(request, letter, _("Letter muted.") if is_muted else _("Letter unmuted."))
 
 
 @require_permission(permissions.TRIAGE)

@@ -189,7 +189,7 @@ def test_unmute_clears_both_conditions(page):
 
 
 @with_and_without_htmx
-@pytest.mark.parametrize("until", ["soon", "2020-01-01T00:00"])
+@pytest.mark.parametrize("until", ["", "soon", "2020-01-01T00:00"])
 def test_invalid_mute_keeps_the_input(page, headers, until):
     response = submit(page, "letter_mute", create_letter(), headers=headers, muted_until=until, reason="known bug")
 

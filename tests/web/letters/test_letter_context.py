@@ -226,7 +226,7 @@ def test_action_keeps_the_list_position(page, name):
     letter = create_letter()
     response = open_letter(page, letter, **{"in": "type=shop.PlaceOrder"})
     form = select(response, f"form[action^='{get_url(name, letter)}']")[0]
-    data = {**get_form_data(str(form), "form"), "decision": "hold", "text": "x"}
+    data = {**get_form_data(str(form), "form"), "decision": "hold", "text": "x", "muted_until_generation": "build-9"}
 
     assert page.post(form["action"], data).url == f"{letter.get_absolute_url()}?in=type%3Dshop.PlaceOrder"
 
