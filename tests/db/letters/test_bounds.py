@@ -213,6 +213,7 @@ def test_secrets_are_masked_in_the_poll_after_a_second_failure(secret_letter):
     assert find_leaks(live) == []
 
 
+@pytest.mark.django_db(transaction=True)
 def test_secrets_are_not_in_logs_or_command_output(secret_letter, caplog, capfd, monkeypatch):
     monkeypatch.setattr("signal.signal", lambda *_: None)
     caplog.set_level(logging.DEBUG)
