@@ -54,11 +54,13 @@ class Session:
     Args:
         reset_sql: The result of `build_reset_sql`.
         pooled: Use a pooled connection. If False, use the thread's existing connection and leave it open.
+        keep_open: Keep a pooled connection between messages. The caller must close `connection` to return it.
     """
 
-    def __init__(self, reset_sql: str, *, pooled: bool) -> None:
+    def __init__(self, reset_sql: str, *, pooled: bool, keep_open: bool = False) -> None:
         self.reset_sql = reset_sql
         self.pooled = pooled
+        self.keep_open = keep_open
         if pooled and not connections[DEFAULT_DB_ALIAS].settings_dict["OPTIONS"].get("pool"):
             connections[DEFAULT_DB_ALIAS] = create_connection(pooled=True)
         self.connection = connections[DEFAULT_DB_ALIAS]
@@ -112,7 +114,7 @@ class Session:
                 connection.connection.execute(self.reset_sql + discard)
             except psycopg.Error:
                 connection.connection.close()
-            if self.pooled or connection.connection.closed:
+            if (self.pooled and not self.keep_open) or connection.connection.closed:
                 connection.close()
         if self.pooled:
             if settings.DEBUG:

@@ -368,20 +368,24 @@ class ThreadedDrain(Drain):
 
     def work(self, lane: Lane, jobs: deque[Job]) -> None:
         """Execute jobs until none is ready. Runs on a worker thread."""
-        session = Session(self.threads.reset_sql, pooled=True)
+        # The reset after each message proves that the connection works, which saves a checkout and its health check.
+        session = Session(self.threads.reset_sql, pooled=True, keep_open=lane.is_atomic)
         session.close_old_connections()
         # A worker ends now and then, so that a lane that is waiting for a connection gets its turn.
         turn = Timer(1)
-        while not turn.is_due():
-            try:
-                job = jobs.popleft()
-            except IndexError:
-                return
-            started = time.monotonic()
-            JobRunner(job, session, self.is_stopping).run()
-            if delivered := len(job.recorded) + (job.unacknowledged is not None):
-                lane.observe((time.monotonic() - started) / delivered)
-            self.finished.append(job)
+        try:
+            while not turn.is_due():
+                try:
+                    job = jobs.popleft()
+                except IndexError:
+                    return
+                started = time.monotonic()
+                JobRunner(job, session, self.is_stopping).run()
+                if delivered := len(job.recorded) + (job.unacknowledged is not None):
+                    lane.observe((time.monotonic() - started) / delivered)
+                self.finished.append(job)
+        finally:
+            session.connection.close()
 
     def work_alone(self, lane: Lane, jobs: deque[Job]) -> None:
         """Execute jobs for one turn, and release the rest so that other lanes and drainers are not held up."""
