@@ -4,12 +4,13 @@ A time covers one request through all middleware, using Django's test client.
 """
 
 import json
+import math
 import subprocess
 import sys
 from collections.abc import Iterator
 from datetime import timedelta
 from functools import partial
-from urllib.parse import urlencode
+from urllib.parse import urlencode, urljoin
 
 from bs4 import BeautifulSoup
 from django.contrib.auth.models import User
@@ -40,14 +41,18 @@ REQUESTS_PER_REPEAT = 5
 
 def pages(bench: Bench) -> None:
     oldest = seed(bench.letters)
-    client = Client(headers={"host": "localhost"})
+    client = Client(headers={"host": "localhost"}, raise_request_exception=False)
     client.force_login(User.objects.create_superuser("reader"))
     urls = get_urls()
-    assert str(oldest.pk) in client.get(urls["search, oldest letter"], follow=True).text
+    errors = []
+    if str(oldest.pk) not in client.get(urls["search, oldest letter"], follow=True).text:
+        errors.append("The search does not find the oldest letter.")
 
     def measure(name: str, url: str, **headers: str) -> float:
         get = partial(client.get, url, headers=headers, follow=True)
-        assert get().status_code == 200, url  # Also warms the caches.
+        if (status := get().status_code) != 200:  # This request also warms the caches.
+            errors.append(f"{url} returned status {status}.")
+            return math.inf
         return bench.report(name, "ms", [Sample(timed(get) * 1_000) for _ in range(requests)])
 
     requests = bench.repeats * REQUESTS_PER_REPEAT
@@ -55,8 +60,8 @@ def pages(bench: Bench) -> None:
     for name, url in urls.items():
         times[name] = measure(name, url)
         for section_url in find_lazy_sections(client.get(url, follow=True).text):
-            section = f"{name}: {section_url.partition('?')[0].rstrip('/').rpartition('/')[2]}"
-            times[section] = measure(section, section_url, hx_request="true")
+            section = f"{name}: {section_url}"
+            times[section] = measure(section, urljoin(url, section_url), hx_request="true")
 
     command = peers.get_command("admin_list", bench.letters, RARE_TEXT, bench.repeats)
     admin_times = json.loads(subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, check=True).stdout)
@@ -66,6 +71,7 @@ def pages(bench: Bench) -> None:
     # Common attributes analyse samples of payloads. They load separately and are exempt from the target.
     slowest = max((name for name in times if "attributes" not in name), key=times.get)
     bench.check(f"{slowest} / list", times[slowest] / times["list"], at_most=3)
+    assert not errors, errors  # Only now, because seeding takes too long to repeat for each broken page.
 
 
 def seed(count: int) -> DeadLetter:

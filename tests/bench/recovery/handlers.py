@@ -12,7 +12,6 @@ PAUSED_TYPE, REPLAYED_TYPE, HELD_TYPE = "recovery.paused", "recovery.replayed", 
 
 
 @handles(PAUSED_TYPE)
-@handles(REPLAYED_TYPE)
 def handle(message):
     if not FIX.exists() or message.payload["outcome"] == ItemState.FAILED_AGAIN:
         raise ValueError(f"The tax service rejected {message.type}.")
@@ -21,10 +20,13 @@ def handle(message):
     Effect.objects.create(number=message.payload["number"], stream=message.meta.stream_id)
 
 
+@handles(REPLAYED_TYPE)
 @handles(HELD_TYPE)
 def handle_in_own_group(message):
     if message.payload["outcome"] == ItemState.FAILED_AGAIN:
-        raise LookupError(f"No rate for {message.type}.")
+        # The exception class determines the group.
+        error_class = LookupError if message.type == HELD_TYPE else ArithmeticError
+        raise error_class(f"No rate for {message.type}.")
 
 
 register_in_all_modes("recovery", handle)
