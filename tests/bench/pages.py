@@ -67,7 +67,7 @@ def pages(bench: Bench) -> None:
     admin_times = json.loads(subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, check=True).stdout)
     for name, milliseconds in admin_times.items():
         admin = bench.report(f"admin {name}", "ms", [Sample(value) for value in milliseconds])
-        bench.check("admin / dashboard", admin / times[name], at_least=10)
+        bench.check(f"admin / {name}", admin / times[name], at_least=10)
     # Common attributes analyse samples of payloads. They load separately and are exempt from the target.
     slowest = max((name for name in times if "attributes" not in name), key=times.get)
     bench.check(f"{slowest} / list", times[slowest] / times["list"], at_most=3)
