@@ -132,12 +132,6 @@ def icon(name: str) -> SafeString:
 
 
 @register.filter
-def reason_code(number: int) -> str:
-    """Return the filter value for a numeric failure reason."""
-    return reason_name(number)
-
-
-@register.filter
 def failure_label(letter: DeadLetter) -> str:
     """Return a short reason for a failure: the handler's classification, or else why the queue stopped retrying."""
     if letter.failure_reason not in (FailureReason.NONE, FailureReason.UNKNOWN):
@@ -230,11 +224,6 @@ def mute_label(row: DeadLetter | FailureGroup, now: datetime) -> str:
     if isinstance(row, FailureGroup) and (count := row.muted_until_count):
         conditions.append(ngettext("until %(n)s letter", "until %(n)s letters", count) % {"n": f"{count:,}"})
     return ", ".join(conditions)
-
-
-def object_url(name: str, object_id: UUID) -> str:
-    """Reverse a dashboard URL that takes a single id."""
-    return reverse(f"deadletters:{name}", args=[object_id])
 
 
 @register.filter

@@ -20,7 +20,7 @@ from deadletters.models import DeadLetter, RecoveryStatus
 from deadletters.policies.rules import available_actions
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.http import wants_fragment
-from deadletters.web.common.triage import get_owner_warning
+from deadletters.web.common.owners import get_owner_warning
 from deadletters.web.letters.action_forms import AssignForm, MuteForm, RecoverForm, StatusForm
 from deadletters.web.letters.detail import get_letter_or_404, get_notes_context, redirect_to_letter, render_letter
 

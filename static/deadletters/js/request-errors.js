@@ -4,7 +4,17 @@ import { isPoll, markStale } from "./polling.js";
 import { toast } from "./toasts.js";
 import { strings } from "./strings.js";
 
-const STRING_BY_STATUS = { 400: "invalid", 403: "forbidden", 404: "notFound", 409: "conflict", 413: "tooLarge", 422: "invalid", 502: "unavailable", 503: "unavailable", 504: "timeout" };
+const STRING_BY_STATUS = {
+  400: "invalid",
+  403: "forbidden",
+  404: "notFound",
+  409: "conflict",
+  413: "tooLarge",
+  422: "invalid",
+  502: "unavailable",
+  503: "unavailable",
+  504: "timeout",
+};
 const SWAPPED_STATUSES = [400, 409, 422]; // see responseHandling in base.html
 const MAX_MESSAGE_LENGTH = 300;
 
@@ -13,7 +23,7 @@ function showError(element, text) {
   if (!element?.isConnected || !element.matches("form[method=post]")) return toast(text, { sticky: true });
   clearError(element);
   const message = document.createElement("p");
-  message.className = "field-error failure wide";
+  message.className = "field-error failure";
   message.setAttribute("role", "alert");
   element.append(message);
   message.textContent = text;

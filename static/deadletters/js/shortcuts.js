@@ -8,10 +8,10 @@ import { currentRow, moveCurrentRow, rows } from "./rows.js";
 const helpDialog = document.getElementById("keys");
 const TEXT_INPUTS = "input:not([type=checkbox], [type=radio]), textarea, select, [contenteditable]";
 const PAGE_CONTROLS = {
-  a: "[data-key~=a], #triage [name=owner]",
+  a: "[data-key~=a]",
   r: "[data-key~=r], [data-recover]",
   n: "[data-key~=n], #note-text",
-  h: "[data-key~=h], [name=decision][value=hold], [name=decision][value=release], #triage [name=operator_disposition]",
+  h: "[data-key~=h]",
 };
 
 // The equivalent controls inside a list row.

@@ -72,7 +72,7 @@ def test_action_login_redirect_returns_to_referring_page(client):
 def test_login_redirect_never_returns_to_an_action(client):
     confirm_url, apply_url = f"{reverse('deadletters:bulk_confirm')}?action=hold", reverse("deadletters:bulk_apply")
 
-    for url, expected in ((confirm_url, "/letters/many%3Fverb%3Dhold"), (apply_url, reverse("deadletters:overview"))):
+    for url, expected in ((confirm_url, "/letters/many%3Faction%3Dhold"), (apply_url, reverse("deadletters:overview"))):
         response = client.post(apply_url, headers={"Referer": f"http://testserver{url}"})
         assert response.headers["Location"] == f"{reverse('login')}?next={expected}"
 

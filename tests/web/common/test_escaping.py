@@ -173,4 +173,4 @@ def test_secrets_in_names_are_masked(path, signed_in):
 def test_whitespace_only_name_is_quoted(page):
     create_letter(message_type="  ", subjects=[("order", " ")])
 
-    assert ">&quot;  &quot;</a>" in page.get("/letters/").content.decode()
+    assert ">&quot;  &quot;<" in page.get("/letters/").content.decode()

@@ -32,7 +32,7 @@ def test_unknown_parameter_is_400(admin_client, headers):
 
         assert response.status_code == 400, name
         assert "stauts" in get_text(response), name
-        if headers and name != "audit_list":  # the audit page does not use htmx
+        if headers and name not in ("audit_list", "letter_list"):  # these pages do not use htmx
             assert not select(response, "html"), name
 
 
@@ -61,7 +61,6 @@ def test_repeated_parameter_is_400(admin_client):
         ("letter_detail", "before=0001-01-01T00:00:00%2B23:00"),
         ("letter_detail", "in=stauts%3Dopen"),
         ("payload_version", "with=first"),
-        ("letter_list", "search=a&search=b"),
     ],
 )
 def test_invalid_value_is_400_and_names_the_parameter(admin_client, name, query):
@@ -126,18 +125,10 @@ def test_grouping_by_build_has_no_alias(page):
     assert page.get("/groups/", {"by": "generation"}).status_code == 400
 
 
-def test_filter_by_external_source(page):
+def test_external_source_is_suggested(page):
     create_letter(source_table="legacy.queue")
-    create_letter(source_table="older")
 
-    response = page.get("/letters/", {"source": "legacy.queue"})
-    content = response.content.decode()
-    assert [row.letter.source_table for row in response.context["page"].rows] == ["legacy.queue"]
-    assert get_text(content, "[name=source] [selected]") == "legacy.queue"
-    assert response.context["counted"].value.total == 1
-    assert "/letters/?source=older" in get_links(page.get("/letters/"))
-    assert len(page.get("/letters/", {"source": "other"}).context["page"].rows) == 2
-    assert "legacy.queue" in page.get("/letters/suggest", {"search": "source:leg"}, headers=HTMX).content.decode()
+    assert "legacy.queue" in get_text(page.get("/letters/suggest", {"search": "source:leg"}, headers=HTMX))
 
 
 def test_run_can_select_external_source(page):
@@ -149,10 +140,3 @@ def test_run_can_select_external_source(page):
     items = response.context["items"]
     assert response.status_code == 200
     assert [letter.pk for _, letter in items] == [expected.pk]
-
-
-def test_unfilterable_source_links_to_other(page):
-    create_letter(source_table=" odd ")
-
-    assert "/letters/?source=other" in get_links(page.get("/letters/"))
-    assert DeadLetter.objects.count() == 1
