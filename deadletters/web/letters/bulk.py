@@ -31,9 +31,9 @@ from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import ERROR_TEMPLATE, error_response
 from deadletters.web.common.forms import ActionForm, FieldChange, ReasonField
 from deadletters.web.common.http import get_list_url
+from deadletters.web.common.owners import get_owner_warning
 from deadletters.web.common.params import allow_params
 from deadletters.web.common.selection import SELECTED, parse_list_filter, parse_selection
-from deadletters.web.common.owners import get_owner_warning
 from queues.store.controls import database_now
 
 SAMPLE_SIZE = 5

@@ -7,7 +7,6 @@ from django.core.exceptions import ValidationError
 from django.urls import reverse
 
 from deadletters.filters import LetterFilter, RunFilter
-from deadletters.models import DeadLetter
 from tests.support.access_table import ACCESS_RULES
 from tests.support.factories import create_letter
 from tests.support.html import HTMX, get_links, get_text, select
