@@ -69,8 +69,8 @@ class StartForm(VersionedActionForm):
         label=_("Stop after failures"), help_text=_("0 never stops the run."), min_value=0, required=False
     )
     stop_percent = forms.FloatField(
-        label=_("Stop at failure rate (%)"),
-        help_text=_("Both limits must be reached."),
+        label=_("Failure rate (%)"),
+        help_text=_("Also required for a stop."),
         min_value=0.01,
         max_value=100,
         required=False,
