@@ -145,7 +145,7 @@ def _edit_and_send(
             try:
                 version = edit.save_version(letter.pk, actor, reason, letter.row_version, payload=encoded)
             except ValidationError as error:
-                raise PatchMismatch(ItemReason(error.error_dict["payload"][0].code)) from error
+                raise PatchMismatch(ItemReason(error.error_dict["payload"][0].code or "")) from error
             # An edit reuses the message id of an identical version, which would confirm a correctly guessed secret.
             DeadLetterPayload.objects.filter(dead_letter=letter, version=version).update(message_id=uuid4())
             RecoveryItem.objects.filter(pk=item.pk).update(row_version=F("row_version") + 1)
