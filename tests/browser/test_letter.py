@@ -167,7 +167,7 @@ def test_letter_is_assigned_with_the_keyboard(open_page):
     page = open_page()
     sign_in(page, "lea", create_letter().get_absolute_url())
 
-    for key in ("a", "Enter", "Tab"):
+    for key in ("a", "Tab"):
         page.keyboard.press(key)
     expect(page.locator("#assignees option")).to_have_attribute("value", "lea")
     page.keyboard.press("Enter")
