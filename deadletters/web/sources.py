@@ -8,10 +8,12 @@ from django.views.decorators.http import require_safe
 from deadletters.core import permissions
 from deadletters.reports.sources import get_sources
 from deadletters.web.common.decorators import require_permission
+from deadletters.web.common.params import allow_params
 
 
 @require_permission(permissions.VIEW)
 @require_safe
+@allow_params()
 def source_list(request: HttpRequest) -> HttpResponse:
     """Show each connector's state, last import and last error."""
     now = timezone.now()

@@ -10,6 +10,8 @@ from django.shortcuts import render
 
 from deadletters.core.exceptions import error_message
 from deadletters.filters.base import FilterForm, ListFilter
+from deadletters.web.common.errors import invalid_request
+from deadletters.web.common.http import wants_fragment
 
 
 def bind_filter_form(request: HttpRequest, filter_class: type[ListFilter], *hidden: str) -> dict[str, Any]:
@@ -28,5 +30,7 @@ def bind_filter_form(request: HttpRequest, filter_class: type[ListFilter], *hidd
 
 def render_list(request: HttpRequest, template: str, context: dict[str, Any]) -> HttpResponse:
     """Render a list, with status 400 if its filter is invalid."""
+    if "filter_error" in context and wants_fragment(request):
+        return invalid_request(request, context["filter_error"])
     status = HTTPStatus.BAD_REQUEST if "filter_error" in context else HTTPStatus.OK
     return render(request, template, context, status=status)

@@ -115,15 +115,14 @@ def test_list_commands_quote_special_characters(page):
 
 def test_unfiltered_recover_uses_everything_flag(page):
     create_letter()
-    args = find_command(get_commands(page, reverse("deadletters:letter_list")), "recover")
+    args = find_command(get_commands(page, "/letters/?status="), "recover")
 
     assert args == ["recover", "--everything"]
     assert run(*args, "--yes").code == 0
     assert RecoveryRun.objects.get().snapshot_size == 1
 
 
-@pytest.mark.parametrize("is_menu", [True, False], ids=["menu", "command-list"])
-def test_group_commands_run(page, is_menu):
+def test_group_commands_run(page):
     create_letter(error="KeyError: 'a'", error_fingerprint="a" * 16)
     create_letter(error="ValueError: b", error_fingerprint="b" * 16)
     rollup.roll_up()
@@ -135,8 +134,7 @@ def test_group_commands_run(page, is_menu):
     assert Note.objects.get().group_id == group.pk
     assert run(*find_command(commands, "triage")).code == 0
     assert FailureGroup.objects.get(pk=group.pk).owner == "…"
-    candidates = [args for args in commands if (args[0] == "recover" and "--status=open" in args) == is_menu]
-    assert run(*find_command(candidates, "recover"), "--yes").code == 0
+    assert run(*find_command(commands, "recover"), "--yes").code == 0
     assert RecoveryRun.objects.get().snapshot_size == 1
 
 

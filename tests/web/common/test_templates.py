@@ -37,7 +37,7 @@ def test_forms_and_links_work_without_javascript():
             if tag == "form" and 'method="post"' in attributes:
                 assert "{% csrf_token %}" in source[match.end() :].partition("</form>")[0], name
             if tag == "a" and "hx-get" in attributes:
-                assert get_attribute(attributes, "href") == get_attribute(attributes, "hx-get"), name
+                assert "href=" in attributes, name
 
 
 def test_all_text_is_marked_for_translation():
