@@ -27,6 +27,7 @@ from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import invalid_request
 from deadletters.web.common.http import wants_fragment
 from deadletters.web.common.params import allow_params, one_of
+from deadletters.web.common.triage import get_owner_warning
 from deadletters.web.groups.forms import ACTION_FORMS, GroupActionForm
 
 MAX_LETTERS = 10
@@ -79,6 +80,8 @@ def triage(request: HttpRequest, group_id: UUID) -> HttpResponse:
         else:
             if is_changed:
                 messages.success(request, form.success_message)
+                if warning := get_owner_warning(form.cleaned_data.get("owner")):
+                    messages.warning(request, warning)
             else:
                 messages.info(request, _("Nothing was changed."))
             return redirect(group)

@@ -187,6 +187,13 @@ def test_action_can_be_undone(page, group, action, undo):
     assert OperatorAction.objects.count() == 2
 
 
+def test_unknown_owner_is_saved_with_a_warning(page, group):
+    response = submit_action(page, group, "assign", owner="olgaa")
+
+    assert group.owner == "olgaa"
+    assert select(page.get(response.url), ".messages .warning")
+
+
 def test_action_without_effect_is_not_reported_as_a_success(page):
     response = submit_action(page, create_group(owner="olga"), "assign")
 
