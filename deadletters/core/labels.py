@@ -22,7 +22,6 @@ _OTHER_CODES = {
     gettext_noop("held"),
     gettext_noop("given up"),
     gettext_noop("muted"),
-    gettext_noop("quiet"),
     # Dispositions, and reasons for skipping a letter
     gettext_noop("none"),
     gettext_noop("retry now"),

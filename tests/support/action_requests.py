@@ -37,7 +37,7 @@ def group_bulk_request(page, _letter):
 
 
 def group_merge_request(page, _letter):
-    create_letter(error="KeyError: 'country'")
+    create_letter(error="it loops")
     rollup.roll_up()
     url = f"{get_url('group_merge')}?ids={''.join(group.pk.hex for group in FailureGroup.objects.all())}"
     return url, get_form_data(page.get(url))

@@ -26,8 +26,8 @@ from deadletters.web.common import cli_hints
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import invalid_request
 from deadletters.web.common.http import wants_fragment
+from deadletters.web.common.owners import get_owner_warning
 from deadletters.web.common.params import allow_params, one_of
-from deadletters.web.common.triage import get_owner_warning
 from deadletters.web.groups.forms import ACTION_FORMS, GroupActionForm
 
 MAX_LETTERS = 10
