@@ -143,6 +143,8 @@ def unblock_stream(request: HttpRequest) -> HttpResponse:
 def _render_streams(request: HttpRequest, conflict: str = "") -> HttpResponse:
     context = bind_filter_form(request, StreamFilter)
     if "filter_error" in context:
+        if wants_fragment(request):
+            return invalid_request(request, context["filter_error"])
         return _render(request, "streams.html", context, HTTPStatus.BAD_REQUEST)
     page = streams.get_blocked_streams(context["filters"])
     letters, waiting = streams.get_blocking_letters(page.rows), streams.count_waiting(page.rows)
