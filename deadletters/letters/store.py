@@ -146,7 +146,9 @@ class Store:
         return {*current_ids, *filter(None, original_ids)}
 
 
-def move_manually(source: str, source_id: UUID, *, reason: int | None, error: str, holds: bool | None) -> UUID | None:
+def move_manually(
+    source: str, source_id: UUID, *, reason: int | None, error: str, blocks_stream: bool | None
+) -> UUID | None:
     """Dead-letter a message at an operator's request, even if a drainer has claimed it.
 
     Args:
@@ -154,7 +156,7 @@ def move_manually(source: str, source_id: UUID, *, reason: int | None, error: st
         source_id: The message id.
         reason: A `FailureReason` value, or None if it is unknown.
         error: The operator's explanation. The message's last stored error is appended.
-        holds: Whether the letter blocks its stream. None uses the source's default.
+        blocks_stream: Whether the letter blocks its stream. None uses the source's default.
 
     Returns:
         The letter id, or None if the message has already left the queue.
@@ -165,8 +167,8 @@ def move_manually(source: str, source_id: UUID, *, reason: int | None, error: st
         "failure_reason": int(FailureReason.UNKNOWN if reason is None else reason),
         "error_text": error,
         "cause": str(Cause.OPERATOR),
-        "with_stored": True,
-        "holds": holds,
+        "include_stored_error": True,
+        "blocks_stream": blocks_stream,
     }
     with connection.cursor() as cursor:
         cursor.execute(
@@ -222,7 +224,7 @@ def _serialize_failed(message: FailedMessage) -> dict[str, Any]:
         "cause": str(message.cause),
         "last_reported_error": message.last_reported,
         "attempts": message.attempts,
-        "holds": message.blocks_stream,
+        "blocks_stream": message.blocks_stream,
         "fingerprint": fingerprint.value,
         "fingerprint_version": fingerprint.version,
     }

@@ -84,7 +84,7 @@ def dead_letter(*, source: str, message_id: UUID, user: Any, reason: str) -> UUI
     Store().lock([before.dead_letter_id] if before.dead_letter_id else [])
     controls.lock_message_stream(source, message_id)
     letter_id = move_manually(
-        source, message_id, reason=before.failure_reason, error=reason, holds=_blocks_stream(source, message_id)
+        source, message_id, reason=before.failure_reason, error=reason, blocks_stream=_blocks_stream(source, message_id)
     )
     if letter_id is None:
         raise ObjectDoesNotExist(str(message_id))

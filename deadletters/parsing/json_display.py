@@ -61,9 +61,9 @@ def format_json(text: str, key: str | None = None) -> FormattedJSON:
     )
 
 
-def get_headers(metadata: str) -> list[tuple[str, str]]:
-    """Return the masked (name, value) pairs under "headers" in a message's metadata."""
-    headers = _parse_headers(metadata)
+def get_headers(metadata: str, key: str = "headers") -> list[tuple[str, str]]:
+    """Return the masked (name, value) pairs of the object under `key` in a message's metadata."""
+    headers = _parse_headers(metadata, key)
     secret_keys = find_secret_keys(headers.items())
     return [
         (name, MASK if name in secret_keys else escape_controls(_format_header(value)))
@@ -82,9 +82,9 @@ def _format_header(value: Any) -> str:
     return format_json(dump_json(value)).text
 
 
-def _parse_headers(metadata: str) -> dict[str, Any]:
+def _parse_headers(metadata: str, key: str = "headers") -> dict[str, Any]:
     value = None if _is_too_large(metadata) else _parse(metadata)
-    headers = value.get("headers") if isinstance(value, dict) else None
+    headers = value.get(key) if isinstance(value, dict) else None
     return headers if isinstance(headers, dict) else {}
 
 

@@ -35,6 +35,7 @@ _RISK_LABELS = {
         gettext_noop("This error is still occurring"),
         gettext_noop("It occurred in the last 5 minutes. These letters may fail again unless it has been fixed."),
     ),
+    "warnings": (gettext_noop("Warnings from the source"), gettext_noop("Their connector reports:")),
     "no_worker": (
         gettext_noop("No worker is running"),
         gettext_noop("The messages will wait in their queue for a worker."),
@@ -141,6 +142,7 @@ def _find_risks(run_id: UUID, type_counts: Sequence[TypeCount], now: datetime) -
         "overtaken": _load(risks.find_overtaken, run_id),
         "failing_now": _load(risks.find_failing_now, run_id, now),
         "stream_blocked": _load(risks.find_blocked, run_id),
+        "warnings": _load(risks.find_warnings, run_id),
         "paused": _load(risks.find_paused, type_counts, now),
         "unreachable": _load(risks.find_unreachable, type_counts),
     }

@@ -42,7 +42,7 @@ _MESSAGE_PLACEHOLDERS = {
     "envelope_raw": "g.envelope_raw",
     "from_event": "",
     "restore_raw": "l.envelope_raw",
-    "holds": "false",
+    "blocks_stream": "false",
 }
 _METADATA = """CASE
            WHEN s.original_id IS NOT DISTINCT FROM l.original_id OR jsonb_typeof(l.metadata) <> 'object' THEN l.metadata
@@ -80,7 +80,7 @@ _TABLE_PLACEHOLDERS: Mapping[str, Mapping[str, str]] = {
         "body": "perspective_name, event_id",
         "body_values": "l.perspective_name, coalesce(r.event_id, (l.envelope ->> 'event_id')::uuid)",
         "restore_raw": "NULL",
-        "holds": "true",
+        "blocks_stream": "true",
     },
 }
 
@@ -113,7 +113,7 @@ In `move.sql`, `g` is the deleted work row and `b` is its stored event:
 - `message_type`, `destination`, `perspective_name`, `envelope`, `metadata`, `envelope_raw`: the letter's columns.
 - `snapshot`: the value of `source_row`.
 - `from_event`: the join to the event store, if any.
-- `holds`: whether a letter blocks its stream by default.
+- `blocks_stream`: whether a letter blocks its stream by default.
 
 In `emit.sql`, `l` is the letter and `r` is the row rebuilt from its snapshot:
 

@@ -1,14 +1,15 @@
--- Writes letters of messages that came from a broker and never got into a queue: source `broker`, exact bytes kept.
+-- Creates letters with the source `broker` for messages that the inbox rejected on receipt.
 --
--- p_letters: array of objects {dead_letter_id, source_id, stream_id, message_type, destination, event_data, metadata,
--- failure_reason, error_text, cause, fingerprint, fingerprint_version}; event_data and metadata are JSON as text.
--- p_bodies: the bytes of each, in the same order. A letter of the same id changes nothing. Returns how many are new.
+-- p_letters: array of {dead_letter_id, source_id, stream_id, message_type, destination, event_data, metadata,
+--     failure_reason, error_text, cause, fingerprint, fingerprint_version}. event_data and metadata are JSON text.
+-- p_bodies: the exact bytes of each message, in the same order.
+-- Returns the number of letters created. A message that already has a letter is ignored.
 CREATE FUNCTION deadletters_store_broker_letters(
     p_letters jsonb, p_bodies bytea[], p_instance_id uuid, p_generation text,
     p_now timestamptz DEFAULT clock_timestamp()
 ) RETURNS integer LANGUAGE plpgsql AS $$
 DECLARE
-    v_kept uuid[];
+    v_created uuid[];
 BEGIN
     WITH letters AS (
         INSERT INTO wh_dead_letters AS l (
@@ -30,16 +31,17 @@ BEGIN
          ORDER BY n.number
         ON CONFLICT (source_id, source_table) WHERE superseded_by IS NULL DO NOTHING
         RETURNING l.*
-    ), died AS (
-        INSERT INTO deadletters_occurrences (dead_letter_id, number, dead_lettered_at, dead_lettered_by, generation, cycle,
-               cause, failure_reason, error_text, error_fingerprint, error_fingerprint_version, attempts, delays)
-        SELECT l.dead_letter_id, l.occurrence_count, p_now, p_instance_id, p_generation, l.cycle, l.cause, l.failure_reason,
-               l.error_text, l.error_fingerprint, l.error_fingerprint_version, 0, 0
+    ), insert_occurrences AS (
+        INSERT INTO deadletters_occurrences (
+               dead_letter_id, number, dead_lettered_at, dead_lettered_by, generation, cycle, cause, failure_reason,
+               error_text, error_fingerprint, error_fingerprint_version, attempts, delays)
+        SELECT l.dead_letter_id, l.occurrence_count, p_now, p_instance_id, p_generation, l.cycle, l.cause,
+               l.failure_reason, l.error_text, l.error_fingerprint, l.error_fingerprint_version, 0, 0
           FROM letters l
     )
-    SELECT array_agg(l.dead_letter_id) INTO v_kept FROM letters l;
-    IF v_kept IS NOT NULL AND EXISTS (SELECT FROM queues_dead_letter_subscriptions) THEN
-        PERFORM deadletters_enqueue_hooks(v_kept);
+    SELECT array_agg(l.dead_letter_id) INTO v_created FROM letters l;
+    IF v_created IS NOT NULL AND EXISTS (SELECT FROM queues_dead_letter_subscriptions) THEN
+        PERFORM deadletters_enqueue_hooks(v_created);
     END IF;
-    RETURN coalesce(cardinality(v_kept), 0);
+    RETURN coalesce(cardinality(v_created), 0);
 END $$;

@@ -1,47 +1,49 @@
--- The move as it is called, and what it shares between the sources.
-
--- The stored error of a row behind the caller's, as one text; NULL only when neither says anything.
-CREATE FUNCTION deadletters_join_errors(p_given text, p_stored text) RETURNS text
-LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
-    SELECT CASE WHEN nullif(p_stored, '') IS NULL OR p_stored = p_given THEN p_given
-                WHEN p_given IS NULL THEN p_stored
-                ELSE p_given || E'\nlast error: ' || p_stored END
-$$;
-
--- Says whether a death is the same fault as the one before it: cause and fingerprint agree, at one version. Of a
--- message that could not be run at all nothing is known, so that is another fault.
-CREATE FUNCTION deadletters_failed_again(
-    p_before deadletters_occurrences, p_cause text, p_error text, p_fingerprint varchar, p_version smallint
-) RETURNS boolean LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
-    SELECT p_cause = p_before.cause AND p_cause NOT IN ('no_handler', 'unreadable')
-       AND CASE WHEN p_version = p_before.error_fingerprint_version
-                THEN p_fingerprint = p_before.error_fingerprint
-                ELSE deadletters_error_fingerprint(p_error)
-                     IS NOT DISTINCT FROM deadletters_error_fingerprint(p_before.error_text) END
-$$;
-
--- Writes the subjects of letters that died again: at most 1,000 of each, each once.
+-- The public functions that dead-letter messages, and the helpers that move.sql shares between the sources.
 --
--- p_again: array of objects {dead_letter_id, occurrence_count}. The subjects of an earlier death go, unless nothing was recorded
--- of this one: the message is still about them. A first death (1) is passed over. Each letter is looked up by its key,
--- whatever the planner knows of the tables.
-CREATE FUNCTION deadletters_write_subjects(p_again jsonb) RETURNS void LANGUAGE plpgsql AS $$
+-- "LATERAL (... LIMIT 1)" forces a lookup by key, which the planner may not choose while statistics are out of date.
+
+-- Appends a message's stored error to the caller's, unless it is empty or the same.
+CREATE FUNCTION deadletters_join_errors(p_error text, p_stored_error text) RETURNS text
+LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
+    SELECT CASE WHEN nullif(p_stored_error, '') IS NULL OR p_stored_error = p_error THEN p_error
+                WHEN p_error IS NULL THEN p_stored_error
+                ELSE p_error || E'\nlast error: ' || p_stored_error END
+$$;
+
+-- Returns true if a failure has the same cause and fingerprint as the previous occurrence. Fingerprints of different
+-- versions are recomputed first. A message that never reached its handler always counts as failing differently.
+CREATE FUNCTION deadletters_failed_again(
+    p_previous deadletters_occurrences, p_cause text, p_error text, p_fingerprint varchar, p_version smallint
+) RETURNS boolean LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
+    SELECT p_cause = p_previous.cause AND p_cause NOT IN ('no_handler', 'unreadable')
+       AND CASE WHEN p_version = p_previous.error_fingerprint_version
+                THEN p_fingerprint = p_previous.error_fingerprint
+                ELSE deadletters_error_fingerprint(p_error)
+                     IS NOT DISTINCT FROM deadletters_error_fingerprint(p_previous.error_text) END
+$$;
+
+-- Replaces the subjects of reopened letters with the first 1,000 of their latest failure, without duplicates.
+-- If that failure has no subjects, the letter keeps its earlier ones.
+--
+-- p_reopened: array of {dead_letter_id, occurrence_count}. First occurrences are ignored.
+-- Locks: the subjects. The caller has locked the letters.
+CREATE FUNCTION deadletters_write_subjects(p_reopened jsonb) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
-    v_reopened uuid[] := ARRAY(
-        SELECT m.dead_letter_id FROM jsonb_to_recordset(p_again) AS m(dead_letter_id uuid, occurrence_count integer)
+    v_letters uuid[] := ARRAY(
+        SELECT m.dead_letter_id FROM jsonb_to_recordset(p_reopened) AS m(dead_letter_id uuid, occurrence_count integer)
          CROSS JOIN LATERAL (
                SELECT l.failure_detail FROM wh_dead_letters l WHERE l.dead_letter_id = m.dead_letter_id LIMIT 1) l
          WHERE m.occurrence_count > 1 AND jsonb_path_exists(l.failure_detail, '$.subjects[*]'));
 BEGIN
-    IF cardinality(v_reopened) = 0 THEN
+    IF cardinality(v_letters) = 0 THEN
         RETURN;
     END IF;
-    DELETE FROM deadletters_subjects s WHERE s.dead_letter_id = ANY (v_reopened);
+    DELETE FROM deadletters_subjects s WHERE s.dead_letter_id = ANY (v_letters);
     INSERT INTO deadletters_subjects (dead_letter_id, position, type, id, subject_key)
     SELECT k.dead_letter_id, min(k.number), min(k.type), min(k.id), k.key
       FROM (SELECT m.id AS dead_letter_id, s.number, s.subject ->> 'type' AS type, s.subject ->> 'id' AS id,
                    deadletters_subject_key(s.subject ->> 'type', s.subject ->> 'id') AS key
-              FROM unnest(v_reopened) AS m(id)
+              FROM unnest(v_letters) AS m(id)
              CROSS JOIN LATERAL (
                    SELECT l.failure_detail -> 'subjects' AS subjects FROM wh_dead_letters l
                     WHERE l.dead_letter_id = m.id LIMIT 1) l
@@ -53,24 +55,27 @@ BEGIN
      GROUP BY k.dead_letter_id, k.key;
 END $$;
 
--- Writes the outcomes of recoveries whose messages died again: on the death before, and on the run's item.
+-- Records "failed again" or "failed differently" on the previous occurrence and the run item of reopened letters.
+-- This replaces an earlier timeout or unconfirmed redelivery. If the previous occurrence has been purged, the
+-- failure is compared with the fingerprint in the item.
 --
--- p_again: array of objects {dead_letter_id, occurrence_count, item_id}; item_id: the item that sent the message, if any. An item
--- whose letter was removed meanwhile is judged by the fingerprint that it was frozen with. "Timed out" is no outcome,
--- and corrected. Locks occurrence_count and items; the caller has the letters.
-CREATE FUNCTION deadletters_record_failed_recoveries(p_again jsonb, p_now timestamptz) RETURNS void LANGUAGE plpgsql AS $$
+-- p_reopened: array of {dead_letter_id, occurrence_count, item_id}. item_id is the item that sent the message, if any.
+-- Locks: occurrences, then items. The caller has locked the letters.
+CREATE FUNCTION deadletters_record_failed_recoveries(p_reopened jsonb, p_now timestamptz)
+RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
-    v_ends jsonb;
+    v_item_outcomes jsonb;
 BEGIN
     SELECT jsonb_agg(jsonb_build_object('item_id', m.item_id, 'state', CASE
                WHEN CASE WHEN b.id IS NULL
                          THEN n.cause NOT IN ('no_handler', 'unreadable')
-                              AND (n.error_fingerprint, n.error_fingerprint_version) = (i.fingerprint, i.fingerprint_version)
+                              AND (n.error_fingerprint, n.error_fingerprint_version)
+                                  = (i.fingerprint, i.fingerprint_version)
                          ELSE deadletters_failed_again(b, n.cause, n.error_text, n.error_fingerprint,
                                                        n.error_fingerprint_version) END
                THEN 'failed_again' ELSE 'failed_differently' END))
-      INTO v_ends
-      FROM jsonb_to_recordset(p_again) AS m(dead_letter_id uuid, occurrence_count integer, item_id uuid)
+      INTO v_item_outcomes
+      FROM jsonb_to_recordset(p_reopened) AS m(dead_letter_id uuid, occurrence_count integer, item_id uuid)
      CROSS JOIN LATERAL (SELECT * FROM deadletters_recovery_items i WHERE i.item_id = m.item_id LIMIT 1) i
      CROSS JOIN LATERAL (
            SELECT * FROM deadletters_occurrences e
@@ -84,21 +89,22 @@ BEGIN
       FROM (SELECT b.id, CASE WHEN deadletters_failed_again(b, n.cause, n.error_text, n.error_fingerprint,
                                                             n.error_fingerprint_version)
                               THEN 'failed_again' ELSE 'failed_differently' END AS outcome
-              FROM jsonb_to_recordset(p_again) AS m(dead_letter_id uuid, occurrence_count integer)
+              FROM jsonb_to_recordset(p_reopened) AS m(dead_letter_id uuid, occurrence_count integer)
              CROSS JOIN LATERAL (
                    SELECT * FROM deadletters_occurrences e
                     WHERE e.dead_letter_id = m.dead_letter_id AND e.number = m.occurrence_count - 1 LIMIT 1) b
              CROSS JOIN LATERAL (
                    SELECT * FROM deadletters_occurrences e
                     WHERE e.dead_letter_id = m.dead_letter_id AND e.number = m.occurrence_count LIMIT 1) n
-             WHERE b.recovery_sent_at IS NOT NULL AND coalesce(b.outcome, 'timed_out') IN ('timed_out', 'redelivered')) v
+             WHERE b.recovery_sent_at IS NOT NULL
+               AND coalesce(b.outcome, 'timed_out') IN ('timed_out', 'redelivered')) v
      WHERE e.id = v.id;
-    IF v_ends IS NOT NULL THEN
-        PERFORM deadletters_end_recovery_items(v_ends, p_now);
+    IF v_item_outcomes IS NOT NULL THEN
+        PERFORM deadletters_end_recovery_items(v_item_outcomes, p_now);
     END IF;
 END $$;
 
--- Moves a batch of one source; see deadletters_move_wh_inbox. Raises for a source table that is not known.
+-- Dead-letters messages of one source; see deadletters_move_wh_inbox. Raises for an unknown source table.
 CREATE FUNCTION deadletters_move_batch(
     p_source_table text, p_moves jsonb, p_instance_id uuid, p_generation text, p_lease_token uuid DEFAULT NULL,
     p_force boolean DEFAULT false, p_now timestamptz DEFAULT clock_timestamp()
@@ -106,9 +112,11 @@ CREATE FUNCTION deadletters_move_batch(
 BEGIN
     CASE p_source_table
     WHEN 'wh_inbox' THEN
-        RETURN QUERY SELECT * FROM deadletters_move_wh_inbox(p_moves, p_instance_id, p_generation, p_lease_token, p_force, p_now);
+        RETURN QUERY SELECT * FROM deadletters_move_wh_inbox(
+            p_moves, p_instance_id, p_generation, p_lease_token, p_force, p_now);
     WHEN 'wh_outbox' THEN
-        RETURN QUERY SELECT * FROM deadletters_move_wh_outbox(p_moves, p_instance_id, p_generation, p_lease_token, p_force, p_now);
+        RETURN QUERY SELECT * FROM deadletters_move_wh_outbox(
+            p_moves, p_instance_id, p_generation, p_lease_token, p_force, p_now);
     WHEN 'wh_perspective_events' THEN
         RETURN QUERY SELECT * FROM deadletters_move_wh_perspective_events(
             p_moves, p_instance_id, p_generation, p_lease_token, p_force, p_now);
@@ -119,11 +127,11 @@ BEGIN
     END CASE;
 END $$;
 
--- Moves one row: the signature of the source system, with our arguments behind it.
+-- Dead-letters one message. The first seven arguments match those of Whizbang's function of the same name.
 --
--- The failure that the row has stored is added to the given one: its error behind the given text, its subjects and
--- detail where none are given. Returns the id of the letter that now holds the message (an earlier one when the
--- message died before), or NULL when somebody moved it first or holds it under a live lease.
+-- The message's stored error is appended to p_error_text, and its stored detail is used if p_failure_detail is NULL.
+-- Returns the id of the letter, which is an existing one if the message has been dead-lettered before. Returns NULL
+-- if the message is gone or another instance has leased it.
 CREATE FUNCTION move_to_dead_letters(
     p_dead_letter_id uuid, p_source_table text, p_source_id uuid, p_failure_reason integer, p_error_text text,
     p_instance_id uuid, p_generation text, p_failure_detail jsonb DEFAULT NULL,
@@ -133,6 +141,7 @@ CREATE FUNCTION move_to_dead_letters(
         p_source_table,
         jsonb_build_array(jsonb_build_object(
             'dead_letter_id', p_dead_letter_id, 'source_id', p_source_id, 'failure_reason', p_failure_reason,
-            'error_text', p_error_text, 'failure_detail', p_failure_detail, 'cause', p_cause, 'with_stored', true)),
+            'error_text', p_error_text, 'failure_detail', p_failure_detail, 'cause', p_cause,
+            'include_stored_error', true)),
         p_instance_id, p_generation, p_lease_token, p_force)
 $$;

@@ -58,7 +58,8 @@ BEGIN
                    THEN 'stream_blocked'
                WHEN edit.message_id <> l.source_id AND EXISTS (
                     SELECT FROM wh_dead_letters o
-                     WHERE o.source_id = edit.message_id AND o.source_table = l.source_table AND o.superseded_by IS NULL)
+                     WHERE o.source_id = edit.message_id AND o.source_table = l.source_table
+                       AND o.superseded_by IS NULL)
                    THEN 'conflict'
                END AS rejection
           FROM jsonb_to_recordset(p_requests) AS r(
@@ -109,7 +110,8 @@ BEGIN
     -- skip_reason stays until the next outcome: it may record that a perspective has already applied the event.
     UPDATE deadletters_occurrences o
        SET recovery_sent_at = p_now, recovery_actor = p_actor, outcome = NULL, recovery_ended_at = NULL,
-           recovery_item_id = (SELECT l.current_item_id FROM wh_dead_letters l WHERE l.dead_letter_id = o.dead_letter_id)
+           recovery_item_id = (SELECT l.current_item_id FROM wh_dead_letters l
+                                WHERE l.dead_letter_id = o.dead_letter_id)
      WHERE o.id = ANY (deadletters_latest_occurrences(v_sent));
 
     RETURN QUERY
@@ -208,7 +210,8 @@ BEGIN
     FOR v_letter IN SELECT unnest(p_dead_letters) ORDER BY 1 LOOP
         v_skip_reason := p_skip_reasons ->> v_letter::text;
         UPDATE wh_dead_letters l
-           SET recovery_status = CASE WHEN v_skip_reason IS NULL THEN 3 WHEN l.operator_disposition = 3 THEN 4 ELSE 2 END,
+           SET recovery_status = CASE WHEN v_skip_reason IS NULL THEN 3
+                                      WHEN l.operator_disposition = 3 THEN 4 ELSE 2 END,
                recovered_at = CASE WHEN v_skip_reason IS NULL THEN p_now END,
                next_recovery_at = NULL, row_version = l.row_version + 1
          -- "IS TRUE" hides the condition from the planner, which might prefer a partial index to the primary key.

@@ -212,7 +212,8 @@ def _build_occurrence_events(occurrence: Occurrence, run_id: UUID | None) -> Ite
     title = _("Dead-lettered")
     if occurrence.number > 1:
         title = _("Dead-lettered again (occurrence %(number)s)") % {"number": occurrence.number}
-    title += " · " + _("build %(build)s") % {"build": occurrence.generation or "–"}
+    if occurrence.generation:
+        title += " · " + _("build %(build)s") % {"build": occurrence.generation}
     error_line = _first_line(occurrence.error_text)
     yield Event(at=occurrence.dead_lettered_at, kind="dead-lettered", title=title, text=error_line)
 

@@ -6,13 +6,16 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from uuid import UUID
 
+from deadletters.connectors.registry import get_connectors
 from deadletters.operations.queries import pauses, workers
 from deadletters.recovery.queries.preview import TypeCount, query_items
+from queues.core.dead_letters import CONNECTOR_PREFIX
 from queues.core.sources import BROKER, INBOX, OUTBOX, PERSPECTIVES
 from queues.models import CircuitState, Destination
 
 RECENT_FAILURE_AGE = timedelta(minutes=5)
 MAX_NAMES = 20
+MAX_WARNINGS = 3
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -88,6 +91,16 @@ def find_failing_now(run_id: UUID, now: datetime) -> Affected:
     return Affected(count=sum(count for _, count in rows), names=[fingerprint for fingerprint, _ in rows[:MAX_NAMES]])
 
 
+def find_warnings(run_id: UUID) -> Affected:
+    """Find imported letters that their connector has warned about. The names are the most common first warnings."""
+    sql = """
+        SELECT l.origin #>> '{warnings,0}', count(*) FROM items JOIN wh_dead_letters l USING (dead_letter_id)
+         WHERE l.origin ? 'warnings' GROUP BY 1 ORDER BY 2 DESC, 1
+    """
+    rows = query_items(sql, run_id)
+    return Affected(count=sum(count for _, count in rows), names=[warning for warning, _ in rows[:MAX_WARNINGS]])
+
+
 def get_live_workers() -> Sequence[workers.Worker]:
     """Return the workers with a recent heartbeat."""
     return [worker for worker in workers.get_workers() if worker.is_alive]
@@ -116,18 +129,22 @@ def find_paused(type_counts: Sequence[TypeCount], now: datetime) -> Affected:
 
 def find_unreachable(type_counts: Sequence[TypeCount]) -> Affected:
     """Find outbox letters whose destination's circuit is not closed."""
-    rows = [row for row in type_counts if row.source == OUTBOX and row.target]
-    destinations = Destination.objects.filter(name__in=[row.target for row in rows])
+    rows = [row for row in type_counts if _get_queue(row) == OUTBOX and row.target]
+    destinations = Destination.objects.filter(name__in=[_get_lane(row) for row in rows])
     unreachable = set(destinations.exclude(state=CircuitState.CLOSED).values_list("name", flat=True))
-    return _summarize(row for row in rows if row.target in unreachable)
+    return _summarize(row for row in rows if _get_lane(row) in unreachable)
 
 
 def _get_queue(row: TypeCount) -> str:
-    """Return the source that the letters are sent to. Broker letters go to the inbox."""
+    """Return the source that the letters are sent to. Broker letters go to the inbox, imported ones to the outbox."""
+    if row.source in get_connectors():
+        return OUTBOX
     return INBOX if row.source == BROKER else row.source
 
 
 def _get_lane(row: TypeCount) -> str:
+    if row.source in get_connectors():
+        return CONNECTOR_PREFIX + row.source
     return row.type if _get_queue(row) == INBOX else row.target
 
 

@@ -158,8 +158,8 @@ def _get_context(request: HttpRequest, letter: DeadLetter, before: datetime | No
         "list_query": get_list_query(request),
         "commands": cli_hints.for_letter(request, letter, decisions),
         "decisions": decisions,
-        "is_recoverable": letter.recovery_status in RECOVERABLE_STATUSES,
-        "is_editable": not get_edit_restriction(letter),
+        "is_recoverable": letter.recovery_status in RECOVERABLE_STATUSES and not letter.unrecoverable_reason,
+        "is_editable": not get_edit_restriction(letter) and not letter.unrecoverable_reason,
         "snapshot": sign_snapshot(letter),
         "assign_form": AssignForm(letter, initial={"owner": letter.owner or request.user.get_username()}),
         "mute_form": MuteForm(

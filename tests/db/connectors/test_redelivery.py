@@ -19,13 +19,15 @@ from deadletters.models import DeadLetter, Disposition, RecoveryItem, RecoveryRu
 from deadletters.recovery import timeouts
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
+from deadletters.recovery.preview import build_preview
+from deadletters.recovery.services import prepare
 from queues import Terminal, publish
 from queues.core.exceptions import NotReady
 from queues.core.failures.failure import Failure
-from queues.models import OutboxMessage
+from queues.models import OutboxMessage, SourcePause
 from queues.testing import drain
 from tests.support.connectors import configure_memory_connector, recover_and_drain
-from tests.support.runs import item_counts, reason_counts, start_run
+from tests.support.runs import ALL_LETTERS, item_counts, reason_counts, start_run
 
 CANARY = Plan(canary=1, ramp=0)
 HEADERS = {
@@ -141,6 +143,18 @@ def test_a_run_skips_letters_without_a_destination(memory, ann):
 
     assert item_counts(run_id) == {"redelivered": 1, "skipped": 1}
     assert reason_counts(run_id) == {"no_destination": 1}
+
+
+def test_a_preview_reports_warnings_and_a_paused_connector(memory, ann):
+    memory.add(), memory.add(warnings=["The chord will not resume."])
+    SourcePause.objects.create(source="wh_outbox", kind="destination", value="connector:memory")
+    run_id = prepare(user=ann, scope=ALL_LETTERS)
+    dispatch_runs(5)
+
+    risks = {risk.key: (risk.count, risk.names) for risk in build_preview(run_id).risks}
+
+    assert risks["warnings"] == (1, ["The chord will not resume."])
+    assert risks["paused"] == (2, ["connector:memory"])
 
 
 def test_a_failed_redelivery_reopens_the_letter_with_its_message(memory, ann):

@@ -60,7 +60,7 @@ def test_earliest_letter_remains_the_blocker(steps, sql):
     drain()
     first = DeadLetter.objects.get().dead_letter_id
     follower = InboxMessage.objects.get().message_id
-    move = {"source_id": str(follower), "failure_reason": 99, "cause": "operator", "holds": True}
+    move = {"source_id": str(follower), "failure_reason": 99, "cause": "operator", "blocks_stream": True}
     sql("SELECT * FROM deadletters_move_batch('wh_inbox', %s, NULL, 'b')", json.dumps([move]))
 
     assert Stream.objects.get().held_by == first
@@ -74,7 +74,7 @@ def test_recovered_message_runs_when_a_later_one_is_dead_lettered(steps, sql):
     recover(DeadLetter.objects.get().dead_letter_id, "ann")
     claims.admit_streams(Queue.named(INBOX))
     follower = InboxMessage.objects.filter(dead_letter_id=None).earliest("position").message_id
-    move = {"source_id": str(follower), "failure_reason": 99, "cause": "operator", "holds": True}
+    move = {"source_id": str(follower), "failure_reason": 99, "cause": "operator", "blocks_stream": True}
     sql("SELECT * FROM deadletters_move_batch('wh_inbox', %s, NULL, 'b')", json.dumps([move]))
     drain()
 
@@ -86,7 +86,7 @@ def test_blocking_revokes_other_leases(steps, sql):
     send_steps(2, 3)
     claims.admit_streams(Queue.named(INBOX))
     rows, lease = claim_messages(Queue.named(INBOX))
-    move = {"source_id": str(rows[0].message_id), "failure_reason": 99, "cause": "operator", "holds": True}
+    move = {"source_id": str(rows[0].message_id), "failure_reason": 99, "cause": "operator", "blocks_stream": True}
     sql("SELECT * FROM deadletters_move_batch('wh_inbox', %s, NULL, 'b', NULL, true)", json.dumps([move]))
 
     assert not lease.get_messages([row.message_id for row in rows[1:]])

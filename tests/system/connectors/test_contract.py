@@ -14,6 +14,8 @@ from tests.support.connector_process import IMPORT_STEPS, REDELIVERY_STEPS, run_
 from tests.support.connectors import import_from_source, recover_all
 from tests.support.workers import database_url, eventually, expire_leases
 
+pytestmark = pytest.mark.django_db(transaction=True)
+
 SOURCES = [
     "whizbang",
     pytest.param("rabbit", marks=pytest.mark.slow),

@@ -8,10 +8,17 @@ from django.utils import timezone
 
 from deadletters.connectors import ConnectorError
 from deadletters.connectors.importer import run_import
-from deadletters.models import ConnectorState
-from tests.support.connectors import build_message, configure_memory_connector
+from deadletters.groups.refingerprint import update_groups
+from deadletters.letters.search import update_index
+from deadletters.models import ConnectorState, FailureGroup
+from deadletters.recovery.dispatcher import dispatch_runs
+from queues import Subject
+from queues.core.failures.failure import Failure
+from queues.testing import drain
+from tests.support.connectors import build_message, configure_memory_connector, recover_and_drain
 from tests.support.factories import create_user
 from tests.support.html import get_links, get_text, select, select_one
+from tests.support.runs import start_run
 from tests.support.urls import get_url
 
 pytestmark = pytest.mark.django_db
@@ -51,6 +58,10 @@ def test_the_count_of_open_letters_links_to_those_letters(client, lea, memory):
     assert len(select(client.get(link["href"]), "tbody input[type=checkbox]")) == 2
 
 
+def test_a_connector_that_has_never_run_shows_no_error(client, lea, memory):
+    assert not select(client.get(get_url("source_list")), ".connector-error")
+
+
 def test_the_state_follows_the_imports(client, lea, memory):
     states = [get_health(client)]
     memory.failed += [build_message()] * 2
@@ -78,3 +89,60 @@ def test_a_removed_connector_is_still_listed(client, lea, memory, settings):
     settings.DEADLETTERS = {}
 
     assert get_health(client) == "unconfigured"
+
+
+def test_the_letter_page_shows_the_origin_with_secrets_masked(client, lea, memory):
+    secrets = {"authorization": b"hunter2", "reply_to": b"amqp://shop:hunter2@broker"}
+    letter = memory.add(imported_from="orders.dlq", headers=secrets, properties={"app_id": "shop-7", **secrets})
+
+    page = client.get(letter.get_absolute_url())
+
+    assert all(value in get_text(page, "#origin") for value in ("orders.dlq", "app_id", "shop-7"))
+    assert "authorization" in get_text(page, "#headers")
+    assert b"hunter2" not in page.content + client.get(get_url("letter_export", letter)).getvalue()
+
+
+def test_a_letter_without_a_destination_shows_the_reason_instead_of_the_recover_button(client, lea, memory):
+    letter = memory.add(destination=None, unrecoverable_reason="It has no x-death header.")
+
+    page = client.get(letter.get_absolute_url())
+
+    assert "It has no x-death header." in get_text(page, "[data-unrecoverable]")
+    assert not select(page, f"form[action='{get_url('letter_recover', letter)}']")
+
+
+def test_a_connectors_warning_is_shown_until_the_letter_is_recovered(client, lea, memory):
+    letter = memory.add(warnings=["The chord will not resume."])
+    assert get_text(client.get(letter.get_absolute_url()), "#state [role=note]") == "The chord will not resume."
+
+    recover_and_drain(letter, lea)
+    assert not select(client.get(letter.get_absolute_url()), "#state [role=note]")
+
+
+def test_search_finds_an_imported_letter(client, lea, memory):
+    letter = memory.add(failure=Failure(message="KeyError: zebra"))
+    memory.add()
+    update_index(60)
+
+    page = client.get(get_url("letter_list"), {"search": "source:memory zebra"}, follow=True)
+
+    assert [box["value"] for box in select(page, "tbody input[type=checkbox]")] == [str(letter.pk)]
+
+
+def test_every_page_shows_a_redelivered_letter_as_unconfirmed(client, lea, memory):
+    letter = memory.add(failure=Failure(message="ValueError", subjects=(Subject("order", "42"),)))
+    run_id = start_run(lea)
+    dispatch_runs(5)
+    drain("wh_outbox")
+    dispatch_runs(5)
+    update_groups()
+
+    for url in (
+        letter.get_absolute_url(),
+        get_url("letter_list") + "?status=redelivered",
+        get_url("group_detail", FailureGroup.objects.get()),
+        get_url("subject_detail"),
+        get_url("run_detail", run_id),
+        get_url("run_list"),
+    ):
+        assert "redelivered (unconfirmed)" in get_text(client.get(url, follow=True), "main").lower(), url

@@ -1,0 +1,30 @@
+"""The Sources page and an imported letter in a browser."""
+
+from contextlib import suppress
+
+import pytest
+from playwright.sync_api import expect
+
+from deadletters.connectors import ConnectorError
+from deadletters.connectors.importer import run_import
+from tests.support.browser import find_accessibility_problems, find_overflow, sign_in
+from tests.support.connectors import configure_memory_connector
+
+pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("operator"), pytest.mark.slow]
+
+
+def test_a_failing_source_leads_to_its_letters_accessibly(open_page, settings):
+    memory = configure_memory_connector(settings)
+    memory.add(identity="x" * 300, properties={"reply_to": "x" * 300}, warnings=["The chord will not resume."])
+    memory.error = ConnectorError("x" * 300)
+    with suppress(ConnectorError):
+        run_import(memory)
+    page = open_page(color_scheme="dark", viewport={"width": 390, "height": 800})
+
+    sign_in(page, "olga", "/sources/")
+    assert find_accessibility_problems(page) + find_overflow(page) == []
+
+    page.get_by_role("link", name="memory").click()
+    page.get_by_role("link", name="no such order").click()
+    expect(page.get_by_role("region", name="Origin")).to_be_visible()
+    assert find_accessibility_problems(page) + find_overflow(page) == []
