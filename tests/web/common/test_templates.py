@@ -8,7 +8,7 @@ TEMPLATES = {str(path.relative_to(DIRECTORY)): path.read_text() for path in DIRE
 
 START_TAG = re.compile(r"<(\w+)((?:[^<>{]|\{[%{].*?[%}]\})*)>")
 UNSAFE = re.compile(r"\sstyle\s*=|<style|\son\w+\s*=|hx-on|javascript:|\|\s*safe\b|autoescape off")
-TEXT_BLOCK = re.compile(r"\{% (blocktranslate|comment).*?\{% end\1 %\}|<pre[^>]*><code>.*?</code></pre>", re.DOTALL)
+TEXT_BLOCK = re.compile(r"\{% (blocktranslate|comment).*?\{% end\1 %\}|<code>.*?</code>", re.DOTALL)
 TEMPLATE_SYNTAX = re.compile(r"\{%.*?%\}|\{\{.*?\}\}|\{#.*?#\}", re.DOTALL)
 TEXT_ATTRIBUTE = re.compile(r'\s(?:aria-label|title|placeholder|alt)="([^"]*)"')
 
