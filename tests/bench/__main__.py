@@ -23,6 +23,7 @@ ON_REQUEST = {
     "rabbitmq_import": "tests.bench.imports.rabbitmq_import",
     "runs": "tests.bench.runs.runs",
     "pages": "tests.bench.pages.pages",
+    "retention": "tests.bench.retention.retention",
 }
 BENCHMARKS = DEFAULT | ON_REQUEST
 

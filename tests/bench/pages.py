@@ -136,6 +136,7 @@ def get_urls() -> dict[str, str]:
         "run": url("run_detail", RecoveryRun.objects.latest("created_at").pk),
         "queues": url("queue_overview"),
         "audit log": url("audit_list"),
+        "metrics": url("metrics"),
     }
 
 

@@ -1,0 +1,51 @@
+"""A real Prometheus accepts the documented configuration and scrapes the metrics."""
+
+import json
+import os
+import re
+import shutil
+import subprocess
+from contextlib import suppress
+from pathlib import Path
+from urllib.parse import urlsplit
+from urllib.request import urlopen
+
+import pytest
+
+from tests.support.factories import create_letter
+from tests.support.launcher import get_free_port, wait_until
+
+ROOT = Path(__file__).parents[2]
+RULES = ROOT / "deploy" / "prometheus-rules.yml"
+
+pytestmark = pytest.mark.skipif(not shutil.which("promtool") and "CI" not in os.environ, reason="needs Prometheus")
+
+
+def test_promtool_accepts_the_example_rules():
+    result = subprocess.run(["promtool", "check", "rules", RULES], capture_output=True, text=True)
+
+    assert result.returncode == 0, result.stderr
+
+
+@pytest.mark.slow
+def test_prometheus_scrapes_with_a_token(live_server, settings, tmp_path):
+    settings.DEADLETTERS = {"METRICS_TOKEN": "a-token-for-prometheus"}
+    create_letter()
+    (tmp_path / "token").write_text("a-token-for-prometheus")
+    config = re.findall(r"```yaml\n(.*?)```", (ROOT / "docs/how-to/metrics.md").read_text(), re.DOTALL)[0]
+    config = config.replace("/etc/prometheus/deadletters-token", str(tmp_path / "token"))
+    config = config.replace("127.0.0.1:8300", urlsplit(live_server.url).netloc)
+    (tmp_path / "prometheus.yml").write_text(f"{config}global: {{scrape_interval: 1s}}\nrule_files: [{RULES}]\n")
+    address = f"127.0.0.1:{get_free_port()}"
+
+    def get_letter_count():
+        with suppress(OSError), urlopen(f"http://{address}/api/v1/query?query=sum(deadletters_letters)") as response:
+            return [result["value"][1] for result in json.load(response)["data"]["result"]]
+
+    command = ["prometheus", "--config.file=prometheus.yml", "--storage.tsdb.path=data", f"--web.listen-address={address}"]
+    with subprocess.Popen(command, cwd=tmp_path) as prometheus:
+        try:
+            wait_until(get_letter_count, "Prometheus has scraped the metrics")
+            assert get_letter_count() == ["1"]
+        finally:
+            prometheus.kill()
