@@ -70,6 +70,7 @@ nav:
           - how-to/install.md
           - how-to/deploy.md
           - how-to/workers.md
+          - how-to/alerts.md
           - how-to/metrics.md
           - how-to/retention.md
           - how-to/scale.md

@@ -1,8 +1,10 @@
 """The `DEADLETTERS` setting, with defaults and validation."""
 
+import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, fields
 from functools import cache
+from importlib.util import find_spec
 from typing import Any
 
 import jmespath
@@ -53,7 +55,14 @@ class Conf:
     metrics_token: str = field(default="", repr=False)
     """The bearer token for the metrics endpoint. Without one, only signed-in users can read it."""
 
+    alert_channels: Mapping[str, str] = field(default_factory=dict, repr=False)
+    """Apprise URLs by name. Alert rules refer to the names."""
+
+    base_url: str = ""
+    """The scheme and host of the dashboard, such as "https://shop.example", for the links in notifications."""
+
     def __post_init__(self) -> None:
+        _check_alert_channels(self.alert_channels, self.base_url)
         _check_retention(self.retention_days, self.retention_storage)
         if not isinstance(self.metrics_token, str) or 0 < len(self.metrics_token) < MIN_TOKEN_LENGTH:
             raise InvalidSetting("METRICS_TOKEN", MASK, f"a string of at least {MIN_TOKEN_LENGTH} characters")
@@ -71,6 +80,18 @@ class Conf:
 def _check_seconds(name: str, value: object, maximum: int) -> None:
     if isinstance(value, bool) or not isinstance(value, int | float) or not 0 < value <= maximum:
         raise InvalidSetting(name, value, f"a number of seconds, more than 0 and at most {maximum}")
+
+
+def _check_alert_channels(channels: object, base_url: object) -> None:
+    if not isinstance(channels, Mapping) or not all(
+        re.fullmatch(r"[\w.-]{1,100}", str(name)) and isinstance(url, str) and "://" in url
+        for name, url in channels.items()
+    ):
+        raise InvalidSetting("ALERT_CHANNELS", MASK, "a mapping of names, such as on-call, to Apprise URLs")
+    if channels and not find_spec("apprise"):
+        raise InvalidSetting("ALERT_CHANNELS", list(channels), "empty unless the alerts extra is installed")
+    if (channels or base_url) and not re.fullmatch(r"https?://[^/\s]+/?", str(base_url)):
+        raise InvalidSetting("BASE_URL", base_url, "the dashboard's scheme and host, such as https://shop.example")
 
 
 def _check_retention(periods: object, storage: object) -> None:

@@ -6,6 +6,7 @@ from typing import Any
 from celery import shared_task
 from django.dispatch import receiver
 
+from deadletters.alerts.services import check_rules
 from deadletters.connectors import ConnectorError, importer
 from deadletters.connectors.importer import IMPORT_INTERVAL_SECONDS
 from deadletters.connectors.registry import get_connector, get_connectors
@@ -33,6 +34,7 @@ PERIODIC_TASKS.extend(
         ("import letters", "deadletters.import_letters", IMPORT_INTERVAL_SECONDS),
         ("sweep recoveries", "deadletters.sweep_recoveries", 60),
         ("apply retention", "deadletters.apply_retention", 60),
+        ("check alerts", "deadletters.check_alerts", 30),
         ("cleanup", "deadletters.cleanup", 300),
     ]
 )
@@ -49,6 +51,12 @@ def roll_up_counts() -> None:
 def cleanup() -> None:
     """Delete old trend data and age the state of new groups."""
     rollup.cleanup()
+
+
+@shared_task(name="deadletters.check_alerts", ignore_result=True)
+def check_alerts() -> None:
+    """Check the alert rules, and store their notifications in the outbox."""
+    check_rules()
 
 
 @shared_task(name="deadletters.apply_retention", ignore_result=True)

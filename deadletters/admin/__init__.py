@@ -1,5 +1,5 @@
 """Django admin integration. Triage fields and settings are editable and audited; everything else is read-only."""
 
-from deadletters.admin import audit, groups, letters, policies, recovery
+from deadletters.admin import alerts, audit, groups, letters, policies, recovery
 
-__all__ = ["audit", "groups", "letters", "policies", "recovery"]
+__all__ = ["alerts", "audit", "groups", "letters", "policies", "recovery"]

@@ -26,7 +26,12 @@ VIEW_QUEUES = (
 
 _CONFIGURE = tuple(
     f"{app}.{action}_{model}"
-    for app, model in (("deadletters", "recoverypolicy"), ("deadletters", "legalhold"), ("queues", "sourcepause"))
+    for app, model in (
+        ("deadletters", "alertrule"),
+        ("deadletters", "recoverypolicy"),
+        ("deadletters", "legalhold"),
+        ("queues", "sourcepause"),
+    )
     for action in ("add", "change", "delete")
 )
 

@@ -14,7 +14,6 @@ from uuid_utils.compat import uuid7
 
 from deadletters.connectors.registry import get_connectors
 from deadletters.connectors.subjects import add_subjects, has_subject_rules
-from deadletters.connectors.transport import ConnectorTransport
 from deadletters.core import wakeups
 from deadletters.models import DeadLetter
 from deadletters.parsing.fingerprints import CUSTOM_KEY, compute_fingerprint
@@ -103,10 +102,6 @@ class Store:
                 updated_items += cursor.fetchone()[0]
         if updated_items:
             wakeups.wake_dispatcher()
-
-    def get_connector_transport(self) -> ConnectorTransport:
-        """Return the transport that redelivers imported letters."""
-        return ConnectorTransport()
 
     def find_dead_events(self, perspective: str, stream_id: UUID) -> set[UUID]:
         """Return the ids of the stream's dead-lettered events that the perspective has still not applied."""

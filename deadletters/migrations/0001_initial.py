@@ -2,6 +2,7 @@
 
 import django.contrib.postgres.fields
 import django.contrib.postgres.indexes
+import django.core.validators
 import django.db.models.deletion
 import django.db.models.functions.datetime
 import django.db.models.functions.text
@@ -17,6 +18,68 @@ class Migration(migrations.Migration):
     dependencies = []
 
     operations = [
+        migrations.CreateModel(
+            name="AlertRule",
+            fields=[
+                ("id", models.BigAutoField(primary_key=True, serialize=False)),
+                ("name", models.CharField(max_length=100)),
+                (
+                    "kind",
+                    models.CharField(
+                        choices=[
+                            ("new_group", "New group"),
+                            ("regression", "Regression"),
+                            ("spike", "Spike"),
+                            ("old_letter", "Letter open for too long"),
+                            ("run_stopped", "Recovery run stopped"),
+                            ("worker_silent", "Workers silent"),
+                            ("connector_silent", "Connector silent"),
+                        ],
+                        max_length=20,
+                        verbose_name="condition",
+                    ),
+                ),
+                ("channel", models.CharField(max_length=100)),
+                (
+                    "message_type",
+                    models.CharField(
+                        blank=True,
+                        help_text="Only groups whose message type starts with this text. Leave empty for all groups.",
+                        max_length=200,
+                    ),
+                ),
+                (
+                    "minutes",
+                    models.PositiveIntegerField(
+                        default=10,
+                        help_text="The window of a spike, the age of a letter, or the length of a silence.",
+                        validators=[
+                            django.core.validators.MinValueValidator(1),
+                            django.core.validators.MaxValueValidator(525600),
+                        ],
+                    ),
+                ),
+                (
+                    "threshold",
+                    models.PositiveIntegerField(
+                        default=100,
+                        help_text="For a spike, the number of letters of one group within the window.",
+                        validators=[
+                            django.core.validators.MinValueValidator(1),
+                            django.core.validators.MaxValueValidator(100000),
+                        ],
+                    ),
+                ),
+                ("is_enabled", models.BooleanField(default=True, verbose_name="enabled")),
+                (
+                    "created_at",
+                    models.DateTimeField(db_default=django.db.models.functions.datetime.Now(), editable=False),
+                ),
+            ],
+            options={
+                "db_table": "deadletters_alert_rules",
+            },
+        ),
         migrations.CreateModel(
             name="ConnectorState",
             fields=[
@@ -1132,6 +1195,28 @@ class Migration(migrations.Migration):
                         name="deadletters_subjects_top_type",
                     ),
                 ],
+            },
+        ),
+        migrations.CreateModel(
+            name="Alert",
+            fields=[
+                ("id", models.BigAutoField(primary_key=True, serialize=False)),
+                ("key", models.TextField()),
+                ("last_seen_at", models.DateTimeField()),
+                (
+                    "rule",
+                    models.ForeignKey(
+                        db_index=False,
+                        on_delete=django.db.models.deletion.CASCADE,
+                        related_name="alerts",
+                        to="deadletters.alertrule",
+                    ),
+                ),
+            ],
+            options={
+                "db_table": "deadletters_alerts",
+                "default_permissions": (),
+                "constraints": [models.UniqueConstraint(fields=("rule", "key"), name="deadletters_alerts_unique")],
             },
         ),
         migrations.CreateModel(

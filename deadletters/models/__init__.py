@@ -1,6 +1,7 @@
 """Models of the deadletters app."""
 
 from deadletters.models.activity import LastVisit, LegalHold, Note, OperatorAction, SavedView
+from deadletters.models.alerts import Alert, AlertKind, AlertRule
 from deadletters.models.connectors import ConnectorState
 from deadletters.models.groups import (
     FailureGroup,
@@ -37,6 +38,9 @@ from deadletters.models.search import LetterSearchEntry
 from deadletters.models.subjects import DeadLetterSubject, SubjectCount, SubjectDelta
 
 __all__ = [
+    "Alert",
+    "AlertKind",
+    "AlertRule",
     "ConnectorState",
     "DeadLetter",
     "DeadLetterPayload",

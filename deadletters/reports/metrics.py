@@ -82,7 +82,7 @@ def _collect_queues(now: datetime) -> Iterator[Metric]:
         wait.add_metric([name], _get_age(oldest, now))
         messages.add_metric([name, "sent"], counters.sent)
         messages.add_metric([name, "succeeded"], counters.succeeded)
-        messages.add_metric([name, "dead_lettered"], counters.died)
+        messages.add_metric([name, "dead_lettered"], counters.dead_lettered)
     yield from (depth, wait, messages)
 
     live_since = now - timedelta(seconds=queues_conf().instance_timeout_seconds)

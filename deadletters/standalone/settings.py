@@ -185,6 +185,8 @@ DEADLETTERS = {
         for status, _, days in (period.partition("=") for period in env.comma_list("DEADLETTERS_RETENTION_DAYS", []))
     },
     "RETENTION_STORAGE": "archive" if ARCHIVE_DIR else None,
+    "ALERT_CHANNELS": dict(pair.partition("=")[::2] for pair in env.text("DEADLETTERS_ALERT_CHANNELS").split()),
+    "BASE_URL": env.text("DEADLETTERS_BASE_URL"),
     "METRICS_TOKEN": env.text("DEADLETTERS_METRICS_TOKEN"),
     "IN_APP_PATHS": env.comma_list("DEADLETTERS_IN_APP_PATHS", []),
     "SECTION_TIMEOUT_SECONDS": env.number("DEADLETTERS_SECTION_TIMEOUT_SECONDS", default=2, minimum=1, maximum=60),

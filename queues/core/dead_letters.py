@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import Any, Protocol
+from typing import Protocol
 from uuid import UUID
 
 from queues.core.failures.failure import Failure
@@ -98,9 +98,6 @@ class DeadLetterStore(Protocol):
 
     def settle(self, attempts: Sequence[RecoveryAttempt]) -> None:
         """Update dead letters with the results of their recovery attempts."""
-
-    def get_connector_transport(self) -> Any:
-        """Return the `Transport` for outbox destinations that start with `CONNECTOR_PREFIX`."""
 
     def find_dead_events(self, perspective: str, stream_id: UUID) -> set[UUID]:
         """Return the ids of the stream's events that the perspective dead-lettered and has not applied since."""

@@ -4,10 +4,12 @@ from fnmatch import fnmatchcase
 
 from django.utils.module_loading import import_string
 
-from queues.conf import TRANSPORTS, conf, dead_letter_store, parse_route
-from queues.core.dead_letters import CONNECTOR_PREFIX
+from queues.conf import TRANSPORTS, conf, parse_route
 from queues.core.exceptions import NoRoute
 from queues.transports.base import Transport
+
+RESERVED_PREFIXES: dict[str, Transport] = {}
+"""Transports for destinations that need no route, by prefix. Other apps add to this while Django starts."""
 
 
 def get_transport(destination: str | None) -> Transport:
@@ -18,9 +20,9 @@ def get_transport(destination: str | None) -> Transport:
     """
     if destination is None:
         raise NoRoute(None)
-    if destination.startswith(CONNECTOR_PREFIX) and (store := dead_letter_store()):
-        connector_transport: Transport = store.get_connector_transport()
-        return connector_transport
+    for prefix, reserved in RESERVED_PREFIXES.items():
+        if destination.startswith(prefix):
+            return reserved
     routes = conf().routes
     route = routes.get(destination)
     if route is None:

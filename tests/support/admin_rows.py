@@ -11,6 +11,7 @@ from django.urls import reverse
 
 from deadletters.audit.log import Actor, record
 from deadletters.models import (
+    AlertRule,
     DeadLetter,
     DeadLetterPayload,
     FailureGroup,
@@ -105,6 +106,7 @@ def create_admin_rows() -> dict[type[Model], Any]:
         SavedView: SavedView.objects.create(owner_id="1", owner="olga", page="letters", name="mine", query="q=1").pk,
         LastVisit: LastVisit.objects.create(visitor_id="1", page="letters", seen_at=NOON).pk,
         RecoveryPolicy: RecoveryPolicy.objects.first().pk,
+        AlertRule: AlertRule.objects.create(name="On call", kind="new_group", channel="chat").pk,
         PolicyUpdateJob: PolicyUpdateJob.objects.create(cause="terminal").pk,
         RecoveryRun: run.pk,
         RecoveryItem: item.pk,

@@ -42,7 +42,12 @@ def test_prometheus_scrapes_with_a_token(live_server, settings, tmp_path):
         with suppress(OSError), urlopen(f"http://{address}/api/v1/query?query=sum(deadletters_letters)") as response:
             return [result["value"][1] for result in json.load(response)["data"]["result"]]
 
-    command = ["prometheus", "--config.file=prometheus.yml", "--storage.tsdb.path=data", f"--web.listen-address={address}"]
+    command = [
+        "prometheus",
+        "--config.file=prometheus.yml",
+        "--storage.tsdb.path=data",
+        f"--web.listen-address={address}",
+    ]
     with subprocess.Popen(command, cwd=tmp_path) as prometheus:
         try:
             wait_until(get_letter_count, "Prometheus has scraped the metrics")

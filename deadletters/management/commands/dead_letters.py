@@ -11,6 +11,7 @@ from django.db import OperationalError
 
 from deadletters.core.exceptions import DeadLettersError, StaleChange, error_message
 from deadletters.management.subcommands import (
+    check_alerts,
     edit,
     import_letters,
     purge,
@@ -34,6 +35,7 @@ SUBCOMMAND_MODULES = (
     purge,
     import_letters,
     retention,
+    check_alerts,
     reindex,
     recount,
     run_scheduled,

@@ -1,0 +1,56 @@
+"""The admin for alert rules."""
+
+from typing import Any
+
+from django import forms
+from django.contrib import admin, messages
+from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
+from django.urls import reverse
+
+from deadletters.admin.base import AuditedAdmin
+from deadletters.admin.forms import OptimisticLockForm
+from deadletters.alerts.channels import AlertNotSent
+from deadletters.alerts.services import send_test
+from deadletters.audit import log
+from deadletters.conf import conf
+from deadletters.core import permissions
+from deadletters.models import AlertRule
+
+TEST = "_test"
+"""Name of the "Save and send a test" submit button."""
+
+
+class AlertRuleForm(OptimisticLockForm):
+    channel = forms.ChoiceField(
+        choices=lambda: [(name, name) for name in conf().alert_channels],
+        help_text="Channels are defined by the ALERT_CHANNELS setting.",
+    )
+
+
+@admin.register(AlertRule)
+class AlertRuleAdmin(AuditedAdmin):
+    audit_name = "alert_rule"
+    form = AlertRuleForm
+    search_fields = ("id",)
+    ordering = ("name", "id")
+    list_display = ("name", "kind", "channel", "message_type", "is_enabled")
+
+    def response_add(self, request: HttpRequest, obj: Any, post_url_continue: str | None = None) -> HttpResponse:
+        if TEST in request.POST:
+            return self._send_test(request, obj)
+        return super().response_add(request, obj, post_url_continue)
+
+    def response_change(self, request: HttpRequest, obj: Any) -> HttpResponse:
+        return self._send_test(request, obj) if TEST in request.POST else super().response_change(request, obj)
+
+    def _send_test(self, request: HttpRequest, rule: AlertRule) -> HttpResponse:
+        actor = log.authorize(request.user, permissions.VIEW)
+        log.record(actor=actor, action="alert_test", after={"name": rule.name, "channel": rule.channel})
+        try:
+            send_test(rule)
+        except AlertNotSent as error:
+            self.message_user(request, f"The rule was saved, but the test failed. {error}", messages.ERROR)
+        else:
+            self.message_user(request, f"The rule was saved, and {rule.channel} accepted the test.", messages.SUCCESS)
+        url = reverse("admin:deadletters_alertrule_change", args=[rule.pk], current_app=self.admin_site.name)
+        return HttpResponseRedirect(url)

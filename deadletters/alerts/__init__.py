@@ -1,0 +1,1 @@
+"""Alert rules, and the notifications that they send through the outbox and Apprise."""

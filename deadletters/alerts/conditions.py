@@ -1,0 +1,151 @@
+"""The conditions of alert rules. Each function returns what currently matches a rule, whether or not it is new."""
+
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+
+from django.db.models import Exists, F, Max, OuterRef, Q, QuerySet
+from django.urls import reverse
+
+from deadletters.alerts.channels import MESSAGE_TYPE
+from deadletters.conf import conf
+from deadletters.models import (
+    AlertKind,
+    AlertRule,
+    ConnectorState,
+    DeadLetter,
+    FailureGroup,
+    GroupFingerprint,
+    GroupState,
+    RecoveryItem,
+    RecoveryRun,
+    RecoveryStatus,
+    RunState,
+)
+from deadletters.models.reasons import StopReason
+from queues.models import ServiceInstance
+
+MAX_FINDINGS = 1_000
+EVENT_WINDOW = timedelta(hours=24)
+"""How far back rules look for events, so that events during a worker outage are still reported."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Finding:
+    """A match of a rule. `key` identifies it from one check to the next, and `path` is its page in the dashboard."""
+
+    key: str
+    summary: str
+    detail: str = ""
+    path: str
+
+
+def find_new_groups(rule: AlertRule, now: datetime) -> Iterator[Finding]:
+    groups = _get_groups(rule, now).filter(state=GroupState.NEW, state_at__gte=_get_window_start(rule, now))
+    for group in groups[:MAX_FINDINGS]:
+        yield _describe_group(group, "New error")
+
+
+def find_regressions(rule: AlertRule, now: datetime) -> Iterator[Finding]:
+    groups = _get_groups(rule, now).filter(state=GroupState.REGRESSED, state_at__gte=_get_window_start(rule, now))
+    for group in groups[:MAX_FINDINGS]:
+        yield _describe_group(group, "Regression", key=f"{group.pk}:{group.state_at.timestamp()}")
+
+
+def find_spikes(rule: AlertRule, now: datetime) -> Iterator[Finding]:
+    since = now - timedelta(minutes=rule.minutes)
+    recent = _get_group_letters().filter(dead_lettered_at__gte=since)
+    has_enough = Exists(recent[rule.threshold - 1 :])
+    groups = _get_groups(rule, now).filter(last_seen_at__gte=since, letters__gte=rule.threshold).filter(has_enough)
+    for group in groups[:MAX_FINDINGS]:
+        yield _describe_group(group, f"At least {rule.threshold:,} failures in {rule.minutes:,} min")
+
+
+def find_old_letters(rule: AlertRule, now: datetime) -> Iterator[Finding]:
+    cutoff = now - timedelta(minutes=rule.minutes)
+    old = (
+        _get_group_letters()
+        .filter(recovery_status=RecoveryStatus.PENDING, dead_lettered_at__lt=cutoff, muted_until_generation=None)
+        .exclude(muted_until__gt=now)
+    )
+    groups = _get_groups(rule, now).filter(open_letters__gt=0, first_seen_at__lt=cutoff).filter(Exists(old))
+    for group in groups[:MAX_FINDINGS]:
+        yield _describe_group(group, f"Open for more than {rule.minutes:,} min")
+
+
+def find_stopped_runs(rule: AlertRule, now: datetime) -> Iterator[Finding]:
+    alert_letters = DeadLetter.objects.filter(pk=OuterRef("dead_letter_id"), message_type=MESSAGE_TYPE)
+    items = RecoveryItem.objects.filter(run=OuterRef("pk"))
+    runs = (
+        RecoveryRun.objects.filter(state=RunState.STOPPED, finished_at__gte=_get_window_start(rule, now))
+        .exclude(stop_reason=StopReason.BY_USER)
+        .filter(~Exists(items) | Exists(items.exclude(Exists(alert_letters))))
+    )
+    for run in runs.order_by("-finished_at")[:MAX_FINDINGS]:
+        yield Finding(
+            key=str(run.pk), summary="A recovery run has stopped", detail=run.stop_message, path=run.get_absolute_url()
+        )
+
+
+def find_silent_workers(rule: AlertRule, now: datetime) -> Iterator[Finding]:
+    services = ServiceInstance.objects.values("service_name").annotate(last_seen_at=Max("last_heartbeat_at"))
+    for service in services.filter(last_seen_at__lt=now - timedelta(minutes=rule.minutes))[:MAX_FINDINGS]:
+        yield Finding(
+            key=service["service_name"],
+            summary=f"No worker of {service['service_name']} has reported for {rule.minutes:,} min",
+            path=reverse("deadletters:worker_list"),
+        )
+
+
+def find_silent_connectors(rule: AlertRule, now: datetime) -> Iterator[Finding]:
+    cutoff = now - timedelta(minutes=rule.minutes)
+    states = ConnectorState.objects.filter(name__in=list(conf().connectors))
+    for state in states.filter(Q(last_import_at__lt=cutoff) | Q(last_import_at=None, last_error_at__isnull=False)):
+        yield Finding(
+            key=state.name,
+            summary=f"The connector {state.name} is not importing",
+            detail=state.last_error if state.is_failing else "",
+            path=reverse("deadletters:source_list"),
+        )
+
+
+CONDITIONS: Mapping[str, Callable[[AlertRule, datetime], Iterator[Finding]]] = {
+    AlertKind.NEW_GROUP: find_new_groups,
+    AlertKind.REGRESSION: find_regressions,
+    AlertKind.SPIKE: find_spikes,
+    AlertKind.OLD_LETTER: find_old_letters,
+    AlertKind.RUN_STOPPED: find_stopped_runs,
+    AlertKind.WORKER_SILENT: find_silent_workers,
+    AlertKind.CONNECTOR_SILENT: find_silent_connectors,
+}
+
+
+def _get_window_start(rule: AlertRule, now: datetime) -> datetime:
+    return max(rule.created_at, now - EVENT_WINDOW)
+
+
+def _get_groups(rule: AlertRule, now: datetime) -> QuerySet[FailureGroup]:
+    """Return the groups that a rule may report. Failed notifications are excluded, because they would cause a loop."""
+    return (
+        FailureGroup.objects.filter(message_type__startswith=rule.message_type, muted_until_generation=None)
+        .exclude(muted_until__gt=now)
+        .exclude(muted_until_count__isnull=False, muted_until_count__gt=F("letters"))
+        .exclude(message_type=MESSAGE_TYPE)
+        .exclude(title="")
+        .order_by("-last_seen_at")
+    )
+
+
+def _get_group_letters() -> QuerySet[DeadLetter]:
+    """Return a subquery for the letters of the outer query's group."""
+    fingerprints = GroupFingerprint.objects.filter(group=OuterRef(OuterRef("pk")))
+    return DeadLetter.objects.current().filter(error_fingerprint__in=fingerprints.values("fingerprint"))
+
+
+def _describe_group(group: FailureGroup, label: str, key: str = "") -> Finding:
+    return Finding(
+        key=key or str(group.pk),
+        summary=f"{label}: {group.title} in {group.message_type}",
+        detail=group.sample_message,
+        path=group.get_absolute_url(),
+    )

@@ -1,0 +1,89 @@
+"""Check alert rules, and notify once about each finding."""
+
+from collections.abc import Callable, Sequence
+from datetime import timedelta
+
+import structlog
+from django.db import DatabaseError, transaction
+from django.urls import reverse
+from django.utils import translation
+
+from deadletters.alerts import channels
+from deadletters.alerts.channels import AlertNotSent, Notification
+from deadletters.alerts.conditions import CONDITIONS, EVENT_WINDOW, Finding
+from deadletters.conf import conf
+from deadletters.core.timeouts import statement_timeout
+from deadletters.models import Alert, AlertKind, AlertRule
+from queues.core.redaction import mask_text
+from queues.core.text import excerpt
+from queues.store.controls import database_now
+
+log = structlog.get_logger(__name__)
+
+MAX_SEPARATE = 5
+"""If one check of a rule finds more than this, it sends one summary instead of a notification for each."""
+REARM_AFTER = timedelta(minutes=15)
+"""How long a condition must be false before it can alert again. This keeps a borderline value from flapping."""
+EVENT_KINDS = (AlertKind.NEW_GROUP, AlertKind.REGRESSION, AlertKind.RUN_STOPPED)
+
+Sender = Callable[[str, Notification], None]
+
+
+def check_rules(send: Sender = channels.enqueue) -> tuple[int, int]:
+    """Check the enabled rules. Safe to call concurrently.
+
+    Args:
+        send: Called with a channel and a notification, in the transaction that records the alert.
+
+    Returns:
+        The number of notifications, and the number of rules that failed. Those are tried again by the next check.
+    """
+    notified = failed = 0
+    for rule_id in AlertRule.objects.filter(is_enabled=True).values_list("pk", flat=True):
+        try:
+            with transaction.atomic(), statement_timeout(conf().page_timeout_seconds), translation.override(None):
+                if rule := AlertRule.objects.select_for_update(skip_locked=True).filter(pk=rule_id).first():
+                    notified += _check_rule(rule, send)
+        except (AlertNotSent, DatabaseError) as error:
+            log.error("alert_rule_failed", rule_id=rule_id, error=mask_text(str(error)))
+            failed += 1
+    return notified, failed
+
+
+def _check_rule(rule: AlertRule, send: Sender) -> int:
+    now = database_now()
+    findings = {f"{rule.kind}:{finding.key}": finding for finding in CONDITIONS[rule.kind](rule, now)}
+    # Alerts are refreshed before they expire, so that a pause in the checks does not repeat them.
+    current = rule.alerts.filter(key__in=findings)
+    reported = set(current.values_list("key", flat=True))
+    current.update(last_seen_at=now)
+    rule.alerts.filter(last_seen_at__lt=now - (EVENT_WINDOW if rule.kind in EVENT_KINDS else REARM_AFTER)).delete()
+
+    new = {key: finding for key, finding in findings.items() if key not in reported}
+    Alert.objects.bulk_create(Alert(rule=rule, key=key, last_seen_at=now) for key in new)
+    notifications = _build_notifications(rule, list(new.values()))
+    for notification in notifications:
+        send(rule.channel, notification)
+    return len(notifications)
+
+
+def _build_notifications(rule: AlertRule, findings: Sequence[Finding]) -> list[Notification]:
+    if len(findings) > MAX_SEPARATE:
+        examples = "\n".join(finding.summary for finding in findings[:MAX_SEPARATE])
+        summary = f"{rule.get_kind_display()}: {len(findings):,} alerts"
+        findings = [Finding(key="", summary=summary, detail=f"{examples}\n…", path=reverse("deadletters:overview"))]
+    return [build_notification(rule, finding) for finding in findings]
+
+
+def build_notification(rule: AlertRule, finding: Finding) -> Notification:
+    """Return the masked text of a finding, with a link to its page."""
+    detail = excerpt(mask_text(finding.detail), 1_000)
+    footer = f"{conf().base_url.rstrip('/')}{finding.path}\nRule: {rule.name}"
+    title = excerpt(" ".join(mask_text(finding.summary).split()), 200)
+    return Notification(title=title, body=f"{detail}\n\n{footer}".strip())
+
+
+def send_test(rule: AlertRule) -> None:
+    """Send a test notification to a rule's channel now. Raises AlertNotSent."""
+    finding = Finding(key="", summary="Test alert from Deadletters", path=reverse("deadletters:overview"))
+    channels.send(rule.channel, build_notification(rule, finding))

@@ -1,0 +1,268 @@
+"""Alert rules notify once, through the outbox, without secrets."""
+
+from datetime import timedelta
+from io import StringIO
+from uuid import uuid4
+
+import pytest
+from django.contrib import messages
+from django.core.management import call_command
+from django.db.models import F
+from django.utils import timezone
+
+from deadletters import tasks
+from deadletters.alerts.channels import MESSAGE_TYPE
+from deadletters.alerts.services import MAX_SEPARATE, REARM_AFTER
+from deadletters.groups import rollup
+from deadletters.groups.services import change_group
+from deadletters.models import (
+    Alert,
+    AlertKind,
+    AlertRule,
+    ConnectorState,
+    DeadLetter,
+    FailureGroup,
+    OperatorAction,
+    RunState,
+)
+from queues.models import OutboxMessage, ServiceInstance
+from queues.testing import drain
+from tests.support.admin_rows import admin_url
+from tests.support.factories import create_letter, create_run, create_user
+from tests.support.notifications import receive_mail, receive_webhooks
+
+pytestmark = pytest.mark.django_db
+
+BASE_URL = "https://shop.example"
+
+
+@pytest.fixture(autouse=True)
+def webhooks(settings):
+    with receive_webhooks() as (url, received):
+        channels = {"hook": url, "broken": f"{url}/broken?token=channel-secret"}
+        settings.DEADLETTERS = {"BASE_URL": BASE_URL, "ALERT_CHANNELS": channels}
+        yield received
+
+
+@pytest.fixture
+def fail(sql):
+    """Return a function that dead-letters messages with an error, and returns the most recently seen group."""
+
+    def dead_letter(error="ValueError: declined", count=1, message_type="shop.Pay"):
+        sql(
+            "INSERT INTO wh_inbox (message_id, message_type, event_data)"
+            " SELECT gen_random_uuid(), %s, '{}' FROM generate_series(1, %s)",
+            message_type,
+            count,
+        )
+        sql(
+            "SELECT deadletters_move_batch('wh_inbox', jsonb_agg(jsonb_build_object('source_id', message_id,"
+            " 'dead_letter_id', gen_random_uuid(), 'failure_reason', 99, 'error_text', %s::text, 'cause', 'terminal')),"
+            " NULL, 'build-1') FROM wh_inbox",
+            error,
+        )
+        rollup.roll_up()
+        return FailureGroup.objects.latest("last_seen_at")
+
+    return dead_letter
+
+
+def create_rule(kind, channel="hook", **fields):
+    an_hour_ago = timezone.now() - timedelta(hours=1)
+    return AlertRule.objects.create(name="On call", kind=kind, channel=channel, created_at=an_hour_ago, **fields)
+
+
+def check():
+    """Check the rules twice, which must not repeat anything, and publish the notifications."""
+    tasks.check_alerts()
+    tasks.check_alerts()
+    drain("wh_outbox")
+
+
+@pytest.mark.parametrize("count", [30, pytest.param(10_000, marks=pytest.mark.slow)])
+def test_new_group_reaches_a_webhook_and_a_mail_server_once(settings, webhooks, fail, count):
+    with receive_mail() as (url, mails):
+        channels = {**settings.DEADLETTERS["ALERT_CHANNELS"], "mail": url}
+        settings.DEADLETTERS = {"BASE_URL": BASE_URL, "ALERT_CHANNELS": channels}
+        create_rule(AlertKind.NEW_GROUP)
+        create_rule(AlertKind.NEW_GROUP, "mail")
+        for _ in range(2):
+            group = fail("LoginError: rejected password=hunter2hunter2", count // 2)
+            check()
+
+    (webhook,), (mail,) = webhooks, mails
+    for text in (f"{webhook['title']} {webhook['message']}", f"{mail['Subject']} {mail.get_body().get_content()}"):
+        assert "LoginError" in text
+        assert BASE_URL + group.get_absolute_url() in text
+        assert "hunter2" not in text
+
+
+def test_groups_from_before_the_rule_are_not_new(webhooks, fail):
+    fail()
+    FailureGroup.objects.update(state_at=timezone.now() - timedelta(hours=2))
+    create_rule(AlertKind.NEW_GROUP)
+
+    check()
+
+    assert webhooks == []
+
+
+def test_disabled_rules_and_other_types_are_ignored(webhooks, fail):
+    create_rule(AlertKind.NEW_GROUP, is_enabled=False)
+    create_rule(AlertKind.NEW_GROUP, message_type="billing.")
+    fail("KeyError: shop")
+    fail("ValueError: billing", message_type="billing.Charge")
+
+    check()
+
+    assert ["billing.Charge" in webhook["title"] for webhook in webhooks] == [True]
+
+
+def test_many_new_groups_make_one_summary(webhooks, fail):
+    create_rule(AlertKind.NEW_GROUP)
+    for letter in "ABCDEFGH"[: MAX_SEPARATE + 1]:
+        fail(f"{letter}Error: failed")
+
+    check()
+
+    assert (len(webhooks), Alert.objects.count()) == (1, MAX_SEPARATE + 1)
+
+
+def test_each_regression_notifies(webhooks, fail):
+    create_rule(AlertKind.REGRESSION)
+    fail()
+    for expected in (1, 2):
+        FailureGroup.objects.update(state="resolved", state_at=F("last_seen_at"))
+        fail()
+        check()
+        assert len(webhooks) == expected
+
+
+def test_spike_notifies_at_the_threshold_and_rearms(webhooks, fail):
+    create_rule(AlertKind.SPIKE, threshold=5)
+    fail(count=4)
+    check()
+    assert webhooks == []
+
+    for _ in range(2):
+        fail()
+        check()
+    assert len(webhooks) == 1
+
+    DeadLetter.objects.update(dead_lettered_at=timezone.now() - timedelta(hours=1))
+    Alert.objects.update(last_seen_at=F("last_seen_at") - 2 * REARM_AFTER)
+    check()
+    fail(count=5)
+    check()
+    assert len(webhooks) == 2
+
+
+def test_old_letter_notifies_unless_it_is_muted(webhooks):
+    create_rule(AlertKind.OLD_LETTER, minutes=60)
+    create_letter(dead_lettered_at=timezone.now() - timedelta(minutes=30))
+    create_letter(dead_lettered_at=timezone.now() - timedelta(hours=2), muted_until=timezone.now() + timedelta(days=1))
+    rollup.roll_up()
+    check()
+    assert webhooks == []
+
+    DeadLetter.objects.update(muted_until=None)
+    check()
+    assert len(webhooks) == 1
+
+
+@pytest.mark.parametrize(
+    "mute",
+    [{"muted_until": timezone.now() + timedelta(days=1)}, {"muted_until_generation": "b2"}, {"muted_until_count": 50}],
+    ids=["time", "build", "count"],
+)
+def test_muted_group_does_not_notify(webhooks, fail, ann, mute):
+    create_rule(AlertKind.SPIKE, threshold=1)
+    change_group(group_id=fail().pk, user=ann, changes=mute)
+
+    check()
+
+    assert webhooks == []
+
+
+def test_only_runs_that_stopped_by_themselves_notify(webhooks):
+    create_rule(AlertKind.RUN_STOPPED)
+    stopped = {"state": RunState.STOPPED, "finished_at": timezone.now()}
+    run = create_run([create_letter()], stop_reason="canary_failed", **stopped)
+    create_run([create_letter()], stop_reason="by_user", **stopped)
+    create_run([create_letter(message_type=MESSAGE_TYPE)], stop_reason="canary_failed", **stopped)
+
+    check()
+
+    assert [run.get_absolute_url() in webhook["message"] for webhook in webhooks] == [True]
+
+
+def test_command_reports_silent_workers_without_a_worker(webhooks):
+    create_rule(AlertKind.WORKER_SILENT)
+    for service, minutes in [("billing", 20), ("shop", 20), ("shop", 1)]:
+        seen_at = timezone.now() - timedelta(minutes=minutes)
+        ServiceInstance.objects.create(
+            instance_id=uuid4(), service_name=service, host_name="h", process_id=1, last_heartbeat_at=seen_at
+        )
+
+    call_command("dead_letters", "check-alerts", stdout=StringIO())
+
+    assert ["billing" in webhook["title"] for webhook in webhooks] == [True]
+    assert not OutboxMessage.objects.exists()
+
+
+def test_command_retries_a_notification_that_failed(webhooks, fail):
+    create_rule(AlertKind.NEW_GROUP, "broken")
+    fail()
+    with pytest.raises(SystemExit):
+        call_command("dead_letters", "check-alerts", stdout=StringIO())
+
+    AlertRule.objects.update(channel="hook")
+    call_command("dead_letters", "check-alerts", stdout=StringIO())
+
+    assert len(webhooks) == 1
+
+
+def test_silent_connector_notifies(settings, webhooks):
+    backend = {"BACKEND": "deadletters.connectors.base.Connector"}
+    settings.DEADLETTERS = {**settings.DEADLETTERS, "CONNECTORS": {"silent": backend, "healthy": backend}}
+    create_rule(AlertKind.CONNECTOR_SILENT)
+    for name, minutes in [("silent", 20), ("healthy", 1), ("removed", 20)]:
+        ConnectorState.objects.create(name=name, last_import_at=timezone.now() - timedelta(minutes=minutes))
+
+    check()
+
+    assert ["silent" in webhook["title"] for webhook in webhooks] == [True]
+
+
+def test_failed_notification_is_dead_lettered_and_never_reported(webhooks, fail, configure):
+    configure(MAX_ATTEMPTS=1)
+    create_rule(AlertKind.NEW_GROUP, "broken")
+    fail()
+    check()
+    rollup.roll_up()
+    create_rule(AlertKind.SPIKE, threshold=1, message_type="deadletters.")
+
+    check()
+
+    letter = DeadLetter.objects.get(message_type=MESSAGE_TYPE)
+    assert "channel-secret" not in letter.error_text
+    assert (webhooks, OutboxMessage.objects.count()) == ([], 0)
+
+
+@pytest.mark.parametrize(("channel", "level"), [("hook", messages.SUCCESS), ("broken", messages.ERROR)])
+def test_admin_saves_a_rule_and_reports_the_result_of_its_test(client, webhooks, channel, level):
+    client.force_login(create_user("lea", "Leads", is_staff=True))
+    data = {"name": "On call", "kind": "spike", "channel": channel, "minutes": 5, "threshold": 10, "_test": "1"}
+
+    response = client.post(admin_url(AlertRule, "add"), data, follow=True)
+
+    assert [message.level for message in response.context["messages"]] == [level]
+    assert len(webhooks) == (level == messages.SUCCESS)
+    assert set(OperatorAction.objects.values_list("action", flat=True)) == {"alert_rule_added", "alert_test"}
+    assert "channel-secret" not in response.text
+
+
+def test_operators_cannot_edit_rules(client):
+    client.force_login(create_user("ann", "Operators", is_staff=True))
+
+    assert client.post(admin_url(AlertRule, "add"), {"_test": "1"}).status_code == 403

@@ -1,0 +1,53 @@
+"""Local servers that receive notifications."""
+
+import json
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from email import message_from_bytes, policy
+from email.message import EmailMessage
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from typing import Any
+
+from aiosmtpd.controller import Controller
+
+from tests.support.launcher import get_free_port
+
+
+@contextmanager
+def receive_webhooks() -> Iterator[tuple[str, list[dict[str, Any]]]]:
+    """Yield an Apprise URL and the JSON bodies that were posted to it. Append "/broken" to the URL for a 500."""
+    received = []
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_POST(self) -> None:
+            body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+            if "broken" not in self.path:
+                received.append(body)
+            self.send_response(500 if "broken" in self.path else 200)
+            self.end_headers()
+
+    with HTTPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, args=[0.01], daemon=True).start()
+        try:
+            yield f"json://127.0.0.1:{server.server_port}", received
+        finally:
+            server.shutdown()
+
+
+@contextmanager
+def receive_mail() -> Iterator[tuple[str, list[EmailMessage]]]:
+    """Yield an Apprise URL and the e-mails that were sent to it."""
+    received = []
+
+    class Handler:
+        async def handle_DATA(self, server, session, envelope):  # noqa: N802 - aiosmtpd's name
+            received.append(message_from_bytes(envelope.content, policy=policy.default))
+            return "250 OK"
+
+    controller = Controller(Handler(), hostname="127.0.0.1", port=get_free_port(), ready_timeout=60)
+    controller.start()
+    try:
+        yield f"mailto://127.0.0.1:{controller.port}?from=alerts@shop.example&to=ops@shop.example", received
+    finally:
+        controller.stop()
