@@ -49,9 +49,9 @@ def _run(argv: Sequence[str], environment: dict[str, str], bin_dir: Path | None)
     environment = os.environ | environment
     if environment.get("DJANGO_SETTINGS_MODULE") == SETTINGS:
         del environment["DJANGO_SETTINGS_MODULE"]  # Set by our Celery app; let the command choose.
-    if bin_dir is not None:
-        path = environment.get("PATH", os.defpath)
-        environment["PATH"] = f"{path}{os.pathsep}{bin_dir}"  # Provides psql and pg_dump if the system has none.
+    path = environment.get("PATH", os.defpath)
+    if bin_dir is not None and str(bin_dir) not in path.split(os.pathsep):
+        environment["PATH"] = f"{bin_dir}{os.pathsep}{path}"  # An older pg_dump would refuse to read this server.
     try:
         preexec_fn = processes.signal_on_parent_exit(signal.SIGTERM)
         process = subprocess.Popen(argv, env=environment, preexec_fn=preexec_fn)

@@ -1,9 +1,13 @@
 """Installing Deadletters leaves a project's own pages, tests, tasks and data working."""
 
+import os
+import subprocess
+from dataclasses import replace
+
 import psycopg
 import pytest
 
-from tests.support.host_project import get_conninfo
+from tests.support.host_project import create_database, get_conninfo, read_guide_block
 from tests.support.launcher import get_free_port, wait_until
 
 SQLITE = 'DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}}'
@@ -244,3 +248,23 @@ def test_dumpdata_flush_and_loaddata_restore_the_same_state(host):
     assert read_state() == before
     [(next_position,)] = host.query("SELECT nextval(pg_get_serial_sequence('wh_inbox', 'position'))")
     assert host.query("SELECT position < %s FROM wh_inbox", [next_position]) == [(True,)]
+
+
+@pytest.mark.slow
+def test_documented_backup_can_be_restored(host):
+    def run(title, database):
+        environment = os.environ | {"DATABASE_URL": get_conninfo(database)}
+        subprocess.check_call(read_guide_block(title, "backup.md"), shell=True, cwd=host.directory, env=environment)
+
+    host.evaluate("""
+        from queues import send
+        send("shop.ChargeCard", {}, stream="order-42")
+    """)
+    move = "SELECT move_to_dead_letters(gen_random_uuid(), 'wh_inbox', message_id, 2, 'no', NULL, 'b') FROM wh_inbox"
+    host.query(move)
+
+    run("Back up", host.database)
+    with create_database() as restored:
+        run("Restore", restored)
+
+        assert replace(host, database=restored).query("SELECT n FROM deadletters_group_totals") == [(1,)]
