@@ -38,7 +38,7 @@ lint: $(INSTALLED)
 	$(PY) -m ruff check .
 	find templates -name '*.html' -exec .venv/bin/djade --check --target-version 5.2 {} +
 	$(PY) -c 'from importlinter.cli import lint_imports_command; lint_imports_command()' --no-cache
-	$(SERVICES) $(PY) -m mypy
+	DEADLETTERS_DEMO=on $(SERVICES) $(PY) -m mypy
 	DEADLETTERS_HTTPS=on $(SERVICES) $(PY) manage.py check --deploy --fail-level WARNING
 	$(SERVICES) $(PY) manage.py makemigrations --check --dry-run
 	$(PY) -m mkdocs build --strict

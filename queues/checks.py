@@ -1,5 +1,6 @@
 """Django system checks for the queues."""
 
+from collections.abc import Sequence
 from typing import Any
 
 from celery import current_app
@@ -65,7 +66,7 @@ def check_database_settings(**_: Any) -> list[CheckMessage]:
 
 
 @register(checks.Tags.database)
-def check_database_version(databases: list[str] | None = None, **_: Any) -> list[CheckMessage]:
+def check_database_version(*, databases: Sequence[str] | None = None, **_: Any) -> list[CheckMessage]:
     """Check the server's version. Django runs this before `migrate`."""
     if DEFAULT_DB_ALIAS not in (databases or ()) or connection.vendor != "postgresql":
         return []

@@ -52,7 +52,7 @@ def limit_lock_waits(migration: Migration) -> None:
     """
     if migration.atomic:
         statement, noop = f"SET LOCAL lock_timeout = '{LOCK_TIMEOUT_SECONDS}s'", RunSQL.noop
-        migration.operations = [RunSQL(statement, noop), *migration.operations, RunSQL(noop, statement)]
+        migration.operations = [RunSQL(statement, noop), *migration.operations, RunSQL(noop, statement)]  # type: ignore[misc]
 
 
 def is_installed(app_label: str, using: str) -> bool:

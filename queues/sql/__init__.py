@@ -91,7 +91,7 @@ def load_sql(path: Path, tables: Mapping[str, Mapping[str, str]] = WORK_TABLES) 
     template = path.read_text(encoding="utf-8")
     contexts = list(tables.values()) if "{{work}}" in template else [{}]
     sql = "\n".join(render_sql(template, context) for context in contexts)
-    return RunPostgreSQL(sql, reverse_sql=build_reverse_sql(sql))
+    return RunPostgreSQL(sql, reverse_sql=[*build_reverse_sql(sql)])
 
 
 def render_sql(template: str, context: Mapping[str, str]) -> str:
