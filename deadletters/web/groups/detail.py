@@ -94,7 +94,7 @@ def add_note(request: HttpRequest, group_id: UUID) -> HttpResponse:
     """Add a note to a group. Invalid text is shown again with its error (422)."""
     group = _get_group_or_404(group_id)
     text = request.POST.get("text", "")
-    errors = {}
+    errors: dict[str, Any] = {}
     try:
         services.add_note(group_id=group.pk, text=text, user=request.user)
     except FailureGroup.DoesNotExist:
