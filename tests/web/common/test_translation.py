@@ -69,7 +69,7 @@ EXTERNAL_TEXT = ("wh_inbox", "Expecting value")
 """A table name in the audit log, and the error text of Python's JSON parser."""
 
 IGNORED = re.compile(rf"\b(?:{'|'.join([*DATA, *LANGUAGE_NEUTRAL, *EXTERNAL_TEXT])})\b")
-TOKENS = re.compile(r"“\w+”|\w+(?:, \w+)+", re.ASCII)
+TOKENS = re.compile(r"“\w+(?:=[^”]*)?”|\w+(?:, \w+)+", re.ASCII)
 """Quoted parameter names and lists of allowed values in error messages."""
 
 
