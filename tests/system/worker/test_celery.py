@@ -176,14 +176,14 @@ def test_handler_that_outlives_its_database_is_retried(cluster, message_type):
 @pytest.mark.slow
 @pytest.mark.parametrize("interrupt", [restart_database, crash_database])
 def test_database_restart_neither_loses_nor_repeats_writes(cluster, interrupt):
-    payloads = unique_payloads(600)
-    cluster.send("test.Async", *payloads[:300])
-    cluster.send("test.Sync", *payloads[300:], stream=payloads[0])
-    eventually(lambda: cluster.get_effects(payloads[300:]), "the stream is being drained")
+    running, payloads = start_at_gate(cluster), unique_payloads(40)
+    cluster.send("test.Async", *payloads)
+    eventually(lambda: cluster.get_effects(payloads), "the messages are being drained")
 
     interrupt(cluster)
+    cluster.gate.touch()
 
-    cluster.assert_handled_once(payloads)
+    cluster.assert_handled_once([running, *payloads])
 
 
 @pytest.mark.slow
