@@ -108,7 +108,7 @@ def test_each_group_is_replayed_once_despite_a_kill(shop, point):
     builds.check()
     for number in range(3):
         fingerprint = {"error_fingerprint": f"{number:016}", "error_fingerprint_version": 2}
-        create_letter(message_type="test.Good", generation=OLD_BUILD, error_text=f"Error{'ABC'[number]}", **fingerprint)
+        create_letter(message_type="test.Good", generation=OLD_BUILD, error=f"Error{'ABC'[number]}", **fingerprint)
     rollup.roll_up()
     drain_on_build(shop, NEW_BUILD)
 
