@@ -57,7 +57,7 @@ def create_default_policies(using: str, apps: Apps = global_apps) -> None:
                 is_automatic=policy.automatic,
                 max_recoveries=policy.max_recoveries,
                 cooldown_seconds=round(policy.cooldown.total_seconds()),
-                then=policy.then,
+                exhausted_action=policy.exhausted_action,
             )
             for policy in DEFAULT_POLICIES
         ],

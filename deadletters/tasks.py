@@ -106,7 +106,7 @@ def import_letters(name: str | None = None) -> None:
 
 
 @receiver(worker_busy)
-def work_beside_drain(*, celery_queues: set[str], **_: Any) -> None:
+def run_while_worker_busy(*, celery_queues: set[str], **_: Any) -> None:
     """Keep recovery runs and the dashboard's counts moving while slow handlers occupy every worker process."""
     if DISPATCHER.queue in celery_queues:
         dispatcher.dispatch_runs(seconds=1)

@@ -91,7 +91,7 @@ class FailureGroupAdmin(TriageAdmin):
     )  # fmt: skip
     readonly_fieldsets = {
         "Error": (
-            "group_id", masked("title"), masked("template"), "message_type", masked("sample_line"), "sample",
+            "group_id", masked("title"), masked("pattern"), "message_type", masked("sample_line"), "sample",
             "first_seen_at", "last_seen_at", "state_at", "held_at",
         ),
         "Related records": ("fingerprints_table", "aliases_table", "counts_table", "trend_table", notes_table),

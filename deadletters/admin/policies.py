@@ -42,7 +42,7 @@ class PolicyForm(OptimisticLockForm):
             "is_automatic": "Recover automatically",
             "max_recoveries": "Maximum automatic recoveries",
             "cooldown_seconds": "Cooldown (seconds)",
-            "then": "After the last recovery fails",
+            "exhausted_action": "After the last recovery fails",
         }
         help_texts = {
             "cause": "Why the message was dead-lettered.",
@@ -64,7 +64,15 @@ class RecoveryPolicyAdmin(AuditedAdmin):
     audit_name = "policy"
     form = PolicyForm
     ordering = ("cause", "id")
-    list_display = ("name", "cause", "failure_reason", "is_automatic", "max_recoveries", "cooldown_seconds", "then")
+    list_display = (
+        "name",
+        "cause",
+        "failure_reason",
+        "is_automatic",
+        "max_recoveries",
+        "cooldown_seconds",
+        "exhausted_action",
+    )
 
     def apply_side_effects(self, before: RecoveryPolicy | None, after: RecoveryPolicy | None) -> Mapping[str, Any]:
         change = _policy_change(before, after)

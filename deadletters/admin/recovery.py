@@ -27,8 +27,8 @@ class RecoveryRunAdmin(ReadOnlyAdmin):
     detail_fields = (
         "run_id", "kind", "state", masked("scope_label", "scope"), masked_json("scope", "scope (JSON)"),
         masked_json("plan"), group_link, "generation", "actor", masked("reason"),
-        "approved_by", "patched_by", "created_at", "starts_at",
-        "snapshot_at", "snapshot_size", "fresh_count", "started_at", "finished_at", "batch",
+        "patched_by", "created_at", "starts_at",
+        "snapshot_at", "snapshot_size", "recent_failure_count", "started_at", "finished_at", "batch",
         masked("stop_message", "stop reason"),
         "dispatched_at",
     )  # fmt: skip
@@ -50,7 +50,7 @@ class RecoveryItemAdmin(ReadOnlyAdmin):
 class GenerationAdmin(ReadOnlyAdmin):
     search_fields = ("service",)
     ordering = ("-first_seen_at", "-id")
-    list_display = ("service", "build", "first_seen_at", "last_seen_at", "replay_begun_at", "replay_ended_at")
+    list_display = ("service", "build", "first_seen_at", "last_seen_at", "replay_started_at", "replay_ended_at")
     detail_fields = (*list_display, "types", "perspectives", "replayed")
 
     @admin.display(description="replayed")

@@ -27,7 +27,7 @@ MAX_VALUE_LENGTH = 300
 ACTIONS = {
     "recover": (gettext_lazy("Recover"), gettext_lazy("Sent the message back to its queue")),
     "triage": (gettext_lazy("Triage"), gettext_lazy("Changed triage fields")),
-    "triage_many": (gettext_lazy("Bulk triage"), gettext_lazy("Applied “%(verb)s” to %(scope)s")),
+    "bulk_triage": (gettext_lazy("Bulk triage"), gettext_lazy("Applied “%(action)s” to %(scope)s")),
     "merge_groups": (gettext_lazy("Merge groups"), gettext_lazy("Merged other groups into this group")),
     "unmerge_group": (gettext_lazy("Unmerge group"), gettext_lazy("Restored a merged group")),
     "note": (gettext_lazy("Note"), gettext_lazy("Added a note")),
@@ -43,7 +43,7 @@ ACTIONS = {
     "alert_rule_deleted": (gettext_lazy("Delete alert rule"), gettext_lazy("Deleted the alert rule “%(name)s”")),
     "alert_test": (gettext_lazy("Test alert"), gettext_lazy("Requested a test notification for %(channel)s")),
     "reveal": (gettext_lazy("Reveal"), gettext_lazy("Revealed %(field)s")),
-    "export": (gettext_lazy("Export"), gettext_lazy("Exported the letter as %(form)s")),
+    "export": (gettext_lazy("Export"), gettext_lazy("Exported the letter as %(format)s")),
     "download_payload": (gettext_lazy("Download payload"), gettext_lazy("Downloaded the unmasked payload")),
     "run_prepare": (gettext_lazy("Prepare run"), gettext_lazy("Prepared the run")),
     "run_patch": (gettext_lazy("Set patch"), gettext_lazy("Set a JSON Patch for the letters of the run")),
@@ -52,7 +52,6 @@ ACTIONS = {
     "run_pause": (gettext_lazy("Pause run"), gettext_lazy("Paused the run")),
     "run_resume": (gettext_lazy("Resume run"), gettext_lazy("Resumed the run")),
     "run_stop": (gettext_lazy("Stop run"), gettext_lazy("Stopped the run")),
-    "run_discard": (gettext_lazy("Discard run"), gettext_lazy("Discarded the run")),
     "run_now": (gettext_lazy("Run now"), gettext_lazy("Requested immediate delivery")),
     "stop": (gettext_lazy("Stop message"), gettext_lazy("Stopped the message")),
     "dead_letter": (gettext_lazy("Dead-letter"), gettext_lazy("Dead-lettered the message")),
@@ -60,7 +59,7 @@ ACTIONS = {
     "pause": (gettext_lazy("Pause queue"), gettext_lazy("Paused %(pause_target)s")),
     "change_pause": (gettext_lazy("Change pause"), gettext_lazy("Changed the pause of %(pause_target)s")),
     "resume": (gettext_lazy("Resume queue"), gettext_lazy("Resumed %(pause_target)s")),
-    "try_destination": (gettext_lazy("Retry destination"), gettext_lazy("Retried destination %(destination)s")),
+    "retry_destination": (gettext_lazy("Retry destination"), gettext_lazy("Retried destination %(destination)s")),
     "save_view": (gettext_lazy("Save view"), gettext_lazy("Saved the view “%(view)s”")),
     "change_view": (gettext_lazy("Change view"), gettext_lazy("Changed the view “%(view)s”")),
     "remove_view": (gettext_lazy("Remove view"), gettext_lazy("Removed the view “%(view)s”")),
@@ -119,7 +118,7 @@ def describe(action: OperatorAction) -> str:
         return _("Changed %(changes)s") % {"changes": ", ".join(changes)}
 
     values = defaultdict(str, {name: str(value) for name, value in (after or before).items() if value is not None})
-    for name in ("outcome", "verb", "kind"):
+    for name in ("outcome", "action", "kind"):
         values[name] = get_label(values[name])
     source = str(dict(Source.choices).get(values["source"], values["source"]))
     values["pause_target"] = f"{values['kind']} {values['value']} ({source})" if values["value"] else source
@@ -128,7 +127,7 @@ def describe(action: OperatorAction) -> str:
     if code in ("edit", "restore"):
         versions = {"summary": summary, "old": before.get("version"), "new": after.get("version")}
         return _("%(summary)s: version %(old)s → %(new)s") % versions
-    if code in ("triage_many", "run_start", "run_stop", "download_payload"):
+    if code in ("bulk_triage", "run_start", "run_stop", "download_payload"):
         return ", ".join([summary, *_format_counts(after)])
     return summary
 
@@ -140,7 +139,7 @@ def _get_summary_format(code: str, before: Mapping[str, Any], after: Mapping[str
     if code == "stop" and after.get("outcome") == "revoked":
         return _("Stopped the message and revoked its current attempt")
     if code == "export" and after.get("filter"):
-        return _("Exported %(filter)s as %(form)s")
+        return _("Exported %(filter)s as %(format)s")
     if code == "save_view" and after.get("shared"):
         return _("Saved and shared the view “%(view)s”")
     if code == "change_view" and before.get("shared") != after.get("shared"):

@@ -6,10 +6,10 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Any, Literal
 
-from django.db import connection
 from django.db.models import Q, QuerySet, TextField
 from django.db.models.functions import Cast, Left
 
+from deadletters.core.db import fetch_all
 from deadletters.filters import SOURCES, AuditFilter, CursorPage, NumberedCursor, parse_uuid
 from deadletters.models import DeadLetter, FailureGroup, OperatorAction, RecoveryRun
 from deadletters.models.activity import NAME_PREFIX
@@ -122,9 +122,7 @@ def get_distinct_values(column: Literal["actor", "action"]) -> list[str]:
         )
         SELECT name FROM names WHERE name IS NOT NULL LIMIT {MAX_SUGGESTIONS}
     """  # noqa: S608 - interpolates only constants
-    with connection.cursor() as cursor:
-        cursor.execute(sql)
-        return [name for (name,) in cursor.fetchall()]
+    return [name for (name,) in fetch_all(sql, [])]
 
 
 def with_targets(entries: Sequence[AuditEntry]) -> Sequence[AuditEntry]:

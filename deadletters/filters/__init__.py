@@ -17,7 +17,7 @@ To add a list, subclass `ListFilter`, choose a cursor from `pagination.py` and r
 
 from deadletters.filters.audit import AuditFilter
 from deadletters.filters.base import SIZES, Chip, ListFilter
-from deadletters.filters.fields import MAX_TEXT, NOBODY, parse_uuid
+from deadletters.filters.fields import MAX_TEXT, UNASSIGNED, parse_uuid
 from deadletters.filters.groups import FACET_SORTS, GROUP_SORTS, GROUP_STATES, GROUPED_BY, GroupFilter
 from deadletters.filters.letters import (
     AGAIN,
@@ -30,9 +30,9 @@ from deadletters.filters.letters import (
     reason_name,
 )
 from deadletters.filters.messages import (
-    LIVE_STATES,
+    MESSAGE_STATES,
     InboxFilter,
-    LiveFilter,
+    MessageFilter,
     OutboxFilter,
     PerspectiveFilter,
     StreamFilter,
@@ -51,16 +51,16 @@ __all__ = [
     "GROUP_SORTS",
     "GROUP_STATES",
     "ITEM_STATES",
-    "LIVE_STATES",
     "MAX_SEARCH",
     "MAX_TEXT",
-    "NOBODY",
+    "MESSAGE_STATES",
     "OTHER_SOURCES",
     "RUN_KINDS",
     "RUN_STATES",
     "SIZES",
     "SOURCES",
     "STATUSES",
+    "UNASSIGNED",
     "AuditFilter",
     "Chip",
     "CountCursor",
@@ -72,7 +72,7 @@ __all__ = [
     "ItemFilter",
     "LetterFilter",
     "ListFilter",
-    "LiveFilter",
+    "MessageFilter",
     "NumberedCursor",
     "OutboxFilter",
     "PerspectiveFilter",

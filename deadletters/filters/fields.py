@@ -22,7 +22,7 @@ MAX_TEXT = 200
 MAX_NAME = 500
 """Maximum length of a message type, destination or perspective name."""
 
-NOBODY = "-"
+UNASSIGNED = "-"
 """The `owner` value that selects unassigned rows."""
 
 _RELATIVE_TIME = re.compile(r"(?P<count>\d{1,4})(?P<unit>[mhd])")
@@ -120,12 +120,12 @@ class IdField(TextField):
 
 
 class OwnerField(TextField):
-    """A username, or `NOBODY`."""
+    """A username, or `UNASSIGNED`."""
 
-    suggestions = (NOBODY,)
+    suggestions = (UNASSIGNED,)
 
     def display(self, value: str) -> str:
-        return str(_("Unassigned")) if value == NOBODY else value
+        return str(_("Unassigned")) if value == UNASSIGNED else value
 
 
 class TimeField(TextField):

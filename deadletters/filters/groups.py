@@ -10,22 +10,15 @@ from django.utils.translation import gettext_lazy as _
 from deadletters.filters.base import ListFilter, option, term
 from deadletters.filters.fields import (
     MAX_NAME,
-    NOBODY,
+    UNASSIGNED,
     ChoiceField,
     OwnerField,
     TextField,
 )
 from deadletters.filters.pagination import AnyCursor, CountCursor, Cursor
+from deadletters.models import GroupState
 
-GROUP_STATES = {
-    "new": _("New"),
-    "ongoing": _("Ongoing"),
-    "regressed": _("Regressed"),
-    "held": _("Held"),
-    "fixed": _("Fixed in a build"),
-    "resolved": _("Resolved"),
-    "muted": _("Muted"),
-}
+GROUP_STATES = {**dict(GroupState.choices), "muted": _("Muted")}
 GROUP_SORTS = {
     "last_seen": _("Last seen"),
     "first_seen": _("First seen"),
@@ -97,9 +90,9 @@ class GroupFilter(ListFilter):
         return self.by == "error"
 
     @property
-    def is_unowned(self) -> bool:
+    def is_unassigned(self) -> bool:
         """True if the filter selects unassigned groups."""
-        return self.owner == NOBODY
+        return self.owner == UNASSIGNED
 
     def describe(self, display_values: Mapping[str, str] | None = None) -> str:
         if self.is_by_error:

@@ -17,7 +17,7 @@ from deadletters.filters.base import TimeRangeFilter, term
 from deadletters.filters.fields import (
     MAX_NAME,
     MAX_TEXT,
-    NOBODY,
+    UNASSIGNED,
     ChoiceField,
     IdField,
     OwnerField,
@@ -161,9 +161,9 @@ class LetterFilter(TimeRangeFilter):
         return None if self.is_other_source else SOURCES.get(self.source, self.source) or None
 
     @property
-    def is_unowned(self) -> bool:
+    def is_unassigned(self) -> bool:
         """True if the filter selects unassigned letters."""
-        return self.owner == NOBODY
+        return self.owner == UNASSIGNED
 
     @property
     def subject_pair(self) -> tuple[str, str] | None:

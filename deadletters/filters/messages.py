@@ -15,7 +15,7 @@ from deadletters.filters.fields import (
 )
 from deadletters.filters.pagination import NumberedCursor, StreamCursor
 
-LIVE_STATES = {
+MESSAGE_STATES = {
     "in_flight": _("In flight"),
     "waiting": _("Waiting"),
     "delayed": _("Delayed"),
@@ -26,11 +26,11 @@ LIVE_STATES = {
 
 
 @dataclass(frozen=True, kw_only=True)
-class LiveFilter(ListFilter):
-    """Selects live messages: those that are still in a queue. Each source has its own subclass."""
+class MessageFilter(ListFilter):
+    """Selects messages that are still in a queue. Each source has its own subclass."""
 
     after: NumberedCursor | None = None
-    state: str = term(ChoiceField(LIVE_STATES, label=_("State")))
+    state: str = term(ChoiceField(MESSAGE_STATES, label=_("State")))
     stream: str = term(IdField(label=_("Stream")))
     q: str = term(IdField(label=_("Message ID")))
 
@@ -48,14 +48,14 @@ class LiveFilter(ListFilter):
 
 
 @dataclass(frozen=True, kw_only=True)
-class InboxFilter(LiveFilter):
+class InboxFilter(MessageFilter):
     """Selects inbox messages."""
 
     type: str = term(TextField(label=_("Type"), max_length=MAX_NAME))
 
 
 @dataclass(frozen=True, kw_only=True)
-class OutboxFilter(LiveFilter):
+class OutboxFilter(MessageFilter):
     """Selects outbox messages."""
 
     type: str = term(TextField(label=_("Type"), max_length=MAX_NAME))
@@ -63,7 +63,7 @@ class OutboxFilter(LiveFilter):
 
 
 @dataclass(frozen=True, kw_only=True)
-class PerspectiveFilter(LiveFilter):
+class PerspectiveFilter(MessageFilter):
     """Selects events that a perspective has not applied yet."""
 
     perspective: str = term(TextField(label=_("Perspective"), max_length=MAX_NAME))

@@ -13,30 +13,15 @@ from deadletters.filters.fields import (
     parse_uuid,
 )
 from deadletters.filters.pagination import Cursor, ItemCursor
+from deadletters.models import ItemState, RunState
 
-RUN_STATES = {
-    "preparing": _("Preparing"),
-    "ready": _("Ready"),
-    "running": _("Running"),
-    "paused": _("Paused"),
-    "stopped": _("Stopped"),
-    "finished": _("Finished"),
-}
+RUN_STATES = dict(RunState.choices)
 RUN_KINDS = {
     "manual": _("Manual"),
     "schedule": _("Scheduled"),
     "replay": _("Replay on a new build"),
 }
-ITEM_STATES = {
-    "waiting": _("Waiting"),
-    "sent": _("Sent"),
-    "recovered": _("Recovered"),
-    "redelivered": _("Redelivered (unconfirmed)"),
-    "failed_again": _("Failed again"),
-    "failed_differently": _("Failed differently"),
-    "skipped": _("Skipped"),
-    "timed_out": _("Timed out"),
-}
+ITEM_STATES = dict(ItemState.choices)
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -93,7 +93,7 @@ def parse_scope(data: Mapping[str, Any]) -> Scope:
     raise ValidationError(_("The stored selection is invalid."), code="invalid_scope")
 
 
-def fingerprint_in(data: Mapping[str, Any]) -> str:
+def get_scope_fingerprint(data: Mapping[str, Any]) -> str:
     """Return the fingerprint that a stored scope filters by, or "" if it has none."""
     match data:
         case {"filter": {"fingerprint": str(fingerprint)}}:

@@ -31,7 +31,7 @@ SELECT subject_key, recovery_status, min(type), min(id), sum(n), max(seen_at)
 _CORRECT_QUEUES = """
 INSERT INTO queues_counter_deltas (source, sent, removed)
 SELECT source, greatest(sum(n), 0), greatest(-sum(n), 0)
-  FROM (SELECT source, succeeded + died + removed - sent - returned AS n FROM queues_source_counters()
+  FROM (SELECT source, succeeded + dead_lettered + removed - sent - returned AS n FROM queues_source_counters()
         UNION ALL SELECT 'wh_inbox', count(*) FROM wh_inbox
         UNION ALL SELECT 'wh_outbox', count(*) FROM wh_outbox
         UNION ALL SELECT 'wh_perspective_events', count(*) FROM wh_perspective_events) c

@@ -62,10 +62,10 @@ def describe_group(group: FailureGroup) -> None:
     # An error without an exception type is titled with a real message, which is easier to read than its pattern.
     is_pattern = error.message and error.title == error.pattern[:MAX_TITLE_LENGTH]
     group.title = error.message[:MAX_TITLE_LENGTH] if is_pattern else error.title
-    group.template = error.pattern
-    group.place = error.location
+    group.pattern = error.pattern
+    group.location = error.location
     group.sample_message = error.message[:MAX_SAMPLE_LENGTH]
-    group.save(update_fields=["title", "template", "place", "sample_message"])
+    group.save(update_fields=["title", "pattern", "location", "sample_message"])
 
 
 def cleanup() -> None:

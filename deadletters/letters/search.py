@@ -31,7 +31,7 @@ SAMPLE_SIZE = 500
 COMMON_MATCHES = 5
 
 # `sample_line` is left out because SQL truncates it before it can be masked.
-GROUP_FIELDS = ("title", "template", "place", "message_type", "sample_message", "ticket")
+GROUP_FIELDS = ("title", "pattern", "location", "message_type", "sample_message", "ticket")
 
 
 class EqualsAny(Func):

@@ -278,7 +278,6 @@ class Migration(migrations.Migration):
                     models.SmallIntegerField(choices=[(0, "None"), (1, "Retry now"), (2, "Hold"), (3, "Give up")]),
                 ),
                 ("n", models.BigIntegerField(db_default=0)),
-                ("changed_at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
             ],
             options={
                 "db_table": "deadletters_source_counts",
@@ -564,8 +563,8 @@ class Migration(migrations.Migration):
             fields=[
                 ("group_id", models.UUIDField(primary_key=True, serialize=False)),
                 ("title", models.TextField(db_default="")),
-                ("template", models.TextField(db_default="")),
-                ("place", models.TextField(db_default="")),
+                ("pattern", models.TextField(db_default="")),
+                ("location", models.TextField(db_default="")),
                 ("message_type", models.TextField(db_default="")),
                 ("sample_letter_id", models.UUIDField(null=True)),
                 ("sample_line", models.TextField(null=True)),
@@ -634,7 +633,7 @@ class Migration(migrations.Migration):
                             ("fixed_in_generation__isnull", False),
                             _connector="OR",
                         ),
-                        name="deadletters_failure_groups_fixed_names_the_build",
+                        name="deadletters_failure_groups_fixed_has_build",
                     ),
                     models.CheckConstraint(
                         condition=models.Q(
@@ -675,7 +674,7 @@ class Migration(migrations.Migration):
                 ),
                 ("first_seen_at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
                 ("last_seen_at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
-                ("replay_begun_at", models.DateTimeField(null=True)),
+                ("replay_started_at", models.DateTimeField(null=True)),
                 ("replay_ended_at", models.DateTimeField(null=True)),
             ],
             options={
@@ -951,7 +950,10 @@ class Migration(migrations.Migration):
                 ("is_automatic", models.BooleanField(db_default=True)),
                 ("max_recoveries", models.PositiveIntegerField(db_default=0)),
                 ("cooldown_seconds", models.PositiveIntegerField(db_default=3600)),
-                ("then", models.TextField(choices=[("hold", "Hold"), ("give_up", "Give up")], db_default="hold")),
+                (
+                    "exhausted_action",
+                    models.TextField(choices=[("hold", "Hold"), ("give_up", "Give up")], db_default="hold"),
+                ),
             ],
             options={
                 "verbose_name": "recovery policy",
@@ -965,8 +967,8 @@ class Migration(migrations.Migration):
                         nulls_distinct=False,
                     ),
                     models.CheckConstraint(
-                        condition=models.Q(("then__in", ["hold", "give_up"])),
-                        name="deadletters_recovery_policies_then_valid",
+                        condition=models.Q(("exhausted_action__in", ["hold", "give_up"])),
+                        name="deadletters_recovery_policies_action_valid",
                     ),
                 ],
             },
@@ -1005,7 +1007,6 @@ class Migration(migrations.Migration):
                 ("actor", models.TextField()),
                 ("actor_id", models.TextField(db_default="")),
                 ("reason", models.TextField(db_default="")),
-                ("approved_by", models.TextField(null=True)),
                 ("created_at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
                 ("starts_at", models.DateTimeField(null=True)),
                 ("snapshot_at", models.DateTimeField(null=True)),
@@ -1028,7 +1029,7 @@ class Migration(migrations.Migration):
                 ("stop_reason", models.TextField(db_default="")),
                 ("stop_params", models.JSONField(null=True)),
                 ("dispatched_at", models.DateTimeField(null=True)),
-                ("fresh_count", models.IntegerField(null=True)),
+                ("recent_failure_count", models.IntegerField(null=True)),
                 ("row_version", models.IntegerField(db_default=1)),
             ],
             options={

@@ -36,8 +36,8 @@ class FailureGroup(models.Model):
     Attributes:
         title: The exception type, or the masked message if the error has no type. Empty until the roll-up task has
             read a sample letter.
-        template: The error message with its variable parts replaced by placeholders.
-        place: Where in the code the error was raised.
+        pattern: The error message with its variable parts replaced by placeholders.
+        location: Where in the code the error was raised.
         letters: The letter count excluding pending deltas. Used for sorting, as is `open_letters`.
         row_version: A counter for optimistic locking.
         search_text: Masked, lower-case text for searches. NULL until the group is indexed.
@@ -45,12 +45,12 @@ class FailureGroup(models.Model):
 
     group_id = models.UUIDField(primary_key=True)
     title = models.TextField(db_default="")
-    template = models.TextField(db_default="")
-    place = models.TextField(db_default="")
+    pattern = models.TextField(db_default="")
+    location = models.TextField(db_default="")
     message_type = models.TextField(db_default="")
     sample_letter_id = models.UUIDField(null=True)
     sample_line = models.TextField(null=True)
-    # A real error message of the group, masked. `template` is its pattern.
+    # A real error message of the group, masked. `pattern` is its pattern.
     sample_message = models.TextField(db_default="")
     first_seen_at = models.DateTimeField(db_default=Now())
     last_seen_at = models.DateTimeField(db_default=Now())
@@ -77,7 +77,7 @@ class FailureGroup(models.Model):
         verbose_name = "failure group"
         constraints = [
             models.CheckConstraint(
-                name="deadletters_failure_groups_fixed_names_the_build",
+                name="deadletters_failure_groups_fixed_has_build",
                 condition=~Q(state=GroupState.FIXED) | Q(fixed_in_generation__isnull=False),
             ),
             models.CheckConstraint(
@@ -178,17 +178,13 @@ class GroupCount(models.Model):
 
 
 class SourceCount(models.Model):
-    """`GroupCount` summed over all fingerprints, so that the overview reads only a few rows.
-
-    `changed_at` is the time of the last roll-up. When no letters are open, it shows how long that has been true.
-    """
+    """`GroupCount` summed over all fingerprints, so that the overview reads only a few rows."""
 
     pk = models.CompositePrimaryKey("source_table", "recovery_status", "operator_disposition")
     source_table = models.TextField(choices=Source)
     recovery_status = models.SmallIntegerField(choices=RecoveryStatus)
     operator_disposition = models.SmallIntegerField(choices=Disposition)
     n = models.BigIntegerField(db_default=0)
-    changed_at = models.DateTimeField(db_default=Now())
 
     class Meta:
         db_table = "deadletters_source_counts"

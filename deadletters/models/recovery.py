@@ -36,7 +36,7 @@ class RecoveryPolicy(models.Model):
     is_automatic = models.BooleanField(db_default=True)
     max_recoveries = models.PositiveIntegerField(db_default=0)
     cooldown_seconds = models.PositiveIntegerField(db_default=3600)
-    then = models.TextField(choices=ExhaustedAction, db_default=ExhaustedAction.HOLD)
+    exhausted_action = models.TextField(choices=ExhaustedAction, db_default=ExhaustedAction.HOLD)
 
     class Meta:
         db_table = "deadletters_recovery_policies"
@@ -48,7 +48,8 @@ class RecoveryPolicy(models.Model):
                 name="deadletters_recovery_policies_unique", fields=["cause", "failure_reason"], nulls_distinct=False
             ),
             models.CheckConstraint(
-                name="deadletters_recovery_policies_then_valid", condition=Q(then__in=ExhaustedAction.values)
+                name="deadletters_recovery_policies_action_valid",
+                condition=Q(exhausted_action__in=ExhaustedAction.values),
             ),
         ]
 
@@ -123,7 +124,7 @@ class RecoveryRun(models.Model):
         batch: The current batch, counted from 0.
         fingerprints: The most frequent fingerprints, if the run is not limited to one group.
         rate_tokens: The balance of the rate limiter's token bucket at `rate_refilled_at`.
-        fresh_count: For a scheduled run, the number of letters that failed since the previous scan.
+        recent_failure_count: For a scheduled run, the number of letters that failed since the last scan.
         row_version: A counter for optimistic locking.
     """
 
@@ -140,7 +141,6 @@ class RecoveryRun(models.Model):
     actor = models.TextField()
     actor_id = models.TextField(db_default="")
     reason = models.TextField(db_default="")
-    approved_by = models.TextField(null=True)
     created_at = models.DateTimeField(db_default=Now())
     starts_at = models.DateTimeField(null=True)
     snapshot_at = models.DateTimeField(null=True)
@@ -154,7 +154,7 @@ class RecoveryRun(models.Model):
     stop_reason = models.TextField(db_default="")  # A StopReason code.
     stop_params = models.JSONField(null=True)
     dispatched_at = models.DateTimeField(null=True)
-    fresh_count = models.IntegerField(null=True)
+    recent_failure_count = models.IntegerField(null=True)
     row_version = models.IntegerField(db_default=1)
 
     class Meta:
@@ -337,7 +337,7 @@ class Generation(models.Model):
     """A deployed build of a service, with the message types and perspectives that it handles.
 
     A new build replays open letters in case it fixes them. If there was nothing to replay, `replay_ended_at` is set
-    without `replay_begun_at`.
+    without `replay_started_at`.
     """
 
     id = models.BigAutoField(primary_key=True)
@@ -347,7 +347,7 @@ class Generation(models.Model):
     perspectives = ArrayField(models.TextField(), db_default=models.Value([], ArrayField(models.TextField())))
     first_seen_at = models.DateTimeField(db_default=Now())
     last_seen_at = models.DateTimeField(db_default=Now())
-    replay_begun_at = models.DateTimeField(null=True)
+    replay_started_at = models.DateTimeField(null=True)
     replay_ended_at = models.DateTimeField(null=True)
 
     class Meta:

@@ -28,7 +28,6 @@ KINDS: Mapping[str, Sequence[str]] = {
 
 MAX_LANE_LENGTH = 500
 MAX_REASON_LENGTH = 500
-MAX_PERSPECTIVES = 1_000
 
 
 @transaction.atomic
@@ -100,7 +99,7 @@ def resume(*, pause_id: int, user: Any, reason: str = "") -> SourcePause:
 
 
 @transaction.atomic
-def try_destination(*, name: str, user: Any, reason: str = "") -> bool:
+def retry_destination(*, name: str, user: Any, reason: str = "") -> bool:
     """Retry an unreachable destination now. Return False if its circuit is already closed.
 
     Raises:
@@ -114,7 +113,11 @@ def try_destination(*, name: str, user: Any, reason: str = "") -> bool:
     Destination.objects.filter(pk=destination.pk).update(retry_at=Now(), changed_at=Now())
     before = {"destination": name, "retry_at": destination.retry_at and destination.retry_at.isoformat()}
     log.record(
-        actor=actor, action="try_destination", before=before, after={"destination": name}, reason=_clean_reason(reason)
+        actor=actor,
+        action="retry_destination",
+        before=before,
+        after={"destination": name},
+        reason=_clean_reason(reason),
     )
     wakeups.wake(Source.OUTBOX)
     return True

@@ -9,7 +9,7 @@ from uuid import UUID
 from django.db import connection
 
 from deadletters.models import ExhaustedAction, RecoveryPolicy
-from deadletters.policies.rules import Decision, LetterState, Policy, next_check_time, policy_for
+from deadletters.policies.rules import Decision, LetterState, Policy, get_policy, next_check_time
 from queues.models import Source
 
 
@@ -31,7 +31,7 @@ class Candidate:
         return self.dead_letter_id.int % 2**32 / 2**32
 
     def find_policy(self, policies: Iterable[Policy]) -> Policy:
-        return policy_for(self.cause, self.failure_reason, policies)
+        return get_policy(self.cause, self.failure_reason, policies)
 
     def next_check_time(self, policy: Policy, now: datetime) -> datetime:
         return next_check_time(self.state, policy, dead_lettered_at=self.dead_lettered_at, jitter=self.jitter, now=now)
@@ -60,7 +60,7 @@ def to_policy(row: RecoveryPolicy) -> Policy:
         automatic=row.is_automatic,
         max_recoveries=row.max_recoveries,
         cooldown=timedelta(seconds=row.cooldown_seconds),
-        then=ExhaustedAction(row.then),
+        exhausted_action=ExhaustedAction(row.exhausted_action),
     )
 
 

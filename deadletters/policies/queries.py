@@ -6,8 +6,7 @@ from datetime import datetime, timedelta
 from typing import Any
 from uuid import UUID
 
-from django.db import connection
-
+from deadletters.core.db import fetch_all
 from deadletters.models import DeadLetter, Disposition, FailureGroup
 
 ScanCursor = tuple[datetime, UUID]
@@ -75,11 +74,9 @@ def scan_by_group(group_id: UUID, *, after: ScanCursor | None, limit: int) -> Le
 
 def _scan(sql: str, params: dict[str, Any], after: ScanCursor | None, limit: int) -> LetterBatch:
     cursor_time, cursor_id = after or ("infinity", UUID(int=0))
-    with connection.cursor() as cursor:
-        cursor.execute(
-            sql, {**params, "cursor_time": cursor_time, "cursor_id": cursor_id, "scan_limit": limit * SCAN_FACTOR}
-        )
-        rows = cursor.fetchall()
+    rows = fetch_all(
+        sql, {**params, "cursor_time": cursor_time, "cursor_id": cursor_id, "scan_limit": limit * SCAN_FACTOR}
+    )
     ids, last = [], None
     for dead_lettered_at, letter_id, is_match in rows:
         last = (dead_lettered_at, letter_id)
@@ -100,7 +97,5 @@ def find_stale_group_holds(group_id: UUID, limit: int) -> Sequence[UUID]:
 
 def find_new_in_held_groups(*, within: timedelta, max_groups: int, limit: int) -> Sequence[UUID]:
     """Return recent letters that have not yet inherited the hold of their group."""
-    params: dict[str, Any] = {"within": within, "max_groups": max_groups, "limit": limit}
-    with connection.cursor() as cursor:
-        cursor.execute(_NEW_IN_HELD_GROUPS_SQL, params)
-        return [letter_id for (letter_id,) in cursor.fetchall()]
+    params = {"within": within, "max_groups": max_groups, "limit": limit}
+    return [letter_id for (letter_id,) in fetch_all(_NEW_IN_HELD_GROUPS_SQL, params)]

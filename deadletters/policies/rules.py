@@ -122,7 +122,7 @@ class Policy:
         reason: The `FailureReason` that it applies to, or None for any.
         max_recoveries: Maximum number of automatic recoveries of one letter.
         cooldown: The wait before the first recovery; see `cooldown_after`.
-        then: Whether to hold or give up a letter after its last recovery fails.
+        exhausted_action: Whether to hold or give up a letter after its last recovery fails.
         automatic: If False, the scheduler leaves the letter open for an operator.
     """
 
@@ -131,12 +131,12 @@ class Policy:
     reason: int | None = None
     max_recoveries: int = 0
     cooldown: timedelta = timedelta(0)
-    then: ExhaustedAction = ExhaustedAction.HOLD
+    exhausted_action: ExhaustedAction = ExhaustedAction.HOLD
     automatic: bool = True
 
 
 _EXHAUSTED_DEFAULTS = (
-    # name, failure reason, recoveries, cooldown in minutes, final action
+    # name, failure reason, recoveries, cooldown in minutes, exhausted action
     ("throttled", FailureReason.THROTTLED, 3, 30, ExhaustedAction.GIVE_UP),
     ("transport failed", FailureReason.TRANSPORT_EXCEPTION, 3, 60, ExhaustedAction.GIVE_UP),
     ("transport not ready", FailureReason.TRANSPORT_NOT_READY, 3, 30, ExhaustedAction.GIVE_UP),
@@ -168,9 +168,9 @@ DEFAULT_POLICIES: tuple[Policy, ...] = (
             reason=reason,
             max_recoveries=recoveries,
             cooldown=timedelta(minutes=minutes),
-            then=then,
+            exhausted_action=action,
         )
-        for name, reason, recoveries, minutes, then in _EXHAUSTED_DEFAULTS
+        for name, reason, recoveries, minutes, action in _EXHAUSTED_DEFAULTS
     ),
 )
 """Copied into a new database, where administrators can edit them."""
@@ -178,7 +178,7 @@ DEFAULT_POLICIES: tuple[Policy, ...] = (
 NO_POLICY = Policy(name="none", cause="", automatic=False)
 
 
-def policy_for(cause: str | None, reason: int, policies: Iterable[Policy]) -> Policy:
+def get_policy(cause: str | None, reason: int, policies: Iterable[Policy]) -> Policy:
     """Return the policy for the cause and reason, else the policy for the cause alone, else `NO_POLICY`.
 
     Letters written by another system may have no cause. It is then inferred from the reason.
@@ -265,7 +265,7 @@ def _decide_by_policy(letter: LetterState, policy: Policy, now: datetime) -> Dec
     if letter.recovery_attempts >= policy.max_recoveries:
         if letter.is_reopened:
             return Decision.NEVER
-        return Decision.HOLD if policy.then is ExhaustedAction.HOLD else Decision.GIVE_UP
+        return Decision.HOLD if policy.exhausted_action is ExhaustedAction.HOLD else Decision.GIVE_UP
     return Decision.DUE if letter.next_recovery_at and letter.next_recovery_at <= now else Decision.WAIT
 
 

@@ -92,7 +92,7 @@ def _replay_build(generation_id: int, live_ids: Sequence[int]) -> int:
             group_ids, cursor = replays.groups_to_replay(generation.build, cursor, GROUPS_PER_TRANSACTION)
             started += _start_replays(group_ids, generation.build)
             if group_ids:
-                queryset.filter(replay_begun_at=None).update(replay_begun_at=Now())
+                queryset.filter(replay_started_at=None).update(replay_started_at=Now())
             if cursor is None:
                 queryset.update(replay_ended_at=Now())
                 log.info("build_replayed", service=generation.service, build=generation.build)

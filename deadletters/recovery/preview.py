@@ -13,7 +13,7 @@ from django.utils.translation import gettext_noop
 from deadletters.core.sections import load_section
 from deadletters.recovery.queries import preview as queries
 from deadletters.recovery.queries import risks
-from deadletters.recovery.queries.preview import AgeSummary, StreamSummary, TypeCount, Unsendable
+from deadletters.recovery.queries.preview import AgeSummary, TypeCount, Unsendable
 from deadletters.recovery.queries.risks import Affected
 from queues.store.controls import database_now
 
@@ -88,7 +88,7 @@ class Preview:
     types: Breakdown | None
     targets: Breakdown | None
     ages: AgeSummary | None
-    streams: StreamSummary | None
+    stream_count: int | None
     unsendable: Unsendable | None
     risks: Sequence[Risk]
     scan_limit: int | None
@@ -100,7 +100,7 @@ class Preview:
 
     @property
     def is_incomplete(self) -> bool:
-        return None in (self.types, self.ages, self.streams, self.unsendable)
+        return None in (self.types, self.ages, self.stream_count, self.unsendable)
 
 
 def build_preview(run_id: UUID) -> Preview:
@@ -112,7 +112,7 @@ def build_preview(run_id: UUID) -> Preview:
         types=_build_breakdown(_("Type"), type_counts, "type"),
         targets=_build_breakdown(_("Target"), type_counts, "target"),
         ages=_load(queries.summarize_ages, run_id, now),
-        streams=_load(queries.summarize_streams, run_id),
+        stream_count=_load(queries.count_streams, run_id),
         unsendable=_load(queries.count_unsendable, run_id),
         risks=list(_find_risks(run_id, type_counts or (), now)),
         scan_limit=queries.MAX_ITEMS if _load(queries.is_truncated, run_id) else None,

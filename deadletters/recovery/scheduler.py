@@ -50,9 +50,9 @@ PLAN = Plan(canary=0, ramp=0, stop_failures=None)
 
 # The runs of one scan have the same `starts_at`.
 _RECENT_SCANS_SQL = """
-SELECT starts_at, sum(jsonb_array_length(scope -> 'letters')), sum(fresh_count)
+SELECT starts_at, sum(jsonb_array_length(scope -> 'letters')), sum(recent_failure_count)
   FROM deadletters_recovery_runs
- WHERE kind = 'schedule' AND fresh_count IS NOT NULL AND created_at > %s AND starts_at < %s
+ WHERE kind = 'schedule' AND recent_failure_count IS NOT NULL AND created_at > %s AND starts_at < %s
  GROUP BY starts_at ORDER BY starts_at DESC LIMIT %s
 """
 
@@ -154,7 +154,7 @@ def _recover_unless_suspended(letters: Sequence[Candidate], scan_start: datetime
         since = max(status.scans[0].started_at, scan_start - RECENT_FAILURE_AGE)
         recent = sum(letter.dead_lettered_at > since for letter in letters)
     run_id = start_run([letter.dead_letter_id for letter in letters], scan_start)
-    RecoveryRun.objects.filter(pk=run_id).update(fresh_count=recent)
+    RecoveryRun.objects.filter(pk=run_id).update(recent_failure_count=recent)
 
 
 def try_lock() -> bool:

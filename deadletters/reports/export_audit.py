@@ -33,7 +33,9 @@ def export_actions(*, filters: AuditFilter, file_format: ExportFormat, user: Any
         description = mask_text(filters.describe())
     filters = filters.frozen_at(now)
     total = queries.count_entries(filters, MAX_ACTIONS, now=now)
-    log.record(actor=actor, action="export", after={"form": str(file_format), "filter": description, "actions": total})
+    log.record(
+        actor=actor, action="export", after={"format": str(file_format), "filter": description, "actions": total}
+    )
     return stream_export(
         ([_serialize_entry(entry) for entry in chunk] for chunk in queries.iter_chunks(filters, MAX_ACTIONS, now=now)),
         file_format,

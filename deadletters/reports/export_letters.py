@@ -50,7 +50,9 @@ def export_letters(*, filters: LetterFilter, file_format: ExportFormat, user: An
         description = mask_text(filters.describe())
     filters = filters.frozen_at(now)
     total = listing.count(filters, MAX_LETTERS, now=now)
-    log.record(actor=actor, action="export", after={"form": str(file_format), "filter": description, "letters": total})
+    log.record(
+        actor=actor, action="export", after={"format": str(file_format), "filter": description, "letters": total}
+    )
     with_payload = file_format is ExportFormat.JSON_LINES
     chunks = export_queries.iter_chunks(filters, MAX_LETTERS, now=now, with_payload=with_payload)
     return stream_export(
@@ -82,7 +84,7 @@ def export_letter(*, dead_letter_id: UUID, user: Any) -> str:
     """Return a letter with its history, notes and payload as JSON."""
     actor = log.authorize(user, permissions.VIEW)
     letter = detail.get_letter(dead_letter_id)
-    log.record(actor=actor, action="export", dead_letter_id=letter.pk, after={"form": "json"})
+    log.record(actor=actor, action="export", dead_letter_id=letter.pk, after={"format": "json"})
     return dump_json(_serialize_detail(letter)) + "\n"
 
 

@@ -135,7 +135,7 @@ def get_top_groups(since: datetime | None, *, now: datetime) -> Sequence[group_r
     mute_fields = ("muted_until", "muted_until_generation", "muted_until_count", "letters")
     ranked = FailureGroup.objects.only(*mute_fields).in_bulk(ranked_ids)
     top_ids = [pk for pk in ranked_ids if pk in ranked and not ranked[pk].is_muted(now)][:TOP_GROUPS]
-    return group_rows.build_rows(lookup.get_groups_with_notes(top_ids), now=now, seen=since)
+    return group_rows.build_rows(lookup.get_groups_with_notes(top_ids), now=now, previous_visit=since)
 
 
 def get_changes_since(since: datetime) -> ChangesSinceVisit:

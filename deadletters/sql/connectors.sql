@@ -36,7 +36,8 @@ BEGIN
     WITH messages AS MATERIALIZED (
         SELECT m.*, least(m.failed_at, p_now) AS dead_lettered_at,
                p.is_automatic AND (m.destination IS NOT NULL OR m.token_cycle IS NOT NULL) AS is_automatic,
-               p.max_recoveries, p.cooldown_seconds, CASE p.then WHEN 'give_up' THEN 4 ELSE 2 END AS exhausted_status
+               p.max_recoveries, p.cooldown_seconds,
+               CASE p.exhausted_action WHEN 'give_up' THEN 4 ELSE 2 END AS exhausted_status
           FROM ROWS FROM (jsonb_to_recordset(p_messages) AS (
                dead_letter_id uuid, source_id uuid, import_key uuid, is_new boolean, token_cycle integer,
                message_type text, destination text, stream_id uuid, event_data text, metadata jsonb, origin jsonb,

@@ -180,11 +180,9 @@ BEGIN
     ), update_source_counts AS (
         INSERT INTO deadletters_source_counts AS c (source_table, recovery_status, operator_disposition, n)
         SELECT source_table, recovery_status, operator_disposition, sum(n)
-          FROM deltas GROUP BY 1, 2, 3
-        HAVING sum(n) <> 0 OR recovery_status = 0 AND bool_or(n <> 0)  -- Keeps changed_at current.
-         ORDER BY 1, 2, 3
+          FROM deltas GROUP BY 1, 2, 3 HAVING sum(n) <> 0 ORDER BY 1, 2, 3
         ON CONFLICT (source_table, recovery_status, operator_disposition)
-        DO UPDATE SET n = c.n + excluded.n, changed_at = statement_timestamp()
+        DO UPDATE SET n = c.n + excluded.n
     ), update_hourly_totals AS (
         INSERT INTO deadletters_hourly_totals AS h (hour, generation, occurrence_count)
         SELECT hour, generation, sum(occurrence_count)

@@ -7,8 +7,8 @@
 --   its exact bytes if jsonb cannot represent them, and its size. If p_version is not NULL, that version is copied
 --   instead. p_limit is the maximum number of versions.
 -- Returns: an empty outcome and the new version number. If nothing was changed, the outcome is the reason: 'gone',
---   'superseded', 'recovering', 'recovered', 'given_up', 'immutable_event', 'stale', 'too_many_versions' or
---   'unknown_version'.
+--   'superseded', 'recovering', 'recovered', 'given_up', 'redelivered', 'read_only_source', 'immutable_event',
+--   'stale', 'too_many_versions' or 'unknown_version'.
 -- Locks: the letter.
 CREATE FUNCTION deadletters_edit_payload(
     p_dead_letter_id uuid, p_row_version integer, p_event_data jsonb, p_raw bytea, p_bytes integer, p_version integer,

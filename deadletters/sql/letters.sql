@@ -11,8 +11,7 @@ CREATE FUNCTION deadletters_subject_key(p_type text, p_id text) RETURNS uuid LAN
     SELECT md5(length(p_type)::text || ':' || p_type || ':' || p_id)::uuid
 $$;
 
--- Operator actions are appended, never changed. TRUNCATE is not refused: only the tables' owner may, and test
--- suites do.
+-- Rejects changes to the audit log. TRUNCATE is allowed: it needs a separate privilege, and test suites use it.
 CREATE FUNCTION deadletters_audit_append_only() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     RAISE EXCEPTION 'deadletters_operator_actions is append-only' USING ERRCODE = 'insufficient_privilege';

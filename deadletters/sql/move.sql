@@ -31,7 +31,7 @@ BEGIN
                CASE WHEN p.id IS NULL THEN c.is_automatic ELSE p.is_automatic END AS is_automatic,
                CASE WHEN p.id IS NULL THEN c.max_recoveries ELSE p.max_recoveries END AS max_recoveries,
                CASE WHEN p.id IS NULL THEN c.cooldown_seconds ELSE p.cooldown_seconds END AS cooldown_seconds,
-               CASE WHEN p.id IS NULL THEN c.then ELSE p.then END AS then
+               CASE WHEN p.id IS NULL THEN c.exhausted_action ELSE p.exhausted_action END AS exhausted_action
           FROM jsonb_to_recordset(p_moves) AS m(
                dead_letter_id uuid, source_id uuid, failure_reason integer, error_text text, failure_detail jsonb,
                cause text, last_reported_error text, attempts integer, fingerprint text, fingerprint_version smallint,
@@ -63,7 +63,8 @@ BEGIN
                   coalesce(m.blocks_stream, {{blocks_stream}} OR (SELECT s.held_by FROM wh_streams s
                            WHERE s.queue = {{queue}} AND s.stream_id = w.stream_id) IS NOT NULL) AS blocks_stream,
                   coalesce(m.is_automatic, false) AS is_automatic, m.max_recoveries, m.cooldown_seconds,
-                  CASE m.then WHEN 'give_up' THEN 4 ELSE 2 END AS exhausted_status, m.existing_id, m.recoveries_used
+                  CASE m.exhausted_action WHEN 'give_up' THEN 4 ELSE 2 END AS exhausted_status,
+                  m.existing_id, m.recoveries_used
     ), insert_counter_deltas AS (
         INSERT INTO queues_counter_deltas (source, dead_lettered, removed)
         SELECT '{{work}}', count(*), -count(*) FROM deleted HAVING count(*) > 0

@@ -1,4 +1,4 @@
--- Policy lookup and cooldowns. These mirror policy_for and cooldown_after in policies/rules.py. They take no locks.
+-- Policy lookup and cooldowns. These mirror get_policy and cooldown_after in policies/rules.py. They take no locks.
 
 -- Returns the policy for the cause and reason, else the policy for the cause alone, else NULL.
 -- A missing cause is inferred from the reason: 6 is an expired lease.

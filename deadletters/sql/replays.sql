@@ -1,6 +1,6 @@
 -- Register builds, and select the letters to replay on a new build.
 --
--- recovery_status: 0 open, 1 recovering, 2 held, 3 recovered, 4 given up.
+-- recovery_status: 0 open, 1 recovering, 2 held, 3 recovered, 4 given up, 5 redelivered.
 -- operator_disposition: 0 none, 1 retry now, 2 hold, 3 give up.
 
 -- Returns the letters of a group that are eligible for a replay on a build. A replay does not count against the policy.

@@ -1,6 +1,6 @@
 -- Select letters for automatic recovery and save policy decisions.
 --
--- recovery_status: 0 open, 1 recovering, 2 held, 3 recovered, 4 given up.
+-- recovery_status: 0 open, 1 recovering, 2 held, 3 recovered, 4 given up, 5 redelivered.
 -- operator_disposition: 0 none, 1 retry now, 2 hold, 3 give up.
 
 -- Saves automatic decisions, except for letters whose row_version has changed. Giving up a letter removes its stream block.

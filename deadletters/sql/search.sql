@@ -49,5 +49,5 @@ BEGIN
     RETURN NEW;
 END $$;
 CREATE TRIGGER deadletters_reset_group_search
-    BEFORE UPDATE OF title, template, place, message_type, ticket ON deadletters_failure_groups
+    BEFORE UPDATE OF title, pattern, location, message_type, ticket ON deadletters_failure_groups
     FOR EACH ROW EXECUTE FUNCTION deadletters_reset_group_search();

@@ -1,6 +1,6 @@
 -- End recoveries that are blocked, overdue, unclaimed or lost. Locked rows are left for the next call.
 --
--- recovery_status: 0 open, 1 recovering, 2 held, 3 recovered, 4 given up.
+-- recovery_status: 0 open, 1 recovering, 2 held, 3 recovered, 4 given up, 5 redelivered.
 -- operator_disposition: 0 none, 1 retry now, 2 hold, 3 give up.
 
 -- Returns a letter's requeued message, from whichever queue has it.

@@ -9,8 +9,8 @@ $$;
 --
 -- Arguments: p_disposition is 0 (open the letter), 1 (open it and retry now), 2 (hold it) or 3 (give it up and unblock
 --   its stream). A recovering letter keeps its status; the disposition applies if its message fails again.
--- Returns: '' on success, or NULL if there is no such letter. 'recovered', 'superseded' or 'given up' means that nothing
---   was changed. A letter that was given up must be reopened before it can be held or retried.
+-- Returns: '' on success, or NULL if there is no such letter. 'recovered', 'redelivered', 'superseded' or 'given up'
+--   means that nothing was changed. A given-up or redelivered letter must be reopened before it is held or retried.
 -- Locks, in order: the letter, its stream.
 CREATE FUNCTION deadletters_set_disposition(
     p_dead_letter_id uuid, p_disposition integer, p_now timestamptz DEFAULT clock_timestamp()

@@ -8,7 +8,7 @@ from django import template
 from django.utils.translation import gettext as _
 
 from deadletters.core.labels import MAX_NAME, group_title
-from deadletters.filters.selection import fingerprint_in
+from deadletters.filters.selection import get_scope_fingerprint
 from deadletters.models import FailureGroup, ItemState, RecoveryRun
 from deadletters.recovery import progress
 from deadletters.recovery.queries.runs import describe_scope
@@ -78,6 +78,6 @@ def run_title(run: RecoveryRun, group: FailureGroup | None) -> str:
             title = _("Group %(title)s") % {"title": quoted}
         elif run.group_id:
             title = title.replace(str(run.group_id), quoted).replace(run.group_id.hex, quoted)
-        elif fingerprint := fingerprint_in(run.scope):
+        elif fingerprint := get_scope_fingerprint(run.scope):
             title = title.replace(fingerprint, f"{fingerprint}, {quoted}")
     return escape_controls(truncate(title, MAX_NAME))

@@ -138,7 +138,7 @@ def _get_notes_context(request: HttpRequest, subject_type: str, subject_id: str)
         "note_url": _build_url("subject_add_note", subject_type, subject_id),
         "note_key": key,
         "max_note": services.MAX_NOTE,
-        "may_triage": request.user.has_perm(permissions.TRIAGE),
+        "can_triage": request.user.has_perm(permissions.TRIAGE),
         "now": timezone.now(),
     }
 

@@ -38,7 +38,7 @@ def long_values():
         owner=LONG[:150],
     )
     rollup.roll_up()
-    texts = dict.fromkeys(("title", "template", "message_type", "owner", "ticket", "runbook"), LONG)
+    texts = dict.fromkeys(("title", "pattern", "message_type", "owner", "ticket", "runbook"), LONG)
     FailureGroup.objects.update(**texts, state="fixed", fixed_in_generation=LONG, muted_until_generation=LONG)
     Note.objects.create(dead_letter=letter, text=LONG, author=LONG[:150])
     Note.objects.create(group=FailureGroup.objects.get(), text=LONG, author=LONG[:150])

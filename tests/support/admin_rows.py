@@ -118,7 +118,7 @@ def create_admin_rows() -> dict[type[Model], Any]:
 def create_group(letter: DeadLetter) -> FailureGroup:
     """Create a group for `FINGERPRINT`, with the letter as its sample."""
     group = FailureGroup.objects.create(
-        group_id=uuid4(), title=ERROR_TEXT, template=ERROR_TEXT, sample_line=ERROR_TEXT, sample_letter_id=letter.pk
+        group_id=uuid4(), title=ERROR_TEXT, pattern=ERROR_TEXT, sample_line=ERROR_TEXT, sample_letter_id=letter.pk
     )
     GroupFingerprint.objects.create(fingerprint=FINGERPRINT, version=2, group=group)
     return group

@@ -77,13 +77,15 @@ class GroupRow:
         return self.failed_again == FAILED_AGAIN_CAP
 
 
-def build_rows(groups: Sequence[FailureGroup], *, now: datetime, seen: datetime | None = None) -> Sequence[GroupRow]:
+def build_rows(
+    groups: Sequence[FailureGroup], *, now: datetime, previous_visit: datetime | None = None
+) -> Sequence[GroupRow]:
     """Return a row for each group.
 
     Args:
         groups: The groups. Only those from `lookup.get_groups_with_notes` get a note.
         now: The end of the trend.
-        seen: The time of the user's previous visit. If None, no group is unread.
+        previous_visit: The time of the user's previous visit. If None, no group is unread.
     """
     group_ids = [group.pk for group in groups]
     current_hour = now.astimezone(UTC).replace(minute=0, second=0, microsecond=0)
@@ -108,7 +110,7 @@ def build_rows(groups: Sequence[FailureGroup], *, now: datetime, seen: datetime 
                 note=mask_text(getattr(group, "newest_note", None) or "")[:NOTE_LENGTH],
                 by_status=letter_counts[group.pk].by_status,
                 hours=[by_hour[hour] for hour in hours],
-                is_unread=visits.is_new(group, seen),
+                is_unread=visits.is_new(group, previous_visit),
                 failed_again=min(failed_again.get(group.pk, 0), FAILED_AGAIN_CAP),
                 active_run_id=active_run_ids.get(group.pk),
             )

@@ -59,8 +59,8 @@ SELECT g.group_id, {stored} + a.n FROM matching g JOIN additions a USING (group_
 """
 
 
-def get_page(filters: GroupFilter, *, now: datetime, seen: datetime | None = None) -> CursorPage[GroupRow]:
-    """Return one page of matching groups. `seen` is the time of the user's previous visit."""
+def get_page(filters: GroupFilter, *, now: datetime, previous_visit: datetime | None = None) -> CursorPage[GroupRow]:
+    """Return one page of matching groups. `previous_visit` is the time of the user's previous visit."""
     groups = _filter_groups(filters, now)
     truncated = False
     if not filters.is_empty or filters.sort not in _INDEXED_SORTS:
@@ -88,7 +88,9 @@ def get_page(filters: GroupFilter, *, now: datetime, seen: datetime | None = Non
 
     visible = cursors[: filters.size]
     return CursorPage(
-        rows=build_rows(lookup.get_groups_with_notes([cursor.id for cursor in visible]), now=now, seen=seen),
+        rows=build_rows(
+            lookup.get_groups_with_notes([cursor.id for cursor in visible]), now=now, previous_visit=previous_visit
+        ),
         next=visible[-1] if len(cursors) > filters.size else None,
         total=total,
         is_capped=total > COUNT_CAP,
@@ -140,7 +142,7 @@ def _filter_groups(filters: GroupFilter, now: datetime) -> QuerySet[FailureGroup
     elif filters.state:
         groups = groups.filter(state=filters.state)
     if filters.owner:
-        groups = groups.filter(Q(owner=None) | Q(owner="") if filters.is_unowned else Q(owner=filters.owner))
+        groups = groups.filter(Q(owner=None) | Q(owner="") if filters.is_unassigned else Q(owner=filters.owner))
     if filters.type:
         groups = groups.filter(message_type=filters.type)
     if term := filters.q.lower():

@@ -232,7 +232,7 @@ def _apply_indexed_filters(filters: LetterFilter, now: datetime) -> Sequence[Que
         # Add the second condition only when needed: the planner treats the two as independent and underestimates.
         if len(filters.type) >= TYPE_PREFIX:
             letters = letters.filter(message_type=filters.type)
-    if filters.owner and not filters.is_unowned:
+    if filters.owner and not filters.is_unassigned:
         letters = letters.alias(owner_prefix=Left("owner", OWNER_PREFIX)).filter(owner_prefix=filters.owner)
     if filters.subject_pair:
         subject_type, subject_id = filters.subject_pair
@@ -278,7 +278,7 @@ def _get_unindexed_condition(filters: LetterFilter) -> Q:
         "perspective_name": filters.perspective,
     }
     condition = Q(**{lookup: value for lookup, value in lookups.items() if value not in ("", None)})
-    if filters.is_unowned:
+    if filters.is_unassigned:
         condition &= Q(owner=None) | Q(owner="")
     return condition
 

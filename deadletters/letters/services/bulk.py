@@ -138,11 +138,11 @@ def bulk_triage(*, user: Any, ids: Iterable[UUID], action: BulkAction, descripti
         with transaction.atomic():
             if start == 0:
                 request = {
-                    "verb": action.name,
+                    "action": action.name,
                     "letters": len(letter_ids),
                     "scope": mask_text(make_storable(description)),
                 }
-                started_at = log.record(actor=actor, action="triage_many", after=request, reason=reason).at
+                started_at = log.record(actor=actor, action="bulk_triage", after=request, reason=reason).at
             letters = list(DeadLetter.objects.current().filter(pk__in=batch).locked().only(*_FIELDS))
             if action.name == "assign":
                 changes, batch_skipped = _assign(letters, owner)

@@ -20,6 +20,7 @@ from deadletters.letters.services.changes import clean_reason
 from deadletters.models import DeadLetter, OperatorAction, RecoveryStatus
 from queues import wakeups
 from queues.core.sources import SOURCES
+from queues.store.controls import database_now
 
 MAX_PURGED = 1_000
 """Maximum number of letters deleted in one transaction."""
@@ -126,9 +127,7 @@ def select_for_purge(filters: LetterFilter) -> Sequence[QuerySet[DeadLetter]]:
     Raises:
         ValidationError: The filter searches more payloads than can be scanned.
     """
-    with connection.cursor() as cursor:
-        cursor.execute("SELECT clock_timestamp()")
-        (now,) = cursor.fetchone()
+    now = database_now()
     filters = filters.frozen_at(now)
     _since, until = filters.times(now)
     resolved_at = Case(

@@ -43,7 +43,7 @@ def set_disposition(dead_letter_id: UUID, disposition: int) -> str:
     """Set the operator's disposition and the status that follows from it. See `sql/triage.sql`.
 
     Returns:
-        "" on success. Otherwise the state that prevents it: "recovered", "superseded", "given up" or "gone".
+        "" on success, or else "recovered", "redelivered", "superseded", "given up" or "gone".
     """
     return set_dispositions([dead_letter_id], disposition)[dead_letter_id]
 

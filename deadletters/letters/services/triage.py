@@ -106,9 +106,8 @@ def recover(
     log.record(actor=actor, action="recover", dead_letter_id=letter.pk, after={"outcome": str(result)}, reason=reason)
     if result is not RecoverResult.SENT:
         return _describe_conflict(letter, result)
-    source = (
-        letter.source_table if letter.source_table in Source.values else Source.OUTBOX
-    )  # Connectors use the outbox.
+    # Imported letters are redelivered through the outbox, and broker letters through the inbox.
+    source = letter.source_table if letter.source_table in Source.values else Source.OUTBOX
     wakeups.wake(Source.INBOX if source == Source.BROKER else source)
     return RecoverResponse(result=result)
 

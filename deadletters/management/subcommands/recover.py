@@ -135,8 +135,8 @@ def _format_preview(run: RecoveryRun, plan: Plan) -> Iterator[str]:
             yield f"  {breakdown.title}: {shares}{others}"
     if preview.ages is not None:
         yield "  Age: " + ", ".join(f"{count:,} {label}" for label, count in preview.ages.buckets if count)
-    if preview.streams is not None and preview.streams.count:
-        yield f"  Streams: {preview.streams.count:,}, each recovered in order"
+    if preview.stream_count:
+        yield f"  Streams: {preview.stream_count:,}, each recovered in order"
     for risk in preview.risks:
         affected = "count unknown" if risk.count is None else f"{risk.count:,}"
         yield f"  Warning: {risk.title} ({affected}). {risk.description}"

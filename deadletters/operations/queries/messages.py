@@ -9,7 +9,7 @@ from uuid import UUID
 from django.db.models import Case, CharField, Exists, F, Model, OuterRef, Q, QuerySet, Subquery, TextField, Value, When
 from django.db.models.functions import Concat, Left
 
-from deadletters.filters import CursorPage, LiveFilter, NumberedCursor
+from deadletters.filters import CursorPage, MessageFilter, NumberedCursor
 from deadletters.operations.queries import pauses, workers
 from deadletters.operations.queries.workers import Worker
 from queues import stats
@@ -80,7 +80,7 @@ class QueuedMessage:
         name: The message type, or the perspective's name for an event.
         is_behind: An earlier message of the same stream is still queued.
         held_by: The dead letter that blocks the stream.
-        is_down: The destination is unreachable.
+        is_unreachable: The destination is unreachable.
         attempt: The number of the current attempt, or of the next one if none is running.
         delay_reason: The last delivery log outcome of a delayed message, "sent" if the sender delayed it,
             or "" if unknown.
@@ -96,7 +96,7 @@ class QueuedMessage:
     is_behind: bool
     held_by: UUID | None
     pause: SourcePause | None
-    is_down: bool
+    is_unreachable: bool
     due_at: datetime
     position: int
     cycle: int
@@ -110,12 +110,7 @@ class QueuedMessage:
     delay_reason: str
     worker: Worker | None
     worker_id: UUID | None
-    lease_until: datetime | None
     dead_letter_id: UUID | None
-
-    @property
-    def is_in_flight(self) -> bool:
-        return self.state == "in_flight"
 
     @property
     def is_stopped(self) -> bool:
@@ -134,7 +129,7 @@ class MessagePage(CursorPage[QueuedMessage]):
     now: datetime
 
 
-def get_page(source: str, filters: LiveFilter) -> MessagePage:
+def get_page(source: str, filters: MessageFilter) -> MessagePage:
     """Return a page of matching messages, ordered by due time, or by position when filtered to one stream."""
     now = database_now()
     lookups = {field: value for name, field in _UNINDEXED_FILTERS.items() if (value := getattr(filters, name, ""))}
@@ -245,7 +240,7 @@ def build_messages(source: str, rows: Sequence[Any], now: datetime) -> list[Queu
                 is_behind=row.is_behind,
                 held_by=row.held_by,
                 pause=source_pause or lane_pauses.get(lane),
-                is_down=lane in unreachable,
+                is_unreachable=lane in unreachable,
                 due_at=row.scheduled_for,
                 position=row.position,
                 cycle=row.cycle,
@@ -259,7 +254,6 @@ def build_messages(source: str, rows: Sequence[Any], now: datetime) -> list[Queu
                 delay_reason=last_outcomes.get(row.pk, "sent" if row.attempts == 0 else ""),
                 worker=workers_by_id.get(worker_ids[row.pk]) if in_flight else None,
                 worker_id=worker_ids.get(row.pk),
-                lease_until=(row.lease_expiry or row.stream_lease) if in_flight else None,
                 dead_letter_id=row.dead_letter_id,
             )
         )
@@ -296,7 +290,7 @@ def _get_queued(source: str) -> QuerySet[Any]:
     return MODELS[source]._default_manager.filter(processed_at=None, cycle__gt=0)
 
 
-def _filter_by_index(rows: QuerySet[Any], filters: LiveFilter, now: datetime) -> QuerySet[Any]:
+def _filter_by_index(rows: QuerySet[Any], filters: MessageFilter, now: datetime) -> QuerySet[Any]:
     """Apply the filters that an index supports. A state only narrows the range of due times."""
     if filters.message_id is not None:
         rows = rows.filter(pk=filters.message_id)
@@ -309,7 +303,7 @@ def _filter_by_index(rows: QuerySet[Any], filters: LiveFilter, now: datetime) ->
     return rows.filter(scheduled_for__lte=now) if filters.state in ("waiting", "paused") else rows
 
 
-def _filter_after_cursor(rows: QuerySet[Any], filters: LiveFilter) -> QuerySet[Any]:
+def _filter_after_cursor(rows: QuerySet[Any], filters: MessageFilter) -> QuerySet[Any]:
     cursor = filters.after
     if cursor is None:
         return rows

@@ -9,9 +9,10 @@ from uuid import UUID
 
 from django.db import connection
 from django.db.models import BooleanField, Case, QuerySet, When
-from django.db.models.fields.json import KeyTextTransform, KeyTransform
+from django.db.models.fields.json import KT
 from django.db.models.functions import Now
 
+from deadletters.filters import parse_uuid
 from queues.conf import conf
 from queues.core.payloads import measure_depth
 from queues.core.text import truncate
@@ -100,20 +101,19 @@ SELECT ARRAY(SELECT DISTINCT i.message_type
 def _get_rows() -> QuerySet[Any, dict[str, Any]]:
     """Select metadata keys as text, because another program may store JSON nested too deeply for Python to parse."""
     timeout = timedelta(seconds=conf().instance_timeout_seconds)
-    message = KeyTransform("message", "metadata")
     alive = Case(When(last_heartbeat_at__gt=Now() - timeout, then=True), default=False, output_field=BooleanField())
     rows: QuerySet[Any] = ServiceInstance.objects.all()
     values: QuerySet[Any, dict[str, Any]] = rows.annotate(
         is_alive=alive,
-        generation=KeyTextTransform("generation", "metadata"),
-        draining=KeyTextTransform("draining", "metadata"),
-        polled_at=KeyTextTransform("ticked_at", "metadata"),
-        types=KeyTextTransform("types", "metadata"),
-        perspectives=KeyTextTransform("perspectives", "metadata"),
-        running_id=KeyTextTransform("id", message),
-        running_type=KeyTextTransform("type", message),
-        running_attempt=KeyTextTransform("attempt", message),
-        running_since=KeyTextTransform("started_at", message),
+        generation=KT("metadata__generation"),
+        draining=KT("metadata__draining"),
+        polled_at=KT("metadata__ticked_at"),
+        types=KT("metadata__types"),
+        perspectives=KT("metadata__perspectives"),
+        running_id=KT("metadata__message__id"),
+        running_type=KT("metadata__message__type"),
+        running_attempt=KT("metadata__message__attempt"),
+        running_since=KT("metadata__message__started_at"),
     ).values(*_COLUMNS)
     return values
 
@@ -147,18 +147,11 @@ def _build_running_message(row: Mapping[str, Any]) -> RunningMessage | None:
     if not row["running_type"]:
         return None
     return RunningMessage(
-        message_id=_parse_uuid(row["running_id"]),
+        message_id=parse_uuid(row["running_id"] or ""),
         type=row["running_type"],
         attempt=truncate(row["running_attempt"] or "", 20),
         started_at=_parse_datetime(row["running_since"]),
     )
-
-
-def _parse_uuid(text: str | None) -> UUID | None:
-    try:
-        return UUID(text) if text else None
-    except ValueError:
-        return None
 
 
 def _parse_datetime(text: str | None) -> datetime | None:

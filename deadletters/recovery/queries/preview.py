@@ -6,9 +6,9 @@ from datetime import datetime, timedelta
 from typing import Any
 from uuid import UUID
 
-from django.db import connection
 from django.utils.translation import gettext as _
 
+from deadletters.core.db import fetch_all
 from deadletters.models import ItemState, RecoveryItem
 
 MAX_ITEMS = 100_000
@@ -41,16 +41,6 @@ class AgeSummary:
 
 
 @dataclass(frozen=True)
-class StreamSummary:
-    """The number of streams, the number of letters without a stream, and the stream with the most letters."""
-
-    count: int
-    letters_without_stream: int
-    largest_id: UUID | None
-    largest_size: int
-
-
-@dataclass(frozen=True)
 class Unsendable:
     """The number of letters that would be skipped because they changed after the snapshot, or are on hold."""
 
@@ -60,9 +50,7 @@ class Unsendable:
 
 def query_items(sql: str, run_id: UUID, **params: Any) -> Sequence[tuple[Any, ...]]:
     """Run a query that reads from the `items` CTE, and return its rows."""
-    with connection.cursor() as cursor:
-        cursor.execute(ITEMS_CTE + sql, {"run": run_id, "max_items": MAX_ITEMS, **params})
-        return list(cursor.fetchall())
+    return fetch_all(ITEMS_CTE + sql, {"run": run_id, "max_items": MAX_ITEMS, **params})
 
 
 def is_truncated(run_id: UUID) -> bool:
@@ -101,15 +89,9 @@ def summarize_ages(run_id: UUID, now: datetime) -> AgeSummary:
     )
 
 
-def summarize_streams(run_id: UUID) -> StreamSummary:
+def count_streams(run_id: UUID) -> int:
     """Count the streams that the letters belong to."""
-    sql = """
-        SELECT count(stream_id), coalesce(sum(size) FILTER (WHERE stream_id IS NULL), 0)::bigint,
-               (array_agg(stream_id ORDER BY size DESC, stream_id) FILTER (WHERE stream_id IS NOT NULL))[1],
-               coalesce(max(size) FILTER (WHERE stream_id IS NOT NULL), 0)
-          FROM (SELECT stream_id, count(*) AS size FROM items GROUP BY 1) streams
-    """
-    return StreamSummary(*query_items(sql, run_id)[0])
+    return int(query_items("SELECT count(DISTINCT stream_id) FROM items", run_id)[0][0])
 
 
 def count_unsendable(run_id: UUID) -> Unsendable:

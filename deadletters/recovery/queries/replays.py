@@ -2,13 +2,12 @@
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any
 from uuid import UUID
 
-from django.db import connection
 from django.db.models import Count, QuerySet
 from django.db.models.expressions import RawSQL
 
+from deadletters.core.db import fetch_all
 from deadletters.models import DeadLetter, Generation, ItemState, RecoveryItem, RecoveryRun, RunKind
 
 
@@ -20,8 +19,8 @@ def replayable_letters(group_id: UUID, build: str) -> QuerySet[DeadLetter]:
 
 def groups_to_replay(build: str, after: UUID | None, limit: int) -> tuple[Sequence[UUID], UUID | None]:
     """Scan `limit` groups in id order. Return those that need a replay, and the next `after` (None at the end)."""
-    rows = _fetch(
-        "SELECT group_id, is_due FROM deadletters_groups_to_replay(%s, %s, %s)", build, after or UUID(int=0), limit
+    rows = fetch_all(
+        "SELECT group_id, is_due FROM deadletters_groups_to_replay(%s, %s, %s)", [build, after or UUID(int=0), limit]
     )
     return [group_id for group_id, is_due in rows if is_due], (rows[-1][0] if len(rows) == limit else None)
 
@@ -29,19 +28,14 @@ def groups_to_replay(build: str, after: UUID | None, limit: int) -> tuple[Sequen
 def fixed_groups_to_replay(build: str, limit: int) -> Sequence[UUID]:
     """Return groups that are marked as fixed in a build and have not been replayed on it."""
     return [
-        group_id for (group_id,) in _fetch("SELECT * FROM deadletters_fixed_groups_to_replay(%s, %s)", build, limit)
+        group_id
+        for (group_id,) in fetch_all("SELECT * FROM deadletters_fixed_groups_to_replay(%s, %s)", [build, limit])
     ]
 
 
 def builds_to_replay(live_ids: Sequence[int]) -> Sequence[int]:
     """Return the ids of the live `Generation` rows whose groups need to be scanned, oldest first."""
-    return [pk for (pk,) in _fetch("SELECT id FROM deadletters_generations_to_replay(%s)", list(live_ids))]
-
-
-def _fetch(sql: str, *params: Any) -> list[tuple[Any, ...]]:
-    with connection.cursor() as cursor:
-        cursor.execute(sql, params)
-        return list(cursor.fetchall())
+    return [pk for (pk,) in fetch_all("SELECT id FROM deadletters_generations_to_replay(%s)", [list(live_ids)])]
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -30,7 +30,7 @@ def parse_selection(data: QueryDict) -> Letters | Matching:
     if scope not in (MATCHING, EVERYTHING):
         raise ValidationError(_("Choose either the selected letters or all matching letters."), code="scope_required")
     filters = replace(parse_list_filter(data), after=None, size=LetterFilter.size)
-    if filters.is_empty and scope != EVERYTHING and data.get("everything") != "yes":
+    if filters.is_empty and scope != EVERYTHING:
         raise ValidationError(_("Add a filter, or confirm that you mean every dead letter."), code="filter_required")
     if scope == EVERYTHING and not filters.is_empty:
         raise ValidationError(_("Choose either all letters or a filter, not both."), code="ambiguous_scope")

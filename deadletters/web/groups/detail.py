@@ -146,7 +146,7 @@ def _get_notes_context(request: HttpRequest, group: FailureGroup) -> dict[str, A
         "notes": lookup.get_notes(group),
         "note_url": reverse("deadletters:group_add_note", args=[group.pk]),
         "note_key": group.pk,
-        "may_triage": request.user.has_perm(permissions.TRIAGE),
+        "can_triage": request.user.has_perm(permissions.TRIAGE),
         "max_note": services.MAX_NOTE,
         "now": timezone.now(),
     }

@@ -9,7 +9,7 @@ from django.views.decorators.http import require_safe
 
 from deadletters.core import permissions
 from deadletters.core.users import list_assignees
-from deadletters.filters import MAX_SEARCH, NOBODY
+from deadletters.filters import MAX_SEARCH, UNASSIGNED
 from deadletters.filters.completion import PartialToken, Suggestion, get_last_token, suggest_keys, suggest_value
 from deadletters.filters.search import SEARCH_FIELDS
 from deadletters.reports import autocomplete
@@ -44,7 +44,7 @@ def user_options(request: HttpRequest) -> HttpResponse:
 def _suggest_values(token: PartialToken, username: str) -> Sequence[Suggestion]:
     """Suggest the key's fixed values first, then values from stored letters."""
     field = SEARCH_FIELDS[token.key]
-    descriptions = {username: _("You"), NOBODY: _("Unassigned")} if token.key == "owner" else {}
+    descriptions = {username: _("You"), UNASSIGNED: _("Unassigned")} if token.key == "owner" else {}
     if token.key in ("since", "until"):
         descriptions = {value: field.display(value) for value in field.suggestions}
     fixed = autocomplete.rank_matches(list(dict.fromkeys([*descriptions, *field.suggestions])), token.text)

@@ -111,7 +111,7 @@ def get_notes_context(request: HttpRequest, letter: DeadLetter) -> dict[str, Any
         "note_url": reverse("deadletters:letter_add_note", args=[letter.pk]) + get_list_query(request),
         "note_key": letter.pk,
         "max_note": services.MAX_NOTE,
-        "may_triage": request.user.has_perm(permissions.TRIAGE),
+        "can_triage": request.user.has_perm(permissions.TRIAGE),
         "now": timezone.now(),
     }
 

@@ -154,7 +154,7 @@ def _render_version(
     if not 1 <= other <= latest:
         other = number - 1 if number > 1 else 2
     old, new = sorted((number, other))
-    may_edit = request.user.has_perm(permissions.EDIT_PAYLOAD) and not editing.get_edit_restriction(letter)
+    can_edit = request.user.has_perm(permissions.EDIT_PAYLOAD) and not editing.get_edit_restriction(letter)
     context = {
         "letter": letter,
         "number": number,
@@ -162,7 +162,7 @@ def _render_version(
         "new": new,
         "versions": versions.get_versions(letter),
         "form": form,
-        "may_restore": may_edit and number != latest,
+        "can_restore": can_edit and number != latest,
         "now": timezone.now(),
     }
     try:

@@ -19,7 +19,7 @@ from django.utils.translation import gettext_lazy
 from django.views.decorators.http import require_POST, require_safe
 
 from deadletters.core import permissions
-from deadletters.filters import SOURCES, InboxFilter, LiveFilter, OutboxFilter, PerspectiveFilter
+from deadletters.filters import SOURCES, InboxFilter, MessageFilter, OutboxFilter, PerspectiveFilter
 from deadletters.letters.queries import timeline
 from deadletters.operations import services
 from deadletters.operations.queries.detail import find_letter_id, get_message
@@ -32,7 +32,7 @@ from deadletters.web.common.params import allow_params
 from deadletters.web.operations.forms import DeadLetterForm, MessageActionForm
 from queues.store.controls import RunNowResult, StopResult
 
-FILTERS: Mapping[str, type[LiveFilter]] = {
+FILTERS: Mapping[str, type[MessageFilter]] = {
     "inbox": InboxFilter,
     "outbox": OutboxFilter,
     "perspectives": PerspectiveFilter,
@@ -154,7 +154,7 @@ def _render_message(
         message = details.message
         # The lease expiry is left out, because it is renewed while nothing else changes.
         progress = (message.state, message.due_at, message.attempt, message.delays, details.error, len(history.events))
-        obstacles = (message.worker_id, message.held_by, message.is_behind, message.is_down, message.pause)
+        obstacles = (message.worker_id, message.held_by, message.is_behind, message.is_unreachable, message.pause)
         version = sha256(repr((progress, obstacles)).encode()).hexdigest()[:16]
         if is_poll and request.headers["X-Version"] == version:
             return HttpResponse(status=HTTPStatus.NO_CONTENT)

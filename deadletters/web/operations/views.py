@@ -173,7 +173,7 @@ def retry_destination(request: HttpRequest) -> HttpResponse:
     if not form.is_valid():
         return invalid_request(request, _("The destination name is invalid. Nothing was changed."))
     try:
-        is_scheduled = pauses.try_destination(name=form.cleaned_data["name"], user=request.user)
+        is_scheduled = pauses.retry_destination(name=form.cleaned_data["name"], user=request.user)
     except Destination.DoesNotExist:
         is_scheduled = False
     if is_scheduled:

@@ -18,7 +18,7 @@ from django_htmx.http import HttpResponseClientRedirect
 from deadletters.core import permissions
 from deadletters.core.exceptions import StaleChange, error_field, error_message
 from deadletters.filters import ItemFilter, RunFilter
-from deadletters.filters.selection import Matching, fingerprint_in, parse_scope
+from deadletters.filters.selection import Matching, get_scope_fingerprint, parse_scope
 from deadletters.groups.queries import filter_objects, lookup
 from deadletters.letters.queries import listing, timeline
 from deadletters.models import FailureGroup, RecoveryRun, RunKind, RunState
@@ -290,5 +290,5 @@ def _get_group(run: RecoveryRun) -> FailureGroup | None:
     """Return the group that the run was created for, by id or by fingerprint."""
     if run.group_id:
         return lookup.get_groups_by_id([run.group_id]).get(run.group_id)
-    fingerprint = fingerprint_in(run.scope)
+    fingerprint = get_scope_fingerprint(run.scope)
     return lookup.get_by_fingerprint(fingerprint) if fingerprint else None

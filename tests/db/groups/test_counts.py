@@ -168,7 +168,7 @@ def test_roll_up_creates_group_from_newest_letter():
     assert group.sample_letter_id == newest.dead_letter_id
     assert (group.first_seen_at, group.last_seen_at) == (first.dead_lettered_at, newest.dead_lettered_at)
     assert group.title == "CardDeclined [E51]"
-    assert "4242" not in group.template
+    assert "4242" not in group.pattern
     assert (group.message_type, group.state) == ("shop.Charge", "new")
 
 

@@ -216,7 +216,7 @@ def test_policy_update_is_idempotent(sql):
     early = create_recent_letter()
     closed = create_recent_letter(status=4)
     RecoveryPolicy.objects.filter(cause="attempts_exhausted", failure_reason=None).update(
-        cooldown_seconds=60, then="give_up"
+        cooldown_seconds=60, exhausted_action="give_up"
     )
 
     for _ in range(2):

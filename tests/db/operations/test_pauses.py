@@ -140,22 +140,22 @@ def test_concurrent_pause_and_resume_each_succeed_once(olga):
     assert OperatorAction.objects.count() == 2
 
 
-def test_try_destination_advances_retry_time(olga, woken):
+def test_retry_destination_advances_retry_time(olga, woken):
     later = timezone.now() + timedelta(minutes=5)
     row = Destination.objects.create(name="bank", state="open", failures=3, opened_at=later, retry_at=later)
     Stream.objects.create(queue="wh_outbox", stream_id=UUID(int=1), due_at=later)
 
-    assert pauses.try_destination(name="bank", user=olga)
+    assert pauses.retry_destination(name="bank", user=olga)
     row.refresh_from_db()
     assert row.retry_at < later
     assert Stream.objects.get().due_at < later
     assert woken == ["wh_outbox"]
-    assert last_action().action == "try_destination"
+    assert last_action().action == "retry_destination"
 
     Destination.objects.update(state="closed")
-    assert not pauses.try_destination(name="bank", user=olga)
+    assert not pauses.retry_destination(name="bank", user=olga)
     with pytest.raises(Destination.DoesNotExist):
-        pauses.try_destination(name="elsewhere", user=olga)
+        pauses.retry_destination(name="elsewhere", user=olga)
     assert OperatorAction.objects.count() == 1
 
 
@@ -184,7 +184,7 @@ def test_actions_require_permission(db):
         lambda: pauses.pause(source="wh_outbox", kind="source", user=viewer),
         lambda: pauses.change_pause(pause_id=pause.pk, user=viewer, reason="x", until=None),
         lambda: pauses.resume(pause_id=pause.pk, user=viewer),
-        lambda: pauses.try_destination(name="bank", user=viewer),
+        lambda: pauses.retry_destination(name="bank", user=viewer),
         lambda: services.unblock_stream(queue="wh_inbox", stream_id=UUID(int=1), held_by=UUID(int=1), user=viewer),
     ]
 

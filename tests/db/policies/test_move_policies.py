@@ -11,7 +11,7 @@ from deadletters.policies.rules import (
     LetterState,
     cooldown_after,
     decide,
-    policy_for,
+    get_policy,
     status_after_dead_lettering,
 )
 from queues.core.outcomes import Cause, FailureReason
@@ -57,15 +57,16 @@ def test_first_failure_follows_the_policy(cause, sql):
     for reason in FailureReason:
         letter = move(insert_row("wh_inbox"), cause, reason, sql)
 
-        assert_follows_policy(letter, policy_for(cause, reason, DEFAULT_POLICIES), attempts=0)
+        assert_follows_policy(letter, get_policy(cause, reason, DEFAULT_POLICIES), attempts=0)
 
 
 @pytest.mark.parametrize("disposition", range(4))
-@pytest.mark.parametrize("then", ExhaustedAction)
-def test_repeated_failure_follows_disposition_then_policy(then, disposition, sql):
+@pytest.mark.parametrize("exhausted_action", ExhaustedAction)
+def test_repeated_failure_follows_disposition_then_policy(exhausted_action, disposition, sql):
     sql(
-        "UPDATE deadletters_recovery_policies SET max_recoveries = 2, \"then\" = %s WHERE cause = 'attempts_exhausted'",
-        then,
+        "UPDATE deadletters_recovery_policies SET max_recoveries = 2, exhausted_action = %s"
+        " WHERE cause = 'attempts_exhausted'",
+        exhausted_action,
     )
     for attempts, is_automatic in itertools.product((0, 1, 2, 5), (True, False)):
         sql(
@@ -87,14 +88,14 @@ def test_repeated_failure_follows_disposition_then_policy(then, disposition, sql
 
         reopened = move(letter.source_id, Cause.ATTEMPTS_EXHAUSTED, FailureReason.UNKNOWN, sql)
 
-        default = policy_for(Cause.ATTEMPTS_EXHAUSTED, FailureReason.UNKNOWN, DEFAULT_POLICIES)
+        default = get_policy(Cause.ATTEMPTS_EXHAUSTED, FailureReason.UNKNOWN, DEFAULT_POLICIES)
         policy = type(default)(
             name="edited",
             cause=default.cause,
             reason=None,
             max_recoveries=2,
             cooldown=default.cooldown,
-            then=then,
+            exhausted_action=exhausted_action,
             automatic=is_automatic,
         )
         assert reopened.recovery_attempts == attempts
@@ -114,7 +115,7 @@ def test_giving_up_by_policy_unblocks_the_stream(sql):
     sql("SELECT recover_dead_letter(%s, 'ann')", letter_id)
     sql("SELECT queues_admit_arrivals('wh_inbox', 10)")
     sql("UPDATE wh_streams SET held_by = %s", letter_id)
-    sql("UPDATE deadletters_recovery_policies SET max_recoveries = 0, \"then\" = 'give_up'")
+    sql("UPDATE deadletters_recovery_policies SET max_recoveries = 0, exhausted_action = 'give_up'")
 
     move_with_sql(DeadLetter.objects.get().source_id)
 

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from deadletters.models import RecoveryPolicy
-from deadletters.policies.rules import DEFAULT_POLICIES, cooldown_after, policy_for
+from deadletters.policies.rules import DEFAULT_POLICIES, cooldown_after, get_policy
 from queues.core.outcomes import Cause, FailureReason
 
 pytestmark = pytest.mark.django_db
@@ -17,7 +17,7 @@ def test_policy_lookup_matches_python(cause: str | None, sql: Any) -> None:
     for reason in (*FailureReason, 77):
         (row,) = sql("SELECT (deadletters_get_policy(%s, %s)).name", cause, reason)
 
-        assert (row["name"] or "none") == policy_for(cause, reason, DEFAULT_POLICIES).name
+        assert (row["name"] or "none") == get_policy(cause, reason, DEFAULT_POLICIES).name
 
 
 def test_lookup_uses_edited_policies(sql: Any) -> None:

@@ -90,8 +90,7 @@ def test_preview_counts_waiting_letters():
         "longer": 1,
     }
     assert (preview.ages.oldest, preview.ages.newest) == (letters[2].dead_lettered_at, letters[0].dead_lettered_at)
-    assert (preview.streams.count, preview.streams.letters_without_stream) == (1, 1)
-    assert (preview.streams.largest_id, preview.streams.largest_size) == (STREAM, 3)
+    assert preview.stream_count == 1
     assert preview.scan_limit is None
 
 
@@ -229,11 +228,11 @@ def test_preview_reports_its_scan_limit(monkeypatch):
 def test_slow_section_is_omitted(monkeypatch):
     run = create_run([create_letter()])
     monkeypatch.setattr("deadletters.recovery.preview.SECTION_TIMEOUT_SECONDS", 0.5)
-    monkeypatch.setattr(queries, "summarize_streams", lambda run_id: queries.query_items("SELECT pg_sleep(60)", run_id))
+    monkeypatch.setattr(queries, "count_streams", lambda run_id: queries.query_items("SELECT pg_sleep(60)", run_id))
 
     preview = build_preview(run.pk)
 
-    assert preview.streams is None
+    assert preview.stream_count is None
     assert preview.is_incomplete
     assert preview.types.rows[0][1] == 1
     with connection.cursor() as cursor:
@@ -256,7 +255,7 @@ def test_failed_section_is_omitted_and_logged(monkeypatch):
 def test_empty_run_has_an_empty_preview():
     preview = build_preview(create_run(state=RunState.READY).pk)
 
-    assert (preview.types.rows, preview.streams.count, preview.ages.oldest) == ([], 0, None)
+    assert (preview.types.rows, preview.stream_count, preview.ages.oldest) == ([], 0, None)
     assert [risk.key for risk in preview.risks] == ["no_worker"]
 
 

@@ -42,7 +42,7 @@ def test_due_letters_are_recovered_in_one_run(handlers):
 
     assert scheduled_letter_ids() == [id_set(*letters)]
     run = RecoveryRun.objects.get()
-    assert (run.actor, run.snapshot_size, run.fresh_count) == ("schedule", 3, 0)
+    assert (run.actor, run.snapshot_size, run.recent_failure_count) == ("schedule", 3, 0)
     assert {refreshed(letter).recovery_status for letter in letters} == {3}
     assert {letter.recovery_attempts for letter in letters} == {1}
 

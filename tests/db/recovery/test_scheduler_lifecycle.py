@@ -49,10 +49,10 @@ def cooldown_hours(letter: DeadLetter) -> float:
     return (letter.next_recovery_at - letter.dead_lettered_at) / timedelta(hours=1)
 
 
-@pytest.mark.parametrize(("then", "status"), [("hold", 2), ("give_up", 4)])
-def test_cooldown_doubles_until_the_policy_is_exhausted(broken, then, status):
+@pytest.mark.parametrize(("exhausted_action", "status"), [("hold", 2), ("give_up", 4)])
+def test_cooldown_doubles_until_the_policy_is_exhausted(broken, exhausted_action, status):
     policy = RecoveryPolicy.objects.filter(cause="attempts_exhausted", failure_reason=5)
-    policy.update(max_recoveries=2, cooldown_seconds=3600, then=then)
+    policy.update(max_recoveries=2, cooldown_seconds=3600, exhausted_action=exhausted_action)
     send_numbers(1)
     drain("wh_inbox")
     letter = DeadLetter.objects.get()

@@ -19,7 +19,7 @@ from tests.support.scheduling import create_due_letter, id_set, refreshed, scan,
 pytestmark = pytest.mark.django_db
 
 
-def create_past_scan(minutes_ago: float, letters: int, fresh_count: int | None) -> RecoveryRun:
+def create_past_scan(minutes_ago: float, letters: int, recent_failure_count: int | None) -> RecoveryRun:
     """Create the run of an earlier scan."""
     timestamp = timezone.now() - timedelta(minutes=minutes_ago)
     return RecoveryRun.objects.create(
@@ -32,7 +32,7 @@ def create_past_scan(minutes_ago: float, letters: int, fresh_count: int | None) 
         created_at=timestamp,
         starts_at=timestamp,
         finished_at=timestamp,
-        fresh_count=fresh_count,
+        recent_failure_count=recent_failure_count,
     )
 
 
@@ -85,7 +85,13 @@ def test_consecutive_tasks_count_as_one_scan(monkeypatch):
         scheduler.recover_due(seconds=0)
 
     assert len(scheduled_letter_ids()) == 5
-    assert list(RecoveryRun.objects.order_by("created_at").values_list("fresh_count", flat=True)) == [0, 1, 1, 1, 1]
+    assert list(RecoveryRun.objects.order_by("created_at").values_list("recent_failure_count", flat=True)) == [
+        0,
+        1,
+        1,
+        1,
+        1,
+    ]
     assert not scheduler.get_status().is_suspended
 
 
@@ -112,5 +118,5 @@ def test_failure_loop_suspends_the_scheduler(handlers):
         dispatch_runs(30)
         drain("wh_inbox")
 
-    assert [run.fresh_count for run in RecoveryRun.objects.order_by("created_at")] == [0, 1, 1, 1]
+    assert [run.recent_failure_count for run in RecoveryRun.objects.order_by("created_at")] == [0, 1, 1, 1]
     assert scheduler.get_status().is_suspended

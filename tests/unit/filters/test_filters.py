@@ -125,9 +125,9 @@ def test_terms_convert_to_stored_values() -> None:
 
 
 def test_hyphen_selects_unassigned() -> None:
-    assert LetterFilter(owner="-").is_unowned
-    assert GroupFilter(owner="-").is_unowned
-    assert not LetterFilter(owner="ann").is_unowned
+    assert LetterFilter(owner="-").is_unassigned
+    assert GroupFilter(owner="-").is_unassigned
+    assert not LetterFilter(owner="ann").is_unassigned
 
 
 @pytest.mark.parametrize(

@@ -22,10 +22,10 @@ from deadletters.policies.rules import (
     Scan,
     cooldown_after,
     decide,
+    get_policy,
     next_check_time,
     next_disposition,
     next_status,
-    policy_for,
     status_after_dead_lettering,
     suspended_until,
 )
@@ -41,7 +41,7 @@ POLICY = Policy(
     reason=None,
     max_recoveries=2,
     cooldown=timedelta(hours=1),
-    then=ExhaustedAction.HOLD,
+    exhausted_action=ExhaustedAction.HOLD,
 )
 
 
@@ -163,9 +163,9 @@ EXHAUSTED_POLICIES = {
 
 @pytest.mark.parametrize("reason", FailureReason)
 def test_exhausted_attempts_use_the_policy_of_the_reason(reason: FailureReason) -> None:
-    policy = policy_for("attempts_exhausted", reason, DEFAULT_POLICIES)
+    policy = get_policy("attempts_exhausted", reason, DEFAULT_POLICIES)
 
-    actual = (policy.max_recoveries, policy.cooldown.total_seconds() / 60, str(policy.then))
+    actual = (policy.max_recoveries, policy.cooldown.total_seconds() / 60, str(policy.exhausted_action))
     assert actual == EXHAUSTED_POLICIES.get(reason, (1, 60, "hold"))
     assert policy.automatic
 
@@ -173,21 +173,25 @@ def test_exhausted_attempts_use_the_policy_of_the_reason(reason: FailureReason) 
 @pytest.mark.parametrize("reason", FailureReason)
 @pytest.mark.parametrize("cause", ["terminal", "no_handler", "unreadable", "delay_cap", "worker_lost", "operator"])
 def test_manual_causes_are_never_scheduled(cause: str, reason: FailureReason) -> None:
-    policy = policy_for(cause, reason, DEFAULT_POLICIES)
+    policy = get_policy(cause, reason, DEFAULT_POLICIES)
 
     assert decide(make_state(), policy, now=NOW) is Decision.NEVER
 
 
 def test_every_cause_has_a_policy() -> None:
-    assert NO_POLICY not in {policy_for(cause, 99, DEFAULT_POLICIES) for cause in Cause}
-    assert policy_for("attempts_exhausted", 77, DEFAULT_POLICIES).name == "any other reason"
+    assert NO_POLICY not in {get_policy(cause, 99, DEFAULT_POLICIES) for cause in Cause}
+    assert get_policy("attempts_exhausted", 77, DEFAULT_POLICIES).name == "any other reason"
 
 
 def test_imported_and_broker_letters_have_equal_policies() -> None:
-    imported, exhausted = (policy_for(cause, 17, DEFAULT_POLICIES) for cause in ("imported", "attempts_exhausted"))
+    imported, exhausted = (get_policy(cause, 17, DEFAULT_POLICIES) for cause in ("imported", "attempts_exhausted"))
 
-    assert (imported.max_recoveries, imported.cooldown, imported.then) == (3, timedelta(hours=1), ExhaustedAction.HOLD)
-    assert (exhausted.max_recoveries, exhausted.cooldown, exhausted.then) == (
+    assert (imported.max_recoveries, imported.cooldown, imported.exhausted_action) == (
+        3,
+        timedelta(hours=1),
+        ExhaustedAction.HOLD,
+    )
+    assert (exhausted.max_recoveries, exhausted.cooldown, exhausted.exhausted_action) == (
         3,
         timedelta(hours=1),
         ExhaustedAction.HOLD,
@@ -195,13 +199,13 @@ def test_imported_and_broker_letters_have_equal_policies() -> None:
 
 
 def test_missing_cause_is_inferred_from_the_reason() -> None:
-    assert policy_for(None, 8, DEFAULT_POLICIES).name == "throttled"
-    assert policy_for(None, 6, DEFAULT_POLICIES).name == "worker lost"
+    assert get_policy(None, 8, DEFAULT_POLICIES).name == "throttled"
+    assert get_policy(None, 6, DEFAULT_POLICIES).name == "worker lost"
 
 
 def test_unknown_cause_has_no_policy() -> None:
-    assert policy_for("of_the_future", 8, DEFAULT_POLICIES) is NO_POLICY
-    assert policy_for("terminal", 8, ()) is NO_POLICY
+    assert get_policy("of_the_future", 8, DEFAULT_POLICIES) is NO_POLICY
+    assert get_policy("terminal", 8, ()) is NO_POLICY
 
 
 def test_default_policies_are_unique() -> None:
@@ -341,8 +345,8 @@ def test_retry_now_overrides_a_manual_policy() -> None:
 
 
 def test_exhausted_policy_applies_its_final_action() -> None:
-    throttled = policy_for("attempts_exhausted", 8, DEFAULT_POLICIES)
-    invalid = policy_for("attempts_exhausted", 4, DEFAULT_POLICIES)
+    throttled = get_policy("attempts_exhausted", 8, DEFAULT_POLICIES)
+    invalid = get_policy("attempts_exhausted", 4, DEFAULT_POLICIES)
 
     assert decide(make_state(recovery_attempts=3), throttled, now=NOW) is Decision.GIVE_UP
     assert decide(make_state(next_recovery_at=None), invalid, now=NOW) is Decision.HOLD

@@ -53,7 +53,13 @@ def test_policy_form_shows_units_and_choices(staff_client):
 
 def test_duplicate_policy_is_a_form_error(staff_client):
     policy = RecoveryPolicy.objects.get(cause="imported", failure_reason=None)
-    data = {"name": "theirs", "cause": "imported", "max_recoveries": 1, "cooldown_seconds": 1, "then": "hold"}
+    data = {
+        "name": "theirs",
+        "cause": "imported",
+        "max_recoveries": 1,
+        "cooldown_seconds": 1,
+        "exhausted_action": "hold",
+    }
 
     response = staff_client.post(admin_url(RecoveryPolicy, "add"), data)
 
@@ -236,7 +242,12 @@ def test_simulation_saves_nothing(staff_client):
     response = staff_client.post(
         admin_url(RecoveryPolicy, "change", policy.pk),
         get_policy_data(
-            staff_client, policy, max_recoveries=1, cooldown_seconds=60, then="give_up", _simulate="Simulate"
+            staff_client,
+            policy,
+            max_recoveries=1,
+            cooldown_seconds=60,
+            exhausted_action="give_up",
+            _simulate="Simulate",
         ),
     )
 
@@ -247,7 +258,7 @@ def test_simulation_saves_nothing(staff_client):
     assert select_one(content, "#id_cooldown_seconds")["value"] == "60"
     assert not select(content, ".errornote")
     policy.refresh_from_db()
-    assert (policy.cooldown_seconds, policy.then) == (3600, "hold")
+    assert (policy.cooldown_seconds, policy.exhausted_action) == (3600, "hold")
     assert not OperatorAction.objects.exists()
     assert not PolicyUpdateJob.objects.exists()
 
@@ -269,11 +280,12 @@ def test_saving_policy_updates_existing_letters(staff_client):
     policy = get_exhausted_policy()
 
     staff_client.post(
-        admin_url(RecoveryPolicy, "change", policy.pk), get_policy_data(staff_client, policy, then="give_up")
+        admin_url(RecoveryPolicy, "change", policy.pk),
+        get_policy_data(staff_client, policy, exhausted_action="give_up"),
     )
 
     action = last_action()
-    assert (action.before["then"], action.after["then"]) == ("hold", "give_up")
+    assert (action.before["exhausted_action"], action.after["exhausted_action"]) == ("hold", "give_up")
     assert action.after["letters"] == {"counts": {"due": 1, "given_up": 1}, "complete": True}
     apply.process_updates(seconds=60)
     exhausted.refresh_from_db()
@@ -321,7 +333,8 @@ def test_new_policy_can_be_simulated(staff_client):
     }
 
     response = staff_client.post(
-        admin_url(RecoveryPolicy, "add"), {**data, "is_automatic": "on", "then": "hold", "_simulate": "Simulate"}
+        admin_url(RecoveryPolicy, "add"),
+        {**data, "is_automatic": "on", "exhausted_action": "hold", "_simulate": "Simulate"},
     )
 
     assert response.context["simulation"].as_json()["counts"] == {"held": 1}

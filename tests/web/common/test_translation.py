@@ -16,7 +16,7 @@ from deadletters.filters import (
     GROUP_SORTS,
     GROUP_STATES,
     GROUPED_BY,
-    LIVE_STATES,
+    MESSAGE_STATES,
     RUN_STATES,
     SOURCES,
 )
@@ -176,7 +176,7 @@ FILTERS = {
     ],
     "run_list": [f"state={state}&kind=replay&actor=δ&build=δ" for state in RUN_STATES],
     "audit_list": [*(f"target={target}&action=run_now&actor=δ&q=δ&since=5m" for target in TARGETS), "letter=1"],
-    "message_list": [*(f"state={state}&type=δ" for state in LIVE_STATES), "q=1"],
+    "message_list": [*(f"state={state}&type=δ" for state in MESSAGE_STATES), "q=1"],
     "subject_list": ["type=δ&q=δ"],
     "letter_detail": ["δ=1", "in=1"],
 }

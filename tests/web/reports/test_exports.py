@@ -116,9 +116,9 @@ def test_every_export_is_audited(lead):
     actions = list(OperatorAction.objects.order_by("id").values_list("actor", "action", "dead_letter_id", "after"))
     details = {"filter": "Dead letters (Type: shop.Pay)", "letters": 1}
     assert actions == [
-        ("lea", "export", None, {"form": "jsonl", **details}),
-        ("lea", "export", None, {"form": "csv", **details}),
-        ("lea", "export", letter.pk, {"form": "json"}),
+        ("lea", "export", None, {"format": "jsonl", **details}),
+        ("lea", "export", None, {"format": "csv", **details}),
+        ("lea", "export", letter.pk, {"format": "json"}),
         ("lea", "download_payload", letter.pk, {"bytes": len('{"order_id": "42"}')}),
     ]
 

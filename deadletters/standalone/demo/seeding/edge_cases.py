@@ -65,7 +65,7 @@ def _errors_with_unusual_text() -> Iterator[SampleError]:
         "shop.imports.BadFile: row {n}\n" + "\n".join(f"row {index}: a cell was empty" for index in range(1500))
     )
     yield _build_error("MemoryError: " + "A" * 20_000, message_type="shop.ImportCatalogue")
-    yield _build_error("the printer said no (order {n})", message_type="shop.PrintLabel")
+    yield _build_error("the printer rejected the job (order {n})", message_type="shop.PrintLabel")
     yield _build_error("  \n\n  SomethingBad: after blank lines, order {n}", message_type="shop.PrintLabel")
     yield _build_error("Unknown", reason=99, message_type="X" * 480)
     yield _build_error(
@@ -96,9 +96,7 @@ def _errors_for_each_cause() -> Iterator[SampleError]:
     yield _build_error(
         "exceeded retry limit", cause=Cause.WORKER_LOST, reason=6, message_type="shop.ResizePicture", attempts=2
     )
-    yield _build_error(
-        "asked to run again after 3:00:00", cause=Cause.DELAY_CAP, message_type="shop.ChargeCard", attempts=101
-    )
+    yield _build_error("Delayed for 3:00:00", cause=Cause.DELAY_CAP, message_type="shop.ChargeCard", attempts=101)
     yield _build_error("No live worker handles messages of type shop.OldCommand.", cause=Cause.NO_HANDLER, attempts=0)
     yield _build_error("The payload cannot be read: NaN is not JSON", cause=Cause.UNREADABLE, reason=3, attempts=0)
     yield _build_error(
@@ -157,7 +155,7 @@ _READABLE = (
     '{"order_id": "7", "password": "hunter2", "nested": {"api_key": "sk_live_51H", "list": [{"secret": "x"}]}}',
     '{"callback": "https://shop:s3cret@callback.example/7", "authorization": "Bearer eyJhbGciOiJIUzI1NiJ9.e30.x"}',
     '{"order_id": "8", "tree": ' + '{"a":[' * 45 + "null" + "]}" * 45 + "}",
-    '"only a text"',
+    '"a plain string"',
     "[]",
     "null",
     "-0.0",

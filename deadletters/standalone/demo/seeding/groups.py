@@ -114,7 +114,7 @@ _EXCEPTIONS = (
     _retryable(
         "httpx.HTTPStatusError [429]: Client error '429 Too Many Requests' for order {n}", FailureReason.THROTTLED
     ),
-    _terminal("shop.orders.EmptyOrder: order {n} has no line"),
+    _terminal("shop.orders.EmptyOrder: order {n} has no lines"),
     _retryable(
         "psycopg.errors.UniqueViolation [23505]: Key (order_id)=({n}) already exists.", FailureReason.VALIDATION_ERROR
     ),
@@ -162,8 +162,8 @@ _EXCEPTIONS = (
     _retryable("AssertionError: order {n}: 3 lines were reserved, 4 were ordered", FailureReason.MAX_ATTEMPTS_EXCEEDED),
 )
 _INNER_FUNCTIONS = (
-    *("check_lines", "read_address", "round_amount", "ask_gateway", "load_customer", "apply_rules", "write_row"),
-    *("match_rate", "build_document", "parse_answer", "pick_warehouse", "send_on"),
+    *("check_lines", "read_address", "round_amount", "call_gateway", "load_customer", "apply_rules", "write_row"),
+    *("match_rate", "build_document", "parse_response", "pick_warehouse", "forward_order"),
 )
 
 

@@ -148,7 +148,7 @@ WITH random_values AS MATERIALIZED (
       FROM samples w WHERE w.source_table = 'broker' AND w.status IN (1, 3) HAVING count(*) > 0
 ), notes AS (
     INSERT INTO deadletters_notes (dead_letter_id, text, author, written_at)
-    SELECT w.dead_letter_id, (ARRAY['Asked the bank, they look into it.', 'Same customer as yesterday.',
+    SELECT w.dead_letter_id, (ARRAY['The bank is investigating.', 'Same customer as yesterday.',
                'Do not recover before the price list is fixed.', E'<b>bold?</b> no.\nSecond line with ' || w.order_number,
                'تم إبلاغ العميل'])[1 + mod(w.n / 47, 5)], w.actor, w.failed_at + interval '20 minutes'
       FROM samples w

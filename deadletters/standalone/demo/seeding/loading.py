@@ -28,7 +28,7 @@ SALTS_PER_SEED = 64
 """Each random attribute hashes with its own salt. This spacing keeps the salts of different seeds apart."""
 WORK_MEM = "128MB"
 FIRST_ID = "SELECT pg_temp.letter_id(1, %(count)s, %(salt)s, %(until)s, %(span)s)"
-INSERT_FAULT = "INSERT INTO seed_groups VALUES (%s, %s, %s, %s, %s, %s, %s, %s, %s, %s, %s, %s, %s)"
+INSERT_GROUP = "INSERT INTO seed_groups VALUES (%s, %s, %s, %s, %s, %s, %s, %s, %s, %s, %s, %s, %s)"
 TABLES = (
     "wh_dead_letters, deadletters_occurrences, deadletters_subjects, deadletters_group_counts,"
     " deadletters_group_hours, deadletters_subject_counts, deadletters_notes"
@@ -124,7 +124,7 @@ def roll_up_all() -> int:
     return total
 
 
-def analyse() -> None:
+def analyze() -> None:
     """Update the planner's statistics after the bulk load."""
     with connection.cursor() as cursor:
         cursor.execute(f"ANALYZE {TABLES}")
@@ -135,7 +135,7 @@ def _create_temp_tables(samples: list[SampleGroup]) -> None:
     bodies = [(number, body.json, body.raw, body.size) for number, body in enumerate(build_edge_case_bodies())]
     with transaction.atomic(), connection.cursor() as cursor:
         cursor.execute((SQL_DIR / "prepare.sql").read_text())
-        cursor.executemany(INSERT_FAULT, rows)
+        cursor.executemany(INSERT_GROUP, rows)
         cursor.executemany("INSERT INTO seed_bodies VALUES (%s, %s::jsonb, %s, %s)", bodies)
         cursor.execute("ANALYZE seed_groups, seed_bodies")
 

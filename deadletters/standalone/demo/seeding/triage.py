@@ -47,5 +47,9 @@ def _build_triage_fields(digest: int) -> dict[str, object]:
 
 
 def _add_note(group_id: UUID, digest: int) -> None:
-    texts = ("Reported to the bank.", "Comes with every deploy of the label printer.", "Only guests, never customers?")
+    texts = (
+        "Reported to the bank.",
+        "Recurs after every deployment of the label printer.",
+        "Only guests, never customers?",
+    )
     Note.objects.create(group_id=group_id, text=texts[digest % len(texts)], author=OPERATORS[digest % len(OPERATORS)])

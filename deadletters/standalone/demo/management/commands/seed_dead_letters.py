@@ -39,7 +39,7 @@ class Command(BaseCommand):
         loading.load(plan, on_progress=lambda done: self._report(f"{done:,} letters", started_at))
         self._report(f"{loading.roll_up_all():,} counter deltas rolled up", started_at)
         self._report(f"{triage.triage_groups(plan.seed):,} groups triaged", started_at)
-        loading.analyse()
+        loading.analyze()
         self._report(f"Done: {plan.count:,} letters of {plan.groups:,} groups, seed {plan.seed}", started_at)
 
     def _report(self, text: str, started_at: float) -> None:
