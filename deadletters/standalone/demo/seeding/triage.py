@@ -49,7 +49,7 @@ def _build_triage_fields(digest: int) -> dict[str, object]:
 def _add_note(group_id: UUID, digest: int) -> None:
     texts = (
         "Reported to the bank.",
-        "Recurs after every deployment of the label printer.",
+        "Recurs after each label printer update.",
         "Only guests, never customers?",
     )
     Note.objects.create(group_id=group_id, text=texts[digest % len(texts)], author=OPERATORS[digest % len(OPERATORS)])
