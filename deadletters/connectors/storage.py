@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from enum import StrEnum
+from functools import cache
 from hashlib import sha256
 from typing import Any, NamedTuple
 from uuid import UUID, uuid5
@@ -20,7 +21,7 @@ from deadletters.connectors.base import Connector, ImportedMessage
 from deadletters.connectors.subjects import add_subjects
 from deadletters.core import wakeups
 from deadletters.models import ConnectorState
-from deadletters.parsing.fingerprints import CUSTOM_KEY, compute_fingerprint
+from deadletters.parsing.fingerprints import CUSTOM_KEY, Fingerprint, compute_fingerprint
 from queues import hooks
 from queues.conf import conf
 from queues.core.exceptions import InvalidMessage
@@ -98,9 +99,10 @@ class _Entry:
         identity = json.dumps(message.identity)[1:-1] if message.identity else None
         digest = sha256(message.body).hexdigest()
         source_id = as_uuid(identity) or (uuid5(_NAMESPACE, identity) if identity else uuid7())
+        alternative_id = UUID(int=source_id.int ^ int(digest[:32], 16))
         import_key = uuid5(_NAMESPACE, json.dumps([message.identity, message.token, message.failure_id], default=str))
         token = RecoveryToken.parse(message.token)
-        return cls(index, message, identity, digest, (source_id, uuid5(source_id, digest)), token, import_key)
+        return cls(index, message, identity, digest, (source_id, alternative_id), token, import_key)
 
     def is_redelivery_of(self, letter: _Letter) -> bool:
         """Check a token match, because some frameworks copy headers to the messages that a consumer sends."""
@@ -149,6 +151,7 @@ def _store_distinct(connector: Connector, entries: list[_Entry], results: dict[i
     by_id = {letter.id: letter for letter in letters}
     by_source_id = {letter.source_id: letter for letter in letters if letter.source == connector.name}
 
+    serializer = _Serializer(connector)
     rows, bodies, deferred = [], [], []
     changed: set[UUID] = set()
     for entry in entries:
@@ -175,7 +178,7 @@ def _store_distinct(connector: Connector, entries: list[_Entry], results: dict[i
             )
             keys = {"dead_letter_id": result.dead_letter_id, "source_id": source_id, "import_key": entry.import_key}
             rows.append(
-                {**keys, "is_new": not letter, "token_cycle": token and token.cycle, **_serialize(connector, entry)}
+                {**keys, "is_new": not letter, "token_cycle": token and token.cycle, **serializer.serialize(entry)}
             )
             bodies.append(entry.message.body)
     if rows:
@@ -187,68 +190,76 @@ def _store_distinct(connector: Connector, entries: list[_Entry], results: dict[i
     return deferred
 
 
-def _serialize(connector: Connector, entry: _Entry) -> dict[str, Any]:
-    message = entry.message
-    try:
-        event_data = encode_bytes(message.body, limits=conf().payload_limits()).json
-    except InvalidMessage:
-        event_data = build_placeholder(message.body)
-    metadata = {"headers": typed_json.encode(message.headers), "properties": typed_json.encode(message.properties)}
-    failure = add_subjects(
-        message.failure or Failure(message=""),
-        source=connector.name,
-        message_type=message.type,
-        body=message.body,
-        variables={**metadata, **message.variables},
-    )
-    failure = _limit_failure(failure)
-    text = failure.text if message.failure else None
-    fingerprint = compute_fingerprint(
-        text, cause=Cause.IMPORTED, reason=message.reason, custom_key=failure.detail.get(CUSTOM_KEY)
-    )
+class _Serializer:
+    """Builds the rows for `deadletters_import`. Most messages of a batch share their error and their names."""
 
-    destination = message.destination or None
-    unrecoverable_reason = message.unrecoverable_reason
-    if destination and destination != excerpt(destination, _MAX_NOTICE_LENGTH):
-        destination, unrecoverable_reason = None, "The name of its destination is too long or has control characters."
-    origin = {
-        "label": connector.label,
-        "identity": entry.identity,
-        "digest": entry.digest,
-        "imported_from": excerpt(message.imported_from, _MAX_NOTICE_LENGTH),
-        "unrecoverable_reason": excerpt(unrecoverable_reason, _MAX_NOTICE_LENGTH),
-        "warnings": [excerpt(warning, _MAX_NOTICE_LENGTH) for warning in message.warnings],
-        "is_read_only": not connector.supports_edits,
-    }
-    return {
-        "message_type": excerpt(message.type, MAX_NAME_LENGTH - 100) or "unknown",
-        "destination": destination,
-        "stream_id": uuid5(_NAMESPACE, json.dumps([connector.name, message.stream])) if message.stream else None,
-        "event_data": event_data,
-        "metadata": metadata,
-        "origin": {key: value for key, value in origin.items() if value},
-        "failure_reason": int(message.reason),
-        "error_text": text,
-        "failure_detail": failure.structure(),
-        "failed_at": message.failed_at.isoformat() if message.failed_at and message.failed_at > _MIN_TIME else None,
-        "attempts": min(max(message.attempts, 0), _MAX_INTEGER),
-        "generation": excerpt(message.build, 150),
-        "fingerprint": fingerprint.value,
-        "fingerprint_version": fingerprint.version,
-    }
+    def __init__(self, connector: Connector) -> None:
+        self.connector = connector
+        self.limits = conf().payload_limits()
+        self.excerpt = cache(excerpt)
+        self.errors: dict[tuple[object, ...], tuple[Failure, Fingerprint]] = {}
 
+    def serialize(self, entry: _Entry) -> dict[str, Any]:
+        message, name = entry.message, self.connector.name
+        try:
+            event_data = encode_bytes(message.body, limits=self.limits).json
+        except InvalidMessage:
+            event_data = build_placeholder(message.body)
+        metadata = {"headers": typed_json.encode(message.headers), "properties": typed_json.encode(message.properties)}
+        failure, fingerprint = self.prepare_failure(message)
+        variables = {**metadata, **message.variables}
+        failure = add_subjects(failure, source=name, message_type=message.type, body=message.body, variables=variables)
 
-def _limit_failure(failure: Failure) -> Failure:
-    """Escape and truncate a failure from another system, as `attribution` does for our own exceptions."""
-    limits = DEFAULT_LIMITS
-    detail_limit = SizeLimit(characters=limits.detail, items=limits.detail_items, depth=limits.detail_depth)
-    return replace(
-        failure,
-        message=excerpt(failure.message, limits.message),
-        trace=excerpt_ends(failure.trace, limits.trace),
-        subjects=tuple(
+        destination, unrecoverable_reason = message.destination or None, message.unrecoverable_reason
+        if destination and destination != self.excerpt(destination, _MAX_NOTICE_LENGTH):
+            destination = None
+            unrecoverable_reason = "The name of its destination is too long or has control characters."
+        origin = {
+            "label": self.connector.label,
+            "identity": entry.identity,
+            "digest": entry.digest,
+            "imported_from": self.excerpt(message.imported_from, _MAX_NOTICE_LENGTH),
+            "unrecoverable_reason": self.excerpt(unrecoverable_reason, _MAX_NOTICE_LENGTH),
+            "warnings": [self.excerpt(warning, _MAX_NOTICE_LENGTH) for warning in message.warnings],
+            "is_read_only": not self.connector.supports_edits,
+        }
+        return {
+            # Leaves room for the truncation marker within the limits of the outbox and of builds.
+            "message_type": self.excerpt(message.type, MAX_NAME_LENGTH - 100) or "unknown",
+            "generation": self.excerpt(message.build, 150),
+            "destination": destination,
+            "stream_id": uuid5(_NAMESPACE, json.dumps([name, message.stream])) if message.stream else None,
+            "event_data": event_data,
+            "metadata": metadata,
+            "origin": {key: value for key, value in origin.items() if value},
+            "failure_reason": int(message.reason),
+            "error_text": failure.text if message.failure else None,
+            "failure_detail": failure.structure(),
+            "failed_at": message.failed_at.isoformat() if message.failed_at and message.failed_at > _MIN_TIME else None,
+            "attempts": min(max(message.attempts, 0), _MAX_INTEGER),
+            "fingerprint": fingerprint.value,
+            "fingerprint_version": fingerprint.version,
+        }
+
+    def prepare_failure(self, message: ImportedMessage) -> tuple[Failure, Fingerprint]:
+        """Escape, truncate and fingerprint a failure, as the drainer does for our own exceptions."""
+        original, limits = message.failure or Failure(message=""), DEFAULT_LIMITS
+        key = (original.message, original.trace, repr(original.detail), message.reason)
+        if key not in self.errors:
+            detail_limit = SizeLimit(characters=limits.detail, items=limits.detail_items, depth=limits.detail_depth)
+            failure = Failure(
+                message=excerpt(original.message, limits.message),
+                trace=excerpt_ends(original.trace, limits.trace),
+                detail=to_json_safe(original.detail, detail_limit),
+            )
+            custom_key = failure.detail.get(CUSTOM_KEY)
+            fingerprint = compute_fingerprint(
+                failure.text, cause=Cause.IMPORTED, reason=message.reason, custom_key=custom_key
+            )
+            self.errors[key] = failure, fingerprint
+        failure, fingerprint = self.errors[key]
+        subjects = tuple(
             Subject(excerpt(subject.type, limits.subject), excerpt(subject.id, limits.subject))
-            for subject in failure.subjects[: limits.subjects]
-        ),
-        detail=to_json_safe(failure.detail, detail_limit) if failure.detail else {},
-    )
+            for subject in original.subjects[: limits.subjects]
+        )
+        return replace(failure, subjects=subjects) if subjects else failure, fingerprint

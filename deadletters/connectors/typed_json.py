@@ -31,10 +31,10 @@ _DECODERS: Mapping[str, Callable[[Any], Any]] = {
 def encode(value: Any, depth: int = MAX_DEPTH) -> Any:
     """Return a JSON value that PostgreSQL can store and `decode` can restore."""
     match value:
-        case None | bool() | int():
-            return value
         case str():
             return value if is_storable_text(value) else {"$text": value.encode("unicode_escape").decode("ascii")}
+        case None | int():
+            return value
         case bytes() | bytearray():
             with suppress(UnicodeDecodeError):
                 if is_storable_text(text := value.decode()):

@@ -23,6 +23,8 @@ from kombu import Connection
 from uuid_utils.compat import uuid7
 
 from tests.bench.harness import Bench, Sample, execute, timed
+from tests.support.workers import eventually
+from tests.system.worker import rabbitmq
 
 QUEUE = "orders.dlq"
 MAX_MEMORY_MB = 200
@@ -45,8 +47,6 @@ SELECT dead_letter_id, 1, '', 'imported', 17, 'Rejected', 1 FROM letters
 
 
 def rabbitmq_import(bench: Bench) -> None:
-    from tests.system.worker import rabbitmq
-
     count = bench.size(100_000)
     directory = Path(os.environ["BENCH_DIR"], "rabbitmq")
     directory.mkdir()
@@ -67,6 +67,7 @@ def measure(name: str, url: str, count: int) -> Sample:
         for number in range(count):
             body = json.dumps({"order_id": number, "note": os.urandom(490).hex()}).encode()
             channel.basic_publish(Message(body, message_id=str(uuid7()), **properties), routing_key=QUEUE)
+        eventually(lambda: channel.queue_declare(QUEUE, passive=True).message_count == count, "the queue is full")
 
     output = subprocess.check_output([sys.executable, "-m", __name__, name, url, str(count)], timeout=3600)
     seconds, memory_mb = json.loads(output.splitlines()[-1])
