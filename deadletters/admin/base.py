@@ -1,15 +1,17 @@
 """Base model admins: read-only, editable through the triage services, and editable with auditing."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import nullcontext
+from functools import wraps
 from typing import Any
 
 from django.contrib import messages
 from django.contrib.auth import get_permission_codename
-from django.core.exceptions import ValidationError
+from django.core.exceptions import PermissionDenied, ValidationError
 from django.db import transaction
 from django.db.models import Model, QuerySet
 from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
-from django.urls import NoReverseMatch
+from django.urls import NoReverseMatch, URLPattern
 
 from deadletters.admin.forms import OptimisticLockForm, serialize_row
 from deadletters.audit import log
@@ -18,8 +20,30 @@ from deadletters.core.exceptions import StaleChange
 from queues.admin import base as queues_admin
 
 
+def _audit_denials(view: Callable[..., Any]) -> Callable[..., Any]:
+    """Audit an admin view's denials. ATOMIC_REQUESTS would roll the entry back, so the transaction starts here."""
+
+    @transaction.non_atomic_requests
+    @wraps(view)
+    def wrapper(request: HttpRequest, *args: Any, **kwargs: Any) -> Any:
+        try:
+            with transaction.atomic() if request.method == "POST" else nullcontext():
+                return view(request, *args, **kwargs)
+        except PermissionDenied:
+            log.record_denied(request)
+            raise
+
+    return wrapper
+
+
 class ReadOnlyAdmin(queues_admin.ReadOnlyAdmin):
     """Visible to users with the dashboard's view permission, regardless of per-model permissions."""
+
+    def get_urls(self) -> list[URLPattern]:
+        return [
+            URLPattern(url.pattern, _audit_denials(url.callback), url.default_args, url.name)
+            for url in super().get_urls()
+        ]
 
     def has_view_permission(self, request: HttpRequest, obj: Model | None = None) -> bool:
         return request.user.has_perm(permissions.VIEW)

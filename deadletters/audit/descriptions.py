@@ -42,6 +42,7 @@ ACTIONS = {
     "alert_rule_changed": (gettext_lazy("Change alert rule"), gettext_lazy("Changed the alert rule “%(name)s”")),
     "alert_rule_deleted": (gettext_lazy("Delete alert rule"), gettext_lazy("Deleted the alert rule “%(name)s”")),
     "alert_test": (gettext_lazy("Test alert"), gettext_lazy("Requested a test notification for %(channel)s")),
+    "denied": (gettext_lazy("Access denied"), gettext_lazy("Was denied access to %(method)s %(path)s")),
     "reveal": (gettext_lazy("Reveal"), gettext_lazy("Revealed %(field)s")),
     "export": (gettext_lazy("Export"), gettext_lazy("Exported the letter as %(format)s")),
     "download_payload": (gettext_lazy("Download payload"), gettext_lazy("Downloaded the unmasked payload")),

@@ -5,14 +5,23 @@ A service calls `authorize()`, makes its change, and calls `record()` in the sam
 
 from collections.abc import Mapping
 from dataclasses import dataclass
+from datetime import timedelta
 from typing import Any
 from uuid import UUID
 
 from django.core.exceptions import PermissionDenied
+from django.db.models.functions import Left, Now
+from django.http import HttpRequest
 
 from deadletters.models import OperatorAction
-from queues.core.redaction import mask_text
+from deadletters.models.activity import NAME_PREFIX
+from queues.core.redaction import mask_and_truncate, mask_text
 from queues.core.text import make_storable
+
+DENIED = "denied"
+DENIAL_WINDOW = timedelta(hours=1)
+MAX_DENIALS = 50
+"""Denied requests recorded per user within `DENIAL_WINDOW`."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -63,3 +72,31 @@ def record(
         after=after,
         reason=mask_text(make_storable(reason)),
     )
+
+
+def record_denied(request: HttpRequest) -> None:
+    """Audit a request that was refused for lack of a permission. Anonymous requests are ignored.
+
+    Call this after the request's own transaction has rolled back, or the entry is rolled back with it.
+
+    The entry holds the method and the masked path, but never the query string, headers or body. Within
+    `DENIAL_WINDOW`, a repeated request is recorded once, and a user gets at most `MAX_DENIALS` entries (plus one for
+    each concurrent request). The last entry has `limit_reached` set.
+    """
+    user = getattr(request, "user", None)  # A middleware can deny a request before authentication.
+    if user is None or not user.is_authenticated:
+        return
+    denial: dict[str, Any] = {
+        "method": make_storable(str(request.method))[:20],
+        "path": mask_and_truncate(make_storable(request.path), 300),
+    }
+    recent = list(
+        OperatorAction.objects.alias(action_prefix=Left("action", NAME_PREFIX))  # The indexed expression.
+        .filter(action_prefix=DENIED, actor_id=str(user.pk), at__gt=Now() - DENIAL_WINDOW)
+        .values_list("after", flat=True)[:MAX_DENIALS]
+    )
+    if len(recent) == MAX_DENIALS or denial in recent:
+        return
+    if len(recent) == MAX_DENIALS - 1:
+        denial["limit_reached"] = True
+    record(actor=Actor(name=user.get_username(), id=str(user.pk)), action=DENIED, after=denial)

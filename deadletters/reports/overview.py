@@ -9,6 +9,7 @@ from typing import Any
 from django.db.models import Count, Max, Q
 
 from deadletters.audit import queries
+from deadletters.audit.log import DENIED
 from deadletters.core.db import fetch_all
 from deadletters.filters import CursorPage, SubjectFilter
 from deadletters.groups.queries import counts, group_rows, listing, lookup, trends
@@ -150,7 +151,7 @@ def get_changes_since(since: datetime) -> ChangesSinceVisit:
 
 def get_actions_by_others(since: datetime, user: Any) -> Sequence[queries.AuditEntry]:
     """Return other users' audit entries since the previous visit, newest first."""
-    actions = OperatorAction.objects.filter(at__gte=since).exclude(actor_id=str(user.pk))
+    actions = OperatorAction.objects.filter(at__gte=since).exclude(actor_id=str(user.pk)).exclude(action=DENIED)
     return queries.get_latest(actions, LAST_ACTIONS)
 
 

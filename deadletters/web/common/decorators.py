@@ -75,7 +75,7 @@ def require_permission(*permissions: str) -> Callable[[View[P]], View[P]]:
                     if not request.user.is_authenticated:
                         return _login_redirect(request)
                     if not any(request.user.has_perm(permission) for permission in permissions):
-                        return errors.permission_denied(request)
+                        raise PermissionDenied
                     response = view(request, *args, **kwargs)
             except PermissionDenied:
                 return errors.permission_denied(request)

@@ -9,6 +9,7 @@ from django.shortcuts import render
 from django.utils.cache import add_never_cache_headers, patch_vary_headers
 from django.utils.translation import gettext as _
 
+from deadletters.audit.log import record_denied
 from deadletters.web.common.http import get_parent_page, wants_fragment
 
 ERROR_TEMPLATE = "deadletters/errors/error.html"
@@ -46,7 +47,8 @@ def bad_request(request: HttpRequest, exception: Exception) -> HttpResponse:
 
 
 def permission_denied(request: HttpRequest, exception: Exception | None = None) -> HttpResponse:
-    """Return 403. Usable as `handler403`."""
+    """Audit the denial and return 403. Usable as `handler403`."""
+    record_denied(request)
     message = _("You do not have permission to do this. Ask an administrator for access.")
     return error_response(request, ERROR_TEMPLATE, message, status=403, title=_("Permission denied"))
 

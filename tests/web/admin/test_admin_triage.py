@@ -208,7 +208,7 @@ def test_viewer_cannot_edit(signed_in, letter, group):
             staff_client.post(admin_url(type(row), "change", row.pk), {"owner": "vic", "row_version": 1}).status_code
             == 403
         )
-    assert not OperatorAction.objects.exists()
+    assert not OperatorAction.objects.exclude(action="denied").exists()
 
 
 def test_csrf_token_is_required(signed_in, letter):

@@ -6,6 +6,7 @@ import pytest
 from django.db import transaction
 from django.urls import reverse
 
+from deadletters.audit.log import MAX_DENIALS
 from deadletters.core import permissions
 from deadletters.models import OperatorAction
 from tests.support.access_table import ACCESS_RULES, PUBLIC_URLS
@@ -58,10 +59,11 @@ def test_role_reaches_only_permitted_urls(signed_in, urls, role, methods):
     client = signed_in(create_user(role, ROLES[role], is_superuser=role == "superuser"))
     granted = set(permissions.GROUPS.get(f"Deadletters {ROLES[role]}", ()))
     before = table_checksums()
+    actions, denials = OperatorAction.objects.exclude(action="denied"), OperatorAction.objects.filter(action="denied")
 
     for name, rule in ACCESS_RULES.items():
         is_permitted = role == "superuser" or not granted.isdisjoint(rule.permissions)
-        audit_count = OperatorAction.objects.count()
+        audit_count, denial_count = actions.count(), denials.count()
         # The override header must have no effect.
         for method, headers in product(methods, ({"X-HTTP-Method-Override": "POST"}, HTMX)):
             if is_permitted and method == "post" and method in rule.methods:
@@ -77,7 +79,8 @@ def test_role_reaches_only_permitted_urls(signed_in, urls, role, methods):
             assert "HX-Request" in response["Vary"], case
             if headers == HTMX and (rule.kind != "page" or response.status_code >= 400):
                 assert not is_full_page(content), case
-        assert (OperatorAction.objects.count() > audit_count) == (is_permitted and rule.kind == "file"), name
+        assert (actions.count() > audit_count) == (is_permitted and rule.kind == "file"), name
+        assert (denials.count() > denial_count) == (not is_permitted and denial_count < MAX_DENIALS), name
     assert table_checksums() == before
 
 

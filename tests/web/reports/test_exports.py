@@ -131,7 +131,7 @@ def test_exports_need_the_view_permission(client, signed_in, stranger, name):
     response = signed_in(stranger).get(url)
     assert (response.status_code, b"the letter" in response.content) == (403, False)
     assert signed_in(create_user("lea", "Leads")).post(url).status_code == 405
-    assert not OperatorAction.objects.exists()
+    assert not OperatorAction.objects.exclude(action="denied").exists()
 
 
 def test_payload_download_needs_the_reveal_permission(page, lead):
