@@ -1,4 +1,4 @@
-"""Migrate the database, create the admin user and collect static files.
+"""Migrate the database, create the admin user, collect static files and add the demo's history.
 
 `deadletters run` runs this module as a subprocess. Its last line of output is the admin's password, as JSON.
 """
@@ -47,6 +47,8 @@ def main() -> int:
             password = ensure_admin_user(settings.DATA_DIR / "login")
         collect_static(Path(settings.STATIC_ROOT))
         _check_broker()
+        if apps.is_installed("deadletters.standalone.demo"):
+            call_command("demo_history")
     except StartupError as exc:
         sys.stderr.write(f"{exc}\n")
         return 1

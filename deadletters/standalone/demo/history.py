@@ -64,7 +64,6 @@ class Incident:
     Attributes:
         scenario: The order scenario that makes the handler fail.
         age: The time since the first failure.
-        is_transient: The cause is gone, so the letters succeed when they are recovered.
         country: The only affected country, if any.
         recovered_after: The time from the last failure to the recovery run, if there was one.
         failed_again: The number of letters that failed in that run.
@@ -75,7 +74,6 @@ class Incident:
     count: int
     age: timedelta = WEEK
     duration: timedelta = WEEK - timedelta(hours=2)
-    is_transient: bool = False
     country: str | None = None
     owner: str | None = None
     ticket: str | None = None
@@ -91,7 +89,6 @@ INCIDENTS = (
         count=110,
         age=timedelta(days=6, hours=3),
         duration=timedelta(hours=3),
-        is_transient=True,
         owner="olga",
         ticket="SHOP-388",
         note="The payment provider confirmed an outage. Charges use an idempotency key, so recovery is safe.",
@@ -103,7 +100,6 @@ INCIDENTS = (
         count=90,
         age=timedelta(days=4, hours=7),
         duration=timedelta(hours=6, minutes=50),
-        is_transient=True,
         owner="tomasz",
         ticket="SHOP-402",
         note="Build 2026.9.1 formats amounts before it calculates the tax. Fixed in 2026.9.2.",
@@ -115,7 +111,6 @@ INCIDENTS = (
         count=64,
         age=timedelta(days=2, hours=9),
         duration=timedelta(hours=5),
-        is_transient=True,
         owner="mei",
         note="The sale exceeded our quota with the carrier. They have raised it to 600 requests a minute.",
         recovered_after=timedelta(hours=2),
@@ -127,7 +122,6 @@ INCIDENTS = (
         count=26,
         age=timedelta(days=1, hours=19),
         duration=timedelta(days=1, hours=17),
-        is_transient=True,
         owner="amara",
         ticket="SHOP-412",
         note="The receipt template still used {title}. It has been corrected, so these can be recovered.",
@@ -138,7 +132,6 @@ INCIDENTS = (
         count=72,
         age=CURRENT_BUILD_AGE - timedelta(minutes=2),
         duration=CURRENT_BUILD_AGE - timedelta(minutes=3),
-        is_transient=True,
         country="NO",
     ),
     Incident(
@@ -149,7 +142,7 @@ INCIDENTS = (
         note="Support asks these customers for another card. Do not recover without their confirmation.",
     ),
     Incident(message_type="shop.SendReceipt", scenario="mail refused", count=17),
-    Incident(message_type="shop.ReserveStock", scenario="out of stock", count=14, is_transient=True),
+    Incident(message_type="shop.ReserveStock", scenario="out of stock", count=14),
     Incident(message_type="shop.ShipOrder", scenario="no address", count=9, owner="mei", ticket="SHOP-371"),
     Incident(message_type="shop.DeclareGoods", scenario="no tariff", count=5, country="JP"),
 )
@@ -175,7 +168,8 @@ def create_history() -> int:
         failures = list(_generate_failures(incident, random, now))
         letter_ids = []
         for order, failed_at in failures:
-            payload = {**order, "scenario": "success"} if incident.is_transient else order
+            # Without its scenario, the message succeeds when it is recovered.
+            payload = {name: value for name, value in order.items() if name != "scenario"}
             receipt = send(incident.message_type, payload, stream=get_stream(order))
             InboxMessage.objects.filter(pk=receipt.message_id).update(received_at=failed_at - timedelta(minutes=1))
             letter_ids.append(_dead_letter(receipt.message_id, incident, order, failed_at, now))

@@ -27,17 +27,17 @@ def declare_goods(message: Message) -> None:
     order = message.payload
     declaration = f"dec-{order['order_id']}"
     with attributed(*get_subjects(order), Subject("declaration", declaration), country=order["address"]["country"]):
-        if order["scenario"] == "embargo":
+        if order.get("scenario") == "embargo":
             raise Terminal(Embargo("licence 0C003 is missing"))
-        codes = [_get_tariff(line, order["scenario"]) for line in order["lines"]]
+        codes = [_get_tariff(line, order.get("scenario")) for line in order["lines"]]
         _validate_declaration(codes, order)
 
 
-def _get_tariff(line: dict[str, Any], scenario: str) -> str:
+def _get_tariff(line: dict[str, Any], scenario: str | None) -> str:
     return TARIFFS[f"{line['sku']}-xl" if scenario == "no tariff" else line["sku"]]
 
 
 def _validate_declaration(codes: list[str], order: dict[str, Any]) -> None:
     items = "".join(f"<item>{code}</item>" for code in codes)
-    end = "" if order["scenario"] == "bad declaration" else "</declaration>"
+    end = "" if order.get("scenario") == "bad declaration" else "</declaration>"
     ElementTree.fromstring(f"<declaration>{items}{end}")  # noqa: S314 - our own text

@@ -36,16 +36,16 @@ async def check_fraud(message: Message) -> None:
 async def _call_model(order: dict[str, Any], attempt: int) -> None:
     await asyncio.sleep(0.005)  # Stands in for an HTTP request.
     needs_check = order["order_id"].endswith(("3", "6"))  # the others are known customers
-    if (needs_check and is_down("fraud model")) or (order["scenario"] == "flaky model" and attempt == 1):
+    if (needs_check and is_down("fraud model")) or (order.get("scenario") == "flaky model" and attempt == 1):
         raise ModelUnavailable("POST https://fraud.example/score?api_key=sk-live-9f3 returned 503")
 
 
 def _get_score(order: dict[str, Any]) -> int:
-    scores = {} if order["scenario"] == "no score" else {order["customer"]: 12}
-    if order["scenario"] == "fraud suspected":
+    scores = {} if order.get("scenario") == "no score" else {order["customer"]: 12}
+    if order.get("scenario") == "fraud suspected":
         scores[order["customer"]] = 97
     return scores[order["customer"]]
 
 
 def _parse_birthday(order: dict[str, Any]) -> date:
-    return date.fromisoformat("1990-02-30" if order["scenario"] == "invalid birthday" else "1990-02-28")
+    return date.fromisoformat("1990-02-30" if order.get("scenario") == "invalid birthday" else "1990-02-28")

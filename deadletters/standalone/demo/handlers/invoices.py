@@ -13,7 +13,7 @@ def print_invoice(message: Message) -> None:
     order = message.payload
     build, has_bug = get_release()
     with attributed(*get_subjects(order), Subject("invoice", f"inv-{order['order_id']}"), shop_release=build):
-        if has_bug and (order["scenario"] == "discount invoice" or order["order_id"].endswith("7")):
+        if has_bug and (order.get("scenario") == "discount invoice" or order["order_id"].endswith("7")):
             _print_discount(order)
     send("shop.SendReceipt", order, stream=get_stream(order))
 

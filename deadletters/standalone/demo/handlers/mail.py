@@ -21,17 +21,17 @@ def send_receipt(message: Message) -> None:
 
 
 def _render(order: dict[str, Any]) -> str:
-    template = OLD_TEMPLATE if order["scenario"] == "old template" else TEMPLATE
+    template = OLD_TEMPLATE if order.get("scenario") == "old template" else TEMPLATE
     return template.format(customer=order["customer"], order_id=order["order_id"])
 
 
 def _encode_subject(order: dict[str, Any]) -> bytes:
-    encoding = "ascii" if order["scenario"] == "plain ascii" else "utf-8"
+    encoding = "ascii" if order.get("scenario") == "plain ascii" else "utf-8"
     return f"Receipt for {order['customer']}, Zürich".encode(encoding)
 
 
 def _deliver(order: dict[str, Any], text: str) -> None:
-    if order["scenario"] == "mail refused":
+    if order.get("scenario") == "mail refused":
         raise smtplib.SMTPRecipientsRefused({order["email"]: (550, b"5.1.1 no such user")})
-    if order["scenario"] == "mailbox full":
+    if order.get("scenario") == "mailbox full":
         raise smtplib.SMTPDataError(452, f"4.2.2 {order['email']}: mailbox full after {len(text)} bytes".encode())

@@ -15,7 +15,7 @@ class EmptyOrder(Exception):
 def place_order(message: Message) -> None:
     """Validate an order and start fulfilment."""
     order = message.payload
-    with attributed(*get_subjects(order), lines=len(order["lines"]), scenario=order["scenario"]):
+    with attributed(*get_subjects(order), lines=len(order["lines"]), scenario=order.get("scenario")):
         cents = _calculate_total(order) - _get_discount(order)
         assert cents >= 0, f"order {order['order_id']} has a negative total: {cents}"
         placed = {**order, "cents": cents}
@@ -24,42 +24,42 @@ def place_order(message: Message) -> None:
 
 
 def _calculate_total(order: dict[str, Any]) -> int:
-    lines = [] if order["scenario"] == "no lines" else order["lines"]
+    lines = [] if order.get("scenario") == "no lines" else order["lines"]
     if not lines:
         raise Terminal(EmptyOrder(f"order {order['order_id']} has no line"))
-    return sum(_parse_quantity(line, order["scenario"]) * int(line["cents"]) for line in lines)
+    return sum(_parse_quantity(line, order.get("scenario")) * int(line["cents"]) for line in lines)
 
 
-def _parse_quantity(line: dict[str, Any], scenario: str) -> int:
+def _parse_quantity(line: dict[str, Any], scenario: str | None) -> int:
     return int("a dozen" if scenario == "bad quantity" else line["quantity"])
 
 
 def _get_discount(order: dict[str, Any]) -> int:
-    return 10_000_000 if order["scenario"] == "too much discount" else 0
+    return 10_000_000 if order.get("scenario") == "too much discount" else 0
 
 
 def _start_fulfilment(order: dict[str, Any]) -> None:
     stream = get_stream(order)
     event = {"order_id": order["order_id"], "lines": len(order["lines"]), "total": {"cents": order["cents"]}}
-    if order["scenario"] == "gift":
+    if order.get("scenario") == "gift":
         event["total"] = None  # The order_totals perspective does not expect this.
-    if order["scenario"] == "unknown field":
+    if order.get("scenario") == "unknown field":
         event["lines"] = 0
     append_event(stream, "shop.OrderPlaced", event)
-    destination = "shop.warehosue" if order["scenario"] == "misspelt destination" else "shop.warehouse"
+    destination = "shop.warehosue" if order.get("scenario") == "misspelt destination" else "shop.warehouse"
     publish("shop.PickOrder", order, destination=destination, stream=stream, max_attempts=3)
     send("shop.CheckFraud", order, stream=stream)
 
 
 def _send_scenario_messages(order: dict[str, Any]) -> None:
-    if order["scenario"] in RAW_PAYLOADS:
+    if order.get("scenario") in RAW_PAYLOADS:
         send_bytes(order["scenario"], order["order_id"])
-    if order["scenario"] == "retired command":
+    if order.get("scenario") == "retired command":
         send("shop.NotifyFax", {"order_id": order["order_id"]})
-    if order["scenario"] in ("huge picture", "worker crash"):
+    if order.get("scenario") in ("huge picture", "worker crash"):
         for number in range(4):  # Only one of the four fails; the others must be unaffected.
             send("shop.ResizePicture", {**order, "number": number})
-    if order["scenario"] == "slow report":
+    if order.get("scenario") == "slow report":
         send("shop.WriteReport", order)
 
 

@@ -56,31 +56,31 @@ def fail_order(letter: DeadLetter) -> None:
 
 
 def _authorize(payment: dict[str, Any]) -> None:
-    if payment["scenario"] == "declined":
+    if payment.get("scenario") == "declined":
         raise Terminal(CardDeclined("insufficient_funds", "51 insufficient funds"))
-    if payment["scenario"] == "stolen card":
+    if payment.get("scenario") == "stolen card":
         raise Terminal(CardDeclined("stolen_card", "43 the card was reported stolen"))
 
 
 def _await_bank(payment: dict[str, Any], delays: int) -> None:
-    if payment["scenario"] == "bank undecided" or (payment["scenario"] == "bank pending" and delays < 2):
+    if payment.get("scenario") == "bank undecided" or (payment.get("scenario") == "bank pending" and delays < 2):
         raise Delay(timedelta(seconds=4), "the bank has not decided yet")
 
 
 def _call_gateway(payment: dict[str, Any], message: Message) -> None:
-    if payment["scenario"] == "gateway timeout" and message.meta.cycle == 1:
+    if payment.get("scenario") == "gateway timeout" and message.meta.cycle == 1:
         raise TimeoutError("POST https://shop:s3cret@pay.example/charges timed out after 10 s")
-    if payment["scenario"] == "flaky gateway" and message.meta.attempts == 1:
+    if payment.get("scenario") == "flaky gateway" and message.meta.attempts == 1:
         raise ConnectionResetError(104, "Connection reset by peer")
 
 
 def _get_decimal_places(payment: dict[str, Any]) -> int:
-    currency = "XTS" if payment["scenario"] == "unknown currency" else "CHF"
+    currency = "XTS" if payment.get("scenario") == "unknown currency" else "CHF"
     return {"CHF": 2, "NOK": 2, "JPY": 0}[currency]
 
 
 def _build_event(paid: dict[str, Any], payment: dict[str, Any]) -> dict[str, Any]:
     """Return the event payload, which some scenarios make invalid for the perspective."""
-    if payment["scenario"] == "paid in text":
+    if payment.get("scenario") == "paid in text":
         return {**paid, "cents": f"{payment['cents'] / 100:.2f} CHF"}
-    return {**paid, "cents": -payment["cents"]} if payment["scenario"] == "refunded too much" else paid
+    return {**paid, "cents": -payment["cents"]} if payment.get("scenario") == "refunded too much" else paid

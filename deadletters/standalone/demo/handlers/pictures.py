@@ -16,9 +16,9 @@ def resize_picture(message: Message) -> None:
     """Resize a picture. The "worker crash" scenario kills the worker process."""
     picture = message.payload
     with attributed(*get_subjects(picture), Subject("picture", f"{picture['order_id']}-{picture['number']}")):
-        if picture["number"] == 1 and picture["scenario"] == "worker crash":
+        if picture["number"] == 1 and picture.get("scenario") == "worker crash":
             os.kill(os.getpid(), signal.SIGKILL)
-        if picture["number"] == 2 and picture["scenario"] == "huge picture":
+        if picture["number"] == 2 and picture.get("scenario") == "huge picture":
             _decode(picture)
 
 

@@ -27,7 +27,7 @@ def ship_order(message: Message) -> None:
     with attributed(*get_subjects(order), Subject("warehouse", order["warehouse"]), Subject("parcel", parcel)):
         if order["warehouse"] == "north" and is_down("warehouse north"):
             _call_warehouse(order["warehouse"])
-        _format_label(None if order["scenario"] == "no address" else order["address"], order["scenario"])
+        _format_label(None if order.get("scenario") == "no address" else order["address"], order.get("scenario"))
         _choose_carrier(order)
 
 
@@ -38,7 +38,7 @@ def _call_warehouse(warehouse: str) -> None:
         raise WarehouseUnreachable(f"{warehouse}.warehouse.example:8443 is not responding") from exc
 
 
-def _format_label(address: Any, scenario: str) -> str:
+def _format_label(address: Any, scenario: str | None) -> str:
     text = address["street"].strip()  # Deliberate bug: guests have no address.
     text = text * 20 if scenario == "long label" else text
     if len(text) > MAX_LABEL:
@@ -47,9 +47,9 @@ def _format_label(address: Any, scenario: str) -> str:
 
 
 def _choose_carrier(order: dict[str, Any]) -> None:
-    if order["scenario"] == "carrier throttles":
+    if order.get("scenario") == "carrier throttles":
         raise CarrierBusy("GET https://carrier.example/slots returned 429: Too Many Requests")
-    if order["scenario"] == "no carrier":
+    if order.get("scenario") == "no carrier":
         errors = [
             ValueError("post.example: 31 kg is too heavy"),
             PermissionError(13, "courier.example: account is blocked"),

@@ -34,17 +34,17 @@ def pick_order(message: Message) -> None:
 
 
 def _check_stock(order: dict[str, Any]) -> None:
-    if order["scenario"] == "out of stock":
+    if order.get("scenario") == "out of stock":
         raise OutOfStock(f"{order['lines'][0]['sku']}: 0 left, {order['lines'][0]['quantity']} ordered")
 
 
 def _find_shelf(order: dict[str, Any]) -> None:
-    number = "B-12" if order["scenario"] == "bad shelf" else "12"
+    number = "B-12" if order.get("scenario") == "bad shelf" else "12"
     with connection.cursor() as cursor:
         cursor.execute("SELECT %s::text::integer", [number])
 
 
 def _count_boxes(order: dict[str, Any]) -> None:
-    per_box = 0 if order["scenario"] == "nothing per box" else 6
+    per_box = 0 if order.get("scenario") == "nothing per box" else 6
     with connection.cursor() as cursor:
         cursor.execute("SELECT 12 / %s::integer", [per_box])

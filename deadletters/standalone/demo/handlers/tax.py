@@ -24,10 +24,10 @@ def calculate_tax(message: Message) -> None:
     order = message.payload
     country = order["address"]["country"]
     with attributed(*get_subjects(order), Subject("country", country)):
-        rate = _get_rate("AQ" if order["scenario"] == "no tax rate" else country)
+        rate = _get_rate("AQ" if order.get("scenario") == "no tax rate" else country)
         _check_validity(order)
         tax = _parse_amount(order) * rate / 100
-        if order["scenario"] == "circular regions":
+        if order.get("scenario") == "circular regions":
             _find_root_region("zürich")
     send("shop.PrintInvoice", {**order, "tax": str(tax)}, stream=get_stream(order))
 
@@ -40,12 +40,12 @@ def _get_rate(country: str) -> Decimal:
 
 
 def _check_validity(order: dict[str, Any]) -> None:
-    if order["scenario"] == "expired tax rate":
+    if order.get("scenario") == "expired tax rate":
         raise RateExpired(f"the cached VAT rate for order {order['order_id']} is no longer valid")
 
 
 def _parse_amount(order: dict[str, Any]) -> Decimal:
-    return Decimal("CHF 12.-" if order["scenario"] == "bad tax amount" else order["cents"])
+    return Decimal("CHF 12.-" if order.get("scenario") == "bad tax amount" else order["cents"])
 
 
 def _find_root_region(region: str) -> str:
