@@ -37,7 +37,7 @@ def create_auth_groups(app_config: AppConfig, using: str) -> None:
             available = Permission.objects.using(using).filter(content_type__app_label__in=("deadletters", "queues"))
             by_name = {
                 f"{permission.content_type.app_label}.{permission.codename}": permission
-                for permission in available.select_related()
+                for permission in available.select_related("content_type")
             }
             group.permissions.set([by_name[name] for name in permissions if name in by_name])
 

@@ -95,7 +95,7 @@ def check_port(address: str, port: int) -> None:
 
 def _require(*variables: str) -> None:
     if missing := [name for name in variables if not env.text(name)]:
-        raise StartupError(f"Set {' and '.join(missing)}, or use `deadletters run` to run everything on this machine.")
+        raise StartupError(f"Set {', '.join(missing)}, or use `deadletters run` to run everything on this machine.")
 
 
 def _exec_celery(*arguments: str) -> None:
