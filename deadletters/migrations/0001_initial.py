@@ -78,6 +78,7 @@ class Migration(migrations.Migration):
             ],
             options={
                 "db_table": "deadletters_alert_rules",
+                "required_db_vendor": "postgresql",
             },
         ),
         migrations.CreateModel(
@@ -1217,6 +1218,7 @@ class Migration(migrations.Migration):
             options={
                 "db_table": "deadletters_alerts",
                 "default_permissions": (),
+                "required_db_vendor": "postgresql",
                 "constraints": [models.UniqueConstraint(fields=("rule", "key"), name="deadletters_alerts_unique")],
             },
         ),

@@ -43,6 +43,7 @@ class AlertRule(models.Model):
 
     class Meta:
         db_table = "deadletters_alert_rules"
+        required_db_vendor = "postgresql"
 
     def __str__(self) -> str:
         return self.name
@@ -61,5 +62,6 @@ class Alert(models.Model):
 
     class Meta:
         db_table = "deadletters_alerts"
+        required_db_vendor = "postgresql"
         default_permissions = ()
         constraints = [models.UniqueConstraint(name="deadletters_alerts_unique", fields=["rule", "key"])]
