@@ -46,6 +46,7 @@ from queues.store.controls import database_now
 
 WEEK = timedelta(days=7)
 FIRST_ORDER_NUMBER = 1_000
+ORDER_INTERVAL = timedelta(seconds=7)
 
 EARLIER_BUILDS = {
     "2026.9.0": timedelta(days=9),
@@ -191,9 +192,9 @@ def create_history() -> int:
 
 def _generate_failures(incident: Incident, random: Random, now: datetime) -> Iterator[tuple[dict[str, Any], datetime]]:
     """Yield orders with their failure times, oldest first. Order numbers grow with time, as in a real shop."""
-    for fraction in sorted(random.random() for _ in range(incident.count)):
-        failed_at = now - incident.age + incident.duration * fraction
-        number = FIRST_ORDER_NUMBER + int((failed_at - (now - WEEK)).total_seconds() / 7)
+    for index in sorted(random.sample(range(incident.duration // ORDER_INTERVAL), incident.count)):
+        failed_at = now - incident.age + index * ORDER_INTERVAL
+        number = FIRST_ORDER_NUMBER + (failed_at - (now - WEEK)) // ORDER_INTERVAL
         order = build_order(random, number, incident.scenario, incident.country)
         order["cents"] = sum(line["quantity"] * line["cents"] for line in order["lines"])
         if incident.message_type == "shop.ShipOrder":
@@ -269,7 +270,7 @@ def _triage(group: FailureGroup, incident: Incident, now: datetime) -> None:
         FailureGroup.objects.filter(pk=group.pk).update(state=GroupState.ONGOING, state_at=triaged_at)
     if not incident.owner:
         return
-    changes = {"owner": incident.owner, "ticket": incident.ticket}
+    changes = {"owner": incident.owner} | ({"ticket": incident.ticket} if incident.ticket else {})
     FailureGroup.objects.filter(pk=group.pk).update(**changes)
     OperatorAction.objects.create(
         at=triaged_at,

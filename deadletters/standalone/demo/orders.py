@@ -20,7 +20,7 @@ SCENARIOS = (
 FAILURES_PER_FIVE_ORDERS = 2
 FIRST_ORDER_NUMBER = 100_000
 
-NAMES = ("ada", "björk", "chidi", "dolores", "emre", "fatou", "grace", "haruki", "iñaki", "joão", "o'neil", "李雷")
+NAMES = ("ada", "björk", "chidi", "dolores", "emre", "fatou", "grace", "haruki", "iñaki", "joão", "o'neil", "wei")
 ADDRESSES = (
     {"street": "Bahnhofstrasse 12", "city": "Zürich", "country": "CH"},
     {"street": "Rue de l'Église 7", "city": "Lausanne", "country": "CH"},

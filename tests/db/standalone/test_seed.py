@@ -186,7 +186,8 @@ def test_last_occurrence_matches_letter() -> None:
     seed()
 
     assert fetch_all(
-        "SELECT count(*) FROM wh_dead_letters l WHERE l.occurrence_count <> (SELECT count(*) FROM deadletters_occurrences d"
+        "SELECT count(*) FROM wh_dead_letters l WHERE l.occurrence_count <>"
+        " (SELECT count(*) FROM deadletters_occurrences d"
         " WHERE d.dead_letter_id = l.dead_letter_id) OR NOT EXISTS (SELECT FROM deadletters_occurrences d"
         " WHERE d.dead_letter_id = l.dead_letter_id AND d.number = l.occurrence_count"
         " AND d.dead_lettered_at = l.dead_lettered_at AND d.error_text IS NOT DISTINCT FROM l.error_text)"
