@@ -36,6 +36,8 @@ STEP_SECONDS = 0.025
 POLL_SECONDS = 0.1
 """How often a busy drainer looks for other lanes with due messages."""
 MAX_PARALLEL_DESTINATIONS = 16
+POOL_CLOSE_DELAY_SECONDS = 5
+"""How long workers wait for an unreachable database before their drain gives up."""
 
 
 @dataclass
@@ -246,6 +248,7 @@ class ThreadedDrain(Drain):
         """Jobs that must run alone, and are waiting for the other workers to finish."""
         self.isolated_worker: Future[object] | None = None
         self.error: BaseException | None = None
+        self.failed_at = math.inf
         self.exit_at: float | None = None
         """While a handler is overdue, the time at which the process exits even if others are still running."""
         self.poll_timer = Timer(POLL_SECONDS)
@@ -307,12 +310,17 @@ class ThreadedDrain(Drain):
 
     def fail(self, error: BaseException) -> None:
         """Stop claiming. The loop keeps renewing leases until the running handlers finish, then raises the error."""
-        self.error = self.error or error
+        if self.error is None:
+            self.error, self.failed_at = error, time.monotonic()
         connection.close()
+        self.threads.discard_broken_connections()
         try:
             connection.ensure_connection()
         except Error:
-            self.threads.disconnect()  # Wakes the workers that are waiting for a pooled connection.
+            # Closing the pool wakes the workers that are waiting for a connection. It must not happen at once: a worker
+            # that is backing off after a failed health check would then wait on the closed pool until its timeout.
+            if time.monotonic() >= self.failed_at + POOL_CLOSE_DELAY_SECONDS:
+                self.threads.disconnect()
 
     def schedule(self) -> None:
         """Claim messages for every lane that can start them soon, and start workers for them."""

@@ -59,6 +59,12 @@ class Threads:
             connections[DEFAULT_DB_ALIAS] = database.create_connection(pooled=False)
             self.reset_sql = database.build_reset_sql()
 
+    def discard_broken_connections(self) -> None:
+        """Check the pool's idle connections now. A worker would back off exponentially after each broken one."""
+        pool = database.create_connection(pooled=True).pool
+        if not pool.closed:
+            pool.check()
+
     def disconnect(self) -> None:
         """Close this thread's connection and the pool. After a restart or a failover, all of them are stale."""
         connection.close()
