@@ -4,8 +4,8 @@ from typing import Any
 from uuid import UUID
 
 from django.contrib import admin
+from django.template.loader import render_to_string
 from django.urls import NoReverseMatch, reverse
-from django.utils.html import format_html
 
 from deadletters.core.labels import get_label
 from deadletters.filters import reason_name
@@ -23,9 +23,10 @@ def admin_link(model_name: str, pk: UUID | int | None) -> str:
     if pk is None:
         return EMPTY
     try:
-        return format_html('<a href="{}">{}</a>', reverse(f"admin:deadletters_{model_name}_change", args=[pk]), pk)
+        url = reverse(f"admin:deadletters_{model_name}_change", args=[pk])
     except NoReverseMatch:  # The host project has unregistered the model.
         return str(pk)
+    return render_to_string("admin/deadletters/link.html", {"url": url, "text": str(pk)})
 
 
 @admin.display(description="dead letter")

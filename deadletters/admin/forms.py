@@ -10,6 +10,7 @@ from django.core.exceptions import ValidationError
 from django.core.serializers.json import DjangoJSONEncoder
 from django.db.models import Model
 
+from deadletters.core.exceptions import add_service_error
 from deadletters.letters.services.changes import MAX_BUILD, MAX_OWNER
 
 if TYPE_CHECKING:
@@ -22,12 +23,6 @@ def serialize_row(obj: Model) -> dict[str, Any]:
     """Return the columns of a model instance as JSON-compatible values."""
     columns = {field.attname: field.value_from_object(obj) for field in obj._meta.concrete_fields}
     return dict(json.loads(json.dumps(columns, cls=DjangoJSONEncoder)))
-
-
-def add_service_error(form: forms.BaseForm, error: ValidationError) -> None:
-    """Add a service's error to a form. Errors for fields that the form lacks become non-field errors."""
-    for name, errors in error.update_error_dict({}).items():
-        form.add_error(name if name in form.fields else None, ValidationError(errors))
 
 
 class OptionalTextField(forms.CharField):

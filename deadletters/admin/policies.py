@@ -13,8 +13,9 @@ from django.http import HttpRequest, HttpResponse
 from django.utils import timezone
 
 from deadletters.admin.base import AuditedAdmin
-from deadletters.admin.forms import OptimisticLockForm, add_service_error
+from deadletters.admin.forms import OptimisticLockForm
 from deadletters.core import permissions
+from deadletters.core.exceptions import add_service_error
 from deadletters.models import LegalHold, RecoveryPolicy
 from deadletters.operations import pauses as pause_services
 from deadletters.policies.decisions import to_policy

@@ -4,7 +4,8 @@ Services raise `ValidationError` for invalid input and `Model.DoesNotExist` for 
 conflicts, for which Django has no exception.
 """
 
-from django.core.exceptions import ValidationError
+from django.core.exceptions import NON_FIELD_ERRORS, ValidationError
+from django.forms import BaseForm
 from django.utils.translation import gettext as _
 
 from deadletters.core.labels import get_title
@@ -55,3 +56,9 @@ def error_message(error: Exception) -> str:
 def error_field(error: ValidationError) -> str:
     """Return the name of the first invalid field, or "" if the error is not tied to a field."""
     return next(iter(getattr(error, "error_dict", ())), "")
+
+
+def add_service_error(form: BaseForm, error: ValidationError) -> None:
+    """Add a service's error to a form. Errors for fields that the form lacks become non-field errors."""
+    for name, errors in getattr(error, "error_dict", {NON_FIELD_ERRORS: [error]}).items():
+        form.add_error(name if name in form.fields else None, ValidationError(errors))

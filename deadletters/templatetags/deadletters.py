@@ -5,14 +5,13 @@ from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 from functools import lru_cache
 from typing import Any
-from urllib.parse import urlencode
 
 from django import template
 from django.http import HttpRequest
 from django.template.defaultfilters import stringfilter
+from django.template.loader import render_to_string
 from django.templatetags.static import static
 from django.urls import reverse
-from django.utils.html import format_html
 from django.utils.safestring import SafeString
 from django.utils.text import Truncator
 from django.utils.timezone import get_current_timezone
@@ -93,41 +92,35 @@ def relative_time(timestamp: datetime | None, now: datetime) -> SafeString | str
     if timestamp is None:
         return "–"
     utc = timestamp.astimezone(UTC)
-    return format_html(
-        '<time class="ago" datetime="{}" title="{} UTC">{}</time>',
-        utc.isoformat(),
-        f"{utc:%Y-%m-%d %H:%M:%S}",
-        ago(timestamp, now),
-    )
+    tooltip = f"{utc:%Y-%m-%d %H:%M:%S} UTC"
+    return _render_inline("time", css_class="ago", iso=utc.isoformat(), tooltip=tooltip, text=ago(timestamp, now))
 
 
 @register.simple_tag
 def absolute_time(timestamp: datetime) -> SafeString:
     """Render a UTC timestamp. times.js converts it to the viewer's time zone."""
     utc = timestamp.astimezone(UTC)
-    return format_html(
-        '<time class="clock" datetime="{}" title="{} UTC">{} UTC</time>',
-        utc.isoformat(),
-        f"{utc:%Y-%m-%d %H:%M:%S.%f}",
-        f"{utc:%Y-%m-%d %H:%M:%S}",
-    )
+    tooltip, text = f"{utc:%Y-%m-%d %H:%M:%S.%f} UTC", f"{utc:%Y-%m-%d %H:%M:%S} UTC"
+    return _render_inline("time", css_class="clock", iso=utc.isoformat(), tooltip=tooltip, text=text)
 
 
-@register.simple_tag
-def status_chip(status: int) -> SafeString:
-    """Render a letter's recovery status with an icon, so that it does not rely on colour."""
-    slug = _STATUS_SLUGS[status]
-    return format_html(
-        '<span class="chip state-{}">{}{}</span>', slug, icon(f"state-{slug}"), RecoveryStatus(status).label
-    )
+@register.inclusion_tag("deadletters/components/state_chip.html")
+def status_chip(status: int) -> dict[str, Any]:
+    """Render a letter's recovery status."""
+    name = f"state-{_STATUS_SLUGS[status]}"
+    return {"css_class": name, "icon_name": name, "label": RecoveryStatus(status).label}
 
 
 @register.simple_tag
 @lru_cache(maxsize=128)
 def icon(name: str) -> SafeString:
     """Render a decorative icon from the sprite. Cached because list rows repeat the same icons."""
-    sprite = static("deadletters/img/icons.svg")
-    return format_html('<svg class="icon" aria-hidden="true"><use href="{}#{}"></use></svg>', sprite, name)
+    return _render_inline("icon", sprite=static("deadletters/img/icons.svg"), name=name)
+
+
+def _render_inline(component: str, **context: str) -> SafeString:
+    """Render a component without the surrounding line breaks, which would show as a space before punctuation."""
+    return SafeString(render_to_string(f"deadletters/components/{component}.html", context).strip())
 
 
 @register.filter
@@ -203,12 +196,12 @@ def filter_query(filters: ListFilter, **changes: Any) -> str:
     return filters.query(**{name: str(value) for name, value in changes.items()})
 
 
-@register.simple_tag
-def group_status_chip(group: FailureGroup) -> SafeString:
-    """Render a group's triage state with an icon."""
-    state = GroupState(group.state)
-    name = _("Fixed") if state is GroupState.FIXED else state.label
-    return format_html('<span class="chip group-{}">{}{}</span>', state.value, icon(f"group-{state.value}"), name)
+@register.inclusion_tag("deadletters/components/state_chip.html")
+def group_status_chip(group: FailureGroup) -> dict[str, Any]:
+    """Render a group's triage state."""
+    name = f"group-{group.state}"
+    label = _("Fixed") if group.state == GroupState.FIXED else GroupState(group.state).label
+    return {"css_class": name, "icon_name": name, "label": label}
 
 
 @register.simple_tag
@@ -263,24 +256,20 @@ def decision_label(name: str) -> str:
     return str(_DECISION_LABELS.get(name, name))
 
 
-@register.simple_tag
-def subject_link(subject_type: str, object_id: str) -> SafeString:
+@register.inclusion_tag("deadletters/components/subject_link.html")
+def subject_link(subject_type: str, subject_id: str) -> dict[str, str]:
     """Render a subject as a link to its page. A masked subject is not linked, because the URL contains its id."""
-    masked_id = mask_subject(subject_type, object_id)
-    label = format_html("<span>{}</span> {}", display_name(subject_type), display_name(masked_id))
-    if masked_id != object_id or len(subject_type) + len(object_id) > MAX_LINKED_SUBJECT_LENGTH:
-        return format_html('<span class="subject">{}</span>', label)
-    url = f"{reverse('deadletters:subject_detail')}?{urlencode({'type': subject_type, 'id': object_id})}"
-    return format_html('<a class="subject" href="{}">{}</a>', url, label)
+    masked_id, url = mask_subject(subject_type, subject_id), ""
+    if masked_id == subject_id and len(subject_type) + len(subject_id) <= MAX_LINKED_SUBJECT_LENGTH:
+        url = reverse("deadletters:subject_detail", query={"type": subject_type, "id": subject_id})
+    return {"type": display_name(subject_type), "id": display_name(masked_id), "url": url}
 
 
-@register.simple_tag
-def web_link(text: str) -> SafeString | str:
-    """Render an HTTP(S) URL as a link. Other text, and URLs that contain secrets, are returned as masked text."""
+@register.inclusion_tag("deadletters/components/web_link.html")
+def web_link(text: str) -> dict[str, Any]:
+    """Render an HTTP(S) URL as a link. Other text, and URLs that contain secrets, are shown as masked text."""
     label = mask_text(text)
-    if not re.match(r"https?://[^\s]+$", text, re.IGNORECASE) or label != text:
-        return label
-    return format_html('<a href="{}" rel="noopener noreferrer" target="_blank">{}</a>', text, text)
+    return {"text": label, "is_url": label == text and bool(re.match(r"https?://[^\s]+$", text, re.IGNORECASE))}
 
 
 @register.simple_tag

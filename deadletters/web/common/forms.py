@@ -10,6 +10,8 @@ from django import forms
 from django.core.exceptions import NON_FIELD_ERRORS, ValidationError
 from django.utils.translation import gettext_lazy as _
 
+from deadletters.core.exceptions import add_service_error
+
 MAX_REASON_LENGTH = 500
 
 
@@ -74,8 +76,7 @@ class ActionForm(forms.Form):
 
     def add_service_error(self, error: ValidationError) -> None:
         """Show an error raised by a service. Errors for fields that this form lacks appear above the form."""
-        for name, errors in error.update_error_dict({}).items():
-            self.add_error(name if name in self.fields else None, ValidationError(errors))
+        add_service_error(self, error)
 
     def add_conflict(self, changes: Sequence[FieldChange] = (), *, message: str = "", **current: object) -> None:
         """Reject the submission because its target changed, keeping the user's input.

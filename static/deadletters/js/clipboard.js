@@ -16,7 +16,7 @@ function selectText(element) {
 function copyWithExecCommand(text) {
   const area = document.createElement("textarea");
   area.value = text;
-  area.className = "unseen";
+  area.className = "visually-hidden";
   area.readOnly = true;
   (document.querySelector("dialog[open]") ?? document.body).append(area);
   area.select();

@@ -30,7 +30,8 @@ export function isEdited(field) {
   return field.value !== field.defaultValue;
 }
 
-// A poll must not discard input, a selection or an element that the user expanded.
+// A poll must not discard input, a selection or an element that the user expanded. A section with
+// data-poll="unfocused" also waits while it contains the focus.
 function isInUse(section) {
   const selection = getSelection();
   return (
@@ -38,7 +39,7 @@ function isInUse(section) {
     (!selection.isCollapsed && contains(section, selection.anchorNode)) ||
     section.querySelector("[data-select-row]:checked, details:is(.menu, .popover)[open], .current, [data-opened][open]") !== null ||
     [...section.querySelectorAll(CONTROLS)].some(isEdited) ||
-    (section.dataset.poll === "rest" && contains(section, document.activeElement))
+    (section.dataset.poll === "unfocused" && contains(section, document.activeElement))
   );
 }
 

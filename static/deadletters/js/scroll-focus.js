@@ -1,6 +1,6 @@
 // Make scrolling containers without focusable content focusable, so that they can be scrolled with the keyboard.
 
-const SCROLL_CONTAINERS = "main dd, main pre, .trace, .raw, .diff, .scrolls";
+const SCROLL_CONTAINERS = "main dd, main pre, .trace, .raw, .diff";
 const FOCUSABLE = "a[href], button, input, select, textarea, summary, [tabindex]";
 
 function updateTabIndex(box) {

@@ -9,7 +9,7 @@ const helpDialog = document.getElementById("keys");
 const TEXT_INPUTS = "input:not([type=checkbox], [type=radio]), textarea, select, [contenteditable]";
 const PAGE_CONTROLS = {
   a: "[data-key~=a]",
-  r: "[data-key~=r], [data-recover]",
+  r: "[data-key~=r]",
   n: "[data-key~=n], #note-text",
   h: "[data-key~=h]",
 };
@@ -17,7 +17,7 @@ const PAGE_CONTROLS = {
 // The equivalent controls inside a list row.
 const ROW_CONTROLS = {
   a: "[data-key~=a]",
-  r: "[data-key~=r], [data-row-key=r], [data-recover]",
+  r: "[data-key~=r], [data-row-key=r]",
   n: "[data-key~=n]",
   h: "[data-key~=h], [data-row-key=h]",
 };
