@@ -64,7 +64,7 @@ _SHORT_CAUSE_LABELS = {
     "worker_lost": gettext_lazy("Worker lost"),
     "no_handler": gettext_lazy("No handler"),
     "unreadable": gettext_lazy("Unreadable payload"),
-    "imported": gettext_lazy("Imported from a broker"),
+    "imported": gettext_lazy("Imported"),
     "operator": gettext_lazy("Moved by an operator"),
 }
 

@@ -72,7 +72,7 @@ def count_by_type(run_id: UUID) -> Sequence[TypeCount]:
 
 def summarize_ages(run_id: UUID, now: datetime) -> AgeSummary:
     """Count letters by the time since they were dead-lettered."""
-    labels = [_("1 hour"), _("1 day"), _("7 days"), _("30 days"), _("longer")]
+    labels = [_("under 1 hour"), _("under 1 day"), _("under 7 days"), _("under 30 days"), _("older")]
     bounds = [timedelta(hours=1), timedelta(days=1), timedelta(days=7), timedelta(days=30)]
     sql = """
         SELECT width_bucket(%(now)s - l.dead_lettered_at, %(bounds)s::interval[]), count(*),

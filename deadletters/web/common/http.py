@@ -48,6 +48,8 @@ PAGE_URL_NAMES = {
     "blocked_stream_list",
     "destination_list",
     "worker_list",
+    "source_list",
+    "saved_view_detail",
 }
 """URLs that render a full page and so can be redirect targets. The others are actions, fragments and downloads."""
 

@@ -20,7 +20,6 @@ from deadletters.filters import LetterFilter
 from deadletters.letters import services
 from deadletters.letters.queries.rows import LIST_FIELDS, LetterRow, get_row
 from deadletters.letters.services.bulk import DECISIONS
-from deadletters.letters.services.transitions import RecoverResult
 from deadletters.models import DeadLetter, Disposition
 from deadletters.policies.rules import next_disposition
 from deadletters.web.common.decorators import require_permission
@@ -28,6 +27,7 @@ from deadletters.web.common.errors import invalid_request
 from deadletters.web.common.forms import VersionedActionForm
 from deadletters.web.common.http import get_referring_page, wants_fragment
 from deadletters.web.common.params import allow_params
+from deadletters.web.letters.actions import describe_recovery
 
 SUCCESS_MESSAGES = {
     "recover": gettext_lazy("Sent back to its queue."),
@@ -35,12 +35,6 @@ SUCCESS_MESSAGES = {
     "release": gettext_lazy("Released."),
     "give_up": gettext_lazy("Given up."),
     "reopen": gettext_lazy("Reopened."),
-}
-RECOVER_ERRORS = {
-    RecoverResult.CONFLICT: gettext_lazy("Not sent: a message with the same ID is already queued."),
-    RecoverResult.UNSUPPORTED: gettext_lazy("Not sent: letters from this source cannot be recovered here."),
-    RecoverResult.BROKEN: gettext_lazy("Not sent: the database rejected the message."),
-    RecoverResult.LOCKED: gettext_lazy("Not sent: another transaction has locked the message. Try again."),
 }
 
 
@@ -94,8 +88,7 @@ def _apply_action(request: HttpRequest, letter: DeadLetter, action: str) -> str:
     """Call the action's service. Return an error message, or "" on success."""
     if action == "recover":
         response = services.recover(dead_letter_id=letter.pk, user=request.user)
-        default = _("Not sent: only open and held letters can be recovered.")
-        return "" if response.is_sent else str(RECOVER_ERRORS.get(response.result, default))
+        return "" if response.is_sent else describe_recovery(response)
     disposition = next_disposition(Disposition.NONE, DECISIONS[action])
     try:
         services.change_letter(

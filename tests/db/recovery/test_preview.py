@@ -83,11 +83,11 @@ def test_preview_counts_waiting_letters():
     assert preview.types.rows[0] == ("a.A", 2)
     assert dict(preview.targets.rows) == {"bank": 1, "totals": 1}
     assert dict(preview.ages.buckets) == {
-        "1 hour": 1,
-        "1 day": 1,
-        "7 days": 1,
-        "30 days": 0,
-        "longer": 1,
+        "under 1 hour": 1,
+        "under 1 day": 1,
+        "under 7 days": 1,
+        "under 30 days": 0,
+        "older": 1,
     }
     assert (preview.ages.oldest, preview.ages.newest) == (letters[2].dead_lettered_at, letters[0].dead_lettered_at)
     assert preview.stream_count == 1

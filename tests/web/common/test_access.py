@@ -52,6 +52,13 @@ def test_htmx_login_redirect_returns_to_current_page(client):
     assert response.headers["HX-Redirect"] == f"{reverse('login')}?next={get_url('letter_detail', letter)}%3Fx%3D1"
 
 
+@pytest.mark.parametrize(("name", "args"), [("source_list", []), ("saved_view_detail", [1])])
+def test_login_redirect_returns_to_requested_page(client, name, args):
+    url = reverse(f"deadletters:{name}", args=args)
+
+    assert client.get(url).headers["Location"] == f"{reverse('login')}?next={url}"
+
+
 def test_login_redirect_ignores_external_url(client):
     headers = {**HTMX, "HX-Current-URL": "https://evil.example/elsewhere"}
 

@@ -66,3 +66,12 @@ def test_recent_actions_of_other_users_are_listed(page, operator):
 
     assert get_text(response, "li > b") == "ann"
     assert "hunter2" not in response.text
+
+
+def test_action_of_another_user_links_to_its_target(page, operator):
+    create_visit(operator)
+    group = create_group()
+    OperatorAction.objects.create(actor="ann", actor_id="0", action="triage", group_id=group.pk)
+    page.get(OVERVIEW)
+
+    assert group.get_absolute_url() in get_links(get_section(page, "activity"), "li a")
