@@ -63,6 +63,7 @@ nav:
           - how-to/rabbitmq.md
           - how-to/sqs.md
           - how-to/whizbang.md
+          - how-to/webhook.md
           - how-to/import-file.md
           - how-to/subject-rules.md
           - how-to/receipts.md
@@ -72,6 +73,7 @@ nav:
           - how-to/workers.md
           - how-to/alerts.md
           - how-to/metrics.md
+          - how-to/api.md
           - how-to/retention.md
           - how-to/scale.md
           - how-to/backup.md

@@ -9,6 +9,8 @@ command -v chromium-headless-shell >/dev/null || need chromium chromium
 need rabbitmq-server rabbitmq-server
 need pgbouncer pgbouncer
 need promtool prometheus
+need curl curl
+need jq jq
 need xgettext gettext
 [ -n "$missing" ] || exit 0
 

@@ -22,7 +22,7 @@ MAX_REPORTED_ERRORS = 20
 _BODY_KEYS = ("payload", "body", "body_base64")
 _KEY_TYPES: Mapping[str, tuple[type, str]] = {
     **dict.fromkeys(["type", "body", "body_base64", "id", "destination", "error", "failed_at"], (str, "a string")),
-    **dict.fromkeys(["build", "stream"], (str, "a string")),
+    **dict.fromkeys(["build", "stream", "token"], (str, "a string")),
     **dict.fromkeys(["headers", "properties", "detail"], (dict, "an object")),
     "subjects": (list, "an array"),
     "attempts": (int, "an integer"),
@@ -42,7 +42,7 @@ def validate_file(file: IO[bytes]) -> int:
     count, errors = 0, []
     for number, line in _read_lines(file):
         try:
-            _parse_line(line)
+            parse_line(line)
         except (ValueError, PayloadUnreadable) as error:
             errors.append(f"Line {number}: {error}")
             if len(errors) == MAX_REPORTED_ERRORS:
@@ -59,7 +59,7 @@ def read_batches(file: IO[bytes], *, file_name: str, connector: Connector) -> It
     file_digest = hashlib.file_digest(file, "sha256").hexdigest()  # type: ignore[arg-type]
     messages, size = [], 0
     for number, line in _read_lines(file):
-        message = _parse_line(line)
+        message = parse_line(line)
         message = replace(message, identity=message.identity or f"{file_digest}:{number}", imported_from=file_name)
         if isinstance(connector, FileSource):
             reason = "It was imported from a file without naming a connector to recover it through."
@@ -82,7 +82,8 @@ def _read_lines(file: IO[bytes]) -> Iterator[tuple[int, bytes]]:
             yield number, line.removeprefix(b"\xef\xbb\xbf")
 
 
-def _parse_line(line: bytes) -> ImportedMessage:
+def parse_line(line: bytes) -> ImportedMessage:
+    """Parse the JSON object for one message. Raises `ValueError` or `PayloadUnreadable`."""
     members = parse_members(line, limits=conf().payload_limits())
     values: dict[str, Any] = {
         key: value for key, (value, _) in members.items() if value is not None or key == "payload"
@@ -110,6 +111,7 @@ def _parse_line(line: bytes) -> ImportedMessage:
         type=values["type"],
         destination=values.get("destination"),
         identity=values.get("id"),
+        token=values.get("token"),
         failure_id=values.get("failed_at", ""),
         headers=values.get("headers", {}),
         properties=values.get("properties", {}),

@@ -37,6 +37,7 @@ from queues.store.arrays import uuid_array
 _NAMESPACE = UUID("6c1d3b0e-52f4-4f0a-9b57-0d8a4c7e21f3")
 _MAX_INTEGER = 2**31 - 1
 _MIN_TIME = datetime(1970, 1, 1, tzinfo=UTC)
+_MAX_TIME = datetime(9000, 1, 1, tzinfo=UTC)
 _MAX_NOTICE_LENGTH = 1_000
 
 _FIND_LETTERS_SQL = """
@@ -223,6 +224,9 @@ class _Serializer:
             "warnings": [self.excerpt(warning, _MAX_NOTICE_LENGTH) for warning in message.warnings],
             "is_read_only": not self.connector.supports_edits,
         }
+        failed_at = None
+        if message.failed_at and _MIN_TIME < message.failed_at < _MAX_TIME:
+            failed_at = message.failed_at.astimezone(UTC)  # Python allows larger offsets than PostgreSQL.
         return {
             # Leaves room for the truncation marker within the limits of the outbox and of builds.
             "message_type": self.excerpt(message.type, MAX_NAME_LENGTH - 100) or "unknown",
@@ -235,7 +239,7 @@ class _Serializer:
             "failure_reason": int(message.reason),
             "error_text": failure.text if message.failure else None,
             "failure_detail": failure.structure(),
-            "failed_at": message.failed_at.isoformat() if message.failed_at and message.failed_at > _MIN_TIME else None,
+            "failed_at": failed_at and failed_at.isoformat(),
             "attempts": min(max(message.attempts, 0), _MAX_INTEGER),
             "fingerprint": fingerprint.value,
             "fingerprint_version": fingerprint.version,

@@ -6,6 +6,7 @@ RECOVER = "deadletters.recover"
 EDIT_PAYLOAD = "deadletters.edit_payload"
 REVEAL = "deadletters.reveal"
 PURGE = "deadletters.purge"
+REPORT = "deadletters.report"
 
 VIEW_QUEUES = (
     "queues.view_arrival",
@@ -39,5 +40,6 @@ GROUPS = {
     "Deadletters Viewers": (VIEW, *VIEW_QUEUES),
     "Deadletters Operators": (VIEW, *VIEW_QUEUES, TRIAGE, RECOVER),
     "Deadletters Leads": (VIEW, *VIEW_QUEUES, TRIAGE, RECOVER, EDIT_PAYLOAD, REVEAL, PURGE, *_CONFIGURE),
+    "Deadletters Reporters": (REPORT,),
 }
 """Auth groups created after `migrate` if they are missing. Existing groups are never modified."""

@@ -414,6 +414,7 @@ class Migration(migrations.Migration):
                     ("edit_payload", "Can edit a payload before recovery"),
                     ("reveal", "Can reveal masked values"),
                     ("purge", "Can purge dead letters"),
+                    ("report", "Can report dead letters and confirm recoveries through the API"),
                 ],
                 "required_db_vendor": "postgresql",
                 "indexes": [
@@ -713,6 +714,22 @@ class Migration(migrations.Migration):
                 "db_table": "deadletters_group_hours",
                 "required_db_vendor": "postgresql",
                 "indexes": [models.Index(fields=["hour"], name="deadletters_group_hours_hour")],
+            },
+        ),
+        migrations.CreateModel(
+            name="IdempotencyKey",
+            fields=[
+                ("digest", models.CharField(max_length=64, primary_key=True, serialize=False)),
+                ("request_digest", models.CharField(max_length=64)),
+                ("status", models.SmallIntegerField(db_default=0)),
+                ("content", models.TextField(db_default="")),
+                ("created_at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
+            ],
+            options={
+                "db_table": "deadletters_idempotency_keys",
+                "default_permissions": (),
+                "required_db_vendor": "postgresql",
+                "indexes": [models.Index(fields=["created_at"], name="deadletters_idempotency_oldest")],
             },
         ),
         migrations.CreateModel(

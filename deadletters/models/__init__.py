@@ -2,6 +2,7 @@
 
 from deadletters.models.activity import LastVisit, LegalHold, Note, OperatorAction, SavedView
 from deadletters.models.alerts import Alert, AlertKind, AlertRule
+from deadletters.models.api import IdempotencyKey
 from deadletters.models.connectors import ConnectorState
 from deadletters.models.groups import (
     FailureGroup,
@@ -56,6 +57,7 @@ __all__ = [
     "GroupHour",
     "GroupState",
     "HourlyTotal",
+    "IdempotencyKey",
     "ItemState",
     "LastVisit",
     "LegalHold",

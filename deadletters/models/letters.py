@@ -147,6 +147,7 @@ class DeadLetter(models.Model):
             ("edit_payload", "Can edit a payload before recovery"),
             ("reveal", "Can reveal masked values"),
             ("purge", "Can purge dead letters"),
+            ("report", "Can report dead letters and confirm recoveries through the API"),
         ]
         constraints = [
             # A message has at most one current letter. Also used to look up a letter by message id.

@@ -20,7 +20,7 @@ from deadletters.core import permissions
 from deadletters.filters import DISPOSITIONS, SOURCES, STATUSES, LetterFilter, reason_name
 from deadletters.letters.queries import detail, listing
 from deadletters.letters.services.changes import clean_reason
-from deadletters.models import DeadLetter, Occurrence
+from deadletters.models import DeadLetter, Note, Occurrence
 from deadletters.parsing.masked_json import dump_json, mask_json
 from deadletters.reports import export_queries
 from deadletters.reports.export_formats import ExportFormat, format_time, stream_export
@@ -31,7 +31,7 @@ MAX_PAYLOAD = 2 * 1024 * 1024
 """Characters of a payload in the export of a single letter."""
 
 _STATUS_NAMES: dict[int, str] = {value: name for name, value in STATUSES.items()}
-_DISPOSITION_NAMES: dict[int, str] = {value: name for name, value in DISPOSITIONS.items()}
+DISPOSITION_NAMES: dict[int, str] = {value: name for name, value in DISPOSITIONS.items()}
 _SOURCE_NAMES: dict[str, str] = {table: name for name, table in SOURCES.items()}
 
 
@@ -56,7 +56,7 @@ def export_letters(*, filters: LetterFilter, file_format: ExportFormat, user: An
     with_payload = file_format is ExportFormat.JSON_LINES
     chunks = export_queries.iter_chunks(filters, MAX_LETTERS, now=now, with_payload=with_payload)
     return stream_export(
-        ([_serialize_row(letter, with_payload=with_payload) for letter in chunk] for chunk in chunks),
+        ([serialize_row(letter, with_payload=with_payload) for letter in chunk] for chunk in chunks),
         file_format,
         noun="letters",
         description=description,
@@ -71,13 +71,13 @@ def list_letters(*, filters: LetterFilter, user: Any, limit: int, now: datetime)
     """Return the newest matching letters as export rows without payloads. Like a page view, this is not audited."""
     log.authorize(user, permissions.VIEW)
     chunks = export_queries.iter_chunks(filters, limit, now=now, with_payload=False)
-    return (_serialize_row(letter, with_payload=False) for chunk in chunks for letter in chunk)
+    return (serialize_row(letter, with_payload=False) for chunk in chunks for letter in chunk)
 
 
 def show_letter(*, dead_letter_id: UUID, user: Any) -> Mapping[str, Any]:
     """Return the data of `export_letter`. Like a page view, this is not audited."""
     log.authorize(user, permissions.VIEW)
-    return _serialize_detail(detail.get_letter(dead_letter_id))
+    return serialize_detail(detail.get_letter(dead_letter_id))
 
 
 def export_letter(*, dead_letter_id: UUID, user: Any) -> str:
@@ -85,7 +85,7 @@ def export_letter(*, dead_letter_id: UUID, user: Any) -> str:
     actor = log.authorize(user, permissions.VIEW)
     letter = detail.get_letter(dead_letter_id)
     log.record(actor=actor, action="export", dead_letter_id=letter.pk, after={"format": "json"})
-    return dump_json(_serialize_detail(letter)) + "\n"
+    return dump_json(serialize_detail(letter)) + "\n"
 
 
 @transaction.atomic
@@ -114,7 +114,7 @@ def _serialize_common(letter: DeadLetter) -> dict[str, Any]:
         "destination": letter.destination and mask_text(letter.destination),
         "perspective": letter.perspective_name,
         "status": _STATUS_NAMES[letter.recovery_status],
-        "disposition": _DISPOSITION_NAMES[letter.operator_disposition],
+        "disposition": DISPOSITION_NAMES[letter.operator_disposition],
         "owner": letter.owner,
         "reason": reason_name(letter.failure_reason),
         "cause": letter.cause,
@@ -131,7 +131,7 @@ def _serialize_common(letter: DeadLetter) -> dict[str, Any]:
     }
 
 
-def _serialize_row(letter: Any, *, with_payload: bool) -> dict[str, Any]:
+def serialize_row(letter: Any, *, with_payload: bool) -> dict[str, Any]:
     """Serialize a letter annotated by `export_queries.iter_chunks`."""
     row = {
         **_serialize_common(letter),
@@ -149,7 +149,8 @@ def _serialize_row(letter: Any, *, with_payload: bool) -> dict[str, Any]:
     return row
 
 
-def _serialize_detail(letter: DeadLetter) -> dict[str, Any]:
+def serialize_detail(letter: DeadLetter) -> dict[str, Any]:
+    """Serialize a letter loaded by `detail.get_letter`."""
     failure_json = detail.get_failure_json(letter)
     return {
         **_serialize_common(letter),
@@ -162,14 +163,16 @@ def _serialize_detail(letter: DeadLetter) -> dict[str, Any]:
             for subject in detail.get_subjects(letter)
         ],
         "occurrences": [_serialize_occurrence(occurrence) for occurrence in detail.get_occurrences(letter)],
-        "notes": [
-            {"at": format_time(note.written_at), "by": note.author, "text": mask_text(note.text)}
-            for note in detail.get_notes(letter)
-        ],
+        "notes": [serialize_note(note) for note in detail.get_notes(letter)],
         "metadata": mask_json(letter.metadata, max_characters=MAX_PAYLOAD),
         "payload_version": letter.edited_version or 1,
         "payload": mask_json(letter.envelope, "event_data", max_characters=MAX_PAYLOAD),
     }
+
+
+def serialize_note(note: Note) -> dict[str, Any]:
+    """Serialize a note, with its text masked."""
+    return {"at": format_time(note.written_at), "by": note.author, "text": mask_text(note.text)}
 
 
 def _serialize_occurrence(occurrence: Occurrence) -> dict[str, Any]:

@@ -58,12 +58,13 @@ def iter_chunks(filters: LetterFilter, limit: int, *, now: datetime, with_payloa
     remaining = limit
     while remaining > 0 and (rows := listing.get_rows(filters, min(PAGE_SIZE, remaining), now=now)):
         for start in range(0, len(rows), CHUNK_SIZE):
-            yield _load_chunk(rows[start : start + CHUNK_SIZE], with_payload=with_payload)
+            yield load_chunk(rows[start : start + CHUNK_SIZE], with_payload=with_payload)
         filters = replace(filters, after=listing.get_cursor(rows[-1]))
         remaining -= len(rows)
 
 
-def _load_chunk(rows: Sequence[LetterRow], *, with_payload: bool) -> list[DeadLetter]:
+def load_chunk(rows: Sequence[LetterRow], *, with_payload: bool) -> list[DeadLetter]:
+    """Load the letters of list rows, with the attributes that `iter_chunks` describes."""
     subjects = DeadLetterSubject.objects.order_by("position")[:MAX_SUBJECTS]
     queryset: QuerySet[Any] = (
         DeadLetter.objects.only(*_EXPORT_FIELDS)

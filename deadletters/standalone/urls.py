@@ -3,10 +3,12 @@
 from django.contrib import admin
 from django.contrib.auth import views as auth_views
 from django.urls import include, path
+from knox.models import AuthToken
 
 from deadletters.standalone.demo.styleguide import styleguide
 
 admin.site.site_title = admin.site.site_header = "Deadletters administration"
+admin.site.unregister(AuthToken)  # Its pages would create tokens that never expire, without an audit entry.
 
 urlpatterns = [
     path("admin/", admin.site.urls),
@@ -25,6 +27,7 @@ urlpatterns = [
         name="password_change_done",
     ),
     path("styleguide", styleguide, name="styleguide"),
+    path("api/v1/", include("deadletters.api.urls")),
     path("", include("deadletters.urls")),
 ]
 

@@ -19,6 +19,7 @@ from django.test import Client
 from django.urls import reverse
 from django.utils import timezone
 
+from deadletters.api.tokens import create_token
 from deadletters.filters.pagination import Cursor
 from deadletters.letters.search import update_index
 from deadletters.models import (
@@ -42,7 +43,8 @@ REQUESTS_PER_REPEAT = 5
 def pages(bench: Bench) -> None:
     oldest = seed(bench.letters)
     client = Client(headers={"host": "localhost"}, raise_request_exception=False)
-    client.force_login(User.objects.create_superuser("reader"))
+    reader = User.objects.create_superuser("reader")
+    client.force_login(reader)
     urls = get_urls()
     errors = []
     if str(oldest.pk) not in client.get(urls["search, oldest letter"], follow=True).text:
@@ -62,6 +64,11 @@ def pages(bench: Bench) -> None:
         for section_url in find_lazy_sections(client.get(url, follow=True).text):
             section = f"{name}: {section_url}"
             times[section] = measure(section, urljoin(url, section_url), hx_request="true")
+
+    token = create_token(user=reader, owner=reader, days=1)["token"]
+    times["API list"] = measure("API list", reverse("deadletters_api:letter_list"), authorization=f"Bearer {token}")
+    for name in ("API list", "metrics"):
+        bench.check(f"{name} / list", times[name] / times["list"], at_most=1)
 
     command = peers.get_command("admin_list", bench.letters, RARE_TEXT, bench.repeats)
     admin_times = json.loads(subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, check=True).stdout)

@@ -113,3 +113,31 @@ ACCESS_RULES = {
 
 PUBLIC_URLS = {"healthz", "readyz", "metrics"}
 """URLs that need no login."""
+
+_VIEW, _TRIAGE, _RECOVER = (
+    {permissions.VIEW},
+    {permissions.VIEW, permissions.TRIAGE},
+    {permissions.VIEW, permissions.RECOVER},
+)
+API_RULES = {
+    "letter_list": {"GET": _VIEW},
+    "letter_detail": {"GET": _VIEW, "PATCH": _TRIAGE},
+    "letter_recover": {"POST": _RECOVER},
+    "letter_notes": {"GET": _VIEW, "POST": _TRIAGE},
+    "group_list": {"GET": _VIEW},
+    "group_detail": {"GET": _VIEW, "PATCH": _TRIAGE},
+    "group_notes": {"GET": _VIEW, "POST": _TRIAGE},
+    "subject_list": {"GET": _VIEW},
+    "subject_notes": {"GET": _VIEW, "POST": _TRIAGE},
+    "run_list": {"GET": _VIEW, "POST": _RECOVER},
+    "run_detail": {"GET": _VIEW},
+    "run_items": {"GET": _VIEW},
+    "run_start": {"POST": _RECOVER},
+    "run_pause": {"POST": _RECOVER},
+    "run_resume": {"POST": _RECOVER},
+    "run_stop": {"POST": _RECOVER},
+    "source_letters": {"POST": {permissions.REPORT}},
+    "receipts": {"POST": {permissions.REPORT}},
+    "schema": {"GET": set()},
+}
+"""The permissions that each method of an API URL needs, all of them, in addition to a token."""

@@ -22,6 +22,7 @@ from deadletters.management.subcommands import (
     run_scheduled,
     runs,
     show,
+    tokens,
     triage,
 )
 from deadletters.management.subcommands.base import FAILURE, SUCCESS, Context, UsageError
@@ -36,6 +37,7 @@ SUBCOMMAND_MODULES = (
     import_letters,
     retention,
     check_alerts,
+    tokens,
     reindex,
     recount,
     run_scheduled,

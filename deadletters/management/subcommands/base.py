@@ -57,14 +57,7 @@ class Context:
     @cached_property
     def user(self) -> Any:
         """The user named by `--as`, or a `SystemUser`. Raises UsageError if the user is unknown or inactive."""
-        username = self.options.as_user
-        if not username:
-            return SystemUser()
-        user_model = get_user_model()
-        user = user_model._default_manager.filter(**{user_model.USERNAME_FIELD: username}).first()
-        if user is None or not user.is_active:
-            raise UsageError(f"There is no active user “{username}”.")
-        return user
+        return get_active_user(self.options.as_user) if self.options.as_user else SystemUser()
 
     def write_result(self, data: Mapping[str, Any], text: str) -> None:
         """Write one result to stdout: `data` as a line of JSON with `--json`, otherwise `text`."""
@@ -83,6 +76,15 @@ class Context:
         self.write_message(f"{question} [y/N]")
         if sys.stdin.readline().strip().lower() not in ("y", "yes"):
             raise CommandError("Cancelled.")
+
+
+def get_active_user(username: str) -> Any:
+    """Return a user. Raises UsageError if the user is unknown or inactive."""
+    user_model = get_user_model()
+    user = user_model._default_manager.filter(**{user_model.USERNAME_FIELD: username}).first()
+    if user is None or not user.is_active:
+        raise UsageError(f"There is no active user “{username}”.")
+    return user
 
 
 def add_subcommand(subparsers: Any, name: str, handler: Callable[[Context], int], description: str) -> ArgumentParser:

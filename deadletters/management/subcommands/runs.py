@@ -26,6 +26,7 @@ from deadletters.models import RecoveryRun
 from deadletters.recovery import services
 from deadletters.recovery.progress import DISPLAY_ORDER, STATE_LABELS, Progress
 from deadletters.recovery.queries import runs
+from deadletters.reports.export_records import serialize_item, serialize_run
 
 MAX_ROWS = 1_000_000
 
@@ -70,7 +71,7 @@ def handle_list(context: Context) -> int:
     for row in islice(rows, get_limit(context.options)):
         run, progress = row.run, describe_progress(row.run, row.totals)
         line = f"{run.run_id}  {run.created_at:%Y-%m-%d %H:%M:%S}  {run.state:<8}  {run.scope_label}: {progress}"
-        context.write_result(_serialize_run(run, row.totals), line)
+        context.write_result(serialize_run(run, row.totals), line)
     return SUCCESS
 
 
@@ -84,7 +85,7 @@ def handle_show(context: Context) -> int:
         lines.append(f"  {count:,} {STATE_LABELS[state]}: {reason}")
     if new_matches := runs.count_new_matches(run):
         lines.append(f"  Newer matching letters, not included in this run: {new_matches:,}")
-    result = {**_serialize_run(run, totals), "reasons": reasons, "new_matches": new_matches}
+    result = {**serialize_run(run, totals), "reasons": reasons, "new_matches": new_matches}
     context.write_result(result, "\n".join(lines))
     return SUCCESS
 
@@ -94,16 +95,8 @@ def handle_items(context: Context) -> int:
     run = runs.get_run(context.options.run_id)
     items = _iter_rows(partial(runs.list_items, run.run_id), get_filter(context.options, ItemFilter))
     for item in islice(items, get_limit(context.options)):
-        result = {
-            "dead_letter_id": str(item.dead_letter_id),
-            "state": item.state,
-            "reason": item.reason,
-            "reason_message": item.reason_message,
-            "is_canary": item.is_canary,
-            "stream_id": item.stream_id and str(item.stream_id),
-            **_serialize_times(item, "sent_at", "deadline_at", "delayed_until", "ended_at"),
-        }
-        context.write_result(result, f"{item.dead_letter_id}  {item.state:<18}  {item.reason_message}".rstrip())
+        line = f"{item.dead_letter_id}  {item.state:<18}  {item.reason_message}".rstrip()
+        context.write_result(serialize_item(item), line)
     return SUCCESS
 
 
@@ -125,7 +118,7 @@ def handle_state_change(context: Context, *, service: Callable[..., None]) -> in
 def write_run(context: Context, run_id: UUID) -> None:
     """Print the current state of a run."""
     run, totals = runs.get_run(run_id), runs.count_items(run_id)
-    context.write_result(_serialize_run(run, totals), _format_run(run, totals))
+    context.write_result(serialize_run(run, totals), _format_run(run, totals))
 
 
 def describe_progress(run: RecoveryRun, totals: Mapping[str, int]) -> str:
@@ -151,26 +144,3 @@ def _format_run(run: RecoveryRun, totals: Mapping[str, int]) -> str:
         f"  {run.scope_label}, by {run.actor}\n"
         f"  {counts or 'no letters'}"
     )
-
-
-def _serialize_run(run: RecoveryRun, totals: Mapping[str, int]) -> dict[str, Any]:
-    return {
-        "run_id": str(run.run_id),
-        "kind": run.kind,
-        "state": run.state,
-        "scope": run.scope_label,
-        "by": run.actor,
-        "reason": run.reason,
-        "letters": run.snapshot_size,
-        "totals": dict(totals),
-        "stop_reason": run.stop_reason,
-        "stop_message": run.stop_message,
-        "plan": run.plan,
-        "group_id": run.group_id and str(run.group_id),
-        "build": run.generation,
-        **_serialize_times(run, "created_at", "snapshot_at", "starts_at", "started_at", "finished_at"),
-    }
-
-
-def _serialize_times(instance: object, *names: str) -> dict[str, str | None]:
-    return {name: timestamp.isoformat() if (timestamp := getattr(instance, name)) else None for name in names}

@@ -1,0 +1,7 @@
+"""The REST API. It needs the `api` extra. See `docs/how-to/api.md`."""
+
+from django.apps import apps
+from django.core.exceptions import ImproperlyConfigured
+
+if not apps.is_installed("knox"):
+    raise ImproperlyConfigured('The REST API needs "knox" in INSTALLED_APPS. Install it with deadletters[api].')

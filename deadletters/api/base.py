@@ -1,0 +1,150 @@
+"""The base class of the API's views, and the decorator that declares their operations."""
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import UTC
+from functools import wraps
+from http import HTTPStatus
+from typing import Any
+
+from django.core.exceptions import PermissionDenied, ValidationError
+from django.http import HttpResponse
+from django.utils import timezone
+from django.utils.cache import add_never_cache_headers
+from django.utils.translation import gettext as _
+from rest_framework import exceptions
+from rest_framework.negotiation import BaseContentNegotiation
+from rest_framework.parsers import JSONParser
+from rest_framework.renderers import JSONRenderer
+from rest_framework.request import Request
+from rest_framework.serializers import Serializer
+from rest_framework.views import APIView
+
+from deadletters.api import idempotency
+from deadletters.api.responses import get_errors, invalid_response, json_response, respond_to_exception
+from deadletters.api.tokens import BearerAuthentication
+from deadletters.audit.log import record_denied
+from deadletters.conf import conf
+from deadletters.core.permissions import VIEW
+from deadletters.core.timeouts import statement_timeout
+from deadletters.filters import ListFilter
+from queues.conf import conf as queues_conf
+from queues.core.exceptions import PayloadUnreadable
+from queues.core.payloads import parse_members
+
+
+@dataclass(frozen=True, kw_only=True)
+class Operation:
+    """A decorator for a view's method. It enforces what the schema documents.
+
+    The method runs in one transaction, with the pages' statement timeout. It returns the data of a successful
+    response, or an `HttpResponse`.
+
+    Attributes:
+        id: The operation's name in the schema.
+        permissions: The user needs all of them.
+        filters: Parses the query string into the method's `filters` argument. Without it, no parameter is allowed.
+        body: Validates the request's body into the method's `data` argument.
+        is_body_raw: The method reads the body itself, and `body` only documents it.
+        response: Documents the response or, with `filters`, the rows of the page.
+    """
+
+    id: str
+    response: type[Serializer]
+    permissions: Sequence[str] = (VIEW,)
+    filters: type[ListFilter] | None = None
+    body: type[Serializer] | None = None
+    is_body_raw: bool = False
+    status: HTTPStatus = HTTPStatus.OK
+
+    def __call__(self, method: Callable[..., Any]) -> Callable[..., HttpResponse]:
+        @wraps(method)
+        def wrapper(view: APIView, request: Request, **kwargs: Any) -> HttpResponse:
+            for permission in self.permissions:
+                if not request.user.has_perm(permission):
+                    raise PermissionDenied(permission)
+            if self.filters:
+                try:
+                    kwargs["filters"] = self.filters.parse(request.query_params)
+                except ValidationError as error:
+                    return invalid_response(HTTPStatus.BAD_REQUEST, get_errors(error))
+            elif request.query_params:
+                return invalid_response(HTTPStatus.BAD_REQUEST, [_("This URL takes no query parameters.")])
+            if self.body and request.body and request.content_type.partition(";")[0].strip() != "application/json":
+                raise exceptions.UnsupportedMediaType(request.content_type, _("Send the body as application/json."))
+
+            def respond() -> HttpResponse:
+                if self.body and not self.is_body_raw:
+                    serializer = self.body(data=_parse_object(request.body))
+                    serializer.is_valid(raise_exception=True)
+                    kwargs["data"] = serializer.validated_data
+                result = method(view, request, **kwargs)
+                return result if isinstance(result, HttpResponse) else json_response(result, self.status)
+
+            with statement_timeout(conf().page_timeout_seconds):
+                return idempotency.respond_once(request, respond) if self.body else respond()
+
+        wrapper.operation = self  # type: ignore[attr-defined]
+        return wrapper
+
+
+class AlwaysJSON(BaseContentNegotiation):
+    """Ignores the Accept header and the `format` parameter."""
+
+    def select_renderer(self, _request: Request, renderers: Sequence[Any], _suffix: Any = None) -> tuple[Any, str]:
+        return renderers[0], renderers[0].media_type
+
+
+class Endpoint(APIView):
+    """A view that needs a token. It sets every policy, so a host project's REST_FRAMEWORK setting does not apply."""
+
+    authentication_classes = (BearerAuthentication,)
+    permission_classes = ()  # See `check_permissions` and `Operation`.
+    throttle_classes = ()
+    parser_classes = (JSONParser,)
+    renderer_classes = (JSONRenderer,)
+    content_negotiation_class = AlwaysJSON
+    versioning_class = None
+    http_method_names = ("get", "head", "post", "patch")
+    schema: Any = None  # Keeps the view out of a host project's own schema.
+
+    def get_operation(self, method: str) -> Operation | None:
+        return getattr(getattr(self, method.lower(), None), "operation", None)
+
+    def dispatch(self, *args: Any, **kwargs: Any) -> HttpResponse:
+        with timezone.override(UTC):
+            response: HttpResponse = super().dispatch(*args, **kwargs)
+        add_never_cache_headers(response)
+        return response
+
+    def check_permissions(self, request: Request) -> None:
+        if request.successful_authenticator is None:
+            raise exceptions.NotAuthenticated
+
+    def handle_exception(self, exc: Exception) -> HttpResponse:
+        if isinstance(exc, PermissionDenied):
+            record_denied(self.request)
+        operation = self.get_operation(self.request.method)
+        response = respond_to_exception(exc, _get_field_names(operation.body()) if operation and operation.body else {})
+        if response is None:
+            raise exc
+        return response
+
+
+def _get_field_names(serializer: Serializer) -> Mapping[str, str]:
+    """Map the services' names for the fields of a body to the API's, such as "canary" to "plan.canary"."""
+    names = {}
+    for name, field in serializer.fields.items():
+        names[field.source] = name
+        if isinstance(field, Serializer):
+            names |= {source: f"{name}.{nested}" for source, nested in _get_field_names(field).items()}
+    return names
+
+
+def _parse_object(body: bytes) -> Mapping[str, Any]:
+    """Parse a JSON object. Unlike `JSONParser`, this limits the nesting and rejects duplicate keys."""
+    try:
+        members = parse_members(body or b"{}", limits=queues_conf().payload_limits())
+    except PayloadUnreadable as error:
+        raise exceptions.ParseError(_("The body must be a JSON object: %(error)s") % {"error": error}) from error
+    return {name: value for name, (value, _text) in members.items()}

@@ -1,0 +1,54 @@
+"""The Idempotency-Key header, with which a client can repeat a request whose response it did not receive."""
+
+import json
+import re
+from collections.abc import Callable
+from hashlib import sha256
+from http import HTTPStatus
+
+from django.db import transaction
+from django.http import HttpResponse
+from django.utils.translation import gettext as _
+from rest_framework.request import Request
+
+from deadletters.api.responses import error_response
+from deadletters.models import IdempotencyKey
+
+HEADER = "Idempotency-Key"
+REPLAYED_HEADER = "Idempotent-Replayed"
+KEY_PATTERN = r"^[!-~]{1,255}$"
+
+
+@transaction.atomic(savepoint=False)
+def respond_once(request: Request, respond: Callable[[], HttpResponse]) -> HttpResponse:
+    """Call `respond`, unless the user has already made this request successfully with the same key.
+
+    The key is stored in the transaction that makes the change. A concurrent request with the same key waits for that
+    transaction, because of the primary key.
+    """
+    key = request.headers.get(HEADER)
+    if key is None:
+        return respond()
+    if not re.fullmatch(KEY_PATTERN, key):
+        message = _("An Idempotency-Key has 1 to 255 visible ASCII characters.")
+        return error_response(HTTPStatus.BAD_REQUEST, "invalid_idempotency_key", message)
+
+    request_digest = sha256(json.dumps([request.method, request.path]).encode() + request.body).hexdigest()
+    stored, is_new = IdempotencyKey.objects.get_or_create(
+        digest=sha256(json.dumps([str(request.user.pk), key]).encode()).hexdigest(),
+        defaults={"request_digest": request_digest},
+    )
+    if stored.request_digest != request_digest:
+        message = _("This Idempotency-Key was used for a different request.")
+        return error_response(HTTPStatus.UNPROCESSABLE_ENTITY, "idempotency_key_reused", message)
+    if not is_new:
+        headers = {REPLAYED_HEADER: "true"}
+        return HttpResponse(stored.content, status=stored.status, content_type="application/json", headers=headers)
+
+    response = respond()
+    if response.status_code < HTTPStatus.BAD_REQUEST:
+        stored.status, stored.content = response.status_code, response.content.decode()
+        stored.save(update_fields=["status", "content"])
+    else:
+        stored.delete()
+    return response

@@ -1,0 +1,100 @@
+"""JSON responses, and the translation of exceptions into errors."""
+
+from collections.abc import Iterator, Mapping
+from http import HTTPStatus
+from typing import Any
+
+import structlog
+from django.core.exceptions import (
+    NON_FIELD_ERRORS,
+    ObjectDoesNotExist,
+    PermissionDenied,
+    RequestDataTooBig,
+    ValidationError,
+)
+from django.http import HttpResponse
+from django.utils.translation import gettext as _
+from rest_framework import exceptions
+from rest_framework.settings import api_settings
+
+from deadletters.core.exceptions import StaleChange, error_message
+from deadletters.core.timeouts import is_timeout
+from deadletters.parsing.masked_json import dump_json
+
+log = structlog.get_logger(__name__)
+
+RETRY_AFTER_SECONDS = 10
+STATE_CONFLICTS = {"wrong_status", "ended", "not_ready", "not_running", "not_paused"}
+"""The codes of the services' validation errors that blame the state of a record rather than the request."""
+
+
+def json_response(data: Any, status: int = HTTPStatus.OK) -> HttpResponse:
+    """Return JSON in which the numbers of payloads keep their exact digits."""
+    # A lone surrogate cannot be encoded. Python's backslash escape for it is also a JSON escape.
+    content = dump_json(data).encode(errors="backslashreplace")
+    return HttpResponse(content, status=status, content_type="application/json")
+
+
+def error_response(status: int, code: str, detail: str, errors: Any = ()) -> HttpResponse:
+    """Return an error. `errors` holds lists of messages by field, in which serializers can be nested."""
+    return json_response({"code": code, "detail": detail, "errors": list(_flatten(errors))}, status)
+
+
+def invalid_response(status: int, errors: Any) -> HttpResponse:
+    """Return an error for invalid parameters or fields."""
+    return error_response(status, "invalid", _("The request is invalid. Nothing was changed."), errors)
+
+
+def get_errors(error: ValidationError) -> Mapping[str, list[str]]:
+    """Return the messages of Django's `ValidationError` by field."""
+    return error.message_dict if hasattr(error, "error_dict") else {NON_FIELD_ERRORS: error.messages}
+
+
+def respond_to_exception(error: Exception, field_names: Mapping[str, str]) -> HttpResponse | None:
+    """Return the response for an expected exception, or None.
+
+    `field_names` maps the services' names for fields to the API's.
+    """
+    match error:
+        case exceptions.ValidationError():
+            return invalid_response(HTTPStatus.UNPROCESSABLE_ENTITY, error.detail)
+        case ValidationError():
+            for errors in getattr(error, "error_dict", {}).values():
+                if errors[0].code in STATE_CONFLICTS:
+                    return error_response(HTTPStatus.CONFLICT, errors[0].code, error_message(error))
+            by_field = {field_names.get(name, name): messages for name, messages in get_errors(error).items()}
+            return invalid_response(HTTPStatus.UNPROCESSABLE_ENTITY, by_field)
+        case StaleChange():
+            message = _("The record has a newer version. Nothing was changed. Read it again before you retry.")
+            return error_response(HTTPStatus.CONFLICT, "stale_version", message)
+        case PermissionDenied():
+            message = _("The token's user needs the permission %(name)s.") % {"name": error}
+            return error_response(HTTPStatus.FORBIDDEN, "permission_denied", message)
+        case ObjectDoesNotExist():
+            return error_response(HTTPStatus.NOT_FOUND, "not_found", _("There is no such record."))
+        case RequestDataTooBig():
+            return error_response(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, "too_large", _("The request is too large."))
+        case exceptions.APIException():
+            response = error_response(error.status_code, error.default_code, str(error.detail))
+            if error.status_code == HTTPStatus.UNAUTHORIZED:
+                response["WWW-Authenticate"] = "Bearer"
+            return response
+    if not is_timeout(error):
+        return None
+    log.warning("api_request_timed_out")
+    message = _("The database took too long to respond. Nothing was changed. Try again.")
+    response = error_response(HTTPStatus.SERVICE_UNAVAILABLE, "timed_out", message)
+    response["Retry-After"] = str(RETRY_AFTER_SECONDS)
+    return response
+
+
+def _flatten(errors: Any, path: tuple[str, ...] = ()) -> Iterator[dict[str, str | None]]:
+    if isinstance(errors, Mapping):
+        for name, nested in errors.items():
+            is_field = name not in (NON_FIELD_ERRORS, api_settings.NON_FIELD_ERRORS_KEY)
+            yield from _flatten(nested, (*path, str(name)) if is_field else path)
+    elif isinstance(errors, list | tuple):
+        for nested in errors:
+            yield from _flatten(nested, path)
+    else:
+        yield {"field": ".".join(path) or None, "message": str(errors)}

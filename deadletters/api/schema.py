@@ -1,0 +1,112 @@
+"""The OpenAPI schema, which drf-spectacular builds from the operations of the views.
+
+`SpectacularAPIView` is not used: it would apply a host project's title and hooks, or patch them for all threads.
+"""
+
+from collections.abc import Sequence
+from functools import cache
+from http import HTTPStatus
+from typing import Any
+
+from django.http import HttpResponse, JsonResponse
+from django.urls import URLPattern
+from drf_spectacular.generators import EndpointEnumerator, SchemaGenerator
+from drf_spectacular.openapi import AutoSchema
+from drf_spectacular.settings import spectacular_settings
+from drf_spectacular.utils import OpenApiParameter, OpenApiResponse
+from rest_framework.request import Request
+
+from deadletters.api import idempotency, shapes
+from deadletters.api.base import Endpoint, Operation
+from deadletters.filters import SIZES
+
+READ_ERRORS = (400, 401, 403, 404, 503)
+WRITE_ERRORS = (*READ_ERRORS, 409, 413, 415, 422)
+
+
+class OperationSchema(AutoSchema):
+    def __init__(self, view: Endpoint, operation: Operation) -> None:
+        super().__init__()
+        self.view = view
+        self.operation = operation
+
+    def get_operation_id(self) -> str:
+        return self.operation.id
+
+    def get_description(self) -> str:
+        return f"{super().get_description()}\n\nPermissions: {', '.join(self.operation.permissions)}."
+
+    def get_auth(self) -> list[dict[str, list[str]]]:
+        return [{"token": []}]
+
+    def get_override_parameters(self) -> list[OpenApiParameter]:
+        if self.operation.body:
+            return [OpenApiParameter(idempotency.HEADER, location="header", pattern=idempotency.KEY_PATTERN)]
+        if not self.operation.filters:
+            return []
+        return [
+            *(
+                OpenApiParameter(
+                    name, description=str(field.help_text or field.label), enum=list(getattr(field, "choices", ()))
+                )
+                for name, field in self.operation.filters.get_form_fields().items()
+            ),
+            OpenApiParameter("size", int, description="Rows per page", enum=SIZES),
+            OpenApiParameter("after", description="The `next` value of the previous page"),
+        ]
+
+    def get_request_serializer(self) -> Any:
+        return self.operation.body
+
+    def get_response_serializers(self) -> dict[int, OpenApiResponse]:
+        shape = self.operation.response
+        if self.operation.filters:
+            shape = _get_page_shape(shape)
+        errors = dict.fromkeys(WRITE_ERRORS if self.operation.body else READ_ERRORS, shapes.Error)
+        return {
+            int(status): OpenApiResponse(serializer, description=HTTPStatus(status).phrase)
+            for status, serializer in {self.operation.status: shape, **errors}.items()
+        }
+
+
+@cache  # A component of the schema must always come from the same class.
+def _get_page_shape(row: type) -> type:
+    return type(f"{row.__name__}Page", (shapes.Page,), {"results": row(many=True)})
+
+
+class Enumerator(EndpointEnumerator):
+    def get_api_endpoints(self, *_args: Any) -> list[tuple[str, str, str, Any]]:
+        return [
+            (self.get_path_from_regex(str(url.pattern)), str(url.pattern), method, url.callback)
+            for url in self.patterns
+            for method in self.get_allowed_methods(url.callback)
+        ]
+
+
+class Generator(SchemaGenerator):
+    endpoint_inspector_cls = Enumerator
+
+    def create_view(self, callback: Any, method: str, request: Any = None) -> Any:
+        view = super().create_view(callback, method, request)
+        view.schema = OperationSchema(view, view.get_operation(method))
+        return view
+
+
+class Schema(Endpoint):
+    """Serves the schema of `patterns` to anyone who has a token."""
+
+    patterns: Sequence[URLPattern] = ()
+
+    def get(self, request: Request) -> HttpResponse:
+        generator = Generator(patterns=self.patterns)
+        paths = generator.parse(None, public=True)
+        security_schemes = {"token": {"type": "http", "scheme": "bearer"}}
+        return JsonResponse(
+            {
+                "openapi": spectacular_settings.OAS_VERSION,
+                "info": {"title": "Deadletters", "version": "1"},
+                "servers": [{"url": request.path.removesuffix("/schema/") or "/"}],
+                "paths": paths,
+                "components": generator.registry.build({"securitySchemes": security_schemes}),
+            }
+        )

@@ -1,0 +1,180 @@
+"""Serializers that describe the responses in the schema. The data comes from `deadletters.reports.export_*`."""
+
+from rest_framework.serializers import (
+    BooleanField,
+    CharField,
+    ChoiceField,
+    DateTimeField,
+    DictField,
+    IntegerField,
+    JSONField,
+    ListField,
+    Serializer,
+    UUIDField,
+)
+
+from deadletters.api.bodies import ReportedSubject
+from deadletters.connectors.storage import ImportOutcome
+from deadletters.filters import DISPOSITIONS, STATUSES
+from deadletters.models import GroupState, ItemState, RunKind, RunState
+
+
+class FieldError(Serializer):
+    field = CharField(allow_null=True)
+    message = CharField()
+
+
+class Error(Serializer):
+    code = CharField()
+    detail = CharField()
+
+    def get_fields(self) -> dict[str, object]:
+        return {**super().get_fields(), "errors": FieldError(many=True)}  # `Serializer.errors` is taken.
+
+
+class Page(Serializer):
+    next = CharField(allow_null=True, help_text="The `after` parameter for the next page, or null on the last page.")
+    truncated = BooleanField(help_text="Only part of the records was searched, so matches may be missing.")
+
+
+class Note(Serializer):
+    at = DateTimeField()
+    by = CharField()
+    text = CharField()
+
+
+class BaseLetter(Serializer):
+    dead_letter_id = UUIDField()
+    version = IntegerField()
+    message_id = UUIDField()
+    source = CharField()
+    type = CharField()
+    stream_id = UUIDField(allow_null=True)
+    destination = CharField(allow_null=True)
+    perspective = CharField(allow_null=True)
+    status = ChoiceField(list(STATUSES))
+    disposition = ChoiceField(list(DISPOSITIONS))
+    owner = CharField(allow_null=True)
+    reason = CharField()
+    cause = CharField(allow_null=True)
+    error = CharField(allow_null=True, help_text="In a list, only the first line.")
+    attempts = IntegerField()
+    delays = IntegerField(allow_null=True)
+    times_dead_lettered = IntegerField()
+    recoveries = IntegerField()
+    dead_lettered_at = DateTimeField()
+    first_dead_lettered_at = DateTimeField()
+    recovered_at = DateTimeField(allow_null=True)
+    build = CharField()
+    fingerprint = CharField(allow_null=True)
+    payload_bytes = IntegerField(allow_null=True)
+
+
+class LetterRow(BaseLetter):
+    subjects = ListField(child=CharField(), help_text="The first subjects, as type:id.")
+    more_subjects = IntegerField()
+    has_exact_bytes = BooleanField()
+
+
+class Occurrence(Serializer):
+    number = IntegerField()
+    at = DateTimeField()
+    build = CharField()
+    cause = CharField()
+    reason = CharField()
+    error = CharField(allow_null=True)
+    last_reported_error = CharField(allow_null=True)
+    attempts = IntegerField()
+    delays = IntegerField()
+    recovery_sent_at = DateTimeField(allow_null=True)
+    recovery_by = CharField(allow_null=True)
+    recovery_outcome = CharField(allow_null=True)
+    skip_reason = CharField(allow_null=True)
+    recovery_ended_at = DateTimeField(allow_null=True)
+
+
+class Letter(BaseLetter):
+    group_id = UUIDField(allow_null=True, help_text="Null until a worker has grouped the letter.")
+    fingerprint_version = IntegerField(allow_null=True)
+    original_message_id = UUIDField(allow_null=True)
+    muted_until = DateTimeField(allow_null=True)
+    muted_until_build = CharField(allow_null=True)
+    detail = JSONField(allow_null=True)
+    subjects = ReportedSubject(many=True)
+    occurrences = Occurrence(many=True)
+    notes = Note(many=True)
+    metadata = JSONField(allow_null=True)
+    payload_version = IntegerField()
+    payload = JSONField(allow_null=True)
+
+
+class Outcome(Serializer):
+    dead_letter_id = UUIDField()
+    outcome = CharField()
+
+
+class ReportOutcome(Outcome):
+    outcome = ChoiceField([outcome.value for outcome in ImportOutcome])
+
+
+class Group(Serializer):
+    group_id = UUIDField()
+    version = IntegerField()
+    title = CharField()
+    message = CharField()
+    location = CharField()
+    type = CharField()
+    state = ChoiceField(GroupState.values)
+    disposition = ChoiceField(list(DISPOSITIONS))
+    owner = CharField(allow_null=True)
+    fixed_in_build = CharField(allow_null=True)
+    muted_until = DateTimeField(allow_null=True)
+    muted_until_build = CharField(allow_null=True)
+    muted_until_count = IntegerField(allow_null=True)
+    ticket = CharField(allow_null=True)
+    runbook = CharField(allow_null=True)
+    first_seen_at = DateTimeField()
+    last_seen_at = DateTimeField()
+    letters = DictField(child=IntegerField(), help_text="Letter counts by status.")
+    active_run_id = UUIDField(allow_null=True)
+
+
+class Subject(Serializer):
+    type = CharField()
+    id = CharField()
+    letters = DictField(child=IntegerField(), help_text="Letter counts by status.")
+
+
+class Run(Serializer):
+    run_id = UUIDField()
+    version = IntegerField()
+    kind = ChoiceField(RunKind.values)
+    state = ChoiceField(RunState.values)
+    scope = CharField()
+    by = CharField()
+    reason = CharField()
+    letters = IntegerField(allow_null=True, help_text="Null until the letters have been selected.")
+    totals = DictField(child=IntegerField(), help_text="Item counts by state.")
+    stop_reason = CharField()
+    stop_message = CharField()
+    plan = DictField()
+    group_id = UUIDField(allow_null=True)
+    build = CharField(allow_null=True)
+    created_at = DateTimeField()
+    snapshot_at = DateTimeField(allow_null=True)
+    starts_at = DateTimeField(allow_null=True)
+    started_at = DateTimeField(allow_null=True)
+    finished_at = DateTimeField(allow_null=True)
+
+
+class RunItem(Serializer):
+    dead_letter_id = UUIDField()
+    is_canary = BooleanField()
+    stream_id = UUIDField(allow_null=True)
+    state = ChoiceField(ItemState.values)
+    reason = CharField()
+    reason_message = CharField()
+    sent_at = DateTimeField(allow_null=True)
+    deadline_at = DateTimeField(allow_null=True)
+    delayed_until = DateTimeField(allow_null=True)
+    ended_at = DateTimeField(allow_null=True)

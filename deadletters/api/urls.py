@@ -1,0 +1,31 @@
+"""The API's URLs. A host project adds `path("dead-letters/api/v1/", include("deadletters.api.urls"))`."""
+
+from django.urls import path
+
+from deadletters.api import views
+from deadletters.api.schema import Schema
+
+app_name = "deadletters_api"
+
+endpoints = [
+    path("letters/", views.LetterList.as_view(), name="letter_list"),
+    path("letters/<uuid:dead_letter_id>/", views.LetterDetail.as_view(), name="letter_detail"),
+    path("letters/<uuid:dead_letter_id>/recover/", views.LetterRecover.as_view(), name="letter_recover"),
+    path("letters/<uuid:dead_letter_id>/notes/", views.LetterNotes.as_view(), name="letter_notes"),
+    path("groups/", views.GroupList.as_view(), name="group_list"),
+    path("groups/<uuid:group_id>/", views.GroupDetail.as_view(), name="group_detail"),
+    path("groups/<uuid:group_id>/notes/", views.GroupNotes.as_view(), name="group_notes"),
+    path("subjects/", views.SubjectList.as_view(), name="subject_list"),
+    path("subjects/notes/", views.SubjectNotes.as_view(), name="subject_notes"),
+    path("runs/", views.RunList.as_view(), name="run_list"),
+    path("runs/<uuid:run_id>/", views.RunDetail.as_view(), name="run_detail"),
+    path("runs/<uuid:run_id>/items/", views.RunItems.as_view(), name="run_items"),
+    path("runs/<uuid:run_id>/start/", views.RunStart.as_view(), name="run_start"),
+    path("runs/<uuid:run_id>/pause/", views.RunPause.as_view(), name="run_pause"),
+    path("runs/<uuid:run_id>/resume/", views.RunResume.as_view(), name="run_resume"),
+    path("runs/<uuid:run_id>/stop/", views.RunStop.as_view(), name="run_stop"),
+    path("sources/<str:source>/letters/", views.SourceLetters.as_view(), name="source_letters"),
+    path("receipts/", views.Receipts.as_view(), name="receipts"),
+]
+
+urlpatterns = [*endpoints, path("schema/", Schema.as_view(patterns=endpoints), name="schema")]

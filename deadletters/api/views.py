@@ -1,0 +1,323 @@
+"""The API's endpoints. Each one calls a query or a service. The docstrings of the methods appear in the schema."""
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field, replace
+from http import HTTPStatus
+from typing import Any
+from uuid import UUID
+
+from django.core.exceptions import ObjectDoesNotExist, ValidationError
+from django.db.models import Q
+from django.http import HttpResponse
+from django.utils import timezone
+from django.utils.translation import gettext as _
+from django.utils.translation import gettext_lazy
+from rest_framework.request import Request
+
+from deadletters.api import bodies, shapes
+from deadletters.api.base import Endpoint, Operation
+from deadletters.api.responses import error_response
+from deadletters.connectors import jsonlines, reporting
+from deadletters.core.exceptions import StaleChange
+from deadletters.core.permissions import RECOVER, REPORT, TRIAGE, VIEW
+from deadletters.filters import (
+    CursorPage,
+    GroupFilter,
+    ItemFilter,
+    LetterFilter,
+    ListFilter,
+    NumberedCursor,
+    RunFilter,
+    SubjectFilter,
+)
+from deadletters.filters.base import term
+from deadletters.filters.fields import MAX_NAME, TextField
+from deadletters.groups.queries import listing as group_listing
+from deadletters.groups.queries import lookup
+from deadletters.groups.queries.group_rows import build_rows
+from deadletters.groups.services import change_group
+from deadletters.letters import services
+from deadletters.letters.queries import detail, listing
+from deadletters.models import DeadLetter, DeadLetterSubject, Note
+from deadletters.recovery import services as run_services
+from deadletters.recovery.plan import Plan
+from deadletters.recovery.queries import runs
+from deadletters.reports import export_letters, export_queries, export_records, subjects
+from deadletters.reports.export_formats import format_time
+from queues.core.exceptions import PayloadUnreadable
+from queues.core.redaction import mask_subject, mask_text
+
+JSON = dict[str, Any]
+CAN_TRIAGE = (VIEW, TRIAGE)
+CAN_RECOVER = (VIEW, RECOVER)
+CREATED = HTTPStatus.CREATED
+
+
+@dataclass(frozen=True, kw_only=True)
+class ErrorGroupFilter(GroupFilter):
+    """The group list's filter without `by`. The other groupings are counts rather than groups."""
+
+    by: str = field(default="error")
+
+
+@dataclass(frozen=True, kw_only=True)
+class NoteFilter(ListFilter):
+    after: NumberedCursor | None = None
+
+    cursor_class = NumberedCursor
+
+
+@dataclass(frozen=True, kw_only=True)
+class SubjectNoteFilter(NoteFilter):
+    type: str = term(TextField(label=gettext_lazy("Type"), max_length=MAX_NAME, strip=False))
+    id: str = term(TextField(label=gettext_lazy("ID"), max_length=MAX_NAME, strip=False))
+
+
+class LetterList(Endpoint):
+    @Operation(id="list_letters", filters=LetterFilter, response=shapes.LetterRow)
+    def get(self, _request: Request, filters: LetterFilter) -> JSON:
+        """List dead letters, newest first."""
+        page = listing.get_page(filters, now=timezone.now())
+        rows = (
+            {**export_letters.serialize_row(letter, with_payload=False), "version": letter.row_version}
+            for letter in export_queries.load_chunk(page.rows, with_payload=False)
+        )
+        return _serialize_page(replace(page, truncated=page.truncated or page.is_indexing), rows)
+
+
+class LetterDetail(Endpoint):
+    @Operation(id="get_letter", response=shapes.Letter)
+    def get(self, _request: Request, dead_letter_id: UUID) -> JSON:
+        """Read a letter, or the letter that superseded it, with its history and masked payload."""
+        return _serialize_letter(dead_letter_id)
+
+    @Operation(id="triage_letter", permissions=CAN_TRIAGE, body=bodies.LetterChanges, response=shapes.Outcome)
+    def patch(self, request: Request, dead_letter_id: UUID, data: JSON) -> JSON:
+        """Assign, mute, hold or give up a letter. The disposition `none` releases or reopens it."""
+        reason, version = data.pop("reason", ""), data.pop("row_version", None)
+        changes = services.change_letter(
+            dead_letter_id=dead_letter_id, user=request.user, changes=data, reason=reason, row_version=version
+        )
+        return {"dead_letter_id": str(dead_letter_id), "outcome": "changed" if changes else "unchanged"}
+
+
+class LetterRecover(Endpoint):
+    @Operation(
+        id="recover_letter",
+        permissions=CAN_RECOVER,
+        body=bodies.VersionedAction,
+        response=shapes.Outcome,
+        status=HTTPStatus.ACCEPTED,
+    )
+    def post(self, request: Request, dead_letter_id: UUID, data: JSON) -> JSON | HttpResponse:
+        """Send a letter back to its queue. Read the letter for the outcome. The `code` of a 409 gives the obstacle."""
+        letter = DeadLetter.objects.locked().only("row_version").get(pk=dead_letter_id)
+        if data.pop("row_version", None) not in (None, letter.row_version):
+            raise StaleChange
+        recovery = services.recover(dead_letter_id=dead_letter_id, user=request.user, **data)
+        if not recovery.is_sent:  # Raising an exception would roll back the audit entry.
+            return error_response(HTTPStatus.CONFLICT, recovery.result.value, _("The letter was not sent."))
+        return {"dead_letter_id": str(dead_letter_id), "outcome": recovery.result.value}
+
+
+class LetterNotes(Endpoint):
+    @Operation(id="list_letter_notes", filters=NoteFilter, response=shapes.Note)
+    def get(self, _request: Request, dead_letter_id: UUID, filters: NoteFilter) -> JSON:
+        """List a letter's notes, newest first."""
+        return _list_notes(filters, dead_letter=DeadLetter.objects.only("pk").get(pk=dead_letter_id))
+
+    @Operation(id="add_letter_note", permissions=CAN_TRIAGE, body=bodies.NewNote, response=shapes.Note, status=CREATED)
+    def post(self, request: Request, dead_letter_id: UUID, data: JSON) -> JSON:
+        """Add a note to a letter."""
+        note = services.add_note(dead_letter_id=dead_letter_id, text=data["text"], user=request.user)
+        return export_letters.serialize_note(note)
+
+
+class GroupList(Endpoint):
+    @Operation(id="list_groups", filters=ErrorGroupFilter, response=shapes.Group)
+    def get(self, _request: Request, filters: GroupFilter) -> JSON:
+        """List groups of letters that failed with the same error."""
+        page = group_listing.get_page(filters, now=timezone.now())
+        return _serialize_page(page, map(export_records.serialize_group, page.rows))
+
+
+class GroupDetail(Endpoint):
+    @Operation(id="get_group", response=shapes.Group)
+    def get(self, _request: Request, group_id: UUID) -> JSON:
+        """Read a group, or the group that it was merged into."""
+        return _serialize_group(group_id)
+
+    @Operation(id="triage_group", permissions=CAN_TRIAGE, body=bodies.GroupChanges, response=shapes.Group)
+    def patch(self, request: Request, group_id: UUID, data: JSON) -> JSON:
+        """Assign, mute, hold or resolve a group."""
+        reason, version = data.pop("reason", ""), data.pop("row_version", None)
+        change_group(group_id=group_id, user=request.user, changes=data, reason=reason, row_version=version)
+        return _serialize_group(group_id)
+
+
+class GroupNotes(Endpoint):
+    @Operation(id="list_group_notes", filters=NoteFilter, response=shapes.Note)
+    def get(self, _request: Request, group_id: UUID, filters: NoteFilter) -> JSON:
+        """List a group's notes, newest first."""
+        return _list_notes(filters, group=lookup.get_group(group_id))
+
+    @Operation(id="add_group_note", permissions=CAN_TRIAGE, body=bodies.NewNote, response=shapes.Note, status=CREATED)
+    def post(self, request: Request, group_id: UUID, data: JSON) -> JSON:
+        """Add a note to a group."""
+        note = services.add_note(group_id=lookup.get_group(group_id).pk, text=data["text"], user=request.user)
+        return export_letters.serialize_note(note)
+
+
+class SubjectList(Endpoint):
+    @Operation(id="list_subjects", filters=SubjectFilter, response=shapes.Subject)
+    def get(self, _request: Request, filters: SubjectFilter) -> JSON:
+        """List the subjects with the most open letters. `q` is an ID or its prefix, and an exact match comes first."""
+        page = subjects.get_page(filters)
+        return _serialize_page(page, map(export_records.serialize_subject, page.rows))
+
+
+class SubjectNotes(Endpoint):
+    @Operation(id="list_subject_notes", filters=SubjectNoteFilter, response=shapes.Note)
+    def get(self, _request: Request, filters: SubjectNoteFilter) -> JSON:
+        """List the notes of the subject that `type` and `id` name, newest first."""
+        return _list_notes(filters, subject_key=_find_subject(filters.type, filters.id))
+
+    @Operation(
+        id="add_subject_note", permissions=CAN_TRIAGE, body=bodies.NewSubjectNote, response=shapes.Note, status=CREATED
+    )
+    def post(self, request: Request, data: JSON) -> JSON:
+        """Add a note to a subject."""
+        _find_subject(data["type"], data["id"])
+        note = services.add_subject_note(
+            subject_type=data["type"], subject_id=data["id"], text=data["text"], user=request.user
+        )
+        return export_letters.serialize_note(note)
+
+
+class RunList(Endpoint):
+    @Operation(id="list_runs", filters=RunFilter, response=shapes.Run)
+    def get(self, _request: Request, filters: RunFilter) -> JSON:
+        """List recovery runs, newest first."""
+        page = runs.list_runs(filters)
+        return _serialize_page(page, (export_records.serialize_run(row.run, row.totals) for row in page.rows))
+
+    @Operation(id="prepare_run", permissions=CAN_RECOVER, body=bodies.NewRun, response=shapes.Run, status=CREATED)
+    def post(self, request: Request, data: JSON) -> JSON:
+        """Select letters for a run. Nothing is sent until the run is `ready` and you start it."""
+        return _serialize_run(run_services.prepare(user=request.user, **data))
+
+
+class RunDetail(Endpoint):
+    @Operation(id="get_run", response=shapes.Run)
+    def get(self, _request: Request, run_id: UUID) -> JSON:
+        """Read a run's state and totals."""
+        return _serialize_run(run_id)
+
+
+class RunItems(Endpoint):
+    @Operation(id="list_run_items", filters=ItemFilter, response=shapes.RunItem)
+    def get(self, _request: Request, run_id: UUID, filters: ItemFilter) -> JSON:
+        """List the outcome of each letter in a run, in queue order."""
+        page = runs.list_items(runs.get_run(run_id).pk, filters)
+        return _serialize_page(page, map(export_records.serialize_item, page.rows))
+
+
+class RunStart(Endpoint):
+    @Operation(id="start_run", permissions=CAN_RECOVER, body=bodies.RunStart, response=shapes.Run)
+    def post(self, request: Request, run_id: UUID, data: JSON) -> JSON:
+        """Start a run that is `ready`."""
+        plan = Plan(**data.pop("plan", {}))
+        run_services.start(user=request.user, run_id=run_id, plan=plan, **data)
+        return _serialize_run(run_id)
+
+
+class RunPause(Endpoint):
+    @Operation(id="pause_run", permissions=CAN_RECOVER, body=bodies.Action, response=shapes.Run)
+    def post(self, request: Request, run_id: UUID, data: JSON) -> JSON:
+        """Pause a run. Letters in flight still complete."""
+        run_services.pause(user=request.user, run_id=run_id, **data)
+        return _serialize_run(run_id)
+
+
+class RunResume(Endpoint):
+    @Operation(id="resume_run", permissions=CAN_RECOVER, body=bodies.Action, response=shapes.Run)
+    def post(self, request: Request, run_id: UUID, data: JSON) -> JSON:
+        """Resume a paused run."""
+        run_services.resume(user=request.user, run_id=run_id, **data)
+        return _serialize_run(run_id)
+
+
+class RunStop(Endpoint):
+    @Operation(id="stop_run", permissions=CAN_RECOVER, body=bodies.Action, response=shapes.Run)
+    def post(self, request: Request, run_id: UUID, data: JSON) -> JSON:
+        """Stop a run, or discard one that has not started. Unsent letters are skipped."""
+        run_services.stop(user=request.user, run_id=run_id, **data)
+        return _serialize_run(run_id)
+
+
+class SourceLetters(Endpoint):
+    @Operation(
+        id="report_letter", permissions=[REPORT], body=bodies.Report, is_body_raw=True, response=shapes.ReportOutcome
+    )
+    def post(self, request: Request, source: str) -> JSON:
+        """Report a failed message to a webhook connector. A repeat of `id`, `token` and `failed_at` is ignored."""
+        try:
+            message = jsonlines.parse_line(request.body)  # This keeps the exact text of `payload`.
+        except (ValueError, PayloadUnreadable) as error:
+            raise ValidationError(str(error)) from error
+        stored = reporting.report_letter(user=request.user, source=source, message=message)
+        return {"dead_letter_id": str(stored.dead_letter_id), "outcome": stored.outcome.value}
+
+
+class Receipts(Endpoint):
+    @Operation(id="confirm_recovery", permissions=[REPORT], body=bodies.Receipt, response=shapes.Outcome)
+    def post(self, request: Request, data: JSON) -> JSON | HttpResponse:
+        """Confirm that a redelivered message was processed, which makes its letter Recovered."""
+        dead_letter_id = reporting.report_receipt(user=request.user, token=data["token"])
+        if dead_letter_id is None:
+            return error_response(HTTPStatus.CONFLICT, "failed_again", _("The message has failed again."))
+        return {"dead_letter_id": str(dead_letter_id), "outcome": "recovered"}
+
+
+def _serialize_page(page: CursorPage[Any], rows: Iterable[JSON]) -> JSON:
+    return {"results": list(rows), "next": str(page.next) if page.next else None, "truncated": page.truncated}
+
+
+def _serialize_letter(dead_letter_id: UUID) -> JSON:
+    letter = detail.get_letter(dead_letter_id)
+    group = lookup.get_by_fingerprint(letter.error_fingerprint or "", letter.error_fingerprint_version)
+    return {
+        **export_letters.serialize_detail(letter),
+        "version": letter.row_version,
+        "group_id": group and str(group.pk),
+        "muted_until": format_time(letter.muted_until),
+        "muted_until_build": letter.muted_until_generation and mask_text(letter.muted_until_generation),
+    }
+
+
+def _serialize_group(group_id: UUID) -> JSON:
+    (row,) = build_rows([lookup.get_group(group_id)], now=timezone.now())
+    return export_records.serialize_group(row)
+
+
+def _serialize_run(run_id: UUID) -> JSON:
+    return export_records.serialize_run(runs.get_run(run_id), runs.count_items(run_id))
+
+
+def _list_notes(filters: NoteFilter, **target: Any) -> JSON:
+    queryset = Note.objects.filter(**target).order_by("-written_at", "-id")
+    if after := filters.after:
+        queryset = queryset.filter(Q(written_at__lt=after.at) | Q(written_at=after.at, id__lt=after.position))
+    fetched = list(queryset[: filters.size + 1])
+    notes = fetched[: filters.size]
+    cursor = NumberedCursor(at=notes[-1].written_at, position=notes[-1].pk) if len(fetched) > len(notes) else None
+    return _serialize_page(CursorPage(rows=notes, next=cursor), map(export_letters.serialize_note, notes))
+
+
+def _find_subject(subject_type: str, subject_id: str) -> UUID:
+    """Return a subject's key. A masked subject is never found, because that would confirm a guess at its ID."""
+    key = listing.get_subject_key(subject_type, subject_id)
+    is_masked = mask_subject(subject_type, subject_id) != subject_id
+    if is_masked or not DeadLetterSubject.objects.filter(subject_key=key).exists():
+        raise ObjectDoesNotExist
+    return key

@@ -1,0 +1,109 @@
+"""A connector for letters that are reported through the REST API. See `docs/how-to/webhook.md`."""
+
+import hmac
+import json
+import socket
+import time
+from base64 import b64decode, b64encode
+from contextlib import closing, suppress
+from http import HTTPStatus
+from http.client import HTTPConnection, HTTPException, HTTPSConnection
+from threading import Timer
+from urllib.parse import urlsplit, urlunsplit
+
+from deadletters.connectors.base import TOKEN_HEADER, Connector, ConnectorError, Redelivery
+from queues.core.exceptions import NotReady, PublishUnconfirmed
+from queues.core.outcomes import Terminal
+
+MIN_SECRET_BYTES = 24
+MAX_TIMEOUT_SECONDS = 60
+
+
+class WebhookConnector(Connector):
+    """Redelivers a letter with a signed POST request. Redirects are not followed, and proxies are not used.
+
+    Args:
+        url: The only URL that is ever requested. Nothing in a letter can change it.
+        secret: The signing key in base64, optionally prefixed with "whsec_".
+        timeout: Seconds allowed for connecting, and again for the request and the response.
+    """
+
+    label = "Webhook"
+    polls = False
+
+    def __init__(self, name: str, *, url: str, secret: str, timeout: float = 10) -> None:
+        super().__init__(name)
+        self.url = urlsplit(str(url))
+        if self.url.scheme not in ("http", "https") or not self.url.hostname or "@" in self.url.netloc:
+            raise ValueError("url must be an http or https URL without a user name or password.")
+        self.port = self.url.port or (443 if self.url.scheme == "https" else 80)
+        try:
+            self.key = b64decode(str(secret).removeprefix("whsec_"), validate=True)
+        except ValueError:
+            self.key = b""
+        if len(self.key) < MIN_SECRET_BYTES:
+            raise ValueError(f"secret must be {MIN_SECRET_BYTES} or more bytes in base64. Use: openssl rand -base64 32")
+        if not isinstance(timeout, int | float) or not 0 < timeout <= MAX_TIMEOUT_SECONDS:
+            raise ValueError(f"timeout must be more than 0 and at most {MAX_TIMEOUT_SECONDS} seconds.")
+        self.timeout = timeout
+
+    def redeliver(self, message: Redelivery) -> None:
+        try:
+            body = {"body": message.body.decode()}
+        except UnicodeDecodeError:
+            body = {"body_base64": b64encode(message.body).decode()}
+        fields = {
+            "id": message.identity,
+            "type": message.type,
+            "token": message.token,
+            "destination": message.destination,
+            "headers": message.headers,
+            "properties": message.properties,
+            "is_edited": message.is_edited,
+        }
+        content = json.dumps(fields | body, default=str).encode()
+
+        # The signature scheme is that of Standard Webhooks: https://www.standardwebhooks.com/
+        timestamp = str(int(time.time()))
+        signature = hmac.digest(self.key, f"{message.id}.{timestamp}.".encode() + content, "sha256")
+        headers = {
+            "Content-Type": "application/json",
+            "webhook-id": str(message.id),
+            "webhook-timestamp": timestamp,
+            "webhook-signature": f"v1,{b64encode(signature).decode()}",
+            TOKEN_HEADER: message.token,
+        }
+        status = self._post(content, headers)
+        if HTTPStatus.OK <= status < HTTPStatus.MULTIPLE_CHOICES:
+            return
+        problem = f"The webhook answered with status {status}."
+        if status in (HTTPStatus.TOO_MANY_REQUESTS, HTTPStatus.SERVICE_UNAVAILABLE):
+            raise NotReady(problem)
+        if status == HTTPStatus.REQUEST_TIMEOUT or status >= HTTPStatus.INTERNAL_SERVER_ERROR:
+            raise ConnectorError(problem)
+        raise Terminal(problem)
+
+    def _post(self, content: bytes, headers: dict[str, str]) -> int:
+        """Return the status of the response, without reading its body. Errors omit the URL, which may be secret."""
+        connection_class = HTTPSConnection if self.url.scheme == "https" else HTTPConnection
+        with closing(connection_class(self.url.hostname or "", self.port, timeout=self.timeout)) as connection:
+            try:
+                connection.connect()
+            except OSError as error:
+                raise NotReady(f"Cannot connect to the webhook: {error}") from error
+            # A socket's timeout applies to each read, so it would not limit a response that arrives byte by byte.
+            deadline = Timer(self.timeout, _disconnect, [connection.sock])
+            deadline.start()
+            try:
+                connection.request("POST", urlunsplit(("", "", self.url.path, self.url.query, "")), content, headers)
+                with connection.getresponse() as response:
+                    return response.status
+            except (OSError, HTTPException) as error:
+                raise PublishUnconfirmed(f"The webhook did not answer ({type(error).__name__}).") from None
+            finally:
+                deadline.cancel()
+
+
+def _disconnect(connection: socket.socket) -> None:
+    with suppress(OSError):
+        connection.shutdown(socket.SHUT_RDWR)

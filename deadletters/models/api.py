@@ -1,0 +1,38 @@
+"""The state of the REST API."""
+
+from datetime import timedelta
+from typing import Self
+
+from django.db import models
+from django.db.models.functions import Now
+
+KEY_LIFETIME = timedelta(hours=24)
+
+
+class IdempotencyKeyQuerySet(models.QuerySet["IdempotencyKey"]):
+    def expired(self) -> Self:
+        return self.filter(created_at__lt=Now() - KEY_LIFETIME)
+
+
+class IdempotencyKey(models.Model):
+    """The response to a successful request that had an Idempotency-Key header. The cleanup task deletes it.
+
+    Attributes:
+        digest: The hash of the user's id and the key.
+        request_digest: The hash of the method, path and body.
+        content: The response's masked JSON, which never includes a payload.
+    """
+
+    digest = models.CharField(max_length=64, primary_key=True)
+    request_digest = models.CharField(max_length=64)
+    status = models.SmallIntegerField(db_default=0)
+    content = models.TextField(db_default="")
+    created_at = models.DateTimeField(db_default=Now())
+
+    objects = IdempotencyKeyQuerySet.as_manager()
+
+    class Meta:
+        db_table = "deadletters_idempotency_keys"
+        required_db_vendor = "postgresql"
+        default_permissions = ()
+        indexes = [models.Index(name="deadletters_idempotency_oldest", fields=["created_at"])]

@@ -1,0 +1,45 @@
+"""The REST API in a project that has its own Django REST framework settings."""
+
+import pytest
+
+
+@pytest.mark.slow
+def test_api_ignores_the_settings_of_the_host(host):
+    host.append(
+        "mysite/settings.py",
+        """
+        INSTALLED_APPS += ["knox"]
+        ALLOWED_HOSTS = ["testserver"]
+        REST_FRAMEWORK = {
+            "DEFAULT_PERMISSION_CLASSES": ["rest_framework.permissions.IsAdminUser"],
+            "DEFAULT_RENDERER_CLASSES": ["rest_framework.renderers.BrowsableAPIRenderer"],
+            "DEFAULT_THROTTLE_CLASSES": ["rest_framework.throttling.UserRateThrottle"],
+            "DEFAULT_THROTTLE_RATES": {"user": "1/day"},
+            "DEFAULT_VERSIONING_CLASS": "rest_framework.versioning.NamespaceVersioning",
+            "ALLOWED_VERSIONS": ["v7"],
+            "UNAUTHENTICATED_USER": None,
+        }
+        REST_KNOX = {"AUTH_HEADER_PREFIX": "Knox"}
+        SPECTACULAR_SETTINGS = {"TITLE": "Shop"}
+        """,
+    )
+    host.append("mysite/urls.py", 'urlpatterns.append(path("ops/api/", include("deadletters.api.urls")))')
+
+    result = host.evaluate(
+        """
+        import io
+        from django.core.management import call_command
+        from django.test import Client
+
+        call_command("migrate", "knox", verbosity=0)
+        sign_in()
+        call_command("dead_letters", "tokens", "create", "root", stdout=(output := io.StringIO()))
+        client = Client(headers={"Authorization": f"Bearer {output.getvalue().strip()}"})
+        schema = client.get("/ops/api/schema/").json()
+        anonymous = Client().get("/ops/api/letters/").status_code
+        letters = client.get("/ops/api/letters/").json()["results"]
+        result = [letters, anonymous, schema["info"]["title"], schema["servers"]]
+        """
+    )
+
+    assert result == [[], 401, "Deadletters", [{"url": "/ops/api"}]]

@@ -1,0 +1,112 @@
+"""The REST API from outside: curl, Schemathesis and a host project."""
+
+import json
+import os
+import re
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from deadletters.groups import refingerprint
+from deadletters.models import DeadLetter, FailureGroup, RecoveryStatus
+from deadletters.recovery.dispatcher import dispatch_runs
+from tests.support import shell
+from tests.support.api import APIClient, serve_webhook
+from tests.support.factories import create_letter, create_run, create_user
+from tests.support.runs import OrderHandler, dead_letter_messages, drain_inbox
+from tests.support.workers import eventually
+
+GUIDE = (Path(__file__).parents[2] / "docs/how-to/api.md").read_text()
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.mark.skipif(not shutil.which("jq") and "CI" not in os.environ, reason="needs jq")
+def test_documented_commands_recover_a_group(live_server, handlers):
+    handler = OrderHandler()
+    dead_letter_messages(7)
+    refingerprint.update_groups()
+    handler.fix()
+    create_user("deploy-bot", "Operators")
+    token = shell.run(*re.search(r"dead_letters (tokens create .*)\)", GUIDE)[1].split()).out.strip()
+    script = "\n".join(re.findall(r"```sh\n(.*?)```", GUIDE, re.DOTALL))
+    environment = {"PATH": os.environ["PATH"], "TOKEN": token, "API": f"{live_server.url}/api/v1"}
+
+    def work() -> bool:
+        dispatch_runs(5)
+        drain_inbox()
+        return not DeadLetter.objects.unrecovered().exists() or process.poll() is not None
+
+    with subprocess.Popen(
+        ["bash", "-euo", "pipefail", "-c", script], env=environment, stdout=subprocess.PIPE
+    ) as process:
+        try:
+            eventually(work, "the run to recover the letters")
+            dispatch_runs(5)
+            outcome = json.loads(process.communicate(timeout=60)[0])
+        finally:
+            process.kill()
+
+    assert (outcome["state"], outcome["totals"]["recovered"]) == ("finished", 7)
+    assert DeadLetter.objects.filter(recovery_status=RecoveryStatus.RECOVERED).count() == 7
+
+
+def test_generated_requests_get_documented_responses(db, settings):
+    import schemathesis  # Importing it takes seconds.
+    from hypothesis import HealthCheck, Phase, given
+    from hypothesis import settings as hypothesis_settings
+    from hypothesis import strategies as st
+
+    api = APIClient(None)
+    api.user.is_superuser = True
+    api.user.save()
+    letter = create_letter(subjects=[("order", "1")], error_fingerprint="0" * 16, error_fingerprint_version=1)
+    refingerprint.update_groups()
+    existing = {
+        "dead_letter_id": letter.pk,
+        "group_id": FailureGroup.objects.get().pk,
+        "run_id": create_run([letter]).pk,
+        "source": "billing",
+    }
+    schema = schemathesis.openapi.from_dict(api.get("schema/").json())
+
+    @hypothesis_settings(
+        max_examples=int(os.environ.get("API_EXAMPLES", "4")),
+        phases=[Phase.generate],
+        deadline=None,
+        derandomize=True,
+        suppress_health_check=list(HealthCheck),
+    )
+    @given(data=st.data())
+    def check(operation, mode, data):
+        case = data.draw(operation.as_strategy(generation_mode=mode))
+        path = operation.path.format(**existing).removeprefix("/")
+        if "{source}" in operation.path and isinstance(case.body, dict):  # The schema omits "exactly one body".
+            case.body = {"payload": 1, **case.body, "body": None, "body_base64": None}
+        if case.method == "GET":
+            response = api.client.get(
+                f"/api/v1/{path}", {name: str(value) for name, value in (case.query or {}).items()}
+            )
+        else:
+            response = api.request(case.method, path, json.dumps(case.body, default=lambda _unset: {}))
+        assert str(response.status_code) in operation.definition.raw["responses"], response.text
+        operation.validate_response(
+            schemathesis.Response(
+                status_code=response.status_code,
+                headers={"content-type": [response["Content-Type"]]},
+                content=response.content,
+                request=None,
+                elapsed=0,
+                verify=False,
+            ),
+            case=case,
+        )
+
+    with serve_webhook(settings):
+        for result in schema.get_all_operations():
+            operation = result.ok()
+            check(operation, schemathesis.GenerationMode.POSITIVE)
+            if operation.body or operation.query:
+                check(operation, schemathesis.GenerationMode.NEGATIVE)

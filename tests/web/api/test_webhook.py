@@ -1,0 +1,168 @@
+"""Reported letters, their redelivery to a webhook, and receipts."""
+
+import re
+from base64 import b64encode
+from contextlib import suppress
+from pathlib import Path
+from uuid import uuid4
+
+import pytest
+
+from deadletters.connectors import Redelivery
+from deadletters.connectors.webhook import WebhookConnector
+from deadletters.models import DeadLetter, OperatorAction, RecoveryStatus
+from deadletters.recovery.dispatcher import dispatch_runs
+from queues.core.exceptions import NotReady, PublishUnconfirmed
+from queues.testing import drain
+from tests.support.api import WEBHOOK_SECRET
+from tests.support.launcher import get_free_port
+from tests.support.runs import drain_inbox
+
+GUIDE = (Path(__file__).parents[3] / "docs/how-to/webhook.md").read_text()
+PATH = "sources/billing/letters/"
+REPORT = {"id": "invoice-1", "type": "billing.SendInvoice", "body": "text", "error": "TimeoutError: no answer"}
+MESSAGE = Redelivery(
+    id=uuid4(), token="t", type="T", destination="d", identity="1", body=b"", headers={}, properties={}, is_edited=False
+)
+
+
+@pytest.fixture
+def redeliver(api, reporter, webhook):
+    """Return a function that reports a message, recovers its letter and drains the outbox."""
+
+    def redeliver(report=REPORT) -> DeadLetter:
+        letter_id = reporter.post(PATH, report).json()["dead_letter_id"]
+        assert api.post(f"letters/{letter_id}/recover/").status_code == 202
+        drain("wh_outbox")
+        return DeadLetter.objects.get(pk=letter_id)
+
+    return redeliver
+
+
+def test_reported_letter_is_redelivered_and_confirmed(reporter, webhook, redeliver):
+    letter = redeliver(re.search(r"--json '(\{\n.*?\n\})'", GUIDE, re.DOTALL)[1])
+    (message,) = webhook.messages
+    assert (message["id"], message["body"]) == ("invoice-1042", '{"invoice": 1042, "total": 19.90}')
+    assert letter.recovery_status == RecoveryStatus.RECOVERING
+
+    assert [reporter.post("receipts/", {"token": message["token"]}).status_code for _ in range(2)] == [200, 200]
+
+    letter.refresh_from_db()
+    assert letter.recovery_status == RecoveryStatus.RECOVERED
+    actions = OperatorAction.objects.filter(actor=reporter.user.username, dead_letter_id=letter.pk).order_by("id")
+    assert [entry.action for entry in actions] == ["report", "receipt"]
+
+
+def test_documented_function_verifies_the_signature(webhook, redeliver):
+    example = {}
+    exec(re.search(r"```python\n(import base64.*?)```", GUIDE, re.DOTALL)[1], example)
+    redeliver()
+    ((headers, content),) = webhook.requests
+
+    assert example["is_authentic"](WEBHOOK_SECRET, headers, content)
+    assert not example["is_authentic"](WEBHOOK_SECRET, headers, content + b" ")
+    assert headers["deadletters-token"] == webhook.messages[0]["token"]
+
+
+def test_binary_body_is_redelivered_exactly(webhook, redeliver):
+    body = b64encode(b"\x00\xff").decode()
+
+    redeliver({"id": "1", "type": "T", "body_base64": body})
+
+    assert webhook.messages[0]["body_base64"] == body
+
+
+def test_repeated_report_is_ignored(reporter, webhook):
+    assert [reporter.post(PATH, REPORT).json()["outcome"] for _ in range(2)] == ["created", "duplicate"]
+    assert DeadLetter.objects.get().occurrence_count == 1
+
+
+def test_second_failure_reopens_the_letter_and_overrides_a_receipt(reporter, webhook, redeliver):
+    redeliver()
+    token = webhook.messages[0]["token"]
+
+    assert reporter.post(PATH, {**REPORT, "token": token}).json()["outcome"] == "reopened"
+    assert reporter.post("receipts/", {"token": token}).status_code == 409
+    assert DeadLetter.objects.get().recovery_status == RecoveryStatus.PENDING
+
+
+def test_run_continues_after_confirmed_canaries(api, reporter, webhook):
+    for number in range(2):
+        reporter.post(PATH, {**REPORT, "id": str(number)})
+    run_id = api.post("runs/", {"filter": {"source": "billing"}}).json()["run_id"]
+    api.post(f"runs/{run_id}/start/", {"plan": {"canary": 1}})
+
+    for number in range(2):
+        dispatch_runs(5)
+        drain("wh_outbox")
+        assert len(webhook.messages) == number + 1
+        reporter.post("receipts/", {"token": webhook.messages[-1]["token"]})
+
+    assert api.get(f"runs/{run_id}/").json()["totals"]["recovered"] == 2
+
+
+@pytest.mark.parametrize(
+    ("path", "changes", "status"),
+    [
+        (PATH, {"id": None}, 422),
+        (PATH, {"url": "http://127.0.0.1/"}, 422),
+        (PATH, {"failed_at": "9999-12-31T23:59-23:00"}, 200),
+        (PATH, {"failed_at": "2026-01-01T00:00+23:00"}, 200),
+        (PATH, {"error": "\x00\ud800", "type": "\x00", "headers": {"\x00": "\ud800"}}, 200),
+        ("sources/inbox/letters/", {}, 404),
+    ],
+)
+def test_report_is_stored_only_if_it_is_accepted(reporter, webhook, path, changes, status):
+    assert reporter.post(path, REPORT | changes).status_code == status
+    assert DeadLetter.objects.exists() == (status == 200)
+
+
+def test_receipt_cannot_close_a_letter_of_the_inbox(api, reporter, letter):
+    api.post(f"letters/{letter.pk}/recover/")
+    drain_inbox()
+
+    assert reporter.post("receipts/", {"token": f"{letter.pk.hex}.2"}).status_code == 404
+    assert DeadLetter.objects.get().recovery_status == RecoveryStatus.PENDING
+
+
+@pytest.mark.parametrize(
+    ("status", "expected"),
+    [(307, RecoveryStatus.PENDING), (400, RecoveryStatus.PENDING), (500, RecoveryStatus.RECOVERING)],
+)
+def test_only_server_errors_are_retried(webhook, redeliver, status, expected):
+    webhook.status = status
+
+    assert redeliver().recovery_status == expected
+    assert len(webhook.requests) == 1
+
+
+def test_unavailable_webhook_counts_no_attempt(webhook):
+    webhook.status = 503
+
+    for url in (webhook.url, f"http://127.0.0.1:{get_free_port()}"):
+        with pytest.raises(NotReady):
+            WebhookConnector("billing", url=url, secret=WEBHOOK_SECRET).redeliver(MESSAGE)
+
+
+def test_endless_response_times_out(webhook):
+    def drip(handler):
+        handler.connection.settimeout(0.05)
+        with suppress(ConnectionError):
+            while True:
+                handler.wfile.write(b"H")
+                with suppress(TimeoutError):
+                    if not handler.connection.recv(1):
+                        return
+
+    webhook.status, webhook.on_request = None, drip
+
+    with pytest.raises(PublishUnconfirmed):
+        WebhookConnector("billing", url=webhook.url, secret=WEBHOOK_SECRET, timeout=0.5).redeliver(MESSAGE)
+
+
+@pytest.mark.parametrize(
+    "options", [{"url": "file:///etc/passwd"}, {"url": "https://a:b@host/"}, {"secret": "short"}, {"timeout": 0}]
+)
+def test_invalid_option_is_rejected(options):
+    with pytest.raises(ValueError, match=next(iter(options))):
+        WebhookConnector("billing", **{"url": "https://host/", "secret": WEBHOOK_SECRET, **options})
