@@ -19,8 +19,8 @@ from deadletters.core.labels import get_label, get_title
 from deadletters.models import Disposition, GroupState, OperatorAction, RecoveryStatus
 from deadletters.parsing.masked_json import dump_json
 from queues.core.redaction import MASK, is_secret, mask
+from queues.core.sources import SHORT_NAMES
 from queues.core.text import truncate
-from queues.models import Source
 
 MAX_VALUE_LENGTH = 300
 
@@ -125,7 +125,7 @@ def describe(action: OperatorAction) -> str:
     values = defaultdict(str, {name: str(value) for name, value in (after or before).items() if value is not None})
     for name in ("outcome", "action", "kind"):
         values[name] = get_label(values[name])
-    source = str(dict(Source.choices).get(values["source"], values["source"]))
+    source = get_title(SHORT_NAMES[values["source"]]) if values["source"] in SHORT_NAMES else values["source"]
     values["pause_target"] = f"{values['kind']} {values['value']} ({source})" if values["value"] else source
     summary = _get_summary_format(code, before, after) % values
 

@@ -49,6 +49,7 @@ DATA = (
     *(SECRET, "no such order", "called the bank", "the bank asks", "the city", "it loops", "it was right", "asked to"),
     *("night shift", "night", "day", "deploying", "shop.PlaceOrder", "by.Hand", "ValueError", "order_id", "order"),
     *("root", "olga", "lea", "vera", "bank", "shop", "totals", "tenant", "headers", "host-a", "city", "Bonn"),
+    "refunded",
 )
 """Text that comes from the test data."""
 
@@ -61,12 +62,16 @@ LANGUAGE_NEUTRAL = (
     "https",
     r"build-\d",
     r"[0-9a-f-]{8,}",
-    r"\d+\xa0bytes",
+    r"\d+\xa0(?:bytes|KB)",
+    r"Ensure this value has at \w+ \d+ characters \(it has \d+",
+    "Enter a whole number",
+    "Null characters are not allowed",
+    "This field is required",
 )
-"""Names, ids, and sizes, which Django's own catalogues translate."""
+"""Names and ids, and the sizes and form errors that Django's own catalogues translate."""
 
-EXTERNAL_TEXT = ("wh_inbox", "Expecting value")
-"""A table name in the audit log, and the error text of Python's JSON parser."""
+EXTERNAL_TEXT = ("wh_inbox", "selected letter", "Expecting value")
+"""A table name and a selection as stored in the audit log, and the error text of Python's JSON parser."""
 
 IGNORED = re.compile(rf"\b(?:{'|'.join([*DATA, *LANGUAGE_NEUTRAL, *EXTERNAL_TEXT])})\b")
 TOKENS = re.compile(r"“\w+(?:=[^”]*)?”|\w+(?:, \w+)+", re.ASCII)
@@ -153,7 +158,7 @@ def create_varied_pages():
         name="bank", state="open", failures=4, opened_at=from_now(hours=-1), retry_at=from_now(minutes=5)
     )
     SourcePause.objects.create(source="wh_outbox", kind="destination", value="bank", paused_by="lea")
-    yield from (get_url(name) for name in get_patterns() if name not in ("healthz", "readyz", *EXPORTS))
+    yield from (get_url(name) for name in get_patterns() if name not in ("healthz", "readyz", "metrics", *EXPORTS))
 
 
 def test_pages_are_translated(superuser_client):
@@ -189,7 +194,7 @@ def test_filter_descriptions_and_errors_are_translated(superuser_client):
     assert {text: url for url in pages for text in find_untranslated(superuser_client.get(url, headers=HTMX))} == {}
 
 
-INVALID_DATA = {"reason": "", "text": "", "name": "", "owner": "δ" * 200, "canary": "δ", "scope": "", "what": "δ"}
+INVALID_DATA = {"reason": "", "text": "", "name": "", "owner": "δ" * 200, "canary": "δ", "scope": ""}
 
 
 def test_actions_translate_responses_but_not_stored_data(superuser_client):
