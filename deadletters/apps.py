@@ -1,5 +1,8 @@
 """Django app configuration."""
 
+from typing import Any
+
+from celery.signals import worker_init, worker_process_init
 from django.apps import AppConfig
 from django.db.models.signals import post_migrate, pre_migrate
 
@@ -20,5 +23,15 @@ class DeadLettersConfig(AppConfig):
 
         pre_migrate.connect(migrating.before_migrate, sender=self)
         post_migrate.connect(bootstrap.after_migrate, sender=self)
+        worker_init.connect(_install_celery_capture)
+        worker_process_init.connect(_install_celery_capture)
         fixtures.suspend_triggers("deadletters.counted", DeadLetter, DeadLetterSubject)
         RESERVED_PREFIXES.update({CONNECTOR_PREFIX: ConnectorTransport(), DESTINATION_PREFIX: AlertTransport()})
+
+
+def _install_celery_capture(signal: Any, sender: Any, **_: Any) -> None:
+    from deadletters.connectors.celery import worker  # Other processes need not load Celery's worker modules.
+
+    worker.connect_task_signals()  # A pool process that is spawned instead of forked inherits no receivers.
+    if signal is worker_init:
+        worker.install(sender)

@@ -7,6 +7,7 @@ import tempfile
 from pathlib import Path
 
 os.environ["DEADLETTERS_DEMO"] = "on"  # The demo has tests too.
+os.environ.setdefault("DEADLETTERS_CAPTURE_CELERY", "off")  # Tests configure their own connectors.
 
 from deadletters.standalone import settings as standalone
 from deadletters.standalone.settings import *  # noqa: F403

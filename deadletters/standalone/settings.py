@@ -6,6 +6,7 @@ If DATABASE_URL or CELERY_BROKER_URL is unset, the embedded PostgreSQL or Valkey
 import logging
 from datetime import timedelta
 from pathlib import Path
+from typing import Any
 
 import structlog
 from csp.constants import NONE, SELF
@@ -180,7 +181,7 @@ if ARCHIVE_DIR:
         "OPTIONS": {"location": ARCHIVE_DIR, "file_permissions_mode": 0o600},
     }
 
-DEADLETTERS = {
+DEADLETTERS: dict[str, Any] = {
     "RETENTION_DAYS": {
         status: int(days) if days.isdecimal() else days  # The system check reports an invalid value.
         for status, _, days in (period.partition("=") for period in env.comma_list("DEADLETTERS_RETENTION_DAYS", []))
@@ -194,6 +195,11 @@ DEADLETTERS = {
     "PAGE_TIMEOUT_SECONDS": env.number("DEADLETTERS_PAGE_TIMEOUT_SECONDS", default=10, minimum=1, maximum=600),
     **read_config_file(),
 }
+if env.flag("DEADLETTERS_CAPTURE_CELERY", default=DEMO):
+    DEADLETTERS["CONNECTORS"] = {
+        "celery": {"BACKEND": "deadletters.connectors.celery.CeleryConnector"},
+        **DEADLETTERS.get("CONNECTORS", {}),
+    }
 
 LOG_LEVEL = env.choice(
     "DEADLETTERS_LOG_LEVEL", default="INFO", choices=("DEBUG", "INFO", "WARNING", "ERROR", "CRITICAL")

@@ -27,7 +27,7 @@ from queues.transports.base import OutgoingMessage
 MAX_NAME_BYTES = 255
 MAX_HEADERS_BYTES = 100_000
 
-_TEMPORARY_REJECTIONS = (MessageNacked, OutOfMemoryError, ReadOnlyError, BusyLoadingError)
+TEMPORARY_REJECTIONS = (MessageNacked, OutOfMemoryError, ReadOnlyError, BusyLoadingError)
 """Replies of a broker that is full, read-only or still starting, and has not stored the message."""
 
 _idle_publishers: dict[tuple[int, str], deque["Publisher"]] = {}
@@ -105,7 +105,7 @@ class Publisher:
                 timeout=conf().transport_timeout_seconds,
                 confirm_timeout=conf().transport_timeout_seconds,
             )
-        except _TEMPORARY_REJECTIONS as exc:
+        except TEMPORARY_REJECTIONS as exc:
             raise NotReady(f"The broker is not accepting messages: {str(exc) or type(exc).__name__}") from exc
         except ChannelError:
             raise  # The broker rejected this particular message, for example because of its size.

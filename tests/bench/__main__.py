@@ -19,6 +19,7 @@ DEFAULT = {
     "recover_stream": "tests.bench.inbox.recover_stream",
 }
 ON_REQUEST = {
+    "celery_capture": "tests.bench.capture.celery_capture",
     "moves": "tests.bench.moves.moves",
     "rabbitmq_import": "tests.bench.imports.rabbitmq_import",
     "runs": "tests.bench.runs.runs",

@@ -2,16 +2,21 @@
 
 import json
 from collections.abc import Mapping, Sequence
+from pathlib import Path
 from typing import Any, Protocol
 from uuid import UUID, uuid4
 
 import boto3
 import psycopg
 from amqp import Message
-from kombu import Connection
+from celery import current_app
+from kombu import Connection, Queue
 from psycopg.rows import dict_row
 from psycopg.types.json import Jsonb
 
+from deadletters.connectors.celery import CeleryConnector
+from queues import Failure
+from queues.core.outcomes import FailureReason
 from tests.support.whizbang import SCHEMA_SQL
 from tests.support.workers import eventually
 
@@ -242,3 +247,46 @@ class WhizbangSource:
     def close(self) -> None:
         self.connection.execute(f'DROP SCHEMA "{self.schema}" CASCADE')
         self.connection.close()
+
+
+class CelerySource:
+    """A queue on Celery's broker, and a spool. This class takes the worker's part; `test_celery.py` runs real ones."""
+
+    def __init__(self, directory: Path) -> None:
+        self.connection = current_app.connection_for_write()
+        self.queue = Queue(f"orders-{uuid4().hex[:8]}", channel=self.connection.default_channel)
+        options = {"spool_dir": str(directory / "spool")}
+        self.connector = CeleryConnector("source", **options)
+        self.config = {"BACKEND": "deadletters.connectors.celery.CeleryConnector", "OPTIONS": options}
+        self.invalid_options = [{"spool_dir": f"{__file__}/spool"}]
+
+    def add_failures(self, count: int) -> list[bytes]:
+        for number in range(count):
+            current_app.send_task("shop.charge", [number], {"z": 1.5, "a": "é"}, queue=self.queue.name)
+        return self.fail_redelivered()
+
+    def fail_redelivered(self) -> list[bytes]:
+        messages = self.consume()
+        for message in messages:
+            self.connector.capture(
+                message,
+                Failure(message="ValueError: no such order"),
+                reason=FailureReason.MAX_ATTEMPTS_EXCEEDED,
+                task_name=message.headers["task"],
+                task_id=message.headers["id"],
+                queue=self.queue.name,
+            )
+        return [message.body for message in messages]
+
+    def count_unacknowledged(self) -> int:
+        return len(list(self.connector.spool.directory.iterdir()))
+
+    def take_redelivered(self) -> list[bytes]:
+        return [message.body for message in self.consume()]
+
+    def consume(self) -> list[Any]:
+        """Remove and return the messages of the queue."""
+        return list(iter(lambda: self.queue.get(no_ack=True), None))
+
+    def close(self) -> None:
+        self.connection.release()

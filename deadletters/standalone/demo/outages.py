@@ -6,7 +6,7 @@ Recovery fails while the problem lasts and succeeds afterwards.
 import time
 
 OUTAGE_EVERY_MINUTES = 6
-OUTAGES = {"warehouse north": 2, "fraud model": 4}
+OUTAGES = {"loyalty service": 1, "warehouse north": 2, "fraud model": 4}
 """The minute of each period during which a service is down."""
 
 RELEASE_MINUTES = 4

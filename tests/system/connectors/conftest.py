@@ -6,6 +6,7 @@ import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -14,7 +15,7 @@ from django.contrib.auth.models import User
 from deadletters.connectors import Connector
 from deadletters.connectors.registry import get_connector
 from queues import circuits
-from tests.support.connector_sources import RabbitMQSource, Source, SQSSource, WhizbangSource
+from tests.support.connector_sources import CelerySource, RabbitMQSource, Source, SQSSource, WhizbangSource
 from tests.support.factories import create_user
 from tests.support.workers import database_url, eventually
 from tests.system.worker import rabbitmq
@@ -102,3 +103,8 @@ def sqs_fifo(sqs_url: str, connect: Any) -> Iterator[SQSSource]:
 @pytest.fixture
 def whizbang(connect: Any) -> Iterator[WhizbangSource]:
     yield from _use(WhizbangSource(database_url()), connect)
+
+
+@pytest.fixture
+def celery(tmp_path: Path, connect: Any) -> Iterator[CelerySource]:
+    yield from _use(CelerySource(tmp_path), connect)

@@ -17,6 +17,7 @@ from tests.support.workers import database_url, eventually, expire_leases
 pytestmark = pytest.mark.django_db(transaction=True)
 
 SOURCES = [
+    "celery",
     "whizbang",
     pytest.param("rabbit", marks=pytest.mark.slow),
     pytest.param("sqs", marks=pytest.mark.slow),

@@ -1,0 +1,20 @@
+"""A plain Celery task, whose failures the Celery connector captures."""
+
+from celery import shared_task
+
+from deadletters.standalone.demo.outages import is_down
+from queues import Subject, attributed
+
+
+class LoyaltyServiceError(Exception):
+    pass
+
+
+@shared_task(
+    name="shop.award_loyalty_points", autoretry_for=[LoyaltyServiceError], max_retries=2, default_retry_delay=1
+)
+def award_loyalty_points(order_id: str, *, customer: str, points: int) -> None:
+    """Fail while the loyalty service is down. Recovery succeeds once it is back."""
+    with attributed(Subject("order", order_id), Subject("customer", customer), points=points):
+        if is_down("loyalty service"):
+            raise LoyaltyServiceError("The loyalty service answered 503 Service Unavailable")

@@ -1,0 +1,301 @@
+"""The Celery connector with real workers. A worker is slow to start, so each test takes one through several cases."""
+
+import json
+import os
+import pickle
+import signal
+import subprocess
+import sys
+from contextlib import closing
+from datetime import UTC, datetime, timedelta
+from uuid import uuid4
+
+import psycopg
+import pytest
+from celery import Celery, current_app
+from django.db import connection
+from django.db.models.functions import Now
+from kombu import Exchange, Queue
+
+from deadletters.connectors import ConnectorError
+from deadletters.connectors.celery import CeleryConnector
+from deadletters.connectors.celery.worker import CHORD_WARNING, ERRBACK_WARNING
+from deadletters.connectors.importer import run_import
+from deadletters.letters import services
+from deadletters.models import DeadLetter, Occurrence, RecoveryStatus
+from queues import circuits
+from queues.core.outcomes import FailureReason
+from queues.models import OutboxMessage
+from queues.testing import drain
+from queues.wakeups import DRAIN_TASK
+from tests.support.connectors import import_from_source, recover_all
+from tests.support.host_project import get_conninfo
+from tests.support.urls import get_url
+from tests.support.workers import ROOT, database_url, eventually
+
+pytestmark = pytest.mark.django_db(transaction=True)
+
+CONFIG = """
+subject_rules = [{subject = "order", id = "args[0].id"}, {subject = "cart", id = "kwargs.cart"}]
+
+[connectors.source]
+backend = "deadletters.connectors.celery.CeleryConnector"
+options = {spool_dir = "${TEST_DIR}/spool", exclude = ["excluded.*"]}
+"""
+
+
+class Worker:
+    """A prefork worker that runs `celery_tasks` from a queue of its own."""
+
+    def __init__(self, directory, broker_url, transport_options):
+        self.directory = directory
+        self.queue = f"orders-{uuid4().hex[:8]}"
+        self.config = {"BACKEND": "deadletters.connectors.celery.CeleryConnector"}
+        self.app = Celery(set_as_current=False, fixups=[])
+        self.app.conf.update(
+            broker_write_url=broker_url, broker_transport_options=transport_options, task_default_queue=self.queue
+        )
+        (directory / "config.toml").write_text(CONFIG)
+        (directory / "records").touch()
+        environment = {
+            "DJANGO_SETTINGS_MODULE": "tests.settings",
+            "DATABASE_URL": database_url(),
+            "CELERY_BROKER_URL": broker_url,
+            "DEADLETTERS_CONFIG": str(directory / "config.toml"),
+            "TEST_DIR": str(directory),
+            "TMPDIR": str(directory),
+            "CELERY_SKIP_CHECKS": "1",
+        }
+        options = f"-Q {self.queue} -c 1 -I {__package__}.celery_tasks --without-mingle --without-gossip"
+        self.log = directory / "worker.log"
+        with self.log.open("wb") as log:
+            self.process = subprocess.Popen(
+                [sys.executable, "-m", "celery", "-A", "deadletters.standalone", "worker", *options.split()],
+                env=os.environ | environment,
+                cwd=ROOT,
+                stdout=log,
+                stderr=log,
+                start_new_session=True,
+            )
+
+    def send(self, name, *args, kwargs=None, **options):
+        return self.app.send_task(name, args, kwargs, ignore_result=True, **options).id
+
+    def send_bytes(self, body, content_type, **headers):
+        with self.app.producer_or_acquire() as producer:
+            producer.publish(body, routing_key=self.queue, content_type=content_type, headers=headers)
+
+    def get_records(self):
+        assert self.process.poll() is None
+        return set((self.directory / "records").read_text().splitlines())
+
+    def wait_until_imported(self):
+        """Wait until the worker has handled the messages that were sent so far, and has emptied its spool."""
+        marker = self.send("charge", {"id": "marker"})
+        eventually(lambda: DeadLetter.objects.filter(source_id=marker).exists(), "the marker is imported")
+        DeadLetter.objects.filter(source_id=marker).delete()
+
+    def recover(self, task_id, user):
+        """Recover a task's letter, and return the letter once it has an outcome."""
+        letter = DeadLetter.objects.get(source_id=task_id)
+        assert services.recover(dead_letter_id=letter.pk, user=user).is_sent
+        self.send(DRAIN_TASK, "wh_outbox")
+        settled = DeadLetter.objects.filter(pk=letter.pk).exclude(recovery_status=RecoveryStatus.RECOVERING)
+        return eventually(settled.first, "the recovery has an outcome")
+
+    def fix(self):
+        (self.directory / "fixed").touch()
+
+    def close(self):
+        os.killpg(self.process.pid, signal.SIGKILL)
+        self.process.wait()
+        self.app.close()
+        print(self.log.read_text()[-20_000:])  # noqa: T201 - shown if the test fails
+
+
+@pytest.fixture
+def worker(request, tmp_path, settings, connect):
+    if getattr(request, "param", "valkey") == "rabbitmq":
+        broker = request.getfixturevalue("rabbitmq_url"), {}
+    else:
+        broker = settings.CELERY_BROKER_URL, settings.CELERY_BROKER_TRANSPORT_OPTIONS
+    with closing(Worker(tmp_path, *broker)) as worker:
+        connect(worker)
+        yield worker
+
+
+def test_a_failed_task_is_captured_as_sent_and_its_recovery_resumes_the_chain(worker, lea, client):
+    cart = uuid4()
+    task_id = worker.send(
+        "charge",
+        {"id": 42},
+        kwargs={"cart": cart, "password": "hunter2", "pin": "hunter3"},
+        chain=[worker.app.signature("record", queue=worker.queue)],
+        compression="gzip",
+    )
+
+    letter = eventually(DeadLetter.objects.first, "the failure is imported")
+    assert (str(letter.source_id), letter.message_type, letter.destination) == (task_id, "charge", worker.queue)
+    assert json.loads(bytes(letter.envelope_raw))[0] == [{"id": 42}]
+    subjects = set(letter.subjects.values_list("type", "id"))
+    assert subjects == {("customer", "ada"), ("order", "42"), ("cart", str(cart))}
+    assert letter.error_text.startswith("ValueError: The card was declined")
+    assert "The bank is slow" in letter.error_text
+    assert "celery_tasks.py" in letter.error_text
+    client.force_login(lea)
+    for name in ("letter_detail", "letter_export"):
+        response = client.get(get_url(name, letter))
+        assert response.status_code == 200
+        assert b"hunter" not in response.getvalue()
+
+    assert worker.recover(task_id, lea).recovery_status == RecoveryStatus.PENDING
+    worker.fix()
+    assert worker.recover(task_id, lea).recovery_status == RecoveryStatus.RECOVERED
+    assert eventually(worker.get_records, "the chain continues") == {"charged 42"}
+    assert list(Occurrence.objects.order_by("number").values_list("outcome", flat=True)) == [
+        "failed_again",
+        "recovered",
+    ]
+
+
+class CreatesFile:
+    """Creates a file if it is unpickled."""
+
+    def __init__(self, path):
+        self.path = path
+
+    def __reduce__(self):
+        return open, (str(self.path), "w")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("worker", ["valkey", "rabbitmq"], indirect=True)
+def test_exactly_the_final_failures_are_captured_and_can_be_recovered(worker, lea, tmp_path):
+    exhausted, interrupted = FailureReason.MAX_ATTEMPTS_EXCEEDED, FailureReason.LEASE_EXPIRED
+    expected = {
+        "retry": (exhausted, "Still broken"),
+        "unpicklable": (exhausted, "LocalError"),
+        "reject": (exhausted, "Not for us"),
+        "requeue_too_late": (exhausted, "Already acknowledged"),
+        "soft_limit": (interrupted, "SoftTimeLimitExceeded"),
+        "hard_limit": (interrupted, "TimeLimitExceeded"),
+        "crash": (interrupted, "WorkerLostError"),
+        "unregistered": (FailureReason.UNKNOWN, "NotRegistered"),
+    }
+    task_ids = {name: worker.send(name) for name in expected}
+    for name in ("retry_once", "crash_once", "requeue_once", "ignore", "excluded.fail", "deadletters.removed"):
+        worker.send(name)
+    worker.send(DRAIN_TASK)  # One of our own tasks, with an argument missing.
+    worker.send("charge", {"id": 0}, expires=datetime.now(UTC) - timedelta(days=1))
+    unreadable = [b"[[1", pickle.dumps(CreatesFile(tmp_path / "unpickled")), b'{"not": "a task"}', b"\xff"]
+    worker.send_bytes(unreadable[0], "application/json", task="record", id=str(uuid4()))
+    worker.send_bytes(unreadable[1], "application/x-python-serialize", task="record", id=str(uuid4()))
+    worker.send_bytes(unreadable[2], "application/json")
+    worker.send_bytes(unreadable[3], "application/json", compression="application/x-gzip")
+    signature = worker.app.signature("record", ["callback"], queue=worker.queue, immutable=True)
+    in_chord = worker.send("charge", {"id": 1}, chord=signature, group_id=str(uuid4()))
+    with_errback = worker.send("charge", {"id": 2}, link_error=signature, priority=3)
+    # A named exchange hides the queue's name, and this task uses the old protocol.
+    routed = str(uuid4())
+    with worker.app.producer_or_acquire() as producer:
+        queue = Queue(worker.queue, Exchange(f"{worker.queue}.topic", "topic"), "shop.#")
+        queue(producer.channel).declare()
+        body = {"task": "charge", "id": routed, "args": [{"id": 3}], "kwargs": {}}
+        producer.publish(body, exchange=queue.exchange, routing_key="shop.charge")
+
+    records = {"retry_once", "crash_once", "requeue_once", "custom request", "callback"}
+    eventually(lambda: worker.get_records() == records, "the other tasks succeed")
+    eventually(DeadLetter.objects.filter(message_type="retry").exists, "the retries are exhausted")
+    worker.wait_until_imported()
+
+    assert DeadLetter.objects.count() == Occurrence.objects.count() == len(expected) + len(unreadable) + 3
+    assert set(DeadLetter.objects.values_list("destination", flat=True)) == {worker.queue}
+    for name, (reason, error) in expected.items():
+        letter = DeadLetter.objects.get(message_type=name)
+        assert letter.failure_reason == reason, name
+        assert error in letter.error_text.splitlines()[0], name
+    undecoded = DeadLetter.objects.filter(failure_reason=FailureReason.SERIALIZATION_ERROR)
+    assert {bytes(letter.envelope_raw) for letter in undecoded} == set(unreadable)
+    assert not (tmp_path / "unpickled").exists()
+    assert DeadLetter.objects.get(source_id=in_chord).origin["warnings"] == [CHORD_WARNING]
+    assert DeadLetter.objects.get(source_id=with_errback).origin["warnings"] == [ERRBACK_WARNING]
+
+    retried = worker.recover(task_ids["retry"], lea)
+    assert list(retried.occurrences.values_list("attempts", flat=True)) == [3, 3]
+    assert worker.recover(undecoded.get(envelope_raw=unreadable[2]).source_id, lea).occurrences.count() == 2
+    worker.fix()
+    for task_id in (with_errback, routed):
+        assert worker.recover(task_id, lea).recovery_status == RecoveryStatus.RECOVERED
+
+
+@pytest.mark.slow
+def test_a_database_outage_neither_blocks_the_worker_nor_loses_a_failure(worker):
+    name = connection.settings_dict["NAME"]
+    with psycopg.connect(get_conninfo("postgres"), autocommit=True) as server:
+        server.execute(f'ALTER DATABASE "{name}" ALLOW_CONNECTIONS false')
+        try:
+            task_id = worker.send("charge", {"id": 42})
+            worker.send("record", "not blocked")
+            eventually(worker.get_records, "the next task succeeds")
+            eventually(lambda: "import_failed" in worker.log.read_text(), "an import fails")
+        finally:
+            server.execute(f'ALTER DATABASE "{name}" ALLOW_CONNECTIONS true')
+
+    assert str(eventually(DeadLetter.objects.first, "the failure is imported").source_id) == task_id
+
+
+def test_recovery_resets_the_retry_count_and_the_times(celery, lea):
+    soon = datetime.now(UTC) + timedelta(hours=1)
+    current_app.send_task(
+        "shop.charge", queue=celery.queue.name, retries=3, eta=soon, expires=soon, headers={"tenant": "a"}
+    )
+    celery.fail_redelivered()
+    import_from_source()
+
+    recover_all(lea)
+    drain("wh_outbox")
+
+    (message,) = celery.consume()
+    assert [message.headers[name] for name in ("retries", "eta", "expires", "tenant")] == [0, None, None, "a"]
+    assert "expiration" not in message.properties
+
+
+def test_a_recovery_waits_while_the_broker_is_unreachable(celery, lea, monkeypatch):
+    bodies = celery.add_failures(1)
+    import_from_source()
+    recover_all(lea)
+
+    monkeypatch.setenv("CELERY_BROKER_WRITE_URL", "redis://127.0.0.1:1/0")
+    drain("wh_outbox")
+
+    assert OutboxMessage.objects.get().error is None  # The outage did not count as a failed attempt.
+    assert not celery.take_redelivered()
+
+    monkeypatch.delenv("CELERY_BROKER_WRITE_URL")
+    circuits.reset()
+    OutboxMessage.objects.update(scheduled_for=Now())
+    drain("wh_outbox")
+    assert celery.take_redelivered() == bodies
+
+
+def test_failures_are_imported_from_memory_if_the_spool_cannot_be_written(celery):
+    celery.connector = CeleryConnector("source", **celery.invalid_options[0])
+    (body,) = celery.add_failures(1)
+
+    with pytest.raises(ConnectorError, match="spool_dir"):
+        run_import(celery.connector)
+
+    assert bytes(DeadLetter.objects.get().envelope_raw) == body
+    assert not celery.connector.spool.has_records()
+
+
+def test_a_file_that_a_killed_worker_left_incomplete_is_imported_as_bytes(celery):
+    directory = celery.connector.spool.directory
+    directory.mkdir()
+    (directory / "1000000000000000000-abandoned.tmp").write_bytes(b'{"body": ')
+    (directory / "9000000000000000000-in-progress.tmp").write_bytes(b"{")
+
+    (letter,) = import_from_source()
+
+    assert (bytes(letter.envelope_raw), letter.destination) == (b'{"body": ', None)
+    assert celery.count_unacknowledged() == 1
