@@ -7,7 +7,7 @@ import time
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
-from uuid import UUID, uuid4
+from uuid import UUID
 
 from django.core.exceptions import ValidationError
 from django.db import DatabaseError, DataError, IntegrityError, transaction
@@ -18,7 +18,7 @@ from deadletters.audit.log import Actor
 from deadletters.core.timeouts import is_timeout, statement_timeout
 from deadletters.letters.queries import versions
 from deadletters.letters.services import edit
-from deadletters.models import DeadLetter, DeadLetterPayload, ItemState, RecoveryItem, RecoveryRun
+from deadletters.models import DeadLetter, ItemState, RecoveryItem, RecoveryRun
 from deadletters.models.reasons import ItemReason, format_reason
 from deadletters.parsing.editable_json import DiffLine
 from deadletters.parsing.patches import MAX_PAYLOAD_BYTES, Patch, PatchMismatch, PatchResult
@@ -143,11 +143,9 @@ def _edit_and_send(
         if result.is_changed:
             actor, reason = Actor(name=run.patched_by), f"JSON Patch of recovery run {run.pk}"
             try:
-                version = edit.save_version(letter.pk, actor, reason, letter.row_version, payload=encoded)
+                edit.save_version(letter.pk, actor, reason, letter.row_version, payload=encoded)
             except ValidationError as error:
                 raise PatchMismatch(ItemReason(error.error_dict["payload"][0].code or "")) from error
-            # An edit reuses the message id of an identical version, which would confirm a correctly guessed secret.
-            DeadLetterPayload.objects.filter(dead_letter=letter, version=version).update(message_id=uuid4())
             RecoveryItem.objects.filter(pk=item.pk).update(row_version=F("row_version") + 1)
 
     sent, skipped = store.send_batch(run, plan, [item.pk])

@@ -1,7 +1,7 @@
 -- Saves a new payload version and makes it the letter's current payload. The first edit saves the original as version 1.
 --
--- A payload that equals an earlier version reuses that version's message id. Any other payload gets a new id, which the
--- letter adopts when it is recovered.
+-- A restored version keeps its message id. An edit always gets a new id, which the letter adopts when it is recovered.
+-- Reusing the id of an identical version would tell an editor that they had guessed a masked value.
 --
 -- Arguments: p_row_version is the letter version that the editor saw. p_event_data, p_raw and p_bytes are the new JSON,
 --   its exact bytes if jsonb cannot represent them, and its size. If p_version is not NULL, that version is copied
@@ -49,6 +49,7 @@ BEGIN
             '{event_data}', p_event_data);
         v_new.envelope_raw := p_raw;
         v_new.envelope_bytes := p_bytes;
+        v_new.message_id := gen_random_uuid();
     ELSE
         SELECT * INTO v_new FROM deadletters_payload_versions p
          WHERE p.dead_letter_id = p_dead_letter_id AND p.version = p_version;
@@ -57,13 +58,6 @@ BEGIN
             RETURN;
         END IF;
     END IF;
-    -- Compare as text, because jsonb treats 1.0 and 1 as equal.
-    v_new.message_id := coalesce(
-        (SELECT p.message_id FROM deadletters_payload_versions p
-          WHERE p.dead_letter_id = p_dead_letter_id AND p.envelope::text = v_new.envelope::text
-            AND p.envelope_raw IS NOT DISTINCT FROM v_new.envelope_raw
-          ORDER BY p.version LIMIT 1),
-        gen_random_uuid());
     version := coalesce(v_letter.edited_version, 1) + 1;
     INSERT INTO deadletters_payload_versions (
            dead_letter_id, version, envelope, envelope_raw, envelope_bytes, message_id, edited_by, reason, at)

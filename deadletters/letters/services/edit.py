@@ -109,7 +109,7 @@ def preview(
 
 @transaction.atomic
 def edit_payload(*, user: Any, dead_letter_id: UUID, text: str, reason: str, row_version: int) -> int:
-    """Save a new payload and return its version number. A changed payload is recovered under a new message id.
+    """Save a new payload and return its version number. The letter is then recovered under a new message id.
 
     Args:
         user: The acting user.

@@ -59,20 +59,12 @@ def test_restored_version_has_its_original_bytes_and_id(lea, sql):
     assert edited != first
 
 
-def test_manually_reverted_edit_gets_the_original_id(lea):
-    letter = create_letter(payload='{"b": 1, "a": 2}')
-    edit(letter, '{"b": 1, "a": 3}', lea)
-    edit(letter, '{"b": 1, "a": 2}', lea)
+def test_message_id_does_not_confirm_a_guessed_secret(lea):
+    letter = create_letter(payload='{"pin": "1234"}')
+    for guess in ("0000", "1234", "0000"):
+        edit(letter, json.dumps({"pin": guess}), lea)
 
-    ids = DeadLetterPayload.objects.order_by("version").values_list("message_id", flat=True)
-    assert ids[2] == ids[0] == letter.source_id
-
-
-def test_different_number_format_is_a_different_payload(lea):
-    letter = create_letter(payload='{"a": 1}')
-    edit(letter, '{"a": 1.0}', lea)
-
-    assert DeadLetterPayload.objects.get(version=2).message_id != letter.source_id
+    assert len(set(DeadLetterPayload.objects.values_list("message_id"))) == 4
 
 
 def test_editor_without_reveal_permission_preserves_secrets_unseen():
