@@ -4,11 +4,14 @@ import io
 import json
 import os
 import sys
+from datetime import timedelta
 from types import SimpleNamespace
 from uuid import uuid4
 
 import pytest
+import time_machine
 from django.core.management import call_command
+from django.utils import timezone
 
 from deadletters.core import permissions
 from deadletters.filters import LetterFilter
@@ -282,6 +285,20 @@ def test_purge_by_id_and_filter(set_stdin):
     assert (result.code, "2 purged" in result.out) == (0, True)
     assert DeadLetter.objects.get() == other
     assert OperatorAction.objects.filter(action="purge").count() == len(others) + 1
+
+
+def test_purge_age_counts_from_resolution_on_the_database_clock():
+    now = timezone.now()
+    _old, recent = (
+        create_letter(status=RecoveryStatus.RECOVERED, dead_lettered_at=now - timedelta(days=30)) for _ in range(2)
+    )
+    DeadLetter.objects.filter(pk=recent.pk).update(recovered_at=now)
+
+    with time_machine.travel(now + timedelta(days=365)):  # Only this process's clock is wrong.
+        result = run("purge", "--all", "--status=recovered", "--until=14d", "--comment=x", "--yes")
+
+    assert result.code == 0
+    assert [letter.pk for letter in DeadLetter.objects.all()] == [recent.pk]
 
 
 def test_purge_reports_skipped_letters(set_stdin):

@@ -168,6 +168,16 @@ def test_filter_selects_matching_groups(page, fields, query):
     assert get_row_titles(page.get(LIST, query)) == [group.title]
 
 
+def test_secret_cannot_be_guessed_by_searching(page):
+    create_letter(error="ValueError: login failed password=abcdefghijkl")
+    rollup.roll_up()
+    search.update_index()
+
+    assert len(get_row_titles(page.get(LIST, {"q": "password="}))) == 1
+    for guess in ("password=a", "abcdef"):
+        assert get_row_titles(page.get(LIST, {"q": guess})) == []
+
+
 def test_truncated_search_is_reported(page, monkeypatch):
     monkeypatch.setattr(listing, "SCAN_LIMIT", 1)
     create_group()
