@@ -66,10 +66,15 @@ def _truncate(tables: Iterable[str]) -> None:
     Retries on deadlock, because a request from a closed browser may still be running.
     """
     names = ", ".join(f'"{name}"' for name in sorted({*tables, "queues_counter_deltas"}))
+    statement = f"TRUNCATE {names} CASCADE"
+    if '"deadletters_operator_actions"' in names:
+        # The trigger allows only a full flush. The three statements run in one transaction.
+        switch = "ALTER TABLE deadletters_operator_actions {} TRIGGER deadletters_audit_no_truncate"
+        statement = f"{switch.format('DISABLE')}; {statement}; {switch.format('ENABLE')}"
     for can_retry in (True, True, False):
         try:
             with connection.cursor() as cursor:
-                cursor.execute(f"TRUNCATE {names} CASCADE")
+                cursor.execute(statement)
             return
         except OperationalError as exc:
             if not (can_retry and isinstance(exc.__cause__, errors.DeadlockDetected)):

@@ -11,13 +11,23 @@ CREATE FUNCTION deadletters_subject_key(p_type text, p_id text) RETURNS uuid LAN
     SELECT md5(length(p_type)::text || ':' || p_type || ':' || p_id)::uuid
 $$;
 
--- Rejects changes to the audit log. TRUNCATE is allowed: it needs a separate privilege, and test suites use it.
+-- Keeps the audit log append-only. TRUNCATE is allowed only as part of wiping the whole application, which Django's
+-- `flush` and TransactionTestCase do in one statement. The table's owner can still disable these triggers.
 CREATE FUNCTION deadletters_audit_append_only() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
+    IF TG_OP = 'TRUNCATE' AND NOT EXISTS (
+        SELECT FROM deadletters_recovery_policies  -- `migrate` creates default policies
+        UNION ALL SELECT FROM deadletters_failure_groups
+        UNION ALL SELECT FROM wh_dead_letters
+    ) THEN
+        RETURN NULL;
+    END IF;
     RAISE EXCEPTION 'deadletters_operator_actions is append-only' USING ERRCODE = 'insufficient_privilege';
 END $$;
 CREATE TRIGGER deadletters_audit_append_only BEFORE UPDATE OR DELETE ON deadletters_operator_actions
     FOR EACH ROW EXECUTE FUNCTION deadletters_audit_append_only();
+CREATE TRIGGER deadletters_audit_no_truncate AFTER TRUNCATE ON deadletters_operator_actions
+    FOR EACH STATEMENT EXECUTE FUNCTION deadletters_audit_append_only();
 
 -- The planner ignores the statistics of partial expression indexes, and would assume that all values are equally rare.
 CREATE STATISTICS wh_dead_letters_type_prefix ON (left(message_type, 200)) FROM wh_dead_letters;

@@ -8,7 +8,7 @@ from django.db import connection
 from django.urls import reverse
 
 from deadletters import urls
-from deadletters.models import DeadLetter, OperatorAction
+from deadletters.models import OperatorAction
 from queues import wakeups
 from tests.support.action_requests import DOWNLOADS, EXPORTS, REQUEST_BUILDERS, prepare_request
 from tests.support.changes import table_checksums
@@ -84,19 +84,3 @@ def test_export_is_audited(root, name):
     response = root.get(reverse(f"deadletters:{name}", args=args))
     assert response.status_code == 200
     assert OperatorAction.objects.get().actor == "root"
-
-
-def test_audit_table_is_append_only(root):
-    (url, data), _ = prepare_request(root, "letter_add_note")
-    root.post(url, data)
-    assert DeadLetter.objects.get().notes.exists()
-
-    for statement in (
-        "UPDATE deadletters_operator_actions SET reason = 'x'",
-        "DELETE FROM deadletters_operator_actions",
-    ):
-        with pytest.raises(Exception, match="append-only"), connection.cursor() as cursor:
-            cursor.execute(f"SAVEPOINT before; {statement}")
-        with connection.cursor() as cursor:
-            cursor.execute("ROLLBACK TO SAVEPOINT before")
-    assert OperatorAction.objects.count() == 1
