@@ -71,6 +71,7 @@ nav:
       - Run in production:
           - how-to/install.md
           - how-to/deploy.md
+          - how-to/sign-in.md
           - how-to/workers.md
           - how-to/alerts.md
           - how-to/metrics.md

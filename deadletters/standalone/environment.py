@@ -96,6 +96,28 @@ def is_demo_enabled() -> bool:
     return env.flag("DEADLETTERS_DEMO", default=not (get_external_database_url() or get_external_broker_url()))
 
 
+def get_oidc_apps() -> list[dict[str, Any]]:
+    """Return the OpenID Connect provider in django-allauth's format, or an empty list if none is configured."""
+    issuer = env.service_url("DEADLETTERS_OIDC_ISSUER", schemes=("https", "http"))
+    client_id = env.text("DEADLETTERS_OIDC_CLIENT_ID")
+    if bool(issuer) != bool(client_id):
+        raise SystemExit("Set both DEADLETTERS_OIDC_ISSUER and DEADLETTERS_OIDC_CLIENT_ID, or neither.")
+    if not issuer:
+        return []
+    # TLS is the only proof that an ID token comes from the provider (OpenID Connect Core 1.0, section 3.1.3.7).
+    if urlsplit(issuer).scheme == "http" and urlsplit(issuer).hostname not in ("localhost", "127.0.0.1", "::1"):
+        raise SystemExit("DEADLETTERS_OIDC_ISSUER: the URL must start with https://, except on this machine.")
+    return [
+        {
+            "provider_id": "sso",
+            "name": env.text("DEADLETTERS_OIDC_NAME") or "single sign-on",
+            "client_id": client_id,
+            "secret": env.text("DEADLETTERS_OIDC_CLIENT_SECRET"),
+            "settings": {"server_url": issuer.rstrip("/")},
+        }
+    ]
+
+
 def use_settings() -> None:
     """Select the settings module for this process and its children. It may be in the current directory."""
     os.environ["DJANGO_SETTINGS_MODULE"] = env.text("DEADLETTERS_SETTINGS") or "deadletters.standalone.settings"

@@ -19,6 +19,7 @@ from deadletters.standalone.environment import (
     env,
     get_external_broker_url,
     get_external_database_url,
+    get_oidc_apps,
     is_demo_enabled,
 )
 
@@ -44,6 +45,12 @@ INSTALLED_APPS = [
     "queues",
     "deadletters",
     *(["deadletters.standalone.demo"] if DEMO else []),
+    "allauth",
+    "allauth.account",
+    "allauth.mfa",
+    "allauth.socialaccount",
+    "allauth.socialaccount.providers.openid_connect",
+    "deadletters.standalone.accounts",
     "django_celery_beat",
     "django_htmx",
     "csp",
@@ -67,6 +74,7 @@ MIDDLEWARE = [
     "django.middleware.csrf.CsrfViewMiddleware",
     "django.contrib.auth.middleware.AuthenticationMiddleware",
     "django.contrib.messages.middleware.MessageMiddleware",
+    "allauth.account.middleware.AccountMiddleware",
     "django.middleware.clickjacking.XFrameOptionsMiddleware",
 ]
 
@@ -162,6 +170,29 @@ CONTENT_SECURITY_POLICY = {
         "frame-ancestors": [NONE],
     },
 }
+
+SESSION_COOKIE_AGE = env.number("DEADLETTERS_SESSION_HOURS", default=12, minimum=1, maximum=24 * 365) * 3600
+# All web processes share the throttling counters. MAX_ENTRIES is high so that an attacker cannot easily evict them.
+CACHES = {
+    "default": {
+        "BACKEND": "django.core.cache.backends.db.DatabaseCache",
+        "LOCATION": "django_cache",
+        "OPTIONS": {"MAX_ENTRIES": 50_000},
+    },
+}
+ALLAUTH_TRUSTED_PROXY_COUNT = env.number("DEADLETTERS_PROXY_COUNT", default=int(HTTPS), minimum=0, maximum=10)
+ACCOUNT_ADAPTER = "deadletters.standalone.accounts.adapters.AccountAdapter"
+ACCOUNT_RATE_LIMITS = {"login": "30/m/ip", "login_failed": "10/m/ip,5/5m/key", "login_username": "5/5m/key"}
+ACCOUNT_SESSION_REMEMBER = True
+ACCOUNT_EMAIL_VERIFICATION = "none"
+ACCOUNT_UNIQUE_EMAIL = False  # An e-mail address never identifies an account.
+ACCOUNT_REAUTHENTICATION_METHODS = ["password", "mfa"]
+MFA_ALLOW_UNVERIFIED_EMAIL = True
+MFA_TOTP_ISSUER = "Deadletters"
+MFA_TOTP_TOLERANCE = 1
+SOCIALACCOUNT_ADAPTER = "deadletters.standalone.accounts.adapters.OIDCAdapter"
+SOCIALACCOUNT_PROVIDERS = {"openid_connect": {"APPS": get_oidc_apps(), "OAUTH_PKCE_ENABLED": True}}
+OIDC_GROUPS = env.comma_list("DEADLETTERS_OIDC_GROUPS", [])
 
 QUEUES = {
     "DEAD_LETTER_STORE": "deadletters.letters.store.Store",

@@ -20,7 +20,7 @@ def sign_in(page, name):
     page.goto(reverse("admin:index"))
     page.get_by_label("Username").fill(name)
     page.get_by_label("Password").fill(PASSWORD)
-    page.get_by_role("button", name="Log in").click()
+    page.get_by_role("button", name="Sign in").click()
     expect(page.locator("#user-tools")).to_be_visible()
 
 

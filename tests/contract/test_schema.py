@@ -9,14 +9,18 @@ from django.db import DatabaseError, IntegrityError, connection, transaction
 from django.db.migrations.recorder import MigrationRecorder
 
 from deadletters.audit.log import Actor, record
+from deadletters.models import OperatorAction
 from deadletters.sql import SNAPSHOT_COLUMNS
 from queues.core.sources import Queue
 from queues.sql import WORK_TABLES
 from tests.support.claims import claim_messages
+from tests.support.factories import create_letter
 
 ROOT = Path(__file__).parents[2]
 SQL_FILES = sorted((*ROOT.glob("queues/sql/*.sql"), *ROOT.glob("deadletters/sql/*.sql")))
 MIGRATIONS = sorted((*ROOT.glob("queues/migrations/0*.py"), *ROOT.glob("deadletters/migrations/0*.py")))
+OTHER_APPS = "^((auth|django|deadletters_demo|account|mfa|socialaccount)_|unique_(primary_email|authenticator_type)$)"
+"""Matches the database objects of Django, django-allauth and the demo."""
 
 
 def fetch_all(statement, *arguments):
@@ -42,7 +46,7 @@ def get_object_names():
         UNION SELECT stxname FROM pg_statistic_ext
         UNION SELECT tgname FROM pg_trigger WHERE NOT tgisinternal
     """)
-    return {name for (name,) in objects if not name.startswith(("auth_", "django_", "deadletters_demo_"))}
+    return {name for (name,) in objects if not re.match(OTHER_APPS, name)}
 
 
 @pytest.mark.django_db
@@ -172,7 +176,13 @@ def test_invalid_retry_limits_are_rejected(limits):
 
 @pytest.mark.django_db
 @pytest.mark.parametrize(
-    "change", ["UPDATE deadletters_operator_actions SET reason = 'x'", "DELETE FROM deadletters_operator_actions"]
+    "change",
+    [
+        "UPDATE deadletters_operator_actions SET reason = 'x'",
+        "DELETE FROM deadletters_operator_actions",
+        "TRUNCATE deadletters_operator_actions",
+        "TRUNCATE deadletters_operator_actions, wh_dead_letters, deadletters_failure_groups CASCADE",
+    ],
 )
 def test_audit_log_is_append_only(change):
     record(actor=Actor(name="ann"), action="recover")
@@ -180,9 +190,19 @@ def test_audit_log_is_append_only(change):
         cursor.execute(change)
 
 
+@pytest.mark.django_db(transaction=True)
+def test_flush_empties_the_audit_log():
+    create_letter()
+    record(actor=Actor(name="ann"), action="recover")
+
+    call_command("flush", interactive=False, verbosity=0)
+
+    assert not OperatorAction.objects.exists()
+
+
 @pytest.mark.django_db
 def test_indexes_have_explicit_names():
-    condition = "tablename !~ '^(auth|django|deadletters_demo)_' AND schemaname = 'public'"
+    condition = f"tablename !~ '{OTHER_APPS}' AND schemaname = 'public'"
     generated = fetch_all(f"SELECT indexname FROM pg_indexes WHERE {condition} AND indexname ~ '_[0-9a-f]{{8}}(_|$)'")
 
     assert generated == []

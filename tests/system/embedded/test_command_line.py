@@ -233,10 +233,10 @@ def test_run_starts_and_preserves_legacy_database(start: Starter) -> None:
 def can_sign_in(url: str, user: str, password: str) -> bool:
     cookies = CookieJar()
     browser = urllib.request.build_opener(urllib.request.HTTPCookieProcessor(cookies))
-    page = url + "admin/login/?next=/admin/"
+    page = url + "accounts/login/?next=/admin/"
     browser.open(page).close()
     token = next(cookie.value for cookie in cookies if cookie.name == "csrftoken")
-    form = {"username": user, "password": password, "csrfmiddlewaretoken": token or ""}
+    form = {"login": user, "password": password, "csrfmiddlewaretoken": token or ""}
     with browser.open(urllib.request.Request(page, urllib.parse.urlencode(form).encode())) as response:
         return str(response.url) == url + "admin/"
 

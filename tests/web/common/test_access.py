@@ -97,7 +97,7 @@ def test_login_and_logout(client):
     create_user("olga", "Operators")
     target = "/letters/?status=open"
 
-    response = client.post(reverse("login"), {"username": "olga", "password": PASSWORD, "next": target})
+    response = client.post(reverse("login"), {"login": "olga", "password": PASSWORD, "next": target})
     assert response.headers["Location"] == target
     assert client.get(reverse("logout")).status_code == 405
     assert client.post(reverse("logout")).headers["Location"] == reverse("login")
@@ -107,9 +107,9 @@ def test_login_and_logout(client):
 def test_wrong_password_keeps_username(client):
     create_user("olga")
 
-    response = client.post(reverse("login"), {"username": "olga", "password": "wrong"})
+    response = client.post(reverse("login"), {"login": "olga", "password": "wrong"})
     assert select(response, "form [role=alert]")
-    assert select_one(response, "[name=username]")["value"] == "olga"
+    assert select_one(response, "[name=login]")["value"] == "olga"
 
 
 def test_password_change(signed_in, operator):

@@ -1,0 +1,65 @@
+"""The sign-in rules, as django-allauth adapters."""
+
+from typing import Any
+
+import structlog
+from allauth.account.adapter import DefaultAccountAdapter
+from allauth.core import ratelimit
+from allauth.socialaccount.adapter import DefaultSocialAccountAdapter
+from django.conf import settings
+from django.contrib.auth.models import Group, User
+from django.db import transaction
+from django.http import HttpRequest
+
+log = structlog.get_logger(__name__)
+
+THROTTLED = "too_many_login_attempts"
+
+
+class AccountAdapter(DefaultAccountAdapter):  # type: ignore[misc]  # allauth is untyped
+    """Throttles and logs password sign-in. Nobody can sign up."""
+
+    def is_open_for_signup(self, request: HttpRequest) -> bool:
+        return False
+
+    def authenticate(self, request: HttpRequest, **credentials: Any) -> Any:
+        username = credentials.get("username", "")
+        # An unknown name is not logged, because it may be a password that was typed into the wrong field.
+        known_name = username if User.objects.filter(username=username).exists() else None
+        with structlog.contextvars.bound_contextvars(username=known_name):
+            # allauth counts failures per username and Host header, whose port the client can vary.
+            if not ratelimit.consume(request, action="login_username", key=username):
+                raise self.validation_error(THROTTLED)
+            user = super().authenticate(request, **credentials)
+        if user is None:
+            log.warning("sign_in_failed", username=known_name, ip=self.get_client_ip(request))
+        else:
+            ratelimit.clear(request, action="login_username", key=username)
+        return user
+
+    def validation_error(self, code: str, *args: Any) -> Any:
+        if code == THROTTLED:  # Both passwords and authenticator codes end up here.
+            log.warning("sign_in_throttled", ip=self.get_client_ip(self.request))
+        return super().validation_error(code, *args)
+
+
+class OIDCAdapter(DefaultSocialAccountAdapter):  # type: ignore[misc]  # allauth is untyped
+    """Creates a user at the first OpenID Connect sign-in, in the groups named by DEADLETTERS_OIDC_GROUPS."""
+
+    def is_open_for_signup(self, request: HttpRequest, sociallogin: Any) -> bool:
+        return True
+
+    @transaction.atomic
+    def save_user(self, request: HttpRequest, sociallogin: Any, form: Any = None) -> Any:
+        user = super().save_user(request, sociallogin, form)
+        groups = {group.name: group for group in Group.objects.filter(name__in=settings.OIDC_GROUPS)}
+        user.groups.add(*groups.values())
+        if missing := sorted(set(settings.OIDC_GROUPS) - set(groups)):
+            log.warning("oidc_groups_missing", groups=missing)
+        return user
+
+    def on_authentication_error(
+        self, request: HttpRequest, provider: Any, error: Any = None, exception: Any = None, extra_context: Any = None
+    ) -> None:
+        # The exception's message can quote the provider's response, tokens included.
+        log.warning("oidc_sign_in_failed", error=str(error), exception_type=exception and type(exception).__name__)

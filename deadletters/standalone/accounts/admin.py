@@ -1,0 +1,33 @@
+"""Reduce django-allauth's admin to the parts that the stand-alone project uses."""
+
+from allauth.account.models import EmailAddress
+from allauth.mfa import admin as mfa_admin
+from allauth.mfa.models import Authenticator
+from allauth.socialaccount import admin as oidc_admin
+from allauth.socialaccount.models import SocialAccount, SocialApp, SocialToken
+from django.contrib import admin
+from django.db.models import Model
+from django.http import HttpRequest
+
+# allauth has registered these, because it comes first in INSTALLED_APPS.
+admin.site.unregister([Authenticator, EmailAddress, SocialAccount, SocialApp, SocialToken])
+
+
+@admin.register(Authenticator)
+class AuthenticatorAdmin(mfa_admin.AuthenticatorAdmin):  # type: ignore[misc]  # allauth is untyped
+    """Lets an administrator delete a lost authenticator without seeing its secret."""
+
+    fields = ("user", "type", "created_at", "last_used_at")
+
+    def has_add_permission(self, request: HttpRequest) -> bool:
+        return False
+
+    def has_change_permission(self, request: HttpRequest, obj: Model | None = None) -> bool:
+        return False
+
+
+@admin.register(SocialAccount)
+class SocialAccountAdmin(oidc_admin.SocialAccountAdmin):  # type: ignore[misc]  # allauth is untyped
+    """Lets an administrator link an existing user to the provider. allauth's form rejects empty claims."""
+
+    readonly_fields = ("extra_data",)

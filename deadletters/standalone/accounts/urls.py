@@ -1,0 +1,31 @@
+"""Sign-in URLs. django-allauth's sign-up, password reset, e-mail and account linking pages are left out."""
+
+from allauth.account import views as account_views
+from allauth.mfa.totp.views import activate_totp
+from csp.decorators import csp_update
+from django.contrib.auth import views as auth_views
+from django.urls import include, path
+from django.views.decorators.cache import never_cache
+from django.views.generic import RedirectView
+
+from deadletters.standalone.accounts import views
+
+urlpatterns = [
+    path("login/", views.LoginView.as_view(), name="login"),
+    path("login/", views.LoginView.as_view(), name="account_login"),  # The name that allauth reverses.
+    path("logout/", auth_views.LogoutView.as_view(), name="logout"),
+    path("inactive/", account_views.account_inactive, name="account_inactive"),
+    path("reauthenticate/", account_views.reauthenticate, name="account_reauthenticate"),
+    path("password_change/", views.PasswordChangeView.as_view(), name="password_change"),
+    path(
+        "password_change/done/",
+        auth_views.PasswordChangeDoneView.as_view(template_name="deadletters/accounts/password_change_done.html"),
+        name="password_change_done",
+    ),
+    # This page shows the secret, and its QR code is a data URL.
+    path("2fa/totp/activate/", never_cache(csp_update({"img-src": ["data:"]})(activate_totp))),
+    path("2fa/", include("allauth.mfa.urls")),
+    path("oidc/cancelled/", RedirectView.as_view(pattern_name="login"), name="socialaccount_login_cancelled"),
+    path("oidc/<slug:provider_id>/login/", views.oidc_login, name="openid_connect_login"),
+    path("oidc/<slug:provider_id>/login/callback/", views.oidc_callback, name="openid_connect_callback"),
+]

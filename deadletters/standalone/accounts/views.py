@@ -1,0 +1,103 @@
+"""Sign-in views that differ from django-allauth's and Django's own."""
+
+from typing import Any
+
+import structlog
+from allauth.account import views as account_views
+from allauth.account.adapter import get_adapter
+from allauth.account.utils import get_next_redirect_url
+from allauth.core import ratelimit
+from allauth.socialaccount.adapter import get_adapter as get_oidc_adapter
+from allauth.socialaccount.helpers import render_authentication_error
+from allauth.socialaccount.providers.openid_connect import views as oidc_views
+from django.conf import settings
+from django.contrib.auth import views as auth_views
+from django.core.exceptions import PermissionDenied
+from django.http import Http404, HttpRequest, HttpResponse
+from django.shortcuts import redirect, render
+from django.urls import reverse
+from django.utils.translation import gettext as _
+from django.views.decorators.cache import never_cache
+from django.views.decorators.http import require_POST
+from requests import RequestException
+
+from deadletters.standalone.accounts.receivers import set_session_deadline
+from deadletters.web.common.errors import ERROR_TEMPLATE, error_response
+
+log = structlog.get_logger(__name__)
+
+
+class LoginView(account_views.LoginView):  # type: ignore[misc]  # allauth is untyped
+    def get_form(self, form_class: Any = None) -> Any:
+        form = super().get_form(form_class)
+        form.fields["login"].widget.attrs.update(autofocus=True, autocapitalize="none")
+        return form
+
+    def form_valid(self, form: Any) -> Any:
+        response = super().form_valid(form)
+        set_session_deadline(self.request)  # allauth's form has replaced the deadline with a sliding expiry.
+        return response
+
+
+class PasswordChangeView(auth_views.PasswordChangeView):
+    """Throttled, so that a stolen session cannot be used to guess the current password."""
+
+    template_name = "deadletters/accounts/password_change.html"
+
+    def post(self, request: HttpRequest, *args: Any, **kwargs: Any) -> HttpResponse:
+        return ratelimit.consume_or_429(request, action="change_password") or super().post(request, *args, **kwargs)
+
+
+@never_cache
+def admin_login(request: HttpRequest) -> HttpResponse:
+    """Replace the admin's login form, which would skip throttling and the second factor.
+
+    allauth's `secure_admin_login` is not enough: it lets a staff user submit that form with another user's password.
+    """
+    index = reverse("admin:index")
+    if not request.user.is_authenticated:
+        return auth_views.redirect_to_login(get_next_redirect_url(request) or index)
+    if not request.user.is_staff:
+        raise PermissionDenied
+    return redirect(index)
+
+
+@require_POST
+@never_cache
+def oidc_login(request: HttpRequest, provider_id: str) -> Any:
+    """Send the browser to the OpenID Connect provider. Unlike allauth's view, this cannot link an existing account."""
+    provider = _get_provider(request, provider_id)
+    if throttled := ratelimit.consume_or_429(request, action="login"):  # Each attempt stores a session.
+        return throttled
+    try:
+        response = provider.redirect(request, process="login", next_url=get_next_redirect_url(request))
+    except RequestException as exc:
+        return render_authentication_error(request, provider, exception=exc)
+    if url := response.get("Location"):
+        # Browsers apply the `form-action 'self'` policy to redirects after a POST, but not to a refresh.
+        response = render(request, "socialaccount/redirect.html", {"url": url, "provider": provider})
+        response["Refresh"] = f"0; url={url}"
+    return response
+
+
+@never_cache
+def oidc_callback(request: HttpRequest, provider_id: str) -> Any:
+    """Complete an OpenID Connect sign-in. allauth does not handle a failure to fetch the discovery document."""
+    provider = _get_provider(request, provider_id)
+    try:
+        return oidc_views.callback(request, provider_id)
+    except RequestException as exc:
+        return render_authentication_error(request, provider, exception=exc)
+
+
+def too_many_requests(request: HttpRequest) -> HttpResponse:
+    """Return 429. allauth calls this as `handler429`."""
+    log.warning("sign_in_throttled", path=request.path, ip=get_adapter().get_client_ip(request))
+    message = _("There were too many attempts. Wait a minute and try again.")
+    return error_response(request, ERROR_TEMPLATE, message, status=429, title=_("Too many attempts"))
+
+
+def _get_provider(request: HttpRequest, provider_id: str) -> Any:
+    if provider_id not in (app["provider_id"] for app in settings.SOCIALACCOUNT_PROVIDERS["openid_connect"]["APPS"]):
+        raise Http404
+    return get_oidc_adapter().get_provider(request, provider_id)

@@ -1,0 +1,80 @@
+"""Two-factor authentication and OpenID Connect, in a browser that enforces the Content Security Policy."""
+
+import pytest
+from django.contrib.auth.models import User
+from playwright.sync_api import expect
+
+from tests.support.browser import find_accessibility_problems, find_overflow, sign_in, submit_login_form
+from tests.support.factories import PASSWORD, create_user
+from tests.support.sign_in import configure_oidc, get_totp_code
+
+pytestmark = [
+    pytest.mark.django_db(transaction=True),
+    pytest.mark.slow,
+    pytest.mark.filterwarnings("ignore::authlib.deprecate.AuthlibDeprecationWarning"),  # Raised by the provider.
+]
+
+
+@pytest.fixture
+def provider(settings, monkeypatch):
+    """Run a provider whose user has the same name and e-mail address as a local superuser."""
+    import oidc_provider_mock as mock  # Slow to import, so not at collection time.
+
+    monkeypatch.setenv("AUTHLIB_INSECURE_TRANSPORT", "1")
+    create_user("root", email="root@example.com", is_superuser=True)
+    claims = {"preferred_username": "root", "email": "root@example.com", "email_verified": True}
+    with mock.run_server_in_thread(user_claims=[mock.User(sub="alice", claims=claims)]) as server:
+        configure_oidc(settings, monkeypatch, f"http://localhost:{server.server_port}")
+        yield
+
+
+def sign_in_with_provider(page):
+    """Open the letter list through the provider, and return the response."""
+    # The provider's page links to a stylesheet on the internet.
+    page.route(lambda url: not url.startswith("http://localhost"), lambda route: route.abort())
+    page.goto("/letters/")
+    page.get_by_role("button", name="Continue with single sign-on").click()
+    with page.expect_response(lambda response: response.url.endswith("/letters/")) as response:
+        page.get_by_role("button", name="alice").click()
+    return response.value
+
+
+@pytest.mark.usefixtures("provider")
+def test_oidc_user_gets_a_new_account_without_permissions(open_page):
+    response = sign_in_with_provider(open_page())
+
+    user = User.objects.get(socialaccount__uid="alice")
+    assert response.status == 403
+    assert user.username != "root"
+    assert (user.get_all_permissions(), user.is_staff, user.has_usable_password()) == (set(), False, False)
+
+
+@pytest.mark.usefixtures("provider")
+def test_oidc_user_joins_the_configured_groups_without_javascript(open_page, settings):
+    settings.OIDC_GROUPS = ["Deadletters Viewers"]
+
+    assert sign_in_with_provider(open_page(java_script_enabled=False)).status == 200
+
+
+@pytest.mark.usefixtures("operator")
+def test_user_sets_up_an_authenticator_and_signs_in_with_a_recovery_code(open_page):
+    page = open_page(viewport={"width": 390, "height": 720})
+    sign_in(page, "olga", "/accounts/2fa/")
+    page.get_by_role("link", name="Set up an authenticator app").click()
+    page.get_by_label("Password").fill(PASSWORD)
+    page.get_by_role("button", name="Confirm").click()
+
+    expect(page.get_by_role("img", name="QR code")).not_to_have_js_property("naturalWidth", 0)
+    problems = find_accessibility_problems(page) + find_overflow(page)
+    page.get_by_label("Authenticator code").fill(get_totp_code(page.locator("#setup-key").inner_text()))
+    page.get_by_role("button", name="Turn on").click()
+    recovery_code = page.locator(".recovery-codes code").first.inner_text()
+    problems += find_accessibility_problems(page) + find_overflow(page)
+
+    page.context.clear_cookies()
+    page.goto("/groups/")
+    submit_login_form(page, "olga")
+    page.get_by_label("Code").fill(recovery_code)
+    page.get_by_role("button", name="Sign in").click()
+    page.wait_for_url("/groups/")
+    assert problems == []

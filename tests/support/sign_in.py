@@ -1,0 +1,27 @@
+"""Helpers for tests of the stand-alone sign-in."""
+
+import time
+
+from allauth.mfa.totp.internal import auth as totp
+
+from deadletters.standalone.environment import get_oidc_apps
+
+TOTP_SECRET = "JBSWY3DPEHPK3PXP"
+
+
+def enable_totp(user) -> None:
+    totp.TOTP.activate(user, TOTP_SECRET)
+
+
+def get_totp_code(secret: str = TOTP_SECRET) -> str:
+    """Return the code that an authenticator app shows now."""
+    return totp.format_hotp_value(totp.hotp_value(secret, int(time.time()) // 30))
+
+
+def configure_oidc(settings, monkeypatch, issuer: str) -> None:
+    """Configure the provider through the documented environment variables."""
+    monkeypatch.setenv("DEADLETTERS_OIDC_ISSUER", issuer)
+    monkeypatch.setenv("DEADLETTERS_OIDC_CLIENT_ID", "deadletters")
+    monkeypatch.setenv("DEADLETTERS_OIDC_CLIENT_SECRET", "client-secret")
+    provider = settings.SOCIALACCOUNT_PROVIDERS["openid_connect"]
+    settings.SOCIALACCOUNT_PROVIDERS = {"openid_connect": {**provider, "APPS": get_oidc_apps()}}
