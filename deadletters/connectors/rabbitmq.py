@@ -213,7 +213,7 @@ class RabbitMQConnector(Connector):
 
     def _create_connection(self) -> Connection:
         connection = create_connection(self.url)
-        connection.transport_options["frame_handler"] = _create_frame_handler
+        connection.transport_options = {**(connection.transport_options or {}), "frame_handler": _create_frame_handler}
         if urlsplit(self.url).scheme == "amqps":
             # kombu does not verify the server's certificate by default.
             connection.ssl = {"cert_reqs": CERT_REQUIRED, "server_hostname": connection.hostname, **self.ssl}

@@ -166,7 +166,9 @@ def get_merged_groups(group: FailureGroup) -> list[FailureGroup]:
     """Return the groups that `unmerge_group` can restore from `group`, as they were when merged. Do not save them."""
     aliases = group.aliases.filter(snapshot__isnull=False).order_by("-merged_at")[:MAX_FINGERPRINTS]
     snapshots: Any = aliases.values_list("snapshot", flat=True)
-    restored = (serializers.deserialize("json", snapshot["group"], ignorenonexistent=True) for snapshot in snapshots)
+    restored: Any = (
+        serializers.deserialize("json", snapshot["group"], ignorenonexistent=True) for snapshot in snapshots
+    )
     return [next(objects).object for objects in restored]
 
 

@@ -94,7 +94,7 @@ class Store:
                 updated_items += cursor.fetchone()[0]
             for attempt in succeeded:
                 if attempt.dead_letter_id in awaits_receipt:
-                    params = [attempt.dead_letter_id, attempt.cycle, awaits_receipt[attempt.dead_letter_id]]
+                    params: list[Any] = [attempt.dead_letter_id, attempt.cycle, awaits_receipt[attempt.dead_letter_id]]
                     cursor.execute("SELECT deadletters_settle_redelivered(%s, %s, %s)", params)
                     updated_items += cursor.fetchone()[0]
             if delays:

@@ -151,7 +151,7 @@ def get_summary(subject_type: str, subject_id: str) -> SubjectSummary:
         for error, members in by_error.items()
     }
     top = sorted(by_error, key=lambda error: (-open_counts[error], -len(by_error[error])))[:MAX_ERRORS]
-    latest_letters = (
+    latest_letters: Any = (
         DeadLetter.objects.only("message_type", "dead_lettered_at")
         .annotate(error_prefix=Left("error_text", MASKED_ERROR_LENGTH))
         .in_bulk([by_error[error][0].pk for error in top])

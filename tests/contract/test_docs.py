@@ -14,6 +14,7 @@ from queues.conf import QueueSettings
 
 ROOT = Path(__file__).parents[2]
 REFERENCE = ROOT / "docs" / "reference"
+OUR_VARIABLES = ("DEADLETTERS_", "DATABASE_URL", "CELERY_BROKER_URL")
 
 
 def get_documented_settings(heading: str) -> set[str]:
@@ -31,7 +32,9 @@ def test_every_setting_is_documented(heading: str, settings_class: type) -> None
 def test_every_environment_variable_is_documented() -> None:
     source = "\n".join(path.read_text() for path in (ROOT / "deadletters").rglob("*.py"))
 
-    assert get_documented_settings("Environment variables") == set(re.findall(r'\benv\.\w+\(\s*"([A-Z_]+)"', source))
+    read = set(re.findall(r'(?:\benv\.\w+\(\s*|\benviron\.get\(|\bVARIABLE = )"([A-Z_]+)"', source))
+
+    assert get_documented_settings("Environment variables") == {name for name in read if name.startswith(OUR_VARIABLES)}
 
 
 def test_every_public_name_is_documented() -> None:

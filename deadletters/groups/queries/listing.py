@@ -126,7 +126,7 @@ def rank_by_count(
 def get_suggestions() -> Mapping[str, Sequence[str]]:
     """Return the message "types" and "owners" of recent groups, except those that contain a secret."""
     rows = FailureGroup.objects.order_by("-last_seen_at").values_list("message_type", "owner")[:SUGGESTION_SAMPLE_SIZE]
-    values = {"types": {message_type for message_type, _ in rows}, "owners": {owner for _, owner in rows}}
+    values: dict[str, set[str | None]] = {"types": {row[0] for row in rows}, "owners": {row[1] for row in rows}}
     return {
         key: sorted(name for name in names if name and mask_text(name) == name)[:MAX_SUGGESTIONS]
         for key, names in values.items()

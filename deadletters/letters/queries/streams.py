@@ -4,7 +4,7 @@ import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Literal
+from typing import Any, Literal
 from uuid import UUID
 
 from django.db.models import OuterRef, Q
@@ -70,7 +70,7 @@ def get_stream_context(letter: DeadLetter) -> StreamContext | None:
     )
 
     newest = DeadLetter.objects.current().filter(stream_id=letter.stream_id).order_by("-dead_lettered_at")
-    siblings = (
+    siblings: Any = (
         DeadLetter.objects.filter(pk__in=[letter.pk, *newest.values_list("pk", flat=True)[:SCAN_LIMIT]])
         .filter(source_table=letter.source_table, perspective_name=letter.perspective_name)
         .only("message_type", "dead_lettered_at", "recovery_status")

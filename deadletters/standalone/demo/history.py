@@ -288,7 +288,7 @@ def _triage(group: FailureGroup, incident: Incident, now: datetime) -> None:
 def _recover(
     group: FailureGroup,
     incident: Incident,
-    letter_ids: Sequence[UUID],
+    letter_ids: list[UUID],
     orders: Sequence[dict[str, Any]],
     now: datetime,
 ) -> None:

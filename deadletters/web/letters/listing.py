@@ -41,7 +41,8 @@ def letter_list(request: HttpRequest) -> HttpResponse:
         filters = parse_filters(params) if request.GET else DEFAULT_FILTER
     except ValidationError as exc:
         # Invalid terms cannot be shown as chips, so they move to the search input, where the user can correct them.
-        return _render_list(request, LetterFilter(), search=f"{format_search(params.dict())} {search}", error=exc)
+        terms = {name: params.get(name, "") for name in params}
+        return _render_list(request, LetterFilter(), search=f"{format_search(terms)} {search}", error=exc)
     if "search" not in request.GET:
         return _render_list(request, filters)
     try:

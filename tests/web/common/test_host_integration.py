@@ -49,7 +49,9 @@ def test_default_group_permissions():
         return {codename for app, codename in granted if (app, codename[:5]) != ("queues", "view_")}
 
     configure = {
-        f"{action}_{model}" for action in WRITE_ACTIONS for model in ("recoverypolicy", "legalhold", "sourcepause")
+        f"{action}_{model}"
+        for action in WRITE_ACTIONS
+        for model in ("alertrule", "recoverypolicy", "legalhold", "sourcepause")
     }
     assert get_codenames("Deadletters Viewers") == {"view_deadletter"}
     assert get_codenames("Deadletters Operators") == {"view_deadletter", "triage", "recover"}
