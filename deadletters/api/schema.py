@@ -39,7 +39,7 @@ class OperationSchema(AutoSchema):
     def get_auth(self) -> list[dict[str, list[str]]]:
         return [{"token": []}]
 
-    def get_override_parameters(self) -> list[OpenApiParameter]:
+    def get_override_parameters(self) -> list[Any]:
         if self.operation.body:
             return [OpenApiParameter(idempotency.HEADER, location="header", pattern=idempotency.KEY_PATTERN)]
         if not self.operation.filters:
@@ -59,7 +59,7 @@ class OperationSchema(AutoSchema):
         return self.operation.body
 
     def get_response_serializers(self) -> dict[int, OpenApiResponse]:
-        shape = self.operation.response
+        shape: Any = self.operation.response
         if self.operation.filters:
             shape = _get_page_shape(shape)
         errors = dict.fromkeys(WRITE_ERRORS if self.operation.body else READ_ERRORS, shapes.Error)

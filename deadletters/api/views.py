@@ -72,6 +72,11 @@ class SubjectNoteFilter(NoteFilter):
     type: str = term(TextField(label=gettext_lazy("Type"), max_length=MAX_NAME, strip=False))
     id: str = term(TextField(label=gettext_lazy("ID"), max_length=MAX_NAME, strip=False))
 
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        if not (self.type and self.id):
+            raise ValidationError(_("Name the subject with “type” and “id”."), code="required")
+
 
 class LetterList(Endpoint):
     @Operation(id="list_letters", filters=LetterFilter, response=shapes.LetterRow)

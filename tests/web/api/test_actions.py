@@ -4,6 +4,7 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from threading import Barrier
 
+import psycopg
 import pytest
 from django.db import connection
 from django.utils import timezone
@@ -13,6 +14,7 @@ from deadletters.models import IdempotencyKey, OperatorAction, RecoveryRun, Reco
 from tests.support.api import ROOT, APIClient, get_invalid_fields
 from tests.support.factories import create_letter
 from tests.support.runs import drain_inbox
+from tests.support.workers import database_url
 
 OPEN_LETTERS = {"filter": {"status": "open"}}
 
@@ -142,6 +144,20 @@ def test_concurrent_requests_with_one_key_make_one_change(api):
         run_ids = set(pool.map(prepare, range(2)))
 
     assert run_ids == {str(RecoveryRun.objects.get().pk)}
+
+
+@pytest.mark.django_db(transaction=True)
+def test_request_that_times_out_can_be_retried(api, settings):
+    letter = create_letter()
+    request = (f"letters/{letter.pk}/notes/", {"text": "Checked"})
+
+    with psycopg.connect(database_url()) as other:
+        other.execute("SELECT FROM wh_dead_letters FOR UPDATE")
+        settings.DEADLETTERS = {"PAGE_TIMEOUT_SECONDS": 0.2}
+        assert api.post(*request, idempotency_key="a").status_code == 503
+    settings.DEADLETTERS = {}
+
+    assert api.post(*request, idempotency_key="a").status_code == 201
 
 
 def test_key_cannot_be_reused_for_another_request(api):

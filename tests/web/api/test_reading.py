@@ -63,6 +63,7 @@ def test_letter_list_makes_no_query_per_row(api):
         ("letters/", {"format": "xml"}, None),
         ("letters/", {"status": "lost"}, "status"),
         ("groups/", {"by": "type"}, None),
+        ("subjects/notes/", {"type": "order"}, None),
         ("runs/", {"after": "x"}, "after"),
         (f"runs/{'0' * 8}-0000-0000-0000-{'0' * 12}/", {"state": "sent"}, None),
     ],
