@@ -18,6 +18,8 @@ SELECT format('RESET ALL; SET role = %L', current_setting('role'))
  WHERE source = 'session' AND NOT starts_with(name, 'transaction_')
 """
 _MARK_TRANSACTION = "SET LOCAL queues.in_delivery = 'on'"
+# A plain SET outlives its transaction only if that commits. The drainer resets it before its own commit.
+_DETECT_COMMIT = "SET queues.handler_committed = 'on'"
 
 
 def build_reset_sql() -> str:
@@ -69,9 +71,20 @@ class Session:
         """True if the drain runs inside its caller's transaction, as it does in a TestCase."""
 
     def mark_transaction(self) -> None:
-        """Mark the current transaction, so that `check_transaction` notices if a handler ends it."""
+        """Mark the current transaction, so that `check_transaction` and `has_handler_committed` notice if it ends."""
         with self.connection.cursor() as cursor:
-            cursor.execute(_MARK_TRANSACTION)
+            cursor.execute(f"{_MARK_TRANSACTION}; {_DETECT_COMMIT}")
+
+    def has_handler_committed(self) -> bool:
+        """After a rollback, return True if the handler had committed. Return False if the connection cannot tell."""
+        raw = self.connection.connection
+        if raw is None or _in_transaction(self.connection):
+            return False
+        try:
+            row = raw.execute("SELECT pg_catalog.current_setting('queues.handler_committed', true)").fetchone()
+        except psycopg.Error:
+            return False
+        return bool(row[0] == "on")
 
     def check_transaction(self, *, is_shared: bool) -> None:
         """Verify that an atomic handler left its transaction intact, and undo its SET statements.

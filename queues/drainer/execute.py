@@ -12,8 +12,8 @@ from django.db import transaction
 
 from queues.conf import conf
 from queues.core import calling
-from queues.core.exceptions import LeaseLost, TimeLimitExceeded
-from queues.core.outcomes import OutcomeKind, Skipped
+from queues.core.exceptions import LeaseLost, TimeLimitExceeded, TransactionMisuse
+from queues.core.outcomes import OutcomeKind, Skipped, Terminal
 from queues.drainer import dispatch, record
 from queues.drainer.claim import Job
 from queues.drainer.crash_journal import State
@@ -137,6 +137,8 @@ class JobRunner:
         finally:
             first.deadline = None
         self.finish(successes)
+        if len(failures) == 1 and not successes and self.session.has_handler_committed():
+            failures = [_reject_after_commit(failures[0])]
         if failures:
             self.save(failures)
 
@@ -192,3 +194,13 @@ class JobRunner:
             stream_id = result.delivery.row.stream_id
             if stream_id is not None and not result.lets_stream_continue:
                 self.stopped_streams.add(stream_id)
+
+
+def _reject_after_commit(result: Result) -> Result:
+    """Dead-letter a message whose handler committed and then failed. A retry would repeat the committed writes."""
+    if result.kind is OutcomeKind.TERMINAL:
+        return result
+    message = "The handler committed its transaction and then failed. Register it with atomic=False."
+    if result.failure:
+        message += f" Its error was: {result.failure.message}"
+    return result.delivery.failed(Terminal(TransactionMisuse(message)))

@@ -2,13 +2,14 @@
 
 from contextlib import suppress
 from contextvars import ContextVar
+from datetime import timedelta
 
 import psycopg
 import pytest
 from django.db import DataError, IntegrityError, close_old_connections, connection, transaction
 
 from deadletters.models import DeadLetter
-from queues import handles, testing
+from queues import Delay, handles, testing
 from queues.models import DeliveryLogEntry, InboxMessage
 from tests.support.locking import run_concurrently
 from tests.support.rows import send_numbers
@@ -108,6 +109,28 @@ def test_handler_that_breaks_its_transaction_fails_alone(effects, configure, mis
     assert calls == [0, 1, 2, 3, 4]
     assert [payload for payload in effects() if payload != "2"] == ["0", "1", "3", "4"]
     assert DeadLetter.objects.count() == 1
+
+
+def delay():
+    raise Delay(timedelta(minutes=1), "Not yet")
+
+
+@pytest.mark.parametrize("batch_commit", [False, True])
+@pytest.mark.parametrize("fail", [lambda: 1 / 0, lambda: execute("SELECT 1 / 0"), delay], ids=["error", "SQL", "delay"])
+def test_handler_that_commits_and_then_fails_is_not_retried(effects, fail, batch_commit):
+    @handles("test.N", batch_commit=batch_commit)
+    def handler(message):
+        write(message.payload)
+        if message.payload == 0:
+            connection.connection.commit()
+        fail()
+
+    send_numbers(2)
+    drain_threaded()
+
+    assert effects() == ["0"]
+    assert "TransactionMisuse" in DeadLetter.objects.get().error_text
+    assert InboxMessage.objects.count() == 1
 
 
 @all_modes
