@@ -103,6 +103,7 @@ class RabbitMQSource:
         """Remove and return the messages that a queue has now."""
         messages: list[Message] = []
         count = self.count(queue)
+        self.channel.basic_qos(0, count, False)  # A quorum queue would otherwise stop at 2,000 messages.
         tag = self.channel.basic_consume(queue, callback=messages.append)
         while len(messages) < count:
             self.connection.drain_events(timeout=60)
@@ -153,7 +154,7 @@ class SQSSource:
         for body in bodies:
             ordering = {"MessageGroupId": "g", "MessageDeduplicationId": uuid4().hex} if self.fifo else {}
             self.client.send_message(QueueUrl=self.url, MessageBody=body, **ordering, **request)
-        self.fail_redelivered()
+            self.fail_redelivered()  # One at a time, because moto reorders FIFO messages that it moves together.
         return [body.encode() for body in bodies]
 
     def fail_redelivered(self) -> None:

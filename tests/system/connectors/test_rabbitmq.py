@@ -1,4 +1,4 @@
-"""What is specific to RabbitMQ, against a real server. `test_contract.py` has the guarantees of all connectors."""
+"""The RabbitMQ connector, against a real server. `test_contract.py` covers the guarantees that all connectors share."""
 
 import json
 import os

@@ -1,4 +1,4 @@
-"""What is specific to SQS, against moto's server. `test_contract.py` has the guarantees of all connectors."""
+"""The SQS connector, against moto's server. `test_contract.py` covers the guarantees that all connectors share."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""What is specific to Whizbang. `test_contract.py` has the guarantees of all connectors."""
+"""The Whizbang connector. `test_contract.py` covers the guarantees that all connectors share."""
 
 import json
 from datetime import UTC, datetime
