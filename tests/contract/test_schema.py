@@ -19,8 +19,8 @@ from tests.support.factories import create_letter
 ROOT = Path(__file__).parents[2]
 SQL_FILES = sorted((*ROOT.glob("queues/sql/*.sql"), *ROOT.glob("deadletters/sql/*.sql")))
 MIGRATIONS = sorted((*ROOT.glob("queues/migrations/0*.py"), *ROOT.glob("deadletters/migrations/0*.py")))
-OTHER_APPS = "^((auth|django|deadletters_demo|account|mfa|socialaccount)_|unique_(primary_email|authenticator_type)$)"
-"""Matches the database objects of Django, django-allauth and the demo."""
+OTHER_APPS = "^((auth|django|deadletters_demo|knox|account|mfa|socialaccount)_|unique_(primary_email|authenticator))"
+"""Matches the database objects of Django, django-allauth, django-rest-knox and the demo."""
 
 
 def fetch_all(statement, *arguments):

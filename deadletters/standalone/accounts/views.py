@@ -10,7 +10,6 @@ from allauth.core import ratelimit
 from allauth.socialaccount.adapter import get_adapter as get_oidc_adapter
 from allauth.socialaccount.helpers import render_authentication_error
 from allauth.socialaccount.providers.openid_connect import views as oidc_views
-from django.conf import settings
 from django.contrib.auth import views as auth_views
 from django.core.exceptions import PermissionDenied
 from django.http import Http404, HttpRequest, HttpResponse
@@ -98,6 +97,7 @@ def too_many_requests(request: HttpRequest) -> HttpResponse:
 
 
 def _get_provider(request: HttpRequest, provider_id: str) -> Any:
-    if provider_id not in (app["provider_id"] for app in settings.SOCIALACCOUNT_PROVIDERS["openid_connect"]["APPS"]):
-        raise Http404
-    return get_oidc_adapter().get_provider(request, provider_id)
+    for provider in get_oidc_adapter().list_providers(request):
+        if provider.app.provider_id == provider_id:
+            return provider
+    raise Http404
