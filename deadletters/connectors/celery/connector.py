@@ -12,7 +12,9 @@ from uuid import UUID
 
 from amqp.exceptions import ChannelError
 from celery import current_app
-from kombu import Connection, Message, Producer
+from kombu.connection import Connection
+from kombu.message import Message
+from kombu.messaging import Producer
 
 from deadletters.connectors import typed_json
 from deadletters.connectors.base import TOKEN_HEADER, Batch, Connector, ConnectorError, ImportedMessage, Redelivery

@@ -22,7 +22,7 @@ from celery.worker import WorkController
 from celery.worker.consumer import Consumer
 from celery.worker.request import Request
 from django.db import DEFAULT_DB_ALIAS, Error, connections
-from kombu import Message
+from kombu.message import Message
 
 from deadletters.connectors.base import TOKEN_HEADER, ConnectorError
 from deadletters.connectors.celery.connector import CeleryConnector

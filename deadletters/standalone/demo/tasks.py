@@ -10,7 +10,7 @@ class LoyaltyServiceError(Exception):
     pass
 
 
-@shared_task(
+@shared_task(  # type: ignore[untyped-decorator]
     name="shop.award_loyalty_points", autoretry_for=[LoyaltyServiceError], max_retries=2, default_retry_delay=1
 )
 def award_loyalty_points(order_id: str, *, customer: str, points: int) -> None:

@@ -14,7 +14,8 @@ from deadletters.standalone.demo import outages
 from deadletters.standalone.demo.handlers import pictures
 from deadletters.standalone.demo.models import CustomerBalance, FailedOrder, OrderTotal
 from deadletters.standalone.demo.orders import SCENARIOS, generate_orders
-from queues import send
+from deadletters.standalone.demo.tasks import award_loyalty_points
+from queues import attribution, send
 from queues.testing import drain
 
 pytestmark = pytest.mark.django_db
@@ -183,3 +184,13 @@ def test_order_is_marked_failed_until_payment_succeeds():
     send("shop.ChargeCard", {**declined, "cents": 1, "scenario": "success"})
     drain_all()
     assert not FailedOrder.objects.exists()
+
+
+def test_plain_celery_task_fails_only_during_its_outage(set_time: Callable[[float], None]) -> None:
+    task = award_loyalty_points.s("42", customer="ada", points=7)
+
+    set_time(outages.OUTAGES["loyalty service"] * 60.0)
+    assert attribution(task.apply().result).ids("order") == ("42",)
+
+    set_time(NO_OUTAGE)
+    assert task.apply().successful()

@@ -142,6 +142,7 @@ def test_a_failed_task_is_captured_as_sent_and_its_recovery_resumes_the_chain(wo
     assert letter.error_text.startswith("ValueError: The card was declined")
     assert "The bank is slow" in letter.error_text
     assert "celery_tasks.py" in letter.error_text
+    assert letter.next_recovery_at is None
     client.force_login(lea)
     for name in ("letter_detail", "letter_export"):
         response = client.get(get_url(name, letter))
