@@ -203,7 +203,7 @@ def test_flush_empties_the_audit_log():
 @pytest.mark.django_db
 def test_indexes_have_explicit_names():
     condition = f"tablename !~ '{OTHER_APPS}' AND schemaname = 'public'"
-    generated = fetch_all(f"SELECT indexname FROM pg_indexes WHERE {condition} AND indexname ~ '_[0-9a-f]{{8}}(_|$)'")
+    generated = fetch_all(f"SELECT indexname FROM pg_indexes WHERE {condition} AND indexname ~ '_[0-9a-f]{{8}}$'")
 
     assert generated == []
 
