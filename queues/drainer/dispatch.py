@@ -1,4 +1,4 @@
-"""What differs between the inbox, the outbox and perspectives: their lanes, their handlers and the calls to make."""
+"""The lanes, handlers and calls of each source: the inbox, the outbox and perspectives."""
 
 import json
 from collections.abc import Callable, Sequence

@@ -21,7 +21,7 @@ WITH moves AS (
            '00000000-0000-0000-0000-000000000007', 'build-1', g.fingerprint, g.fingerprint_version,
            now() + interval '1 hour' * random(), g.source_row
       FROM gone g
-), died AS (
+), occurrences AS (
     INSERT INTO deadletters_occurrences (
            dead_letter_id, number, dead_lettered_at, dead_lettered_by, generation, cycle, cause, failure_reason,
            error_text, failure_detail, error_fingerprint, error_fingerprint_version, attempts, delays)
@@ -35,10 +35,10 @@ WITH moves AS (
       FROM gone g
      CROSS JOIN LATERAL jsonb_array_elements(g.failure_detail -> 'subjects') WITH ORDINALITY AS s(subject, number)
     RETURNING subject_key, type, id
-), of_subjects AS (
+), subject_deltas AS (
     INSERT INTO deadletters_subject_deltas (subject_key, subject_type, subject_id, recovery_status, n, seen_at)
     SELECT subject_key, min(type), min(id), 0, count(*), now() FROM subjects GROUP BY subject_key
-), of_groups AS (
+), group_deltas AS (
     INSERT INTO deadletters_group_deltas (fingerprint, version, source_table, recovery_status, operator_disposition, n, occurrence_count,
                               minute, generation, seen_at)
     SELECT fingerprint, fingerprint_version, 'wh_inbox', 0, 0, count(*), count(*), date_trunc('minute', now()),

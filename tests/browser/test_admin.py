@@ -1,4 +1,4 @@
-"""The admin in a real browser, by somebody who is on the staff and in no group but Operators."""
+"""The admin in a browser. `open_page` fails these tests on any CSP violation."""
 
 import pytest
 from django.urls import reverse
@@ -24,7 +24,7 @@ def sign_in(page, name):
     expect(page.locator("#user-tools")).to_be_visible()
 
 
-def test_an_operator_walks_through_every_list_and_page_and_edits(open_page, rows):
+def test_operator_can_browse_every_model_and_edit_owners(open_page, rows):
     create_user("olga", "Operators", is_staff=True)
     page = open_page()
     sign_in(page, "olga")
@@ -50,7 +50,7 @@ def _assign(page, model, rows):
 
 
 @pytest.mark.parametrize("width", [1280, 390])
-def test_a_superuser_sets_up_policies_and_the_schedule(open_page, rows, width):
+def test_superuser_can_edit_policies_and_open_the_schedule(open_page, rows, width):
     create_user("root", is_staff=True, is_superuser=True)
     page = open_page(viewport={"width": width, "height": 900})
     sign_in(page, "root")

@@ -13,7 +13,7 @@ from tests.support.connectors import configure_memory_connector
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("operator"), pytest.mark.slow]
 
 
-def test_a_failing_source_leads_to_its_letters_accessibly(open_page, settings):
+def test_failing_source_leads_to_its_letters_accessibly(open_page, settings):
     memory = configure_memory_connector(settings)
     memory.add(identity="x" * 300, properties={"reply_to": "x" * 300}, warnings=["The chord will not resume."])
     memory.error = ConnectorError("x" * 300)

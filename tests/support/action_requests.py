@@ -37,14 +37,14 @@ def group_bulk_request(page, _letter):
 
 
 def group_merge_request(page, _letter):
-    create_letter(error="it loops")
+    create_letter(error="endless loop")
     rollup.roll_up()
     url = f"{get_url('group_merge')}?ids={''.join(group.pk.hex for group in FailureGroup.objects.all())}"
     return url, get_form_data(page.get(url))
 
 
 def message_request(name, /, **data):
-    return lambda _page, _letter: (get_url(name), {"reason": "it loops", "version": "1.False", **data})
+    return lambda _page, _letter: (get_url(name), {"reason": "endless loop", "version": "1.False", **data})
 
 
 def restore_request(_page, _letter):
@@ -106,11 +106,11 @@ REQUEST_BUILDERS = {
     "letter_mute": letter_request("letter_mute", muted_until_generation="build-9"),
     "subject_add_note": letter_request("subject_add_note", text="refunded"),
     "letter_set_status": letter_request("letter_set_status", decision="hold"),
-    "letter_reveal": letter_request("letter_reveal", field="bytes", reason="the bank asks"),
-    "payload_download": letter_request("payload_download", reason="the bank asks"),
+    "letter_reveal": letter_request("letter_reveal", field="bytes", reason="chargeback"),
+    "payload_download": letter_request("payload_download", reason="chargeback"),
     "payload_edit": edit_request,
     "payload_restore": restore_request,
-    "letter_purge": letter_request("letter_purge", reason="asked to"),
+    "letter_purge": letter_request("letter_purge", reason="erasure request"),
     "bulk_apply": bulk_request,
     "group_triage": group_request("group_triage", action="assign", owner="vera"),
     "group_add_note": group_request("group_add_note", text="called the bank"),

@@ -60,8 +60,3 @@ def get_form_data(markup: Markup, selector: str = "main form") -> dict[str, list
 def get_invalid_fields(markup: Markup) -> set[str]:
     """Return the names of the form fields marked as invalid."""
     return {field["name"] for field in select(markup, "[aria-invalid=true]")}
-
-
-def normalized_html(response: HttpResponse) -> str:
-    """Return the response body, tags included, with whitespace collapsed."""
-    return " ".join(response.content.decode().split())

@@ -1,4 +1,4 @@
-"""What PostgreSQL can store, told apart from what the product does to make text storable."""
+"""Check that PostgreSQL can store a value, independently of the code under test."""
 
 import json
 from collections.abc import Iterator
@@ -8,25 +8,25 @@ from queues.core.failures.failure import Failure
 
 
 def is_storable(text: str) -> bool:
-    """Say whether PostgreSQL takes it: no NUL, no lone surrogate."""
+    """Return True if the text has no NUL and no lone surrogate."""
     return "\x00" not in text and text == text.encode("utf-8", "replace").decode()
 
 
 def is_failure_storable(failure: Failure) -> bool:
-    """Say whether PostgreSQL takes it: as text, and as JSON without NUL, lone surrogates and NaN."""
+    """Return True if the failure's text and JSON are storable. Raises ValueError for NaN."""
     structure = failure.structure()
     json.dumps(structure, allow_nan=False)
-    return all(map(is_storable, [failure.text, *texts_in(structure)]))
+    return all(map(is_storable, [failure.text, *iter_strings(structure)]))
 
 
-def texts_in(value: Any) -> Iterator[str]:
-    """Yield every text in a JSON value, keys too."""
+def iter_strings(value: Any) -> Iterator[str]:
+    """Yield every string in a JSON value, including keys."""
     match value:
         case str():
             yield value
         case dict():
             for part in (*value, *value.values()):
-                yield from texts_in(part)
+                yield from iter_strings(part)
         case list():
             for part in value:
-                yield from texts_in(part)
+                yield from iter_strings(part)

@@ -50,7 +50,7 @@ def test_identical_messages_without_an_identity_get_a_letter_each(memory):
     assert DeadLetter.objects.count() == 3
 
 
-def test_a_repeated_import_changes_nothing(memory):
+def test_repeated_import_changes_nothing(memory):
     message = build_message(identity="a")
 
     results = store_messages(memory, [message, message]) + store_messages(memory, [message])
@@ -66,7 +66,7 @@ def test_another_failure_with_the_same_identity_reopens_the_letter(memory, diffe
     assert DeadLetter.objects.get().occurrences.count() == 2
 
 
-def test_a_reused_identity_does_not_discard_a_different_body(memory):
+def test_reused_identity_does_not_discard_a_different_body(memory):
     messages = [build_message(identity="a", body=body) for body in (b"1", b"2", b"3")]
 
     store_messages(memory, messages)
@@ -75,14 +75,14 @@ def test_a_reused_identity_does_not_discard_a_different_body(memory):
     assert sorted(bytes(letter.envelope_raw) for letter in DeadLetter.objects.all()) == [b"1", b"2", b"3"]
 
 
-def test_an_identity_that_is_a_uuid_becomes_the_message_id(memory):
+def test_identity_that_is_a_uuid_becomes_the_message_id(memory):
     identity = uuid4()
 
     assert memory.add(identity=str(identity)).source_id == identity
 
 
 @pytest.mark.parametrize("difference", [{"body": b"other"}, {"destination": "billing"}])
-def test_a_token_copied_to_another_message_does_not_reopen_the_letter(memory, ann, difference):
+def test_token_copied_to_another_message_does_not_reopen_the_letter(memory, ann, difference):
     letter = recover_and_drain(memory.add(), ann)
 
     memory.fail_again(memory.redelivered[0], **difference)
@@ -111,7 +111,7 @@ def test_hostile_content_is_stored(memory):
     assert letter.unrecoverable_reason
 
 
-def test_the_failure_time_comes_from_the_source_but_is_never_in_the_future(memory):
+def test_failure_time_comes_from_the_source_but_is_never_in_the_future(memory):
     yesterday = timezone.now() - timedelta(days=1)
 
     assert memory.add(failed_at=yesterday).dead_lettered_at == yesterday
@@ -138,7 +138,7 @@ def test_hooks_run_for_imported_letters(memory, handlers):
     assert payloads == [{"order_id": 42}]
 
 
-def test_an_import_error_is_saved_masked_until_the_next_success(memory):
+def test_import_error_is_saved_masked_until_the_next_success(memory):
     memory.error = OSError("cannot reach amqp://shop:hunter2@broker")
     with pytest.raises(ConnectorError):
         run_import(memory)
@@ -153,7 +153,7 @@ def test_an_import_error_is_saved_masked_until_the_next_success(memory):
     assert not ConnectorState.objects.get().is_failing
 
 
-def test_an_import_stops_at_its_time_limit(memory):
+def test_import_stops_at_its_time_limit(memory):
     memory.failed += [build_message()] * 2
 
     assert run_import(memory, seconds=0).has_more
@@ -190,7 +190,7 @@ def test_subject_rules_apply_to_inbox_messages(db, settings, handlers):
 
 
 @pytest.mark.parametrize("rule", [{"subject": "order"}, {"subject": "order", "id": "body.["}, "body.id"])
-def test_an_invalid_subject_rule_is_rejected(settings, rule):
+def test_invalid_subject_rule_is_rejected(settings, rule):
     with pytest.raises(InvalidSetting, match="SUBJECT_RULES"):
         configure_memory_connector(settings, SUBJECT_RULES=[rule])
 
@@ -198,6 +198,6 @@ def test_an_invalid_subject_rule_is_rejected(settings, rule):
 @pytest.mark.parametrize(
     "config", [{"BACKEND": "no.Such"}, {"BACKEND": "builtins.str"}, {"OPTIONS": {"typo": 1}}, {"URL": "x"}]
 )
-def test_an_invalid_connector_is_rejected(settings, config):
+def test_invalid_connector_is_rejected(settings, config):
     with pytest.raises(ImproperlyConfigured, match="memory"):
         configure_memory_connector(settings, config)

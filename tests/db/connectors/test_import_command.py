@@ -24,7 +24,7 @@ def write_file(tmp_path):
     return write
 
 
-def test_the_command_imports_from_every_connector_and_is_audited(memory):
+def test_command_imports_from_every_connector_and_is_audited(memory):
     memory.failed += [build_message(identity="a")] * 2
 
     result = shell.run("import", "--json")
@@ -33,11 +33,11 @@ def test_the_command_imports_from_every_connector_and_is_audited(memory):
     assert OperatorAction.objects.get().action == "import"
 
 
-def test_the_command_rejects_an_unknown_connector(memory):
+def test_command_rejects_an_unknown_connector(memory):
     assert shell.run("import", "typo").code == 2
 
 
-def test_a_viewer_may_not_import(memory):
+def test_viewer_may_not_import(memory):
     create_user("vera", "Viewers")
     memory.failed.append(build_message())
 
@@ -45,7 +45,7 @@ def test_a_viewer_may_not_import(memory):
     assert not DeadLetter.objects.exists()
 
 
-def test_a_file_is_imported_with_exact_bodies(write_file):
+def test_file_is_imported_with_exact_bodies(write_file):
     details = {"error": "ValueError: x", "failed_at": "2020-01-02T03:04:05Z", "subjects": [{"type": "order", "id": 7}]}
     path = write_file(
         '{"type": "a", "payload": {"z": 1,  "a": 1.50}}',
@@ -80,7 +80,7 @@ def test_letters_from_a_file_are_recovered_through_the_named_connector(memory, w
     assert [(message.body, message.destination) for message in memory.redelivered] == [(b"x", "orders")]
 
 
-def test_a_file_with_invalid_lines_imports_nothing_and_lists_them(write_file):
+def test_file_with_invalid_lines_imports_nothing_and_lists_them(write_file):
     invalid_lines = [
         "{",
         "[]",
@@ -99,11 +99,11 @@ def test_a_file_with_invalid_lines_imports_nothing_and_lists_them(write_file):
     assert not DeadLetter.objects.exists()
 
 
-def test_a_missing_file_is_an_error(tmp_path):
+def test_missing_file_is_an_error(tmp_path):
     assert shell.run("import", "--file", tmp_path / "missing").code == 1
 
 
-def test_the_periodic_task_queues_an_import_for_each_connector(memory):
+def test_periodic_task_queues_an_import_for_each_connector(memory):
     with current_app.connection_for_read() as broker, broker.SimpleQueue("recovery") as queue:
         queue.clear()
         tasks.import_letters.run()
@@ -113,7 +113,7 @@ def test_the_periodic_task_queues_an_import_for_each_connector(memory):
     assert (message.headers["task"], message.payload[0]) == (tasks.import_letters.name, ["memory"])
 
 
-def test_the_task_imports_and_saves_errors_instead_of_raising(memory):
+def test_task_imports_and_saves_errors_instead_of_raising(memory):
     memory.failed.append(build_message())
     tasks.import_letters.run("memory")
     memory.error = ConnectorError("no such queue")

@@ -63,7 +63,7 @@ def test_redelivery_has_the_exact_body_and_typed_headers(memory, ann, body):
     assert repr(sorted(message.headers.items())) == repr(sorted(HEADERS.items()))
 
 
-def test_a_redelivered_letter_is_not_recovered(memory, ann):
+def test_redelivered_letter_is_not_recovered(memory, ann):
     letter = recover_and_drain(memory.add(), ann)
 
     assert (letter.recovery_status, letter.recovered_at) == (RecoveryStatus.REDELIVERED, None)
@@ -71,7 +71,7 @@ def test_a_redelivered_letter_is_not_recovered(memory, ann):
     assert services.recover(dead_letter_id=letter.pk, user=ann).result == "redelivered"
 
 
-def test_a_redelivered_letter_can_be_reopened_and_sent_with_a_new_token(memory, ann):
+def test_redelivered_letter_can_be_reopened_and_sent_with_a_new_token(memory, ann):
     letter = recover_and_drain(memory.add(), ann)
 
     services.change_letter(dead_letter_id=letter.pk, user=ann, changes={"operator_disposition": Disposition.NONE})
@@ -80,7 +80,7 @@ def test_a_redelivered_letter_can_be_reopened_and_sent_with_a_new_token(memory, 
     assert len({message.token for message in memory.redelivered}) == 2
 
 
-def test_a_receipt_marks_the_letter_as_recovered(memory, ann):
+def test_receipt_marks_the_letter_as_recovered(memory, ann):
     letter = recover_and_drain(memory.add(), ann)
 
     assert [confirm_recovery(memory.redelivered[0].token) for _ in range(2)] == [letter.pk] * 2
@@ -89,7 +89,7 @@ def test_a_receipt_marks_the_letter_as_recovered(memory, ann):
     assert (letter.recovery_status, get_outcomes(letter)) == (RecoveryStatus.RECOVERED, ["recovered"])
 
 
-def test_a_token_that_was_never_issued_confirms_nothing(memory, ann):
+def test_token_that_was_never_issued_confirms_nothing(memory, ann):
     unsent, sent = memory.add(), recover_and_drain(memory.add(), ann)
 
     for token in (None, "x", f"{uuid4().hex}.2", f"{unsent.pk.hex}.2", f"{sent.pk.hex}.9"):
@@ -99,7 +99,7 @@ def test_a_token_that_was_never_issued_confirms_nothing(memory, ann):
 @pytest.mark.parametrize(
     ("fields", "outcome"), [({}, "failed_again"), ({"failure": Failure(message="KeyError: x")}, "failed_differently")]
 )
-def test_a_returning_message_reopens_its_letter_once(memory, ann, fields, outcome):
+def test_returning_message_reopens_its_letter_once(memory, ann, fields, outcome):
     recover_and_drain(memory.add(headers={"a": 1}), ann)
 
     memory.fail_again(memory.redelivered[0], **fields)
@@ -110,7 +110,7 @@ def test_a_returning_message_reopens_its_letter_once(memory, ann, fields, outcom
     assert json.loads(letter.metadata)["headers"] == {"a": 1}
 
 
-def test_a_receipt_does_not_hide_a_failure_of_the_same_redelivery(memory, ann):
+def test_receipt_does_not_hide_a_failure_of_the_same_redelivery(memory, ann):
     letter = recover_and_drain(memory.add(), ann)
     memory.fail_again(memory.redelivered[0])
 
@@ -121,21 +121,21 @@ def test_a_receipt_does_not_hide_a_failure_of_the_same_redelivery(memory, ann):
 
 
 @pytest.mark.parametrize(("has_failed", "status"), [(True, RecoveryStatus.PENDING), (False, RecoveryStatus.RECOVERED)])
-def test_an_outcome_that_overtakes_the_outbox_is_kept(memory, ann, has_failed, status):
+def test_outcome_that_overtakes_the_outbox_is_kept(memory, ann, has_failed, status):
     memory.redeliver = memory.fail_again if has_failed else lambda message: confirm_recovery(message.token)
 
     assert recover_and_drain(memory.add(), ann).recovery_status == status
     assert not OutboxMessage.objects.exists()
 
 
-def test_a_letter_without_a_destination_says_why_it_cannot_be_recovered(memory, ann):
+def test_letter_without_a_destination_says_why_it_cannot_be_recovered(memory, ann):
     letter = memory.add(destination=None, unrecoverable_reason="It has no x-death header.")
 
     assert letter.unrecoverable_reason == "It has no x-death header."
     assert services.recover(dead_letter_id=letter.pk, user=ann).result == "no_destination"
 
 
-def test_a_run_skips_letters_without_a_destination(memory, ann):
+def test_run_skips_letters_without_a_destination(memory, ann):
     memory.add(), memory.add(destination=None)
 
     run_id = start_run(ann)
@@ -145,7 +145,7 @@ def test_a_run_skips_letters_without_a_destination(memory, ann):
     assert reason_counts(run_id) == {"no_destination": 1}
 
 
-def test_a_preview_reports_warnings_and_a_paused_connector(memory, ann):
+def test_preview_reports_warnings_and_a_paused_connector(memory, ann):
     memory.add(), memory.add(warnings=["The chord will not resume."])
     SourcePause.objects.create(source="wh_outbox", kind="destination", value="connector:memory")
     run_id = prepare(user=ann, scope=ALL_LETTERS)
@@ -157,7 +157,7 @@ def test_a_preview_reports_warnings_and_a_paused_connector(memory, ann):
     assert risks["paused"] == (2, ["connector:memory"])
 
 
-def test_a_failed_redelivery_reopens_the_letter_with_its_message(memory, ann):
+def test_failed_redelivery_reopens_the_letter_with_its_message(memory, ann):
     letter = memory.add(body=b"\xff", headers={"a": 1})
     memory.error = Terminal("no such queue")
 
@@ -171,7 +171,7 @@ def test_a_failed_redelivery_reopens_the_letter_with_its_message(memory, ann):
     assert [(message.body, message.headers) for message in memory.redelivered] == [(b"\xff", {"a": 1})]
 
 
-def test_a_redelivery_waits_while_the_source_is_unavailable(memory, ann):
+def test_redelivery_waits_while_the_source_is_unavailable(memory, ann):
     memory.error = NotReady("connection refused")
 
     assert recover_and_drain(memory.add(), ann).recovery_status == RecoveryStatus.RECOVERING
@@ -182,7 +182,7 @@ def edit_payload(letter, user, text):
     edit.edit_payload(dead_letter_id=letter.pk, user=user, text=text, reason="typo", row_version=letter.row_version)
 
 
-def test_an_edited_payload_is_redelivered_and_returns_to_the_same_letter(memory, lea):
+def test_edited_payload_is_redelivered_and_returns_to_the_same_letter(memory, lea):
     letter = memory.add(identity="a")
     edit_payload(letter, lea, '{"order_id": 43}')
 
@@ -194,7 +194,7 @@ def test_an_edited_payload_is_redelivered_and_returns_to_the_same_letter(memory,
     assert DeadLetter.objects.get().occurrence_count == 2
 
 
-def test_a_payload_cannot_be_edited_if_its_connector_could_not_send_it(memory, lea):
+def test_payload_cannot_be_edited_if_its_connector_could_not_send_it(memory, lea):
     memory.supports_edits = False
 
     with pytest.raises(ValidationError):
@@ -226,7 +226,7 @@ def observed_run(memory, ann):
     return run_id
 
 
-def test_a_run_continues_after_the_observation_period_and_an_import(memory, observed_run):
+def test_run_continues_after_the_observation_period_and_an_import(memory, observed_run):
     age_items(minutes=3)
     advance_runs()
     assert len(memory.redelivered) == 1
@@ -236,35 +236,35 @@ def test_a_run_continues_after_the_observation_period_and_an_import(memory, obse
     assert item_counts(observed_run) == {"redelivered": 3}
 
 
-def test_an_import_does_not_shorten_the_observation_period(memory, observed_run):
+def test_import_does_not_shorten_the_observation_period(memory, observed_run):
     run_import(memory)
     advance_runs()
 
     assert len(memory.redelivered) == 1
 
 
-def test_a_receipt_ends_the_observation_period(memory, observed_run):
+def test_receipt_ends_the_observation_period(memory, observed_run):
     confirm_recovery(memory.redelivered[0].token)
     advance_runs()
 
     assert item_counts(observed_run) == {"recovered": 1, "redelivered": 2}
 
 
-def test_a_returning_canary_stops_the_run(memory, observed_run):
+def test_returning_canary_stops_the_run(memory, observed_run):
     memory.fail_again(memory.redelivered[0])
     advance_runs()
 
     assert item_counts(observed_run) == {"failed_again": 1, "skipped": 2}
 
 
-def test_a_run_stops_if_its_connector_cannot_observe_the_canaries(observed_run):
+def test_run_stops_if_its_connector_cannot_observe_the_canaries(observed_run):
     age_items(hours=2)
     advance_runs()
 
     assert RecoveryRun.objects.get().stop_reason == "canary_unobserved"
 
 
-def test_a_recovered_outbox_message_is_unconfirmed_until_its_consumer_sends_a_receipt(memory, ann, configure):
+def test_recovered_outbox_message_is_unconfirmed_until_its_consumer_sends_a_receipt(memory, ann, configure):
     queue_name = f"orders-{uuid4()}"
     publish("test.N", {"id": 1}, destination=queue_name, max_attempts=1)
     drain("wh_outbox")  # There is no route yet.

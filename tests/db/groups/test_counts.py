@@ -186,12 +186,12 @@ def test_roll_up_is_idempotent():
 
 @pytest.mark.django_db
 def test_trend_counts_every_occurrence(handlers):
-    @handles("test.Dies", max_attempts=1)
+    @handles("test.Fails", max_attempts=1)
     def fail(message):
         raise Terminal("no")
 
     for _ in range(2):
-        send("test.Dies", {})
+        send("test.Fails", {})
     drain()
     recover(DeadLetter.objects.first().dead_letter_id, "ann")
     drain()

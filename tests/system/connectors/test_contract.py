@@ -74,7 +74,7 @@ def test_each_further_failure_reopens_the_same_letter(source, lea):
 
 
 @pytest.mark.parametrize("source", SOURCES, indirect=True)
-def test_a_misconfigured_source_gives_a_clear_error_and_loses_nothing(source, connect):
+def test_misconfigured_source_gives_a_clear_error_and_loses_nothing(source, connect):
     bodies = source.add_failures(1)
 
     for options in source.invalid_options:
@@ -93,7 +93,7 @@ def test_a_misconfigured_source_gives_a_clear_error_and_loses_nothing(source, co
 @pytest.mark.slow
 @pytest.mark.parametrize("step", IMPORT_STEPS)
 @pytest.mark.parametrize("source", SOURCES, indirect=True)
-def test_a_killed_import_neither_loses_nor_repeats_a_failure(source, step):
+def test_killed_import_neither_loses_nor_repeats_a_failure(source, step):
     bodies = sorted(source.add_failures(3))
 
     run_until_killed(source.config, step, database_url=database_url())
@@ -107,7 +107,7 @@ def test_a_killed_import_neither_loses_nor_repeats_a_failure(source, step):
 @pytest.mark.slow
 @pytest.mark.parametrize("step", REDELIVERY_STEPS)
 @pytest.mark.parametrize("source", SOURCES, indirect=True)
-def test_a_killed_redelivery_is_completed_by_the_next_drain(source, step, lea):
+def test_killed_redelivery_is_completed_by_the_next_drain(source, step, lea):
     (body,) = source.add_failures(1)
     import_from_source()
     recover_all(lea)

@@ -77,7 +77,7 @@ def test_identical_messages_without_an_id_stay_separate_and_return_by_token(rabb
     assert [letter.occurrence_count for letter in import_from_source()] == [2, 1, 1]
 
 
-def test_an_edited_message_gets_a_new_id_and_returns_to_its_letter(rabbit, lea):
+def test_edited_message_gets_a_new_id_and_returns_to_its_letter(rabbit, lea):
     rabbit.reject([Message(b'{"a": 1}', message_id="m")])
     (letter,) = import_from_source()
     edit.edit_payload(
@@ -93,7 +93,7 @@ def test_an_edited_message_gets_a_new_id_and_returns_to_its_letter(rabbit, lea):
     assert [letter.occurrence_count for letter in import_from_source()] == [2]
 
 
-def test_a_quorum_queues_delivery_limit_is_reported_as_the_reason(rabbit):
+def test_quorum_queues_delivery_limit_is_reported_as_the_reason(rabbit):
     routing = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": rabbit.dead_letter_queue}
     queue = f"{rabbit.queue}.limited"
     rabbit.declare(queue, {"x-queue-type": "quorum", "x-delivery-limit": 0, **routing})
@@ -106,7 +106,7 @@ def test_a_quorum_queues_delivery_limit_is_reported_as_the_reason(rabbit):
     assert (letter.destination, letter.failure_reason) == (queue, FailureReason.POISON_REDELIVERY_LOOP)
 
 
-def test_a_message_without_a_known_origin_needs_a_configured_destination(rabbit, connect):
+def test_message_without_a_known_origin_needs_a_configured_destination(rabbit, connect):
     park(rabbit, Message(b"1"))
     import_from_source()
     connect(rabbit, destinations={rabbit.dead_letter_queue: rabbit.queue})
@@ -127,7 +127,7 @@ def test_undecodable_properties_do_not_block_the_queue(rabbit):
     assert "deadletters-unreadable-properties" in json.loads(unreadable.metadata)["headers"]
 
 
-def test_a_missing_queue_is_not_created_and_does_not_stop_the_others(rabbit, connect):
+def test_missing_queue_is_not_created_and_does_not_stop_the_others(rabbit, connect):
     rabbit.add_failures(1)
     connect(rabbit, queues=["missing", rabbit.dead_letter_queue])
 
@@ -157,7 +157,7 @@ def test_redelivery_waits_while_the_broker_is_unreachable(rabbit, connect, lea):
     assert recover_and_drain(letter, lea).recovery_status == RecoveryStatus.RECOVERING
 
 
-def test_a_backlog_is_imported_and_redelivered_exactly_while_the_importer_is_killed(rabbit_quorum, lea):
+def test_backlog_is_imported_and_redelivered_exactly_while_the_importer_is_killed(rabbit_quorum, lea):
     """Set TEST_BACKLOG=10000 for the full size."""
     count = int(os.environ.get("TEST_BACKLOG", 1_200))
     bodies = sorted(rabbit_quorum.add_failures(count))

@@ -27,7 +27,7 @@ def test_typed_attributes_survive_redelivery(sqs, lea):
 
 
 @pytest.mark.slow
-def test_a_message_with_ten_attributes_is_redelivered_without_a_token(sqs, lea):
+def test_message_with_ten_attributes_is_redelivered_without_a_token(sqs, lea):
     attributes = {f"a{number}": ATTRIBUTES["type"] for number in range(10)}
     sqs.add_failures(1, MessageAttributes=attributes)
 
@@ -51,7 +51,7 @@ def test_fifo_messages_return_to_their_group_in_order(sqs_fifo, lea):
 
 
 @pytest.mark.slow
-def test_the_source_queue_is_not_guessed_if_several_share_the_dead_letter_queue(sqs):
+def test_source_queue_is_not_guessed_if_several_share_the_dead_letter_queue(sqs):
     sqs.create_source_queue(f"{sqs.queue}-other")
     sqs.add_failures(1)
 

@@ -16,7 +16,7 @@ from tests.support.connectors import import_from_source, recover_and_drain
 LONG_AGO = datetime(2020, 1, 2, tzinfo=UTC)
 
 
-def test_a_letter_keeps_its_error_reason_time_and_build(whizbang):
+def test_letter_keeps_its_error_reason_time_and_build(whizbang):
     whizbang.insert(dead_lettered_at=LONG_AGO, metadata=Jsonb({"tenant": "acme"}))
 
     (letter,) = import_from_source()
@@ -32,7 +32,7 @@ def test_letters_that_whizbang_has_recovered_are_not_imported(whizbang):
     assert import_from_source() == []
 
 
-def test_a_letter_that_commits_late_is_not_missed(whizbang):
+def test_letter_that_commits_late_is_not_missed(whizbang):
     with whizbang.connect() as slow_writer:
         whizbang.insert(slow_writer, dead_letter_id=UUID(int=1), dead_lettered_at=LONG_AGO)
         whizbang.insert()
@@ -41,7 +41,7 @@ def test_a_letter_that_commits_late_is_not_missed(whizbang):
     assert len(import_from_source()) == 2
 
 
-def test_an_interrupted_pass_resumes_after_its_last_batch(whizbang):
+def test_interrupted_pass_resumes_after_its_last_batch(whizbang):
     whizbang.add_failures(BATCH_SIZE + 1)
     connector = get_connector("source")
 
@@ -49,14 +49,14 @@ def test_an_interrupted_pass_resumes_after_its_last_batch(whizbang):
     assert run_import(connector).counts == {"created": 1}
 
 
-def test_a_cursor_from_another_server_is_discarded(whizbang):
+def test_cursor_from_another_server_is_discarded(whizbang):
     whizbang.insert()
     ConnectorState.objects.create(name="source", cursor={"xmin": 2**30})
 
     assert len(import_from_source()) == 1
 
 
-def test_the_same_message_id_in_two_tables_gives_two_letters(whizbang):
+def test_same_message_id_in_two_tables_gives_two_letters(whizbang):
     source_id = uuid4()
     whizbang.insert(source_id=source_id, source_table="wh_inbox")
     whizbang.insert(source_id=source_id, source_table="wh_outbox")
@@ -64,7 +64,7 @@ def test_the_same_message_id_in_two_tables_gives_two_letters(whizbang):
     assert len(import_from_source()) == 2
 
 
-def test_a_broker_letter_that_fails_in_the_inbox_reopens_its_letter(whizbang, lea):
+def test_broker_letter_that_fails_in_the_inbox_reopens_its_letter(whizbang, lea):
     whizbang.insert(source_table="broker")
     recover_and_drain(import_from_source()[0], lea)
 
@@ -76,7 +76,7 @@ def test_a_broker_letter_that_fails_in_the_inbox_reopens_its_letter(whizbang, le
 @pytest.mark.parametrize(
     ("release_held", "status"), [(False, RecoveryStatus.PENDING), (True, RecoveryStatus.REDELIVERED)]
 )
-def test_a_held_letter_is_recovered_only_if_the_option_allows_it(whizbang, connect, lea, release_held, status):
+def test_held_letter_is_recovered_only_if_the_option_allows_it(whizbang, connect, lea, release_held, status):
     connect(whizbang, release_held=release_held)
     whizbang.insert(recovery_status=2)
 
@@ -84,7 +84,7 @@ def test_a_held_letter_is_recovered_only_if_the_option_allows_it(whizbang, conne
     assert len(whizbang.take_redelivered()) == release_held
 
 
-def test_a_letter_that_whizbang_has_deleted_is_not_reported_as_redelivered(whizbang, lea):
+def test_letter_that_whizbang_has_deleted_is_not_reported_as_redelivered(whizbang, lea):
     whizbang.insert()
     import_from_source()
     whizbang.connection.execute("DELETE FROM wh_dead_letters")

@@ -24,7 +24,7 @@ def config_file(tmp_path, monkeypatch):
     return tmp_path / "deadletters.toml"
 
 
-def test_the_file_configures_connectors_and_subject_rules(config_file, monkeypatch, settings):
+def test_file_configures_connectors_and_subject_rules(config_file, monkeypatch, settings):
     config_file.write_text(CONFIG)
     monkeypatch.setenv("TEST_PASSWORD", "hunter2")
 
@@ -45,7 +45,7 @@ def test_the_file_configures_connectors_and_subject_rules(config_file, monkeypat
         ("connectors = 1", "table"),
     ],
 )
-def test_an_unusable_file_stops_the_start_with_the_reason(config_file, content, problem):
+def test_unusable_file_stops_the_start_with_the_reason(config_file, content, problem):
     if content:
         config_file.write_text(content)
 

@@ -55,7 +55,7 @@ def test_framework_headers_give_the_error_its_location_and_the_queue(headers, fa
     assert get_message_type(headers) == "Shop.ChargeCard"
 
 
-def test_the_delay_queue_of_a_retry_loop_is_not_taken_for_the_origin():
+def test_delay_queue_of_a_retry_loop_is_not_taken_for_the_origin():
     diagnosis = diagnose({"x-death": X_DEATH}, "errors")
 
     assert (diagnosis.queue, diagnosis.attempts, diagnosis.failed_at) == ("orders", 3, TIME)
@@ -65,7 +65,7 @@ def test_masstransit_falls_back_to_the_name_of_its_error_queue():
     assert diagnose({"MT-Reason": "dead-letter"}, "orders_skipped").queue == "orders"
 
 
-def test_a_routing_key_is_not_taken_for_a_queue():
+def test_routing_key_is_not_taken_for_a_queue():
     assert diagnose({**SPRING, "x-original-exchange": "shop"}, "errors").queue == ""
 
 

@@ -4,13 +4,14 @@ import json
 import re
 
 import pytest
+from django.contrib.auth.models import Group
 from django.urls import reverse
 
 from deadletters.groups import rollup
 from deadletters.models import DeadLetter, FailureGroup, Note, OperatorAction, RecoveryStatus
 from queues.models import DeliveryLogEntry
 from tests.support.factories import create_letter, create_user
-from tests.support.html import HTMX
+from tests.support.html import HTMX, select_one
 from tests.support.letter_page import submit
 
 pytestmark = pytest.mark.django_db
@@ -125,8 +126,6 @@ def test_exports_are_never_served_as_html(page, text):
 
 
 def test_username_is_escaped(signed_in, django_user_model):
-    from django.contrib.auth.models import Group
-
     user = django_user_model.objects.create_user("<script>alert(1)</script>")
     user.groups.add(Group.objects.get(name="Deadletters Operators"))
 
@@ -173,4 +172,4 @@ def test_secrets_in_names_are_masked(path, signed_in):
 def test_whitespace_only_name_is_quoted(page):
     create_letter(message_type="  ", subjects=[("order", " ")])
 
-    assert ">&quot;  &quot;<" in page.get("/letters/").content.decode()
+    assert select_one(page.get("/letters/"), ".letter-type").get_text() == '"  "'

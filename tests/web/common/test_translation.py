@@ -46,8 +46,8 @@ pytestmark = [
 ]
 
 DATA = (
-    *(SECRET, "no such order", "called the bank", "the bank asks", "the city", "it loops", "it was right", "asked to"),
-    *("night shift", "night", "day", "deploying", "shop.PlaceOrder", "by.Hand", "ValueError", "order_id", "order"),
+    *(SECRET, "no such order", "called the bank", "chargeback", "the city", "endless loop", "it was right"),
+    *("erasure request", "night shift", "night", "day", "deploying", "shop.PlaceOrder", "by.Hand", "ValueError", "order_id", "order"),
     *("root", "olga", "lea", "vera", "bank", "shop", "totals", "tenant", "headers", "host-a", "city", "Bonn"),
     "refunded",
 )

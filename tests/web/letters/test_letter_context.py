@@ -1,4 +1,4 @@
-"""What a letter's page shows around the letter: its stream, related letters, list position and timeline."""
+"""The context on a letter's page: its stream, related letters, list position and timeline."""
 
 import json
 from datetime import timedelta

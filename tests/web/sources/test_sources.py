@@ -44,11 +44,11 @@ def test_without_connectors_the_page_shows_an_empty_state(client, lea):
     assert select(client.get(get_url("source_list")), ".empty-state")
 
 
-def test_the_navigation_links_to_the_page(client, lea):
+def test_navigation_links_to_the_page(client, lea):
     assert get_links(client.get(get_url("source_list")), "nav a[aria-current]") == [get_url("source_list")]
 
 
-def test_the_count_of_open_letters_links_to_those_letters(client, lea, memory):
+def test_count_of_open_letters_links_to_those_letters(client, lea, memory):
     memory.failed += [build_message()] * 2
     run_import(memory)
 
@@ -58,11 +58,11 @@ def test_the_count_of_open_letters_links_to_those_letters(client, lea, memory):
     assert len(select(client.get(link["href"]), "tbody input[type=checkbox]")) == 2
 
 
-def test_a_connector_that_has_never_run_shows_no_error(client, lea, memory):
+def test_connector_that_has_never_run_shows_no_error(client, lea, memory):
     assert not select(client.get(get_url("source_list")), ".connector-error")
 
 
-def test_the_state_follows_the_imports(client, lea, memory):
+def test_state_follows_the_imports(client, lea, memory):
     states = [get_health(client)]
     memory.failed += [build_message()] * 2
     for seconds in (0, None):
@@ -73,7 +73,7 @@ def test_the_state_follows_the_imports(client, lea, memory):
     assert [*states, get_health(client)] == ["waiting", "behind", "ok", "silent"]
 
 
-def test_a_failing_connector_shows_its_masked_error(client, lea, memory):
+def test_failing_connector_shows_its_masked_error(client, lea, memory):
     memory.error = ConnectorError("cannot reach amqp://shop:hunter2@broker")
     with suppress(ConnectorError):
         run_import(memory)
@@ -84,14 +84,14 @@ def test_a_failing_connector_shows_its_masked_error(client, lea, memory):
     assert "hunter2" not in error
 
 
-def test_a_removed_connector_is_still_listed(client, lea, memory, settings):
+def test_removed_connector_is_still_listed(client, lea, memory, settings):
     memory.add()
     settings.DEADLETTERS = {}
 
     assert get_health(client) == "unconfigured"
 
 
-def test_the_letter_page_shows_the_origin_with_secrets_masked(client, lea, memory):
+def test_letter_page_shows_the_origin_with_secrets_masked(client, lea, memory):
     secrets = {"authorization": b"hunter2", "reply_to": b"amqp://shop:hunter2@broker"}
     letter = memory.add(imported_from="orders.dlq", headers=secrets, properties={"app_id": "shop-7", **secrets})
 
@@ -102,7 +102,7 @@ def test_the_letter_page_shows_the_origin_with_secrets_masked(client, lea, memor
     assert b"hunter2" not in page.content + client.get(get_url("letter_export", letter)).getvalue()
 
 
-def test_a_letter_without_a_destination_shows_the_reason_instead_of_the_recover_button(client, lea, memory):
+def test_letter_without_a_destination_shows_the_reason_instead_of_the_recover_button(client, lea, memory):
     letter = memory.add(destination=None, unrecoverable_reason="It has no x-death header.")
 
     page = client.get(letter.get_absolute_url())
@@ -111,7 +111,7 @@ def test_a_letter_without_a_destination_shows_the_reason_instead_of_the_recover_
     assert not select(page, f"form[action='{get_url('letter_recover', letter)}']")
 
 
-def test_a_connectors_warning_is_shown_until_the_letter_is_recovered(client, lea, memory):
+def test_connectors_warning_is_shown_until_the_letter_is_recovered(client, lea, memory):
     letter = memory.add(warnings=["The chord will not resume."])
     assert get_text(client.get(letter.get_absolute_url()), "#state [role=note]") == "The chord will not resume."
 

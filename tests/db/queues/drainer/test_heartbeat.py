@@ -1,4 +1,4 @@
-"""What workers report in `wh_service_instances`."""
+"""Worker heartbeats in `wh_service_instances`."""
 
 import threading
 from datetime import timedelta

@@ -76,6 +76,13 @@ def succeed_after_gate(message):
     write(message)
 
 
+@handles("test.FailUntilGate", max_attempts=2)
+def fail_until_gate(message):
+    succeed(message)
+    if not get_path("gate").exists():
+        raise LookupError("no such warehouse")
+
+
 @handles("test.Sleep")
 def succeed_slowly(message):
     log_start(message)

@@ -12,7 +12,7 @@ from queues.core.failures.classifiers import DEFAULT_CLASSIFIERS
 from queues.core.failures.failure import Failure, FailureLimits, Subject, attribute, attributed, attribution, detail
 from queues.core.outcomes import Delay, ErrorAction, Terminal, classify_error
 from tests.support.raising import BrokenGetattribute, RecursiveStr, Unprintable
-from tests.support.storable import is_storable, texts_in
+from tests.support.storable import is_storable, iter_strings
 
 # --- broken exception classes
 
@@ -217,7 +217,7 @@ def test_any_exception_graph_is_storable_and_within_limits(graph: ExceptionGraph
     structure = failure.structure()
     stored = json.dumps(structure, allow_nan=False)
     assert is_storable(failure.text)
-    assert all(is_storable(text) for text in texts_in(structure))
+    assert all(is_storable(text) for text in iter_strings(structure))
     assert failure.message
     assert len(failure.text) <= limits.message + limits.trace + 200
     assert len(failure.subjects) <= limits.subjects

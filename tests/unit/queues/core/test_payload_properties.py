@@ -20,7 +20,7 @@ from queues.core.payloads import (
     encode_payload,
 )
 from tests.support.json_values import is_identical
-from tests.support.storable import is_storable, texts_in
+from tests.support.storable import is_storable, iter_strings
 
 LIMITS = PayloadLimits(offload_bytes=2_000, max_bytes=100_000, max_depth=20)
 
@@ -103,7 +103,7 @@ def is_plain_json(value: Any) -> bool:
 def assert_fits_jsonb(encoded: EncodedPayload) -> None:
     """Assert that the jsonb text is storable, and is either the payload or a placeholder."""
     value = json.loads(encoded.json, parse_constant=pytest.fail)
-    assert all(is_storable(text) for text in texts_in(value))
+    assert all(is_storable(text) for text in iter_strings(value))
     if encoded.raw is not None and encoded.json.encode() != encoded.raw:
         assert PLACEHOLDER_KEY in value
 
