@@ -47,9 +47,9 @@ pytestmark = [
 
 DATA = (
     *(SECRET, "no such order", "called the bank", "chargeback", "the city", "endless loop", "it was right"),
-    *("erasure request", "night shift", "night", "day", "deploying", "shop.PlaceOrder", "by.Hand", "ValueError", "order_id", "order"),
+    *("erasure request", "night shift", "night", "day", "deploying", "refunded"),
+    *("shop.PlaceOrder", "by.Hand", "ValueError", "order_id", "order"),
     *("root", "olga", "lea", "vera", "bank", "shop", "totals", "tenant", "headers", "host-a", "city", "Bonn"),
-    "refunded",
 )
 """Text that comes from the test data."""
 
