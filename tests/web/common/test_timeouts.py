@@ -86,7 +86,7 @@ def test_locked_queue_can_be_paused(admin_client, settings):
     settings.DEADLETTERS = {"SECTION_TIMEOUT_SECONDS": 0.1}
 
     with lock_table("wh_inbox"):
-        response = admin_client.post(get_url("pause_create"), {"scope": "inbox"}, headers=HTMX)
+        response = admin_client.post(get_url("pause_create"), {"scope": "inbox"}, follow=True)
 
     assert response.status_code == 200
     assert select(response, ".section-error")
