@@ -106,7 +106,8 @@ def get_parent_page(request: HttpRequest) -> str:
             match = _resolve_dashboard_url(path)
             if match and match.url_name in PAGE_URL_NAMES:
                 # A detail page takes the same parameters as its actions. A list would read them as filters.
-                query = request.GET.urlencode() if match.kwargs else ""
+                is_detail = match.kwargs or match.url_name == "subject_detail"
+                query = request.GET.urlencode() if is_detail else ""
                 return f"{path}?{query}" if query else path
     return resolve_url("deadletters:overview")
 

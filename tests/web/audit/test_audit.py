@@ -178,7 +178,8 @@ def test_audit_log_and_targets_link_to_each_other(page):
     letter = create_letter()
     rollup.roll_up()
     group, run = FailureGroup.objects.get(), create_run([letter])
-    create_action(dead_letter_id=letter.pk, group_id=group.pk, run_id=run.pk)
+    create_action(dead_letter_id=letter.pk, run_id=run.pk)
+    create_action(action="triage", group_id=group.pk)
 
     links = get_links(page.get(URL))
 

@@ -40,8 +40,8 @@ def test_nul_in_run_start_reason(page):
     run = create_run([create_letter()])
 
     response = page.post(reverse("deadletters:run_start", args=[run.pk]), {"reason": TEXT_WITH_NUL})
-    assert response.status_code == 302
-    assert is_sanitized(get_audit_reason("run_start"))
+    assert response.status_code == 422
+    assert RecoveryRun.objects.get().state == RunState.READY
 
 
 @pytest.mark.parametrize(
@@ -51,8 +51,8 @@ def test_nul_in_run_action_reason(page, action, state):
     run = create_run([create_letter()], state=state, started_at=NOON)
 
     response = page.post(reverse("deadletters:run_action", args=[run.pk]), {"action": action, "reason": TEXT_WITH_NUL})
-    assert response.status_code == 302
-    assert is_sanitized(get_audit_reason(f"run_{action}"))
+    assert response.status_code == 400
+    assert RecoveryRun.objects.get().state == state
 
 
 def test_nul_in_group_triage_fields(page):
