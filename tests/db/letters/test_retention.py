@@ -167,7 +167,11 @@ def test_storage_error_deletes_nothing(archive_dir):
     assert DeadLetter.objects.count() == 1
 
 
-@pytest.mark.parametrize("content", [b"text", gzip.compress(b"{}\n"), gzip.compress(b"[\n"), gzip.compress(b"{}")[:-9]])
+@pytest.mark.parametrize(
+    "content",
+    [b"text", gzip.compress(b"{}\n"), gzip.compress(b"[\n"), gzip.compress(b"{}")[:-9]],
+    ids=["not gzip", "no letter", "not JSON", "truncated"],
+)
 def test_invalid_archive_is_rejected(lea, content):
     with pytest.raises(ValidationError) as raised:
         retention.restore_archive(BytesIO(content), user=lea)

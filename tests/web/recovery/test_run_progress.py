@@ -150,7 +150,6 @@ def test_later_matches_can_be_recovered_in_a_new_run(page):
         ({"state": RunState.STOPPED}, set()),
         ({"state": RunState.FINISHED}, set()),
     ],
-    ids=str,
 )
 def test_buttons_depend_on_the_state(page, fields, actions):
     response = page.get(create_started(ItemState.WAITING, **fields).get_absolute_url())
