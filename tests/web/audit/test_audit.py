@@ -177,8 +177,9 @@ def test_purged_letter_is_shown_by_id(page):
 def test_audit_log_and_targets_link_to_each_other(page):
     letter = create_letter()
     rollup.roll_up()
-    group, run = FailureGroup.objects.get(), create_run([letter])
-    create_action(dead_letter_id=letter.pk, run_id=run.pk)
+    group, run = FailureGroup.objects.get(), create_run([letter], state="finished")
+    create_action(dead_letter_id=letter.pk)
+    create_action(action="run_start", run_id=run.pk)
     create_action(action="triage", group_id=group.pk)
 
     links = get_links(page.get(URL))
