@@ -90,20 +90,20 @@ def effects(sql: Callable[..., Any]) -> Iterator[Callable[[], list[str]]]:
 
 
 @pytest.fixture
-def ann(db: None) -> User:
+def operator(db: None) -> User:
     """An operator, who can recover and triage."""
     return create_user("ann", "Operators")
 
 
 @pytest.fixture
-def lea(db: None) -> User:
+def lead(db: None) -> User:
     """A lead, who can also edit and purge."""
     return create_user("lea", "Leads")
 
 
 @pytest.fixture
-def olga(db: None) -> User:
-    """A second operator."""
+def other_operator(db: None) -> User:
+    """An operator other than `operator`."""
     return create_user("olga", "Operators")
 
 

@@ -175,9 +175,9 @@ def test_old_letter_notifies_unless_it_is_muted(webhooks):
     [{"muted_until": timezone.now() + timedelta(days=1)}, {"muted_until_generation": "b2"}, {"muted_until_count": 50}],
     ids=["time", "build", "count"],
 )
-def test_muted_group_does_not_notify(webhooks, fail, ann, mute):
+def test_muted_group_does_not_notify(webhooks, fail, operator, mute):
     create_rule(AlertKind.SPIKE, threshold=1)
-    change_group(group_id=fail().pk, user=ann, changes=mute)
+    change_group(group_id=fail().pk, user=operator, changes=mute)
 
     check()
 

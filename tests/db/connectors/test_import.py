@@ -82,8 +82,8 @@ def test_identity_that_is_a_uuid_becomes_the_message_id(memory):
 
 
 @pytest.mark.parametrize("difference", [{"body": b"other"}, {"destination": "billing"}])
-def test_token_copied_to_another_message_does_not_reopen_the_letter(memory, ann, difference):
-    letter = recover_and_drain(memory.add(), ann)
+def test_token_copied_to_another_message_does_not_reopen_the_letter(memory, operator, difference):
+    letter = recover_and_drain(memory.add(), operator)
 
     memory.fail_again(memory.redelivered[0], **difference)
 

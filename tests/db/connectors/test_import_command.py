@@ -72,10 +72,10 @@ def test_identical_lines_stay_separate_but_a_file_is_imported_only_once(write_fi
     assert list(DeadLetter.objects.values_list("occurrence_count", flat=True)) == [1, 1]
 
 
-def test_letters_from_a_file_are_recovered_through_the_named_connector(memory, write_file, ann):
+def test_letters_from_a_file_are_recovered_through_the_named_connector(memory, write_file, operator):
     shell.run("import", "memory", "--file", write_file('{"type": "a", "body": "x", "destination": "orders"}'))
 
-    recover_and_drain(DeadLetter.objects.get(), ann)
+    recover_and_drain(DeadLetter.objects.get(), operator)
 
     assert [(message.body, message.destination) for message in memory.redelivered] == [(b"x", "orders")]
 

@@ -54,8 +54,8 @@ def age_items(**span):
 
 
 @pytest.mark.parametrize("body", [b'{"z": 1,  "a": 2}', b"\xff\x00", b""])
-def test_redelivery_has_the_exact_body_and_typed_headers(memory, ann, body):
-    recover_and_drain(memory.add(body=body, headers=HEADERS, properties={"priority": 3}, identity='a"é'), ann)
+def test_redelivery_has_the_exact_body_and_typed_headers(memory, operator, body):
+    recover_and_drain(memory.add(body=body, headers=HEADERS, properties={"priority": 3}, identity='a"é'), operator)
 
     (message,) = memory.redelivered
     assert (message.body, message.destination, message.identity) == (body, "orders", 'a"é')
@@ -63,25 +63,25 @@ def test_redelivery_has_the_exact_body_and_typed_headers(memory, ann, body):
     assert repr(sorted(message.headers.items())) == repr(sorted(HEADERS.items()))
 
 
-def test_redelivered_letter_is_not_recovered(memory, ann):
-    letter = recover_and_drain(memory.add(), ann)
+def test_redelivered_letter_is_not_recovered(memory, operator):
+    letter = recover_and_drain(memory.add(), operator)
 
     assert (letter.recovery_status, letter.recovered_at) == (RecoveryStatus.REDELIVERED, None)
     assert get_outcomes(letter) == ["redelivered"]
-    assert services.recover(dead_letter_id=letter.pk, user=ann).result == "redelivered"
+    assert services.recover(dead_letter_id=letter.pk, user=operator).result == "redelivered"
 
 
-def test_redelivered_letter_can_be_reopened_and_sent_with_a_new_token(memory, ann):
-    letter = recover_and_drain(memory.add(), ann)
+def test_redelivered_letter_can_be_reopened_and_sent_with_a_new_token(memory, operator):
+    letter = recover_and_drain(memory.add(), operator)
 
-    services.change_letter(dead_letter_id=letter.pk, user=ann, changes={"operator_disposition": Disposition.NONE})
-    recover_and_drain(letter, ann)
+    services.change_letter(dead_letter_id=letter.pk, user=operator, changes={"operator_disposition": Disposition.NONE})
+    recover_and_drain(letter, operator)
 
     assert len({message.token for message in memory.redelivered}) == 2
 
 
-def test_receipt_marks_the_letter_as_recovered(memory, ann):
-    letter = recover_and_drain(memory.add(), ann)
+def test_receipt_marks_the_letter_as_recovered(memory, operator):
+    letter = recover_and_drain(memory.add(), operator)
 
     assert [confirm_recovery(memory.redelivered[0].token) for _ in range(2)] == [letter.pk] * 2
 
@@ -89,8 +89,8 @@ def test_receipt_marks_the_letter_as_recovered(memory, ann):
     assert (letter.recovery_status, get_outcomes(letter)) == (RecoveryStatus.RECOVERED, ["recovered"])
 
 
-def test_token_that_was_never_issued_confirms_nothing(memory, ann):
-    unsent, sent = memory.add(), recover_and_drain(memory.add(), ann)
+def test_token_that_was_never_issued_confirms_nothing(memory, operator):
+    unsent, sent = memory.add(), recover_and_drain(memory.add(), operator)
 
     for token in (None, "x", f"{uuid4().hex}.2", f"{unsent.pk.hex}.2", f"{sent.pk.hex}.9"):
         assert confirm_recovery(token) is None
@@ -99,8 +99,8 @@ def test_token_that_was_never_issued_confirms_nothing(memory, ann):
 @pytest.mark.parametrize(
     ("fields", "outcome"), [({}, "failed_again"), ({"failure": Failure(message="KeyError: x")}, "failed_differently")]
 )
-def test_returning_message_reopens_its_letter_once(memory, ann, fields, outcome):
-    recover_and_drain(memory.add(headers={"a": 1}), ann)
+def test_returning_message_reopens_its_letter_once(memory, operator, fields, outcome):
+    recover_and_drain(memory.add(headers={"a": 1}), operator)
 
     memory.fail_again(memory.redelivered[0], **fields)
     memory.fail_again(memory.redelivered[0], **fields)
@@ -110,45 +110,45 @@ def test_returning_message_reopens_its_letter_once(memory, ann, fields, outcome)
     assert json.loads(letter.metadata)["headers"] == {"a": 1}
 
 
-def test_receipt_does_not_hide_a_failure_of_the_same_redelivery(memory, ann):
-    letter = recover_and_drain(memory.add(), ann)
+def test_receipt_does_not_hide_a_failure_of_the_same_redelivery(memory, operator):
+    letter = recover_and_drain(memory.add(), operator)
     memory.fail_again(memory.redelivered[0])
 
     assert confirm_recovery(memory.redelivered[0].token) is None
 
-    recover_and_drain(letter, ann)
+    recover_and_drain(letter, operator)
     assert confirm_recovery(memory.redelivered[1].token) == letter.pk
 
 
 @pytest.mark.parametrize(("has_failed", "status"), [(True, RecoveryStatus.PENDING), (False, RecoveryStatus.RECOVERED)])
-def test_outcome_that_overtakes_the_outbox_is_kept(memory, ann, has_failed, status):
+def test_outcome_that_overtakes_the_outbox_is_kept(memory, operator, has_failed, status):
     memory.redeliver = memory.fail_again if has_failed else lambda message: confirm_recovery(message.token)
 
-    assert recover_and_drain(memory.add(), ann).recovery_status == status
+    assert recover_and_drain(memory.add(), operator).recovery_status == status
     assert not OutboxMessage.objects.exists()
 
 
-def test_letter_without_a_destination_says_why_it_cannot_be_recovered(memory, ann):
+def test_letter_without_a_destination_says_why_it_cannot_be_recovered(memory, operator):
     letter = memory.add(destination=None, unrecoverable_reason="It has no x-death header.")
 
     assert letter.unrecoverable_reason == "It has no x-death header."
-    assert services.recover(dead_letter_id=letter.pk, user=ann).result == "no_destination"
+    assert services.recover(dead_letter_id=letter.pk, user=operator).result == "no_destination"
 
 
-def test_run_skips_letters_without_a_destination(memory, ann):
+def test_run_skips_letters_without_a_destination(memory, operator):
     memory.add(), memory.add(destination=None)
 
-    run_id = start_run(ann)
+    run_id = start_run(operator)
     advance_runs()
 
     assert item_counts(run_id) == {"redelivered": 1, "skipped": 1}
     assert reason_counts(run_id) == {"no_destination": 1}
 
 
-def test_preview_reports_warnings_and_a_paused_connector(memory, ann):
+def test_preview_reports_warnings_and_a_paused_connector(memory, operator):
     memory.add(), memory.add(warnings=["The chord will not resume."])
     SourcePause.objects.create(source="wh_outbox", kind="destination", value="connector:memory")
-    run_id = prepare(user=ann, scope=ALL_LETTERS)
+    run_id = prepare(user=operator, scope=ALL_LETTERS)
     dispatch_runs(5)
 
     risks = {risk.key: (risk.count, risk.names) for risk in build_preview(run_id).risks}
@@ -157,24 +157,24 @@ def test_preview_reports_warnings_and_a_paused_connector(memory, ann):
     assert risks["paused"] == (2, ["connector:memory"])
 
 
-def test_failed_redelivery_reopens_the_letter_with_its_message(memory, ann):
+def test_failed_redelivery_reopens_the_letter_with_its_message(memory, operator):
     letter = memory.add(body=b"\xff", headers={"a": 1})
     memory.error = Terminal("no such queue")
 
-    recover_and_drain(letter, ann)
+    recover_and_drain(letter, operator)
 
     assert (letter.source_table, letter.destination) == ("memory", "orders")
     assert "no such queue" in letter.error_text
     assert get_outcomes(letter) == ["failed_differently", None]
     memory.error = None
-    recover_and_drain(letter, ann)
+    recover_and_drain(letter, operator)
     assert [(message.body, message.headers) for message in memory.redelivered] == [(b"\xff", {"a": 1})]
 
 
-def test_redelivery_waits_while_the_source_is_unavailable(memory, ann):
+def test_redelivery_waits_while_the_source_is_unavailable(memory, operator):
     memory.error = NotReady("connection refused")
 
-    assert recover_and_drain(memory.add(), ann).recovery_status == RecoveryStatus.RECOVERING
+    assert recover_and_drain(memory.add(), operator).recovery_status == RecoveryStatus.RECOVERING
     assert OutboxMessage.objects.get().destination == "connector:memory"
 
 
@@ -182,11 +182,11 @@ def edit_payload(letter, user, text):
     edit.edit_payload(dead_letter_id=letter.pk, user=user, text=text, reason="typo", row_version=letter.row_version)
 
 
-def test_edited_payload_is_redelivered_and_returns_to_the_same_letter(memory, lea):
+def test_edited_payload_is_redelivered_and_returns_to_the_same_letter(memory, lead):
     letter = memory.add(identity="a")
-    edit_payload(letter, lea, '{"order_id": 43}')
+    edit_payload(letter, lead, '{"order_id": 43}')
 
-    recover_and_drain(letter, lea)
+    recover_and_drain(letter, lead)
     (message,) = memory.redelivered
     memory.fail_again(message)
 
@@ -194,16 +194,16 @@ def test_edited_payload_is_redelivered_and_returns_to_the_same_letter(memory, le
     assert DeadLetter.objects.get().occurrence_count == 2
 
 
-def test_payload_cannot_be_edited_if_its_connector_could_not_send_it(memory, lea):
+def test_payload_cannot_be_edited_if_its_connector_could_not_send_it(memory, lead):
     memory.supports_edits = False
 
     with pytest.raises(ValidationError):
-        edit_payload(memory.add(), lea, "{}")
+        edit_payload(memory.add(), lead, "{}")
 
 
-def test_with_receipts_a_letter_recovers_until_its_receipt_times_out(db, settings, ann):
+def test_with_receipts_a_letter_recovers_until_its_receipt_times_out(db, settings, operator):
     memory = configure_memory_connector(settings, {"RECEIPTS": True})
-    letter = recover_and_drain(memory.add(), ann)
+    letter = recover_and_drain(memory.add(), operator)
     DeadLetter.objects.update(last_recovery_at=F("last_recovery_at") - timedelta(hours=2))
     assert timeouts.sweep() == 0
 
@@ -217,10 +217,10 @@ def test_with_receipts_a_letter_recovers_until_its_receipt_times_out(db, setting
 
 
 @pytest.fixture
-def observed_run(memory, ann):
+def observed_run(memory, operator):
     """A run of three letters whose canary has been redelivered."""
     memory.add(), memory.add(), memory.add()
-    run_id = start_run(ann, plan=CANARY)
+    run_id = start_run(operator, plan=CANARY)
     advance_runs()
     assert item_counts(run_id) == {"redelivered": 1, "waiting": 2}
     return run_id
@@ -264,19 +264,19 @@ def test_run_stops_if_its_connector_cannot_observe_the_canaries(observed_run):
     assert RecoveryRun.objects.get().stop_reason == "canary_unobserved"
 
 
-def test_recovered_outbox_message_is_unconfirmed_until_its_consumer_sends_a_receipt(memory, ann, configure):
+def test_recovered_outbox_message_is_unconfirmed_until_its_consumer_sends_a_receipt(memory, operator, configure):
     queue_name = f"orders-{uuid4()}"
     publish("test.N", {"id": 1}, destination=queue_name, max_attempts=1)
     drain("wh_outbox")  # There is no route yet.
     configure(ROUTES={queue_name: {"transport": "kombu", "url": "memory://"}})
 
     with Connection("memory://") as broker, broker.SimpleQueue(queue_name) as queue:
-        letter = recover_and_drain(DeadLetter.objects.get(), ann)
+        letter = recover_and_drain(DeadLetter.objects.get(), operator)
         assert letter.recovery_status == RecoveryStatus.REDELIVERED
         first = queue.get_nowait()
 
         memory.add(body=first.body, token=first.headers[TOKEN_HEADER])
-        recover_and_drain(letter, ann)
+        recover_and_drain(letter, operator)
         confirm_recovery(queue.get_nowait().headers[TOKEN_HEADER])
 
     assert get_outcomes(DeadLetter.objects.get()) == ["failed_differently", "recovered"]

@@ -42,12 +42,12 @@ def change(group: FailureGroup, user: Any, changes: dict[str, Any]) -> None:
     apply.process_updates(seconds=60)
 
 
-def test_hold_applies_to_open_letters_immediately(ann):
+def test_hold_applies_to_open_letters_immediately(operator):
     letters = [create_recent_letter(next_recovery_at=timezone.now()) for _ in range(3)]
     other = create_recent_letter(error="KeyError: other", next_recovery_at=timezone.now())
     group = roll_up_group(*letters)
 
-    group_services.change_group(group_id=group.pk, user=ann, changes=HOLD)
+    group_services.change_group(group_id=group.pk, user=operator, changes=HOLD)
 
     group.refresh_from_db()
     assert (group.state, group.held_at is not None) == ("held", True)
@@ -57,20 +57,20 @@ def test_hold_applies_to_open_letters_immediately(ann):
     assert get_state(other) == (0, 0)
 
 
-def test_hold_marks_recovering_but_not_recovered_letters(ann):
+def test_hold_marks_recovering_but_not_recovered_letters(operator):
     recovering, recovered = create_recent_letter(status=1), create_recent_letter(status=3)
     group = roll_up_group(recovering)
 
-    change(group, ann, HOLD)
+    change(group, operator, HOLD)
     assert (get_state(recovering), get_state(recovered)) == ((1, 2), (3, 0))
 
-    change(group, ann, RELEASE)
+    change(group, operator, RELEASE)
     assert (get_state(recovering), get_state(recovered)) == ((1, 0), (3, 0))
 
 
-def test_new_letter_in_held_group_is_held(ann):
+def test_new_letter_in_held_group_is_held(operator):
     first = create_recent_letter()
-    change(roll_up_group(first), ann, HOLD)
+    change(roll_up_group(first), operator, HOLD)
     late = create_recent_letter(next_recovery_at=timezone.now())
     rollup.roll_up()
 
@@ -80,21 +80,21 @@ def test_new_letter_in_held_group_is_held(ann):
 
 
 @pytest.mark.parametrize("disposition", [1, 2, 3])
-def test_individual_disposition_is_not_overwritten(ann, disposition):
+def test_individual_disposition_is_not_overwritten(operator, disposition):
     letter, other = create_recent_letter(), create_recent_letter()
     group = roll_up_group(letter)
-    services.change_letter(dead_letter_id=letter.pk, user=ann, changes={"operator_disposition": disposition})
+    services.change_letter(dead_letter_id=letter.pk, user=operator, changes={"operator_disposition": disposition})
     before = get_state(letter)
 
-    change(group, ann, HOLD)
+    change(group, operator, HOLD)
     assert (get_state(letter), get_state(other)) == (before, (2, 2))
 
-    change(group, ann, RELEASE)
+    change(group, operator, RELEASE)
     assert (get_state(letter), get_state(other)) == (before, (0, 0))
 
 
 @pytest.mark.parametrize(("status", "disposition"), [(0, 1), (2, 2), (1, 3), (0, 3)])
-def test_stale_group_hold_is_not_saved(ann, status, disposition):
+def test_stale_group_hold_is_not_saved(operator, status, disposition):
     """Plain SQL does not increment the row version, so the disposition itself must be checked."""
     letter, other = create_recent_letter(status=status), create_recent_letter()
     group = roll_up_group(other)
@@ -109,39 +109,39 @@ def test_stale_group_hold_is_not_saved(ann, status, disposition):
     assert (get_state(letter), letter.held_by_group) == ((status, disposition), None)
     assert (get_state(other), other.held_by_group) == ((2, 2), group.pk)
 
-    change(group, ann, RELEASE)
+    change(group, operator, RELEASE)
     assert get_state(letter) == (status, disposition)
 
 
-def test_individually_released_letter_stays_released(ann):
+def test_individually_released_letter_stays_released(operator):
     letter, other = create_recent_letter(), create_recent_letter()
     group = roll_up_group(letter)
-    change(group, ann, HOLD)
-    services.change_letter(dead_letter_id=letter.pk, user=ann, changes=RELEASE)
+    change(group, operator, HOLD)
+    services.change_letter(dead_letter_id=letter.pk, user=operator, changes=RELEASE)
 
-    change(group, ann, {"muted_until": timezone.now() + timedelta(hours=1)})
+    change(group, operator, {"muted_until": timezone.now() + timedelta(hours=1)})
 
     assert (get_state(letter), get_state(other)) == ((0, 0), (2, 2))
 
 
-def test_individual_hold_survives_group_release(ann):
+def test_individual_hold_survives_group_release(operator):
     letter = create_recent_letter()
     group = roll_up_group(letter)
-    change(group, ann, HOLD)
+    change(group, operator, HOLD)
     for decision in (RELEASE, HOLD):
-        services.change_letter(dead_letter_id=letter.pk, user=ann, changes=decision)
+        services.change_letter(dead_letter_id=letter.pk, user=operator, changes=decision)
 
-    change(group, ann, RELEASE)
+    change(group, operator, RELEASE)
 
     assert get_state(letter) == (2, 2)
 
 
-def test_release_reschedules_letters_by_policy(ann):
+def test_release_reschedules_letters_by_policy(operator):
     automatic, never = create_recent_letter(), create_recent_letter(cause="terminal")
     group = roll_up_group(automatic)
-    change(group, ann, HOLD)
+    change(group, operator, HOLD)
 
-    change(group, ann, RELEASE)
+    change(group, operator, RELEASE)
 
     group.refresh_from_db()
     assert (group.state, group.held_at) == ("ongoing", None)
@@ -151,37 +151,37 @@ def test_release_reschedules_letters_by_policy(ann):
     assert never.next_recovery_at is None
 
 
-def test_release_reaches_letter_with_changed_fingerprint(ann):
+def test_release_reaches_letter_with_changed_fingerprint(operator):
     letter = create_recent_letter()
     group = roll_up_group(letter)
-    change(group, ann, HOLD)
+    change(group, operator, HOLD)
     DeadLetter.objects.filter(pk=letter.pk).update(error_fingerprint="0" * 16)
 
-    change(group, ann, RELEASE)
+    change(group, operator, RELEASE)
 
     assert get_state(letter) == (0, 0)
 
 
-def test_mute_postpones_letters_until_unmuted(ann):
+def test_mute_postpones_letters_until_unmuted(operator):
     letter = create_recent_letter()
     group = roll_up_group(letter)
     late = timezone.now() + timedelta(days=3)
 
-    change(group, ann, {"muted_until": late})
+    change(group, operator, {"muted_until": late})
     letter.refresh_from_db()
     assert letter.next_recovery_at == late
 
-    change(group, ann, {"muted_until": None})
+    change(group, operator, {"muted_until": None})
     letter.refresh_from_db()
     assert letter.next_recovery_at < timezone.now() + timedelta(hours=1)
 
 
-def test_large_group_is_held_in_batches(ann, monkeypatch):
+def test_large_group_is_held_in_batches(operator, monkeypatch):
     letters = [create_recent_letter() for _ in range(7)]
     group = roll_up_group(*letters)
     monkeypatch.setattr(apply, "BATCH_ROWS", 2)
 
-    group_services.change_group(group_id=group.pk, user=ann, changes=HOLD)
+    group_services.change_group(group_id=group.pk, user=operator, changes=HOLD)
     assert DeadLetter.objects.filter(recovery_status=2).count() == 2
     assert PolicyUpdateJob.objects.get().group_id == group.pk
 
@@ -204,11 +204,11 @@ def test_batched_scan_handles_equal_timestamps():
 
 
 @pytest.mark.parametrize("value", [1, 3, True, "hold"])
-def test_group_rejects_other_dispositions(ann, value):
+def test_group_rejects_other_dispositions(operator, value):
     group = roll_up_group(create_recent_letter())
 
     with pytest.raises(ValidationError):
-        group_services.change_group(group_id=group.pk, user=ann, changes={"operator_disposition": value})
+        group_services.change_group(group_id=group.pk, user=operator, changes={"operator_disposition": value})
 
 
 def test_policy_update_is_idempotent(sql):
@@ -235,10 +235,10 @@ def test_policy_update_is_idempotent(sql):
     [({}, True), ({"recovery_attempts": 1}, False), ({"cause": "terminal"}, False), ({"failure_reason": 4}, False)],
     ids=["recoveries left", "exhausted", "never automatic", "without recoveries"],
 )
-def test_released_letter_is_scheduled_if_recoveries_remain(ann, fields, is_scheduled):
+def test_released_letter_is_scheduled_if_recoveries_remain(operator, fields, is_scheduled):
     letter = create_recent_letter(status=2, operator_disposition=2, **fields)
 
-    services.change_letter(dead_letter_id=letter.pk, user=ann, changes=RELEASE)
+    services.change_letter(dead_letter_id=letter.pk, user=operator, changes=RELEASE)
     apply.enqueue_policy_update(letter.cause, None)
     apply.process_updates(seconds=60)
 
@@ -247,13 +247,13 @@ def test_released_letter_is_scheduled_if_recoveries_remain(ann, fields, is_sched
 
 
 @pytest.mark.django_db(transaction=True)
-def test_hold_during_refingerprinting_does_not_deadlock(ann):
+def test_hold_during_refingerprinting_does_not_deadlock(operator):
     """Both operations lock the group and its letters."""
     letters = [create_recent_letter(error_fingerprint_version=1, error_fingerprint="1" * 16) for _ in range(20)]
     group = roll_up_group(*letters)
 
     run_concurrently(
-        lambda: group_services.change_group(group_id=group.pk, user=ann, changes=HOLD),
+        lambda: group_services.change_group(group_id=group.pk, user=operator, changes=HOLD),
         refingerprint.refingerprint,
     )
     apply.process_updates(seconds=60)
@@ -261,12 +261,12 @@ def test_hold_during_refingerprinting_does_not_deadlock(ann):
     assert {get_state(letter) for letter in letters} == {(2, 2)}
 
 
-def test_letter_page_links_to_holding_group(ann, client):
+def test_letter_page_links_to_holding_group(operator, client):
     letter = create_recent_letter()
     group = roll_up_group(letter)
-    change(group, ann, HOLD)
+    change(group, operator, HOLD)
 
-    client.force_login(ann)
+    client.force_login(operator)
     response = client.get(f"/letters/{letter.pk}/")
 
     assert any("group" in link.text for link in select(response, f'a[href="/groups/{group.pk}/"]'))

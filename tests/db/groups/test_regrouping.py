@@ -100,15 +100,15 @@ def test_group_stores_masked_sample_message():
 
 
 @pytest.mark.parametrize("batch_size", [1, 200])
-def test_split_keeps_notes_holds_and_links(ann, sql, monkeypatch, batch_size):
+def test_split_keeps_notes_holds_and_links(operator, sql, monkeypatch, batch_size):
     monkeypatch.setattr(refingerprint, "BATCH_SIZE", batch_size)
     letters = [create_letter(error=error) for error in ERRORS * 2]
     rollup.roll_up()
     original = FailureGroup.objects.get()
     original.notes.create(text="Investigating", author="ann")
     LegalHold.objects.create(group_id=original.pk, reason="Audit", placed_by="ann")
-    change_group(group_id=original.pk, user=ann, changes={"ticket": "OPS-1"})
-    set_hold(original, ann, held=True)
+    change_group(group_id=original.pk, user=operator, changes={"ticket": "OPS-1"})
+    set_hold(original, operator, held=True)
 
     refingerprint.update_groups()
     purge_all(sql)
@@ -118,17 +118,17 @@ def test_split_keeps_notes_holds_and_links(ann, sql, monkeypatch, batch_size):
     assert [(group.title, group.letters, group.ticket, get_notes(group)) for group in groups] == [
         (error, 2, "OPS-1", ["Investigating"]) for error in ERRORS
     ]
-    set_hold(get_letter_group(letters[0]), ann, held=False)
+    set_hold(get_letter_group(letters[0]), operator, held=False)
     assert get_held_errors() == sorted(ERRORS[1:] * 2)
 
 
-def test_groups_with_the_same_new_fingerprint_are_combined(ann):
+def test_groups_with_the_same_new_fingerprint_are_combined(operator):
     letters = [create_letter(error=f"TypeError: x\n    at /app/a.js:{line}:5") for line in (10, 11)]
     rollup.roll_up()
     first, second = map(get_letter_group, letters)
     first.notes.create(text="a", author="ann")
     second.notes.create(text="b", author="ann")
-    set_hold(second, ann, held=True)
+    set_hold(second, operator, held=True)
 
     refingerprint.update_groups()
 
@@ -137,10 +137,10 @@ def test_groups_with_the_same_new_fingerprint_are_combined(ann):
     assert (group.letters, get_notes(group), len(get_held_errors())) == (2, ["a", "b"], 2)
 
 
-def test_later_unrelated_error_inherits_nothing(ann):
+def test_later_unrelated_error_inherits_nothing(operator):
     create_letter(error=ERRORS[0])
     rollup.roll_up()
-    set_hold(FailureGroup.objects.get(), ann, held=True)
+    set_hold(FailureGroup.objects.get(), operator, held=True)
     refingerprint.update_groups()
 
     for error in ERRORS:
@@ -150,13 +150,13 @@ def test_later_unrelated_error_inherits_nothing(ann):
     assert get_held_errors() == [ERRORS[0]] * 2
 
 
-def test_merge_combines_letters_notes_and_links(ann, groups):
+def test_merge_combines_letters_notes_and_links(operator, groups):
     target, source, _ = groups
     source.notes.create(text="Known", author="ann")
-    change_group(group_id=source.pk, user=ann, changes={"ticket": "OPS-1"})
-    change_group(group_id=target.pk, user=ann, changes={"state": "resolved"})
+    change_group(group_id=source.pk, user=operator, changes={"ticket": "OPS-1"})
+    change_group(group_id=target.pk, user=operator, changes={"state": "resolved"})
 
-    merged = merge_groups(target_id=target.pk, source_ids=[source.pk], user=ann, reason="Same outage")
+    merged = merge_groups(target_id=target.pk, source_ids=[source.pk], user=operator, reason="Same outage")
 
     assert (merged.letters, merged.ticket, merged.state, get_notes(merged)) == (2, "OPS-1", "ongoing", ["Known"])
     assert lookup.get_group(source.pk) == target
@@ -164,28 +164,28 @@ def test_merge_combines_letters_notes_and_links(ann, groups):
     assert (entry.group_id, entry.after["groups"], entry.reason) == (target.pk, [str(source.pk)], "Same outage")
 
 
-def test_combined_group_shows_history_of_merged_group(ann, groups):
+def test_combined_group_shows_history_of_merged_group(operator, groups):
     target, source, _ = groups
     run = create_run(group_id=source.pk)
-    change_group(group_id=source.pk, user=ann, changes={"owner": "olga"}, reason="On call")
+    change_group(group_id=source.pk, user=operator, changes={"owner": "olga"}, reason="On call")
 
-    merge_groups(target_id=target.pk, source_ids=[source.pk], user=ann, reason="Same outage")
+    merge_groups(target_id=target.pk, source_ids=[source.pk], user=operator, reason="Same outage")
 
     assert [row.run for row in list_group_runs(target.pk)] == [run]
     assert [event.text for event in timeline.for_group(target.pk).events] == ["Same outage", "On call"]
 
 
-def test_unmerge_restores_group_with_later_letters(ann, groups):
+def test_unmerge_restores_group_with_later_letters(operator, groups):
     target, source, _ = groups
     source.notes.create(text="Before", author="ann")
-    change_group(group_id=source.pk, user=ann, changes={"owner": "olga", "state": "resolved"})
-    merge_groups(target_id=target.pk, source_ids=[source.pk], user=ann)
+    change_group(group_id=source.pk, user=operator, changes={"owner": "olga", "state": "resolved"})
+    merge_groups(target_id=target.pk, source_ids=[source.pk], user=operator)
     target.notes.create(text="After", author="ann")
     later = create_letter(error=ERRORS[1], dead_lettered_at=timezone.now())
     refingerprint.update_groups()
     assert get_letter_group(later) == target
 
-    restored = unmerge_group(group_id=source.pk, user=ann)
+    restored = unmerge_group(group_id=source.pk, user=operator)
 
     target.refresh_from_db()
     assert get_letter_group(later) == restored == source
@@ -194,57 +194,57 @@ def test_unmerge_restores_group_with_later_letters(ann, groups):
     assert OperatorAction.objects.get(action="unmerge_group").after == {"group": str(source.pk)}
 
 
-def test_merge_and_unmerge_release_no_hold(ann, groups):
+def test_merge_and_unmerge_release_no_hold(operator, groups):
     target, source, _ = groups
-    set_hold(source, ann, held=True)
+    set_hold(source, operator, held=True)
 
-    merge_groups(target_id=target.pk, source_ids=[source.pk], user=ann)
+    merge_groups(target_id=target.pk, source_ids=[source.pk], user=operator)
     assert get_held_errors() == ERRORS[:2]
-    unmerge_group(group_id=source.pk, user=ann)
+    unmerge_group(group_id=source.pk, user=operator)
     assert get_held_errors() == ERRORS[:2]
-    set_hold(target, ann, held=False)
+    set_hold(target, operator, held=False)
     assert get_held_errors() == [ERRORS[1]]
 
 
-def test_legal_hold_on_combined_group_survives_unmerge(ann, groups, sql):
+def test_legal_hold_on_combined_group_survives_unmerge(operator, groups, sql):
     target, source, _ = groups
-    merge_groups(target_id=target.pk, source_ids=[source.pk], user=ann)
+    merge_groups(target_id=target.pk, source_ids=[source.pk], user=operator)
     LegalHold.objects.create(group_id=target.pk, reason="Audit", placed_by="ann")
 
-    unmerge_group(group_id=source.pk, user=ann)
+    unmerge_group(group_id=source.pk, user=operator)
     purge_all(sql)
 
     assert sorted(DeadLetter.objects.values_list("error_text", flat=True)) == ERRORS[:2]
 
 
 @pytest.mark.parametrize("order", [(0, 1), (1, 0)])
-def test_nested_merges_can_be_undone_in_any_order(ann, groups, order):
-    merge_groups(target_id=groups[1].pk, source_ids=[groups[0].pk], user=ann)
-    merge_groups(target_id=groups[2].pk, source_ids=[groups[1].pk], user=ann)
+def test_nested_merges_can_be_undone_in_any_order(operator, groups, order):
+    merge_groups(target_id=groups[1].pk, source_ids=[groups[0].pk], user=operator)
+    merge_groups(target_id=groups[2].pk, source_ids=[groups[1].pk], user=operator)
     assert lookup.get_group(groups[0].pk) == groups[2]
 
     for index in order:
-        unmerge_group(group_id=groups[index].pk, user=ann)
+        unmerge_group(group_id=groups[index].pk, user=operator)
 
     assert [get_letter_group(letter) for letter in DeadLetter.objects.order_by("error_text")] == groups
 
 
-def test_merge_survives_refingerprinting(ann):
+def test_merge_survives_refingerprinting(operator):
     letters = [create_letter(error=error) for error in ("KeyError: a", "OSError: b")]
     rollup.roll_up()
     target, source = map(get_letter_group, letters)
-    merge_groups(target_id=target.pk, source_ids=[source.pk], user=ann)
+    merge_groups(target_id=target.pk, source_ids=[source.pk], user=operator)
 
     refingerprint.update_groups()
     assert FailureGroup.objects.get().letters == 2
-    unmerge_group(group_id=source.pk, user=ann)
+    unmerge_group(group_id=source.pk, user=operator)
 
     assert [get_letter_group(letter) for letter in letters] == [target, source]
 
 
-def test_merge_and_unmerge_check_permission_and_version(ann, groups):
+def test_merge_and_unmerge_check_permission_and_version(operator, groups):
     target, source, merged = groups
-    merge_groups(target_id=target.pk, source_ids=[merged.pk], user=ann)
+    merge_groups(target_id=target.pk, source_ids=[merged.pk], user=operator)
     viewer = create_user("vera", "Viewers")
 
     with pytest.raises(PermissionDenied):
@@ -252,26 +252,26 @@ def test_merge_and_unmerge_check_permission_and_version(ann, groups):
     with pytest.raises(PermissionDenied):
         unmerge_group(group_id=merged.pk, user=viewer)
     with pytest.raises(StaleChange):
-        merge_groups(target_id=target.pk, source_ids=[source.pk], user=ann, row_versions={target.pk: 1})
+        merge_groups(target_id=target.pk, source_ids=[source.pk], user=operator, row_versions={target.pk: 1})
     with pytest.raises(StaleChange):
-        unmerge_group(group_id=merged.pk, user=ann, row_version=1)
+        unmerge_group(group_id=merged.pk, user=operator, row_version=1)
 
 
 @pytest.mark.parametrize(("count", "code"), [(1, "too_few_groups"), (3, "too_many_fingerprints")])
-def test_merge_size_is_validated(ann, groups, monkeypatch, count, code):
+def test_merge_size_is_validated(operator, groups, monkeypatch, count, code):
     monkeypatch.setattr(merging, "MAX_FINGERPRINTS", 2)
 
     with pytest.raises(ValidationError) as error:
-        merge_groups(target_id=groups[0].pk, source_ids=[group.pk for group in groups[:count]], user=ann)
+        merge_groups(target_id=groups[0].pk, source_ids=[group.pk for group in groups[:count]], user=operator)
 
     assert error.value.code == code
 
 
 @pytest.mark.django_db(transaction=True)
-def test_only_one_of_two_opposite_merges_succeeds(ann, groups):
+def test_only_one_of_two_opposite_merges_succeeds(operator, groups):
     def merge(target, source):
         with suppress(FailureGroup.DoesNotExist):
-            merge_groups(target_id=target.pk, source_ids=[source.pk], user=ann)
+            merge_groups(target_id=target.pk, source_ids=[source.pk], user=operator)
 
     run_concurrently(lambda: merge(groups[0], groups[1]), lambda: merge(groups[1], groups[0]), rollup.roll_up)
 

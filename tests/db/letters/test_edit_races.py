@@ -21,12 +21,12 @@ pytestmark = pytest.mark.django_db
 
 
 @pytest.mark.django_db(transaction=True)
-def test_one_of_two_concurrent_edits_is_stale(lea):
+def test_one_of_two_concurrent_edits_is_stale(lead):
     letter = create_letter()
 
     def attempt(text):
         try:
-            return edit(letter, text, lea, row_version=1)
+            return edit(letter, text, lead, row_version=1)
         except StaleChange:
             return "stale"
 
@@ -37,11 +37,11 @@ def test_one_of_two_concurrent_edits_is_stale(lea):
 
 
 @pytest.mark.django_db(transaction=True)
-def test_recovery_waiting_for_an_edit_sends_the_new_payload(lea, sql):
+def test_recovery_waiting_for_an_edit_sends_the_new_payload(lead, sql):
     letter = create_letter(payload='{"v": 1}')
 
     edited, sent = run_in_lock_order(
-        lambda: edit(letter, '{"v": 2}', lea), lambda: transaction.atomic(recover)(letter.pk, "ann")
+        lambda: edit(letter, '{"v": 2}', lead), lambda: transaction.atomic(recover)(letter.pk, "ann")
     )
 
     assert (edited, sent) == (2, RecoverResult.SENT)
@@ -51,12 +51,12 @@ def test_recovery_waiting_for_an_edit_sends_the_new_payload(lea, sql):
 
 
 @pytest.mark.django_db(transaction=True)
-def test_edit_waiting_for_a_recovery_is_rejected(lea, sql):
+def test_edit_waiting_for_a_recovery_is_rejected(lead, sql):
     letter = create_letter(payload='{"v": 1}')
 
     def attempt():
         with pytest.raises(ValidationError, match="recovering"):
-            edit(letter, '{"v": 2}', lea)
+            edit(letter, '{"v": 2}', lead)
 
     sent, _ = run_in_lock_order(lambda: recover(letter.pk, "ann"), attempt)
 
@@ -66,30 +66,30 @@ def test_edit_waiting_for_a_recovery_is_rejected(lea, sql):
 
 
 @pytest.mark.django_db(transaction=True)
-def test_run_waiting_for_an_edit_skips_the_letter(lea):
+def test_run_waiting_for_an_edit_skips_the_letter(lead):
     letter = create_letter()
-    run_id = services.prepare(user=lea, scope=Letters(ids=[letter.pk]))
-    services.start(user=lea, run_id=run_id, plan=Plan())
+    run_id = services.prepare(user=lead, scope=Letters(ids=[letter.pk]))
+    services.start(user=lead, run_id=run_id, plan=Plan())
     transaction.atomic(dispatch_run)(run_id)
 
-    run_in_lock_order(lambda: edit(letter, '{"v": 2}', lea), lambda: transaction.atomic(dispatch_run)(run_id))
+    run_in_lock_order(lambda: edit(letter, '{"v": 2}', lead), lambda: transaction.atomic(dispatch_run)(run_id))
 
     assert RecoveryItem.objects.values_list("state", "reason").get() == ("skipped", "changed")
 
 
-def test_edit_during_a_recovery_is_rejected(lea):
+def test_edit_during_a_recovery_is_rejected(lead):
     letter = create_letter()
     recover(letter.pk, "ann")
 
     with pytest.raises(ValidationError, match="recovering"):
-        edit(letter, "{}", lea)
+        edit(letter, "{}", lead)
 
 
-def test_run_skips_a_letter_edited_after_its_snapshot(lea):
+def test_run_skips_a_letter_edited_after_its_snapshot(lead):
     letter = create_letter()
-    run_id = services.prepare(user=lea, scope=Letters(ids=[letter.pk]))
-    edit(letter, '{"order": 43}', lea)
-    services.start(user=lea, run_id=run_id, plan=Plan())
+    run_id = services.prepare(user=lead, scope=Letters(ids=[letter.pk]))
+    edit(letter, '{"order": 43}', lead)
+    services.start(user=lead, run_id=run_id, plan=Plan())
     for _ in range(5):
         dispatch_run(run_id)
 

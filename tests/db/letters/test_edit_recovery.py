@@ -39,10 +39,10 @@ def dead_letter_order(message_id=None):
     return DeadLetter.objects.get()
 
 
-def test_edited_message_gets_a_new_id_and_records_the_original(received, lea, inbox_row):
+def test_edited_message_gets_a_new_id_and_records_the_original(received, lead, inbox_row):
     letter = dead_letter_order()
     original = letter.source_id
-    edit(letter, '{"order": 43}', lea)
+    edit(letter, '{"order": 43}', lead)
     new = DeadLetterPayload.objects.get(version=2).message_id
 
     assert recover(letter.pk, "ann") is RecoverResult.SENT
@@ -56,10 +56,10 @@ def test_edited_message_gets_a_new_id_and_records_the_original(received, lea, in
     assert received[-1].payload == {"order": 43}
 
 
-def test_edited_message_that_fails_again_keeps_its_id_and_letter(received, lea):
+def test_edited_message_that_fails_again_keeps_its_id_and_letter(received, lead):
     letter = dead_letter_order()
     original = letter.source_id
-    edit(letter, '{"order": 44}', lea)
+    edit(letter, '{"order": 44}', lead)
     recover(letter.pk, "ann")
     drain()
 
@@ -72,13 +72,13 @@ def test_edited_message_that_fails_again_keeps_its_id_and_letter(received, lea):
     assert (letter.occurrence_count, letter.source_id, letter.original_id) == (3, edited_id, original)
 
 
-def test_restored_original_is_sent_under_the_original_id(received, lea, sql):
+def test_restored_original_is_sent_under_the_original_id(received, lead, sql):
     letter = dead_letter_order()
     original = letter.source_id
-    edit(letter, '{"order": 44}', lea)
+    edit(letter, '{"order": 44}', lead)
     recover(letter.pk, "ann")
     drain()
-    restore(letter, 1, lea)
+    restore(letter, 1, lead)
     recover(letter.pk, "ann")
 
     row = sql("SELECT message_id, metadata FROM wh_inbox")[0]
@@ -97,11 +97,11 @@ def test_unedited_message_keeps_its_id(received):
     assert (again.source_id, again.original_id) == (letter.source_id, None)
 
 
-def test_original_id_is_still_deduplicated_after_an_edit(received, lea, sql, configure):
+def test_original_id_is_still_deduplicated_after_an_edit(received, lead, sql, configure):
     configure(DEDUPLICATION_DAYS=1)
     message_id = uuid4()
     letter = dead_letter_order(message_id)
-    edit(letter, '{"order": 44}', lea)
+    edit(letter, '{"order": 44}', lead)
     recover(letter.pk, "ann")
     drain()
     sql("UPDATE wh_message_deduplication SET first_seen_at = now() - interval '2 days'")
@@ -110,13 +110,13 @@ def test_original_id_is_still_deduplicated_after_an_edit(received, lea, sql, con
     assert not send("test.Order", {"order": 42}, message_id=message_id).is_new
 
 
-def test_id_used_by_another_letter_is_a_conflict(received, lea):
+def test_id_used_by_another_letter_is_a_conflict(received, lead):
     letter = dead_letter_order()
     original = letter.source_id
-    edit(letter, '{"order": 44}', lea)
+    edit(letter, '{"order": 44}', lead)
     recover(letter.pk, "ann")
     drain()
-    restore(letter, 1, lea)
+    restore(letter, 1, lead)
     create_letter(source_id=original)
 
     assert recover(letter.pk, "ann") is RecoverResult.CONFLICT
@@ -124,9 +124,9 @@ def test_id_used_by_another_letter_is_a_conflict(received, lea):
     assert (letter.recovery_status, letter.original_id) == (RecoveryStatus.PENDING, original)
 
 
-def test_edited_outbox_message_is_published_under_its_new_id(lea, sql):
+def test_edited_outbox_message_is_published_under_its_new_id(lead, sql):
     letter = create_letter(source_table="wh_outbox", destination="shop.eu")
-    edit(letter, '{"order": 43}', lea)
+    edit(letter, '{"order": 43}', lead)
     recover(letter.pk, "ann")
 
     row = sql("SELECT message_id, destination, event_data::text AS body, metadata::text AS meta FROM wh_outbox")[0]
@@ -135,23 +135,23 @@ def test_edited_outbox_message_is_published_under_its_new_id(lea, sql):
     assert json.loads(row["meta"])["original_id"] == str(letter.source_id)
 
 
-def test_exact_bytes_of_an_edit_reach_the_handler(handlers, lea):
+def test_exact_bytes_of_an_edit_reach_the_handler(handlers, lead):
     messages = []
     handles("test.Taken")(lambda message: messages.append(message.payload))
     letter = create_letter(message_type="test.Taken")
-    edit(letter, '{"a": "\\u0000", "n": 123456789012345678901234567890}', lea)
+    edit(letter, '{"a": "\\u0000", "n": 123456789012345678901234567890}', lead)
     recover(letter.pk, "ann")
     drain()
 
     assert messages == [{"a": "\x00", "n": 123456789012345678901234567890}]
 
 
-def test_unreadable_broker_message_is_handled_after_an_edit(handlers, lea, sql):
+def test_unreadable_broker_message_is_handled_after_an_edit(handlers, lead, sql):
     messages = []
     handles("test.Taken")(lambda message: messages.append(message.payload))
     letter = create_letter(source_table="broker", cause="unreadable", message_type="test.Taken")
     set_raw(sql, letter, b"\xff\xfe")
-    edit(letter, '{"order": 43}', lea)
+    edit(letter, '{"order": 43}', lead)
     recover(letter.pk, "ann")
     drain()
 
@@ -159,10 +159,10 @@ def test_unreadable_broker_message_is_handled_after_an_edit(handlers, lea, sql):
     assert DeadLetter.objects.get().recovery_status == RecoveryStatus.RECOVERED
 
 
-def test_both_ids_find_the_letter(received, lea):
+def test_both_ids_find_the_letter(received, lead):
     letter = dead_letter_order()
     original = letter.source_id
-    edit(letter, '{"order": 44}', lea)
+    edit(letter, '{"order": 44}', lead)
     recover(letter.pk, "ann")
     drain()
     letter.refresh_from_db()
@@ -172,9 +172,9 @@ def test_both_ids_find_the_letter(received, lea):
         assert [row.letter.pk for row in rows] == [letter.pk]
 
 
-def test_timeline_includes_the_attempts_under_both_ids(received, lea):
+def test_timeline_includes_the_attempts_under_both_ids(received, lead):
     letter = dead_letter_order()
-    edit(letter, '{"order": 44}', lea)
+    edit(letter, '{"order": 44}', lead)
     recover(letter.pk, "ann")
     drain()
 

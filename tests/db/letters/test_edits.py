@@ -18,11 +18,11 @@ from tests.support.factories import create_letter, create_user
 pytestmark = pytest.mark.django_db
 
 
-def test_original_and_each_edit_are_kept_as_versions(lea):
+def test_original_and_each_edit_are_kept_as_versions(lead):
     letter = create_letter(payload='{"order_id": "42"}')
 
-    assert edit(letter, '{"order_id": "43"}', lea) == 2
-    assert edit(letter, '{"order_id": "44"}', lea, reason="the other one") == 3
+    assert edit(letter, '{"order_id": "43"}', lead) == 2
+    assert edit(letter, '{"order_id": "44"}', lead, reason="the other one") == 3
 
     letter.refresh_from_db()
     assert payload_of(letter) == {"order_id": "44"}
@@ -33,9 +33,9 @@ def test_original_and_each_edit_are_kept_as_versions(lea):
     assert json.loads(DeadLetterPayload.objects.get(version=1).envelope)["event_data"] == {"order_id": "42"}
 
 
-def test_edit_is_audited_without_its_content(lea):
+def test_edit_is_audited_without_its_content(lead):
     letter = create_letter(payload='{"order_id": "42"}')
-    edit(letter, '{"order_id": "secret-43"}', lea)
+    edit(letter, '{"order_id": "secret-43"}', lead)
 
     action = OperatorAction.objects.get()
     assert (action.action, action.actor, action.dead_letter_id) == ("edit", "lea", letter.pk)
@@ -44,13 +44,13 @@ def test_edit_is_audited_without_its_content(lea):
     assert "secret-43" not in json.dumps([action.before, action.after])
 
 
-def test_restored_version_has_its_original_bytes_and_id(lea, sql):
+def test_restored_version_has_its_original_bytes_and_id(lead, sql):
     letter = create_letter(payload="{}")
     raw = b'{"a" : 1e3, "a":2}'
     set_raw(sql, letter, raw)
-    edit(letter, '{"a": 5}', lea)
+    edit(letter, '{"a": 5}', lead)
 
-    assert restore(letter, 1, lea) == 3
+    assert restore(letter, 1, lead) == 3
 
     letter.refresh_from_db()
     assert (bytes(letter.envelope_raw), letter.envelope_bytes) == (raw, len(raw))
@@ -59,10 +59,10 @@ def test_restored_version_has_its_original_bytes_and_id(lea, sql):
     assert edited != first
 
 
-def test_message_id_does_not_confirm_a_guessed_secret(lea):
+def test_message_id_does_not_confirm_a_guessed_secret(lead):
     letter = create_letter(payload='{"pin": "1234"}')
     for guess in ("0000", "1234", "0000"):
-        edit(letter, json.dumps({"pin": guess}), lea)
+        edit(letter, json.dumps({"pin": guess}), lead)
 
     assert len(set(DeadLetterPayload.objects.values_list("message_id"))) == 4
 
@@ -79,13 +79,13 @@ def test_editor_without_reveal_permission_preserves_secrets_unseen():
     assert payload_of(letter) == {"password": "hunter2!", "city": "Köln"}
 
 
-def test_preview_shows_changes_without_secrets(lea):
+def test_preview_shows_changes_without_secrets(lead):
     letter = create_letter(payload='{"password": "hunter2!", "city": "Bonn"}')
-    edit(letter, f'{{"password": "{MASK}#1", "city": "Köln"}}', lea)
+    edit(letter, f'{{"password": "{MASK}#1", "city": "Köln"}}', lead)
     letter.refresh_from_db()
 
     text = f'{{"password": "brandnew", "city": "Ulm", "token": "{MASK}#1"}}'
-    preview = edits.preview(dead_letter_id=letter.pk, text=text, user=lea, row_version=letter.row_version)
+    preview = edits.preview(dead_letter_id=letter.pk, text=text, user=lead, row_version=letter.row_version)
 
     current = [line.text.strip() for line in preview.from_current if line.kind != "same"]
     original = [line.text.strip() for line in preview.from_original if line.kind != "same"]
@@ -95,33 +95,33 @@ def test_preview_shows_changes_without_secrets(lea):
 
 
 @pytest.mark.parametrize("status", [1, 3, 4])
-def test_recovering_or_closed_letter_cannot_be_edited(lea, status):
+def test_recovering_or_closed_letter_cannot_be_edited(lead, status):
     letter = create_letter(status=RecoveryStatus(status))
 
     with pytest.raises(ValidationError):
-        edit(letter, "{}", lea)
+        edit(letter, "{}", lead)
     assert not DeadLetterPayload.objects.exists()
 
 
 @pytest.mark.parametrize("status", [0, 2])
-def test_edit_keeps_an_open_or_held_status(lea, status):
+def test_edit_keeps_an_open_or_held_status(lead, status):
     letter = create_letter(status=RecoveryStatus(status))
-    edit(letter, "{}", lea)
+    edit(letter, "{}", lead)
 
     letter.refresh_from_db()
     assert letter.recovery_status == status
 
 
-def test_perspective_event_cannot_be_edited(lea):
+def test_perspective_event_cannot_be_edited(lead):
     letter = create_letter(source_table="wh_perspective_events")
 
     with pytest.raises(ValidationError, match="immutable"):
-        edit(letter, "{}", lea)
+        edit(letter, "{}", lead)
 
 
-def test_superseded_letter_cannot_be_edited(lea):
+def test_superseded_letter_cannot_be_edited(lead):
     with pytest.raises(ValidationError, match="replaced"):
-        edit(create_letter(superseded_by=uuid4()), "{}", lea)
+        edit(create_letter(superseded_by=uuid4()), "{}", lead)
 
 
 @pytest.mark.parametrize(
@@ -135,30 +135,30 @@ def test_superseded_letter_cannot_be_edited(lea):
         (f'{{"password": "{MASK}"}}', "unknown mask"),
     ],
 )
-def test_invalid_payload_is_rejected(lea, text, problem):
+def test_invalid_payload_is_rejected(lead, text, problem):
     with pytest.raises(ValidationError, match=problem) as raised:
-        edit(create_letter(payload='{"order_id": "42"}'), text, lea)
+        edit(create_letter(payload='{"order_id": "42"}'), text, lead)
     assert error_field(raised.value) == "payload"
 
 
-def test_oversized_payload_is_rejected(lea, configure):
+def test_oversized_payload_is_rejected(lead, configure):
     configure(MAX_PAYLOAD_BYTES=100, OFFLOAD_PAYLOAD_BYTES=50)
 
     with pytest.raises(ValidationError, match="cannot be sent"):
-        edit(create_letter(), json.dumps("x" * 200), lea)
+        edit(create_letter(), json.dumps("x" * 200), lead)
 
 
-def test_payload_that_jsonb_cannot_represent_is_stored_as_bytes(lea):
+def test_payload_that_jsonb_cannot_represent_is_stored_as_bytes(lead):
     letter = create_letter()
-    edit(letter, '{"a": "\\u0000", "n": 1e3}', lea)
+    edit(letter, '{"a": "\\u0000", "n": 1e3}', lead)
 
     letter.refresh_from_db()
     assert bytes(letter.envelope_raw) == b'{"a":"\\u0000","n":1e3}'
 
 
-def test_edit_requires_a_reason(lea):
+def test_edit_requires_a_reason(lead):
     with pytest.raises(ValidationError) as raised:
-        edit(create_letter(), "{}", lea, reason=" ")
+        edit(create_letter(), "{}", lead, reason=" ")
     assert error_field(raised.value) == "reason"
 
 
@@ -175,42 +175,42 @@ def test_edit_requires_permission(group):
     assert not OperatorAction.objects.exists()
 
 
-def test_unknown_letter_or_version_raises_does_not_exist(lea):
+def test_unknown_letter_or_version_raises_does_not_exist(lead):
     letter = create_letter()
     with pytest.raises(DeadLetterPayload.DoesNotExist):
-        restore(letter, 7, lea)
+        restore(letter, 7, lead)
     letter.delete()
     with pytest.raises(DeadLetter.DoesNotExist):
-        services.edit_payload(user=lea, dead_letter_id=letter.pk, text="{}", reason="x", row_version=1)
+        services.edit_payload(user=lead, dead_letter_id=letter.pk, text="{}", reason="x", row_version=1)
     assert not DeadLetterPayload.objects.exists()
 
 
-def test_number_of_versions_is_limited(lea, monkeypatch):
+def test_number_of_versions_is_limited(lead, monkeypatch):
     monkeypatch.setattr(edits, "MAX_VERSIONS", 2)
     letter = create_letter()
-    edit(letter, "1", lea)
+    edit(letter, "1", lead)
 
     with pytest.raises(ValidationError, match="maximum number"):
-        edit(letter, "2", lea)
+        edit(letter, "2", lead)
 
 
-def test_unreadable_bytes_can_be_replaced_by_json(lea, sql):
+def test_unreadable_bytes_can_be_replaced_by_json(lead, sql):
     letter = create_letter(source_table="broker", cause="unreadable")
     set_raw(sql, letter, b"\xff\xfe password=hunter2!")
 
-    draft = edits.get_draft(dead_letter_id=letter.pk, user=lea)
+    draft = edits.get_draft(dead_letter_id=letter.pk, user=lead)
     assert (draft.is_json, "hunter2!" in draft.text) == (False, False)
-    edit(letter, '{"order_id": "42"}', lea)
+    edit(letter, '{"order_id": "42"}', lead)
 
     letter.refresh_from_db()
     assert (payload_of(letter), letter.envelope_raw) == ({"order_id": "42"}, None)
     assert bytes(DeadLetterPayload.objects.get(version=1).envelope_raw) == b"\xff\xfe password=hunter2!"
 
 
-def test_comparison_ignores_secrets(lea):
+def test_comparison_ignores_secrets(lead):
     letter = create_letter(payload='{"city": "Bonn", "password": "hunter2!"}')
-    edit(letter, '{"city": "Ulm", "password": "another"}', lea)
+    edit(letter, '{"city": "Ulm", "password": "another"}', lead)
 
-    lines = edits.compare(dead_letter_id=letter.pk, version=2, with_version=1, user=lea, max_bytes=10_000)
+    lines = edits.compare(dead_letter_id=letter.pk, version=2, with_version=1, user=lead, max_bytes=10_000)
     changed = [line.text.strip() for line in lines if line.kind in ("added", "removed")]
     assert sorted(changed) == ['"city": "Bonn",', '"city": "Ulm",']

@@ -44,15 +44,15 @@ def purge(user, *letters, **options):
     )
 
 
-def test_purge_deletes_dependent_rows_and_keeps_the_audit_log(lea):
+def test_purge_deletes_dependent_rows_and_keeps_the_audit_log(lead):
     letter, other = (
         create_letter(subjects=[("order", "42")], occurrence_count=2),
         create_letter(subjects=[("order", "43")]),
     )
-    services.add_note(text="look", user=lea, dead_letter_id=letter.pk)
-    services.edit_payload(user=lea, dead_letter_id=letter.pk, text="{}", reason="why not", row_version=1)
+    services.add_note(text="look", user=lead, dead_letter_id=letter.pk)
+    services.edit_payload(user=lead, dead_letter_id=letter.pk, text="{}", reason="why not", row_version=1)
 
-    result = purge(lea, letter)
+    result = purge(lead, letter)
 
     assert (result.purged, result.skipped) == (1, {})
     assert list(DeadLetter.objects.all()) == [other]
@@ -66,10 +66,10 @@ def test_purge_deletes_dependent_rows_and_keeps_the_audit_log(lea):
     assert entry.before["message_id"] == str(letter.source_id)
 
 
-def test_group_and_subject_counts_stay_exact(lea, sql):
+def test_group_and_subject_counts_stay_exact(lead, sql):
     letters = [create_letter(subjects=[("order", "42")], status=RecoveryStatus(n % 2 * 2)) for n in range(6)]
     rollup.roll_up()
-    purge(lea, *letters[:3])
+    purge(lead, *letters[:3])
 
     for _ in range(2):
         assert sql("SELECT sum(n) AS n FROM deadletters_group_totals")[0]["n"] == 3
@@ -81,48 +81,48 @@ def add_order_note(user, order_id="42"):
     return services.add_subject_note(subject_type="order", subject_id=order_id, text="refunded", user=user)
 
 
-def test_subject_notes_are_deleted_with_the_subjects_last_letter(lea):
+def test_subject_notes_are_deleted_with_the_subjects_last_letter(lead):
     first, last = (create_letter(subjects=[("order", "42")]) for _ in range(2))
     create_letter(subjects=[("order", "43")])
-    note, other_note = add_order_note(lea), add_order_note(lea, "43")
+    note, other_note = add_order_note(lead), add_order_note(lead, "43")
 
-    purge(lea, first)
+    purge(lead, first)
     assert set(Note.objects.all()) == {note, other_note}
-    purge(lea, last)
+    purge(lead, last)
     assert set(Note.objects.all()) == {other_note}
 
 
 @pytest.mark.django_db(transaction=True)
-def test_concurrent_purges_of_the_last_letters_delete_the_subject_notes(lea):
+def test_concurrent_purges_of_the_last_letters_delete_the_subject_notes(lead):
     first, second = (create_letter(subjects=[("order", "42")]) for _ in range(2))
-    add_order_note(lea)
+    add_order_note(lead)
 
-    run_in_lock_order(lambda: purge(lea, first), lambda: purge(lea, second))
+    run_in_lock_order(lambda: purge(lead, first), lambda: purge(lead, second))
 
     assert not Note.objects.exists()
 
 
 @pytest.mark.django_db(transaction=True)
-def test_purge_deletes_a_subject_note_that_is_being_added(lea):
+def test_purge_deletes_a_subject_note_that_is_being_added(lead):
     letter = create_letter(subjects=[("order", "42")])
 
-    run_in_lock_order(lambda: add_order_note(lea), lambda: purge(lea, letter))
+    run_in_lock_order(lambda: add_order_note(lead), lambda: purge(lead, letter))
 
     assert not Note.objects.exists()
 
 
-def test_recovering_letter_is_skipped(lea):
+def test_recovering_letter_is_skipped(lead):
     letter = create_letter()
     recover(letter.pk, "ann")
 
-    assert purge(lea, letter).skipped == {letter.pk: SKIP_REASONS["recovering"]}
+    assert purge(lead, letter).skipped == {letter.pk: SKIP_REASONS["recovering"]}
     assert DeadLetter.objects.exists()
     assert not OperatorAction.objects.exists()
 
 
 @pytest.mark.parametrize("status", [0, 2, 3, 4])
-def test_letter_in_any_other_status_is_purged(lea, status):
-    assert purge(lea, create_letter(status=RecoveryStatus(status))).purged == 1
+def test_letter_in_any_other_status_is_purged(lead, status):
+    assert purge(lead, create_letter(status=RecoveryStatus(status))).purged == 1
 
 
 def get_hold_target(letter, kind):
@@ -133,34 +133,34 @@ def get_hold_target(letter, kind):
 
 
 @pytest.mark.parametrize("kind", ["letter", "group", "subject"])
-def test_legal_hold_prevents_a_purge_until_lifted(lea, kind):
+def test_legal_hold_prevents_a_purge_until_lifted(lead, kind):
     letter = create_letter(subjects=[("order", "42")])
     hold = LegalHold.objects.create(reason="court", placed_by="lea", **get_hold_target(letter, kind))
 
-    assert purge(lea, letter).skipped == {letter.pk: SKIP_REASONS["legal_hold"]}
+    assert purge(lead, letter).skipped == {letter.pk: SKIP_REASONS["legal_hold"]}
 
     hold.lifted_at, hold.lifted_by = letter.dead_lettered_at, "lea"
     hold.save()
-    assert purge(lea, letter).purged == 1
+    assert purge(lead, letter).purged == 1
 
 
-def test_legal_hold_on_another_subject_has_no_effect(lea):
+def test_legal_hold_on_another_subject_has_no_effect(lead):
     protected, letter = (
         create_letter(subjects=[("order", "42")]),
         create_letter(subjects=[("order", "421"), ("item", "42")]),
     )
     LegalHold.objects.create(reason="court", placed_by="lea", subject_type="order", subject_id="42")
 
-    result = purge(lea, protected, letter)
+    result = purge(lead, protected, letter)
     assert (result.purged, set(result.skipped)) == (1, {protected.pk})
 
 
 @pytest.mark.django_db(transaction=True)
-def test_purge_waits_for_a_legal_hold_being_placed(lea):
+def test_purge_waits_for_a_legal_hold_being_placed(lead):
     letter = create_letter()
     hold = LegalHold(reason="court", placed_by="lea", dead_letter_id=letter.pk)
 
-    _, result = run_in_lock_order(hold.save, lambda: purge(lea, letter))
+    _, result = run_in_lock_order(hold.save, lambda: purge(lead, letter))
 
     assert result.skipped == {letter.pk: SKIP_REASONS["legal_hold"]}
     assert DeadLetter.objects.exists()
@@ -178,12 +178,12 @@ def create_blocking_letter():
     return DeadLetter.objects.get()
 
 
-def test_blocking_letter_is_purged_only_if_its_stream_is_unblocked(lea, handlers):
+def test_blocking_letter_is_purged_only_if_its_stream_is_unblocked(lead, handlers):
     letter = create_blocking_letter()
     assert Stream.objects.get().held_by == letter.pk
 
-    assert purge(lea, letter).skipped == {letter.pk: SKIP_REASONS["blocks_stream"]}
-    assert purge(lea, letter, unblock_streams=True).purged == 1
+    assert purge(lead, letter).skipped == {letter.pk: SKIP_REASONS["blocks_stream"]}
+    assert purge(lead, letter, unblock_streams=True).purged == 1
 
     assert not Stream.objects.filter(held_by__isnull=False).exists()
     drain()
@@ -191,11 +191,11 @@ def test_blocking_letter_is_purged_only_if_its_stream_is_unblocked(lea, handlers
     assert not DeadLetter.objects.exists()
 
 
-def test_run_skips_a_letter_purged_after_its_snapshot(lea):
+def test_run_skips_a_letter_purged_after_its_snapshot(lead):
     letters = [create_letter(), create_letter()]
-    run_id = runs.prepare(user=lea, scope=Letters(ids=[letter.pk for letter in letters]))
-    purge(lea, letters[0])
-    runs.start(user=lea, run_id=run_id, plan=Plan())
+    run_id = runs.prepare(user=lead, scope=Letters(ids=[letter.pk for letter in letters]))
+    purge(lead, letters[0])
+    runs.start(user=lead, run_id=run_id, plan=Plan())
     for _ in range(3):
         dispatch_run(run_id)
 
@@ -204,34 +204,34 @@ def test_run_skips_a_letter_purged_after_its_snapshot(lea):
     assert "gone" in RecoveryItem.objects.get(state="skipped").reason
 
 
-def test_batch_reports_each_skipped_letter(lea):
+def test_batch_reports_each_skipped_letter(lead):
     recovering, gone, free = create_letter(), create_letter(), create_letter()
     recover(recovering.pk, "ann")
     DeadLetter.objects.filter(pk=gone.pk).delete()
 
-    result = purge(lea, recovering, gone, free, free)
+    result = purge(lead, recovering, gone, free, free)
     assert result.purged == 1
     assert result.skipped == {recovering.pk: SKIP_REASONS["recovering"], gone.pk: SKIP_REASONS["gone"]}
 
 
-def test_batch_size_is_limited(lea):
+def test_batch_size_is_limited(lead):
     with pytest.raises(ValidationError, match="1,000"):
-        services.purge_letters(user=lea, dead_letter_ids=[uuid4() for _ in range(MAX_PURGED + 1)], reason="x")
+        services.purge_letters(user=lead, dead_letter_ids=[uuid4() for _ in range(MAX_PURGED + 1)], reason="x")
 
 
-def test_purge_requires_a_reason(lea):
+def test_purge_requires_a_reason(lead):
     letter = create_letter()
 
     with pytest.raises(ValidationError) as raised:
-        services.purge_letters(user=lea, dead_letter_ids=[letter.pk], reason="")
+        services.purge_letters(user=lead, dead_letter_ids=[letter.pk], reason="")
     assert error_field(raised.value) == "reason"
 
 
-def test_stale_purge_is_rejected(lea):
+def test_stale_purge_is_rejected(lead):
     letter = create_letter()
 
     with pytest.raises(StaleChange):
-        purge(lea, letter, row_version=7)
+        purge(lead, letter, row_version=7)
     assert DeadLetter.objects.exists()
 
 
@@ -244,25 +244,25 @@ def test_purge_requires_permission(group):
     assert DeadLetter.objects.exists()
 
 
-def test_id_of_a_purged_letter_is_still_deduplicated(lea, handlers):
+def test_id_of_a_purged_letter_is_still_deduplicated(lead, handlers):
     @handles("test.Fails", max_attempts=1)
     def fails(message):
         raise Terminal("no")
 
     receipt = send("test.Fails", {}, message_id=UUID(int=1))
     drain()
-    purge(lea, DeadLetter.objects.get())
+    purge(lead, DeadLetter.objects.get())
 
     assert receipt.is_new
     assert not send("test.Fails", {}, message_id=UUID(int=1)).is_new
 
 
 @pytest.mark.django_db(transaction=True)
-def test_either_a_purge_or_a_concurrent_recovery_succeeds(lea):
+def test_either_a_purge_or_a_concurrent_recovery_succeeds(lead):
     for _ in range(5):
         letter = create_letter()
         sent, result = run_concurrently(
-            lambda letter=letter: recover_atomically(letter.pk), lambda letter=letter: purge(lea, letter)
+            lambda letter=letter: recover_atomically(letter.pk), lambda letter=letter: purge(lead, letter)
         )
 
         assert (sent is None) == (result.purged == 1)
@@ -274,8 +274,8 @@ def recover_atomically(letter_id):
         return recover(letter_id, "ann")
 
 
-def test_audit_entry_contains_no_payload_or_error(lea):
-    purge(lea, create_letter(payload='{"note": "very private"}', error="very private"))
+def test_audit_entry_contains_no_payload_or_error(lead):
+    purge(lead, create_letter(payload='{"note": "very private"}', error="very private"))
 
     entry = OperatorAction.objects.get()
     assert "very private" not in json.dumps([entry.before, entry.after, entry.reason])

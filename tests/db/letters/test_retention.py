@@ -172,16 +172,16 @@ def test_storage_error_deletes_nothing(archive_dir):
     [b"text", gzip.compress(b"{}\n"), gzip.compress(b"[\n"), gzip.compress(b"{}")[:-9]],
     ids=["not gzip", "no letter", "not JSON", "truncated"],
 )
-def test_invalid_archive_is_rejected(lea, content):
+def test_invalid_archive_is_rejected(lead, content):
     with pytest.raises(ValidationError) as raised:
-        retention.restore_archive(BytesIO(content), user=lea)
+        retention.restore_archive(BytesIO(content), user=lead)
 
     assert raised.value.code == "invalid_archive"
 
 
-def test_restoring_needs_the_purge_permission(ann):
+def test_restoring_needs_the_purge_permission(operator):
     with pytest.raises(PermissionDenied):
-        retention.restore_archive(BytesIO(gzip.compress(b"")), user=ann)
+        retention.restore_archive(BytesIO(gzip.compress(b"")), user=operator)
 
 
 @pytest.mark.parametrize(

@@ -45,11 +45,11 @@ def group(db):
 
 
 @pytest.mark.parametrize("column", LETTER_CHANGES)
-def test_letter_field_is_changed_and_audited(ann, column):
+def test_letter_field_is_changed_and_audited(operator, column):
     letter = create_letter()
 
     changed = services.change_letter(
-        dead_letter_id=letter.pk, user=ann, changes={column: LETTER_CHANGES[column]}, reason="night shift"
+        dead_letter_id=letter.pk, user=operator, changes={column: LETTER_CHANGES[column]}, reason="night shift"
     )
 
     letter.refresh_from_db()
@@ -61,8 +61,8 @@ def test_letter_field_is_changed_and_audited(ann, column):
 
 
 @pytest.mark.parametrize("column", GROUP_CHANGES)
-def test_group_field_is_changed_and_audited(ann, group, column):
-    group_services.change_group(group_id=group.pk, user=ann, changes={column: GROUP_CHANGES[column]})
+def test_group_field_is_changed_and_audited(operator, group, column):
+    group_services.change_group(group_id=group.pk, user=operator, changes={column: GROUP_CHANGES[column]})
 
     group.refresh_from_db()
     assert getattr(group, column) == GROUP_CHANGES[column]
@@ -70,16 +70,16 @@ def test_group_field_is_changed_and_audited(ann, group, column):
     assert (action.group_id, action.after[column] is not None) == (group.pk, True)
 
 
-def test_unchanged_value_writes_nothing(ann, group):
-    assert not group_services.change_group(group_id=group.pk, user=ann, changes={"owner": "  "})
+def test_unchanged_value_writes_nothing(operator, group):
+    assert not group_services.change_group(group_id=group.pk, user=operator, changes={"owner": "  "})
 
     group.refresh_from_db()
     assert (group.row_version, group.state) == (1, "new")
     assert not OperatorAction.objects.exists()
 
 
-def test_triage_makes_a_new_group_ongoing(ann, group):
-    group_services.change_group(group_id=group.pk, user=ann, changes={"owner": "ann"})
+def test_triage_makes_a_new_group_ongoing(operator, group):
+    group_services.change_group(group_id=group.pk, user=operator, changes={"owner": "ann"})
 
     group.refresh_from_db()
     assert (group.state, group.row_version) == ("ongoing", 2)
@@ -99,15 +99,15 @@ def test_triage_requires_permission(group, name):
     assert not OperatorAction.objects.exists()
 
 
-def test_stale_change_is_rejected(ann, group):
+def test_stale_change_is_rejected(operator, group):
     letter = DeadLetter.objects.get()
-    group_services.change_group(group_id=group.pk, user=ann, changes={"owner": "bob"}, row_version=1)
-    services.change_letter(dead_letter_id=letter.pk, user=ann, changes={"owner": "bob"}, row_version=1)
+    group_services.change_group(group_id=group.pk, user=operator, changes={"owner": "bob"}, row_version=1)
+    services.change_letter(dead_letter_id=letter.pk, user=operator, changes={"owner": "bob"}, row_version=1)
 
     with pytest.raises(StaleChange):
-        group_services.change_group(group_id=group.pk, user=ann, changes={"owner": "eve"}, row_version=1)
+        group_services.change_group(group_id=group.pk, user=operator, changes={"owner": "eve"}, row_version=1)
     with pytest.raises(StaleChange):
-        services.change_letter(dead_letter_id=letter.pk, user=ann, changes={"owner": "eve"}, row_version=1)
+        services.change_letter(dead_letter_id=letter.pk, user=operator, changes={"owner": "eve"}, row_version=1)
     assert FailureGroup.objects.get().owner == DeadLetter.objects.get().owner == "bob"
 
 
@@ -126,33 +126,33 @@ def test_stale_change_is_rejected(ann, group):
         {"row_version": 7},
     ],
 )
-def test_invalid_change_names_its_field(ann, group, changes):
+def test_invalid_change_names_its_field(operator, group, changes):
     with pytest.raises(ValidationError) as caught:
-        group_services.change_group(group_id=group.pk, user=ann, changes=changes)
+        group_services.change_group(group_id=group.pk, user=operator, changes=changes)
 
     assert error_field(caught.value) in {*changes, "fixed_in_generation"}
     assert FailureGroup.objects.get().row_version == 1
     assert not OperatorAction.objects.exists()
 
 
-def test_group_can_be_fixed_in_a_named_build(ann, group):
+def test_group_can_be_fixed_in_a_named_build(operator, group):
     group_services.change_group(
-        group_id=group.pk, user=ann, changes={"state": "fixed", "fixed_in_generation": "build-9"}
+        group_id=group.pk, user=operator, changes={"state": "fixed", "fixed_in_generation": "build-9"}
     )
     assert FailureGroup.objects.get().state == "fixed"
 
 
-def test_unknown_letter_or_group_raises_does_not_exist(ann):
+def test_unknown_letter_or_group_raises_does_not_exist(operator):
     with pytest.raises(DeadLetter.DoesNotExist):
-        services.change_letter(dead_letter_id=uuid.uuid4(), user=ann, changes={"owner": "x"})
+        services.change_letter(dead_letter_id=uuid.uuid4(), user=operator, changes={"owner": "x"})
     with pytest.raises(FailureGroup.DoesNotExist):
-        group_services.change_group(group_id=uuid.uuid4(), user=ann, changes={"owner": "x"})
+        group_services.change_group(group_id=uuid.uuid4(), user=operator, changes={"owner": "x"})
     with pytest.raises(FailureGroup.DoesNotExist):
-        services.add_note(group_id=uuid.uuid4(), user=ann, text="x")
+        services.add_note(group_id=uuid.uuid4(), user=operator, text="x")
 
 
-def test_group_note_is_stored_and_audited(ann, group):
-    note = services.add_note(group_id=group.pk, user=ann, text=" the bank again ")
+def test_group_note_is_stored_and_audited(operator, group):
+    note = services.add_note(group_id=group.pk, user=operator, text=" the bank again ")
 
     assert (note.text, note.author, note.group_id, note.dead_letter_id) == ("the bank again", "ann", group.pk, None)
     assert OperatorAction.objects.get().group_id == group.pk
@@ -177,45 +177,49 @@ def test_sql_agrees_with_the_transition_table(status, disposition):
     assert letter.operator_disposition == (0 if rejection else disposition)
 
 
-def test_disposition_does_not_interrupt_a_recovery(ann):
+def test_disposition_does_not_interrupt_a_recovery(operator):
     letter = create_letter(status=RecoveryStatus.RECOVERING)
 
-    services.change_letter(dead_letter_id=letter.pk, user=ann, changes={"operator_disposition": 3})
+    services.change_letter(dead_letter_id=letter.pk, user=operator, changes={"operator_disposition": 3})
 
     letter.refresh_from_db()
     assert (letter.recovery_status, letter.operator_disposition) == (RecoveryStatus.RECOVERING, 3)
 
 
-def test_rejected_disposition_rolls_back_other_changes(ann):
+def test_rejected_disposition_rolls_back_other_changes(operator):
     letter = create_letter(status=RecoveryStatus.RECOVERED)
 
     with pytest.raises(ValidationError, match="the letter is recovered"):
-        services.change_letter(dead_letter_id=letter.pk, user=ann, changes={"owner": "bob", "operator_disposition": 2})
+        services.change_letter(
+            dead_letter_id=letter.pk, user=operator, changes={"owner": "bob", "operator_disposition": 2}
+        )
 
     letter.refresh_from_db()
     assert (letter.owner, letter.operator_disposition) == (None, 0)
     assert not OperatorAction.objects.exists()
 
 
-def test_resubmitted_note_is_not_duplicated(ann):
+def test_resubmitted_note_is_not_duplicated(operator):
     letter, other = create_letter(), create_letter()
-    first = services.add_note(dead_letter_id=letter.pk, user=ann, text="look at the bank")
+    first = services.add_note(dead_letter_id=letter.pk, user=operator, text="look at the bank")
 
-    assert services.add_note(dead_letter_id=letter.pk, user=ann, text=" look at the bank\r\n") == first
-    assert services.add_note(dead_letter_id=other.pk, user=ann, text="look at the bank") != first
+    assert services.add_note(dead_letter_id=letter.pk, user=operator, text=" look at the bank\r\n") == first
+    assert services.add_note(dead_letter_id=other.pk, user=operator, text="look at the bank") != first
     action = services.BulkAction(name="note", value="look at the bank")
-    result = services.bulk_triage(user=ann, ids=[letter.pk, create_letter().pk], action=action, description="two")
+    result = services.bulk_triage(user=operator, ids=[letter.pk, create_letter().pk], action=action, description="two")
     assert (result.count, sum(result.skipped.values())) == (1, 1)
     assert OperatorAction.objects.filter(action="note").count() == Note.objects.count() == 3
 
     Note.objects.filter(pk=first.pk).update(written_at=first.written_at - timedelta(hours=2))
-    assert services.add_note(dead_letter_id=letter.pk, user=ann, text="look at the bank") != first
+    assert services.add_note(dead_letter_id=letter.pk, user=operator, text="look at the bank") != first
 
 
-def test_repeated_text_is_a_new_note_after_another_note_or_a_delay(ann, group):
+def test_repeated_text_is_a_new_note_after_another_note_or_a_delay(operator, group):
     for target in ({"dead_letter_id": create_letter().pk}, {"group_id": group.pk}):
-        first, other, again = (services.add_note(**target, user=ann, text=text) for text in ("same", "other", "same"))
+        first, other, again = (
+            services.add_note(**target, user=operator, text=text) for text in ("same", "other", "same")
+        )
         assert len({first.pk, other.pk, again.pk}) == 3
 
         Note.objects.filter(pk=again.pk).update(written_at=again.written_at - timedelta(minutes=3))
-        assert services.add_note(**target, user=ann, text="same") != again
+        assert services.add_note(**target, user=operator, text="same") != again

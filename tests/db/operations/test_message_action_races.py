@@ -57,7 +57,7 @@ def drain_repeatedly():
         drain()
 
 
-def test_start_racing_with_stop_counts_no_attempt(olga, sql, inbox_row):
+def test_start_racing_with_stop_counts_no_attempt(operator, sql, inbox_row):
     """The stop cannot see the uncommitted start, so the start must notice that its lease was revoked."""
     head = send("t.Race", 1, stream="s").message_id
     follower = send("t.Race", 2, stream="s").message_id
@@ -81,7 +81,7 @@ def test_start_racing_with_stop_counts_no_attempt(olga, sql, inbox_row):
 
 
 @pytest.mark.parametrize("seed", [1, 2, 3])
-def test_each_message_is_handled_once_or_dead_lettered(olga, handlers, effects, seed):
+def test_each_message_is_handled_once_or_dead_lettered(operator, handlers, effects, seed):
     @handles("t.Race", max_attempts=1 + seed % 2)
     def write(message):
         with connection.cursor() as cursor:
@@ -92,12 +92,12 @@ def test_each_message_is_handled_once_or_dead_lettered(olga, handlers, effects, 
     run_concurrently(
         drain_repeatedly,
         drain_repeatedly,
-        lambda: run_random_actions(olga, ids, seed),
-        lambda: run_random_actions(olga, ids, seed + 100),
+        lambda: run_random_actions(operator, ids, seed),
+        lambda: run_random_actions(operator, ids, seed + 100),
     )
 
     for message_id in InboxMessage.objects.values_list("message_id", flat=True):
-        services.run_now(source="wh_inbox", message_id=message_id, user=olga)
+        services.run_now(source="wh_inbox", message_id=message_id, user=operator)
     drain()
     drain()
     dead = set(DeadLetter.objects.values_list("source_id", flat=True))

@@ -55,54 +55,54 @@ def last_action():
     return OperatorAction.objects.latest("id")
 
 
-def test_stopped_message_waits_for_run_now(olga, calls, inbox_row):
+def test_stopped_message_waits_for_run_now(operator, calls, inbox_row):
     message_id = send_message("t.T", 1)
 
-    assert services.stop(source="wh_inbox", message_id=message_id, user=olga, reason="wait") is StopResult.STOPPED
+    assert services.stop(source="wh_inbox", message_id=message_id, user=operator, reason="wait") is StopResult.STOPPED
     drain()
     assert calls == []
     assert inbox_row(message_id)["scheduled_for"] == STOPPED_UNTIL
     assert (last_action().action, last_action().message_id, last_action().reason) == ("stop", message_id, "wait")
 
-    assert services.run_now(source="wh_inbox", message_id=message_id, user=olga) is RunNowResult.DUE
+    assert services.run_now(source="wh_inbox", message_id=message_id, user=operator) is RunNowResult.DUE
     drain()
     assert calls == [1]
     assert last_action().action == "run_now"
 
 
-def test_repeated_stop_is_not_audited(olga, calls):
+def test_repeated_stop_is_not_audited(operator, calls):
     message_id = send_message("t.T", 1)
 
-    assert services.run_now(source="wh_inbox", message_id=message_id, user=olga) is RunNowResult.WAITING
-    services.stop(source="wh_inbox", message_id=message_id, user=olga)
+    assert services.run_now(source="wh_inbox", message_id=message_id, user=operator) is RunNowResult.WAITING
+    services.stop(source="wh_inbox", message_id=message_id, user=operator)
     before = OperatorAction.objects.count()
-    assert services.stop(source="wh_inbox", message_id=message_id, user=olga) is StopResult.ALREADY
+    assert services.stop(source="wh_inbox", message_id=message_id, user=operator) is StopResult.ALREADY
     assert OperatorAction.objects.count() == before
 
 
-def test_stopped_message_delays_its_stream(olga, calls):
+def test_stopped_message_delays_its_stream(operator, calls):
     first, _second = send_message("t.T", 1, stream="s"), send_message("t.T", 2, stream="s")
     send("t.T", 3, stream="other")
 
-    services.stop(source="wh_inbox", message_id=first, user=olga)
+    services.stop(source="wh_inbox", message_id=first, user=operator)
     drain()
     assert calls == [3]
-    services.run_now(source="wh_inbox", message_id=first, user=olga)
+    services.run_now(source="wh_inbox", message_id=first, user=operator)
     drain()
     assert calls == [3, 1, 2]
 
 
-def test_stop_does_not_delay_earlier_stream_messages(olga, calls):
+def test_stop_does_not_delay_earlier_stream_messages(operator, calls):
     send("t.T", 1, stream="s")
     second = send_message("t.T", 2, stream="s")
     send("t.T", 3, stream="s")
 
-    services.stop(source="wh_inbox", message_id=second, user=olga)
+    services.stop(source="wh_inbox", message_id=second, user=operator)
     drain()
     assert calls == [1]
 
 
-def test_run_now_ends_a_delay(olga, handlers):
+def test_run_now_ends_a_delay(operator, handlers):
     calls = []
 
     @handles("t.T")
@@ -116,24 +116,24 @@ def test_run_now_ends_a_delay(olga, handlers):
     drain()
     assert calls == [0]
 
-    assert services.run_now(source="wh_inbox", message_id=message_id, user=olga) is RunNowResult.DUE
+    assert services.run_now(source="wh_inbox", message_id=message_id, user=operator) is RunNowResult.DUE
     drain()
     assert calls == [0, 1]
 
 
 @pytest.mark.parametrize("source", SOURCES)
 @pytest.mark.parametrize("stream", [None, UUID(int=9)])
-def test_actions_work_on_every_source(olga, get_row, source, stream):
+def test_actions_work_on_every_source(operator, get_row, source, stream):
     if stream is None and source == "wh_perspective_events":
         stream = UUID(int=10)
     message_id = insert_row(source, stream_id=stream, error="ValueError: seen before", failure_reason=4)
 
-    services.stop(source=source, message_id=message_id, user=olga)
+    services.stop(source=source, message_id=message_id, user=operator)
     assert get_row(source, message_id)["scheduled_for"] == STOPPED_UNTIL
-    assert services.run_now(source=source, message_id=message_id, user=olga) is RunNowResult.DUE
+    assert services.run_now(source=source, message_id=message_id, user=operator) is RunNowResult.DUE
     assert get_row(source, message_id)["attempts"] == 7
 
-    letter_id = services.dead_letter(source=source, message_id=message_id, user=olga, reason="the wrong tenant")
+    letter_id = services.dead_letter(source=source, message_id=message_id, user=operator, reason="the wrong tenant")
     letter = DeadLetter.objects.get(pk=letter_id)
     assert get_row(source, message_id) is None
     assert (letter.cause, letter.failure_reason, letter.attempts_when_dlq) == ("operator", 4, 7)
@@ -145,19 +145,19 @@ def test_actions_work_on_every_source(olga, get_row, source, stream):
     )
 
 
-def test_missing_message_raises_without_audit(olga):
+def test_missing_message_raises_without_audit(operator):
     for action in (services.stop, services.run_now, services.dead_letter):
         with pytest.raises(ObjectDoesNotExist):
-            action(source="wh_inbox", message_id=uuid4(), user=olga, reason="x")
+            action(source="wh_inbox", message_id=uuid4(), user=operator, reason="x")
 
     assert not OperatorAction.objects.exists()
 
 
-def test_dead_letter_requires_a_reason(olga, inbox_row):
+def test_dead_letter_requires_a_reason(operator, inbox_row):
     message_id = send_message("t.T", 1)
 
     with pytest.raises(ValidationError):
-        services.dead_letter(source="wh_inbox", message_id=message_id, user=olga, reason=" \n ")
+        services.dead_letter(source="wh_inbox", message_id=message_id, user=operator, reason=" \n ")
     assert inbox_row(message_id)
 
 
@@ -171,47 +171,47 @@ def test_actions_require_permission(db, inbox_row):
     assert inbox_row(message_id)["scheduled_for"] != STOPPED_UNTIL
 
 
-def test_stream_continues_after_stopped_head_is_dead_lettered(olga, calls):
+def test_stream_continues_after_stopped_head_is_dead_lettered(operator, calls):
     first = send_message("t.T", 1, stream="s")
     send_message("t.T", 2, stream="s")
-    services.stop(source="wh_inbox", message_id=first, user=olga)
+    services.stop(source="wh_inbox", message_id=first, user=operator)
     drain()
     assert calls == []
 
-    services.dead_letter(source="wh_inbox", message_id=first, user=olga, reason="wrong")
+    services.dead_letter(source="wh_inbox", message_id=first, user=operator, reason="wrong")
     drain()
     assert calls == [2]
 
 
-def test_manual_dead_letter_respects_hold_option(olga, handlers, sql):
+def test_manual_dead_letter_respects_hold_option(operator, handlers, sql):
     calls = []
     handles("t.Strict", after_death="hold")(lambda message: calls.append(message.payload))
     first = send_message("t.Strict", 1, stream="s")
     send_message("t.Strict", 2, stream="s")
 
-    letter_id = services.dead_letter(source="wh_inbox", message_id=first, user=olga, reason="wrong")
+    letter_id = services.dead_letter(source="wh_inbox", message_id=first, user=operator, reason="wrong")
     drain()
     assert calls == []
     (blocked,) = sql("SELECT * FROM wh_streams WHERE held_by IS NOT NULL")
     assert blocked["held_by"] == letter_id
     params = {"queue": blocked["queue"], "stream_id": blocked["stream_id"], "held_by": blocked["held_by"]}
-    assert services.unblock_stream(**params, user=olga)
+    assert services.unblock_stream(**params, user=operator)
     drain()
     assert calls == [2]
 
 
 @pytest.mark.parametrize("stream", [None, "s"])
-def test_stop_leaves_expired_lease_for_next_claim(olga, calls, sql, inbox_row, stream):
+def test_stop_leaves_expired_lease_for_next_claim(operator, calls, sql, inbox_row, stream):
     message_id = send_message("t.T", 1, stream=stream)
     sql("SELECT queues_admit_arrivals('wh_inbox', 10)")
     table = "wh_streams" if stream else "wh_inbox"
     expired = "lease_expiry = now() - interval '1 second', instance_id = gen_random_uuid()"
     sql(f"UPDATE {table} SET lease_token = gen_random_uuid(), {expired}")
 
-    assert services.stop(source="wh_inbox", message_id=message_id, user=olga) is StopResult.STOPPED
+    assert services.stop(source="wh_inbox", message_id=message_id, user=operator) is StopResult.STOPPED
     (row,) = sql(f"SELECT lease_token IS NOT NULL AS has_lease FROM {table}")
     assert row["has_lease"]
-    services.run_now(source="wh_inbox", message_id=message_id, user=olga)
+    services.run_now(source="wh_inbox", message_id=message_id, user=operator)
     drain()
     assert calls == [1]
 
@@ -254,13 +254,13 @@ def effects(sql):
 @pytest.mark.parametrize("stream", [None, "s"])
 @pytest.mark.parametrize("max_attempts", [1, 5], ids=["last attempt", "first attempt"])
 def test_stop_rolls_back_running_handler_without_counting_attempt(
-    olga, handlers, effects, inbox_row, stream, max_attempts
+    operator, handlers, effects, inbox_row, stream, max_attempts
 ):
     handler = BlockingHandler(handlers, max_attempts=max_attempts)
     message_id = send_message("t.Slow", 1, stream=stream)
 
     assert (
-        handler.while_running(lambda: services.stop(source="wh_inbox", message_id=message_id, user=olga))
+        handler.while_running(lambda: services.stop(source="wh_inbox", message_id=message_id, user=operator))
         is StopResult.REVOKED
     )
     row = inbox_row(message_id)
@@ -268,19 +268,19 @@ def test_stop_rolls_back_running_handler_without_counting_attempt(
     assert row["attempts"] - row["delays"] - row["releases"] == 0
     assert (row["scheduled_for"], row["lease_token"], row["started_at"]) == (STOPPED_UNTIL, None, None)
 
-    services.run_now(source="wh_inbox", message_id=message_id, user=olga)
+    services.run_now(source="wh_inbox", message_id=message_id, user=operator)
     drain()
     assert effects() == [1]
 
 
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize("max_attempts", [1, 5], ids=["last attempt", "first attempt"])
-def test_stop_applies_to_claimed_message_behind_running_head(olga, handlers, effects, inbox_row, max_attempts):
+def test_stop_applies_to_claimed_message_behind_running_head(operator, handlers, effects, inbox_row, max_attempts):
     handler = BlockingHandler(handlers, max_attempts=max_attempts)
     head, follower = send_message("t.Slow", 1, stream="s"), send_message("t.Slow", 2, stream="s")
 
     assert (
-        handler.while_running(lambda: services.stop(source="wh_inbox", message_id=follower, user=olga))
+        handler.while_running(lambda: services.stop(source="wh_inbox", message_id=follower, user=operator))
         is StopResult.REVOKED
     )
     row = inbox_row(head)
@@ -292,11 +292,11 @@ def test_stop_applies_to_claimed_message_behind_running_head(olga, handlers, eff
 
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize("stream", [None, "s"])
-def test_run_now_leaves_in_flight_message_unchanged(olga, handlers, effects, stream):
+def test_run_now_leaves_in_flight_message_unchanged(operator, handlers, effects, stream):
     handler = BlockingHandler(handlers)
     message_id = send_message("t.Slow", 1, stream=stream)
 
-    started = handler.while_running(lambda: services.run_now(source="wh_inbox", message_id=message_id, user=olga))
+    started = handler.while_running(lambda: services.run_now(source="wh_inbox", message_id=message_id, user=operator))
     assert started is RunNowResult.IN_FLIGHT
     assert effects() == [1]
     assert not OperatorAction.objects.exists()
@@ -305,24 +305,24 @@ def test_run_now_leaves_in_flight_message_unchanged(olga, handlers, effects, str
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize("stream", [None, "s"])
 @pytest.mark.parametrize("max_attempts", [1, 5], ids=["last attempt", "first attempt"])
-def test_dead_letter_rolls_back_running_handler(olga, handlers, effects, inbox_row, stream, max_attempts):
+def test_dead_letter_rolls_back_running_handler(operator, handlers, effects, inbox_row, stream, max_attempts):
     handler = BlockingHandler(handlers, max_attempts=max_attempts)
     message_id = send_message("t.Slow", 1, stream=stream)
 
     letter_id = handler.while_running(
-        lambda: services.dead_letter(source="wh_inbox", message_id=message_id, user=olga, reason="wrong")
+        lambda: services.dead_letter(source="wh_inbox", message_id=message_id, user=operator, reason="wrong")
     )
     assert DeadLetter.objects.get(pk=letter_id).cause == "operator"
     assert (effects(), inbox_row(message_id)) == ([], None)
 
 
 @pytest.mark.django_db(transaction=True)
-def test_concurrent_dead_letter_calls_create_one_letter(olga):
+def test_concurrent_dead_letter_calls_create_one_letter(operator):
     message_id = send_message("t.T", 1)
 
     def move():
         try:
-            return services.dead_letter(source="wh_inbox", message_id=message_id, user=olga, reason="wrong")
+            return services.dead_letter(source="wh_inbox", message_id=message_id, user=operator, reason="wrong")
         except ObjectDoesNotExist:
             return None
 

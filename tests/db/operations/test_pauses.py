@@ -34,12 +34,12 @@ def last_action():
 
 @pytest.mark.parametrize("stream", [None, "s"])
 @pytest.mark.parametrize(("kind", "value"), [("source", ""), ("type", "t.T")])
-def test_paused_messages_wait_until_resumed(olga, handlers, woken, stream, kind, value):
+def test_paused_messages_wait_until_resumed(other_operator, handlers, woken, stream, kind, value):
     payloads = []
     handles("t.T")(lambda message: payloads.append(message.payload))
     send("t.T", 1, stream=stream)
 
-    pause = pauses.pause(source="wh_inbox", kind=kind, value=value, user=olga, reason="the bank is down")
+    pause = pauses.pause(source="wh_inbox", kind=kind, value=value, user=other_operator, reason="the bank is down")
     drain()
     assert payloads == []
     assert (last_action().action, last_action().after["value"], last_action().reason) == (
@@ -49,14 +49,14 @@ def test_paused_messages_wait_until_resumed(olga, handlers, woken, stream, kind,
     )
 
     woken.clear()
-    pauses.resume(pause_id=pause.pk, user=olga, reason="it is back")
+    pauses.resume(pause_id=pause.pk, user=other_operator, reason="it is back")
     assert woken == ["wh_inbox"]
     drain()
     assert payloads == [1]
     assert (last_action().action, last_action().reason) == ("resume", "it is back")
 
 
-def test_expired_pause_is_ignored_and_replaced(olga, handlers):
+def test_expired_pause_is_ignored_and_replaced(other_operator, handlers):
     payloads = []
     handles("t.T")(lambda message: payloads.append(message.payload))
     send("t.T", 1)
@@ -65,11 +65,11 @@ def test_expired_pause_is_ignored_and_replaced(olga, handlers):
 
     drain()
     assert payloads == [1]
-    pauses.pause(source="wh_inbox", kind="source", user=olga)
+    pauses.pause(source="wh_inbox", kind="source", user=other_operator)
     assert SourcePause.objects.get().paused_by == "olga"
 
 
-def test_resume_reschedules_only_deferred_streams(olga):
+def test_resume_reschedules_only_deferred_streams(other_operator):
     soon, later = timezone.now() + timedelta(seconds=20), timezone.now() + timedelta(hours=1)
     PerspectiveSubscription.objects.create(perspective_name="totals", event_type="x")
     queue = "wh_perspective_events:totals"
@@ -77,8 +77,8 @@ def test_resume_reschedules_only_deferred_streams(olga):
         Stream.objects.create(queue=name, stream_id=UUID(int=number), due_at=due)
     Stream.objects.create(queue=queue, stream_id=UUID(int=9), due_at=soon, held_by=UUID(int=1))
 
-    pause = pauses.pause(source="wh_perspective_events", kind="source", user=olga)
-    pauses.resume(pause_id=pause.pk, user=olga)
+    pause = pauses.pause(source="wh_perspective_events", kind="source", user=other_operator)
+    pauses.resume(pause_id=pause.pk, user=other_operator)
     due = Stream.objects.filter(due_at__lte=timezone.now() + timedelta(seconds=5))
     assert list(due.values_list("stream_id", flat=True)) == [UUID(int=0)]
 
@@ -96,9 +96,9 @@ def test_resume_reschedules_only_deferred_streams(olga):
         ("until", {"source": "wh_inbox", "kind": "source", "until": timezone.now() - timedelta(days=1)}),
     ],
 )
-def test_invalid_pause_names_the_field(olga, field, params):
+def test_invalid_pause_names_the_field(other_operator, field, params):
     with pytest.raises(ValidationError) as raised:
-        pauses.pause(user=olga, **params)
+        pauses.pause(user=other_operator, **params)
 
     assert error_field(raised.value) == field
     assert not SourcePause.objects.exists()
@@ -111,26 +111,26 @@ def test_database_rejects_unsupported_pause_kind(source, kind):
         SourcePause.objects.create(source=source, kind=kind, value="x", paused_by="sql")
 
 
-def test_duplicate_pause_reports_the_existing_one(olga):
-    pauses.pause(source="wh_inbox", kind="source", user=olga)
+def test_duplicate_pause_reports_the_existing_one(other_operator):
+    pauses.pause(source="wh_inbox", kind="source", user=other_operator)
 
     with pytest.raises(AlreadyPaused) as raised:
-        pauses.pause(source="wh_inbox", kind="source", user=olga)
+        pauses.pause(source="wh_inbox", kind="source", user=other_operator)
     assert raised.value.pause.paused_by == "olga"
     assert OperatorAction.objects.count() == 1
 
 
 @pytest.mark.django_db(transaction=True)
-def test_concurrent_pause_and_resume_each_succeed_once(olga):
+def test_concurrent_pause_and_resume_each_succeed_once(other_operator):
     def pause():
         try:
-            return pauses.pause(source="wh_inbox", kind="source", user=olga).pk
+            return pauses.pause(source="wh_inbox", kind="source", user=other_operator).pk
         except AlreadyPaused:
             return None
 
     def resume():
         try:
-            return pauses.resume(pause_id=pause_id, user=olga).pk
+            return pauses.resume(pause_id=pause_id, user=other_operator).pk
         except SourcePause.DoesNotExist:
             return "gone"
 
@@ -140,12 +140,12 @@ def test_concurrent_pause_and_resume_each_succeed_once(olga):
     assert OperatorAction.objects.count() == 2
 
 
-def test_retry_destination_advances_retry_time(olga, woken):
+def test_retry_destination_advances_retry_time(other_operator, woken):
     later = timezone.now() + timedelta(minutes=5)
     row = Destination.objects.create(name="bank", state="open", failures=3, opened_at=later, retry_at=later)
     Stream.objects.create(queue="wh_outbox", stream_id=UUID(int=1), due_at=later)
 
-    assert pauses.retry_destination(name="bank", user=olga)
+    assert pauses.retry_destination(name="bank", user=other_operator)
     row.refresh_from_db()
     assert row.retry_at < later
     assert Stream.objects.get().due_at < later
@@ -153,17 +153,17 @@ def test_retry_destination_advances_retry_time(olga, woken):
     assert last_action().action == "retry_destination"
 
     Destination.objects.update(state="closed")
-    assert not pauses.retry_destination(name="bank", user=olga)
+    assert not pauses.retry_destination(name="bank", user=other_operator)
     with pytest.raises(Destination.DoesNotExist):
-        pauses.retry_destination(name="elsewhere", user=olga)
+        pauses.retry_destination(name="elsewhere", user=other_operator)
     assert OperatorAction.objects.count() == 1
 
 
-def test_unblock_requires_the_current_blocking_letter(olga, woken):
+def test_unblock_requires_the_current_blocking_letter(other_operator, woken):
     Stream.objects.create(
         queue="wh_inbox", stream_id=UUID(int=1), due_at=timezone.now() + timedelta(days=1), held_by=UUID(int=5)
     )
-    params = {"queue": "wh_inbox", "stream_id": UUID(int=1), "user": olga}
+    params = {"queue": "wh_inbox", "stream_id": UUID(int=1), "user": other_operator}
 
     assert not services.unblock_stream(**params, held_by=UUID(int=6))
     assert Stream.objects.get().held_by == UUID(int=5)

@@ -23,7 +23,7 @@ def get_spans(monkeypatch):
     return exporter.get_finished_spans
 
 
-def test_failure_and_recovery_continue_the_senders_trace(get_spans, handlers, ann):
+def test_failure_and_recovery_continue_the_senders_trace(get_spans, handlers, operator):
     @handles("test.Pay")
     async def pay(message):
         with trace.get_tracer("shop").start_as_current_span("charge"):
@@ -35,7 +35,7 @@ def test_failure_and_recovery_continue_the_senders_trace(get_spans, handlers, an
         send("test.Pay", {})
     drain()
     letter = DeadLetter.objects.get()
-    services.recover(dead_letter_id=letter.pk, user=ann)
+    services.recover(dead_letter_id=letter.pk, user=operator)
     drain()
 
     checkout, charge, failed, _, recovered = get_spans()

@@ -41,9 +41,9 @@ def reject_one(work, letter_ids, sql):
 
 
 @pytest.mark.parametrize("trigger", [ON_INSERT, ON_COMMIT, ON_LETTER_UPDATE], ids=["insert", "commit", "update"])
-def test_run_reports_a_rejected_letter(work, letter_ids, reject_one, ann, trigger):
+def test_run_reports_a_rejected_letter(work, letter_ids, reject_one, operator, trigger):
     reject_one(trigger)
-    run_id = start_run(ann, Letters(ids=letter_ids))
+    run_id = start_run(operator, Letters(ids=letter_ids))
 
     dispatch_runs(30)
 
@@ -72,9 +72,9 @@ def test_single_recovery_reports_a_rejected_letter(letter_ids, reject_one, sql):
 
 
 @pytest.mark.django_db(transaction=True)
-def test_run_reports_a_locked_letter(ann):
+def test_run_reports_a_locked_letter(operator):
     letter_ids = [create_due_letter().pk for _ in range(4)]
-    run_id = start_run(ann, Letters(ids=letter_ids))
+    run_id = start_run(operator, Letters(ids=letter_ids))
 
     with transaction.atomic():
         DeadLetter.objects.select_for_update().get(pk=letter_ids[1])

@@ -50,9 +50,9 @@ def test_automatic_run_starts_without_confirmation(shop):
     assert set(DeadLetter.objects.values_list("recovery_attempts", flat=True)) == {1}
 
 
-def test_rate_limit(shop, olga):
+def test_rate_limit(shop, other_operator):
     dead_letter_messages(5)
-    run_id = start_run(olga, plan=Plan(canary=0, rate=0.001))
+    run_id = start_run(other_operator, plan=Plan(canary=0, rate=0.001))
     for _ in range(5):
         dispatch_runs(5)
 
@@ -62,18 +62,18 @@ def test_rate_limit(shop, olga):
     assert runs.count_items(run_id)["sent"] == 2
 
 
-def test_snapshot_ignores_the_list_scan_limit(shop, olga, monkeypatch):
+def test_snapshot_ignores_the_list_scan_limit(shop, other_operator, monkeypatch):
     dead_letter_messages(8)
     monkeypatch.setattr("deadletters.letters.queries.listing.SCAN_LIMIT", 3)
-    run_id = services.prepare(user=olga, scope=Matching(filters=LetterFilter(cause="attempts_exhausted")))
+    run_id = services.prepare(user=other_operator, scope=Matching(filters=LetterFilter(cause="attempts_exhausted")))
     assert runs.get_run(run_id).snapshot_size == 8
 
 
-def test_single_recovery_of_a_sent_item_is_rejected(shop, olga):
+def test_single_recovery_of_a_sent_item_is_rejected(shop, other_operator):
     dead_letter_messages(1)
     shop.fix()
-    run_id = start_and_dispatch(olga)
-    again = recover(dead_letter_id=DeadLetter.objects.get().pk, user=olga)
+    run_id = start_and_dispatch(other_operator)
+    again = recover(dead_letter_id=DeadLetter.objects.get().pk, user=other_operator)
 
     assert again.result is RecoverResult.RECOVERING
     assert again.by == "olga"
@@ -90,9 +90,9 @@ def test_single_recovery_of_a_sent_item_is_rejected(shop, olga):
         ("plan", {"canary": "five"}, "invalid_plan"),
     ],
 )
-def test_invalid_run_stops_with_a_reason(shop, olga, column, value, reason):
+def test_invalid_run_stops_with_a_reason(shop, other_operator, column, value, reason):
     dead_letter_messages(1)
-    run_id = start_run(olga)
+    run_id = start_run(other_operator)
     state = RunState.PREPARING if column == "scope" else RunState.RUNNING
     RecoveryRun.objects.filter(pk=run_id).update(**{column: value, "state": state})
 
@@ -103,11 +103,11 @@ def test_invalid_run_stops_with_a_reason(shop, olga, column, value, reason):
     assert run.stop_reason == reason
 
 
-def test_failing_run_does_not_block_other_runs(shop, olga, monkeypatch):
+def test_failing_run_does_not_block_other_runs(shop, other_operator, monkeypatch):
     dead_letter_messages(1)
-    broken, other = [services.prepare(user=olga, scope=ALL_LETTERS) for _ in range(2)]
+    broken, other = [services.prepare(user=other_operator, scope=ALL_LETTERS) for _ in range(2)]
     for run_id in (broken, other):
-        services.start(user=olga, run_id=run_id, plan=SINGLE_BATCH)
+        services.start(user=other_operator, run_id=run_id, plan=SINGLE_BATCH)
     original = dispatcher._step_running
 
     def fail(run, plan, cache):
@@ -127,27 +127,27 @@ def test_failing_run_does_not_block_other_runs(shop, olga, monkeypatch):
     assert item_counts(broken) == {"skipped": 1}
 
 
-def test_snapshot_timeout_stops_the_run(shop, olga, monkeypatch):
+def test_snapshot_timeout_stops_the_run(shop, other_operator, monkeypatch):
     dead_letter_messages(1)
     monkeypatch.setattr(snapshot, "TIMEOUT_SECONDS", 0.05)
     slow = snapshot._INSERT_ITEMS_SQL.replace("WITH letters", "WITH slow AS (SELECT pg_sleep(20)), letters", 1)
     monkeypatch.setattr(snapshot, "_INSERT_ITEMS_SQL", slow.replace("FROM numbered l", "FROM slow, numbered l"))
-    run_id = services.prepare(user=olga, scope=ALL_LETTERS)
+    run_id = services.prepare(user=other_operator, scope=ALL_LETTERS)
 
     assert runs.get_run(run_id).stop_reason == "snapshot_timeout"
     assert not RecoveryItem.objects.exists()
 
 
-def test_oversized_run_is_rejected(shop, olga, monkeypatch):
+def test_oversized_run_is_rejected(shop, other_operator, monkeypatch):
     dead_letter_messages(3)
     monkeypatch.setattr(snapshot, "MAX_ITEMS", 2)
-    run_id = services.prepare(user=olga, scope=ALL_LETTERS)
+    run_id = services.prepare(user=other_operator, scope=ALL_LETTERS)
 
     assert runs.get_run(run_id).stop_reason == "too_many_letters"
     assert not RecoveryItem.objects.exists()
 
 
-def test_stream_order_spans_fingerprints(shop, olga):
+def test_stream_order_spans_fingerprints(shop, other_operator):
     dead_letter_messages(4, stream="order-7")
     group = FailureGroup.objects.create(group_id=uuid4())
     for n, letter in enumerate(DeadLetter.objects.all()):
@@ -155,16 +155,16 @@ def test_stream_order_spans_fingerprints(shop, olga):
     for n in range(2):
         GroupFingerprint.objects.create(fingerprint=f"{n:016}", version=letter.error_fingerprint_version, group=group)
 
-    run_id = services.prepare(user=olga, scope=Matching(filters=LetterFilter(group=str(group.pk))))
+    run_id = services.prepare(user=other_operator, scope=Matching(filters=LetterFilter(group=str(group.pk))))
 
     items = RecoveryItem.objects.filter(run=run_id).order_by("position")
     rows = [json.loads(DeadLetter.objects.get(pk=item.dead_letter_id).envelope) for item in items]
     assert [row["event_data"] for row in rows] == [0, 1, 2, 3]
 
 
-def test_item_counts_are_cached_between_steps(shop, olga, monkeypatch):
+def test_item_counts_are_cached_between_steps(shop, other_operator, monkeypatch):
     dead_letter_messages(12)
-    start_run(olga)
+    start_run(other_operator)
     monkeypatch.setattr(dispatcher, "MAX_ITEMS_PER_STEP", 2)
     monkeypatch.setattr(dispatcher, "COUNT_CACHE_SECONDS", 1000)
     loads = []
@@ -177,9 +177,9 @@ def test_item_counts_are_cached_between_steps(shop, olga, monkeypatch):
     assert len(loads) == 2
 
 
-def test_another_dispatcher_invalidates_cached_counts(shop, olga, monkeypatch):
+def test_another_dispatcher_invalidates_cached_counts(shop, other_operator, monkeypatch):
     dead_letter_messages(6)
-    run_id = start_run(olga, plan=Plan(canary=0, in_flight=4))
+    run_id = start_run(other_operator, plan=Plan(canary=0, in_flight=4))
     monkeypatch.setattr(dispatcher, "MAX_ITEMS_PER_STEP", 2)
     monkeypatch.setattr(dispatcher, "COUNT_CACHE_SECONDS", 1000)
     first_cache, second_cache = {}, {}

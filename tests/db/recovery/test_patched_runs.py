@@ -169,14 +169,14 @@ def test_patch_is_audited_without_its_values_and_cleared_when_the_run_ends(lead,
     assert run.patched_by == "lea"
 
 
-def test_setting_and_starting_a_patch_require_the_edit_permission(lead, olga):
-    run_id = services.prepare(user=olga, scope=Letters(ids=[create_letter().pk]))
+def test_setting_and_starting_a_patch_require_the_edit_permission(lead, other_operator):
+    run_id = services.prepare(user=other_operator, scope=Letters(ids=[create_letter().pk]))
 
     with pytest.raises(PermissionDenied):
-        services.set_patch(user=olga, run_id=run_id, patch=Patch(RENAME_ZIP))
+        services.set_patch(user=other_operator, run_id=run_id, patch=Patch(RENAME_ZIP))
     services.set_patch(user=lead, run_id=run_id, patch=Patch(RENAME_ZIP))
     with pytest.raises(PermissionDenied):
-        services.start(user=olga, run_id=run_id, plan=Plan())
+        services.start(user=other_operator, run_id=run_id, plan=Plan())
 
 
 def test_start_is_stale_after_the_patch_changed(lead):
@@ -228,7 +228,7 @@ def test_command_dry_run_prints_a_masked_diff_and_discards_the_run(handler, tmp_
 
 
 @pytest.mark.parametrize(("patch", "username"), [("[1]", "lea"), (RENAME_ZIP, "olga")])
-def test_command_creates_no_run_for_an_invalid_or_forbidden_patch(lead, olga, tmp_path, patch, username):
+def test_command_creates_no_run_for_an_invalid_or_forbidden_patch(lead, other_operator, tmp_path, patch, username):
     create_letter()
     (tmp_path / "patch.json").write_text(patch)
 

@@ -35,10 +35,10 @@ def get_item():
 
 
 @pytest.mark.parametrize("outcome", ["recovered", "failed_again"])
-def test_outcome_is_recorded_for_a_deleted_letter(shop, olga, sql, outcome):
+def test_outcome_is_recorded_for_a_deleted_letter(shop, operator, sql, outcome):
     dead_letter_messages(1)
     shop.fix(*([0] if outcome == "failed_again" else []))
-    run_id = start_and_dispatch(olga)
+    run_id = start_and_dispatch(operator)
     letter_id = get_item().dead_letter_id
     sql("DELETE FROM deadletters_occurrences")
     sql("DELETE FROM wh_dead_letters")
@@ -49,7 +49,7 @@ def test_outcome_is_recorded_for_a_deleted_letter(shop, olga, sql, outcome):
     assert list(DeadLetter.objects.values_list("pk", flat=True)) == ([] if outcome == "recovered" else [letter_id])
 
 
-def test_retry_is_not_an_outcome(handlers, olga):
+def test_retry_is_not_an_outcome(handlers, operator):
     outcomes = [Terminal("no"), ValueError("not yet"), None]
 
     @handles("test.N", max_attempts=2)
@@ -58,7 +58,7 @@ def test_retry_is_not_an_outcome(handlers, olga):
             raise raised
 
     dead_letter_messages(1)
-    run_id = start_and_dispatch(olga)
+    run_id = start_and_dispatch(operator)
     drain_inbox()
     assert item_counts(run_id) == {"sent": 1}
     assert Occurrence.objects.get().outcome is None
@@ -69,11 +69,11 @@ def test_retry_is_not_an_outcome(handlers, olga):
 
 
 @pytest.mark.parametrize(("disposition", "status"), [(0, 0), (2, 2), (3, 4)])
-def test_disposition_set_in_flight_does_not_change_the_outcome(shop, olga, disposition, status):
+def test_disposition_set_in_flight_does_not_change_the_outcome(shop, operator, disposition, status):
     dead_letter_messages(1)
-    run_id = start_and_dispatch(olga)
+    run_id = start_and_dispatch(operator)
     letter = DeadLetter.objects.get()
-    change_letter(dead_letter_id=letter.pk, user=olga, changes={"operator_disposition": disposition})
+    change_letter(dead_letter_id=letter.pk, user=operator, changes={"operator_disposition": disposition})
     assert DeadLetter.objects.get().recovery_status == RecoveryStatus.RECOVERING
 
     drain_inbox()
@@ -82,13 +82,13 @@ def test_disposition_set_in_flight_does_not_change_the_outcome(shop, olga, dispo
     assert DeadLetter.objects.get().recovery_status == status
 
 
-def test_success_overrides_giving_up(shop, olga):
+def test_success_overrides_giving_up(shop, operator):
     dead_letter_messages(1)
     shop.fix()
-    run_id = start_and_dispatch(olga)
+    run_id = start_and_dispatch(operator)
     change_letter(
         dead_letter_id=DeadLetter.objects.get().pk,
-        user=olga,
+        user=operator,
         changes={"operator_disposition": Disposition.MARK_PERMANENTLY_FAILED},
     )
 
@@ -99,15 +99,15 @@ def test_success_overrides_giving_up(shop, olga):
     assert item_counts(run_id) == {"recovered": 1}
 
 
-def test_manual_move_is_failed_differently(shop, olga):
+def test_manual_move_is_failed_differently(shop, operator):
     dead_letter_messages(1)
-    run_id = start_and_dispatch(olga)
+    run_id = start_and_dispatch(operator)
     move_with_sql(get_item().dead_letter_id and InboxMessage.objects.get().pk)
     assert item_counts(run_id) == {"failed_differently": 1}
     assert DeadLetter.objects.get().occurrence_count == 2
 
 
-def test_different_cause_is_failed_differently(handlers, olga):
+def test_different_cause_is_failed_differently(handlers, operator):
     exceptions = [ValueError("no"), Terminal("ValueError: no")]
 
     @handles("test.N", max_attempts=1)
@@ -115,15 +115,15 @@ def test_different_cause_is_failed_differently(handlers, olga):
         raise exceptions.pop(0)
 
     dead_letter_messages(1)
-    run_id = start_run(olga)
+    run_id = start_run(operator)
     run_to_completion(run_id)
     assert item_counts(run_id) == {"failed_differently": 1}
 
 
-def test_missing_handler_is_failed_differently(shop, handlers, olga, sql, configure):
+def test_missing_handler_is_failed_differently(shop, handlers, operator, sql, configure):
     configure(UNHANDLED_GRACE_SECONDS=0)
     dead_letter_messages(1)
-    run_id = start_and_dispatch(olga)
+    run_id = start_and_dispatch(operator)
     handlers._handlers.clear()
     sql("DELETE FROM wh_service_instances")
     drain_inbox()
@@ -131,7 +131,7 @@ def test_missing_handler_is_failed_differently(shop, handlers, olga, sql, config
     assert DeadLetter.objects.get().cause == "no_handler"
 
 
-def test_exceeding_the_delay_cap_is_an_outcome(handlers, olga):
+def test_exceeding_the_delay_cap_is_an_outcome(handlers, operator):
     exceptions = [ValueError("no"), Delay(timedelta(0)), Delay(timedelta(0))]
 
     @handles("test.N", max_attempts=1, max_delays=1)
@@ -139,7 +139,7 @@ def test_exceeding_the_delay_cap_is_an_outcome(handlers, olga):
         raise exceptions.pop(0)
 
     dead_letter_messages(1)
-    run_id = start_and_dispatch(olga)
+    run_id = start_and_dispatch(operator)
     for _ in range(3):
         drain_inbox()
         InboxMessage.objects.update(scheduled_for="2000-01-01T00:00Z")
@@ -147,7 +147,7 @@ def test_exceeding_the_delay_cap_is_an_outcome(handlers, olga):
     assert DeadLetter.objects.get().cause == "delay_cap"
 
 
-def test_delayed_item_does_not_time_out(handlers, olga, sql):
+def test_delayed_item_does_not_time_out(handlers, operator, sql):
     exceptions = [ValueError("no"), Delay(timedelta(days=1)), None]
 
     @handles("test.N", max_attempts=1)
@@ -156,7 +156,7 @@ def test_delayed_item_does_not_time_out(handlers, olga, sql):
             raise raised
 
     dead_letter_messages(1)
-    run_id = start_and_dispatch(olga)
+    run_id = start_and_dispatch(operator)
     drain_inbox()
     assert timeouts.sweep() == 0
     sql("UPDATE deadletters_recovery_items SET sent_at = sent_at - interval '2 hours'")
@@ -170,13 +170,13 @@ def test_delayed_item_does_not_time_out(handlers, olga, sql):
     assert get_item().delayed_until is None
 
 
-def test_later_failure_does_not_change_an_outcome(shop, olga):
+def test_later_failure_does_not_change_an_outcome(shop, operator):
     dead_letter_messages(1)
-    run_id = start_run(olga)
+    run_id = start_run(operator)
     run_to_completion(run_id)
     ended_at = get_item().ended_at
     shop.error = KeyError
-    second = start_run(olga)
+    second = start_run(operator)
     run_to_completion(second)
 
     assert item_counts(run_id) == {"failed_again": 1}
@@ -184,7 +184,7 @@ def test_later_failure_does_not_change_an_outcome(shop, olga):
     assert RecoveryItem.objects.get(run=run_id).ended_at == ended_at
 
 
-def test_already_applied_event_is_skipped(handlers, olga, sql):
+def test_already_applied_event_is_skipped(handlers, operator, sql):
     fails = [True]
 
     @projects("totals", "test.Happened", max_attempts=1)
@@ -202,7 +202,7 @@ def test_already_applied_event_is_skipped(handlers, olga, sql):
     )
     fails.clear()
 
-    run_id = start_run(olga, scope=Matching(filters=LetterFilter(perspective="totals")))
+    run_id = start_run(operator, scope=Matching(filters=LetterFilter(perspective="totals")))
     dispatch_runs(5)
     drain("wh_perspective_events")
 

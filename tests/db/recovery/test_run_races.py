@@ -59,10 +59,10 @@ def test_overlapping_runs_send_each_letter_once(shop):
 
 
 @pytest.mark.slow
-def test_concurrent_dispatchers_send_each_letter_once(shop, olga):
+def test_concurrent_dispatchers_send_each_letter_once(shop, operator):
     dead_letter_messages(30)
     shop.fix()
-    run_id = start_run(olga, plan=Plan(canary=0, in_flight=7))
+    run_id = start_run(operator, plan=Plan(canary=0, in_flight=7))
 
     for _ in range(20):
         run_concurrently(*[lambda: dispatcher.dispatch_runs(20)] * 4)
@@ -74,9 +74,9 @@ def test_concurrent_dispatchers_send_each_letter_once(shop, olga):
     assert DeadLetter.objects.filter(recoveries_total=1).count() == 30
 
 
-def test_stop_waits_for_the_current_send(shop, olga, monkeypatch):
+def test_stop_waits_for_the_current_send(shop, operator, monkeypatch):
     dead_letter_messages(20)
-    run_id = start_run(olga, plan=Plan(canary=0, in_flight=5))
+    run_id = start_run(operator, plan=Plan(canary=0, in_flight=5))
     is_sending, may_continue = threading.Event(), threading.Event()
     send = store.send_items
 
@@ -90,7 +90,7 @@ def test_stop_waits_for_the_current_send(shop, olga, monkeypatch):
 
     def stop():
         assert is_sending.wait(20)
-        services.stop(user=olga, run_id=run_id)
+        services.stop(user=operator, run_id=run_id)
 
     def release():
         assert is_sending.wait(20)
@@ -106,13 +106,13 @@ def test_stop_waits_for_the_current_send(shop, olga, monkeypatch):
     assert RecoveryRun.objects.get().state == RunState.STOPPED
 
 
-def test_single_recovery_racing_a_run_sends_once(shop, olga):
+def test_single_recovery_racing_a_run_sends_once(shop, operator):
     dead_letter_messages(10)
-    start_run(olga)
+    start_run(operator)
     letters = list(DeadLetter.objects.values_list("pk", flat=True))
 
     def recover_individually():
-        return [recover(dead_letter_id=letter, user=olga).is_sent for letter in letters]
+        return [recover(dead_letter_id=letter, user=operator).is_sent for letter in letters]
 
     _, sent_individually = run_concurrently(lambda: dispatcher.dispatch_runs(20), recover_individually)
 
@@ -121,10 +121,10 @@ def test_single_recovery_racing_a_run_sends_once(shop, olga):
     assert set(DeadLetter.objects.values_list("recoveries_total", flat=True)) == {1}
 
 
-def test_sql_moves_during_a_run_leave_one_outcome_per_letter(shop, olga):
+def test_sql_moves_during_a_run_leave_one_outcome_per_letter(shop, operator):
     dead_letter_messages(40)
     shop.fix(*range(0, 40, 3))
-    run_id = start_run(olga, plan=Plan(canary=0, in_flight=10, stop_failures=None))
+    run_id = start_run(operator, plan=Plan(canary=0, in_flight=10, stop_failures=None))
     done = threading.Event()
 
     def move():
@@ -149,10 +149,10 @@ def test_sql_moves_during_a_run_leave_one_outcome_per_letter(shop, olga):
     assert DeadLetter.objects.filter(recovery_status=RecoveryStatus.RECOVERED).count() == counts["recovered"]
 
 
-def test_sweep_does_not_deadlock_with_a_drainer(shop, olga, sql):
+def test_sweep_does_not_deadlock_with_a_drainer(shop, operator, sql):
     dead_letter_messages(30)
     shop.fix(*range(0, 30, 2))
-    run_id = start_and_dispatch(olga)
+    run_id = start_and_dispatch(operator)
     sql("UPDATE deadletters_recovery_items SET deadline_at = now() - interval '1 second'")
 
     run_concurrently(drain_inbox, timeouts.sweep, timeouts.sweep)
@@ -161,21 +161,21 @@ def test_sweep_does_not_deadlock_with_a_drainer(shop, olga, sql):
     assert item_counts(run_id) == {"recovered": 15, "failed_again": 15}
 
 
-def test_run_does_not_starve_live_messages(shop, olga):
+def test_run_does_not_starve_live_messages(shop, operator):
     """A new message waits for no more than the in-flight limit."""
     dead_letter_messages(50)
     shop.fix()
-    start_and_dispatch(olga, Plan(canary=0, in_flight=5))
+    start_and_dispatch(operator, Plan(canary=0, in_flight=5))
     send_many([NewMessage(type="test.N", payload="live")])
     drain_inbox()
 
     assert shop.payloads.index("live") <= 5
 
 
-def test_snapshot_does_not_lock_letters(shop, olga):
+def test_snapshot_does_not_lock_letters(shop, operator):
     dead_letter_messages(3)
     with transaction.atomic():
-        run_id = services.prepare(user=olga, scope=ALL_LETTERS)
+        run_id = services.prepare(user=operator, scope=ALL_LETTERS)
 
         def move():
             send_many([NewMessage(type="test.N", payload="late")])
@@ -186,5 +186,5 @@ def test_snapshot_does_not_lock_letters(shop, olga):
                 return cursor.rowcount
 
         assert run_concurrently(move) == [4]
-    services.start(user=olga, run_id=run_id, plan=SINGLE_BATCH)
+    services.start(user=operator, run_id=run_id, plan=SINGLE_BATCH)
     assert sum(item_counts(run_id).values()) == 3

@@ -30,10 +30,10 @@ from tests.support.runs import (
 pytestmark = pytest.mark.django_db(transaction=True)
 
 
-def test_canary_is_judged_after_all_outcomes(handlers, olga):
+def test_canary_is_judged_after_all_outcomes(handlers, operator):
     shop = OrderHandler()
     dead_letter_messages(10)
-    run_id = start_and_dispatch(olga, Plan(canary=4, ramp=0, stop_share=0.5))
+    run_id = start_and_dispatch(operator, Plan(canary=4, ramp=0, stop_share=0.5))
     first = InboxMessage.objects.first()
     others = InboxMessage.objects.exclude(pk=first.pk)
     others.update(scheduled_for=timezone.now() + timedelta(hours=1))
@@ -49,7 +49,7 @@ def test_canary_is_judged_after_all_outcomes(handlers, olga):
     assert item_counts(run_id) == {"failed_again": 1, "recovered": 9}
 
 
-def test_delayed_canary_is_replaced(handlers, olga):
+def test_delayed_canary_is_replaced(handlers, operator):
     outcomes = [ValueError("no")] * 10 + [Delay(timedelta(hours=5))]
 
     @handles("test.N", max_attempts=1)
@@ -58,7 +58,7 @@ def test_delayed_canary_is_replaced(handlers, olga):
             raise outcomes.pop(0)
 
     dead_letter_messages(10)
-    run_id = start_and_dispatch(olga, Plan(canary=2, ramp=0))
+    run_id = start_and_dispatch(operator, Plan(canary=2, ramp=0))
     drain_inbox()
     assert item_counts(run_id) == {"recovered": 1, "sent": 1, "waiting": 8}
 
@@ -97,14 +97,14 @@ def test_timeout_lifts_the_build_restriction(work, sql):
 
 
 @pytest.mark.parametrize(("by", "expected"), [("filter", {"waiting": 2}), ("ids", {"waiting": 2, "skipped": 1})])
-def test_superseded_letter_is_not_sent(handlers, olga, by, expected):
+def test_superseded_letter_is_not_sent(handlers, operator, by, expected):
     OrderHandler()
     dead_letter_messages(3)
     ids = list(DeadLetter.objects.order_by("dead_letter_id").values_list("pk", flat=True))
     DeadLetter.objects.filter(pk=ids[0]).update(superseded_by=ids[2])
     scopes = {"filter": ALL_LETTERS, "ids": Letters(ids=ids)}
 
-    run_id = services.prepare(user=olga, scope=scopes[by])
+    run_id = services.prepare(user=operator, scope=scopes[by])
 
     assert item_counts(run_id) == expected
     assert set(RecoveryItem.objects.filter(state="waiting").values_list("dead_letter_id", flat=True)) == set(ids[1:])

@@ -37,11 +37,11 @@ from tests.support.runs import (
 pytestmark = pytest.mark.django_db(transaction=True)
 
 
-def test_every_letter_gets_an_outcome(shop, olga):
+def test_every_letter_gets_an_outcome(shop, operator):
     dead_letter_messages(20)
     shop.fix(3, 7)
 
-    run_id = start_run(olga)
+    run_id = start_run(operator)
     run = run_to_completion(run_id)
 
     assert run.state == RunState.FINISHED
@@ -50,19 +50,19 @@ def test_every_letter_gets_an_outcome(shop, olga):
     assert run.snapshot_size == 20
 
 
-def test_different_error_is_failed_differently(shop, olga):
+def test_different_error_is_failed_differently(shop, operator):
     dead_letter_messages(3)
     shop.error = KeyError
 
-    run_id = start_run(olga)
+    run_id = start_run(operator)
     run_to_completion(run_id)
 
     assert item_counts(run_id) == {"failed_differently": 3}
 
 
-def test_broken_handler_gets_each_letter_once(shop, olga):
+def test_broken_handler_gets_each_letter_once(shop, operator):
     dead_letter_messages(20)
-    run_id = start_run(olga)
+    run_id = start_run(operator)
     run_to_completion(run_id)
 
     assert item_counts(run_id) == {"failed_again": 20}
@@ -74,9 +74,9 @@ def test_broken_handler_gets_each_letter_once(shop, olga):
     )
 
 
-def test_new_matches_are_counted_but_not_sent(shop, olga):
+def test_new_matches_are_counted_but_not_sent(shop, operator):
     dead_letter_messages(5)
-    run_id = start_run(olga)
+    run_id = start_run(operator)
     send_numbers(2)
     drain_inbox()
     shop.fix()
@@ -88,9 +88,9 @@ def test_new_matches_are_counted_but_not_sent(shop, olga):
     assert DeadLetter.objects.filter(recovery_status=RecoveryStatus.PENDING).count() == 2
 
 
-def test_failed_canary_stops_the_run(shop, olga):
+def test_failed_canary_stops_the_run(shop, operator):
     dead_letter_messages(15)
-    run_id = start_run(olga, plan=Plan(canary=5))
+    run_id = start_run(operator, plan=Plan(canary=5))
 
     run = run_to_completion(run_id)
 
@@ -100,10 +100,10 @@ def test_failed_canary_stops_the_run(shop, olga):
     assert DeadLetter.objects.filter(recovery_status=RecoveryStatus.PENDING, occurrence_count=1).count() == 10
 
 
-def test_batches_grow_after_the_canary(shop, olga):
+def test_batches_grow_after_the_canary(shop, operator):
     dead_letter_messages(30)
     shop.fix()
-    run_id = start_run(olga, plan=Plan(canary=2, ramp=3))
+    run_id = start_run(operator, plan=Plan(canary=2, ramp=3))
     sizes = []
     for _ in range(12):
         dispatch_runs(5)
@@ -114,10 +114,10 @@ def test_batches_grow_after_the_canary(shop, olga):
     assert item_counts(run_id) == {"recovered": 30}
 
 
-def test_failures_in_a_later_batch_stop_the_run(shop, olga):
+def test_failures_in_a_later_batch_stop_the_run(shop, operator):
     dead_letter_messages(40)
     shop.fix(*range(30))
-    run_id = start_run(olga, plan=Plan(canary=3, ramp=3, stop_failures=4))
+    run_id = start_run(operator, plan=Plan(canary=3, ramp=3, stop_failures=4))
 
     run = run_to_completion(run_id)
 
@@ -128,7 +128,7 @@ def test_failures_in_a_later_batch_stop_the_run(shop, olga):
     assert sum(counts.values()) == 40
 
 
-def test_delay_extends_the_item_deadline(handlers, olga):
+def test_delay_extends_the_item_deadline(handlers, operator):
     fixed = []
 
     @handles("test.N", max_attempts=1)
@@ -140,7 +140,7 @@ def test_delay_extends_the_item_deadline(handlers, olga):
 
     dead_letter_messages(10)
     fixed.append(True)
-    run_id = start_run(olga, plan=Plan(canary=2, ramp=0))
+    run_id = start_run(operator, plan=Plan(canary=2, ramp=0))
     for _ in range(8):
         dispatch_runs(5)
         drain_inbox()
@@ -152,14 +152,14 @@ def test_delay_extends_the_item_deadline(handlers, olga):
     assert runs.get_run(run_id).state == RunState.RUNNING
 
 
-def test_letters_changed_after_the_snapshot_are_skipped(shop, olga):
+def test_letters_changed_after_the_snapshot_are_skipped(shop, operator):
     dead_letter_messages(4)
     shop.fix()
-    run_id = services.prepare(user=olga, scope=ALL_LETTERS)
+    run_id = services.prepare(user=operator, scope=ALL_LETTERS)
     first, second, third, _ = DeadLetter.objects.order_by("dead_lettered_at", "dead_letter_id")
     DeadLetter.objects.filter(pk=first.pk).update(row_version=9)
     second.delete()
-    services.start(user=olga, run_id=run_id, plan=SINGLE_BATCH)
+    services.start(user=operator, run_id=run_id, plan=SINGLE_BATCH)
     recover(dead_letter_id=third.pk, user=create_user("vera", "Operators"))
     drain_inbox()
 
@@ -170,42 +170,42 @@ def test_letters_changed_after_the_snapshot_are_skipped(shop, olga):
     assert RecoveryItem.objects.get(reason="recovered").reason_params == {"user": "vera"}
 
 
-def test_held_letters_are_skipped_unless_included(shop, olga):
+def test_held_letters_are_skipped_unless_included(shop, operator):
     dead_letter_messages(2)
     shop.fix()
     DeadLetter.objects.filter(pk=DeadLetter.objects.first().pk).update(
         operator_disposition=Disposition.HOLD_INDEFINITELY, recovery_status=RecoveryStatus.HELD
     )
 
-    run_id = start_run(olga)
+    run_id = start_run(operator)
     run_to_completion(run_id)
     assert item_counts(run_id) == {"recovered": 1, "skipped": 1}
 
-    run_id = start_run(olga, plan=Plan(canary=0, include_held=True))
+    run_id = start_run(operator, plan=Plan(canary=0, include_held=True))
     run_to_completion(run_id)
     assert item_counts(run_id) == {"recovered": 1}
 
 
-def test_pause_and_resume(shop, olga):
+def test_pause_and_resume(shop, operator):
     dead_letter_messages(6)
     shop.fix()
-    run_id = start_and_dispatch(olga, Plan(canary=2, ramp=0, in_flight=2))
-    services.pause(user=olga, run_id=run_id)
+    run_id = start_and_dispatch(operator, Plan(canary=2, ramp=0, in_flight=2))
+    services.pause(user=operator, run_id=run_id)
     drain_inbox()
     dispatch_runs(5)
     assert item_counts(run_id) == {"recovered": 2, "waiting": 4}
 
-    services.resume(user=olga, run_id=run_id)
+    services.resume(user=operator, run_id=run_id)
     run_to_completion(run_id)
 
     assert item_counts(run_id) == {"recovered": 6}
 
 
-def test_stop_skips_only_unsent_letters(shop, olga):
+def test_stop_skips_only_unsent_letters(shop, operator):
     dead_letter_messages(6)
     shop.fix()
-    run_id = start_and_dispatch(olga, Plan(canary=0, in_flight=2))
-    services.stop(user=olga, run_id=run_id)
+    run_id = start_and_dispatch(operator, Plan(canary=0, in_flight=2))
+    services.stop(user=operator, run_id=run_id)
 
     assert item_counts(run_id) == {"sent": 2, "skipped": 4}
     assert runs.get_run(run_id).state == RunState.STOPPED
@@ -215,43 +215,43 @@ def test_stop_skips_only_unsent_letters(shop, olga):
     assert DeadLetter.objects.filter(recovery_status=RecoveryStatus.PENDING).count() == 4
 
 
-def test_stop_before_dispatch_skips_all_letters(shop, olga):
+def test_stop_before_dispatch_skips_all_letters(shop, operator):
     dead_letter_messages(3)
-    run_id = start_run(olga)
-    services.stop(user=olga, run_id=run_id)
+    run_id = start_run(operator)
+    services.stop(user=operator, run_id=run_id)
     assert item_counts(run_id) == {"skipped": 3}
     assert DeadLetter.objects.filter(recovery_status=RecoveryStatus.PENDING).count() == 3
 
 
-def test_action_in_the_wrong_state_is_rejected(shop, olga):
+def test_action_in_the_wrong_state_is_rejected(shop, operator):
     dead_letter_messages(1)
-    run_id = services.prepare(user=olga, scope=ALL_LETTERS)
+    run_id = services.prepare(user=operator, scope=ALL_LETTERS)
     with pytest.raises(ValidationError, match="not running"):
-        services.pause(user=olga, run_id=run_id)
-    services.start(user=olga, run_id=run_id, plan=SINGLE_BATCH)
+        services.pause(user=operator, run_id=run_id)
+    services.start(user=operator, run_id=run_id, plan=SINGLE_BATCH)
     with pytest.raises(ValidationError, match="already been started"):
-        services.start(user=olga, run_id=run_id, plan=SINGLE_BATCH)
-    services.stop(user=olga, run_id=run_id)
+        services.start(user=operator, run_id=run_id, plan=SINGLE_BATCH)
+    services.stop(user=operator, run_id=run_id)
     with pytest.raises(ValidationError, match="been stopped"):
-        services.stop(user=olga, run_id=run_id)
+        services.stop(user=operator, run_id=run_id)
 
 
-def test_large_run_requires_the_count(shop, olga):
+def test_large_run_requires_the_count(shop, operator):
     send_numbers(101)
     for message_id in InboxMessage.objects.values_list("pk", flat=True):
         move_with_sql(message_id)
-    run_id = services.prepare(user=olga, scope=ALL_LETTERS)
+    run_id = services.prepare(user=operator, scope=ALL_LETTERS)
     for count in (None, 100):
         with pytest.raises(ValidationError):
-            services.start(user=olga, run_id=run_id, plan=SINGLE_BATCH, count=count)
+            services.start(user=operator, run_id=run_id, plan=SINGLE_BATCH, count=count)
     assert runs.get_run(run_id).starts_at is None
-    services.start(user=olga, run_id=run_id, plan=SINGLE_BATCH, count=101)
+    services.start(user=operator, run_id=run_id, plan=SINGLE_BATCH, count=101)
 
 
-def test_late_outcome_replaces_a_timeout(shop, olga, sql):
+def test_late_outcome_replaces_a_timeout(shop, operator, sql):
     dead_letter_messages(2)
     shop.fix(1)
-    run_id = start_and_dispatch(olga, Plan(canary=0, deadline_seconds=1))
+    run_id = start_and_dispatch(operator, Plan(canary=0, deadline_seconds=1))
     sql("UPDATE deadletters_recovery_items SET deadline_at = now() - interval '1 second'")
 
     assert timeouts.sweep() == 2
@@ -264,10 +264,10 @@ def test_late_outcome_replaces_a_timeout(shop, olga, sql):
     assert set(Occurrence.objects.values_list("outcome", flat=True)) == {"recovered", "failed_again", None}
 
 
-def test_timeout_skips_the_rest_of_the_stream(shop, olga, sql):
+def test_timeout_skips_the_rest_of_the_stream(shop, operator, sql):
     dead_letter_messages(3, stream="order-7")
     shop.fix()
-    run_id = start_and_dispatch(olga, Plan(canary=0, in_flight=1))
+    run_id = start_and_dispatch(operator, Plan(canary=0, in_flight=1))
     sql("UPDATE deadletters_recovery_items SET deadline_at = now() - interval '1 second' WHERE state = 'sent'")
 
     assert timeouts.sweep() == 1
@@ -278,9 +278,9 @@ def test_timeout_skips_the_rest_of_the_stream(shop, olga, sql):
     assert item_counts(run_id) == {"recovered": 1, "skipped": 2}
 
 
-def test_letter_with_a_lost_message_is_held(shop, olga, sql):
+def test_letter_with_a_lost_message_is_held(shop, operator, sql):
     dead_letter_messages(1)
-    run_id = start_and_dispatch(olga)
+    run_id = start_and_dispatch(operator)
     sql("DELETE FROM wh_inbox")
     assert timeouts.sweep() == 0
     sql("UPDATE wh_dead_letters SET last_recovery_at = last_recovery_at - interval '6 minutes'")

@@ -123,9 +123,11 @@ def test_current_policy_is_used():
 
 
 @pytest.mark.parametrize("fields", [{"cause": "terminal"}, {"recovery_attempts": 9}, {"failure_reason": 4}])
-def test_retry_now_bypasses_the_policy(ann, fields):
+def test_retry_now_bypasses_the_policy(operator, fields):
     letter = create_due_letter(next_recovery_at=None, **fields)
-    services.change_letter(dead_letter_id=letter.pk, user=ann, changes={"operator_disposition": Disposition.RETRY_NOW})
+    services.change_letter(
+        dead_letter_id=letter.pk, user=operator, changes={"operator_disposition": Disposition.RETRY_NOW}
+    )
 
     scan()
     dispatch_runs(30)
@@ -180,9 +182,9 @@ def test_letter_inherits_a_group_hold():
     assert (refreshed(letter).recovery_status, letter.held_by_group) == (2, FailureGroup.objects.get().pk)
 
 
-def test_letter_in_an_active_run_is_postponed(ann):
+def test_letter_in_an_active_run_is_postponed(operator):
     letter = create_due_letter()
-    run_id = runs.prepare(user=ann, scope=Letters(ids=[letter.pk]))
+    run_id = runs.prepare(user=operator, scope=Letters(ids=[letter.pk]))
     RecoveryRun.objects.filter(pk=run_id).update(state=RunState.PAUSED, starts_at=timezone.now())
 
     scan()
@@ -191,9 +193,9 @@ def test_letter_in_an_active_run_is_postponed(ann):
     assert refreshed(letter).next_recovery_at > timezone.now() + timedelta(minutes=20)
 
 
-def test_unstarted_run_does_not_postpone_a_letter(ann):
+def test_unstarted_run_does_not_postpone_a_letter(operator):
     letter = create_due_letter()
-    runs.prepare(user=ann, scope=Letters(ids=[letter.pk]))
+    runs.prepare(user=operator, scope=Letters(ids=[letter.pk]))
 
     scan()
 

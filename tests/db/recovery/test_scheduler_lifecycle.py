@@ -92,10 +92,10 @@ def test_terminal_failure_is_never_due(broken):
     assert (letter.cause, letter.recovery_status, letter.next_recovery_at) == ("terminal", 0, None)
 
 
-def test_manual_recovery_does_not_count_against_the_policy(broken, ann):
+def test_manual_recovery_does_not_count_against_the_policy(broken, operator):
     send_numbers(1)
     drain("wh_inbox")
-    services.recover(dead_letter_id=DeadLetter.objects.get().pk, user=ann)
+    services.recover(dead_letter_id=DeadLetter.objects.get().pk, user=operator)
     drain("wh_inbox")
 
     letter = DeadLetter.objects.get()

@@ -98,7 +98,7 @@ def test_scan_skips_a_locked_letter():
     assert scan() == 1
 
 
-def test_task_applies_group_holds_before_recovering(ann):
+def test_task_applies_group_holds_before_recovering(operator):
     held, free = create_due_letter(), create_due_letter(error="KeyError: other")
     rollup.roll_up()
     group = FailureGroup.objects.get(sample_letter_id=held.pk)

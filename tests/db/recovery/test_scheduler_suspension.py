@@ -60,7 +60,7 @@ def test_three_scans_of_recent_failures_suspend_the_scheduler(scans, is_suspende
     assert ("is suspended until" in status.describe()) is is_suspended
 
 
-def test_suspension_postpones_only_automatic_recoveries(ann):
+def test_suspension_postpones_only_automatic_recoveries(operator):
     for minutes in (1, 2, 3):
         create_past_scan(minutes, 1, 1)
     automatic, requested = create_due_letter(), create_due_letter(operator_disposition=Disposition.RETRY_NOW)
@@ -72,7 +72,7 @@ def test_suspension_postpones_only_automatic_recoveries(ann):
     assert scheduled_letter_ids()[3:] == [id_set(requested)]
     assert until <= refreshed(automatic).next_recovery_at <= until + timedelta(minutes=10)
     assert (automatic.recovery_status, automatic.recovery_attempts) == (0, 0)
-    assert services.recover(dead_letter_id=automatic.pk, user=ann).is_sent
+    assert services.recover(dead_letter_id=automatic.pk, user=operator).is_sent
 
 
 def test_consecutive_tasks_count_as_one_scan(monkeypatch):

@@ -100,8 +100,8 @@ def test_unblocking_a_stream_removes_all_its_blocks(source, sql):
     assert not StreamBlock.objects.exists()
 
 
-def test_run_recovers_a_blocked_stream_in_one_dispatch(source, ann):
-    run_id = start_run(ann, Letters(ids=create_stream(source, length=5, moved=[2, 3, 4])))
+def test_run_recovers_a_blocked_stream_in_one_dispatch(source, operator):
+    run_id = start_run(operator, Letters(ids=create_stream(source, length=5, moved=[2, 3, 4])))
 
     dispatch_runs(30)
     source.drain()
@@ -110,13 +110,13 @@ def test_run_recovers_a_blocked_stream_in_one_dispatch(source, ann):
     assert item_counts(run_id) == {"recovered": 4}
 
 
-def test_run_recovers_an_unblocked_stream_in_one_dispatch(work, ann):
+def test_run_recovers_an_unblocked_stream_in_one_dispatch(work, operator):
     fail_on(work, 1, 2, 3)
     for number in (1, 2, 3):
         work.put(number, stream="s")
     work.drain()
     fail_on(work)
-    run_id = start_run(ann, Letters(ids=list(DeadLetter.objects.values_list("pk", flat=True))))
+    run_id = start_run(operator, Letters(ids=list(DeadLetter.objects.values_list("pk", flat=True))))
 
     dispatch_runs(30)
     work.drain()
@@ -125,10 +125,10 @@ def test_run_recovers_an_unblocked_stream_in_one_dispatch(work, ann):
     assert item_counts(run_id) == {"recovered": 3}
 
 
-def test_letters_behind_a_repeated_failure_are_skipped(source, ann):
+def test_letters_behind_a_repeated_failure_are_skipped(source, operator):
     letters = create_stream(source, length=5, moved=[2, 3, 4])
     fail_on(source, 1)
-    run_id = start_run(ann, Letters(ids=letters), Plan(canary=0, in_flight=3))
+    run_id = start_run(operator, Letters(ids=letters), Plan(canary=0, in_flight=3))
 
     dispatch_runs(30)
     source.drain()
@@ -141,17 +141,17 @@ def test_letters_behind_a_repeated_failure_are_skipped(source, ann):
     assert Occurrence.objects.exclude(recovery_sent_at=None).count() == 1
 
     fail_on(source)
-    start_run(ann, Letters(ids=letters))
+    start_run(operator, Letters(ids=letters))
     dispatch_runs(30)
     source.drain()
     assert source.payloads == [1, 2, 3, 4, 5]
 
 
-def test_sweep_withdraws_blocked_items_of_a_stopped_run(source, ann):
-    run_id = start_run(ann, Letters(ids=create_stream(source, length=2, moved=[2])))
+def test_sweep_withdraws_blocked_items_of_a_stopped_run(source, operator):
+    run_id = start_run(operator, Letters(ids=create_stream(source, length=2, moved=[2])))
     fail_on(source, 1)
     dispatch_runs(30)
-    services.stop(user=ann, run_id=run_id)
+    services.stop(user=operator, run_id=run_id)
     source.drain()
 
     assert timeouts.sweep() == 1

@@ -25,10 +25,10 @@ def advance_two_hours():
     RecoveryItem.objects.update(deadline_at=F("deadline_at") - elapsed, ended_at=F("ended_at") - elapsed)
 
 
-def test_run_stops_after_one_attempt_per_canary(work, ann):
+def test_run_stops_after_one_attempt_per_canary(work, operator):
     letter_ids = [move_with_sql(work.put(number), source=work.source) for number in range(4)]
     work.side_effect = always_fail
-    run_id = start_run(ann, Letters(ids=letter_ids), Plan(canary=2))
+    run_id = start_run(operator, Letters(ids=letter_ids), Plan(canary=2))
 
     dispatch_runs(30)
     work.drain()
@@ -38,10 +38,10 @@ def test_run_stops_after_one_attempt_per_canary(work, ann):
 
 
 @pytest.mark.parametrize("max_attempts", [None, 7])
-def test_failed_canary_keeps_its_attempt_limit(work, ann, max_attempts):
+def test_failed_canary_keeps_its_attempt_limit(work, operator, max_attempts):
     letter_id = move_with_sql(work.put(max_attempts=max_attempts), source=work.source)
     work.side_effect = always_fail
-    start_run(ann, Letters(ids=[letter_id]), Plan())
+    start_run(operator, Letters(ids=[letter_id]), Plan())
     dispatch_runs(30)
     work.drain()
 
@@ -65,8 +65,8 @@ def test_undrained_single_recovery_times_out(work):
     assert DeadLetter.objects.get().recovery_status == RecoveryStatus.RECOVERED
 
 
-def test_undrained_run_letter_is_held_after_its_item_times_out(work, ann):
-    start_run(ann, Letters(ids=[move_with_sql(work.put(), source=work.source)]))
+def test_undrained_run_letter_is_held_after_its_item_times_out(work, operator):
+    start_run(operator, Letters(ids=[move_with_sql(work.put(), source=work.source)]))
     dispatch_runs(30)
 
     for status in (RecoveryStatus.RECOVERING, RecoveryStatus.HELD):

@@ -14,7 +14,7 @@ from queues.testing import drain
 pytestmark = pytest.mark.django_db
 
 
-def test_history_spans_a_week_and_can_be_recovered(ann) -> None:
+def test_history_spans_a_week_and_can_be_recovered(operator) -> None:
     assert create_history() == sum(incident.count for incident in INCIDENTS)
 
     span = DeadLetter.objects.aggregate(first=Min("dead_lettered_at"), last=Max("dead_lettered_at"))
@@ -26,7 +26,7 @@ def test_history_spans_a_week_and_can_be_recovered(ann) -> None:
     assert create_history() == 0
 
     letter = DeadLetter.objects.filter(error_line__contains="RateExpired").latest("dead_lettered_at")
-    services.recover(dead_letter_id=letter.pk, user=ann)
+    services.recover(dead_letter_id=letter.pk, user=operator)
     drain()
     letter.refresh_from_db()
     assert letter.recovery_status == RecoveryStatus.RECOVERED

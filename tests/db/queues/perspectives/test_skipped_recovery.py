@@ -40,7 +40,7 @@ def test_page_and_export_show_the_skip_reason(letter):
     assert reason in views["export"]
 
 
-def test_recover_wait_fails_with_the_skip_reason(letter, olga, monkeypatch):
+def test_recover_wait_fails_with_the_skip_reason(letter, other_operator, monkeypatch):
     monkeypatch.setattr(wait, "_poll", lambda context, timeout: [drain(PERSPECTIVES)])
     stdout = StringIO()
 
