@@ -132,7 +132,9 @@ class _Rules:
         assignment = rf"( {any_key} {_ASSIGN} ) {_VALUE}"
         pair = rf"( [\[(] \s*+ b?{_QUOTE} [\w.-]*? {any_key} {_QUOTE} , \s*+ ) (?: b?{_STRING} | \d++ )"
         xml_element = rf"( < (?:[\w.-]++:)? [\w.-]*? {any_key} (?:\s[^<>]*+)? > ) [^<…]++ (?= </ | … )"
-        self.key_patterns = [re.compile(pattern, _FLAGS) for pattern in (assignment, pair, xml_element)]
+        # A command-line option, as a string or as the list that `CalledProcessError` prints.
+        option = rf"( (?<![\w-]) -- [\w-]{{0,40}}? {any_key} (?: [ ] | {_QUOTE} , [ ]? ) ) (?! ['\"]? - ) {_VALUE}"
+        self.key_patterns = [re.compile(pattern, _FLAGS) for pattern in (assignment, pair, xml_element, option)]
         self.extra_patterns = [re.compile(pattern) for pattern in extra_patterns]
 
 

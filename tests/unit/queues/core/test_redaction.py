@@ -304,3 +304,19 @@ def test_truncation_never_exposes_part_of_a_secret(text: str) -> None:
     for limit in range(len(text) + 1):
         assert "Z" not in mask_and_truncate(text, limit)
         assert "Z" not in mask_text(truncate(text, limit))
+
+
+@pytest.mark.parametrize(
+    "text",
+    ["upload --password hunter2 --verbose", "Command '['upload', '--api-key', 'hunter2', '--verbose']' returned 1"],
+)
+def test_secret_command_line_option_is_masked(text: str) -> None:
+    masked = mask_text(text)
+
+    assert "hunter2" not in masked
+    assert "--verbose" in masked
+    assert mask_text(masked) == masked
+
+
+def test_secret_option_without_a_value_masks_nothing() -> None:
+    assert mask_text("psql --password --host db") == "psql --password --host db"
