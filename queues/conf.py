@@ -154,7 +154,7 @@ class QueueSettings:
         _check_masking(self.mask_keys, self.mask_patterns)
         _check_routes(self.routes)
 
-        for name in (each.name for each in fields(self) if each.type in (int, float)):
+        for name in (setting.name for setting in fields(self) if setting.type in (int, float)):
             value = getattr(self, name)
             allows_zero = name in ("wakeup_debounce_ms", "unhandled_grace_seconds", "delivery_log_months_ahead")
             if not isinstance(value, int | float) or not (value >= 0 if allows_zero else value > 0):
@@ -273,7 +273,7 @@ def _check_integer(name: str, value: object, minimum: int, maximum: int) -> None
 def conf() -> QueueSettings:
     """Return the current settings. Raises InvalidSetting for an invalid value or an unknown key."""
     values: dict[str, Any] = {name.lower(): value for name, value in getattr(settings, "QUEUES", {}).items()}
-    allowed = sorted(each.name for each in fields(QueueSettings))
+    allowed = sorted(setting.name for setting in fields(QueueSettings))
     for name, value in values.items():
         if name not in allowed:
             raise InvalidSetting(name.upper(), value, f"a known setting: {', '.join(allowed).upper()}")

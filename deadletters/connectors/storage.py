@@ -83,7 +83,8 @@ class _Entry:
     """A message with the keys that can match it to a letter.
 
     Attributes:
-        source_ids: The id for its letter, and an alternative in case a different body already has that identity.
+        source_ids: The `source_id` for its letter, and a fallback in case a letter with another body has that ID.
+        import_key: Identifies this failure of the message, so that importing it twice has no effect.
     """
 
     index: int
@@ -106,7 +107,10 @@ class _Entry:
         return cls(index, message, identity, digest, (source_id, alternative_id), token, import_key)
 
     def is_redelivery_of(self, letter: _Letter) -> bool:
-        """Check a token match, because some frameworks copy headers to the messages that a consumer sends."""
+        """Return True if this is the letter's own message.
+
+        A matching recovery token is not enough: some frameworks copy headers to the messages that a consumer sends.
+        """
         if self.identity and self.identity == letter.identity:
             return True
         is_outbox_letter = letter.digest is None

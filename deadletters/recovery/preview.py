@@ -41,7 +41,7 @@ _RISK_LABELS = {
         gettext_noop("The messages will wait in their queue for a worker."),
     ),
     "unhandled": (
-        gettext_noop("No live worker handles them"),
+        gettext_noop("No running worker has a handler"),
         gettext_noop("They will be dead-lettered again unless a handler is deployed."),
     ),
     "paused": (gettext_noop("Paused"), gettext_noop("The messages will wait for their queue to be resumed.")),

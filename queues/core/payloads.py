@@ -258,7 +258,7 @@ def _approximate(value: Any) -> Any:
 def build_placeholder(raw: bytes) -> str:
     """Return the jsonb text for a payload that is stored only as bytes: its size and a preview."""
     preview = excerpt(raw[: _PREVIEW_LENGTH * 4].decode("utf-8", "replace"), _PREVIEW_LENGTH)
-    return json.dumps({PLACEHOLDER_KEY: f"only the bytes are kept: {len(raw):,}", "preview": preview})
+    return json.dumps({PLACEHOLDER_KEY: f"stored as {len(raw):,} raw bytes", "preview": preview})
 
 
 def read_metadata(text: str, max_depth: int) -> Mapping[str, Any]:

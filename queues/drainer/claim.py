@@ -1,4 +1,4 @@
-"""Step 1: claim due messages of a lane and divide them into jobs."""
+"""Step 1 of the drain loop: claim due messages of a lane and divide them into jobs."""
 
 import math
 import time
@@ -94,8 +94,9 @@ def claim_jobs(lane: Lane, kind: ClaimKind, *, limit: int, per_stream: int, jour
     for index, row in enumerate(rows):
         limits = get_limits(row.max_attempts, row.max_delays)
         deliveries.append(Delivery(lease, row, lane.handler, limits, index, bodies.get(row.position)))
-    # The loss of an exhausted message's worker is logged when the message is dead-lettered.
-    record.write_log([each.worker_lost() for each in deliveries if each.row.was_started and not each.is_exhausted])
+    # A message that was already started has lost its worker. If it has no attempts left, dead-lettering logs that.
+    interrupted = [delivery for delivery in deliveries if delivery.row.was_started and not delivery.is_exhausted]
+    record.write_log([delivery.worker_lost() for delivery in interrupted])
 
     now = time.monotonic()
     claim = Claim(lane, lease, journal, now + conf().release_unstarted_seconds, now + conf().renewal_seconds)

@@ -1,4 +1,4 @@
-"""Step 2: execute the jobs of a lane on a worker thread."""
+"""Step 2 of the drain loop: execute the jobs of a lane on a worker thread."""
 
 import time
 from collections import deque

@@ -447,7 +447,12 @@ class ThreadedDrain(Drain):
             counters.roll_up(limit=counters.ROLL_UP_BATCH_SIZE)
         if self.status_timer.is_due() and self.claims:
             oldest = min(self.claims, key=lambda claim: claim.start_by)
-            running = [each for job in oldest.jobs for each in job.deliveries if each.deadline and each.started_at]
+            running = [
+                delivery
+                for job in oldest.jobs
+                for delivery in job.deliveries
+                if delivery.deadline and delivery.started_at
+            ]
             longest = min(running, key=lambda delivery: delivery.started_at or 0, default=None)
             message = None
             if longest and longest.started_at and (seconds := time.time() - longest.started_at) > 1:

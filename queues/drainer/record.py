@@ -1,4 +1,4 @@
-"""Step 3: record results. A message is deleted, scheduled for another attempt, or moved to the dead letters."""
+"""Step 3 of the drain loop: record results. A message is deleted, scheduled for a retry, or dead-lettered."""
 
 import json
 import random

@@ -9,7 +9,7 @@ from queues.models.fields import timestamps_in_range
 class Stream(models.Model):
     """A stream that has messages in a queue. Drainers lease the whole stream rather than its messages.
 
-    Drainers create these rows from arrivals and delete them when the stream is empty.
+    Drainers create these rows from `Arrival` rows and delete them when the stream is empty.
 
     Attributes:
         due_at: When the first message may run.

@@ -42,7 +42,7 @@ def test_payload_over_1_mib_is_offloaded_and_delivered_whole():
     send(roundtrip.TYPE, big)
 
     row = InboxMessage.objects.get()
-    assert json.loads(row.event_data)[PLACEHOLDER_KEY] == f"only the bytes are kept: {row.envelope_bytes:,}"
+    assert json.loads(row.event_data)[PLACEHOLDER_KEY] == f"stored as {row.envelope_bytes:,} raw bytes"
     assert len(row.event_data) < 3_000
     letter = drain_until_dead_lettered()
     assert json.loads(download_payload(letter)) == big
@@ -88,7 +88,7 @@ def test_pages_do_not_load_an_offloaded_payload():
     assert max(sizes) < 100_000
     read = [query["sql"] for query in queries if "envelope_raw" in query["sql"]]
     assert all('"envelope_raw" IS NOT NULL' in sql for sql in read)
-    assert "only the bytes are kept" in responses[0].text
+    assert "raw bytes" in responses[0].text
 
 
 # Other SQL clients are not subject to the senders' limits.

@@ -1,4 +1,7 @@
-"""A real Celery worker and beat, with crashes and restarts of the worker, the broker and the database."""
+"""A real Celery worker and beat, with crashes and restarts of the worker, the broker and the database.
+
+Handlers of `test.Gate` messages block until the file `cluster.gate` exists. "Effects" are the rows that handlers write.
+"""
 
 import signal
 
@@ -15,7 +18,7 @@ from django.db import transaction
 from queues import send
 from tests.support.rows import move_with_sql
 with transaction.atomic():
-    letters = [str(move_with_sql(send("test.Good", each).message_id, cause="terminal")) for each in {payloads!r}]
+    letters = [str(move_with_sql(send("test.Good", item).message_id, cause="terminal")) for item in {payloads!r}]
 call_command("dead_letters", "recover", *letters, "--canary=0", "--rate={rate}", "--yes")
 """
 
@@ -108,11 +111,11 @@ def test_other_work_continues_while_slow_messages_occupy_every_process(cluster):
 
 
 def test_crash_dead_letters_only_the_message_that_caused_it(cluster):
-    guilty, *innocent = unique_payloads(4)
-    cluster.send("test.CrashTogether", guilty, *innocent)
+    crashing, *healthy = unique_payloads(4)
+    cluster.send("test.CrashTogether", crashing, *healthy)
 
-    assert cluster.wait_for_dead_letter(guilty)[0] == Cause.WORKER_LOST
-    cluster.assert_handled_once(innocent)
+    assert cluster.wait_for_dead_letter(crashing)[0] == Cause.WORKER_LOST
+    cluster.assert_handled_once(healthy)
 
 
 def test_process_with_an_overdue_sync_handler_is_replaced(cluster):

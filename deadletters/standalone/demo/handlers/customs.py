@@ -40,4 +40,4 @@ def _get_tariff(line: dict[str, Any], scenario: str | None) -> str:
 def _validate_declaration(codes: list[str], order: dict[str, Any]) -> None:
     items = "".join(f"<item>{code}</item>" for code in codes)
     end = "" if order.get("scenario") == "bad declaration" else "</declaration>"
-    ElementTree.fromstring(f"<declaration>{items}{end}")  # noqa: S314 - our own text
+    ElementTree.fromstring(f"<declaration>{items}{end}")  # noqa: S314 - the XML is generated here

@@ -182,7 +182,7 @@ def test_large_payload_is_offloaded() -> None:
     placeholder = json.loads(as_jsonb(encoded.json))
     assert encoded.raw is not None
     assert (encoded.size, len(encoded.raw)) == (1_200_011, 1_200_011)
-    assert placeholder[PLACEHOLDER_KEY] == "only the bytes are kept: 1,200,011"
+    assert placeholder[PLACEHOLDER_KEY] == "stored as 1,200,011 raw bytes"
     assert len(encoded.json) < 20_000
     assert store_and_decode(encoded) == payload
 
