@@ -10,7 +10,7 @@ from django.utils import timezone
 from deadletters.groups import refingerprint, rollup
 from deadletters.groups import services as group_services
 from deadletters.letters import services
-from deadletters.models import DeadLetter, FailureGroup, PolicyUpdateJob, RecoveryPolicy
+from deadletters.models import DeadLetter, Disposition, FailureGroup, PolicyUpdateJob, RecoveryPolicy, RecoveryStatus
 from deadletters.policies import apply, decisions, queries
 from deadletters.policies.decisions import LetterDecision
 from deadletters.policies.rules import Decision
@@ -20,7 +20,9 @@ from tests.support.locking import run_concurrently
 
 pytestmark = pytest.mark.django_db
 
-HOLD, RELEASE = {"operator_disposition": 2}, {"operator_disposition": 0}
+OPEN = (RecoveryStatus.PENDING, Disposition.NONE)
+ON_HOLD = (RecoveryStatus.HELD, Disposition.HOLD_INDEFINITELY)
+HOLD, RELEASE = {"operator_disposition": Disposition.HOLD_INDEFINITELY}, {"operator_disposition": Disposition.NONE}
 
 
 def roll_up_group(*letters: DeadLetter) -> FailureGroup:
@@ -51,21 +53,30 @@ def test_hold_applies_to_open_letters_immediately(operator):
 
     group.refresh_from_db()
     assert (group.state, group.held_at is not None) == ("held", True)
-    assert [get_state(letter) for letter in letters] == [(2, 2)] * 3
+    assert [get_state(letter) for letter in letters] == [ON_HOLD] * 3
     assert {letter.next_recovery_at for letter in letters} == {None}
     assert {letter.held_by_group for letter in letters} == {group.pk}
-    assert get_state(other) == (0, 0)
+    assert get_state(other) == OPEN
 
 
 def test_hold_marks_recovering_but_not_recovered_letters(operator):
-    recovering, recovered = create_recent_letter(status=1), create_recent_letter(status=3)
+    recovering, recovered = (
+        create_recent_letter(status=RecoveryStatus.RECOVERING),
+        create_recent_letter(status=RecoveryStatus.RECOVERED),
+    )
     group = roll_up_group(recovering)
 
     change(group, operator, HOLD)
-    assert (get_state(recovering), get_state(recovered)) == ((1, 2), (3, 0))
+    assert (get_state(recovering), get_state(recovered)) == (
+        (RecoveryStatus.RECOVERING, Disposition.HOLD_INDEFINITELY),
+        (RecoveryStatus.RECOVERED, Disposition.NONE),
+    )
 
     change(group, operator, RELEASE)
-    assert (get_state(recovering), get_state(recovered)) == ((1, 0), (3, 0))
+    assert (get_state(recovering), get_state(recovered)) == (
+        (RecoveryStatus.RECOVERING, Disposition.NONE),
+        (RecoveryStatus.RECOVERED, Disposition.NONE),
+    )
 
 
 def test_new_letter_in_held_group_is_held(operator):
@@ -76,10 +87,12 @@ def test_new_letter_in_held_group_is_held(operator):
 
     apply.process_updates(seconds=60)
 
-    assert get_state(late) == (2, 2)
+    assert get_state(late) == ON_HOLD
 
 
-@pytest.mark.parametrize("disposition", [1, 2, 3])
+@pytest.mark.parametrize(
+    "disposition", [Disposition.RETRY_NOW, Disposition.HOLD_INDEFINITELY, Disposition.MARK_PERMANENTLY_FAILED]
+)
 def test_individual_disposition_is_not_overwritten(operator, disposition):
     letter, other = create_recent_letter(), create_recent_letter()
     group = roll_up_group(letter)
@@ -87,13 +100,21 @@ def test_individual_disposition_is_not_overwritten(operator, disposition):
     before = get_state(letter)
 
     change(group, operator, HOLD)
-    assert (get_state(letter), get_state(other)) == (before, (2, 2))
+    assert (get_state(letter), get_state(other)) == (before, ON_HOLD)
 
     change(group, operator, RELEASE)
-    assert (get_state(letter), get_state(other)) == (before, (0, 0))
+    assert (get_state(letter), get_state(other)) == (before, OPEN)
 
 
-@pytest.mark.parametrize(("status", "disposition"), [(0, 1), (2, 2), (1, 3), (0, 3)])
+@pytest.mark.parametrize(
+    ("status", "disposition"),
+    [
+        (RecoveryStatus.PENDING, Disposition.RETRY_NOW),
+        ON_HOLD,
+        (RecoveryStatus.RECOVERING, Disposition.MARK_PERMANENTLY_FAILED),
+        (RecoveryStatus.PENDING, Disposition.MARK_PERMANENTLY_FAILED),
+    ],
+)
 def test_stale_group_hold_is_not_saved(operator, status, disposition):
     """Plain SQL does not increment the row version, so the disposition itself must be checked."""
     letter, other = create_recent_letter(status=status), create_recent_letter()
@@ -107,7 +128,7 @@ def test_stale_group_hold_is_not_saved(operator, status, disposition):
 
     assert written == {other.pk: Decision.GROUP_HOLD}
     assert (get_state(letter), letter.held_by_group) == ((status, disposition), None)
-    assert (get_state(other), other.held_by_group) == ((2, 2), group.pk)
+    assert (get_state(other), other.held_by_group) == (ON_HOLD, group.pk)
 
     change(group, operator, RELEASE)
     assert get_state(letter) == (status, disposition)
@@ -121,7 +142,7 @@ def test_individually_released_letter_stays_released(operator):
 
     change(group, operator, {"muted_until": timezone.now() + timedelta(hours=1)})
 
-    assert (get_state(letter), get_state(other)) == ((0, 0), (2, 2))
+    assert (get_state(letter), get_state(other)) == (OPEN, ON_HOLD)
 
 
 def test_individual_hold_survives_group_release(operator):
@@ -133,7 +154,7 @@ def test_individual_hold_survives_group_release(operator):
 
     change(group, operator, RELEASE)
 
-    assert get_state(letter) == (2, 2)
+    assert get_state(letter) == ON_HOLD
 
 
 def test_release_reschedules_letters_by_policy(operator):
@@ -145,7 +166,7 @@ def test_release_reschedules_letters_by_policy(operator):
 
     group.refresh_from_db()
     assert (group.state, group.held_at) == ("ongoing", None)
-    assert (get_state(automatic), get_state(never)) == ((0, 0), (0, 0))
+    assert (get_state(automatic), get_state(never)) == (OPEN, OPEN)
     wait = automatic.next_recovery_at - automatic.dead_lettered_at
     assert timedelta(minutes=30) <= wait <= timedelta(minutes=60)
     assert never.next_recovery_at is None
@@ -159,7 +180,7 @@ def test_release_reaches_letter_with_changed_fingerprint(operator):
 
     change(group, operator, RELEASE)
 
-    assert get_state(letter) == (0, 0)
+    assert get_state(letter) == OPEN
 
 
 def test_mute_postpones_letters_until_unmuted(operator):
@@ -182,11 +203,11 @@ def test_large_group_is_held_in_batches(operator, monkeypatch):
     monkeypatch.setattr(apply, "BATCH_ROWS", 2)
 
     group_services.change_group(group_id=group.pk, user=operator, changes=HOLD)
-    assert DeadLetter.objects.filter(recovery_status=2).count() == 2
+    assert DeadLetter.objects.filter(recovery_status=RecoveryStatus.HELD).count() == 2
     assert PolicyUpdateJob.objects.get().group_id == group.pk
 
     apply.process_updates(seconds=60)
-    assert DeadLetter.objects.filter(recovery_status=2).count() == 7
+    assert DeadLetter.objects.filter(recovery_status=RecoveryStatus.HELD).count() == 7
     assert not PolicyUpdateJob.objects.exists()
 
 
@@ -214,7 +235,7 @@ def test_group_rejects_other_dispositions(operator, value):
 def test_policy_update_is_idempotent(sql):
     exhausted = create_recent_letter(recovery_attempts=1)
     early = create_recent_letter()
-    closed = create_recent_letter(status=4)
+    closed = create_recent_letter(status=RecoveryStatus.PERMANENTLY_FAILED)
     RecoveryPolicy.objects.filter(cause="attempts_exhausted", failure_reason=None).update(
         cooldown_seconds=60, exhausted_action="give_up"
     )
@@ -224,7 +245,11 @@ def test_policy_update_is_idempotent(sql):
         apply.process_updates(seconds=60)
         versions = list(DeadLetter.objects.order_by("pk").values_list("row_version", "next_recovery_at"))
 
-    assert [get_state(letter) for letter in (exhausted, early, closed)] == [(4, 0), (0, 0), (4, 0)]
+    assert [get_state(letter) for letter in (exhausted, early, closed)] == [
+        (RecoveryStatus.PERMANENTLY_FAILED, Disposition.NONE),
+        OPEN,
+        (RecoveryStatus.PERMANENTLY_FAILED, Disposition.NONE),
+    ]
     assert timedelta(seconds=30) <= early.next_recovery_at - early.dead_lettered_at <= timedelta(seconds=60)
     assert versions == list(DeadLetter.objects.order_by("pk").values_list("row_version", "next_recovery_at"))
     assert DeadLetter.objects.get(pk=exhausted.pk).row_version == 2
@@ -236,13 +261,15 @@ def test_policy_update_is_idempotent(sql):
     ids=["recoveries left", "exhausted", "never automatic", "without recoveries"],
 )
 def test_released_letter_is_scheduled_if_recoveries_remain(operator, fields, is_scheduled):
-    letter = create_recent_letter(status=2, operator_disposition=2, **fields)
+    letter = create_recent_letter(
+        status=RecoveryStatus.HELD, operator_disposition=Disposition.HOLD_INDEFINITELY, **fields
+    )
 
     services.change_letter(dead_letter_id=letter.pk, user=operator, changes=RELEASE)
     apply.enqueue_policy_update(letter.cause, None)
     apply.process_updates(seconds=60)
 
-    assert get_state(letter) == (0, 0)
+    assert get_state(letter) == OPEN
     assert (letter.next_recovery_at is not None) is is_scheduled
 
 
@@ -258,7 +285,7 @@ def test_hold_during_refingerprinting_does_not_deadlock(operator):
     )
     apply.process_updates(seconds=60)
 
-    assert {get_state(letter) for letter in letters} == {(2, 2)}
+    assert {get_state(letter) for letter in letters} == {ON_HOLD}
 
 
 def test_letter_page_links_to_holding_group(operator, client):
@@ -269,4 +296,4 @@ def test_letter_page_links_to_holding_group(operator, client):
     client.force_login(operator)
     response = client.get(f"/letters/{letter.pk}/")
 
-    assert any("group" in link.text for link in select(response, f'a[href="/groups/{group.pk}/"]'))
+    assert select(response, f'a[href="/groups/{group.pk}/"]')

@@ -207,6 +207,7 @@ def test_stop_leaves_expired_lease_for_next_claim(operator, calls, sql, inbox_ro
     table = "wh_streams" if stream else "wh_inbox"
     expired = "lease_expiry = now() - interval '1 second', instance_id = gen_random_uuid()"
     sql(f"UPDATE {table} SET lease_token = gen_random_uuid(), {expired}")
+    sql("UPDATE wh_streams SET lane = 't.T'")  # A stream has a lane before it is claimed.
 
     assert services.stop(source="wh_inbox", message_id=message_id, user=operator) is StopResult.STOPPED
     (row,) = sql(f"SELECT lease_token IS NOT NULL AS has_lease FROM {table}")

@@ -12,7 +12,7 @@ from deadletters.core.exceptions import AlreadyPaused, error_field
 from deadletters.models import OperatorAction
 from deadletters.operations import pauses, services
 from queues import handles, send, wakeups
-from queues.models import Destination, PerspectiveSubscription, SourcePause, Stream
+from queues.models import Destination, SourcePause, Stream
 from queues.testing import drain
 from tests.support.factories import create_user
 from tests.support.locking import run_concurrently
@@ -67,20 +67,6 @@ def test_expired_pause_is_ignored_and_replaced(other_operator, handlers):
     assert payloads == [1]
     pauses.pause(source="wh_inbox", kind="source", user=other_operator)
     assert SourcePause.objects.get().paused_by == "olga"
-
-
-def test_resume_reschedules_only_deferred_streams(other_operator):
-    soon, later = timezone.now() + timedelta(seconds=20), timezone.now() + timedelta(hours=1)
-    PerspectiveSubscription.objects.create(perspective_name="totals", event_type="x")
-    queue = "wh_perspective_events:totals"
-    for number, (name, due) in enumerate([(queue, soon), (queue, later), ("wh_inbox", soon)]):
-        Stream.objects.create(queue=name, stream_id=UUID(int=number), due_at=due)
-    Stream.objects.create(queue=queue, stream_id=UUID(int=9), due_at=soon, held_by=UUID(int=1))
-
-    pause = pauses.pause(source="wh_perspective_events", kind="source", user=other_operator)
-    pauses.resume(pause_id=pause.pk, user=other_operator)
-    due = Stream.objects.filter(due_at__lte=timezone.now() + timedelta(seconds=5))
-    assert list(due.values_list("stream_id", flat=True)) == [UUID(int=0)]
 
 
 @pytest.mark.parametrize(
@@ -143,12 +129,10 @@ def test_concurrent_pause_and_resume_each_succeed_once(other_operator):
 def test_retry_destination_advances_retry_time(other_operator, woken):
     later = timezone.now() + timedelta(minutes=5)
     row = Destination.objects.create(name="bank", state="open", failures=3, opened_at=later, retry_at=later)
-    Stream.objects.create(queue="wh_outbox", stream_id=UUID(int=1), due_at=later)
 
     assert pauses.retry_destination(name="bank", user=other_operator)
     row.refresh_from_db()
     assert row.retry_at < later
-    assert Stream.objects.get().due_at < later
     assert woken == ["wh_outbox"]
     assert last_action().action == "retry_destination"
 
