@@ -82,7 +82,7 @@ class QueueSettings:
     """How long a message waits for a worker that handles its type before it is dead-lettered."""
 
     max_connections: int = 20
-    """Connections to the default database per draining process. One atomic handler can use all but two."""
+    """Connections to the default database per draining process. Atomic `concurrency` is at most this minus 2."""
     journal_dir: Path = field(default_factory=_default_journal_dir)
     """A local directory for the crash journal. It should outlive the worker process."""
     lease_seconds: float = 30
