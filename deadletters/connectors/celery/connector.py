@@ -1,7 +1,7 @@
 """Import failed tasks from the spool, and publish recovered tasks to Celery's broker."""
 
 import json
-from collections.abc import Generator, Sequence
+from collections.abc import Generator, Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from fnmatch import fnmatchcase
@@ -26,6 +26,9 @@ from queues.core.failures.classifiers import is_unavailable
 from queues.core.failures.failure import Failure
 from queues.core.outcomes import FailureReason, Terminal
 from queues.transports.kombu import TEMPORARY_REJECTIONS, disconnect, open_channel
+
+RECOVERED_TASK_HEADER = "deadletters-task-id"
+"""The id of the task that a token belongs to. A task can copy its headers, including the token, to other tasks."""
 
 _OWN_TASKS = ("deadletters.*", "queues.*")
 _PROPERTIES = ("correlation_id", "reply_to", "priority")
@@ -138,6 +141,12 @@ class CeleryConnector(Connector):
             disconnect(connection)
 
 
+def get_own_token(headers: Mapping[str, Any], task_id: str | None) -> str | None:
+    """Return the recovery token in a task's headers, unless the task inherited it from another task."""
+    owner_id = headers.get(RECOVERED_TASK_HEADER)  # None if the message had no id header, as in protocol 1.
+    return headers.get(TOKEN_HEADER) if owner_id in (task_id, None) else None
+
+
 def _publish(connection: Connection, message: Redelivery, timeout: float) -> None:
     returned: list[object] = []
     on_return = (lambda *reply: returned.append(reply)) if connection.transport.driver_type == "amqp" else None
@@ -147,13 +156,14 @@ def _publish(connection: Connection, message: Redelivery, timeout: float) -> Non
         raise NotReady(f"Celery's broker cannot be reached: {error}") from error
 
     # These headers also override the fields in the body of a protocol 1 message.
-    fresh_start = {"retries": 0, "eta": None, "expires": None, TOKEN_HEADER: message.token}
+    fresh_start = {"retries": 0, "eta": None, "expires": None}
+    recovery = {TOKEN_HEADER: message.token, RECOVERED_TASK_HEADER: message.headers.get("id")}
     # The default exchange reaches only the queue in which the task failed.
     defaults = {"exchange": "", "routing_key": message.destination, "content_type": "application/data"}
     try:
         producer.publish(
             message.body,
-            headers=remove_failure_headers(message.headers) | _ARGUMENT_HEADERS | fresh_start,
+            headers=remove_failure_headers(message.headers) | _ARGUMENT_HEADERS | fresh_start | recovery,
             delivery_mode="persistent",
             mandatory=True,
             timeout=timeout,
@@ -181,7 +191,7 @@ def _parse_record(name: str, content: bytes) -> ImportedMessage | str:
         failure = Failure.from_stored(record.pop("error"), record.pop("error_structure"))
         return ImportedMessage(
             **record | {"identity": record["identity"] or name},
-            token=record["headers"].get(TOKEN_HEADER),
+            token=get_own_token(record["headers"], record["identity"]),
             failure_id=name,
             failure=failure,
             variables=_read_arguments(record["body"]),

@@ -24,8 +24,8 @@ from celery.worker.request import Request
 from django.db import DEFAULT_DB_ALIAS, Error, connections
 from kombu.message import Message
 
-from deadletters.connectors.base import TOKEN_HEADER, ConnectorError
-from deadletters.connectors.celery.connector import CeleryConnector
+from deadletters.connectors.base import ConnectorError
+from deadletters.connectors.celery.connector import CeleryConnector, get_own_token
 from deadletters.connectors.importer import run_import
 from deadletters.connectors.registry import get_connectors
 from queues.core.failures.failure import Failure, attribution
@@ -82,7 +82,7 @@ def _describe_failure(einfo: ExceptionInfo, **_: Any) -> None:
 
 
 def _confirm_success(sender: Task, **_: Any) -> None:
-    token = RecoveryToken.parse((sender.request.headers or {}).get(TOKEN_HEADER))
+    token = RecoveryToken.parse(get_own_token(sender.request.headers or {}, sender.request.id))
     if token and (connector := _find_connector()):
         connector.confirm(str(token))
 

@@ -110,6 +110,16 @@ def ignore():
     raise Ignore
 
 
+@shared_task(name="forward_headers", bind=True)
+def forward_headers(task):
+    if not is_fixed():
+        raise ValueError("Not forwarded")
+    options = {"headers": task.request.headers, "queue": task.request.delivery_info["routing_key"]}
+    record.apply_async(["forwarded"], **options)
+    unpicklable.apply_async(**options)  # Fails with the same body as this task.
+    raise Ignore
+
+
 @shared_task(name="excluded.fail")
 def fail():
     raise ValueError("Nobody cares")

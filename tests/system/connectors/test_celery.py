@@ -159,6 +159,21 @@ def test_a_failed_task_is_captured_as_sent_and_its_recovery_resumes_the_chain(wo
     ]
 
 
+@pytest.mark.slow
+def test_other_tasks_that_inherit_the_token_do_not_decide_the_outcome(worker, lea):
+    worker.send("forward_headers")
+    letter = eventually(DeadLetter.objects.first, "the failure is imported")
+    worker.fix()
+
+    services.recover(dead_letter_id=letter.pk, user=lea)
+    worker.send(DRAIN_TASK, "wh_outbox")
+    eventually(worker.get_records, "the first of the other tasks succeeds")
+    eventually(DeadLetter.objects.filter(message_type="unpicklable").exists, "the second gets its own letter")
+
+    letter.refresh_from_db()
+    assert letter.recovery_status == RecoveryStatus.RECOVERING
+
+
 class CreatesFile:
     """Creates a file if it is unpickled."""
 
