@@ -8,7 +8,9 @@ The MASK_KEYS and MASK_PATTERNS settings add to the built-in rules.
 import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import lru_cache
+from os.path import commonprefix
 from typing import Any
+from urllib.parse import unquote
 
 from django.conf import settings
 
@@ -41,6 +43,8 @@ _VALUE_FIELDS = ("value", "values", "id")
 """In an object such as {"name": "password", "value": "x"}, a name field decides whether the value fields are secret."""
 _TRUNCATION_MARGIN = 4_000
 """How many characters beyond the limit `mask_and_truncate` reads to recognise a secret that crosses it."""
+_MAX_DECODINGS = 3
+"""How many layers of percent-encoding are searched. A URL gains a layer each time it is nested in another URL."""
 
 
 def _any_of(keys: Iterable[str]) -> str:
@@ -109,6 +113,8 @@ _NAME_OR_VALUE_FIELD = re.compile(
     _FLAGS | re.MULTILINE,
 )
 _FIELD_VALUE = re.compile(_VALUE, _FLAGS)
+_URL_PART = re.compile(r"""[^\s,;&"'<>]++""")  # Such as one name=value pair of a query string.
+_ENCODED_CHARACTER = re.compile(r"%[0-9a-fA-F]{2}|.")
 
 
 class _Rules:
@@ -202,7 +208,7 @@ def mask_and_truncate(text: str, limit: int) -> str:
     return masked[:limit] + truncation_marker(len(text))
 
 
-def mask_text(text: str) -> str:
+def mask_text(text: str, _decodings: int = _MAX_DECODINGS) -> str:
     """Mask private keys, tokens, cookies, credentials in URLs and the values of secret fields in free text."""
     rules = _get_rules()
     keep_prefix = rf"\1{MASK}"
@@ -223,7 +229,24 @@ def mask_text(text: str) -> str:
         text = _URL_CREDENTIALS.sub(keep_prefix, text)
     for pattern in rules.extra_patterns:
         text = pattern.sub(MASK, text)
+    if _decodings and "%" in text:
+        text = _URL_PART.sub(lambda match: _mask_percent_encoded(match[0], _decodings), text)
     return text
+
+
+def _mask_percent_encoded(part: str, decodings: int) -> str:
+    """Mask a part of a URL from its first percent-encoded secret to its end.
+
+    The rest is masked too, because an encoded delimiter such as %20 or %26 may belong to the secret.
+    """
+    decoded = unquote(part, encoding="latin-1")  # Latin-1 decodes each escape to exactly one character.
+    if decoded == part:
+        return part
+    masked = mask_text(decoded, decodings - 1)
+    if masked == decoded:
+        return part
+    secret_offset = len(commonprefix([decoded, masked]).removesuffix(MASK))  # noqa: RUF071 - not paths
+    return "".join(_ENCODED_CHARACTER.findall(part)[:secret_offset]) + MASK
 
 
 def _mask_constraint_detail(match: re.Match[str]) -> str:

@@ -171,6 +171,7 @@ def test_mask_text_hides_secret(text: str) -> None:
         "bob@example.com asked",
         '{"order": 42, "author": "bob"}',
         "KeyError: 'company'",
+        "next=%2Forders%3Fpage%3D2%26q%3Dcaf%C3%A9 is 100% valid",
         "auth: connection refused",
         "the pin: pulled",
         "cannot reach 'redis://cache:6379'",
@@ -201,7 +202,8 @@ PATHOLOGICAL = ["a", "a_", "password ", 'password="', "://", "://a:", "token  ",
         "['", "<a",
         "<a:", "<token ", "<token>a", 'cookie:="', "-----BEGIN PRIVATE KEY-----", "token::", 'password=\\"', "secret]",
         "authorization: basic =", "bearer  ", "\n", "password={'a':", "••••••", "aA", "eyJ-", "-", " ", "Key (",
-        "Key (a)=(", "('token", "name=token value=[", "value=", "://a:1", "token=a("]  # fmt: skip
+        "Key (a)=(", "('token", "name=token value=[", "value=", "://a:1", "token=a(", "%25", "%20 ",
+        "token%3D"]  # fmt: skip
 
 
 @pytest.mark.parametrize("part", PATHOLOGICAL)
@@ -320,3 +322,19 @@ def test_secret_command_line_option_is_masked(text: str) -> None:
 
 def test_secret_option_without_a_value_masks_nothing() -> None:
     assert mask_text("psql --password --host db") == "psql --password --host db"
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("next=%2Flogin%3Fpassword%3Dabc123%26x%3D1&page=2", f"next=%2Flogin%3Fpassword%3D{MASK}&page=2"),
+        ("GET /?next=%2f%c3%a9%3ftoken%3dabc%20123 failed", f"GET /?next=%2f%c3%a9%3ftoken%3d{MASK} failed"),
+        ("next=%252F%253Fsig%253Dabc123", f"next=%252F%253Fsig%253D{MASK}"),
+        ("user%5Bpassword%5D=abc123&page=2", f"user%5Bpassword%5D={MASK}&page=2"),
+        ("q=%7B%22api_key%22%3A%22abc123%22%7D", f"q=%7B%22api_key%22%3A{MASK}"),
+        ("db=redis%3A%2F%2Fshop%3Aabc123%40cache", f"db=redis%3A%2F%2Fshop%3A{MASK}"),
+    ],
+)
+def test_percent_encoded_secret_is_masked(text: str, expected: str) -> None:
+    assert mask_text(text) == expected
+    assert mask_text(expected) == expected
