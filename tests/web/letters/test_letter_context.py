@@ -155,6 +155,14 @@ def test_related_letters_are_the_newest_with_the_same_error_or_subject(page):
     assert get_links(response, "#similar li a") == [letter.get_absolute_url() for letter in expected]
 
 
+def test_related_letters_of_one_type_have_distinct_link_texts(page):
+    letters = [create_letter(subjects=[("order", "42")]) for _ in range(3)]
+
+    response = open_letter(page, letters[0])
+
+    assert len({link.get_text() for link in select(response, "#similar li a")}) == 2
+
+
 def test_details_link_to_the_group(page):
     letter, _other = create_letter(), create_letter()
     rollup.roll_up()
