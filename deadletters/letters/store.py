@@ -73,8 +73,8 @@ class Store:
     def settle(self, attempts: Sequence[RecoveryAttempt]) -> None:
         """Record successful, skipped and delayed recovery attempts. A delayed letter stays in recovery."""
         succeeded = [attempt for attempt in attempts if attempt.outcome is OutcomeKind.SUCCESS]
-        awaits_receipt = _find_forwarded([attempt.dead_letter_id for attempt in succeeded if attempt.source == OUTBOX])
-        completed = [attempt for attempt in succeeded if attempt.dead_letter_id not in awaits_receipt]
+        forwarded = _find_forwarded([attempt.dead_letter_id for attempt in succeeded if attempt.source == OUTBOX])
+        completed = [attempt for attempt in succeeded if attempt.dead_letter_id not in forwarded]
         skip_reasons = {
             str(attempt.dead_letter_id): attempt.skip_reason for attempt in completed if attempt.skip_reason
         }
@@ -93,8 +93,8 @@ class Store:
                 cursor.execute("SELECT deadletters_settle_recovered(%s, %s)", [letter_ids, json.dumps(skip_reasons)])
                 updated_items += cursor.fetchone()[0]
             for attempt in succeeded:
-                if attempt.dead_letter_id in awaits_receipt:
-                    params: list[Any] = [attempt.dead_letter_id, attempt.cycle, awaits_receipt[attempt.dead_letter_id]]
+                if attempt.dead_letter_id in forwarded:
+                    params: list[Any] = [attempt.dead_letter_id, attempt.cycle, forwarded[attempt.dead_letter_id]]
                     cursor.execute("SELECT deadletters_settle_redelivered(%s, %s, %s)", params)
                     updated_items += cursor.fetchone()[0]
             if delays:
@@ -175,7 +175,7 @@ def move_manually(
 
 
 def _find_forwarded(letter_ids: Sequence[UUID]) -> dict[UUID, bool]:
-    """Return the published letters that went to another system, and whether a receipt is expected for each."""
+    """Map the id of each published letter that went to another system to whether a receipt is expected for it."""
     if not letter_ids:
         return {}
     connectors = get_connectors()

@@ -45,6 +45,7 @@ MAX_RELATED = 12
 MAX_EVENTS = 100
 MAX_STREAMS = 20
 WAITING_CAP = 100
+"""The messages queued in a stream are counted exactly up to this number."""
 
 # More of an error is masked than is shown, because a truncated secret may not be recognized.
 MASKED_ERROR_LENGTH = 4_000

@@ -60,6 +60,7 @@ END $$;
 -- failure is compared with the fingerprint in the item.
 --
 -- p_reopened: array of {dead_letter_id, occurrence_count, item_id}. item_id is the item that sent the message, if any.
+-- In the queries, b is the occurrence before the recovery and n is the new occurrence.
 -- Locks: occurrences, then items. The caller has locked the letters.
 CREATE FUNCTION deadletters_record_failed_recoveries(p_reopened jsonb, p_now timestamptz)
 RETURNS void LANGUAGE plpgsql AS $$

@@ -148,8 +148,9 @@ class Drain:
         self.report = Report()
 
     def poll(self, queue: Queue, *, full: bool) -> bool:
-        """Find the lanes of a queue that have due messages. Return True if new streams remain to be admitted.
+        """Find the lanes of a queue that have due messages. Return True if the queue needs another poll.
 
+        Each poll first admits a batch of new and changed streams, which makes them claimable. More may remain.
         A full poll also finds message types that no worker handles, and makes each lane look at its oldest rows again.
         """
         has_more = claims.admit_streams(queue)
@@ -243,6 +244,7 @@ class ThreadedDrain(Drain):
         self.busy_call: Future[object] | None = None
         self.ends_at = math.inf if seconds is None else time.monotonic() + seconds
         self.claims_at_end: set[Claim] | None = None
+        """The claims that were unfinished at `ends_at`, or None before that time."""
         self.worker_exited = threading.Event()
         self.isolated_jobs: list[Job] = []
         """Jobs that must run alone, and are waiting for the other workers to finish."""
@@ -376,7 +378,8 @@ class ThreadedDrain(Drain):
 
     def work(self, lane: Lane, jobs: deque[Job]) -> None:
         """Execute jobs until none is ready. Runs on a worker thread."""
-        # The reset after each message proves that the connection works, which saves a checkout and its health check.
+        # Resetting the database session after each message proves that the connection works. Keeping it open
+        # therefore saves a checkout from the pool and its health check.
         session = Session(self.threads.reset_sql, pooled=True, keep_open=lane.is_atomic)
         session.close_old_connections()
         # A worker ends now and then, so that a lane that is waiting for a connection gets its turn.

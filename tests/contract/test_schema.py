@@ -102,7 +102,7 @@ def test_claimed_columns_are_not_indexed(table):
 @pytest.mark.django_db
 @pytest.mark.parametrize("table", WORK_TABLES)
 def test_snapshot_covers_every_column(table):
-    """A new column must be added to the snapshot, or to the list of columns that a letter stores separately."""
+    """A new queue column must be copied to `DeadLetter.source_row` (the snapshot), or be stored separately."""
     stored_separately = {
         WORK_TABLES[table]["id"],
         "message_type",

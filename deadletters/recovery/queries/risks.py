@@ -1,4 +1,8 @@
-"""The risk checks of a run's preview. Each counts the letters that it affects."""
+"""The risk checks of a run's preview. Each counts the letters that it affects.
+
+`query_items` prefixes each query with `WITH items AS (...)`, the run's waiting items. A query that starts with a comma
+adds its own CTEs to that clause.
+"""
 
 from collections import Counter
 from collections.abc import Iterable, Sequence
@@ -20,7 +24,7 @@ MAX_WARNINGS = 3
 
 @dataclass(frozen=True, kw_only=True)
 class Affected:
-    """The number of affected letters, and their most common lanes or fingerprints."""
+    """The number of affected letters, and their most common lanes, fingerprints or warnings."""
 
     count: int
     names: Sequence[str] = ()

@@ -75,6 +75,7 @@ def _call_gateway(payment: dict[str, Any], message: Message) -> None:
 
 
 def _get_decimal_places(payment: dict[str, Any]) -> int:
+    """Look up the currency. Raises `KeyError` in the "unknown currency" scenario; XTS is the code for testing."""
     currency = "XTS" if payment.get("scenario") == "unknown currency" else "CHF"
     return {"CHF": 2, "NOK": 2, "JPY": 0}[currency]
 
