@@ -367,7 +367,15 @@ def triage_randomly(letters):
 def delete_letters(letters):
     for letter_id in letters:
         with transaction.atomic():
-            letter = DeadLetter.objects.select_for_update().filter(pk=letter_id, recovery_status__in=(0, 2, 3, 4))
+            letter = DeadLetter.objects.select_for_update().filter(
+                pk=letter_id,
+                recovery_status__in=(
+                    RecoveryStatus.PENDING,
+                    RecoveryStatus.HELD,
+                    RecoveryStatus.RECOVERED,
+                    RecoveryStatus.PERMANENTLY_FAILED,
+                ),
+            )
             if letter.exists():
                 DeadLetter.objects.filter(pk=letter_id).delete()
 

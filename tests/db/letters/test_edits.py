@@ -94,7 +94,9 @@ def test_preview_shows_changes_without_secrets(lead):
     assert not any(secret in line for line in [*current, *original] for secret in ("hunter2!", "brandnew"))
 
 
-@pytest.mark.parametrize("status", [1, 3, 4])
+@pytest.mark.parametrize(
+    "status", [RecoveryStatus.RECOVERING, RecoveryStatus.RECOVERED, RecoveryStatus.PERMANENTLY_FAILED]
+)
 def test_recovering_or_closed_letter_cannot_be_edited(lead, status):
     letter = create_letter(status=RecoveryStatus(status))
 
@@ -103,7 +105,7 @@ def test_recovering_or_closed_letter_cannot_be_edited(lead, status):
     assert not DeadLetterPayload.objects.exists()
 
 
-@pytest.mark.parametrize("status", [0, 2])
+@pytest.mark.parametrize("status", [RecoveryStatus.PENDING, RecoveryStatus.HELD])
 def test_edit_keeps_an_open_or_held_status(lead, status):
     letter = create_letter(status=RecoveryStatus(status))
     edit(letter, "{}", lead)

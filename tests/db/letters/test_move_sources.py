@@ -7,7 +7,7 @@ import pytest
 from django.db import IntegrityError, transaction
 
 from deadletters.letters.services.transitions import RecoverResult, recover
-from deadletters.models import DeadLetter, DeadLetterSubject
+from deadletters.models import DeadLetter, DeadLetterSubject, RecoveryStatus
 from tests.support.rows import (
     BODY,
     INSTANCE_ID,
@@ -144,7 +144,7 @@ def test_already_queued_perspective_event_is_a_conflict(sql):
     insert_row(source)  # A different id for the same stream, perspective and event.
 
     assert recover(letter_id, "ann") is RecoverResult.CONFLICT
-    assert DeadLetter.objects.get().recovery_status == 0
+    assert DeadLetter.objects.get().recovery_status == RecoveryStatus.PENDING
 
 
 def test_broker_letter_is_recovered_into_the_inbox(sql):

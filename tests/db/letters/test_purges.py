@@ -120,7 +120,9 @@ def test_recovering_letter_is_skipped(lead):
     assert not OperatorAction.objects.exists()
 
 
-@pytest.mark.parametrize("status", [0, 2, 3, 4])
+@pytest.mark.parametrize(
+    "status", [RecoveryStatus.PENDING, RecoveryStatus.HELD, RecoveryStatus.RECOVERED, RecoveryStatus.PERMANENTLY_FAILED]
+)
 def test_letter_in_any_other_status_is_purged(lead, status):
     assert purge(lead, create_letter(status=RecoveryStatus(status))).purged == 1
 

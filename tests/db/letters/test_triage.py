@@ -12,7 +12,7 @@ from deadletters.groups import rollup
 from deadletters.groups import services as group_services
 from deadletters.letters import services
 from deadletters.letters.services.transitions import set_disposition
-from deadletters.models import DeadLetter, FailureGroup, Note, OperatorAction, RecoveryStatus
+from deadletters.models import DeadLetter, Disposition, FailureGroup, Note, OperatorAction, RecoveryStatus
 from deadletters.policies.rules import Event, next_status
 from tests.support.factories import create_letter, create_user
 
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.django_db
 FUTURE = datetime(2099, 1, 1, tzinfo=UTC)
 LETTER_CHANGES = {
     "owner": "ann",
-    "operator_disposition": 2,
+    "operator_disposition": Disposition.HOLD_INDEFINITELY,
     "muted_until": FUTURE,
     "muted_until_generation": "build-9",
 }
@@ -158,7 +158,12 @@ def test_group_note_is_stored_and_audited(operator, group):
     assert OperatorAction.objects.get().group_id == group.pk
 
 
-EVENTS = {0: (Event.RELEASE, Event.REOPEN), 1: (Event.RETRY_NOW,), 2: (Event.HOLD,), 3: (Event.GIVE_UP,)}
+EVENTS = {
+    Disposition.NONE: (Event.RELEASE, Event.REOPEN),
+    Disposition.RETRY_NOW: (Event.RETRY_NOW,),
+    Disposition.HOLD_INDEFINITELY: (Event.HOLD,),
+    Disposition.MARK_PERMANENTLY_FAILED: (Event.GIVE_UP,),
+}
 
 
 @pytest.mark.parametrize("status", RecoveryStatus)
@@ -172,15 +177,21 @@ def test_sql_agrees_with_the_transition_table(status, disposition):
 
     letter.refresh_from_db()
     assert letter.recovery_status == expected
-    allowed = any(status is not None for status in following) or disposition == 0 or expected == disposition + 1
+    allowed = (
+        any(status is not None for status in following)
+        or disposition == Disposition.NONE
+        or expected == disposition + 1
+    )
     assert bool(rejection) == (status == RecoveryStatus.RECOVERED or not allowed)
-    assert letter.operator_disposition == (0 if rejection else disposition)
+    assert letter.operator_disposition == (Disposition.NONE if rejection else disposition)
 
 
 def test_disposition_does_not_interrupt_a_recovery(operator):
     letter = create_letter(status=RecoveryStatus.RECOVERING)
 
-    services.change_letter(dead_letter_id=letter.pk, user=operator, changes={"operator_disposition": 3})
+    services.change_letter(
+        dead_letter_id=letter.pk, user=operator, changes={"operator_disposition": Disposition.MARK_PERMANENTLY_FAILED}
+    )
 
     letter.refresh_from_db()
     assert (letter.recovery_status, letter.operator_disposition) == (RecoveryStatus.RECOVERING, 3)
@@ -191,7 +202,9 @@ def test_rejected_disposition_rolls_back_other_changes(operator):
 
     with pytest.raises(ValidationError, match="the letter is recovered"):
         services.change_letter(
-            dead_letter_id=letter.pk, user=operator, changes={"owner": "bob", "operator_disposition": 2}
+            dead_letter_id=letter.pk,
+            user=operator,
+            changes={"owner": "bob", "operator_disposition": Disposition.HOLD_INDEFINITELY},
         )
 
     letter.refresh_from_db()

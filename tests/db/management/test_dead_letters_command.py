@@ -17,7 +17,7 @@ from deadletters.core import permissions
 from deadletters.filters import LetterFilter
 from deadletters.groups import rollup
 from deadletters.management.subcommands.base import SystemUser
-from deadletters.models import DeadLetter, FailureGroup, Note, OperatorAction, RecoveryStatus
+from deadletters.models import DeadLetter, Disposition, FailureGroup, Note, OperatorAction, RecoveryStatus
 from queues.core.redaction import MASK
 from tests.support.factories import create_letter, create_user
 from tests.support.shell import parse_json_lines, run
@@ -146,7 +146,7 @@ def test_triage_sets_and_clears_fields():
     assert run("triage", "--group", group.pk, *args).code == 0
     group.refresh_from_db()
     assert (group.fixed_in_generation, group.ticket, group.muted_until_count) == ("b9", "OPS-1", 5)
-    assert group.operator_disposition == 2
+    assert group.operator_disposition == Disposition.HOLD_INDEFINITELY
     assert OperatorAction.objects.first().reason == "night"
 
 

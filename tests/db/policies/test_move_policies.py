@@ -42,7 +42,7 @@ def expected_status(policy, *, attempts, disposition=Disposition.NONE):
 def assert_follows_policy(letter, policy, *, attempts, disposition=Disposition.NONE):
     status = expected_status(policy, attempts=attempts, disposition=disposition)
     assert letter.recovery_status == status, policy.name
-    if disposition == 1:
+    if disposition == Disposition.RETRY_NOW:
         assert letter.next_recovery_at == letter.dead_lettered_at
     elif disposition or status != RecoveryStatus.PENDING or not policy.automatic:
         assert letter.next_recovery_at is None, policy.name
@@ -60,7 +60,7 @@ def test_first_failure_follows_the_policy(cause, sql):
         assert_follows_policy(letter, get_policy(cause, reason, DEFAULT_POLICIES), attempts=0)
 
 
-@pytest.mark.parametrize("disposition", range(4))
+@pytest.mark.parametrize("disposition", Disposition)
 @pytest.mark.parametrize("exhausted_action", ExhaustedAction)
 def test_repeated_failure_follows_disposition_then_policy(exhausted_action, disposition, sql):
     sql(

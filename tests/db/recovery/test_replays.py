@@ -123,7 +123,7 @@ def test_terminal_failure_is_replayed_only_when_marked_fixed(errors, deploy):
     assert letter_statuses() == [RecoveryStatus.RECOVERED]
 
 
-@pytest.mark.parametrize("status", [0, 2])
+@pytest.mark.parametrize("status", [RecoveryStatus.PENDING, RecoveryStatus.HELD])
 def test_exhausted_letter_is_replayed(errors, deploy, status):
     dead_letter_messages(1)
     DeadLetter.objects.update(recovery_attempts=99, recovery_status=status)

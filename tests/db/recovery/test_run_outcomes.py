@@ -68,7 +68,14 @@ def test_retry_is_not_an_outcome(handlers, operator):
     assert item_counts(run_id) == {"recovered": 1}
 
 
-@pytest.mark.parametrize(("disposition", "status"), [(0, 0), (2, 2), (3, 4)])
+@pytest.mark.parametrize(
+    ("disposition", "status"),
+    [
+        (Disposition.NONE, RecoveryStatus.PENDING),
+        (Disposition.HOLD_INDEFINITELY, RecoveryStatus.HELD),
+        (Disposition.MARK_PERMANENTLY_FAILED, RecoveryStatus.PERMANENTLY_FAILED),
+    ],
+)
 def test_disposition_set_in_flight_does_not_change_the_outcome(shop, operator, disposition, status):
     dead_letter_messages(1)
     run_id = start_and_dispatch(operator)

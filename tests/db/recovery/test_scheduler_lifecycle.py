@@ -49,7 +49,9 @@ def cooldown_hours(letter: DeadLetter) -> float:
     return (letter.next_recovery_at - letter.dead_lettered_at) / timedelta(hours=1)
 
 
-@pytest.mark.parametrize(("exhausted_action", "status"), [("hold", 2), ("give_up", 4)])
+@pytest.mark.parametrize(
+    ("exhausted_action", "status"), [("hold", RecoveryStatus.HELD), ("give_up", RecoveryStatus.PERMANENTLY_FAILED)]
+)
 def test_cooldown_doubles_until_the_policy_is_exhausted(broken, exhausted_action, status):
     policy = RecoveryPolicy.objects.filter(cause="attempts_exhausted", failure_reason=5)
     policy.update(max_recoveries=2, cooldown_seconds=3600, exhausted_action=exhausted_action)

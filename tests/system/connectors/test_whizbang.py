@@ -27,7 +27,7 @@ def test_letter_keeps_its_error_reason_time_and_build(whizbang):
 
 
 def test_letters_that_whizbang_has_recovered_are_not_imported(whizbang):
-    whizbang.insert(recovery_status=3, recovered_at=LONG_AGO)
+    whizbang.insert(recovery_status=RecoveryStatus.RECOVERED, recovered_at=LONG_AGO)
 
     assert import_from_source() == []
 
@@ -78,7 +78,7 @@ def test_broker_letter_that_fails_in_the_inbox_reopens_its_letter(whizbang, lea)
 )
 def test_held_letter_is_recovered_only_if_the_option_allows_it(whizbang, connect, lea, release_held, status):
     connect(whizbang, release_held=release_held)
-    whizbang.insert(recovery_status=2)
+    whizbang.insert(recovery_status=RecoveryStatus.HELD)
 
     assert recover_and_drain(import_from_source()[0], lea).recovery_status == status
     assert len(whizbang.take_redelivered()) == release_held

@@ -23,6 +23,7 @@ from deadletters.filters import (
     SubjectFilter,
     reason_name,
 )
+from deadletters.models import Disposition
 
 NOON = datetime(2026, 1, 15, 12, tzinfo=UTC)
 ID = "0192f0c0-1111-7000-8000-00000000aaaa"
@@ -119,7 +120,7 @@ def test_terms_convert_to_stored_values() -> None:
     filters = LetterFilter.parse(LETTER_PARAMS)
 
     assert (filters.group_id, filters.stream_id) == (GROUP, UUID(ID))
-    assert filters.disposition_number == 3
+    assert filters.disposition_number == Disposition.MARK_PERMANENTLY_FAILED
     assert filters.subject_pair == ("order", "a:b")
     assert (LetterFilter().group_id, LetterFilter().stream_id, LetterFilter().disposition_number) == (None, None, None)
 

@@ -257,7 +257,9 @@ def test_poll_returns_nothing_while_the_letter_is_unchanged(page):
 
 def test_poll_shows_the_new_error_with_the_new_actions(page):
     url = select_one(open_letter(page, create_letter(status=RecoveryStatus.RECOVERING)), "[data-poll]")["hx-get"]
-    DeadLetter.objects.update(recovery_status=0, error_text=TRACEBACK, occurrence_count=2, row_version=2)
+    DeadLetter.objects.update(
+        recovery_status=RecoveryStatus.PENDING, error_text=TRACEBACK, occurrence_count=2, row_version=2
+    )
 
     response = page.get(url, headers=HTMX)
 

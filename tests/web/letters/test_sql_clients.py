@@ -5,7 +5,7 @@ from django.db import connection
 
 from deadletters.groups import rollup
 from deadletters.letters import search
-from deadletters.models import DeadLetter, FailureGroup
+from deadletters.models import DeadLetter, FailureGroup, RecoveryStatus
 
 pytestmark = pytest.mark.django_db
 
@@ -74,4 +74,4 @@ def test_page_shows_the_recorded_failure(letter, page):
 def test_letter_can_be_recovered(letter, page):
     assert page.post(f"/letters/{letter.pk}/recover").status_code == 302
     letter.refresh_from_db()
-    assert letter.recovery_status == 1
+    assert letter.recovery_status == RecoveryStatus.RECOVERING

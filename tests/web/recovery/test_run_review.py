@@ -4,7 +4,7 @@ import pytest
 from django.utils import timezone
 
 from deadletters.groups import rollup
-from deadletters.models import DeadLetter, FailureGroup, ItemState, OperatorAction, RecoveryRun, RunState
+from deadletters.models import DeadLetter, Disposition, FailureGroup, ItemState, OperatorAction, RecoveryRun, RunState
 from deadletters.models import RecoveryStatus as Status
 from deadletters.recovery import services
 from deadletters.recovery.dispatcher import dispatch_runs
@@ -136,7 +136,7 @@ def test_review_has_one_start_button_and_no_visible_inputs_besides_the_presets(p
 
 
 def test_review_warns_about_letters_that_would_be_skipped(page):
-    letters = [create_letter(), create_letter(status=Status.HELD, operator_disposition=2)]
+    letters = [create_letter(), create_letter(status=Status.HELD, operator_disposition=Disposition.HOLD_INDEFINITELY)]
     run = create_run(letters)
     DeadLetter.objects.filter(pk=letters[0].pk).update(row_version=9)
 
@@ -205,7 +205,7 @@ def test_advanced_fields_override_the_preset(page, run):
 
 @pytest.mark.parametrize(("include_held", "to_skip"), [("", 1), ("on", None)])
 def test_audit_counts_held_letters_as_skipped_unless_included(page, include_held, to_skip):
-    run = create_run([create_letter(), create_letter(operator_disposition=2)])
+    run = create_run([create_letter(), create_letter(operator_disposition=Disposition.HOLD_INDEFINITELY)])
 
     start(page, run, include_held=include_held)
 

@@ -12,7 +12,7 @@ from django.test.utils import CaptureQueriesContext
 
 from deadletters.groups import rollup
 from deadletters.letters import search, services
-from deadletters.models import FailureGroup, GroupFingerprint, Note, OperatorAction, RecoveryRun
+from deadletters.models import FailureGroup, GroupFingerprint, Note, OperatorAction, RecoveryRun, RecoveryStatus
 from deadletters.reports import subject_detail as queries
 from queues.core.messages import stream_uuid
 from queues.core.redaction import MASK
@@ -65,10 +65,10 @@ def test_letter_links_to_its_subject_whatever_the_name(page, name):
 
 
 def test_counts_include_letters_that_are_not_rolled_up(page):
-    for status in (0, 0, 2, 3):
+    for status in (RecoveryStatus.PENDING, RecoveryStatus.PENDING, RecoveryStatus.HELD, RecoveryStatus.RECOVERED):
         create_order_letter(status=status)
     rollup.roll_up()
-    create_order_letter(status=4)
+    create_order_letter(status=RecoveryStatus.PERMANENTLY_FAILED)
 
     links = select(open_subject(page), ".subject-counts a")
 
@@ -78,8 +78,8 @@ def test_counts_include_letters_that_are_not_rolled_up(page):
 
 def test_errors_are_summarized_with_open_ones_first(page):
     for _ in range(3):
-        create_order_letter(error="OSError: disk", status=3)
-    create_order_letter(error="KeyError: old", status=3)
+        create_order_letter(error="OSError: disk", status=RecoveryStatus.RECOVERED)
+    create_order_letter(error="KeyError: old", status=RecoveryStatus.RECOVERED)
     latest = create_order_letter(error="KeyError: password=hunter2")
     create_letter(subjects=[("order", "2")], error="TypeError: other order")
     rollup.roll_up()
@@ -218,7 +218,7 @@ def test_streams_show_their_name_queued_messages_and_blocker(page):
 
 def test_history_combines_the_events_of_all_letters(page, operator):
     letter = create_order_letter(occurrence_count=2, error="password=hunter2")
-    create_order_letter(status=3)
+    create_order_letter(status=RecoveryStatus.RECOVERED)
     create_letter(subjects=[("order", "2")], occurrence_count=9)
     services.add_note(text="ask Marta", user=operator, dead_letter_id=letter.pk)
     services.change_letter(dead_letter_id=letter.pk, user=operator, changes={"owner": "vera"})
@@ -235,7 +235,7 @@ def test_history_combines_the_events_of_all_letters(page, operator):
 def submit_action(page, form_id):
     """Create four letters for one subject, two of them open and one held, and submit one of its action forms."""
     subject_id = "a:b/ ?&é%"
-    for status in (0, 0, 2, 3):
+    for status in (RecoveryStatus.PENDING, RecoveryStatus.PENDING, RecoveryStatus.HELD, RecoveryStatus.RECOVERED):
         create_letter(subjects=[("order", subject_id)], status=status)
     create_letter(subjects=[("order", f"{subject_id}2")])
     rollup.roll_up()
@@ -254,7 +254,7 @@ def test_hold_asks_to_confirm_the_open_letters(page):
 
 
 def test_subject_without_open_letters_has_no_actions(page):
-    create_order_letter(status=3)
+    create_order_letter(status=RecoveryStatus.RECOVERED)
 
     assert not select(open_subject(page), ".subject-header form")
 
@@ -263,7 +263,7 @@ def test_list_shows_the_top_subjects_of_each_type(page):
     for number in range(7):
         for _ in range(number + 1):
             create_letter(subjects=[("order", str(number)), ("customer", "7")])
-    create_letter(subjects=[("closed", "1")], status=3)
+    create_letter(subjects=[("closed", "1")], status=RecoveryStatus.RECOVERED)
     rollup.roll_up()
     create_letter(subjects=[("order", "6")])  # Not rolled up yet.
 
@@ -292,7 +292,7 @@ def test_search_finds_an_id_that_starts_with_a_type(page):
 def test_search_matches_id_prefixes_and_whole_ids(page):
     for subject_id in ("A-1", "A-10", "B-1", "A%"):
         create_letter(subjects=[("order", subject_id)])
-    create_letter(subjects=[("order", "A-2")], status=3)
+    create_letter(subjects=[("order", "A-2")], status=RecoveryStatus.RECOVERED)
     create_letter(subjects=[("line", "A-1")])
     rollup.roll_up()
     search.update_index()

@@ -13,7 +13,7 @@ from django.db import OperationalError
 from kombu import Connection, Exchange, Producer
 
 from deadletters.letters.services.transitions import RecoverResult, recover
-from deadletters.models import DeadLetter, Occurrence
+from deadletters.models import DeadLetter, Occurrence, RecoveryStatus
 from queues import handles, publish, receiving
 from queues.core.messages import stream_uuid
 from queues.core.outcomes import Cause, FailureReason
@@ -212,7 +212,7 @@ def test_rejected_message_can_be_fixed_and_recovered(queue, handlers):
 
     letter.refresh_from_db()
     assert seen == [({"fixed": True}, "t1")]
-    assert letter.recovery_status == 3
+    assert letter.recovery_status == RecoveryStatus.RECOVERED
 
 
 @pytest.mark.django_db
