@@ -130,7 +130,7 @@ def with_targets(entries: Sequence[AuditEntry]) -> Sequence[AuditEntry]:
     actions = [entry.action for entry in entries]
     letters = DeadLetter.objects.only("message_type").in_bulk({action.dead_letter_id for action in actions} - {None})
     groups = FailureGroup.objects.in_bulk({action.group_id for action in actions} - {None})
-    runs = RecoveryRun.objects.defer("scope").in_bulk({action.run_id for action in actions} - {None})
+    runs = RecoveryRun.objects.in_bulk({action.run_id for action in actions} - {None})
     return [
         replace(
             entry,

@@ -164,7 +164,7 @@ def get_unfinished_runs() -> CursorPage[runs.RunRow]:
     """Return the newest active or scheduled runs and their total. Drafts are excluded."""
     states = [RunState.PREPARING, RunState.READY, RunState.RUNNING, RunState.PAUSED]
     unfinished = RecoveryRun.objects.filter(state__in=states).exclude(state=RunState.READY, starts_at=None)
-    newest = list(unfinished.defer("scope").order_by("-created_at", "-run_id")[:UNFINISHED_RUNS])
+    newest = list(unfinished.order_by("-created_at", "-run_id")[:UNFINISHED_RUNS])
     totals = runs.count_items_by_run([run.run_id for run in newest])
     groups = lookup.get_groups_by_id(run.group_id for run in newest if run.group_id)
     rows = [

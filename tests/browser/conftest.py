@@ -30,7 +30,7 @@ expect.set_options(timeout=WAIT_MS)
 WSGIRequestHandler.disable_nagle_algorithm = True  # otherwise each response waits 40 ms for a delayed ACK
 
 
-@pytest.fixture(scope="session", autouse=True)
+@pytest.fixture(scope="module", autouse=True)
 def _allow_orm_in_event_loop() -> Iterator[None]:
     """Allow ORM calls although Playwright runs an event loop in the test's thread."""
     before = os.environ.get("DJANGO_ALLOW_ASYNC_UNSAFE")
@@ -40,9 +40,12 @@ def _allow_orm_in_event_loop() -> Iterator[None]:
         del os.environ["DJANGO_ALLOW_ASYNC_UNSAFE"]
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def chromium() -> Iterator[Browser]:
-    """Launch the system's Chromium. If it is missing, tests are skipped locally and fail in CI."""
+    """Launch the system's Chromium. If it is missing, tests are skipped locally and fail in CI.
+
+    The scope is not the session, because Playwright's event loop would break `async_to_sync` in later tests.
+    """
     if not os.access(CHROMIUM, os.X_OK):
         if os.environ.get("CI", "").lower() in ("1", "true"):
             pytest.fail("Chromium is required in CI")

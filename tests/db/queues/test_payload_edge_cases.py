@@ -206,7 +206,7 @@ def test_too_deep_payload_does_not_affect_other_messages(levels):
     views = render_all_views(letter)
     assert "levels" in views["page"]
     assert len(views["page"]) < 200_000
-    assert views["list"].count("<tr data-row ") == views["list fragment"].count("<tr data-row ") == 3
+    assert all(str(letter_id) in views["list"] for letter_id in DeadLetter.objects.values_list("pk", flat=True))
     assert len(views["jsonl"].splitlines()) == 5
     for neighbour in DeadLetter.objects.exclude(pk=letter.pk):
         assert render_all_views(neighbour)

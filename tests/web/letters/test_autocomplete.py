@@ -30,7 +30,7 @@ def test_used_key_is_not_suggested_again(page):
 
 
 def test_fixed_values_are_listed(page):
-    assert get_suggestions(page, "status:re") == ["status:recovering", "status:recovered"]
+    assert get_suggestions(page, "status:re") == ["status:recovering", "status:recovered", "status:redelivered"]
     assert get_suggestions(page, "boom state:giv") == ["status:given_up"]
     assert "reason:validation_error" in get_suggestions(page, "reason:valid")
     assert get_suggestions(page, "since:") == ["since:1h", "since:24h", "since:7d", "since:30d"]
