@@ -1,4 +1,4 @@
 from hypothesis import settings
 
-settings.register_profile("words", max_examples=25, deadline=None)
-settings.load_profile("words")
+settings.register_profile("fast", max_examples=25, deadline=None)
+settings.load_profile("fast")

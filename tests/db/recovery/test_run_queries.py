@@ -31,6 +31,7 @@ def test_runs_are_listed_newest_first_with_totals():
         "sent": 1,
         "skipped": 1,
         "waiting": 1,
+        "redelivered": 0,
         "failed_differently": 0,
         "timed_out": 0,
     }

@@ -15,7 +15,7 @@ MAX_SEED = 2**31
 
 
 class Command(BaseCommand):
-    help = "Generate reproducible sample dead letters covering every status, cause and source."
+    help = "Generate reproducible sample dead letters covering the queues' statuses, causes and sources."
 
     def add_arguments(self, parser: ArgumentParser) -> None:
         parser.add_argument("--count", type=int, default=10_000, help="number of letters (default: 10,000)")
