@@ -7,7 +7,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from pathlib import Path
 
 import pytest
@@ -32,15 +32,19 @@ def _clear_environment(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 def start(shared_tmp: Path) -> Iterator[Starter]:
-    """Return a function that starts `deadletters` with merged output. Processes are killed after the test."""
+    """Return a function that starts `deadletters` with merged output. Processes are killed after the test.
+
+    The output goes to a pipe, unless `log` is given. Pass it for a long-running process, which a full pipe would block.
+    """
     started: list[subprocess.Popen[str]] = []
 
-    def start(*arguments: str, **environment: str) -> subprocess.Popen[str]:
+    def start(*arguments: str, log: Path | None = None, **environment: str) -> subprocess.Popen[str]:
         command = [sys.executable, "-m", "deadletters.standalone", *arguments]
         variables = os.environ | {"DEADLETTERS_DATA_DIR": str(shared_tmp / "data")} | environment
-        process = subprocess.Popen(
-            command, env=variables, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, start_new_session=True
-        )
+        with log.open("w") if log else nullcontext(subprocess.PIPE) as output:
+            process = subprocess.Popen(
+                command, env=variables, stdout=output, stderr=subprocess.STDOUT, text=True, start_new_session=True
+            )
         started.append(process)
         return process
 

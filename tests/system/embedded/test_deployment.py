@@ -99,7 +99,8 @@ def test_separate_processes_recover_a_letter_behind_pgbouncer(deployment, start,
     deployment.execute("CREATE TABLE charges (number integer)")
 
     port = str(get_free_port())
-    processes = {name: start(*SERVICES[name]["command"], DEADLETTERS_PORT=port) for name in ("web", "worker", "beat")}
+    logs = {name: shared_tmp / f"{name}.log" for name in ("web", "worker", "beat")}
+    processes = {name: start(*SERVICES[name]["command"], log=log, DEADLETTERS_PORT=port) for name, log in logs.items()}
     finish(start("manage", "shell", "-c", PUBLISH))
     wait_until(lambda: query("SELECT 1 FROM deadletters_failure_groups"), "the failure is grouped")
     (shared_tmp / "fixed").touch()
@@ -116,7 +117,9 @@ def test_separate_processes_recover_a_letter_behind_pgbouncer(deployment, start,
 
     for process in processes.values():
         process.terminate()
-    lines = {name: finish(process).splitlines() for name, process in processes.items()}
+    for process in processes.values():
+        finish(process)
+    lines = {name: log.read_text().splitlines() for name, log in logs.items()}
     # Celery writes this notice from a signal handler to stdout. The log is on stderr.
     lines["worker"] = [line for line in lines["worker"] if line and not line.startswith("worker: Warm shutdown")]
     events = {name: [json.loads(line)["event"] for line in lines[name]] for name in lines}
