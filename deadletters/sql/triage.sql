@@ -7,6 +7,7 @@ $$;
 
 -- Sets an operator's disposition and the recovery status that follows from it. Mirrors TRANSITIONS in policies/rules.py.
 --
+-- recovery_status: 0 open, 1 recovering, 2 held, 3 recovered, 4 given up, 5 redelivered.
 -- Arguments: p_disposition is 0 (open the letter), 1 (open it and retry now), 2 (hold it) or 3 (give it up and unblock
 --   its stream). A recovering letter keeps its status; the disposition applies if its message fails again.
 -- Returns: '' on success, or NULL if there is no such letter. 'recovered', 'redelivered', 'superseded' or 'given up'

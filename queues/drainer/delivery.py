@@ -50,7 +50,7 @@ class Delivery:
 
     @property
     def releases(self) -> int:
-        """Attempts that do not count towards the limit, including a suspect's provisional attempt."""
+        """Attempts that do not count towards the limit, plus one if the message was among several in a crash."""
         return self.row.releases + self.row.suspect
 
     @property

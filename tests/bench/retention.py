@@ -17,7 +17,7 @@ from tests.bench.inbox import drain_inbox
 def retention(bench: Bench) -> None:
     """One ORM insert per message, with and without retention working through a backlog of expired letters."""
     call_command("flush", interactive=False, verbosity=0)
-    count = bench.size(200_000)
+    count = bench.size(400_000)
     call_command("seed_dead_letters", "--until=2020-01-01", count=count, groups=100, stdout=sys.stderr)
     execute("UPDATE wh_dead_letters SET recovery_status = 3, recovered_at = dead_lettered_at, operator_disposition = 0")
     execute("VACUUM ANALYZE")

@@ -22,7 +22,7 @@ STATES_BY_RANGE = {
     "stopped": {"stopped"},
 }
 
-# The CASE must agree with `messages.with_state`. `cycle > 0` is always true; it selects the partial due-time index.
+# The CASE must agree with `messages.with_state`. The redundant `cycle > 0` lets PostgreSQL use the partial index.
 _DEPTH_SQL = """
 WITH ranges (name, starts_at, ends_before) AS (
     VALUES ('due', '-infinity'::timestamptz, %(now)s + interval '1 microsecond'),
