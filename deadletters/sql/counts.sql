@@ -168,8 +168,9 @@ BEGIN
         RETURN 0;
     END IF;
     WITH deltas AS (
+        -- A range, because "id IN (...)" becomes a quadratic nested loop while the statistics say that the table is empty.
         DELETE FROM deadletters_group_deltas
-         WHERE id IN (SELECT id FROM deadletters_group_deltas ORDER BY id LIMIT p_limit)
+         WHERE id <= (SELECT max(id) FROM (SELECT id FROM deadletters_group_deltas ORDER BY id LIMIT p_limit) batch)
         RETURNING *, date_trunc('hour', minute, 'UTC') AS hour
     ), update_counts AS (
         INSERT INTO deadletters_group_counts AS c (fingerprint, version, source_table, recovery_status, operator_disposition, n)
@@ -265,7 +266,10 @@ BEGIN
         RETURN 0;
     END IF;
     WITH deltas AS (
-        DELETE FROM deadletters_subject_deltas WHERE id IN (SELECT id FROM deadletters_subject_deltas ORDER BY id LIMIT p_limit) RETURNING *
+        -- A range, because "id IN (...)" becomes a quadratic nested loop while the statistics say that the table is empty.
+        DELETE FROM deadletters_subject_deltas
+         WHERE id <= (SELECT max(id) FROM (SELECT id FROM deadletters_subject_deltas ORDER BY id LIMIT p_limit) batch)
+        RETURNING *
     ), update_counts AS (
         INSERT INTO deadletters_subject_counts AS c (subject_key, recovery_status, type, id, n, last_seen_at)
         SELECT subject_key, recovery_status, min(subject_type), min(subject_id), sum(n), max(seen_at)
