@@ -143,8 +143,15 @@ class CeleryConnector(Connector):
 
 def get_own_token(headers: Mapping[str, Any], task_id: str | None) -> str | None:
     """Return the recovery token in a task's headers, unless the task inherited it from another task."""
-    owner_id = headers.get(RECOVERED_TASK_HEADER)  # None if the message had no id header, as in protocol 1.
+    owner_id = headers.get(RECOVERED_TASK_HEADER)  # None if the captured message had no readable task id.
     return headers.get(TOKEN_HEADER) if owner_id in (task_id, None) else None
+
+
+def _get_task_id(message: Redelivery) -> str | None:
+    # Protocol 1 has the id in the body. A message without a task id has the name of its spool file as its identity.
+    if message.identity and message.identity.encode() in message.body:
+        return message.identity
+    return message.headers.get("id")
 
 
 def _publish(connection: Connection, message: Redelivery, timeout: float) -> None:
@@ -157,7 +164,7 @@ def _publish(connection: Connection, message: Redelivery, timeout: float) -> Non
 
     # These headers also override the fields in the body of a protocol 1 message.
     fresh_start = {"retries": 0, "eta": None, "expires": None}
-    recovery = {TOKEN_HEADER: message.token, RECOVERED_TASK_HEADER: message.headers.get("id")}
+    recovery = {TOKEN_HEADER: message.token, RECOVERED_TASK_HEADER: _get_task_id(message)}
     # The default exchange reaches only the queue in which the task failed.
     defaults = {"exchange": "", "routing_key": message.destination, "content_type": "application/data"}
     try:

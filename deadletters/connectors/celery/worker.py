@@ -189,8 +189,8 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
         super().update_strategies()
 
     def on_unknown_task(self, body: Any, message: Message, exc: KeyError) -> None:
-        name = str(exc.args[0])
-        self.capture(message, NotRegistered(name), FailureReason.UNKNOWN, task_name=name)
+        decoded = None if "task" in message.headers else message.payload  # Celery has decoded and cached it.
+        self.capture(message, NotRegistered(str(exc.args[0])), FailureReason.UNKNOWN, decoded)
         super().on_unknown_task(body, message, exc)
 
     def on_unknown_message(self, body: Any, message: Message) -> None:
@@ -198,18 +198,19 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
         super().on_unknown_message(body, message)
 
     def on_invalid_task(self, body: Any, message: Message, exc: Exception) -> None:
-        self.capture(message, exc, FailureReason.SERIALIZATION_ERROR)
+        self.capture(message, exc, FailureReason.SERIALIZATION_ERROR, body)
         super().on_invalid_task(body, message, exc)
 
     def on_decode_error(self, message: Message, exc: Exception) -> None:
         self.capture(message, exc, FailureReason.SERIALIZATION_ERROR)
         super().on_decode_error(message, exc)
 
-    def capture(self, message: Message, exception: Exception, reason: FailureReason, task_name: str = "") -> None:
+    def capture(self, message: Message, exception: Exception, reason: FailureReason, body: Any = None) -> None:
+        """Capture a message. `body` is the decoded body of a protocol 1 task, which contains its name and id."""
         with _log_errors():
             connector = _find_connector()
-            task_name = task_name or str(message.headers.get("task") or "unknown")
-            task_id = message.headers.get("id")
+            fields = body if isinstance(body, dict) and "task" not in message.headers else message.headers
+            task_name, task_id = str(fields.get("task") or "unknown"), fields.get("id")
             if connector and not connector.is_excluded(task_name):
                 connector.capture(
                     message,

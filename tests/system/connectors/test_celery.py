@@ -160,7 +160,9 @@ def test_a_failed_task_is_captured_as_sent_and_its_recovery_resumes_the_chain(wo
 
 
 @pytest.mark.slow
-def test_other_tasks_that_inherit_the_token_do_not_decide_the_outcome(worker, lea):
+@pytest.mark.parametrize("protocol", [1, 2])
+def test_other_tasks_that_inherit_the_token_do_not_decide_the_outcome(worker, lea, protocol):
+    worker.app.conf.task_protocol = protocol
     worker.send("forward_headers")
     letter = eventually(DeadLetter.objects.first, "the failure is imported")
     worker.fix()
@@ -172,6 +174,17 @@ def test_other_tasks_that_inherit_the_token_do_not_decide_the_outcome(worker, le
 
     letter.refresh_from_db()
     assert letter.recovery_status == RecoveryStatus.RECOVERING
+
+
+@pytest.mark.slow
+def test_unknown_task_of_protocol_1_keeps_its_letter_when_it_fails_again(worker, lea):
+    worker.app.conf.task_protocol = 1
+    task_id = worker.send("unregistered")
+    eventually(DeadLetter.objects.exists, "the failure is imported")
+
+    letter = worker.recover(task_id, lea)
+
+    assert (letter.message_type, letter.occurrence_count) == ("unregistered", 2)
 
 
 class CreatesFile:
