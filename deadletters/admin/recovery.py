@@ -30,7 +30,7 @@ class RecoveryRunAdmin(ReadOnlyAdmin):
         "patched_by", "created_at", "starts_at",
         "snapshot_at", "snapshot_size", "recent_failure_count", "started_at", "finished_at", "batch",
         masked("stop_message", "stop reason"),
-        "dispatched_at",
+        "dispatched_at", "failing_since",
     )  # fmt: skip
 
 

@@ -16,6 +16,7 @@ class StopReason(models.TextChoices):
     CANARY_FAILED = "canary_failed", _("stopped automatically: %(failed)s of %(completed)s canaries failed")
     TOO_MANY_FAILURES = "too_many_failures", _("stopped automatically: %(failed)s of %(completed)s letters failed")
     CANARY_UNOBSERVED = "canary_unobserved", _("stopped automatically: %(connector)s could not check the canaries")
+    DISPATCH_FAILED = "dispatch_failed", _("stopped automatically after repeated %(error)s; see the worker's log")
     INVALID_PLAN = "invalid_plan", _("invalid plan: %(error)s")
     INVALID_SCOPE = "invalid_scope", _("invalid selection: %(error)s")
     SNAPSHOT_TIMEOUT = "snapshot_timeout", _("selecting the letters took longer than %(seconds)s seconds")

@@ -124,6 +124,7 @@ class RecoveryRun(models.Model):
         batch: The current batch, counted from 0.
         fingerprints: The most frequent fingerprints, if the run is not limited to one group.
         rate_tokens: The balance of the rate limiter's token bucket at `rate_refilled_at`.
+        failing_since: When the dispatcher began to get errors for this run, if it has had no success since.
         recent_failure_count: For a scheduled run, the number of letters that failed since the last scan.
         row_version: A counter for optimistic locking.
     """
@@ -154,6 +155,7 @@ class RecoveryRun(models.Model):
     stop_reason = models.TextField(db_default="")  # A StopReason code.
     stop_params = models.JSONField(null=True)
     dispatched_at = models.DateTimeField(null=True)
+    failing_since = models.DateTimeField(null=True)
     recent_failure_count = models.IntegerField(null=True)
     row_version = models.IntegerField(db_default=1)
 

@@ -36,6 +36,8 @@ MAX_ITEMS_PER_STEP = 1_000
 MIN_WAKEUP_SECONDS = 0.5
 """Shortest interval between the steps of a rate-limited run. The token bucket holds one second, so none are lost."""
 COUNT_CACHE_SECONDS = 1.0
+MAX_FAILING_TIME = timedelta(minutes=15)
+"""A run stops if every step has raised an error for this long. That leaves time for a migration or a failover."""
 
 
 @dataclass(kw_only=True)
@@ -111,14 +113,17 @@ def _dispatch_next(idle: set[UUID], cache: CountCache) -> bool:
     run = _lock_due_runs().exclude(pk__in=idle).order_by(F("dispatched_at").asc(nulls_first=True), "run_id").first()
     if run is None:
         return False
+    now, failing_since = database_now(), None
     try:
         with transaction.atomic():
             progressed = _step(run, cache)
     except Exception as error:  # One broken run must not stop the others. The next task retries it.
         log.exception("recovery_step_failed", run_id=str(run.pk), error=str(error)[:200])
-        progressed = False
-    now = database_now()
-    RecoveryRun.objects.filter(pk=run.pk).update(dispatched_at=now)
+        failing_since = run.failing_since or now
+        progressed = now - failing_since >= MAX_FAILING_TIME and not run.stop_reason
+        if progressed:
+            store.set_stop_reason(run.pk, StopReason.DISPATCH_FAILED, error=type(error).__name__)
+    RecoveryRun.objects.filter(pk=run.pk).update(dispatched_at=now, failing_since=failing_since)
     if not progressed:
         idle.add(run.pk)
     elif run.pk in cache:

@@ -154,7 +154,8 @@ def resume(*, user: Any, run_id: UUID, reason: str = "") -> None:
     if run.state != RunState.PAUSED:
         raise _state_error(_("The run is not paused."), "not_paused")
     state = RunState.RUNNING if run.started_at else RunState.READY
-    store.update_run(run_id, state=state, rate_tokens=0, rate_refilled_at=Now() if run.started_at else None)
+    refilled_at = Now() if run.started_at else None
+    store.update_run(run_id, state=state, rate_tokens=0, rate_refilled_at=refilled_at, failing_since=None)
     _audit_and_wake(actor, run, "run_resume", {"state": state}, reason)
 
 

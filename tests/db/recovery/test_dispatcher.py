@@ -4,6 +4,7 @@ import json
 from uuid import uuid4
 
 import pytest
+from django.db.models import F
 
 from deadletters.audit.log import Actor
 from deadletters.filters import LetterFilter
@@ -16,6 +17,7 @@ from deadletters.models import (
     GroupFingerprint,
     RecoveryItem,
     RecoveryRun,
+    RecoveryStatus,
     RunKind,
     RunState,
 )
@@ -125,6 +127,43 @@ def test_failing_run_does_not_block_other_runs(shop, other_operator, monkeypatch
     run_to_completion(other)
     run_to_completion(broken)
     assert item_counts(broken) == {"skipped": 1}
+
+
+@pytest.fixture
+def rejecting_inbox(shop, sql):
+    """Create a letter, then make every insert into the inbox fail with an error that is normally worth retrying."""
+    dead_letter_messages(1)
+    sql("""
+        CREATE FUNCTION reject() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE serialization_failure; END $$;
+        CREATE TRIGGER reject BEFORE INSERT ON wh_inbox FOR EACH ROW EXECUTE FUNCTION reject()
+    """)
+    yield
+    sql("DROP FUNCTION reject CASCADE")
+
+
+def test_run_that_keeps_failing_stops_and_leaves_its_letters_open(rejecting_inbox, other_operator):
+    run_id = start_and_dispatch(other_operator)
+    dispatch_runs(5)
+    assert runs.get_run(run_id).state == RunState.RUNNING
+
+    RecoveryRun.objects.update(failing_since=F("failing_since") - dispatcher.MAX_FAILING_TIME)
+    dispatch_runs(5)
+
+    run = runs.get_run(run_id)
+    assert (run.state, run.stop_reason) == (RunState.STOPPED, "dispatch_failed")
+    assert "OperationalError" in run.stop_message
+    assert DeadLetter.objects.get().recovery_status == RecoveryStatus.PENDING
+
+
+def test_successful_step_resets_the_failing_time(rejecting_inbox, other_operator, sql):
+    run_id = start_and_dispatch(other_operator)
+    assert runs.get_run(run_id).failing_since
+
+    sql("DROP TRIGGER reject ON wh_inbox")
+    dispatch_runs(5)
+
+    assert runs.get_run(run_id).failing_since is None
+    assert item_counts(run_id) == {"sent": 1}
 
 
 def test_snapshot_timeout_stops_the_run(shop, other_operator, monkeypatch):
