@@ -24,16 +24,20 @@ MAX_FINGERPRINTS = 100
 """Fingerprints stored on a run without a group, so that group pages can find the run."""
 
 # An item's id is a hash of the run id followed by the item's number, which keeps a run's index entries adjacent.
+# "LATERAL (... LIMIT 1)" forces a lookup by key. With outdated statistics, a join may take quadratic time.
 _INSERT_ITEMS_SQL = """
 WITH letters AS MATERIALIZED (
     SELECT l.dead_letter_id, l.stream_id, l.cycle, l.row_version, l.error_fingerprint, l.error_fingerprint_version,
-           l.dead_lettered_at, deadletters_stream_position(l) AS queue_position,
+           l.dead_lettered_at, l.queue_position,
            CASE l.recovery_status WHEN 1 THEN 'recovering' WHEN 3 THEN 'recovered' WHEN 4 THEN 'given_up'
                 WHEN 5 THEN 'redelivered'
                 ELSE CASE WHEN l.origin IS NOT NULL AND l.destination IS NULL THEN 'no_destination' END
            END AS skip_reason
-      FROM wh_dead_letters l
-     WHERE l.superseded_by IS NULL AND l.dead_letter_id IN ({selection})
+      FROM ({selection}) AS selected(id)
+     CROSS JOIN LATERAL (
+           SELECT d.*, deadletters_stream_position(d) AS queue_position
+             FROM wh_dead_letters d WHERE d.dead_letter_id = selected.id LIMIT 1) l
+     WHERE l.superseded_by IS NULL
      LIMIT %s
 ), numbered AS (
     SELECT *, row_number() OVER (ORDER BY queue_position, dead_lettered_at, dead_letter_id) AS number FROM letters

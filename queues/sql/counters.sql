@@ -32,10 +32,10 @@ CREATE FUNCTION queues_roll_up_counters(p_limit integer) RETURNS integer LANGUAG
 DECLARE
     v_processed integer;
 BEGIN
-    WITH batch AS (
-        SELECT id FROM queues_counter_deltas ORDER BY id LIMIT p_limit FOR UPDATE SKIP LOCKED
-    ), deleted AS (
-        DELETE FROM queues_counter_deltas d USING batch p WHERE d.id = p.id
+    WITH deleted AS (
+        -- An array, because a join becomes a quadratic nested loop while the statistics say that the table is empty.
+        DELETE FROM queues_counter_deltas d
+         WHERE d.id = ANY (ARRAY(SELECT id FROM queues_counter_deltas ORDER BY id LIMIT p_limit FOR UPDATE SKIP LOCKED))
         RETURNING d.source, d.sent, d.returned, d.succeeded, d.dead_lettered, d.removed
     ), summed AS (
         SELECT source, sum(sent) AS sent, sum(returned) AS returned, sum(succeeded) AS succeeded,

@@ -21,6 +21,7 @@ DEFAULT = {
 ON_REQUEST = {
     "celery_capture": "tests.bench.capture.celery_capture",
     "moves": "tests.bench.moves.moves",
+    "outdated_statistics": "tests.bench.bursts.outdated_statistics",
     "rabbitmq_import": "tests.bench.imports.rabbitmq_import",
     "runs": "tests.bench.runs.runs",
     "pages": "tests.bench.pages.pages",

@@ -36,8 +36,9 @@ BATCH_SIZE = 500
 BATCH_BYTES = 16 * 1024 * 1024
 """A batch ends once its payloads exceed this size, because its archive is built in memory."""
 
+# OFFSET forces a lookup by key. As a join, the view may be read in full for each letter.
 _IS_LEGALLY_HELD = RawSQL(
-    "EXISTS (SELECT FROM deadletters_legally_held h WHERE h.dead_letter_id = wh_dead_letters.dead_letter_id)",
+    "EXISTS (SELECT FROM deadletters_legally_held h WHERE h.dead_letter_id = wh_dead_letters.dead_letter_id OFFSET 0)",
     [],
     output_field=BooleanField(),
 )

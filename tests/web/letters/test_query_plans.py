@@ -38,7 +38,7 @@ def letters():
     """Create 6,000 letters of 50 types, of which 1% are open."""
     with connection.cursor() as cursor:
         cursor.execute(FILL, [NOON, NOON])
-        cursor.execute("ANALYZE wh_dead_letters")  # First, or the subjects' trigger may scan it for every row.
+        cursor.execute("ANALYZE wh_dead_letters")
         cursor.execute(SUBJECTS)
         cursor.execute("ANALYZE deadletters_subjects")
 
