@@ -20,6 +20,7 @@ DEFAULT = {
 }
 ON_REQUEST = {
     "celery_capture": "tests.bench.capture.celery_capture",
+    "growth": "tests.bench.growth.growth",
     "moves": "tests.bench.moves.moves",
     "outdated_statistics": "tests.bench.bursts.outdated_statistics",
     "rabbitmq_import": "tests.bench.imports.rabbitmq_import",
@@ -35,7 +36,7 @@ def main() -> None:
     parser.add_argument("names", nargs="*", help=f"default: {', '.join(DEFAULT)}; also: {', '.join(ON_REQUEST)}")
     parser.add_argument("--repeats", type=int, default=3, help="measurements per case (default: 3)")
     parser.add_argument("--scale", type=float, default=1, help="multiplies the amount of work (default: 1)")
-    parser.add_argument("--letters", type=int, default=1_000_000, help="letters for pages and runs (default: 1000000)")
+    parser.add_argument("--letters", type=int, default=1_000_000, help="letters to seed (default: 1000000)")
     options = parser.parse_args()
     if unknown := set(options.names) - set(BENCHMARKS):
         parser.error(f"unknown benchmark: {', '.join(sorted(unknown))}")

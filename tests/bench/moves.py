@@ -15,6 +15,7 @@ from uuid_utils.compat import uuid7
 
 from deadletters.models import DeadLetter
 from deadletters.sql import SNAPSHOTS
+from queues.models import InboxMessage
 from queues.sql import render_sql
 from tests.bench.harness import Bench, Sample, execute, timed
 
@@ -32,7 +33,7 @@ def moves(bench: Bench) -> None:
     for batch_size, reference in REFERENCE_RATIOS.items():
         ours, baseline = f"batches of {batch_size:,}", f"hand-written, {batch_size:,}"
         cases = {
-            ours: partial(measure_moves, move, count, batch_size),
+            ours: partial(measure_from_empty, move, count, batch_size),
             baseline: partial(measure_hand_written, count, batch_size),
         }
         rates = bench.measure("letters/s", cases)
@@ -50,26 +51,32 @@ def measure_hand_written(count: int, batch_size: int) -> Sample:
     for table in TABLES:
         execute(f"ALTER TABLE {table} DISABLE TRIGGER USER")
     try:
-        return measure_moves(lambda batch: connection.connection.execute(sql, [batch], prepare=True), count, batch_size)
+        return measure_from_empty(
+            lambda batch: connection.connection.execute(sql, [batch], prepare=True), count, batch_size
+        )
     finally:
         for table in TABLES:
             execute(f"ALTER TABLE {table} ENABLE TRIGGER USER")
 
 
-def measure_moves(move_batch: Callable[[str], object], count: int, batch_size: int) -> Sample:
+def measure_from_empty(move_batch: Callable[[str], object], count: int, batch_size: int) -> Sample:
     execute(f"TRUNCATE {', '.join(TABLES + DERIVED_TABLES)}, queues_counter_deltas, wh_arrivals CASCADE")
+    return measure_moves(move_batch, count, batch_size)
+
+
+def measure_moves(move_batch: Callable[[str], object], count: int, batch_size: int) -> Sample:
+    """Add messages to the inbox and dead-letter them. Return the letters per second."""
     execute((HERE / "claimed_messages.sql").read_text(), count + batch_size, LEASE_TOKEN, INSTANCE_ID)
     execute("VACUUM ANALYZE wh_inbox")
-    requests = [
-        build_move(message_id) for (message_id,) in execute("SELECT message_id FROM wh_inbox ORDER BY position")
-    ]
+    claimed = InboxMessage.objects.filter(lease_token=LEASE_TOKEN).order_by("position")
+    requests = [build_move(message_id) for message_id in claimed.values_list("pk", flat=True)]
     warm_up, *batches = [
         json.dumps(requests[start : start + batch_size]) for start in range(0, len(requests), batch_size)
     ]
 
     move_batch(warm_up)  # Query planning happens once per session and is not measured.
     seconds = sum(timed(partial(transaction.atomic(move_batch), batch)) for batch in batches)
-    assert DeadLetter.objects.count() == len(requests)
+    assert DeadLetter.objects.filter(pk__in=[move["dead_letter_id"] for move in requests]).count() == len(requests)
     return Sample(count / seconds)
 
 
