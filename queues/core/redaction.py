@@ -99,6 +99,15 @@ _URL_CREDENTIALS = re.compile(
 )
 
 _JSON_WEB_TOKEN = re.compile(r"\beyJ[\w-]{8,}+(?P<claims>\.[\w-]{8,}+(?:\.[\w-]*+)?)?")
+_CARD_NUMBER = re.compile(
+    r"""
+    (?<![\w.-])
+    (?: (?: 4\d{3} | 5[1-5]\d\d | 2[2-7]\d\d | 35\d\d | 6011 | 6[25]\d\d ) ([ -]?) \d{4} \1 \d{4} \1 \d{4}
+      | 3[47]\d\d ([ -]?) \d{6} \2 \d{5}   # American Express
+    ) (?![\w-])
+    """,
+    re.VERBOSE | re.ASCII,
+)
 # PostgreSQL reports a constraint violation as: Key (user_id, token)=(7, x) already exists.
 _CONSTRAINT_DETAIL = re.compile(
     r"(\b[Kk]ey \((?P<columns>[^\n=]{1,300})\)=\().*?(?=\) (?:already exists|is not|is still|conflicts)|\)?\.?$)",
@@ -209,7 +218,7 @@ def mask_and_truncate(text: str, limit: int) -> str:
 
 
 def mask_text(text: str, _decodings: int = _MAX_DECODINGS) -> str:
-    """Mask private keys, tokens, cookies, credentials in URLs and the values of secret fields in free text."""
+    """Mask private keys, tokens, cookies, card numbers, credentials in URLs and secret fields in free text."""
     rules = _get_rules()
     keep_prefix = rf"\1{MASK}"
     lowercase = text.lower()
@@ -227,6 +236,7 @@ def mask_text(text: str, _decodings: int = _MAX_DECODINGS) -> str:
         text = _JSON_WEB_TOKEN.sub(lambda match: MASK if match["claims"] else match[0], text)
     if "://" in text:
         text = _URL_CREDENTIALS.sub(keep_prefix, text)
+    text = _CARD_NUMBER.sub(_mask_card_number, text)
     for pattern in rules.extra_patterns:
         text = pattern.sub(MASK, text)
     if _decodings and "%" in text:
@@ -247,6 +257,13 @@ def _mask_percent_encoded(part: str, decodings: int) -> str:
         return part
     secret_offset = len(commonprefix([decoded, masked]).removesuffix(MASK))  # noqa: RUF071 - not paths
     return "".join(_ENCODED_CHARACTER.findall(part)[:secret_offset]) + MASK
+
+
+def _mask_card_number(match: re.Match[str]) -> str:
+    """Mask the number if its check digit is valid (the Luhn formula of ISO/IEC 7812-1)."""
+    digits = [int(digit) for digit in reversed(match[0]) if digit.isdigit()]
+    total = sum(digits[::2]) + sum(sum(divmod(2 * digit, 10)) for digit in digits[1::2])
+    return MASK if total % 10 == 0 else match[0]
 
 
 def _mask_constraint_detail(match: re.Match[str]) -> str:

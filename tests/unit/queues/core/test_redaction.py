@@ -338,3 +338,25 @@ def test_secret_option_without_a_value_masks_nothing() -> None:
 def test_percent_encoded_secret_is_masked(text: str, expected: str) -> None:
     assert mask_text(text) == expected
     assert mask_text(expected) == expected
+
+
+@pytest.mark.parametrize(
+    "number",
+    ["4111111111111111", "4111 1111 1111 1111", "5555-5555-5555-4444", "2223003122003222", "3782 822463 10005"],
+)
+def test_card_number_is_masked_without_a_field_name(number: str) -> None:
+    assert mask_text(f"Declined {number}.") == f"Declined {MASK}."
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "order 4111111111111112",  # The check digit is wrong.
+        "at 1766696400000005",  # No card starts with 1.
+        "ratio 0.4111111111111111",
+        "id 41111111111111110",
+        "id 00000000-4111-1111-1111-1111-0000",
+    ],
+)
+def test_other_long_numbers_are_not_masked(text: str) -> None:
+    assert mask_text(text) == text
