@@ -6,7 +6,7 @@ Changing these rules changes fingerprints and requires a new `fingerprints.VERSI
 import re
 from dataclasses import dataclass
 
-from queues.core.redaction import mask_text
+from queues.core.redaction import MASK, mask_text
 
 MAX_MESSAGE_LENGTH = 8_200
 """Characters that are normalized. This covers the longest message that the drainer stores."""
@@ -110,14 +110,16 @@ def normalize_message(message: str) -> MessagePattern:
     """Return the pattern of an error message. Never raises."""
     marker = _TRUNCATION_MARKER.search(message[:MAX_MESSAGE_LENGTH])
     truncated = marker is not None or len(message) > MAX_MESSAGE_LENGTH
-    text = " ".join(message[: marker.start() if marker else MAX_MESSAGE_LENGTH].split())
+    # The fingerprint is shown to viewers, who could use it to test guesses at a secret that it depends on.
+    text = mask_text(message[: marker.start() if marker else MAX_MESSAGE_LENGTH])
+    text = " ".join(text.split())
     for regex, placeholder in _URL_AND_REPR_RULES:
         text = regex.sub(placeholder, text)
     text = _replace_quoted(text, truncated=truncated)
     text = _replace_bracketed(text, truncated=truncated)
     for regex, placeholder in _VALUE_RULES:
         text = regex.sub(placeholder, text)
-    key = _TUPLE.sub("(*)", _ADJACENT_WILDCARDS.sub("*", _PLACEHOLDER.sub("*", text)))
+    key = _TUPLE.sub("(*)", _ADJACENT_WILDCARDS.sub("*", _PLACEHOLDER.sub("*", text).replace(MASK, "*")))
     return MessagePattern(text=mask_text(text)[:MAX_PATTERN_LENGTH], key=key[:MAX_PATTERN_LENGTH])
 
 

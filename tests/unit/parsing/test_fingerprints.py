@@ -284,3 +284,9 @@ def test_location_is_innermost_application_frame() -> None:
 
     assert fingerprint.location == "shop/bank.py:pay"
     assert compute_fingerprint("Boom: x", cause="terminal", reason=99).location == ""
+
+
+@pytest.mark.parametrize("error", ["AuthError: login failed password={}", "AuthError: rejected Bearer {}"])
+def test_fingerprint_does_not_depend_on_a_masked_value(error):
+    """Otherwise, anyone who sees the fingerprint could test guesses at the value."""
+    assert get_hash(error.format("alphabravo")) == get_hash(error.format("charliedelta"))
