@@ -43,7 +43,7 @@ CHANGEABLE: Mapping[str, Cleaner] = {
     "runbook": link_cleaner("runbook", MAX_RUNBOOK),
 }
 
-INHERITED_FIELDS = {"operator_disposition", "muted_until", "muted_until_generation"}
+INHERITED_FIELDS = {"operator_disposition", "muted_until", "muted_until_generation", "muted_until_count"}
 """Changes to these fields are applied to the group's letters."""
 
 

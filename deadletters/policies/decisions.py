@@ -74,6 +74,7 @@ SELECT l.dead_letter_id, l.row_version, l.cause, l.failure_reason, l.dead_letter
                 WHERE awaited.build <> ''
                   AND NOT EXISTS (SELECT FROM deadletters_generations n WHERE n.build = awaited.build)
        ) AS awaits_generation,
+       coalesce(g.muted_until_count > g.letters, false) AS awaits_letter_count,
        CASE WHEN l.held_by_group IS NOT NULL THEN coalesce(holder.operator_disposition = 2, false)
             ELSE coalesce(g.operator_disposition = 2, false)
                  AND coalesce(l.decided_at < greatest(g.held_at, l.dead_lettered_at), true) END AS is_group_held,

@@ -13,8 +13,8 @@ from queues.core.backoff import backoff
 from queues.core.outcomes import Cause, FailureReason
 
 MAX_COOLDOWN = timedelta(hours=24)
-BUILD_CHECK_INTERVAL = timedelta(hours=1)
-"""How often the scheduler checks a letter that waits for a build."""
+MUTE_CHECK_INTERVAL = timedelta(hours=1)
+"""How often the scheduler checks a letter that waits for a build or for its group's letter count."""
 MAX_CHECK_TIME = datetime(9998, 12, 31, tzinfo=UTC)
 """A constraint rejects later times, so without this cap one letter with a bad timestamp would fail every scan."""
 
@@ -206,6 +206,7 @@ class LetterState:
         recovery_attempts: Automatic recoveries counted against the policy's limit.
         muted_until: The end of the letter's mute or its group's, whichever is later.
         awaits_generation: The letter or its group waits for a build that no worker has reported.
+        awaits_letter_count: The group is muted until it has more letters.
         is_group_held: The group is held, and no operator has overridden that for this letter.
         is_held_by_group: The letter's hold was inherited from its group.
         is_reopened: An operator opened the letter after it was dead-lettered, so no policy may close it.
@@ -218,6 +219,7 @@ class LetterState:
     next_recovery_at: datetime | None
     muted_until: datetime | None = None
     awaits_generation: bool = False
+    awaits_letter_count: bool = False
     is_group_held: bool = False
     is_held_by_group: bool = False
     is_reopened: bool = False
@@ -260,7 +262,7 @@ def decide(letter: LetterState, policy: Policy, *, now: datetime) -> Decision:
 def _decide_by_policy(letter: LetterState, policy: Policy, now: datetime) -> Decision:
     if letter.status == RecoveryStatus.HELD or not policy.automatic:
         return Decision.NEVER
-    if letter.awaits_generation or (letter.muted_until and letter.muted_until > now):
+    if letter.awaits_generation or letter.awaits_letter_count or (letter.muted_until and letter.muted_until > now):
         return Decision.WAIT
     if letter.recovery_attempts >= policy.max_recoveries:
         if letter.is_reopened:
@@ -276,8 +278,8 @@ def next_check_time(
     times = [dead_lettered_at + cooldown_after(policy, letter.recovery_attempts, jitter=jitter)]
     if letter.muted_until is not None:
         times.append(letter.muted_until)
-    if letter.awaits_generation:
-        times.append(now + BUILD_CHECK_INTERVAL)
+    if letter.awaits_generation or letter.awaits_letter_count:
+        times.append(now + MUTE_CHECK_INTERVAL)
     return min(max(times), MAX_CHECK_TIME)
 
 

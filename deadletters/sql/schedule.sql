@@ -104,6 +104,7 @@ CREATE FUNCTION deadletters_lock_newly_handled(
        AND l.next_recovery_at IS NULL AND l.recovery_attempts < p_max_recoveries
        AND l.operator_disposition = 0 AND coalesce(g.operator_disposition, 0) = 0
        AND (greatest(l.muted_until, g.muted_until) > p_now) IS NOT TRUE
+       AND (g.muted_until_count > g.letters) IS NOT TRUE
        AND NOT EXISTS (
            SELECT FROM (VALUES (l.muted_until_generation), (g.muted_until_generation),
                                (CASE g.state WHEN 'fixed' THEN g.fixed_in_generation END)) AS awaited(build)

@@ -21,6 +21,7 @@ class RetryState(TextChoices):
     IN_RUN = "in_run", _("Waiting for its turn in a recovery run.")
     SUSPENDED = "suspended", _("Automatic retries are suspended because recovered letters keep failing.")
     AWAITS_BUILD = "awaits_build", _("No automatic retry until the awaited build is deployed.")
+    AWAITS_LETTER_COUNT = "awaits_letter_count", _("No automatic retry while the letter's group is muted.")
     AWAITS_HANDLER = "awaits_handler", _("Retried automatically when a worker handles this message type.")
     HELD = "held", _("No automatic retry while the letter is held.")
     GROUP_HELD = "group_held", _("No automatic retry while the letter's group is held.")
@@ -79,6 +80,8 @@ def get_next_retry(letter: DeadLetter, *, now: datetime) -> NextRetry | None:
         state = RetryState.EXHAUSTED
     elif current.awaits_generation:
         state = RetryState.AWAITS_BUILD
+    elif current.awaits_letter_count:
+        state = RetryState.AWAITS_LETTER_COUNT
     elif current.next_recovery_at is None:
         state = RetryState.UNSCHEDULED
     else:

@@ -8,6 +8,7 @@ from django.utils import timezone
 
 from deadletters.filters.selection import Letters
 from deadletters.groups import rollup
+from deadletters.groups.services import change_group
 from deadletters.letters import services
 from deadletters.models import (
     DeadLetter,
@@ -22,6 +23,7 @@ from deadletters.models import (
 )
 from deadletters.recovery import services as runs
 from deadletters.recovery.dispatcher import dispatch_runs
+from deadletters.recovery.queries.next_retry import get_next_retry
 from queues.core.registry import handles
 from queues.testing import drain
 from tests.support.rows import insert_row
@@ -169,6 +171,44 @@ def test_letter_waits_for_its_build(target):
     DeadLetter.objects.update(next_recovery_at=timezone.now())
     scan()
     assert scheduled_letter_ids() == [id_set(letter)]
+
+
+def test_letter_waits_until_its_muted_group_reaches_the_letter_count():
+    letter = create_due_letter()
+    rollup.roll_up()
+    FailureGroup.objects.update(muted_until_count=2)
+
+    scan()
+    assert scheduled_letter_ids() == []
+
+    create_due_letter(next_recovery_at=None)
+    rollup.roll_up()
+    assert timedelta() < refreshed(letter).next_recovery_at - timezone.now() <= timedelta(hours=1)
+    DeadLetter.objects.filter(pk=letter.pk).update(next_recovery_at=timezone.now())
+    scan()
+    assert scheduled_letter_ids() == [id_set(letter)]
+
+
+@pytest.mark.parametrize(("field", "value"), [("muted_until_count", 5), ("muted_until_generation", "build-9")])
+def test_unmuting_a_group_resumes_recovery_at_once(operator, field, value):
+    letter = create_due_letter()
+    rollup.roll_up()
+    group_id = FailureGroup.objects.get().pk
+    change_group(group_id=group_id, user=operator, changes={field: value})
+    scan()
+    assert scheduled_letter_ids() == []
+
+    change_group(group_id=group_id, user=operator, changes={field: None})
+    scan()
+    assert scheduled_letter_ids() == [id_set(letter)]
+
+
+def test_no_retry_is_predicted_while_the_group_is_muted_until_a_letter_count():
+    letter = create_due_letter()
+    rollup.roll_up()
+    FailureGroup.objects.update(muted_until_count=2)
+
+    assert get_next_retry(letter, now=timezone.now()).state == "awaits_letter_count"
 
 
 def test_letter_inherits_a_group_hold():

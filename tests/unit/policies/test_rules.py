@@ -9,10 +9,10 @@ from hypothesis import strategies as st
 
 from deadletters.models import Disposition, ExhaustedAction, RecoveryStatus
 from deadletters.policies.rules import (
-    BUILD_CHECK_INTERVAL,
     DEFAULT_POLICIES,
     MAX_CHECK_TIME,
     MAX_COOLDOWN,
+    MUTE_CHECK_INTERVAL,
     NO_POLICY,
     TRANSITIONS,
     Decision,
@@ -304,7 +304,7 @@ def test_decide(fields: dict[str, Any], decision: str) -> None:
         ({"recovery_attempts": 1}, EARLIER + timedelta(hours=1)),
         ({"muted_until": EARLIER}, EARLIER + timedelta(minutes=30)),
         ({"muted_until": LATER}, LATER),
-        ({"awaits_generation": True}, NOW + BUILD_CHECK_INTERVAL),
+        ({"awaits_generation": True}, NOW + MUTE_CHECK_INTERVAL),
         ({"muted_until": MAX_CHECK_TIME + timedelta(hours=23)}, MAX_CHECK_TIME),
         ({"awaits_generation": True, "muted_until": NOW + timedelta(days=1)}, NOW + timedelta(days=1)),
     ],
