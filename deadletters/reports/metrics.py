@@ -12,6 +12,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 from prometheus_client.registry import Collector
 
 from deadletters.conf import conf
+from deadletters.connectors.registry import get_connectors
 from deadletters.core.db import fetch_all
 from deadletters.filters import SOURCES, STATUSES
 from deadletters.models import ConnectorState, DeadLetter, RecoveryRun, RecoveryStatus, RunState
@@ -100,10 +101,12 @@ def _collect_connectors() -> Iterator[Metric]:
         "Time of the last import.",
         labels=["connector"],
     )
-    for state in ConnectorState.objects.filter(name__in=list(conf().connectors)):
+    connectors = get_connectors()
+    for state in ConnectorState.objects.filter(name__in=list(connectors)):
         imported.add_metric([state.name], state.imported_count)
         failing.add_metric([state.name], state.is_failing)
-        last_import.add_metric([state.name], state.last_import_at.timestamp() if state.last_import_at else 0)
+        if connectors[state.name].polls:
+            last_import.add_metric([state.name], state.last_import_at.timestamp() if state.last_import_at else 0)
     yield from (imported, failing, last_import)
 
 

@@ -17,6 +17,12 @@ from queues.core.failures.failure import Failure
 from queues.testing import drain
 from tests.support.runs import SINGLE_BATCH, start_run
 
+WEBHOOK_CONFIG = {
+    "BACKEND": "deadletters.connectors.webhook.WebhookConnector",
+    "OPTIONS": {"url": "http://127.0.0.1:1/", "secret": "A" * 32},
+}
+"""A connector that does not poll."""
+
 
 class MemoryConnector(Connector):
     """Imports `failed` and redelivers to `redelivered`. While `error` is set, both raise it."""

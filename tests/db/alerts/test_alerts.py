@@ -13,6 +13,8 @@ from django.utils import timezone
 from deadletters import tasks
 from deadletters.alerts.channels import MESSAGE_TYPE
 from deadletters.alerts.services import MAX_SEPARATE, REARM_AFTER
+from deadletters.connectors.registry import get_connector
+from deadletters.connectors.storage import store_messages
 from deadletters.groups import rollup
 from deadletters.groups.services import change_group
 from deadletters.models import (
@@ -28,6 +30,7 @@ from deadletters.models import (
 from queues.models import OutboxMessage, ServiceInstance
 from queues.testing import drain
 from tests.support.admin_rows import admin_url
+from tests.support.connectors import WEBHOOK_CONFIG, build_message
 from tests.support.factories import create_letter, create_run, create_user
 from tests.support.notifications import receive_mail, receive_webhooks
 
@@ -232,6 +235,17 @@ def test_silent_connector_notifies(settings, webhooks):
     check()
 
     assert ["silent" in webhook["title"] for webhook in webhooks] == [True]
+
+
+def test_connector_that_does_not_poll_is_never_silent(settings, webhooks):
+    settings.DEADLETTERS = {**settings.DEADLETTERS, "CONNECTORS": {"partner": WEBHOOK_CONFIG}}
+    create_rule(AlertKind.CONNECTOR_SILENT)
+    store_messages(get_connector("partner"), [build_message()])
+    assert ConnectorState.objects.update(last_message_at=timezone.now() - timedelta(days=1))
+
+    check()
+
+    assert not webhooks
 
 
 def test_failed_notification_is_dead_lettered_and_never_reported(webhooks, fail, configure):

@@ -11,6 +11,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from deadletters.models import ConnectorState, RecoveryStatus
 from queues import send
+from tests.support.connectors import WEBHOOK_CONFIG
 from tests.support.factories import create_letter
 
 pytestmark = pytest.mark.django_db
@@ -22,7 +23,8 @@ TOKEN = "a-token-for-prometheus"
 
 @pytest.fixture(autouse=True)
 def token(settings):
-    settings.DEADLETTERS = {"METRICS_TOKEN": TOKEN, "CONNECTORS": {"billing": {}}}
+    connectors = {"billing": {"BACKEND": "tests.support.connectors.MemoryConnector"}, "partner": WEBHOOK_CONFIG}
+    settings.DEADLETTERS = {"METRICS_TOKEN": TOKEN, "CONNECTORS": connectors}
 
 
 def scrape(client):
@@ -64,6 +66,17 @@ def test_values_reflect_letters_queues_and_connectors(client):
     assert samples["deadletters_workers",] == 0
     assert samples["deadletters_connector_imports_total", "billing"] == 7
     assert samples["deadletters_connector_failing", "billing"] == 1
+
+
+def test_only_polling_connectors_have_a_last_import_time(client):
+    ConnectorState.objects.create(name="billing")
+    ConnectorState.objects.create(name="partner", imported_count=1)
+
+    samples = scrape(client)
+
+    assert samples["deadletters_connector_last_import_timestamp_seconds", "billing"] == 0
+    assert ("deadletters_connector_last_import_timestamp_seconds", "partner") not in samples
+    assert samples["deadletters_connector_imports_total", "partner"] == 1
 
 
 def test_data_adds_no_series(client):
