@@ -27,12 +27,13 @@ INDEX_SECONDS = 3
 
 PERIODIC_TASKS.extend(
     PeriodicTask(name=f"dead letters: {name}", task=task, queue=DISPATCHER.queue, seconds=seconds)
+    # `run-scheduled` follows this order, so that one pass can import, schedule and send a letter.
     for name, task, seconds in [  # None stands for POLL_INTERVAL_SECONDS.
+        ("import letters", "deadletters.import_letters", IMPORT_INTERVAL_SECONDS),
         ("roll up counts", "deadletters.roll_up_counts", None),
-        ("dispatch runs", DISPATCHER.task, None),
         ("recover due letters", SCHEDULER.task, 60),
         ("check builds", "deadletters.check_builds", 15),
-        ("import letters", "deadletters.import_letters", IMPORT_INTERVAL_SECONDS),
+        ("dispatch runs", DISPATCHER.task, None),
         ("sweep recoveries", "deadletters.sweep_recoveries", 60),
         ("apply retention", "deadletters.apply_retention", 60),
         ("check alerts", "deadletters.check_alerts", 30),

@@ -1,33 +1,69 @@
-"""The `run-scheduled` subcommand: one pass of the recovery tasks that Celery beat normally triggers."""
+"""The `run-scheduled` subcommand: one pass of the tasks that Celery beat normally sends."""
 
+from collections.abc import Callable, Mapping
 from typing import Any
 
+import structlog
+from celery import current_app
+from django.core.management.base import CommandError
+
+from deadletters.alerts.services import check_rules
 from deadletters.audit.log import authorize
+from deadletters.connectors import ConnectorError, importer
+from deadletters.connectors.registry import get_connectors
 from deadletters.core import permissions
-from deadletters.groups import refingerprint
-from deadletters.letters import search
-from deadletters.management.subcommands.base import SUCCESS, Context, add_subcommand
-from deadletters.policies import apply
-from deadletters.recovery import builds, dispatcher, scheduler, timeouts
+from deadletters.management.subcommands.base import FAILURE, SUCCESS, Context, add_subcommand
+from queues.core.redaction import mask_text
+from queues.schedule import PERIODIC_TASKS
+from queues.wakeups import DRAIN_TASK
+
+log = structlog.get_logger(__name__)
 
 
 def register(subparsers: Any) -> None:
-    description = "run the periodic recovery tasks once, without Celery"
-    parser = add_subcommand(subparsers, "run-scheduled", handle_run_scheduled, description)
-    parser.add_argument("--seconds", type=float, default=60, help="time limit for each task (default: %(default)s)")
+    description = "run the periodic tasks once, without Celery; `queues drain` delivers the messages"
+    add_subcommand(subparsers, "run-scheduled", handle_run_scheduled, description)
 
 
 def handle_run_scheduled(context: Context) -> int:
-    authorize(context.user, permissions.RECOVER)
-    seconds = context.options.seconds
-    results = {
-        "policy_updates": apply.process_updates(seconds=seconds).scanned,
-        "scanned": scheduler.recover_due(seconds=seconds).scanned,
-        "replays": builds.check(),
-        "has_more": dispatcher.dispatch_runs(seconds),
-        "timed_out": timeouts.sweep(),
+    """Run every periodic task in this process, even if an earlier one fails, and print one result for each."""
+    for permission in (permissions.RECOVER, permissions.TRIAGE, permissions.PURGE):
+        authorize(context.user, permission)
+    # These two tasks only log their failures, and the import task also needs a broker.
+    replacements: Mapping[str, Callable[[], None]] = {
+        "deadletters.import_letters": _import_letters,
+        "deadletters.check_alerts": _check_alerts,
     }
-    refingerprint.update_groups()
-    search.update_index(seconds)
-    context.write_result(results, ", ".join(f"{name.replace('_', ' ')}: {value}" for name, value in results.items()))
-    return SUCCESS
+    exit_code = SUCCESS
+    for entry in PERIODIC_TASKS:
+        if entry.task == DRAIN_TASK:  # `queues drain` polls by itself, and a slow handler must not delay the rest.
+            continue
+        message = None
+        try:
+            function = replacements.get(entry.task) or current_app.tasks[entry.task]
+            function(*entry.args)
+        except Exception as error:
+            log.exception("periodic_task_failed", task=entry.task)
+            message = mask_text(f"{type(error).__name__}: {error}")
+            exit_code = FAILURE
+        result = {"task": entry.name, "success": message is None, "error": message}
+        context.write_result(result, f"{entry.name}  {message or 'done'}")
+    return exit_code
+
+
+def _import_letters() -> None:
+    errors = []
+    for connector in get_connectors().values():
+        if connector.polls:
+            try:
+                importer.run_import(connector, seconds=importer.IMPORT_INTERVAL_SECONDS)
+            except ConnectorError as error:
+                errors.append(f"{connector.name}: {error}")
+    if errors:
+        raise ConnectorError("; ".join(errors))
+
+
+def _check_alerts() -> None:
+    _notified, failed = check_rules()
+    if failed:
+        raise CommandError(f"{failed} alert rule(s) failed.")

@@ -1,0 +1,85 @@
+"""`dead_letters run-scheduled` replaces Celery beat."""
+
+from datetime import timedelta
+
+import pytest
+from django.db import connection
+from django.utils import timezone
+
+from deadletters.connectors import ConnectorError
+from deadletters.core import permissions
+from deadletters.models import Alert, AlertKind, AlertRule, DeadLetter, FailureGroup, RecoveryStatus
+from queues import heartbeat
+from queues.models import ServiceInstance
+from queues.schedule import PERIODIC_TASKS
+from queues.wakeups import DRAIN_TASK
+from tests.support.connectors import build_message, configure_memory_connector
+from tests.support.factories import create_user
+from tests.support.scheduling import create_due_letter, refreshed
+from tests.support.shell import parse_json_lines, run
+
+pytestmark = pytest.mark.django_db
+
+
+def get_failed_tasks(result):
+    return [line["task"] for line in parse_json_lines(result) if not line["success"]]
+
+
+def test_every_periodic_task_runs_except_the_queue_polls():
+    result = run("run-scheduled", "--json")
+
+    assert result.code == 0, result.out
+    expected = [task.name for task in PERIODIC_TASKS if task.task != DRAIN_TASK]
+    assert [line["task"] for line in parse_json_lines(result)] == expected
+
+
+def test_stale_workers_are_deleted():
+    heartbeat.beat()
+    assert ServiceInstance.objects.update(last_heartbeat_at=timezone.now() - timedelta(days=365))
+
+    run("run-scheduled")
+
+    assert not ServiceInstance.objects.exists()
+
+
+def test_due_letter_is_sent_in_one_pass():
+    letter = create_due_letter()
+
+    run("run-scheduled")
+
+    assert refreshed(letter).recovery_status == RecoveryStatus.RECOVERING
+
+
+def test_letters_are_imported_and_grouped_without_a_worker(settings):
+    configure_memory_connector(settings).failed.append(build_message())
+
+    assert run("run-scheduled").code == 0
+    assert (DeadLetter.objects.count(), FailureGroup.objects.count()) == (1, 1)
+
+
+def test_failed_import_fails_the_command_but_skips_no_task(settings):
+    configure_memory_connector(settings).error = ConnectorError("no such queue")
+    letter = create_due_letter()
+
+    result = run("run-scheduled", "--json")
+
+    assert (result.code, get_failed_tasks(result)) == (1, ["dead letters: import letters"])
+    assert refreshed(letter).recovery_status == RecoveryStatus.RECOVERING
+
+
+def test_failed_alert_rule_fails_the_command():
+    AlertRule.objects.create(kind=AlertKind.NEW_GROUP, channel="team")
+    with connection.cursor() as cursor:
+        cursor.execute(f"ALTER TABLE {Alert._meta.db_table} RENAME TO missing")
+
+    result = run("run-scheduled", "--json")
+
+    assert (result.code, get_failed_tasks(result)) == (1, ["dead letters: check alerts"])
+
+
+def test_user_who_may_not_purge_cannot_run_retention():
+    create_user("olga", "Operators")
+
+    result = run("run-scheduled", "--as=olga")
+
+    assert (result.code, permissions.PURGE in result.err) == (1, True)
