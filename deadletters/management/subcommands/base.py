@@ -3,7 +3,7 @@
 import getpass
 import os
 import sys
-from argparse import ArgumentParser, Namespace
+from argparse import ArgumentParser, ArgumentTypeError, Namespace
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import cached_property
@@ -87,10 +87,23 @@ def get_active_user(username: str) -> Any:
     return user
 
 
+def parse_non_empty(text: str) -> str:
+    """An argparse type that rejects an empty value, such as an unset shell variable, instead of ignoring the option."""
+    if not text.strip():
+        raise ArgumentTypeError("must not be empty")
+    return text
+
+
 def add_subcommand(subparsers: Any, name: str, handler: Callable[[Context], int], description: str) -> ArgumentParser:
     """Add a subcommand with the common `--json` and `--as` options, and return its parser."""
     parser: ArgumentParser = subparsers.add_parser(name, help=description, description=description)
     parser.add_argument("--json", action="store_true", help="print JSON, one object per line")
-    parser.add_argument("--as", dest="as_user", metavar="USERNAME", help="act as this user, with their permissions")
+    parser.add_argument(
+        "--as",
+        dest="as_user",
+        metavar="USERNAME",
+        type=parse_non_empty,
+        help="act as this user, with their permissions",
+    )
     parser.set_defaults(handler=handler)
     return parser

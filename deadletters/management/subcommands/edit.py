@@ -28,6 +28,8 @@ def register(subparsers: Any) -> None:
 
 def handle_edit(context: Context) -> int:
     options = context.options
+    if options.show and (options.row_version is not None or options.comment):
+        raise UsageError("--row-version and --comment require --file or --restore.")
     draft = get_draft(dead_letter_id=options.id, user=context.user)
     if options.show:
         result = {"row_version": draft.row_version, "is_json": draft.is_json, "payload": draft.text}

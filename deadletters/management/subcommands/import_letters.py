@@ -15,14 +15,23 @@ from deadletters.connectors import Connector, ConnectorError, importer, jsonline
 from deadletters.connectors.registry import get_connector, get_connectors
 from deadletters.connectors.storage import ImportOutcome
 from deadletters.core import permissions
-from deadletters.management.subcommands.base import FAILURE, SUCCESS, Context, UsageError, add_subcommand
+from deadletters.management.subcommands.base import (
+    FAILURE,
+    SUCCESS,
+    Context,
+    UsageError,
+    add_subcommand,
+    parse_non_empty,
+)
 
 
 def register(subparsers: Any) -> None:
     parser = add_subcommand(subparsers, "import", handle_import, "import failed messages from connectors or a file")
     parser.add_argument("names", nargs="*", metavar="CONNECTOR", help="the connectors to import from (default: all)")
     parser.add_argument(
-        "--file", help="read this JSON Lines file instead (- for stdin); its letters belong to CONNECTOR, if given"
+        "--file",
+        type=parse_non_empty,
+        help="read this JSON Lines file instead (- for stdin); its letters belong to CONNECTOR, if given",
     )
 
 

@@ -5,7 +5,7 @@ from typing import TypeVar
 from uuid import UUID
 
 from deadletters.filters import LetterFilter, ListFilter
-from deadletters.management.subcommands.base import UsageError
+from deadletters.management.subcommands.base import UsageError, parse_non_empty
 from deadletters.recovery.plan import Plan
 
 FilterT = TypeVar("FilterT", bound=ListFilter)
@@ -19,6 +19,7 @@ _PLAN_OPTIONS = (
     "stop_share",
     "deadline_seconds",
     "include_held",
+    "starts_at",
 )
 
 
@@ -50,6 +51,7 @@ def add_filter_options(parser: ArgumentParser, filter_class: type[ListFilter]) -
             f"--{name.replace('_', '-')}",
             dest=f"filter_{name}",
             metavar=name.upper(),
+            type=parse_non_empty,
             help=f"{field.help_text or field.label}{examples}",
         )
 
@@ -111,7 +113,16 @@ def add_plan_options(parser: ArgumentParser) -> None:
         "--deadline-seconds", type=int, help=f"timeout for each letter (default: {default.deadline_seconds:,})"
     )
     group.add_argument("--include-held", action="store_true", default=None, help="also recover held letters")
-    group.add_argument("--starts-at", metavar="TIME", help="start time, such as 2026-01-31T12:00+00:00 (default: now)")
+    group.add_argument(
+        "--starts-at",
+        metavar="TIME",
+        type=parse_non_empty,
+        help="start time, such as 2026-01-31T12:00+00:00 (default: now)",
+    )
+
+
+def has_plan_options(options: Namespace) -> bool:
+    return any(getattr(options, name) is not None for name in _PLAN_OPTIONS)
 
 
 def get_plan(options: Namespace) -> Plan:
@@ -119,7 +130,7 @@ def get_plan(options: Namespace) -> Plan:
     values = {name: value for name in _PLAN_OPTIONS if (value := getattr(options, name)) is not None}
     if values.get("stop_failures") == "never":
         values["stop_failures"] = None
-    return Plan.from_json({**values, "starts_at": options.starts_at})
+    return Plan.from_json(values)
 
 
 def _parse_failure_count(text: str) -> int | str:

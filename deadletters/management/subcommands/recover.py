@@ -1,4 +1,4 @@
-"""The `recover` subcommand. One letter is sent immediately; several become a recovery run."""
+"""The `recover` subcommand. One letter is sent immediately, unless an option requires a recovery run."""
 
 import sys
 from collections.abc import Iterator
@@ -14,7 +14,14 @@ from deadletters.core import permissions
 from deadletters.filters.selection import Letters, Matching, Scope
 from deadletters.letters.services import recover
 from deadletters.letters.services.edit import get_draft
-from deadletters.management.subcommands.base import FAILURE, SUCCESS, Context, UsageError, add_subcommand
+from deadletters.management.subcommands.base import (
+    FAILURE,
+    SUCCESS,
+    Context,
+    UsageError,
+    add_subcommand,
+    parse_non_empty,
+)
 from deadletters.management.subcommands.edit import edit_from_file, read_file
 from deadletters.management.subcommands.options import (
     add_comment_option,
@@ -22,6 +29,7 @@ from deadletters.management.subcommands.options import (
     add_selection_options,
     get_plan,
     get_selection_filter,
+    has_plan_options,
 )
 from deadletters.management.subcommands.runs import write_run
 from deadletters.management.subcommands.wait import wait_for_letter, wait_for_run, wait_for_snapshot
@@ -36,16 +44,21 @@ from deadletters.recovery.queries import runs
 def register(subparsers: Any) -> None:
     parser = add_subcommand(subparsers, "recover", handle_recover, "send dead letters back to their queues")
     parser.add_argument(
-        "--edited-file", metavar="FILE", help="first replace the payload of a single letter; - reads standard input"
+        "--edited-file",
+        metavar="FILE",
+        type=parse_non_empty,
+        help="first replace the payload of a single letter; - reads standard input",
     )
     parser.add_argument(
-        "--patch-file", metavar="FILE", help="apply a JSON Patch to each letter as it is sent; - reads standard input"
+        "--patch-file",
+        metavar="FILE",
+        type=parse_non_empty,
+        help="apply a JSON Patch to each letter as it is sent; - reads standard input",
     )
-    parser.add_argument("--dry-run", action="store_true", help="print the preview and discard the run")
-    parser.add_argument("--wait", action="store_true", help="wait, and exit with 0 only if every letter is recovered")
-    parser.add_argument(
-        "--timeout", type=float, default=86_400, metavar="SECONDS", help="time limit for --wait (default: one day)"
-    )
+    mode = parser.add_mutually_exclusive_group()
+    mode.add_argument("--dry-run", action="store_true", help="print the preview and discard the run")
+    mode.add_argument("--wait", action="store_true", help="wait, and exit with 0 only if every letter is recovered")
+    parser.add_argument("--timeout", type=float, metavar="SECONDS", help="time limit for --wait (default: one day)")
     add_comment_option(parser)
     add_selection_options(parser)
     add_plan_options(parser)
@@ -55,11 +68,15 @@ def handle_recover(context: Context) -> int:
     """Recover the selection. Without `--wait`, success only means that the letter was sent or the run started."""
     filters = get_selection_filter(context.options)
     ids = list(dict.fromkeys(context.options.ids))
-    needs_run = context.options.patch_file or context.options.dry_run
+    if context.options.timeout is not None and not context.options.wait:
+        raise UsageError("--timeout requires --wait.")
+    needs_run = context.options.patch_file or context.options.dry_run or has_plan_options(context.options)
     if len(ids) == 1 and not needs_run:
         return _recover_letter(context, ids[0])
     if context.options.edited_file:
-        raise UsageError("--edited-file requires exactly one letter ID, and neither --patch-file nor --dry-run.")
+        raise UsageError(
+            "--edited-file requires exactly one letter ID, and no --patch-file, --dry-run or plan options."
+        )
     return _recover_as_run(context, Letters(ids=ids) if filters is None else Matching(filters=filters))
 
 
@@ -101,6 +118,8 @@ def _recover_as_run(context: Context, scope: Scope) -> int:
         context.write_message("\n".join(_format_dry_run(patching.dry_run(run, patch))))
     if options.dry_run:
         services.stop(user=context.user, run_id=run_id, reason="dry run")
+        if options.json:
+            write_run(context, run_id)
         return SUCCESS
     try:
         context.confirm("Recover these letters?")

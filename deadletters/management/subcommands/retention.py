@@ -17,8 +17,9 @@ from deadletters.management.subcommands.base import FAILURE, SUCCESS, Context, U
 def register(subparsers: Any) -> None:
     description = "delete the letters that are older than RETENTION_DAYS allows"
     parser = add_subcommand(subparsers, "apply-retention", handle_apply_retention, description)
-    parser.add_argument("--dry-run", action="store_true", help="only count the letters")
-    parser.add_argument("--seconds", type=float, default=3600, help="time limit (default: %(default)s)")
+    mode = parser.add_mutually_exclusive_group()
+    mode.add_argument("--dry-run", action="store_true", help="only count the letters")
+    mode.add_argument("--seconds", type=float, default=3600, help="time limit (default: %(default)s)")
 
     parser = add_subcommand(subparsers, "unarchive", handle_unarchive, "restore letters from retention archives")
     parser.add_argument("files", metavar="FILE", nargs="+", type=Path, help="a .jsonl.gz archive")

@@ -16,6 +16,7 @@ from deadletters.recovery.queries import runs
 
 POLL_SECONDS = 1.0
 SNAPSHOT_TIMEOUT_SECONDS = 600
+DEFAULT_TIMEOUT_SECONDS = 86_400
 
 _OUTCOMES: dict[int, str] = {RecoveryStatus.RECOVERED: "recovered", RecoveryStatus.REDELIVERED: "redelivered"}
 
@@ -68,9 +69,9 @@ def wait_for_letter(context: Context, letter_id: UUID) -> int:
     return SUCCESS if outcome == "recovered" else FAILURE
 
 
-def _poll(context: Context, timeout_seconds: float) -> Iterator[None]:
+def _poll(context: Context, timeout_seconds: float | None) -> Iterator[None]:
     """Yield immediately, then every `POLL_SECONDS` until the timeout or Ctrl-C."""
-    deadline = time.monotonic() + timeout_seconds
+    deadline = time.monotonic() + (DEFAULT_TIMEOUT_SECONDS if timeout_seconds is None else timeout_seconds)
     yield
     with suppress(KeyboardInterrupt):
         while time.monotonic() < deadline:

@@ -224,6 +224,35 @@ def test_invalid_arguments_are_reported(args, error_hint):
         assert result.code == 2
 
 
+@pytest.mark.parametrize(
+    ("command", "option"),
+    [
+        ("recover {id} --timeout=5", "--timeout"),
+        ("recover {id} --dry-run --wait", "--wait"),
+        ("recover {id} --edited-file={file} --rate=1", "--edited-file"),
+        ("recover {id} --edited-file=", "--edited-file"),
+        ("recover {id} --patch-file=", "--patch-file"),
+        ("recover {id} --yes --starts-at=", "--starts-at"),
+        ("edit {id} --show --row-version=0", "--row-version"),
+        ("edit {id} --show --comment=x", "--comment"),
+        ("apply-retention --dry-run --seconds=5", "--seconds"),
+        ("purge --all --status=open --type= --comment=x --yes", "--type"),
+        ("hold {id} --as=", "--as"),
+        ("import --file=", "argument --file"),
+    ],
+)
+def test_option_that_would_have_no_effect_is_rejected(command, option, tmp_path):
+    letter = create_letter()
+    file = tmp_path / "payload.json"
+    file.write_text("7")
+
+    result = run(*(argument.format(id=letter.pk, file=file) for argument in command.split()))
+
+    assert result.code != 0
+    assert option in result.err
+    assert not OperatorAction.objects.exists()
+
+
 def test_missing_letter_fails():
     result = run("show", uuid4())
 

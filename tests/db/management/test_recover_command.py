@@ -85,6 +85,32 @@ def test_wait_reports_result_of_single_letter(fail_messages, flaky, broken, code
     assert (result.code, parse_json_lines(result)[0]["outcome"]) == (code, outcome)
 
 
+def test_single_letter_waits_for_its_start_time(fail_messages):
+    (letter,) = fail_messages(1)
+
+    result = run("recover", letter.pk, "--starts-at=2999-01-01T00:00+00:00", "--yes")
+    dispatch_runs(30)
+
+    assert result.code == 0, result.err
+    assert DeadLetter.objects.get().recovery_status == RecoveryStatus.PENDING
+    assert RecoveryRun.objects.get().starts_at.year == 2999
+
+
+def test_single_letter_with_a_plan_option_is_recovered_in_a_run(fail_messages):
+    (letter,) = fail_messages(1)
+
+    assert run("recover", letter.pk, "--canary=0", "--yes").code == 0
+    assert RecoveryRun.objects.get().plan["canary"] == 0
+
+
+def test_dry_run_prints_json(fail_messages):
+    (letter,) = fail_messages(1)
+
+    (summary,) = parse_json_lines(run("recover", letter.pk, "--dry-run", "--json"))
+
+    assert (summary["state"], summary["letters"]) == ("stopped", 1)
+
+
 def test_edit_and_recover(fail_messages, flaky, tmp_path):
     (letter,) = fail_messages(1)
     flaky["broken"] = {0}
