@@ -4,4 +4,4 @@ from django.apps import apps
 from django.core.exceptions import ImproperlyConfigured
 
 if not apps.is_installed("knox"):
-    raise ImproperlyConfigured('The REST API needs "knox" in INSTALLED_APPS. Install it with deadletters[api].')
+    raise ImproperlyConfigured('The REST API needs the `api` extra, and "knox" in INSTALLED_APPS.')

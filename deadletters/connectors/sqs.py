@@ -20,7 +20,7 @@ try:
     from botocore import exceptions
     from botocore.config import Config
 except ImportError as error:
-    raise ImportError('The SQS connector needs boto3. Run: pip install "deadletters[sqs]"') from error
+    raise ImportError("The SQS connector needs boto3. Install it, or the `sqs` extra.") from error
 
 # Limits of SQS.
 MAX_RECEIVE = 10

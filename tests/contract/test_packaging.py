@@ -75,3 +75,10 @@ def test_lock_pins_every_dependency_with_hashes(filename: str, extra_names: list
     assert "://" not in lock
     assert all(re.match(r"[\w-]+==", line) for line in lock.splitlines() if re.match(r"\w", line))
     assert all("--hash=sha256:" in entry for entry in re.split(r"\n(?=\w)", lock))
+
+
+def test_no_message_suggests_installing_the_package_by_name() -> None:
+    """The package is not on PyPI, so the name could install someone else's code."""
+    sources = [path for package in ("deadletters", "queues") for path in (ROOT / package).rglob("*.py")]
+
+    assert [path for path in sources if re.search(r"deadletters\[|pip install \W?deadletters", path.read_text())] == []
