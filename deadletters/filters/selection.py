@@ -56,6 +56,8 @@ class Matching:
         return {"filter": self.filters.terms}
 
     def describe(self) -> str:
+        if self.filters.terms == {"status": "open", "group": self.filters.group}:
+            return _("Open letters of group %(group_id)s") % {"group_id": self.filters.group}
         return self.filters.describe()
 
 

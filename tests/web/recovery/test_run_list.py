@@ -8,8 +8,11 @@ from django.db import connection
 from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
+from deadletters.filters import LetterFilter
+from deadletters.filters.selection import Matching
 from deadletters.groups import rollup
 from deadletters.models import FailureGroup, GroupAlias, ItemState, RunKind, RunState
+from deadletters.recovery import services
 from tests.support.factories import NOON, create_letter, create_run
 from tests.support.html import HTMX, get_form_data, get_links, get_text, select, select_one
 
@@ -80,6 +83,18 @@ def test_title_names_the_group_even_after_a_merge(page):
 
         assert name in get_text(page.get("/runs/"), f"a[href='{run.get_absolute_url()}']")
         assert name in get_text(page.get(run.get_absolute_url()), "h1")
+
+
+def test_title_of_a_group_run_does_not_list_filters(page, operator):
+    create_letter(error="CardDeclined: no funds")
+    rollup.roll_up()
+    filters = LetterFilter(status="open", group=str(FailureGroup.objects.get().pk))
+    run_id = services.prepare(user=operator, scope=Matching(filters=filters))
+
+    title = get_text(page.get(f"/runs/{run_id}/"), "h1")
+
+    assert "CardDeclined" in title
+    assert "Status" not in title
 
 
 def test_query_count_does_not_grow_with_runs(page, django_assert_num_queries):
