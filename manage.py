@@ -1,5 +1,5 @@
 #!/usr/bin/env python
-"""Run Django management commands with the stand-alone settings."""
+"""Run Django management commands with the stand-alone product's settings."""
 
 import os
 import sys

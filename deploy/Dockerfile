@@ -1,4 +1,4 @@
-# The stand-alone service. Build it from the repository root: docker build -f deploy/Dockerfile -t deadletters .
+# The stand-alone product. Build it from the repository root: docker build -f deploy/Dockerfile -t deadletters .
 FROM python:3.13-slim AS build
 WORKDIR /src
 COPY requirements-run.lock .

@@ -1,4 +1,4 @@
-"""Test settings: the stand-alone settings with fast password hashing and unhashed static files."""
+"""Test settings: the stand-alone product's settings with fast password hashing and unhashed static files."""
 
 import atexit
 import os

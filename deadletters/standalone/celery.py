@@ -1,4 +1,4 @@
-"""The Celery app of the stand-alone project."""
+"""The Celery app of the stand-alone product."""
 
 import os
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""`deadletters run`: start and supervise every process of a stand-alone installation."""
+"""`deadletters run`: start and supervise every process of the stand-alone product."""
 
 import http.client
 import json

@@ -1,4 +1,4 @@
-"""Settings of the stand-alone project, read from environment variables.
+"""Settings of the stand-alone product, read from environment variables.
 
 If DATABASE_URL or CELERY_BROKER_URL is unset, the embedded PostgreSQL or Valkey is used.
 """

@@ -1,4 +1,4 @@
-"""Root URLconf of the stand-alone project."""
+"""Root URLconf of the stand-alone product."""
 
 from django.contrib import admin
 from django.urls import include, path

@@ -1,4 +1,4 @@
-"""Helpers for tests of the stand-alone sign-in."""
+"""Helpers for tests of sign-in to the stand-alone product."""
 
 import time
 

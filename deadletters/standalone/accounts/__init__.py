@@ -1,1 +1,1 @@
-"""Sign-in for the stand-alone project, built on django-allauth. Host projects use their own."""
+"""Sign-in for the stand-alone product, built on django-allauth. Host projects use their own."""

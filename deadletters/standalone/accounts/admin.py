@@ -1,4 +1,4 @@
-"""Reduce django-allauth's admin to the parts that the stand-alone project uses."""
+"""Reduce django-allauth's admin to the parts that the stand-alone product uses."""
 
 from allauth.account.models import EmailAddress
 from allauth.mfa import admin as mfa_admin

@@ -1,4 +1,4 @@
-"""Connection URLs, secrets and the build id for the stand-alone settings."""
+"""Connection URLs, secrets and the build id for the stand-alone product's settings."""
 
 import secrets
 import subprocess

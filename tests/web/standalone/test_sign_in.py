@@ -1,4 +1,4 @@
-"""Throttling, session expiry and two-factor authentication in the stand-alone project."""
+"""Throttling, session expiry and two-factor authentication in the stand-alone product."""
 
 from datetime import timedelta
 

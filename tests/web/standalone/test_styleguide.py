@@ -1,4 +1,4 @@
-"""The style guide of the stand-alone project."""
+"""The style guide of the stand-alone product."""
 
 from tests.support.html import get_invalid_fields, select_one
 
