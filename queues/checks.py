@@ -8,6 +8,7 @@ from django.conf import settings
 from django.core import checks
 from django.core.checks import CheckMessage, register
 from django.db import DEFAULT_DB_ALIAS, connection, router
+from kombu.serialization import registry
 from psycopg import IsolationLevel
 
 from queues.conf import conf, dead_letter_store
@@ -88,6 +89,11 @@ def check_celery(**_: Any) -> list[CheckMessage]:
             "If you use `manage.py queues drain` instead of Celery, silence this check."
         )
         messages.append(checks.Warning(message, hint=hint, id="queues.W005"))
+    serializer = celery.task_serializer
+    if not {serializer, registry.name_to_type.get(serializer)}.intersection(celery.accept_content):
+        message = f"Celery's workers do not accept the task serializer {serializer!r}, so they discard wake-ups."
+        hint = "Add it to CELERY_ACCEPT_CONTENT, or set CELERY_TASK_SERIALIZER to an accepted serializer."
+        messages.append(checks.Warning(message, hint=hint, id="queues.W006"))
     declared = {getattr(queue, "name", queue) for queue in celery.task_queues or ()}  # Queue objects or a dictionary.
     missing = sorted({task.queue for task in PERIODIC_TASKS} - declared)
     if missing and not celery.task_create_missing_queues:

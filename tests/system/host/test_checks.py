@@ -32,6 +32,7 @@ def test_configured_project_passes():
         ("USE_TZ", False, "queues.E002"),
         ("DATABASE_ROUTERS", [ReplicaRouter()], "queues.E003"),
         ("CELERY_TASK_CREATE_MISSING_QUEUES", False, "queues.E005"),
+        ("CELERY_ACCEPT_CONTENT", ["pickle"], "queues.W006"),
         ("ROOT_URLCONF", __name__, "deadletters.W001"),
         ("LOGIN_URL", "missing_name", "deadletters.W002"),
         ("LOGIN_URL", "/missing/", "deadletters.W002"),
