@@ -34,11 +34,6 @@ class Counters:
         """The number of messages in the source now."""
         return self.sent + self.returned - self.succeeded - self.dead_lettered - self.removed
 
-    @property
-    def dead(self) -> int:
-        """Dead-lettered messages that have not been queued again. Negative if imported letters were recovered."""
-        return self.dead_lettered - self.returned
-
 
 def get_counters() -> Mapping[str, Counters]:
     """Return the exact counters of each source, including deltas that have not been rolled up."""

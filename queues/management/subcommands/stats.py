@@ -22,7 +22,6 @@ class Command(BaseCommand):
         metrics = {
             SHORT_NAMES[source.source]: {
                 **asdict(source.counters),
-                "dead": source.counters.dead,
                 "depth": source.counters.depth,
                 **asdict(source.states),
                 "oldest_seconds": None if source.oldest_seconds is None else round(source.oldest_seconds, 3),

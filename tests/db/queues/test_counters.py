@@ -52,7 +52,6 @@ def test_every_inbox_insert_and_delete_is_counted(handlers, sql):
     recover(DeadLetter.objects.filter(message_type="test.Bad").first().pk, actor="olga")
 
     assert get_counters()[INBOX] == Counters(sent=12, returned=1, succeeded=5, dead_lettered=4, removed=3)
-    assert get_counters()[INBOX].dead == 3
     assert_counters_match_rows()
     drain()
     assert get_counters()[INBOX] == Counters(sent=12, returned=1, succeeded=5, dead_lettered=5, removed=3)

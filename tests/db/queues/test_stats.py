@@ -194,10 +194,18 @@ def test_counters_balance_after_recovery(handlers, capsys):
     recover(DeadLetter.objects.first().pk, actor="olga")
 
     metrics = run_json_command(capsys)["sources"]["inbox"]
-    assert {name: metrics[name] for name in ("sent", "returned", "dead_lettered", "dead", "waiting", "depth")} == {
-        "sent": 3, "returned": 1, "dead_lettered": 3, "dead": 2, "waiting": 1, "depth": 1,
+    assert {name: metrics[name] for name in ("sent", "returned", "dead_lettered", "waiting", "depth")} == {
+        "sent": 3, "returned": 1, "dead_lettered": 3, "waiting": 1, "depth": 1,
     }  # fmt: skip
     assert metrics["adds_up"] is True
+
+
+def test_no_count_is_negative_after_an_imported_letter_is_recovered(capsys):
+    CounterDelta.objects.create(source=OUTBOX, returned=1, succeeded=1)
+
+    metrics = run_json_command(capsys)["sources"]["outbox"]
+
+    assert [name for name, value in metrics.items() if value and value < 0] == []
 
 
 def test_counter_mismatch_is_reported(capsys):

@@ -126,7 +126,7 @@ def test_queue_counters_match_letters() -> None:
     )
 
     sources = get_stats().sources
-    assert {source.source: source.counters.dead for source in sources} == dead
+    assert {source.source: source.counters.dead_lettered - source.counters.returned for source in sources} == dead
     assert [source.adds_up for source in sources] == [True] * 3
     assert sum(source.counters.depth for source in sources) > 0
 
