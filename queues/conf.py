@@ -30,6 +30,9 @@ from queues.core.sources import SHORT_NAMES
 PerSourceLimit = int | None | Mapping[str, int | None]
 """One value for all sources, or a mapping with any of the keys "inbox", "outbox" and "perspectives"."""
 
+UNVERSIONED = "unversioned"
+"""The build name of a project that has not set GENERATION."""
+
 LOG_MODES = ("off", "failures", "all")
 TRANSPORTS: Mapping[str, str] = {
     "inbox": "queues.transports.inbox.InboxTransport",
@@ -55,7 +58,7 @@ class QueueSettings:
     """Dotted path of a `DeadLetterStore`. Without one, failed messages stay in their queue."""
     service: str = "queues"
     """The name under which this project's workers report."""
-    generation: str = "unversioned"
+    generation: str = UNVERSIONED
     """The name of the deployed build, such as a Git revision."""
 
     max_attempts: PerSourceLimit = 10

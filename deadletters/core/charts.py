@@ -290,18 +290,16 @@ def _get_tick_interval(axis: Axis) -> timedelta:
 
 
 def _summarize(totals: Sequence[int], axis: Axis) -> str:
-    """Return the text alternative for a chart, such as "340 in 24 h, peak 120 at 03:00 UTC"."""
+    """Return the text alternative for a chart, such as "340 in the last 24 h, 120 of them at 03:00 UTC"."""
     span = _format_span(axis.span)
     peak = max(totals, default=0)
     if not peak:
-        return _("none in %(span)s") % {"span": span}
+        return _("none in the last %(span)s") % {"span": span}
     at = _format_time(axis.at(totals.index(peak)), axis)
-    return _("%(total)s in %(span)s, peak %(peak)s at %(at)s") % {
-        "peak": f"{peak:,}",
-        "at": at,
-        "total": f"{sum(totals):,}",
-        "span": span,
-    }
+    values = {"total": f"{sum(totals):,}", "span": span, "peak": f"{peak:,}", "at": at}
+    if peak == sum(totals):
+        return _("%(total)s in the last %(span)s, at %(at)s") % values
+    return _("%(total)s in the last %(span)s, %(peak)s of them at %(at)s") % values
 
 
 def _format_span(span: timedelta) -> str:

@@ -71,11 +71,11 @@ _SHORT_CAUSE_LABELS = {
 
 @register.filter
 def ago(timestamp: datetime, now: datetime) -> str:
-    """Return "5 min ago" or "in 3 h". Up to a minute in the future counts as "now", to allow for clock skew."""
+    """Return "5 min ago" or "in 3 h". Up to a minute in the future counts as "just now", because of clock skew."""
     seconds = int((now - timestamp).total_seconds())
     if seconds < -60:
         return _("in %(span)s") % {"span": format_age(-seconds)}
-    return _("%(span)s ago") % {"span": format_age(seconds)} if seconds > 0 else _("now")
+    return _("%(span)s ago") % {"span": format_age(seconds)} if seconds > 0 else _("just now")
 
 
 def format_age(seconds: int) -> str:

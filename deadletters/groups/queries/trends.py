@@ -10,6 +10,7 @@ from django.utils.translation import gettext_noop
 from deadletters.core.charts import DAY, HOUR, MINUTE, Axis, BarChart, Bucket, Mark, build_bar_chart
 from deadletters.groups.queries import counts
 from deadletters.models import FailureGroup, Generation
+from queues.conf import UNVERSIONED
 
 HEIGHT = 150
 MAX_MARKS = 12
@@ -67,6 +68,7 @@ def get_overall_trend(span: Span, *, now: datetime) -> BarChart:
 
 def _build_chart(failure_counts: Sequence[counts.FailureCount], axis: Axis) -> BarChart:
     buckets = [Bucket(at=at, counts={generation or "–": failures}) for at, generation, failures in failure_counts]
-    deploys = Generation.objects.filter(first_seen_at__gte=axis.start).order_by("-first_seen_at")[:MAX_MARKS]
+    named_builds = Generation.objects.exclude(build=UNVERSIONED)
+    deploys = named_builds.filter(first_seen_at__gte=axis.start).order_by("-first_seen_at")[:MAX_MARKS]
     marks = [Mark(at=deploy.first_seen_at, label=deploy.build) for deploy in deploys]
     return build_bar_chart(buckets, axis, height=HEIGHT, marks=marks)

@@ -199,8 +199,8 @@ def _build_attempt_event(entry: DeliveryLogEntry) -> Event:
         outcome = _("%(outcome)s after %(duration)s ms") % {"outcome": outcome, "duration": f"{entry.duration_ms:,}"}
         if entry.started_at is not None:
             ended_at = min(ended_at, entry.started_at + timedelta(milliseconds=entry.duration_ms))
-    attempt = _("attempt %(attempt)s of cycle %(cycle)s") if entry.cycle > 1 else _("attempt %(attempt)s")
-    parts = [outcome, attempt % {"attempt": entry.attempt, "cycle": entry.cycle}]
+    attempt = _("attempt %(attempt)s after recovery %(recovery)s") if entry.cycle > 1 else _("attempt %(attempt)s")
+    parts = [outcome, attempt % {"attempt": entry.attempt, "recovery": entry.cycle - 1}]
     if entry.generation:
         parts.append(_("build %(build)s") % {"build": entry.generation})
     return Event(

@@ -55,17 +55,17 @@ def test_segments_are_stacked_in_their_interval() -> None:
 def test_summary_gives_peak_and_total() -> None:
     chart = make_chart({}, {}, {}, {"a": 120}, {"a": 100, "b": 20}, {"b": 100})
 
-    assert chart.summary == "340 in 24 h, peak 120 at 03:00 UTC"
+    assert chart.summary == "340 in the last 24 h, 120 of them at 03:00 UTC"
     assert (chart.peak, chart.total) == (120, 340)
 
 
 @pytest.mark.parametrize(
     ("step", "steps", "summary"),
     [
-        (timedelta(minutes=5), 6, "1,234 in 30 min, peak 1,234 at 00:00 UTC"),
-        (HOUR, 48, "1,234 in 2 d, peak 1,234 at 2026-01-31 00:00 UTC"),
-        (HOUR, 36, "1,234 in 36 h, peak 1,234 at 2026-01-31 00:00 UTC"),
-        (DAY, 7, "1,234 in 7 d, peak 1,234 at 2026-01-31"),
+        (timedelta(minutes=5), 6, "1,234 in the last 30 min, at 00:00 UTC"),
+        (HOUR, 48, "1,234 in the last 2 d, at 2026-01-31 00:00 UTC"),
+        (HOUR, 36, "1,234 in the last 36 h, at 2026-01-31 00:00 UTC"),
+        (DAY, 7, "1,234 in the last 7 d, at 2026-01-31"),
     ],
 )
 def test_summary_units_follow_axis_length(step: timedelta, steps: int, summary: str) -> None:
@@ -76,7 +76,7 @@ def test_labels_use_axis_time_zone() -> None:
     india = MIDNIGHT.astimezone(timezone(timedelta(hours=5, minutes=30)))
     chart = make_chart({"a": 1}, axis=Axis(start=india, step=HOUR, steps=24), marks=(Mark(at=india, label="g1"),))
 
-    assert chart.summary == "1 in 24 h, peak 1 at 05:30 (00:00 UTC)"
+    assert chart.summary == "1 in the last 24 h, at 05:30 (00:00 UTC)"
     assert chart.x_ticks[0].label == "06:30"
     assert chart.marks[0].label == "g1, 2026-01-31 05:30 (00:00 UTC)"
 

@@ -29,7 +29,7 @@ def test_buckets_are_converted_to_axis_time_zone() -> None:
 
     chart = build_bar_chart([Bucket(at=start + 2 * HOUR, counts={"": 5})], axis, height=200)
 
-    assert chart.summary == "5 in 24 h, peak 5 at 02:30 (21:00 UTC)"
+    assert chart.summary == "5 in the last 24 h, at 02:30 (21:00 UTC)"
     assert [bar.total for bar in chart.bars][:4] == [0, 0, 5, 0]
     assert (chart.zone, chart.x_ticks[0].label) == ("IST", "00:30")
 
