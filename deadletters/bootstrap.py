@@ -8,6 +8,7 @@ from typing import Any
 from django.apps import AppConfig
 from django.apps import apps as global_apps
 from django.apps.registry import Apps
+from django.db import DEFAULT_DB_ALIAS, connections, router
 
 from deadletters.core.permissions import GROUPS
 from deadletters.policies.rules import DEFAULT_POLICIES
@@ -16,9 +17,18 @@ from queues.migrating import is_installed
 
 def after_migrate(app_config: AppConfig, using: str, apps: Apps = global_apps, **_: Any) -> None:
     """Handle `post_migrate`."""
-    if is_installed("deadletters", using):
-        create_auth_groups(app_config, using)
+    from django.contrib.auth.models import Group
+
+    has_letters = is_installed("deadletters", using)
+    if has_letters:
         create_default_policies(using, apps)
+    # A router may keep the groups in another database. They are then created when that database is migrated.
+    if (
+        using == router.db_for_write(Group)
+        and (has_letters or using != DEFAULT_DB_ALIAS)
+        and Group._meta.db_table in connections[using].introspection.table_names()
+    ):
+        create_auth_groups(app_config, using)
 
 
 def create_auth_groups(app_config: AppConfig, using: str) -> None:

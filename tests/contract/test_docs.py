@@ -60,3 +60,28 @@ def test_sql_examples_send_and_dead_letter_a_message() -> None:
     letter = DeadLetter.objects.get()
     assert (letter.message_type, letter.error_text) == ("shop.CalculateTax", "Connection refused")
     assert letter.failure_detail == {"subjects": [{"type": "order", "id": "1042"}]}
+
+
+def flatten_setting(value: object, path: tuple[object, ...] = ()) -> set[str]:
+    """Return one string for each value and list item in a nested setting."""
+    if isinstance(value, dict):
+        return {entry for key, item in value.items() for entry in flatten_setting(item, (*path, key))}
+    return {repr((path, item)) for item in (value if isinstance(value, list) else [value])}
+
+
+def test_settings_examples_add_to_each_other(monkeypatch: pytest.MonkeyPatch) -> None:
+    install = ROOT / "docs/how-to/install.md"
+    pages = [install, ROOT / "README.md", *sorted(set((ROOT / "docs").rglob("*.md")) - {install})]
+    namespace: dict[str, object] = {"INSTALLED_APPS": []}
+    configured: set[str] = set()
+
+    for page in pages:
+        for block in re.findall(r"^```python[^\n]*\n(.*?)^```", page.read_text(), re.MULTILINE | re.DOTALL):
+            if not re.search(r"^(DEADLETTERS|QUEUES)\b", block, re.MULTILINE):
+                continue
+            for variable in re.findall(r'os\.environ\["(\w+)"\]', block):
+                monkeypatch.setenv(variable, "secret")
+            exec(block, namespace)
+            current = flatten_setting({name: namespace.get(name, {}) for name in ("DEADLETTERS", "QUEUES")})
+            assert configured <= current, page.name
+            configured = current

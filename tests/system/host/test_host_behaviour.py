@@ -268,3 +268,82 @@ def test_documented_backup_can_be_restored(host):
         run("Restore", restored)
 
         assert replace(host, database=restored).query("SELECT n FROM deadletters_group_totals") == [(1,)]
+
+
+@pytest.mark.slow
+def test_users_and_groups_can_live_in_another_database(new_host):
+    with create_database() as users:
+        new_host.append(
+            "mysite/settings.py",
+            f"""
+            DATABASES["users"] = DATABASES["default"] | {{"NAME": "{users}"}}
+
+            class Router:
+                def db_for_read(self, model, **hints):
+                    return "users" if self.allow_migrate("users", model._meta.app_label) else "default"
+
+                db_for_write = db_for_read
+
+                def allow_migrate(self, db, app_label, **hints):
+                    return (db == "users") == (app_label in ("admin", "auth", "contenttypes", "sessions"))
+
+            DATABASE_ROUTERS = [Router()]
+            """,
+        )
+
+        statuses = new_host.evaluate("""
+            from django.contrib.auth.models import Group, User
+            from django.core.management import call_command
+            from django.test import Client
+
+            call_command("migrate")
+            call_command("migrate", database="users")
+            client, user = Client(), User.objects.create_user("olga")
+            user.groups.add(Group.objects.get(name="Deadletters Operators"))
+            client.force_login(user)
+            result = [client.get(f"/dead-letters/{page}").status_code for page in ("", "letters/", "groups/", "audit/")]
+        """)
+
+    assert set(statuses) == {200}
+    assert new_host.query("SELECT 1 FROM django_migrations WHERE app = 'deadletters'")
+
+
+@pytest.mark.slow
+def test_models_can_be_registered_with_the_hosts_admin_site(host):
+    host.append("mysite/settings.py", 'INSTALLED_APPS[0] = "django.contrib.admin.apps.SimpleAdminConfig"')
+    host.append("mysite/urls.py", 'admin_site = admin.AdminSite(name="office")')
+    host.append("mysite/urls.py", read_guide_block("Your own admin site"))
+    host.append("mysite/urls.py", 'urlpatterns[0] = path("office/", admin_site.urls)')
+
+    result = host.evaluate("""
+        from django.contrib.auth.models import User
+
+        client = sign_in()
+        User.objects.update(is_staff=True)
+        pages = ["deadletters/alertrule/add/", "deadletters/recoverypolicy/", "queues/sourcepause/"]
+        result = {
+            "statuses": [client.get(f"/office/{page}").status_code for page in pages],
+            "is_linked": 'href="/office/"' in client.get("/dead-letters/").text,
+        }
+    """)
+
+    assert result == {"statuses": [200, 200, 200], "is_linked": True}
+
+
+@pytest.mark.slow
+def test_wakeups_use_the_hosts_serializer(host):
+    host.append(
+        "mysite/settings.py",
+        """
+        CELERY_TASK_SERIALIZER = "pickle"
+        CELERY_ACCEPT_CONTENT = ["pickle"]
+        QUEUES["POLL_INTERVAL_SECONDS"] = 600
+        """,
+    )
+    host.append("shop/handlers.py", "from queues import handles\nhandles('shop.Export')(lambda message: None)")
+    host.environment["C_FORCE_ROOT"] = "1"
+    host.evaluate("from queues import send; send('shop.Export', {})")
+
+    host.start("celery", "-A", "mysite", "worker", "--queues", "inbox")
+
+    wait_until(lambda: not host.query("TABLE wh_inbox"), "the wake-up has started a drain")
