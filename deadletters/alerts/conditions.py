@@ -15,6 +15,7 @@ from deadletters.models import (
     ConnectorState,
     DeadLetter,
     FailureGroup,
+    Generation,
     GroupFingerprint,
     GroupState,
     RecoveryItem,
@@ -65,7 +66,8 @@ def find_old_letters(rule: AlertRule, now: datetime) -> Iterator[Finding]:
     cutoff = now - timedelta(minutes=rule.minutes)
     old = (
         _get_group_letters()
-        .filter(recovery_status=RecoveryStatus.PENDING, dead_lettered_at__lt=cutoff, muted_until_generation=None)
+        .filter(recovery_status=RecoveryStatus.PENDING, dead_lettered_at__lt=cutoff)
+        .filter(Q(muted_until_generation=None) | Q(muted_until_generation__in=Generation.objects.values("build")))
         .exclude(muted_until__gt=now)
     )
     groups = _get_groups(rule, now).filter(open_letters__gt=0, first_seen_at__lt=cutoff).filter(Exists(old))

@@ -13,13 +13,14 @@ from uuid import UUID
 import structlog
 from django.core.exceptions import ValidationError
 from django.db import connection, transaction
+from django.db.models import F
 from django.db.models.functions import Now
 
-from deadletters.audit.log import Actor
+from deadletters.audit.log import Actor, record
 from deadletters.core.exceptions import error_message
 from deadletters.filters.selection import Replay
 from deadletters.groups import refingerprint
-from deadletters.models import Generation, RecoveryRun, RunKind
+from deadletters.models import FailureGroup, Generation, RecoveryRun, RunKind
 from deadletters.recovery import missing_handlers, services
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import replays
@@ -36,7 +37,7 @@ MAX_NAME_LENGTH = 200
 
 
 def check() -> int:
-    """Register the builds of live workers and start the recoveries that they make possible.
+    """Register the builds of live workers, end the mutes that waited for them, and start the recoveries they allow.
 
     Safe to call concurrently. If a check is interrupted, the next one continues its work.
 
@@ -52,6 +53,7 @@ def check() -> int:
         except ValidationError as error:
             log.error("build_not_registered", service=build.service, error=error_message(error))
     refingerprint.update_groups()  # Creates the groups of new letters.
+    _unmute_groups()
 
     started = sum(_replay_build(generation_id, live_ids) for generation_id in replays.builds_to_replay(live_ids))
     # A group can be marked as fixed in a build that has already been replayed.
@@ -77,6 +79,22 @@ def register(*, service: str, build: str | None, types: Sequence[str], perspecti
     with connection.cursor() as cursor:
         cursor.execute("SELECT id FROM deadletters_register_generations(%s)", [json.dumps([row])])
         return int(cursor.fetchone()[0])
+
+
+@transaction.atomic
+def _unmute_groups() -> None:
+    """End the mutes of groups whose build has been deployed. Locked groups wait for the next check."""
+    groups = FailureGroup.objects.select_for_update(skip_locked=True, no_key=True)
+    due = groups.filter(muted_until_generation__in=Generation.objects.values("build"))
+    for group_id, build in due.values_list("pk", "muted_until_generation"):
+        FailureGroup.objects.filter(pk=group_id).update(muted_until_generation=None, row_version=F("row_version") + 1)
+        record(
+            actor=Actor(name=f"build {build}"),
+            action="triage",
+            group_id=group_id,
+            before={"muted_until_generation": build},
+            after={"muted_until_generation": None},
+        )
 
 
 def _replay_build(generation_id: int, live_ids: Sequence[int]) -> int:

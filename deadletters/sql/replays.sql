@@ -31,7 +31,8 @@ LANGUAGE sql STABLE AS $$
                 WHERE o.group_id = p_group))
        AND l.superseded_by IS NULL AND l.recovery_status + 0 IN (0, 2) AND l.operator_disposition IN (0, 1)
        AND (l.muted_until IS NULL OR l.muted_until <= p_now)
-       AND coalesce(nullif(l.muted_until_generation, ''), p_build) = p_build
+       AND (coalesce(l.muted_until_generation, '') = ''
+            OR EXISTS (SELECT FROM deadletters_generations n WHERE n.build = l.muted_until_generation))
        AND NOT l.retried_on_generations @> ARRAY[p_build]
        AND NOT EXISTS (SELECT FROM deadletters_occurrences e
                         WHERE e.dead_letter_id = l.dead_letter_id AND e.generation = p_build)

@@ -27,6 +27,7 @@ from deadletters.models import (
     OperatorAction,
     RunState,
 )
+from deadletters.recovery import builds
 from queues.models import OutboxMessage, ServiceInstance
 from queues.testing import drain
 from tests.support.admin_rows import admin_url
@@ -185,6 +186,32 @@ def test_muted_group_does_not_notify(webhooks, fail, operator, mute):
     check()
 
     assert webhooks == []
+
+
+@pytest.mark.parametrize("model", [FailureGroup, DeadLetter])
+def test_mute_ends_when_its_build_is_deployed(webhooks, model):
+    create_rule(AlertKind.OLD_LETTER, minutes=60)
+    create_letter(dead_lettered_at=timezone.now() - timedelta(hours=2))
+    rollup.roll_up()
+    model.objects.update(muted_until_generation="b2")
+
+    for build, expected in [("b1", 0), ("b2", 1)]:
+        builds.register(service="shop", build=build, types=[])
+        builds.check()
+        check()
+        assert len(webhooks) == expected
+
+
+def test_end_of_a_group_mute_is_audited_once(fail):
+    group = fail()
+    FailureGroup.objects.update(muted_until_generation="b2")
+    builds.register(service="shop", build="b2", types=[])
+
+    builds.check()
+    builds.check()
+
+    entry = OperatorAction.objects.get(group_id=group.pk)
+    assert (entry.actor, entry.after) == ("build b2", {"muted_until_generation": None})
 
 
 def test_only_runs_that_stopped_by_themselves_notify(webhooks):

@@ -79,6 +79,7 @@ LETTERS = {
     "mute expired": ({"muted_until": BEFORE}, True),
     "muted until another build": ({"muted_until_generation": "build-3"}, False),
     "muted until this build": ({"muted_until_generation": NEW}, True),
+    "muted until an earlier build": ({"muted_until_generation": OLD}, True),
     "muted until no build": ({"muted_until_generation": ""}, True),
     "type that the build does not handle": ({"message_type": "shop.Other"}, False),
     "perspective event": ({"source_table": "wh_perspective_events", "perspective_name": "totals"}, True),
