@@ -265,7 +265,7 @@ class SourceLetters(Endpoint):
         id="report_letter", permissions=[REPORT], body=bodies.Report, is_body_raw=True, response=shapes.ReportOutcome
     )
     def post(self, request: Request, source: str) -> JSON:
-        """Report a failed message to a webhook connector. A repeat of `id`, `token` and `failed_at` is ignored."""
+        """Report a failed message to a webhook connector. Repeating a report has no effect."""
         try:
             message = jsonlines.parse_line(request.body)  # This keeps the exact text of `payload`.
         except (ValueError, PayloadUnreadable) as error:

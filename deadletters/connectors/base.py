@@ -26,8 +26,9 @@ class ImportedMessage:
         type: The message type or task name.
         destination: Where `Connector.redeliver` sends the message, usually a queue name. If it is None, the letter
             cannot be recovered, and `unrecoverable_reason` should say why.
-        identity: The source's own id for the message, such as a task id. A later failure with the same identity and
-            body reopens the letter. Never derive it from the content. Without it, every import creates a letter.
+        identity: The source's own id for the message, such as a task id. A later failure with the same identity, type,
+            destination and body reopens the letter. Never derive it from the content. Without it, every import creates
+            a letter.
         token: The value of `Redelivery.token`, if the message carries one.
         failure_id: Distinguishes failures that have the same identity and token. A failure that matches an earlier one
             in all three is ignored, which makes it safe to import a batch twice.

@@ -39,9 +39,11 @@ _MAX_INTEGER = 2**31 - 1
 _MIN_TIME = datetime(1970, 1, 1, tzinfo=UTC)
 _MAX_TIME = datetime(9000, 1, 1, tzinfo=UTC)
 _MAX_NOTICE_LENGTH = 1_000
+_MAX_TYPE_LENGTH = MAX_NAME_LENGTH - 100
 
 _FIND_LETTERS_SQL = """
-SELECT l.dead_letter_id, l.source_table, l.source_id, l.destination, l.origin ->> 'identity', l.origin ->> 'digest',
+SELECT l.dead_letter_id, l.source_table, l.source_id, l.message_type, l.destination,
+       l.origin ->> 'identity', l.origin ->> 'digest',
        encode(sha256(coalesce(l.envelope_raw, convert_to((l.envelope -> 'event_data')::text, 'UTF8'))), 'hex'),
        ARRAY(SELECT o.import_key FROM deadletters_occurrences o WHERE o.dead_letter_id = l.dead_letter_id)
   FROM wh_dead_letters l
@@ -66,15 +68,16 @@ class StoredMessage(NamedTuple):
 
 
 class _Letter(NamedTuple):
-    """An existing letter. `digest` is the hash of its imported body, and `current_digest` includes any edit."""
+    """An existing letter. `digest` is that of its imported `_Entry`, and `body_digest` includes any edit."""
 
     id: UUID
     source: str
     source_id: UUID
+    message_type: str
     destination: str | None
     identity: str | None
     digest: str | None
-    current_digest: str
+    body_digest: str
     import_keys: list[UUID | None]
 
 
@@ -83,7 +86,8 @@ class _Entry:
     """A message with the keys that can match it to a letter.
 
     Attributes:
-        source_ids: The `source_id` for its letter, and a fallback in case a letter with another body has that ID.
+        digest: The hash of the type, destination and body. Messages that differ in these never share a letter by ID.
+        source_ids: The `source_id` for its letter, and a fallback in case a letter with another digest has that ID.
         import_key: Identifies this failure of the message, so that importing it twice has no effect.
     """
 
@@ -99,7 +103,7 @@ class _Entry:
     def build(cls, index: int, message: ImportedMessage) -> "_Entry":
         # json.dumps() escapes characters that neither uuid5() nor PostgreSQL accepts.
         identity = json.dumps(message.identity)[1:-1] if message.identity else None
-        digest = sha256(message.body).hexdigest()
+        digest = sha256(json.dumps([message.type, message.destination or None]).encode() + message.body).hexdigest()
         source_id = as_uuid(identity) or (uuid5(_NAMESPACE, identity) if identity else uuid7())
         alternative_id = UUID(int=source_id.int ^ int(digest[:32], 16))
         import_key = uuid5(_NAMESPACE, json.dumps([message.identity, message.token, message.failure_id], default=str))
@@ -111,11 +115,14 @@ class _Entry:
 
         A matching recovery token is not enough: some frameworks copy headers to the messages that a consumer sends.
         """
+        is_outbox_letter = letter.digest is None  # Its destination is a route, not the consumer's queue.
+        has_same_destination = is_outbox_letter or self.message.destination in (None, letter.destination)
+        has_same_type = letter.message_type == (excerpt(self.message.type, _MAX_TYPE_LENGTH) or "unknown")
+        if not (has_same_destination and has_same_type):
+            return False
         if self.identity and self.identity == letter.identity:
             return True
-        is_outbox_letter = letter.digest is None
-        has_same_destination = is_outbox_letter or self.message.destination in (None, letter.destination)
-        return self.digest == letter.current_digest and has_same_destination
+        return sha256(self.message.body).hexdigest() == letter.body_digest
 
 
 @transaction.atomic
@@ -164,7 +171,7 @@ def _store_distinct(connector: Connector, entries: list[_Entry], results: dict[i
         token = entry.token if letter and entry.is_redelivery_of(letter) else None
         source_id = entry.source_ids[0]
         if token is None:
-            # A producer can reuse an id. Reopening its letter would then discard one of the two bodies.
+            # A producer can reuse an id. Reopening its letter would then discard one of the two messages.
             if source_id in by_source_id and by_source_id[source_id].digest != entry.digest:
                 source_id = entry.source_ids[1]
             letter = by_source_id.get(source_id)
@@ -233,7 +240,7 @@ class _Serializer:
             failed_at = message.failed_at.astimezone(UTC)  # Python allows larger offsets than PostgreSQL.
         return {
             # Leaves room for the truncation marker within the limits of the outbox and of builds.
-            "message_type": self.excerpt(message.type, MAX_NAME_LENGTH - 100) or "unknown",
+            "message_type": self.excerpt(message.type, _MAX_TYPE_LENGTH) or "unknown",
             "generation": self.excerpt(message.build, 150),
             "destination": destination,
             "stream_id": uuid5(_NAMESPACE, json.dumps([name, message.stream])) if message.stream else None,

@@ -75,15 +75,36 @@ def test_reused_identity_does_not_discard_a_different_body(memory):
     assert sorted(bytes(letter.envelope_raw) for letter in DeadLetter.objects.all()) == [b"1", b"2", b"3"]
 
 
+@pytest.mark.parametrize("field", ["type", "destination"])
+@pytest.mark.parametrize("failure_ids", ["111", "123"])
+def test_reused_identity_does_not_discard_a_different_type_or_destination(memory, field, failure_ids):
+    pairs = zip("abc", failure_ids, strict=True)
+    messages = [build_message(identity="a", failure_id=failure_id, **{field: name}) for name, failure_id in pairs]
+
+    results = store_messages(memory, messages) + store_messages(memory, messages)
+
+    assert [result.outcome for result in results] == ["created"] * 3 + ["duplicate"] * 3
+    assert DeadLetter.objects.count() == 3
+
+
 def test_identity_that_is_a_uuid_becomes_the_message_id(memory):
     identity = uuid4()
 
     assert memory.add(identity=str(identity)).source_id == identity
 
 
-@pytest.mark.parametrize("difference", [{"body": b"other"}, {"destination": "billing"}])
+@pytest.mark.parametrize(
+    "difference",
+    [
+        {"body": b"other"},
+        {"type": "test.Other"},
+        {"destination": "billing"},
+        {"identity": "a", "type": "test.Other"},
+        {"identity": "a", "destination": "billing"},
+    ],
+)
 def test_token_copied_to_another_message_does_not_reopen_the_letter(memory, operator, difference):
-    letter = recover_and_drain(memory.add(), operator)
+    letter = recover_and_drain(memory.add(identity="a"), operator)
 
     memory.fail_again(memory.redelivered[0], **difference)
 
