@@ -13,6 +13,7 @@ from django.template.backends.django import DjangoTemplates
 from django.urls import NoReverseMatch, get_script_prefix, is_valid_path, reverse
 from django.utils.module_loading import import_string
 
+from deadletters.alerts.channels import is_valid_url
 from deadletters.conf import conf
 from deadletters.connectors.registry import get_connectors
 from deadletters.web.common.http import get_login_url
@@ -37,6 +38,17 @@ def check_settings(**_: Any) -> list[CheckMessage]:
     conf()
     get_connectors()
     return []
+
+
+@register()
+def check_alert_channels(**_: Any) -> list[CheckMessage]:
+    """Check the Apprise URLs. They contain credentials, so a message names only the channel."""
+    hint = "Compare its scheme and parts with the service's page in the Apprise documentation."
+    return [
+        checks.Error(f"The alert channel {name!r} has an invalid Apprise URL.", hint=hint, id="deadletters.E006")
+        for name, url in conf().alert_channels.items()
+        if not is_valid_url(url)
+    ]
 
 
 @register()

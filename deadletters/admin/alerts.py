@@ -14,10 +14,15 @@ from deadletters.alerts.services import send_test
 from deadletters.audit import log
 from deadletters.conf import conf
 from deadletters.core import permissions
-from deadletters.models import AlertRule
+from deadletters.models import AlertKind, AlertRule
 
 TEST = "_test"
 """Name of the "Save and send a test" submit button."""
+KINDS_BY_FIELD = {
+    "minutes": (AlertKind.SPIKE, AlertKind.OLD_LETTER, AlertKind.WORKER_SILENT, AlertKind.CONNECTOR_SILENT),
+    "threshold": (AlertKind.SPIKE,),
+}
+"""The conditions that use each number."""
 
 
 class AlertRuleForm(OptimisticLockForm):
@@ -26,12 +31,26 @@ class AlertRuleForm(OptimisticLockForm):
         help_text="Channels are defined by the ALERT_CHANNELS setting.",
     )
 
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        for name in KINDS_BY_FIELD.keys() & self.fields.keys():  # A read-only page has no fields.
+            self.fields[name].required = False
+            self.fields[name].help_text = f"{self.fields[name].help_text} Other conditions ignore it."
+
+    def clean(self) -> None:
+        super().clean()
+        for name, kinds in KINDS_BY_FIELD.items():
+            if name in self.cleaned_data and self.cleaned_data[name] is None:
+                if self.cleaned_data.get("kind") in kinds:
+                    self.add_error(name, forms.ValidationError("This condition needs a value.", code="required"))
+                else:
+                    self.cleaned_data[name] = getattr(self.instance, name)
+
 
 @admin.register(AlertRule)
 class AlertRuleAdmin(AuditedAdmin):
     audit_name = "alert_rule"
     form = AlertRuleForm
-    search_fields = ("id",)
     ordering = ("name", "id")
     list_display = ("name", "kind", "channel", "message_type", "is_enabled")
 

@@ -1,14 +1,15 @@
 """Send notifications to the Apprise URLs in ALERT_CHANNELS."""
 
 import json
+import logging
 from dataclasses import asdict, dataclass
 from typing import ClassVar
 
 from deadletters.conf import conf
+from deadletters.models.alerts import ALERT_MESSAGE_TYPE
 from queues import publish
 from queues.transports.base import OutgoingMessage
 
-MESSAGE_TYPE = "deadletters.Alert"
 DESTINATION_PREFIX = "alert:"
 TIMEOUT_SECONDS = 30
 
@@ -25,9 +26,21 @@ class Notification:
     body: str
 
 
+def is_valid_url(url: str) -> bool:
+    """Return True if Apprise has a service for the URL and accepts its parts. Nothing is sent."""
+    from apprise import Apprise  # An optional dependency, and slow to import.
+
+    logger = logging.getLogger("apprise")
+    was_disabled, logger.disabled = logger.disabled, True  # Apprise logs parts of a URL that it rejects.
+    try:
+        return bool(Apprise().add(url))
+    finally:
+        logger.disabled = was_disabled
+
+
 def enqueue(channel: str, notification: Notification) -> None:
     """Store a notification in the outbox, in the current transaction. It is retried like any other message."""
-    publish(MESSAGE_TYPE, asdict(notification), destination=DESTINATION_PREFIX + channel)
+    publish(ALERT_MESSAGE_TYPE, asdict(notification), destination=DESTINATION_PREFIX + channel)
 
 
 def send(channel: str, notification: Notification) -> None:

@@ -7,7 +7,6 @@ from datetime import datetime, timedelta
 from django.db.models import Exists, F, Max, OuterRef, Q, QuerySet
 from django.urls import reverse
 
-from deadletters.alerts.channels import MESSAGE_TYPE
 from deadletters.conf import conf
 from deadletters.models import (
     AlertKind,
@@ -23,6 +22,7 @@ from deadletters.models import (
     RecoveryStatus,
     RunState,
 )
+from deadletters.models.alerts import ALERT_MESSAGE_TYPE
 from deadletters.models.reasons import StopReason
 from queues.models import ServiceInstance
 
@@ -76,7 +76,7 @@ def find_old_letters(rule: AlertRule, now: datetime) -> Iterator[Finding]:
 
 
 def find_stopped_runs(rule: AlertRule, now: datetime) -> Iterator[Finding]:
-    alert_letters = DeadLetter.objects.filter(pk=OuterRef("dead_letter_id"), message_type=MESSAGE_TYPE)
+    alert_letters = DeadLetter.objects.filter(pk=OuterRef("dead_letter_id"), message_type=ALERT_MESSAGE_TYPE)
     items = RecoveryItem.objects.filter(run=OuterRef("pk"))
     runs = (
         RecoveryRun.objects.filter(state=RunState.STOPPED, finished_at__gte=_get_window_start(rule, now))
@@ -132,7 +132,7 @@ def _get_groups(rule: AlertRule, now: datetime) -> QuerySet[FailureGroup]:
         FailureGroup.objects.filter(message_type__startswith=rule.message_type, muted_until_generation=None)
         .exclude(muted_until__gt=now)
         .exclude(muted_until_count__isnull=False, muted_until_count__gt=F("letters"))
-        .exclude(message_type=MESSAGE_TYPE)
+        .exclude(message_type=ALERT_MESSAGE_TYPE)
         .exclude(title="")
         .order_by("-last_seen_at")
     )

@@ -8,6 +8,7 @@ from datetime import datetime
 from typing import IO, Any
 
 from deadletters.connectors.base import Batch, Connector, ConnectorError, ImportedMessage
+from deadletters.models.alerts import ALERT_MESSAGE_TYPE
 from queues.conf import conf
 from queues.core.exceptions import PayloadUnreadable
 from queues.core.failures.failure import Failure
@@ -95,6 +96,8 @@ def parse_line(line: bytes) -> ImportedMessage:
             raise ValueError(f'"{key}" must be {_KEY_TYPES[key][1]}')  # noqa: TRY004
     if not values.get("type") or len(values.keys() & _BODY_KEYS) != 1:
         raise ValueError('"type" and exactly one of "payload", "body" and "body_base64" are required')
+    if values["type"] == ALERT_MESSAGE_TYPE:  # Alert rules ignore this type.
+        raise ValueError(f'the type "{ALERT_MESSAGE_TYPE}" is reserved')
     if not all(isinstance(item, dict) and item.keys() == {"type", "id"} for item in values.get("subjects", [])):
         raise ValueError('each subject must be an object with "type" and "id"')
     failed_at = datetime.fromisoformat(values["failed_at"]) if "failed_at" in values else None

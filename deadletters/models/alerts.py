@@ -5,6 +5,9 @@ from django.db import models
 from django.db.models.functions import Now
 from django.utils.translation import gettext_lazy as _
 
+ALERT_MESSAGE_TYPE = "deadletters.Alert"
+"""The type of the outbox messages that carry notifications. Alert rules ignore letters of this type."""
+
 
 class AlertKind(models.TextChoices):
     NEW_GROUP = "new_group", _("New group")

@@ -6,12 +6,12 @@ from uuid import uuid4
 
 import pytest
 from django.contrib import messages
+from django.core import checks
 from django.core.management import call_command
 from django.db.models import F
 from django.utils import timezone
 
 from deadletters import tasks
-from deadletters.alerts.channels import MESSAGE_TYPE
 from deadletters.alerts.services import MAX_SEPARATE, REARM_AFTER
 from deadletters.connectors.registry import get_connector
 from deadletters.connectors.storage import store_messages
@@ -27,6 +27,7 @@ from deadletters.models import (
     OperatorAction,
     RunState,
 )
+from deadletters.models.alerts import ALERT_MESSAGE_TYPE
 from deadletters.recovery import builds
 from queues.models import OutboxMessage, ServiceInstance
 from queues.testing import drain
@@ -219,7 +220,7 @@ def test_only_runs_that_stopped_by_themselves_notify(webhooks):
     stopped = {"state": RunState.STOPPED, "finished_at": timezone.now()}
     run = create_run([create_letter()], stop_reason="canary_failed", **stopped)
     create_run([create_letter()], stop_reason="by_user", **stopped)
-    create_run([create_letter(message_type=MESSAGE_TYPE)], stop_reason="canary_failed", **stopped)
+    create_run([create_letter(message_type=ALERT_MESSAGE_TYPE)], stop_reason="canary_failed", **stopped)
 
     check()
 
@@ -285,7 +286,7 @@ def test_failed_notification_is_dead_lettered_and_never_reported(webhooks, fail,
 
     check()
 
-    letter = DeadLetter.objects.get(message_type=MESSAGE_TYPE)
+    letter = DeadLetter.objects.get(message_type=ALERT_MESSAGE_TYPE)
     assert "channel-secret" not in letter.error_text
     assert (webhooks, OutboxMessage.objects.count()) == ([], 0)
 
@@ -307,3 +308,26 @@ def test_operators_cannot_edit_rules(client):
     client.force_login(create_user("ann", "Operators", is_staff=True))
 
     assert client.post(admin_url(AlertRule, "add"), {"_test": "1"}).status_code == 403
+
+
+@pytest.mark.parametrize(
+    ("kind", "required"), [("new_group", set()), ("old_letter", {"minutes"}), ("spike", {"minutes", "threshold"})]
+)
+def test_admin_requires_only_the_numbers_that_the_condition_uses(admin_client, kind, required):
+    data = {"name": "On call", "kind": kind, "channel": "hook", "minutes": "", "threshold": ""}
+
+    response = admin_client.post(admin_url(AlertRule, "add"), data)
+
+    assert AlertRule.objects.exists() == (not required)
+    if required:
+        assert set(response.context["adminform"].form.errors) == required
+
+
+@pytest.mark.parametrize("url", ["slak://hunter/two", "slack://hunter"])
+def test_system_check_reports_an_invalid_channel_without_its_url(settings, caplog, url):
+    settings.DEADLETTERS = {"BASE_URL": BASE_URL, "ALERT_CHANNELS": {"chat": url, "hook": "json://127.0.0.1"}}
+
+    (error,) = (message for message in checks.run_checks() if message.is_serious())
+
+    assert "chat" in error.msg
+    assert "hunter" not in f"{error} {caplog.text}"

@@ -77,6 +77,17 @@ def test_repeated_report_is_ignored(reporter, webhook):
     assert DeadLetter.objects.get().occurrence_count == 1
 
 
+def test_report_of_another_type_with_the_same_id_gets_its_own_letter(reporter, webhook):
+    reporter.post(PATH, REPORT)
+
+    assert reporter.post(PATH, {**REPORT, "type": "billing.Other"}).json()["outcome"] == "created"
+
+
+def test_report_cannot_use_the_type_that_alerts_ignore(reporter, webhook):
+    assert reporter.post(PATH, {**REPORT, "type": "deadletters.Alert"}).status_code == 422
+    assert not DeadLetter.objects.exists()
+
+
 def test_second_failure_reopens_the_letter_and_overrides_a_receipt(reporter, webhook, redeliver):
     redeliver()
     token = webhook.messages[0]["token"]
