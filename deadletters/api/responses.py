@@ -5,6 +5,7 @@ from http import HTTPStatus
 from typing import Any
 
 import structlog
+from django.contrib.auth.decorators import login_not_required
 from django.core.exceptions import (
     NON_FIELD_ERRORS,
     ObjectDoesNotExist,
@@ -12,8 +13,9 @@ from django.core.exceptions import (
     RequestDataTooBig,
     ValidationError,
 )
-from django.http import HttpResponse
+from django.http import HttpRequest, HttpResponse
 from django.utils.translation import gettext as _
+from django.views.decorators.csrf import csrf_exempt
 from rest_framework import exceptions
 from rest_framework.settings import api_settings
 
@@ -43,6 +45,13 @@ def error_response(status: int, code: str, detail: str, errors: Any = ()) -> Htt
 def invalid_response(status: int, errors: Any) -> HttpResponse:
     """Return an error for invalid parameters or fields."""
     return error_response(status, "invalid", _("The request is invalid. Nothing was changed."), errors)
+
+
+@csrf_exempt
+@login_not_required
+def not_found(_request: HttpRequest) -> HttpResponse:
+    """The view for a URL that matches no endpoint."""
+    return error_response(HTTPStatus.NOT_FOUND, "not_found", _("There is no such URL."))
 
 
 def get_errors(error: ValidationError) -> Mapping[str, list[str]]:

@@ -1,8 +1,9 @@
 """The API's URLs. A host project adds `path("dead-letters/api/v1/", include("deadletters.api.urls"))`."""
 
-from django.urls import path
+from django.urls import path, re_path
 
 from deadletters.api import views
+from deadletters.api.responses import not_found
 from deadletters.api.schema import Schema
 
 app_name = "deadletters_api"
@@ -28,4 +29,8 @@ endpoints = [
     path("receipts/", views.Receipts.as_view(), name="receipts"),
 ]
 
-urlpatterns = [*endpoints, path("schema/", Schema.as_view(patterns=endpoints), name="schema")]
+urlpatterns = [
+    *endpoints,
+    path("schema/", Schema.as_view(patterns=endpoints), name="schema"),
+    re_path(r"^.+/$", not_found),  # A URL without the final slash is left to APPEND_SLASH.
+]

@@ -6,6 +6,7 @@ from uuid import uuid4
 import pytest
 from django.contrib import admin
 from django.contrib.auth.models import Permission
+from django.test import Client
 from django.urls import reverse
 from django.utils import timezone
 from knox.models import AuthToken
@@ -18,9 +19,10 @@ from tests.support.access_table import API_RULES
 from tests.support.api import ROOT, APIClient
 
 PERMISSIONS = {permissions.VIEW, permissions.TRIAGE, permissions.RECOVER, permissions.REPORT}
+ENDPOINTS = [url for url in urlpatterns if url.name]
 PATHS = {
     url.name: reverse(f"deadletters_api:{url.name}", args=[uuid4() for _ in url.pattern.converters]).removeprefix(ROOT)
-    for url in urlpatterns
+    for url in ENDPOINTS
 }
 OPERATIONS = [(name, method) for name, methods in API_RULES.items() for method in methods]
 
@@ -30,9 +32,16 @@ def get_status(client, token: str) -> int:
 
 
 def test_access_table_lists_every_operation():
-    methods = {url.name: set(url.callback.cls().allowed_methods) - {"HEAD"} for url in urlpatterns}
+    methods = {url.name: set(url.callback.cls().allowed_methods) - {"HEAD"} for url in ENDPOINTS}
 
     assert methods == {name: set(rules) for name, rules in API_RULES.items()}
+
+
+@pytest.mark.parametrize(("method", "path"), [("GET", "letters/nope/"), ("POST", "nope/")])
+def test_unknown_url_gets_a_json_404(db, method, path):
+    response = Client(enforce_csrf_checks=True).generic(method, ROOT + path)
+
+    assert (response.status_code, response.json()["code"]) == (404, "not_found")
 
 
 def test_every_operation_needs_a_token_even_with_a_session(admin_client):
