@@ -1,9 +1,12 @@
 """The `apply-retention` and `unarchive` subcommands."""
 
 from collections import Counter
+from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import IO, Any
 
+from django.core.exceptions import SuspiciousOperation
+from django.core.files.storage import storages
 from django.core.management.base import CommandError
 from tqdm import tqdm
 
@@ -22,7 +25,7 @@ def register(subparsers: Any) -> None:
     mode.add_argument("--seconds", type=float, default=3600, help="time limit (default: %(default)s)")
 
     parser = add_subcommand(subparsers, "unarchive", handle_unarchive, "restore letters from retention archives")
-    parser.add_argument("files", metavar="FILE", nargs="+", type=Path, help="a .jsonl.gz archive")
+    parser.add_argument("files", metavar="FILE", nargs="+", help="a local path, or a name in RETENTION_STORAGE")
     parser.add_argument("--comment", default="", help="comment for the audit log")
 
 
@@ -50,12 +53,21 @@ def handle_apply_retention(context: Context) -> int:
 def handle_unarchive(context: Context) -> int:
     for path in context.options.files:
         try:
-            with path.open("rb") as file:
+            with _open_archive(path) as file:
                 counts = retention.restore_archive(file, user=context.user, reason=context.options.comment)
         except OSError as error:
-            raise CommandError(f"{path}: {error.strerror}") from error
-        context.write_result({"file": str(path), **counts}, f"{path}: {_format_counts(counts)}.")
+            raise CommandError(f"{path}: {error.strerror or error}") from error
+        context.write_result({"file": path, **counts}, f"{path}: {_format_counts(counts)}.")
     return SUCCESS
+
+
+def _open_archive(path: str) -> IO[bytes]:
+    """Open a local file or, if there is none, the file of that name in the retention storage."""
+    alias = conf().retention_storage
+    if alias and not Path(path).exists():
+        with suppress(SuspiciousOperation):  # The path leads outside the storage.
+            return storages[alias].open(path, "rb")
+    return Path(path).open("rb")
 
 
 def _format_counts(counts: dict[str, int]) -> str:

@@ -157,6 +157,22 @@ def test_archive_restores_every_row_exactly(archive_dir, sql):
     assert tasks.apply_retention() == 0, "The retention period starts again."
 
 
+def test_archive_is_restored_from_the_storage_by_its_audited_name(settings):
+    settings.STORAGES = {**settings.STORAGES, "archive": {"BACKEND": "django.core.files.storage.InMemoryStorage"}}
+    settings.DEADLETTERS = {"RETENTION_DAYS": PERIODS, "RETENTION_STORAGE": "archive"}
+    create_old_letter()
+    tasks.apply_retention()
+    name = OperatorAction.objects.get(action="retention").after["archive"]
+
+    assert run_command("unarchive", name) == {"file": name, "restored": 1, "skipped": 0}
+
+
+@pytest.mark.parametrize("name", ["missing.jsonl.gz", "/missing.jsonl.gz", "../missing.jsonl.gz"])
+def test_missing_archive_is_named(archive_dir, name):
+    with pytest.raises(CommandError, match=name):
+        run_command("unarchive", name)
+
+
 def test_storage_error_deletes_nothing(archive_dir):
     archive_dir.write_text("A file where the directory should be.")
     create_old_letter()
