@@ -15,7 +15,7 @@ from granian.constants import Interfaces
 
 from deadletters.standalone import prepare
 from deadletters.standalone.embedded.exceptions import StartupError
-from deadletters.standalone.environment import env, use_settings
+from deadletters.standalone.environment import env
 
 DEFAULT_PORT = 8300
 WEB_THREADS = 8
@@ -28,7 +28,7 @@ def web(*, bind: str | None, port: int | None, workers: int) -> None:
     address = get_bind_address(bind)
     port = port or env.number("DEADLETTERS_PORT", default=DEFAULT_PORT, minimum=1, maximum=65535)
     check_port(address, port)
-    use_settings()
+    prepare.load_settings()
     django.setup()
     prepare.collect_static(Path(settings.STATIC_ROOT))
     Granian(
@@ -61,14 +61,14 @@ def beat(arguments: Sequence[str]) -> None:
 def migrate() -> None:
     """Apply the migrations. Several hosts may do this at once."""
     _require("DATABASE_URL", "CELERY_BROKER_URL")
-    use_settings()
+    prepare.load_settings()
     django.setup()
     prepare.migrate()
 
 
 def manage(arguments: Sequence[str]) -> None:
     """Run a management command. Without DATABASE_URL, it uses the database of a running `deadletters run`."""
-    use_settings()
+    prepare.load_settings()
     execute_from_command_line(["deadletters manage", *arguments])
 
 
@@ -100,6 +100,6 @@ def _require(*variables: str) -> None:
 
 def _exec_celery(*arguments: str) -> None:
     """Replace this process with Celery, which then receives signals directly. `--quiet` omits the banner."""
-    use_settings()
+    prepare.load_settings()
     command = [sys.executable, "-m", "celery", "--quiet", "--app", "deadletters.standalone", *arguments]
     os.execv(sys.executable, command)  # noqa: S606

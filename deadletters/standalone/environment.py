@@ -3,6 +3,7 @@
 import json
 import os
 import sys
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
@@ -12,6 +13,7 @@ from django.core.exceptions import ImproperlyConfigured
 
 TRUE = ("1", "on", "true", "yes")
 FALSE = ("0", "off", "false", "no", "")
+MIN_SECRET_KEY_LENGTH = 50
 
 
 class Environment(environ.FileAwareEnv):  # type: ignore[misc]
@@ -89,6 +91,27 @@ def get_external_database_url() -> str:
 def get_external_broker_url() -> str:
     """Return CELERY_BROKER_URL, or an empty string if the embedded Valkey should be used."""
     return env.service_url("CELERY_BROKER_URL", schemes=BROKER_SCHEMES)
+
+
+def get_secret_key() -> str:
+    """Return DEADLETTERS_SECRET_KEY, or an empty string if a generated key should be used."""
+    key = env.text("DEADLETTERS_SECRET_KEY")
+    if 0 < len(key) < MIN_SECRET_KEY_LENGTH:
+        raise SystemExit(
+            f"DEADLETTERS_SECRET_KEY: use at least {MIN_SECRET_KEY_LENGTH} random characters, such as the output of "
+            "`openssl rand -hex 48`."
+        )
+    return key
+
+
+def get_apps() -> list[str]:
+    """Return DEADLETTERS_APPS. Only top-level packages are checked, since the settings must not import an app."""
+    names = env.comma_list("DEADLETTERS_APPS", [])
+    for name in names:
+        package = name.partition(".")[0]
+        if not (package and find_spec(package)):
+            raise SystemExit(f"DEADLETTERS_APPS: {name!r} is neither installed nor in the working directory.")
+    return names
 
 
 def is_demo_enabled() -> bool:

@@ -25,10 +25,13 @@ from django.db.models.signals import pre_migrate
 from kombu.exceptions import OperationalError as BrokerError
 from psycopg.errors import LockNotAvailable
 
+from deadletters.conf import conf
 from deadletters.standalone.celery import app
 from deadletters.standalone.embedded.exceptions import StartupError
 from deadletters.standalone.embedded.paths import write_private
 from deadletters.standalone.environment import use_settings
+from queues.conf import conf as queues_conf
+from queues.core.exceptions import InvalidSetting
 from queues.migrating import limit_lock_waits
 
 ADMIN_USERNAME = "admin"
@@ -39,9 +42,9 @@ BROKER_TIMEOUT_SECONDS = 10
 
 def main() -> int:
     """Run every set-up step and return the exit code."""
-    use_settings()
-    django.setup()
     try:
+        load_settings()
+        django.setup()
         migrate()
         with _migration_lock():
             password = ensure_admin_user(settings.DATA_DIR / "login")
@@ -54,6 +57,16 @@ def main() -> int:
         return 1
     sys.stdout.write(json.dumps(password) + "\n")
     return 0
+
+
+def load_settings() -> None:
+    """Select the settings module and validate DEADLETTERS and QUEUES. Raises StartupError for an invalid value."""
+    use_settings()
+    try:
+        conf()
+        queues_conf()
+    except InvalidSetting as exc:
+        raise StartupError(f"Invalid setting: {exc}.") from exc
 
 
 def migrate() -> None:

@@ -17,9 +17,11 @@ from deadletters.standalone.embedded.exceptions import StartupError
 from deadletters.standalone.environment import (
     database_settings,
     env,
+    get_apps,
     get_external_broker_url,
     get_external_database_url,
     get_oidc_apps,
+    get_secret_key,
     is_demo_enabled,
 )
 
@@ -28,7 +30,7 @@ BASE_DIR = PACKAGE_DIR.parent
 
 try:
     DATA_DIR = embedded.data_dir(env.text("DEADLETTERS_DATA_DIR"))
-    SECRET_KEY = env.text("DEADLETTERS_SECRET_KEY") or embedded.secret_key(DATA_DIR)
+    SECRET_KEY = get_secret_key() or embedded.secret_key(DATA_DIR)
     DATABASE_URL = get_external_database_url() or embedded.database_url(DATA_DIR)
     CELERY_BROKER_URL = get_external_broker_url() or embedded.broker_url(DATA_DIR)
 except StartupError as exc:
@@ -41,7 +43,7 @@ GENERATION = env.text("DEADLETTERS_GENERATION") or embedded.source_revision(BASE
 DEMO = is_demo_enabled()
 
 INSTALLED_APPS = [
-    *env.comma_list("DEADLETTERS_APPS", []),
+    *get_apps(),
     "queues",
     "deadletters",
     *(["deadletters.standalone.demo"] if DEMO else []),

@@ -151,6 +151,32 @@ def test_commands_name_the_missing_variable(start, command):
     assert "DATABASE_URL" in output
 
 
+@pytest.mark.parametrize(
+    ("command", "name", "value"),
+    [
+        ("migrate", "SECRET_KEY", "abc"),
+        pytest.param("web", "SECRET_KEY", "abc", marks=pytest.mark.slow),
+        ("migrate", "APPS", "biling"),
+        ("migrate", "RETENTION_DAYS", "open=1"),
+        pytest.param("web", "RETENTION_DAYS", "open=1", marks=pytest.mark.slow),
+        pytest.param("worker", "RETENTION_DAYS", "open=1", marks=pytest.mark.slow),
+        pytest.param("manage check", "RETENTION_DAYS", "open=1", marks=pytest.mark.slow),
+    ],
+)
+def test_invalid_variable_is_reported_in_one_line(start, command, name, value):
+    variables = {
+        "DATABASE_URL": "postgresql://app@127.0.0.1:1/app",
+        "CELERY_BROKER_URL": "memory://",
+        "DEADLETTERS_PORT": str(get_free_port()),
+        "DEADLETTERS_SECRET_KEY": "test" * 16,
+    }
+    process = start(*command.split(), **variables | {f"DEADLETTERS_{name}": value})
+
+    (line,) = process.communicate(timeout=TIMEOUT_SECONDS)[0].splitlines()
+
+    assert (process.returncode, name in line) == (1, True)
+
+
 def test_missing_extra_is_reported_before_any_change(shared_tmp):
     code = "import sys; sys.modules['environ'] = None; from deadletters.standalone.__main__ import main; exit(main())"
     environment = {"DEADLETTERS_DATA_DIR": str(shared_tmp / "data")}
