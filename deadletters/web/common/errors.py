@@ -10,6 +10,7 @@ from django.utils.cache import add_never_cache_headers, patch_vary_headers
 from django.utils.translation import gettext as _
 
 from deadletters.audit.log import record_denied
+from deadletters.core import permissions
 from deadletters.web.common.http import get_parent_page, wants_fragment
 
 ERROR_TEMPLATE = "deadletters/errors/error.html"
@@ -49,6 +50,11 @@ def bad_request(request: HttpRequest, exception: Exception) -> HttpResponse:
 def permission_denied(request: HttpRequest, exception: Exception | None = None) -> HttpResponse:
     """Audit the denial and return 403. Usable as `handler403`."""
     record_denied(request)
+    user = getattr(request, "user", None)  # A middleware can deny a request before authentication.
+    if user and user.is_authenticated and not user.has_perm(permissions.VIEW):
+        message = _("You are signed in as “%(name)s”. Ask an administrator to give you access to the dashboard.")
+        message %= {"name": user.get_username()}
+        return error_response(request, ERROR_TEMPLATE, message, status=403, title=_("No access"), offers_sign_out=True)
     message = _("You do not have permission to do this. Ask an administrator for access.")
     return error_response(request, ERROR_TEMPLATE, message, status=403, title=_("Permission denied"))
 

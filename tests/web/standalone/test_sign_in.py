@@ -14,7 +14,7 @@ from django.utils import timezone
 
 from deadletters.standalone.environment import get_oidc_apps
 from tests.support.factories import PASSWORD, create_user
-from tests.support.html import select
+from tests.support.html import get_links, get_text, select, select_one
 from tests.support.sign_in import TOTP_SECRET, configure_oidc, enable_totp, get_totp_code
 
 pytestmark = pytest.mark.django_db
@@ -115,6 +115,22 @@ def test_code_is_required_and_works_once(client, operator):
     assert submit_code(client, code)
     assert not log_in(second_client)
     assert not submit_code(second_client, code)
+
+
+def test_wrong_code_is_not_described_as_a_failed_save(client, operator):
+    enable_totp(operator)
+    log_in(client)
+
+    response = client.post(reverse("mfa_authenticate"), {"code": "wrong"})
+
+    assert "saved" not in get_text(response, "main .notice")
+
+
+def test_user_without_access_is_offered_sign_out_instead_of_the_overview(signed_in):
+    response = signed_in(create_user("newcomer")).get("/")
+
+    assert (response.status_code, get_links(response, "main a")) == (403, [])
+    assert select_one(response, "main form")["action"] == reverse("logout")
 
 
 def test_wrong_codes_are_throttled(client, operator, caplog):
