@@ -5,13 +5,13 @@ from django.urls import include, path
 from django.views.generic import RedirectView
 from knox.models import AuthToken
 
-from deadletters.standalone import beat_admin
+from deadletters.standalone import audited_admin
 from deadletters.standalone.accounts.views import admin_login
 from deadletters.standalone.demo.styleguide import styleguide
 
 admin.site.site_title = admin.site.site_header = "Deadletters administration"
 admin.site.unregister(AuthToken)  # Its pages would create tokens that never expire, without an audit entry.
-beat_admin.register()
+audited_admin.register()
 
 urlpatterns = [
     # The admin's own forms for these two are not throttled, so they are shadowed.

@@ -1,0 +1,152 @@
+"""Auditing for the admin pages of other apps: accounts, which grant access, and periodic tasks, which run retries."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any
+
+from allauth.mfa.models import Authenticator
+from allauth.socialaccount.models import SocialAccount
+from django.contrib import admin
+from django.contrib.admin.utils import unquote
+from django.contrib.auth import admin as auth_admin
+from django.contrib.auth.models import Group, User
+from django.db import transaction
+from django.db.models import Model, QuerySet
+from django.http import HttpRequest, HttpResponse
+from django_celery_beat import admin as beat_admin
+from django_celery_beat.models import ClockedSchedule, CrontabSchedule, IntervalSchedule, PeriodicTask, SolarSchedule
+
+from deadletters.audit import log
+from queues.core.redaction import mask
+from queues.core.text import truncate
+
+if TYPE_CHECKING:
+    _Admin = admin.ModelAdmin[Any]
+else:
+    _Admin = admin.ModelAdmin  # Not subscriptable at runtime.
+
+MAX_VALUE_LENGTH = 20_000  # Enough for a list of every permission.
+AUTOMATIC_FIELDS = {"id", "date_changed", "date_joined", "last_login", "last_run_at", "total_run_count"}
+SECRET_FIELDS = {"password", "data", "extra_data"}
+SCHEDULES = (ClockedSchedule, CrontabSchedule, IntervalSchedule, SolarSchedule)
+AUDIT_NAMES: dict[type[Model], str] = {
+    User: "user",
+    Group: "auth_group",
+    SocialAccount: "social_account",
+    Authenticator: "authenticator",
+    PeriodicTask: "beat_task",
+    **dict.fromkeys(SCHEDULES, "beat_schedule"),
+}
+"""The audited models, and the prefixes of their audit actions."""
+
+
+class AuditMixin(_Admin):
+    """Audits every change to a row in the same transaction."""
+
+    def save_model(self, request: HttpRequest, obj: Model, form: Any, change: bool) -> None:
+        if change:
+            form.values_before = _get_values(self.model.objects.select_for_update().get(pk=obj.pk))
+        super().save_model(request, obj, form, change)
+
+    def save_related(self, request: HttpRequest, form: Any, formsets: Any, change: bool) -> None:
+        """Record the change once groups and permissions are saved too. The admin runs both steps in one transaction."""
+        super().save_related(request, form, formsets, change)
+        if change:
+            _record_change(request, form.instance, form.values_before)
+        else:
+            _record(request, "added", form.instance, after=_get_values(form.instance))
+
+    @transaction.atomic
+    def delete_model(self, request: HttpRequest, obj: Any) -> None:
+        tasks = obj.periodictask_set.all() if isinstance(obj, SCHEDULES) else []  # Deleted with their schedule.
+        for row in (*tasks, obj):
+            _record(request, "deleted", row, before=_get_values(row))
+        super().delete_model(request, obj)
+
+    @transaction.atomic
+    def delete_queryset(self, request: HttpRequest, queryset: QuerySet[Any]) -> None:
+        for obj in queryset:
+            self.delete_model(request, obj)
+
+
+class UserAdmin(AuditMixin, auth_admin.UserAdmin):  # type: ignore[type-arg]
+    """The password page does not call `save_model()`, so it is audited separately."""
+
+    @transaction.atomic
+    def user_change_password(self, request: HttpRequest, id: str, form_url: str = "") -> HttpResponse:  # noqa: A002
+        user = self.get_object(request, unquote(id))
+        response = super().user_change_password(request, id, form_url)
+        if user and User.objects.filter(pk=user.pk).exclude(password=user.password).exists():
+            _record(request, "password_changed", user, after={})
+        return response
+
+
+class PeriodicTaskAdmin(AuditMixin, beat_admin.PeriodicTaskAdmin):  # type: ignore[misc]  # beat is untyped
+    """The bulk actions need the change permission. django-celery-beat offers them to anyone who can view tasks."""
+
+    @admin.action(description="Enable selected tasks", permissions=["change"])
+    def enable_tasks(self, request: HttpRequest, queryset: QuerySet[Any]) -> None:
+        with _audit_changes(request, queryset):
+            super().enable_tasks(request, queryset)
+
+    @admin.action(description="Disable selected tasks", permissions=["change"])
+    def disable_tasks(self, request: HttpRequest, queryset: QuerySet[Any]) -> None:
+        with _audit_changes(request, queryset):
+            super().disable_tasks(request, queryset)
+
+    @admin.action(description="Toggle selected tasks", permissions=["change"])
+    def toggle_tasks(self, request: HttpRequest, queryset: QuerySet[Any]) -> None:
+        with _audit_changes(request, queryset):
+            super().toggle_tasks(request, queryset)
+
+    @admin.action(description="Run selected tasks", permissions=["change"])
+    def run_tasks(self, request: HttpRequest, queryset: QuerySet[Any]) -> None:
+        for task in queryset:  # Recorded first, because a task that has been sent cannot be rolled back.
+            _record(request, "run", task, after={"task": task.task})
+        super().run_tasks(request, queryset)
+
+
+def register() -> None:
+    """Replace the model admins on the default site."""
+    admin.site.unregister([User, PeriodicTask])
+    admin.site.register(User, UserAdmin)
+    admin.site.register(PeriodicTask, PeriodicTaskAdmin)
+    for model in (Group, SocialAccount, Authenticator, *SCHEDULES):
+        original = type(admin.site.get_model_admin(model))
+        admin.site.unregister(model)
+        admin.site.register(model, type(original.__name__, (AuditMixin, original), {}))
+
+
+@contextmanager
+def _audit_changes(request: HttpRequest, queryset: QuerySet[Any]) -> Iterator[None]:
+    """Lock the rows, run the block, and record the fields that it changed."""
+    with transaction.atomic():
+        rows = [(row, _get_values(row)) for row in queryset.select_for_update(of=["self"])]
+        yield
+        for row, before in rows:
+            _record_change(request, row, before)
+
+
+def _record_change(request: HttpRequest, obj: Model, before: dict[str, str]) -> None:
+    obj.refresh_from_db()
+    if after := {name: value for name, value in _get_values(obj).items() if value != before[name]}:
+        _record(request, "changed", obj, before={name: before[name] for name in after}, after=after)
+
+
+def _get_values(obj: Model) -> dict[str, str]:
+    """Return the editable fields as text, except secrets. A related row appears as its description."""
+    names = [field.name for field in obj._meta.concrete_fields if field.name not in AUTOMATIC_FIELDS | SECRET_FIELDS]
+    values = {name: getattr(obj, name) for name in names}
+    for field in obj._meta.many_to_many:
+        values[field.name] = ", ".join(sorted(map(str, getattr(obj, field.name).select_related())))
+    return {name: "" if value is None else str(value) for name, value in values.items()}
+
+
+def _record(request: HttpRequest, event: str, obj: Model, **sides: dict[str, str]) -> None:
+    label = {"name": getattr(obj, "name", None) or str(obj)}
+    values: dict[str, Any] = {
+        side: {name: truncate(text, MAX_VALUE_LENGTH) for name, text in mask(label | fields).items()}
+        for side, fields in sides.items()
+    }
+    actor = log.Actor(name=request.user.get_username(), id=str(request.user.pk))
+    log.record(actor=actor, action=f"{AUDIT_NAMES[type(obj)]}_{event}", **values)

@@ -1,0 +1,77 @@
+"""Changes to users, auth groups and their sign-in methods are audited, without secrets."""
+
+import pytest
+from allauth.mfa.models import Authenticator
+from django.contrib.auth.models import Group, Permission
+
+from deadletters.models import OperatorAction
+from tests.support.factories import create_user
+from tests.support.sign_in import TOTP_SECRET, enable_totp
+
+pytestmark = pytest.mark.django_db
+
+NEW_PASSWORD = {"password1": "correct-horse-7", "password2": "correct-horse-7", "usable_password": "true"}
+
+entries = OperatorAction.objects.order_by("id").values_list("action", "before", "after")
+
+
+@pytest.fixture
+def user():
+    return create_user("sam")
+
+
+def test_change_of_access_is_audited(admin_client, user):
+    group, permission = Group.objects.create(name="Support"), Permission.objects.get(codename="change_user")
+    data = {"username": "sam", "date_joined_0": "2026-01-01", "date_joined_1": "00:00"}
+
+    admin_client.post(
+        f"/admin/auth/user/{user.pk}/change/", data | {"groups": group.pk, "user_permissions": permission.pk}
+    )
+
+    assert entries.get() == (
+        "user_changed",
+        {"name": "sam", "is_active": "True", "groups": "", "user_permissions": ""},
+        {"name": "sam", "is_active": "False", "groups": "Support", "user_permissions": str(permission)},
+    )
+
+
+def test_new_user_is_audited_without_the_password(admin_client):
+    admin_client.post("/admin/auth/user/add/", {"username": "sam", **NEW_PASSWORD})
+
+    action, _, after = entries.get()
+    assert (action, after["name"], "password" in after) == ("user_added", "sam", False)
+
+
+def test_only_a_successful_password_change_is_audited(admin_client, user):
+    for data in (NEW_PASSWORD | {"password2": "typo"}, NEW_PASSWORD):
+        admin_client.post(f"/admin/auth/user/{user.pk}/password/", data)
+
+    assert entries.get() == ("user_password_changed", None, {"name": "sam"})
+
+
+def test_long_permission_list_of_a_group_is_audited_in_full(admin_client):
+    permissions = Permission.objects.filter(content_type__app_label="deadletters")
+
+    admin_client.post("/admin/auth/group/add/", {"name": "All", "permissions": [row.pk for row in permissions]})
+
+    action, _, after = entries.get()
+    assert action == "auth_group_added"
+    assert all(permission.name in after["permissions"] for permission in permissions)
+
+
+def test_new_social_account_is_audited(admin_client, user):
+    admin_client.post("/admin/socialaccount/socialaccount/add/", {"user": user.pk, "provider": "sso", "uid": "o1"})
+
+    action, _, after = entries.get()
+    assert (action, after["user"], after["uid"]) == ("social_account_added", "sam", "o1")
+
+
+def test_removed_authenticator_is_audited_without_its_secret(admin_client, user):
+    enable_totp(user)
+
+    admin_client.post(f"/admin/mfa/authenticator/{Authenticator.objects.get().pk}/delete/", {"post": "yes"})
+
+    action, before, _ = entries.get()
+    assert (action, before["user"]) == ("authenticator_deleted", "sam")
+    assert "data" not in before
+    assert TOTP_SECRET not in str(before)
