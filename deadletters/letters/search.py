@@ -13,7 +13,7 @@ import time
 
 from django.contrib.postgres.expressions import ArraySubquery
 from django.db import transaction
-from django.db.models import BooleanField, F, Func, QuerySet
+from django.db.models import BooleanField, F, Func, OuterRef, QuerySet, Subquery
 from django.db.models.functions import Left
 
 from deadletters.models import DeadLetter, FailureGroup, LetterSearchEntry, SubjectCount
@@ -26,9 +26,10 @@ MAX_INPUT_LENGTH = 64_000
 MAX_INDEXED_LENGTH = 1_000
 MAX_ERROR_LINE_LENGTH = 300
 
-# A search term is common if it matches COMMON_MATCHES of the newest SAMPLE_SIZE letters.
-SAMPLE_SIZE = 500
-COMMON_MATCHES = 5
+# A search term is common if it has more than FEW_MATCHES, with PAGE_MATCHES of them among the newest RECENT_LETTERS.
+FEW_MATCHES = 1_000
+PAGE_MATCHES = 50
+RECENT_LETTERS = 50_000
 
 # `sample_line` is left out because SQL truncates it before it can be masked.
 GROUP_FIELDS = ("title", "pattern", "location", "message_type", "sample_message", "ticket")
@@ -52,17 +53,23 @@ def filter_letters(letters: QuerySet[DeadLetter], term: str) -> QuerySet[DeadLet
     """Keep the letters whose masked error line or message type contains the term, ignoring case."""
     term = term.lower()
     matches = LetterSearchEntry.objects.filter(text__contains=term).values("pk")
-    if not can_use_index(term):
-        return letters.filter(pk__in=matches)
-
-    sample = DeadLetter.objects.current().newest_first().values("pk")[:SAMPLE_SIZE]
-    texts = LetterSearchEntry.objects.filter(pk__in=sample).values_list("text", flat=True)
-    if sum(term in text for text in texts if text) >= COMMON_MATCHES:
+    if not can_use_index(term) or _is_common(term):
         return letters.filter(pk__in=matches)
 
     # The planner assumes that matches are spread evenly over time, so it would walk through every newer letter to
     # reach an old incident. Comparing with an array makes it start from the trigram index.
     return letters.filter(EqualsAny(F("pk"), ArraySubquery(matches)))
+
+
+def _is_common(term: str) -> bool:
+    """Return True if reading the newest letters fills a page sooner than sorting every match would."""
+    if LetterSearchEntry.objects.filter(text__contains=term)[: FEW_MATCHES + 1].count() <= FEW_MATCHES:
+        return False
+    recent = DeadLetter.objects.current().newest_first()
+    if cutoff := recent.values_list("dead_lettered_at", flat=True)[RECENT_LETTERS:].first():
+        recent = recent.filter(dead_lettered_at__gt=cutoff)
+    text = Subquery(LetterSearchEntry.objects.filter(pk=OuterRef("pk")).values("text"))
+    return recent.alias(text=text).filter(text__contains=term).values("pk")[:PAGE_MATCHES].count() == PAGE_MATCHES
 
 
 def has_unindexed_letters() -> bool:

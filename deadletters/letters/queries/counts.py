@@ -60,7 +60,10 @@ def count_letters(
             recoverable += counts["recoverable"]
         return LetterCount(total=total, recoverable=recoverable, is_capped=total > listing.COUNT_CAP)
 
-    total = sum(letters.count() for letters in querysets) if exactly else listing.count_capped(querysets)
+    if exactly:
+        total = sum(letters.count() for letters in querysets)
+    else:
+        total = listing.count_capped(querysets, is_search=bool(filters.q))
     is_capped = not exactly and total > listing.COUNT_CAP
     if filters.status:
         recoverable = total if STATUSES[filters.status] in RECOVERABLE_STATUSES else 0

@@ -147,10 +147,12 @@ def count_newer(filters: LetterFilter, cursor: Cursor | None, *, now: datetime) 
     return count_capped(querysets)
 
 
-def count_capped(querysets: Sequence[QuerySet[DeadLetter]], cap: int = COUNT_CAP) -> int:
+def count_capped(querysets: Sequence[QuerySet[DeadLetter]], cap: int = COUNT_CAP, *, is_search: bool = False) -> int:
     """Count the letters in disjoint querysets with one query, stopping at `cap` + 1."""
     # Ordering makes the planner use an index scan, which stops early. A bitmap scan would find every match first.
-    first, *others = (letters.order_by(*ORDER).values("pk")[: cap + 1] for letters in querysets)
+    # A text search is the exception: no index returns its matches in order.
+    ordering = () if is_search else ORDER
+    first, *others = (letters.order_by(*ordering).values("pk")[: cap + 1] for letters in querysets)
     return (first.union(*others, all=True)[: cap + 1] if others else first).count()
 
 

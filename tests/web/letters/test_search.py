@@ -46,6 +46,26 @@ def test_text_search_has_no_scan_limit(page, monkeypatch):
     assert get_limits(response) == set()
 
 
+@pytest.mark.parametrize(
+    ("matches", "newer_letters", "sorts_every_match"),
+    [(2, 0, True), (3, 3, False), (3, 6, True)],
+    ids=["rare", "common, behind a burst", "old incident"],
+)
+def test_query_suits_the_distribution_of_matches(page, monkeypatch, matches, newer_letters, sorts_every_match):
+    for name, value in {"FEW_MATCHES": 2, "PAGE_MATCHES": 2, "RECENT_LETTERS": 6}.items():
+        monkeypatch.setattr(search, name, value)
+    times = (NOON + timedelta(seconds=number) for number in range(matches + newer_letters))
+    expected = [create_letter(error="needle", dead_lettered_at=next(times)).pk for _ in range(matches)]
+    search.update_index()
+    for at in times:
+        create_letter(error="hay", dead_lettered_at=at)
+
+    query = search.filter_letters(DeadLetter.objects.all(), "needle").query
+
+    assert ("ANY(ARRAY(" in str(query)) is sorts_every_match
+    assert list_ids(page, q="needle") == expected[::-1]
+
+
 def test_sql_wildcards_are_ordinary_characters(page):
     letter = create_letter(error="ValueError: 100% wrong_")
     create_letter(error="ValueError: 1000 wrongs")
