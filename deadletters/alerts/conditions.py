@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 
-from django.db.models import Exists, F, Max, OuterRef, Q, QuerySet
+from django.db.models import Count, Exists, F, Max, OuterRef, Q, QuerySet, Subquery, Sum
 from django.urls import reverse
 
 from deadletters.conf import conf
@@ -55,23 +55,34 @@ def find_regressions(rule: AlertRule, now: datetime) -> Iterator[Finding]:
 
 def find_spikes(rule: AlertRule, now: datetime) -> Iterator[Finding]:
     since = now - timedelta(minutes=rule.minutes)
-    recent = _get_group_letters().filter(dead_lettered_at__gte=since)
-    has_enough = Exists(recent[rule.threshold - 1 :])
-    groups = _get_groups(rule, now).filter(last_seen_at__gte=since, letters__gte=rule.threshold).filter(has_enough)
-    for group in groups[:MAX_FINDINGS]:
+    groups = _get_groups(rule, now).filter(last_seen_at__gte=since, letters__gte=rule.threshold)
+    recent = DeadLetter.objects.current().filter(
+        error_fingerprint=OuterRef("fingerprint"),
+        error_fingerprint_version=OuterRef("version"),
+        dead_lettered_at__gte=since,
+    )
+    count = Subquery(recent.values("error_fingerprint").annotate(count=Count("*")).values("count"))
+    totals = GroupFingerprint.objects.filter(group__in=groups).values("group").alias(total=Sum(count))
+    for group in groups.filter(pk__in=totals.filter(total__gte=rule.threshold))[:MAX_FINDINGS]:
         yield _describe_group(group, f"At least {rule.threshold:,} failures in {rule.minutes:,} min")
 
 
 def find_old_letters(rule: AlertRule, now: datetime) -> Iterator[Finding]:
     cutoff = now - timedelta(minutes=rule.minutes)
+    fingerprint = OuterRef("fingerprint")
     old = (
-        _get_group_letters()
+        DeadLetter.objects.current()
+        .filter(error_fingerprint__range=(fingerprint, fingerprint), error_fingerprint_version=OuterRef("version"))
         .filter(recovery_status=RecoveryStatus.PENDING, dead_lettered_at__lt=cutoff)
         .filter(Q(muted_until_generation=None) | Q(muted_until_generation__in=Generation.objects.values("build")))
         .exclude(muted_until__gt=now)
     )
-    groups = _get_groups(rule, now).filter(open_letters__gt=0, first_seen_at__lt=cutoff).filter(Exists(old))
-    for group in groups[:MAX_FINDINGS]:
+    # Only the index by fingerprint fits this range and ordering. With an equality or with Exists, the planner may
+    # read the letters of all groups for each group.
+    failed_at = Subquery(old.order_by("error_fingerprint").values("dead_lettered_at")[:1])
+    fingerprints = GroupFingerprint.objects.filter(group=OuterRef("pk")).alias(failed_at=failed_at)
+    groups = _get_groups(rule, now).filter(open_letters__gt=0, first_seen_at__lt=cutoff)
+    for group in groups.filter(Exists(fingerprints.filter(failed_at__isnull=False)))[:MAX_FINDINGS]:
         yield _describe_group(group, f"Open for more than {rule.minutes:,} min")
 
 
@@ -136,12 +147,6 @@ def _get_groups(rule: AlertRule, now: datetime) -> QuerySet[FailureGroup]:
         .exclude(title="")
         .order_by("-last_seen_at")
     )
-
-
-def _get_group_letters() -> QuerySet[DeadLetter]:
-    """Return a subquery for the letters of the outer query's group."""
-    fingerprints = GroupFingerprint.objects.filter(group=OuterRef(OuterRef("pk")))
-    return DeadLetter.objects.current().filter(error_fingerprint__in=fingerprints.values("fingerprint"))
 
 
 def _describe_group(group: FailureGroup, label: str, key: str = "") -> Finding:

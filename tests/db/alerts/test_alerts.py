@@ -12,10 +12,11 @@ from django.db.models import F
 from django.utils import timezone
 
 from deadletters import tasks
-from deadletters.alerts.services import MAX_SEPARATE, REARM_AFTER
+from deadletters.alerts.services import MAX_SEPARATE, REARM_AFTER, check_rules
 from deadletters.connectors.registry import get_connector
 from deadletters.connectors.storage import store_messages
 from deadletters.groups import rollup
+from deadletters.groups.merging import merge_groups
 from deadletters.groups.services import change_group
 from deadletters.models import (
     Alert,
@@ -160,6 +161,35 @@ def test_spike_notifies_at_the_threshold_and_rearms(webhooks, fail):
     fail(count=5)
     check()
     assert len(webhooks) == 2
+
+
+def test_spike_counts_all_fingerprints_of_a_merged_group(webhooks, fail, operator):
+    create_rule(AlertKind.SPIKE, threshold=5)
+    fail("ValueError: declined", count=3)
+    fail("KeyError: country", count=2)
+    check()
+    assert webhooks == []
+
+    target_id, source_id = FailureGroup.objects.values_list("pk", flat=True)
+    merge_groups(target_id=target_id, source_ids=[source_id], user=operator)
+    check()
+
+    assert len(webhooks) == 1
+
+
+def test_old_letter_rule_does_not_read_every_letter(webhooks, fail, sql):
+    create_rule(AlertKind.OLD_LETTER, minutes=60)
+    for error in ("ValueError", "KeyError", "TypeError"):
+        fail(error, count=500)
+    DeadLetter.objects.update(dead_lettered_at=F("dead_lettered_at") - timedelta(hours=2))
+    FailureGroup.objects.update(first_seen_at=F("first_seen_at") - timedelta(hours=2))
+    sql("ANALYZE wh_dead_letters")
+    reads = "SELECT seq_tup_read + idx_tup_fetch AS n FROM pg_stat_xact_user_tables WHERE relname = 'wh_dead_letters'"
+    before = sql(reads)[0]["n"]
+
+    assert check_rules() == (3, 0)
+
+    assert sql(reads)[0]["n"] - before < 100
 
 
 def test_old_letter_notifies_unless_it_is_muted(webhooks):
