@@ -29,6 +29,7 @@ from tests.bench import work
 from tests.bench.harness import Bench, Sample, execute, timed
 
 MESSAGE_TYPE = "bench.write_on_recovery"
+INSERT_DELTAS = "INSERT INTO queues_counter_deltas (source) SELECT 'wh_inbox' FROM generate_series(1, %s)"
 TABLES = [
     model._meta.db_table
     for model in apps.get_models()
@@ -48,6 +49,7 @@ def outdated_statistics(bench: Bench) -> None:
         "dispatch": dispatch_recovery,
         "check timeouts": timeouts.sweep,
         "recover": partial(drain, "wh_inbox"),
+        "add deltas": partial(execute, INSERT_DELTAS, count),  # The drainer has already rolled up its own.
         "roll up counters": counters.roll_up,
         "retention": partial(delete_recovered, count),
     }
