@@ -262,7 +262,9 @@ def test_empty_run_has_an_empty_preview():
 def test_preview_uses_indexes():
     run = create_run([create_letter() for _ in range(3)])
     with connection.cursor() as cursor:
-        cursor.execute("SET LOCAL enable_seqscan = off")
+        # The tables are too small for the planner to prefer an index, so only check that it can use one.
+        for method in ("seqscan", "bitmapscan", "sort"):
+            cursor.execute(f"SET LOCAL enable_{method} = off")
         cursor.execute(
             "EXPLAIN " + queries.ITEMS_CTE + "SELECT 1 FROM items JOIN wh_dead_letters USING (dead_letter_id)",
             {"run": run.pk, "max_items": queries.MAX_ITEMS},

@@ -162,7 +162,7 @@ def test_unexpected_json_shapes_render(page, values):
     for code in ACTIONS:
         create_action(action=code, before=values, after=values, message_id=uuid4())
 
-    assert len(get_entry_ids(page.get(URL))) == len(ACTIONS)
+    assert len(get_entry_ids(page.get(URL, {"size": 100}))) == len(ACTIONS)
 
 
 def test_purged_letter_is_shown_by_id(page):

@@ -21,7 +21,9 @@ from tests.support.sources import DESTINATION, PERSPECTIVE, TYPE, attempt_counte
 pytestmark = pytest.mark.django_db
 with_and_without_stream = pytest.mark.parametrize("stream", [None, "s"])
 
+# Truncating removes the index entries that earlier tests left when they rolled back. Reading those would be counted.
 INSERT_BACKLOG = """
+TRUNCATE wh_inbox;
 INSERT INTO wh_inbox (message_id, message_type, event_data)
 SELECT gen_random_uuid(), 'test.Backlog', '1' FROM generate_series(1, 2000)
 """
