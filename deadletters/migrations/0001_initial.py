@@ -1047,7 +1047,6 @@ class Migration(migrations.Migration):
                 ("stop_reason", models.TextField(db_default="")),
                 ("stop_params", models.JSONField(null=True)),
                 ("dispatched_at", models.DateTimeField(null=True)),
-                ("failing_since", models.DateTimeField(null=True)),
                 ("recent_failure_count", models.IntegerField(null=True)),
                 ("row_version", models.IntegerField(db_default=1)),
             ],

@@ -1,0 +1,11 @@
+"""Record since when the steps of a recovery run have been failing."""
+
+from django.db import migrations, models
+
+
+class Migration(migrations.Migration):
+    dependencies = [("deadletters", "0002_functions")]
+
+    operations = [
+        migrations.AddField(model_name="recoveryrun", name="failing_since", field=models.DateTimeField(null=True)),
+    ]
