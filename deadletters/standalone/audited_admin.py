@@ -25,7 +25,9 @@ if TYPE_CHECKING:
 else:
     _Admin = admin.ModelAdmin  # Not subscriptable at runtime.
 
-MAX_VALUE_LENGTH = 20_000  # Enough for a list of every permission.
+MAX_VALUE_LENGTH = 300
+MAX_LIST_LENGTH = 20_000
+"""The limit for a many-to-many field, in characters. It fits the list of every permission."""
 AUTOMATIC_FIELDS = {"id", "date_changed", "date_joined", "last_login", "last_run_at", "total_run_count"}
 SECRET_FIELDS = {"password", "data", "extra_data"}
 SCHEDULES = (ClockedSchedule, CrontabSchedule, IntervalSchedule, SolarSchedule)
@@ -144,8 +146,9 @@ def _get_values(obj: Model) -> dict[str, str]:
 
 def _record(request: HttpRequest, event: str, obj: Model, **sides: dict[str, str]) -> None:
     label = {"name": getattr(obj, "name", None) or str(obj)}
+    limits = {field.name: MAX_LIST_LENGTH for field in obj._meta.many_to_many}
     values: dict[str, Any] = {
-        side: {name: truncate(text, MAX_VALUE_LENGTH) for name, text in mask(label | fields).items()}
+        side: {name: truncate(text, limits.get(name, MAX_VALUE_LENGTH)) for name, text in mask(label | fields).items()}
         for side, fields in sides.items()
     }
     actor = log.Actor(name=request.user.get_username(), id=str(request.user.pk))
