@@ -26,7 +26,8 @@ MAX_INPUT_LENGTH = 64_000
 MAX_INDEXED_LENGTH = 1_000
 MAX_ERROR_LINE_LENGTH = 300
 
-# A search term is common if it has more than FEW_MATCHES, with PAGE_MATCHES of them among the newest RECENT_LETTERS.
+# A search term is common if more than FEW_MATCHES letters contain it, and at least PAGE_MATCHES of them are among the
+# newest RECENT_LETTERS letters.
 FEW_MATCHES = 1_000
 PAGE_MATCHES = 50
 RECENT_LETTERS = 50_000

@@ -1,4 +1,4 @@
-"""Record since when the steps of a recovery run have been failing."""
+"""Add the time at which the steps of a recovery run began to fail."""
 
 from django.db import migrations, models
 

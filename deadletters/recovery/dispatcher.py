@@ -119,10 +119,10 @@ def _dispatch_next(idle: set[UUID], cache: CountCache) -> bool:
             progressed = _step(run, cache)
     except Exception as error:  # One broken run must not stop the others. The next task retries it.
         log.exception("recovery_step_failed", run_id=str(run.pk), error=str(error)[:200])
-        failing_since = run.failing_since or now
-        progressed = now - failing_since >= MAX_FAILING_TIME and not run.stop_reason
-        if progressed:
+        failing_since, progressed = run.failing_since or now, False
+        if now - failing_since >= MAX_FAILING_TIME and not run.stop_reason:
             store.set_stop_reason(run.pk, StopReason.DISPATCH_FAILED, error=type(error).__name__)
+            progressed = True  # The next step ends the run.
     RecoveryRun.objects.filter(pk=run.pk).update(dispatched_at=now, failing_since=failing_since)
     if not progressed:
         idle.add(run.pk)

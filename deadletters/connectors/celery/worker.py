@@ -209,7 +209,7 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
         """Capture a message. `body` is the decoded body of a protocol 1 task, which contains its name and id."""
         with _log_errors():
             connector = _find_connector()
-            fields = body if isinstance(body, dict) and "task" not in message.headers else message.headers
+            fields = body if isinstance(body, dict) else message.headers
             task_name, task_id = str(fields.get("task") or "unknown"), fields.get("id")
             if connector and not connector.is_excluded(task_name):
                 connector.capture(

@@ -136,7 +136,7 @@ def get_adjacent_querysets(filters: LetterFilter, cursor: Cursor, *, now: dateti
 
 def count(filters: LetterFilter, cap: int, *, now: datetime) -> int:
     """Count the matching letters, stopping at `cap` + 1."""
-    return count_capped(get_querysets(filters, now), cap)
+    return count_capped(get_querysets(filters, now), cap, is_search=bool(filters.q))
 
 
 def count_newer(filters: LetterFilter, cursor: Cursor | None, *, now: datetime) -> int:
