@@ -2,7 +2,7 @@
 
 from django.db import migrations
 
-from deadletters.sql import SNAPSHOTS, SQL_DIR
+from deadletters.sql import CONSTANTS, SNAPSHOTS, SQL_DIR
 from queues.sql import load_sql
 
 # In dependency order: PostgreSQL checks the body of a `LANGUAGE sql` function when it is created.
@@ -34,4 +34,4 @@ FILES = [
 class Migration(migrations.Migration):
     dependencies = [("deadletters", "0001_initial"), ("queues", "0002_functions")]
 
-    operations = [load_sql(SQL_DIR / name, SNAPSHOTS) for name in FILES]
+    operations = [load_sql(SQL_DIR / name, SNAPSHOTS, CONSTANTS) for name in FILES]

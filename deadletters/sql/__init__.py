@@ -6,9 +6,12 @@ See `queues.sql` for how the files are loaded.
 from collections.abc import Mapping
 from pathlib import Path
 
-from queues.sql import WORK_TABLES
+from deadletters.models import Disposition, RecoveryStatus
+from queues.core.outcomes import FailureReason
+from queues.sql import WORK_TABLES, name_constants
 
 SQL_DIR = Path(__file__).parent
+CONSTANTS = name_constants(RecoveryStatus, Disposition, FailureReason)
 
 _WORK_COLUMNS = [
     *("stream_id", "partition_number", "attempts", "instance_id", "lease_expiry", "scheduled_for", "processed_at"),

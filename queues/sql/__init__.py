@@ -6,10 +6,13 @@ The three work tables (inbox, outbox and perspective events) need nearly identic
 
 import re
 from collections.abc import Mapping
+from enum import IntEnum
 from pathlib import Path
 from typing import Any
 
 from django.db.migrations import RunSQL
+
+from queues.core.outcomes import FailureReason
 
 SQL_DIR = Path(__file__).parent
 
@@ -69,6 +72,14 @@ WORK_TABLES: Mapping[str, Mapping[str, str]] = {
 """
 
 
+def name_constants(*enums: type[IntEnum]) -> dict[str, str]:
+    """Return a placeholder for each member, such as `FailureReason.UNKNOWN` with the value `99`."""
+    return {f"{enum.__name__}.{member.name}": str(member.value) for enum in enums for member in enum}
+
+
+CONSTANTS = name_constants(FailureReason)
+
+
 class RunPostgreSQL(RunSQL):
     """RunSQL that does nothing on other databases, so that a host project can run its own tests on SQLite."""
 
@@ -81,7 +92,9 @@ class RunPostgreSQL(RunSQL):
             super().database_backwards(app_label, schema_editor, from_state, to_state)
 
 
-def load_sql(path: Path, tables: Mapping[str, Mapping[str, str]] = WORK_TABLES) -> RunSQL:
+def load_sql(
+    path: Path, tables: Mapping[str, Mapping[str, str]] = WORK_TABLES, constants: Mapping[str, str] = CONSTANTS
+) -> RunSQL:
     """Return a reversible migration operation that runs a SQL file.
 
     Args:
@@ -90,7 +103,7 @@ def load_sql(path: Path, tables: Mapping[str, Mapping[str, str]] = WORK_TABLES) 
     """
     template = path.read_text(encoding="utf-8")
     contexts = list(tables.values()) if "{{work}}" in template else [{}]
-    sql = "\n".join(render_sql(template, context) for context in contexts)
+    sql = "\n".join(render_sql(template, {**constants, **context}) for context in contexts)
     return RunPostgreSQL(sql, reverse_sql=[*build_reverse_sql(sql)])
 
 
@@ -101,7 +114,7 @@ def render_sql(template: str, context: Mapping[str, str]) -> str:
         KeyError: The template uses a placeholder that has no value.
     """
     values = {"planned": PLANNER_SETTINGS, **context}
-    return re.sub(r"\{\{(\w+)\}\}", lambda match: values[match[1]], template)
+    return re.sub(r"\{\{([\w.]+)\}\}", lambda match: values[match[1]], template)
 
 
 def build_reverse_sql(sql: str) -> list[str]:
