@@ -1,12 +1,12 @@
-"""Django admin integration. Triage fields and settings are editable and audited; everything else is read-only."""
+"""Django admin integration. Triage fields and settings are editable, and each change is audited."""
 
 from django.apps import apps
 from django.contrib import admin
 
 import queues.admin  # noqa: F401 - registers the queue models, even without admin autodiscovery
-from deadletters.admin import alerts, audit, groups, letters, policies, recovery
+from deadletters.admin import alerts, groups, letters, policies
 
-__all__ = ["alerts", "audit", "groups", "letters", "policies", "recovery", "register_models"]
+__all__ = ["alerts", "groups", "letters", "policies", "register_models"]
 
 
 def register_models(site: admin.AdminSite) -> None:

@@ -29,21 +29,6 @@ def admin_link(model_name: str, pk: UUID | int | None) -> str:
     return render_to_string("admin/deadletters/link.html", {"url": url, "text": str(pk)})
 
 
-@admin.display(description="dead letter")
-def letter_link(obj: Any) -> str:
-    return admin_link("deadletter", obj.dead_letter_id)
-
-
-@admin.display(description="group")
-def group_link(obj: Any) -> str:
-    return admin_link("failuregroup", obj.group_id)
-
-
-@admin.display(description="recovery run")
-def run_link(obj: Any) -> str:
-    return admin_link("recoveryrun", obj.run_id)
-
-
 @admin.display(description="failure reason")
 def reason_label(obj: Any) -> str:
     return get_label(reason_name(obj.failure_reason))

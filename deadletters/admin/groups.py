@@ -1,4 +1,4 @@
-"""Admins for failure groups, their aliases and their pending count deltas."""
+"""The admin for failure groups."""
 
 from datetime import timedelta
 from typing import Any
@@ -9,11 +9,10 @@ from django.contrib.admin.widgets import AdminIntegerFieldWidget
 from django.db.models import Q
 from django.utils import timezone
 
-from deadletters.admin.base import ReadOnlyAdmin, TriageAdmin
+from deadletters.admin.base import TriageAdmin
 from deadletters.admin.columns import (
     MAX_RELATED_ROWS,
     admin_link,
-    group_link,
     notes_table,
 )
 from deadletters.admin.forms import OptionalTextField, TriageForm
@@ -29,15 +28,11 @@ from deadletters.letters.services.changes import (
 from deadletters.models import (
     Disposition,
     FailureGroup,
-    GroupAlias,
-    GroupDelta,
     GroupFingerprint,
     GroupState,
     RecoveryStatus,
-    SubjectDelta,
 )
 from queues.admin.base import MAX_LINE, masked, table
-from queues.core.redaction import mask_subject
 from queues.models import Source
 
 TREND_WINDOW = timedelta(days=2)
@@ -134,42 +129,3 @@ class FailureGroupAdmin(TriageAdmin):
         buckets = counts.get_hourly_counts([group.pk], timezone.now() - TREND_WINDOW)[group.pk]
         rows = list(reversed(buckets))
         return table(("hour", "build", "failures"), rows[:MAX_RELATED_ROWS])
-
-
-@admin.register(GroupAlias)
-class GroupAliasAdmin(ReadOnlyAdmin):
-    search_fields = ("alias",)
-    ordering = ("alias",)
-    list_display = ("alias", "group_id", "merged_by", "merged_at")
-    detail_fields = ("alias", group_link, "merged_by", "merged_at")
-
-
-@admin.register(GroupDelta)
-class GroupDeltaAdmin(ReadOnlyAdmin):
-    """Changes to group counts that have not been rolled up yet."""
-
-    search_fields = ("id",)
-    ordering = ("-id",)
-    list_display = (
-        "id",
-        "fingerprint",
-        "source_table",
-        "recovery_status",
-        "operator_disposition",
-        "n",
-        "occurrence_count",
-    )
-
-
-@admin.register(SubjectDelta)
-class SubjectDeltaAdmin(ReadOnlyAdmin):
-    """Changes to subject counts that have not been rolled up yet."""
-
-    search_fields = ("id",)
-    ordering = ("-id",)
-    list_display = ("id", "subject_type", "masked_subject_id", "recovery_status", "n")
-    detail_fields = (*list_display, "subject_key")
-
-    @admin.display(description="subject id")
-    def masked_subject_id(self, delta: SubjectDelta) -> str:
-        return mask_subject(delta.subject_type, delta.subject_id)

@@ -1,4 +1,4 @@
-"""Admins for dead letters and their occurrences."""
+"""The admin for dead letters."""
 
 from collections.abc import Iterable
 from typing import Any
@@ -8,12 +8,10 @@ from django.contrib import admin
 from django.db.models import Q, QuerySet
 from django.http import HttpRequest
 
-from deadletters.admin.base import ReadOnlyAdmin, TriageAdmin
+from deadletters.admin.base import TriageAdmin
 from deadletters.admin.columns import (
     MAX_RELATED_ROWS,
-    admin_link,
     cause_label,
-    letter_link,
     notes_table,
     reason_label,
 )
@@ -22,7 +20,7 @@ from deadletters.core.labels import get_label
 from deadletters.filters import reason_name
 from deadletters.groups.queries import counts
 from deadletters.letters.services import change_letter
-from deadletters.models import DeadLetter, Disposition, Occurrence, RecoveryStatus
+from deadletters.models import DeadLetter, Disposition, RecoveryStatus
 from queues.admin.base import MAX_LINE, masked, table
 from queues.core.outcomes import FailureReason
 from queues.core.redaction import mask_subject
@@ -114,51 +112,17 @@ class DeadLetterAdmin(TriageAdmin):
 
     @admin.display(description="occurrences")
     def occurrences_table(self, letter: DeadLetter) -> str:
-        columns = (
-            "id",
-            "number",
-            "dead_lettered_at",
-            "cause",
-            "attempts",
-            "generation",
-            "outcome",
-            "recovery_ended_at",
-        )
+        columns = ("number", "dead_lettered_at", "cause", "attempts", "generation", "outcome", "recovery_ended_at")
         occurrences = letter.occurrences.order_by("-number").values_list(*columns)[:MAX_RELATED_ROWS]
         rows = [
-            (
-                admin_link("occurrence", key),
-                number,
-                failed_at,
-                get_label(cause),
-                attempts,
-                build,
-                get_label(outcome or ""),
-                ended_at,
-            )
-            for key, number, failed_at, cause, attempts, build, outcome, ended_at in occurrences
+            (number, failed_at, get_label(cause), attempts, build, get_label(outcome or ""), ended_at)
+            for number, failed_at, cause, attempts, build, outcome, ended_at in occurrences
         ]
-        return table(
-            ("id", "number", "failed at", "cause", "attempts", "build", "recovery outcome", "recovery ended at"), rows
-        )
+        headings = ("number", "failed at", "cause", "attempts", "build", "recovery outcome", "recovery ended at")
+        return table(headings, rows)
 
     @admin.display(description="payload versions")
     def payloads_table(self, letter: DeadLetter) -> str:
         columns = ("version", "edited_by", "at", "reason")
         rows = letter.payloads.order_by("version").values_list(*columns)[:MAX_RELATED_ROWS]
         return table(("version", "edited by", "edited at", "reason"), list(rows))
-
-
-@admin.register(Occurrence)
-class OccurrenceAdmin(ReadOnlyAdmin):
-    deferred_fields = ("failure_detail",)
-    search_fields = ("dead_letter",)
-    ordering = ("-id",)
-    list_display = (
-        "id", "dead_letter_id", "number", cause_label, reason_label, "attempts", "outcome", "dead_lettered_at",
-    )  # fmt: skip
-    detail_fields = (
-        letter_link, "number", "dead_lettered_at", "dead_lettered_by", "generation", "cycle", cause_label, reason_label,
-        masked("error_text"), masked("last_reported_error"), "error_fingerprint", "error_fingerprint_version",
-        "attempts", "delays", "recovery_item_id", "recovery_sent_at", "recovery_actor", "outcome", "recovery_ended_at",
-    )  # fmt: skip

@@ -9,21 +9,13 @@ PURGE = "deadletters.purge"
 REPORT = "deadletters.report"
 
 VIEW_QUEUES = (
-    "queues.view_arrival",
-    "queues.view_deadlettersubscription",
     "queues.view_deliverylogentry",
-    "queues.view_destination",
-    "queues.view_counterdelta",
-    "queues.view_countertotal",
     "queues.view_inboxmessage",
     "queues.view_outboxmessage",
     "queues.view_perspectiveevent",
-    "queues.view_perspectivesubscription",
-    "queues.view_seenmessage",
-    "queues.view_serviceinstance",
     "queues.view_storedevent",
 )
-"""Read access to the queue tables in the admin."""
+"""Read access to the message tables and the delivery log in the admin."""
 
 _CONFIGURE = tuple(
     f"{app}.{action}_{model}"

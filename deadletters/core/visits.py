@@ -1,52 +1,48 @@
-"""Track dashboard visits, in order to mark groups as new since the user's previous visit."""
+"""Track dashboard visits in the session, in order to mark groups as new since the user's previous visit."""
 
-from dataclasses import dataclass
-from datetime import datetime
-from typing import Any
+from datetime import datetime, timedelta
 
 import structlog
-from django.db import connection
+from django.contrib.sessions.backends.base import SessionBase, UpdateError
+from django.db import DatabaseError
+from django.utils import timezone
 
-from deadletters.models import FailureGroup, GroupState, LastVisit
-from deadletters.models.activity import DASHBOARD
+from deadletters.models import FailureGroup, GroupState
 
 log = structlog.get_logger(__name__)
 
-GAP_MINUTES = 30
-"""Minutes of inactivity after which a page view starts a new visit."""
+SEEN_AT = "deadletters_seen_at"
+"""Session key: the ISO 8601 time of the latest page view."""
+PREVIOUS_VISIT = "deadletters_previous_visit"
+"""Session key: the ISO 8601 time at which the previous visit ended."""
 
-_RECORD_VISIT = "SELECT previous_at, is_known FROM deadletters_record_visit(%s, %s, make_interval(mins => %s))"
-
-
-@dataclass(frozen=True, kw_only=True)
-class Visit:
-    """The result of recording a page view.
-
-    Attributes:
-        previous_at: The end of the user's previous visit, or None on the first visit.
-        is_known: False if the visits table was locked, so `previous_at` could not be read.
-    """
-
-    previous_at: datetime | None = None
-    is_known: bool = True
+GAP = timedelta(minutes=30)
+"""A page view after this much inactivity starts a new visit."""
+PRECISION = timedelta(minutes=1)
+"""The session is written at most once in this time."""
 
 
-def record_visit(visitor_id: str) -> Visit:
-    """Record a page view for the user with this primary key. Waits at most 500 ms for a lock."""
-    with connection.cursor() as cursor:
-        cursor.execute(_RECORD_VISIT, [visitor_id, DASHBOARD, GAP_MINUTES])
-        previous_at, is_known = cursor.fetchone()
-    if not is_known:
+def record_visit(session: SessionBase) -> None:
+    """Record a page view. Do not call this for polling requests, or an unattended page would never end its visit."""
+    now, seen_at = timezone.now(), _get_time(session, SEEN_AT)
+    if seen_at and now - seen_at < PRECISION:
+        return
+    was_modified = session.modified
+    if seen_at and now - seen_at > GAP:
+        session[PREVIOUS_VISIT] = seen_at.isoformat()
+    session[SEEN_AT] = now.isoformat()
+    # SessionMiddleware would replace the page with an error if the session store is read-only, so save here instead.
+    # A cookie session marks itself as modified again.
+    session.modified = was_modified
+    try:
+        session.save()
+    except (UpdateError, DatabaseError):
         log.warning("visit_not_recorded")
-    return Visit(previous_at=previous_at, is_known=is_known)
 
 
-def get_previous_visit(user: Any) -> datetime | None:
-    """Return the end of the user's previous visit, or None if there was none. Does not record a page view."""
-    if not user.is_authenticated:
-        return None
-    visits = LastVisit.objects.filter(visitor_id=str(user.pk), page=DASHBOARD)
-    return visits.values_list("previous_at", flat=True).first()
+def get_previous_visit(session: SessionBase) -> datetime | None:
+    """Return the end of the previous visit, or None if the session has had none."""
+    return _get_time(session, PREVIOUS_VISIT)
 
 
 def is_new(group: FailureGroup, since: datetime | None) -> bool:
@@ -55,3 +51,7 @@ def is_new(group: FailureGroup, since: datetime | None) -> bool:
         return False
     has_regressed = group.state == GroupState.REGRESSED and group.state_at > since
     return group.first_seen_at > since or has_regressed
+
+
+def _get_time(session: SessionBase, key: str) -> datetime | None:
+    return datetime.fromisoformat(session[key]) if key in session else None

@@ -27,7 +27,6 @@ FILES = [
     "schedule.sql",
     "runs.sql",
     "timeouts.sql",
-    "visits.sql",
 ]
 
 

@@ -1,6 +1,6 @@
 """Models of the deadletters app."""
 
-from deadletters.models.activity import LastVisit, LegalHold, Note, OperatorAction, SavedView
+from deadletters.models.activity import LegalHold, Note, OperatorAction, SavedView
 from deadletters.models.alerts import Alert, AlertKind, AlertRule
 from deadletters.models.api import IdempotencyKey
 from deadletters.models.connectors import ConnectorState
@@ -59,7 +59,6 @@ __all__ = [
     "HourlyTotal",
     "IdempotencyKey",
     "ItemState",
-    "LastVisit",
     "LegalHold",
     "LetterSearchEntry",
     "MinuteTotal",

@@ -1,4 +1,4 @@
-"""User activity: notes, the audit log, legal holds, saved views and visits."""
+"""User activity: notes, the audit log, legal holds and saved views."""
 
 from django.db import models
 from django.db.models import F, Q
@@ -149,26 +149,4 @@ class SavedView(models.Model):
         ]
         indexes = [
             models.Index(name="deadletters_saved_views_shared", fields=["page", "name"], condition=Q(is_shared=True)),
-        ]
-
-
-DASHBOARD = "dashboard"
-"""The value of `LastVisit.page`. Visits are tracked for the dashboard as a whole."""
-
-
-class LastVisit(models.Model):
-    """A user's latest page view. Anything after `previous_at`, the end of the previous visit, is shown as new."""
-
-    id = models.BigAutoField(primary_key=True)
-    visitor_id = models.TextField()
-    page = models.CharField(max_length=20)
-    seen_at = models.DateTimeField()
-    previous_at = models.DateTimeField(null=True)
-
-    class Meta:
-        db_table = "deadletters_last_visits"
-        required_db_vendor = "postgresql"
-        verbose_name = "last visit"
-        constraints = [
-            models.UniqueConstraint(name="deadletters_last_visits_unique", fields=["visitor_id", "page"]),
         ]

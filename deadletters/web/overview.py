@@ -35,11 +35,11 @@ def _load_chart(request: HttpRequest, now: datetime) -> dict[str, Any]:
 
 
 def _load_groups(request: HttpRequest, now: datetime) -> Any:
-    return queries.get_top_groups(visits.get_previous_visit(request.user), now=now)
+    return queries.get_top_groups(visits.get_previous_visit(request.session), now=now)
 
 
 def _load_activity(request: HttpRequest, _now: datetime) -> dict[str, Any]:
-    since = visits.get_previous_visit(request.user)
+    since = visits.get_previous_visit(request.session)
     if since is None:
         return {}
     actions = queries.get_actions_by_others(since, request.user)
@@ -69,13 +69,14 @@ _allow_trend = allow_params(trend=one_of(span.name for span in trends.OVERALL_SP
 @_allow_trend
 def overview(request: HttpRequest) -> HttpResponse:
     """Show the overview, or setup instructions if there are no dead letters, and record the visit."""
-    visit = visits.record_visit(str(request.user.pk))
+    visits.record_visit(request.session)
+    previous_visit = visits.get_previous_visit(request.session)
     now = timezone.now()
     has_letters = load_section("has_letters", DeadLetter.objects.exists)
     is_empty = has_letters.value is False
     inline = ("summary",) if is_empty else INLINE_SECTIONS
     sections = {name: _get_section_context(request, name, now, load=name in inline) for name in SECTIONS}
-    context = {"sections": sections, "is_empty": is_empty, "previous_visit": visit.previous_at, "now": now}
+    context = {"sections": sections, "is_empty": is_empty, "previous_visit": previous_visit, "now": now}
     return render(request, "deadletters/overview/overview.html", context)
 
 

@@ -1,6 +1,5 @@
 """A read-only ModelAdmin for large tables, and display columns that mask secrets."""
 
-import json
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
@@ -8,14 +7,13 @@ from django.contrib import admin
 from django.contrib.admin.utils import display_for_value
 from django.contrib.admin.views.main import ChangeList
 from django.core.exceptions import ValidationError
-from django.db.models import Field, ForeignKey, Model, Q, QuerySet
+from django.db.models import Model, Q, QuerySet
 from django.http import HttpRequest
 from django.template.loader import render_to_string
 from django.utils.safestring import SafeString
 
 from queues.admin.changelist import BoundedChangeList, CappedPaginator
-from queues.core.redaction import mask, mask_and_truncate, mask_text
-from queues.core.text import truncate
+from queues.core.redaction import mask_and_truncate, mask_text
 
 MAX_TEXT = 4_000
 """Maximum characters of a text field on a detail page."""
@@ -39,12 +37,10 @@ class ReadOnlyAdmin(_Admin):
 
     Attributes:
         deferred_fields: Large or sensitive fields that are neither loaded nor displayed.
-        detail_fields: The fields on the detail page. Defaults to all fields that are not deferred.
         search_fields: Indexed fields. Unlike in Django's default search, only exact values match.
     """
 
     deferred_fields: Sequence[str] = ()
-    detail_fields: Sequence[Any] = ()
     show_full_result_count = False
     show_facets = admin.ShowFacets.NEVER
     paginator = CappedPaginator
@@ -96,8 +92,6 @@ class ReadOnlyAdmin(_Admin):
         return condition
 
     def get_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
-        if self.detail_fields:
-            return list(self.detail_fields)
         fields = [field for field in self.opts.concrete_fields if field.name not in self.deferred_fields]
         return [field.attname for field in sorted(fields, key=lambda field: not field.primary_key)]
 
@@ -128,17 +122,6 @@ def masked(name: str, label: str = "", *, limit: int = MAX_TEXT) -> Any:
     return column
 
 
-def masked_json(name: str, label: str = "") -> Any:
-    """Return an admin column that displays a JSON field, masked and truncated."""
-
-    @admin.display(description=label or name.replace("_", " "))
-    def column(row: Any) -> str:
-        value = getattr(row, name)
-        return EMPTY if value is None else truncate(json.dumps(mask(value), ensure_ascii=False), MAX_TEXT)
-
-    return column
-
-
 def table(headings: Sequence[str], rows: Sequence[Sequence[object]]) -> SafeString | str:
     """Render related rows as an HTML table, or return EMPTY if there are none."""
     if not rows:
@@ -154,8 +137,7 @@ def _format_cell(value: object) -> Any:
 
 
 def _parse_term(field: Any, term: str) -> object:
-    column: Field[Any, Any] = field.target_field if isinstance(field, ForeignKey) else field
     try:
-        return column.to_python(term)
+        return field.to_python(term)
     except (ValidationError, ValueError):
         return None

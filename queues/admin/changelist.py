@@ -38,7 +38,7 @@ class CappedPaginator(_Paginator):
 
 
 class BoundedChangeList(ChangeList):
-    """The change list of a `ReadOnlyAdmin`: fixed ordering, no joins and a capped count."""
+    """The change list of a `ReadOnlyAdmin`: fixed ordering and a capped count."""
 
     def get_queryset(self, request: HttpRequest, exclude_parameters: Any = None) -> QuerySet[Any]:
         if not request.GET.get(SEARCH_VAR):
@@ -54,7 +54,3 @@ class BoundedChangeList(ChangeList):
     def get_ordering(self, request: HttpRequest, queryset: QuerySet[Any]) -> Sequence[Any]:  # type: ignore[override]
         """Ignore any ordering in the URL, because only the admin's own ordering has an index."""
         return list(self.model_admin.get_ordering(request))
-
-    def apply_select_related(self, qs: QuerySet[Any]) -> QuerySet[Any]:
-        """Skip the automatic joins, which would load the large columns of related rows."""
-        return qs

@@ -1,25 +1,16 @@
-"""Admin pages for the event store, the delivery log and the queues' bookkeeping tables."""
+"""Admin pages for the event store and the delivery log."""
 
 from typing import Any
 
 from django.contrib import admin
-from django.db.models import QuerySet, TextField
-from django.db.models.functions import Cast
+from django.db.models import QuerySet
 from django.http import HttpRequest
 
-from queues.admin.base import MAX_LINE, MAX_TEXT, ReadOnlyAdmin, masked, table
+from queues.admin.base import MAX_LINE, ReadOnlyAdmin, masked, table
 from queues.core.redaction import mask_and_truncate
 from queues.models import (
-    Arrival,
-    CounterDelta,
-    CounterTotal,
-    DeadLetterSubscription,
     DeliveryLogEntry,
-    Destination,
     PerspectiveCursor,
-    PerspectiveSubscription,
-    SeenMessage,
-    ServiceInstance,
     StoredEvent,
 )
 
@@ -65,74 +56,3 @@ class DeliveryLogAdmin(ReadOnlyAdmin):
     def get_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
         names = [name for name in super().get_fields(request, obj) if name != "failure_message"]
         return [*names, masked("failure_message")]
-
-
-@admin.register(SeenMessage)
-class SeenMessageAdmin(ReadOnlyAdmin):
-    search_fields = ("message_id",)
-    ordering = ("-message_id",)
-    list_display = ("message_id", "first_seen_at", "observation_count")
-
-
-@admin.register(ServiceInstance)
-class ServiceInstanceAdmin(ReadOnlyAdmin):
-    deferred_fields = ("metadata",)
-    search_fields = ("instance_id",)
-    ordering = ("-last_heartbeat_at", "-instance_id")
-    list_display = ("instance_id", "service_name", "host_name", "process_id", "started_at", "last_heartbeat_at")
-
-    def get_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
-        return [*super().get_fields(request, obj), "masked_metadata"]
-
-    @admin.display(description="metadata")
-    def masked_metadata(self, instance: ServiceInstance) -> str:
-        """Read the metadata as text, because another program may store JSON nested too deeply for Python."""
-        metadata = ServiceInstance.objects.filter(pk=instance.pk).values_list(Cast("metadata", TextField()), flat=True)
-        return mask_and_truncate(metadata.first() or "", MAX_TEXT)
-
-
-@admin.register(Arrival)
-class ArrivalAdmin(ReadOnlyAdmin):
-    search_fields = ("id",)
-    ordering = ("-id",)
-    list_display = ("id", "queue", "stream_id")
-
-
-@admin.register(CounterTotal)
-class CounterTotalAdmin(ReadOnlyAdmin):
-    search_fields = ("source",)
-    ordering = ("source",)
-    list_display = ("source", "sent", "returned", "succeeded", "dead_lettered", "removed")
-
-
-@admin.register(CounterDelta)
-class CounterDeltaAdmin(ReadOnlyAdmin):
-    search_fields = ("id",)
-    ordering = ("-id",)
-    list_display = ("id", "source", "sent", "returned", "succeeded", "dead_lettered", "removed")
-
-
-@admin.register(Destination)
-class DestinationAdmin(ReadOnlyAdmin):
-    search_fields = ("name",)
-    ordering = ("name",)
-    list_display = ("name", "state", "failures", "opened_at", "retry_at", "changed_at")
-    list_filter = ("state",)
-
-    def get_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
-        names = [name for name in super().get_fields(request, obj) if name != "last_error"]
-        return [*names, masked("last_error")]
-
-
-@admin.register(PerspectiveSubscription)
-class PerspectiveSubscriptionAdmin(ReadOnlyAdmin):
-    search_fields = ("event_type",)
-    ordering = ("perspective_name", "event_type")
-    list_display = ("perspective_name", "event_type", "created_at")
-
-
-@admin.register(DeadLetterSubscription)
-class DeadLetterSubscriptionAdmin(ReadOnlyAdmin):
-    search_fields = ("message_type",)
-    ordering = ("message_type",)
-    list_display = ("message_type", "created_at")

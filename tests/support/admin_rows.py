@@ -1,4 +1,4 @@
-"""Fixtures for the admin tests: a row in every table, containing secrets, HTML and deeply nested JSON."""
+"""Fixtures for the admin tests: a row for every admin page, containing secrets, HTML and deeply nested JSON."""
 
 from typing import Any
 from uuid import uuid4
@@ -9,42 +9,24 @@ from django.db import connection
 from django.db.models import Model
 from django.urls import reverse
 
-from deadletters.audit.log import Actor, record
 from deadletters.models import (
     AlertRule,
     DeadLetter,
     DeadLetterPayload,
     FailureGroup,
-    Generation,
     GroupAlias,
-    GroupDelta,
     GroupFingerprint,
-    LastVisit,
     LegalHold,
     Note,
-    Occurrence,
-    OperatorAction,
-    PolicyUpdateJob,
-    RecoveryItem,
     RecoveryPolicy,
-    RecoveryRun,
-    SavedView,
-    SubjectDelta,
 )
 from queues.models import (
-    Arrival,
-    CounterDelta,
-    CounterTotal,
-    DeadLetterSubscription,
     DeliveryLogEntry,
-    Destination,
     InboxMessage,
     OutboxMessage,
     PerspectiveCursor,
     PerspectiveEvent,
     PerspectiveSubscription,
-    SeenMessage,
-    ServiceInstance,
     SourcePause,
     StoredEvent,
     Stream,
@@ -72,7 +54,7 @@ def execute_sql(statement: str, *arguments: Any) -> None:
 
 
 def create_admin_rows() -> dict[type[Model], Any]:
-    """Create a row in every table and return the primary keys by model."""
+    """Create a row for every admin page and return the primary keys by model."""
     letter = create_letter(
         error=ERROR_TEXT,
         subjects=[("order", "<b>42</b>"), ("api_key", SECRET)],
@@ -84,33 +66,17 @@ def create_admin_rows() -> dict[type[Model], Any]:
         " WHERE dead_letter_id = %s",
         DEEP_JSON, DEEP_JSON, DEEP_JSON, letter.pk,
     )  # fmt: skip
-    occurrence_id = letter.occurrences.get().pk
     execute_sql("UPDATE deadletters_occurrences SET failure_detail = %s::jsonb", DEEP_JSON)
     DeadLetterPayload.objects.create(dead_letter=letter, version=1, envelope={}, message_id=letter.source_id)
     group = create_group(letter)
-    run = RecoveryRun.objects.create(run_id=uuid4(), kind="manual", scope={"token": SECRET}, plan={}, actor="olga")
-    item = RecoveryItem.objects.create(
-        item_id=uuid4(), run=run, dead_letter_id=letter.pk, position=1, cycle=1, row_version=1
-    )
-    action = record(actor=Actor(name="olga"), action="triage", dead_letter_id=letter.pk, after={"password": SECRET})
+    GroupAlias.objects.create(alias=uuid4(), group=group, merged_by="olga")
+    Note.objects.create(dead_letter=letter, text=ERROR_TEXT, author="olga")
     return {
         DeadLetter: letter.pk,
-        Occurrence: occurrence_id,
         FailureGroup: group.pk,
-        GroupAlias: GroupAlias.objects.create(alias=uuid4(), group=group, merged_by="olga").pk,
-        GroupDelta: GroupDelta.objects.first().pk,
-        SubjectDelta: SubjectDelta.objects.first().pk,
-        Note: Note.objects.create(dead_letter=letter, text=ERROR_TEXT, author="olga").pk,
-        OperatorAction: action.pk,
         LegalHold: LegalHold.objects.create(dead_letter_id=letter.pk, reason="the auditors", placed_by="lea").pk,
-        SavedView: SavedView.objects.create(owner_id="1", owner="olga", page="letters", name="mine", query="q=1").pk,
-        LastVisit: LastVisit.objects.create(visitor_id="1", page="letters", seen_at=NOON).pk,
         RecoveryPolicy: RecoveryPolicy.objects.first().pk,
         AlertRule: AlertRule.objects.create(name="On call", kind="new_group", channel="chat").pk,
-        PolicyUpdateJob: PolicyUpdateJob.objects.create(cause="terminal").pk,
-        RecoveryRun: run.pk,
-        RecoveryItem: item.pk,
-        Generation: Generation.objects.create(service="shop", build="build-1").pk,
         **_create_queue_rows(),
     }
 
@@ -128,27 +94,18 @@ def _create_queue_rows() -> dict[type[Model], Any]:
     stream = uuid4()
     PerspectiveCursor.objects.create(stream_id=stream, perspective_name="totals", error=ERROR_TEXT)
     Stream.objects.create(queue="wh_inbox", stream_id=stream, due_at=NOON)
-    subscription = PerspectiveSubscription.objects.create(perspective_name="totals", event_type="shop.Placed")
+    PerspectiveSubscription.objects.create(perspective_name="totals", event_type="shop.Placed")
     event = StoredEvent(event_id=uuid4(), stream_id=stream, event_type="shop.Placed", version=1, event_data={})
     event.save()
     log = DeliveryLogEntry.objects.create(
         source="wh_inbox", message_id=uuid4(), attempt=1, outcome="failure", failure_message=ERROR_TEXT
     )
-    instance = ServiceInstance.objects.create(instance_id=uuid4(), service_name="shop", host_name="h", process_id=1)
     keys = {
         InboxMessage: _insert_message("wh_inbox", stream),
         OutboxMessage: _insert_message("wh_outbox", stream),
         PerspectiveEvent: PerspectiveEvent.objects.get().pk,
         StoredEvent: event.pk,
         DeliveryLogEntry: log.pk,
-        SeenMessage: SeenMessage.objects.create(message_id=uuid4()).pk,
-        ServiceInstance: instance.pk,
-        Arrival: Arrival.objects.first().pk,
-        CounterDelta: CounterDelta.objects.first().pk,
-        CounterTotal: CounterTotal.objects.create(source="wh_inbox").pk,
-        Destination: Destination.objects.create(name="broker", last_error=ERROR_TEXT).pk,
-        PerspectiveSubscription: subscription.pk,
-        DeadLetterSubscription: DeadLetterSubscription.objects.create(message_type="shop.Placed").pk,
         SourcePause: SourcePause.objects.create(source="wh_inbox", kind="source", paused_by="lea").pk,
     }
     execute_sql(
@@ -159,7 +116,6 @@ def _create_queue_rows() -> dict[type[Model], Any]:
     )
     execute_sql("UPDATE wh_perspective_events SET failure_detail = %s::jsonb, error = %s", DEEP_JSON, ERROR_TEXT)
     execute_sql("UPDATE delivery_log SET failure_detail = %s::jsonb", DEEP_JSON)
-    execute_sql("UPDATE wh_service_instances SET metadata = %s::jsonb", DEEP_JSON)
     return keys
 
 

@@ -2,10 +2,11 @@
 
 from datetime import timedelta
 
+from django.conf import settings
 from django.urls import reverse
 from django.utils import timezone
 
-from deadletters.models import LastVisit
+from deadletters.core import visits
 from tests.support.html import HTMX
 
 OVERVIEW = "/"
@@ -23,10 +24,13 @@ def get_section_value(client, name, **parameters):
     return get_section(client, name, **parameters).context["section"]["result"].value
 
 
-def create_visit(user, before=timedelta(hours=14)):
+def create_visit(client, before=timedelta(hours=14)):
     """Record a visit that ended `before` ago, and return its time."""
     seen_at = timezone.now() - before
-    LastVisit.objects.create(visitor_id=str(user.pk), page="dashboard", seen_at=seen_at)
+    session = client.session
+    session[visits.SEEN_AT] = seen_at.isoformat()
+    session.save()
+    client.cookies[settings.SESSION_COOKIE_NAME] = session.session_key  # A cookie session's key is its content.
     return seen_at
 
 

@@ -233,7 +233,6 @@ def render_all_views(letter: DeadLetter) -> dict[str, str]:
         "csv": reader.get("/letters/export.csv"),
         "admin list": administrator.get("/admin/deadletters/deadletter/"),
         "admin page": administrator.get(f"/admin/deadletters/deadletter/{letter.pk}/change/"),
-        "admin occurrences": administrator.get("/admin/deadletters/occurrence/"),
         "admin log": administrator.get("/admin/queues/deliverylogentry/"),
     }
     assert {name: response.status_code for name, response in responses.items()} == dict.fromkeys(responses, 200)

@@ -53,15 +53,7 @@ class ReplaySummary:
 
 def summarize_recent_builds(limit: int = 10) -> Sequence[ReplaySummary]:
     """Summarise the latest builds, newest first. Services that share a build name share its counts."""
-    return _summarize(list(Generation.objects.order_by("-first_seen_at", "-id")[:limit]))
-
-
-def summarize_build(generation: Generation) -> ReplaySummary:
-    """Summarise the replays of one build."""
-    return _summarize([generation])[0]
-
-
-def _summarize(generations: Sequence[Generation]) -> Sequence[ReplaySummary]:
+    generations = Generation.objects.order_by("-first_seen_at", "-id")[:limit]
     builds = {generation.build for generation in generations}
     runs = RecoveryRun.objects.filter(kind=RunKind.REPLAY, generation__in=builds).order_by()
     run_counts = dict(runs.values_list("generation").annotate(count=Count("*")))

@@ -11,6 +11,8 @@ from django.contrib.auth.models import Group, User
 from django.db import transaction
 from django.http import HttpRequest
 
+from deadletters.core import visits
+
 log = structlog.get_logger(__name__)
 
 THROTTLED = "too_many_login_attempts"
@@ -36,6 +38,13 @@ class AccountAdapter(DefaultAccountAdapter):  # type: ignore[misc]  # allauth is
         else:
             ratelimit.clear(request, action="login_username", key=username)
         return user
+
+    def login(self, request: HttpRequest, user: Any) -> None:
+        """Treat the previous sign-in as the previous visit, because a session does not last until the next day."""
+        last_login = user.last_login
+        super().login(request, user)
+        if last_login:
+            request.session.setdefault(visits.SEEN_AT, last_login.isoformat())
 
     def validation_error(self, code: str, *args: Any) -> Any:
         if code == THROTTLED:  # Both passwords and authenticator codes end up here.

@@ -54,13 +54,11 @@ def group_list(request: HttpRequest) -> HttpResponse:
     if not filters.is_by_error:
         context["page"] = facets.get_facet_page(filters)
         context["sorts"] = {name: GROUP_SORTS[name] for name in FACET_SORTS}
-    elif is_fragment:
-        context["page"] = listing.get_page(filters, now=now, previous_visit=visits.get_previous_visit(request.user))
     else:
-        context["page"] = listing.get_page(
-            filters, now=now, previous_visit=visits.record_visit(str(request.user.pk)).previous_at
-        )
-        context["suggestions"] = listing.get_suggestions()
+        if not is_fragment:
+            visits.record_visit(request.session)
+            context["suggestions"] = listing.get_suggestions()
+        context["page"] = listing.get_page(filters, now=now, previous_visit=visits.get_previous_visit(request.session))
     query = filters.query(after=str(filters.after or ""))
     return push_url(render(request, template, context), f"{request.path}?{query}" if query else request.path)
 
@@ -81,7 +79,7 @@ def refresh_rows(request: HttpRequest) -> HttpResponse:
     now, since = timezone.now(), request.GET.get("since")
     groups = lookup.get_groups_with_notes([UUID(text) for text in _HEX_ID.findall(request.GET.get("ids", ""))])
     context = {
-        "rows": group_rows.build_rows(groups, now=now, previous_visit=visits.get_previous_visit(request.user)),
+        "rows": group_rows.build_rows(groups, now=now, previous_visit=visits.get_previous_visit(request.session)),
         "new_count": lookup.count_new(datetime.fromisoformat(since), NEW_GROUPS_CAP) if since else 0,
         "cap": NEW_GROUPS_CAP,
         "now": now,

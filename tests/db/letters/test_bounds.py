@@ -184,8 +184,6 @@ def test_secrets_are_masked_in_every_view(secret_letter):
     letter, _ = secret_letter
 
     views = render_all_views(letter)
-    views["admin note"] = logged_in_client(admin=True).get("/admin/deadletters/note/").content.decode()
-    views["admin occurrence"] = get_admin_page("deadletters_occurrence", letter.occurrences.get().pk)
     views["admin log entry"] = get_admin_page("queues_deliverylogentry", DeliveryLogEntry.objects.latest("id").pk)
     assert {name: find_leaks(content) for name, content in views.items() if find_leaks(content)} == {}
     assert "••••" in views["page"]

@@ -8,7 +8,7 @@ from deadletters.models import AlertRule, DeadLetter, FailureGroup, LegalHold, R
 from queues.models import InboxMessage, PerspectiveEvent, SourcePause, StoredEvent
 from tests.support.admin_rows import ADMIN_MODELS, FINGERPRINT, SECRET, admin_url, create_admin_rows
 from tests.support.factories import create_letter, create_user
-from tests.support.html import get_text, select
+from tests.support.html import get_links, get_text, select
 
 pytestmark = pytest.mark.django_db
 
@@ -48,6 +48,15 @@ def test_pages_render_masked_and_escaped(clients, rows, role):
             assert response.status_code == 200, url
             assert SECRET not in content, url
             assert "<script>alert(1)" not in content, url
+
+
+def test_links_lead_to_pages_that_an_operator_can_open(clients, rows):
+    client = clients["Operators"]
+    pages = [reverse("admin:index"), *(admin_url(model, "change", rows[model]) for model in ADMIN_MODELS)]
+
+    links = {link for page in pages for link in get_links(client.get(page), "#content a[href]")}
+
+    assert {link for link in links if client.get(link).status_code != 200} == set()
 
 
 def test_staff_without_a_role_is_denied(clients, rows):

@@ -6,31 +6,20 @@ import pytest
 from django.contrib import admin
 from django.db import connection
 from django.test.utils import CaptureQueriesContext
-from django.urls import reverse
 
 from deadletters.models import (
     DeadLetter,
     FailureGroup,
-    GroupDelta,
-    Note,
-    Occurrence,
-    OperatorAction,
-    RecoveryItem,
-    RecoveryRun,
-    SubjectDelta,
 )
 from queues.admin import changelist
 from queues.models import (
-    Arrival,
-    CounterDelta,
     DeliveryLogEntry,
     InboxMessage,
     OutboxMessage,
     PerspectiveEvent,
-    SeenMessage,
     StoredEvent,
 )
-from tests.support.admin_rows import ADMIN_MODELS, DEEP_JSON, admin_url, create_admin_rows, execute_sql
+from tests.support.admin_rows import ADMIN_MODELS, admin_url, execute_sql
 
 pytestmark = pytest.mark.django_db
 
@@ -41,20 +30,7 @@ BULK_INSERTS = {
     " generation, dead_lettered_at, recovery_status, stream_id, error_fingerprint, error_fingerprint_version)"
     " SELECT gen_random_uuid(), 'wh_inbox', gen_random_uuid(), 't', '{}', mod(n, 4), 1, '', now() - n * interval '1 s',"
     " (ARRAY[0, 2])[1 + mod(n, 2)], gen_random_uuid(), md5(n::text)::char(16), 2",
-    Occurrence: "(dead_letter_id, number, generation, cause, failure_reason, attempts)"
-    " SELECT (ARRAY(SELECT dead_letter_id FROM wh_dead_letters))[n], n, '', 'operator', 99, 1",
     FailureGroup: "(group_id, title, last_seen_at) SELECT gen_random_uuid(), 't', now() - n * interval '1 s'",
-    GroupDelta: "(fingerprint, version, source_table, recovery_status, operator_disposition, n)"
-    " SELECT md5(n::text)::char(16), 2, 'wh_inbox', 0, 0, 1",
-    SubjectDelta: "(subject_key, subject_type, subject_id, recovery_status, n)"
-    " SELECT gen_random_uuid(), 'order', n::text, 0, 1",
-    Note: "(dead_letter_id, text, author) SELECT (ARRAY(SELECT dead_letter_id FROM wh_dead_letters))[n], 't', 'olga'",
-    OperatorAction: "(at, actor, action, dead_letter_id)"
-    " SELECT now() - n * interval '1 s', 'a', 'b', gen_random_uuid()",
-    RecoveryRun: "(run_id, kind, scope, plan, actor, created_at)"
-    " SELECT gen_random_uuid(), 'manual', '{}', '{}', 'olga', now() - n * interval '1 s'",
-    RecoveryItem: "(item_id, run_id, dead_letter_id, position, cycle, row_version)"
-    " SELECT gen_random_uuid(), (ARRAY(SELECT run_id FROM deadletters_recovery_runs))[n], gen_random_uuid(), n, 1, 1",
     InboxMessage: "(message_id, message_type, event_data, stream_id)"
     " SELECT gen_random_uuid(), 't', '{}', gen_random_uuid()",
     OutboxMessage: "(message_id, message_type, event_data, stream_id)"
@@ -64,9 +40,6 @@ BULK_INSERTS = {
     StoredEvent: "(event_id, stream_id, event_type, version, event_data)"
     " SELECT gen_random_uuid(), gen_random_uuid(), 't', 1, '{}'",
     DeliveryLogEntry: "(source, message_id, attempt, outcome) SELECT 'wh_inbox', gen_random_uuid(), 1, 'failure'",
-    SeenMessage: "(message_id) SELECT gen_random_uuid()",
-    CounterDelta: "(source, sent) SELECT 'wh_inbox', n",
-    Arrival: "(queue, stream_id) SELECT 'wh_inbox', gen_random_uuid()",
 }
 LARGE_MODELS = [
     pytest.param(model, marks=() if model in (DeadLetter, InboxMessage) else pytest.mark.slow) for model in BULK_INSERTS
@@ -75,15 +48,13 @@ LARGE_MODELS = [
 
 @pytest.fixture
 def large_model(request):
-    """Fill the table of the parametrized model, and those it references, with `ROWS` rows. Returns the model."""
+    """Fill the table of the parametrized model with `ROWS` rows. Returns the model."""
     model = request.param
-    dependencies = {Occurrence: [DeadLetter], Note: [DeadLetter], RecoveryItem: [RecoveryRun]}.get(model, [])
-    for model_to_fill in (*dependencies, model):
-        table = model_to_fill._meta.db_table
-        if model_to_fill is not DeliveryLogEntry:  # A partitioned table cannot be reindexed in a transaction.
-            execute_sql(f"REINDEX TABLE {table}")  # Bloat from earlier tests would make the planner avoid the index.
-        execute_sql(f"INSERT INTO {table} {BULK_INSERTS[model_to_fill]} FROM generate_series(1, {ROWS}) n")
-        execute_sql(f"ANALYZE {table}")
+    table = model._meta.db_table
+    if model is not DeliveryLogEntry:  # A partitioned table cannot be reindexed in a transaction.
+        execute_sql(f"REINDEX TABLE {table}")  # Bloat from earlier tests would make the planner avoid the index.
+    execute_sql(f"INSERT INTO {table} {BULK_INSERTS[model]} FROM generate_series(1, {ROWS}) n")
+    execute_sql(f"ANALYZE {table}")
     return model
 
 
@@ -181,17 +152,3 @@ def test_url_parameters_cannot_force_full_count_or_sort(admin_client, query, mon
     assert all("LIMIT" in statement for statement in letter_queries)
     orders = [re.search(r"ORDER BY 1?\d? ?(.*) LIMIT", statement) for statement in letter_queries]
     assert not any(match and "message_type" in match[1] for match in orders)
-
-
-def test_lists_render_with_deeply_nested_json(admin_client):
-    create_admin_rows()
-    execute_sql("UPDATE wh_inbox SET event_data = %s::jsonb", DEEP_JSON)
-
-    for model in ADMIN_MODELS:
-        assert admin_client.get(admin_url(model, "changelist")).status_code == 200
-
-
-def test_history_page_renders(admin_client):
-    rows = create_admin_rows()
-
-    assert admin_client.get(reverse("admin:queues_inboxmessage_history", args=[rows[InboxMessage]])).status_code == 200

@@ -137,13 +137,10 @@ def test_username_is_escaped(signed_in, django_user_model):
 def test_admin_escapes_untrusted_text(admin_client):
     letter = create_hostile_letter(HOSTILE[1])
 
-    for model, key in (("deadletter", letter.pk), ("operatoraction", None), ("occurrence", None)):
-        urls = [reverse(f"admin:deadletters_{model}_changelist")]
-        urls += [reverse(f"admin:deadletters_{model}_change", args=[key])] if key else []
-        for url in urls:
-            response = admin_client.get(url)
-            assert response.status_code == 200
-            assert "<script>document" not in response.content.decode()
+    for url in (reverse("admin:deadletters_deadletter_changelist"), ADMIN_PAGE.format(letter=letter.pk)):
+        response = admin_client.get(url)
+        assert response.status_code == 200
+        assert "<script>document" not in response.content.decode()
 
 
 ADMIN_PAGE = "/admin/deadletters/deadletter/{letter}/change/"

@@ -6,7 +6,7 @@ from django.contrib.auth.models import User
 from django.db import OperationalError, connection
 from django.urls import include, path
 
-from deadletters.models import DeadLetter, LastVisit, Note, OperatorAction
+from deadletters.models import DeadLetter, Note, OperatorAction
 from deadletters.web.common.http import stream_with_timeout
 from queues.models import SourcePause
 from tests.support.access_table import ACCESS_RULES
@@ -68,18 +68,6 @@ def test_streamed_chunk_times_out():
 
     with lock_table("wh_dead_letters"), pytest.raises(OperationalError):
         next(chunks)
-
-
-@pytest.mark.parametrize("name", ["overview", "group_list"])
-def test_visit_tracking_does_not_block_the_page(admin_client, settings, name):
-    settings.DEADLETTERS = {}
-
-    with lock_table(LastVisit._meta.db_table):
-        connection.close()  # a new session has not compiled the SQL function yet
-        assert admin_client.get(get_url(name)).status_code == 200
-
-    admin_client.get(get_url(name))
-    assert LastVisit.objects.count() == 1
 
 
 def test_locked_queue_can_be_paused(admin_client, settings):

@@ -112,8 +112,8 @@ def test_viewer_is_offered_no_actions(signed_in, viewer):
     assert not select(signed_in(viewer).get(LIST), "#results :is(form, button, input)")
 
 
-def test_groups_since_the_previous_visit_are_marked(page, operator):
-    before = create_visit(operator) - timedelta(days=1)
+def test_groups_since_the_previous_visit_are_marked(page):
+    before = create_visit(page) - timedelta(days=1)
     create_group(first_seen_at=before)
     marked = {create_group().title, create_group(first_seen_at=before, state="regressed").title}
 

@@ -7,7 +7,6 @@ from uuid import uuid4
 import pytest
 from django.db import connection
 from django.test.utils import CaptureQueriesContext
-from django.urls import reverse
 from django.utils import timezone
 
 from deadletters.models import DeadLetter, ItemState, OperatorAction, RecoveryRun, RunKind, RunState
@@ -229,11 +228,3 @@ def test_query_count_does_not_grow_with_letters(page, django_assert_num_queries)
 
     with django_assert_num_queries(len(queries)):
         page.get(large.get_absolute_url())
-
-
-def test_admin_links_to_the_run_page(admin_client):
-    run = create_started()
-
-    response = admin_client.get(reverse("admin:deadletters_recoveryrun_change", args=[run.pk]))
-
-    assert run.get_absolute_url() in get_links(response)

@@ -196,7 +196,7 @@ def test_slow_section_does_not_affect_the_others(page, settings, monkeypatch):
 
 
 def test_query_counts_do_not_grow_with_rows(page, operator):
-    create_visit(operator)
+    create_visit(page)
     page.get(OVERVIEW)
     query_counts = []
     for size in (1, 4):

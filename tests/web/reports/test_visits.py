@@ -3,18 +3,22 @@
 from datetime import timedelta
 
 import pytest
+from django.db import connection
+from django.urls import reverse
 from django.utils import timezone
 
-from deadletters.models import LastVisit, OperatorAction
+from deadletters.core import visits
+from deadletters.models import OperatorAction
+from tests.support.factories import PASSWORD
 from tests.support.grouping import create_group
-from tests.support.html import get_links, get_text, select
+from tests.support.html import HTMX, get_links, get_text, select
 from tests.support.overview import OVERVIEW, count_listed_letters, create_visit, get_section, get_section_value
 
 pytestmark = pytest.mark.django_db
 
 
-def test_new_and_regressed_groups_are_counted_and_marked(page, operator):
-    before = create_visit(operator) - timedelta(days=1)
+def test_new_and_regressed_groups_are_counted_and_marked(page):
+    before = create_visit(page) - timedelta(days=1)
     create_group(first_seen_at=before)
     marked = {create_group().title, create_group(first_seen_at=before, state="regressed").title}
 
@@ -26,27 +30,56 @@ def test_new_and_regressed_groups_are_counted_and_marked(page, operator):
     assert count_listed_letters(page, get_links(get_section(page, "activity"), "li a")[0]) == 3
 
 
-def test_reload_continues_the_visit(page, operator):
-    previous = create_visit(operator)
+@pytest.mark.parametrize("engine", ["db", "signed_cookies"])
+def test_visit_continues_until_the_user_is_inactive(signed_in, operator, settings, engine):
+    settings.SESSION_ENGINE = f"django.contrib.sessions.backends.{engine}"
+    page = signed_in(operator)
+    previous = create_visit(page)
+    assert page.get(OVERVIEW).context["previous_visit"] == previous
+    assert visits.get_previous_visit(page.session) == previous
 
-    assert [page.get(OVERVIEW).context["previous_visit"] for _ in range(2)] == [previous, previous]
+    create_visit(page, before=timedelta(minutes=29))
+    assert page.get(OVERVIEW).context["previous_visit"] == previous
 
-
-def test_inactivity_starts_a_new_visit(page, operator):
-    create_visit(operator)
-    page.get(OVERVIEW)
-    last_view = timezone.now() - timedelta(minutes=31)
-    LastVisit.objects.update(seen_at=last_view)
-
+    last_view = create_visit(page, before=timedelta(minutes=31))
     assert page.get(OVERVIEW).context["previous_visit"] == last_view
 
 
-def test_polling_does_not_record_a_visit(page, operator):
-    previous = create_visit(operator)
+def test_polling_does_not_write_the_session(page):
+    create_visit(page)
+    before = dict(page.session)
 
     get_section(page, "groups")
+    page.get(reverse("deadletters:group_list"), headers=HTMX)
 
-    assert LastVisit.objects.get().seen_at == previous
+    assert dict(page.session) == before
+
+
+def test_quick_reload_does_not_write_the_session(page):
+    page.get(OVERVIEW)
+    before = dict(page.session)
+
+    page.get(OVERVIEW)
+
+    assert dict(page.session) == before
+
+
+@pytest.mark.parametrize("name", ["overview", "group_list"])
+def test_page_loads_if_the_session_is_read_only(page, name):
+    create_visit(page)
+    with connection.cursor() as cursor:
+        cursor.execute("SET LOCAL transaction_read_only = on")
+
+    assert page.get(reverse(f"deadletters:{name}")).status_code == 200
+
+
+def test_new_session_continues_from_the_previous_sign_in(client, operator):
+    operator.last_login = yesterday = timezone.now() - timedelta(days=1)
+    operator.save()
+
+    client.post(reverse("login"), {"login": operator.username, "password": PASSWORD})
+
+    assert client.get(OVERVIEW).context["previous_visit"] == yesterday
 
 
 def test_nothing_is_new_on_the_first_visit(page):
@@ -56,7 +89,7 @@ def test_nothing_is_new_on_the_first_visit(page):
 
 
 def test_recent_actions_of_other_users_are_listed(page, operator):
-    previous = create_visit(operator)
+    previous = create_visit(page)
     OperatorAction.objects.create(actor="olga", actor_id=str(operator.pk), action="pause")
     OperatorAction.objects.create(actor="ann", actor_id="0", action="pause", reason="token=hunter2")
     OperatorAction.objects.create(actor="bob", actor_id="0", action="pause", at=previous - timedelta(days=1))
@@ -68,8 +101,8 @@ def test_recent_actions_of_other_users_are_listed(page, operator):
     assert "hunter2" not in response.text
 
 
-def test_action_of_another_user_links_to_its_target(page, operator):
-    create_visit(operator)
+def test_action_of_another_user_links_to_its_target(page):
+    create_visit(page)
     group = create_group()
     OperatorAction.objects.create(actor="ann", actor_id="0", action="triage", group_id=group.pk)
     page.get(OVERVIEW)
