@@ -67,15 +67,10 @@ def get_handled_types(perspective: str | None = None) -> set[str]:
     """Return the message types, or a perspective's event types, of workers seen within UNHANDLED_GRACE_SECONDS."""
     window = timedelta(seconds=max(conf().unhandled_grace_seconds, conf().instance_timeout_seconds))
     instances = ServiceInstance.objects.filter(last_heartbeat_at__gt=Now() - window)
-    handled: set[str] = set()
-    # Workers written in other languages may report values of any shape.
-    for reported in instances.values_list(
-        "metadata__perspectives" if perspective else "metadata__types", flat=True
-    ).distinct():
-        types = reported.get(perspective) if isinstance(reported, dict) else reported
-        if isinstance(types, list):
-            handled.update(map(str, types))
-    return handled
+    if perspective:
+        reports = instances.values_list("metadata__perspectives", flat=True).distinct()
+        return {name for report in reports if report for name in report.get(perspective, ())}
+    return {name for types in instances.values_list("metadata__types", flat=True).distinct() for name in types or ()}
 
 
 def get_live_builds() -> Sequence[Build]:

@@ -69,19 +69,15 @@ class Build:
 
 _BUILDS = """
 WITH live AS MATERIALIZED (
-    SELECT service_name AS service, metadata,
-           CASE jsonb_typeof(metadata -> 'generation') WHEN 'string' THEN metadata ->> 'generation' END AS name
+    SELECT service_name AS service, metadata, metadata ->> 'generation' AS name
       FROM wh_service_instances
      WHERE last_heartbeat_at > clock_timestamp() - %s * interval '1 second'
 ), handled AS (
     SELECT l.service, l.name, t.type, NULL AS perspective FROM live l
-     CROSS JOIN LATERAL jsonb_array_elements_text(
-           CASE jsonb_typeof(l.metadata -> 'types') WHEN 'array' THEN l.metadata -> 'types' ELSE '[]' END) AS t(type)
+     CROSS JOIN LATERAL jsonb_array_elements_text(l.metadata -> 'types') AS t(type)
      UNION ALL
     SELECT l.service, l.name, NULL, p.perspective FROM live l
-     CROSS JOIN LATERAL jsonb_object_keys(
-           CASE jsonb_typeof(l.metadata -> 'perspectives') WHEN 'object' THEN l.metadata -> 'perspectives'
-                ELSE '{}' END) AS p(perspective)
+     CROSS JOIN LATERAL jsonb_object_keys(l.metadata -> 'perspectives') AS p(perspective)
      UNION ALL
     SELECT l.service, l.name, NULL, NULL FROM live l
 )

@@ -1,21 +1,16 @@
 """Queries for worker processes and their heartbeats."""
 
-import json
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from typing import Any
 from uuid import UUID
 
 from django.db import connection
-from django.db.models import BooleanField, Case, QuerySet, When
-from django.db.models.fields.json import KT
+from django.db.models import Q, QuerySet
 from django.db.models.functions import Now
 
-from deadletters.filters import parse_uuid
 from queues.conf import conf
-from queues.core.payloads import measure_depth
-from queues.core.text import truncate
 from queues.models import ServiceInstance
 
 MAX_WORKERS = 200
@@ -23,18 +18,15 @@ MAX_NAMES = 500
 SCAN_LIMIT = 5_000
 """Due messages examined per source when looking for unhandled lanes."""
 
-_MAX_LIST_LENGTH = 256 * 1024
-"""Longer lists in a worker's metadata are ignored. In characters of JSON."""
-
 
 @dataclass(frozen=True, kw_only=True)
 class RunningMessage:
     """The message that a worker reported in its last heartbeat."""
 
-    message_id: UUID | None
+    message_id: UUID
     type: str
-    attempt: str
-    started_at: datetime | None
+    attempt: int
+    started_at: datetime
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -58,15 +50,13 @@ class Worker:
 
 def get_workers() -> Sequence[Worker]:
     """Return the workers, most recent heartbeat first."""
-    return [
-        _build_worker(row)
-        for row in _get_rows().order_by("-is_alive", "-last_heartbeat_at", "instance_id")[:MAX_WORKERS]
-    ]
+    instances = _get_instances().order_by("-last_heartbeat_at", "instance_id")[:MAX_WORKERS]
+    return [_build_worker(instance) for instance in instances]
 
 
 def get_workers_by_id(ids: Iterable[UUID]) -> Mapping[UUID, Worker]:
     """Return the given workers by id, omitting those whose record has been cleaned up."""
-    return {row["instance_id"]: _build_worker(row) for row in _get_rows().filter(instance_id__in=set(ids))}
+    return {instance.pk: _build_worker(instance) for instance in _get_instances().filter(pk__in=set(ids))}
 
 
 def get_unhandled_lanes(workers: Sequence[Worker], *, now: datetime) -> Sequence[str]:
@@ -98,76 +88,33 @@ SELECT ARRAY(SELECT DISTINCT i.message_type
 """
 
 
-def _get_rows() -> QuerySet[Any, dict[str, Any]]:
-    """Select metadata keys as text, because another program may store JSON nested too deeply for Python to parse."""
+def _get_instances() -> QuerySet[Any]:
     timeout = timedelta(seconds=conf().instance_timeout_seconds)
-    alive = Case(When(last_heartbeat_at__gt=Now() - timeout, then=True), default=False, output_field=BooleanField())
-    rows: QuerySet[Any] = ServiceInstance.objects.all()
-    values: QuerySet[Any, dict[str, Any]] = rows.annotate(
-        is_alive=alive,
-        generation=KT("metadata__generation"),
-        draining=KT("metadata__draining"),
-        polled_at=KT("metadata__ticked_at"),
-        types=KT("metadata__types"),
-        perspectives=KT("metadata__perspectives"),
-        running_id=KT("metadata__message__id"),
-        running_type=KT("metadata__message__type"),
-        running_attempt=KT("metadata__message__attempt"),
-        running_since=KT("metadata__message__started_at"),
-    ).values(*_COLUMNS)
-    return values
+    return ServiceInstance.objects.annotate(is_alive=Q(last_heartbeat_at__gt=Now() - timeout))
 
 
-_COLUMNS = (
-    *("instance_id", "service_name", "host_name", "process_id", "started_at", "last_heartbeat_at", "is_alive"),
-    *("generation", "draining", "polled_at", "types", "perspectives"),
-    *("running_id", "running_type", "running_attempt", "running_since"),
-)
-
-
-def _build_worker(row: Mapping[str, Any]) -> Worker:
+def _build_worker(instance: Any) -> Worker:
+    """Read a row's metadata, which `queues.heartbeat` documents."""
+    metadata, running = instance.metadata or {}, None
+    if message := metadata.get("message"):
+        running = RunningMessage(
+            message_id=UUID(message["id"]),
+            type=message["type"],
+            attempt=message["attempt"],
+            started_at=datetime.fromisoformat(message["started_at"]),
+        )
     return Worker(
-        instance_id=row["instance_id"],
-        service=row["service_name"],
-        host=row["host_name"],
-        process_id=row["process_id"],
-        started_at=row["started_at"],
-        heartbeat_at=row["last_heartbeat_at"],
-        is_alive=row["is_alive"],
-        generation=row["generation"] or "",
-        draining=row["draining"] or "",
-        running=_build_running_message(row),
-        polled_at=_parse_datetime(row["polled_at"]),
-        types=_parse_names(row["types"]),
-        perspectives=_parse_names(row["perspectives"]),
+        instance_id=instance.pk,
+        service=instance.service_name,
+        host=instance.host_name,
+        process_id=instance.process_id,
+        started_at=instance.started_at,
+        heartbeat_at=instance.last_heartbeat_at,
+        is_alive=instance.is_alive,
+        generation=metadata.get("generation") or "",
+        draining=metadata.get("draining") or "",
+        running=running,
+        polled_at=datetime.fromisoformat(metadata["ticked_at"]) if "ticked_at" in metadata else None,
+        types=metadata.get("types", []),
+        perspectives=list(metadata.get("perspectives", {})),
     )
-
-
-def _build_running_message(row: Mapping[str, Any]) -> RunningMessage | None:
-    if not row["running_type"]:
-        return None
-    return RunningMessage(
-        message_id=parse_uuid(row["running_id"] or ""),
-        type=row["running_type"],
-        attempt=truncate(row["running_attempt"] or "", 20),
-        started_at=_parse_datetime(row["running_since"]),
-    )
-
-
-def _parse_datetime(text: str | None) -> datetime | None:
-    try:
-        timestamp = datetime.fromisoformat(text) if text else None
-        return timestamp if timestamp is None or timestamp.tzinfo else timestamp.replace(tzinfo=UTC)
-    except ValueError:
-        return None
-
-
-def _parse_names(text: str | None) -> Sequence[str]:
-    """Return the strings of a JSON array or the keys of a JSON object. Ignore any other value."""
-    if not text or len(text) > _MAX_LIST_LENGTH or measure_depth(text) > 3:
-        return ()
-    try:
-        value = json.loads(text)
-    except ValueError:
-        return ()
-    return [name for name in value if isinstance(name, str)] if isinstance(value, list | dict) else ()

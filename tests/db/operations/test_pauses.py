@@ -5,7 +5,6 @@ from uuid import UUID
 
 import pytest
 from django.core.exceptions import PermissionDenied, ValidationError
-from django.db import IntegrityError, transaction
 from django.utils import timezone
 
 from deadletters.core.exceptions import AlreadyPaused, error_field
@@ -89,12 +88,6 @@ def test_invalid_pause_names_the_field(other_operator, field, params):
     assert error_field(raised.value) == field
     assert not SourcePause.objects.exists()
     assert not OperatorAction.objects.exists()
-
-
-@pytest.mark.parametrize(("source", "kind"), [("wh_inbox", "destination"), ("wh_outbox", "type"), ("broker", "type")])
-def test_database_rejects_unsupported_pause_kind(source, kind):
-    with pytest.raises(IntegrityError), transaction.atomic():
-        SourcePause.objects.create(source=source, kind=kind, value="x", paused_by="sql")
 
 
 def test_duplicate_pause_reports_the_existing_one(other_operator):

@@ -10,7 +10,7 @@ from django.db import NotSupportedError, connection, transaction
 from deadletters.letters.services.transitions import recover
 from deadletters.models import DeadLetter
 from queues import NewMessage, Terminal, append_event, handles, projects, publish, send, send_many
-from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES, SOURCES
+from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES
 from queues.models import CounterDelta, CounterTotal, InboxMessage
 from queues.perspectives import subscribe
 from queues.store.counters import Counters, get_counters, roll_up
@@ -155,8 +155,7 @@ def test_truncate_counts_rows_as_removed(sql):
 
 
 @pytest.mark.django_db(transaction=True)
-@pytest.mark.parametrize("level", ["REPEATABLE READ", "SERIALIZABLE"])
-@pytest.mark.parametrize("source", SOURCES)
+@pytest.mark.parametrize(("source", "level"), [(INBOX, "REPEATABLE READ"), ("wh_outbox", "SERIALIZABLE")])
 def test_truncate_requires_read_committed(source, level, sql):
     def truncate():
         with transaction.atomic():

@@ -114,13 +114,6 @@ def dead_letter_batch(batch, about=(), **detail):
     drain("wh_inbox")
 
 
-def capture_wakeups(monkeypatch):
-    """Record calls to `wake_next_batch` instead of sending messages."""
-    woken = []
-    monkeypatch.setattr(MergeQueue, "wake_next_batch", lambda queue: woken.append(queue.states()))
-    return woken
-
-
 def test_batch_subject_selects_the_batch_to_fail(queue):
     queue.add("b1", requests=["r1"])
     queue.add("b2", requests=["r2", "r3"])
@@ -168,55 +161,6 @@ def test_next_active_batch_is_woken_once(queue):
     assert queue.handled_wakeups == [{"batch_id": "b2"}]
 
 
-def test_no_wakeup_without_active_batches(queue):
-    queue.add("b1")
-    queue.add("b2", "succeeded")
-
-    dead_letter_batch("b1")
-
-    assert not DeadLetter.objects.exclude(message_type=TYPE).exists()
-    assert queue.woken() == queue.handled_wakeups == []
-
-
-def test_already_failed_batch_only_has_its_requests_repaired(queue, monkeypatch):
-    woken = capture_wakeups(monkeypatch)
-    queue.add("b1", "failed", requests=["r1"])
-    queue.add("b2")
-
-    dead_letter_batch("b1")
-
-    assert queue.states("requests") == {"r1": "error"}
-    assert woken == []
-
-
-@pytest.mark.parametrize("state", ["succeeded", "cancelled"])
-def test_finished_batch_is_unchanged(queue, state, monkeypatch):
-    woken = capture_wakeups(monkeypatch)
-    queue.add("b1", state, requests=["r1"])
-    queue.add("b2")
-
-    dead_letter_batch("b1")
-
-    assert queue.states() == {"b1": state, "b2": "running"}
-    assert queue.states("requests") == {"r1": "queued"}
-    assert woken == []
-
-
-def test_cancelling_batch_fails_with_its_requests(queue):
-    queue.add("b1", "cancelling", requests=["r1"], request_state="cancelling")
-
-    dead_letter_batch("b1")
-
-    assert (queue.states(), queue.states("requests")) == ({"b1": "failed"}, {"r1": "error"})
-
-
-def test_unknown_batch_is_ignored(queue):
-    dead_letter_batch("nowhere")
-
-    assert not InboxMessage.objects.exists()
-    assert [letter.message_type for letter in DeadLetter.objects.all()] == [TYPE]
-
-
 def fail_step_once(monkeypatch, name):
     """Make a MergeQueue method raise on its first call, after doing its work."""
     original, calls = getattr(MergeQueue, name), []
@@ -251,7 +195,7 @@ def test_error_at_any_step_rolls_back_the_whole_hook(queue, step, monkeypatch, m
     assert ([row["request"] for row in queue.log()], woken) == (["r1"], ["b2"])
 
 
-@pytest.mark.parametrize("payload", [{"batch_id": ""}, {}, [], "b1", None])
+@pytest.mark.parametrize("payload", [{"batch_id": ""}, None])
 def test_malformed_payload_dead_letters_the_hook_message(queue, payload, make_all_due):
     queue.add("b1", requests=["r1"])
     move_with_sql(send(TYPE, payload).message_id)

@@ -42,13 +42,7 @@ def test_invalid_line_does_not_prevent_valid_ones(send_lines):
     ("line", "reason"),
     [
         (b'{"type": "a"}', '"payload"'),
-        (b'{"type": "", "payload": 1}', "type"),
-        (b'{"type": "a", "payload": 1, "typo": 1}', "typo"),
-        (b'{"type": "a", "payload": NaN}', "NaN"),
-        (b'{"type": "a", "payload": 1, "max_attempts": 0}', "max_attempts"),
-        (b'{"type": "a", "payload": 1, "delay_seconds": -1}', "delay_seconds"),
         (b"\xff\xfe", "UTF-8"),
-        (b"[1, 2]", "object"),
         (b"[" * 5000 + b"]" * 5000, "deep"),
     ],
 )

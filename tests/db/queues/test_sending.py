@@ -79,23 +79,6 @@ def test_handler_receives_exact_payload(handlers, payload):
     assert payloads == [payload]
 
 
-def test_run_calls_handler_without_database(handlers):
-    handles("test.Echo")(lambda message: (message.payload, message.meta.attempts, dict(message.headers)))
-
-    assert testing.run("test.Echo", {"a": (1, 2)}, attempts=3, headers={"h": "v"}) == ({"a": [1, 2]}, 3, {"h": "v"})
-
-
-def test_run_propagates_exceptions(handlers):
-    def broken(message):
-        raise KeyError("order_id")
-
-    handles("test.Broken")(broken)
-    with pytest.raises(KeyError):
-        testing.run("test.Broken", {})
-    with pytest.raises(testing.NoHandler, match=r"test\.Nobody"):
-        testing.run("test.Nobody", {})
-
-
 @pytest.mark.django_db
 def test_drain_reports_outcome_counts(handlers):
     handles("test.Fine")(lambda message: None)

@@ -8,8 +8,6 @@ from django.db import transaction
 from kombu.exceptions import OperationalError
 
 from queues import send, wakeups
-from queues.conf import QueueSettings
-from queues.core.exceptions import InvalidSetting
 from queues.core.sources import INBOX, OUTBOX
 from queues.models import InboxMessage
 
@@ -139,8 +137,3 @@ def test_unreachable_broker_is_not_retried_before_the_next_poll(configure, monke
 
     assert InboxMessage.objects.count() == 2
     assert len(attempts) == 1
-
-
-def test_negative_debounce_interval_is_rejected():
-    with pytest.raises(InvalidSetting, match="WAKEUP_DEBOUNCE_MS"):
-        QueueSettings(wakeup_debounce_ms=-1)

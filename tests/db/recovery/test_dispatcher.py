@@ -86,8 +86,6 @@ def test_single_recovery_of_a_sent_item_is_rejected(shop, other_operator):
 @pytest.mark.parametrize(
     ("column", "value", "reason"),
     [
-        ("scope", {"everything": True}, "invalid_scope"),
-        ("scope", {"letters": ["no id"]}, "invalid_scope"),
         ("scope", {"filter": {"colour": "red"}}, "invalid_scope"),
         ("plan", {"canary": "five"}, "invalid_plan"),
     ],

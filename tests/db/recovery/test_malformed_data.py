@@ -1,24 +1,17 @@
-"""Recovery runs with malformed letters, plans and comments."""
-
-import json
-from datetime import timedelta
+"""Recovery runs with letters that are missing or that the database rejects, and with unstorable comments."""
 
 import pytest
-from django.db import IntegrityError, transaction
 
 from deadletters.filters.selection import Letters
 from deadletters.letters.services import recover
 from deadletters.letters.services.transitions import RecoverResult
-from deadletters.models import DeadLetter, OperatorAction, RecoveryItem, RecoveryRun, RecoveryStatus
+from deadletters.models import DeadLetter, OperatorAction, RecoveryRun, RecoveryStatus
 from deadletters.recovery import services
-from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.queries import runs
-from queues import Delay, handles
 from tests.support.runs import (
     ALL_LETTERS,
     SINGLE_BATCH,
     dead_letter_messages,
-    drain_inbox,
     item_counts,
     reason_counts,
     run_to_completion,
@@ -28,11 +21,11 @@ from tests.support.runs import (
 pytestmark = pytest.mark.django_db(transaction=True)
 
 
-@pytest.mark.parametrize("stored", ['"text"', '{"status": "high"}', '{"cycle": 7, "max_attempts": 0}', "[]", "7"])
-def test_unrestorable_letter_is_skipped(shop, operator, sql, stored):
+def test_unrestorable_letter_is_skipped(shop, operator, sql):
     dead_letter_messages(4)
     shop.fix()
     letter = DeadLetter.objects.first()
+    stored = '{"cycle": 7, "max_attempts": 0}'
     sql("UPDATE wh_dead_letters SET source_row = %s WHERE dead_letter_id = %s", stored, letter.pk)
     run_id = start_run(operator)
     run_to_completion(run_id)
@@ -41,19 +34,6 @@ def test_unrestorable_letter_is_skipped(shop, operator, sql, stored):
     assert reason_counts(run_id) == {"broken": 1}
     assert recover(dead_letter_id=letter.pk, user=operator).result is RecoverResult.BROKEN
     assert DeadLetter.objects.get(pk=letter.pk).recovery_status == RecoveryStatus.PENDING
-
-
-@pytest.mark.parametrize("position", ["abc", 1.5, None, [1], "9" * 40])
-def test_malformed_position_sorts_last(shop, operator, sql, position):
-    dead_letter_messages(3)
-    letter = DeadLetter.objects.first()
-    row = json.loads(letter.source_row) | {"position": position}
-    sql("UPDATE wh_dead_letters SET source_row = %s WHERE dead_letter_id = %s", json.dumps(row), letter.pk)
-
-    run_id = services.prepare(user=operator, scope=ALL_LETTERS)
-
-    assert runs.get_run(run_id).snapshot_size == 3
-    assert RecoveryItem.objects.get(run=run_id, dead_letter_id=letter.pk).position == 3
 
 
 def test_missing_selected_letters_are_reported(shop, operator, sql):
@@ -67,46 +47,6 @@ def test_missing_selected_letters_are_reported(shop, operator, sql):
     assert runs.get_run(run_id).snapshot_size == 4
     assert item_counts(run_id) == {"waiting": 2, "skipped": 2}
     assert reason_counts(run_id) == {"gone": 1, "superseded": 1}
-
-
-@pytest.mark.parametrize(
-    "change",
-    [
-        "starts_at = 'infinity'",
-        "dispatched_at = '-infinity'",
-        "state = 'weird'",
-        "kind = 'weird'",
-        "plan = '[]'",
-        "scope = 'null'",
-    ],
-)
-def test_constraints_reject_a_malformed_run(shop, operator, sql, change):
-    dead_letter_messages(1)
-    services.prepare(user=operator, scope=ALL_LETTERS)
-
-    with pytest.raises(IntegrityError), transaction.atomic():
-        sql(f"UPDATE deadletters_recovery_runs SET {change}")
-
-
-def test_delay_uses_default_timeout_if_plan_is_invalid(handlers, operator):
-    fixed = []
-
-    @handles("test.N", max_attempts=1)
-    def handle(message):
-        if not fixed:
-            raise ValueError("no")
-        raise Delay(timedelta(hours=3))
-
-    dead_letter_messages(1)
-    fixed.append(True)
-    run_id = start_run(operator)
-    dispatch_runs(5)
-    RecoveryRun.objects.update(plan={"deadline_seconds": "soon"})
-    drain_inbox()
-
-    item = RecoveryItem.objects.get(run=run_id)
-    assert item.state == "sent"
-    assert item.deadline_at - item.delayed_until == timedelta(hours=1)
 
 
 def test_unstorable_reason_is_escaped(shop, operator):

@@ -38,7 +38,7 @@ def create_worker(*types, perspectives=()):
         service_name="shop",
         host_name="host-a",
         process_id=7,
-        metadata={"types": list(types), "perspectives": list(perspectives)},
+        metadata={"types": list(types), "perspectives": {name: [] for name in perspectives}},
     )
 
 

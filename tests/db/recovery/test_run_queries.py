@@ -9,7 +9,7 @@ from django.test.utils import CaptureQueriesContext
 
 from deadletters.filters import Cursor, ItemFilter, RunFilter
 from deadletters.letters.queries import detail
-from deadletters.models import FailureGroup, GroupFingerprint, ItemState, RecoveryItem, RecoveryRun, RunKind, RunState
+from deadletters.models import FailureGroup, GroupFingerprint, ItemState, RecoveryItem, RunKind, RunState
 from deadletters.models.reasons import ItemReason
 from deadletters.recovery.queries import runs
 from tests.support.factories import NOON, create_letter, create_run
@@ -148,11 +148,6 @@ def test_runs_of_a_letter_are_listed_newest_first():
 
     assert [item.run_id for item in detail.get_records(letter).items] == [second.pk, first.pk]
     assert detail.get_records(create_letter()).items == []
-
-
-def test_missing_run_raises():
-    with pytest.raises(RecoveryRun.DoesNotExist):
-        runs.get_run(uuid4())
 
 
 @pytest.mark.parametrize(

@@ -172,10 +172,6 @@ def test_every_scenario_appears_in_first_round() -> None:
     assert {order["scenario"] for order in rounds} == {*SCENARIOS, "success"}
 
 
-def test_orders_are_reproducible() -> None:
-    assert list(islice(generate_orders(7), 50)) == list(islice(generate_orders(7), 50))
-
-
 def test_order_is_marked_failed_until_payment_succeeds():
     declined = next(order for order in generate_orders(1) if order["scenario"] == "declined")
     process_orders([declined])

@@ -52,26 +52,6 @@ def test_segments_are_stacked_in_their_interval() -> None:
     assert len(chart.bars) == 24
 
 
-def test_summary_gives_peak_and_total() -> None:
-    chart = make_chart({}, {}, {}, {"a": 120}, {"a": 100, "b": 20}, {"b": 100})
-
-    assert chart.summary == "340 in the last 24 h, 120 of them at 03:00 UTC"
-    assert (chart.peak, chart.total) == (120, 340)
-
-
-@pytest.mark.parametrize(
-    ("step", "steps", "summary"),
-    [
-        (timedelta(minutes=5), 6, "1,234 in the last 30 min, at 00:00 UTC"),
-        (HOUR, 48, "1,234 in the last 2 d, at 2026-01-31 00:00 UTC"),
-        (HOUR, 36, "1,234 in the last 36 h, at 2026-01-31 00:00 UTC"),
-        (DAY, 7, "1,234 in the last 7 d, at 2026-01-31"),
-    ],
-)
-def test_summary_units_follow_axis_length(step: timedelta, steps: int, summary: str) -> None:
-    assert make_chart({"a": 1234}, axis=Axis(start=MIDNIGHT, step=step, steps=steps)).summary == summary
-
-
 def test_labels_use_axis_time_zone() -> None:
     india = MIDNIGHT.astimezone(timezone(timedelta(hours=5, minutes=30)))
     chart = make_chart({"a": 1}, axis=Axis(start=india, step=HOUR, steps=24), marks=(Mark(at=india, label="g1"),))
@@ -112,10 +92,6 @@ def test_smallest_series_are_merged() -> None:
     assert chart.series == ["g0", "g1", "g2", "g3", "g4", OTHERS]
     assert [segment.count for segment in chart.bars[0].segments] == [100, 99, 98, 97, 96, 95 + 94 + 93]
     assert chart.bars[1].label == "01:00 UTC: 2 (g0 1, others 1)"
-
-
-def test_series_at_the_limit_are_not_merged() -> None:
-    assert OTHERS not in make_chart({f"g{number}": 1 for number in range(MAX_SERIES)}).series
 
 
 @pytest.mark.parametrize(

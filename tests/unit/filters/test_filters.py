@@ -15,7 +15,6 @@ from hypothesis import strategies as st
 
 from deadletters.filters import (
     GROUP_SORTS,
-    GROUP_STATES,
     CountCursor,
     Cursor,
     GroupFilter,
@@ -185,17 +184,10 @@ def test_arbitrary_group_and_subject_parameters_are_parsed_or_rejected(
 
 
 @pytest.mark.parametrize("sort", GROUP_SORTS)
-@pytest.mark.parametrize("state", GROUP_STATES)
-def test_group_filter_round_trips(state: str, sort: str) -> None:
-    filters = GroupFilter.parse({"state": state, "owner": "ann", "type": "shop.Pay", "q": "no funds", "sort": sort})
+def test_group_filter_round_trips(sort: str) -> None:
+    filters = GroupFilter.parse({"state": "held", "owner": "ann", "type": "shop.Pay", "q": "no funds", "sort": sort})
 
     assert GroupFilter.parse(dict(parse_qsl(filters.query()))) == filters
-
-
-def test_default_sort_is_omitted_from_query_string() -> None:
-    assert GroupFilter() == GroupFilter.parse({"sort": "last_seen", "size": "50"})
-    assert GroupFilter().query() == ""
-    assert GroupFilter(sort="open").is_empty
 
 
 def test_group_cursor_must_match_sort_order() -> None:

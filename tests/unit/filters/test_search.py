@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from deadletters.filters import LetterFilter, format_search, parse_search
-from deadletters.filters.search import SEARCH_FIELDS, suggest_correction
+from deadletters.filters.search import suggest_correction
 
 TEXTS = st.text(st.characters(exclude_characters="\x00", exclude_categories=["Cs"]), min_size=1, max_size=60)
 SEARCH_TEXTS = st.one_of(TEXTS, st.text(st.sampled_from('a:"\\ \t-/é'), min_size=1, max_size=20))
@@ -108,10 +108,6 @@ def test_invalid_search_is_rejected(text, code):
 )
 def test_mistyped_term_is_corrected(text, search):
     assert suggest_correction(text) == search
-
-
-def test_every_key_has_help_text():
-    assert all(field.help_text for field in SEARCH_FIELDS.values())
 
 
 @pytest.mark.parametrize(

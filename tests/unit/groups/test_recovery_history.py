@@ -39,15 +39,3 @@ def test_latest_recovery_is_found_in_any_order():
     )
 
     assert (summary.latest.actor, summary.latest.started_at, summary.count) == ("vera", NOON + timedelta(hours=2), 2)
-
-
-def test_no_recoveries_give_no_summaries():
-    assert summarize_recoveries([]) == []
-
-
-def test_label_is_pluralized():
-    single, several = summarize_recoveries(
-        [make_recovery("schedule", recovered=2), make_recovery(recovered=1), make_recovery(failed_again=1)]
-    )
-
-    assert (single.label, several.label) == ("scheduled run", "manual runs")

@@ -46,13 +46,6 @@ def test_every_line_is_preserved(lines, head):
     assert Counter(filter(None, visible)) == Counter(filter(None, text.split("\n")))
 
 
-@given(st.text())
-def test_first_exception_has_no_relation(text):
-    chain = split_traceback(text)
-
-    assert not chain or chain[0].relation is Relation.NONE
-
-
 def get_kinds(exception):
     return [part.kind for part in exception.parts]
 

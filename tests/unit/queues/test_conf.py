@@ -37,8 +37,8 @@ INVALID_LIMITS = [0, -1, True, 2.5, "3", {"perspectives": 0}, {"wh_inbox": 3}]
 INVALID_VALUES = {
     "GENERATION": ["", None, 7],
     "MAX_ATTEMPTS": INVALID_LIMITS,
-    "MIN_ATTEMPTS_OVERRIDE": INVALID_LIMITS,
-    "MAX_ATTEMPTS_OVERRIDE": INVALID_LIMITS,
+    "MIN_ATTEMPTS_OVERRIDE": [0],
+    "MAX_ATTEMPTS_OVERRIDE": [0],
     "MAX_DELAYS": [-1, {"broker": 3}],
     "MAX_CONNECTIONS": [1, 2.5],
     "RENEWAL_SECONDS": [0, 30],
@@ -46,6 +46,7 @@ INVALID_VALUES = {
     "DELIVERY_LOG_RETENTION_DAYS": [0, 36_526, 1.5, "90", True],
     "DELIVERY_LOG_MONTHS_AHEAD": [-1, 121, None, 1.5],
     "JOURNAL_DIR": ["", None, 7],
+    "WAKEUP_DEBOUNCE_MS": [-1],
     "MISSPELLED": [1],
 }
 

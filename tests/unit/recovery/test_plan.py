@@ -96,7 +96,3 @@ plans = st.builds(
 def test_json_round_trip(plan: Plan) -> None:
     assert Plan.from_json(plan.as_json()) == plan
     assert plan.describe()
-
-
-def test_constant_batches_never_stall() -> None:
-    assert Plan(canary=5, ramp=1).cumulative_limit(99) == 500

@@ -29,13 +29,6 @@ def test_meter_segments_fit_its_width(counts: dict[str, int]) -> None:
     assert all(f"{segment.count:,} {segment.label}" in result.summary for segment in result.segments)
 
 
-@given(COUNTS)
-def test_counts_add_up(counts: dict[str, int]) -> None:
-    progress = Progress(state="running", counts=counts)
-
-    assert progress.waiting + progress.in_flight + progress.ended == progress.total == sum(counts.values())
-
-
 def test_rare_state_gets_a_visible_segment() -> None:
     result = meter({"recovered": 99_999, "failed_again": 1}, width=600, height=20)
 

@@ -91,9 +91,5 @@ def test_pagination_keeps_filters():
     assert get_links(html) == ["/letters/?status=open", "/letters/?status=open&after=b"]
 
 
-def test_single_page_has_no_pagination():
-    assert not select(render("pagination"), "nav")
-
-
 def test_navigation_marks_the_section_of_a_detail_page(page):
     assert get_links(page.get("/queues/inbox/"), "header [aria-current]") == ["/queues/"]

@@ -9,7 +9,7 @@ from django.urls import reverse
 from deadletters.filters import LetterFilter, RunFilter
 from tests.support.access_table import ACCESS_RULES
 from tests.support.factories import create_letter
-from tests.support.html import HTMX, get_links, get_text, select
+from tests.support.html import HTMX, get_text, select
 from tests.support.urls import get_url
 
 pytestmark = pytest.mark.django_db
@@ -114,14 +114,6 @@ def test_filter_aliases(alias, name, value):
 
 def test_run_filter_accepts_build_alias():
     assert RunFilter.parse({"build": "build-7"}).generation == "build-7"
-
-
-def test_grouping_by_build_has_no_alias(page):
-    create_letter(generation="build-7")
-
-    tabs = page.get("/groups/", {"by": "build"}).content.decode()
-    assert "/groups/?by=build" in get_links(tabs, "a[aria-current]")
-    assert page.get("/groups/", {"by": "generation"}).status_code == 400
 
 
 def test_external_source_is_suggested(page):

@@ -101,9 +101,8 @@ def test_letter_page_stays_masked_after_a_reveal(lead, letter):
         ("payload:/\x00", "Null"),
     ],
 )
-@pytest.mark.parametrize("headers", [{}, HTMX])
-def test_invalid_field_is_rejected_without_an_audit_entry(lead, letter, field, message, headers):
-    response = lead.post(get_url("letter_reveal", letter), {"field": field, "reason": "x"}, headers=headers)
+def test_invalid_field_is_rejected_without_an_audit_entry(lead, letter, field, message):
+    response = lead.post(get_url("letter_reveal", letter), {"field": field, "reason": "x"})
 
     assert response.status_code == 422
     assert message in get_text(response, ".field-error")

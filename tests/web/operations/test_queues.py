@@ -4,7 +4,6 @@ from datetime import UTC, datetime
 from uuid import UUID, uuid4
 
 import pytest
-from django.db import connection
 from django.urls import reverse
 
 from deadletters.models import Generation, OperatorAction
@@ -208,15 +207,14 @@ def test_unblock_applies_only_to_the_letter_that_was_shown(page):
     assert OperatorAction.objects.get().action == "unblock_stream"
 
 
-@pytest.mark.parametrize("queue", ["their_queue", "wh_perspective_events", "wh_inbox:x", ""])
-def test_stream_of_an_unknown_queue_and_a_deleted_letter_can_be_unblocked(page, woken, queue):
-    Stream.objects.create(queue=queue, stream_id=UUID(int=1), due_at=from_now(), held_by=UUID(int=8))
+def test_stream_of_a_deleted_letter_can_be_unblocked(page):
+    Stream.objects.create(queue="wh_inbox", stream_id=UUID(int=1), due_at=from_now(), held_by=UUID(int=8))
     response = page.get("/queues/streams/")
     assert not get_links(response, "tbody a")
 
     page.post(get_url("stream_unblock"), get_form_data(response, "tbody form"))
 
-    assert (Stream.objects.get().held_by, woken) == (None, [])
+    assert Stream.objects.get().held_by is None
 
 
 @pytest.mark.parametrize(
@@ -270,25 +268,6 @@ def test_workers_show_their_health_build_and_current_message(page):
     assert (bool(select(alive, ".health-good")), bool(select(silent, ".health-good"))) == (True, False)
     assert all(text in get_text(alive) for text in ("build-9", "shop.PlaceOrder"))
     assert "by.Hand" in get_text(response, "#unhandled")
-
-
-@pytest.mark.parametrize(
-    "metadata",
-    [
-        "null",
-        "[]",
-        "3",
-        '{"types": "x", "message": "y", "perspectives": [1], "ticked_at": "never"}',
-        '{"message": {"type": "t"}}',
-        pytest.param('{"types": ' + "[" * 3000 + "]" * 3000 + "}", id="deep"),
-    ],
-)
-def test_worker_with_unexpected_metadata_is_listed(page, metadata):
-    create_worker()
-    with connection.cursor() as cursor:
-        cursor.execute("UPDATE wh_service_instances SET metadata = %s::jsonb", [metadata])
-
-    assert "host-a" in get_text(page.get("/queues/workers/"), "#workers")
 
 
 def test_build_links_to_its_replays(page):

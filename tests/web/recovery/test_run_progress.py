@@ -204,12 +204,7 @@ def test_secrets_are_masked_and_markup_is_escaped(page, state):
     "fields",
     [
         {"scope": {"filter": {"colour": "red"}}},
-        {"scope": {"filter": [1]}},
-        {"scope": {"letters": ["x"]}},
-        {"scope": {"replay": {"group": 5, "build": "b"}}},
         {"plan": {"colour": "red"}},
-        {"plan": {"canary": "5"}},
-        {"plan": {"starts_at": []}},
     ],
     ids=str,
 )

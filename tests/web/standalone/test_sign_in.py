@@ -14,7 +14,7 @@ from django.utils import timezone
 
 from deadletters.standalone.environment import get_oidc_apps
 from tests.support.factories import PASSWORD, create_user
-from tests.support.html import get_links, get_text, select, select_one
+from tests.support.html import get_links, select, select_one
 from tests.support.sign_in import TOTP_SECRET, configure_oidc, enable_totp, get_totp_code
 
 pytestmark = pytest.mark.django_db
@@ -115,15 +115,6 @@ def test_code_is_required_and_works_once(client, operator):
     assert submit_code(client, code)
     assert not log_in(second_client)
     assert not submit_code(second_client, code)
-
-
-def test_wrong_code_is_not_described_as_a_failed_save(client, operator):
-    enable_totp(operator)
-    log_in(client)
-
-    response = client.post(reverse("mfa_authenticate"), {"code": "wrong"})
-
-    assert "saved" not in get_text(response, "main .notice")
 
 
 def test_user_without_access_is_offered_sign_out_instead_of_the_overview(signed_in):

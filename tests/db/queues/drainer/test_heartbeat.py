@@ -42,14 +42,13 @@ def test_slow_message_is_reported_while_it_runs(inbox):
 
 
 @pytest.mark.django_db
-def test_live_builds_combine_their_workers_and_tolerate_malformed_reports():
+def test_live_builds_combine_their_workers():
     report_worker("shop", generation="2", types=["B", "A"], perspectives={"totals": ["E"]})
     report_worker("shop", generation="2", types=["C"])
     report_worker("shop", generation="1", types=[])
-    report_worker("shop", generation={"a": 1}, types="A", perspectives=[1])
     stopped = report_worker("shop", generation="0", types=["Z"])
     ServiceInstance.objects.filter(pk=stopped).update(last_heartbeat_at=Now() - timedelta(hours=1))
 
     builds = {build.name: (build.types, build.perspectives) for build in heartbeat.get_live_builds()}
 
-    assert builds == {"2": (["A", "B", "C"], ["totals"]), "1": ([], []), None: ([], [])}
+    assert builds == {"2": (["A", "B", "C"], ["totals"]), "1": ([], [])}

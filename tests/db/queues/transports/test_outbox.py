@@ -15,7 +15,6 @@ from queues.core.exceptions import InvalidSetting
 from queues.core.outcomes import Cause, OutcomeKind
 from queues.core.sources import OUTBOX
 from queues.models import DeliveryLogEntry, InboxMessage, OutboxMessage
-from queues.outbox import is_atomic
 from queues.testing import drain
 from queues.transports.inbox import InboxTransport
 from queues.transports.routes import get_transport
@@ -308,9 +307,3 @@ def test_max_delays_is_stored():
     publish("test.Paid", 1, destination="orders", max_delays=7)
 
     assert OutboxMessage.objects.get().max_delays == 7
-
-
-def test_only_inbox_transport_is_atomic(routes):
-    routes({"local": "inbox", "remote": "kombu"})
-
-    assert [is_atomic(name) for name in ("local", "remote", "unroutable", None)] == [True, False, False, False]

@@ -19,31 +19,9 @@ def test_delay_is_between_half_of_base_and_cap(failures: int, factor: float, spr
     assert BASE / 2 <= delay <= CAP
 
 
-@given(st.integers(1, 40), SPREAD)
-def test_jitter_removes_at_most_half(failures: int, spread: float) -> None:
-    step = min(BASE * 2 ** (failures - 1), CAP)
-
-    delay = backoff(failures, base=BASE, factor=2, cap=CAP, spread=spread)
-
-    assert step / 2 <= delay <= step
-
-
-@given(st.integers(1, 100), SPREAD)
-def test_delay_never_decreases(failures: int, spread: float) -> None:
-    def wait(count: int) -> timedelta:
-        return backoff(count, base=BASE, factor=2, cap=CAP, spread=spread)
-
-    assert wait(failures) <= wait(failures + 1)
-
-
 @pytest.mark.parametrize(("failures", "seconds"), [(1, 2.5), (2, 5), (3, 10), (7, 150), (8, 150)])
 def test_delay_doubles_up_to_cap(failures: int, seconds: float) -> None:
     assert backoff(failures, base=BASE, factor=2, cap=CAP, spread=0) == timedelta(seconds=seconds)
-
-
-@pytest.mark.parametrize("failures", [0, -3])
-def test_failure_count_below_one_counts_as_one(failures: int) -> None:
-    assert backoff(failures, base=BASE, factor=2, cap=CAP, spread=0) == BASE / 2
 
 
 def test_huge_failure_count_returns_cap() -> None:

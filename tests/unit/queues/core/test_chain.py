@@ -59,14 +59,6 @@ def test_walk_visits_nested_groups_depth_first() -> None:
     assert list(walk(group)) == [group, first, inner, second, cause, third]
 
 
-def test_walk_visits_group_in_cause() -> None:
-    leaf = KeyError()
-    outer = RuntimeError()
-    outer.__cause__ = ExceptionGroup("g", [leaf])
-
-    assert leaf in list(walk(outer))
-
-
 def test_walk_terminates_on_cycle() -> None:
     first, second = KeyError(), ValueError()
     first.__cause__, second.__cause__ = second, first

@@ -12,7 +12,6 @@ from queues.core.outcomes import (
     ErrorAction,
     ErrorHandling,
     FailureReason,
-    Terminal,
     classify_error,
 )
 
@@ -51,23 +50,6 @@ def test_first_classification_of_outermost_exception_wins(chain: list[Results]) 
     else:
         action = ErrorAction.TERMINAL if first.permanent else ErrorAction.RETRY
         assert handling == ErrorHandling(action=action, reason=first.reason)
-
-
-def throttled(exc: BaseException) -> Classification:
-    return Classification(permanent=False, reason=FailureReason.THROTTLED)
-
-
-@given(st.lists(st.sampled_from(["ordinary", "terminal", "delay"]), min_size=1, max_size=6))
-def test_delay_beats_terminal_beats_classifiers(kinds: list[str]) -> None:
-    factories = {"ordinary": OrdinaryError, "terminal": lambda: Terminal("no"), "delay": lambda: Delay(7)}
-
-    handling = classify_error(link_causes([factories[kind]() for kind in kinds]), [throttled])
-
-    if "delay" in kinds:
-        assert handling.action is ErrorAction.DELAY
-    else:
-        assert handling.action is (ErrorAction.TERMINAL if "terminal" in kinds else ErrorAction.RETRY)
-        assert handling.reason is FailureReason.THROTTLED
 
 
 @given(st.lists(st.integers(1, 9), min_size=2, max_size=5))

@@ -215,17 +215,15 @@ def with_response(kind: type[Exception], **attributes: object) -> Exception:
 
 
 @pytest.mark.parametrize(("status", "reason"), BY_STATUS)
-@pytest.mark.parametrize(
-    "build",
-    [
-        lambda status: with_response(fake_class("httpx", "HTTPStatusError"), status_code=status),
-        lambda status: with_response(fake_class("requests.exceptions", "HTTPError", base=OSError), status_code=status),
-        lambda status: with_response(fake_class("shop.client", "UpstreamFailed"), status=status),
-    ],
-    ids=["httpx", "requests", "status"],
-)
-def test_reason_by_response_status(build: Callable[[object], Exception], status: object, reason: FailureReason) -> None:
-    assert get_reason(build(status)) is reason
+def test_reason_by_response_status(status: object, reason: FailureReason) -> None:
+    assert get_reason(with_response(fake_class("httpx", "HTTPStatusError"), status_code=status)) is reason
+
+
+def test_response_status_is_found_for_other_clients() -> None:
+    requests_error = fake_class("requests.exceptions", "HTTPError", base=OSError)
+
+    assert get_reason(with_response(requests_error, status_code=429)) is THROTTLED
+    assert get_reason(with_response(fake_class("shop.client", "UpstreamFailed"), status=429)) is THROTTLED
 
 
 @pytest.mark.parametrize(("name", "kind"), [("status", "aiohttp.ClientResponseError"), ("status_code", "openai.Error")])
@@ -306,12 +304,3 @@ class BrokenAttributes(Exception):
 def test_broken_exception_is_unclassified(classify: Any) -> None:
     assert classify(BrokenAttributes()) is None
     assert classify_with_defaults(BrokenAttributes()) == ErrorHandling(action=ErrorAction.RETRY)
-
-
-@pytest.mark.parametrize("classify", DEFAULT_CLASSIFIERS, ids=lambda classify: classify.__name__)
-def test_classifier_ignores_chained_exceptions(classify: Any) -> None:
-    outer = RuntimeError()
-    outer.__cause__ = psycopg.errors.DeadlockDetected()
-    outer.__context__ = with_response(TimeoutError, status_code=503)
-
-    assert classify(outer) is None

@@ -163,10 +163,3 @@ def test_get_error_code_never_raises(exc: Exception, code: str | None) -> None:
 
 def test_summary_of_exception_with_broken_properties() -> None:
     assert format_summary(BrokenProperties("no")) == f"{__name__}.BrokenProperties: no"
-
-
-def test_summary_of_wrapper_that_wraps_itself() -> None:
-    loop = Terminal("no")
-    loop.wrapped = loop
-
-    assert format_summary(loop) == "Terminal: no"

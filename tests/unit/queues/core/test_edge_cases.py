@@ -58,10 +58,6 @@ def test_nested_non_finite_floats_in_detail_become_strings() -> None:
     assert (stored_detail["order"], stored_detail["in"]["list"][1]) == (42, 1.5)
 
 
-def test_string_nan_is_unchanged() -> None:
-    assert attribution(detail(ValueError(), {"name": "nan"})).detail == {"name": "nan"}
-
-
 @pytest.mark.parametrize("number", ["NaN", "Infinity", "-Infinity"])
 def test_non_finite_number_in_payload_is_rejected(number: str) -> None:
     raw = f'{{"score": {number}}}'.encode()

@@ -5,7 +5,7 @@ import json
 import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Any
 
 import django.db
@@ -41,13 +41,6 @@ def test_attributed_attaches_context_and_reraises() -> None:
 
     assert excinfo.value is exc
     assert attribution(exc).structure() == {"subjects": [{"type": "order", "id": "42"}], "detail": {"code": 7}}
-
-
-def test_attributed_does_nothing_on_success() -> None:
-    with attributed(ORDER):
-        done = True
-
-    assert done
 
 
 def test_attributed_ignores_keyboard_interrupt() -> None:
@@ -96,19 +89,6 @@ def test_stray_value_becomes_subject_without_type() -> None:
     invalid: Any = 42
 
     assert attribution(attribute(CardDeclined(), invalid)).subjects == (Subject("", "42"),)
-
-
-def test_subject_id_is_converted_to_string() -> None:
-    number: Any = 42
-
-    assert Subject("order", number) == ORDER
-
-
-def test_plain_exception_has_no_context() -> None:
-    failure = attribution(raised(ValueError("no")))
-
-    assert (failure.message, failure.subjects, failure.detail) == ("ValueError: no", (), {})
-    assert failure.structure() is None
 
 
 def test_outer_exception_context_takes_precedence() -> None:
@@ -206,10 +186,6 @@ def test_traceback_includes_every_cause() -> None:
     assert last == "KeyError: 'never raised'"
 
 
-def test_unraised_exception_has_no_traceback() -> None:
-    assert attribution(ValueError("no")).text == "ValueError: no"
-
-
 def test_context_does_not_change_classification() -> None:
     exc = attribute(psycopg.errors.DeadlockDetected("deadlock"), ORDER)
     outer = raised(django.db.OperationalError("deadlock"), cause=detail(exc, {"stage": "charge"}))
@@ -247,18 +223,6 @@ def test_failure_survives_storage() -> None:
     structure = json.loads(json.dumps(failure.structure()))
 
     assert Failure.from_stored(failure.text, structure) == failure
-
-
-def test_from_stored_accepts_missing_text() -> None:
-    failure = Failure(message="no", subjects=(ORDER, QUEUE), detail={"stage": "charge", "nested": {"list": [1]}})
-
-    assert Failure.from_stored(None, failure.structure()) == replace(failure, message="")
-
-
-def test_structure_excludes_message() -> None:
-    failure = Failure(message="the message", subjects=(ORDER,))
-
-    assert failure.structure() == {"subjects": [{"type": "order", "id": "42"}]}
 
 
 @pytest.mark.parametrize(

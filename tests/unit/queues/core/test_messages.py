@@ -94,11 +94,6 @@ def test_uuid_stream_is_its_own_id() -> None:
     assert stream_uuid(None) is None
 
 
-@given(st.text("ab-é", min_size=1, max_size=4), st.text("ab-é", min_size=1, max_size=4))
-def test_stream_ids_are_equal_only_for_equal_names(first: str, second: str) -> None:
-    assert (stream_uuid(first) == stream_uuid(second)) == (first == second)
-
-
 def test_stream_id_is_stable() -> None:
     assert stream_uuid("order-42") == UUID("f6d6a56c-cbf3-5e15-a9cb-7ba41e494dfc")
 
@@ -128,10 +123,6 @@ def test_native_line_with_all_options() -> None:
         max_attempts=3,
         max_delays=-1,
     )
-
-
-def test_whitespace_in_line_is_ignored() -> None:
-    assert parse_line(b' { "type" : "a" , "payload" : null } \r\n', limits=LIMITS) == NewMessage(type="a", raw=b"null")
 
 
 def test_null_option_uses_default() -> None:

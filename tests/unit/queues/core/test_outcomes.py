@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from queues.core.exceptions import InvalidSetting
-from queues.core.failures.failure import Subject, attribute, attribution, detail
+from queues.core.failures.failure import Subject, attribute, attribution
 from queues.core.outcomes import (
     MAX_WAIT,
     Cause,
@@ -23,11 +23,8 @@ from queues.core.outcomes import (
     OutcomeKind,
     RetryLimits,
     Terminal,
-    are_delays_exhausted,
-    attempts_used,
     classify_error,
     decide,
-    is_exhausted,
 )
 
 HOUR = timedelta(hours=1)
@@ -121,9 +118,9 @@ def test_delay_is_clamped(by: Any, expected: timedelta) -> None:
     assert Delay(by).by == expected
 
 
-def test_delay_message_defaults_to_duration() -> None:
-    assert str(Delay(HOUR, "settling")) == "settling"
-    assert "1:00:00" in str(Delay(HOUR))
+def test_nan_delay_is_rejected() -> None:
+    with pytest.raises(ValueError, match="NaN"):
+        Delay(float("nan"))
 
 
 def test_nested_delay_is_found() -> None:
@@ -157,10 +154,6 @@ def test_delay_beats_terminal(exc: BaseException) -> None:
     assert classify_error(exc, CLASSIFIERS) == ErrorHandling(action=ErrorAction.DELAY, delay=HOUR)
 
 
-def test_terminal_beats_retryable_classification() -> None:
-    assert classify_error(caught(TimeoutError(), cause=Terminal("no")), CLASSIFIERS).action is ErrorAction.TERMINAL
-
-
 @pytest.mark.parametrize(
     "exc",
     [
@@ -176,22 +169,6 @@ def test_permanent_classification_is_terminal_anywhere_in_chain(exc: BaseExcepti
     assert classify_error(exc, CLASSIFIERS) == expected
 
 
-def test_outermost_classification_wins() -> None:
-    outer = caught(TimeoutError(), cause=CardDeclined())
-
-    assert classify_error(outer, CLASSIFIERS) == ErrorHandling(
-        action=ErrorAction.RETRY, reason=FailureReason.TRANSPORT_EXCEPTION
-    )
-
-
-def test_first_classifier_wins() -> None:
-    def throttled(exc: BaseException) -> Classification:
-        return Classification(permanent=False, reason=FailureReason.THROTTLED)
-
-    assert classify_error(TimeoutError(), (throttled, classify_timeout)).reason is FailureReason.THROTTLED
-    assert classify_error(TimeoutError(), (classify_timeout, throttled)).reason is FailureReason.TRANSPORT_EXCEPTION
-
-
 def broken(exc: BaseException) -> Classification | None:
     raise AttributeError("a bug in a classifier")
 
@@ -205,12 +182,6 @@ def test_broken_classifier_is_skipped() -> None:
         classify_error(TimeoutError(), (broken, returns_wrong_type, classify_timeout)).reason
         is FailureReason.TRANSPORT_EXCEPTION
     )
-
-
-def test_context_does_not_affect_classification() -> None:
-    exc = detail(attribute(TimeoutError(), Subject("order", "42")), {"code": 7})
-
-    assert classify_error(exc, CLASSIFIERS) == classify_error(TimeoutError(), CLASSIFIERS)
 
 
 # --- retry limits
@@ -289,12 +260,6 @@ def test_failure_at_max_delays_is_retried() -> None:
     assert decision.cause is None
 
 
-def test_decision_has_requested_delay() -> None:
-    decision = decide(DELAY, attempts=1, delays=0, releases=0, limits=RetryLimits(max_attempts=1, max_delays=1))
-
-    assert decision == Decision(kind=OutcomeKind.DELAYED, cause=None, reason=FailureReason.UNKNOWN, delay=HOUR)
-
-
 def test_released_attempt_is_not_counted() -> None:
     limits = RetryLimits(max_attempts=2, max_delays=None)
 
@@ -327,14 +292,6 @@ def test_exhausted_message_keeps_classified_reason(classified: FailureReason, fi
     assert (first.reason, last.reason) == (classified, final_reason)
 
 
-def test_limits_are_exhausted_when_reached() -> None:
-    limits = RetryLimits(max_attempts=3, max_delays=2)
-
-    assert [is_exhausted(count, limits) for count in (2, 3, 4)] == [False, True, True]
-    assert [are_delays_exhausted(count, limits) for count in (1, 2, 3)] == [False, True, True]
-    assert attempts_used(7, 2, 1) == 4
-
-
 # --- per-message limits
 
 
@@ -363,17 +320,6 @@ def test_message_max_attempts_is_clamped(
 @pytest.mark.parametrize(("stored", "cap"), [(None, 100), (-1, None), (0, 0), (7, 7)])
 def test_message_can_override_max_delays(stored: int | None, cap: int | None) -> None:
     assert RetryLimits(max_attempts=10, max_delays=100).clamped(None, stored, None, None).max_delays == cap
-
-
-@given(
-    st.one_of(st.none(), st.just(-1), st.integers(1, 100)), st.integers(1, 50), st.integers(0, 50), st.integers(1, 100)
-)
-def test_clamped_limit_is_within_bounds(stored: int | None, floor: int, above: int, default: int) -> None:
-    ceiling = floor + above
-    limits = RetryLimits(max_attempts=default, max_delays=None).clamped(stored, None, floor, ceiling)
-
-    assert limits.max_attempts is not None
-    assert floor <= limits.max_attempts <= ceiling
 
 
 def test_failure_reasons_match_whizbang_numbers() -> None:

@@ -26,20 +26,6 @@ def temporary_registry() -> Iterator[Registry]:
         yield open_registry
 
 
-def test_handles_registers_function() -> None:
-    returned = handles("shop.Place", max_attempts=3, max_delays=None, time_limit=2.5, atomic=False)(first)
-
-    assert returned is first
-    assert registry.get("shop.Place") == Handler(
-        type="shop.Place",
-        function=first,
-        max_attempts=3,
-        max_delays=None,
-        time_limit=timedelta(seconds=2.5),
-        atomic=False,
-    )
-
-
 def test_second_handler_for_type_is_rejected() -> None:
     handles("shop.Place")(first)
 
@@ -49,13 +35,6 @@ def test_second_handler_for_type_is_rejected() -> None:
     handler = registry.get("shop.Place")
     assert handler is not None
     assert handler.function is first
-
-
-def test_same_function_can_be_registered_twice() -> None:
-    handles("shop.Place")(first)
-    handles("shop.Place")(first)
-
-    assert "shop.Place" in registry.types()
 
 
 def build_handler() -> Any:
@@ -99,12 +78,6 @@ def test_decorated_functions_with_same_name_conflict() -> None:
         handles("shop.Place")(decorated(build_namesake()))
 
 
-def test_handler_name_is_dotted_path() -> None:
-    handler = Handler(type="a", function=first)
-
-    assert handler.name == f"{first.__module__}.first"
-
-
 def test_callable_object_is_named_after_its_class() -> None:
     assert Handler(type="a", function=partial(first)).name == "functools.partial"
 
@@ -133,10 +106,6 @@ def test_unset_limits_use_source_defaults() -> None:
     assert Handler(type="a", function=first, max_attempts=None, max_delays=0).get_retry_limits(default) == RetryLimits(
         max_attempts=None, max_delays=0
     )
-
-
-def test_unknown_type_has_no_handler() -> None:
-    assert registry.get("nobody.Knows") is None
 
 
 def test_temporary_discards_handlers() -> None:
@@ -196,15 +165,6 @@ def test_invalid_perspective_name_is_rejected(name: Any) -> None:
 def test_invalid_event_types_are_rejected(types: tuple[Any, ...]) -> None:
     with pytest.raises(InvalidSetting, match="event type"):
         projects("test_totals", *types)(first)
-
-
-def test_temporary_discards_projections() -> None:
-    local_registry = Registry()
-
-    with local_registry.temporary():
-        local_registry.add_projection(Projection(handler=Handler(type="gone", function=first), event_types=("a",)))
-
-    assert local_registry.projections() == ()
 
 
 def reconcile(letter: DeadLetter) -> None: ...

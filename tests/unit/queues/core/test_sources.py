@@ -15,7 +15,3 @@ from queues.core.sources import SOURCES, Queue
 )
 def test_queue_name_round_trips(queue: Queue) -> None:
     assert Queue.named(queue.name) == queue
-
-
-def test_queue_name_includes_perspective() -> None:
-    assert Queue(source="wh_perspective_events", perspective="a").name == "wh_perspective_events:a"

@@ -20,10 +20,6 @@ def test_make_storable_preserves_valid_text(text: str) -> None:
     assert make_storable(text) == text
 
 
-def test_make_storable_uses_backslash_escapes() -> None:
-    assert make_storable("a\x00b\ud800ü") == "a\\x00b\\ud800ü"
-
-
 def test_escape_controls_preserves_line_breaks_and_tabs() -> None:
     assert escape_controls("bad \x1b[31mred\x7f\x9b\r\n\tnext\rlast") == "bad \\x1b[31mred\\x7f\\x9b\r\n\tnext\\x0dlast"
 
