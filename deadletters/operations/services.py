@@ -115,9 +115,7 @@ def unblock_stream(*, queue: str, stream_id: UUID, held_by: UUID, user: Any, rea
         after={},
         reason=_clean_reason(reason),
     )
-    parsed_queue = Queue.named(queue)
-    if parsed_queue.is_known:
-        wakeups.wake(parsed_queue.source)
+    wakeups.wake(Queue.named(queue).source)
     return True
 
 

@@ -27,7 +27,7 @@ class Queue(NamedTuple):
 
     @property
     def is_known(self) -> bool:
-        """True if drainers can claim from this queue. Rows inserted with SQL can have any queue name."""
+        """True if drainers can claim from this queue. A dead letter can come from another source."""
         return self.source in SOURCES and (self.source == PERSPECTIVES) == bool(self.perspective)
 
     @classmethod

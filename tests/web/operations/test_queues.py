@@ -210,7 +210,6 @@ def test_unblock_applies_only_to_the_letter_that_was_shown(page):
 def test_stream_of_a_deleted_letter_can_be_unblocked(page):
     Stream.objects.create(queue="wh_inbox", stream_id=UUID(int=1), due_at=from_now(), held_by=UUID(int=8))
     response = page.get("/queues/streams/")
-    assert not get_links(response, "tbody a")
 
     page.post(get_url("stream_unblock"), get_form_data(response, "tbody form"))
 

@@ -3,7 +3,7 @@
 from datetime import timedelta
 
 import pytest
-from django.db import connection
+from django.db import connection, transaction
 from django.urls import reverse
 from django.utils import timezone
 
@@ -67,10 +67,11 @@ def test_quick_reload_does_not_write_the_session(page):
 @pytest.mark.parametrize("name", ["overview", "group_list"])
 def test_page_loads_if_the_session_is_read_only(page, name):
     create_visit(page)
-    with connection.cursor() as cursor:
-        cursor.execute("SET LOCAL transaction_read_only = on")
 
-    assert page.get(reverse(f"deadletters:{name}")).status_code == 200
+    with transaction.atomic(), connection.cursor() as cursor:
+        cursor.execute("SET LOCAL transaction_read_only = on")
+        assert page.get(reverse(f"deadletters:{name}")).status_code == 200
+        transaction.set_rollback(True)
 
 
 def test_new_session_continues_from_the_previous_sign_in(client, operator):
