@@ -79,7 +79,9 @@ nav:
           - how-to/retention.md
           - how-to/scale.md
           - how-to/backup.md
+          - how-to/privileges.md
           - how-to/upgrade.md
+          - how-to/uninstall.md
           - how-to/translate.md
   - Reference:
       - reference/api.md

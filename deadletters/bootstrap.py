@@ -8,26 +8,24 @@ from typing import Any
 from django.apps import AppConfig
 from django.apps import apps as global_apps
 from django.apps.registry import Apps
-from django.db import DEFAULT_DB_ALIAS, connections, router
+from django.db import DEFAULT_DB_ALIAS, router
 
 from deadletters.core.permissions import GROUPS
 from deadletters.policies.rules import DEFAULT_POLICIES
-from queues.migrating import is_installed
+from queues.migrating import has_table, is_migrated
+
+APP_LABELS = ("deadletters", "queues")
 
 
 def after_migrate(app_config: AppConfig, using: str, apps: Apps = global_apps, **_: Any) -> None:
     """Handle `post_migrate`."""
     from django.contrib.auth.models import Group
 
-    has_letters = is_installed("deadletters", using)
+    has_letters = is_migrated("deadletters", using)
     if has_letters:
         create_default_policies(using, apps)
     # A router may keep the groups in another database. They are then created when that database is migrated.
-    if (
-        using == router.db_for_write(Group)
-        and (has_letters or using != DEFAULT_DB_ALIAS)
-        and Group._meta.db_table in connections[using].introspection.table_names()
-    ):
+    if using == router.db_for_write(Group) and (has_letters or using != DEFAULT_DB_ALIAS) and has_table("auth.Group"):
         create_auth_groups(app_config, using)
 
 
@@ -44,12 +42,22 @@ def create_auth_groups(app_config: AppConfig, using: str) -> None:
     for name, permissions in GROUPS.items():
         group, created = Group.objects.using(using).get_or_create(name=name)
         if created:
-            available = Permission.objects.using(using).filter(content_type__app_label__in=("deadletters", "queues"))
+            available = Permission.objects.using(using).filter(content_type__app_label__in=APP_LABELS)
             by_name = {
                 f"{permission.content_type.app_label}.{permission.codename}": permission
                 for permission in available.select_related("content_type")
             }
             group.permissions.set([by_name[name] for name in permissions if name in by_name])
+
+
+def delete_auth_groups(**_: Any) -> None:
+    """Handle `before_removal`: delete the default groups, except those that also grant the host's own permissions."""
+    from django.contrib.auth.models import Group, Permission
+
+    if has_table("auth.Group"):
+        other_permissions = Permission.objects.exclude(content_type__app_label__in=APP_LABELS)
+        groups = Group.objects.filter(name__in=GROUPS, permissions__content_type__app_label__in=APP_LABELS)
+        groups.exclude(permissions__in=other_permissions).delete()
 
 
 def create_default_policies(using: str, apps: Apps = global_apps) -> None:

@@ -12,11 +12,12 @@ class QueuesConfig(AppConfig):
     default_auto_field = "django.db.models.BigAutoField"
 
     def ready(self) -> None:
-        from queues import bootstrap, checks, fixtures, migrating, schedule, tasks  # noqa: F401 - imports register
+        from queues import bootstrap, checks, definitions, fixtures, migrating, schedule, sql, tasks  # noqa: F401
         from queues.conf import conf
 
         conf()  # Invalid settings fail at start-up rather than at the first message.
         autodiscover_modules("handlers")
+        definitions.register(self.label, sql.render_definitions)
         pre_migrate.connect(migrating.before_migrate, sender=self)
         post_migrate.connect(bootstrap.after_migrate, sender=self)
         beat_init.connect(schedule.add_to_beat)

@@ -1,18 +1,21 @@
-"""Create the log partitions, periodic tasks and subscriptions that the queues need after `migrate`."""
+"""Create the SQL definitions, log partitions, periodic tasks and subscriptions after `migrate`."""
 
 from typing import Any
 
-from queues import hooks, perspectives, schedule
+from queues import definitions, hooks, perspectives, schedule
 from queues.conf import conf
-from queues.migrating import is_installed
+from queues.migrating import is_migrated, update_definitions
 from queues.store import partitions
 
 
 def after_migrate(using: str, **_: Any) -> None:
     """Handle `post_migrate`."""
-    if not is_installed("queues", using):
+    update_definitions(using)
+    if not is_migrated("queues", using):
         return
     partitions.create_upcoming(conf().delivery_log_months_ahead)
-    schedule.create_database_entries()
+    schedule.create_database_entries(
+        exclude_apps=[label for label in definitions.get_app_labels() if not is_migrated(label, using)]
+    )
     perspectives.subscribe()
     hooks.subscribe()

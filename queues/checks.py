@@ -8,12 +8,15 @@ from django.conf import settings
 from django.core import checks
 from django.core.checks import CheckMessage, register
 from django.db import DEFAULT_DB_ALIAS, connection, router
+from django.db.migrations.recorder import MigrationRecorder
 from kombu.serialization import registry
 from psycopg import IsolationLevel
 
 from queues.conf import conf, dead_letter_store
+from queues.migrating import describe_drift
 from queues.models import InboxMessage
 from queues.schedule import PERIODIC_TASKS
+from queues.store import partitions
 
 MIN_POSTGRESQL_VERSION = 15
 
@@ -75,6 +78,23 @@ def check_database_version(*, databases: Sequence[str] | None = None, **_: Any) 
         return []
     message = f"Deadletters needs PostgreSQL {MIN_POSTGRESQL_VERSION} or later."
     return [checks.Error(message, hint="Upgrade the server of the default database.", id="queues.E004")]
+
+
+@register(checks.Tags.database)
+def check_schema(*, databases: Sequence[str] | None = None, **_: Any) -> list[CheckMessage]:
+    """Check that the database matches the code. These are warnings, because an error would prevent `migrate`."""
+    if DEFAULT_DB_ALIAS not in (databases or ()) or connection.vendor != "postgresql":
+        return []
+    if not any(app_label == "queues" for app_label, _name in MigrationRecorder(connection).applied_migrations()):
+        return []  # The first `migrate`, or tests that skip migrations.
+    hint = "Run `manage.py migrate` with the newest installed version, as the role that owns the tables."
+    if drift := describe_drift():
+        message = f"The database does not match this version of Deadletters. {drift}."
+        return [checks.Warning(message, hint=hint, id="queues.W010")]
+    if conf().delivery_log_months_ahead and not partitions.exists_for_next_month():
+        message = "The delivery log has no partition for next month. Attempts are not logged in a month without one."
+        return [checks.Warning(message, hint=hint, id="queues.W011")]
+    return []
 
 
 @register()

@@ -1,62 +1,179 @@
-"""Safeguards around `migrate`: reject a database with conflicting tables, and bound lock waits."""
+"""Extend `migrate`: reject conflicting tables, bound lock waits, explain failures and install the SQL definitions."""
 
-from collections.abc import Sequence
+import pkgutil
+import re
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
 from typing import Any
 
-from django.apps import AppConfig
+from django.apps import apps
 from django.core.management import CommandError
-from django.db import DEFAULT_DB_ALIAS, connections
-from django.db.migrations import Migration, RunSQL
+from django.db import DEFAULT_DB_ALIAS, DatabaseError, connections, router, transaction
+from django.db.backends.base.base import BaseDatabaseWrapper
+from django.db.migrations import Migration, RunPython, SeparateDatabaseAndState
 from django.db.migrations.recorder import MigrationRecorder
+from django.dispatch import Signal
+from psycopg import errors
+
+from queues import definitions, schedule
 
 LEGACY_MIGRATION = ("queues", "0001_tables")
 LOCK_TIMEOUT_SECONDS = 5
 
+before_removal = Signal()
+"""Sent with an app's config when it is migrated to zero, in that transaction and before its permissions are deleted."""
 
-def before_migrate(app_config: AppConfig, using: str, plan: Sequence[tuple[Migration, bool]], **_: Any) -> None:
-    """Handle an app's `pre_migrate`, which is sent before any app's migrations change the database.
+
+def before_migrate(using: str, plan: Sequence[tuple[Migration, bool]], **_: Any) -> None:
+    """Handle `pre_migrate`, which is sent before any app's migrations change the database.
+
+    Operations are added to the plan, as django.contrib.contenttypes does, so generated migrations need no edits.
 
     Raises:
-        CommandError: The database has the schema of an earlier development version, or conflicting tables.
+        CommandError: The database has the schema of the first development version, or conflicting tables.
     """
     connection = connections[using]
     if connection.vendor != "postgresql":
         return
-    name = connection.settings_dict["NAME"]
-    if LEGACY_MIGRATION in MigrationRecorder(connection).applied_migrations():
+    applied = set(MigrationRecorder(connection).applied_migrations())
+    if LEGACY_MIGRATION in applied:
         raise CommandError(
-            f"Database {name!r} was created by an earlier development version of "
+            f"Database {connection.settings_dict['NAME']!r} was created by an earlier development version of "
             "Deadletters and cannot be upgraded. Nothing was changed. Use a new database, or use the earlier version "
             "to drain the queues, export the dead letters and run `manage.py migrate deadletters zero` and "
             "`manage.py migrate queues zero`, which delete the old tables. Then migrate again."
         )
-    for migration, is_backwards in plan:
-        if migration.app_label != app_config.label:
-            continue
-        limit_lock_waits(migration)
-        if migration.initial and not is_backwards:
-            tables = {model._meta.db_table for model in app_config.get_models()}
-            if conflicts := tables.intersection(connection.introspection.table_names(include_views=True)):
-                raise CommandError(
-                    f"Database {name!r} already has tables that Deadletters needs to create: "
-                    f"{', '.join(sorted(conflicts))}. They may belong to another messaging library, such as Whizbang. "
-                    "Nothing was changed. Use another database or schema."
-                )
+    labels = [label for label in definitions.get_app_labels() if router.allow_migrate(using, label)]
+    ours = [(migration, is_backwards) for migration, is_backwards in plan if migration.app_label in labels]
+    forwards = [migration for migration, is_backwards in ours if not is_backwards]
+    backwards = [migration for migration, is_backwards in ours if is_backwards]
+
+    for migration in forwards:
+        if migration.initial:
+            _reject_conflicting_tables(connection, migration.app_label)
+    if forwards and forwards[-1].atomic:
+        # The tables and the functions that use them change in one transaction.
+        migrated = _get_migrated_apps(
+            using, applied | {(migration.app_label, migration.name) for migration in forwards}
+        )
+        install = RunPython(lambda *_: definitions.install(connection, migrated))
+        forwards[-1].operations = [*forwards[-1].operations, install]  # type: ignore[misc]
+    for migration in backwards:
+        if migration.initial:
+            _plan_removal(connection, [other for other in backwards if other.app_label == migration.app_label])
+    for migration, _is_backwards in ours:
+        guard(migration)
 
 
-def limit_lock_waits(migration: Migration) -> None:
-    """Make a planned, atomic migration fail rather than wait long for a lock, because later queries queue behind it.
+def _reject_conflicting_tables(connection: BaseDatabaseWrapper, app_label: str) -> None:
+    tables = {model._meta.db_table for model in apps.get_app_config(app_label).get_models()}
+    if conflicts := tables.intersection(connection.introspection.table_names(include_views=True)):
+        raise CommandError(
+            f"Database {connection.settings_dict['NAME']!r} already has tables that Deadletters needs to create: "
+            f"{', '.join(sorted(conflicts))}. They may belong to another messaging library, such as Whizbang. "
+            "Nothing was changed. Use another database or schema."
+        )
 
-    The statement is added to the plan, as django.contrib.contenttypes does, so generated migrations need no edits.
-    SET LOCAL is safe with PgBouncer's transaction pooling.
-    """
-    if migration.atomic:
-        statement, noop = f"SET LOCAL lock_timeout = '{LOCK_TIMEOUT_SECONDS}s'", RunSQL.noop
-        migration.operations = [RunSQL(statement, noop), *migration.operations, RunSQL(noop, statement)]  # type: ignore[misc]
+
+def _plan_removal(connection: BaseDatabaseWrapper, migrations: Sequence[Migration]) -> None:
+    """Drop an app's definitions with the first migration that is unapplied, and delete related rows with the last."""
+    first, last = migrations[0], migrations[-1]
+    uninstall = RunPython(RunPython.noop, lambda *_: definitions.uninstall(connection, first.app_label))
+    first.operations = [*first.operations, uninstall]  # type: ignore[misc]
+    if connection.alias == DEFAULT_DB_ALIAS:
+        delete = RunPython(RunPython.noop, lambda *_: _delete_related_rows(last.app_label))
+        last.operations = [delete, *last.operations]  # type: ignore[misc]
 
 
-def is_installed(app_label: str, using: str) -> bool:
-    """Return True if `using` is the default database and contains the app's tables and SQL functions.
+def _delete_related_rows(app_label: str) -> None:
+    """Delete the periodic tasks, groups, content types and permissions of an app that is being removed."""
+    before_removal.send(apps.get_app_config(app_label))
+    if has_table("django_celery_beat.PeriodicTask"):
+        schedule.delete_database_entries(app_label)
+    if has_table("contenttypes.ContentType"):
+        content_types = apps.get_model("contenttypes.ContentType").objects
+        content_types.filter(app_label=app_label).delete()
+        content_types.clear_cache()
+
+
+def guard(migration: Migration) -> None:
+    """Give a planned, atomic migration a lock timeout, and make it raise a `CommandError` with advice if it fails."""
+    if migration.atomic and not any(isinstance(operation, Guarded) for operation in migration.operations):
+        migration.operations = [Guarded(migration)]  # type: ignore[misc]
+
+
+class Guarded(SeparateDatabaseAndState):
+    """Runs all operations of a migration in a `_guarded` block."""
+
+    def __init__(self, migration: Migration) -> None:
+        super().__init__(migration.operations, migration.operations)
+        self.action = f"The migration {migration}"
+
+    def database_forwards(self, app_label: str, schema_editor: Any, from_state: Any, to_state: Any) -> None:
+        with _guarded(schema_editor.connection, self.action):
+            super().database_forwards(app_label, schema_editor, from_state, to_state)
+
+    def database_backwards(self, app_label: str, schema_editor: Any, from_state: Any, to_state: Any) -> None:
+        with _guarded(schema_editor.connection, self.action):
+            super().database_backwards(app_label, schema_editor, from_state, to_state)
+
+
+@contextmanager
+def _guarded(connection: BaseDatabaseWrapper, action: str) -> Iterator[None]:
+    """Fail rather than wait long for a lock, because later queries queue behind the wait. Needs a transaction."""
+    try:
+        with connection.cursor() as cursor:
+            cursor.execute(f"SET LOCAL lock_timeout = '{LOCK_TIMEOUT_SECONDS}s'")  # LOCAL is safe with PgBouncer.
+        yield
+    except DatabaseError as error:
+        match error.__cause__:
+            case errors.LockNotAvailable() | errors.DeadlockDetected():
+                advice = "Stop the workers, or look for a long transaction in pg_stat_activity"
+            case errors.InsufficientPrivilege():
+                advice = "Connect as the role that owns the tables"
+            case errors.QueryCanceled():
+                advice = "Raise statement_timeout"
+            case errors.DependentObjectsStillExist():
+                advice = "Drop your objects that are named above, to be recreated afterwards"
+            case _:
+                advice = "Fix the cause"
+        problem = re.sub(r"\nHINT: .*", "", str(error).strip())  # PostgreSQL would suggest CASCADE.
+        raise CommandError(f"{action} failed and was rolled back: {problem}\n{advice}. Then migrate again.") from error
+
+
+def update_definitions(using: str) -> None:
+    """Install the definitions that changed without a migration."""
+    connection = connections[using]
+    if connection.vendor != "postgresql":
+        return
+    migrated = _get_migrated_apps(using, MigrationRecorder(connection).applied_migrations())
+    if migrated and definitions.find_drift(connection, migrated):
+        with transaction.atomic(using=using), _guarded(connection, "Replacing the SQL functions"):
+            definitions.install(connection, migrated)
+
+
+def describe_drift() -> str | None:
+    """Return how the default database differs from the one that `migrate` would create, or None if it does not."""
+    connection, labels = connections[DEFAULT_DB_ALIAS], definitions.get_app_labels()
+    applied = {key for key in MigrationRecorder(connection).applied_migrations() if key[0] in labels}
+    known = {key for label in labels for key in _list_migrations(label)}
+    if unknown := applied - known:
+        return f"It was migrated by another version: {_join(map('.'.join, unknown))}"
+    if pending := known - applied:
+        return f"These migrations are not applied: {_join(map('.'.join, pending))}"
+    if names := definitions.find_drift(connection, labels):
+        return f"These functions, views or triggers are missing, changed or obsolete: {_join(names)}"
+    return None
+
+
+def _join(names: Iterable[str], limit: int = 5) -> str:
+    names = sorted(names)
+    return ", ".join(names[:limit]) + (f" and {len(names) - limit} more" if len(names) > limit else "")
+
+
+def is_migrated(app_label: str, using: str) -> bool:
+    """Return True if `using` is the default database and has exactly the migrations of this version of the app.
 
     `post_migrate` is also sent for other databases, after migrating backwards, and by tests that skip migrations.
     """
@@ -64,5 +181,30 @@ def is_installed(app_label: str, using: str) -> bool:
     return (
         using == DEFAULT_DB_ALIAS
         and connection.vendor == "postgresql"
-        and (app_label, "0002_functions") in MigrationRecorder(connection).applied_migrations()
+        and app_label in _get_migrated_apps(using, MigrationRecorder(connection).applied_migrations())
     )
+
+
+def has_table(model_label: str) -> bool:
+    """Return True if a model of another app, such as "auth.Group", is installed and its table exists."""
+    try:
+        model = apps.get_model(model_label)
+    except LookupError:
+        return False
+    return model._meta.db_table in connections[router.db_for_write(model)].introspection.table_names()
+
+
+def _get_migrated_apps(using: str, applied: Collection[tuple[str, str]]) -> list[str]:
+    """Return the apps whose tables fit their definitions. The tables of a newer version do not."""
+    migrated = []
+    for label in definitions.get_app_labels():
+        if not router.allow_migrate(using, label) or _list_migrations(label) != {k for k in applied if k[0] == label}:
+            break  # The later apps depend on this one.
+        migrated.append(label)
+    return migrated
+
+
+def _list_migrations(app_label: str) -> set[tuple[str, str]]:
+    # A MigrationLoader would import every migration of the host project, after each of its transactional tests.
+    directory = Path(apps.get_app_config(app_label).path, "migrations")
+    return {(app_label, module.name) for module in pkgutil.iter_modules([str(directory)])}

@@ -1,6 +1,7 @@
 """The periodic tasks, and their registration with Celery beat."""
 
 import json
+from collections.abc import Collection
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any
@@ -65,7 +66,7 @@ def add_to_beat(sender: Service, **_: Any) -> None:
     )
 
 
-def create_database_entries() -> None:
+def create_database_entries(*, exclude_apps: Collection[str] = ()) -> None:
     """Create the missing django-celery-beat rows, if that app is installed. Intervals are rounded to whole seconds.
 
     Existing rows are left unchanged, so an administrator's edits survive upgrades.
@@ -76,7 +77,7 @@ def create_database_entries() -> None:
 
     existing = set(models.PeriodicTask.objects.values_list("name", flat=True))
     for task in PERIODIC_TASKS:
-        if task.name in existing:
+        if task.name in existing or task.task.partition(".")[0] in exclude_apps:
             continue
         seconds = max(round(task.interval_seconds), 1)
         # IntervalSchedule has no unique constraint, so get_or_create() fails if the host project has duplicates.
@@ -92,3 +93,14 @@ def create_database_entries() -> None:
                 "start_time": timezone.now() - timedelta(seconds=seconds),
             },
         )
+
+
+def delete_database_entries(app_label: str) -> None:
+    """Delete the django-celery-beat rows that run an app's tasks, and their intervals unless they are still in use."""
+    from django_celery_beat import models
+
+    entries = models.PeriodicTask.objects.filter(task__startswith=f"{app_label}.")
+    intervals = list(entries.values_list("interval", flat=True))
+    entries.delete()
+    unused = {f"{relation.name}__isnull": True for relation in models.IntervalSchedule._meta.related_objects}
+    models.IntervalSchedule.objects.filter(pk__in=intervals, **unused).delete()

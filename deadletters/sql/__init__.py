@@ -1,6 +1,6 @@
-"""Placeholder values for the SQL that moves messages between the work tables and `wh_dead_letters`.
+"""The `.sql` files, and placeholder values for moving messages between the work tables and `wh_dead_letters`.
 
-See `queues.sql` for how the files are loaded.
+See `queues.sql` for how the files are rendered.
 """
 
 from collections.abc import Mapping
@@ -8,9 +8,32 @@ from pathlib import Path
 
 from deadletters.models import Disposition, RecoveryStatus
 from queues.core.outcomes import FailureReason
-from queues.sql import WORK_TABLES, name_constants
+from queues.sql import WORK_TABLES, name_constants, render_files
 
 SQL_DIR = Path(__file__).parent
+# In dependency order: PostgreSQL checks the body of a `LANGUAGE sql` function when it is created.
+FILES = [
+    "letters.sql",
+    "fingerprints.sql",
+    "counts.sql",
+    "policies.sql",
+    "move.sql",
+    "move_calls.sql",
+    "hooks.sql",
+    "broker.sql",
+    "connectors.sql",
+    "emit.sql",
+    "recover.sql",
+    "triage.sql",
+    "edits.sql",
+    "purge.sql",
+    "archive.sql",
+    "search.sql",
+    "replays.sql",
+    "schedule.sql",
+    "runs.sql",
+    "timeouts.sql",
+]
 CONSTANTS = name_constants(RecoveryStatus, Disposition, FailureReason)
 
 _WORK_COLUMNS = [
@@ -124,3 +147,8 @@ In `emit.sql`, `l` is the letter and `r` is the row rebuilt from its snapshot:
 - `body`, `body_values`, `restore_raw`: the payload columns, their values and the exact bytes.
 - `defaults`: values for columns that an imported letter's snapshot lacks.
 """
+
+
+def render_definitions() -> str:
+    """Return the SQL of this app's files."""
+    return render_files([SQL_DIR / name for name in FILES], SNAPSHOTS, CONSTANTS)

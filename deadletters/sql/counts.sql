@@ -7,18 +7,6 @@
 -- The move functions append their own deltas, and set `deadletters.counted` to disable the insert triggers.
 -- Transition tables have no statistics, so the LIMITs in the triggers force one index lookup per letter.
 
--- The delta tables turn over constantly, so vacuum them after a fixed number of rows.
-ALTER TABLE deadletters_group_deltas SET (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 20000);
-ALTER TABLE deadletters_subject_deltas SET (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 20000);
--- Every count scans the delta tables, so they must shrink after a burst. By default VACUUM may skip a few dead rows,
--- and dead rows in the last page prevent truncation.
-ALTER TABLE deadletters_group_deltas SET (vacuum_index_cleanup = on);
-ALTER TABLE deadletters_subject_deltas SET (vacuum_index_cleanup = on);
-ALTER TABLE deadletters_group_counts SET (fillfactor = 50);
-ALTER TABLE deadletters_group_hours SET (fillfactor = 50);
-ALTER TABLE deadletters_source_counts SET (fillfactor = 50);
-ALTER TABLE deadletters_hourly_totals SET (fillfactor = 50);
-
 CREATE FUNCTION deadletters_count_inserted() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     INSERT INTO deadletters_group_deltas (fingerprint, version, source_table, recovery_status, operator_disposition, n,

@@ -20,7 +20,7 @@ LANGUAGE sql IMMUTABLE STRICT PARALLEL SAFE AS $$
 $$;
 
 CREATE FUNCTION deadletters_error_fingerprint_version() RETURNS smallint
-LANGUAGE sql IMMUTABLE PARALLEL SAFE AS 'SELECT 1::smallint';
+LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$ SELECT 1::smallint $$;
 
 -- Version 2, for letters without an error text. Must match `cause_fingerprint` in Python.
 CREATE FUNCTION deadletters_cause_fingerprint(p_cause text, p_reason integer) RETURNS varchar

@@ -1,4 +1,4 @@
--- Pure helper functions for letters, the audit log's trigger, and planner statistics. Nothing here takes locks.
+-- Pure helper functions for letters, and the audit log's trigger. Nothing here takes locks.
 
 -- Returns the first non-blank line of an error, truncated to 300 characters. NULL stays NULL, so that a missing error
 -- can be told from an empty one.
@@ -28,7 +28,3 @@ CREATE TRIGGER deadletters_audit_append_only BEFORE UPDATE OR DELETE ON deadlett
     FOR EACH ROW EXECUTE FUNCTION deadletters_audit_append_only();
 CREATE TRIGGER deadletters_audit_no_truncate AFTER TRUNCATE ON deadletters_operator_actions
     FOR EACH STATEMENT EXECUTE FUNCTION deadletters_audit_append_only();
-
--- The planner ignores the statistics of partial expression indexes, and would assume that all values are equally rare.
-CREATE STATISTICS wh_dead_letters_type_prefix ON (left(message_type, 200)) FROM wh_dead_letters;
-CREATE STATISTICS wh_dead_letters_owner_prefix ON (left(owner, 200)) FROM wh_dead_letters;

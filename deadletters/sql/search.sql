@@ -1,16 +1,6 @@
 -- Mark text as pending whenever its original changes. `deadletters.letters.search` then masks and indexes it.
 -- Lock order: a letter, then its search entry.
 
--- Search still works without pg_trgm, but reads every entry.
-DO $$
-BEGIN
-    CREATE EXTENSION IF NOT EXISTS pg_trgm;
-    CREATE INDEX IF NOT EXISTS deadletters_search_trigrams ON deadletters_search_entries
-     USING gin (text gin_trgm_ops) WHERE text IS NOT NULL;
-EXCEPTION WHEN insufficient_privilege OR feature_not_supported OR undefined_file OR undefined_object THEN
-    RAISE WARNING 'pg_trgm is not available, so dead letter search will not use an index: %', SQLERRM;
-END $$;
-
 CREATE FUNCTION deadletters_add_search_entries() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     INSERT INTO deadletters_search_entries (dead_letter_id) SELECT dead_letter_id FROM new_letters

@@ -23,7 +23,6 @@ from django.core.management import CommandError, call_command
 from django.db import OperationalError, connection
 from django.db.models.signals import pre_migrate
 from kombu.exceptions import OperationalError as BrokerError
-from psycopg.errors import LockNotAvailable
 
 from deadletters.conf import conf
 from deadletters.standalone.celery import app
@@ -32,7 +31,7 @@ from deadletters.standalone.embedded.paths import write_private
 from deadletters.standalone.environment import use_settings
 from queues.conf import conf as queues_conf
 from queues.core.exceptions import InvalidSetting
-from queues.migrating import limit_lock_waits
+from queues.migrating import guard
 
 ADMIN_USERNAME = "admin"
 ADVISORY_LOCK = 0x6465_6164_6C74_7273
@@ -82,17 +81,12 @@ def migrate() -> None:
     except CommandError as exc:
         raise StartupError(str(exc)) from exc
     except OperationalError as exc:
-        if isinstance(exc.__cause__, LockNotAvailable):
-            raise StartupError(
-                "A migration timed out waiting for a lock and was rolled back. Run it again when the database is less "
-                "busy, or look for a long transaction in pg_stat_activity."
-            ) from exc
         raise StartupError(f"Cannot use the database at DATABASE_URL: {str(exc).strip().splitlines()[0]}") from exc
 
 
 def _limit_all_lock_waits(plan: Any, **_: Any) -> None:
     for migration, _is_backwards in plan:
-        limit_lock_waits(migration)
+        guard(migration)
 
 
 def ensure_admin_user(login_file: Path) -> str | None:

@@ -9,6 +9,8 @@ from django.http import HttpRequest, HttpResponseBase, JsonResponse
 from django.urls import reverse
 from django.views.decorators.http import require_safe
 
+from queues.migrating import describe_drift
+
 
 @login_not_required
 @transaction.non_atomic_requests
@@ -22,10 +24,16 @@ def healthz(_request: HttpRequest) -> JsonResponse:
 @transaction.non_atomic_requests
 @require_safe
 def readyz(_request: HttpRequest) -> JsonResponse:
-    """Return 200 if the database is reachable and migrated. Otherwise return 503 and name the problem in `missing`."""
+    """Return 200 if the database is reachable and matches the code. Otherwise return 503.
+
+    `missing` names the problem: "database", "migrations" or "definitions" (SQL functions, views and triggers).
+    """
     try:
         executor = MigrationExecutor(connection)
-        missing = ["migrations"] if executor.migration_plan(executor.loader.graph.leaf_nodes()) else []
+        if executor.migration_plan(executor.loader.graph.leaf_nodes()):
+            missing = ["migrations"]
+        else:
+            missing = ["definitions"] if describe_drift() else []
     except Error:
         missing = ["database"]
     status = {"status": "waiting", "missing": missing} if missing else {"status": "ok"}

@@ -1,11 +1,11 @@
-"""Load SQL files as migration operations.
+"""Render the `.sql` files, which define the functions, views and triggers that `queues.definitions` installs.
 
 The three work tables (inbox, outbox and perspective events) need nearly identical functions. A file that contains
-`{{work}}` is therefore a template, and is run once per table with its `{{placeholders}}` filled in.
+`{{work}}` is therefore a template, and is rendered once per table with its `{{placeholders}}` filled in.
 """
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from enum import IntEnum
 from pathlib import Path
 from typing import Any
@@ -15,6 +15,21 @@ from django.db.migrations import RunSQL
 from queues.core.outcomes import FailureReason
 
 SQL_DIR = Path(__file__).parent
+# In dependency order: PostgreSQL checks the body of a `LANGUAGE sql` function when it is created.
+FILES = [
+    "delivery_log.sql",
+    "counters.sql",
+    "work_table.sql",
+    "streams.sql",
+    "stream_blocks.sql",
+    "stream_lanes.sql",
+    "claim.sql",
+    "outcomes.sql",
+    "events.sql",
+    "controls.sql",
+    "stats.sql",
+    "circuits.sql",
+]
 
 # Planner settings for functions that run for every message. A queue can grow from empty to millions of rows before
 # its statistics are updated, so cached plans and sequential scans are unsafe. Bitmap scans are disabled because they
@@ -29,7 +44,6 @@ _MESSAGE_PLACEHOLDERS = {
     "bytes": "coalesce(w.envelope_bytes, pg_column_size(w.event_data))",
     "in_queue": "",
     "has_unordered": "true",
-    "fillfactor": "42",
 }
 WORK_TABLES: Mapping[str, Mapping[str, str]] = {
     "wh_inbox": {
@@ -53,7 +67,6 @@ WORK_TABLES: Mapping[str, Mapping[str, str]] = {
         "lane": "w.perspective_name",
         "lanes": "the perspective",
         "has_unordered": "false",
-        "fillfactor": "50",
         "id": "event_work_id",
         "type": "w.perspective_name",
         "bytes": "coalesce(w.envelope_bytes, 0)",
@@ -68,7 +81,6 @@ WORK_TABLES: Mapping[str, Mapping[str, str]] = {
 - `in_queue`: an extra condition that restricts rows to the queue `p_queue`.
 - `lane`: the unit of pausing and fair scheduling. `lanes` describes it in SQL comments.
 - `has_unordered`: whether the table can contain rows without a stream.
-- `fillfactor`: leaves room to claim every row of a page in place. A lease adds 40 bytes to a row.
 """
 
 
@@ -92,19 +104,25 @@ class RunPostgreSQL(RunSQL):
             super().database_backwards(app_label, schema_editor, from_state, to_state)
 
 
-def load_sql(
-    path: Path, tables: Mapping[str, Mapping[str, str]] = WORK_TABLES, constants: Mapping[str, str] = CONSTANTS
-) -> RunSQL:
-    """Return a reversible migration operation that runs a SQL file.
+def render_definitions() -> str:
+    """Return the SQL of this app's files."""
+    return render_files([SQL_DIR / name for name in FILES], WORK_TABLES, CONSTANTS)
+
+
+def render_files(paths: Iterable[Path], tables: Mapping[str, Mapping[str, str]], constants: Mapping[str, str]) -> str:
+    """Return the SQL of several files.
 
     Args:
-        path: The file to run.
-        tables: Placeholder values by table name, used if the file contains `{{work}}`.
+        paths: The files.
+        tables: Placeholder values by table name, used for a file that contains `{{work}}`.
+        constants: Placeholder values for every file.
     """
-    template = path.read_text(encoding="utf-8")
-    contexts = list(tables.values()) if "{{work}}" in template else [{}]
-    sql = "\n".join(render_sql(template, {**constants, **context}) for context in contexts)
-    return RunPostgreSQL(sql, reverse_sql=[*build_reverse_sql(sql)])
+    rendered = []
+    for path in paths:
+        template = path.read_text(encoding="utf-8")
+        for context in tables.values() if "{{work}}" in template else [{}]:
+            rendered.append(render_sql(template, {**constants, **context}))
+    return "\n".join(rendered)
 
 
 def render_sql(template: str, context: Mapping[str, str]) -> str:
@@ -115,19 +133,3 @@ def render_sql(template: str, context: Mapping[str, str]) -> str:
     """
     values = {"planned": PLANNER_SETTINGS, **context}
     return re.sub(r"\{\{([\w.]+)\}\}", lambda match: values[match[1]], template)
-
-
-def build_reverse_sql(sql: str) -> list[str]:
-    """Return statements that drop the triggers, functions, views, statistics and identities that `sql` creates.
-
-    Only statements that start in the first column are recognised, and functions must not be overloaded. Tables and
-    their storage parameters are left for the initial migration to drop.
-    """
-    triggers = re.findall(r"^CREATE TRIGGER (\w+)[^;]*?\sON (\w+)", sql, re.MULTILINE)
-    objects = re.findall(r"^CREATE (FUNCTION|VIEW|STATISTICS) (\w+)", sql, re.MULTILINE)
-    identities = re.findall(r"^(ALTER TABLE \w+ ALTER COLUMN \w+) ADD GENERATED", sql, re.MULTILINE)
-    return [
-        *(f"DROP TRIGGER {name} ON {table}" for name, table in triggers),
-        *(f"DROP {kind} {name}" for kind, name in reversed(objects)),
-        *(f"{alter_column} DROP IDENTITY" for alter_column in identities),
-    ]

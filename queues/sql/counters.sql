@@ -8,10 +8,6 @@
 -- A trigger counts every deleted row as removed. Functions that complete or dead-letter a message add a second delta
 -- that moves the count to the right column.
 
--- The table is small but has constant turnover, so vacuum it after a fixed number of dead rows.
-ALTER TABLE queues_counter_deltas SET (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 20000);
-ALTER TABLE queues_counter_totals SET (fillfactor = 50);
-
 -- Counts truncated rows as removed, because TRUNCATE does not fire delete triggers. The count is exact only under
 -- READ COMMITTED: an older snapshot would miss rows that TRUNCATE still removes.
 CREATE FUNCTION queues_count_truncated_work() RETURNS trigger LANGUAGE plpgsql AS $$

@@ -3,9 +3,6 @@
 -- Each dead letter that blocks a stream has a row in queues_stream_blocks, and wh_streams.held_by names the earliest.
 -- A stream's blocks change only while its wh_streams row is locked.
 
--- Leaves room for lease updates within the same page.
-ALTER TABLE wh_streams SET (fillfactor = 50);
-
 -- The due time of stopped messages and blocked streams. Not 'infinity', which many clients cannot represent.
 CREATE FUNCTION queues_never() RETURNS timestamptz LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
     SELECT timestamptz '9000-01-01 00:00:00+00'

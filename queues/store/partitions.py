@@ -17,13 +17,26 @@ MAX_DROPS_PER_CALL = 100
 
 
 def create_upcoming(months: int) -> int:
-    """Create the missing partitions from this month to `months` months ahead. Return the number created."""
+    """Create the missing partitions from this month to `months` months ahead. Return the number created.
+
+    A partition that cannot be created, for example by a role that does not own the table, causes only a warning.
+    """
     with connection.cursor() as cursor:
-        cursor.execute("SELECT created, missing FROM queues_create_log_partitions(%s)", [months])
-        created, missing = cursor.fetchone()
+        cursor.execute("SELECT created, missing, error FROM queues_create_log_partitions(%s)", [months])
+        created, missing, error = cursor.fetchone()
     if missing:
-        log.warning("delivery_log_partitions_missing", missing=missing)
+        hint = "Delivery continues. If this persists, run `manage.py migrate` as the role that owns the tables."
+        log.warning("delivery_log_partitions_missing", missing=missing, error=error, hint=hint)
     return int(created)
+
+
+def exists_for_next_month() -> bool:
+    """Return True if next month has a partition."""
+    with connection.cursor() as cursor:
+        cursor.execute(
+            "SELECT to_regclass('delivery_log_' || to_char(now() AT TIME ZONE 'UTC' + interval '1 month', 'YYYY_MM'))"
+        )
+        return cursor.fetchone()[0] is not None
 
 
 def drop_expired(days: int) -> int:

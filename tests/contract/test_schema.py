@@ -8,6 +8,8 @@ from django.core.management import CommandError, call_command
 from django.db import DatabaseError, IntegrityError, connection, transaction
 from django.db.migrations.recorder import MigrationRecorder
 
+import deadletters.sql
+import queues.sql
 from deadletters.audit.log import Actor, record
 from deadletters.models import OperatorAction
 from deadletters.sql import SNAPSHOT_COLUMNS
@@ -18,7 +20,6 @@ from tests.support.factories import create_letter
 
 ROOT = Path(__file__).parents[2]
 SQL_FILES = sorted((*ROOT.glob("queues/sql/*.sql"), *ROOT.glob("deadletters/sql/*.sql")))
-MIGRATIONS = sorted((*ROOT.glob("queues/migrations/0*.py"), *ROOT.glob("deadletters/migrations/0*.py")))
 OTHER_APPS = "^((auth|django|deadletters_demo|knox|account|mfa|socialaccount)_|unique_(primary_email|authenticator))"
 """Matches the database objects of Django, django-allauth, django-rest-knox and the demo."""
 
@@ -29,11 +30,9 @@ def fetch_all(statement, *arguments):
         return cursor.fetchall()
 
 
-@pytest.mark.parametrize("path", SQL_FILES, ids=lambda path: path.name)
-def test_each_sql_file_is_run_by_one_migration(path):
-    migrations = [m.name for m in MIGRATIONS if m.parts[-3] == path.parts[-3] and f'"{path.name}"' in m.read_text()]
-
-    assert len(migrations) == 1
+@pytest.mark.parametrize("package", [queues.sql, deadletters.sql], ids=lambda package: package.__name__)
+def test_every_sql_file_is_installed(package):
+    assert sorted(package.FILES) == sorted(path.name for path in package.SQL_DIR.glob("*.sql"))
 
 
 def get_object_names():
@@ -69,7 +68,6 @@ def test_migrations_are_reversible(target):
     finally:
         call_command("migrate", verbosity=0)
 
-    assert "move_to_dead_letters" not in remaining
     if target == "zero":
         assert remaining == set()
     # Other tests may have added monthly log partitions.
@@ -151,7 +149,7 @@ def test_log_partitions_exist_three_months_ahead():
 
     assert len(bounds) >= 4
     assert not any("DEFAULT" in bound for (bound,) in bounds)
-    assert fetch_all("SELECT * FROM queues_create_log_partitions(3)") == [(0, 0)]
+    assert fetch_all("SELECT * FROM queues_create_log_partitions(3)") == [(0, 0, None)]
 
 
 @pytest.mark.django_db

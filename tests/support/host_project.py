@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import shlex
 import signal
 import subprocess
 import sys
@@ -40,8 +41,8 @@ def sign_in():
 def read_guide_block(title: str, page: str = "install.md") -> str:
     """Return the code block with this title from a how-to guide."""
     text = (ROOT / "docs" / "how-to" / page).read_text()
-    (block,) = re.findall(rf'^```\w+ title="{re.escape(title)}"\n(.*?)^```', text, re.MULTILINE | re.DOTALL)
-    return block
+    (block,) = re.findall(rf'^ *```\w+ title="{re.escape(title)}"\n(.*?)^ *```', text, re.MULTILINE | re.DOTALL)
+    return dedent(block)
 
 
 def get_conninfo(database: str) -> str:
@@ -66,6 +67,18 @@ def create_database(template: str = "template0") -> Iterator[str]:
                 [name],
             )
             connection.execute(sql.SQL("DROP DATABASE {}").format(sql.Identifier(name)))
+
+
+def dump_schema(database: str, *options: str) -> str:
+    """Return the output of `pg_dump --schema-only` without the lines that vary, or the monthly partitions."""
+    command = ["pg_dump", "--schema-only", "--exclude-table=delivery_log_2*", *options, get_conninfo(database)]
+    return re.sub(r"^\\(un)?restrict .*", "", subprocess.check_output(command, text=True), flags=re.MULTILINE)
+
+
+def load_dump(database: str, dump: str) -> None:
+    """Run a plain-SQL dump."""
+    command = ["psql", "--quiet", "--no-psqlrc", "--single-transaction", "--set=ON_ERROR_STOP=1", "--file=-"]
+    subprocess.run([*command, get_conninfo(database)], input=dump, text=True, check=True, stdout=subprocess.DEVNULL)
 
 
 @dataclass
@@ -113,6 +126,11 @@ class HostProject:
         with psycopg.connect(get_conninfo(self.database)) as connection:
             cursor = connection.execute(statement, params)
             return cursor.fetchall() if cursor.description else []
+
+    def run_guide(self, title: str, page: str) -> None:
+        """Run the `python` commands in a guide's code block."""
+        for command in read_guide_block(title, page).splitlines():
+            self.run(*shlex.split(command)[1:])
 
     def start(self, *arguments: str) -> subprocess.Popen[bytes]:
         """Start `python -m ARGUMENTS` in the background. It is killed with the project and logs to `processes.log`."""

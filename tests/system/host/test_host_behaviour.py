@@ -4,7 +4,6 @@ import os
 import subprocess
 from dataclasses import replace
 
-import psycopg
 import pytest
 
 from tests.support.host_project import create_database, get_conninfo, read_guide_block
@@ -116,17 +115,6 @@ def test_migrate_rejects_conflicting_tables_before_any_change(new_host):
     assert (result.returncode, result.stderr.count("\n")) == (1, 1)
     assert "wh_dead_letters" in result.stderr
     assert new_host.query("SELECT tablename FROM pg_tables WHERE schemaname = 'public'") == [("wh_dead_letters",)]
-
-
-@pytest.mark.slow
-def test_migration_gives_up_waiting_for_a_lock(host):
-    with psycopg.connect(get_conninfo(host.database)) as reader:
-        reader.execute("SELECT FROM wh_dead_letters")
-
-        result = host.manage("migrate", "deadletters", "zero", check=False)
-
-    assert "LockNotAvailable" in result.stderr
-    assert host.query("SELECT count(*) FROM django_migrations WHERE app = 'deadletters'") == [(2,)]
 
 
 @pytest.mark.slow

@@ -1,0 +1,260 @@
+"""Keep the functions, views and triggers in the database equal to their definitions in the `.sql` files.
+
+Migrations change only tables. After the last of them, `migrate` calls `install`, which replaces each object whose
+definition has changed. An installed object has a comment with its app and a digest of its definition. The comment
+tells our obsolete objects from those of the host project, which are never dropped.
+"""
+
+import hashlib
+import re
+from collections.abc import Callable, Collection, Iterable, Sequence
+from functools import cache
+from pathlib import Path
+from typing import NamedTuple
+
+from django.apps import apps
+from django.db import ProgrammingError, transaction
+from django.db.backends.base.base import BaseDatabaseWrapper
+from django.db.backends.utils import CursorWrapper
+from psycopg import errors
+
+from queues.sql import WORK_TABLES, render_sql
+
+_STATEMENT = re.compile(
+    r"CREATE (?P<kind>FUNCTION|VIEW|TRIGGER) (?P<name>\w+)(?P<header>[^;]*?)(?:\sAS \$\$(?P<body>.*)\$\$)?;", re.DOTALL
+)
+_INSTALLED_SQL = """
+SELECT kind, name, identity, coalesce(comment, ''), body, coalesce(settings, '{}'), is_enabled FROM (
+    SELECT 'FUNCTION', proname, oid::regprocedure::text, obj_description(oid, 'pg_proc'), prosrc, proconfig, true
+      FROM pg_proc WHERE pronamespace = %(schema)s::regnamespace
+    UNION ALL
+    SELECT 'VIEW', relname, oid::regclass::text, obj_description(oid, 'pg_class'), NULL, NULL, true
+      FROM pg_class WHERE relnamespace = %(schema)s::regnamespace AND relkind = 'v'
+    UNION ALL
+    SELECT 'TRIGGER', t.tgname, quote_ident(t.tgname) || ' ON ' || t.tgrelid::regclass,
+           obj_description(t.oid, 'pg_trigger'), NULL, NULL, t.tgenabled IN ('O', 'A')
+      FROM pg_trigger t JOIN pg_class c ON c.oid = t.tgrelid
+     WHERE c.relnamespace = %(schema)s::regnamespace AND NOT t.tgisinternal
+) installed(kind, name, identity, comment, body, settings, is_enabled)
+ WHERE name LIKE %(name)s
+"""
+
+_renderers: dict[str, Callable[[], str]] = {}
+
+
+class Installed(NamedTuple):
+    """An object in the database. `identity` names it in a DROP statement. Only functions have a body and settings."""
+
+    kind: str
+    name: str
+    identity: str
+    comment: str
+    body: str | None
+    settings: list[str]
+    is_enabled: bool
+
+
+class Definition(NamedTuple):
+    """A CREATE statement. `header` is the text after the name, without the body of a function."""
+
+    app_label: str
+    kind: str
+    name: str
+    header: str
+    body: str | None
+
+    @property
+    def sql(self) -> str:
+        body = "" if self.body is None else f" AS $${self.body}$$"
+        return f"CREATE OR REPLACE {self.kind} {self.name}{self.header}{body}"
+
+    @property
+    def comment(self) -> str:
+        return _get_comment_prefix(self.app_label) + hashlib.sha256(self.sql.encode()).hexdigest()[:16]
+
+    def is_in(self, objects: Iterable[Installed]) -> bool:
+        """Return True if one of the objects is up to date. The comment alone would survive a manual change."""
+        return any(
+            (installed.comment, installed.body, installed.is_enabled) == (self.comment, self.body, True)
+            and {item.partition("=")[0] for item in installed.settings} == set(re.findall(r"SET (\w+) =", self.header))
+            for installed in objects
+            if installed.name == self.name
+        )
+
+
+def register(app_label: str, render: Callable[[], str]) -> None:
+    """Have `migrate` install an app's definitions.
+
+    Args:
+        app_label: The app. Its definitions may use those of `queues`.
+        render: Returns CREATE FUNCTION, CREATE VIEW and CREATE TRIGGER statements in dependency order. Each starts in
+            the first column. Function bodies are quoted with `$$`, and functions cannot be overloaded.
+    """
+    _renderers[app_label] = render
+    _load_all.cache_clear()
+
+
+def get_app_labels() -> list[str]:
+    """Return the apps that have definitions, starting with `queues`."""
+    return sorted(_renderers, key=lambda label: label != "queues")
+
+
+def find_drift(connection: BaseDatabaseWrapper, app_labels: Sequence[str]) -> list[str]:
+    """Return the names of the objects that `install` would create, replace or drop. Reads only the catalogs."""
+    with connection.cursor() as cursor:
+        schema = _get_schema(cursor)
+        owned = _list_owned(cursor, schema, app_labels)
+    definitions = _load(schema, app_labels)
+    changed = {definition.name for definition in definitions if not definition.is_in(owned)}
+    return sorted(changed | {installed.name for installed in _find_obsolete(owned, definitions)})
+
+
+def install(connection: BaseDatabaseWrapper, app_labels: Sequence[str]) -> None:
+    """Create, replace and drop objects until the database matches the apps' definitions, in one transaction.
+
+    Unchanged objects are left alone, and changed ones keep their privileges if PostgreSQL can replace them in place.
+    Replacing a function blocks no query. Replacing a view or a trigger locks the view or the trigger's table.
+
+    Raises:
+        DatabaseError: A statement failed, for example because a view of the host project uses an obsolete function.
+    """
+    with transaction.atomic(using=connection.alias), connection.cursor() as cursor:
+        cursor.execute("SELECT current_setting('search_path'), pg_advisory_xact_lock(hashtext('queues.definitions'))")
+        search_path, _ = cursor.fetchone()
+        schema = _get_schema(cursor)
+        cursor.execute("SELECT set_config('search_path', %s, true)", [schema])
+        definitions = _load(schema, app_labels)
+        owned = _list_owned(cursor, schema, app_labels)
+        for definition in definitions:
+            if not definition.is_in(owned):
+                dropped = _replace(cursor, schema, definition, definitions, owned)
+                owned = [installed for installed in owned if installed not in dropped]
+        _drop(cursor, _find_obsolete(owned, definitions), definitions)
+        cursor.execute("SELECT set_config('search_path', %s, true)", [search_path])
+
+
+def uninstall(connection: BaseDatabaseWrapper, app_label: str) -> None:
+    """Drop all of an app's functions, views and triggers."""
+    with connection.cursor() as cursor:
+        schema = _get_schema(cursor)
+        _drop(cursor, _list_owned(cursor, schema, [app_label]), _load(schema, [app_label]))
+
+
+def _replace(
+    cursor: CursorWrapper, schema: str, definition: Definition, definitions: list[Definition], owned: list[Installed]
+) -> list[Installed]:
+    """Create or replace one object. Return those of the `owned` objects that had to be dropped."""
+    dropped = []
+    identities = {installed.identity for installed in _list_installed(cursor, schema, definition.name)}
+    try:
+        with transaction.atomic(using=cursor.db.alias):
+            cursor.execute(definition.sql)
+    except ProgrammingError as error:
+        # PostgreSQL cannot change a function's result or argument names in place, or remove a column from a view.
+        if not isinstance(error.__cause__, errors.InvalidFunctionDefinition | errors.InvalidTableDefinition):
+            raise
+        dependents = [other for other in definitions if re.search(rf"\b{definition.name}\b", other.header)]
+        names = {definition.name, *(dependent.name for dependent in dependents)}
+        dropped = [installed for installed in owned if installed.name in names]
+        _drop(cursor, dropped, definitions)
+        cursor.execute(definition.sql)
+
+    # A function with other argument types, or a trigger on another table, was created beside the old one.
+    namesakes = [item for item in _list_installed(cursor, schema, definition.name) if item.kind == definition.kind]
+    new = max(namesakes, key=lambda item: (item.identity not in identities, item.body == definition.body))
+    cursor.execute(f"COMMENT ON {new.kind} {new.identity} IS '{definition.comment}'")
+    replaced = [item for item in namesakes if item != new and item in owned]
+    _drop(cursor, replaced, definitions)
+    return dropped + replaced
+
+
+def _drop(cursor: CursorWrapper, objects: list[Installed], definitions: list[Definition]) -> None:
+    """Drop objects in reverse dependency order. Without CASCADE, an object of the host that needs one is an error."""
+    positions = {definition.name: position for position, definition in enumerate(definitions)}
+    for installed in sorted(
+        objects, key=lambda item: (item.kind != "TRIGGER", -positions.get(item.name, len(positions)), item.kind)
+    ):
+        cursor.execute(f"DROP {installed.kind} {installed.identity}")
+
+
+def _find_obsolete(owned: list[Installed], definitions: list[Definition]) -> list[Installed]:
+    defined = {(definition.kind, definition.name) for definition in definitions}
+    return [installed for installed in owned if (installed.kind, installed.name) not in defined]
+
+
+def _list_owned(cursor: CursorWrapper, schema: str, app_labels: Sequence[str]) -> list[Installed]:
+    """Return the objects that the apps have installed."""
+    objects, owned = _list_installed(cursor, schema), []
+    for label in app_labels:
+        commented = [installed for installed in objects if installed.comment.startswith(_get_comment_prefix(label))]
+        # A manual change, a restore without comments or an early version leaves only the name to go by.
+        names = {definition.name for definition in _load(schema, [label])} - {item.name for item in commented}
+        if not commented:
+            names |= _read_early_names(label)
+        owned += commented + [installed for installed in objects if installed.name in names]
+    return owned
+
+
+def _read_early_names(app_label: str) -> set[str]:
+    text = Path(apps.get_app_config(app_label).path, "sql", "uncommented.txt").read_text(encoding="utf-8")
+    return {name for table in WORK_TABLES.values() for name in re.sub("#.*", "", render_sql(text, table)).split()}
+
+
+def _list_installed(cursor: CursorWrapper, schema: str, name: str = "%") -> list[Installed]:
+    cursor.execute(_INSTALLED_SQL, {"schema": schema, "name": name.replace("_", r"\_")})
+    return [Installed(*row) for row in cursor.fetchall()]
+
+
+def _get_comment_prefix(app_label: str) -> str:
+    return f"Installed by migrate for the app {app_label}, digest "
+
+
+def _get_schema(cursor: CursorWrapper) -> str:
+    """Return the quoted name of the schema that has the tables."""
+    cursor.execute(
+        "SELECT coalesce((SELECT relnamespace::regnamespace::text FROM pg_class WHERE oid = to_regclass('wh_inbox')),"
+        " quote_ident(current_schema()))"
+    )
+    return str(cursor.fetchone()[0])
+
+
+def _load(schema: str, app_labels: Sequence[str]) -> list[Definition]:
+    return [definition for definition in _load_all(schema) if definition.app_label in app_labels]
+
+
+@cache
+def _load_all(schema: str) -> list[Definition]:
+    definitions = [definition for label in get_app_labels() for definition in parse(label, _renderers[label]())]
+    names = {definition.name for definition in definitions} | {
+        model._meta.db_table for label in _renderers for model in apps.get_app_config(label).get_models()
+    }
+    return [_bind_to_schema(definition, schema, names) for definition in definitions]
+
+
+def parse(app_label: str, sql: str) -> list[Definition]:
+    """Split SQL into definitions, without the comments between them.
+
+    Raises:
+        ValueError: The SQL contains a statement of another kind.
+    """
+    definitions = []
+    sql = re.sub(r"^--.*\n", "", sql, flags=re.MULTILINE)
+    for statement in filter(None, map(str.strip, re.split(r"^(?=CREATE )", sql, flags=re.MULTILINE))):
+        match = _STATEMENT.fullmatch(statement)
+        if match is None or (match["kind"] == "FUNCTION") != (match["body"] is not None):
+            raise ValueError(f"Expected one function, view or trigger. Use a migration for anything else:\n{statement}")
+        definitions.append(Definition(app_label=app_label, **match.groupdict()))
+    return definitions
+
+
+def _bind_to_schema(definition: Definition, schema: str, names: Collection[str]) -> Definition:
+    """Make a function independent of its caller's search_path. PostgreSQL does this itself for views and triggers."""
+    if definition.body is None:
+        return definition
+    if re.search(r"LANGUAGE sql (STABLE|IMMUTABLE)", definition.header) and "SET " not in definition.header:
+        # A SET clause would stop the planner from inlining this function, so qualify the names instead.
+        body = re.sub(
+            r"(?<![\w.'])\w+", lambda word: f"{schema}.{word[0]}" if word[0] in names else word[0], definition.body
+        )
+        return definition._replace(body=body)
+    return definition._replace(header=f"{definition.header} SET search_path = {schema}, pg_temp")

@@ -1,0 +1,115 @@
+"""The set-ups of the guide to database privileges."""
+
+import os
+import secrets
+import uuid
+from contextlib import contextmanager
+from pathlib import Path
+
+import psycopg
+import pytest
+from psycopg.conninfo import make_conninfo
+
+from deadletters.models import RecoveryStatus
+from tests.support.host_project import get_conninfo, read_guide_block
+
+pytestmark = pytest.mark.slow
+
+SEND = "INSERT INTO {}wh_inbox (message_id, message_type, event_data, stream_id) VALUES (%s, 'shop.Charge', '{{}}', %s)"
+HANDLER = """
+import os
+from queues import Terminal, handles
+
+@handles("shop.Charge")
+def charge(message):
+    if "FIXED" not in os.environ:
+        raise Terminal("declined")
+"""
+
+
+@contextmanager
+def create_role(host, title, placeholder):
+    """Create a role with the privileges of one of the guide's code blocks, and yield its name and password."""
+    password_file = Path(os.environ["DEADLETTERS_DATA_DIR"], "superuser-password")
+    superuser = {"user": "postgres", "password": password_file.read_text().strip()} if password_file.exists() else {}
+    name, password = f"role_{uuid.uuid4().hex}", secrets.token_hex()
+    with psycopg.connect(make_conninfo(get_conninfo(host.database), **superuser), autocommit=True) as connection:
+        connection.execute(f"CREATE ROLE {name} LOGIN PASSWORD '{password}'")
+        try:
+            host.query(read_guide_block(title, "privileges.md").replace(placeholder, name))
+            yield name, password
+        finally:
+            connection.execute(f"DROP OWNED BY {name}; DROP ROLE {name}")
+
+
+def test_runtime_role_delivers_and_recovers_without_partitions(host):
+    partitions = "SELECT inhrelid::regclass::text FROM pg_inherits WHERE inhparent = 'delivery_log'::regclass"
+    for (name,) in host.query(partitions):
+        host.query(f"DROP TABLE {name}")
+    host.append("shop/handlers.py", HANDLER)
+    host.query(SEND.format(""), [uuid.uuid4(), uuid.uuid4()])
+
+    with create_role(host, "Runtime role", "runtime") as (name, password):
+        host.append("runtime.py", "from mysite.settings import *")
+        host.append("runtime.py", f"DATABASES['default'].update(USER={name!r}, PASSWORD={password!r})")
+        host.environment["DJANGO_SETTINGS_MODULE"] = "runtime"
+
+        drained = host.manage("queues", "drain", "all", "--until-empty")
+        assert "queues.W011" in host.manage("check", "--database", "default").stderr
+        status = host.evaluate("""
+            import os
+            from django.core.management import call_command
+            from deadletters.models import DeadLetter
+
+            call_command("migrate")  # With nothing to do, this needs no privileges either.
+            call_command("dead_letters", "run-scheduled")
+            letter_id = str(DeadLetter.objects.get().pk)
+            call_command("dead_letters", "recover", letter_id)
+            os.environ["FIXED"] = "1"
+            call_command("queues", "drain", "all", "--until-empty")
+            result = [DeadLetter.objects.get().recovery_status, sign_in().get("/dead-letters/").status_code]
+            call_command("dead_letters", "recount")
+            call_command("dead_letters", "purge", letter_id, "--yes", "--comment", "test")
+        """)
+        host.query("DROP FUNCTION queues_source_counters")
+        repair = host.manage("migrate", check=False)
+
+    assert "delivery_log_partitions_missing" in drained.stdout + drained.stderr
+    assert status == [RecoveryStatus.RECOVERED, 200]
+    assert "Connect as the role that owns" in repair.stderr
+    host.environment["DJANGO_SETTINGS_MODULE"] = "mysite.settings"
+    host.run_guide("Maintain the partitions", "privileges.md")
+    assert len(host.query(partitions)) == 4
+
+
+def test_sending_role_can_insert_messages(host):
+    with (
+        create_role(host, "Sending role", "sender") as (name, password),
+        psycopg.connect(make_conninfo(get_conninfo(host.database), user=name, password=password)) as sender,
+    ):
+        sender.execute(SEND.format(""), [uuid.uuid4(), uuid.uuid4()])
+
+    assert host.query("SELECT count(*) FROM wh_arrivals") == [(1,)]
+
+
+def test_clients_need_not_have_the_schema_on_their_path(new_host):
+    new_host.query('CREATE SCHEMA "My App"')
+    new_host.append(
+        "mysite/settings.py", r"""DATABASES["default"]["OPTIONS"] = {"options": r'-c search_path="My\ App"'}"""
+    )
+    new_host.append("shop/handlers.py", HANDLER)
+    new_host.manage("migrate")
+    new_host.query("CREATE TABLE public.wh_arrivals ()")  # A caller's own table must not be used instead.
+    message_id, letter_id = uuid.uuid4(), uuid.uuid4()
+
+    new_host.query(SEND.format('"My App".'), [message_id, uuid.uuid4()])
+    move = """SELECT "My App".move_to_dead_letters(%s, 'wh_inbox', %s, 2, 'no', NULL, 'b')"""
+    assert new_host.query(move, [letter_id, message_id]) == [(letter_id,)]
+    assert new_host.query("""SELECT "My App".recover_dead_letter(%s, 'ann')""", [letter_id]) == [("sent",)]
+    assert new_host.query('SELECT sent, returned FROM "My App".queues_source_counters()') == [(1, 1)]
+    assert new_host.query('SELECT * FROM "My App".queues_expired_log_partitions(1)') == []
+
+    new_host.environment["FIXED"] = "1"
+    new_host.manage("queues", "drain", "all", "--until-empty")
+    assert new_host.query('SELECT recovery_status FROM "My App".wh_dead_letters') == [(3,)]
+    assert "queues.W010" not in new_host.manage("check", "--database", "default").stderr
