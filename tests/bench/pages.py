@@ -35,6 +35,7 @@ from tests.bench import peers
 from tests.bench.harness import Bench, Sample, execute, timed
 from tests.bench.workers import ROOT
 from tests.support.factories import create_letter, create_run
+from tests.support.seeding import seed_letters
 
 RARE_TEXT = "quartzwombat"
 REQUESTS_PER_REPEAT = 5
@@ -84,7 +85,9 @@ def pages(bench: Bench) -> None:
 def seed(count: int) -> DeadLetter:
     """Create letters, runs and audit entries. Return the oldest letter, the only one that contains RARE_TEXT."""
     call_command("flush", interactive=False, verbosity=0)
-    call_command("seed_dead_letters", count=count, groups=max(count // 100, 100), stdout=sys.stderr)
+    seed_letters(
+        count=count, groups=max(count // 100, 100), on_progress=lambda n: print(f"{n:,} letters", file=sys.stderr)
+    )
     newest_first = DeadLetter.objects.current().newest_first()
     failed_at = newest_first.last().dead_lettered_at - timedelta(days=1)
     oldest = create_letter(error=f"ValueError: unknown product {RARE_TEXT}", dead_lettered_at=failed_at)

@@ -1,8 +1,8 @@
 """The drain rate while retention deletes letters."""
 
-import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime
 from functools import partial
 
 from django.core.management import call_command
@@ -12,13 +12,14 @@ from django.test import override_settings
 from deadletters.letters.services.retention import delete_expired
 from tests.bench.harness import Bench, Sample, execute, timed
 from tests.bench.inbox import drain_inbox
+from tests.support.seeding import seed_letters
 
 
 def retention(bench: Bench) -> None:
     """One ORM insert per message, with and without retention working through a backlog of expired letters."""
     call_command("flush", interactive=False, verbosity=0)
     count = bench.size(400_000)
-    call_command("seed_dead_letters", "--until=2020-01-01", count=count, groups=100, stdout=sys.stderr)
+    seed_letters(count=count, groups=100, until=datetime(2020, 1, 1, tzinfo=UTC))
     execute("UPDATE wh_dead_letters SET recovery_status = 3, recovered_at = dead_lettered_at, operator_disposition = 0")
     execute("VACUUM ANALYZE")
     drain = partial(drain_inbox, "bench.write", bench.size(2_000))

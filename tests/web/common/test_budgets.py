@@ -5,7 +5,6 @@ import re
 from urllib.parse import urlencode
 
 import pytest
-from django.core.management import call_command
 from django.db import connection
 from django.test.utils import CaptureQueriesContext
 from django.urls import reverse
@@ -13,6 +12,7 @@ from django.urls import reverse
 from deadletters.models import DeadLetter, DeadLetterSubject, FailureGroup, GroupFingerprint
 from tests.support.access_table import ACCESS_RULES
 from tests.support.factories import create_user
+from tests.support.seeding import seed_letters
 from tests.support.urls import get_url
 
 pytestmark = pytest.mark.django_db
@@ -27,7 +27,7 @@ PAGES = [name for name, rule in ACCESS_RULES.items() if rule.kind == "page" and 
 @pytest.fixture
 def seeded_client(signed_in):
     """A superuser's client, with more than one page of every kind of row in the database."""
-    call_command("seed_dead_letters", count=2_000, groups=120, verbosity=0)
+    seed_letters(count=2_000, groups=120)
     return signed_in(create_user("rita", is_superuser=True))
 
 

@@ -3,10 +3,10 @@
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
-from deadletters.standalone.demo.seeding.errors import SampleError, format_traceback
 from queues.core.exceptions import InvalidMessage
 from queues.core.outcomes import Cause, FailureReason
 from queues.core.payloads import PLACEHOLDER_KEY, PayloadLimits, encode_bytes
+from tests.support.seeding.errors import SampleError, format_traceback
 
 XSS = "<img src=x onerror=alert(1)>\"'><script>alert('order')</script>{{ 7*7 }}"
 ARABIC = "رفضت البطاقة"

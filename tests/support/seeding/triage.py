@@ -7,7 +7,7 @@ from uuid import UUID
 from django.db.models.functions import Now
 
 from deadletters.models import FailureGroup, GroupFingerprint, GroupState, Note
-from deadletters.standalone.demo.seeding.loading import BUILDS
+from tests.support.seeding.loading import BUILDS
 
 OPERATORS = ("olga", "tomasz", "mei", "Zoë", "amara")
 TRIAGED_PERCENT = 45

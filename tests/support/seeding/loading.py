@@ -8,14 +8,12 @@ from datetime import datetime, timedelta
 from pathlib import Path
 from threading import Lock
 from typing import Any
-from uuid import UUID
 
 from django.db import connection, transaction
 
 from deadletters.groups import rollup
-from deadletters.models import DeadLetter
-from deadletters.standalone.demo.seeding.edge_cases import EDGE_CASE_SUBJECTS, build_edge_case_bodies
-from deadletters.standalone.demo.seeding.groups import SampleGroup, build_groups, count_steady_groups
+from tests.support.seeding.edge_cases import EDGE_CASE_SUBJECTS, build_edge_case_bodies
+from tests.support.seeding.groups import SampleGroup, build_groups, count_steady_groups
 
 SQL_DIR = Path(__file__).parent
 BATCH_SIZE = 20_000
@@ -27,7 +25,6 @@ BUILDS = [f"shop-{number}" for number in range(140, 152)]
 SALTS_PER_SEED = 64
 """Each random attribute hashes with its own salt. This spacing keeps the salts of different seeds apart."""
 WORK_MEM = "128MB"
-FIRST_ID = "SELECT pg_temp.letter_id(1, %(count)s, %(salt)s, %(until)s, %(span)s)"
 INSERT_GROUP = "INSERT INTO seed_groups VALUES (%s, %s, %s, %s, %s, %s, %s, %s, %s, %s, %s, %s, %s)"
 TABLES = (
     "wh_dead_letters, deadletters_occurrences, deadletters_subjects, deadletters_group_counts,"
@@ -44,15 +41,6 @@ class Plan:
     subjects: int
     seed: int
     until: datetime
-
-
-def is_loaded(plan: Plan) -> bool:
-    """Return True if this plan's first letter already exists."""
-    _create_temp_tables([])
-    with connection.cursor() as cursor:
-        cursor.execute(FIRST_ID, _get_sql_params(plan))
-        first: UUID = cursor.fetchone()[0]
-    return DeadLetter.objects.filter(dead_letter_id=first).exists()
 
 
 def load(plan: Plan, *, on_progress: Callable[[int], None]) -> None:

@@ -6,9 +6,9 @@ from itertools import count, islice
 from random import Random
 
 from deadletters.parsing.fingerprints import compute_fingerprint
-from deadletters.standalone.demo.seeding.edge_cases import EDGE_CASE_ERRORS
-from deadletters.standalone.demo.seeding.errors import NUMBER_PLACEHOLDER, SampleError, format_traceback
 from queues.core.outcomes import Cause, FailureReason
+from tests.support.seeding.edge_cases import EDGE_CASE_ERRORS
+from tests.support.seeding.errors import NUMBER_PLACEHOLDER, SampleError, format_traceback
 
 STEADY_SHARE = 0.6
 """The fraction of groups that fail throughout the seeded period. The others are temporary incidents."""
@@ -185,7 +185,7 @@ class SampleGroup:
 
 def build_groups(groups: int, *, seed: int) -> list[SampleGroup]:
     """Return `groups` groups with distinct fingerprints. The result depends only on the arguments."""
-    random = Random(seed)  # noqa: S311 - sample data
+    random = Random(seed)
     ordinary = list(islice(_generate_errors(), max(groups - len(EDGE_CASE_ERRORS), 0)))
     random.shuffle(ordinary)
     samples = [*ordinary, *EDGE_CASE_ERRORS][:groups]  # Early groups get most letters; edge cases are large.

@@ -1,1 +1,0 @@
-"""Bulk generation of sample dead letters, for `manage.py seed_dead_letters`."""
