@@ -10,6 +10,7 @@ from django.test import TransactionTestCase
 from psycopg import errors
 
 from queues.core.registry import Registry, registry
+from queues.models import DeadLetterSubscription, PerspectiveSubscription
 
 _USED_TABLES_SQL = """
 SELECT relname FROM pg_class
@@ -38,19 +39,29 @@ def django_db_setup(django_db_setup: None, django_db_blocker: Any) -> Iterator[N
     If the test changed rows that `migrate` creates, fall back to the flush, which recreates them.
     """
     with django_db_blocker.unblock():
+        subscriptions = _get_subscriptions()
         baseline = dict(_get_checksums(_get_used_tables()))
         connection.close()
     flush = TransactionTestCase._fixture_teardown
 
     def restore(case: TransactionTestCase) -> None:
         _truncate(_get_used_tables() - baseline.keys())
+        for model, keys in subscriptions.items():
+            model.objects.exclude(pk__in=keys).delete()
         if _get_checksums(baseline) != baseline:
             flush(case)
             baseline.update(_get_checksums(baseline))
+            subscriptions.update(_get_subscriptions())
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(TransactionTestCase, "_fixture_teardown", restore)
         yield
+
+
+def _get_subscriptions() -> dict[Any, list[int]]:
+    """Return the IDs of the subscriptions by model. Many tests add one, which should not cost a flush."""
+    models = (DeadLetterSubscription, PerspectiveSubscription)
+    return {model: list(model.objects.values_list("pk", flat=True)) for model in models}
 
 
 def _get_used_tables() -> set[str]:

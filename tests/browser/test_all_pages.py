@@ -18,7 +18,7 @@ from tests.support.factories import create_letter, create_run
 from tests.support.rows import insert_row
 from tests.support.urls import get_url, get_url_params
 
-pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("lead")]
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("lead")]
 
 PAGE_NAMES = [name for name, rule in ACCESS_RULES.items() if rule.kind == "page" and "get" in rule.methods]
 LONG = "x" * 400
@@ -76,7 +76,6 @@ def test_list_and_letter_are_accessible(open_page):
     assert not problems, "\n".join(problems)
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("long_values")
 @pytest.mark.parametrize(
     "options", [{"color_scheme": "light"}, {"color_scheme": "dark", "viewport": PHONE}], ids=["light", "dark phone"]
@@ -94,7 +93,6 @@ def test_every_page_copes_with_long_values(open_page, options):
     assert not problems, "\n".join(problems)
 
 
-@pytest.mark.slow
 def test_empty_error_and_account_pages_are_accessible(open_page):
     page = open_page(color_scheme="dark")
     problems = check_pages(page, [reverse("login")])

@@ -5,7 +5,7 @@ from playwright.sync_api import expect
 
 from tests.support.browser import sign_in
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 
 @pytest.mark.parametrize(("javascript", "width"), [(True, 1100), (False, 390)])

@@ -8,7 +8,7 @@ from deadletters.models import DeadLetter, Note, RecoveryStatus
 from tests.support.browser import sign_in
 from tests.support.factories import create_letter, create_user
 
-pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("operator")]
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("operator")]
 
 
 def press(page, *keys):
@@ -43,7 +43,6 @@ def test_letter_is_found_annotated_and_recovered_with_the_keyboard(open_page):
     assert DeadLetter.objects.get(recovery_status=RecoveryStatus.RECOVERING) == letter
 
 
-@pytest.mark.slow
 def test_shortcuts_apply_to_the_selection_before_the_current_row(open_page):
     create_letter()
     page = open_page()
@@ -57,7 +56,6 @@ def test_shortcuts_apply_to_the_selection_before_the_current_row(open_page):
     expect(page.locator("#selection")).to_be_hidden()
 
 
-@pytest.mark.slow
 def test_focus_stays_in_a_row_that_an_action_replaced(open_page):
     create_letter()
     page = open_page()
@@ -68,7 +66,6 @@ def test_focus_stays_in_a_row_that_an_action_replaced(open_page):
     expect(page.locator("[data-row]:focus-within .state-held")).to_be_visible()
 
 
-@pytest.mark.slow
 def test_keys_pressed_while_scripts_load_are_replayed(open_page):
     create_letter()
     newest = create_letter()
@@ -87,7 +84,6 @@ def test_keys_pressed_while_scripts_load_are_replayed(open_page):
     assert str(newest.pk) in page.url
 
 
-@pytest.mark.slow
 def test_help_lists_only_the_shortcuts_that_the_user_can_use(open_page):
     create_letter()
     create_user("vic", "Viewers")
@@ -100,7 +96,6 @@ def test_help_lists_only_the_shortcuts_that_the_user_can_use(open_page):
     expect(page.locator("[data-shortcut=r]")).to_be_hidden()
 
 
-@pytest.mark.slow
 def test_skip_link_is_the_first_tab_stop(open_page):
     page = open_page()
     sign_in(page, "olga")

@@ -9,7 +9,7 @@ from queues.testing import drain
 from tests.support.browser import sign_in
 from tests.support.queued import block_stream
 
-pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("operator")]
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("operator")]
 
 
 @pytest.fixture
@@ -36,7 +36,6 @@ def test_paused_inbox_waits_until_resumed(open_page, handled):
     assert handled == [1]
 
 
-@pytest.mark.slow
 def test_pause_form_stays_open_after_an_error(open_page):
     page = open_page(java_script_enabled=False)
     sign_in(page, "olga", "/queues/")
@@ -52,7 +51,6 @@ def test_pause_form_stays_open_after_an_error(open_page):
     expect(page.locator("#pauses")).to_contain_text("the bank is down")
 
 
-@pytest.mark.slow
 def test_message_is_stopped_run_and_dead_lettered(open_page):
     message_id = send("shop.Pack", 1).message_id
     page = open_page(java_script_enabled=False)
@@ -72,7 +70,6 @@ def test_message_is_stopped_run_and_dead_lettered(open_page):
     assert DeadLetter.objects.get().source_id == message_id
 
 
-@pytest.mark.slow
 def test_message_page_notices_that_the_message_was_handled(open_page, handled):
     message_id = send("shop.Pack", 1).message_id
     page = open_page()
@@ -86,7 +83,6 @@ def test_message_page_notices_that_the_message_was_handled(open_page, handled):
     expect(page.locator("#message:not([hx-trigger])")).to_contain_text("no longer queued")
 
 
-@pytest.mark.slow
 def test_list_does_not_refresh_while_a_row_is_current(open_page):
     send("shop.Pack", 1)
     page = open_page()
@@ -106,7 +102,6 @@ def test_list_does_not_refresh_while_a_row_is_current(open_page):
     expect(page.locator("[data-row]")).to_have_count(2)
 
 
-@pytest.mark.slow
 def test_unblocked_stream_continues(open_page, handled):
     send("shop.Pack", 2, stream=block_stream().stream_id)
     drain()

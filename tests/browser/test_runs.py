@@ -12,7 +12,7 @@ from queues import send
 from tests.support.browser import find_accessibility_problems, sign_in
 from tests.support.runs import OrderHandler, dead_letter_messages, drain_inbox, run_to_completion
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 
 @pytest.mark.parametrize("javascript", [True, pytest.param(False, marks=pytest.mark.slow)])
@@ -44,7 +44,6 @@ def test_group_is_recovered_in_three_clicks_from_the_overview(open_page, operato
     assert set(DeadLetter.objects.values_list("recovery_status", flat=True)) == {RecoveryStatus.RECOVERED}
 
 
-@pytest.mark.slow
 def test_letters_are_patched_after_a_preview(open_page, lead, handlers):
     handler = OrderHandler()
     send("test.N", {"zip": 1})

@@ -8,7 +8,7 @@ from deadletters.models import DeadLetter, RecoveryRun, RecoveryStatus
 from tests.support.browser import sign_in
 from tests.support.factories import create_letter
 
-pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("operator")]
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("operator")]
 
 ORDER_ID = "a/../b?c=d&e#f%2F אבג 🦆 <b>\"'"
 
@@ -40,7 +40,6 @@ def test_order_is_found_annotated_and_recovered(open_page, script):
     assert RecoveryRun.objects.get().snapshot_size == 3
 
 
-@pytest.mark.slow
 def test_open_letters_are_held_after_confirmation(open_page):
     letters = {create_letter(subjects=[("order", "42")]) for _ in range(2)}
     create_letter(subjects=[("order", "43")])

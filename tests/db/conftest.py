@@ -13,6 +13,7 @@ from queues.core.registry import Registry
 from queues.perspectives import subscribe
 from tests.support.factories import create_user
 from tests.support.sources import DESTINATION, QUEUES, SourceDriver, create_driver
+from tests.support.tiers import slow_after
 
 
 @pytest.fixture
@@ -72,11 +73,11 @@ def configure(settings: Any) -> Callable[..., None]:
     return change
 
 
-@pytest.fixture(params=QUEUES, ids=[queue.source for queue in QUEUES])
+@pytest.fixture(params=slow_after(1, QUEUES), ids=lambda queue: queue.source)
 def work(
     request: pytest.FixtureRequest, handlers: Registry, configure: Callable[..., None], monkeypatch: pytest.MonkeyPatch
 ) -> SourceDriver:
-    """Run the test once per source, with a `SourceDriver` for it."""
+    """Run the test once per source, with a `SourceDriver` for it. `make test` runs only the inbox."""
     configure(ROUTES={DESTINATION: "inbox"})
     return create_driver(request.param, monkeypatch)
 

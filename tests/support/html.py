@@ -1,5 +1,7 @@
 """Helpers for asserting on parsed HTML responses."""
 
+from functools import lru_cache
+
 from bs4 import BeautifulSoup, Tag
 from django.http import HttpResponse
 
@@ -10,10 +12,16 @@ Markup = HttpResponse | Tag | str
 
 
 def parse(markup: Markup) -> Tag:
-    """Parse a response or an HTML string. An element is returned unchanged."""
+    """Parse a response or an HTML string. An element is returned unchanged. Do not modify the result."""
     if isinstance(markup, Tag):
         return markup
-    return BeautifulSoup(markup if isinstance(markup, str) else markup.content.decode(), "html.parser")
+    return _parse_text(markup if isinstance(markup, str) else markup.content.decode())
+
+
+@lru_cache(maxsize=4)
+def _parse_text(text: str) -> Tag:
+    """Tests query a page several times, and parsing it costs about as much as rendering it."""
+    return BeautifulSoup(text, "html.parser")
 
 
 def select(markup: Markup, selector: str) -> list[Tag]:

@@ -177,6 +177,7 @@ def test_spike_counts_all_fingerprints_of_a_merged_group(webhooks, fail, operato
     assert len(webhooks) == 1
 
 
+@pytest.mark.slow
 def test_old_letter_rule_does_not_read_every_letter(webhooks, fail, sql):
     create_rule(AlertKind.OLD_LETTER, minutes=60)
     for error in ("ValueError", "KeyError", "TypeError"):

@@ -172,6 +172,7 @@ def test_truncate_requires_read_committed(source, level, sql):
     assert_counters_match_rows()
 
 
+@pytest.mark.slow
 @pytest.mark.django_db(transaction=True)
 def test_flush_resets_counters(sql):
     insert_messages(sql, 6)

@@ -35,6 +35,7 @@ from tests.support.roundtrip import (
     register_failing_handler,
     render_all_views,
 )
+from tests.support.tiers import slow_after
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("handlers")]
 
@@ -151,7 +152,7 @@ def test_dead_lettering_a_huge_failure_is_atomic(monkeypatch):
     assert InboxMessage.objects.count() == 1
 
 
-@pytest.mark.parametrize("text", HOSTILE)
+@pytest.mark.parametrize("text", slow_after(1, HOSTILE))
 def test_markup_is_escaped_in_every_view(text):
     def error():
         exc = Terminal(f"upstream said:\n{text}")
@@ -250,6 +251,7 @@ def test_oversized_type_or_stream_is_rejected(text):
     assert not InboxMessage.objects.exists()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("text", [random_text(500, 3), "🦊" * 500], ids=["characters", "emoji"])
 def test_longest_type_and_stream_are_supported(text, configure):
     configure(UNHANDLED_GRACE_SECONDS=0)

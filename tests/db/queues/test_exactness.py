@@ -112,6 +112,7 @@ def test_json_bytes_survive_dead_lettering_and_recovery(text):
     run_isolated(check)
 
 
+@pytest.mark.slow
 @example_settings
 @given(raw=st.one_of(st.binary(max_size=200), json_texts.map(str.encode), json_texts.map(lambda t: t.encode("utf-16"))))
 @example(raw=b"\xff")
@@ -153,6 +154,7 @@ values = st.recursive(
 )
 
 
+@pytest.mark.slow
 @example_settings
 @given(value=values)
 def test_python_value_survives_dead_lettering_and_recovery(value):

@@ -242,6 +242,7 @@ def test_stats_use_one_query():
     assert len(queries) == 1
 
 
+@pytest.mark.slow
 def test_default_output_is_an_aligned_table(handlers, capsys):
     handles("test.Good")(lambda message: None)
     projects("test_totals", "test.Added")(lambda message: None)

@@ -71,6 +71,7 @@ def test_single_recovery_reports_a_rejected_letter(letter_ids, reject_one, sql):
     assert sql("SHOW lock_timeout") == lock_timeout
 
 
+@pytest.mark.slow
 @pytest.mark.django_db(transaction=True)
 def test_run_reports_a_locked_letter(operator):
     letter_ids = [create_due_letter().pk for _ in range(4)]

@@ -121,6 +121,7 @@ def test_single_recovery_racing_a_run_sends_once(shop, operator):
     assert set(DeadLetter.objects.values_list("recoveries_total", flat=True)) == {1}
 
 
+@pytest.mark.slow
 def test_sql_moves_during_a_run_leave_one_outcome_per_letter(shop, operator):
     dead_letter_messages(40)
     shop.fix(*range(0, 40, 3))
@@ -149,6 +150,7 @@ def test_sql_moves_during_a_run_leave_one_outcome_per_letter(shop, operator):
     assert DeadLetter.objects.filter(recovery_status=RecoveryStatus.RECOVERED).count() == counts["recovered"]
 
 
+@pytest.mark.slow
 def test_sweep_does_not_deadlock_with_a_drainer(shop, operator, sql):
     dead_letter_messages(30)
     shop.fix(*range(0, 30, 2))
@@ -161,6 +163,7 @@ def test_sweep_does_not_deadlock_with_a_drainer(shop, operator, sql):
     assert item_counts(run_id) == {"recovered": 15, "failed_again": 15}
 
 
+@pytest.mark.slow
 def test_run_does_not_starve_live_messages(shop, operator):
     """A new message waits for no more than the in-flight limit."""
     dead_letter_messages(50)

@@ -11,7 +11,7 @@ from deadletters.standalone.demo.history import INCIDENTS, create_history
 from queues.models import InboxMessage
 from queues.testing import drain
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
 def test_history_spans_a_week_and_can_be_recovered(operator) -> None:

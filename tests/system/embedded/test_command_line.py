@@ -48,6 +48,7 @@ def wait_for_banner(process: subprocess.Popen[str]) -> re.Match[str]:
     raise AssertionError("The launcher exited: " + "".join(output))
 
 
+@pytest.mark.slow
 def test_services_returns_exit_code(start: Starter) -> None:
     process = start("services", "--", "sh", "-c", "exit 7")
 
@@ -132,6 +133,7 @@ def test_watchdog_signals_only_registered_processes(shared_tmp: Path) -> None:
         process.communicate(b"\n")
 
 
+@pytest.mark.slow
 def test_run_reports_port_in_use(start: Starter) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]

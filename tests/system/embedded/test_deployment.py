@@ -18,6 +18,8 @@ from tests.support.host_project import ROOT, create_database, get_conninfo
 from tests.support.launcher import TIMEOUT_SECONDS, get_free_port, wait_until
 from tests.support.pgbouncer import run_pgbouncer
 
+pytestmark = pytest.mark.slow
+
 SERVICES = yaml.safe_load((ROOT / "deploy" / "compose.yaml").read_text())["services"]
 IMAGE_ENVIRONMENT = dict(re.findall(r"^ENV (DEADLETTERS_\w+)=(.*)", (ROOT / "deploy" / "Dockerfile").read_text(), re.M))
 
@@ -88,7 +90,6 @@ def finish(process):
     return output
 
 
-@pytest.mark.slow
 def test_separate_processes_recover_a_letter_behind_pgbouncer(deployment, start, shared_tmp):
     def query(statement):
         return deployment.execute(statement).fetchall()
@@ -127,7 +128,6 @@ def test_separate_processes_recover_a_letter_behind_pgbouncer(deployment, start,
     assert "charging" in events["worker"]
 
 
-@pytest.mark.slow
 def test_migrate_gives_up_waiting_for_a_lock(deployment, start):
     finish(start("manage", "migrate", "contenttypes", "0001"))
 

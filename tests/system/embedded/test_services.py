@@ -63,6 +63,7 @@ def kill(services: Services) -> None:
         server.process.wait()
 
 
+@pytest.mark.slow
 def test_data_survives_kill(shared_tmp: Path) -> None:
     with running(shared_tmp / "data") as services:
         write_sample(services)
@@ -171,6 +172,7 @@ def test_path_may_contain_special_characters(shared_tmp: Path) -> None:
         assert_sample_exists(services)
 
 
+@pytest.mark.slow
 def test_postgres_access_is_restricted(shared_tmp: Path) -> None:
     with running(shared_tmp / "data") as services:
         names = "listen_addresses", "unix_socket_permissions", "server_encoding", "fsync"

@@ -20,6 +20,7 @@ def test_admin(admin_client, admin_user):
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("settings", "options"),
     [

@@ -5,6 +5,7 @@ import pytest
 from tests.support.launcher import wait_until
 
 
+@pytest.mark.slow
 def test_documented_settings_serve_the_dashboard(host):
     result = host.evaluate("""
         from django.contrib.staticfiles import finders

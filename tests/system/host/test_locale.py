@@ -14,6 +14,8 @@ from tests.support.factories import create_letter, create_run, create_user
 from tests.support.rows import insert_row
 from tests.support.urls import get_url
 
+pytestmark = pytest.mark.slow
+
 LARGE = 1234
 IGNORED_ATTRIBUTES = {"alt", "aria-label", "data-now", "lang", "placeholder", "title"}
 

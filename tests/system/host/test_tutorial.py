@@ -3,6 +3,8 @@
 import re
 import shlex
 
+import pytest
+
 from tests.support.host_project import ROOT
 
 LETTERS_SQL = """
@@ -33,6 +35,7 @@ def test_readme_handler_creates_a_letter_about_its_order(host):
     assert [row[1:] for row in host.query(LETTERS_SQL)] == [(OPEN, "order", "1042")]
 
 
+@pytest.mark.slow
 def test_tutorial_ends_with_a_recovered_letter(host):
     handler, sender, fix = read_blocks("docs/tutorial.md", "python")
     first_drain, listing, second_drain = read_blocks("docs/tutorial.md", "console")

@@ -166,6 +166,7 @@ def test_missing_queue_does_not_affect_next_publish(route):
     assert len(route.peek()) == 1
 
 
+@pytest.mark.slow
 def test_publisher_reconnects_after_broker_restart(route):
     transport = KombuTransport(url=route.broker.url)
     transport.publish(build_outgoing(route.queue))
@@ -181,6 +182,7 @@ def test_publisher_reconnects_after_broker_restart(route):
     assert len(route.peek()) == 3
 
 
+@pytest.mark.slow
 def test_messages_are_delivered_between_processes(route):
     sent_ids = route.publish(150)
 
@@ -367,6 +369,7 @@ def test_exchange_without_queue_is_missing(rabbit, short_timeout):
             transport.publish(build_outgoing(name))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("disconnect", [True, pytest.param(False, marks=pytest.mark.slow)], ids=["closed", "timeout"])
 def test_lost_replies_are_limited_by_max_attempts(route, settings, short_timeout, disconnect):
     with drop_replies(route.broker.url, after=b"test.Lost", disconnect=disconnect) as url:
@@ -383,6 +386,7 @@ def test_lost_replies_are_limited_by_max_attempts(route, settings, short_timeout
     assert not OutboxMessage.objects.exists()
 
 
+@pytest.mark.slow
 def test_broker_that_never_replies_is_not_ready(route, short_timeout):
     with drop_replies(route.broker.url, after=b"", disconnect=False) as url, pytest.raises(NotReady):
         KombuTransport(url=url).publish(build_outgoing(route.queue))
@@ -390,6 +394,7 @@ def test_broker_that_never_replies_is_not_ready(route, short_timeout):
     assert route.peek() == []
 
 
+@pytest.mark.slow
 def test_silently_dropped_connection_is_detected_before_sending(route, short_timeout):
     # These bytes belong to the request that checks the connection: AMQP's basic.qos, or the lookup of bindings.
     check = b"\x00\x3c\x00\x0a" if route.broker.url.startswith("amqp") else b"SMEMBERS"
@@ -399,6 +404,7 @@ def test_silently_dropped_connection_is_detected_before_sending(route, short_tim
     assert route.peek() == []
 
 
+@pytest.mark.slow
 def test_threads_publish_concurrently(route):
     messages = [build_outgoing(route.queue) for _ in range(80)]
     with ThreadPoolExecutor(8) as executor:

@@ -63,6 +63,23 @@ def crash_database(cluster):
     cluster.servers.postgres.start()
 
 
+def test_failed_message_is_dead_lettered_and_recovered(cluster):
+    (payload,) = payloads = unique_payloads(1)
+    cluster.send("test.FailUntilGate", payload, max_attempts=1)
+    cause, error = cluster.wait_for_dead_letter(payload)
+    assert (cause, cluster.get_effects(payloads)) == (Cause.ATTEMPTS_EXHAUSTED, [])
+    assert "no such warehouse" in error
+
+    cluster.gate.touch()
+    letter = "SELECT dead_letter_id, recovery_status FROM wh_dead_letters WHERE envelope ->> 'event_data' = %s"
+    ((letter_id, _),) = cluster.execute(letter, payload)
+    assert cluster.run("dead_letters", "recover", str(letter_id)).wait() == 0, cluster.log()
+
+    cluster.assert_handled_once(payloads)
+    assert cluster.execute(letter, payload) == [(letter_id, RecoveryStatus.RECOVERED)]
+
+
+@pytest.mark.slow
 def test_wakeups_deliver_every_source_without_beat(cluster):
     sent, published, appended = payloads = unique_payloads(3)
     with cluster.beat_paused():
@@ -74,6 +91,7 @@ def test_wakeups_deliver_every_source_without_beat(cluster):
         cluster.assert_handled_once(payloads)
 
 
+@pytest.mark.slow
 def test_poll_finds_a_message_without_a_wakeup(cluster):
     payloads = unique_payloads(1)
     cluster.execute(
@@ -85,6 +103,7 @@ def test_poll_finds_a_message_without_a_wakeup(cluster):
     cluster.assert_handled_once(payloads)
 
 
+@pytest.mark.slow
 def test_burst_of_slow_messages_occupies_every_process(cluster):
     payloads = unique_payloads(3 * PROCESSES)
     with cluster.beat_paused():
@@ -110,6 +129,7 @@ def test_other_work_continues_while_slow_messages_occupy_every_process(cluster):
     cluster.assert_handled_once(slow)
 
 
+@pytest.mark.slow
 def test_crash_dead_letters_only_the_message_that_caused_it(cluster):
     crashing, *healthy = unique_payloads(4)
     cluster.send("test.CrashTogether", crashing, *healthy)
@@ -118,6 +138,7 @@ def test_crash_dead_letters_only_the_message_that_caused_it(cluster):
     cluster.assert_handled_once(healthy)
 
 
+@pytest.mark.slow
 def test_process_with_an_overdue_sync_handler_is_replaced(cluster):
     overdue, later = unique_payloads(2)
     cluster.send("test.Hang", overdue, stream=overdue)
@@ -128,6 +149,7 @@ def test_process_with_an_overdue_sync_handler_is_replaced(cluster):
     assert cluster.get_effects([overdue]) == []
 
 
+@pytest.mark.slow
 def test_draining_resumes_after_a_broker_restart(cluster):
     running = start_at_gate(cluster)
     during, after = unique_payloads(2)

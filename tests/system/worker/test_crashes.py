@@ -39,6 +39,7 @@ def test_crashing_message_is_dead_lettered_after_max_attempts(shop):
     assert get_log(message_id) == [(attempt, "worker_lost") for attempt in (1, 2, 3)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("keeps_journal", [True, False])
 def test_messages_in_flight_at_a_crash_are_retried_alone(shop, keeps_journal):
     guilty, *_ = send_many([NewMessage(type="test.CrashTogether", payload=f"m{n}") for n in range(4)])
@@ -66,6 +67,7 @@ def test_overdue_sync_handler_lets_other_handlers_finish_before_the_process_exit
     assert shop.effects() == ["slow"]
 
 
+@pytest.mark.slow
 def test_handler_interrupted_by_an_overdue_one_uses_no_attempt(shop):
     shop.settings = {"SHUTDOWN_GRACE_SECONDS": 0.1}
     overdue = send("test.Hang", "overdue").message_id
@@ -94,6 +96,7 @@ def test_handler_that_blocks_other_threads_is_dead_lettered(shop, message_type, 
     assert f"in {function}" in shop.log(shop.processes[0])
 
 
+@pytest.mark.slow
 def test_first_signal_finishes_the_running_message_and_second_stops_at_once(shop):
     payloads = ["a", "b", "c"]
     send_many([NewMessage(type="test.Gate", payload=payload) for payload in payloads])
@@ -123,6 +126,7 @@ def test_command_reports_its_outcomes(shop):
     assert "inbox: 2 messages (success 1, terminal 1)" in shop.log()
 
 
+@pytest.mark.slow
 def test_drainer_waits_while_the_database_is_read_only(shop):
     shop.settings = {"POLL_INTERVAL_SECONDS": 0.1}
     drainer = shop.run("queues", "drain", "all")

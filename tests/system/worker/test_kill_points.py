@@ -14,6 +14,8 @@ from queues.stats import get_stats
 from tests.support.workers import expire_leases
 from tests.system.worker.shop.kill_points import DRAINER_POINTS
 
+pytestmark = pytest.mark.slow
+
 KILLED = -signal.SIGKILL
 ATOMIC_TYPES = ["test.Sync", "test.Async", "test.SyncBatch"]
 NON_ATOMIC_TYPES = ["test.SyncNonAtomic", "test.AsyncNonAtomic"]
@@ -95,7 +97,6 @@ def test_concurrent_handlers_balance_when_the_journal_is_lost_too(shop, point):
     mix.assert_balanced(shop)
 
 
-@pytest.mark.slow
 def test_competing_drainers_balance_when_they_are_killed(shop):
     mix = Mix()
     drainers = [shop.drainer("all", TEST_KILL_AT=f"after_write:{number}") for number in (5, 10, 20)]

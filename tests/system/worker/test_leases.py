@@ -11,6 +11,8 @@ from queues.models import DeliveryLogEntry, InboxMessage
 from queues.store.controls import database_now
 from tests.support.workers import eventually, expire_leases
 
+pytestmark = pytest.mark.slow
+
 
 def start_at_gate(shop):
     drainer = shop.drainer("all")

@@ -16,6 +16,8 @@ from tests.support.factories import create_letter, create_user
 from tests.support.rows import move_with_sql
 from tests.support.runs import item_counts
 
+pytestmark = pytest.mark.slow
+
 KILLED = -signal.SIGKILL
 OLD_BUILD, NEW_BUILD = "build-1", "build-2"
 COUNT = 6
@@ -62,7 +64,6 @@ def test_run_recovers_each_letter_once_despite_a_kill(shop, point):
     assert DeadLetter.objects.filter(recovery_status=RecoveryStatus.RECOVERED, recoveries_total=1).count() == COUNT
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("point", ["after_skip", "after_move"])
 def test_failed_canary_stops_the_run_despite_a_kill(shop, point):
     run, failures = complete_run(shop, "test.Terminal", point)
@@ -72,7 +73,6 @@ def test_failed_canary_stops_the_run_despite_a_kill(shop, point):
     assert len(set(shop.starts())) <= 2
 
 
-@pytest.mark.slow
 def test_snapshot_is_taken_once_despite_a_kill(shop, monkeypatch):
     monkeypatch.setattr(services, "MAX_INLINE_SNAPSHOT", 0)
     run_id, _ = prepare_run(shop, "test.Good")
@@ -101,7 +101,6 @@ def test_replayed_message_is_only_handled_by_the_new_build(shop):
     assert shop.effects() == ["replayed"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("point", ["after_register", "after_run_created:2"])
 def test_each_group_is_replayed_once_despite_a_kill(shop, point):
     drain_on_build(shop, OLD_BUILD)

@@ -9,6 +9,7 @@ from queues.models import InboxMessage, PerspectiveEvent, SourcePause, StoredEve
 from tests.support.admin_rows import ADMIN_MODELS, FINGERPRINT, SECRET, admin_url, create_admin_rows
 from tests.support.factories import create_letter, create_user
 from tests.support.html import get_links, get_text, select
+from tests.support.tiers import slow_after
 
 pytestmark = pytest.mark.django_db
 
@@ -66,7 +67,7 @@ def test_staff_without_a_role_is_denied(clients, rows):
     assert b"deadletters" not in clients[None].get(reverse("admin:index")).content
 
 
-@pytest.mark.parametrize("role", ROLES)
+@pytest.mark.parametrize("role", slow_after(2, ROLES))
 def test_write_permissions_by_role(clients, rows, role):
     staff_client = clients[role]
 

@@ -13,11 +13,12 @@ from tests.support.access_table import ACCESS_RULES, PUBLIC_URLS
 from tests.support.changes import table_checksums
 from tests.support.factories import create_user
 from tests.support.html import HTMX
+from tests.support.tiers import slow_after
 from tests.support.urls import SECRET, get_patterns, get_url
 
 pytestmark = pytest.mark.django_db
 
-ROLES = {"no_group": None, "viewer": "Viewers", "operator": "Operators", "lead": "Leads", "superuser": None}
+ROLES = {"viewer": "Viewers", "no_group": None, "operator": "Operators", "lead": "Leads", "superuser": None}
 POST_URLS = [name for name, rule in ACCESS_RULES.items() if "post" in rule.methods]
 METHODS = [
     pytest.param(("get", "post"), id="get-post"),
@@ -54,7 +55,7 @@ def test_anonymous_requests_redirect_to_login(client, urls, methods):
 
 
 @pytest.mark.parametrize("methods", METHODS)
-@pytest.mark.parametrize("role", ROLES)
+@pytest.mark.parametrize("role", slow_after(1, ROLES))
 def test_role_reaches_only_permitted_urls(signed_in, urls, role, methods):
     client = signed_in(create_user(role, ROLES[role], is_superuser=role == "superuser"))
     granted = set(permissions.GROUPS.get(f"Deadletters {ROLES[role]}", ()))
@@ -84,6 +85,7 @@ def test_role_reaches_only_permitted_urls(signed_in, urls, role, methods):
     assert table_checksums() == before
 
 
+@pytest.mark.slow
 def test_form_fields_in_a_get_request_change_nothing(admin_client, urls):
     fields = {"text": "{}", "decision": "hold", "status": 0, "reason": "x", "row_version": 1}
     before = table_checksums()
@@ -93,6 +95,7 @@ def test_form_fields_in_a_get_request_change_nothing(admin_client, urls):
     assert table_checksums() == before
 
 
+@pytest.mark.slow
 def test_empty_post_is_handled(admin_client, urls):
     for name, headers in product(POST_URLS, ({}, HTMX)):
         with transaction.atomic():
@@ -114,6 +117,7 @@ def test_post_requires_csrf_token(signed_in, admin_user, urls):
     assert table_checksums() == before
 
 
+@pytest.mark.slow
 def test_fragment_urls_lead_to_a_full_page_without_htmx(page, urls):
     history_restore = {**HTMX, "HX-History-Restore-Request": "true"}
 

@@ -15,7 +15,7 @@ from tests.support.factories import create_user
 from tests.support.seeding import seed_letters
 from tests.support.urls import get_url
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 MAX_QUERIES = 35
 MAX_BYTES = 60_000
@@ -47,7 +47,6 @@ def test_every_page_is_within_budget(seeded_client):
     assert {name: cost for name, cost in costs.items() if cost[1] > MAX_BYTES} == {}
 
 
-@pytest.mark.slow
 def test_detail_pages_are_within_budget_for_varied_errors(seeded_client):
     groups = [reverse("deadletters:group_detail", args=[group.pk]) for group in FailureGroup.objects.all()[:15]]
     samples = FailureGroup.objects.exclude(sample_letter_id=None).values_list("sample_letter_id", flat=True)[:15]
@@ -59,7 +58,6 @@ def test_detail_pages_are_within_budget_for_varied_errors(seeded_client):
     assert {url: cost for url, cost in costs.items() if cost[0] > MAX_QUERIES} == {}
 
 
-@pytest.mark.slow
 def test_filtered_lists_are_within_budget(seeded_client):
     group, *others = FailureGroup.objects.order_by("-letters")[:5]
     GroupFingerprint.objects.filter(group__in=others).update(group=group)

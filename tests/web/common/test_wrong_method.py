@@ -9,6 +9,7 @@ from tests.support.urls import get_url
 pytestmark = pytest.mark.django_db
 
 
+@pytest.mark.slow
 def test_get_on_action_is_405_with_working_link(admin_client):
     for url in [get_url(name) for name, rule in ACCESS_RULES.items() if rule.methods == ("post",)]:
         response, fragment = admin_client.get(url), admin_client.get(url, headers=HTMX)

@@ -11,6 +11,7 @@ from deadletters.models import RecoveryStatus
 from tests.support.factories import NOON, create_letter
 from tests.support.html import get_links, get_text, select
 from tests.support.overview import count_listed_letters
+from tests.support.tiers import slow_after
 
 pytestmark = pytest.mark.django_db
 
@@ -91,7 +92,7 @@ def test_reached_limit_is_reported(page, monkeypatch, limit, parameters, expecte
     assert " 2 " in get_text(page.get("/groups/", parameters), ".group-limit")
 
 
-@pytest.mark.parametrize("by", ["type", "subject", "build"])
+@pytest.mark.parametrize("by", slow_after(1, ["type", "subject", "build"]))
 def test_pages_cover_every_value_once_in_order(page, by):
     create_values(28)
 

@@ -16,7 +16,7 @@ from deadletters.models import FailureGroup
 from deadletters.reports import subject_detail, subjects
 from tests.support.factories import NOON
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 FILL = """
 INSERT INTO wh_dead_letters (dead_letter_id, source_table, source_id, message_type, envelope, failure_reason,

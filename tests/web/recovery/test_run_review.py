@@ -1,5 +1,7 @@
 """Creating a run, reviewing it, giving it a patch and starting it."""
 
+from copy import copy
+
 import pytest
 from django.utils import timezone
 
@@ -128,7 +130,7 @@ def test_large_selection_is_prepared_by_a_worker_while_the_page_polls(page, monk
 
 
 def test_review_has_one_start_button_and_no_visible_inputs_besides_the_presets(page, run):
-    form = select_one(page.get(run.get_absolute_url()), START_FORM)
+    form = copy(select_one(page.get(run.get_absolute_url()), START_FORM))
 
     assert get_text(form, "button") == "Recover 3 letters"
     form.select_one("details:not([open])").decompose()

@@ -20,6 +20,7 @@ from queues.models import Stream
 from tests.support.factories import NOON, create_letter
 from tests.support.html import HTMX, get_form_data, get_links, get_text, select, select_one
 from tests.support.rows import insert_row
+from tests.support.tiers import slow_after
 from tests.support.urls import get_url
 
 pytestmark = pytest.mark.django_db
@@ -52,7 +53,7 @@ def find(page, **params):
     return [(row.type, row.id) for row in page.get("/subjects/", params).context["page"].rows]
 
 
-@pytest.mark.parametrize("name", NAMES, ids=range(len(NAMES)))
+@pytest.mark.parametrize("name", slow_after(2, NAMES), ids=range(len(NAMES)))
 def test_letter_links_to_its_subject_whatever_the_name(page, name):
     letter = create_letter(subjects=[name])
     create_letter(subjects=[(name[0], name[1] + "2")])
@@ -181,6 +182,7 @@ def test_note_service_checks_the_permission(viewer):
         services.add_subject_note(subject_type="order", subject_id="1", text="x", user=viewer)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("large_subject", "scan_limit"), [(2_000, 1_000), (1, 1), (1, 1_000)])
 def test_pages_cover_all_letters_with_either_query_plan(page, monkeypatch, large_subject, scan_limit):
     monkeypatch.setattr(queries, "PAGE_SIZE", 5)
@@ -335,6 +337,7 @@ def test_exact_match_comes_first_and_only_once(page):
     assert len({(row.type, row.id) for row in [*first.rows, *rest.rows]}) == 28
 
 
+@pytest.mark.slow
 def test_pages_contain_every_subject_once(page):
     for number in range(60):
         create_letter(subjects=[("order", str(number))])

@@ -24,6 +24,7 @@ def test_idle_drain_reports_its_build_and_types(inbox):
     assert metadata["ticked_at"]
 
 
+@pytest.mark.slow
 @pytest.mark.django_db(transaction=True)
 def test_slow_message_is_reported_while_it_runs(inbox):
     reported, reports = threading.Event(), []
