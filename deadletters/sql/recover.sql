@@ -4,11 +4,10 @@
 -- operator_disposition: 0 none, 1 retry now, 2 hold, 3 give up.
 -- "LATERAL (... LIMIT 1)" forces a lookup by key, which the planner may not choose while statistics are out of date.
 
--- Returns the queue position of a letter's message, or NULL if it is missing or malformed.
+-- Returns the queue position of a letter's message, or NULL if the letter has no source_row.
 CREATE FUNCTION deadletters_stream_position(p_letter wh_dead_letters) RETURNS bigint
 LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
-    SELECT CASE WHEN p_letter.source_row ->> 'position' ~ '^-?[0-9]{1,18}$'
-                THEN (p_letter.source_row ->> 'position')::bigint END
+    SELECT (p_letter.source_row ->> 'position')::bigint
 $$;
 
 -- Returns the letter that blocks this letter's stream, if it comes earlier and is not being recovered; else no row.

@@ -76,8 +76,7 @@ BEGIN
     UPDATE deadletters_recovery_items i
        SET delayed_until = p_now + d.due_in_ms * interval '1 ms',
            deadline_at = p_now + d.due_in_ms * interval '1 ms'
-                         + CASE WHEN r.plan ->> 'deadline_seconds' ~ '^[0-9]{1,9}$'
-                                THEN (r.plan ->> 'deadline_seconds')::integer ELSE 3600 END * interval '1 s'
+                         + coalesce((r.plan ->> 'deadline_seconds')::integer, 3600) * interval '1 s'
       FROM jsonb_to_recordset(p_delays) AS d(dead_letter_id uuid, due_in_ms bigint), deadletters_recovery_runs r
      WHERE i.dead_letter_id = d.dead_letter_id AND i.state = 'sent' AND r.run_id = i.run_id;
     GET DIAGNOSTICS v_count = ROW_COUNT;

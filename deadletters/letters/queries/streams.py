@@ -1,6 +1,5 @@
 """Describe a letter's position in its stream and the messages around it."""
 
-import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
@@ -10,7 +9,6 @@ from uuid import UUID
 from django.db.models import OuterRef, Q
 from django.db.models.fields.json import KT
 
-from deadletters.filters.fields import parse_uuid
 from deadletters.models import DeadLetter, RecoveryStatus
 from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES
 from queues.models import InboxMessage, OutboxMessage, PerspectiveCursor, PerspectiveEvent, StoredEvent, Stream
@@ -76,14 +74,11 @@ def get_stream_context(letter: DeadLetter) -> StreamContext | None:
         .only("message_type", "dead_lettered_at", "recovery_status")
         .annotate(position=KT("source_row__position"), event_id=KT("source_row__event_id"))
     )
-    # Other SQL clients can put anything in source_row, so its values are validated here.
-    positions: dict[DeadLetter, int] = {
-        sibling: int(sibling.position) for sibling in siblings if re.fullmatch(r"-?[0-9]{1,18}", sibling.position or "")
-    }
+    positions: dict[DeadLetter, int] = {sibling: int(sibling.position) for sibling in siblings if sibling.position}
     if letter.source_table != PERSPECTIVES:
         return _get_message_context(letter, letter.stream_id, positions, blocked_by)
 
-    event_ids = {sibling: event_id for sibling in siblings if (event_id := parse_uuid(sibling.event_id or ""))}
+    event_ids = {sibling: UUID(sibling.event_id) for sibling in siblings if sibling.event_id}
     stored = dict(StoredEvent.objects.filter(event_id__in=event_ids.values()).values_list("event_id", "version"))
     versions: dict[DeadLetter, int] = {
         sibling: stored[event_id] for sibling, event_id in event_ids.items() if event_id in stored

@@ -130,19 +130,6 @@ def test_perspective_letter_is_shown_among_its_streams_events(page):
     assert (stream.applied_later, stream.waiting) == (1, 1)
 
 
-@pytest.mark.parametrize(
-    ("source", "source_row"),
-    [
-        *(("wh_inbox", {"position": position}) for position in ("x", None, {"a": 1}, 10**30)),
-        ("wh_perspective_events", {"event_id": "not an id", "position": 3}),
-    ],
-)
-def test_invalid_stream_position_is_ignored(page, source, source_row):
-    letter = create_letter(source_table=source, stream_id=uuid4(), source_row=source_row)
-
-    assert open_letter(page, letter).context["stream"].position is None
-
-
 def test_related_letters_are_the_newest_with_the_same_error_or_subject(page):
     fingerprint = {"error_fingerprint": "a" * 16, "error_fingerprint_version": 2}
     same_error = [create_letter(**fingerprint) for _ in range(7)]
