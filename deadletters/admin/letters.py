@@ -5,7 +5,7 @@ from typing import Any
 
 from django import forms
 from django.contrib import admin
-from django.db.models import Q, QuerySet
+from django.db.models import QuerySet
 from django.http import HttpRequest
 
 from deadletters.admin.base import TriageAdmin
@@ -78,20 +78,11 @@ class DeadLetterAdmin(TriageAdmin):
         ),
         "Recovery": (
             "recovery_status", "recovery_attempts", "recoveries_total", "last_recovery_at", "next_recovery_at",
-            "recovered_at", "retried_on_generations", "current_item_id", "superseded_by", "operator_actor",
+            "recovered_at", "retried_on_generations", "current_item_id", "operator_actor",
             masked("operator_notes"), "fingerprint_checked_at",
         ),
         "Related records": ("subjects_table", "occurrences_table", "payloads_table", notes_table),
     }  # fmt: skip
-
-    def filter_changelist(self, rows: QuerySet[DeadLetter]) -> QuerySet[DeadLetter]:
-        """Hide superseded letters. A search by ID still finds them."""
-        return rows.filter(superseded_by=None)
-
-    def get_search_filter(self, term: str) -> Q:
-        """Exclude superseded letters where the column's partial index does, so that the index is used."""
-        current = self.match_exactly(term, ("source_id", "error_fingerprint"))
-        return self.match_exactly(term, ("dead_letter_id", "stream_id")) | Q(current, superseded_by=None)
 
     def call_service(self, obj: DeadLetter, **kwargs: Any) -> None:
         change_letter(dead_letter_id=obj.pk, **kwargs)

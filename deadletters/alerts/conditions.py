@@ -56,7 +56,7 @@ def find_regressions(rule: AlertRule, now: datetime) -> Iterator[Finding]:
 def find_spikes(rule: AlertRule, now: datetime) -> Iterator[Finding]:
     since = now - timedelta(minutes=rule.minutes)
     groups = _get_groups(rule, now).filter(last_seen_at__gte=since, letters__gte=rule.threshold)
-    recent = DeadLetter.objects.current().filter(
+    recent = DeadLetter.objects.filter(
         error_fingerprint=OuterRef("fingerprint"),
         error_fingerprint_version=OuterRef("version"),
         dead_lettered_at__gte=since,
@@ -71,8 +71,9 @@ def find_old_letters(rule: AlertRule, now: datetime) -> Iterator[Finding]:
     cutoff = now - timedelta(minutes=rule.minutes)
     fingerprint = OuterRef("fingerprint")
     old = (
-        DeadLetter.objects.current()
-        .filter(error_fingerprint__range=(fingerprint, fingerprint), error_fingerprint_version=OuterRef("version"))
+        DeadLetter.objects.filter(
+            error_fingerprint__range=(fingerprint, fingerprint), error_fingerprint_version=OuterRef("version")
+        )
         .filter(recovery_status=RecoveryStatus.PENDING, dead_lettered_at__lt=cutoff)
         .filter(Q(muted_until_generation=None) | Q(muted_until_generation__in=Generation.objects.values("build")))
         .exclude(muted_until__gt=now)

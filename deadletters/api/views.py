@@ -93,7 +93,7 @@ class LetterList(Endpoint):
 class LetterDetail(Endpoint):
     @Operation(id="get_letter", response=shapes.Letter)
     def get(self, _request: Request, dead_letter_id: UUID) -> JSON:
-        """Read a letter, or the letter that superseded it, with its history and masked payload."""
+        """Read a letter with its history and masked payload."""
         return _serialize_letter(dead_letter_id)
 
     @Operation(id="triage_letter", permissions=CAN_TRIAGE, body=bodies.LetterChanges, response=shapes.Outcome)

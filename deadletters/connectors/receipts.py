@@ -25,7 +25,7 @@ def confirm_recovery(token: str | bytes | None) -> UUID | None:
     if parsed is None:
         return None
     with transaction.atomic():
-        letters = DeadLetter.objects.current().locked().only("recovery_status", "cycle")
+        letters = DeadLetter.objects.locked().only("recovery_status", "cycle")
         letter = letters.filter(pk=parsed.dead_letter_id, recoveries_total__gt=0).first()
         if letter is None or parsed.cycle > letter.cycle + 1:
             return None

@@ -55,7 +55,7 @@ def report_receipt(*, user: Any, token: str) -> UUID | None:
     if parsed is None:
         raise field_error("token", _("is not a recovery token"))
     # A token can be derived from a letter's id. Only our own workers may decide the outcome of other letters.
-    letters = DeadLetter.objects.current().filter(Q(origin__isnull=False) | Q(source_table=Source.OUTBOX))
+    letters = DeadLetter.objects.filter(Q(origin__isnull=False) | Q(source_table=Source.OUTBOX))
     letter = letters.locked().only("recovery_status").get(pk=parsed.dead_letter_id, recoveries_total__gt=0)
     if confirm_recovery(token) is None:
         return None

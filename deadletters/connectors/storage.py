@@ -48,7 +48,6 @@ SELECT l.dead_letter_id, l.source_table, l.source_id, l.message_type, l.destinat
        ARRAY(SELECT o.import_key FROM deadletters_occurrences o WHERE o.dead_letter_id = l.dead_letter_id)
   FROM wh_dead_letters l
  WHERE l.dead_letter_id = ANY (%s::uuid[] || ARRAY(SELECT deadletters_find_imported_letters(%s, %s::uuid[])))
-   AND (l.superseded_by IS NULL) IS TRUE
  ORDER BY l.dead_letter_id
    FOR UPDATE OF l
 """

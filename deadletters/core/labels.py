@@ -32,7 +32,6 @@ _OTHER_CODES = {
     gettext_noop("reopen"),
     gettext_noop("assign"),
     gettext_noop("gone"),
-    gettext_noop("superseded"),
     gettext_noop("conflict"),
     gettext_noop("unsupported"),
     gettext_noop("broken"),

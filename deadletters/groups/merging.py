@@ -86,7 +86,7 @@ def merge_groups(
         regrouping.inherit_triage(source, target)
         source.delete()
     regrouping.save_regrouped(target)
-    regrouping.transfer_letter_holds(DeadLetter.objects.filter(held_by_group__in=groups, superseded_by=None), target)
+    regrouping.transfer_letter_holds(DeadLetter.objects.filter(held_by_group__in=groups), target)
     apply.enqueue_group_update(target_id)
 
     changes = {name: value for name, value in _get_audited_values(target).items() if value != before[name]}
@@ -155,7 +155,7 @@ def unmerge_group(*, group_id: UUID, user: Any, reason: str = "", row_version: i
     in_group = Q()
     for fingerprint, version in keys:
         in_group |= Q(error_fingerprint=fingerprint, error_fingerprint_version=version)
-    held_letters = DeadLetter.objects.filter(in_group, held_by_group=combined.pk, superseded_by=None)
+    held_letters = DeadLetter.objects.filter(in_group, held_by_group=combined.pk)
     regrouping.transfer_letter_holds(held_letters, group)
     apply.enqueue_group_update(group_id)
     log.record(actor=actor, action="unmerge_group", group_id=combined.pk, after={"group": str(group_id)}, reason=reason)
@@ -179,7 +179,7 @@ def _get_audited_values(group: FailureGroup) -> dict[str, Any]:
 def _find_last_seen(group: FailureGroup) -> datetime:
     """Return when the group's newest letter failed, with one index lookup per fingerprint."""
     newest = DeadLetter.objects.filter(
-        error_fingerprint=OuterRef("fingerprint"), error_fingerprint_version=OuterRef("version"), superseded_by=None
+        error_fingerprint=OuterRef("fingerprint"), error_fingerprint_version=OuterRef("version")
     ).order_by("-dead_lettered_at")
     timestamps = group.fingerprints.values_list(Subquery(newest.values("dead_lettered_at")[:1]), flat=True)
     return max(filter(None, timestamps), default=group.last_seen_at)

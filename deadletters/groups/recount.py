@@ -14,7 +14,7 @@ SELECT fingerprint, version, source_table, recovery_status, operator_disposition
           FROM deadletters_group_totals
         UNION ALL
         SELECT error_fingerprint, error_fingerprint_version, source_table, recovery_status, operator_disposition, 1
-          FROM wh_dead_letters WHERE superseded_by IS NULL) c
+          FROM wh_dead_letters) c
  GROUP BY 1, 2, 3, 4, 5 HAVING sum(n) <> 0
 """
 _CORRECT_SUBJECTS = """
@@ -25,7 +25,7 @@ SELECT subject_key, recovery_status, min(type), min(id), sum(n), max(seen_at)
         SELECT subject_key, recovery_status, subject_type, subject_id, -n, seen_at FROM deadletters_subject_deltas
         UNION ALL
         SELECT s.subject_key, l.recovery_status, s.type, s.id, 1, l.dead_lettered_at
-          FROM deadletters_subjects s JOIN wh_dead_letters l USING (dead_letter_id) WHERE l.superseded_by IS NULL) c
+          FROM deadletters_subjects s JOIN wh_dead_letters l USING (dead_letter_id)) c
  GROUP BY 1, 2 HAVING sum(n) <> 0
 """
 _CORRECT_QUEUES = """

@@ -77,7 +77,7 @@ def _move_letters(letters: Sequence[DeadLetter], old_value: str, new_key: Finger
 
     if source and target:
         regrouping.transfer_letter_holds(DeadLetter.objects.filter(pk__in=letter_ids, held_by_group=source.pk), target)
-        if not old_letters.filter(superseded_by=None).exists():
+        if not old_letters.exists():
             _remove_fingerprint(source, old_key, successor=target)
         if target.held_at:
             apply.enqueue_group_update(target.pk)
@@ -141,7 +141,7 @@ def _remove_fingerprint(group: FailureGroup, key: FingerprintKey, *, successor: 
     if group.fingerprints.exists():
         regrouping.save_regrouped(group)
         return
-    regrouping.transfer_letter_holds(DeadLetter.objects.filter(held_by_group=group.pk, superseded_by=None), successor)
+    regrouping.transfer_letter_holds(DeadLetter.objects.filter(held_by_group=group.pk), successor)
     group.aliases.update(group=successor)
     GroupAlias.objects.create(alias=group.pk, group=successor, merged_by="")
     group.delete()

@@ -66,7 +66,7 @@ def _is_common(term: str) -> bool:
     """Return True if reading the newest letters fills a page sooner than sorting every match would."""
     if LetterSearchEntry.objects.filter(text__contains=term)[: FEW_MATCHES + 1].count() <= FEW_MATCHES:
         return False
-    recent = DeadLetter.objects.current().newest_first()
+    recent = DeadLetter.objects.newest_first()
     if cutoff := recent.values_list("dead_lettered_at", flat=True)[RECENT_LETTERS:].first():
         recent = recent.filter(dead_lettered_at__gt=cutoff)
     text = Subquery(LetterSearchEntry.objects.filter(pk=OuterRef("pk")).values("text"))

@@ -28,10 +28,8 @@ from queues.core.sources import OUTBOX, PERSPECTIVES, SHORT_NAMES
 from queues.store.bodies import load_bodies
 
 _BODY_SQL = """
-SELECT coalesce((letter.envelope -> 'event_data')::text, 'null'), letter.metadata::text, letter.envelope_raw
-  FROM wh_dead_letters requested
-  JOIN wh_dead_letters letter ON letter.dead_letter_id = coalesce(requested.superseded_by, requested.dead_letter_id)
- WHERE requested.dead_letter_id = %s
+SELECT coalesce((envelope -> 'event_data')::text, 'null'), metadata::text, envelope_raw
+  FROM wh_dead_letters WHERE dead_letter_id = %s
 """
 
 
@@ -113,7 +111,7 @@ class Store:
         return {UUID(event_id) for event_id in letters.values_list(KT("source_row__event_id"), flat=True) if event_id}
 
     def read(self, dead_letter_id: UUID) -> StoredBody | None:
-        """Return the current body of a letter or of its replacement, or None if it has been purged."""
+        """Return the current body of a letter, or None if it has been purged."""
         with connection.cursor() as cursor:
             cursor.execute(_BODY_SQL, [dead_letter_id])
             row = cursor.fetchone()

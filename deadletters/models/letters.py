@@ -43,12 +43,8 @@ class Disposition(models.IntegerChoices):
 
 
 class DeadLetterQuerySet(models.QuerySet["DeadLetter"]):
-    def current(self) -> Self:
-        """Exclude superseded letters. Most indexes can only be used with this condition."""
-        return self.filter(superseded_by=None)
-
     def unrecovered(self) -> Self:
-        return self.current().exclude(recovery_status=RecoveryStatus.RECOVERED)
+        return self.exclude(recovery_status=RecoveryStatus.RECOVERED)
 
     def newest_first(self) -> Self:
         return self.order_by("-dead_lettered_at", "-dead_letter_id")
@@ -70,7 +66,6 @@ class DeadLetter(models.Model):
         cycle: The message's delivery cycle. It starts at 1, and each recovery increments it.
         envelope_raw: The exact payload bytes, if jsonb cannot represent them.
         source_row: The message's remaining columns as JSON, from which recovery rebuilds it.
-        superseded_by: A newer letter for the same message. Lists and counts exclude superseded letters.
         row_version: A counter for optimistic locking.
         current_item_id: The `RecoveryItem` that is recovering this letter.
         original_id: The message's id before an edited payload was sent under a new id.
@@ -123,7 +118,6 @@ class DeadLetter(models.Model):
     envelope_raw = models.BinaryField(null=True)
     envelope_bytes = models.IntegerField(null=True)
     source_row = JSONTextField(null=True)
-    superseded_by = models.UUIDField(null=True)
     row_version = models.IntegerField(db_default=1)
     current_item_id = models.UUIDField(null=True)
     original_id = models.UUIDField(null=True)
@@ -150,12 +144,8 @@ class DeadLetter(models.Model):
             ("report", "Can report dead letters and confirm recoveries through the API"),
         ]
         constraints = [
-            # A message has at most one current letter. Also used to look up a letter by message id.
-            models.UniqueConstraint(
-                name="wh_dead_letters_one_current",
-                fields=["source_id", "source_table"],
-                condition=Q(superseded_by=None),
-            ),
+            # A message has at most one letter. Also used to look up a letter by message id.
+            models.UniqueConstraint(name="wh_dead_letters_one_per_message", fields=["source_id", "source_table"]),
             models.CheckConstraint(
                 name="wh_dead_letters_recovered_has_time",
                 condition=~Q(recovery_status=RecoveryStatus.RECOVERED) | Q(recovered_at__isnull=False),
@@ -182,51 +172,42 @@ class DeadLetter(models.Model):
         ]
         indexes = [
             # For the letter list and its filters. The id breaks ties for keyset pagination.
+            models.Index(name="wh_dead_letters_newest", fields=["-dead_lettered_at", "-dead_letter_id"]),
             models.Index(
-                name="wh_dead_letters_newest",
-                fields=["-dead_lettered_at", "-dead_letter_id"],
-                condition=Q(superseded_by=None),
+                name="wh_dead_letters_by_status", fields=["recovery_status", "-dead_lettered_at", "-dead_letter_id"]
             ),
             models.Index(
-                name="wh_dead_letters_by_status",
-                fields=["recovery_status", "-dead_lettered_at", "-dead_letter_id"],
-                condition=Q(superseded_by=None),
-            ),
-            models.Index(
-                name="wh_dead_letters_by_reason",
-                fields=["failure_reason", "-dead_lettered_at", "-dead_letter_id"],
-                condition=Q(superseded_by=None),
+                name="wh_dead_letters_by_reason", fields=["failure_reason", "-dead_lettered_at", "-dead_letter_id"]
             ),
             # For open letters with a given reason.
             models.Index(
                 name="wh_dead_letters_open_by_reason",
                 fields=["failure_reason", "-dead_lettered_at", "-dead_letter_id"],
-                condition=Q(recovery_status=0, superseded_by=None),
+                condition=Q(recovery_status=RecoveryStatus.PENDING),
             ),
             # For open letters that failed again after a recovery, by source.
             models.Index(
                 name="wh_dead_letters_failed_again",
                 fields=["source_table", "-dead_lettered_at", "-dead_letter_id"],
-                condition=Q(recovery_status=0, occurrence_count__gt=1, superseded_by=None),
+                condition=Q(recovery_status=RecoveryStatus.PENDING, occurrence_count__gt=1),
             ),
             models.Index(
                 Left("message_type", TYPE_PREFIX),
                 F("dead_lettered_at").desc(),
                 F("dead_letter_id").desc(),
                 name="wh_dead_letters_by_type",
-                condition=Q(superseded_by=None),
             ),
             models.Index(
                 Left("owner", OWNER_PREFIX),
                 F("dead_lettered_at").desc(),
                 F("dead_letter_id").desc(),
                 name="wh_dead_letters_by_owner",
-                condition=Q(owner__isnull=False, superseded_by=None),
+                condition=Q(owner__isnull=False),
             ),
             models.Index(
                 name="wh_dead_letters_again_newest",
                 fields=["-dead_lettered_at", "-dead_letter_id"],
-                condition=Q(occurrence_count__gt=1, superseded_by=None),
+                condition=Q(occurrence_count__gt=1),
             ),
             models.Index(
                 name="wh_dead_letters_by_stream",
@@ -238,25 +219,24 @@ class DeadLetter(models.Model):
                 name="wh_dead_letters_by_group",
                 fields=["error_fingerprint", "error_fingerprint_version", "-dead_lettered_at", "-dead_letter_id"],
                 include=["recovery_status"],
-                condition=Q(superseded_by=None),
             ),
             # For counting a group's open letters that failed again after a recovery.
             models.Index(
                 name="wh_dead_letters_again_in_group",
                 fields=["error_fingerprint", "error_fingerprint_version", "-dead_lettered_at", "-dead_letter_id"],
-                condition=Q(occurrence_count__gt=1, recovery_status=RecoveryStatus.PENDING, superseded_by=None),
+                condition=Q(occurrence_count__gt=1, recovery_status=RecoveryStatus.PENDING),
             ),
             # For recovering letters when their handler appears.
             models.Index(
                 Left("message_type", TYPE_PREFIX),
                 name="wh_dead_letters_no_handler",
-                condition=Q(cause="no_handler", recovery_status=0, superseded_by=None),
+                condition=Q(cause="no_handler", recovery_status=RecoveryStatus.PENDING),
             ),
             # For the scheduler. Held, closed and unscheduled letters do not slow down its scan.
             models.Index(
                 name="wh_dead_letters_due",
                 fields=["next_recovery_at", "dead_letter_id"],
-                condition=Q(recovery_status=0, next_recovery_at__isnull=False, superseded_by=None),
+                condition=Q(recovery_status=RecoveryStatus.PENDING, next_recovery_at__isnull=False),
             ),
             # For finding an edited letter by its original message id.
             models.Index(

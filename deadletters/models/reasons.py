@@ -38,7 +38,6 @@ class ItemReason(models.TextChoices):
     LOCKED = "locked", _("locked by another transaction")
     STREAM_BLOCKED = "stream_blocked", _("an earlier dead letter blocks its stream")
     CONFLICT = "conflict", _("a message with the same ID is already queued")
-    SUPERSEDED = "superseded", _("superseded by another letter")
     UNSUPPORTED = "unsupported", _("its source is not supported")
     NO_DESTINATION = "no_destination", _("it has no destination")
     BROKEN = "broken", _("the database rejected the message (SQLSTATE %(sqlstate)s)")

@@ -86,7 +86,7 @@ SELECT l.dead_letter_id, l.row_version, l.cause, l.failure_reason, l.dead_letter
          ON f.fingerprint = l.error_fingerprint AND f.version = l.error_fingerprint_version
   LEFT JOIN deadletters_failure_groups g ON g.group_id = f.group_id
   LEFT JOIN deadletters_failure_groups holder ON holder.group_id = l.held_by_group
- WHERE l.superseded_by IS NULL AND l.dead_letter_id = ANY (%s)
+ WHERE l.dead_letter_id = ANY (%s)
  ORDER BY l.dead_letter_id
 """
 

@@ -27,7 +27,7 @@ class LetterBatch:
 _BY_CAUSE_SQL = """
 SELECT dead_lettered_at, dead_letter_id, coalesce(cause, '') IN ('', %(cause)s) AS is_match
   FROM wh_dead_letters
- WHERE recovery_status = 0 AND superseded_by IS NULL
+ WHERE recovery_status = 0
    AND (%(reason)s::integer IS NULL OR failure_reason = %(reason)s)
    AND (dead_lettered_at, dead_letter_id) < (%(cursor_time)s::timestamptz, %(cursor_id)s)
  ORDER BY dead_lettered_at DESC, dead_letter_id DESC LIMIT %(scan_limit)s
@@ -38,7 +38,7 @@ SELECT l.* FROM deadletters_group_fingerprints f
  CROSS JOIN LATERAL (
        SELECT dead_lettered_at, dead_letter_id, recovery_status IN (0, 1, 2) AS is_match
          FROM wh_dead_letters
-        WHERE error_fingerprint = f.fingerprint AND error_fingerprint_version = f.version AND superseded_by IS NULL
+        WHERE error_fingerprint = f.fingerprint AND error_fingerprint_version = f.version
           AND (dead_lettered_at, dead_letter_id) < (%(cursor_time)s::timestamptz, %(cursor_id)s)
         ORDER BY dead_lettered_at DESC, dead_letter_id DESC LIMIT %(scan_limit)s) l
  WHERE f.group_id = %(group)s
@@ -54,7 +54,7 @@ SELECT l.dead_letter_id
  CROSS JOIN LATERAL (
        SELECT l.dead_letter_id FROM wh_dead_letters l
         WHERE l.error_fingerprint = f.fingerprint AND l.error_fingerprint_version = f.version
-          AND l.superseded_by IS NULL AND l.dead_lettered_at > clock_timestamp() - %(within)s
+          AND l.dead_lettered_at > clock_timestamp() - %(within)s
           AND l.operator_disposition = 0 AND l.recovery_status IN (0, 1, 2)
           AND coalesce(l.decided_at < greatest(g.held_at, l.dead_lettered_at), true)
         ORDER BY l.dead_lettered_at DESC, l.dead_letter_id DESC LIMIT %(limit)s) l
@@ -91,7 +91,7 @@ def find_stale_group_holds(group_id: UUID, limit: int) -> Sequence[UUID]:
     """Return letters that still carry the hold of a group that has been released."""
     if FailureGroup.objects.filter(pk=group_id, operator_disposition=Disposition.HOLD_INDEFINITELY).exists():
         return []
-    letters = DeadLetter.objects.filter(held_by_group=group_id, superseded_by=None)
+    letters = DeadLetter.objects.filter(held_by_group=group_id)
     return list(letters.order_by("pk").values_list("pk", flat=True)[:limit])
 
 

@@ -37,7 +37,6 @@ WITH letters AS MATERIALIZED (
      CROSS JOIN LATERAL (
            SELECT d.*, deadletters_stream_position(d) AS queue_position
              FROM wh_dead_letters d WHERE d.dead_letter_id = selected.id LIMIT 1) l
-     WHERE l.superseded_by IS NULL
      LIMIT %s
 ), numbered AS (
     SELECT *, row_number() OVER (ORDER BY queue_position, dead_lettered_at, dead_letter_id) AS number FROM letters
@@ -54,14 +53,13 @@ SELECT (left(md5(run.id::text), 20) || lpad(to_hex(l.number), 12, '0'))::uuid, r
  ORDER BY l.number
 """
 
-# Letters that were selected by id but have been deleted or superseded are reported as skipped.
+# Letters that were selected by id but have been deleted are reported as skipped.
 _INSERT_MISSING_SQL = """
 INSERT INTO deadletters_recovery_items (
        item_id, run_id, dead_letter_id, position, state, cycle, row_version, ended_at, reason)
 SELECT gen_random_uuid(), %(run)s, selected.id, %(offset)s + row_number() OVER (ORDER BY selected.id), 'skipped', 0, 0,
-       now(), CASE WHEN l.dead_letter_id IS NULL THEN 'gone' ELSE 'superseded' END
+       now(), 'gone'
   FROM (SELECT DISTINCT unnest(%(ids)s::uuid[]) AS id) selected
-  LEFT JOIN wh_dead_letters l ON l.dead_letter_id = selected.id
  WHERE NOT EXISTS (SELECT FROM deadletters_recovery_items i WHERE i.run_id = %(run)s AND i.dead_letter_id = selected.id)
 """
 

@@ -18,10 +18,10 @@ INDEXED_LENGTH = 200
 _DISTINCT_VALUES = """
 WITH RECURSIVE scan (value) AS (
     (SELECT left({column}, {length}) FROM wh_dead_letters
-      WHERE superseded_by IS NULL AND {column} IS NOT NULL ORDER BY 1 LIMIT 1)
+      WHERE {column} IS NOT NULL ORDER BY 1 LIMIT 1)
     UNION ALL
     SELECT (SELECT left({column}, {length}) FROM wh_dead_letters
-             WHERE superseded_by IS NULL AND {column} IS NOT NULL AND left({column}, {length}) > scan.value
+             WHERE {column} IS NOT NULL AND left({column}, {length}) > scan.value
              ORDER BY 1 LIMIT 1)
       FROM scan WHERE scan.value IS NOT NULL
 )
@@ -31,7 +31,7 @@ SELECT value FROM scan WHERE value IS NOT NULL LIMIT %s
 
 def suggest_values(key: str, term: str) -> Sequence[str]:
     """Return suggestions for the filter parameter `key`, or an empty list if it has none."""
-    letters = DeadLetter.objects.current().newest_first()
+    letters = DeadLetter.objects.newest_first()
     values: Iterable[str | None] = []
     match key:
         case "type":

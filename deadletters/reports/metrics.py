@@ -54,7 +54,7 @@ def _collect_letters(now: datetime) -> Iterator[Metric]:
             letters.add_metric([source, status_name], counts[source, status])
     yield letters
 
-    open_letters = DeadLetter.objects.current().filter(recovery_status=RecoveryStatus.PENDING)
+    open_letters = DeadLetter.objects.filter(recovery_status=RecoveryStatus.PENDING)
     oldest = open_letters.order_by("dead_lettered_at").values_list("dead_lettered_at", flat=True).first()
     yield GaugeMetricFamily(
         "deadletters_oldest_open_letter_age_seconds", "Age of the oldest open letter.", _get_age(oldest, now)

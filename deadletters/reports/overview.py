@@ -103,7 +103,7 @@ def get_summary(*, now: datetime) -> Summary:
     """Return the headline figures."""
     by_status = Counter[int](dict(fetch_all(_COUNT_BY_STATUS, [])))
     last_hour_start = trends.LAST_HOUR.axis(now).start
-    open_letters = DeadLetter.objects.current().filter(recovery_status=RecoveryStatus.PENDING)
+    open_letters = DeadLetter.objects.filter(recovery_status=RecoveryStatus.PENDING)
     ended = Occurrence.objects.filter(recovery_ended_at__gte=now - RECOVERY_PERIOD).order_by("-recovery_ended_at")
     outcomes = Counter(ended.values_list("outcome", flat=True)[:RECOVERY_SAMPLE_SIZE])
     # Skipped letters were not sent, and nobody knows whether redelivered ones succeeded.
@@ -127,7 +127,7 @@ def get_summary(*, now: datetime) -> Summary:
 
 def get_last_failure_time(*, now: datetime) -> datetime:
     """Return when the newest letter failed, or `now` if there is none."""
-    return DeadLetter.objects.current().newest_first().values_list("dead_lettered_at", flat=True).first() or now
+    return DeadLetter.objects.newest_first().values_list("dead_lettered_at", flat=True).first() or now
 
 
 def get_top_groups(since: datetime | None, *, now: datetime) -> Sequence[group_rows.GroupRow]:
@@ -141,7 +141,7 @@ def get_top_groups(since: datetime | None, *, now: datetime) -> Sequence[group_r
 
 def get_changes_since(since: datetime) -> ChangesSinceVisit:
     """Summarize the failures since the user's previous visit. The counts stop at `COUNT_CAP` + 1."""
-    letters = DeadLetter.objects.current().filter(dead_lettered_at__gte=since).newest_first().values("pk")
+    letters = DeadLetter.objects.filter(dead_lettered_at__gte=since).newest_first().values("pk")
     group_counts = FailureGroup.objects.filter(last_seen_at__gte=since)[: COUNT_CAP + 1].aggregate(
         new=Count("pk", filter=Q(first_seen_at__gt=since)),
         regressed=Count("pk", filter=Q(state=GroupState.REGRESSED, state_at__gt=since)),

@@ -53,8 +53,7 @@ SHOWN_ERROR_LENGTH = 400
 
 _LETTERS = f"""
 SELECT {", ".join(LIST_FIELDS)}, stream_id FROM wh_dead_letters
- WHERE superseded_by IS NULL
-   AND (%(after_id)s::uuid IS NULL OR (dead_lettered_at, dead_letter_id) < (%(after_at)s, %(after_id)s))
+ WHERE (%(after_id)s::uuid IS NULL OR (dead_lettered_at, dead_letter_id) < (%(after_at)s, %(after_id)s))
 """  # noqa: S608 - built from constants
 _SUBJECT_LETTER_IDS = """
 SELECT s.dead_letter_id AS letter_id FROM deadletters_subjects s
@@ -132,8 +131,7 @@ def get_summary(subject_type: str, subject_id: str) -> SubjectSummary:
     links = DeadLetterSubject.objects.filter(subject_key=key).order_by("-dead_letter_id")
     letter_ids = list(links.values_list("dead_letter_id", flat=True)[:SUMMARY_LETTERS])
     sample = (
-        DeadLetter.objects.current()
-        .filter(pk__in=letter_ids)
+        DeadLetter.objects.filter(pk__in=letter_ids)
         .order_by()
         .values_list(
             "dead_lettered_at", "pk", "error_fingerprint", "error_fingerprint_version", "recovery_status", named=True

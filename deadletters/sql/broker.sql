@@ -29,7 +29,7 @@ BEGIN
                dead_letter_id, source_id, stream_id, message_type, destination, event_data, metadata, failure_reason,
                error_text, cause, fingerprint, fingerprint_version, number)
          ORDER BY n.number
-        ON CONFLICT (source_id, source_table) WHERE superseded_by IS NULL DO NOTHING
+        ON CONFLICT (source_id, source_table) DO NOTHING
         RETURNING l.*
     ), insert_occurrences AS (
         INSERT INTO deadletters_occurrences (

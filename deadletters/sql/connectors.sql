@@ -4,7 +4,7 @@
 -- recovery_status: 0 open, 1 recovering, 2 held, 3 recovered, 4 given up, 5 redelivered.
 -- operator_disposition: 0 none, 1 retry now, 2 hold, 3 give up.
 
--- Returns the ids of a connector's current letters with the given source ids.
+-- Returns the ids of a connector's letters with the given source ids.
 -- The range condition forces the unique index; see deadletters_find_letters_wh_inbox.
 CREATE FUNCTION deadletters_find_imported_letters(p_connector text, p_source_ids uuid[]) RETURNS SETOF uuid
 LANGUAGE plpgsql STABLE SET enable_seqscan = off SET enable_sort = off SET jit = off AS $$
@@ -13,7 +13,7 @@ BEGIN
     SELECT l.dead_letter_id FROM unnest(p_source_ids) AS s(id)
      CROSS JOIN LATERAL (
            SELECT l.dead_letter_id FROM wh_dead_letters l
-            WHERE (l.source_id, l.source_table) >= (s.id, p_connector) AND l.superseded_by IS NULL
+            WHERE (l.source_id, l.source_table) >= (s.id, p_connector)
               AND (l.source_id, l.source_table) <= (s.id, p_connector)
             ORDER BY l.source_id, l.source_table LIMIT 1) l;
 END $$;
@@ -164,7 +164,7 @@ BEGIN
            cycle = p_cycle, next_recovery_at = NULL, row_version = l.row_version + 1
      -- "IS TRUE" hides the conditions from the planner, which might prefer a partial index to the primary key.
      WHERE l.dead_letter_id = p_letter
-       AND (l.superseded_by IS NULL AND l.cycle < p_cycle AND l.recovery_status <> 3) IS TRUE
+       AND (l.cycle < p_cycle AND l.recovery_status <> 3) IS TRUE
     RETURNING l.current_item_id, l.occurrence_count INTO v_item, v_number;
     IF NOT FOUND OR p_awaits_receipt THEN
         RETURN 0;

@@ -2,7 +2,6 @@
 --
 -- Statement-level triggers append deltas in the writer's transaction, so no two writers update the same row. A
 -- periodic roll-up adds the deltas to the counts. Readers sum the counts and the pending deltas in one statement.
--- Superseded letters are not counted.
 --
 -- The move functions append their own deltas, and set `deadletters.counted` to disable the insert triggers.
 -- Transition tables have no statistics, so the LIMITs in the triggers force one index lookup per letter.
@@ -15,7 +14,6 @@ BEGIN
            w.operator_disposition, count(*), count(*), date_trunc('minute', w.dead_lettered_at, 'UTC'),
            left(w.generation, 200), max(w.dead_lettered_at)
       FROM new_rows w
-     WHERE w.superseded_by IS NULL
      GROUP BY 1, 2, 3, 4, 5, 8, 9;
     RETURN NULL;
 END $$;
@@ -38,33 +36,33 @@ BEGIN
                    <> (o.error_fingerprint, o.error_fingerprint_version) AS refingerprinted,
                o.error_fingerprint AS old_fingerprint, o.error_fingerprint_version AS old_version,
                o.source_table AS old_source, o.recovery_status AS old_status,
-               o.operator_disposition AS old_disposition, o.superseded_by IS NULL AS was_current,
+               o.operator_disposition AS old_disposition,
                w.error_fingerprint, w.error_fingerprint_version, w.source_table, w.recovery_status,
-               w.operator_disposition, w.superseded_by IS NULL AS is_current
+               w.operator_disposition
           FROM old_rows o JOIN new_rows w ON w.dead_letter_id = o.dead_letter_id
          WHERE (o.error_fingerprint, o.error_fingerprint_version, o.source_table, o.recovery_status,
-                o.operator_disposition, o.occurrence_count, o.superseded_by IS NULL)
+                o.operator_disposition, o.occurrence_count)
                IS DISTINCT FROM
                (w.error_fingerprint, w.error_fingerprint_version, w.source_table, w.recovery_status,
-                w.operator_disposition, w.occurrence_count, w.superseded_by IS NULL)
+                w.operator_disposition, w.occurrence_count)
     ), adjustments AS (
         SELECT c.old_fingerprint AS fingerprint, c.old_version AS version, c.old_source AS source_table,
                c.old_status AS recovery_status, c.old_disposition AS operator_disposition, -1 AS n, 0 AS occurrence_count,
                NULL::timestamptz AS minute, '' AS generation, NULL::timestamptz AS seen_at
-          FROM changed c WHERE c.was_current
+          FROM changed c
         UNION ALL
         SELECT c.error_fingerprint, c.error_fingerprint_version, c.source_table, c.recovery_status,
                c.operator_disposition, 1, 0, NULL, '', NULL
-          FROM changed c WHERE c.is_current
+          FROM changed c
         UNION ALL
         SELECT c.error_fingerprint, c.error_fingerprint_version, c.source_table, c.recovery_status,
                c.operator_disposition, 0, 1, date_trunc('minute', c.dead_lettered_at, 'UTC'), left(c.generation, 200),
                c.dead_lettered_at
-          FROM changed c WHERE c.is_current AND (c.failed_again OR c.refingerprinted)
+          FROM changed c WHERE c.failed_again OR c.refingerprinted
         UNION ALL
         SELECT c.old_fingerprint, c.old_version, c.old_source, c.old_status, c.old_disposition, 0, -1,
                date_trunc('minute', c.dead_lettered_at, 'UTC'), left(c.generation, 200), NULL
-          FROM changed c WHERE c.was_current AND c.refingerprinted
+          FROM changed c WHERE c.refingerprinted
     ), insert_group_deltas AS (
         INSERT INTO deadletters_group_deltas (fingerprint, version, source_table, recovery_status, operator_disposition, n,
                                               occurrence_count, minute, generation, seen_at)
@@ -80,9 +78,8 @@ BEGIN
      CROSS JOIN LATERAL (
            SELECT b.subject_key, b.type, b.id FROM deadletters_subjects b
             WHERE b.dead_letter_id = c.dead_letter_id LIMIT 10000) s
-     CROSS JOIN LATERAL (VALUES (c.old_status, -1, c.was_current), (c.recovery_status, 1, c.is_current))
-           AS v(status, n, counts)
-     WHERE v.counts AND (c.old_status, c.was_current) IS DISTINCT FROM (c.recovery_status, c.is_current)
+     CROSS JOIN LATERAL (VALUES (c.old_status, -1), (c.recovery_status, 1)) AS v(status, n)
+     WHERE c.old_status <> c.recovery_status
      GROUP BY s.subject_key, v.status
     HAVING sum(v.n) <> 0;
     RETURN NULL;
@@ -98,7 +95,6 @@ BEGIN
     SELECT r.error_fingerprint, r.error_fingerprint_version, r.source_table, r.recovery_status,
            r.operator_disposition, -count(*)
       FROM old_rows r
-     WHERE r.superseded_by IS NULL
      GROUP BY 1, 2, 3, 4, 5;
     WITH deleted_subjects AS (
         DELETE FROM deadletters_subjects s
@@ -108,7 +104,6 @@ BEGIN
     INSERT INTO deadletters_subject_deltas (subject_key, subject_type, subject_id, recovery_status, n, seen_at)
     SELECT a.subject_key, min(a.type), min(a.id), r.recovery_status, -count(*), max(r.dead_lettered_at)
       FROM deleted_subjects a JOIN old_rows r ON r.dead_letter_id = a.dead_letter_id
-     WHERE r.superseded_by IS NULL
      GROUP BY a.subject_key, r.recovery_status;
     DELETE FROM deadletters_occurrences e WHERE e.dead_letter_id = ANY (ARRAY(SELECT r.dead_letter_id FROM old_rows r));
     RETURN NULL;
@@ -130,7 +125,7 @@ BEGIN
       FROM changed_rows c
      CROSS JOIN LATERAL (
            SELECT b.recovery_status, b.dead_lettered_at FROM wh_dead_letters b
-            WHERE b.dead_letter_id = c.dead_letter_id AND b.superseded_by IS NULL LIMIT 1) l
+            WHERE b.dead_letter_id = c.dead_letter_id LIMIT 1) l
      GROUP BY c.subject_key, l.recovery_status;
     RETURN NULL;
 END $$;
@@ -203,7 +198,6 @@ BEGIN
                SELECT l.dead_letter_id, l.message_type, l.error_line, l.dead_lettered_at
                  FROM wh_dead_letters l
                 WHERE l.error_fingerprint = e.fingerprint AND l.error_fingerprint_version = e.version
-                  AND l.superseded_by IS NULL
                 ORDER BY l.dead_lettered_at DESC, l.dead_letter_id DESC LIMIT 1) l
          WHERE e.version >= p_min_version
            AND NOT EXISTS (SELECT FROM deadletters_group_fingerprints f

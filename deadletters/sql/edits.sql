@@ -7,7 +7,7 @@
 --   its exact bytes if jsonb cannot represent them, and its size. If p_version is not NULL, that version is copied
 --   instead. p_limit is the maximum number of versions.
 -- Returns: an empty outcome and the new version number. If nothing was changed, the outcome is the reason: 'gone',
---   'superseded', 'recovering', 'recovered', 'given_up', 'redelivered', 'read_only_source', 'immutable_event',
+--   'recovering', 'recovered', 'given_up', 'redelivered', 'read_only_source', 'immutable_event',
 --   'stale', 'too_many_versions' or 'unknown_version'.
 -- Locks: the letter.
 CREATE FUNCTION deadletters_edit_payload(
@@ -23,7 +23,6 @@ BEGIN
     SELECT * INTO v_letter FROM wh_dead_letters l WHERE l.dead_letter_id = p_dead_letter_id FOR UPDATE;
     outcome := CASE
         WHEN NOT FOUND THEN 'gone'
-        WHEN v_letter.superseded_by IS NOT NULL THEN 'superseded'
         WHEN v_letter.recovery_status = 1 THEN 'recovering'
         WHEN v_letter.recovery_status = 3 THEN 'recovered'
         WHEN v_letter.recovery_status = 4 THEN 'given_up'

@@ -187,7 +187,7 @@ BEGIN
     END IF;
 END $$;
 
--- Returns the current letters of the given messages.
+-- Returns the letters of the given messages.
 --
 -- Each lookup is an ordered range scan with sorting disabled. That forces the unique index on the source id,
 -- whatever the statistics say and however bloated the index is.
@@ -200,7 +200,7 @@ BEGIN
     SELECT s.id, l.dead_letter_id FROM unnest(p_message_ids) AS s(id)
      CROSS JOIN LATERAL (
            SELECT l.dead_letter_id FROM wh_dead_letters l
-            WHERE (l.source_id, l.source_table) >= (s.id, '{{work}}') AND l.superseded_by IS NULL
+            WHERE (l.source_id, l.source_table) >= (s.id, '{{work}}')
               AND (l.source_id, l.source_table) <= (s.id, '{{work}}')
             ORDER BY l.source_id, l.source_table LIMIT 1) l;
 END $$;
@@ -270,8 +270,8 @@ BEGIN
           INTO v_existing
           FROM {{work}} w
           LEFT JOIN LATERAL (
-               SELECT d.dead_letter_id, d.superseded_by FROM wh_dead_letters d
-                WHERE d.dead_letter_id = w.dead_letter_id LIMIT 1) a ON a.superseded_by IS NULL
+               SELECT d.dead_letter_id FROM wh_dead_letters d
+                WHERE d.dead_letter_id = w.dead_letter_id LIMIT 1) a ON true
           LEFT JOIN deadletters_find_letters_{{work}}(v_message_ids) b ON b.source_id = w.{{id}}
          CROSS JOIN LATERAL (
                SELECT d.* FROM wh_dead_letters d

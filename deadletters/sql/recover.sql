@@ -40,7 +40,6 @@ BEGIN
                     WHEN l.source_table = 'broker' THEN 'wh_inbox' ELSE l.source_table END AS source,
                CASE
                WHEN l.dead_letter_id IS NULL THEN 'gone'
-               WHEN l.superseded_by IS NOT NULL THEN 'superseded'
                WHEN l.recovery_status = 1 THEN 'recovering'
                WHEN l.recovery_status = 3 THEN 'recovered'
                WHEN l.recovery_status = 4 THEN 'given_up'
@@ -57,8 +56,7 @@ BEGIN
                    THEN 'stream_blocked'
                WHEN edit.message_id <> l.source_id AND EXISTS (
                     SELECT FROM wh_dead_letters o
-                     WHERE o.source_id = edit.message_id AND o.source_table = l.source_table
-                       AND o.superseded_by IS NULL)
+                     WHERE o.source_id = edit.message_id AND o.source_table = l.source_table)
                    THEN 'conflict'
                END AS rejection
           FROM jsonb_to_recordset(p_requests) AS r(
@@ -193,7 +191,7 @@ $$;
 --
 -- p_skip_reasons: {letter id: reason} for messages whose handler was not called. These are not recovered: the
 --     reason is recorded, and the letter is held for review (or given up, if an operator asked for that).
--- Returns the number of items ended. An item ends even if its letter was deleted or superseded.
+-- Returns the number of items ended. An item ends even if its letter was deleted.
 -- Locks: letters in id order, then occurrences and items.
 CREATE FUNCTION deadletters_settle_recovered(
     p_dead_letters uuid[], p_skip_reasons jsonb DEFAULT '{}', p_now timestamptz DEFAULT clock_timestamp()
@@ -213,8 +211,7 @@ BEGIN
                                       WHEN l.operator_disposition = 3 THEN 4 ELSE 2 END,
                recovered_at = CASE WHEN v_skip_reason IS NULL THEN p_now END,
                next_recovery_at = NULL, row_version = l.row_version + 1
-         -- "IS TRUE" hides the condition from the planner, which might prefer a partial index to the primary key.
-         WHERE l.dead_letter_id = v_letter AND (l.superseded_by IS NULL) IS TRUE
+         WHERE l.dead_letter_id = v_letter
         RETURNING l.current_item_id, l.occurrence_count INTO v_item, v_number;
         UPDATE deadletters_occurrences o
            SET outcome = CASE WHEN v_skip_reason IS NULL THEN 'recovered' ELSE 'skipped' END,

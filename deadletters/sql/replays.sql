@@ -29,7 +29,7 @@ LANGUAGE sql STABLE AS $$
                  FROM deadletters_group_fingerprints o
                  JOIN deadletters_group_totals t ON t.fingerprint = o.fingerprint AND t.version = o.version
                 WHERE o.group_id = p_group))
-       AND l.superseded_by IS NULL AND l.recovery_status + 0 IN (0, 2) AND l.operator_disposition IN (0, 1)
+       AND l.recovery_status + 0 IN (0, 2) AND l.operator_disposition IN (0, 1)
        AND (l.muted_until IS NULL OR l.muted_until <= p_now)
        AND (coalesce(l.muted_until_generation, '') = ''
             OR EXISTS (SELECT FROM deadletters_generations n WHERE n.build = l.muted_until_generation))
@@ -87,7 +87,7 @@ RETURNS TABLE (id bigint) LANGUAGE sql AS $$
      CROSS JOIN LATERAL (
            SELECT CASE WHEN EXISTS (SELECT FROM deadletters_generations o WHERE o.service = b.service) THEN NULL
                        WHEN EXISTS (SELECT FROM wh_dead_letters l
-                                     WHERE l.recovery_status IN (0, 2) AND l.superseded_by IS NULL
+                                     WHERE l.recovery_status IN (0, 2)
                                        AND l.generation <> b.build) THEN NULL
                        ELSE p_now END AS replay_ended_at) s
      ORDER BY b.service, b.build

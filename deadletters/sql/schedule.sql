@@ -39,7 +39,7 @@ BEGIN
                row_version = l.row_version + CASE WHEN d.decision IN ('due', 'wait', 'never') THEN 0 ELSE 1 END
           FROM decided d
          WHERE l.dead_letter_id = ANY (v_ids) AND l.dead_letter_id = d.dead_letter_id
-           AND l.row_version = d.row_version AND l.superseded_by IS NULL
+           AND l.row_version = d.row_version
            AND CASE d.decision
                    WHEN 'group_hold' THEN l.operator_disposition = 0 AND l.recovery_status IN (0, 1, 2)
                    WHEN 'group_release' THEN l.held_by_group IS NOT NULL
@@ -65,7 +65,7 @@ CREATE FUNCTION deadletters_due_letters(p_limit integer, p_now timestamptz DEFAU
 LANGUAGE sql AS $$
     SELECT l.dead_letter_id
       FROM wh_dead_letters l
-     WHERE l.recovery_status = 0 AND l.superseded_by IS NULL AND l.next_recovery_at <= p_now
+     WHERE l.recovery_status = 0 AND l.next_recovery_at <= p_now
      ORDER BY l.next_recovery_at, l.dead_letter_id
      LIMIT p_limit FOR UPDATE SKIP LOCKED
 $$;
@@ -99,7 +99,7 @@ CREATE FUNCTION deadletters_lock_newly_handled(
       LEFT JOIN deadletters_group_fingerprints f
         ON f.fingerprint = l.error_fingerprint AND f.version = l.error_fingerprint_version
       LEFT JOIN deadletters_failure_groups g ON g.group_id = f.group_id
-     WHERE l.cause = 'no_handler' AND l.recovery_status = 0 AND l.superseded_by IS NULL
+     WHERE l.cause = 'no_handler' AND l.recovery_status = 0
        AND l.source_table IN ('wh_inbox', 'wh_perspective_events') AND l.dead_lettered_at < h.reported_at
        AND l.next_recovery_at IS NULL AND l.recovery_attempts < p_max_recoveries
        AND l.operator_disposition = 0 AND coalesce(g.operator_disposition, 0) = 0

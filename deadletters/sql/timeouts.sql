@@ -134,7 +134,7 @@ DECLARE
     v_cutoff timestamptz := p_now - p_timeout;
     v_letters uuid[] := ARRAY(
         SELECT l.dead_letter_id FROM wh_dead_letters l
-         WHERE l.recovery_status = 1 AND l.superseded_by IS NULL AND l.last_recovery_at < v_cutoff
+         WHERE l.recovery_status = 1 AND l.last_recovery_at < v_cutoff
            -- A retry or a delay restarts the timeout.
            AND EXISTS (SELECT FROM deadletters_queued_message(l.dead_letter_id) m
                         WHERE m.scheduled_for <= CASE m.attempts WHEN 0 THEN p_now ELSE v_cutoff END)
@@ -153,7 +153,7 @@ CREATE FUNCTION deadletters_hold_lost_letters(
 ) RETURNS integer LANGUAGE sql AS $$
     SELECT deadletters_hold_timed_out(ARRAY(
         SELECT l.dead_letter_id FROM wh_dead_letters l
-         WHERE l.recovery_status = 1 AND l.superseded_by IS NULL AND l.last_recovery_at < p_now - p_grace
+         WHERE l.recovery_status = 1 AND l.last_recovery_at < p_now - p_grace
            AND l.redelivered_at IS NULL AND NOT EXISTS (SELECT FROM deadletters_queued_message(l.dead_letter_id))
          LIMIT p_limit FOR UPDATE SKIP LOCKED), p_now)
 $$;
@@ -167,7 +167,7 @@ CREATE FUNCTION deadletters_time_out_receipts(
 ) RETURNS integer LANGUAGE sql AS $$
     SELECT deadletters_hold_timed_out(ARRAY(
         SELECT l.dead_letter_id FROM wh_dead_letters l
-         WHERE l.recovery_status = 1 AND l.superseded_by IS NULL AND l.redelivered_at IS NOT NULL
+         WHERE l.recovery_status = 1 AND l.redelivered_at IS NOT NULL
            AND coalesce((SELECT i.deadline_at FROM deadletters_recovery_items i WHERE i.item_id = l.current_item_id),
                         l.redelivered_at + p_timeout) <= p_now
          LIMIT p_limit FOR UPDATE SKIP LOCKED), p_now, 'no_receipt')

@@ -10,7 +10,7 @@ $$;
 -- recovery_status: 0 open, 1 recovering, 2 held, 3 recovered, 4 given up, 5 redelivered.
 -- Arguments: p_disposition is 0 (open the letter), 1 (open it and retry now), 2 (hold it) or 3 (give it up and unblock
 --   its stream). A recovering letter keeps its status; the disposition applies if its message fails again.
--- Returns: '' on success, or NULL if there is no such letter. 'recovered', 'redelivered', 'superseded' or 'given up'
+-- Returns: '' on success, or NULL if there is no such letter. 'recovered', 'redelivered' or 'given up'
 --   means that nothing was changed. A given-up or redelivered letter must be reopened before it is held or retried.
 -- Locks, in order: the letter, its stream.
 CREATE FUNCTION deadletters_set_disposition(
@@ -22,8 +22,6 @@ BEGIN
     SELECT * INTO v_letter FROM wh_dead_letters WHERE dead_letter_id = p_dead_letter_id FOR UPDATE;
     IF NOT FOUND THEN
         RETURN NULL;
-    ELSIF v_letter.superseded_by IS NOT NULL THEN
-        RETURN 'superseded';
     ELSIF v_letter.recovery_status = 3 THEN
         RETURN 'recovered';
     ELSIF v_letter.recovery_status = 5 AND p_disposition <> 0 THEN

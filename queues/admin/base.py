@@ -58,10 +58,6 @@ class ReadOnlyAdmin(_Admin):
     def get_queryset(self, request: HttpRequest) -> QuerySet[Any]:
         return super().get_queryset(request).defer(*self.deferred_fields)
 
-    def filter_changelist(self, rows: QuerySet[Any]) -> QuerySet[Any]:
-        """Restrict the change list when there is no search term."""
-        return rows
-
     def get_changelist(self, request: HttpRequest, **kwargs: Any) -> type[ChangeList]:
         return BoundedChangeList
 

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
-from django.contrib.admin.views.main import SEARCH_VAR, ChangeList
+from django.contrib.admin.views.main import ChangeList
 from django.core.paginator import Paginator
 from django.db.models import QuerySet
 from django.http import HttpRequest
@@ -39,11 +39,6 @@ class CappedPaginator(_Paginator):
 
 class BoundedChangeList(ChangeList):
     """The change list of a `ReadOnlyAdmin`: fixed ordering and a capped count."""
-
-    def get_queryset(self, request: HttpRequest, exclude_parameters: Any = None) -> QuerySet[Any]:
-        if not request.GET.get(SEARCH_VAR):
-            self.root_queryset = self.model_admin.filter_changelist(self.root_queryset)  # type: ignore[attr-defined]
-        return super().get_queryset(request, exclude_parameters)
 
     def get_results(self, request: HttpRequest) -> None:
         """Load the page, and format the capped count for the pagination template."""

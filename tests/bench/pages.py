@@ -88,7 +88,7 @@ def seed(count: int) -> DeadLetter:
     seed_letters(
         count=count, groups=max(count // 100, 100), on_progress=lambda n: print(f"{n:,} letters", file=sys.stderr)
     )
-    newest_first = DeadLetter.objects.current().newest_first()
+    newest_first = DeadLetter.objects.newest_first()
     failed_at = newest_first.last().dead_lettered_at - timedelta(days=1)
     oldest = create_letter(error=f"ValueError: unknown product {RARE_TEXT}", dead_lettered_at=failed_at)
 
@@ -118,7 +118,7 @@ def get_urls() -> dict[str, str]:
     def url(name: str, *args: object, **query: object) -> str:
         return f"{reverse(f'deadletters:{name}', args=args)}?{urlencode(query)}"
 
-    letters = DeadLetter.objects.current().newest_first()
+    letters = DeadLetter.objects.newest_first()
     letter, deep_letter = letters[100], letters[letters.count() * 9 // 10]
     group = FailureGroup.objects.order_by("-last_seen_at")[10]
     subject = DeadLetterSubject.objects.filter(dead_letter__in=letters[100:200], type="order").first()

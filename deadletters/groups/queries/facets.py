@@ -89,16 +89,16 @@ _SAMPLED_FACETS = {"destination": "destination", "stream": "stream_id", "build":
 # A loose index scan: one lookup per distinct value.
 _DISTINCT_VALUES = """
 WITH RECURSIVE scan AS (
-    (SELECT {expression} AS value FROM wh_dead_letters l WHERE l.superseded_by IS NULL ORDER BY 1 LIMIT 1)
+    (SELECT {expression} AS value FROM wh_dead_letters l ORDER BY 1 LIMIT 1)
     UNION ALL
     SELECT (SELECT {expression} FROM wh_dead_letters l
-             WHERE l.superseded_by IS NULL AND {expression} > scan.value ORDER BY 1 LIMIT 1)
+             WHERE {expression} > scan.value ORDER BY 1 LIMIT 1)
       FROM scan WHERE scan.value IS NOT NULL
 )
 SELECT v.value, newest.dead_lettered_at
   FROM (SELECT value FROM scan WHERE value IS NOT NULL LIMIT %s) v
  CROSS JOIN LATERAL (
-       SELECT l.dead_lettered_at FROM wh_dead_letters l WHERE {expression} = v.value AND l.superseded_by IS NULL
+       SELECT l.dead_lettered_at FROM wh_dead_letters l WHERE {expression} = v.value
         ORDER BY l.dead_lettered_at DESC, l.dead_letter_id DESC LIMIT 1) newest
  ORDER BY 2 DESC
 """
@@ -108,10 +108,10 @@ SELECT v.value, counts.open, counts.total, oldest.dead_lettered_at
   FROM unnest(%s::{sql_type}[]) v (value)
  CROSS JOIN LATERAL (
        SELECT count(*) FILTER (WHERE recovery_status = 0) AS open, count(*) AS total
-         FROM (SELECT l.recovery_status FROM wh_dead_letters l WHERE {expression} = v.value AND l.superseded_by IS NULL
+         FROM (SELECT l.recovery_status FROM wh_dead_letters l WHERE {expression} = v.value
                 ORDER BY l.dead_lettered_at DESC, l.dead_letter_id DESC LIMIT %s) sample) counts
  CROSS JOIN LATERAL (
-       SELECT l.dead_lettered_at FROM wh_dead_letters l WHERE {expression} = v.value AND l.superseded_by IS NULL
+       SELECT l.dead_lettered_at FROM wh_dead_letters l WHERE {expression} = v.value
         ORDER BY l.dead_lettered_at, l.dead_letter_id LIMIT 1) oldest
 """
 
@@ -120,7 +120,7 @@ SELECT *, sum(total) OVER () AS scanned
   FROM (SELECT value, md5(value)::uuid AS key, count(*) FILTER (WHERE recovery_status = 0) AS open, count(*) AS total,
                max(dead_lettered_at) AS last_seen, min(dead_lettered_at)
           FROM (SELECT coalesce({column}::text, '') AS value, recovery_status, dead_lettered_at FROM wh_dead_letters
-                 WHERE superseded_by IS NULL ORDER BY dead_lettered_at DESC, dead_letter_id DESC LIMIT %s) sample
+                 ORDER BY dead_lettered_at DESC, dead_letter_id DESC LIMIT %s) sample
          GROUP BY value) counts
 """
 

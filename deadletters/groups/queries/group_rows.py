@@ -24,7 +24,7 @@ SELECT f.group_id, count(*)
  CROSS JOIN LATERAL (
        SELECT FROM wh_dead_letters
         WHERE error_fingerprint = f.fingerprint AND error_fingerprint_version = f.version
-          AND occurrence_count > 1 AND recovery_status = 0 AND superseded_by IS NULL
+          AND occurrence_count > 1 AND recovery_status = 0
         ORDER BY dead_lettered_at DESC, dead_letter_id DESC LIMIT %s) l
  WHERE f.group_id = ANY (%s)
  GROUP BY 1

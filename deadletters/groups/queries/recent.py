@@ -23,7 +23,7 @@ SELECT l.*
          ORDER BY version DESC, fingerprint LIMIT %(max_fingerprints)s) f
  CROSS JOIN LATERAL (
        SELECT {", ".join(LIST_FIELDS)}, stream_id, generation FROM wh_dead_letters
-        WHERE error_fingerprint = f.fingerprint AND error_fingerprint_version = f.version AND superseded_by IS NULL
+        WHERE error_fingerprint = f.fingerprint AND error_fingerprint_version = f.version
         ORDER BY dead_lettered_at DESC, dead_letter_id DESC LIMIT %(limit)s) l
  ORDER BY l.dead_lettered_at DESC, l.dead_letter_id DESC LIMIT %(limit)s
 """  # noqa: S608 - the column names are constants

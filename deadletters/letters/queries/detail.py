@@ -27,8 +27,6 @@ MAX_SUBJECTS = 200
 MAX_RUNS = 20
 MAX_ERROR_PREFIX = 4_000
 """Characters of an error that are masked to find its first line."""
-MAX_REDIRECTS = 10
-"""Maximum number of `superseded_by` links to follow."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -43,7 +41,7 @@ class LetterRecords:
 
 
 def get_letter(dead_letter_id: UUID, *, lock: bool = False) -> DeadLetter:
-    """Return a letter, or the letter that superseded it. The raw payload bytes and source row are deferred.
+    """Return a letter. The raw payload bytes and source row are deferred.
 
     With `lock`, the letter is locked until the transaction ends.
 
@@ -55,12 +53,7 @@ def get_letter(dead_letter_id: UUID, *, lock: bool = False) -> DeadLetter:
     )
     if lock:
         letters = letters.select_for_update()
-    for _ in range(MAX_REDIRECTS + 1):
-        letter = letters.get(pk=dead_letter_id)
-        if letter.superseded_by is None:
-            return letter
-        dead_letter_id = letter.superseded_by
-    raise DeadLetter.DoesNotExist(f"Dead letter {dead_letter_id} has no current replacement.")
+    return letters.get(pk=dead_letter_id)
 
 
 def get_failure_json(letter: DeadLetter) -> str | None:

@@ -221,7 +221,7 @@ def _apply_indexed_filters(filters: LetterFilter, now: datetime) -> Sequence[Que
         "dead_lettered_at__gte": since,
         "dead_lettered_at__lt": until,
     }
-    letters: QuerySet[DeadLetter] = DeadLetter.objects.current()
+    letters: QuerySet[DeadLetter] = DeadLetter.objects.all()
     letters = letters.filter(**{lookup: value for lookup, value in lookups.items() if value is not None})
     if filters.is_other_source:
         letters = letters.exclude(source_table__in=list(SOURCES.values()))

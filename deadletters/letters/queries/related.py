@@ -44,7 +44,7 @@ def get_adjacent(letter: DeadLetter, filters: LetterFilter, *, now: datetime) ->
 
 def get_similar(letter: DeadLetter, subject: DeadLetterSubject | None) -> SimilarLetters:
     """Return up to MAX_SIMILAR letters that share the letter's fingerprint, and as many that share the subject."""
-    others = DeadLetter.objects.current().newest_first().exclude(pk=letter.pk).only(*LIST_FIELDS)
+    others = DeadLetter.objects.newest_first().exclude(pk=letter.pk).only(*LIST_FIELDS)
     same_error = others.filter(
         error_fingerprint=letter.error_fingerprint, error_fingerprint_version=letter.error_fingerprint_version
     )

@@ -58,10 +58,10 @@ def with_subjects(letters: Sequence[DeadLetter]) -> Sequence[LetterRow]:
 
 def get_row(dead_letter_id: UUID) -> LetterRow:
     """Return one letter's row, or raise `DeadLetter.DoesNotExist`."""
-    return with_subjects([DeadLetter.objects.current().only(*LIST_FIELDS).get(pk=dead_letter_id)])[0]
+    return with_subjects([DeadLetter.objects.only(*LIST_FIELDS).get(pk=dead_letter_id)])[0]
 
 
 def get_newest_rows(dead_letter_ids: Iterable[UUID], limit: int) -> Sequence[LetterRow]:
-    """Return rows for the newest of the given letters, omitting purged and superseded ones."""
-    letters = DeadLetter.objects.current().filter(pk__in=list(dead_letter_ids)).newest_first()
+    """Return rows for the newest of the given letters, omitting purged ones."""
+    letters = DeadLetter.objects.filter(pk__in=list(dead_letter_ids)).newest_first()
     return with_subjects(list(letters.only(*LIST_FIELDS)[:limit]))

@@ -67,7 +67,7 @@ def get_stream_context(letter: DeadLetter) -> StreamContext | None:
         Stream.objects.filter(queue=queue, stream_id=letter.stream_id).values_list("held_by", flat=True).first()
     )
 
-    newest = DeadLetter.objects.current().filter(stream_id=letter.stream_id).order_by("-dead_lettered_at")
+    newest = DeadLetter.objects.filter(stream_id=letter.stream_id).order_by("-dead_lettered_at")
     siblings: Any = (
         DeadLetter.objects.filter(pk__in=[letter.pk, *newest.values_list("pk", flat=True)[:SCAN_LIMIT]])
         .filter(source_table=letter.source_table, perspective_name=letter.perspective_name)

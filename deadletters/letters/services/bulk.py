@@ -143,7 +143,7 @@ def bulk_triage(*, user: Any, ids: Iterable[UUID], action: BulkAction, descripti
                     "scope": mask_text(make_storable(description)),
                 }
                 started_at = log.record(actor=actor, action="bulk_triage", after=request, reason=reason).at
-            letters = list(DeadLetter.objects.current().filter(pk__in=batch).locked().only(*_FIELDS))
+            letters = list(DeadLetter.objects.filter(pk__in=batch).locked().only(*_FIELDS))
             if action.name == "assign":
                 changes, batch_skipped = _assign(letters, owner)
             elif action.name == "note":

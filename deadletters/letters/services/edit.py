@@ -34,7 +34,6 @@ _RESTRICTIONS = {
     "recovering": gettext_noop("cannot be edited while the letter is recovering"),
     "recovered": gettext_noop("cannot be edited: the letter is recovered"),
     "given_up": gettext_noop("cannot be edited: the letter is given up; reopen it first"),
-    "superseded": gettext_noop("cannot be edited: a later dead letter has replaced this one"),
     "redelivered": gettext_noop("cannot be edited: the letter was redelivered"),
     "read_only_source": gettext_noop("cannot be edited: its source can only recover the original message"),
     "immutable_event": gettext_noop("cannot be edited: stored events are immutable"),
@@ -161,8 +160,6 @@ def get_edit_restriction(letter: DeadLetter) -> str:
 
 
 def _get_restriction_code(letter: DeadLetter) -> str | None:
-    if letter.superseded_by:
-        return "superseded"
     if letter.source_table == Source.PERSPECTIVE:
         return "immutable_event"
     if letter.origin and letter.origin.get("is_read_only"):
@@ -186,9 +183,7 @@ def _load_masked(dead_letter_id: UUID, version: int | None, max_bytes: int) -> t
 
 def _validate_edit(dead_letter_id: UUID, draft: Draft, text: str, row_version: int) -> tuple[Any, EncodedPayload]:
     """Return the submitted JSON value, and the payload to store with its secrets restored."""
-    letter = DeadLetter.objects.only("source_table", "origin", "recovery_status", "superseded_by", "row_version").get(
-        pk=dead_letter_id
-    )
+    letter = DeadLetter.objects.only("source_table", "origin", "recovery_status", "row_version").get(pk=dead_letter_id)
     if code := _get_restriction_code(letter):
         raise field_error("payload", _(_RESTRICTIONS[code]), code=code)
     if letter.row_version != row_version:

@@ -55,8 +55,9 @@ def get_expired_letters() -> Mapping[str, QuerySet[DeadLetter]]:
         cutoff = now - timedelta(days=days)
         restored = OperatorAction.objects.filter(dead_letter_id=OuterRef("pk"), action="unarchive", at__gte=cutoff)
         expired[status] = (
-            DeadLetter.objects.current()
-            .alias(closed_at=Greatest("dead_lettered_at", "recovered_at", "redelivered_at", "given_up_at"))
+            DeadLetter.objects.alias(
+                closed_at=Greatest("dead_lettered_at", "recovered_at", "redelivered_at", "given_up_at")
+            )
             .filter(recovery_status=STATUSES[status], dead_lettered_at__lt=cutoff, closed_at__lt=cutoff)
             .exclude(operator_disposition=Disposition.HOLD_INDEFINITELY)
             .exclude(Exists(restored))

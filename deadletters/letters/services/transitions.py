@@ -18,7 +18,6 @@ class RecoverResult(StrEnum):
     RECOVERED = "recovered"
     REDELIVERED = "redelivered"
     GIVEN_UP = "given_up"
-    SUPERSEDED = "superseded"
     CONFLICT = "conflict"  # The message is already queued, or another letter has its id.
     UNSUPPORTED = "unsupported"  # There is no queue for the letter's source.
     NO_DESTINATION = "no_destination"  # See `DeadLetter.unrecoverable_reason`.
@@ -43,7 +42,7 @@ def set_disposition(dead_letter_id: UUID, disposition: int) -> str:
     """Set the operator's disposition and the status that follows from it. See `sql/triage.sql`.
 
     Returns:
-        "" on success, or else "recovered", "redelivered", "superseded", "given up" or "gone".
+        "" on success, or else "recovered", "redelivered", "given up" or "gone".
     """
     return set_dispositions([dead_letter_id], disposition)[dead_letter_id]
 

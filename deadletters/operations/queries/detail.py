@@ -58,5 +58,5 @@ def get_message(source: str, message_id: UUID) -> MessageDetail:
 
 def find_letter_id(source: str, message_id: UUID) -> UUID | None:
     """Return the id of the message's dead letter, or None if it has none."""
-    letters = DeadLetter.objects.filter(source_table=source, source_id=message_id, superseded_by=None)
+    letters = DeadLetter.objects.filter(source_table=source, source_id=message_id)
     return letters.values_list("dead_letter_id", flat=True).first()

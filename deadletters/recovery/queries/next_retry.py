@@ -49,7 +49,7 @@ def get_next_retry(letter: DeadLetter, *, now: datetime) -> NextRetry | None:
     if letter.recovery_status in (RecoveryStatus.RECOVERING, RecoveryStatus.RECOVERED, RecoveryStatus.REDELIVERED):
         return None
     candidate = next(iter(decisions.load_candidates([letter.pk])), None)
-    if candidate is None:  # Purged or superseded after the letter was loaded.
+    if candidate is None:  # Purged after the letter was loaded.
         return None
     current, policy = candidate.state, candidate.find_policy(decisions.load_policies())
     is_exhausted = current.recovery_attempts >= policy.max_recoveries

@@ -88,7 +88,7 @@ def find_failing_now(run_id: UUID, now: datetime) -> Affected:
                  WHERE l.error_fingerprint IS NOT NULL GROUP BY 1, 2) f
          WHERE EXISTS (SELECT FROM wh_dead_letters d
                         WHERE d.error_fingerprint = f.fingerprint AND d.error_fingerprint_version = f.version
-                          AND d.superseded_by IS NULL AND d.dead_lettered_at > %(since)s)
+                          AND d.dead_lettered_at > %(since)s)
          ORDER BY f.letters DESC, f.fingerprint
     """
     rows = query_items(sql, run_id, since=now - RECENT_FAILURE_AGE)

@@ -36,7 +36,6 @@ RECOVER_MESSAGES = {
     RecoverResult.RECOVERED: gettext_lazy("Not sent: %(by)s already recovered this letter at %(at)s."),
     RecoverResult.GIVEN_UP: gettext_lazy("Not sent: the letter was given up. Reopen it first."),
     RecoverResult.CONFLICT: gettext_lazy("Not sent: a message with the same ID is already in the queue."),
-    RecoverResult.SUPERSEDED: gettext_lazy("Not sent: a later dead letter has replaced this one."),
     RecoverResult.FAILED_AGAIN: gettext_lazy("Not sent: the message failed again after you loaded the page."),
     RecoverResult.EDITED: gettext_lazy("Not sent: the payload was edited after you loaded the page."),
     RecoverResult.DECIDED: gettext_lazy("Not sent: the letter's status changed after you loaded the page."),

@@ -190,7 +190,7 @@ def apply(request: HttpRequest) -> HttpResponse:
 
 
 def _get_letters(selection: SelectionForm, *, lock: bool = False) -> Sequence[DeadLetter]:
-    letters = DeadLetter.objects.current().filter(pk__in=selection.ids).order_by("pk")
+    letters = DeadLetter.objects.filter(pk__in=selection.ids).order_by("pk")
     fields = ("recovery_status", "operator_disposition", "occurrence_count", "decided_at", "owner")
     return list((letters.locked() if lock else letters).only(*fields))
 

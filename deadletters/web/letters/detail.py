@@ -80,7 +80,7 @@ def poll(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
 
 
 def get_letter_or_404(dead_letter_id: UUID, *, lock: bool = False) -> DeadLetter:
-    """Return a letter or its replacement. With `lock`, it cannot change until the request ends."""
+    """Return a letter. With `lock`, it cannot change until the request ends."""
     try:
         return queries.get_letter(dead_letter_id, lock=lock)
     except DeadLetter.DoesNotExist as exc:

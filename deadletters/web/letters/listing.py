@@ -131,7 +131,7 @@ def _render_list(
         "now": now,
         "page": page,
         "count": load_section("letters_count", count_letters),
-        "has_letters": bool(page.rows) or DeadLetter.objects.current().exists(),
+        "has_letters": bool(page.rows) or DeadLetter.objects.exists(),
         "page_sizes": SIZES,
         "max_payload_bytes": payload_search.MAX_BYTES,
         "max_payload_characters": payload_search.MAX_CHARACTERS,

@@ -53,7 +53,7 @@ def row_action(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     if not request.user.has_perm(permissions.RECOVER if action == "recover" else permissions.TRIAGE):
         raise PermissionDenied
 
-    letter = get_object_or_404(DeadLetter.objects.current().locked().only(*LIST_FIELDS), pk=dead_letter_id)
+    letter = get_object_or_404(DeadLetter.objects.locked().only(*LIST_FIELDS), pk=dead_letter_id)
     if letter.row_version == form.cleaned_data["row_version"]:
         error = _apply_action(request, letter, action)
     else:

@@ -28,12 +28,12 @@ from tests.support.rows import move_with_sql
 
 GROUPS_RECOUNTED = """
     SELECT error_fingerprint, error_fingerprint_version, source_table, recovery_status, operator_disposition, count(*)
-      FROM wh_dead_letters WHERE superseded_by IS NULL GROUP BY 1, 2, 3, 4, 5
+      FROM wh_dead_letters GROUP BY 1, 2, 3, 4, 5
 """
 SUBJECTS_RECOUNTED = """
     SELECT s.subject_key::text, l.recovery_status, count(*)
       FROM wh_dead_letters l JOIN deadletters_subjects s USING (dead_letter_id)
-     WHERE l.superseded_by IS NULL GROUP BY 1, 2
+     GROUP BY 1, 2
 """
 SUBJECTS_COUNTED = """
     SELECT subject_key::text, recovery_status, sum(n) FROM (
@@ -57,7 +57,7 @@ SOURCES_COUNTED = """
 """
 SOURCES_RECOUNTED = """
     SELECT source_table, recovery_status, operator_disposition, count(*)
-      FROM wh_dead_letters WHERE superseded_by IS NULL GROUP BY 1, 2, 3
+      FROM wh_dead_letters GROUP BY 1, 2, 3
 """
 HOURLY_TOTALS = "SELECT hour, generation, sum(occurrence_count) FROM {} GROUP BY 1, 2"
 
@@ -107,13 +107,10 @@ def test_counts_are_exact_before_and_after_roll_up():
     [
         "UPDATE wh_dead_letters SET recovery_status = 2",
         "UPDATE wh_dead_letters SET operator_disposition = 2",
-        "UPDATE wh_dead_letters SET superseded_by = gen_random_uuid()",
         "UPDATE wh_dead_letters SET error_fingerprint = 'abcd', error_fingerprint_version = 2",
         "UPDATE wh_dead_letters SET source_table = 'broker', recovery_status = 4",
         "UPDATE wh_dead_letters SET owner = 'ann'",
         "DELETE FROM deadletters_subjects",
-        """UPDATE wh_dead_letters SET superseded_by = gen_random_uuid(); DELETE FROM deadletters_occurrences;
-           DELETE FROM deadletters_subjects; DELETE FROM wh_dead_letters""",
         "DELETE FROM deadletters_occurrences; DELETE FROM deadletters_subjects; DELETE FROM wh_dead_letters",
         """INSERT INTO deadletters_subjects (dead_letter_id, position, type, id, subject_key)
            SELECT dead_letter_id, 9, 'order', '42', gen_random_uuid() FROM wh_dead_letters""",

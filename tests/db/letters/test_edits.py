@@ -1,7 +1,6 @@
 """Payload edits: versions, masks and restrictions."""
 
 import json
-from uuid import uuid4
 
 import pytest
 from django.contrib.auth.models import Permission
@@ -119,11 +118,6 @@ def test_perspective_event_cannot_be_edited(lead):
 
     with pytest.raises(ValidationError, match="immutable"):
         edit(letter, "{}", lead)
-
-
-def test_superseded_letter_cannot_be_edited(lead):
-    with pytest.raises(ValidationError, match="replaced"):
-        edit(create_letter(superseded_by=uuid4()), "{}", lead)
 
 
 @pytest.mark.parametrize(

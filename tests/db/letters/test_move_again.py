@@ -183,18 +183,6 @@ def expect_rejected_move(letter_id, source_id):
         move_to_letter_id(letter_id, source_id)
 
 
-def test_message_of_a_superseded_letter_gets_a_new_letter(sql):
-    old, replacement = (move_with_sql(insert_row("wh_inbox")) for _ in range(2))
-    sql("UPDATE wh_dead_letters SET superseded_by = %s WHERE dead_letter_id = %s", replacement, old)
-    source_id = insert_row("wh_inbox", dead_letter_id=old)
-
-    letter_id = move_with_sql(source_id)
-
-    assert letter_id not in (old, replacement)
-    assert DeadLetter.objects.get(pk=letter_id).source_id == source_id
-    assert DeadLetter.objects.filter(occurrence_count=1).count() == 3
-
-
 def test_message_of_a_purged_letter_reuses_its_id():
     gone = uuid.uuid4()
 

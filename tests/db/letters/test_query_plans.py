@@ -147,7 +147,7 @@ def explain(statement, *arguments):
 
 def test_due_scan_uses_an_index(letters_100_000, sql):
     query_plan = explain(
-        "SELECT l.dead_letter_id FROM wh_dead_letters l WHERE l.recovery_status = 0 AND l.superseded_by IS NULL"
+        "SELECT l.dead_letter_id FROM wh_dead_letters l WHERE l.recovery_status = 0"
         " AND l.next_recovery_at <= %s ORDER BY l.next_recovery_at, l.dead_letter_id LIMIT 200",
         NOON,
     )
@@ -224,12 +224,6 @@ INSERT INTO wh_dead_letters (dead_letter_id, source_table, source_id, message_ty
 SELECT gen_random_uuid(), 'wh_inbox', gen_random_uuid(), 'test.Old', '{}', 99, 1, 'build-0', 'operator'
   FROM generate_series(1, 5000)
 """
-SUPERSEDED_LETTERS = (
-    FILL_LETTERS.replace("5000", "3")
-    .replace("'wh_inbox', gen_random_uuid()", "'wh_inbox', '00000000-0000-0000-0000-000000000001'")
-    .replace("cause)", "cause, superseded_by)")
-    .replace("'operator'", "'operator', gen_random_uuid()")
-)
 LETTER_READS = """
 SELECT coalesce(seq_tup_read, 0) + coalesce(idx_tup_fetch, 0) AS read
   FROM pg_stat_xact_user_tables WHERE relname = 'wh_dead_letters'
@@ -238,8 +232,8 @@ SELECT coalesce(seq_tup_read, 0) + coalesce(idx_tup_fetch, 0) AS read
 
 def count_reads_of_move(again, sql):
     """Return the number of letters read by a move that was planned while the table was empty."""
-    sql(SUPERSEDED_LETTERS)
-    sql("ANALYZE wh_dead_letters")  # The statistics now suggest that all letters have the same source_id.
+    sql(FILL_LETTERS.replace("5000", "1"))
+    sql("ANALYZE wh_dead_letters")  # The statistics now suggest that any index finds a letter at once.
     sql("DELETE FROM wh_dead_letters")
     for _ in range(12):
         message_id = send("test.Any", {}).message_id

@@ -40,13 +40,12 @@ def test_missing_selected_letters_are_reported(shop, operator, sql):
     dead_letter_messages(4)
     ids = list(DeadLetter.objects.order_by("dead_lettered_at").values_list("pk", flat=True))
     sql("DELETE FROM wh_dead_letters WHERE dead_letter_id = %s", ids[0])
-    sql("UPDATE wh_dead_letters SET superseded_by = %s WHERE dead_letter_id = %s", ids[2], ids[1])
 
     run_id = services.prepare(user=operator, scope=Letters(ids=ids))
 
     assert runs.get_run(run_id).snapshot_size == 4
-    assert item_counts(run_id) == {"waiting": 2, "skipped": 2}
-    assert reason_counts(run_id) == {"gone": 1, "superseded": 1}
+    assert item_counts(run_id) == {"waiting": 3, "skipped": 1}
+    assert reason_counts(run_id) == {"gone": 1}
 
 
 def test_unstorable_reason_is_escaped(shop, operator):

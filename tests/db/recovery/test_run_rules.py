@@ -1,4 +1,4 @@
-"""Canary batches, build restrictions and superseded letters in runs."""
+"""Canary batches and build restrictions in runs."""
 
 from datetime import timedelta
 from uuid import uuid4
@@ -8,7 +8,7 @@ from django.utils import timezone
 
 from deadletters.audit.log import Actor
 from deadletters.filters.selection import Letters
-from deadletters.models import DeadLetter, RecoveryItem, RunKind, RunState
+from deadletters.models import RecoveryItem, RunKind, RunState
 from deadletters.recovery import services, timeouts
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
@@ -17,7 +17,6 @@ from queues import Delay, handles
 from queues.models import InboxMessage
 from tests.support.rows import move_with_sql
 from tests.support.runs import (
-    ALL_LETTERS,
     SINGLE_BATCH,
     OrderHandler,
     dead_letter_messages,
@@ -94,18 +93,3 @@ def test_timeout_lifts_the_build_restriction(work, sql):
     work.make_all_due()  # The stream was postponed while it waited for the build.
     work.drain()
     assert (work.payloads, item_counts(run_id)) == ([1], {"recovered": 1})
-
-
-@pytest.mark.parametrize(("by", "expected"), [("filter", {"waiting": 2}), ("ids", {"waiting": 2, "skipped": 1})])
-def test_superseded_letter_is_not_sent(handlers, operator, by, expected):
-    OrderHandler()
-    dead_letter_messages(3)
-    ids = list(DeadLetter.objects.order_by("dead_letter_id").values_list("pk", flat=True))
-    DeadLetter.objects.filter(pk=ids[0]).update(superseded_by=ids[2])
-    scopes = {"filter": ALL_LETTERS, "ids": Letters(ids=ids)}
-
-    run_id = services.prepare(user=operator, scope=scopes[by])
-
-    assert item_counts(run_id) == expected
-    assert set(RecoveryItem.objects.filter(state="waiting").values_list("dead_letter_id", flat=True)) == set(ids[1:])
-    assert runs.count_waiting(run_id) == 2

@@ -1,7 +1,5 @@
 """Recovering a single dead letter."""
 
-from uuid import uuid4
-
 import pytest
 from django.db import transaction
 
@@ -207,13 +205,6 @@ def test_success_overrides_a_hold(flaky):
 
 
 @pytest.mark.django_db
-def test_superseded_letter_is_not_settled(sql):
-    letter = create_letter(status=RecoveryStatus.RECOVERING, superseded_by=uuid4())
-
-    assert sql("SELECT deadletters_settle_recovered(%s) AS n", [letter.pk]) == [{"n": 0}]
-
-
-@pytest.mark.django_db
 @pytest.mark.parametrize(
     ("error", "reason"),
     [
@@ -245,7 +236,6 @@ def test_letter_stores_the_classified_reason(handlers, error, reason):
         ("recovery_status = 2", False),
         ("recovery_status = 4", False),
         ("recovery_status = 3, recovered_at = now()", False),
-        ("superseded_by = gen_random_uuid()", False),
     ],
 )
 def test_due_letters_query(change, is_due, sql):

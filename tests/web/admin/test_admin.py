@@ -7,7 +7,7 @@ from deadletters.core.labels import get_label
 from deadletters.models import AlertRule, DeadLetter, FailureGroup, LegalHold, RecoveryPolicy
 from queues.models import InboxMessage, PerspectiveEvent, SourcePause, StoredEvent
 from tests.support.admin_rows import ADMIN_MODELS, FINGERPRINT, SECRET, admin_url, create_admin_rows
-from tests.support.factories import create_letter, create_user
+from tests.support.factories import create_user
 from tests.support.html import get_links, get_text, select
 from tests.support.tiers import slow_after
 
@@ -114,12 +114,3 @@ def test_group_page_shows_fingerprints_and_counts(clients, rows):
 def test_queue_pages_show_cursor_and_stream(clients, rows):
     for model, expected in ((StoredEvent, "totals"), (PerspectiveEvent, "totals"), (InboxMessage, "leased by")):
         assert expected in clients["Operators"].get(admin_url(model, "change", rows[model])).content.decode()
-
-
-def test_superseded_letter_appears_only_in_search(clients):
-    survivor = create_letter()
-    superseded = create_letter(superseded_by=survivor.pk)
-    url = admin_url(DeadLetter, "changelist")
-
-    assert str(superseded.pk) not in clients["Viewers"].get(url).content.decode().replace(str(survivor.pk), "")
-    assert str(superseded.pk) in clients["Viewers"].get(url, {"q": str(superseded.pk)}).content.decode()

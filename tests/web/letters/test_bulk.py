@@ -1,6 +1,7 @@
 """Bulk triage of selected or matching letters."""
 
 from datetime import timedelta
+from uuid import uuid4
 
 import pytest
 from django.utils import timezone
@@ -243,12 +244,9 @@ def test_invalid_input_is_kept_with_a_field_error(page, action, field, value):
 
 def test_service_works_in_batches_and_counts_missing_letters(operator, monkeypatch):
     monkeypatch.setattr(bulk, "BATCH_ROWS", 2)
-    letters = [create_letter() for _ in range(5)]
-    letters.append(create_letter(source_id=letters[0].source_id, superseded_by=letters[0].pk))
+    ids = [*(create_letter().pk for _ in range(5)), uuid4()]
 
-    result = services.bulk_triage(
-        user=operator, ids=[letter.pk for letter in letters], action=services.BulkAction(name="hold"), description=""
-    )
+    result = services.bulk_triage(user=operator, ids=ids, action=services.BulkAction(name="hold"), description="")
 
     assert (result.count, result.skipped) == (5, {"gone": 1})
     assert OperatorAction.objects.filter(dead_letter_id=None).count() == 1

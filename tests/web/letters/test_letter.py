@@ -222,21 +222,6 @@ def test_letter_waiting_in_a_run_links_to_it(page):
     assert select_one(response, "#runs a")["href"] == get_url("run_detail", run)
 
 
-def test_superseded_letter_shows_its_replacement(page):
-    current = create_letter(message_type="shop.Current")
-    old = create_letter(source_id=current.source_id, superseded_by=current.pk)
-
-    assert get_text(open_letter(page, old), "h1") == "shop.Current"
-
-
-def test_cycle_of_superseded_letters_is_404(page):
-    first, second = create_letter(), create_letter()
-    DeadLetter.objects.filter(pk=first.pk).update(superseded_by=second.pk)
-    DeadLetter.objects.filter(pk=second.pk).update(superseded_by=first.pk)
-
-    assert page.get(first.get_absolute_url()).status_code == 404
-
-
 @pytest.mark.parametrize("headers", [{}, HTMX])
 def test_unknown_letter_is_404(page, headers):
     assert page.get(get_url("letter_status", uuid4()), headers=headers, follow=True).status_code == 404

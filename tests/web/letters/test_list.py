@@ -33,13 +33,6 @@ def test_default_filter_is_open_and_can_be_removed(page):
     assert get_row_ids(page.get(remove_url)) == [pending.pk, held.pk]
 
 
-def test_superseded_letters_are_hidden(page):
-    current = create_letter()
-    create_letter(source_id=current.source_id, superseded_by=current.pk)
-
-    assert list_ids(page) == [current.pk]
-
-
 def test_pages_cover_each_letter_once_despite_equal_times_and_new_arrivals(page):
     times = [NOON] * 30 + [NOON + timedelta(microseconds=1)] * 11 + [NOON - timedelta(microseconds=1)] * 11
     expected = [create_letter(dead_lettered_at=time).pk for time in times]

@@ -101,14 +101,6 @@ def test_started_recovery_is_a_conflict(submit_stale, letter, operator, action):
     assert submit_stale(action) == ["Open → Recovering", "olga"]
 
 
-@pytest.mark.parametrize("action", ["recover", "give up", "assign", "purge"])
-def test_replaced_letter_is_a_conflict(submit_stale, letter, action):
-    replacement = create_letter()
-    DeadLetter.objects.filter(pk=letter.pk).update(superseded_by=replacement.pk)
-
-    assert f"{letter.pk} → {replacement.pk}" in submit_stale(action)
-
-
 @pytest.mark.parametrize(("action", "field"), [("assign", "owner"), ("mute", "muted_until_generation")])
 def test_concurrent_change_of_the_same_field_is_a_conflict(submit_stale, letter, operator, action, field):
     services.change_letter(dead_letter_id=letter.pk, user=operator, changes={field: "theirs"})
