@@ -21,6 +21,7 @@ from deadletters.filters import reason_name
 from deadletters.groups.queries import counts
 from deadletters.letters.services import change_letter
 from deadletters.models import DeadLetter, Disposition, RecoveryStatus
+from deadletters.models.letters import EARLIEST_TIME
 from queues.admin.base import MAX_LINE, masked, table
 from queues.core.outcomes import FailureReason
 from queues.core.redaction import mask_subject
@@ -83,6 +84,9 @@ class DeadLetterAdmin(TriageAdmin):
         ),
         "Related records": ("subjects_table", "occurrences_table", "payloads_table", notes_table),
     }  # fmt: skip
+
+    def get_queryset(self, request: HttpRequest) -> QuerySet[DeadLetter]:
+        return super().get_queryset(request).filter(dead_lettered_at__gte=EARLIEST_TIME)
 
     def call_service(self, obj: DeadLetter, **kwargs: Any) -> None:
         change_letter(dead_letter_id=obj.pk, **kwargs)

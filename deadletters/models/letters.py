@@ -10,12 +10,15 @@ from django.urls import reverse
 from django.utils.translation import gettext, gettext_lazy
 
 from queues.models import Source
-from queues.models.fields import JSONTextField, timestamps_in_range
+from queues.models.fields import TIMESTAMP_RANGE, JSONTextField, timestamps_in_range
 
 # The number of leading characters that are indexed, because index entries have a size limit. Queries must compare
 # both the prefix, to use the index, and the full value.
 TYPE_PREFIX = 200
 OWNER_PREFIX = 200
+
+EARLIEST_TIME = TIMESTAMP_RANGE[0]
+"""No letter is older. A query that has no other lower limit needs this one to use `wh_dead_letters_newest`."""
 
 
 class RecoveryStatus(models.IntegerChoices):
@@ -47,7 +50,7 @@ class DeadLetterQuerySet(models.QuerySet["DeadLetter"]):
         return self.exclude(recovery_status=RecoveryStatus.RECOVERED)
 
     def newest_first(self) -> Self:
-        return self.order_by("-dead_lettered_at", "-dead_letter_id")
+        return self.filter(dead_lettered_at__gte=EARLIEST_TIME).order_by("-dead_lettered_at", "-dead_letter_id")
 
     def locked(self) -> Self:
         """Lock the letters in id order, the order that every writer uses to avoid deadlocks."""
@@ -172,12 +175,24 @@ class DeadLetter(models.Model):
         ]
         indexes = [
             # For the letter list and its filters. The id breaks ties for keyset pagination.
-            models.Index(name="wh_dead_letters_newest", fields=["-dead_lettered_at", "-dead_letter_id"]),
+            #
+            # Every index that ends with the id has a condition, even if all rows meet it. While the statistics say that
+            # the table is empty, the planner would otherwise read that whole index to look up one id. A query meets the
+            # condition by comparing the first column with any value.
             models.Index(
-                name="wh_dead_letters_by_status", fields=["recovery_status", "-dead_lettered_at", "-dead_letter_id"]
+                name="wh_dead_letters_newest",
+                fields=["-dead_lettered_at", "-dead_letter_id"],
+                condition=Q(dead_lettered_at__isnull=False),
             ),
             models.Index(
-                name="wh_dead_letters_by_reason", fields=["failure_reason", "-dead_lettered_at", "-dead_letter_id"]
+                name="wh_dead_letters_by_status",
+                fields=["recovery_status", "-dead_lettered_at", "-dead_letter_id"],
+                condition=Q(recovery_status__isnull=False),
+            ),
+            models.Index(
+                name="wh_dead_letters_by_reason",
+                fields=["failure_reason", "-dead_lettered_at", "-dead_letter_id"],
+                condition=Q(failure_reason__isnull=False),
             ),
             # For open letters with a given reason.
             models.Index(
@@ -196,6 +211,7 @@ class DeadLetter(models.Model):
                 F("dead_lettered_at").desc(),
                 F("dead_letter_id").desc(),
                 name="wh_dead_letters_by_type",
+                condition=Q(message_type__isnull=False),
             ),
             models.Index(
                 Left("owner", OWNER_PREFIX),
@@ -219,6 +235,7 @@ class DeadLetter(models.Model):
                 name="wh_dead_letters_by_group",
                 fields=["error_fingerprint", "error_fingerprint_version", "-dead_lettered_at", "-dead_letter_id"],
                 include=["recovery_status"],
+                condition=Q(error_fingerprint__isnull=False),
             ),
             # For counting a group's open letters that failed again after a recovery.
             models.Index(

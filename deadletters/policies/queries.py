@@ -7,7 +7,7 @@ from typing import Any
 from uuid import UUID
 
 from deadletters.core.db import fetch_all
-from deadletters.models import DeadLetter, Disposition, FailureGroup
+from deadletters.models import DeadLetter, Disposition, FailureGroup, RecoveryStatus
 
 ScanCursor = tuple[datetime, UUID]
 """The `dead_lettered_at` and id of the last letter scanned."""
@@ -24,42 +24,44 @@ class LetterBatch:
     cursor: ScanCursor | None
 
 
-_BY_CAUSE_SQL = """
+_UNRESOLVED = f"{RecoveryStatus.PENDING}, {RecoveryStatus.RECOVERING}, {RecoveryStatus.HELD}"
+
+_BY_CAUSE_SQL = f"""
 SELECT dead_lettered_at, dead_letter_id, coalesce(cause, '') IN ('', %(cause)s) AS is_match
   FROM wh_dead_letters
- WHERE recovery_status = 0
+ WHERE recovery_status = {RecoveryStatus.PENDING}
    AND (%(reason)s::integer IS NULL OR failure_reason = %(reason)s)
    AND (dead_lettered_at, dead_letter_id) < (%(cursor_time)s::timestamptz, %(cursor_id)s)
  ORDER BY dead_lettered_at DESC, dead_letter_id DESC LIMIT %(scan_limit)s
-"""
+"""  # noqa: S608 - built from constants
 
-_BY_GROUP_SQL = """
+_BY_GROUP_SQL = f"""
 SELECT l.* FROM deadletters_group_fingerprints f
  CROSS JOIN LATERAL (
-       SELECT dead_lettered_at, dead_letter_id, recovery_status IN (0, 1, 2) AS is_match
+       SELECT dead_lettered_at, dead_letter_id, recovery_status IN ({_UNRESOLVED}) AS is_match
          FROM wh_dead_letters
         WHERE error_fingerprint = f.fingerprint AND error_fingerprint_version = f.version
           AND (dead_lettered_at, dead_letter_id) < (%(cursor_time)s::timestamptz, %(cursor_id)s)
         ORDER BY dead_lettered_at DESC, dead_letter_id DESC LIMIT %(scan_limit)s) l
  WHERE f.group_id = %(group)s
  ORDER BY l.dead_lettered_at DESC, l.dead_letter_id DESC LIMIT %(scan_limit)s
-"""
+"""  # noqa: S608 - built from constants
 
-_NEW_IN_HELD_GROUPS_SQL = """
+_NEW_IN_HELD_GROUPS_SQL = f"""
 SELECT l.dead_letter_id
   FROM (SELECT group_id, held_at FROM deadletters_failure_groups
-         WHERE operator_disposition = 2 AND last_seen_at > clock_timestamp() - %(within)s
+         WHERE operator_disposition = {Disposition.HOLD_INDEFINITELY} AND last_seen_at > clock_timestamp() - %(within)s
          ORDER BY last_seen_at DESC LIMIT %(max_groups)s) g
   JOIN deadletters_group_fingerprints f ON f.group_id = g.group_id
  CROSS JOIN LATERAL (
        SELECT l.dead_letter_id FROM wh_dead_letters l
         WHERE l.error_fingerprint = f.fingerprint AND l.error_fingerprint_version = f.version
           AND l.dead_lettered_at > clock_timestamp() - %(within)s
-          AND l.operator_disposition = 0 AND l.recovery_status IN (0, 1, 2)
+          AND l.operator_disposition = {Disposition.NONE} AND l.recovery_status IN ({_UNRESOLVED})
           AND coalesce(l.decided_at < greatest(g.held_at, l.dead_lettered_at), true)
         ORDER BY l.dead_lettered_at DESC, l.dead_letter_id DESC LIMIT %(limit)s) l
  LIMIT %(limit)s
-"""
+"""  # noqa: S608 - built from constants
 
 
 def scan_by_cause(cause: str, reason: int | None, *, after: ScanCursor | None, limit: int) -> LetterBatch:

@@ -13,7 +13,7 @@ from deadletters.core.exceptions import error_message
 from deadletters.core.timeouts import is_timeout, statement_timeout
 from deadletters.filters.selection import Letters, Matching, Replay, Scope, parse_scope
 from deadletters.letters.queries import listing
-from deadletters.models import DeadLetter, RecoveryRun, RunState
+from deadletters.models import DeadLetter, RecoveryRun, RecoveryStatus, RunState
 from deadletters.models.reasons import StopReason
 from deadletters.recovery import store
 from deadletters.recovery.queries.replays import replayable_letters
@@ -25,15 +25,18 @@ MAX_FINGERPRINTS = 100
 
 # An item's id is a hash of the run id followed by the item's number, which keeps a run's index entries adjacent.
 # "LATERAL (... LIMIT 1)" forces a lookup by key. With outdated statistics, a join may take quadratic time.
-_INSERT_ITEMS_SQL = """
+_INSERT_ITEMS_SQL = f"""
 WITH letters AS MATERIALIZED (
     SELECT l.dead_letter_id, l.stream_id, l.cycle, l.row_version, l.error_fingerprint, l.error_fingerprint_version,
            l.dead_lettered_at, l.queue_position,
-           CASE l.recovery_status WHEN 1 THEN 'recovering' WHEN 3 THEN 'recovered' WHEN 4 THEN 'given_up'
-                WHEN 5 THEN 'redelivered'
+           CASE l.recovery_status
+                WHEN {RecoveryStatus.RECOVERING} THEN 'recovering'
+                WHEN {RecoveryStatus.RECOVERED} THEN 'recovered'
+                WHEN {RecoveryStatus.PERMANENTLY_FAILED} THEN 'given_up'
+                WHEN {RecoveryStatus.REDELIVERED} THEN 'redelivered'
                 ELSE CASE WHEN l.origin IS NOT NULL AND l.destination IS NULL THEN 'no_destination' END
            END AS skip_reason
-      FROM ({selection}) AS selected(id)
+      FROM ({{selection}}) AS selected(id)
      CROSS JOIN LATERAL (
            SELECT d.*, deadletters_stream_position(d) AS queue_position
              FROM wh_dead_letters d WHERE d.dead_letter_id = selected.id LIMIT 1) l
@@ -51,7 +54,7 @@ SELECT (left(md5(run.id::text), 20) || lpad(to_hex(l.number), 12, '0'))::uuid, r
        CASE WHEN l.skip_reason IN ('recovering', 'recovered') THEN deadletters_recovered_by(l.dead_letter_id) END
   FROM numbered l CROSS JOIN (SELECT %s::uuid AS id) run
  ORDER BY l.number
-"""
+"""  # noqa: S608 - built from constants
 
 # Letters that were selected by id but have been deleted are reported as skipped.
 _INSERT_MISSING_SQL = """

@@ -18,10 +18,10 @@ INDEXED_LENGTH = 200
 _DISTINCT_VALUES = """
 WITH RECURSIVE scan (value) AS (
     (SELECT left({column}, {length}) FROM wh_dead_letters
-      WHERE {column} IS NOT NULL ORDER BY 1 LIMIT 1)
+      WHERE left({column}, {length}) >= '' ORDER BY 1 LIMIT 1)
     UNION ALL
     SELECT (SELECT left({column}, {length}) FROM wh_dead_letters
-             WHERE {column} IS NOT NULL AND left({column}, {length}) > scan.value
+             WHERE left({column}, {length}) > scan.value
              ORDER BY 1 LIMIT 1)
       FROM scan WHERE scan.value IS NOT NULL
 )

@@ -141,7 +141,7 @@ def get_report(filters: LetterFilter, *, now: datetime) -> Report:
     baseline = _load_attributes(_exclude(candidates, querysets))
     is_same_type = len(baseline) >= MIN_BASELINE_SIZE
     if not is_same_type:
-        newest = _get_newest([DeadLetter.objects.all()])
+        newest = _get_newest([DeadLetter.objects.newest_first()])
         candidates = [pk for pk, letter_type in newest if letter_type != message_type]
         baseline = _load_attributes(_exclude(candidates, querysets))
         baseline = baseline if len(baseline) >= MIN_BASELINE_SIZE else []

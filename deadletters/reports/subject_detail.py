@@ -30,6 +30,7 @@ from deadletters.models import (
     RecoveryOutcome,
     RecoveryStatus,
 )
+from deadletters.models.letters import EARLIEST_TIME
 from queues.core.sources import Queue
 from queues.models import Source, Stream
 from queues.store.controls import count_stream_messages
@@ -64,7 +65,7 @@ _NEWEST_FIRST = "ORDER BY dead_lettered_at DESC, dead_letter_id DESC"
 # Two plans for the same page. The planner cannot choose well, because subjects differ greatly in size.
 _SORT_SUBJECT = f"{_LETTERS} AND dead_letter_id = ANY (ARRAY({_SUBJECT_LETTER_IDS})) {_NEWEST_FIRST} LIMIT %(limit)s"
 _SCAN_NEWEST = f"""
-SELECT l.* FROM ({_LETTERS} {_NEWEST_FIRST} LIMIT %(scan_limit)s) l
+SELECT l.* FROM ({_LETTERS} AND dead_lettered_at >= '{EARLIEST_TIME}' {_NEWEST_FIRST} LIMIT %(scan_limit)s) l
  CROSS JOIN LATERAL ({_SUBJECT_LETTER_IDS} AND s.dead_letter_id = l.dead_letter_id LIMIT 1) subject
  {_NEWEST_FIRST} LIMIT %(limit)s
 """  # noqa: S608 - built from constants

@@ -43,14 +43,14 @@ SELECT type FROM (SELECT type FROM types LIMIT %(max_types)s) t
  WHERE lower(type) = lower(%(type)s) ORDER BY type = %(type)s DESC, type LIMIT 1
 """
 
-_TOP_BY_TYPE = """
+_TOP_BY_TYPE = f"""
 SELECT top.subject_key, top.type, top.id
   FROM (SELECT type FROM types WHERE type IS NOT NULL LIMIT %(max_types)s) t
  CROSS JOIN LATERAL (
        SELECT c.subject_key, c.type, c.id FROM deadletters_subject_counts c
-        WHERE left(c.type, %(prefix)s) = t.type AND c.recovery_status = 0 AND c.n > 0
+        WHERE left(c.type, %(prefix)s) = t.type AND c.recovery_status = {RecoveryStatus.PENDING} AND c.n > 0
         ORDER BY c.n DESC LIMIT %(limit)s) top
-"""
+"""  # noqa: S608 - built from constants
 
 # The key that the search term would have as an ID of the requested type, or else of each known type.
 _EXACT_CANDIDATES = """
@@ -61,16 +61,16 @@ SELECT deadletters_subject_key(t.type, %(term)s), t.type, %(term)s::text
 """
 
 # Compares the masked ID, so that a secret cannot be guessed one character at a time.
-_PREFIX_MATCHES = """
+_PREFIX_MATCHES = f"""
 SELECT subject_key, type, id, n
   FROM (SELECT * FROM deadletters_subject_counts
-         WHERE recovery_status = 0 AND n > 0
+         WHERE recovery_status = {RecoveryStatus.PENDING} AND n > 0
            AND (%(type)s = '' OR left(type, %(prefix)s) = left(%(type)s, %(prefix)s) AND type = %(type)s)
          ORDER BY n DESC LIMIT %(scan_limit)s) scanned
  WHERE starts_with(masked_id, %(term)s) AND id <> %(term)s
    AND (%(after_key)s::uuid IS NULL OR n < %(after_count)s OR n = %(after_count)s AND subject_key > %(after_key)s)
  ORDER BY n DESC, subject_key LIMIT %(limit)s
-"""
+"""  # noqa: S608 - built from constants
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -8,6 +8,7 @@ from pathlib import Path
 
 from deadletters.models import Disposition, RecoveryStatus
 from queues.core.outcomes import FailureReason
+from queues.models import InboxMessage, PerspectiveEvent
 from queues.sql import WORK_TABLES, name_constants, render_files
 
 SQL_DIR = Path(__file__).parent
@@ -59,6 +60,9 @@ def _build_snapshot_sql(columns: list[str]) -> str:
     return f"(SELECT to_jsonb(k) FROM (SELECT {names}) k)"  # noqa: S608 - columns of this module
 
 
+_MESSAGE_STATUS = InboxMessage._meta.get_field("status").db_default
+_EVENT_STATUS = PerspectiveEvent._meta.get_field("status").db_default
+
 _MESSAGE_PLACEHOLDERS = {
     "message_type": "g.message_type",
     "destination": "NULL::text",
@@ -83,12 +87,12 @@ _TABLE_PLACEHOLDERS: Mapping[str, Mapping[str, str]] = {
     "wh_inbox": {
         **_MESSAGE_PLACEHOLDERS,
         **_MESSAGE_BODY,
-        "defaults": "'is_event', false, 'status', 1, 'handler_name', '', 'received_at', p_now",
+        "defaults": f"'is_event', false, 'status', {_MESSAGE_STATUS}, 'handler_name', '', 'received_at', p_now",
     },
     "wh_outbox": {
         **_MESSAGE_PLACEHOLDERS,
         "destination": "g.destination",
-        "defaults": "'is_event', false, 'status', 1, 'created_at', p_now",
+        "defaults": f"'is_event', false, 'status', {_MESSAGE_STATUS}, 'created_at', p_now",
         "body": f"{_MESSAGE_BODY['body']}, destination",
         "body_values": f"{_MESSAGE_BODY['body_values']}, l.destination",
     },
@@ -102,7 +106,7 @@ _TABLE_PLACEHOLDERS: Mapping[str, Mapping[str, str]] = {
         "metadata": "coalesce(b.metadata, '{}'::jsonb)",
         "envelope_raw": "b.envelope_raw",
         "from_event": " LEFT JOIN wh_event_store b ON b.event_id = g.event_id",
-        "defaults": "'status', 0, 'created_at', p_now",
+        "defaults": f"'status', {_EVENT_STATUS}, 'created_at', p_now",
         "body": "perspective_name, event_id",
         "body_values": "l.perspective_name, coalesce(r.event_id, (l.envelope ->> 'event_id')::uuid)",
         "restore_raw": "NULL",

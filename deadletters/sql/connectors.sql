@@ -1,8 +1,6 @@
 -- Import the letters of connectors, queue their redelivery and record its outcome.
 --
 -- An imported letter has an origin, and its source_table is the name of its connector.
--- recovery_status: 0 open, 1 recovering, 2 held, 3 recovered, 4 given up, 5 redelivered.
--- operator_disposition: 0 none, 1 retry now, 2 hold, 3 give up.
 
 -- Returns the ids of a connector's letters with the given source ids.
 -- The range condition forces the unique index; see deadletters_find_letters_wh_inbox.
@@ -82,14 +80,14 @@ BEGIN
                dead_lettered_by = NULL, error_fingerprint = m.fingerprint,
                error_fingerprint_version = m.fingerprint_version, fingerprint_checked_at = NULL,
                -- The message can return before the outbox has recorded its redelivery, which then changes nothing.
-               cycle = l.cycle + (l.recovery_status = 1 AND l.redelivered_at IS NULL)::integer,
+               cycle = l.cycle + (l.recovery_status = {{RecoveryStatus.RECOVERING}} AND l.redelivered_at IS NULL)::integer,
                occurrence_count = l.occurrence_count + 1, row_version = l.row_version + 1, recovered_at = NULL,
                recovery_status = CASE l.operator_disposition WHEN 1 THEN 0 WHEN 2 THEN 2 WHEN 3 THEN 4
                    ELSE CASE WHEN m.is_automatic AND l.recovery_attempts >= m.max_recoveries
                              THEN m.exhausted_status ELSE 0 END END,
                next_recovery_at = CASE
-                   WHEN l.operator_disposition = 1 THEN p_now
-                   WHEN l.operator_disposition = 0 AND m.is_automatic AND l.recovery_attempts < m.max_recoveries
+                   WHEN l.operator_disposition = {{Disposition.RETRY_NOW}} THEN p_now
+                   WHEN l.operator_disposition = {{Disposition.NONE}} AND m.is_automatic AND l.recovery_attempts < m.max_recoveries
                    THEN p_now + deadletters_cooldown_after(m.cooldown_seconds, l.recovery_attempts) END
           FROM messages m
          WHERE l.dead_letter_id = ANY (ARRAY(SELECT dead_letter_id FROM messages WHERE NOT is_new))
@@ -160,11 +158,11 @@ DECLARE
     v_number integer;
 BEGIN
     UPDATE wh_dead_letters l
-       SET recovery_status = CASE WHEN p_awaits_receipt THEN l.recovery_status ELSE 5 END, redelivered_at = p_now,
-           cycle = p_cycle, next_recovery_at = NULL, row_version = l.row_version + 1
+       SET recovery_status = CASE WHEN p_awaits_receipt THEN l.recovery_status ELSE {{RecoveryStatus.REDELIVERED}} END,
+           redelivered_at = p_now, cycle = p_cycle, next_recovery_at = NULL, row_version = l.row_version + 1
      -- "IS TRUE" hides the conditions from the planner, which might prefer a partial index to the primary key.
      WHERE l.dead_letter_id = p_letter
-       AND (l.cycle < p_cycle AND l.recovery_status <> 3) IS TRUE
+       AND (l.cycle < p_cycle AND l.recovery_status <> {{RecoveryStatus.RECOVERED}}) IS TRUE
     RETURNING l.current_item_id, l.occurrence_count INTO v_item, v_number;
     IF NOT FOUND OR p_awaits_receipt THEN
         RETURN 0;

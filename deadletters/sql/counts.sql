@@ -226,7 +226,8 @@ BEGIN
               JOIN deadletters_failure_groups r ON r.group_id = f.group_id
              GROUP BY f.group_id) s
      CROSS JOIN LATERAL (
-           SELECT coalesce(sum(c.n), 0) AS letters, coalesce(sum(c.n) FILTER (WHERE c.recovery_status = 0), 0) AS open
+           SELECT coalesce(sum(c.n), 0) AS letters,
+                  coalesce(sum(c.n) FILTER (WHERE c.recovery_status = {{RecoveryStatus.PENDING}}), 0) AS open
              FROM deadletters_group_fingerprints f
             CROSS JOIN LATERAL (
                   SELECT c.n, c.recovery_status FROM deadletters_group_counts c

@@ -15,7 +15,7 @@ RETURNS SETOF uuid LANGUAGE sql AS $$
     SELECT {{restored_values}}, s.message_id, {{body_values}}, {{restore_raw}}, l.envelope_bytes,
            nullif(r.stream_id, '00000000-0000-0000-0000-000000000000'),
            coalesce(r.position, nextval(pg_get_serial_sequence('{{work}}', 'position'))), l.cycle + 1,
-           p_now, l.dead_letter_id, s.item_id, p_generation, 99  -- FailureReason.UNKNOWN
+           p_now, l.dead_letter_id, s.item_id, p_generation, {{FailureReason.UNKNOWN}}
       FROM jsonb_to_recordset(p_messages)
            AS s(dead_letter_id uuid, item_id uuid, message_id uuid, original_id uuid, source text)
      CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters d WHERE d.dead_letter_id = s.dead_letter_id LIMIT 1) l

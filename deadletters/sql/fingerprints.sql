@@ -25,7 +25,8 @@ LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$ SELECT 1::smallint $$;
 -- Version 2, for letters without an error text. Must match `cause_fingerprint` in Python.
 CREATE FUNCTION deadletters_cause_fingerprint(p_cause text, p_reason integer) RETURNS varchar
 LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
-    SELECT left(encode(sha256(convert_to('cause:' || coalesce(p_cause, '') || ':' || coalesce(p_reason, 99), 'UTF8')), 'hex'), 16)
+    SELECT left(encode(sha256(convert_to(
+               'cause:' || coalesce(p_cause, '') || ':' || coalesce(p_reason, {{FailureReason.UNKNOWN}}), 'UTF8')), 'hex'), 16)
 $$;
 
 -- Ensure that every letter has a fingerprint and a version. A fingerprint without a version is treated as version 1.

@@ -41,14 +41,14 @@ BEGIN
       JOIN wh_streams s ON s.queue = concat_ws(':', l.source_table, l.perspective_name) AND s.stream_id = l.stream_id
            AND (s.held_by = l.dead_letter_id
                 OR EXISTS (SELECT FROM queues_stream_blocks b WHERE b.dead_letter_id = l.dead_letter_id))
-     WHERE l.dead_letter_id = ANY (p_dead_letters) AND l.recovery_status <> 1;
+     WHERE l.dead_letter_id = ANY (p_dead_letters) AND l.recovery_status <> {{RecoveryStatus.RECOVERING}};
 
     WITH on_legal_hold AS (
         SELECT DISTINCT h.dead_letter_id FROM deadletters_legally_held h WHERE h.dead_letter_id = ANY (p_dead_letters)
     )
     SELECT jsonb_object_agg(d.id, CASE
                WHEN l.dead_letter_id IS NULL THEN 'gone'
-               WHEN l.recovery_status = 1 THEN 'recovering'
+               WHEN l.recovery_status = {{RecoveryStatus.RECOVERING}} THEN 'recovering'
                WHEN k.dead_letter_id IS NOT NULL THEN 'legal_hold'
                WHEN w.id IS NOT NULL AND NOT p_unblock_streams THEN 'blocks_stream'
                ELSE 'purged' END)

@@ -1,7 +1,5 @@
 -- Requeue dead letters and record successful recoveries.
 --
--- recovery_status: 0 open, 1 recovering, 2 held, 3 recovered, 4 given up, 5 redelivered.
--- operator_disposition: 0 none, 1 retry now, 2 hold, 3 give up.
 -- "LATERAL (... LIMIT 1)" forces a lookup by key, which the planner may not choose while statistics are out of date.
 
 -- Returns the queue position of a letter's message, or NULL if the letter has no source_row.
@@ -17,7 +15,7 @@ CREATE FUNCTION deadletters_blocking_letter(p_letter wh_dead_letters) RETURNS SE
       LEFT JOIN wh_dead_letters blocker ON blocker.dead_letter_id = s.held_by
      WHERE s.queue = concat_ws(':', p_letter.source_table, p_letter.perspective_name)
        AND s.stream_id = p_letter.stream_id AND s.held_by <> p_letter.dead_letter_id
-       AND blocker.recovery_status IS DISTINCT FROM 1
+       AND blocker.recovery_status IS DISTINCT FROM {{RecoveryStatus.RECOVERING}}
        AND (deadletters_stream_position(p_letter) < deadletters_stream_position(blocker)) IS NOT TRUE
 $$;
 
@@ -40,14 +38,15 @@ BEGIN
                     WHEN l.source_table = 'broker' THEN 'wh_inbox' ELSE l.source_table END AS source,
                CASE
                WHEN l.dead_letter_id IS NULL THEN 'gone'
-               WHEN l.recovery_status = 1 THEN 'recovering'
-               WHEN l.recovery_status = 3 THEN 'recovered'
-               WHEN l.recovery_status = 4 THEN 'given_up'
-               WHEN l.recovery_status = 5 THEN 'redelivered'
+               WHEN l.recovery_status = {{RecoveryStatus.RECOVERING}} THEN 'recovering'
+               WHEN l.recovery_status = {{RecoveryStatus.RECOVERED}} THEN 'recovered'
+               WHEN l.recovery_status = {{RecoveryStatus.PERMANENTLY_FAILED}} THEN 'given_up'
+               WHEN l.recovery_status = {{RecoveryStatus.REDELIVERED}} THEN 'redelivered'
                WHEN r.cycle <> l.cycle OR r.row_version <> l.row_version THEN 'changed'
-               WHEN l.operator_disposition IN (2, 3) AND (p_kind <> 'manual' OR r.include_held IS NOT TRUE) THEN 'held'
-               WHEN l.recovery_status = 2 AND p_kind = 'schedule' THEN 'held'
-               WHEN l.muted_until > p_now AND p_kind <> 'manual' AND l.operator_disposition <> 1 THEN 'muted'
+               WHEN l.operator_disposition IN ({{Disposition.HOLD_INDEFINITELY}}, {{Disposition.MARK_PERMANENTLY_FAILED}})
+                    AND (p_kind <> 'manual' OR r.include_held IS NOT TRUE) THEN 'held'
+               WHEN l.recovery_status = {{RecoveryStatus.HELD}} AND p_kind = 'schedule' THEN 'held'
+               WHEN l.muted_until > p_now AND p_kind <> 'manual' AND l.operator_disposition <> {{Disposition.RETRY_NOW}} THEN 'muted'
                WHEN l.origin IS NOT NULL THEN CASE WHEN l.destination IS NULL THEN 'no_destination' END
                WHEN l.source_table NOT IN ('wh_inbox', 'broker', 'wh_outbox', 'wh_perspective_events')
                    THEN 'unsupported'
@@ -95,13 +94,16 @@ BEGIN
     END IF;
 
     UPDATE wh_dead_letters l
-       SET recovery_status = 1, recoveries_total = l.recoveries_total + 1, last_recovery_at = p_now,
-           recovery_attempts = l.recovery_attempts + (p_kind = 'schedule' AND l.operator_disposition <> 1)::integer,
+       SET recovery_status = {{RecoveryStatus.RECOVERING}}, recoveries_total = l.recoveries_total + 1,
+           last_recovery_at = p_now,
+           recovery_attempts = l.recovery_attempts
+                               + (p_kind = 'schedule' AND l.operator_disposition <> {{Disposition.RETRY_NOW}})::integer,
            next_recovery_at = NULL, redelivered_at = NULL, row_version = l.row_version + 1,
            current_item_id = e.item_id, source_id = e.message_id, original_id = e.original_id,
            retried_on_generations = CASE WHEN p_kind = 'replay' AND NOT l.retried_on_generations @> ARRAY[p_generation]
                THEN l.retried_on_generations || p_generation ELSE l.retried_on_generations END,
-           operator_disposition = CASE l.operator_disposition WHEN 1 THEN 0 ELSE l.operator_disposition END
+           operator_disposition = CASE l.operator_disposition WHEN {{Disposition.RETRY_NOW}} THEN {{Disposition.NONE}}
+                                       ELSE l.operator_disposition END
       FROM jsonb_to_recordset(v_eligible) AS e(dead_letter_id uuid, item_id uuid, message_id uuid, original_id uuid)
      WHERE l.dead_letter_id = ANY (v_sent) AND l.dead_letter_id = e.dead_letter_id;
     -- skip_reason stays until the next outcome: it may record that a perspective has already applied the event.
@@ -207,8 +209,9 @@ BEGIN
     FOR v_letter IN SELECT unnest(p_dead_letters) ORDER BY 1 LOOP
         v_skip_reason := p_skip_reasons ->> v_letter::text;
         UPDATE wh_dead_letters l
-           SET recovery_status = CASE WHEN v_skip_reason IS NULL THEN 3
-                                      WHEN l.operator_disposition = 3 THEN 4 ELSE 2 END,
+           SET recovery_status = CASE WHEN v_skip_reason IS NULL THEN {{RecoveryStatus.RECOVERED}}
+                                      WHEN l.operator_disposition = {{Disposition.MARK_PERMANENTLY_FAILED}}
+                                      THEN {{RecoveryStatus.PERMANENTLY_FAILED}} ELSE {{RecoveryStatus.HELD}} END,
                recovered_at = CASE WHEN v_skip_reason IS NULL THEN p_now END,
                next_recovery_at = NULL, row_version = l.row_version + 1
          WHERE l.dead_letter_id = v_letter

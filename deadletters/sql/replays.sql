@@ -1,7 +1,4 @@
 -- Register builds, and select the letters to replay on a new build.
---
--- recovery_status: 0 open, 1 recovering, 2 held, 3 recovered, 4 given up, 5 redelivered.
--- operator_disposition: 0 none, 1 retry now, 2 hold, 3 give up.
 
 -- Returns the letters of a group that are eligible for a replay on a build. A replay does not count against the policy.
 --
@@ -20,7 +17,7 @@ LANGUAGE sql STABLE AS $$
       FROM deadletters_failure_groups g
       JOIN deadletters_group_fingerprints f ON f.group_id = g.group_id
       JOIN wh_dead_letters l ON l.error_fingerprint = f.fingerprint AND l.error_fingerprint_version = f.version
-     WHERE g.group_id = p_group AND g.operator_disposition = 0 AND g.state <> 'held'
+     WHERE g.group_id = p_group AND g.operator_disposition = {{Disposition.NONE}} AND g.state <> 'held'
        AND (g.muted_until IS NULL OR g.muted_until <= p_now)
        AND coalesce(nullif(g.muted_until_generation, ''), p_build) = p_build
        AND (g.state <> 'fixed' OR g.fixed_in_generation = p_build)
@@ -29,7 +26,7 @@ LANGUAGE sql STABLE AS $$
                  FROM deadletters_group_fingerprints o
                  JOIN deadletters_group_totals t ON t.fingerprint = o.fingerprint AND t.version = o.version
                 WHERE o.group_id = p_group))
-       AND l.recovery_status + 0 IN (0, 2) AND l.operator_disposition IN (0, 1)
+       AND l.recovery_status + 0 IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.HELD}}) AND l.operator_disposition IN ({{Disposition.NONE}}, {{Disposition.RETRY_NOW}})
        AND (l.muted_until IS NULL OR l.muted_until <= p_now)
        AND (coalesce(l.muted_until_generation, '') = ''
             OR EXISTS (SELECT FROM deadletters_generations n WHERE n.build = l.muted_until_generation))
@@ -87,7 +84,7 @@ RETURNS TABLE (id bigint) LANGUAGE sql AS $$
      CROSS JOIN LATERAL (
            SELECT CASE WHEN EXISTS (SELECT FROM deadletters_generations o WHERE o.service = b.service) THEN NULL
                        WHEN EXISTS (SELECT FROM wh_dead_letters l
-                                     WHERE l.recovery_status IN (0, 2)
+                                     WHERE l.recovery_status IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.HELD}})
                                        AND l.generation <> b.build) THEN NULL
                        ELSE p_now END AS replay_ended_at) s
      ORDER BY b.service, b.build

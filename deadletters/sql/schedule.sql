@@ -1,7 +1,4 @@
 -- Select letters for automatic recovery and save policy decisions.
---
--- recovery_status: 0 open, 1 recovering, 2 held, 3 recovered, 4 given up, 5 redelivered.
--- operator_disposition: 0 none, 1 retry now, 2 hold, 3 give up.
 
 -- Saves automatic decisions, except for letters whose row_version has changed. Giving up a letter removes its stream block.
 --
@@ -22,7 +19,7 @@ BEGIN
                dead_letter_id uuid, row_version integer, decision text, next_recovery_at timestamptz, group_id uuid)
     ), written AS (
         UPDATE wh_dead_letters l
-           SET next_recovery_at = CASE WHEN l.recovery_status = 0 OR d.decision = 'group_release'
+           SET next_recovery_at = CASE WHEN l.recovery_status = {{RecoveryStatus.PENDING}} OR d.decision = 'group_release'
                                        THEN d.next_recovery_at ELSE l.next_recovery_at END,
                recovery_status = CASE d.decision
                    WHEN 'hold' THEN 2
@@ -41,10 +38,10 @@ BEGIN
          WHERE l.dead_letter_id = ANY (v_ids) AND l.dead_letter_id = d.dead_letter_id
            AND l.row_version = d.row_version
            AND CASE d.decision
-                   WHEN 'group_hold' THEN l.operator_disposition = 0 AND l.recovery_status IN (0, 1, 2)
+                   WHEN 'group_hold' THEN l.operator_disposition = {{Disposition.NONE}} AND l.recovery_status IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.RECOVERING}}, {{RecoveryStatus.HELD}})
                    WHEN 'group_release' THEN l.held_by_group IS NOT NULL
-                   WHEN 'give_up' THEN l.recovery_status = 0 OR l.recovery_status = 2 AND l.operator_disposition = 3
-                   ELSE l.recovery_status = 0 END
+                   WHEN 'give_up' THEN l.recovery_status = {{RecoveryStatus.PENDING}} OR l.recovery_status = {{RecoveryStatus.HELD}} AND l.operator_disposition = {{Disposition.MARK_PERMANENTLY_FAILED}}
+                   ELSE l.recovery_status = {{RecoveryStatus.PENDING}} END
         RETURNING l.dead_letter_id, d.decision, l.source_table, l.perspective_name, l.stream_id
     )
     SELECT jsonb_agg(jsonb_build_object('dead_letter_id', w.dead_letter_id, 'decision', w.decision)),
@@ -65,7 +62,7 @@ CREATE FUNCTION deadletters_due_letters(p_limit integer, p_now timestamptz DEFAU
 LANGUAGE sql AS $$
     SELECT l.dead_letter_id
       FROM wh_dead_letters l
-     WHERE l.recovery_status = 0 AND l.next_recovery_at <= p_now
+     WHERE l.recovery_status = {{RecoveryStatus.PENDING}} AND l.next_recovery_at <= p_now
      ORDER BY l.next_recovery_at, l.dead_letter_id
      LIMIT p_limit FOR UPDATE SKIP LOCKED
 $$;
@@ -99,10 +96,10 @@ CREATE FUNCTION deadletters_lock_newly_handled(
       LEFT JOIN deadletters_group_fingerprints f
         ON f.fingerprint = l.error_fingerprint AND f.version = l.error_fingerprint_version
       LEFT JOIN deadletters_failure_groups g ON g.group_id = f.group_id
-     WHERE l.cause = 'no_handler' AND l.recovery_status = 0
+     WHERE l.cause = 'no_handler' AND l.recovery_status = {{RecoveryStatus.PENDING}}
        AND l.source_table IN ('wh_inbox', 'wh_perspective_events') AND l.dead_lettered_at < h.reported_at
        AND l.next_recovery_at IS NULL AND l.recovery_attempts < p_max_recoveries
-       AND l.operator_disposition = 0 AND coalesce(g.operator_disposition, 0) = 0
+       AND l.operator_disposition = {{Disposition.NONE}} AND coalesce(g.operator_disposition, 0) = 0
        AND (greatest(l.muted_until, g.muted_until) > p_now) IS NOT TRUE
        AND (g.muted_until_count > g.letters) IS NOT TRUE
        AND NOT EXISTS (

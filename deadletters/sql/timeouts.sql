@@ -1,7 +1,4 @@
 -- End recoveries that are blocked, overdue, unclaimed or lost. Locked rows are left for the next call.
---
--- recovery_status: 0 open, 1 recovering, 2 held, 3 recovered, 4 given up, 5 redelivered.
--- operator_disposition: 0 none, 1 retry now, 2 hold, 3 give up.
 
 -- Returns a letter's requeued message, from whichever queue has it.
 CREATE FUNCTION deadletters_queued_message(p_letter uuid) RETURNS TABLE (attempts integer, scheduled_for timestamptz)
@@ -37,7 +34,8 @@ BEGIN
          WHERE s.held_by IS NOT NULL
            AND s.stream_id IN (SELECT i.stream_id FROM deadletters_recovery_items i
                                 WHERE i.state = 'sent' AND (p_run IS NULL OR i.run_id = p_run))
-           AND (SELECT l.recovery_status FROM wh_dead_letters l WHERE l.dead_letter_id = s.held_by) IS DISTINCT FROM 1);
+           AND (SELECT l.recovery_status FROM wh_dead_letters l WHERE l.dead_letter_id = s.held_by)
+               IS DISTINCT FROM {{RecoveryStatus.RECOVERING}});
     IF cardinality(v_streams) = 0 THEN
         RETURN 0;
     END IF;
@@ -46,13 +44,13 @@ BEGIN
          WHERE l.dead_letter_id = ANY (ARRAY(
                SELECT i.dead_letter_id FROM deadletters_recovery_items i
                 WHERE i.state = 'sent' AND (p_run IS NULL OR i.run_id = p_run) AND i.stream_id = ANY (v_streams)))
-           AND l.recovery_status = 1 AND EXISTS (SELECT FROM deadletters_blocking_letter(l))
+           AND l.recovery_status = {{RecoveryStatus.RECOVERING}} AND EXISTS (SELECT FROM deadletters_blocking_letter(l))
          LIMIT p_limit FOR UPDATE SKIP LOCKED), p_now);
 
     UPDATE wh_dead_letters l
        SET recovery_status = CASE l.operator_disposition WHEN 2 THEN 2 WHEN 3 THEN 4 ELSE 0 END,
            -- The scheduler then applies the letter's policy again.
-           next_recovery_at = CASE WHEN l.operator_disposition IN (0, 1) THEN p_now + interval '30 minutes' END,
+           next_recovery_at = CASE WHEN l.operator_disposition IN ({{Disposition.NONE}}, {{Disposition.RETRY_NOW}}) THEN p_now + interval '30 minutes' END,
            recoveries_total = l.recoveries_total - 1,
            recovery_attempts = greatest(l.recovery_attempts - (r.kind = 'schedule')::integer, 0),
            retried_on_generations = array_remove(l.retried_on_generations, r.generation),
@@ -60,7 +58,7 @@ BEGIN
       FROM deadletters_recovery_items i JOIN deadletters_recovery_runs r USING (run_id)
      WHERE l.dead_letter_id = ANY (v_letters) AND i.item_id = l.current_item_id;
     PERFORM deadletters_unblock_stream(l) FROM wh_dead_letters l
-     WHERE l.dead_letter_id = ANY (v_letters) AND l.recovery_status = 4;
+     WHERE l.dead_letter_id = ANY (v_letters) AND l.recovery_status = {{RecoveryStatus.PERMANENTLY_FAILED}};
     UPDATE deadletters_occurrences SET recovery_sent_at = NULL, recovery_actor = NULL, recovery_item_id = NULL
      WHERE id = ANY (deadletters_latest_occurrences(v_letters)) AND outcome IS NULL;
     UPDATE deadletters_recovery_items
@@ -117,7 +115,7 @@ RETURNS integer LANGUAGE sql AS $$
        SET recovery_status = CASE operator_disposition WHEN 3 THEN 4 ELSE 2 END, row_version = row_version + 1
      WHERE dead_letter_id = ANY (p_letters);
     SELECT deadletters_unblock_stream(l) FROM wh_dead_letters l
-     WHERE l.dead_letter_id = ANY (p_letters) AND l.recovery_status = 4;
+     WHERE l.dead_letter_id = ANY (p_letters) AND l.recovery_status = {{RecoveryStatus.PERMANENTLY_FAILED}};
     SELECT deadletters_record_timeouts(p_letters, p_reason, p_now);
     SELECT cardinality(p_letters);
 $$;
@@ -134,7 +132,7 @@ DECLARE
     v_cutoff timestamptz := p_now - p_timeout;
     v_letters uuid[] := ARRAY(
         SELECT l.dead_letter_id FROM wh_dead_letters l
-         WHERE l.recovery_status = 1 AND l.last_recovery_at < v_cutoff
+         WHERE l.recovery_status = {{RecoveryStatus.RECOVERING}} AND l.last_recovery_at < v_cutoff
            -- A retry or a delay restarts the timeout.
            AND EXISTS (SELECT FROM deadletters_queued_message(l.dead_letter_id) m
                         WHERE m.scheduled_for <= CASE m.attempts WHEN 0 THEN p_now ELSE v_cutoff END)
@@ -153,7 +151,7 @@ CREATE FUNCTION deadletters_hold_lost_letters(
 ) RETURNS integer LANGUAGE sql AS $$
     SELECT deadletters_hold_timed_out(ARRAY(
         SELECT l.dead_letter_id FROM wh_dead_letters l
-         WHERE l.recovery_status = 1 AND l.last_recovery_at < p_now - p_grace
+         WHERE l.recovery_status = {{RecoveryStatus.RECOVERING}} AND l.last_recovery_at < p_now - p_grace
            AND l.redelivered_at IS NULL AND NOT EXISTS (SELECT FROM deadletters_queued_message(l.dead_letter_id))
          LIMIT p_limit FOR UPDATE SKIP LOCKED), p_now)
 $$;
@@ -167,7 +165,7 @@ CREATE FUNCTION deadletters_time_out_receipts(
 ) RETURNS integer LANGUAGE sql AS $$
     SELECT deadletters_hold_timed_out(ARRAY(
         SELECT l.dead_letter_id FROM wh_dead_letters l
-         WHERE l.recovery_status = 1 AND l.redelivered_at IS NOT NULL
+         WHERE l.recovery_status = {{RecoveryStatus.RECOVERING}} AND l.redelivered_at IS NOT NULL
            AND coalesce((SELECT i.deadline_at FROM deadletters_recovery_items i WHERE i.item_id = l.current_item_id),
                         l.redelivered_at + p_timeout) <= p_now
          LIMIT p_limit FOR UPDATE SKIP LOCKED), p_now, 'no_receipt')

@@ -13,7 +13,8 @@
 CREATE VIEW queues_claimed_{{work}} AS
 SELECT w.{{id}} AS message_id, w.position, w.stream_id, {{type}} AS message_type, {{lane}} AS lane,
        w.scheduled_for, w.attempts, w.delays, w.releases, w.cycle, w.suspect,
-       coalesce(w.failure_reason, 99) AS failure_reason, w.max_attempts, w.max_delays, w.dead_letter_id,
+       coalesce(w.failure_reason, {{FailureReason.UNKNOWN}}) AS failure_reason,
+       w.max_attempts, w.max_delays, w.dead_letter_id,
        {{bytes}} AS body_bytes, w.started_at IS NOT NULL AS was_started
   FROM {{work}} w;
 
@@ -149,13 +150,13 @@ END $$;
 -- Counts the attempts of messages whose lease expired. Their drainer is gone, and its crash journal was not read.
 --
 -- If the start was recorded, the message was running alone and its attempt is already counted. It is marked with
--- reason 6 (lease expired). Any other message may or may not have been running. It becomes a suspect and gets one
+-- the reason LEASE_EXPIRED. Any other message may or may not have been running. It becomes a suspect and gets one
 -- provisional attempt, which only counts towards its limit if it later crashes while running alone.
 CREATE FUNCTION queues_count_expired_{{work}}(p_messages uuid[]) RETURNS void LANGUAGE sql STRICT{{planned}} AS $$
     UPDATE {{work}} w
        SET attempts = w.attempts + (w.started_at IS NULL AND NOT w.suspect)::integer,
            suspect = w.started_at IS NULL,
-           failure_reason = CASE WHEN w.started_at IS NULL THEN w.failure_reason ELSE 6 END
+           failure_reason = CASE WHEN w.started_at IS NULL THEN w.failure_reason ELSE {{FailureReason.LEASE_EXPIRED}} END
      WHERE w.{{id}} = ANY (p_messages)
 $$;
 

@@ -46,9 +46,9 @@ BEGIN
            scheduled_for = clock_timestamp() + r.due_in_ms * interval '1 millisecond',
            error = CASE WHEN r.failed THEN r.error ELSE w.error END,
            failure_detail = CASE WHEN r.failed THEN nullif(r.failure_detail, 'null'::jsonb) ELSE w.failure_detail END,
-           -- Reason 6 (lease expired) marks a lost worker. It lasts until the next result.
-           failure_reason = CASE WHEN r.failed OR 6 IN (r.failure_reason, w.failure_reason) THEN r.failure_reason
-                                 ELSE w.failure_reason END,
+           -- The reason LEASE_EXPIRED marks a lost worker. It lasts until the next result.
+           failure_reason = CASE WHEN r.failed OR {{FailureReason.LEASE_EXPIRED}} IN (r.failure_reason, w.failure_reason)
+                                 THEN r.failure_reason ELSE w.failure_reason END,
            lease_token = NULL, lease_expiry = NULL, instance_id = NULL, started_at = NULL
       FROM jsonb_to_recordset(p_retries) AS r(
            message_id uuid, attempts integer, delays integer, releases integer, suspect boolean, due_in_ms bigint,

@@ -17,7 +17,7 @@ from deadletters.core.db import fetch_all
 from deadletters.filters import CountCursor, Cursor, CursorPage, GroupFilter, LetterFilter, reason_name
 from deadletters.groups.queries import counts
 from deadletters.models import RecoveryStatus
-from deadletters.models.letters import TYPE_PREFIX
+from deadletters.models.letters import EARLIEST_TIME, TYPE_PREFIX
 from queues.core.redaction import mask_subject, mask_text
 
 SCAN_LIMIT = 10_000
@@ -82,14 +82,17 @@ class FacetPage(CursorPage[FacetCount]):
     value_limit: int | None = None
 
 
-# The indexed expression and its SQL type.
-_INDEXED_FACETS = {"type": (f"left(l.message_type, {TYPE_PREFIX})", "text"), "reason": ("l.failure_reason", "int")}
+# The indexed expression, its SQL type and its lowest value. The index is used only if the expression is compared.
+_INDEXED_FACETS = {
+    "type": (f"left(l.message_type, {TYPE_PREFIX})", "text", ""),
+    "reason": ("l.failure_reason", "int", -(2**31)),
+}
 _SAMPLED_FACETS = {"destination": "destination", "stream": "stream_id", "build": "generation"}
 
 # A loose index scan: one lookup per distinct value.
 _DISTINCT_VALUES = """
 WITH RECURSIVE scan AS (
-    (SELECT {expression} AS value FROM wh_dead_letters l ORDER BY 1 LIMIT 1)
+    (SELECT {expression} AS value FROM wh_dead_letters l WHERE {expression} >= %s ORDER BY 1 LIMIT 1)
     UNION ALL
     SELECT (SELECT {expression} FROM wh_dead_letters l
              WHERE {expression} > scan.value ORDER BY 1 LIMIT 1)
@@ -103,31 +106,35 @@ SELECT v.value, newest.dead_lettered_at
  ORDER BY 2 DESC
 """
 
-_COUNT_VALUES = """
+_COUNT_VALUES = f"""
 SELECT v.value, counts.open, counts.total, oldest.dead_lettered_at
-  FROM unnest(%s::{sql_type}[]) v (value)
+  FROM unnest(%s::{{sql_type}}[]) v (value)
  CROSS JOIN LATERAL (
-       SELECT count(*) FILTER (WHERE recovery_status = 0) AS open, count(*) AS total
-         FROM (SELECT l.recovery_status FROM wh_dead_letters l WHERE {expression} = v.value
+       SELECT count(*) FILTER (WHERE recovery_status = {RecoveryStatus.PENDING}) AS open, count(*) AS total
+         FROM (SELECT l.recovery_status FROM wh_dead_letters l WHERE {{expression}} = v.value
                 ORDER BY l.dead_lettered_at DESC, l.dead_letter_id DESC LIMIT %s) sample) counts
  CROSS JOIN LATERAL (
-       SELECT l.dead_lettered_at FROM wh_dead_letters l WHERE {expression} = v.value
+       SELECT l.dead_lettered_at FROM wh_dead_letters l WHERE {{expression}} = v.value
         ORDER BY l.dead_lettered_at, l.dead_letter_id LIMIT 1) oldest
-"""
+"""  # noqa: S608 - built from constants
 
-_COUNT_SAMPLE = """
+_COUNT_SAMPLE = f"""
 SELECT *, sum(total) OVER () AS scanned
-  FROM (SELECT value, md5(value)::uuid AS key, count(*) FILTER (WHERE recovery_status = 0) AS open, count(*) AS total,
+  FROM (SELECT value, md5(value)::uuid AS key,
+               count(*) FILTER (WHERE recovery_status = {RecoveryStatus.PENDING}) AS open, count(*) AS total,
                max(dead_lettered_at) AS last_seen, min(dead_lettered_at)
-          FROM (SELECT coalesce({column}::text, '') AS value, recovery_status, dead_lettered_at FROM wh_dead_letters
+          FROM (SELECT coalesce({{column}}::text, '') AS value, recovery_status, dead_lettered_at FROM wh_dead_letters
+                 WHERE dead_lettered_at >= '{EARLIEST_TIME}'
                  ORDER BY dead_lettered_at DESC, dead_letter_id DESC LIMIT %s) sample
          GROUP BY value) counts
-"""
+"""  # noqa: S608 - built from constants
 
-_TOP_SUBJECTS = """
-SELECT c.subject_key AS key, c.type, c.id, c.n AS open, {total} AS total, c.last_seen_at AS last_seen, count(*) OVER ()
-  FROM (SELECT * FROM deadletters_subject_counts WHERE recovery_status = 0 AND n > 0 ORDER BY n DESC LIMIT %s) c
-"""
+_TOP_SUBJECTS = f"""
+SELECT c.subject_key AS key, c.type, c.id, c.n AS open, {{total}} AS total, c.last_seen_at AS last_seen,
+       count(*) OVER ()
+  FROM (SELECT * FROM deadletters_subject_counts
+         WHERE recovery_status = {RecoveryStatus.PENDING} AND n > 0 ORDER BY n DESC LIMIT %s) c
+"""  # noqa: S608 - built from constants
 _SUBJECT_TOTAL = "(SELECT sum(s.n)::bigint FROM deadletters_subject_counts s WHERE s.subject_key = c.subject_key)"
 
 
@@ -141,8 +148,8 @@ def get_facet_page(filters: GroupFilter) -> FacetPage:
 
 
 def _get_indexed_page(filters: GroupFilter) -> FacetPage:
-    expression, sql_type = _INDEXED_FACETS[filters.by]
-    values = fetch_all(_DISTINCT_VALUES.format(expression=expression), [MAX_VALUES + 1])
+    expression, sql_type, lowest = _INDEXED_FACETS[filters.by]
+    values = fetch_all(_DISTINCT_VALUES.format(expression=expression), [lowest, MAX_VALUES + 1])
     value_limit = MAX_VALUES if filters.sort == "last_seen" else MAX_RANKED_VALUES
     candidates = {}
     for value, newest_at in values[:value_limit]:

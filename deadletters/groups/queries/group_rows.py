@@ -18,17 +18,17 @@ TREND_HOURS = 24
 NOTE_LENGTH = 120
 FAILED_AGAIN_CAP = 1_000
 
-_COUNT_FAILED_AGAIN = """
+_COUNT_FAILED_AGAIN = f"""
 SELECT f.group_id, count(*)
   FROM deadletters_group_fingerprints f
  CROSS JOIN LATERAL (
        SELECT FROM wh_dead_letters
         WHERE error_fingerprint = f.fingerprint AND error_fingerprint_version = f.version
-          AND occurrence_count > 1 AND recovery_status = 0
+          AND occurrence_count > 1 AND recovery_status = {RecoveryStatus.PENDING}
         ORDER BY dead_lettered_at DESC, dead_letter_id DESC LIMIT %s) l
  WHERE f.group_id = ANY (%s)
  GROUP BY 1
-"""
+"""  # noqa: S608 - built from constants
 
 
 @dataclass(frozen=True, kw_only=True)

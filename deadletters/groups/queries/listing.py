@@ -11,7 +11,7 @@ from deadletters.core.db import fetch_all
 from deadletters.filters import CountCursor, Cursor, CursorPage, GroupFilter
 from deadletters.groups.queries import lookup
 from deadletters.groups.queries.group_rows import GroupRow, build_rows
-from deadletters.models import FailureGroup, GroupFingerprint
+from deadletters.models import FailureGroup, GroupFingerprint, RecoveryStatus
 from queues.core.redaction import mask_text
 
 COUNT_CAP = 10_000
@@ -27,7 +27,8 @@ _TIME_SORTS = {"last_seen": "last_seen_at", "first_seen": "first_seen_at"}
 _COUNT_SORTS = {
     "open": (
         "g.open_letters",
-        "SELECT fingerprint, version, n FROM deadletters_group_deltas WHERE recovery_status = 0",
+        f"""SELECT fingerprint, version, n FROM deadletters_group_deltas
+             WHERE recovery_status = {RecoveryStatus.PENDING}""",  # noqa: S608 - built from constants
     ),
     "total": ("g.letters", "SELECT fingerprint, version, n FROM deadletters_group_deltas"),
     "rate": (

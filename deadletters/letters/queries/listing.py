@@ -23,7 +23,7 @@ from deadletters.letters import search
 from deadletters.letters.queries import attributes, payload_search
 from deadletters.letters.queries.rows import LIST_FIELDS, LetterRow, with_subjects
 from deadletters.models import DeadLetter, DeadLetterSubject, GroupAlias, GroupFingerprint, RecoveryStatus
-from deadletters.models.letters import OWNER_PREFIX, TYPE_PREFIX
+from deadletters.models.letters import EARLIEST_TIME, OWNER_PREFIX, TYPE_PREFIX
 from queues.core.redaction import mask_subject
 
 ORDER = ("-dead_lettered_at", "-dead_letter_id")
@@ -218,7 +218,7 @@ def _apply_indexed_filters(filters: LetterFilter, now: datetime) -> Sequence[Que
         "failure_reason": filters.reason_number,
         "stream_id": filters.stream_id,
         "error_fingerprint": filters.fingerprint or None,
-        "dead_lettered_at__gte": since,
+        "dead_lettered_at__gte": since or EARLIEST_TIME,
         "dead_lettered_at__lt": until,
     }
     letters: QuerySet[DeadLetter] = DeadLetter.objects.all()

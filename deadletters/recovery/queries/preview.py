@@ -9,7 +9,7 @@ from uuid import UUID
 from django.utils.translation import gettext as _
 
 from deadletters.core.db import fetch_all
-from deadletters.models import ItemState, RecoveryItem
+from deadletters.models import Disposition, ItemState, RecoveryItem
 
 MAX_ITEMS = 100_000
 MAX_TYPE_COUNTS = 1_000
@@ -96,10 +96,10 @@ def count_streams(run_id: UUID) -> int:
 
 def count_unsendable(run_id: UUID) -> Unsendable:
     """Count the letters that would be skipped if the run started now."""
-    sql = """
+    sql = f"""
         SELECT count(*) FILTER (WHERE is_changed), count(*) FILTER (WHERE NOT is_changed AND is_held)
           FROM (SELECT (l.cycle, l.row_version) IS DISTINCT FROM (i.cycle, i.row_version) AS is_changed,
-                       l.operator_disposition = 2 AS is_held
+                       l.operator_disposition = {Disposition.HOLD_INDEFINITELY} AS is_held
                   FROM items i LEFT JOIN wh_dead_letters l USING (dead_letter_id)) letters
-    """
+    """  # noqa: S608 - built from constants
     return Unsendable(*query_items(sql, run_id)[0])

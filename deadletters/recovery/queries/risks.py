@@ -11,6 +11,7 @@ from datetime import datetime, timedelta
 from uuid import UUID
 
 from deadletters.connectors.registry import get_connectors
+from deadletters.models import RecoveryStatus
 from deadletters.operations.queries import pauses, workers
 from deadletters.recovery.queries.preview import TypeCount, query_items
 from queues.core.dead_letters import CONNECTOR_PREFIX
@@ -46,7 +47,7 @@ def find_handled_before(run_id: UUID) -> Affected:
 
 def find_overtaken(run_id: UUID) -> Affected:
     """Find messages that precede a recovered letter of their stream, and events behind their perspective's cursor."""
-    sql = """
+    sql = f"""
         , letters AS MATERIALIZED (
             SELECT l.source_table, l.stream_id, l.perspective_name, l.source_row
               FROM items JOIN wh_dead_letters l USING (dead_letter_id)
@@ -56,7 +57,7 @@ def find_overtaken(run_id: UUID) -> Affected:
               FROM (SELECT DISTINCT source_table, stream_id FROM letters
                      WHERE source_table IN ('wh_inbox', 'wh_outbox')) s
               JOIN wh_dead_letters o ON o.stream_id = s.stream_id AND o.source_table = s.source_table
-             WHERE o.recovery_status = 3 GROUP BY 1, 2
+             WHERE o.recovery_status = {RecoveryStatus.RECOVERED} GROUP BY 1, 2
         )
         SELECT (SELECT count(*) FROM letters l JOIN recovered r USING (source_table, stream_id)
                  WHERE r.position > (l.source_row->>'position')::bigint)
@@ -64,7 +65,7 @@ def find_overtaken(run_id: UUID) -> Affected:
                   JOIN wh_perspective_cursors c USING (stream_id, perspective_name)
                   JOIN wh_event_store e ON e.event_id = (l.source_row->>'event_id')::uuid
                  WHERE l.source_table = 'wh_perspective_events' AND c.version > e.version)
-    """
+    """  # noqa: S608 - built from constants
     return Affected(count=query_items(sql, run_id)[0][0])
 
 

@@ -270,7 +270,8 @@ def emptied_table(sql, transactional_db):
         transaction.set_rollback(True)
 
 
-def test_move_reads_no_other_letters_after_a_mass_delete(emptied_table, sql):
+def test_lookup_and_move_read_no_other_letters_after_a_mass_delete(emptied_table, sql):
+    assert "wh_dead_letters_pkey" in DeadLetter.objects.filter(pk=uuid.uuid4()).explain()
     for again in (False, True):  # Not parametrized, because the fixture is slow.
         with transaction.atomic():
             assert count_reads_of_move(again, sql) < 100

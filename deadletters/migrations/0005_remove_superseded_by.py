@@ -1,4 +1,4 @@
-"""Remove the column `superseded_by`, and with it the condition of most indexes on letters."""
+"""Remove the column `superseded_by`, and rebuild the indexes whose condition used it."""
 
 import django.db.models.functions.text
 from django.core.management import CommandError
@@ -32,7 +32,7 @@ def refuse_superseded_letters(apps, schema_editor):
 
 class Migration(migrations.Migration):
     dependencies = [
-        ("deadletters", "0003_recoveryrun_failing_since"),
+        ("deadletters", "0004_delete_last_visit"),
     ]
 
     operations = [
@@ -53,18 +53,26 @@ class Migration(migrations.Migration):
         migrations.RemoveField(model_name="deadletter", name="superseded_by"),
         migrations.AddIndex(
             model_name="deadletter",
-            index=models.Index(fields=["-dead_lettered_at", "-dead_letter_id"], name="wh_dead_letters_newest"),
-        ),
-        migrations.AddIndex(
-            model_name="deadletter",
             index=models.Index(
-                fields=["recovery_status", "-dead_lettered_at", "-dead_letter_id"], name="wh_dead_letters_by_status"
+                fields=["-dead_lettered_at", "-dead_letter_id"],
+                condition=models.Q(("dead_lettered_at__isnull", False)),
+                name="wh_dead_letters_newest",
             ),
         ),
         migrations.AddIndex(
             model_name="deadletter",
             index=models.Index(
-                fields=["failure_reason", "-dead_lettered_at", "-dead_letter_id"], name="wh_dead_letters_by_reason"
+                fields=["recovery_status", "-dead_lettered_at", "-dead_letter_id"],
+                condition=models.Q(("recovery_status__isnull", False)),
+                name="wh_dead_letters_by_status",
+            ),
+        ),
+        migrations.AddIndex(
+            model_name="deadletter",
+            index=models.Index(
+                fields=["failure_reason", "-dead_lettered_at", "-dead_letter_id"],
+                condition=models.Q(("failure_reason__isnull", False)),
+                name="wh_dead_letters_by_reason",
             ),
         ),
         migrations.AddIndex(
@@ -89,6 +97,7 @@ class Migration(migrations.Migration):
                 django.db.models.functions.text.Left("message_type", 200),
                 models.OrderBy(models.F("dead_lettered_at"), descending=True),
                 models.OrderBy(models.F("dead_letter_id"), descending=True),
+                condition=models.Q(("message_type__isnull", False)),
                 name="wh_dead_letters_by_type",
             ),
         ),
@@ -115,6 +124,7 @@ class Migration(migrations.Migration):
             index=models.Index(
                 fields=["error_fingerprint", "error_fingerprint_version", "-dead_lettered_at", "-dead_letter_id"],
                 include=("recovery_status",),
+                condition=models.Q(("error_fingerprint__isnull", False)),
                 name="wh_dead_letters_by_group",
             ),
         ),
