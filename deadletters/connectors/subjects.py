@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
+from decimal import Decimal
 from fnmatch import fnmatchcase
 from typing import Any
 
@@ -56,4 +57,4 @@ def add_subjects(
 
 
 def _is_id(value: object) -> bool:
-    return isinstance(value, str | int | float) and not isinstance(value, bool) and value != ""
+    return isinstance(value, str | int | float | Decimal) and not isinstance(value, bool) and value != ""

@@ -61,7 +61,7 @@ class Message(NamedTuple):
     """The argument passed to a handler.
 
     Attributes:
-        payload: The parsed JSON value.
+        payload: The parsed JSON value. A number that a float would round is a `Decimal`.
         raw: The original bytes of the payload, for example to verify a signature. Set for messages from `publish`, a
             broker or `NewMessage(raw=...)`; otherwise usually None.
     """

@@ -9,8 +9,9 @@ import json
 import re
 import sys
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
-from decimal import Decimal
+from decimal import Decimal, InvalidOperation
 from typing import Any
 
 from queues.core.encoding import PayloadEncoder, serialize
@@ -24,7 +25,7 @@ PLACEHOLDER_KEY = "$deadletters"
 _STRING_OR_BRACKET = re.compile(r'"(?:[^"\\]++|\\.)*+"?|[\[\]{}]', re.DOTALL)
 _SEPARATOR = re.compile(r"[ \t\r\n]*+[{,:}]?[ \t\r\n]*+")
 _MAX_DIGITS = 20_000
-"""The longest integer that is parsed. Parsing time is quadratic in the number of digits."""
+"""The most digits that a number may have before or after its point. Converting them takes quadratic time."""
 _MAX_JSONB_DIGITS = 1_000
 """The longest number stored as jsonb. PostgreSQL allows more, but clients such as `json.loads` may fail."""
 _PREVIEW_LENGTH = 2_000
@@ -107,10 +108,12 @@ def encode_bytes(raw: bytes, *, limits: PayloadLimits, keep_bytes: bool = False)
 def decode_payload(json_text: str | None, raw: bytes | None, *, limits: PayloadLimits) -> Any:
     """Parse a stored payload from its original bytes or, if there are none, from its jsonb text.
 
+    No number is rounded: one that a float cannot reproduce is returned as a `Decimal`.
+
     Raises:
-        PayloadUnreadable: The payload is not UTF-8 JSON, or is too deeply nested.
+        PayloadUnreadable: The payload is not UTF-8 JSON, is too deeply nested, or has a number with too many digits.
     """
-    return _PARSER.parse(_decode_utf8(raw) if raw is not None else json_text or "", limits)
+    return _EXACT_PARSER.parse(_decode_utf8(raw) if raw is not None else json_text or "", limits)
 
 
 def parse_members(line: bytes, *, limits: PayloadLimits) -> Mapping[str, tuple[Any, bytes]]:
@@ -205,7 +208,7 @@ class _JsonbCheckingParser(_StrictParser):
         return super()._parse_int(digits)
 
     def _parse_float(self, digits: str) -> float:
-        value = float(digits)
+        value = float(_parse_exact_number(digits))  # Rejects a number that no handler could be given.
         exponent = digits.lower().partition("e")[2]
         if len(digits) > _MAX_JSONB_DIGITS or abs(int(exponent or 0)) > _MAX_JSONB_DIGITS:
             self.needs_placeholder = True
@@ -224,7 +227,28 @@ def _reject_constant(name: str) -> Any:
     raise PayloadUnreadable(f"{name} is not JSON")
 
 
+def _parse_exact_number(text: str) -> float | Decimal:
+    """Parse a number with a fraction or an exponent. It is a float if the float prints as the same value."""
+    value = float(text)
+    if repr(value) == text:
+        return value
+    with suppress(InvalidOperation):  # The exponent is too large even for Decimal.
+        exact = Decimal(text)
+        if exact == Decimal(repr(value)):
+            return value
+        if max(len(text), abs(exact.adjusted())) <= _MAX_DIGITS:
+            return exact
+    raise PayloadUnreadable(f"a number has more than {_MAX_DIGITS:,} digits when it is written out")
+
+
+def _parse_metadata_number(text: str) -> float | str:
+    """Headers are text, and are serialized again, so a number that is not a float keeps its digits as a string."""
+    number = _parse_exact_number(text)
+    return number if isinstance(number, float) else text
+
+
 _PARSER = _StrictParser()
+_EXACT_PARSER = _StrictParser(parse_float=_parse_exact_number)
 
 
 def _iter_strings(value: Any) -> Iterable[str]:
@@ -272,7 +296,7 @@ def read_metadata(text: str, max_depth: int) -> Mapping[str, Any]:
     if exceeds_depth(text, max_depth):
         raise PayloadUnreadable(f"the metadata nests deeper than {max_depth} levels")
     try:
-        metadata = json.loads(text)
+        metadata = json.loads(text, parse_float=_parse_metadata_number)
     except (ValueError, RecursionError) as exc:
         raise PayloadUnreadable("the metadata cannot be read") from exc
     return metadata if isinstance(metadata, dict) else {}

@@ -5,6 +5,7 @@ import threading
 import uuid
 from contextlib import nullcontext
 from datetime import timedelta
+from decimal import Decimal
 from io import StringIO
 
 import pytest
@@ -59,6 +60,20 @@ def publish_raw(queue, body, *, headers=None, content_type="application/json", *
             content_encoding="binary",
             **properties,
         )
+
+
+@pytest.mark.django_db
+def test_received_numbers_are_exact_or_unreadable(queue, handlers):
+    payloads = []
+    handles("test.Paid")(lambda message: payloads.append(message.payload))
+    for body in (b"[12345678901234567.89, 1e400]", b"[1e99999999999999999999]"):
+        publish_raw(queue, body, headers={"ce-type": "test.Paid"})
+
+    receive_all(queue)
+    drain("wh_inbox")
+
+    assert payloads == [[Decimal("12345678901234567.89"), Decimal("1e400")]]
+    assert DeadLetter.objects.get().cause == Cause.UNREADABLE
 
 
 @pytest.mark.django_db

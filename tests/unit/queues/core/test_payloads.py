@@ -124,10 +124,8 @@ def test_tuple_becomes_list() -> None:
         (rb'["\udca5\ud83d"]', ["\udca5\ud83d"]),
         (b'{"a":1,"a":2}', {"a": 2}),
         (b'{"in":[{"a":1,"b":0,"a":1}]}', {"in": [{"a": 1, "b": 0}]}),
-        (b"[1e99999999999999999999]", [math.inf]),
-        (b"[1e-000000199999]", [0.0]),
-        (b"[1e-2000]", [0.0]),
-        (b"0." + b"1" * 2_000, float("0." + "1" * 20)),
+        (b"[1e-0000002000]", [Decimal("1e-2000")]),
+        (b"0." + b"1" * 2_000, Decimal("0." + "1" * 2_000)),
     ],
     ids=lambda value: repr(value)[:24],
 )
@@ -164,7 +162,7 @@ def test_placeholder_describes_long_integer() -> None:
     assert json.loads(encoded.json)["value"] == "a number of about 4,999 digits"
 
 
-@pytest.mark.parametrize("raw", [b"1e3", b"1.5E+22", b"-0.0", b"[1e400]", b"0e0"])
+@pytest.mark.parametrize("raw", [b"1e3", b"1.5E+22", b"-0.0", b"[1e300]", b"0e0"])
 def test_number_changed_by_jsonb_keeps_raw_bytes(raw: bytes) -> None:
     encoded = encode_bytes(raw, limits=LIMITS)
 
