@@ -1,11 +1,13 @@
 """Register deployed builds and replay dead letters on new ones.
 
 A new build may have fixed an error, so each eligible group gets one *replay* run on it, with a canary. A restart or
-a rollback is not a new build. During a rolling deployment the old workers can still dead-letter messages, so the
-groups are checked once more when those workers are gone. `sql/replays.sql` defines which letters are eligible.
+a rollback is not a new build, and neither is a build without a name. The replay waits until all live workers of the
+service report the build. Until then old workers can still dead-letter messages, and a deployment cannot be told from
+builds that are named after their pods. `sql/replays.sql` defines which letters are eligible.
 """
 
 import json
+from collections import Counter
 from collections.abc import Sequence
 from datetime import timedelta
 from uuid import UUID
@@ -25,7 +27,9 @@ from deadletters.recovery import missing_handlers, services
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import replays
 from queues import heartbeat
+from queues.conf import UNVERSIONED
 from queues.store.controls import database_now
+from queues.store.workers import Build
 
 log = structlog.get_logger(__name__)
 
@@ -44,20 +48,25 @@ def check() -> int:
     Returns:
         The number of runs started.
     """
-    live_ids = []
+    live: dict[int, Build] = {}
     for build in heartbeat.get_live_builds():
         try:
-            live_ids.append(
-                register(service=build.service, build=build.name, types=build.types, perspectives=build.perspectives)
-            )
+            pk = register(service=build.service, build=build.name, types=build.types, perspectives=build.perspectives)
+            live[pk] = build
         except ValidationError as error:
             log.error("build_not_registered", service=build.service, error=error_message(error))
     refingerprint.update_groups()  # Creates the groups of new letters.
     _unmute_groups()
 
-    started = sum(_replay_build(generation_id, live_ids) for generation_id in replays.builds_to_replay(live_ids))
+    builds_per_service = Counter(build.service for build in live.values())
+    named = Generation.objects.filter(pk__in=live).exclude(build=UNVERSIONED)
+    started = sum(
+        _replay_build(generation.pk)
+        for generation in named.filter(replay_ended_at=None).order_by("first_seen_at", "pk")
+        if builds_per_service[generation.service] == 1
+    )
     # A group can be marked as fixed in a build that has already been replayed.
-    for name in Generation.objects.filter(pk__in=live_ids).order_by("build").values_list("build", flat=True).distinct():
+    for name in named.order_by("build").values_list("build", flat=True).distinct():
         with transaction.atomic():
             started += _start_replays(replays.fixed_groups_to_replay(name, GROUPS_PER_TRANSACTION), name)
     if missing_handlers.start_recovery():
@@ -97,15 +106,15 @@ def _unmute_groups() -> None:
         )
 
 
-def _replay_build(generation_id: int, live_ids: Sequence[int]) -> int:
+def _replay_build(generation_id: int) -> int:
     """Start a build's replay runs, unless another process is doing so. Return the number started."""
-    queryset = Generation.objects.filter(pk=generation_id)
+    queryset = Generation.objects.filter(pk=generation_id, replay_ended_at=None)
     started = 0
     cursor: UUID | None = None
     while True:
         with transaction.atomic():
             generation = queryset.select_for_update(skip_locked=True).first()
-            if generation is None or generation_id not in replays.builds_to_replay(live_ids):
+            if generation is None:
                 return started
             group_ids, cursor = replays.groups_to_replay(generation.build, cursor, GROUPS_PER_TRANSACTION)
             started += _start_replays(group_ids, generation.build)

@@ -94,17 +94,3 @@ RETURNS TABLE (id bigint) LANGUAGE sql AS $$
            perspectives = ARRAY(SELECT unnest(k.perspectives) UNION SELECT unnest(excluded.perspectives) ORDER BY 1)
     RETURNING k.id
 $$;
-
--- Returns the builds among p_ids (the live ones) whose groups need to be scanned, oldest first. Either the scan is
--- unfinished, or an older build kept running after the scan and has now stopped.
-CREATE FUNCTION deadletters_generations_to_replay(p_ids bigint[]) RETURNS TABLE (id bigint)
-LANGUAGE sql STABLE AS $$
-    SELECT k.id
-      FROM deadletters_generations k
-     WHERE k.id = ANY (p_ids)
-       AND (k.replay_ended_at IS NULL OR EXISTS (
-               SELECT FROM deadletters_generations o
-                WHERE o.service = k.service AND o.first_seen_at < k.first_seen_at
-                  AND o.last_seen_at > k.replay_ended_at AND o.id <> ALL (p_ids)))
-     ORDER BY k.first_seen_at, k.id
-$$;

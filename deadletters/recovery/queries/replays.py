@@ -33,11 +33,6 @@ def fixed_groups_to_replay(build: str, limit: int) -> Sequence[UUID]:
     ]
 
 
-def builds_to_replay(live_ids: Sequence[int]) -> Sequence[int]:
-    """Return the ids of the live `Generation` rows whose groups need to be scanned, oldest first."""
-    return [pk for (pk,) in fetch_all("SELECT id FROM deadletters_generations_to_replay(%s)", [list(live_ids)])]
-
-
 @dataclass(frozen=True, kw_only=True)
 class ReplaySummary:
     """The number of groups replayed on a build, and the number of items in each state."""

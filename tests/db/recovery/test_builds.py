@@ -13,7 +13,7 @@ from deadletters.models import Disposition, FailureGroup, Generation, GroupFinge
 from deadletters.recovery import builds, services
 from deadletters.recovery.queries import replays
 from queues import handles, heartbeat
-from queues.conf import conf
+from queues.conf import UNVERSIONED, conf
 from queues.core.registry import registry
 from queues.models import ServiceInstance
 from tests.support.claims import report_worker
@@ -152,23 +152,12 @@ def test_rollback_replays_nothing():
     assert replays.replayable_letters(group.pk, "b-1").exists(), "the letter itself is eligible"
 
 
-def test_rolling_deployment_replays_once():
+def test_rolling_deployment_replays_once_after_old_workers_stop():
     group = create_group()
-    create_group_letter()
-    report_build("b-1")
-    builds.check()
-    report_build("b-2")
-
-    assert [builds.check() for _ in range(3)] == [1, 0, 0]
-    assert started_replays() == [(group.pk, "b-2")]
-
-
-def test_late_failures_are_replayed_after_old_workers_stop():
     old = report_build("b-1")
     builds.check()
     report_build("b-2")
-    builds.check()
-    group = create_group()
+    report_build("other", service="billing", types=[])
     create_group_letter()
     assert builds.check() == 0
 
@@ -176,6 +165,26 @@ def test_late_failures_are_replayed_after_old_workers_stop():
 
     assert [builds.check() for _ in range(2)] == [1, 0]
     assert started_replays() == [(group.pk, "b-2")]
+
+
+def test_builds_named_after_their_pods_replay_at_most_once():
+    create_group()
+    create_group_letter()
+    pods = []
+    for number in range(6):
+        pods.append(report_build(f"pod-{number}"))
+        expire_workers(*pods[:-3])
+        builds.check()
+
+    assert [build for _, build in started_replays()] == ["pod-0"]
+
+
+@pytest.mark.parametrize("fields", [{}, {"state": "fixed", "fixed_in_generation": UNVERSIONED}])
+def test_unnamed_build_replays_nothing(fields):
+    create_group(**fields)
+    create_group_letter()
+
+    assert deploy(UNVERSIONED)[0] == 0
 
 
 def test_fixed_group_waits_for_its_build():
@@ -226,8 +235,7 @@ def test_interrupted_check_is_resumed(calls_before_crash, monkeypatch):
     groups = [create_group(number) for number in range(5)]
     for number in range(5):
         create_group_letter(number)
-    report_build("b-1")
-    builds.check()
+    builds.register(service="shop", build="b-1", types=[TYPE])
     report_build("b-2")
     original, calls = services.start_automatic, []
 
@@ -251,8 +259,7 @@ def test_concurrent_checks_start_one_replay_per_group():
     groups = [create_group(number) for number in range(3)]
     for number in range(3):
         create_group_letter(number)
-    report_build("b-1")
-    builds.check()
+    builds.register(service="shop", build="b-1", types=[TYPE])
     for _ in range(4):
         report_build("b-2")
 

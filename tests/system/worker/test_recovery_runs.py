@@ -12,6 +12,7 @@ from deadletters.recovery import builds, services
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
 from queues import NewMessage, send, send_many
+from queues.models import ServiceInstance
 from tests.support.factories import create_letter, create_user
 from tests.support.rows import move_with_sql
 from tests.support.runs import item_counts
@@ -48,6 +49,7 @@ def complete_run(shop, message_type, kill_at):
 
 
 def drain_on_build(shop, build):
+    ServiceInstance.objects.all().delete()  # Earlier drainers have exited, and their heartbeats would expire.
     shop.settings = {"GENERATION": build}
     assert shop.drainer().wait() == 0, shop.log()
 
