@@ -26,7 +26,7 @@ INDEX_SECONDS = 3
 """Indexing time per task. It is below the default poll interval, so a large backlog does not pile up tasks."""
 
 PERIODIC_TASKS.extend(
-    PeriodicTask(name=f"dead letters: {name}", task=task, queue=DISPATCHER.queue, seconds=seconds)
+    PeriodicTask(name=f"dead letters: {name}", task=task, role=DISPATCHER.role, seconds=seconds)
     # `run-scheduled` follows this order, so that one pass can import, schedule and send a letter.
     for name, task, seconds in [  # None stands for POLL_INTERVAL_SECONDS.
         ("import letters", "deadletters.import_letters", IMPORT_INTERVAL_SECONDS),
@@ -102,7 +102,7 @@ def import_letters(name: str | None = None) -> None:
     if name is None:
         for connector in get_connectors().values():
             if connector.polls:
-                import_letters.apply_async([connector.name], queue="recovery", expires=IMPORT_INTERVAL_SECONDS)
+                import_letters.apply_async([connector.name], queue=DISPATCHER.queue, expires=IMPORT_INTERVAL_SECONDS)
         return
     with suppress(ConnectorError):  # The importer has logged it and saved it for the Sources page.
         importer.run_import(get_connector(name), seconds=IMPORT_INTERVAL_SECONDS)

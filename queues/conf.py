@@ -33,6 +33,14 @@ PerSourceLimit = int | None | Mapping[str, int | None]
 UNVERSIONED = "unversioned"
 """The build name of a project that has not set GENERATION."""
 
+DEFAULT_CELERY_QUEUES: Mapping[str, str] = {
+    "inbox": "inbox",
+    "outbox": "outbox",
+    "perspectives": "perspective",
+    "recovery": "recovery",
+}
+"""The default name of the Celery queue for each role. A source's role is its short name."""
+
 LOG_MODES = ("off", "failures", "all")
 TRANSPORTS: Mapping[str, str] = {
     "inbox": "queues.transports.inbox.InboxTransport",
@@ -59,7 +67,9 @@ class QueueSettings:
     service: str = "queues"
     """The name under which this project's workers report."""
     generation: str = UNVERSIONED
-    """The name of the deployed build, such as a Git revision."""
+    """The name of the deployed build, such as a Git revision. All workers of a deployment must have the same one."""
+    celery_queues: Mapping[str, str] = field(default_factory=dict)
+    """Other names for the Celery queues, under the keys "inbox", "outbox", "perspectives" and "recovery"."""
 
     max_attempts: PerSourceLimit = 10
     """Failed attempts after which a message is dead-lettered. None means no limit."""
@@ -156,6 +166,7 @@ class QueueSettings:
             raise InvalidSetting("HOLD_OUTBOX_TYPES", self.hold_outbox_types, "a list of types or patterns")
         _check_masking(self.mask_keys, self.mask_patterns)
         _check_routes(self.routes)
+        _check_celery_queues(self.celery_queues)
 
         for name in (setting.name for setting in fields(self) if setting.type in (int, float)):
             value = getattr(self, name)
@@ -210,6 +221,14 @@ class QueueSettings:
         ceiling = self._get_for_source("max_attempts_override", source)
         return limits.clamped(max_attempts, max_delays, floor, ceiling)
 
+    def get_celery_queue(self, role: str) -> str:
+        """Return the name of the Celery queue for a key of `DEFAULT_CELERY_QUEUES`."""
+        return self.celery_queues.get(role, DEFAULT_CELERY_QUEUES[role])
+
+    def get_celery_queues(self) -> list[str]:
+        """Return the distinct names of all the Celery queues."""
+        return list(dict.fromkeys(map(self.get_celery_queue, DEFAULT_CELERY_QUEUES)))
+
     def log_mode(self, source: str) -> str:
         """Return the DELIVERY_LOG mode of a source."""
         return str(self._get_for_source("delivery_log", source))
@@ -254,6 +273,16 @@ def _check_routes(routes: object) -> None:
         if (url := options.get("url")) and urlsplit(url).scheme not in BROKER_SCHEMES:
             expected = f"a URL that starts with {', '.join(f'{scheme}://' for scheme in BROKER_SCHEMES)}"
             raise InvalidSetting(f"ROUTES[{destination!r}]", mask({"url": url}), expected)
+
+
+def _check_celery_queues(names: object) -> None:
+    # Celery's --queues option splits its value at commas.
+    if not isinstance(names, Mapping) or not all(
+        role in DEFAULT_CELERY_QUEUES and isinstance(name, str) and re.fullmatch(r"[^\s,]+", name)
+        for role, name in names.items()
+    ):
+        expected = f"a mapping of {', '.join(DEFAULT_CELERY_QUEUES)} to queue names without spaces or commas"
+        raise InvalidSetting("CELERY_QUEUES", names, expected)
 
 
 def _check_masking(keys: object, patterns: object) -> None:

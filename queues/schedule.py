@@ -10,9 +10,12 @@ from celery.beat import Service
 from django.apps import apps
 from django.utils import timezone
 
-from queues.conf import conf
-from queues.core.sources import INBOX
-from queues.wakeups import CELERY_QUEUES, DRAIN_TASK
+from queues.conf import DEFAULT_CELERY_QUEUES, conf
+from queues.core.sources import SHORT_NAMES
+from queues.wakeups import DRAIN_TASK
+
+QUEUE_HEADER = "configured_queue"
+"""A django-celery-beat row has the name from CELERY_QUEUES in this header. Any other queue was chosen in the admin."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -21,10 +24,15 @@ class PeriodicTask:
 
     name: str
     task: str
-    queue: str
+    role: str
+    """A key of CELERY_QUEUES."""
     args: tuple[str, ...] = ()
     seconds: float | None = None
     """The interval, or None for POLL_INTERVAL_SECONDS."""
+
+    @property
+    def queue(self) -> str:
+        return conf().get_celery_queue(self.role)
 
     @property
     def interval_seconds(self) -> float:
@@ -33,11 +41,11 @@ class PeriodicTask:
 
 PERIODIC_TASKS = [
     *(
-        PeriodicTask(name=f"queues: poll {queue}", task=DRAIN_TASK, queue=queue, args=(source,))
-        for source, queue in CELERY_QUEUES.items()
+        PeriodicTask(name=f"queues: poll {DEFAULT_CELERY_QUEUES[role]}", task=DRAIN_TASK, role=role, args=(source,))
+        for source, role in SHORT_NAMES.items()
     ),
-    PeriodicTask(name="queues: roll up counters", task="queues.roll_up_counters", queue=CELERY_QUEUES[INBOX]),
-    PeriodicTask(name="queues: cleanup", task="queues.cleanup", queue=CELERY_QUEUES[INBOX], seconds=3600),
+    PeriodicTask(name="queues: roll up counters", task="queues.roll_up_counters", role="inbox"),
+    PeriodicTask(name="queues: cleanup", task="queues.cleanup", role="inbox", seconds=3600),
 ]
 """Every periodic task. Other apps extend this list while Django starts, as `deadletters.tasks` does."""
 
@@ -49,6 +57,7 @@ def add_to_beat(sender: Service, **_: Any) -> None:
         from django_celery_beat.schedulers import DatabaseScheduler
 
         if isinstance(scheduler, DatabaseScheduler):
+            scheduler.schedule_changed()  # It has read its rows, and only notices changes made after a first call.
             create_database_entries()
             return
     scheduler.update_from_dict(
@@ -69,15 +78,21 @@ def add_to_beat(sender: Service, **_: Any) -> None:
 def create_database_entries(*, exclude_apps: Collection[str] = ()) -> None:
     """Create the missing django-celery-beat rows, if that app is installed. Intervals are rounded to whole seconds.
 
-    Existing rows are left unchanged, so an administrator's edits survive upgrades.
+    Existing rows follow a renamed queue. Otherwise they are left unchanged, so an administrator's edits survive.
     """
     if not apps.is_installed("django_celery_beat"):
         return
     from django_celery_beat import models
 
-    existing = set(models.PeriodicTask.objects.values_list("name", flat=True))
+    existing = models.PeriodicTask.objects.in_bulk([task.name for task in PERIODIC_TASKS], field_name="name")
     for task in PERIODIC_TASKS:
-        if task.name in existing or task.task.partition(".")[0] in exclude_apps:
+        if task.task.partition(".")[0] in exclude_apps:
+            continue
+        if row := existing.get(task.name):
+            headers = json.loads(row.headers or "{}")
+            if task.queue != row.queue == headers.get(QUEUE_HEADER, DEFAULT_CELERY_QUEUES[task.role]):
+                row.queue, row.headers = task.queue, json.dumps({**headers, QUEUE_HEADER: task.queue})
+                row.save(update_fields=["queue", "headers"])
             continue
         seconds = max(round(task.interval_seconds), 1)
         # IntervalSchedule has no unique constraint, so get_or_create() fails if the host project has duplicates.
@@ -89,6 +104,7 @@ def create_database_entries(*, exclude_apps: Collection[str] = ()) -> None:
                 "interval": intervals.filter(**lookup).first() or intervals.create(**lookup),
                 "args": json.dumps(task.args),
                 "queue": task.queue,
+                "headers": json.dumps({QUEUE_HEADER: task.queue}),
                 "expire_seconds": seconds,
                 "start_time": timezone.now() - timedelta(seconds=seconds),
             },

@@ -46,7 +46,8 @@ def drain_source(task: Task, source: str) -> None:
     The other sources that this worker consumes are drained too, because slow handlers may occupy all its processes.
     """
     celery_queues = set(task.app.amqp.queues.consume_from)
-    others = [other for other, queue in wakeups.CELERY_QUEUES.items() if queue in celery_queues and other != source]
+    consumed = [name for name, wakeup in wakeups.DRAIN_WAKEUPS.items() if wakeup.queue in celery_queues]
+    others = [other for other in consumed if other != source]
     report = drain(
         source,
         *others,

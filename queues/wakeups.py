@@ -19,27 +19,28 @@ from django.db import transaction
 
 from queues.conf import conf
 from queues.core.redaction import mask_text
-from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES
+from queues.core.sources import SHORT_NAMES
 
 log = structlog.get_logger(__name__)
 
 DRAIN_TASK = "queues.drain"
-CELERY_QUEUES = {INBOX: "inbox", OUTBOX: "outbox", PERSPECTIVES: "perspective"}
 
 
 @dataclass(frozen=True, kw_only=True)
 class Wakeup:
-    """A Celery task to publish, after waiting `delay_seconds` in this process."""
+    """A Celery task to publish, after waiting `delay_seconds` in this process. `role` is a key of CELERY_QUEUES."""
 
     task: str
-    queue: str
+    role: str
     args: tuple[str, ...] = ()
     delay_seconds: float = 0
 
+    @property
+    def queue(self) -> str:
+        return conf().get_celery_queue(self.role)
 
-DRAIN_WAKEUPS = {
-    source: Wakeup(task=DRAIN_TASK, queue=queue, args=(source,)) for source, queue in CELERY_QUEUES.items()
-}
+
+DRAIN_WAKEUPS = {source: Wakeup(task=DRAIN_TASK, role=role, args=(source,)) for source, role in SHORT_NAMES.items()}
 
 
 def wake(source: str) -> None:

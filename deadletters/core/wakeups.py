@@ -5,8 +5,8 @@ from dataclasses import replace
 from queues import wakeups
 from queues.wakeups import Wakeup
 
-DISPATCHER = Wakeup(task="deadletters.dispatch_runs", queue="recovery")
-SCHEDULER = Wakeup(task="deadletters.recover_due", queue="recovery")
+DISPATCHER = Wakeup(task="deadletters.dispatch_runs", role="recovery")
+SCHEDULER = Wakeup(task="deadletters.recover_due", role="recovery")
 
 
 def wake_dispatcher() -> None:

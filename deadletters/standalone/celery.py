@@ -7,12 +7,15 @@ from typing import Any
 from celery import Celery
 from celery.signals import setup_logging, worker_ready
 
+from queues.conf import conf
+
 READY_FILE_ENV = "_DEADLETTERS_READY_FILE"
 """Names a file that the worker creates once it accepts tasks. The launcher waits for that file."""
 
 os.environ.setdefault("DJANGO_SETTINGS_MODULE", "deadletters.standalone.settings")
 app = Celery("deadletters")
 app.config_from_object("django.conf:settings", namespace="CELERY")
+app.add_defaults(lambda: {"task_default_queue": conf().get_celery_queue("inbox")})
 app.autodiscover_tasks()
 
 

@@ -16,10 +16,10 @@ from granian.constants import Interfaces
 from deadletters.standalone import prepare
 from deadletters.standalone.embedded.exceptions import StartupError
 from deadletters.standalone.environment import env
+from queues.conf import conf
 
 DEFAULT_PORT = 8300
 WEB_THREADS = 8
-QUEUES = "inbox,outbox,perspective,recovery"
 
 
 def web(*, bind: str | None, port: int | None, workers: int) -> None:
@@ -48,13 +48,16 @@ def web(*, bind: str | None, port: int | None, workers: int) -> None:
 def worker(arguments: Sequence[str]) -> None:
     """Run a Celery worker. It consumes every queue unless `arguments` contains `--queues`."""
     _require("DATABASE_URL", "CELERY_BROKER_URL")
-    defaults = ["--queues", QUEUES, "--hostname", f"worker-{os.getpid()}@%h", "--without-mingle", "--without-gossip"]
+    prepare.load_settings()
+    queues = ",".join(conf().get_celery_queues())
+    defaults = ["--queues", queues, "--hostname", f"worker-{os.getpid()}@%h", "--without-mingle", "--without-gossip"]
     _exec_celery("worker", *defaults, *arguments)
 
 
 def beat(arguments: Sequence[str]) -> None:
     """Run Celery beat."""
     _require("DATABASE_URL", "CELERY_BROKER_URL")
+    prepare.load_settings()
     _exec_celery("beat", *arguments)
 
 
@@ -100,6 +103,5 @@ def _require(*variables: str) -> None:
 
 def _exec_celery(*arguments: str) -> None:
     """Replace this process with Celery, which then receives signals directly. `--quiet` omits the banner."""
-    prepare.load_settings()
     command = [sys.executable, "-m", "celery", "--quiet", "--app", "deadletters.standalone", *arguments]
     os.execv(sys.executable, command)  # noqa: S606

@@ -103,7 +103,6 @@ DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
 
 DRAIN_SECONDS = 10
 HANDLER_SECONDS = 300
-CELERY_TASK_DEFAULT_QUEUE = "inbox"
 CELERY_TASK_ACKS_LATE = True
 CELERY_TASK_IGNORE_RESULT = True
 CELERY_TASK_TIME_LIMIT = DRAIN_SECONDS + HANDLER_SECONDS + 10
@@ -146,6 +145,7 @@ USE_I18N = False  # No translations are shipped, and lookups cost about 10% of r
 
 STATIC_URL = "static/"
 STATIC_ROOT = DATA_DIR / "static"
+SILENCED_SYSTEM_CHECKS = ["deadletters.W004"]  # The web server collects the static files when it starts.
 STORAGES: dict[str, dict[str, object]] = {
     "default": {"BACKEND": "django.core.files.storage.FileSystemStorage"},
     "staticfiles": {"BACKEND": "deadletters.standalone.staticfiles.ModuleStorage"},
@@ -238,7 +238,7 @@ LOG_LEVEL = env.choice(
     "DEADLETTERS_LOG_LEVEL", default="INFO", choices=("DEBUG", "INFO", "WARNING", "ERROR", "CRITICAL")
 )
 # Records from structlog and from the standard library (Django, Celery, Granian, warnings) share one format.
-LOG_PROCESSORS: list[structlog.typing.Processor] = [
+LOG_PROCESSORS: list[structlog.types.Processor] = [
     structlog.contextvars.merge_contextvars,
     structlog.stdlib.add_log_level,
     structlog.stdlib.add_logger_name,

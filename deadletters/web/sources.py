@@ -6,6 +6,7 @@ from django.utils import timezone
 from django.views.decorators.http import require_safe
 
 from deadletters.core import permissions
+from deadletters.core.wakeups import DISPATCHER
 from deadletters.reports.sources import get_sources
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.params import allow_params
@@ -17,4 +18,5 @@ from deadletters.web.common.params import allow_params
 def source_list(request: HttpRequest) -> HttpResponse:
     """Show each connector's state, last import and last error."""
     now = timezone.now()
-    return render(request, "deadletters/sources/list.html", {"sources": get_sources(now), "now": now})
+    context = {"sources": get_sources(now), "now": now, "celery_queue": DISPATCHER.queue}
+    return render(request, "deadletters/sources/list.html", context)

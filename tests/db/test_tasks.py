@@ -14,6 +14,7 @@ from deadletters.models import FailureGroup, GroupDelta, GroupHour, RecoveryPoli
 from deadletters.policies.rules import DEFAULT_POLICIES
 from deadletters.recovery import scheduler
 from deadletters.standalone.celery import app
+from queues.schedule import create_database_entries
 from tests.support.factories import create_letter
 
 pytestmark = pytest.mark.django_db
@@ -74,6 +75,19 @@ def test_migrate_preserves_edited_defaults():
     assert RecoveryPolicy.objects.get(cause="terminal").max_recoveries == 7
     assert RecoveryPolicy.objects.count() == len(DEFAULT_POLICIES) - 1
     assert not PeriodicTask.objects.get(task="deadletters.roll_up_counts").enabled
+
+
+def test_periodic_tasks_follow_renamed_queues_unless_edited(settings):
+    rows = PeriodicTask.objects.filter(task__startswith="deadletters.")
+    rows.filter(task="deadletters.cleanup").update(headers="{}")  # As an earlier version created it.
+    rows.filter(task="deadletters.apply_retention").update(queue="slow")
+
+    for name in ("first", "second", "recovery"):
+        settings.QUEUES = {**settings.QUEUES, "CELERY_QUEUES": {"recovery": name}}
+        create_database_entries()
+
+        assert dict(rows.exclude(queue=name).values_list("task", "queue")) == {"deadletters.apply_retention": "slow"}
+        assert PeriodicTask.objects.get(task="queues.cleanup").queue == "inbox"
 
 
 def test_missed_schedule_runs_once():

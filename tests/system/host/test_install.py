@@ -2,7 +2,17 @@
 
 import pytest
 
+from queues.conf import DEFAULT_CELERY_QUEUES
+from tests.support.host_project import read_guide_block
 from tests.support.launcher import wait_until
+
+FAILING_HANDLER = """
+from queues import Terminal, handles
+
+@handles("shop.ChargeCard")
+def charge(message):
+    raise Terminal(ValueError("declined"))
+"""
 
 
 @pytest.mark.slow
@@ -34,16 +44,7 @@ def test_documented_settings_serve_the_dashboard(host):
 
 @pytest.mark.slow
 def test_beat_polls_without_django_celery_beat(host):
-    host.append(
-        "shop/handlers.py",
-        """
-        from queues import Terminal, handles
-
-        @handles("shop.ChargeCard")
-        def charge(message):
-            raise Terminal(ValueError("declined"))
-        """,
-    )
+    host.append("shop/handlers.py", FAILING_HANDLER)
     host.evaluate("""
         from queues import send, wakeups
         from mysite import celery_app
@@ -57,3 +58,28 @@ def test_beat_polls_without_django_celery_beat(host):
     host.start_worker_and_beat()
 
     wait_until(lambda: host.query("SELECT 1 FROM deadletters_failure_groups"), "the failure is grouped")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "scheduler", ["celery.beat:PersistentScheduler", "django_celery_beat.schedulers:DatabaseScheduler"]
+)
+def test_renamed_queues_carry_every_task(host, scheduler):
+    host.append("mysite/settings.py", 'INSTALLED_APPS += ["django_celery_beat"]')
+    host.manage("migrate")  # Creates the periodic tasks with the default names.
+    host.append("mysite/settings.py", read_guide_block("Queue names", "workers.md"))
+    host.append("shop/handlers.py", FAILING_HANDLER)
+    host.evaluate("from queues import send; send('shop.ChargeCard', {})")
+    names = ",".join(f"deadletters.{role}" for role in DEFAULT_CELERY_QUEUES)
+
+    host.start("celery", "-A", "mysite", "worker", "--queues", names)
+    host.start("celery", "-A", "mysite", "beat", "--scheduler", scheduler)
+
+    wait_until(lambda: host.query("SELECT 1 FROM deadletters_generations"), "a periodic task has run")
+    wait_until(lambda: host.query("SELECT 1 FROM deadletters_failure_groups"), "the failure is grouped")
+    assert not host.evaluate(f"""
+        from mysite import celery_app
+
+        with celery_app.connection_for_write() as broker:
+            result = sum(map(broker.default_channel.queue_purge, {list(DEFAULT_CELERY_QUEUES.values())}))
+    """)

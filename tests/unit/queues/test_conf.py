@@ -36,6 +36,7 @@ def test_source_missing_from_a_mapping_gets_the_default():
 INVALID_LIMITS = [0, -1, True, 2.5, "3", {"perspectives": 0}, {"wh_inbox": 3}]
 INVALID_VALUES = {
     "GENERATION": ["", None, 7],
+    "CELERY_QUEUES": ["inbox", {"perspective": "events"}, {"inbox": ""}, {"inbox": "a,b"}, {"outbox": None}],
     "MAX_ATTEMPTS": INVALID_LIMITS,
     "MIN_ATTEMPTS_OVERRIDE": [0],
     "MAX_ATTEMPTS_OVERRIDE": [0],
