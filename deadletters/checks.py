@@ -1,22 +1,26 @@
 """System checks for the dashboard."""
 
+import sys
+from contextlib import suppress
 from typing import Any
 from urllib.parse import urlsplit
 
 from django.apps import apps
 from django.conf import settings
 from django.contrib.auth import get_user_model
+from django.contrib.staticfiles.storage import staticfiles_storage
 from django.core import checks
 from django.core.checks import CheckMessage, register
+from django.core.exceptions import ImproperlyConfigured
 from django.template import TemplateDoesNotExist, engines
 from django.template.backends.django import DjangoTemplates
-from django.urls import NoReverseMatch, get_script_prefix, is_valid_path, reverse
-from django.utils.module_loading import import_string
+from django.urls import NoReverseMatch, reverse
 
 from deadletters.alerts.channels import is_valid_url
 from deadletters.conf import conf
 from deadletters.connectors.registry import get_connectors
 from deadletters.web.common.http import get_login_url
+from deadletters.web.common.routing import has_middleware, is_reachable, resolve_path
 
 REQUIRED_APPS = ("django.contrib.auth", "django.contrib.messages", "django.contrib.postgres", "django_htmx")
 REQUIRED_MIDDLEWARE = (
@@ -68,22 +72,49 @@ def check_apps(**_: Any) -> list[CheckMessage]:
 
 @register(checks.Tags.urls)
 def check_pages(**_: Any) -> list[CheckMessage]:
-    """Check the middleware, templates and login page, unless this process does not serve the dashboard."""
+    """Check the URLs, middleware, templates and login page, unless this process does not serve the dashboard."""
     try:
         if not getattr(settings, "ROOT_URLCONF", None) or not reverse("deadletters:overview"):
             return []
     except NoReverseMatch:
         hint = 'Add path("dead-letters/", include("deadletters.urls")) to urlpatterns, outside any namespace.'
         return [checks.Warning("The dashboard's URLs are not included.", hint=hint, id="deadletters.W001")]
-    return [*_check_middleware(), *_check_templates(), *_check_login_url()]
+    return [*_check_url_order(), *_check_middleware(), *_check_templates(), *_check_login_url()]
+
+
+@register(checks.Tags.staticfiles, deploy=True)
+def check_static_files(**_: Any) -> list[CheckMessage]:
+    """Check that `collectstatic` has run since the dashboard was installed."""
+    with suppress(ImproperlyConfigured):  # STATIC_ROOT is not set.
+        if staticfiles_storage.exists("deadletters/js/app.js"):
+            return []
+    message = "The dashboard's static files have not been collected, so its pages have no styles or scripts."
+    return [checks.Warning(message, hint="Run `manage.py collectstatic`.", id="deadletters.W004")]
+
+
+def _check_url_order() -> list[CheckMessage]:
+    """Check that no earlier pattern matches those URLs of the dashboard and the API that take no arguments."""
+    taken = []
+    for module in filter(None, map(sys.modules.get, ("deadletters.urls", "deadletters.api.urls"))):  # If included.
+        for pattern in module.urlpatterns:
+            with suppress(NoReverseMatch):
+                url = reverse(f"{module.app_name}:{pattern.name}")
+                match = resolve_path(url)
+                if match and (match.app_name, match.url_name) != (module.app_name, pattern.name):
+                    taken.append((url, match.route))
+    if not taken:
+        return []
+    url, route = min(taken)
+    message = f"Requests for {url} never reach Deadletters, because the earlier URL pattern {route!r} matches them."
+    hint = "Move Deadletters' URLs to the start of urlpatterns, or include them under another prefix."
+    return [checks.Warning(message, hint=hint, id="deadletters.W003")]
 
 
 def _check_middleware() -> list[CheckMessage]:
-    classes = [middleware for middleware in map(import_string, settings.MIDDLEWARE) if isinstance(middleware, type)]
     return [
         checks.Error(f"The dashboard needs {name}.", hint="Add it or a subclass to MIDDLEWARE.", id="deadletters.E003")
         for name in REQUIRED_MIDDLEWARE
-        if not any(issubclass(middleware, import_string(name)) for middleware in classes)
+        if not has_middleware(name)
     ]
 
 
@@ -108,10 +139,10 @@ def _check_templates() -> list[CheckMessage]:
 def _check_login_url() -> list[CheckMessage]:
     try:
         url = urlsplit(get_login_url())
-        if url.netloc or is_valid_path("/" + url.path.removeprefix(get_script_prefix()).lstrip("/")):
+        if url.netloc or is_reachable(url.path):
             return []
     except NoReverseMatch:
         pass
     message = f"LOGIN_URL ({settings.LOGIN_URL}) matches no URL pattern, so users cannot sign in to the dashboard."
-    hint = 'Set it to your login page. "admin:login" works for staff users.'
+    hint = "Set it to your login page. If another server or a middleware answers that URL, silence this check."
     return [checks.Warning(message, hint=hint, id="deadletters.W002")]

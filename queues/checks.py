@@ -1,20 +1,23 @@
 """Django system checks for the queues."""
 
+import socket
 from collections.abc import Sequence
 from typing import Any
 
 from celery import current_app
+from django.apps import apps
 from django.conf import settings
 from django.core import checks
 from django.core.checks import CheckMessage, register
 from django.db import DEFAULT_DB_ALIAS, connection, router
 from django.db.migrations.recorder import MigrationRecorder
+from django.db.models import Model
 from kombu.serialization import registry
 from psycopg import IsolationLevel
 
-from queues.conf import conf, dead_letter_store
+from queues.conf import UNVERSIONED, conf, dead_letter_store
 from queues.migrating import describe_drift
-from queues.models import InboxMessage
+from queues.routers import APP_LABELS
 from queues.schedule import PERIODIC_TASKS
 from queues.store import partitions
 
@@ -36,6 +39,19 @@ def check_dead_letter_store(**_: Any) -> list[CheckMessage]:
 
 
 @register()
+def check_build_name(**_: Any) -> list[CheckMessage]:
+    """Check that GENERATION names the code that is deployed, rather than nothing or this machine."""
+    if conf().generation == UNVERSIONED:
+        message = "The build has no name, so failures are not retried after a deployment."
+    elif conf().generation == socket.gethostname():
+        message = "The build is named after this host, so a new host looks like a deployment."
+    else:
+        return []
+    hint = 'Set QUEUES["GENERATION"] to a name that all workers of a release share, such as its Git revision.'
+    return [checks.Warning(message, hint=hint, id="queues.W007")]
+
+
+@register()
 def check_time_zones(**_: Any) -> list[CheckMessage]:
     """Check that datetimes are aware, because they are compared with the database's clock."""
     if settings.USE_TZ:
@@ -53,9 +69,9 @@ def check_database_settings(**_: Any) -> list[CheckMessage]:
         return [checks.Warning(message, hint=hint, id="queues.W002")]
 
     messages: list[CheckMessage] = []
-    if {router.db_for_read(InboxMessage), router.db_for_write(InboxMessage)} != {DEFAULT_DB_ALIAS}:
-        message = "A database router sends the queues' queries to a database other than the default one."
-        hint = 'Return "default" from db_for_read() and db_for_write() for the apps "queues" and "deadletters".'
+    if misrouted := sorted({model._meta.app_label for model in apps.get_models() if _is_misrouted(model)}):
+        message = f"A database router keeps models of {' and '.join(misrouted)} away from the default database."
+        hint = 'Put "queues.routers.DefaultDatabaseRouter" first in DATABASE_ROUTERS.'
         messages.append(checks.Error(message, hint=hint, id="queues.E003"))
     options = connection.settings_dict["OPTIONS"]
     if options.get("isolation_level", IsolationLevel.READ_COMMITTED) != IsolationLevel.READ_COMMITTED:
@@ -67,6 +83,13 @@ def check_database_settings(**_: Any) -> list[CheckMessage]:
         hint = 'Remove "server_side_binding" from the OPTIONS of the default database.'
         messages.append(checks.Warning(message, hint=hint, id="queues.W004"))
     return messages
+
+
+def _is_misrouted(model: type[Model]) -> bool:
+    return model._meta.app_label in APP_LABELS and not (
+        router.db_for_read(model) == router.db_for_write(model) == DEFAULT_DB_ALIAS
+        and router.allow_migrate_model(DEFAULT_DB_ALIAS, model)
+    )
 
 
 @register(checks.Tags.database)

@@ -11,13 +11,14 @@ from zoneinfo import ZoneInfo, available_timezones
 from django.conf import global_settings, settings
 from django.http import HttpRequest
 from django.shortcuts import resolve_url
-from django.urls import NoReverseMatch, Resolver404, ResolverMatch, is_valid_path, resolve, reverse
+from django.urls import NoReverseMatch, ResolverMatch, reverse
 from django.utils.http import url_has_allowed_host_and_scheme
 from django_htmx.middleware import HtmxDetails
 
 from deadletters.conf import conf
 from deadletters.core.timeouts import statement_timeout
 from deadletters.filters import LetterFilter
+from deadletters.web.common.routing import is_reachable, resolve_path
 
 T = TypeVar("T")
 
@@ -64,7 +65,7 @@ def wants_fragment(request: HttpRequest) -> bool:
 
 def get_login_url() -> str:
     """Return LOGIN_URL, or the admin's login page if the project has neither set nor routed a login page."""
-    if settings.LOGIN_URL == global_settings.LOGIN_URL and not is_valid_path(global_settings.LOGIN_URL):
+    if settings.LOGIN_URL == global_settings.LOGIN_URL and not is_reachable(global_settings.LOGIN_URL):
         with suppress(NoReverseMatch):
             return reverse("admin:login")
     return resolve_url(settings.LOGIN_URL)
@@ -124,8 +125,5 @@ def stream_with_timeout(chunks: Iterable[T]) -> Iterator[T]:
 
 
 def _resolve_dashboard_url(path: str) -> ResolverMatch | None:
-    try:
-        match = resolve(path)
-    except Resolver404:
-        return None
-    return match if match.app_name == "deadletters" else None
+    match = resolve_path(path)
+    return match if match and match.app_name == "deadletters" else None

@@ -1,21 +1,65 @@
 """System checks explain the settings that a host project gets wrong."""
 
+import socket
+from types import ModuleType
+
 import pytest
 from django.apps import apps
+from django.conf.urls.i18n import i18n_patterns
+from django.contrib import admin
 from django.core.checks import run_checks
+from django.core.management import call_command
 from django.db import connection
+from django.http import HttpResponse
+from django.test.utils import override_script_prefix
+from django.urls import include, path, re_path
+from django.utils import translation
 from psycopg import IsolationLevel
 
+from deadletters.web.common.http import get_login_url, get_parent_page
+from queues.conf import DEFAULT_CELERY_QUEUES
+
 urlpatterns = []
+DASHBOARD = path("ops/", include("deadletters.urls"))
+API = path("api/", include("deadletters.api.urls"))
+LOGIN = path("accounts/login/", HttpResponse, name="login")
+CATCH_ALL = re_path(r".*", HttpResponse)
+LOCALE_MIDDLEWARE = "django.middleware.locale.LocaleMiddleware"
 
 
 class ReplicaRouter:
+    def __init__(self, app_label):
+        self.app_label = app_label
+
     def db_for_read(self, model, **hints):
-        return "replica"
+        return "replica" if model._meta.app_label == self.app_label else None
 
 
-def get_check_ids():
-    messages = [message for message in run_checks() if (message.id or "").startswith(("queues.", "deadletters."))]
+class NoMigrationsRouter:
+    def allow_migrate(self, db, app_label, **hints):
+        return app_label != "deadletters"
+
+
+@pytest.fixture
+def route(settings, monkeypatch):
+    """Return a function that replaces the URLconf of a multilingual project."""
+    monkeypatch.setattr(translation, "_trans", type(translation._trans)())  # It reads USE_I18N only once.
+    settings.USE_I18N, settings.LOGIN_URL = True, "/accounts/login/"
+    settings.MIDDLEWARE = [*settings.MIDDLEWARE, LOCALE_MIDDLEWARE]
+
+    def replace_patterns(*patterns):
+        module = ModuleType("urls")
+        module.urlpatterns = list(patterns)
+        settings.ROOT_URLCONF = module
+
+    with translation.override("en"):
+        yield replace_patterns
+
+
+def get_check_ids(**options):
+    messages = [
+        message for message in run_checks(**options) if (message.id or "").startswith(("queues.", "deadletters."))
+    ]
     assert all(message.hint for message in messages)
     return {message.id for message in messages}
 
@@ -30,7 +74,8 @@ def test_configured_project_passes():
         ("QUEUES", {}, "queues.W001"),
         ("QUEUES", {"DEAD_LETTER_STORE": "missing.Store"}, "queues.E001"),
         ("USE_TZ", False, "queues.E002"),
-        ("DATABASE_ROUTERS", [ReplicaRouter()], "queues.E003"),
+        ("QUEUES", {}, "queues.W007"),
+        ("QUEUES", {"GENERATION": socket.gethostname()}, "queues.W007"),
         ("CELERY_TASK_CREATE_MISSING_QUEUES", False, "queues.E005"),
         ("CELERY_ACCEPT_CONTENT", ["pickle"], "queues.W006"),
         ("ROOT_URLCONF", __name__, "deadletters.W001"),
@@ -59,6 +104,79 @@ def test_unsupported_database_option_is_reported(monkeypatch, name, value, check
     monkeypatch.setitem(connection.settings_dict["OPTIONS"], name, value)
 
     assert get_check_ids() == {check_id}
+
+
+@pytest.mark.parametrize("router", [ReplicaRouter("queues"), ReplicaRouter("deadletters"), NoMigrationsRouter()])
+def test_router_is_reported_unless_ours_comes_first(settings, router):
+    settings.DATABASE_ROUTERS = [router]
+    assert "queues.E003" in get_check_ids()
+
+    settings.DATABASE_ROUTERS = ["queues.routers.DefaultDatabaseRouter", router]
+    assert get_check_ids() == set()
+
+
+def test_only_the_configured_queues_need_to_be_declared(settings):
+    settings.CELERY_TASK_CREATE_MISSING_QUEUES, settings.CELERY_TASK_QUEUES = False, {"letters": {}}
+    settings.QUEUES = {**settings.QUEUES, "CELERY_QUEUES": dict.fromkeys(DEFAULT_CELERY_QUEUES, "letters")}
+
+    assert get_check_ids() == set()
+
+
+@pytest.mark.parametrize("script_prefix", ["/", "/shop/"])
+@pytest.mark.parametrize("wrap", [lambda *patterns: patterns, i18n_patterns], ids=["plain", "i18n"])
+@pytest.mark.parametrize("earlier", [CATCH_ALL, path("ops/runs/", HttpResponse), path("api/<name>/", HttpResponse)])
+def test_earlier_url_pattern_is_reported(route, script_prefix, wrap, earlier):
+    with override_script_prefix(script_prefix):
+        route(LOGIN, *wrap(DASHBOARD, API), CATCH_ALL)
+        assert get_check_ids() == set()
+
+        route(LOGIN, *wrap(earlier, DASHBOARD, API))
+        assert get_check_ids() == {"deadletters.W003"}
+
+
+@pytest.mark.parametrize("script_prefix", ["/", "/shop/"])
+@pytest.mark.parametrize(
+    "url", ["accounts/login/", "accounts/login", "de/accounts/login/", "de/accounts/login?sso=1", "accounts/log%69n/"]
+)
+def test_login_url_may_redirect_to_its_page(route, settings, script_prefix, url):
+    route(DASHBOARD, path("admin/", admin.site.urls), *i18n_patterns(LOGIN))
+    settings.LOGIN_URL = script_prefix + url
+
+    with override_script_prefix(script_prefix):
+        assert get_check_ids() == set()
+        assert get_login_url() == settings.LOGIN_URL
+
+
+def test_login_url_is_reported_if_nothing_redirects_it(route, settings):
+    route(DASHBOARD, *i18n_patterns(LOGIN))
+    settings.MIDDLEWARE = [name for name in settings.MIDDLEWARE if name != LOCALE_MIDDLEWARE]
+    assert get_check_ids() == {"deadletters.W002"}
+
+    settings.APPEND_SLASH, settings.LOGIN_URL = False, "/en/accounts/login"
+    assert get_check_ids() == {"deadletters.W002"}
+
+
+def test_action_finds_its_page_under_a_script_prefix(route, rf):
+    route(DASHBOARD)
+
+    with override_script_prefix("/shop/"):
+        assert get_parent_page(rf.get("/ops/groups/triage", SCRIPT_NAME="/shop")) == "/shop/ops/groups/"
+
+
+def test_deploy_check_reports_uncollected_static_files(settings, tmp_path):
+    for settings.STATIC_ROOT in (None, tmp_path):
+        assert get_check_ids(include_deployment_checks=True) == {"deadletters.W004"}
+
+    call_command("collectstatic", interactive=False, verbosity=0)
+
+    assert get_check_ids(include_deployment_checks=True) == set()
+
+
+@pytest.mark.slow
+def test_project_without_a_build_of_psycopg_is_told_what_to_install(new_host):
+    new_host.append("psycopg.py", "raise ImportError('no pq wrapper available')")
+
+    assert "pip install 'psycopg[binary]'" in new_host.manage("check", check=False).stderr
 
 
 @pytest.mark.slow

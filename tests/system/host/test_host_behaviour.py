@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 
+from deadletters.models import RecoveryStatus
 from tests.support.host_project import create_database, get_conninfo, read_guide_block
 from tests.support.launcher import get_free_port, wait_until
 
@@ -17,6 +18,33 @@ import pytest
 def test_admin(admin_client, admin_user):
     assert admin_client.get("/admin/").status_code == 200
     admin_user.delete()
+"""
+FAIL_AND_RECOVER = """
+from bs4 import BeautifulSoup
+from django.core.management import call_command
+from deadletters.models import DeadLetter, FailureGroup
+from queues import Terminal, handles, send
+
+@handles("shop.ChargeCard")
+def charge(message):
+    if message.meta.cycle == 1:
+        raise Terminal("declined")
+
+send("shop.ChargeCard", {})
+call_command("queues", "drain", "all", "--until-empty")
+call_command("dead_letters", "run-scheduled")
+client, letter, links = sign_in(), DeadLetter.objects.get(), set()
+details = [f"letters/{letter.pk}/", f"groups/{FailureGroup.objects.get().pk}/"]
+for page in ["", "letters/", "groups/", "runs/", "queues/", "queues/workers/", "sources/", "audit/", *details]:
+    response = client.get(f"/dead-letters/{page}")
+    assert response.status_code == 200, page
+    links |= {link["href"] for link in BeautifulSoup(response.text, "html.parser").select("a[href]")}
+client.post(f"/dead-letters/letters/{letter.pk}/recover")
+call_command("queues", "drain", "all", "--until-empty")
+result = {
+    "status": DeadLetter.objects.get().recovery_status,
+    "other_links": [link for link in links if not link.startswith(("/dead-letters/", "#", "?"))],
+}
 """
 
 
@@ -298,25 +326,61 @@ def test_users_and_groups_can_live_in_another_database(new_host):
 
 
 @pytest.mark.slow
-def test_models_can_be_registered_with_the_hosts_admin_site(host):
-    host.append("mysite/settings.py", 'INSTALLED_APPS[0] = "django.contrib.admin.apps.SimpleAdminConfig"')
-    host.append("mysite/urls.py", 'admin_site = admin.AdminSite(name="office")')
-    host.append("mysite/urls.py", read_guide_block("Your own admin site"))
-    host.append("mysite/urls.py", 'urlpatterns[0] = path("office/", admin_site.urls)')
+def test_letter_is_recovered_although_the_host_reads_from_a_stale_replica(host):
+    host.evaluate("sign_in()")
+    with create_database(host.database) as replica:
+        host.append(
+            "mysite/settings.py",
+            f"""
+            DATABASES["replica"] = DATABASES["default"] | {{"NAME": "{replica}"}}
+            SESSION_ENGINE = "django.contrib.sessions.backends.signed_cookies"
 
+            class Router:
+                def db_for_read(self, model, **hints):
+                    return "replica"
+
+                def db_for_write(self, model, **hints):
+                    return "default"
+
+            DATABASE_ROUTERS = [Router()]
+            """,
+        )
+        assert "queues.E003" in host.manage("check", check=False).stderr
+        host.append("mysite/settings.py", read_guide_block("Database router"))
+        host.manage("migrate")
+
+        assert host.evaluate(FAIL_AND_RECOVER)["status"] == RecoveryStatus.RECOVERED
+
+
+@pytest.mark.slow
+def test_project_without_the_admin_can_recover_and_add_a_site_for_deadletters(host):
+    host.append(
+        "mysite/settings.py", 'INSTALLED_APPS.remove("django.contrib.admin")\nLOGIN_URL = "https://sso.example/"'
+    )
+    (host.directory / "mysite/urls.py").write_text(f"urlpatterns = []\n{read_guide_block('urls.py')}")
+    host.query("DROP TABLE django_admin_log; DELETE FROM django_migrations WHERE app = 'admin'")
+    host.manage("migrate")
+    host.manage("check", "--fail-level", "WARNING")
+    host.evaluate("from django.contrib.auth.models import User; User.objects.create_user('olga')")
+    host.evaluate(read_guide_block("Give a user access"))
+    host.evaluate("sign_in()")
+    host.query("UPDATE auth_user SET is_staff = true")
+
+    assert host.evaluate(FAIL_AND_RECOVER) == {"status": RecoveryStatus.RECOVERED, "other_links": []}
+
+    host.append("mysite/settings.py", read_guide_block("Admin app"))
+    host.append("mysite/urls.py", read_guide_block("Admin site for Deadletters"))
+    host.manage("migrate")
     result = host.evaluate("""
-        from django.contrib.auth.models import User
-
         client = sign_in()
-        User.objects.update(is_staff=True)
-        pages = ["deadletters/alertrule/add/", "deadletters/recoverypolicy/", "queues/sourcepause/"]
+        pages = [f"deadletters/{name}/add/" for name in ("alertrule", "recoverypolicy", "legalhold")] + ["auth/user/"]
         result = {
-            "statuses": [client.get(f"/office/{page}").status_code for page in pages],
-            "is_linked": 'href="/office/"' in client.get("/dead-letters/").text,
+            "statuses": [client.get(f"/dead-letters-admin/{page}").status_code for page in pages],
+            "is_linked": 'href="/dead-letters-admin/"' in client.get("/dead-letters/").text,
         }
     """)
 
-    assert result == {"statuses": [200, 200, 200], "is_linked": True}
+    assert result == {"statuses": [200, 200, 200, 404], "is_linked": True}
 
 
 @pytest.mark.slow

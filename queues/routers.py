@@ -1,0 +1,23 @@
+"""A database router for projects whose own routers would send Deadletters' queries elsewhere."""
+
+from typing import Any
+
+from django.db import DEFAULT_DB_ALIAS
+from django.db.models import Model
+
+APP_LABELS = ("queues", "deadletters")
+
+
+class DefaultDatabaseRouter:
+    """Keeps the queues and dead letters on the default database, and leaves other models to the next router.
+
+    Their queries share transactions and locks with SQL functions, which always run on the default connection.
+    """
+
+    def db_for_read(self, model: type[Model], **_: Any) -> str | None:
+        return DEFAULT_DB_ALIAS if model._meta.app_label in APP_LABELS else None
+
+    db_for_write = db_for_read
+
+    def allow_migrate(self, db: str, app_label: str, **_: Any) -> bool | None:
+        return db == DEFAULT_DB_ALIAS if app_label in APP_LABELS else None
