@@ -2,8 +2,16 @@
 
 from celery.signals import beat_init
 from django.apps import AppConfig
+from django.core.exceptions import ImproperlyConfigured
 from django.db.models.signals import post_migrate, pre_migrate
 from django.utils.module_loading import autodiscover_modules
+
+try:
+    import psycopg  # noqa: F401 - fails unless it finds an implementation of libpq
+except ImportError as exc:
+    raise ImproperlyConfigured(
+        "Deadletters needs a working psycopg 3. Run `pip install 'psycopg[binary]'`, or install the system's libpq."
+    ) from exc
 
 
 class QueuesConfig(AppConfig):

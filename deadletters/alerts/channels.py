@@ -3,7 +3,8 @@
 import json
 import logging
 from dataclasses import asdict, dataclass
-from typing import ClassVar
+from inspect import signature
+from typing import Any, ClassVar
 
 from deadletters.conf import conf
 from deadletters.models.alerts import ALERT_MESSAGE_TYPE
@@ -44,7 +45,7 @@ def enqueue(channel: str, notification: Notification) -> None:
 
 
 def send(channel: str, notification: Notification) -> None:
-    """Send a notification now, waiting at most TIMEOUT_SECONDS.
+    """Send a notification now, waiting at most TIMEOUT_SECONDS. Older versions of Apprise limit each socket call.
 
     Raises:
         AlertNotSent: The channel is unknown or invalid, or its service did not confirm the notification.
@@ -57,12 +58,13 @@ def send(channel: str, notification: Notification) -> None:
     client = Apprise()
     if not client.add(url):
         raise AlertNotSent(f"The URL of the channel {channel!r} is not a valid Apprise URL.")
+    options: dict[str, Any] = {"timeout": TIMEOUT_SECONDS} if "timeout" in signature(client.notify).parameters else {}
     result = client.notify(
         title=notification.title,
         body=notification.body,
         body_format=NotifyFormat.TEXT,
         notify_type=NotifyType.FAILURE,
-        timeout=TIMEOUT_SECONDS,
+        **options,
     )
     if not result:
         raise AlertNotSent(f"The channel {channel!r} did not accept the notification. The log has the details.")

@@ -163,7 +163,6 @@ class RabbitMQConnector(Connector):
                 routing_key=message.destination,
                 mandatory=True,
                 timeout=timeout,
-                confirm_timeout=timeout,
             )
         except BaseException as error:
             disconnect(connection)  # A late confirmation would be mistaken for that of the next message.

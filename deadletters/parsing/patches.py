@@ -5,6 +5,7 @@ masked value.
 """
 
 from contextlib import suppress
+from copy import deepcopy
 from dataclasses import dataclass
 from decimal import Decimal, InvalidOperation
 from typing import Any
@@ -161,7 +162,10 @@ def _apply_operation(document: Any, number: int, operation: dict[str, Any]) -> A
             source = resolve_pointer(document, operation["from" if name == "copy" else "path"])
             if MASK in dump_json(source):
                 raise PatchMismatch(ItemReason.PATCH_EXPOSES_SECRET)
-        document = JsonPatch([operation]).apply(document, in_place=True)
+            if name == "copy":  # Older versions of the library cannot copy the whole document.
+                operation = {"op": "add", "path": operation["path"], "value": source}
+        # Older versions also insert the value without copying it, so later operations would change the patch.
+        document = JsonPatch([deepcopy(operation)]).apply(document, in_place=True)
     except JsonPatchTestFailed as error:
         raise PatchMismatch(ItemReason.PATCH_TEST_FAILED, number=number) from error
     except (JsonPatchException, JsonPointerException, TypeError, ValueError) as error:

@@ -102,8 +102,7 @@ class Publisher:
                 content_encoding="utf-8",
                 headers=headers,
                 message_id=str(message.message_id),
-                timeout=conf().transport_timeout_seconds,
-                confirm_timeout=conf().transport_timeout_seconds,
+                timeout=conf().transport_timeout_seconds,  # Also limits the wait for the confirmation.
             )
         except TEMPORARY_REJECTIONS as exc:
             raise NotReady(f"The broker is not accepting messages: {str(exc) or type(exc).__name__}") from exc

@@ -77,6 +77,14 @@ def test_lock_pins_every_dependency_with_hashes(filename: str, extra_names: list
     assert all("--hash=sha256:" in entry for entry in re.split(r"\n(?=\w)", lock))
 
 
+def test_requirements_leave_versions_and_builds_to_the_host():
+    """Each has a floor, which `.ci/run` tests, and neither an upper bound nor an extra that could bring one."""
+    extras = PYPROJECT["project"]["optional-dependencies"]
+    requirements = [*PYPROJECT["project"]["dependencies"], *extras["alerts"], *extras["api"], *extras["sqs"]]
+
+    assert [line for line in requirements if not re.fullmatch(r"[\w-]+>=[\d.]+", line)] == []
+
+
 def test_no_message_suggests_installing_the_package_by_name() -> None:
     """The package is not on PyPI, so the name could install someone else's code."""
     sources = [path for package in ("deadletters", "queues") for path in (ROOT / package).rglob("*.py")]

@@ -174,7 +174,6 @@ def _publish(connection: Connection, message: Redelivery, timeout: float) -> Non
             delivery_mode="persistent",
             mandatory=True,
             timeout=timeout,
-            confirm_timeout=timeout,
             **{**defaults, **message.properties},
         )
     except TEMPORARY_REJECTIONS as error:

@@ -107,6 +107,12 @@ def test_payload_that_would_not_survive_is_rejected(payload, reason):
     assert get_mismatch(payload, {"op": "add", "path": "/b", "value": 1})[0] == reason
 
 
+def test_patch_gives_every_payload_the_same_result():
+    patch = Patch('[{"op": "add", "path": "/tags", "value": []}, {"op": "add", "path": "/tags/-", "value": "a"}]')
+
+    assert [patch.apply(b"{}").text for _ in range(2)] == ['{"tags":["a"]}'] * 2
+
+
 def test_repeated_copies_cannot_exhaust_memory():
     copies = [{"op": "copy", "from": "", "path": f"/{number}"} for number in range(50)]
 
