@@ -53,14 +53,14 @@ urlpatterns = [
     path("letters/<uuid:dead_letter_id>/live", detail.poll, name="letter_status"),
     path("letters/<uuid:dead_letter_id>/recover", letter_actions.recover, name="letter_recover"),
     path("letters/<uuid:dead_letter_id>/notes", letter_actions.add_note, name="letter_add_note"),
-    path("letters/<uuid:dead_letter_id>/assign", letter_actions.assign, name="letter_assign"),
-    path("letters/<uuid:dead_letter_id>/mute", letter_actions.mute, name="letter_mute"),
+    path("letters/<uuid:dead_letter_id>/assign", letter_actions.triage, {"name": "assign"}, name="letter_assign"),
+    path("letters/<uuid:dead_letter_id>/mute", letter_actions.triage, {"name": "mute"}, name="letter_mute"),
     path("letters/<uuid:dead_letter_id>/reveal", reveal.reveal, name="letter_reveal"),
     path("letters/<uuid:dead_letter_id>/edit", payload.edit, name="payload_edit"),
     path("letters/<uuid:dead_letter_id>/versions/<int:number>", payload.version, name="payload_version"),
     path("letters/<uuid:dead_letter_id>/versions/<int:number>/restore", payload.restore, name="payload_restore"),
     path("letters/<uuid:dead_letter_id>/purge", payload.purge, name="letter_purge"),
-    path("letters/<uuid:dead_letter_id>/decide", letter_actions.set_status, name="letter_set_status"),
+    path("letters/<uuid:dead_letter_id>/decide", letter_actions.triage, name="letter_set_status"),
     # Common attributes
     path("letters/attributes", common_attributes.common_attributes, name="common_attributes"),
     # Failure groups

@@ -1,7 +1,6 @@
 """Base forms for the editable model admins."""
 
 import json
-from hashlib import sha256
 from typing import TYPE_CHECKING, Any
 
 from django import forms
@@ -10,8 +9,10 @@ from django.core.exceptions import ValidationError
 from django.core.serializers.json import DjangoJSONEncoder
 from django.db.models import Model
 
+from deadletters.core.digests import get_digest
 from deadletters.core.exceptions import add_service_error
-from deadletters.letters.services.changes import MAX_BUILD, MAX_OWNER
+from deadletters.core.fields import ReasonField
+from deadletters.letters.forms import TriageForm as ServiceForm
 
 if TYPE_CHECKING:
     _ModelForm = forms.ModelForm[Any]
@@ -25,24 +26,10 @@ def serialize_row(obj: Model) -> dict[str, Any]:
     return dict(json.loads(json.dumps(columns, cls=DjangoJSONEncoder)))
 
 
-class OptionalTextField(forms.CharField):
-    """An optional single-line text input."""
-
-    widget = AdminTextInputWidget
-
-    def __init__(self, **kwargs: Any) -> None:
-        super().__init__(required=False, **kwargs)
-
-
 class TriageForm(_ModelForm):
-    """The triage fields common to letters and groups. A service saves the values; see `TriageAdmin`."""
+    """The base of the forms for letters and groups. A service validates and saves the values; see `TriageAdmin`."""
 
-    owner = OptionalTextField(max_length=MAX_OWNER)
-    muted_until = forms.SplitDateTimeField(required=False, widget=AdminSplitDateTime, label="Mute until")
-    muted_until_generation = OptionalTextField(
-        max_length=MAX_BUILD, label="Mute until build", help_text="Unmutes when a worker starts on this build."
-    )
-    reason = OptionalTextField(max_length=500, help_text="Recorded in the audit log.")
+    reason = ReasonField(widget=AdminTextInputWidget)
     row_version = forms.IntegerField(widget=forms.HiddenInput)
 
     service_error: ValidationError | None = None
@@ -56,6 +43,17 @@ class TriageForm(_ModelForm):
             add_service_error(self, self.service_error)
 
 
+def build_triage_form(service_form: type[ServiceForm]) -> Any:
+    """Return a subclass of `TriageForm` that has the fields of a service's form, with the admin's widgets."""
+    fields = {name: service_form.copy_field(name) for name in service_form.base_fields}
+    for name, field in fields.items():
+        if isinstance(field, forms.DateTimeField):
+            fields[name] = forms.SplitDateTimeField(label=field.label, required=False, widget=AdminSplitDateTime)
+        elif isinstance(field, forms.CharField):
+            field.widget = AdminTextInputWidget({"maxlength": field.max_length})
+    return type(service_form.__name__, (TriageForm,), fields)
+
+
 class OptimisticLockForm(_ModelForm):
     """Rejects a submission if the row has changed since the form was rendered. For models without a row version."""
 
@@ -64,17 +62,14 @@ class OptimisticLockForm(_ModelForm):
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         if self.instance.pk:
-            self.initial["row_digest"] = _get_digest(self.instance)
+            self.fields["row_digest"].required = True
+            self.initial["row_digest"] = get_digest(serialize_row(self.instance))
 
     def clean(self) -> None:
         super().clean()
         if digest := self.cleaned_data.get("row_digest"):
             # The admin validates and saves in one transaction, so this lock is held until the row is saved.
             current = type(self.instance).objects.select_for_update().filter(pk=self.instance.pk).first()
-            if current is None or digest != _get_digest(current):
+            if current is None or digest != get_digest(serialize_row(current)):
                 message = "This record has changed since you opened it. Nothing was saved. Reload the page."
                 self.add_error(None, ValidationError(message, code="stale"))
-
-
-def _get_digest(obj: Model) -> str:
-    return sha256(json.dumps(serialize_row(obj), sort_keys=True).encode()).hexdigest()

@@ -3,9 +3,7 @@
 from datetime import timedelta
 from typing import Any
 
-from django import forms
 from django.contrib import admin
-from django.contrib.admin.widgets import AdminIntegerFieldWidget
 from django.db.models import Q
 from django.utils import timezone
 
@@ -15,18 +13,11 @@ from deadletters.admin.columns import (
     admin_link,
     notes_table,
 )
-from deadletters.admin.forms import OptionalTextField, TriageForm
+from deadletters.admin.forms import build_triage_form
 from deadletters.groups.queries import counts
 from deadletters.groups.services import change_group
-from deadletters.letters.services.changes import (
-    MAX_BUILD,
-    MAX_COUNT,
-    MAX_RUNBOOK,
-    MAX_TICKET,
-    SETTABLE_STATES,
-)
+from deadletters.letters.forms import SETTABLE_STATES, GroupTriageForm
 from deadletters.models import (
-    Disposition,
     FailureGroup,
     GroupFingerprint,
     GroupState,
@@ -38,35 +29,12 @@ from queues.models import Source
 TREND_WINDOW = timedelta(days=2)
 
 
-class GroupForm(TriageForm):
-    state = forms.ChoiceField(help_text="Held and regressed are set automatically.")
-    fixed_in_generation = OptionalTextField(
-        max_length=MAX_BUILD,
-        label="Fixed in build",
-        help_text="Required for the state “fixed”. Letters are replayed on this build.",
-    )
-    operator_disposition = forms.TypedChoiceField(
-        coerce=int,
-        choices=[(Disposition.NONE.value, "None"), (Disposition.HOLD_INDEFINITELY.value, "Hold")],
-        label="Decision",
-        help_text="Holds current and future letters, except those that have their own decision.",
-    )
-    muted_until_count = forms.IntegerField(
-        required=False,
-        min_value=1,
-        max_value=MAX_COUNT,
-        widget=AdminIntegerFieldWidget,
-        label="Mute until count",
-        help_text="Unmutes when the group has this many letters.",
-    )
-    ticket = OptionalTextField(max_length=MAX_TICKET)
-    runbook = OptionalTextField(max_length=MAX_RUNBOOK, help_text="A URL or short instructions.")
-
+class GroupForm(build_triage_form(GroupTriageForm)):  # type: ignore[misc]
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         states = dict.fromkeys([self.instance.state, *SETTABLE_STATES])
         if "state" in self.fields:
-            self.fields["state"].choices = [(state, GroupState(state).label) for state in states]  # type: ignore[attr-defined]
+            self.fields["state"].choices = [(state, GroupState(state).label) for state in states]
 
 
 @admin.register(FailureGroup)

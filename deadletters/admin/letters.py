@@ -1,11 +1,12 @@
 """The admin for dead letters."""
 
 from collections.abc import Iterable
+from copy import deepcopy
 from typing import Any
 
 from django import forms
 from django.contrib import admin
-from django.db.models import QuerySet
+from django.db.models import BLANK_CHOICE_DASH, QuerySet
 from django.http import HttpRequest
 
 from deadletters.admin.base import TriageAdmin
@@ -15,12 +16,14 @@ from deadletters.admin.columns import (
     notes_table,
     reason_label,
 )
-from deadletters.admin.forms import TriageForm
+from deadletters.admin.forms import build_triage_form
 from deadletters.core.labels import get_label
 from deadletters.filters import reason_name
 from deadletters.groups.queries import counts
+from deadletters.letters.actions import TRIAGE_ACTIONS
+from deadletters.letters.forms import LetterTriageForm
 from deadletters.letters.services import change_letter
-from deadletters.models import DeadLetter, Disposition, RecoveryStatus
+from deadletters.models import DeadLetter, RecoveryStatus
 from deadletters.models.letters import EARLIEST_TIME
 from queues.admin.base import MAX_LINE, masked, table
 from queues.core.outcomes import FailureReason
@@ -44,13 +47,9 @@ class ReasonFilter(admin.SimpleListFilter):
         return queryset.filter(failure_reason=self.value()) if self.value() in allowed else queryset
 
 
-class LetterForm(TriageForm):
-    operator_disposition = forms.TypedChoiceField(
-        label="Decision",
-        choices=Disposition.choices,
-        coerce=int,
-        help_text="Overrides recovery policies and updates the recovery status.",
-    )
+class LetterForm(build_triage_form(LetterTriageForm)):  # type: ignore[misc]
+    # The service validates the action, so the choices only fill the menu.
+    action = forms.CharField(required=False, widget=forms.Select, help_text="Applied when you save.")
 
 
 @admin.register(DeadLetter)
@@ -65,7 +64,7 @@ class DeadLetterAdmin(TriageAdmin):
         masked("error_line", "error", limit=MAX_LINE), reason_label, "operator_disposition", "owner",
         "occurrence_count",
     )  # fmt: skip
-    triage_fields = ("owner", "operator_disposition", "muted_until", "muted_until_generation")
+    triage_fields = ("action", *LetterTriageForm.base_fields)
     readonly_fieldsets = {
         "Failure": (
             cause_label, reason_label, masked("error_line", "error"), "error_fingerprint", "error_fingerprint_version",
@@ -78,8 +77,8 @@ class DeadLetterAdmin(TriageAdmin):
             "stream_id", "cycle", "envelope_bytes",
         ),
         "Recovery": (
-            "recovery_status", "recovery_attempts", "recoveries_total", "last_recovery_at", "next_recovery_at",
-            "recovered_at", "retried_on_generations", "current_item_id", "operator_actor",
+            "recovery_status", "operator_disposition", "recovery_attempts", "recoveries_total", "last_recovery_at",
+            "next_recovery_at", "recovered_at", "retried_on_generations", "current_item_id", "operator_actor",
             masked("operator_notes"), "fingerprint_checked_at",
         ),
         "Related records": ("subjects_table", "occurrences_table", "payloads_table", notes_table),
@@ -88,8 +87,30 @@ class DeadLetterAdmin(TriageAdmin):
     def get_queryset(self, request: HttpRequest) -> QuerySet[DeadLetter]:
         return super().get_queryset(request).filter(dead_lettered_at__gte=EARLIEST_TIME)
 
+    def has_change_permission(self, request: HttpRequest, obj: Any = None) -> bool:
+        may_act = any(request.user.has_perm(action.permission) for action in TRIAGE_ACTIONS.values())
+        return may_act and self.has_view_permission(request)
+
+    def get_fieldsets(self, request: HttpRequest, obj: Any = None) -> Any:
+        fieldsets = super().get_fieldsets(request, obj)
+        if not self.has_change_permission(request, obj):
+            fieldsets[0][1]["fields"].remove("action")
+        return fieldsets
+
+    def get_form(self, request: HttpRequest, obj: Any = None, change: bool = False, **kwargs: Any) -> Any:
+        form_class = super().get_form(request, obj, change, **kwargs)
+        choices = [
+            (action.name, action.label)
+            for action in TRIAGE_ACTIONS.values()
+            if action.values and obj and action.applies_to(obj) and request.user.has_perm(action.permission)
+        ]
+        field = deepcopy(form_class.base_fields["action"])  # Declared fields are shared between requests.
+        field.widget.choices = [*BLANK_CHOICE_DASH, *choices]
+        form_class.base_fields["action"] = field
+        return form_class
+
     def call_service(self, obj: DeadLetter, **kwargs: Any) -> None:
-        change_letter(dead_letter_id=obj.pk, **kwargs)
+        change_letter(dead_letter_id=obj.pk, action=kwargs["changes"].pop("action", ""), **kwargs)
 
     @admin.display(description="subjects")
     def subjects_table(self, letter: DeadLetter) -> str:

@@ -63,6 +63,7 @@ class RecoveryPolicyAdmin(AuditedAdmin):
     """Previews the effect of a change on existing letters, applies it on save and audits the counts."""
 
     audit_name = "policy"
+    required_permissions = (permissions.VIEW, permissions.RECOVER)  # A change can make existing letters due.
     form = PolicyForm
     ordering = ("cause", "id")
     list_display = (

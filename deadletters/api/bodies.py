@@ -4,15 +4,18 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import Any
 
+from django import forms
 from django.core.exceptions import ValidationError
 from django.utils.translation import gettext as _
 from rest_framework import ISO_8601, serializers
 
+from deadletters.core.fields import MAX_REASON
 from deadletters.filters import DISPOSITIONS, LetterFilter
 from deadletters.filters.fields import MAX_NAME
 from deadletters.filters.selection import MAX_SELECTED, Letters, Matching
+from deadletters.letters.actions import TRIAGE_ACTIONS
+from deadletters.letters.forms import GroupTriageForm, LetterTriageForm, TriageForm
 from deadletters.letters.services import MAX_NOTE
-from deadletters.letters.services.changes import MAX_REASON, SETTABLE_STATES
 from deadletters.recovery.services import CONFIRM_ABOVE
 
 CLEARABLE: Mapping[str, Any] = {"required": False, "allow_null": True}
@@ -36,6 +39,15 @@ class DispositionField(serializers.ChoiceField):
         return DISPOSITIONS[super().to_internal_value(data)]
 
 
+FIELD_CLASSES: Mapping[type, Any] = {
+    forms.DateTimeField: TimeField,
+    forms.IntegerField: serializers.IntegerField,
+    forms.BooleanField: serializers.BooleanField,
+    forms.Field: serializers.CharField,
+}
+"""The serializer field for each kind of form field."""
+
+
 class Body(serializers.Serializer):
     # Unknown keys are errors, because ignoring a misspelt `version` or `rate` would disable a safeguard.
     def to_internal_value(self, data: Any) -> Any:
@@ -56,21 +68,38 @@ class VersionedAction(Action):
     )
 
 
-class LetterChanges(VersionedAction):
-    owner = serializers.CharField(**CLEARABLE)
-    # "retry_now" is not offered, because it would recover a letter without the permission to do so.
-    disposition = DispositionField(["none", "hold", "give_up"], source="operator_disposition", required=False)
-    muted_until = TimeField(**CLEARABLE)
-    muted_until_build = serializers.CharField(source="muted_until_generation", **CLEARABLE)
+class TriageChanges(VersionedAction):
+    # Takes its fields from the service's form, which validates the values. The API says "build" for "generation".
+    form_class: type[TriageForm]
+
+    def get_fields(self) -> dict[str, Any]:
+        fields: dict[str, Any] = super().get_fields()
+        for column, form_field in self.form_class.base_fields.items():
+            if any(field.source == column for field in fields.values()):
+                continue
+            name = column.replace("generation", "build")
+            options = {"required": False, "source": None if name == column else column}
+            if isinstance(form_field, forms.ChoiceField):
+                fields[name] = serializers.ChoiceField([value for value, _label in form_field.choices], **options)  # type: ignore[union-attr]
+            else:
+                field_class = next(api for form, api in FIELD_CLASSES.items() if isinstance(form_field, form))
+                fields[name] = field_class(allow_null=True, **options)
+        return fields
 
 
-class GroupChanges(LetterChanges):
+class LetterChanges(TriageChanges):
+    form_class = LetterTriageForm
+
+    action = serializers.ChoiceField([name for name, action in TRIAGE_ACTIONS.items() if action.values], required=False)
+    disposition = DispositionField(
+        list(DISPOSITIONS), source="operator_disposition", required=False, help_text="An alternative to `action`."
+    )
+
+
+class GroupChanges(TriageChanges):
+    form_class = GroupTriageForm
+
     disposition = DispositionField(["none", "hold"], source="operator_disposition", required=False)
-    state = serializers.ChoiceField([state.value for state in SETTABLE_STATES], required=False)
-    fixed_in_build = serializers.CharField(source="fixed_in_generation", **CLEARABLE)
-    muted_until_count = serializers.IntegerField(**CLEARABLE)
-    ticket = serializers.CharField(**CLEARABLE)
-    runbook = serializers.CharField(**CLEARABLE)
 
 
 class NewNote(Body):

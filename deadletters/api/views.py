@@ -18,7 +18,6 @@ from deadletters.api import bodies, shapes
 from deadletters.api.base import Endpoint, Operation
 from deadletters.api.responses import error_response
 from deadletters.connectors import jsonlines, reporting
-from deadletters.core.exceptions import StaleChange
 from deadletters.core.permissions import RECOVER, REPORT, TRIAGE, VIEW
 from deadletters.filters import (
     CursorPage,
@@ -37,6 +36,7 @@ from deadletters.groups.queries import lookup
 from deadletters.groups.queries.group_rows import build_rows
 from deadletters.groups.services import change_group
 from deadletters.letters import services
+from deadletters.letters.actions import ACTIONS
 from deadletters.letters.queries import detail, listing
 from deadletters.models import DeadLetter, DeadLetterSubject, Note
 from deadletters.recovery import services as run_services
@@ -50,6 +50,7 @@ from queues.core.redaction import mask_subject, mask_text
 JSON = dict[str, Any]
 CAN_TRIAGE = (VIEW, TRIAGE)
 CAN_RECOVER = (VIEW, RECOVER)
+CAN_NOTE = (VIEW, ACTIONS["note"].permission)
 CREATED = HTTPStatus.CREATED
 
 
@@ -96,12 +97,21 @@ class LetterDetail(Endpoint):
         """Read a letter with its history and masked payload."""
         return _serialize_letter(dead_letter_id)
 
-    @Operation(id="triage_letter", permissions=CAN_TRIAGE, body=bodies.LetterChanges, response=shapes.Outcome)
+    @Operation(id="triage_letter", body=bodies.LetterChanges, response=shapes.Outcome)
     def patch(self, request: Request, dead_letter_id: UUID, data: JSON) -> JSON:
-        """Assign, mute, hold or give up a letter. The disposition `none` releases or reopens it."""
+        """Apply an action to a letter, or change its fields. The disposition `none` releases or reopens it.
+
+        Each change also needs its own permission, which is `deadletters.triage` except for `retry_now`.
+        """
         reason, version = data.pop("reason", ""), data.pop("row_version", None)
+        action = data.pop("action", "")
         changes = services.change_letter(
-            dead_letter_id=dead_letter_id, user=request.user, changes=data, reason=reason, row_version=version
+            dead_letter_id=dead_letter_id,
+            user=request.user,
+            action=action,
+            changes=data,
+            reason=reason,
+            row_version=version,
         )
         return {"dead_letter_id": str(dead_letter_id), "outcome": "changed" if changes else "unchanged"}
 
@@ -109,16 +119,13 @@ class LetterDetail(Endpoint):
 class LetterRecover(Endpoint):
     @Operation(
         id="recover_letter",
-        permissions=CAN_RECOVER,
+        permissions=(VIEW, ACTIONS["recover"].permission),
         body=bodies.VersionedAction,
         response=shapes.Outcome,
         status=HTTPStatus.ACCEPTED,
     )
     def post(self, request: Request, dead_letter_id: UUID, data: JSON) -> JSON | HttpResponse:
         """Send a letter back to its queue. Read the letter for the outcome. The `code` of a 409 gives the obstacle."""
-        letter = DeadLetter.objects.locked().only("row_version").get(pk=dead_letter_id)
-        if data.pop("row_version", None) not in (None, letter.row_version):
-            raise StaleChange
         recovery = services.recover(dead_letter_id=dead_letter_id, user=request.user, **data)
         if not recovery.is_sent:  # Raising an exception would roll back the audit entry.
             return error_response(HTTPStatus.CONFLICT, recovery.result.value, _("The letter was not sent."))
@@ -131,7 +138,7 @@ class LetterNotes(Endpoint):
         """List a letter's notes, newest first."""
         return _list_notes(filters, dead_letter=DeadLetter.objects.only("pk").get(pk=dead_letter_id))
 
-    @Operation(id="add_letter_note", permissions=CAN_TRIAGE, body=bodies.NewNote, response=shapes.Note, status=CREATED)
+    @Operation(id="add_letter_note", permissions=CAN_NOTE, body=bodies.NewNote, response=shapes.Note, status=CREATED)
     def post(self, request: Request, dead_letter_id: UUID, data: JSON) -> JSON:
         """Add a note to a letter."""
         note = services.add_note(dead_letter_id=dead_letter_id, text=data["text"], user=request.user)
@@ -154,7 +161,7 @@ class GroupDetail(Endpoint):
 
     @Operation(id="triage_group", permissions=CAN_TRIAGE, body=bodies.GroupChanges, response=shapes.Group)
     def patch(self, request: Request, group_id: UUID, data: JSON) -> JSON:
-        """Assign, mute, hold or resolve a group."""
+        """Assign, mute, hold or resolve a group. The state `fixed` also needs `deadletters.recover`."""
         reason, version = data.pop("reason", ""), data.pop("row_version", None)
         change_group(group_id=group_id, user=request.user, changes=data, reason=reason, row_version=version)
         return _serialize_group(group_id)
@@ -166,7 +173,7 @@ class GroupNotes(Endpoint):
         """List a group's notes, newest first."""
         return _list_notes(filters, group=lookup.get_group(group_id))
 
-    @Operation(id="add_group_note", permissions=CAN_TRIAGE, body=bodies.NewNote, response=shapes.Note, status=CREATED)
+    @Operation(id="add_group_note", permissions=CAN_NOTE, body=bodies.NewNote, response=shapes.Note, status=CREATED)
     def post(self, request: Request, group_id: UUID, data: JSON) -> JSON:
         """Add a note to a group."""
         note = services.add_note(group_id=lookup.get_group(group_id).pk, text=data["text"], user=request.user)
@@ -188,7 +195,7 @@ class SubjectNotes(Endpoint):
         return _list_notes(filters, subject_key=_find_subject(filters.type, filters.id))
 
     @Operation(
-        id="add_subject_note", permissions=CAN_TRIAGE, body=bodies.NewSubjectNote, response=shapes.Note, status=CREATED
+        id="add_subject_note", permissions=CAN_NOTE, body=bodies.NewSubjectNote, response=shapes.Note, status=CREATED
     )
     def post(self, request: Request, data: JSON) -> JSON:
         """Add a note to a subject."""

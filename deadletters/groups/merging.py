@@ -42,7 +42,8 @@ def merge_groups(
     Args:
         target_id: The group that remains.
         source_ids: The groups to merge into it.
-        user: Needs the triage permission.
+        user: Needs the triage permission. If the target stays fixed in a build, the letters that it receives can be
+            replayed, so that also needs the recover permission.
         reason: A comment for the audit log.
         row_versions: The versions that the user saw, by group ID. Groups that are not listed are not checked.
 
@@ -85,6 +86,8 @@ def merge_groups(
             target.state, target.state_at = GroupState.ONGOING, timezone.now()
         regrouping.inherit_triage(source, target)
         source.delete()
+    if target.state == GroupState.FIXED:
+        log.authorize(user, permissions.RECOVER)
     regrouping.save_regrouped(target)
     regrouping.transfer_letter_holds(DeadLetter.objects.filter(held_by_group__in=groups), target)
     apply.enqueue_group_update(target_id)

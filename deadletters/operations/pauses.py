@@ -12,7 +12,6 @@ from deadletters.audit import log
 from deadletters.audit.log import authorize
 from deadletters.core import permissions
 from deadletters.core.exceptions import AlreadyPaused, field_error
-from deadletters.letters.services import changes
 from queues import wakeups
 from queues.core.sources import SOURCES
 from queues.core.text import make_storable
@@ -103,10 +102,10 @@ def retry_destination(*, name: str, user: Any, reason: str = "") -> bool:
     """Retry an unreachable destination now. Return False if its circuit is already closed.
 
     Raises:
-        PermissionDenied: The user lacks the triage permission.
+        PermissionDenied: The user lacks the recover permission.
         Destination.DoesNotExist: There is no such destination.
     """
-    actor = authorize(user, permissions.TRIAGE)
+    actor = authorize(user, permissions.RECOVER)
     destination = Destination.objects.select_for_update().get(name=name)
     if destination.state == CircuitState.CLOSED:
         return False
@@ -155,7 +154,8 @@ def check_pause(*, source: str | None, kind: str | None, value: str | None, unti
 
 
 def _check_until(until: datetime | None) -> None:
-    changes.datetime_cleaner("until")(until)
+    if until is not None and until.tzinfo is None:
+        raise field_error("until", _("must be a date and time with a time zone"))
     if until is not None and until <= controls.database_now():
         raise field_error("until", _("must be in the future"))
 

@@ -1,9 +1,9 @@
-"""Status transitions and automatic recovery rules, as pure functions.
+"""Automatic recovery rules, as pure functions.
 
 SQL functions change the rows. The tests in `tests/db/policies` check that the SQL agrees with these rules.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from enum import StrEnum
@@ -24,93 +24,7 @@ BREAKER_SHARE = 0.5
 BREAKER_WINDOW = timedelta(hours=1)
 
 
-class Event(StrEnum):
-    """An event that can change a letter's status."""
-
-    # Delivery
-    SENT = "sent"
-    HANDLED = "handled"
-    DEAD_LETTERED = "dead_lettered"
-    TIMED_OUT = "timed_out"
-    # Operator actions
-    RETRY_NOW = "retry_now"
-    HOLD = "hold"
-    RELEASE = "release"
-    GIVE_UP = "give_up"
-    REOPEN = "reopen"
-    # The policy's recoveries are exhausted
-    POLICY_HOLD = "policy_hold"
-    POLICY_GIVE_UP = "policy_give_up"
-
-
 _RECOVERABLE = (RecoveryStatus.PENDING, RecoveryStatus.HELD)
-
-TRANSITIONS: Mapping[tuple[RecoveryStatus, Event], RecoveryStatus] = {
-    **{(status, Event.SENT): RecoveryStatus.RECOVERING for status in _RECOVERABLE},
-    # A success is recorded even if an operator held or gave up the letter in the meantime.
-    **{(status, Event.HANDLED): RecoveryStatus.RECOVERED for status in RecoveryStatus},
-    # A disposition overrides this; see `status_after_dead_lettering`.
-    **{(status, Event.DEAD_LETTERED): RecoveryStatus.PENDING for status in RecoveryStatus},
-    (RecoveryStatus.RECOVERING, Event.TIMED_OUT): RecoveryStatus.HELD,
-    # During a recovery, operator actions change only the disposition.
-    **{
-        (RecoveryStatus.RECOVERING, event): RecoveryStatus.RECOVERING
-        for event in (Event.RETRY_NOW, Event.HOLD, Event.RELEASE, Event.GIVE_UP)
-    },
-    **{(status, Event.RETRY_NOW): RecoveryStatus.PENDING for status in _RECOVERABLE},
-    **{(status, Event.HOLD): RecoveryStatus.HELD for status in _RECOVERABLE},
-    **{(status, Event.RELEASE): RecoveryStatus.PENDING for status in _RECOVERABLE},
-    **{(status, Event.GIVE_UP): RecoveryStatus.PERMANENTLY_FAILED for status in _RECOVERABLE},
-    # An operator can confirm a policy's decision to give up.
-    (RecoveryStatus.PERMANENTLY_FAILED, Event.GIVE_UP): RecoveryStatus.PERMANENTLY_FAILED,
-    (RecoveryStatus.PERMANENTLY_FAILED, Event.REOPEN): RecoveryStatus.PENDING,
-    # An operator who knows that a redelivered message was lost can reopen its letter and recover it again.
-    (RecoveryStatus.REDELIVERED, Event.REOPEN): RecoveryStatus.PENDING,
-    (RecoveryStatus.PENDING, Event.POLICY_HOLD): RecoveryStatus.HELD,
-    (RecoveryStatus.PENDING, Event.POLICY_GIVE_UP): RecoveryStatus.PERMANENTLY_FAILED,
-}
-"""Maps (status, event) to the next status. Other combinations are not allowed."""
-
-_DISPOSITION_BY_ACTION = {
-    Event.RETRY_NOW: Disposition.RETRY_NOW,
-    Event.HOLD: Disposition.HOLD_INDEFINITELY,
-    Event.RELEASE: Disposition.NONE,
-    Event.GIVE_UP: Disposition.MARK_PERMANENTLY_FAILED,
-    Event.REOPEN: Disposition.NONE,
-}
-
-
-def next_status(status: int, event: Event) -> RecoveryStatus | None:
-    """Return the status after an event, or None if the event is not allowed."""
-    return TRANSITIONS.get((RecoveryStatus(status), event))
-
-
-def available_actions(status: int, disposition: int) -> Sequence[Event]:
-    """Return the triage actions to offer for a letter."""
-    while_recovering = [Event.HOLD, Event.GIVE_UP] if disposition == Disposition.NONE else [Event.RELEASE]
-    return {
-        RecoveryStatus.PENDING: [Event.HOLD, Event.GIVE_UP],
-        RecoveryStatus.RECOVERING: while_recovering,
-        RecoveryStatus.HELD: [Event.RELEASE, Event.GIVE_UP],
-        RecoveryStatus.PERMANENTLY_FAILED: [Event.REOPEN],
-        RecoveryStatus.REDELIVERED: [Event.REOPEN],
-    }.get(RecoveryStatus(status), [])
-
-
-def next_disposition(disposition: int, event: Event) -> Disposition:
-    """Return the disposition after an allowed event. Sending a letter clears "retry now"."""
-    if event is Event.SENT and disposition == Disposition.RETRY_NOW:
-        return Disposition.NONE
-    return _DISPOSITION_BY_ACTION.get(event, Disposition(disposition))
-
-
-def status_after_dead_lettering(status: int, disposition: int) -> RecoveryStatus:
-    """Return the status of a letter whose message was dead-lettered again, before its policy is applied."""
-    if disposition == Disposition.HOLD_INDEFINITELY:
-        return RecoveryStatus.HELD
-    if disposition == Disposition.MARK_PERMANENTLY_FAILED:
-        return RecoveryStatus.PERMANENTLY_FAILED
-    return TRANSITIONS[RecoveryStatus(status), Event.DEAD_LETTERED]
 
 
 @dataclass(frozen=True, kw_only=True)

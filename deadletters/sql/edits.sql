@@ -3,39 +3,20 @@
 -- A restored version keeps its message id. An edit always gets a new id, which the letter adopts when it is recovered.
 -- Reusing the id of an identical version would tell an editor that they had guessed a masked value.
 --
--- Arguments: p_row_version is the letter version that the editor saw. p_event_data, p_raw and p_bytes are the new JSON,
---   its exact bytes if jsonb cannot represent them, and its size. If p_version is not NULL, that version is copied
---   instead. p_limit is the maximum number of versions.
--- Returns: an empty outcome and the new version number. If nothing was changed, the outcome is the reason: 'gone',
---   'recovering', 'recovered', 'given_up', 'redelivered', 'read_only_source', 'immutable_event',
---   'stale', 'too_many_versions' or 'unknown_version'.
--- Locks: the letter.
-CREATE FUNCTION deadletters_edit_payload(
-    p_dead_letter_id uuid, p_row_version integer, p_event_data jsonb, p_raw bytea, p_bytes integer, p_version integer,
-    p_editor text, p_reason text, p_limit integer, p_now timestamptz DEFAULT clock_timestamp(),
-    OUT outcome text, OUT version integer
-) LANGUAGE plpgsql AS $$
-#variable_conflict use_column
+-- Arguments: p_event_data, p_raw and p_bytes are the new JSON, its exact bytes if jsonb cannot represent them, and its
+--   size. If p_version is not NULL, that version is copied instead.
+-- Returns the new version number. Raises no_data_found if the letter or p_version does not exist.
+-- Locks: the letter. The caller locks it first, and checks that it may be edited.
+CREATE FUNCTION deadletters_save_payload(
+    p_dead_letter_id uuid, p_event_data jsonb, p_raw bytea, p_bytes integer, p_version integer,
+    p_editor text, p_reason text, p_now timestamptz DEFAULT clock_timestamp()
+) RETURNS integer LANGUAGE plpgsql AS $$
 DECLARE
     v_letter wh_dead_letters;
     v_new deadletters_payload_versions;
+    v_version integer;
 BEGIN
-    SELECT * INTO v_letter FROM wh_dead_letters l WHERE l.dead_letter_id = p_dead_letter_id FOR UPDATE;
-    outcome := CASE
-        WHEN NOT FOUND THEN 'gone'
-        WHEN v_letter.recovery_status = 1 THEN 'recovering'
-        WHEN v_letter.recovery_status = 3 THEN 'recovered'
-        WHEN v_letter.recovery_status = 4 THEN 'given_up'
-        WHEN v_letter.recovery_status = 5 THEN 'redelivered'
-        WHEN v_letter.origin ? 'is_read_only' THEN 'read_only_source'
-        WHEN v_letter.source_table = 'wh_perspective_events' THEN 'immutable_event'
-        WHEN v_letter.row_version <> p_row_version THEN 'stale'
-        WHEN coalesce(v_letter.edited_version, 1) >= p_limit THEN 'too_many_versions'
-        ELSE '' END;
-    IF outcome <> '' THEN
-        RETURN;
-    END IF;
-
+    SELECT * INTO STRICT v_letter FROM wh_dead_letters l WHERE l.dead_letter_id = p_dead_letter_id FOR UPDATE;
     IF v_letter.edited_version IS NULL THEN
         INSERT INTO deadletters_payload_versions (
                dead_letter_id, version, envelope, envelope_raw, envelope_bytes, message_id, at)
@@ -50,20 +31,17 @@ BEGIN
         v_new.envelope_bytes := p_bytes;
         v_new.message_id := gen_random_uuid();
     ELSE
-        SELECT * INTO v_new FROM deadletters_payload_versions p
+        SELECT * INTO STRICT v_new FROM deadletters_payload_versions p
          WHERE p.dead_letter_id = p_dead_letter_id AND p.version = p_version;
-        IF NOT FOUND THEN
-            outcome := 'unknown_version';
-            RETURN;
-        END IF;
     END IF;
-    version := coalesce(v_letter.edited_version, 1) + 1;
+    v_version := coalesce(v_letter.edited_version, 1) + 1;
     INSERT INTO deadletters_payload_versions (
            dead_letter_id, version, envelope, envelope_raw, envelope_bytes, message_id, edited_by, reason, at)
-    VALUES (p_dead_letter_id, version, v_new.envelope, v_new.envelope_raw, v_new.envelope_bytes, v_new.message_id,
+    VALUES (p_dead_letter_id, v_version, v_new.envelope, v_new.envelope_raw, v_new.envelope_bytes, v_new.message_id,
             p_editor, p_reason, p_now);
     UPDATE wh_dead_letters l
        SET envelope = v_new.envelope, envelope_raw = v_new.envelope_raw, envelope_bytes = v_new.envelope_bytes,
-           edited_version = version, row_version = l.row_version + 1
+           edited_version = v_version, row_version = l.row_version + 1
      WHERE l.dead_letter_id = p_dead_letter_id;
+    RETURN v_version;
 END $$;

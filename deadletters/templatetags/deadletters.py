@@ -23,6 +23,7 @@ from deadletters.core import dates
 from deadletters.core.labels import display_name, format_time_unit, get_label, get_title, group_title, letter_count
 from deadletters.filters import SOURCES, STATUSES, reason_name
 from deadletters.filters.base import ListFilter
+from deadletters.letters.actions import BULK_ACTIONS, Action
 from deadletters.models import DeadLetter, FailureGroup, GroupState, RecoveryStatus
 from deadletters.parsing.tracebacks import ChainedException, Relation, split_traceback
 from queues.core.outcomes import FailureReason
@@ -135,7 +136,6 @@ register.filter(display_name)
 register.filter(group_title)
 register.filter(letter_count)
 register.filter("label", stringfilter(get_label))
-register.filter("translated", stringfilter(_))
 
 
 @register.filter
@@ -242,18 +242,14 @@ def thousands(number: int) -> str:
     return f"{number:,}"
 
 
-_DECISION_LABELS = {
-    "hold": gettext_lazy("Hold"),
-    "release": gettext_lazy("Release"),
-    "give_up": gettext_lazy("Give up"),
-    "reopen": gettext_lazy("Reopen"),
-}
-
-
-@register.filter
-def decision_label(name: str) -> str:
-    """Return the button label of a status change."""
-    return str(_DECISION_LABELS.get(name, name))
+@register.simple_tag(takes_context=True)
+def bulk_actions(context: template.Context, status: str = "") -> list[Action]:
+    """Return the bulk actions that the user can apply to letters in a status, such as "open", or in any status."""
+    return [
+        action
+        for action in BULK_ACTIONS.values()
+        if action.has_button_for(STATUSES.get(status)) and action.permission in context["perms"]
+    ]
 
 
 @register.inclusion_tag("deadletters/components/subject_link.html")

@@ -7,10 +7,10 @@ from django.utils.translation import gettext as _
 
 from deadletters.core.labels import letter_count
 from deadletters.filters import LetterFilter
-from deadletters.letters.queries.counts import RECOVERABLE_STATUSES, LetterCount
+from deadletters.letters.actions import ACTIONS, Action, get_buttons
+from deadletters.letters.queries.counts import LetterCount
 from deadletters.letters.queries.listing import COUNT_CAP
 from deadletters.models import DeadLetter, Disposition, RecoveryStatus
-from deadletters.policies.rules import available_actions
 from deadletters.web.common.http import get_list_url
 
 register = template.Library()
@@ -50,9 +50,9 @@ def recover_all_label(count: LetterCount | None) -> str:
     return _("Recover %(letters)s") % {"letters": letter_count(count.recoverable)}
 
 
-@register.filter
-def is_recoverable(letter: DeadLetter) -> bool:
-    return letter.recovery_status in RECOVERABLE_STATUSES
+@register.simple_tag(takes_context=True)
+def can_recover(context: template.Context, letter: DeadLetter) -> bool:
+    return ACTIONS["recover"].applies_to(letter) and ACTIONS["recover"].permission in context["perms"]
 
 
 @register.filter
@@ -60,10 +60,10 @@ def is_recovering(letter: DeadLetter) -> bool:
     return letter.recovery_status == RecoveryStatus.RECOVERING
 
 
-@register.filter
-def status_actions(letter: DeadLetter) -> Sequence[str]:
-    """Return the names of the status changes that apply to a letter."""
-    return available_actions(letter.recovery_status, letter.operator_disposition)
+@register.simple_tag(takes_context=True)
+def row_actions(context: template.Context, letter: DeadLetter) -> Sequence[Action]:
+    """Return the triage actions without input that the user can apply to a letter."""
+    return [action for action in get_buttons(letter) if not action.fields and action.permission in context["perms"]]
 
 
 @register.filter

@@ -4,6 +4,7 @@ from dataclasses import dataclass
 from typing import Literal
 
 from deadletters.core import permissions
+from deadletters.letters.actions import TRIAGE_PERMISSIONS
 
 Kind = Literal["page", "fragment", "file", "action"]
 """A fragment is requested by htmx. A normal request for it leads to the full page."""
@@ -11,7 +12,7 @@ Kind = Literal["page", "fragment", "file", "action"]
 
 @dataclass(frozen=True, kw_only=True)
 class AccessRule:
-    """A user needs at least one of `permissions` to use any of `methods`."""
+    """A user needs the view permission and at least one of `permissions` to use any of `methods`."""
 
     permissions: tuple[str, ...]
     methods: tuple[str, ...]
@@ -22,9 +23,9 @@ def page(permission: str = permissions.VIEW) -> AccessRule:
     return AccessRule(permissions=(permission,), methods=("get", "head"), kind="page")
 
 
-def form_page(permission: str) -> AccessRule:
+def form_page(*required: str) -> AccessRule:
     """Return the rule for a page whose form posts to its own URL."""
-    return AccessRule(permissions=(permission,), methods=("get", "head", "post"), kind="page")
+    return AccessRule(permissions=required, methods=("get", "head", "post"), kind="page")
 
 
 def fragment() -> AccessRule:
@@ -39,9 +40,9 @@ def action(*required: str) -> AccessRule:
     return AccessRule(permissions=required, methods=("post",), kind="action")
 
 
-def page_action(permission: str) -> AccessRule:
+def page_action(*required: str) -> AccessRule:
     """Return the rule for an action that htmx never submits, and that may return a full page."""
-    return AccessRule(permissions=(permission,), methods=("post",), kind="page")
+    return AccessRule(permissions=required, methods=("post",), kind="page")
 
 
 ACCESS_RULES = {
@@ -61,19 +62,19 @@ ACCESS_RULES = {
     "letter_reveal": AccessRule(permissions=(permissions.REVEAL,), methods=("get", "post"), kind="action"),
     "letter_detail": page(),
     "letter_status": fragment(),
-    "bulk_confirm": form_page(permissions.TRIAGE),
-    "bulk_apply": page_action(permissions.TRIAGE),
+    "bulk_confirm": form_page(*TRIAGE_PERMISSIONS),
+    "bulk_apply": page_action(*TRIAGE_PERMISSIONS),
     "letter_row": fragment(),
     "letter_row_action": action(permissions.RECOVER, permissions.TRIAGE),
     "letter_recover": action(permissions.RECOVER),
     "letter_add_note": action(permissions.TRIAGE),
-    "letter_assign": action(permissions.TRIAGE),
-    "letter_mute": action(permissions.TRIAGE),
+    "letter_assign": action(*TRIAGE_PERMISSIONS),
+    "letter_mute": action(*TRIAGE_PERMISSIONS),
     "payload_edit": form_page(permissions.EDIT_PAYLOAD),
     "payload_version": page(),
     "payload_restore": page_action(permissions.EDIT_PAYLOAD),
     "letter_purge": form_page(permissions.PURGE),
-    "letter_set_status": action(permissions.TRIAGE),
+    "letter_set_status": action(*TRIAGE_PERMISSIONS),
     "group_list": page(),
     "group_rows": fragment(),
     "group_detail": page(),
@@ -99,7 +100,7 @@ ACCESS_RULES = {
     "blocked_stream_list": page(),
     "stream_unblock": page_action(permissions.TRIAGE),
     "destination_list": page(),
-    "destination_retry": page_action(permissions.TRIAGE),
+    "destination_retry": page_action(permissions.RECOVER),
     "worker_list": page(),
     "source_list": page(),
     "message_list": page(),

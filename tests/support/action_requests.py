@@ -5,12 +5,13 @@
 
 from uuid import uuid4
 
+from deadletters.core.digests import get_digest
 from deadletters.groups import rollup
 from deadletters.models import DeadLetter, FailureGroup, OperatorAction, RecoveryRun, SavedView
-from deadletters.web.letters.action_forms import sign_snapshot
 from queues.models import Destination, Stream
 from tests.support.factories import NOON, create_letter, create_run
 from tests.support.html import get_form_data, select_one
+from tests.support.letter_page import get_hidden_fields
 from tests.support.urls import get_url
 
 EXPORTS = ("letter_list_export", "letter_export", "audit_export")
@@ -19,7 +20,7 @@ EXPORTS = ("letter_list_export", "letter_export", "audit_export")
 
 def letter_request(name, /, **data):
     def build(_page, letter):
-        return get_url(name), {"snapshot": sign_snapshot(letter), **data}
+        return get_url(name), {**get_hidden_fields(name, letter), **data}
 
     return build
 
@@ -44,12 +45,12 @@ def group_merge_request(page, _letter):
 
 
 def message_request(name, /, **data):
-    return lambda _page, _letter: (get_url(name), {"reason": "endless loop", "version": "1.False", **data})
+    return lambda _page, _letter: (get_url(name), {"reason": "endless loop", "digest": get_digest(1, False), **data})
 
 
 def restore_request(_page, _letter):
     url = get_url("payload_restore")
-    return url, {"reason": "it was right", "snapshot": sign_snapshot(DeadLetter.objects.get())}
+    return url, {"reason": "it was right", **get_hidden_fields("payload_restore", DeadLetter.objects.get())}
 
 
 def edit_request(page, letter):

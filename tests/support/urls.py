@@ -66,8 +66,8 @@ def version() -> int:
         encoded = EncodedPayload(json="{}", raw=None, size=2)
         with connection.cursor() as cursor:
             cursor.execute(
-                "SELECT deadletters_edit_payload(%s, %s, %s::jsonb, NULL, %s, NULL, 'lea', '', 9)",
-                [sample.pk, sample.row_version, encoded.json, encoded.size],
+                "SELECT deadletters_save_payload(%s, %s::jsonb, NULL, %s, NULL, 'lea', '')",
+                [sample.pk, encoded.json, encoded.size],
             )
     return 1
 

@@ -8,11 +8,12 @@ from datetime import datetime
 from django.db.models import Count, Q, QuerySet, Sum
 
 from deadletters.filters import STATUSES, LetterFilter
+from deadletters.letters.actions import ACTIONS
 from deadletters.letters.queries import listing
 from deadletters.letters.queries.rows import LetterRow
-from deadletters.models import DeadLetter, GroupDelta, RecoveryStatus, SourceCount
+from deadletters.models import DeadLetter, GroupDelta, SourceCount
 
-RECOVERABLE_STATUSES = (RecoveryStatus.PENDING, RecoveryStatus.HELD)
+RECOVERABLE_STATUSES = ACTIONS["recover"].statuses
 RECOVERABLE_COUNT_LIMIT = 1_000
 """Above this many matches, recoverable letters are not counted separately, because that means reading every row."""
 

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from uuid import UUID
 
-from django.db.models import TextField
+from django.db.models import Q, TextField
 from django.db.models.fields.json import KT
 from django.db.models.functions import Cast, Left
 
@@ -17,7 +17,9 @@ from deadletters.models import (
     FailureGroup,
     Note,
     Occurrence,
+    OperatorAction,
     RecoveryItem,
+    RecoveryStatus,
 )
 from queues.core.messages import as_uuid, stream_uuid
 
@@ -78,6 +80,15 @@ def get_error_line(letter: DeadLetter, occurrence: int) -> str:
     """Return the masked first line of the error of one of the letter's occurrences, or "" if there is none."""
     errors = letter.occurrences.filter(number=occurrence).values_list(Left("error_text", MAX_ERROR_PREFIX), flat=True)
     return mask_first_line(errors.first() or "")
+
+
+def get_last_actor(letter: DeadLetter) -> str:
+    """Return who started the letter's current recovery or, failing that, who last changed it. Empty if nobody did."""
+    if letter.recovery_status in (RecoveryStatus.RECOVERING, RecoveryStatus.RECOVERED):
+        return letter.occurrences.order_by("number").values_list("recovery_actor", flat=True).last() or ""
+    target = Q(group_id=letter.held_by_group) if letter.held_by_group else Q(dead_letter_id=letter.pk)
+    changes = OperatorAction.objects.filter(target, action__in=("triage", "edit", "restore")).order_by("at", "id")
+    return changes.values_list("actor", flat=True).last() or ""
 
 
 def get_records(letter: DeadLetter) -> LetterRecords:

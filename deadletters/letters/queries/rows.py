@@ -6,6 +6,7 @@ from uuid import UUID
 
 from django.db.models import Count, Window
 
+from deadletters.letters.actions import TRIAGE_COLUMNS
 from deadletters.models import DeadLetter, DeadLetterSubject
 
 LIST_FIELDS = (
@@ -18,15 +19,12 @@ LIST_FIELDS = (
     "error_line",
     "attempts_when_dlq",
     "occurrence_count",
-    "recovery_status",
-    "operator_disposition",
-    "decided_at",
     "held_by_group",
-    "owner",
     "destination",
     "perspective_name",
     "edited_version",
     "row_version",
+    *TRIAGE_COLUMNS,
 )
 """The columns that lists load. Payloads and full error texts are left out because they can be very large."""
 

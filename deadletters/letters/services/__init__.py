@@ -3,23 +3,16 @@
 Each service checks the permission, makes the change and writes the audit entry in one transaction.
 """
 
-from deadletters.letters.services.bulk import BulkAction, BulkResult, bulk_triage
+from deadletters.letters.services.bulk import BulkResult, bulk_triage
 from deadletters.letters.services.changes import ChangeSet
 from deadletters.letters.services.edit import edit_payload, restore_payload
 from deadletters.letters.services.notes import MAX_NOTE, add_note, add_subject_note
 from deadletters.letters.services.purge import PurgeResult, purge_letters
 from deadletters.letters.services.reveal import RevealedValue, reveal_value
-from deadletters.letters.services.triage import (
-    RecoverResponse,
-    change_letter,
-    find_conflict,
-    get_decision_token,
-    recover,
-)
+from deadletters.letters.services.triage import RecoverResponse, change_letter, recover
 
 __all__ = [
     "MAX_NOTE",
-    "BulkAction",
     "BulkResult",
     "ChangeSet",
     "PurgeResult",
@@ -30,8 +23,6 @@ __all__ = [
     "bulk_triage",
     "change_letter",
     "edit_payload",
-    "find_conflict",
-    "get_decision_token",
     "purge_letters",
     "recover",
     "restore_payload",

@@ -1,6 +1,6 @@
 """Edit a letter's payload before recovery. Every version is kept, and version 1 is the original."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 from uuid import UUID
@@ -8,15 +8,16 @@ from uuid import UUID
 from django.core.exceptions import ValidationError
 from django.db import connection, transaction
 from django.utils.translation import gettext as _
-from django.utils.translation import gettext_noop
 
 from deadletters.audit import log
 from deadletters.audit.log import Actor, authorize
 from deadletters.core import permissions
-from deadletters.core.exceptions import StaleChange, field_error
+from deadletters.core.exceptions import StaleChange, error_message, field_error
+from deadletters.core.labels import get_label
+from deadletters.letters.actions import ACTIONS
 from deadletters.letters.queries import versions
 from deadletters.letters.services.changes import clean_reason
-from deadletters.models import DeadLetter, DeadLetterPayload, RecoveryStatus
+from deadletters.models import DeadLetter, DeadLetterPayload
 from deadletters.parsing import editable_json
 from deadletters.parsing.editable_json import DiffLine, Secret
 from queues.conf import conf
@@ -29,22 +30,7 @@ from queues.models import Source
 MAX_VERSIONS = 100
 MAX_PAYLOAD_BYTES = 16 * 1024 * 1024
 
-# Keyed by the outcomes of `deadletters_edit_payload` in `sql/edits.sql`, which are also used as error codes.
-_RESTRICTIONS = {
-    "recovering": gettext_noop("cannot be edited while the letter is recovering"),
-    "recovered": gettext_noop("cannot be edited: the letter is recovered"),
-    "given_up": gettext_noop("cannot be edited: the letter is given up; reopen it first"),
-    "redelivered": gettext_noop("cannot be edited: the letter was redelivered"),
-    "read_only_source": gettext_noop("cannot be edited: its source can only recover the original message"),
-    "immutable_event": gettext_noop("cannot be edited: stored events are immutable"),
-    "too_many_versions": gettext_noop("has reached the maximum number of versions"),
-}
-_STATUS_RESTRICTIONS: Mapping[int, str] = {
-    RecoveryStatus.RECOVERING: "recovering",
-    RecoveryStatus.RECOVERED: "recovered",
-    RecoveryStatus.PERMANENTLY_FAILED: "given_up",
-    RecoveryStatus.REDELIVERED: "redelivered",
-}
+EDIT = ACTIONS["edit"]
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -80,7 +66,7 @@ def get_draft(*, dead_letter_id: UUID, user: Any, max_bytes: int = MAX_PAYLOAD_B
         DeadLetter.DoesNotExist: There is no such letter.
         ValidationError: The payload is larger than `max_bytes`.
     """
-    authorize(user, permissions.EDIT_PAYLOAD)
+    authorize(user, EDIT.permission)
     # Read the version first, so that a concurrent edit makes this draft stale instead of being overwritten.
     row_version = DeadLetter.objects.values_list("row_version", flat=True).get(pk=dead_letter_id)
     text, secrets, is_json = _load_masked(dead_letter_id, None, max_bytes)
@@ -123,7 +109,7 @@ def edit_payload(*, user: Any, dead_letter_id: UUID, text: str, reason: str, row
         ValidationError: The text or reason is invalid, or the letter cannot be edited.
         StaleChange: The letter changed after the draft was loaded.
     """
-    actor = authorize(user, permissions.EDIT_PAYLOAD)
+    actor = authorize(user, EDIT.permission)
     reason = clean_reason(reason)
     draft = get_draft(dead_letter_id=dead_letter_id, user=user)
     _value, payload = _validate_edit(dead_letter_id, draft, text, row_version)
@@ -136,7 +122,7 @@ def restore_payload(*, user: Any, dead_letter_id: UUID, version: int, reason: st
 
     Raises `DeadLetterPayload.DoesNotExist` for an unknown version, in addition to the errors of `edit_payload`.
     """
-    actor = authorize(user, permissions.EDIT_PAYLOAD)
+    actor = authorize(user, EDIT.permission)
     return save_version(dead_letter_id, actor, clean_reason(reason), row_version, restore=version)
 
 
@@ -155,16 +141,23 @@ def compare(*, dead_letter_id: UUID, version: int, with_version: int, user: Any,
 
 def get_edit_restriction(letter: DeadLetter) -> str:
     """Return the reason why the payload cannot be edited, or "" if it can."""
-    code = _get_restriction_code(letter)
-    return _(_RESTRICTIONS[code]) if code else ""
+    try:
+        _check_editable(letter)
+    except ValidationError as error:
+        return error_message(error)
+    return ""
 
 
-def _get_restriction_code(letter: DeadLetter) -> str | None:
+def _check_editable(letter: DeadLetter) -> None:
+    """Raise `ValidationError` if the payload cannot be edited. Its code is an `ItemReason`."""
     if letter.source_table == Source.PERSPECTIVE:
-        return "immutable_event"
+        raise field_error("payload", _("cannot be edited: stored events are immutable"), code="immutable_event")
     if letter.origin and letter.origin.get("is_read_only"):
-        return "read_only_source"
-    return _STATUS_RESTRICTIONS.get(letter.recovery_status)
+        problem = _("cannot be edited: its source can only recover the original message")
+        raise field_error("payload", problem, code="read_only_source")
+    if status := EDIT.get_obstacle(letter):
+        problem = _("cannot be edited: the letter is %(status)s") % {"status": get_label(status)}
+        raise field_error("payload", problem, code=status)
 
 
 def _load_masked(dead_letter_id: UUID, version: int | None, max_bytes: int) -> tuple[str, dict[int, Secret], bool]:
@@ -184,8 +177,7 @@ def _load_masked(dead_letter_id: UUID, version: int | None, max_bytes: int) -> t
 def _validate_edit(dead_letter_id: UUID, draft: Draft, text: str, row_version: int) -> tuple[Any, EncodedPayload]:
     """Return the submitted JSON value, and the payload to store with its secrets restored."""
     letter = DeadLetter.objects.only("source_table", "origin", "recovery_status", "row_version").get(pk=dead_letter_id)
-    if code := _get_restriction_code(letter):
-        raise field_error("payload", _(_RESTRICTIONS[code]), code=code)
+    _check_editable(letter)
     if letter.row_version != row_version:
         raise StaleChange
 
@@ -213,30 +205,34 @@ def save_version(
     restore: int | None = None,
 ) -> int:
     """Store and audit either a new `payload` or a copy of version `restore`. The caller checks the permission."""
-    sizes = DeadLetter.objects.filter(pk=dead_letter_id).values_list("envelope_bytes", flat=True)
-    old_size = sizes.select_for_update().get()
+    letters = DeadLetter.objects.filter(pk=dead_letter_id)
+    fields = ("source_table", "origin", "recovery_status", "row_version", "edited_version", "envelope_bytes")
+    letter = letters.locked().only(*fields).get()
+    _check_editable(letter)
+    if letter.row_version != row_version:
+        raise StaleChange
+    latest = letter.edited_version or 1
+    if latest >= MAX_VERSIONS:
+        raise field_error("payload", _("has reached the maximum number of versions"), code="too_many_versions")
+    if restore is not None and not 1 <= restore <= latest:
+        raise DeadLetterPayload.DoesNotExist(f"There is no version {restore}.")
+
     content = (payload.json, payload.raw, payload.size) if payload else (None, None, None)
     with connection.cursor() as cursor:
         cursor.execute(
-            "SELECT outcome, version FROM deadletters_edit_payload(%s, %s, %s::jsonb, %s, %s, %s, %s, %s, %s)",
-            [dead_letter_id, row_version, *content, restore, actor.name, reason, MAX_VERSIONS],
+            "SELECT deadletters_save_payload(%s, %s::jsonb, %s, %s, %s, %s, %s)",
+            [dead_letter_id, *content, restore, actor.name, reason],
         )
-        outcome, version = cursor.fetchone()
-    if outcome == "stale":
-        raise StaleChange
-    if outcome == "unknown_version":
-        raise DeadLetterPayload.DoesNotExist(f"There is no version {restore}.")
-    if outcome:
-        raise field_error("payload", _(_RESTRICTIONS[outcome]), code=outcome)
+        (version,) = cursor.fetchone()
 
-    after = {"version": version, "bytes": sizes.get()}
+    after = {"version": version, "bytes": letters.values_list("envelope_bytes", flat=True).get()}
     if restore is not None:
         after["restored"] = restore
     log.record(
         actor=actor,
         action="edit" if payload else "restore",
         dead_letter_id=dead_letter_id,
-        before={"version": version - 1, "bytes": old_size},
+        before={"version": latest, "bytes": letter.envelope_bytes},
         after=after,
         reason=reason,
     )

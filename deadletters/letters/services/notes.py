@@ -12,7 +12,7 @@ from django.utils.translation import gettext as _
 
 from deadletters.audit import log
 from deadletters.audit.log import Actor, authorize
-from deadletters.core import permissions
+from deadletters.letters.actions import ACTIONS
 from deadletters.letters.queries.listing import get_subject_key
 from deadletters.models import DeadLetter, DeadLetterSubject, FailureGroup, Note
 from queues.core.text import make_storable
@@ -32,11 +32,12 @@ def add_note(*, text: str, user: Any, dead_letter_id: UUID | None = None, group_
         ObjectDoesNotExist: There is no such letter or group.
         ValidationError: The text is blank or too long.
     """
-    actor = authorize(user, permissions.TRIAGE)
+    actor = authorize(user, ACTIONS["note"].permission)
     text = clean_note(text)
     # The lock makes the second of two concurrent submissions see the first.
     if dead_letter_id and not group_id:
-        DeadLetter.objects.select_for_update(no_key=True).only("pk").get(pk=dead_letter_id)
+        letter = DeadLetter.objects.select_for_update(no_key=True).only("recovery_status").get(pk=dead_letter_id)
+        ACTIONS["note"].check_status(letter)
     elif group_id and not dead_letter_id:
         FailureGroup.objects.select_for_update(no_key=True).only("pk").get(pk=group_id)
     else:
@@ -57,7 +58,7 @@ def add_subject_note(*, subject_type: str, subject_id: str, text: str, user: Any
         PermissionDenied: The user may not triage.
         ValidationError: The text is blank or too long, or the subject has no letters.
     """
-    actor = authorize(user, permissions.TRIAGE)
+    actor = authorize(user, ACTIONS["note"].permission)
     text = clean_note(text)
     key = get_subject_key(subject_type, subject_id)
     # The lock delays a purge of the subject's last letter until the note is visible to it. It also makes the second

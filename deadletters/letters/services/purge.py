@@ -12,9 +12,9 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_noop
 
 from deadletters.audit.log import authorize
-from deadletters.core import permissions
 from deadletters.core.exceptions import StaleChange, field_error
 from deadletters.filters import Cursor, LetterFilter
+from deadletters.letters.actions import ACTIONS
 from deadletters.letters.queries import listing
 from deadletters.letters.services.changes import clean_reason
 from deadletters.models import DeadLetter, OperatorAction, RecoveryStatus
@@ -75,7 +75,7 @@ def purge_letters(
         ValidationError: The reason is blank, or there are too many ids.
         StaleChange: The letter no longer has `row_version`.
     """
-    actor = authorize(user, permissions.PURGE)
+    actor = authorize(user, ACTIONS["purge"].permission)
     reason = clean_reason(reason)
     ids = list(dict.fromkeys(dead_letter_ids))
     if len(ids) > MAX_PURGED:
@@ -86,9 +86,11 @@ def purge_letters(
     if row_version is not None and any(letter.row_version != row_version for letter in letters):
         raise StaleChange
 
+    outcomes = {letter.pk: status for letter in letters if (status := ACTIONS["purge"].get_obstacle(letter))}
+    allowed = [letter_id for letter_id in ids if letter_id not in outcomes]
     with connection.cursor() as cursor:
-        cursor.execute("SELECT dead_letter_id, outcome FROM deadletters_purge(%s, %s)", [ids, unblock_streams])
-        outcomes = dict(cursor.fetchall())
+        cursor.execute("SELECT dead_letter_id, outcome FROM deadletters_purge(%s, %s)", [allowed, unblock_streams])
+        outcomes |= dict(cursor.fetchall())
     purged = [letter for letter in letters if outcomes[letter.pk] == "purged"]
 
     # Audit entries cannot be deleted, so they must not contain the payload or the error.
@@ -113,7 +115,9 @@ def purge_letters(
     if unblock_streams:
         for source in {letter.source_table for letter in purged} & set(SOURCES):
             wakeups.wake(source)
-    skipped = {letter_id: SKIP_REASONS[outcome] for letter_id, outcome in outcomes.items() if outcome != "purged"}
+    skipped = {
+        letter_id: SKIP_REASONS.get(outcome, outcome) for letter_id, outcome in outcomes.items() if outcome != "purged"
+    }
     return PurgeResult(purged=len(purged), skipped=skipped)
 
 
@@ -145,7 +149,7 @@ def purge_selection(
     querysets: Sequence[QuerySet[DeadLetter]], *, user: Any, reason: str, unblock_streams: bool = False
 ) -> Iterator[PurgeResult]:
     """Purge the result of `select_for_purge`, yielding after each committed batch. See `purge_letters` for errors."""
-    authorize(user, permissions.PURGE)
+    authorize(user, ACTIONS["purge"].permission)
     for letters in querysets:
         sort_keys = letters.order_by(*listing.ORDER).values_list("dead_lettered_at", "pk")
         cursor = None

@@ -9,8 +9,8 @@ from django.utils.translation import gettext as _
 
 from deadletters.audit import log
 from deadletters.audit.log import authorize
-from deadletters.core import permissions
 from deadletters.core.exceptions import field_error
+from deadletters.letters.actions import ACTIONS
 from deadletters.letters.queries import versions
 from deadletters.letters.queries.detail import get_letter
 from deadletters.letters.services.changes import clean_reason
@@ -49,9 +49,10 @@ def reveal_value(*, dead_letter_id: UUID, user: Any, field: str, reason: str) ->
         DeadLetter.DoesNotExist: There is no such letter.
         ValidationError: The reason is blank, the field is not masked, or the payload is too large.
     """
-    actor = authorize(user, permissions.REVEAL)
+    actor = authorize(user, ACTIONS["reveal"].permission)
     reason = clean_reason(reason)
     letter = get_letter(dead_letter_id)
+    ACTIONS["reveal"].check_status(letter)
     value = _read_value(letter, field)
     log.record(actor=actor, action="reveal", dead_letter_id=letter.pk, after={"field": value.field}, reason=reason)
     return value

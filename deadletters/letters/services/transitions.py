@@ -1,9 +1,9 @@
-"""Wrappers for the SQL functions that change a letter's recovery status.
+"""Wrappers for the SQL functions that recover a letter and unblock its stream.
 
-They lock the letter until the caller's transaction ends. They do not check permissions or write audit entries.
+Their locks last until the caller's transaction ends. They do not check permissions or write audit entries.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from enum import StrEnum
 from uuid import UUID
 
@@ -24,11 +24,6 @@ class RecoverResult(StrEnum):
     BROKEN = "broken"  # The stored row cannot be inserted into its queue.
     LOCKED = "locked"  # Another transaction holds a lock that the recovery needs.
 
-    # The letter changed after the user loaded it.
-    FAILED_AGAIN = "failed_again"
-    EDITED = "edited"
-    DECIDED = "decided"
-
 
 def recover(dead_letter_id: UUID, actor: str) -> RecoverResult | None:
     """Put the letter's message back in its queue. Return None if there is no such letter. See `sql/recover.sql`."""
@@ -38,21 +33,13 @@ def recover(dead_letter_id: UUID, actor: str) -> RecoverResult | None:
     return None if code is None else RecoverResult(code)
 
 
-def set_disposition(dead_letter_id: UUID, disposition: int) -> str:
-    """Set the operator's disposition and the status that follows from it. See `sql/triage.sql`.
-
-    Returns:
-        "" on success, or else "recovered", "redelivered", "given up" or "gone".
-    """
-    return set_dispositions([dead_letter_id], disposition)[dead_letter_id]
-
-
-def set_dispositions(dead_letter_ids: Sequence[UUID], disposition: int) -> Mapping[UUID, str]:
-    """Like `set_disposition`, for several letters in the given order. Return the results by id."""
+def unblock_streams(dead_letter_ids: Sequence[UUID]) -> None:
+    """Remove the blocks of locked letters on their streams. See `sql/triage.sql`."""
     with connection.cursor() as cursor:
+        # Each call locks a stream. A consistent order prevents deadlocks.
         cursor.execute(
-            "SELECT id, coalesce(deadletters_set_disposition(id, %s), 'gone')"
-            "  FROM unnest(%s::uuid[]) WITH ORDINALITY AS requested(id, number) ORDER BY number",
-            [disposition, list(dead_letter_ids)],
+            "SELECT deadletters_unblock_stream(l) FROM wh_dead_letters l"
+            " WHERE dead_letter_id = ANY (%s) AND stream_id IS NOT NULL"
+            " ORDER BY concat_ws(':', source_table, perspective_name), stream_id",
+            [list(dead_letter_ids)],
         )
-        return dict(cursor.fetchall())

@@ -12,6 +12,7 @@ from django.template.defaultfilters import pluralize
 from deadletters.audit.log import authorize
 from deadletters.core import permissions
 from deadletters.filters.selection import Letters, Matching, Scope
+from deadletters.letters.actions import ACTIONS
 from deadletters.letters.services import recover
 from deadletters.letters.services.edit import get_draft
 from deadletters.management.subcommands.base import (
@@ -82,6 +83,7 @@ def handle_recover(context: Context) -> int:
 
 def _recover_letter(context: Context, letter_id: UUID) -> int:
     if context.options.edited_file:
+        authorize(context.user, ACTIONS["recover"].permission)  # Before the edit is saved.
         draft = get_draft(dead_letter_id=letter_id, user=context.user)
         edit_from_file(context, letter_id, context.options.edited_file, draft.row_version)
     recovery = recover(dead_letter_id=letter_id, user=context.user, reason=context.options.comment)

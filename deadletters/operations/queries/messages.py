@@ -9,6 +9,7 @@ from uuid import UUID
 from django.db.models import Case, CharField, Exists, F, Model, OuterRef, Q, QuerySet, Subquery, TextField, Value, When
 from django.db.models.functions import Concat, Left
 
+from deadletters.core.digests import get_digest
 from deadletters.filters import CursorPage, MessageFilter, NumberedCursor
 from deadletters.operations.queries import pauses, workers
 from deadletters.operations.queries.workers import Worker
@@ -117,9 +118,9 @@ class QueuedMessage:
         return self.due_at >= STOPPED_UNTIL
 
     @property
-    def version(self) -> str:
-        """A token that changes when the message is stopped, restarted or recovered, but not when it is retried."""
-        return f"{self.cycle}.{self.is_stopped}"
+    def digest(self) -> str:
+        """Changes when the message is stopped, restarted or recovered, but not when it is retried."""
+        return get_digest(self.cycle, self.is_stopped)
 
 
 @dataclass(frozen=True, kw_only=True)

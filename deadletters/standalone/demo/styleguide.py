@@ -8,10 +8,11 @@ from django.utils import timezone
 from django.views.decorators.http import require_http_methods
 
 from deadletters.core import permissions
+from deadletters.core.fields import LocalDateTimeField, ReasonField
 from deadletters.core.sections import Section, SectionError
 from deadletters.models import RecoveryStatus
 from deadletters.web.common.decorators import require_permission
-from deadletters.web.common.forms import ActionForm, FieldChange, LocalDateTimeField, ReasonField, VersionedActionForm
+from deadletters.web.common.forms import ActionForm, FieldChange, VersionedActionForm
 
 
 class ExampleForm(ActionForm):

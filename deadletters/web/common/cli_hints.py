@@ -8,8 +8,9 @@ from django.http import HttpRequest
 from deadletters.core import permissions
 from deadletters.filters import LetterFilter
 from deadletters.filters.base import ListFilter
+from deadletters.letters.actions import ACTIONS, get_buttons
 from deadletters.letters.services import edit
-from deadletters.models import DeadLetter, FailureGroup, RecoveryRun, RecoveryStatus, RunState
+from deadletters.models import DeadLetter, FailureGroup, RecoveryRun, RunState
 from deadletters.recovery.queries import runs
 
 PLACEHOLDER = "…"
@@ -39,21 +40,30 @@ def build_command(subcommand: str, *args: object, filters: ListFilter | None = N
     return shlex.join(parts)
 
 
-def for_letter(request: HttpRequest, letter: DeadLetter, decisions: Sequence[str]) -> Sequence[str]:
-    """Return the commands that the user may run on a letter. `decisions` are its available status changes."""
-    letter_id, user = letter.dead_letter_id, request.user
+def for_letter(request: HttpRequest, letter: DeadLetter) -> Sequence[str]:
+    """Return the commands that the user may run on a letter."""
+    letter_id = letter.dead_letter_id
+    by_action = {
+        "recover": [build_command("recover", letter_id)],
+        **{
+            action.name: [build_command(action.name.replace("_", "-"), letter_id)]
+            for action in get_buttons(letter)
+            if not action.fields
+        },
+        "assign": [build_command("triage", letter_id, owner=PLACEHOLDER, comment=PLACEHOLDER)],
+        "note": [build_command("note", letter_id, text=PLACEHOLDER)],
+        "edit": [
+            build_command("edit", letter_id, show=True),
+            build_command("edit", letter_id, file="payload.json", comment=PLACEHOLDER),
+        ],
+        "purge": [build_command("purge", letter_id, comment=PLACEHOLDER)],
+    }
+    if edit.get_edit_restriction(letter):
+        del by_action["edit"]
     commands = [build_command("show", letter_id)]
-    if user.has_perm(permissions.RECOVER) and letter.recovery_status in (RecoveryStatus.PENDING, RecoveryStatus.HELD):
-        commands.append(build_command("recover", letter_id))
-    if user.has_perm(permissions.TRIAGE):
-        commands += [build_command(decision.replace("_", "-"), letter_id) for decision in decisions]
-        commands.append(build_command("triage", letter_id, owner=PLACEHOLDER, comment=PLACEHOLDER))
-        commands.append(build_command("note", letter_id, text=PLACEHOLDER))
-    if user.has_perm(permissions.EDIT_PAYLOAD) and not edit.get_edit_restriction(letter):
-        commands.append(build_command("edit", letter_id, show=True))
-        commands.append(build_command("edit", letter_id, file="payload.json", comment=PLACEHOLDER))
-    if user.has_perm(permissions.PURGE):
-        commands.append(build_command("purge", letter_id, comment=PLACEHOLDER))
+    for name, action_commands in by_action.items():
+        if request.user.has_perm(ACTIONS[name].permission) and ACTIONS[name].applies_to(letter):
+            commands += action_commands
     return commands
 
 

@@ -18,6 +18,7 @@ from django_htmx.http import HttpResponseClientRedirect
 from django_htmx.middleware import HtmxDetails
 
 from deadletters.conf import conf
+from deadletters.core.permissions import VIEW
 from deadletters.core.timeouts import is_timeout, statement_timeout
 from deadletters.web.common import errors
 from deadletters.web.common.http import (
@@ -58,7 +59,7 @@ def dashboard_page(view: View[P]) -> View[P]:
 
 
 def require_permission(*permissions: str) -> Callable[[View[P]], View[P]]:
-    """Restrict a view to signed-in users who have at least one of the permissions.
+    """Restrict a view to signed-in users who have at least one of the permissions, and may view letters.
 
     The view runs in one transaction, with the PAGE_TIMEOUT_SECONDS statement timeout and in the viewer's time zone.
     Its response is never cached. The 403, 404, 405 and 503 pages are rendered here, so they do not depend on the
@@ -74,7 +75,8 @@ def require_permission(*permissions: str) -> Callable[[View[P]], View[P]]:
                 with timezone.override(get_viewer_timezone(request)), statement_timeout(seconds):
                     if not request.user.is_authenticated:
                         return _login_redirect(request)
-                    if not any(request.user.has_perm(permission) for permission in permissions):
+                    # An action needs the view permission too, because its response shows the record.
+                    if not (request.user.has_perm(VIEW) and any(map(request.user.has_perm, permissions))):
                         raise PermissionDenied
                     response = view(request, *args, **kwargs)
             except PermissionDenied:

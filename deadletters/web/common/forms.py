@@ -1,18 +1,16 @@
-"""Base classes and fields for action forms. Render them with `deadletters/components/form.html`."""
+"""Base classes for action forms. Render them with `deadletters/components/form.html`."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from copy import copy
-from datetime import UTC, datetime
 from http import HTTPStatus
 from typing import Any, NamedTuple
+from urllib.parse import parse_qsl, urlencode
 
 from django import forms
 from django.core.exceptions import NON_FIELD_ERRORS, ValidationError
 from django.utils.translation import gettext_lazy as _
 
 from deadletters.core.exceptions import add_service_error
-
-MAX_REASON_LENGTH = 500
 
 
 class FieldChange(NamedTuple):
@@ -21,33 +19,6 @@ class FieldChange(NamedTuple):
     label: str
     before: object
     after: object
-
-
-class LocalDateTimeField(forms.DateTimeField):
-    """A date and time that is shown and entered in the viewer's time zone, and cleaned to UTC.
-
-    `require_permission` activates the time zone. The field template names it in the label and submits it with the form.
-    """
-
-    widget = forms.DateTimeInput(attrs={"type": "datetime-local"}, format="%Y-%m-%dT%H:%M")
-
-    def to_python(self, value: Any) -> datetime | None:
-        try:
-            parsed: datetime | None = super().to_python(value)
-            return parsed.astimezone(UTC) if parsed else None
-        except OverflowError as exc:
-            raise ValidationError(self.error_messages["invalid"], code="invalid") from exc
-
-
-class ReasonField(forms.CharField):
-    """The reason for an action, stored in the audit log. Optional by default."""
-
-    def __init__(self, **kwargs: Any) -> None:
-        kwargs.setdefault("label", _("Reason"))
-        kwargs.setdefault("help_text", _("Recorded in the audit log."))
-        kwargs.setdefault("max_length", MAX_REASON_LENGTH)
-        kwargs.setdefault("required", False)
-        super().__init__(**kwargs)
 
 
 class ActionForm(forms.Form):
@@ -100,3 +71,25 @@ class VersionedActionForm(ActionForm):
     """An action on one row. Pass `row_version` to the service, which raises `StaleChange` if it is outdated."""
 
     row_version = forms.IntegerField(widget=forms.HiddenInput, min_value=0, max_value=2**31 - 1)
+
+
+class SeenField(forms.CharField):
+    """The values that a page showed, as masked text by label. They explain a conflict, but never decide one."""
+
+    widget = forms.HiddenInput
+
+    def __init__(self) -> None:
+        super().__init__(required=False)
+
+    def prepare_value(self, value: Any) -> Any:
+        return urlencode(value) if isinstance(value, Mapping) else value
+
+    @staticmethod
+    def compare(submitted: str | None, current: Mapping[str, str]) -> list[FieldChange]:
+        """Return the current values that differ from the submitted ones."""
+        seen = dict(parse_qsl(submitted or "", keep_blank_values=True))
+        return [
+            FieldChange(label, seen[label], value)
+            for label, value in current.items()
+            if seen.get(label, value) != value
+        ]

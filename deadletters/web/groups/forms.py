@@ -3,6 +3,7 @@
 from collections.abc import Mapping, Sequence
 from datetime import timedelta
 from typing import Any, ClassVar, NamedTuple
+from urllib.parse import urlencode
 from uuid import UUID
 
 from django import forms
@@ -11,15 +12,14 @@ from django.utils import timezone
 from django.utils.text import Truncator
 from django.utils.translation import gettext_lazy as _
 
-from deadletters.core import dates
-from deadletters.core.exceptions import StaleChange
+from deadletters.core import dates, permissions
+from deadletters.core.fields import ReasonField
 from deadletters.core.labels import group_title
 from deadletters.filters import SIZES
 from deadletters.groups import merging, services
-from deadletters.groups.queries import lookup
-from deadletters.letters.services.changes import MAX_BUILD, MAX_COUNT, MAX_OWNER, MAX_RUNBOOK, MAX_TICKET
-from deadletters.models import Disposition, FailureGroup, GroupState, RecoveryStatus
-from deadletters.web.common.forms import ActionForm, FieldChange, LocalDateTimeField, ReasonField, VersionedActionForm
+from deadletters.letters.forms import GroupTriageForm
+from deadletters.models import Disposition, FailureGroup, GroupState
+from deadletters.web.common.forms import ActionForm, FieldChange, SeenField, VersionedActionForm
 from queues.core.redaction import mask_text
 
 UNMUTED: Mapping[str, object] = {"muted_until": None, "muted_until_generation": None, "muted_until_count": None}
@@ -39,13 +39,13 @@ _FIELD_LABELS = {
 
 
 def describe_triage(group: FailureGroup) -> dict[str, str]:
-    """Return the non-empty triage fields of a group as masked text, by field name."""
+    """Return the triage fields of a group as masked text, by label."""
     values = {name: getattr(group, name) for name in _FIELD_LABELS} | {
         "state": group.get_state_display(),
         "is_held": group.is_held and _("Yes"),
         "muted_until": group.muted_until and dates.format_with_utc(group.muted_until, timezone.get_current_timezone()),
     }
-    return {name: mask_text(str(value)) for name, value in values.items() if value}
+    return {str(_FIELD_LABELS[name]): mask_text(str(value or "")) for name, value in values.items()}
 
 
 def describe_group(group: FailureGroup) -> str:
@@ -55,16 +55,13 @@ def describe_group(group: FailureGroup) -> str:
 
 
 class GroupActionForm(VersionedActionForm):
-    """An action on the group page.
-
-    The hidden `seen` field holds the triage fields that the page showed. It is used only to explain a conflict.
-    """
+    """An action on the group page."""
 
     name: ClassVar[str]
     success_message: ClassVar[Any]
 
     action = forms.CharField(widget=forms.HiddenInput)
-    seen = forms.JSONField(widget=forms.HiddenInput, required=False)
+    seen = SeenField()
 
     def __init__(self, data: Any = None, *, group: FailureGroup, user: Any) -> None:
         initial = {"action": self.name, "row_version": group.row_version, "seen": describe_triage(group)}
@@ -83,31 +80,22 @@ class GroupActionForm(VersionedActionForm):
             changes=self.get_changes(),
             reason=self.cleaned_data.get("reason", ""),
             row_version=self.cleaned_data["row_version"],
+            open_count=self.cleaned_data.get("open_count"),
         )
         return bool(changes)
 
     def reject_as_stale(self, group: FailureGroup) -> None:
         """Report how `group`, the current row, differs from what the user saw, and allow a second submission."""
-        seen, current = self.cleaned_data.get("seen"), describe_triage(group)
-        changes = [
-            FieldChange(str(label), seen.get(name, ""), current.get(name, ""))
-            for name, label in _FIELD_LABELS.items()
-            if isinstance(seen, dict) and seen.get(name) != current.get(name)
-        ]
-        self.add_conflict(changes, row_version=group.row_version, seen=self.fields["seen"].prepare_value(current))
+        current = describe_triage(group)
+        changes = SeenField.compare(self.cleaned_data.get("seen"), current)
+        self.add_conflict(changes, row_version=group.row_version, seen=urlencode(current))
 
 
 class AssignForm(GroupActionForm):
     name = "assign"
     success_message = _("Owner updated.")
 
-    owner = forms.CharField(
-        label=_("Owner"),
-        help_text=_("Leave empty to unassign the group."),
-        max_length=MAX_OWNER,
-        required=False,
-        widget=forms.TextInput(attrs={"list": "group-owners", "autocomplete": "off"}),
-    )
+    owner = GroupTriageForm.copy_field("owner")
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
@@ -133,9 +121,9 @@ class MuteForm(GroupActionForm):
             "muted_until_count": _("Until it has more letters"),
         },
     )
-    muted_until = LocalDateTimeField(label=_("Date"), required=False)
-    muted_until_generation = forms.CharField(label=_("Build"), max_length=MAX_BUILD, required=False)
-    muted_until_count = forms.IntegerField(label=_("Total letters"), min_value=1, max_value=MAX_COUNT, required=False)
+    muted_until = GroupTriageForm.copy_field("muted_until", label=_("Date"))
+    muted_until_generation = GroupTriageForm.copy_field("muted_until_generation", label=_("Build"), help_text="")
+    muted_until_count = GroupTriageForm.copy_field("muted_until_count", label=_("Total letters"), help_text="")
 
     def clean(self) -> None:
         condition = self.cleaned_data.get("condition")
@@ -187,26 +175,24 @@ class ResolveForm(GroupActionForm):
     success_message = _("Group resolved. It will be marked as regressed if the error occurs again.")
 
     open_count = forms.IntegerField(widget=forms.HiddenInput, min_value=0)
-    fixed_in_generation = forms.CharField(
+    fixed_in_generation = GroupTriageForm.copy_field(
+        "fixed_in_generation",
         label=_("Fixed in build (optional)"),
         help_text=_("Open letters are retried when this build is deployed. Without a build, they stay open."),
-        max_length=MAX_BUILD,
-        required=False,
     )
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        if not self.user.has_perm(permissions.RECOVER):
+            self.fields["fixed_in_generation"].widget = forms.HiddenInput()
 
     def get_changes(self) -> Mapping[str, object]:
         build = self.cleaned_data["fixed_in_generation"]
         return {"state": (GroupState.FIXED if build else GroupState.RESOLVED).value, "fixed_in_generation": build}
 
-    def save(self) -> bool:
-        # A group that is fixed in a later build is expected to keep failing until then.
-        if not self.cleaned_data["fixed_in_generation"] and count_open(self.group) > self.cleaned_data["open_count"]:
-            raise StaleChange
-        return super().save()
-
     def reject_as_stale(self, group: FailureGroup) -> None:
         super().reject_as_stale(group)
-        seen, current = self.cleaned_data.get("open_count"), count_open(group)
+        seen, current = self.cleaned_data.get("open_count"), services.count_open(group)
         if seen != current:
             self.changes = [*self.changes, FieldChange(str(_("Open letters")), seen, current)]
             self.data = {**dict(self.data.items()), "open_count": str(current)}
@@ -224,8 +210,8 @@ class LinksForm(GroupActionForm):
     name = "links"
     success_message = _("Links saved.")
 
-    ticket = forms.CharField(label=_("Ticket"), help_text=_("A URL or an ID."), max_length=MAX_TICKET, required=False)
-    runbook = forms.CharField(label=_("Runbook"), help_text=_("A URL."), max_length=MAX_RUNBOOK, required=False)
+    ticket = GroupTriageForm.copy_field("ticket")
+    runbook = GroupTriageForm.copy_field("runbook")
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
@@ -258,11 +244,6 @@ class UnmergeForm(GroupActionForm):
 
 
 ACTION_FORMS = {form.name: form for form in GroupActionForm.__subclasses__()}
-
-
-def count_open(group: FailureGroup) -> int:
-    """Return the exact number of open letters in a group."""
-    return lookup.count_by_status(group).get(RecoveryStatus.PENDING, 0)
 
 
 class SeenGroup(NamedTuple):

@@ -23,8 +23,8 @@ from deadletters.core import permissions, visits
 from deadletters.core.exceptions import StaleChange, error_message
 from deadletters.filters import FACET_SORTS, GROUP_SORTS, GROUP_STATES, GROUPED_BY, SIZES, GroupFilter
 from deadletters.groups import merging, services
-from deadletters.groups.queries import counts, facets, group_rows, listing, lookup
-from deadletters.models import FailureGroup, RecoveryStatus
+from deadletters.groups.queries import facets, group_rows, listing, lookup
+from deadletters.models import FailureGroup
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import error_response
 from deadletters.web.common.http import get_referring_page, wants_fragment
@@ -101,19 +101,24 @@ def bulk_triage(request: HttpRequest) -> HttpResponse:
         query = urlencode({"ids": "".join(seen.id.hex for seen in selection)})
         return redirect(f"{reverse('deadletters:group_merge')}?{query}")
 
-    changes, changed = form.get_changes(request.user), 0
-    try:
-        if action == "resolve" and _find_stale(selection, check_open=True):
-            raise StaleChange
-        with transaction.atomic():
-            for seen in selection:
+    changes, changed, stale_ids = form.get_changes(request.user), 0, []
+    with transaction.atomic():
+        for seen in selection:
+            try:
                 changed += bool(
                     services.change_group(
-                        group_id=seen.id, user=request.user, changes=changes, row_version=seen.row_version
+                        group_id=seen.id,
+                        user=request.user,
+                        changes=changes,
+                        row_version=seen.row_version,
+                        open_count=seen.open_count,
                     )
                 )
-    except (StaleChange, FailureGroup.DoesNotExist):
-        return _reject_stale(request, _find_stale(selection, check_open=action == "resolve"), back_url)
+            except (StaleChange, FailureGroup.DoesNotExist):
+                stale_ids.append(seen.id)
+        transaction.set_rollback(bool(stale_ids))
+    if stale_ids:
+        return _reject_stale(request, stale_ids, back_url)
     message = ngettext("%(count)s group updated.", "%(count)s groups updated.", changed)
     messages.success(request, message % {"count": changed})
     return redirect(back_url)
@@ -149,17 +154,11 @@ def merge(request: HttpRequest) -> HttpResponse:
     return render(request, "deadletters/groups/merge.html", {"form": form, "groups": groups}, status=form.status_code)
 
 
-def _find_stale(selection: list[SeenGroup], *, check_open: bool = False) -> list[UUID]:
-    """Return the groups that were changed or merged. With `check_open`, also those that have more open letters."""
-    group_ids = [seen.id for seen in selection]
-    versions = dict(FailureGroup.objects.filter(pk__in=group_ids).values_list("pk", "row_version"))
-    letter_counts = counts.count_by_group(group_ids) if check_open else {}
-    return [
-        seen.id
-        for seen in selection
-        if versions.get(seen.id) != seen.row_version
-        or (check_open and letter_counts[seen.id].by_status.get(RecoveryStatus.PENDING, 0) > seen.open_count)
-    ]
+def _find_stale(selection: list[SeenGroup]) -> list[UUID]:
+    """Return the groups that were changed or merged."""
+    groups = FailureGroup.objects.filter(pk__in=[seen.id for seen in selection])
+    versions = dict(groups.values_list("pk", "row_version"))
+    return [seen.id for seen in selection if versions.get(seen.id) != seen.row_version]
 
 
 def _reject_stale(request: HttpRequest, group_ids: list[UUID], back_url: str) -> HttpResponse:

@@ -1,4 +1,4 @@
-"""Actions on a letter's page: recover, change the status, assign, mute and add a note."""
+"""Actions on a letter's page: recover, triage and add a note."""
 
 from http import HTTPStatus
 from uuid import UUID
@@ -12,33 +12,27 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 from django.views.decorators.http import require_POST
 
-from deadletters.core import dates, permissions
+from deadletters.audit.log import authorize
+from deadletters.core import dates
 from deadletters.core.exceptions import error_message
+from deadletters.core.labels import letter_count
 from deadletters.letters import services
+from deadletters.letters.actions import ACTIONS, TRIAGE_ACTIONS, TRIAGE_PERMISSIONS, Action
 from deadletters.letters.services.transitions import RecoverResult
 from deadletters.models import DeadLetter, RecoveryStatus
-from deadletters.policies.rules import available_actions
 from deadletters.web.common.decorators import require_permission
+from deadletters.web.common.errors import invalid_request
 from deadletters.web.common.http import wants_fragment
 from deadletters.web.common.owners import get_owner_warning
-from deadletters.web.letters.action_forms import AssignForm, MuteForm, RecoverForm, StatusForm
+from deadletters.web.letters.action_forms import RecoverForm, TriageActionForm
 from deadletters.web.letters.detail import get_letter_or_404, get_notes_context, redirect_to_letter, render_letter
 
-STATUS_MESSAGES = {
-    "hold": gettext_lazy("Letter held."),
-    "release": gettext_lazy("Letter released."),
-    "give_up": gettext_lazy("Letter given up."),
-    "reopen": gettext_lazy("Letter reopened."),
-}
 RECOVER_MESSAGES = {
     RecoverResult.SENT: gettext_lazy("Sent back to its queue. The letter is recovered when its handler succeeds."),
     RecoverResult.RECOVERING: gettext_lazy("Not sent: %(by)s already started a recovery at %(at)s."),
     RecoverResult.RECOVERED: gettext_lazy("Not sent: %(by)s already recovered this letter at %(at)s."),
     RecoverResult.GIVEN_UP: gettext_lazy("Not sent: the letter was given up. Reopen it first."),
     RecoverResult.CONFLICT: gettext_lazy("Not sent: a message with the same ID is already in the queue."),
-    RecoverResult.FAILED_AGAIN: gettext_lazy("Not sent: the message failed again after you loaded the page."),
-    RecoverResult.EDITED: gettext_lazy("Not sent: the payload was edited after you loaded the page."),
-    RecoverResult.DECIDED: gettext_lazy("Not sent: the letter's status changed after you loaded the page."),
     RecoverResult.UNSUPPORTED: gettext_lazy("Not sent: letters from this source cannot be recovered here."),
     RecoverResult.REDELIVERED: gettext_lazy("Not sent: %(by)s already redelivered this letter at %(at)s."),
     RecoverResult.NO_DESTINATION: gettext_lazy("Not sent: the letter has no destination."),
@@ -47,74 +41,50 @@ RECOVER_MESSAGES = {
 }
 
 
-@require_permission(permissions.RECOVER)
+@require_permission(ACTIONS["recover"].permission)
 @require_POST
 def recover(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     """Send a letter back to its queue, or return 409 with the reason and any changes."""
     letter = get_letter_or_404(dead_letter_id, lock=True)
     form = RecoverForm(letter, request.POST)
-    if form.is_valid():
-        # The service compares the snapshot, so that rejected requests are audited too.
-        snapshot = form.cleaned_data["snapshot"]
-        response = services.recover(
-            dead_letter_id=dead_letter_id,
-            user=request.user,
-            occurrence=snapshot["occurrence"],
-            version=snapshot["version"],
-            status=snapshot["status"],
-            decision_token=snapshot["decision"],
-        )
+    # If the status forbids a recovery, the service gives the better explanation and audits the attempt.
+    if form.is_valid() if form.action.get_obstacle(letter) else form.is_valid_and_current():
+        response = services.recover(dead_letter_id=letter.pk, user=request.user)
         if response.is_sent:
             return _succeed(request, letter, describe_recovery(response))
-        form.changes = form.get_changes()
-        form.add_error(None, ValidationError(describe_recovery(response), code="conflict"))
+        form.add_conflict(form.get_changes(), message=describe_recovery(response))
     return render_letter(request, letter, status=form.status_code, rejected_form=form)
 
 
-@require_permission(permissions.TRIAGE)
+@require_permission(*TRIAGE_PERMISSIONS)
 @require_POST
-def set_status(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
-    """Hold, release, give up or reopen a letter."""
+def triage(request: HttpRequest, dead_letter_id: UUID, name: str = "") -> HttpResponse:
+    """Apply the triage action that the URL or the `decision` field names."""
     letter = get_letter_or_404(dead_letter_id, lock=True)
-    form = StatusForm(letter, request.POST)
-    if _save(request, form):
-        message = str(STATUS_MESSAGES[form.cleaned_data["decision"]])
-        if letter.recovery_status == RecoveryStatus.RECOVERING:
-            message = _("Saved. The decision applies if the message fails again.")
-        return _succeed(request, letter, message)
-    # Only Give up has a visible form. Other errors are shown above the actions.
-    can_give_up = "give_up" in available_actions(letter.recovery_status, letter.operator_disposition)
-    if can_give_up and request.POST.get("decision") == "give_up":
-        return render_letter(request, letter, status=form.status_code, give_up_form=form)
-    return render_letter(request, letter, status=form.status_code, rejected_form=form)
+    action = TRIAGE_ACTIONS.get(name or request.POST.get("decision", ""))
+    if action is None:
+        return invalid_request(request, _("Unknown action. Reload the page and try again."))
+    authorize(request.user, action.permission)
+    form = TriageActionForm(letter, action, request.POST)
+    if form.is_valid_and_current():
+        changes = {field: form.cleaned_data[field] for field in action.fields}
+        try:
+            changed = services.change_letter(
+                dead_letter_id=letter.pk,
+                user=request.user,
+                action=action.name,
+                changes=changes,
+                reason=form.cleaned_data["reason"],
+            )
+        except ValidationError as exc:
+            form.add_service_error(exc)
+        else:
+            message = describe_triage(action, letter, changed)
+            return _succeed(request, letter, f"{message} {get_owner_warning(changes.get('owner'))}".strip())
+    return render_letter(request, letter, status=form.status_code, triage_form=form)
 
 
-@require_permission(permissions.TRIAGE)
-@require_POST
-def assign(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
-    """Set or clear a letter's owner."""
-    letter = get_letter_or_404(dead_letter_id, lock=True)
-    form = AssignForm(letter, request.POST)
-    if not _save(request, form):
-        return render_letter(request, letter, status=form.status_code, assign_form=form)
-    owner = form.cleaned_data["owner"]
-    message = _("Letter assigned.") if owner else _("Letter unassigned.")
-    return _succeed(request, letter, f"{message} {get_owner_warning(owner)}".strip())
-
-
-@require_permission(permissions.TRIAGE)
-@require_POST
-def mute(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
-    """Mute or unmute a letter."""
-    letter = get_letter_or_404(dead_letter_id, lock=True)
-    form = MuteForm(letter, request.POST)
-    if not _save(request, form):
-        return render_letter(request, letter, status=form.status_code, mute_form=form)
-    is_muted = any(form.get_updates().values())
-    return _succeed(request, letter, _("Letter muted.") if is_muted else _("Letter unmuted."))
-
-
-@require_permission(permissions.TRIAGE)
+@require_permission(ACTIONS["note"].permission)
 @require_POST
 def add_note(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     """Add a note. Notes change nothing on the letter, so they are accepted in any state."""
@@ -139,21 +109,15 @@ def describe_recovery(response: services.RecoverResponse) -> str:
     return str(RECOVER_MESSAGES[response.result]) % {"by": response.by or _("another user"), "at": at}
 
 
-def _save(request: HttpRequest, form: StatusForm | AssignForm | MuteForm) -> bool:
-    """Apply a form's updates to its letter. Return False, with errors on the form, if they were rejected."""
-    if not form.is_valid_and_current():
-        return False
-    try:
-        services.change_letter(
-            dead_letter_id=form.letter.pk,
-            user=request.user,
-            changes=form.get_updates(),
-            reason=form.cleaned_data.get("reason", ""),
-            row_version=form.letter.row_version,
-        )
-    except ValidationError as exc:
-        form.add_service_error(exc)
-    return not form.errors
+def describe_triage(action: Action, letter: DeadLetter, changed: services.ChangeSet) -> str:
+    """Return the message for the result of a triage action. `letter` is the letter before the action."""
+    if not changed:
+        return _("Nothing was changed.")
+    if letter.recovery_status == RecoveryStatus.RECOVERING and "operator_disposition" in changed.after:
+        return _("Saved. The decision applies if the message fails again.")
+    if action.fields and not any(changed.after.values()):
+        return _("Cleared.")
+    return f"{action.past_label} {letter_count(1)}."
 
 
 def _succeed(request: HttpRequest, letter: DeadLetter, message: str) -> HttpResponse:

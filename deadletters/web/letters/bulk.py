@@ -2,9 +2,7 @@
 
 from collections import Counter
 from collections.abc import Sequence
-from hashlib import sha256
 from http import HTTPStatus
-from typing import Any, NamedTuple
 
 from django import forms
 from django.contrib import messages
@@ -17,49 +15,32 @@ from django.utils import timezone, translation
 from django.utils.translation import gettext_lazy as _
 from django.views.decorators.http import require_http_methods, require_POST
 
-from deadletters.core import permissions
+from deadletters.audit.log import authorize
 from deadletters.core.exceptions import error_message
+from deadletters.core.fields import ReasonField
+from deadletters.core.labels import letter_count
 from deadletters.filters import AuditFilter
 from deadletters.filters.selection import Matching
 from deadletters.groups.queries.filter_objects import get_filter_objects
 from deadletters.letters import services
+from deadletters.letters.actions import BULK_ACTIONS, TRIAGE_COLUMNS, TRIAGE_PERMISSIONS, Action
+from deadletters.letters.forms import LetterTriageForm
 from deadletters.letters.queries.rows import get_newest_rows
 from deadletters.letters.services import bulk
-from deadletters.letters.services.changes import MAX_OWNER
 from deadletters.models import DeadLetter
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import ERROR_TEMPLATE, error_response
-from deadletters.web.common.forms import ActionForm, FieldChange, ReasonField
+from deadletters.web.common.forms import ActionForm, FieldChange
 from deadletters.web.common.http import get_list_url
 from deadletters.web.common.owners import get_owner_warning
 from deadletters.web.common.params import allow_params
 from deadletters.web.common.selection import SELECTED, parse_list_filter, parse_selection
+from deadletters.web.letters.action_forms import STATE_COLUMNS, get_action_digest
 from queues.store.controls import database_now
 
 SAMPLE_SIZE = 5
 MAX_UNDO_LETTERS = 50
 """The most letters that an undo link covers. Their ids have to fit in its URL."""
-
-
-class ActionText(NamedTuple):
-    """The wording of a bulk action. `label` and `result` are followed by a number of letters."""
-
-    label: Any
-    result: Any
-    consequence: Any
-
-
-ACTION_TEXTS = {
-    "hold": ActionText(_("Hold"), _("Held"), _("Held letters are not retried automatically until they are released.")),
-    "release": ActionText(_("Release"), _("Released"), _("Released letters follow their recovery policy again.")),
-    "give_up": ActionText(
-        _("Give up"), _("Gave up"), _("The letters are closed, and streams that they block continue without them.")
-    ),
-    "reopen": ActionText(_("Reopen"), _("Reopened"), _("Reopened letters can be recovered again.")),
-    "assign": ActionText(_("Assign"), _("Assigned"), _("The new owner replaces any current owner.")),
-    "note": ActionText(_("Add a note to"), _("Added a note to"), _("Notes cannot be edited or deleted.")),
-}
-UNDO_ACTIONS = {"hold": "release", "release": "hold", "give_up": "reopen", "reopen": "give_up"}
 
 
 class SelectionForm(forms.Form):
@@ -69,8 +50,8 @@ class SelectionForm(forms.Form):
     from which it came. A filter only selects letters that failed before `requested_at`.
     """
 
-    action = forms.ChoiceField(
-        choices={name: text.label for name, text in ACTION_TEXTS.items()}, widget=forms.HiddenInput
+    action = forms.TypedChoiceField(
+        choices=[(name, name) for name in BULK_ACTIONS], coerce=BULK_ACTIONS.get, widget=forms.HiddenInput
     )
     scope = forms.CharField(required=False, widget=forms.HiddenInput)
     filter = forms.CharField(required=False, widget=forms.HiddenInput)
@@ -97,24 +78,15 @@ class ConfirmationForm(ActionForm):
 
     digest = forms.CharField(widget=forms.HiddenInput)
     count = forms.IntegerField(widget=forms.HiddenInput)
-    owner = forms.CharField(
-        label=_("Owner"),
-        help_text=_("Leave empty to unassign."),
-        max_length=MAX_OWNER,
-        required=False,
-        widget=forms.TextInput(attrs={"list": "assignees"}),
-    )
     text = forms.CharField(label=_("Note"), max_length=services.MAX_NOTE, widget=forms.Textarea(attrs={"rows": 3}))
     reason = ReasonField()
     typed_count = forms.CharField(widget=forms.TextInput(attrs={"inputmode": "numeric", "autocomplete": "off"}))
 
-    def __init__(self, data: QueryDict | None = None, *, action: str, letters: Sequence[DeadLetter]) -> None:
-        states = Counter((letter.recovery_status, letter.operator_disposition) for letter in letters)
-        self.applicable = bulk.count_applicable(states, action)
-        super().__init__(data, initial={"digest": _get_digest(letters, action), "count": self.applicable})
-        if action != "assign":
-            del self.fields["owner"]
-        del self.fields["reason" if action == "note" else "text"]
+    def __init__(self, data: QueryDict | None = None, *, action: Action, letters: Sequence[DeadLetter]) -> None:
+        self.applicable = sum(map(action.applies_to, letters))
+        super().__init__(data, initial={"digest": get_action_digest(action, letters), "count": self.applicable})
+        self.fields = {name: LetterTriageForm.copy_field(name) for name in action.fields} | self.fields
+        del self.fields["reason" if action.name == "note" else "text"]
         if self.applicable > bulk.CONFIRM_ABOVE:
             self.fields["typed_count"].label = _("Type %(count)s to confirm") % {"count": self.applicable}
         else:
@@ -135,7 +107,7 @@ class ConfirmationForm(ActionForm):
             )
 
 
-@require_permission(permissions.TRIAGE)
+@require_permission(*TRIAGE_PERMISSIONS)
 @allow_params("action", "filter", "letters")
 @require_http_methods(["GET", "HEAD", "POST"])
 def confirm(request: HttpRequest) -> HttpResponse:
@@ -152,57 +124,52 @@ def confirm(request: HttpRequest) -> HttpResponse:
     selection = SelectionForm(data)
     if not selection.is_valid():
         return _invalid_selection(request, selection)
+    action = selection.cleaned_data["action"]
+    authorize(request.user, action.permission)
     letters = _get_letters(selection)
-    form = ConfirmationForm(action=selection.cleaned_data["action"], letters=letters)
+    form = ConfirmationForm(action=action, letters=letters)
     return _render_confirmation(request, selection, form, letters)
 
 
-@require_permission(permissions.TRIAGE)
+@require_permission(*TRIAGE_PERMISSIONS)
 @require_POST
 def apply(request: HttpRequest) -> HttpResponse:
     """Apply a confirmed action and return to the list. The status is 409 if the letters changed, 422 for bad input."""
     selection = SelectionForm(request.POST)
     if not selection.is_valid():
         return _invalid_selection(request, selection)
-    name = selection.cleaned_data["action"]
+    action = selection.cleaned_data["action"]
+    authorize(request.user, action.permission)
     # The locks keep the letters unchanged between the comparison and the update.
     letters = _get_letters(selection, lock=True)
-    form = ConfirmationForm(request.POST, action=name, letters=letters)
+    form = ConfirmationForm(request.POST, action=action, letters=letters)
     if not form.is_valid():
         return _render_confirmation(request, selection, form, letters)
 
-    owner = form.cleaned_data.get("owner", "")
-    action = services.BulkAction(
-        name=name, value=form.cleaned_data.get("text", owner), reason=form.cleaned_data.get("reason", "")
-    )
     with translation.override(None):
         description = selection.selection.describe()
     try:
-        result = services.bulk_triage(user=request.user, ids=selection.ids, action=action, description=description)
+        result = services.bulk_triage(
+            user=request.user,
+            ids=selection.ids,
+            action=action.name,
+            changes=form.cleaned_data,
+            reason=form.cleaned_data.get("reason", ""),
+            description=description,
+        )
     except ValidationError as exc:
         form.add_service_error(exc)
         return _render_confirmation(request, selection, form, letters)
 
     _add_result_message(request, selection, result)
-    if warning := get_owner_warning(owner):
+    if warning := get_owner_warning(form.cleaned_data.get("owner")):
         messages.warning(request, warning)
     return redirect(_get_return_url(selection))
 
 
 def _get_letters(selection: SelectionForm, *, lock: bool = False) -> Sequence[DeadLetter]:
     letters = DeadLetter.objects.filter(pk__in=selection.ids).order_by("pk")
-    fields = ("recovery_status", "operator_disposition", "occurrence_count", "decided_at", "owner")
-    return list((letters.locked() if lock else letters).only(*fields))
-
-
-def _get_digest(letters: Sequence[DeadLetter], action: str) -> str:
-    """Hash the values on which the user based the action. Unrelated changes must not cause a conflict."""
-    if action in bulk.DECISIONS:
-        fields = ["pk", "recovery_status", "operator_disposition", "occurrence_count", "decided_at"]
-    else:
-        fields = ["pk", "owner"] if action == "assign" else ["pk"]
-    values = [str(getattr(letter, field)) for letter in letters for field in fields]
-    return sha256(repr(values).encode()).hexdigest()
+    return list((letters.locked() if lock else letters).only(*STATE_COLUMNS, *TRIAGE_COLUMNS))
 
 
 def _get_return_url(selection: SelectionForm) -> str:
@@ -214,11 +181,12 @@ def _render_confirmation(
 ) -> HttpResponse:
     action = selection.cleaned_data["action"]
     filters = selection.selection.filters if isinstance(selection.selection, Matching) else None
+    label = _("Add a note to") if action.name == "note" else action.label
     context = {
         "selection": selection,
         "form": form,
         "action": action,
-        "text": ACTION_TEXTS[action],
+        "title": f"{label} {letter_count(form.applicable)}",
         "matching": filters,
         "filter_objects": get_filter_objects(filters) if filters else None,
         "total": len(letters),
@@ -233,22 +201,22 @@ def _render_confirmation(
 
 def _add_result_message(request: HttpRequest, selection: SelectionForm, result: services.BulkResult) -> None:
     action = selection.cleaned_data["action"]
-    context = {"text": ACTION_TEXTS[action], "result": result, "skipped": Counter(result.skipped).most_common()}
+    context = {"action": action, "result": result, "skipped": Counter(result.skipped).most_common()}
     if result.count and result.started_at:
         entries = AuditFilter(
             actor=request.user.get_username(),
-            action="note" if action == "note" else "triage",
+            action="note" if action.name == "note" else "triage",
             since=result.started_at.isoformat(),
         )
         context["audit_url"] = f"{reverse('deadletters:audit_list')}?{entries.query()}"
-    if action in UNDO_ACTIONS and 0 < result.count <= MAX_UNDO_LETTERS:
+    if action.undo and 0 < result.count <= MAX_UNDO_LETTERS:
         query = {
-            "action": UNDO_ACTIONS[action],
+            "action": action.undo,
             "filter": selection.cleaned_data["filter"],
             "letters": ".".join(letter_id.hex for letter_id in result.ids),
         }
         context["undo_url"] = reverse("deadletters:bulk_confirm", query=query)
-        context["undo_label"] = ACTION_TEXTS[UNDO_ACTIONS[action]].label
+        context["undo_label"] = BULK_ACTIONS[action.undo].label
     html = render_to_string("deadletters/letters/_bulk_message.html", context)
     messages.add_message(request, messages.SUCCESS if result.count else messages.WARNING, html)
 

@@ -19,27 +19,19 @@ from deadletters.core.labels import display_name
 from deadletters.filters import LetterFilter
 from deadletters.groups.queries import filter_objects, lookup
 from deadletters.letters import services
+from deadletters.letters.actions import ACTIONS, get_buttons
 from deadletters.letters.queries import detail as queries
 from deadletters.letters.queries import related, streams, timeline
-from deadletters.letters.queries.counts import RECOVERABLE_STATUSES
 from deadletters.letters.search import mask_first_line
 from deadletters.letters.services.edit import get_edit_restriction
 from deadletters.models import DeadLetter
 from deadletters.parsing.json_display import FormattedJSON, format_json, get_masked_headers
-from deadletters.policies.rules import available_actions
 from deadletters.recovery.queries.next_retry import get_next_retry
 from deadletters.web.common import cli_hints
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.http import wants_fragment
 from deadletters.web.common.params import allow_params, check_timestamp
-from deadletters.web.letters.action_forms import (
-    AssignForm,
-    DownloadForm,
-    MuteForm,
-    RevealForm,
-    StatusForm,
-    sign_snapshot,
-)
+from deadletters.web.letters.action_forms import DownloadForm, RecoverForm, RevealForm, TriageActionForm
 
 LIST_PARAM = "in"
 """The query parameter that holds the query string of the list from which the letter was opened."""
@@ -87,10 +79,27 @@ def get_letter_or_404(dead_letter_id: UUID, *, lock: bool = False) -> DeadLetter
         raise Http404 from exc
 
 
-def render_letter(request: HttpRequest, letter: DeadLetter, *, status: int = 200, **extra: Any) -> HttpResponse:
-    """Render the letter's page. htmx gets every section except the notes, where the user may be typing."""
+def render_letter(
+    request: HttpRequest,
+    letter: DeadLetter,
+    *,
+    status: int = 200,
+    triage_form: TriageActionForm | None = None,
+    **extra: Any,
+) -> HttpResponse:
+    """Render the letter's page. htmx gets every section except the notes, where the user may be typing.
+
+    `triage_form` is a rejected form. It is shown again if its action is still offered and has input.
+    """
+    context = _get_context(request, letter) | extra
+    if triage_form:
+        action = triage_form.action
+        if action.name in context["triage_forms"] and (action.fields or action.is_destructive):
+            context["triage_forms"][action.name] = triage_form
+        else:
+            context["rejected_form"] = triage_form
     template = "_refresh.html" if wants_fragment(request) else "detail.html"
-    return render(request, f"deadletters/letters/{template}", _get_context(request, letter) | extra, status=status)
+    return render(request, f"deadletters/letters/{template}", context, status=status)
 
 
 def redirect_to_letter(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
@@ -111,7 +120,7 @@ def get_notes_context(request: HttpRequest, letter: DeadLetter) -> dict[str, Any
         "note_url": reverse("deadletters:letter_add_note", args=[letter.pk]) + get_list_query(request),
         "note_key": letter.pk,
         "max_note": services.MAX_NOTE,
-        "can_triage": request.user.has_perm(permissions.TRIAGE),
+        "can_triage": request.user.has_perm(ACTIONS["note"].permission),
         "now": timezone.now(),
     }
 
@@ -132,11 +141,9 @@ def _get_context(request: HttpRequest, letter: DeadLetter, before: datetime | No
     now = timezone.now()
     records = queries.get_records(letter)
     history = timeline.for_letter(letter, before)
-    decisions = available_actions(letter.recovery_status, letter.operator_disposition)
     payload = format_json(letter.envelope, "event_data")
     headline = mask_first_line((letter.error_text or "")[: queries.MAX_ERROR_PREFIX])
     builds = [*(occurrence.generation for occurrence in records.occurrences), *letter.retried_on_generations]
-    muted_until = letter.muted_until if letter.muted_until and letter.muted_until > now else None
     context = {
         **get_notes_context(request, letter),
         "letter": letter,
@@ -156,16 +163,12 @@ def _get_context(request: HttpRequest, letter: DeadLetter, before: datetime | No
         "is_older_page": before is not None,
         "poll_token": _get_poll_token(letter, history),
         "list_query": get_list_query(request),
-        "commands": cli_hints.for_letter(request, letter, decisions),
-        "decisions": decisions,
-        "is_recoverable": letter.recovery_status in RECOVERABLE_STATUSES and not letter.unrecoverable_reason,
+        "commands": cli_hints.for_letter(request, letter),
+        "actions": ACTIONS,
+        "is_recoverable": ACTIONS["recover"].applies_to(letter) and not letter.unrecoverable_reason,
         "is_editable": not get_edit_restriction(letter) and not letter.unrecoverable_reason,
-        "snapshot": sign_snapshot(letter),
-        "assign_form": AssignForm(letter, initial={"owner": letter.owner or request.user.get_username()}),
-        "mute_form": MuteForm(
-            letter, initial={"muted_until": muted_until, "muted_until_generation": letter.muted_until_generation}
-        ),
-        "give_up_form": StatusForm(letter, initial={"decision": "give_up"}),
+        "recover_form": RecoverForm(letter),
+        "triage_forms": _get_triage_forms(request, letter, now),
         "reveal_form": RevealForm(choices=get_reveal_choices(letter, payload)),
         "download_form": DownloadForm(),
     }
@@ -174,6 +177,17 @@ def _get_context(request: HttpRequest, letter: DeadLetter, before: datetime | No
         context["filter_objects"] = filter_objects.get_filter_objects(filters)
         context["adjacent"] = related.get_adjacent(letter, filters, now=now)
     return context
+
+
+def _get_triage_forms(request: HttpRequest, letter: DeadLetter, now: datetime) -> dict[str, TriageActionForm]:
+    forms = {}
+    for action in get_buttons(letter):
+        if request.user.has_perm(action.permission):
+            form = forms[action.name] = TriageActionForm(letter, action)
+            form.initial["owner"] = letter.owner or request.user.get_username()
+            if letter.muted_until and letter.muted_until <= now:
+                form.initial["muted_until"] = None
+    return forms
 
 
 def _get_poll_token(letter: DeadLetter, history: timeline.Timeline) -> str:

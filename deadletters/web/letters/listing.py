@@ -22,6 +22,7 @@ from deadletters.web.common import cli_hints
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import invalid_request
 from deadletters.web.common.http import get_list_url, wants_fragment
+from deadletters.web.letters.rows import can_act
 from deadletters.web.letters.saved_views import get_views_context
 
 DEFAULT_FILTER = LetterFilter(status="open")
@@ -132,6 +133,7 @@ def _render_list(
         "page": page,
         "count": load_section("letters_count", count_letters),
         "has_letters": bool(page.rows) or DeadLetter.objects.exists(),
+        "can_act": can_act(request.user),
         "page_sizes": SIZES,
         "max_payload_bytes": payload_search.MAX_BYTES,
         "max_payload_characters": payload_search.MAX_CHARACTERS,

@@ -12,9 +12,11 @@ from django.utils import timezone
 from django.utils.translation import gettext as _
 from django.views.decorators.http import require_http_methods, require_POST, require_safe
 
+from deadletters.audit.log import authorize
 from deadletters.core import permissions
 from deadletters.core.exceptions import error_message, field_error
 from deadletters.letters import services
+from deadletters.letters.actions import ACTIONS
 from deadletters.letters.queries import versions
 from deadletters.letters.queries.detail import get_error_line
 from deadletters.letters.services import edit as editing
@@ -30,7 +32,7 @@ MAX_EDITED_BYTES = 256 * 1024
 """The largest payload that is edited or compared in the browser. The `edit` command accepts larger ones."""
 
 
-@require_permission(permissions.EDIT_PAYLOAD)
+@require_permission(ACTIONS["edit"].permission)
 @allow_params()
 @require_http_methods(["GET", "HEAD", "POST"])
 def edit(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
@@ -57,9 +59,11 @@ def edit(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     if form.has_conflict and form.payload_has_changed():
         # The numbered masks in the submitted text refer to the secrets of the earlier version.
         context["unsaved_text"] = request.POST.get("payload")
-        form.data = {**dict(form.data.items()), "payload": draft.text}
+        form.data = {**dict(form.data.items()), "payload": draft.text, "version": form.initial["version"]}
     if is_valid:
         text, step = form.cleaned_data["payload"], request.POST.get("step")
+        if step == "recover":
+            authorize(request.user, ACTIONS["recover"].permission)
         change = {"dead_letter_id": letter.pk, "text": text, "user": request.user, "row_version": letter.row_version}
         try:
             context["preview"] = editing.preview(**change, max_bytes=MAX_EDITED_BYTES)
@@ -89,7 +93,7 @@ def version(request: HttpRequest, dead_letter_id: UUID, number: int) -> HttpResp
     return _render_version(request, letter, number, RestoreForm(letter), int(request.GET.get("with", 0)))
 
 
-@require_permission(permissions.EDIT_PAYLOAD)
+@require_permission(ACTIONS["edit"].permission)
 @require_POST
 def restore(request: HttpRequest, dead_letter_id: UUID, number: int) -> HttpResponse:
     """Make a copy of an earlier version the current payload."""
@@ -115,7 +119,7 @@ def restore(request: HttpRequest, dead_letter_id: UUID, number: int) -> HttpResp
     return _render_version(request, letter, number, form)
 
 
-@require_permission(permissions.PURGE)
+@require_permission(ACTIONS["purge"].permission)
 @allow_params()
 @require_http_methods(["GET", "HEAD", "POST"])
 def purge(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
@@ -154,7 +158,7 @@ def _render_version(
     if not 1 <= other <= latest:
         other = number - 1 if number > 1 else 2
     old, new = sorted((number, other))
-    can_edit = request.user.has_perm(permissions.EDIT_PAYLOAD) and not editing.get_edit_restriction(letter)
+    can_edit = request.user.has_perm(ACTIONS["edit"].permission) and not editing.get_edit_restriction(letter)
     context = {
         "letter": letter,
         "number": number,

@@ -7,8 +7,8 @@ from django.http import HttpRequest, HttpResponse
 from django.shortcuts import render
 from django.views.decorators.http import require_http_methods
 
-from deadletters.core import permissions
 from deadletters.letters import services
+from deadletters.letters.actions import ACTIONS
 from deadletters.parsing.json_display import format_json
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.http import wants_fragment
@@ -23,7 +23,7 @@ from deadletters.web.letters.detail import (
 )
 
 
-@require_permission(permissions.REVEAL)
+@require_permission(ACTIONS["reveal"].permission)
 @require_http_methods(["GET", "POST"])
 @allow_params(LIST_PARAM)
 def reveal(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:

@@ -1,70 +1,55 @@
 """Actions on a single row of the letter list."""
 
 from http import HTTPStatus
+from typing import Any
 from uuid import UUID
 
 from django import forms
 from django.contrib import messages
-from django.core.exceptions import PermissionDenied, ValidationError
+from django.core.exceptions import ValidationError
 from django.http import Http404, HttpRequest, HttpResponse, QueryDict
 from django.shortcuts import get_object_or_404, redirect, render
 from django.template.loader import render_to_string
 from django.utils import timezone
 from django.utils.translation import gettext as _
-from django.utils.translation import gettext_lazy
 from django.views.decorators.http import require_POST, require_safe
 
 from deadletters.core import permissions
-from deadletters.core.exceptions import error_message
+from deadletters.core.exceptions import StaleChange, error_message
 from deadletters.filters import LetterFilter
 from deadletters.letters import services
+from deadletters.letters.actions import ACTIONS, TRIAGE_ACTIONS, TRIAGE_PERMISSIONS, Action
 from deadletters.letters.queries.rows import LIST_FIELDS, LetterRow, get_row
-from deadletters.letters.services.bulk import DECISIONS
-from deadletters.models import DeadLetter, Disposition
-from deadletters.policies.rules import next_disposition
+from deadletters.models import DeadLetter
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import invalid_request
 from deadletters.web.common.forms import VersionedActionForm
 from deadletters.web.common.http import get_referring_page, wants_fragment
 from deadletters.web.common.params import allow_params
-from deadletters.web.letters.actions import describe_recovery
+from deadletters.web.letters.actions import describe_recovery, describe_triage
 
-SUCCESS_MESSAGES = {
-    "recover": gettext_lazy("Sent back to its queue."),
-    "hold": gettext_lazy("Put on hold."),
-    "release": gettext_lazy("Released."),
-    "give_up": gettext_lazy("Given up."),
-    "reopen": gettext_lazy("Reopened."),
-}
+ROW_ACTIONS = ["recover", *(name for name, action in TRIAGE_ACTIONS.items() if not action.fields)]
 
 
 class RowActionForm(VersionedActionForm):
-    action = forms.ChoiceField(choices=SUCCESS_MESSAGES)
+    action = forms.TypedChoiceField(choices=[(name, name) for name in ROW_ACTIONS], coerce=ACTIONS.get)
 
 
-@require_permission(permissions.RECOVER, permissions.TRIAGE)
+@require_permission(ACTIONS["recover"].permission, *TRIAGE_PERMISSIONS)
 @require_POST
 def row_action(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
-    """Recover a letter or change its status. If it has changed since the row was rendered, the status is 409."""
+    """Apply an action that needs no input. If the letter has changed since the row was rendered, the status is 409."""
     form = RowActionForm(request.POST)
     if not form.is_valid():
         return invalid_request(request, _("The action is invalid. Reload the page and try again."))
-    action = form.cleaned_data["action"]
-    if not request.user.has_perm(permissions.RECOVER if action == "recover" else permissions.TRIAGE):
-        raise PermissionDenied
-
     letter = get_object_or_404(DeadLetter.objects.locked().only(*LIST_FIELDS), pk=dead_letter_id)
-    if letter.row_version == form.cleaned_data["row_version"]:
-        error = _apply_action(request, letter, action)
-    else:
-        error = _("This letter changed after you loaded the page. Nothing was saved. Review it and try again.")
-    message = error or str(SUCCESS_MESSAGES[action])
+    message, is_error = _apply_action(request, letter, form.cleaned_data["action"], form.cleaned_data["row_version"])
 
     if wants_fragment(request):
-        return _render_row(request, get_row(letter.pk), message=message, is_error=bool(error))
+        return _render_row(request, get_row(letter.pk), message=message, is_error=is_error)
     # The letter may no longer match the list's filter, so the message links to it.
     html = render_to_string("deadletters/letters/_row_message.html", {"letter": letter, "message": message})
-    messages.add_message(request, messages.ERROR if error else messages.SUCCESS, html)
+    messages.add_message(request, messages.ERROR if is_error else messages.SUCCESS, html)
     return redirect(get_referring_page(request))
 
 
@@ -84,19 +69,25 @@ def poll_row(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     return _render_row(request, row)
 
 
-def _apply_action(request: HttpRequest, letter: DeadLetter, action: str) -> str:
-    """Call the action's service. Return an error message, or "" on success."""
-    if action == "recover":
-        response = services.recover(dead_letter_id=letter.pk, user=request.user)
-        return "" if response.is_sent else describe_recovery(response)
-    disposition = next_disposition(Disposition.NONE, DECISIONS[action])
+def can_act(user: Any) -> bool:
+    """Return True if a user may apply any action to rows of the list."""
+    return any(map(user.has_perm, [ACTIONS["recover"].permission, *TRIAGE_PERMISSIONS]))
+
+
+def _apply_action(request: HttpRequest, letter: DeadLetter, action: Action, row_version: int) -> tuple[str, bool]:
+    """Call the action's service. Return a message, and whether it is an error."""
     try:
-        services.change_letter(
-            dead_letter_id=letter.pk, user=request.user, changes={"operator_disposition": disposition.value}
+        if action.name == "recover":
+            response = services.recover(dead_letter_id=letter.pk, user=request.user, row_version=row_version)
+            return (_("Sent back to its queue."), False) if response.is_sent else (describe_recovery(response), True)
+        changed = services.change_letter(
+            dead_letter_id=letter.pk, user=request.user, action=action.name, row_version=row_version
         )
+    except StaleChange:
+        return _("This letter changed after you loaded the page. Nothing was saved. Review it and try again."), True
     except ValidationError as exc:
-        return error_message(exc)
-    return ""
+        return error_message(exc), True
+    return describe_triage(action, letter, changed), False
 
 
 def _render_row(request: HttpRequest, row: LetterRow, *, message: str = "", is_error: bool = False) -> HttpResponse:
@@ -104,14 +95,13 @@ def _render_row(request: HttpRequest, row: LetterRow, *, message: str = "", is_e
         filters = LetterFilter.parse(QueryDict(get_referring_page(request).partition("?")[2]))
     except ValidationError:
         filters = LetterFilter()
-    can_select = request.user.has_perm(permissions.RECOVER) or request.user.has_perm(permissions.TRIAGE)
     context = {
         "row": row,
         "letter": row.letter,
         "now": timezone.now(),
         "filters": filters,
         "list_query": filters.query(),
-        "selection_form": "selection" if can_select else "",
+        "selection_form": "selection" if can_act(request.user) else "",
         "show_actions": True,
         "row_message": message,
         "is_error": is_error,

@@ -3,8 +3,9 @@
 from django import forms
 from django.utils.translation import gettext_lazy as _
 
+from deadletters.core.fields import LocalDateTimeField, ReasonField
 from deadletters.operations.pauses import MAX_LANE_LENGTH
-from deadletters.web.common.forms import ActionForm, LocalDateTimeField, ReasonField
+from deadletters.web.common.forms import ActionForm
 from queues.models import PauseKind, Source
 
 PAUSE_SCOPES = {
@@ -59,9 +60,9 @@ class RetryDestinationForm(forms.Form):
 
 
 class MessageActionForm(ActionForm):
-    """An action on a queued message. `version` is the `QueuedMessage.version` that the user saw."""
+    """An action on a queued message. `digest` is the `QueuedMessage.digest` that the user saw."""
 
-    version = forms.CharField(widget=forms.HiddenInput)
+    digest = forms.CharField(widget=forms.HiddenInput)
     reason = ReasonField()
 
 

@@ -4,7 +4,6 @@ The `source` argument of each view is a short name such as "inbox".
 """
 
 from collections.abc import Callable, Mapping
-from hashlib import sha256
 from http import HTTPStatus
 from typing import Any
 from uuid import UUID
@@ -19,6 +18,7 @@ from django.utils.translation import gettext_lazy
 from django.views.decorators.http import require_POST, require_safe
 
 from deadletters.core import permissions
+from deadletters.core.digests import get_digest
 from deadletters.filters import SOURCES, InboxFilter, MessageFilter, OutboxFilter, PerspectiveFilter
 from deadletters.letters.queries import timeline
 from deadletters.operations import services
@@ -99,9 +99,9 @@ def _apply(
     form = FORMS[action](request.POST, auto_id=f"{action}_%s")
     try:
         message = get_message(SOURCES[source], message_id).message
-        if form.is_valid() and form.cleaned_data["version"] != message.version:
+        if form.is_valid() and form.cleaned_data["digest"] != message.digest:
             state = _("Stopped") if message.is_stopped else _("Queued again")
-            form.add_conflict([FieldChange(_("State"), None, state)], version=message.version)
+            form.add_conflict([FieldChange(_("State"), None, state)], digest=message.digest)
         if form.is_valid():
             reason = form.cleaned_data["reason"]
             result = service(source=SOURCES[source], message_id=message_id, user=request.user, reason=reason)
@@ -155,10 +155,10 @@ def _render_message(
         # The lease expiry is left out, because it is renewed while nothing else changes.
         progress = (message.state, message.due_at, message.attempt, message.delays, details.error, len(history.events))
         obstacles = (message.worker_id, message.held_by, message.is_behind, message.is_unreachable, message.pause)
-        version = sha256(repr((progress, obstacles)).encode()).hexdigest()[:16]
+        version = get_digest(progress, obstacles)
         if is_poll and request.headers["X-Version"] == version:
             return HttpResponse(status=HTTPStatus.NO_CONTENT)
-        initial = {"version": message.version}
+        initial = {"digest": message.digest}
         forms = {action: form_class(initial=initial, auto_id=f"{action}_%s") for action, form_class in FORMS.items()}
         context |= {
             "detail": details,

@@ -165,7 +165,7 @@ def destination_list(request: HttpRequest) -> HttpResponse:
     return _render(request, "destinations.html", {"destinations": streams.get_destinations()})
 
 
-@require_permission(permissions.TRIAGE)
+@require_permission(permissions.RECOVER)
 @require_POST
 def retry_destination(request: HttpRequest) -> HttpResponse:
     """Retry an unreachable destination now. Answers 409 if it is no longer unreachable."""

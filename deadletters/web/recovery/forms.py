@@ -6,10 +6,11 @@ from typing import Any
 from django import forms
 from django.utils.translation import gettext_lazy as _
 
+from deadletters.core.fields import LocalDateTimeField, ReasonField
 from deadletters.parsing.patches import Patch
 from deadletters.recovery import plan
 from deadletters.recovery.plan import Plan
-from deadletters.web.common.forms import LocalDateTimeField, ReasonField, VersionedActionForm
+from deadletters.web.common.forms import VersionedActionForm
 
 TYPE_COUNT_ABOVE = 10_000
 """To start a larger run, the user has to type its number of letters."""

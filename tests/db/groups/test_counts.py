@@ -2,15 +2,16 @@
 
 import random
 import threading
-from contextlib import closing
+from contextlib import closing, suppress
 from datetime import UTC, datetime
 from functools import partial
 
 import pytest
+from django.core.exceptions import ValidationError
 from django.db import connection, transaction
 
 from deadletters.groups import rollup
-from deadletters.letters.services.transitions import recover, set_disposition
+from deadletters.letters.services.transitions import recover
 from deadletters.models import (
     DeadLetter,
     FailureGroup,
@@ -25,6 +26,7 @@ from queues.testing import drain
 from tests.support.factories import create_letter
 from tests.support.locking import run_concurrently, wait_for_lock_waiter
 from tests.support.rows import move_with_sql
+from tests.support.triage import set_disposition
 
 GROUPS_RECOUNTED = """
     SELECT error_fingerprint, error_fingerprint_version, source_table, recovery_status, operator_disposition, count(*)
@@ -357,7 +359,7 @@ def recover_randomly(letters, seed):
 def triage_randomly(letters):
     rng = random.Random(3)
     for letter_id in rng.sample(letters, 60):
-        with transaction.atomic():
+        with suppress(ValidationError, DeadLetter.DoesNotExist):
             set_disposition(letter_id, rng.randrange(4))
 
 

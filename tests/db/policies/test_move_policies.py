@@ -12,7 +12,6 @@ from deadletters.policies.rules import (
     cooldown_after,
     decide,
     get_policy,
-    status_after_dead_lettering,
 )
 from queues.core.outcomes import Cause, FailureReason
 from tests.support.rows import insert_row, move_with_sql
@@ -31,7 +30,10 @@ def move(source_id, cause, reason, sql):
 
 
 def expected_status(policy, *, attempts, disposition=Disposition.NONE):
-    after = status_after_dead_lettering(RecoveryStatus.RECOVERING, disposition)
+    after = {
+        Disposition.HOLD_INDEFINITELY: RecoveryStatus.HELD,
+        Disposition.MARK_PERMANENTLY_FAILED: RecoveryStatus.PERMANENTLY_FAILED,
+    }.get(disposition, RecoveryStatus.PENDING)
     state = LetterState(status=after, disposition=disposition, recovery_attempts=attempts, next_recovery_at=None)
     decision = decide(state, policy, now=None) if after is RecoveryStatus.PENDING else None
     return {Decision.HOLD: RecoveryStatus.HELD, Decision.GIVE_UP: RecoveryStatus.PERMANENTLY_FAILED}.get(

@@ -3,7 +3,7 @@
 import pytest
 from django.db import transaction
 
-from deadletters.letters.services.transitions import RecoverResult, recover, set_disposition
+from deadletters.letters.services.transitions import RecoverResult, recover
 from deadletters.models import DeadLetter, Occurrence, RecoveryStatus
 from queues import Terminal, handles, send
 from queues.core.outcomes import FailureReason
@@ -11,6 +11,7 @@ from queues.models import DeliveryLogEntry
 from queues.testing import drain
 from tests.support.factories import create_letter
 from tests.support.locking import run_concurrently
+from tests.support.triage import set_disposition
 
 
 @pytest.fixture

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from deadletters.letters.services.transitions import recover, set_disposition
+from deadletters.letters.services.transitions import recover
 from deadletters.models import DeadLetter, Disposition, RecoveryStatus
 from queues import Terminal, handles, publish, send
 from queues.core.sources import INBOX, OUTBOX, Queue
@@ -12,6 +12,7 @@ from queues.models import InboxMessage, OutboxMessage, Stream
 from queues.store import claims
 from queues.testing import drain
 from tests.support.claims import claim_messages
+from tests.support.triage import set_disposition
 
 pytestmark = pytest.mark.django_db
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from deadletters.letters.services.transitions import RecoverResult, recover, set_disposition
+from deadletters.letters.services.transitions import RecoverResult, recover
 from deadletters.models import DeadLetter, Disposition, RecoveryStatus
 from queues import Delay, Terminal
 from queues.core.sources import INBOX, PERSPECTIVES, Queue
@@ -10,6 +10,7 @@ from queues.models import DeliveryLogEntry, Stream
 from queues.store import claims
 from tests.support.rows import move_with_sql
 from tests.support.sources import PERSPECTIVE, create_driver
+from tests.support.triage import set_disposition
 
 pytestmark = pytest.mark.django_db
 

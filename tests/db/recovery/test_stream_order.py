@@ -3,7 +3,7 @@
 import pytest
 
 from deadletters.filters.selection import Letters
-from deadletters.letters.services.transitions import recover, set_disposition
+from deadletters.letters.services.transitions import recover
 from deadletters.models import DeadLetter, Disposition, Occurrence, RecoveryStatus, RunState
 from deadletters.recovery import services, timeouts
 from deadletters.recovery.dispatcher import dispatch_runs
@@ -14,6 +14,7 @@ from queues.models import Stream, StreamBlock
 from tests.support.rows import move_with_sql
 from tests.support.runs import item_counts, reason_counts, start_run
 from tests.support.sources import DESTINATION, QUEUES, create_driver
+from tests.support.triage import set_disposition
 
 pytestmark = pytest.mark.django_db
 

@@ -35,8 +35,8 @@ def test_an_unmodified_task_fails_appears_under_its_subject_and_is_recovered(hos
         assert url not in client.get(list_url, {"search": "subject:order:43"}, follow=True).text
         page = BeautifulSoup(client.get(url).text, "html.parser")
         assert "KeyError: 'NOK'" in page.text
-        snapshot = page.select_one("input[name=snapshot]")["value"]
-        response = client.post(reverse("deadletters:letter_recover", args=[letter.pk]), {"snapshot": snapshot})
+        digest = page.select_one("input[name=digest]")["value"]
+        response = client.post(reverse("deadletters:letter_recover", args=[letter.pk]), {"digest": digest})
         result = response.status_code
         """
     )

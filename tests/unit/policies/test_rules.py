@@ -1,4 +1,4 @@
-"""Status transitions, default policies, decisions and the circuit breaker."""
+"""Default policies, decisions and the circuit breaker."""
 
 from datetime import UTC, datetime, timedelta
 from typing import Any
@@ -14,9 +14,7 @@ from deadletters.policies.rules import (
     MAX_COOLDOWN,
     MUTE_CHECK_INTERVAL,
     NO_POLICY,
-    TRANSITIONS,
     Decision,
-    Event,
     LetterState,
     Policy,
     Scan,
@@ -24,17 +22,13 @@ from deadletters.policies.rules import (
     decide,
     get_policy,
     next_check_time,
-    next_disposition,
-    next_status,
-    status_after_dead_lettering,
     suspended_until,
 )
 from queues.core.outcomes import Cause, FailureReason
 
 NOW = datetime(2026, 1, 31, 3, tzinfo=UTC)
 LATER, EARLIER = NOW + timedelta(hours=1), NOW - timedelta(hours=1)
-STATUSES, DISPOSITIONS, EVENTS = st.sampled_from(RecoveryStatus), st.sampled_from(Disposition), st.sampled_from(Event)
-OPERATOR_ACTIONS = frozenset({Event.RETRY_NOW, Event.HOLD, Event.RELEASE, Event.GIVE_UP, Event.REOPEN})
+STATUSES, DISPOSITIONS = st.sampled_from(RecoveryStatus), st.sampled_from(Disposition)
 POLICY = Policy(
     name="p",
     cause="attempts_exhausted",
@@ -48,102 +42,6 @@ POLICY = Policy(
 def make_state(**fields: Any) -> LetterState:
     pending = {"status": RecoveryStatus.PENDING, "disposition": Disposition.NONE, "recovery_attempts": 0}
     return LetterState(**pending | {"next_recovery_at": EARLIER} | fields)
-
-
-@pytest.mark.parametrize(
-    ("event", "expected"),  # by status: pending, recovering, held, recovered, permanently failed
-    [
-        (Event.SENT, (1, None, 1, None, None)),
-        (Event.HANDLED, (3, 3, 3, 3, 3)),
-        (Event.DEAD_LETTERED, (0, 0, 0, 0, 0)),
-        (Event.TIMED_OUT, (None, 2, None, None, None)),
-        (Event.RETRY_NOW, (0, 1, 0, None, None)),
-        (Event.HOLD, (2, 1, 2, None, None)),
-        (Event.RELEASE, (0, 1, 0, None, None)),
-        (Event.GIVE_UP, (4, 1, 4, None, 4)),
-        (Event.REOPEN, (None, None, None, None, 0)),
-        (Event.POLICY_HOLD, (2, None, None, None, None)),
-        (Event.POLICY_GIVE_UP, (4, None, None, None, None)),
-    ],
-)
-def test_transitions(event: Event, expected: tuple[int | None, ...]) -> None:
-    assert tuple(next_status(status, event) for status in range(5)) == expected
-
-
-@given(EVENTS)
-def test_operator_actions_do_not_change_a_recovering_status(event: Event) -> None:
-    after = next_status(RecoveryStatus.RECOVERING, event)
-
-    assert event not in OPERATOR_ACTIONS or after in (None, RecoveryStatus.RECOVERING)
-
-
-@given(st.lists(EVENTS, max_size=20))
-def test_only_dead_lettering_reopens_a_recovered_letter(events: list[Event]) -> None:
-    status = RecoveryStatus.RECOVERED
-    for event in events:
-        status = next_status(status, event) or status
-        if event is Event.DEAD_LETTERED:
-            break
-        assert status is RecoveryStatus.RECOVERED
-
-
-@given(st.lists(EVENTS, max_size=20))
-def test_policies_cannot_reopen_a_given_up_letter(events: list[Event]) -> None:
-    status: RecoveryStatus = RecoveryStatus.PERMANENTLY_FAILED
-    for event in events:
-        expected = next_status(status, event)
-        status = status if expected is None else expected
-        if event in (Event.REOPEN, Event.HANDLED, Event.DEAD_LETTERED):
-            break
-        assert status is RecoveryStatus.PERMANENTLY_FAILED
-
-
-def test_only_sending_starts_a_recovery() -> None:
-    events = {
-        event
-        for (status, event), after in TRANSITIONS.items()
-        if after is RecoveryStatus.RECOVERING and status is not after
-    }
-
-    assert events == {Event.SENT}
-
-
-@given(DISPOSITIONS, EVENTS)
-def test_automatic_events_only_clear_retry_now(disposition: Disposition, event: Event) -> None:
-    after = next_disposition(disposition, event)
-
-    if event in OPERATOR_ACTIONS:
-        assert after is next_disposition(Disposition.NONE, event)
-    elif event is Event.SENT:
-        assert after is (Disposition.NONE if disposition is Disposition.RETRY_NOW else disposition)
-    else:
-        assert after is disposition
-
-
-@pytest.mark.parametrize(
-    ("event", "disposition"),
-    [
-        (Event.RETRY_NOW, Disposition.RETRY_NOW),
-        (Event.HOLD, Disposition.HOLD_INDEFINITELY),
-        (Event.GIVE_UP, Disposition.MARK_PERMANENTLY_FAILED),
-        (Event.RELEASE, Disposition.NONE),
-        (Event.REOPEN, Disposition.NONE),
-    ],
-)
-def test_operator_action_sets_the_disposition(event: Event, disposition: Disposition) -> None:
-    assert next_disposition(Disposition.HOLD_INDEFINITELY, event) is disposition
-
-
-@given(STATUSES)
-def test_disposition_applies_after_dead_lettering(status: RecoveryStatus) -> None:
-    assert status_after_dead_lettering(status, Disposition.HOLD_INDEFINITELY) is RecoveryStatus.HELD
-    assert status_after_dead_lettering(status, Disposition.MARK_PERMANENTLY_FAILED) is RecoveryStatus.PERMANENTLY_FAILED
-
-
-@pytest.mark.parametrize("disposition", [Disposition.NONE, Disposition.RETRY_NOW])
-@pytest.mark.parametrize("status", RecoveryStatus)
-def test_dead_lettering_opens_the_letter_by_default(disposition: int, status: int) -> None:
-    assert status_after_dead_lettering(status, disposition) == RecoveryStatus.PENDING
 
 
 # Failure reason: (recoveries, cooldown in minutes, final action).
@@ -380,8 +278,7 @@ def test_every_decision_is_an_allowed_transition(
     )
     decision = decide(letter, policy, now=NOW)
 
-    events_by_decision = {Decision.DUE: Event.SENT, Decision.HOLD: Event.HOLD, Decision.GIVE_UP: Event.GIVE_UP}
-    if decision in events_by_decision:
-        assert next_status(status, events_by_decision[decision]) is not None
+    if decision in (Decision.DUE, Decision.HOLD, Decision.GIVE_UP):
+        assert status in (RecoveryStatus.PENDING, RecoveryStatus.HELD)
     if disposition is Disposition.HOLD_INDEFINITELY:
         assert decision in (Decision.HOLD, Decision.NEVER)

@@ -6,7 +6,7 @@ import pytest
 from django.db import connection
 from django.test.utils import CaptureQueriesContext
 
-from deadletters.models import DeadLetter, Disposition, FailureGroup, OperatorAction, RecoveryStatus
+from deadletters.models import DeadLetter, FailureGroup, OperatorAction, RecoveryStatus
 from tests.support.admin_rows import FINGERPRINT, admin_url, create_group
 from tests.support.factories import create_letter, create_user
 from tests.support.html import select, select_one
@@ -17,7 +17,6 @@ LATER = datetime(2031, 5, 6, 7, 8, 9, tzinfo=UTC)
 TIME = {"muted_until_0": "2031-05-06", "muted_until_1": "07:08:09"}
 LETTER_EDITS = [
     ("owner", {"owner": "ann"}, "ann"),
-    ("operator_disposition", {"operator_disposition": "2"}, Disposition.HOLD_INDEFINITELY),
     ("muted_until", TIME, LATER),
     ("muted_until_generation", {"muted_until_generation": "build-9"}, "build-9"),
 ]
@@ -97,10 +96,10 @@ def test_group_edit_is_saved_and_audited(staff_client, group, column, overrides,
 
 
 def test_decision_updates_recovery_status(staff_client, letter):
-    save(staff_client, letter, get_post_data(staff_client, letter, operator_disposition="2"))
+    save(staff_client, letter, get_post_data(staff_client, letter, action="hold"))
     assert DeadLetter.objects.get().recovery_status == RecoveryStatus.HELD
 
-    save(staff_client, letter, get_post_data(staff_client, letter, operator_disposition="0"))
+    save(staff_client, letter, get_post_data(staff_client, letter, action="release"))
     assert DeadLetter.objects.get().recovery_status == RecoveryStatus.PENDING
 
 
@@ -137,13 +136,11 @@ def test_stale_form_redirects_to_current_values(staff_client, group, model):
 def test_service_error_is_shown_with_input_preserved(staff_client, signed_in):
     recovered = create_letter(status=RecoveryStatus.RECOVERED)
 
-    response = save(
-        staff_client, recovered, get_post_data(staff_client, recovered, operator_disposition="2", owner="ann")
-    )
+    response = save(staff_client, recovered, get_post_data(staff_client, recovered, action="hold", owner="ann"))
 
     assert response.status_code == 200
     errors = response.context["adminform"].form.errors
-    assert list(errors) == ["operator_disposition"]
+    assert list(errors) == ["action"]
     assert select_one(response, "#id_owner")["value"] == "ann"
     assert DeadLetter.objects.get().owner is None
     assert not OperatorAction.objects.exists()

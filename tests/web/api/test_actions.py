@@ -72,7 +72,7 @@ def test_rejected_recovery_is_audited(api, letter):
 def test_errors_name_the_fields_of_the_request(api, letter, group):
     run_id = api.post("runs/", OPEN_LETTERS).json()["run_id"]
     cases = [
-        ("PATCH", f"letters/{letter.pk}/", {"disposition": "retry_now"}, "disposition"),
+        ("PATCH", f"letters/{letter.pk}/", {"disposition": "later"}, "disposition"),
         ("PATCH", f"letters/{letter.pk}/", {"verison": 1}, "verison"),
         ("PATCH", f"letters/{letter.pk}/", {"muted_until": "9999-12-31T23:00Z"}, "muted_until"),
         ("PATCH", f"groups/{group.pk}/", {"state": "fixed"}, "fixed_in_build"),

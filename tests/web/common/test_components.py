@@ -10,7 +10,8 @@ from django.test import RequestFactory
 from django.utils import timezone
 
 from deadletters.core.exceptions import field_error
-from deadletters.web.common.forms import FieldChange, LocalDateTimeField, ReasonField, VersionedActionForm
+from deadletters.core.fields import LocalDateTimeField, ReasonField
+from deadletters.web.common.forms import FieldChange, VersionedActionForm
 from tests.support.html import get_form_data, get_invalid_fields, get_links, get_text, select, select_one
 
 

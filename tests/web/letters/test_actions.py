@@ -136,16 +136,18 @@ def test_recovered_letter_offers_and_accepts_no_status_change(page):
     response = submit(page, "letter_set_status", letter, decision="give_up")
 
     assert response.status_code == 422
-    assert not select(response, "[name=decision]")
+    assert not select(response, "[name=decision]:not([value=assign], [value=mute])")
     assert not OperatorAction.objects.exists()
 
 
-@pytest.mark.parametrize("data", [{"decision": "explode"}, {"snapshot": ""}, {"snapshot": "forged"}])
-def test_malformed_status_form_is_422(page, data):
+@pytest.mark.parametrize(
+    ("data", "status"), [({"decision": "explode"}, 400), ({"digest": ""}, 422), ({"digest": "forged"}, 409)]
+)
+def test_malformed_status_form_is_rejected(page, data, status):
     response = submit(page, "letter_set_status", create_letter(), **{"decision": "hold", **data})
 
-    assert response.status_code == 422
-    assert select(response, "#state [role=alert]")
+    assert response.status_code == status
+    assert status == 400 or select(response, "#state [role=alert]")
     assert DeadLetter.objects.get().operator_disposition == Disposition.NONE
 
 

@@ -246,7 +246,7 @@ def test_service_works_in_batches_and_counts_missing_letters(operator, monkeypat
     monkeypatch.setattr(bulk, "BATCH_ROWS", 2)
     ids = [*(create_letter().pk for _ in range(5)), uuid4()]
 
-    result = services.bulk_triage(user=operator, ids=ids, action=services.BulkAction(name="hold"), description="")
+    result = services.bulk_triage(user=operator, ids=ids, action="hold", description="")
 
     assert (result.count, result.skipped) == (5, {"gone": 1})
     assert OperatorAction.objects.filter(dead_letter_id=None).count() == 1
@@ -256,4 +256,4 @@ def test_service_query_count_does_not_grow_with_letters(operator, django_assert_
     ids = [create_letter().pk for _ in range(20)]
 
     with django_assert_max_num_queries(14):
-        services.bulk_triage(user=operator, ids=ids, action=services.BulkAction(name="hold"), description="")
+        services.bulk_triage(user=operator, ids=ids, action="hold", description="")

@@ -76,7 +76,7 @@ def test_new_failure_is_a_conflict(submit_stale, letter, lead, handlers, action)
 def test_edited_payload_is_a_conflict(submit_stale, lead, action):
     edit(DeadLetter.objects.get(), '{"order_id": "44"}', lead)
 
-    assert submit_stale(action) == ["2 → 3"]
+    assert submit_stale(action) == ["2 → 3", "lea"]
 
 
 @pytest.mark.parametrize("action", STATE_ACTIONS)
@@ -91,7 +91,7 @@ def test_hold_by_another_user_is_a_conflict(submit_stale, letter, operator, acti
 def test_hold_by_a_policy_is_a_conflict(submit_stale, action):
     DeadLetter.objects.update(recovery_status=RecoveryStatus.HELD)
 
-    assert submit_stale(action) == ["Open → Held"]
+    assert submit_stale(action) == ["Open → Held", "lea"]
 
 
 @pytest.mark.parametrize("action", STATE_ACTIONS)
@@ -105,7 +105,7 @@ def test_started_recovery_is_a_conflict(submit_stale, letter, operator, action):
 def test_concurrent_change_of_the_same_field_is_a_conflict(submit_stale, letter, operator, action, field):
     services.change_letter(dead_letter_id=letter.pk, user=operator, changes={field: "theirs"})
 
-    assert submit_stale(action) == ["– → theirs"]
+    assert submit_stale(action) == ["– → theirs", "olga"]
 
 
 @pytest.mark.parametrize("action", STATE_ACTIONS)

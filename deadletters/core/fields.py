@@ -1,0 +1,39 @@
+"""Form fields that services and interfaces share."""
+
+from datetime import UTC, datetime
+from typing import Any
+
+from django import forms
+from django.core.exceptions import ValidationError
+from django.utils.translation import gettext_lazy as _
+
+MAX_REASON = 500
+"""Maximum length of a reason, in characters."""
+
+
+class LocalDateTimeField(forms.DateTimeField):
+    """A date and time that is shown and entered in the current time zone, and cleaned to UTC.
+
+    On the dashboard, `require_permission` activates the viewer's time zone. The field template names it in the label
+    and submits it with the form.
+    """
+
+    widget = forms.DateTimeInput(attrs={"type": "datetime-local"}, format="%Y-%m-%dT%H:%M")
+
+    def to_python(self, value: Any) -> datetime | None:
+        parsed: datetime | None = super().to_python(value)
+        # Times near the years 1 and 9999 overflow in other time zones, and the tables reject them.
+        if parsed and not 1970 <= parsed.year <= 9000:
+            raise ValidationError(_("Enter a time between the years 1970 and 9000."), code="invalid")
+        return parsed and parsed.astimezone(UTC)
+
+
+class ReasonField(forms.CharField):
+    """The reason for an action, stored in the audit log. Optional by default."""
+
+    def __init__(self, **kwargs: Any) -> None:
+        kwargs.setdefault("label", _("Reason"))
+        kwargs.setdefault("help_text", _("Recorded in the audit log."))
+        kwargs.setdefault("max_length", MAX_REASON)
+        kwargs.setdefault("required", False)
+        super().__init__(**kwargs)
