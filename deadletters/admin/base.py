@@ -16,19 +16,27 @@ from django.urls import NoReverseMatch, URLPattern
 from deadletters.admin.forms import OptimisticLockForm, serialize_row
 from deadletters.audit import log
 from deadletters.core import permissions
-from deadletters.core.exceptions import StaleChange
+from deadletters.core.exceptions import StaleChange, UnreadableBody
+from deadletters.core.requests import FORM_TYPES, check_body
 from queues.admin import base as queues_admin
 
 
-def _audit_denials(view: Callable[..., Any]) -> Callable[..., Any]:
-    """Audit an admin view's denials. ATOMIC_REQUESTS would roll the entry back, so the transaction starts here."""
+def _guard(view: Callable[..., Any]) -> Callable[..., Any]:
+    """Refuse unreadable bodies, and audit denials.
+
+    ATOMIC_REQUESTS would roll the audit entry back, so the transaction starts here.
+    """
 
     @transaction.non_atomic_requests
     @wraps(view)
     def wrapper(request: HttpRequest, *args: Any, **kwargs: Any) -> Any:
         try:
+            if request.method == "POST":
+                check_body(request, FORM_TYPES)
             with transaction.atomic() if request.method == "POST" else nullcontext():
                 return view(request, *args, **kwargs)
+        except UnreadableBody as error:
+            return HttpResponse(str(error), status=error.status, content_type="text/plain; charset=utf-8")
         except PermissionDenied:
             log.record_denied(request)
             raise
@@ -40,10 +48,7 @@ class ReadOnlyAdmin(queues_admin.ReadOnlyAdmin):
     """Visible to users with the dashboard's view permission, regardless of per-model permissions."""
 
     def get_urls(self) -> list[URLPattern]:
-        return [
-            URLPattern(url.pattern, _audit_denials(url.callback), url.default_args, url.name)
-            for url in super().get_urls()
-        ]
+        return [URLPattern(url.pattern, _guard(url.callback), url.default_args, url.name) for url in super().get_urls()]
 
     def has_view_permission(self, request: HttpRequest, obj: Model | None = None) -> bool:
         return request.user.has_perm(permissions.VIEW)

@@ -8,7 +8,7 @@ from http import HTTPStatus
 from typing import Any
 
 from django.core.exceptions import PermissionDenied, ValidationError
-from django.http import HttpResponse
+from django.http import HttpRequest, HttpResponse
 from django.utils import timezone
 from django.utils.cache import add_never_cache_headers
 from django.utils.translation import gettext as _
@@ -26,6 +26,7 @@ from deadletters.api.tokens import BearerAuthentication
 from deadletters.audit.log import record_denied
 from deadletters.conf import conf
 from deadletters.core.permissions import VIEW
+from deadletters.core.requests import check_body
 from deadletters.core.timeouts import statement_timeout
 from deadletters.filters import ListFilter
 from queues.conf import conf as queues_conf
@@ -59,7 +60,7 @@ class Operation:
 
     def __call__(self, method: Callable[..., Any]) -> Callable[..., HttpResponse]:
         @wraps(method)
-        def wrapper(view: APIView, request: Request, **kwargs: Any) -> HttpResponse:
+        def wrapper(view: "Endpoint", request: Request, **kwargs: Any) -> HttpResponse:
             for permission in self.permissions:
                 if not request.user.has_perm(permission):
                     raise PermissionDenied(permission)
@@ -70,8 +71,8 @@ class Operation:
                     return invalid_response(HTTPStatus.BAD_REQUEST, get_errors(error))
             elif request.query_params:
                 return invalid_response(HTTPStatus.BAD_REQUEST, [_("This URL takes no query parameters.")])
-            if self.body and request.body and request.content_type.partition(";")[0].strip() != "application/json":
-                raise exceptions.UnsupportedMediaType(request.content_type, _("Send the body as application/json."))
+            if self.body:
+                check_body(view.http_request, ["application/json"])
 
             def respond() -> HttpResponse:
                 if self.body and not self.is_body_raw:
@@ -111,9 +112,10 @@ class Endpoint(APIView):
     def get_operation(self, method: str) -> Operation | None:
         return getattr(getattr(self, method.lower(), None), "operation", None)
 
-    def dispatch(self, *args: Any, **kwargs: Any) -> HttpResponse:
+    def dispatch(self, request: HttpRequest, *args: Any, **kwargs: Any) -> HttpResponse:
+        self.http_request = request  # REST framework replaces `self.request` with its own class.
         with timezone.override(UTC):
-            response: HttpResponse = super().dispatch(*args, **kwargs)
+            response: HttpResponse = super().dispatch(request, *args, **kwargs)
         add_never_cache_headers(response)
         return response
 

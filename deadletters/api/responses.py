@@ -19,7 +19,7 @@ from django.views.decorators.csrf import csrf_exempt
 from rest_framework import exceptions
 from rest_framework.settings import api_settings
 
-from deadletters.core.exceptions import StaleChange, error_message
+from deadletters.core.exceptions import StaleChange, UnreadableBody, error_message
 from deadletters.core.timeouts import is_timeout
 from deadletters.parsing.masked_json import dump_json
 
@@ -81,6 +81,8 @@ def respond_to_exception(error: Exception, field_names: Mapping[str, str]) -> Ht
             return error_response(HTTPStatus.FORBIDDEN, "permission_denied", message)
         case ObjectDoesNotExist():
             return error_response(HTTPStatus.NOT_FOUND, "not_found", _("There is no such record."))
+        case UnreadableBody():
+            return error_response(error.status, error.code, str(error))
         case RequestDataTooBig():
             return error_response(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, "too_large", _("The request is too large."))
         case exceptions.APIException():

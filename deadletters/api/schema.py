@@ -21,7 +21,7 @@ from deadletters.api.base import Endpoint, Operation
 from deadletters.filters import SIZES
 
 READ_ERRORS = (400, 401, 403, 404, 503)
-WRITE_ERRORS = (*READ_ERRORS, 409, 413, 415, 422)
+WRITE_ERRORS = (*READ_ERRORS, 409, 411, 413, 415, 422)
 
 
 class OperationSchema(AutoSchema):

@@ -92,8 +92,8 @@ def parse_line(line: bytes) -> ImportedMessage:
     for key, value in values.items():
         if key not in _KEY_TYPES:
             raise ValueError(f'unknown key "{excerpt(key, 50)}"')
-        if not isinstance(value, _KEY_TYPES[key][0]):
-            raise ValueError(f'"{key}" must be {_KEY_TYPES[key][1]}')  # noqa: TRY004
+        if key != "payload" and type(value) is not _KEY_TYPES[key][0]:  # isinstance() takes True for an integer.
+            raise ValueError(f'"{key}" must be {_KEY_TYPES[key][1]}')
     if not values.get("type") or len(values.keys() & _BODY_KEYS) != 1:
         raise ValueError('"type" and exactly one of "payload", "body" and "body_base64" are required')
     if values["type"] == ALERT_MESSAGE_TYPE:  # Alert rules ignore this type.

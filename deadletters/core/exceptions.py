@@ -19,6 +19,14 @@ class StaleChange(DeadLettersError):
     """The row changed after the user loaded it."""
 
 
+class UnreadableBody(DeadLettersError):
+    """A request's body cannot be read. `status` is the HTTP status, and `code` is the API's error code."""
+
+    def __init__(self, status: int, code: str, message: str) -> None:
+        super().__init__(message)
+        self.status, self.code = status, code
+
+
 class AlreadyPaused(DeadLettersError):
     """An equivalent pause is already active. It is available as `pause`."""
 

@@ -14,11 +14,14 @@ from django.http import Http404, HttpRequest, HttpResponse, HttpResponseBase
 from django.templatetags.static import static
 from django.utils import timezone
 from django.utils.cache import add_never_cache_headers, patch_vary_headers
+from django.views.decorators.csrf import csrf_exempt, csrf_protect
 from django_htmx.http import HttpResponseClientRedirect
 from django_htmx.middleware import HtmxDetails
 
 from deadletters.conf import conf
+from deadletters.core.exceptions import UnreadableBody
 from deadletters.core.permissions import VIEW
+from deadletters.core.requests import FORM_TYPES, check_body
 from deadletters.core.timeouts import is_timeout, statement_timeout
 from deadletters.web.common import errors
 from deadletters.web.common.http import (
@@ -68,6 +71,7 @@ def require_permission(*permissions: str) -> Callable[[View[P]], View[P]]:
 
     def decorator(view: View[P]) -> View[P]:
         @dashboard_page
+        @_require_readable_body
         @wraps(view)
         def wrapper(request: HttpRequest, /, *args: P.args, **kwargs: P.kwargs) -> HttpResponseBase:
             seconds = conf().page_timeout_seconds
@@ -97,6 +101,25 @@ def require_permission(*permissions: str) -> Callable[[View[P]], View[P]]:
         return wrapper
 
     return decorator
+
+
+def _require_readable_body(view: View[P]) -> View[P]:
+    """Refuse a POST whose body cannot be read, and then check its CSRF token.
+
+    The check moves here from CsrfViewMiddleware, which would parse a multipart body before it could be checked.
+    """
+    protected_view = csrf_protect(view)
+
+    @wraps(view)
+    def wrapper(request: HttpRequest, /, *args: P.args, **kwargs: P.kwargs) -> HttpResponseBase:
+        if request.method == "POST":
+            try:
+                check_body(request, FORM_TYPES)
+            except UnreadableBody as error:
+                return errors.unreadable_body(request, error)
+        return protected_view(request, *args, **kwargs)
+
+    return csrf_exempt(wrapper)
 
 
 def _login_redirect(request: HttpRequest) -> HttpResponse:

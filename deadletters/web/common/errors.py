@@ -11,6 +11,7 @@ from django.utils.translation import gettext as _
 
 from deadletters.audit.log import record_denied
 from deadletters.core import permissions
+from deadletters.core.exceptions import UnreadableBody
 from deadletters.web.common.http import get_parent_page, wants_fragment
 
 ERROR_TEMPLATE = "deadletters/errors/error.html"
@@ -45,6 +46,11 @@ def bad_request(request: HttpRequest, exception: Exception) -> HttpResponse:
         message = _("The form is too large. Nothing was changed. Shorten the text and try again.")
         return error_response(request, ERROR_TEMPLATE, message, status=413, title=_("Request too large"))
     return invalid_request(request, _("The request was invalid. Nothing was changed."))
+
+
+def unreadable_body(request: HttpRequest, error: UnreadableBody) -> HttpResponse:
+    """Return 400, 411 or 415 for a body that cannot be read."""
+    return error_response(request, ERROR_TEMPLATE, str(error), status=error.status, title=_("Nothing was changed"))
 
 
 def permission_denied(request: HttpRequest, exception: Exception | None = None) -> HttpResponse:

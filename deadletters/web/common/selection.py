@@ -39,4 +39,8 @@ def parse_selection(data: QueryDict) -> Letters | Matching:
 
 def parse_list_filter(data: QueryDict) -> LetterFilter:
     """Parse the `filter` field: the list's query string, including cursor and page size. Raises ValidationError."""
-    return LetterFilter.parse(QueryDict(data.get("filter", "")))
+    try:
+        return LetterFilter.parse(QueryDict(data.get("filter", "")))
+    except ValidationError as error:
+        # The errors are keyed by the filter's parameters, which are not fields of the submitted form.
+        raise ValidationError(error.messages) from error

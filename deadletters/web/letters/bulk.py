@@ -17,7 +17,7 @@ from django.views.decorators.http import require_http_methods, require_POST
 
 from deadletters.audit.log import authorize
 from deadletters.core.exceptions import error_message
-from deadletters.core.fields import ReasonField
+from deadletters.core.fields import LocalDateTimeField, ReasonField
 from deadletters.core.labels import letter_count
 from deadletters.filters import AuditFilter
 from deadletters.filters.selection import Matching
@@ -56,7 +56,7 @@ class SelectionForm(forms.Form):
     scope = forms.CharField(required=False, widget=forms.HiddenInput)
     filter = forms.CharField(required=False, widget=forms.HiddenInput)
     letter = forms.Field(required=False, widget=forms.MultipleHiddenInput)
-    requested_at = forms.DateTimeField(widget=forms.HiddenInput)
+    requested_at = LocalDateTimeField(widget=forms.HiddenInput)
 
     def __init__(self, data: QueryDict) -> None:
         super().__init__(data, auto_id=False)

@@ -1,0 +1,71 @@
+"""Check that a request's body arrived whole and can be parsed.
+
+Django treats a body that it cannot read as empty, so a view would act on its defaults.
+"""
+
+from collections.abc import Collection
+from http import HTTPStatus
+from urllib.parse import parse_qsl
+
+from django.http import HttpRequest, RawPostDataException
+from django.utils.translation import gettext as _
+
+from deadletters.core.exceptions import UnreadableBody
+
+URLENCODED = "application/x-www-form-urlencoded"
+MULTIPART = "multipart/form-data"
+FORM_TYPES = (URLENCODED, MULTIPART)
+
+
+def check_body(request: HttpRequest, content_types: Collection[str]) -> None:
+    """Read the body of a request. An empty body is accepted with any content type.
+
+    Raises:
+        UnreadableBody: The body has no length (411), has another type or is compressed (415), or is incomplete or a
+            malformed form (400).
+        RequestDataTooBig: The body exceeds DATA_UPLOAD_MAX_MEMORY_SIZE.
+    """
+    malformed = UnreadableBody(HTTPStatus.BAD_REQUEST, "parse_error", _("The body is incomplete or malformed."))
+    try:
+        length = int(request.META.get("CONTENT_LENGTH") or 0)
+        body = request.body
+        is_dropped = not body and _has_unread_body(request)
+    except RawPostDataException:  # A middleware has parsed a multipart form, and Django has discarded the bytes.
+        return
+    except (ValueError, OSError) as error:  # Django's UnreadablePostError is an OSError.
+        raise malformed from error
+
+    # Even under ASGI, Django parses a multipart form only if it has a length.
+    if is_dropped or (body and not length and request.content_type == MULTIPART):
+        message = _("Send the body with a Content-Length header, and not in chunks.")
+        raise UnreadableBody(HTTPStatus.LENGTH_REQUIRED, "length_required", message)
+    if not 0 <= length <= len(body):
+        raise malformed
+    if not body:
+        return
+    if request.content_type not in content_types or request.headers.get("Content-Encoding", "identity") != "identity":
+        message = _("Send the body uncompressed, as %(types)s.") % {"types": ", ".join(content_types)}
+        raise UnreadableBody(HTTPStatus.UNSUPPORTED_MEDIA_TYPE, "unsupported_media_type", message)
+
+    # Django's form parsers skip what they do not understand.
+    if request.content_type == MULTIPART:
+        boundary = (request.content_params or {}).get("boundary", "")
+        if not body.rstrip().endswith(f"--{boundary}--".encode(errors="replace")):
+            raise malformed
+    elif request.content_type == URLENCODED:
+        try:
+            parse_qsl(body.decode(), strict_parsing=True, errors="strict")
+        except ValueError as error:
+            raise malformed from error
+
+
+def _has_unread_body(request: HttpRequest) -> bool:
+    """Under WSGI, Django reads only as many bytes as Content-Length announces. Under ASGI, it reads them all."""
+    stream = request.META.get("wsgi.input")
+    if stream is None:
+        return False
+    if "Transfer-Encoding" in request.headers:
+        return True
+    # HTTP/2 announces a body with neither header. In HTTP/1, reading could wait for the client's next request.
+    is_framed = not request.META.get("SERVER_PROTOCOL", "HTTP/1").startswith("HTTP/1")
+    return bool((is_framed or request.META.get("wsgi.input_terminated")) and stream.read(1))
