@@ -62,7 +62,6 @@ class OptimisticLockForm(_ModelForm):
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         if self.instance.pk:
-            self.fields["row_digest"].required = True
             self.initial["row_digest"] = get_digest(serialize_row(self.instance))
 
     def clean(self) -> None:

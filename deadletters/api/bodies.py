@@ -80,7 +80,8 @@ class TriageChanges(VersionedAction):
             name = column.replace("generation", "build")
             options = {"required": False, "source": None if name == column else column}
             if isinstance(form_field, forms.ChoiceField):
-                fields[name] = serializers.ChoiceField([value for value, _label in form_field.choices], **options)  # type: ignore[union-attr]
+                choices: Any = form_field.choices
+                fields[name] = serializers.ChoiceField(list(dict(choices)), **options)
             else:
                 field_class = next(api for form, api in FIELD_CLASSES.items() if isinstance(form_field, form))
                 fields[name] = field_class(allow_null=True, **options)

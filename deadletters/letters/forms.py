@@ -101,7 +101,7 @@ class GroupTriageForm(TriageForm):
     )
     operator_disposition = forms.TypedChoiceField(
         label=_("Decision"),
-        help_text=_("A hold applies to current and future letters, except those that have their own decision."),
+        help_text=_("None or hold. A group's hold covers its current and future letters without their own decision."),
         choices=[(choice.value, choice.label) for choice in (Disposition.NONE, Disposition.HOLD_INDEFINITELY)],
         coerce=int,
     )

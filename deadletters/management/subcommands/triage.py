@@ -107,11 +107,7 @@ def handle_triage(context: Context) -> int:
 def _add_field_options(parser: ArgumentParser, columns: Iterable[str]) -> None:
     for column in columns:
         field = FIELDS[column]
-        choices = [*DISPOSITIONS, ""] if column == "operator_disposition" else None
-        help_text = (
-            "hold or none; for a letter, also give_up or retry_now" if choices else field.help_text or field.label
-        )
-        parser.add_argument(FLAGS[column], dest=column, metavar="VALUE", choices=choices, help=str(help_text))
+        parser.add_argument(FLAGS[column], dest=column, metavar="VALUE", help=str(field.help_text or field.label))
     add_comment_option(parser)
 
 
@@ -119,7 +115,10 @@ def _get_changes(options: Namespace) -> dict[str, Any]:
     """Return the given options by column. The service validates the values."""
     changes = {column: value for column in FIELDS if (value := getattr(options, column, None)) is not None}
     if "operator_disposition" in changes:
-        changes["operator_disposition"] = DISPOSITIONS[changes["operator_disposition"] or "none"]
+        name = changes["operator_disposition"] or "none"
+        if name not in DISPOSITIONS:
+            raise UsageError(f"--decision must be one of {', '.join(DISPOSITIONS)}.")
+        changes["operator_disposition"] = DISPOSITIONS[name]
     return changes
 
 

@@ -70,7 +70,7 @@ class LetterForm(ActionForm):
     def __init__(self, letter: DeadLetter, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         self.letter = letter
-        self.initial |= {"digest": get_action_digest(self.action, [letter]), "seen": describe_state(letter)}
+        self.initial.update(digest=get_action_digest(self.action, [letter]), seen=describe_state(letter))
 
     def is_valid_and_current(self) -> bool:
         """Validate the form, and add a conflict if the letter has changed."""
@@ -145,7 +145,7 @@ class EditForm(LetterForm):
 
     def payload_has_changed(self) -> bool:
         """Return True unless the stored payload is still the one that the user started to edit."""
-        return self.cleaned_data.get("version") != self.initial["version"]
+        return bool(self.cleaned_data.get("version") != self.initial["version"])
 
     def mark_previewed(self) -> bool:
         """Record that the submitted text's diff is being shown. Return True if it had been shown before."""

@@ -1,6 +1,7 @@
 """Actions on a letter's page: recover, triage and add a note."""
 
 from http import HTTPStatus
+from typing import Any
 from uuid import UUID
 
 from django.contrib import messages
@@ -90,7 +91,8 @@ def add_note(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     """Add a note. Notes change nothing on the letter, so they are accepted in any state."""
     letter = get_letter_or_404(dead_letter_id, lock=True)
     text = request.POST.get("text", "")
-    status, errors = HTTPStatus.OK, {}
+    status = HTTPStatus.OK
+    errors: dict[str, Any] = {}
     try:
         services.add_note(dead_letter_id=letter.pk, text=text, user=request.user)
     except ValidationError as exc:
