@@ -23,6 +23,7 @@ from psycopg.conninfo import make_conninfo
 
 ROOT = Path(__file__).parents[2]
 TIMEOUT_SECONDS = 180
+PYTHON = os.environ.get("TEST_HOST_PYTHON", sys.executable)
 
 PRELUDE = """
 import json, django
@@ -100,7 +101,7 @@ class HostProject:
     def run(self, *arguments: str, check: bool = True) -> subprocess.CompletedProcess[str]:
         """Run the project's Python with these arguments."""
         result = subprocess.run(
-            [sys.executable, *arguments],
+            [PYTHON, *arguments],
             cwd=self.directory,
             env=self.environment,
             capture_output=True,
@@ -136,7 +137,7 @@ class HostProject:
         """Start `python -m ARGUMENTS` in the background. It is killed with the project and logs to `processes.log`."""
         with (self.directory / "processes.log").open("ab") as log:
             process = subprocess.Popen(
-                [sys.executable, "-m", *arguments],
+                [PYTHON, "-m", *arguments],
                 cwd=self.directory,
                 env=self.environment,
                 stdout=log,
