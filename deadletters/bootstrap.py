@@ -11,7 +11,7 @@ from django.apps.registry import Apps
 from django.db import DEFAULT_DB_ALIAS, router
 
 from deadletters.core.permissions import GROUPS
-from deadletters.policies.rules import DEFAULT_POLICIES
+from deadletters.policies.defaults import DEFAULT_POLICIES
 from queues.migrating import has_table, is_migrated
 
 APP_LABELS = ("deadletters", "queues")
@@ -67,17 +67,6 @@ def create_default_policies(using: str, apps: Apps = global_apps) -> None:
     if policies.exists():
         return
     policies.bulk_create(
-        [
-            policy_model(
-                name=policy.name,
-                cause=policy.cause,
-                failure_reason=policy.reason,
-                is_automatic=policy.automatic,
-                max_recoveries=policy.max_recoveries,
-                cooldown_seconds=round(policy.cooldown.total_seconds()),
-                exhausted_action=policy.exhausted_action,
-            )
-            for policy in DEFAULT_POLICIES
-        ],
+        [policy_model(**values) for values in DEFAULT_POLICIES],
         ignore_conflicts=True,  # migrate may run concurrently
     )

@@ -18,7 +18,6 @@ from deadletters.core import permissions
 from deadletters.core.exceptions import add_service_error
 from deadletters.models import LegalHold, RecoveryPolicy
 from deadletters.operations import pauses as pause_services
-from deadletters.policies.decisions import to_policy
 from deadletters.policies.simulate import PolicyChange, Simulation, apply_change, simulate
 from queues.models import SourcePause
 
@@ -35,7 +34,7 @@ class PolicyForm(OptimisticLockForm):
         is_valid = super().is_valid()
         if is_valid and SIMULATE in self.data:
             before = RecoveryPolicy.objects.filter(pk=self.instance.pk).first()
-            self.simulation = simulate(_policy_change(before, self.instance))
+            self.simulation = simulate(PolicyChange(before=before, after=self.instance))
         return is_valid and SIMULATE not in self.data
 
     class Meta:
@@ -52,10 +51,6 @@ class PolicyForm(OptimisticLockForm):
             "max_recoveries": "Number of automatic recoveries before a letter is held or given up.",
             "cooldown_seconds": "Delay before the first automatic recovery. It doubles after each one.",
         }
-
-
-def _policy_change(before: RecoveryPolicy | None, after: RecoveryPolicy | None) -> PolicyChange:
-    return PolicyChange(before=to_policy(before) if before else None, after=to_policy(after) if after else None)
 
 
 @admin.register(RecoveryPolicy)
@@ -77,7 +72,7 @@ class RecoveryPolicyAdmin(AuditedAdmin):
     )
 
     def apply_side_effects(self, before: RecoveryPolicy | None, after: RecoveryPolicy | None) -> Mapping[str, Any]:
-        change = _policy_change(before, after)
+        change = PolicyChange(before=before, after=after)
         simulation = simulate(change)
         apply_change(change)
         return {"letters": simulation.as_json()}
@@ -86,7 +81,11 @@ class RecoveryPolicyAdmin(AuditedAdmin):
         self, request: HttpRequest, object_id: str, extra_context: dict[str, Any] | None = None
     ) -> HttpResponse:
         policy = self.get_object(request, unquote(object_id)) if request.method == "GET" else None
-        simulation = simulate(_policy_change(policy, None)) if policy and self.has_delete_permission(request) else None
+        simulation = (
+            simulate(PolicyChange(before=policy, after=None))
+            if policy and self.has_delete_permission(request)
+            else None
+        )
         return super().delete_view(request, object_id, {**(extra_context or {}), "simulation": simulation})
 
 

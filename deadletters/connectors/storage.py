@@ -47,7 +47,7 @@ SELECT l.dead_letter_id, l.source_table, l.source_id, l.message_type, l.destinat
        encode(sha256(coalesce(l.envelope_raw, convert_to((l.envelope -> 'event_data')::text, 'UTF8'))), 'hex'),
        ARRAY(SELECT o.import_key FROM deadletters_occurrences o WHERE o.dead_letter_id = l.dead_letter_id)
   FROM wh_dead_letters l
- WHERE l.dead_letter_id = ANY (%s::uuid[] || ARRAY(SELECT deadletters_find_imported_letters(%s, %s::uuid[])))
+ WHERE l.dead_letter_id = ANY (%s::uuid[] || ARRAY(SELECT deadletters_find_letters(%s, %s::uuid[])))
  ORDER BY l.dead_letter_id
    FOR UPDATE OF l
 """

@@ -20,6 +20,7 @@ from deadletters.groups.queries.lookup import MAX_FINGERPRINTS, FingerprintKey
 from deadletters.models import DeadLetter, FailureGroup, GroupAlias, GroupFingerprint, Occurrence
 from deadletters.parsing.fingerprints import CUSTOM_KEY, SQL_VERSION, compute_fingerprint
 from deadletters.policies import apply
+from deadletters.policies.decisions import apply_policies
 
 BATCH_SIZE = 200
 
@@ -81,11 +82,13 @@ def _move_letters(letters: Sequence[DeadLetter], old_value: str, new_key: Finger
             _remove_fingerprint(source, old_key, successor=target)
         if target.held_at:
             apply.enqueue_group_update(target.pk)
-    elif FailureGroup.objects.filter(
-        fingerprints__fingerprint=new_key[0], fingerprints__version=new_key[1], held_at__isnull=False
-    ).exists():
-        # The periodic scan for new letters in held groups would miss letters that waited here for long.
-        apply.apply_policies(letter_ids)
+
+    # The policies have waited for the letters' group. A letter that was inserted without a schedule does not get one.
+    waiting = DeadLetter.objects.filter(pk__in=letter_ids)
+    held_groups = FailureGroup.objects.filter(held_at__isnull=False)
+    if not held_groups.filter(fingerprints__fingerprint=new_key[0], fingerprints__version=new_key[1]).exists():
+        waiting = waiting.exclude(next_recovery_at=None)
+    apply_policies(list(waiting.values_list("pk", flat=True)), reschedule=False)
     return len(letter_ids)
 
 

@@ -6,24 +6,22 @@ continue it.
 
 import time
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
-from datetime import datetime, timedelta
+from dataclasses import dataclass
+from datetime import timedelta
 from uuid import UUID
 
 from django.db import transaction
 from django.db.models import F
 
 from deadletters.core import wakeups
-from deadletters.models import DeadLetter, Disposition, PolicyUpdateJob
-from deadletters.policies import decisions, queries
-from deadletters.policies.decisions import Candidate, LetterDecision
-from deadletters.policies.rules import Decision, Policy, decide
-from queues.store.controls import database_now
+from deadletters.models import DeadLetter, PolicyUpdateJob
+from deadletters.policies import queries
+from deadletters.policies.decisions import apply_policies
 
 BATCH_ROWS = 1_000
 """Letters per transaction."""
 NEW_LETTER_WINDOW = timedelta(minutes=15)
-"""How far back to search for new letters in held groups."""
+"""How far back to search held groups for letters that missed the hold, because both were committed at once."""
 MAX_HELD_GROUPS = 1_000
 
 
@@ -101,35 +99,6 @@ def _process_batch(job: PolicyUpdateJob) -> tuple[int, bool]:
 @transaction.atomic
 def _apply_to_unlocked(ids: Sequence[UUID]) -> int:
     unlocked = DeadLetter.objects.filter(pk__in=ids).select_for_update(skip_locked=True)
-    return apply_policies(list(unlocked.values_list("pk", flat=True)))
-
-
-def apply_policies(ids: Sequence[UUID]) -> int:
-    """Update letters to match the current policies and group holds, and return the number checked.
-
-    An operator's decision on an individual letter is preserved. Locks the letters until the transaction ends.
-    """
-    if not ids:
-        return 0
-    locked = list(DeadLetter.objects.filter(pk__in=ids).order_by("pk").select_for_update().values_list("pk", flat=True))
-    policies, now = decisions.load_policies(), database_now()
-    updates = (_get_update(letter, letter.find_policy(policies), now) for letter in decisions.load_candidates(locked))
-    decisions.save_decisions([update for update in updates if update is not None])
-    return len(ids)
-
-
-def _get_update(letter: Candidate, policy: Policy, now: datetime) -> LetterDecision | None:
-    """Return the decision to save, or None if the letter is up to date."""
-    check_at = letter.next_check_time(policy, now)
-    decision = decide(replace(letter.state, next_recovery_at=check_at), policy, now=now)
-    match decision:
-        case Decision.DUE | Decision.WAIT:
-            if letter.state.next_recovery_at == check_at or letter.state.disposition != Disposition.NONE:
-                return None
-            return LetterDecision(letter=letter, decision=decision, next_recovery_at=check_at)
-        case Decision.NEVER if letter.state.next_recovery_at is None:
-            return None
-        case Decision.GROUP_RELEASE if policy.automatic:
-            return LetterDecision(letter=letter, decision=decision, next_recovery_at=check_at)
-        case _:
-            return LetterDecision(letter=letter, decision=decision)
+    unlocked_ids = list(unlocked.values_list("pk", flat=True))
+    apply_policies(unlocked_ids)
+    return len(unlocked_ids)

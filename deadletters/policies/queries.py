@@ -49,7 +49,7 @@ SELECT l.* FROM deadletters_group_fingerprints f
 
 _NEW_IN_HELD_GROUPS_SQL = f"""
 SELECT l.dead_letter_id
-  FROM (SELECT group_id, held_at FROM deadletters_failure_groups
+  FROM (SELECT group_id FROM deadletters_failure_groups
          WHERE operator_disposition = {Disposition.HOLD_INDEFINITELY} AND last_seen_at > clock_timestamp() - %(within)s
          ORDER BY last_seen_at DESC LIMIT %(max_groups)s) g
   JOIN deadletters_group_fingerprints f ON f.group_id = g.group_id
@@ -58,7 +58,7 @@ SELECT l.dead_letter_id
         WHERE l.error_fingerprint = f.fingerprint AND l.error_fingerprint_version = f.version
           AND l.dead_lettered_at > clock_timestamp() - %(within)s
           AND l.operator_disposition = {Disposition.NONE} AND l.recovery_status IN ({_UNRESOLVED})
-          AND coalesce(l.decided_at < greatest(g.held_at, l.dead_lettered_at), true)
+          AND (SELECT holding_group FROM deadletters_get_restriction(l.dead_letter_id, now())) IS NOT NULL
         ORDER BY l.dead_lettered_at DESC, l.dead_letter_id DESC LIMIT %(limit)s) l
  LIMIT %(limit)s
 """  # noqa: S608 - built from constants

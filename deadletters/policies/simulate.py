@@ -2,17 +2,18 @@
 
 import time
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, replace
-from datetime import datetime
+from dataclasses import dataclass, field
 from enum import StrEnum
 from functools import partial
 from uuid import UUID
 
+from django.forms.models import model_to_dict
+
 from deadletters.core.sections import load_section
-from deadletters.policies import apply, decisions, queries
-from deadletters.policies.decisions import Candidate
+from deadletters.models import RecoveryPolicy
+from deadletters.policies import apply, queries
+from deadletters.policies.decisions import Decision, decide
 from deadletters.policies.queries import ScanCursor
-from deadletters.policies.rules import Decision, Policy, decide
 from queues.store.controls import database_now
 
 SIMULATE_SECONDS = 2.0
@@ -32,34 +33,40 @@ class Effect(StrEnum):
     MANUAL = "would no longer be automatic"
 
 
+Effects = Mapping[UUID, Effect | None]
+
 _EFFECT_BY_DECISION = {
     Decision.DUE: Effect.DUE,
-    Decision.WAIT: Effect.LATER,
-    Decision.GIVE_UP: Effect.GIVEN_UP,
-    Decision.HOLD: Effect.HELD,
-    Decision.NEVER: Effect.MANUAL,
+    Decision.GIVEN_UP: Effect.GIVEN_UP,
+    Decision.HELD: Effect.HELD,
+    Decision.MANUAL: Effect.MANUAL,
+    Decision.EXHAUSTED: Effect.MANUAL,
 }
+"""The other decisions that a policy change can lead to all mean that the letter waits."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class PolicyChange:
     """A change to one policy. `before` is None for a new policy, and `after` is None for a deleted one."""
 
-    before: Policy | None
-    after: Policy | None
+    before: RecoveryPolicy | None
+    after: RecoveryPolicy | None
 
     @property
     def _keys(self) -> set[tuple[str, int | None]]:
-        return {(policy.cause, policy.reason) for policy in (self.before, self.after) if policy}
+        return {(policy.cause, policy.failure_reason) for policy in (self.before, self.after) if policy}
 
-    def get_policy_sets(self, policies: Sequence[Policy]) -> tuple[Sequence[Policy], Sequence[Policy]]:
+    def get_policy_sets(
+        self, policies: Sequence[RecoveryPolicy]
+    ) -> tuple[Sequence[RecoveryPolicy], Sequence[RecoveryPolicy]]:
         """Return all policies before and after the change. `policies` may be from either side of it."""
-        unchanged = [policy for policy in policies if (policy.cause, policy.reason) not in self._keys]
+        unchanged = [policy for policy in policies if (policy.cause, policy.failure_reason) not in self._keys]
         return [*unchanged, *filter(None, [self.before])], [*unchanged, *filter(None, [self.after])]
 
     def get_scopes(self) -> Sequence[tuple[str, int | None]]:
         """Return the non-overlapping (cause, reason) pairs that the change affects. A rename affects none."""
-        if self.before and self.after and replace(self.before, name=self.after.name) == self.after:
+        before, after = (policy and model_to_dict(policy, exclude=["name"]) for policy in (self.before, self.after))
+        if before == after:
             return []
         keys = sorted(self._keys, key=str)
         return [(cause, reason) for cause, reason in keys if reason is None or (cause, None) not in keys]
@@ -100,25 +107,32 @@ class Simulation:
 def simulate(change: PolicyChange, *, seconds: float = SIMULATE_SECONDS) -> Simulation:
     """Compute the effect of a change without saving anything. Returns a partial result after `seconds`."""
     deadline = time.monotonic() + seconds
-    before, after = change.get_policy_sets(decisions.load_policies())
+    before, after = change.get_policy_sets(list(RecoveryPolicy.objects.all()))
     now = database_now()
     simulation = Simulation()
+
+    def load_batch(cause: str, reason: int | None, cursor: ScanCursor | None) -> tuple[Effects, ScanCursor | None]:
+        batch = queries.scan_by_cause(cause, reason, after=cursor, limit=BATCH_ROWS)
+        old = decide(batch.ids, now=now, policies=before)
+        new = decide(batch.ids, now=now, policies=after, reschedule=True)
+        return {pk: _get_effect(old[pk].decision, new[pk].decision) for pk in old if pk in new}, batch.cursor
+
     for cause, reason in change.get_scopes():
         cursor: ScanCursor | None = None
         while True:
             remaining = deadline - time.monotonic()
             if remaining <= 0 or sum(simulation.counts.values()) >= MAX_COUNTED:
                 return simulation
-            batch = load_section("policy simulation", partial(_load_batch, cause, reason, cursor), seconds=remaining)
+            batch = load_section("policy simulation", partial(load_batch, cause, reason, cursor), seconds=remaining)
             if batch.value is None:
                 return simulation
-            letters, cursor = batch.value
+            effects, cursor = batch.value
             if cursor is None:
                 break
-            simulation.scanned += len(letters)
-            for letter in letters:
-                if effect := _get_effect(letter, letter.find_policy(before), letter.find_policy(after), now):
-                    simulation.letter_ids.setdefault(effect, []).append(letter.dead_letter_id)
+            simulation.scanned += len(effects)
+            for letter_id, effect in effects.items():
+                if effect:
+                    simulation.letter_ids.setdefault(effect, []).append(letter_id)
     simulation.is_complete = True
     return simulation
 
@@ -129,16 +143,6 @@ def apply_change(change: PolicyChange) -> None:
         apply.enqueue_policy_update(cause, reason)
 
 
-def _load_batch(
-    cause: str, reason: int | None, after: ScanCursor | None
-) -> tuple[Sequence[Candidate], ScanCursor | None]:
-    batch = queries.scan_by_cause(cause, reason, after=after, limit=BATCH_ROWS)
-    return decisions.load_candidates(batch.ids), batch.cursor
-
-
-def _get_effect(letter: Candidate, old: Policy, new: Policy, now: datetime) -> Effect | None:
-    if old == new:
-        return None
-    rescheduled = replace(letter.state, next_recovery_at=letter.next_check_time(new, now))
-    decision = decide(rescheduled, new, now=now)
-    return None if decision is decide(letter.state, old, now=now) else _EFFECT_BY_DECISION.get(decision)
+def _get_effect(old: Decision, new: Decision) -> Effect | None:
+    before, after = (_EFFECT_BY_DECISION.get(decision, Effect.LATER) for decision in (old, new))
+    return None if before is after else after

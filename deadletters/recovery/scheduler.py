@@ -11,24 +11,16 @@ from uuid import UUID
 
 import structlog
 from django.db import connection, transaction
-from django.db.models import Q
+from django.db.models import DurationField, ExpressionWrapper, Q
+from django.db.models.functions import Random
 from django.utils.translation import gettext as _
 
 from deadletters.audit.log import Actor
 from deadletters.filters.selection import Letters
-from deadletters.models import (
-    DeadLetter,
-    Disposition,
-    ItemState,
-    RecoveryItem,
-    RecoveryRun,
-    RunKind,
-    RunState,
-)
-from deadletters.policies import decisions
+from deadletters.groups import refingerprint
+from deadletters.models import DeadLetter, ItemState, RecoveryItem, RecoveryRun, RunKind, RunState
 from deadletters.policies.apply import ScanResult
-from deadletters.policies.decisions import Candidate, LetterDecision
-from deadletters.policies.rules import BREAKER_SCANS, BREAKER_WINDOW, Decision, Scan, decide, suspended_until
+from deadletters.policies.decisions import Decision, apply_policies, decide
 from deadletters.recovery import services
 from deadletters.recovery.plan import Plan
 from queues.store.controls import database_now
@@ -43,10 +35,17 @@ RECENT_FAILURE_AGE = timedelta(minutes=5)
 """The circuit breaker never counts an older letter as a recent failure."""
 RECHECK_DELAY = timedelta(minutes=30)
 """A letter assigned to a run becomes due again after this delay, in case the run skips it."""
+UNGROUPED_DELAY = timedelta(seconds=30)
+"""A due letter that has not been refingerprinted yet is postponed by this much."""
 RESUME_JITTER = timedelta(minutes=10)
 """Letters postponed by a suspension are spread over this period after it."""
 PLAN = Plan(canary=0, ramp=0, stop_failures=None)
 """A scheduled run mixes unrelated errors, so one letter's failure says nothing about the others."""
+
+# The circuit breaker; see `suspended_until`.
+BREAKER_SCANS = 3
+BREAKER_SHARE = 0.5
+BREAKER_WINDOW = timedelta(hours=1)
 
 # The runs of one scan have the same `starts_at`.
 _RECENT_SCANS_SQL = """
@@ -55,6 +54,30 @@ SELECT starts_at, sum(jsonb_array_length(scope -> 'letters')), sum(recent_failur
  WHERE kind = 'schedule' AND recent_failure_count IS NOT NULL AND created_at > %s AND starts_at < %s
  GROUP BY starts_at ORDER BY starts_at DESC LIMIT %s
 """
+
+
+@dataclass(frozen=True, kw_only=True)
+class Scan:
+    """A scheduler scan that recovered `letters` letters, `recent` of them dead-lettered since the previous scan."""
+
+    started_at: datetime
+    letters: int
+    recent: int
+
+
+def suspended_until(scans: Sequence[Scan], *, now: datetime) -> datetime | None:
+    """Return the end of the scheduler's suspension, or None if it is active. `scans` is ordered newest first.
+
+    This circuit breaker stops loops in which letters fail again as soon as they are recovered. It trips when, in
+    each of the last `BREAKER_SCANS` scans, at least `BREAKER_SHARE` of the letters were recent failures.
+    """
+    latest = scans[:BREAKER_SCANS]
+    if len(latest) < BREAKER_SCANS or latest[0].started_at - latest[-1].started_at > BREAKER_WINDOW:
+        return None
+    if not all(scan.letters and scan.recent >= scan.letters * BREAKER_SHARE for scan in latest):
+        return None
+    until = latest[0].started_at + BREAKER_WINDOW
+    return until if until > now else None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -90,6 +113,7 @@ def get_status(now: datetime | None = None) -> SchedulerStatus:
 def recover_due(*, seconds: float) -> ScanResult:
     """Process due letters until none are left or about `seconds` have passed."""
     deadline = time.monotonic() + seconds
+    refingerprint.refingerprint()  # A letter that was moved by SQL is not recovered before its group is known.
     scan_start = database_now()
     previous = get_status(scan_start).scans
     if previous and scan_start - previous[0].started_at < SCAN_WINDOW:
@@ -114,21 +138,12 @@ def _process_batch(scan_start: datetime) -> int:
     if not due_ids:
         return 0
 
-    policies = decisions.load_policies()
-    updates, requested, by_policy = [], [], []
-    for letter in decisions.load_candidates(postpone_letters_in_runs(due_ids, now)):
-        policy = letter.find_policy(policies)
-        decision = decide(letter.state, policy, now=now)
-        if decision is not Decision.DUE:
-            recheck = decision is Decision.WAIT or (decision is Decision.GROUP_RELEASE and policy.automatic)
-            check_at = letter.next_check_time(policy, now) if recheck else None
-            updates.append(LetterDecision(letter=letter, decision=decision, next_recovery_at=check_at))
-        elif letter.state.disposition == Disposition.RETRY_NOW:
-            requested.append(letter.dead_letter_id)
-        else:
-            by_policy.append(letter)
-
-    decisions.save_decisions(updates)
+    decisions = decide(postpone_letters_in_runs(due_ids, now), now=now)
+    requested = [letter_id for letter_id, row in decisions.items() if row.decision is Decision.REQUESTED]
+    by_policy = [letter_id for letter_id, row in decisions.items() if row.decision is Decision.DUE]
+    apply_policies(list(decisions.keys() - {*requested, *by_policy}), reschedule=False)
+    ungrouped = [letter_id for letter_id, row in decisions.items() if row.decision is Decision.AWAITS_GROUP]
+    DeadLetter.objects.filter(pk__in=ungrouped).update(next_recovery_at=now + UNGROUPED_DELAY)
     if requested:  # An operator's request bypasses the circuit breaker.
         start_run(requested, scan_start, reason="Retry requested by an operator")
     if by_policy:
@@ -136,24 +151,18 @@ def _process_batch(scan_start: datetime) -> int:
     return len(due_ids)
 
 
-def _recover_unless_suspended(letters: Sequence[Candidate], scan_start: datetime) -> None:
+def _recover_unless_suspended(ids: Sequence[UUID], scan_start: datetime) -> None:
+    letters = DeadLetter.objects.filter(pk__in=ids)
     status = get_status(scan_start)
     if until := status.until:
-        log.warning("schedule_suspended", until=until.isoformat(), letters=len(letters))
-        decisions.save_decisions(
-            [
-                LetterDecision(
-                    letter=letter, decision=Decision.WAIT, next_recovery_at=until + RESUME_JITTER * letter.jitter
-                )
-                for letter in letters
-            ]
-        )
+        log.warning("schedule_suspended", until=until.isoformat(), letters=len(ids))
+        letters.update(next_recovery_at=until + ExpressionWrapper(Random() * RESUME_JITTER, DurationField()))
         return
     recent = 0
     if status.scans:
         since = max(status.scans[0].started_at, scan_start - RECENT_FAILURE_AGE)
-        recent = sum(letter.dead_lettered_at > since for letter in letters)
-    run_id = start_run([letter.dead_letter_id for letter in letters], scan_start)
+        recent = sum(failed_at > since for failed_at in letters.values_list("dead_lettered_at", flat=True))
+    run_id = start_run(ids, scan_start)
     RecoveryRun.objects.filter(pk=run_id).update(recent_failure_count=recent)
 
 

@@ -35,7 +35,11 @@ FILES = [
     "runs.sql",
     "timeouts.sql",
 ]
-CONSTANTS = name_constants(RecoveryStatus, Disposition, FailureReason)
+CONSTANTS = {
+    **name_constants(RecoveryStatus, Disposition, FailureReason),
+    # For functions that only look up rows by key. Their plans are good at any table size, so they are made once.
+    "by_key": " SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET jit = off",
+}
 
 _WORK_COLUMNS = [
     *("stream_id", "partition_number", "attempts", "instance_id", "lease_expiry", "scheduled_for", "processed_at"),
@@ -105,7 +109,8 @@ _TABLE_PLACEHOLDERS: Mapping[str, Mapping[str, str]] = {
         "'event_data', b.event_data, 'metadata', b.metadata)",
         "metadata": "coalesce(b.metadata, '{}'::jsonb)",
         "envelope_raw": "b.envelope_raw",
-        "from_event": " LEFT JOIN wh_event_store b ON b.event_id = g.event_id",
+        "from_event": " LEFT JOIN LATERAL (SELECT * FROM wh_event_store b WHERE b.event_id = g.event_id LIMIT 1) b"
+        " ON true",
         "defaults": f"'status', {_EVENT_STATUS}, 'created_at', p_now",
         "body": "perspective_name, event_id",
         "body_values": "l.perspective_name, coalesce(r.event_id, (l.envelope ->> 'event_id')::uuid)",
@@ -138,7 +143,7 @@ SNAPSHOTS: Mapping[str, Mapping[str, str]] = {
 }
 """`WORK_TABLES` with the placeholders for dead-lettering and recovery added.
 
-In `move.sql`, `g` is the deleted work row and `b` is its stored event:
+In `move.sql`, `g` is the work row and `b` is its stored event:
 
 - `message_type`, `destination`, `perspective_name`, `envelope`, `metadata`, `envelope_raw`: the letter's columns.
 - `snapshot`: the value of `source_row`.

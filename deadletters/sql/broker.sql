@@ -9,7 +9,7 @@ CREATE FUNCTION deadletters_store_broker_letters(
     p_now timestamptz DEFAULT clock_timestamp()
 ) RETURNS integer LANGUAGE plpgsql AS $$
 DECLARE
-    v_created uuid[];
+    v_created jsonb;
 BEGIN
     WITH letters AS (
         INSERT INTO wh_dead_letters AS l (
@@ -30,18 +30,9 @@ BEGIN
                error_text, cause, fingerprint, fingerprint_version, number)
          ORDER BY n.number
         ON CONFLICT (source_id, source_table) DO NOTHING
-        RETURNING l.*
-    ), insert_occurrences AS (
-        INSERT INTO deadletters_occurrences (
-               dead_letter_id, number, dead_lettered_at, dead_lettered_by, generation, cycle, cause, failure_reason,
-               error_text, error_fingerprint, error_fingerprint_version, attempts, delays)
-        SELECT l.dead_letter_id, l.occurrence_count, p_now, p_instance_id, p_generation, l.cycle, l.cause,
-               l.failure_reason, l.error_text, l.error_fingerprint, l.error_fingerprint_version, 0, 0
-          FROM letters l
+        RETURNING l.dead_letter_id, true AS is_new
     )
-    SELECT array_agg(l.dead_letter_id) INTO v_created FROM letters l;
-    IF v_created IS NOT NULL AND EXISTS (SELECT FROM queues_dead_letter_subscriptions) THEN
-        PERFORM deadletters_enqueue_hooks(v_created);
-    END IF;
-    RETURN coalesce(cardinality(v_created), 0);
+    SELECT coalesce(jsonb_agg(l), '[]') INTO v_created FROM letters l;
+    PERFORM deadletters_record_failures(v_created, p_now);
+    RETURN jsonb_array_length(v_created);
 END $$;

@@ -3,7 +3,7 @@
 -- Statement-level triggers append deltas in the writer's transaction, so no two writers update the same row. A
 -- periodic roll-up adds the deltas to the counts. Readers sum the counts and the pending deltas in one statement.
 --
--- The move functions append their own deltas, and set `deadletters.counted` to disable the insert triggers.
+-- Loading a fixture, which has its own counts, sets `deadletters.counted` to disable the insert triggers.
 -- Transition tables have no statistics, so the LIMITs in the triggers force one index lookup per letter.
 
 CREATE FUNCTION deadletters_count_inserted() RETURNS trigger LANGUAGE plpgsql AS $$

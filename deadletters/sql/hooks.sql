@@ -7,7 +7,7 @@
 -- Arguments: p_letters are the letter ids.
 -- Returns: the number of messages queued.
 -- Locks: only the inserted rows, in letter id order. The caller has locked the letters.
-CREATE FUNCTION deadletters_enqueue_hooks(p_letters uuid[]) RETURNS integer LANGUAGE plpgsql AS $$
+CREATE FUNCTION deadletters_enqueue_hooks(p_letters uuid[]) RETURNS integer LANGUAGE plpgsql{{by_key}} AS $$
 DECLARE
     v_queued integer;
 BEGIN

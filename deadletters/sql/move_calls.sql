@@ -1,4 +1,4 @@
--- The public functions that dead-letter messages, and the helpers that move.sql shares between the sources.
+-- The public functions that dead-letter messages, and the steps that move.sql, broker.sql and connectors.sql share.
 --
 -- "LATERAL (... LIMIT 1)" forces a lookup by key, which the planner may not choose while statistics are out of date.
 
@@ -22,44 +22,68 @@ CREATE FUNCTION deadletters_failed_again(
                      IS NOT DISTINCT FROM deadletters_error_fingerprint(p_previous.error_text) END
 $$;
 
--- Replaces the subjects of reopened letters with the first 1,000 of their latest failure, without duplicates.
--- If that failure has no subjects, the letter keeps its earlier ones.
+-- Returns the letters of the given messages of one source.
 --
--- p_reopened: array of {dead_letter_id, occurrence_count}. First occurrences are ignored.
--- Locks: the subjects. The caller has locked the letters.
-CREATE FUNCTION deadletters_write_subjects(p_reopened jsonb) RETURNS void LANGUAGE plpgsql AS $$
-DECLARE
-    v_letters uuid[] := ARRAY(
-        SELECT m.dead_letter_id FROM jsonb_to_recordset(p_reopened) AS m(dead_letter_id uuid, occurrence_count integer)
-         CROSS JOIN LATERAL (
-               SELECT l.failure_detail FROM wh_dead_letters l WHERE l.dead_letter_id = m.dead_letter_id LIMIT 1) l
-         WHERE m.occurrence_count > 1 AND jsonb_path_exists(l.failure_detail, '$.subjects[*]'));
+-- Each lookup is an ordered range scan with sorting disabled. That forces the unique index on the source id,
+-- whatever the statistics say and however bloated the index is.
+CREATE FUNCTION deadletters_find_letters(p_source text, p_source_ids uuid[]) RETURNS TABLE (dead_letter_id uuid)
+LANGUAGE plpgsql STABLE{{by_key}} SET enable_sort = off AS $$
 BEGIN
-    IF cardinality(v_letters) = 0 THEN
-        RETURN;
+    RETURN QUERY
+    SELECT l.dead_letter_id FROM unnest(p_source_ids) AS s(id)
+     CROSS JOIN LATERAL (
+           SELECT l.dead_letter_id FROM wh_dead_letters l
+            WHERE (l.source_id, l.source_table) >= (s.id, p_source) AND (l.source_id, l.source_table) <= (s.id, p_source)
+            ORDER BY l.source_id, l.source_table LIMIT 1) l;
+END $$;
+
+-- Saves the latest failure of each letter as an occurrence.
+--
+-- p_failures: see deadletters_record_failures.
+CREATE FUNCTION deadletters_write_occurrences(p_failures jsonb) RETURNS void LANGUAGE plpgsql{{by_key}} AS $$
+BEGIN
+    INSERT INTO deadletters_occurrences (
+           dead_letter_id, number, dead_lettered_at, dead_lettered_by, generation, cycle, cause, failure_reason,
+           error_text, failure_detail, error_fingerprint, error_fingerprint_version, attempts, delays,
+           last_reported_error, import_key)
+    SELECT l.dead_letter_id, l.occurrence_count, l.dead_lettered_at, l.dead_lettered_by, l.generation,
+           least(f.token_cycle, l.cycle), l.cause, l.failure_reason, l.error_text, l.failure_detail, l.error_fingerprint,
+           l.error_fingerprint_version, l.attempts_when_dlq, l.delays_when_dlq, f.last_reported_error, f.import_key
+      FROM jsonb_to_recordset(p_failures) AS f(
+           dead_letter_id uuid, last_reported_error text, import_key uuid, token_cycle integer)
+     CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters l WHERE l.dead_letter_id = f.dead_letter_id LIMIT 1) l;
+END $$;
+
+-- Saves the first 1,000 subjects of each failure, without duplicates. They replace the subjects of a reopened letter,
+-- unless the failure has none.
+--
+-- p_failures: see deadletters_record_failures. Locks: the subjects.
+CREATE FUNCTION deadletters_write_subjects(p_failures jsonb) RETURNS void LANGUAGE plpgsql{{by_key}} AS $$
+DECLARE
+    v_replaced uuid[] := ARRAY(
+        SELECT f.dead_letter_id
+          FROM jsonb_to_recordset(p_failures) AS f(dead_letter_id uuid, is_new boolean, failure_detail jsonb)
+         WHERE NOT f.is_new AND jsonb_path_exists(f.failure_detail, '$.subjects[*]'));
+BEGIN
+    IF cardinality(v_replaced) > 0 THEN
+        DELETE FROM deadletters_subjects s WHERE s.dead_letter_id = ANY (v_replaced);
     END IF;
-    DELETE FROM deadletters_subjects s WHERE s.dead_letter_id = ANY (v_letters);
     INSERT INTO deadletters_subjects (dead_letter_id, position, type, id, subject_key)
-    SELECT k.dead_letter_id, min(k.number), min(k.type), min(k.id), k.key
-      FROM (SELECT m.id AS dead_letter_id, s.number, s.subject ->> 'type' AS type, s.subject ->> 'id' AS id,
-                   deadletters_subject_key(s.subject ->> 'type', s.subject ->> 'id') AS key
-              FROM unnest(v_letters) AS m(id)
-             CROSS JOIN LATERAL (
-                   SELECT l.failure_detail -> 'subjects' AS subjects FROM wh_dead_letters l
-                    WHERE l.dead_letter_id = m.id LIMIT 1) l
-             CROSS JOIN LATERAL jsonb_array_elements(
-                   CASE WHEN jsonb_typeof(l.subjects) = 'array' THEN l.subjects ELSE '[]'::jsonb END)
-                   WITH ORDINALITY AS s(subject, number)
-             WHERE s.number <= 1000) k
-     WHERE k.key IS NOT NULL
-     GROUP BY k.dead_letter_id, k.key;
+    SELECT f.dead_letter_id, min(s.number), k.type, k.id, deadletters_subject_key(k.type, k.id)
+      FROM jsonb_to_recordset(p_failures) AS f(dead_letter_id uuid, failure_detail jsonb)
+     CROSS JOIN LATERAL jsonb_array_elements(
+           CASE WHEN jsonb_typeof(f.failure_detail -> 'subjects') = 'array' THEN f.failure_detail -> 'subjects' END)
+           WITH ORDINALITY AS s(subject, number)
+     CROSS JOIN LATERAL (SELECT s.subject ->> 'type' AS type, s.subject ->> 'id' AS id) k
+     WHERE s.number <= 1000 AND k.type IS NOT NULL AND k.id IS NOT NULL
+     GROUP BY f.dead_letter_id, k.type, k.id;
 END $$;
 
 -- Records "failed again" or "failed differently" on the previous occurrence and the run item of reopened letters.
 -- This replaces an earlier timeout or unconfirmed redelivery. If the previous occurrence has been purged, the
 -- failure is compared with the fingerprint in the item.
 --
--- p_reopened: array of {dead_letter_id, occurrence_count, item_id}. item_id is the item that sent the message, if any.
+-- p_reopened: array of {dead_letter_id, item_id}. item_id is the item that sent the message, if any.
 -- In the queries, b is the occurrence before the recovery and n is the new occurrence.
 -- Locks: occurrences, then items. The caller has locked the letters.
 CREATE FUNCTION deadletters_record_failed_recoveries(p_reopened jsonb, p_now timestamptz)
@@ -76,32 +100,64 @@ BEGIN
                                                        n.error_fingerprint_version) END
                THEN 'failed_again' ELSE 'failed_differently' END))
       INTO v_item_outcomes
-      FROM jsonb_to_recordset(p_reopened) AS m(dead_letter_id uuid, occurrence_count integer, item_id uuid)
+      FROM jsonb_to_recordset(p_reopened) AS m(dead_letter_id uuid, item_id uuid)
+     CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters l WHERE l.dead_letter_id = m.dead_letter_id LIMIT 1) l
      CROSS JOIN LATERAL (SELECT * FROM deadletters_recovery_items i WHERE i.item_id = m.item_id LIMIT 1) i
      CROSS JOIN LATERAL (
            SELECT * FROM deadletters_occurrences e
-            WHERE e.dead_letter_id = m.dead_letter_id AND e.number = m.occurrence_count LIMIT 1) n
+            WHERE e.dead_letter_id = m.dead_letter_id AND e.number = l.occurrence_count LIMIT 1) n
       LEFT JOIN LATERAL (
            SELECT * FROM deadletters_occurrences e
-            WHERE e.dead_letter_id = m.dead_letter_id AND e.number = m.occurrence_count - 1 LIMIT 1) b ON true;
+            WHERE e.dead_letter_id = m.dead_letter_id AND e.number = l.occurrence_count - 1 LIMIT 1) b ON true;
 
     UPDATE deadletters_occurrences e
        SET outcome = v.outcome, recovery_ended_at = p_now
       FROM (SELECT b.id, CASE WHEN deadletters_failed_again(b, n.cause, n.error_text, n.error_fingerprint,
                                                             n.error_fingerprint_version)
                               THEN 'failed_again' ELSE 'failed_differently' END AS outcome
-              FROM jsonb_to_recordset(p_reopened) AS m(dead_letter_id uuid, occurrence_count integer)
+              FROM jsonb_to_recordset(p_reopened) AS m(dead_letter_id uuid)
+             CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters l WHERE l.dead_letter_id = m.dead_letter_id LIMIT 1) l
              CROSS JOIN LATERAL (
                    SELECT * FROM deadletters_occurrences e
-                    WHERE e.dead_letter_id = m.dead_letter_id AND e.number = m.occurrence_count - 1 LIMIT 1) b
+                    WHERE e.dead_letter_id = m.dead_letter_id AND e.number = l.occurrence_count - 1 LIMIT 1) b
              CROSS JOIN LATERAL (
                    SELECT * FROM deadletters_occurrences e
-                    WHERE e.dead_letter_id = m.dead_letter_id AND e.number = m.occurrence_count LIMIT 1) n
+                    WHERE e.dead_letter_id = m.dead_letter_id AND e.number = l.occurrence_count LIMIT 1) n
              WHERE b.recovery_sent_at IS NOT NULL
                AND coalesce(b.outcome, 'timed_out') IN ('timed_out', 'redelivered')) v
      WHERE e.id = v.id;
     IF v_item_outcomes IS NOT NULL THEN
         PERFORM deadletters_end_recovery_items(v_item_outcomes, p_now);
+    END IF;
+END $$;
+
+-- Completes letters that have just been created or reopened: applies holds, mutes and policies, saves the occurrences
+-- and subjects, ends the recoveries that failed, and queues the hooks. Every way of dead-lettering calls this function.
+--
+-- p_failures: array of objects, one per letter, with these keys. Only the first two are required.
+--     dead_letter_id, is_new: the letter, and whether it was created.
+--     failure_detail: the letter's, from which the subjects are taken.
+--     item_id: the run item that sent the message.
+--     last_reported_error, import_key: for the occurrence.
+--     token_cycle: the cycle in which the message failed, if that may be earlier than the letter's.
+-- Locks: the streams of given-up letters, then subjects, occurrences and items. The caller has locked the letters.
+CREATE FUNCTION deadletters_record_failures(p_failures jsonb, p_now timestamptz) RETURNS void
+LANGUAGE plpgsql{{planned}} AS $$
+DECLARE
+    v_letters uuid[];
+    v_recoveries jsonb;
+BEGIN
+    SELECT array_agg(f.dead_letter_id), jsonb_agg(f) FILTER (WHERE NOT f.is_new OR f.item_id IS NOT NULL)
+      INTO v_letters, v_recoveries
+      FROM jsonb_to_recordset(p_failures) AS f(dead_letter_id uuid, is_new boolean, item_id uuid);
+    PERFORM deadletters_apply_policies(v_letters, p_now);
+    PERFORM deadletters_write_occurrences(p_failures);
+    PERFORM deadletters_write_subjects(p_failures);
+    IF v_recoveries IS NOT NULL THEN
+        PERFORM deadletters_record_failed_recoveries(v_recoveries, p_now);
+    END IF;
+    IF EXISTS (SELECT FROM queues_dead_letter_subscriptions) THEN
+        PERFORM deadletters_enqueue_hooks(v_letters);
     END IF;
 END $$;
 

@@ -1,22 +1,204 @@
--- Policy lookup and cooldowns. These mirror get_policy and cooldown_after in policies/rules.py. They take no locks.
+-- The rules of automatic recovery. Every way of creating or reopening a letter, the scheduler, changes to policies and
+-- groups, and the pages that explain them all use these functions.
+--
+-- "LATERAL (... LIMIT 1)" forces a lookup by key, which the planner may not choose while statistics are out of date.
 
--- Returns the policy for the cause and reason, else the policy for the cause alone, else NULL.
--- A missing cause is inferred from the reason: 6 is an expired lease.
-CREATE FUNCTION deadletters_get_policy(p_cause text, p_reason integer) RETURNS deadletters_recovery_policies
+-- Returns the operators' decisions that restrict the automatic recovery of a letter, whether they were made on the
+-- letter or on its group. A group's hold counts at once, before it has been copied to the letter. No row if the letter
+-- does not exist. Takes no locks.
+--
+-- restriction: NULL if automatic recovery is allowed. Otherwise the first that applies of 'given_up', 'held',
+--     'group_held', 'awaits_build', 'awaits_letter_count' and 'muted'. "Retry now" overrides them all.
+-- own_disposition: the letter's disposition, unless that is a hold copied from a group.
+-- holding_group: the group whose hold applies.
+-- muted_until: the end of the letter's mute or its group's, whichever is later.
+CREATE FUNCTION deadletters_get_restriction(p_letter uuid, p_now timestamptz)
+RETURNS TABLE (restriction text, own_disposition integer, holding_group uuid, muted_until timestamptz)
 LANGUAGE sql STABLE AS $$
-    SELECT p.*
-      FROM deadletters_recovery_policies p
-     WHERE p.cause = coalesce(nullif(p_cause, ''), CASE p_reason WHEN 6 THEN 'worker_lost' ELSE 'attempts_exhausted' END)
-       AND (p.failure_reason = p_reason OR p.failure_reason IS NULL)
-     ORDER BY p.failure_reason NULLS LAST
+    SELECT CASE
+           WHEN own.disposition = {{Disposition.RETRY_NOW}} THEN NULL
+           WHEN own.disposition = {{Disposition.MARK_PERMANENTLY_FAILED}} THEN 'given_up'
+           WHEN own.disposition = {{Disposition.HOLD_INDEFINITELY}} THEN 'held'
+           WHEN holder.group_id IS NOT NULL THEN 'group_held'
+           WHEN coalesce(l.muted_until_generation, g.muted_until_generation, g.fixed_in) IS NOT NULL AND EXISTS (
+                SELECT FROM (VALUES (l.muted_until_generation), (g.muted_until_generation), (g.fixed_in)) AS a(build)
+                 WHERE a.build <> '' AND NOT EXISTS (SELECT FROM deadletters_generations n WHERE n.build = a.build))
+               THEN 'awaits_build'
+           WHEN g.muted_until_count > g.letters THEN 'awaits_letter_count'
+           WHEN greatest(l.muted_until, g.muted_until) > p_now THEN 'muted'
+           END,
+           own.disposition, holder.group_id, greatest(l.muted_until, g.muted_until)
+      FROM wh_dead_letters l
+      LEFT JOIN LATERAL (
+           SELECT g.*, CASE g.state WHEN 'fixed' THEN g.fixed_in_generation END AS fixed_in
+             FROM deadletters_failure_groups g
+            WHERE g.group_id = (SELECT f.group_id FROM deadletters_group_fingerprints f
+                                 WHERE f.fingerprint = l.error_fingerprint AND f.version = l.error_fingerprint_version)
+            LIMIT 1) g ON true
+     CROSS JOIN LATERAL (
+           SELECT CASE WHEN l.held_by_group IS NOT NULL AND l.operator_disposition = {{Disposition.HOLD_INDEFINITELY}}
+                       THEN {{Disposition.NONE}} ELSE l.operator_disposition END AS disposition) own
+     CROSS JOIN LATERAL (
+           SELECT CASE
+                  WHEN own.disposition <> {{Disposition.NONE}} THEN NULL
+                  -- A copied hold stays with the letter if it fails with another error.
+                  WHEN l.held_by_group IS NOT NULL AND (
+                       SELECT h.held_at FROM deadletters_failure_groups h WHERE h.group_id = l.held_by_group) IS NOT NULL
+                      THEN l.held_by_group
+                  -- Releasing a single letter overrides its group's hold until the letter fails again.
+                  WHEN l.decided_at >= greatest(g.held_at, l.dead_lettered_at) THEN NULL
+                  WHEN g.held_at IS NOT NULL THEN g.group_id
+                  END AS group_id) holder
+     WHERE l.dead_letter_id = p_letter
      LIMIT 1
 $$;
 
--- Returns the wait before the next automatic recovery. The cooldown doubles with each of the p_attempts earlier
--- recoveries, up to one day. p_jitter, in [0, 1), scales it to 50-100%.
-CREATE FUNCTION deadletters_cooldown_after(
-    p_cooldown_seconds integer, p_attempts integer, p_jitter double precision DEFAULT random()
-) RETURNS interval LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
-    SELECT least(p_cooldown_seconds * 2.0::double precision ^ least(p_attempts, 60), 86400)
-           * (0.5 + p_jitter / 2) * interval '1 second'
+-- Returns what a letter's policy alone asks for, or no row if it has no automatic policy. Takes no locks.
+--
+-- The policy for the cause and reason takes precedence over the policy for the cause alone. A missing cause is inferred
+-- from the reason. The cooldown doubles with each of the p_attempts earlier recoveries, up to one day. It is then scaled
+-- to 50-100% by the random end of the letter's id, so that every call computes the same time.
+--
+-- p_policies: rows to use instead of those in deadletters_recovery_policies, as a JSON array.
+-- due_at: when the cooldown ends, or NULL if the recoveries are exhausted.
+CREATE FUNCTION deadletters_evaluate_policy(
+    p_letter uuid, p_cause text, p_reason integer, p_attempts integer, p_failed_at timestamptz,
+    p_policies jsonb DEFAULT NULL
+) RETURNS TABLE (max_recoveries integer, exhausted_action text, due_at timestamptz) LANGUAGE sql STABLE AS $$
+    SELECT p.max_recoveries, p.exhausted_action,
+           CASE WHEN p_attempts < p.max_recoveries
+                THEN p_failed_at + least(p.cooldown_seconds * 2::float8 ^ least(p_attempts, 60), 86400)
+                     * (0.5 + ('x' || right(p_letter::text, 8))::bit(32)::bigint / 2::float8 ^ 33) * interval '1 second'
+           END
+      FROM (SELECT * FROM (SELECT * FROM deadletters_recovery_policies WHERE p_policies IS NULL
+                           UNION ALL
+                           SELECT * FROM jsonb_populate_recordset(NULL::deadletters_recovery_policies, p_policies)
+                            WHERE p_policies IS NOT NULL) p
+             WHERE p.cause = coalesce(nullif(p_cause, ''), CASE p_reason WHEN {{FailureReason.LEASE_EXPIRED}}
+                                                           THEN 'worker_lost' ELSE 'attempts_exhausted' END)
+               AND (p.failure_reason = p_reason OR p.failure_reason IS NULL)
+             ORDER BY p.failure_reason NULLS LAST LIMIT 1) p
+     WHERE p.is_automatic
 $$;
+
+-- Decides what happens to each letter next, without changing it. Operators' decisions come before the policy.
+--
+-- p_reschedule: compute the end of the cooldown again, instead of trusting the letter's next_recovery_at.
+-- p_policies: for a simulation; see deadletters_evaluate_policy. A simulation does not wait for a letter's group.
+--
+-- decision: a Decision (policies/decisions.py).
+-- max_recoveries, is_exhausted: the limit of an automatic policy, and whether the letter has reached it.
+-- recovery_status, operator_disposition, held_by_group, next_recovery_at: the values that the letter should have.
+-- is_changed: the letter has other values. Takes no locks.
+CREATE FUNCTION deadletters_decide(
+    p_letters uuid[], p_now timestamptz, p_reschedule boolean DEFAULT false, p_policies jsonb DEFAULT NULL
+) RETURNS TABLE (
+    dead_letter_id uuid, decision text, max_recoveries integer, is_exhausted boolean, recovery_status integer,
+    operator_disposition integer, held_by_group uuid, next_recovery_at timestamptz, is_changed boolean
+) LANGUAGE plpgsql STABLE{{by_key}} AS $$
+DECLARE
+    l record;
+BEGIN
+    FOR l IN
+        SELECT d.dead_letter_id, d.recovery_status, d.operator_disposition, d.held_by_group, d.next_recovery_at, r.*, p.*,
+               d.decided_at > d.dead_lettered_at AS is_reopened,
+               d.error_fingerprint_version = deadletters_error_fingerprint_version()
+                   AND d.fingerprint_checked_at IS NULL AS awaits_group,
+               CASE WHEN d.origin IS NOT NULL THEN d.destination IS NOT NULL
+                    ELSE d.source_table IN ('wh_inbox', 'broker', 'wh_outbox', 'wh_perspective_events') END AS can_be_sent
+          FROM unnest(p_letters) AS requested(id)
+         CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters d WHERE d.dead_letter_id = requested.id LIMIT 1) d
+         CROSS JOIN LATERAL deadletters_get_restriction(d.dead_letter_id, p_now) r
+          LEFT JOIN LATERAL deadletters_evaluate_policy(
+               d.dead_letter_id, d.cause, d.failure_reason, d.recovery_attempts, d.dead_lettered_at, p_policies) p ON true
+    LOOP
+        dead_letter_id := l.dead_letter_id;
+        max_recoveries := l.max_recoveries;
+        is_exhausted := l.max_recoveries IS NOT NULL AND l.due_at IS NULL;
+        recovery_status := l.recovery_status;
+        next_recovery_at := CASE WHEN p_reschedule THEN l.due_at ELSE coalesce(l.next_recovery_at, l.due_at) END;
+
+        -- Copy the group's hold to an unresolved letter, or remove the copy of a hold that has ended.
+        held_by_group := CASE WHEN l.held_by_group IS NOT NULL OR recovery_status IN (
+            {{RecoveryStatus.PENDING}}, {{RecoveryStatus.RECOVERING}}, {{RecoveryStatus.HELD}}) THEN l.holding_group END;
+        operator_disposition := CASE WHEN held_by_group IS NULL THEN l.own_disposition
+                                     ELSE {{Disposition.HOLD_INDEFINITELY}} END;
+        IF l.held_by_group IS NOT NULL AND held_by_group IS NULL AND recovery_status = {{RecoveryStatus.HELD}} THEN
+            recovery_status := {{RecoveryStatus.PENDING}};
+        END IF;
+
+        decision := CASE
+            WHEN recovery_status NOT IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.HELD}}) THEN 'inactive'
+            WHEN l.restriction IN ('given_up', 'held', 'group_held') THEN l.restriction
+            WHEN recovery_status = {{RecoveryStatus.HELD}} THEN 'held'
+            WHEN NOT l.can_be_sent THEN 'unsupported'
+            WHEN l.own_disposition = {{Disposition.RETRY_NOW}} THEN 'requested'
+            WHEN l.max_recoveries IS NULL THEN 'manual'
+            WHEN l.restriction IS NOT NULL THEN l.restriction
+            -- A fingerprint that was computed in SQL is about to be replaced. The final group may be held or muted.
+            WHEN l.awaits_group AND p_policies IS NULL THEN 'awaits_group'
+            -- A policy does not close a letter that an operator has opened.
+            WHEN is_exhausted AND l.is_reopened THEN 'exhausted'
+            WHEN is_exhausted AND l.exhausted_action = 'give_up' THEN 'given_up'
+            WHEN is_exhausted THEN 'held'
+            WHEN next_recovery_at <= p_now AND (p_reschedule OR l.next_recovery_at IS NOT NULL) THEN 'due'
+            ELSE 'scheduled' END;
+
+        recovery_status := CASE
+            WHEN decision IN ('held', 'group_held') THEN {{RecoveryStatus.HELD}}
+            WHEN decision = 'given_up' THEN {{RecoveryStatus.PERMANENTLY_FAILED}}
+            ELSE recovery_status END;
+        next_recovery_at := CASE
+            WHEN decision = 'inactive' THEN l.next_recovery_at
+            WHEN decision = 'requested' THEN coalesce(l.next_recovery_at, p_now)
+            WHEN decision IN ('due', 'scheduled') THEN next_recovery_at
+            WHEN decision = 'muted' THEN greatest(next_recovery_at, l.muted_until)
+            -- Nothing announces the end of these waits, so the scheduler checks again.
+            WHEN decision IN ('awaits_build', 'awaits_letter_count')
+                THEN greatest(next_recovery_at, l.muted_until, p_now + interval '1 hour')
+            WHEN decision = 'awaits_group' THEN coalesce(next_recovery_at, p_now)
+            END;
+        -- A constraint rejects later times, so one letter with a bad timestamp would otherwise fail every scan.
+        IF next_recovery_at > '9998-12-31 00:00+00' THEN
+            next_recovery_at := '9998-12-31 00:00+00';
+        END IF;
+        is_changed := recovery_status <> l.recovery_status OR operator_disposition <> l.operator_disposition
+            OR held_by_group IS DISTINCT FROM l.held_by_group OR next_recovery_at IS DISTINCT FROM l.next_recovery_at;
+        RETURN NEXT;
+    END LOOP;
+END $$;
+
+-- Saves the decisions of deadletters_decide. Giving up a letter removes its stream block.
+--
+-- Locks: streams. The caller has locked the letters.
+CREATE FUNCTION deadletters_apply_policies(p_letters uuid[], p_now timestamptz, p_reschedule boolean DEFAULT false)
+RETURNS void LANGUAGE plpgsql{{planned}} AS $$
+DECLARE
+    v_changes jsonb;
+    v_changed uuid[];
+    v_blocks jsonb;
+BEGIN
+    SELECT jsonb_agg(d), array_agg(d.dead_letter_id) INTO v_changes, v_changed
+      FROM deadletters_decide(p_letters, p_now, p_reschedule) d WHERE d.is_changed;
+    IF v_changes IS NULL THEN
+        RETURN;
+    END IF;
+    WITH changed AS (
+        UPDATE wh_dead_letters l
+           SET recovery_status = d.recovery_status, operator_disposition = d.operator_disposition,
+               held_by_group = d.held_by_group, next_recovery_at = d.next_recovery_at,
+               -- A new time alone does not make a page or a run's selection stale.
+               row_version = l.row_version + ((l.recovery_status, l.operator_disposition, l.held_by_group)
+                   IS DISTINCT FROM (d.recovery_status, d.operator_disposition, d.held_by_group))::integer
+          FROM jsonb_to_recordset(v_changes) AS d(
+               dead_letter_id uuid, decision text, recovery_status integer, operator_disposition integer,
+               held_by_group uuid, next_recovery_at timestamptz)
+         WHERE l.dead_letter_id = ANY (v_changed) AND l.dead_letter_id = d.dead_letter_id
+        RETURNING d.decision, concat_ws(':', l.source_table, l.perspective_name) AS queue, l.stream_id,
+                  l.dead_letter_id AS held_by
+    )
+    SELECT jsonb_agg(c) INTO v_blocks FROM changed c WHERE c.decision = 'given_up' AND c.stream_id IS NOT NULL;
+    IF v_blocks IS NOT NULL THEN
+        PERFORM queues_unblock_streams(v_blocks, p_now);
+    END IF;
+END $$;

@@ -46,7 +46,8 @@ BEGIN
                WHEN l.operator_disposition IN ({{Disposition.HOLD_INDEFINITELY}}, {{Disposition.MARK_PERMANENTLY_FAILED}})
                     AND (p_kind <> 'manual' OR r.include_held IS NOT TRUE) THEN 'held'
                WHEN l.recovery_status = {{RecoveryStatus.HELD}} AND p_kind = 'schedule' THEN 'held'
-               WHEN l.muted_until > p_now AND p_kind <> 'manual' AND l.operator_disposition <> {{Disposition.RETRY_NOW}} THEN 'muted'
+               WHEN automatic.restriction = 'group_held' THEN 'held'
+               WHEN automatic.restriction IS NOT NULL THEN 'muted'
                WHEN l.origin IS NOT NULL THEN CASE WHEN l.destination IS NULL THEN 'no_destination' END
                WHEN l.source_table NOT IN ('wh_inbox', 'broker', 'wh_outbox', 'wh_perspective_events')
                    THEN 'unsupported'
@@ -63,6 +64,8 @@ BEGIN
           LEFT JOIN LATERAL (
                SELECT d.*, CASE WHEN d.stream_id IS NOT NULL THEN d END AS letter
                  FROM wh_dead_letters d WHERE d.dead_letter_id = r.dead_letter_id LIMIT 1) l ON true
+          LEFT JOIN LATERAL (
+               SELECT * FROM deadletters_get_restriction(r.dead_letter_id, p_now) WHERE p_kind <> 'manual') automatic ON true
           LEFT JOIN LATERAL (
                SELECT v.message_id, nullif(original.message_id, v.message_id) AS original_id
                  FROM deadletters_payload_versions v
@@ -137,7 +140,7 @@ END $$;
 -- p_requests: array of {dead_letter_id, item_id, cycle, row_version, include_held} in stream order. Only the first
 --     key is required. If cycle and row_version are given, the letter must still have them.
 -- p_kind: the RunKind. A scheduled recovery counts against the letter's policy, unless an operator requested it.
---     A replay runs only on the build p_generation. Both respect holds and mutes.
+--     A replay runs only on the build p_generation. Both respect the holds and mutes of letters and groups.
 -- Returns one row per request. outcome is 'sent' or an ItemReason (models/reasons.py); error_code is a SQLSTATE.
 -- Locks: letters in id order, then the new messages, then occurrences.
 CREATE FUNCTION deadletters_recover_batch(

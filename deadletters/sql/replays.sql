@@ -2,8 +2,8 @@
 
 -- Returns the letters of a group that are eligible for a replay on a build. A replay does not count against the policy.
 --
---   * The group is not held, muted or marked as fixed in another build.
---   * The letter is open or held by its policy, and is not muted.
+--   * The letter is open or held by its policy. No operator has held or muted it or its group.
+--   * The group is not marked as fixed in another build.
 --   * The letter has been neither replayed nor dead-lettered on this build.
 --   * Its policy is automatic, or its group is marked as fixed in this build.
 --   * The build handles its type or perspective. An outbox letter has no handler, so it belongs to the service whose
@@ -17,23 +17,14 @@ LANGUAGE sql STABLE AS $$
       FROM deadletters_failure_groups g
       JOIN deadletters_group_fingerprints f ON f.group_id = g.group_id
       JOIN wh_dead_letters l ON l.error_fingerprint = f.fingerprint AND l.error_fingerprint_version = f.version
-     WHERE g.group_id = p_group AND g.operator_disposition = {{Disposition.NONE}} AND g.state <> 'held'
-       AND (g.muted_until IS NULL OR g.muted_until <= p_now)
-       AND coalesce(nullif(g.muted_until_generation, ''), p_build) = p_build
-       AND (g.state <> 'fixed' OR g.fixed_in_generation = p_build)
-       AND (g.muted_until_count IS NULL OR g.muted_until_count <= (
-               SELECT coalesce(sum(t.n), 0)
-                 FROM deadletters_group_fingerprints o
-                 JOIN deadletters_group_totals t ON t.fingerprint = o.fingerprint AND t.version = o.version
-                WHERE o.group_id = p_group))
-       AND l.recovery_status + 0 IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.HELD}}) AND l.operator_disposition IN ({{Disposition.NONE}}, {{Disposition.RETRY_NOW}})
-       AND (l.muted_until IS NULL OR l.muted_until <= p_now)
-       AND (coalesce(l.muted_until_generation, '') = ''
-            OR EXISTS (SELECT FROM deadletters_generations n WHERE n.build = l.muted_until_generation))
+     WHERE g.group_id = p_group AND (g.state <> 'fixed' OR g.fixed_in_generation = p_build)
+       AND l.recovery_status + 0 IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.HELD}})
+       AND (SELECT r.restriction FROM deadletters_get_restriction(l.dead_letter_id, p_now) r) IS NULL
        AND NOT l.retried_on_generations @> ARRAY[p_build]
        AND NOT EXISTS (SELECT FROM deadletters_occurrences e
                         WHERE e.dead_letter_id = l.dead_letter_id AND e.generation = p_build)
-       AND (g.state = 'fixed' OR (deadletters_get_policy(l.cause, l.failure_reason)).is_automatic)
+       AND (g.state = 'fixed' OR EXISTS (SELECT FROM deadletters_evaluate_policy(
+               l.dead_letter_id, l.cause, l.failure_reason, l.recovery_attempts, l.dead_lettered_at)))
        AND EXISTS (
            SELECT FROM deadletters_generations b
             WHERE b.build = p_build

@@ -48,17 +48,14 @@ BEGIN
          LIMIT p_limit FOR UPDATE SKIP LOCKED), p_now);
 
     UPDATE wh_dead_letters l
-       SET recovery_status = CASE l.operator_disposition WHEN 2 THEN 2 WHEN 3 THEN 4 ELSE 0 END,
-           -- The scheduler then applies the letter's policy again.
-           next_recovery_at = CASE WHEN l.operator_disposition IN ({{Disposition.NONE}}, {{Disposition.RETRY_NOW}}) THEN p_now + interval '30 minutes' END,
+       SET recovery_status = {{RecoveryStatus.PENDING}}, next_recovery_at = p_now + interval '30 minutes',
            recoveries_total = l.recoveries_total - 1,
            recovery_attempts = greatest(l.recovery_attempts - (r.kind = 'schedule')::integer, 0),
            retried_on_generations = array_remove(l.retried_on_generations, r.generation),
            current_item_id = NULL, row_version = l.row_version + 1
       FROM deadletters_recovery_items i JOIN deadletters_recovery_runs r USING (run_id)
      WHERE l.dead_letter_id = ANY (v_letters) AND i.item_id = l.current_item_id;
-    PERFORM deadletters_unblock_stream(l) FROM wh_dead_letters l
-     WHERE l.dead_letter_id = ANY (v_letters) AND l.recovery_status = {{RecoveryStatus.PERMANENTLY_FAILED}};
+    PERFORM deadletters_apply_policies(v_letters, p_now);
     UPDATE deadletters_occurrences SET recovery_sent_at = NULL, recovery_actor = NULL, recovery_item_id = NULL
      WHERE id = ANY (deadletters_latest_occurrences(v_letters)) AND outcome IS NULL;
     UPDATE deadletters_recovery_items
@@ -112,10 +109,9 @@ END $$;
 CREATE FUNCTION deadletters_hold_timed_out(p_letters uuid[], p_now timestamptz, p_reason text DEFAULT 'message_lost')
 RETURNS integer LANGUAGE sql AS $$
     UPDATE wh_dead_letters
-       SET recovery_status = CASE operator_disposition WHEN 3 THEN 4 ELSE 2 END, row_version = row_version + 1
+       SET recovery_status = {{RecoveryStatus.HELD}}, row_version = row_version + 1
      WHERE dead_letter_id = ANY (p_letters);
-    SELECT deadletters_unblock_stream(l) FROM wh_dead_letters l
-     WHERE l.dead_letter_id = ANY (p_letters) AND l.recovery_status = {{RecoveryStatus.PERMANENTLY_FAILED}};
+    SELECT deadletters_apply_policies(p_letters, p_now);
     SELECT deadletters_record_timeouts(p_letters, p_reason, p_now);
     SELECT cardinality(p_letters);
 $$;

@@ -11,7 +11,7 @@ from django_celery_beat.schedulers import ModelEntry
 
 from deadletters import tasks
 from deadletters.models import FailureGroup, GroupDelta, GroupHour, RecoveryPolicy, RecoveryRun
-from deadletters.policies.rules import DEFAULT_POLICIES
+from deadletters.policies.defaults import DEFAULT_POLICIES
 from deadletters.recovery import scheduler
 from deadletters.standalone.celery import app
 from queues.schedule import create_database_entries

@@ -12,10 +12,17 @@ from tests.support.factories import create_letter
 LETTER_AGE = timedelta(hours=2)
 
 
+def create_grouped_letter(**fields: Any) -> DeadLetter:
+    """Create a letter whose fingerprint is final, so that its policy does not wait for refingerprinting."""
+    letter = create_letter(**fields)
+    DeadLetter.objects.filter(pk=letter.pk).update(fingerprint_checked_at=timezone.now())
+    return refreshed(letter)
+
+
 def create_due_letter(**fields: Any) -> DeadLetter:
     """Create a letter that became due a minute ago, under a policy that allows one recovery."""
     now = timezone.now()
-    return create_letter(
+    return create_grouped_letter(
         **{"dead_lettered_at": now - LETTER_AGE, "next_recovery_at": now - timedelta(minutes=1), **fields}
     )
 

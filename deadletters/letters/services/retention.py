@@ -1,10 +1,11 @@
 """Delete closed letters after their retention period, optionally archiving them first, and restore archives.
 
-An archive is a gzip-compressed JSON Lines file. Each line has one letter, as `{table name: [rows]}`, including its
-unmasked payload. PostgreSQL writes and parses the lines, so numbers and bytes are preserved exactly.
+An archive is a gzip-compressed JSON Lines file. Each line has one letter, as `{"version": 2, table name: [rows]}`,
+including its unmasked payload. PostgreSQL writes and parses the lines, so numbers and bytes are preserved exactly.
 """
 
 import gzip
+import json
 import time
 import zlib
 from collections import Counter
@@ -28,7 +29,16 @@ from deadletters.conf import conf
 from deadletters.core import permissions
 from deadletters.core.db import fetch_all
 from deadletters.filters import STATUSES
-from deadletters.models import DeadLetter, Disposition, OperatorAction
+from deadletters.models import (
+    DeadLetter,
+    DeadLetterPayload,
+    DeadLetterSubject,
+    Disposition,
+    Note,
+    Occurrence,
+    OperatorAction,
+    RecoveryStatus,
+)
 from queues.store.controls import database_now
 
 ACTOR = log.Actor(name="retention")
@@ -36,9 +46,24 @@ BATCH_SIZE = 500
 BATCH_BYTES = 16 * 1024 * 1024
 """A batch ends once its payloads exceed this size, because its archive is built in memory."""
 
+ARCHIVED_MODELS = (DeadLetter, DeadLetterPayload, DeadLetterSubject, Occurrence, Note)
+COLUMN_CHANGES: Mapping[int, Mapping[str, Mapping[str, str | None]]] = {
+    2: {"wh_dead_letters": {"superseded_by": None}},
+}
+"""For each archive version and table, the new names of the columns that it renamed, or None for those it removed.
+
+A new column needs no new version if it is nullable or has a default. Lines without a version are version 1.
+"""
+ARCHIVE_VERSION = max(COLUMN_CHANGES)
+
 # OFFSET forces a lookup by key. As a join, the view may be read in full for each letter.
 _IS_LEGALLY_HELD = RawSQL(
     "EXISTS (SELECT FROM deadletters_legally_held h WHERE h.dead_letter_id = wh_dead_letters.dead_letter_id OFFSET 0)",
+    [],
+    output_field=BooleanField(),
+)
+_IS_GROUP_HELD = RawSQL(
+    "(SELECT holding_group FROM deadletters_get_restriction(wh_dead_letters.dead_letter_id, now())) IS NOT NULL",
     [],
     output_field=BooleanField(),
 )
@@ -63,6 +88,9 @@ def get_expired_letters() -> Mapping[str, QuerySet[DeadLetter]]:
             .exclude(Exists(restored))
             .exclude(_IS_LEGALLY_HELD)
         )
+        if STATUSES[status] == RecoveryStatus.PERMANENTLY_FAILED:
+            # A policy may have given up a letter just before its group was held.
+            expired[status] = expired[status].exclude(_IS_GROUP_HELD)
     return expired
 
 
@@ -95,7 +123,8 @@ def delete_expired(*, seconds: float, actor: log.Actor = ACTOR) -> Iterator[tupl
 def _archive_and_delete(letter_ids: Sequence[UUID], status: str, actor: log.Actor) -> int:
     """Delete locked letters. The archive is saved before the commit, so a crash can only duplicate it."""
     alias = conf().retention_storage
-    lines = dict(fetch_all("SELECT * FROM deadletters_archive_letters(%s)", [letter_ids])) if alias else {}
+    sql = "SELECT * FROM deadletters_archive_letters(%s, %s)"
+    lines = dict(fetch_all(sql, [letter_ids, ARCHIVE_VERSION])) if alias else {}
     outcomes = fetch_all("SELECT dead_letter_id, outcome FROM deadletters_purge(%s)", [letter_ids])
     deleted = [letter_id for letter_id, outcome in outcomes if outcome == "purged"]
     if not deleted:
@@ -118,14 +147,22 @@ def restore_archive(file: IO[bytes], *, user: Any, reason: str = "") -> Counter[
 
     Raises:
         PermissionDenied: The user may not purge, which is also the permission to undo a deletion.
-        ValidationError: The file is not an archive. Nothing is restored.
+        ValidationError: The file is not an archive, or a newer release wrote it. Nothing is restored.
     """
     actor = log.authorize(user, permissions.PURGE)
     counts = Counter(restored=0, skipped=0)
     try:
         with gzip.open(file, "rt", encoding="utf-8", newline="\n") as lines:
             for line in lines:
-                ((letter_id,),) = fetch_all("SELECT deadletters_restore_letter(%s)", [line])
+                ((version,),) = fetch_all("SELECT coalesce((%s::jsonb ->> 'version')::integer, 1)", [line])
+                if not 1 <= version <= ARCHIVE_VERSION:
+                    message = (
+                        f"The archive has format version {version}, but this release reads only versions 1 to"
+                        f" {ARCHIVE_VERSION}. Upgrade Deadletters to restore it."
+                    )
+                    raise ValidationError(message, code="unknown_archive_version")
+                columns = json.dumps(_describe_columns(version), default=str)
+                ((letter_id,),) = fetch_all("SELECT deadletters_restore_letter(%s, %s)", [line, columns])
                 if letter_id:
                     log.record(actor=actor, action="unarchive", dead_letter_id=letter_id, reason=reason)
                 counts["restored" if letter_id else "skipped"] += 1
@@ -133,3 +170,21 @@ def restore_archive(file: IO[bytes], *, user: Any, reason: str = "") -> Counter[
         message = f"The file is not a valid archive at letter {counts.total() + 1} ({type(error).__name__})."
         raise ValidationError(message, code="invalid_archive") from error
     return counts
+
+
+def _describe_columns(version: int) -> dict[str, dict[str, Any]]:
+    """Return how the rows of an archive version map to the current tables. See `deadletters_restore_row`."""
+    tables = {}
+    for model in ARCHIVED_MODELS:
+        table = model._meta.db_table
+        renamed: dict[str, str | None] = {}
+        for later_version in range(ARCHIVE_VERSION, version, -1):  # Backwards, for columns renamed more than once.
+            changes = COLUMN_CHANGES[later_version].get(table, {})
+            renamed |= {old: new and renamed.get(new, new) for old, new in changes.items()}
+        defaults = {
+            field.column: field.pre_save(model(), add=True)
+            for field in model._meta.concrete_fields
+            if (field.has_default() or field.blank) and not (field.has_db_default() or field.primary_key)
+        }
+        tables[table] = {"renamed": renamed, "defaults": defaults}
+    return tables

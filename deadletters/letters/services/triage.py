@@ -23,7 +23,7 @@ from deadletters.letters.services import transitions
 from deadletters.letters.services.changes import ChangeSet
 from deadletters.letters.services.transitions import RecoverResult
 from deadletters.models import DeadLetter, Disposition, OperatorAction, RecoveryStatus
-from deadletters.policies import apply
+from deadletters.policies.decisions import apply_policies
 from queues import wakeups
 from queues.core.redaction import mask_text
 from queues.core.text import make_storable
@@ -163,7 +163,7 @@ def save_values(
         DeadLetter.objects.filter(pk__in=ids).update(**updates, row_version=F("row_version") + 1)
         if updates.get("recovery_status") == RecoveryStatus.PERMANENTLY_FAILED:
             transitions.unblock_streams(ids)
-    apply.apply_policies(list(changes))
+    apply_policies(list(changes))
     if changes and is_retry:
         wake_scheduler()
     record_changes("triage", changes, actor, reason)

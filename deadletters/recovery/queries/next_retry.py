@@ -7,8 +7,7 @@ from django.db.models import TextChoices
 from django.utils.translation import gettext_lazy as _
 
 from deadletters.models import DeadLetter, Disposition, ItemState, RecoveryItem, RecoveryStatus, RunState
-from deadletters.policies import decisions
-from deadletters.policies.rules import Policy
+from deadletters.policies.decisions import Decision, decide
 from deadletters.recovery import missing_handlers, scheduler
 from queues.core.outcomes import Cause
 
@@ -32,64 +31,56 @@ class RetryState(TextChoices):
     UNSCHEDULED = "unscheduled", _("No automatic retry is scheduled.")
 
 
+_STATE_BY_DECISION = {
+    Decision.REQUESTED: RetryState.DUE,
+    Decision.AWAITS_BUILD: RetryState.AWAITS_BUILD,
+    Decision.AWAITS_LETTER_COUNT: RetryState.AWAITS_LETTER_COUNT,
+    Decision.HELD: RetryState.HELD,
+    Decision.GROUP_HELD: RetryState.GROUP_HELD,
+    Decision.GIVEN_UP: RetryState.GIVEN_UP,
+    Decision.MANUAL: RetryState.MANUAL,
+    Decision.UNSUPPORTED: RetryState.UNSUPPORTED,
+}
+
+
 @dataclass(frozen=True, kw_only=True)
 class NextRetry:
-    """A letter's retry state under its policy. If the retry is scheduled, `at` is its earliest time."""
+    """A letter's retry state. If the retry is scheduled, `at` is its earliest time and `limit` the policy's limit."""
 
     state: RetryState
-    policy: Policy
     at: datetime | None = None
+    limit: int | None = None
 
 
 def get_next_retry(letter: DeadLetter, *, now: datetime) -> NextRetry | None:
     """Return what the scheduler will do with a letter, or None if it has already been sent.
 
-    The conditions follow `policies.rules.decide`. Replays on a new build are not predicted.
+    Replays on a new build are not predicted.
     """
-    if letter.recovery_status in (RecoveryStatus.RECOVERING, RecoveryStatus.RECOVERED, RecoveryStatus.REDELIVERED):
+    if letter.recovery_status == RecoveryStatus.PERMANENTLY_FAILED:
+        return NextRetry(state=RetryState.GIVEN_UP)
+    row = decide([letter.pk], now=now).get(letter.pk)
+    if row is None or row.decision is Decision.INACTIVE:
         return None
-    candidate = next(iter(decisions.load_candidates([letter.pk])), None)
-    if candidate is None:  # Purged after the letter was loaded.
-        return None
-    current, policy = candidate.state, candidate.find_policy(decisions.load_policies())
-    is_exhausted = current.recovery_attempts >= policy.max_recoveries
     waiting_items = RecoveryItem.objects.filter(
         dead_letter_id=letter.pk, state=ItemState.WAITING, run__state__in=[RunState.RUNNING, RunState.PAUSED]
     )
 
-    if current.status == RecoveryStatus.PERMANENTLY_FAILED:
-        state = RetryState.GIVEN_UP
-    elif waiting_items.exists():
+    if waiting_items.exists():
         state = RetryState.IN_RUN
-    elif current.is_group_held:
-        state = RetryState.GROUP_HELD
-    elif current.status == RecoveryStatus.HELD:
-        state = RetryState.HELD
-        if current.disposition == Disposition.NONE and policy.automatic and is_exhausted:  # Held by the policy.
-            state = RetryState.EXHAUSTED if policy.max_recoveries else RetryState.MANUAL
-    elif not current.has_known_source:
-        state = RetryState.UNSUPPORTED
-    elif current.disposition == Disposition.RETRY_NOW:
-        state = RetryState.DUE
-    elif letter.cause == Cause.NO_HANDLER and not policy.automatic:
-        has_retries = current.recovery_attempts < missing_handlers.MAX_RECOVERIES
+    elif row.decision is Decision.MANUAL and letter.cause == Cause.NO_HANDLER:
+        has_retries = letter.recovery_attempts < missing_handlers.MAX_RECOVERIES
         state = RetryState.AWAITS_HANDLER if has_retries else RetryState.EXHAUSTED
-    elif not policy.automatic or not policy.max_recoveries:
-        state = RetryState.MANUAL
-    elif is_exhausted:
-        state = RetryState.EXHAUSTED
-    elif current.awaits_generation:
-        state = RetryState.AWAITS_BUILD
-    elif current.awaits_letter_count:
-        state = RetryState.AWAITS_LETTER_COUNT
-    elif current.next_recovery_at is None:
+    elif row.is_exhausted and letter.operator_disposition == Disposition.NONE and row.decision != Decision.GROUP_HELD:
+        state = RetryState.EXHAUSTED if row.max_recoveries else RetryState.MANUAL
+    elif row.decision in _STATE_BY_DECISION:
+        state = _STATE_BY_DECISION[row.decision]
+    elif letter.next_recovery_at is None or row.next_recovery_at is None:
         state = RetryState.UNSCHEDULED
-    else:
-        due_at = max(current.next_recovery_at, current.muted_until or current.next_recovery_at)
-        suspended_until = scheduler.get_status(now).until
-        if suspended_until and suspended_until > due_at:
-            return NextRetry(state=RetryState.SUSPENDED, policy=policy)
-        if due_at > now:
-            return NextRetry(state=RetryState.SCHEDULED, policy=policy, at=due_at)
+    elif (suspended_until := scheduler.get_status(now).until) and suspended_until > row.next_recovery_at:
+        state = RetryState.SUSPENDED
+    elif row.next_recovery_at <= now:
         state = RetryState.DUE
-    return NextRetry(state=state, policy=policy)
+    else:
+        return NextRetry(state=RetryState.SCHEDULED, at=row.next_recovery_at, limit=row.max_recoveries)
+    return NextRetry(state=state)

@@ -11,12 +11,11 @@ from deadletters.groups import refingerprint, rollup
 from deadletters.groups import services as group_services
 from deadletters.letters import services
 from deadletters.models import DeadLetter, Disposition, FailureGroup, PolicyUpdateJob, RecoveryPolicy, RecoveryStatus
-from deadletters.policies import apply, decisions, queries
-from deadletters.policies.decisions import LetterDecision
-from deadletters.policies.rules import Decision
+from deadletters.policies import apply, queries
 from tests.support.factories import create_letter
 from tests.support.html import select
 from tests.support.locking import run_concurrently
+from tests.support.scheduling import create_grouped_letter
 
 pytestmark = pytest.mark.django_db
 
@@ -31,7 +30,7 @@ def roll_up_group(*letters: DeadLetter) -> FailureGroup:
 
 
 def create_recent_letter(**fields: Any) -> DeadLetter:
-    return create_letter(dead_lettered_at=timezone.now() - timedelta(seconds=5), **fields)
+    return create_grouped_letter(dead_lettered_at=timezone.now() - timedelta(seconds=5), **fields)
 
 
 def get_state(letter: DeadLetter) -> tuple[int, int]:
@@ -104,34 +103,6 @@ def test_individual_disposition_is_not_overwritten(operator, disposition):
 
     change(group, operator, RELEASE)
     assert (get_state(letter), get_state(other)) == (before, OPEN)
-
-
-@pytest.mark.parametrize(
-    ("status", "disposition"),
-    [
-        (RecoveryStatus.PENDING, Disposition.RETRY_NOW),
-        ON_HOLD,
-        (RecoveryStatus.RECOVERING, Disposition.MARK_PERMANENTLY_FAILED),
-        (RecoveryStatus.PENDING, Disposition.MARK_PERMANENTLY_FAILED),
-    ],
-)
-def test_stale_group_hold_is_not_saved(operator, status, disposition):
-    """Plain SQL does not increment the row version, so the disposition itself must be checked."""
-    letter, other = create_recent_letter(status=status), create_recent_letter()
-    group = roll_up_group(other)
-    candidates = decisions.load_candidates([letter.pk, other.pk])
-    DeadLetter.objects.filter(pk=letter.pk).update(operator_disposition=disposition)
-
-    written = decisions.save_decisions(
-        [LetterDecision(letter=candidate, decision=Decision.GROUP_HOLD) for candidate in candidates]
-    )
-
-    assert written == {other.pk: Decision.GROUP_HOLD}
-    assert (get_state(letter), letter.held_by_group) == ((status, disposition), None)
-    assert (get_state(other), other.held_by_group) == (ON_HOLD, group.pk)
-
-    change(group, operator, RELEASE)
-    assert get_state(letter) == (status, disposition)
 
 
 def test_individually_released_letter_stays_released(operator):
@@ -276,7 +247,7 @@ def test_released_letter_is_scheduled_if_recoveries_remain(operator, fields, is_
 @pytest.mark.django_db(transaction=True)
 def test_hold_during_refingerprinting_does_not_deadlock(operator):
     """Both operations lock the group and its letters."""
-    letters = [create_recent_letter(error_fingerprint_version=1, error_fingerprint="1" * 16) for _ in range(20)]
+    letters = [create_letter(error_fingerprint_version=1, error_fingerprint="1" * 16) for _ in range(20)]
     group = roll_up_group(*letters)
 
     run_concurrently(

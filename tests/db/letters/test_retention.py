@@ -4,10 +4,12 @@ import gzip
 import json
 from datetime import timedelta
 from io import BytesIO, StringIO
+from pathlib import Path
 
 import pytest
 from django.core.exceptions import PermissionDenied, ValidationError
 from django.core.management import CommandError, call_command
+from django.db import models
 from django.utils import timezone
 
 from deadletters import tasks
@@ -29,6 +31,7 @@ from tests.support.factories import create_letter
 
 pytestmark = pytest.mark.django_db
 
+ARCHIVES = Path(__file__).parent / "archives"
 PERIODS = {"recovered": 30, "redelivered": 30, "given_up": 90}
 ARCHIVED_TABLES = (
     "wh_dead_letters",
@@ -117,6 +120,18 @@ def test_held_and_legally_held_letters_are_kept():
     assert set(DeadLetter.objects.all()) == {held, by_letter, by_subject, by_group}
 
 
+def test_group_hold_keeps_the_letters_that_a_policy_gave_up():
+    by_policy = create_old_letter(RecoveryStatus.PERMANENTLY_FAILED)
+    create_old_letter(RecoveryStatus.PERMANENTLY_FAILED, operator_disposition=Disposition.MARK_PERMANENTLY_FAILED)
+    create_old_letter(RecoveryStatus.RECOVERED)
+    rollup.roll_up()
+    FailureGroup.objects.update(operator_disposition=Disposition.HOLD_INDEFINITELY, held_at=timezone.now())
+
+    tasks.apply_retention()
+
+    assert DeadLetter.objects.get() == by_policy
+
+
 def test_dry_run_counts_without_deleting():
     create_old_letter()
 
@@ -185,14 +200,89 @@ def test_storage_error_deletes_nothing(archive_dir):
 
 @pytest.mark.parametrize(
     "content",
-    [b"text", gzip.compress(b"{}\n"), gzip.compress(b"[\n"), gzip.compress(b"{}")[:-9]],
-    ids=["not gzip", "no letter", "not JSON", "truncated"],
+    [
+        b"text",
+        gzip.compress(b"{}\n"),
+        gzip.compress(b"[\n"),
+        gzip.compress(b'{"version": "x"}'),
+        gzip.compress(b"{}")[:-9],
+    ],
+    ids=["not gzip", "no letter", "not JSON", "bad version", "truncated"],
 )
 def test_invalid_archive_is_rejected(lead, content):
     with pytest.raises(ValidationError) as raised:
         retention.restore_archive(BytesIO(content), user=lead)
 
     assert raised.value.code == "invalid_archive"
+
+
+def restore(version, user):
+    with (ARCHIVES / f"version-{version}.jsonl.gz").open("rb") as file:
+        return retention.restore_archive(file, user=user)
+
+
+@pytest.mark.parametrize("version", range(1, retention.ARCHIVE_VERSION + 1))
+def test_archive_of_every_version_is_restored(version, lead, sql):
+    assert restore(version, lead) == {"restored": 1, "skipped": 0}
+
+    letter = DeadLetter.objects.get()
+    assert (letter.recovery_status, letter.owner) == (RecoveryStatus.RECOVERED, "ann")
+    assert "0.10000000000000000001" in letter.envelope
+    assert [len(sql(f"SELECT 1 FROM {table}")) for table in ARCHIVED_TABLES] == [1, 2, 1, 1, 1]
+
+
+@pytest.mark.parametrize("model", retention.ARCHIVED_MODELS)
+def test_renaming_or_removing_a_column_needs_a_new_archive_version(model):
+    """Otherwise the values of a renamed column would be lost. Add to COLUMN_CHANGES, and add a sample archive."""
+    line = json.loads(gzip.decompress((ARCHIVES / f"version-{retention.ARCHIVE_VERSION}.jsonl.gz").read_bytes()))
+
+    assert set(line[model._meta.db_table][0]) <= {field.column for field in model._meta.concrete_fields}
+
+
+@pytest.mark.parametrize("table", ARCHIVED_TABLES)
+def test_column_added_after_archiving_gets_its_database_default(table, lead, sql):
+    sql(f"ALTER TABLE {table} ADD tenant text NOT NULL DEFAULT 'none', ADD tags jsonb NOT NULL DEFAULT '[]'")
+
+    restore(1, lead)
+
+    assert sql(f"SELECT DISTINCT tenant, tags::text FROM {table}") == [{"tenant": "none", "tags": "[]"}]
+
+
+def test_column_added_after_archiving_gets_its_django_default(lead, sql, monkeypatch):
+    field = models.IntegerField(default=7)
+    field.set_attributes_from_name("priority")
+    monkeypatch.setattr(Note._meta, "concrete_fields", (*Note._meta.concrete_fields, field))
+    monkeypatch.setattr(Note, "priority", 7, raising=False)
+    sql("ALTER TABLE deadletters_notes ADD priority integer NOT NULL")
+
+    restore(1, lead)
+
+    assert sql("SELECT priority FROM deadletters_notes") == [{"priority": 7}]
+
+
+def test_archive_follows_renamed_and_removed_columns(lead, sql, monkeypatch):
+    version = retention.ARCHIVE_VERSION
+    changes = {version + 1: {"owner": "assignee"}, version + 2: {"assignee": "user_name"}}
+    for number, renamed in changes.items():
+        monkeypatch.setitem(retention.COLUMN_CHANGES, number, {"wh_dead_letters": renamed})
+    monkeypatch.setattr(retention, "ARCHIVE_VERSION", version + 2)
+    sql("ALTER TABLE wh_dead_letters RENAME owner TO user_name")
+    sql("ALTER TABLE wh_dead_letters DROP operator_notes")
+
+    restore(1, lead)
+
+    assert sql("SELECT user_name FROM wh_dead_letters") == [{"user_name": "ann"}]
+
+
+def test_archive_of_a_newer_version_restores_nothing(lead):
+    newer = json.dumps({"version": retention.ARCHIVE_VERSION + 1}).encode()
+    content = (ARCHIVES / "version-1.jsonl.gz").read_bytes() + gzip.compress(newer)
+
+    with pytest.raises(ValidationError) as raised:
+        retention.restore_archive(BytesIO(content), user=lead)
+
+    assert raised.value.code == "unknown_archive_version"
+    assert not DeadLetter.objects.exists()
 
 
 def test_restoring_needs_the_purge_permission(operator):

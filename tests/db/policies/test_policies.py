@@ -1,47 +1,80 @@
-"""The SQL policy functions agree with `policies.rules`."""
+"""The decisions of the recovery policies."""
 
 from datetime import timedelta
-from typing import Any
+from uuid import UUID
 
 import pytest
 
-from deadletters.models import RecoveryPolicy
-from deadletters.policies.rules import DEFAULT_POLICIES, cooldown_after, get_policy
+from deadletters.models import DeadLetter, Disposition, RecoveryPolicy, RecoveryStatus
+from deadletters.policies.decisions import Decision, decide
 from queues.core.outcomes import Cause, FailureReason
+from tests.support.factories import NOON, create_letter
 
 pytestmark = pytest.mark.django_db
 
-
-@pytest.mark.parametrize("cause", [*Cause, None, "", "of_the_future"])
-def test_policy_lookup_matches_python(cause: str | None, sql: Any) -> None:
-    for reason in (*FailureReason, 77):
-        (row,) = sql("SELECT (deadletters_get_policy(%s, %s)).name", cause, reason)
-
-        assert (row["name"] or "none") == get_policy(cause, reason, DEFAULT_POLICIES).name
+LATER, EARLIER = NOON + timedelta(hours=2), NOON - timedelta(hours=2)
 
 
-def test_lookup_uses_edited_policies(sql: Any) -> None:
-    RecoveryPolicy.objects.filter(cause="attempts_exhausted", failure_reason=8).update(name="edited")
-    RecoveryPolicy.objects.filter(cause="no_handler").delete()
-
-    assert sql("SELECT (deadletters_get_policy('attempts_exhausted', 8)).name") == [{"name": "edited"}]
-    assert sql("SELECT (deadletters_get_policy('no_handler', 99)).id") == [{"id": None}]
+def decide_letter(*, reschedule=False, **fields):
+    letter = create_letter(**{"dead_lettered_at": EARLIER, "next_recovery_at": EARLIER, **fields})
+    return decide([letter.pk], now=NOON, reschedule=reschedule)[letter.pk]
 
 
-@pytest.mark.parametrize("policy", DEFAULT_POLICIES, ids=lambda policy: policy.name)
-def test_cooldown_matches_python(policy: Any, sql: Any) -> None:
-    seconds = policy.cooldown.total_seconds()
-    for attempts, jitter in ((0, 0.0), (1, 0.5), (3, 0.25), (10**9, 0.75)):
-        (row,) = sql("SELECT deadletters_cooldown_after(%s, %s, %s) AS wait", int(seconds), attempts, jitter)
+@pytest.mark.parametrize(
+    ("fields", "decision", "next_check"),
+    [
+        ({}, "due", EARLIER),
+        ({"next_recovery_at": LATER}, "scheduled", LATER),
+        ({"muted_until": LATER}, "muted", LATER),
+        ({"muted_until": EARLIER}, "due", EARLIER),
+        ({"muted_until_generation": "v9"}, "awaits_build", NOON + timedelta(hours=1)),
+        ({"muted_until_generation": "v9", "muted_until": LATER}, "awaits_build", LATER),
+        ({"recovery_attempts": 1}, "held", None),
+        ({"recovery_attempts": 1, "muted_until": LATER}, "muted", LATER),
+        ({"recovery_attempts": 1, "decided_at": NOON}, "exhausted", None),
+        ({"recovery_attempts": 3, "failure_reason": FailureReason.THROTTLED}, "given_up", None),
+        ({"failure_reason": FailureReason.VALIDATION_ERROR}, "held", None),
+        ({"failure_reason": 77}, "due", EARLIER),
+        ({"cause": "of_the_future"}, "manual", None),
+        ({"cause": None}, "due", EARLIER),
+        ({"cause": None, "failure_reason": FailureReason.LEASE_EXPIRED}, "manual", None),
+        ({"source_table": "elsewhere"}, "unsupported", None),
+        ({"origin": {"label": "Memory"}, "destination": None}, "unsupported", None),
+        ({"status": RecoveryStatus.HELD}, "held", None),
+        ({"status": RecoveryStatus.RECOVERING}, "inactive", EARLIER),
+        ({"status": RecoveryStatus.PERMANENTLY_FAILED}, "inactive", EARLIER),
+        ({"operator_disposition": Disposition.RETRY_NOW, "muted_until": LATER}, "requested", EARLIER),
+        ({"operator_disposition": Disposition.RETRY_NOW, "cause": "terminal"}, "requested", EARLIER),
+        ({"operator_disposition": Disposition.HOLD_INDEFINITELY}, "held", None),
+        ({"operator_disposition": Disposition.MARK_PERMANENTLY_FAILED}, "given_up", None),
+    ],
+)
+def test_decision(fields, decision, next_check):
+    row = decide_letter(**{"error_fingerprint": "0" * 16, "error_fingerprint_version": 2, **fields})
 
-        assert abs(row["wait"] - cooldown_after(policy, attempts, jitter=jitter)) <= timedelta(microseconds=1)
+    assert (row.decision, row.next_recovery_at) == (decision, next_check)
 
 
-def test_cooldown_has_jitter(sql: Any) -> None:
-    waits = {
-        row["wait"] for row in sql("SELECT deadletters_cooldown_after(600, 1) AS wait FROM generate_series(1, 200)")
-    }
+def test_only_exhausted_attempts_are_recovered_by_default():
+    automatic = {cause for cause in Cause if decide_letter(cause=cause).decision is not Decision.MANUAL}
 
-    assert len(waits) > 100
-    assert timedelta(minutes=10) <= min(waits) < timedelta(minutes=12)
-    assert timedelta(minutes=18) < max(waits) <= timedelta(minutes=20)
+    assert automatic == {Cause.ATTEMPTS_EXHAUSTED}
+
+
+@pytest.mark.parametrize(("attempts", "hours"), [(0, 1), (1, 2), (4, 16), (5, 24), (10**9, 24)])
+@pytest.mark.parametrize(("id_suffix", "share"), [(0, 0.5), (2**31, 0.75)])
+def test_cooldown_doubles_up_to_one_day_and_is_shortened_by_up_to_half(attempts, hours, id_suffix, share):
+    RecoveryPolicy.objects.update(max_recoveries=2 * 10**9)
+
+    row = decide_letter(
+        reschedule=True, dead_letter_id=UUID(int=id_suffix), dead_lettered_at=NOON, recovery_attempts=attempts
+    )
+
+    assert row.next_recovery_at == NOON + timedelta(hours=hours) * share
+
+
+def test_letter_without_a_policy_stays_open():
+    RecoveryPolicy.objects.all().delete()
+
+    assert decide_letter().decision is Decision.MANUAL
+    assert DeadLetter.objects.get().recovery_status == RecoveryStatus.PENDING

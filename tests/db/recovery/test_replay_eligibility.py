@@ -6,6 +6,7 @@ from uuid import uuid4
 import pytest
 from django.utils import timezone
 
+from deadletters.groups import rollup
 from deadletters.models import (
     DeadLetter,
     Disposition,
@@ -120,8 +121,7 @@ GROUPS = {
     "fixed in this build": ({"state": "fixed", "fixed_in_generation": NEW}, True, True),
     "fixed in another build": ({"state": "fixed", "fixed_in_generation": "build-3"}, False, False),
     "regressed after a fix": ({"state": "regressed", "fixed_in_generation": NEW}, True, False),
-    "held": ({"state": "held"}, False, False),
-    "held by disposition": ({"operator_disposition": Disposition.HOLD_INDEFINITELY, "held_at": BEFORE}, False, False),
+    "held": ({"operator_disposition": Disposition.HOLD_INDEFINITELY, "held_at": BEFORE}, False, False),
     "muted": ({"muted_until": LATER}, False, False),
     "muted until another build": ({"muted_until_generation": "build-3"}, False, False),
     "muted until this build": ({"muted_until_generation": NEW}, True, False),
@@ -134,6 +134,7 @@ GROUPS = {
 def test_eligibility_by_group_state(group, fields, transient, terminal):
     FailureGroup.objects.filter(pk=group.pk).update(**fields)
     by_cause = {create_group_letter(cause=cause).pk: cause for cause in ("attempts_exhausted", "terminal")}
+    rollup.roll_up()
 
     eligible = {by_cause[pk] for pk in replays.replayable_letters(group.group_id, NEW).values_list("pk", flat=True)}
 

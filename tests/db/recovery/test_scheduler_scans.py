@@ -10,8 +10,7 @@ from django.utils import timezone
 from deadletters import tasks
 from deadletters.groups import rollup
 from deadletters.models import DeadLetter, Disposition, FailureGroup, RecoveryStatus
-from deadletters.policies import apply, decisions
-from deadletters.policies.rules import MAX_CHECK_TIME
+from deadletters.policies import apply
 from deadletters.recovery import scheduler
 from tests.support.locking import run_concurrently
 from tests.support.scheduling import create_due_letter, id_set, refreshed, scan, scheduled_letter_ids
@@ -60,17 +59,6 @@ def test_scan_stops_at_its_time_limit(monkeypatch):
     assert set.union(*scheduled_letter_ids()) == id_set(*letters)
 
 
-def test_decision_on_a_changed_letter_is_discarded():
-    letter = create_due_letter(cause="terminal")
-    (candidate,) = decisions.load_candidates([letter.pk])
-    DeadLetter.objects.update(row_version=7)
-
-    saved = decisions.save_decisions([decisions.LetterDecision(letter=candidate, decision=decisions.Decision.NEVER)])
-
-    assert saved == {}
-    assert refreshed(letter).next_recovery_at is not None
-
-
 @pytest.mark.django_db(transaction=True)
 def test_concurrent_scans_schedule_each_letter_once():
     letters = [create_due_letter() for _ in range(40)]
@@ -116,11 +104,11 @@ def test_task_applies_group_holds_before_recovering(operator):
 
 def test_far_future_timestamp_does_not_fail_the_scan():
     from_the_future = create_due_letter(
-        dead_lettered_at=datetime(9998, 12, 31, 23, tzinfo=UTC), muted_until=timezone.now() + timedelta(days=1)
+        dead_lettered_at=datetime(9998, 12, 31, 23, tzinfo=UTC), muted_until=datetime(9998, 12, 31, 23, tzinfo=UTC)
     )
     letter = create_due_letter()
 
     assert scan() == 2
 
     assert scheduled_letter_ids() == [id_set(letter)]
-    assert refreshed(from_the_future).next_recovery_at == MAX_CHECK_TIME
+    assert refreshed(from_the_future).next_recovery_at == datetime(9998, 12, 31, tzinfo=UTC)

@@ -12,6 +12,7 @@ from queues.models import SourcePause
 from tests.support.admin_rows import admin_url
 from tests.support.factories import NOON, create_letter, create_user
 from tests.support.html import get_text, select, select_one
+from tests.support.scheduling import create_grouped_letter
 
 pytestmark = pytest.mark.django_db
 
@@ -276,7 +277,7 @@ def test_invalid_policy_is_not_simulated(staff_client):
 
 
 def test_saving_policy_updates_existing_letters(staff_client):
-    exhausted, retryable = create_letter(recovery_attempts=1), create_letter()
+    exhausted, retryable = create_grouped_letter(recovery_attempts=1), create_grouped_letter()
     policy = get_exhausted_policy()
 
     staff_client.post(
