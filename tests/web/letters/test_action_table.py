@@ -14,6 +14,7 @@ from deadletters.core import permissions
 from deadletters.groups import rollup
 from deadletters.letters.actions import ACTIONS, BULK_ACTIONS, TRIAGE_ACTIONS
 from deadletters.management.subcommands.base import SystemUser
+from deadletters.management.subcommands.triage import FLAGS
 from deadletters.models import DeadLetter, Disposition, FailureGroup, OperatorAction, RecoveryStatus
 from tests.support import shell
 from tests.support.admin_rows import admin_url
@@ -37,8 +38,6 @@ INPUT = {
 }
 API_NAMES = {"muted_until_generation": "muted_until_build"}
 COMMANDS = {
-    "assign": ["triage", "--owner=vera"],
-    "mute": ["triage", "--mute-until-build=build-10"],
     "note": ["note", "--text=Called the bank"],
     "edit": ["edit", "--restore=1", "--comment=because"],
     "purge": ["purge", "--yes", "--comment=because"],
@@ -103,6 +102,9 @@ def api(name, letter, _root):
 
 def cli(name, letter, _root):
     command, *options = COMMANDS.get(name, [name.replace("_", "-")])
+    if ACTIONS[name].fields:
+        command = command if ACTIONS[name].values else "triage"
+        options = [f"{FLAGS[column]}={value}" for column, value in INPUT[name].items()]
     return lambda user: "permission" in shell.run(command, letter.pk, *options, "--as", user.username).err
 
 
