@@ -3,13 +3,15 @@
 from itertools import product
 
 import pytest
+from django.contrib.auth.models import Permission
 from django.db import transaction
 from django.urls import reverse
 
 from deadletters.audit.log import MAX_DENIALS
 from deadletters.core import permissions
-from deadletters.models import OperatorAction
+from deadletters.models import OperatorAction, SavedView
 from tests.support.access_table import ACCESS_RULES, PUBLIC_URLS
+from tests.support.action_requests import REQUEST_BUILDERS, prepare_request
 from tests.support.changes import table_checksums
 from tests.support.factories import create_user
 from tests.support.html import HTMX
@@ -126,3 +128,30 @@ def test_fragment_urls_lead_to_a_full_page_without_htmx(page, urls):
             assert not is_full_page(page.get(urls[name], headers=HTMX).content), name
             assert is_full_page(page.get(urls[name], headers=history_restore, follow=True).content), name
             assert is_full_page(page.get(urls[name], follow=True).content), name
+
+
+NEEDED_PERMISSIONS = {
+    **dict.fromkeys(["letter_row_action", "letter_set_status", "letter_assign", "letter_mute"], (permissions.TRIAGE,)),
+    "bulk_apply": (permissions.TRIAGE,),
+    "run_patch": (permissions.EDIT_PAYLOAD, permissions.RECOVER),
+}
+"""What the sample request needs, for URLs where that is not simply the one permission of their access rule."""
+
+
+@pytest.mark.usefixtures("woken")
+@pytest.mark.parametrize("name", REQUEST_BUILDERS)
+def test_action_needs_exactly_its_permissions(signed_in, admin_client, stranger, name):
+    (url, data), _count = prepare_request(admin_client, name)
+    SavedView.objects.update(owner_id=stranger.pk)
+    needed = {permissions.VIEW, *NEEDED_PERMISSIONS.get(name, ACCESS_RULES[name].permissions)}
+    codenames = [permission.partition(".")[2] for permission in needed]
+    client, before = signed_in(stranger), table_checksums()
+
+    for missing in codenames:
+        stranger.user_permissions.set(Permission.objects.exclude(codename=missing))
+        assert client.post(url, data).status_code == 403, missing
+        assert table_checksums() == before
+
+    stranger.user_permissions.set(Permission.objects.filter(codename__in=codenames))
+    assert client.post(url, data).status_code in (200, 302)
+    assert OperatorAction.objects.filter(actor=stranger.username).exclude(action="denied").exists()
