@@ -24,7 +24,7 @@ _PO_HEADER = 'msgid ""\nmsgstr "Content-Type: text/plain; charset=UTF-8\\nPlural
 def build_catalog(directory: Path) -> Path:
     """Extract, translate and compile all messages. Return the directory for LOCALE_PATHS."""
     for folder in ("templates", "deadletters"):
-        shutil.copytree(ROOT / folder, directory / folder, ignore=shutil.ignore_patterns("*.pyc", "sql"))
+        shutil.copytree(ROOT / folder, directory / folder, ignore=shutil.ignore_patterns("*.pyc"))
     (directory / "locale").mkdir()
     command = [sys.executable, "-m", "django", "makemessages", f"--locale={CODE}", "--verbosity=0"]
     subprocess.run(command, cwd=directory, env={**os.environ, "PYTHONPATH": str(ROOT)}, check=True, timeout=120)
