@@ -163,6 +163,7 @@ def test_action_needs_exactly_its_permissions(admin_client, interface, name):
 
 
 @each_action_and_interface
+@pytest.mark.slow
 def test_action_applies_in_exactly_its_statuses(admin_client, admin_user, interface, name):
     action = ACTIONS[name]
 
