@@ -5,7 +5,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from tests.support.host_project import create_database, dump_schema, get_conninfo, load_dump, read_guide_block
+from tests.support.host_project import ROOT, create_database, dump_schema, get_conninfo, load_dump, read_guide_block
 
 pytestmark = pytest.mark.slow
 
@@ -93,10 +93,12 @@ def test_upgrade_gives_the_schema_of_a_new_database_and_letters_can_be_recovered
     assert old_host.query("SELECT count(*) FROM wh_dead_letters WHERE recovery_status = 3") == [(9,)]
 
 
-def test_failed_upgrade_is_rolled_back_and_can_be_repeated(old_host, migrated_database):
+def test_failed_migration_is_rolled_back_and_can_be_repeated(old_host, migrated_database):
+    *_, last_but_one, _last = sorted((ROOT / "deadletters/migrations").glob("0*.py"))
+    old_host.manage("migrate", "deadletters", last_but_one.stem)
     before = dump_schema(old_host.database), read_contents(old_host)
-    with psycopg.connect(get_conninfo(old_host.database)) as other:
-        other.execute("LOCK wh_inbox, wh_dead_letters IN ROW EXCLUSIVE MODE")
+    with psycopg.connect(get_conninfo(old_host.database)) as worker:
+        worker.execute("LOCK wh_inbox IN ROW EXCLUSIVE MODE")  # Stops the last step, which replaces the triggers.
 
         result = old_host.manage("migrate", check=False)
 
