@@ -98,7 +98,7 @@ def test_failed_migration_is_rolled_back_and_can_be_repeated(old_host, migrated_
     old_host.manage("migrate", "deadletters", last_but_one.stem)
     before = dump_schema(old_host.database), read_contents(old_host)
     with psycopg.connect(get_conninfo(old_host.database)) as worker:
-        worker.execute("LOCK wh_inbox IN ROW EXCLUSIVE MODE")  # Stops the last step, which replaces the triggers.
+        worker.execute("LOCK deadletters_subjects IN ROW EXCLUSIVE MODE")  # Blocks the last step, the triggers.
 
         result = old_host.manage("migrate", check=False)
 
