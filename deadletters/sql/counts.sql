@@ -115,17 +115,13 @@ CREATE TRIGGER deadletters_count_deleted AFTER DELETE ON wh_dead_letters
 -- Locks: the letters FOR SHARE in ID order, so that their status cannot change before the commit.
 CREATE FUNCTION deadletters_count_subjects() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
-    PERFORM 1 FROM wh_dead_letters l
-     WHERE l.dead_letter_id = ANY (ARRAY(SELECT DISTINCT c.dead_letter_id FROM changed_rows c))
-     ORDER BY l.dead_letter_id
-       FOR SHARE;
     INSERT INTO deadletters_subject_deltas (subject_key, subject_type, subject_id, recovery_status, n, seen_at)
     SELECT c.subject_key, min(c.type), min(c.id), l.recovery_status,
            CASE TG_OP WHEN 'INSERT' THEN count(*) ELSE -count(*) END, max(l.dead_lettered_at)
-      FROM changed_rows c
+      FROM (SELECT * FROM changed_rows ORDER BY dead_letter_id) c
      CROSS JOIN LATERAL (
            SELECT b.recovery_status, b.dead_lettered_at FROM wh_dead_letters b
-            WHERE b.dead_letter_id = c.dead_letter_id LIMIT 1) l
+            WHERE b.dead_letter_id = c.dead_letter_id LIMIT 1 FOR SHARE) l
      GROUP BY c.subject_key, l.recovery_status;
     RETURN NULL;
 END $$;

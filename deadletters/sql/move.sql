@@ -77,7 +77,7 @@ END $$;
 CREATE FUNCTION deadletters_complete_moves_{{work}}(p_moves jsonb, p_message_ids uuid[], p_letters uuid[]) RETURNS jsonb
 LANGUAGE plpgsql{{by_key}} AS $$
 BEGIN
-    RETURN (SELECT jsonb_agg(completed) FROM (
+    RETURN (SELECT to_jsonb(array_agg(completed)) FROM (
         SELECT DISTINCT ON (m.source_id)
                m.source_id, m.failure_reason, m.last_reported_error, m.fingerprint, m.fingerprint_version,
                coalesce(m.cause, 'operator') AS cause, coalesce(m.attempts, w.attempts) AS attempts,

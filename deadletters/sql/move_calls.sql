@@ -37,6 +37,26 @@ BEGIN
             ORDER BY l.source_id, l.source_table LIMIT 1) l;
 END $$;
 
+-- Returns the letters of p_failures that deadletters_apply_policies may have to change.
+--
+-- A new letter is inserted as open and with the end of its cooldown, which is usually right. New letters with the same
+-- cause, reason and fingerprint get the same decision, so checking one of them is enough.
+CREATE FUNCTION deadletters_find_undecided(p_failures jsonb, p_now timestamptz) RETURNS uuid[]
+LANGUAGE plpgsql STABLE{{by_key}} AS $$
+BEGIN
+    RETURN ARRAY(
+        SELECT unnest(similar_letters.ids)
+          FROM (SELECT array_agg(f.dead_letter_id) AS ids
+                  FROM jsonb_to_recordset(p_failures) AS f(
+                       dead_letter_id uuid, is_new boolean, cause text, failure_reason integer, fingerprint text,
+                       fingerprint_version smallint)
+                 GROUP BY f.cause, f.failure_reason, f.fingerprint, f.fingerprint_version,
+                          CASE WHEN NOT f.is_new OR f.fingerprint IS NULL THEN f.dead_letter_id END) similar_letters
+         WHERE CASE WHEN cardinality(similar_letters.ids) = 1 THEN true
+                    ELSE (SELECT d.decision NOT IN ('due', 'scheduled', 'manual')
+                            FROM deadletters_decide(similar_letters.ids[1:1], p_now) d) END);
+END $$;
+
 -- Saves the latest failure of each letter as an occurrence.
 --
 -- p_failures: see deadletters_record_failures.
@@ -137,6 +157,7 @@ END $$;
 -- p_failures: array of objects, one per letter, with these keys. Only the first two are required.
 --     dead_letter_id, is_new: the letter, and whether it was created.
 --     failure_detail: the letter's, from which the subjects are taken.
+--     cause, failure_reason, fingerprint, fingerprint_version: the letter's; see deadletters_find_undecided.
 --     item_id: the run item that sent the message.
 --     last_reported_error, import_key: for the occurrence.
 --     token_cycle: the cycle in which the message failed, if that may be earlier than the letter's.
@@ -150,7 +171,7 @@ BEGIN
     SELECT array_agg(f.dead_letter_id), jsonb_agg(f) FILTER (WHERE NOT f.is_new OR f.item_id IS NOT NULL)
       INTO v_letters, v_recoveries
       FROM jsonb_to_recordset(p_failures) AS f(dead_letter_id uuid, is_new boolean, item_id uuid);
-    PERFORM deadletters_apply_policies(v_letters, p_now);
+    PERFORM deadletters_apply_policies(deadletters_find_undecided(p_failures, p_now), p_now);
     PERFORM deadletters_write_occurrences(p_failures);
     PERFORM deadletters_write_subjects(p_failures);
     IF v_recoveries IS NOT NULL THEN

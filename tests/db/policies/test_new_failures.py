@@ -1,5 +1,6 @@
 """Operators' decisions come before the policy, however a message is dead-lettered."""
 
+import json
 from datetime import timedelta
 from uuid import UUID, uuid4
 
@@ -207,3 +208,25 @@ def test_letter_moved_by_sql_is_not_sent_before_its_group_is_known(monkeypatch):
 
     assert not RecoveryRun.objects.exists()
     assert DeadLetter.objects.get().next_recovery_at > timezone.now()
+
+
+def test_each_letter_of_a_batch_gets_the_decision_of_its_own_group_and_policy(sql):
+    held_group = FailureGroup.objects.create(group_id=uuid4(), held_at=timezone.now(), **HOLD)
+    held_group.fingerprints.create(fingerprint="held", version=2)
+    RecoveryPolicy.objects.filter(failure_reason=FailureReason.THROTTLED).update(max_recoveries=0)
+    statuses = {
+        ("other", FailureReason.UNKNOWN): RecoveryStatus.PENDING,
+        ("other", FailureReason.THROTTLED): RecoveryStatus.PERMANENTLY_FAILED,
+        ("held", FailureReason.UNKNOWN): RecoveryStatus.HELD,
+        ("held", FailureReason.THROTTLED): RecoveryStatus.HELD,
+    }
+    common = {"cause": Cause.ATTEMPTS_EXHAUSTED, "fingerprint_version": 2}
+    moves = [
+        {"source_id": str(insert_row("wh_inbox")), "fingerprint": fingerprint, "failure_reason": reason, **common}
+        for fingerprint, reason in [*statuses] * 3
+    ]
+
+    sql("SELECT * FROM deadletters_move_batch('wh_inbox', %s, NULL, 'b')", json.dumps(moves))
+
+    letters = DeadLetter.objects.values_list("error_fingerprint", "failure_reason", "recovery_status")
+    assert set(letters) == {(*key, status) for key, status in statuses.items()}
