@@ -6,6 +6,7 @@ from datetime import datetime
 from decimal import Decimal
 from itertools import cycle, islice
 
+import amqp
 import pytest
 from amqp import Message
 
@@ -29,6 +30,7 @@ def park(rabbit, *messages):
     eventually(lambda: rabbit.count_unacknowledged() == len(messages), "the messages are queued")
 
 
+@pytest.mark.skipif(amqp.VERSION < (5, 4), reason="deadletters.W005")
 def test_properties_and_typed_headers_survive_redelivery(rabbit, lea):
     headers = {
         "text": "é\x00",
