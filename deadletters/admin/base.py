@@ -12,6 +12,7 @@ from django.db import transaction
 from django.db.models import Model, QuerySet
 from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
 from django.urls import NoReverseMatch, URLPattern
+from django.views.decorators.csrf import csrf_exempt, csrf_protect
 
 from deadletters.admin.forms import OptimisticLockForm, serialize_row
 from deadletters.audit import log
@@ -24,9 +25,12 @@ from queues.admin import base as queues_admin
 def _guard(view: Callable[..., Any]) -> Callable[..., Any]:
     """Refuse unreadable bodies, and audit denials.
 
-    ATOMIC_REQUESTS would roll the audit entry back, so the transaction starts here.
+    ATOMIC_REQUESTS would roll the audit entry back, so the transaction starts here. So does the CSRF check, because
+    CsrfViewMiddleware would parse a multipart body before it could be checked.
     """
+    protected_view = csrf_protect(view)
 
+    @csrf_exempt
     @transaction.non_atomic_requests
     @wraps(view)
     def wrapper(request: HttpRequest, *args: Any, **kwargs: Any) -> Any:
@@ -34,7 +38,7 @@ def _guard(view: Callable[..., Any]) -> Callable[..., Any]:
             if request.method == "POST":
                 check_body(request, FORM_TYPES)
             with transaction.atomic() if request.method == "POST" else nullcontext():
-                return view(request, *args, **kwargs)
+                return protected_view(request, *args, **kwargs)
         except UnreadableBody as error:
             return HttpResponse(str(error), status=error.status, content_type="text/plain; charset=utf-8")
         except PermissionDenied:

@@ -21,8 +21,8 @@ def check_body(request: HttpRequest, content_types: Collection[str]) -> None:
     """Read the body of a request. An empty body is accepted with any content type.
 
     Raises:
-        UnreadableBody: The body has no length (411), has another type or is compressed (415), or is incomplete or a
-            malformed form (400).
+        UnreadableBody: The body has no length (411); has another type, is compressed or is a multipart form that a
+            middleware has consumed (415); or is incomplete or a malformed form (400).
         RequestDataTooBig: The body exceeds DATA_UPLOAD_MAX_MEMORY_SIZE.
     """
     malformed = UnreadableBody(HTTPStatus.BAD_REQUEST, "parse_error", _("The body is incomplete or malformed."))
@@ -30,8 +30,11 @@ def check_body(request: HttpRequest, content_types: Collection[str]) -> None:
         length = int(request.META.get("CONTENT_LENGTH") or 0)
         body = request.body
         is_dropped = not body and _has_unread_body(request)
-    except RawPostDataException:  # A middleware has parsed a multipart form, and Django has discarded the bytes.
-        return
+    except RawPostDataException as error:
+        if request.content_type != MULTIPART:
+            raise malformed from error
+        # A middleware has parsed the form. Django has discarded the bytes, and does not say whether they were complete.
+        raise _unsupported_type([name for name in content_types if name != MULTIPART]) from error
     except (ValueError, OSError) as error:  # Django's UnreadablePostError is an OSError.
         raise malformed from error
 
@@ -44,8 +47,7 @@ def check_body(request: HttpRequest, content_types: Collection[str]) -> None:
     if not body:
         return
     if request.content_type not in content_types or request.headers.get("Content-Encoding", "identity") != "identity":
-        message = _("Send the body uncompressed, as %(types)s.") % {"types": ", ".join(content_types)}
-        raise UnreadableBody(HTTPStatus.UNSUPPORTED_MEDIA_TYPE, "unsupported_media_type", message)
+        raise _unsupported_type(content_types)
 
     # Django's form parsers skip what they do not understand.
     if request.content_type == MULTIPART:
@@ -57,6 +59,11 @@ def check_body(request: HttpRequest, content_types: Collection[str]) -> None:
             parse_qsl(body.decode(), strict_parsing=True, errors="strict")
         except ValueError as error:
             raise malformed from error
+
+
+def _unsupported_type(content_types: Collection[str]) -> UnreadableBody:
+    message = _("Send the body uncompressed, as %(types)s.") % {"types": ", ".join(content_types)}
+    return UnreadableBody(HTTPStatus.UNSUPPORTED_MEDIA_TYPE, "unsupported_media_type", message)
 
 
 def _has_unread_body(request: HttpRequest) -> bool:
