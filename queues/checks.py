@@ -110,9 +110,9 @@ def check_schema(*, databases: Sequence[str] | None = None, **_: Any) -> list[Ch
         return []
     if not any(app_label == "queues" for app_label, _name in MigrationRecorder(connection).applied_migrations()):
         return []  # The first `migrate`, or tests that skip migrations.
-    hint = "Run `manage.py migrate` with the newest installed version, as the role that owns the tables."
+    hint = "`migrate` fixes this. It needs the newest installed version, and the role that owns the tables."
     if drift := describe_drift():
-        message = f"The database does not match this version of Deadletters. {drift}."
+        message = f"The database is not ready for this version of Deadletters. {drift}."
         return [checks.Warning(message, hint=hint, id="queues.W010")]
     if conf().delivery_log_months_ahead and not partitions.exists_for_next_month():
         message = "The delivery log has no partition for next month. Attempts are not logged in a month without one."

@@ -1,13 +1,15 @@
 """Keep the functions, views and triggers in the database equal to their definitions in the `.sql` files.
 
 Migrations change only tables. After the last of them, `migrate` calls `install`, which replaces each object whose
-definition has changed. An installed object has a comment with its app and a digest of its definition. The comment
-tells our obsolete objects from those of the host project, which are never dropped.
+definition has changed. An installed object has a comment with its app and two digests: of our definition, and of the
+way that PostgreSQL prints the object. The second reveals manual changes, which keep the comment. The comment also tells
+our obsolete objects from those of the host project, which are never dropped.
 """
 
 import hashlib
 import re
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
 from typing import NamedTuple
@@ -23,35 +25,55 @@ from queues.sql import WORK_TABLES, render_sql
 _STATEMENT = re.compile(
     r"CREATE (?P<kind>FUNCTION|VIEW|TRIGGER) (?P<name>\w+)(?P<header>[^;]*?)(?:\sAS \$\$(?P<body>.*)\$\$)?;", re.DOTALL
 )
+_COMMENT_PREFIX = "Installed by migrate for the app"
 _INSTALLED_SQL = """
-SELECT kind, name, identity, coalesce(comment, ''), body, coalesce(settings, '{}'), is_enabled FROM (
-    SELECT 'FUNCTION', proname, oid::regprocedure::text, obj_description(oid, 'pg_proc'), prosrc, proconfig, true
-      FROM pg_proc WHERE pronamespace = %(schema)s::regnamespace
-    UNION ALL
-    SELECT 'VIEW', relname, oid::regclass::text, obj_description(oid, 'pg_class'), NULL, NULL, true
-      FROM pg_class WHERE relnamespace = %(schema)s::regnamespace AND relkind = 'v'
-    UNION ALL
-    SELECT 'TRIGGER', t.tgname, quote_ident(t.tgname) || ' ON ' || t.tgrelid::regclass,
-           obj_description(t.oid, 'pg_trigger'), NULL, NULL, t.tgenabled IN ('O', 'A')
-      FROM pg_trigger t JOIN pg_class c ON c.oid = t.tgrelid
-     WHERE c.relnamespace = %(schema)s::regnamespace AND NOT t.tgisinternal
-) installed(kind, name, identity, comment, body, settings, is_enabled)
- WHERE name LIKE %(name)s
+SELECT kind, name, identity, coalesce(comment, ''), body, is_enabled,
+       -- Printing a view or trigger locks its tables, so leave the host's alone.
+       CASE WHEN starts_with(comment, %(prefix)s) OR name = %(name)s THEN left(md5(CASE kind
+            WHEN 'FUNCTION' THEN pg_get_functiondef(oid) WHEN 'VIEW' THEN pg_get_viewdef(oid)
+            ELSE pg_get_triggerdef(oid) END), 16) END
+  FROM (SELECT 'FUNCTION', oid, proname, oid::regprocedure::text, obj_description(oid, 'pg_proc'), prosrc, true
+          FROM pg_proc WHERE pronamespace = %(schema)s::regnamespace AND prokind = 'f'
+        UNION ALL
+        SELECT 'VIEW', oid, relname, oid::regclass::text, obj_description(oid, 'pg_class'), NULL, true
+          FROM pg_class WHERE relnamespace = %(schema)s::regnamespace AND relkind = 'v'
+        UNION ALL
+        SELECT 'TRIGGER', t.oid, t.tgname, quote_ident(t.tgname) || ' ON ' || t.tgrelid::regclass,
+               obj_description(t.oid, 'pg_trigger'), NULL, t.tgenabled IN ('O', 'A')
+          FROM pg_trigger t JOIN pg_class c ON c.oid = t.tgrelid
+         WHERE c.relnamespace = %(schema)s::regnamespace AND NOT t.tgisinternal
+       ) installed(kind, oid, name, identity, comment, body, is_enabled)
+ WHERE %(name)s IN (name, '')
+"""
+_DEPENDENTS_SQL = """
+WITH ours AS (SELECT oid FROM pg_class WHERE relnamespace = %(schema)s::regnamespace AND relname = ANY (%(names)s))
+SELECT pg_describe_object('pg_class'::regclass, r.ev_class, 0)
+  FROM pg_depend d JOIN pg_rewrite r ON d.classid = 'pg_rewrite'::regclass AND d.objid = r.oid
+ WHERE d.refclassid = 'pg_class'::regclass AND d.refobjid IN (TABLE ours) AND r.ev_class NOT IN (TABLE ours)
+UNION
+SELECT pg_describe_object('pg_constraint'::regclass, oid, 0) FROM pg_constraint
+ WHERE confrelid IN (TABLE ours) AND conrelid NOT IN (TABLE ours)
 """
 
 _renderers: dict[str, Callable[[], str]] = {}
 
 
 class Installed(NamedTuple):
-    """An object in the database. `identity` names it in a DROP statement. Only functions have a body and settings."""
+    """An object in the database.
+
+    Attributes:
+        identity: Names the object in a DROP statement.
+        body: The body of a function.
+        printed: The server's major version, a colon, and a digest of the way that it prints the object.
+    """
 
     kind: str
     name: str
     identity: str
     comment: str
     body: str | None
-    settings: list[str]
     is_enabled: bool
+    printed: str
 
 
 class Definition(NamedTuple):
@@ -70,16 +92,16 @@ class Definition(NamedTuple):
 
     @property
     def comment(self) -> str:
-        return _get_comment_prefix(self.app_label) + hashlib.sha256(self.sql.encode()).hexdigest()[:16]
+        return f"{_COMMENT_PREFIX} {self.app_label}: {hashlib.sha256(self.sql.encode()).hexdigest()[:16]}"
 
-    def is_in(self, objects: Iterable[Installed]) -> bool:
-        """Return True if one of the objects is up to date. The comment alone would survive a manual change."""
-        return any(
-            (installed.comment, installed.body, installed.is_enabled) == (self.comment, self.body, True)
-            and {item.partition("=")[0] for item in installed.settings} == set(re.findall(r"SET (\w+) =", self.header))
-            for installed in objects
-            if installed.name == self.name
-        )
+    def is_up_to_date(self, objects: Iterable[Installed]) -> bool:
+        """Return True if one of the objects was created from this definition and has not been changed since."""
+        for installed in objects:
+            comment, _, printed = installed.comment.rpartition(" ")
+            if (comment, installed.body, installed.is_enabled) == (self.comment, self.body, True):
+                # Another major version, after pg_upgrade, may print the same object differently.
+                return printed == installed.printed or printed.split(":")[0] != installed.printed.split(":")[0]
+        return False
 
 
 def register(app_label: str, render: Callable[[], str]) -> None:
@@ -100,12 +122,11 @@ def get_app_labels() -> list[str]:
 
 
 def find_drift(connection: BaseDatabaseWrapper, app_labels: Sequence[str]) -> list[str]:
-    """Return the names of the objects that `install` would create, replace or drop. Reads only the catalogs."""
-    with connection.cursor() as cursor:
-        schema = _get_schema(cursor)
+    """Return the names of the objects that `install` would create, replace or drop."""
+    with _open_schema(connection) as (cursor, schema):
         owned = _list_owned(cursor, schema, app_labels)
     definitions = _load(schema, app_labels)
-    changed = {definition.name for definition in definitions if not definition.is_in(owned)}
+    changed = {definition.name for definition in definitions if not definition.is_up_to_date(owned)}
     return sorted(changed | {installed.name for installed in _find_obsolete(owned, definitions)})
 
 
@@ -118,26 +139,29 @@ def install(connection: BaseDatabaseWrapper, app_labels: Sequence[str]) -> None:
     Raises:
         DatabaseError: A statement failed, for example because a view of the host project uses an obsolete function.
     """
-    with transaction.atomic(using=connection.alias), connection.cursor() as cursor:
-        cursor.execute("SELECT current_setting('search_path'), pg_advisory_xact_lock(hashtext('queues.definitions'))")
-        search_path, _ = cursor.fetchone()
-        schema = _get_schema(cursor)
-        cursor.execute("SELECT set_config('search_path', %s, true)", [schema])
+    with _open_schema(connection) as (cursor, schema):
+        cursor.execute("SELECT pg_advisory_xact_lock(hashtext('queues.definitions'))")
         definitions = _load(schema, app_labels)
         owned = _list_owned(cursor, schema, app_labels)
         for definition in definitions:
-            if not definition.is_in(owned):
+            if not definition.is_up_to_date(owned):
                 dropped = _replace(cursor, schema, definition, definitions, owned)
                 owned = [installed for installed in owned if installed not in dropped]
         _drop(cursor, _find_obsolete(owned, definitions), definitions)
-        cursor.execute("SELECT set_config('search_path', %s, true)", [search_path])
 
 
 def uninstall(connection: BaseDatabaseWrapper, app_label: str) -> None:
     """Drop all of an app's functions, views and triggers."""
-    with connection.cursor() as cursor:
-        schema = _get_schema(cursor)
+    with _open_schema(connection) as (cursor, schema):
         _drop(cursor, _list_owned(cursor, schema, [app_label]), _load(schema, [app_label]))
+
+
+def find_host_dependents(connection: BaseDatabaseWrapper, tables: Iterable[str]) -> set[str]:
+    """Describe the host's views and foreign keys that depend on the given tables or on our views."""
+    with _open_schema(connection) as (cursor, schema):
+        views = [item.name for item in _list_owned(cursor, schema, get_app_labels()) if item.kind == "VIEW"]
+        cursor.execute(_DEPENDENTS_SQL, {"schema": schema, "names": [*tables, *views]})
+        return {description for (description,) in cursor.fetchall()}
 
 
 def _replace(
@@ -162,8 +186,9 @@ def _replace(
     # A function with other argument types, or a trigger on another table, was created beside the old one.
     namesakes = [item for item in _list_installed(cursor, schema, definition.name) if item.kind == definition.kind]
     new = max(namesakes, key=lambda item: (item.identity not in identities, item.body == definition.body))
-    cursor.execute(f"COMMENT ON {new.kind} {new.identity} IS '{definition.comment}'")
-    replaced = [item for item in namesakes if item != new and item in owned]
+    cursor.execute(f"COMMENT ON {new.kind} {new.identity} IS '{definition.comment} {new.printed}'")
+    others = {item.identity for item in namesakes} - {new.identity}
+    replaced = [installed for installed in owned if installed.identity in others]
     _drop(cursor, replaced, definitions)
     return dropped + replaced
 
@@ -186,7 +211,7 @@ def _list_owned(cursor: CursorWrapper, schema: str, app_labels: Sequence[str]) -
     """Return the objects that the apps have installed."""
     objects, owned = _list_installed(cursor, schema), []
     for label in app_labels:
-        commented = [installed for installed in objects if installed.comment.startswith(_get_comment_prefix(label))]
+        commented = [installed for installed in objects if installed.comment.startswith(f"{_COMMENT_PREFIX} {label}")]
         # A manual change, a restore without comments or an early version leaves only the name to go by.
         names = {definition.name for definition in _load(schema, [label])} - {item.name for item in commented}
         if not commented:
@@ -200,22 +225,25 @@ def _read_early_names(app_label: str) -> set[str]:
     return {name for table in WORK_TABLES.values() for name in re.sub("#.*", "", render_sql(text, table)).split()}
 
 
-def _list_installed(cursor: CursorWrapper, schema: str, name: str = "%") -> list[Installed]:
-    cursor.execute(_INSTALLED_SQL, {"schema": schema, "name": name.replace("_", r"\_")})
-    return [Installed(*row) for row in cursor.fetchall()]
+def _list_installed(cursor: CursorWrapper, schema: str, name: str = "") -> list[Installed]:
+    cursor.execute(_INSTALLED_SQL, {"schema": schema, "name": name, "prefix": _COMMENT_PREFIX})
+    major_version = cursor.db.get_database_version()[0]
+    return [Installed(*row, f"{major_version}:{digest}") for *row, digest in cursor.fetchall()]
 
 
-def _get_comment_prefix(app_label: str) -> str:
-    return f"Installed by migrate for the app {app_label}, digest "
-
-
-def _get_schema(cursor: CursorWrapper) -> str:
-    """Return the quoted name of the schema that has the tables."""
-    cursor.execute(
-        "SELECT coalesce((SELECT relnamespace::regnamespace::text FROM pg_class WHERE oid = to_regclass('wh_inbox')),"
-        " quote_ident(current_schema()))"
-    )
-    return str(cursor.fetchone()[0])
+@contextmanager
+def _open_schema(connection: BaseDatabaseWrapper) -> Iterator[tuple[CursorWrapper, str]]:
+    """Start a transaction whose search_path is the tables' schema. Yield a cursor and the schema's quoted name."""
+    with transaction.atomic(using=connection.alias), connection.cursor() as cursor:
+        cursor.execute(
+            "SELECT current_setting('search_path'), coalesce("
+            "(SELECT relnamespace::regnamespace::text FROM pg_class WHERE oid = to_regclass('wh_inbox')),"
+            " quote_ident(current_schema()))"
+        )
+        search_path, schema = cursor.fetchone()
+        cursor.execute("SELECT set_config('search_path', %s, true)", [schema])
+        yield cursor, schema
+        cursor.execute("SELECT set_config('search_path', %s, true)", [search_path])  # For an outer transaction.
 
 
 def _load(schema: str, app_labels: Sequence[str]) -> list[Definition]:

@@ -9,10 +9,11 @@ from typing import Any
 
 from django.apps import apps
 from django.core.management import CommandError
-from django.db import DEFAULT_DB_ALIAS, DatabaseError, connections, router, transaction
+from django.db import DEFAULT_DB_ALIAS, DatabaseError, OperationalError, connections, router, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.migrations import Migration, RunPython, SeparateDatabaseAndState
 from django.db.migrations.recorder import MigrationRecorder
+from django.db.migrations.state import ProjectState
 from django.dispatch import Signal
 from psycopg import errors
 
@@ -20,6 +21,7 @@ from queues import definitions, schedule
 
 LEGACY_MIGRATION = ("queues", "0001_tables")
 LOCK_TIMEOUT_SECONDS = 5
+DEPENDENTS_ADVICE = "Save the definitions of these objects of yours, and drop them"
 
 before_removal = Signal()
 """Sent with an app's config when it is migrated to zero, in that transaction and before its permissions are deleted."""
@@ -79,8 +81,14 @@ def _reject_conflicting_tables(connection: BaseDatabaseWrapper, app_label: str) 
 def _plan_removal(connection: BaseDatabaseWrapper, migrations: Sequence[Migration]) -> None:
     """Drop an app's definitions with the first migration that is unapplied, and delete related rows with the last."""
     first, last = migrations[0], migrations[-1]
-    uninstall = RunPython(RunPython.noop, lambda *_: definitions.uninstall(connection, first.app_label))
-    first.operations = [*first.operations, uninstall]  # type: ignore[misc]
+
+    def uninstall(*_: Any) -> None:
+        # Refuse now, instead of when the app is half removed.
+        tables = [model._meta.db_table for model in apps.get_app_config(first.app_label).get_models()]
+        _refuse_to_drop(definitions.find_host_dependents(connection, tables))
+        definitions.uninstall(connection, first.app_label)
+
+    first.operations = [*first.operations, RunPython(RunPython.noop, uninstall)]  # type: ignore[misc]
     if connection.alias == DEFAULT_DB_ALIAS:
         delete = RunPython(RunPython.noop, lambda *_: _delete_related_rows(last.app_label))
         last.operations = [delete, *last.operations]  # type: ignore[misc]
@@ -111,20 +119,39 @@ class Guarded(SeparateDatabaseAndState):
         self.action = f"The migration {migration}"
 
     def database_forwards(self, app_label: str, schema_editor: Any, from_state: Any, to_state: Any) -> None:
-        with _guarded(schema_editor.connection, self.action):
+        with self._guard(schema_editor.connection, from_state):
             super().database_forwards(app_label, schema_editor, from_state, to_state)
 
     def database_backwards(self, app_label: str, schema_editor: Any, from_state: Any, to_state: Any) -> None:
-        with _guarded(schema_editor.connection, self.action):
+        with self._guard(schema_editor.connection, from_state):
             super().database_backwards(app_label, schema_editor, from_state, to_state)
+
+    @contextmanager
+    def _guard(self, connection: BaseDatabaseWrapper, state: ProjectState) -> Iterator[None]:
+        """Also fail if the host loses an object, because Django drops tables and columns with CASCADE."""
+        tables = _list_tables(state, definitions.get_app_labels())
+        with _guarded(connection, self.action):
+            dependents = definitions.find_host_dependents(connection, tables)
+            yield
+            if dependents:
+                _refuse_to_drop(dependents - definitions.find_host_dependents(connection, tables))
+
+
+def _list_tables(state: ProjectState, app_labels: Collection[str]) -> list[str]:
+    return [model.options.get("db_table", "_".join(key)) for key, model in state.models.items() if key[0] in app_labels]
+
+
+def _refuse_to_drop(objects: Collection[str]) -> None:
+    if objects:
+        problem = f"The migration was rolled back, because it would drop {_join(objects, limit=50)}."
+        raise CommandError(f"{problem}\n{DEPENDENTS_ADVICE}. Then migrate again.")
 
 
 @contextmanager
 def _guarded(connection: BaseDatabaseWrapper, action: str) -> Iterator[None]:
     """Fail rather than wait long for a lock, because later queries queue behind the wait. Needs a transaction."""
     try:
-        with connection.cursor() as cursor:
-            cursor.execute(f"SET LOCAL lock_timeout = '{LOCK_TIMEOUT_SECONDS}s'")  # LOCAL is safe with PgBouncer.
+        _limit_lock_waits(connection)
         yield
     except DatabaseError as error:
         match error.__cause__:
@@ -135,11 +162,16 @@ def _guarded(connection: BaseDatabaseWrapper, action: str) -> Iterator[None]:
             case errors.QueryCanceled():
                 advice = "Raise statement_timeout"
             case errors.DependentObjectsStillExist():
-                advice = "Drop your objects that are named above, to be recreated afterwards"
+                advice = DEPENDENTS_ADVICE
             case _:
                 advice = "Fix the cause"
         problem = re.sub(r"\nHINT: .*", "", str(error).strip())  # PostgreSQL would suggest CASCADE.
         raise CommandError(f"{action} failed and was rolled back: {problem}\n{advice}. Then migrate again.") from error
+
+
+def _limit_lock_waits(connection: BaseDatabaseWrapper) -> None:
+    with connection.cursor() as cursor:
+        cursor.execute(f"SET LOCAL lock_timeout = '{LOCK_TIMEOUT_SECONDS}s'")  # LOCAL is safe with PgBouncer.
 
 
 def update_definitions(using: str) -> None:
@@ -148,7 +180,7 @@ def update_definitions(using: str) -> None:
     if connection.vendor != "postgresql":
         return
     migrated = _get_migrated_apps(using, MigrationRecorder(connection).applied_migrations())
-    if migrated and definitions.find_drift(connection, migrated):
+    if migrated:
         with transaction.atomic(using=using), _guarded(connection, "Replacing the SQL functions"):
             definitions.install(connection, migrated)
 
@@ -162,7 +194,15 @@ def describe_drift() -> str | None:
         return f"It was migrated by another version: {_join(map('.'.join, unknown))}"
     if pending := known - applied:
         return f"These migrations are not applied: {_join(map('.'.join, pending))}"
-    if names := definitions.find_drift(connection, labels):
+    try:
+        with transaction.atomic():
+            _limit_lock_waits(connection)
+            names = definitions.find_drift(connection, labels)
+    except OperationalError as error:
+        if not isinstance(error.__cause__, errors.LockNotAvailable):
+            raise
+        return "Another transaction has locked its tables, so its views and triggers could not be compared"
+    if names:
         return f"These functions, views or triggers are missing, changed or obsolete: {_join(names)}"
     return None
 

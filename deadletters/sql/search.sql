@@ -18,8 +18,9 @@ BEGIN
 END $$;
 CREATE TRIGGER deadletters_reset_search_entry AFTER UPDATE OF error_text, message_type ON wh_dead_letters
     FOR EACH ROW
-    WHEN ((OLD.error_text, OLD.error_line, OLD.message_type)
-          IS DISTINCT FROM (NEW.error_text, NEW.error_line, NEW.message_type))
+    -- Not a row comparison, which PostgreSQL prints differently after a restore. That would be reported as drift.
+    WHEN (OLD.error_text IS DISTINCT FROM NEW.error_text OR OLD.error_line IS DISTINCT FROM NEW.error_line
+          OR OLD.message_type IS DISTINCT FROM NEW.message_type)
     EXECUTE FUNCTION deadletters_reset_search_entry();
 
 -- This replaces a foreign key, whose per-row check would slow down every move.

@@ -8,7 +8,7 @@ from django.db.migrations.recorder import MigrationRecorder
 
 from queues import definitions, migrating
 from queues.sql import render_definitions
-from tests.support.locking import open_connection
+from tests.support.locking import lock_table, open_connection
 
 pytestmark = pytest.mark.django_db
 
@@ -91,6 +91,17 @@ def test_changed_definition_gives_the_same_objects_as_a_new_install(deploy, clie
         ("DROP FUNCTION queues_never; CREATE FUNCTION queues_never() RETURNS text RETURN ''", "queues_never"),
         ("DROP FUNCTION move_to_dead_letters", "move_to_dead_letters"),
         ("ALTER FUNCTION move_to_dead_letters RESET search_path", "move_to_dead_letters"),
+        ("ALTER FUNCTION move_to_dead_letters SET search_path = nowhere", "move_to_dead_letters"),
+        ("ALTER FUNCTION move_to_dead_letters SECURITY DEFINER", "move_to_dead_letters"),
+        (
+            "CREATE OR REPLACE VIEW deadletters_legally_held AS SELECT NULL::uuid AS dead_letter_id WHERE false",
+            "deadletters_legally_held",
+        ),
+        (
+            """CREATE OR REPLACE TRIGGER deadletters_audit_no_truncate AFTER TRUNCATE ON deadletters_operator_actions
+               WHEN (false) EXECUTE FUNCTION deadletters_audit_append_only()""",
+            "deadletters_audit_no_truncate",
+        ),
         ("DROP VIEW queues_claimed_wh_inbox CASCADE", "queues_claimed_wh_inbox"),
         ("DROP TRIGGER deadletters_audit_no_truncate ON deadletters_operator_actions", "deadletters_audit_no_truncate"),
         ("ALTER TABLE wh_inbox DISABLE TRIGGER queues_after_insert_wh_inbox", "queues_after_insert_wh_inbox"),
@@ -103,6 +114,19 @@ def test_manual_change_is_reported_and_repaired(client, sql, change, name):
     migrate()
 
     assert get_drift(client) == ""
+
+
+def test_another_major_version_may_print_a_view_differently(client, sql):
+    comment = sql("SELECT obj_description('deadletters_legally_held'::regclass) AS text")[0]["text"]
+    sql(f"COMMENT ON VIEW deadletters_legally_held IS '{comment.rpartition(' ')[0]} 14:other'")
+
+    assert get_drift(client) == ""
+
+
+def test_check_gives_up_waiting_for_a_lock(client, monkeypatch):
+    monkeypatch.setattr(migrating, "LOCK_TIMEOUT_SECONDS", 0.05)
+    with lock_table("wh_inbox"):
+        assert "locked" in get_drift(client)
 
 
 def test_hosts_objects_and_privileges_are_kept(deploy, client, sql):

@@ -285,6 +285,8 @@ def test_documented_backup_can_be_restored(host):
         run("Restore", restored)
 
         assert replace(host, database=restored).query("SELECT n FROM deadletters_group_totals") == [(1,)]
+        host.append("mysite/settings.py", f"DATABASES['default']['NAME'] = {restored!r}")
+        assert "queues.W010" not in host.manage("check", "--database", "default").stderr
 
 
 @pytest.mark.slow

@@ -110,6 +110,30 @@ def test_failed_migration_is_rolled_back_and_can_be_repeated(old_host, migrated_
     assert_same_schema(old_host.database, migrated_database)
 
 
+def test_migrations_do_not_drop_the_hosts_objects(old_host):
+    old_host.query("CREATE VIEW report AS TABLE wh_dead_letters")
+    old_host.query("CREATE MATERIALIZED VIEW errors AS SELECT error_text FROM wh_dead_letters")
+    old_host.query("CREATE TABLE tickets (letter uuid REFERENCES wh_dead_letters)")
+
+    assert "view report" in old_host.manage("migrate", check=False).stderr
+    old_host.query("DROP VIEW report")
+    old_host.manage("migrate")
+    refusal = old_host.manage("migrate", "deadletters", "zero", check=False).stderr
+
+    assert "materialized view errors" in refusal
+    assert "tickets_letter_fkey" in refusal
+    assert old_host.query("TABLE errors")
+    assert "queues.W010" not in old_host.manage("check", "--database", "default").stderr
+
+
+def test_database_whose_first_migration_had_a_later_column_is_upgraded(old_host, migrated_database):
+    old_host.query("DELETE FROM django_migrations WHERE name = '0003_recoveryrun_failing_since'")
+
+    old_host.manage("migrate")
+
+    assert_same_schema(old_host.database, migrated_database)
+
+
 def test_removal_restores_the_schema_permissions_and_schedule(new_host):
     def read_state():
         tables = ["auth_group", "auth_group_permissions", "auth_permission", "django_content_type", "django_migrations"]
