@@ -5,6 +5,7 @@ stores a snapshot from which the group can be restored. Letters keep their finge
 """
 
 from collections.abc import Collection, Mapping
+from copy import copy
 from datetime import datetime
 from typing import Any
 from uuid import UUID
@@ -21,8 +22,15 @@ from deadletters.core import permissions
 from deadletters.core.exceptions import StaleChange
 from deadletters.groups import regrouping, rollup
 from deadletters.groups.queries.lookup import MAX_FINGERPRINTS
+from deadletters.letters.services.changes import ChangeSet
 from deadletters.models import DeadLetter, FailureGroup, GroupAlias, GroupFingerprint, GroupState
 from deadletters.policies import apply
+from queues.store.controls import database_now
+
+AUDITED_FIELDS = (
+    "state", "operator_disposition", "owner", "ticket", "runbook",
+    "muted_until", "muted_until_generation", "muted_until_count",
+)  # fmt: skip
 
 
 @transaction.atomic
@@ -36,7 +44,7 @@ def merge_groups(
 ) -> FailureGroup:
     """Move the fingerprints and notes of the source groups to the target, and return the target.
 
-    The target keeps its title and mute settings, and takes over an owner, ticket or runbook that it lacks. It is held
+    The target keeps its title, and takes over an owner, ticket or runbook that it lacks. It is held or muted
     if any of the groups was. A fixed or resolved target is reopened if a source was neither.
 
     Args:
@@ -48,7 +56,7 @@ def merge_groups(
         row_versions: The versions that the user saw, by group ID. Groups that are not listed are not checked.
 
     Raises:
-        PermissionDenied: The user may not triage.
+        PermissionDenied: The user lacks a permission.
         FailureGroup.DoesNotExist: A group is unknown or has been merged already.
         StaleChange: A group has changed since the user saw it.
         ValidationError: With the code "too_few_groups" or "too_many_fingerprints".
@@ -68,7 +76,10 @@ def merge_groups(
         raise ValidationError(message, code="too_many_fingerprints")
 
     target = groups.pop(target_id)
-    before = _get_audited_values(target)
+    original = copy(target)
+    muted_for = max(map(regrouping.count_until_unmuted, [target, *groups.values()]))
+    if target.held_at:
+        target.held_at = database_now()  # Earlier releases of the sources' letters must not override the hold.
     for source in groups.values():
         snapshot = {
             "group": serializers.serialize("json", [source]),
@@ -88,17 +99,17 @@ def merge_groups(
         source.delete()
     if target.state == GroupState.FIXED:
         log.authorize(user, permissions.RECOVER)
-    regrouping.save_regrouped(target)
+    regrouping.save_regrouped(target, muted_for=muted_for)
     regrouping.transfer_letter_holds(DeadLetter.objects.filter(held_by_group__in=groups), target)
     apply.enqueue_group_update(target_id)
 
-    changes = {name: value for name, value in _get_audited_values(target).items() if value != before[name]}
+    before, after = ChangeSet.compare(original, {name: getattr(target, name) for name in AUDITED_FIELDS}).as_json()
     log.record(
         actor=actor,
         action="merge_groups",
         group_id=target_id,
-        before={name: before[name] for name in changes},
-        after={"groups": [str(group_id) for group_id in groups], **changes},
+        before=before,
+        after={"groups": [str(group_id) for group_id in groups], **after},
         reason=reason,
     )
     return target
@@ -108,17 +119,18 @@ def merge_groups(
 def unmerge_group(*, group_id: UUID, user: Any, reason: str = "", row_version: int | None = None) -> FailureGroup:
     """Restore a merged group with its ID, fingerprints, notes and triage, and return it.
 
-    Holds are not reverted: the restored group is held if the combined group is, and gets copies of its legal holds.
-    Notes written after the merge stay with the combined group.
+    Holds and mutes are not reverted: the restored group is held or muted if the combined group is, and gets copies of
+    its legal holds. Notes written after the merge stay with the combined group.
 
     Args:
         group_id: The ID that the group had before it was merged.
-        user: Needs the triage permission.
+        user: Needs the triage permission. A group that is restored as fixed in a build can be replayed, so that also
+            needs the recover permission.
         reason: A comment for the audit log.
         row_version: The version of the combined group that the user saw, or None to skip the check.
 
     Raises:
-        PermissionDenied: The user may not triage.
+        PermissionDenied: The user lacks a permission.
         GroupAlias.DoesNotExist: No group with this ID is currently merged.
         StaleChange: The combined group has changed since the user saw it.
         ValidationError: With the code "not_separable", if either group would have no fingerprint.
@@ -151,7 +163,11 @@ def unmerge_group(*, group_id: UUID, user: Any, reason: str = "", row_version: i
         group.state, group.state_at = GroupState.HELD if group.held_at else GroupState.ONGOING, timezone.now()
     elif group.state == GroupState.RESOLVED and group.last_seen_at > group.state_at:
         group.state, group.state_at = GroupState.REGRESSED, group.last_seen_at
-    regrouping.save_regrouped(group)
+    if group.state == GroupState.FIXED:
+        log.authorize(user, permissions.RECOVER)
+    group.muted_until, group.muted_until_generation = combined.muted_until, combined.muted_until_generation
+    group.muted_until_count = None
+    regrouping.save_regrouped(group, muted_for=regrouping.count_until_unmuted(combined))
     regrouping.save_regrouped(combined)
     rollup.describe_group(group)  # The masking rules may have changed since the snapshot.
 
@@ -173,10 +189,6 @@ def get_merged_groups(group: FailureGroup) -> list[FailureGroup]:
         serializers.deserialize("json", snapshot["group"], ignorenonexistent=True) for snapshot in snapshots
     )
     return [next(objects).object for objects in restored]
-
-
-def _get_audited_values(group: FailureGroup) -> dict[str, Any]:
-    return {name: getattr(group, name) for name in ("state", "operator_disposition", "owner", "ticket", "runbook")}
 
 
 def _find_last_seen(group: FailureGroup) -> datetime:

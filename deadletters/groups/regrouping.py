@@ -1,6 +1,6 @@
 """Steps shared by merging, unmerging and refingerprinting, which all move letters between groups.
 
-Moving a letter never releases a hold on it. Callers work in one transaction and take locks in this order:
+Moving a letter never ends a hold or mute on it. Callers work in one transaction and take locks in this order:
 `lock_grouping`, groups, legal holds, letters.
 """
 
@@ -9,6 +9,7 @@ from django.db.models import Q, QuerySet, Sum
 from django.utils import timezone
 
 from deadletters.models import DeadLetter, Disposition, FailureGroup, GroupCount, GroupState, LegalHold, RecoveryStatus
+from queues.store.controls import database_now
 
 LOCK_TIMEOUT = "10s"
 
@@ -21,13 +22,24 @@ def lock_grouping() -> None:
 
 
 def inherit_triage(source: FailureGroup, target: FailureGroup) -> None:
-    """Give `target` the hold of `source`, and its owner, ticket and runbook where `target` has none. Does not save."""
+    """Give `target` the hold and the later mute time of `source`, and other triage that it lacks. Does not save.
+
+    A mute until a letter count depends on the new count; see `save_regrouped`.
+    """
     target.owner = target.owner or source.owner
     target.ticket = target.ticket or source.ticket
     target.runbook = target.runbook or source.runbook
+    target.muted_until = max(filter(None, [target.muted_until, source.muted_until]), default=None)
+    target.muted_until_generation = target.muted_until_generation or source.muted_until_generation
     if source.held_at and not target.held_at:
-        target.operator_disposition, target.held_at = Disposition.HOLD_INDEFINITELY, source.held_at
+        # The hold starts now, so that earlier releases of the target's letters do not override it.
+        target.operator_disposition, target.held_at = Disposition.HOLD_INDEFINITELY, database_now()
         target.state, target.state_at = GroupState.HELD, timezone.now()
+
+
+def count_until_unmuted(group: FailureGroup) -> int:
+    """Return how many more letters end the group's mute until a letter count, or 0 if it has no such mute."""
+    return max((group.muted_until_count or 0) - group.letters, 0)
 
 
 def copy_legal_holds(source: FailureGroup, target: FailureGroup) -> None:
@@ -45,8 +57,13 @@ def transfer_letter_holds(letters: QuerySet[DeadLetter], target: FailureGroup) -
     DeadLetter.objects.filter(pk__in=letter_ids).update(held_by_group=target.pk)
 
 
-def save_regrouped(group: FailureGroup) -> None:
-    """Save a locked group with a new row version and the rolled-up counts of its current fingerprints."""
+def save_regrouped(group: FailureGroup, *, muted_for: int = 0) -> None:
+    """Save a locked group with a new row version and the rolled-up counts of its current fingerprints.
+
+    Args:
+        group: The group.
+        muted_for: Keep the group muted until it has at least this many more letters.
+    """
     condition = Q(fingerprint__in=[])
     for fingerprint, version in group.fingerprints.values_list("fingerprint", "version"):
         condition |= Q(fingerprint=fingerprint, version=version)
@@ -54,5 +71,7 @@ def save_regrouped(group: FailureGroup) -> None:
         total=Sum("n", default=0), open=Sum("n", filter=Q(recovery_status=RecoveryStatus.PENDING), default=0)
     )
     group.letters, group.open_letters = counts["total"], counts["open"]
+    if muted_for > count_until_unmuted(group):
+        group.muted_until_count = group.letters + muted_for
     group.row_version += 1
     group.save()

@@ -1,8 +1,10 @@
 """Refingerprinting, merging and unmerging move letters between groups without losing triage."""
 
 from contextlib import suppress
+from datetime import timedelta
 
 import pytest
+from django.contrib.auth.models import Permission
 from django.core.exceptions import PermissionDenied, ValidationError
 from django.utils import timezone
 
@@ -13,9 +15,11 @@ from deadletters.groups.merging import merge_groups, unmerge_group
 from deadletters.groups.queries import lookup
 from deadletters.groups.services import change_group
 from deadletters.letters.queries import timeline
+from deadletters.letters.services import change_letter
 from deadletters.models import DeadLetter, Disposition, FailureGroup, LegalHold, Occurrence, OperatorAction
 from deadletters.parsing.fingerprints import VERSION
 from deadletters.policies import apply
+from deadletters.policies.decisions import decide
 from deadletters.recovery.queries.runs import list_group_runs
 from queues import attributed, handles, send
 from queues.core.redaction import MASK
@@ -277,3 +281,64 @@ def test_only_one_of_two_opposite_merges_succeeds(operator, groups):
 
     assert sorted(group.letters for group in FailureGroup.objects.all()) == [1, 2]
     assert OperatorAction.objects.filter(action="merge_groups").count() == 1
+
+
+@pytest.mark.parametrize("target", [0, 1], ids=["into the held group", "into the other group"])
+def test_merge_holds_a_letter_that_was_released_from_another_hold(groups, operator, target):
+    set_hold(groups[0], operator, held=True)
+    letter = DeadLetter.objects.get(error_text=ERRORS[1])
+    for action in ("hold", "release"):
+        change_letter(dead_letter_id=letter.pk, user=operator, action=action)
+
+    merge_groups(target_id=groups[target].pk, source_ids=[groups[1 - target].pk], user=operator)
+
+    assert get_held_errors() == sorted(ERRORS[:2])
+
+
+EVERY_MUTE = pytest.mark.parametrize(
+    ("mute", "decision"),
+    [
+        ({"muted_until": timezone.now() + timedelta(days=7)}, "muted"),
+        ({"muted_until_generation": "v9"}, "awaits_build"),
+        ({"muted_until_count": 2}, "awaits_letter_count"),
+    ],
+)
+
+
+def get_decisions(errors):
+    ids = list(DeadLetter.objects.filter(error_text__in=errors).values_list("pk", flat=True))
+    return {row.decision for row in decide(ids, now=timezone.now()).values()}
+
+
+@EVERY_MUTE
+@pytest.mark.parametrize("muted", [0, 1], ids=["target", "source"])
+def test_mute_survives_merging_and_unmerging(groups, operator, mute, decision, muted):
+    change_group(group_id=groups[muted].pk, user=operator, changes=mute)
+
+    merge_groups(target_id=groups[0].pk, source_ids=[groups[1].pk, groups[2].pk], user=operator)
+    assert get_decisions(ERRORS) == {decision}
+
+    unmerge_group(group_id=groups[2].pk, user=operator)
+    assert get_decisions(ERRORS) == {decision}
+
+
+def test_merge_keeps_the_later_mute(groups, operator):
+    times = [timezone.now() + timedelta(days=days) for days in (1, 3, 2)]
+    for group, time in zip(groups, times, strict=True):
+        change_group(group_id=group.pk, user=operator, changes={"muted_until": time})
+
+    merged = merge_groups(target_id=groups[0].pk, source_ids=[groups[1].pk, groups[2].pk], user=operator)
+
+    assert merged.muted_until == max(times)
+
+
+def test_restoring_a_fixed_group_needs_the_recover_permission(groups, operator):
+    change_group(group_id=groups[1].pk, user=operator, changes={"state": "fixed", "fixed_in_generation": "v9"})
+    merge_groups(target_id=groups[0].pk, source_ids=[groups[1].pk], user=operator)
+    user = create_user("triager")
+    user.user_permissions.set(Permission.objects.filter(codename__in=["triage", "view_deadletter"]))
+
+    with pytest.raises(PermissionDenied):
+        unmerge_group(group_id=groups[1].pk, user=user)
+
+    assert unmerge_group(group_id=groups[1].pk, user=operator).state == "fixed"
