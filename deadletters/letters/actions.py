@@ -176,17 +176,22 @@ ACTIONS = {action.name: action for action in _TABLE}
 TRIAGE_ACTIONS = {action.name: action for action in _TABLE if action.values or action.fields}
 BULK_ACTIONS = {**TRIAGE_ACTIONS, "note": ACTIONS["note"]}
 TRIAGE_PERMISSIONS = sorted({action.permission for action in BULK_ACTIONS.values()})
-TRIAGE_COLUMNS = sorted({name for action in _TABLE for name in (*action.values, *action.fields)})
+TRIAGE_COLUMNS = sorted({"held_by_group", *(name for action in _TABLE for name in (*action.values, *action.fields))})
 
 
 def get_differences(letter: DeadLetter, values: Mapping[str, Any]) -> dict[str, Any]:
     """Return the values that would change a letter.
 
-    A recovering letter keeps its status. Its disposition takes effect if the message fails again.
+    A recovering letter keeps its status. Its disposition takes effect if the message fails again. Holding a letter
+    that its group holds makes the hold the letter's own, and reopening a redelivered letter does not end its hold.
     """
+    if values.get("operator_disposition") == Disposition.HOLD_INDEFINITELY:
+        values = {**values, "held_by_group": None}
     differences = {name: value for name, value in values.items() if value != getattr(letter, name)}
     if letter.recovery_status == RECOVERING:
         differences.pop("recovery_status", None)
+    if letter.recovery_status == REDELIVERED and letter.operator_disposition == Disposition.HOLD_INDEFINITELY:
+        differences.pop("operator_disposition", None)
     return differences
 
 

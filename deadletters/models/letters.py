@@ -74,9 +74,10 @@ class DeadLetter(models.Model):
         original_id: The message's id before an edited payload was sent under a new id.
         edited_version: The current `DeadLetterPayload.version`, or None if the payload was never edited.
         held_by_group: The group from which the letter inherited its hold.
-        decided_at: When an operator last set a disposition on this letter directly.
+        decided_at: When an operator last released or reopened this letter.
         origin: Set if a connector imported the letter; `source_table` is then the connector's name. Its optional keys
-            are `label`, `identity`, `digest`, `imported_from`, `unrecoverable_reason`, `warnings` and `is_read_only`.
+            are `label`, `identity`, `digest`, `imported_from`, `imported_at` (of the latest failure),
+            `unrecoverable_reason`, `warnings` and `is_read_only`.
         redelivered_at: When another system accepted the message of the latest recovery.
     """
 

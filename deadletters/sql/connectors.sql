@@ -17,7 +17,7 @@ DECLARE
     v_failures jsonb;
 BEGIN
     WITH messages AS MATERIALIZED (
-        SELECT m.*, least(m.failed_at, p_now) AS dead_lettered_at
+        SELECT m.*, least(m.failed_at, p_now) AS dead_lettered_at, jsonb_build_object('imported_at', p_now) AS stamp
           FROM ROWS FROM (jsonb_to_recordset(p_messages) AS (
                dead_letter_id uuid, source_id uuid, import_key uuid, is_new boolean, token_cycle integer,
                message_type text, destination text, stream_id uuid, event_data text, metadata jsonb, origin jsonb,
@@ -34,18 +34,18 @@ BEGIN
                error_fingerprint, error_fingerprint_version, next_recovery_at)
         SELECT m.dead_letter_id, p_connector, m.source_id, m.stream_id, m.message_type, m.destination,
                jsonb_build_object('event_data', m.event_data::jsonb), m.metadata, m.body, octet_length(m.body),
-               m.origin, m.failure_reason, m.error_text, deadletters_error_line(m.error_text), m.failure_detail,
-               'imported', m.attempts, 0, m.dead_lettered_at, m.dead_lettered_at, m.generation, m.fingerprint,
-               m.fingerprint_version, policy.due_at
+               m.origin || m.stamp, m.failure_reason, m.error_text, deadletters_error_line(m.error_text),
+               m.failure_detail, 'imported', m.attempts, 0, m.dead_lettered_at, m.dead_lettered_at, m.generation,
+               m.fingerprint, m.fingerprint_version, policy.due_at
           FROM messages m
-          -- The first cooldown starts now, so that importing an old backlog does not send it back at once.
+          -- With this time in place, deadletters_apply_policies does not have to write most letters a second time.
           LEFT JOIN LATERAL deadletters_evaluate_policy(m.dead_letter_id, 'imported', m.failure_reason, 0, p_now) policy
             ON true
          WHERE m.is_new
     ), reopened AS (
         UPDATE wh_dead_letters l
            SET metadata = CASE WHEN m.token_cycle IS NULL THEN m.metadata ELSE l.metadata END,
-               origin = CASE WHEN m.token_cycle IS NULL THEN m.origin ELSE l.origin END,
+               origin = CASE WHEN m.token_cycle IS NULL THEN m.origin ELSE l.origin END || m.stamp,
                destination = CASE WHEN m.token_cycle IS NULL THEN coalesce(m.destination, l.destination)
                                   ELSE l.destination END,
                failure_reason = m.failure_reason, error_text = m.error_text,

@@ -45,7 +45,8 @@ LANGUAGE sql STABLE AS $$
                   WHEN l.held_by_group IS NOT NULL AND (
                        SELECT h.held_at FROM deadletters_failure_groups h WHERE h.group_id = l.held_by_group) IS NOT NULL
                       THEN l.held_by_group
-                  -- Releasing a single letter overrides its group's hold until the letter fails again.
+                  -- Releasing a single letter overrides its group's hold until the letter fails again. Reopening
+                  -- also sets decided_at, but copies the hold, so that the case above applies.
                   WHEN l.decided_at >= greatest(g.held_at, l.dead_lettered_at) THEN NULL
                   WHEN g.held_at IS NOT NULL THEN g.group_id
                   END AS group_id) holder
@@ -101,7 +102,7 @@ DECLARE
 BEGIN
     FOR l IN
         SELECT d.dead_letter_id, d.recovery_status, d.operator_disposition, d.held_by_group, d.next_recovery_at, r.*, p.*,
-               d.decided_at > d.dead_lettered_at AS is_reopened,
+               d.occurrence_count, d.decided_at, d.decided_at > d.dead_lettered_at AS is_released_or_reopened,
                d.error_fingerprint_version = deadletters_error_fingerprint_version()
                    AND d.fingerprint_checked_at IS NULL AS awaits_group,
                CASE WHEN d.origin IS NOT NULL THEN d.destination IS NOT NULL
@@ -110,7 +111,9 @@ BEGIN
          CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters d WHERE d.dead_letter_id = requested.id LIMIT 1) d
          CROSS JOIN LATERAL deadletters_get_restriction(d.dead_letter_id, p_now) r
           LEFT JOIN LATERAL deadletters_evaluate_policy(
-               d.dead_letter_id, d.cause, d.failure_reason, d.recovery_attempts, d.dead_lettered_at, p_policies) p ON true
+               d.dead_letter_id, d.cause, d.failure_reason, d.recovery_attempts,
+               -- The cooldown starts with the import, so that an old backlog is not sent back at once.
+               greatest(d.dead_lettered_at, (d.origin ->> 'imported_at')::timestamptz), p_policies) p ON true
     LOOP
         dead_letter_id := l.dead_letter_id;
         max_recoveries := l.max_recoveries;
@@ -124,7 +127,13 @@ BEGIN
         operator_disposition := CASE WHEN held_by_group IS NULL THEN l.own_disposition
                                      ELSE {{Disposition.HOLD_INDEFINITELY}} END;
         IF l.held_by_group IS NOT NULL AND held_by_group IS NULL AND recovery_status = {{RecoveryStatus.HELD}} THEN
-            recovery_status := {{RecoveryStatus.PENDING}};
+            -- A letter that was sent and has not failed since is also held because its recovery timed out.
+            PERFORM FROM deadletters_occurrences o
+              WHERE o.dead_letter_id = l.dead_letter_id AND o.number = l.occurrence_count
+                AND o.recovery_sent_at IS NOT NULL AND (l.decided_at > o.recovery_ended_at) IS NOT TRUE;
+            IF NOT FOUND THEN
+                recovery_status := {{RecoveryStatus.PENDING}};
+            END IF;
         END IF;
 
         decision := CASE
@@ -137,8 +146,8 @@ BEGIN
             WHEN l.restriction IS NOT NULL THEN l.restriction
             -- A fingerprint that was computed in SQL is about to be replaced. The final group may be held or muted.
             WHEN l.awaits_group AND p_policies IS NULL THEN 'awaits_group'
-            -- A policy does not close a letter that an operator has opened.
-            WHEN is_exhausted AND l.is_reopened THEN 'exhausted'
+            -- A policy does not close a letter that an operator has released or reopened.
+            WHEN is_exhausted AND l.is_released_or_reopened THEN 'exhausted'
             WHEN is_exhausted AND l.exhausted_action = 'give_up' THEN 'given_up'
             WHEN is_exhausted THEN 'held'
             WHEN next_recovery_at <= p_now AND (p_reschedule OR l.next_recovery_at IS NOT NULL) THEN 'due'

@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any, Self
+from uuid import UUID
 
 from django.utils.translation import gettext as _
 
@@ -30,12 +31,17 @@ class ChangeSet:
         return cls(before={name: getattr(instance, name) for name in after}, after=after)
 
     def as_json(self) -> tuple[dict[str, Any], dict[str, Any]]:
-        """Return (before, after) for the audit log, with datetimes in ISO 8601 format."""
+        """Return (before, after) for the audit log, with datetimes in ISO 8601 format and UUIDs as strings."""
         before, after = (
-            {name: value.isoformat() if isinstance(value, datetime) else value for name, value in values.items()}
-            for values in (self.before, self.after)
+            {name: _to_json(value) for name, value in values.items()} for values in (self.before, self.after)
         )
         return before, after
+
+
+def _to_json(value: Any) -> Any:
+    if isinstance(value, datetime):
+        return value.isoformat()
+    return str(value) if isinstance(value, UUID) else value
 
 
 def clean_reason(reason: str) -> str:

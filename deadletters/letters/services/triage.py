@@ -8,8 +8,8 @@ from typing import Any
 from uuid import UUID
 
 from django.db import transaction
-from django.db.models import F
-from django.db.models.functions import Now
+from django.db.models import F, OuterRef, Subquery
+from django.db.models.functions import Coalesce, Now
 from django.utils.translation import gettext as _
 
 from deadletters.audit import log
@@ -22,7 +22,7 @@ from deadletters.letters.forms import LetterTriageForm
 from deadletters.letters.services import transitions
 from deadletters.letters.services.changes import ChangeSet
 from deadletters.letters.services.transitions import RecoverResult
-from deadletters.models import DeadLetter, Disposition, OperatorAction, RecoveryStatus
+from deadletters.models import DeadLetter, Disposition, FailureGroup, OperatorAction, RecoveryStatus
 from deadletters.policies.decisions import apply_policies
 from queues import wakeups
 from queues.core.redaction import mask_text
@@ -152,18 +152,24 @@ def save_values(
     for letter in letters:
         if differences := get_differences(letter, values):
             changes[letter.pk] = ChangeSet.compare(letter, differences)
-            ids_by_columns[tuple(differences)].append(letter.pk)
+            is_reopened = "recovery_status" in differences and letter.recovery_status in ACTIONS["reopen"].statuses
+            ids_by_columns[tuple(differences), is_reopened].append(letter.pk)
 
     is_retry = values.get("operator_disposition") == Disposition.RETRY_NOW
-    for columns, ids in ids_by_columns.items():
-        updates = {name: values[name] for name in columns}
+    for (columns, is_reopened), ids in ids_by_columns.items():
+        updates = {name: changes[ids[0]].after[name] for name in columns}
         if updates.keys() & {"operator_disposition", "recovery_status"}:
-            # The decision replaces a hold from the letter's group. `apply_policies` schedules an open letter again.
-            updates |= {"decided_at": Now(), "held_by_group": None, "next_recovery_at": Now() if is_retry else None}
+            updates["next_recovery_at"] = Now() if is_retry else None  # `apply_policies` schedules an open letter.
+            if values.get("operator_disposition") == Disposition.NONE:
+                updates["decided_at"] = Now()
+            if is_reopened:
+                _copy_group_holds(ids)
+            else:
+                updates["held_by_group"] = None  # The decision replaces a hold from the letter's group.
         DeadLetter.objects.filter(pk__in=ids).update(**updates, row_version=F("row_version") + 1)
         if updates.get("recovery_status") == RecoveryStatus.PERMANENTLY_FAILED:
             transitions.unblock_streams(ids)
-    apply_policies(list(changes))
+    apply_policies([letter_id for letter_id, change in changes.items() if change.after.keys() != {"owner"}])
     if changes and is_retry:
         wake_scheduler()
     record_changes("triage", changes, actor, reason)
@@ -188,6 +194,18 @@ def record_changes(code: str, changes: Mapping[UUID, ChangeSet], actor: Actor, r
             )
         )
     OperatorAction.objects.bulk_create(entries)
+
+
+def _copy_group_holds(ids: Sequence[UUID]) -> None:
+    """Attach letters to the hold of their group, if any. Otherwise their `decided_at` would count as a release."""
+    held_groups = FailureGroup.objects.filter(
+        held_at__isnull=False,
+        fingerprints__fingerprint=OuterRef("error_fingerprint"),
+        fingerprints__version=OuterRef("error_fingerprint_version"),
+    )
+    letters = DeadLetter.objects.filter(pk__in=ids)
+    letters = letters.exclude(operator_disposition=Disposition.HOLD_INDEFINITELY, held_by_group=None)
+    letters.update(held_by_group=Coalesce(Subquery(held_groups.values("pk")), "held_by_group"))
 
 
 def _lock_letter(dead_letter_id: UUID, row_version: int | None) -> DeadLetter:

@@ -12,9 +12,11 @@ from deadletters.groups import services as group_services
 from deadletters.letters import services
 from deadletters.models import DeadLetter, Disposition, FailureGroup, PolicyUpdateJob, RecoveryPolicy, RecoveryStatus
 from deadletters.policies import apply, queries
+from deadletters.policies.decisions import Decision, decide
 from tests.support.factories import create_letter
 from tests.support.html import select
 from tests.support.locking import run_concurrently
+from tests.support.rows import insert_row, move_with_sql
 from tests.support.scheduling import create_grouped_letter
 
 pytestmark = pytest.mark.django_db
@@ -126,6 +128,92 @@ def test_individual_hold_survives_group_release(operator):
     change(group, operator, RELEASE)
 
     assert get_state(letter) == ON_HOLD
+
+
+def test_holding_a_letter_that_its_group_holds_outlasts_the_group_hold(operator):
+    letter = create_recent_letter()
+    group = roll_up_group(letter)
+    change(group, operator, HOLD)
+
+    assert services.change_letter(dead_letter_id=letter.pk, user=operator, action="hold")
+    assert not services.change_letter(dead_letter_id=letter.pk, user=operator, action="hold")
+    change(group, operator, RELEASE)
+
+    assert get_state(letter) == ON_HOLD
+
+
+@pytest.mark.parametrize("status", [RecoveryStatus.PERMANENTLY_FAILED, RecoveryStatus.REDELIVERED])
+@pytest.mark.parametrize("attempts", [0, 1])
+def test_reopened_letter_is_held_until_its_group_is_released(operator, status, attempts):
+    letter = create_recent_letter(status=status, recovery_attempts=attempts)
+    group = roll_up_group(letter)
+    change(group, operator, HOLD)
+
+    services.change_letter(dead_letter_id=letter.pk, user=operator, action="reopen")
+    assert (get_state(letter), letter.held_by_group) == (ON_HOLD, group.pk)
+
+    change(group, operator, RELEASE)
+    assert get_state(letter) == OPEN
+
+
+def test_reopening_a_redelivered_letter_keeps_its_own_hold(operator):
+    letter = create_recent_letter(status=RecoveryStatus.REDELIVERED, **HOLD)
+
+    services.change_letter(dead_letter_id=letter.pk, user=operator, action="reopen")
+
+    assert get_state(letter) == ON_HOLD
+
+
+def time_out(letter: DeadLetter, sql: Any) -> None:
+    sql("DELETE FROM wh_inbox")
+    sql("SELECT deadletters_hold_lost_letters(10, interval '0')")
+    assert get_state(letter)[0] == RecoveryStatus.HELD
+
+
+@pytest.fixture
+def recovering_letter(operator, sql):
+    move_with_sql(insert_row("wh_inbox"))
+    refingerprint.update_groups()
+    RecoveryPolicy.objects.update(is_automatic=True, max_recoveries=3)
+    letter = DeadLetter.objects.get()
+    assert services.recover(dead_letter_id=letter.pk, user=operator).is_sent
+    return letter
+
+
+def test_retry_now_does_not_release_a_letter_from_its_group(operator, recovering_letter, sql):
+    letter = recovering_letter
+    time_out(letter, sql)
+    change(roll_up_group(letter), operator, HOLD)
+
+    services.change_letter(dead_letter_id=letter.pk, user=operator, action="retry_now")
+    services.recover(dead_letter_id=letter.pk, user=operator)
+    time_out(letter, sql)
+
+    assert decide([letter.pk], now=timezone.now())[letter.pk].decision is Decision.GROUP_HELD
+
+
+@pytest.mark.parametrize(
+    ("steps", "status"),
+    [
+        (["time_out", "hold_group"], RecoveryStatus.HELD),
+        (["hold_group", "time_out"], RecoveryStatus.HELD),
+        (["time_out", "release_letter", "hold_group"], RecoveryStatus.PENDING),
+    ],
+)
+def test_releasing_a_group_does_not_release_a_timed_out_letter(operator, recovering_letter, sql, steps, status):
+    letter = recovering_letter
+    group = roll_up_group(letter)
+    actions = {
+        "time_out": lambda: time_out(letter, sql),
+        "hold_group": lambda: change(group, operator, HOLD),
+        "release_letter": lambda: services.change_letter(dead_letter_id=letter.pk, user=operator, action="release"),
+    }
+    for step in steps:
+        actions[step]()
+
+    change(group, operator, RELEASE)
+
+    assert (get_state(letter), letter.held_by_group) == ((status, Disposition.NONE), None)
 
 
 def test_release_reschedules_letters_by_policy(operator):

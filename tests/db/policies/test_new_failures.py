@@ -10,7 +10,7 @@ from django.utils import timezone
 from deadletters import tasks
 from deadletters.groups import refingerprint
 from deadletters.groups.services import change_group
-from deadletters.letters import store
+from deadletters.letters import services, store
 from deadletters.models import DeadLetter, Disposition, FailureGroup, RecoveryPolicy, RecoveryRun, RecoveryStatus
 from deadletters.policies import apply
 from queues.core.dead_letters import FailedMessage, RejectedMessage
@@ -230,3 +230,42 @@ def test_each_letter_of_a_batch_gets_the_decision_of_its_own_group_and_policy(sq
 
     letters = DeadLetter.objects.values_list("error_fingerprint", "failure_reason", "recovery_status")
     assert set(letters) == {(*key, status) for key, status in statuses.items()}
+
+
+def import_old_failure(days):
+    failed_at = timezone.now() - timedelta(days=days)
+    MemoryConnector("memory").add(
+        identity="1", failure_id=str(days), failure=Failure(message=ERROR), failed_at=failed_at
+    )
+    refingerprint.update_groups()
+    return DeadLetter.objects.get()
+
+
+@pytest.mark.parametrize("event", ["failure", "assign", "release", "policy"])
+def test_cooldown_of_an_imported_letter_counts_from_its_import(event, operator):
+    set_policies(3, cooldown=3600)
+    started_at = timezone.now()
+    letter = import_old_failure(days=3)
+
+    if event == "failure":
+        assert import_old_failure(days=2).occurrence_count == 2
+    elif event == "assign":
+        services.change_letter(dead_letter_id=letter.pk, user=operator, changes={"owner": "bob"})
+    elif event == "release":
+        for action in ("hold", "release"):
+            services.change_letter(dead_letter_id=letter.pk, user=operator, action=action)
+    else:
+        apply.enqueue_policy_update("imported", None)
+        apply.process_updates(seconds=60)
+
+    assert DeadLetter.objects.get().next_recovery_at >= started_at + timedelta(minutes=30)
+
+
+def test_assigning_a_letter_does_not_reschedule_it(operator):
+    letter = create_letter_by(fail_in_drainer)
+    later = timezone.now() + timedelta(days=2)
+    DeadLetter.objects.update(next_recovery_at=later)
+
+    services.change_letter(dead_letter_id=letter.pk, user=operator, changes={"owner": "bob"})
+
+    assert DeadLetter.objects.get().next_recovery_at == later
