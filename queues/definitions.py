@@ -228,7 +228,7 @@ def _read_early_names(app_label: str) -> set[str]:
 def _list_installed(cursor: CursorWrapper, schema: str, name: str = "") -> list[Installed]:
     cursor.execute(_INSTALLED_SQL, {"schema": schema, "name": name, "prefix": _COMMENT_PREFIX})
     major_version = cursor.db.get_database_version()[0]
-    return [Installed(*row, f"{major_version}:{digest}") for *row, digest in cursor.fetchall()]
+    return [Installed._make([*row, f"{major_version}:{digest}"]) for *row, digest in cursor.fetchall()]
 
 
 @contextmanager
