@@ -6,7 +6,7 @@ from decimal import Decimal
 from typing import Any
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from queues.core.exceptions import InvalidMessage, PayloadUnreadable
@@ -81,8 +81,19 @@ def test_json_bytes_survive_storage(payload: Any, indent: int | None, ascii_only
 
 
 @given(st.from_regex(r"-?(0|[1-9][0-9]{0,30})(\.[0-9]{1,30})?([eE][+-]?[0-9]{1,3})?", fullmatch=True))
+@example("0.10000000000000001")
+@example("1e400")
+@example("1e-400")
+@example("-0.0")
+@example("-0e-5")
+@example("10e-1")
+@example("1000000000000000000000000000001e-0")
 def test_number_literal_survives_storage(digits: str) -> None:
-    assert is_identical(store_and_decode(encode_bytes(digits.encode(), limits=LIMITS)), json.loads(digits))
+    expected = json.loads(digits)
+    if Decimal(repr(expected)) != Decimal(digits):  # A float would round it.
+        expected = Decimal(digits)
+
+    assert is_identical(store_and_decode(encode_bytes(digits.encode(), limits=LIMITS)), expected)
 
 
 def test_ordinary_payload_needs_no_raw_bytes() -> None:
