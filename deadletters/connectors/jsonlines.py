@@ -13,7 +13,7 @@ from queues.conf import conf
 from queues.core.exceptions import PayloadUnreadable
 from queues.core.failures.failure import Failure
 from queues.core.outcomes import FailureReason
-from queues.core.payloads import parse_members
+from queues.core.payloads import parse_members, read_metadata
 from queues.core.text import excerpt
 
 BATCH_SIZE = 500
@@ -85,7 +85,8 @@ def _read_lines(file: IO[bytes]) -> Iterator[tuple[int, bytes]]:
 
 def parse_line(line: bytes) -> ImportedMessage:
     """Parse the JSON object for one message. Raises `ValueError` or `PayloadUnreadable`."""
-    members = parse_members(line, limits=conf().payload_limits())
+    limits = conf().payload_limits()
+    members = parse_members(line, limits=limits)
     values: dict[str, Any] = {
         key: value for key, (value, _) in members.items() if value is not None or key == "payload"
     }
@@ -104,6 +105,8 @@ def parse_line(line: bytes) -> ImportedMessage:
     if failed_at and failed_at.tzinfo is None:
         raise ValueError('"failed_at" must include a time zone')
 
+    for key in values.keys() & {"headers", "properties"}:  # They are redelivered, so their numbers must not be rounded.
+        values[key] = read_metadata(members[key][1].decode(), limits.max_depth)
     if "payload" in values:
         body = members["payload"][1]
     else:

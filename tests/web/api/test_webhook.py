@@ -72,6 +72,15 @@ def test_binary_body_is_redelivered_exactly(webhook, redeliver):
     assert webhook.messages[0]["body_base64"] == body
 
 
+@pytest.mark.parametrize("key", ["headers", "properties"])
+def test_reported_numbers_are_redelivered_without_rounding(webhook, redeliver, key):
+    numbers = "[12345678901234567.89, 1e400, 1.5, 9007199254740993]"
+
+    redeliver(f'{{"id": "1", "type": "T", "body": "", "{key}": {{"n": {numbers}}}}}')
+
+    assert webhook.messages[0][key] == {"n": ["12345678901234567.89", "1e400", 1.5, 9007199254740993]}
+
+
 def test_repeated_report_is_ignored(reporter, webhook):
     assert [reporter.post(PATH, REPORT).json()["outcome"] for _ in range(2)] == ["created", "duplicate"]
     assert DeadLetter.objects.get().occurrence_count == 1
