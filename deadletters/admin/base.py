@@ -69,7 +69,7 @@ class TriageAdmin(ReadOnlyAdmin):
     """Edits triage fields through the same service as the dashboard, which validates and audits the change.
 
     Attributes:
-        triage_fields: The editable columns. Each must be declared on `form`, a subclass of `TriageForm`.
+        triage_fields: The editable columns. Each must be declared on `form`, a subclass of `TriageAdminForm`.
         readonly_fieldsets: The other sections of the page, as `{heading: fields}`.
     """
 

@@ -12,7 +12,7 @@ from django.db.models import Model
 from deadletters.core.digests import get_digest
 from deadletters.core.exceptions import add_service_error
 from deadletters.core.fields import ReasonField
-from deadletters.letters.forms import TriageForm as ServiceForm
+from deadletters.letters.forms import TriageForm
 
 if TYPE_CHECKING:
     _ModelForm = forms.ModelForm[Any]
@@ -26,7 +26,7 @@ def serialize_row(obj: Model) -> dict[str, Any]:
     return dict(json.loads(json.dumps(columns, cls=DjangoJSONEncoder)))
 
 
-class TriageForm(_ModelForm):
+class TriageAdminForm(_ModelForm):
     """The base of the forms for letters and groups. A service validates and saves the values; see `TriageAdmin`."""
 
     reason = ReasonField(widget=AdminTextInputWidget)
@@ -43,15 +43,15 @@ class TriageForm(_ModelForm):
             add_service_error(self, self.service_error)
 
 
-def build_triage_form(service_form: type[ServiceForm]) -> Any:
-    """Return a subclass of `TriageForm` that has the fields of a service's form, with the admin's widgets."""
+def build_triage_form(service_form: type[TriageForm]) -> Any:
+    """Return a subclass of `TriageAdminForm` that has the fields of a service's form, with the admin's widgets."""
     fields = {name: service_form.copy_field(name) for name in service_form.base_fields}
     for name, field in fields.items():
         if isinstance(field, forms.DateTimeField):
             fields[name] = forms.SplitDateTimeField(label=field.label, required=False, widget=AdminSplitDateTime)
         elif isinstance(field, forms.CharField):
             field.widget = AdminTextInputWidget({"maxlength": field.max_length})
-    return type(service_form.__name__, (TriageForm,), fields)
+    return type(service_form.__name__, (TriageAdminForm,), fields)
 
 
 class OptimisticLockForm(_ModelForm):

@@ -29,7 +29,7 @@ from queues.models import Source
 TREND_WINDOW = timedelta(days=2)
 
 
-class GroupForm(build_triage_form(GroupTriageForm)):  # type: ignore[misc]
+class GroupAdminForm(build_triage_form(GroupTriageForm)):  # type: ignore[misc]
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         states = dict.fromkeys([self.instance.state, *SETTABLE_STATES])
@@ -39,7 +39,7 @@ class GroupForm(build_triage_form(GroupTriageForm)):  # type: ignore[misc]
 
 @admin.register(FailureGroup)
 class FailureGroupAdmin(TriageAdmin):
-    form = GroupForm
+    form = GroupAdminForm
     search_fields = ("group_id",)
     search_help_text = "Search by exact group id or fingerprint."
     ordering = ("-last_seen_at", "-group_id")

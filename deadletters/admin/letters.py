@@ -47,14 +47,14 @@ class ReasonFilter(admin.SimpleListFilter):
         return queryset.filter(failure_reason=self.value()) if self.value() in allowed else queryset
 
 
-class LetterForm(build_triage_form(LetterTriageForm)):  # type: ignore[misc]
+class LetterAdminForm(build_triage_form(LetterTriageForm)):  # type: ignore[misc]
     # The service validates the action, so the choices only fill the menu.
     action = forms.CharField(required=False, widget=forms.Select, help_text="Applied when you save.")
 
 
 @admin.register(DeadLetter)
 class DeadLetterAdmin(TriageAdmin):
-    form = LetterForm
+    form = LetterAdminForm
     deferred_fields = LARGE_COLUMNS
     search_fields = ("dead_letter_id", "source_id", "stream_id", "error_fingerprint")
     ordering = ("-dead_lettered_at", "-dead_letter_id")

@@ -48,6 +48,11 @@ FIELD_CLASSES: Mapping[type, Any] = {
 """The serializer field for each kind of form field."""
 
 
+def get_field_name(column: str) -> str:
+    """Return the API's name for a triage column."""
+    return column.replace("generation", "build")
+
+
 class Body(serializers.Serializer):
     # Unknown keys are errors, because ignoring a misspelt `version` or `rate` would disable a safeguard.
     def to_internal_value(self, data: Any) -> Any:
@@ -56,20 +61,20 @@ class Body(serializers.Serializer):
         return super().to_internal_value(data)
 
 
-class Action(Body):
+class ReasonBody(Body):
     reason = serializers.CharField(
         required=False, allow_blank=True, max_length=MAX_REASON, help_text="A comment for the audit log."
     )
 
 
-class VersionedAction(Action):
+class VersionedBody(ReasonBody):
     version = serializers.IntegerField(
         source="row_version", required=False, help_text="The answer is 409 if the record has another version."
     )
 
 
-class TriageChanges(VersionedAction):
-    # Takes its fields from the service's form, which validates the values. The API says "build" for "generation".
+class TriageChanges(VersionedBody):
+    # Takes its fields from the service's form, which validates the values.
     form_class: type[TriageForm]
 
     def get_fields(self) -> dict[str, Any]:
@@ -77,7 +82,7 @@ class TriageChanges(VersionedAction):
         for column, form_field in self.form_class.base_fields.items():
             if any(field.source == column for field in fields.values()):
                 continue
-            name = column.replace("generation", "build")
+            name = get_field_name(column)
             options = {"required": False, "source": None if name == column else column}
             if isinstance(form_field, forms.ChoiceField):
                 choices: Any = form_field.choices
@@ -112,7 +117,7 @@ class NewSubjectNote(NewNote):
     id = serializers.CharField(max_length=MAX_NAME, trim_whitespace=False)
 
 
-class NewRun(Action):
+class NewRun(ReasonBody):
     """Exactly one of `letters` and `filter` is required."""
 
     letters = serializers.ListField(
@@ -150,7 +155,7 @@ class PlanOptions(Body):
     starts_at = TimeField(**CLEARABLE)
 
 
-class RunStart(VersionedAction):
+class RunStart(VersionedBody):
     count = serializers.IntegerField(
         required=False, help_text=f"The expected `totals.waiting`. Required for more than {CONFIRM_ABOVE} letters."
     )

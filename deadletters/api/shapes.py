@@ -13,9 +13,10 @@ from rest_framework.serializers import (
     UUIDField,
 )
 
-from deadletters.api.bodies import ReportedSubject
+from deadletters.api.bodies import LetterChanges, ReportedSubject, get_field_name
 from deadletters.connectors.storage import ImportOutcome
 from deadletters.filters import DISPOSITIONS, STATUSES
+from deadletters.letters.forms import LetterTriageForm
 from deadletters.models import GroupState, ItemState, RunKind, RunState
 
 
@@ -97,8 +98,6 @@ class Letter(BaseLetter):
     group_id = UUIDField(allow_null=True, help_text="Null until a worker has grouped the letter.")
     fingerprint_version = IntegerField(allow_null=True)
     original_message_id = UUIDField(allow_null=True)
-    muted_until = DateTimeField(allow_null=True)
-    muted_until_build = CharField(allow_null=True)
     detail = JSONField(allow_null=True)
     subjects = ReportedSubject(many=True)
     occurrences = Occurrence(many=True)
@@ -106,6 +105,14 @@ class Letter(BaseLetter):
     metadata = JSONField(allow_null=True)
     payload_version = IntegerField()
     payload = JSONField(allow_null=True)
+
+    def get_fields(self) -> dict[str, object]:
+        fields: dict[str, object] = super().get_fields()
+        changes = LetterChanges().get_fields()
+        for name in map(get_field_name, LetterTriageForm.base_fields):
+            changes[name].required = True  # A response always has it.
+            fields.setdefault(name, changes[name])
+        return fields
 
 
 class Outcome(Serializer):

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
+from datetime import datetime
 from http import HTTPStatus
 from typing import Any
 from uuid import UUID
@@ -37,6 +38,7 @@ from deadletters.groups.queries.group_rows import build_rows
 from deadletters.groups.services import change_group
 from deadletters.letters import services
 from deadletters.letters.actions import ACTIONS
+from deadletters.letters.forms import LetterTriageForm
 from deadletters.letters.queries import detail, listing
 from deadletters.models import DeadLetter, DeadLetterSubject, Note
 from deadletters.recovery import services as run_services
@@ -120,7 +122,7 @@ class LetterRecover(Endpoint):
     @Operation(
         id="recover_letter",
         permissions=(VIEW, ACTIONS["recover"].permission),
-        body=bodies.VersionedAction,
+        body=bodies.VersionedBody,
         response=shapes.Outcome,
         status=HTTPStatus.ACCEPTED,
     )
@@ -244,7 +246,7 @@ class RunStart(Endpoint):
 
 
 class RunPause(Endpoint):
-    @Operation(id="pause_run", permissions=CAN_RECOVER, body=bodies.Action, response=shapes.Run)
+    @Operation(id="pause_run", permissions=CAN_RECOVER, body=bodies.ReasonBody, response=shapes.Run)
     def post(self, request: Request, run_id: UUID, data: JSON) -> JSON:
         """Pause a run. Letters in flight still complete."""
         run_services.pause(user=request.user, run_id=run_id, **data)
@@ -252,7 +254,7 @@ class RunPause(Endpoint):
 
 
 class RunResume(Endpoint):
-    @Operation(id="resume_run", permissions=CAN_RECOVER, body=bodies.Action, response=shapes.Run)
+    @Operation(id="resume_run", permissions=CAN_RECOVER, body=bodies.ReasonBody, response=shapes.Run)
     def post(self, request: Request, run_id: UUID, data: JSON) -> JSON:
         """Resume a paused run."""
         run_services.resume(user=request.user, run_id=run_id, **data)
@@ -260,7 +262,7 @@ class RunResume(Endpoint):
 
 
 class RunStop(Endpoint):
-    @Operation(id="stop_run", permissions=CAN_RECOVER, body=bodies.Action, response=shapes.Run)
+    @Operation(id="stop_run", permissions=CAN_RECOVER, body=bodies.ReasonBody, response=shapes.Run)
     def post(self, request: Request, run_id: UUID, data: JSON) -> JSON:
         """Stop a run, or discard one that has not started. Unsent letters are skipped."""
         run_services.stop(user=request.user, run_id=run_id, **data)
@@ -298,13 +300,20 @@ def _serialize_page(page: CursorPage[Any], rows: Iterable[JSON]) -> JSON:
 def _serialize_letter(dead_letter_id: UUID) -> JSON:
     letter = detail.get_letter(dead_letter_id)
     group = lookup.get_by_fingerprint(letter.error_fingerprint or "", letter.error_fingerprint_version)
-    return {
+    data = {
         **export_letters.serialize_detail(letter),
         "version": letter.row_version,
         "group_id": group and str(group.pk),
-        "muted_until": format_time(letter.muted_until),
-        "muted_until_build": letter.muted_until_generation and mask_text(letter.muted_until_generation),
     }
+    for column in LetterTriageForm.base_fields:
+        data.setdefault(bodies.get_field_name(column), _serialize_value(getattr(letter, column)))
+    return data
+
+
+def _serialize_value(value: object) -> object:
+    if isinstance(value, datetime):
+        return format_time(value)
+    return mask_text(value) if isinstance(value, str) else value
 
 
 def _serialize_group(group_id: UUID) -> JSON:

@@ -27,7 +27,8 @@ class Action:
 
     Attributes:
         name: The action's name in forms, the API and the CLI.
-        permission: Needed in every interface. An action that makes a handler run must need `permissions.RECOVER`.
+        permission: Needed in every interface. An action that sends a message whatever the recovery policy says must
+            need `permissions.RECOVER`.
         statuses: The statuses in which the action is allowed.
         values: The new values of the letter's columns. A function is called without arguments.
         fields: The fields of `LetterTriageForm` that the user enters.
@@ -54,13 +55,13 @@ class Action:
     icon: str = ""
     key: str = ""
 
-    def get_obstacle(self, letter: DeadLetter) -> str | None:
+    def get_blocking_status(self, letter: DeadLetter) -> str | None:
         """Return the name of the letter's status, such as "given_up", if it does not allow this action."""
         return None if letter.recovery_status in self.statuses else _STATUS_NAMES[letter.recovery_status]
 
     def check_status(self, letter: DeadLetter, error_field: str = "action") -> None:
         """Raise `ValidationError`, with the code "wrong_status", unless the letter's status allows this action."""
-        if status := self.get_obstacle(letter):
+        if status := self.get_blocking_status(letter):
             message = _("“%(action)s” is not possible: the letter is %(status)s.")
             params = {"action": self.label, "status": get_label(status)}
             raise ValidationError({error_field: ValidationError(message % params, code="wrong_status")})
@@ -70,7 +71,9 @@ class Action:
 
     def applies_to(self, letter: DeadLetter) -> bool:
         """Return True if the action is allowed, and the letter does not already have its `values`."""
-        return not self.get_obstacle(letter) and bool(not self.values or get_differences(letter, self.get_values()))
+        return not self.get_blocking_status(letter) and bool(
+            not self.values or get_differences(letter, self.get_values())
+        )
 
     def has_button_for(self, status: int | None) -> bool:
         """Return True if the dashboard offers the action for letters in a status. None stands for any status."""

@@ -58,6 +58,9 @@ class TriageForm(forms.Form):
         self.instance = instance
         self.unknown = sorted(changes.keys() - self.fields.keys())
         self.fields = {name: field for name, field in self.fields.items() if name in changes}
+        for field in self.fields.values():
+            if isinstance(field, forms.BooleanField):
+                field.widget = forms.TextInput()  # A checkbox would read "0" from the command line as True.
         self.fields["reason"] = ReasonField()
 
     @classmethod
@@ -104,6 +107,7 @@ class GroupTriageForm(TriageForm):
         help_text=_("None or hold. A group's hold covers its current and future letters without their own decision."),
         choices=[(choice.value, choice.label) for choice in (Disposition.NONE, Disposition.HOLD_INDEFINITELY)],
         coerce=int,
+        error_messages={"invalid_choice": _("The decision for a group must be none or hold.")},
     )
     muted_until_count = forms.IntegerField(
         label=_("Mute until count"),

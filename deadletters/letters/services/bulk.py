@@ -106,10 +106,10 @@ def bulk_triage(
                 request = {"action": action, "letters": len(letter_ids), "scope": mask_text(make_storable(description))}
                 started_at = log.record(actor=actor, action="bulk_triage", after=request, reason=reason).at
             letters = list(DeadLetter.objects.filter(pk__in=batch).locked().only(*TRIAGE_COLUMNS))
-            allowed = [letter for letter in letters if not rule.get_obstacle(letter)]
+            allowed = [letter for letter in letters if not rule.get_blocking_status(letter)]
             changed = _add_notes(allowed, note, actor, reason) if note else save_values(allowed, values, actor, reason)
         changed_ids.extend(changed)
-        skipped += Counter(get_label(status) for status in map(rule.get_obstacle, letters) if status)
+        skipped += Counter(get_label(status) for status in map(rule.get_blocking_status, letters) if status)
         skipped += Counter({_("already up to date"): len(allowed) - len(changed), _("gone"): len(batch) - len(letters)})
     return BulkResult(ids=changed_ids, skipped=dict(skipped), started_at=started_at)
 

@@ -155,7 +155,7 @@ def _check_editable(letter: DeadLetter) -> None:
     if letter.origin and letter.origin.get("is_read_only"):
         problem = _("cannot be edited: its source can only recover the original message")
         raise field_error("payload", problem, code="read_only_source")
-    if status := EDIT.get_obstacle(letter):
+    if status := EDIT.get_blocking_status(letter):
         problem = _("cannot be edited: the letter is %(status)s") % {"status": get_label(status)}
         raise field_error("payload", problem, code=status)
 

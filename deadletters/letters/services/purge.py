@@ -86,7 +86,7 @@ def purge_letters(
     if row_version is not None and any(letter.row_version != row_version for letter in letters):
         raise StaleChange
 
-    outcomes = {letter.pk: status for letter in letters if (status := ACTIONS["purge"].get_obstacle(letter))}
+    outcomes = {letter.pk: status for letter in letters if (status := ACTIONS["purge"].get_blocking_status(letter))}
     allowed = [letter_id for letter_id in ids if letter_id not in outcomes]
     with connection.cursor() as cursor:
         cursor.execute("SELECT dead_letter_id, outcome FROM deadletters_purge(%s, %s)", [allowed, unblock_streams])

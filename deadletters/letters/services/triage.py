@@ -30,11 +30,11 @@ from queues.core.text import make_storable
 from queues.models import Source
 
 _ACTION_BY_DISPOSITION: Mapping[object, str] = {
-    Disposition.NONE: "release",
-    Disposition.RETRY_NOW: "retry_now",
-    Disposition.HOLD_INDEFINITELY: "hold",
-    Disposition.MARK_PERMANENTLY_FAILED: "give_up",
+    action.values["operator_disposition"]: name
+    for name, action in reversed(TRIAGE_ACTIONS.items())
+    if "operator_disposition" in action.values
 }
+"""The first action in the table that sets each disposition."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -68,7 +68,7 @@ def recover(*, dead_letter_id: UUID, user: Any, reason: str = "", row_version: i
     action = ACTIONS["recover"]
     actor = authorize(user, action.permission)
     letter = _lock_letter(dead_letter_id, row_version)
-    result = RecoverResult(action.get_obstacle(letter) or transitions.recover(letter.pk, actor.name) or "")
+    result = RecoverResult(action.get_blocking_status(letter) or transitions.recover(letter.pk, actor.name) or "")
     log.record(actor=actor, action="recover", dead_letter_id=letter.pk, after={"outcome": str(result)}, reason=reason)
     if result is not RecoverResult.SENT:
         recoveries = letter.occurrences.exclude(recovery_sent_at=None).order_by("number")

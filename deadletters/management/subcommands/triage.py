@@ -99,7 +99,7 @@ def handle_triage(context: Context) -> int:
     except ValidationError as exc:
         raise UsageError(_describe_error(exc)) from exc
     before, after = changed.as_json()
-    summary = ", ".join(f"{name.replace('_', ' ')}: {before[name] or '-'} → {after[name] or '-'}" for name in after)
+    summary = ", ".join(_describe_change(name, before[name], after[name]) for name in after)
     context.write_result({"before": before, "after": after}, summary or "No changes.")
     return SUCCESS
 
@@ -120,6 +120,10 @@ def _get_changes(options: Namespace) -> dict[str, Any]:
             raise UsageError(f"--decision must be one of {', '.join(DISPOSITIONS)}.")
         changes["operator_disposition"] = DISPOSITIONS[name]
     return changes
+
+
+def _describe_change(column: str, *values: object) -> str:
+    return f"{column.replace('_', ' ')}: " + " → ".join("-" if value is None else str(value) for value in values)
 
 
 def _describe_error(error: ValidationError) -> str:

@@ -10,6 +10,7 @@ from urllib.parse import urlencode
 
 from django import forms
 from django.core.exceptions import ValidationError
+from django.core.validators import EMPTY_VALUES
 from django.urls import reverse
 from django.utils import timezone
 from django.utils.translation import gettext_lazy as _
@@ -59,7 +60,7 @@ def describe_state(letter: DeadLetter) -> dict[str, str]:
     return {str(label): mask_text(str(value or "")) for label, value in values.items()}
 
 
-class LetterForm(ActionForm):
+class LetterActionForm(ActionForm):
     """An action on one letter. When handling a submission, lock `letter` so that it cannot change after the check."""
 
     action: Action
@@ -87,7 +88,7 @@ class LetterForm(ActionForm):
         return changes
 
 
-class RecoverForm(LetterForm):
+class RecoverForm(LetterActionForm):
     """Recovers a letter. A request without any fields, as a script would send, applies to the current state."""
 
     action = ACTIONS["recover"]
@@ -97,7 +98,7 @@ class RecoverForm(LetterForm):
         self.fields["digest"].required = bool(self.data.keys() - {"csrfmiddlewaretoken"})
 
 
-class TriageActionForm(LetterForm):
+class TriageActionForm(LetterActionForm):
     """Any triage action. Fields start with the letter's values."""
 
     decision = forms.CharField(widget=forms.HiddenInput, required=False)
@@ -116,11 +117,12 @@ class TriageActionForm(LetterForm):
 
     def clean(self) -> None:
         names = self.action.fields
-        if names and not self.errors and not any(self.cleaned_data[name] or self.initial[name] for name in names):
+        values = [source.get(name) for source in (self.cleaned_data, self.initial) for name in names]
+        if names and not self.errors and all(value in EMPTY_VALUES for value in values):
             self.add_error(names[0], ValidationError(_("Enter a value."), code="required"))
 
 
-class EditForm(LetterForm):
+class EditForm(LetterActionForm):
     """Edits a payload in two steps. `previewed` is the digest of the text whose diff was shown."""
 
     action = ACTIONS["edit"]
@@ -154,13 +156,13 @@ class EditForm(LetterForm):
         return bool(self.cleaned_data["previewed"] == digest)
 
 
-class RestoreForm(LetterForm):
+class RestoreForm(LetterActionForm):
     action = ACTIONS["edit"]
 
     reason = ReasonField(required=True)
 
 
-class PurgeForm(LetterForm):
+class PurgeForm(LetterActionForm):
     action = ACTIONS["purge"]
 
     unblock_stream = forms.BooleanField(label=_("Unblock the stream if this letter blocks it"), required=False)

@@ -6,6 +6,7 @@ from uuid import UUID
 
 from django.contrib import messages
 from django.core.exceptions import ValidationError
+from django.core.validators import EMPTY_VALUES
 from django.http import HttpRequest, HttpResponse
 from django.shortcuts import render
 from django.utils.timezone import get_current_timezone
@@ -49,7 +50,7 @@ def recover(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     letter = get_letter_or_404(dead_letter_id, lock=True)
     form = RecoverForm(letter, request.POST)
     # If the status forbids a recovery, the service gives the better explanation and audits the attempt.
-    if form.is_valid() if form.action.get_obstacle(letter) else form.is_valid_and_current():
+    if form.is_valid() if form.action.get_blocking_status(letter) else form.is_valid_and_current():
         response = services.recover(dead_letter_id=letter.pk, user=request.user)
         if response.is_sent:
             return _succeed(request, letter, describe_recovery(response))
@@ -117,7 +118,7 @@ def describe_triage(action: Action, letter: DeadLetter, changed: services.Change
         return _("Nothing was changed.")
     if letter.recovery_status == RecoveryStatus.RECOVERING and "operator_disposition" in changed.after:
         return _("Saved. The decision applies if the message fails again.")
-    if action.fields and not any(changed.after.values()):
+    if action.fields and all(value in EMPTY_VALUES for value in changed.after.values()):
         return _("Cleared.")
     return f"{action.past_label} {letter_count(1)}."
 

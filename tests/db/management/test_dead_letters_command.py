@@ -158,6 +158,8 @@ def test_triage_sets_and_clears_fields():
         (["ID", "--mute-until=soon"], "--mute-until"),
         (["ID", "--ticket=x"], "Ticket"),
         (["--group=ID", "--decision=retry"], "--decision"),
+        (["--group=ID", "--decision=give_up"], "none or hold"),
+        (["--group=ID", "--decision=retry_now"], "none or hold"),
         (["--group=ID", "--mute-until-count=many"], "--mute-until-count"),
     ],
 )
