@@ -16,6 +16,7 @@ from kombu.serialization import registry
 from psycopg import IsolationLevel
 
 from queues.conf import UNVERSIONED, conf, dead_letter_store
+from queues.definitions import get_app_labels
 from queues.migrating import describe_drift
 from queues.routers import APP_LABELS
 from queues.schedule import PERIODIC_TASKS
@@ -108,8 +109,9 @@ def check_schema(*, databases: Sequence[str] | None = None, **_: Any) -> list[Ch
     """Check that the database matches the code. These are warnings, because an error would prevent `migrate`."""
     if DEFAULT_DB_ALIAS not in (databases or ()) or connection.vendor != "postgresql":
         return []
-    if not any(app_label == "queues" for app_label, _name in MigrationRecorder(connection).applied_migrations()):
-        return []  # The first `migrate`, or tests that skip migrations.
+    applied = MigrationRecorder(connection).applied_migrations()
+    if not {app_label for app_label, _name in applied}.issuperset(get_app_labels()):
+        return []  # The first `migrate`, a removal, or tests that skip migrations.
     hint = "`migrate` fixes this. It needs the newest installed version, and the role that owns the tables."
     if drift := describe_drift():
         message = f"The database is not ready for this version of Deadletters. {drift}."

@@ -128,10 +128,10 @@ class HostProject:
             cursor = connection.execute(statement, params)
             return cursor.fetchall() if cursor.description else []
 
-    def run_guide(self, title: str, page: str) -> None:
-        """Run the `python` commands in a guide's code block."""
-        for command in read_guide_block(title, page).splitlines():
-            self.run(*shlex.split(command)[1:])
+    def run_guide(self, title: str, page: str) -> str:
+        """Run the `python` commands in a guide's code block, and return their standard error."""
+        commands = read_guide_block(title, page).splitlines()
+        return "".join(self.run(*shlex.split(command)[1:]).stderr for command in commands)
 
     def start(self, *arguments: str) -> subprocess.Popen[bytes]:
         """Start `python -m ARGUMENTS` in the background. It is killed with the project and logs to `processes.log`."""

@@ -166,7 +166,7 @@ def test_removal_restores_the_schema_permissions_and_schedule(new_host):
     """)
     new_host.query("SELECT move_to_dead_letters(NULL, 'wh_inbox', message_id, 2, 'no', NULL, 'b') FROM wh_inbox")
 
-    new_host.run_guide("Unapply the migrations", "uninstall.md")
+    assert "queues.W010" not in new_host.run_guide("Unapply the migrations", "uninstall.md")
     new_host.query(read_guide_block("Drop the extension", "uninstall.md"))
 
     assert read_state() == before
