@@ -53,6 +53,11 @@ SELECT pg_describe_object('pg_class'::regclass, r.ev_class, 0)
 UNION
 SELECT pg_describe_object('pg_constraint'::regclass, oid, 0) FROM pg_constraint
  WHERE confrelid IN (TABLE ours) AND conrelid NOT IN (TABLE ours)
+UNION
+SELECT pg_describe_object(d.classid, d.objid, 0) FROM pg_depend d
+ WHERE d.refclassid = 'pg_class'::regclass AND d.refobjid IN (TABLE ours) AND d.deptype = 'n'
+   AND (d.classid IN ('pg_policy'::regclass, 'pg_proc'::regclass) OR d.classid = 'pg_trigger'::regclass
+        AND d.objid IN (SELECT oid FROM pg_trigger WHERE tgname <> ALL (%(names)s)))
 """
 
 _renderers: dict[str, Callable[[], str]] = {}
@@ -157,10 +162,10 @@ def uninstall(connection: BaseDatabaseWrapper, app_label: str) -> None:
 
 
 def find_host_dependents(connection: BaseDatabaseWrapper, tables: Iterable[str]) -> set[str]:
-    """Describe the host's views and foreign keys that depend on the given tables or on our views."""
+    """Describe the host's views, foreign keys, functions, policies and triggers that use these tables or our views."""
     with _open_schema(connection) as (cursor, schema):
-        views = [item.name for item in _list_owned(cursor, schema, get_app_labels()) if item.kind == "VIEW"]
-        cursor.execute(_DEPENDENTS_SQL, {"schema": schema, "names": [*tables, *views]})
+        owned = [installed.name for installed in _list_owned(cursor, schema, get_app_labels())]
+        cursor.execute(_DEPENDENTS_SQL, {"schema": schema, "names": [*tables, *owned]})
         return {description for (description,) in cursor.fetchall()}
 
 

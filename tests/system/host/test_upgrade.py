@@ -114,9 +114,17 @@ def test_migrations_do_not_drop_the_hosts_objects(old_host):
     old_host.query("CREATE VIEW report AS TABLE wh_dead_letters")
     old_host.query("CREATE MATERIALIZED VIEW errors AS SELECT error_text FROM wh_dead_letters")
     old_host.query("CREATE TABLE tickets (letter uuid REFERENCES wh_dead_letters)")
+    old_host.query("CREATE POLICY visible ON wh_dead_letters USING (superseded_by IS NULL)")
+    old_host.query("CREATE FUNCTION total() RETURNS bigint RETURN (SELECT count(superseded_by) FROM wh_dead_letters)")
+    old_host.query(
+        "CREATE TRIGGER quiet BEFORE UPDATE OF superseded_by ON wh_dead_letters"
+        " FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger()"
+    )
 
-    assert "view report" in old_host.manage("migrate", check=False).stderr
-    old_host.query("DROP VIEW report")
+    refusal = old_host.manage("migrate", check=False).stderr
+    assert all(name in refusal for name in ("view report", "policy visible", "function total", "trigger quiet"))
+    old_host.query("DROP VIEW report; DROP POLICY visible ON wh_dead_letters; DROP FUNCTION total")
+    old_host.query("DROP TRIGGER quiet ON wh_dead_letters")
     old_host.manage("migrate")
     refusal = old_host.manage("migrate", "deadletters", "zero", check=False).stderr
 
