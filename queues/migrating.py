@@ -107,30 +107,30 @@ def _delete_related_rows(app_label: str) -> None:
 
 def guard(migration: Migration) -> None:
     """Give a planned, atomic migration a lock timeout, and make it raise a `CommandError` with advice if it fails."""
-    if migration.atomic and not any(isinstance(operation, Guarded) for operation in migration.operations):
-        migration.operations = [Guarded(migration)]  # type: ignore[misc]
+    if migration.atomic and not any(isinstance(operation, GuardedOperations) for operation in migration.operations):
+        migration.operations = [GuardedOperations(migration)]  # type: ignore[misc]
 
 
-class Guarded(SeparateDatabaseAndState):
-    """Runs all operations of a migration in a `_guarded` block."""
+class GuardedOperations(SeparateDatabaseAndState):
+    """Runs the operations of a migration with a lock timeout, and turns a failure into a `CommandError` with advice."""
 
     def __init__(self, migration: Migration) -> None:
         super().__init__(migration.operations, migration.operations)
         self.action = f"The migration {migration}"
 
     def database_forwards(self, app_label: str, schema_editor: Any, from_state: Any, to_state: Any) -> None:
-        with self._guard(schema_editor.connection, from_state):
+        with self._run_guarded(schema_editor.connection, from_state):
             super().database_forwards(app_label, schema_editor, from_state, to_state)
 
     def database_backwards(self, app_label: str, schema_editor: Any, from_state: Any, to_state: Any) -> None:
-        with self._guard(schema_editor.connection, from_state):
+        with self._run_guarded(schema_editor.connection, from_state):
             super().database_backwards(app_label, schema_editor, from_state, to_state)
 
     @contextmanager
-    def _guard(self, connection: BaseDatabaseWrapper, state: ProjectState) -> Iterator[None]:
+    def _run_guarded(self, connection: BaseDatabaseWrapper, state: ProjectState) -> Iterator[None]:
         """Also fail if the host loses an object, because Django drops tables and columns with CASCADE."""
         tables = _list_tables(state, definitions.get_app_labels())
-        with _guarded(connection, self.action):
+        with _with_lock_timeout_and_advice(connection, self.action):
             dependents = definitions.find_host_dependents(connection, tables)
             yield
             if dependents:
@@ -148,7 +148,7 @@ def _refuse_to_drop(objects: Collection[str]) -> None:
 
 
 @contextmanager
-def _guarded(connection: BaseDatabaseWrapper, action: str) -> Iterator[None]:
+def _with_lock_timeout_and_advice(connection: BaseDatabaseWrapper, action: str) -> Iterator[None]:
     """Fail rather than wait long for a lock, because later queries queue behind the wait. Needs a transaction."""
     try:
         _limit_lock_waits(connection)
@@ -181,7 +181,7 @@ def update_definitions(using: str) -> None:
         return
     migrated = _get_migrated_apps(using, MigrationRecorder(connection).applied_migrations())
     if migrated:
-        with transaction.atomic(using=using), _guarded(connection, "Replacing the SQL functions"):
+        with transaction.atomic(using=using), _with_lock_timeout_and_advice(connection, "Replacing the SQL functions"):
             definitions.install(connection, migrated)
 
 
