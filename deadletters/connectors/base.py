@@ -73,12 +73,15 @@ class Batch:
 
     Attributes:
         receipts: The tokens of redelivered messages that their consumer has processed successfully.
+        successes: The identities of messages that succeeded without a token, for example because the broker delivered
+            them twice. Their unrecovered letters get a warning that the work has been done.
         cursor: A JSON value that is saved in the same transaction and passed to the next `Connector.fetch`.
         acknowledge: Removes the batch from the source. It is called only after the transaction has committed.
     """
 
     messages: Sequence[ImportedMessage] = ()
     receipts: Sequence[str] = ()
+    successes: Sequence[str] = ()
     cursor: Any = None
     acknowledge: Callable[[], object] | None = None
 

@@ -13,7 +13,7 @@ from django.db.models.functions import Now
 
 from deadletters.connectors.base import Batch, Connector, ConnectorError
 from deadletters.connectors.receipts import confirm_recovery
-from deadletters.connectors.storage import ImportOutcome, store_messages
+from deadletters.connectors.storage import ImportOutcome, record_successes, store_messages
 from deadletters.models import ConnectorState
 from queues.core.redaction import mask_and_truncate
 from queues.core.text import escape_controls
@@ -85,6 +85,7 @@ def store_batch(connector: Connector, batch: Batch) -> Counter[ImportOutcome]:
         stored = store_messages(connector, batch.messages)
         for token in sorted(batch.receipts):
             confirm_recovery(token)
+        record_successes(connector, batch.successes)
         if batch.cursor is not None:
             _update_state(connector, cursor=batch.cursor)
     return Counter(message.outcome for message in stored)

@@ -20,7 +20,7 @@ from deadletters.connectors import typed_json
 from deadletters.connectors.base import Connector, ImportedMessage
 from deadletters.connectors.subjects import add_subjects
 from deadletters.core import wakeups
-from deadletters.models import ConnectorState
+from deadletters.models import ConnectorState, DeadLetter
 from deadletters.parsing.fingerprints import CUSTOM_KEY, Fingerprint, compute_fingerprint
 from queues import hooks
 from queues.conf import conf
@@ -40,6 +40,8 @@ _MIN_TIME = datetime(1970, 1, 1, tzinfo=UTC)
 _MAX_TIME = datetime(9000, 1, 1, tzinfo=UTC)
 _MAX_NOTICE_LENGTH = 1_000
 _MAX_TYPE_LENGTH = MAX_NAME_LENGTH - 100
+
+SUCCESS_WARNING = "Another delivery of this message has succeeded. Recovering it would repeat the work."
 
 _FIND_LETTERS_SQL = """
 SELECT l.dead_letter_id, l.source_table, l.source_id, l.message_type, l.destination,
@@ -100,10 +102,9 @@ class _Entry:
 
     @classmethod
     def build(cls, index: int, message: ImportedMessage) -> "_Entry":
-        # json.dumps() escapes characters that neither uuid5() nor PostgreSQL accepts.
-        identity = json.dumps(message.identity)[1:-1] if message.identity else None
+        identity = _escape(message.identity) if message.identity else None
         digest = sha256(json.dumps([message.type, message.destination or None]).encode() + message.body).hexdigest()
-        source_id = as_uuid(identity) or (uuid5(_NAMESPACE, identity) if identity else uuid7())
+        source_id = _get_source_id(identity) if identity else uuid7()
         alternative_id = UUID(int=source_id.int ^ int(digest[:32], 16))
         import_key = uuid5(_NAMESPACE, json.dumps([message.identity, message.token, message.failure_id], default=str))
         token = RecoveryToken.parse(message.token)
@@ -150,6 +151,31 @@ def store_messages(connector: Connector, messages: Sequence[ImportedMessage]) ->
     if counts[ImportOutcome.REOPENED]:
         wakeups.wake_dispatcher()
     return [results[index] for index in range(len(messages))]
+
+
+@transaction.atomic
+def record_successes(connector: Connector, identities: Sequence[str]) -> None:
+    """Warn on the unrecovered letters of messages that have succeeded without a token. See `Batch.successes`."""
+    if not identities:
+        return
+    source_ids = [_get_source_id(_escape(identity)) for identity in identities]
+    letters = DeadLetter.objects.filter(source_table=connector.name, source_id__in=source_ids).unrecovered()
+    for letter_id, origin in letters.locked().values_list("pk", "origin"):
+        if SUCCESS_WARNING not in (warnings := origin.get("warnings", [])):
+            DeadLetter.objects.filter(pk=letter_id).update(
+                origin={**origin, "warnings": [SUCCESS_WARNING, *warnings]},
+                next_recovery_at=None,
+                row_version=F("row_version") + 1,
+            )
+
+
+def _escape(identity: str) -> str:
+    """Escape the characters that neither uuid5() nor PostgreSQL accepts."""
+    return json.dumps(identity)[1:-1]
+
+
+def _get_source_id(identity: str) -> UUID:
+    return as_uuid(identity) or uuid5(_NAMESPACE, identity)
 
 
 def _store_distinct(connector: Connector, entries: list[_Entry], results: dict[int, StoredMessage]) -> list[_Entry]:

@@ -7,15 +7,16 @@ import pytest
 from django.core.exceptions import ImproperlyConfigured
 from django.utils import timezone
 
-from deadletters.connectors import ConnectorError
-from deadletters.connectors.importer import run_import
-from deadletters.connectors.storage import store_messages
+from deadletters.connectors import Batch, ConnectorError
+from deadletters.connectors.importer import run_import, store_batch
+from deadletters.connectors.storage import SUCCESS_WARNING, store_messages
 from deadletters.groups.refingerprint import update_groups
 from deadletters.models import (
     ConnectorState,
     DeadLetter,
     FailureGroup,
     RecoveryPolicy,
+    RecoveryStatus,
     SourceCount,
     SubjectCount,
 )
@@ -110,6 +111,20 @@ def test_token_copied_to_another_message_does_not_reopen_the_letter(memory, oper
 
     letter.refresh_from_db()
     assert (DeadLetter.objects.count(), letter.occurrence_count) == (2, 1)
+
+
+def test_success_without_a_token_adds_one_warning_and_cancels_the_automatic_retry(memory):
+    RecoveryPolicy.objects.filter(cause="imported").update(is_automatic=True)
+    letter, other = memory.add(identity="a"), memory.add(identity="b")
+
+    for _ in range(2):
+        store_batch(memory, Batch(successes=["a", "unknown\x00"]))
+
+    letter.refresh_from_db()
+    other.refresh_from_db()
+    assert letter.origin["warnings"] == [SUCCESS_WARNING]
+    assert (letter.recovery_status, letter.next_recovery_at) == (RecoveryStatus.PENDING, None)
+    assert "warnings" not in other.origin
 
 
 def test_hostile_content_is_stored(memory):
