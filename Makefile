@@ -10,8 +10,9 @@
 #   clean     Delete the virtual environments and caches, but not the data directory.
 #
 #   system-packages  As root on Debian, install the programs that some tests need, such as Chromium and RabbitMQ.
+#   rabbitmq4        Install RabbitMQ 4 from conda-forge with micromamba. Its tests are skipped without it.
 .DEFAULT_GOAL := run
-.PHONY: run test test-all lint bench soak recovery clean system-packages
+.PHONY: run test test-all lint bench soak recovery clean system-packages rabbitmq4
 
 PYTHONS = python3 python3.14 python3.13 python3.12 python3.11
 PY = .venv/bin/python
@@ -32,6 +33,13 @@ test-all: $(INSTALLED)
 
 system-packages:
 	@tests/system-packages.sh install
+
+rabbitmq4: .venv-rabbitmq4/bin/rabbitmq-server
+
+.venv-rabbitmq4/bin/rabbitmq-server:
+	@command -v micromamba >/dev/null || { echo "Installing RabbitMQ 4 needs micromamba." >&2; exit 1; }
+	micromamba create --yes --quiet --override-channels --channel conda-forge --prefix "$(CURDIR)/.venv-rabbitmq4" \
+	  'rabbitmq-server=4.2' >/dev/null
 
 lint: $(INSTALLED)
 	$(PY) -m ruff format --check .

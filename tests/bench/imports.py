@@ -50,7 +50,7 @@ def rabbitmq_import(bench: Bench) -> None:
     count = bench.size(100_000)
     directory = Path(os.environ["BENCH_DIR"], "rabbitmq")
     directory.mkdir()
-    with closing(rabbitmq.Node(directory, rabbitmq.find_start_script())) as node:
+    with closing(rabbitmq.Node(directory, rabbitmq.find_start_script(3))) as node:
         node.start()
         cases = {name: partial(measure, name, node.url, count) for name in IMPORTERS}
         rates = bench.measure("messages/s", cases)

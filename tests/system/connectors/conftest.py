@@ -1,11 +1,7 @@
 """Real servers for the connector tests. Each fixture that returns a source also configures its connector."""
 
-import os
-import socket
-import subprocess
-import sys
 from collections.abc import Callable, Iterator
-from contextlib import closing, suppress
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -17,39 +13,7 @@ from deadletters.connectors.registry import get_connector
 from queues import circuits
 from tests.support.connector_sources import CelerySource, RabbitMQSource, Source, SQSSource, WhizbangSource
 from tests.support.factories import create_user
-from tests.support.workers import database_url, eventually
-from tests.system.worker import rabbitmq
-
-
-@pytest.fixture(scope="session")
-def rabbitmq_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    script = rabbitmq.find_start_script()
-    if script is None:
-        assert "CI" not in os.environ, "CI requires rabbitmq-server"
-        pytest.skip("rabbitmq-server is not installed")
-    with closing(rabbitmq.Node(tmp_path_factory.mktemp("rabbitmq"), script)) as node:
-        node.start()
-        yield node.url
-
-
-@pytest.fixture(scope="session")
-def sqs_url() -> Iterator[str]:
-    """Start moto's server."""
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        port = listener.getsockname()[1]
-
-    def accepts_connections() -> bool:
-        with suppress(OSError), socket.create_connection(("127.0.0.1", port)):
-            return True
-        return False
-
-    command = [sys.executable, "-m", "moto.server", "--host", "127.0.0.1", "--port", str(port)]
-    with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as server:
-        try:
-            eventually(accepts_connections, "moto accepts connections")
-            yield f"http://127.0.0.1:{port}"
-        finally:
-            server.kill()
+from tests.support.workers import database_url
 
 
 @pytest.fixture

@@ -5,18 +5,41 @@ import shutil
 import signal
 import socket
 import subprocess
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
 from pathlib import Path
 
+import pytest
 from kombu import Connection
 
 from tests.support.workers import eventually
 
+# Created by `make rabbitmq4`.
+CONDA_PREFIX = Path(__file__).parents[3] / ".venv-rabbitmq4"
+# Without busy waiting, an idle node leaves the processors to the tests.
+_ERLANG_OPTIONS = "+sbwt none +sbwtdcpu none +sbwtdio none -kernel inet_dist_use_interface {127,0,0,1}"
 
-def find_start_script() -> Path | None:
-    """Return the path of the start script, if installed. Debian's wrapper on PATH only runs as root."""
+
+def find_start_script(version: int) -> Path | None:
+    """Return the start script of RabbitMQ 3 or 4, if installed. Debian's wrapper on PATH only runs as root."""
+    if version == 4:
+        script = CONDA_PREFIX / "lib/rabbitmq/sbin/rabbitmq-server"
+        return script if script.exists() else None
     debian_scripts = sorted(Path("/usr/lib/rabbitmq/lib").glob("rabbitmq_server-*/sbin/rabbitmq-server"))
     on_path = shutil.which("rabbitmq-server")
     return debian_scripts[-1] if debian_scripts else Path(on_path) if on_path else None
+
+
+@contextmanager
+def run_node(directory: Path, version: int) -> Iterator["Node"]:
+    """Start a node. Skip the test if that version is not installed, except in CI."""
+    script = find_start_script(version)
+    if script is None:
+        assert "CI" not in os.environ, f"CI requires RabbitMQ {version}"
+        pytest.skip(f"RabbitMQ {version} is not installed")
+    with closing(Node(directory, script)) as node:
+        node.start()
+        yield node
 
 
 def _free_ports(count: int) -> list[int]:
@@ -78,8 +101,10 @@ class Node:
 
     def _environment(self) -> dict[str, str]:
         directory = str(self.directory)
+        # RabbitMQ 4 needs the Erlang that was installed with it.
+        erlang = [str(CONDA_PREFIX / "bin")] if self.script.is_relative_to(CONDA_PREFIX) else []
         return {
-            "PATH": os.environ["PATH"],
+            "PATH": os.pathsep.join([*erlang, os.environ["PATH"]]),
             "HOME": directory,
             "ERL_EPMD_ADDRESS": "127.0.0.1",
             "ERL_EPMD_PORT": str(self._epmd_port),
@@ -87,7 +112,7 @@ class Node:
             "RABBITMQ_NODE_IP_ADDRESS": "127.0.0.1",
             "RABBITMQ_NODE_PORT": str(self.port),
             "RABBITMQ_DIST_PORT": str(self._distribution_port),
-            "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": "-kernel inet_dist_use_interface {127,0,0,1}",
+            "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": _ERLANG_OPTIONS,
             "RABBITMQ_CONF_ENV_FILE": f"{directory}/none",
             "RABBITMQ_CONFIG_FILE": f"{directory}/none",
             "RABBITMQ_ENABLED_PLUGINS_FILE": f"{directory}/plugins",

@@ -1,7 +1,6 @@
 """Publishing and receiving with real RabbitMQ and Valkey servers, including crashes and lost replies."""
 
 import json
-import os
 import shutil
 import signal
 import tempfile
@@ -47,16 +46,9 @@ class Broker:
 
 @pytest.fixture(scope="module")
 def rabbit(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Broker]:
-    script = rabbitmq.find_start_script()
-    if script is None:
-        assert "CI" not in os.environ, "CI requires rabbitmq-server"
-        pytest.skip("rabbitmq-server is not installed")
-    node = rabbitmq.Node(tmp_path_factory.mktemp("rabbitmq"), script)
-    try:
-        node.start()
+    """These tests kill the node, so they do not share one with the others."""
+    with rabbitmq.run_node(tmp_path_factory.mktemp("rabbitmq"), 3) as node:
         yield Broker(url=node.url, kill=lambda: node.stop(signal.SIGKILL), start=node.start, control=node.control)
-    finally:
-        node.close()
 
 
 @pytest.fixture(scope="module")
