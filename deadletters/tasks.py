@@ -105,7 +105,9 @@ def import_letters(name: str | None = None) -> None:
                 import_letters.apply_async([connector.name], queue=DISPATCHER.queue, expires=IMPORT_INTERVAL_SECONDS)
         return
     with suppress(ConnectorError):  # The importer has logged it and saved it for the Sources page.
-        importer.run_import(get_connector(name), seconds=IMPORT_INTERVAL_SECONDS)
+        if importer.run_import(get_connector(name), seconds=IMPORT_INTERVAL_SECONDS).has_more:
+            # The import that was due meanwhile found this one running.
+            import_letters.apply_async([name], queue=DISPATCHER.queue, expires=IMPORT_INTERVAL_SECONDS)
 
 
 @receiver(worker_busy)

@@ -77,6 +77,9 @@ class Batch:
             them twice. Their unrecovered letters get a warning that the work has been done.
         cursor: A JSON value that is saved in the same transaction and passed to the next `Connector.fetch`.
         acknowledge: Removes the batch from the source. It is called only after the transaction has committed.
+        warnings: Sentences about a problem with the source that does not stop the import. The Sources page shows them.
+            Repeat them in every import for as long as they apply, in an empty batch if necessary.
+        is_incomplete: The source has failures that this import cannot fetch, so it must not be shown as up to date.
     """
 
     messages: Sequence[ImportedMessage] = ()
@@ -84,6 +87,8 @@ class Batch:
     successes: Sequence[str] = ()
     cursor: Any = None
     acknowledge: Callable[[], object] | None = None
+    warnings: Sequence[str] = ()
+    is_incomplete: bool = False
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -118,6 +123,8 @@ class Connector:
         name: The key in the CONNECTORS setting. It is the source of the connector's letters.
         label: The name of the other system, for display.
         polls: Whether the periodic task and `dead_letters import` call `fetch`.
+        imports_exclusively: Whether only one import runs at a time. Turn it off if each host has its own failures to
+            import. Such a connector cannot use a cursor.
         supports_edits: Whether `redeliver` can send an edited body.
         sends_receipts: Whether consumers confirm every success. If so, a redelivered letter stays in Recovering until
             its receipt arrives or times out. Otherwise it becomes Redelivered (unconfirmed) immediately.
@@ -125,6 +132,7 @@ class Connector:
 
     label: ClassVar[str] = ""
     polls: ClassVar[bool] = True
+    imports_exclusively: ClassVar[bool] = True
     supports_edits: ClassVar[bool] = True
     sends_receipts: bool = False
 

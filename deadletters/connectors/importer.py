@@ -2,13 +2,16 @@
 
 import time
 from collections import Counter
-from collections.abc import Callable
-from contextlib import closing, suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
+from datetime import datetime, timedelta
 from typing import Any
+from uuid import uuid4
 
 import structlog
 from django.db import Error, transaction
+from django.db.models import Q, QuerySet
 from django.db.models.functions import Now
 
 from deadletters.connectors.base import Batch, Connector, ConnectorError
@@ -22,14 +25,24 @@ from queues.store.controls import database_now
 log = structlog.get_logger(__name__)
 
 IMPORT_INTERVAL_SECONDS = 10
+LEASE = timedelta(seconds=60)
+"""How long an import that was killed, or is stuck in one batch, keeps other imports out."""
+WARNING_LIFETIME = timedelta(minutes=5)
+"""How long a warning outlives its last report, unless an exclusive import has found that it no longer applies."""
 MAX_ERROR_LENGTH = 1_000
+MAX_WARNINGS = 20
+
+
+class ImportRunning(ConnectorError):
+    """Another import of the connector is running."""
 
 
 @dataclass
 class ImportResult:
-    """The number of messages by outcome, and whether the time ran out before the source was empty."""
+    """The number of messages by outcome, the source's warnings, and whether the import stopped before the end."""
 
     counts: Counter[ImportOutcome] = field(default_factory=Counter)
+    warnings: list[str] = field(default_factory=list)
     has_more: bool = False
 
 
@@ -44,62 +57,122 @@ def run_import(
         on_progress: Called with the number of messages after each batch.
 
     Raises:
+        ImportRunning: Another import has the connector's lease.
         ConnectorError: The import failed. Batches that were already committed are kept.
     """
-    deadline = None if seconds is None else time.monotonic() + seconds
-    result = ImportResult()
     try:
-        # This write fails before anything is fetched if the database is read-only. Some brokers discard a message
-        # that has been fetched too often without being acknowledged.
-        started_at = database_now()
-        _update_state(connector, started_at=started_at)
-        with closing(connector.fetch(get_cursor(connector))) as batches:
-            for batch in batches:
-                result.counts += store_batch(connector, batch)
-                if batch.acknowledge:
-                    batch.acknowledge()
-                if on_progress:
-                    on_progress(len(batch.messages))
-                if deadline is not None and time.monotonic() >= deadline:
-                    result.has_more = True
-                    break
-        _update_state(connector, last_import_at=Now(), **({} if result.has_more else {"caught_up_at": started_at}))
+        with _lease(connector) as state:
+            return _import_batches(connector, state, seconds, on_progress)
+    except ImportRunning:
+        raise
     except Exception as error:
         is_expected = isinstance(error, ConnectorError)
-        text = str(error) if is_expected else f"{type(error).__name__}: {error}"
-        text = escape_controls(mask_and_truncate(text, MAX_ERROR_LENGTH))
+        text = _clean(str(error) if is_expected else f"{type(error).__name__}: {error}")
         log.warning("import_failed", connector=connector.name, error=text, exc_info=not is_expected)
         with suppress(Error):  # The database may be the cause.
-            _update_state(connector, last_error=text, last_error_at=Now())
+            ConnectorState.objects.filter(name=connector.name).update(last_error=text, last_error_at=Now())
         raise ConnectorError(text) from error
+
+
+@contextmanager
+def _lease(connector: Connector) -> Iterator[QuerySet[ConnectorState]]:
+    """Yield a query that matches the connector's state for as long as this import may change it.
+
+    The lease is a row and not a session lock, so that it works behind PgBouncer.
+    """
+    # This write fails before anything is fetched if the database is read-only. Some brokers discard a message that
+    # has been fetched too often without being acknowledged.
+    ConnectorState.objects.bulk_create([ConnectorState(name=connector.name)], ignore_conflicts=True)
+    state = ConnectorState.objects.filter(name=connector.name)
+    if not connector.imports_exclusively:
+        state.update(started_at=Now())
+        yield state
+        return
+    lease_id = uuid4()
+    available = state.filter(Q(lease_expires_at=None) | Q(lease_expires_at__lte=Now()))
+    if not available.update(lease_id=lease_id, lease_expires_at=Now() + LEASE, started_at=Now()):
+        raise ImportRunning(f"Another import is running. If it was killed, try again in {LEASE.seconds} seconds.")
+    try:
+        yield state.filter(lease_id=lease_id)
+    finally:
+        with suppress(Error):
+            state.filter(lease_id=lease_id).update(lease_id=None, lease_expires_at=None)
+
+
+def _import_batches(
+    connector: Connector,
+    state: QuerySet[ConnectorState],
+    seconds: float | None,
+    on_progress: Callable[[int], object] | None,
+) -> ImportResult:
+    started_at, start = database_now(), time.monotonic()
+    result, is_incomplete = ImportResult(), False
+    with closing(connector.fetch(get_cursor(connector))) as batches:
+        for batch in batches:
+            if warnings := [text for text in map(_clean, batch.warnings) if text not in result.warnings]:
+                result.warnings += warnings
+                _save_warnings(state, warnings, keep_since=started_at - WARNING_LIFETIME)
+            # A batch is stored even if the lease was lost, because returning it to a broker counts as a delivery.
+            with transaction.atomic(durable=True):
+                result.counts += _store(connector, batch)
+                if batch.cursor is not None:
+                    state.update(cursor=batch.cursor)
+            if batch.acknowledge:
+                batch.acknowledge()
+            if on_progress:
+                on_progress(len(batch.messages))
+            is_incomplete |= batch.is_incomplete
+
+            elapsed = time.monotonic() - start
+            if connector.imports_exclusively and not state.update(lease_expires_at=Now() + LEASE):
+                raise ImportRunning("Another import has taken over, because a batch took too long.")
+            if elapsed > LEASE.seconds:  # A long import must not look like a silent connector.
+                state.update(last_import_at=Now(), has_backlog=True)
+            if seconds is not None and elapsed >= seconds:
+                result.has_more = True
+                break
+
+    has_seen_all = connector.imports_exclusively and not result.has_more
+    if state.exclude(warnings={}).exists():
+        _save_warnings(state, result.warnings, keep_since=None if has_seen_all else started_at - WARNING_LIFETIME)
+    has_backlog = result.has_more or is_incomplete
+    state.update(last_import_at=Now(), has_backlog=has_backlog, **({} if has_backlog else {"caught_up_at": started_at}))
     return result
 
 
+@transaction.atomic
+def _save_warnings(state: QuerySet[ConnectorState], warnings: Sequence[str], *, keep_since: datetime | None) -> None:
+    """Save warnings, and remove the others unless they were reported after `keep_since`."""
+    for name, saved in state.select_for_update().values_list("name", "warnings"):
+        for text in set(warnings) - saved.keys():
+            log.warning("import_warning", connector=name, warning=text)
+        kept = {text: at for text, at in saved.items() if keep_since and at > keep_since.timestamp()}
+        current = kept | dict.fromkeys(warnings, database_now().timestamp())
+        state.update(warnings=dict(Counter(current).most_common(MAX_WARNINGS)))
+
+
+def _clean(text: str) -> str:
+    return escape_controls(mask_and_truncate(text, MAX_ERROR_LENGTH))
+
+
 def store_batch(connector: Connector, batch: Batch) -> Counter[ImportOutcome]:
-    """Commit a batch without acknowledging it, and count its messages by outcome.
+    """Commit a batch without acknowledging it or saving its cursor, and count its messages by outcome.
 
     Raises:
         RuntimeError: A transaction is already open, so the batch would not be committed on return.
     """
     with transaction.atomic(durable=True):
-        stored = store_messages(connector, batch.messages)
-        for token in sorted(batch.receipts):
-            confirm_recovery(token)
-        record_successes(connector, batch.successes)
-        if batch.cursor is not None:
-            _update_state(connector, cursor=batch.cursor)
+        return _store(connector, batch)
+
+
+def _store(connector: Connector, batch: Batch) -> Counter[ImportOutcome]:
+    stored = store_messages(connector, batch.messages)
+    for token in sorted(batch.receipts):
+        confirm_recovery(token)
+    record_successes(connector, batch.successes)
     return Counter(message.outcome for message in stored)
 
 
 def get_cursor(connector: Connector) -> Any:
     """Return the cursor of the connector's last committed batch, or None."""
     return ConnectorState.objects.filter(name=connector.name).values_list("cursor", flat=True).first()
-
-
-def _update_state(connector: Connector, **values: Any) -> None:
-    ConnectorState.objects.bulk_create(
-        [ConnectorState(name=connector.name, **values)],
-        update_conflicts=True,
-        unique_fields=["name"],
-        update_fields=list(values),
-    )

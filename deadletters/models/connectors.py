@@ -15,6 +15,10 @@ class ConnectorState(models.Model):
         last_message_at: When a failure was last stored.
         imported_count: The number of failures stored, excluding duplicates.
         last_error: The masked error of the last failed import.
+        has_backlog: The last import left failures in the source.
+        warnings: Maps each current `Batch.warnings` sentence to the Unix time at which it was last reported.
+        lease_id: Identifies the running import of a connector that imports exclusively.
+        lease_expires_at: When another import may take over. Each batch extends it.
     """
 
     name = models.CharField(max_length=50, primary_key=True)
@@ -26,6 +30,10 @@ class ConnectorState(models.Model):
     imported_count = models.BigIntegerField(db_default=0)
     last_error = models.TextField(db_default="")
     last_error_at = models.DateTimeField(null=True)
+    has_backlog = models.BooleanField(db_default=False)
+    warnings = models.JSONField(db_default=models.Value({}, models.JSONField()))
+    lease_id = models.UUIDField(null=True)
+    lease_expires_at = models.DateTimeField(null=True)
 
     class Meta:
         db_table = "deadletters_connector_states"

@@ -20,8 +20,8 @@ class SourceRow:
 
     Attributes:
         connector: None for a source that has imported letters but is not configured, such as a file.
-        health: "ok", "failing", "waiting" (no import yet), "silent", "behind", "listening" (the source pushes its
-            failures) or "unconfigured".
+        health: "ok", "failing", "waiting" (no import yet), "silent", "behind", "warning", "listening" (the source
+            pushes its failures) or "unconfigured".
     """
 
     name: str
@@ -47,7 +47,8 @@ def get_sources(now: datetime) -> list[SourceRow]:
 
     rows = []
     for name in names:
-        connector, state = connectors.get(name), states.get(name) or ConnectorState(name=name, imported_count=0)
+        connector = connectors.get(name)
+        state = states.get(name) or ConnectorState(name=name, imported_count=0, warnings={})
         rows.append(
             SourceRow(
                 name=name,
@@ -70,4 +71,8 @@ def _get_health(connector: Connector | None, state: ConnectorState, now: datetim
         return "waiting" if connector.polls else "listening"
     if state.last_import_at < now - SILENT_AFTER:
         return "silent"
-    return "ok" if state.caught_up_at and state.caught_up_at >= now - SILENT_AFTER else "behind"
+    if state.has_backlog or state.caught_up_at is None:
+        return "behind"
+    # One host's successful import says nothing about another host's error.
+    has_recent_error = state.last_error_at is not None and state.last_error_at >= now - SILENT_AFTER
+    return "warning" if state.warnings or (has_recent_error and not connector.imports_exclusively) else "ok"

@@ -29,6 +29,8 @@ def run_until_killed(config: dict[str, Any], step: str, *, database_url: str, sk
         [sys.executable, "-m", __name__, json.dumps(options)], env=environment, capture_output=True, timeout=300
     )
     assert process.returncode == -signal.SIGKILL, process.stderr.decode()
+    with connection.cursor() as cursor:  # Skip the wait for the killed import's lease.
+        cursor.execute("UPDATE deadletters_connector_states SET lease_expires_at = now()")
 
 
 class KillingConnector(Connector):

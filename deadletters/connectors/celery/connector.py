@@ -47,6 +47,7 @@ class CeleryConnector(Connector):
     """
 
     label = "Celery"
+    imports_exclusively = False  # Each host has its own spool.
     sends_receipts = True
 
     def __init__(self, name: str, *, spool_dir: str | Path | None = None, exclude: Sequence[str] = ()) -> None:

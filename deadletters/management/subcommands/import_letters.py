@@ -59,7 +59,7 @@ def handle_import(context: Context) -> int:
         try:
             # disable=None hides the bar unless stderr is a terminal.
             with tqdm(desc=connector.name, unit=" messages", disable=None) as bar:
-                counts = _import_file(connector, path, bar) if path else _import_connector(connector, bar)
+                counts = _import_file(connector, path, bar) if path else _import_connector(context, connector, bar)
         except (ConnectorError, OSError) as error:
             context.write_message(f"{connector.name}: {error}")
             exit_code = FAILURE
@@ -70,11 +70,14 @@ def handle_import(context: Context) -> int:
     return exit_code
 
 
-def _import_connector(connector: Connector, bar: Any) -> Counter[ImportOutcome]:
+def _import_connector(context: Context, connector: Connector, bar: Any) -> Counter[ImportOutcome]:
     if not bar.disable:
         with suppress(ConnectorError):  # The import fails in the same way, and records the error.
             bar.reset(total=connector.count_pending(importer.get_cursor(connector)))
-    return importer.run_import(connector, on_progress=bar.update).counts
+    result = importer.run_import(connector, on_progress=bar.update)
+    for warning in result.warnings:
+        context.write_message(f"{connector.name}: Warning: {warning}")
+    return result.counts
 
 
 def _import_file(connector: Connector, path: str, bar: Any) -> Counter[ImportOutcome]:

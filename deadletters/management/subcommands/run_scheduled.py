@@ -57,6 +57,8 @@ def _import_letters() -> None:
         if connector.polls:
             try:
                 importer.run_import(connector, seconds=importer.IMPORT_INTERVAL_SECONDS)
+            except importer.ImportRunning:
+                continue
             except ConnectorError as error:
                 errors.append(f"{connector.name}: {error}")
     if errors:

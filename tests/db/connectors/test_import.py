@@ -8,7 +8,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.utils import timezone
 
 from deadletters.connectors import Batch, ConnectorError
-from deadletters.connectors.importer import run_import, store_batch
+from deadletters.connectors.importer import ImportRunning, get_cursor, run_import, store_batch
 from deadletters.connectors.storage import SUCCESS_WARNING, store_messages
 from deadletters.groups.refingerprint import update_groups
 from deadletters.models import (
@@ -25,6 +25,7 @@ from queues.core.exceptions import InvalidSetting
 from queues.core.failures.failure import Failure
 from queues.hooks import subscribe
 from queues.testing import drain
+from tests.support import shell
 from tests.support.connectors import build_message, configure_memory_connector, recover_and_drain
 
 
@@ -194,6 +195,41 @@ def test_import_stops_at_its_time_limit(memory):
 
     assert run_import(memory, seconds=0).has_more
     assert len(memory.failed) == DeadLetter.objects.count() == 1
+
+
+def test_second_import_is_refused_without_marking_the_source_as_failing(memory):
+    memory.failed += [build_message()] * 2
+    results = []
+
+    run_import(memory, seconds=0, on_progress=lambda _: results.append(shell.run("import")))
+
+    assert (results[0].code, "Another import" in results[0].err, len(memory.failed)) == (1, True, 1)
+    assert not ConnectorState.objects.get().is_failing
+    assert run_import(memory).counts["created"] == 1
+
+
+def test_import_that_lost_its_lease_stores_its_batch_but_does_not_move_the_cursor_back(memory):
+    def fetch(cursor):
+        memory.fetch = lambda cursor: (Batch(cursor=position) for position in (1, 2))
+        ConnectorState.objects.update(lease_expires_at=timezone.now() - timedelta(seconds=1))
+        run_import(memory)
+        yield Batch(messages=[build_message()], cursor=1)
+        pytest.fail("The import continued.")
+
+    memory.fetch = fetch
+    with pytest.raises(ImportRunning):
+        run_import(memory)
+
+    assert (get_cursor(memory), DeadLetter.objects.count()) == (2, 1)
+
+
+def test_hosts_import_at_the_same_time_if_the_connector_allows_it(memory):
+    memory.imports_exclusively = False
+    memory.failed += [build_message()] * 2
+
+    run_import(memory, seconds=0, on_progress=lambda _: run_import(memory))
+
+    assert DeadLetter.objects.count() == 2
 
 
 def test_subject_rules_read_the_body_headers_and_variables(db, settings):

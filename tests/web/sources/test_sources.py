@@ -6,7 +6,7 @@ from datetime import timedelta
 import pytest
 from django.utils import timezone
 
-from deadletters.connectors import ConnectorError
+from deadletters.connectors import Batch, ConnectorError
 from deadletters.connectors.importer import run_import
 from deadletters.groups.refingerprint import update_groups
 from deadletters.letters.search import update_index
@@ -71,6 +71,35 @@ def test_state_follows_the_imports(client, lea, memory):
     ConnectorState.objects.update(last_import_at=timezone.now() - timedelta(hours=1))
 
     assert [*states, get_health(client)] == ["waiting", "behind", "ok", "silent"]
+
+
+def import_batch(connector, **fields):
+    connector.fetch = lambda cursor: (batch for batch in [Batch(**fields)])
+    run_import(connector)
+
+
+def test_source_with_failures_left_is_not_up_to_date_because_of_an_earlier_import(client, lea, memory):
+    import_batch(memory)
+    import_batch(memory, is_incomplete=True)
+
+    assert get_health(client) == "behind"
+
+
+@pytest.mark.parametrize(("is_exclusive", "next_health"), [(True, "ok"), (False, "warning")])
+def test_warning_is_shown_masked_while_it_may_apply(client, lea, memory, is_exclusive, next_health):
+    memory.imports_exclusively = is_exclusive
+    import_batch(memory, warnings=["amqp://shop:hunter2@broker has a delivery limit."])
+
+    warning = get_text(client.get(get_url("source_list")), "[data-health=warning] [role=note]")
+    assert "delivery limit" in warning
+    assert "hunter2" not in warning
+
+    import_batch(memory)
+    assert get_health(client) == next_health
+
+    ConnectorState.objects.update(warnings={warning: (timezone.now() - timedelta(hours=1)).timestamp()})
+    import_batch(memory)
+    assert get_health(client) == "ok"
 
 
 def test_failing_connector_shows_its_masked_error(client, lea, memory):
