@@ -10,7 +10,7 @@ from queues.core.failures.failure import Failure
 from queues.core.outcomes import FailureReason
 from queues.core.tokens import TOKEN_HEADER
 
-__all__ = ["TOKEN_HEADER", "Batch", "Connector", "ConnectorError", "ImportedMessage", "Redelivery"]
+__all__ = ["TOKEN_HEADER", "Batch", "Connector", "ConnectorError", "ImportedMessage", "Receipt", "Redelivery"]
 
 
 class ConnectorError(Exception):
@@ -68,11 +68,27 @@ class ImportedMessage:
 
 
 @dataclass(frozen=True, kw_only=True)
+class Receipt:
+    """A consumer's confirmation that it has processed a redelivered message.
+
+    Attributes:
+        token: The value of `Redelivery.token`.
+        succeeded_at: An aware datetime, from the clock of `ImportedMessage.failed_at`. With it, the later of a success
+            and a failure decides the letter's status, in whichever order they are imported.
+        type: The type of the message that succeeded. It is needed to confirm a letter of another connector.
+    """
+
+    token: str
+    succeeded_at: datetime | None = None
+    type: str = ""
+
+
+@dataclass(frozen=True, kw_only=True)
 class Batch:
     """Messages and receipts that are stored in one transaction.
 
     Attributes:
-        receipts: The tokens of redelivered messages that their consumer has processed successfully.
+        receipts: Redelivered messages that their consumer has processed successfully. A string is a receipt's token.
         successes: The identities of messages that succeeded without a token, for example because the broker delivered
             them twice. Their unrecovered letters get a warning that the work has been done.
         cursor: A JSON value that is saved in the same transaction and passed to the next `Connector.fetch`.
@@ -83,7 +99,7 @@ class Batch:
     """
 
     messages: Sequence[ImportedMessage] = ()
-    receipts: Sequence[str] = ()
+    receipts: Sequence[Receipt | str] = ()
     successes: Sequence[str] = ()
     cursor: Any = None
     acknowledge: Callable[[], object] | None = None
@@ -125,6 +141,8 @@ class Connector:
         polls: Whether the periodic task and `dead_letters import` call `fetch`.
         imports_exclusively: Whether only one import runs at a time. Turn it off if each host has its own failures to
             import. Such a connector cannot use a cursor.
+        runs_in_consumers: Whether failures and receipts come from the consumers themselves, and not from a broker.
+            One message can be seen by both kinds of connector, so each kind accepts the tokens of the other.
         supports_edits: Whether `redeliver` can send an edited body.
         sends_receipts: Whether consumers confirm every success. If so, a redelivered letter stays in Recovering until
             its receipt arrives or times out. Otherwise it becomes Redelivered (unconfirmed) immediately.
@@ -133,6 +151,7 @@ class Connector:
     label: ClassVar[str] = ""
     polls: ClassVar[bool] = True
     imports_exclusively: ClassVar[bool] = True
+    runs_in_consumers: ClassVar[bool] = False
     supports_edits: ClassVar[bool] = True
     sends_receipts: bool = False
 

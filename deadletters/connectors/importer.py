@@ -167,7 +167,7 @@ def store_batch(connector: Connector, batch: Batch) -> Counter[ImportOutcome]:
 
 def _store(connector: Connector, batch: Batch) -> Counter[ImportOutcome]:
     stored = store_messages(connector, batch.messages)
-    for token in sorted(batch.receipts):
+    for token in sorted(receipt if isinstance(receipt, str) else receipt.token for receipt in batch.receipts):
         confirm_recovery(token)
     record_successes(connector, batch.successes)
     return Counter(message.outcome for message in stored)
