@@ -1,7 +1,7 @@
 """Import failed tasks from the spool, and publish recovered tasks to Celery's broker."""
 
 import json
-from collections.abc import Generator, Mapping, Sequence
+from collections.abc import Generator, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from fnmatch import fnmatchcase
@@ -18,6 +18,7 @@ from kombu.messaging import Producer
 
 from deadletters.connectors import typed_json
 from deadletters.connectors.base import TOKEN_HEADER, Batch, Connector, ConnectorError, ImportedMessage, Redelivery
+from deadletters.connectors.celery.messages import RECOVERED_TASK_HEADER, get_own_token, restart_task
 from deadletters.connectors.celery.spool import Spool
 from deadletters.connectors.rabbitmq_headers import remove_failure_headers
 from queues.conf import conf
@@ -26,9 +27,6 @@ from queues.core.failures.classifiers import is_unavailable
 from queues.core.failures.failure import Failure
 from queues.core.outcomes import FailureReason, Terminal
 from queues.transports.kombu import TEMPORARY_REJECTIONS, disconnect, open_channel
-
-RECOVERED_TASK_HEADER = "deadletters-task-id"
-"""The id of the task that a token belongs to. A task can copy its headers, including the token, to other tasks."""
 
 _OWN_TASKS = ("deadletters.*", "queues.*")
 _PROPERTIES = ("correlation_id", "reply_to", "priority")
@@ -142,12 +140,6 @@ class CeleryConnector(Connector):
             disconnect(connection)
 
 
-def get_own_token(headers: Mapping[str, Any], task_id: str | None) -> str | None:
-    """Return the recovery token in a task's headers, unless the task inherited it from another task."""
-    owner_id = headers.get(RECOVERED_TASK_HEADER)  # None if the captured message had no readable task id.
-    return headers.get(TOKEN_HEADER) if owner_id in (task_id, None) else None
-
-
 def _get_task_id(message: Redelivery) -> str | None:
     # Protocol 1 has the id in the body. A message without a task id has the name of its spool file as its identity.
     if message.identity and message.identity.encode() in message.body:
@@ -164,14 +156,14 @@ def _publish(connection: Connection, message: Redelivery, timeout: float) -> Non
         raise NotReady(f"Celery's broker cannot be reached: {error}") from error
 
     # These headers also override the fields in the body of a protocol 1 message.
-    fresh_start = {"retries": 0, "eta": None, "expires": None}
+    headers = restart_task(remove_failure_headers(message.headers))
     recovery = {TOKEN_HEADER: message.token, RECOVERED_TASK_HEADER: _get_task_id(message)}
     # The default exchange reaches only the queue in which the task failed.
     defaults = {"exchange": "", "routing_key": message.destination, "content_type": "application/data"}
     try:
         producer.publish(
             message.body,
-            headers=remove_failure_headers(message.headers) | _ARGUMENT_HEADERS | fresh_start | recovery,
+            headers=headers | _ARGUMENT_HEADERS | recovery,
             delivery_mode="persistent",
             mandatory=True,
             timeout=timeout,

@@ -25,7 +25,8 @@ from django.db import DEFAULT_DB_ALIAS, Error, connections
 from kombu.message import Message
 
 from deadletters.connectors.base import ConnectorError
-from deadletters.connectors.celery.connector import CeleryConnector, get_own_token
+from deadletters.connectors.celery.connector import CeleryConnector
+from deadletters.connectors.celery.messages import get_own_token
 from deadletters.connectors.importer import run_import
 from deadletters.connectors.registry import get_connectors
 from queues.core.failures.failure import Failure, attribution
