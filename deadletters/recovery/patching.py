@@ -20,7 +20,7 @@ from deadletters.letters.queries import versions
 from deadletters.letters.services import edit
 from deadletters.models import DeadLetter, ItemState, RecoveryItem, RecoveryRun
 from deadletters.models.reasons import ItemReason, format_reason
-from deadletters.parsing.editable_json import DiffLine
+from deadletters.parsing.editable_json import DiffLine, dump_compact
 from deadletters.parsing.patches import MAX_PAYLOAD_BYTES, Patch, PatchMismatch, PatchResult
 from deadletters.recovery import store
 from deadletters.recovery.plan import Plan
@@ -117,7 +117,7 @@ def send_items(run: RecoveryRun, plan: Plan, limit: int) -> tuple[dict[str, int]
 
 def _lock_letters(letter_ids: Sequence[UUID]) -> dict[UUID, DeadLetter]:
     """Lock letters in id order, omitting any that another transaction keeps locked."""
-    fields = ("source_table", "origin", "cycle", "row_version")
+    fields = ("source_table", "origin", "metadata", "cycle", "row_version")
     letters = DeadLetter.objects.filter(pk__in=letter_ids).only(*fields).order_by("pk")
     try:
         with statement_timeout(LOCK_TIMEOUT_SECONDS):
@@ -161,6 +161,11 @@ def _apply(patch: Patch, letter: DeadLetter, payload: bytes) -> tuple[PatchResul
     if letter.origin and letter.origin.get("is_read_only"):
         raise PatchMismatch(ItemReason.READ_ONLY_SOURCE)
     result = patch.apply(payload)
+    if letter.origin and result.is_changed:
+        try:
+            edit.check_task_edit(letter, dump_compact(result.before), dump_compact(result.after))
+        except ValidationError as error:
+            raise PatchMismatch(ItemReason.NOT_TASK_ARGUMENTS) from error
     try:
         return result, encode_bytes(result.text.encode(), limits=conf().payload_limits())
     except InvalidMessage as error:

@@ -47,8 +47,8 @@ def get_first_bytes(dead_letter_id: UUID, length: int) -> bytes:
 
 
 def iter_first_bytes(dead_letter_ids: Sequence[UUID], length: int) -> Iterator[tuple[DeadLetter, bytes]]:
-    """Yield each letter that exists with the start of its payload. Only the letter's source and origin are loaded."""
-    letters: Any = DeadLetter.objects.only("source_table", "origin").annotate(payload=_first_bytes(length))
+    """Yield each letter that exists with the start of its payload. Only its source, origin and metadata are loaded."""
+    letters: Any = DeadLetter.objects.only("source_table", "origin", "metadata").annotate(payload=_first_bytes(length))
     for start in range(0, len(dead_letter_ids), PAYLOADS_PER_QUERY):
         batch = letters.filter(pk__in=dead_letter_ids[start : start + PAYLOADS_PER_QUERY])
         for letter in batch.order_by("dead_lettered_at"):

@@ -1,5 +1,6 @@
 """Edit a letter's payload before recovery. Every version is kept, and version 1 is the original."""
 
+import json
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -11,6 +12,8 @@ from django.utils.translation import gettext as _
 
 from deadletters.audit import log
 from deadletters.audit.log import Actor, authorize
+from deadletters.connectors import typed_json
+from deadletters.connectors.celery import CeleryConnector
 from deadletters.core import permissions
 from deadletters.core.exceptions import StaleChange, error_message, field_error
 from deadletters.core.labels import get_label
@@ -18,7 +21,8 @@ from deadletters.letters.actions import ACTIONS
 from deadletters.letters.queries import versions
 from deadletters.letters.services.changes import clean_reason
 from deadletters.models import DeadLetter, DeadLetterPayload
-from deadletters.parsing import editable_json
+from deadletters.models.reasons import ItemReason
+from deadletters.parsing import celery_tasks, editable_json
 from deadletters.parsing.editable_json import DiffLine, Secret
 from queues.conf import conf
 from queues.core.exceptions import InvalidMessage
@@ -160,6 +164,23 @@ def _check_editable(letter: DeadLetter) -> None:
         raise field_error("payload", problem, code=status)
 
 
+def check_task_edit(letter: DeadLetter, before: str, after: str) -> None:
+    """Raise `ValidationError` if an edit changes more of a Celery task than its arguments.
+
+    Check the masked texts first. Otherwise the result would confirm a correctly guessed secret.
+    """
+    if letter.origin is None:
+        return
+    metadata = typed_json.decode(json.loads(letter.metadata))
+    headers, properties = metadata["headers"], metadata["properties"]
+    is_for_celery = letter.origin.get("label") == CeleryConnector.label
+    if not celery_tasks.is_allowed_edit(
+        before, after, headers=headers, content_type=properties.get("content_type"), is_for_celery=is_for_celery
+    ):
+        problem = _("cannot be changed in this way: only the JSON arguments of a Celery task can be edited")
+        raise field_error("payload", problem, code=ItemReason.NOT_TASK_ARGUMENTS)
+
+
 def _load_masked(dead_letter_id: UUID, version: int | None, max_bytes: int) -> tuple[str, dict[int, Secret], bool]:
     """Return a payload's masked text, its secrets by mask number, and whether it is JSON."""
     size = versions.get_size(dead_letter_id, version)
@@ -176,7 +197,8 @@ def _load_masked(dead_letter_id: UUID, version: int | None, max_bytes: int) -> t
 
 def _validate_edit(dead_letter_id: UUID, draft: Draft, text: str, row_version: int) -> tuple[Any, EncodedPayload]:
     """Return the submitted JSON value, and the payload to store with its secrets restored."""
-    letter = DeadLetter.objects.only("source_table", "origin", "recovery_status", "row_version").get(pk=dead_letter_id)
+    fields = ("source_table", "origin", "metadata", "recovery_status", "row_version")
+    letter = DeadLetter.objects.only(*fields).get(pk=dead_letter_id)
     _check_editable(letter)
     if letter.row_version != row_version:
         raise StaleChange
@@ -187,6 +209,7 @@ def _validate_edit(dead_letter_id: UUID, draft: Draft, text: str, row_version: i
     # Compare the masked forms. Comparing real values would confirm a correctly guessed secret.
     if draft.is_json and editable_json.dump_indented(value) == draft.text:
         raise field_error("payload", _("is unchanged"), code="unchanged")
+    check_task_edit(letter, draft.text, text)
     try:
         return value, encode_bytes(unmasked.encode("utf-8", "backslashreplace"), limits=limits)
     except InvalidMessage as error:
@@ -207,7 +230,7 @@ def save_version(
     """Store and audit either a new `payload` or a copy of version `restore`. The caller checks the permission."""
     letters = DeadLetter.objects.filter(pk=dead_letter_id)
     fields = ("source_table", "origin", "recovery_status", "row_version", "edited_version", "envelope_bytes")
-    letter = letters.locked().only(*fields).get()
+    letter = letters.locked().only(*fields, "metadata").get()
     _check_editable(letter)
     if letter.row_version != row_version:
         raise StaleChange
@@ -216,6 +239,13 @@ def save_version(
         raise field_error("payload", _("has reached the maximum number of versions"), code="too_many_versions")
     if restore is not None and not 1 <= restore <= latest:
         raise DeadLetterPayload.DoesNotExist(f"There is no version {restore}.")
+
+    if letter.origin and restore != 1:
+        original = versions.get_text(dead_letter_id, 1 if letter.edited_version else None)
+        if payload:
+            check_task_edit(letter, original, payload.raw.decode() if payload.raw else payload.json)
+        else:
+            check_task_edit(letter, original, versions.get_text(dead_letter_id, restore))
 
     content = (payload.json, payload.raw, payload.size) if payload else (None, None, None)
     with connection.cursor() as cursor:
