@@ -17,6 +17,7 @@ from django.db.models import BooleanField, F, Func, OuterRef, QuerySet, Subquery
 from django.db.models.functions import Left
 
 from deadletters.models import DeadLetter, FailureGroup, LetterSearchEntry, SubjectCount
+from deadletters.parsing.error_lines import MAX_LINE_LENGTH, mask_error_line, mask_other_error_lines
 from queues.core.redaction import mask_subject, mask_text
 
 BATCH_SIZE = 500
@@ -24,7 +25,6 @@ BATCH_SIZE = 500
 # Lengths in characters. Far more text is masked than is kept, because a truncated secret may not be recognised.
 MAX_INPUT_LENGTH = 64_000
 MAX_INDEXED_LENGTH = 1_000
-MAX_ERROR_LINE_LENGTH = 300
 
 # A search term is common if more than FEW_MATCHES letters contain it, and at least PAGE_MATCHES of them are among the
 # newest RECENT_LETTERS letters.
@@ -116,13 +116,6 @@ def clear_index() -> None:
             remaining = all_keys.filter(**{f"{key}__gt": keys[-1]})
 
 
-def mask_first_line(error: str) -> str:
-    """Return the first non-blank line of an error, masked and not truncated."""
-    # The second line is included because it may close a secret that starts on the first.
-    head = "\n".join(error.lstrip(" \t\r\n").split("\n", 2)[:2])
-    return mask_text(head).partition("\n")[0]
-
-
 @transaction.atomic
 def _index_letters() -> int:
     # Entries are locked before their letters are read. A concurrent change to a letter then waits in its trigger
@@ -136,10 +129,14 @@ def _index_letters() -> int:
     )
     texts, error_lines = {}, {}
     for letter_id, stored_line, error, message_type in rows:
-        line = mask_first_line(error or "")
-        texts[letter_id] = f"{line[:MAX_INDEXED_LENGTH]}\n{mask_text(message_type)[:MAX_INDEXED_LENGTH]}".lower()
-        if error is not None and stored_line != line[:MAX_ERROR_LINE_LENGTH]:
-            error_lines[letter_id] = line[:MAX_ERROR_LINE_LENGTH]
+        line = mask_error_line(error or "", MAX_INPUT_LENGTH)
+        lines = [
+            *dict.fromkeys([line, *mask_other_error_lines(error or "", MAX_INPUT_LENGTH)]),
+            mask_text(message_type),
+        ]
+        texts[letter_id] = "\n".join(text[:MAX_INDEXED_LENGTH] for text in lines).lower()
+        if error is not None and stored_line != line[:MAX_LINE_LENGTH]:
+            error_lines[letter_id] = line[:MAX_LINE_LENGTH]
 
     # Other writers lock the letter before its entry, so waiting for a letter here could deadlock.
     outdated = list(DeadLetter.objects.filter(pk__in=error_lines).only("pk").select_for_update(skip_locked=True))

@@ -15,7 +15,7 @@ from hashlib import sha256
 from django.utils.text import capfirst
 
 from deadletters.parsing.normalize import normalize_message
-from deadletters.parsing.stack_traces import ParsedException, parse_error_text
+from deadletters.parsing.stack_traces import ParsedException, clean_error_text, find_headline, parse_error_text, python
 from queues.core.outcomes import FailureReason
 from queues.core.text import escape_controls
 
@@ -26,8 +26,6 @@ VERSION = 3
 CUSTOM_KEY = "error_fingerprint"
 """The failure detail with which a handler chooses the group: `with attributed(error_fingerprint="bank-down")`."""
 
-MAX_TEXT_LENGTH = 64_000
-"""Characters of an error text that are parsed: half from the start and half from the end."""
 MAX_TITLE_LENGTH = 120
 MAX_LOCATION_LENGTH = 200
 
@@ -64,11 +62,7 @@ def compute_fingerprint(error_text: str | None, *, cause: str, reason: int, cust
         reason: A `FailureReason` value.
         custom_key: The handler's `CUSTOM_KEY` detail, a string or a list. If given, it alone determines the value.
     """
-    text = error_text or ""
-    if len(text) > MAX_TEXT_LENGTH:
-        half = MAX_TEXT_LENGTH // 2
-        text = f"{text[:half]}\n… (truncated, {len(text):,} characters) …\n{text[-half:]}"
-    text = escape_controls(text).replace("\r\n", "\n").strip("\n")
+    text = clean_error_text(error_text or "")
 
     if custom_key is not None and not isinstance(custom_key, str):
         custom_key = json.dumps(custom_key, ensure_ascii=False)  # The text that PostgreSQL's ->> operator returns.
@@ -90,6 +84,8 @@ def compute_fingerprint(error_text: str | None, *, cause: str, reason: int, cust
     parts = [*_get_signature(primary), *sorted({" ".join(_get_signature(exception)) for exception in chain})]
     if not location:
         parts.append(pattern.key)
+    if not python.starts_with_summary(text) and (headline := find_headline(text)) != primary:
+        primary, pattern = headline, normalize_message(headline.message)
     title = primary.type.rpartition(".")[2] + (f" [{primary.code}]" if primary.code else "")
     return Fingerprint(
         value=custom_value or _hash("\n".join(parts)),

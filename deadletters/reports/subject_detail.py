@@ -19,7 +19,6 @@ from deadletters.letters.queries.detail import MAX_NOTES, get_stream_name
 from deadletters.letters.queries.listing import get_cursor, get_subject_key
 from deadletters.letters.queries.rows import LIST_FIELDS, LetterRow, with_subjects
 from deadletters.letters.queries.timeline import Event, Timeline
-from deadletters.letters.search import mask_first_line
 from deadletters.models import (
     DeadLetter,
     DeadLetterSubject,
@@ -31,6 +30,8 @@ from deadletters.models import (
     RecoveryStatus,
 )
 from deadletters.models.letters import EARLIEST_TIME
+from deadletters.parsing.error_lines import mask_error_line
+from deadletters.parsing.stack_traces import MAX_TEXT_LENGTH
 from queues.core.sources import Queue
 from queues.models import Source, Stream
 from queues.store.controls import count_stream_messages
@@ -48,8 +49,6 @@ MAX_STREAMS = 20
 WAITING_CAP = 100
 """The messages queued in a stream are counted exactly up to this number."""
 
-# More of an error is masked than is shown, because a truncated secret may not be recognized.
-MASKED_ERROR_LENGTH = 4_000
 SHOWN_ERROR_LENGTH = 400
 
 _LETTERS = f"""
@@ -153,14 +152,14 @@ def get_summary(subject_type: str, subject_id: str) -> SubjectSummary:
     top = sorted(by_error, key=lambda error: (-open_counts[error], -len(by_error[error])))[:MAX_ERRORS]
     latest_letters: Any = (
         DeadLetter.objects.only("message_type", "dead_lettered_at")
-        .annotate(error_prefix=Left("error_text", MASKED_ERROR_LENGTH))
+        .annotate(error_prefix=Left("error_text", MAX_TEXT_LENGTH))
         .in_bulk([by_error[error][0].pk for error in top])
     )
     errors = [
         SubjectError(
             group_id=error if isinstance(error, UUID) else None,
             latest=latest,
-            message=mask_first_line(latest.error_prefix or "")[:SHOWN_ERROR_LENGTH],
+            message=mask_error_line(latest.error_prefix or "")[:SHOWN_ERROR_LENGTH],
             open=open_counts[error],
             total=len(by_error[error]),
         )
@@ -253,13 +252,13 @@ def get_timeline(rows: Sequence[LetterRow]) -> Timeline:
     occurrences = (
         Occurrence.objects.filter(dead_letter__in=message_types)
         .defer("error_text", "last_reported_error", "failure_detail")
-        .annotate(error_prefix=Left("error_text", MASKED_ERROR_LENGTH))
+        .annotate(error_prefix=Left("error_text", MAX_TEXT_LENGTH))
         .order_by(Greatest("dead_lettered_at", "recovery_sent_at", "recovery_ended_at").desc(), "-id")
     )
     for occurrence in occurrences[: MAX_EVENTS + 1]:
         letter_id = occurrence.dead_letter_id
         summary = _("dead-lettered again") if occurrence.number > 1 else _("dead-lettered")
-        error = mask_first_line(occurrence.error_prefix or "")[:SHOWN_ERROR_LENGTH]
+        error = mask_error_line(occurrence.error_prefix or "")[:SHOWN_ERROR_LENGTH]
         add(letter_id, occurrence.dead_lettered_at, "dead-lettered", summary, text=error)
         if occurrence.recovery_sent_at:
             add(letter_id, occurrence.recovery_sent_at, "sent", _("recovery sent"), by=occurrence.recovery_actor or "")

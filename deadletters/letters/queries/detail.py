@@ -9,7 +9,6 @@ from django.db.models.fields.json import KT
 from django.db.models.functions import Cast, Left
 
 from deadletters.letters.queries.versions import get_versions
-from deadletters.letters.search import mask_first_line
 from deadletters.models import (
     DeadLetter,
     DeadLetterPayload,
@@ -21,14 +20,14 @@ from deadletters.models import (
     RecoveryItem,
     RecoveryStatus,
 )
+from deadletters.parsing.error_lines import mask_error_line
+from deadletters.parsing.stack_traces import MAX_TEXT_LENGTH
 from queues.core.messages import as_uuid, stream_uuid
 
 MAX_OCCURRENCES = 50
 MAX_NOTES = 100
 MAX_SUBJECTS = 200
 MAX_RUNS = 20
-MAX_ERROR_PREFIX = 4_000
-"""Characters of an error that are masked to find its first line."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -77,9 +76,9 @@ def get_stream_name(letter: DeadLetter) -> str | None:
 
 
 def get_error_line(letter: DeadLetter, occurrence: int) -> str:
-    """Return the masked first line of the error of one of the letter's occurrences, or "" if there is none."""
-    errors = letter.occurrences.filter(number=occurrence).values_list(Left("error_text", MAX_ERROR_PREFIX), flat=True)
-    return mask_first_line(errors.first() or "")
+    """Return the masked error line of one of the letter's occurrences, or "" if there is none."""
+    errors = letter.occurrences.filter(number=occurrence).values_list(Left("error_text", MAX_TEXT_LENGTH), flat=True)
+    return mask_error_line(errors.first() or "")
 
 
 def get_last_actor(letter: DeadLetter) -> str:

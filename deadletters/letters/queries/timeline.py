@@ -12,8 +12,6 @@ from django.utils.translation import gettext_lazy
 
 from deadletters.audit.descriptions import describe
 from deadletters.core.labels import get_label
-from deadletters.letters.queries.detail import MAX_ERROR_PREFIX
-from deadletters.letters.search import mask_first_line
 from deadletters.models import (
     DeadLetter,
     GroupAlias,
@@ -23,6 +21,7 @@ from deadletters.models import (
     RecoveryOutcome,
     RecoveryRun,
 )
+from deadletters.parsing.error_lines import mask_error_line
 from queues.models import DeliveryLogEntry
 
 PAGE_SIZE = 50
@@ -112,12 +111,12 @@ def for_letter(letter: DeadLetter, before: datetime | None = None) -> Timeline:
     page = _collapse_attempts(event for event in events if older_than is None or event.at >= older_than)
 
     # The page shows the current error at the top, so an error is repeated here only where it changes.
-    previous_error = _first_line(letter.error_text)
+    previous_error = mask_error_line(letter.error_text or "")
     for index, event in enumerate(page):
         if event.text and (event.attempts or event.kind == "dead-lettered"):
-            if _first_line(event.text) == previous_error:
+            if mask_error_line(event.text) == previous_error:
                 page[index] = replace(event, text="")
-            previous_error = _first_line(event.text)
+            previous_error = mask_error_line(event.text)
     return Timeline(events=page, truncated=older_than is not None, older_than=older_than)
 
 
@@ -188,10 +187,6 @@ def _collapse_attempts(events: Iterable[Event]) -> list[Event]:
     return collapsed
 
 
-def _first_line(error: str | None) -> str:
-    return mask_first_line((error or "")[:MAX_ERROR_PREFIX])
-
-
 def _build_attempt_event(entry: DeliveryLogEntry) -> Event:
     outcome = str(OUTCOME_LABELS.get(entry.outcome, entry.outcome))
     ended_at = entry.logged_at
@@ -214,7 +209,7 @@ def _build_occurrence_events(occurrence: Occurrence, run_id: UUID | None) -> Ite
         title = _("Dead-lettered again (occurrence %(number)s)") % {"number": occurrence.number}
     if occurrence.generation:
         title += " · " + _("build %(build)s") % {"build": occurrence.generation}
-    error_line = _first_line(occurrence.error_text)
+    error_line = mask_error_line(occurrence.error_text or "")
     yield Event(at=occurrence.dead_lettered_at, kind="dead-lettered", title=title, text=error_line)
 
     outcome = occurrence.outcome

@@ -1,4 +1,4 @@
-"""Extract exception types and application frames from stack traces, for fingerprinting.
+"""Extract exception types and application frames from stack traces, for fingerprints, titles and error lines.
 
 Each language has a module with a `parse` function, which returns an empty list for other formats.
 """
@@ -7,14 +7,36 @@ import re
 
 from deadletters.parsing.stack_traces import dotnet, go, java, node, python, ruby
 from deadletters.parsing.stack_traces.base import ParsedException
+from queues.core.text import escape_controls
 
-__all__ = ["ParsedException", "parse_error_text"]
+__all__ = ["ParsedException", "clean_error_text", "find_headline", "has_stored_error", "parse_error_text"]
+
+MAX_TEXT_LENGTH = 64_000
+"""Characters of an error text that are parsed: half from the start and half from the end."""
 
 # .NET comes after Java and Node because its frame syntax is the least specific.
 _PARSERS = (python.parse, java.parse, node.parse, dotnet.parse, go.parse, ruby.parse)
 
 # `move_to_dead_letters` appends the message's last stored error to the text supplied by its caller.
 _STORED_ERROR = re.compile(r"(?:\n| — )last error: (?=\S)")
+
+
+def clean_error_text(text: str) -> str:
+    """Truncate and escape an error text for the other functions of this module."""
+    if len(text) > MAX_TEXT_LENGTH:
+        half = MAX_TEXT_LENGTH // 2
+        text = f"{text[:half]}\n… (truncated, {len(text):,} characters) …\n{text[-half:]}"
+    return escape_controls(text).replace("\r\n", "\n").strip("\n")
+
+
+def find_headline(text: str) -> ParsedException:
+    """Return the exception by which an error is shown: the outermost for Python, and otherwise the root cause."""
+    return parse_error_text(python.trim_to_outermost(text))[0]
+
+
+def has_stored_error(text: str) -> bool:
+    """Return True if the text is the reason for a move, followed by the message's last error."""
+    return _STORED_ERROR.search(text) is not None
 
 
 def parse_error_text(text: str) -> list[ParsedException]:

@@ -3,6 +3,7 @@
 import re
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
+from itertools import dropwhile
 from typing import NamedTuple
 
 from deadletters.parsing.stack_traces.base import ParsedException, parse_exception_line, split_path, with_frames
@@ -10,8 +11,10 @@ from deadletters.parsing.stack_traces.base import ParsedException, parse_excepti
 MAX_FRAMES = 10
 """Application frames used per exception, counted from the innermost."""
 
-_HEADER = re.compile(r"(?:Exception Group )?Traceback \(most recent call last\):")
+HEADER = re.compile(r"(?:Exception Group )?Traceback \(most recent call last\):")
 _FRAME = re.compile(r'\s+File "(?P<file>[^"]*)", line \d+, in (?P<function>.+)')
+_FILE_LINE = re.compile(r'\s*File "[^"]*", line \d+')
+_LOG_LEVEL = re.compile(r"(?:ERROR|CRITICAL|WARNING):")
 _GROUP_MARGIN = re.compile(r"^ +[|+] ")
 _INNER_FOLLOWS = re.compile(r"Caused by:$| *\+(?:-\+)?-{4,} \d+ -{4}")
 _OUTER_FOLLOWS = ("The above exception was the direct cause of", "During handling of the above exception")
@@ -40,7 +43,7 @@ class Frame(NamedTuple):
 
 def parse(lines: Sequence[str]) -> list[ParsedException]:
     """Return the exception chain, or an empty list if the lines contain no Python traceback."""
-    return parse_chain(lines) if any(map(_HEADER.search, lines)) else []
+    return parse_chain(lines) if any(map(HEADER.search, lines)) else []
 
 
 def parse_chain(lines: Sequence[str]) -> list[ParsedException]:
@@ -52,7 +55,7 @@ def parse_chain(lines: Sequence[str]) -> list[ParsedException]:
         for index, line in enumerate(lines)
         if index == 0 or markers.isdisjoint((index - 1, index + 1))
     ]
-    start = next((index for index, line in enumerate(lines) if _HEADER.match(line)), len(lines))
+    start = next((index for index, line in enumerate(lines) if HEADER.match(line)), len(lines))
     stacks = _read_stacks(lines[start:] if start < len(lines) else lines[1:])
     package = _find_application_package([frame.file for _, frames in stacks for frame in frames])
     chain = [with_frames(exception, _application_frames(frames, package), MAX_FRAMES) for exception, frames in stacks]
@@ -70,13 +73,35 @@ def parse_chain(lines: Sequence[str]) -> list[ParsedException]:
     return [summary, *chain]
 
 
+def starts_with_summary(text: str) -> bool:
+    """Return True for the drainer's format, whose first line is repeated in the traceback."""
+    first_line, _, rest = text.partition("\n")
+    return HEADER.search(rest) is not None and not HEADER.search(first_line) and f"\n{first_line[:200]}" in rest
+
+
+def trim_to_outermost(text: str) -> str:
+    """Remove whatever precedes the exception that was raised last, in a text that Python has printed."""
+    if starts_with_summary(text):
+        return text
+    lines = text.split("\n")
+    separator = max((index for index, line in enumerate(lines) if line.startswith(_OUTER_FOLLOWS)), default=-1)
+    lines = list(dropwhile(lambda line: not line.strip(), lines[separator + 1 :])) or lines
+    if _LOG_LEVEL.match(lines[0]) and any(map(HEADER.search, lines)):
+        lines = list(dropwhile(lambda line: not HEADER.search(line), lines))
+    if header := HEADER.search(lines[0]):
+        lines[0] = header[0]  # It can follow a log prefix.
+    elif _FILE_LINE.match(lines[0]):  # A SyntaxError can be printed without a header.
+        lines[:1] = ["Traceback (most recent call last):", f"  {lines[0].lstrip()}"]
+    return "\n".join(lines)
+
+
 def _read_stacks(lines: Iterable[str]) -> list[tuple[ParsedException, list[Frame]]]:
     """Return each exception with all of its frames, outermost exception first."""
     sections: list[list[tuple[ParsedException, list[Frame]]]] = [[]]
     frames: list[Frame] | None = None  # None while no exception line is expected.
     after_truncation = False
     for line in lines:
-        if _HEADER.match(line):
+        if HEADER.match(line):
             frames, after_truncation = [], False
         elif line.startswith(_OUTER_FOLLOWS):
             sections.append([])

@@ -22,9 +22,9 @@ from deadletters.letters import services
 from deadletters.letters.actions import ACTIONS, get_buttons
 from deadletters.letters.queries import detail as queries
 from deadletters.letters.queries import related, streams, timeline
-from deadletters.letters.search import mask_first_line
 from deadletters.letters.services.edit import get_edit_restriction
 from deadletters.models import DeadLetter
+from deadletters.parsing.error_lines import mask_error_line
 from deadletters.parsing.json_display import FormattedJSON, format_json, get_masked_headers
 from deadletters.recovery.queries.next_retry import get_next_retry
 from deadletters.web.common import cli_hints
@@ -142,7 +142,7 @@ def _get_context(request: HttpRequest, letter: DeadLetter, before: datetime | No
     records = queries.get_records(letter)
     history = timeline.for_letter(letter, before)
     payload = format_json(letter.envelope, "event_data")
-    headline = mask_first_line((letter.error_text or "")[: queries.MAX_ERROR_PREFIX])
+    headline = mask_error_line(letter.error_text or "")
     builds = [*(occurrence.generation for occurrence in records.occurrences), *letter.retried_on_generations]
     context = {
         **get_notes_context(request, letter),

@@ -148,14 +148,16 @@ def test_connectors_warning_is_shown_until_the_letter_is_recovered(client, lea, 
     assert not select(client.get(letter.get_absolute_url()), "#state [role=note]")
 
 
-def test_search_finds_an_imported_letter(client, lea, memory):
-    letter = memory.add(failure=Failure(message="KeyError: zebra"))
+@pytest.mark.parametrize("stack", ["", 'Traceback (most recent call last):\n  File "a.py", line 1, in f\n'])
+def test_search_finds_an_imported_letter(client, lea, memory, stack):
+    letter = memory.add(failure=Failure.from_stored(f"{stack}KeyError: zebra", None))
     memory.add()
     update_index(60)
 
     page = client.get(get_url("letter_list"), {"search": "source:memory zebra"}, follow=True)
 
     assert [box["value"] for box in select(page, "tbody input[type=checkbox]")] == [str(letter.pk)]
+    assert "KeyError: zebra" in get_text(page, "tbody")
 
 
 def test_every_page_shows_a_redelivered_letter_as_unconfirmed(client, lea, memory):

@@ -1,0 +1,65 @@
+"""The line that stands for an error in lists, headings and the search index."""
+
+from deadletters.parsing.stack_traces import (
+    ParsedException,
+    clean_error_text,
+    find_headline,
+    has_stored_error,
+    parse_error_text,
+    python,
+)
+from queues.core.redaction import mask_text
+
+MAX_LINE_LENGTH = 300
+"""Characters in a stored `DeadLetter.error_line`."""
+MAX_SEARCHED_EXCEPTIONS = 5
+
+
+def mask_error_line(error: str, limit: int = 4_000) -> str:
+    """Return the masked line that names the exception, or else the first line.
+
+    Args:
+        error: The whole error text. Python prints the exception at the end.
+        limit: How much of the line to mask and return. Pass far more than will be shown, because a truncated secret
+            may not be recognised.
+    """
+    text = error.lstrip(" \t\r\n")
+    if _starts_with_headline(text):
+        return _mask_first_line(text, limit)
+    exception, first_line = find_headline(clean_error_text(error)), text.partition("\n")[0].rstrip()
+    is_first_line = first_line == exception.message.strip() or (
+        first_line.startswith(exception.type) and first_line.endswith(exception.message.strip())
+    )
+    return _mask_first_line(text if is_first_line else _format(exception, text), limit)
+
+
+def mask_other_error_lines(error: str, limit: int) -> list[str]:
+    """Return masked lines by which users may also search for an error that another program has formatted."""
+    text = error.lstrip(" \t\r\n")
+    if _starts_with_headline(text):
+        return []
+    chain = parse_error_text(clean_error_text(error))[:MAX_SEARCHED_EXCEPTIONS]
+    starts = [_format(exception, text) for exception in chain if exception.type]
+    if not python.HEADER.search(text.partition("\n")[0]):
+        starts.append(text)
+    return [_mask_first_line(start, limit) for start in starts]
+
+
+def _starts_with_headline(text: str) -> bool:
+    """Return True for one line, and for the texts that our own workers and SQL functions write."""
+    return "\n" not in text.rstrip() or python.starts_with_summary(text) or has_stored_error(text)
+
+
+def _format(exception: ParsedException, text: str) -> str:
+    """Return the exception's line, followed by whatever follows its message in `text`."""
+    name = exception.type + (
+        f" [{exception.code}]" if exception.code and exception.code not in exception.message else ""
+    )
+    rest = text.rpartition(f"{exception.message}\n")[2] if exception.message else ""
+    return f"{': '.join(filter(None, [name, exception.message]))}\n{rest}"
+
+
+def _mask_first_line(text: str, limit: int) -> str:
+    # The second line is included because it may close a secret that starts on the first.
+    head = "\n".join(text[:limit].split("\n", 2)[:2])
+    return mask_text(head).partition("\n")[0]
