@@ -26,6 +26,7 @@ class ImportedMessage:
         type: The message type or task name.
         destination: Where `Connector.redeliver` sends the message, usually a queue name. If it is None, the letter
             cannot be recovered, and `unrecoverable_reason` should say why.
+        consumer_queue: The name by which a Celery worker knows `destination`, if that is different.
         identity: The source's own id for the message, such as a task id. A later failure with the same identity, type,
             destination and body reopens the letter. Never derive it from the content. Without it, every import creates
             a letter.
@@ -50,6 +51,7 @@ class ImportedMessage:
     type: str
     destination: str | None
     unrecoverable_reason: str = ""
+    consumer_queue: str = ""
     identity: str | None = None
     token: str | None = None
     failure_id: str = ""

@@ -1,13 +1,20 @@
 """Import Amazon SQS dead-letter queues, and redeliver their messages to the source queues."""
 
+import json
 import os
+import random
 import threading
-from collections.abc import Generator, Iterator, Mapping, Sequence
-from contextlib import contextmanager
-from functools import partial
+from collections import deque
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import replace
+from functools import cache, partial
+from http import HTTPStatus
 from typing import Any
 
 from deadletters.connectors.base import TOKEN_HEADER, Batch, Connector, ConnectorError, ImportedMessage, Redelivery
+from deadletters.connectors.broker_tasks import close_envelope, open_envelope
+from deadletters.connectors.celery.messages import get_own_token, restart_task
 from deadletters.connectors.options import check_queue_options
 from deadletters.parsing.fingerprints import CUSTOM_KEY
 from queues.conf import conf
@@ -25,12 +32,18 @@ except ImportError as error:
 # Limits of SQS.
 MAX_RECEIVE = 10
 MAX_ATTRIBUTES = 10
+ASSUMED_MAX_BYTES = 256 * 1024
+"""The size limit of a queue whose attributes cannot be read."""
+
+TOKEN_BYTES = 64
+"""The size of the token's attribute, including its name and type."""
+NO_ROOM_WARNING = "This message has no room for a token. If it fails again, it will appear as a new letter."
 
 WAIT_SECONDS = 1
 """A long poll asks all of a queue's servers, so an empty reply means that the queue is empty."""
 
 _MISSING_QUEUE = ("AWS.SimpleQueueService.NonExistentQueue", "QueueDoesNotExist")
-_THROTTLED = ("RequestThrottled", "ThrottlingException", "KmsThrottled")
+_TEMPORARY = ("RequestThrottled", "ThrottlingException", "KmsThrottled", "KMS.ThrottlingException", "ExpiredToken")
 
 
 class SQSConnector(Connector):
@@ -78,18 +91,33 @@ class SQSConnector(Connector):
 
     def fetch(self, cursor: Any) -> Generator[Batch, None, None]:  # noqa: ARG002
         errors = []
-        for queue in self.queues:
+        readers = deque((queue, self._receive(queue)) for queue in self.queues)
+        readers.rotate(random.randrange(len(readers)))  # noqa: S311 - a slow import may end after one batch
+        while readers:  # The queues take turns, so that a backlog in one does not starve the others.
+            queue, reader = readers.popleft()
             try:
                 with _describe_errors(queue):
-                    yield from self._receive(queue)
+                    batch = next(reader, None)
             except ConnectorError as error:  # One missing queue must not stop the import of the others.
                 errors.append(str(error))
+                continue
+            if batch:
+                readers.append((queue, reader))
+                yield batch
         if errors:
             raise ConnectorError(" ".join(errors))
 
     def _receive(self, queue: str) -> Iterator[Batch]:
         client, url = self._get_client(), self._get_url(queue)
-        only_source = None
+        state = client.get_queue_attributes(QueueUrl=url, AttributeNames=["All"])["Attributes"]
+        warnings = []
+        if state.get("RedrivePolicy"):
+            warnings.append(
+                f'The dead-letter queue "{queue}" has a redrive policy of its own. Each failed import counts towards '
+                "its maxReceiveCount, after which SQS moves the message away. Remove the policy."
+            )
+        list_sources, get_size_limit = cache(self._list_sources), cache(self._get_size_limit)
+        is_empty = True
         while messages := client.receive_message(
             QueueUrl=url,
             MaxNumberOfMessages=MAX_RECEIVE,
@@ -100,13 +128,56 @@ class SQSConnector(Connector):
         ).get("Messages"):
             converted = []
             for message in messages:
-                source_arn = message["Attributes"].get("DeadLetterQueueSourceArn", "")
-                destination = self.destinations.get(queue) or source_arn.rpartition(":")[2]
-                if not destination and only_source is None:
-                    sources = client.list_dead_letter_source_queues(QueueUrl=url).get("queueUrls", [])
-                    only_source = sources[0].rpartition("/")[2] if len(sources) == 1 else ""
-                converted.append(_convert(message, queue, destination or only_source or None))
-            yield Batch(messages=converted, acknowledge=partial(self._delete, queue, messages))
+                destination, doubts = self._find_destination(message, queue, list_sources)
+                converted.append(_convert(message, queue, destination, doubts, get_size_limit(destination)))
+            yield Batch(messages=converted, warnings=warnings, acknowledge=partial(self._delete, queue, messages))
+            is_empty = False
+        # An interrupted import or another consumer has these messages. The count lags behind our own deletions, so
+        # it means nothing while failures keep arriving.
+        is_incomplete = is_empty and int(state.get("ApproximateNumberOfMessagesNotVisible", 0)) > 0
+        if warnings or is_incomplete:
+            yield Batch(warnings=warnings, is_incomplete=is_incomplete)
+
+    def _find_destination(
+        self, message: Mapping[str, Any], queue: str, list_sources: Callable[[str], list[str]]
+    ) -> tuple[str | None, list[str]]:
+        """Return the queue to redeliver to, if there is one, and any warnings about it."""
+        reported = message["Attributes"].get("DeadLetterQueueSourceArn", "").rpartition(":")[2]
+        configured = self.destinations.get(queue)
+        sources = [reported] if reported else list_sources(queue)
+        destination = configured or (sources[0] if len(sources) == 1 else None)
+        if destination is None:
+            return None, []
+        warnings = []
+        # A message that nobody received before us was sent straight here, for example by SNS or Lambda.
+        was_moved = reported or int(message["Attributes"].get("ApproximateReceiveCount", 1)) > 1
+        if set(sources) - {destination} or not (was_moved or configured):
+            warnings.append(f'Recovery sends this message to "{destination}", but it may have failed elsewhere.')
+        if destination not in sources and not any(destination in list_sources(other) for other in self.queues):
+            warnings.append(
+                f'"{destination}" has no known redrive policy that leads to an imported queue. If this message fails '
+                "again, it may not return."
+            )
+        return destination, warnings
+
+    def _list_sources(self, queue: str) -> list[str]:
+        """Return the queues whose redrive policy names a queue, or none if that may not be asked."""
+        try:
+            reply = self._get_client().list_dead_letter_source_queues(QueueUrl=self._get_url(queue))
+        except exceptions.ClientError as error:
+            if "AccessDenied" in _get_code(error) or _get_code(error) in _MISSING_QUEUE:
+                return []
+            raise  # The letters would stay without a destination because of a passing error.
+        return [url.rpartition("/")[2] for url in reply.get("queueUrls", [])]
+
+    def _get_size_limit(self, queue: str | None) -> int:
+        if queue:
+            with suppress(exceptions.ClientError, exceptions.BotoCoreError):
+                reply = self._get_client().get_queue_attributes(
+                    QueueUrl=self._get_url(queue), AttributeNames=["MaximumMessageSize"]
+                )
+                return int(reply["Attributes"]["MaximumMessageSize"])
+        return ASSUMED_MAX_BYTES
 
     def _delete(self, queue: str, messages: Sequence[Mapping[str, Any]]) -> None:
         entries = [{"Id": str(index), "ReceiptHandle": item["ReceiptHandle"]} for index, item in enumerate(messages)]
@@ -116,39 +187,32 @@ class SQSConnector(Connector):
             raise ConnectorError(f'Imported messages could not be deleted from "{queue}": {failed[0].get("Code")}')
 
     def redeliver(self, message: Redelivery) -> None:
-        types = message.properties.get("MessageAttributeTypes", {})
-        attributes = {
-            name: _build_attribute(value, types.get(name))
-            for name, value in message.headers.items()
-            if name != TOKEN_HEADER
-        }
-        request: dict[str, Any] = {"MessageBody": message.body.decode()}
-        if group := message.properties.get("MessageGroupId"):
-            request["MessageGroupId"] = group
-        if message.destination.endswith(".fifo"):
-            # SQS silently drops a message whose deduplication id it has seen within five minutes.
-            request["MessageDeduplicationId"] = str(message.id)
-        if trace := message.properties.get("AWSTraceHeader"):
-            request["MessageSystemAttributes"] = {"AWSTraceHeader": _build_attribute(trace)}
-        if len(attributes) < MAX_ATTRIBUTES:
-            attributes[TOKEN_HEADER] = _build_attribute(message.token)
-
         client = self._get_client(attempts=1)  # The outbox counts and limits the retries.
+        is_sending = False
         try:
-            request["QueueUrl"] = self._get_url(message.destination)
-            client.send_message(**request, MessageAttributes=attributes)
-        except (exceptions.ConnectionError, exceptions.NoCredentialsError) as error:
+            request = {**_build_request(message), "QueueUrl": self._get_url(message.destination)}
+            is_sending = True
+            try:
+                client.send_message(**request)
+            except exceptions.ClientError as error:
+                attributes = request["MessageAttributes"]
+                if _get_code(error) != "InvalidParameterValue" or not attributes.pop(TOKEN_HEADER, None):
+                    raise
+                client.send_message(**request)  # The token may have made it too large.
+        except (UnicodeDecodeError, exceptions.ParamValidationError) as error:
+            raise Terminal(f"SQS cannot carry this message: {error}") from error
+        except exceptions.BotoCoreError as error:
+            if is_sending and isinstance(error, exceptions.HTTPClientError):
+                raise PublishUnconfirmed(f"SQS did not confirm the message: {error}") from error
             raise NotReady(f"SQS cannot be reached: {error}") from error
-        except exceptions.HTTPClientError as error:
-            raise PublishUnconfirmed(f"SQS did not confirm the message: {error}") from error
         except exceptions.ClientError as error:
-            if _get_code(error) in _THROTTLED:
-                raise NotReady(f"SQS is throttling requests: {error}") from error
+            if _get_code(error) in _TEMPORARY:
+                raise NotReady(f"SQS is not accepting requests: {error}") from error
             if _get_code(error) in _MISSING_QUEUE:
                 raise Terminal(f'There is no SQS queue "{message.destination}".') from error
-            if _get_code(error) != "InvalidParameterValue" or not attributes.pop(TOKEN_HEADER, None):
-                raise
-            client.send_message(**request, MessageAttributes=attributes)  # The token may have made it too large.
+            if error.response["ResponseMetadata"]["HTTPStatusCode"] < HTTPStatus.INTERNAL_SERVER_ERROR:
+                raise Terminal(f"SQS refused the message: {error}") from error
+            raise
 
     def close(self) -> None:
         while self._clients:
@@ -175,7 +239,9 @@ class SQSConnector(Connector):
         return self._urls[queue]
 
 
-def _convert(message: Mapping[str, Any], queue: str, destination: str | None) -> ImportedMessage:
+def _convert(
+    message: Mapping[str, Any], queue: str, destination: str | None, warnings: list[str], size_limit: int
+) -> ImportedMessage:
     system, attributes = message["Attributes"], message.get("MessageAttributes", {})
     headers = {name: value.get("StringValue", value.get("BinaryValue")) for name, value in attributes.items()}
     if isinstance(error := headers.get("ErrorMessage"), str):  # Lambda writes this for asynchronous invocations.
@@ -185,11 +251,8 @@ def _convert(message: Mapping[str, Any], queue: str, destination: str | None) ->
             message=f"The message was moved to the dead-letter queue {queue}.",
             detail={CUSTOM_KEY: f"sqs {destination or queue}"},
         )
-    warnings = []
-    if len(headers.keys() - {TOKEN_HEADER}) >= MAX_ATTRIBUTES:
-        warnings.append("This message has no room for a token. If it fails again, it will appear as a new letter.")
     message_type = next((headers[name] for name in ("ce-type", "type") if isinstance(headers.get(name), str)), None)
-    return ImportedMessage(
+    imported = ImportedMessage(
         body=message["Body"].encode(),
         type=message_type or destination or queue,
         destination=destination,
@@ -206,12 +269,63 @@ def _convert(message: Mapping[str, Any], queue: str, destination: str | None) ->
         imported_from=queue,
         warnings=warnings,
     )
+    # With a token among its attributes, the message belongs to a letter that holds the unopened envelope.
+    if imported.token is None and (task := open_envelope(message["Body"])):
+        body, task_headers, properties = task
+        routing = properties["envelope"]["properties"].get("delivery_info")
+        return replace(
+            imported,
+            body=body,
+            headers={name: value for name, value in task_headers.items() if name not in ("argsrepr", "kwargsrepr")},
+            properties={**imported.properties, **properties, "MessageAttributes": headers},
+            token=get_own_token(task_headers, task_headers.get("id")),
+            # The name of the SQS queue can have a prefix, and has no dots.
+            consumer_queue=str(routing.get("routing_key") or "") if isinstance(routing, dict) else "",
+        )
+
+    size = len(imported.body) + sum(
+        len(part if isinstance(part, bytes) else part.encode())
+        for name, item in attributes.items()
+        if name != TOKEN_HEADER
+        for part in (name, item["DataType"], headers[name])
+    )
+    if len(headers.keys() - {TOKEN_HEADER}) >= MAX_ATTRIBUTES or size + TOKEN_BYTES > size_limit:
+        return replace(imported, warnings=[*warnings, NO_ROOM_WARNING])
+    return imported
+
+
+def _build_request(message: Redelivery) -> dict[str, Any]:
+    """Return the arguments of `send_message`, except for the queue."""
+    if "envelope" in message.properties:
+        # A worker reads the token from the task's headers. It would log the arguments if it had no text for them.
+        added = {TOKEN_HEADER: message.token, "argsrepr": "(...)", "kwargsrepr": "{...}"}
+        body = close_envelope(message.body, restart_task(message.headers) | added, message.properties)
+        values = message.properties["MessageAttributes"]
+    else:
+        body = message.body.decode()
+        values = {name: value for name, value in message.headers.items() if name != TOKEN_HEADER}
+        if len(values) < MAX_ATTRIBUTES:
+            values[TOKEN_HEADER] = message.token
+    types = message.properties.get("MessageAttributeTypes", {})
+    attributes = {name: _build_attribute(value, types.get(name)) for name, value in values.items()}
+    request: dict[str, Any] = {"MessageBody": body, "MessageAttributes": attributes}
+    if group := message.properties.get("MessageGroupId"):
+        request["MessageGroupId"] = group
+    if message.destination.endswith(".fifo"):
+        # SQS silently drops a message whose deduplication id it has seen within five minutes.
+        request["MessageDeduplicationId"] = str(message.id)
+    if trace := message.properties.get("AWSTraceHeader"):
+        request["MessageSystemAttributes"] = {"AWSTraceHeader": _build_attribute(trace)}
+    return request
 
 
 def _build_attribute(value: object, data_type: str | None = None) -> dict[str, Any]:
     if isinstance(value, bytes):
         return {"DataType": data_type or "Binary", "BinaryValue": value}
-    return {"DataType": data_type or "String", "StringValue": str(value)}
+    if isinstance(value, str):
+        return {"DataType": data_type or "String", "StringValue": value}
+    # A letter from a file can have any JSON value as a header.
+    return {"DataType": "Number" if type(value) in (int, float) else "String", "StringValue": json.dumps(value)}
 
 
 def _get_code(error: Any) -> str:

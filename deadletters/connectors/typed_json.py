@@ -7,15 +7,18 @@ Text stays readable wherever possible, so that secrets in it are masked like any
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from datetime import datetime
+from datetime import date, datetime, time
 from decimal import Decimal
 from typing import Any
+from uuid import UUID
 
 from queues.core.messages import is_storable_text
 from queues.core.text import make_storable, safe_str
 
-MAX_DEPTH = 30
-"""Values that are nested more deeply, and values of unsupported types, are stored as strings."""
+MAX_DEPTH = 110
+APPROXIMATE = "$approximate"
+"""Marks the text that replaces a value of an unsupported type, or one that is nested more deeply than `MAX_DEPTH`."""
+_MAX_INTEGER_BITS = 3_000
 
 _DECODERS: Mapping[str, Callable[[Any], Any]] = {
     "$bytes": str.encode,
@@ -24,6 +27,11 @@ _DECODERS: Mapping[str, Callable[[Any], Any]] = {
     "$float": float,
     "$decimal": Decimal,
     "$datetime": datetime.fromisoformat,
+    "$date": date.fromisoformat,
+    "$time": time.fromisoformat,
+    "$uuid": UUID,
+    "$hex": lambda digits: int(digits, 16),
+    APPROXIMATE: str,
     "$pairs": lambda pairs: {decode(key): decode(value) for key, value in pairs},
 }
 
@@ -33,6 +41,8 @@ def encode(value: Any, depth: int = MAX_DEPTH) -> Any:
     match value:
         case str():
             return value if is_storable_text(value) else {"$text": value.encode("unicode_escape").decode("ascii")}
+        case int() if value.bit_length() > _MAX_INTEGER_BITS:  # Python and jsonb both limit decimal digits.
+            return {"$hex": hex(value)}
         case None | int():
             return value
         case bytes() | bytearray():
@@ -47,13 +57,17 @@ def encode(value: Any, depth: int = MAX_DEPTH) -> Any:
             return {"$decimal": str(value)}
         case datetime():
             return {"$datetime": value.isoformat()}
+        case date() | time():
+            return {"$date" if isinstance(value, date) else "$time": value.isoformat()}
+        case UUID():
+            return {"$uuid": str(value)}
         case list() | tuple() if depth:
             return [encode(item, depth - 1) for item in value]
         case Mapping() if depth:
             if all(map(is_storable_text, value)) and not _is_tagged(value):
                 return {key: encode(item, depth - 1) for key, item in value.items()}
             return {"$pairs": [[encode(key, 0), encode(item, depth - 1)] for key, item in value.items()]}
-    return make_storable(safe_str(value))
+    return {APPROXIMATE: make_storable(safe_str(value))}
 
 
 def decode(value: Any) -> Any:

@@ -14,9 +14,11 @@ from urllib.parse import urlsplit, urlunsplit
 from deadletters.connectors.base import TOKEN_HEADER, Connector, ConnectorError, Redelivery
 from queues.core.exceptions import NotReady, PublishUnconfirmed
 from queues.core.outcomes import Terminal
+from queues.core.redaction import mask_and_truncate
 
 MIN_SECRET_BYTES = 24
 MAX_TIMEOUT_SECONDS = 60
+MAX_REASON_LENGTH = 500
 
 
 class WebhookConnector(Connector):
@@ -73,18 +75,18 @@ class WebhookConnector(Connector):
             "webhook-signature": f"v1,{b64encode(signature).decode()}",
             TOKEN_HEADER: message.token,
         }
-        status = self._post(content, headers)
+        status, reason = self._post(content, headers)
         if HTTPStatus.OK <= status < HTTPStatus.MULTIPLE_CHOICES:
             return
-        problem = f"The webhook answered with status {status}."
+        problem = f"The webhook answered with status {status}. {reason}".strip()
         if status in (HTTPStatus.TOO_MANY_REQUESTS, HTTPStatus.SERVICE_UNAVAILABLE):
             raise NotReady(problem)
         if status == HTTPStatus.REQUEST_TIMEOUT or status >= HTTPStatus.INTERNAL_SERVER_ERROR:
             raise ConnectorError(problem)
         raise Terminal(problem)
 
-    def _post(self, content: bytes, headers: dict[str, str]) -> int:
-        """Return the status of the response, without reading its body. Errors omit the URL, which may be secret."""
+    def _post(self, content: bytes, headers: dict[str, str]) -> tuple[int, str]:
+        """Return the response's status and, for a refusal, the start of its body. Errors omit the secret URL."""
         connection_class = HTTPSConnection if self.url.scheme == "https" else HTTPConnection
         with closing(connection_class(self.url.hostname or "", self.port, timeout=self.timeout)) as connection:
             try:
@@ -97,7 +99,11 @@ class WebhookConnector(Connector):
             try:
                 connection.request("POST", urlunsplit(("", "", self.url.path, self.url.query, "")), content, headers)
                 with connection.getresponse() as response:
-                    return response.status
+                    reason = b""
+                    if response.status >= HTTPStatus.BAD_REQUEST:
+                        with suppress(OSError, HTTPException):  # The status alone decides the outcome.
+                            reason = response.read(10 * MAX_REASON_LENGTH)
+                    return response.status, mask_and_truncate(reason.decode(errors="replace"), MAX_REASON_LENGTH)
             except (OSError, HTTPException) as error:
                 raise PublishUnconfirmed(f"The webhook did not answer ({type(error).__name__}).") from None
             finally:

@@ -148,6 +148,8 @@ class WhizbangConnector(Connector):
                     raise Terminal("Whizbang's recover_dead_letter() refused the letter.")
         except psycopg.OperationalError as error:
             raise PublishUnconfirmed(f"Whizbang's database did not confirm the recovery: {error}") from error
+        except psycopg.Error as error:
+            raise Terminal(f"Whizbang's database refused the recovery: {error}") from error
 
     def _connect(self) -> psycopg.Connection[Any]:
         timeout = max(round(conf().transport_timeout_seconds), 2)

@@ -1,9 +1,15 @@
 """The SQS connector, against moto's server. `test_contract.py` covers the guarantees that all connectors share."""
 
+import json
+from base64 import b64decode
+
 import pytest
+from celery import Celery
 
 from deadletters.connectors import TOKEN_HEADER
-from deadletters.models import RecoveryStatus
+from deadletters.connectors.registry import get_connector
+from deadletters.connectors.sqs import NO_ROOM_WARNING
+from deadletters.models import ConnectorState, RecoveryStatus
 from queues.testing import drain
 from tests.support.connectors import import_from_source, recover_all, recover_and_drain
 
@@ -67,3 +73,74 @@ def test_redelivery_to_a_deleted_queue_reopens_the_letter(sqs, lea):
     recover_and_drain(letter, lea)
 
     assert (letter.recovery_status, letter.occurrence_count) == (RecoveryStatus.PENDING, 2)
+
+
+@pytest.mark.slow
+def test_doubts_about_the_destination_or_the_way_back_are_warnings(sqs, connect):
+    sqs.client.set_queue_attributes(QueueUrl=sqs.url, Attributes={"MaximumMessageSize": "1024"})
+    sqs.add_failures(1)
+    sqs.client.send_message(QueueUrl=sqs.dead_letter_url, MessageBody="from a topic")
+    sqs.client.send_message(QueueUrl=sqs.url, MessageBody="x" * 1_000)
+    sqs.fail_redelivered()
+    import_from_source()
+    sqs.add_failures(1)
+    connect(sqs, destinations={sqs.dead_letter_queue: "elsewhere"})
+
+    moved, sent_directly, large, misrouted = (letter.origin.get("warnings", []) for letter in import_from_source())
+
+    assert (moved, len(sent_directly), large, len(misrouted)) == ([], 1, [NO_ROOM_WARNING], 2)
+
+
+@pytest.mark.slow
+def test_redrive_policy_and_hidden_messages_of_the_dead_letter_queue_are_reported(sqs):
+    url = sqs.create_source_queue(f"{sqs.queue}-chained")
+    sqs.client.send_message(QueueUrl=url, MessageBody="held")
+    sqs.client.receive_message(QueueUrl=url, VisibilityTimeout=600)
+    get_connector("source").queues = [f"{sqs.queue}-chained"]
+
+    import_from_source()
+
+    state = ConnectorState.objects.get()
+    assert (len(state.warnings), state.has_backlog, state.caught_up_at) == (1, True, None)
+
+
+@pytest.mark.slow
+def test_backlog_in_one_queue_does_not_starve_another(sqs, connect):
+    other = sqs.client.create_queue(QueueName=f"{sqs.queue}-other")["QueueUrl"]
+    entries = [{"Id": str(number), "MessageBody": "x"} for number in range(10)]
+    for url in (other, other, sqs.dead_letter_url, sqs.dead_letter_url):
+        sqs.client.send_message_batch(QueueUrl=url, Entries=entries)
+
+    batches = connect(sqs, queues=[sqs.dead_letter_queue, f"{sqs.queue}-other"]).fetch(None)
+
+    assert next(batches).messages[0].imported_from != next(batches).messages[0].imported_from
+
+
+@pytest.mark.slow
+def test_refused_message_reopens_its_letter_with_the_reason(sqs, lea):
+    sqs.client.send_message(QueueUrl=sqs.dead_letter_url, MessageBody="x" * 2_000)
+    sqs.client.set_queue_attributes(QueueUrl=sqs.url, Attributes={"MaximumMessageSize": "1024"})
+
+    letter = recover_and_drain(import_from_source()[0], lea)
+
+    assert (letter.recovery_status, "1024" in letter.error_text) == (RecoveryStatus.PENDING, True)
+
+
+@pytest.mark.slow
+def test_celery_task_starts_afresh_and_returns_to_its_letter(sqs, lea):
+    options = {"predefined_queues": {"orders": {"url": sqs.url}}, "region": "eu-west-1"}
+    broker_url = sqs.client.meta.endpoint_url.replace("http://", "sqs://test:test@")
+    with Celery(set_as_current=False, fixups=[]) as app, app.connection(broker_url, transport_options=options) as link:
+        app.send_task("shop.charge", [1], queue="orders", expires=60, retries=3, connection=link, ignore_result=True)
+    (original,) = sqs.client.receive_message(QueueUrl=sqs.url, VisibilityTimeout=0)["Messages"]
+    sqs.fail_redelivered()
+
+    recover_and_drain(import_from_source()[0], lea)
+    (recovered,) = sqs.client.receive_message(QueueUrl=sqs.url, VisibilityTimeout=0)["Messages"]
+    sqs.fail_redelivered()
+
+    before, after = (json.loads(b64decode(message["Body"])) for message in (original, recovered))
+    changed = {name for name, value in after.pop("headers").items() if before["headers"].get(name) != value}
+    assert changed == {"retries", "expires", "argsrepr", "kwargsrepr", TOKEN_HEADER, "deadletters-task-id"}
+    assert after == {name: value for name, value in before.items() if name != "headers"}
+    assert [letter.occurrence_count for letter in import_from_source()] == [2]

@@ -156,6 +156,16 @@ def test_only_server_errors_are_retried(webhook, redeliver, status, expected):
     assert len(webhook.requests) == 1
 
 
+def test_refusal_reopens_the_letter_with_the_masked_reason(webhook, redeliver):
+    webhook.status = None
+    webhook.on_request = lambda handler: handler.wfile.write(b"HTTP/1.0 422 No\r\n\r\nUnknown invoice password=hunter2")
+
+    error = redeliver().error_text
+
+    assert "Unknown invoice" in error
+    assert "hunter2" not in error
+
+
 def test_unavailable_webhook_counts_no_attempt(webhook):
     webhook.status = 503
 

@@ -1,0 +1,44 @@
+"""Recognise Celery tasks among the messages of a broker. No serializer other than JSON is ever run."""
+
+import json
+from base64 import b64decode, b64encode
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any
+
+from deadletters.connectors.celery.messages import is_task
+
+
+def identify_task(headers: Mapping[str, Any], body: bytes, content_type: object) -> tuple[str, str] | None:
+    """Return the name and ID of a task of either protocol, or None for any other message."""
+    if is_task(headers):
+        return headers["task"], headers["id"]
+    if content_type == "application/json" and body.startswith(b"{") and b'"kwargs"' in body:
+        with suppress(ValueError, RecursionError):
+            match json.loads(body):
+                case {"task": str(name), "id": str(task_id), "args": _, "kwargs": _}:
+                    return name, task_id
+    return None
+
+
+def open_envelope(text: str) -> tuple[bytes, dict[str, Any], dict[str, Any]] | None:
+    """Unpack a task that kombu has wrapped for a broker without headers. Return None for any other text.
+
+    Returns:
+        The task's body, its headers, and the properties from which `close_envelope` rebuilds the rest.
+    """
+    is_base64 = not text.startswith("{")
+    with suppress(ValueError, RecursionError):
+        match json.loads(b64decode(text, validate=True) if is_base64 else text):
+            case {"body": str(encoded), "headers": dict(headers), "properties": {"body_encoding": "base64"}} as fields:
+                body, content_type = b64decode(encoded, validate=True), fields.get("content-type")
+                if identify_task(headers, body, content_type):
+                    envelope = {name: value for name, value in fields.items() if name not in ("body", "headers")}
+                    return body, headers, {"content_type": content_type, "envelope": envelope, "is_base64": is_base64}
+    return None
+
+
+def close_envelope(body: bytes, headers: Mapping[str, Any], properties: Mapping[str, Any]) -> str:
+    """Reverse `open_envelope`."""
+    text = json.dumps({"body": b64encode(body).decode(), "headers": headers, **properties["envelope"]})
+    return b64encode(text.encode()).decode() if properties["is_base64"] else text
