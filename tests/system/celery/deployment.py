@@ -1,0 +1,168 @@
+"""Start the processes of the sample project in one set-up."""
+
+import json
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+from typing import Any
+from uuid import uuid4
+
+import psycopg
+from django.conf import settings
+from django.db import connection
+
+from tests.support.host_project import get_conninfo
+from tests.support.workers import ROOT, TIMEOUT, eventually
+from tests.system.celery.ledger import Ledger
+from tests.system.celery.setups import Setup
+
+OLDEST_CELERY = ROOT / ".venv-celery-oldest"
+"""The oldest supported versions of Celery and its clients. `make celery-oldest` installs them."""
+
+MAX_RESTARTS = 10
+
+
+class Deployment:
+    """A worker and a client, with their own queues and ledger.
+
+    Attributes:
+        exits: The status of each exit of the worker that was not asked for.
+    """
+
+    def __init__(self, setup: Setup, directory: Path, broker_url: str, *, captures: bool, has_routes: bool) -> None:
+        self.setup, self.directory, self.name = setup, directory, f"shop{uuid4().hex[:8]}"
+        directory.mkdir()
+        self.ledger = Ledger(directory)
+        self.ledger.write("round", None, round=0)
+        self.exits: list[int] = []
+        self.is_stopped = False
+
+        # The Redis backend is reached through a link, which an outage removes. A socket's path must be short.
+        self._valkey_socket = Path(settings.CELERY_BROKER_URL.removeprefix("redis+socket://"))
+        self._backend_link = self._valkey_socket.with_name(self.name)
+        self._backend_link.symlink_to(self._valkey_socket)
+        backend_urls = {"redis": f"redis+socket://{self._backend_link}?client_name={self.name}", "django": "django-db"}
+        project = {
+            "setup": setup,
+            "name": self.name,
+            "directory": str(directory),
+            "captures": captures,
+            "has_routes": has_routes,
+            "broker_url": broker_url,
+            "backend_url": backend_urls.get(setup.backend.removesuffix("_down")),
+            "database": {key: connection.settings_dict[key] for key in ("ENGINE", "NAME", "USER", "PASSWORD", "PORT")}
+            | {"HOST": connection.settings_dict["HOST"] or connection.settings_dict["OPTIONS"].get("host", "")},
+        }
+        self._environment = {
+            "PATH": os.environ["PATH"],
+            "PYTHONPATH": os.pathsep.join(map(str, [OLDEST_CELERY, ROOT] if setup.version == "oldest" else [ROOT])),
+            "DJANGO_SETTINGS_MODULE": f"{__package__}.project.settings",
+            "TEST_PROJECT": json.dumps(project),
+            "TMPDIR": str(directory),
+            "CELERY_SKIP_CHECKS": "1",
+            "C_FORCE_ROOT": "1",  # Otherwise Celery refuses to accept pickle as root.
+        }
+        self._client = self._start(
+            "client", f"{__package__}.project.client", stdin=subprocess.PIPE, stdout=subprocess.PIPE
+        )
+        self._worker = self._start_worker()
+
+    def call(self, command: str, *arguments: Any) -> Any:
+        """Call a function of `project.client`, and return its result."""
+        self._client.stdin.write(json.dumps([command, *arguments]).encode() + b"\n")
+        self._client.stdin.flush()
+        answer = self._client.stdout.readline()
+        assert answer, f"The client has exited:\n{self.read_log('client')}"
+        return json.loads(answer)
+
+    def wait_until_ready(self) -> None:
+        def is_ready() -> bool:
+            assert self._worker.poll() is None, f"The worker has exited:\n{self.read_log('worker')}"
+            return any(record["event"] == "ready" for record in self.ledger.read())
+
+        self.call("prepare")
+        eventually(is_ready, "the worker is ready")
+
+    def supervise(self) -> None:
+        """Restart the worker if it has exited, as a process manager would."""
+        if not self.is_stopped and (status := self._worker.poll()) is not None:
+            self.exits.append(status)
+            assert len(self.exits) <= MAX_RESTARTS, f"The worker keeps exiting:\n{self.read_log('worker')}"
+            self._worker = self._start_worker()
+
+    def is_starting(self) -> bool:
+        return sum(record["event"] == "ready" for record in self.ledger.read()) <= len(self.exits)
+
+    def fix(self) -> None:
+        (self.directory / "fixed").touch()
+
+    @contextmanager
+    def pause_tasks(self) -> Iterator[None]:
+        (self.directory / "paused").touch()
+        yield
+        (self.directory / "paused").unlink()
+
+    @contextmanager
+    def stop_backend(self) -> Iterator[None]:
+        """Take down the result backend. That of django-celery-results is also the database of the letters."""
+        with ExitStack() as stack:
+            if self.setup.backend == "django_down":
+                stack.enter_context(_stop_database())
+            else:
+                self._backend_link.unlink()
+                stack.callback(self._backend_link.symlink_to, self._valkey_socket)
+                self.call("disconnect_backend_clients", str(self._valkey_socket))
+            yield
+
+    def stop_worker(self) -> None:
+        """Shut down warmly, after which nothing more can reach the ledger or the letters."""
+        self.is_stopped = True
+        self._worker.terminate()
+        self._worker.wait(TIMEOUT)
+
+    def read_log(self, name: str) -> str:
+        return (self.directory / f"{name}.log").read_text(errors="replace")[-3_000:]
+
+    def close(self) -> None:
+        for process in (self._worker, self._client):
+            with suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
+            with suppress(BrokenPipeError), process:
+                pass
+        self._backend_link.unlink()
+
+    def _start_worker(self) -> subprocess.Popen[bytes]:
+        options = f"--pool {self.setup.pool} --concurrency 3 --loglevel INFO --without-mingle --without-gossip"
+        app = f"{__package__}.project.app"
+        return self._start("worker", "celery", "-A", app, "worker", *options.split(), "--without-heartbeat")
+
+    def _start(self, name: str, *command: str, **streams: Any) -> subprocess.Popen[bytes]:
+        with (self.directory / f"{name}.log").open("ab") as log:
+            return subprocess.Popen(
+                [sys.executable, "-m", *command],
+                env=self._environment,
+                cwd=self.directory,
+                start_new_session=True,
+                **{"stdout": log, "stderr": log, **streams},
+            )
+
+
+@contextmanager
+def _stop_database() -> Iterator[None]:
+    """Refuse and end all connections to the test database, except the test's own."""
+    name = connection.settings_dict["NAME"]
+    connection.ensure_connection()
+    with psycopg.connect(get_conninfo("postgres"), autocommit=True) as server:
+        server.execute(f'ALTER DATABASE "{name}" ALLOW_CONNECTIONS false')
+        try:
+            server.execute(
+                "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = %s AND pid <> %s",
+                [name, connection.connection.info.backend_pid],
+            )
+            yield
+        finally:
+            server.execute(f'ALTER DATABASE "{name}" ALLOW_CONNECTIONS true')

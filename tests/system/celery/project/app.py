@@ -1,0 +1,40 @@
+"""The Celery app of the sample project, with the instrumentation of its set-up."""
+
+from typing import Any
+
+from celery import Celery, signals
+
+from tests.system.celery.project.settings import SETUP
+
+app = Celery("shop", include=[f"{__package__}.tasks", f"{__package__}.recording"])
+app.config_from_object("django.conf:settings", namespace="CELERY")
+app.set_default()
+
+if SETUP.instrumentation == "sentry":
+    import sentry_sdk
+    from sentry_sdk.integrations.celery import CeleryIntegration
+    from sentry_sdk.integrations.django import DjangoIntegration
+
+    class NullTransport(sentry_sdk.Transport):
+        def capture_envelope(self, envelope: Any) -> None:
+            pass
+
+    sentry_sdk.init(
+        dsn="http://key@127.0.0.1:1/1",
+        transport=NullTransport,
+        release="1.0",
+        traces_sample_rate=1.0,
+        integrations=[CeleryIntegration(), DjangoIntegration()],
+        auto_enabling_integrations=False,  # They would import every library that is installed.
+    )
+
+
+def start_tracing(**_: Any) -> None:
+    if SETUP.instrumentation == "otel":
+        from opentelemetry.instrumentation.celery import CeleryInstrumentor
+        from opentelemetry.sdk.trace import TracerProvider
+
+        CeleryInstrumentor().instrument(tracer_provider=TracerProvider())
+
+
+(signals.worker_process_init if SETUP.pool == "prefork" else signals.worker_init).connect(start_tracing)

@@ -1,0 +1,114 @@
+"""The project's other process: it sends the tasks, publishes the recoveries and reads the results.
+
+It has the worker's libraries and instrumentation. Each line of input is a command as a JSON list, and is answered by a
+line of JSON.
+"""
+
+import json
+import os
+import sys
+from typing import Any
+
+import django
+import redis
+from celery import Signature
+from django.apps import apps
+from django.db import connection
+
+from tests.system.celery.cases import CASES, Case, get_task_id
+from tests.system.celery.project import settings
+from tests.system.celery.project.app import app, start_tracing
+
+
+class Sender:
+    """The argument of `Case.send`."""
+
+    def __init__(self, case: Case) -> None:
+        self.case, self.app, self.setup = case, app, settings.SETUP
+        self.id = self.get_id("")
+
+    def __call__(self, task: str, *args: Any, label: str = "", **kwargs: Any) -> Signature:
+        """Return the signature of a task, with the ID of the case's task that has this label."""
+        return app.signature(task, args, kwargs, task_id=self.get_id(label))
+
+    def get_id(self, label: str) -> str:
+        return get_task_id(settings.NAME, self.case.name, label)
+
+    def get_name(self, suffix: str) -> str:
+        """Return the full name of a queue or an exchange."""
+        return f"{settings.NAME}-{suffix}"
+
+    def publish(self, body: Any, **options: Any) -> None:
+        """Publish a message without Celery."""
+        with app.producer_or_acquire() as producer:
+            producer.publish(body, routing_key=app.conf.task_default_queue, correlation_id=self.id, **options)
+
+    def send_with_protocol_1(self, signature: Signature, **options: Any) -> None:
+        original, app.amqp.create_task_message = app.amqp.create_task_message, app.amqp.as_task_v1
+        try:
+            signature.apply_async(**options)
+        finally:
+            app.amqp.create_task_message = original
+
+
+def prepare() -> None:
+    """Declare the queues, and create the tables of django-celery-results."""
+    with app.connection_for_write() as broker:
+        for queue in settings.CELERY_TASK_QUEUES:
+            queue(broker.default_channel).declare()
+        if settings.PROJECT["has_routes"]:
+            settings.BYSTANDER_QUEUE(broker.default_channel).declare()
+    if apps.is_installed("django_celery_results"):
+        with connection.schema_editor() as editor:
+            for model in apps.get_app_config("django_celery_results").get_models():
+                if model._meta.db_table not in connection.introspection.table_names():
+                    editor.create_model(model)
+
+
+def send(names: list[str]) -> None:
+    for name in names:
+        if isinstance(signature := CASES[name].send(Sender(CASES[name])), Signature):
+            signature.apply_async()
+
+
+def send_marker(task_id: str) -> None:
+    app.send_task("marker", task_id=task_id, ignore_result=True)
+
+
+def publish_recoveries() -> None:
+    from queues.testing import drain
+
+    drain("wh_outbox")
+
+
+def disconnect_backend_clients(socket_path: str) -> None:
+    with redis.Redis(unix_socket_path=socket_path) as server:
+        for client in server.client_list():
+            if client["name"] == settings.NAME:
+                server.client_kill_filter(_id=client["id"])
+
+
+def get_states(task_ids: list[str]) -> dict[str, str]:
+    return {task_id: app.backend.get_state(task_id) for task_id in task_ids} if app.conf.result_backend else {}
+
+
+def count_bystander_messages() -> int:
+    with app.connection_for_write() as broker:
+        return len(list(iter(lambda: settings.BYSTANDER_QUEUE(broker.default_channel).get(no_ack=True), None)))
+
+
+def main() -> None:
+    answers = os.fdopen(os.dup(1), "w")
+    os.dup2(2, 1)  # Log lines must not be taken for answers.
+    django.setup()
+    app.loader.import_default_modules()
+    start_tracing()
+    for line in sys.stdin:
+        command, *arguments = json.loads(line)
+        answer = globals()[command](*arguments)
+        connection.close()
+        print(json.dumps(answer), file=answers, flush=True)
+
+
+if __name__ == "__main__":
+    main()

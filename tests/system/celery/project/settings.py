@@ -1,0 +1,74 @@
+"""Settings of the sample project, as the installation guide describes them. TEST_PROJECT selects the set-up."""
+
+import json
+import os
+from pathlib import Path
+
+from kombu import Exchange, Queue
+
+from tests.system.celery.setups import Setup
+
+PROJECT = json.loads(os.environ["TEST_PROJECT"])
+SETUP = Setup(*PROJECT["setup"])
+NAME = PROJECT["name"]
+DIRECTORY = Path(PROJECT["directory"])
+
+SECRET_KEY = NAME
+USE_TZ = True
+TIME_ZONE = "UTC"
+DATABASES = {"default": PROJECT["database"]}
+INSTALLED_APPS = [
+    "django.contrib.auth",
+    "django.contrib.contenttypes",
+    "django.contrib.postgres",
+    "django_htmx",
+    "queues",
+    "deadletters",
+    *(["django_celery_results"] if SETUP.backend.startswith("django") else []),
+]
+QUEUES = {
+    "DEAD_LETTER_STORE": "deadletters.letters.store.Store",
+    "GENERATION": "1.0",
+    "JOURNAL_DIR": DIRECTORY / "journal",
+}
+DEADLETTERS = {"CONNECTORS": {}}
+if PROJECT["captures"]:
+    DEADLETTERS["CONNECTORS"]["celery"] = {
+        "BACKEND": "deadletters.connectors.celery.CeleryConnector",
+        "OPTIONS": {"spool_dir": str(DIRECTORY / "spool"), "exclude": ["excluded.*"]},
+    }
+
+CELERY_BROKER_URL = PROJECT["broker_url"]
+CELERY_BROKER_CONNECTION_RETRY_ON_STARTUP = True
+CELERY_BROKER_TRANSPORT_OPTIONS = {
+    "valkey": {"global_keyprefix": f"{NAME}-", "polling_interval": 0.1},
+    "classic": {},
+    "quorum": {"confirm_publish": True},
+    "sqs": {"region": "eu-west-1", "is_secure": False, "wait_time_seconds": 1, "polling_interval": 0.1},
+}[SETUP.broker]
+CELERY_RESULT_BACKEND = PROJECT["backend_url"]
+CELERY_RESULT_BACKEND_TRANSPORT_OPTIONS = {"retry_policy": {"max_retries": 0}}  # The default waits for 20 seconds.
+CELERY_ACCEPT_CONTENT = ["json", "pickle", "msgpack"]
+CELERY_WORKER_ENABLE_REMOTE_CONTROL = SETUP.broker == "valkey"
+
+
+def _build_queue(suffix: str, exchange: Exchange | None = None, routing_key: str = "") -> Queue:
+    name = f"{NAME}-{suffix}"
+    # Celery delays tasks in the broker if the queues are quorum queues, and needs a topic exchange for that.
+    exchange = exchange or Exchange(name, "topic" if SETUP.broker == "quorum" else "direct")
+    arguments = {"x-queue-type": SETUP.broker} if SETUP.is_rabbitmq else None
+    return Queue(name, exchange, routing_key or name, queue_arguments=arguments)
+
+
+_TOPIC, _DIRECT = Exchange(f"{NAME}-topic", "topic"), Exchange(f"{NAME}-direct", "direct")
+CELERY_TASK_DEFAULT_QUEUE = f"{NAME}-default"
+CELERY_TASK_QUEUES = [_build_queue("default")]
+if PROJECT["has_routes"]:
+    CELERY_TASK_QUEUES += [
+        _build_queue("other"),
+        _build_queue("invoices", _DIRECT, "invoice"),
+        _build_queue("orders", _TOPIC, "order.#"),
+        _build_queue("refunds", _TOPIC, "refund.#"),
+    ]
+BYSTANDER_QUEUE = _build_queue("bystander", _TOPIC, "*.audited")
+"""Belongs to another service, which must not receive a task again because this project recovers it."""

@@ -1,0 +1,372 @@
+"""The tasks of the sample project. Most are broken until the file `fixed` exists."""
+
+import asyncio
+import os
+import signal
+import sys
+import threading
+import time
+from collections.abc import Callable
+from typing import Any
+
+from celery import Task, signals
+from celery.exceptions import Ignore, Reject
+from celery.worker.request import Request
+
+from tests.system.celery.project.app import app
+from tests.system.celery.project.recording import ledger, record, record_body
+from tests.system.celery.project.settings import DIRECTORY
+
+
+class CardDeclined(Exception):
+    pass
+
+
+class Abort(BaseException):
+    pass
+
+
+def task(function: Callable[..., Any] | None = None, **options: Any) -> Any:
+    """Register a task under the name of its function, and record its runs."""
+    if function is None:
+        return lambda function: task(function, **options)
+    return app.task(**{"name": function.__name__, "typing": False, "lazy": False, **options})(record_body(function))
+
+
+def is_fixed() -> bool:
+    return (DIRECTORY / "fixed").exists()
+
+
+def is_first_run(self: Task) -> bool:
+    path = DIRECTORY / f"{self.request.id}.ran"
+    is_first = not path.exists()
+    path.touch()
+    return is_first
+
+
+def fail_until_fixed(error: BaseException | None = None) -> None:
+    if not is_fixed():
+        raise error or CardDeclined("The card was declined")
+
+
+def hang_until_fixed() -> None:
+    while not is_fixed():
+        time.sleep(0.05)
+
+
+def die() -> None:
+    record("killed", app.current_worker_task.request)
+    os.kill(os.getpid(), signal.SIGKILL)
+
+
+def break_hook(*args: Any, **kwargs: Any) -> None:
+    fail_until_fixed(RuntimeError("The hook is broken"))
+
+
+@signals.task_prerun.connect
+def wait_while_paused(**_: Any) -> None:
+    """Let the test start an outage after the messages have been sent."""
+    while (DIRECTORY / "paused").exists():
+        time.sleep(0.02)
+
+
+def succeed(*args, **kwargs):
+    return "done"
+
+
+def fail(*args, **kwargs):
+    for argument in (*args, *kwargs.values()):
+        if isinstance(argument, dict):
+            argument.clear()  # The letter must have the arguments as they were sent.
+    fail_until_fixed()
+    return "charged"
+
+
+task(succeed)
+task(succeed, name="succeed_late", acks_late=True)
+task(succeed, name="broken_before_start", before_start=break_hook)
+task(succeed, name="broken_on_success", on_success=break_hook)
+task(succeed, name="broken_after_success", after_return=break_hook)
+task(succeed, name="die_on_success", on_success=lambda *args: die())
+task(fail)
+task(fail, name="excluded.fail")
+task(fail, name="fail_late", acks_late=True)
+task(fail, name="fail_late_without_ack", acks_late=True, acks_on_failure_or_timeout=False, acks_on_failure=False)
+task(fail, name="fail_expectedly", throws=(CardDeclined,))
+task(fail, name="fail_tracked", track_started=True)
+task(fail, name="fail_rate_limited", rate_limit="100/s")
+task(fail, name="fail_without_events", send_events=False)
+task(fail, name="fail_with_limits", time_limit=600, soft_time_limit=500)
+task(fail, name="broken_on_failure", on_failure=break_hook)
+task(fail, name="broken_on_failure_late", on_failure=break_hook, acks_late=True)
+task(fail, name="broken_after_failure", after_return=break_hook)
+task(fail, name="autoretry", autoretry_for=[CardDeclined], max_retries=2, default_retry_delay=0)
+task(
+    fail,
+    name="broken_on_retry",
+    autoretry_for=[CardDeclined],
+    max_retries=1,
+    default_retry_delay=0,
+    on_retry=break_hook,
+)
+
+
+class CustomRequest(Request):
+    def on_failure(self, *args, **kwargs):
+        ledger.write("custom_request", self.id)
+        return super().on_failure(*args, **kwargs)
+
+
+task(fail, name="custom_request", Request=CustomRequest)
+
+
+@task
+def marker():
+    raise CardDeclined("Once this letter exists, the worker has imported all earlier failures")
+
+
+@task
+def one_argument(order):
+    pass
+
+
+@task
+def fail_on_two(number):
+    if number == 2:
+        fail_until_fixed()
+
+
+@app.task(name="errback")
+def errback(task_id):
+    """Celery sends an error callback as a task, instead of calling it, if it takes a single argument."""
+
+
+@app.task(name="broken_errback")
+def broken_errback(request, error, traceback):
+    break_hook()
+
+
+# Unusual exceptions
+
+
+@task
+def raise_unpicklable():
+    class LocalError(Exception):
+        pass
+
+    fail_until_fixed(LocalError(threading.Lock()))
+
+
+class NeedsKeywords(Exception):
+    def __init__(self, *, code):
+        super().__init__(f"Code {code}")
+
+
+@task
+def raise_unloadable():
+    fail_until_fixed(NeedsKeywords(code=7))
+
+
+class Unprintable(Exception):
+    def __str__(self):
+        raise RuntimeError("No text")
+
+
+@task
+def raise_unprintable():
+    fail_until_fixed(Unprintable())
+
+
+@task
+def raise_unstorable_text():
+    fail_until_fixed(CardDeclined("A null \x00 and a lone surrogate \ud800"))
+
+
+@task
+def raise_group():
+    fail_until_fixed(ExceptionGroup("Two cards", [CardDeclined("Visa"), CardDeclined("Amex")]))
+
+
+@task
+def raise_cancelled():
+    fail_until_fixed(asyncio.CancelledError())
+
+
+@task
+def raise_base_exception():
+    fail_until_fixed(Abort("Stop"))
+
+
+@task
+def call_exit():
+    if not is_fixed():
+        sys.exit(3)
+
+
+# Time limits and lost processes
+
+
+def hang():
+    hang_until_fixed()
+
+
+def crash():
+    if not is_fixed():
+        die()
+
+
+task(hang, name="soft_limit", soft_time_limit=1)
+task(hang, name="hard_limit", time_limit=2)
+task(hang, name="hard_limit_late", time_limit=2, acks_late=True)
+task(crash)
+task(crash, name="crash_late", acks_late=True)
+
+
+@task(bind=True, acks_late=True, reject_on_worker_lost=True)
+def crash_once(self):
+    if is_first_run(self):
+        die()
+
+
+@task(bind=True)
+def terminate(self):
+    app.control.revoke(self.request.id, terminate=True)
+    hang_until_fixed()
+
+
+# Retries
+
+
+def retry(self, *args, **kwargs):
+    if not is_fixed():
+        raise self.retry(exc=CardDeclined("Still declined"), countdown=0)
+
+
+task(retry, bind=True, max_retries=2)
+task(retry, name="retry_late", bind=True, max_retries=2, acks_late=True)
+
+
+@task(bind=True, max_retries=1)
+def retry_without_error(self):
+    if not is_fixed():
+        raise self.retry(countdown=0)
+
+
+@task(bind=True)
+def retry_then_succeed(self):
+    if not self.request.retries:
+        raise self.retry(countdown=0)
+
+
+@task(bind=True)
+def retry_then_fail(self, *args, **kwargs):
+    """Retries even when it is fixed, so the outcome of a recovery is that of another message."""
+    if not self.request.retries:
+        raise self.retry(countdown=0)
+    fail_until_fixed()
+
+
+@task(bind=True)
+def retry_without_throwing(self):
+    if not self.request.retries:
+        self.retry(countdown=1.5, throw=False)  # Long enough for a wrong receipt to be imported.
+        return
+    fail_until_fixed()
+
+
+@task(bind=True)
+def retry_with_other_arguments(self, number):
+    if not self.request.retries:
+        raise self.retry(args=[number + 1], countdown=0)
+    fail_until_fixed()
+
+
+@task(bind=True)
+def retry_with_other_headers(self):
+    if not self.request.retries:
+        raise self.retry(headers={"tenant": "b"}, countdown=0)
+    fail_until_fixed()
+
+
+@task(bind=True)
+def retry_unpublishable(self, *args):
+    if not is_fixed():
+        raise self.retry(args=[object()], countdown=0)
+
+
+# Reject and Ignore
+
+
+def reject(requeue=False):
+    fail_until_fixed(Reject("Not for us", requeue=requeue))
+
+
+task(reject)
+task(reject, name="reject_late", acks_late=True)
+
+
+@task(bind=True, acks_late=True)
+def requeue_once(self):
+    if is_first_run(self):
+        raise Reject("Later", requeue=True)
+
+
+@task
+def ignore():
+    raise Ignore
+
+
+@task
+def fail_then_ignore():
+    fail_until_fixed()
+    raise Ignore
+
+
+# Results
+
+
+@task
+def return_unencodable():
+    return object()
+
+
+@task
+def fail_then_return_unencodable():
+    fail_until_fixed()
+    return object()
+
+
+# Tasks that send tasks
+
+
+@task(bind=True)
+def replace(self, replacement):
+    return self.replace(app.signature(replacement))
+
+
+@task(bind=True)
+def fail_then_replace(self, replacement):
+    fail_until_fixed()
+    return self.replace(app.signature(replacement))
+
+
+@task(bind=True)
+def replace_when_recovered(self, replacement):
+    if is_first_run(self):
+        fail_until_fixed()
+    if not is_fixed():
+        return self.replace(app.signature(replacement))
+    return None
+
+
+@task(bind=True)
+def forward_headers(self, child):
+    """Passes its headers, with any token, to a task that succeeds. That says nothing about this task."""
+    app.signature(child).apply_async(headers=self.request.headers)
+    fail_until_fixed()
+
+
+@task
+def call_eagerly():
+    """Handles the failure of a task that it runs in its own process."""
+    assert app.tasks["marker"].apply().failed()

@@ -1,0 +1,45 @@
+"""The set-ups in which the suite runs."""
+
+from typing import NamedTuple
+
+DIMENSIONS = {
+    "pool": ("prefork", "threads", "gevent", "solo"),
+    "broker": ("valkey", "classic", "quorum", "sqs"),
+    "version": ("oldest", "newest"),
+    "backend": ("nobackend", "redis", "django", "redis_down", "django_down"),
+    "instrumentation": ("plain", "sentry", "otel"),
+}
+"""`classic` and `quorum` are the queue types of RabbitMQ 4. `django` is django-celery-results."""
+
+UNSUPPORTED_PAIRS = {
+    ("quorum", "oldest"): "Celery supports quorum queues from version 5.5.",
+}
+
+
+class Setup(NamedTuple):
+    pool: str
+    broker: str = "valkey"
+    version: str = "newest"
+    backend: str = "nobackend"
+    instrumentation: str = "plain"
+
+    def __str__(self) -> str:
+        return "-".join(self)
+
+    @property
+    def is_rabbitmq(self) -> bool:
+        return self.broker in ("classic", "quorum")
+
+    @property
+    def has_outage(self) -> bool:
+        """Whether the result backend is down until the tasks are fixed."""
+        return self.backend.endswith("_down")
+
+
+FULL_LIST = [
+    Setup("prefork", backend="redis"),
+    Setup("threads", backend="django"),
+    Setup("gevent", backend="redis"),
+    Setup("solo", backend="redis"),
+]
+"""These run every case, with and without capture."""
