@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from celery.signals import worker_init, worker_process_init
+from celery.signals import worker_init
 from django.apps import AppConfig
 from django.db.models.signals import post_migrate
 
@@ -25,14 +25,15 @@ class DeadLettersConfig(AppConfig):
         post_migrate.connect(bootstrap.after_migrate, sender=self)
         migrating.before_removal.connect(bootstrap.delete_auth_groups, sender=self)
         worker_init.connect(_install_celery_capture)
-        worker_process_init.connect(_install_celery_capture)
         fixtures.suspend_triggers("deadletters.counted", DeadLetter, DeadLetterSubject)
         RESERVED_PREFIXES.update({CONNECTOR_PREFIX: ConnectorTransport(), DESTINATION_PREFIX: AlertTransport()})
 
 
-def _install_celery_capture(signal: Any, sender: Any, **_: Any) -> None:
-    from deadletters.connectors.celery import worker  # Other processes need not load Celery's worker modules.
+def _install_celery_capture(sender: Any, **_: Any) -> None:
+    from deadletters.connectors.celery import CeleryConnector
+    from deadletters.connectors.registry import get_connectors
 
-    worker.connect_task_signals()  # A pool process that is spawned instead of forked inherits no receivers.
-    if signal is worker_init:
-        worker.install(sender)
+    if connector := next((each for each in get_connectors().values() if isinstance(each, CeleryConnector)), None):
+        from deadletters.connectors.celery import worker  # Importing it connects signal receivers.
+
+        worker.install(sender, connector)

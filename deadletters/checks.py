@@ -19,6 +19,7 @@ from django.urls import NoReverseMatch, reverse
 
 from deadletters.alerts.channels import is_valid_url
 from deadletters.conf import conf
+from deadletters.connectors.celery import CeleryConnector
 from deadletters.connectors.rabbitmq import RabbitMQConnector
 from deadletters.connectors.registry import get_connectors
 from deadletters.web.common.http import get_login_url
@@ -66,6 +67,17 @@ def check_amqp_version(**_: Any) -> list[CheckMessage]:
         f"amqp {amqp.__version__} misreads some integer headers, which the RabbitMQ connector cannot then restore."
     )
     return [checks.Warning(message, hint="Upgrade amqp to version 5.4 or later.", id="deadletters.W005")]
+
+
+@register(deploy=True)
+def check_celery_spool(**_: Any) -> list[CheckMessage]:
+    """Check that failed tasks would outlive the worker's container."""
+    return [
+        checks.Warning(warning, id="deadletters.W006")
+        for connector in get_connectors().values()
+        if isinstance(connector, CeleryConnector)
+        for warning in connector.find_warnings()
+    ]
 
 
 @register()

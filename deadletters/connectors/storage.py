@@ -110,11 +110,13 @@ class _Entry:
         token = RecoveryToken.parse(message.token)
         return cls(index, message, identity, digest, (source_id, alternative_id), token, import_key)
 
-    def is_redelivery_of(self, letter: _Letter) -> bool:
+    def is_redelivery_of(self, letter: _Letter, connector: Connector) -> bool:
         """Return True if this is the letter's own message.
 
         A matching recovery token is not enough: some frameworks copy headers to the messages that a consumer sends.
         """
+        if connector.runs_in_consumers and self.identity and self.identity == letter.identity:
+            return True  # A task keeps its ID if it retries in another queue, or replaces itself with another task.
         is_outbox_letter = letter.digest is None  # Its destination is a route, not the consumer's queue.
         has_same_destination = is_outbox_letter or self.message.destination in (None, letter.destination)
         has_same_type = letter.message_type == (excerpt(self.message.type, _MAX_TYPE_LENGTH) or "unknown")
@@ -193,7 +195,7 @@ def _store_distinct(connector: Connector, entries: list[_Entry], results: dict[i
     changed: set[UUID] = set()
     for entry in entries:
         letter = by_id.get(entry.token.dead_letter_id) if entry.token else None
-        token = entry.token if letter and entry.is_redelivery_of(letter) else None
+        token = entry.token if letter and entry.is_redelivery_of(letter, connector) else None
         source_id = entry.source_ids[0]
         if token is None:
             # A producer can reuse an id. Reopening its letter would then discard one of the two messages.

@@ -8,13 +8,15 @@ Publishing has two steps, so that a failure shows whether the broker may have th
 
 import os
 from collections import deque
-from contextlib import suppress
+from collections.abc import Callable, Hashable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from functools import partial
 from typing import Any, ClassVar
 
 from amqp.exceptions import ChannelError, MessageNacked
 from celery import current_app
 from kombu.connection import Connection
-from kombu.messaging import Producer
+from kombu.entity import PERSISTENT_DELIVERY_MODE
 from redis.exceptions import BusyLoadingError, OutOfMemoryError, ReadOnlyError
 
 from queues.conf import conf
@@ -30,8 +32,8 @@ MAX_HEADERS_BYTES = 100_000
 TEMPORARY_REJECTIONS = (MessageNacked, OutOfMemoryError, ReadOnlyError, BusyLoadingError)
 """Replies of a broker that is full, read-only or still starting, and has not stored the message."""
 
-_idle_publishers: dict[tuple[int, str], deque["Publisher"]] = {}
-"""Connection pools by process id and broker URL. A forked child must neither use nor close its parent's sockets."""
+_idle_publishers: dict[tuple[int, Hashable], deque["Publisher"]] = {}
+"""Connection pools by process id and broker. A forked child must neither use nor close its parent's sockets."""
 
 
 class KombuTransport:
@@ -57,51 +59,80 @@ class KombuTransport:
             DestinationMissing: The queue does not exist.
             Unpublishable: The message exceeds a limit of the protocol.
         """
-        url = self.url or default_url()
-        pool = _idle_publishers.setdefault((os.getpid(), url), deque())
-        try:
-            publisher = pool.pop()
-        except IndexError:
-            publisher = Publisher(url)
-        try:
-            publisher.publish(self.queue or message.destination or "", message)
-        except BaseException:
-            # On a reused connection, a late confirmation would be mistaken for that of the next message.
-            publisher.close()
-            raise
-        pool.append(publisher)
+        url, queue = self.url or default_url(), self.queue or message.destination or ""
+        properties = {
+            "content_type": cloudevents.CONTENT_TYPE,
+            "content_encoding": "utf-8",
+            "delivery_mode": PERSISTENT_DELIVERY_MODE,
+            "priority": 0,
+            "message_id": str(message.message_id),
+        }
+        with borrow_publisher(url, partial(create_connection, url)) as publisher:
+            publisher.send(
+                cloudevents.get_body(message),
+                # The default exchange routes to exactly one queue, so a rejection means that no copy was stored.
+                exchange="",
+                routing_key=queue,
+                headers=cloudevents.build_headers(message),
+                properties=properties,
+                must_be_declared=True,
+            )
+
+
+@contextmanager
+def borrow_publisher(key: Hashable, connect: Callable[[], Connection]) -> Iterator["Publisher"]:
+    """Lend an idle publisher with the given key. A new one gets its unopened connection from `connect`."""
+    pool = _idle_publishers.setdefault((os.getpid(), key), deque())
+    try:
+        publisher = pool.pop()
+    except IndexError:
+        publisher = Publisher(connect)
+    try:
+        yield publisher
+    except BaseException:
+        # On a reused connection, a late confirmation would be mistaken for that of the next message.
+        publisher.close()
+        raise
+    pool.append(publisher)
 
 
 class Publisher:
     """A lazily opened broker connection, used by one thread at a time."""
 
-    def __init__(self, url: str) -> None:
-        self._url = url
-        self._connection = create_connection(url)
-        self._is_amqp = self._connection.transport.driver_type == "amqp"
-        self._producer: Any = None
+    def __init__(self, connect: Callable[[], Connection]) -> None:
+        self._connect = connect
+        self.connection = connect()
+        self._is_amqp = self.connection.transport.driver_type == "amqp"
+        self._channel: Any = None
         self._was_returned = False
 
-    def publish(self, queue: str, message: OutgoingMessage) -> None:
-        """Publish to `queue`. See `KombuTransport.publish` for the exceptions."""
-        headers = cloudevents.build_headers(message)
+    def send(
+        self,
+        body: bytes,
+        *,
+        exchange: str,
+        routing_key: str,
+        headers: dict[str, Any],
+        properties: Mapping[str, Any],
+        must_be_declared: bool = False,
+    ) -> None:
+        """Send exactly these headers and properties. See `KombuTransport.publish` for the exceptions.
+
+        With `must_be_declared`, Redis also counts a queue as missing unless `is_declared` finds it.
+        """
         if self._is_amqp:
-            _check_amqp_limits(queue, headers)
-        self._prepare(queue)
+            _check_amqp_limits(routing_key, headers)
+        if not self._prepare(routing_key) and must_be_declared:
+            raise DestinationMissing(routing_key)  # Redis would create a list that nothing consumes.
         self._was_returned = False
+        others = dict(properties)
+        named = [others.pop(name, None) for name in ("priority", "content_type", "content_encoding")]
         try:
-            self._producer.publish(
-                cloudevents.get_body(message),
-                # The default exchange routes to exactly one queue, so a rejection means that no copy was stored.
-                exchange="",
-                routing_key=queue,
+            self._channel.basic_publish(
+                self._channel.prepare_message(body, *named, headers, others),
+                exchange=exchange,
+                routing_key=routing_key,
                 mandatory=True,
-                retry=False,
-                delivery_mode="persistent",
-                content_type=cloudevents.CONTENT_TYPE,
-                content_encoding="utf-8",
-                headers=headers,
-                message_id=str(message.message_id),
                 timeout=conf().transport_timeout_seconds,  # Also limits the wait for the confirmation.
             )
         except TEMPORARY_REJECTIONS as exc:
@@ -109,47 +140,49 @@ class Publisher:
         except ChannelError:
             raise  # The broker rejected this particular message, for example because of its size.
         except Exception as exc:
-            if is_unavailable(exc) or isinstance(exc, self._connection.connection_errors):
+            if is_unavailable(exc) or isinstance(exc, self.connection.connection_errors):
                 raise PublishUnconfirmed(f"The broker did not confirm the message: {exc}") from exc
             raise
         if self._was_returned:
-            raise DestinationMissing(queue)
+            raise DestinationMissing(routing_key)
 
     def close(self) -> None:
-        self._producer = None
-        disconnect(self._connection)
+        self._channel = None
+        disconnect(self.connection)
 
-    def _prepare(self, queue: str) -> None:
-        """Verify the connection with a round trip, and replace it once if it went stale while idle."""
-        is_reused = self._producer is not None
+    def _prepare(self, queue: str) -> bool:
+        """Verify the connection with a round trip, and replace it once if it went stale while idle.
+
+        Returns False if the round trip showed that the queue is not declared.
+        """
+        is_reused = self._channel is not None
         try:
             if not is_reused:
-                on_return = self._on_return if self._is_amqp else None
-                self._producer = Producer(open_channel(self._connection), auto_declare=False, on_return=on_return)
-            if self._is_amqp:
-                self._producer.channel.basic_qos(0, 0, False)  # AMQP has no ping. This request changes nothing.
-            elif not is_declared(self._producer.channel, queue):
-                raise DestinationMissing(queue)  # Redis would create a list that nothing consumes.
-        except DestinationMissing:
-            raise
+                self._channel = open_channel(self.connection)
+                if self._is_amqp:
+                    self._channel.events["basic_return"].add(self._on_return)
+            if not self._is_amqp:
+                return is_declared(self._channel, queue)
+            self._channel.basic_qos(0, 0, False)  # AMQP has no ping. This request changes nothing.
         except Exception as exc:
             if not is_reused:
                 raise NotReady(f"The broker cannot be reached: {exc}") from exc
             self.close()
-            self._connection = create_connection(self._url)
-            self._prepare(queue)
+            self.connection = self._connect()
+            return self._prepare(queue)
+        return True
 
     def _on_return(self, *_: Any) -> None:
         """Record that the queue is missing: an AMQP broker returns an unroutable message, then confirms it."""
         self._was_returned = True
 
 
-def _check_amqp_limits(queue: str, headers: dict[str, str]) -> None:
+def _check_amqp_limits(queue: str, headers: dict[str, Any]) -> None:
     """Reject a message that would make the broker close the connection, which would look like an outage."""
     for name in (queue, *headers):
         if len(name.encode()) > MAX_NAME_BYTES:
             raise Unpublishable(f'The name "{name[:50]}…" exceeds the AMQP limit of {MAX_NAME_BYTES} bytes.')
-    size = sum(len(name.encode()) + len(value.encode()) for name, value in headers.items())
+    size = sum(len(name.encode()) + len(str(value).encode()) for name, value in headers.items())
     if size > MAX_HEADERS_BYTES:
         raise Unpublishable(f"The headers have {size:,} bytes; the limit for AMQP is {MAX_HEADERS_BYTES:,}.")
 
@@ -205,7 +238,7 @@ def disconnect(connection: Connection) -> None:
 
 def close_all() -> None:
     """Close this process's idle broker connections. The next publish reconnects."""
-    for (process_id, _url), pool in _idle_publishers.copy().items():
+    for (process_id, _key), pool in _idle_publishers.copy().items():
         if process_id == os.getpid():
             with suppress(IndexError):  # Another thread may take the last publisher.
                 while pool:

@@ -49,7 +49,7 @@ class KillingConnector(Connector):
             self.skip -= 1
 
     def fetch(self, cursor: Any) -> Generator[Batch, None, None]:
-        for batch in self.inner.fetch(cursor):
+        for batch in (batch for batch in self.inner.fetch(cursor) if batch.messages):
             self.reach("fetched")
             with connection.execute_wrapper(self.execute):
                 yield replace(batch, acknowledge=partial(self.acknowledge, batch))

@@ -275,7 +275,8 @@ class CelerySource:
                 reason=FailureReason.MAX_ATTEMPTS_EXCEEDED,
                 task_name=message.headers["task"],
                 task_id=message.headers["id"],
-                queue=self.queue.name,
+                app=current_app,
+                queues=[self.queue],
             )
         return [message.body for message in messages]
 

@@ -1,6 +1,7 @@
 """Capture the Celery tasks that fail for good, and publish them again. See `docs/how-to/celery.md`.
 
-`worker` hooks into the worker and writes each failure to the `spool`, from which the `connector` imports it.
+`attempts` observes each task in the pool. `worker` writes the failures to the `spool`, from which the `connector`
+imports them.
 """
 
 from deadletters.connectors.celery.connector import CeleryConnector

@@ -1,7 +1,8 @@
 """Import failed tasks from the spool, and publish recovered tasks to Celery's broker."""
 
 import json
-from collections.abc import Generator, Sequence
+import socket
+from collections.abc import Generator, Iterator, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from fnmatch import fnmatchcase
@@ -11,28 +12,59 @@ from typing import Any
 from uuid import UUID
 
 from amqp.exceptions import ChannelError
-from celery import current_app
-from kombu.connection import Connection
+from celery import Celery, current_app
+from kombu import Queue
+from kombu.compression import compress
+from kombu.entity import PERSISTENT_DELIVERY_MODE
 from kombu.message import Message
-from kombu.messaging import Producer
 
 from deadletters.connectors import typed_json
-from deadletters.connectors.base import TOKEN_HEADER, Batch, Connector, ConnectorError, ImportedMessage, Redelivery
-from deadletters.connectors.celery.messages import RECOVERED_TASK_HEADER, get_own_token, restart_task
+from deadletters.connectors.base import (
+    TOKEN_HEADER,
+    Batch,
+    Connector,
+    ConnectorError,
+    ImportedMessage,
+    Receipt,
+    Redelivery,
+)
+from deadletters.connectors.celery.brokers import connect_for_recovery, describe_broker, get_broker_addresses
+from deadletters.connectors.celery.messages import (
+    RECOVERED_TASK_HEADER,
+    ROUTING_HEADER,
+    Recovery,
+    find_queue,
+    get_routing,
+    restart_task,
+)
 from deadletters.connectors.celery.spool import Spool
 from deadletters.connectors.rabbitmq_headers import remove_failure_headers
 from queues.conf import conf
-from queues.core.exceptions import NotReady, PublishUnconfirmed
-from queues.core.failures.classifiers import is_unavailable
+from queues.core.exceptions import DestinationMissing, Unpublishable
 from queues.core.failures.failure import Failure
 from queues.core.outcomes import FailureReason, Terminal
-from queues.transports.kombu import TEMPORARY_REJECTIONS, disconnect, open_channel
+from queues.transports.kombu import Publisher, borrow_publisher
+
+UNKNOWN_QUEUE_WARNING = (
+    "Its queue is unknown. Recovery sends it to every queue that its routing key matches, including those where it "
+    "succeeded."
+)
+
+REPLACEMENT_WARNING = (
+    "The recovered task replaced itself, and this is the error of its replacement. Recovery starts again with the "
+    "original task, and repeats any work that was done."
+)
 
 _OWN_TASKS = ("deadletters.*", "queues.*")
-_PROPERTIES = ("correlation_id", "reply_to", "priority")
 _ARGUMENT_HEADERS = {"argsrepr": "(...)", "kwargsrepr": "{...}"}
 """Celery logs these headers. They repeat the arguments as truncated text, in which secrets cannot be masked reliably,
 so they are not stored. Without a replacement, Celery would log arguments that the sender chose to hide."""
+_DELIVERY_PROPERTIES = ("application_headers", "body_encoding", "delivery_info", "delivery_tag")
+"""kombu adds these to the properties of each message that it receives."""
+_DROPPED_HEADERS = ("CC", "BCC", "x-deduplication-header", "redelivered")
+_DROPPED_PROPERTIES = ("expiration", "DelaySeconds", "MessageDeduplicationId")
+_ORIGINAL = "deadletters"
+"""The key, among a letter's properties, of the facts about its message that are neither headers nor properties."""
 
 
 class CeleryConnector(Connector):
@@ -42,18 +74,35 @@ class CeleryConnector(Connector):
         name: The key in the CONNECTORS setting.
         spool_dir: A local directory that outlives the worker. Defaults to `spool-NAME` in JOURNAL_DIR.
         exclude: Names of tasks that are not captured. `*` matches any text.
+        shutdown_seconds: How long a worker that is shutting down keeps trying to import its spool.
+        broker_aliases: Other addresses of the project's broker, as a refused recovery reports them.
     """
 
     label = "Celery"
-    imports_exclusively = False  # Each host has its own spool.
     sends_receipts = True
+    imports_exclusively = False  # Each host has its own spool.
+    runs_in_consumers = True
 
-    def __init__(self, name: str, *, spool_dir: str | Path | None = None, exclude: Sequence[str] = ()) -> None:
+    def __init__(
+        self,
+        name: str,
+        *,
+        spool_dir: str | Path | None = None,
+        exclude: Sequence[str] = (),
+        shutdown_seconds: float = 25,
+        broker_aliases: Sequence[str] = (),
+    ) -> None:
         super().__init__(name)
-        if not isinstance(exclude, list | tuple) or not all(isinstance(pattern, str) for pattern in exclude):
-            raise ValueError("exclude must be a list of task names or patterns.")
+        for option, values in (("exclude", exclude), ("broker_aliases", broker_aliases)):
+            if not isinstance(values, list | tuple) or not all(isinstance(value, str) for value in values):
+                raise ValueError(f"{option} must be a list of strings.")
+        if not isinstance(shutdown_seconds, int | float) or not 0 <= shutdown_seconds <= 3600:
+            raise ValueError("shutdown_seconds must be a number from 0 to 3600.")
         self.exclude = (*_OWN_TASKS, *exclude)
         self.spool = Spool(Path(spool_dir or conf().journal_dir / f"spool-{name}"))
+        self.shutdown_seconds = shutdown_seconds
+        self.broker_aliases = frozenset(broker_aliases)
+        self.tasks_with_own_strategy: set[str] = set()
 
     def is_excluded(self, task_name: str) -> bool:
         return any(fnmatchcase(task_name, pattern) for pattern in self.exclude)
@@ -66,29 +115,37 @@ class CeleryConnector(Connector):
         reason: FailureReason,
         task_name: str,
         task_id: str | None,
-        queue: str | None,
+        app: Celery,
+        queues: Sequence[Queue],
+        time_limits: Sequence[float | None] | None = None,
         worker: str = "",
         attempts: int = 0,
         warnings: Sequence[str] = (),
     ) -> None:
         """Write a message that a worker received to the spool, without decoding it or using the database.
 
-        If `queue` is None, recovery publishes with the original exchange and routing key.
+        `app` and `queues` are those of the worker. `time_limits` are the hard and soft limit for a recovery.
         """
         body = message.body or b""
         if isinstance(body, str):  # The AMQP client decodes text.
             body = body.encode(message.content_encoding or "utf-8")
         headers = {name: value for name, value in message.headers.items() if name not in _ARGUMENT_HEADERS}
-        if not message.errors:
-            headers.pop("compression", None)  # kombu has already decompressed the body.
-        properties = {name: message.properties.get(name) for name in _PROPERTIES}
+        properties = {name: value for name, value in message.properties.items() if name not in _DELIVERY_PROPERTIES}
         properties |= {"content_type": message.content_type, "content_encoding": message.content_encoding}
+        if attributes := message.delivery_info.get("sqs_message", {}).get("MessageAttributes"):
+            properties.setdefault("message_attributes", attributes)
+
+        broker, routing = describe_broker(app), get_routing(message)
+        queue = find_queue(message, queues, is_amqp=broker.startswith("amqp"))
+        properties[_ORIGINAL] = {
+            "broker": broker,
+            "routing": headers.pop(ROUTING_HEADER, routing),
+            # kombu has decompressed the body, unless that was the error.
+            "compression": None if message.errors else headers.pop("compression", None),
+            "time_limits": time_limits,
+        }
         if queue is None:
             properties |= {name: message.delivery_info.get(name) or "" for name in ("exchange", "routing_key")}
-            warnings = [
-                *warnings,
-                "Its queue is unknown. Recovery sends it to every queue that its routing key matches.",
-            ]
         record = {
             "body": bytes(body),
             "type": task_name,
@@ -103,21 +160,38 @@ class CeleryConnector(Connector):
             "attempts": attempts,
             "build": conf().generation,
             "imported_from": worker,
-            "warnings": warnings,
+            "warnings": [*warnings, *([] if queue else [UNKNOWN_QUEUE_WARNING])],
         }
         self.spool.add(json.dumps(typed_json.encode(record)).encode())
 
-    def confirm(self, token: str) -> None:
-        """Write the receipt for a recovered task that has succeeded to the spool."""
-        self.spool.add(json.dumps({"receipt": token}).encode())
+    def confirm(self, *, task_name: str, task_id: str, token: str | None) -> None:
+        """Write to the spool that a task has succeeded after a recovery or, without a token, after a redelivery."""
+        receipt = {"receipt": token, "type": task_name, "succeeded_at": datetime.now(UTC)}
+        self.spool.add(json.dumps(typed_json.encode(receipt if token else {"success": task_id})).encode())
+
+    def find_warnings(self) -> Iterator[str]:
+        """Describe the ways in which this process can miss failures."""
+        host = socket.gethostname()
+        if self.spool.is_temporary():
+            yield (
+                f"The spool {self.spool.directory} is temporary. Failures that wait there during a database outage are "
+                "lost if the host restarts or its container is replaced. Set the spool_dir option to a volume."
+            )
+        if self.spool.dropped_count:
+            yield f"A worker on {host} has lost failures, because it could neither write nor import its spool."
+        if names := ", ".join(sorted(self.tasks_with_own_strategy)):
+            yield f"These tasks have their own Strategy, so their failures may not be captured: {names}."
 
     def fetch(self, cursor: Any) -> Generator[Batch, None, None]:  # noqa: ARG002
+        if warnings := list(self.find_warnings()):
+            yield Batch(warnings=warnings)
         try:
             for batch in self.spool.read_batches():
                 records = [_parse_record(name, content) for name, content in batch.items()]
                 yield Batch(
                     messages=[record for record in records if isinstance(record, ImportedMessage)],
-                    receipts=[record for record in records if isinstance(record, str)],
+                    receipts=[record for record in records if isinstance(record, Receipt)],
+                    successes=[record for record in records if isinstance(record, str)],
                     acknowledge=partial(self.spool.remove, batch),
                 )
         except OSError as error:
@@ -126,71 +200,70 @@ class CeleryConnector(Connector):
             ) from error
 
     def redeliver(self, message: Redelivery) -> None:
-        timeout = conf().transport_timeout_seconds
-        timeouts = ("read_timeout", "write_timeout", "socket_timeout", "socket_connect_timeout")  # AMQP, then Redis.
-        # The app's own connection has its TLS settings, key prefix and priority steps.
-        connection = current_app.connection_for_write(
-            connect_timeout=timeout, transport_options={"confirm_publish": True, **dict.fromkeys(timeouts, timeout)}
-        )
+        addresses = get_broker_addresses(current_app)
+        broker = message.properties.get(_ORIGINAL, {}).get("broker")  # Older letters do not name their broker.
+        if broker and broker not in {*addresses, *self.broker_aliases}:
+            raise Terminal(
+                f"The task failed on the broker {broker}, but this project's Celery app uses {addresses[0]}. If that "
+                "is the same broker, or has replaced it, add the first address to the connector's broker_aliases."
+            )
         try:
-            _publish(connection, message, timeout)
-            with suppress(*connection.connection_errors):
-                connection.release()
-        finally:
-            disconnect(connection)
+            with borrow_publisher(("celery", *addresses), partial(connect_for_recovery, current_app)) as publisher:
+                _publish(message, publisher)
+        except DestinationMissing as error:
+            raise Terminal(f'There is no queue "{message.destination}" on the broker.') from error
+        except (ChannelError, Unpublishable) as error:
+            raise Terminal(f"The broker refused the message: {error}") from error
+
+
+def _publish(message: Redelivery, publisher: Publisher) -> None:
+    """Send the original message. Every difference is listed in `docs/how-to/celery.md`."""
+    properties = {name: value for name, value in message.properties.items() if name not in _DROPPED_PROPERTIES}
+    original = properties.pop(_ORIGINAL, {})
+    if not original:  # Older letters have only a few properties.
+        properties.setdefault("delivery_mode", PERSISTENT_DELIVERY_MODE)
+    if properties.get("user_id") != publisher.connection.userid:  # RabbitMQ refuses the name of another user.
+        properties.pop("user_id", None)
+    headers = {
+        name: value for name, value in remove_failure_headers(message.headers).items() if name not in _DROPPED_HEADERS
+    }
+    if task_id := _get_task_id(message):
+        # These headers also override the fields in the body of a protocol 1 message.
+        headers = restart_task(headers) | _ARGUMENT_HEADERS | {RECOVERED_TASK_HEADER: task_id}
+        headers["timelimit"] = original.get("time_limits") or headers["timelimit"]
+    headers[TOKEN_HEADER] = message.token
+    body = message.body
+    if compression := original.get("compression"):
+        body, headers["compression"] = compress(body, compression)
+    # The original exchange could also route a copy to queues where the task has succeeded.
+    exchange, routing_key = properties.pop("exchange", ""), properties.pop("routing_key", message.destination)
+    if not exchange and original.get("routing", {}).get("exchange"):
+        headers[ROUTING_HEADER] = original["routing"]
+    publisher.send(body, exchange=exchange, routing_key=routing_key, headers=headers, properties=properties)
 
 
 def _get_task_id(message: Redelivery) -> str | None:
-    # Protocol 1 has the id in the body. A message without a task id has the name of its spool file as its identity.
+    # Protocol 1 has the ID in the body. A message without a task ID has the name of its spool file as its identity.
     if message.identity and message.identity.encode() in message.body:
         return message.identity
     return message.headers.get("id")
 
 
-def _publish(connection: Connection, message: Redelivery, timeout: float) -> None:
-    returned: list[object] = []
-    on_return = (lambda *reply: returned.append(reply)) if connection.transport.driver_type == "amqp" else None
-    try:
-        producer = Producer(open_channel(connection), auto_declare=False, on_return=on_return)
-    except Exception as error:
-        raise NotReady(f"Celery's broker cannot be reached: {error}") from error
-
-    # These headers also override the fields in the body of a protocol 1 message.
-    headers = restart_task(remove_failure_headers(message.headers))
-    recovery = {TOKEN_HEADER: message.token, RECOVERED_TASK_HEADER: _get_task_id(message)}
-    # The default exchange reaches only the queue in which the task failed.
-    defaults = {"exchange": "", "routing_key": message.destination, "content_type": "application/data"}
-    try:
-        producer.publish(
-            message.body,
-            headers=headers | _ARGUMENT_HEADERS | recovery,
-            delivery_mode="persistent",
-            mandatory=True,
-            timeout=timeout,
-            **{**defaults, **message.properties},
-        )
-    except TEMPORARY_REJECTIONS as error:
-        raise NotReady(f"Celery's broker is not accepting messages: {error!r}") from error
-    except ChannelError:
-        raise  # The broker rejected this particular message.
-    except Exception as error:
-        if is_unavailable(error) or isinstance(error, connection.connection_errors):
-            raise PublishUnconfirmed(f"Celery's broker did not confirm the message: {error}") from error
-        raise
-    if returned:
-        raise Terminal(f'There is no queue "{message.destination}" on the broker.')
-
-
-def _parse_record(name: str, content: bytes) -> ImportedMessage | str:
-    """Return the failure or the receipt's token in a spool record. Its name makes a repeated import harmless."""
+def _parse_record(name: str, content: bytes) -> ImportedMessage | Receipt | str:
+    """Return the failure, receipt or successful task ID in a record. Its name makes a repeated import harmless."""
     try:
         record = typed_json.decode(json.loads(content))
         if "receipt" in record:
-            return str(record["receipt"])
+            return Receipt(token=record.pop("receipt"), **record)
+        if "success" in record:
+            return str(record["success"])
         failure = Failure.from_stored(record.pop("error"), record.pop("error_structure"))
+        recovery = Recovery.from_headers(record["headers"], record["identity"])
+        if recovery and recovery.is_replacement:
+            record |= {"identity": recovery.task_id, "warnings": [*record["warnings"], REPLACEMENT_WARNING]}
         return ImportedMessage(
             **record | {"identity": record["identity"] or name},
-            token=get_own_token(record["headers"], record["identity"]),
+            token=recovery and recovery.token,
             failure_id=name,
             failure=failure,
             variables=_read_arguments(record["body"]),

@@ -1,12 +1,24 @@
-"""The headers of Celery's task messages. See "Message Protocol" in Celery's documentation."""
+"""The headers and routing of Celery's task messages. See "Message Protocol" in Celery's documentation."""
 
-from collections.abc import Mapping
-from typing import Any
+import re
+from collections.abc import Mapping, Sequence
+from typing import Any, NamedTuple
+
+from kombu import Queue
+from kombu.message import Message
 
 from deadletters.connectors.base import TOKEN_HEADER
 
 RECOVERED_TASK_HEADER = "deadletters-task-id"
 """The ID of the task that a token belongs to. A task can copy its headers, including the token, to other tasks."""
+REPLACEMENT_HEADER = "deadletters-replacement-id"
+"""The ID of a task that carries the token because a recovered task has replaced itself, with it or its workflow."""
+ROUTING_HEADER = "deadletters-routing"
+"""The original exchange and routing key of a recovered task, which the worker puts back into its `delivery_info`."""
+
+# With quorum queues, Celery delays a task in a series of exchanges, and puts the delay in front of the routing key.
+_DELAY_EXCHANGE = "celery_delayed_"
+_DELAY_PREFIX = re.compile(r"^(([01]\.){28})+")
 
 
 def is_task(headers: Mapping[str, Any]) -> bool:
@@ -20,8 +32,72 @@ def restart_task(headers: Mapping[str, Any]) -> dict[str, Any]:
     return {**headers, **fresh_start, RECOVERED_TASK_HEADER: headers.get("id")}
 
 
+class Recovery(NamedTuple):
+    """The recovery that a message is part of. `task_id` is that of the recovered task."""
+
+    token: str
+    task_id: str | None
+    is_replacement: bool = False
+
+    @classmethod
+    def from_headers(cls, headers: Mapping[str, Any], task_id: str | None) -> "Recovery | None":
+        """Return None if a task has no token, or has only copied it from another task."""
+        token = headers.get(TOKEN_HEADER)
+        recovered_id = headers.get(RECOVERED_TASK_HEADER) or task_id  # Missing if the task had no readable ID.
+        is_replacement = task_id is not None and headers.get(REPLACEMENT_HEADER) == task_id
+        if token and isinstance(token, str) and (is_replacement or recovered_id == task_id):
+            return cls(token, recovered_id, is_replacement)
+        return None
+
+
 def get_own_token(headers: Mapping[str, Any], task_id: str | None) -> str | None:
-    """Return the recovery token in a task's headers, unless the task inherited it from another task."""
-    token = headers.get(TOKEN_HEADER)
-    owner_id = headers.get(RECOVERED_TASK_HEADER)  # None if the message had no readable task ID.
-    return token if isinstance(token, str) and owner_id in (task_id, None) else None
+    """Return the token of a message, unless it is a task that has copied the token from another task."""
+    recovery = Recovery.from_headers(headers, task_id)
+    return recovery.token if recovery else None
+
+
+def is_redelivered(message: Message) -> bool:
+    """Return True if the broker says that it has delivered this message before."""
+    attributes = message.delivery_info.get("sqs_message", {}).get("Attributes", {})
+    return bool(message.delivery_info.get("redelivered")) or attributes.get("ApproximateReceiveCount", "1") != "1"
+
+
+def get_routing(message: Message) -> dict[str, str]:
+    """Return the exchange and routing key that a message was sent with. For a delayed task, only the key is known."""
+    exchange, key = (message.delivery_info.get(name) or "" for name in ("exchange", "routing_key"))
+    if exchange.startswith(_DELAY_EXCHANGE):
+        return {"routing_key": _DELAY_PREFIX.sub("", key)}
+    return {"exchange": exchange, "routing_key": key}
+
+
+def find_queue(message: Message, queues: Sequence[Queue], *, is_amqp: bool) -> str | None:
+    """Return which of a worker's queues a message came from, or None if that is ambiguous.
+
+    Brokers report only the routing. A broadcast on Redis passes through no queue at all.
+    """
+    routing = get_routing(message)
+    exchange, key = routing.get("exchange"), routing["routing_key"]
+    if exchange == "":
+        matches = [queue for queue in queues if queue.name == key]
+    else:
+        bound = [
+            (queue, binding)
+            for queue in queues
+            for binding in (queue, *queue.bindings)
+            if binding.exchange is not None and exchange in (binding.exchange.name, None)
+        ]
+        if not is_amqp and any(binding.exchange.type == "fanout" for _, binding in bound):
+            return None
+        matches = [queue for queue, binding in bound if _matches(binding, key)] or [queue for queue, _ in bound]
+    names = {str(queue.name) for queue in matches or queues}
+    return names.pop() if len(names) == 1 else None
+
+
+def _matches(binding: Any, key: str) -> bool:
+    if binding.exchange.type == "direct":
+        return bool(binding.routing_key == key)
+    if binding.exchange.type != "topic":
+        return True
+    words = {"*": r"\.[^.]*", "#": r"(\.[^.]*)*"}
+    pattern = "".join(words.get(word) or re.escape(f".{word}") for word in binding.routing_key.split("."))
+    return bool(re.fullmatch(pattern, f".{key}"))

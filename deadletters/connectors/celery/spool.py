@@ -1,10 +1,11 @@
 """A local directory that holds a worker's failures and receipts until they are in the database."""
 
 import os
+import tempfile
 import time
-from collections import deque
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from uuid import uuid4
 
@@ -12,11 +13,14 @@ import structlog
 
 log = structlog.get_logger(__name__)
 
-BATCH_SIZE = 100
+BATCH_SIZE = 500
 BATCH_BYTES = 8 * 2**20
-MAX_UNWRITTEN = 1_000
+MAX_UNWRITTEN_BYTES = 64 * 2**20
 ABANDONED_SECONDS = 600
 """A temporary file of this age belongs to a process that was killed before it could rename the file."""
+
+_TEMPORARY_DIRECTORIES = ("/tmp", "/dev/shm", "/run")  # noqa: S108 - only compared
+_CONTAINER_MARKERS = ("/.dockerenv", "/run/.containerenv")
 
 
 class Spool:
@@ -24,7 +28,8 @@ class Spool:
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
-        self._unwritten: deque[tuple[str, bytes]] = deque(maxlen=MAX_UNWRITTEN)
+        self.dropped_count = 0
+        self._unwritten: dict[str, bytes] = {}
 
     def add(self, content: bytes) -> None:
         """Store a record durably. If the disk cannot be written, keep it in memory for this process to import."""
@@ -32,56 +37,75 @@ class Spool:
         temporary = self.directory / f"{name}.tmp"
         try:
             self._prepare_directory()
-            temporary.touch(mode=0o600, exist_ok=False)
-            with temporary.open("wb") as file:
+            with open(temporary, "xb", opener=partial(os.open, mode=0o600)) as file:
                 file.write(content)
                 file.flush()
                 os.fsync(file.fileno())
-            temporary.rename(temporary.with_suffix(".json"))
-            descriptor = os.open(self.directory, os.O_RDONLY)
-            try:
-                os.fsync(descriptor)
-            finally:
-                os.close(descriptor)
+            temporary.rename(temporary.with_suffix(".json"))  # If a power cut undoes this, the file is imported later.
         except OSError as error:
-            log.error("spool_write_failed", error=str(error), dropped_oldest=len(self._unwritten) == MAX_UNWRITTEN)
-            self._unwritten.append((name, content))
+            if has_room := sum(map(len, self._unwritten.copy().values())) < MAX_UNWRITTEN_BYTES:
+                self._unwritten[name] = content
+            else:
+                self.dropped_count += 1
+            log.error("spool_write_failed", error=str(error), is_kept_in_memory=has_room)
             with suppress(OSError):
                 temporary.unlink()
 
     def has_records(self) -> bool:
-        with suppress(OSError):
-            return bool(self._unwritten) or any(self.directory.glob("*.json"))
-        return False
+        return bool(self._unwritten or any(self._list_files()))
+
+    def count(self) -> int:
+        return self.count_unwritten() + sum(1 for _ in self._list_files())
+
+    def count_unwritten(self) -> int:
+        """Return the number of records that only this process has, in its memory."""
+        return len(self._unwritten)
+
+    def is_temporary(self) -> bool:
+        """Return True if a restart of the host, or the replacement of its container, would delete the directory."""
+        directory = self.directory.resolve()
+        mount = next(path for path in (directory, *directory.parents) if os.path.ismount(path))
+        for temporary in {Path(path).resolve() for path in (tempfile.gettempdir(), *_TEMPORARY_DIRECTORIES)}:
+            if directory.is_relative_to(temporary) and temporary.is_relative_to(mount):  # Not a volume inside it.
+                return True
+        is_container = "KUBERNETES_SERVICE_HOST" in os.environ or any(map(os.path.exists, _CONTAINER_MARKERS))
+        return is_container and mount == Path(mount.root)
 
     def read_batches(self) -> Iterator[dict[str, bytes]]:
         """Yield the current records, oldest first, as `{name: content}`. Raises OSError if the spool is unusable."""
-        if unwritten := dict(self._unwritten.copy()):
+        if unwritten := self._unwritten.copy():
             yield unwritten
         self._prepare_directory()
         cutoff = str(time.time_ns() - ABANDONED_SECONDS * 10**9)
         batch: dict[str, bytes] = {}
+        size = 0
         for path in sorted(self.directory.iterdir()):
             if path.suffix == ".json" or (path.suffix == ".tmp" and path.name < cutoff):
                 with suppress(FileNotFoundError):  # Another worker on this host has imported it.
                     batch[path.stem] = path.read_bytes()
-            if len(batch) >= BATCH_SIZE or sum(map(len, batch.values())) >= BATCH_BYTES:
+                    size += len(batch[path.stem])
+            if len(batch) >= BATCH_SIZE or size >= BATCH_BYTES:
                 yield batch
-                batch = {}
+                batch, size = {}, 0
         if batch:
             yield batch
 
     def remove(self, batch: dict[str, bytes]) -> None:
-        for name, content in batch.items():
-            try:
-                self._unwritten.remove((name, content))
-            except ValueError:
-                for suffix in (".json", ".tmp"):
-                    (self.directory / f"{name}{suffix}").unlink(missing_ok=True)
+        for name in batch:
+            if self._unwritten.pop(name, None) is None:
+                try:
+                    (self.directory / f"{name}.json").unlink()
+                except FileNotFoundError:
+                    (self.directory / f"{name}.tmp").unlink(missing_ok=True)
+
+    def _list_files(self) -> Iterator[str]:
+        with suppress(OSError), os.scandir(self.directory) as entries:
+            yield from (entry.name for entry in entries if entry.name.endswith(".json"))
 
     def _prepare_directory(self) -> None:
-        self.directory.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        self.directory.mkdir(mode=0o700, exist_ok=True)
+        if not self.directory.is_dir():
+            self.directory.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            self.directory.mkdir(mode=0o700, exist_ok=True)
         # The default location is in the temporary directory, where another user could plant tasks or read arguments.
         if self.directory.stat().st_uid not in (os.geteuid(), 0):
             raise PermissionError(f"{self.directory} belongs to another user")

@@ -1,91 +1,65 @@
-"""Hooks in a Celery worker.
+"""Hooks in the main process of a Celery worker.
 
-Failures are captured in the main process, which has the message as it arrived and outlives a killed pool process.
-The pool process contributes the traceback and the receipts. Only the importer thread uses the database.
+This process has each message as it arrived, sees whether Celery acknowledges it, and outlives a killed pool process.
+It therefore writes every record. `attempts` tells it how each task ended.
 """
 
 import sys
-import threading
-import time
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from copy import deepcopy
 from dataclasses import replace
-from functools import cache
-from typing import Any
+from functools import cache, partial
+from typing import Any, ClassVar
 
 import structlog
 from billiard.einfo import ExceptionInfo, ExceptionWithTraceback
-from celery import Celery, Task, signals
-from celery.exceptions import Ignore, NotRegistered, SoftTimeLimitExceeded, TimeLimitExceeded, WorkerLostError
+from celery import Task, states
+from celery.concurrency import get_implementation, thread
+from celery.concurrency.base import BasePool
+from celery.exceptions import NotRegistered, TimeLimitExceeded, WorkerLostError
 from celery.utils.imports import symbol_by_name
-from celery.worker import WorkController
+from celery.worker import WorkController, state
 from celery.worker.consumer import Consumer
 from celery.worker.request import Request
-from django.db import DEFAULT_DB_ALIAS, Error, connections
 from kombu.message import Message
 
-from deadletters.connectors.base import ConnectorError
+from deadletters.connectors.celery.attempts import OUTCOME_ATTRIBUTE, Attempt, ObservedTrace, Outcome, Report
 from deadletters.connectors.celery.connector import CeleryConnector
-from deadletters.connectors.celery.messages import get_own_token
-from deadletters.connectors.importer import run_import
-from deadletters.connectors.registry import get_connectors
+from deadletters.connectors.celery.messages import ROUTING_HEADER, Recovery, is_redelivered
+from deadletters.connectors.celery.spool_importer import SpoolImporter
 from queues.core.failures.failure import Failure, attribution
+from queues.core.failures.tracebacks import format_summary
 from queues.core.outcomes import FailureReason
-from queues.core.tokens import RecoveryToken
 
 log = structlog.get_logger(__name__)
 
-POLL_SECONDS = 0.5
-IDLE_IMPORT_SECONDS = 30
-"""How often an empty spool is imported, which shows on the Sources page that capture is working."""
-RETRY_SECONDS = 5
-SHUTDOWN_SECONDS = 5
-
 CHORD_WARNING = (
-    "This task belongs to a chord, which failed with it. Recovery runs the task again, but do not expect the chord's "
-    "callback to run."
+    "This task belongs to a chord. Recovery runs the task again, but the chord can fail all the same, and its callback "
+    "then does not run."
 )
-ERRBACK_WARNING = "Celery has already called this task's error callbacks. Recovery does not undo their effects."
+ERRBACK_WARNING = "This task has error callbacks, which may have run. Recovery does not undo their effects."
+REDELIVERED_WARNING = "The broker delivered this task more than once. Another delivery may have done the work."
+STILL_QUEUED_WARNING = (
+    "The worker did not remove this task from the broker, which may deliver it again, for example after a restart. "
+    "Recovery could then run it twice."
+)
+UNKNOWN_OUTCOME_WARNING = "The task ended without reporting a result or an error. It may have done its work."
 
 
-def install(worker: WorkController) -> None:
-    """Turn on capture in the main process of a worker that is starting, if a Celery connector is configured."""
-    if connector := _find_connector():
-        worker.consumer_cls = _extend(worker.consumer_cls, CapturingConsumer)
-        importer = SpoolImporter(connector)
-        signals.worker_ready.connect(importer.on_worker_ready, weak=False)
-        signals.worker_shutdown.connect(importer.on_worker_shutdown, weak=False)
-
-
-def connect_task_signals() -> None:
-    """Report tracebacks and receipts from a process that runs tasks, if a Celery connector is configured."""
-    if _find_connector():
-        signals.task_failure.connect(_describe_failure)
-        signals.task_success.connect(_confirm_success)
-
-
-def _find_connector() -> CeleryConnector | None:
-    return next((connector for connector in get_connectors().values() if isinstance(connector, CeleryConnector)), None)
+def install(worker: WorkController, connector: CeleryConnector) -> None:
+    """Turn on capture in a worker that is starting."""
+    CapturingConsumer.connector = connector
+    worker.consumer_cls = _extend(worker.consumer_cls, CapturingConsumer)
+    worker.pool_cls = _extend(get_implementation(worker.pool_cls), ObservingPool)
 
 
 @cache
 def _extend(configured: str | type, ours: type) -> type:
     """Combine one of our classes with the class that the project has configured, so that both take effect."""
     base: type = symbol_by_name(configured)
-    return base if issubclass(base, ours) else type(base.__name__, (ours, base), {})
-
-
-def _describe_failure(einfo: ExceptionInfo, **_: Any) -> None:
-    """Add the failure to the result that Celery sends to the main process, which drops causes and stack frames."""
-    # The signal's own argument is a substitute if the exception cannot be pickled.
-    if exception := sys.exception():
-        einfo.deadletters_failure = attribution(exception)
-
-
-def _confirm_success(sender: Task, **_: Any) -> None:
-    token = RecoveryToken.parse(get_own_token(sender.request.headers or {}, sender.request.id))
-    if token and (connector := _find_connector()):
-        connector.confirm(str(token))
+    # Celery recognises some pools by the name of their module.
+    return base if issubclass(base, ours) else type(base.__name__, (ours, base), {"__module__": base.__module__})
 
 
 @contextmanager
@@ -97,168 +71,288 @@ def _log_errors() -> Iterator[None]:
         log.exception("capture_failed")
 
 
-def _find_queue(app: Celery, message: Message) -> str | None:
-    """Return the queue that a message came from, or None if that is ambiguous. Brokers report only the routing."""
-    exchange, routing_key = message.delivery_info.get("exchange"), message.delivery_info.get("routing_key")
-    if routing_key and not exchange:
-        return str(routing_key)
-    queues = list(app.amqp.queues.consume_from.values())
-    bound = [queue for queue in queues if queue.exchange is not None and queue.exchange.name == exchange]
-    exact = [queue for queue in bound if queue.routing_key == routing_key]
-    return next((str(matches[0].name) for matches in (exact, bound, queues) if len(matches) == 1), None)
+class ObservingPool(BasePool):  # type: ignore[misc]
+    """Runs each captured task inside an `ObservedTrace`, and gives its outcome to the request."""
+
+    def apply_async(self, target: Callable[..., Any], args: Any = None, kwargs: Any = None, **options: Any) -> Any:
+        request = getattr(options.get("callback"), "__self__", None)
+        if isinstance(request, CapturingRequest):
+            has_time_limit = bool(options.get("timeout") or self.options.get("timeout"))
+            target = ObservedTrace(target, request.create_attempt(), partial(request.on_escape, has_time_limit))
+            options["callback"] = request.on_result
+        return super().apply_async(target, args, kwargs, **options)
 
 
 class CapturingRequest(Request):  # type: ignore[misc]
-    """Captures a task that has failed and whose message Celery will not deliver again.
+    """Writes at most one record about a message: that its task has failed for good, or that it has succeeded.
 
-    That depends on several settings and on Celery's version, so this class observes what Celery does with the message.
+    Whether the broker delivers a message again depends on several settings and on Celery's version, so this class
+    observes what Celery does with the message.
     """
 
-    needs_capture = True
+    consumer: "CapturingConsumer"
+    running: ClassVar[set["CapturingRequest"]] = set()
+    outcome: Outcome | None = None
+    is_recorded = False
+
+    def __init__(self, message: Message, *args: Any, **kwargs: Any) -> None:
+        super().__init__(message, *args, **kwargs)
+        self.recovery = Recovery.from_headers(message.headers, self.id)
+        for name, value in message.headers.items():
+            if value and isinstance(value, dict | list):  # A task in this process could change the original.
+                self.request_dict[name] = deepcopy(value)
+        if self.recovery and isinstance(routing := self.request_dict.pop(ROUTING_HEADER, None), dict):
+            self.delivery_info.update(routing)
+
+    def create_attempt(self) -> Attempt:
+        return Attempt(self.type, str(self.id), self.recovery)
+
+    def on_accepted(self, *args: Any, **kwargs: Any) -> None:
+        if not self.is_recorded:
+            self.running.add(self)
+        super().on_accepted(*args, **kwargs)
+
+    def on_result(self, result: Any) -> Any:
+        """Take the outcome out of a pool's result, and give Celery the rest."""
+        if isinstance(result, Report):
+            result, outcome = result
+            self.end(outcome)
+        elif isinstance(result, tuple) and not result[0]:
+            self.end(Outcome(states.SUCCESS))
+        return self.on_success(result)
+
+    def on_escape(self, has_time_limit: bool, error: BaseException, outcome: Outcome) -> None:
+        """Handle an exception that the pool will discard, or with which it will stop the worker."""
+        if has_time_limit and type(error).__module__ == "gevent.timeout":
+            return  # The pool calls `on_timeout`.
+        self.end(outcome)
+        self.record(is_queued=not self.acknowledged)
 
     def on_failure(self, exc_info: ExceptionInfo, *args: Any, **kwargs: Any) -> Any:
-        exception = exc_info.exception
-        if isinstance(exception, ExceptionWithTraceback):
-            exception = exception.exc
-        if isinstance(exception, Ignore):
-            self.needs_capture = False
-        elif failure := getattr(exc_info, "deadletters_failure", None):
-            self.capture(exception, failure)  # Celery has already declared the failure, and acknowledges it next.
-        try:
+        error = exc_info.exception
+        if isinstance(error, ExceptionWithTraceback):
+            error = error.exc
+        outcome = vars(error).pop(OUTCOME_ATTRIBUTE, None) or self.outcome or _describe_error(error, exc_info.traceback)
+        with self.handling_failure(outcome):
             return super().on_failure(exc_info, *args, **kwargs)
-        finally:
-            if self.acknowledged and self.needs_capture:
-                # For these two, the traceback would show the pool's supervisor instead of the task.
-                trace = "" if isinstance(exception, TimeLimitExceeded | WorkerLostError) else exc_info.traceback
-                self.capture(exception, replace(attribution(exception), trace=trace))
 
-    def on_timeout(self, soft: bool, timeout: float) -> None:
-        """Capture a hard time limit in the gevent pool, which does not call `on_failure`."""
+    def on_timeout(self, soft: bool, timeout: float) -> Any:
+        if soft:
+            return super().on_timeout(soft, timeout)
+        with self.handling_failure(_describe_error(TimeLimitExceeded(timeout))):
+            return super().on_timeout(soft, timeout)
+
+    @contextmanager
+    def handling_failure(self, outcome: Outcome) -> Iterator[None]:
+        """Let Celery retry or requeue the task, and record the outcome otherwise, even if the result backend raises."""
+        attempt = self.create_attempt()
         try:
-            super().on_timeout(soft, timeout)
+            with attempt.observe():
+                yield
         finally:
-            if not soft and self.acknowledged:
-                exception = TimeLimitExceeded(timeout)
-                self.capture(exception, attribution(exception))
+            self.end(Outcome(states.RETRY) if attempt.is_retried else outcome)
+            self.record(is_queued=not self.acknowledged)
+
+    def acknowledge(self) -> None:
+        self.record()  # First, so that the message is always in the broker or in the spool.
+        super().acknowledge()
 
     def reject(self, requeue: bool = False) -> None:
+        if self.time_start is None and (error := sys.exception()):  # Such as an ETA that is out of range.
+            self.end(_describe_error(error))
         if requeue and not self.acknowledged:
-            self.needs_capture = False
-        elif self.time_start is None and (exception := sys.exception()):  # Such as an ETA that is out of range.
-            self.capture(exception, attribution(exception))
+            self.outcome = Outcome(states.RETRY)
+        self.record(is_queued=_keeps_rejected(self.message) and not self.acknowledged)
         super().reject(requeue=requeue)
 
     def send_event(self, type: str, **fields: Any) -> None:  # noqa: A002 - Celery's name
-        if type in ("task-retried", "task-revoked", "task-succeeded"):
-            self.needs_capture = False
+        if type == "task-succeeded":
+            self.end(Outcome(states.SUCCESS))
+        elif type == "task-retried":
+            self.end(Outcome(states.RETRY))
+        elif type == "task-cancelled":
+            self.interrupt()
+        elif type == "task-revoked" and fields.get("expired") and self.request_dict.get("retries"):
+            self.end(Outcome(states.FAILURE, Failure(message="The task failed, and its retry expired.")))
+            state.revoked.discard(self.id)  # Otherwise this worker would discard the recovered task for three hours.
+        elif type == "task-revoked":
+            self.end(Outcome(states.REVOKED))
         super().send_event(type, **fields)
 
-    def capture(self, exception: BaseException, failure: Failure) -> None:
-        connector = _find_connector()
-        if not self.needs_capture or connector is None:
+    def interrupt(self) -> None:
+        """End a task that the worker abandons. The broker delivers it again only if it is unacknowledged."""
+        failure = Failure(message="The worker shut down while the task was running.")
+        lost = Outcome(states.FAILURE, failure, FailureReason.LEASE_EXPIRED, (UNKNOWN_OUTCOME_WARNING,))
+        self.end(lost if self.acknowledged else Outcome(states.RETRY))
+        self.record()
+
+    def end(self, outcome: Outcome) -> None:
+        """Keep the first outcome. A failure is recorded later if Celery can still requeue the message."""
+        self.outcome = self.outcome or outcome
+        if self.acknowledged or self.outcome.state != states.FAILURE:
+            self.record()
+
+    def record(self, *, is_queued: bool = False) -> None:
+        """Write the outcome, if there is one, to the spool. `is_queued` means that the broker keeps the message."""
+        outcome, connector = self.outcome, self.consumer.connector
+        if outcome is None or self.is_recorded:
             return
-        self.needs_capture = False
+        self.is_recorded = True
+        self.running.discard(self)
         with _log_errors():
-            payload = self.message.payload  # Celery decoded and cached this on arrival.
-            canvas = payload if isinstance(payload, dict) else payload[2] or {}
-            links = [canvas, *(link.get("options", {}) for link in canvas.get("chain") or ())]
-            warnings = [CHORD_WARNING] if any(link.get("chord") for link in links) else []
-            warnings += [ERRBACK_WARNING] if canvas.get("errbacks") else []
-            was_interrupted = isinstance(exception, TimeLimitExceeded | SoftTimeLimitExceeded | WorkerLostError)
-            retries = self.request_dict.get("retries")
-            connector.capture(
-                self.message,
-                failure,
-                reason=FailureReason.LEASE_EXPIRED if was_interrupted else FailureReason.MAX_ATTEMPTS_EXCEEDED,
-                task_name=self.type,
-                task_id=str(self.id),
-                queue=_find_queue(self.app, self.message),
-                worker=self.hostname,
-                attempts=retries + 1 if isinstance(retries, int) else 1,
-                warnings=warnings,
+            if self.recovery and outcome.state in (states.IGNORED, states.REVOKED):
+                # The letter would otherwise wait for a receipt that never comes.
+                verb = "raised Ignore" if outcome.state == states.IGNORED else "was revoked"
+                failure = Failure(message=f"The recovered task {verb}.")
+                outcome = Outcome(states.FAILURE, failure, FailureReason.UNKNOWN, (UNKNOWN_OUTCOME_WARNING,))
+            if outcome.failure:
+                warnings = [*outcome.warnings, *self.find_warnings(), *([STILL_QUEUED_WARNING] if is_queued else [])]
+                retries = self.request_dict.get("retries")
+                connector.capture(
+                    self.message,
+                    outcome.failure,
+                    reason=outcome.reason,
+                    task_name=self.type,
+                    task_id=str(self.id),
+                    app=self.app,
+                    queues=self.consumer.get_queues(),
+                    time_limits=self.find_own_time_limits(outcome),
+                    worker=self.hostname,
+                    attempts=retries + 1 if isinstance(retries, int) else 1,
+                    warnings=warnings,
+                )
+            elif outcome.state == states.SUCCESS and self.recovery and self.recovery.task_id == self.id:
+                connector.confirm(task_name=self.type, task_id=str(self.id), token=self.recovery.token)
+            elif outcome.state == states.SUCCESS and is_redelivered(self.message):
+                connector.confirm(task_name=self.type, task_id=str(self.id), token=None)
+
+    def find_warnings(self) -> Iterator[str]:
+        payload = self.message.payload  # Celery decoded and cached this on arrival.
+        canvas = payload if isinstance(payload, dict) else payload[2]
+        if isinstance(canvas, dict):
+            chain = canvas.get("chain") if isinstance(canvas.get("chain"), list | tuple) else ()
+            if canvas.get("chord") or any(_has_chord(link) for link in chain or ()):
+                yield CHORD_WARNING
+            if canvas.get("errbacks"):
+                yield ERRBACK_WARNING
+        # Other tasks are acknowledged before they start, and do not wait in the worker for long.
+        if is_redelivered(self.message) and (self.task.acks_late or self.eta):
+            yield REDELIVERED_WARNING
+
+    def find_own_time_limits(self, outcome: Outcome) -> Sequence[float | None]:
+        """Return the hard and soft limit that the sender chose for this message.
+
+        Celery also copies the task's limits into each message, where they would override those of a later release.
+        """
+        has_timed_out = outcome.reason == FailureReason.LEASE_EXPIRED
+        return [
+            None if limit and task_limit and (limit == task_limit or (has_timed_out and limit < task_limit)) else limit
+            for limit, task_limit in zip(
+                self.time_limits, (self.task.time_limit, self.task.soft_time_limit), strict=False
             )
+        ]
+
+
+def _has_chord(link: Any) -> bool:
+    match link:
+        case {"options": {"chord": chord}}:
+            return bool(chord)
+    return False
+
+
+def _describe_error(error: BaseException, trace: str = "") -> Outcome:
+    """Describe a failure that only the main process has seen."""
+    outcome = Outcome.from_error(error)
+    if isinstance(error, TimeLimitExceeded | WorkerLostError):  # The traceback would show the pool's supervisor.
+        return replace(outcome, failure=Failure(message=format_summary(error)), warnings=(UNKNOWN_OUTCOME_WARNING,))
+    return replace(outcome, failure=replace(outcome.failure, trace=trace)) if trace and outcome.failure else outcome
+
+
+def _keeps_rejected(message: Message) -> bool:
+    """SQS cannot reject a message. It delivers the message again after the visibility timeout."""
+    return "sqs_message" in message.delivery_info
 
 
 class CapturingConsumer(Consumer):  # type: ignore[misc]
-    """Captures the messages that never become a request, before Celery discards them."""
+    """Captures the messages that never become a request, before Celery discards them, and runs the importer."""
+
+    connector: CeleryConnector
+    importer: SpoolImporter | None = None
+    queues: Sequence[Any] = ()
+
+    def on_ready(self) -> None:
+        if self.importer is None:  # Celery also calls this after reconnecting.
+            self.importer = SpoolImporter(self.connector)
+            self.importer.start()
+        super().on_ready()
+
+    def shutdown(self) -> None:
+        """Called after the pool has stopped. Unlike the `worker_shutdown` signal, it also follows a cold shutdown."""
+        try:
+            super().shutdown()
+        finally:
+            if isinstance(self.pool, thread.TaskPool):
+                self.pool.executor.shutdown()  # Python lets running threads finish before it exits.
+            for request in list(CapturingRequest.running):
+                request.interrupt()
+            if self.importer:
+                self.importer.stop()
 
     def update_strategies(self) -> None:
-        connector = _find_connector()
+        CapturingRequest.consumer = self
         for name, task in self.app.tasks.items():
-            if connector and not connector.is_excluded(name):
+            if not self.connector.is_excluded(name):
                 task.Request = _extend(task.Request, CapturingRequest)
+                if task.Strategy != Task.Strategy:
+                    self.connector.tasks_with_own_strategy.add(name)
         super().update_strategies()
+
+    def get_queues(self) -> Sequence[Any]:
+        """Return the queues that this worker consumes, or consumed last if it is reconnecting or shutting down."""
+        if consumer := self.task_consumer:
+            self.queues = consumer.queues
+        return self.queues or list(self.app.amqp.queues.consume_from.values())
 
     def on_unknown_task(self, body: Any, message: Message, exc: KeyError) -> None:
         decoded = None if "task" in message.headers else message.payload  # Celery has decoded and cached it.
-        self.capture(message, NotRegistered(str(exc.args[0])), FailureReason.UNKNOWN, decoded)
+        self.capture(message, NotRegistered(str(exc.args[0])), decoded, reason=FailureReason.UNKNOWN)
         super().on_unknown_task(body, message, exc)
 
     def on_unknown_message(self, body: Any, message: Message) -> None:
-        self.capture(message, ValueError("The message is not a Celery task."), FailureReason.SERIALIZATION_ERROR)
+        self.capture(message, ValueError("The message is not a Celery task."))
         super().on_unknown_message(body, message)
 
     def on_invalid_task(self, body: Any, message: Message, exc: Exception) -> None:
-        self.capture(message, exc, FailureReason.SERIALIZATION_ERROR, body)
+        self.capture(message, exc, body)
         super().on_invalid_task(body, message, exc)
 
     def on_decode_error(self, message: Message, exc: Exception) -> None:
-        self.capture(message, exc, FailureReason.SERIALIZATION_ERROR)
+        self.capture(message, exc, is_rejected=False)
         super().on_decode_error(message, exc)
 
-    def capture(self, message: Message, exception: Exception, reason: FailureReason, body: Any = None) -> None:
-        """Capture a message. `body` is the decoded body of a protocol 1 task, which contains its name and id."""
+    def capture(
+        self,
+        message: Message,
+        error: Exception,
+        body: Any = None,
+        *,
+        reason: FailureReason = FailureReason.SERIALIZATION_ERROR,
+        is_rejected: bool = True,
+    ) -> None:
+        """Capture a message. `body` is the decoded body of a protocol 1 task, which contains its name and ID."""
         with _log_errors():
-            connector = _find_connector()
             fields = body if isinstance(body, dict) else message.headers
             task_name, task_id = str(fields.get("task") or "unknown"), fields.get("id")
-            if connector and not connector.is_excluded(task_name):
-                connector.capture(
+            if not self.connector.is_excluded(task_name):
+                self.connector.capture(
                     message,
-                    attribution(exception),
+                    attribution(error),
                     reason=reason,
                     task_name=task_name,
                     task_id=str(task_id) if task_id else None,
-                    queue=_find_queue(self.app, message),
+                    app=self.app,
+                    queues=self.get_queues(),
+                    time_limits=fields.get("timelimit"),
                     worker=self.hostname,
+                    warnings=[STILL_QUEUED_WARNING] if is_rejected and _keeps_rejected(message) else [],
                 )
-
-
-class SpoolImporter(threading.Thread):
-    """Moves the spool into the database, so that the worker never waits for the database."""
-
-    def __init__(self, connector: CeleryConnector) -> None:
-        super().__init__(name="deadletters-spool", daemon=True)
-        self.connector = connector
-        self.stopping = threading.Event()
-
-    def on_worker_ready(self, **_: Any) -> None:
-        self.start()
-
-    def on_worker_shutdown(self, **_: Any) -> None:
-        """Allow a last import. Anything that remains is imported when a worker next starts with this spool."""
-        self.stopping.set()
-        if self.is_alive():
-            self.join(SHUTDOWN_SECONDS)
-
-    def run(self) -> None:
-        # This process forks the pool's processes, which must not inherit a connection pool.
-        connection = connections[DEFAULT_DB_ALIAS]
-        options = {name: value for name, value in connection.settings_dict["OPTIONS"].items() if name != "pool"}
-        connection.settings_dict = {**connection.settings_dict, "OPTIONS": {"connect_timeout": 10, **options}}
-
-        next_idle_import = 0.0
-        while True:
-            is_last_pass = self.stopping.is_set()
-            pause = POLL_SECONDS
-            if self.connector.spool.has_records() or time.monotonic() >= next_idle_import:
-                try:
-                    run_import(self.connector)
-                    next_idle_import = time.monotonic() + IDLE_IMPORT_SECONDS
-                except ConnectorError:  # `run_import` has logged it.
-                    pause = RETRY_SECONDS
-                with suppress(Error):
-                    connection.close()
-            if is_last_pass:
-                return
-            self.stopping.wait(pause)

@@ -172,8 +172,8 @@ def test_other_tasks_that_inherit_the_token_do_not_decide_the_outcome(worker, le
     eventually(worker.get_records, "the first of the other tasks succeeds")
     eventually(DeadLetter.objects.filter(message_type="unpicklable").exists, "the second gets its own letter")
 
-    letter.refresh_from_db()
-    assert letter.recovery_status == RecoveryStatus.RECOVERING
+    eventually(DeadLetter.objects.filter(pk=letter.pk, error_text__contains="raised Ignore").exists, "it reopens")
+    assert list(letter.occurrences.order_by("number").values_list("outcome", flat=True)) == ["failed_differently", None]
 
 
 @pytest.mark.slow

@@ -1,0 +1,252 @@
+"""Observe one attempt at a task from inside the process, thread or greenlet that runs it.
+
+What Celery tells the worker's main process is not enough. It has no stack frames, it calls `retry(throw=False)` a
+success, it replaces the task's error by that of the result backend, and in some pools it is missing altogether.
+"""
+
+import inspect
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from dataclasses import dataclass, field, replace
+from traceback import walk_tb
+from typing import Any, NamedTuple
+
+from celery import Task, signals, states
+from celery.exceptions import Ignore, NotRegistered, Retry, SoftTimeLimitExceeded, TimeLimitExceeded, WorkerLostError
+from kombu.exceptions import EncodeError, OperationalError
+
+from deadletters.connectors.base import TOKEN_HEADER
+from deadletters.connectors.celery.messages import RECOVERED_TASK_HEADER, REPLACEMENT_HEADER, Recovery
+from queues.core.failures.failure import Failure, attribution
+from queues.core.failures.tracebacks import format_summary
+from queues.core.outcomes import FailureReason
+
+WORK_DONE_WARNING = (
+    "The task's own code succeeded, and the error came afterwards, for example while storing the result. Recovery "
+    "does the work again, and may repeat the tasks that are linked to it."
+)
+RETRY_NOT_SENT_WARNING = (
+    "The task asked for a retry, but Celery did not publish one. If the task's class sends retries in another way, "
+    "recovery runs the task twice."
+)
+OUTCOME_ATTRIBUTE = "deadletters_outcome"
+_MAX_DEPTH = 20
+
+_current: ContextVar["Attempt | None"] = ContextVar("attempt", default=None)
+
+
+@dataclass(frozen=True)
+class Outcome:
+    """How an attempt ended.
+
+    `state` is one of Celery's states. RETRY means that another message decides, which may also be a redelivery or a
+    replacement. Only FAILURE has a `failure`.
+    """
+
+    state: str
+    failure: Failure | None = field(default=None, repr=False)
+    reason: FailureReason = FailureReason.MAX_ATTEMPTS_EXCEEDED
+    warnings: tuple[str, ...] = ()
+
+    @classmethod
+    def from_error(cls, error: BaseException, *warnings: str) -> "Outcome":
+        was_interrupted = isinstance(error, TimeLimitExceeded | SoftTimeLimitExceeded | WorkerLostError)
+        reason = FailureReason.LEASE_EXPIRED if was_interrupted else FailureReason.MAX_ATTEMPTS_EXCEEDED
+        return cls(states.FAILURE, attribution(error), reason, warnings)
+
+
+@dataclass
+class Attempt:
+    """Collects Celery's signals about one task, for as long as `observe()` is active."""
+
+    task_name: str
+    task_id: str
+    recovery: Recovery | None
+    outcome: Outcome | None = None
+    published_ids: set[str] = field(default_factory=set)
+    """The IDs of the messages for the same task that were published meanwhile."""
+
+    @contextmanager
+    def observe(self) -> Iterator[None]:
+        previous = _current.set(self)
+        try:
+            yield
+        finally:
+            _current.reset(previous)
+
+    @property
+    def is_retried(self) -> bool:
+        return self.task_id in self.published_ids
+
+
+class Report(NamedTuple):
+    """The result of Celery's trace function, with the outcome of an attempt that was not a plain success."""
+
+    result: Any
+    outcome: Outcome
+
+
+@dataclass
+class ObservedTrace:
+    """Runs Celery's trace function in a pool, and passes on whatever it returns or raises.
+
+    Attributes:
+        on_escape: Receives an exception that the trace function raises, which the pools that run inside the main
+            process do not report. In another process it is None, and the outcome travels on the exception.
+    """
+
+    trace: Callable[..., Any]
+    attempt: Attempt
+    on_escape: Callable[[BaseException, Outcome], None] | None = None
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return type(self), (self.trace, self.attempt)
+
+    def __call__(self, *args: Any, **kwargs: Any) -> Any:
+        try:
+            with self.attempt.observe():
+                result = self.trace(*args, **kwargs)
+        except BaseException as error:
+            outcome = self.attempt.outcome
+            if outcome is None or outcome.state == states.SUCCESS:
+                outcome = Outcome.from_error(error, *([WORK_DONE_WARNING] if outcome else []))
+            if self.on_escape:
+                self.on_escape(error, outcome)
+            else:
+                vars(error)[OUTCOME_ATTRIBUTE] = outcome
+            raise
+        outcome = self.attempt.outcome
+        return result if outcome is None or outcome.state == states.SUCCESS else Report(result, outcome)
+
+
+def _get_attempt(task: Task, task_id: str) -> Attempt | None:
+    """Return the current attempt, unless the signal is about a task that it runs eagerly."""
+    attempt = _current.get()
+    return attempt if attempt and attempt.task_id == task_id and not task.request.is_eager else None
+
+
+@signals.task_prerun.connect
+def _leave_chord(task: Task, task_id: str, **_: Any) -> None:
+    """Keep a recovered task out of a chord that has counted its failure.
+
+    Counted twice, the task would end the chord while other members are running, and neither the chord's callback nor
+    its error callback might run.
+    """
+    attempt = _get_attempt(task, task_id)
+    if attempt is None or attempt.recovery is None or attempt.recovery.is_replacement:
+        return
+    links = [link["options"] for link in task.request.chain or () if link.get("options", {}).get("chord")]
+    if not task.request.chord and not links:
+        return
+    if not (task.request.ignore_result or task.ignore_result):  # Otherwise there is no record, so assume the usual.
+        stored = task.backend.get_task_meta(task_id, cache=False)
+        if stored["status"] not in states.READY_STATES or isinstance(stored["result"], NotRegistered):
+            return
+    task.request.chord = None
+    for options in links:
+        del options["chord"]
+
+
+@signals.task_postrun.connect
+def _record_outcome(task: Task, task_id: str, state: str | None, retval: Any, **_: Any) -> None:
+    if attempt := _get_attempt(task, task_id):
+        # Celery sends this signal from a `finally` clause of its trace function, so the exception is still current.
+        attempt.outcome = _find_outcome(attempt, task, state, retval, sys.exception())
+
+
+@signals.task_internal_error.connect
+def _record_internal_error(sender: Task, task_id: str, exception: Exception, **_: Any) -> None:
+    """Record an error before or after all other signals, such as invalid arguments. Celery may call it a success."""
+    attempt = _get_attempt(sender, task_id)
+    if attempt and attempt.outcome is None:
+        attempt.outcome = Outcome.from_error(exception)
+
+
+@signals.before_task_publish.connect
+def _pass_on_token(sender: str, headers: dict[str, Any], body: Any, **_: Any) -> None:
+    """Add the token to a retry, and to the tasks with which a recovered task replaces itself.
+
+    Celery copies `request.headers` to a retry, but instrumentation and the task itself can overwrite them.
+    """
+    attempt = _current.get()
+    if attempt is None or (recovery := attempt.recovery) is None:
+        return
+    task_id = _get_id(headers, body)
+    if task_id in (attempt.task_id, recovery.task_id) or _contains_signature(body, recovery.task_id):
+        headers.update({TOKEN_HEADER: recovery.token, RECOVERED_TASK_HEADER: recovery.task_id})
+        if recovery.is_replacement or (sender, task_id) != (attempt.task_name, attempt.task_id):
+            headers[REPLACEMENT_HEADER] = task_id
+
+
+@signals.after_task_publish.connect
+def _record_retry(sender: str, headers: dict[str, Any], body: Any, **_: Any) -> None:
+    attempt = _current.get()
+    if attempt and sender == attempt.task_name:
+        attempt.published_ids.add(_get_id(headers, body))
+
+
+def _get_id(headers: dict[str, Any], body: Any) -> str:
+    return str((body if isinstance(body, dict) else headers).get("id"))  # Protocol 1 or 2.
+
+
+def _contains_signature(value: Any, task_id: str | None, depth: int = _MAX_DEPTH) -> bool:
+    """Return True if a message body has a signature with this ID. The last task of a replacement inherits the ID."""
+    if isinstance(value, dict):
+        if "task" in value and isinstance(value.get("options"), dict) and value["options"].get("task_id") == task_id:
+            return True
+        value = list(value.values())
+    return (
+        depth > 0 and isinstance(value, list | tuple) and any(_contains_signature(v, task_id, depth - 1) for v in value)
+    )
+
+
+def _find_outcome(attempt: Attempt, task: Task, state: str | None, value: Any, error: BaseException | None) -> Outcome:
+    """Interpret the end of Celery's trace function.
+
+    Args:
+        attempt: The attempt that has ended.
+        task: Its task.
+        state: The state that Celery reached, or None if `error` came first.
+        value: The return value or the exception that belongs to the state.
+        error: An exception that Celery has not handled, such as one from the result backend or from `on_failure`.
+    """
+    if attempt.is_retried:  # Whatever happened afterwards, the next attempt decides.
+        return Outcome(states.RETRY)
+    if state == states.SUCCESS:
+        return Outcome.from_error(error, WORK_DONE_WARNING) if error else Outcome(states.SUCCESS)
+
+    own_error = _find_first_error(error) if state is None and error else value
+    if isinstance(own_error, Ignore):
+        return Outcome(states.RETRY if _was_raised_in(own_error, Task.replace) else states.IGNORED)
+    if isinstance(own_error, Retry):
+        if attempt.published_ids:  # The retry has another ID.
+            return Outcome(states.RETRY)
+        return Outcome.from_error(own_error, RETRY_NOT_SENT_WARNING)
+    # Celery reports these two like errors of the task if it cannot encode the result or publish the next task.
+    is_done = isinstance(own_error, EncodeError | OperationalError) and state is not None
+    is_done = is_done and not _was_raised_in(own_error, task.run, task.before_start)
+    outcome = Outcome.from_error(own_error, *([WORK_DONE_WARNING] if is_done else []))
+    if outcome.failure and error and error is not own_error:
+        detail = {**outcome.failure.detail, "error while handling the failure": format_summary(error)}
+        return replace(outcome, failure=replace(outcome.failure, detail=detail))
+    return outcome
+
+
+def _find_first_error(error: BaseException) -> BaseException:
+    """Return the exception that the trace function was handling when `error` occurred, or else `error`."""
+    frame = error.__traceback__ and error.__traceback__.tb_frame
+    first, context = error, error.__context__
+    for _ in range(_MAX_DEPTH):
+        if context is None:
+            break
+        if context.__traceback__ and context.__traceback__.tb_frame is frame:  # A traceback begins at the handler.
+            first = context
+        context = context.__context__
+    return first
+
+
+def _was_raised_in(error: BaseException, *functions: Callable[..., Any]) -> bool:
+    codes = {getattr(inspect.unwrap(function), "__code__", None) for function in functions}
+    return any(frame.f_code in codes for frame, _ in walk_tb(error.__traceback__))

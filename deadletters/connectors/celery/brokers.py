@@ -1,0 +1,43 @@
+"""Identify the broker of a Celery app, so that a task is never recovered to the broker of another app."""
+
+from functools import cache
+
+from celery import Celery
+from kombu import Connection
+
+from queues.conf import conf
+
+_PREFIX_OPTIONS = ("region", "master_name", "global_keyprefix", "queue_name_prefix")
+"""Transport options that separate the queues of apps with the same broker URL."""
+_TIMEOUT_OPTIONS = ("read_timeout", "write_timeout", "socket_timeout", "socket_connect_timeout")  # AMQP, then Redis.
+
+
+@cache
+def describe_broker(app: Celery) -> str:
+    """Return the address of the broker that a worker reads from, without credentials."""
+    return _list_addresses(app.connection_for_read())[0]
+
+
+def get_broker_addresses(app: Celery) -> list[str]:
+    """Return every address that the app has for its broker, starting with the one that it publishes to."""
+    return [*_list_addresses(app.connection_for_write()), *_list_addresses(app.connection_for_read())]
+
+
+def connect_for_recovery(app: Celery) -> Connection:
+    """Return an unopened connection with the app's TLS settings, key prefix and priority steps, and with timeouts."""
+    timeout = conf().transport_timeout_seconds
+    options = {"confirm_publish": True, **dict.fromkeys(_TIMEOUT_OPTIONS, timeout)}
+    return app.connection_for_write(connect_timeout=timeout, transport_options=options)
+
+
+def _list_addresses(connection: Connection) -> list[str]:
+    options = connection.transport_options or {}
+    suffix = "".join(f" {name}={options[name]}" for name in _PREFIX_OPTIONS if options.get(name))
+    addresses = []
+    for each in [Connection(url) for url in connection.alt] or [connection]:
+        info, driver = each.info(), each.transport.driver_type
+        host = "localhost" if info["hostname"] in (None, "127.0.0.1", "::1") else info["hostname"]
+        path = (info["virtual_host"] or "").lstrip("/") or ("0" if driver == "redis" else "")
+        port = f":{info['port']}" if info["port"] else ""
+        addresses.append(f"{driver}://{host}{port}/{path}{suffix}")
+    return addresses
