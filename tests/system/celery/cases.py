@@ -63,6 +63,10 @@ CONTROL: Limit = (lambda setup: setup.broker != "valkey", "The project has remot
 RESULTS: Limit = (lambda setup: setup.backend not in ("redis", "django"), "It needs a result backend.")
 EXCHANGES: Limit = (lambda setup: setup.broker == "sqs", "SQS has no exchanges.")
 AMQP: Limit = (lambda setup: not setup.is_rabbitmq, "It needs RabbitMQ.")
+SURVIVAL: Limit = (
+    lambda setup: setup.pool == "solo",
+    "The error stops a solo worker before it has acknowledged the message, which then stops the next one.",
+)
 SQS: Limit = (lambda setup: setup.broker != "sqs", "It needs SQS.")
 
 
@@ -142,9 +146,9 @@ case("raise_unloadable", FAILS)
 case("raise_unprintable", FAILS)
 case("raise_unstorable_text", FAILS)
 case("raise_group", fails("ExceptionGroup|CardDeclined"))
-case("raise_cancelled", FAILS)
-case("raise_base_exception", FAILS)
-case("call_exit", fails("SystemExit|WorkerLostError"))
+case("raise_cancelled", FAILS, needs=(SURVIVAL,))
+case("raise_base_exception", FAILS, needs=(SURVIVAL,))
+case("call_exit", fails("SystemExit|WorkerLostError"), needs=(SURVIVAL,))
 case("reject", fails("Not for us"))
 case("reject_late", fails("Not for us"))
 case("requeue_after_ack", fails("Not for us"), lambda s: s("reject", requeue=True))
@@ -172,8 +176,8 @@ case("retry_unpublishable", fails("Reject|EncodeError"))
 
 # Hooks that raise. If Celery reports a failure of a task whose body has finished, the letter must have a warning.
 case("broken_before_start", fails("The hook is broken"))
-case("broken_on_failure", FAILS)
-case("broken_on_failure_late", FAILS)
+case("broken_on_failure", FAILS, needs=(SURVIVAL,))
+case("broken_on_failure_late", FAILS, needs=(SURVIVAL,))
 case("broken_after_failure", FAILS)
 case("broken_on_retry", fails(runs=(2, 2, 1)))
 case("broken_errback", FAILS, lambda s: s("fail").on_error(s.app.signature("broken_errback")))
@@ -323,7 +327,7 @@ case(
     "retry_on_topic_exchange",
     fails(runs=(2, 2, 2)),
     lambda s: s("retry_then_fail").set(queue=s.get_name("refunds"), routing_key="refund.eu"),
-    needs=(EXCHANGES,),
+    needs=(AMQP,),
 )
 
 # Serializers and protocols
@@ -349,3 +353,14 @@ case("protocol_1_retries", fails(runs=(1, 3, 1)), lambda s: s.send_with_protocol
 case("protocol_1_pickle", FAILS, lambda s: s.send_with_protocol_1(s("fail", {1}), serializer="pickle"))
 case("protocol_1_limits", fails(has_own_limits=True), lambda s: s.send_with_protocol_1(s("fail_with_limits")))
 case("protocol_1_unknown", fails("NotRegistered", runs=(0, 0, 0)), lambda s: s.send_with_protocol_1(s("unregistered")))
+
+
+def send_with_many_options(s: Any) -> Any:
+    options = {"countdown": 1, "expires": 3600, "priority": 3, "headers": {"tenant": "a"}, "compression": "gzip"}
+    options |= {"time_limit": 900, "shadow": "shop.alias", "message_id": "order-42", "serializer": "pickle"}
+    return s("fail", {"id": 42}).set(**options)
+
+
+case("many_options", FAILS, send_with_many_options)
+
+REPRESENTATIVE_CASES = ("many_options", "retry_then_fail", "chain", "fail_late", "invalid_json")

@@ -43,3 +43,27 @@ FULL_LIST = [
     Setup("solo", backend="redis"),
 ]
 """These run every case, with and without capture."""
+
+PAIRS = [
+    Setup("prefork", "valkey", "oldest", "nobackend", "plain"),
+    Setup("threads", "classic", "oldest", "nobackend", "sentry"),
+    Setup("gevent", "quorum", "newest", "nobackend", "otel"),
+    Setup("solo", "sqs", "oldest", "nobackend", "plain"),
+    Setup("prefork", "classic", "oldest", "redis", "otel"),
+    Setup("threads", "quorum", "newest", "redis", "plain"),
+    Setup("gevent", "sqs", "newest", "redis", "sentry"),
+    Setup("solo", "valkey", "newest", "redis", "otel"),
+    Setup("prefork", "quorum", "newest", "django", "sentry"),
+    Setup("threads", "sqs", "oldest", "django", "otel"),
+    Setup("gevent", "valkey", "oldest", "django", "plain"),
+    Setup("solo", "classic", "oldest", "django", "sentry"),
+    Setup("prefork", "sqs", "oldest", "redis_down", "plain"),
+    Setup("threads", "valkey", "newest", "redis_down", "sentry"),
+    Setup("gevent", "classic", "newest", "redis_down", "otel"),
+    Setup("solo", "quorum", "newest", "redis_down", "sentry"),
+    Setup("prefork", "valkey", "newest", "django_down", "otel"),
+    Setup("threads", "classic", "oldest", "django_down", "plain"),
+    Setup("gevent", "quorum", "newest", "django_down", "sentry"),
+    Setup("solo", "sqs", "oldest", "django_down", "otel"),
+]
+"""These run the representative cases. Every supported pair of values is in at least one of them."""

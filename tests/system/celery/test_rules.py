@@ -7,13 +7,14 @@ Select set-ups with `-k`, as in `-k "full and gevent"`. CELERY_CASES replaces th
 
 import os
 from fnmatch import fnmatchcase
+from itertools import combinations, product
 
 import pytest
 
 from tests.support.factories import create_user
 from tests.system.celery.audit import Audit
-from tests.system.celery.cases import CASES
-from tests.system.celery.setups import FULL_LIST, Setup
+from tests.system.celery.cases import CASES, REPRESENTATIVE_CASES
+from tests.system.celery.setups import DIMENSIONS, FULL_LIST, PAIRS, UNSUPPORTED_PAIRS, Setup
 
 CHOSEN_SETUPS = [Setup(*os.environ["CELERY_SETUP"].split("-"))] if "CELERY_SETUP" in os.environ else []
 
@@ -37,3 +38,15 @@ def check_cases(deploy, setup, names, *, has_control):
 @pytest.mark.parametrize("setup", CHOSEN_SETUPS or FULL_LIST, ids=str)
 def test_full_list(deploy, setup):
     check_cases(deploy, setup, list(CASES), has_control=True)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("setup", CHOSEN_SETUPS or PAIRS, ids=str)
+def test_representative_cases(deploy, setup):
+    check_cases(deploy, setup, REPRESENTATIVE_CASES, has_control=False)
+
+
+def test_the_setups_cover_every_supported_pair_of_values():
+    pairs = {pair for first, second in combinations(DIMENSIONS.values(), 2) for pair in product(first, second)}
+
+    assert {pair for setup in PAIRS for pair in combinations(setup, 2)} == pairs - UNSUPPORTED_PAIRS.keys()
