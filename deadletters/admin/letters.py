@@ -77,9 +77,9 @@ class DeadLetterAdmin(TriageAdmin):
             "stream_id", "cycle", "envelope_bytes",
         ),
         "Recovery": (
-            "recovery_status", "operator_disposition", "recovery_attempts", "recoveries_total", "last_recovery_at",
-            "next_recovery_at", "recovered_at", "retried_on_generations", "current_item_id", "operator_actor",
-            masked("operator_notes"), "fingerprint_checked_at",
+            "recovery_status", "warnings_table", "operator_disposition", "recovery_attempts", "recoveries_total",
+            "last_recovery_at", "next_recovery_at", "recovered_at", "retried_on_generations", "current_item_id",
+            "operator_actor", masked("operator_notes"), "fingerprint_checked_at",
         ),
         "Related records": ("subjects_table", "occurrences_table", "payloads_table", notes_table),
     }  # fmt: skip
@@ -111,6 +111,10 @@ class DeadLetterAdmin(TriageAdmin):
 
     def call_service(self, obj: DeadLetter, **kwargs: Any) -> None:
         change_letter(dead_letter_id=obj.pk, action=kwargs["changes"].pop("action", ""), **kwargs)
+
+    @admin.display(description="warnings")
+    def warnings_table(self, letter: DeadLetter) -> str:
+        return table(("warning",), [(warning,) for warning in letter.get_warnings()])
 
     @admin.display(description="subjects")
     def subjects_table(self, letter: DeadLetter) -> str:

@@ -73,6 +73,12 @@ class VersionedBody(ReasonBody):
     )
 
 
+class Recovery(VersionedBody):
+    acknowledge_warnings = serializers.BooleanField(
+        required=False, help_text="You have read the record's `warnings`. Without it, the answer is 409 if it has any."
+    )
+
+
 class TriageChanges(VersionedBody):
     # Takes its fields from the service's form, which validates the values.
     form_class: type[TriageForm]
@@ -155,7 +161,7 @@ class PlanOptions(Body):
     starts_at = TimeField(**CLEARABLE)
 
 
-class RunStart(VersionedBody):
+class RunStart(Recovery):
     count = serializers.IntegerField(
         required=False, help_text=f"The expected `totals.waiting`. Required for more than {CONFIRM_ABOVE} letters."
     )

@@ -122,7 +122,7 @@ class LetterRecover(Endpoint):
     @Operation(
         id="recover_letter",
         permissions=(VIEW, ACTIONS["recover"].permission),
-        body=bodies.VersionedBody,
+        body=bodies.Recovery,
         response=shapes.Outcome,
         status=HTTPStatus.ACCEPTED,
     )
@@ -130,7 +130,8 @@ class LetterRecover(Endpoint):
         """Send a letter back to its queue. Read the letter for the outcome. The `code` of a 409 gives the obstacle."""
         recovery = services.recover(dead_letter_id=dead_letter_id, user=request.user, **data)
         if not recovery.is_sent:  # Raising an exception would roll back the audit entry.
-            return error_response(HTTPStatus.CONFLICT, recovery.result.value, _("The letter was not sent."))
+            message = " ".join([_("The letter was not sent."), *recovery.warnings])
+            return error_response(HTTPStatus.CONFLICT, recovery.result.value, message)
         return {"dead_letter_id": str(dead_letter_id), "outcome": recovery.result.value}
 
 
@@ -289,7 +290,8 @@ class Receipts(Endpoint):
         """Confirm that a redelivered message was processed, which makes its letter Recovered."""
         dead_letter_id = reporting.report_receipt(user=request.user, token=data["token"])
         if dead_letter_id is None:
-            return error_response(HTTPStatus.CONFLICT, "failed_again", _("The message has failed again."))
+            message = _("The receipt was recorded, but the letter has since failed again or been edited.")
+            return error_response(HTTPStatus.CONFLICT, "failed_again", message)
         return {"dead_letter_id": str(dead_letter_id), "outcome": "recovered"}
 
 

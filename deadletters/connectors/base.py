@@ -121,7 +121,7 @@ class Redelivery:
     """
 
     id: UUID
-    token: str
+    token: str = field(repr=False)
     type: str
     destination: str
     identity: str | None
@@ -184,7 +184,8 @@ class Connector:
 
         Raises:
             queues.core.exceptions.NotReady: The source is unavailable and certainly does not have the message.
-            queues.core.exceptions.PublishUnconfirmed: The message was sent, but no confirmation arrived.
+            queues.core.exceptions.PublishUnconfirmed: The message was sent, but no confirmation arrived. It is not
+                sent again: unless a receipt arrives, the letter is reopened with a warning.
             queues.Terminal: Another attempt cannot succeed.
         """
         raise NotImplementedError

@@ -14,10 +14,10 @@ from django.db import Error, transaction
 from django.db.models import Q, QuerySet
 from django.db.models.functions import Now
 
-from deadletters.connectors.base import Batch, Connector, ConnectorError
-from deadletters.connectors.receipts import confirm_recovery
-from deadletters.connectors.storage import ImportOutcome, record_successes, store_messages
-from deadletters.models import ConnectorState
+from deadletters.connectors.base import Batch, Connector, ConnectorError, Receipt
+from deadletters.connectors.receipts import find_tokens, store_receipts
+from deadletters.connectors.storage import ImportOutcome, lock_imports, record_successes, store_messages
+from deadletters.models import ConnectorState, DeadLetter
 from queues.core.redaction import mask_and_truncate
 from queues.core.text import escape_controls
 from queues.store.controls import database_now
@@ -166,9 +166,14 @@ def store_batch(connector: Connector, batch: Batch) -> Counter[ImportOutcome]:
 
 
 def _store(connector: Connector, batch: Batch) -> Counter[ImportOutcome]:
+    receipts = [each if isinstance(each, Receipt) else Receipt(token=each) for each in batch.receipts]
+    if batch.messages and receipts:
+        # The outbox locks the same letters in id order, so locking them in two steps could deadlock.
+        lock_imports(connector)
+        tokens = find_tokens([*(each.token for each in batch.messages), *(each.token for each in receipts)])
+        list(DeadLetter.objects.filter(pk__in=[each.dead_letter_id for each in tokens.values()]).locked().values("pk"))
     stored = store_messages(connector, batch.messages)
-    for token in sorted(receipt if isinstance(receipt, str) else receipt.token for receipt in batch.receipts):
-        confirm_recovery(token)
+    store_receipts(connector, receipts)
     record_successes(connector, batch.successes)
     return Counter(message.outcome for message in stored)
 

@@ -1,13 +1,77 @@
-"""Receipts, with which a consumer confirms that it has processed a redelivered message."""
+"""Check recovery tokens, and record the receipts of consumers. See `sql/receipts.sql`."""
 
+import json
+from collections.abc import Iterable, Mapping, Sequence
+from datetime import UTC, datetime
+from typing import NamedTuple
 from uuid import UUID
 
-from django.db import connection, transaction
+import structlog
+from django.db import transaction
 
+from deadletters.connectors.base import Connector, Receipt
+from deadletters.connectors.registry import get_connectors
 from deadletters.core import wakeups
+from deadletters.core.db import fetch_all
 from deadletters.models import DeadLetter, RecoveryStatus
-from queues.core.outcomes import Cause
-from queues.core.tokens import RecoveryToken
+from queues.core.sources import OUTBOX
+from queues.core.tokens import parse_token
+from queues.store.arrays import uuid_array
+
+log = structlog.get_logger(__name__)
+
+# "LATERAL (... LIMIT 1)" forces a lookup by key, which the planner may not choose while statistics are out of date.
+_FIND_TOKENS_SQL = """
+SELECT t.secret, t.id, t.cycle, l.dead_letter_id, l.source_table, l.message_type, l.first_dead_lettered_at,
+       (SELECT max(s.succeeded_at) FROM deadletters_recovery_tokens s
+         WHERE s.dead_letter_id = l.dead_letter_id AND s.edited_version IS NOT DISTINCT FROM t.edited_version
+           AND l.origin IS NOT NULL)
+  FROM unnest(%s::uuid[]) AS presented(secret)
+ CROSS JOIN LATERAL (SELECT * FROM deadletters_recovery_tokens t WHERE t.secret = presented.secret LIMIT 1) t
+ CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters l WHERE l.dead_letter_id = t.dead_letter_id LIMIT 1) l
+"""
+
+
+class IssuedToken(NamedTuple):
+    """A `RecoveryToken` with facts about its letter.
+
+    `succeeded_at` is the time in the latest receipt for the same payload. It is None for an outbox letter, whose
+    message can have several consumers.
+    """
+
+    id: int
+    cycle: int
+    dead_letter_id: UUID
+    source: str
+    message_type: str
+    first_failed_at: datetime
+    succeeded_at: datetime | None
+
+    def is_valid_for(self, connector: Connector) -> bool:
+        """Return True if the connector can see what becomes of this letter's message."""
+        if self.source == connector.name:
+            return True
+        if not connector.polls:  # Reports and files say whatever their author likes.
+            return False
+        if self.source == OUTBOX:
+            return not connector.runs_in_consumers
+        owner = get_connectors().get(self.source)
+        return owner is not None and owner.polls and owner.runs_in_consumers != connector.runs_in_consumers
+
+    def has_succeeded_after(self, failed_at: datetime | None) -> bool:
+        """Return True if a receipt has overtaken a failure. RabbitMQ repeats the time of the first failure."""
+        return bool(failed_at and self.succeeded_at and self.first_failed_at < failed_at < self.succeeded_at)
+
+
+def find_tokens(values: Iterable[object], connector: Connector | None = None) -> dict[UUID | None, IssuedToken]:
+    """Return the issued tokens among header values, by the result of `parse_token`. Takes no locks.
+
+    With a connector, return only the tokens that are valid for it.
+    """
+    secrets = {secret for secret in map(parse_token, values) if secret}
+    rows = fetch_all(_FIND_TOKENS_SQL, [uuid_array(list(secrets))]) if secrets else []
+    tokens = {secret: IssuedToken(*columns) for secret, *columns in rows}
+    return {secret: token for secret, token in tokens.items() if connector is None or token.is_valid_for(connector)}
 
 
 def confirm_recovery(token: str | bytes | None) -> UUID | None:
@@ -19,22 +83,37 @@ def confirm_recovery(token: str | bytes | None) -> UUID | None:
         token: The message's `deadletters-token` header. Passing None does nothing and makes no query.
 
     Returns:
-        The letter's id. None if the token is invalid, the letter was purged, or the message has failed again.
+        The letter's id. None if the token was not issued or its letter was purged. Also None if the letter has since
+        been edited or has failed again; it then gets a warning that the work has been done once.
     """
-    parsed = RecoveryToken.parse(token)
-    if parsed is None:
-        return None
-    with transaction.atomic():
-        letters = DeadLetter.objects.locked().only("recovery_status", "cycle")
-        letter = letters.filter(pk=parsed.dead_letter_id, recoveries_total__gt=0).first()
-        if letter is None or parsed.cycle > letter.cycle + 1:
-            return None
-        # If one copy of a message failed and another succeeded, the failure stays visible.
-        if letter.occurrences.filter(cause=Cause.IMPORTED, cycle__gte=parsed.cycle).exists():
-            return None
-        if letter.recovery_status != RecoveryStatus.RECOVERED:
-            with connection.cursor() as cursor:
-                cursor.execute("SELECT deadletters_settle_recovered(%s)", [[letter.pk]])
-                if cursor.fetchone()[0]:
-                    wakeups.wake_dispatcher()
-    return parsed.dead_letter_id
+    for issued in find_tokens([token]).values():
+        _confirm({issued.id: None})
+        if DeadLetter.objects.filter(pk=issued.dead_letter_id, recovery_status=RecoveryStatus.RECOVERED).exists():
+            return issued.dead_letter_id
+    return None
+
+
+def store_receipts(connector: Connector, receipts: Sequence[Receipt]) -> None:
+    """Record the receipts that a connector has fetched, in two queries. Invalid ones are logged and ignored."""
+    tokens = find_tokens((receipt.token for receipt in receipts), connector)
+    times: dict[int, datetime | None] = {}
+    ignored = 0
+    for receipt in receipts:
+        token = tokens.get(parse_token(receipt.token))
+        # A consumer can copy its headers to a message of another source.
+        if token is None or (token.source != connector.name and token.message_type != receipt.type):
+            ignored += 1
+        else:
+            times[token.id] = max(filter(None, [times.get(token.id), receipt.succeeded_at]), default=None)
+    if ignored:
+        log.warning("receipts_ignored", connector=connector.name, count=ignored)
+    if times:
+        _confirm(times)
+
+
+@transaction.atomic(savepoint=False)
+def _confirm(times: Mapping[int, datetime | None]) -> None:
+    rows = [{"id": token_id, "succeeded_at": at and at.astimezone(UTC).isoformat()} for token_id, at in times.items()]
+    ((ended_items,),) = fetch_all("SELECT deadletters_confirm(%s)", [json.dumps(rows)])
+    if ended_items:
+        wakeups.wake_dispatcher()

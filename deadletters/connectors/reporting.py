@@ -6,20 +6,18 @@ from uuid import UUID
 
 from django.core.exceptions import ObjectDoesNotExist
 from django.db import transaction
-from django.db.models import Q
 from django.utils.translation import gettext as _
 
 from deadletters.audit import log
 from deadletters.connectors.base import ImportedMessage
-from deadletters.connectors.receipts import confirm_recovery
+from deadletters.connectors.receipts import confirm_recovery, find_tokens
 from deadletters.connectors.registry import get_connectors
 from deadletters.connectors.storage import ImportOutcome, StoredMessage, store_messages
 from deadletters.connectors.webhook import WebhookConnector
 from deadletters.core import permissions
 from deadletters.core.exceptions import field_error
-from deadletters.models import DeadLetter, RecoveryStatus
-from queues.core.tokens import RecoveryToken
-from queues.models import Source
+from deadletters.models import DeadLetter
+from queues.core.tokens import parse_token
 
 
 @transaction.atomic
@@ -44,21 +42,21 @@ def report_letter(*, user: Any, source: str, message: ImportedMessage) -> Stored
 
 @transaction.atomic
 def report_receipt(*, user: Any, token: str) -> UUID | None:
-    """Confirm a recovery, and return the letter's id. Return None if the message has failed again.
+    """Confirm a recovery, and return the letter's id. Return None if the letter has since been edited or has failed.
 
     Raises:
         ValidationError: The token is malformed.
-        DeadLetter.DoesNotExist: The token does not belong to a letter that was sent to another system.
+        DeadLetter.DoesNotExist: The token was not issued, or its source collects its own receipts.
     """
     actor = log.authorize(user, permissions.REPORT)
-    parsed = RecoveryToken.parse(token)
-    if parsed is None:
+    secret = parse_token(token)
+    if secret is None:
         raise field_error("token", _("is not a recovery token"))
-    # A token can be derived from a letter's id. Only our own workers may decide the outcome of other letters.
-    letters = DeadLetter.objects.filter(Q(origin__isnull=False) | Q(source_table=Source.OUTBOX))
-    letter = letters.locked().only("recovery_status").get(pk=parsed.dead_letter_id, recoveries_total__gt=0)
-    if confirm_recovery(token) is None:
-        return None
-    if letter.recovery_status != RecoveryStatus.RECOVERED:
+    issued = find_tokens([token]).get(secret)
+    connector = get_connectors().get(issued.source) if issued else None
+    if issued is None or (connector and connector.runs_in_consumers):
+        raise DeadLetter.DoesNotExist
+    letter = DeadLetter.objects.locked().only("pk").get(pk=issued.dead_letter_id)
+    if letter.tokens.filter(pk=issued.id, confirmed_at=None).exists():
         log.record(actor=actor, action="receipt", dead_letter_id=letter.pk)
-    return letter.pk
+    return confirm_recovery(token)

@@ -18,6 +18,7 @@ from uuid_utils.compat import uuid7
 
 from deadletters.connectors import typed_json
 from deadletters.connectors.base import Connector, ImportedMessage
+from deadletters.connectors.receipts import IssuedToken, find_tokens
 from deadletters.connectors.subjects import add_subjects
 from deadletters.core import wakeups
 from deadletters.models import ConnectorState, DeadLetter
@@ -30,8 +31,9 @@ from queues.core.failures.json_safe import SizeLimit, to_json_safe
 from queues.core.messages import MAX_NAME_LENGTH, as_uuid
 from queues.core.outcomes import Cause
 from queues.core.payloads import build_placeholder, encode_bytes
+from queues.core.redaction import MASK
 from queues.core.text import excerpt, excerpt_ends
-from queues.core.tokens import RecoveryToken
+from queues.core.tokens import TOKEN_HEADER, TOKEN_PATTERN, parse_token
 from queues.store.arrays import uuid_array
 
 _NAMESPACE = UUID("6c1d3b0e-52f4-4f0a-9b57-0d8a4c7e21f3")
@@ -89,6 +91,7 @@ class _Entry:
     Attributes:
         digest: The hash of the type, destination and body. Messages that differ in these never share a letter by ID.
         source_ids: The `source_id` for its letter, and a fallback in case a letter with another digest has that ID.
+        token: The message's token, if it was issued and the connector may use it.
         import_key: Identifies this failure of the message, so that importing it twice has no effect.
     """
 
@@ -97,17 +100,16 @@ class _Entry:
     identity: str | None
     digest: str
     source_ids: tuple[UUID, UUID]
-    token: RecoveryToken | None
+    token: IssuedToken | None
     import_key: UUID
 
     @classmethod
-    def build(cls, index: int, message: ImportedMessage) -> "_Entry":
+    def build(cls, index: int, message: ImportedMessage, token: IssuedToken | None) -> "_Entry":
         identity = _escape(message.identity) if message.identity else None
         digest = sha256(json.dumps([message.type, message.destination or None]).encode() + message.body).hexdigest()
         source_id = _get_source_id(identity) if identity else uuid7()
         alternative_id = UUID(int=source_id.int ^ int(digest[:32], 16))
         import_key = uuid5(_NAMESPACE, json.dumps([message.identity, message.token, message.failure_id], default=str))
-        token = RecoveryToken.parse(message.token)
         return cls(index, message, identity, digest, (source_id, alternative_id), token, import_key)
 
     def is_redelivery_of(self, letter: _Letter, connector: Connector) -> bool:
@@ -137,9 +139,9 @@ def store_messages(connector: Connector, messages: Sequence[ImportedMessage]) ->
     if not messages:
         return []
     results: dict[int, StoredMessage] = {}
-    pending = [_Entry.build(index, message) for index, message in enumerate(messages)]
-    with connection.cursor() as cursor:
-        cursor.execute("SELECT pg_advisory_xact_lock(hashtext('deadletters_import'), hashtext(%s))", [connector.name])
+    lock_imports(connector)
+    tokens = find_tokens((message.token for message in messages), connector)
+    pending = [_Entry.build(index, each, tokens.get(parse_token(each.token))) for index, each in enumerate(messages)]
     while pending:  # Each pass stores at least the first entry.
         pending = _store_distinct(connector, pending, results)
 
@@ -153,6 +155,12 @@ def store_messages(connector: Connector, messages: Sequence[ImportedMessage]) ->
     if counts[ImportOutcome.REOPENED]:
         wakeups.wake_dispatcher()
     return [results[index] for index in range(len(messages))]
+
+
+def lock_imports(connector: Connector) -> None:
+    """Keep other transactions from storing the connector's messages. Call it before locking any letter."""
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT pg_advisory_xact_lock(hashtext('deadletters_import'), hashtext(%s))", [connector.name])
 
 
 @transaction.atomic
@@ -204,7 +212,8 @@ def _store_distinct(connector: Connector, entries: list[_Entry], results: dict[i
             letter = by_source_id.get(source_id)
 
         key = letter.id if letter else source_id
-        if letter and entry.import_key in letter.import_keys and not entry.message.is_first_fetch:
+        is_repeated = letter and entry.import_key in letter.import_keys and not entry.message.is_first_fetch
+        if letter and (is_repeated or (token and token.has_succeeded_after(entry.message.failed_at))):
             results[entry.index] = StoredMessage(letter.id, ImportOutcome.DUPLICATE)
         elif key in changed:
             deferred.append(entry)
@@ -216,9 +225,13 @@ def _store_distinct(connector: Connector, entries: list[_Entry], results: dict[i
                 else StoredMessage(uuid7(), ImportOutcome.CREATED)
             )
             keys = {"dead_letter_id": result.dead_letter_id, "source_id": source_id, "import_key": entry.import_key}
-            rows.append(
-                {**keys, "is_new": not letter, "token_cycle": token and token.cycle, **serializer.serialize(entry)}
-            )
+            recovery = {
+                "token_id": token and token.id,
+                "token_cycle": token and token.cycle,
+                # Some sources cannot carry a token. If a source sends receipts, it can.
+                "ends_recovery": bool(token or (letter and not connector.sends_receipts)),
+            }
+            rows.append({**keys, **recovery, "is_new": not letter, **serializer.serialize(entry)})
             bodies.append(entry.message.body)
     if rows:
         with connection.cursor() as cursor:
@@ -244,7 +257,8 @@ class _Serializer:
             event_data = encode_bytes(message.body, limits=self.limits).json
         except InvalidMessage:
             event_data = build_placeholder(message.body)
-        metadata = {"headers": typed_json.encode(message.headers), "properties": typed_json.encode(message.properties)}
+        headers = {key: value for key, value in message.headers.items() if key != TOKEN_HEADER}
+        metadata = {"headers": typed_json.encode(headers), "properties": typed_json.encode(message.properties)}
         failure, fingerprint = self.prepare_failure(message)
         variables = {**metadata, **message.variables}
         failure = add_subjects(failure, source=name, message_type=message.type, body=message.body, variables=variables)
@@ -290,8 +304,8 @@ class _Serializer:
         if key not in self.errors:
             detail_limit = SizeLimit(characters=limits.detail, items=limits.detail_items, depth=limits.detail_depth)
             failure = Failure(
-                message=excerpt(original.message, limits.message),
-                trace=excerpt_ends(original.trace, limits.trace),
+                message=excerpt(TOKEN_PATTERN.sub(MASK, original.message), limits.message),
+                trace=excerpt_ends(TOKEN_PATTERN.sub(MASK, original.trace), limits.trace),
                 detail=to_json_safe(original.detail, detail_limit),
             )
             custom_key = failure.detail.get(CUSTOM_KEY)

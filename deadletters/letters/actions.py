@@ -90,7 +90,7 @@ _TABLE = (
         statuses=(OPEN, RECOVERING, HELD),
         values={"operator_disposition": Disposition.RETRY_NOW, "recovery_status": OPEN},
         past_label=_("Scheduled"),
-        description=_("The scheduler recovers the letters, whatever their policy."),
+        description=_("The scheduler recovers the letters, whatever their policy, unless they have warnings."),
         has_button=False,  # The dashboard has Recover.
     ),
     Action(

@@ -15,6 +15,7 @@ from uuid_utils.compat import uuid7
 from deadletters.connectors.registry import get_connectors
 from deadletters.connectors.subjects import add_subjects, has_subject_rules
 from deadletters.core import wakeups
+from deadletters.core.db import fetch_all
 from deadletters.models import DeadLetter
 from deadletters.parsing.fingerprints import CUSTOM_KEY, compute_fingerprint
 from queues import outbox
@@ -25,6 +26,7 @@ from queues.core.hooks import StoredBody
 from queues.core.outcomes import Cause, FailureReason, OutcomeKind
 from queues.core.payloads import read_metadata
 from queues.core.sources import OUTBOX, PERSPECTIVES, SHORT_NAMES
+from queues.core.tokens import format_token
 from queues.store.bodies import load_bodies
 
 _BODY_SQL = """
@@ -69,9 +71,19 @@ class Store:
         return letter_ids
 
     def settle(self, attempts: Sequence[RecoveryAttempt]) -> None:
-        """Record successful, skipped and delayed recovery attempts. A delayed letter stays in recovery."""
+        """Record successful, skipped, delayed and unconfirmed attempts. A delayed letter stays in recovery."""
+        published = [each for each in attempts if each.source == OUTBOX and each.outcome is not OutcomeKind.DELAYED]
+        forwarded = _find_forwarded([attempt.dead_letter_id for attempt in published])
+        redeliveries = [
+            {
+                "dead_letter_id": str(attempt.dead_letter_id),
+                "cycle": attempt.cycle,
+                "state": forwarded[attempt.dead_letter_id] if attempt.outcome is OutcomeKind.SUCCESS else "unconfirmed",
+            }
+            for attempt in published
+            if attempt.dead_letter_id in forwarded
+        ]
         succeeded = [attempt for attempt in attempts if attempt.outcome is OutcomeKind.SUCCESS]
-        forwarded = _find_forwarded([attempt.dead_letter_id for attempt in succeeded if attempt.source == OUTBOX])
         completed = [attempt for attempt in succeeded if attempt.dead_letter_id not in forwarded]
         skip_reasons = {
             str(attempt.dead_letter_id): attempt.skip_reason for attempt in completed if attempt.skip_reason
@@ -90,16 +102,19 @@ class Store:
                 letter_ids = [attempt.dead_letter_id for attempt in completed]
                 cursor.execute("SELECT deadletters_settle_recovered(%s, %s)", [letter_ids, json.dumps(skip_reasons)])
                 updated_items += cursor.fetchone()[0]
-            for attempt in succeeded:
-                if attempt.dead_letter_id in forwarded:
-                    params: list[Any] = [attempt.dead_letter_id, attempt.cycle, forwarded[attempt.dead_letter_id]]
-                    cursor.execute("SELECT deadletters_settle_redelivered(%s, %s, %s)", params)
-                    updated_items += cursor.fetchone()[0]
+            if redeliveries:
+                cursor.execute("SELECT deadletters_settle_redelivered(%s)", [json.dumps(redeliveries)])
+                updated_items += cursor.fetchone()[0]
             if delays:
                 cursor.execute("SELECT deadletters_settle_delayed(%s)", [json.dumps(delays)])
                 updated_items += cursor.fetchone()[0]
         if updated_items:
             wakeups.wake_dispatcher()
+
+    def get_token(self, dead_letter_id: UUID, cycle: int) -> str | None:
+        """Return the token that was issued for a letter's delivery cycle."""
+        rows = fetch_all("SELECT secret FROM deadletters_get_token(%s, %s)", [dead_letter_id, cycle])
+        return format_token(rows[0][0]) if rows else None
 
     def find_dead_events(self, perspective: str, stream_id: UUID) -> set[UUID]:
         """Return the ids of the stream's dead-lettered events that the perspective has still not applied."""
@@ -172,14 +187,14 @@ def move_manually(
         return None if row is None else row[0]
 
 
-def _find_forwarded(letter_ids: Sequence[UUID]) -> dict[UUID, bool]:
-    """Map the id of each published letter that went to another system to whether a receipt is expected for it."""
+def _find_forwarded(letter_ids: Sequence[UUID]) -> dict[UUID, str]:
+    """Map the id of each letter that went to another system to its state; see `deadletters_settle_redelivered`."""
     if not letter_ids:
         return {}
     connectors = get_connectors()
     letters = DeadLetter.objects.filter(pk__in=letter_ids).values_list("pk", "source_table", "destination")
     return {
-        letter_id: source in connectors and connectors[source].sends_receipts
+        letter_id: "awaits_receipt" if source in connectors and connectors[source].sends_receipts else "redelivered"
         for letter_id, source, destination in letters
         if source != OUTBOX or not outbox.is_atomic(destination)
     }

@@ -23,6 +23,7 @@ from deadletters.models.letters import (
     Occurrence,
     RecoveryOutcome,
     RecoveryStatus,
+    RecoveryToken,
 )
 from deadletters.models.recovery import (
     ExhaustedAction,
@@ -71,6 +72,7 @@ __all__ = [
     "RecoveryPolicy",
     "RecoveryRun",
     "RecoveryStatus",
+    "RecoveryToken",
     "RunKind",
     "RunState",
     "SavedView",

@@ -1,9 +1,10 @@
-"""Dead letters, their occurrences and their payload versions."""
+"""Dead letters, their occurrences, payload versions and recovery tokens."""
 
 from typing import Self
 
 from django.contrib.postgres.fields import ArrayField
-from django.db import models
+from django.contrib.postgres.functions import RandomUUID
+from django.db import connection, models
 from django.db.models import F, Q
 from django.db.models.functions import Left, Now
 from django.urls import reverse
@@ -289,6 +290,12 @@ class DeadLetter(models.Model):
             return ""
         return self.origin.get("unrecoverable_reason") or gettext("Its source did not record a destination.")
 
+    def get_warnings(self) -> list[str]:
+        """Query the sentences that an operator must read before recovering the letter. Not masked."""
+        with connection.cursor() as cursor:
+            cursor.execute("SELECT deadletters_get_warnings(%s)", [self.pk])
+            return cursor.fetchone()[0] or []
+
 
 class DeadLetterPayload(models.Model):
     """A version of a letter's payload. The original is saved as version 1 on the first edit.
@@ -389,3 +396,35 @@ class Occurrence(models.Model):
                 condition=Q(recovery_ended_at__isnull=False),
             ),
         ]
+
+
+class RecoveryToken(models.Model):
+    """One recovery that hands a letter's message to another system, and what became of that message.
+
+    Attributes:
+        secret: The random part of the token that travels with the message. No page, export or archive includes it.
+        cycle: The delivery cycle that the recovery starts.
+        occurrence_number, edited_version, item_id: The failure, payload version and run item that were recovered.
+        sent_at: When the other system accepted the message, or a publish ended without an answer.
+        failed_at: When the message last failed, by the source's clock if possible.
+        confirmed_at: When a receipt arrived.
+        succeeded_at: When the message last succeeded, if its receipt said so.
+    """
+
+    id = models.BigAutoField(primary_key=True)
+    dead_letter = models.ForeignKey(DeadLetter, models.CASCADE, db_constraint=False, related_name="tokens")
+    secret = models.UUIDField(unique=True, db_default=RandomUUID())
+    cycle = models.IntegerField()
+    occurrence_number = models.IntegerField()
+    edited_version = models.IntegerField(null=True)
+    item_id = models.UUIDField(null=True)
+    issued_at = models.DateTimeField()
+    sent_at = models.DateTimeField(null=True)
+    failed_at = models.DateTimeField(null=True)
+    confirmed_at = models.DateTimeField(null=True)
+    succeeded_at = models.DateTimeField(null=True)
+
+    class Meta:
+        db_table = "deadletters_recovery_tokens"
+        required_db_vendor = "postgresql"
+        default_permissions = ()

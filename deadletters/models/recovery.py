@@ -123,6 +123,8 @@ class RecoveryRun(models.Model):
             text to keep numbers exact.
         batch: The current batch, counted from 0.
         fingerprints: The most frequent fingerprints, if the run is not limited to one group.
+        warnings: The distinct warnings of the letters in the snapshot, most frequent first. `warned_count` is the
+            number of those letters. A letter that gains a warning later gets a new version, and so is not sent.
         rate_tokens: The balance of the rate limiter's token bucket at `rate_refilled_at`.
         failing_since: When the dispatcher began to get errors for this run, if it has had no success since.
         recent_failure_count: For a scheduled run, the number of letters that failed since the last scan.
@@ -147,6 +149,8 @@ class RecoveryRun(models.Model):
     snapshot_at = models.DateTimeField(null=True)
     snapshot_size = models.IntegerField(null=True)
     fingerprints = ArrayField(models.TextField(), db_default=models.Value([], ArrayField(models.TextField())))
+    warnings = ArrayField(models.TextField(), db_default=models.Value([], ArrayField(models.TextField())))
+    warned_count = models.IntegerField(db_default=0)
     started_at = models.DateTimeField(null=True)
     finished_at = models.DateTimeField(null=True)
     batch = models.IntegerField(db_default=0)

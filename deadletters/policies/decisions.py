@@ -29,6 +29,7 @@ class Decision(StrEnum):
     GROUP_HELD = "group_held"
     GIVEN_UP = "given_up"
     MANUAL = "manual"  # It has no automatic policy.
+    HAS_WARNINGS = "has_warnings"  # An operator must read them first.
     EXHAUSTED = "exhausted"  # It has no recoveries left, but an operator has opened it.
     UNSUPPORTED = "unsupported"  # Its message cannot be sent.
     INACTIVE = "inactive"  # It is being recovered, or is already closed.

@@ -35,7 +35,7 @@ _RISK_LABELS = {
         gettext_noop("This error is still occurring"),
         gettext_noop("It occurred in the last 5 minutes. These letters may fail again unless it has been fixed."),
     ),
-    "warnings": (gettext_noop("Warnings from the source"), gettext_noop("Their connector reports:")),
+    "warnings": (gettext_noop("Letters with warnings"), gettext_noop("Starting the run sends these letters too.")),
     "no_worker": (
         gettext_noop("No worker is running"),
         gettext_noop("The messages will wait in their queue for a worker."),

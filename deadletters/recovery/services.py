@@ -29,6 +29,7 @@ from deadletters.recovery import store
 from deadletters.recovery.dispatcher import dispatch_run
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import preview, runs
+from queues.core.redaction import mask_text
 from queues.core.text import make_storable
 
 CONFIRM_ABOVE = 100
@@ -107,15 +108,23 @@ def set_patch(*, user: Any, run_id: UUID, patch: Patch | None, row_version: int 
 
 @transaction.atomic
 def start(
-    *, user: Any, run_id: UUID, plan: Plan, reason: str = "", count: int | None = None, row_version: int | None = None
+    *,
+    user: Any,
+    run_id: UUID,
+    plan: Plan,
+    reason: str = "",
+    count: int | None = None,
+    row_version: int | None = None,
+    acknowledge_warnings: bool = False,
 ) -> None:
     """Start a prepared run, immediately or at `plan.starts_at`.
 
     `count` is the number of letters that the user expects to send, and is required above `CONFIRM_ABOVE`.
-    A run with a patch also requires the permission to edit payloads.
+    A run with a patch also requires the permission to edit payloads. `acknowledge_warnings` says that the user has
+    read `RecoveryRun.warnings`.
 
     Raises:
-        ValidationError: `count` is missing or wrong.
+        ValidationError: `count` is missing or wrong, or there are unacknowledged warnings ("has_warnings").
         StaleChange: `row_version` is given and the run has changed since that version.
     """
     actor, run = _lock_unstarted(user, run_id, row_version)
@@ -126,10 +135,16 @@ def start(
         raise field_error("count", _("must be the number of letters to send, %(count)s") % {"count": f"{waiting:,}"})
     if count is None and waiting > CONFIRM_ABOVE:
         raise field_error("count", _("must be given for more than %(limit)s letters") % {"limit": CONFIRM_ABOVE})
+    if run.warnings and not acknowledge_warnings:
+        message = _("The run was not started, because its letters have warnings that you must acknowledge:")
+        text = " ".join([message, *map(mask_text, run.warnings)])
+        raise ValidationError({"acknowledge_warnings": ValidationError(text, code="has_warnings")})
 
     reason = make_storable(reason)[:MAX_REASON_LENGTH] or run.reason
     store.update_run(run_id, plan=plan.as_json(), starts_at=plan.starts_at or Now(), reason=reason)
     details = {"plan": plan.as_json(), "letters": waiting}
+    if run.warned_count:
+        details["letters_with_warnings"] = run.warned_count
     if not preview.is_truncated(run_id):
         unsendable = preview.count_unsendable(run_id)
         if to_skip := unsendable.changed + (0 if plan.include_held else unsendable.held):

@@ -9,6 +9,7 @@ from django.db.models import Count, QuerySet
 from django.db.models.functions import Now
 from django.utils import timezone, translation
 
+from deadletters.core.db import fetch_all
 from deadletters.core.exceptions import error_message
 from deadletters.core.timeouts import is_timeout, statement_timeout
 from deadletters.filters.selection import Letters, Matching, Replay, Scope, parse_scope
@@ -22,6 +23,7 @@ MAX_ITEMS = 1_000_000
 TIMEOUT_SECONDS = 120
 MAX_FINGERPRINTS = 100
 """Fingerprints stored on a run without a group, so that group pages can find the run."""
+MAX_WARNINGS = 100
 
 # An item's id is a hash of the run id followed by the item's number, which keeps a run's index entries adjacent.
 # "LATERAL (... LIMIT 1)" forces a lookup by key. With outdated statistics, a join may take quadratic time.
@@ -66,6 +68,18 @@ SELECT gen_random_uuid(), %(run)s, selected.id, %(offset)s + row_number() OVER (
  WHERE NOT EXISTS (SELECT FROM deadletters_recovery_items i WHERE i.run_id = %(run)s AND i.dead_letter_id = selected.id)
 """
 
+# Each row has a warning, the number of distinct warnings, and the number of letters that have any.
+_WARNINGS_SQL = """
+WITH letters AS MATERIALIZED (
+    SELECT deadletters_get_warnings(i.dead_letter_id) AS warnings
+      FROM deadletters_recovery_items i
+     CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters d WHERE d.dead_letter_id = i.dead_letter_id LIMIT 1) l
+     WHERE i.run_id = %s AND i.state = 'waiting' AND (l.origin ? 'warnings' OR l.recoveries_total > 0)
+)
+SELECT warning, count(*) OVER (), (SELECT count(*) FROM letters WHERE cardinality(warnings) > 0)
+  FROM letters, unnest(warnings) AS warning GROUP BY 1 ORDER BY count(*) DESC, 1 LIMIT %s
+"""
+
 
 def take_snapshot(run: RecoveryRun) -> None:
     """Create the items of a locked run, in queue order, and mark the run ready. Takes no locks on letters.
@@ -76,6 +90,7 @@ def take_snapshot(run: RecoveryRun) -> None:
         try:
             with transaction.atomic(), statement_timeout(TIMEOUT_SECONDS):
                 count = _insert_items(run.pk, parse_scope(run.scope))
+                _save_warnings(run.pk)
         except (ValidationError, ValueError) as error:
             _end(run, RunState.STOPPED, StopReason.INVALID_SCOPE, error=error_message(error))
             return
@@ -116,6 +131,15 @@ def _insert_items(run_id: UUID, scope: Scope) -> int:
             cursor.execute(_INSERT_MISSING_SQL, {"run": run_id, "offset": count, "ids": list(scope.ids)})
             count += cursor.rowcount
     return count
+
+
+def _save_warnings(run_id: UUID) -> None:
+    if rows := fetch_all(_WARNINGS_SQL, [run_id, MAX_WARNINGS]):
+        _, distinct, letters = rows[0]
+        warnings = [warning for warning, *_ in rows]
+        if distinct > len(rows):
+            warnings.append(f"{distinct - len(rows):,} more warnings are not shown. Select fewer letters to read them.")
+        RecoveryRun.objects.filter(pk=run_id).update(warnings=warnings, warned_count=letters)
 
 
 def _get_querysets(scope: Scope) -> Sequence[QuerySet[DeadLetter]]:

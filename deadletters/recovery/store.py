@@ -43,8 +43,8 @@ def set_stop_reason(run_id: UUID, reason: StopReason, **params: object) -> None:
 
 def end_run(run_id: UUID, state: RunState) -> None:
     """Put a run in a final state. Items in flight can still get their outcome."""
-    # The patch may contain personal data or secrets, which must not outlive a purge of the letters.
-    update_run(run_id, state=state, finished_at=Now(), patch="")
+    # The patch and the warnings may contain personal data or secrets, which must not outlive a purge of the letters.
+    update_run(run_id, state=state, finished_at=Now(), patch="", warnings=[])
 
 
 def mark_canaries(run_id: UUID, count: int) -> None:

@@ -157,6 +157,7 @@ def serialize_detail(letter: DeadLetter) -> dict[str, Any]:
         "fingerprint_version": letter.error_fingerprint_version,
         "original_message_id": letter.original_id and str(letter.original_id),
         "error": letter.error_text and mask_text(letter.error_text),
+        "warnings": [mask_text(warning) for warning in letter.get_warnings()],
         "detail": failure_json and mask_json(failure_json, max_characters=MAX_PAYLOAD),
         "subjects": [
             {"type": mask_text(subject.type), "id": mask_subject(subject.type, subject.id)}

@@ -60,6 +60,7 @@ def serialize_run(run: RecoveryRun, totals: Mapping[str, int]) -> dict[str, Any]
         "reason": mask_text(run.reason),
         "letters": run.snapshot_size,
         "totals": dict(totals),
+        "warnings": [mask_text(warning) for warning in run.warnings],
         "stop_reason": run.stop_reason,
         "stop_message": mask_text(run.stop_message),
         "plan": run.plan,

@@ -23,6 +23,7 @@ FILES = [
     "hooks.sql",
     "broker.sql",
     "connectors.sql",
+    "receipts.sql",
     "emit.sql",
     "recover.sql",
     "triage.sql",

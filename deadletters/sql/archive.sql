@@ -12,6 +12,8 @@ RETURNS TABLE (dead_letter_id uuid, line text) LANGUAGE sql STABLE SET jit = off
                SELECT to_jsonb(o) FROM deadletters_occurrences o WHERE o.dead_letter_id = l.dead_letter_id),
            'deadletters_payload_versions', ARRAY(
                SELECT to_jsonb(v) FROM deadletters_payload_versions v WHERE v.dead_letter_id = l.dead_letter_id),
+           'deadletters_recovery_tokens', ARRAY(
+               SELECT to_jsonb(t) - 'secret' FROM deadletters_recovery_tokens t WHERE t.dead_letter_id = l.dead_letter_id),
            'deadletters_subjects', ARRAY(
                SELECT to_jsonb(s) FROM deadletters_subjects s WHERE s.dead_letter_id = l.dead_letter_id),
            'deadletters_notes', ARRAY(
@@ -60,7 +62,7 @@ BEGIN
 END $$;
 
 -- Inserts the letter of one archive line, and returns its id. Returns NULL if its id or its message already has a letter.
--- Occurrences and notes get new ids, because the archive may come from another database.
+-- Occurrences, tokens and notes get new ids, because the archive may come from another database. Tokens get new secrets.
 --
 -- p_columns: see deadletters_restore_row. Locks: only the new rows.
 CREATE FUNCTION deadletters_restore_letter(p_line jsonb, p_columns jsonb) RETURNS uuid LANGUAGE plpgsql AS $$
@@ -76,6 +78,8 @@ BEGIN
        FROM jsonb_array_elements(p_line -> 'deadletters_subjects') r;
     PERFORM deadletters_restore_row('deadletters_occurrences', r - 'id', p_columns)
        FROM jsonb_array_elements(p_line -> 'deadletters_occurrences') r ORDER BY r -> 'id';
+    PERFORM deadletters_restore_row('deadletters_recovery_tokens', r - 'id', p_columns)
+       FROM jsonb_array_elements(p_line -> 'deadletters_recovery_tokens') r ORDER BY r -> 'id';
     FOR v_row IN SELECT r FROM jsonb_array_elements(p_line -> 'deadletters_notes') r ORDER BY r -> 'id' LOOP
         -- Each letter of a subject was archived with a copy of the subject's notes.
         CONTINUE WHEN EXISTS (

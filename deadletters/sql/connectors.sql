@@ -1,13 +1,23 @@
--- Import the letters of connectors, queue their redelivery and record its outcome.
+-- Import the letters of connectors and queue their redelivery. receipts.sql records its outcome.
 --
 -- An imported letter has an origin, and its source_table is the name of its connector.
+
+-- Returns {"warnings": [...]} with the first 20 distinct warnings of two origins, or {} if there are none.
+CREATE FUNCTION deadletters_merge_warnings(p_old jsonb, p_new jsonb) RETURNS jsonb LANGUAGE sql IMMUTABLE AS $$
+    SELECT jsonb_strip_nulls(jsonb_build_object('warnings', jsonb_agg(w.text ORDER BY w.number)))
+      FROM (SELECT text, min(number) AS number
+              FROM jsonb_array_elements(coalesce(p_old -> 'warnings', '[]') || coalesce(p_new -> 'warnings', '[]'))
+                   WITH ORDINALITY AS w(text, number)
+             GROUP BY 1 ORDER BY 2 LIMIT 20) w
+$$;
 
 -- Creates and reopens the letters of imported messages.
 --
 -- A reopened letter keeps its body. If it was matched by a token, it also keeps its original headers and destination.
+-- It keeps its warnings, because most of them stay true, and adds those of the new failure.
 --
--- p_messages: array of objects, at most one per letter, built by connectors/storage.py. token_cycle is set if the
---     letter was matched by a token.
+-- p_messages: array of objects, at most one per letter, built by connectors/storage.py. token_id and token_cycle are set
+--     if the letter was matched by a token. ends_recovery: the failure is that of this token, or else of the latest.
 -- p_bodies: the bytes of each message, in the same order.
 -- Locks: as deadletters_record_failures. The caller has locked the existing letters.
 CREATE FUNCTION deadletters_import(
@@ -16,6 +26,18 @@ CREATE FUNCTION deadletters_import(
 DECLARE
     v_failures jsonb;
 BEGIN
+    -- RabbitMQ repeats the time of the first failure, which says nothing about the order of this one.
+    UPDATE deadletters_recovery_tokens t SET failed_at = greatest(t.failed_at, f.failed_at)
+      FROM (SELECT token.id, CASE WHEN m.failed_at > l.first_dead_lettered_at THEN m.failed_at ELSE p_now END AS failed_at
+              FROM jsonb_to_recordset(p_messages) AS m(
+                   dead_letter_id uuid, token_id bigint, ends_recovery boolean, failed_at timestamptz)
+             CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters l WHERE l.dead_letter_id = m.dead_letter_id LIMIT 1) l
+             CROSS JOIN LATERAL (
+                   SELECT coalesce(m.token_id, max(t.id + 0)) AS id FROM deadletters_recovery_tokens t
+                    WHERE t.dead_letter_id = m.dead_letter_id) token
+             WHERE m.ends_recovery) f
+     WHERE t.id = f.id;
+
     WITH messages AS MATERIALIZED (
         SELECT m.*, least(m.failed_at, p_now) AS dead_lettered_at, jsonb_build_object('imported_at', p_now) AS stamp
           FROM ROWS FROM (jsonb_to_recordset(p_messages) AS (
@@ -45,7 +67,8 @@ BEGIN
     ), reopened AS (
         UPDATE wh_dead_letters l
            SET metadata = CASE WHEN m.token_cycle IS NULL THEN m.metadata ELSE l.metadata END,
-               origin = CASE WHEN m.token_cycle IS NULL THEN m.origin ELSE l.origin END || m.stamp,
+               origin = CASE WHEN m.token_cycle IS NULL THEN m.origin ELSE l.origin END || m.stamp
+                        || deadletters_merge_warnings(l.origin, m.origin),
                destination = CASE WHEN m.token_cycle IS NULL THEN coalesce(m.destination, l.destination)
                                   ELSE l.destination END,
                failure_reason = m.failure_reason, error_text = m.error_text,
@@ -90,33 +113,3 @@ LANGUAGE sql AS $$
      ORDER BY item.position
     RETURNING dead_letter_id
 $$;
-
--- Records that another system has accepted a recovered message. Nothing changes if a receipt or a new failure of
--- that cycle has already arrived.
---
--- p_awaits_receipt: leave the letter in recovery until its receipt arrives, instead of marking it as redelivered.
--- Returns the number of items ended. Locks: the letter, then its occurrence and item.
-CREATE FUNCTION deadletters_settle_redelivered(
-    p_letter uuid, p_cycle integer, p_awaits_receipt boolean, p_now timestamptz DEFAULT clock_timestamp()
-) RETURNS integer LANGUAGE plpgsql SET enable_seqscan = off AS $$
-DECLARE
-    v_item uuid;
-    v_number integer;
-BEGIN
-    UPDATE wh_dead_letters l
-       SET recovery_status = CASE WHEN p_awaits_receipt THEN l.recovery_status ELSE {{RecoveryStatus.REDELIVERED}} END,
-           redelivered_at = p_now, cycle = p_cycle, next_recovery_at = NULL, row_version = l.row_version + 1
-     -- "IS TRUE" hides the conditions from the planner, which might prefer a partial index to the primary key.
-     WHERE l.dead_letter_id = p_letter
-       AND (l.cycle < p_cycle AND l.recovery_status <> {{RecoveryStatus.RECOVERED}}) IS TRUE
-    RETURNING l.current_item_id, l.occurrence_count INTO v_item, v_number;
-    IF NOT FOUND OR p_awaits_receipt THEN
-        RETURN 0;
-    END IF;
-    UPDATE deadletters_occurrences o SET outcome = 'redelivered', recovery_ended_at = p_now
-     WHERE o.dead_letter_id = p_letter AND o.number = v_number
-       AND o.recovery_sent_at IS NOT NULL AND (o.outcome IS NULL OR o.outcome = 'timed_out');
-    UPDATE deadletters_recovery_items i SET state = 'redelivered', reason = '', ended_at = p_now, delayed_until = NULL
-     WHERE i.item_id = v_item AND (i.state IN ('sent', 'timed_out')) IS TRUE;
-    RETURN FOUND::integer;
-END $$;

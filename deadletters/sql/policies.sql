@@ -3,12 +3,34 @@
 --
 -- "LATERAL (... LIMIT 1)" forces a lookup by key, which the planner may not choose while statistics are out of date.
 
+-- Returns the sentences that an operator must read before a letter is recovered: those of its connector, and those
+-- that follow from its earlier recoveries. A letter that has any is never recovered automatically. Takes no locks.
+CREATE FUNCTION deadletters_get_warnings(p_letter uuid) RETURNS text[] LANGUAGE plpgsql STABLE{{by_key}} AS $$
+BEGIN
+    RETURN (
+        SELECT ARRAY(SELECT jsonb_array_elements_text(l.origin -> 'warnings')) || array_remove(ARRAY[
+               CASE WHEN t.has_succeeded THEN
+                    'An earlier recovery of this letter succeeded. Recovering it again would repeat the work.' END,
+               CASE WHEN t.has_no_outcome THEN
+                    'An earlier recovery was sent, and its outcome is unknown. The work may already have been done.'
+               END], NULL)
+          FROM wh_dead_letters l
+         CROSS JOIN LATERAL (
+               SELECT bool_or(t.confirmed_at IS NOT NULL) AS has_succeeded,
+                      bool_or(t.sent_at IS NOT NULL AND t.confirmed_at IS NULL AND t.failed_at IS NULL) AS has_no_outcome
+                 FROM deadletters_recovery_tokens t
+                WHERE t.dead_letter_id = l.dead_letter_id
+                  AND l.recovery_status NOT IN ({{RecoveryStatus.RECOVERING}}, {{RecoveryStatus.RECOVERED}})) t
+         WHERE l.dead_letter_id = p_letter);
+END $$;
+
 -- Returns the operators' decisions that restrict the automatic recovery of a letter, whether they were made on the
 -- letter or on its group. A group's hold counts at once, before it has been copied to the letter. No row if the letter
 -- does not exist. Takes no locks.
 --
 -- restriction: NULL if automatic recovery is allowed. Otherwise the first that applies of 'given_up', 'held',
---     'group_held', 'awaits_build', 'awaits_letter_count' and 'muted'. "Retry now" overrides them all.
+--     'group_held', 'has_warnings', 'awaits_build', 'awaits_letter_count' and 'muted'. "Retry now" overrides all but
+--     warnings.
 -- own_disposition: the letter's disposition, unless that is a hold copied from a group.
 -- holding_group: the group whose hold applies.
 -- muted_until: the end of the letter's mute or its group's, whichever is later.
@@ -16,10 +38,13 @@ CREATE FUNCTION deadletters_get_restriction(p_letter uuid, p_now timestamptz)
 RETURNS TABLE (restriction text, own_disposition integer, holding_group uuid, muted_until timestamptz)
 LANGUAGE sql STABLE AS $$
     SELECT CASE
-           WHEN own.disposition = {{Disposition.RETRY_NOW}} THEN NULL
            WHEN own.disposition = {{Disposition.MARK_PERMANENTLY_FAILED}} THEN 'given_up'
            WHEN own.disposition = {{Disposition.HOLD_INDEFINITELY}} THEN 'held'
            WHEN holder.group_id IS NOT NULL THEN 'group_held'
+           -- The first condition saves a call for most letters.
+           WHEN (l.origin ? 'warnings' OR l.recoveries_total > 0)
+                AND cardinality(deadletters_get_warnings(l.dead_letter_id)) > 0 THEN 'has_warnings'
+           WHEN own.disposition = {{Disposition.RETRY_NOW}} THEN NULL
            WHEN coalesce(l.muted_until_generation, g.muted_until_generation, g.fixed_in) IS NOT NULL AND EXISTS (
                 SELECT FROM (VALUES (l.muted_until_generation), (g.muted_until_generation), (g.fixed_in)) AS a(build)
                  WHERE a.build <> '' AND NOT EXISTS (SELECT FROM deadletters_generations n WHERE n.build = a.build))
@@ -141,6 +166,7 @@ BEGIN
             WHEN l.restriction IN ('given_up', 'held', 'group_held') THEN l.restriction
             WHEN recovery_status = {{RecoveryStatus.HELD}} THEN 'held'
             WHEN NOT l.can_be_sent THEN 'unsupported'
+            WHEN l.restriction = 'has_warnings' THEN l.restriction
             WHEN l.own_disposition = {{Disposition.RETRY_NOW}} THEN 'requested'
             WHEN l.max_recoveries IS NULL THEN 'manual'
             WHEN l.restriction IS NOT NULL THEN l.restriction

@@ -67,6 +67,7 @@ BEGIN
     SELECT array_agg(DISTINCT d.subject_key) INTO v_subject_keys FROM deleted d;
     DELETE FROM deadletters_notes n WHERE n.dead_letter_id = ANY (v_purged);
     DELETE FROM deadletters_payload_versions p WHERE p.dead_letter_id = ANY (v_purged);
+    DELETE FROM deadletters_recovery_tokens t WHERE t.dead_letter_id = ANY (v_purged);
     DELETE FROM deadletters_occurrences e WHERE e.dead_letter_id = ANY (v_purged);
     DELETE FROM wh_dead_letters l WHERE l.dead_letter_id = ANY (v_purged);
 

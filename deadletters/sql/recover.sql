@@ -47,6 +47,7 @@ BEGIN
                     AND (p_kind <> 'manual' OR r.include_held IS NOT TRUE) THEN 'held'
                WHEN l.recovery_status = {{RecoveryStatus.HELD}} AND p_kind = 'schedule' THEN 'held'
                WHEN automatic.restriction = 'group_held' THEN 'held'
+               WHEN automatic.restriction = 'has_warnings' THEN 'has_warnings'
                WHEN automatic.restriction IS NOT NULL THEN 'muted'
                WHEN l.origin IS NOT NULL THEN CASE WHEN l.destination IS NULL THEN 'no_destination' END
                WHEN l.source_table NOT IN ('wh_inbox', 'broker', 'wh_outbox', 'wh_perspective_events')
@@ -109,6 +110,9 @@ BEGIN
                                        ELSE l.operator_disposition END
       FROM jsonb_to_recordset(v_eligible) AS e(dead_letter_id uuid, item_id uuid, message_id uuid, original_id uuid)
      WHERE l.dead_letter_id = ANY (v_sent) AND l.dead_letter_id = e.dead_letter_id;
+    IF v_sources && '{connector, wh_outbox}' THEN
+        PERFORM deadletters_issue_tokens(v_sent, p_now);
+    END IF;
     -- skip_reason stays until the next outcome: it may record that a perspective has already applied the event.
     UPDATE deadletters_occurrences o
        SET recovery_sent_at = p_now, recovery_actor = p_actor, outcome = NULL, recovery_ended_at = NULL,
@@ -140,7 +144,8 @@ END $$;
 -- p_requests: array of {dead_letter_id, item_id, cycle, row_version, include_held} in stream order. Only the first
 --     key is required. If cycle and row_version are given, the letter must still have them.
 -- p_kind: the RunKind. A scheduled recovery counts against the letter's policy, unless an operator requested it.
---     A replay runs only on the build p_generation. Both respect the holds and mutes of letters and groups.
+--     A replay runs only on the build p_generation. Both respect warnings, and the holds and mutes of letters and
+--     groups.
 -- Returns one row per request. outcome is 'sent' or an ItemReason (models/reasons.py); error_code is a SQLSTATE.
 -- Locks: letters in id order, then the new messages, then occurrences.
 CREATE FUNCTION deadletters_recover_batch(
@@ -192,7 +197,7 @@ CREATE FUNCTION recover_dead_letter(
            CASE WHEN p_scheduled THEN 'schedule' ELSE 'manual' END, NULL, p_now) r
 $$;
 
--- Marks letters and their run items as recovered. Called in the transaction that records a success or a receipt.
+-- Marks letters and their run items as recovered. Called in the transaction that records a handler's success.
 --
 -- p_skip_reasons: {letter id: reason} for messages whose handler was not called. These are not recovered: the
 --     reason is recorded, and the letter is held for review (or given up, if an operator asked for that).

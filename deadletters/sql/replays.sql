@@ -3,6 +3,7 @@
 -- Returns the letters of a group that are eligible for a replay on a build. A replay does not count against the policy.
 --
 --   * The letter is open or held by its policy. No operator has held or muted it or its group.
+--   * It has no warnings.
 --   * The group is not marked as fixed in another build.
 --   * The letter has been neither replayed nor dead-lettered on this build.
 --   * Its policy is automatic, or its group is marked as fixed in this build.

@@ -99,6 +99,10 @@ class DeadLetterStore(Protocol):
     def settle(self, attempts: Sequence[RecoveryAttempt]) -> None:
         """Update dead letters with the results of their recovery attempts."""
 
+    def get_token(self, dead_letter_id: UUID, cycle: int) -> str | None:
+        """Return the token to publish with a recovered outbox message, or None if it has none."""
+        ...
+
     def find_dead_events(self, perspective: str, stream_id: UUID) -> set[UUID]:
         """Return the ids of the stream's events that the perspective dead-lettered and has not applied since."""
         ...

@@ -15,6 +15,7 @@ from urllib.parse import unquote
 from django.conf import settings
 
 from queues.core.text import truncation_marker
+from queues.core.tokens import TOKEN_PATTERN
 
 MASK = "••••••"
 
@@ -234,6 +235,8 @@ def mask_text(text: str, _decodings: int = _MAX_DECODINGS) -> str:
         text = _BEARER_TOKEN.sub(keep_prefix, text)
     if "eyJ" in text:
         text = _JSON_WEB_TOKEN.sub(lambda match: MASK if match["claims"] else match[0], text)
+    if "dlr_" in text:
+        text = TOKEN_PATTERN.sub(MASK, text)
     if "://" in text:
         text = _URL_CREDENTIALS.sub(keep_prefix, text)
     text = _CARD_NUMBER.sub(_mask_card_number, text)

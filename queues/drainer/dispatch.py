@@ -7,7 +7,7 @@ from datetime import timedelta
 from functools import partial
 
 from queues import heartbeat, hooks, outbox, perspectives
-from queues.conf import conf
+from queues.conf import conf, dead_letter_store
 from queues.core import tracing
 from queues.core.calling import call
 from queues.core.exceptions import PayloadUnreadable
@@ -17,7 +17,6 @@ from queues.core.outcomes import Cause, FailureReason, OutcomeKind
 from queues.core.payloads import decode_payload, read_metadata
 from queues.core.registry import Handler, registry
 from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES, Queue
-from queues.core.tokens import RecoveryToken
 from queues.drainer.delivery import Delivery, Result
 from queues.store import claims
 from queues.store.bodies import Body, load_bodies
@@ -176,6 +175,7 @@ def _build_message(delivery: Delivery, body: Body) -> Message:
 def _build_outgoing_message(row: ClaimedMessage, body: Body) -> OutgoingMessage:
     # The stored bytes are published unchanged. Decoding only verifies that a consumer can read them.
     decode_payload(body.event_data, body.envelope_raw, limits=conf().payload_limits())
+    store = dead_letter_store()
     return OutgoingMessage(
         message_id=row.message_id,
         message_type=row.message_type,
@@ -190,5 +190,5 @@ def _build_outgoing_message(row: ClaimedMessage, body: Body) -> OutgoingMessage:
         flags=body.flags,
         sent_at=body.sent_at,
         waited=body.waited,
-        recovery_token=RecoveryToken(row.dead_letter_id, row.cycle) if row.dead_letter_id else None,
+        recovery_token=store.get_token(row.dead_letter_id, row.cycle) if store and row.dead_letter_id else None,
     )

@@ -17,7 +17,7 @@ from queues.core.backoff import backoff
 from queues.core.dead_letters import DeadLetterStore, FailedMessage, RecoveryAttempt
 from queues.core.exceptions import LeaseLost
 from queues.core.failures.failure import Failure
-from queues.core.outcomes import OutcomeKind, attempts_used
+from queues.core.outcomes import Cause, OutcomeKind, attempts_used
 from queues.drainer.delivery import Result
 
 log = structlog.get_logger(__name__)
@@ -46,13 +46,14 @@ def write(results: Sequence[Result]) -> None:
         else:
             result.cause = None  # Without a store, an exhausted message stays in its queue.
             retries.append(_build_retry(result))
-        if row.dead_letter_id and result.kind in (OutcomeKind.SUCCESS, OutcomeKind.DELAYED):
+        is_unknown = result.kind is OutcomeKind.UNCONFIRMED or result.cause is Cause.WORKER_LOST
+        if row.dead_letter_id and (is_unknown or result.kind in (OutcomeKind.SUCCESS, OutcomeKind.DELAYED)):
             recovery_attempts.append(
                 RecoveryAttempt(
                     dead_letter_id=row.dead_letter_id,
                     source=lease.queue.source,
                     cycle=row.cycle,
-                    outcome=result.kind,
+                    outcome=OutcomeKind.UNCONFIRMED if is_unknown else result.kind,
                     due_in=result.delay,
                     skip_reason=result.skip_reason,
                 )

@@ -1,12 +1,10 @@
 """The interface that every transport implements."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any, ClassVar, Protocol
 from uuid import UUID
-
-from queues.core.tokens import RecoveryToken
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -35,7 +33,7 @@ class OutgoingMessage:
     flags: int | None
     sent_at: datetime
     waited: timedelta
-    recovery_token: RecoveryToken | None = None
+    recovery_token: str | None = field(default=None, repr=False)
 
 
 class Transport(Protocol):

@@ -28,6 +28,6 @@ def build_headers(message: OutgoingMessage) -> dict[str, str]:
     if message.metadata.get("stream") or message.stream_id:
         headers["ce-partitionkey"] = message.metadata.get("stream") or str(message.stream_id)
     if message.recovery_token:
-        headers[TOKEN_HEADER] = str(message.recovery_token)
+        headers[TOKEN_HEADER] = message.recovery_token
     # Rows inserted with SQL can have any JSON value as a header.
     return {name: value if isinstance(value, str) else json.dumps(value) for name, value in headers.items()}

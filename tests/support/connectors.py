@@ -76,7 +76,7 @@ def build_message(**fields: Any) -> ImportedMessage:
 
 def recover_and_drain(letter: DeadLetter, user: Any) -> DeadLetter:
     """Recover a letter, drain the outbox and return the refreshed letter."""
-    assert services.recover(dead_letter_id=letter.pk, user=user).is_sent
+    assert services.recover(dead_letter_id=letter.pk, user=user, acknowledge_warnings=True).is_sent
     drain("wh_outbox")
     letter.refresh_from_db()
     return letter

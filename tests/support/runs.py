@@ -56,7 +56,7 @@ def start_run(user: Any, scope: Scope = ALL_LETTERS, plan: Plan = SINGLE_BATCH) 
     """Prepare and start a run."""
     run_id = services.prepare(user=user, scope=scope)
     dispatch_runs(5)
-    services.start(user=user, run_id=run_id, plan=plan, count=runs.count_waiting(run_id))
+    services.start(user=user, run_id=run_id, plan=plan, count=runs.count_waiting(run_id), acknowledge_warnings=True)
     return run_id
 
 

@@ -21,7 +21,7 @@ from deadletters.letters.forms import LetterTriageForm
 from deadletters.letters.queries import listing
 from deadletters.letters.services.changes import ChangeSet
 from deadletters.letters.services.notes import clean_note, find_duplicates
-from deadletters.letters.services.triage import get_action, record_changes, save_values
+from deadletters.letters.services.triage import find_refused_retries, get_action, record_changes, save_values
 from deadletters.models import DeadLetter, Note
 from queues.core.redaction import mask_text
 from queues.core.text import make_storable
@@ -107,9 +107,12 @@ def bulk_triage(
                 started_at = log.record(actor=actor, action="bulk_triage", after=request, reason=reason).at
             letters = list(DeadLetter.objects.filter(pk__in=batch).locked().only(*TRIAGE_COLUMNS))
             allowed = [letter for letter in letters if not rule.get_blocking_status(letter)]
+            refused = find_refused_retries(allowed, values)
+            allowed = [letter for letter in allowed if letter.pk not in refused]
             changed = _add_notes(allowed, note, actor, reason) if note else save_values(allowed, values, actor, reason)
         changed_ids.extend(changed)
         skipped += Counter(get_label(status) for status in map(rule.get_blocking_status, letters) if status)
+        skipped += Counter({_("with warnings"): len(refused)})
         skipped += Counter({_("already up to date"): len(allowed) - len(changed), _("gone"): len(batch) - len(letters)})
     return BulkResult(ids=changed_ids, skipped=dict(skipped), started_at=started_at)
 

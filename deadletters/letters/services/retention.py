@@ -38,6 +38,7 @@ from deadletters.models import (
     Occurrence,
     OperatorAction,
     RecoveryStatus,
+    RecoveryToken,
 )
 from queues.store.controls import database_now
 
@@ -46,7 +47,7 @@ BATCH_SIZE = 500
 BATCH_BYTES = 16 * 1024 * 1024
 """A batch ends once its payloads exceed this size, because its archive is built in memory."""
 
-ARCHIVED_MODELS = (DeadLetter, DeadLetterPayload, DeadLetterSubject, Occurrence, Note)
+ARCHIVED_MODELS = (DeadLetter, DeadLetterPayload, DeadLetterSubject, Occurrence, RecoveryToken, Note)
 COLUMN_CHANGES: Mapping[int, Mapping[str, Mapping[str, str | None]]] = {
     2: {"wh_dead_letters": {"superseded_by": None}},
 }

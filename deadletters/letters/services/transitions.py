@@ -21,6 +21,7 @@ class RecoverResult(StrEnum):
     CONFLICT = "conflict"  # The message is already queued, or another letter has its id.
     UNSUPPORTED = "unsupported"  # There is no queue for the letter's source.
     NO_DESTINATION = "no_destination"  # See `DeadLetter.unrecoverable_reason`.
+    HAS_WARNINGS = "has_warnings"  # The user has not acknowledged them.
     BROKEN = "broken"  # The stored row cannot be inserted into its queue.
     LOCKED = "locked"  # Another transaction holds a lock that the recovery needs.
 

@@ -7,6 +7,7 @@ from datetime import datetime
 from typing import Any
 from uuid import UUID
 
+from django.core.exceptions import ValidationError
 from django.db import transaction
 from django.db.models import F, OuterRef, Subquery
 from django.db.models.functions import Coalesce, Now
@@ -15,6 +16,7 @@ from django.utils.translation import gettext as _
 from deadletters.audit import log
 from deadletters.audit.log import Actor, authorize
 from deadletters.core import permissions
+from deadletters.core.db import fetch_all
 from deadletters.core.exceptions import StaleChange, field_error
 from deadletters.core.wakeups import wake_scheduler
 from deadletters.letters.actions import ACTIONS, TRIAGE_ACTIONS, TRIAGE_COLUMNS, Action, get_differences
@@ -39,11 +41,15 @@ _ACTION_BY_DISPOSITION: Mapping[object, str] = {
 
 @dataclass(frozen=True, kw_only=True)
 class RecoverResponse:
-    """The result of a recovery request. After a conflict, `by` and `at` identify the latest recovery, if any."""
+    """The result of a recovery request. After a conflict, `by` and `at` identify the latest recovery, if any.
+
+    `warnings` are the masked warnings that the user has yet to acknowledge.
+    """
 
     result: RecoverResult
     by: str = ""
     at: datetime | None = None
+    warnings: Sequence[str] = ()
 
     @property
     def is_sent(self) -> bool:
@@ -51,7 +57,14 @@ class RecoverResponse:
 
 
 @transaction.atomic
-def recover(*, dead_letter_id: UUID, user: Any, reason: str = "", row_version: int | None = None) -> RecoverResponse:
+def recover(
+    *,
+    dead_letter_id: UUID,
+    user: Any,
+    reason: str = "",
+    row_version: int | None = None,
+    acknowledge_warnings: bool = False,
+) -> RecoverResponse:
     """Send a letter's message back to its queue. A request that the letter's state rejects is audited too.
 
     Args:
@@ -59,6 +72,7 @@ def recover(*, dead_letter_id: UUID, user: Any, reason: str = "", row_version: i
         user: The acting user.
         reason: An optional comment for the audit log.
         row_version: The version of the letter that the user saw.
+        acknowledge_warnings: The user has read the letter's warnings. Without it, a letter that has any is not sent.
 
     Raises:
         PermissionDenied: The user may not recover letters.
@@ -68,8 +82,16 @@ def recover(*, dead_letter_id: UUID, user: Any, reason: str = "", row_version: i
     action = ACTIONS["recover"]
     actor = authorize(user, action.permission)
     letter = _lock_letter(dead_letter_id, row_version)
-    result = RecoverResult(action.get_blocking_status(letter) or transitions.recover(letter.pk, actor.name) or "")
-    log.record(actor=actor, action="recover", dead_letter_id=letter.pk, after={"outcome": str(result)}, reason=reason)
+    blocking_status = action.get_blocking_status(letter)
+    warnings = [] if blocking_status or letter.unrecoverable_reason else list(map(mask_text, letter.get_warnings()))
+    if warnings and not acknowledge_warnings:
+        result = RecoverResult.HAS_WARNINGS
+    else:
+        result = RecoverResult(blocking_status or transitions.recover(letter.pk, actor.name) or "")
+    after = {"outcome": str(result), **({"warnings": len(warnings)} if warnings else {})}
+    log.record(actor=actor, action="recover", dead_letter_id=letter.pk, after=after, reason=reason)
+    if result is RecoverResult.HAS_WARNINGS:
+        return RecoverResponse(result=result, warnings=warnings)
     if result is not RecoverResult.SENT:
         recoveries = letter.occurrences.exclude(recovery_sent_at=None).order_by("number")
         by, at = recoveries.values_list("recovery_actor", "recovery_sent_at").last() or ("", None)
@@ -104,7 +126,8 @@ def change_letter(
     Raises:
         PermissionDenied: The user lacks a permission.
         DeadLetter.DoesNotExist: There is no such letter.
-        ValidationError: A value is invalid, or the letter's status does not allow an action ("wrong_status").
+        ValidationError: A value is invalid, or the letter's status does not allow an action ("wrong_status"), or
+            its warnings prevent a retry ("has_warnings").
         StaleChange: The letter no longer has `row_version`.
     """
     entered = dict(changes or {})
@@ -130,6 +153,10 @@ def change_letter(
     for each in requested.values():
         each.check_status(letter)
         values |= each.get_values()
+    if find_refused_retries([letter], values):
+        message = _("The scheduler does not send a letter that has warnings. Read them, and recover it yourself:")
+        text = " ".join([message, *map(mask_text, letter.get_warnings())])
+        raise ValidationError({"action": ValidationError(text, code="has_warnings")})
     return save_values([letter], values, actor, reason).get(letter.pk, ChangeSet())
 
 
@@ -138,6 +165,14 @@ def get_action(name: str, choices: Mapping[str, Action]) -> Action:
     if name not in choices:
         raise field_error("action", _("must be one of %(choices)s") % {"choices": ", ".join(choices)})
     return choices[name]
+
+
+def find_refused_retries(letters: Sequence[DeadLetter], values: Mapping[str, Any]) -> set[UUID]:
+    """Return the ids of the letters for which `values` would request a retry that their warnings prevent."""
+    if values.get("operator_disposition") != Disposition.RETRY_NOW:
+        return set()
+    sql = "SELECT id FROM unnest(%s::uuid[]) AS id WHERE cardinality(deadletters_get_warnings(id)) > 0"
+    return {letter_id for (letter_id,) in fetch_all(sql, [[letter.pk for letter in letters]])}
 
 
 def save_values(
@@ -209,7 +244,8 @@ def _copy_group_holds(ids: Sequence[UUID]) -> None:
 
 
 def _lock_letter(dead_letter_id: UUID, row_version: int | None) -> DeadLetter:
-    letter = DeadLetter.objects.locked().only("row_version", "source_table", *TRIAGE_COLUMNS).get(pk=dead_letter_id)
+    columns = ("row_version", "source_table", "origin", "destination", *TRIAGE_COLUMNS)
+    letter = DeadLetter.objects.locked().only(*columns).get(pk=dead_letter_id)
     if row_version not in (None, letter.row_version):
         raise StaleChange
     return letter

@@ -28,6 +28,10 @@ def add_comment_option(parser: ArgumentParser, *, required: bool = False) -> Non
     parser.add_argument("--comment", default="", required=required, help="comment for the audit log")
 
 
+def add_acknowledge_option(parser: ArgumentParser) -> None:
+    parser.add_argument("--acknowledge-warnings", action="store_true", help="also send letters that have warnings")
+
+
 def add_limit_option(parser: ArgumentParser, *, default: int, maximum: int) -> None:
     parser.add_argument(
         "--limit", type=int, default=default, help=f"number of rows, up to {maximum:,} (default: {default:,})"

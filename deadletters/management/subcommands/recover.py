@@ -25,6 +25,7 @@ from deadletters.management.subcommands.base import (
 )
 from deadletters.management.subcommands.edit import edit_from_file, read_file
 from deadletters.management.subcommands.options import (
+    add_acknowledge_option,
     add_comment_option,
     add_plan_options,
     add_selection_options,
@@ -40,6 +41,9 @@ from deadletters.recovery import patching, services
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.preview import build_preview
 from deadletters.recovery.queries import runs
+from queues.core.redaction import mask_text
+
+NOT_ACKNOWLEDGED = "Nothing was sent. Pass --acknowledge-warnings to recover letters that have warnings."
 
 
 def register(subparsers: Any) -> None:
@@ -60,6 +64,7 @@ def register(subparsers: Any) -> None:
     mode.add_argument("--dry-run", action="store_true", help="print the preview and discard the run")
     mode.add_argument("--wait", action="store_true", help="wait, and exit with 0 only if every letter is recovered")
     parser.add_argument("--timeout", type=float, metavar="SECONDS", help="time limit for --wait (default: one day)")
+    add_acknowledge_option(parser)
     add_comment_option(parser)
     add_selection_options(parser)
     add_plan_options(parser)
@@ -86,7 +91,14 @@ def _recover_letter(context: Context, letter_id: UUID) -> int:
         authorize(context.user, ACTIONS["recover"].permission)  # Before the edit is saved.
         draft = get_draft(dead_letter_id=letter_id, user=context.user)
         edit_from_file(context, letter_id, context.options.edited_file, draft.row_version)
-    recovery = recover(dead_letter_id=letter_id, user=context.user, reason=context.options.comment)
+    recovery = recover(
+        dead_letter_id=letter_id,
+        user=context.user,
+        reason=context.options.comment,
+        acknowledge_warnings=context.options.acknowledge_warnings,
+    )
+    if recovery.warnings:
+        context.write_message("\n".join([*(f"Warning: {warning}" for warning in recovery.warnings), NOT_ACKNOWLEDGED]))
     if recovery.is_sent and context.options.wait:
         return wait_for_letter(context, letter_id)
 
@@ -124,6 +136,8 @@ def _recover_as_run(context: Context, scope: Scope) -> int:
             write_run(context, run_id)
         return SUCCESS
     try:
+        if run.warnings and options.yes and not options.acknowledge_warnings:  # Nobody may be reading the preview.
+            raise CommandError(NOT_ACKNOWLEDGED)
         context.confirm("Recover these letters?")
     except CommandError:
         services.stop(user=context.user, run_id=run_id, reason="not confirmed")
@@ -133,7 +147,12 @@ def _recover_as_run(context: Context, scope: Scope) -> int:
         if patch:
             services.set_patch(user=context.user, run_id=run_id, patch=patch)
         services.start(
-            user=context.user, run_id=run_id, plan=plan, reason=options.comment, count=runs.count_waiting(run_id)
+            user=context.user,
+            run_id=run_id,
+            plan=plan,
+            reason=options.comment,
+            count=runs.count_waiting(run_id),
+            acknowledge_warnings=True,
         )
     if options.wait:
         return wait_for_run(context, run_id)
@@ -161,6 +180,8 @@ def _format_preview(run: RecoveryRun, plan: Plan) -> Iterator[str]:
     for risk in preview.risks:
         affected = "count unknown" if risk.count is None else f"{risk.count:,}"
         yield f"  Warning: {risk.title} ({affected}). {risk.description}"
+        if risk.key == "warnings":
+            yield from (f"    {mask_text(warning)}" for warning in risk.names)
     yield f"  Plan: {plan.describe()}"
 
 

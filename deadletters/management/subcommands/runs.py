@@ -14,6 +14,7 @@ from deadletters.filters import SIZES, CursorPage, ItemFilter, RunFilter
 from deadletters.management.subcommands.base import SUCCESS, Context, add_subcommand
 from deadletters.management.subcommands.options import (
     FilterT,
+    add_acknowledge_option,
     add_comment_option,
     add_filter_options,
     add_limit_option,
@@ -27,6 +28,7 @@ from deadletters.recovery import services
 from deadletters.recovery.progress import DISPLAY_ORDER, STATE_LABELS, Progress
 from deadletters.recovery.queries import runs
 from deadletters.reports.export_records import serialize_item, serialize_run
+from queues.core.redaction import mask_text
 
 MAX_ROWS = 1_000_000
 
@@ -54,6 +56,7 @@ def register(subparsers: Any) -> None:
 
     parser = add_run_action("start", handle_start, "start a prepared run")
     parser.add_argument("--count", type=int, help="expected number of letters; required to confirm a large run")
+    add_acknowledge_option(parser)
     add_comment_option(parser)
     add_plan_options(parser)
 
@@ -83,6 +86,7 @@ def handle_show(context: Context) -> int:
     for state, reason, count in runs.count_reasons(run.run_id):
         reasons.append({"state": state, "reason": reason, "count": count})
         lines.append(f"  {count:,} {STATE_LABELS[state]}: {reason}")
+    lines += [f"  Warning: {mask_text(warning)}" for warning in run.warnings]
     if new_matches := runs.count_new_matches(run):
         lines.append(f"  Newer matching letters, not included in this run: {new_matches:,}")
     result = {**serialize_run(run, totals), "reasons": reasons, "new_matches": new_matches}
@@ -103,7 +107,12 @@ def handle_items(context: Context) -> int:
 def handle_start(context: Context) -> int:
     options = context.options
     services.start(
-        user=context.user, run_id=options.run_id, plan=get_plan(options), reason=options.comment, count=options.count
+        user=context.user,
+        run_id=options.run_id,
+        plan=get_plan(options),
+        reason=options.comment,
+        count=options.count,
+        acknowledge_warnings=options.acknowledge_warnings,
     )
     write_run(context, options.run_id)
     return SUCCESS

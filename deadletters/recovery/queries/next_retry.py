@@ -26,6 +26,7 @@ class RetryState(TextChoices):
     GROUP_HELD = "group_held", _("No automatic retry while the letter's group is held.")
     GIVEN_UP = "given_up", _("No automatic retry. Reopen the letter to recover it.")
     MANUAL = "manual", _("No automatic retry: the recovery policy leaves this kind of failure to an operator.")
+    HAS_WARNINGS = "has_warnings", _("No automatic retry: the letter has a warning that an operator must read first.")
     EXHAUSTED = "exhausted", _("No automatic retry: all retries that the recovery policy allows have been used.")
     UNSUPPORTED = "unsupported", _("No automatic retry: letters from this source cannot be recovered here.")
     UNSCHEDULED = "unscheduled", _("No automatic retry is scheduled.")
@@ -68,6 +69,8 @@ def get_next_retry(letter: DeadLetter, *, now: datetime) -> NextRetry | None:
 
     if waiting_items.exists():
         state = RetryState.IN_RUN
+    elif row.decision is Decision.HAS_WARNINGS:
+        state = RetryState.HAS_WARNINGS
     elif row.decision is Decision.MANUAL and letter.cause == Cause.NO_HANDLER:
         has_retries = letter.recovery_attempts < missing_handlers.MAX_RECOVERIES
         state = RetryState.AWAITS_HANDLER if has_retries else RetryState.EXHAUSTED

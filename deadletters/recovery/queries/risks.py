@@ -11,7 +11,7 @@ from datetime import datetime, timedelta
 from uuid import UUID
 
 from deadletters.connectors.registry import get_connectors
-from deadletters.models import RecoveryStatus
+from deadletters.models import RecoveryRun, RecoveryStatus
 from deadletters.operations.queries import pauses, workers
 from deadletters.recovery.queries.preview import TypeCount, query_items
 from queues.core.dead_letters import CONNECTOR_PREFIX
@@ -20,7 +20,6 @@ from queues.models import CircuitState, Destination
 
 RECENT_FAILURE_AGE = timedelta(minutes=5)
 MAX_NAMES = 20
-MAX_WARNINGS = 3
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -97,13 +96,9 @@ def find_failing_now(run_id: UUID, now: datetime) -> Affected:
 
 
 def find_warnings(run_id: UUID) -> Affected:
-    """Find imported letters that their connector has warned about. The names are the most common first warnings."""
-    sql = """
-        SELECT l.origin #>> '{warnings,0}', count(*) FROM items JOIN wh_dead_letters l USING (dead_letter_id)
-         WHERE l.origin ? 'warnings' GROUP BY 1 ORDER BY 2 DESC, 1
-    """
-    rows = query_items(sql, run_id)
-    return Affected(count=sum(count for _, count in rows), names=[warning for warning, _ in rows[:MAX_WARNINGS]])
+    """Return the warnings of all the run's letters, which its snapshot has recorded."""
+    run = RecoveryRun.objects.only("warnings", "warned_count").get(pk=run_id)
+    return Affected(count=run.warned_count, names=run.warnings)
 
 
 def get_live_workers() -> Sequence[workers.Worker]:

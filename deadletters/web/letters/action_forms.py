@@ -88,7 +88,17 @@ class LetterActionForm(ActionForm):
         return changes
 
 
-class RecoverForm(LetterActionForm):
+class SendingForm(LetterActionForm):
+    """A form that is shown with the letter's `warnings`. Its digest covers them, so a new warning is a conflict."""
+
+    def __init__(self, letter: DeadLetter, *args: Any, **kwargs: Any) -> None:
+        super().__init__(letter, *args, **kwargs)
+        self.warnings = letter.get_warnings()
+        if self.warnings:
+            self.initial["digest"] = get_digest([self.initial["digest"], self.warnings])
+
+
+class RecoverForm(SendingForm):
     """Recovers a letter. A request without any fields, as a script would send, applies to the current state."""
 
     action = ACTIONS["recover"]
@@ -122,7 +132,7 @@ class TriageActionForm(LetterActionForm):
             self.add_error(names[0], ValidationError(_("Enter a value."), code="required"))
 
 
-class EditForm(LetterActionForm):
+class EditForm(SendingForm):
     """Edits a payload in two steps. `previewed` is the digest of the text whose diff was shown."""
 
     action = ACTIONS["edit"]

@@ -38,6 +38,7 @@ RECOVER_MESSAGES = {
     RecoverResult.UNSUPPORTED: gettext_lazy("Not sent: letters from this source cannot be recovered here."),
     RecoverResult.REDELIVERED: gettext_lazy("Not sent: %(by)s already redelivered this letter at %(at)s."),
     RecoverResult.NO_DESTINATION: gettext_lazy("Not sent: the letter has no destination."),
+    RecoverResult.HAS_WARNINGS: gettext_lazy("Not sent: %(warnings)s To send it anyway, recover it on its own page."),
     RecoverResult.BROKEN: gettext_lazy("Not sent: the database rejected the message."),
     RecoverResult.LOCKED: gettext_lazy("Not sent: another transaction has locked the message. Try again later."),
 }
@@ -51,7 +52,8 @@ def recover(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     form = RecoverForm(letter, request.POST)
     # If the status forbids a recovery, the service gives the better explanation and audits the attempt.
     if form.is_valid() if form.action.get_blocking_status(letter) else form.is_valid_and_current():
-        response = services.recover(dead_letter_id=letter.pk, user=request.user)
+        has_seen_page = bool(form.cleaned_data["digest"])
+        response = services.recover(dead_letter_id=letter.pk, user=request.user, acknowledge_warnings=has_seen_page)
         if response.is_sent:
             return _succeed(request, letter, describe_recovery(response))
         form.add_conflict(form.get_changes(), message=describe_recovery(response))
@@ -109,7 +111,8 @@ def add_note(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
 def describe_recovery(response: services.RecoverResponse) -> str:
     """Return the message for the result of a recovery request."""
     at = dates.format_with_utc(response.at, get_current_timezone()) if response.at else _("an unknown time")
-    return str(RECOVER_MESSAGES[response.result]) % {"by": response.by or _("another user"), "at": at}
+    params = {"by": response.by or _("another user"), "at": at, "warnings": " ".join(response.warnings)}
+    return str(RECOVER_MESSAGES[response.result]) % params
 
 
 def describe_triage(action: Action, letter: DeadLetter, changed: services.ChangeSet) -> str:

@@ -71,7 +71,7 @@ def edit(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
                 number = services.edit_payload(**change, reason=form.cleaned_data["reason"])
                 messages.success(request, _("Saved as version %(number)s.") % {"number": number})
                 if step == "recover":
-                    response = services.recover(dead_letter_id=letter.pk, user=request.user)
+                    response = services.recover(dead_letter_id=letter.pk, user=request.user, acknowledge_warnings=True)
                     level = messages.SUCCESS if response.is_sent else messages.ERROR
                     messages.add_message(request, level, describe_recovery(response))
                 return redirect(letter)

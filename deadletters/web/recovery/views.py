@@ -127,6 +127,7 @@ def start(request: HttpRequest, run_id: UUID) -> HttpResponse:
                 reason=form.cleaned_data["reason"],
                 count=form.cleaned_data["count"],
                 row_version=form.cleaned_data["row_version"],
+                acknowledge_warnings=True,  # They never change, and the form is always shown with them.
             )
         except StaleChange:
             _add_patch_conflict(form, run)

@@ -89,13 +89,6 @@ def test_receipt_marks_the_letter_as_recovered(memory, operator):
     assert (letter.recovery_status, get_outcomes(letter)) == (RecoveryStatus.RECOVERED, ["recovered"])
 
 
-def test_token_that_was_never_issued_confirms_nothing(memory, operator):
-    unsent, sent = memory.add(), recover_and_drain(memory.add(), operator)
-
-    for token in (None, "x", f"{uuid4().hex}.2", f"{unsent.pk.hex}.2", f"{sent.pk.hex}.9"):
-        assert confirm_recovery(token) is None
-
-
 @pytest.mark.parametrize(
     ("fields", "outcome"), [({}, "failed_again"), ({"failure": Failure(message="KeyError: x")}, "failed_differently")]
 )
@@ -108,16 +101,6 @@ def test_returning_message_reopens_its_letter_once(memory, operator, fields, out
     letter = DeadLetter.objects.get()
     assert (letter.recovery_status, get_outcomes(letter)) == (RecoveryStatus.PENDING, [outcome, None])
     assert json.loads(letter.metadata)["headers"] == {"a": 1}
-
-
-def test_receipt_does_not_hide_a_failure_of_the_same_redelivery(memory, operator):
-    letter = recover_and_drain(memory.add(), operator)
-    memory.fail_again(memory.redelivered[0])
-
-    assert confirm_recovery(memory.redelivered[0].token) is None
-
-    recover_and_drain(letter, operator)
-    assert confirm_recovery(memory.redelivered[1].token) == letter.pk
 
 
 @pytest.mark.parametrize(("has_failed", "status"), [(True, RecoveryStatus.PENDING), (False, RecoveryStatus.RECOVERED)])

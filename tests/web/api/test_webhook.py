@@ -97,11 +97,13 @@ def test_report_cannot_use_the_type_that_alerts_ignore(reporter, webhook):
     assert not DeadLetter.objects.exists()
 
 
-def test_second_failure_reopens_the_letter_and_overrides_a_receipt(reporter, webhook, redeliver):
+def test_second_failure_reopens_the_letter_until_a_receipt_follows(reporter, webhook, redeliver):
     redeliver()
     token = webhook.messages[0]["token"]
 
     assert reporter.post(PATH, {**REPORT, "token": token}).json()["outcome"] == "reopened"
+    assert reporter.post("receipts/", {"token": token}).json()["outcome"] == "recovered"
+    assert reporter.post(PATH, {**REPORT, "token": token, "failed_at": "2020-01-01T00:00Z"}).status_code == 200
     assert reporter.post("receipts/", {"token": token}).status_code == 409
     assert DeadLetter.objects.get().recovery_status == RecoveryStatus.PENDING
 
@@ -137,12 +139,14 @@ def test_report_is_stored_only_if_it_is_accepted(reporter, webhook, path, change
     assert DeadLetter.objects.exists() == (status == 200)
 
 
-def test_receipt_cannot_close_a_letter_of_the_inbox(api, reporter, letter):
+def test_token_cannot_be_derived_from_a_letter(api, reporter, webhook, letter):
     api.post(f"letters/{letter.pk}/recover/")
     drain_inbox()
 
-    assert reporter.post("receipts/", {"token": f"{letter.pk.hex}.2"}).status_code == 404
-    assert DeadLetter.objects.get().recovery_status == RecoveryStatus.PENDING
+    for token, status in [(f"{letter.pk.hex}.2", 422), (f"dlr_{letter.pk.hex}", 404)]:
+        assert reporter.post("receipts/", {"token": token}).status_code == status
+        assert reporter.post(PATH, {**REPORT, "type": letter.message_type, "token": token}).status_code == 200
+    assert DeadLetter.objects.get(pk=letter.pk).occurrence_count == 2
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,153 @@
+-- Issue recovery tokens, and record what became of the messages that carry them. See models.RecoveryToken.
+
+-- Issues a token for the message that has just been queued for each letter. The caller has locked the letters.
+CREATE FUNCTION deadletters_issue_tokens(p_letters uuid[], p_now timestamptz) RETURNS void
+LANGUAGE plpgsql{{by_key}} AS $$
+BEGIN
+    INSERT INTO deadletters_recovery_tokens (dead_letter_id, cycle, occurrence_number, edited_version, item_id, issued_at)
+    SELECT l.dead_letter_id, l.cycle + 1, l.occurrence_count, l.edited_version, l.current_item_id, p_now
+      FROM wh_dead_letters l
+     WHERE l.dead_letter_id = ANY (p_letters) AND (l.origin IS NOT NULL OR l.source_table = 'wh_outbox');
+END $$;
+
+-- Returns the latest token of a letter's delivery cycle, or no row. A withdrawn message leaves its cycle to the next.
+CREATE FUNCTION deadletters_get_token(p_letter uuid, p_cycle integer) RETURNS SETOF deadletters_recovery_tokens
+LANGUAGE sql STABLE AS $$
+    SELECT * FROM deadletters_recovery_tokens t
+     WHERE t.dead_letter_id = p_letter AND t.cycle = p_cycle ORDER BY t.id + 0 DESC LIMIT 1
+$$;
+
+-- Records that recovered messages have been handed to another system.
+--
+-- p_messages: array of {dead_letter_id, cycle, state}. The state is one of:
+--     'redelivered': the system accepted the message, and no receipt is expected.
+--     'awaits_receipt': the system accepted the message. The letter stays in recovery.
+--     'unconfirmed': the system may have the message. Only the token records that.
+-- The letter keeps its status if a receipt or a new failure of that cycle has already arrived.
+-- Returns the number of items ended. Locks: tokens, occurrences and items. The caller has locked the letters.
+CREATE FUNCTION deadletters_settle_redelivered(p_messages jsonb, p_now timestamptz DEFAULT clock_timestamp())
+RETURNS integer LANGUAGE plpgsql{{by_key}} AS $$
+DECLARE
+    v_letters uuid[];
+    v_tokens bigint[];
+    v_redelivered uuid[];
+    v_items uuid[];
+    v_count integer;
+BEGIN
+    SELECT array_agg(m.dead_letter_id), array_agg(t.id) INTO v_letters, v_tokens
+      FROM jsonb_to_recordset(p_messages) AS m(dead_letter_id uuid, cycle integer)
+      LEFT JOIN LATERAL deadletters_get_token(m.dead_letter_id, m.cycle) t ON true;
+    UPDATE deadletters_recovery_tokens SET sent_at = p_now WHERE id = ANY (v_tokens);
+
+    WITH accepted AS (
+        UPDATE wh_dead_letters l
+           SET recovery_status = CASE m.state WHEN 'redelivered' THEN {{RecoveryStatus.REDELIVERED}}
+                                 ELSE l.recovery_status END,
+               redelivered_at = p_now, cycle = m.cycle, next_recovery_at = NULL, row_version = l.row_version + 1
+          FROM jsonb_to_recordset(p_messages) AS m(dead_letter_id uuid, cycle integer, state text)
+         -- "IS TRUE" hides the conditions from the planner, which might prefer a partial index to the primary key.
+         WHERE l.dead_letter_id = ANY (v_letters) AND l.dead_letter_id = m.dead_letter_id AND m.state <> 'unconfirmed'
+           AND (l.cycle < m.cycle AND l.recovery_status <> {{RecoveryStatus.RECOVERED}}) IS TRUE
+        RETURNING l.dead_letter_id, l.current_item_id, m.state
+    )
+    SELECT array_agg(a.dead_letter_id), array_agg(a.current_item_id) INTO v_redelivered, v_items
+      FROM accepted a WHERE a.state = 'redelivered';
+    -- A letter that is already open again may have just gained a warning.
+    UPDATE wh_dead_letters l SET next_recovery_at = NULL, row_version = l.row_version + 1
+     WHERE l.dead_letter_id = ANY (v_letters)
+       AND CASE WHEN l.recovery_status IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.HELD}})
+                THEN cardinality(deadletters_get_warnings(l.dead_letter_id)) > 0 END;
+    IF v_redelivered IS NULL THEN
+        RETURN 0;
+    END IF;
+
+    UPDATE deadletters_occurrences o SET outcome = 'redelivered', recovery_ended_at = p_now
+     WHERE o.id = ANY (deadletters_latest_occurrences(v_redelivered))
+       AND o.recovery_sent_at IS NOT NULL AND (o.outcome IS NULL OR o.outcome = 'timed_out');
+    UPDATE deadletters_recovery_items i SET state = 'redelivered', reason = '', ended_at = p_now, delayed_until = NULL
+     WHERE i.item_id = ANY (v_items) AND (i.state IN ('sent', 'timed_out')) IS TRUE;
+    GET DIAGNOSTICS v_count = ROW_COUNT;
+    RETURN v_count;
+END $$;
+
+-- Returns true if a letter's message has failed after the success that a token confirms.
+--
+-- A receipt without a time counts as later than the failures of its own token, and earlier than those of later tokens.
+-- An outbox message can have several consumers, so the success of one never cancels the failure of another.
+CREATE FUNCTION deadletters_failed_after(p_token deadletters_recovery_tokens, p_is_outbox boolean) RETURNS boolean
+LANGUAGE plpgsql STABLE{{by_key}} AS $$
+BEGIN
+    RETURN EXISTS (
+        SELECT FROM deadletters_recovery_tokens t
+         WHERE t.dead_letter_id = p_token.dead_letter_id AND t.failed_at IS NOT NULL
+           AND CASE WHEN p_is_outbox THEN t.id >= p_token.id
+                    ELSE coalesce(t.failed_at > p_token.succeeded_at, t.id > p_token.id) END);
+END $$;
+
+-- Records receipts. A repeated receipt changes nothing, unless it has a later time.
+--
+-- A receipt closes its letter, whatever the status, unless the letter has been edited or has failed since. It then
+-- only gives the letter a warning; see deadletters_get_warnings.
+--
+-- p_receipts: array of {id, succeeded_at}, at most one per token. The caller has checked the tokens.
+-- Returns the number of items ended. Locks: letters in id order, then tokens, occurrences and items.
+CREATE FUNCTION deadletters_confirm(p_receipts jsonb, p_now timestamptz DEFAULT clock_timestamp()) RETURNS integer
+LANGUAGE plpgsql{{by_key}} AS $$
+DECLARE
+    v_tokens bigint[] := ARRAY(SELECT r.id FROM jsonb_to_recordset(p_receipts) AS r(id bigint));
+    v_letters uuid[] := ARRAY(SELECT t.dead_letter_id FROM deadletters_recovery_tokens t WHERE t.id = ANY (v_tokens));
+    v_closed uuid[];
+    v_occurrences bigint[];
+    v_items uuid[];
+    v_current_items uuid[];
+    v_count integer;
+BEGIN
+    PERFORM FROM wh_dead_letters l WHERE l.dead_letter_id = ANY (v_letters) ORDER BY l.dead_letter_id FOR UPDATE;
+    WITH confirmed AS (
+        UPDATE deadletters_recovery_tokens t SET confirmed_at = p_now, succeeded_at = r.succeeded_at
+          FROM jsonb_to_recordset(p_receipts) AS r(id bigint, succeeded_at timestamptz)
+         WHERE t.id = ANY (v_tokens) AND t.id = r.id
+           AND (t.confirmed_at IS NULL OR r.succeeded_at > coalesce(t.succeeded_at, '-infinity'))
+        RETURNING t.id, t.dead_letter_id
+    )
+    SELECT array_agg(c.id), array_agg(c.dead_letter_id) INTO v_tokens, v_letters FROM confirmed c;
+
+    -- An occurrence shows its latest recovery, which may not be the one that succeeded.
+    SELECT coalesce(array_agg(t.dead_letter_id) FILTER (WHERE l.is_closed), '{}'),
+           array_agg(o.id) FILTER (WHERE l.is_closed OR l.has_succeeded AND o.recovery_sent_at <= t.issued_at),
+           array_agg(t.item_id) FILTER (WHERE l.has_succeeded), array_agg(l.current_item_id) FILTER (WHERE l.is_closed)
+      INTO v_closed, v_occurrences, v_items, v_current_items
+      FROM deadletters_recovery_tokens t
+     CROSS JOIN LATERAL (
+           SELECT l.current_item_id,
+                  NOT failed.is_later AND l.edited_version IS NOT DISTINCT FROM t.edited_version AS is_closed,
+                  NOT failed.is_later OR t.failed_at IS NULL AS has_succeeded
+             FROM wh_dead_letters l, deadletters_failed_after(t, l.origin IS NULL) AS failed(is_later)
+            WHERE l.dead_letter_id = t.dead_letter_id LIMIT 1) l
+      LEFT JOIN LATERAL (
+           SELECT * FROM deadletters_occurrences o
+            WHERE o.dead_letter_id = t.dead_letter_id AND o.number = t.occurrence_number LIMIT 1) o ON true
+     WHERE t.id = ANY (v_tokens);
+
+    UPDATE wh_dead_letters l
+       SET recovery_status = {{RecoveryStatus.RECOVERED}}, recovered_at = p_now, next_recovery_at = NULL,
+           -- The receipt can arrive before the outbox has recorded the redelivery, which then changes nothing.
+           cycle = l.cycle + (l.recovery_status = {{RecoveryStatus.RECOVERING}} AND l.redelivered_at IS NULL)::integer,
+           row_version = l.row_version + 1
+     WHERE l.dead_letter_id = ANY (v_closed) AND (l.recovery_status <> {{RecoveryStatus.RECOVERED}}) IS TRUE;
+    UPDATE wh_dead_letters l SET next_recovery_at = NULL, row_version = l.row_version + 1
+     WHERE l.dead_letter_id = ANY (ARRAY(SELECT unnest(v_letters) EXCEPT SELECT unnest(v_closed)));
+    UPDATE deadletters_occurrences o SET outcome = 'recovered', skip_reason = NULL, recovery_ended_at = p_now
+     WHERE o.id = ANY (v_occurrences || deadletters_latest_occurrences(v_closed))
+       AND o.recovery_sent_at IS NOT NULL AND o.outcome IS DISTINCT FROM 'recovered';
+
+    -- A later run that is still waiting for the letter has nothing more to wait for.
+    UPDATE deadletters_recovery_items i
+       SET state = CASE WHEN i.item_id = ANY (v_items) THEN 'recovered' ELSE 'skipped' END,
+           reason = CASE WHEN i.item_id = ANY (v_items) THEN '' ELSE 'recovered_earlier' END,
+           ended_at = p_now, delayed_until = NULL
+     WHERE i.item_id = ANY (v_items || v_current_items)
+       AND (i.state = 'sent' OR i.state <> 'recovered' AND i.item_id = ANY (v_items)) IS TRUE;
+    GET DIAGNOSTICS v_count = ROW_COUNT;
+    RETURN v_count;
+END $$;

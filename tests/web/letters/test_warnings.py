@@ -1,0 +1,274 @@
+"""A letter with warnings is never recovered automatically, and every interface shows them before sending it."""
+
+from datetime import timedelta
+
+import pytest
+from django.db.models.functions import Now
+from django.utils import timezone
+
+from deadletters.audit.log import Actor
+from deadletters.connectors import Batch, ConnectorError
+from deadletters.connectors.importer import store_batch
+from deadletters.filters.selection import Letters
+from deadletters.groups import refingerprint
+from deadletters.letters import services
+from deadletters.letters.services.bulk import bulk_triage
+from deadletters.models import (
+    DeadLetter,
+    FailureGroup,
+    Generation,
+    RecoveryPolicy,
+    RecoveryRun,
+    RecoveryStatus,
+    RunKind,
+)
+from deadletters.policies.decisions import apply_policies
+from deadletters.recovery import services as run_services
+from deadletters.recovery import snapshot
+from deadletters.recovery.dispatcher import dispatch_runs
+from deadletters.recovery.queries import replays
+from deadletters.recovery.queries.next_retry import RetryState, get_next_retry
+from deadletters.web.recovery import views as run_views
+from queues import Terminal
+from queues.models import OutboxMessage
+from queues.testing import drain
+from tests.support import shell
+from tests.support.admin_rows import admin_url
+from tests.support.api import APIClient
+from tests.support.connectors import configure_memory_connector, recover_and_drain
+from tests.support.html import get_form_data, get_text, select
+from tests.support.runs import ALL_LETTERS, SINGLE_BATCH, reason_counts
+from tests.support.scheduling import scan
+from tests.support.urls import get_url
+
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("woken")]
+
+WARNING = "The chord will not resume."
+SECRET = "hunter" + "2!"
+
+
+@pytest.fixture
+def memory(db, settings):
+    return configure_memory_connector(settings)
+
+
+@pytest.fixture
+def letter(memory):
+    return memory.add(identity="a", warnings=[WARNING, f"See amqp://shop:{SECRET}@broker/."])
+
+
+def shows_warning(text):
+    return WARNING in text and SECRET not in text
+
+
+def is_sent():
+    dispatch_runs(5)
+    return OutboxMessage.objects.exists()
+
+
+def gain_warning(memory):
+    store_batch(memory, Batch(successes=["a"]))
+
+
+def warned_by_connector(memory, user):
+    return memory.add(warnings=[WARNING])
+
+
+def redelivered_and_reopened(memory, user):
+    letter = recover_and_drain(memory.add(), user)
+    services.change_letter(dead_letter_id=letter.pk, user=user, action="reopen")
+    return letter
+
+
+def warned_by_second_failure(memory, user):
+    letter = recover_and_drain(memory.add(), user)
+    memory.fail_again(memory.redelivered[0], warnings=[WARNING])
+    return letter
+
+
+def failed_again_without_a_warning(memory, user):
+    letter = recover_and_drain(memory.add(identity="a"), user)
+    memory.fail_again(memory.redelivered[0], identity="a", token=None, failure_id="2")
+    return letter
+
+
+@pytest.mark.parametrize(
+    "create", [warned_by_connector, redelivered_and_reopened, warned_by_second_failure, failed_again_without_a_warning]
+)
+def test_only_a_letter_without_warnings_is_recovered_automatically(memory, operator, create):
+    RecoveryPolicy.objects.filter(cause="imported").update(is_automatic=True, cooldown_seconds=0)
+    letter = create(memory, operator)
+    is_automatic = create is failed_again_without_a_warning
+    refingerprint.update_groups()
+    FailureGroup.objects.update(state="fixed", fixed_in_generation="b-2")
+    Generation.objects.create(service="shop", build="b-2")
+    letter.refresh_from_db()
+
+    assert (get_next_retry(letter, now=timezone.now()).state != RetryState.HAS_WARNINGS) == is_automatic
+    assert bool(replays.groups_to_replay("b-2", None, 10)[0]) == is_automatic
+    DeadLetter.objects.update(next_recovery_at=Now() - timedelta(minutes=1))
+    scan()
+    assert is_sent() == is_automatic
+
+
+@pytest.mark.parametrize("kind", [RunKind.SCHEDULE, RunKind.REPLAY])
+def test_automatic_run_skips_a_letter_with_warnings(letter, kind):
+    scope = Letters(ids=[letter.pk])
+    run_id = run_services.start_automatic(kind=kind, scope=scope, plan=SINGLE_BATCH, by=Actor(name="schedule"))
+
+    assert not is_sent()
+    assert reason_counts(run_id) == {"has_warnings": 1}
+
+
+def test_requested_retry_does_not_send_a_letter_that_gains_a_warning(memory, operator):
+    letter = memory.add(identity="a")
+    services.change_letter(dead_letter_id=letter.pk, user=operator, action="retry_now")
+
+    gain_warning(memory)
+    apply_policies([letter.pk])
+    scan()
+
+    assert not is_sent()
+
+
+@pytest.mark.parametrize("has_token", [True, False])
+def test_reopened_letter_keeps_its_warnings_and_gains_the_new_ones(memory, operator, has_token):
+    letter = recover_and_drain(memory.add(identity="a", warnings=["old", "both"]), operator)
+
+    fields = {} if has_token else {"token": None, "failure_id": "2"}
+    memory.fail_again(memory.redelivered[0], identity="a", warnings=["both", "new"], **fields)
+
+    assert letter.get_warnings() == ["old", "both", "new"]
+
+
+@pytest.mark.parametrize("is_stale", [False, True])
+def test_letter_page_sends_only_with_the_warnings_that_it_showed(page, memory, letter, is_stale):
+    response = page.get(letter.get_absolute_url())
+    assert shows_warning(get_text(response, "#state"))
+    if is_stale:
+        gain_warning(memory)
+
+    page.post(get_url("letter_recover", letter), get_form_data(response, "#state form[action*=recover]"))
+
+    assert is_sent() != is_stale
+
+
+@pytest.mark.parametrize("is_stale", [False, True])
+def test_edit_page_sends_only_with_the_warnings_that_it_showed(admin_client, memory, letter, is_stale):
+    url = get_url("payload_edit", letter)
+    changes = {"payload": "[1]", "reason": "typo"}
+    response = admin_client.post(url, get_form_data(admin_client.get(url), ".payload-editor") | changes)
+    assert shows_warning(get_text(response, ".payload-editor"))
+    if is_stale:
+        gain_warning(memory)
+
+    admin_client.post(url, get_form_data(response, ".payload-editor") | {"step": "recover"})
+
+    assert is_sent() != is_stale
+
+
+def test_requests_that_showed_no_warnings_are_refused_with_them(admin_client, letter):
+    row = {"action": "recover", "row_version": letter.row_version}
+    url = admin_url(DeadLetter, "change", letter.pk)
+    retry = get_form_data(admin_client.get(url), "#deadletter_form") | {"action": "retry_now"}
+
+    responses = [
+        admin_client.post(get_url("letter_recover", letter)),
+        admin_client.post(get_url("letter_row_action", letter), row, headers={"HX-Request": "true"}),
+        admin_client.post(url, retry, follow=True),
+    ]
+
+    assert all(shows_warning(get_text(response)) for response in responses)
+    scan()
+    assert not is_sent()
+    assert DeadLetter.objects.get().row_version == letter.row_version
+
+
+def test_bulk_retry_skips_letters_with_warnings(memory, letter, operator):
+    other = memory.add()
+
+    result = bulk_triage(user=operator, ids=[letter.pk, other.pk], action="retry_now", description="both")
+
+    assert (result.ids, sum(result.skipped.values())) == ([other.pk], 1)
+
+
+@pytest.mark.parametrize("inline_limit", [0, 100])
+def test_run_review_shows_every_distinct_warning(page, memory, operator, monkeypatch, inline_limit):
+    monkeypatch.setattr(run_views, "MAX_INLINE_PREVIEW", inline_limit)
+    warnings = [f"Warning {number}." for number in range(30)]
+    for start in range(0, 30, 10):
+        memory.add(warnings=[WARNING, *warnings[start : start + 10]])
+    run = RecoveryRun.objects.get(pk=run_services.prepare(user=operator, scope=ALL_LETTERS))
+
+    response = page.get(run.get_absolute_url())
+
+    assert all(get_text(response, "#preview").count(warning) == 1 for warning in [WARNING, *warnings])
+    page.post(get_url("run_start", run), get_form_data(response, "#start form.action-form"))
+    assert is_sent()
+
+
+def test_run_says_how_many_warnings_it_omits(memory, operator, monkeypatch):
+    monkeypatch.setattr(snapshot, "MAX_WARNINGS", 1)
+    memory.add(warnings=["a", "b", "c"]), memory.add(warnings=["b"]), memory.add()
+
+    run = RecoveryRun.objects.get(pk=run_services.prepare(user=operator, scope=ALL_LETTERS))
+
+    assert (run.warned_count, run.warnings[0], run.warnings[1][0]) == (2, "b", "2")
+
+
+def test_run_skips_a_letter_that_gained_a_warning_after_its_preview(memory, letter, operator):
+    run_id = run_services.prepare(user=operator, scope=ALL_LETTERS)
+    gain_warning(memory)
+
+    run_services.start(user=operator, run_id=run_id, plan=SINGLE_BATCH, acknowledge_warnings=True)
+
+    assert not is_sent()
+    assert reason_counts(run_id) == {"changed": 1}
+
+
+@pytest.mark.parametrize("is_run", [False, True])
+def test_api_needs_an_acknowledgement(letter, is_run):
+    api = APIClient("Operators")
+    record, action = f"letters/{letter.pk}/", "recover/"
+    if is_run:
+        record, action = f"runs/{api.post('runs/', {'letters': [str(letter.pk)]}).json()['run_id']}/", "start/"
+    assert shows_warning(" ".join(api.get(record).json()["warnings"]))
+
+    response = api.post(record + action, {})
+
+    assert (response.status_code, response.json()["code"]) == (409, "has_warnings")
+    assert shows_warning(response.json()["detail"])
+    assert not is_sent()
+    api.post(record + action, {"acknowledge_warnings": True})
+    assert is_sent()
+
+
+@pytest.mark.parametrize("command", ["letter", "run", "prepared run"])
+def test_command_needs_an_acknowledgement(letter, operator, command):
+    arguments = {"letter": ["recover", letter.pk], "run": ["recover", "--everything", "--yes"]}.get(command)
+    arguments = arguments or ["runs", "start", run_services.prepare(user=operator, scope=ALL_LETTERS)]
+
+    result = shell.run(*arguments)
+
+    assert result.code != 0
+    assert shows_warning(result.err)
+    assert not is_sent()
+    assert shell.run(*arguments, "--acknowledge-warnings").code == 0
+    assert is_sent()
+
+
+@pytest.mark.parametrize("error", [Terminal, ConnectorError])
+def test_refused_redelivery_shows_the_reason_and_keeps_the_original_error(page, memory, operator, error):
+    letter = memory.add()
+    memory.error = error("PRECONDITION_FAILED - message too large")
+    recover_and_drain(letter, operator)
+    for _ in range(2):
+        OutboxMessage.objects.update(scheduled_for=Now())
+        drain("wh_outbox")
+
+    response = page.get(letter.get_absolute_url())
+
+    assert DeadLetter.objects.get().recovery_status == RecoveryStatus.PENDING
+    assert "message too large" in get_text(response, ".letter-headline")
+    assert "no such order" in get_text(response, "#timeline")
+    assert not select(response, "[data-letter-warning]")
